@@ -113,7 +113,7 @@ typedef enum Wish
 	WISH_NONE,
 	WISH_REPEATABLE,			/* shared, if its first query needs several shards */
 	WISH_SHARED,
-	WISH_ONE_KEY,				/* SERIALIZABLE.  An older gateway takes it for none. */
+	WISH_ONE_KEY,				/* never shared.  An older gateway takes it for none. */
 } Wish;
 
 /* Of the open transaction.  All zero between transactions. */
@@ -931,7 +931,7 @@ tell_wish(void)
 	if (XactIsoLevel == XACT_REPEATABLE_READ && shard_snapshot != SHARD_SNAPSHOT_LOCAL &&
 		shard_gateway_map[0] != '\0' && IsTransactionBlock() && !RecoveryInProgress())
 		wish = XactReadOnly || shard_snapshot == SHARD_SNAPSHOT_ALWAYS ? WISH_SHARED : WISH_REPEATABLE;
-	else if (XactIsoLevel == XACT_SERIALIZABLE && !(XactReadOnly && shard_snapshot == SHARD_SNAPSHOT_LOCAL) &&
+	else if (IsolationUsesXactSnapshot() && !(XactReadOnly && shard_snapshot == SHARD_SNAPSHOT_LOCAL) &&
 			 shard_gateway_map[0] != '\0' && IsTransactionBlock())
 		wish = WISH_ONE_KEY;
 	if (wish == own.told)

@@ -103,8 +103,26 @@ test("tenants at home and away", async (t) => {
       `${serializable}, read only; set local quorate.snapshot = local; ${read("KEY")}; ${read("NEIGHBOUR")}`,
       "ok",
     );
-    await app.query("set default_transaction_isolation = serializable");
-    for (const { key, neighbour } of [...tenants, ...tenants]) {
+    const repeatable = "set transaction isolation level repeatable read";
+    const computed = (key: string) => `insert into events values (abs(${key}), 'select')`;
+    for (const level of [serializable, repeatable, `${repeatable}; set local quorate.snapshot = local`]) {
+      await expect(`${level}; table plans; ${read("KEY")}; ${computed("KEY")}; table plans`, "ok");
+      await expect(`${level}; ${computed("KEY")}; ${read("KEY")}`, "ok");
+      await expect(`${level}; table audit; insert into inbox values (KEY)`, "ok");
+      for (const second of [read("NEIGHBOUR"), computed("NEIGHBOUR"), `copy (${read("NEIGHBOUR")}) to stdout`]) {
+        await expect(`${level}; ${read("KEY")}; ${second}`, "0A000");
+      }
+      await expect(`${level}; ${read("KEY")}; table audit`, "0A000");
+      await expect(`${level}; table audit; ${read("KEY")}`, "0A000");
+    }
+    const all = "select from shops";
+    await expect(`${repeatable}; select from shops where id in (KEY, NEIGHBOUR); ${all}`, "ok");
+    await expect(`${repeatable}; select from shops, audit where id = KEY; ${all}`, "ok");
+    await expect(`${repeatable}; insert into events values (KEY, 'select'), (NEIGHBOUR, 'select'); ${all}`, "ok");
+    await expect(`${repeatable}, read only; ${read("KEY")}; ${read("NEIGHBOUR")}`, "ok");
+    await expect(`${repeatable}; set local quorate.snapshot = always; ${read("KEY")}; ${read("NEIGHBOUR")}`, "ok");
+    for (const [at, { key, neighbour }] of [...tenants, ...tenants, ...tenants].entries()) {
+      await app.query(`set default_transaction_isolation = '${at < 4 ? "serializable" : "repeatable read"}'`);
       await app.query("begin");
       const found = [];
       for (const id of [key, key, neighbour]) {
@@ -119,6 +137,13 @@ test("tenants at home and away", async (t) => {
     await expect(`${both} limit 1 for update skip locked`, "0A000");
     await expect(`${both} limit 1 for share`, "0A000");
     await expect(`select from (${both} for update) s`, "0A000");
+    await expect(`${both} limit 1 for share of shops`, "0A000");
+    await expect(`${both} offset 1 for key share`, "0A000");
+    await expect(`select from (${both}) s limit 1 for share`, "0A000");
+    await expect("select from shops a, shops b where a.id = KEY and b.id = NEIGHBOUR for share", "0A000");
+    await expect("select ctid from shops where id in (KEY, NEIGHBOUR)", "0A000");
+    await expect("select plain('table audit') from shops where id in (KEY, NEIGHBOUR)", "ok");
+    await expect("insert into audit select id from shops where id = KEY", "ok");
     await expect(`${both} order by id for update`, "ok");
     await expect(`${both} limit 1`, "ok");
     await expect(`${read("KEY")} limit 1 for update`, "ok");

@@ -34,7 +34,7 @@ export { keyOfCopy } from "./planner/commands.ts";
 export type { Setting } from "./planner/needs.ts";
 export { planStatement } from "./planner/plan.ts";
 export { describePlan, type ShardPlan } from "./plans.ts";
-export { type QuickPlan, quickPlan, quickRoute, type SoleKey, Spans, withKey } from "./quick-route.ts";
+export { type QuickPlan, quickPlan, quickRoute, Spans } from "./quick-route.ts";
 export { type ClientError, errorOf, type Refusal, type RefusedPlan } from "./refusals.ts";
 export {
   type Decisions,
@@ -49,7 +49,8 @@ export {
   type Verdict,
   verdictOf,
 } from "./resolve.ts";
-export { type Gathering, keysOf, type Route, route } from "./route.ts";
+export { type Gathering, type Route, route, soleKeyOf } from "./route.ts";
+export { type SoleKey, withKey } from "./sole-key.ts";
 export { type Cells, ComputedInsert, type Values } from "./texts/computed.ts";
 export { type Deal, dealRows, inOrderOfValues, type Piece } from "./texts/deal.ts";
 export { defaultSql, type Insert, prepareInsert } from "./texts/insert.ts";

@@ -80,6 +80,8 @@ export type ShardPlan =
       /** Where the rest must run. */
       readonly at: ShardName | undefined;
       readonly writes?: Reach;
+      /** It locks, writes or calls something. Only the shards know whether they can cut it into pieces. */
+      readonly mayBeRefused?: true;
       /** For an INSERT whose rows turn out to belong to other shards than those that make them. */
       readonly otherwise?: ShardPlan;
     })
@@ -105,6 +107,11 @@ export type ShardPlan =
       /** For a parameter that only a shard can read. */
       readonly otherwise?: ShardPlan;
     };
+
+/** What it does if its keys are apart may be refused. So it does that also if they share a shard by chance. */
+export const needsOneKey = ({ keys, otherwise }: Extract<ShardPlan, { kind: "one" }>): boolean =>
+  (otherwise.kind === "refused" || (otherwise.kind === "gather" && otherwise.mayBeRefused === true)) &&
+  keys.some(({ group }) => group.ranges.length > 1);
 
 const keyText = (key: KeyInput | "default"): string =>
   key === "default" ? key : key.kind === "literal" ? key.text : `$${key.number}${key.list ? "[]" : ""}`;

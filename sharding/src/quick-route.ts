@@ -2,16 +2,11 @@
 import { hashBytes, hashHalves, type KeyHash, type KeyType } from "./key-hash.ts";
 import { hashOfText, scalarTypes } from "./key-values.ts";
 import { type Group, type ShardName, shardOf } from "./map.ts";
-import type { ShardPlan } from "./plans.ts";
+import { needsOneKey, type ShardPlan } from "./plans.ts";
+import { keyIn, type SoleKey, withKey } from "./sole-key.ts";
 
 /** "quoted": a string constant of SQL, with its quotes. */
 type Form = "text" | "binary" | "quoted" | "null";
-
-/** The one key of some statements. Undefined: they have none. False: they have several. */
-export type SoleKey = KeyHash | undefined | false;
-
-export const withKey = (sole: SoleKey, key: SoleKey): SoleKey =>
-  sole === undefined || key === undefined || sole === key ? (sole ?? key) : false;
 
 /** Where the values of one statement are in its message. The next statement overwrites them. */
 export class Spans {
@@ -33,7 +28,7 @@ export type QuickPlan = {
   /** Undefined without keys: any shard will do. */
   readonly at: ShardName | undefined;
   readonly keys: readonly { readonly group: Group; readonly index: number }[];
-  /** Of those that are written in its text. */
+  /** Of its place, and the keys that are written in its text. */
   readonly literal?: SoleKey;
   /** Different keys would be refused, also on one shard. */
   readonly needsOneKey?: true;
@@ -42,28 +37,20 @@ export type QuickPlan = {
 /** `oids`: the types of the parameters; undefined: they are a template's holes. Undefined: it takes route.ts. */
 export function quickPlan(plan: ShardPlan, oids: readonly number[] | undefined): QuickPlan | undefined {
   if (plan.kind === "any" || plan.kind === "place") {
-    return { at: plan.kind === "place" ? plan.at : undefined, keys: [] };
+    return plan.kind === "place" ? { at: plan.at, keys: [], literal: "place" } : { at: undefined, keys: [] };
   }
   if (plan.kind !== "one") {
     return undefined;
   }
-  const needsOneKey = plan.otherwise.kind === "refused";
-  const [only, ...more] = plan.keys.flatMap<KeyHash | "given">((key) =>
-    key.kind === "literal" ? key.hashes : ["given"],
-  );
-  const areAllGiven = only === "given" && more.every((each) => each === only);
-  if (needsOneKey && (plan.at !== undefined || (more.length > 0 && !areAllGiven))) {
-    return undefined;
-  }
   const shards = new Set(plan.at === undefined ? [] : [plan.at]);
   const keys: { group: Group; index: number }[] = [];
-  let literal: SoleKey;
+  let literal: SoleKey = plan.at === undefined ? undefined : "place";
   for (const key of plan.keys) {
     const { group } = key;
     if (key.kind === "literal") {
       for (const hash of key.hashes) {
         shards.add(shardOf(group, hash));
-        literal = withKey(literal, hash);
+        literal = withKey(literal, keyIn(group, hash));
       }
     } else if (
       key.list ||
@@ -75,7 +62,7 @@ export function quickPlan(plan: ShardPlan, oids: readonly number[] | undefined):
     }
   }
   const [at, other] = shards;
-  return other === undefined ? { at, keys, literal, ...(needsOneKey && { needsOneKey }) } : undefined;
+  return other === undefined ? { at, keys, literal, ...(needsOneKey(plan) && { needsOneKey: true }) } : undefined;
 }
 
 const decoder = new TextDecoder("utf-8", { ignoreBOM: true });
@@ -174,17 +161,18 @@ function hashAt(type: KeyType, bytes: Uint8Array, values: Spans, index: number):
 /** The shard. Undefined: any. False: the keys are unknown, NULL, or on several shards. */
 export function quickRoute(plan: QuickPlan, bytes: Uint8Array, values: Spans): ShardName | undefined | false {
   let { at } = plan;
-  let first: KeyHash | undefined;
   values.key = plan.literal;
   for (const { group, index } of plan.keys) {
     const hash = hashAt(group.type, bytes, values, index);
-    const shard = hash !== undefined && shardOf(group, hash);
-    first ??= hash;
-    if (shard === false || (at ?? shard) !== shard || (plan.needsOneKey === true && hash !== first)) {
+    if (hash === undefined) {
+      return false;
+    }
+    const shard = shardOf(group, hash);
+    if ((at ?? shard) !== shard) {
       return false;
     }
     at = shard;
-    values.key = withKey(values.key, hash);
+    values.key = withKey(values.key, keyIn(group, hash));
   }
-  return at;
+  return plan.needsOneKey === true && values.key === false ? false : at;
 }

@@ -15,10 +15,6 @@ const refusals = {
     message: (name) => `can't lock rows of a sharded table together with ${name}`,
     hint: "Lock only the sharded table, with FOR UPDATE OF, and join it only to reference tables. Use the rest in a statement of its own.",
   },
-  locks_in_part: {
-    message: (name) => `can't lock rows of ${name} for several keys with LIMIT or in a subquery`,
-    hint: "Name one key. Or find the rows first, and lock them in a statement of their own.",
-  },
   key_unknown: {
     message: (name) => `the key for ${name} is not known before the statement runs`,
     hint: "Give the key as a literal or a parameter of the key's type.",

@@ -1,11 +1,9 @@
 /** A plan and its parameters give the shards. */
-import type { KeyHash } from "./key-hash.ts";
 import { type Hashes, hashesOfParameter, type Parameter } from "./key-values.ts";
 import { type ShardName, shardOf, shardsOf } from "./map.ts";
-import type { Computed, FixedPlan, Gather, KeyInput, Reach, ShardPlan } from "./plans.ts";
+import { type Computed, type FixedPlan, type Gather, type KeyInput, needsOneKey, type Reach, type ShardPlan } from "./plans.ts";
 import { refused } from "./refusals.ts";
-
-type One = Extract<ShardPlan, { kind: "one" }>;
+import { keyIn, type SoleKey, withKey } from "./sole-key.ts";
 
 export type Gathering = Gather & {
   /** All that take part. */
@@ -62,21 +60,28 @@ function shardsFor(keys: readonly KeyInput[], parameters: readonly Parameter[]):
   return shards;
 }
 
-/**
- * Its keys, and its place if it has one, are on one shard only because of their hashes. If it could not run otherwise, it is
- * refused: else it would work for some tenants, and until the next reshard.
- */
-function fitsByChance({ keys, at }: One, parameters: readonly Parameter[]): boolean {
-  const hashes = new Set(keys.flatMap((key) => hashesOf(key, parameters) ?? []));
-  return hashes.size + Number(at !== undefined) > 1 && keys.some(({ group }) => group.ranges.length > 1);
+function soleOf(keys: readonly (KeyInput | "default")[], parameters: readonly Parameter[]): SoleKey {
+  return keys
+    .filter((key) => key !== "default")
+    .flatMap((key) => hashesOf(key, parameters)?.map((hash) => keyIn(key.group, hash)) ?? [])
+    .reduce(withKey, undefined);
 }
 
-/** The keys that a statement names, as far as they can be read. None if one shard has all keys. */
-export function keysOf(plan: ShardPlan, parameters: readonly Parameter[]): KeyHash[] {
-  const keys = plan.kind === "one" || plan.kind === "each" || plan.kind === "rows" ? (plan.keys ?? []) : [];
-  return keys.flatMap((key) =>
-    key === "default" || key.group.ranges.length === 1 ? [] : (hashesOf(key, parameters) ?? []),
-  );
+/** Of the keys and places that a statement names, as far as they can be read before it runs. */
+export function soleKeyOf(plan: ShardPlan, parameters: readonly Parameter[]): SoleKey {
+  switch (plan.kind) {
+    case "place":
+      return "place";
+    case "one":
+      return withKey(plan.at === undefined ? undefined : "place", soleOf(plan.keys, parameters));
+    case "each":
+    case "rows":
+      return soleOf(plan.keys ?? [], parameters);
+    case "computed":
+      return soleKeyOf(plan.source, parameters);
+    default:
+      return undefined;
+  }
 }
 
 /** Without any key no row matters, but a shard must still say so. */
@@ -97,7 +102,7 @@ export function route(plan: ShardPlan, parameters: readonly Parameter[]): Route 
       const at = plan.at ?? shards?.[0];
       const fits =
         shards?.every((shard) => shard === at) === true &&
-        !(plan.otherwise.kind === "refused" && fitsByChance(plan, parameters));
+        !(needsOneKey(plan) && soleKeyOf(plan, parameters) === false);
       return fits ? onOne(at) : route(plan.otherwise, parameters);
     }
     case "each": {

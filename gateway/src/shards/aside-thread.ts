@@ -95,9 +95,10 @@ const steps = {
     if (insert.kind === "refused" || rows.kind !== "rows") {
       throw new Error("this statement has no rows to deal out");
     }
-    const { pieces, order } = dealRows(insert, rows.shards, keys, values?.parameters);
+    const { pieces, order, key } = dealRows(insert, rows.shards, keys, values?.parameters);
     return {
       order,
+      key,
       pieces: pieces.map(({ parameters, ...piece }) => ({
         ...piece,
         types: typesOf(parameters) as Uint8Array,

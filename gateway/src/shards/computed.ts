@@ -178,6 +178,8 @@ export async function runComputed(reply: Reply, way: Computed, routed: Routed): 
   const leg = await transactions.enter(
     gathering ? gathererOf(gathering, routed) : (way.at ?? transactions.atHand),
     guardsFor(routed.scope.map.version, way.nested ? "declared" : "refuse"),
+    false,
+    gathering !== undefined || way.at !== undefined,
   );
   // What is wrong with the statement as a whole might be right in its parts. Bind has described it already.
   await (binding === undefined && askDescription(leg, text, noTypes));

@@ -3,7 +3,8 @@
  * around them. It leaves the session and its legs as the ordinary way would, but waits for no promise and passes answers
  * on where they lie. The ordinary way gets all other requests, and finishes those that meet an error.
  */
-import { type ShardName, withKey } from "@quorate/sharding";
+import type { ShardName } from "@quorate/sharding";
+import { takesKey } from "./one-key.ts";
 import { copyBytes, giveBuffer, takeBuffer } from "@quorate/wire/buffer.ts";
 import { commandComplete, parseCompleteBytes, query, readyForQuery, syncBytes } from "@quorate/wire/build.ts";
 import { txIdle, txOpen } from "@quorate/wire/codec.ts";
@@ -191,12 +192,8 @@ export class Express implements TripOwner {
     if (member !== undefined && member.snapshot === undefined && leg.sharing === "at once") {
       return false;
     }
-    if (transaction !== undefined && leg.keepsToOneKey) {
-      const key = withKey(transaction.key, reading.key);
-      if (key === false) {
-        return false;
-      }
-      transaction.key = key;
+    if (transaction !== undefined && leg.hasOneSnapshot && !takesKey(transaction, reading.key)) {
+      return false;
     }
     this.#keep(bytes, start, end);
     client.lend();

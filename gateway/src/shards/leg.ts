@@ -142,9 +142,9 @@ export class Leg implements Link {
     return sharings[this.#wish] ?? "never";
   }
 
-  /** Its open transaction is SERIALIZABLE, and can't reach a second shard. */
-  get keepsToOneKey(): boolean {
-    return this.#wish === sharings.length;
+  /** Its open transaction reaches a second shard only with a shared snapshot. */
+  get hasOneSnapshot(): boolean {
+    return this.#wish !== 0;
   }
 
   /** What the client was told may be of another leg, or older than what a trigger has set. */

@@ -1,24 +1,64 @@
-/** A SERIALIZABLE transaction can't reach a second shard. So it keeps to one key, whichever shard the next one is on. */
-import { keysOf } from "@quorate/sharding";
-import { isPlannedAside } from "./large.ts";
+/**
+ * A REPEATABLE READ or SERIALIZABLE transaction without a shared snapshot can't reach a second shard. So it keeps to one
+ * key, or to what has no key, whichever shard the next key is on.
+ */
+import { type ShardName, type SoleKey, withKey } from "@quorate/sharding";
+import type { Leg } from "./leg.ts";
 import { unsupported } from "./messages.ts";
-import type { Reply } from "./reply.ts";
-import type { Routed } from "./spread.ts";
-import { planned } from "./statements.ts";
+import type { Transaction } from "./transaction.ts";
 
-/** Before a statement of such a transaction runs on one shard. The plan of a large one lacks its keys. */
-export function checkOneKey({ context, work: { statement } }: Reply, { scope, values }: Routed): void {
-  const transaction = context.transactions.current;
-  if (transaction === undefined || context.names.aim !== undefined || isPlannedAside(statement)) {
-    return;
+const advice =
+  "Keep the transaction to one key. Or use REPEATABLE READ on the leaders, and make it READ ONLY or " +
+  "set quorate.snapshot to always before its first query.";
+
+/** What the present statement is about to use. Only such a transaction has it computed. */
+export class NextKey {
+  #find: (() => SoleKey) | undefined;
+
+  add(find: () => SoleKey): void {
+    const earlier = this.#find;
+    this.#find = earlier === undefined ? find : () => withKey(earlier(), find());
   }
-  const keys = keysOf(planned(statement, scope).plan, values?.parameters ?? []);
-  const own = transaction.key ?? keys[0];
-  if (keys.some((key) => key !== own)) {
+
+  clear(): void {
+    this.#find = undefined;
+  }
+
+  /** The statement has reached this leg. */
+  take(leg: Leg): SoleKey {
+    const find = this.#find;
+    this.clear();
+    return leg.hasOneSnapshot ? find?.() : undefined;
+  }
+}
+
+/** False: the transaction can't use this, too. */
+export function takesKey(transaction: Transaction, key: SoleKey): boolean {
+  const sole = transaction.isShared ? undefined : withKey(transaction.key, key);
+  if (sole !== false) {
+    transaction.key = sole;
+  }
+  return sole !== false;
+}
+
+export function checkOneKey(transaction: Transaction, key: SoleKey): void {
+  if (key !== undefined && !takesKey(transaction, key)) {
     throw unsupported(
-      "a SERIALIZABLE transaction with several keys",
-      "Keep the transaction to one key. Or use REPEATABLE READ, and set quorate.snapshot to always before its first query.",
+      "a second key, or a key and a single table, in this REPEATABLE READ or SERIALIZABLE transaction",
+      advice,
     );
   }
-  transaction.key = own;
+}
+
+/** For a transaction that has worked on another shard. */
+export function checkSnapshotOn(transaction: Transaction, shard: ShardName): void {
+  const leg = transaction.memberAt(shard);
+  const own = leg && transaction.members.get(leg);
+  // The others have only taken locks, or changed definitions.
+  const readsAlone = [...transaction.members.values()].every(
+    (each) => (each.snapshot === "own") === (each === own),
+  );
+  if (transaction.spread?.oneSnapshot === true && own?.snapshot !== "shared" && !(own && readsAlone)) {
+    throw unsupported("a second shard in this REPEATABLE READ or SERIALIZABLE transaction", advice);
+  }
 }

@@ -9,6 +9,7 @@ import {
   type Parameter,
   type Route,
   type ShardName,
+  soleKeyOf,
 } from "@quorate/sharding";
 import { commandComplete, dataRow, rowDescription } from "@quorate/wire/build.ts";
 import { rowShape } from "@quorate/wire/row-shape.ts";
@@ -44,7 +45,6 @@ import {
   withFormats,
   withoutPosition,
 } from "./messages.ts";
-import { checkOneKey } from "./one-key.ts";
 import { isGatewaysCall } from "./pieces.ts";
 import { workToExecute } from "./prepared.ts";
 import { type Instead, Reply } from "./reply.ts";
@@ -79,7 +79,7 @@ export async function runStatement(context: Context, work: Work): Promise<void> 
     before?.reports.statementBegins();
     try {
       context.checkCancel();
-      end = await attempt(new Reply(context, work));
+      end = await attempt(new Reply(context, work)).finally(() => context.transactions.nextKey.clear());
       break;
     } catch (error) {
       if (error instanceof Refusal && tries === 0 && pool.endpoint !== undefined) {
@@ -194,6 +194,9 @@ async function attempt(reply: Reply): Promise<End> {
   }
   await (context.fetchedIds.areOwed && mayDraw(statement, plan) && context.fetchedIds.settle(context, way));
   context.fetchedIds.note(context, statement, values?.parameters ?? []);
+  if (aim === undefined) {
+    transactions.nextKey.add(() => soleKeyOf(plan.plan, values?.parameters ?? []));
+  }
   if (!explains && way.kind === "gather" && !way.onEach && (executes || !writesInWith(node))) {
     await beginUnlessLast(reply);
     return runGathered(reply, way, routed, plan);
@@ -349,7 +352,7 @@ const neverDefines = /^(Insert|Update|Delete|Merge|Explain|DeclareCursor|Notify|
 async function runOne(
   reply: Reply,
   shard: ShardName,
-  routed: Routed,
+  { guards }: Routed,
   instead?: Instead,
   isAnywhere = false,
 ): Promise<End> {
@@ -361,15 +364,7 @@ async function runOne(
     await (name && refuseIfOpen(context, name, shard));
   }
   const isOver = cursor === undefined && (work.binding === undefined || work.binding.limit === 0);
-  const leg = await transactions.enter(
-    shard,
-    routed.guards,
-    kindOf(node) === "LockStmt",
-    !(isAnywhere && isOver),
-  );
-  if (leg.keepsToOneKey) {
-    checkOneKey(reply, routed);
-  }
+  const leg = await transactions.enter(shard, guards, kindOf(node) === "LockStmt", !(isAnywhere && isOver));
   const transaction = transactions.current;
   if (shard === legs.home) {
     const select = as(node, "SelectStmt");

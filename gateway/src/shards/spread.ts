@@ -116,9 +116,9 @@ async function dealAside(reply: Reply, routed: Routed): Promise<Dealt> {
   const { scope, values } = routed;
   const keys = await keysFor(reply, await askPlanner("insert", aboutOf(statement, scope)), routed);
   const about = aboutOf(statement, scope, values && binding?.values, values?.parameters);
-  const { pieces, order } = await askPlanner("deal", { ...about, keys });
+  const { pieces, order, key } = await askPlanner("deal", { ...about, keys });
   return {
-    deal: { order, pieces: pieces.map(({ shard, text, rows }) => ({ shard, text, rows, parameters: [] })) },
+    deal: { order, key, pieces: pieces.map(({ shard, text, rows }) => ({ shard, text, rows, parameters: [] })) },
     insteads: pieces.map((each) => ({
       text: each.text,
       types: Buffer.from(each.types),
@@ -158,6 +158,7 @@ export async function runPieces(
   const returned = shards.map((): Buffer[] => []);
   const ends: End[] = [];
   let bytes = 0;
+  reply.context.transactions.nextKey.add(() => deal.key);
   await reply.context.transactions.awaitLeaders(shards);
   for (const shard of inOrder(scope.map, shards)) {
     const at = shards.indexOf(shard);
@@ -196,7 +197,8 @@ export async function draw({ context }: Reply, sql: string, { scope, guards }: R
     await (transactions.current?.members.get(home)?.worked === false && home.ask(confirmSql));
     return rows;
   }
-  await transactions.ensure();
+  (await transactions.ensure()).needs(inOrder(scope.map)); // its rows may belong anywhere
+  transactions.nextKey.add(() => "place");
   return (await transactions.enter(legs.home, guards)).ask(sql);
 }
 

@@ -1,5 +1,5 @@
 /** A transaction of a sharded session: the legs that take part, and what one that joins late must do first. */
-import type { KeyHash, ShardName } from "@quorate/sharding";
+import type { ShardName, SoleKey } from "@quorate/sharding";
 import type { Leg } from "./leg.ts";
 import type { Guards } from "./legs.ts";
 import { Reports } from "./reports.ts";
@@ -68,8 +68,8 @@ export class Transaction {
   readonly touched = new Map<Leg, boolean>();
   readonly marks = new Set<Mark>();
   readonly reports = new Reports();
-  /** The one key of a SERIALIZABLE transaction, once it has used that. */
-  key: KeyHash | undefined;
+  /** What it keeps to, if it can't reach a second shard. See one-key.ts. */
+  key: Exclude<SoleKey, false>;
   /** PostgreSQL would have taken a snapshot, for something that the gateway has answered without its members. */
   #hasQueried = false;
   #isWide = false;

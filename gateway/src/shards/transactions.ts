@@ -6,6 +6,7 @@ import { literal, quoteName } from "../session/settings.ts";
 import type { Leg } from "./leg.ts";
 import { type Guards, isGuard, type Legs } from "./legs.ts";
 import { unsupported } from "./messages.ts";
+import { checkOneKey, checkSnapshotOn, NextKey } from "./one-key.ts";
 import { copiesHaveChanged, copiesReadOn, type ReadCopies, requireSameCopies } from "./resettle.ts";
 import { allOf, shareSnapshot } from "./snapshots.ts";
 import { type Entry, idleTimeout, type Member, type Spread, Transaction } from "./transaction.ts";
@@ -51,6 +52,7 @@ const setLocal = (wanted: Guards, given: Guards): string[] =>
     .map(([name, value]) => `SET LOCAL ${name} = ${literal(value)}`);
 
 export class Transactions {
+  readonly nextKey = new NextKey();
   readonly #legs: Legs;
   readonly #map: () => LoadedMap;
   readonly #spreads: (spread: Spread) => void;
@@ -183,6 +185,10 @@ export class Transactions {
       checkSnapshotOn(transaction, shard);
     }
     const leg = await this.#work(transaction, shard, guards, binds);
+    const key = defines ? undefined : this.nextKey.take(leg);
+    if (key === false) {
+      transaction.needs(this.#map().shards.map(({ name }) => name));
+    }
     await (opens(other ?? leg) && this.#open(transaction, leg));
     if (copies !== undefined) {
       transaction.touched.set(leg, true); // a second attempt wouldn't compare them
@@ -190,6 +196,7 @@ export class Transactions {
       transaction.marks.delete("uncompared");
     }
     if (!defines) {
+      checkOneKey(transaction, key);
       (transaction.members.get(leg) as Member).snapshot ??= "own";
     }
     if (!transaction.members.has(this.#legs.last)) {
@@ -427,23 +434,6 @@ export class Transactions {
       await this.#leave(transaction, () => true);
       this.#current = undefined;
     }
-  }
-}
-
-/** For a transaction that has worked on another shard. */
-function checkSnapshotOn(transaction: Transaction, shard: ShardName): void {
-  const leg = transaction.memberAt(shard);
-  const own = leg && transaction.members.get(leg);
-  // The others have only taken locks, or changed definitions.
-  const readsAlone = [...transaction.members.values()].every(
-    (each) => (each.snapshot === "own") === (each === own),
-  );
-  if (transaction.spread?.oneSnapshot === true && own?.snapshot !== "shared" && !(own && readsAlone)) {
-    throw unsupported(
-      "a second shard in this REPEATABLE READ or SERIALIZABLE transaction",
-      "Keep the transaction to one key. Or use REPEATABLE READ on the leaders, and make it READ ONLY or " +
-        "set quorate.snapshot to always before its first query.",
-    );
   }
 }
 

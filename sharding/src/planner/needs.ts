@@ -48,8 +48,6 @@ export type Trait =
   | "locks"
   /** It locks rows of a sharded table in a join with rows that only one shard has, or may lock. */
   | "locks apart"
-  /** It locks rows of a sharded table with LIMIT or in a subquery, which shards can't do each by itself. */
-  | "locks in part"
   | "sets"
   | "changes map"
   | "reads reference"
@@ -70,8 +68,6 @@ export class Needs {
   readonly tables = { locked: 0, placed: 0 };
   /** A reference table under FOR UPDATE. */
   lockedCopy: string | undefined;
-  /** The first query that was read. */
-  outermost: unknown;
   #steps = 0;
   #effects = 0;
 

@@ -148,9 +148,11 @@ function gatherPlan(needs: Needs, spread: Write["spread"], limits: Limits): Shar
   const runsCode = traits.has("own code") || traits.has("object ids");
   const [at = runsCode || places.has(home) ? home : places.keys().next().value] = bound;
   const isPlain = written.length + bound.length === 0 && !traits.has("own code");
+  const effect = traits.has("locks") || inWith ? "locks" : isPlain ? "reads" : "any";
   return {
     kind: "gather",
-    effect: traits.has("locks") || inWith ? "locks" : isPlain ? "reads" : "any",
+    effect,
+    ...((effect !== "reads" || traits.has("of branch")) && { mayBeRefused: true }),
     temporary: traits.has("reads temporary"),
     reads: reachOf(inWith ? needs.keys : readKeys(needs), limits),
     // Subqueries that all shards need run on the first one.
@@ -234,14 +236,7 @@ function planWithPlaces(needs: Needs, spread?: Write["spread"]): ShardPlan {
         });
   const inputs = inputsOf(keys, limits);
   const nested = traits.has("declared code") && !traits.has("own code");
-  if (inputs === undefined) {
-    return otherwise;
-  }
-  // The shards would refuse to gather it. Said here, that also holds for keys that share a shard.
-  const locked = otherwise.kind === "gather" && traits.has("locks in part") ? keys[0] : undefined;
-  const wide =
-    locked !== undefined && locked.group.ranges.length > 1
-      ? refused("locks_in_part", locked.otherwise.name)
-      : otherwise;
-  return { kind: "one", keys: inputs, at, otherwise: wide, ...(nested && { nested }) };
+  return inputs === undefined
+    ? otherwise
+    : { kind: "one", keys: inputs, at, otherwise, ...(nested && { nested }) };
 }

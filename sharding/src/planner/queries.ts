@@ -219,7 +219,6 @@ function locksOf({ lockingClause = [] }: SelectStmt): (name: string | undefined)
 /** `locked`: FOR UPDATE of an outer query applies to all of it. */
 export function readQuery(needs: Needs, query: SelectStmt, outer: Scope, locked = false): Shape {
   const { effects } = needs;
-  needs.outermost ??= query;
   const shape = needs.computedOnce(() => readLevel(needs, query, outer, locked));
   if (query.lockingClause !== undefined) {
     needs.noteEffect();
@@ -254,9 +253,6 @@ function readLevel(needs: Needs, query: SelectStmt, outer: Scope, locked: boolea
   const locksSharded = needs.tables.locked > before.locked || (locksAll && needs.keys.length > before.keys);
   if (locksSharded && needs.tables.placed > before.placed) {
     needs.traits.add("locks apart");
-  }
-  if (locksSharded && (query.limitCount !== undefined || query !== needs.outermost)) {
-    needs.traits.add("locks in part");
   }
   const span = [first, needs.flows.next] as const;
   readCondition(needs, query.whereClause, scope, span);

@@ -6,6 +6,7 @@ import { type Relation, type ShardName, shardOf, type TableColumn } from "../map
 import { Needs, type Setting } from "../planner/needs.ts";
 import { as, isStar, walk } from "../planner/tree.ts";
 import { isDefault, rowsOf } from "../planner/writes.ts";
+import { keyIn, type SoleKey, withKey } from "../sole-key.ts";
 import type { Deal } from "./deal.ts";
 import { defaultSql, layoutOf, rowStarts, sqlTypes } from "./insert.ts";
 import type { Statement } from "./statements.ts";
@@ -267,7 +268,18 @@ export class ComputedInsert {
       ...this.#piece(cells, rows, parameters),
     }));
     const names = [...dealt.keys()];
-    return { pieces, order: shards.map((shard) => names.indexOf(shard)) };
+    return { pieces, order: shards.map((shard) => names.indexOf(shard)), key: this.#soleKey(cells) };
+  }
+
+  #soleKey(cells: readonly Cells[]): SoleKey {
+    const { table } = this;
+    if (table.kind !== "sharded") {
+      return table.kind === "single" ? "place" : undefined;
+    }
+    const key = cells.find(({ name }) => this.#keyType(name) !== undefined);
+    return [...new Set(key?.kind === "computed" ? key.values : [])]
+      .flatMap((value) => (value === null ? [] : keyIn(table.group, hashOfText(table.group.type, value) ?? 0)))
+      .reduce(withKey, undefined);
   }
 
   #piece(cells: readonly Cells[], rows: readonly number[], given: readonly Parameter[]) {

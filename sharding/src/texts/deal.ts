@@ -1,6 +1,7 @@
 /** The rows of an INSERT, dealt out: for each shard a statement with the parameters that it uses. */
 import { hashOfText, type Parameter } from "../key-values.ts";
 import { type ShardName, shardOf } from "../map.ts";
+import { keyIn, type SoleKey, withKey } from "../sole-key.ts";
 import { type Insert, type Part, sqlTypes } from "./insert.ts";
 import { quotedText } from "./tokens.ts";
 
@@ -12,8 +13,13 @@ export type Piece = {
   readonly rows: number;
 };
 
-/** `order`: for each row of VALUES, the position of its piece. */
-export type Deal = { readonly pieces: readonly Piece[]; readonly order: readonly number[] };
+export type Deal = {
+  readonly pieces: readonly Piece[];
+  /** For each row of VALUES, the position of its piece. */
+  readonly order: readonly number[];
+  /** Of the keys that were drawn or computed. */
+  readonly key?: SoleKey;
+};
 
 type Row = { readonly parts: readonly Part[]; readonly key: string | null };
 
@@ -76,20 +82,21 @@ export function dealRows(
   }
   const dealt = new Map<ShardName, { readonly at: number; readonly rows: Row[] }>();
   let used = 0;
+  let sole: SoleKey;
   const order = insert.rows.map((parts, row) => {
     const given = shards[row];
     const key = typeof given === "string" ? null : (drawn[used++] ?? null);
     // Every shard refuses a NULL.
-    const shard =
-      typeof given === "string"
-        ? given
-        : shardOf(group, key === null ? 0 : (hashOfText(group.type, key) ?? 0));
+    const hash = key === null ? 0 : (hashOfText(group.type, key) ?? 0);
+    const shard = typeof given === "string" ? given : shardOf(group, hash);
+    sole = withKey(sole, key === null ? undefined : keyIn(group, hash));
     const own = dealt.get(shard) ?? { at: dealt.size, rows: [] };
     dealt.set(shard, own);
     own.rows.push({ parts, key });
     return own.at;
   });
-  return { pieces: [...dealt].map(([shard, { rows }]) => pieceOf(insert, shard, rows, parameters)), order };
+  const pieces = [...dealt].map(([shard, { rows }]) => pieceOf(insert, shard, rows, parameters));
+  return { pieces, order, key: sole };
 }
 
 /**

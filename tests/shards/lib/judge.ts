@@ -25,7 +25,7 @@ const limits: readonly (readonly [RegExp, (failed: Failed) => boolean])[] = [
       /orders|seats/.test(command?.sql ?? ""),
   ],
   [
-    /^a (second shard in this REPEATABLE READ or )?SERIALIZABLE transaction/,
+    /^a (second (shard|key, .*) in this REPEATABLE READ or )?SERIALIZABLE transaction/,
     ({ oneSnapshot }) => oneSnapshot,
   ],
   [
