@@ -147,6 +147,19 @@ test("a session on shards", async (t) => {
     t.equal(await errorsOf("reset quorate.shard"), "");
   });
 
+  await t.test("COPY takes long rows", async (t) => {
+    const long = "x".repeat(70 * 1024 * 1024);
+    const sums = (table: string) => `select k, n, length(note), right(note, 3) from ${table} order by n`;
+    await same(t, [
+      "truncate ints, serials",
+      copy("ints (note, n, k) from stdin (format csv)", `a,1,1\n"${long}\n",2,2\nb,3,3\n`, 60_000),
+      sums("ints"),
+      copy("serials (n, note) from stdin (header)", `n\tnote\n1\t${long}y\n2\tb\n`, 60_000),
+      sums("serials"),
+      "truncate ints, serials",
+    ]);
+  });
+
   await t.test("errors of COPY name the line of the file", async (t) => {
     const bad = (n: number) => `${n},${n >= 900 ? "x" : n},${n % 50 === 2 ? '"a\nb"' : "a"}`;
     await same(

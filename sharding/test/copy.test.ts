@@ -3,7 +3,7 @@
 import { Random } from "@quorate/lab/random.ts";
 import { major } from "@quorate/lab/version.ts";
 import t from "tap";
-import { longestRowBytes } from "../src/copy/splitter.ts";
+import { longestRowBytes } from "../src/copy/held.ts";
 import {
   type CopyFiller,
   CopyJoiner,
@@ -188,9 +188,10 @@ t.test("only a key in doubt is asked about, and a row has a bound", async (test)
   test.equal(doubtsOf("COPY by_text (k) FROM STDIN (ENCODING 'Latin-1')", "\xe9\n"), 1);
   test.equal(doubtsOf("COPY by_text (k) FROM STDIN", "\xe9\n", "WIN1252"), 1);
   test.equal(doubtsOf("COPY by_text (k, a) FROM STDIN", "e\t\xe9\n", "WIN1252"), 0, "control");
-  const splitter = splitterOf("COPY by_text FROM STDIN");
-  test.equal(splitter.push(new Uint8Array(longestRowBytes)).error, undefined);
-  test.equal(splitter.push(new Uint8Array(1)).error?.code, "54000", "a row without an end");
+  const splitter = splitterOf("COPY by_text FROM STDIN (FORMAT binary)");
+  const start = Buffer.from("PGCOPY\n\xff\r\n\0\0\0\0\0\0\0\0\0\0\x03\x7f\0\0\0", "latin1");
+  test.equal(splitter.push(start).error, undefined);
+  test.equal(splitter.push(new Uint8Array(longestRowBytes)).error?.code, "54000", "a row without an end");
 });
 
 t.test("an option may be a star or a list", async (test) => {

@@ -23,6 +23,18 @@ import { as } from "./statements.ts";
 /** The error of the data comes behind them. */
 export type Dealt = { readonly parts: readonly Split["data"][]; readonly error: Failure | undefined };
 
+/** A long row goes in several messages, so that no queue has to take all of it. */
+const longestPartBytes = 1024 * 1024;
+
+/** The data for a shard, message by message. */
+export function* partsFor(shard: ShardName, dealt: Dealt | undefined): Generator<Uint8Array> {
+  for (const data of dealt?.parts.flatMap((each) => each.get(shard) ?? []) ?? []) {
+    for (let at = 0; at < data.length; at += longestPartBytes) {
+      yield data.subarray(at, at + longestPartBytes);
+    }
+  }
+}
+
 /** In the context of an error or notice. The word for "line" depends on lc_messages. */
 const lineInContext = /((?:^|\n)COPY [^\n]+?, [^\s\d,]{1,20} )(\d+)/;
 /** The routines that report one skipped row, in PostgreSQL 18 and 17, and the one that reports how many there were. */

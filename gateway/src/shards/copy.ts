@@ -12,7 +12,7 @@ import { commandComplete, message, query } from "@quorate/wire/build.ts";
 import { be, fe } from "@quorate/wire/codec.ts";
 import type { Client } from "./client.ts";
 import type { End } from "./context.ts";
-import { CopyDealer, earliest } from "./copy-dealer.ts";
+import { CopyDealer, earliest, partsFor } from "./copy-dealer.ts";
 import type { Answer, Hear, Leg } from "./leg.ts";
 import type { Guards } from "./legs.ts";
 import { copyDone, type Failure, failure, tagOf } from "./messages.ts";
@@ -207,7 +207,7 @@ async function pump(
         ? await dealer?.deal(hasData ? next.subarray(5) : undefined)
         : undefined;
     for (const { leg } of streams) {
-      for (const part of dealt?.parts.flatMap((data) => data.get(leg.shard) ?? []) ?? []) {
+      for (const part of partsFor(leg.shard, dealt)) {
         await leg.feed(message(fe.copyData, part));
       }
       await (dealer === undefined && hasData && leg.feed(next));

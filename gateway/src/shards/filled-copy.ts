@@ -17,7 +17,7 @@ import { be, fe } from "@quorate/wire/codec.ts";
 import { literal } from "../session/settings.ts";
 import type { End } from "./context.ts";
 import { countOf, inOrder, isOutOfPlace, totalOf } from "./copy.ts";
-import { CopyDealer, dataFailure, earliest, tableOf } from "./copy-dealer.ts";
+import { CopyDealer, dataFailure, earliest, partsFor, tableOf } from "./copy-dealer.ts";
 import { copyDone, Failure, failure } from "./messages.ts";
 import type { Reply } from "./reply.ts";
 import { homeHasDrawn } from "./rising-ids.ts";
@@ -93,7 +93,7 @@ async function load(
   for (const shard of inOrder(routed.scope.map)) {
     const source = toAll ? legs.home : shard;
     const leg = await transactions.enter(shard, { ...routed.guards, ...(toAll && everywhere) });
-    const parts = dealt.flatMap((each) => each.parts).flatMap((part) => part.get(source) ?? []);
+    const parts = dealt.flatMap((each) => [...partsFor(source, each)]);
     const request = Buffer.concat([
       query(text),
       ...parts.map((part) => message(fe.copyData, part)),
@@ -147,6 +147,9 @@ export async function copyFilled(reply: Reply, way: Filled, routed: Routed): Pro
     const rows = filler.rowsOf(batch.parts, batch.last);
     if (!Array.isArray(rows)) {
       throw dataFailure(reply, rows);
+    }
+    if (rows.length === 0 && !batch.last) {
+      continue;
     }
     const fillings: Filling[] = [];
     const counts = filler.countsFor(rows);

@@ -11,10 +11,17 @@ import { quotedText } from "../texts/tokens.ts";
 /** A key's bytes in hex, behind "u" if they are UTF-8, or "f" if they have the file's encoding. */
 export type Doubt = string;
 
-const hexDigits = Array.from({ length: 256 }, (_, byte) => byte.toString(16).padStart(2, "0"));
+const hexDigits = new TextEncoder().encode("0123456789abcdef");
+const decoder = new TextDecoder();
 
-export const doubtOf = (key: Uint8Array, isUtf8: boolean): Doubt =>
-  key.reduce((text, byte) => text + hexDigits[byte], isUtf8 ? "u" : "f");
+export function doubtOf(key: Uint8Array, isUtf8: boolean): Doubt {
+  const hex = new Uint8Array(2 * key.length);
+  key.forEach((byte, at) => {
+    hex[2 * at] = hexDigits[byte >> 4] as number;
+    hex[2 * at + 1] = hexDigits[byte & 15] as number;
+  });
+  return (isUtf8 ? "u" : "f") + decoder.decode(hex);
+}
 
 const settings = ["DateStyle", "TimeZone", "timezone_abbreviations"];
 

@@ -11,8 +11,9 @@ import type { Statement } from "../texts/statements.ts";
 import { quotedName, quotedText, tokensOf } from "../texts/tokens.ts";
 import { fieldOf, hasBytes, spansOf } from "./fields.ts";
 import { BadCopyData, type CopyFormat, formatOf, linesOf, type Reported, type UnitReader } from "./format.ts";
+import { HeldData, tooLong } from "./held.ts";
 import { LineReader } from "./lines.ts";
-import { type DataError, joined, longestRowBytes, tooLong } from "./splitter.ts";
+import { type DataError, joined } from "./splitter.ts";
 import { TupleReader } from "./tuples.ts";
 
 /** The values of one column, as `CopyFiller.valuesSql` gives them. */
@@ -42,7 +43,7 @@ export class CopyFiller {
   readonly #default: Uint8Array | undefined;
   readonly #reader: UnitReader;
   #header: Uint8Array | undefined;
-  #rest: Uint8Array = new Uint8Array(0);
+  readonly #held = new HeldData();
   #lines = 0;
 
   constructor({ text, node }: Statement, plan: FilledColumns, reported: Reported) {
@@ -78,7 +79,8 @@ export class CopyFiller {
 
   /** The rows that are complete with these parts of the data. `last`: no more will come. */
   rowsOf(parts: readonly Uint8Array[], last: boolean): Uint8Array[] | DataError {
-    const bytes = joined([this.#rest, ...parts]);
+    this.#held.add(parts);
+    const { bytes } = this.#held;
     const rows: Uint8Array[] = [];
     let start = 0;
     try {
@@ -101,8 +103,8 @@ export class CopyFiller {
       }
       return { code: "22P04", message: error.message, line: this.#lines + 1 };
     }
-    this.#rest = bytes.slice(start);
-    return this.#rest.length > longestRowBytes ? { ...tooLong, line: this.#lines + 1 } : rows;
+    this.#held.drop(start);
+    return this.#held.isTooLong ? { ...tooLong, line: this.#lines + 1 } : rows;
   }
 
   /** How many values these rows need, for each column. */

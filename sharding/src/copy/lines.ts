@@ -15,21 +15,23 @@ export const isPair = (bytes: Uint8Array, at: number, leads: CopyFormat["leads"]
   leads?.(bytes[at] as number) === true && (bytes[at + 1] ?? 0) >= 0x30;
 
 function unescaped(field: Uint8Array, { leads }: CopyFormat): Uint8Array {
-  const bytes: number[] = [];
+  const bytes = new Uint8Array(field.length);
+  let length = 0;
   for (let at = 0; at < field.length; at++) {
     if (isPair(field, at, leads)) {
-      bytes.push(field[at] as number, field[++at] as number);
+      bytes[length++] = field[at] as number;
+      bytes[length++] = field[++at] as number;
     } else if (field[at] !== backslash) {
-      bytes.push(field[at] as number);
+      bytes[length++] = field[at] as number;
     } else if (at + 1 < field.length && !isPair(field, at + 1, leads)) {
       const next = String.fromCharCode(...field.subarray(at + 1, at + 4));
       const [all = next.charAt(0), octal, hex] = /^(?:([0-7]{1,3})|x([0-9a-fA-F]{1,2}))/.exec(next) ?? [];
       const number = Number.parseInt(octal ?? hex ?? "", octal === undefined ? 16 : 8);
-      bytes.push(Number.isNaN(number) ? (letterEscapes.get(all) ?? all.charCodeAt(0)) : number);
+      bytes[length++] = Number.isNaN(number) ? (letterEscapes.get(all) ?? all.charCodeAt(0)) : number;
       at += all.length;
     }
   }
-  return Uint8Array.from(bytes);
+  return bytes.subarray(0, length);
 }
 
 /** With its escapes. */
@@ -57,11 +59,20 @@ function textField(
 }
 
 function csvField(line: Uint8Array, wanted: number, format: CopyFormat): Uint8Array | undefined {
-  const value: number[] = [];
-  let [field, isQuoted] = [0, false];
+  // No array of numbers: a quote that isn't closed makes the rest of the file one field.
+  let value = new Uint8Array(64);
+  let [field, isQuoted, length] = [0, false, 0];
   for (let at = 0; at < line.length && field <= wanted; at++) {
+    if (length + 2 > value.length) {
+      const larger = new Uint8Array(2 * value.length);
+      larger.set(value);
+      value = larger;
+    }
     if (isPair(line, at, format.leads)) {
-      value.push(...(field === wanted ? line.subarray(at, at + 2) : []));
+      if (field === wanted) {
+        value[length++] = line[at] as number;
+        value[length++] = line[at + 1] as number;
+      }
       at++;
       continue;
     }
@@ -75,10 +86,10 @@ function csvField(line: Uint8Array, wanted: number, format: CopyFormat): Uint8Ar
     } else if (!isQuoted && byte === format.delimiter) {
       field++;
     } else if (field === wanted) {
-      value.push(byte);
+      value[length++] = byte;
     }
   }
-  return field < wanted ? undefined : Uint8Array.from(value);
+  return field < wanted ? undefined : value.slice(0, length);
 }
 
 type LineEnd = "\n" | "\r" | "\r\n";

@@ -15,6 +15,7 @@ import {
   type Unit,
   type UnitReader,
 } from "./format.ts";
+import { HeldData, tooLong } from "./held.ts";
 import { LineNumbers } from "./line-numbers.ts";
 import { LineReader } from "./lines.ts";
 import { TupleReader } from "./tuples.ts";
@@ -30,17 +31,11 @@ export type Split = {
   readonly doubts?: readonly Doubt[];
 };
 
-/** A row is held until it is complete. */
-export const longestRowBytes = 64 * 1024 * 1024;
-
 /** So much waits behind a key in doubt, so that one question is for many rows. */
 const waitingBytes = 512 * 1024;
 
-export const tooLong: ClientError = {
-  code: "54000",
-  message: "a row of COPY into a sharded table is longer than 64 MB",
-  hint: "Look for a quote that isn't closed. Use INSERT for such a row.",
-};
+/** A longer key is taken as it is. If a shard reads it otherwise, the table's constraint refuses the row. */
+const longestDoubtBytes = 64 * 1024 * 1024;
 
 const decoder = new TextDecoder("utf-8", { ignoreBOM: true });
 const space = 0x20;
@@ -50,6 +45,9 @@ const mayBeInteger = (text: string): boolean => /\d/.test(text) && !/[^\s\d_+\-a
 
 /** A row that PostgreSQL will refuse, or skip with ON_ERROR, gets 0. Undefined: the key is in doubt. */
 function hashOf(type: KeyType, key: Uint8Array, binary: boolean, isUtf8: boolean): KeyHash | undefined {
+  if (key.length > longestDoubtBytes) {
+    return hashBytes(key);
+  }
   if (type === "text") {
     const isSure = key.at(-1) !== space && (isUtf8 || key.every((byte) => byte < 0x80));
     return isSure ? hashBytes(key) : undefined;
@@ -63,7 +61,11 @@ function hashOf(type: KeyType, key: Uint8Array, binary: boolean, isUtf8: boolean
   );
 }
 
+/** It may be the only part itself. */
 export function joined(parts: readonly Uint8Array[]): Uint8Array {
+  if (parts.length === 1) {
+    return parts[0] as Uint8Array;
+  }
   const all = new Uint8Array(parts.reduce((sum, { length }) => sum + length, 0));
   let at = 0;
   for (const part of parts) {
@@ -84,9 +86,7 @@ export class RowSplitter {
   readonly group: Group;
   readonly #reader: UnitReader;
   readonly #numbers: ReadonlyMap<ShardName, LineNumbers>;
-  /** Its first bytes are the beginning of an incomplete row. */
-  #buffer = new Uint8Array(0);
-  #held = 0;
+  readonly #held = new HeldData();
   #lines: number;
   #rows = 0;
   /** From the first row in doubt on, because each shard gets its rows in the order of the file. */
@@ -132,15 +132,8 @@ export class RowSplitter {
 
   /** The data may be cut anywhere. Neither `bytes` nor the result shares memory with the splitter. */
   push(bytes: Uint8Array): Split {
-    const length = this.#held + bytes.length;
     if (this.#error === undefined) {
-      if (length > this.#buffer.length) {
-        const larger = new Uint8Array(2 * length);
-        larger.set(this.#buffer.subarray(0, this.#held));
-        this.#buffer = larger;
-      }
-      this.#buffer.set(bytes, this.#held);
-      this.#held = length;
+      this.#held.add([bytes]);
     }
     return this.#split(false);
   }
@@ -185,7 +178,7 @@ export class RowSplitter {
   }
 
   #dealInto(parts: Parts, last: boolean): void {
-    const bytes = this.#buffer.subarray(0, this.#held);
+    const { bytes } = this.#held;
     let start = 0;
     while (start < bytes.length) {
       const unit = this.#reader.read(bytes, start, last);
@@ -205,11 +198,8 @@ export class RowSplitter {
       }
       start = unit.end;
     }
-    if (start > 0) {
-      this.#buffer = bytes.slice(start);
-      this.#held = this.#buffer.length;
-    }
-    this.#error = this.#held > longestRowBytes ? { ...tooLong, line: this.#lines + 1 } : undefined;
+    this.#held.drop(start);
+    this.#error = this.#held.isTooLong ? { ...tooLong, line: this.#lines + 1 } : undefined;
   }
 
   #deal(parts: Parts, row: Row, key: Uint8Array | undefined, isUtf8: boolean): void {
