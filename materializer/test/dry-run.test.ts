@@ -197,6 +197,74 @@ test("it knows the refusals of functions, defaults, rules and sequences", async 
   await app.query("drop table cards, own; drop function unrelated");
 });
 
+test("it finds the code of domains, indexes and event triggers", async (t) => {
+  await app.query(`
+    create function known(int) returns bool immutable language plpgsql as 'begin perform from settings; return true; end';
+    create domain checked as int check (known(value)); create domain wrapped as checked; create type pair as (a int, b wrapped[]);
+    create domain filled as int default helper(); create domain plain as int check (value > 0)`);
+  for (const [column, value, wanted, index] of [
+    ["checked", "1", /constraint "checked_check" of domain public.checked on public.fresh/],
+    ["pair", "row(1, array[2])::pair", /of domain public.checked on public.fresh/],
+    ["filled", "", /default of domain public.filled on public.fresh/],
+    ["int", "1", /index .* on public.fresh/, "(k) where known(v)"],
+    ["plain", "1", undefined],
+  ] as const) {
+    await app.query(`create table fresh (k int not null, v ${column}); ${index ? `create index on fresh ${index}` : ""}`);
+    t.match((await dryRun({ fresh: { key: "k" } })).join("\n"), wanted ?? /^$/, column);
+    await app.query("select quorate.shard_table('fresh', 'k')");
+    const insert = value === "" ? "(k) values (2)" : `values (2, ${value})`;
+    t.equal(await outcome(`insert into fresh ${insert}`), wanted ? "QR011" : "ok", "control");
+    await app.query("drop table fresh");
+  }
+  for (const body of ["perform new.k::wrapped", "perform cast(1 as public.checked)", "declare a int; b pair; begin end"]) {
+    await app.query(trigger("probe", "items", body));
+    t.match(await dryRun({ items: { key: "k" } }), [/trigger "probe" .* public.settings/], body);
+    await app.query("drop function probe cascade");
+  }
+  await app.query("drop type pair; drop domain wrapped, checked, filled, plain; drop function known");
+
+  await app.query(`create table rules (k int not null); select quorate.reference_table('rules');
+    create function on_ddl() returns event_trigger language plpgsql as 'begin perform random() from public.rules; end'`);
+  const define = (sql: string) => shards.onEach(`select quorate.unguarded('${sql}')`);
+  await define("create event trigger on_ddl on ddl_command_end execute function public.on_ddl()");
+  t.equal(await outcome("comment on table rules is 'a'"), "ok");
+  t.match(await dryRun({ rules: { to: "s1" } }), [/event trigger "on_ddl" would use public.rules/]);
+  t.match(await dryRun({ rules: { key: "k" } }), [/event trigger "on_ddl" .* sharded table public.rules/]);
+  t.same(await dryRun({ rules: { to: "s1", despite: ["on_ddl"] } }), []);
+  t.same(await dryRun({ items: { key: "k" } }), [], "other tables are free");
+  for (const table of ["settings", "placed"]) {
+    const replace = `create or replace function on_ddl() returns event_trigger language plpgsql as 'begin perform from public.${table}; end'`;
+    t.match(await outcome(replace), /^QR01[12]$/, `control: ${table}`);
+  }
+  await define("drop event trigger on_ddl");
+});
+
+test("it finds a function that updates the key", async (t) => {
+  await app.query('create table carts (k int not null unique, n int); create view cart_view as table carts');
+  const passing = [
+    "update carts set n = k where k = $1",
+    "update carts set n = greatest(1, k), k = k where k = $1",
+    "update carts set n = case when k = 1 then 2 end where k = $1 returning n, k = 1 into a, a",
+    "insert into carts values ($1) on conflict (k) do update set k = excluded.k, n = 1",
+    "update carts set (n) = row(k) where k = $1",
+  ];
+  const failing = [
+    "update carts set k = 2 where k = $1",
+    'update only public.carts c set n = (select 1 from rates), "k" = k + 1 where k = $1',
+    "update carts set (n, k) = (1, 2) where k = $1",
+    "update cart_view set k = 2 where k = $1",
+    "insert into carts values ($1) on conflict (k) do update set k = excluded.k + 1",
+    "merge into carts using rates on k = $1 when matched then update set K = 2",
+    "execute 'update carts set k = 2'",
+  ];
+  for (const body of [...passing, ...failing]) {
+    await app.query(`create or replace function hand_over(cart int, a int) ${code(body, "int")}`);
+    const found = await dryRun({ carts: { key: "k", declare: { hand_over: "cart" } } });
+    t.match(found.join("\n"), failing.includes(body) ? /would update the key "?k"? of public.carts/ : /^$/, body);
+  }
+  await app.query("drop function hand_over; drop table carts cascade");
+});
+
 test("it looks at all code that a new place breaks", async (t) => {
   await app.query(`
     create table bills (k int not null, n int default helper()); create table inbox (k int);

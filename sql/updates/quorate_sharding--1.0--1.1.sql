@@ -838,6 +838,7 @@ DECLARE
 	reads text[] := '{}';
 	queries text[] := '{}';
 	locked text[];
+	target text;
 BEGIN
 	FOR i IN 1..cardinality(words) LOOP
 		word := words[i];
@@ -865,11 +866,19 @@ BEGIN
 				WHEN next = '(' THEN array_to_string(words[i + 2:array_position(words, ')', i) - 1], ' ') END;
 			RETURN NEXT;
 			writes := writes OR act IN ('insert', 'change');
+			target := CASE WHEN act IN ('insert', 'change') THEN word ELSE target END;
 			reads := reads || CASE act WHEN 'read' THEN ARRAY[word] END;
+		END IF;
+
+		-- A column keeps its value if it gets itself, or that of the row in conflict.
+		IF (clauses[depth] = 'set list' AND last IN ('(', ',')) OR (clauses[depth] = 'set' AND last IN ('set', ',') AND next = '='
+			AND NOT (words[i + 2] IN (word, 'excluded.' || word) AND coalesce(words[i + 3], ';') IN (',', ';', ')', 'where', 'from', 'returning'))) THEN
+			RETURN QUERY VALUES ('set', target, word);
 		END IF;
 
 		IF word = '(' THEN
 			clauses[depth + 1] := CASE
+				WHEN clauses[depth] = 'set' AND last IN ('set', ',') THEN 'set list'
 				WHEN last IN ('extract', 'substring', 'trim', 'overlay') THEN 'call'
 				WHEN clauses[depth] = 'from' AND last IN ('from', 'join', ',', '(') THEN 'from' ELSE '' END;
 			depth := depth + 1;
@@ -891,6 +900,8 @@ BEGIN
 				SELECT FROM unnest(array_positions(words[:i], r)) p WHERE locked && (words[p + 1:p + 2] || split_part(r, '.', -1))));
 		ELSIF (word = 'from' AND last <> 'distinct' AND clauses[depth] <> 'call') OR word = 'join' OR (word = 'using' AND writes) THEN
 			clauses[depth] := 'from';
+		ELSIF word = 'set' AND writes THEN
+			clauses[depth] := 'set';
 		ELSIF word IN ('select', 'where', 'group', 'order', 'window', 'limit', 'returning', 'set', 'values', 'into', 'loop') THEN
 			clauses[depth] := '';
 		END IF;
@@ -924,6 +935,9 @@ BEGIN ATOMIC
 	SELECT 'assign', m[1], NULL
 	FROM lines l, regexp_matches(l.bare, $r$ into (?:strict )?(\S+(?: , \S+)*)$r$, 'g') targets, regexp_matches(targets[1], format($r$\mnew\.(%s)$r$, l.id), 'gi') m
 	UNION ALL
+	SELECT 'type', m[1], NULL FROM lines l, regexp_matches(l.bare, replace(
+		$r$(?:: :|\mas|(?:;(?! declare | begin )|\mdeclare) ID(?: constant)?) (ID(?:\.ID)?)(?= )$r$, 'ID', l.id), 'g') m
+	UNION ALL
 	SELECT 'total', m[2], m[1]
 	FROM lines l, regexp_matches(l.bare, format($r$[ .](sum|avg|stddev\w*|variance|var_pop|var_samp) \( (?:%1$s\.)*(%1$s) $r$, l.id), 'g') m;
 END;
@@ -940,7 +954,7 @@ BEGIN ATOMIC
 			array_position(path, quote_ident(u.nspname)), u.oid <> own_schema, u.nspname <> 'public', u.nspname) AS rank
 		FROM quorate.user_schemas u),
 	names AS MATERIALIZED (
-		SELECT n.*, CASE WHEN n.act NOT IN ('call', 'assign', 'total') THEN (
+		SELECT n.*, CASE WHEN n.act NOT IN ('call', 'assign', 'total', 'type') THEN (
 			SELECT c.oid FROM pg_class c JOIN schemas s ON s.oid = c.relnamespace
 			WHERE c.relname = n.name AND s.nspname = coalesce(n.schema, s.nspname)
 				AND (c.relkind IN ('r', 'p', 'f', 'm', 'v') OR (c.relkind = 'S' AND n.act IN ('sequence', 'draw')))
@@ -968,6 +982,11 @@ BEGIN ATOMIC
 	UNION ALL
 	SELECT 'call', NULL, f.oid, NULL FROM callees f
 	UNION ALL
+	SELECT 'call', NULL, t.oid, NULL FROM names n, LATERAL (
+		SELECT y.oid FROM pg_type y JOIN schemas s ON s.oid = y.typnamespace
+		WHERE y.typname = n.name AND s.nspname = coalesce(n.schema, s.nspname) ORDER BY s.rank LIMIT 1) t
+	WHERE n.act = 'type'
+	UNION ALL
 	-- Each copy of a reference table has its own order of rows.
 	SELECT 'varies', NULL, NULL, f.name FROM callees f JOIN pg_aggregate a ON a.aggfnoid = f.oid WHERE a.aggsortop = 0
 	UNION ALL
@@ -994,8 +1013,27 @@ BEGIN ATOMIC
 			quorate.words_of((SELECT substr(c, 13) FROM unnest(p.proconfig) c WHERE starts_with(c, 'search_path='))), p.pronamespace) u
 	WHERE p.oid = function
 	UNION ALL
+	SELECT 'call', NULL, t, NULL FROM pg_proc p, unnest(coalesce(p.proallargtypes, p.proargtypes::oid[]) || p.prorettype) t
+	WHERE p.oid = function AND t >= 16384
+	UNION ALL
 	SELECT 'role', NULL, NULL, NULL FROM pg_proc p
 	WHERE p.oid = function AND (p.prosecdef OR EXISTS (SELECT FROM unnest(p.proconfig) c WHERE starts_with(c, 'role=')));
+END;
+
+CREATE FUNCTION quorate.domain_checks() RETURNS TABLE (type oid, id oid)
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	WITH RECURSIVE parts (whole, part) AS MATERIALIZED (
+		SELECT t.oid, p FROM pg_type t, unnest(ARRAY[t.typbasetype, t.typelem]) p WHERE p >= 16384
+		UNION ALL
+		SELECT c.reltype, a.atttypid FROM pg_class c JOIN pg_attribute a ON a.attrelid = c.oid WHERE c.reltype <> 0 AND a.atttypid >= 16384
+		UNION ALL
+		SELECT w, r.rngsubtype FROM pg_range r, unnest(ARRAY[r.rngtypid, r.rngmultitypid]) w),
+	checks (type, id) AS (
+		SELECT c.contypid, c.oid FROM pg_constraint c WHERE c.contype = 'c' AND c.contypid >= 16384
+		UNION
+		SELECT p.whole, c.id FROM checks c JOIN parts p ON p.part = c.type)
+	SELECT * FROM checks;
 END;
 
 CREATE FUNCTION quorate.stored_expressions() RETURNS TABLE (what text, role text, catalog oid, id oid, owner oid, source text)
@@ -1017,6 +1055,18 @@ BEGIN ATOMIC
 		-- A gateway has home compute those of a reference table.
 		SELECT 'a default on', 'value', a.tableoid, a.oid, a.adrelid, a.adbin, NULL FROM pg_attrdef a
 		WHERE NOT EXISTS (SELECT FROM quorate.tables t WHERE t.relation = a.adrelid AND t.kind = 'reference')
+		UNION ALL
+		SELECT format('constraint "%s" of domain %s on', c.conname, c.contypid::regtype), 'value', c.tableoid, c.oid, a.attrelid, c.conbin, NULL
+		FROM quorate.domain_checks() d JOIN pg_constraint c ON c.oid = d.id JOIN pg_attribute a ON a.atttypid = d.type
+		JOIN pg_class r ON r.oid = a.attrelid AND r.relkind IN ('r', 'p') AND NOT r.relispartition
+		UNION ALL
+		SELECT format('the default of domain %s on', y.oid::regtype), 'value', y.tableoid, y.oid, a.attrelid, y.typdefaultbin, NULL
+		FROM pg_type y JOIN pg_attribute a ON a.atttypid = y.oid AND NOT a.atthasdef
+		JOIN pg_class r ON r.oid = a.attrelid AND r.relkind IN ('r', 'p') AND NOT r.relispartition
+		WHERE y.oid >= 16384 AND y.typdefaultbin IS NOT NULL
+		UNION ALL
+		SELECT format('index %s on', i.indexrelid::regclass), 'value', r.tableoid, r.oid, i.indrelid, i.indexprs, i.indpred
+		FROM pg_index i JOIN pg_class r ON r.oid = i.indexrelid AND NOT r.relispartition WHERE i.indexprs IS NOT NULL OR i.indpred IS NOT NULL
 		UNION ALL
 		SELECT format('the condition of trigger "%s" on', g.tgname), 'value', g.tableoid, g.oid, g.tgrelid, g.tgqual, NULL
 		FROM pg_trigger g WHERE g.tgqual IS NOT NULL AND g.tgparentid = 0 AND g.tgenabled IN ('O', 'A')
@@ -1048,6 +1098,10 @@ BEGIN ATOMIC
 		replace(u.kind, 'view', 'single'), CASE u.kind WHEN 'view' THEN h.home ELSE u.place END, u.key_type, u.key_name
 	FROM attached a JOIN quorate.user_relations u ON u.oid = a.owner, quorate.shard h
 	UNION ALL
+	SELECT format('event trigger "%s"', g.evtname), 'event', g.evtfoid, NULL, NULL, NULL, NULL, 'reference', NULL, NULL, NULL
+	FROM pg_event_trigger g JOIN pg_proc p ON p.oid = g.evtfoid JOIN quorate.user_schemas n ON n.oid = p.pronamespace
+	WHERE g.evtenabled IN ('O', 'A')
+	UNION ALL
 	SELECT format('function %s', p.oid::regprocedure), 'function', p.oid, NULL, NULL, NULL, NULL,
 		CASE WHEN f.function IS NULL THEN 'single' WHEN f.position IS NULL THEN 'reference' ELSE 'sharded' END,
 		CASE WHEN f.function IS NULL THEN h.home END, f.key_type, NULL
@@ -1073,6 +1127,12 @@ BEGIN ATOMIC
 		UNION
 		SELECT e.owner, 'call', NULL, e.expression, NULL FROM entries e WHERE e.role = 'view'
 		UNION
+		-- A type calls what its constraints do.  A table's row has mostly passed them already.
+		SELECT c.type, 'call', NULL, d.refobjid, NULL
+		FROM quorate.domain_checks() c JOIN pg_type y ON y.oid = c.type
+		JOIN pg_depend d ON (d.classid, d.objid, d.refclassid) = ('pg_constraint'::regclass, c.id, 'pg_proc'::regclass)
+		WHERE NOT EXISTS (SELECT FROM pg_class r WHERE r.oid = y.typrelid AND r.relkind <> 'c')
+		UNION
 		SELECT w.ev_class, CASE WHEN d.refclassid = 'pg_proc'::regclass THEN 'call' WHEN v.relkind = 'm' THEN 'read here' END,
 			CASE d.refclassid WHEN 'pg_class'::regclass THEN d.refobjid END, CASE d.refclassid WHEN 'pg_proc'::regclass THEN d.refobjid END, NULL
 		FROM quorate.user_relations v JOIN pg_rewrite w ON w.ev_class = v.oid AND w.ev_type = '1'
@@ -1081,12 +1141,12 @@ BEGIN ATOMIC
 	-- "is_local": it cannot ask other shards.
 	reached (id, act, relation, callee, name, is_local) AS (
 		SELECT e.id, CASE WHEN e.relation IS NULL THEN 'call' ELSE 'read' END COLLATE "C", e.relation, coalesce(e.function, e.expression),
-			NULL::text COLLATE "C", e.role = 'stored'
+			NULL::text COLLATE "C", e.role IN ('stored', 'event')
 		FROM entries e
 		-- A function that only helps others runs where they do.
 		WHERE e.role <> 'function' OR e.is_declared OR e.function NOT IN (SELECT u.callee FROM uses u WHERE u.callee <> u.caller AND u.caller IN (SELECT x.function FROM entries x))
 		UNION
-		SELECT r.id, coalesce(u.act, r.act) COLLATE "C", u.relation, u.callee, u.name COLLATE "C",
+		SELECT r.id, coalesce(u.act, r.act) COLLATE "C", u.relation, u.callee, CASE r.act WHEN 'set' THEN coalesce(u.name, r.name) ELSE u.name END COLLATE "C",
 			r.is_local OR u.caller IN (SELECT x.caller FROM uses x WHERE x.act = 'role')
 		FROM reached r JOIN uses u ON u.caller = coalesce(r.callee, r.relation)
 		WHERE r.act = 'refresh' OR u.caller NOT IN (SELECT c.oid FROM pg_class c WHERE c.relkind = 'm')),
@@ -1109,7 +1169,8 @@ BEGIN ATOMIC
 		SELECT e.what, e.function, r.name, t.oid::regclass AS relation, t.place, CASE
 			WHEN r.act = 'unknown' THEN CASE WHEN e.role = 'trigger' AND e.runs_at IS DISTINCT FROM h.home THEN 'unknown' END
 			WHEN r.act = 'home' THEN CASE WHEN e.runs_at IS DISTINCT FROM h.home AND (e.kind <> 'reference' OR r.name !~ 'advisory') THEN 'home' END
-			WHEN r.act = 'varies' THEN CASE WHEN e.kind = 'reference' THEN 'varies' END
+			WHEN r.act = 'varies' THEN CASE WHEN e.kind = 'reference' AND e.role <> 'event' THEN 'varies' END
+			WHEN r.act = 'set' THEN CASE WHEN keys_at IS NULL AND r.name IN (t.key_name, format('"%s"', t.key_name)) THEN 'set' END
 			-- Gateways refuse it everywhere.  It is this change's obstacle in code that has to do with other shards.
 			WHEN r.act = 'lastval' THEN CASE WHEN (e.kind, e.place) IS DISTINCT FROM ('single', h.home) OR e.id IN (
 				SELECT x.id FROM quorate.shard s, reached x JOIN quorate.tables y ON y.relation = x.relation WHERE y.place IS DISTINCT FROM s.home) THEN 'lastval' END
@@ -1168,6 +1229,7 @@ BEGIN ATOMIC
 		('temporary', 'would make a temporary table or view away from home', 'Give a table ON COMMIT DROP.'),
 		('alone', 'would use %3$s, but runs on all shards', 'Let the application do that in a statement of its own.'),
 		('assign', 'would set the key "%3$s" after the shard of the row is chosen', 'Let the application or a default give the key.'),
+		('set', 'would update the key %3$s of %1$s, but a row cannot move to another shard', 'Let the application delete the row, and insert it with the new key.'),
 		('statement', 'would fire once on each shard that a statement writes, but is not declared',
 			'If it may run for the rows of each shard by themselves, add --declare %L.'),
 		('lock', 'would lock rows of the reference table %1$s away from home', 'Use FOR SHARE, or lock them in a statement of its own.'),
@@ -1479,7 +1541,7 @@ BEGIN
 			'uses_of', 'code_entries', 'code_obstacles', 'replication_obstacles', 'table_obstacles', 'function_named',
 			'set_declarations', 'keys_at', 'new_code_obstacles', 'place_obstacles', 'check_reshard',
 			'take_side', 'reverse_obstacles',
-			'phrases_in', 'uses_in', 'stored_expressions')
+			'phrases_in', 'uses_in', 'stored_expressions', 'domain_checks')
 	LOOP
 		EXECUTE format('REVOKE ALL ON FUNCTION %s FROM %s', r.function, r.grantee);
 	END LOOP;
