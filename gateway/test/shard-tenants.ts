@@ -109,7 +109,11 @@ test("tenants at home and away", async (t) => {
       await expect(`${level}; table plans; ${read("KEY")}; ${computed("KEY")}; table plans`, "ok");
       await expect(`${level}; ${computed("KEY")}; ${read("KEY")}`, "ok");
       await expect(`${level}; table audit; insert into inbox values (KEY)`, "ok");
-      for (const second of [read("NEIGHBOUR"), computed("NEIGHBOUR"), `copy (${read("NEIGHBOUR")}) to stdout`]) {
+      for (const second of [
+        read("NEIGHBOUR"),
+        computed("NEIGHBOUR"),
+        `copy (${read("NEIGHBOUR")}) to stdout`,
+      ]) {
         await expect(`${level}; ${read("KEY")}; ${second}`, "0A000");
       }
       await expect(`${level}; ${read("KEY")}; table audit`, "0A000");
@@ -118,9 +122,15 @@ test("tenants at home and away", async (t) => {
     const all = "select from shops";
     await expect(`${repeatable}; select from shops where id in (KEY, NEIGHBOUR); ${all}`, "ok");
     await expect(`${repeatable}; select from shops, audit where id = KEY; ${all}`, "ok");
-    await expect(`${repeatable}; insert into events values (KEY, 'select'), (NEIGHBOUR, 'select'); ${all}`, "ok");
+    await expect(
+      `${repeatable}; insert into events values (KEY, 'select'), (NEIGHBOUR, 'select'); ${all}`,
+      "ok",
+    );
     await expect(`${repeatable}, read only; ${read("KEY")}; ${read("NEIGHBOUR")}`, "ok");
-    await expect(`${repeatable}; set local quorate.snapshot = always; ${read("KEY")}; ${read("NEIGHBOUR")}`, "ok");
+    await expect(
+      `${repeatable}; set local quorate.snapshot = always; ${read("KEY")}; ${read("NEIGHBOUR")}`,
+      "ok",
+    );
     for (const [at, { key, neighbour }] of [...tenants, ...tenants, ...tenants].entries()) {
       await app.query(`set default_transaction_isolation = '${at < 4 ? "serializable" : "repeatable read"}'`);
       await app.query("begin");

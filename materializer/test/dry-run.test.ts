@@ -209,14 +209,20 @@ test("it finds the code of domains, indexes and event triggers", async (t) => {
     ["int", "1", /index .* on public.fresh/, "(k) where known(v)"],
     ["plain", "1", undefined],
   ] as const) {
-    await app.query(`create table fresh (k int not null, v ${column}); ${index ? `create index on fresh ${index}` : ""}`);
+    await app.query(
+      `create table fresh (k int not null, v ${column}); ${index ? `create index on fresh ${index}` : ""}`,
+    );
     t.match((await dryRun({ fresh: { key: "k" } })).join("\n"), wanted ?? /^$/, column);
     await app.query("select quorate.shard_table('fresh', 'k')");
     const insert = value === "" ? "(k) values (2)" : `values (2, ${value})`;
     t.equal(await outcome(`insert into fresh ${insert}`), wanted ? "QR011" : "ok", "control");
     await app.query("drop table fresh");
   }
-  for (const body of ["perform new.k::wrapped", "perform cast(1 as public.checked)", "declare a int; b pair; begin end"]) {
+  for (const body of [
+    "perform new.k::wrapped",
+    "perform cast(1 as public.checked)",
+    "declare a int; b pair; begin end",
+  ]) {
     await app.query(trigger("probe", "items", body));
     t.match(await dryRun({ items: { key: "k" } }), [/trigger "probe" .* public.settings/], body);
     await app.query("drop function probe cascade");
@@ -240,7 +246,7 @@ test("it finds the code of domains, indexes and event triggers", async (t) => {
 });
 
 test("it finds a function that updates the key", async (t) => {
-  await app.query('create table carts (k int not null unique, n int); create view cart_view as table carts');
+  await app.query("create table carts (k int not null unique, n int); create view cart_view as table carts");
   const passing = [
     "update carts set n = k where k = $1",
     "update carts set n = greatest(1, k), k = k where k = $1",
@@ -260,7 +266,11 @@ test("it finds a function that updates the key", async (t) => {
   for (const body of [...passing, ...failing]) {
     await app.query(`create or replace function hand_over(cart int, a int) ${code(body, "int")}`);
     const found = await dryRun({ carts: { key: "k", declare: { hand_over: "cart" } } });
-    t.match(found.join("\n"), failing.includes(body) ? /would update the key "?k"? of public.carts/ : /^$/, body);
+    t.match(
+      found.join("\n"),
+      failing.includes(body) ? /would update the key "?k"? of public.carts/ : /^$/,
+      body,
+    );
   }
   await app.query("drop function hand_over; drop table carts cascade");
 });

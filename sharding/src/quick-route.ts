@@ -62,7 +62,9 @@ export function quickPlan(plan: ShardPlan, oids: readonly number[] | undefined):
     }
   }
   const [at, other] = shards;
-  return other === undefined ? { at, keys, literal, ...(needsOneKey(plan) && { needsOneKey: true }) } : undefined;
+  return other === undefined
+    ? { at, keys, literal, ...(needsOneKey(plan) && { needsOneKey: true }) }
+    : undefined;
 }
 
 const decoder = new TextDecoder("utf-8", { ignoreBOM: true });

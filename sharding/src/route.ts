@@ -1,7 +1,15 @@
 /** A plan and its parameters give the shards. */
 import { type Hashes, hashesOfParameter, type Parameter } from "./key-values.ts";
 import { type ShardName, shardOf, shardsOf } from "./map.ts";
-import { type Computed, type FixedPlan, type Gather, type KeyInput, needsOneKey, type Reach, type ShardPlan } from "./plans.ts";
+import {
+  type Computed,
+  type FixedPlan,
+  type Gather,
+  type KeyInput,
+  needsOneKey,
+  type Reach,
+  type ShardPlan,
+} from "./plans.ts";
 import { refused } from "./refusals.ts";
 import { keyIn, type SoleKey, withKey } from "./sole-key.ts";
 

@@ -4,7 +4,6 @@
  * on where they lie. The ordinary way gets all other requests, and finishes those that meet an error.
  */
 import type { ShardName } from "@quorate/sharding";
-import { takesKey } from "./one-key.ts";
 import { copyBytes, giveBuffer, takeBuffer } from "@quorate/wire/buffer.ts";
 import { commandComplete, parseCompleteBytes, query, readyForQuery, syncBytes } from "@quorate/wire/build.ts";
 import { txIdle, txOpen } from "@quorate/wire/codec.ts";
@@ -18,6 +17,7 @@ import { Trip, type TripOwner } from "./express-trip.ts";
 import type { Leg } from "./leg.ts";
 import type { Guards } from "./legs.ts";
 import { bindComplete, cancelled, type Failure, noData } from "./messages.ts";
+import { takesKey } from "./one-key.ts";
 import type { Shortcuts } from "./shortcuts.ts";
 import type { Scope } from "./statements.ts";
 import type { Entry, Transaction } from "./transaction.ts";

@@ -118,7 +118,11 @@ async function dealAside(reply: Reply, routed: Routed): Promise<Dealt> {
   const about = aboutOf(statement, scope, values && binding?.values, values?.parameters);
   const { pieces, order, key } = await askPlanner("deal", { ...about, keys });
   return {
-    deal: { order, key, pieces: pieces.map(({ shard, text, rows }) => ({ shard, text, rows, parameters: [] })) },
+    deal: {
+      order,
+      key,
+      pieces: pieces.map(({ shard, text, rows }) => ({ shard, text, rows, parameters: [] })),
+    },
     insteads: pieces.map((each) => ({
       text: each.text,
       types: Buffer.from(each.types),

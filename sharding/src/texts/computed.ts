@@ -278,7 +278,9 @@ export class ComputedInsert {
     }
     const key = cells.find(({ name }) => this.#keyType(name) !== undefined);
     return [...new Set(key?.kind === "computed" ? key.values : [])]
-      .flatMap((value) => (value === null ? [] : keyIn(table.group, hashOfText(table.group.type, value) ?? 0)))
+      .flatMap((value) =>
+        value === null ? [] : keyIn(table.group, hashOfText(table.group.type, value) ?? 0),
+      )
       .reduce(withKey, undefined);
   }
 
