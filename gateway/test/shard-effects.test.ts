@@ -94,7 +94,7 @@ test("effects over shards", async (t) => {
       "select from plain join r using (id) for update",
       "select take(1)",
       "declare c cursor for select from r order by id for update; fetch c",
-      `set transaction isolation level serializable; ${plain}; select from t where id = 1`,
+      `set transaction isolation level serializable; ${plain}; select from plain`,
     ]) {
       await a.query("begin");
       await a.query(text);

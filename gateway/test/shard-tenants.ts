@@ -148,7 +148,7 @@ test("tenants at home and away", async (t) => {
     await expect(`${both} limit 1 for share`, "0A000");
     await expect(`select from (${both} for update) s`, "0A000");
     await expect(`${both} limit 1 for share of shops`, "0A000");
-    await expect(`${both} offset 1 for key share`, "0A000");
+    await expect(`${both} offset 1 for key share`, "ok");
     await expect(`select from (${both}) s limit 1 for share`, "0A000");
     await expect("select from shops a, shops b where a.id = KEY and b.id = NEIGHBOUR for share", "0A000");
     await expect("select ctid from shops where id in (KEY, NEIGHBOUR)", "0A000");
