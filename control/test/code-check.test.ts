@@ -1,7 +1,7 @@
 import { messageOf } from "@quorate/common";
 import { startRawShards } from "@quorate/lab/servers/shards.ts";
 import { test } from "tap";
-import { tellOfUncheckedCode } from "@quorate/control/workflows/code-check.ts";
+import { tellOfUncheckedCode } from "../src/workflows/code-check.ts";
 
 test("a dry run fails if the extension leaves stored code unchecked", async (t) => {
   const { servers } = await startRawShards(t, 1, []);
