@@ -1,6 +1,9 @@
 /** A switch must not undo what was changed beside the streams, and must accept what was changed on both sides. */
+import type { Step } from "@quorate/sharding/workflow.ts";
 import tap, { test } from "tap";
 import { longTest, rowsOf, startImports } from "./lib/imports.ts";
+import { sessionOf } from "./lib/shop.ts";
+import { ownServer } from "./lib/workbench.ts";
 
 const { old, leader, importing } = await startImports(tap);
 
@@ -46,6 +49,28 @@ test("every kind of definition is compared", async (t) => {
   await t.resolves(order("switch"), "also with the record of an earlier release");
   t.same(await rowsOf(here, "(select fee(100), (table v))"), ["(3.00,302)"]);
   t.same(await leader.sql("select datname from pg_database where datname ~ '^quorate_import'"), []);
+});
+
+test("what only our side has got or lost during the copy is a difference", async (t) => {
+  const schema = `create table t (k int primary key, n int default 1, state varchar(5) check (state in ('a', 'b')));
+    grant select on t to web`;
+  const beforeStep = async ({ kind }: Step): Promise<void> => {
+    if (kind === "index") {
+      const early = await sessionOf(await ownServer(leader, "early").address());
+      await early.query(
+        "alter table t alter n drop default; revoke all on t from web; create index i on t (n)",
+      );
+      await early.end();
+    }
+  };
+  const { here, order } = await importing(t, "early", schema, { beforeStep });
+  await t.rejects(
+    order("switch"),
+    /: column public.t.n differs, index public.i is only on the new side, rights on public.t differs\. Make/,
+  );
+  await here.query("alter table t alter n set default 1; grant select on t to web; drop index i");
+  await order("compare");
+  await t.resolves(order("switch"), "other words are no difference");
 });
 
 test("settings and roles are compared", async (t) => {

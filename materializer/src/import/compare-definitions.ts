@@ -11,7 +11,13 @@ import { changedAccounts, hashesOf, readAccounts } from "./account-changes.ts";
 import { localeSql } from "./accounts.ts";
 import { buildSql, readBuilderRights } from "./builder.ts";
 import { listed } from "./catalog.ts";
-import { type BothDefinitions, type Definitions, describe, differences } from "./definitions.ts";
+import {
+  type BothDefinitions,
+  type Definitions,
+  describe,
+  differences,
+  lostByRestore,
+} from "./definitions.ts";
 import { Dump } from "./dump.ts";
 import { readDatabaseRights, readLocale } from "./facts.ts";
 import { readAgreed, rememberAgreed } from "./record.ts";
@@ -84,9 +90,10 @@ export async function checkDefinitions(it: Import, sessions: Sessions, turn: Tur
     });
   if (left.length > 0) {
     const wanted = await restate("old", old);
+    const lost = lostByRestore(left, now, wanted);
     left = left.filter((name) => wanted[name] !== now.new[name]);
     const has = left.length === 0 ? {} : await restate("new", ours);
-    left = left.filter((name) => wanted[name] !== has[name]);
+    left = [...lost, ...left.filter((name) => wanted[name] !== has[name])];
   }
   if (left.length > 0) {
     throw refusal("definitions", left, now);

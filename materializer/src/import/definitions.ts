@@ -106,7 +106,7 @@ export type Differences = {
   readonly possible: readonly string[];
 };
 
-/** `agreed`: both sides when they last were known to agree. Undefined: an earlier release has begun the import. */
+/** `agreed`: both sides when they last were known to agree. Undefined: they never were. */
 export function differences(agreed: BothDefinitions | undefined, now: BothDefinitions): Differences {
   const changes = (name: string): number =>
     Number(now.old[name] !== agreed?.old[name]) + Number(now.new[name] !== agreed?.new[name]);
@@ -117,6 +117,17 @@ export function differences(agreed: BothDefinitions | undefined, now: BothDefini
     agreed !== undefined && agreed.old[name] === agreed.new[name] && changes(name) === 1;
   return { certain: names.filter(isCertain), possible: names.filter((name) => !isCertain(name)) };
 }
+
+/**
+ * Those of `names` that our side lacks, and that a trial restore of the old side has lost, too. A restore changes words,
+ * but drops no object. Only rights may become the usual ones, which are in no dump.
+ */
+export const lostByRestore = (
+  names: readonly string[],
+  now: BothDefinitions,
+  restored: Definitions,
+): string[] =>
+  names.filter((name) => !(name in now.new || name in restored || /^(rights on|default acl) /.test(name)));
 
 /** The usual rights and settings are in no dump. */
 export function describe(name: string, now: BothDefinitions): string {

@@ -13,7 +13,7 @@ import { hasAccounts } from "./accounts.ts";
 import { checkAgreement, checkBehindGate, checkCatalogs, checkReadiness } from "./agreement.ts";
 import { hasDatabase, hasSchema } from "./catalog.ts";
 import { cancel, complete } from "./clean-up.ts";
-import { Dump, keyTitle } from "./dump.ts";
+import { keyTitle } from "./dump.ts";
 import { readLineage } from "./facts.ts";
 import { forceSwitch } from "./force.ts";
 import { awaitGateways, Hold } from "./hold.ts";
@@ -174,7 +174,7 @@ class ImportMover implements Mover {
     await this.#on("new", turn, (here) => runSteps(it, here, { isBeforeCopy: false, between }, turn));
     await this.#on("new", turn, async (here) => {
       const record = await readRecord(it, here, "new_definitions", "lineage");
-      const new_definitions = record.new_definitions ?? (await this.#readNewSide(here, turn));
+      const new_definitions = record.new_definitions ?? (await this.#readNewSide(here));
       // A comparison follows, so a failover until now does no harm.
       const lineage = {
         ...(await readLineage(it.old.server, turn.signal)),
@@ -187,12 +187,10 @@ class ImportMover implements Mover {
     });
   }
 
-  async #readNewSide(here: pg.Client, turn: Turn): Promise<ImportRecord["new_definitions"]> {
-    const it = this.#it;
-    await using dump = await Dump.of(it, it.new.server, here, turn.signal);
+  /** Without the schema: only a comparison can tell that it agrees with the old server's. */
+  async #readNewSide(here: pg.Client): Promise<ImportRecord["new_definitions"]> {
     return {
-      schema: await dump.definitions(),
-      accounts: hashesOf(await readAccounts(it, "new", here)),
+      accounts: hashesOf(await readAccounts(this.#it, "new", here)),
       refreshes: await readRefreshes(here),
     };
   }

@@ -40,11 +40,7 @@ async function readSchemaSql(it: Import, here: pg.Client, signal: AbortSignal): 
       serving: { side: "old", since: 0 },
       tables: await copiedTables(session),
       lineage,
-      old_definitions: {
-        schema: await dump.definitions(),
-        accounts,
-        refreshes: await readRefreshes(session),
-      },
+      old_definitions: { accounts, refreshes: await readRefreshes(session) },
       new_definitions: null,
     } as const;
     const rights = await readBuilderRights(it, session, here);

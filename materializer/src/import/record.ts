@@ -10,7 +10,7 @@ import type { SchemaStep } from "./dump.ts";
 import type { Lineage } from "./facts.ts";
 import type { Import } from "./sides.ts";
 
-/** A side when both last agreed. An import that an earlier release has begun lacks the parts. */
+/** A side when both last agreed. `schema` comes with the first comparison. An import of an earlier release lacks all parts. */
 type Agreed = {
   readonly schema?: Definitions;
   readonly accounts?: Definitions;
