@@ -3,6 +3,7 @@ import { codeOf, poll } from "@quorate/common";
 import type pg from "pg";
 import tap, { test } from "tap";
 import { longTest, rowsOf, startImports } from "./lib/imports.ts";
+import { importerPassword } from "./lib/shop.ts";
 
 const { old, importing } = await startImports(tap);
 
@@ -17,7 +18,7 @@ const until = (side: pg.Client, relation: string, row: string): Promise<unknown>
     what: `${relation} = ${row}`,
     timeoutMs: 60_000,
   });
-const lastLabel = "(select last_value from label_no)";
+const lastLabel = "(select last_value - (not is_called)::int from label_no)";
 const setReachable = (name: string, is: boolean): Promise<string> =>
   old.sql(`alter database ${name} allow_connections ${is};
     select pg_terminate_backend(pid) from pg_stat_activity where usename = 'importer' and not ${is}`);
@@ -36,6 +37,21 @@ longTest(
     t.same(await rowsOf(there, "nextval('unused')"), ["1"]);
   },
 );
+
+longTest("an old server that refuses our login isn't lost", async (t) => {
+  const { there, here, bench } = await importing(t, "refusing", schema);
+  const force = () => bench.order("refusing", "switch", { force: true });
+  for (const [change, why] of [
+    ["password 'another'", /isn't lost.*password authentication failed/],
+    [`password $$${importerPassword}$$ connection limit 0`, /isn't lost.*too many connections/],
+  ] as const) {
+    await old.sql(`alter role importer ${change}`);
+    await t.rejects(force(), why);
+  }
+  await old.sql("alter role importer connection limit -1");
+  await t.resolves(next(there));
+  await t.rejects(next(here), { code: "QR020" });
+});
 
 test("a forced switch serves without the old server, which is closed when it comes back", async (t) => {
   const { there, here, bench, own } = await importing(

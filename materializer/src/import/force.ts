@@ -1,5 +1,5 @@
 /** A switch without the old server, which is dead or hangs. What it hasn't sent is lost, and so is the way back. */
-import { messageOf } from "@quorate/common";
+import { codeOf, messageOf } from "@quorate/common";
 import type pg from "pg";
 import type { Forced, Turn } from "../mover.ts";
 import { withSession } from "../server.ts";
@@ -15,8 +15,30 @@ import type { Import } from "./sides.ts";
 
 const mostAnswerMs = 10_000;
 
+const unreachable =
+  /^E(CONNREFUSED|CONNRESET|CONNABORTED|PIPE|TIMEDOUT|(HOST|NET)(UNREACH|DOWN)|NOTFOUND|AI_AGAIN)$/;
+/** It starts or stops, is a standby, its disk is full or broken, or the database is gone or admits nobody. */
+const servesNobody = /^(57P0[1-4]|25006|53100|58...|XX...|3D000|55000)$/;
+/** These errors of pg have no code. */
+const hungUp = /^(Connection terminated|timeout expired)/;
+
+/** After any other error, such as a refused password or certificate, the application may well go on writing there. */
+function showsLoss(error: unknown): boolean {
+  const code = codeOf(error) ?? "";
+  return (
+    error instanceof Error &&
+    (unreachable.test(code) ||
+      servesNobody.test(code) ||
+      hungUp.test(error.message) ||
+      showsLoss(error.cause))
+  );
+}
+
+/** `isLost`: nobody else can commit there either, as far as we can tell. */
+type Absence = { readonly why: string; readonly isLost: boolean };
+
 /** Undefined: it commits. A server whose disk or synchronous standby hangs still answers reads. */
-export async function whyOldIsAway(it: Import, turn: Turn): Promise<string | undefined> {
+export async function whyOldIsAway(it: Import, turn: Turn): Promise<Absence | undefined> {
   const late = AbortSignal.timeout(mostAnswerMs);
   try {
     await withSession(it.old.server, AbortSignal.any([turn.signal, late]), mark);
@@ -24,8 +46,8 @@ export async function whyOldIsAway(it: Import, turn: Turn): Promise<string | und
   } catch (error) {
     turn.signal.throwIfAborted();
     return late.aborted
-      ? `${it.old.server.name} hasn't answered in ${mostAnswerMs / 1000} s`
-      : messageOf(error);
+      ? { why: `${it.old.server.name} hasn't answered in ${mostAnswerMs / 1000} s`, isLost: true }
+      : { why: messageOf(error), isLost: showsLoss(error) };
   }
 }
 
@@ -42,9 +64,16 @@ async function positionOfWholeCopy(it: Import, here: pg.Client, turn: Turn): Pro
 
 export async function forceSwitch(it: Import, turn: Turn): Promise<Forced> {
   turn.doing(`asking whether ${it.old.server.name} answers`);
-  const why = await whyOldIsAway(it, turn);
-  if (why === undefined) {
+  const absence = await whyOldIsAway(it, turn);
+  if (absence === undefined) {
     return { kind: "needless" };
+  }
+  const { why, isLost } = absence;
+  if (!isLost) {
+    const text =
+      `the old server isn't lost, and would go on taking writes: ${why}. ` +
+      'Mend that (a new password needs "quorate workflow password"), or stop the old server';
+    return { kind: "refused", text };
   }
   return withSession(it.new.server, turn.signal, async (here): Promise<Forced> => {
     const position = await positionOfWholeCopy(it, here, turn);
