@@ -87,6 +87,23 @@ test("settings and roles are compared", async (t) => {
   await t.resolves(order("switch"), "the copy may have settings of its own");
 });
 
+longTest("a refresh right before the pause stops the switch, and the next one repeats it", async (t) => {
+  const schema = "create table t (k int primary key); create materialized view m as select count(*) from t";
+  const late = [
+    "insert into t values (1); refresh materialized view m",
+    "insert into t values (2); commit; begin; refresh materialized view m",
+  ];
+  const beforeStep = async ({ kind }: Step): Promise<void> => {
+    await (kind === "fence" && there.query(late.shift() ?? ""));
+  };
+  const { there, here, order } = await importing(t, "refreshed", schema, { beforeStep });
+  await t.rejects(order("switch"), /refreshed during the switch: public.m\./);
+  await t.rejects(order("switch"), /refreshed during the switch: public.m\./, "also before it commits");
+  await there.query("commit");
+  await order("switch");
+  t.same(await rowsOf(here, "m"), ["(2)"]);
+});
+
 longTest("rows that no stream carries come along, or stop the switch", async (t) => {
   const schema = `create table t (k int primary key); create materialized view z as select count(*) from t;
     create materialized view a as table z; create materialized view unused as table t;

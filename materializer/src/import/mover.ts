@@ -24,7 +24,13 @@ import { closingSql, openedSql, routeSql } from "./route.ts";
 import { SequenceFollower, sequenceValuesSql } from "./sequences.ts";
 import { type Import, type ImportSurroundings, importOf, type Sessions } from "./sides.ts";
 import { readColumnsStamp } from "./stamps.ts";
-import { checkUnstreamed, copyUnlogged, readRefreshes, repeatRefreshes } from "./unstreamed.ts";
+import {
+  checkRefreshes,
+  checkUnstreamed,
+  copyUnlogged,
+  readRefreshes,
+  repeatRefreshes,
+} from "./unstreamed.ts";
 
 /** While indexes are made, the old server keeps WAL for us. */
 const catchUpEveryMs = 5_000;
@@ -273,6 +279,7 @@ class ImportMover implements Mover {
   async #decide(sessions: Sessions, from: Side, options: SwitchOptions, turn: Turn): Promise<void> {
     const it = this.#it;
     const to = otherSide(from);
+    await (options.uncompared === true || checkRefreshes(it, sessions, from));
     await checkBehindGate(it, sessions, { from, agreed: this.#agreed }, turn);
     await copyUnlogged(it, sessions, { from, uncompared: options.uncompared === true }, turn);
     await it[to].gate.inTurn(sessions[to], turn, await sequenceValuesSql(it[from].server, sessions[from]));

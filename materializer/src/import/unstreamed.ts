@@ -7,7 +7,7 @@ import { useOwnSettings } from "../own-settings.ts";
 import { scoped, withSession } from "../server.ts";
 import { actAs } from "../stream/tables.ts";
 import { Writer } from "../stream/writer.ts";
-import { column, listed, relations } from "./catalog.ts";
+import { column, listed, namesWhere, relations } from "./catalog.ts";
 import type { Definitions } from "./definitions.ts";
 import { extensionTables } from "./facts.ts";
 import { patienceMs } from "./locks.ts";
@@ -35,6 +35,16 @@ const marksOf = (views: readonly View[]): Definitions =>
 export const readRefreshes = async (session: pg.Client): Promise<Definitions> =>
   marksOf(await readViews(session));
 
+async function refreshedAmong(
+  it: Import,
+  here: pg.Client,
+  from: Side,
+  views: readonly View[],
+): Promise<View[]> {
+  const agreed = await readAgreed(it, here, "refreshes");
+  return views.filter(({ name, mark }) => agreed?.[from][name] !== mark);
+}
+
 /** Before the pause. What the serving side has refreshed is computed again on the other one. */
 export async function repeatRefreshes(
   it: Import,
@@ -45,8 +55,7 @@ export async function repeatRefreshes(
 ): Promise<void> {
   const to = otherSide(from);
   const views = await readViews(sessions[from]);
-  const agreed = await readAgreed(it, sessions.new, "refreshes");
-  const refreshed = views.filter(({ name, mark }) => agreed?.[from][name] !== mark);
+  const refreshed = await refreshedAmong(it, sessions.new, from, views);
   if (refreshed.length === 0) {
     return;
   }
@@ -70,6 +79,25 @@ export async function repeatRefreshes(
     "refreshes",
     from === "old" ? { old: serving, new: other } : { old: other, new: serving },
   );
+}
+
+/** About `c` of `relations`. A refresh shows only by its lock until it commits. */
+const isBeingRefreshed = `relkind = 'm' and c.oid in (select relation from pg_locks
+  where granted and mode in ('ExclusiveLock', 'AccessExclusiveLock')
+    and database = (select oid from pg_database where datname = current_database()))`;
+
+/** Behind the closed gate, which stops no refresh. To repeat one might take longer than the pause may. */
+export async function checkRefreshes(it: Import, sessions: Sessions, from: Side): Promise<void> {
+  const running = await namesWhere(sessions[from], isBeingRefreshed);
+  const done = await refreshedAmong(it, sessions.new, from, await readViews(sessions[from]));
+  const names = [...new Set([...running, ...done.map(({ name }) => name)])];
+  if (names.length > 0) {
+    throw materializerErrors.error(
+      "sides_disagree",
+      `these materialized views were refreshed during the switch: ${listed(names)}. ` +
+        "Pause what refreshes them, and try again",
+    );
+  }
 }
 
 type Unlogged = {
