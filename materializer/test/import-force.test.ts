@@ -38,6 +38,52 @@ longTest(
   },
 );
 
+longTest(
+  "nextval() on the closed old server is noticed, and its values aren't given out again",
+  async (t) => {
+    const more = `create sequence ring maxvalue 2 cycle; create sequence spent maxvalue 2; create sequence idle;
+    select setval('ring', 2), nextval('idle')`;
+    let isDeciding = false;
+    const { there, here, bench, order } = await importing(t, "drawn", `${schema}; ${more}`, {
+      // As after a switch from PostgreSQL 17, which can't read an unused sequence without calling it.
+      beforeStep: async ({ kind }) => {
+        if (kind === "settle" && isDeciding) {
+          await here.query("select setval('idle', 1, false)");
+        }
+        isDeciding = kind === "decide";
+      },
+    });
+    const drawBoth = async (label: number): Promise<void> => {
+      await next(here);
+      await until(there, lastLabel, `(${label})`);
+    };
+    await order("switch");
+    await here.query("select nextval('ring'), nextval('spent') from generate_series(1, 2)");
+    await drawBoth(101);
+    t.equal((await order("compare"))["comparison"].obstacle, undefined, "control");
+    t.same(await rowsOf(there, "(select is_called from idle)"), ["(f)"], "no failover can move it");
+
+    await there.query(
+      "select nextval('invoice_no'); select nextval('down'), nextval('unused') from generate_series(1, 5)",
+    );
+    await drawBoth(102);
+    bench.restart();
+    await drawBoth(103);
+    await t.rejects(order("reverse"), /since the switch: public.down, public.invoice_no, public.unused\. /);
+    await bench.order("drawn", "reverse", { uncompared: true, mostPauseMs: 60_000 });
+    t.same(await next(there), ["(104,104,L104,-107)"]);
+    t.same(await rowsOf(there, "(select nextval('unused') a, nextval('ring'))"), ["(6,1)"]);
+
+    await order("switch");
+    await there.query("select nextval('label_no')");
+    t.match((await bench.order("drawn", "complete"))["notes"], [
+      /since the switch: public.label_no\. /,
+      /closed/,
+    ]);
+    t.same(await rowsOf(there, "nextval('label_no')"), ["106"]);
+  },
+);
+
 longTest("an old server that refuses our login isn't lost", async (t) => {
   const { there, here, bench } = await importing(t, "refusing", schema);
   const force = () => bench.order("refusing", "switch", { force: true });

@@ -8,10 +8,11 @@ import { connect, scoped, withSession } from "../server.ts";
 import { sqlName } from "../stream/plan.ts";
 import { dropRoles, forgetAccounts, hasAccounts, madeDatabase } from "./accounts.ts";
 import { column, copiedTables, hasDatabase, hasSchema, isCopied, listed, namesWhere } from "./catalog.ts";
+import { atSwitchView, type Drawn, describeDrawn, readDrawn } from "./drawn.ts";
 import { whyOldIsAway } from "./force.ts";
 import { readRecord } from "./record.ts";
 import { endRouteSql, hasRoute } from "./route.ts";
-import { catchUpSequences, sequencesOf, sequenceValuesSql } from "./sequences.ts";
+import { catchUpSequences, readSequences, sequencesOf, setSequencesSql } from "./sequences.ts";
 import type { Import, Sessions } from "./sides.ts";
 
 /** The database is then as if it had never been part of an import. */
@@ -24,10 +25,15 @@ async function release(it: Import, side: Side, session: pg.Client, turn: Turn): 
 }
 
 /** The old server has got our rows, so whoever opens it needs our sequences. A refusal doesn't stop the completion. */
-async function returnSequences(it: Import, sessions: Sessions, turn: Turn): Promise<string[]> {
-  const sql = await sequenceValuesSql(it.new.server, sessions.new, new Set(await sequencesOf(sessions.old)));
+async function returnSequences(
+  it: Import,
+  sessions: Sessions,
+  drawn: readonly Drawn[],
+  turn: Turn,
+): Promise<string[]> {
+  const values = await readSequences(it.new.server, sessions.new, new Set(await sequencesOf(sessions.old)));
   try {
-    await it.old.gate.inTurn(sessions.old, turn, sql);
+    await it.old.gate.inTurn(sessions.old, turn, setSequencesSql(values, drawn));
     return [];
   } catch (error) {
     if (!/^(22|42)/.test(codeOf(error) ?? "")) {
@@ -48,7 +54,11 @@ async function leaveClosed(it: Import, sessions: Sessions, turn: Turn): Promise<
     0
   ) {
     await gate.close(there, turn);
-    notes.push(...(it.wish.oneWay ? [] : await returnSequences(it, sessions, turn)));
+    const drawn = await readDrawn(it, there);
+    notes.push(...(drawn.length > 0 ? [`${describeDrawn(it, drawn)}.`] : []));
+    // The exact values would look as if they had been drawn.
+    await there.query(`drop view if exists ${atSwitchView(it)}`);
+    notes.push(...(it.wish.oneWay ? [] : await returnSequences(it, sessions, drawn, turn)));
   }
   await there.query(
     `drop publication if exists ${it.schema}; drop table if exists ${it.schema}.ledger; ${gate.freezeSql()}`,

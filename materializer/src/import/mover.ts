@@ -21,7 +21,7 @@ import { prepare } from "./prepare.ts";
 import { publish } from "./publication.ts";
 import { changeRecordSql, type ImportRecord, readRecord, runSteps } from "./record.ts";
 import { closingSql, openedSql, routeSql } from "./route.ts";
-import { SequenceFollower, sequenceValuesSql } from "./sequences.ts";
+import { checkUndrawn, handOverSequences, SequenceFollower } from "./sequences.ts";
 import { type Import, type ImportSurroundings, importOf, type Sessions } from "./sides.ts";
 import { readColumnsStamp } from "./stamps.ts";
 import {
@@ -217,6 +217,7 @@ class ImportMover implements Mover {
       this.#on("old", turn, async (there) => {
         await checkReadiness(this.#it, { old: there, new: here }, from, turn);
         await checkUnstreamed(this.#it, { old: there, new: here }, from);
+        await (from === "new" && checkUndrawn(this.#it, there));
       }),
     ).then(
       () => undefined,
@@ -280,9 +281,10 @@ class ImportMover implements Mover {
     const it = this.#it;
     const to = otherSide(from);
     await (options.uncompared === true || checkRefreshes(it, sessions, from));
+    await (options.uncompared === true || from === "old" || checkUndrawn(it, sessions.old));
     await checkBehindGate(it, sessions, { from, agreed: this.#agreed }, turn);
     await copyUnlogged(it, sessions, { from, uncompared: options.uncompared === true }, turn);
-    await it[to].gate.inTurn(sessions[to], turn, await sequenceValuesSql(it[from].server, sessions[from]));
+    await handOverSequences(it, sessions, from, turn);
     await it.new.gate.inTurn(
       sessions.new,
       turn,

@@ -3,10 +3,21 @@ import { codeOf, sleep } from "@quorate/common";
 import { raiseSequences } from "@quorate/config/raise-sequences.ts";
 import { otherSide, type Side } from "@quorate/sharding/workflow.ts";
 import pg from "pg";
+import { materializerErrors } from "../error-codes.ts";
 import type { Turn } from "../mover.ts";
 import { connect, majorOf, type Server, scoped } from "../server.ts";
 import { column, listed, namesWhere, relations } from "./catalog.ts";
-import type { Import } from "./sides.ts";
+import {
+  type AtSwitch,
+  type Drawn,
+  describeDrawn,
+  followClosedSql,
+  hasAtSwitch,
+  noteAtSwitchSql,
+  readDrawn,
+  uncallSql,
+} from "./drawn.ts";
+import type { Import, Sessions } from "./sides.ts";
 
 const followEveryMs = 1_000;
 /** Otherwise a server that hangs would look like one that has no changes. */
@@ -18,7 +29,8 @@ const passingErrors = /^(55P03|40P01|42P01|XX000)$/;
 /** For what a sequence may have given out since it was last read. */
 const skippedValues = 10_000;
 
-type Value = { readonly name: string; readonly last_value: string; readonly is_called: boolean };
+/** `value`: what pg_sequence_last_value() says afterwards. */
+type Value = AtSwitch & { readonly last_value: string; readonly is_called: boolean };
 
 type LastValue = { readonly oid: string; readonly name: string; readonly value: string | null };
 
@@ -35,19 +47,29 @@ function readSql(name: string, ourMajor: number | undefined): string {
     ourMajor === 17
       ? `(select coalesce(v, nextval(${literal})) as last_value, v is not null as is_called from pg_sequence_last_value(${literal}) v)`
       : `pg_get_sequence_data(${literal})`;
-  return `select ${literal} as name, last_value, is_called from ${ourMajor === undefined ? name : ours}`;
+  const value = ourMajor === 17 ? "last_value" : "case when is_called then last_value end";
+  return `select ${literal} as name, last_value, is_called, ${value} as value from ${ourMajor === undefined ? name : ours}`;
 }
 
-/** SQL that gives the other side's sequences the values that they have on this server. `among`: only these. */
-export async function sequenceValuesSql(
+/** `among`: only these. */
+export async function readSequences(
   server: Server,
   session: pg.Client,
   among?: ReadonlySet<string>,
-): Promise<string> {
+): Promise<Value[]> {
   const names = (await sequencesOf(session)).filter((name) => among?.has(name) ?? true);
   const ourMajor = server.isOurs ? await majorOf(session) : undefined;
   const reads = names.map((name) => readSql(name, ourMajor));
-  const values = [await session.query<Value>(reads.join(";"))].flat().flatMap(({ rows }) => rows);
+  return [await session.query<Value>(reads.join(";"))].flat().flatMap(({ rows }) => rows);
+}
+
+/** Gives the other side's sequences these values, unless it has `drawn` further. */
+export function setSequencesSql(all: readonly Value[], drawn: readonly Drawn[]): string {
+  const byName = new Map(drawn.map((each) => [each.name, each]));
+  const values = all.filter(({ name, last_value }) => {
+    const own = byName.get(name);
+    return own === undefined || (BigInt(last_value) - BigInt(own.value)) * BigInt(own.increment) > 0n;
+  });
   return `select count(setval(name::regclass, last_value, is_called))
     from json_to_recordset(${pg.escapeLiteral(JSON.stringify(values))}) as (name text, last_value bigint, is_called boolean)`;
 }
@@ -59,10 +81,13 @@ const lastValuesSql = `select oid::text, name, pg_sequence_last_value(oid)::text
   order by oid limit ${mostInStatement}) c order by c.oid`;
 
 /** Whatever doesn't fit is a changed definition, and stops a switch. */
-const followSql = (values: ReadonlyMap<string, string>): string =>
-  `set local lock_timeout = 100; select count(setval(seqrelid, value::bigint))
-   from json_each_text(${pg.escapeLiteral(JSON.stringify(Object.fromEntries(values)))})
-   join pg_sequence on seqrelid = to_regclass(key) where value::bigint between seqmin and seqmax`;
+function followSql(it: Import, changed: ReadonlyMap<string, string>, noticesDraws: boolean): string {
+  const values = `(select key as name, value::bigint
+    from json_each_text(${pg.escapeLiteral(JSON.stringify(Object.fromEntries(changed)))}))`;
+  const plain = `select count(setval(seqrelid, value)) from ${values} v
+    join pg_sequence on seqrelid = to_regclass(name) where value between seqmin and seqmax`;
+  return noticesDraws ? followClosedSql(it, values) : plain;
+}
 
 /** Gives the closed side the values of the serving one, for one turn. */
 export class SequenceFollower {
@@ -71,6 +96,7 @@ export class SequenceFollower {
   readonly #turn: Turn;
   readonly #written = new Map<string, string>();
   #target: pg.Client | undefined;
+  #noticesDraws: boolean | undefined;
   #writing: Promise<unknown> = Promise.resolve();
   #isStopped = false;
 
@@ -101,7 +127,7 @@ export class SequenceFollower {
   }
 
   async #round(source: pg.Client, signal: AbortSignal): Promise<void> {
-    const { server, gate } = this.#it[otherSide(this.#from)];
+    this.#noticesDraws ??= this.#from === "new" && (await this.#beginToNotice(signal));
     for (let after: string | undefined = "0"; after !== undefined; ) {
       const rows: LastValue[] = await this.#read(source, after);
       after = rows[mostInStatement - 1]?.oid;
@@ -110,17 +136,27 @@ export class SequenceFollower {
           value === null || value === this.#written.get(name) ? [] : [[name, value]],
         ),
       );
-      if (changed.size === 0) {
-        continue;
+      if (changed.size > 0) {
+        await this.#write(followSql(this.#it, changed, this.#noticesDraws), signal);
+        changed.forEach((value, name) => void this.#written.set(name, value));
       }
-      this.#target ??= await connect(server, signal);
-      if (this.#isStopped) {
-        return;
-      }
-      const write = gate.inTurn(this.#target, this.#turn, followSql(changed));
+    }
+  }
+
+  async #beginToNotice(signal: AbortSignal): Promise<boolean> {
+    this.#target ??= await connect(this.#it.old.server, signal);
+    const isNoted = await hasAtSwitch(this.#it, this.#target);
+    await (isNoted && this.#write(uncallSql(this.#it), signal));
+    return isNoted;
+  }
+
+  async #write(sql: string, signal: AbortSignal): Promise<void> {
+    const { server, gate } = this.#it[otherSide(this.#from)];
+    this.#target ??= await connect(server, signal);
+    if (!this.#isStopped) {
+      const write = gate.inTurn(this.#target, this.#turn, `set local lock_timeout = 100; ${sql}`);
       this.#writing = write.catch(() => undefined);
       await write;
-      changed.forEach((value, name) => void this.#written.set(name, value));
     }
   }
 
@@ -133,6 +169,31 @@ export class SequenceFollower {
         ? cause
         : new Error(`${this.#it[this.#from].server.name} doesn't answer`, { cause });
     }
+  }
+}
+
+/** Refuses a switch back to an old server that has been drawn from. */
+export async function checkUndrawn(it: Import, there: pg.Client): Promise<void> {
+  const drawn = await readDrawn(it, there);
+  if (drawn.length > 0) {
+    const text = `${describeDrawn(it, drawn)}. Then reverse with --uncompared`;
+    throw materializerErrors.error("sides_disagree", text);
+  }
+}
+
+/** In the pause, behind the closed gate. */
+export async function handOverSequences(
+  it: Import,
+  sessions: Sessions,
+  from: Side,
+  turn: Turn,
+): Promise<void> {
+  const to = otherSide(from);
+  const values = await readSequences(it[from].server, sessions[from]);
+  const drawn = to === "old" ? await readDrawn(it, sessions.old) : [];
+  await it[to].gate.inTurn(sessions[to], turn, setSequencesSql(values, drawn));
+  if (from === "old" && values.length > 0) {
+    await it.old.gate.inTurn(sessions.old, turn, noteAtSwitchSql(it, values));
   }
 }
 
