@@ -99,7 +99,7 @@ export class Steps {
         const comparison = {
           ...(await this.#opened().compare()),
           stamp: this.#comparedStamp,
-          obstacle: await mover.obstacle?.(step.serving.side, turn),
+          obstacle: (await mover.obstacle?.(step.serving.side, turn)) ?? (await this.#opened().obstacle()),
         };
         const again = this.#copiedAgain && { ...this.#copiedAgain, overruns: undefined };
         this.#copiedAgain = again;
@@ -203,6 +203,10 @@ export class Steps {
     const { mover, turn } = this.#options;
     const streams = this.#opened();
     streams.follow();
+    const obstacle = options.uncompared === true ? undefined : await streams.obstacle();
+    if (obstacle !== undefined) {
+      throw materializerErrors.error("sides_disagree", obstacle);
+    }
     await mover.ready(to, options, turn, () => streams.catchUp());
     if (options.uncompared !== true && (await mover.stamp?.(turn)) !== this.#comparedStamp) {
       throw materializerErrors.error(

@@ -104,6 +104,22 @@ longTest("a refresh right before the pause stops the switch, and the next one re
   t.same(await rowsOf(here, "m"), ["(2)"]);
 });
 
+longTest("an xml value loses its declaration only if that was accepted", async (t) => {
+  const declared = `'<?xml version="1.0"?><a/>'`;
+  const schema = `create domain page as xml; create type book as (n int, pages page[]);
+    create table t (k int primary key, x xml, "B" book, kept xml);
+    insert into t values (1, '<a/>', (1, '{<a/>,null}'), '<?xml version="1.1"?><a/>'), (2, null, null, null)`;
+  const { there, here, bench, order } = await importing(t, "declared", schema);
+  const obstacle = async (): Promise<string | undefined> => (await order("compare"))["comparison"].obstacle;
+  t.equal(await obstacle(), undefined, "control");
+  await there.query(`insert into t values (3, ${declared}, (1, array[${declared}::page]))`);
+  const refusal = /xml values would lose .*: public.t."B", public.t.x\. /;
+  t.match(await obstacle(), refusal);
+  await t.rejects(order("switch"), refusal);
+  await bench.order("declared", "switch", { uncompared: true, mostPauseMs: 60_000 });
+  t.same(await rowsOf(here, "(select x::text from t where k = 3)"), ["(<a/>)"]);
+});
+
 longTest("rows that no stream carries come along, or stop the switch", async (t) => {
   const schema = `create table t (k int primary key); create materialized view z as select count(*) from t;
     create materialized view a as table z; create materialized view unused as table t;

@@ -13,6 +13,7 @@ import { whileRoom } from "./room.ts";
 import { createSlot, dropSlot, keptBytes, mark, slotStart, spreadSlot, streamName } from "./slots.ts";
 import { endOfLog, openStream, positionOf, type Stream, tablesOf, whyLost } from "./stream.ts";
 import type { Throttle } from "./throttle.ts";
+import { whyXmlChanges } from "./xml.ts";
 
 export type StreamsOptions = {
   readonly id: string;
@@ -235,6 +236,11 @@ export class Streams {
       this.follow();
       return compare(pairings, doing, signal);
     });
+  }
+
+  /** Why rows would change on their way, although a comparison calls them equal. */
+  obstacle(): Promise<string | undefined> {
+    return whyXmlChanges(this.#streams, this.#options.turn.signal);
   }
 
   /** For the streams of the side that is about to serve. Their targets will be equal to their sources. */

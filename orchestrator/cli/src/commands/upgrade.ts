@@ -23,7 +23,7 @@ const stepsOf: Readonly<Record<string, readonly Step[]>> = {
   throttle: ["copy"],
   mostPause: ["switch", "reverse"],
   cancelAfter: ["switch", "reverse"],
-  uncompared: ["reverse"],
+  uncompared: ["switch", "reverse"],
   force: ["complete", "cancel"],
   twin: [],
   ...Object.fromEntries(stepNames.map((name) => [name, [name]])),
@@ -84,7 +84,7 @@ export function addUpgrade(cluster: Command): void {
       "at a switch, cancel transactions that are older than this",
       milliseconds,
     )
-    .option("--uncompared", "reverse although the clusters weren't found equal")
+    .option("--uncompared", "switch or reverse although the clusters weren't found equal")
     .option("--force", "complete or cancel although a machine or the other cluster is lost")
     .action(async (options) => {
       const step = stepOf(options);
