@@ -22,6 +22,8 @@ export type Definition = {
   readonly key?: string;
   readonly keyInSource?: string;
   readonly shard?: ShardName;
+  /** Its tally also counts the rows by their decimals (tally.ts). A table that an earlier release has made doesn't. */
+  readonly countsScales?: true;
 };
 
 export const isAggregate = ({ role }: Column): boolean => role === "count" || role === "sum";

@@ -8,7 +8,7 @@ import { type Derivation, timesColumn } from "../stream/derivation.ts";
 import { sqlName, type TableName } from "../stream/plan.ts";
 import { nameList } from "../stream/tables.ts";
 import { type Definition, hashColumn, isAggregate, isGrouped } from "./definition.ts";
-import { tallyColumn, termsOf } from "./tally.ts";
+import { tallyColumn, termsOf, valueTermsOf } from "./tally.ts";
 
 const gathered = "pg_temp.quorate_gathered";
 /** Of a row's text, in a comparison's examples. */
@@ -73,7 +73,9 @@ function groupShape(definition: Definition, { computed, given, stored, match }: 
   // The hash is linear in the tally, so the parts that several sources have of a group add up.
   const digest = (values: string, tally: string, rows: string): string =>
     `select left(text, ${mostKeyLength}) as key, tally[1] as weight,
-       ${terms.map((_, at) => `tally[${at + 1}] * ${hashOf("text", at)}`).join(" + ")} as hash
+       ${valueTermsOf(definition)
+         .map((_, at) => `tally[${at + 1}] * ${hashOf("text", at)}`)
+         .join(" + ")} as hash
      from (select ${textOf(values)} as text, ${tally} as tally from ${rows} r) d`;
   const added = terms.map((_, at) => `t.${tallyColumn}[${at + 1}] + n.tally[${at + 1}]`);
   return {

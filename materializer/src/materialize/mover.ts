@@ -71,9 +71,10 @@ class MaterializeMover implements Mover {
       }
       await onEach(addExtension);
       const sql = "select quorate.plan_materialized($1, $2, $3, $4) as definition";
-      const [{ definition }] = (
+      const [{ definition: planned }] = (
         await readingConstants(home, () => home.query(sql, [table, query, key, shard]))
       ).rows;
+      const definition: Definition = { ...planned, countsScales: true };
       await onEach((session) => makeObjects(session, id, definition));
       await onEach((session) => holdSource(session, id, definition));
       return true;
