@@ -87,6 +87,19 @@ test("settings and roles are compared", async (t) => {
   await t.resolves(order("switch"), "the copy may have settings of its own");
 });
 
+longTest("a password that has changed on the serving side must be set on the other one", async (t) => {
+  await old.sql("create role bert login password 'first'; create role carl login");
+  const schema = "create table t (k int primary key); reset role; grant select on pg_authid to importer";
+  const { there, here, order } = await importing(t, "secrets", schema);
+  const change = "alter role bert password 'second'; alter role carl password 'his first'";
+  await there.query(change);
+  await t.rejects(order("switch"), /: password of bert differs, password of carl differs\./);
+  await here.query(change);
+  await t.resolves(order("switch"), "although the salts differ");
+  await here.query("alter role bert password null");
+  await t.rejects(order("reverse"), /: password of bert differs\./);
+});
+
 longTest("a refresh right before the pause stops the switch, and the next one repeats it", async (t) => {
   const schema = "create table t (k int primary key); create materialized view m as select count(*) from t";
   const late = [

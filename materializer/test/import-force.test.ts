@@ -99,6 +99,27 @@ longTest("an old server that refuses our login isn't lost", async (t) => {
   await t.rejects(next(here), { code: "QR020" });
 });
 
+longTest("an old server that falls silent becomes the workflow's problem", async (t) => {
+  const { there, here, bench } = await importing(t, "silent", schema);
+  const reader =
+    "select pid from pg_stat_activity where datname = 'silent' and query ^@ 'select oid::text, name'";
+  const pid = Number(
+    await poll(() => old.sql(reader), { what: "the reader of sequences", timeoutMs: 60_000 }),
+  );
+  process.kill(pid, "SIGSTOP");
+  try {
+    await poll(async () => /silent doesn't answer/.test((await bench.show("silent"))["problem"]), {
+      what: "the problem",
+      timeoutMs: 60_000,
+      intervalMs: 20,
+    });
+  } finally {
+    process.kill(pid, "SIGCONT");
+  }
+  await next(there);
+  await until(here, lastLabel, "(101)");
+});
+
 test("a forced switch serves without the old server, which is closed when it comes back", async (t) => {
   const { there, here, bench, own } = await importing(
     t,
