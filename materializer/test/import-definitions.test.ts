@@ -1,4 +1,7 @@
 /** A switch must not undo what was changed beside the streams, and must accept what was changed on both sides. */
+import { chmod, mkdir, mkdtemp, rm, writeFile } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import path from "node:path";
 import type { Step } from "@quorate/sharding/workflow.ts";
 import tap, { test } from "tap";
 import { longTest, rowsOf, startImports } from "./lib/imports.ts";
@@ -71,6 +74,83 @@ test("what only our side has got or lost during the copy is a difference", async
   await here.query("alter table t alter n set default 1; grant select on t to web; drop index i");
   await order("compare");
   await t.resolves(order("switch"), "other words are no difference");
+});
+
+longTest("the copy may have extensions of its own", async (t) => {
+  await leader.sql("create database extended");
+  const early = await sessionOf(await ownServer(leader, "extended").address());
+  await early.query("create extension seg; revoke execute on function seg_size from public");
+  await early.end();
+  const { there, here, order } = await importing(
+    t,
+    "extended",
+    "create table t (k int primary key); create extension citext",
+  );
+  const obstacle = async (): Promise<string | undefined> => (await order("compare"))["comparison"].obstacle;
+  t.equal(await obstacle(), undefined);
+  await here.query(`create schema "More"; grant usage on schema "More" to web; create extension cube schema "More";
+    create view "More".mine as select '1'::seg`);
+  t.match(await obstacle(), /changed: view More.mine is only on the new side\. /);
+  await here.query(`drop view "More".mine`);
+  await there.query("drop extension citext");
+  t.match(await obstacle(), /extension citext is only on the new side/, "the old side has dropped it");
+  await there.query(asOwner("create extension citext"));
+  await order("switch");
+  await here.query("create extension hstore");
+  await t.rejects(
+    order("reverse"),
+    /changed: comment on extension hstore [^,]*, extension hstore is only on the new side\. /,
+  );
+  await here.query("drop extension hstore");
+  await t.resolves(order("reverse"));
+});
+
+longTest("an extension that can be in only one database, like pg_cron, stops no switch", async (t) => {
+  const hasPath = "select count(*) from pg_settings where name = 'extension_control_path'";
+  if ((await old.sql(hasPath)) === "0") {
+    t.pass("needs PostgreSQL 18", { skip: true });
+    return;
+  }
+  const directory = await mkdtemp(path.join(tmpdir(), "quorate-extension-"));
+  t.teardown(() => rm(directory, { recursive: true }));
+  await chmod(directory, 0o755);
+  await mkdir(path.join(directory, "extension"));
+  await writeFile(
+    path.join(directory, "extension/jobs.control"),
+    "default_version = '1'\nschema = pg_catalog\n",
+  );
+  await writeFile(
+    path.join(directory, "extension/jobs--1.sql"),
+    `do $$ begin if current_database() <> 'timed' then raise 'only in database timed'; end if; end $$;
+     create schema jobs; create table jobs.runs (state varchar(5)); grant usage on schema jobs to public`,
+  );
+  const setPath = `set extension_control_path = '$system:${directory}'`;
+  await leader.sql(`alter role postgres ${setPath}`);
+  const schema = `create table t (k int primary key, state varchar(5) check (state in ('a', 'b')));
+    reset role; ${setPath}; create extension jobs; grant select on jobs.runs to web, importer;
+    set role shopkeeper; create view runs as select 1 as n from jobs.runs`;
+  const { there, here, bench, order, own } = await importing(t, "timed", schema);
+  const obstacle = async (): Promise<string | undefined> => (await order("compare"))["comparison"].obstacle;
+  t.equal(await obstacle(), undefined);
+
+  await here.query(`revoke all on jobs.runs from web, importer; create view mine as table jobs.runs;
+    update ${own}.import set old_definitions = old_definitions - 'schema'`);
+  t.match(
+    await obstacle(),
+    /changed: rights on jobs.runs differs, view public.mine is only on the new side\. /,
+  );
+  await here.query("grant select on jobs.runs to web, importer; drop view mine");
+
+  const failed = (condition: string): string =>
+    asOwner(`create view failed as select 1 as n from jobs.runs where ${condition}`);
+  await there.query(failed("state in ('a', 'b')"));
+  await here.query(failed("state::text = any (array['a'::varchar::text, 'b'::varchar::text])"));
+  await t.rejects(
+    order("switch"),
+    /can't make them \(only in database timed\): view public.failed\. .*--uncompared/,
+  );
+  await bench.order("timed", "switch", { uncompared: true, mostPauseMs: 60_000 });
+  t.equal(await obstacle(), undefined, "it was accepted");
 });
 
 test("settings and roles are compared", async (t) => {
@@ -153,6 +233,9 @@ longTest("rows that no stream carries come along, or stop the switch", async (t)
   t.same(await rowsOf(here, "(select k, g, t as text from cache)"), ['(1,2,"""kept""")', "(2,3,)"]);
   await here.query(`create table config (n int); grant select on config to importer; alter extension seg add table config; ${configure}; insert into config values (1);
     insert into t values (2); refresh materialized view z`);
+  await here.query("insert into big select '' from generate_series(1, 17000)");
+  await t.rejects(order("reverse"), /unlogged tables have more than/, "also on the way back");
+  await here.query("truncate big");
   await order("reverse");
   t.same(await rowsOf(there, "z"), ["(2)"]);
 });

@@ -101,8 +101,29 @@ test("the check says which settings it can't read", async (t) => {
     await old.sql(sql);
     const own = (name: string) => ownServer(leader, name);
     const { report } = await checkImport(wishFor(old, "hiding"), own, new AbortController().signal);
-    return report.findings.find(({ topic }) => topic === "settings_hidden")?.text;
+    const finding = report.findings.find(({ topic }) => topic === "settings_hidden");
+    return finding && `${finding.level} ${finding.text}`;
   };
-  t.match(await hidden("alter role importer in database hiding set timezone = 'UTC'"), /: timezone\.$/);
+  t.match(
+    await hidden("alter role importer in database hiding set timezone = 'UTC'"),
+    /^blocks .*: timezone\.$/,
+  );
+  t.match(
+    await hidden("alter role web in database hiding set timezone = 'UTC'"),
+    /^warns /,
+    "nobody uses the server's",
+  );
   t.equal(await hidden("alter database hiding set timezone = 'Asia/Kolkata'"), undefined);
+});
+
+test("a role that exists here gets its settings in the imported database only", async (t) => {
+  await leader.sql("create role known");
+  await old.sql(
+    "create role known; alter role known set timezone = 'Asia/Tokyo'; alter role known set datestyle = 'German'",
+  );
+  const schema =
+    "create table t (k int primary key); reset role; alter role known in database knowing set timezone = 'Asia/Kolkata'";
+  const { here } = await importing(t, "knowing", schema);
+  const settings = `(select setdatabase <> 0 as here, unnest(setconfig) from pg_db_role_setting where setrole = 'known'::regrole)`;
+  t.same(await rowsOf(here, settings), ["(t,DateStyle=German)", "(t,TimeZone=Asia/Kolkata)"]);
 });

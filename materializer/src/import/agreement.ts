@@ -5,7 +5,7 @@ import { materializerErrors } from "../error-codes.ts";
 import type { Turn } from "../mover.ts";
 import { sqlName } from "../stream/plan.ts";
 import { column, copiedTables, listed, namesWhere } from "./catalog.ts";
-import { checkAccounts, checkDefinitions } from "./compare-definitions.ts";
+import { type Comparing, checkAccounts, checkDefinitions } from "./compare-definitions.ts";
 import { readLineage, readList } from "./facts.ts";
 import { unpublishedTables } from "./publication.ts";
 import { changeRecordSql, readRecord } from "./record.ts";
@@ -82,17 +82,28 @@ async function checkLogins(sessions: Sessions): Promise<void> {
 }
 
 /** It changes nothing of the application's. */
-export async function checkReadiness(it: Import, sessions: Sessions, from: Side, turn: Turn): Promise<void> {
+export async function checkReadiness(
+  it: Import,
+  sessions: Sessions,
+  comparing: Comparing,
+  turn: Turn,
+): Promise<void> {
+  const { from } = comparing;
   await checkTables(it, sessions, from);
-  await checkDefinitions(it, sessions, turn);
+  await checkDefinitions(it, sessions, comparing, turn);
   await checkAccounts(it, sessions, from);
   await (from === "old" && checkLogins(sessions));
 }
 
 /** Before anything is made for a switch. */
-export async function checkAgreement(it: Import, sessions: Sessions, from: Side, turn: Turn): Promise<void> {
-  await checkServers(it, sessions, from, turn);
-  await checkReadiness(it, sessions, from, turn);
+export async function checkAgreement(
+  it: Import,
+  sessions: Sessions,
+  comparing: Comparing,
+  turn: Turn,
+): Promise<void> {
+  await checkServers(it, sessions, comparing.from, turn);
+  await checkReadiness(it, sessions, comparing, turn);
 }
 
 /** Returns a stamp of both catalogs. While it stays `agreed`, they needn't be read again, which keeps the pause short. */
@@ -107,7 +118,7 @@ export async function checkCatalogs(
   const stamp = [from, ...stamps].join(" ");
   if (stamp !== agreed) {
     await checkTables(it, sessions, from);
-    await checkDefinitions(it, sessions, turn);
+    await checkDefinitions(it, sessions, { from }, turn);
     for (const side of sides) {
       refuseIfAny(
         await it[side].gate.unguardedTables(sessions[side]),

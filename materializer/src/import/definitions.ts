@@ -5,6 +5,8 @@ import type { Side } from "@quorate/sharding/workflow.ts";
 /** From a name for people, like "column public.orders.total", to a hash of the statements. */
 export type Definitions = Readonly<Record<string, string>>;
 export type BothDefinitions = Readonly<Record<Side, Definitions>>;
+/** Why a trial restore couldn't make these definitions. */
+export type Failures = ReadonlyMap<string, string>;
 
 type Entry = { readonly type: string; readonly schema: string; readonly name: string; readonly sql: string };
 

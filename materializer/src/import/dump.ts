@@ -7,13 +7,16 @@ import { run } from "@quorate/common";
 import type pg from "pg";
 import type { Server } from "../server.ts";
 import { column, isCopied, ownPrefix, relations } from "./catalog.ts";
-import { type Definitions, definitionsIn } from "./definitions.ts";
+import { type Definitions, definitionsIn, type Failures } from "./definitions.ts";
 import { readDanglingTitles, readExclusions } from "./left-out.ts";
 import { heirOfPostgres } from "./role-plan.ts";
 import type { Import } from "./sides.ts";
 import { libpqEnvironment, ownEnvironment, wishAt } from "./source.ts";
 
 export type SchemaStep = { readonly isBeforeCopy: boolean; readonly title: string; readonly sql: string };
+
+/** `exclusions`: more options of pg_dump. */
+type DumpOptions = { readonly snapshot?: string | undefined; readonly exclusions?: readonly string[] };
 
 /** A line of `pg_restore --list`. `object`: the oids of its catalog and of its row. */
 type Item = { readonly line: string; readonly object: string; readonly title: string };
@@ -96,7 +99,7 @@ export class Dump implements AsyncDisposable {
     server: Server,
     session: pg.Client,
     signal: AbortSignal,
-    snapshot?: string,
+    { snapshot, exclusions = [] }: DumpOptions = {},
   ): Promise<Dump> {
     const { wish } = it;
     const directory = await mkdtemp(path.join(tmpdir(), "quorate-import-"));
@@ -117,6 +120,7 @@ export class Dump implements AsyncDisposable {
         ...[`--exclude-schema=${ownPrefix}*`, "--exclude-extension=quorate*"],
         ...(server.isOurs ? ["--exclude-schema=quorate"] : []),
         ...(leavesOut ? await readExclusions(session) : []),
+        ...exclusions,
         ...["--no-password", "--encoding=UTF8", "--format=custom", "--file=archive"],
       ];
       const env =
@@ -172,14 +176,27 @@ export class Dump implements AsyncDisposable {
     return definitionsIn(await this.#script(), (title) => this.#isLeftOut(title));
   }
 
-  /** Of a dump without a snapshot. They make the definitions, and compute nothing. */
-  async scripts(): Promise<string[]> {
-    const items = await this.#items();
-    const scripts: string[] = [];
-    for (const group of grouped(items, () => false)) {
-      scripts.push(await this.#script(group));
+  /**
+   * Of a dump without a snapshot, which computes nothing. Makes all definitions that can be made: pg_cron, for one, can be
+   * in only one database. `make` runs a script in a transaction, and returns why that was refused.
+   */
+  async restore(make: (sql: string) => Promise<string | undefined>): Promise<Failures> {
+    const failures = new Map<string, string>();
+    const attempt = async (items: readonly Item[]): Promise<void> => {
+      const sql = await this.#script(items);
+      const why = await make(sql);
+      if (why !== undefined && items.length > 1) {
+        const half = Math.ceil(items.length / 2);
+        await attempt(items.slice(0, half));
+        await attempt(items.slice(half));
+      } else if (why !== undefined) {
+        Object.keys(definitionsIn(sql, () => false)).forEach((name) => void failures.set(name, why));
+      }
+    };
+    for (const group of grouped(await this.#items(), () => false)) {
+      await attempt(group);
     }
-    return scripts;
+    return failures;
   }
 
   /** `session` has the dump's snapshot. */

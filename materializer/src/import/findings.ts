@@ -9,6 +9,7 @@ import { about, blocks, type Maybe, warns } from "./finding.ts";
 import {
   hasScram,
   heirOfPostgres,
+  isUsedFromServer,
   membershipSql,
   type Owner,
   ownersHere,
@@ -361,11 +362,12 @@ function ofSettings(old: OldFacts, ours: OurFacts, { database, source }: ImportW
       ],
     ),
     about(
-      warns,
+      old.resultSettings.hidden.some((name) => isUsedFromServer(old, name)) ? blocks : warns,
       "settings_hidden",
       old.resultSettings.hidden,
-      `${source.user} or its connection has its own values of settings that change results, so the server's can't be read and aren't imported`,
-      (name) => `ALTER DATABASE ${quoted(source.database)} SET ${name} = …; -- to the server's value`,
+      `${source.user} or its connection has its own values of settings that change results, so the server's can't be read`,
+      (name) =>
+        `ALTER DATABASE ${quoted(source.database)} SET ${name} = …; -- to the server's value, or import as another role`,
     ),
   ];
 }

@@ -88,7 +88,8 @@ export const readDanglingTitles = (session: pg.Client): Promise<string[]> =>
        unnest(array['FK CONSTRAINT %s %s %s ', 'COMMENT %s CONSTRAINT %3$I ON %2$I ']) title where contype = 'f'`,
   );
 
-const exact = (name: string): string => `'"' || replace(${name}, '"', '""') || '"'`;
+/** SQL for a pattern of pg_dump that matches only this name. */
+export const exact = (name: string): string => `'"' || replace(${name}, '"', '""') || '"'`;
 
 /** For pg_dump. */
 export const readExclusions = (session: pg.Client): Promise<string[]> =>

@@ -215,7 +215,7 @@ class ImportMover implements Mover {
   obstacle(from: Side, turn: Turn): Promise<string | undefined> {
     return this.#on("new", turn, (here) =>
       this.#on("old", turn, async (there) => {
-        await checkReadiness(this.#it, { old: there, new: here }, from, turn);
+        await checkReadiness(this.#it, { old: there, new: here }, { from }, turn);
         await checkUnstreamed(this.#it, { old: there, new: here }, from);
         await (from === "new" && checkUndrawn(this.#it, there));
       }),
@@ -241,7 +241,7 @@ class ImportMover implements Mover {
       this.#on("old", turn, async (there) => {
         const sessions = { old: there, new: here };
         turn.doing("comparing the definitions");
-        await checkAgreement(it, sessions, from, turn);
+        await checkAgreement(it, sessions, { from, uncompared: options.uncompared === true }, turn);
         await (options.uncompared === true || checkUnstreamed(it, sessions, from));
         await repeatRefreshes(it, sessions, from, turn, catchUp);
         if (to === "new" && !it.wish.oneWay) {

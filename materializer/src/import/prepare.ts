@@ -35,7 +35,7 @@ async function readSchemaSql(it: Import, here: pg.Client, signal: AbortSignal): 
     const accounts = hashesOf(await readAccounts(it, "old", session));
     await session.query("begin isolation level repeatable read, read only");
     const [snapshot] = await column(session, "select pg_export_snapshot()");
-    await using dump = await Dump.of(it, it.old.server, session, signal, snapshot);
+    await using dump = await Dump.of(it, it.old.server, session, signal, { snapshot });
     const record = {
       serving: { side: "old", since: 0 },
       tables: await copiedTables(session),

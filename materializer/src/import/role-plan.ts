@@ -82,6 +82,16 @@ function isCarried({ name, role }: Setting, { settable }: OurRoles): boolean {
 export const postgresOwns = ({ owners }: OldRoles): boolean =>
   owners.some(({ name, isActive }) => name === "postgres" && isActive);
 
+/** Whether somebody logs in who gets the server's value of this setting, which is in lower case. */
+export const isUsedFromServer = ({ roles, settings }: OldRoles, setting: string): boolean =>
+  roles.some(
+    ({ name, logsIn, isSuperuser }) =>
+      logsIn &&
+      !isSuperuser &&
+      !isReserved(name) &&
+      !settings.some((each) => each.role === name && each.name.toLowerCase() === setting),
+  );
+
 /** By their names here. The database's owner stands for pg_database_owner. */
 export const ownersHere = (owners: readonly Owner[], database: string): string[] => [
   ...new Set(owners.flatMap(({ name }) => (name === "pg_database_owner" ? [] : nameHere(name, database)))),
@@ -126,7 +136,8 @@ export function planRoles(old: OldRoles, ours: OurRoles, database: string): Role
     isMade(member) && (isMade(group) || harmlessGroups.includes(group));
   const settings = old.settings
     .map((each) => ({ ...each, role: each.role === null ? null : here(each.role) }))
-    .filter(({ role, inDatabase }) => inDatabase || (role !== null && isMade(role)))
+    // A role that exists here gets its settings in this database only. Those that it had in the database come later, and win.
+    .map((each) => ({ ...each, inDatabase: each.inDatabase || each.role === null || !isMade(each.role) }))
     .filter(({ role }) => role === null || !isReserved(role));
   return {
     made,

@@ -120,14 +120,13 @@ async function readUnlogged(session: pg.Client): Promise<Unlogged[]> {
 const fit = (tables: readonly Unlogged[]): boolean =>
   tables.reduce((sum, { mb }) => sum + mb, 0) <= mostUnloggedMb;
 
-/** Our own clusters empty such tables at each change of the leader, so nobody relies on their rows. */
-function checkUnlogged(it: Import, from: Side, tables: readonly Unlogged[]): void {
-  if (!fit(tables) && !it[from].server.isOurs) {
+function checkUnlogged(tables: readonly Unlogged[]): void {
+  if (!fit(tables)) {
     const largest = tables.toSorted((a, b) => b.mb - a.mb).map(({ name }) => name);
     throw materializerErrors.error(
       "sides_disagree",
       `unlogged tables have more than the ${mostUnloggedMb} MB that a switch copies: ${listed(largest)}. ` +
-        "Truncate them, or switch with --uncompared: they then arrive empty",
+        "Truncate them, or add --uncompared: they then arrive empty",
     );
   }
 }
@@ -142,7 +141,7 @@ export async function copyUnlogged(
   const to = otherSide(from);
   const tables = await readUnlogged(sessions[from]);
   if (!uncompared) {
-    checkUnlogged(it, from, tables);
+    checkUnlogged(tables);
   }
   if (tables.length === 0 || !fit(tables)) {
     return;
@@ -185,7 +184,7 @@ async function readExtensionRows(session: pg.Client): Promise<Map<string, string
 
 /** Refuses a switch that would lose such rows. An upgrade looks for those of extensions itself. */
 export async function checkUnstreamed(it: Import, sessions: Sessions, from: Side): Promise<void> {
-  checkUnlogged(it, from, await readUnlogged(sessions[from]));
+  checkUnlogged(await readUnlogged(sessions[from]));
   if (it.wish.upgradeOf === undefined) {
     const [old, ours] = await Promise.all([readExtensionRows(sessions.old), readExtensionRows(sessions.new)]);
     const differing = [...old.keys()].filter((name) => old.get(name) !== ours.get(name));
