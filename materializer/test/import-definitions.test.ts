@@ -107,8 +107,9 @@ longTest("the copy may have extensions of its own", async (t) => {
 
 longTest("an extension that can be in only one database, like pg_cron, stops no switch", async (t) => {
   const hasPath = "select count(*) from pg_settings where name = 'extension_control_path'";
-  if ((await old.sql(hasPath)) === "0") {
-    t.pass("needs PostgreSQL 18", { skip: true });
+  const skip = (await old.sql(hasPath)) === "0" && "needs PostgreSQL 18";
+  if (skip) {
+    t.pass("an extension of our own", { skip });
     return;
   }
   const directory = await mkdtemp(path.join(tmpdir(), "quorate-extension-"));

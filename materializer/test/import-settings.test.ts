@@ -117,13 +117,17 @@ test("the check says which settings it can't read", async (t) => {
 });
 
 test("a role that exists here gets its settings in the imported database only", async (t) => {
-  await leader.sql("create role known");
+  await leader.sql("create role known; alter role known set work_mem = '5MB'");
   await old.sql(
-    "create role known; alter role known set timezone = 'Asia/Tokyo'; alter role known set datestyle = 'German'",
+    "create role known; alter role known set work_mem = '5MB'; alter role known set timezone = 'Asia/Tokyo'; alter role known set datestyle = 'German'",
   );
   const schema =
     "create table t (k int primary key); reset role; alter role known in database knowing set timezone = 'Asia/Kolkata'";
   const { here } = await importing(t, "knowing", schema);
   const settings = `(select setdatabase <> 0 as here, unnest(setconfig) from pg_db_role_setting where setrole = 'known'::regrole)`;
-  t.same(await rowsOf(here, settings), ["(t,DateStyle=German)", "(t,TimeZone=Asia/Kolkata)"]);
+  t.same(await rowsOf(here, settings), [
+    "(f,work_mem=5MB)",
+    "(t,DateStyle=German)",
+    "(t,TimeZone=Asia/Kolkata)",
+  ]);
 });

@@ -346,6 +346,7 @@ export async function readOurFacts(
       names: await column(session, "select rolname from pg_roles"),
       mighty: await readMightyRoles(session),
       settable: await column(session, settable),
+      settings: (await readRoles(session)).settings.filter(({ inDatabase }) => !inDatabase),
     },
     extensions: await column(session, "select name from pg_available_extensions"),
     collations: await column(session, "select collname from pg_collation"),

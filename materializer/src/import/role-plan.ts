@@ -1,4 +1,5 @@
 /** Which roles and settings are imported, and as what. Pure. Roles reach all databases here, so none gains by moving. */
+import { isDeepStrictEqual } from "node:util";
 import pg from "pg";
 
 export type Role = {
@@ -43,6 +44,8 @@ export type OurRoles = {
   readonly mighty: readonly string[];
   /** In lower case: what a role may be given. */
   readonly settable: readonly string[];
+  /** Those that roles have in all databases. */
+  readonly settings: readonly Setting[];
 };
 
 export type RolePlan = {
@@ -136,6 +139,7 @@ export function planRoles(old: OldRoles, ours: OurRoles, database: string): Role
     isMade(member) && (isMade(group) || harmlessGroups.includes(group));
   const settings = old.settings
     .map((each) => ({ ...each, role: each.role === null ? null : here(each.role) }))
+    .filter((each) => !ours.settings.some((has) => isDeepStrictEqual(has, each)))
     // A role that exists here gets its settings in this database only. Those that it had in the database come later, and win.
     .map((each) => ({ ...each, inDatabase: each.inDatabase || each.role === null || !isMade(each.role) }))
     .filter(({ role }) => role === null || !isReserved(role));
