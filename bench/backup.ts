@@ -15,7 +15,7 @@ import path from "node:path";
 import { promisify } from "node:util";
 import { lookForRestore, restoreFiles } from "@quorate/backup/restore-data.ts";
 import { messageOf, poll } from "@quorate/common";
-import { backupNow } from "@quorate/control/backups/backup.ts";
+import { makeBackup } from "@quorate/control/backups/backup.ts";
 import { type BackupSource, withBackupSource } from "@quorate/control/backups/backup-source.ts";
 import { paths } from "@quorate/control/providers/local/files.ts";
 import { waitForEqualPositions } from "@quorate/lab/checkers/cluster.ts";
@@ -64,16 +64,6 @@ async function measured(work: () => Promise<unknown>): Promise<Cost> {
   const cpuBefore = cpuSeconds();
   await work();
   return { seconds: (performance.now() - startedMs) / 1000, cpuSeconds: cpuSeconds() - cpuBefore };
-}
-
-async function quietly<T>(work: () => Promise<T>): Promise<T> {
-  const { log } = console;
-  console.log = () => undefined;
-  try {
-    return await work();
-  } finally {
-    console.log = log;
-  }
 }
 
 const list = (values: readonly number[], digits: number): string =>
@@ -129,8 +119,7 @@ async function throughput(cluster: TestCluster, { rounds }: Options): Promise<vo
       );
     for (let round = 0; round < rounds; round++) {
       await inTurn(round, [
-        async () =>
-          cost.ours.push(await measured(() => quietly(() => backupNow(cluster.open, { type: "full" })))),
+        async () => cost.ours.push(await measured(() => makeBackup(cluster.open, "full"))),
         async () => cost.plain.push(await measured(() => plain(plainBackup(cluster, leader)))),
       ]);
       await inTurn(round, [
@@ -219,7 +208,7 @@ async function tpsDuringBackup(cluster: TestCluster, { rounds, tpsSeconds }: Opt
     let goOn = true;
     const backups = (async () => {
       while (goOn) {
-        await quietly(() => backupNow(cluster.open, { type: "full" }));
+        await makeBackup(cluster.open, "full");
       }
     })();
     during.push(await measure());
@@ -312,7 +301,7 @@ async function bench(options: Options): Promise<void> {
     if (wanted("throughput")) {
       await throughput(cluster, options);
     } else {
-      await quietly(() => backupNow(cluster.open, { type: "full" }));
+      await makeBackup(cluster.open, "full");
     }
     if (wanted("tps")) {
       await tpsDuringBackup(cluster, options);

@@ -9,7 +9,7 @@ import { setTimeout as delay } from "node:timers/promises";
 import { messageOf } from "@quorate/common";
 import { gatewayUrl } from "@quorate/control/providers/local/files.ts";
 import type { ClusterPicture } from "@quorate/control/status/cluster-status.ts";
-import { followPicture } from "@quorate/control/status/status.ts";
+import { followPicture } from "@quorate/control/status/watch.ts";
 import { createAppendLog, judgeCluster } from "@quorate/lab/checkers/cluster.ts";
 import { quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { AppendClient } from "@quorate/lab/load/append-client.ts";

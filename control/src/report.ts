@@ -1,47 +1,94 @@
 /**
- * What a verb says: to people line by line while it works; to programs (--json) one object when it is done, the lines
- * on the error output meanwhile.
+ * What an operation tells while it works: events to a reporter. Whoever performs the operation supplies the reporter,
+ * and decides what is printed, sent or stored.
  */
+import { AsyncLocalStorage } from "node:async_hooks";
 import { shellQuote } from "@quorate/backup/archive-command.ts";
+import type { ShardPicture } from "./shards/view.ts";
+import type { ClusterPicture } from "./status/cluster-status.ts";
+import type { StoryLine } from "./status/log-lines.ts";
 
-let forPrograms = false;
-let lines: string[] = [];
-let more: object = {};
+/** `progress`: what is done, found or waited for. `note`: in words what the result has as data. */
+export type TextEvent = {
+  readonly kind: "progress" | "note" | "warning";
+  readonly text: string;
+  /** It continues the text, but only for a person: it must not get into a log. */
+  readonly secret?: string;
+};
 
-/** Before a verb begins. */
-export function speakTo(listener: "people" | "programs"): void {
-  forPrograms = listener === "programs";
-  lines = [];
-  more = {};
+/** All of them are JSON. `footer`: for a screen that is redrawn. */
+export type Event =
+  | TextEvent
+  /** The cluster has been found. `dir`: of home, if it is local. */
+  | { readonly kind: "found"; readonly dir: string; readonly isAllShards: boolean }
+  /** The result of an operation that goes on running, like `up` in the foreground. */
+  | { readonly kind: "ready"; readonly result: object }
+  | { readonly kind: "log"; readonly line: StoryLine }
+  | { readonly kind: "status"; readonly picture: ClusterPicture; readonly footer: string }
+  | { readonly kind: "shards"; readonly shards: readonly ShardPicture[]; readonly footer: string };
+
+export interface Reporter {
+  event(event: Event): void | Promise<void>;
+  /** Only if a person can answer. */
+  readonly ask?: ((question: string) => Promise<string>) | undefined;
+  /** Before another program takes this process over. */
+  flush?(): Promise<void>;
+  /** A person watches. */
+  readonly hasScreen?: boolean;
 }
 
-export function say(line: string): void {
-  lines.push(line);
-  if (forPrograms) {
-    console.error(line);
-  } else {
-    console.log(line);
-  }
+/** Of one operation. */
+type Report = { readonly reporter: Reporter; readonly steps: string[]; readonly fields: object };
+
+const reports = new AsyncLocalStorage<Report>();
+let outside: Reporter = { event: () => undefined };
+
+/** All that `work` reports goes to `reporter`, also if other operations run in this process meanwhile. */
+export function reportingTo<T>(reporter: Reporter, work: () => T): T {
+  return reports.run({ reporter, steps: [], fields: {} }, work);
+}
+
+/** For a program that calls this package outside of an operation. Without it, those events are dropped. */
+export function reportByDefault(reporter: Reporter): void {
+  outside = reporter;
+}
+
+/** Texts only, for a program's log. */
+export const linesTo = (output: Pick<Console, "log" | "error">): Reporter => ({
+  event: (event) =>
+    "text" in event ? output[event.kind === "warning" ? "error" : "log"](event.text) : undefined,
+});
+
+export const reporter = (): Reporter => reports.getStore()?.reporter ?? outside;
+
+export function say(text: string): void {
+  reports.getStore()?.steps.push(text.trim());
+  void reporter().event({ kind: "progress", text });
+}
+
+export function note(text: string): void {
+  void reporter().event({ kind: "note", text });
+}
+
+export function warn(text: string): void {
+  void reporter().event({ kind: "warning", text });
+}
+
+export type Done = { readonly done: true; readonly steps: readonly string[] };
+
+/** A step adds to what `done` returns. */
+export function addToResult(fields: object): void {
+  Object.assign(reports.getStore()?.fields ?? {}, fields);
+}
+
+/** The result of a change that consists of steps: what was done and waited for. */
+export function done<Fields extends object>(fields?: Fields): Done & Fields {
+  const report = reports.getStore();
+  return { done: true, ...report?.fields, ...(fields as Fields), steps: [...(report?.steps ?? [])] };
 }
 
 export const counted = (count: number, noun: string): string =>
   `${count.toLocaleString("en-US")} ${noun}${count === 1 ? "" : "s"}`;
-
-/** For programs only: people have read it in the lines. */
-export function answer(result: object): void {
-  if (forPrograms) {
-    console.log(JSON.stringify(result, undefined, 2));
-  }
-}
-
-export function addToAnswer(fields: object): void {
-  more = { ...more, ...fields };
-}
-
-/** Of a change that consists of steps: what was done and waited for. */
-export function answerDone(): void {
-  answer({ done: true, ...more, steps: lines.map((line) => line.trim()) });
-}
 
 /** A path in a command that people copy into their shell. */
 export function shellWord(text: string): string {

@@ -5,6 +5,7 @@ import path from "node:path";
 import t from "tap";
 import { openCluster, paths, writeCluster } from "../src/providers/local/files.ts";
 import { planCluster } from "../src/providers/local/plan.ts";
+import { type Event, reportingTo } from "../src/report.ts";
 import { logs } from "../src/status/logs.ts";
 
 t.test("the gateway's log is shown by its id", async (t) => {
@@ -13,8 +14,8 @@ t.test("the gateway's log is shown by its id", async (t) => {
   writeCluster(dir, planCluster({ cluster: "main", binDir: "/bin" }));
   const line = { level: "info", time: new Date(), component: "gateway", msg: "a login failed" };
   writeFileSync(paths.gatewayLog(dir, "g1"), `${JSON.stringify(line)}\n`);
-  const printed = t.capture(console, "log");
-  await logs(openCluster(dir), "g1", {});
-  t.match(printed.args(), [[/g1 .*a login failed/]]);
+  const events: Event[] = [];
+  await reportingTo({ event: (event) => void events.push(event) }, () => logs(openCluster(dir), "g1", {}));
+  t.match(events, [{ kind: "log", line: { source: "g1", text: /a login failed/ } }]);
   await t.rejects(logs(openCluster(dir), "g9", {}), /o3, g1/);
 });

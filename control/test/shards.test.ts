@@ -11,7 +11,7 @@ import { planNode } from "../src/providers/local/membership.ts";
 import { allPorts, contradiction, parseShardCount, planCluster } from "../src/providers/local/plan.ts";
 import { introduce, writeShards } from "../src/shards/files.ts";
 import { planShards, shardSettings } from "../src/shards/plan.ts";
-import { formatShards, shardsJson } from "../src/shards/view.ts";
+import { formatShards, shardsStatus } from "../src/shards/view.ts";
 import { pictureOf } from "../src/status/cluster-status.ts";
 
 test("shards share no port and no name, and home has the only gateway", async (t) => {
@@ -91,7 +91,7 @@ test("the page of all shards names what is wrong", async (t) => {
   t.match(page, "1 WITHOUT A KNOWN LEADER");
   t.match(page, /^s2 .* \? +NO NODE ANSWERS$/m);
   t.match(page, "s1, app, for 12 s: no leader of s2 answers for it\n    quorate:x");
-  t.match(JSON.parse(shardsJson(shards)), {
+  t.match(shardsStatus(shards), {
     home: "s1",
     shards: [{ inDoubt: [doubt] }, { cluster: "s2", inDoubt: null }],
   });

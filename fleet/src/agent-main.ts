@@ -35,6 +35,7 @@ import {
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { letPostgresRead, writeJson } from "@quorate/control/providers/local/files.ts";
 import { gatewayMain } from "@quorate/control/providers/local/programs.ts";
+import { linesTo, reportByDefault } from "@quorate/control/report.ts";
 import { pgbackrestProgram, postgresPrograms } from "@quorate/control/upgrades/installation.ts";
 import type { z } from "zod";
 import { digestOf } from "./digest.ts";
@@ -44,6 +45,8 @@ import { type Host, inventoryOf, makeNode, rehearse, removeNode, servedOn, sleep
 import { givePrograms } from "./host-programs.ts";
 import { editionOf, followsFrom, outOfDateAdvice } from "./lineage.ts";
 import { type Greeting, type Order, orders } from "./orders.ts";
+
+reportByDefault(linesTo(console));
 
 const dir = path.resolve(process.argv[2] ?? ".");
 const paths = hostPaths(dir);

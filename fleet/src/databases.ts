@@ -8,8 +8,8 @@ import type { Settings } from "@quorate/config/postgres-settings.ts";
 import { grpcAddress, takePicture } from "@quorate/control/deployment/observe.ts";
 import { cliErrors } from "@quorate/control/error-codes.ts";
 import { bad } from "@quorate/control/providers/machines/places.ts";
-import { answer, counted, say } from "@quorate/control/report.ts";
-import { formatPicture, formatTable, pictureJson } from "@quorate/control/status/cluster-status.ts";
+import { counted, note, say, warn } from "@quorate/control/report.ts";
+import { formatTable, withVerdicts } from "@quorate/control/status/cluster-status.ts";
 import { z } from "zod";
 import type { Original } from "./clusters.ts";
 import {
@@ -86,7 +86,7 @@ export async function create(
   options: CreateOptions,
   fresh = false,
   plan: (register: Register, options: CreateOptions) => Promise<Plan> = recipeOf,
-): Promise<void> {
+) {
   if (
     !/^[a-z][a-z0-9_-]{0,62}$/.test(name) ||
     /^(postgres|template[01]|quorate|pgbouncer|fleet|c[0-9a-f]{16})$/.test(name)
@@ -139,16 +139,14 @@ export async function create(
       "ONE COPY: it has no failover, and a lost disk loses acknowledged commits. For data that matters, use --nodes 3.",
     );
   }
-  if (!("json" in options)) {
-    say(`  ${described.url}`);
-    if (fleet.names.length === 0 && fleet.hosts.length > 1) {
-      say(`This names one gateway. For a string that survives its host: quorate fleet url ${name} --all`);
-    }
+  note(`  ${described.url}`);
+  if (fleet.names.length === 0 && fleet.hosts.length > 1) {
+    note(`This names one gateway. For a string that survives its host: quorate fleet url ${name} --all`);
   }
-  answer(described);
+  return described;
 }
 
-export function branch(original: string, name: string | undefined, options: CreateOptions): Promise<void> {
+export function branch(original: string, name: string | undefined, options: CreateOptions) {
   if (options.at !== undefined) {
     momentOf(options.at, Date.now());
   }
@@ -185,7 +183,7 @@ async function originalsOf(
     const hasEnded = at === "now" || (moment !== undefined && moment >= droppedAt.getTime() * 1000);
     const warning = hasEnded && kept !== undefined ? warningAtEnd(kept) : undefined;
     if (warning !== undefined) {
-      console.error(warning);
+      warn(warning);
     }
     return { original: { ...backups, hasEnded } };
   }
@@ -194,7 +192,7 @@ async function originalsOf(
     throw cliErrors.error(fleet.backup === undefined ? "no_backups" : "refused", source.why);
   }
   if (source.warning !== undefined) {
-    console.error(source.warning);
+    warn(source.warning);
   }
   return source.kind === "backups"
     ? { original: backups }
@@ -206,7 +204,7 @@ export async function restore(
   from: string,
   name: string | undefined,
   options: CreateOptions & { readonly yes?: boolean },
-): Promise<void> {
+) {
   const { at, nodes } = options;
   if (at !== undefined) {
     momentOf(at, Date.now());
@@ -245,7 +243,7 @@ export async function restore(
 }
 
 /** Makes or removes spares of one recipe, until there are so many. `tend` keeps it so. */
-export function spares(count: number, options: CreateOptions): Promise<void> {
+export function spares(count: number, options: CreateOptions) {
   return withRegister(openFleet(options), async (register) => {
     await register.lock(sparesLock);
     const { recipe } = await recipeOf(register, options);
@@ -258,11 +256,11 @@ export function spares(count: number, options: CreateOptions): Promise<void> {
     // Not earlier: `tend` would try a recipe that can't work for ever.
     await register.putStock({ recipe, count });
     say(`${counted(count, "spare")} of this kind`);
-    answer({ spares: count, recipe });
+    return { spares: count, recipe };
   });
 }
 
-export function drop(name: string, options: FleetOption & { readonly yes?: boolean }): Promise<void> {
+export function drop(name: string, options: FleetOption & { readonly yes?: boolean }) {
   if (options.yes !== true) {
     throw bad(`this ends all sessions of ${name}, and stops its nodes for good: add --yes`);
   }
@@ -286,7 +284,7 @@ export function drop(name: string, options: FleetOption & { readonly yes?: boole
     if (entry !== undefined && kept !== undefined) {
       dropLines(name, entry.cluster, kept, register.fleet.backup !== undefined).forEach(say);
     }
-    answer({ dropped: entry?.cluster ?? null, kept: kept ?? null });
+    return { dropped: entry?.cluster ?? null, kept: kept ?? null };
   });
 }
 
@@ -295,10 +293,7 @@ const limitsText = (limits: Entry["limits"]): string =>
     .map((pair) => pair.join("="))
     .join(" ") || "default";
 
-export function limit(
-  name: string,
-  options: FleetOption & Entry["limits"] & { readonly reset?: boolean },
-): Promise<void> {
+export function limit(name: string, options: FleetOption & Entry["limits"] & { readonly reset?: boolean }) {
   const wanted = z.object(tenantLimits).partial().safeParse(options);
   if (!wanted.success) {
     throw bad(wanted.error.issues.map(({ path, message }) => `--${path.join("")}: ${message}`).join("; "));
@@ -309,11 +304,11 @@ export function limit(
       return { ...entry, limits: { ...(options.reset !== true && entry.limits), ...wanted.data } };
     });
     say(`limits of ${name} at each gateway: ${limitsText(limits)}`);
-    answer({ limits });
+    return { limits };
   });
 }
 
-export async function listDropped(options: FleetOption): Promise<void> {
+export async function listDropped(options: FleetOption) {
   const dropped = await withRegister(openFleet(options), (register) => register.dropped());
   const rows = dropped.map(({ name, cluster, at, kept }) => [
     name,
@@ -322,17 +317,14 @@ export async function listDropped(options: FleetOption): Promise<void> {
     kept === undefined ? "no" : keptText(kept),
   ]);
   say(formatTable([["DATABASE", "CLUSTER", "DROPPED", "DATA KEPT"], ...rows]).join("\n"));
-  answer({ dropped });
+  return { dropped };
 }
 
-export async function list(options: FleetOption & { readonly json?: boolean }): Promise<void> {
+export async function list(options: FleetOption) {
   const fleet = openFleet(options);
   const entries = await withRegister(fleet, (register) => register.all());
   const sleeps = await (await import("./orders.ts")).askWhoSleeps(fleet);
   const databases = entries.map((entry) => ({ ...entry, suspended: sleeps(entry) }));
-  if (options.json === true) {
-    return answer({ databases });
-  }
   const rows = databases.map(({ name, cluster, stage, suspended, seats, limits }) => [
     name ?? "(spare)",
     cluster,
@@ -341,29 +333,25 @@ export async function list(options: FleetOption & { readonly json?: boolean }): 
     seats.map(({ host }) => host).join(","),
     limitsText(limits),
   ]);
-  say(formatTable([["DATABASE", "CLUSTER", "STAGE", "SUSPENDED", "HOSTS", "LIMITS"], ...rows]).join("\n"));
+  note(formatTable([["DATABASE", "CLUSTER", "STAGE", "SUSPENDED", "HOSTS", "LIMITS"], ...rows]).join("\n"));
+  return { databases };
 }
 
 const find = (fleet: Fleet, name: string): Promise<Entry> =>
   withRegister(fleet, (register) => register.ready(name));
 
-export async function url(
-  name: string,
-  options: FleetOption & { readonly all?: boolean; readonly json?: boolean },
-): Promise<void> {
+export async function url(name: string, options: FleetOption & { readonly all?: boolean }) {
   const fleet = openFleet(options);
   const entry = await find(fleet, name);
   const { secrets, isKnown } = await (await clusters()).presentSecrets(fleet, entry);
   if (!isKnown) {
-    console.error("No node has told the password. This is the first one, which is wrong if it was changed.");
+    warn("No node has told the password. This is the first one, which is wrong if it was changed.");
   }
-  const described = describe(fleet, entry, options.all, secrets.app);
-  console.log(options.json === true ? JSON.stringify(described, undefined, 2) : described.url);
+  return describe(fleet, entry, options.all, secrets.app);
 }
 
-export async function show(name: string, options: FleetOption & { readonly json?: boolean }): Promise<void> {
-  const picture = await takePicture(await findTenant(name, options));
-  console.log(options.json === true ? pictureJson(picture, 2) : formatPicture(picture));
+export async function show(name: string, options: FleetOption) {
+  return withVerdicts(await takePicture(await findTenant(name, options)));
 }
 
 /** Returns psql's exit code. */
@@ -373,9 +361,9 @@ export async function psql(name: string, args: readonly string[], options: Fleet
   return (await import("@quorate/control/access/connect.ts")).psql(cluster, { superuser: true }, args);
 }
 
-export async function change(how: "suspend" | "wake", name: string, options: FleetOption): Promise<void> {
+export async function change(how: "suspend" | "wake", name: string, options: FleetOption) {
   const fleet = openFleet(options);
   await (await clusters())[how](clusterIn(fleet, await find(fleet, name)));
   say(`${name} ${how === "wake" ? "runs" : "is suspended"}.`);
-  answer({ done: true });
+  return { done: true };
 }

@@ -9,9 +9,9 @@ import { leaderNode } from "@quorate/control/deployment/observe.ts";
 import { cliErrors } from "@quorate/control/error-codes.ts";
 import { betweenSteps } from "@quorate/control/interrupt.ts";
 import { cohortNodes } from "@quorate/control/nodes/bring-up.ts";
-import { goalOf, reached } from "@quorate/control/nodes/cohort.ts";
+import { goalOf, reachOrPlan } from "@quorate/control/nodes/cohort.ts";
 import { bad } from "@quorate/control/providers/machines/places.ts";
-import { answerDone, say } from "@quorate/control/report.ts";
+import { done, say, warn } from "@quorate/control/report.ts";
 import { Chores, titleOf } from "./chores.ts";
 import { makeNodeAt, removeCluster, removeNodeAt, seatsFor, whileAwake } from "./clusters.ts";
 import { onlyKeptOn } from "./dropped.ts";
@@ -71,7 +71,7 @@ async function changeCohort(
   const { file } = clusterIn(fleet, { cluster, seats });
   const goal = goalOf({ policy: file.policy, nodes: cohortNodes(file), leaving });
   const open = clusterIn(fleet, seated);
-  await whileAwake(open, () => reached(open, () => goal, {}));
+  await whileAwake(open, () => reachOrPlan(open, () => goal, {}));
   for (const host of leaving.filter((each) => !away.includes(each))) {
     await removeNodeAt(fleet, cluster, host);
   }
@@ -182,23 +182,23 @@ async function empty(fleet: Fleet, id: string): Promise<void> {
     await withRegister(openFleet(fleet), (register) => register.dropped()),
     id,
   )) {
-    console.error(
+    warn(
       `WARNING: ${id} keeps data of the dropped ${name} (${cluster}) that no backup is known to have. Save it before you erase the host.`,
     );
   }
 }
 
-export function drain(id: string, options: FleetOption): Promise<void> {
+export function drain(id: string, options: FleetOption) {
   return alone(options, async (fleet) => {
     await empty(fleet, id);
     say(
       `${id} has no nodes, and gets no new ones. Send its clients to other gateways, then run: quorate fleet remove ${id}`,
     );
-    answerDone();
+    return done();
   });
 }
 
-export function remove(id: string, options: FleetOption): Promise<void> {
+export function remove(id: string, options: FleetOption) {
   return alone(options, async (fleet) => {
     if (!fleet.former.includes(id)) {
       await empty(fleet, id);
@@ -218,6 +218,6 @@ export function remove(id: string, options: FleetOption): Promise<void> {
       `${id} is no longer part of the fleet. Stop its service, and erase its directory: that still has keys.`,
     );
     say("fleet.json has changed: renew your safe copy.");
-    answerDone();
+    return done();
   });
 }

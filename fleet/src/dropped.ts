@@ -2,7 +2,7 @@
 import { messageOf } from "@quorate/common";
 import { cliErrors } from "@quorate/control/error-codes.ts";
 import { bad } from "@quorate/control/providers/machines/places.ts";
-import { answer, say } from "@quorate/control/report.ts";
+import { say } from "@quorate/control/report.ts";
 import type { Chores } from "./chores.ts";
 import { type Fleet, type FleetOption, openFleet, secretsOf } from "./fleet-file.ts";
 import { type CopyState, type Kept, type Source, sourceOf } from "./kept.ts";
@@ -81,7 +81,7 @@ export const onlyKeptOn = (dropped: readonly Dropped[], host: string): Dropped[]
   dropped.filter(({ kept }) => kept !== undefined && kept.segment === undefined && kept.hosts.includes(host));
 
 /** `which`: a cluster, or a name that only one dropped database with kept data has. */
-export function purge(which: string, options: FleetOption & { readonly yes?: boolean }): Promise<void> {
+export function purge(which: string, options: FleetOption & { readonly yes?: boolean }) {
   return withRegister(openFleet(options), async (register) => {
     const named = (await register.dropped()).filter(
       ({ name, cluster }) => name === which || cluster === which,
@@ -106,6 +106,6 @@ export function purge(which: string, options: FleetOption & { readonly yes?: boo
     }
     await deleteCopies(register, cluster, kept);
     say(`No host keeps data of ${name} (${cluster}) any more.`);
-    answer({ purged: cluster });
+    return { purged: cluster };
   });
 }

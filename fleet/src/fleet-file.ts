@@ -92,7 +92,7 @@ export async function changeFleet({ dir }: Fleet, change: (now: Fleet) => Partia
 }
 
 /** Commands that move or restart the nodes of many clusters take turns. */
-export async function alone(options: FleetOption, work: (fleet: Fleet) => Promise<void>): Promise<void> {
+export async function alone<T>(options: FleetOption, work: (fleet: Fleet) => Promise<T>): Promise<T> {
   const take = () => takePidFile(path.join(openFleet(options).dir, "work.lock"));
   let unlock = take();
   if (unlock === undefined) {
@@ -100,7 +100,7 @@ export async function alone(options: FleetOption, work: (fleet: Fleet) => Promis
     say(`waiting for ${what}`);
     unlock = await poll(take, { what, timeoutMs: 86_400_000, intervalMs: 1_000 });
   }
-  await work(openFleet(options)).finally(unlock);
+  return work(openFleet(options)).finally(unlock);
 }
 
 const derived = ({ secret }: Fleet, use: string): string =>

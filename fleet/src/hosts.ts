@@ -37,7 +37,7 @@ import { checkPostgresUser, checkReachable } from "@quorate/control/providers/lo
 import { sidecarMain } from "@quorate/control/providers/local/programs.ts";
 import { backupOption } from "@quorate/control/providers/machines/backup-option.ts";
 import { bad } from "@quorate/control/providers/machines/places.ts";
-import { answer, answerDone, counted, say, shellWord } from "@quorate/control/report.ts";
+import { counted, done, say, shellWord } from "@quorate/control/report.ts";
 import { formatTable } from "@quorate/control/status/cluster-status.ts";
 import { pgbackrestProgram, postgresPrograms } from "@quorate/control/upgrades/installation.ts";
 import { Chores } from "./chores.ts";
@@ -261,7 +261,7 @@ export async function prepare(options: InitOptions): Promise<Fleet> {
   }
 }
 
-export async function init(options: InitOptions): Promise<void> {
+export async function init(options: InitOptions) {
   const fleet = await prepare(options);
   say(`Keep a safe copy of ${fleetFile(fleet.dir)}: the backups can't be read without it.`);
   say(`Copy ${hostDir(fleet, "NAME")} to /var/lib/quorate/host on each new machine, and run there:`);
@@ -271,7 +271,7 @@ export async function init(options: InitOptions): Promise<void> {
   if (fleet.isFounded) {
     say("If it replaces a dead host, run this instead: quorate fleet remove DEAD_HOST");
   }
-  answer({ hosts: fleet.hosts.map((host) => ({ ...host, dir: hostDir(fleet, host.id) })) });
+  return { hosts: fleet.hosts.map((host) => ({ ...host, dir: hostDir(fleet, host.id) })) };
 }
 
 /** Never returns. */
@@ -379,7 +379,7 @@ export async function giveBucket(fleet: Fleet, hindrances: readonly Hindrance[])
 }
 
 /** Starts local hosts, gives every host the list of hosts and a fresh certificate, and founds the fleet's own cluster. */
-export async function up(options: InitOptions): Promise<void> {
+export async function up(options: InitOptions) {
   const fleet = await prepare(options);
   await waitForHosts(fleet, await startLocal(fleet));
   const hindrances = await configureHosts(fleet);
@@ -413,10 +413,10 @@ export async function up(options: InitOptions): Promise<void> {
     `The fleet is up, with ${counted(fleet.hosts.length - hindrances.length, "host")}. Make a database: quorate fleet create shop`,
   );
   chores.finish();
-  answerDone();
+  return done();
 }
 
-export async function down(options: FleetOption): Promise<void> {
+export async function down(options: FleetOption) {
   const fleet = openFleet(options);
   if (localHosts(fleet).length === 0) {
     throw bad(
@@ -425,10 +425,10 @@ export async function down(options: FleetOption): Promise<void> {
   }
   await Promise.all(fleet.hosts.map(({ id }) => stopHost(hostDir(fleet, id))));
   say("The fleet is stopped. Its data stays.");
-  answerDone();
+  return done();
 }
 
-export async function listHosts(options: FleetOption): Promise<void> {
+export async function listHosts(options: FleetOption) {
   const fleet = openFleet(options);
   const { greetings, hindrances } = await callHosts(fleet);
   const taken = await withRegister(fleet, (register) => register.taken()).catch(() => undefined);
@@ -469,5 +469,5 @@ export async function listHosts(options: FleetOption): Promise<void> {
       ...warnings,
     ].join("\n"),
   );
-  answer({ hosts, warnings });
+  return { hosts, warnings };
 }

@@ -9,7 +9,7 @@ import { hostNamed, keeperCluster, slotAt } from "@quorate/config/host-config.ts
 import { takeSightings } from "@quorate/control/deployment/observe.ts";
 import { cliErrors } from "@quorate/control/error-codes.ts";
 import { bad } from "@quorate/control/providers/machines/places.ts";
-import { answerDone, say } from "@quorate/control/report.ts";
+import { done, say } from "@quorate/control/report.ts";
 import { found } from "./clusters.ts";
 import { changeFleet, clusterIn, type Fleet, keeperOf, secretsOf } from "./fleet-file.ts";
 import { configureHosts } from "./hosts.ts";
@@ -49,7 +49,7 @@ async function askHosts(fleet: Fleet, away: readonly string[]) {
   return { mapped, onHosts, stamp: map.position.stamp };
 }
 
-export async function restoreKeeper(old: Fleet, isConfirmed: boolean): Promise<void> {
+export async function restoreKeeper(old: Fleet, isConfirmed: boolean) {
   const hindrances = await configureHosts(old);
   const away = hindrances.map(({ id }) => id);
   // Such a host is alive, and its node may be well. It must not be given up.
@@ -120,5 +120,5 @@ export async function restoreKeeper(old: Fleet, isConfirmed: boolean): Promise<v
   for (const id of lost) {
     say(`Keep ${id} switched off, and run: quorate fleet remove ${id}`);
   }
-  answerDone();
+  return done();
 }

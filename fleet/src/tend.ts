@@ -1,7 +1,7 @@
 /** quorate fleet tend: all that a fleet needs from time to time. It never decides that a host is dead. */
 import { keeperCluster } from "@quorate/config/host-config.ts";
 import { cliErrors } from "@quorate/control/error-codes.ts";
-import { answerDone, say } from "@quorate/control/report.ts";
+import { done, say } from "@quorate/control/report.ts";
 import { Chores, titleOf } from "./chores.ts";
 import { makeNodeAt, removeUnfinished } from "./clusters.ts";
 import { moveNodes } from "./drain.ts";
@@ -92,7 +92,7 @@ async function replaceMissing(fleet: Fleet, chores: Chores): Promise<void> {
   }
 }
 
-export function tend(options: FleetOption): Promise<void> {
+export function tend(options: FleetOption) {
   return alone(options, async ({ dir }) => {
     const chores = new Chores();
     const before = await prepare({ dir });
@@ -116,6 +116,6 @@ export function tend(options: FleetOption): Promise<void> {
     chores.finish();
     await Promise.allSettled(fleet.hosts.map(({ id }) => order(fleet, id, "tended", {})));
     say("Nothing is left to do.");
-    answerDone();
+    return done();
   });
 }

@@ -9,7 +9,7 @@ import { cliErrors } from "@quorate/control/error-codes.ts";
 import { betweenSteps } from "@quorate/control/interrupt.ts";
 import { rollingRestart } from "@quorate/control/nodes/rolling.ts";
 import { bad } from "@quorate/control/providers/machines/places.ts";
-import { answerDone, counted, say } from "@quorate/control/report.ts";
+import { counted, done, say } from "@quorate/control/report.ts";
 import { workTogether } from "@quorate/control/upgrades/upgrade.ts";
 import { Chores, titleOf } from "./chores.ts";
 import { whileAwake } from "./clusters.ts";
@@ -92,13 +92,13 @@ async function restartCluster(fleet: Fleet, seated: Seated, title: string): Prom
   return true;
 }
 
-export function upgrade(options: FleetOption & { readonly dryRun?: boolean }): Promise<void> {
+export function upgrade(options: FleetOption & { readonly dryRun?: boolean }) {
   return alone(options, async (fleet) => {
     refreshProgramCopy();
     await check(fleet);
     if (options.dryRun === true) {
       say("One host after the other, then each database that is awake. Nothing has been changed.");
-      return answerDone();
+      return done();
     }
     const entries = await withRegister(fleet, (register) =>
       register.createTables().then(() => register.all()),
@@ -125,6 +125,6 @@ export function upgrade(options: FleetOption & { readonly dryRun?: boolean }): P
     say(
       `The fleet is upgraded. ${counted(sleepers, "database")} stayed suspended, and will wake with the new programs.`,
     );
-    answerDone();
+    return done();
   });
 }

@@ -27,11 +27,14 @@ import {
   writeNode,
 } from "@quorate/control/providers/machines/node-files.ts";
 import { runInForeground } from "@quorate/control/providers/machines/service.ts";
+import { linesTo, reportByDefault } from "@quorate/control/report.ts";
 import { readShardsSecret } from "@quorate/control/shards/secret.ts";
 import { fullWords } from "./decide/sights.ts";
 import { backupKey, mounts, ports } from "./names.ts";
 import type { PodPlan } from "./objects/nodes.ts";
 import { recorded } from "./roster.ts";
+
+reportByDefault(linesTo(console));
 
 const dir = path.join(mounts.data, "node");
 const configFile = path.join(dir, machineFiles.config);

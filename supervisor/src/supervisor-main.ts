@@ -23,7 +23,10 @@ import {
 import { type OpenCluster, openCluster, paths } from "@quorate/control/providers/local/files.ts";
 import { commandLine, livePid } from "@quorate/control/providers/local/processes.ts";
 import { gatewayMain, orchestratorMain, sidecarMain } from "@quorate/control/providers/local/programs.ts";
+import { linesTo, reportByDefault } from "@quorate/control/report.ts";
 import { connectSidecar } from "@quorate/proto";
+
+reportByDefault(linesTo(console));
 
 const sidecarStopTimeoutMs = 45_000;
 const orchestratorStopTimeoutMs = 5_000;

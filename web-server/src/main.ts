@@ -7,12 +7,15 @@ import { createLogger, keepHeapSmall } from "@quorate/common";
 import { askKey, askRevocations } from "@quorate/control/access/web-logins.ts";
 import { listedShards } from "@quorate/control/deployment/shard-set.ts";
 import { findShardOrHome } from "@quorate/control/deployment/target.ts";
+import { linesTo, reportByDefault } from "@quorate/control/report.ts";
 import { makeGuard } from "./guard.ts";
 import { Jobs } from "./jobs.ts";
 import { Lookout } from "./lookout.ts";
 import { placeOfServer } from "./place.ts";
 import { recent } from "./recent.ts";
 import { routes } from "./routes.ts";
+
+reportByDefault(linesTo(console));
 
 const idleMs = 30_000;
 /** Whoever has closed the tab may come back for the result. */

@@ -4,7 +4,7 @@ import { failedChecks, isChecked } from "@quorate/consensus";
 import type { OpenCluster } from "@quorate/control/providers/local/files.ts";
 import type { ClusterPicture, Sighting } from "@quorate/control/status/cluster-status.ts";
 import { collectEvents } from "@quorate/control/status/events.ts";
-import { followPicture } from "@quorate/control/status/status.ts";
+import { followPicture } from "@quorate/control/status/watch.ts";
 import { readRuleset } from "@quorate/orchestrator/shell/coordinator-shell.ts";
 import type { ShardDetails, ShardView, Story } from "@quorate/web/api.ts";
 import { detailsOf } from "./details.ts";

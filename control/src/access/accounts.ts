@@ -13,7 +13,7 @@ import { listedShards } from "../deployment/shard-set.ts";
 import { withSocketOf } from "../deployment/superuser.ts";
 import type { OpenCluster } from "../providers/local/files.ts";
 import { bad, formatAddress } from "../providers/machines/places.ts";
-import { answer, say, shellWord } from "../report.ts";
+import { reporter, say, shellWord } from "../report.ts";
 
 const withShards = () => import("../shards/accounts.ts");
 
@@ -45,7 +45,7 @@ const lists = {
   role: "select rolname as name from pg_roles where rolcanlogin and rolname !~ '^(postgres$|quorate_)' order by 1",
 };
 
-export async function list(cluster: OpenCluster, what: keyof typeof lists): Promise<void> {
+export async function list(cluster: OpenCluster, what: keyof typeof lists) {
   const rows = await onLeader(cluster, lists[what]);
   for (const row of rows) {
     say(
@@ -55,7 +55,7 @@ export async function list(cluster: OpenCluster, what: keyof typeof lists): Prom
         .trimEnd(),
     );
   }
-  answer(rows);
+  return rows;
 }
 
 export async function createDatabase(
@@ -63,7 +63,7 @@ export async function createDatabase(
   name: string,
   owner = cluster.file.app.user,
   locale?: string,
-): Promise<void> {
+) {
   if (locale !== undefined) {
     checkLocaleName(locale);
     // A node that lacks it couldn't open the database, whether it leads or follows.
@@ -76,7 +76,7 @@ export async function createDatabase(
     ? onLeader(cluster, sql)
     : (await withShards()).createDatabase(cluster, name, owner, sql));
   say(`made the database ${name}, owned by ${owner}`);
-  answer({ database: name, owner });
+  return { database: name, owner };
 }
 
 /** The password never leaves this process: the server gets its verifier. */
@@ -103,8 +103,8 @@ export async function setRole(
   cluster: OpenCluster,
   how: "create" | "alter",
   name: string,
-  options: { passwordFile?: string; json?: boolean },
-): Promise<void> {
+  options: { passwordFile?: string },
+) {
   const { passwordFile: file } = options;
   const own = { [cluster.file.app.user]: "app", quorate_monitor: "monitor" };
   const secret = how === "alter" && Object.hasOwn(own, name) ? own[name] : undefined;
@@ -120,50 +120,48 @@ export async function setRole(
             await import("./rotate-secrets.ts")
           ).rotateSecret(cluster, secret, { passwordFile: file, now: true })
         ).value;
-  const shown = file === undefined && options.json !== true ? `. It is shown only now: ${password}` : "";
-  say(`${how === "create" ? `made the role ${name} with` : `the role ${name} has`} a new password${shown}`);
-  answer({ role: name, ...(file === undefined && { password }) });
+  await reporter().event({
+    kind: "progress",
+    text: `${how === "create" ? `made the role ${name} with` : `the role ${name} has`} a new password`,
+    ...(file === undefined && { secret: `. It is shown only now: ${password}` }),
+  });
+  return { role: name, ...(file === undefined && { password }) };
 }
 
-export async function printSecret(
+export async function readSecret(
   cluster: OpenCluster,
   name: RequestOf<"secret">["name"],
-  json: boolean,
   isForAllShards = false,
-): Promise<void> {
+) {
   const value =
     isForAllShards && name === "backup"
       ? await (await import("../shards/secret.ts")).secretOfShards(cluster)
       : await manage(grpcAddress(await anyNode(cluster)), "secret", { name });
-  console.log(json ? JSON.stringify({ name, value }, undefined, 2) : value);
+  return { name, value };
 }
 
 export async function issueOperator(
   cluster: OpenCluster,
   name: string,
   { days = 365, out = `${name}.pem` }: { days?: number; out?: string },
-): Promise<void> {
+) {
   if (existsSync(out)) {
     throw bad(`${out} exists: choose another file with --out`);
   }
   const node = await anyNode(cluster);
   const text = await manage(grpcAddress(node), "issueOperator", { name, days });
   if (out === "-") {
-    process.stdout.write(text);
-    return;
+    return { certificate: text };
   }
   writeFileSync(out, text, { mode: 0o600, flag: "wx" });
   say(
     `${out} gives full control of the cluster for ${days} days. Move it to the operator's machine, and run there:`,
   );
   say(`  quorate context --at ${formatAddress(node)} --cert ${shellWord(out)}`);
-  answer({ file: out, days });
+  return { file: out, days };
 }
 
-export async function renewOnNodes(
-  cluster: OpenCluster,
-  options: { days?: number; gatewayNames?: unknown },
-): Promise<void> {
+export async function renewOnNodes(cluster: OpenCluster, options: { days?: number; gatewayNames?: unknown }) {
   if ((options.days ?? options.gatewayNames) !== undefined) {
     throw bad(
       "these nodes make their own certificates, for a year: put more names into machine.names of each sidecar.json",
@@ -174,5 +172,5 @@ export async function renewOnNodes(
     await manage(grpcAddress(node), "renewCertificates", {});
     say(`${node.id} has new certificates`);
   }
-  answer({ nodes: nodes.map(({ id }) => id) });
+  return { nodes: nodes.map(({ id }) => id) };
 }

@@ -24,7 +24,7 @@ import { cliErrors } from "../error-codes.ts";
 import { certsRevoke, certsRotate, sayRotated } from "../providers/local/certs.ts";
 import { accessOf, type OpenCluster } from "../providers/local/files.ts";
 import { bad } from "../providers/machines/places.ts";
-import { answer, say } from "../report.ts";
+import { say } from "../report.ts";
 import { recordEvent } from "../status/events.ts";
 
 type Asked = { readonly id: string; readonly address: string };
@@ -63,12 +63,6 @@ function newestOf({ heard, away }: Survey): Heard {
     throw cliErrors.error("refused", `${id}: ${problem}. Nothing was changed`);
   }
   return newest;
-}
-
-function refuseFleet({ inFleet }: OpenCluster): void {
-  if (inFleet === true) {
-    throw bad("a database of a fleet has the fleet's authority, which this command can't change");
-  }
 }
 
 const ownCertificate = (cluster: OpenCluster): X509Certificate =>
@@ -123,8 +117,7 @@ function checkRetirement(home: OpenCluster, { heard, away }: Survey, { trust }: 
   }
 }
 
-export async function rotate(home: OpenCluster, { retire = false }: { retire?: boolean }): Promise<void> {
-  refuseFleet(home);
+export async function rotate(home: OpenCluster, { retire = false }: { retire?: boolean }) {
   if (home.file.joined !== true) {
     return certsRotate(home.dir, retire);
   }
@@ -158,11 +151,10 @@ export async function rotate(home: OpenCluster, { retire = false }: { retire?: b
     '"quorate secret authority"',
     'Give each operator a new certificate, with "quorate certs operator NAME", and new logins for the web page.',
   );
-  answer({ version: newest.trust.version, retired: retire, nodes: found.heard.map(({ id }) => id), away });
+  return { version: newest.trust.version, retired: retire, nodes: found.heard.map(({ id }) => id), away };
 }
 
-export async function revoke(home: OpenCluster, name: string): Promise<void> {
-  refuseFleet(home);
+export async function revoke(home: OpenCluster, name: string) {
   if (!isHostName(name)) {
     throw bad(
       `"${name}" can't be the name in a certificate: use the name of an operator, or of a removed node`,
@@ -211,5 +203,5 @@ export async function revoke(home: OpenCluster, name: string): Promise<void> {
     say(`Not yet on ${unaware.join(", ")}: a node learns of it when it is back.`);
   }
   say('If a thief has used one, he may have made others: then also run "quorate certs rotate".');
-  answer({ ...revoked[0], away: unaware });
+  return { ...revoked[0], away: unaware };
 }

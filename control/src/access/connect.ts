@@ -20,7 +20,6 @@ import {
   type OpenCluster,
   paths,
 } from "../providers/local/files.ts";
-import { answer } from "../report.ts";
 import { packaged } from "../upgrades/installation.ts";
 
 export type TargetOptions = {
@@ -152,20 +151,13 @@ async function wantedUrl(cluster: OpenCluster, options: TargetOptions & { all?: 
   return appUrl(cluster, await chooseNode(cluster, options));
 }
 
-export async function url(
-  cluster: OpenCluster,
-  options: TargetOptions & { all?: boolean; json?: boolean },
-): Promise<void> {
+export async function url(cluster: OpenCluster, options: TargetOptions & { all?: boolean }) {
   const plain = await wantedUrl(cluster, options);
   const wanted =
     options.shard === undefined
       ? plain
       : `${plain}${plain.includes("?") ? "&" : "?"}options=${encodeURIComponent(oneShard)}`;
-  if (options.json === true) {
-    answer({ url: wanted });
-  } else {
-    console.log(wanted);
-  }
+  return { url: wanted };
 }
 
 function runPsql(

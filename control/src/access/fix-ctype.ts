@@ -8,7 +8,7 @@ import { withSocketOf } from "../deployment/superuser.ts";
 import { cliErrors } from "../error-codes.ts";
 import type { ClusterNode, OpenCluster } from "../providers/local/files.ts";
 import { bad } from "../providers/machines/places.ts";
-import { answer, say } from "../report.ts";
+import { say } from "../report.ts";
 
 const longMs = 7 * 24 * 3_600_000;
 
@@ -61,7 +61,7 @@ async function fixShard(shard: OpenCluster, leader: ClusterNode, name: string): 
   }
 }
 
-export async function fixCtype(cluster: OpenCluster, name: string): Promise<void> {
+export async function fixCtype(cluster: OpenCluster, name: string) {
   const shards = cluster.file.shards === undefined ? [cluster] : await memberShards(cluster);
   const led = await Promise.all(shards.map(async (shard) => ({ shard, leader: await leaderNode(shard) })));
   for (const { leader } of led) {
@@ -83,5 +83,5 @@ export async function fixCtype(cluster: OpenCluster, name: string): Promise<void
   if (columns.size > 0) {
     say(`These columns keep what was computed before. Update their rows: ${[...columns].join(", ")}`);
   }
-  answer({ database: name, columns: [...columns] });
+  return { database: name, columns: [...columns] };
 }

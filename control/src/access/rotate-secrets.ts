@@ -17,7 +17,7 @@ import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
 import type { OpenCluster } from "../providers/local/files.ts";
 import { bad } from "../providers/machines/places.ts";
-import { answer, say } from "../report.ts";
+import { say } from "../report.ts";
 import { dropFormerSql } from "./former-roles.ts";
 import { SharedSecret, withLeader } from "./spread-secret.ts";
 
@@ -181,7 +181,7 @@ export async function rotateSecret(home: OpenCluster, word: string, { passwordFi
   return { name, value, oldWorks: all[0].state.former !== undefined, away: tellOfAbsent(all) };
 }
 
-export async function rotate(home: OpenCluster, word: string, options: RotateOptions): Promise<void> {
+export async function rotate(home: OpenCluster, word: string, options: RotateOptions) {
   const { name, oldWorks, away } = await rotateSecret(home, word, options);
   const advice =
     home.inFleet === true && name === "app" ? whoNeeds.app.replace("url", "fleet url") : whoNeeds[name];
@@ -191,10 +191,10 @@ export async function rotate(home: OpenCluster, word: string, options: RotateOpt
       ? `The old one works until you run "quorate secret retire ${name}".`
       : "The old one no longer works.",
   );
-  answer({ name, oldWorks, away });
+  return { name, oldWorks, away };
 }
 
-export async function retire(home: OpenCluster, word: string): Promise<void> {
+export async function retire(home: OpenCluster, word: string) {
   const name = checked(home, word);
   const all = await openAll(home, name);
   if (all.some(({ state }) => state.next !== undefined)) {
@@ -205,5 +205,5 @@ export async function retire(home: OpenCluster, word: string): Promise<void> {
   }
   await dropOld(all, name);
   say(`Only the newest secret ${name} works now. Connections that are open stay so.`);
-  answer({ name, oldWorks: false, away: tellOfAbsent(all) });
+  return { name, oldWorks: false, away: tellOfAbsent(all) };
 }

@@ -9,7 +9,7 @@ import { listedShards } from "../deployment/shard-set.ts";
 import { cliErrors } from "../error-codes.ts";
 import type { OpenCluster } from "../providers/local/files.ts";
 import { bad } from "../providers/machines/places.ts";
-import { answer, say } from "../report.ts";
+import { say } from "../report.ts";
 import { recordEvent } from "../status/events.ts";
 import { tokenOf } from "./web-token.ts";
 
@@ -95,11 +95,7 @@ const note = (home: OpenCluster, outcome: string): Promise<number> =>
     durationMs: 0,
   });
 
-export async function login(
-  home: OpenCluster,
-  name: string,
-  { role, hours }: { role: Role; hours: number },
-): Promise<void> {
+export async function login(home: OpenCluster, name: string, { role, hours }: { role: Role; hours: number }) {
   checkName(name);
   if (hours > mostHours) {
     throw bad(`a login is valid for a year at most: use --hours ${mostHours}, or less`);
@@ -108,10 +104,10 @@ export async function login(
   const allowed = `${name} may ${role} until ${made.expiresAt.slice(0, 16).replace("T", " ")} UTC`;
   await note(home, allowed);
   say([`${allowed}. Each link logs in, so keep it like a password:`, ...made.links].join("\n  "));
-  answer(made);
+  return made;
 }
 
-export async function revoke(home: OpenCluster, name: string): Promise<void> {
+export async function revoke(home: OpenCluster, name: string) {
   checkName(name);
   const shards = await listedShards(home);
   const generation = generationOf(name, await askRevocations(shards)) + 1;
@@ -127,5 +123,5 @@ export async function revoke(home: OpenCluster, name: string): Promise<void> {
   }
   await note(home, `revoked the logins of ${name}`);
   say(`All logins of ${name} are revoked. Open pages notice within seconds.`);
-  answer({ name, generation });
+  return { name, generation };
 }

@@ -1,9 +1,7 @@
 /** quorate backup list | now | verify */
 
 import path from "node:path";
-import { formatBytes } from "@quorate/backup/backup-report.ts";
 import { type BackupWork, runBackup, runVerify } from "@quorate/backup/backup-work.ts";
-import { describeDamage } from "@quorate/backup/bad-pages.ts";
 import { type LocalServer, nameTimeline } from "@quorate/backup/local-sql.ts";
 import type { RemotePostgres } from "@quorate/backup/pgbackrest-conf.ts";
 import { placeOf } from "@quorate/backup/place.ts";
@@ -16,13 +14,10 @@ import { anyNode, grpcAddress, takeAwakePicture, takeSightings } from "../deploy
 import { withSocketOf } from "../deployment/superuser.ts";
 import { cliErrors } from "../error-codes.ts";
 import { findNode, type OpenCluster, paths } from "../providers/local/files.ts";
+import { warn } from "../report.ts";
 import { recordEvent } from "../status/events.ts";
 import { type BackupNodes, backupNodes } from "./backup-nodes.ts";
 import { type BackupSource, backupConfigOf, withBackupSource } from "./backup-source.ts";
-
-export type JsonOption = {
-  readonly json?: boolean;
-};
 
 type Outcome = ReplyOf<"backUp">;
 
@@ -41,30 +36,6 @@ export async function backupsOf(cluster: OpenCluster): Promise<Readonly<ReplyOf<
   }
   const info = await withBackupSource(cluster, ({ pgbackrest }) => pgbackrest.info());
   return allBackups(info);
-}
-
-export async function backupList(cluster: OpenCluster, { json }: JsonOption): Promise<void> {
-  const backups = await backupsOf(cluster);
-  if (json === true) {
-    console.log(JSON.stringify(backups, undefined, 2));
-    return;
-  }
-  if (backups.length === 0) {
-    console.log("no backup yet");
-  }
-  const areMixed = new Set(backups.map(({ major }) => major)).size > 1;
-  for (const backup of backups) {
-    const { label, major, type, stoppedAtMs, databaseBytes, repositoryBytes, lsnStop, damaged } = backup;
-    console.log(
-      `${label.padEnd(34)} ${type.padEnd(4)} ${new Date(stoppedAtMs).toISOString().slice(0, 19)}Z ` +
-        `${formatBytes(databaseBytes).padStart(8)} ${formatBytes(repositoryBytes).padStart(8)} ${lsnStop}` +
-        (areMixed ? ` PostgreSQL ${major}` : "") +
-        (damaged ? (backup.broken === undefined ? " DAMAGED PAGES" : " BROKEN") : ""),
-    );
-    if (damaged) {
-      console.log(`  it ${describeDamage(backup)}`);
-    }
-  }
 }
 
 function workOf(source: BackupSource): BackupWork {
@@ -109,23 +80,12 @@ function runOf({ run, problem }: Outcome): Outcome["run"] {
   return run;
 }
 
-function report(run: Outcome["run"], json: boolean): void {
-  console.log(json ? JSON.stringify(run, undefined, 2) : run.message);
-}
-
-export async function backupVerify(cluster: OpenCluster, { json }: JsonOption): Promise<void> {
+export async function verifyBackups(cluster: OpenCluster): Promise<Outcome["run"]> {
   const verify = async (): Promise<Outcome> =>
     cluster.remote === true
       ? manage(grpcAddress(await anyNode(cluster)), "verifyBackups", {}, workTimeoutMs)
       : withBackupSource(cluster, (source) => runVerify(workOf(source)));
-  report(runOf(await tell(cluster, "verify", verify)), json === true);
-}
-
-export async function backupNow(
-  cluster: OpenCluster,
-  options: JsonOption & { readonly type?: BackupType },
-): Promise<void> {
-  report(await makeBackup(cluster, options.type), options.json === true);
+  return runOf(await tell(cluster, "verify", verify));
 }
 
 /** The schedule's backups, their expiry and their checks take pgBackRest's lock, too. */
@@ -133,7 +93,7 @@ async function whenFree(make: () => Promise<Outcome>, patienceMs: number): Promi
   const untilMs = performance.now() + patienceMs;
   let outcome = await make();
   if (outcome.problem?.code === "backup_running") {
-    console.error("waiting for another backup to end");
+    warn("waiting for another backup to end");
   }
   while (outcome.problem?.code === "backup_running" && performance.now() < untilMs) {
     await sleep(lockRetryMs);
@@ -158,7 +118,7 @@ export async function makeBackup(
       throw error;
     }
     const [before, now] = [first, second].map(({ follower, leader }) => follower ?? leader);
-    console.error(`The backup from ${before} has failed (${messageOf(error)}). Trying ${now}.`);
+    warn(`The backup from ${before} has failed (${messageOf(error)}). Trying ${now}.`);
     return makeBackupWith(cluster, second, type, patienceMs);
   }
 }
@@ -174,7 +134,7 @@ async function makeBackupWith(
     await withSocketOf(findNode(cluster, leader), (server) => nameTimeline(server, term));
     const place =
       follower === undefined ? null : await placeIn(cluster, leader, { host: maker.host, tls: true });
-    console.error(`${maker.id} makes the backup`);
+    warn(`${maker.id} makes the backup`);
     const make = () => manage(grpcAddress(maker), "backUp", { type, other: place }, workTimeoutMs);
     return runOf(await tell(cluster, "backup", () => whenFree(make, patienceMs)));
   }

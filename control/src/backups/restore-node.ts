@@ -17,6 +17,7 @@ import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { scramVerifier } from "@quorate/wire/scram.ts";
 import pg from "pg";
 import { dropFormerSql } from "../access/former-roles.ts";
+import { warn } from "../report.ts";
 import type { BackupSource } from "./backup-source.ts";
 import { giveNewIdentity, writeFirstPromise } from "./new-identity.ts";
 
@@ -58,7 +59,7 @@ export async function restoreFirstNode({
   say,
   shard,
   prepare,
-  warn = console.error,
+  warn: warnOfReplay = warn,
   room = { what: "the restore" },
 }: FirstNodeRestore) {
   const { config, owner } = source;
@@ -69,12 +70,12 @@ export async function restoreFirstNode({
   let shown = 0;
   let lastCommit = "unknown";
   if (found.plan.backup.damaged) {
-    console.error(
+    warn(
       `WARNING: backup ${found.plan.backup.label} ${describeDamage(found.plan.backup)}. It is restored as it is.`,
     );
   }
   if (found.isFormer === true) {
-    console.error(
+    warn(
       `This backup is from before a major upgrade. The new cluster has PostgreSQL ${found.plan.backup.major}, and no commit from after the upgrade.`,
     );
   }
@@ -103,7 +104,7 @@ export async function restoreFirstNode({
       const [row] = await client.query("select pg_last_xact_replay_timestamp() as at");
       lastCommit = row?.["at"] instanceof Date ? row["at"].toISOString() : lastCommit;
       for (const { what } of found.plan.target.kind === "time" ? await client.query(halfDroppedSql) : []) {
-        warn(
+        warnOfReplay(
           `The ${what} can't be used: its DROP had begun at that moment. To get it back, restore to a moment before that statement began.`,
         );
       }
@@ -126,7 +127,7 @@ export async function restoreFirstNode({
     },
   });
   if (endedAt === "archive") {
-    console.error(
+    warn(
       `The archive has no commit after the asked moment, so all its commits were restored. Its last commit: ${lastCommit}. Later ones, if any, were never archived.`,
     );
   } else if (lastCommit !== "unknown") {
@@ -179,7 +180,7 @@ async function leavePublishers(client: ReplayClient): Promise<void> {
   // Not ALTER SUBSCRIPTION: its database may refuse connections.
   await client.query("update pg_subscription set subenabled = false, subslotname = null");
   for (const { datname, name, slot } of subscriptions) {
-    console.error(`The subscription ${name} in ${datname} is disabled, and no longer uses the slot ${slot}.`);
+    warn(`The subscription ${name} in ${datname} is disabled, and no longer uses the slot ${slot}.`);
   }
 }
 
@@ -188,9 +189,7 @@ function withoutJobs(settings: Settings, { postgres }: SidecarConfig): Settings 
   if (!String({ ...postgres.settings, ...settings }["shared_preload_libraries"]).includes("pg_cron")) {
     return settings;
   }
-  console.error(
-    'pg_cron starts no jobs until you run "quorate cluster set --unset cron.launch_active_jobs".',
-  );
+  warn('pg_cron starts no jobs until you run "quorate cluster set --unset cron.launch_active_jobs".');
   return { ...settings, "cron.launch_active_jobs": "off" };
 }
 

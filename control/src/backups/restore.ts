@@ -40,7 +40,7 @@ import {
 } from "../providers/local/files.ts";
 import { allPorts, basePortOf, planCluster, shardStride } from "../providers/local/plan.ts";
 import { isPortFree } from "../providers/local/processes.ts";
-import { shellWord } from "../report.ts";
+import { note, shellWord, warn } from "../report.ts";
 import { programsForBackup } from "../upgrades/installation.ts";
 import { type BackupSource, withBackupSource } from "./backup-source.ts";
 import { restoreFirstNode } from "./restore-node.ts";
@@ -57,7 +57,6 @@ export type RestoreRequest = {
   readonly name?: string;
   readonly check?: boolean;
   readonly dryRun?: boolean;
-  readonly json?: boolean;
 };
 
 const archiveWaitMs = 30_000;
@@ -120,49 +119,36 @@ function describe(target: ReplayTarget): string {
   }
 }
 
-export async function restore(
-  original: OpenCluster,
-  word: string | undefined,
-  request: RestoreRequest,
-): Promise<void> {
+export async function restore(original: OpenCluster, word: string | undefined, request: RestoreRequest) {
   const target = targetOf(word, request);
-  const say = request.json === true ? () => undefined : (line: string) => console.log(line);
   if (original.remote === true) {
-    return prepareForMachines(original, target, request, say);
+    return prepareForMachines(original, target, request);
   }
   if (request.dryRun !== true) {
     await checkInto(request, [newPlan(original, request)]);
   }
-  await withBackupSource(original, async (source) => {
+  return withBackupSource(original, async (source) => {
     const closed = request.dryRun === true ? undefined : await archiveNow(original);
     const running = request.dryRun === true ? await runningCluster(original) : undefined;
     const found = await lookForRestore(source.pgbackrest, target, request.backupSet, running);
     if (target.kind === "latest" && endsBefore(found.plan.lastSegment, closed)) {
-      console.error(
+      warn(
         `The archive ends before the cluster's last WAL (${closed}), so the newest commits may be missing: see "quorate status".`,
       );
     }
-    showPlan(found, request, say);
+    const plan = showPlan(found, request);
     if (request.dryRun === true) {
       if (running !== undefined) {
-        say("Before the restore, the running cluster archives the WAL that is not there yet.");
+        note("Before the restore, the running cluster archives the WAL that is not there yet.");
       }
-      return;
+      return plan;
     }
-    const made = await restoreInto(original, source, found, request, say);
-    if (request.json === true) {
-      console.log(JSON.stringify(made, undefined, 2));
-    }
+    return restoreInto(original, source, found, request);
   });
 }
 
 /** The data goes from the repository to the new machine. From here: the last WAL, the plan, and the command. */
-async function prepareForMachines(
-  original: OpenCluster,
-  target: ReplayTarget,
-  request: RestoreRequest,
-  say: (line: string) => void,
-): Promise<void> {
+async function prepareForMachines(original: OpenCluster, target: ReplayTarget, request: RestoreRequest) {
   if ((request.into ?? request.nodes ?? request.basePort ?? request.check) !== undefined) {
     throw bad("--into, --nodes, --base-port and --check are for local clusters: leave them out");
   }
@@ -185,17 +171,15 @@ async function prepareForMachines(
     "quorate node init --address ADDRESS --backup PLACE --from-backup backup.json",
     ...given,
   ].join(" ");
-  say(
+  note(
     `Backup ${plan.backup} and up to ${plan.segments} segments of WAL lead to ${describe(target)}. Nothing is restored yet.`,
   );
-  say('Save "quorate secret backup" as backup.json on the first new machine, and run there:');
-  say(`  ${command}`);
-  say(
+  note('Save "quorate secret backup" as backup.json on the first new machine, and run there:');
+  note(`  ${command}`);
+  note(
     "ADDRESS is that machine's. PLACE is for the new cluster's backups, and may be the old one. Add --systemd if it has the package.",
   );
-  if (request.json === true) {
-    console.log(JSON.stringify({ ...plan, command }, undefined, 2));
-  }
+  return { ...plan, command };
 }
 
 /** Returns the directory. */
@@ -262,9 +246,7 @@ export async function archiveNow(original: OpenCluster): Promise<string | undefi
   const picture = await pictureAfterWake(original);
   const leader = original.file.nodes.find(({ id }) => id === picture.leader);
   if (leader === undefined) {
-    console.error(
-      "The cluster has no leader that could archive its last WAL, so the newest commits may be missing.",
-    );
+    warn("The cluster has no leader that could archive its last WAL, so the newest commits may be missing.");
     return undefined;
   }
   return await withSocketOf(leader, async (postgres) => {
@@ -284,42 +266,34 @@ export async function archiveNow(original: OpenCluster): Promise<string | undefi
     );
     return file;
   }).catch((error: unknown) => {
-    console.error(
+    warn(
       `The cluster could not archive its last WAL (${messageOf(error)}), so the newest commits may be missing.`,
     );
     return undefined;
   });
 }
 
-function showPlan({ plan }: RestoreSource, request: RestoreRequest, say: (line: string) => void): void {
+function showPlan({ plan }: RestoreSource, request: RestoreRequest) {
   const { backup } = plan;
-  if (request.json === true && request.dryRun === true) {
-    console.log(
-      JSON.stringify(
-        {
-          backup: backup.label,
-          type: backup.type,
-          databaseBytes: backup.databaseBytes,
-          timeline: plan.timeline,
-          firstSegment: plan.firstSegment,
-          lastSegment: plan.lastSegment,
-          segments: plan.segments,
-          archivedUntil: new Date(plan.archivedUntilMs).toISOString(),
-          target: plan.target,
-          into: request.into ?? null,
-        },
-        undefined,
-        2,
-      ),
-    );
-  }
-  say(
+  note(
     `backup ${backup.label} (${backup.type}, ${formatBytes(backup.databaseBytes)}) of ${new Date(backup.stoppedAtMs).toISOString()}${backup.damaged ? ", DAMAGED" : ""}`,
   );
-  say(
+  note(
     `WAL ${plan.firstSegment} … ${plan.lastSegment} (${plan.segments} segments), timeline ${plan.timeline}`,
   );
-  say(`to ${describe(plan.target)}; the archive reaches ${new Date(plan.archivedUntilMs).toISOString()}`);
+  note(`to ${describe(plan.target)}; the archive reaches ${new Date(plan.archivedUntilMs).toISOString()}`);
+  return {
+    backup: backup.label,
+    type: backup.type,
+    databaseBytes: backup.databaseBytes,
+    timeline: plan.timeline,
+    firstSegment: plan.firstSegment,
+    lastSegment: plan.lastSegment,
+    segments: plan.segments,
+    archivedUntil: new Date(plan.archivedUntilMs).toISOString(),
+    target: plan.target,
+    into: request.into ?? null,
+  };
 }
 
 export async function writeRecords(dir: string, { nodes }: ClusterFile, settings: Settings): Promise<void> {
@@ -362,7 +336,6 @@ async function restoreInto(
   source: BackupSource,
   found: RestoreSource,
   request: RestoreRequest,
-  say: (line: string) => void,
 ): Promise<RestoredCluster> {
   const dir = path.resolve(request.into ?? "");
   const { config } = source;
@@ -380,20 +353,20 @@ async function restoreInto(
       found,
       into,
       check: request.check === true,
-      say,
+      say: note,
     });
     // Who restores one shard has asked for its rows.
     const ofShard = original.file.shards === undefined ? {} : { "quorate_sharding.one_shard": "on" };
     await writeRecords(dir, plan, { ...settings, ...ofShard });
     return identity;
   });
-  say("");
-  say(
+  note("");
+  note(
     `The new cluster ${plan.cluster} (system identifier ${identity.systemIdentifier}) is ready. Start it with`,
   );
-  say(`  quorate up --dir ${shellWord(dir)}`);
+  note(`  quorate up --dir ${shellWord(dir)}`);
   if (original.file.shards !== undefined) {
-    say(
+    note(
       `It has only the rows of ${original.file.cluster}, and can't take that shard's place. Without --shard, all shards are restored.`,
     );
   }

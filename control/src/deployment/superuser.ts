@@ -8,6 +8,7 @@ import type { LocalServer } from "@quorate/backup/local-sql.ts";
 import { tunnel } from "@quorate/proto/management.ts";
 import { Tunnels } from "@quorate/proto/tunnels.ts";
 import type { ClusterNode } from "../providers/local/files.ts";
+import { warn } from "../report.ts";
 import { grpcAddress } from "./observe.ts";
 
 /** While `work` runs, a socket in a private directory of this machine leads there. */
@@ -18,7 +19,7 @@ export async function withSocketOf<T>(
   const socketDirectory = mkdtempSync(path.join(tmpdir(), "quorate-"));
   const port = node.ports.postgres;
   const server = createServer((socket) => {
-    socket.on("error", (error) => console.error(`quorate: ${error.message}`));
+    socket.on("error", (error) => warn(`quorate: ${error.message}`));
     tunnel(`${node.host}:${node.ports.grpc}`, socket);
   });
   try {
@@ -37,7 +38,7 @@ export function lastingSocketOf(cluster: string, node: ClusterNode): Promise<Loc
   if (tunnels === undefined) {
     const directory = mkdtempSync(path.join(tmpdir(), "quorate-"));
     process.once("exit", () => rmSync(directory, { recursive: true, force: true }));
-    tunnels = new Tunnels(directory, (error) => console.error(`quorate: ${error.message}`));
+    tunnels = new Tunnels(directory, (error) => warn(`quorate: ${error.message}`));
   }
   return tunnels.to(cluster, grpcAddress(node));
 }

@@ -32,7 +32,7 @@ import {
   writeJson,
 } from "../providers/local/files.ts";
 import { nodeDir, parseAddresses, systemNodeDir } from "../providers/machines/places.ts";
-import { answer, say, shellWord } from "../report.ts";
+import { say, shellWord } from "../report.ts";
 import { askLeader, grpcAddress } from "./observe.ts";
 import { describedCluster, describeTimeoutMs, openShard } from "./shard-set.ts";
 
@@ -41,6 +41,8 @@ export type Target = {
   readonly cert?: string;
   readonly dir?: string;
   readonly shard?: string;
+  /** A database of a fleet. It needs `open`. */
+  readonly tenant?: string;
   /** In place of an address or a directory: a fleet finds its tenants in its register. */
   readonly open?: () => Promise<OpenCluster>;
   readonly twin?: boolean;
@@ -288,7 +290,7 @@ async function findNamed(target: Target): Promise<OpenCluster> {
 }
 
 /** quorate context */
-export async function useContext(target: Target): Promise<void> {
+export async function useContext(target: Target) {
   const context = contextOf(target);
   const cluster = await findShardOrHome(target);
   const { file } = cluster;
@@ -298,5 +300,5 @@ export async function useContext(target: Target): Promise<void> {
   }
   const nodes = file.nodes.map(({ id, host }) => `${id} ${host}`).join(", ");
   say(`Commands ${saves ? "now " : ""}go to the cluster ${file.cluster}: ${nodes}`);
-  answer({ cluster: file.cluster, ...context });
+  return { cluster: file.cluster, ...context };
 }

@@ -6,7 +6,7 @@ import { clientAddresses } from "../access/connect.ts";
 import { grpcAddress, leaderNode } from "../deployment/observe.ts";
 import type { OpenCluster } from "../providers/local/files.ts";
 import { bad } from "../providers/machines/places.ts";
-import { answer, counted, say } from "../report.ts";
+import { counted, say } from "../report.ts";
 import { parseSources } from "./url.ts";
 
 export type SourceOptions = {
@@ -92,11 +92,9 @@ export async function examine(cluster: OpenCluster, url: string, options: Source
   return { wish, report };
 }
 
-/** False if anything blocks. */
-export async function check(cluster: OpenCluster, url: string, options: SourceOptions): Promise<boolean> {
+export async function check(cluster: OpenCluster, url: string, options: SourceOptions) {
   const { report } = await examine(cluster, url, options);
   const ok = !isBlocked(report);
   say(ok ? "Nothing blocks the import." : "Mend what blocks the import, and check again.");
-  answer({ ok, ...report });
-  return ok;
+  return { ok, ...report };
 }

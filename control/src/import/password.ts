@@ -1,17 +1,13 @@
 /** quorate workflow password */
 import type { OpenCluster } from "../providers/local/files.ts";
-import { answerDone, say } from "../report.ts";
+import { done, say } from "../report.ts";
 import { askLeader, findWorkflow } from "../workflows/records.ts";
 import { readPassword } from "./url.ts";
 
-export async function setPassword(
-  cluster: OpenCluster,
-  wanted: string | undefined,
-  file: string,
-): Promise<void> {
+export async function setPassword(cluster: OpenCluster, wanted: string | undefined, file: string) {
   const password = readPassword(file);
   const { name } = await findWorkflow(cluster, wanted);
   await askLeader(cluster, "select quorate.set_import_password($1, $2)", name, password);
   say(`${name} uses it for its next connection: "quorate workflow compare ${name}" tries it`);
-  answerDone();
+  return done();
 }

@@ -2,14 +2,14 @@
 
 import { cliErrors } from "../error-codes.ts";
 import type { OpenCluster } from "../providers/local/files.ts";
-import { answer, say } from "../report.ts";
+import { say } from "../report.ts";
 import { beginWorkflow, type StartOptions } from "../workflows/records.ts";
 import { watchUntilFollowing } from "../workflows/verbs.ts";
 import { examine, isBlocked, type SourceOptions } from "./check.ts";
 
 export type ImportOptions = SourceOptions & StartOptions & { readonly name?: string };
 
-export async function startImport(cluster: OpenCluster, url: string, options: ImportOptions): Promise<void> {
+export async function startImport(cluster: OpenCluster, url: string, options: ImportOptions) {
   const { wish, report } = await examine(cluster, url, options);
   const { source, database } = wish;
   if (isBlocked(report)) {
@@ -26,11 +26,10 @@ export async function startImport(cluster: OpenCluster, url: string, options: Im
       `follow until "quorate workflow switch ${name}"`,
     ];
     [`${name} would:`, ...steps.map((step, at) => `  ${at + 1}. ${step}`)].forEach(say);
-    answer({ steps, ...report });
-    return;
+    return { steps, ...report };
   }
   const summary = `${source.host}:${source.port}/${source.database} into ${database}${wish.oneWay ? ", one way" : ""}`;
   const call = "quorate.start_workflow($1, 'import', $2, $3)";
   await beginWorkflow(cluster, options, call, name, summary, JSON.stringify(wish));
-  answer(await watchUntilFollowing(cluster, name, options));
+  return await watchUntilFollowing(cluster, name, options);
 }

@@ -18,7 +18,7 @@ import { grpcAddress, notRunning } from "../deployment/observe.ts";
 import { cliErrors } from "../error-codes.ts";
 import { leaderAmong } from "../nodes/bring-up-step.ts";
 import { findNode, type OpenCluster } from "../providers/local/files.ts";
-import { answer, say } from "../report.ts";
+import { say } from "../report.ts";
 import { isStreaming } from "../status/cluster-status.ts";
 import { waitForSlots, warnOfKnownSlots, warnOfSlots } from "./lacking-slots.ts";
 import { type LeaderPlanInput, leaderPlan } from "./leader-plan.ts";
@@ -34,12 +34,12 @@ type Situation = {
   readonly startedMs: number;
 };
 
-async function withSituation(
+async function withSituation<Result>(
   verb: LeaderPlanInput["verb"],
   cluster: OpenCluster,
   wished: string | undefined,
-  act: (situation: Situation) => Promise<void>,
-): Promise<void> {
+  act: (situation: Situation) => Promise<Result>,
+): Promise<Result> {
   if (wished !== undefined) {
     findNode(cluster, wished);
   }
@@ -66,14 +66,14 @@ async function withSituation(
       flushed,
       ...(wished === undefined ? {} : { to: wished }),
     });
-    await act({ session, leader, to, startedMs: performance.now() });
+    return await act({ session, leader, to, startedMs: performance.now() });
   } finally {
     session.close();
   }
 }
 
 /** The leader changed; wait until all in reach stream from it, so that the next errand finds a whole cluster. */
-async function regroup({ session, to, startedMs }: Situation): Promise<void> {
+async function regroup({ session, to, startedMs }: Situation) {
   const tookMs = Math.round(performance.now() - startedMs);
   const waiting = (): NodeId[] => {
     const leader = leaderAmong(session.statuses());
@@ -89,10 +89,10 @@ async function regroup({ session, to, startedMs }: Situation): Promise<void> {
   const term = leaderAmong(session.statuses())?.term;
   say(`${to} leads term ${term} after ${tookMs} ms`);
   const late = waiting();
-  answer({ leader: to, term: term ?? null, durationMs: tookMs, late });
   if (late.length > 0) {
     say(`${late.join(", ")} did not follow yet; the orchestrators take care of that`);
   }
+  return { leader: to, term: term ?? null, durationMs: tookMs, late };
 }
 
 export type HandOverOptions = {
@@ -114,7 +114,7 @@ function warnOfChecks(session: CohortSession, to: NodeId): void {
 }
 
 /** Changes nothing. */
-async function showPlan(verb: LeaderPlanInput["verb"], { session, leader, to }: Situation): Promise<void> {
+async function showPlan(verb: LeaderPlanInput["verb"], { session, leader, to }: Situation) {
   const end = leader?.flushedLsn ?? noLsn;
   const has = session.status(to)?.flushedLsn ?? noLsn;
   const steps = leaderPlan({
@@ -135,11 +135,11 @@ async function showPlan(verb: LeaderPlanInput["verb"], { session, leader, to }: 
       ? await warnOfSlots(session, leader, to)
       : warnOfKnownSlots(session, leader, to);
   say("Then it is done. Nothing has been changed.");
-  answer({ steps, lostSlots });
+  return { steps, lostSlots };
 }
 
-export async function failover(cluster: OpenCluster, options: LeaderOptions): Promise<void> {
-  await withSituation("failover", cluster, options.to, async (situation) => {
+export async function failover(cluster: OpenCluster, options: LeaderOptions) {
+  return withSituation("failover", cluster, options.to, async (situation) => {
     const { session, leader, to } = situation;
     if (options.dryRun === true) {
       return showPlan("failover", situation);
@@ -163,12 +163,12 @@ export async function failover(cluster: OpenCluster, options: LeaderOptions): Pr
     if (outcome.kind === "failed") {
       throw cliErrors.error("leader_change_failed", outcome.reason);
     }
-    await regroup(situation);
+    return regroup(situation);
   });
 }
 
-export async function switchover(cluster: OpenCluster, options: LeaderOptions): Promise<void> {
-  await withSituation("switchover", cluster, options.to, async (situation) => {
+export async function switchover(cluster: OpenCluster, options: LeaderOptions) {
+  return withSituation("switchover", cluster, options.to, async (situation) => {
     const { session, leader, to } = situation;
     if (leader === undefined) {
       throw cliErrors.error(
@@ -191,7 +191,7 @@ export async function switchover(cluster: OpenCluster, options: LeaderOptions): 
     if (problem !== undefined) {
       throw cliErrors.error("leader_change_failed", problem);
     }
-    await regroup(situation);
+    return regroup(situation);
   });
 }
 

@@ -51,7 +51,7 @@ import {
   writeReplacement,
 } from "../providers/local/membership.ts";
 import { livePid } from "../providers/local/processes.ts";
-import { say } from "../report.ts";
+import { note, say } from "../report.ts";
 import { cohortNodes } from "./bring-up.ts";
 import { leaderAmong } from "./bring-up-step.ts";
 import { RoomWatch } from "./room-watch.ts";
@@ -63,7 +63,11 @@ const afterStepMs = 300;
 
 export type ChangeOptions = {
   readonly dryRun?: boolean;
-  readonly json?: boolean;
+};
+
+export type CohortPlan = {
+  readonly steps: readonly { readonly kind: string; readonly what: string }[];
+  readonly end: { readonly kind: string; readonly reason: string };
 };
 
 export async function withSession<T>(
@@ -167,16 +171,15 @@ async function change(session: CohortSession, from: NodeId, to: NodeId): Promise
   return handOver(session, leader, to);
 }
 
-function printDryRun({ steps, end }: DryRun, json: boolean): void {
-  if (json) {
-    const lines = steps.map((step) => ({ kind: step.kind, what: describeStep(step) }));
-    console.log(JSON.stringify({ steps: lines, end: { kind: end.kind, reason: end.reason } }, undefined, 2));
-    return;
-  }
+function tellPlan({ steps, end }: DryRun): CohortPlan {
   for (const [index, step] of steps.entries()) {
-    say(`${index + 1}. ${describeStep(step)}`);
+    note(`${index + 1}. ${describeStep(step)}`);
   }
-  say(end.kind === "done" ? "Then it is done. Nothing has been changed." : `Then ${describeStep(end)}`);
+  note(end.kind === "done" ? "Then it is done. Nothing has been changed." : `Then ${describeStep(end)}`);
+  return {
+    steps: steps.map((step) => ({ kind: step.kind, what: describeStep(step) })),
+    end: { kind: end.kind, reason: end.reason },
+  };
 }
 
 /** As it will be seen once its sidecar runs. */
@@ -218,7 +221,10 @@ function wishFor({ file }: OpenCluster, change: { policy?: string; leaving?: str
   };
 }
 
-export async function addNode(before: OpenCluster, options: NewNode & ChangeOptions): Promise<void> {
+export async function addNode(
+  before: OpenCluster,
+  options: NewNode & ChangeOptions,
+): Promise<CohortPlan | undefined> {
   const { dir } = before;
   const wish: NewNode = options;
   needSupervisor(before);
@@ -226,10 +232,11 @@ export async function addNode(before: OpenCluster, options: NewNode & ChangeOpti
     begunNode(before.file, wish, seenBy(session.observation())),
   );
   const node = begun ?? planNode(before, wish);
-  await join(dir, node, options, begun !== undefined);
+  const plan = await join(dir, node, options, begun !== undefined);
   if (begun?.adding === true && options.dryRun !== true) {
     say("this finished an interrupted command. To add another node, run the command again");
   }
+  return plan;
 }
 
 export async function tellOtherShards(cluster: OpenCluster): Promise<void> {
@@ -243,16 +250,20 @@ function seenBy({ rulesets, nodes }: Observation): Seen {
   return { cohort: new Set(rulesets.flatMap(cohortIds)), followers: new Set(follows.map(([id]) => id)) };
 }
 
-async function join(dir: string, node: ClusterNode, options: ChangeOptions, goesOn: boolean): Promise<void> {
+async function join(
+  dir: string,
+  node: ClusterNode,
+  options: ChangeOptions,
+  goesOn: boolean,
+): Promise<CohortPlan | undefined> {
   const before = openCluster(dir);
   const others = before.file.nodes.filter(({ id }) => id !== node.id);
   const goal = goalOf(wishFor({ dir, file: { ...before.file, nodes: [...others, node] } }));
   if (options.dryRun === true) {
-    await withSession(before, async (session) => {
+    return withSession(before, async (session) => {
       const observation = goesOn ? session.observation() : withEmptyNode(session.observation(), node);
-      printDryRun(dryRunCohortChange(goal, observation), options.json === true);
+      return tellPlan(dryRunCohortChange(goal, observation));
     });
-    return;
   }
   const after = others.length < before.file.nodes.length ? before : addNodeFiles(before, node);
   betweenSteps();
@@ -274,50 +285,53 @@ async function join(dir: string, node: ClusterNode, options: ChangeOptions, goes
     await reach(session, () => goal, openCluster(dir));
   });
   markAdded(openCluster(dir), node.id);
+  return undefined;
 }
 
-/** True when the goal is reached; with `dryRun` only the steps are shown. */
-export async function reached(
+/** Reaches the goal. A dry run returns the plan instead. */
+export function reachOrPlan(
   cluster: OpenCluster,
   goal: GoalNow,
   options: ChangeOptions,
   begin: () => unknown = () => undefined,
-): Promise<boolean> {
-  const { dryRun = false, json = false } = options;
-  await withSession(cluster, async (session) => {
+): Promise<CohortPlan | undefined> {
+  return withSession(cluster, async (session) => {
     const plan = dryRunCohortChange(goal(session.observation()), session.observation());
-    if (dryRun) {
-      return printDryRun(plan, json);
+    if (options.dryRun === true) {
+      return tellPlan(plan);
     }
     if (plan.end.kind === "refused") {
       throw cliErrors.error("refused", plan.end.reason);
     }
     await begin();
     await reach(session, goal, cluster);
+    return undefined;
   });
-  return !dryRun;
 }
 
 export async function removeNode(
   cluster: OpenCluster,
   id: string,
   options: ChangeOptions & { purge?: boolean },
-): Promise<void> {
+): Promise<CohortPlan | undefined> {
   needSupervisor(cluster);
   if (!cluster.file.nodes.some((node) => node.id === id) && isLeftOver(cluster, id)) {
     // Interrupted after it had left.
     if (options.dryRun === true) {
-      return say(`${id} has already left; its remaining files would be removed`);
+      say(`${id} has already left; its remaining files would be removed`);
+    } else {
+      await clearAway(cluster, id, options.purge === true);
     }
-    return clearAway(cluster, id, options.purge === true);
+    return undefined;
   }
   findNode(cluster, id);
   const goal = goalOf(wishFor(cluster, { leaving: id }));
-  if (!(await reached(cluster, () => goal, options))) {
-    return;
+  const plan = await reachOrPlan(cluster, () => goal, options);
+  if (plan === undefined) {
+    betweenSteps();
+    await clearAway(removeNodeFiles(cluster, id), id, options.purge === true);
   }
-  betweenSteps();
-  await clearAway(removeNodeFiles(cluster, id), id, options.purge === true);
+  return plan;
 }
 
 function isLeftOver(cluster: OpenCluster, id: string): boolean {
@@ -350,7 +364,11 @@ async function stopped(cluster: OpenCluster, id: string): Promise<void> {
 }
 
 /** Out, its data away, and in again: for a damaged disk, say. What it was like is kept until it is back. */
-export async function replaceNode(cluster: OpenCluster, id: string, options: ChangeOptions): Promise<void> {
+export async function replaceNode(
+  cluster: OpenCluster,
+  id: string,
+  options: ChangeOptions,
+): Promise<CohortPlan | undefined> {
   const { dir } = cluster;
   needSupervisor(cluster);
   const begun = readReplacement(dir);
@@ -363,13 +381,9 @@ export async function replaceNode(cluster: OpenCluster, id: string, options: Cha
   const node = begun ?? findNode(cluster, id);
   const isMember = cluster.file.nodes.some((each) => each.id === id);
   if (options.dryRun === true) {
-    if (isMember) {
-      await removeNode(cluster, id, options);
-    }
-    if (options.json !== true) {
-      say(`${id} would then be copied from the leader and join again`);
-    }
-    return;
+    const plan = isMember ? await removeNode(cluster, id, options) : undefined;
+    note(`${id} would then be copied from the leader and join again`);
+    return plan;
   }
   if (begun === undefined) {
     writeReplacement(dir, { ...node, left: false });
@@ -386,17 +400,18 @@ export async function replaceNode(cluster: OpenCluster, id: string, options: Cha
   await join(dir, plain, {}, begun?.left === true);
   betweenSteps();
   removeReplacement(dir);
+  return undefined;
 }
 
 export async function changePolicy(
   cluster: OpenCluster,
   policy: string,
   options: ChangeOptions,
-): Promise<void> {
+): Promise<CohortPlan | undefined> {
   const { dir } = cluster;
   needSupervisor(cluster);
   const goal = goalOf(wishFor(cluster, { policy }));
-  await reached(
+  return reachOrPlan(
     cluster,
     () => goal,
     options,

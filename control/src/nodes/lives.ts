@@ -6,7 +6,7 @@ import { connectSidecar, type NodeStatus } from "@quorate/proto";
 import { grpcAddress, takeLivePicture } from "../deployment/observe.ts";
 import { cliErrors } from "../error-codes.ts";
 import { findNode, type OpenCluster } from "../providers/local/files.ts";
-import { answer, say } from "../report.ts";
+import { say } from "../report.ts";
 import { lacksBytes, whyKeepAside, whyNotPutBack } from "../status/advice.ts";
 import type { ClusterPicture, NodePicture } from "../status/cluster-status.ts";
 
@@ -35,7 +35,7 @@ function describe(node: NodePicture, ruleset: ClusterPicture["ruleset"]): string
   ];
 }
 
-export async function showLives(cluster: OpenCluster): Promise<void> {
+export async function showLives(cluster: OpenCluster) {
   const { nodes, ruleset } = await takeLivePicture(cluster);
   for (const node of nodes) {
     for (const line of describe(node, ruleset)) {
@@ -51,7 +51,7 @@ export async function showLives(cluster: OpenCluster): Promise<void> {
         : `if the cluster can't continue without ${id}: "quorate node accept ${id} --dry-run"`,
     );
   }
-  answer({
+  return {
     ruleset: ruleset?.version ?? null,
     nodes: nodes.map(({ id, incarnation, counts, flushedLsn, aside }) => ({
       id,
@@ -61,7 +61,7 @@ export async function showLives(cluster: OpenCluster): Promise<void> {
       flushedLsn,
       aside,
     })),
-  });
+  };
 }
 
 async function ask(
@@ -95,7 +95,7 @@ async function look(
 }
 
 /** The data that a node has counts from now on for the life that the ruleset names. */
-export async function acceptLife(cluster: OpenCluster, id: string, { dryRun }: Options): Promise<void> {
+export async function acceptLife(cluster: OpenCluster, id: string, { dryRun }: Options) {
   const { picture, node } = await look(cluster, id);
   const { leader, ruleset } = picture;
   const counts = ruleset?.incarnations[id];
@@ -104,7 +104,7 @@ export async function acceptLife(cluster: OpenCluster, id: string, { dryRun }: O
   }
   if (node.counts || counts === undefined) {
     say(`the data of ${id} already counts`);
-    return answer({ node: id, changed: false });
+    return { node: id, changed: false };
   }
   const kept = node.aside.find(({ incarnation }) => incarnation === counts);
   if (kept !== undefined) {
@@ -134,14 +134,15 @@ export async function acceptLife(cluster: OpenCluster, id: string, { dryRun }: O
   );
   say(`the disk with life ${counts} must never be used in this cluster again`);
   if (dryRun === true) {
-    return say(`${id} would count from now on`);
+    say(`${id} would count from now on`);
+    return undefined;
   }
   await ask(cluster, id, { action: "accept", incarnation: node.incarnation, counts });
   say(`${id} counts from now on`);
-  answer({ node: id, changed: true, counts });
+  return { node: id, changed: true, counts };
 }
 
-export async function putBack(cluster: OpenCluster, id: string, { dryRun }: Options): Promise<void> {
+export async function putBack(cluster: OpenCluster, id: string, { dryRun }: Options) {
   const { picture, node } = await look(cluster, id);
   const [first] = node.aside;
   if (first === undefined) {
@@ -154,29 +155,31 @@ export async function putBack(cluster: OpenCluster, id: string, { dryRun }: Opti
   const what = `${first.directory} (${formatBytes(first.bytes)})`;
   const other = node.incarnation === null ? "" : "; what it has now is put aside";
   if (dryRun === true) {
-    return say(`${id} would have the data of ${what} again${other}`);
+    say(`${id} would have the data of ${what} again${other}`);
+    return undefined;
   }
   const { incarnation } = node;
   await ask(cluster, id, { action: "put_back", ...(incarnation === null ? {} : { incarnation }) });
   say(`${id} has the data of ${what} again${other}`);
-  answer({ node: id, directory: first.directory });
+  return { node: id, directory: first.directory };
 }
 
-export async function clearAside(cluster: OpenCluster, id: string, { dryRun }: Options): Promise<void> {
+export async function clearAside(cluster: OpenCluster, id: string, { dryRun }: Options) {
   const { picture, node } = await look(cluster, id);
   const what = node.aside.map(({ directory, bytes }) => `${directory} (${formatBytes(bytes)})`).join(", ");
   if (what === "") {
     say(`nothing was put aside on ${id}`);
-    return answer({ node: id, removed: [] });
+    return { node: id, removed: [] };
   }
   const problem = whyKeepAside(picture);
   if (problem !== null) {
     throw cliErrors.error("refused", problem);
   }
   if (dryRun === true) {
-    return say(`${what} of ${id} would be removed`);
+    say(`${what} of ${id} would be removed`);
+    return undefined;
   }
   await ask(cluster, id, { action: "clear" });
   say(`removed ${what} of ${id}`);
-  answer({ node: id, removed: node.aside.map(({ directory }) => directory) });
+  return { node: id, removed: node.aside.map(({ directory }) => directory) };
 }

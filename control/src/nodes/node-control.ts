@@ -6,7 +6,7 @@ import { type ControlAction, connectSidecar } from "@quorate/proto";
 import { grpcAddress } from "../deployment/observe.ts";
 import { cliErrors } from "../error-codes.ts";
 import { type ClusterNode, findNode, type OpenCluster } from "../providers/local/files.ts";
-import { answer, say } from "../report.ts";
+import { say } from "../report.ts";
 import { withSession } from "./cohort.ts";
 import { failureOf } from "./rolling.ts";
 
@@ -88,7 +88,7 @@ export async function nodeControl(
   action: OperatorAction,
   id: string,
   { force = false }: { force?: boolean } = {},
-): Promise<void> {
+) {
   const node = findNode(cluster, id);
   const pid = await withSession(cluster, async (session) => {
     if (action === "stop" && !force) {
@@ -114,5 +114,5 @@ export async function nodeControl(
       throw error;
     }
   });
-  answer({ node: id, action, pid });
+  return { node: id, action, pid };
 }

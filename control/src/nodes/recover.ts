@@ -1,5 +1,3 @@
-/** quorate cluster recover: shows what may be lost without the missing machines, asks, and waits for the sidecars. */
-import { createInterface } from "node:readline/promises";
 import { poll } from "@quorate/common";
 import { connectSidecar } from "@quorate/proto";
 import { manage, type ReplyOf } from "@quorate/proto/management.ts";
@@ -9,7 +7,7 @@ import { betweenSteps } from "../interrupt.ts";
 import { revokeInFiles } from "../providers/local/certs.ts";
 import { type ClusterNode, findNode, type OpenCluster, openCluster } from "../providers/local/files.ts";
 import { needSupervisor, removeNodeFiles, setPolicy, tellSupervisor } from "../providers/local/membership.ts";
-import { answer, say } from "../report.ts";
+import { reporter, say } from "../report.ts";
 import { changePolicy, tellOtherShards } from "./cohort.ts";
 
 export type RecoverOptions = { readonly acceptLoss?: boolean; readonly dryRun?: boolean };
@@ -76,15 +74,14 @@ export function planLines(plan: Plan, isShard: boolean): string[] {
 }
 
 async function confirm(cluster: string): Promise<void> {
-  if (!process.stdin.isTTY) {
+  const { ask } = reporter();
+  if (ask === undefined) {
     throw cliErrors.error(
       "refused",
       "there is no terminal to ask. To agree to this, add --accept-loss. Nothing was changed",
     );
   }
-  const terminal = createInterface({ input: process.stdin, output: process.stderr });
-  const typed = await terminal.question(`To go on, type the cluster's name (${cluster}): `).catch(() => "");
-  terminal.close();
+  const typed = await ask(`To go on, type the cluster's name (${cluster}): `);
   if (typed.trim() !== cluster) {
     throw cliErrors.error("refused", "that is not the cluster's name. Nothing was changed");
   }
@@ -181,14 +178,8 @@ function nextSteps({ survivors, empty, lost, policy }: Plan, isRemote: boolean):
   ];
 }
 
-export async function recover(cluster: OpenCluster, options: RecoverOptions): Promise<void> {
+export async function recover(cluster: OpenCluster, options: RecoverOptions) {
   const { file, remote } = cluster;
-  if (cluster.inFleet === true) {
-    throw cliErrors.error(
-      "refused",
-      'a fleet gives its hosts their nodes again with "quorate fleet tend": see docs/fleet.md',
-    );
-  }
   if (remote !== true) {
     needSupervisor(cluster);
   }
@@ -206,7 +197,7 @@ export async function recover(cluster: OpenCluster, options: RecoverOptions): Pr
   }
   if (options.dryRun === true) {
     say("Nothing has been changed.");
-    return answer(plan);
+    return plan;
   }
   if (plan.stage === "possible") {
     if (options.acceptLoss !== true) {
@@ -224,5 +215,5 @@ export async function recover(cluster: OpenCluster, options: RecoverOptions): Pr
   for (const line of nextSteps(plan, remote === true)) {
     say(line);
   }
-  answer({ ...plan, stage: "done" });
+  return { ...plan, stage: "done" };
 }

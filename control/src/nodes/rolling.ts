@@ -18,7 +18,7 @@ import { type HandOverOptions, handOver } from "../leader/change-leader.ts";
 import { warnBeforeRestarts } from "../leader/lacking-slots.ts";
 import { chooseSuccessor } from "../leader/successor.ts";
 import { findNode, type OpenCluster } from "../providers/local/files.ts";
-import { say } from "../report.ts";
+import { note, say } from "../report.ts";
 import { isStreaming } from "../status/cluster-status.ts";
 import { leaderAmong } from "./bring-up-step.ts";
 import { type ChangeOptions, withSession } from "./cohort.ts";
@@ -27,6 +27,8 @@ import { type ChangeOptions, withSession } from "./cohort.ts";
 const streamTimeoutMs = 120_000;
 const restartDeadlineMs = 86_400_000;
 const tell = (line: string): void => say(`  ${line}`);
+
+type RestartPlan = { readonly steps: readonly string[] };
 
 /** Everybody streams, and has replayed enough to be elected: only then may one go down. */
 export async function whole(session: CohortSession, why: string): Promise<void> {
@@ -65,11 +67,11 @@ export async function rollingRestart(
   cluster: OpenCluster,
   names: readonly string[],
   options: ChangeOptions & HandOverOptions,
-): Promise<void> {
+): Promise<RestartPlan | undefined> {
   for (const name of names) {
     findNode(cluster, name);
   }
-  await withSession(cluster, (session) => {
+  return withSession(cluster, (session) => {
     refuseIfAway(session, names.length > 0 ? names : cluster.file.nodes.map(({ id }) => id));
     return restartAll(session, cluster, names, options);
   });
@@ -94,7 +96,7 @@ export async function restartAll(
   { file }: OpenCluster,
   names: readonly string[],
   options: ChangeOptions & HandOverOptions,
-): Promise<void> {
+): Promise<RestartPlan | undefined> {
   const leader = leaderAmong(session.statuses());
   if (leader === undefined) {
     throw cliErrors.error("no_leader", 'no node leads: see "quorate status"');
@@ -103,7 +105,7 @@ export async function restartAll(
   const order = [...wanted.filter((id) => id !== leader.node), ...wanted.filter((id) => id === leader.node)];
   await warnBeforeRestarts(session, order);
   if (options.dryRun === true) {
-    return tellPlan(order, leader.node, options.json === true);
+    return tellPlan(order, leader.node);
   }
   await whole(session, "a restart needs a complete cluster");
   for (const id of order) {
@@ -112,20 +114,18 @@ export async function restartAll(
     await restart(session, id);
     betweenSteps();
   }
+  return undefined;
 }
 
-function tellPlan(order: readonly NodeId[], leader: NodeId, json: boolean): void {
+function tellPlan(order: readonly NodeId[], leader: NodeId): RestartPlan {
   const steps = order.flatMap((id) => [
     ...(id === leader ? [`hand the leadership over from ${id} to the most advanced follower`] : []),
     `restart Postgres of ${id}, and wait until it streams again`,
   ]);
-  if (json) {
-    console.log(JSON.stringify({ steps }, undefined, 2));
-  } else {
-    for (const [index, step] of steps.entries()) {
-      say(`${index + 1}. ${step}`);
-    }
+  for (const [index, step] of steps.entries()) {
+    note(`${index + 1}. ${step}`);
   }
+  return { steps };
 }
 
 /** If it leads, and another node may. A single node restarts as it is, and its gateway holds the requests. */

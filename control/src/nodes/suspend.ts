@@ -3,13 +3,13 @@ import { isAsleep, suspendCluster, wakeCluster } from "@quorate/orchestrator/she
 import { manage } from "@quorate/proto/management.ts";
 import { grpcAddress } from "../deployment/observe.ts";
 import type { OpenCluster } from "../providers/local/files.ts";
-import { answer, say } from "../report.ts";
+import { say } from "../report.ts";
 import { withSession } from "./cohort.ts";
 
 const sidecarsOf = ({ file }: OpenCluster): Record<string, string> =>
   Object.fromEntries(file.nodes.map((node) => [node.id, grpcAddress(node)]));
 
-export async function setIdleTime(cluster: OpenCluster, afterSeconds: number): Promise<void> {
+export async function setIdleTime(cluster: OpenCluster, afterSeconds: number) {
   await withSession(cluster, async (session) =>
     manage(await wakeCluster(session), "putSleep", {
       afterSeconds,
@@ -22,10 +22,10 @@ export async function setIdleTime(cluster: OpenCluster, afterSeconds: number): P
       ? "The cluster doesn't suspend itself."
       : `The cluster suspends itself after ${afterSeconds} s without use.`,
   );
-  answer({ afterSeconds });
+  return { afterSeconds };
 }
 
-export async function suspend(cluster: OpenCluster, force: boolean): Promise<void> {
+export async function suspend(cluster: OpenCluster, force: boolean) {
   const suspended = await withSession(
     cluster,
     async (session) => {
@@ -48,11 +48,11 @@ export async function suspend(cluster: OpenCluster, force: boolean): Promise<voi
       : "The cluster was suspended, and has been woken at once.",
   );
   say('Whenever it is idle it suspends itself again, until "quorate cluster resume".');
-  answer({ suspended });
+  return { suspended };
 }
 
-export async function resume(cluster: OpenCluster): Promise<void> {
-  await withSession(
+export async function resume(cluster: OpenCluster) {
+  return withSession(
     cluster,
     async (session) => {
       const woken = isAsleep(session.statuses());
@@ -64,7 +64,7 @@ export async function resume(cluster: OpenCluster): Promise<void> {
       say(
         `The cluster is awake.${afterSeconds === 0 ? "" : ` It suspends itself after ${afterSeconds} s without use.`}`,
       );
-      answer({ woken });
+      return { woken };
     },
     "as it is",
   );

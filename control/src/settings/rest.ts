@@ -22,7 +22,7 @@ import { findWhole, type Target } from "../deployment/target.ts";
 import { cliErrors } from "../error-codes.ts";
 import type { OpenCluster } from "../providers/local/files.ts";
 import { bad } from "../providers/machines/places.ts";
-import { answer, say } from "../report.ts";
+import { say } from "../report.ts";
 import { inFile, type Place, placeOf, type Settings } from "./gateway-settings.ts";
 
 type Where = Target & { config?: string };
@@ -179,7 +179,7 @@ async function makeRoles(
   }
 }
 
-export async function switchOn(options: Where & Wishes): Promise<void> {
+export async function switchOn(options: Where & Wishes) {
   const cluster = await findWhole(options);
   const place = await find(options);
   const settings = settingsOf({ database: cluster.file.app.database, ...place.settings }, options);
@@ -235,10 +235,10 @@ export async function switchOn(options: Where & Wishes): Promise<void> {
   if (missing.length > 0) {
     say(`The ${lack}. Requests that need it fail until you make it.`);
   }
-  answer({ urls, settings: config });
+  return { urls, settings: config };
 }
 
-export async function switchOff(where: Where): Promise<void> {
+export async function switchOff(where: Where) {
   const place = await find(where);
   const isTold = await place.put(null);
   if (isTold && place.settings !== null) {
@@ -247,22 +247,19 @@ export async function switchOff(where: Where): Promise<void> {
   say(
     `REST is off${isTold ? "" : " once the gateway has read its file again"}. Its roles and secrets are kept.`,
   );
-  answer({ urls: [], settings: null });
+  return { urls: [], settings: null };
 }
 
-export async function show(where: Where): Promise<void> {
+export async function show(where: Where) {
   const place = await find(where);
   const settings = place.settings && restConfigSchema.parse(place.settings);
   const urls = settings === null ? [] : urlsOf(place, settings);
   const lines = Object.entries(settings ?? {}).map(([name, value]) => `${name} = ${value}`);
   say([...urls, ...lines].join("\n") || 'REST is off. "quorate rest on" switches it on.');
-  answer({ urls, settings });
+  return { urls, settings };
 }
 
-export async function printToken(
-  role: string,
-  options: Where & { claim?: string[]; minutes?: number },
-): Promise<void> {
+export async function makeToken(role: string, options: Where & { claim?: string[]; minutes?: number }) {
   const { settings, secrets } = await find(options);
   const key = secrets.jwtSecret && jwtKeysOf(secrets.jwtSecret).find(({ kty }) => kty === "oct");
   if (settings === null || !key) {
@@ -283,5 +280,5 @@ export async function printToken(
     .setExpirationTime(`${options.minutes ?? 60}m`);
   const signed = await token.sign(Buffer.from(key.k ?? "", "base64url"));
   say(signed);
-  answer({ token: signed });
+  return { token: signed };
 }

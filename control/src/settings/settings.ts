@@ -20,7 +20,7 @@ import { restartAll, startAgain, whole } from "../nodes/rolling.ts";
 import type { OpenCluster } from "../providers/local/files.ts";
 import { unsetInFiles } from "../providers/local/membership.ts";
 import { bad } from "../providers/machines/places.ts";
-import { answer, say } from "../report.ts";
+import { say } from "../report.ts";
 import { formatTable } from "../status/cluster-status.ts";
 import { lowerLimits } from "./lower-limits.ts";
 
@@ -120,7 +120,7 @@ async function change(
   cluster: OpenCluster,
   { value, unset }: SettingsChange,
   options: ChangeOptions,
-): Promise<void> {
+) {
   const { settings: from, previousSettings } = await recordOf(session);
   const to = Object.fromEntries(
     Object.entries({ ...from, ...value }).filter(([name]) => !unset.includes(name)),
@@ -140,7 +140,7 @@ async function change(
       "reload each node; restart those that need it, the leader last and after it has handed over",
     ];
     say(`${steps.map((step, at) => `${at + 1}. ${step}`).join("\n")}\nNothing has been changed.`);
-    return answer({ steps });
+    return { steps };
   }
   if (cluster.remote !== true && unsetInFiles(cluster, unset)) {
     // Nodes that can't start may need just that.
@@ -172,7 +172,7 @@ export async function changeSettings(
   cluster: OpenCluster,
   { value, unset }: SettingsChange,
   options: ChangeOptions,
-): Promise<void> {
+) {
   if (Object.keys(value).length + unset.length === 0) {
     throw bad("say what to change: --value name=value, or --unset name");
   }
@@ -182,7 +182,10 @@ export async function changeSettings(
   const many = shards.length > 1;
   // Nothing is changed unless all shards can take part.
   await Promise.all(many ? shards.map(leaderNode) : []);
-  for (const shard of options.dryRun === true ? [cluster] : shards) {
+  if (options.dryRun === true) {
+    return withSession(cluster, (session) => change(session, cluster, lower, options));
+  }
+  for (const shard of shards) {
     await withSession(shard, (session) => change(session, shard, lower, options)).catch((error: unknown) => {
       if (shard !== shards[0] && shard !== cluster) {
         say(
@@ -215,7 +218,7 @@ function sourceLines(sources: Sources): string[] {
 }
 
 /** quorate cluster settings. A node of an earlier release tells no sources. */
-export async function listSettings(cluster: OpenCluster, options: { sources?: boolean } = {}): Promise<void> {
+export async function listSettings(cluster: OpenCluster, options: { sources?: boolean } = {}) {
   const { settings, nodes } = await withSession(cluster, async (session) => {
     const asked = session.statuses().map((status) =>
       manage(addressOf(status), "settingSources", {}).then(
@@ -229,5 +232,5 @@ export async function listSettings(cluster: OpenCluster, options: { sources?: bo
   const lines = Object.entries(settings).map(([name, value]) => `${name} = ${value}`);
   const stored = lines.sort().join("\n") || 'Nothing has been set with "quorate cluster set".';
   say([stored, ...sourceLines(nodes)].join("\n"));
-  answer(options.sources === true ? { settings, nodes } : settings);
+  return options.sources === true ? { settings, nodes } : settings;
 }

@@ -3,33 +3,28 @@ import { statSync } from "node:fs";
 import { formats, livePid, readToEdit, sendSignal } from "@quorate/common";
 import { tracingSchema } from "@quorate/config/gateway-config.ts";
 import { askLeader } from "../deployment/observe.ts";
-import { findWhole, type Target } from "../deployment/target.ts";
 import { type OpenCluster, paths } from "../providers/local/files.ts";
 import { bad } from "../providers/machines/places.ts";
-import { answer, say } from "../report.ts";
+import { say } from "../report.ts";
 import { replace, type Settings } from "./gateway-settings.ts";
 
 export async function switchOn(
-  endpoint: string,
-  options: Target & { ratio?: number; perSecond?: number },
-): Promise<void> {
-  const { data, error } = tracingSchema.safeParse({
-    endpoint,
-    ratio: options.ratio,
-    perSecond: options.perSecond,
-  });
+  cluster: OpenCluster,
+  wanted: { endpoint: string; ratio?: number; perSecond?: number },
+) {
+  const { data, error } = tracingSchema.safeParse(wanted);
   if (error !== undefined) {
     throw bad(error.issues.map(({ path, message }) => `${path.join(".")}: ${message}`).join("; "));
   }
-  await run(options, data);
+  return change(cluster, data);
 }
 
 /** `wanted`: null is off. Without it nothing changes. */
-export async function run(target: Target, wanted?: Settings | null): Promise<void> {
-  const settings = await exchange(await findWhole(target), wanted);
+export async function change(cluster: OpenCluster, wanted?: Settings | null) {
+  const settings = await exchange(cluster, wanted);
   const lines = Object.entries(settings ?? {}).map(([name, value]) => `${name} = ${value}`);
   say([`Traces are ${settings === null ? "off" : "on"}.`, ...lines].join("\n"));
-  answer({ settings });
+  return { settings };
 }
 
 async function exchange(cluster: OpenCluster, settings?: Settings | null): Promise<Settings | null> {

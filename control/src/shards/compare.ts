@@ -4,8 +4,7 @@ import type pg from "pg";
 import { openShard } from "../deployment/shard-set.ts";
 import { cliErrors } from "../error-codes.ts";
 import type { OpenCluster } from "../providers/local/files.ts";
-import { answer, counted, say } from "../report.ts";
-import { namesOf } from "./layout.ts";
+import { counted, say } from "../report.ts";
 import { leaderOf } from "./points.ts";
 import { column, databasesOf, Sessions } from "./sessions.ts";
 
@@ -89,9 +88,7 @@ function describe({ rows, differing }: ComparedTable): string {
     : `${home} has ${counted(count, "row")}, and these copies differ: ${others.join(", ")}`;
 }
 
-/** Gives the exit code. */
-export async function compareShards(cluster: OpenCluster, wanted: string | undefined): Promise<number> {
-  namesOf(cluster);
+export async function compareShards(cluster: OpenCluster, wanted: string | undefined) {
   const [, home] = await leaderOf(cluster);
   const all = (await databasesOf(home)).sort();
   if (wanted !== undefined && !all.includes(wanted)) {
@@ -121,6 +118,5 @@ export async function compareShards(cluster: OpenCluster, wanted: string | undef
       ? `no differences in ${counted(tables.length, "reference table")}`
       : `the copies of ${counted(different, "table")} differ. Save the right rows with "quorate psql --shard". Then, through the gateway, truncate the table and load them`,
   );
-  answer({ same: different === 0, tables });
-  return different === 0 ? 0 : 1;
+  return { same: different === 0, tables };
 }

@@ -62,11 +62,6 @@ async function tellGateways(home: OpenCluster, shard: string, hasLeader: "1" | u
 
 /** Without a name: one that is unfinished, or else the next. Returns the name. */
 export async function addShard(cluster: OpenCluster, wanted: string | undefined): Promise<string> {
-  if (cluster.places !== undefined) {
-    throw bad(
-      'this command can\'t start machines: start the new shard, add it to the shardsFile of each node, and run "quorate shard join"',
-    );
-  }
   await using sessions = new Sessions();
   let [home, members] = await takeTurn(cluster, sessions);
   const layouts = await layoutsAt(members.home);

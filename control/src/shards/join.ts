@@ -100,9 +100,6 @@ async function add(home: OpenCluster, name: string): Promise<void> {
 /** Without names: all that are listed. Returns all members. */
 export async function joinListed(home: OpenCluster, named: readonly string[]): Promise<readonly string[]> {
   const listed = namesOf(home);
-  if (home.remote !== true) {
-    throw bad('this command is for shards on machines: use "quorate shard add" for a local cluster');
-  }
   const wanted = named.length > 0 ? named : listed;
   await found(home, wanted);
   const { names, adding } = await needJoined(home);

@@ -4,9 +4,9 @@ import type { KeyRange } from "@quorate/sharding/map.ts";
 import { describeRange } from "@quorate/sharding/ranges.ts";
 import { joinedShards } from "../deployment/shard-set.ts";
 import { cliErrors } from "../error-codes.ts";
+import { noShards } from "../operations/capabilities.ts";
 import type { OpenCluster } from "../providers/local/files.ts";
-import { bad } from "../providers/machines/places.ts";
-import { answer, say } from "../report.ts";
+import { say } from "../report.ts";
 import { formatTable } from "../status/cluster-status.ts";
 import { leaderOf } from "./points.ts";
 import { column, databasesOf, Sessions } from "./sessions.ts";
@@ -23,7 +23,7 @@ export type Layout = {
 /** Home's comes first. */
 export function namesOf({ file: { shards } }: OpenCluster): readonly string[] {
   if (shards === undefined) {
-    throw bad('this cluster has no shards: make one with "quorate up --shards 2"');
+    throw noShards();
   }
   return shards;
 }
@@ -67,7 +67,7 @@ export function checkNoneMoves(layouts: readonly Layout[]): void {
   }
 }
 
-export async function listShards(home: OpenCluster): Promise<void> {
+export async function listShards(home: OpenCluster) {
   const listed = namesOf(home);
   const { names = [], adding = [] } = (await joinedShards(home)) ?? {};
   const unjoined = listed.filter((name) => !names.includes(name) || adding.includes(name));
@@ -88,5 +88,5 @@ export async function listShards(home: OpenCluster): Promise<void> {
   if (unjoined.length > 0) {
     say(`not joined: ${unjoined.join(", ")}`);
   }
-  answer({ shards: names, unjoined, databases: layouts });
+  return { shards: names, unjoined, databases: layouts };
 }

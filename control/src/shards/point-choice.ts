@@ -4,6 +4,7 @@ import { backupErrors } from "@quorate/backup/error-codes.ts";
 import { parseTime } from "@quorate/backup/restore-plan.ts";
 import type { Point, PointQuery } from "@quorate/config/restore-points.ts";
 import { cliErrors } from "../error-codes.ts";
+import { warn } from "../report.ts";
 import { restorablePoints, type ShardBackups } from "./point-list.ts";
 
 /** The very newest may have a shard whose backups are gone. */
@@ -42,7 +43,7 @@ async function newestWithWal(from: ShardBackups, points: readonly Point[]): Prom
     if (point === points[0]) {
       throw backupErrors.error("archive_gap", `${lack}: choose a moment before ${point.at} with --to-time`);
     }
-    console.error(`Warning: ${lack}, so that restore point can't be used.`);
+    warn(`Warning: ${lack}, so that restore point can't be used.`);
   }
   return undefined;
 }
@@ -55,9 +56,7 @@ export async function choosePoint(from: ShardBackups, target: ReplayTarget): Pro
   if (point !== undefined) {
     if (target.kind !== "name") {
       const which = target.kind === "time" ? `up to ${target.time}` : "of all shards";
-      console.error(
-        `The newest restore point ${which} is ${point.name}. Commits after ${point.at} are not in it.`,
-      );
+      warn(`The newest restore point ${which} is ${point.name}. Commits after ${point.at} are not in it.`);
     }
     return point;
   }

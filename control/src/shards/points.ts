@@ -9,6 +9,7 @@ import { needJoined, openShards } from "../deployment/shard-set.ts";
 import { lastingSocketOf } from "../deployment/superuser.ts";
 import { cliErrors } from "../error-codes.ts";
 import type { OpenCluster } from "../providers/local/files.ts";
+import { warn } from "../report.ts";
 import { keepRequested } from "./point-list.ts";
 
 const maxTries = 10;
@@ -40,7 +41,7 @@ async function listInRepository(home: OpenCluster, point: Point): Promise<void> 
       if (codeOf(error) !== "rpc_protocol") {
         return codeOf(error) === "refused" ? undefined : Promise.reject(error);
       }
-      console.error(
+      warn(
         "Home's leader runs an earlier release, so the backups don't list this point. Keep its name and backups.",
       );
       return true;

@@ -11,7 +11,7 @@ import {
 import { cliErrors } from "../error-codes.ts";
 import { type OpenCluster, openCluster } from "../providers/local/files.ts";
 import { bad } from "../providers/machines/places.ts";
-import { answer, say } from "../report.ts";
+import { say } from "../report.ts";
 import { formatTable } from "../status/cluster-status.ts";
 import { tellOfUncheckedCode } from "../workflows/code-check.ts";
 import {
@@ -116,8 +116,7 @@ export async function reshard(
   home: OpenCluster,
   wanted: Reshard,
   options: StartOptions & Pick<Change, "despite">,
-): Promise<void> {
-  namesOf(home);
+) {
   const change: Change = { ...wanted, ...(options.despite && { despite: options.despite }) };
   const { database = home.file.app.database, dryRun = false } = options;
   const name = workflowName(database);
@@ -129,7 +128,7 @@ export async function reshard(
     const planned = await plan(home, database, change, dryRun);
     if (dryRun) {
       say("Nothing has been changed.");
-      return answer(planned);
+      return planned;
     }
     for (const shard of planned.adds) {
       await addShard(openCluster(home.dir), shard);
@@ -138,5 +137,5 @@ export async function reshard(
   } else if (options.throttle !== undefined) {
     await setThrottle(home, name, options.throttle);
   }
-  answer(await watchUntilFollowing(home, name, options));
+  return await watchUntilFollowing(home, name, options);
 }

@@ -35,9 +35,9 @@ import {
 } from "../providers/local/files.ts";
 import { basePortOf, planCluster, sidecarConfigFor } from "../providers/local/plan.ts";
 import { bad } from "../providers/machines/places.ts";
-import { shellWord } from "../report.ts";
+import { note, say, shellWord, warn } from "../report.ts";
 import { pgbackrestProgram, postgresPrograms } from "../upgrades/installation.ts";
-import { howToRestore, shown, speaker } from "./backup.ts";
+import { howToRestore, type ShownPoint, shown } from "./backup.ts";
 import { finishPrepared, leaveOriginal } from "./copies.ts";
 import { dirOf, writeShards } from "./files.ts";
 import { planShards, type ShardsOptions } from "./plan.ts";
@@ -82,14 +82,11 @@ async function pointOf(home: OpenCluster, target: ReplayTarget): Promise<Point |
 }
 
 /** A dry run makes no point, so it shows the newest one that is there. */
-async function showPoint(from: ShardBackups, target: ReplayTarget, request: RestoreRequest): Promise<void> {
+async function showPoint(from: ShardBackups, target: ReplayTarget): Promise<ShownPoint> {
   const point = await choosePoint(from, target);
   const lines = Object.entries(point.backups).map(([shard, label]) => `${shard}: backup ${label}`);
-  console.log(
-    request.json === true
-      ? JSON.stringify(shown(point), undefined, 2)
-      : [...lines, `to the restore point ${point.name} of ${point.at}`].join("\n"),
-  );
+  note([...lines, `to the restore point ${point.name} of ${point.at}`].join("\n"));
+  return shown(point);
 }
 
 /** The data goes from the repository to the new machines. From here: the point, and the commands. */
@@ -101,8 +98,9 @@ function targetOnMachines(word: string | undefined, request: RestoreRequest, why
   return targetOf(word ?? ((toTime ?? toName) === undefined ? "latest" : undefined), request);
 }
 
-function tellMachines(point: Point, { json }: RestoreRequest): void {
-  console.log(json === true ? JSON.stringify(shown(point), undefined, 2) : howToRestore(point));
+function tellMachines(point: Point): ShownPoint {
+  note(howToRestore(point));
+  return shown(point);
 }
 
 function sizeOf(model: ClusterFile, names: readonly string[]): ShardsOptions {
@@ -111,9 +109,8 @@ function sizeOf(model: ClusterFile, names: readonly string[]): ShardsOptions {
   return { names, nodes: nodes.length, zones, policy, basePort: basePortOf(model) };
 }
 
-async function restoreAll(original: Original, point: Point, request: RestoreRequest): Promise<void> {
+async function restoreAll(original: Original, point: Point, request: RestoreRequest) {
   const { model, settings, pgbackrest } = original;
-  const say = speaker(request);
   const names = Object.keys(point.backups);
   const size = sizeOf(model, names);
   const dir = await checkInto(request, planShards(size, model.binDir));
@@ -153,29 +150,23 @@ async function restoreAll(original: Original, point: Point, request: RestoreRequ
   say(
     `\nAll ${names.length} shards are restored to ${point.at}. Start them with\n  quorate up --dir ${shellWord(dir)}`,
   );
-  if (request.json === true) {
-    console.log(JSON.stringify({ dir, ...shown(point) }, undefined, 2));
-  }
+  return { dir, ...shown(point) };
 }
 
-export async function restoreShards(
-  home: OpenCluster,
-  word: string | undefined,
-  request: RestoreRequest,
-): Promise<void> {
+export async function restoreShards(home: OpenCluster, word: string | undefined, request: RestoreRequest) {
   checkRequest(request);
   if (request.dryRun === true) {
     const target = targetOf(word, request);
     if (target.kind === "latest" && (await allLead(home))) {
-      console.error("All shards have a leader, so the restore itself would make a new point first.");
+      warn("All shards have a leader, so the restore itself would make a new point first.");
     }
-    return showPoint(backupsOfShards(home), target, request);
+    return showPoint(backupsOfShards(home), target);
   }
   if (home.remote === true) {
     const why =
       "--into, --nodes, --base-port, --check and --to-lsn are not for all shards on machines: leave them out";
     const point = await pointOf(home, targetOnMachines(word, request, why));
-    return tellMachines(point ?? (await makePoint(home)), request);
+    return tellMachines(point ?? (await makePoint(home)));
   }
   const model = newPlan(home, request);
   let point = await pointOf(home, targetOf(word, request));
@@ -186,7 +177,7 @@ export async function restoreShards(
   const { postgres, backup } = backupConfigOf(home);
   const withSource: Original["withSource"] = (shard, work) =>
     withBackupSource(openCluster(dirOf(home, shard)), work);
-  await restoreAll(
+  return restoreAll(
     { model, settings: postgres.settings, pgbackrest: backup.pgbackrest, withSource },
     point,
     request,
@@ -211,7 +202,7 @@ export async function restoreShardsFrom(
   file: string,
   word: string | undefined,
   request: RestoreRequest & { readonly shard?: string },
-): Promise<void> {
+) {
   if (request.shard !== undefined) {
     throw bad(
       '--from-backup restores all shards: leave out --shard, or use "quorate node init --from-backup"',
@@ -227,11 +218,11 @@ export async function restoreShardsFrom(
     );
   }
   if (request.dryRun === true) {
-    return showPoint(from, targetOf(word, request), request);
+    return showPoint(from, targetOf(word, request));
   }
   if (request.into === undefined) {
     const why = "--nodes, --base-port and --check are for a new cluster on this machine: add --into DIR";
-    return tellMachines(await choosePoint(from, targetOnMachines(word, request, why)), request);
+    return tellMachines(await choosePoint(from, targetOnMachines(word, request, why)));
   }
   const point = await choosePoint(from, targetOf(word, request));
   const { nodes, basePort } = request;
@@ -243,7 +234,7 @@ export async function restoreShardsFrom(
   });
   const withSource: Original["withSource"] = (shard, work) =>
     withOrigin(originOfShard(secret, shard, point), config, work);
-  await restoreAll(
+  return restoreAll(
     { model, settings: {}, pgbackrest: await pgbackrestProgram(), withSource },
     point,
     request,

@@ -13,6 +13,7 @@ import { anyNode, grpcAddress } from "../deployment/observe.ts";
 import { listedShards } from "../deployment/shard-set.ts";
 import type { OpenCluster } from "../providers/local/files.ts";
 import { bad } from "../providers/machines/places.ts";
+import { warn } from "../report.ts";
 import { archiveReaches, type ShardBackups } from "./point-list.ts";
 
 /** Home's, with those of the other shards. */
@@ -30,7 +31,7 @@ export async function secretOfShards(home: OpenCluster): Promise<string> {
     ask(shard).then(
       (secret) => [[shard.file.cluster, secret] as const],
       (error: unknown) => {
-        console.error(
+        warn(
           `${shard.file.cluster} is left out (${messageOf(error)}). A restore will use home's keys for it.`,
         );
         return [];

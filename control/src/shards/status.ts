@@ -5,11 +5,10 @@ import { ShardsClient } from "@quorate/proto/shards.ts";
 import { describeAll, grpcAddress, isDown, takePicture } from "../deployment/observe.ts";
 import { listedShards, openShard } from "../deployment/shard-set.ts";
 import { findNode, type OpenCluster } from "../providers/local/files.ts";
-import { shellWord } from "../report.ts";
+import { reporter } from "../report.ts";
 import { isLeaderUnknown } from "../status/advice.ts";
-import { exitNotRunning } from "../status/status.ts";
 import { warningsOf } from "../status/versions.ts";
-import { formatShards, type ShardPicture, shardsJson } from "./view.ts";
+import { type ShardPicture, shardsStatus } from "./view.ts";
 
 const askTimeoutMs = 3_000;
 const watchMs = 1_000;
@@ -36,44 +35,17 @@ export async function doubtsOf(shard: OpenCluster, leader: string | null): Promi
 const lookAtAll = async (home: OpenCluster): Promise<ShardPicture[]> =>
   Promise.all((await listedShards(home)).map(lookAt));
 
-/** Returns the exit code. */
-export async function showShards(home: OpenCluster, json: boolean): Promise<number> {
-  const shards = await lookAtAll(home);
-  const down = home.remote !== true && shards.every(({ picture }) => isDown(picture));
-  if (json) {
-    console.log(shardsJson(shards, 2));
-  } else {
-    console.log(
-      down
-        ? `${shards.length} shards: not running. Start them with: quorate up --dir ${shellWord(home.dir)}`
-        : formatShards(shards),
-    );
-  }
-  return shards.every(({ picture }) => picture.nodes.every(({ problem }) => problem !== null))
-    ? exitNotRunning
-    : 0;
-}
+export const statusOfShards = async (home: OpenCluster) => shardsStatus(await lookAtAll(home));
 
-/** Shows each change, until a signal comes. */
-export async function watchShards(home: OpenCluster, json: boolean, footer = ""): Promise<void> {
+/** An event for each look, until a signal comes. */
+export async function watchShards(home: OpenCluster, footer = ""): Promise<undefined> {
   const ended = new AbortController();
   for (const signal of ["SIGINT", "SIGTERM", "SIGHUP"] as const) {
     process.once(signal, () => ended.abort());
   }
-  let shown = "";
   while (!ended.signal.aborted) {
     const shards = await lookAtAll(await openShard(home, home.file.cluster)); // shards come and go
-    const page = json ? shardsJson(shards) : `${formatShards(shards)}\n`;
-    // That a restore point gets older is no change, except on a screen.
-    const ageless = shards.map((shard) => ({
-      ...shard,
-      restorePoint: shard.restorePoint && { ...shard.restorePoint, ageSeconds: 0 },
-    }));
-    const news = json ? shardsJson(ageless) : process.stdout.isTTY ? page : formatShards(ageless, 0);
-    if (news !== shown) {
-      console.log(process.stdout.isTTY && !json ? `\x1b[H\x1b[2J${page}${footer}` : page);
-    }
-    shown = news;
+    await reporter().event({ kind: "shards", shards, footer });
     await sleep(watchMs, ended.signal).catch(() => undefined);
   }
 }

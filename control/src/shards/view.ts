@@ -4,7 +4,7 @@ import { ago } from "@quorate/backup/backup-report.ts";
 import type { PointState } from "@quorate/config/restore-points.ts";
 import type { Doubt } from "@quorate/proto/shards.ts";
 import { alarmsOn, isLeaderUnknown } from "../status/advice.ts";
-import { type ClusterPicture, formatTable, isWhole, pictureJson } from "../status/cluster-status.ts";
+import { type ClusterPicture, formatTable, isWhole, withVerdicts } from "../status/cluster-status.ts";
 
 export type ShardPicture = {
   readonly picture: ClusterPicture;
@@ -103,13 +103,10 @@ export function formatShards(shards: readonly ShardPicture[], nowMs = Date.now()
 }
 
 /** Each shard as `quorate status --json` shows a cluster. */
-export function shardsJson(shards: readonly ShardPicture[], indent?: number): string {
-  const each = shards.map(({ picture, restorePoint: _, ...more }): unknown =>
-    JSON.parse(pictureJson(picture, undefined, more)),
-  );
-  return JSON.stringify(
-    { home: shards[0]?.picture.cluster, restorePoint: shards[0]?.restorePoint ?? null, shards: each },
-    undefined,
-    indent,
-  );
+export function shardsStatus(shards: readonly ShardPicture[]) {
+  return {
+    home: shards[0]?.picture.cluster,
+    restorePoint: shards[0]?.restorePoint ?? null,
+    shards: shards.map(({ picture, restorePoint: _, ...more }) => ({ ...withVerdicts(picture), ...more })),
+  };
 }

@@ -253,18 +253,18 @@ function roleOf(
 }
 
 /** For programs: with what is shown first to people. */
+/** As programs get it. */
+export function withVerdicts(picture: ClusterPicture) {
+  return {
+    ...picture,
+    leaderKnown: !isLeaderUnknown(picture),
+    suspended: isSuspended(picture),
+    alarms: alarmsOn(picture),
+  };
+}
+
 export function pictureJson(picture: ClusterPicture, indent?: number, more: object = {}): string {
-  return JSON.stringify(
-    {
-      ...picture,
-      leaderKnown: !isLeaderUnknown(picture),
-      suspended: isSuspended(picture),
-      alarms: alarmsOn(picture),
-      ...more,
-    },
-    undefined,
-    indent,
-  );
+  return JSON.stringify({ ...withVerdicts(picture), ...more }, undefined, indent);
 }
 
 /** The cluster is complete: one leader, all others stream from it, and all are in the ruleset. */

@@ -2,17 +2,12 @@
 import { randomBytes } from "node:crypto";
 import { messageOf } from "@quorate/common";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
-import {
-  type AuditEvent,
-  AuditTrail,
-  explainEvent,
-  formatEvent,
-  mergeEvents,
-} from "@quorate/orchestrator/events.ts";
+import { type AuditEvent, AuditTrail, mergeEvents } from "@quorate/orchestrator/events.ts";
 import { connectSidecar } from "@quorate/proto";
 import { grpcAddress } from "../deployment/observe.ts";
 import { cliErrors } from "../error-codes.ts";
 import type { ClusterNode, OpenCluster } from "../providers/local/files.ts";
+import { warn } from "../report.ts";
 
 const maxEvents = 100_000;
 
@@ -68,7 +63,6 @@ export async function recordEvent(
 }
 
 export type EventsOptions = {
-  readonly json?: boolean;
   readonly lines?: number;
 };
 
@@ -78,22 +72,15 @@ export async function events(
   cluster: OpenCluster,
   id: string | undefined,
   options: EventsOptions,
-): Promise<void> {
+): Promise<AuditEvent | AuditEvent[]> {
   const { all, silent } = await collectEvents(cluster);
   if (id !== undefined) {
-    return show(find(all, id), options.json === true);
-  }
-  const newest = all.slice(-(options.lines ?? defaultLines));
-  if (options.json === true) {
-    console.log(JSON.stringify(newest, undefined, 2));
-  } else {
-    for (const event of newest) {
-      console.log(formatEvent(event));
-    }
+    return find(all, id);
   }
   for (const node of silent) {
-    console.error(`${node} doesn't answer; what only it has is missing here`);
+    warn(`${node} doesn't answer; what only it has is missing here`);
   }
+  return all.slice(-(options.lines ?? defaultLines));
 }
 
 function find(all: readonly AuditEvent[], id: string): AuditEvent {
@@ -105,8 +92,4 @@ function find(all: readonly AuditEvent[], id: string): AuditEvent {
     "bad_option",
     `there is no event ${id}: "quorate events" lists them, with their ids last`,
   );
-}
-
-function show(event: AuditEvent, json: boolean): void {
-  console.log(json ? JSON.stringify(event, undefined, 2) : explainEvent(event));
 }

@@ -22,6 +22,7 @@ import { cliErrors } from "../error-codes.ts";
 import { cohortNodes } from "../nodes/bring-up.ts";
 import { accessOf, type ClusterOrchestrator, type OpenCluster } from "../providers/local/files.ts";
 import { planCluster, type UpOptions } from "../providers/local/plan.ts";
+import { note } from "../report.ts";
 import { failedCheckLines, unknownCheckLines } from "./check-advice.ts";
 
 const askTimeoutMs = 5_000;
@@ -87,53 +88,18 @@ export async function opinions(cluster: OpenCluster, known?: readonly Descriptio
   });
 }
 
-function printJson(value: unknown): void {
-  console.log(JSON.stringify(value, null, 2));
-}
-
-/** What each orchestrator decides at this moment, with its reasons; or all that it could decide. */
-export async function explain(options: Target & { table?: boolean; json?: boolean }): Promise<void> {
-  if (options.json === true) {
-    if (options.table === true) {
-      printJson(failureTable);
-    } else {
-      printJson(await opinions(await findCluster(options)));
-    }
-    return;
-  }
-  if (options.table === true) {
-    for (const { name, situation, decision, patience } of failureTable) {
-      console.log(`${name}\n  when:     ${situation}\n  decision: ${decision}`);
-      if (patience !== "") {
-        console.log(`  patience: ${patience}`);
-      }
-    }
-    return;
-  }
-  const cluster = await findCluster(options);
+/** What each orchestrator decides at this moment, with its reasons. */
+export async function explain(cluster: OpenCluster): Promise<Opinion[]> {
   const [all, picture] = await Promise.all([opinions(cluster), takePicture(cluster)]);
-  for (const line of [...failedCheckLines(picture), ...unknownCheckLines(picture)]) {
-    console.log(line);
-  }
-  for (const { orchestrator, zone, problem, decisions } of all) {
-    console.log(
-      `${orchestrator} (zone ${zone})${problem === undefined ? "" : `: doesn't answer: ${problem}`}`,
-    );
-    for (const { kind, row, reason } of decisions) {
-      console.log(`  ${kind.padEnd(12)} ${row.padEnd(26)} ${reason}`);
-    }
-  }
+  [...failedCheckLines(picture), ...unknownCheckLines(picture)].forEach(note);
+  return all;
 }
 
-export function policyList(options: { json?: boolean }): void {
-  if (options.json === true) {
-    printJson(builtInPolicies.map(({ name, summary }) => ({ name, summary })));
-    return;
-  }
-  for (const { name, summary } of builtInPolicies) {
-    console.log(`${name.padEnd(14)} ${summary}`);
-  }
-}
+/** All that an orchestrator could decide. */
+export const situations = (): typeof failureTable => failureTable;
+
+export const policyList = (): { name: string; summary: string }[] =>
+  builtInPolicies.map(({ name, summary }) => ({ name, summary }));
 
 /** Of the running cluster. */
 async function rulesetInForce(target: Target): Promise<Ruleset> {
@@ -150,7 +116,6 @@ async function rulesetInForce(target: Target): Promise<Ruleset> {
 export type PolicyExplainOptions = UpOptions &
   Target & {
     readonly cohort?: readonly CohortNode[];
-    readonly json?: boolean;
   };
 
 /** `n1=eu/a,n2=eu/b`: nodes with their region and zone, or with a zone alone. */
@@ -192,10 +157,7 @@ async function rulesetOf(policy: string, options: PolicyExplainOptions): Promise
   return rulesetFor(policy, cohortNodes(file), 1);
 }
 
-export async function policyExplain(
-  policy: string | undefined,
-  options: PolicyExplainOptions,
-): Promise<void> {
+export async function policyExplain(policy: string | undefined, options: PolicyExplainOptions) {
   if (policy === undefined && (options.cohort ?? options.nodes ?? options.zones) !== undefined) {
     throw orchestratorErrors.error(
       "bad_option",
@@ -204,13 +166,10 @@ export async function policyExplain(
   }
   const ruleset = policy === undefined ? await rulesetInForce(options) : await rulesetOf(policy, options);
   const explanation = explainRuleset(ruleset);
-  if (options.json !== true) {
-    console.log(formatExplanation(explanation).join("\n"));
-    return;
-  }
+  note(formatExplanation(explanation).join("\n"));
   const { leaders, failover, zones, warnings } = explanation;
   const { name, cohort, options: given = {} } = ruleset;
-  printJson({
+  return {
     policy: name,
     options: given,
     cohort: cohort.map(({ id, zone, region }) => ({ id, zone, region })),
@@ -218,5 +177,5 @@ export async function policyExplain(
     failover,
     zones,
     warnings,
-  });
+  };
 }

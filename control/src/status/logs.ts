@@ -5,20 +5,13 @@ import { grpcAddress } from "../deployment/observe.ts";
 import { listedShards } from "../deployment/shard-set.ts";
 import { cliErrors } from "../error-codes.ts";
 import { findNode, type OpenCluster, paths } from "../providers/local/files.ts";
-import {
-  formatStoryLine,
-  mergeStories,
-  readComponentLine,
-  readPostgresLine,
-  type StoryLine,
-} from "./log-lines.ts";
+import { reporter, warn } from "../report.ts";
+import { mergeStories, readComponentLine, readPostgresLine, type StoryLine } from "./log-lines.ts";
 
 export type LogOptions = {
   readonly lines?: number;
   readonly follow?: boolean;
   readonly postgres?: boolean;
-  /** A line of JSON each. */
-  readonly json?: boolean;
   readonly shard?: string;
 };
 
@@ -101,7 +94,7 @@ class Tail {
       });
     } catch (error) {
       if (this.#answers) {
-        console.error(`the log of ${source} is missing here: ${messageOf(error)}`);
+        warn(`the log of ${source} is missing here: ${messageOf(error)}`);
       }
       this.#answers = false;
       return [];
@@ -109,7 +102,11 @@ class Tail {
   }
 }
 
-export async function logs(cluster: OpenCluster, id: string | undefined, options: LogOptions): Promise<void> {
+export async function logs(
+  cluster: OpenCluster,
+  id: string | undefined,
+  options: LogOptions,
+): Promise<undefined> {
   const shards = options.shard === undefined ? await listedShards(cluster) : [cluster];
   const tails = shards.flatMap((each) => sourcesOf(each, id, options)).map((source) => new Tail(source));
   if (tails.length === 0) {
@@ -122,9 +119,8 @@ export async function logs(cluster: OpenCluster, id: string | undefined, options
   if (!tails.some(({ answers }) => answers)) {
     throw cliErrors.error("node_unreachable", "no log can be read from here: look on the machine itself");
   }
-  const format = options.json === true ? lineForPrograms : formatStoryLine;
   for (const line of story.slice(-(options.lines ?? 100))) {
-    console.log(format(line));
+    await reporter().event({ kind: "log", line });
   }
   let follows = options.follow === true;
   for (const signal of follows ? (["SIGINT", "SIGTERM", "SIGHUP"] as const) : []) {
@@ -135,11 +131,7 @@ export async function logs(cluster: OpenCluster, id: string | undefined, options
   while (follows) {
     await sleep(followMs);
     for (const line of await next()) {
-      console.log(format(line));
+      await reporter().event({ kind: "log", line });
     }
   }
-}
-
-function lineForPrograms({ timeMs, source, text }: StoryLine): string {
-  return JSON.stringify({ at: new Date(timeMs).toISOString(), source, text });
 }

@@ -5,7 +5,7 @@ import { shellWord } from "../report.ts";
 import type { ClusterPicture } from "./cluster-status.ts";
 import { securityWarnings } from "./postgres-security.ts";
 
-export function versionLines(described: readonly Description[]): string[] {
+export function versionLines(described: readonly Pick<Description, "node" | "versions">[]): string[] {
   const parts = (["sidecar", "gateway", "orchestrator", "postgres"] as const).flatMap((part) => {
     const groups = Map.groupBy(
       described.filter(({ versions }) => versions[part] !== null),

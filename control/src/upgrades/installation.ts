@@ -6,6 +6,7 @@ import { buildAddon, messageOf, run } from "@quorate/common";
 import { defaultMajor, installedPrograms, programsVariable } from "@quorate/config/majors.ts";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 import { cliErrors } from "../error-codes.ts";
+import { warn } from "../report.ts";
 
 export function packaged(name: string): string | undefined {
   const file = path.resolve(import.meta.dirname, "../../..", name);
@@ -20,9 +21,7 @@ export function nativeTransport(): boolean {
     const build = buildAddon(packaged("gateway/native") ?? "");
     hasAddon = "file" in build;
     if ("reason" in build) {
-      console.error(
-        `The gateway will run without its native transport, which can't be built: ${build.reason}`,
-      );
+      warn(`The gateway will run without its native transport, which can't be built: ${build.reason}`);
     }
   }
   return hasAddon;

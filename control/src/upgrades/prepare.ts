@@ -5,7 +5,7 @@ import { formats, messageOf, postgresUser, readToEdit, writeAsOwnerOf } from "@q
 import { readableProgram } from "@quorate/common/drop-root.ts";
 import { cachedBuild, findInstalledBuild } from "@quorate/config/builds.ts";
 import { checkPostgresUser } from "../providers/local/files.ts";
-import { answer, say } from "../report.ts";
+import { say, warn } from "../report.ts";
 import {
   nativeTransport,
   pgbackrestProgram,
@@ -24,11 +24,11 @@ export async function prepareMachine(major: number | undefined): Promise<string>
   return binDir;
 }
 
-export async function prepare(major: number | undefined): Promise<void> {
+export async function prepare(major: number | undefined) {
   const binDir = await prepareMachine(major);
   const pgbackrest = await pgbackrestProgram();
   say(`PostgreSQL is ready in ${binDir}`);
-  answer({ binDir, pgbackrest, nativeTransport: nativeTransport() });
+  return { binDir, pgbackrest, nativeTransport: nativeTransport() };
 }
 
 type Written = { postgres?: { binDir?: string }; backup?: { pgbackrest?: string } };
@@ -45,7 +45,7 @@ async function programsFor(binDir: string): Promise<string> {
     if (!existsSync(binDir)) {
       throw error;
     }
-    console.error(`The node keeps the PostgreSQL of an earlier release: ${messageOf(error)}`);
+    warn(`The node keeps the PostgreSQL of an earlier release: ${messageOf(error)}`);
     return binDir;
   }
 }

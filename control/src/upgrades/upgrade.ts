@@ -17,7 +17,7 @@ import { type ChangeOptions, withSession } from "../nodes/cohort.ts";
 import { leave, restartAll, startAgain, whole } from "../nodes/rolling.ts";
 import { type ClusterNode, type OpenCluster, writeClusterFile } from "../providers/local/files.ts";
 import { bad } from "../providers/machines/places.ts";
-import { answer, say } from "../report.ts";
+import { say } from "../report.ts";
 import { prepareMachine } from "./prepare.ts";
 
 const restartTimeoutMs = 120_000;
@@ -136,18 +136,14 @@ async function tellOfUpdates(session: CohortSession, { file }: OpenCluster): Pro
 }
 
 /** With `given`, only PostgreSQL changes: to the one in that directory. */
-export async function upgrade(
-  cluster: OpenCluster,
-  given: string | undefined,
-  options: ChangeOptions,
-): Promise<void> {
+export async function upgrade(cluster: OpenCluster, given: string | undefined, options: ChangeOptions) {
   refreshProgramCopy();
   const binDir = given === undefined ? undefined : path.resolve(given);
   const build = cluster.remote === true ? undefined : cachedBuild(cluster.file.binDir);
   if (binDir === undefined && build !== undefined) {
     await prepareMachine(build.major);
   }
-  await withSession(cluster, async (session) => {
+  return withSession(cluster, async (session) => {
     const steps = await plan(session, cluster, binDir);
     const lines = steps.map(({ node, before: { versions }, postgres }) => {
       const own = binDir === undefined ? `Quorate ${versions.sidecar} to ${versions.installed}, ` : "";
@@ -161,7 +157,7 @@ export async function upgrade(
     if (options.dryRun === true) {
       say(aboutUpdates);
       say("One node after the other; the leader hands over first. Nothing has been changed.");
-      return answer({ steps: lines });
+      return { steps: lines };
     }
     if (binDir !== undefined && cluster.remote !== true) {
       writeClusterFile(cluster.dir, { ...cluster.file, binDir });

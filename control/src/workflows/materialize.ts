@@ -1,7 +1,7 @@
 /** quorate materialize: a table that a workflow keeps equal to a query (docs/materialize.md). */
 import pg from "pg";
 import type { OpenCluster } from "../providers/local/files.ts";
-import { answer, say } from "../report.ts";
+import { say } from "../report.ts";
 import { formatTable } from "../status/cluster-status.ts";
 import type { TableOptions } from "./move.ts";
 import { askHome, beginWorkflow } from "./records.ts";
@@ -27,7 +27,7 @@ export async function materialize(
   table: string,
   query: string,
   options: MaterializeOptions,
-): Promise<void> {
+) {
   const { database = cluster.file.app.database, name = "", dryRun, key = "", to = "" } = options;
   const wish = [table, query, key, to];
   // The transaction never commits, so it may change definitions on home alone.
@@ -44,10 +44,9 @@ export async function materialize(
   ]).forEach(say);
   if (dryRun === true) {
     say("nothing stands in the way, and nothing was changed");
-    answer({ definition });
-    return;
+    return { definition };
   }
   const call = "quorate.materialize($1, $2, $3, nullif($4, ''), nullif($5, ''), nullif($6, ''))";
   const begun = await beginWorkflow(cluster, options, call, database, ...wish, name);
-  answer(await watchUntilFollowing(cluster, begun, options));
+  return await watchUntilFollowing(cluster, begun, options);
 }

@@ -2,7 +2,7 @@
 
 import { cliErrors } from "../error-codes.ts";
 import type { OpenCluster } from "../providers/local/files.ts";
-import { answer, say } from "../report.ts";
+import { say } from "../report.ts";
 import { formatTable } from "../status/cluster-status.ts";
 import { tellOfUncheckedCode } from "./code-check.ts";
 import { askHome, beginWorkflow, type StartOptions } from "./records.ts";
@@ -88,7 +88,7 @@ async function start(
   cluster: OpenCluster,
   { plan, begin, wish, without = [], movesCode }: Start,
   options: TableOptions,
-): Promise<void> {
+) {
   const { database = cluster.file.app.database, name = "", dryRun } = options;
   const isSharded = "select from pg_extension where extname = 'quorate_sharding'";
   if ((await askHome(cluster, database, isSharded)).length === 0) {
@@ -111,14 +111,13 @@ async function start(
   }
   if (dryRun === true) {
     say("nothing stands in the way, and nothing was changed");
-    answer({ tables });
-    return;
+    return { tables };
   }
   const begun = await beginWorkflow(cluster, options, begin, database, name, ...wish);
-  answer(await watchUntilFollowing(cluster, begun, options));
+  return await watchUntilFollowing(cluster, begun, options);
 }
 
-export function move(cluster: OpenCluster, tables: readonly string[], options: MoveOptions): Promise<void> {
+export function move(cluster: OpenCluster, tables: readonly string[], options: MoveOptions) {
   const places = tables
     .map((each) => wishOf(each, options))
     .map(([table, place], at) => [table, { ...place, ...(at === 0 && functionsOf(options)) }]);
@@ -140,7 +139,7 @@ export function alter(
   table: string,
   changes: readonly string[],
   { back = [], oneWay, ...options }: AlterOptions,
-): Promise<void> {
+) {
   const list = (parameter: string): string => `array(select json_array_elements_text(${parameter}))`;
   const plan = `quorate.plan_alter($1, ${list("$2")}, ${list("$3")}, $4)`;
   const begin = `quorate.alter_table($1, $3, ${list("$4")}, nullif($2, ''), ${list("$5")}, $6)`;

@@ -3,7 +3,7 @@ import { codeOf, sleep } from "@quorate/common";
 import type { OrderKind } from "@quorate/sharding/workflow.ts";
 import { cliErrors } from "../error-codes.ts";
 import type { OpenCluster } from "../providers/local/files.ts";
-import { answer, say } from "../report.ts";
+import { say } from "../report.ts";
 import { leaderOf } from "../shards/points.ts";
 import { type PredictedPause, pauseLines, predictPause } from "../shards/predict-pause.ts";
 import {
@@ -35,16 +35,15 @@ const progressMs = 2_000;
 /** For a leader to come back, or a problem to go away. */
 const patienceMs = 60_000;
 
-export async function list(cluster: OpenCluster): Promise<void> {
+export async function list(cluster: OpenCluster) {
   const workflows = await allWorkflows(cluster);
   listLines(workflows).forEach(say);
-  answer(workflows);
+  return workflows;
 }
 
 export async function show(cluster: OpenCluster, name: string | undefined): Promise<Workflow> {
   const workflow = await findWorkflow(cluster, name);
   describeWorkflow(workflow).forEach(say);
-  answer(workflow);
   return workflow;
 }
 
@@ -53,12 +52,14 @@ export async function throttle(
   cluster: OpenCluster,
   wanted: string | undefined,
   most: string,
-): Promise<void> {
+): Promise<Workflow> {
   const { name } = await findWorkflow(cluster, wanted);
   await setThrottle(cluster, name, most);
-  if (!hasCopyAhead(await show(cluster, name))) {
+  const workflow = await show(cluster, name);
+  if (!hasCopyAhead(workflow)) {
     say("nothing is being copied, so the throttle matters only if a copy begins again");
   }
+  return workflow;
 }
 
 /** Says what happens, until `isOver`. */
@@ -176,7 +177,7 @@ export async function order(
   wanted: string | undefined,
   kind: OrderKind,
   options: OrderOptions,
-): Promise<void> {
+) {
   if (cluster.isTwin === true && kind !== "compare") {
     throw cliErrors.error(
       "refused",
@@ -188,8 +189,7 @@ export async function order(
   // As with a switch, whoever repeats an interrupted command gets its answer.
   if (hasEnded(before) && kind === (before.state === "complete" ? "complete" : "cancel")) {
     [`${name}: it is ${before.state} already`, ...before.notes].forEach(say);
-    answer(before);
-    return;
+    return before;
   }
   const { dryRun, uncompared } = options;
   const isForced = kind === "switch" && options.force === true;
@@ -213,8 +213,7 @@ export async function order(
     [`${kind} ${name} would:`, ...steps.map((step, at) => `  ${at + 1}. ${step}`)].forEach(say);
     const pause = kind === "switch" || kind === "reverse" ? await pauseOf(cluster, before) : undefined;
     (pause === undefined ? [] : pauseLines(pause)).forEach(say);
-    answer({ steps, ...(pause && { pause }) });
-    return;
+    return { steps, ...(pause && { pause }) };
   }
   const seen = await carryOut(cluster, name, kind, options);
   const { workflow } = seen;
@@ -229,5 +228,5 @@ export async function order(
     say(`${name}: ${seen.answer}${hasPaused ? `; the pause was ${workflow.pause_ms} ms` : ""}`);
   }
   [...workflow.notes, ...adviceOf(workflow)].forEach(say);
-  answer(workflow);
+  return workflow;
 }

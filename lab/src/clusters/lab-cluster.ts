@@ -45,7 +45,7 @@ import { planCluster } from "@quorate/control/providers/local/plan.ts";
 import { livePid } from "@quorate/control/providers/local/processes.ts";
 import { orchestratorMain, sidecarMain } from "@quorate/control/providers/local/programs.ts";
 import { type ClusterPicture, formatPicture, isWhole } from "@quorate/control/status/cluster-status.ts";
-import { followPicture } from "@quorate/control/status/status.ts";
+import { followPicture } from "@quorate/control/status/watch.ts";
 import { processesIn } from "@quorate/sidecar/postgres-process.ts";
 import type { ClientConfig } from "pg";
 import { ensurePostgres } from "../../../scripts/build-postgres.ts";

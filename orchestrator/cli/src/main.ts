@@ -7,6 +7,7 @@ const { buildProgram } = await quickly(async () => {
   return import("./program.ts");
 });
 const { codeOf, messageOf, QuorateError } = await import("@quorate/common");
+const { written } = await import("./format/terminal.ts");
 
 function report(error: unknown): void {
   if (error instanceof QuorateError) {
@@ -30,10 +31,6 @@ process.stdout.on("error", (error: NodeJS.ErrnoException) => {
 const program = buildProgram((code) => {
   process.exitCode = code;
 });
-
-/** Writes to a pipe are queued: what is still in the queue when the process ends is lost. */
-const written = (stream: NodeJS.WriteStream): Promise<void> =>
-  new Promise((resolve) => stream.write("", () => resolve()));
 
 async function end(code?: number): Promise<void> {
   await Promise.all([written(process.stdout), written(process.stderr)]);

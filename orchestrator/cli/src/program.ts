@@ -1,15 +1,7 @@
-/** The verbs of `quorate`, their options and their help; what they do is in the files beside this one. */
+/** The verbs of `quorate`, their options and their help; what they do is in the table of control/. */
 
 import { runningRelease } from "@quorate/common";
 import { defaultMajor } from "@quorate/config/majors.ts";
-import {
-  findCluster,
-  findShardOrHome,
-  isForAllShards,
-  type Target,
-} from "@quorate/control/deployment/target.ts";
-import type { OperatorAction } from "@quorate/control/nodes/node-control.ts";
-import { resolveDir } from "@quorate/control/providers/local/files.ts";
 import {
   defaultBasePort,
   defaultNodes,
@@ -20,8 +12,6 @@ import {
   parseShardCount,
   parseZones,
 } from "@quorate/control/providers/local/plan.ts";
-import { bad } from "@quorate/control/providers/machines/places.ts";
-import { speakTo } from "@quorate/control/report.ts";
 import { absolutePolicy } from "@quorate/orchestrator/policy-module.ts";
 import { Argument, Command, Option } from "commander";
 import { addFleet } from "./commands/fleet.ts";
@@ -43,8 +33,8 @@ import {
   withAddress,
 } from "./commands/parts.ts";
 import { addRest } from "./commands/rest.ts";
+import { run, runs } from "./commands/run.ts";
 import { addShards } from "./commands/shards.ts";
-import { whyNotForTenant } from "./commands/tenant-verbs.ts";
 import { addTracing } from "./commands/tracing.ts";
 import { addWeb } from "./commands/web.ts";
 import { addWorkflows } from "./commands/workflows.ts";
@@ -68,17 +58,6 @@ export function buildProgram(exit: Exit): Command {
     .addHelpText("after", programsHelp)
     .enablePositionalOptions()
     .hook("preAction", (top, action) => {
-      speakTo(action.opts()["json"] === true ? "programs" : "people");
-      const { tenant } = action.opts();
-      const words = `${action.parent === top ? "" : `${action.parent?.name()} `}${action.name()}`;
-      const refusal = tenant === undefined ? undefined : whyNotForTenant(words, tenant);
-      if (refusal !== undefined) {
-        throw bad(refusal);
-      }
-      if (tenant !== undefined) {
-        const open = async () => (await import("@quorate/fleet/tenant.ts")).findTenant(tenant, action.opts());
-        action.setOptionValue("open", open);
-      }
       // --at and --cert may stand before the verb.
       for (const [name, value] of Object.entries(top.opts())) {
         if (!action.options.some(({ long }) => long === `--${name}`)) {
@@ -115,7 +94,7 @@ function addRunning(program: Command): void {
     )
     .addOption(jsonOption())
     .addHelpText("after", "\nExample:\n  $ quorate prepare")
-    .action(async ({ major }) => (await import("@quorate/control/upgrades/prepare.ts")).prepare(major));
+    .action(runs("prepare"));
   localVerb(
     program,
     "up",
@@ -173,32 +152,18 @@ function addRunning(program: Command): void {
     )
     .option("--detach", "return when the cluster is up, and keep it running in the background")
     .addOption(jsonOption())
-    .action(async ({ dir, set, detach, ...options }) => {
-      const { up } = await import("@quorate/control/providers/local/up.ts");
-      await up({
-        ...options,
-        dir: resolveDir(dir),
-        detach: detach === true,
-        ...(set === undefined ? {} : { settings: set }),
-      });
-    });
+    .action(runs("up"));
   localVerb(program, "down", "stop the cluster", "quorate down --purge")
     .option("--purge", "also remove all its data")
     .addOption(jsonOption())
-    .action(async ({ dir, ...options }: Target & { purge?: boolean }) => {
-      const { down } = await import("@quorate/control/providers/local/down.ts");
-      await down(resolveDir(dir), options);
-    });
+    .action(runs("down"));
 }
 
 function addLooking(program: Command, exit: Exit): void {
   verb(program, "status", "show the leader, the ruleset and every node", "quorate status --json")
     .option("--json", "for programs: one JSON object (with --watch one per line and change)")
     .option("--watch", "keep running, and show each change")
-    .action(async (options: Target & { json?: boolean; watch?: boolean }) => {
-      const { status } = await import("@quorate/control/status/status.ts");
-      exit(await status(options));
-    });
+    .action(async (options) => exit(await (await import("./format/status.ts")).showStatus(options)));
   verb(
     program,
     "logs",
@@ -214,19 +179,18 @@ function addLooking(program: Command, exit: Exit): void {
     .option("--postgres", "also show the log of Postgres (default for one node)")
     .option("--no-postgres", "without the log of Postgres")
     .option("--json", "for programs: one JSON object per line")
-    .action(async (id: string | undefined, options) => {
-      const { logs } = await import("@quorate/control/status/logs.ts");
-      await logs(await findShardOrHome(options), id, options);
-    });
+    .action(runs("logs", "id"));
 }
 
 function addExplaining(program: Command): void {
   verb(program, "explain", "show what each orchestrator decides now, and why", "quorate explain")
     .option("--table", "show all known situations, and the decision for each")
     .option("--json", "for programs: one JSON array")
-    .action(async (options: Target & { table?: boolean; json?: boolean }) => {
-      const { explain } = await import("@quorate/control/status/explain.ts");
-      await explain(options);
+    .action(async ({ table, ...options }) => {
+      const { printOpinions, printSituations } = await import("./format/decisions.ts");
+      await (table === true
+        ? run("explain --table", options, printSituations)
+        : run("explain", options, printOpinions));
     });
   const policy = program
     .command("policy")
@@ -234,9 +198,8 @@ function addExplaining(program: Command): void {
     .addHelpText("after", "\nExample:\n  $ quorate policy explain any-n:n=2 --nodes 5");
   verb(policy, "list", "list the policies", "quorate policy list")
     .option("--json", "for programs: one JSON array")
-    .action(async ({ json }: { json?: boolean }) => {
-      const { policyList } = await import("@quorate/control/status/explain.ts");
-      policyList({ json: json === true });
+    .action(async (options) => {
+      await run("policy list", options, (await import("./format/decisions.ts")).printPolicies);
     });
   verb(
     policy,
@@ -253,11 +216,7 @@ function addExplaining(program: Command): void {
     .addOption(new Option("--zones <names>", "their zones, used in turn").argParser(parseZones))
     .option("--cohort <nodes>", "the nodes, as id=zone or id=region/zone: n1=eu/a,n2=eu/b,n3=us/c")
     .option("--json", "for programs: one JSON object")
-    .action(async (name: string | undefined, { cohort, ...options }) => {
-      const { parseCohort, policyExplain } = await import("@quorate/control/status/explain.ts");
-      const nodes = cohort === undefined ? {} : { cohort: parseCohort(cohort) };
-      await policyExplain(name, { ...options, ...nodes });
-    });
+    .action(runs("policy explain", "policy"));
 }
 
 const roleOption = (): Option =>
@@ -273,8 +232,7 @@ function addConnecting(program: Command, exit: Exit): void {
     .option("--all", "all nodes in one string; libpq finds the leader by itself")
     .addOption(jsonOption())
     .action(async (options) => {
-      const { url } = await import("@quorate/control/access/connect.ts");
-      await url(await findShardOrHome(options), options);
+      await run("url", options, ({ url }) => console.log(url));
     });
   verb(program, "psql", "open psql on the leader", "quorate psql -- -c 'select pg_is_in_recovery()'")
     .addOption(roleOption())
@@ -283,10 +241,7 @@ function addConnecting(program: Command, exit: Exit): void {
     .argument("[arguments...]", "passed on to psql, after the options above")
     .allowUnknownOption()
     .passThroughOptions()
-    .action(async (args: string[], options) => {
-      const { psql } = await import("@quorate/control/access/connect.ts");
-      exit(await psql(await findShardOrHome(options), options, args));
-    });
+    .action(async (args: string[], options) => exit((await run("psql", { ...options, args })).exitCode));
 }
 
 /** With and without the word `leader`: in a hurry one thinks of the action first, and otherwise of the thing. */
@@ -311,10 +266,7 @@ function addLeaderVerbs(parent: Command, words: string): void {
     .option("--force", "even if that node fails a check, or is behind in replay")
     .option("--dry-run", "only show the steps")
     .addOption(jsonOption())
-    .action(async (options) => {
-      const { switchover } = await import("@quorate/control/leader/change-leader.ts");
-      await switchover(await findCluster(options), options);
-    });
+    .action(runs("switchover"));
   verb(
     parent,
     "failover",
@@ -324,18 +276,15 @@ function addLeaderVerbs(parent: Command, words: string): void {
     .option("--to <id>", "the new leader (default: the best candidate)")
     .option("--dry-run", "only show the steps")
     .addOption(jsonOption())
-    .action(async (options) => {
-      const { failover } = await import("@quorate/control/leader/change-leader.ts");
-      await failover(await findCluster(options), options);
-    });
+    .action(runs("failover"));
 }
 
-const nodeVerbs: readonly (readonly [OperatorAction, string])[] = [
+const nodeVerbs = [
   ["stop", "stop a node's Postgres cleanly; it stays down until you start it"],
   ["start", "start a stopped Postgres of a node"],
   ["restart", "restart a node's Postgres cleanly"],
   ["kill", "kill a node's Postgres with SIGKILL, to test a crash"],
-];
+] as const;
 
 function addNodes(program: Command): void {
   const node = program
@@ -347,10 +296,7 @@ function addNodes(program: Command): void {
     const command = verb(node, action, summary, `quorate node ${action} n2`)
       .addArgument(new Argument("<id>", "the node"))
       .addOption(jsonOption())
-      .action(async (id: string, options: Target & { force?: boolean }) => {
-        const { nodeControl } = await import("@quorate/control/nodes/node-control.ts");
-        await nodeControl(await findCluster(options), action, id, options);
-      });
+      .action(runs(`node ${action}`, "id"));
     if (action === "stop") {
       command.option("--force", "even if the cluster can't write without this node");
     }
@@ -390,18 +336,8 @@ function addBackups(program: Command): void {
     .option("--check", "check the result with amcheck")
     .option("--dry-run", "only show which backup and which WAL would be used")
     .option("--json", "for programs: one JSON object")
-    .action(async (target: string | undefined, options) => {
-      if (options.fromBackup !== undefined) {
-        return (await import("@quorate/control/shards/restore.ts")).restoreShardsFrom(
-          options.fromBackup,
-          target,
-          options,
-        );
-      }
-      const cluster = await findShardOrHome(options);
-      await (isForAllShards(cluster, options)
-        ? (await import("@quorate/control/shards/restore.ts")).restoreShards(cluster, target, options)
-        : (await import("@quorate/control/backups/restore.ts")).restore(cluster, target, options));
+    .action(async (word: string | undefined, { set: _, ...options }) => {
+      await run(options.fromBackup === undefined ? "restore" : "restore --from-backup", { ...options, word });
     });
   const backup = program
     .command("backup")
@@ -410,24 +346,17 @@ function addBackups(program: Command): void {
   verb(backup, "list", "list the backups in the repository", "quorate backup list --json")
     .option("--json", "for programs: a JSON array")
     .action(async (options) => {
-      const cluster = await findShardOrHome(options);
-      await (isForAllShards(cluster, options)
-        ? (await import("@quorate/control/shards/backup.ts")).listPoints(cluster, options)
-        : (await import("@quorate/control/backups/backup.ts")).backupList(cluster, options));
+      await run("backup list", options, (await import("./format/backups.ts")).printList);
     });
   verb(backup, "now", "make a backup now, from a follower", "quorate backup now --type full")
     .addOption(new Option("--type <type>", "default: incr").choices(["full", "diff", "incr"]))
     .option("--json", "for programs: one JSON object")
     .action(async (options) => {
-      const cluster = await findShardOrHome(options);
-      await (isForAllShards(cluster, options)
-        ? (await import("@quorate/control/shards/backup.ts")).backUpShards(cluster, options)
-        : (await import("@quorate/control/backups/backup.ts")).backupNow(cluster, options));
+      await run("backup now", options, (made) => ("message" in made ? console.log(made.message) : undefined));
     });
   verb(backup, "verify", "check all checksums in the repository", "quorate backup verify")
     .option("--json", "for programs: one JSON object")
     .action(async (options) => {
-      const { backupVerify } = await import("@quorate/control/backups/backup.ts");
-      await backupVerify(await findCluster(options), options);
+      await run("backup verify", options, ({ message }) => console.log(message));
     });
 }

@@ -1,29 +1,30 @@
 /** The first release's modules below cli/. package.json leads their paths here. */
 
 import * as connect from "../../../control/src/access/connect.ts";
-import * as backup from "../../../control/src/backups/backup.ts";
+import { findCluster } from "../../../control/src/deployment/target.ts";
 import * as leader from "../../../control/src/leader/change-leader.ts";
 import * as cohort from "../../../control/src/nodes/cohort.ts";
 import { nodeControl as control } from "../../../control/src/nodes/node-control.ts";
 import * as rolling from "../../../control/src/nodes/rolling.ts";
 import * as certs from "../../../control/src/providers/local/certs.ts";
+import { down as stop } from "../../../control/src/providers/local/down.ts";
 import { type OpenCluster, openCluster } from "../../../control/src/providers/local/files.ts";
 import type { NewNode } from "../../../control/src/providers/local/membership.ts";
+import { up as start } from "../../../control/src/providers/local/up.ts";
 import * as settings from "../../../control/src/settings/settings.ts";
-import { events as eventsOf } from "../../../control/src/status/events.ts";
 import * as explaining from "../../../control/src/status/explain.ts";
-import { logs as logsOf } from "../../../control/src/status/logs.ts";
-import { status as statusOf } from "../../../control/src/status/status.ts";
+import { type LogOptions as Logs, logs as logsOf } from "../../../control/src/status/logs.ts";
 import { upgrade } from "../../../control/src/upgrades/upgrade.ts";
+import * as printed from "../../cli/src/compat/printing.ts";
+import { answering, type JsonOption, printing } from "../../cli/src/compat/voice.ts";
+import { printOpinions, printPolicies, printSituations } from "../../cli/src/format/decisions.ts";
+import { printJson } from "../../cli/src/format/terminal.ts";
 import type { Settings } from "./cluster.ts";
 
 export { backupClient } from "@quorate/config/machine-files.ts";
 export type { TargetOptions } from "../../../control/src/access/connect.ts";
-export type { JsonOption } from "../../../control/src/backups/backup.ts";
 export {
   type RestoredCluster,
-  type RestoreRequest,
-  restore,
   targetOf,
 } from "../../../control/src/backups/restore.ts";
 export {
@@ -42,7 +43,7 @@ export {
   type PlannedStep,
 } from "../../../control/src/leader/leader-plan.ts";
 export { type BroughtUp, bringUp, cohortNodes } from "../../../control/src/nodes/bring-up.ts";
-export { type ChangeOptions, withSession } from "../../../control/src/nodes/cohort.ts";
+export { withSession } from "../../../control/src/nodes/cohort.ts";
 export type { OperatorAction } from "../../../control/src/nodes/node-control.ts";
 export {
   type BackupHolder,
@@ -51,16 +52,13 @@ export {
 } from "../../../control/src/providers/local/backup-certs.ts";
 export { certsFor, defaultDays, hasCerts } from "../../../control/src/providers/local/certs.ts";
 export {
-  down,
   type Progress,
   purge,
   stopCluster,
   supervisorPid,
 } from "../../../control/src/providers/local/down.ts";
-export { type UpRequest, up } from "../../../control/src/providers/local/up.ts";
-export { answer, answerDone, say, speakTo } from "../../../control/src/report.ts";
-export type { EventsOptions } from "../../../control/src/status/events.ts";
-export { type PolicyExplainOptions, parseCohort, policyList } from "../../../control/src/status/explain.ts";
+export type { UpRequest } from "../../../control/src/providers/local/up.ts";
+export { parseCohort } from "../../../control/src/status/explain.ts";
 export {
   formatStoryLine,
   mergeStories,
@@ -68,10 +66,29 @@ export {
   readPostgresLine,
   type StoryLine,
 } from "../../../control/src/status/log-lines.ts";
-export type { LogOptions } from "../../../control/src/status/logs.ts";
-export { exitNotRunning, followPicture, watchUntilSignal } from "../../../control/src/status/status.ts";
+export { followPicture } from "../../../control/src/status/watch.ts";
 export { addEvents, addOperations } from "../../cli/src/commands/operations.ts";
 export { jsonOption, positiveInteger, setting, verb } from "../../cli/src/commands/parts.ts";
+export {
+  type EventsOptions,
+  exitNotRunning,
+  type JsonOption,
+  type RestoreRequest,
+  restore,
+  watchUntilSignal,
+} from "../../cli/src/compat/printing.ts";
+export { answer, answerDone, say, speakTo } from "../../cli/src/compat/voice.ts";
+
+export type ChangeOptions = cohort.ChangeOptions & JsonOption;
+export type LogOptions = Logs & JsonOption;
+export type PolicyExplainOptions = explaining.PolicyExplainOptions & JsonOption;
+
+/** Its last parameter has the options, and `json` prints the plan of a dry run. */
+function planning<Before extends unknown[], Options>(
+  verb: (...given: [...Before, Options]) => Promise<object | undefined>,
+): (...given: [...Before, Options & JsonOption]) => Promise<void> {
+  return (...given) => printing(given.at(-1) as JsonOption, () => verb(...given));
+}
 
 /** A verb that takes the cluster's directory. */
 function inDirectory<Rest extends unknown[], Result>(
@@ -80,44 +97,65 @@ function inDirectory<Rest extends unknown[], Result>(
   return async (dir, ...rest) => verb(openCluster(dir), ...rest);
 }
 
-export const backupList = inDirectory(backup.backupList);
-export const backupNow = inDirectory(backup.backupNow);
-export const backupVerify = inDirectory(backup.backupVerify);
-export const changePolicy = inDirectory(cohort.changePolicy);
-export const events = inDirectory(eventsOf);
-export const failover = inDirectory(leader.failover);
-export const logs = inDirectory(logsOf);
-export const nodeControl = inDirectory(control);
+export const down = answering(stop);
+export const up = answering(start);
+export const backupList = inDirectory(printed.backupList);
+export const backupNow = inDirectory(printed.backupNow);
+export const backupVerify = inDirectory(printed.backupVerify);
+export const changePolicy = inDirectory(planning<[OpenCluster, string], ChangeOptions>(cohort.changePolicy));
+export const events = inDirectory(printed.events);
+export const failover = inDirectory(answering(leader.failover));
+export const logs = inDirectory(planning<[OpenCluster, string | undefined], LogOptions>(logsOf));
+export const nodeControl = inDirectory(answering(control));
 export const psql = inDirectory(connect.psql);
-export const removeNode = inDirectory(cohort.removeNode);
-export const replaceNode = inDirectory(cohort.replaceNode);
-export const rollingRestart = inDirectory(rolling.rollingRestart);
-export const switchover = inDirectory(leader.switchover);
-export const upgradePostgres = inDirectory(upgrade);
-export const url = inDirectory(connect.url);
-
-export const addNode = inDirectory((cluster, wish: NewNode, options: cohort.ChangeOptions) =>
-  cohort.addNode(cluster, { ...wish, ...options }),
+export const removeNode = inDirectory(
+  planning<[OpenCluster, string], ChangeOptions & { purge?: boolean }>(cohort.removeNode),
+);
+export const replaceNode = inDirectory(planning<[OpenCluster, string], ChangeOptions>(cohort.replaceNode));
+export const rollingRestart = inDirectory(
+  planning<[OpenCluster, readonly string[]], ChangeOptions & leader.HandOverOptions>(rolling.rollingRestart),
+);
+export const switchover = inDirectory(answering(leader.switchover));
+export const upgradePostgres = inDirectory(
+  answering((cluster: OpenCluster, binDir: string | undefined, options: ChangeOptions) =>
+    upgrade(cluster, binDir, options),
+  ),
 );
 
-export const changeSettings = inDirectory((cluster, value: Settings, options: cohort.ChangeOptions) =>
-  settings.changeSettings(cluster, { value, unset: [] }, options),
+export const url = inDirectory((cluster, options: connect.TargetOptions & JsonOption & { all?: boolean }) =>
+  printing(
+    options,
+    () => connect.url(cluster, options),
+    (result) => console.log(result.url),
+  ),
 );
 
-export const certsInit = (dir: string, days = certs.defaultDays) => certs.certsInit(dir, { days });
-export const certsRenew = (dir: string, days = certs.defaultDays) => certs.certsRenew(dir, { days });
+export const addNode = inDirectory((cluster, wish: NewNode, options: ChangeOptions) =>
+  printing(options, () => cohort.addNode(cluster, { ...wish, ...options })),
+);
 
-export const explain = (dir: string, options: { table?: boolean; json?: boolean }) =>
-  explaining.explain({ ...options, dir });
+export const changeSettings = inDirectory(
+  answering((cluster: OpenCluster, value: Settings, options: ChangeOptions) =>
+    settings.changeSettings(cluster, { value, unset: [] }, options),
+  ),
+);
 
-export const policyExplain = (
-  dir: string,
-  policy: string | undefined,
-  options: explaining.PolicyExplainOptions,
-) => explaining.policyExplain(policy, { ...options, dir });
+export const certsInit = (dir: string, days = certs.defaultDays) => printed.certsInit(dir, { days });
+export const certsRenew = (dir: string, days = certs.defaultDays) => printed.certsRenew(dir, { days });
 
-export const status = (dir: string, options: { json?: boolean; watch?: boolean }) =>
-  statusOf({ ...options, dir });
+export const explain = (dir: string, options: JsonOption & { table?: boolean }) =>
+  options.table === true
+    ? printing(options, async () => explaining.situations(), printSituations)
+    : printing(options, async () => explaining.explain(await findCluster({ dir })), printOpinions);
+
+export const policyList = ({ json }: JsonOption): void =>
+  (json === true ? printJson : printPolicies)(explaining.policyList());
+
+export const policyExplain = (dir: string, policy: string | undefined, options: PolicyExplainOptions) =>
+  printing(options, () => explaining.policyExplain(policy, { ...options, dir }));
+
+export const status = (dir: string, options: JsonOption & { watch?: boolean }) =>
+  printed.status({ ...options, dir });
 
 /** Of the output of `postgres --version`. */
 export function readVersion(output: string): { major: string; text: string } | undefined {

@@ -1,4 +1,5 @@
 /** The first release's modules below cluster/. package.json leads their paths here. */
+import "../../cli/src/compat/voice.ts";
 import { existsSync } from "node:fs";
 import { formats, readJsonFile, readToEdit } from "@quorate/common";
 import type { Settings } from "@quorate/config/postgres-settings.ts";

@@ -40,7 +40,7 @@ import {
 } from "@quorate/common";
 import { isLoopback } from "@quorate/config/config-file.ts";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
-import { answer, say } from "../../report.ts";
+import { say } from "../../report.ts";
 import { backupHolders, useBackupCertificates } from "./backup-certs.ts";
 import { supervisorPid } from "./down.ts";
 import {
@@ -194,10 +194,7 @@ function withNames(cluster: OpenCluster, names: readonly string[] | undefined): 
   return { ...cluster, file: { ...cluster.file, gateways } };
 }
 
-export async function certsInit(
-  dir: string,
-  { days = defaultDays, gatewayNames }: CertsOptions = {},
-): Promise<void> {
+export async function certsInit(dir: string, { days = defaultDays, gatewayNames }: CertsOptions = {}) {
   const cluster = openWhole(dir);
   const shards = shardsOf(cluster).map((each) => withNames(each, gatewayNames));
   if (cluster.file.joined === true) {
@@ -240,7 +237,7 @@ export async function certsInit(
   say(
     `made certificates for ${days} days. Keep ${key} safe. "quorate up" starts the cluster with the certificates`,
   );
-  answer({ authority, days });
+  return { authority, days };
 }
 
 export async function giveCertificates(cluster: OpenCluster, authority: string, days: number): Promise<void> {
@@ -290,10 +287,7 @@ export async function certsFor(cluster: OpenCluster, id: string): Promise<void> 
 }
 
 /** The running processes take the new ones by themselves. */
-export async function certsRenew(
-  dir: string,
-  { days = defaultDays, gatewayNames }: CertsOptions = {},
-): Promise<void> {
+export async function certsRenew(dir: string, { days = defaultDays, gatewayNames }: CertsOptions = {}) {
   const cluster = withNames(openWhole(dir), gatewayNames);
   const authority = needAuthority(dir);
   for (const holder of [cluster, ...shardsOf(cluster).slice(1)].flatMap(holders)) {
@@ -303,7 +297,7 @@ export async function certsRenew(
     writeClusterFile(dir, cluster.file);
   }
   say(`made new certificates for ${days} days; running processes use them within seconds`);
-  answer({ authority, days });
+  return { authority, days };
 }
 
 function needAuthority(dir: string): string {
@@ -336,7 +330,7 @@ export function revokeInFiles(cluster: OpenCluster, name: string): void {
   }
 }
 
-export function certsRevoke(cluster: OpenCluster, name: string): void {
+export function certsRevoke(cluster: OpenCluster, name: string) {
   needAuthority(cluster.dir);
   if (
     shardsOf(cluster)
@@ -350,7 +344,7 @@ export function certsRevoke(cluster: OpenCluster, name: string): void {
   }
   revokeInFiles(cluster, name);
   say(`All present certificates of ${name} are revoked. Running processes refuse them within seconds.`);
-  answer({ name });
+  return { name };
 }
 
 /** `source`: where clients get the authority. */
@@ -371,7 +365,7 @@ export function sayRotated(isRetired: boolean, source: string, ...more: readonly
 /** Longer than running processes take to read new files. */
 const readAgainMs = 5_000;
 
-export async function certsRotate(dir: string, retire: boolean): Promise<void> {
+export async function certsRotate(dir: string, retire: boolean) {
   const cluster = openWhole(dir);
   const authority = needAuthority(dir);
   const before = readAuthority(authority);
@@ -399,5 +393,5 @@ export async function certsRotate(dir: string, retire: boolean): Promise<void> {
     spreadTrust(cluster, retired(readAuthority(authority)).cert);
   }
   sayRotated(retire, path.join(authority, "ca.pem"));
-  answer({ version: parseTrust(readAuthority(authority).cert).version, retired: retire });
+  return { version: parseTrust(readAuthority(authority).cert).version, retired: retire };
 }

@@ -5,7 +5,7 @@ import path from "node:path";
 import { livePids, readLog } from "@quorate/common";
 import { twinDir } from "@quorate/config/twin.ts";
 import { cliErrors } from "../../error-codes.ts";
-import { answer, say } from "../../report.ts";
+import { say, warn } from "../../report.ts";
 import { type OpenCluster, openWhole, paths, shardsOf } from "./files.ts";
 import { type Running, running, stopProcess } from "./processes.ts";
 
@@ -105,7 +105,7 @@ function removeIfEmpty(dir: string): void {
   }
 }
 
-export async function down(dir: string, options: { purge?: boolean }): Promise<void> {
+export async function down(dir: string, options: { purge?: boolean }) {
   const home = openWhole(dir);
   const [, ...others] = shardsOf(home);
   const stopShard = (cluster: OpenCluster): Promise<boolean> =>
@@ -118,7 +118,7 @@ export async function down(dir: string, options: { purge?: boolean }): Promise<v
     const { lines } = await readLog(paths.supervisorLog(dir), log.offset);
     const warning = (await import("../../shards/last-point.ts")).lastPointWarning(lines);
     if (warning !== undefined) {
-      console.error(warning);
+      warn(warning);
     }
   }
   const purged = options.purge === true;
@@ -126,5 +126,5 @@ export async function down(dir: string, options: { purge?: boolean }): Promise<v
     purge(dir);
     say(`Its data in ${dir} has been removed, including the backups there.`);
   }
-  answer({ stopped, purged });
+  return { stopped, purged };
 }

@@ -3,6 +3,7 @@ import { lstatSync, readdirSync, realpathSync } from "node:fs";
 import path from "node:path";
 import { closedTo, foreignOwner, type OsUser } from "@quorate/common";
 import { handOver, letRead } from "@quorate/common/drop-root.ts";
+import { warn } from "../../report.ts";
 import { type OpenCluster, paths, writeClusterFile } from "./files.ts";
 
 /** Whether `user` can add to the directory, or put another one in its place. */
@@ -29,7 +30,7 @@ export function adoptBinDir({ dir, file }: OpenCluster, said: string): void {
   const binDir = path.resolve(said);
   const user = foreignOwner(...file.nodes.map(({ id }) => paths.node(dir, id)));
   if (user !== undefined && isChangeableBy(user, binDir)) {
-    console.error(
+    warn(
       `Root's commands keep using the programs in ${file.binDir}, because the user ${user.name} can change ${binDir}.`,
     );
   } else {

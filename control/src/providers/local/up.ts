@@ -26,9 +26,9 @@ import { backupSection, hasOwnKey, isUsual } from "../../backups/backup-section.
 import { describeAll, takeSightings } from "../../deployment/observe.ts";
 import { cliErrors } from "../../error-codes.ts";
 import { type BroughtUp, bringUp, cohortNodes } from "../../nodes/bring-up.ts";
-import { answer, counted, say, shellWord } from "../../report.ts";
+import { counted, reporter, say, shellWord } from "../../report.ts";
 import { securityWarnings } from "../../status/postgres-security.ts";
-import { watchUntilSignal } from "../../status/status.ts";
+import { watchUntilSignal } from "../../status/watch.ts";
 import { pgbackrestProgram, postgresPrograms, withInstalledPgbackrest } from "../../upgrades/installation.ts";
 import { initLocally, joinLocally } from "../machines/local.ts";
 import { changePolicy } from "../machines/members.ts";
@@ -274,7 +274,7 @@ async function bringUpMachines(cluster: OpenCluster): Promise<BroughtUp> {
   return { leader };
 }
 
-export async function up(request: UpRequest): Promise<void> {
+export async function up(request: UpRequest) {
   await checkRequest(request);
   const cluster = await prepareFiles(request);
   const shards = shardsOf(cluster);
@@ -318,7 +318,7 @@ export async function up(request: UpRequest): Promise<void> {
   for (const warning of warnings) {
     progress(warning);
   }
-  answer({
+  const result = {
     dir: request.dir,
     leader: outcome.leader,
     url: gatewayUrl(cluster) ?? appUrl(cluster, findNode(cluster, outcome.leader)),
@@ -327,19 +327,19 @@ export async function up(request: UpRequest): Promise<void> {
     ranAlready,
     warnings,
     ...(sharded && { shards: cluster.file.shards }),
-  });
+  };
   if (!foreground) {
     if (ranAlready) {
       progress(`It was already running. Stop it with: quorate down --dir ${shellWord(request.dir)}`);
       await tellOtherRelease(cluster);
     }
-    return;
+    return result;
   }
+  await reporter().event({ kind: "ready", result });
   const url = gatewayUrl(cluster) ?? appUrl(cluster, findNode(cluster, outcome.leader));
-  if (process.stdout.isTTY) {
+  if (reporter().hasScreen === true) {
     await (sharded?.watchShards ?? watchUntilSignal)(
       cluster,
-      false,
       `\n${url}\n\n${page}\nCtrl-C stops the cluster.\n`,
     );
   } else {

@@ -6,7 +6,7 @@ import { existsSync, realpathSync } from "node:fs";
 import path from "node:path";
 import { pathToFileURL } from "node:url";
 import { readJsonFile, runningRelease, writeDurable } from "@quorate/common";
-import { answer, say } from "../../report.ts";
+import { say } from "../../report.ts";
 import { sidecarMain } from "../local/programs.ts";
 import { bad } from "./places.ts";
 
@@ -24,7 +24,7 @@ process.execve(command[0], [...command, ...process.argv.slice(2)]);
 `;
 }
 
-export async function installOver(directory: string): Promise<void> {
+export async function installOver(directory: string) {
   const at = (file: string): string => path.resolve(directory, file);
   if (!["package.json", launcher, sidecar].every((file) => existsSync(at(file)))) {
     throw bad(
@@ -47,5 +47,5 @@ export async function installOver(directory: string): Promise<void> {
   await writeDurable(at("package.json"), `${text}\n`, { mode: 0o644 });
   say(`${clone} now starts Quorate ${runningRelease} of ${own}. Nothing has been restarted.`);
   say('When all machines have it, run "quorate cluster upgrade".');
-  answer({ clone, installation: own, release: runningRelease });
+  return { clone, installation: own, release: runningRelease };
 }

@@ -29,7 +29,7 @@ import {
 } from "@quorate/config/joining.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { cliErrors } from "../../error-codes.ts";
-import { say } from "../../report.ts";
+import { say, warn } from "../../report.ts";
 import { printable } from "../../status/log-lines.ts";
 import {
   checkEmpty,
@@ -130,7 +130,7 @@ async function ask(options: JoinOptions, own: Pick<JoinRequest, "claim" | "dryRu
         }
         const line = `waiting for ${host}:${ports.http}: ${messageOf(error)}`;
         if (!said.has(line)) {
-          console.error(printable(line));
+          warn(printable(line));
         }
         said.add(line);
       }

@@ -25,9 +25,15 @@ import {
   takeLivePicture,
 } from "../../deployment/observe.ts";
 import { cliErrors } from "../../error-codes.ts";
-import { type ChangeOptions, clearAway, reached, withSession } from "../../nodes/cohort.ts";
+import {
+  type ChangeOptions,
+  type CohortPlan,
+  clearAway,
+  reachOrPlan,
+  withSession,
+} from "../../nodes/cohort.ts";
 import { leave as stepDown } from "../../nodes/rolling.ts";
-import { addToAnswer, answer, say } from "../../report.ts";
+import { addToResult, say } from "../../report.ts";
 import { whyKeepAside } from "../../status/advice.ts";
 import {
   type ClusterNode,
@@ -58,11 +64,7 @@ function present({ rulesets }: Observation, policy: string): CohortGoal {
   return goal;
 }
 
-async function invite(
-  cluster: OpenCluster,
-  request: RequestOf<"invite">,
-  { dryRun }: ChangeOptions,
-): Promise<void> {
+async function invite(cluster: OpenCluster, request: RequestOf<"invite">, { dryRun }: ChangeOptions) {
   const leader = await leaderNode(cluster);
   if (dryRun === true) {
     const steps = [
@@ -70,16 +72,16 @@ async function invite(
       "when that has joined: copy the data, then change the ruleset",
     ];
     say(`${steps.map((step, at) => `${at + 1}. ${step}`).join("\n")}\nNothing has been changed.`);
-    return answer({ steps });
+    return { steps };
   }
   const token = await manage(grpcAddress(leader), "invite", request);
   say("Within an hour, run this on the new machine (with --systemd if it has the package):");
   say(`  quorate node join ${formatAddress(leader)} --token ${token}`);
   say(`For a container, set QUORATE_JOIN=${formatAddress(leader)} and QUORATE_TOKEN to this token.`);
-  addToAnswer({ address: formatAddress(leader), token });
+  addToResult({ address: formatAddress(leader), token });
 }
 
-export async function addNode(cluster: OpenCluster, options: MemberOptions): Promise<void> {
+export async function addNode(cluster: OpenCluster, options: MemberOptions) {
   const wish = nodeSpecOf(options);
   if (cluster.remote === true || options.dryRun === true) {
     return invite(cluster, { wish }, options);
@@ -98,13 +100,13 @@ export async function addNode(cluster: OpenCluster, options: MemberOptions): Pro
   say("It has copied the data, and streams.");
 }
 
-/** Out of the cohort, and stopped if it can be reached. False: that was only shown. */
-function leave(cluster: OpenCluster, id: NodeId, options: MemberOptions): Promise<boolean> {
+/** Out of the cohort, and stopped if it can be reached. A dry run returns the plan instead. */
+function leave(cluster: OpenCluster, id: NodeId, options: MemberOptions): Promise<CohortPlan | undefined> {
   const goal = (observation: Observation): CohortGoal => {
     const now = present(observation, options.policy ?? cluster.file.policy);
     return { ...now, nodes: now.nodes.filter((node) => node.id !== id), leaving: [id] };
   };
-  return reached(cluster, goal, options, () => askLeader(cluster, "markNode", { id, as: "leaving" }));
+  return reachOrPlan(cluster, goal, options, () => askLeader(cluster, "markNode", { id, as: "leaving" }));
 }
 
 async function control(address: string, action: "stop" | "start" | "clear"): Promise<void> {
@@ -119,7 +121,7 @@ async function answers(cluster: OpenCluster, id: string): Promise<boolean> {
   return (await takeLivePicture(cluster)).nodes.some((node) => node.id === id && node.problem === null);
 }
 
-export async function removeNode(cluster: OpenCluster, name: string, options: MemberOptions): Promise<void> {
+export async function removeNode(cluster: OpenCluster, name: string, options: MemberOptions) {
   const node = findNode(cluster, name);
   const { id, host } = node;
   const purge = options.purge === true;
@@ -131,8 +133,9 @@ export async function removeNode(cluster: OpenCluster, name: string, options: Me
       `${id} doesn't answer, so its data can't be removed: leave out --purge`,
     );
   }
-  if (!(await leave(cluster, id, options))) {
-    return;
+  const plan = await leave(cluster, id, options);
+  if (plan !== undefined) {
+    return plan;
   }
   if (purge && cluster.remote === true) {
     await manage(grpcAddress(node), "putAside", {});
@@ -140,7 +143,8 @@ export async function removeNode(cluster: OpenCluster, name: string, options: Me
   }
   const { revokedCertificates } = await askLeader(cluster, "markNode", { id, as: "gone" });
   if (cluster.remote !== true) {
-    return clearAway(removeNodeFiles(cluster, id), id, purge);
+    await clearAway(removeNodeFiles(cluster, id), id, purge);
+    return undefined;
   }
   say(`${id} is no longer part of the cluster${purge ? "; its data is removed" : ""}.`);
   say(`On ${host}, stop its service and remove its directory: that still has the cluster's secrets.`);
@@ -175,7 +179,7 @@ async function emptyNode(cluster: OpenCluster, node: ClusterNode): Promise<void>
 }
 
 /** A node that answers is copied again. For one that doesn't, another machine may come. */
-export async function replaceNode(cluster: OpenCluster, name: string, options: MemberOptions): Promise<void> {
+export async function replaceNode(cluster: OpenCluster, name: string, options: MemberOptions) {
   const node = findNode(cluster, name);
   const { id } = node;
   if (!(await answers(cluster, id))) {
@@ -201,7 +205,7 @@ export async function replaceNode(cluster: OpenCluster, name: string, options: M
   if (options.dryRun === true) {
     const steps = [`stop ${id}, put its data aside, and copy it again`];
     say(`1. ${steps[0]}\nNothing has been changed.`);
-    return answer({ steps });
+    return { steps };
   }
   await emptyNode(cluster, node);
   say(`${id} is copied again. That continues without this command; "quorate status" shows the progress`);
@@ -216,11 +220,7 @@ export async function replaceNode(cluster: OpenCluster, name: string, options: M
   say(`${id} is back. "quorate node clear ${id}" removes its old data`);
 }
 
-export async function changePolicy(
-  cluster: OpenCluster,
-  text: string,
-  options: ChangeOptions,
-): Promise<void> {
+export async function changePolicy(cluster: OpenCluster, text: string, options: ChangeOptions) {
   const { policy, options: given } = parsePolicy(text);
   const described = builtInPolicies.includes(policy) ? [] : await describeAll(cluster);
   const unaware = described.find(({ policies }) => !policies.includes(policy.name));
@@ -233,5 +233,5 @@ export async function changePolicy(
     const nodes = rulesets.at(-1)?.intent?.nodes ?? rulesets.at(-1)?.cohort ?? [];
     return { policy, options: given as CohortGoal["options"], nodes, observers: [], leaving: [] };
   };
-  await reached(cluster, goal, options, () => cluster.remote ?? setPolicy(cluster, text));
+  return reachOrPlan(cluster, goal, options, () => cluster.remote ?? setPolicy(cluster, text));
 }

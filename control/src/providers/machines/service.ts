@@ -9,7 +9,7 @@ import { handOverNode } from "@quorate/config/node-owner.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { takePicture } from "../../deployment/observe.ts";
 import { findCluster } from "../../deployment/target.ts";
-import { say } from "../../report.ts";
+import { reporter, say } from "../../report.ts";
 import { hindrancesOf } from "../../status/advice.ts";
 import type { NodePicture } from "../../status/cluster-status.ts";
 import { isRoot } from "../local/files.ts";
@@ -25,7 +25,7 @@ export async function runInForeground(dir: string): Promise<void> {
   delete process.env["AWS_SECRET_ACCESS_KEY"];
   const keep = path.join(path.dirname(sidecarMain), "keep.sh");
   const command = ["/bin/sh", keep, process.execPath, sidecarMain, "--config", file];
-  await new Promise((resolve) => process.stdout.write("", resolve));
+  await reporter().flush?.();
   if (isRoot()) {
     execAs(await handOverNode(file), command);
   }

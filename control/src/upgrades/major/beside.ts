@@ -4,7 +4,7 @@ import type { OrderKind } from "@quorate/sharding/workflow.ts";
 import { askLeader as askSidecar } from "../../deployment/observe.ts";
 import { betweenSteps } from "../../interrupt.ts";
 import type { OpenCluster } from "../../providers/local/files.ts";
-import { addToAnswer, answer, say } from "../../report.ts";
+import { addToResult, say } from "../../report.ts";
 import { askLeader, hasEnded, type StartOptions, type Workflow } from "../../workflows/records.ts";
 import { carryOut, type OrderOptions } from "../../workflows/verbs.ts";
 import { comparisonLines, progressLine } from "../../workflows/view.ts";
@@ -60,7 +60,7 @@ async function orderAll(
 
 async function advise(upgrade: Upgrade): Promise<void> {
   const imports = await importsOf(upgrade);
-  addToAnswer({ databases: imports });
+  addToResult({ databases: imports });
   const isNew = imports.map(({ serving }) => serving === "new");
   const onward = isNew.includes(false) || !isNew.includes(true) ? "switch" : "complete";
   say(
@@ -242,13 +242,10 @@ async function begin(cluster: OpenCluster, step: Step, options: BesideOptions): 
   return upgradeOf(cluster, await planUpgrade(cluster, options));
 }
 
-export async function upgradeBeside(cluster: OpenCluster, step: Step, options: BesideOptions): Promise<void> {
-  if (cluster.file.shards !== undefined) {
-    throw refusal("a cluster with shards can't change its major version yet. Nothing was changed");
-  }
+export async function upgradeBeside(cluster: OpenCluster, step: Step, options: BesideOptions) {
   const upgrade = (await findUpgrade(cluster)) ?? (await begin(cluster, step, options));
   if (upgrade === undefined) {
-    return options.dryRun === true ? answer({ steps: [] }) : undefined;
+    return options.dryRun === true ? { steps: [] } : undefined;
   }
   const imports = await importsFor(upgrade, step, options);
   await checkStep(upgrade, step, imports, options);
@@ -260,7 +257,7 @@ export async function upgradeBeside(cluster: OpenCluster, step: Step, options: B
     ["It would:", ...steps.map((line, at) => `  ${at + 1}. ${line}`), "Nothing has been changed."].forEach(
       say,
     );
-    return answer({ steps });
+    return { steps };
   }
   await work[step](upgrade, imports, options);
   if (step !== "complete" && step !== "cancel") {

@@ -86,8 +86,11 @@ export function heed(findings: readonly Finding[]): void {
   for (const { level, text, mend } of findings) {
     [`${level.padEnd(7)} ${text}`, ...mend.map((line) => `          ${line}`)].forEach(say);
   }
-  if (findings.some(({ level }) => level === "blocks")) {
-    throw cliErrors.error("refused", "nothing was changed: mend what blocks the upgrade, and try again");
+  const blocks = findings.filter(({ level }) => level === "blocks").map(({ text }) => text);
+  if (blocks.length > 0) {
+    throw cliErrors.error("refused", "nothing was changed: mend what blocks the upgrade, and try again", {
+      details: { blocks },
+    });
   }
 }
 

@@ -17,11 +17,11 @@ import { whole } from "../../nodes/rolling.ts";
 import { findNode, type OpenCluster, paths } from "../../providers/local/files.ts";
 import { adoptBinDir } from "../../providers/local/root.ts";
 import { bad } from "../../providers/machines/places.ts";
-import { addToAnswer, answer, say } from "../../report.ts";
+import { addToResult, say } from "../../report.ts";
 import { checkMajor, heed, type MajorOptions } from "./check.ts";
 import { reachDecision, workTimeoutMs } from "./in-place-steps.ts";
 
-type InPlaceOptions = MajorOptions & { readonly inPlace?: boolean; readonly withoutBackup?: boolean };
+type InPlaceOptions = MajorOptions & { readonly withoutBackup?: boolean };
 
 const settleTimeoutMs = 120_000;
 
@@ -112,7 +112,7 @@ async function backUpBefore(cluster: OpenCluster): Promise<void> {
   await makeBackup(cluster, "incr", workTimeoutMs);
   const label = (await backupsOf(cluster)).at(-1)?.label;
   say(`The backup from before the upgrade is ${label}.`);
-  addToAnswer({ backupBefore: label });
+  addToResult({ backupBefore: label });
 }
 
 /** The nodes make it by themselves, as they make the first backup of a new cluster. */
@@ -138,7 +138,7 @@ async function awaitBackup(cluster: OpenCluster, major: number): Promise<void> {
     intervalMs: 1_000,
   });
   say(`The first backup after the upgrade is ${label}.`);
-  addToAnswer({ backupAfter: label });
+  addToResult({ backupAfter: label });
 }
 
 /** It can be repeated. pg_upgrade keeps neither extended statistics nor the counters that autovacuum uses. */
@@ -164,16 +164,8 @@ async function finish(cluster: OpenCluster, leader: NodeStatus, major: number): 
   say(`The cluster runs PostgreSQL ${major}. "quorate node clear ID" removes the old data of a node.`);
 }
 
-export async function upgradeInPlace(cluster: OpenCluster, options: InPlaceOptions): Promise<void> {
+export async function upgradeInPlace(cluster: OpenCluster, options: InPlaceOptions) {
   const { major, dryRun = false } = options;
-  if (major === undefined || options.inPlace !== true) {
-    throw bad("an upgrade in place needs both --major and --in-place");
-  }
-  if (cluster.file.shards !== undefined) {
-    throw bad(
-      "a cluster with shards can't be upgraded in place, because pg_upgrade changes the identifiers by which shards know each other",
-    );
-  }
   const has = await settledMajor(cluster, false);
   if (has > major) {
     throw bad(
@@ -182,16 +174,18 @@ export async function upgradeInPlace(cluster: OpenCluster, options: InPlaceOptio
   }
   if (has === major) {
     say(`Every node already has PostgreSQL ${major}.`);
-    return dryRun
-      ? answer({ from: has, to: major, findings: [] })
-      : finish(cluster, (await survey(cluster)).leader, major);
+    if (dryRun) {
+      return { from: has, to: major, findings: [] };
+    }
+    await finish(cluster, (await survey(cluster)).leader, major);
+    return undefined;
   }
   const { programs, findings } = await check(cluster, options);
   if (dryRun) {
     say(
       "The cluster would stop while the leader upgrades a copy of its data, and the others fetch it. Nothing has been changed.",
     );
-    return answer({ from: has, to: major, findings });
+    return { from: has, to: major, findings };
   }
   if (options.withoutBackup !== true) {
     await backUpBefore(cluster);

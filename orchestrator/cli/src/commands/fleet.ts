@@ -1,12 +1,37 @@
 /** The verbs of a fleet. */
+
+import type { Input, Name, Result } from "@quorate/fleet/operations.ts";
 import { type Command, InvalidArgumentError } from "commander";
+import type { Terminal } from "../format/terminal.ts";
 import { group, hostNames, jsonOption, localVerb, positiveInteger, setting } from "./parts.ts";
+import { type ForPeople, present, withArguments } from "./run.ts";
 import { idleSeconds } from "./sleep.ts";
 
-const hosts = () => import("@quorate/fleet/hosts.ts");
-const databases = () => import("@quorate/fleet/databases.ts");
 const several = (text: string, before: string[] = []): string[] => [...before, text];
 const dir = "the fleet's directory (default: $QUORATE_FLEET, /etc/quorate/fleet, or one per user)";
+
+function run<Of extends Name>(
+  name: Of,
+  options: Input<Of> & { dir?: string; json?: boolean },
+  forPeople?: ForPeople<Result<Of>>,
+): Promise<Result<Of>> {
+  const { dir, json, ...input } = options;
+  const fleet = dir === undefined ? {} : { dir };
+  const work = async (terminal: Terminal): Promise<Result<Of>> =>
+    (await (
+      await import("@quorate/fleet/operations.ts")
+    ).perform(name, fleet, input as Input<Of>, terminal)) as Result<Of>;
+  return present({ json }, work, forPeople);
+}
+
+function runs<Of extends Name>(
+  name: Of,
+  ...fields: (keyof Input<Of>)[]
+): (...parsed: unknown[]) => Promise<void> {
+  return async (...parsed) => {
+    await run(name, withArguments(fields, parsed));
+  };
+}
 
 function count(text: string): number {
   if (!/^\d{1,7}$/.test(text)) {
@@ -40,12 +65,10 @@ export function addFleet(program: Command, exit: (code: number) => void): void {
     verb(name, summary, ` shop${example}`).argument("<database>", "its name");
   const template = ["--template <database>", "begin as a copy of this database"] as const;
 
-  withPlan(verb("up", "make or start a fleet, and renew its certificates")).action(async (options) =>
-    (await hosts()).up(options),
-  );
-  verb("down", "stop a local fleet").action(async (options) => (await hosts()).down(options));
+  withPlan(verb("up", "make or start a fleet, and renew its certificates")).action(runs("fleet up"));
+  verb("down", "stop a local fleet").action(runs("fleet down"));
   withPlan(verb("init", "write the directories of new machines", " --host h4=10.0.1.8/a")).action(
-    async (options) => (await hosts()).init(options),
+    runs("fleet init"),
   );
   group(
     fleet,
@@ -55,46 +78,51 @@ export function addFleet(program: Command, exit: (code: number) => void): void {
   )
     .argument("<directory>", 'the directory that "quorate fleet init" wrote for it')
     .option("--json", "for programs: its log is JSON lines in any case")
-    .action(async (directory: string) => (await hosts()).runHost(directory));
-  verb("hosts", "list the machines").action(async (options) => (await hosts()).listHosts(options));
+    .action(async (directory: string) => {
+      await present({}, async () => void (await import("@quorate/fleet/hosts.ts")).runHost(directory));
+    });
+  verb("hosts", "list the machines").action(runs("fleet hosts"));
   for (const [name, summary] of [
     ["drain", "move all nodes of a host, dead or alive, to other hosts"],
     ["remove", "drain a host, and take it out of the fleet"],
   ] as const) {
     verb(name, summary, " h2")
       .argument("<host>", "its name")
-      .action(async (id: string, options) => (await import("@quorate/fleet/drain.ts"))[name](id, options));
+      .action(runs(`fleet ${name}`, "host"));
   }
   verb("tend", "for a timer: renew certificates, refill spares, finish interrupted work").action(
-    async (options) => (await import("@quorate/fleet/tend.ts")).tend(options),
+    runs("fleet tend"),
   );
   verb("upgrade", "start the installed release, host by host and database by database")
     .option("--dry-run", "only check it, and change nothing")
-    .action(async (options) => (await import("@quorate/fleet/upgrade.ts")).upgrade(options));
+    .action(runs("fleet upgrade"));
   named("restore", `bring a dropped database back; "fleet": the fleet's own cluster`)
     .argument("[name]", "its new name (default: the old one)")
     .option("--at <moment>", "as for branch (default: as it was dropped)")
     .option("--nodes <count>", "how many nodes it has (default: as before)", positiveInteger)
     .option("--yes", "really replace the fleet's own cluster")
-    .action(async (from: string, name: string | undefined, options) =>
-      (await databases()).restore(from, name, options),
-    );
+    .action(runs("fleet restore", "from", "name"));
   withRecipe(named("create", "make a database, as a cluster of its own"), 3)
     .option(...template)
-    .action(async (name: string, options) => (await databases()).create(name, options));
+    .action(runs("fleet create", "name"));
   withRecipe(verb("spares", "make databases in advance, so that create takes no time", " 5"), 3)
     .argument("<count>", "how many there shall be with these options", count)
     .option(...template)
-    .action(async (wanted: number, options) => (await databases()).spares(wanted, options));
+    .action(runs("fleet spares", "count"));
   verb("list", "list the databases")
     .option("--dropped", "those that were dropped")
-    .action(async (options) => (await databases())[options.dropped ? "listDropped" : "list"](options));
-  named("show", "show a database's nodes").action(async (name: string, options) =>
-    (await databases()).show(name, options),
-  );
+    .action(async ({ dropped, ...options }) => {
+      await run(dropped === true ? "fleet list --dropped" : "fleet list", options);
+    });
+  named("show", "show a database's nodes").action(async (name: string, options) => {
+    const { formatPicture } = await import("@quorate/control/status/cluster-status.ts");
+    await run("fleet show", { ...options, name }, (picture) => console.log(formatPicture(picture)));
+  });
   named("url", "print a database's connection string")
     .option("--all", "with all gateways; libpq takes the first one that answers")
-    .action(async (name: string, options) => (await databases()).url(name, options));
+    .action(async (name: string, options) => {
+      await run("fleet url", { ...options, name }, ({ url }) => console.log(url));
+    });
   localVerb(
     fleet,
     "psql",
@@ -105,28 +133,22 @@ export function addFleet(program: Command, exit: (code: number) => void): void {
     .argument("<database>", "its name")
     .argument("[arguments...]", "for psql, after --")
     .action(async (name: string, args: string[], options) =>
-      exit(await (await databases()).psql(name, args, options)),
+      exit((await run("fleet psql", { ...options, name, args })).exitCode),
     );
   named("limit", "set a database's limits at each gateway", " --clients 50")
     .option("--clients <count>", "connections of clients", count)
     .option("--servers <count>", "connections to its nodes", count)
     .option("--weight <count>", "its part of a busy gateway's time", count)
     .option("--reset", "give the other limits their defaults")
-    .action(async (name: string, options) => (await databases()).limit(name, options));
-  named("suspend", "stop a database's servers until a client comes").action(async (name: string, options) =>
-    (await databases()).change("suspend", name, options),
-  );
-  named("resume", "wake a database").action(async (name: string, options) =>
-    (await databases()).change("wake", name, options),
-  );
+    .action(runs("fleet limit", "name"));
+  named("suspend", "stop a database's servers until a client comes").action(runs("fleet suspend", "name"));
+  named("resume", "wake a database").action(runs("fleet resume", "name"));
   named("drop", "stop a database for good; its data is kept for a week", " --yes")
     .option("--yes", "really")
-    .action(async (name: string, options) => (await databases()).drop(name, options));
+    .action(runs("fleet drop", "name"));
   named("purge", "delete the data that is kept of a dropped database", " --yes")
     .option("--yes", "really")
-    .action(async (name: string, options) =>
-      (await import("@quorate/fleet/dropped.ts")).purge(name, options),
-    );
+    .action(runs("fleet purge", "name"));
 
   withRecipe(
     localVerb(
@@ -142,7 +164,5 @@ export function addFleet(program: Command, exit: (code: number) => void): void {
     .argument("[name]", "of the branch (default: DATABASE-branch)")
     .option("--at <moment>", 'from the backups: yesterday, "2 hours ago", or "2026-11-21 13:05" (UTC)')
     .addOption(jsonOption())
-    .action(async (original: string, name: string | undefined, options) =>
-      (await databases()).branch(original, name, options),
-    );
+    .action(runs("branch", "from", "name"));
 }

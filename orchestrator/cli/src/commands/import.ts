@@ -1,8 +1,8 @@
 /** The verbs that bring a database from another PostgreSQL. */
 
-import { findWhole } from "@quorate/control/deployment/target.ts";
 import type { Command } from "commander";
 import { jsonOption, throttleOption, verb } from "./parts.ts";
+import { run, runs } from "./run.ts";
 
 const pattern = '; repeat it, or write "*" for any text';
 const collect = (name: string, earlier: string[] = []): string[] => [...earlier, name];
@@ -36,13 +36,7 @@ export function addImport(program: Command, exit: (code: number) => void): void 
     .option("--dry-run", "only check, and show the steps")
     .addOption(throttleOption())
     .option("--no-wait", "end when the workflow has started")
-    .action(async (given: string, options) =>
-      (await import("@quorate/control/import/start.ts")).startImport(
-        await findWhole(options),
-        given,
-        options,
-      ),
-    );
+    .action(runs("import", "url"));
   aboutOldServer(
     verb(
       start,
@@ -50,8 +44,5 @@ export function addImport(program: Command, exit: (code: number) => void): void 
       "say what won't work, and change nothing; exits with 1 if anything blocks",
       `quorate import check ${url}`,
     ),
-  ).action(async (given: string, options) => {
-    const { check } = await import("@quorate/control/import/check.ts");
-    exit((await check(await findWhole(options), given, options)) ? 0 : 1);
-  });
+  ).action(async (url: string, options) => exit((await run("import check", { ...options, url })).ok ? 0 : 1));
 }

@@ -35,7 +35,7 @@ import {
   runInForeground,
   startBySystemd,
 } from "@quorate/control/providers/machines/service.ts";
-import { answer, say, shellWord } from "@quorate/control/report.ts";
+import { reporter, say, shellWord } from "@quorate/control/report.ts";
 import { followInstallation } from "@quorate/control/upgrades/prepare.ts";
 import { manage } from "@quorate/proto/management.ts";
 import { hostNames, parseMajor, parseResourceManagerId } from "./parts.ts";
@@ -124,7 +124,8 @@ async function start(
   if (options.systemd === true) {
     await startBySystemd(dir, node.id);
   }
-  answer({ cluster: shared.cluster, node: node.id, address: formatAddress(node), dir, tokens });
+  const result = { cluster: shared.cluster, node: node.id, address: formatAddress(node), dir, tokens };
+  await reporter().event({ kind: "ready", result });
   if (options.start === false) {
     say(`Start it with: quorate node run --dir ${shellWord(dir)}`);
   } else if (options.systemd !== true) {

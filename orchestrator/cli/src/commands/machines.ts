@@ -1,11 +1,5 @@
 /** The verbs that put nodes on machines, and that give people and applications access. */
 import { defaultMajor } from "@quorate/config/majors.ts";
-import {
-  findInFront,
-  findShardOrHome,
-  isForAllShards,
-  useContext,
-} from "@quorate/control/deployment/target.ts";
 import { systemNodeDir } from "@quorate/control/providers/machines/places.ts";
 import { secretNames } from "@quorate/proto/management.ts";
 import { Argument, type Command, Option } from "commander";
@@ -20,9 +14,15 @@ import {
   verb,
   withAddress,
 } from "./parts.ts";
+import { performWith, present, run, runs } from "./run.ts";
 
-const verbs = () => import("./machine-options.ts");
-const accounts = () => import("@quorate/control/access/accounts.ts");
+/** These take options from variables, too, and may become the node's process. */
+async function setUp(
+  options: { json?: boolean },
+  work: (verbs: typeof import("./machine-options.ts")) => Promise<void>,
+): Promise<void> {
+  await present(options, () => import("./machine-options.ts").then(work).then(() => undefined));
+}
 
 function onMachine(node: Command, name: string, summary: string, example: string): Command {
   return localVerb(
@@ -75,7 +75,7 @@ export function addMachines(node: Command): void {
     .option("--to-lsn <lsn>", "restore up to this position of the log")
     .option("--to-name <name>", "restore up to this restore point")
     .option("--backup-set <label>", "restore this backup instead of the newest possible one")
-    .action(async (options) => (await verbs()).init(options));
+    .action((options) => setUp(options, ({ init }) => init(options)));
   making(
     onMachine(
       node,
@@ -90,7 +90,7 @@ export function addMachines(node: Command): void {
       'from "quorate node init", "node add" or "node replace" (default: $QUORATE_TOKEN)',
     )
     .option("--observer", "it streams and answers reads, but never counts for commits")
-    .action(async (address: string, options) => (await verbs()).join(address, options));
+    .action((address: string, options) => setUp(options, ({ join }) => join(address, options)));
   withAddress(
     onMachine(
       node,
@@ -103,22 +103,20 @@ export function addMachines(node: Command): void {
     .option("--listen <address>", "as for node join")
     .option("--names <names>", "as for node join")
     .addOption(new Option("--no-start", "only write the node's files").conflicts("systemd"))
-    .action(async (id: string, options) => (await verbs()).rebuild(id, options));
+    .action((id: string, options) => setUp(options, ({ rebuild }) => rebuild(id, options)));
   onMachine(
     node,
     "run",
     "run this machine's node: Postgres, gateway and orchestrator",
     "quorate node run",
-  ).action(async (options) => (await verbs()).runNode(options));
+  ).action((options) => setUp(options, ({ runNode }) => runNode(options)));
   node
     .command("install-over")
     .description("make the clone that this machine's node runs from start this installation; restart nothing")
     .argument("<clone>", "its directory")
     .addOption(jsonOption())
     .addHelpText("after", "\nExample:\n  $ quorate node install-over /srv/quorate")
-    .action(async (clone: string) =>
-      (await import("@quorate/control/providers/machines/install-over.ts")).installOver(clone),
-    );
+    .action(runs("node install-over", "clone"));
 }
 
 export function addAccess(program: Command, certs: Command): void {
@@ -129,7 +127,7 @@ export function addAccess(program: Command, certs: Command): void {
     "quorate context --at 10.0.1.1 --cert alice.pem",
   )
     .addOption(jsonOption())
-    .action(useContext);
+    .action(runs("context"));
   verb(
     certs,
     "operator",
@@ -140,9 +138,16 @@ export function addAccess(program: Command, certs: Command): void {
     .option("--out <file>", "where to write it, - for standard output (default: <name>.pem)")
     .addOption(new Option("--days <count>", "how long it is valid (default: 365)").argParser(positiveInteger))
     .addOption(jsonOption())
-    .action(async (name: string, options) =>
-      (await accounts()).issueOperator(await findShardOrHome(options), name, options),
-    );
+    .action(async (name: string, options) => {
+      await present(options, async (terminal) => {
+        const made = await performWith(terminal, "certs operator", { ...options, name });
+        if (made.certificate === undefined) {
+          return made;
+        }
+        process.stdout.write(made.certificate);
+        return undefined;
+      });
+    });
   const secret = verb(
     program,
     "secret",
@@ -156,15 +161,8 @@ export function addAccess(program: Command, certs: Command): void {
     )
     .addOption(jsonOption())
     .action(async (name, options) => {
-      const cluster = await findShardOrHome(options);
-      await (await accounts()).printSecret(
-        cluster,
-        name,
-        options.json === true,
-        isForAllShards(cluster, options),
-      );
+      await run("secret", { ...options, name }, ({ value }) => console.log(value));
     });
-  const rotation = () => import("@quorate/control/access/rotate-secrets.ts");
   const which = "app, monitor, monitoring (the token), replication or gateway";
   verb(
     secret,
@@ -176,13 +174,11 @@ export function addAccess(program: Command, certs: Command): void {
     .option("--password-file <file>", "- is standard input (default: make one)")
     .option("--now", "retire the old one at once")
     .addOption(jsonOption())
-    .action(async (name: string, options) =>
-      (await rotation()).rotate(await findInFront(options), name, options),
-    );
+    .action(runs("secret rotate", "name"));
   verb(secret, "retire", "refuse the old value of a rotated secret", "quorate secret retire app")
     .argument("<name>", "as for rotate")
     .addOption(jsonOption())
-    .action(async (name: string, options) => (await rotation()).retire(await findInFront(options), name));
+    .action(runs("secret retire", "name"));
   const groups = {
     database: group(
       program,
@@ -195,16 +191,14 @@ export function addAccess(program: Command, certs: Command): void {
   for (const what of ["database", "role"] as const) {
     verb(groups[what], "list", `list the ${what}s`, `quorate ${what} list`)
       .option("--json", "for programs: one JSON array")
-      .action(async (options) => (await accounts()).list(await findShardOrHome(options), what));
+      .action(runs(`${what} list`));
   }
   verb(groups.database, "create", "make a database", "quorate database create shop --owner shop")
     .argument("<name>", "the database")
     .option("--owner <role>", "its owner (default: app)")
     .addOption(localeOption("default: the cluster's"))
     .addOption(jsonOption())
-    .action(async (name: string, options) =>
-      (await accounts()).createDatabase(await findInFront(options), name, options.owner, options.locale),
-    );
+    .action(runs("database create", "name"));
   verb(
     groups.database,
     "fix-ctype",
@@ -213,19 +207,15 @@ export function addAccess(program: Command, certs: Command): void {
   )
     .argument("<name>", "a database from release 0.1")
     .addOption(jsonOption())
-    .action(async (name: string, options) =>
-      (await import("@quorate/control/access/fix-ctype.ts")).fixCtype(await findInFront(options), name),
-    );
-  for (const [word, how, summary] of [
-    ["create", "create", "make a role that logs in with a password"],
-    ["password", "alter", "give a role a new password"],
+    .action(runs("database fix-ctype", "name"));
+  for (const [word, summary] of [
+    ["create", "make a role that logs in with a password"],
+    ["password", "give a role a new password"],
   ] as const) {
     verb(groups.role, word, summary, `quorate role ${word} shop`)
       .argument("<name>", "the role")
       .option("--password-file <file>", "- is standard input (default: make a password, and print it)")
       .addOption(jsonOption())
-      .action(async (name: string, options) =>
-        (await accounts()).setRole(await findInFront(options), how, name, options),
-      );
+      .action(runs(`role ${word}`, "name"));
   }
 }

@@ -1,8 +1,3 @@
-/** The verbs that change a running cluster: nodes that come and go, its policy, its settings, its restarts. */
-
-import { findCluster, findShardOrHome, findWhole, type Target } from "@quorate/control/deployment/target.ts";
-import { resolveDir } from "@quorate/control/providers/local/files.ts";
-import { answerDone } from "@quorate/control/report.ts";
 import { absolutePolicy } from "@quorate/orchestrator/policy-module.ts";
 import { Argument, type Command, Option } from "commander";
 import { addAccess } from "./machines.ts";
@@ -16,31 +11,13 @@ import {
   verb,
   waitOption,
 } from "./parts.ts";
+import { run, runs } from "./run.ts";
 import { addSleep } from "./sleep.ts";
 import { addTrust } from "./trust.ts";
 import { addUpgrade } from "./upgrade.ts";
 
 function planned(command: Command): Command {
   return command.option("--dry-run", "only show the steps, and change nothing").addOption(jsonOption());
-}
-
-/** With --dry-run the plan was the answer. */
-async function perform(work: Promise<void>, { dryRun }: { dryRun?: boolean }): Promise<void> {
-  await work;
-  if (dryRun !== true) {
-    answerDone();
-  }
-}
-
-/** Nodes that have joined are in the cluster's record. Others are in the files of a local cluster. */
-async function members(target: Target) {
-  const cluster = await findCluster(target);
-  return {
-    cluster,
-    ...(await (cluster.file.joined === true
-      ? import("@quorate/control/providers/machines/members.ts")
-      : import("@quorate/control/nodes/cohort.ts"))),
-  };
 }
 
 const ownPolicy = (): Option =>
@@ -70,10 +47,7 @@ export function addOperations(program: Command): void {
       "change the durability policy of the running cluster, without a pause",
       "quorate policy set any-n:n=3 --dry-run",
     ).argument("<policy>", "as for up --policy", (text) => absolutePolicy(text, process.cwd())),
-  ).action(async (policy: string, options) => {
-    const { cluster, changePolicy } = await members(options);
-    await perform(changePolicy(cluster, policy, options), options);
-  });
+  ).action(runs("policy set", "policy"));
 }
 
 function addCertificates(program: Command): void {
@@ -96,10 +70,7 @@ function addCertificates(program: Command): void {
     .addOption(days())
     .addOption(names())
     .addOption(jsonOption())
-    .action(async (options) => {
-      const { certsInit } = await import("@quorate/control/providers/local/certs.ts");
-      await certsInit(resolveDir(options.dir), options);
-    });
+    .action(runs("certs init"));
   verb(
     certs,
     "renew",
@@ -109,14 +80,7 @@ function addCertificates(program: Command): void {
     .addOption(days())
     .addOption(names())
     .addOption(jsonOption())
-    .action(async (options) => {
-      const { certsRenew } = await import("@quorate/control/providers/local/certs.ts");
-      const { renewOnNodes } = await import("@quorate/control/access/accounts.ts");
-      const cluster = await findWhole(options);
-      await (cluster.file.joined === true
-        ? renewOnNodes(cluster, options)
-        : certsRenew(cluster.dir, options));
-    });
+    .action(runs("certs renew"));
 }
 
 export function addEvents(program: Command): void {
@@ -130,8 +94,7 @@ export function addEvents(program: Command): void {
     .addOption(new Option("-n, --lines <count>", "number of events (default: 50)").argParser(positiveInteger))
     .option("--json", "for programs: one JSON array, or one object with an id")
     .action(async (id: string | undefined, options) => {
-      const { events } = await import("@quorate/control/status/events.ts");
-      await events(await findCluster(options), id, options);
+      await run("events", { ...options, id }, (await import("../format/decisions.ts")).printEvents);
     });
 }
 
@@ -147,10 +110,7 @@ function addNodeOperations(node: Command): void {
     .option("--id <id>", "its name (default: the next free one)")
     .option("--zone <zone>", "its zone (local default: the one with the fewest nodes)")
     .option("--observer", "it streams and answers reads, but never counts for commits")
-    .action(async (options) => {
-      const { cluster, addNode } = await members(options);
-      await perform(addNode(cluster, options), options);
-    });
+    .action(runs("node add"));
   planned(
     verb(
       node,
@@ -162,10 +122,7 @@ function addNodeOperations(node: Command): void {
     .addArgument(new Argument("<id>", "the node"))
     .addOption(ownPolicy())
     .option("--purge", "also remove its data")
-    .action(async (id: string, options) => {
-      const { cluster, removeNode } = await members(options);
-      await perform(removeNode(cluster, id, options), options);
-    });
+    .action(runs("node remove", "id"));
   planned(
     verb(
       node,
@@ -175,10 +132,7 @@ function addNodeOperations(node: Command): void {
     ),
   )
     .addArgument(new Argument("<id>", "the node"))
-    .action(async (id: string, options) => {
-      const { cluster, replaceNode } = await members(options);
-      await perform(replaceNode(cluster, id, options), options);
-    });
+    .action(runs("node replace", "id"));
 }
 
 function addLives(node: Command): void {
@@ -189,30 +143,16 @@ function addLives(node: Command): void {
     "quorate node lives",
   )
     .addOption(jsonOption())
-    .action(async (options) => {
-      const { showLives } = await import("@quorate/control/nodes/lives.ts");
-      await showLives(await findCluster(options));
-    });
+    .action(runs("node lives"));
   const about = (name: string, summary: string): Command =>
     planned(verb(node, name, summary, `quorate node ${name} n2 --dry-run`)).addArgument(
       new Argument("<id>", "the node"),
     );
   about("accept", "let a node's present data count, if the cluster can't continue without it").action(
-    async (id: string, options) => {
-      const { acceptLife } = await import("@quorate/control/nodes/lives.ts");
-      await acceptLife(await findCluster(options), id, options);
-    },
+    runs("node accept", "id"),
   );
-  about("put-back", "restore the oldest data that a node has put aside").action(
-    async (id: string, options) => {
-      const { putBack } = await import("@quorate/control/nodes/lives.ts");
-      await putBack(await findCluster(options), id, options);
-    },
-  );
-  about("clear", "remove a node's data that was put aside").action(async (id: string, options) => {
-    const { clearAside } = await import("@quorate/control/nodes/lives.ts");
-    await clearAside(await findCluster(options), id, options);
-  });
+  about("put-back", "restore the oldest data that a node has put aside").action(runs("node put-back", "id"));
+  about("clear", "remove a node's data that was put aside").action(runs("node clear", "id"));
 }
 
 function addClusterOperations(cluster: Command): void {
@@ -224,12 +164,7 @@ function addClusterOperations(cluster: Command): void {
   )
     .option("--sources", "with --json: also each node's values and their sources")
     .addOption(jsonOption())
-    .action(async (options) =>
-      (await import("@quorate/control/settings/settings.ts")).listSettings(
-        await findShardOrHome(options),
-        options,
-      ),
-    );
+    .action(runs("cluster settings"));
   addSleep(cluster);
   addUpgrade(cluster);
   planned(
@@ -242,10 +177,7 @@ function addClusterOperations(cluster: Command): void {
   )
     .argument("[ids...]", "only these nodes")
     .addOption(waitOption())
-    .action(async (ids: string[], options) => {
-      const { rollingRestart } = await import("@quorate/control/nodes/rolling.ts");
-      await perform(rollingRestart(await findCluster(options), ids, options), options);
-    });
+    .action(runs("cluster restart", "ids"));
   planned(
     verb(
       cluster,
@@ -261,11 +193,7 @@ function addClusterOperations(cluster: Command): void {
         .argParser((name: string, others: string[]) => [...others, name])
         .default([], ""),
     )
-    .action(async (given: Record<string, string>, { value, unset, ...options }) => {
-      const { changeSettings } = await import("@quorate/control/settings/settings.ts");
-      await perform(
-        changeSettings(await findWhole(options), { value: { ...value, ...given }, unset }, options),
-        options,
-      );
+    .action(async (given: Record<string, string>, options) => {
+      await run("cluster set", { ...options, value: { ...options.value, ...given } });
     });
 }

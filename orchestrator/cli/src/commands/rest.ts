@@ -1,8 +1,8 @@
 /** The verbs of REST. */
 import { type Command, InvalidArgumentError } from "commander";
 import { group, jsonOption, localVerb, positiveInteger, withAddress } from "./parts.ts";
+import { runs } from "./run.ts";
 
-const verbs = () => import("@quorate/control/settings/rest.ts");
 const several = (text: string, before: string[] = []): string[] => [...before, text];
 
 function pairs(text: string, before?: string[]): string[] {
@@ -31,17 +31,13 @@ export function addRest(program: Command): void {
     .option("--jwt-secret-file <file>", "a secret, a JWK, a JWK set or its URL (default: make a secret)")
     .option("--password-file <file>", "of the authenticator (default: make one)")
     .addOption(jsonOption())
-    .action(async (options) => (await verbs()).switchOn(options));
-  verb("off", "switch REST off, and forget its settings")
-    .addOption(jsonOption())
-    .action(async (options) => (await verbs()).switchOff(options));
-  verb("show", "print the addresses and settings of REST")
-    .addOption(jsonOption())
-    .action(async (options) => (await verbs()).show(options));
+    .action(runs("rest on"));
+  verb("off", "switch REST off, and forget its settings").addOption(jsonOption()).action(runs("rest off"));
+  verb("show", "print the addresses and settings of REST").addOption(jsonOption()).action(runs("rest show"));
   verb("token", "print a JWT for a role", " member --claim sub=ada")
     .argument("<role>", "the role")
     .option("--claim <name=value>", "a further claim (repeatable)", pairs)
     .option("--minutes <count>", "how long it is valid (default: 60)", positiveInteger)
     .addOption(jsonOption())
-    .action(async (role: string, options) => (await verbs()).printToken(role, options));
+    .action(runs("rest token", "role"));
 }

@@ -1,8 +1,8 @@
 /** The verbs of scale to zero. */
 import { parseDuration } from "@quorate/common";
-import { findCluster } from "@quorate/control/deployment/target.ts";
 import { type Command, InvalidArgumentError, Option } from "commander";
 import { jsonOption, verb } from "./parts.ts";
+import { runs } from "./run.ts";
 
 export function idleSeconds(text: string): number {
   const seconds = text === "never" ? 0 : Math.round((parseDuration(text) ?? 0) / 1000);
@@ -29,16 +29,8 @@ export function addSleep(cluster: Command): void {
       "also if sessions end, unlogged tables are emptied, a node is missing or the archive lags",
     )
     .addOption(jsonOption())
-    .action(async (options) => {
-      const { setIdleTime, suspend } = await import("@quorate/control/nodes/suspend.ts");
-      const found = await findCluster(options);
-      await (options.after === undefined
-        ? suspend(found, options.force === true)
-        : setIdleTime(found, options.after));
-    });
+    .action(runs("cluster suspend"));
   verb(cluster, "resume", "wake a suspended cluster", "quorate cluster resume")
     .addOption(jsonOption())
-    .action(async (options) =>
-      (await import("@quorate/control/nodes/suspend.ts")).resume(await findCluster(options)),
-    );
+    .action(runs("cluster resume"));
 }

@@ -1,8 +1,7 @@
 /** The verbs of traces. */
 import type { Command } from "commander";
 import { group, jsonOption, localVerb, positiveInteger, withAddress } from "./parts.ts";
-
-const verbs = () => import("@quorate/control/settings/tracing.ts");
+import { runs } from "./run.ts";
 
 export function addTracing(program: Command): void {
   const example = " http://127.0.0.1:4318";
@@ -18,7 +17,7 @@ export function addTracing(program: Command): void {
     .argument("<endpoint>", "a collector that takes OTLP over HTTP")
     .option("--ratio <share>", "of requests without a traceparent, from 0 to 1 (default: 0.001)", Number)
     .option("--per-second <count>", "the most traces of each worker (default: 100)", positiveInteger)
-    .action(async (endpoint: string, options) => (await verbs()).switchOn(endpoint, options));
-  verb("off", "switch traces off").action(async (options) => (await verbs()).run(options, null));
-  verb("show", "print the settings of traces").action(async (options) => (await verbs()).run(options));
+    .action(runs("tracing on", "endpoint"));
+  verb("off", "switch traces off").action(runs("tracing off"));
+  verb("show", "print the settings of traces").action(runs("tracing show"));
 }

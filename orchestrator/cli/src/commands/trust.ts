@@ -1,10 +1,8 @@
 /** The verbs for the day on which a key is stolen, or most machines are lost. */
 
-import { findCluster, findWhole } from "@quorate/control/deployment/target.ts";
 import type { Command } from "commander";
 import { group, jsonOption, verb } from "./parts.ts";
-
-const verbs = () => import("@quorate/control/access/authority.ts");
+import { runs } from "./run.ts";
 
 export function addTrust(program: Command, certs: Command): void {
   verb(
@@ -15,11 +13,11 @@ export function addTrust(program: Command, certs: Command): void {
   )
     .option("--retire", "the second step: refuse the old authority's certificates")
     .addOption(jsonOption())
-    .action(async (options) => (await verbs()).rotate(await findWhole(options), options));
+    .action(runs("certs rotate"));
   verb(certs, "revoke", "refuse all present certificates of a name", "quorate certs revoke alice")
     .argument("<name>", "an operator, or a removed node")
     .addOption(jsonOption())
-    .action(async (name: string, options) => (await verbs()).revoke(await findWhole(options), name));
+    .action(runs("certs revoke", "name"));
   verb(
     group(program, "cluster", "the whole cluster", "quorate cluster recover"),
     "recover",
@@ -29,7 +27,5 @@ export function addTrust(program: Command, certs: Command): void {
     .option("--accept-loss", "don't ask")
     .option("--dry-run", "only show what may be lost")
     .addOption(jsonOption())
-    .action(async (options) =>
-      (await import("@quorate/control/nodes/recover.ts")).recover(await findCluster(options), options),
-    );
+    .action(runs("cluster recover"));
 }

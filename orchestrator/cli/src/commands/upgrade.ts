@@ -1,12 +1,13 @@
 /** quorate cluster upgrade: to the installed release, or to another major version of PostgreSQL in one of two ways. */
 
-import { findCluster, findShardOrHome } from "@quorate/control/deployment/target.ts";
+import type { Input } from "@quorate/control/operations/index.ts";
 import { bad } from "@quorate/control/providers/machines/places.ts";
-import { answerDone } from "@quorate/control/report.ts";
-import type { Step } from "@quorate/control/upgrades/major/steps.ts";
 import { type Command, InvalidArgumentError, Option } from "commander";
 import { jsonOption, parseMajor, throttleOption, verb } from "./parts.ts";
+import { run } from "./run.ts";
 import { milliseconds } from "./workflows.ts";
+
+type Step = Input<"cluster upgrade --major">["step"];
 
 const steps = [
   ["compare", "compare all rows of both clusters again"],
@@ -86,28 +87,17 @@ export function addUpgrade(cluster: Command): void {
     )
     .option("--uncompared", "switch or reverse although the clusters weren't found equal")
     .option("--force", "complete or cancel although a machine or the other cluster is lost")
-    .action(async (options) => {
-      const step = stepOf(options);
+    .action(async (given) => {
+      const step = stepOf(given);
+      const { inPlace, ...options } = given;
       if (step !== undefined) {
-        await (await import("@quorate/control/upgrades/major/beside.ts")).upgradeBeside(
-          await findShardOrHome(options),
-          step,
-          options,
-        );
-      } else if (options.inPlace === true || options.withoutBackup === true) {
-        await (await import("@quorate/control/upgrades/major/in-place.ts")).upgradeInPlace(
-          await findShardOrHome(options),
-          options,
-        );
+        await run("cluster upgrade --major", { ...options, step, [step]: undefined });
+      } else if (inPlace === true && options.major !== undefined) {
+        await run("cluster upgrade --in-place", options);
+      } else if (inPlace === true || options.withoutBackup === true) {
+        throw bad("an upgrade in place needs both --major and --in-place");
       } else {
-        await (await import("@quorate/control/upgrades/upgrade.ts")).upgrade(
-          await findCluster(options),
-          options.binDir,
-          options,
-        );
-      }
-      if (options.dryRun !== true) {
-        answerDone();
+        await run("cluster upgrade", options);
       }
     });
 }

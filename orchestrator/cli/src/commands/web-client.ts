@@ -2,7 +2,7 @@
 import { sleep } from "@quorate/common";
 import { cliErrors } from "@quorate/control/error-codes.ts";
 import { bad } from "@quorate/control/providers/machines/places.ts";
-import { answer, say } from "@quorate/control/report.ts";
+import { say } from "@quorate/control/report.ts";
 import { formatTable } from "@quorate/control/status/cluster-status.ts";
 import type { Action, Overview } from "@quorate/web/api.ts";
 import { Client, tokenIn } from "@quorate/web/client.ts";
@@ -60,7 +60,7 @@ export async function status({ link, json, watch }: Options): Promise<void> {
   }
 }
 
-export async function run(verb: Action["verb"], what: string | undefined, options: Options): Promise<void> {
+export async function run(verb: Action["verb"], what: string | undefined, options: Options): Promise<object> {
   const { client, overview } = await connect(options.link);
   const names = overview.shards.map(({ name }) => name);
   if (options.shard === undefined && names.length > 1) {
@@ -74,7 +74,7 @@ export async function run(verb: Action["verb"], what: string | undefined, option
   const preview = await client.preview(action);
   say([...preview.steps.map((step, at) => `${at + 1}. ${step}`), ...preview.warnings].join("\n"));
   if (options.dryRun === true) {
-    return answer(preview);
+    return preview;
   }
   let job = await client.run(action, preview);
   for (let misses = 0; job.state === "running"; await sleep(lookMs)) {
@@ -92,5 +92,5 @@ export async function run(verb: Action["verb"], what: string | undefined, option
   if (job.state === "failed") {
     throw cliErrors.error("refused", `"${job.command}" has failed`);
   }
-  answer(job);
+  return job;
 }

@@ -1,10 +1,9 @@
 /** The verbs around the web page: its logins, and its API from the command line. */
 
-import { findWhole } from "@quorate/control/deployment/target.ts";
 import { Argument, type Command, Option } from "commander";
 import { group, jsonOption, positiveInteger, verb } from "./parts.ts";
+import { present, runs } from "./run.ts";
 
-const logins = () => import("@quorate/control/access/web-logins.ts");
 const remote = () => import("./web-client.ts");
 
 export function addWeb(program: Command): void {
@@ -14,11 +13,11 @@ export function addWeb(program: Command): void {
     .addOption(new Option("--role <role>", "what it allows").choices(["look", "operate"]).default("look"))
     .option("--hours <count>", "how long it is valid", positiveInteger, 24)
     .addOption(jsonOption())
-    .action(async (name: string, options) => (await logins()).login(await findWhole(options), name, options));
+    .action(runs("web login", "name"));
   verb(web, "revoke", "end all logins that a name has now", "quorate web revoke alice")
     .argument("<name>", "as for web login")
     .addOption(jsonOption())
-    .action(async (name: string, options) => (await logins()).revoke(await findWhole(options), name));
+    .action(runs("web revoke", "name"));
   const overApi = (name: string, summary: string, example: string): Command =>
     web
       .command(name)
@@ -50,5 +49,7 @@ export function addWeb(program: Command): void {
     .option("--shard <name>", "which shard, if the cluster has several")
     .option("--dry-run", "only show the steps")
     .addOption(jsonOption())
-    .action(async (action, what, options) => (await remote()).run(action, what, options));
+    .action(async (action, what, options) => {
+      await present(options, async () => (await remote()).run(action, what, options));
+    });
 }

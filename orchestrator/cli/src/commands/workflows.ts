@@ -1,11 +1,9 @@
 /** The verbs for data that moves while it is used. */
 import { parseDuration } from "@quorate/common";
-import { findWhole } from "@quorate/control/deployment/target.ts";
 import type { OrderKind } from "@quorate/sharding/workflow.ts";
 import { type Command, InvalidArgumentError, Option } from "commander";
 import { group, jsonOption, rate, throttleOption, verb } from "./parts.ts";
-
-const verbs = () => import("@quorate/control/workflows/verbs.ts");
+import { run, runs } from "./run.ts";
 
 export function milliseconds(text: string): number {
   const ms = Math.round(parseDuration(text) ?? Number.NaN);
@@ -16,7 +14,6 @@ export function milliseconds(text: string): number {
 }
 
 function addMoves(program: Command): void {
-  const moves = () => import("@quorate/control/workflows/move.ts");
   const starting = (name: string, summary: string, example: string): Command =>
     verb(program, name, summary, `quorate ${name} ${example}`)
       .option("--database <name>", "default: the cluster's first one")
@@ -39,9 +36,7 @@ function addMoves(program: Command): void {
     .option("--reference", "put all their rows on every shard")
     .option("--declare <function...>", "from the switch on; FUNCTION=ARGUMENT names its key")
     .option("--despite <function...>", "don't check these")
-    .action(async (tables: string[], options) =>
-      (await moves()).move(await findWhole(options), tables, options),
-    );
+    .action(runs("move", "tables"));
   starting(
     "alter",
     "with shards: change types of columns, while their table is used",
@@ -54,9 +49,7 @@ function addMoves(program: Command): void {
       "how a column gets its old type again, if a cast doesn't give the same values",
     )
     .addOption(new Option("--one-way", "there is no way back after the switch").conflicts("back"))
-    .action(async (table: string, changes: string[], options) =>
-      (await moves()).alter(await findWhole(options), table, changes, options),
-    );
+    .action(runs("alter", "table", "changes"));
   starting(
     "materialize",
     "keep a table equal to a query: a copy, or counts and sums by group",
@@ -66,14 +59,7 @@ function addMoves(program: Command): void {
     .argument("<query>", "SELECT … FROM one table, with WHERE and GROUP BY")
     .addOption(new Option("--key <column>", "shard it by this column").conflicts("to"))
     .option("--to <shard>", "put all its rows on this shard")
-    .action(async (table: string, query: string, options) =>
-      (await import("@quorate/control/workflows/materialize.ts")).materialize(
-        await findWhole(options),
-        table,
-        query,
-        options,
-      ),
-    );
+    .action(runs("materialize", "table", "query"));
 }
 
 export function addWorkflows(program: Command, exit: (code: number) => void): void {
@@ -91,16 +77,14 @@ export function addWorkflows(program: Command, exit: (code: number) => void): vo
   const order = (kind: OrderKind, summary: string): Command =>
     about(kind, summary)
       .option("--dry-run", "only show the steps, and change nothing")
-      .action(async (name: string | undefined, options) =>
-        (await verbs()).order(await findWhole(options), name, kind, options),
-      );
+      .action(runs(`workflow ${kind}`, "name"));
 
   verb(workflow, "list", "all workflows, with their progress", "quorate workflow list")
     .addOption(jsonOption())
-    .action(async (options) => (await verbs()).list(await findWhole(options)));
+    .action(runs("workflow list"));
   about("show", "one workflow, and what to do next; exits with 1 if it has a problem").action(
     async (name: string | undefined, options) => {
-      const { problem, compared } = await (await verbs()).show(await findWhole(options), name);
+      const { problem, compared } = await run("workflow show", { ...options, name });
       exit(problem === null && compared !== "different" ? 0 : 1);
     },
   );
@@ -108,9 +92,7 @@ export function addWorkflows(program: Command, exit: (code: number) => void): vo
     .argument("[name]", "the workflow (default: the only one under way)")
     .requiredOption("--to <size>", 'in a second; "auto": as the source bears; or "off"', rate)
     .addOption(jsonOption())
-    .action(async (name: string | undefined, options) =>
-      (await verbs()).throttle(await findWhole(options), name, options.to),
-    );
+    .action(runs("workflow throttle", "name"));
   verb(
     workflow,
     "password",
@@ -120,13 +102,7 @@ export function addWorkflows(program: Command, exit: (code: number) => void): vo
     .argument("[name]", "the workflow (default: the only one under way)")
     .requiredOption("--password-file <file>", '"-" is the input')
     .addOption(jsonOption())
-    .action(async (name: string | undefined, options) =>
-      (await import("@quorate/control/import/password.ts")).setPassword(
-        await findWhole(options),
-        name,
-        options.passwordFile,
-      ),
-    );
+    .action(runs("workflow password", "name"));
   order("compare", "compare all rows of both sides, while they are in use");
   for (const command of [
     order("switch", "let the new side serve, after a short pause").option(

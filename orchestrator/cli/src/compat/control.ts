@@ -1,13 +1,7 @@
 /** The modules of c1ecebb3 that are now in control/ and web-server/. package.json leads their paths here. */
-import { status as statusOf } from "../../../../control/src/status/status.ts";
-import { findTenant } from "../../../../fleet/src/tenant.ts";
 
 export {
-  backupList,
-  backupNow,
   backupsOf,
-  backupVerify,
-  type JsonOption,
   localServer,
   makeBackup,
 } from "../../../../control/src/backups/backup.ts";
@@ -23,8 +17,6 @@ export {
   fillDirectory,
   newPlan,
   type RestoredCluster,
-  type RestoreRequest,
-  restore,
   targetOf,
   writeRecords,
 } from "../../../../control/src/backups/restore.ts";
@@ -48,8 +40,6 @@ export { type BroughtUp, bringUp, cohortNodes } from "../../../../control/src/no
 export {
   type CertsOptions,
   certsFor,
-  certsInit,
-  certsRenew,
   defaultDays,
   giveCertificates,
   hasCerts,
@@ -177,11 +167,9 @@ export {
 } from "../../../../control/src/status/cluster-status.ts";
 export {
   collectEvents,
-  type EventsOptions,
-  events,
   recordEvent,
 } from "../../../../control/src/status/events.ts";
-export { exitNotRunning, followPicture, watchUntilSignal } from "../../../../control/src/status/status.ts";
+export { followPicture } from "../../../../control/src/status/watch.ts";
 export {
   packaged,
   pgbackrestProgram,
@@ -189,8 +177,4 @@ export {
   programsForBackup,
 } from "../../../../control/src/upgrades/installation.ts";
 export { detailsOf } from "../../../../web-server/src/details.ts";
-
-export function status(options: Parameters<typeof statusOf>[0] & { tenant?: string }): Promise<number> {
-  const { tenant } = options;
-  return statusOf(tenant === undefined ? options : { ...options, open: () => findTenant(tenant, options) });
-}
+export * from "./printing.ts";

@@ -1,4 +1,7 @@
 /** The modules of c1ecebb3 below fleet/. package.json leads their paths here. */
+import * as hosts from "../../../../fleet/src/hosts.ts";
+import { answering } from "./voice.ts";
+
 export {
   found,
   makeCluster,
@@ -32,15 +35,11 @@ export {
 } from "../../../../fleet/src/fleet-file.ts";
 export {
   configureHosts,
-  down,
   giveBucket,
   type InitOptions,
-  init,
-  listHosts,
   mayBecome,
   prepare,
   runHost,
-  up,
   withHosts,
 } from "../../../../fleet/src/hosts.ts";
 export {
@@ -57,3 +56,8 @@ export {
   orders,
   type Sleep,
 } from "../../../../fleet/src/orders.ts";
+
+export const down = answering(hosts.down);
+export const init = answering(hosts.init);
+export const listHosts = answering(hosts.listHosts);
+export const up = answering(hosts.up);

@@ -1,4 +1,6 @@
 /** The workflows/records.ts of c1ecebb3, whose names other modules have, too. package.json leads their paths here. */
+import "./voice.ts";
+
 export {
   type Answered,
   allWorkflows,

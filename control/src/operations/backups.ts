@@ -1,0 +1,72 @@
+/** Operations on backups: of one shard, or of all with a common restore point. */
+import { z } from "zod";
+import { isForAllShards } from "../deployment/target.ts";
+import { standalone } from "./capabilities.ts";
+import { optional, row } from "./row.ts";
+
+const { flag, text, count } = optional;
+const byBranch = standalone('use "quorate branch --at", or "quorate fleet restore"', "`branch`");
+
+/** `word`: "latest". */
+const restore = {
+  word: text,
+  into: text,
+  toTime: text,
+  toLsn: text,
+  toName: text,
+  backupSet: text,
+  name: text,
+  nodes: count,
+  basePort: count,
+  check: flag,
+  dryRun: flag,
+};
+
+const ofOne = () => import("../backups/backup.ts");
+const ofAll = () => import("../shards/backup.ts");
+
+export const rows = {
+  "backup list": row({
+    scope: "either",
+    input: {},
+    requires: [],
+    run: async (cluster, _, target) =>
+      isForAllShards(cluster, target)
+        ? (await ofAll()).listPoints(cluster)
+        : (await ofOne()).backupsOf(cluster),
+  }),
+  "backup now": row({
+    scope: "either",
+    input: { type: z.enum(["full", "diff", "incr"]).exactOptional() },
+    requires: [],
+    run: async (cluster, { type }, target) =>
+      isForAllShards(cluster, target)
+        ? (await ofAll()).backUpShards(cluster, type)
+        : (await ofOne()).makeBackup(cluster, type),
+  }),
+  "backup verify": row({
+    scope: "shard",
+    input: {},
+    requires: [],
+    run: async (cluster) => (await ofOne()).verifyBackups(cluster),
+  }),
+  restore: row({
+    scope: "either",
+    input: restore,
+    requires: [byBranch, { capability: "unsharded", instead: "to a point" }],
+    run: async (cluster, input, target) =>
+      isForAllShards(cluster, target)
+        ? (await import("../shards/restore.ts")).restoreShards(cluster, input.word, input)
+        : (await import("../backups/restore.ts")).restore(cluster, input.word, input),
+  }),
+  "restore --from-backup": row({
+    scope: "none",
+    input: { ...restore, fromBackup: z.string() },
+    requires: [byBranch, { capability: "shards" }],
+    run: async (target, input) =>
+      (await import("../shards/restore.ts")).restoreShardsFrom(input.fromBackup, input.word, {
+        ...target,
+        ...input,
+      }),
+  }),
+};

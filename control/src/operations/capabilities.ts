@@ -1,0 +1,50 @@
+/** Pure: what each kind of deployment can do. Refusals and the manual's table both follow from it. */
+import { bad } from "../providers/machines/places.ts";
+
+export type DeploymentKind = {
+  /** To a command, pods look like machines. So only the manual's table knows "kubernetes". */
+  readonly provider: "local" | "machines" | "kubernetes" | "fleet";
+  readonly hasShards: boolean;
+  /** The cluster that holds a fleet's register. */
+  readonly isRegister?: boolean;
+};
+
+const capabilities = {
+  standalone: ({ provider }) => provider !== "fleet",
+  notRegister: ({ isRegister }) => isRegister !== true,
+  unmanaged: ({ provider }) => provider !== "kubernetes",
+  local: ({ provider }) => provider === "local",
+  remote: ({ provider }) => provider !== "local",
+  shards: ({ hasShards }) => hasShards,
+  unsharded: ({ hasShards }) => !hasShards,
+  /** Its nodes, or its directory, run the gateways. */
+  gateways: ({ provider, hasShards }) => provider === "local" || (provider === "machines" && !hasShards),
+} satisfies Record<string, (deployment: DeploymentKind) => boolean>;
+
+export type Requirement = {
+  readonly capability: keyof typeof capabilities;
+  /** Without it, only the manual names the limit: the body or a node refuses, because it knows more. */
+  readonly refusal?: (command: string) => Error;
+  /** For the manual's table, in place of "no". */
+  readonly instead?: string;
+};
+
+/** The first one that the deployment lacks. */
+export const unmet = (
+  requires: readonly Requirement[],
+  deployment: DeploymentKind,
+): Requirement | undefined => requires.find(({ capability }) => !capabilities[capability](deployment));
+
+/** It would get past the fleet's register. */
+export const standalone = (advice = "it needs a cluster outside a fleet", instead?: string): Requirement => ({
+  capability: "standalone",
+  refusal: (command) => bad(`"${command}" is not for a fleet's database: ${advice}`),
+  ...(instead !== undefined && { instead }),
+});
+
+export const noShards = (): Error => bad('this cluster has no shards: make one with "quorate up --shards 2"');
+export const shards: Requirement = { capability: "shards", refusal: noShards };
+
+/** On Kubernetes the operator does it, when the resource changes. */
+export const bySpec: Requirement = { capability: "unmanaged", instead: "spec" };
+export const notOnKubernetes: Requirement = { capability: "unmanaged" };

@@ -1,0 +1,68 @@
+/** Operations on the files and processes of this machine. */
+import { z } from "zod";
+import { useContext } from "../deployment/target.ts";
+import { resolveDir } from "../providers/local/files.ts";
+import { standalone } from "./capabilities.ts";
+import { optional, row } from "./row.ts";
+
+const { flag, text, texts, count, settings } = optional;
+
+export const rows = {
+  prepare: row({
+    scope: "none",
+    input: { major: count },
+    requires: [],
+    run: async (_, { major }) => (await import("../upgrades/prepare.ts")).prepare(major),
+  }),
+  up: row({
+    scope: "none",
+    input: {
+      nodes: count,
+      shards: count,
+      zones: texts,
+      policy: text,
+      basePort: count,
+      set: settings,
+      backup: z.union([z.boolean(), z.string()]).exactOptional(),
+      major: count,
+      resourceManagerId: count,
+      locale: text,
+      gateway: flag,
+      asMachines: flag,
+      detach: flag,
+    },
+    requires: [],
+    run: async ({ dir }, { set, detach = false, ...input }) =>
+      (await import("../providers/local/up.ts")).up({
+        ...input,
+        dir: resolveDir(dir),
+        detach,
+        ...(set && { settings: set }),
+      }),
+  }),
+  down: row({
+    scope: "none",
+    input: { purge: flag },
+    requires: [],
+    run: async ({ dir }, input) => (await import("../providers/local/down.ts")).down(resolveDir(dir), input),
+  }),
+  "certs init": row({
+    scope: "none",
+    input: { days: count, gatewayNames: texts },
+    requires: [],
+    run: async ({ dir }, input) =>
+      (await import("../providers/local/certs.ts")).certsInit(resolveDir(dir), input),
+  }),
+  "node install-over": row({
+    scope: "none",
+    input: { clone: z.string() },
+    requires: [],
+    run: async (_, { clone }) => (await import("../providers/machines/install-over.ts")).installOver(clone),
+  }),
+  context: row({
+    scope: "none",
+    input: {},
+    requires: [standalone("give --tenant to each command", "`--tenant`")],
+    run: useContext,
+  }),
+};

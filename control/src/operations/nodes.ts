@@ -1,0 +1,130 @@
+/** Operations on the nodes of one shard: who leads, who belongs to it, and who runs. */
+import { z } from "zod";
+import type { OperatorAction } from "../nodes/node-control.ts";
+import type { OpenCluster } from "../providers/local/files.ts";
+import { bad } from "../providers/machines/places.ts";
+import { bySpec, notOnKubernetes, standalone } from "./capabilities.ts";
+import { optional, planOrDone, row } from "./row.ts";
+
+const { flag, text, texts, count } = optional;
+const id = z.string();
+const dryRun = flag;
+const ownNodes = [standalone('the fleet places its nodes, and "quorate fleet drain" moves them'), bySpec];
+
+const leader = () => import("../leader/change-leader.ts");
+const lives = () => import("../nodes/lives.ts");
+const sleep = () => import("../nodes/suspend.ts");
+
+/** Nodes that have joined are in the cluster's record. Others are in the files of a local cluster. */
+const members = ({ file }: OpenCluster) =>
+  file.joined === true ? import("../providers/machines/members.ts") : import("../nodes/cohort.ts");
+
+const control = (action: OperatorAction) =>
+  row({
+    scope: "shard",
+    input: { id, force: flag },
+    requires: [],
+    run: async (cluster, input) =>
+      (await import("../nodes/node-control.ts")).nodeControl(cluster, action, input.id, input),
+  });
+
+const onData = (body: "acceptLife" | "putBack" | "clearAside") =>
+  row({
+    scope: "shard",
+    input: { id, dryRun },
+    requires: [],
+    run: async (cluster, input) => (await lives())[body](cluster, input.id, input),
+  });
+
+export const rows = {
+  switchover: row({
+    scope: "shard",
+    input: { to: text, wait: count, force: flag, dryRun },
+    requires: [],
+    run: async (cluster, input) => (await leader()).switchover(cluster, input),
+  }),
+  failover: row({
+    scope: "shard",
+    input: { to: text, dryRun },
+    requires: [],
+    run: async (cluster, input) => (await leader()).failover(cluster, input),
+  }),
+  "node stop": control("stop"),
+  "node start": control("start"),
+  "node restart": control("restart"),
+  "node kill": control("kill"),
+  "node add": row({
+    scope: "shard",
+    input: { id: text, zone: text, observer: flag, dryRun },
+    requires: ownNodes,
+    run: async (cluster, input) => planOrDone(input, (await members(cluster)).addNode(cluster, input)),
+  }),
+  "node remove": row({
+    scope: "shard",
+    input: { id, policy: text, purge: flag, dryRun },
+    requires: ownNodes,
+    run: async (cluster, input) =>
+      planOrDone(input, (await members(cluster)).removeNode(cluster, input.id, input)),
+  }),
+  "node replace": row({
+    scope: "shard",
+    input: { id, dryRun },
+    requires: ownNodes,
+    run: async (cluster, input) =>
+      planOrDone(input, (await members(cluster)).replaceNode(cluster, input.id, input)),
+  }),
+  "policy set": row({
+    scope: "shard",
+    input: { policy: z.string(), dryRun },
+    requires: [standalone("its policy is always majority"), bySpec],
+    run: async (cluster, input) =>
+      planOrDone(input, (await members(cluster)).changePolicy(cluster, input.policy, input)),
+  }),
+  "node lives": row({
+    scope: "shard",
+    input: {},
+    requires: [],
+    run: async (cluster) => (await lives()).showLives(cluster),
+  }),
+  "node accept": onData("acceptLife"),
+  "node put-back": onData("putBack"),
+  "node clear": onData("clearAside"),
+  "cluster restart": row({
+    scope: "shard",
+    input: { ids: texts, wait: count, dryRun },
+    requires: [],
+    run: async (cluster, input) =>
+      planOrDone(
+        input,
+        (await import("../nodes/rolling.ts")).rollingRestart(cluster, input.ids ?? [], input),
+      ),
+  }),
+  "cluster recover": row({
+    scope: "shard",
+    input: { acceptLoss: flag, dryRun },
+    requires: [standalone(undefined, "`fleet tend`")],
+    run: async (cluster, input) => (await import("../nodes/recover.ts")).recover(cluster, input),
+  }),
+  "cluster suspend": row({
+    scope: "shard",
+    input: { after: count, force: flag },
+    requires: [
+      {
+        capability: "notRegister",
+        refusal: () => bad("the fleet's own cluster stays awake, because all hosts read the map from it"),
+      },
+      { capability: "unsharded" },
+      notOnKubernetes,
+    ],
+    run: async (cluster, { after, force = false }) =>
+      after === undefined
+        ? (await sleep()).suspend(cluster, force)
+        : (await sleep()).setIdleTime(cluster, after),
+  }),
+  "cluster resume": row({
+    scope: "shard",
+    input: {},
+    requires: [],
+    run: async (cluster) => (await sleep()).resume(cluster),
+  }),
+};

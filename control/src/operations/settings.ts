@@ -1,0 +1,70 @@
+/** Operations on the settings of Postgres, and on those of the gateways. */
+import { z } from "zod";
+import { type Requirement, standalone } from "./capabilities.ts";
+import { optional, planOrDone, row } from "./row.ts";
+
+const { flag, text, texts, count } = optional;
+const ownGateways: readonly Requirement[] = [standalone(), { capability: "gateways" }];
+
+const postgres = () => import("../settings/settings.ts");
+const rest = () => import("../settings/rest.ts");
+const tracing = () => import("../settings/tracing.ts");
+
+/** The rows of REST need no cluster if `config` names a gateway's file. */
+export const rows = {
+  "cluster settings": row({
+    scope: "either",
+    input: { sources: flag },
+    requires: [],
+    run: async (cluster, input) => (await postgres()).listSettings(cluster, input),
+  }),
+  "cluster set": row({
+    scope: "all",
+    input: { value: optional.settings, unset: texts, dryRun: flag },
+    requires: [],
+    run: async (cluster, { value = {}, unset = [], ...input }) =>
+      planOrDone(input, (await postgres()).changeSettings(cluster, { value, unset }, input)),
+  }),
+  "rest on": row({
+    scope: "none",
+    input: { config: text, role: texts, set: texts, unset: texts, jwtSecretFile: text, passwordFile: text },
+    requires: ownGateways,
+    run: async (target, input) => (await rest()).switchOn({ ...target, ...input }),
+  }),
+  "rest off": row({
+    scope: "none",
+    input: { config: text },
+    requires: ownGateways,
+    run: async (target, input) => (await rest()).switchOff({ ...target, ...input }),
+  }),
+  "rest show": row({
+    scope: "none",
+    input: { config: text },
+    requires: ownGateways,
+    run: async (target, input) => (await rest()).show({ ...target, ...input }),
+  }),
+  "rest token": row({
+    scope: "none",
+    input: { config: text, role: z.string(), claim: texts, minutes: count },
+    requires: ownGateways,
+    run: async (target, input) => (await rest()).makeToken(input.role, { ...target, ...input }),
+  }),
+  "tracing on": row({
+    scope: "all",
+    input: { endpoint: z.string(), ratio: z.number().exactOptional(), perSecond: count },
+    requires: ownGateways,
+    run: async (cluster, input) => (await tracing()).switchOn(cluster, input),
+  }),
+  "tracing off": row({
+    scope: "all",
+    input: {},
+    requires: ownGateways,
+    run: async (cluster) => (await tracing()).change(cluster, null),
+  }),
+  "tracing show": row({
+    scope: "all",
+    input: {},
+    requires: ownGateways,
+    run: async (cluster) => (await tracing()).change(cluster),
+  }),
+};

@@ -1,0 +1,102 @@
+/** Operations that change which shards there are, and their ranges. */
+import { z } from "zod";
+import { bad } from "../providers/machines/places.ts";
+import { done } from "../report.ts";
+import { bySpec, shards, standalone } from "./capabilities.ts";
+import { optional, row } from "./row.ts";
+
+const { flag, text, texts } = optional;
+const name = z.string();
+const names = z.array(name);
+const requires = [standalone(), shards];
+const start = { database: text, despite: texts, dryRun: flag, throttle: text, wait: flag };
+
+const grow = () => import("../shards/grow.ts");
+const ranges = () => import("../shards/reshard.ts");
+
+export const rows = {
+  "shard list": row({
+    scope: "all",
+    input: {},
+    requires,
+    run: async (home) => (await import("../shards/layout.ts")).listShards(home),
+  }),
+  "shard compare": row({
+    scope: "all",
+    input: { database: text },
+    requires,
+    run: async (home, { database }) => (await import("../shards/compare.ts")).compareShards(home, database),
+  }),
+  "shard add": row({
+    scope: "all",
+    input: { name: text },
+    requires: [
+      ...requires,
+      bySpec,
+      {
+        capability: "local",
+        instead: "`shard join`",
+        refusal: () =>
+          bad(
+            'this command can\'t start machines: start the new shard, add it to the shardsFile of each node, and run "quorate shard join"',
+          ),
+      },
+    ],
+    run: async (home, { name }) => done({ shard: await (await grow()).addShard(home, name) }),
+  }),
+  "shard join": row({
+    scope: "all",
+    input: { names },
+    requires: [
+      ...requires,
+      bySpec,
+      {
+        capability: "remote",
+        instead: "`shard add`",
+        refusal: () =>
+          bad('this command is for shards on machines: use "quorate shard add" for a local cluster'),
+      },
+    ],
+    run: async (home, { names }) =>
+      done({ shards: await (await import("../shards/join.ts")).joinListed(home, names) }),
+  }),
+  "shard remove": row({
+    scope: "all",
+    input: { name },
+    requires: [...requires, bySpec],
+    async run(home, { name }) {
+      await (await grow()).removeShard(home, name);
+      return done();
+    },
+  }),
+  "database shard": row({
+    scope: "all",
+    input: { name },
+    requires,
+    async run(home, { name }) {
+      await (await import("../shards/spread.ts")).shardDatabase(home, name);
+      return done();
+    },
+  }),
+  "reshard split": row({
+    scope: "all",
+    input: { ...start, from: name, into: names },
+    requires,
+    run: async (home, { from, into, ...input }) =>
+      (await ranges()).reshard(home, { action: "split", shard: from, into }, input),
+  }),
+  "reshard merge": row({
+    scope: "all",
+    input: { ...start, from: names, into: name },
+    requires,
+    run: async (home, { from, into, ...input }) =>
+      (await ranges()).reshard(home, { action: "merge", shards: from, into }, input),
+  }),
+  "reshard balance": row({
+    scope: "all",
+    input: { ...start, into: texts },
+    requires,
+    run: async (home, { into, ...input }) =>
+      (await ranges()).reshard(home, { action: "balance", into }, input),
+  }),
+};

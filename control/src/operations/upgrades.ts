@@ -1,0 +1,65 @@
+/** Upgrades: to the installed release, or to another major version of PostgreSQL in one of two ways. */
+import { z } from "zod";
+import { cliErrors } from "../error-codes.ts";
+import { bad } from "../providers/machines/places.ts";
+import { bySpec, notOnKubernetes, standalone } from "./capabilities.ts";
+import { optional, planOrDone, row } from "./row.ts";
+
+const { flag, text, count } = optional;
+const common = { binDir: text, dryRun: flag };
+const advice = 'use "quorate fleet upgrade"';
+
+export const rows = {
+  "cluster upgrade": row({
+    scope: "shard",
+    input: common,
+    requires: [standalone(advice, "`fleet upgrade`"), bySpec],
+    run: async (cluster, input) =>
+      planOrDone(input, (await import("../upgrades/upgrade.ts")).upgrade(cluster, input.binDir, input)),
+  }),
+  "cluster upgrade --major": row({
+    scope: "either",
+    input: {
+      ...common,
+      major: z.int(),
+      step: z.enum(["copy", "compare", "switch", "reverse", "complete", "cancel"]),
+      portOffset: z.int().exactOptional(),
+      throttle: text,
+      mostPause: count,
+      cancelAfter: count,
+      uncompared: flag,
+      force: flag,
+    },
+    requires: [
+      standalone(advice),
+      {
+        capability: "unsharded",
+        refusal: () =>
+          cliErrors.error(
+            "refused",
+            "a cluster with shards can't change its major version yet. Nothing was changed",
+          ),
+      },
+      notOnKubernetes,
+    ],
+    run: async (cluster, { step, ...input }) =>
+      planOrDone(input, (await import("../upgrades/major/beside.ts")).upgradeBeside(cluster, step, input)),
+  }),
+  "cluster upgrade --in-place": row({
+    scope: "either",
+    input: { ...common, major: z.int(), withoutBackup: flag },
+    requires: [
+      standalone(advice),
+      {
+        capability: "unsharded",
+        refusal: () =>
+          bad(
+            "a cluster with shards can't be upgraded in place, because pg_upgrade changes the identifiers by which shards know each other",
+          ),
+      },
+      bySpec,
+    ],
+    run: async (cluster, input) =>
+      planOrDone(input, (await import("../upgrades/major/in-place.ts")).upgradeInPlace(cluster, input)),
+  }),
+};

@@ -1,0 +1,94 @@
+/** Performing a row: its input, its refusals, and whose reporter gets its events. */
+import { setImmediate } from "node:timers/promises";
+import t from "tap";
+import type { Target } from "../src/deployment/target.ts";
+import { allRows, perform } from "../src/operations/index.ts";
+import { performRow, row } from "../src/operations/row.ts";
+import { planCluster } from "../src/providers/local/plan.ts";
+import { addToResult, done, type Event, type Reporter, say } from "../src/report.ts";
+
+const silent: Reporter = { event: () => undefined };
+
+function targetOf(kind: { shards?: string[]; remote?: true }): Target {
+  const { shards, ...rest } = kind;
+  const file = { ...planCluster({ cluster: "s1", binDir: "/" }), ...(shards && { shards }) };
+  return { open: async () => ({ dir: "/nonexistent", file, ...rest }) };
+}
+
+t.test("bad input is refused before the cluster is looked for", async (t) => {
+  const target = { open: () => Promise.reject(new Error("looked for")) };
+  await t.rejects(perform("node stop", target, { id: 1 } as never, silent), {
+    code: "bad_option",
+    message: /^id: /,
+  });
+  await t.rejects(
+    perform("switchover", target, { dryrun: true } as never, silent),
+    /Unrecognized key: "dryrun"/,
+  );
+  await t.rejects(
+    perform("toString" as never, target, {} as never, silent),
+    /there is no operation "toString"/,
+  );
+  await t.rejects(perform("node stop", target, { id: "n1" }, silent), /looked for/, "control");
+});
+
+t.test("a row is refused for the deployment that lacks what it requires", async (t) => {
+  const shards = ["s1", "s2"];
+  await t.rejects(perform("shard add", targetOf({ remote: true }), {}, silent), /this cluster has no shards/);
+  await t.rejects(
+    perform("shard add", targetOf({ shards, remote: true }), {}, silent),
+    /can't start machines/,
+  );
+  await t.rejects(
+    perform("shard join", targetOf({ shards }), { names: [] }, silent),
+    /is for shards on machines/,
+  );
+  await t.rejects(
+    perform("cluster upgrade --in-place", targetOf({ shards }), { major: 18 }, silent),
+    /can't be upgraded in place/,
+  );
+  await t.rejects(perform("switchover", targetOf({ shards }), {}, silent), { code: "wrong_shard" });
+});
+
+t.test("operations that would get past the register take no tenant", async (t) => {
+  const open = () => Promise.reject(new Error("looked for"));
+  const shop = { tenant: "shop", open };
+  await t.rejects(perform("cluster upgrade --in-place", shop, { major: 18 }, silent), {
+    message: `"cluster upgrade" is not for a fleet's database: use "quorate fleet upgrade"`,
+  });
+  await t.rejects(perform("cluster suspend", shop, {}, silent), /looked for/);
+  await t.rejects(perform("cluster suspend", { tenant: "fleet", open }, {}, silent), /stays awake/);
+  const forTenants =
+    /^(status|logs|events|explain( --table)?|psql|switchover|failover|(backup|role|secret) .+|database (list|fix-ctype)|policy (list|explain)|node (stop|start|restart|kill|lives|accept|put-back|clear)|cluster (settings|set|restart|suspend|resume))$/;
+  const forThisMachine = /^(prepare|up|down|certs init|node install-over)$/;
+  for (const [name, { requires }] of Object.entries(await allRows())) {
+    const isRefused = requires.some(({ capability, refusal }) => capability === "standalone" && refusal);
+    t.equal(isRefused, !forTenants.test(name) && !forThisMachine.test(name), name);
+  }
+});
+
+t.test("operations that run at the same time keep their events and steps apart", async (t) => {
+  const talking = row({
+    scope: "none",
+    input: {},
+    requires: [],
+    async run({ dir }) {
+      say(`  ${dir} begins`);
+      await setImmediate();
+      addToResult({ dir });
+      say(`${dir} ends`);
+      return done();
+    },
+  });
+  const events: Record<string, Event[]> = { a: [], b: [] };
+  const results = await Promise.all(
+    ["a", "b"].map((dir) =>
+      performRow("talk", talking, { dir }, {}, { event: (event) => void events[dir]?.push(event) }),
+    ),
+  );
+  t.same(results[0], { done: true, dir: "a", steps: ["a begins", "a ends"] });
+  t.same(events["b"], [
+    { kind: "progress", text: "  b begins" },
+    { kind: "progress", text: "b ends" },
+  ]);
+});

@@ -1,0 +1,47 @@
+/** Operations of both earlier releases, as they were called and as they printed. */
+import * as backup from "../../../../control/src/backups/backup.ts";
+import * as restoring from "../../../../control/src/backups/restore.ts";
+import * as certs from "../../../../control/src/providers/local/certs.ts";
+import type { OpenCluster } from "../../../../control/src/providers/local/files.ts";
+import * as audit from "../../../../control/src/status/events.ts";
+import * as watch from "../../../../control/src/status/watch.ts";
+import { printBackups } from "../format/backups.ts";
+import { printEvents } from "../format/decisions.ts";
+import { showStatus } from "../format/status.ts";
+import { answering, type JsonOption, printing } from "./voice.ts";
+
+export { exitNotRunning } from "../format/status.ts";
+export type { JsonOption };
+export type EventsOptions = audit.EventsOptions & JsonOption;
+export type RestoreRequest = restoring.RestoreRequest & JsonOption;
+
+const printMessage = ({ message }: { message: string }): void => console.log(message);
+
+export const backupList = (cluster: OpenCluster, options: JsonOption) =>
+  printing(options, () => backup.backupsOf(cluster), printBackups);
+
+export const backupNow = (
+  cluster: OpenCluster,
+  options: JsonOption & { readonly type?: Parameters<typeof backup.makeBackup>[1] },
+) => printing(options, () => backup.makeBackup(cluster, options.type), printMessage);
+
+export const backupVerify = (cluster: OpenCluster, options: JsonOption) =>
+  printing(options, () => backup.verifyBackups(cluster), printMessage);
+
+export const restore = (original: OpenCluster, word: string | undefined, request: RestoreRequest) =>
+  printing(request, () => restoring.restore(original, word, request));
+
+export const events = (cluster: OpenCluster, id: string | undefined, options: EventsOptions) =>
+  printing(options, () => audit.events(cluster, id, options), printEvents);
+
+export const watchUntilSignal = (cluster: OpenCluster, json: boolean, footer = "") =>
+  printing({ json }, () => watch.watchUntilSignal(cluster, footer));
+
+/** A program's options may have other fields. */
+export function status(options: Parameters<typeof showStatus>[0]): Promise<number> {
+  const known = ["at", "cert", "dir", "shard", "twin", "tenant", "json", "watch"];
+  return showStatus(Object.fromEntries(Object.entries(options).filter(([name]) => known.includes(name))));
+}
+
+export const certsInit = answering(certs.certsInit);
+export const certsRenew = answering(certs.certsRenew);

@@ -1,0 +1,40 @@
+/** Logs, and the status while it is watched. On a screen the status is redrawn in place. Programs get a line of JSON each. */
+import type { Event } from "@quorate/control/report.ts";
+import { formatShards, type ShardPicture, shardsStatus } from "@quorate/control/shards/view.ts";
+import { formatPicture, pictureJson } from "@quorate/control/status/cluster-status.ts";
+import { formatStoryLine, type StoryLine } from "@quorate/control/status/log-lines.ts";
+
+const clearScreen = "\x1b[H\x1b[2J";
+
+const lineJson = ({ timeMs, source, text }: StoryLine): string =>
+  JSON.stringify({ at: new Date(timeMs).toISOString(), source, text });
+
+const shardsJson = (shards: readonly ShardPicture[]): string => JSON.stringify(shardsStatus(shards));
+
+export function streamPrinter(forPrograms: boolean): (event: Event) => void {
+  let shown = "";
+  return (event) => {
+    // A footer comes only if a person watches.
+    const json = forPrograms && !("footer" in event && event.footer !== "");
+    const redraws = !json && process.stdout.isTTY;
+    if (event.kind === "log") {
+      console.log(json ? lineJson(event.line) : formatStoryLine(event.line));
+    } else if (event.kind === "status" && redraws) {
+      process.stdout.write(`${clearScreen}${formatPicture(event.picture)}\n${event.footer}`);
+    } else if (event.kind === "status") {
+      console.log(json ? pictureJson(event.picture) : `${formatPicture(event.picture)}\n`);
+    } else if (event.kind === "shards") {
+      const page = json ? shardsJson(event.shards) : `${formatShards(event.shards)}\n`;
+      // That a restore point gets older is no change, except on a screen.
+      const ageless = event.shards.map((shard) => ({
+        ...shard,
+        restorePoint: shard.restorePoint && { ...shard.restorePoint, ageSeconds: 0 },
+      }));
+      const news = json ? shardsJson(ageless) : redraws ? page : formatShards(ageless, 0);
+      if (news !== shown) {
+        console.log(redraws ? `${clearScreen}${page}${event.footer}` : page);
+      }
+      shown = news;
+    }
+  };
+}
