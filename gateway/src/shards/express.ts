@@ -17,7 +17,6 @@ import { Trip, type TripOwner } from "./express-trip.ts";
 import type { Leg } from "./leg.ts";
 import type { Guards } from "./legs.ts";
 import { bindComplete, cancelled, type Failure, noData } from "./messages.ts";
-import { takesKey } from "./one-key.ts";
 import type { Shortcuts } from "./shortcuts.ts";
 import type { Scope } from "./statements.ts";
 import type { Entry, Transaction } from "./transaction.ts";
@@ -192,7 +191,7 @@ export class Express implements TripOwner {
     if (member !== undefined && member.snapshot === undefined && leg.sharing === "at once") {
       return false;
     }
-    if (transaction !== undefined && leg.hasOneSnapshot && !takesKey(transaction, reading.key)) {
+    if (transaction !== undefined && leg.hasOneSnapshot && !transaction.takesKey(reading.key)) {
       return false;
     }
     this.#keep(bytes, start, end);

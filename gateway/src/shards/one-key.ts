@@ -32,17 +32,8 @@ export class NextKey {
   }
 }
 
-/** False: the transaction can't use this, too. */
-export function takesKey(transaction: Transaction, key: SoleKey): boolean {
-  const sole = transaction.isShared ? undefined : withKey(transaction.key, key);
-  if (sole !== false) {
-    transaction.key = sole;
-  }
-  return sole !== false;
-}
-
 export function checkOneKey(transaction: Transaction, key: SoleKey): void {
-  if (key !== undefined && !takesKey(transaction, key)) {
+  if (key !== undefined && !transaction.takesKey(key)) {
     throw unsupported(
       "a second key, or a key and a single table, in this REPEATABLE READ or SERIALIZABLE transaction",
       advice,

@@ -1,5 +1,5 @@
 /** A transaction of a sharded session: the legs that take part, and what one that joins late must do first. */
-import type { ShardName, SoleKey } from "@quorate/sharding";
+import { type ShardName, type SoleKey, withKey } from "@quorate/sharding";
 import type { Leg } from "./leg.ts";
 import type { Guards } from "./legs.ts";
 import { Reports } from "./reports.ts";
@@ -69,7 +69,7 @@ export class Transaction {
   readonly marks = new Set<Mark>();
   readonly reports = new Reports();
   /** What it keeps to, if it can't reach a second shard. See one-key.ts. */
-  key: Exclude<SoleKey, false>;
+  #key: SoleKey;
   /** PostgreSQL would have taken a snapshot, for something that the gateway has answered without its members. */
   #hasQueried = false;
   #isWide = false;
@@ -113,6 +113,15 @@ export class Transaction {
 
   get isShared(): boolean {
     return [...this.members.values()].some(({ snapshot }) => snapshot === "shared");
+  }
+
+  /** False: it can't use this, too. */
+  takesKey(key: SoleKey): boolean {
+    const sole = this.isShared ? undefined : withKey(this.#key, key);
+    if (sole !== false) {
+      this.#key = sole;
+    }
+    return sole !== false;
   }
 
   get phase(): "open" | "failed" | "ending" {
