@@ -35,6 +35,7 @@ enum
 #define MAX_ACCEPTS 32
 #define SETTLE_MS 10
 #define RECV_BYTES (64 * 1024)
+/* For a receive: more than the largest TLS record and one of the ring's buffers give together. */
 #define LEAST_ROOM (20 * 1024)
 #define HIGH_MARK (256 * 1024)
 
@@ -43,6 +44,14 @@ enum
 
 typedef struct Tls Tls;
 typedef struct Uring Uring;
+
+/* What OpenSSL has written, for all connections of a thread.  It is sent or queued before anything is read or closed. */
+typedef struct
+{
+	char	   *bytes;
+	size_t		used,
+				size;
+} Records;
 
 typedef struct
 {
@@ -59,7 +68,7 @@ typedef struct
 	uint32_t	serial;			/* of its receive in the kernel */
 	uint32_t	interest;		/* as epoll has it */
 	Tls		   *tls;
-	char	   *queue;			/* what the socket has not taken */
+	char	   *queue;			/* what the socket has not taken; with TLS: records */
 	size_t		queue_at,
 				queue_end,
 				queue_size;
@@ -81,6 +90,7 @@ typedef struct
 	size_t		in_used;
 	char	   *out;			/* bytes to send */
 	int32_t    *ops;			/* what of them to whom: id, start, end */
+	Records		records;		/* see encrypt_ranges() */
 	int32_t    *events;			/* kind, id, start or errno, end */
 	size_t		events_size;	/* in events */
 	int32_t    *counts;			/* events for JavaScript; ranges from it, and whether it began something asynchronous */
@@ -119,6 +129,8 @@ extern void conn_drop(Batch *b, int32_t id, bool close_fd);
 extern void conn_watch(Batch *b, int32_t id);
 extern void conn_read_again(Batch *b, int32_t id);
 extern void conn_free_dead(Batch *b);
+extern void encrypt_ranges(Batch *b, int32_t count);
+extern const char *range_bytes(const Batch *b, int32_t range, size_t *length);
 extern void send_range(Batch *b, int32_t range);
 extern void send_ranges(Batch *b, int32_t count);
 extern void send_went(Batch *b, int32_t range, ssize_t sent);
@@ -155,16 +167,19 @@ extern void socket_peer(int fd, char *text, size_t size);
 extern bool tls_possible(void);
 extern int32_t tls_context(const char *certificates, size_t certificates_size,
 						   const char *key, size_t key_size, const char **error);
-extern bool tls_begin(Conn *c, int32_t context, const void *early, size_t early_size);
-extern void tls_end(Tls *tls, bool politely);
+extern bool tls_begin(Conn *c, int32_t context, Records *records, const void *early, size_t early_size);
+extern void tls_say_end(Tls *tls);
+extern void tls_free(Tls *tls);
 extern bool tls_handshaking(const Tls *tls);
 /* 1: done, 0: wants more, -1: failed */
 extern int	tls_handshake(Tls *tls);
-extern bool tls_wants_write(const Tls *tls);
 extern const char *tls_server_name(const Tls *tls);
 extern bool tls_alpn(const Tls *tls);
-/* As recv and send; the first also tells whether it holds more that epoll doesn't know of. */
-extern ssize_t tls_receive(Tls *tls, char *to, size_t room, bool *more);
-extern ssize_t tls_send(Tls *tls, const char *bytes, size_t length);
+/* Records that have come.  They must stay where they are until they are read. */
+extern void tls_feed(Tls *tls, const char *bytes, size_t size);
+/* As recv; it also tells whether it holds more that epoll doesn't know of. */
+extern ssize_t tls_receive(Tls *tls, bool streamed, char *to, size_t room, bool *more);
+/* False: nothing can be sent any more, and the next receive tells of the end. */
+extern bool tls_encrypt(Tls *tls, const char *bytes, int length);
 
 #endif

@@ -105,6 +105,7 @@ clean_up(void *arg)
 	free(b->free_ids);
 	free(b->dying);
 	free(b->again);
+	free(b->records.bytes);
 	free(b);
 }
 
@@ -342,7 +343,7 @@ js_tls(napi_env env, napi_callback_info info)
 	napi_get_buffer_info(env, args[2], &early, &early_size);
 	c = &b->conns[id];
 	if (c->state != OPEN || c->tls != NULL || c->queue_end > c->queue_at || c->stream >= STREAMED ||
-		!tls_begin(c, integer(env, args[1]), early, early_size))
+		!tls_begin(c, integer(env, args[1]), &b->records, early, early_size))
 		return number(env, 0);
 	conn_watch(b, id);
 	conn_read_again(b, id);

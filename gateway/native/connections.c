@@ -28,8 +28,8 @@ wanted(const Conn *c)
 	if (c->state == OPEN)
 		interest = c->paused ? EPOLLRDHUP : EPOLLIN;
 	if (c->tls != NULL && tls_handshaking(c->tls))
-		interest = tls_wants_write(c->tls) ? EPOLLOUT : EPOLLIN;
-	else if (c->queue_end > c->queue_at || c->state == CONNECTING)
+		interest = EPOLLIN;
+	if (c->queue_end > c->queue_at || c->state == CONNECTING)
 		interest |= EPOLLOUT;
 	return interest;
 }
@@ -92,6 +92,25 @@ conn_add(Batch *b, int fd, uint8_t state, uint32_t interest)
 	return id;
 }
 
+static ssize_t
+send_some(const Conn *c, const char *bytes, size_t length)
+{
+	return send(c->fd, bytes, length, MSG_NOSIGNAL | MSG_DONTWAIT);
+}
+
+/* The peer gets close_notify if it has got all else, and the socket takes it. */
+static void
+end_tls(Batch *b, Conn *c)
+{
+	b->records.used = 0;
+	if (c->queue_end == c->queue_at)
+		tls_say_end(c->tls);
+	if (b->records.used > 0)
+		send_some(c, b->records.bytes, b->records.used);
+	tls_free(c->tls);
+	c->tls = NULL;
+}
+
 /* The number is free from the next turn on. */
 void
 conn_drop(Batch *b, int32_t id, bool close_fd)
@@ -101,8 +120,7 @@ conn_drop(Batch *b, int32_t id, bool close_fd)
 	if (c->state == FREE || c->state == DEAD)
 		return;
 	if (c->tls != NULL)
-		tls_end(c->tls, c->state == CLOSING || c->queue_end == c->queue_at);
-	c->tls = NULL;
+		end_tls(b, c);
 	uring_drop(b, id);
 	/* A socket that another process has, too, stays in the set after it was closed here. */
 	if (!close_fd || c->shared || c->state == LISTENING)
@@ -184,14 +202,6 @@ enqueue(Batch *b, int32_t id, const char *bytes, size_t length)
 	conn_watch(b, id);
 }
 
-static ssize_t
-send_some(Conn *c, const char *bytes, size_t length)
-{
-	if (c->tls != NULL)
-		return tls_send(c->tls, bytes, length);
-	return send(c->fd, bytes, length, MSG_NOSIGNAL | MSG_DONTWAIT);
-}
-
 static bool
 try_later(void)
 {
@@ -206,14 +216,10 @@ give_up_sending(Conn *c)
 	c->paused = 0;
 }
 
-/* What became of the sending of a range: so much has gone, or -1 with errno. The rest is queued. */
-void
-send_went(Batch *b, int32_t range, ssize_t sent)
+/* What became of a send: so much has gone, or -1 with errno. The rest is queued. */
+static void
+queue_rest(Batch *b, int32_t id, const char *bytes, size_t length, ssize_t sent)
 {
-	int32_t		id = b->ops[3 * range];
-	const char *bytes = b->out + b->ops[3 * range + 1];
-	size_t		length = (size_t) (b->ops[3 * range + 2] - b->ops[3 * range + 1]);
-
 	if (sent < 0)
 	{
 		if (!try_later())
@@ -228,25 +234,76 @@ send_went(Batch *b, int32_t range, ssize_t sent)
 		enqueue(b, id, bytes + sent, length - (size_t) sent);
 }
 
-/* Sends a range that JavaScript has listed. */
+static void
+send_or_queue(Batch *b, int32_t id, const char *bytes, size_t length)
+{
+	Conn	   *c = &b->conns[id];
+
+	if (length == 0 || (c->state != OPEN && c->state != CONNECTING))
+		return;
+	queue_rest(b, id, bytes, length,
+			   c->state == OPEN && c->queue_end == c->queue_at ? send_some(c, bytes, length) : 0);
+}
+
+/*
+ * The ranges of connections with TLS become ranges of b->records.  From here on they are
+ * sent and queued like any others.  Before the end of its handshake a peer gets nothing.
+ */
+void
+encrypt_ranges(Batch *b, int32_t count)
+{
+	b->records.used = 0;
+	for (int32_t *op = b->ops; op < b->ops + 3 * count; op += 3)
+	{
+		Conn	   *c = &b->conns[op[0]];
+		size_t		start = b->records.used;
+
+		if (c->tls == NULL)
+			continue;
+		if (c->state == OPEN && !tls_handshaking(c->tls) && !tls_encrypt(c->tls, b->out + op[1], op[2] - op[1]))
+		{
+			c->paused = 0;
+			conn_read_again(b, op[0]);
+		}
+		op[1] = (int32_t) start;
+		op[2] = (int32_t) b->records.used;
+	}
+}
+
+const char *
+range_bytes(const Batch *b, int32_t range, size_t *length)
+{
+	const int32_t *op = b->ops + 3 * range;
+
+	*length = (size_t) (op[2] - op[1]);
+	return (b->conns[op[0]].tls != NULL ? b->records.bytes : b->out) + op[1];
+}
+
+/* The kernel has sent so much of a range, or -1 with errno. */
+void
+send_went(Batch *b, int32_t range, ssize_t sent)
+{
+	size_t		length;
+	const char *bytes = range_bytes(b, range, &length);
+
+	queue_rest(b, b->ops[3 * range], bytes, length, sent);
+}
+
+/* Sends a range that JavaScript has listed, after encrypt_ranges(). */
 void
 send_range(Batch *b, int32_t range)
 {
-	Conn	   *c = &b->conns[b->ops[3 * range]];
-	ssize_t		sent = 0;
+	size_t		length;
+	const char *bytes = range_bytes(b, range, &length);
 
-	if (c->state != OPEN && c->state != CONNECTING)
-		return;
-	if (c->state == OPEN && c->queue_end == c->queue_at && !(c->tls != NULL && tls_handshaking(c->tls)))
-		sent = send_some(c, b->out + b->ops[3 * range + 1],
-						 (size_t) (b->ops[3 * range + 2] - b->ops[3 * range + 1]));
-	send_went(b, range, sent);
+	send_or_queue(b, b->ops[3 * range], bytes, length);
 }
 
 /* Those of a turn, or of what happens outside of one. */
 void
 send_ranges(Batch *b, int32_t count)
 {
+	encrypt_ranges(b, count);
 	for (int32_t range = 0; range < count; range++)
 		send_range(b, range);
 }
@@ -355,8 +412,11 @@ static int32_t
 handshake(Batch *b, int32_t id, int32_t n)
 {
 	Conn	   *c = &b->conns[id];
-	int			result = tls_handshake(c->tls);
+	int			result;
 
+	b->records.used = 0;
+	result = tls_handshake(c->tls);
+	send_or_queue(b, id, b->records.bytes, b->records.used);
 	if (result < 0)
 	{
 		conn_drop(b, id, true);
@@ -366,10 +426,30 @@ handshake(Batch *b, int32_t id, int32_t n)
 	{
 		n = put_event(b, n, EV_SECURE, id, tls_alpn(c->tls) ? 1 : 0, 0);
 		conn_read_again(b, id); /* what came together with the end of the handshake */
-		n = flush_queue(b, id, n);
 	}
 	conn_watch(b, id);
 	return n;
+}
+
+/*
+ * As recv.  OpenSSL may answer what it reads with an alert, and no back-pressure stops that:
+ * a peer that asks for alerts and doesn't read is closed.
+ */
+static ssize_t
+decrypt(Batch *b, int32_t id, char *to, size_t room, bool *more)
+{
+	Conn	   *c = &b->conns[id];
+	ssize_t		got;
+	int			error;
+
+	b->records.used = 0;
+	got = tls_receive(c->tls, c->stream >= STREAMED, to, room, more);
+	if (b->records.used == 0)
+		return got;
+	error = errno;
+	send_or_queue(b, id, b->records.bytes, b->records.used);
+	errno = c->high ? EPROTO : error;
+	return c->high ? -1 : got;
 }
 
 /* One piece of what has come; at most RECV_BYTES, so that all get their turn. */
@@ -388,7 +468,7 @@ receive(Batch *b, int32_t id, int32_t n)
 	{
 		if (tls_handshaking(c->tls))
 			return handshake(b, id, n);
-		got = tls_receive(c->tls, to, room, &more);
+		got = decrypt(b, id, to, room, &more);
 	}
 	else
 		got = recv(c->fd, to, room, MSG_DONTWAIT);
@@ -433,11 +513,6 @@ take_ready(Batch *b, const struct epoll_event *ready, int count, int32_t n)
 		if (c->state == CONNECTING)
 		{
 			n = connected(b, id, n);
-			continue;
-		}
-		if (c->state == OPEN && c->tls != NULL && tls_handshaking(c->tls))
-		{
-			n = handshake(b, id, n);
 			continue;
 		}
 		/* A streamed one is here for its queue only: what else befalls it its receive will tell. */

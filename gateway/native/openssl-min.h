@@ -14,10 +14,9 @@
 
 #pragma weak SSL_CTX_new
 #pragma weak SSL_new
-#pragma weak BIO_new_socket
+#pragma weak BIO_meth_new
 #pragma weak PEM_read_bio_X509
 #pragma weak SSL_has_pending
-#pragma weak SSL_set0_rbio
 #pragma weak SSL_CTX_set_num_tickets
 
 typedef struct ssl_st SSL;
@@ -34,21 +33,18 @@ typedef struct evp_pkey_st EVP_PKEY;
 #define SSL_CTRL_SET_SESS_CACHE_MODE 44
 #define SSL_CTRL_SET_MIN_PROTO_VERSION 123
 #define TLS1_2_VERSION 0x0303
-#define SSL_MODE_ENABLE_PARTIAL_WRITE 1
-#define SSL_MODE_ACCEPT_MOVING_WRITE_BUFFER 2
 #define SSL_MODE_AUTO_RETRY 4
 #define SSL_MODE_RELEASE_BUFFERS 16
 #define SSL_OP_NO_COMPRESSION 0x00020000U
 #define SSL_OP_NO_TICKET 0x00004000U
 #define SSL_OP_NO_RENEGOTIATION 0x40000000U
-#define SSL_ERROR_WANT_READ 2
-#define SSL_ERROR_WANT_WRITE 3
-#define SSL_ERROR_SYSCALL 5
-#define SSL_ERROR_ZERO_RETURN 6
+#define SSL_RECEIVED_SHUTDOWN 2
 #define SSL_TLSEXT_ERR_OK 0
 #define SSL_TLSEXT_ERR_ALERT_FATAL 2
-#define BIO_CTRL_PENDING 10
-#define BIO_C_SET_BUF_MEM_EOF_RETURN 130
+#define BIO_TYPE_SOURCE_SINK 0x0400
+#define BIO_CTRL_FLUSH 11
+#define BIO_FLAGS_READ 1
+#define BIO_FLAGS_SHOULD_RETRY 8
 
 extern const SSL_METHOD *TLS_server_method(void);
 extern SSL_CTX *SSL_CTX_new(const SSL_METHOD *);
@@ -64,23 +60,26 @@ extern void SSL_CTX_set_alpn_select_cb(SSL_CTX *, int (*) (SSL *, const unsigned
 extern SSL *SSL_new(SSL_CTX *);
 extern void SSL_free(SSL *);
 extern void SSL_set_bio(SSL *, BIO *, BIO *);
-extern void SSL_set0_rbio(SSL *, BIO *);
-extern BIO *SSL_get_rbio(const SSL *);
 extern void SSL_set_accept_state(SSL *);
 extern int	SSL_do_handshake(SSL *);
 extern int	SSL_read(SSL *, void *, int);
 extern int	SSL_write(SSL *, const void *, int);
 extern int	SSL_has_pending(const SSL *);
 extern int	SSL_shutdown(SSL *);
-extern int	SSL_get_error(const SSL *, int);
+extern int	SSL_get_shutdown(const SSL *);
 extern const char *SSL_get_servername(const SSL *, int);
 extern void SSL_get0_alpn_selected(const SSL *, const unsigned char **, unsigned int *);
 extern BIO *BIO_new(const BIO_METHOD *);
-extern const BIO_METHOD *BIO_s_mem(void);
-extern BIO *BIO_new_socket(int, int);
 extern BIO *BIO_new_mem_buf(const void *, int);
-extern int	BIO_write(BIO *, const void *, int);
-extern long BIO_ctrl(BIO *, int, long, void *);
+extern BIO_METHOD *BIO_meth_new(int, const char *);
+extern int	BIO_meth_set_read(BIO_METHOD *, int (*) (BIO *, char *, int));
+extern int	BIO_meth_set_write(BIO_METHOD *, int (*) (BIO *, const char *, int));
+extern int	BIO_meth_set_ctrl(BIO_METHOD *, long (*) (BIO *, int, long, void *));
+extern void BIO_set_data(BIO *, void *);
+extern void *BIO_get_data(BIO *);
+extern void BIO_set_init(BIO *, int);
+extern void BIO_set_flags(BIO *, int);
+extern void BIO_clear_flags(BIO *, int);
 extern int	BIO_free(BIO *);
 extern X509 *PEM_read_bio_X509(BIO *, X509 **, void *, void *);
 extern EVP_PKEY *PEM_read_bio_PrivateKey(BIO *, EVP_PKEY **, void *, void *);

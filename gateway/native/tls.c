@@ -2,28 +2,42 @@
  * tls.c
  *		The server's side of TLS, by the OpenSSL that Node has in it.
  *
- * Records are read ahead, so a message costs one recv and one send as without TLS; what
- * OpenSSL holds then without epoll knowing it is told by `more`.  An idle connection
- * holds no buffers (SSL_MODE_RELEASE_BUFFERS).  As in PostgreSQL there are no session
- * tickets and no renegotiation, TLS 1.2 is the oldest version, and ALPN, if the client
- * offers any, must be "postgresql".
+ * OpenSSL has no socket, only a BIO of ours, so that records travel as plain bytes do.
+ * What it writes is appended to a Records, which always has room; the caller sends or
+ * queues that.  It reads what the caller has fed, and then the socket, unless the kernel
+ * receives for the connection.  Records are read ahead; what OpenSSL holds then without
+ * epoll knowing it is told by `more`.
+ *
+ * An idle connection holds no buffers (SSL_MODE_RELEASE_BUFFERS).  As in PostgreSQL there
+ * are no session tickets and no renegotiation, TLS 1.2 is the oldest version, and ALPN,
+ * if the client offers any, must be "postgresql".
  */
 #define _GNU_SOURCE
 #include "batch.h"
 #include "openssl-min.h"
 
 #include <errno.h>
+#include <pthread.h>
 #include <stdlib.h>
 #include <string.h>
 
 struct Tls
 {
 	SSL		   *ssl;
+	Records    *records;
 	int			fd;
+	int			error;			/* why it is over: an errno, or 0 for the peer's end */
+	bool		over;			/* nothing more can be read */
+	bool		broken;			/* nothing more can be written */
 	bool		handshaking;
-	bool		wants_write;
-	bool		early;			/* reads what had come before TLS began */
+	bool		may_recv;		/* this call of OpenSSL may read the socket */
+	bool		starved;		/* OpenSSL's last read found nothing */
+	const char *fed;			/* is read before the socket */
+	size_t		fed_size;
+	char	   *early;			/* what had come before TLS began */
 };
+
+static BIO_METHOD *bio_method;
 
 /* Shared by the threads; contexts are made at start and at a reload, and stay. */
 #define MOST_CONTEXTS 4096
@@ -33,8 +47,76 @@ static int32_t context_count;
 bool
 tls_possible(void)
 {
-	return SSL_CTX_new != NULL && SSL_new != NULL && BIO_new_socket != NULL && PEM_read_bio_X509 != NULL &&
-		SSL_has_pending != NULL && SSL_set0_rbio != NULL && SSL_CTX_set_num_tickets != NULL;
+	return SSL_CTX_new != NULL && SSL_new != NULL && BIO_meth_new != NULL && PEM_read_bio_X509 != NULL &&
+		SSL_has_pending != NULL && SSL_CTX_set_num_tickets != NULL;
+}
+
+static int
+bio_read(BIO *bio, char *to, int room)
+{
+	Tls		   *tls = BIO_get_data(bio);
+	ssize_t		got = -1;
+
+	BIO_clear_flags(bio, BIO_FLAGS_READ | BIO_FLAGS_SHOULD_RETRY);
+	if (tls->fed_size > 0)
+	{
+		size_t		size = tls->fed_size < (size_t) room ? tls->fed_size : (size_t) room;
+
+		memcpy(to, tls->fed, size);
+		tls->fed += size;
+		tls->fed_size -= size;
+		return (int) size;
+	}
+	if (tls->may_recv)
+		got = recv(tls->fd, to, (size_t) room, MSG_DONTWAIT);
+	if (got > 0)
+		return (int) got;
+	if (!tls->may_recv || (got < 0 && (errno == EAGAIN || errno == EINTR)))
+	{
+		tls->starved = true;
+		BIO_set_flags(bio, BIO_FLAGS_READ | BIO_FLAGS_SHOULD_RETRY);
+		return -1;
+	}
+	tls->over = true;
+	tls->error = got == 0 ? 0 : errno;
+	return (int) got;
+}
+
+static int
+bio_write(BIO *bio, const char *bytes, int length)
+{
+	Records    *records = ((Tls *) BIO_get_data(bio))->records;
+
+	if (records->used + (size_t) length > records->size)
+	{
+		records->size = (records->used + (size_t) length) * 2;
+		records->bytes = realloc(records->bytes, records->size);
+		if (records->bytes == NULL)
+			abort();
+	}
+	memcpy(records->bytes + records->used, bytes, (size_t) length);
+	records->used += (size_t) length;
+	return length;
+}
+
+static long
+bio_control(BIO *bio, int command, long number, void *pointer)
+{
+	(void) bio;
+	(void) number;
+	(void) pointer;
+	return command == BIO_CTRL_FLUSH;
+}
+
+static void
+make_bio_method(void)
+{
+	bio_method = BIO_meth_new(BIO_TYPE_SOURCE_SINK, "gateway");
+	if (bio_method == NULL)
+		abort();
+	BIO_meth_set_read(bio_method, bio_read);
+	BIO_meth_set_write(bio_method, bio_write);
+	BIO_meth_set_ctrl(bio_method, bio_control);
 }
 
 static int
@@ -86,8 +168,7 @@ tls_context(const char *certificates, size_t certificates_size, const char *key,
 		SSL_CTX_use_PrivateKey(context, private_key) == 1 && SSL_CTX_check_private_key(context) == 1)
 	{
 		SSL_CTX_ctrl(context, SSL_CTRL_SET_MIN_PROTO_VERSION, TLS1_2_VERSION, NULL);
-		SSL_CTX_ctrl(context, SSL_CTRL_MODE, SSL_MODE_ENABLE_PARTIAL_WRITE | SSL_MODE_ACCEPT_MOVING_WRITE_BUFFER |
-					 SSL_MODE_AUTO_RETRY | SSL_MODE_RELEASE_BUFFERS, NULL);
+		SSL_CTX_ctrl(context, SSL_CTRL_MODE, SSL_MODE_AUTO_RETRY | SSL_MODE_RELEASE_BUFFERS, NULL);
 		SSL_CTX_ctrl(context, SSL_CTRL_SET_READ_AHEAD, 1, NULL);
 		SSL_CTX_ctrl(context, SSL_CTRL_SET_SESS_CACHE_MODE, 0, NULL);
 		SSL_CTX_set_options(context, SSL_OP_NO_TICKET | SSL_OP_NO_COMPRESSION | SSL_OP_NO_RENEGOTIATION);
@@ -117,48 +198,52 @@ tls_context(const char *certificates, size_t certificates_size, const char *key,
 
 /* From now on the connection speaks TLS; `early` has come already. */
 bool
-tls_begin(Conn *c, int32_t context, const void *early, size_t early_size)
+tls_begin(Conn *c, int32_t context, Records *records, const void *early, size_t early_size)
 {
+	static pthread_once_t once = PTHREAD_ONCE_INIT;
 	Tls		   *tls = calloc(1, sizeof *tls);
-	BIO		   *socket_bio,
-			   *early_bio = NULL;
+	BIO		   *bio;
 
 	if (tls == NULL)
 		return false;
+	pthread_once(&once, make_bio_method);
 	tls->ssl = SSL_new(contexts[context]);
-	socket_bio = BIO_new_socket(c->fd, 0);
+	bio = BIO_new(bio_method);
 	if (early_size > 0)
-		early_bio = BIO_new(BIO_s_mem());
-	if (tls->ssl == NULL || socket_bio == NULL || (early_size > 0 && early_bio == NULL))
+		tls->early = malloc(early_size);
+	if (tls->ssl == NULL || bio == NULL || (early_size > 0 && tls->early == NULL))
 	{
-		SSL_free(tls->ssl);
-		BIO_free(socket_bio);
-		BIO_free(early_bio);
-		free(tls);
+		BIO_free(bio);
+		tls_free(tls);
 		return false;
 	}
-	if (early_bio != NULL)
-	{
-		BIO_write(early_bio, early, (int) early_size);
-		BIO_ctrl(early_bio, BIO_C_SET_BUF_MEM_EOF_RETURN, -1, NULL);
-	}
-	SSL_set_bio(tls->ssl, early_bio != NULL ? early_bio : socket_bio, socket_bio);
+	if (early_size > 0)
+		tls_feed(tls, memcpy(tls->early, early, early_size), early_size);
+	BIO_set_data(bio, tls);
+	BIO_set_init(bio, 1);
+	SSL_set_bio(tls->ssl, bio, bio);
 	SSL_set_accept_state(tls->ssl);
+	tls->records = records;
 	tls->fd = c->fd;
-	tls->early = early_bio != NULL;
 	tls->handshaking = true;
 	c->tls = tls;
 	return true;
 }
 
+/* Writes close_notify, unless the connection has failed. */
 void
-tls_end(Tls *tls, bool politely)
+tls_say_end(Tls *tls)
 {
-	ERR_clear_error();
-	if (politely && !tls->handshaking)
+	if (!tls->handshaking && !tls->broken && tls->error == 0)
 		SSL_shutdown(tls->ssl);
+}
+
+void
+tls_free(Tls *tls)
+{
 	SSL_free(tls->ssl);
 	ERR_clear_error();
+	free(tls->early);
 	free(tls);
 }
 
@@ -166,12 +251,6 @@ bool
 tls_handshaking(const Tls *tls)
 {
 	return tls->handshaking;
-}
-
-bool
-tls_wants_write(const Tls *tls)
-{
-	return tls->wants_write;
 }
 
 bool
@@ -193,126 +272,81 @@ tls_server_name(const Tls *tls)
 	return name == NULL ? "" : name;
 }
 
-/* What came early has been read: from now on from the socket. */
-static bool
-early_is_over(Tls *tls)
+void
+tls_feed(Tls *tls, const char *bytes, size_t size)
 {
-	BIO		   *socket_bio;
+	tls->fed = bytes;
+	tls->fed_size = size;
+}
 
-	if (!tls->early || BIO_ctrl(SSL_get_rbio(tls->ssl), BIO_CTRL_PENDING, 0, NULL) > 0)
-		return false;
-	socket_bio = BIO_new_socket(tls->fd, 0);
-	if (socket_bio == NULL)
-		return false;
-	SSL_set0_rbio(tls->ssl, socket_bio);
-	tls->early = false;
-	return true;
+/*
+ * OpenSSL has refused to go on, and not for want of bytes.  The BIO knows the difference,
+ * so SSL_get_error() isn't needed, nor the ERR_clear_error() that it asks for before each call.
+ */
+static void
+note_end(Tls *tls)
+{
+	if (!tls->over)
+		tls->error = SSL_get_shutdown(tls->ssl) & SSL_RECEIVED_SHUTDOWN ? 0 : EPROTO;
+	tls->over = true;
+	tls->fed_size = 0;
+	ERR_clear_error();
 }
 
 int
 tls_handshake(Tls *tls)
 {
-	for (;;)
+	tls->may_recv = true;
+	tls->starved = false;
+	if (SSL_do_handshake(tls->ssl) != 1)
+		return tls->starved ? 0 : -1;
+	tls->handshaking = false;
+	if (tls->fed_size == 0)
 	{
-		int			result;
-
-		ERR_clear_error();
-		result = SSL_do_handshake(tls->ssl);
-		if (result == 1)
-		{
-			tls->handshaking = false;
-			tls->wants_write = false;
-			return 1;
-		}
-		switch (SSL_get_error(tls->ssl, result))
-		{
-			case SSL_ERROR_WANT_READ:
-				if (early_is_over(tls))
-					continue;
-				tls->wants_write = false;
-				return 0;
-			case SSL_ERROR_WANT_WRITE:
-				tls->wants_write = true;
-				return 0;
-			default:
-				ERR_clear_error();
-				return -1;
-		}
+		free(tls->early);
+		tls->early = NULL;
 	}
+	return 1;
 }
 
 ssize_t
-tls_receive(Tls *tls, char *to, size_t room, bool *more)
+tls_receive(Tls *tls, bool streamed, char *to, size_t room, bool *more)
 {
 	size_t		total = 0;
 
-	while (total < room)
+	tls->may_recv = !streamed;
+	tls->starved = false;
+	while (!tls->over && !tls->starved && total < room)
 	{
-		int			got;
-		int			error;
+		int			got = SSL_read(tls->ssl, to + total, (int) (room - total));
 
-		ERR_clear_error();
-		errno = 0;
-		got = SSL_read(tls->ssl, to + total, (int) (room - total));
 		if (got > 0)
 		{
 			total += (size_t) got;
-			if (SSL_has_pending(tls->ssl) || early_is_over(tls))
-				continue;
-			return (ssize_t) total;
+			if (tls->fed_size == 0 && !SSL_has_pending(tls->ssl))
+				return (ssize_t) total;
 		}
-		error = SSL_get_error(tls->ssl, got);
-		if (error == SSL_ERROR_WANT_READ && early_is_over(tls))
-			continue;
-		if (total > 0)
-		{
-			/* An end or an error shows itself again. */
-			*more = error != SSL_ERROR_WANT_READ && error != SSL_ERROR_WANT_WRITE;
-			return (ssize_t) total;
-		}
-		switch (error)
-		{
-			case SSL_ERROR_WANT_READ:
-			case SSL_ERROR_WANT_WRITE:
-				errno = EAGAIN;
-				return -1;
-			case SSL_ERROR_ZERO_RETURN:
-				return 0;
-			case SSL_ERROR_SYSCALL:
-				return errno == 0 ? 0 : -1;
-			default:
-				ERR_clear_error();
-				errno = EPROTO;
-				return -1;
-		}
+		else if (!tls->starved)
+			note_end(tls);
 	}
-	*more = true;
-	return (ssize_t) total;
+	if (total > 0)
+	{
+		/* There was no room for all, or the next call tells of the end. */
+		*more = !tls->starved;
+		return (ssize_t) total;
+	}
+	errno = tls->over ? tls->error : EAGAIN;
+	return errno == 0 ? 0 : -1;
 }
 
-ssize_t
-tls_send(Tls *tls, const char *bytes, size_t length)
+bool
+tls_encrypt(Tls *tls, const char *bytes, int length)
 {
-	size_t		total = 0;
-
-	while (total < length)
-	{
-		size_t		part = length - total < (1 << 30) ? length - total : (1 << 30);
-		int			sent;
-		int			error;
-
-		ERR_clear_error();
-		sent = SSL_write(tls->ssl, bytes + total, (int) part);
-		if (sent > 0)
-		{
-			total += (size_t) sent;
-			continue;
-		}
-		error = SSL_get_error(tls->ssl, sent);
-		if (total > 0)
-			return (ssize_t) total;
-		errno = error == SSL_ERROR_WANT_WRITE || error == SSL_ERROR_WANT_READ ? EAGAIN : EPIPE;
-		return -1;
-	}
-	return (ssize_t) total;
+	/* In the middle of a peer's key update SSL_write() would read, and nobody would know. */
+	tls->may_recv = false;
+	if (!tls->broken && SSL_write(tls->ssl, bytes, length) == length)
+		return true;
+	tls->broken = true;
+	note_end(tls);
+	return false;
 }

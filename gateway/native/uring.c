@@ -6,8 +6,11 @@
  * kernel receives for it into buffers that it takes from a ring, while we wait.  What
  * JavaScript has listed to be sent goes to the kernel with the call that waits.  So a
  * turn costs one system call, not one per message and one to wait.  All else (listeners,
- * connections that begin, TLS, large results, those that are paused) stays in the epoll
+ * connections that begin, large results, those that are paused) stays in the epoll
  * set, which the ring watches as one descriptor; see loop.c.
+ *
+ * With TLS the pieces are records.  Each buffer is decrypted whole when its completion is
+ * taken, so OpenSSL holds at most the beginning of one record for a streamed connection.
  *
  * What may be in the kernel's hands, and when:
  *
@@ -27,6 +30,8 @@
 #include <errno.h>
 #include <string.h>
 
+_Static_assert(16384 + BUFFER_BYTES <= LEAST_ROOM, "a buffer of records must be decrypted whole");
+
 static void
 cancel(Uring *u, uint32_t serial, int32_t id)
 {
@@ -43,7 +48,7 @@ uring_consider(Batch *b, int32_t id, size_t length)
 	Uring	   *u = b->uring;
 	Conn	   *c = &b->conns[id];
 
-	if (u == NULL || c->tls != NULL || c->stream != NOT_STREAMED)
+	if (u == NULL || c->stream != NOT_STREAMED)
 		return;
 	c->calm = length < BUFFER_BYTES / 2 ? c->calm + 1 : 0;
 	if (c->calm < CALM || u->receives + u->chosen_count >= MOST_RECEIVES)
@@ -68,7 +73,7 @@ begin_chosen(Batch *b)
 		if (c->stream != CHOSEN)
 			continue;
 		c->stream = NOT_STREAMED;
-		if (c->state != OPEN || c->tls != NULL || c->paused)
+		if (c->state != OPEN || c->paused || c->again || (c->tls != NULL && tls_handshaking(c->tls)))
 			continue;
 		c->stream = STREAMED;
 		c->serial = u->serial = (u->serial + 1) & SERIALS;
@@ -124,11 +129,14 @@ uring_send(Batch *b, int32_t count)
 {
 	Uring	   *u = b->uring;
 
+	encrypt_ranges(b, count);
 	u->ranges = count;
 	for (int32_t i = 0; i < count; i++)
 	{
 		int32_t		id = b->ops[3 * i];
 		Conn	   *c = &b->conns[id];
+		size_t		length;
+		const char *bytes = range_bytes(b, i, &length);
 		Sqe		   *sqe;
 
 		if (c->sending)
@@ -136,7 +144,7 @@ uring_send(Batch *b, int32_t count)
 			u->later[u->later_count++] = i;
 			continue;
 		}
-		if (c->state != OPEN || c->tls != NULL || c->queue_end > c->queue_at)
+		if (c->state != OPEN || length == 0 || c->queue_end > c->queue_at)
 		{
 			send_range(b, i);
 			continue;
@@ -144,8 +152,8 @@ uring_send(Batch *b, int32_t count)
 		c->sending = 1;
 		u->sends++;
 		sqe = ring_add(u, OP_SEND, c->fd, NUMBER(OF_SEND, 0, i));
-		sqe->addr = (uint64_t) (uintptr_t) (b->out + b->ops[3 * i + 1]);
-		sqe->len = (uint32_t) (b->ops[3 * i + 2] - b->ops[3 * i + 1]);
+		sqe->addr = (uint64_t) (uintptr_t) bytes;
+		sqe->len = (uint32_t) length;
 		sqe->op_flags = MSG_NOSIGNAL | MSG_DONTWAIT | MSG_WAITALL;
 		sqe->flags = SQE_SKIP_SUCCESS;
 	}
@@ -213,14 +221,17 @@ received(Batch *b, const Cqe *cqe, int32_t n)
 			cancel(u, serial, id);
 		return n;
 	}
+	if (cqe->res > 0 && c->state == OPEN && c->tls != NULL)
+	{
+		tls_feed(c->tls, b->in + start, (size_t) cqe->res);
+		n = receive(b, id, n);
+	}
+	else if (cqe->res > 0 && c->state == OPEN)
+		n = put_event(b, n, EV_DATA, id, start, start + cqe->res);
 	if (!more)
 		c->stream = NOT_STREAMED;
-	if (cqe->res > 0 && c->state == OPEN)
-	{
-		n = put_event(b, n, EV_DATA, id, start, start + cqe->res);
-		if (cqe->res == BUFFER_BYTES)
-			uring_leave(b, id);
-	}
+	if (cqe->res == BUFFER_BYTES)
+		uring_leave(b, id);
 	else if (c->state == OPEN &&
 			 (cqe->res == 0 || (cqe->res < 0 && cqe->res != -ECANCELED && cqe->res != -ENOBUFS &&
 								cqe->res != -EAGAIN && cqe->res != -EINTR)))
@@ -241,7 +252,8 @@ take_completions(Batch *b, int32_t n)
 	uint32_t	at = *u->cq_head;
 	uint32_t	tail = __atomic_load_n(u->cq_tail, __ATOMIC_ACQUIRE);
 
-	for (; at != tail && (size_t) n + MAX_ACCEPTS + 4 < b->events_size; at++)
+	for (; at != tail && (size_t) n + MAX_ACCEPTS + 4 < b->events_size &&
+		 b->in_size - b->in_used >= LEAST_ROOM; at++)
 	{
 		const Cqe  *cqe = &u->cqes[at & u->cq_mask];
 		int32_t		id = (int32_t) (uint32_t) cqe->user_data;

@@ -1,14 +1,16 @@
 /**
- * The native transport by itself, with and without io_uring: random pieces, small and large, through a relay that
+ * The native transport by itself, with and without io_uring and TLS: random pieces, small and large, through a relay that
  * pauses its links; everything comes back as it was, in order, and no connection is left over.
  */
 import { readdirSync, readlinkSync } from "node:fs";
 import * as net from "node:net";
+import * as tls from "node:tls";
 import { Worker } from "node:worker_threads";
 import { poll } from "@quorate/common";
 import { Random } from "@quorate/lab/random.ts";
 import t from "tap";
-import type { RelayOptions, RelayReport } from "./lib/relay.ts";
+import type { RelayOptions } from "./lib/relay.ts";
+import { selfSigned, startRelay } from "./lib/start-relay.ts";
 
 const clients = 40;
 const rounds = 60;
@@ -39,10 +41,13 @@ function lengthOf(random: Random): number {
 }
 
 /** True if it ended by itself: what it sent came back. */
-async function run(port: number, seed: number): Promise<boolean> {
+async function run(port: number, seed: number, secure: boolean): Promise<boolean> {
   const random = new Random(seed);
-  const socket = net.connect(port, "127.0.0.1");
-  socket.setNoDelay(true);
+  const plain = net.connect(port, "127.0.0.1");
+  plain.setNoDelay(true);
+  await new Promise((resolve, reject) => plain.once("connect", resolve).once("error", reject));
+  const maxVersion = seed % 5 === 0 ? "TLSv1.2" : "TLSv1.3";
+  const socket = secure ? tls.connect({ socket: plain, rejectUnauthorized: false, maxVersion }) : plain;
   const echoOf = (length: number) =>
     new Promise<Buffer>((resolve, reject) => {
       const parts: Buffer[] = [];
@@ -64,7 +69,6 @@ async function run(port: number, seed: number): Promise<boolean> {
       const closed = () => reject(new Error(`client ${seed} was closed`));
       socket.once("close", closed);
     });
-  await new Promise((resolve, reject) => socket.once("connect", resolve).once("error", reject));
   socket.on("error", () => {});
   for (let round = 0; round < rounds; round++) {
     const count = 1 + random.below(4);
@@ -85,7 +89,7 @@ async function run(port: number, seed: number): Promise<boolean> {
     if (seed % 4 === 3 && round === rounds >> 1) {
       back.catch(() => {});
       if (seed % 8 === 3) {
-        socket.resetAndDestroy();
+        plain.resetAndDestroy();
       } else {
         socket.destroy();
       }
@@ -101,27 +105,11 @@ async function run(port: number, seed: number): Promise<boolean> {
   return true;
 }
 
-for (const uring of [true, false]) {
-  t.test(uring ? "io_uring where there is one" : "epoll", async (t) => {
-    const echo = net.createServer((socket) => {
-      socket.setNoDelay(true);
-      socket.on("error", () => {});
-      socket.pipe(socket);
-    });
-    await new Promise<void>((resolve) => echo.listen(0, "127.0.0.1", resolve));
-    const { port: serverPort } = echo.address() as net.AddressInfo;
-    const workerData: RelayOptions = { uring, serverPort };
-    const relay = new Worker(new URL("./lib/relay.ts", import.meta.url), { workerData });
-    const next = <T>() =>
-      new Promise<T>((resolve, reject) => relay.once("message", resolve).once("error", reject));
-    const port = await next<number>();
-    const ask = async (): Promise<RelayReport> => {
-      const answer = next<RelayReport>();
-      relay.postMessage("report");
-      return await answer;
-    };
+for (const [uring, secure] of [[true, false], [false, false], [true, true], [false, true]] as const) {
+  t.test(`${uring ? "io_uring where there is one" : "epoll"}${secure ? ", TLS" : ""}`, async (t) => {
+    const { port, ask } = await startRelay(t, uring, secure ? selfSigned() : undefined);
     const before = sockets();
-    const ended = await Promise.all(Array.from({ length: clients }, (_, seed) => run(port, seed)));
+    const ended = await Promise.all(Array.from({ length: clients }, (_, seed) => run(port, seed, secure)));
     t.equal(ended.filter(Boolean).length, clients - clients / 4);
     await poll(async () => (await ask()).links === 0, { timeoutMs: 30_000, what: "all links to be gone" });
     await poll(async () => sockets() <= before, { timeoutMs: 30_000, what: "all sockets to be closed" });
@@ -135,8 +123,6 @@ for (const uring of [true, false]) {
     if (!uring) {
       t.notOk(report.uring);
     }
-    await relay.terminate();
-    await new Promise((resolve) => echo.close(resolve));
   });
 }
 

@@ -1,5 +1,6 @@
 /** A thread that passes bytes between clients and a server by the native transport, pausing links now and then. */
 import { parentPort, workerData } from "node:worker_threads";
+import { serverContext } from "@quorate/wire/secure-context.ts";
 import { buildNative } from "../../src/transport/native-build.ts";
 import { NativeTransport } from "../../src/transport/native-transport.ts";
 import { type Link, type LinkOwner, queueHighBytes } from "../../src/transport/transport.ts";
@@ -8,15 +9,22 @@ export type RelayOptions = {
   readonly uring: boolean;
   /** Undefined: no relay, but every piece is answered at once, and all others hear of it by way of a promise. */
   readonly serverPort: number | undefined;
+  /** A certificate and its key: clients speak TLS. */
+  readonly pem?: string | undefined;
 };
 export type RelayReport = {
   readonly uring: boolean;
   readonly streams: number;
   readonly links: number;
+  /** That clients have sent. */
+  readonly bytes: number;
+  /** The most that was queued for a client. */
+  readonly mostQueued: number;
   readonly bugs: readonly string[];
 };
 
-const { uring, serverPort } = workerData as RelayOptions;
+const { uring, serverPort, pem } = workerData as RelayOptions;
+const context = pem === undefined ? undefined : serverContext(Buffer.from(pem), Buffer.from(pem));
 const build = buildNative();
 if (!("file" in build)) {
   throw new Error(build.reason);
@@ -25,6 +33,8 @@ const bugs: string[] = [];
 const transport = NativeTransport.get(build.file, (error) => bugs.push(String(error)), uring);
 let links = 0;
 let pieces = 0;
+let clientBytes = 0;
+let mostQueued = 0;
 
 let late: { readonly to: Side; readonly bytes: Buffer } | undefined;
 
@@ -41,10 +51,16 @@ class Side implements LinkOwner {
   link!: Link;
   other!: Side;
   over = false;
+  isClient = false;
   readonly plain = true;
 
   data(bytes: Buffer, start: number, end: number): void {
     const { other } = this;
+    if (this.isClient) {
+      clientBytes += end - start;
+    } else {
+      mostQueued = Math.max(mostQueued, other.link.queued);
+    }
     if (late !== undefined && late.to === other) {
       sendLate();
     }
@@ -113,6 +129,7 @@ const listener = await transport.listen({ host: "127.0.0.1", port: 0 }, (link) =
   }
   const client = new Side();
   const server = new Side();
+  client.isClient = true;
   client.link = link;
   client.other = server;
   server.other = client;
@@ -121,6 +138,9 @@ const listener = await transport.listen({ host: "127.0.0.1", port: 0 }, (link) =
     { host: "127.0.0.1", port: serverPort, timeoutMs: 10_000 },
     Object.assign(server, { connected() {} }),
   );
+  if (context !== undefined) {
+    link.startTls(context, undefined, () => {});
+  }
   return client;
 });
 parentPort?.on("message", () => {
@@ -128,6 +148,8 @@ parentPort?.on("message", () => {
     uring: transport.uring,
     streams: transport.streams,
     links,
+    bytes: clientBytes,
+    mostQueued,
     bugs,
   } satisfies RelayReport);
 });
