@@ -2,7 +2,9 @@
 import { spawn } from "node:child_process";
 import { randomBytes } from "node:crypto";
 import { once } from "node:events";
+import { readFileSync } from "node:fs";
 import * as net from "node:net";
+import path from "node:path";
 import { Duplex } from "node:stream";
 import * as tls from "node:tls";
 import { poll } from "@quorate/common";
@@ -117,7 +119,8 @@ for (const uring of [true, false]) {
     });
 
     await t.test("key updates in both directions, and close_notify when the server ends", async (t) => {
-      const args = ["s_client", "-connect", `127.0.0.1:${relay.port}`, "-tls1_3", "-msg"];
+      const messages = path.join(t.testdir(), "messages");
+      const args = ["s_client", "-connect", `127.0.0.1:${relay.port}`, "-tls1_3", "-msg", "-msgfile", messages];
       const client = spawn("openssl", args);
       t.teardown(() => void client.kill());
       const closed = once(client, "close");
@@ -127,20 +130,19 @@ for (const uring of [true, false]) {
           said += part;
         });
       }
-      const count = (pattern: RegExp): number => said.match(pattern)?.length ?? 0;
       for (let update = 1; update <= 3; update++) {
         for (let at = 0; at < calmPieces; at++) {
           client.stdin.write(`line ${update} ${at}\n`);
           await until("the echo", () => said.includes(`line ${update} ${at}\n`));
         }
         client.stdin.write("K\n");
-        await until("the key update", () => count(/KEYUPDATE/g) === update);
+        await until("the key update", () => said.match(/KEYUPDATE/g)?.length === update);
       }
       client.stdin.write("bye\n");
       await closed;
       t.match(said, "bye\n");
-      t.equal(count(/<<< .*KeyUpdate/g), 3);
-      t.equal(count(/<<< .*close_notify/g), 1);
+      const received = readFileSync(messages, "utf8").match(/(?<=<<< .*)(KeyUpdate|close_notify)/g);
+      t.same(received, ["KeyUpdate", "KeyUpdate", "KeyUpdate", "close_notify"]);
     });
 
     await until("all links to be gone", async () => (await relay.ask()).links === 0);

@@ -14,6 +14,8 @@ import { selfSigned, startRelay } from "./lib/start-relay.ts";
 
 const clients = 40;
 const rounds = 60;
+const seeded = new Random(0);
+const noise = Buffer.alloc(1_000_000).map(() => seeded.below(256));
 
 function sockets(): number {
   return readdirSync("/proc/self/fd").filter((fd) => {
@@ -76,10 +78,8 @@ async function run(port: number, seed: number, secure: boolean): Promise<boolean
     const wanted = Array.from({ length: count }, () => lengthOf(random));
     const back = echoOf(wanted.reduce((sum, each) => sum + each, 0));
     for (const length of wanted) {
-      const piece = Buffer.alloc(length);
-      for (let at = 0; at < length; at++) {
-        piece[at] = random.below(256);
-      }
+      const start = random.below(noise.length - length);
+      const piece = noise.subarray(start, start + length);
       sent.push(piece);
       socket.write(piece);
       if (random.below(3) === 0) {
