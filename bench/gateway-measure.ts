@@ -47,8 +47,24 @@ export function privateKb(pid: number): number {
   );
 }
 
-/** Undefined when pgbench fails: the target can't do this. */
-export async function measure(
+/**
+ * Undefined when pgbench fails: the target can't do this. What logins with TLS cost is measured first, and taken
+ * off: 64 handshakes can cost as much as thousands of transactions, so the figure would depend on a round's length.
+ */
+export async function measure(target: Target, postgres: BenchServer, each: Case): Promise<Result | undefined> {
+  const perClient = Math.round(each.transactions / each.clients);
+  if (!each.tls || each.args.includes("-C") || perClient < 2) {
+    return measureWithLogins(target, postgres, each);
+  }
+  const logins = await measureWithLogins(target, postgres, { ...each, transactions: each.clients });
+  const all = await measureWithLogins(target, postgres, each);
+  if (all?.cpu === undefined || logins?.cpu === undefined) {
+    return all;
+  }
+  return { ...all, cpu: (all.cpu * perClient - logins.cpu) / (perClient - 1) };
+}
+
+async function measureWithLogins(
   target: Target,
   postgres: BenchServer,
   each: Case,

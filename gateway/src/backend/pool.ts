@@ -204,7 +204,7 @@ export class Pool implements ConnectionOwner {
     if (tooMany || isOld || tenancy.isExpired) {
       return "lifetime over";
     }
-    const makesRoom = tenancy.turns > 0 && this.#lacksNew && this.#queues.newIsFirst(nowMs);
+    const makesRoom = tenancy.turns > 0 && this.#lacksNew() && this.#queues.newIsFirst(nowMs);
     return makesRoom ? wantedNew : undefined;
   }
 
@@ -214,7 +214,7 @@ export class Pool implements ConnectionOwner {
   }
 
   /** More want a new connection than there are on their way, and there is no place for another one. */
-  get #lacksNew(): boolean {
+  #lacksNew(): boolean {
     return this.#queues.countForNew > this.#stock.connecting && this.servers.size >= this.#limits.size;
   }
 
@@ -227,7 +227,7 @@ export class Pool implements ConnectionOwner {
       return;
     }
     const mayTry = this.servers.size === 0 || !this.#target.justRefused(this.account.keys, host.nowMs());
-    const used = this.#lacksNew && this.#refusal === undefined ? this.idle[0] : undefined;
+    const used = this.#lacksNew() && this.#refusal === undefined ? this.idle[0] : undefined;
     if (used !== undefined) {
       this.#endServer(used, wantedNew);
     }

@@ -17,7 +17,13 @@ export function selfSigned(): string {
 export async function startRelay(t: Test, uring: boolean, pem: string | undefined): Promise<Relay> {
   const echo = net.createServer({ noDelay: true }, (socket) => {
     socket.on("error", () => {}).pipe(socket);
-    socket.on("data", (part: Buffer) => part.length === 4 && String(part) === "bye\n" && socket.end());
+    let last = "";
+    socket.on("data", (part: Buffer) => {
+      last = (last + part.subarray(-4).toString("latin1")).slice(-4);
+      if (last === "bye\n") {
+        socket.end();
+      }
+    });
   });
   await once(echo.listen(0, "127.0.0.1"), "listening");
   const workerData: RelayOptions = { uring, serverPort: (echo.address() as net.AddressInfo).port, pem };
