@@ -51,7 +51,11 @@ export function privateKb(pid: number): number {
  * Undefined when pgbench fails: the target can't do this. What logins with TLS cost is measured first, and taken
  * off: 64 handshakes can cost as much as thousands of transactions, so the figure would depend on a round's length.
  */
-export async function measure(target: Target, postgres: BenchServer, each: Case): Promise<Result | undefined> {
+export async function measure(
+  target: Target,
+  postgres: BenchServer,
+  each: Case,
+): Promise<Result | undefined> {
   const perClient = Math.round(each.transactions / each.clients);
   if (!each.tls || each.args.includes("-C") || perClient < 2) {
     return measureWithLogins(target, postgres, each);

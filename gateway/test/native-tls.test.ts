@@ -24,7 +24,8 @@ class Client {
   readonly sent: Buffer[] = [];
   readonly heard: Buffer[] = [];
   missing = 0;
-  wire = async (records: Buffer): Promise<unknown> => new Promise((resolve) => this.plain.write(records, resolve));
+  wire = async (records: Buffer): Promise<unknown> =>
+    new Promise((resolve) => this.plain.write(records, resolve));
 
   constructor(port: number) {
     this.plain = net.connect({ port, host: "127.0.0.1", noDelay: true }).on("error", () => {});
@@ -58,7 +59,11 @@ async function calmClient(t: Test, relay: Relay): Promise<Client> {
   const client = new Client(relay.port);
   t.teardown(() => void client.plain.destroy());
   // The relay pauses links now and then, which takes them from the kernel. Its link to the server counts, too.
-  for (let at = 0; at < calmPieces || (before.uring && (await relay.ask()).streams < before.streams + 2); at++) {
+  for (
+    let at = 0;
+    at < calmPieces || (before.uring && (await relay.ask()).streams < before.streams + 2);
+    at++
+  ) {
     if (at === 100) {
       throw new Error("the kernel never receives for a connection with TLS");
     }
@@ -120,7 +125,15 @@ for (const uring of [true, false]) {
 
     await t.test("key updates in both directions, and close_notify when the server ends", async (t) => {
       const messages = path.join(t.testdir(), "messages");
-      const args = ["s_client", "-connect", `127.0.0.1:${relay.port}`, "-tls1_3", "-msg", "-msgfile", messages];
+      const args = [
+        "s_client",
+        "-connect",
+        `127.0.0.1:${relay.port}`,
+        "-tls1_3",
+        "-msg",
+        "-msgfile",
+        messages,
+      ];
       const client = spawn("openssl", args);
       t.teardown(() => void client.kill());
       const closed = once(client, "close");

@@ -26,7 +26,11 @@ const oneAnswer = `
 for (const error of ["EPERM", "ENOSYS"] as const) {
   t.test(error, async (t) => {
     const args = [String(constants.errno[error]), process.execPath, "--input-type=module", "-e", oneAnswer];
-    const said = execFileSync(program, args, { cwd: import.meta.dirname, encoding: "utf8", timeout: 120_000 });
+    const said = execFileSync(program, args, {
+      cwd: import.meta.dirname,
+      encoding: "utf8",
+      timeout: 120_000,
+    });
     t.same(JSON.parse(said), { uring: false, answer: "a" });
   });
 }

@@ -105,7 +105,12 @@ async function run(port: number, seed: number, secure: boolean): Promise<boolean
   return true;
 }
 
-for (const [uring, secure] of [[true, false], [false, false], [true, true], [false, true]] as const) {
+for (const [uring, secure] of [
+  [true, false],
+  [false, false],
+  [true, true],
+  [false, true],
+] as const) {
   t.test(`${uring ? "io_uring where there is one" : "epoll"}${secure ? ", TLS" : ""}`, async (t) => {
     const { port, ask } = await startRelay(t, uring, secure ? selfSigned() : undefined);
     const before = sockets();

@@ -10,7 +10,8 @@ export type Relay = { readonly port: number; ask(): Promise<RelayReport> };
 
 /** A key and its certificate. */
 export function selfSigned(): string {
-  const request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN=localhost -keyout -";
+  const request =
+    "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN=localhost -keyout -";
   return execFileSync("openssl", request.split(" "), { encoding: "utf8", stdio: "pipe" });
 }
 
