@@ -74,7 +74,7 @@ async function run(port: number, seed: number, secure: boolean): Promise<boolean
   socket.on("error", () => {});
   for (let round = 0; round < rounds; round++) {
     const count = 1 + random.below(4);
-    const sent: Buffer[] = [];
+    const sent: Uint8Array[] = [];
     const wanted = Array.from({ length: count }, () => lengthOf(random));
     const back = echoOf(wanted.reduce((sum, each) => sum + each, 0));
     for (const length of wanted) {
