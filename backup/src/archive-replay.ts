@@ -21,6 +21,7 @@ import {
   runAsPostgres,
   sendSignal,
   socketDirectorySetting,
+  watchCheckpoint,
 } from "@quorate/common";
 import pg from "pg";
 import { commandWord } from "./archive-command.ts";
@@ -69,6 +70,7 @@ const pollIntervalMs = 100;
 /** A replay takes as long as it advances. One record may copy a whole database. */
 const stallTimeoutMs = 6 * 3_600_000;
 const fetchEndMs = 5_000;
+/** Of time in which the last checkpoint writes nothing. */
 const stopTimeoutMs = 600_000;
 const controlTimeoutMs = 60_000;
 
@@ -302,7 +304,11 @@ function start(options: ReplayOptions, scratch: string, limits: Limits): ReplayS
         return;
       }
       child.kill(signal);
-      const late = setTimeout(() => child.kill("SIGKILL"), stopTimeoutMs);
+      const advances = child.pid === undefined ? undefined : watchCheckpoint(child.pid);
+      const late = setTimeout(
+        () => (advances?.() === true ? late.refresh() : child.kill("SIGKILL")),
+        stopTimeoutMs,
+      );
       await exited.finally(() => clearTimeout(late));
     },
   };

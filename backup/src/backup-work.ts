@@ -134,6 +134,15 @@ async function expireAfter(work: BackupWork, { label }: Backup): Promise<string>
 }
 
 /**
+ * How long a backup waits for a follower's replay, and for its WAL to be archived. pgBackRest doesn't look whether they
+ * advance. A small backup is soon made again, but hours of work must not be lost to a backlog of some minutes.
+ */
+export function archiveWaitSeconds(earlier: readonly Pick<Backup, "databaseBytes">[]): number {
+  const bytes = earlier.reduce((most, { databaseBytes }) => Math.max(most, databaseBytes), 0);
+  return Math.min(3_600, Math.max(60, Math.ceil(bytes / (32 * 2 ** 20))));
+}
+
+/**
  * Makes a backup, accepts it or not, and removes what it replaces.
  * `other`: the leader, or a follower if this is the leader; "self": only this one, which leads.
  */
@@ -150,10 +159,11 @@ export function runBackup(
     const damagedBefore = damagedAttempts(before);
     const notes = noteOptions({ node, ...(damagedBefore.length === 0 ? {} : { damagedBefore }) });
     const place = other === "self" ? [] : otherNodeOptions(work.paths, other, wanted.fromLeader);
+    const wait = `--archive-timeout=${archiveWaitSeconds(before)}`;
     const warnings = new PageWarnings();
     await work.pgbackrest.command(
       what,
-      [...place, ...notes, `--type=${type}`, "--log-level-console=detail", "backup"],
+      [...place, ...notes, wait, `--type=${type}`, "--log-level-console=detail", "backup"],
       {
         signal: work.signal,
         niceness: backgroundNiceness,

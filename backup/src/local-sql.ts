@@ -68,7 +68,8 @@ export async function localQuery(
   }
 }
 
-const checkpointTimeoutMs = 600_000;
+/** It may have to write all buffers. */
+const checkpointTimeoutMs = 3_600_000;
 
 /** Until its first checkpoint pg_control names the leader's former timeline, and pgBackRest refuses. */
 export async function nameTimeline(postgres: LocalServer, timeline: number): Promise<void> {

@@ -5,7 +5,7 @@ import fc from "fast-check";
 import { test } from "tap";
 import { reasonIn, targetSettings } from "../src/archive-replay.ts";
 import { explainFailure } from "../src/backup-failures.ts";
-import { judgeVerify } from "../src/backup-work.ts";
+import { archiveWaitSeconds, judgeVerify } from "../src/backup-work.ts";
 import {
   crc32c,
   newSystemIdentifier,
@@ -366,4 +366,11 @@ test("why a replay ended, not that it was asked too early", async (t) => {
   const end = "2026 [5] FATAL:  recovery ended before configured recovery target was reached";
   const log = [...early, ...early, end, "2026 [1] LOG:  shutting down", ""].join("\n");
   t.equal(reasonIn(log), "recovery ended before configured recovery target was reached");
+});
+
+test("the backup of a large database outwaits a backlog of the archive", async (t) => {
+  const waits = [[], [1], [1, 10], [1000]].map((sizes) =>
+    archiveWaitSeconds(sizes.map((gigabytes) => ({ databaseBytes: gigabytes * 2 ** 30 }))),
+  );
+  t.same(waits, [60, 60, 320, 3600]);
 });

@@ -16,6 +16,8 @@ export type PollOptions = {
   /** What is waited for, for the error's text: "the follower to stream". */
   readonly what: string;
   readonly timeoutMs: number;
+  /** How far the awaited work has come. `timeoutMs` then counts from the last time that this has grown. */
+  readonly progress?: () => number | bigint;
   /** Default: a tenth of the time waited so far, from 20 to 200 ms. */
   readonly intervalMs?: number;
   readonly signal?: AbortSignal;
@@ -31,12 +33,17 @@ export async function poll<T>(
   probe: () => Promise<T | undefined | null | false> | T | undefined | null | false,
   options: PollOptions,
 ): Promise<T> {
-  const deadlineMs = performance.now() + options.timeoutMs;
+  let deadlineMs = performance.now() + options.timeoutMs;
+  let reached = options.progress?.() ?? 0;
   for (;;) {
     options.signal?.throwIfAborted();
     const result = await probe();
     if (result !== undefined && result !== null && result !== false) {
       return result;
+    }
+    const progress = options.progress?.() ?? 0;
+    if (progress > reached) {
+      [reached, deadlineMs] = [progress, performance.now() + options.timeoutMs];
     }
     const leftMs = deadlineMs - performance.now();
     if (leftMs <= 0) {

@@ -34,8 +34,14 @@ const leaderAddress = ({ ruleset, leader }: NodeStatus): string =>
 export async function checkpoint(node: SidecarNode, after?: string, signal?: AbortSignal): Promise<string> {
   if (after !== undefined) {
     const what = `${node.status().node} to replay its leader's checkpoint`;
-    const hasIt = (): boolean => (node.status().appliedLsn ?? 0n) > lsnOf(after);
-    await poll(hasIt, { what, timeoutMs: 120_000, intervalMs: 50, ...(signal && { signal }) });
+    const progress = (): bigint => node.status().appliedLsn ?? 0n;
+    await poll(() => progress() > lsnOf(after), {
+      what,
+      progress,
+      timeoutMs: 120_000,
+      intervalMs: 50,
+      ...(signal && { signal }),
+    });
   }
   const { dir, ports } = node.config;
   const [row] = await localQuery(
