@@ -257,7 +257,11 @@ async function measure(): Promise<void> {
   );
   const chosen = Object.entries(ways).filter(([name]) => !(copyOnly && name.startsWith("pg_dump")));
   for (let round = 0; round < Number(given["rounds"]); round++) {
-    note("source's commits, p99 in ms", "nothing", await commitP99Ms(source, sleep(5_000)));
+    note(
+      "source's commits, p99 in ms",
+      "nothing",
+      await commitP99Ms(source, sleep(copyOnly ? 1_000 : 5_000)),
+    );
     for (const [name, way] of round % 2 === 0 ? chosen : chosen.toReversed()) {
       await Promise.all([admin.query("checkpoint"), source.query("checkpoint")]);
       await way(name);

@@ -26,19 +26,37 @@ export function rowSieve(rows: Sink, others: Sink): Sink {
         [from, sink] = [at, its];
       }
     }
-    header = bytes.subarray(at);
+    header = Buffer.from(bytes.subarray(at));
     missingBytes = Math.max(0, at - bytes.length);
     sink(bytes.subarray(from, at));
   };
 }
 
-/** pg would make objects and an event for each row. Its session must be idle now, and when the result is called. */
-function divertRows(socket: Duplex, rows: Sink): () => void {
+/**
+ * pg would make objects and an event for each row. Its session must be idle now, and when the result is called.
+ * `spent` gets the memory of each piece that has gone to `rows` alone.
+ */
+function divertRows(socket: Duplex, rows: Sink, spent: (memory: ArrayBuffer) => void): () => void {
   const [parse] = socket.listeners("data") as [Sink];
-  const sieve = rowSieve(rows, parse);
+  let isParsed = false;
+  const sort = rowSieve(rows, (bytes) => {
+    isParsed = true;
+    parse(bytes);
+  });
+  const sieve: Sink = (piece) => {
+    isParsed = false;
+    sort(piece);
+    // Otherwise it shares its memory with other buffers.
+    if (!isParsed && piece.length === piece.buffer.byteLength) {
+      spent(piece.buffer as ArrayBuffer);
+    }
+  };
   socket.on("data", sieve).off("data", parse);
   return () => void socket.on("data", parse).off("data", sieve);
 }
+
+/** Each read of a socket takes new memory. Left to the garbage collector, that costs more than all else in a copy. */
+const free = (memory: ArrayBuffer): void => void memory.transfer(0);
 
 /** After a failure, neither session can be used. `sent` hears of each block, and says how many milliseconds to rest. Returns the number of rows. */
 export async function pipeRows(
@@ -54,6 +72,8 @@ export async function pipeRows(
     );
   })();
   const block: Buffer[] = [];
+  /** Of pieces whose rows are in `block`, or were written before it. */
+  const spent: ArrayBuffer[] = [];
   let used = 0;
   let resting: NodeJS.Timeout | undefined;
   const adjust = (): void => {
@@ -66,8 +86,10 @@ export async function pipeRows(
   };
   const send = (): void => {
     target.stream.cork();
-    for (const bytes of block.splice(0)) {
-      target.stream.write(bytes);
+    const [pieces, memories] = [block.splice(0), spent.splice(0)];
+    const afterAll = (error?: Error | null): void => void (error ?? memories.forEach(free));
+    for (const [at, bytes] of pieces.entries()) {
+      target.stream.write(bytes, at === pieces.length - 1 ? afterAll : undefined);
     }
     target.stream.uncork();
     const restMs = sent(used);
@@ -76,13 +98,14 @@ export async function pipeRows(
     resting = restMs > 0 ? setTimeout(wake, restMs) : undefined;
     adjust();
   };
-  const restore = divertRows(source.stream, (bytes) => {
+  const take: Sink = (bytes) => {
     block.push(bytes);
     used += bytes.length;
     if (used >= blockBytes) {
       send();
     }
-  });
+  };
+  const restore = divertRows(source.stream, take, (memory) => spent.push(memory));
   const read = async (): Promise<number> => {
     await ready.promise;
     const { rowCount } = await from.client.query(from.sql);
