@@ -2,6 +2,7 @@
 import { poll, sleep } from "@quorate/common";
 import type pg from "pg";
 import tap, { type Test, test } from "tap";
+import { whileBuilding } from "../src/building.ts";
 import type { Mover } from "../src/mover.ts";
 import { shared } from "../src/server.ts";
 import { commitOverShards } from "../src/shards/commit.ts";
@@ -23,11 +24,18 @@ async function keepWal(size: string): Promise<void> {
 }
 
 /** The table "t" goes from one database of the server to another. */
-async function moving(t: Test, name: string, columns: string, limits: CopyLimits, own: Partial<Mover> = {}) {
+async function moving(
+  t: Test,
+  name: string,
+  columns: string,
+  limits: CopyLimits,
+  own: Partial<Mover> = {},
+  types = "",
+) {
   const open = async (database: string): Promise<pg.Client> => {
     await leader.sql(`create database ${database}`);
     const client = await leader.connect("", database);
-    await client.query(`create table t (${columns})`);
+    await client.query(`${types}; create table t (${columns})`);
     return client;
   };
   const [source, target] = [await open(`${name}_old`), await open(`${name}_new`)];
@@ -46,24 +54,85 @@ async function during<T>(end: Promise<T>, work: (round: number) => Promise<unkno
   return end;
 }
 
-test("a key whose order only the source knows is copied in chunks, under writes", async (t) => {
-  // As text, 10 comes before 9.
-  const limits = { chunkBytes: 16_000, snapshotMs: 0, sessions: 1 };
-  const { source, target, bench } = await moving(t, "keys", "k numeric primary key, v int", limits);
-  await source.query("insert into t select generate_series(1, 2000), 0; analyze t");
-  await bench.start("keys", "tables", {});
-  const bounds = new Set<string>();
-  const seen = await during(bench.untilFollowing("keys"), async (round) => {
-    await source.query(`update t set v = v + 1 where k % 100 = ${round % 100};
-      update t set k = 2000.5 - k where k = ${1 + ((round * 37) % 2000)}; delete from t where k = ${(round * 91) % 2000}`);
-    const sql = "select jsonb_path_query(copied, '$.*.upTo') as bound from ledger";
-    for (const { bound } of (await target.query(sql).catch(() => ({ rows: [] }))).rows) {
-      bounds.add(bound);
-    }
+const labels = Array.from({ length: 400 }, (_, at) => `'${at}'`).join(", ");
+
+/** `of` makes a value of a number. As text, 10 comes before 9. The checks and casts must never run outside of a write. */
+const kinds: Readonly<Record<string, { definition: string; types?: string; of: (n: string) => string }>> = {
+  numbers: { definition: "k numeric, n int, v int, primary key (k, n)", of: (n) => n },
+  domains: {
+    types: `create domain inner_one as varchar(9) check (current_query() !~ 'as covered|as bound|to stdout');
+      create domain outer_one as inner_one`,
+    definition: "k outer_one, n int, v int, primary key (k, n)",
+    of: (n) => `(${n})::text`,
+  },
+  enums: {
+    types: `create type label as enum (${labels}); create domain labelled as label;
+      create function wrong(bpchar) returns label language sql return '0'::label;
+      create cast (bpchar as label) with function wrong`,
+    definition: "k labelled, n int, v int, primary key (k, n)",
+    of: (n) => `(enum_range(null::label))[1 + (${n})]`,
+  },
+  citexts: {
+    types: "create extension citext",
+    definition: "k citext, n int, v int, primary key (k, n)",
+    of: (n) => `chr(65 + (${n}) % 26 + 32 * ((${n}) % 3 % 2)) || (${n})`,
+  },
+  keyless: {
+    definition:
+      "k int, n int, v int); create index on t (v); alter table t replica identity full; create index on t (k",
+    of: (n) => `nullif((${n}) / 4, 7)`,
+  },
+  keyless_texts: {
+    definition: "k text, n int, v int); alter table t replica identity full; create index on t (k desc",
+    of: (n) => `nullif((${n}) / 4, 7)::text`,
+  },
+};
+
+for (const [name, { definition, types, of }] of Object.entries(kinds)) {
+  test(`a table of ${name} is copied in chunks, under writes`, async (t) => {
+    const limits = { chunkBytes: 24_000, snapshotMs: 0, sessions: 1 };
+    const { source, target, bench } = await moving(t, name, definition, limits, {}, types);
+    await source.query(
+      `insert into t select ${of("n / 5")}, n, 0 from generate_series(0, 1999) n; analyze t`,
+    );
+    await bench.start(name, "tables", {});
+    const columns = new Set<string>();
+    const seen = await during(bench.untilFollowing(name), async (round) => {
+      await source.query(`update t set v = v + 1 where n % 100 = ${round % 100};
+        update t set k = ${of("399 - n / 5")} where n % 50 = ${round % 50}; delete from t where n = ${(round * 91) % 2000}`);
+      const sql = "select jsonb_path_query(copied, '$.*.by') as by from ledger";
+      for (const { by } of (await target.query(sql).catch(() => ({ rows: [] }))).rows) {
+        columns.add(by);
+      }
+    });
+    t.has(seen, { compared: "equal", problem: null, copied_again: null });
+    t.same([...columns], ["k"]);
+    await bench.order(name, "cancel");
   });
-  t.has(seen, { compared: "equal", problem: null, copied_again: null });
-  t.ok(bounds.size > 0, `bounds: ${[...bounds]}`);
-  await bench.order("keys", "cancel");
+}
+
+test("a long index build tells how far it is", async (t) => {
+  const [session, holder] = [await leader.connect("", "postgres"), await leader.connect("", "postgres")];
+  await holder.query(`create table indexed as select generate_series(1, 20000) k; select pg_advisory_lock(10000);
+    create function held(k int) returns int immutable language plpgsql as
+      $$ begin if k = 10000 then perform pg_advisory_xact_lock(k); end if; return k; end $$`);
+  const told: string[] = [];
+  const turn = {
+    number: 1,
+    signal: new AbortController().signal,
+    doing: (text: string) => void told.push(text),
+  };
+  const built = whileBuilding({ server: ownServer(leader, "postgres"), session }, "it", turn, () =>
+    session.query("create index on indexed (held(k))"),
+  );
+  await poll(() => told.some((text) => /^it: scanning table, [45]\d %$/.test(text)), {
+    what: "half of the table",
+    timeoutMs: 60_000,
+    seen: () => String(told.at(-1)),
+  });
+  await holder.query("select pg_advisory_unlock_all()");
+  await built;
+  t.equal(told[0], "it");
 });
 
 test("a copy that writes more WAL than its source keeps doesn't lose its slot", async (t) => {

@@ -1,6 +1,7 @@
 /** What an import remembers, in its schema on our side: which side serves, what is imported, and the steps that are left. */
 import type { Serving } from "@quorate/sharding/workflow.ts";
 import pg from "pg";
+import { whileBuilding } from "../building.ts";
 import type { Turn } from "../mover.ts";
 import { useOwnSettings } from "../own-settings.ts";
 import type { TableName } from "../stream/plan.ts";
@@ -103,11 +104,9 @@ export async function runSteps(
       return;
     }
     await between?.();
-    turn.doing(`making ${isBeforeCopy ? "the schema" : title} (${done + 1} of ${rows.length})`);
-    await it.new.gate.inTurn(
-      session,
-      turn,
-      `delete from ${it.schema}.steps where number = ${number}; ${sql}`,
+    const what = `making ${isBeforeCopy ? "the schema" : title} (${done + 1} of ${rows.length})`;
+    await whileBuilding({ server: it.new.server, session }, what, turn, () =>
+      it.new.gate.inTurn(session, turn, `delete from ${it.schema}.steps where number = ${number}; ${sql}`),
     );
   }
 }

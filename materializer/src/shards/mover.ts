@@ -43,8 +43,6 @@ function asRefusal(error: unknown): unknown {
     : error;
 }
 
-const building = (turn: Turn) => (index: string) => turn.doing(`building a copy of the index ${index}`);
-
 class ShardMover implements Mover {
   readonly deletesOldSide = true;
   readonly followsWhileIndexing = true;
@@ -155,8 +153,8 @@ class ShardMover implements Mover {
     );
     const large = (await this.#onEach(move.shards, turn, (session) => largeIndexes(session, move.id))).flat();
     if (large.length > 0) {
-      await this.#onEach(move.shards, turn, (session) =>
-        indexShadows(session, move.id, building(turn), large),
+      await this.#onEach(move.shards, turn, (session, shard) =>
+        indexShadows({ server: this.#server(shard), session }, move.id, turn, large),
       );
     }
   }
@@ -212,13 +210,15 @@ class ShardMover implements Mover {
 
   async indexEmpty(turn: Turn): Promise<void> {
     const { id, shards } = await this.#move(turn);
-    await this.#onEach(shards, turn, (session) => indexShadows(session, id, building(turn)));
+    await this.#onEach(shards, turn, (session, shard) =>
+      indexShadows({ server: this.#server(shard), session }, id, turn),
+    );
   }
 
   async finishCopy(turn: Turn, catchUp: () => Promise<void>): Promise<void> {
     const { id, shards } = await this.#move(turn);
-    await this.#onEach(shards, turn, async (session) => {
-      await indexShadows(session, id, building(turn));
+    await this.#onEach(shards, turn, async (session, shard) => {
+      await indexShadows({ server: this.#server(shard), session }, id, turn);
       await analyzeShadows(session, id);
     });
     await catchUp();

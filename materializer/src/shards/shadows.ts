@@ -2,7 +2,9 @@
 import type { ShardName } from "@quorate/sharding/map.ts";
 import type { Side } from "@quorate/sharding/workflow.ts";
 import type pg from "pg";
+import { type Builder, whileBuilding } from "../building.ts";
 import { revocationsSql } from "../grants.ts";
+import type { Turn } from "../mover.ts";
 import { useOwnSettings } from "../own-settings.ts";
 import { publicationOptions } from "../server.ts";
 import { ledgerColumns, sqlName } from "../stream/plan.ts";
@@ -84,11 +86,12 @@ export async function largeIndexes(session: pg.Client, id: string): Promise<stri
 
 /** Adds the indexes that the copy doesn't need: those that are named, or all. */
 export async function indexShadows(
-  session: pg.Client,
+  builder: Builder,
   id: string,
-  building: (index: string) => void,
+  turn: Turn,
   only?: readonly string[],
 ): Promise<void> {
+  const { session } = builder;
   const indexes = await session.query<{ index: string; shadow: string }>(
     "select i.indexrelid::regclass as index, h.shadow from quorate.held h join pg_index i on i.indrelid = h.relation " +
       "where h.move = $1 and h.shadow is not null and h.spare is null order by i.indexrelid",
@@ -96,8 +99,9 @@ export async function indexShadows(
   );
   await useOwnSettings(session);
   for (const { index, shadow } of indexes.rows.filter(({ index }) => only?.includes(index) ?? true)) {
-    building(index);
-    await session.query("select quorate.index_shadow($1, $2, false)", [index, shadow]);
+    await whileBuilding(builder, `building a copy of the index ${index}`, turn, () =>
+      session.query("select quorate.index_shadow($1, $2, false)", [index, shadow]),
+    );
   }
 }
 

@@ -1,61 +1,70 @@
 /** How far the copy of a table has come: the changes of rows beyond that bound are left out, because the copy will have them. */
 import pg from "pg";
 import type { Session } from "../server.ts";
+import type { Copied } from "./ledger.ts";
 import { identityOf, type Value } from "./pgoutput.ts";
+import { lost } from "./receiver.ts";
 import { Given } from "./statements.ts";
-import { type Column, carried, type Table } from "./tables.ts";
+import { carried, type OrderedColumn, type Table } from "./tables.ts";
 
 const integers = new Set([20, 21, 23]);
 const uuid = 2950;
 
-/**
- * The column by which a table is copied in chunks. Its index must have the order of PostgreSQL's own operators, and
- * reading a value must run no code of a user.
- */
-export function chunkColumn({ source }: Table): (Column & { readonly order: string }) | undefined {
-  const [key] = source.key;
-  const column = source.columns.find(({ name }) => name === key?.name);
-  const isSimple = column !== undefined && (integers.has(column.typeId) || column.typeId === uuid);
-  const order = isSimple ? "" : column?.isPortable === true ? key?.order : undefined;
-  return column !== undefined && typeof order === "string" ? { ...column, order } : undefined;
+/** The column by which a copy that has begun goes on. Rows in which it is null come last. */
+export function chunkColumn(table: Table, { by }: Pick<Copied, "by">): OrderedColumn {
+  const column = table.source.ordered.find(({ name, isKey }) => (by === undefined ? isKey : name === by));
+  if (column === undefined) {
+    throw lost(table, "has lost the index or the replica identity by which it was being copied");
+  }
+  return column;
 }
 
+/** `value` is an expression. Both sides get the exact type, so that nobody's operator fits better. */
+export const compared = (
+  { type, schema }: OrderedColumn,
+  value: string,
+  sign: "<=" | ">",
+  bound: string,
+): string => `(${value}) operator(${schema}.${sign}) ${pg.escapeLiteral(bound)}::${type}`;
+
 export class Bound {
-  /** Empty if the table has no such column any more. */
   readonly column: string;
   /** Only the source knows the order, which may be that of a collation. So `learn` must see each value before `covers`. */
   readonly asksSource: boolean;
   readonly #table: Table;
+  readonly #ordered: OrderedColumn;
   readonly #upTo: string;
   readonly #highest: bigint | undefined;
   #covered = new Set<unknown>();
 
-  constructor(table: Table, upTo: string) {
-    const { name = "", typeId = 0 } = chunkColumn(table) ?? {};
-    this.column = name;
-    this.asksSource = !integers.has(typeId) && typeId !== uuid;
+  constructor(table: Table, column: OrderedColumn, upTo: string) {
+    this.column = column.name;
+    this.asksSource = !integers.has(column.typeId) && column.typeId !== uuid;
     this.#table = table;
+    this.#ordered = column;
     this.#upTo = upTo;
-    this.#highest = integers.has(typeId) ? BigInt(upTo) : undefined;
+    this.#highest = integers.has(column.typeId) ? BigInt(upTo) : undefined;
   }
 
   /** It forgets the values of the last call. */
   async learn(source: Session, values: readonly Value[]): Promise<void> {
-    const { type, order } = chunkColumn(this.#table) ?? {};
+    const { name, type, isBuiltIn, collate } = this.#ordered;
     const given = new Given(values);
     const key = carried(
-      this.#table.source,
-      this.column,
+      { strings: this.#table.source.strings, withCasts: isBuiltIn ? [] : [{ name, type }] },
+      name,
       given.column((value) => value),
     );
-    const { text, values: parameters } = given.statement(
-      (u) => `select ${key}::${type} ${order} <= ${pg.escapeLiteral(this.#upTo)} as covered from ${u}`,
-    );
+    const isCovered = compared(this.#ordered, `${key}::${type} ${collate}`, "<=", this.#upTo);
+    const { text, values: parameters } = given.statement((u) => `select ${isCovered} as covered from ${u}`);
     const { rows } = await source.query(text, parameters);
     this.#covered = new Set(values.filter((_, at) => rows[at].covered).map(identityOf));
   }
 
   covers(value: Value): boolean {
+    if (value === null) {
+      return false;
+    }
     if (this.asksSource) {
       return this.#covered.has(identityOf(value));
     }

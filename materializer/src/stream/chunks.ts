@@ -2,26 +2,29 @@
 import { randomInt } from "node:crypto";
 import pg from "pg";
 import type { Server } from "../server.ts";
-import { chunkColumn } from "./bound.ts";
+import { chunkColumn, compared } from "./bound.ts";
 import type { Lane } from "./stream.ts";
 import { actAs, isRewritten, type Table } from "./tables.ts";
 import type { Writer } from "./writer.ts";
 
 export type Job = { readonly lane: Lane; readonly table: Table };
 
+/** The highest value of the column `by` that a chunk has. */
+type End = { readonly upTo: string; readonly by: string };
+
 export type Chunk = Job & {
   readonly writer: Writer;
   /** What follows FROM. */
   readonly rows: string;
   /** Undefined: it is the table's last one. */
-  readonly upTo: string | undefined;
+  readonly end: End | undefined;
   /** Waits until the chunk before it has committed. */
   afterPrevious(): Promise<void>;
   committed(): void;
 };
 
 /** The chunk that was cut last. Its transaction holds the advisory lock. */
-type Previous = { readonly upTo: string; readonly lock: number; readonly committed: Promise<void> };
+type Previous = End & { readonly lock: number; readonly committed: Promise<void> };
 
 const lockSql = "select pg_catalog.pg_advisory_xact_lock($1::pg_catalog.int8)";
 
@@ -67,36 +70,55 @@ export class Chunks {
     this.#previous = undefined;
   }
 
+  /** Which rows follow `begun`. */
+  async #rangeOf(
+    table: Table,
+    begun: Partial<End> | undefined,
+    reader: pg.Client,
+  ): Promise<{ conditions: string[]; end?: End }> {
+    const { source } = table;
+    const isLarge = source.bytes > this.#bytesEach;
+    const column =
+      begun?.upTo !== undefined ? chunkColumn(table, begun) : isLarge ? source.ordered[0] : undefined;
+    if (column === undefined) {
+      return { conditions: [] };
+    }
+    const name = pg.escapeIdentifier(column.name);
+    const key = `${name}::${column.type}`;
+    const after = begun?.upTo === undefined ? [] : [compared(column, key, ">", begun.upTo)];
+    const rowsEach = Math.ceil((this.#bytesEach / Math.max(1, source.bytes)) * rowsOf(table));
+    // A cast to text might be a user's function.
+    const boundSql = `select concat(k) as bound from (select ${key} as k from only ${source.name}
+      where ${after[0] ?? `${name} is not null`} order by 1 offset ${rowsEach} limit 1) t`;
+    const upTo: string | undefined = isLarge ? (await reader.query(boundSql)).rows[0]?.bound : undefined;
+    if (upTo === undefined) {
+      return { conditions: column.isKey ? after : after.map((each) => `(${each} or ${name} is null)`) };
+    }
+    return { conditions: [...after, compared(column, key, "<=", upTo)], end: { upTo, by: column.name } };
+  }
+
   async #chunkOf({ lane, table }: Job, reader: pg.Client, writer: Writer): Promise<Chunk> {
     const { source, filter } = table;
     const previous = this.#previous;
-    const from = (previous ?? lane.ledger.copied.get(source.name))?.upTo;
-    const column = chunkColumn(table);
-    const key = pg.escapeIdentifier(column?.name ?? "");
-    const after = from === undefined ? "true" : `${key} > ${pg.escapeLiteral(from)}`;
-    const rowsEach = Math.ceil((this.#bytesEach / Math.max(1, source.bytes)) * rowsOf(table));
-    const bounds = `select ${key}::text as bound from only ${source.name} t where ${after} order by t.${key} offset ${rowsEach} limit 1`;
-    const isCut = column !== undefined && source.bytes > this.#bytesEach;
-    const upTo: string | undefined = isCut ? (await reader.query(bounds)).rows[0]?.bound : undefined;
-    const conditions = [
-      after,
-      upTo !== undefined && `${key} <= ${pg.escapeLiteral(upTo)}`,
-      filter && `(${filter.sql})`,
-    ];
+    const { conditions, end } = await this.#rangeOf(
+      table,
+      previous ?? lane.ledger.copied.get(source.name),
+      reader,
+    );
     const committed = Promise.withResolvers<void>();
     await writer.enter(table);
     await writer.lock(table);
-    if (upTo === undefined) {
+    if (end === undefined) {
       this.#endJob();
     } else {
-      this.#previous = { upTo, lock: randomInt(2 ** 47), committed: committed.promise };
+      this.#previous = { ...end, lock: randomInt(2 ** 47), committed: committed.promise };
       await writer.client.query(lockSql, [this.#previous.lock]);
     }
     // The target must know of this wait, or it wouldn't find a deadlock that has it.
     const afterPrevious = async (): Promise<void> => {
       await (previous && Promise.all([writer.client.query(lockSql, [previous.lock]), previous.committed]));
     };
-    const rows = `only ${source.name} where ${conditions.filter(Boolean).join(" and ")}`;
-    return { lane, table, writer, rows, upTo, afterPrevious, committed: committed.resolve };
+    const rows = `only ${source.name} where ${[...conditions, filter ? `(${filter.sql})` : "true"].join(" and ")}`;
+    return { lane, table, writer, rows, end, afterPrevious, committed: committed.resolve };
   }
 }

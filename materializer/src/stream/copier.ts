@@ -219,7 +219,7 @@ export class Copier {
   }
 
   async #copy(reader: pg.Client, chunk: Chunk, signal: AbortSignal): Promise<void> {
-    const { lane, table, writer, upTo } = chunk;
+    const { lane, table, writer, end } = chunk;
     const { name, label } = table.source;
     const { from, to } = copyOf(table, chunk.rows);
     // Until the rollback below.
@@ -243,7 +243,7 @@ export class Copier {
     await chunk.afterPrevious();
     const copied = {
       rows: (lane.ledger.copied.get(name)?.rows ?? 0) + rows,
-      ...(upTo !== undefined && { upTo }),
+      ...end,
     };
     await writer.finish((client) => lane.ledger.commitCopied(client, new Map([[name, copied]])));
     chunk.committed();

@@ -2,7 +2,7 @@
 import { sleep } from "@quorate/common";
 import { materializerErrors } from "../error-codes.ts";
 import { scoped } from "../server.ts";
-import { Bound } from "./bound.ts";
+import { Bound, chunkColumn } from "./bound.ts";
 import { Changes, type News } from "./changes.ts";
 import { Deltas } from "./deltas.ts";
 import { describeLargeRow, isTooLarge } from "./large-rows.ts";
@@ -209,7 +209,8 @@ export class Follower {
       if (table !== undefined && copied !== undefined) {
         this.#requireKnown(table, relation);
         const { derivation } = table;
-        const bound = copied.upTo === undefined ? undefined : new Bound(table, copied.upTo);
+        const bound =
+          copied.upTo === undefined ? undefined : new Bound(table, chunkColumn(table, copied), copied.upTo);
         const receiver =
           derivation === undefined
             ? new Receiver(table, relation, bound)

@@ -7,8 +7,11 @@ import { materializerErrors } from "../error-codes.ts";
 import { formatLsn, type Lsn, parseLsn } from "./lsn.ts";
 import { sqlName, type TableName } from "./plan.ts";
 
-/** `upTo`: the highest value of the key's first column that is copied. Without it, the table is complete. */
-export type Copied = { readonly rows: number; readonly upTo?: string };
+/**
+ * `upTo`: the highest value of the column `by` that is copied. Without it, the table is complete. Release 0.1 wrote no
+ * `by`, and meant the key's first column.
+ */
+export type Copied = { readonly rows: number; readonly upTo?: string; readonly by?: string };
 
 type Claim = { readonly id: string; readonly stream: string; readonly turn: number };
 

@@ -84,16 +84,17 @@ export class Statements {
   }
 
   #sameKey<Item>(given: Given<Item>, oldOf: (item: Item) => Row): string {
-    const { key } = this.#table.source;
-    return key
-      .flatMap(({ name, equals }) =>
-        this.#sent
+    const { source, conversions } = this.#table;
+    return source.key
+      .flatMap(({ name, equals, cast }) => {
+        const both = conversions?.has(name) === true ? "" : cast;
+        return this.#sent
           .filter((column) => column.name === name)
           .map(
             (column) =>
-              `${stored(column)} ${equals} ${this.#oldValue(given, column, (item) => oldOf(item)[column.at])}`,
-          ),
-      )
+              `${stored(column)}${both} ${equals} ${this.#oldValue(given, column, (item) => oldOf(item)[column.at])}${both}`,
+          );
+      })
       .join(" and ");
   }
 

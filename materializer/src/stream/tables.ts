@@ -22,8 +22,23 @@ export type KeyColumn = {
   readonly name: string;
   /** The operator of its index. */
   readonly equals: string;
-  /** The column's COLLATE clause, or nothing. Null: the index has another order than the column. */
-  readonly order: string | null;
+  /** For both operands, or nothing: the operators of enums take no domain. */
+  readonly cast: string;
+};
+
+/** The first column of an index that has the usual order of its type. To read or compare its values runs no code of a user. */
+export type OrderedColumn = {
+  readonly name: string;
+  /** Without a length. Of a domain, this is the type behind it, which has no checks. */
+  readonly type: string;
+  readonly typeId: number;
+  readonly isBuiltIn: boolean;
+  /** It begins the table's key, so it is never null. */
+  readonly isKey: boolean;
+  /** Of its operators, as SQL writes it. */
+  readonly schema: string;
+  /** Its COLLATE clause, or nothing. */
+  readonly collate: string;
 };
 
 type Described = {
@@ -49,6 +64,8 @@ type Described = {
   readonly withCasts: readonly Pick<Column, "name" | "type">[];
   /** The replica identity, or with FULL the primary key. Empty: rows are found by all their values. */
   readonly key: readonly KeyColumn[];
+  /** Those whose old values come with each change. The best one to read the table by is the first. */
+  readonly ordered: readonly OrderedColumn[];
   /** The columns of indexes in which two rows can clash. None for an exclusion constraint, where unequal values clash, too. */
   readonly uniques: readonly (readonly string[])[];
   readonly isReferenced: boolean;
@@ -62,13 +79,47 @@ export type Table = {
   readonly conversions?: Conversions | undefined;
 };
 
+const isPortableSql = (type: string): string =>
+  `${type}.oid < 10000 and ${type}.typtype = 'b' and ${type}.typname !~ '^_?(reg|aclitem|gtsvector|pg_|xml|money)'`;
+
+/** Of the attribute "a", behind all domains. */
+const baseTypeSql = `(
+  with recursive under (id, depth) as (
+    select a.atttypid, 0 union all
+    select (select typbasetype from pg_type where oid = id), depth + 1 from under where id <> 0)
+  select id from under where id <> 0 order by depth desc limit 1)`;
+
+const isKeySql = `i.indimmediate and not i.indisexclusion
+  and case c.relreplident when 'i' then i.indisreplident else i.indisprimary end
+  and not exists (select from pg_attribute g where g.attrelid = c.oid and g.attnum = any (i.indkey) and g.attgenerated <> '')`;
+
+/** Only a superuser can make a base type, or an operator class. Behind the key, many values in the order of the file are best. */
+const orderedSql = `
+  select json_build_object('name', a.attname, 'type', format_type(b.oid, -1), 'typeId', b.oid::int8, 'isBuiltIn', b.oid < 10000,
+    'isKey', k.is_key, 'schema', o.oprnamespace::regnamespace::text, 'collate', concat((
+      select format('collate %s.%I', collnamespace::regnamespace, collname) from pg_collation where oid = a.attcollation)))
+  from pg_index i cross join lateral (select ${isKeySql} as is_key) k
+  join pg_attribute a on a.attrelid = i.indrelid and a.attnum = i.indkey[0] and a.attgenerated = ''
+  join pg_opclass l on l.oid = i.indclass[0] and l.opcmethod = (select oid from pg_am where amname = 'btree')
+  join pg_amop m on (m.amopfamily, m.amoplefttype, m.amoprighttype, m.amopstrategy) = (l.opcfamily, l.opcintype, l.opcintype, 2)
+  join pg_operator o on o.oid = m.amopopr and o.oprname = '<='
+  join pg_type b on b.oid = ${baseTypeSql}
+  where i.indrelid = c.oid and (k.is_key or c.relreplident = 'f') and i.indisvalid and i.indpred is null
+    and has_schema_privilege(c.relowner, b.typnamespace, 'usage') and has_schema_privilege(c.relowner, o.oprnamespace, 'usage')
+    and l.opcdefault and i.indcollation[0] = a.attcollation
+    and (l.oid < 16384 and (b.typtype = 'e' or ${isPortableSql("b")}) or b.oid >= 16384 and b.typtype = 'b' and b.oid = l.opcintype)
+  order by k.is_key desc, case when not k.is_key then (
+      select (0.1 + abs(correlation)) * (1 - null_frac) * case when n_distinct < 0 then 1 else least(1, n_distinct / 1000) end
+      from pg_stats s where (s.schemaname, s.tablename, s.attname) = ((select nspname from pg_namespace where oid = c.relnamespace), c.relname, a.attname)
+        and not s.inherited) end desc nulls last, i.indexrelid`;
+
 const describeSql = `
   select n.name, c.oid::regclass::text as label, c.oid as id, pg_get_userbyid(c.relowner) as owner, pg_table_size(c.oid)::float8 as bytes, c.reltuples as rows,
     getdatabaseencoding() as encoding,
     array(
       select json_build_object('name', a.attname, 'type', format_type(a.atttypid, a.atttypmod), 'typeId', a.atttypid::int8,
         'modifier', a.atttypmod, 'isAlwaysIdentity', a.attidentity = 'a',
-        'isPortable', t.oid < 10000 and t.typtype = 'b' and t.typname !~ '^_?(reg|aclitem|gtsvector|pg_|xml|money)')
+        'isPortable', ${isPortableSql("t")})
       from pg_attribute a join pg_type t on t.oid = a.atttypid
       where a.attrelid = c.oid and a.attnum > 0 and not a.attisdropped and a.attgenerated = '' order by a.attnum) as columns,
     array(select attname::text from pg_attribute where attrelid = c.oid and attgenerated <> '') as generated,
@@ -83,17 +134,15 @@ const describeSql = `
         where k.oid >= 16384 and k.castmethod = 'f' and k.castsource = case b.typcategory when 'S' then 'text'::regtype else 'bpchar' end)) as "withCasts",
     array(
       select json_build_object('name', a.attname, 'equals', format('operator(%s.%s)', o.oprnamespace::regnamespace, o.oprname),
-        'order', case when l.opcdefault and i.indcollation[k] = a.attcollation then concat((
-          select format('collate %s.%I', collnamespace::regnamespace, collname) from pg_collation where oid = a.attcollation)) end)
+        'cast', case when l.opcintype = 'anyenum'::regtype then '::' || format_type(${baseTypeSql}, -1) else '' end)
       from pg_index i cross join generate_series(0, i.indnkeyatts - 1) k
       join pg_attribute a on a.attrelid = i.indrelid and a.attnum = i.indkey[k]
       join pg_opclass l on l.oid = i.indclass[k]
       join pg_amop m on (m.amopfamily, m.amoplefttype, m.amoprighttype, m.amopstrategy) = (l.opcfamily, l.opcintype, l.opcintype, 3)
       join pg_operator o on o.oid = m.amopopr
-      where i.indrelid = c.oid and i.indimmediate and not i.indisexclusion
-        and case c.relreplident when 'i' then i.indisreplident else i.indisprimary end
-        and not exists (select from pg_attribute g where g.attrelid = c.oid and g.attnum = any (i.indkey) and g.attgenerated <> '')
+      where i.indrelid = c.oid and ${isKeySql}
       order by k) as key,
+    array(${orderedSql}) as ordered,
     array(
       select to_json(array(select a.attname from unnest(i.indkey[:i.indnkeyatts - 1]) k left join pg_attribute a on (a.attrelid, a.attnum) = (c.oid, k)
         where not i.indisexclusion))
@@ -177,7 +226,11 @@ export const nameList = (columns: readonly { readonly name: string }[]): string 
  * be a function that does something else, as for regclass. A cast from bpchar would drop a string's last spaces. The way
  * through JSON uses no cast, but is slower.
  */
-export function carried({ strings, withCasts }: Described, column: string, text: string): string {
+export function carried(
+  { strings, withCasts }: Pick<Described, "strings" | "withCasts">,
+  column: string,
+  text: string,
+): string {
   const type = withCasts.find(({ name }) => name === column)?.type;
   if (type !== undefined) {
     return `(select v from jsonb_to_record(jsonb_build_object('v', ${text})) as (v ${type}))`;
