@@ -88,6 +88,11 @@ test("docs/cli.md has the present commands", async (t) => {
   t.match(withCommands(page, changed), "`--novel`: an option that the page lacks", "control");
 });
 
+test("docs/capabilities.md has what the operations require", async (t) => {
+  const page = read("docs/capabilities.md");
+  t.equal(page, withCapabilities(page), "run npm run docs");
+});
+
 /** The names that the extension gives to DefineCustom…Variable, directly or by a macro. */
 function settingsOfExtension(): string[] {
   const source = readdirSync(path.join(repoRoot, "extension/src"), { recursive: true, encoding: "utf8" })

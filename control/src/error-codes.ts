@@ -61,6 +61,10 @@ export const cliErrors = defineErrors({
     means: "The cluster isn't running.",
     todo: 'Start it with "quorate up".',
   },
+  operation_timeout: {
+    means: "The web page or the operator has stopped an operation that took too long.",
+    todo: "Repeat it: it continues where it stopped.",
+  },
   port_taken: {
     means: "Another program uses a port that the cluster needs. Nothing was changed.",
     todo: "Choose other ports with --base-port, or stop that program.",

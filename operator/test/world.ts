@@ -76,7 +76,7 @@ export class World {
     },
   };
   readonly conditions = new Map<string, keyof typeof conditions>();
-  /** Commands that begin with these words fail. */
+  /** This operation fails. */
   failing = "nothing";
   #hasBackupSecret = false;
   readonly cohorts = new Map<string, Cohort>();
@@ -169,26 +169,24 @@ export class World {
     };
   }
 
-  #command([verb, ...words]: readonly string[], cohort: Cohort): void {
-    const [second, third = ""] = words;
-    if (verb === "switchover") {
-      cohort.leader = second?.slice("--to=".length) ?? this.#working(cohort.ruleset, cohort.leader)[0] ?? "";
-    } else if (verb === "policy") {
-      cohort.policy = third;
-    } else if (verb === "node") {
+  #perform({ name, input }: Extract<Action, { kind: "operation" }>, cohort: Cohort): void {
+    if (name === "switchover") {
+      cohort.leader = input.to ?? this.#working(cohort.ruleset, cohort.leader)[0] ?? "";
+    } else if (name === "policy set") {
+      cohort.policy = input.policy;
+    } else if (name === "node remove") {
       const next = rules(
         cohort.policy,
-        cohort.ruleset.cohort.filter(({ id }) => id !== third),
+        cohort.ruleset.cohort.filter(({ id }) => id !== input.id),
       );
       if (!this.#works(next)) {
         throw new RangeError("the others can't commit");
       }
       cohort.ruleset = next;
-      cohort.recordedIds = cohort.recordedIds.filter((id) => id !== third);
-    } else if (verb === "cluster") {
-      for (const [, name = "", value] of words.slice(1).map((word) => word.split("="))) {
-        cohort.settings = JSON.parse(JSON.stringify({ ...cohort.settings, [name]: value }));
-      }
+      cohort.recordedIds = cohort.recordedIds.filter((id) => id !== input.id);
+    } else if (name === "cluster set") {
+      const all = Object.entries({ ...cohort.settings, ...input.value });
+      cohort.settings = Object.fromEntries(all.filter(([setting]) => !input.unset?.includes(setting)));
     }
   }
 
@@ -205,12 +203,12 @@ export class World {
       this.#images.delete(action.node);
     } else if (action?.kind === "saveBackupAccess") {
       this.#hasBackupSecret = true;
-    } else if (action?.kind === "command") {
-      if (action.words.join(" ").startsWith(this.failing)) {
+    } else if (action?.kind === "operation") {
+      if (action.name === this.failing) {
         throw new RangeError("it is refused");
       }
       for (const [, cohort] of [...this.cohorts].filter(([name]) => name === (action.shard ?? name))) {
-        this.#command(action.words, cohort);
+        this.#perform(action, cohort);
       }
     }
   }

@@ -4,6 +4,7 @@ import path from "node:path";
 import { Command } from "commander";
 import { loadTables, renderErrorsPage } from "../../scripts/docs-errors.ts";
 import { repoRoot } from "../../scripts/lib/repo.ts";
+import { withCapabilities } from "./capabilities.ts";
 import { withCommands } from "./commands.ts";
 import { withSidecarSettings } from "./sidecar-settings.ts";
 
@@ -15,6 +16,7 @@ const { check } = new Command("docs")
 
 const tables = await loadTables();
 const references: Readonly<Record<string, (current: string) => string>> = {
+  "docs/capabilities.md": withCapabilities,
   "docs/cli.md": withCommands,
   "docs/settings.md": withSidecarSettings,
   "docs/errors.md": () => renderErrorsPage(tables),

@@ -1,7 +1,8 @@
-/** Pure: an action of the page is a command of the command line, and its preview is that command's dry run. */
+/** Pure: an action of the page is an operation, and its preview is that operation's dry run. */
 import { createHash } from "node:crypto";
 import { labelSchema, nodeIdSchema } from "@quorate/config/config-file.ts";
 import { builtInPolicies } from "@quorate/consensus";
+import type { Call } from "@quorate/control/operations/index.ts";
 import { isNeeded } from "@quorate/control/status/advice.ts";
 import type { ClusterPicture } from "@quorate/control/status/cluster-status.ts";
 import { policyPath } from "@quorate/orchestrator/policy-module.ts";
@@ -34,6 +35,30 @@ export const verbsOf = (role: Role, areNodesFixed: boolean): Action["verb"][] =>
     ? []
     : ["switchover", "restart", "start", ...(areNodesFixed ? [] : (["add", "remove", "policy"] as const))];
 
+/** "start" has no dry run. */
+export function callOf(action: Action, dryRun: boolean): Call {
+  switch (action.verb) {
+    case "switchover":
+      return { name: "switchover", input: { to: action.node, dryRun } };
+    case "restart":
+      return {
+        name: "cluster restart",
+        input: { ids: action.node === undefined ? [] : [action.node], dryRun },
+      };
+    case "start":
+      return { name: "node start", input: { id: action.node } };
+    case "remove":
+      return { name: "node remove", input: { id: action.node, dryRun } };
+    case "add":
+      return { name: "node add", input: { zone: action.zone, dryRun } };
+    case "policy":
+      return { name: "policy set", input: { policy: action.policy, dryRun } };
+    default:
+      return action satisfies never;
+  }
+}
+
+/** The same as a command, for people and for the audit trail. */
 export function wordsOf(action: Action): string[] {
   switch (action.verb) {
     case "switchover":

@@ -1,10 +1,6 @@
-/** Previews and carries out actions, by running the command line. One action at a time. */
-import { spawn } from "node:child_process";
+/** Previews and carries out actions, each in a worker process. One action at a time. */
 import { randomUUID } from "node:crypto";
-import { once } from "node:events";
-import { createInterface } from "node:readline";
-import { fileURLToPath } from "node:url";
-import { type Logger, messageOf } from "@quorate/common";
+import { codeOf, type Logger, messageOf } from "@quorate/common";
 import { explainRuleset } from "@quorate/consensus";
 import { takePicture } from "@quorate/control/deployment/observe.ts";
 import { cliErrors } from "@quorate/control/error-codes.ts";
@@ -13,9 +9,10 @@ import { findNode, type OpenCluster } from "@quorate/control/providers/local/fil
 import { counted } from "@quorate/control/report.ts";
 import type { ClusterPicture } from "@quorate/control/status/cluster-status.ts";
 import { recordEvent } from "@quorate/control/status/events.ts";
+import { performInWorker } from "@quorate/control/worker.ts";
 import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import type { Action, Job, Preview } from "@quorate/web/api.ts";
-import { fingerprintOf, outageOf, type Plan, wordsOf } from "./actions.ts";
+import { callOf, fingerprintOf, outageOf, type Plan, wordsOf } from "./actions.ts";
 
 export type JobsOptions = {
   readonly dir: string;
@@ -25,7 +22,6 @@ export type JobsOptions = {
   readonly log: Logger;
 };
 
-const commandLine = fileURLToPath(import.meta.resolve("@quorate/cli/main.ts"));
 const previewTimeoutMs = 60_000;
 const jobTimeoutMs = 86_400_000;
 const mostPreviews = 2;
@@ -63,46 +59,45 @@ export class Jobs {
     return this.#isBusy;
   }
 
-  async #command(
-    words: readonly string[],
-    timeout: number,
-    out: (line: string) => void,
-    err = out,
-  ): Promise<boolean> {
-    const child = spawn(process.execPath, [commandLine, ...words, "--dir", this.#options.dir], {
-      stdio: ["ignore", "pipe", "pipe"],
-      timeout,
-    });
-    createInterface(child.stdout).on("line", out);
-    createInterface(child.stderr).on("line", err);
-    return (await once(child, "close"))[0] === 0;
+  #perform(
+    action: Action,
+    { file }: OpenCluster,
+    dryRun: boolean,
+    say: (line: string) => void,
+  ): Promise<unknown> {
+    const target = { dir: this.#options.dir, ...(file.shards && { shard: action.shard }) };
+    return performInWorker(
+      { ...callOf(action, dryRun), target },
+      {
+        timeoutMs: dryRun ? previewTimeoutMs : jobTimeoutMs,
+        onEvent(event) {
+          // The plan has the steps as data.
+          if ("text" in event && !(dryRun && event.kind === "note")) {
+            event.text.split("\n").forEach(say);
+          }
+        },
+      },
+    );
   }
 
-  async #dryRun(words: readonly string[]): Promise<{ plan: Plan; said: string[] }> {
+  async #dryRun(action: Action, shard: OpenCluster): Promise<{ plan: Plan; said: string[] }> {
     if (this.#previews >= mostPreviews) {
       throw cliErrors.error("web_busy", "other previews are being made: try again");
     }
-    const json: string[] = [];
     const said: string[] = [];
     this.#previews += 1;
-    const ok = await this.#command(
-      [...words, "--dry-run", "--json"],
-      previewTimeoutMs,
-      (line) => json.push(line),
-      (line) => said.push(line),
-    ).finally(() => {
+    try {
+      return { plan: (await this.#perform(action, shard, true, (line) => said.push(line))) as Plan, said };
+    } catch (error) {
+      const why =
+        codeOf(error) === "operation_timeout" ? "the preview took too long: try again" : messageOf(error);
+      throw cliErrors.error("refused", [...said, why].join("\n"));
+    } finally {
       this.#previews -= 1;
-    });
-    if (!ok) {
-      throw cliErrors.error(
-        "refused",
-        said.join("\n").replace(/^quorate: /m, "") || "the preview took too long: try again",
-      );
     }
-    return { plan: JSON.parse(json.join("")), said };
   }
 
-  async #plan(action: Action): Promise<{ shard: OpenCluster; words: string[]; preview: Preview }> {
+  async #plan(action: Action): Promise<{ shard: OpenCluster; preview: Preview }> {
     const shards = await this.#options.find();
     const shard = shards.find(({ file }) => file.cluster === action.shard);
     if (shard === undefined) {
@@ -118,7 +113,7 @@ export class Jobs {
     const { plan, said }: { plan: Plan; said: string[] } =
       action.verb === "start"
         ? { plan: { steps: [`start Postgres of ${action.node}`] }, said: [] }
-        : await this.#dryRun(words);
+        : await this.#dryRun(action, shard);
     if (plan.end?.kind === "refused") {
       throw cliErrors.error("refused", plan.end.reason);
     }
@@ -139,7 +134,7 @@ export class Jobs {
       );
     }
     const fingerprint = fingerprintOf(words, plan, warnings, picture);
-    return { shard, words, preview: { command: `quorate ${words.join(" ")}`, steps, warnings, fingerprint } };
+    return { shard, preview: { command: `quorate ${words.join(" ")}`, steps, warnings, fingerprint } };
   }
 
   async preview(action: Action): Promise<Preview> {
@@ -153,7 +148,7 @@ export class Jobs {
     }
     this.#isBusy = true;
     try {
-      const { shard, words, preview } = await this.#plan(action);
+      const { shard, preview } = await this.#plan(action);
       if (preview.fingerprint !== fingerprint) {
         throw cliErrors.error(
           "web_outdated",
@@ -174,7 +169,7 @@ export class Jobs {
           "no node could record the action, so nothing was done: use the command line",
         );
       }
-      void this.#run(shard, words, job);
+      void this.#run(shard, action, job);
       return job;
     } catch (error) {
       this.#isBusy = false;
@@ -197,7 +192,7 @@ export class Jobs {
     });
   }
 
-  async #run(shard: OpenCluster, words: readonly string[], begun: Job): Promise<void> {
+  async #run(shard: OpenCluster, action: Action, begun: Job): Promise<void> {
     let job = begun;
     const update = (change: Partial<Job>): void => {
       job = { ...job, ...change };
@@ -206,8 +201,13 @@ export class Jobs {
     };
     const say = (line: string): void => update({ lines: [...job.lines, line].slice(-mostLines) });
     update({});
-    const ok = await this.#command(words, jobTimeoutMs, say).catch((error: unknown) => say(messageOf(error)));
-    const state = ok ? "done" : "failed";
+    const state = await this.#perform(action, shard, false, say).then(
+      () => "done" as const,
+      (error: unknown) => {
+        `quorate: ${messageOf(error)}`.split("\n").forEach(say);
+        return "failed" as const;
+      },
+    );
     await this.#record(shard, { ...job, state });
     this.#isBusy = false;
     update({ state });

@@ -62,7 +62,7 @@ export const rows = {
   "restore --from-backup": row({
     scope: "none",
     input: { ...restore, fromBackup: z.string() },
-    requires: [byBranch, { capability: "shards" }],
+    requires: [byBranch, { capability: "shards", instead: "`node init`" }],
     run: async (target, input) =>
       (await import("../shards/restore.ts")).restoreShardsFrom(input.fromBackup, input.word, {
         ...target,

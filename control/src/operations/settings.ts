@@ -1,10 +1,12 @@
 /** Operations on the settings of Postgres, and on those of the gateways. */
 import { z } from "zod";
-import { type Requirement, standalone } from "./capabilities.ts";
+import { bySpec, notOnKubernetes, type Requirement, standalone } from "./capabilities.ts";
 import { optional, planOrDone, row } from "./row.ts";
 
 const { flag, text, texts, count } = optional;
-const ownGateways: readonly Requirement[] = [standalone(), { capability: "gateways" }];
+const inOwnFile: Requirement = { capability: "gateways", instead: "manual" };
+const forRest = [standalone(), notOnKubernetes, inOwnFile];
+const forTracing = [standalone(), bySpec, inOwnFile];
 
 const postgres = () => import("../settings/settings.ts");
 const rest = () => import("../settings/rest.ts");
@@ -28,43 +30,43 @@ export const rows = {
   "rest on": row({
     scope: "none",
     input: { config: text, role: texts, set: texts, unset: texts, jwtSecretFile: text, passwordFile: text },
-    requires: ownGateways,
+    requires: forRest,
     run: async (target, input) => (await rest()).switchOn({ ...target, ...input }),
   }),
   "rest off": row({
     scope: "none",
     input: { config: text },
-    requires: ownGateways,
+    requires: forRest,
     run: async (target, input) => (await rest()).switchOff({ ...target, ...input }),
   }),
   "rest show": row({
     scope: "none",
     input: { config: text },
-    requires: ownGateways,
+    requires: forRest,
     run: async (target, input) => (await rest()).show({ ...target, ...input }),
   }),
   "rest token": row({
     scope: "none",
     input: { config: text, role: z.string(), claim: texts, minutes: count },
-    requires: ownGateways,
+    requires: forRest,
     run: async (target, input) => (await rest()).makeToken(input.role, { ...target, ...input }),
   }),
   "tracing on": row({
     scope: "all",
     input: { endpoint: z.string(), ratio: z.number().exactOptional(), perSecond: count },
-    requires: ownGateways,
+    requires: forTracing,
     run: async (cluster, input) => (await tracing()).switchOn(cluster, input),
   }),
   "tracing off": row({
     scope: "all",
     input: {},
-    requires: ownGateways,
+    requires: forTracing,
     run: async (cluster) => (await tracing()).change(cluster, null),
   }),
   "tracing show": row({
     scope: "all",
     input: {},
-    requires: ownGateways,
+    requires: forTracing,
     run: async (cluster) => (await tracing()).change(cluster),
   }),
 };

@@ -1,6 +1,8 @@
 /** What the operator knows at one look, and what it can decide to do. */
+
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import type { Ruleset } from "@quorate/consensus";
+import type { Call } from "@quorate/control/operations/index.ts";
 import type { Roster, RosterNode, Shard } from "../roster.ts";
 
 export type PodFacts = {
@@ -53,7 +55,7 @@ export type Facts = {
 };
 
 export type Action =
-  | { readonly kind: "command"; readonly words: readonly string[]; readonly shard?: string }
+  | ({ readonly kind: "operation"; readonly shard?: string } & Call)
   | { readonly kind: "record"; readonly shard: string; readonly node: RosterNode }
   /** An eviction respects the budget, so it can't meet a drain. */
   | { readonly kind: "evict" | "delete"; readonly node: string }

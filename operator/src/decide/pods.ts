@@ -42,12 +42,17 @@ function* handOver(facts: Facts, shard: Shard, from: string, why: string): Steps
   const able = [...(facts.leaders.get(shard.name)?.ruleset.leaders.keys() ?? [])].filter((id) => id !== from);
   const good = able.filter((id) => isWell(facts, shard, id) && factsOf(facts, id).pod?.isCordoned === false);
   if (good.length > 0) {
-    // If it may, the command chooses: it knows who has the logical slots.
-    const words = ["switchover", ...(good.length === able.length ? [] : [`--to=${good[0]}`])];
+    // If it may, the operation chooses: it knows who has the logical slots.
+    const [to] = good.length === able.length ? [] : good;
     yield {
       reason: "HandingOver",
       text: `${from} hands over: ${why}`,
-      action: { kind: "command", words, shard: shard.name },
+      action: {
+        kind: "operation",
+        name: "switchover",
+        input: to === undefined ? {} : { to },
+        shard: shard.name,
+      },
     };
   }
 }

@@ -139,7 +139,7 @@ function* recording(facts: Facts, shard: Shard, { recordedIds, formerIds }: Lead
         note: (roster) => withNode(roster, id, { stage: "gone" }),
       };
     } else if (stage === "leaving") {
-      const action = { kind: "command", words: ["node", "remove", id], shard: shard.name } as const;
+      const action = { kind: "operation", name: "node remove", input: { id }, shard: shard.name } as const;
       yield { reason: "RemovingNode", text: `Taking ${id} out of the cluster`, action };
     } else if (stage === "new" && host !== undefined) {
       yield {

@@ -62,7 +62,7 @@ function* ofShard(facts: Facts, shard: Shard): Steps {
   yield* beforeDrain(facts, shard, leader.id);
   const { policy, nodes } = facts.roster.spec;
   if (policyState(facts, leader) === "possible" && cohortOf(facts, shard).length >= nodes) {
-    const action = { kind: "command", words: ["policy", "set", policy], shard: shard.name } as const;
+    const action = { kind: "operation", name: "policy set", input: { policy }, shard: shard.name } as const;
     yield { reason: "ChangingPolicy", text: `Changing the policy of ${shard.name} to ${policy}`, action };
   }
   yield* seating(facts, shard, leader);
@@ -87,7 +87,7 @@ function* shardCount(facts: Facts, shards: readonly Shard[]): Steps {
       reason: "RemovingShard",
       text: `Removing the shard ${last.name}`,
       // The command refuses while the shard has rows.
-      ...(runs(last) && { action: { kind: "command", words: ["shard", "remove", last.name] } }),
+      ...(runs(last) && { action: { kind: "operation", name: "shard remove", input: { name: last.name } } }),
       note: (roster) =>
         withShard(roster, last, { ...gone, nodes: last.nodes.map((node) => ({ ...node, ...gone })) }),
     };
@@ -96,7 +96,9 @@ function* shardCount(facts: Facts, shards: readonly Shard[]): Steps {
     yield {
       reason: "Complete",
       text: `Putting ${names.join(", ")} to work`,
-      ...(spec.shards !== undefined && { action: { kind: "command", words: ["shard", "join", ...names] } }),
+      ...(spec.shards !== undefined && {
+        action: { kind: "operation", name: "shard join", input: { names } },
+      }),
       note: (roster) => fresh.reduce((each, shard) => withShard(each, shard, { stage: "joined" }), roster),
     };
   }
@@ -133,14 +135,15 @@ function* settings(facts: Facts, shards: readonly Shard[]): Steps {
     leaders.some((each) => each.isSettingUnfinished || each.settings[name]?.toString() !== wanted[name]);
   const changes = [...new Set([...settingNames, ...facts.roster.settingNames])].filter(differs);
   if (changes.length > 0 || !isDeepStrictEqual(settingNames, facts.roster.settingNames)) {
-    const words = changes.map((name) =>
-      name in wanted ? `--value=${name}=${wanted[name]}` : `--unset=${name}`,
-    );
+    const input = {
+      value: Object.fromEntries(Object.entries(wanted).filter(([name]) => changes.includes(name))),
+      unset: changes.filter((name) => !(name in wanted)),
+    };
     const told = changes.map((name) => `${name} to ${wanted[name] ?? "its default"}`);
     yield {
       reason: "Settings",
       text: changes.length > 0 ? `Setting ${told.join(", ")}` : "The settings are in force",
-      ...(changes.length > 0 && { action: { kind: "command", words: ["cluster", "set", ...words] } }),
+      ...(changes.length > 0 && { action: { kind: "operation", name: "cluster set", input } }),
       note: (roster) => ({ ...roster, settingNames }),
     };
   }
@@ -161,11 +164,10 @@ function* afterRolling({ roster }: Facts): Steps {
   }
   const { major: wanted = major } = spec.postgres;
   if (wanted > major) {
-    const words = ["cluster", "upgrade", `--major=${wanted}`, "--in-place"];
     yield {
       reason: "Upgrading",
       text: `Upgrading to PostgreSQL ${wanted}`,
-      action: { kind: "command", words },
+      action: { kind: "operation", name: "cluster upgrade --in-place", input: { major: wanted } },
     };
   }
 }

@@ -1,22 +1,40 @@
 /** Carries out the action of a step. Each one may be repeated. */
+import type { Call } from "@quorate/control/operations/index.ts";
+import { outcomeIn, resultOf } from "@quorate/control/worker.ts";
+import { inOldPod } from "../compat/old-pod.ts";
 import type { Action } from "../decide/facts.ts";
 import { backupKey, suffixes } from "../names.ts";
 import { kept } from "../objects/common.ts";
 import { recorded } from "../roster.ts";
-import { answerOf, type Database } from "./database.ts";
+import { type Database, failInOneLine } from "./database.ts";
 import { type Estate, secretOf, textsOf } from "./estate.ts";
 import type { Look } from "./look.ts";
 
-/** No repair waits longer behind a command. Only those that restart nodes or join shards may take longer. */
+/** No repair waits longer behind an operation. Only those that restart nodes or join shards may take longer. */
 const timeoutMs = 300_000;
 
 /** It runs psql with what the cluster's servers say. Their owner must not get at the operator's token that way. */
-async function inPod(words: readonly string[], { facts, nodePods }: Look, { api }: Estate): Promise<unknown> {
+async function inPod(
+  call: Call<"shard join" | "shard remove">,
+  { facts, nodePods }: Look,
+  { api }: Estate,
+): Promise<unknown> {
   const pod = nodePods.get(facts.leaders.get(facts.roster.shards[0]?.name ?? "")?.id ?? "");
   if (pod === undefined) {
     throw new Error("no node leads the first shard");
   }
-  return answerOf(await api.exec(pod, ["quorate", ...words, "--json"], 12 * timeoutMs));
+  const exec = (command: string[]) => api.exec(pod, command, 12 * timeoutMs);
+  const { name, input } = call;
+  const { stdout, stderr } = await exec(["quorate", "worker", JSON.stringify({ name, input, target: {} })]);
+  const outcome = outcomeIn(stdout);
+  if (outcome !== undefined) {
+    return resultOf(outcome);
+  }
+  // A worker says at least that it has found the cluster.
+  if (stdout === "") {
+    return inOldPod(call, exec);
+  }
+  throw new Error(`"${name}" was interrupted in its pod. ${stderr.slice(-500)}`);
 }
 
 export async function perform(
@@ -25,16 +43,16 @@ export async function perform(
   estate: Estate,
   database: Database,
 ): Promise<unknown> {
-  const exists = async (what: string, wanted: string): Promise<boolean> =>
-    (await database.command<{ name: string }[]>([what, "list"], { timeoutMs })).some(
-      ({ name }) => name === wanted,
+  const exists = async (what: "role" | "database", wanted: string): Promise<boolean> =>
+    (await database.perform({ name: `${what} list`, input: {} }, { timeoutMs })).some(
+      (row) => row["name"] === wanted,
     );
   switch (action.kind) {
-    case "command":
-      if (action.words[0] === "shard") {
-        return inPod(action.words, look, estate);
+    case "operation":
+      if (action.name === "shard join" || action.name === "shard remove") {
+        return inPod(action, look, estate).catch(failInOneLine);
       }
-      return database.command(action.words, { shard: action.shard, ...(action.shard && { timeoutMs }) });
+      return database.perform(action, { shard: action.shard, ...(action.shard && { timeoutMs }) });
     case "record": {
       const { nodes } = await database.askLeader(action.shard, "record", {});
       const isKnown = nodes.some(({ id }) => id === action.node.id);
@@ -48,21 +66,25 @@ export async function perform(
       return pod && (action.kind === "evict" ? estate.api.evict(pod) : estate.api.delete("Pod", pod));
     }
     case "role": {
-      const verb = (await exists("role", action.name)) ? "password" : "create";
-      const input = look.passwords.get(action.name) ?? "";
-      return database.command(["role", verb, action.name, "--password-file=-"], { input, timeoutMs });
+      const name = (await exists("role", action.name)) ? "role password" : "role create";
+      const stdin = look.passwords.get(action.name) ?? "";
+      return database.perform(
+        { name, input: { name: action.name, passwordFile: "-" } },
+        { stdin, timeoutMs },
+      );
     }
     case "database":
       return (
         (await exists("database", action.name)) ||
-        database.command(
-          [
-            "database",
-            "create",
-            action.name,
-            `--owner=${action.owner}`,
-            ...(action.locale ? [`--locale=${action.locale}`] : []),
-          ],
+        database.perform(
+          {
+            name: "database create",
+            input: {
+              name: action.name,
+              owner: action.owner,
+              ...(action.locale && { locale: action.locale }),
+            },
+          },
           { timeoutMs },
         )
       );

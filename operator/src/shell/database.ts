@@ -1,20 +1,21 @@
-/** The operator's line to one cluster. It listens to the sidecars, and changes things as a person would: by commands. */
+/** The operator's line to one cluster. It listens to the sidecars, and changes things by the operations of control/. */
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
-import { fileURLToPath } from "node:url";
 import {
   type Authority,
   compareAuthorities,
   coversRevoked,
+  messageOf,
   operatorCredential,
   parseTrust,
-  type RunResult,
-  run,
+  QuorateError,
   writeDurable,
 } from "@quorate/common";
 import { parseRuleset } from "@quorate/consensus";
+import type { Call, Name, Result } from "@quorate/control/operations/index.ts";
 import { type ClusterPicture, pictureOf } from "@quorate/control/status/cluster-status.ts";
+import { performInWorker } from "@quorate/control/worker.ts";
 import { CohortWatcher } from "@quorate/orchestrator/shell/cohort-watcher.ts";
 import { type ConnectOptions, clientCredentials, connectSidecar, type NodeStatus } from "@quorate/proto";
 import {
@@ -40,13 +41,12 @@ export type ShardSight = {
   readonly isHeard: boolean;
 };
 
-export type CommandOptions = {
+export type PerformOptions = {
   readonly shard?: string | undefined;
-  readonly input?: string;
+  readonly stdin?: string;
   readonly timeoutMs?: number;
 };
 
-const commandLine = fileURLToPath(import.meta.resolve("@quorate/cli/main.ts"));
 const dayMs = 86_400_000;
 /** Nine, each with a replacement. */
 const mostNodes = 18;
@@ -88,7 +88,7 @@ function leaderFacts(
   };
 }
 
-/** Options of Node for a command. The servers that it talks to are a user's, so it may start no program. */
+/** Options of Node for a worker. The servers that it talks to are a user's, so it may start no program. */
 export const confinedTo = (dir: string): string[] => [
   "--permission",
   "--allow-fs-read=*",
@@ -96,14 +96,11 @@ export const confinedTo = (dir: string): string[] => [
   "--max-old-space-size=256",
 ];
 
-/** Of a command with --json. */
-export function answerOf<T>({ code, stdout, stderr }: RunResult): T {
-  if (code !== 0) {
-    const said = stderr.split(/^quorate: /m).at(-1) ?? "";
-    const blocks = stderr.match(/^blocks .*/gm) ?? [];
-    throw new Error([said, ...blocks].join(" ").replaceAll(/\s+/g, " ").trim().slice(0, 800));
-  }
-  return JSON.parse(stdout);
+/** As one line, for a status. It names what blocks an upgrade. */
+export function failInOneLine(error: unknown): never {
+  const blocks = error instanceof QuorateError ? error.details["blocks"] : undefined;
+  const parts = [messageOf(error), ...(Array.isArray(blocks) ? blocks.map((text) => `blocks ${text}`) : [])];
+  throw new Error(parts.join(" ").replaceAll(/\s+/g, " ").trim().slice(0, 800), { cause: error });
 }
 
 export class Database {
@@ -296,22 +293,22 @@ export class Database {
     return manage(`${this.#leaderOf(shard)}:${ports.grpc}`, name, request, undefined, this.#access);
   }
 
-  /** Runs `quorate … --json`. Each of them can be interrupted, and run again. */
-  async command<T>(
-    words: readonly string[],
-    { shard, input = "", timeoutMs = dayMs }: CommandOptions = {},
-  ): Promise<T> {
-    const which = shard === undefined || this.#roster?.spec.shards === undefined ? [] : [`--shard=${shard}`];
-    const args = [
-      commandLine,
-      ...words,
-      ...which,
-      `--at=${this.#leaderOf(shard)}`,
-      `--cert=${this.#cert}`,
-      "--json",
-    ];
-    const env = { TMPDIR: this.#dir, NODE_COMPILE_CACHE: path.join(this.#dir, "compiled") };
-    const options = { env, input, timeoutMs, signal: this.#ended.signal, okCodes: [0, 1] };
-    return answerOf(await run(process.execPath, [...confinedTo(this.#dir), ...args], options));
+  /** In a confined worker. Each operation can be interrupted, and run again. */
+  async perform<Of extends Name>(
+    call: Call<Of>,
+    { shard, stdin = "", timeoutMs = dayMs }: PerformOptions = {},
+  ): Promise<Result<Of>> {
+    const which = shard !== undefined && this.#roster?.spec.shards !== undefined && { shard };
+    const target = { at: this.#leaderOf(shard), cert: this.#cert, ...which };
+    return performInWorker<Of>(
+      { ...call, target },
+      {
+        execArgv: confinedTo(this.#dir),
+        env: { ...process.env, TMPDIR: this.#dir, NODE_COMPILE_CACHE: path.join(this.#dir, "compiled") },
+        stdin,
+        timeoutMs,
+        signal: this.#ended.signal,
+      },
+    ).catch(failInOneLine);
   }
 }

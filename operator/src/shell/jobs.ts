@@ -21,7 +21,7 @@ type Context = {
   readonly report: (status: JobStatus) => Promise<void>;
 };
 
-/** Of all shards, as the command line prints it. */
+/** Of all shards. */
 type Point = { readonly name: string; readonly backups: Record<string, string> };
 
 const asRestore = ({ name, backups }: Point) => ({ toName: name, backupSets: backups });
@@ -51,18 +51,16 @@ async function backUp(job: Job, { api, namespace, database, report }: Context): 
     return { phase: "Waiting", message };
   }
   await report({ phase: "Running", message: `Making a backup of ${cluster}` });
-  return line
-    .command<{ message: string } | Point>(["backup", "now", `--type=${type}`], { timeoutMs: 7 * 86_400_000 })
-    .then(
-      (made) => ({
-        phase: "Done",
-        message:
-          "message" in made
-            ? made.message
-            : `All shards have a new backup. For spec.restore: ${JSON.stringify(asRestore(made))}`,
-      }),
-      failed,
-    );
+  return line.perform({ name: "backup now", input: { type } }, { timeoutMs: 7 * 86_400_000 }).then(
+    (made) => ({
+      phase: "Done",
+      message:
+        "message" in made
+          ? made.message
+          : `All shards have a new backup. For spec.restore: ${JSON.stringify(asRestore(made))}`,
+    }),
+    failed,
+  );
 }
 
 /** The new cluster is like the old one, except for what would take its clients. */
@@ -88,17 +86,14 @@ async function makeCopy(job: Job, { api, namespace, database }: Context): Promis
     };
   }
   const { toTime, toName } = moment;
-  const target = [toTime && `--to-time=${toTime}`, toName && `--to-name=${toName}`].flatMap(
-    (each) => each ?? [],
-  );
+  const input =
+    toTime || toName ? { ...(toTime && { toTime }), ...(toName && { toName }) } : { word: "latest" };
   const line = database(cluster);
   let point: Point | undefined;
   try {
     // It archives the newest commits, and checks that the moment can be reached.
-    const answer = await line?.command<Point>(["restore", ...(target.length === 0 ? ["latest"] : target)], {
-      timeoutMs: 600_000,
-    });
-    point = spec.shards === undefined ? undefined : answer;
+    const answer = await line?.perform({ name: "restore", input }, { timeoutMs: 600_000 });
+    point = answer !== undefined && "backups" in answer ? answer : undefined;
   } catch (error) {
     return failed(error);
   }
@@ -186,7 +181,7 @@ export class Jobs {
     for (const kind of ["Backup", "Restore"] as const) {
       for (const { metadata, spec, status } of this.#api.allCached(kind).filter(isOpen)) {
         const { namespace = "", name = "" } = metadata ?? {};
-        // One command of each kind for a cluster. A Restore that runs needs none.
+        // One operation of each kind for a cluster. A Restore that runs needs none.
         const key = `${kind} ${namespace} ${kind === "Restore" && status?.phase === "Running" ? metadata?.uid : (spec as { cluster: string }).cluster}`;
         if (!this.#busy.has(key)) {
           this.#busy.add(key);

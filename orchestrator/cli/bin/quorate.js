@@ -22,6 +22,7 @@ const programs = new Map([
   ["pod", "operator/src/pod-main.ts"],
   ["orchestrator", "orchestrator/src/orchestrator-main.ts"],
   ["sidecar", "sidecar/src/main.ts"],
+  ["worker", "control/src/worker-main.ts"],
 ]);
 const [word = ""] = process.argv.slice(2);
 const program = programs.get(word);
