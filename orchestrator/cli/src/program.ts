@@ -15,8 +15,8 @@ import {
 import { absolutePolicy } from "@quorate/orchestrator/policy-module.ts";
 import { Argument, Command, Option } from "commander";
 import { addFleet } from "./commands/fleet.ts";
+import { addRest, addTracing } from "./commands/gateways.ts";
 import { groupByJob } from "./commands/help.ts";
-import { addImport } from "./commands/import.ts";
 import { addMachines } from "./commands/machines.ts";
 import { addOperations } from "./commands/operations.ts";
 import {
@@ -32,12 +32,10 @@ import {
   waitOption,
   withAddress,
 } from "./commands/parts.ts";
-import { addRest } from "./commands/rest.ts";
 import { run, runs } from "./commands/run.ts";
 import { addShards } from "./commands/shards.ts";
-import { addTracing } from "./commands/tracing.ts";
 import { addWeb } from "./commands/web.ts";
-import { addWorkflows } from "./commands/workflows.ts";
+import { addImport, addWorkflows } from "./commands/workflows.ts";
 
 /** Sets the exit code; a verb that throws ends with 1. */
 export type Exit = (code: number) => void;

@@ -3,9 +3,9 @@
 import type { Input, Name, Result } from "@quorate/fleet/operations.ts";
 import { type Command, InvalidArgumentError } from "commander";
 import type { Terminal } from "../format/terminal.ts";
+import { idleSeconds } from "./cluster.ts";
 import { group, hostNames, jsonOption, localVerb, positiveInteger, setting } from "./parts.ts";
 import { type ForPeople, present, withArguments } from "./run.ts";
-import { idleSeconds } from "./sleep.ts";
 
 const several = (text: string, before: string[] = []): string[] => [...before, text];
 const dir = "the fleet's directory (default: $QUORATE_FLEET, /etc/quorate/fleet, or one per user)";

@@ -1,6 +1,7 @@
 import { absolutePolicy } from "@quorate/orchestrator/policy-module.ts";
 import { Argument, type Command, Option } from "commander";
-import { addAccess } from "./machines.ts";
+import { addSleep, addUpgrade } from "./cluster.ts";
+import { addAccess, addTrust } from "./machines.ts";
 import {
   group,
   hostNames,
@@ -12,9 +13,6 @@ import {
   waitOption,
 } from "./parts.ts";
 import { run, runs } from "./run.ts";
-import { addSleep } from "./sleep.ts";
-import { addTrust } from "./trust.ts";
-import { addUpgrade } from "./upgrade.ts";
 
 function planned(command: Command): Command {
   return command.option("--dry-run", "only show the steps, and change nothing").addOption(jsonOption());
