@@ -3,6 +3,7 @@ import { defaultSegmentBytes, segmentName } from "@quorate/backup/wal-archive.ts
 import type { Point } from "@quorate/config/restore-points.ts";
 import { testBackup } from "@quorate/lab/samples/backups.ts";
 import { test } from "tap";
+import { linesTo, reportByDefault } from "../src/report.ts";
 import { choosePoint } from "../src/shards/point-choice.ts";
 import { archiveReaches, type ShardBackups } from "../src/shards/point-list.ts";
 
@@ -39,13 +40,14 @@ function shards(lackedByS2: number): ShardBackups {
 }
 
 test("a restore of all shards takes the newest point that every archive reaches", async (t) => {
-  const said = t.capture(console, "error");
+  const said: string[] = [];
+  reportByDefault(linesTo({ log: () => undefined, error: (line) => said.push(line) }));
   const chosen = async (lacked: number) => (await choosePoint(shards(lacked), { kind: "latest" })).name;
   t.equal(await chosen(0), "in-9");
-  t.notMatch(said.args().join(), /lacks/);
+  t.notMatch(said.join(), /lacks/);
   t.equal(await chosen(9), "in-8");
   t.equal(await chosen(7), "in-6");
-  t.match(said.args().join(), /archive of s2 lacks WAL before in-8/);
+  t.match(said.join(), /archive of s2 lacks WAL before in-8/);
   await t.rejects(chosen(6), { code: "archive_gap", message: /s2 .* in-6.*--to-time/ });
   await t.rejects(chosen(5), { code: "archive_gap" });
 });

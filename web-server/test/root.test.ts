@@ -55,7 +55,6 @@ test("cluster.json gets no programs that a node's user can change", forRoot, asy
   }
   fs.chmodSync(at("open"), 0o1777);
   asUser(user, () => fs.symlinkSync(at("good"), at("open/link")));
-  t.capture(console, "error");
   for (const binDir of [`${node}/bin`, at("open"), at("open/link"), at("open/later")]) {
     adoptBinDir(cluster, binDir);
     t.equal(openCluster(cluster.dir).file.binDir, "/usr/bin", binDir);
