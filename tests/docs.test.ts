@@ -9,6 +9,7 @@ import { orchestratorConfigSchema } from "@quorate/orchestrator/orchestrator-con
 import { test } from "tap";
 import { z } from "zod";
 import { repoRoot } from "../scripts/lib/repo.ts";
+import { withCapabilities } from "./references/capabilities.ts";
 import { withCommands } from "./references/commands.ts";
 import { fieldsOf, withSidecarSettings } from "./references/sidecar-settings.ts";
 

@@ -1,3 +1,4 @@
+/** quorate cluster recover: shows what may be lost without the missing machines, asks, and waits for the sidecars. */
 import { poll } from "@quorate/common";
 import { connectSidecar } from "@quorate/proto";
 import { manage, type ReplyOf } from "@quorate/proto/management.ts";

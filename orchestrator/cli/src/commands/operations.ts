@@ -1,3 +1,4 @@
+/** The verbs that change a running cluster: nodes that come and go, its policy, its settings, its restarts. */
 import { absolutePolicy } from "@quorate/orchestrator/policy-module.ts";
 import { Argument, type Command, Option } from "commander";
 import { addSleep, addUpgrade } from "./cluster.ts";
