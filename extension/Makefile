@@ -55,6 +55,8 @@ OBJS = \
 	src/shard_direct.o \
 	src/shard_replication.o \
 	src/shard_callers.o \
+	src/shard_promises.o \
+	src/shard_ids.o \
 	src/shard_refusals.o \
 	src/shard_statements.o \
 	src/shard_definitions.o \
@@ -65,6 +67,7 @@ OBJS = \
 	src/shard_split.o \
 	src/shard_rounds.o \
 	src/shard_functions.o \
+	src/shard_kept.o \
 	src/shard_partial.o \
 	src/shard_rows.o \
 	src/shard_pieces.o \

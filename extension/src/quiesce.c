@@ -170,6 +170,7 @@ hold_ExecutorStart(QueryDesc *queryDesc, int eflags)
 	{
 		shard_prepare_constraints(queryDesc->estate);
 		shard_watch_copies(queryDesc);
+		shard_watch_keys(queryDesc, eflags);
 	}
 }
 

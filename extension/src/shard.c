@@ -788,8 +788,8 @@ quorate_sql_map_version(PG_FUNCTION_ARGS)
 	PG_RETURN_TEXT_P(cstring_to_text(map_version));
 }
 
-static int64
-hash_of_key(Datum key, Oid type)
+int64
+shard_hash_of_key(Datum key, Oid type)
 {
 	PGFunction	hash;
 
@@ -816,7 +816,7 @@ hash_of_key(Datum key, Oid type)
 			break;
 		default:
 			if (getBaseType(type) != type)
-				return hash_of_key(key, getBaseType(type));
+				return shard_hash_of_key(key, getBaseType(type));
 			ereport(ERROR,
 					(errcode(ERRCODE_INVALID_TABLE_DEFINITION),
 					 errmsg("a key cannot have type %s", format_type_be(type))));
@@ -828,7 +828,7 @@ hash_of_key(Datum key, Oid type)
 bool
 shard_key_is_here(Datum key, Oid type)
 {
-	int64		hash = hash_of_key(key, type);
+	int64		hash = shard_hash_of_key(key, type);
 
 	return hash >= this_shard.low && hash < this_shard.high;
 }
@@ -846,7 +846,7 @@ quorate_sql_here(PG_FUNCTION_ARGS)
 
 	if (!is_shard() || (OidIsValid(table) && shard_rows_of(table).kind != ROWS_SHARDED))
 		PG_RETURN_BOOL(true);
-	hash = hash_of_key(PG_GETARG_DATUM(1), get_fn_expr_argtype(fcinfo->flinfo, 1));
+	hash = shard_hash_of_key(PG_GETARG_DATUM(1), get_fn_expr_argtype(fcinfo->flinfo, 1));
 	if (hash >= this_shard.low && hash < this_shard.high)
 		PG_RETURN_BOOL(true);
 	shard_note_misplaced_row();

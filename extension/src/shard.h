@@ -9,6 +9,8 @@
  *	  shard_direct.c		refuses sessions that bypass the gateways
  *	  shard_replication.c	the guards of logical decoding and subscriptions
  *	  shard_callers.c		refuses what would work only for this shard's keys
+ *	  shard_promises.c		refuses declared code that asks for another key
+ *	  shard_ids.c			lets no column of type oid stand for an object
  *	  shard_refusals.c		lets no EXCEPTION block hide a refusal
  *	  shard_session.c		helps a gateway to keep one session on all shards
  *	  shard_errands.c		tells a gateway what only a shard sees of a statement
@@ -113,6 +115,7 @@ typedef enum ShardSnapshot
 	SHARD_SNAPSHOT_SHARED,
 	SHARD_SNAPSHOT_LOCAL,
 	SHARD_SNAPSHOT_ALWAYS,
+	SHARD_SNAPSHOT_STRICT,
 } ShardSnapshot;
 
 /* shard.c */
@@ -131,6 +134,7 @@ extern FunctionUse shard_use_of(Oid function);
 extern bool shard_has_given_blocks(Oid sequence, RelFileNumber file);
 extern bool shard_is_held(Oid relation);
 extern bool shard_is_marked(Oid database);
+extern int64 shard_hash_of_key(Datum key, Oid type);
 extern bool shard_key_is_here(Datum key, Oid type);
 extern bool shard_is_empty(Oid relation);
 extern bool shard_has_changed_definitions(void);
@@ -163,6 +167,7 @@ extern bool shard_has_shown_key;
 extern void shard_define_settings(void);
 extern bool shard_is_gateways_session(void);
 extern bool shard_is_spread(void);
+extern void shard_set_branch(const char *name);
 extern void shard_set_now(int64 unix_us);
 extern void shard_check_branch(TransactionStmt *statement);
 extern Size shard_branches_size(void);
@@ -174,6 +179,7 @@ extern void shard_install_guards(void);
 extern bool shard_is_clients_text(const char *text);
 extern bool shard_needs_all_rows(void);
 extern bool shard_is_in_keyed_function(void);
+extern bool shard_reads_by_promise(QueryDesc *query, int eflags);
 extern void shard_check_plan(QueryDesc *query, int eflags);
 extern void shard_prepare_constraints(EState *estate);
 extern Oid	shard_check_copy(CopyStmt *copy, const char *text);
@@ -199,9 +205,19 @@ extern void shard_check_subscription(Node *statement);
 extern QueryDesc *shard_running_query;
 extern void shard_watch_trigger(FmgrHookEventType event, FmgrInfo *function);
 extern bool shard_trigger_can_be_declared(void);
+extern bool shard_trigger_has_key(void);
+extern bool shard_has_only_some_keys(void);
 extern void shard_refuse_for_key(const char *what, bool is_nested);
 extern void shard_check_nested_insert(Oid relation);
 extern void shard_check_policies(PlannedStmt *plan, RTEPermissionInfo *table);
+
+/* shard_promises.c */
+#define ANY_KEY_HERE	(-1)
+extern Datum shard_call_for_key(FunctionCallInfo fcinfo, int64 hash);
+extern void shard_watch_keys(QueryDesc *query, int eflags);
+
+/* shard_ids.c */
+extern void shard_check_ids(Query *query);
 
 /* shard_staged.c */
 extern bool shard_is_rest(const char *text);
@@ -210,9 +226,11 @@ extern bool shard_is_rest(const char *text);
 extern void shard_install_refusals(void);
 extern int	shard_note_refusal(void);
 extern void shard_note_misplaced_row(void);
+extern void shard_refuse_setting(const char *name);
 extern void shard_raise_caught_refusal(void);
 
 /* shard_session.c */
+extern void shard_tell_gateway(const char *what);
 extern void shard_note_set_config(void);
 extern void shard_note_nested_utility(Node *statement, bool is_temporary);
 
@@ -239,6 +257,9 @@ extern void shard_see_commits(Snapshot snapshot);
 extern void shard_see_commits_in_plan(QueryDesc *query);
 extern Snapshot shard_snapshot_as_of(int64 stamp, int64 *clock);
 extern Snapshot shard_take_held_snapshot(void);
+extern int64 shard_held_stamp(void);
+extern void shard_overwrite_snapshot(Snapshot snapshot, Snapshot newer);
+extern bool shard_shows_more_stamps(Snapshot newer, Snapshot older);
 extern void shard_check_unchanged(Snapshot snapshot, Oid relation);
 extern void shard_check_shared_plan(QueryDesc *query);
 extern bool shard_begin_copy_to(Oid relation);

@@ -18,6 +18,7 @@
  */
 #include "quorate.h"
 
+#include "access/htup_details.h"
 #include "access/relation.h"
 #include "catalog/pg_type.h"
 #include "commands/trigger.h"
@@ -42,6 +43,21 @@ static bool in_sharded_trigger = false;
 /* The code of the trigger function that is about to be called */
 static PGFunction trigger_code = NULL;
 
+static int64
+hash_of_fired_row(FunctionCallInfo fcinfo)
+{
+	TriggerData *trigger = (TriggerData *) fcinfo->context;
+	AttrNumber	key;
+	Datum		value;
+	bool		is_null;
+
+	if (!CALLED_AS_TRIGGER(fcinfo) || fired_on != ROWS_SHARDED || !TRIGGER_FIRED_FOR_ROW(trigger->tg_event))
+		return ANY_KEY_HERE;
+	key = shard_rows_of(RelationGetRelid(trigger->tg_relation)).key;
+	value = heap_getattr(trigger->tg_trigtuple, key, RelationGetDescr(trigger->tg_relation), &is_null);
+	return is_null ? ANY_KEY_HERE : shard_hash_of_key(value, TupleDescAttr(RelationGetDescr(trigger->tg_relation), key - 1)->atttypid);
+}
+
 static Datum
 run_trigger(PG_FUNCTION_ARGS)
 {
@@ -55,7 +71,7 @@ run_trigger(PG_FUNCTION_ARGS)
 	in_sharded_trigger |= fired_on == ROWS_SHARDED;
 	PG_TRY();
 	{
-		result = FunctionCallInvoke(fcinfo);
+		result = shard_call_for_key(fcinfo, hash_of_fired_row(fcinfo));
 	}
 	PG_FINALLY();
 	{
@@ -86,9 +102,15 @@ shard_trigger_can_be_declared(void)
 	return fired_on == ROWS_SHARDED || fired_on == ROWS_REFERENCE;
 }
 
+bool
+shard_trigger_has_key(void)
+{
+	return fired_on == ROWS_SHARDED;
+}
+
 /* With SET quorate.shard the client has chosen the shard. */
-static bool
-has_only_some_keys(void)
+bool
+shard_has_only_some_keys(void)
 {
 	return shard_gateway_map[0] != '\0' && shard_nested != NESTED_ALLOW &&
 		!shard_has_all_keys();
@@ -120,7 +142,7 @@ is_statement_for_key(void)
 void
 shard_refuse_for_key(const char *what, bool is_nested)
 {
-	if (has_only_some_keys() &&
+	if (shard_has_only_some_keys() &&
 		(in_sharded_trigger || shard_is_in_keyed_function() || (is_nested && is_statement_for_key())))
 		ereport(ERROR,
 				(errcode(ERRCODE_QUORATE_NOT_HERE),
@@ -134,7 +156,7 @@ shard_refuse_for_key(const char *what, bool is_nested)
 void
 shard_check_nested_insert(Oid relation)
 {
-	if (has_only_some_keys() && !in_sharded_trigger && !shard_everywhere &&
+	if (shard_has_only_some_keys() && !in_sharded_trigger && !shard_everywhere &&
 		(fired_on == ROWS_SINGLE || (this_shard.is_home && !is_statement_for_key())))
 		ereport(ERROR,
 				(errcode(ERRCODE_QUORATE_ONLY_A_PART),
@@ -197,7 +219,7 @@ shard_check_policies(PlannedStmt *plan, RTEPermissionInfo *table)
 	Relation	relation;
 	List	   *conditions = NIL;
 
-	if (list_length(plan->permInfos) < 2 || !has_only_some_keys())
+	if (list_length(plan->permInfos) < 2 || !shard_has_only_some_keys())
 		return;
 	kind = shard_rows_of(table->relid).kind;
 	if ((kind != ROWS_SHARDED && kind != ROWS_REFERENCE) ||

@@ -72,7 +72,11 @@ typedef struct Question
 	dsm_segment *segment;
 	shm_mq_handle *queue;
 	ParamListInfo params;
+	Keeping		keeping;
 } Question;
+
+/* The planner calls STABLE functions for its estimates, with the snapshot of whoever plans. */
+static bool is_planning = false;
 
 static planner_hook_type next_planner = NULL;
 static ExecutorStart_hook_type next_ExecutorStart = NULL;
@@ -258,7 +262,11 @@ plan_with_text(Query *query, const char *text, int options, ParamListInfo params
 {
 	RangeTblEntry *entry = NULL;
 	PlannedStmt *plan;
+	bool		was_planning = is_planning;
 
+	if (likely(!shard_known))
+		return (next_planner ? next_planner : standard_planner) (query, text, options, params);
+	shard_check_ids(query);
 	if (is_functions_query(text) && (params == NULL || may_ask()) && query->commandType == CMD_SELECT &&
 		shard_reads_rows((Node *) query, &(RowsKind) {ROWS_SHARDED}))
 	{
@@ -275,9 +283,18 @@ plan_with_text(Query *query, const char *text, int options, ParamListInfo params
 			AtEOXact_GUC(true, level);
 		}
 	}
-	plan = (next_planner ? next_planner : standard_planner) (query, text, options, params);
-	if (entry != NULL)
-		plan->rtable = lappend(plan->rtable, entry);
+	is_planning = true;
+	PG_TRY();
+	{
+		plan = (next_planner ? next_planner : standard_planner) (query, text, options, params);
+		if (entry != NULL)
+			plan->rtable = lappend(plan->rtable, entry);
+	}
+	PG_FINALLY();
+	{
+		is_planning = was_planning;
+	}
+	PG_END_TRY();
 	return plan;
 }
 
@@ -312,12 +329,14 @@ add_text(ArrayBuildState *texts, const char *text)
 
 /* The role, and then names and values.  After a procedure's COMMIT nothing shows what it has reset. */
 static Datum
-own_settings(void)
+own_settings(Keeping keeping)
 {
 	ArrayBuildState *texts = initArrayResult(TEXTOID, CurrentMemoryContext, false);
 	bool		has_committed = GetCurrentTransactionStartTimestamp() > GetCurrentStatementStartTimestamp();
 
 	add_text(texts, GetUserNameFromId(GetUserId(), false));
+	add_text(texts, KEEPING_NAME);
+	add_text(texts, psprintf("%d", keeping));
 	foreach_ptr(struct config_generic, setting, quorate_visible_settings())
 	{
 		bool		may_differ = setting->source == PGC_S_SESSION || setting->stack != NULL ||
@@ -334,7 +353,7 @@ own_settings(void)
 
 /* On the other shards, until AtEOXact_GUC() */
 int
-shard_take_settings(Datum settings)
+shard_take_settings(Datum settings, Keeping *keeping)
 {
 	int			level = NewGUCNestLevel();
 	Datum	   *texts;
@@ -352,7 +371,9 @@ shard_take_settings(Datum settings)
 		char	   *value = TextDatumGetCString(texts[i + 1]);
 		const char *present = GetConfigOption(name, true, false);
 
-		if (present == NULL || strcmp(present, value) != 0)
+		if (strcmp(name, KEEPING_NAME) == 0)
+			*keeping = pg_strtoint32(value);
+		else if (present == NULL || strcmp(present, value) != 0)
 			set_for_now(name, value);
 	}
 	return level;
@@ -370,7 +391,7 @@ set_parameter(ParamExternData *parameter, Oid type, Datum value, bool is_null)
 
 /* Those of the query, and then the arguments of quorate.pieces().  A variable that it doesn't use has no type. */
 static ParamListInfo
-parameters_for(QueryDesc *query, const char *text)
+parameters_for(QueryDesc *query, const char *text, Keeping keeping)
 {
 	ParamListInfo own = copyParamList(query->params);
 	int			count = own != NULL ? own->numParams : 0;
@@ -389,7 +410,7 @@ parameters_for(QueryDesc *query, const char *text)
 	set_parameter(&arguments[ARGUMENT_TEXT], TEXTOID, CStringGetTextDatum(text), false);
 	set_parameter(&arguments[ARGUMENT_GATHERER], TEXTOID, CStringGetTextDatum(NameStr(this_shard.name)), false);
 	set_parameter(&arguments[ARGUMENT_NOW], INT8OID, Int64GetDatum(GetCurrentTransactionStartTimestamp() + UNIX_EPOCH_US), false);
-	set_parameter(&arguments[ARGUMENT_SETTINGS], TEXTARRAYOID, own_settings(), false);
+	set_parameter(&arguments[ARGUMENT_SETTINGS], TEXTARRAYOID, own_settings(keeping), false);
 	return all;
 }
 
@@ -415,7 +436,8 @@ ask_gateway(const char *shape, void *context)
 	/* The others read the parameters before they have our settings. */
 	RestrictSearchPath();
 	initStringInfo(&text);
-	appendStringInfo(&text, "%s %s %u", shape, has_stamp ? "stamp" : "transaction", dsm_segment_handle(question->segment));
+	appendStringInfo(&text, "%s %s %u", shape, question->keeping != KEEP_NOT ? "kept" : has_stamp ? "stamp" : "transaction",
+					 dsm_segment_handle(question->segment));
 	append_hex(&text, dsm_segment_address(question->segment), SECRET_BYTES);
 	for (int i = 0; i < params->numParams; i++)
 	{
@@ -512,21 +534,22 @@ next_stamp(int64 least, int tries)
 
 /* Gives the text of the rest, up to its shape.  An answer begins with R and rows, L and a stamp, or E and an error. */
 static char *
-stage_all(ParamListInfo params)
+stage_all(ParamListInfo params, Keeping keeping, int64 kept_stamp)
 {
 	ParamExternData *stamp = &params->params[params->numParams - ARGUMENT_COUNT + ARGUMENT_STAMP];
 	int64		least = 0;
+	uint32		token = GetActiveSnapshot()->speculativeToken;
 
 	for (int tries = 0; tries < MOST_TRIES; tries++)
 	{
-		Question	question = {.params = params};
+		Question	question = {.params = params, .keeping = keeping};
 		char		kind = 'L';
 		char	   *rest;
 
 		if (!IsolationUsesXactSnapshot())
-			set_parameter(stamp, INT8OID, Int64GetDatum(next_stamp(least, tries)), false);
+			set_parameter(stamp, INT8OID, Int64GetDatum(keeping > KEEP_FIRST ? kept_stamp : next_stamp(least, tries)), false);
 		open_question(&question);
-		rest = shard_run_own_pieces(params, ask_gateway, &question, &least);
+		rest = shard_run_own_pieces(params, keeping, ask_gateway, &question, &least);
 		if (rest != NULL)
 		{
 			StringInfoData answer = await_answer(&question);
@@ -542,6 +565,9 @@ stage_all(ParamListInfo params)
 		dsm_detach(question.segment);
 		if (kind == 'R')
 			return rest;
+		if (keeping > KEEP_FIRST)
+			shard_refuse_overtaken();
+		GetActiveSnapshot()->speculativeToken = token;
 	}
 	ereport(ERROR,
 			(errcode(ERRCODE_T_R_SERIALIZATION_FAILURE),
@@ -588,7 +614,9 @@ static void
 start_gathered(QueryDesc *query, int eflags, const char *text)
 {
 	ExecutorStart_hook_type next = next_ExecutorStart ? next_ExecutorStart : standard_ExecutorStart;
-	ParamListInfo params = parameters_for(query, text);
+	int64		stamp = 0;
+	Keeping		keeping = shard_keeps_snapshots() && !is_planning ? shard_keeping_for(query->snapshot, &stamp) : KEEP_NOT;
+	ParamListInfo params = parameters_for(query, text, keeping);
 	Oid		   *types = palloc_array(Oid, params->numParams);
 	PlannedStmt *rest;
 	List	   *queries;
@@ -597,7 +625,7 @@ start_gathered(QueryDesc *query, int eflags, const char *text)
 	for (int i = 0; i < params->numParams; i++)
 		types[i] = params->params[i].ptype;
 	PushActiveSnapshot(query->snapshot);
-	text = psprintf("%s */", stage_all(params));
+	text = psprintf("%s */", stage_all(params, keeping, stamp));
 	queries = pg_analyze_and_rewrite_fixedparams(linitial_node(RawStmt, pg_parse_query(text)), text, types,
 												 params->numParams - ARGUMENT_COUNT, NULL);
 	rest = pg_plan_query(linitial_node(Query, queries), text, (eflags & EXEC_FLAG_BACKWARD) ? CURSOR_OPT_SCROLL : 0, params);
@@ -619,6 +647,8 @@ start_query(QueryDesc *query, int eflags)
 		(eflags & EXEC_FLAG_EXPLAIN_ONLY) != 0 || query->queryEnv != NULL || RecoveryInProgress() ||
 		IsInParallelMode() || GetUserId() != GetOuterUserId() || InSecurityRestrictedOperation())
 	{
+		if (unlikely(shard_known))
+			shard_note_snapshot(query);
 		(next_ExecutorStart ? next_ExecutorStart : standard_ExecutorStart) (query, eflags);
 		return;
 	}

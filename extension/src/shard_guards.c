@@ -341,6 +341,14 @@ is_for_foreign_key(QueryDesc *query, int eflags)
 	return (eflags & EXEC_FLAG_SKIP_TRIGGERS) != 0 && query->dest->mydest == DestSPI;
 }
 
+/* Only a declaration lets this query read sharded tables.  A reference table's trigger runs on all shards. */
+bool
+shard_reads_by_promise(QueryDesc *query, int eflags)
+{
+	return (unseen != NIL ? shard_trigger_has_key() : shard_is_in_keyed_function()) && shard_has_only_some_keys() &&
+		!shard_in_own_code && !is_for_foreign_key(query, eflags) && !shard_is_clients_text(query->sourceText);
+}
+
 /* The map has no temporary views, nor rules and policies of temporary tables. */
 static bool
 has_temporary_query(PlannedStmt *plan)
@@ -790,9 +798,11 @@ call_declared(PG_FUNCTION_ARGS)
 	fcinfo->flinfo->fn_addr = declared_code;
 	key = shard_use_of(fcinfo->flinfo->fn_oid).key;
 	type = get_fn_expr_argtype(fcinfo->flinfo, key);
-	if (OidIsValid(type) && !PG_ARGISNULL(key) && !shard_key_is_here(PG_GETARG_DATUM(key), type))
+	if (!OidIsValid(type) || PG_ARGISNULL(key))
+		return shard_call_for_key(fcinfo, ANY_KEY_HERE);
+	if (!shard_key_is_here(PG_GETARG_DATUM(key), type))
 		astray_at = list_length(keyed);
-	return FunctionCallInvoke(fcinfo);
+	return shard_call_for_key(fcinfo, shard_hash_of_key(PG_GETARG_DATUM(key), type));
 }
 
 static void

@@ -9,7 +9,8 @@
  *
  *	H	"<outcome> <clock> <shape> <rounds>".  The outcome is the SplitKind:
  *		"staged", "final" or "apart".  Or nothing has run: "late" if the snapshot
- *		can't be had, "transaction" if it has several rounds or may write.
+ *		can't be had, "transaction" if it has several rounds, may write, or
+ *		must keep its snapshot for a function.
  *	T	"final": the client's RowDescription
  *	F	"final": a count of 32 bits, and so many of the client's DataRows
  *	S	"staged": rows for quorate.stage() on the gatherer, which keeps its own
@@ -30,6 +31,7 @@
 #include "access/xact.h"
 #include "catalog/namespace.h"
 #include "catalog/objectaddress.h"
+#include "catalog/pg_language.h"
 #include "catalog/pg_proc.h"
 #include "catalog/pg_type.h"
 #include "commands/explain.h"
@@ -55,6 +57,7 @@
 #include "utils/memutils.h"
 #include "utils/regproc.h"
 #include "utils/snapmgr.h"
+#include "utils/syscache.h"
 #include "varatt.h"
 
 #include "shard_split.h"
@@ -81,6 +84,7 @@ typedef struct Request
 	QueryEnvironment *staged;
 	Split		split;
 	int64		clock;
+	Keeping		keeping;
 	AskOthers	ask;			/* a function on this shard asks, not a gateway */
 	void	   *context;
 } Request;
@@ -503,9 +507,17 @@ take_snapshot(Request *request)
 				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 				 errmsg("a SERIALIZABLE transaction on several shards is not supported in a sharded database"),
 				 errhint("Name one key, or use REPEATABLE READ.")));
-	taken = stamp->isnull ? shard_take_held_snapshot() : shard_snapshot_as_of(DatumGetInt64(stamp->value), &request->clock);
+	if (stamp->isnull)
+		taken = shard_take_held_snapshot();
+	else if (request->keeping == KEEP_NOT)
+		taken = shard_snapshot_as_of(DatumGetInt64(stamp->value), &request->clock);
+	else
+		taken = shard_kept_snapshot(request->keeping, request->ask != NULL ? GetActiveSnapshot() : NULL,
+									DatumGetInt64(stamp->value), &request->clock);
 	if (taken == NULL && !stamp->isnull)
 		return NULL;
+	if (taken != NULL && stamp->isnull && request->keeping == KEEP_FIRST)
+		shard_keep_snapshot(taken, shard_held_stamp(), false);
 	PushCopiedSnapshot(taken != NULL ? taken : GetActiveSnapshot());
 	GetActiveSnapshot()->curcid = command;
 	own = RegisterSnapshot(GetActiveSnapshot());
@@ -573,15 +585,27 @@ is_volatile_code(Oid function, void *context)
 	return function >= FirstNormalObjectId && func_volatile(function) == PROVOLATILE_VOLATILE;
 }
 
+/* It gets the statement's snapshot, and may ask all shards. */
+static bool
+is_stable_code(Oid function, void *context)
+{
+	Oid			language;
+
+	if (function < FirstNormalObjectId || func_volatile(function) != PROVOLATILE_STABLE || shard_use_of(function).in_policy)
+		return false;
+	language = GetSysCacheOid1(PROCOID, Anum_pg_proc_prolang, ObjectIdGetDatum(function));
+	return language != ClanguageId && language != INTERNALlanguageId;
+}
+
 /* A gateway doesn't see the functions of operators, casts and policies. */
 static bool
-calls_volatile_code(Node *node, void *context)
+calls(Node *node, check_function_callback *is_wanted)
 {
 	if (node == NULL)
 		return false;
 	if (IsA(node, Query))
-		return query_tree_walker((Query *) node, calls_volatile_code, context, 0);
-	return check_functions_in_node(node, is_volatile_code, context) || expression_tree_walker(node, calls_volatile_code, context);
+		return query_tree_walker((Query *) node, calls, is_wanted, 0);
+	return check_functions_in_node(node, *is_wanted, NULL) || expression_tree_walker(node, calls, is_wanted);
 }
 
 /* Locks come before the snapshot, so that a wait for TRUNCATE doesn't fail the statement. */
@@ -594,13 +618,16 @@ run_request(Request *request)
 	bool		explains = gathers && request->explains != NULL;
 	bool		in_function = !request->arguments[ARGUMENT_SETTINGS].isnull;
 	bool		is_alone = !request->arguments[ARGUMENT_STAMP].isnull && !in_function;
-	bool		may_write = is_alone && calls_volatile_code((Node *) query, NULL);
+	bool		may_write = is_alone && calls((Node *) query, &(check_function_callback) {is_volatile_code});
 	List	   *plans;
 
+	if (!in_function && shard_keeps_snapshots() && shard_gathers_in_functions && !RecoveryInProgress() &&
+		calls((Node *) query, &(check_function_callback) {is_stable_code}))
+		request->keeping = KEEP_FIRST;
 	shard_inline_ctes(query);
 	(void) check_rights((Node *) query, NULL);
 	*split = shard_split(query, request->gatherer, !request->arguments[ARGUMENT_FORMATS].isnull, request->is_statement, in_function);
-	if (is_alone && (split->rounds > 1 || may_write))
+	if (is_alone && (split->rounds > 1 || may_write || request->keeping != KEEP_NOT))
 	{
 		tell_outcome(request, "transaction");
 		return;
@@ -656,19 +683,13 @@ answer(Request *request)
  * its snapshot.  Gives the text of the rest, or NULL and the clock if it is late.
  */
 char *
-shard_run_own_pieces(ParamListInfo params, AskOthers ask, void *context, int64 *clock)
+shard_run_own_pieces(ParamListInfo params, Keeping keeping, AskOthers ask, void *context, int64 *clock)
 {
-	Request		request = {.params = params, .ask = ask, .context = context};
+	Request		request = {.params = params, .keeping = keeping, .ask = ask, .context = context};
 
 	answer(&request);
 	*clock = request.clock;
 	return request.snapshot == NULL ? NULL : shard_text_of_rest(request.text, request.split);
-}
-
-static void
-set_local(const char *name, const char *value)
-{
-	(void) set_config_option(name, value, PGC_USERSET, PGC_S_SESSION, GUC_ACTION_LOCAL, true, 0, false);
 }
 
 Datum
@@ -686,13 +707,14 @@ quorate_sql_pieces(PG_FUNCTION_ARGS)
 		shard_set_now(now);
 		/* The transaction is the gateway's own.  It is idle while other shards work. */
 		if (IdleInTransactionSessionTimeout > 0)
-			set_local("idle_in_transaction_session_timeout", "0");
+			(void) set_config_option("idle_in_transaction_session_timeout", "0", PGC_USERSET, PGC_S_SESSION,
+									 GUC_ACTION_LOCAL, true, 0, false);
 		/* By this name the gateway finds deadlocks.  A function's query may be in a transaction that has one. */
 		if (arguments[ARGUMENT_SETTINGS].isnull)
-			set_local("quorate.branch", psprintf(INT64_FORMAT " " INT64_FORMAT, now, DatumGetInt64(arguments[ARGUMENT_STAMP].value)));
+			shard_set_branch(psprintf(INT64_FORMAT " " INT64_FORMAT, now, DatumGetInt64(arguments[ARGUMENT_STAMP].value)));
 	}
 	if (!arguments[ARGUMENT_SETTINGS].isnull)
-		level = shard_take_settings(arguments[ARGUMENT_SETTINGS].value);
+		level = shard_take_settings(arguments[ARGUMENT_SETTINGS].value, &request.keeping);
 	answer(&request);
 	if (level > 0)
 		AtEOXact_GUC(true, level);

@@ -63,8 +63,8 @@ level_above(Level *level, int steps)
 }
 
 /* Equal values have equal hashes. */
-static bool
-is_key_equality(Oid operator, Oid collation)
+bool
+shard_is_key_equality(Oid operator, Oid collation)
 {
 	switch (get_opcode(operator))
 	{
@@ -97,8 +97,8 @@ casts_integer(Oid function)
 		function == F_INT4_INT8 || function == F_INT8_INT2 || function == F_INT8_INT4;
 }
 
-static Node *
-without_casts(Node *node)
+Node *
+shard_without_casts(Node *node)
 {
 	for (;;)
 	{
@@ -128,7 +128,7 @@ find_key(List *keys, int relation, AttrNumber column)
 Key *
 shard_key_in(Level *level, List *keys, Node *expression)
 {
-	Var		   *var = (Var *) without_casts(expression);
+	Var		   *var = (Var *) shard_without_casts(expression);
 	RangeTblEntry *entry;
 	Key		   *key;
 
@@ -144,7 +144,7 @@ shard_key_in(Level *level, List *keys, Node *expression)
 static bool
 is_outer_key(Level *level, Node *expression)
 {
-	Var		   *var = (Var *) without_casts(expression);
+	Var		   *var = (Var *) shard_without_casts(expression);
 	Var			own;
 
 	if (!IsA(var, Var) || var->varlevelsup == 0 || (level = level_above(level, var->varlevelsup)) == NULL)
@@ -159,7 +159,7 @@ as_key_equality(Node *condition)
 {
 	OpExpr	   *comparison = (OpExpr *) condition;
 
-	return IsA(condition, OpExpr) && is_key_equality(comparison->opno, comparison->inputcollid) ? comparison : NULL;
+	return IsA(condition, OpExpr) && shard_is_key_equality(comparison->opno, comparison->inputcollid) ? comparison : NULL;
 }
 
 /* The condition holds only where the table's key has this value. */
@@ -172,10 +172,10 @@ shard_is_only_key(Node *condition, int relation, AttrNumber key, Node *value)
 
 		for (int side = 0; equality != NULL && side < 2; side++)
 		{
-			Var		   *var = (Var *) without_casts(list_nth(equality->args, side));
+			Var		   *var = (Var *) shard_without_casts(list_nth(equality->args, side));
 
 			if (IsA(var, Var) && var->varlevelsup == 0 && var->varno == relation && var->varattno == key &&
-				equal(without_casts(list_nth(equality->args, 1 - side)), without_casts(value)))
+				equal(shard_without_casts(list_nth(equality->args, 1 - side)), shard_without_casts(value)))
 				return !contain_volatile_functions(value);
 		}
 	}
@@ -191,7 +191,7 @@ shard_groups_by_key(Level *level, List *keys, List *clauses, List *targets)
 		Node	   *expression = get_sortgroupclause_expr(clause, targets);
 		Key		   *key = shard_key_in(level, keys, expression);
 
-		if (key != NULL && !key->nullable && is_key_equality(clause->eqop, exprCollation(expression)))
+		if (key != NULL && !key->nullable && shard_is_key_equality(clause->eqop, exprCollation(expression)))
 			return true;
 	}
 	return false;
@@ -234,8 +234,8 @@ needs_the_rest(Oid function, void *context)
 }
 
 /* Only the ids of types are the same on all shards. */
-static bool
-is_object_id(Oid type)
+bool
+shard_is_object_id(Oid type)
 {
 	return type == OIDOID || type == REGCLASSOID || type == REGPROCOID || type == REGPROCEDUREOID ||
 		type == REGOPEROID || type == REGOPERATOROID || type == REGNAMESPACEOID || type == REGROLEOID ||
@@ -267,7 +267,7 @@ find_obstacle(Node *node, Level *level)
 		case T_FuncExpr:
 		case T_RelabelType:
 		case T_CoerceViaIO:
-			if (is_object_id(exprType(node)))
+			if (shard_is_object_id(exprType(node)))
 				return true;
 			break;
 		case T_Aggref:
@@ -319,7 +319,7 @@ shard_can_filter(Level *level, Node *condition)
 	if (!shard_can_compute(level, link->testexpr))
 		return false;
 	place = place_of_query(level, (Query *) link->subselect);
-	column = (Param *) without_casts(lsecond(test->args));
+	column = (Param *) shard_without_casts(lsecond(test->args));
 	if (place.share != SHARE_PART)
 		return place.share == SHARE_ALL;
 	return IsA(column, Param) && column->paramkind == PARAM_SUBLINK &&
@@ -475,7 +475,7 @@ reaches_parts(Level *level, List **keys, List *parts, List *conditions, bool fro
 			for (int side = 0; equality != NULL && side < 2; side++)
 			{
 				Node	   *from = list_nth(equality->args, side);
-				Var		   *to = (Var *) without_casts(list_nth(equality->args, 1 - side));
+				Var		   *to = (Var *) shard_without_casts(list_nth(equality->args, 1 - side));
 
 				if (IsA(to, Var) && to->varlevelsup == 0 && bms_is_member(to->varno, level->relations) &&
 					find_key(*keys, to->varno, to->varattno) == NULL &&

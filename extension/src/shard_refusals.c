@@ -28,6 +28,9 @@ static MemoryContext memory = NULL;
 static ErrorData *refusal = NULL;
 static bool is_caught = false;
 
+/* It has never been raised: that was not possible where it was noted. */
+static bool is_put_off = false;
+
 static ExecutorRun_hook_type next_ExecutorRun = NULL;
 static ExecutorFinish_hook_type next_ExecutorFinish = NULL;
 
@@ -46,7 +49,7 @@ forget(void)
 	if (refusal != NULL)
 		MemoryContextReset(memory);
 	refusal = NULL;
-	is_caught = false;
+	is_caught = is_put_off = false;
 }
 
 /* Also after an error, PostgreSQL leaves both before it rolls back for the client. */
@@ -114,6 +117,23 @@ shard_note_misplaced_row(void)
 	MemoryContextSwitchTo(old);
 }
 
+/* For a setting's assign hook, which must not fail.  Its check hook doesn't see a reset. */
+void
+shard_refuse_setting(const char *name)
+{
+	MemoryContext old = MemoryContextSwitchTo(own_memory());
+
+	if (make_room())
+	{
+		refusal = palloc0_object(ErrorData);
+		refusal->sqlerrcode = ERRCODE_INSUFFICIENT_PRIVILEGE;
+		refusal->message = psprintf("only a gateway can set \"%s\"", name);
+		refusal->hint = pstrdup("To read the rows of one shard, use SET quorate.shard.");
+		is_caught = is_put_off = true;
+	}
+	MemoryContextSwitchTo(old);
+}
+
 /* The client's statement ends. */
 void
 shard_raise_caught_refusal(void)
@@ -124,7 +144,7 @@ shard_raise_caught_refusal(void)
 				 errmsg_internal("%s", refusal->message),
 				 refusal->detail != NULL ? errdetail_internal("%s", refusal->detail) : 0,
 				 refusal->hint != NULL ? errhint("%s", refusal->hint) : 0,
-				 errcontext("an EXCEPTION block has caught this error, but a sharded database cannot ignore it")));
+				 is_put_off ? 0 : (errcontext("an EXCEPTION block has caught this error, but a sharded database cannot ignore it"))));
 	forget();
 }
 

@@ -8,6 +8,7 @@
  *
  *	"settings"		code of this transaction may change settings, from now on
  *	"temporary"		code has created, changed or dropped a temporary object
+ *	"committed"		a procedure no longer needs its snapshots on other shards
  *
  * The gateway then asks what has changed.  Its client never gets the message.
  *
@@ -42,8 +43,8 @@ PG_FUNCTION_INFO_V1(quorate_sql_confirm);
 /* When the last statement began whose settings need no further message */
 static TimestampTz told_at = 0;
 
-static void
-tell_gateway(const char *what)
+void
+shard_tell_gateway(const char *what)
 {
 	if (shard_gateway_map[0] != '\0')
 		ereport(INFO, (errcode(ERRCODE_QUORATE_CODE_HAS_RUN), errmsg_internal("%s", what)));
@@ -60,7 +61,7 @@ note_settings(void)
 	if (IsTransactionBlock() && told_at != GetCurrentStatementStartTimestamp())
 	{
 		told_at = GetCurrentStatementStartTimestamp();
-		tell_gateway("settings");
+		shard_tell_gateway("settings");
 	}
 }
 
@@ -96,7 +97,7 @@ shard_note_nested_utility(Node *statement, bool is_temporary)
 	{
 		if (outlasts_transaction(statement))
 			shard_require_home("temporary tables and views");
-		tell_gateway("temporary");
+		shard_tell_gateway("temporary");
 	}
 }
 

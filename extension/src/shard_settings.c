@@ -7,7 +7,8 @@
  * settings.  Those that could make shards differ are taken only from a SET at
  * top level.  A gateway sees such a statement of a client, and refuses it.  It
  * can't see what a function does.  And the session must be a superuser's, or
- * have shown the gateways' key when it began.
+ * have shown the gateways' key when it began.  Those that the guards read are
+ * also taken from the gateway's own call of set_config(), but from no other code.
  *
  * Runs in client backends.  Locks: a spinlock for each backend's branch name.
  *
@@ -53,6 +54,7 @@ static const struct config_enum_entry snapshot_choices[] = {
 	{"shared", SHARD_SNAPSHOT_SHARED, false},
 	{"local", SHARD_SNAPSHOT_LOCAL, false},
 	{"always", SHARD_SNAPSHOT_ALWAYS, false},
+	{"strict", SHARD_SNAPSHOT_STRICT, false},
 	{NULL, 0, false}
 };
 
@@ -73,6 +75,7 @@ static char *branch_name = NULL;
 static char *deciding = NULL;	/* read by SQL */
 static bool sharded = false;
 static bool keep_ids = false;
+static bool sets_own_branch = false;
 static char *shard_by = NULL;	/* read by SQL */
 
 static Branch *branches = NULL; /* by proc number */
@@ -230,12 +233,60 @@ assign_keep_ids(bool newval, void *extra)
 	IsBinaryUpgrade |= newval;
 }
 
+/*
+ * The end of a transaction puts old values back, in another state.  A gateway
+ * writes its call as settingsChangeSql() does, and refuses that text of a client.
+ */
+static void
+check_setter(const char *name)
+{
+	char		call[NAMEDATALEN];
+
+	if (!shard_known || shard_in_top_level_set || !IsTransactionState() || !IsNormalProcessingMode() ||
+		InitializingParallelWorker)
+		return;
+	snprintf(call, sizeof(call), "pg_catalog.set_config('%s',", name);
+	if (shard_running_query == NULL || shard_running_query->plannedstmt->permInfos != NIL ||
+		strstr(shard_running_query->sourceText, call) == NULL)
+		shard_refuse_setting(name);
+}
+
+static void
+assign_map(const char *newval, void *extra)
+{
+	check_setter("quorate.map");
+}
+
+static void
+assign_nested(int newval, void *extra)
+{
+	check_setter("quorate.nested");
+}
+
+/* Until the transaction ends */
+void
+shard_set_branch(const char *name)
+{
+	sets_own_branch = true;
+	PG_TRY();
+	{
+		(void) set_config_option("quorate.branch", name, PGC_USERSET, PGC_S_SESSION, GUC_ACTION_LOCAL, true, 0, false);
+	}
+	PG_FINALLY();
+	{
+		sets_own_branch = false;
+	}
+	PG_END_TRY();
+}
+
 static void
 assign_branch(const char *newval, void *extra)
 {
 	NameData	name;
 	Branch	   *branch;
 
+	if (!sets_own_branch)
+		check_setter("quorate.branch");
 	if (branches == NULL || MyProcNumber < 0 || MyProcNumber >= MaxBackends)
 		return;
 	namestrcpy(&name, newval);
@@ -304,13 +355,13 @@ shard_define_settings(void)
 							   "A shard with another map refuses the statement. Empty: nothing is compared.",
 							   &shard_gateway_map, "",
 							   PGC_USERSET, of_gateway | GUC_NO_RESET_ALL,
-							   NULL, NULL, NULL);
+							   NULL, assign_map, NULL);
 	DefineCustomEnumVariable("quorate.nested",
 							 "Whether functions may read sharded tables.",
 							 "They would see only the rows of this shard. \"none\": the statement itself may not, either.",
 							 &shard_nested, NESTED_ALLOW, nested_choices,
 							 PGC_USERSET, of_gateway | GUC_NO_RESET_ALL,
-							 NULL, NULL, NULL);
+							 NULL, assign_nested, NULL);
 	DefineCustomBoolVariable("quorate.everywhere",
 							 "A gateway runs this statement on all shards.",
 							 NULL,
@@ -339,7 +390,7 @@ shard_define_settings(void)
 							   "Name of this transaction on all of its shards.",
 							   "quorate.waits() shows it.",
 							   &branch_name, "",
-							   PGC_USERSET, of_gateway | GUC_IS_NAME,
+							   PGC_USERSET, of_gateway | GUC_IS_NAME | GUC_NO_RESET_ALL,
 							   NULL, assign_branch, NULL);
 	DefineCustomBoolVariable("quorate.sharded",
 							 "Tells the other databases of the cluster that this one is a shard.",
@@ -361,7 +412,7 @@ shard_define_settings(void)
 							   NULL, NULL, NULL);
 	DefineCustomEnumVariable("quorate.snapshot",
 							 "Whether a read of several shards has one snapshot.",
-							 "\"local\": each shard has its own. \"always\": every REPEATABLE READ transaction is opened on all shards.",
+							 "\"local\": each shard has its own. \"always\": every REPEATABLE READ transaction is opened on all shards. \"strict\": also statements on one shard wait for commits in progress.",
 							 &shard_snapshot, SHARD_SNAPSHOT_SHARED, snapshot_choices,
 							 PGC_USERSET, 0,
 							 NULL, NULL, NULL);

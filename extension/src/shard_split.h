@@ -9,6 +9,7 @@
  *	  shard_partial.c	aggregates that pieces begin, and the rest ends
  *	  shard_pieces.c	runs the pieces for a gateway
  *	  shard_functions.c	the same for a query that a function runs
+ *	  shard_kept.c		one snapshot for a statement and its STABLE functions
  *	  shard_rows.c		rows on their way from one shard to another
  *	  shard_staged.c	keeps them, and runs the rest over them
  *
@@ -69,6 +70,9 @@ typedef struct Level
 } Level;
 
 /* shard_places.c */
+extern bool shard_is_key_equality(Oid operator, Oid collation);
+extern Node *shard_without_casts(Node *node);
+extern bool shard_is_object_id(Oid type);
 extern void shard_flatten_joins(Node *node, List **members, List **conditions);
 extern List *shard_conjuncts(Node *condition);
 extern List *shard_implied_conditions(List *equalities, List *facts);
@@ -163,15 +167,35 @@ typedef enum Argument
 
 typedef void (*AskOthers) (const char *shape, void *context);
 
+/* Which snapshot a function's query wants.  The other shards get it as the setting KEEPING_NAME. */
+typedef enum Keeping
+{
+	KEEP_NOT,
+	KEEP_FIRST,					/* a new one, which is kept */
+	KEEP_AGAIN,					/* the kept one */
+	KEEP_IF_THERE,				/* the same, if the statement has been on that shard */
+} Keeping;
+
+/* Outside the prefix "quorate", in which a server of release 0.1 refuses unknown names */
+#define KEEPING_NAME	"quorate_sharding.keeping"
+
+/* shard_kept.c */
+extern bool shard_keeps_snapshots(void);
+extern void shard_note_snapshot(QueryDesc *query);
+extern void shard_keep_snapshot(Snapshot snapshot, int64 stamp, bool is_everywhere);
+extern Keeping shard_keeping_for(Snapshot snapshot, int64 *stamp);
+extern Snapshot shard_kept_snapshot(Keeping keeping, Snapshot caller, int64 stamp, int64 *clock);
+pg_noreturn extern void shard_refuse_overtaken(void);
+
 /* shard_pieces.c */
 extern bool shard_is_in_call;
 extern const Oid shard_argument_types[];
 extern ParamExternData *shard_arguments_of(const char *call, const Oid *types, int count);
-extern char *shard_run_own_pieces(ParamListInfo params, AskOthers ask, void *context, int64 *clock);
+extern char *shard_run_own_pieces(ParamListInfo params, Keeping keeping, AskOthers ask, void *context, int64 *clock);
 extern void shard_stage_chunks(StringInfo all);
 
 /* shard_functions.c */
-extern int	shard_take_settings(Datum settings);
+extern int	shard_take_settings(Datum settings, Keeping *keeping);
 
 /* shard_rows.c */
 typedef struct RowCoder RowCoder;

@@ -77,6 +77,9 @@
 /* Enough for a change of the decider's leader. */
 #define LONGEST_WAIT_MS		30000
 
+/* A gateway acknowledges a commit with a part that is still prepared only after this time, see unfinished.ts. */
+#define UNFINISHED_MS		500
+
 PG_FUNCTION_INFO_V1(quorate_sql_clock);
 
 /* What is known of a stamp: low <= stamp <= high */
@@ -86,13 +89,14 @@ typedef struct Stamp
 	TransactionId latest;		/* of its subtransactions */
 	int64		low;
 	int64		high;
+	Oid			database;
 } Stamp;
 
 /* A distributed transaction that is prepared, or commits as the decider */
 typedef struct Flight
 {
 	Stamp		stamp;
-	Oid			database;
+	instr_time	since;
 	char		gid[GIDSIZE];	/* empty for a decider */
 } Flight;
 
@@ -125,6 +129,7 @@ static struct
 	int64		bound;
 	TransactionId flying;		/* its own, or the prepared one that it finishes */
 	Snapshot	held;
+	int64		held_stamp;
 	bool		held_for_copy;
 	SubTransactionId held_in;
 	bool		is_shared;
@@ -242,7 +247,8 @@ add_flight(Stamp stamp, const char *gid)
 		elog(ERROR, "too many distributed transactions are in flight");
 	flight = &stamps->flights[stamps->nflights++];
 	flight->stamp = stamp;
-	flight->database = MyDatabaseId;
+	flight->stamp.database = MyDatabaseId;
+	INSTR_TIME_SET_CURRENT(flight->since);
 	strlcpy(flight->gid, gid, GIDSIZE);
 }
 
@@ -267,7 +273,7 @@ flight_named(const char *gid)
 	{
 		Flight	   *flight = &stamps->flights[i];
 
-		if (flight->database == MyDatabaseId && strcmp(flight->gid, gid) == 0 &&
+		if (flight->stamp.database == MyDatabaseId && strcmp(flight->gid, gid) == 0 &&
 			(found == NULL || flight->stamp.low < found->stamp.low))
 			found = flight;
 	}
@@ -444,6 +450,10 @@ begin_finishing(TransactionStmt *statement)
 			flight->stamp.low = stamp;
 	}
 	LWLockRelease(stamps->lock);
+	if (flight != NULL && suffix == NULL && statement->kind == TRANS_STMT_COMMIT_PREPARED && shard_gateway_map[0] == '\0')
+		ereport(WARNING,
+				(errmsg("this commit has no stamp, so a read of several shards that is running now may see only a part of the transaction"),
+				 errhint("End the name with \":by:\" and the highest quorate.read_clock() of all shards.")));
 }
 
 /* It looks again: a slow PREPARE may have come in since begin_finishing(). */
@@ -487,11 +497,42 @@ shows_later(Snapshot snapshot, int64 stamp)
 	{
 		Flight	   *flight = &stamps->flights[i];
 
-		shows = flight->database == MyDatabaseId && flight->stamp.high > stamp &&
+		shows = flight->stamp.database == MyDatabaseId && flight->stamp.high > stamp &&
 			!is_running_in(snapshot, flight->stamp.xid);
 	}
 	LWLockRelease(stamps->lock);
 	return shows;
+}
+
+/* Does the one show a distributed transaction that the other doesn't? */
+bool
+shard_shows_more_stamps(Snapshot newer, Snapshot older)
+{
+	bool		shows = false;
+	int			nlanded;
+
+	LWLockAcquire(stamps->lock, LW_SHARED);
+	nlanded = Min(stamps->nlanded, LANDINGS);
+	for (int i = 0; i < nlanded + stamps->nflights && !shows; i++)
+	{
+		Stamp	   *each = i < nlanded ? &stamps->landed[i] : &stamps->flights[i - nlanded].stamp;
+
+		shows = TransactionIdFollowsOrEquals(each->xid, older->xmin) && each->database == MyDatabaseId &&
+			is_running_in(older, each->xid) && !is_running_in(newer, each->xid);
+	}
+	LWLockRelease(stamps->lock);
+	return shows;
+}
+
+/* Its client may know that it is committed.  A reader whose clock is behind must not pass it. */
+static bool
+may_be_acknowledged(Flight *flight)
+{
+	instr_time	age;
+
+	INSTR_TIME_SET_CURRENT(age);
+	INSTR_TIME_SUBTRACT(age, flight->since);
+	return flight->gid[0] != '\0' && INSTR_TIME_GET_MILLISEC(age) >= UNFINISHED_MS;
 }
 
 static void
@@ -657,6 +698,7 @@ shard_snapshot_as_of(int64 stamp, int64 *clock)
 	uint64		since;
 	Snapshot	base;
 	Snapshot	result = NULL;
+	bool		is_behind = false;
 
 	*clock = 0;
 	if (shard_snapshot == SHARD_SNAPSHOT_LOCAL)
@@ -668,15 +710,21 @@ shard_snapshot_as_of(int64 stamp, int64 *clock)
 	awaited = palloc_array(Stamp, stamps->nflights);
 	for (int i = 0; i < stamps->nflights; i++)
 	{
-		if (stamps->flights[i].database == MyDatabaseId && stamps->flights[i].stamp.low <= stamp)
-			awaited[count++] = stamps->flights[i].stamp;
+		Flight	   *flight = &stamps->flights[i];
+
+		if (flight->stamp.database != MyDatabaseId)
+			continue;
+		if (flight->stamp.low <= stamp)
+			awaited[count++] = flight->stamp;
+		else
+			is_behind |= may_be_acknowledged(flight);
 	}
 	since = stamps->nlanded;
 	LWLockRelease(stamps->lock);
 
 	/* While it is registered, VACUUM keeps what the awaited ones have deleted. */
 	base = RegisterSnapshot(GetLatestSnapshot());
-	if (!shows_later(base, stamp))
+	if (!is_behind && !shows_later(base, stamp))
 		result = complete(base, stamp, awaited, count, since);
 	UnregisterSnapshot(base);
 	pfree(awaited);
@@ -706,6 +754,12 @@ shard_take_held_snapshot(void)
 	return take_held(false);
 }
 
+int64
+shard_held_stamp(void)
+{
+	return own.held_stamp;
+}
+
 static TransactionId *
 copy_ids(const TransactionId *ids, int count)
 {
@@ -715,8 +769,8 @@ copy_ids(const TransactionId *ids, int count)
 }
 
 /* Its xmin stays, because registered snapshots are sorted by it.  A lower one hides nothing. */
-static void
-overwrite(Snapshot snapshot, Snapshot newer)
+void
+shard_overwrite_snapshot(Snapshot snapshot, Snapshot newer)
 {
 	int			subxcnt = newer->suboverflowed ? 0 : newer->subxcnt;
 	TransactionId *xip = copy_ids(newer->xip, newer->xcnt);
@@ -727,6 +781,12 @@ overwrite(Snapshot snapshot, Snapshot newer)
 	snapshot->xip = xip;
 	snapshot->xcnt = newer->xcnt;
 	snapshot->xmax = newer->xmax;
+}
+
+static bool
+waits_for_commits(void)
+{
+	return shard_is_spread() || (shard_snapshot == SHARD_SNAPSHOT_STRICT && shard_gateway_map[0] != '\0');
 }
 
 /*
@@ -742,7 +802,7 @@ shard_see_commits(Snapshot snapshot)
 	int			count = 0;
 	Snapshot	newer;
 
-	if (!shard_is_spread() || IsolationUsesXactSnapshot() || shard_snapshot == SHARD_SNAPSHOT_LOCAL ||
+	if (!waits_for_commits() || IsolationUsesXactSnapshot() || shard_snapshot == SHARD_SNAPSHOT_LOCAL ||
 		RecoveryInProgress() || IsInParallelMode() || !is_shard())
 		return;
 	lock_and_raise(0, 0);
@@ -750,7 +810,7 @@ shard_see_commits(Snapshot snapshot)
 	for (int i = 0; i < stamps->nflights; i++)
 	{
 		/* A decider commits before all others. */
-		if (stamps->flights[i].database == MyDatabaseId && stamps->flights[i].gid[0] != '\0')
+		if (stamps->flights[i].stamp.database == MyDatabaseId && stamps->flights[i].gid[0] != '\0')
 			awaited[count++] = stamps->flights[i].stamp;
 	}
 	LWLockRelease(stamps->lock);
@@ -758,7 +818,7 @@ shard_see_commits(Snapshot snapshot)
 	pfree(awaited);
 	newer = GetLatestSnapshot();
 	if (snapshot != NULL && (newer->xmax != snapshot->xmax || newer->xcnt != snapshot->xcnt))
-		overwrite(snapshot, newer);
+		shard_overwrite_snapshot(snapshot, newer);
 }
 
 /* Not for pieces, which have their snapshot.  Nor for the gateway's calls: two deciders would wait for each other. */
@@ -767,7 +827,7 @@ shard_see_commits_in_plan(QueryDesc *query)
 {
 	PlannedStmt *plan = query->plannedstmt;
 
-	if (shard_is_spread() && (plan->permInfos != NIL || plan->invalItems != NIL) && !shard_in_own_code &&
+	if (waits_for_commits() && (plan->permInfos != NIL || plan->invalItems != NIL) && !shard_in_own_code &&
 		query->snapshot != NULL && query->snapshot->copied && shard_is_clients_text(query->sourceText) &&
 		shard_executed_text == NULL && !shard_is_preparation(query))
 		shard_see_commits(query->snapshot);
@@ -789,7 +849,7 @@ open_as_of(int64 stamp)
 	shared = shard_snapshot_as_of(stamp, &clock);
 	if (shared != NULL)
 	{
-		overwrite(first, shared);
+		shard_overwrite_snapshot(first, shared);
 		UnregisterSnapshotFromOwner(shared, TopTransactionResourceOwner);
 		own.is_shared = true;
 	}
@@ -805,6 +865,7 @@ hold_as_of(int64 stamp, bool for_copy)
 	drop_held();
 	if (!IsolationUsesXactSnapshot())
 		own.held = shard_snapshot_as_of(stamp, &clock);
+	own.held_stamp = stamp;
 	own.held_for_copy = for_copy;
 	own.held_in = GetCurrentSubTransactionId();
 	tell_stamps(own.held != NULL || IsolationUsesXactSnapshot() ? "clock" : "late", clock);
@@ -930,7 +991,7 @@ tell_wish(void)
 
 	if (XactIsoLevel == XACT_REPEATABLE_READ && shard_snapshot != SHARD_SNAPSHOT_LOCAL &&
 		shard_gateway_map[0] != '\0' && IsTransactionBlock() && !RecoveryInProgress())
-		wish = XactReadOnly || shard_snapshot == SHARD_SNAPSHOT_ALWAYS ? WISH_SHARED : WISH_REPEATABLE;
+		wish = XactReadOnly || shard_snapshot >= SHARD_SNAPSHOT_ALWAYS ? WISH_SHARED : WISH_REPEATABLE;
 	else if (IsolationUsesXactSnapshot() && !(XactReadOnly && shard_snapshot == SHARD_SNAPSHOT_LOCAL) &&
 			 shard_gateway_map[0] != '\0' && IsTransactionBlock())
 		wish = WISH_ONE_KEY;

@@ -114,33 +114,43 @@ test("effects over shards", async (t) => {
     t.equal(await outcome(a, `begin; ${plain} nowait`), "55P03");
   });
 
-  await t.test("the next holder of a lock sees what the last one has written elsewhere", async (t) => {
-    const { request } = Leg.prototype;
-    t.teardown(() => Object.assign(Leg.prototype, { request }));
-    await a.query(`create function n_of(k int) returns int stable language sql as 'select n from t where id = k';
+  await t.test(
+    "the next holder of a lock sees what the last one has written elsewhere; so does a strict reader",
+    async (t) => {
+      const { request } = Leg.prototype;
+      t.teardown(() => Object.assign(Leg.prototype, { request }));
+      await a.query(`create function n_of(k int) returns int stable language sql as 'select n from t where id = k';
       select quorate.shard_function('n_of(int)', 'k')`);
-    for (const [n, read] of ["select n from t where id = 2", "select n_of(2)"].entries()) {
-      const [held, goOn] = [Promise.withResolvers<void>(), Promise.withResolvers<void>()];
-      Leg.prototype.request = async function (bytes, options) {
-        if (bytes.includes("COMMIT PREPARED")) {
-          held.resolve();
-          await goOn.promise;
+      const [locked, strict] = [
+        "begin; select from plain for update;",
+        "begin; set local quorate.snapshot = strict;",
+      ];
+      const reads = ["select n from t where id = 2", "select n_of(2)"];
+      for (const [n, read] of [...reads, ...reads].entries()) {
+        const [held, goOn] = [Promise.withResolvers<void>(), Promise.withResolvers<void>()];
+        Leg.prototype.request = async function (bytes, options) {
+          if (bytes.includes("COMMIT PREPARED")) {
+            held.resolve();
+            await goOn.promise;
+          }
+          return request.call(this, bytes, options);
+        };
+        const first = a.query(
+          `begin; update plain set id = 1; update t set n = ${n + 1} where id = 2; commit`,
+        );
+        await held.promise;
+        t.equal(await value(b, read), n, "a statement by itself doesn't wait");
+        const second = value(b, `${n < reads.length ? locked : strict} ${read}`);
+        const waits = async () => (await onEach("select 1 from pg_locks where not granted"))[1] === 1;
+        for (let done = false; !done; ) {
+          done = await Promise.race([second.then(() => true), waits()]);
         }
-        return request.call(this, bytes, options);
-      };
-      const first = a.query(`begin; update plain set id = 1; update t set n = ${n + 1} where id = 2; commit`);
-      await held.promise;
-      t.equal(await value(b, read), n, "a statement by itself doesn't wait");
-      const second = value(b, `begin; select from plain for update; ${read}`);
-      const waits = async () => (await onEach("select 1 from pg_locks where not granted"))[1] === 1;
-      for (let done = false; !done; ) {
-        done = await Promise.race([second.then(() => true), waits()]);
+        goOn.resolve();
+        t.equal(await second, n + 1, read);
+        await Promise.all([first, b.query("commit")]);
       }
-      goOn.resolve();
-      t.equal(await second, n + 1, read);
-      await Promise.all([first, b.query("commit")]);
-    }
-  });
+    },
+  );
 
   await t.test("SET CONSTRAINTS of a function holds on all shards", async (t) => {
     await a.query(`create function defer(what text, fails bool) returns void language plpgsql as $$ begin

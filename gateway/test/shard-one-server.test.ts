@@ -310,7 +310,9 @@ test("a session on shards", async (t) => {
     for (const reader of [app, other]) {
       t.equal(await deleted(reader), 0, "the next ones are known statements");
       losing = true;
+      const warned = new Promise((resolve) => app.once("notice", resolve));
       await app.query("insert into ints select generate_series(1, 12)");
+      t.match(await Promise.race([warned, "silent"]), { message: /is committed, but shard s\d was lost/ });
       t.equal(await prepared(), "0,1,1", "control: it is acknowledged, and not finished");
       await t.rejects(deleted(reader), { code: "40001", message: /has not yet finished an earlier commit/ });
       losing = false;

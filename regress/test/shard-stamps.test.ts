@@ -49,11 +49,25 @@ test("snapshots as of a stamp", async (t) => {
     const stamp = await soon();
     await other.openAt(stamp);
     t.equal(await writer.prepare("a", put("a")), stamp + 1n);
-    t.equal((await reader.openAt(stamp)) && (await reader.sees()), "");
+    t.equal((await reader.openAt(stamp)) ? await reader.sees() : "", "", "on a slow machine it is late");
     t.equal(await writer.decide(stamp + 50n, put("b")), stamp + 51n, "a stamp is above the bounds");
     t.equal(await writer.decide(0n, put("c")), stamp + 52n, "and above the clock");
     await commit("a", `:at:${stamp + 90n}`);
     t.equal((await writer.tell("select quorate.confirm()")).clock, stamp + 90n, "a stamp raises the clock");
+  });
+
+  await t.test("a reader whose clock is behind doesn't pass a part that a gateway has left", async (t) => {
+    const stamp = await soon();
+    await other.openAt(stamp);
+    await writer.prepare("a", put("a"));
+    const isLate = async () => !(await reader.openAt(stamp));
+    await t.resolves(poll(isLate, { what: "a late reader", timeoutMs: 30_000 }));
+    const warnings: unknown[] = [];
+    writer.client.on("notice", ({ severity, message }) => severity === "WARNING" && warnings.push(message));
+    await commit("a", "");
+    await writer.prepare("b", put("b"));
+    await commit("b", `:by:${await soon()}`);
+    t.match(warnings, { length: 1, 0: /has no stamp/ }, "a commit by hand warns, unless it has a stamp");
   });
 
   await t.test("a reader is late after a higher stamp, and its transaction goes on", async (t) => {

@@ -1,5 +1,6 @@
 /** Commits a sharded session's transaction. With several members it carries out what sharding/src/commit.ts orders. */
 import { createHash, randomBytes } from "node:crypto";
+import { sleep } from "@quorate/common";
 import {
   beginCommit,
   type CommitEvent,
@@ -19,10 +20,11 @@ import { checkCopies } from "./errands.ts";
 import type { Answer, Leg } from "./leg.ts";
 import { knowsChangesSql } from "./map-reading.ts";
 import { type Failure, failure, tagOf } from "./messages.ts";
+import { rollBack } from "./roll-back.ts";
 import { allOf } from "./snapshots.ts";
 import type { Transaction } from "./transaction.ts";
-import { confirmSql, guardsFor, rollBack } from "./transactions.ts";
-import { isFinished } from "./unfinished.ts";
+import { confirmSql, guardsFor } from "./transactions.ts";
+import { isFinished, unfinishedMs, unfinishedWarning } from "./unfinished.ts";
 
 export const rolledBack = (message: string, detail?: string): Failure =>
   failure({
@@ -259,6 +261,8 @@ class DistributedCommit {
     }
     if (order === "commit prepared" && !isFinished(error)) {
       this.#context.legs.unfinished.add({ shard, sql });
+      await sleep(unfinishedMs);
+      this.#context.client.send(unfinishedWarning(shard));
     }
     if (told !== undefined && order === "decide") {
       this.#stamp = stampSuffix("at", told.clock);

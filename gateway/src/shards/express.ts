@@ -17,10 +17,10 @@ import { Trip, type TripOwner } from "./express-trip.ts";
 import type { Leg } from "./leg.ts";
 import type { Guards } from "./legs.ts";
 import { bindComplete, cancelled, type Failure, noData } from "./messages.ts";
+import { rollBack } from "./roll-back.ts";
 import type { Shortcuts } from "./shortcuts.ts";
 import type { Scope } from "./statements.ts";
 import type { Entry, Transaction } from "./transaction.ts";
-import { rollBack } from "./transactions.ts";
 
 const readyIdle = readyForQuery(txIdle);
 const readyOpen = readyForQuery(txOpen);

@@ -4,10 +4,11 @@
  */
 import type { Parameter } from "@quorate/sharding";
 import { int32Bytes, syncBytes } from "@quorate/wire/build.ts";
+import { txIdle } from "@quorate/wire/codec.ts";
 import { settingsOf } from "../session/settings.ts";
 import type { Context } from "./context.ts";
 import { inOrder } from "./copy.ts";
-import type { Leg } from "./leg.ts";
+import { type Leg, noMoreQuestions } from "./leg.ts";
 import { asFailure, cancelled, failure, unsupported } from "./messages.ts";
 import { call, chunksOf, deliverCall, misunderstood, piecesSql, Round } from "./pieces.ts";
 import { nextStamp } from "./snapshots.ts";
@@ -37,6 +38,8 @@ const inWrite = failure({
   hint: "Call it in a statement of its own, or write the rows of one key.",
 });
 
+const begin = call("BEGIN ISOLATION LEVEL READ COMMITTED");
+
 const onLeader = { "quorate.read": "leader" };
 
 /** The transaction's members have its own rows. Other shards needn't join: the request has the settings. */
@@ -49,7 +52,8 @@ async function otherLegs({ transactions, legs, names }: Context, asker: Leg): Pr
     found.push(
       await (transaction && joins
         ? transactions.join(transaction, shard, { ...notEverywhere, ...guards })
-        : legs.ready(shard, legs.settings.values.has("quorate.read") ? { ...guards, ...onLeader } : guards)),
+        : (legs.kept.at(shard) ??
+          legs.ready(shard, legs.settings.values.has("quorate.read") ? { ...guards, ...onLeader } : guards))),
     );
   }
   return found;
@@ -74,7 +78,11 @@ async function answerTo(
   }
   const legs = await otherLegs(context, asker);
   const ask = call(piecesSql, parameters);
-  const round = new Round({ context, hear() {} }, legs, () => ask, false);
+  const { kept } = context.legs;
+  const newcomers = snapshot === "kept" ? legs.filter(({ status }) => status === txIdle) : [];
+  newcomers.forEach((leg) => void kept.add(leg));
+  const requestFor = (leg: Leg): Buffer => (newcomers.includes(leg) ? Buffer.concat([begin, ask]) : ask);
+  const round = new Round({ context, hear() {} }, legs, requestFor, false);
   void failed.then(() => round.giveUp(cancelled));
   const rows: Buffer[] = [];
   let bytes = 0;
@@ -99,7 +107,7 @@ async function answerTo(
     }
   } finally {
     // A cancel request would fail the transaction, in which the function is about to ask again.
-    await round.end(({ shard }) => isLate && transaction?.memberAt(shard) !== undefined);
+    await round.end((leg) => isLate && (kept.has(leg) || transaction?.memberAt(leg.shard) !== undefined));
   }
   return Buffer.concat([Buffer.from("R"), chunksOf(rows)]);
 }
@@ -125,6 +133,9 @@ export async function answerFunction(
   question: string,
   failed: Promise<void>,
 ): Promise<void> {
+  if (question === noMoreQuestions) {
+    return context.legs.kept.releaseAll();
+  }
   const words = question.split(" ");
   const [handle = "", secret = "", ...pairs] = words.slice(2);
   const parameters = Array.from({ length: pairs.length / 2 }, (_, at) => {

@@ -15,10 +15,10 @@ import { orLostRead } from "./lost-reads.ts";
 import { bind, describe, execute, Failure, failure, noTypes, parse, valuesOf } from "./messages.ts";
 import { call, kindAt, type Outcome, piecesCall, type Question, Round, stageCall } from "./pieces.ts";
 import type { Reply } from "./reply.ts";
+import { rollBack } from "./roll-back.ts";
 import { allOf, holdSnapshot, mostTries, nextStamp, tooLate } from "./snapshots.ts";
 import type { Routed } from "./spread.ts";
 import { as, kindOf, type Planned } from "./statements.ts";
-import { rollBack } from "./transactions.ts";
 
 const batchBytes = 512 * 1024;
 

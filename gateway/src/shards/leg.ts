@@ -60,6 +60,9 @@ const stampsRoutine = "tell_stamps";
 const questionRoutine = "ask_gateway";
 const reportRoutine = "shard_report";
 
+/** Instead of a function's question: its transaction has ended, so the other shards needn't keep its snapshots. */
+export const noMoreQuestions = "committed";
+
 type Options = {
   readonly hear?: Hear | undefined;
   /** The client can't cancel it. */
@@ -101,6 +104,8 @@ export class Leg implements Link {
   #full = false;
   /** While a function's question is being answered: the messages since the function has stopped waiting for that. */
   #asking: { readonly kept: Buffer[]; bytes: number; readonly fail: () => void } | undefined;
+  /** A function of its open transaction has had a question. */
+  #hasAsked = false;
   #wrote = false;
   /** The number of a Wish in extension/src/shard_stamps.c. */
   #wish = 0;
@@ -299,6 +304,7 @@ export class Leg implements Link {
     const kept: Buffer[] = [];
     const asking = { kept, bytes: 0, fail };
     this.#asking = asking;
+    this.#hasAsked = question !== noMoreQuestions;
     this.wake();
     await Promise.resolve(); // not within this turn
     await this.whole.answerFunction(this, question, failed);
@@ -338,7 +344,7 @@ export class Leg implements Link {
 
   #note(text: string, routine: string | undefined): void {
     const [word, number = ""] = text.split(" ");
-    if (routine === questionRoutine) {
+    if (routine === questionRoutine || text === noMoreQuestions) {
       void this.#answer(text);
     } else if (routine === reportRoutine) {
       this.whole.reported(this, text);
@@ -356,8 +362,12 @@ export class Leg implements Link {
     const pending = this.#pending;
     const type = message[0];
     const notice = type === be.notice ? readErrorFields(message, 0, message.length) : undefined;
+    if (type === be.readyForQuery && message[5] === txIdle && this.#hasAsked && this.#asking === undefined) {
+      void this.#answer(noMoreQuestions);
+    }
     // The function's own pieces may raise notices. If those had to wait, it would never take its answer.
-    const isAside = notice !== undefined && notice.get("R") !== questionRoutine;
+    const isAside =
+      notice !== undefined && notice.get("R") !== questionRoutine && notice.get("M") !== noMoreQuestions;
     if (this.#asking !== undefined && !(isAside && this.#asking.kept.length === 0)) {
       this.#asking.kept.push(message);
       this.#asking.bytes += message.length;
@@ -402,7 +412,7 @@ export class Leg implements Link {
     let at = start;
     if (pending?.taker !== undefined && this.#frames.size === 0 && this.#asking === undefined) {
       at = pending.taker.skim(bytes as Buffer, start, end);
-      if (end - at === 6 && bytes[at] === be.readyForQuery) {
+      if (end - at === 6 && bytes[at] === be.readyForQuery && !this.#hasAsked) {
         this.#ready(bytes[at + 5] as number);
         this.#pending = undefined;
         pending.taker.done(pending.error);

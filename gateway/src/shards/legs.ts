@@ -11,6 +11,7 @@ import { isLevelSetting } from "../route/choose-follower.ts";
 import type { Clients, Wish } from "../session/clients.ts";
 import { sameReads } from "../session/session-settings.ts";
 import { quoteName, type Settings, settingsChangeSql, settingsOf } from "../session/settings.ts";
+import { KeptLegs } from "./kept-legs.ts";
 import { type Hear, Leg, type LegOwner } from "./leg.ts";
 import { failure } from "./messages.ts";
 import { readingSettings } from "./reading.ts";
@@ -44,6 +45,7 @@ export class Legs {
   readonly home: ShardName;
   readonly wish: Wish;
   readonly unfinished: Unfinished;
+  readonly kept = new KeptLegs();
   readonly #owner: LegOwner;
   readonly #clientsOf: (shard: ShardName) => Clients;
   readonly #legs = new Map<ShardName, Leg>();
@@ -281,6 +283,7 @@ export class Legs {
   /** A leg without a transaction, with the session's settings and role, and these guards. It shows their commits. */
   async ready(shard: ShardName, guards: Guards): Promise<Leg> {
     const leg = await this.of(shard);
+    await (this.kept.has(leg) && this.kept.release(leg));
     if (leg.status !== txIdle) {
       throw new Error(`the leg to shard ${shard} is in a transaction`);
     }

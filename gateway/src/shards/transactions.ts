@@ -1,13 +1,14 @@
 /** Gives a session's statements their legs: by themselves, or as members of its transaction. */
 import { randomBytes } from "node:crypto";
 import type { LoadedMap, ShardName } from "@quorate/sharding";
-import { txIdle, txOpen } from "@quorate/wire/codec.ts";
+import { txOpen } from "@quorate/wire/codec.ts";
 import { literal, quoteName } from "../session/settings.ts";
 import type { Leg } from "./leg.ts";
 import { type Guards, isGuard, type Legs } from "./legs.ts";
 import { unsupported } from "./messages.ts";
 import { checkOneKey, checkSnapshotOn, NextKey } from "./one-key.ts";
 import { copiesHaveChanged, copiesReadOn, type ReadCopies, requireSameCopies } from "./resettle.ts";
+import { rollBack } from "./roll-back.ts";
 import { allOf, shareSnapshot } from "./snapshots.ts";
 import { type Entry, idleTimeout, type Member, type Spread, Transaction } from "./transaction.ts";
 
@@ -448,19 +449,6 @@ export async function repeatCall(leg: Leg, { bytes }: Extract<Entry, { kind: "ca
   const { error } = await leg.request(bytes);
   if (error !== undefined) {
     throw error;
-  }
-}
-
-/** A late cancel request, or the loss of the server, may hit a ROLLBACK. */
-const mostRollbacks = 3;
-
-export async function rollBack(leg: Leg): Promise<void> {
-  for (let tries = 0; leg.status !== txIdle; tries++) {
-    if (tries === mostRollbacks) {
-      leg.turn(() => leg.close());
-    } else {
-      await leg.ask("ROLLBACK", true).catch(() => {});
-    }
   }
 }
 

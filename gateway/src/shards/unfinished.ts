@@ -6,6 +6,7 @@
 import { sleep } from "@quorate/common";
 import type { ShardName } from "@quorate/sharding";
 import { query } from "@quorate/wire/build.ts";
+import { errorBytes } from "@quorate/wire/errors.ts";
 import type { Leg } from "./leg.ts";
 import { type Failure, failure } from "./messages.ts";
 
@@ -18,6 +19,17 @@ export const isFinished = (error: Failure | undefined): boolean =>
 
 /** Somebody else is at it, or the session has another role now and must leave it to the resolver. */
 const needsPatience = ({ code }: Failure): boolean => code === "55000" || code === "42501";
+
+/** The client hears of its commit only after this time. By a part's age, its shard tells readers whose clock is behind. */
+export const unfinishedMs = 550;
+
+export const unfinishedWarning = (shard: ShardName): Buffer =>
+  errorBytes({
+    severity: "WARNING",
+    code: "01000",
+    message: `the transaction is committed, but shard ${shard} was lost before it showed its part`,
+    hint: "This session sees it. Other sessions that read only that shard may miss it until the shard's resolver is done.",
+  });
 
 const [retryMs, patienceMs] = [50, 10_000];
 

@@ -1,0 +1,242 @@
+/** What a shard can't answer from its own rows is an error, and a STABLE function has its statement's snapshot. */
+import { codeOf, poll } from "@quorate/common";
+import type pg from "pg";
+import { test } from "tap";
+import { startShards } from "./lib/shards.ts";
+
+/** The first value of the last statement, or the SQLSTATE. */
+const outcome = (client: pg.Client, text: string, values: unknown[] = []): Promise<string | undefined> =>
+  client.query({ text, values, rowMode: "array" }).then(
+    (result) => String([result].flat().at(-1)?.rows[0]?.[0] ?? "ok"),
+    (error: unknown) => codeOf(error),
+  );
+
+const code = (body: string): string => `language plpgsql as $$ declare found int; begin ${body}; end $$`;
+
+test("promises of shards", async (t) => {
+  const { servers, client, onEach } = await startShards(t, { shards: 3 });
+  const [a, b] = [await client(), await client()];
+  await a.query(`create table t (id int primary key, n int, friend int); select quorate.shard_table('t', 'id');
+    insert into t select id, 1 from generate_series(1, 30) id; create table single (n int); insert into single values (0)`);
+  const keys = (await onEach("select array_agg(id order by id) from t")) as number[][];
+  const [[home = 0, alsoHome = 0] = [], [away = 0, alsoAway = 0] = [], [far = 0] = []] = keys;
+  /** Nothing stays. */
+  const attempt = (text: string) => outcome(a, `begin; ${text}`).finally(() => a.query("rollback"));
+  t.afterEach(() => Promise.all([a, b].map((each) => each.query("rollback; reset all"))));
+
+  await t.test("declared code can't ask for another key, wherever that is", async (t) => {
+    await a.query(`create function run(k int, other int, what text) returns int ${code("execute what using k, other; return 1")};
+      create function transfer(k int, other int) returns int
+        ${code("update t set n = n - 1 where id = k; update t set n = n + 1 where id = other; return 1")};
+      create procedure give(k int, other bigint) language sql as 'update t set n = 2 where id = other';
+      create function greet() returns trigger ${code("perform from t where id = new.friend; return new")};
+      select quorate.shard_function('run(int, int, text)', 'k'), quorate.shard_function('transfer(int, int)', 'k'),
+        quorate.shard_function('give(int, bigint)', 'k'), quorate.shard_function('greet()', null)`);
+    const run = (what: string) => `select run(KEY, OTHER, '${what}')`;
+    const pairs = [home, home, home, alsoHome, home, away, away, away, away, alsoAway, away, home];
+    const each = async (text: string) => {
+      const found: unknown[] = [];
+      for (let at = 0; at < pairs.length; at += 2) {
+        const filled = text.replaceAll("KEY", `${pairs[at]}`).replaceAll("OTHER", `${pairs[at + 1]}`);
+        found.push((await attempt(filled))?.replace(/^1$/, "ok"));
+      }
+      return found.join();
+    };
+    const befriend = "update t set friend = OTHER where id = KEY;";
+    for (const scans of [
+      "indexscan = off; set enable_bitmapscan = off",
+      "seqscan = off",
+      "indexscan = off",
+    ]) {
+      await a.query(`reset all; set enable_${scans}`);
+      for (const text of [
+        "select transfer(KEY, OTHER)",
+        run("select id from t where $2 = id"),
+        run("select n from t where id in ($1, $2) limit 1"),
+        run("delete from t where id = $1 or (id = $2 and n > 0)"),
+        `${befriend} ${run("select from t where id = (select friend from t where id = $1)")}`,
+        run("select (select n from t where id = k) from unnest(array[$1, $2]) k"),
+        run("do $b$ begin perform from t where id = OTHER; exception when others then null; end $b$"),
+        `create trigger greet before update on t for each row execute function greet(); ${befriend}`,
+      ]) {
+        t.equal(await each(text), "ok,QR012,QR012,ok,QR012,QR012", `${scans}: ${text}`);
+      }
+    }
+    for (const what of [
+      "select from t where id = $1 and id in ($1, $2)",
+      "select from t where id = any (array[$1, null]) and id <> $2",
+      "select from t where n = $2",
+      "select case when random() > 2 then (select n from t where id = $2) end",
+    ]) {
+      t.equal(await each(run(what)), "ok,ok,ok,ok,ok,ok", what);
+    }
+    t.equal(await each("call give(KEY, OTHER)"), "ok,ok,QR012,ok,ok,QR012", "a procedure keeps to its shard");
+    await a.query(`create table parts (gone int, id int, n int) partition by list (n); alter table parts drop gone;
+      create table part partition of parts default; select quorate.shard_table('parts', 'id');
+      create function look() returns trigger ${code("perform from parts where id = new.n; return new")};
+      select quorate.shard_function('look()', null);
+      create trigger look before insert on parts for each row execute function look()`);
+    t.equal(await each("insert into parts values (KEY, OTHER)"), "ok,QR012,QR012,ok,QR012,QR012", "a partition");
+    const cached = `select transfer(${away}, ${away});`.repeat(8);
+    t.equal(await attempt(`${cached} select transfer(${away}, ${far})`), "QR012", "with a generic plan");
+  });
+
+  await t.test("no code of a client turns the guards off", async (t) => {
+    const count = "return (select count(*) from t)";
+    const made = (body: string, clause = "") =>
+      `set local check_function_bodies = off; create function f() returns int ${clause} ${code(body)}; select f()`;
+    for (const text of [
+      made(count, "set quorate.nested = allow"),
+      made(count, "immutable set quorate.nested = allow"),
+      made("return 1", "set quorate.map = ''"),
+      made(`set local quorate.nested = allow; ${count}`),
+      made(`reset quorate.nested; ${count}`),
+      made(`perform set_config('quorate.nested', null, true); ${count}`),
+      made(`begin set quorate.nested = allow; found := (select count(*) from t); raise 'undo';
+        exception when others then return found; end`),
+      "select set_config('quorate.' || 'nested', 'allow', false)",
+      "select set_config(name, '', true) from (values ('quorate.branch')) v (name)",
+    ]) {
+      t.equal(await attempt(text), "42501", text);
+    }
+    t.equal(await outcome(a, "select set_config($1, 'allow', false)", ["quorate.nested"]), "42501");
+    t.equal(await attempt(made(`reset all; ${count}`, "set quorate_sharding.one_shard = on")), "30");
+  });
+
+  await t.test("a plain oid names no table", async (t) => {
+    await a.query(`create table ids (id int, number oid, name regclass); select quorate.shard_table('ids', 'id');
+      create view numbers as select id, number from ids`);
+    const [file, table] = [
+      await outcome(a, "select lo_create(0)"),
+      await outcome(a, "select 't'::regclass::oid"),
+    ];
+    await a.query("insert into ids values ($1, $2, 't'), ($3, $4, 't')", [home, file, away, table]);
+    for (const text of [
+      `insert into ids values (${away}, 't'::regclass)`,
+      `insert into ids values (${home}, 1), (${away}, 't'::regclass::oid)`,
+      `update ids set number = tableoid where id = ${away}`,
+      `update ids set number = (select oid from pg_class where relname = 't') where id = ${away}`,
+      `select number::regclass from numbers where id = ${away}`,
+      "select count(*) from ids where number = 't'::regclass",
+      `select relname from ids join pg_class c on c.oid = number where id = ${away}`,
+    ]) {
+      t.equal(await attempt(text), "0A000", text);
+    }
+    for (const [text, wanted] of [
+      ["select count(*) from ids where name = 't'::regclass", "2"],
+      ["select count(*) from ids join pg_largeobject_metadata m on m.oid = number", "1"],
+      [`insert into ids values (${away}, 'int'::regtype) returning number::regtype`, "integer"],
+    ] as const) {
+      t.equal(await attempt(text), wanted, text);
+    }
+  });
+
+  const gate = await (servers[0] as (typeof servers)[0]).connect("", "app");
+  t.teardown(() => gate.end());
+  const pause = "perform pg_advisory_xact_lock_shared(1)";
+  const total = "(select sum(n) from t)";
+  const growth = code(`found := ${total}; ${pause}; return ${total} - found`);
+  await a.query(`create function growth() returns int stable ${growth}; create function seen() returns int ${growth};
+    create function total() returns int stable ${code(`return ${total}`)};
+    create function late() returns int stable ${code(`${pause}; return ${total}`)};
+    create function around() returns int stable ${code(`found := total(); perform seen(); return total() - found`)};
+    create function assigns() returns int ${code("found := growth(); return found")};
+    create function with_single() returns int stable ${code(`found := total(); ${pause}; return (select n from single)`)}`);
+  const until = (text: string, wanted: string) =>
+    poll(async () => (await onEach(text)).join() === wanted, { what: text, timeoutMs: 60_000 });
+  const waits = "select count(*)::int from pg_locks where not granted";
+  const open = "select count(*)::int from pg_stat_activity where usename = 'app' and xact_start is not null";
+  const add = (id: number) => `update t set n = n + 1 where id = ${id}`;
+  /** While its function pauses, others commit. */
+  const during = async (text: string, ...writes: string[]) => {
+    await gate.query("select pg_advisory_lock(1)");
+    const answer = outcome(a, text);
+    await Promise.race([answer, until(waits, "1,0,0")]);
+    for (const write of writes) {
+      await b.query(write);
+    }
+    await gate.query("select pg_advisory_unlock(1)");
+    return answer;
+  };
+
+  await t.test("a STABLE function has the snapshot of its statement", async (t) => {
+    const writes = [add(home), add(away), `${add(away)}; ${add(far)}`, `${add(home)}; ${add(far)}`];
+    for (const [text, wanted] of [
+      ["select seen()", "6"],
+      ["set local quorate.snapshot = local; select growth()", "6"],
+      ...Array.from({ length: 3 }, () => ["select growth()", "0"] as const), // the last one takes the express
+      ["select around()", "0"],
+      ["select assigns()", "0"],
+      ["select total() - late()", "0"],
+      ["select sum(n) - late() from t", "0"],
+      ["select growth() from single", "0"],
+      [`begin; ${add(alsoAway)}; select growth()`, "0"],
+      ["begin; select total(); select total() - late()", "0"],
+    ] as const) {
+      t.equal(await during(text, ...writes), wanted, text);
+      await a.query("commit");
+      t.same(await onEach(open), [0, 0, 0], "no shard keeps a transaction");
+    }
+    t.equal(await during("select with_single()", "update single set n = 1"), "0");
+    await a.query("begin");
+    const before = Number(await outcome(a, "select total()"));
+    await b.query(add(far));
+    t.equal(await outcome(a, "select total()"), `${before + 1}`, "the next statement has its own");
+  });
+
+  await t.test("or it fails", async (t) => {
+    const read = "select late() from single";
+    const before = await during(read);
+    t.match(before, /^\d\d\d?$/);
+    t.equal(await during(read, add(home)), before);
+    t.equal(await during(read, `${add(home)}; ${add(far)}`), "40001");
+
+    await a.query("begin; declare c cursor for select total() from generate_series(1, 3)");
+    const first = await outcome(a, "fetch c");
+    await b.query(add(far));
+    t.equal(await outcome(a, "fetch c"), first, "a cursor");
+    await a.query(add(far));
+    t.equal(await outcome(a, "fetch c"), "0A000", "whose shard has done something else meanwhile");
+  });
+
+  await t.test("a procedure's COMMIT ends its transactions on the other shards", async (t) => {
+    await a.query(`create procedure work() ${code(`found := total(); commit; ${pause}; found := total()`)}`);
+    await gate.query("select pg_advisory_lock(1)");
+    const answer = outcome(a, "call work()");
+    await until(waits, "1,0,0");
+    await until(open, "1,0,0");
+    await gate.query("select pg_advisory_unlock(1)");
+    t.equal(await answer, "ok");
+  });
+
+  await t.test("set_config() opens no way to a SERIALIZABLE transaction on several shards", async (t) => {
+    const two = `select from t where id = ${home}; select from t where id = ${away}`;
+    t.equal(
+      await attempt(`select set_config('transaction_isolation', 'serializable', true); ${two}`),
+      "25001",
+    );
+    await a.query("select set_config($1, 'serializable', false)", ["default_transaction_isolation"]);
+    for (const text of [two, "select count(*) from t", "select total()", "update t set n = n"]) {
+      t.same([await attempt(text), await outcome(a, text)], ["0A000", "0A000"], text);
+    }
+    t.equal(await attempt(`select set_config('app.tenant', '1', true); ${two}`), "0A000");
+  });
+
+  await t.test("a snapshot loses a dropped partition as on one server", async (t) => {
+    await servers[0]?.sql("create database plain");
+    const plain = await Promise.all(
+      [0, 1].map(() => (servers[0] as (typeof servers)[0]).connect("", "plain")),
+    );
+    t.teardown(() => Promise.all(plain.map((each) => each.end())));
+    const counts = async (reader: pg.Client, writer: pg.Client, place: string) => {
+      await writer.query(`create table p (id int) partition by list ((id % 3)); create table p0 partition of p for values in (0);
+        create table p1 partition of p for values in (1); create table p2 partition of p default; ${place};
+        insert into p select generate_series(1, 30)`);
+      await reader.query("begin isolation level repeatable read read only; select from pg_am");
+      await writer.query("drop table p0; alter table p detach partition p1");
+      return outcome(reader, "select count(*) from p");
+    };
+    const sharded = await counts(a, b, "select quorate.shard_table('p', 'id')");
+    t.same([sharded, await counts(...(plain as [pg.Client, pg.Client]), "")], ["10", "10"]);
+  });
+});
