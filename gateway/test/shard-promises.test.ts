@@ -76,7 +76,11 @@ test("promises of shards", async (t) => {
       create function look() returns trigger ${code("perform from parts where id = new.n; return new")};
       select quorate.shard_function('look()', null);
       create trigger look before insert on parts for each row execute function look()`);
-    t.equal(await each("insert into parts values (KEY, OTHER)"), "ok,QR012,QR012,ok,QR012,QR012", "a partition");
+    t.equal(
+      await each("insert into parts values (KEY, OTHER)"),
+      "ok,QR012,QR012,ok,QR012,QR012",
+      "a partition",
+    );
     const cached = `select transfer(${away}, ${away});`.repeat(8);
     t.equal(await attempt(`${cached} select transfer(${away}, ${far})`), "QR012", "with a generic plan");
   });

@@ -8,7 +8,7 @@ import type { Pgbackrest } from "@quorate/backup/pgbackrest.ts";
 import { findPoints, pointsFor, withKeptBackups } from "@quorate/backup/point-files.ts";
 import { lookForRestore } from "@quorate/backup/restore-data.ts";
 import { defaultSegmentBytes, segmentNumber } from "@quorate/backup/wal-archive.ts";
-import { codeOf, formats, parseStored, stamped } from "@quorate/common";
+import { codeOf, formats, parseStored, poll, stamped, takePidFile } from "@quorate/common";
 import { parseConfigFile } from "@quorate/config/config-file.ts";
 import { type Point, type PointQuery, pointSchema } from "@quorate/config/restore-points.ts";
 import { manage } from "@quorate/proto/management.ts";
@@ -46,6 +46,7 @@ export async function archiveReaches(pgbackrest: Pgbackrest, shard: string, poin
 }
 
 const maxRequested = 1_000;
+const listWaitMs = 60_000;
 const findTimeoutMs = 3_600_000;
 
 export const pointsTable = "quorate_cluster.restore_points";
@@ -71,11 +72,21 @@ async function requestedOf(home: OpenCluster): Promise<Point[]> {
 export async function keepRequested(home: OpenCluster, point: Point): Promise<void> {
   const stored = stamped(formats.restorePoints, point);
   if (home.remote !== true) {
-    return writeJson(pointsFile(home), [...(await requestedOf(home)), stored].slice(-maxRequested));
+    const take = () => takePidFile(`${pointsFile(home)}.lock`);
+    const release = await poll(take, {
+      what: "another command to list its restore point",
+      timeoutMs: listWaitMs,
+    });
+    try {
+      return writeJson(pointsFile(home), [...(await requestedOf(home)), stored].slice(-maxRequested));
+    } finally {
+      release();
+    }
   }
   await askLeader(
     home,
-    `create table if not exists ${pointsTable} (at timestamptz primary key, point json not null);
+    `select pg_advisory_xact_lock(hashtext('${pointsTable}'));
+     create table if not exists ${pointsTable} (at timestamptz primary key, point json not null);
      alter table ${pointsTable} enable row level security;
      delete from ${pointsTable} where at in (select at from ${pointsTable} order by at desc offset ${maxRequested - 1})`,
   );

@@ -1,0 +1,16 @@
+/** The list of the restore points that commands have made. */
+import { mkdirSync } from "node:fs";
+import { test } from "tap";
+import { type OpenCluster, paths } from "../src/providers/local/files.ts";
+import { backupsOfShards, keepRequested } from "../src/shards/point-list.ts";
+
+test("commands that run at once keep all their points", async (t) => {
+  const home = { dir: t.testdir() } as OpenCluster;
+  mkdirSync(paths.shards(home.dir), { recursive: true });
+  const names = ["3fa1", "3fa2", "3fa3"].map((end) => `shards-20261226-050000-${end}`);
+  const backups = { s1: "20261226-040000F" };
+  await Promise.all(
+    names.map((name) => keepRequested(home, { name, at: "2026-12-26T05:00:00.000Z", backups, decided: [] })),
+  );
+  t.same((await backupsOfShards(home).requested()).map(({ name }) => name).sort(), names);
+});
