@@ -90,6 +90,9 @@ type Pending = Options & {
   told?: Told;
 };
 
+/** Of an open transaction. `wish`: a Wish in extension/src/shard_stamps.c. `hasAsked`: a function has had a question. */
+const nothingYet = () => ({ wrote: false, wish: 0, hasAsked: false });
+
 export class Leg implements Link {
   readonly shard: ShardName;
   readonly whole: LegOwner;
@@ -104,11 +107,7 @@ export class Leg implements Link {
   #full = false;
   /** While a function's question is being answered: the messages since the function has stopped waiting for that. */
   #asking: { readonly kept: Buffer[]; bytes: number; readonly fail: () => void } | undefined;
-  /** A function of its open transaction has had a question. */
-  #hasAsked = false;
-  #wrote = false;
-  /** The number of a Wish in extension/src/shard_stamps.c. */
-  #wish = 0;
+  #transaction = nothingYet();
   #whenRoom: (() => void) | undefined;
   /** Settings with which its shard reads texts as the gateway does. */
   #plain: ReadonlyMap<string, string> | undefined;
@@ -139,17 +138,17 @@ export class Leg implements Link {
 
   /** A statement of its open transaction has changed rows, so that has an ID. False says nothing. */
   get wrote(): boolean {
-    return this.#wrote;
+    return this.#transaction.wrote;
   }
 
   /** Of its open transaction. */
   get sharing(): (typeof sharings)[number] {
-    return sharings[this.#wish] ?? "never";
+    return sharings[this.#transaction.wish] ?? "never";
   }
 
   /** Its open transaction reaches a second shard only with a shared snapshot. */
   get hasOneSnapshot(): boolean {
-    return this.#wish !== 0;
+    return this.#transaction.wish !== 0;
   }
 
   /** What the client was told may be of another leg, or older than what a trigger has set. */
@@ -163,14 +162,13 @@ export class Leg implements Link {
 
   /** CommandComplete in [start, end) has come. */
   completed(bytes: Buffer, start: number, end: number): void {
-    this.#wrote ||= changesRows(bytes, start, end);
+    this.#transaction.wrote ||= changesRows(bytes, start, end);
   }
 
   #ready(status: number): void {
     this.#status = status;
     if (status === txIdle) {
-      this.#wrote = false;
-      this.#wish = 0;
+      this.#transaction = nothingYet();
     }
   }
 
@@ -304,7 +302,7 @@ export class Leg implements Link {
     const kept: Buffer[] = [];
     const asking = { kept, bytes: 0, fail };
     this.#asking = asking;
-    this.#hasAsked = question !== noMoreQuestions;
+    this.#transaction.hasAsked = question !== noMoreQuestions;
     this.wake();
     await Promise.resolve(); // not within this turn
     await this.whole.answerFunction(this, question, failed);
@@ -351,7 +349,7 @@ export class Leg implements Link {
     } else if (routine !== stampsRoutine) {
       this.whole.codeHasRun(this, text);
     } else if (word === "wish") {
-      this.#wish = Number(number);
+      this.#transaction.wish = Number(number);
     } else if (this.#pending !== undefined) {
       this.#pending.told = { clock: BigInt(number), late: word === "late" };
       heardClock(this.#pending.told.clock);
@@ -362,7 +360,12 @@ export class Leg implements Link {
     const pending = this.#pending;
     const type = message[0];
     const notice = type === be.notice ? readErrorFields(message, 0, message.length) : undefined;
-    if (type === be.readyForQuery && message[5] === txIdle && this.#hasAsked && this.#asking === undefined) {
+    if (
+      type === be.readyForQuery &&
+      message[5] === txIdle &&
+      this.#transaction.hasAsked &&
+      this.#asking === undefined
+    ) {
       void this.#answer(noMoreQuestions);
     }
     // The function's own pieces may raise notices. If those had to wait, it would never take its answer.
@@ -412,7 +415,7 @@ export class Leg implements Link {
     let at = start;
     if (pending?.taker !== undefined && this.#frames.size === 0 && this.#asking === undefined) {
       at = pending.taker.skim(bytes as Buffer, start, end);
-      if (end - at === 6 && bytes[at] === be.readyForQuery && !this.#hasAsked) {
+      if (end - at === 6 && bytes[at] === be.readyForQuery && !this.#transaction.hasAsked) {
         this.#ready(bytes[at + 5] as number);
         this.#pending = undefined;
         pending.taker.done(pending.error);
