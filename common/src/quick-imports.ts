@@ -15,6 +15,10 @@ export async function quickly<T>(load: () => Promise<T>): Promise<T> {
       if (!parentURL.startsWith("file:") || [...conditions].includes("require")) {
         return next(name, context);
       }
+      // Zod loads its messages in fifty languages.
+      if (name === "../locales/index.js" && parentURL.includes("/node_modules/zod/")) {
+        return { url: new URL("../locales/en.js", parentURL).href, format: "module", shortCircuit: true };
+      }
       // The importing file's links have been followed already.
       if (/^\.\.?\/.*\.[jt]s$/.test(name)) {
         const format = name.endsWith(".ts") ? "module-typescript" : undefined;

@@ -40,7 +40,8 @@ async function end(code?: number): Promise<void> {
   process.exit();
 }
 
-program.parseAsync().then(
+// A command loads most of its code when it runs.
+quickly(() => program.parseAsync()).then(
   () => end(),
   (error: unknown) => {
     report(error);
