@@ -25,6 +25,7 @@ type Options = {
   readonly json: boolean;
   readonly stories: boolean;
   readonly damping: boolean;
+  readonly separate: boolean;
   readonly certificates: boolean;
   readonly list: boolean;
   /** What --out of earlier runs has written; nothing is run then. */
@@ -47,6 +48,7 @@ async function main(options: Options): Promise<number> {
   const { only, except } = options;
   const faults = allFaults.filter(
     ({ name }) =>
+      (options.separate || !name.includes("orchestrator")) &&
       (only === undefined || new RegExp(only).test(name)) &&
       (except === undefined || !new RegExp(except).test(name)),
   );
@@ -67,7 +69,15 @@ async function main(options: Options): Promise<number> {
     say(
       `seed ${seed}, ${nodes} nodes, ${options.faults} faults, load of the machine ${loadavg()[0]?.toFixed(1)}`,
     );
-    const result = await oneCluster({ ...options, seed, nodes, count: options.faults, faults, say });
+    const result = await oneCluster({
+      ...options,
+      asMachines: !options.separate,
+      seed,
+      nodes,
+      count: options.faults,
+      faults,
+      say,
+    });
     results.push(result);
     const line = JSON.stringify({ seed, nodes, ...result, rows: rowsOf(result.strikes) });
     if (options.out !== undefined) {
@@ -136,7 +146,8 @@ const command = new Command("torture")
   .option("--only <text>", "only faults whose name matches this pattern")
   .option("--except <text>", "no faults whose name matches this pattern")
   .option("--damping", "with the damping of leader changes (a flapping link), which is off here", false)
-  .option("--certificates", "mutual TLS everywhere, as after quorate certs init", false)
+  .option("--separate", "the processes of plain quorate up, with faults of orchestrators", false)
+  .option("--certificates", "with --separate: mutual TLS, as after quorate certs init", false)
   .option("--stories", "what all components said when a gap was longer than its aim", false)
   .option("--json", "one line for programs", false)
   .option("--list", "print the faults", false)

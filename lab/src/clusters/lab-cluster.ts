@@ -24,6 +24,7 @@ import {
   isAlive,
   killTree,
   poll,
+  readJsonFile,
   Supervised,
   sendSignal,
 } from "@quorate/common";
@@ -34,25 +35,25 @@ import {
   accessOf,
   appUrl,
   findNode,
-  localBackup,
   type OpenCluster,
   openCluster,
   paths,
   writeCluster,
-  writeJson,
 } from "@quorate/control/providers/local/files.ts";
 import { planCluster } from "@quorate/control/providers/local/plan.ts";
 import { livePid } from "@quorate/control/providers/local/processes.ts";
 import { orchestratorMain, sidecarMain } from "@quorate/control/providers/local/programs.ts";
+import { defaultPort, portsFrom } from "@quorate/control/providers/machines/places.ts";
 import { type ClusterPicture, formatPicture, isWhole } from "@quorate/control/status/cluster-status.ts";
 import { followPicture } from "@quorate/control/status/watch.ts";
 import { processesIn } from "@quorate/sidecar/postgres-process.ts";
 import type { ClientConfig } from "pg";
 import { ensurePostgres } from "../../../scripts/build-postgres.ts";
-import { ensurePgbackrest } from "../../../scripts/pgbackrest.ts";
 import { mountImage } from "../servers/disk.ts";
 import { type Teardown, tellIfFailed } from "../told.ts";
 import { quorate } from "./cluster.ts";
+import { changeJson, dampingOf, labBackup, labSettings, quickBackup, strainOf } from "./lab-config.ts";
+import { initAndJoin } from "./lab-machines.ts";
 import { NetLab } from "./netlab.ts";
 
 const runFile = promisify(execFile);
@@ -62,20 +63,6 @@ const diskBytes = 2_000 * 2 ** 20;
 const shutdownScript =
   'open(my $d, "<", $ARGV[0]) or die $!; my $flags = pack("L", 2); ioctl($d, 0x8004587d, $flags) or die $!;';
 
-/** Small disks, small machine. */
-const labSettings = {
-  shared_buffers: "32MB",
-  max_wal_size: "96MB",
-  min_wal_size: "32MB",
-  wal_keep_size: "96MB",
-  max_slot_wal_keep_size: "128MB",
-} as const;
-
-async function labBackup() {
-  const archive = { limitBytes: 256 * 2 ** 20 };
-  return { ...localBackup((await ensurePgbackrest()).command), archive, takeoverSeconds: 5 };
-}
-
 export type LabOptions = {
   readonly nodes?: number;
   readonly zones?: readonly string[];
@@ -84,7 +71,9 @@ export type LabOptions = {
   readonly damping?: boolean;
   /** Patience follows the hosts' delays. Off by default, for the same reason: a frozen node is remembered as slow. */
   readonly strain?: boolean;
-  /** As in production: certificates everywhere. Without them the token alone, in the clear. */
+  /** As in production: `node init` and `node join` make the nodes, whose sidecars run orchestrators and gateways. */
+  readonly asMachines?: boolean;
+  /** Machines always have them. Without them the token alone, in the clear. */
   readonly certificates?: boolean;
   /** Into a directory that all nodes share. */
   readonly backup?: boolean;
@@ -104,7 +93,7 @@ export class LabCluster {
   }
 
   static async start(test: Teardown, options: LabOptions = {}): Promise<LabCluster> {
-    const { nodes = 3, zones = ["a", "b", "c"], policy = "majority" } = options;
+    const { nodes = 3, zones = ["a", "b", "c"], policy = "majority", asMachines = false } = options;
     const dir = mkdtempSync(path.join(tmpdir(), "qlab-"));
     chmodSync(dir, 0o755);
     test.teardown(() => {
@@ -120,6 +109,7 @@ export class LabCluster {
       policy,
       basePort: 5500,
       gateway: false, // no test would use it
+      asMachines,
     });
     const zoneNumber = (zone: string): number => zones.indexOf(zone) + 1;
     const machines = [...plan.nodes, ...plan.orchestrators].map(({ id, zone }) => ({
@@ -129,7 +119,11 @@ export class LabCluster {
     const net = await NetLab.create(test, machines);
     const file = {
       ...plan,
-      nodes: plan.nodes.map((node) => ({ ...node, host: net.address(node.id) })),
+      nodes: plan.nodes.map((node) => ({
+        ...node,
+        host: net.address(node.id),
+        ...(asMachines && { ports: portsFrom(defaultPort) }),
+      })),
       orchestrators: plan.orchestrators.map((each) => ({ ...each, host: net.address(each.id) })),
     };
     const cluster = new LabCluster({ dir, file }, net);
@@ -140,25 +134,46 @@ export class LabCluster {
     for (const { id } of file.nodes) {
       await cluster.#makeDisk(id);
     }
-    const backup = options.backup === true ? await labBackup() : undefined;
-    writeCluster(dir, file, labSettings, backup);
-    if (options.certificates === true) {
-      await certsInit(dir);
-      cluster.open = openCluster(dir);
-    }
-    cluster.#configure(options);
-    await runFile("sync", ["--file-system", ...cluster.ids.map((id) => paths.node(dir, id))]);
-    for (const id of cluster.ids) {
-      cluster.startSidecar(id);
-    }
-    for (const id of cluster.orchestrators) {
-      cluster.startOrchestrator(id);
-    }
-    await bringUp(cluster.open, () => undefined).catch(async (error: unknown) => {
+    await (asMachines ? cluster.#join(options) : cluster.#bringUp(options)).catch(async (error: unknown) => {
       throw new Error(`the lab's cluster did not come up: ${String(error)}\n${await cluster.story()}`);
     });
     await cluster.waitUntilWhole();
     return cluster;
+  }
+
+  async #bringUp(options: LabOptions): Promise<void> {
+    const { dir, file } = this.open;
+    writeCluster(dir, file, labSettings, options.backup === true ? await labBackup() : undefined);
+    if (options.certificates === true) {
+      await certsInit(dir);
+      this.open = openCluster(dir);
+    }
+    this.#configure(options);
+    await runFile("sync", ["--file-system", ...this.ids.map((id) => paths.node(dir, id))]);
+    for (const id of this.ids) {
+      this.startSidecar(id);
+    }
+    for (const id of this.orchestrators) {
+      this.startOrchestrator(id);
+    }
+    await bringUp(this.open, () => undefined);
+  }
+
+  async #join({ backup = false, damping = false, strain = false }: LabOptions): Promise<void> {
+    const { dir, file } = this.open;
+    const start = async (id: string): Promise<void> => {
+      const name = paths.sidecarConfig(dir, id);
+      changeJson(name, {
+        orchestrator: { policies: [file.policy], ...dampingOf(damping), ...strainOf(strain) },
+        ...(backup && { backup: { ...readJsonFile<{ backup: object }>(name).backup, ...quickBackup } }),
+      });
+      await runFile("sync", ["--file-system", paths.node(dir, id)]);
+      this.open = openCluster(dir);
+      this.startSidecar(id);
+    };
+    await initAndJoin(this.open, this.net, { settings: labSettings, backup, start });
+    const allCount = async () => (await this.picture()).ruleset?.cohort.length === this.ids.length;
+    await poll(allCount, { what: "all nodes to count", timeoutMs: 300_000 });
   }
 
   // ---- what is where
@@ -397,14 +412,14 @@ export class LabCluster {
   /** Whether orchestrators lose patience with a leader that changes often; they read it when they start. */
   damp(damping: boolean): void {
     for (const id of this.orchestrators) {
-      changeJson(paths.orchestratorConfig(this.open.dir, id), { dampFree: damping ? 2 : 1_000_000 });
+      changeJson(paths.orchestratorConfig(this.open.dir, id), dampingOf(damping));
     }
   }
 
   /** The same for patience that follows the hosts' delays. */
   heedStrain(heed: boolean): void {
     for (const id of this.orchestrators) {
-      changeJson(paths.orchestratorConfig(this.open.dir, id), { mostStrainMs: heed ? undefined : 0 });
+      changeJson(paths.orchestratorConfig(this.open.dir, id), strainOf(heed));
     }
   }
 
@@ -471,9 +486,4 @@ export class LabCluster {
       await runFile("umount", ["--lazy", paths.node(this.open.dir, id)]).catch(() => undefined);
     }
   }
-}
-
-function changeJson(name: string, changed: object): void {
-  const config = JSON.parse(readFileSync(name, "utf8")) as object;
-  writeJson(name, { ...config, ...changed });
 }
