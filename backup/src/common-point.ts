@@ -23,6 +23,7 @@ export type PointOptions = {
   readonly leaderOf: (shard: string) => Promise<ShardLeader>;
   /** While commits on several shards are in the way. Each attempt makes others wait, too. */
   readonly maxTries: number;
+  /** Of time in which a shard archives nothing. */
   readonly archiveWaitMs: number;
   readonly signal?: AbortSignal | undefined;
 };
@@ -194,9 +195,16 @@ async function writePoint(
 async function archive({ shard, segment }: Written, { archiveWaitMs, signal }: PointOptions): Promise<void> {
   const { control, name } = shard;
   await control.query("select pg_switch_wal()");
-  const sql =
-    'select from pg_stat_archiver where last_archived_wal >= $1 collate "C" and left(last_archived_wal, 8) = left($1, 8)';
-  await poll(async () => (await control.query(sql, [segment])).rowCount === 1, {
+  const sql = `select archived_count, last_archived_wal >= $1 collate "C" and left(last_archived_wal, 8) = left($1, 8) as done
+    from pg_stat_archiver`;
+  let archived = 0;
+  const isArchived = async (): Promise<boolean> => {
+    const [row] = (await control.query(sql, [segment])).rows;
+    archived = Number(row?.archived_count);
+    return row?.done === true;
+  };
+  await poll(isArchived, {
+    progress: () => archived,
     what: `${name} to archive the restore point: see "quorate status --shard ${name}"`,
     timeoutMs: archiveWaitMs,
     ...(signal && { signal }),

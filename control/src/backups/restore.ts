@@ -256,13 +256,18 @@ export async function archiveNow(original: OpenCluster): Promise<string | undefi
       "select pg_walfile_name(pg_create_restore_point('quorate restore')) as file, pg_switch_wal()",
     );
     const file = String(row?.["file"]);
+    let archived = 0;
     await poll(
       async () => {
-        const [stat] = await localQuery(postgres, "select last_archived_wal as wal from pg_stat_archiver");
+        const [stat] = await localQuery(
+          postgres,
+          "select last_archived_wal as wal, archived_count from pg_stat_archiver",
+        );
+        archived = Number(stat?.["archived_count"]);
         // Null until a new leader has archived anything.
         return String(stat?.["wal"] ?? "") >= file || undefined;
       },
-      { what: `${file} to be archived`, timeoutMs: archiveWaitMs, intervalMs: 200 },
+      { what: `${file} to be archived`, timeoutMs: archiveWaitMs, progress: () => archived, intervalMs: 200 },
     );
     return file;
   }).catch((error: unknown) => {

@@ -1,8 +1,10 @@
 /** quorate cluster recover: shows what may be lost without the missing machines, asks, and waits for the sidecars. */
+
 import { poll } from "@quorate/common";
 import { connectSidecar } from "@quorate/proto";
 import { manage, type ReplyOf } from "@quorate/proto/management.ts";
 import { grpcAddress, needsWake, takeLivePicture, takeSightings } from "../deployment/observe.ts";
+import { withProgressOf } from "../deployment/progress.ts";
 import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
 import { revokeInFiles } from "../providers/local/certs.ts";
@@ -145,7 +147,7 @@ async function forget(before: OpenCluster, { lost }: Plan): Promise<OpenCluster>
   return cluster;
 }
 
-async function awaitLeader(address: string): Promise<void> {
+async function awaitLeader(address: string, progress: () => number): Promise<void> {
   const said = new Set<string>();
   const isDone = async (): Promise<boolean> => {
     const described = await manage(address, "describe", {}).catch(() => undefined);
@@ -158,7 +160,12 @@ async function awaitLeader(address: string): Promise<void> {
     }
     return described?.record.recovery?.isDone === true;
   };
-  await poll(isDone, { what: 'a leader: see "quorate logs"', timeoutMs: leadTimeoutMs, intervalMs: 500 });
+  await poll(isDone, {
+    what: 'a leader: see "quorate logs"',
+    timeoutMs: leadTimeoutMs,
+    progress,
+    intervalMs: 500,
+  });
 }
 
 function nextSteps({ survivors, empty, lost, policy }: Plan, isRemote: boolean): string[] {
@@ -209,7 +216,7 @@ export async function recover(cluster: OpenCluster, options: RecoverOptions) {
     betweenSteps();
   }
   const after = remote === true ? cluster : await forget(cluster, plan);
-  await awaitLeader(address);
+  await withProgressOf(after, (progress) => awaitLeader(address, progress));
   if (file.joined !== true && plan.empty.length > 0) {
     await changePolicy(openCluster(after.dir), "majority", {}); // no record brings them back into the cohort
   }

@@ -32,7 +32,7 @@ export async function program(
     PGCLIENTENCODING: "UTF8",
     PGOPTIONS: `${plainSession} -c log_min_error_statement=panic -c log_statement=none ${options}`,
   };
-  const limits = { timeoutMs: programTimeoutMs };
+  const limits = { idleTimeoutMs: programTimeoutMs };
   return (await run(path.join(binDir, name), args, { env, input, ...limits })).stdout;
 }
 

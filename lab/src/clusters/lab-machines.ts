@@ -2,9 +2,14 @@
 import { copyFileSync, mkdirSync } from "node:fs";
 import path from "node:path";
 import { poll, run } from "@quorate/common";
-import { askLeader } from "@quorate/control/deployment/observe.ts";
 import { machineFiles, secretFiles } from "@quorate/config/machine-files.ts";
-import { type OpenCluster, openCluster, paths, writeClusterFile } from "@quorate/control/providers/local/files.ts";
+import { askLeader } from "@quorate/control/deployment/observe.ts";
+import {
+  type OpenCluster,
+  openCluster,
+  paths,
+  writeClusterFile,
+} from "@quorate/control/providers/local/files.ts";
 import { quorateBin } from "./cluster.ts";
 import type { NetLab } from "./netlab.ts";
 

@@ -1,4 +1,5 @@
 /** `quorate up --as-machines`: a local cluster whose nodes are made by init and join, each with its own ports. */
+
 import { existsSync, mkdirSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { operatorCredential, poll } from "@quorate/common";
@@ -6,6 +7,7 @@ import type { ClusterFile } from "@quorate/config/cluster-file.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { manage } from "@quorate/proto/management.ts";
 import { grpcAddress, takePicture } from "../../deployment/observe.ts";
+import { withProgressOf } from "../../deployment/progress.ts";
 import { say } from "../../report.ts";
 import {
   type ClusterNode,
@@ -90,5 +92,6 @@ export async function joinLocally(cluster: OpenCluster): Promise<string> {
         : picture.ruleset?.cohort.includes(id) === true;
     return fresh.every(isThere) && picture.leader;
   };
-  return poll(complete, { what: 'the new nodes to copy the data: see "quorate status"', ...limits });
+  const what = 'the new nodes to copy the data: see "quorate status"';
+  return withProgressOf(cluster, (progress) => poll(complete, { what, progress, ...limits }));
 }

@@ -101,7 +101,7 @@ export async function startTwins({ plan, old, next, states }: Upgrade, options: 
   };
   await start(plan.founder);
   const what = `the new cluster at ${grpcAddress(findNode(next, plan.founder))}. Check the firewall, and twin/log/ in that node's directory`;
-  await persist(what, () => leaderNode(next), foundTimeoutMs);
+  await persist(what, () => leaderNode(next), { timeoutMs: foundTimeoutMs });
   for (const { id } of lacking.filter((each) => each.id !== plan.founder)) {
     await start(id);
   }

@@ -1,4 +1,5 @@
 /** The two clusters of a major upgrade, as the nodes remember them. The command line keeps nothing. */
+import type { PollOptions } from "@quorate/common";
 import { messageOf, poll } from "@quorate/common";
 import type { RecordedNode } from "@quorate/config/cluster-record.ts";
 import { type TwinPlan, type TwinState, twinOf } from "@quorate/config/twin.ts";
@@ -97,7 +98,7 @@ export function presentNodes({ plan, states }: Upgrade, force = false): Recorded
 export async function persist<T>(
   what: string,
   work: () => Promise<T | false>,
-  timeoutMs = 60_000,
+  limits: Pick<PollOptions, "timeoutMs" | "progress"> = { timeoutMs: 60_000 },
 ): Promise<T> {
   let problem = "no error";
   const attempt = () =>
@@ -108,5 +109,5 @@ export async function persist<T>(
         return false as const;
       },
     );
-  return (await poll(attempt, { what, timeoutMs, intervalMs: 250, seen: () => problem })).result;
+  return (await poll(attempt, { what, ...limits, intervalMs: 250, seen: () => problem })).result;
 }

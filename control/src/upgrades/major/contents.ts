@@ -41,7 +41,7 @@ export const importsOf = ({ next }: Upgrade, timeoutMs?: number): Promise<Workfl
   persist(
     'a leader of the new cluster ("quorate status --twin")',
     async () => (await allWorkflows(next)).filter(({ name, summary }) => name === workflowName(summary)),
-    timeoutMs,
+    timeoutMs === undefined ? undefined : { timeoutMs },
   );
 
 const databasesSql = "select datname from pg_database where datallowconn and datconnlimit <> -2 order by 1";

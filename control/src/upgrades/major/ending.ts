@@ -1,9 +1,11 @@
 /** The two ends of a major upgrade: the twins take the places of their nodes, or they go. */
+
 import type { RecordedNode } from "@quorate/config/cluster-record.ts";
 import { raiseSequences } from "@quorate/config/raise-sequences.ts";
 import { twinOf } from "@quorate/config/twin.ts";
 import { manage } from "@quorate/proto/management.ts";
 import { askLeader as askSidecar, grpcAddress, leaderNode, takePicture } from "../../deployment/observe.ts";
+import { withProgressOf } from "../../deployment/progress.ts";
 import { withSocketOf } from "../../deployment/superuser.ts";
 import { betweenSteps } from "../../interrupt.ts";
 import { withSession } from "../../nodes/cohort.ts";
@@ -21,6 +23,8 @@ import { identifierOf, tellOwnGateways } from "./gateways.ts";
 import { settleRules } from "./rules.ts";
 
 const moveTimeoutMs = 180_000;
+/** A stop has a checkpoint. The sidecar ends one that makes no progress. */
+const endTimeoutMs = 86_400_000;
 
 /** Those of a local cluster must forget the old one, before a new node answers at its addresses. */
 async function restartOrchestrators({ dir, file }: OpenCluster): Promise<void> {
@@ -53,7 +57,8 @@ export function awaitWorking(cluster: OpenCluster, nodes: readonly RecordedNode[
       ({ id }) => picture.leader === id || picture.nodes.some((each) => each.id === id && each.streaming),
     );
   };
-  return persist('all nodes of the new cluster ("quorate status --twin")', work, moveTimeoutMs);
+  const what = 'all nodes of the new cluster ("quorate status --twin")';
+  return withProgressOf(cluster, (progress) => persist(what, work, { timeoutMs: moveTimeoutMs, progress }));
 }
 
 /** Like a rolling restart. The record names a node's next address before it moves, so that orchestrators find it. */
@@ -91,7 +96,7 @@ export async function takePlaces(upgrade: Upgrade, force: boolean): Promise<void
 }
 
 export async function endTwins(nodes: readonly RecordedNode[], keep: boolean): Promise<void> {
-  await Promise.all(nodes.map((node) => manage(grpcAddress(node), "endTwin", { keep }, moveTimeoutMs)));
+  await Promise.all(nodes.map((node) => manage(grpcAddress(node), "endTwin", { keep }, endTimeoutMs)));
 }
 
 /** Each import has a schema that the role owns, and slots with the same id. */

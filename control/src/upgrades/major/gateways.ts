@@ -43,7 +43,7 @@ async function gatewaysOf({ file }: OpenCluster): Promise<string[]> {
 /** Gateways take turns, because their clients wait while the new processes connect. A slow one holds nobody up. */
 async function awaitFewer(left: OpenCluster, most: number): Promise<void> {
   const areFewer = async () => (await gatewaysOf(left)).length <= Math.max(most, 0);
-  await persist("a gateway", areFewer, turnMs).catch(() => undefined);
+  await persist("a gateway", areFewer, { timeoutMs: turnMs }).catch(() => undefined);
 }
 
 export async function identifierOf(cluster: OpenCluster): Promise<string> {

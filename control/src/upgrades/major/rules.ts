@@ -64,7 +64,7 @@ export function settleRules(cluster: OpenCluster, model?: Ruleset): Promise<void
     await persist(
       'the new cluster to have its rules ("quorate status --twin")',
       () => approach(session, cluster, model),
-      settleTimeoutMs,
+      { timeoutMs: settleTimeoutMs },
     );
     await whole(session, "an upgrade needs a complete cluster");
   });
