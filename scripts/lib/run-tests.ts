@@ -66,7 +66,7 @@ async function tap(files: readonly TestFile[], form: "pooled" | "long"): Promise
     console.log(digestOf(form === "long" ? { ...result, output: "" } : result));
     appendFileSync(log, `# ${result.file}\n${result.output}`);
   };
-  const live = { jobs: 1, onOutput: (text: string) => process.stdout.write(text) };
+  const live = { jobs: 1, spareJobs: 0, onOutput: (text: string) => process.stdout.write(text) };
   return runTestFiles(files, ended, form === "long" ? live : {});
 }
 

@@ -5,6 +5,7 @@
 import "./small-nodes.ts";
 import { spawn } from "node:child_process";
 import { noBuildVariable } from "./cache.ts";
+import { isPartlyIdle } from "./idle.ts";
 import { repoRoot } from "./repo.ts";
 import { add, judged, nodeTapTotals, nothing, type Outcome, type Totals } from "./totals.ts";
 
@@ -26,10 +27,17 @@ export type FileResult = Outcome & {
   readonly durationMs: number;
 };
 
-type Limits = { readonly jobs: number; readonly timeoutMs: number };
+type Limits = {
+  /** So many files always run at once. */
+  readonly jobs: number;
+  /** Up to so many more are started, each when `hasRoom` says so. */
+  readonly spareJobs: number;
+  readonly hasRoom: () => Promise<boolean>;
+  readonly timeoutMs: number;
+};
 
 /** Tests of servers often wait. The timeout is for what hangs: on a busy machine a file of two minutes can take ten. */
-const defaultLimits: Limits = { jobs: 3, timeoutMs: 1_200_000 };
+const defaultLimits: Limits = { jobs: 3, spareJobs: 2, hasRoom: isPartlyIdle, timeoutMs: 1_200_000 };
 /** After the timeout, tap has this long to say what hangs, and to stop what the test has started. */
 const graceMs = 30_000;
 
@@ -84,16 +92,34 @@ export async function runTestFiles(
 ): Promise<Totals> {
   const chosen = { ...defaultLimits, ...options };
   let totals = nothing;
-  const work = async (waiting: Iterable<TestFile>): Promise<void> => {
-    for (const file of waiting) {
-      const result = await runFile(file, chosen);
-      totals = add(totals, result.totals);
-      ended(result);
+  const run = async (file: TestFile): Promise<void> => {
+    const result = await runFile(file, chosen);
+    totals = add(totals, result.totals);
+    ended(result);
+  };
+  const work = async (waiting: TestFile[]): Promise<void> => {
+    for (let file = waiting.shift(); file !== undefined; file = waiting.shift()) {
+      await run(file);
     }
   };
+  // These come from the end, where the files are short: when the others need the processors again, they soon have them.
+  const fillGaps = async (waiting: TestFile[]): Promise<void> => {
+    const running = new Set<Promise<unknown>>();
+    while (waiting.length > 0 && chosen.spareJobs > 0) {
+      const file = (await chosen.hasRoom()) ? waiting.pop() : undefined;
+      if (file !== undefined) {
+        const job: Promise<unknown> = run(file).then(() => running.delete(job));
+        running.add(job);
+      }
+      if (running.size >= chosen.spareJobs) {
+        await Promise.race(running);
+      }
+    }
+    await Promise.all(running);
+  };
   await work(files.filter(({ isAlone }) => isAlone));
-  const pooled = files.filter(({ isAlone }) => !isAlone).values();
-  await Promise.all(Array.from({ length: chosen.jobs }, () => work(pooled)));
+  const pooled = files.filter(({ isAlone }) => !isAlone);
+  await Promise.all([...Array.from({ length: chosen.jobs }, () => work(pooled)), fillGaps(pooled)]);
   return totals;
 }
 

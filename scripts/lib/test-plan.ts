@@ -32,7 +32,7 @@ export type TestPlan =
       readonly kind: "tests";
       readonly needs: readonly Need[];
       readonly checks: readonly Check[];
-      /** Three at a time, with a line for each. */
+      /** Several at a time, with a line for each. */
       readonly files: readonly TestFile[];
       /** One at a time, with all their output. */
       readonly longFiles: readonly TestFile[];

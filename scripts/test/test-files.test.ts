@@ -1,7 +1,8 @@
 /** The runner of `npm test`: however a file fails, it is counted as failed. */
 import path from "node:path";
+import { sleep } from "@quorate/common";
 import { test } from "tap";
-import { digestOf, runTestFiles } from "../lib/test-files.ts";
+import { digestOf, runTestFiles, type TestFile } from "../lib/test-files.ts";
 import { planTests } from "../lib/test-plan.ts";
 
 const withTap = (source: string): string => `import t from "${import.meta.resolve("tap")}";\n${source}`;
@@ -59,4 +60,27 @@ test("the upgrade runs first, and alone", async (t) => {
     (result) => order.push(result.file),
   );
   t.same(order, ["alone", "beside others"]);
+});
+
+test("while there is room, the last files run beside the first", async (t) => {
+  // It ends when the file that it is told to wait for has ended.
+  const source = `import { existsSync, writeFileSync } from "node:fs";
+    const { OWN, AWAITED } = process.env;
+    while (AWAITED && !existsSync(AWAITED)) await new Promise((resolve) => setTimeout(resolve, 20));
+    writeFileSync(OWN, "");`;
+  const directory = t.testdir({ "waits.mjs": source });
+  const file = (title: string, awaited?: string) => ({
+    file: path.join(directory, "waits.mjs"),
+    title,
+    env: { OWN: path.join(directory, title), AWAITED: awaited && path.join(directory, awaited) },
+  });
+  const orderOf = async (files: TestFile[], hasRoom: boolean): Promise<string[]> => {
+    const order: string[] = [];
+    const options = { jobs: 1, spareJobs: 1, hasRoom: () => sleep(5).then(() => hasRoom) };
+    await runTestFiles(files, (result) => order.push(result.file), options);
+    return order;
+  };
+  const order = await orderOf([file("a", "b"), file("b"), file("c")], true);
+  t.same([order[0], order.toSorted()], ["c", ["a", "b", "c"]]);
+  t.same(await orderOf([file("d"), file("e"), file("f")], false), ["d", "e", "f"], "control");
 });
