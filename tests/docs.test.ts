@@ -6,10 +6,12 @@ import { buildProgram } from "@quorate/cli/program.ts";
 import { backupConfigSchema } from "@quorate/config/backup-config.ts";
 import { sidecarConfigSchema } from "@quorate/config/sidecar-config.ts";
 import { orchestratorConfigSchema } from "@quorate/orchestrator/orchestrator-config.ts";
+import type { Command } from "commander";
 import { test } from "tap";
 import { z } from "zod";
 import { repoRoot } from "../scripts/lib/repo.ts";
 import { withCapabilities } from "./references/capabilities.ts";
+import { commandsOf, startPages } from "./lib/pages.ts";
 import { withCommands } from "./references/commands.ts";
 import { fieldsOf, withSidecarSettings } from "./references/sidecar-settings.ts";
 
@@ -68,6 +70,38 @@ test("what the pages tell to run works with any Node, not only with the pinned o
     ["node a/b.ts", "node c.ts"],
     "control",
   );
+});
+
+/** What the command line has against these words. It reads them, and does nothing. */
+function objectionTo(words: string): string | undefined {
+  const disarm = (command: Command): Command => {
+    command.commands.forEach(disarm);
+    return command
+      .action(() => undefined)
+      .exitOverride()
+      .configureOutput({ writeErr: () => undefined });
+  };
+  const args = (words.match(/'[^']*'|[^\s…]+/g) ?? []).map((word) => word.replaceAll("'", ""));
+  try {
+    disarm(buildProgram(() => undefined)).parse(args, { from: "user" });
+    return undefined;
+  } catch (error) {
+    return String(error);
+  }
+}
+
+test("the command line takes all commands of the start pages, also those that need Docker or Kubernetes", async (t) => {
+  const calls = startPages()
+    .flatMap((page) => commandsOf(page))
+    .flatMap((line) => /(?:^|[(;] ?|(?:sudo|npx|kubectl|exec n1) )quorate ([^<>|)]+)/.exec(line)?.[1] ?? []);
+  t.ok(calls.length >= 40, `${calls.length} commands`);
+  for (const words of calls) {
+    // These two are the plugin's for kubectl.
+    t.equal(objectionTo(words.replace(/ --cluster \w+ -n \w+/, "")), undefined, words);
+  }
+  for (const words of ["node ini", "status --all-of-it", "node kill", "up --nodes many"]) {
+    t.ok(objectionTo(words), `control: ${words}`);
+  }
 });
 
 test("an entry of the changelog has at most two lines of 120 characters", async (t) => {

@@ -8,6 +8,7 @@ import { AppendClient } from "@quorate/lab/load/append-client.ts";
 import t, { type Test } from "tap";
 import { ack, nothingLost, unnoticed } from "./lib/machine-load.ts";
 import { limits, OnMachines } from "./lib/on-machines.ts";
+import { commandsOf } from "./lib/pages.ts";
 
 const everything = process.env["QUORATE_EVERY_STEP"] !== undefined;
 
@@ -44,6 +45,23 @@ const strangers: Step = async (test, on) => {
   test.match(await on.refused(`${asNode} secret app`, "m2"), /is not an operator's/);
   test.match(await on.refused(`${asNode} role list`, "m2"), /is not an operator's/);
   test.equal(await on.done("quorate role list"), "app", "control");
+};
+
+const startPage: Step = async (test, on) => {
+  const under = (heading: string): string[] => commandsOf("docs/start.md", heading);
+  // These machines have no systemd. Without it, the commands are those of the README, which have made this cluster.
+  const making = [...under("1. The first machine"), ...under("2. The other machines")]
+    .filter((line) => !line.startsWith("export AWS_"))
+    .map((line) => line.replace(" --systemd", "").replace(/--token \S+/, "--token TOKEN"));
+  test.same(making, commandsOf("README.md", "On your machines").slice(0, 2));
+
+  const [certify = "", ...own] = under("3. Your own machine");
+  await on.done(certify, "m2");
+  await on.copy("alice.pem", "m2", "laptop");
+  const lines = [...own, ...under("4. Applications")].join(" && ");
+  const said = await on.done(lines.replace("10.0.1.1", on.site.address("m1")));
+  test.match(said, /leader n\d.*made the role shop.*made the database.*\npostgresql:\/\/app:/s);
+  test.match(await on.done("cat ca.pem"), /^-----BEGIN CERTIFICATE/);
 };
 
 const stop: Step = async (test, on) => {
@@ -100,9 +118,7 @@ const everyVerb: Step = async (test, on) => {
     ["context", /cluster main/],
     ["explain", /leader_well/],
     [`logs ${leader} -n 2000`, /\/pg .*database system is ready/],
-    ["role create shop", /made the role shop/],
     ["role password shop", /new password/],
-    ["database create shop --owner shop", /made the database/],
     ["database list", /shop +shop/],
     ["psql -Atc 'select current_user'", /^app$/],
     ["psql --superuser -- -Atc \"select repeat('x', 5000000)\" | wc -c", /^5000001$/],
@@ -216,6 +232,7 @@ const majorityLost: Step = async (test, on) => {
 const steps: readonly (readonly [string, Step, boolean])[] = [
   ["what load balancers, monitoring and logs see", firstLook, true],
   ["a token works once, and a node's certificate is no operator's", strangers, true],
+  ["the commands of docs/start.md", startPage, true],
   ["the leader's machine stops, and misses a setting", stop, true],
   ["all machines lose their power", powerCut, everything],
   ["an empty machine replaces the dead leader", deadMachine, everything],

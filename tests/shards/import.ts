@@ -4,6 +4,7 @@ import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import { test } from "tap";
+import { commandsOf } from "../lib/pages.ts";
 
 test("an imported database is spread over two shards", async (t) => {
   const [old, cluster] = await Promise.all([
@@ -61,9 +62,11 @@ test("an imported database is spread over two shards", async (t) => {
     t.same(await rowsOf("select count(*)::int from buyers"), [{ count: 1000 }]);
     t.match(await ended, [{ code: "57P01" }], "a session from before");
   });
-  await cluster.run("database", "shard", "shop");
 
-  await cluster.run("move", "customers=id", "orders=customer_id", "--database", "shop");
+  // The first of them has been run already, which does no harm.
+  for (const line of commandsOf("docs/import.md", "Onto shards")) {
+    await cluster.run(...line.split(" ").slice(1));
+  }
   await cluster.run("workflow", "switch");
   const copied = "select count(*) from pg_replication_slots where synced and not temporary";
   const follower = ["--superuser", "--shard", "s2", "--role", "follower"];

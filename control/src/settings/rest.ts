@@ -223,7 +223,7 @@ export async function switchOn(options: Where & Wishes) {
   const urls = urlsOf(place, config);
   if (await place.put(settings, secrets)) {
     await waitFor(urls, revisionOf(config, secrets));
-    say(`REST serves the database ${config.database} at ${urls.join(", ")}`);
+    say(`REST serves the database ${config.database} at ${[...new Set(urls)].join(", ")}`);
   } else {
     say(`The settings are stored. Start or reload the gateway, and it serves REST at ${urls.join(", ")}`);
   }
