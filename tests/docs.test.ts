@@ -10,8 +10,8 @@ import type { Command } from "commander";
 import { test } from "tap";
 import { z } from "zod";
 import { repoRoot } from "../scripts/lib/repo.ts";
-import { withCapabilities } from "./references/capabilities.ts";
 import { commandsOf, startPages } from "./lib/pages.ts";
+import { withCapabilities } from "./references/capabilities.ts";
 import { withCommands } from "./references/commands.ts";
 import { fieldsOf, withSidecarSettings } from "./references/sidecar-settings.ts";
 

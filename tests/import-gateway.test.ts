@@ -9,6 +9,7 @@ import { codeOf, poll, run, sendSignal, sleep } from "@quorate/common";
 import { importLocks } from "@quorate/config/import-route.ts";
 import { gatewayUrl } from "@quorate/control/providers/local/files.ts";
 import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
+import { isFullLoad } from "@quorate/lab/load/pace.ts";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import pg from "pg";
 import t from "tap";
@@ -66,7 +67,8 @@ t.test("switches under load, with faults in between", async (t) => {
   const source = `postgresql://postgres@127.0.0.1:${old.port}/legacy`;
   await done(t, cluster, "import", source, "--database", "shop");
 
-  const bench = spawn(pgbench, ["-n", "-M", "prepared", "-c", "3", "-R", "150", "-T", "3600", standalone]);
+  const [rate, pauseMs, orders] = isFullLoad ? ["150", 10, 100] : ["30", 80, 20];
+  const bench = spawn(pgbench, ["-n", "-M", "prepared", "-c", "3", "-R", rate, "-T", "3600", standalone]);
   t.teardown(() => bench.kill("SIGKILL"));
   let said = "";
   for (const stream of [bench.stdout, bench.stderr]) {
@@ -89,14 +91,14 @@ t.test("switches under load, with faults in between", async (t) => {
   };
   const load = [standalone, standalone, ofNode, ofNode].map(async (url) => {
     const client = await connect(url);
-    for (; !isOver && errors.length === 0; await sleep(10)) {
+    for (; !isOver && errors.length === 0; await sleep(pauseMs)) {
       const sinceMs = performance.now();
       await order(client).catch((error: unknown) => errors.push(error));
       longestMs = Math.max(longestMs, performance.now() - sinceMs);
     }
   });
   const more = (): Promise<unknown> => {
-    const wanted = paid.length + 100;
+    const wanted = paid.length + orders;
     return poll(() => paid.length > wanted || errors.length > 0, { what: "orders", timeoutMs: 60_000 });
   };
   const looker = await connect(standalone);

@@ -14,6 +14,7 @@ import { livePid } from "@quorate/control/providers/local/processes.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { done, quorate, type TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { AppendClient } from "@quorate/lab/load/append-client.ts";
+import { isFullLoad } from "@quorate/lab/load/pace.ts";
 import t, { type Test } from "tap";
 import { nextAck, type Scenario, scenario } from "./lib/scenario.ts";
 
@@ -54,7 +55,7 @@ async function otherRelease(test: Test, binDir: string): Promise<string> {
 async function throughGateway(test: Test, cluster: TestCluster): Promise<{ end: () => Promise<void> }> {
   const url = (await done(test, cluster, "url")).trim();
   await withClient(url, (client) => client.query("create table through_gateway (id bigint primary key)"));
-  const append = new AppendClient(() => [url], { table: "through_gateway", pauseMs: 5 });
+  const append = new AppendClient(() => [url], { table: "through_gateway", pauseMs: isFullLoad ? 5 : 20 });
   append.start();
   test.teardown(() => append.stop());
   await nextAck(append);

@@ -4,7 +4,7 @@ import { quorate } from "@quorate/lab/clusters/cluster.ts";
 import t from "tap";
 import { checkNotCopied, nextAck, scenario } from "./lib/scenario.ts";
 
-t.test("switchover --to each node in turn", async (test) => {
+t.test("switchover --to each node in turn, then a stop and start of the whole cluster", async (test) => {
   const done = await scenario(test, async ({ cluster, append }) => {
     const first = await cluster.leader();
     const others = cluster.ids.filter((id) => id !== first);
@@ -34,12 +34,7 @@ t.test("switchover --to each node in turn", async (test) => {
     const again = await quorate("switchover", "--to", first, "--dir", cluster.dir);
     test.not(again.code, 0, "to the present leader is refused");
     test.match(again.stderr, /leads already/);
-  });
-  checkNotCopied(test, done);
-});
 
-t.test("stop and start of the whole cluster", async (test) => {
-  const done = await scenario(test, async ({ cluster, append }) => {
     await cluster.down();
     const stopped = await quorate("status", "--json", "--dir", cluster.dir);
     test.equal(stopped.code, 3, "nothing runs");

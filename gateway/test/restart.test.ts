@@ -4,6 +4,7 @@ import { existsSync, readFileSync, symlinkSync } from "node:fs";
 import { createServer } from "node:net";
 import path from "node:path";
 import { freePort, poll } from "@quorate/common";
+import { rest } from "@quorate/lab/load/pace.ts";
 import { GatewayProcesses } from "@quorate/lab/servers/gateway-process.ts";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import { cancelRequest } from "@quorate/wire/build.ts";
@@ -92,6 +93,7 @@ class Busy {
           this.errors.push(JSON.stringify(rows[0]));
         }
         this.requests++;
+        await rest(5);
       } catch (error) {
         this.errors.push(String(error));
         return;
@@ -116,6 +118,7 @@ async function come(port: number, until: () => boolean, errors: string[]): Promi
       await client.query("select 1");
       await client.end();
       count++;
+      await rest(20);
     } catch (error) {
       errors.push(String(error));
     }
@@ -242,7 +245,8 @@ for (const transport of transports) {
       await client.query(`set work_mem = '${at + 1}MB'`);
     }
     const server = { host: "127.0.0.1", port: postgres.port };
-    for (const workers of [3, 1, 2]) {
+    const isEveryStep = transport === transports[0] || process.env["QUORATE_EVERY_STEP"] !== undefined;
+    for (const workers of isEveryStep ? [3, 1, 2] : [3]) {
       processes.configure({ listen: { port: 0 }, server, transport, workers });
       const errors: string[] = [];
       let over = false;

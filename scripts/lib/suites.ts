@@ -35,7 +35,10 @@ const clusters: readonly Need[] = [...servers, "pgbackrest"];
 const bothMajors: readonly Need[] = [...clusters, "other-majors"];
 const day = 24 * 60;
 
-/** `npm test -- --all` runs these, three files at a time. The longest come first, so no processor is idle in the end. */
+/**
+ * `npm test -- --all` runs these, three files at a time, and up to five while processors are idle. The longest come
+ * first, so that none is left over in the end.
+ */
 export const ciSuites: readonly FileSuite[] = [
   {
     name: "major",
@@ -62,7 +65,7 @@ export const ciSuites: readonly FileSuite[] = [
     what: "whole clusters, through the command line",
     needs: clusters,
     files: ["tests/*.test.ts"],
-    short: ["tests/{as-machines,backup,fleet,gateway,leader-killed,rest-client,switchover,web}.test.ts"],
+    short: ["tests/{backup,fleet,gateway,leader-killed,rest-client,start,web}.test.ts"],
   },
   {
     name: "shards",
@@ -123,6 +126,19 @@ export const longSuites: readonly FileSuite[] = [
     files: ["tests/busy-host.test.ts"],
     env: { QUORATE_BUSY_SECONDS: "600" },
     timeoutMinutes: 30,
+  },
+  {
+    name: "full-load",
+    what: "tests of CI with clients that never rest, and with all their steps",
+    needs: clusters,
+    files: [
+      "tests/{import-gateway,sidecar-killed,switchover}.test.ts",
+      "tests/shards/{add,move,reshard}.ts",
+      "gateway/test/restart.test.ts",
+      "materializer/test/{moving,reshard}.test.ts",
+    ],
+    env: { QUORATE_FULL_LOAD: "1", QUORATE_EVERY_STEP: "1" },
+    timeoutMinutes: 20,
   },
   {
     name: "large-values",
@@ -256,7 +272,7 @@ export const longSuites: readonly FileSuite[] = [
     what: "planned changes, interrupted at every step",
     needs: clusters,
     files: ["tests/operations.test.ts", "tests/interrupted.test.ts"],
-    env: { QUORATE_EVERY_STEP: "1" },
+    env: { QUORATE_EVERY_STEP: "1", QUORATE_FULL_LOAD: "1" },
     timeoutMinutes: 60,
   },
   {

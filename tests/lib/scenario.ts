@@ -3,6 +3,7 @@
 import { createAppendLog, forEach, judgeCluster } from "@quorate/lab/checkers/cluster.ts";
 import { TestCluster, type TestClusterOptions } from "@quorate/lab/clusters/cluster.ts";
 import { AppendClient } from "@quorate/lab/load/append-client.ts";
+import { isFullLoad } from "@quorate/lab/load/pace.ts";
 import { Pgbench } from "@quorate/lab/load/pgbench.ts";
 import type { Test } from "tap";
 
@@ -12,6 +13,11 @@ export type Scenario = {
   readonly pgbench: Pgbench;
   /** As they were before anything happened. */
   readonly identities: Readonly<Record<string, string>>;
+};
+
+type ScenarioOptions = TestClusterOptions & {
+  /** The clients never rest, so that a fault surely meets commits that are under way. */
+  readonly fullLoad?: boolean;
 };
 
 const firstAckTimeoutMs = 30_000;
@@ -33,13 +39,14 @@ function identitiesOf(cluster: TestCluster): Record<string, string> {
   );
 }
 
-async function underLoad(test: Test, options: TestClusterOptions): Promise<Scenario> {
+async function underLoad(test: Test, options: ScenarioOptions): Promise<Scenario> {
+  const isFull = isFullLoad || options.fullLoad === true;
   const cluster = await TestCluster.start(test, options);
   await cluster.waitUntilWhole();
   await createAppendLog(cluster);
-  const pgbench = new Pgbench(cluster);
+  const pgbench = new Pgbench(cluster, isFull ? {} : { scale: 1, perSecond: 20 });
   await pgbench.initialize();
-  const append = new AppendClient(() => cluster.urls);
+  const append = new AppendClient(() => cluster.urls, { pauseMs: isFull ? 0 : 20 });
   pgbench.start();
   append.start();
   test.teardown(async () => {
@@ -61,7 +68,7 @@ export function checkNotCopied(test: Test, { cluster, identities }: Scenario): v
 export async function scenario(
   test: Test,
   happen: (scenario: Scenario) => Promise<void>,
-  options: TestClusterOptions = {},
+  options: ScenarioOptions = {},
 ): Promise<Scenario> {
   const under = await underLoad(test, options);
   const { cluster, append, pgbench } = under;

@@ -187,7 +187,7 @@ test("shards that come and go", async (t) => {
 
   await t.test("no transaction gets an error", async (t) => {
     await shards.start("s4");
-    const bank = new Bank(shards.url, new Random(20));
+    const bank = new Bank(shards.url, new Random(20), { fullLoad: true });
     t.teardown(() => bank.stop());
     await bank.progress();
     const atHome = ["begin", "table settings"];

@@ -2,6 +2,7 @@
 import { poll } from "@quorate/common";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
+import { rest } from "@quorate/lab/load/pace.ts";
 import { test } from "tap";
 
 test("tables that have rows become sharded and get a wider column, while orders come in", async (t) => {
@@ -31,6 +32,7 @@ test("tables that have rows become sharded and get a wider column, while orders 
       await client.query("begin");
       const { rows } = await client.query("insert into customers (name) values ('new') returning id");
       await client.query("insert into orders (customer_id) values ($1)", [rows[0].id]);
+      await rest(20);
       await client.query("commit");
     }
   }).catch((error: unknown) => t.error(error, "the client gets no error"));

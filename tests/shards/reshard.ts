@@ -1,6 +1,6 @@
 /**
- * Two real shards become four and two again, under transfers that count their errors. A shard's leader changes while
- * the rows are being followed.
+ * Two real shards become three and two again, under transfers that count their errors. A shard's leader changes while
+ * the rows are being followed. With QUORATE_EVERY_STEP (suite "full-load") they become four in between.
  */
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
 import { Random } from "@quorate/lab/random.ts";
@@ -8,7 +8,9 @@ import { test } from "tap";
 import { accounts, Bank } from "./lib/bank.ts";
 import { mistakesIn, openBooks, readBooks } from "./lib/books.ts";
 
-test("2 shards become 4, and 2 again", async (t) => {
+const everyStep = process.env["QUORATE_EVERY_STEP"] !== undefined;
+
+test("2 shards become more, and 2 again", async (t) => {
   const cluster = await ShardedCluster.start(t, { most: 4 });
   await cluster.run("node", "add", "--shard", "s2");
   await openBooks(cluster, accounts);
@@ -49,25 +51,27 @@ test("2 shards become 4, and 2 again", async (t) => {
   await cluster.run("switchover", "--to", "s2n2", "--shard", "s2");
   await cluster.run("workflow", "compare");
   t.match(await cluster.run("workflow", "switch", "--dry-run"), /the switch of [1-9]\d* tables? will pause/);
-  await order("switch");
-  await order("complete");
-  t.same(await withRows(), ["s1", "s2", "s3"]);
-
-  await cluster.run("reshard", "balance", "--into", "s1,s2,s3,s4");
-  for (const verb of ["switch", "reverse", "switch", "complete"]) {
-    await order(verb);
-  }
-  t.same(await withRows(), ["s1", "s2", "s3", "s4"]);
-
-  for (const [kept, emptied] of [
-    ["s1", "s4"],
-    ["s2", "s3"],
-  ] as const) {
+  const thereAndBack = async (): Promise<void> => {
+    for (const verb of ["switch", "reverse", "switch", "complete"]) {
+      await order(verb);
+    }
+  };
+  const merge = async (kept: string, emptied: string): Promise<void> => {
     await cluster.run("reshard", "merge", `${kept},${emptied}`, "--into", kept);
     await order("switch");
     await order("complete");
     await cluster.run("shard", "remove", emptied);
+  };
+  await thereAndBack();
+  t.same(await withRows(), ["s1", "s2", "s3"]);
+
+  if (everyStep) {
+    await cluster.run("reshard", "balance", "--into", "s1,s2,s3,s4");
+    await thereAndBack();
+    t.same(await withRows(), ["s1", "s2", "s3", "s4"]);
+    await merge("s1", "s4");
   }
+  await merge("s2", "s3");
   t.match(
     await cluster.run("shard", "list"),
     /s1 +00000000-7fffffff .*\s+app +s2 +80000000-ffffffff \(50 %\)\s*$/,

@@ -321,9 +321,9 @@ export class TestCluster {
   }
 
   /** In order if possible, by force otherwise; leaves no process and no file. */
-  async clean(): Promise<void> {
+  async clean({ isDown = false } = {}): Promise<void> {
     if (existsSync(paths.clusterFile(this.dir))) {
-      await quorate("down", "--dir", this.dir);
+      await (isDown || quorate("down", "--dir", this.dir));
       this.#killRest();
       for (const { id } of this.open.file.nodes) {
         await dropSharedMemory(path.join(paths.node(this.dir, id), "data"));

@@ -130,11 +130,9 @@ export class ShardedCluster {
 
   /** Home comes last, because its directory holds the others. */
   async #clean(): Promise<void> {
-    if (clusterExists(this.dir)) {
-      await this.try("down");
-    }
+    const stopped = clusterExists(this.dir) && (await this.try("down")).code === 0 ? this.names : [];
     for (const name of namesUpTo(this.#options.most).toReversed()) {
-      await this.shard(name).clean();
+      await this.shard(name).clean({ isDown: stopped.includes(name) });
     }
   }
 }

@@ -13,21 +13,26 @@ type Target = Pick<TestCluster, "bin" | "urlOfAll">;
 export type PgbenchOptions = {
   readonly scale?: number;
   readonly clients?: number;
+  /** Transactions of all clients together. Default: as many as they can. */
+  readonly perSecond?: number;
 };
 
 export class Pgbench {
   readonly #cluster: Target;
   readonly #clients: number;
   readonly #scale: number;
+  readonly #pace: readonly string[];
   #child: ChildProcess | undefined;
   #running = false;
   #ended: Promise<void> | undefined;
   runs = 0;
 
-  constructor(cluster: Target, { scale = 2, clients = 4 }: PgbenchOptions = {}) {
+  constructor(cluster: Target, { scale = 2, clients = 4, perSecond }: PgbenchOptions = {}) {
     this.#cluster = cluster;
     this.#clients = clients;
     this.#scale = scale;
+    // What is late is skipped: after an outage, it would run without pauses until it has caught up.
+    this.#pace = perSecond === undefined ? [] : [`--rate=${perSecond}`, "--latency-limit=500"];
   }
 
   get #program(): string {
@@ -63,6 +68,7 @@ export class Pgbench {
           String(this.#clients),
           "-T",
           "3600",
+          ...this.#pace,
           this.#cluster.urlOfAll,
         ];
         this.#child = spawn(this.#program, args, { stdio: "ignore" });

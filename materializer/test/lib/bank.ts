@@ -1,5 +1,6 @@
 /** Clients of a gateway that use it in many ways, repeat nothing, and note each error and each wrong answer. */
 import { messageOf, poll, sleep } from "@quorate/common";
+import { isFullLoad } from "@quorate/lab/load/pace.ts";
 import { Random } from "@quorate/lab/random.ts";
 import pg from "pg";
 import { firstValue, type Shards } from "./shards.ts";
@@ -54,6 +55,7 @@ export class Bank {
   readonly #done = { transfers: 0, visits: 0, openings: 0, all: 0 };
   #running: Promise<void>[] = [];
   #isOpen = false;
+  #isAwaited = false;
 
   private constructor(shards: Shards) {
     this.#shards = shards;
@@ -138,7 +140,7 @@ export class Bank {
             await client.query("rollback");
           });
           this.#done.all++;
-          await sleep(random.below(10));
+          await sleep(random.below(isFullLoad || this.#isAwaited ? 10 : 60));
         }
       },
     );
@@ -146,7 +148,9 @@ export class Bank {
 
   async untilMore(uses: number): Promise<void> {
     const wanted = this.#done.all + uses;
+    this.#isAwaited = true;
     await poll(() => this.#done.all >= wanted, { what: "the bank's clients", timeoutMs: 60_000 });
+    this.#isAwaited = false;
   }
 
   async close(): Promise<void> {

@@ -1,11 +1,14 @@
 /** Clients that transfer amounts between the accounts of books.ts, and count their errors. */
 import { codeOf, poll, sleep } from "@quorate/common";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
+import { rest } from "@quorate/lab/load/pace.ts";
 import type { Random } from "@quorate/lab/random.ts";
 import { type Known, type Told, toldBy } from "./books.ts";
 
 export const accounts = 40;
 const clients = 4;
+/** After each statement, so that whatever happens meets open transactions. */
+const restMs = 25;
 
 export class Bank {
   readonly told = new Map<string, Known>();
@@ -13,16 +16,24 @@ export class Bank {
   committed = 0;
   readonly #ended = new AbortController();
   readonly #running: Promise<void>[];
+  /** The clients don't rest while somebody waits for them. */
+  #waiting: number;
 
-  constructor(url: string, random: Random) {
+  constructor(url: string, random: Random, { fullLoad = false } = {}) {
+    this.#waiting = fullLoad ? 1 : 0;
     this.#running = Array.from({ length: clients }, () => this.#client(url, random));
   }
 
   async #client(url: string, random: Random): Promise<void> {
     while (!this.#ended.signal.aborted) {
       await withClient(url, async (client) => {
+        const query = async (sql: string, values?: unknown[]) => {
+          const result = await client.query(sql, values);
+          await (this.#waiting === 0 && rest(restMs));
+          return result;
+        };
         while (!this.#ended.signal.aborted) {
-          await this.#transfer((sql, values) => client.query(sql, values), random);
+          await this.#transfer(query, random);
         }
       }).catch((error: unknown) => {
         const code = codeOf(error) ?? "lost";
@@ -68,7 +79,9 @@ export class Bank {
   async progress(): Promise<void> {
     const wanted = this.committed + 5 * clients;
     const seen = () => JSON.stringify([...this.errors]);
+    this.#waiting++;
     await poll(() => this.committed >= wanted, { what: "more transfers", timeoutMs: 120_000, seen });
+    this.#waiting--;
   }
 
   async stop(): Promise<void> {
