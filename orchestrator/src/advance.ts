@@ -4,11 +4,17 @@ import type { NodeStatus } from "@quorate/proto";
 
 /** A copy or a stop that begins again and again doesn't advance. */
 const mostBeginnings = 3;
+/** Nor does a follower that replays no faster than its leader writes, after so many rounds that gained nothing. */
+const mostSetbacks = 3;
+
+/** A follower replays up to where its leader was when it had `left` bytes before it. */
+type Round = { readonly goal: bigint; readonly left: bigint; readonly setbacks: number };
 
 type Mark = { readonly highest: bigint; readonly beginnings: number; readonly postgres: string };
 
 export class Advance {
   readonly #marks = new Map<NodeId, Mark>();
+  readonly #rounds = new Map<NodeId, Round>();
 
   /** What has advanced since the last look, in words; undefined: nothing. */
   look(statuses: readonly NodeStatus[]): string | undefined {
@@ -35,9 +41,21 @@ export class Advance {
     }
     const left = (leadersEnd ?? flushedLsn ?? appliedLsn) - appliedLsn;
     if (left > harmlessWalBytes) {
-      return `${node} has ${megabytes(left)} of WAL to replay`;
+      const mayEnd = leadersEnd === null || this.#gains(node, appliedLsn, leadersEnd);
+      return mayEnd ? `${node} has ${megabytes(left)} of WAL to replay` : undefined;
     }
     // A follower that keeps up with its leader's writes is no work that will end.
     return receiver?.state === "streaming" ? undefined : `${node} replays its WAL`;
+  }
+
+  #gains(node: NodeId, applied: bigint, leadersEnd: bigint): boolean {
+    let round = this.#rounds.get(node);
+    if (round === undefined || applied >= round.goal) {
+      const left = leadersEnd - applied;
+      const setbacks = round === undefined ? 0 : round.setbacks + Number(left >= round.left);
+      round = { goal: leadersEnd, left, setbacks };
+      this.#rounds.set(node, round);
+    }
+    return round.setbacks <= mostSetbacks;
   }
 }

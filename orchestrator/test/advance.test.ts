@@ -27,3 +27,20 @@ const copying = {
 t.equal(after(copying, copying), "n2 is being copied: 1 MB of 1024 MB");
 const again = [{ postgres: "absent" }, copying] as const;
 t.equal(after(...again, ...again, ...again, ...again), undefined, "a copy that keeps failing");
+
+/** n2 replays 50 MB between two looks, while its leader writes so many. Whether the last look finds an advance. */
+function advancesBeside(writtenMb: number, looks: number): boolean {
+  const advance = new Advance();
+  const found = Array.from({ length: looks }, (_, look) =>
+    advance.look([
+      leaderStatus("n1", { commitLsn: lsn((1_000 + look * writtenMb) * 2 ** 20) }),
+      followerStatus("n2", "n1", at((1 + look * 50) * 2 ** 20)),
+    ]),
+  );
+  return found.at(-1) !== undefined;
+}
+
+t.ok(advancesBeside(49, 900), "it catches up slowly");
+t.ok(advancesBeside(60, 50), "it falls behind for a while");
+t.notOk(advancesBeside(50, 200), "it stays as far behind");
+t.notOk(advancesBeside(60, 200), "it falls behind for good");
