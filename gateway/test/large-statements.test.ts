@@ -1,5 +1,6 @@
 /** With shards, large statements give the same results, and the worker's own thread doesn't parse them. */
 import t from "tap";
+import { read, Texts } from "../src/shards/statements.ts";
 import { startShards } from "./lib/shards.ts";
 
 const shards = await startShards(t);
@@ -53,4 +54,27 @@ t.test("several statements, errors, and a large parameter", async (t) => {
     code: "22P02",
   });
   t.equal(await first("select 1"), 1);
+});
+
+t.test("a transaction's keys count as those of short statements do", async (t) => {
+  const outcomes = async (padding: string): Promise<string[]> => {
+    const all = [];
+    for (const second of ids.slice(0, 24)) {
+      await client.query("begin isolation level serializable");
+      await client.query(`select v from big where id = 1 ${padding}`);
+      const answer = client.query(`select v from big where id = ${second} ${padding}`);
+      all.push(await answer.then(({ rows }) => rows[0].v).catch(String));
+      await client.query("rollback");
+    }
+    return all;
+  };
+  const short = await outcomes("");
+  t.match(short.join(), /a second key/);
+  t.same(await outcomes(`/* ${"x".repeat(20_000)} */`), short);
+});
+
+t.test("all constants of a tree have their places in the same text", async (t) => {
+  const text = `;\n  select v from big where id in (${ids.slice(0, 3_000)})`;
+  const [statement] = (await new Texts().statementsOf(text)) ?? [];
+  t.ok(JSON.stringify(statement?.node) === JSON.stringify(read(text)?.[0]?.node));
 });

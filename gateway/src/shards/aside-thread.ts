@@ -8,6 +8,8 @@ import {
   type Route,
   route,
   type ShardPlan,
+  type SoleKey,
+  soleKeyOf,
 } from "@quorate/sharding";
 import { loadParser } from "../facts/parser.ts";
 import { mapOfText } from "./map-reading.ts";
@@ -21,6 +23,9 @@ export type About = {
   readonly scope: Omit<Scope, "map"> & { readonly map: string };
   readonly bound?: { readonly values: Uint8Array; readonly types: Uint8Array } | undefined;
 };
+
+/** `soleKey`: of a plan whose keys stay on this thread. */
+export type KeyedRoute = Route & { readonly soleKey?: SoleKey };
 
 /** The steps of one statement come one after the other, with those of a few other clients in between. */
 const mostKept = 4;
@@ -75,14 +80,15 @@ const steps = {
     return { ...found, plan: withoutKeys(found.plan) as ShardPlan };
   },
   /** Of rows it names each shard once. */
-  route(about: About): Route {
-    const way = open(about).way();
+  route(about: About): KeyedRoute {
+    const { statement, scope, values, way: find } = open(about);
+    const way = find();
     return way.kind === "rows"
       ? {
           kind: "rows",
           shards: [...new Set(way.shards.map((each) => (typeof each === "string" ? each : drawn)))],
         }
-      : way;
+      : { ...way, soleKey: soleKeyOf(planned(statement, scope).plan, values?.parameters ?? []) };
   },
   insert(about: About) {
     const { statement, scope } = open(about);

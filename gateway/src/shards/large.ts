@@ -1,7 +1,7 @@
 /** Planning and routing: here for small statements, on another thread for those that would hold up other clients. */
-import { type Parameter, type Route, route } from "@quorate/sharding";
+import { type Parameter, route } from "@quorate/sharding";
 import { askPlanner } from "./aside.ts";
-import type { About } from "./aside-thread.ts";
+import type { About, KeyedRoute } from "./aside-thread.ts";
 import { textOfMap } from "./map-reading.ts";
 import { typesOf } from "./messages.ts";
 import { isLarge, kindOf, type Parsed, type Planned, planned, type Scope } from "./statements.ts";
@@ -52,7 +52,7 @@ export function routeOf(
   { plan }: Planned,
   values: Buffer | undefined,
   parameters: readonly Parameter[],
-): Route | Promise<Route> {
+): KeyedRoute | Promise<KeyedRoute> {
   const hasManyKeys = values !== undefined && isLarge(values) && plan.kind !== "rows" && hasList(plan);
   return isPlannedAside(statement) || hasManyKeys
     ? askPlanner("route", aboutOf(statement, scope, values, parameters))

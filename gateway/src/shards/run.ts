@@ -195,7 +195,7 @@ async function attempt(reply: Reply): Promise<End> {
   await (context.fetchedIds.areOwed && mayDraw(statement, plan) && context.fetchedIds.settle(context, way));
   context.fetchedIds.note(context, statement, values?.parameters ?? []);
   if (aim === undefined) {
-    transactions.nextKey.add(() => soleKeyOf(plan.plan, values?.parameters ?? []));
+    transactions.nextKey.add(() => found.soleKey ?? soleKeyOf(plan.plan, values?.parameters ?? []));
   }
   if (!explains && way.kind === "gather" && !way.onEach && (executes || !writesInWith(node))) {
     await beginUnlessLast(reply);

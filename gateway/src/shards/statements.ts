@@ -107,19 +107,14 @@ const keptCharacters = 256 * 1024;
 /** Parsing, planning or dealing out more would hold up other clients. */
 export const isLarge = ({ length }: { readonly length: number }): boolean => length > 12 * 1024;
 
-/** Another thread has parsed it. This one does only if somebody reads beyond the outline. */
-function lazily({
-  text,
-  offset,
-  outline,
-}: {
-  text: string;
-  offset: number;
-  outline: Outline | undefined;
-}): Parsed {
+/** Another thread has parsed it. This one parses `source` only if somebody reads beyond the outline. */
+function lazily(
+  { text, offset, outline }: { text: string; offset: number; outline: Outline | undefined },
+  source: string,
+): Parsed {
   let parsed: Node | undefined;
   const whole = (): Node => {
-    parsed ??= read(text)?.[0]?.node;
+    parsed ??= read(source)?.[0]?.node;
     if (parsed === undefined) {
       throw notPlanned("it can't be parsed");
     }
@@ -151,7 +146,10 @@ export class Texts {
     if (!isLarge(text) || this.#known.has(text) || this.#older.has(text)) {
       return this.statementsNow(text);
     }
-    return this.#keep(text, (await askPlanner("read", text))?.map(lazily));
+    const found = await askPlanner("read", text);
+    // A template is made of a single statement, and looks its constants up in the whole text.
+    const statements = found?.map((each) => lazily(each, found.length === 1 ? text : each.text));
+    return this.#keep(text, statements);
   }
 
   /** Also undefined while the parser is being replaced. */
