@@ -751,6 +751,23 @@ quorum_abandon(void)
 }
 
 /*
+ * How far to wait before a page that was changed at lsn is written.
+ *
+ * Followers acknowledge a large flush in many small steps.  Bulk work that
+ * went on at the first of them would soon wait again, and sync pg_control
+ * after each.  So it waits for more, but only for a part of its ring of
+ * buffers: the rest is sent while it works.
+ */
+static XLogRecPtr
+awaited_for_page(XLogRecPtr lsn)
+{
+	const uint64 large = 1024 * 1024;
+	XLogRecPtr	flushed = GetFlushRecPtr(NULL);
+
+	return flushed < lsn + large ? lsn : Min(flushed, lsn + 8 * large);
+}
+
+/*
  * Wait until everything up to lsn is committed by the quorum.
  *
  * Like the wait for synchronous replication, but before the commit becomes
@@ -769,6 +786,7 @@ void
 QuorumWaitForLSN(XLogRecPtr lsn, bool commit)
 {
 	const int	mode = SYNC_REP_WAIT_QUORUM;
+	XLogRecPtr	awaited = lsn;
 
 	if (!QuorumEnabled() || !IsUnderPostmaster)
 		return;
@@ -781,7 +799,10 @@ QuorumWaitForLSN(XLogRecPtr lsn, bool commit)
 
 	pg_atomic_fetch_add_u64(&QuorumCtl->nwaits, 1);
 	if (!commit)
+	{
 		pg_atomic_fetch_add_u64(&QuorumCtl->npagewaits, 1);
+		awaited = awaited_for_page(lsn);
+	}
 
 	/*
 	 * The flush that precedes this may have been all that was missing.  We
@@ -793,13 +814,13 @@ QuorumWaitForLSN(XLogRecPtr lsn, bool commit)
 
 	HOLD_INTERRUPTS();
 	LWLockAcquire(SyncRepLock, LW_EXCLUSIVE);
-	if (lsn <= pg_atomic_read_u64(&QuorumCtl->commitLsn))
+	if (awaited <= pg_atomic_read_u64(&QuorumCtl->commitLsn))
 	{
 		LWLockRelease(SyncRepLock);
 		RESUME_INTERRUPTS();
 		goto done;
 	}
-	MyProc->waitLSN = lsn;
+	MyProc->waitLSN = awaited;
 	MyProc->syncRepState = SYNC_REP_WAITING;
 	SyncRepQueueInsert(mode);
 	LWLockRelease(SyncRepLock);
