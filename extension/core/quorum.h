@@ -215,7 +215,7 @@ extern bool QuorumIsCommitted(XLogRecPtr lsn);
 
 /*
  * Back-pressure: limit in kB to the WAL that isn't committed yet (0: none),
- * and a process that must not be held up by it.  See quorum.c.
+ * and a process that must not be held up by it.  See quorumcommit.c.
  */
 extern PGDLLIMPORT int quorum_max_uncommitted_wal;
 extern PGDLLIMPORT bool QuorumThrottleExempt;
@@ -231,8 +231,8 @@ extern PGDLLIMPORT bool QuorumPageGate;
 extern void QuorumWaitForLSN(XLogRecPtr lsn, bool commit);
 
 /*
- * Commits become visible in the order of their records: see quorum.c.  The
- * switch is for tests that show what happens without.
+ * Commits become visible in the order of their records: see quorumcommit.c.
+ * The switch is for tests that show what happens without.
  */
 extern PGDLLIMPORT bool QuorumCommitOrder;
 extern PGDLLIMPORT bool QuorumCommitBegun;
@@ -331,7 +331,7 @@ extern void QuorumChanged(void);
 /* replication/walsender.c */
 extern XLogRecPtr WalSndOldestNeededLSN(void);
 
-/* access/transam/xlogquorum.c */
+/* access/transam/xlogquorum*.c */
 extern XLogRecPtr XLogBeginTerm(TimeLineID oldTLI, XLogRecPtr lastRec,
 								XLogRecPtr end, TimeLineID newTLI);
 extern void XLogCopyAhead(int srcfd, XLogRecPtr replayed);

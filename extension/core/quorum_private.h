@@ -1,7 +1,7 @@
 /*-------------------------------------------------------------------------
  *
  * quorum_private.h
- *	  What quorum.c and quorumcommit.c share.
+ *	  What replication/quorum*.c and access/transam/xlogquorum*.c share.
  *
  * Portions Copyright (c) 2026, PostgreSQL Global Development Group
  *
@@ -12,12 +12,16 @@
 #ifndef QUORUM_PRIVATE_H
 #define QUORUM_PRIVATE_H
 
+#include "access/timeline.h"
 #include "access/xlogdefs.h"
+#include "access/xlogreader.h"
 #include "port/atomics.h"
 #include "replication/quorum.h"
 #include "storage/condition_variable.h"
 #include "storage/procnumber.h"
 #include "storage/spin.h"
+
+#define QUORUM_MAX_PEERS	64
 
 typedef struct QuorumCtlData
 {
@@ -111,6 +115,39 @@ typedef struct QuorumCtlData
 #define COMMIT_TURN		4		/* ALONE, and may do so now */
 #define COMMIT_LSN(c)	((c) & ~(uint64) 7)
 
+/* A reader of the log beyond replay, see xlogquorumscan.c */
+struct QuorumLogScan
+{
+	MemoryContext cxt;
+	int			rmid;			/* whose records are noted; -1: nobody's */
+
+	/* where replay stood at the beginning, or where it is going to begin */
+	XLogRecPtr	startRec;
+	XLogRecPtr	start;
+	TimeLineID	startTli;
+
+	List	   *timelines;		/* newest first */
+	int			next;			/* the one to look at next */
+
+	/* the timeline that is being read; no reader: none */
+	XLogReaderState *reader;
+	TimeLineID	tli;
+	List	   *history;
+	XLogRecPtr	lastRec;
+	XLogRecPtr	end;
+	XLogRecPtr *noted;			/* where records of "rmid" begin */
+	int			nnoted;
+	int			maxnoted;
+
+	/* the segment that is being read */
+	int			fd;
+	TimeLineID	fdTli;
+	XLogSegNo	fdSegno;
+	char	   *buffer;
+	XLogRecPtr	bufferStart;
+	int			bufferLen;
+};
+
 extern QuorumCtlData *QuorumCtl;
 
 static inline QuorumState
@@ -119,13 +156,26 @@ quorum_state(void)
 	return (QuorumState) pg_atomic_read_u32(&QuorumCtl->state);
 }
 
-/* quorum.c */
+/* quorumlsn.c */
+extern int	quorum_collect_peers(QuorumPeer *peers, int max, bool current,
+								 TimeLineID tli);
 extern bool quorum_publish(void);
+
+/* quorumwait.c */
 extern void quorum_record_committed(XLogRecPtr lsn, bool files);
 pg_noreturn extern void quorum_abandon(void);
 
 /* quorumcommit.c */
 extern void quorum_release_commits(void);
 extern void quorum_wake_committed(void);
+
+/* xlogquorum.c */
+extern bool quorum_segment_exists(TimeLineID tli, XLogSegNo segno);
+extern TimeLineHistoryEntry *quorum_history_entry(List *history, TimeLineID tli);
+
+/* xlogquorumscan.c */
+extern int	quorum_scan_page_read(XLogReaderState *state, XLogRecPtr pageptr,
+								  int reqLen, XLogRecPtr recptr, char *buf);
+extern void quorum_scan_drop_fd(void *arg);
 
 #endif							/* QUORUM_PRIVATE_H */

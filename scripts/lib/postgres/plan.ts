@@ -34,7 +34,14 @@ const coreDirectories: Readonly<Record<string, string>> = {
   "quorum.h": "src/include/replication",
   "quorum_private.h": "src/include/replication",
   "quorumcommit.c": "src/backend/replication",
+  "quorumheartbeat.c": "src/backend/replication",
+  "quorumlsn.c": "src/backend/replication",
+  "quorumwait.c": "src/backend/replication",
   "xlogquorum.c": "src/backend/access/transam",
+  "xlogquorumcommitted.c": "src/backend/access/transam",
+  "xlogquorumscan.c": "src/backend/access/transam",
+  "xlogquorumtail.c": "src/backend/access/transam",
+  "xlogquorumterm.c": "src/backend/access/transam",
 };
 
 /** Of a major's pinned minor, unless another is named. Without a series nothing needs the core files. */
