@@ -1,4 +1,4 @@
-/** The two roles that give a role a second password, while that is rotated (extension/src/own_logins.c). */
+/** The two roles that give a role a second password, while that is rotated (extension/src/logins/own_logins.c). */
 
 /**
  * It has the password that `role` had before. That counts only if it is a superuser, which CREATEROLE can't make or

@@ -1,4 +1,4 @@
-/** How a shard knows a gateway, which logs in as its client's user (extension/src/shard_settings.c). */
+/** How a shard knows a gateway, which logs in as its client's user (extension/src/sharding/session/settings.c). */
 import { createHash, createHmac } from "node:crypto";
 
 /** For `quorate.gateway_key`. `password`: of the gateways' own account. */

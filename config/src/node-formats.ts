@@ -9,7 +9,7 @@ import { resourceManagerFile } from "./resource-manager.ts";
 
 const rulesetMagic = 0x51525354;
 
-/** The extension's file (extension/src/ruleset.c): a header, the rule, and the ruleset's text. */
+/** The extension's file (extension/src/quorum/ruleset.c): a header, the rule, and the ruleset's text. */
 export const rulesetFile = (data: string): string => join(data, "quorate", "ruleset");
 
 /** Empty if it can't be read. What is wrong with it is for Postgres to say. */

@@ -12,7 +12,7 @@ export const defaultSettings: Settings = {
   wal_keep_size: "1GB",
   max_slot_wal_keep_size: "4GB",
   max_wal_size: "1GB",
-  // A lost peer's locks go within 30 s. The extension spares slow readers (extension/src/lost_peers.c).
+  // A lost peer's locks go within 30 s. The extension spares slow readers (extension/src/clients/lost_peers.c).
   tcp_keepalives_idle: 10,
   tcp_keepalives_interval: 2,
   tcp_keepalives_count: 5,

@@ -1,6 +1,6 @@
 /**
  * The id of Quorate's WAL resource manager. It is in a cluster's WAL for good, so it is kept in the data directory, and
- * goes with every copy of that (extension/src/rmgr_id.c).
+ * goes with every copy of that (extension/src/quorum/rmgr_id.c).
  */
 import { existsSync, readFileSync } from "node:fs";
 import path from "node:path";

@@ -6,7 +6,7 @@
  * Loaded by shared_preload_libraries the library makes this server a node of
  * a cohort: it refuses to start with settings under which acknowledged data
  * could be lost, it installs the quorum routine, the resource manager and the
- * hooks of quiesce.c, and registers the control worker.  Loaded later, by
+ * hooks of quorum/quiesce.c, and registers the control worker.  Loaded later, by
  * CREATE EXTENSION in a server that is not (yet) part of a cohort, it offers
  * its SQL functions, which say that it is not enabled.
  *
@@ -24,7 +24,7 @@
 #include "storage/shmem.h"
 #include "storage/spin.h"
 
-#include "own.h"
+#include "logins/logins.h"
 #include "shard.h"
 
 PG_MODULE_MAGIC_EXT(.name = "quorate", .version = QUORATE_SQL_VERSION);

@@ -30,7 +30,7 @@
 #include "storage/lwlock.h"
 
 #include "compat.h"
-#include "rule.h"
+#include "quorum/rule.h"
 
 /* SQLSTATEs of class QR, see docs/errors.md */
 #define ERRCODE_QUORATE_NOT_IN_TIME	MAKE_SQLSTATE('Q','R','0','0','1')
@@ -79,7 +79,7 @@ typedef enum PendingStage
 	PENDING_WRITTEN,			/* in the log, not yet known to be committed */
 } PendingStage;
 
-/* A node that asked for log which this server has removed (refused.c) */
+/* A node that asked for log which this server has removed (quorum/refused.c) */
 typedef struct RefusedNode
 {
 	char		name[QUORUM_NAME_LEN];	/* empty: none */
@@ -88,7 +88,7 @@ typedef struct RefusedNode
 
 #define QUORATE_MAX_REFUSED	32
 
-/* Why a life doesn't count although rules name it (lives.c) */
+/* Why a life doesn't count although rules name it (quorum/lives.c) */
 #define LIFE_TWO_MACHINES	1
 #define LIFE_SET_BACK		2
 
@@ -120,7 +120,7 @@ typedef struct QuorateShared
 	int			nlives;			/* grows only */
 	Life		lives[QUORATE_MAX_LIVES];
 
-	/* timing.c notes flushes until this QuorumClock(); 0 if not.  No lock. */
+	/* clients/timing.c notes flushes until this QuorumClock(); 0 if not.  No lock. */
 	pg_atomic_uint64 timed_until;
 
 	/* Latch of the control worker or NULL; a pointer that is read atomically. */
@@ -129,8 +129,8 @@ typedef struct QuorateShared
 	slock_t		refused_mutex;	/* for the next one */
 	RefusedNode refused[QUORATE_MAX_REFUSED];
 
-	/* Quiesce, see quiesce.c */
-	pg_atomic_uint32 quiesced;	/* GATE_* of quiesce.c */
+	/* Quiesce, see quorum/quiesce.c */
+	pg_atomic_uint32 quiesced;	/* GATE_* of quorum/quiesce.c */
 	pg_atomic_uint64 quiesced_until;	/* QuorumClock(), or 0: no end */
 	ConditionVariable quiesce_cv;
 	int			nadmitted;		/* constant */
@@ -140,7 +140,7 @@ typedef struct QuorateShared
 /* NULL unless the library was loaded by shared_preload_libraries */
 extern QuorateShared *quorate_shared;
 
-/* settings (guc.c) */
+/* settings (quorum/guc.c) */
 extern char *quorate_node_id;
 extern char *quorate_control_socket;
 extern bool quorate_member;
@@ -155,7 +155,7 @@ extern void quorate_check_settings(void);
 extern void quorate_warn_settings(void);
 extern const char *quorate_socket_path(void);
 
-/* rules in force (cohort.c) */
+/* rules in force (quorum/cohort.c) */
 extern XLogRecPtr quorate_evaluate(TimeLineID tli, XLogRecPtr local,
 								   int npeers, const QuorumPeer *peers);
 extern void quorate_install_rules(uint32 term, const Rule *rule,
@@ -166,7 +166,7 @@ extern uint32 quorate_rules_term(void);
 extern int	quorate_rules_text(uint32 term, char **rule, char **joint);
 extern const char *quorate_peer_trouble(const QuorumPeer *peer, char life[RULE_LIFE_LEN]);
 
-/* lives (lives.c) */
+/* lives (quorum/lives.c) */
 extern char *quorate_peer_life;
 extern int	quorate_introduce(XLogRecPtr start);
 extern const QuorumPeer *quorate_speaker(int npeers, const QuorumPeer *peers,
@@ -175,15 +175,15 @@ extern void quorate_forget_troubles(void);
 extern const char *quorate_life_trouble(int identity);
 extern void quorate_warn_lives(void);
 
-/* archive.c */
+/* backup/archive.c */
 extern bool quorate_check_wal;
 extern void quorate_install_archive_check(void);
 
-/* rmgr_id.c */
+/* quorum/rmgr_id.c */
 extern int	quorate_rmgr_id;
 extern void quorate_claim_rmgr_id(void);
 
-/* rulesets (ruleset.c, ruleset_rmgr.c) */
+/* rulesets (quorum/ruleset.c, quorum/ruleset_rmgr.c) */
 extern void quorate_ruleset_load(void);
 extern bool quorate_ruleset_is_news(const RulesetId *id);
 extern bool quorate_ruleset_apply(const RulesetId *id, const char *rule, const char *text);
@@ -193,7 +193,7 @@ extern XLogRecPtr quorate_ruleset_insert(const Ruleset *ruleset);
 extern bool quorate_ruleset_decode(XLogReaderState *record, RulesetId *id,
 								   const char **rule, const char **text);
 
-/* quiesce.c */
+/* quorum/quiesce.c */
 extern void quorate_install_quiesce_hooks(void);
 extern void quorate_quiesce(bool on, int timeout_ms);
 extern bool quorate_is_quiesced(void);
@@ -202,16 +202,16 @@ extern int	quorate_in_flight(void);
 extern bool quorate_seal(void);
 extern void quorate_end_if_fenced(const char *detail);
 
-/* lost_peers.c */
+/* clients/lost_peers.c */
 extern void quorate_install_lost_peers(void);
 
-/* outcome.c */
+/* clients/outcome.c */
 extern LocalTransactionId quorate_held;
 extern void quorate_install_outcome(void);
 extern bool quorate_request_has_committed(void);
 extern void quorate_note_utility_done(Node *statement);
 
-/* act_as.c */
+/* workflows/act_as.c */
 
 /* What to go back to.  After an error, the abort of the transaction does that. */
 typedef struct Acting
@@ -230,10 +230,10 @@ extern void quorate_install_act_as(void);
 extern void quorate_define_sql_version(void);
 extern void quorate_check_sql_version(Oid extension);
 
-/* materialized_guards.c */
+/* workflows/materialized_guards.c */
 extern void quorate_install_materialized_guards(void);
 
-/* reads.c */
+/* quorum/reads.c */
 extern int	quorate_lease_ms;
 extern void quorate_install_reads(void);
 extern void quorate_install_read_hooks(void);
@@ -241,13 +241,13 @@ extern void quorate_check_read(void);
 extern void quorate_check_write(void);
 extern void quorate_check_utility(Node *statement);
 
-/* timing.c */
+/* clients/timing.c */
 extern Size quorate_timing_size(void);
 extern void quorate_attach_timing(void);
 extern void quorate_install_timing(void);
 extern void quorate_note_flushes(XLogRecPtr local, int npeers, const QuorumPeer *peers);
 
-/* report.c */
+/* clients/report.c */
 extern void quorate_install_report(void);
 extern XLogRecPtr quorate_visible_here(void);
 extern bool quorate_is_pooled(void);
@@ -257,17 +257,17 @@ extern void quorate_note_function(Oid function);
 extern void quorate_note_utility(Node *statement);
 extern void quorate_note_write(PlannedStmt *plan);
 
-/* restoring.c */
+/* backup/restoring.c */
 extern void quorate_install_restoring(void);
 
-/* revoked.c */
+/* logins/revoked.c */
 extern void quorate_install_revoked(void);
 
-/* refused.c */
+/* quorum/refused.c */
 extern void quorate_install_refused(void);
 extern void quorate_json_refused(StringInfo buf);
 
-/* status.c */
+/* quorum/control/status.c */
 extern const char *quorate_state_name(const QuorumInfo *info, bool stopping);
 extern void quorate_status_json(StringInfo buf, bool stopping);
 extern void quorate_note_wakeup(uint64 due);
@@ -277,7 +277,7 @@ extern void quorate_json_lsn(StringInfo buf, const char *key, XLogRecPtr lsn);
 extern void quorate_json_position(StringInfo buf, TimeLineID tli, XLogRecPtr lsn);
 extern void quorate_json_ruleset(StringInfo buf, const RulesetId *id, const char *text);
 
-/* control.c */
+/* quorum/control/control.c */
 extern void quorate_register_control_worker(void);
 extern void quorate_wake_control(void);
 extern PGDLLEXPORT void quorate_control_main(Datum arg);

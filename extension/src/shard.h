@@ -3,32 +3,32 @@
  * shard.h
  *	  Shared by the files that make a database a shard.
  *
- *	  shard.c				what this backend knows of the map
- *	  shard_settings.c		what a gateway tells a shard
- *	  shard_guards.c		refuses statements whose answer would be wrong here
- *	  shard_direct.c		refuses sessions that bypass the gateways
- *	  shard_replication.c	the guards of logical decoding and subscriptions
- *	  shard_callers.c		refuses what would work only for this shard's keys
- *	  shard_promises.c		refuses declared code that asks for another key
- *	  shard_ids.c			lets no column of type oid stand for an object
- *	  shard_refusals.c		lets no EXCEPTION block hide a refusal
- *	  shard_session.c		helps a gateway to keep one session on all shards
- *	  shard_errands.c		tells a gateway what only a shard sees of a statement
- *	  shard_copies.c		makes the copies of a reference table behave like one
- *	  shard_own_locks.c		keeps users from holding locks on our tables
- *	  shard_stamps.c		one snapshot over all shards
- *	  shard_clock.c			keeps the clock of stamps from going back
- *	  shard_statements.c	which statements change definitions
- *	  shard_definitions.c	keeps definitions the same on all shards
- *	  shard_touched.c		what a definition may have changed
- *	  shard_nested.c		definitions that a DO block or a function makes
- *	  shard_filled.c		tables and materialized views that a query fills
- *	  shard_types.c			gives new types the same ids on all shards
- *	  shard_sequences.c		values of home's sequences on other shards
- *	  shard_shadows.c		the hidden tables that moving rows are copied into
- *	  shard_exchange.c		exchanges the files of a table and its shadow
- *	  shard_changes.c		reads the changes of columns that a workflow is to make
- *	  shard_gate.c			lets transactions end before rows change their place
+ *	  sharding/catalog/map.c				what this backend knows of the map
+ *	  sharding/session/settings.c		what a gateway tells a shard
+ *	  sharding/guards/guards.c		refuses statements whose answer would be wrong here
+ *	  sharding/guards/direct.c		refuses sessions that bypass the gateways
+ *	  sharding/guards/replication.c	the guards of logical decoding and subscriptions
+ *	  sharding/guards/callers.c		refuses what would work only for this shard's keys
+ *	  sharding/guards/promises.c		refuses declared code that asks for another key
+ *	  sharding/guards/ids.c			lets no column of type oid stand for an object
+ *	  sharding/guards/refusals.c		lets no EXCEPTION block hide a refusal
+ *	  sharding/session/session.c		helps a gateway to keep one session on all shards
+ *	  sharding/session/errands.c		tells a gateway what only a shard sees of a statement
+ *	  sharding/transaction/copies.c		makes the copies of a reference table behave like one
+ *	  sharding/guards/own_locks.c		keeps users from holding locks on our tables
+ *	  sharding/transaction/stamps.c		one snapshot over all shards
+ *	  sharding/transaction/clock.c			keeps the clock of stamps from going back
+ *	  sharding/ddl/statements.c	which statements change definitions
+ *	  sharding/ddl/definitions.c	keeps definitions the same on all shards
+ *	  sharding/ddl/touched.c		what a definition may have changed
+ *	  sharding/ddl/nested.c		definitions that a DO block or a function makes
+ *	  sharding/ddl/filled.c		tables and materialized views that a query fills
+ *	  sharding/ddl/types.c			gives new types the same ids on all shards
+ *	  sharding/executor/sequences.c		values of home's sequences on other shards
+ *	  workflows/shadows.c		the hidden tables that moving rows are copied into
+ *	  workflows/exchange.c		exchanges the files of a table and its shadow
+ *	  workflows/changes.c		reads the changes of columns that a workflow is to make
+ *	  sharding/transaction/gate.c			lets transactions end before rows change their place
  *
  * The tables, and the rules for definitions, are in sql/quorate_sharding/.
  *
@@ -69,7 +69,7 @@ typedef struct Shard
 	int64		high;			/* the first that is not */
 	int64		version;
 	int64		schema_version;
-	Oid			next_type_id;	/* see shard_types.c */
+	Oid			next_type_id;	/* see sharding/ddl/types.c */
 	TransactionId written_by;
 	Oid			schema;			/* "quorate" */
 } Shard;
@@ -118,7 +118,7 @@ typedef enum ShardSnapshot
 	SHARD_SNAPSHOT_STRICT,
 } ShardSnapshot;
 
-/* shard.c */
+/* sharding/catalog/map.c */
 extern Shard this_shard;		/* valid after is_shard() has said yes */
 extern bool shard_known;		/* what is_shard() said last */
 extern bool shard_possible;		/* false: known to be no shard */
@@ -153,7 +153,7 @@ is_shard(void)
 	return unlikely(shard_possible) && shard_refresh();
 }
 
-/* shard_settings.c */
+/* sharding/session/settings.c */
 extern char *shard_gateway_map;
 extern int	shard_nested;
 extern bool shard_everywhere;
@@ -173,7 +173,7 @@ extern void shard_check_branch(TransactionStmt *statement);
 extern Size shard_branches_size(void);
 extern void shard_attach_branches(void);
 
-/* shard_guards.c */
+/* sharding/guards/guards.c */
 extern const char *shard_executed_text;
 extern void shard_install_guards(void);
 extern bool shard_is_clients_text(const char *text);
@@ -190,18 +190,18 @@ extern void shard_require_home(const char *what);
 extern void shard_note_access(ObjectAccessType access, Oid catalog, Oid object, int part, void *arg);
 extern void shard_require_everywhere(const char *what);
 
-/* shard_direct.c */
+/* sharding/guards/direct.c */
 extern void shard_define_one_shard(void);
 extern bool shard_wants_a_part(void);
 extern bool shard_has_all_keys(void);
 extern void shard_check_direct_use(Oid relation);
 extern void shard_check_unlink(void);
 
-/* shard_replication.c */
+/* sharding/guards/replication.c */
 extern void shard_install_replication(void);
 extern void shard_check_subscription(Node *statement);
 
-/* shard_callers.c */
+/* sharding/guards/callers.c */
 extern QueryDesc *shard_running_query;
 extern void shard_watch_trigger(FmgrHookEventType event, FmgrInfo *function);
 extern bool shard_trigger_can_be_declared(void);
@@ -211,30 +211,30 @@ extern void shard_refuse_for_key(const char *what, bool is_nested);
 extern void shard_check_nested_insert(Oid relation);
 extern void shard_check_policies(PlannedStmt *plan, RTEPermissionInfo *table);
 
-/* shard_promises.c */
+/* sharding/guards/promises.c */
 #define ANY_KEY_HERE	(-1)
 extern Datum shard_call_for_key(FunctionCallInfo fcinfo, int64 hash);
 extern void shard_watch_keys(QueryDesc *query, int eflags);
 
-/* shard_ids.c */
+/* sharding/guards/ids.c */
 extern void shard_check_ids(Query *query);
 
-/* shard_staged.c */
+/* sharding/executor/staged.c */
 extern bool shard_is_rest(const char *text);
 
-/* shard_refusals.c */
+/* sharding/guards/refusals.c */
 extern void shard_install_refusals(void);
 extern int	shard_note_refusal(void);
 extern void shard_note_misplaced_row(void);
 extern void shard_refuse_setting(const char *name);
 extern void shard_raise_caught_refusal(void);
 
-/* shard_session.c */
+/* sharding/session/session.c */
 extern void shard_tell_gateway(const char *what);
 extern void shard_note_set_config(void);
 extern void shard_note_nested_utility(Node *statement, bool is_temporary);
 
-/* shard_errands.c */
+/* sharding/session/errands.c */
 extern void shard_report(const char *text);
 extern bool shard_takes_errands(void);
 extern void shard_add_lock_errand(const char *table, const char *condition, const char *clause);
@@ -242,17 +242,17 @@ extern void shard_add_constraints_errand(ConstraintsSetStmt *statement);
 extern void shard_send_errands(const char *text);
 extern void shard_report_triggers(Oid relation, int events, List **told);
 
-/* shard_copies.c */
+/* sharding/transaction/copies.c */
 extern void shard_note_copy(Oid relation);
 extern void shard_watch_copies(QueryDesc *query);
 extern void shard_tell_copies(void);
 
-/* shard_own_locks.c */
+/* sharding/guards/own_locks.c */
 extern void shard_check_lock(LockStmt *statement);
 extern void shard_check_own_locks(Node *statement);
 extern void shard_install_own_locks(void);
 
-/* shard_stamps.c */
+/* sharding/transaction/stamps.c */
 extern void shard_see_commits(Snapshot snapshot);
 extern void shard_see_commits_in_plan(QueryDesc *query);
 extern Snapshot shard_snapshot_as_of(int64 stamp, int64 *clock);
@@ -272,10 +272,10 @@ extern void shard_request_stamps(void);
 extern void shard_attach_stamps(void);
 extern void shard_install_stamps(void);
 
-/* shard_clock.c */
+/* sharding/transaction/clock.c */
 extern int64 shard_ceiling_for(int64 wanted);
 
-/* shard_statements.c */
+/* sharding/ddl/statements.c */
 extern bool shard_changes_definitions(Node *node);
 extern bool shard_is_about_temporary(Node *node, const char *text);
 extern void shard_check_temporary_change(ObjectAccessType access, Oid catalog, Oid object, void *arg);
@@ -285,7 +285,7 @@ extern void shard_check_temporary_names(void);
 extern void shard_check_temporary_uses(void);
 extern void shard_mark_copy(CreatedbStmt *statement);
 
-/* shard_definitions.c */
+/* sharding/ddl/definitions.c */
 extern bool shard_is_defining(void);
 extern bool shard_is_defining_temporary(void);
 extern bool shard_restarts_identity;
@@ -298,7 +298,7 @@ extern void shard_run_utility(ProcessUtility_hook_type next, PlannedStmt *pstmt,
 							  QueryEnvironment *queryEnv, DestReceiver *dest,
 							  QueryCompletion *qc);
 
-/* shard_touched.c */
+/* sharding/ddl/touched.c */
 extern void shard_begin_touching(void);
 extern void shard_touch_object(Oid catalog, Oid object);
 extern void shard_note_touched(ObjectAccessType access, Oid catalog, Oid object);
@@ -306,7 +306,7 @@ extern void shard_note_written(Oid table);
 extern void shard_check_touched(List *created, bool with_foreign_keys);
 extern void shard_check_foreign_keys(void);
 
-/* shard_filled.c */
+/* sharding/ddl/filled.c */
 extern bool shard_is_filling(Node *statement);
 extern PlannedStmt *shard_own_part_of_filling(PlannedStmt *pstmt);
 extern void shard_check_refresh(RefreshMatViewStmt *refresh);
@@ -314,25 +314,25 @@ extern Query *shard_analyse_part(ParseState *state, Node *statement, Node *part,
 extern void shard_begin_as_owner(void);
 extern void shard_end_as_owner(void);
 
-/* shard_nested.c */
+/* sharding/ddl/nested.c */
 extern void shard_note_nested_definition(Node *statement, const char *text);
 extern PlannedStmt *shard_with_common_salt(PlannedStmt *pstmt);
 
-/* shard_split.c, shard_staged.c and shard_functions.c, see shard_split.h */
+/* sharding/planner/split.c, sharding/executor/staged.c and sharding/executor/functions.c, see shard_split.h */
 extern bool shard_gathers_in_functions;
 extern void shard_install_functions(void);
 extern bool shard_push_down;
 extern int	shard_staged_limit_kb;
 extern void shard_install_staging(void);
 
-/* shard_gate.c */
+/* sharding/transaction/gate.c */
 extern void shard_enter(void);
 extern bool shard_is_preparation(QueryDesc *query);
 extern void shard_enter_block(const char *text, QueryDesc *query);
 extern Size shard_gates_size(void);
 extern void shard_attach_gates(void);
 
-/* shard_shadows.c */
+/* workflows/shadows.c */
 extern bool shard_is_shadow(Oid relation);
 extern void shard_check_shadow(Oid relation);
 extern void shard_check_not_held(Oid relation);
@@ -340,11 +340,11 @@ extern void shard_check_moving_object(ObjectAccessType access, Oid catalog, Oid 
 extern void shard_check_not_moved(Snapshot snapshot, Oid relation);
 extern void shard_check_moved_plan(QueryDesc *query);
 
-/* shard_types.c */
+/* sharding/ddl/types.c */
 extern Oid	shard_unused_type_id;
 extern void shard_renumber_types(Node *statement, List *created);
 
-/* shard_sequences.c */
+/* sharding/executor/sequences.c */
 extern void shard_install_planner(void);
 extern Size shard_blocks_size(void);
 extern void shard_attach_blocks(void);

@@ -3,15 +3,15 @@
  * shard_split.h
  *	  Shared by the files that answer a statement from several shards.
  *
- *	  shard_places.c	which parts of a query each shard can answer by itself
- *	  shard_split.c		cuts a query into such pieces, and the rest
- *	  shard_rounds.c	what one round of pieces computes for the next; writes
- *	  shard_partial.c	aggregates that pieces begin, and the rest ends
- *	  shard_pieces.c	runs the pieces for a gateway
- *	  shard_functions.c	the same for a query that a function runs
- *	  shard_kept.c		one snapshot for a statement and its STABLE functions
- *	  shard_rows.c		rows on their way from one shard to another
- *	  shard_staged.c	keeps them, and runs the rest over them
+ *	  sharding/planner/places.c	which parts of a query each shard can answer by itself
+ *	  sharding/planner/split.c		cuts a query into such pieces, and the rest
+ *	  sharding/planner/rounds.c	what one round of pieces computes for the next; writes
+ *	  sharding/planner/partial.c	aggregates that pieces begin, and the rest ends
+ *	  sharding/executor/pieces.c	runs the pieces for a gateway
+ *	  sharding/executor/functions.c	the same for a query that a function runs
+ *	  sharding/transaction/kept.c		one snapshot for a statement and its STABLE functions
+ *	  sharding/executor/rows.c		rows on their way from one shard to another
+ *	  sharding/executor/staged.c	keeps them, and runs the rest over them
  *
  * docs/decisions/0019-every-shard-splits.md has the whole way of a statement.
  *
@@ -69,7 +69,7 @@ typedef struct Level
 	bool		varies;			/* two shards might compute different values */
 } Level;
 
-/* shard_places.c */
+/* sharding/planner/places.c */
 extern bool shard_is_key_equality(Oid operator, Oid collation);
 extern Node *shard_without_casts(Node *node);
 extern bool shard_is_object_id(Oid type);
@@ -127,7 +127,7 @@ typedef struct Splitter
 	int			round;
 } Splitter;
 
-/* shard_split.c */
+/* sharding/planner/split.c */
 extern Split shard_split(Query *query, const char *gatherer, bool may_be_final, bool is_statement, bool one_round);
 extern void shard_split_query(Splitter *splitter, Query *query, bool needs_one_row);
 extern bool shard_split_subqueries(Node *node, Splitter *splitter);
@@ -141,13 +141,13 @@ extern FromExpr *shard_from_one(int relation);
 extern RangeTblEntry *shard_unused_entry(void);
 pg_noreturn extern void shard_cannot_split(const char *what, const char *hint);
 
-/* shard_rounds.c */
+/* sharding/planner/rounds.c */
 extern void shard_inline_ctes(Query *query);
 extern bool shard_reads_rows(Node *node, RowsKind *kind);
 extern Rows shard_written_rows(Query *query);
 extern bool shard_split_statement(Splitter *splitter, Query *query);
 
-/* shard_partial.c */
+/* sharding/planner/partial.c */
 extern bool shard_split_aggregates(Level *level, Place place, Piece *piece, int relation);
 extern bool shard_ignores_order(Aggref *aggregate);
 
@@ -161,7 +161,7 @@ typedef enum Argument
 	ARGUMENT_FORMATS,			/* a byte each, as in Bind.  Null: never "final". */
 	ARGUMENT_TEMPORARY,			/* the columns of the temporary tables at home */
 	ARGUMENT_ROUND,
-	ARGUMENT_SETTINGS,			/* only for a function's query: see shard_functions.c */
+	ARGUMENT_SETTINGS,			/* only for a function's query: see sharding/executor/functions.c */
 	ARGUMENT_COUNT
 } Argument;
 
@@ -179,7 +179,7 @@ typedef enum Keeping
 /* Outside the prefix "quorate", in which a server of release 0.1 refuses unknown names */
 #define KEEPING_NAME	"quorate_sharding.keeping"
 
-/* shard_kept.c */
+/* sharding/transaction/kept.c */
 extern bool shard_keeps_snapshots(void);
 extern void shard_note_snapshot(QueryDesc *query);
 extern void shard_keep_snapshot(Snapshot snapshot, int64 stamp, bool is_everywhere);
@@ -187,24 +187,24 @@ extern Keeping shard_keeping_for(Snapshot snapshot, int64 *stamp);
 extern Snapshot shard_kept_snapshot(Keeping keeping, Snapshot caller, int64 stamp, int64 *clock);
 pg_noreturn extern void shard_refuse_overtaken(void);
 
-/* shard_pieces.c */
+/* sharding/executor/pieces.c */
 extern bool shard_is_in_call;
 extern const Oid shard_argument_types[];
 extern ParamExternData *shard_arguments_of(const char *call, const Oid *types, int count);
 extern char *shard_run_own_pieces(ParamListInfo params, Keeping keeping, AskOthers ask, void *context, int64 *clock);
 extern void shard_stage_chunks(StringInfo all);
 
-/* shard_functions.c */
+/* sharding/executor/functions.c */
 extern int	shard_take_settings(Datum settings, Keeping *keeping);
 
-/* shard_rows.c */
+/* sharding/executor/rows.c */
 typedef struct RowCoder RowCoder;
 extern bool shard_can_travel(Oid type);
 extern RowCoder *shard_row_coder(TupleDesc columns, bool writes);
 extern void shard_write_row(RowCoder *coder, TupleTableSlot *row, StringInfo into);
 extern void shard_read_row(RowCoder *coder, StringInfo from, Datum *values, bool *nulls);
 
-/* shard_staged.c */
+/* sharding/executor/staged.c */
 extern bool shard_is_after_writes;
 extern void shard_begin_staging(const char *text, const char *gatherer, Split split, Snapshot snapshot);
 extern Snapshot shard_go_on_staging(const char *text, Split split);

@@ -12,7 +12,7 @@
  *
  *-------------------------------------------------------------------------
  */
-#include "../src/rule.h"
+#include "../src/quorum/rule.h"
 
 #include <stdarg.h>
 #include <stdio.h>

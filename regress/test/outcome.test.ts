@@ -1,4 +1,4 @@
-/** A request that is ended from outside: did it leave anything behind? (extension/src/outcome.c) */
+/** A request that is ended from outside: did it leave anything behind? (extension/src/clients/outcome.c) */
 import { poll } from "@quorate/common";
 import { expectOk, makeCluster } from "@quorate/lab/servers/cluster.ts";
 import type pg from "pg";

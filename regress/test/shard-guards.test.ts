@@ -1,4 +1,4 @@
-/** A shard refuses what it can't answer alone (extension/src/shard_guards.c, shard_definitions.c). */
+/** A shard refuses what it can't answer alone (extension/src/sharding/guards/guards.c, ddl/definitions.c). */
 import { createHash } from "node:crypto";
 import { poll } from "@quorate/common";
 import { type Test, test } from "tap";

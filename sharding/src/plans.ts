@@ -58,7 +58,7 @@ export type Computed = {
 
 /**
  * Each shard cuts the statement into pieces and runs those. Then one shard runs the rest over their rows; for a write of a
- * sharded table, each of its shards does. See extension/src/shard_split.c.
+ * sharded table, each of its shards does. See extension/src/sharding/planner/split.c.
  */
 export type Gather = {
   readonly kind: "gather";

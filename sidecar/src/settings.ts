@@ -140,7 +140,7 @@ export function postgresArguments(config: SidecarConfig, paths: NodePaths, limit
     ...shieldedSettings(config, paths),
     ...safetySettings(config, paths),
     shared_preload_libraries: preloadLibraries(config.postgres.settings["shared_preload_libraries"]),
-    // For those whose directory this machine lacks (extension/src/restoring.c).
+    // For those whose directory this machine lacks (extension/src/backup/restoring.c).
     "quorate.restoring_tablespaces": `${paths.root}/tablespaces`,
     // Not in a file: a copy of the data is no node.
     "quorate_own.directory": paths.own,

@@ -1,4 +1,4 @@
-/** Which connection speaks for a node of a rule, as extension/src/lives.c decides it. */
+/** Which connection speaks for a node of a rule, as extension/src/quorum/lives.c decides it. */
 
 import type { NodeId, Rule } from "@quorate/consensus";
 import type { Follower } from "./postgres-types.ts";

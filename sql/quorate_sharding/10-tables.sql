@@ -1,5 +1,5 @@
 -- Only superusers can use these tables.  pg_dump leaves their rows out, so a
--- restored dump is a database without shards.  extension/src/shard.c reads
+-- restored dump is a database without shards.  extension/src/sharding/catalog/map.c reads
 -- "shard", "tables", "functions", "held", "decisions_kept" and "blocks" by column numbers.
 
 -- One row.  This shard has the keys with low <= hash < high.  Without a range both are 0.
@@ -91,7 +91,7 @@ CREATE INDEX ON quorate.decisions (begun_ms);
 -- One row.  Decisions about older transactions may have been removed.
 CREATE TABLE quorate.decisions_kept (since_ms bigint PRIMARY KEY);
 
--- One row, which extension/src/shard_clock.c overwrites in place.
+-- One row, which extension/src/sharding/transaction/clock.c overwrites in place.
 CREATE TABLE quorate.clock (ceiling bigint NOT NULL, life bigint NOT NULL);
 INSERT INTO quorate.clock VALUES (0, 0);
 
@@ -102,5 +102,5 @@ CREATE TABLE quorate.blocks (
 	low bigint NOT NULL,
 	high bigint NOT NULL);
 
--- For extension/src/shard_types.c.  Below 2^31, because some drivers read ids as signed.
+-- For extension/src/sharding/ddl/types.c.  Below 2^31, because some drivers read ids as signed.
 CREATE SEQUENCE quorate.oid_leases MINVALUE 1000000100 MAXVALUE 2140000000 INCREMENT 100 CYCLE;

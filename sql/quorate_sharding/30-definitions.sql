@@ -1,5 +1,5 @@
 /*
- * Definitions.  extension/src/shard_definitions.c calls these as a superuser,
+ * Definitions.  extension/src/sharding/ddl/definitions.c calls these as a superuser,
  * with a safe search path, after it has checked who asks.  A function with a
  * "scope" looks only at those relations: see 42-changes.sql.
  */
@@ -117,7 +117,7 @@ BEGIN
 END
 $$;
 
--- For COPY.  See extension/src/shard_sequences.c.
+-- For COPY.  See extension/src/sharding/executor/sequences.c.
 CREATE FUNCTION quorate.update_defaults(scope oid[] DEFAULT quorate.all_relations()) RETURNS void
 LANGUAGE plpgsql
 AS $$

@@ -1,5 +1,5 @@
 /*
- * What a definition has changed.  extension/src/shard_touched.c names the
+ * What a definition has changed.  extension/src/sharding/ddl/touched.c names the
  * relations and other objects that a statement has touched.  Only these are
  * described and checked, and then whatever uses one that has changed.
  */

@@ -1,6 +1,6 @@
 /*
- * What the guards would refuse in triggers and functions, found before they run (extension/src/shard_guards.c,
- * shard_callers.c, shard_sequences.c, shard_errands.c).  PostgreSQL doesn't know what a function's text uses, so this
+ * What the guards would refuse in triggers and functions, found before they run (extension/src/sharding/guards/guards.c,
+ * guards/callers.c, executor/sequences.c, session/errands.c).  PostgreSQL doesn't know what a function's text uses, so this
  * reads its words.  It cannot tell which branches run, and it takes a name for the likeliest object.
  */
 

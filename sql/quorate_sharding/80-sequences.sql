@@ -1,5 +1,5 @@
 /*
- * Blocks of sequence values, see extension/src/shard_sequences.c
+ * Blocks of sequence values, see extension/src/sharding/executor/sequences.c
  */
 
 -- Other sessions may draw in between.  Then the block is the longest run, and the rest is a gap.

@@ -15,7 +15,7 @@ export type Cut =
 /** What is left of a request, in the server's own words. */
 export type Left = "nothing" | "part" | undefined;
 
-/** The extension says so at the end of the DETAIL (extension/src/outcome.c); other servers say nothing. */
+/** The extension says so at the end of the DETAIL (extension/src/clients/outcome.c); other servers say nothing. */
 export function leftOf(lastWords: WireError | undefined): Left {
   const detail = lastWords?.detail ?? "";
   if (detail.endsWith("Nothing of the request was committed.")) {

@@ -1,5 +1,5 @@
 /**
- * What only a shard can see of a statement, and tells the gateway: see extension/src/shard_errands.c. Some of it is
+ * What only a shard can see of a statement, and tells the gateway: see extension/src/sharding/session/errands.c. Some of it is
  * repeated on the other shards. The rest shows that a statement or a transaction did not do what one server does.
  */
 import type { ShardName } from "@quorate/sharding";

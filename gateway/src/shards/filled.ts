@@ -1,4 +1,4 @@
-/** A table or a materialized view that a query fills at home, see extension/src/shard_filled.c. */
+/** A table or a materialized view that a query fills at home, see extension/src/sharding/ddl/filled.c. */
 import type { Route } from "@quorate/sharding";
 import type { End } from "./context.ts";
 import { stageFor } from "./gather.ts";

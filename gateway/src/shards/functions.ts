@@ -1,5 +1,5 @@
 /**
- * A function on one shard needs rows of the others, see extension/src/shard_functions.c. Its leg is in the middle of a
+ * A function on one shard needs rows of the others, see extension/src/sharding/executor/functions.c. Its leg is in the middle of a
  * request, and keeps back whatever else it hears until this is over. So the session's other legs are free.
  */
 import type { Parameter } from "@quorate/sharding";

@@ -32,7 +32,7 @@ const tooMuchToShare = failure({
   hint: "Filter the tables that it reads, join them on their keys, or write in several statements.",
 });
 
-/** In the form that `stand_ins_for` in extension/src/shard_pieces.c reads. */
+/** In the form that `stand_ins_for` in extension/src/sharding/executor/pieces.c reads. */
 const temporarySql =
   "SELECT pg_catalog.array_agg(ARRAY[c.relname, a.attname, a.atttypid, a.atttypmod, " +
   "a.attcollation::pg_catalog.regcollation]::pg_catalog.text[] ORDER BY c.oid, a.attnum) " +

@@ -28,7 +28,7 @@ export type Answer = {
 /** A shard's clock, or the bound or stamp that it has drawn. `late`: it couldn't take the snapshot that was asked for. */
 type Told = { readonly clock: bigint; readonly late: boolean };
 
-/** Whether a transaction wants one snapshot on all shards. In the order of `Wish` in extension/src/shard_stamps.c. */
+/** Whether a transaction wants one snapshot on all shards. In the order of `Wish` in extension/src/sharding/transaction/stamps.c. */
 const sharings = ["never", "if needed", "at once"] as const;
 
 export type Row = readonly (string | null)[];
@@ -40,7 +40,7 @@ export interface LegOwner extends WholeSession {
   legEnded(words: Buffer | undefined): void;
   /** A shard says what a function or trigger has touched: "settings" or "temporary". */
   codeHasRun(leg: Leg, touched: string): void;
-  /** A shard has sent one of the messages of extension/src/shard_errands.c. */
+  /** A shard has sent one of the messages of extension/src/sharding/session/errands.c. */
   reported(leg: Leg, text: string): void;
   /** A function there needs rows of other shards. It never fails. */
   answerFunction(leg: Leg, question: string, failed: Promise<void>): Promise<void>;
@@ -52,7 +52,7 @@ export interface LegOwner extends WholeSession {
   readonly worksAt: ShardName | undefined;
 }
 
-/** Of a notice that is only for the gateway, see extension/src/shard_session.c. */
+/** Of a notice that is only for the gateway, see extension/src/sharding/session/session.c. */
 const codeHasRun = "QR014";
 
 /** Any function can raise such a notice, but not in the name of these routines. */
@@ -90,7 +90,7 @@ type Pending = Options & {
   told?: Told;
 };
 
-/** Of an open transaction. `wish`: a Wish in extension/src/shard_stamps.c. `hasAsked`: a function has had a question. */
+/** Of an open transaction. `wish`: a Wish in extension/src/sharding/transaction/stamps.c. `hasAsked`: a function has had a question. */
 const nothingYet = () => ({ wrote: false, wish: 0, hasAsked: false });
 
 export class Leg implements Link {
@@ -217,7 +217,7 @@ export class Leg implements Link {
     this.session.data(bytes, start, end);
   }
 
-  /** A query of the gateway's own. Throws its error. By its comment it passes extension/src/shard_gate.c. */
+  /** A query of the gateway's own. Throws its error. By its comment it passes extension/src/sharding/transaction/gate.c. */
   async ask(sql: string, firm = false): Promise<Row[]> {
     const rows: Row[] = [];
     const hear: Hear = (message) => void (message[0] === be.dataRow && rows.push(readRow(message, 0)));

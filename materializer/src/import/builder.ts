@@ -1,5 +1,5 @@
 /**
- * Making a definition can call its owner's code (extension/src/run_script.c). So a role does it that has the rights of
+ * Making a definition can call its owner's code (extension/src/workflows/run_script.c). So a role does it that has the rights of
  * the database's owners, and no others. It exists only inside the transaction of a step.
  */
 import pg from "pg";

@@ -85,7 +85,7 @@ const mayOverlap = (one: Share, other: Share): boolean =>
 
 /**
  * The table that has that side's rows while the other side serves. Undefined: the shard has the same rows on both sides.
- * extension/src/shard_shadows.c knows a shadow by its name.
+ * extension/src/workflows/shadows.c knows a shadow by its name.
  */
 export function shadowOf(
   move: PlannedMove,

@@ -1,4 +1,4 @@
-/** Lets the transactions of gateways end on all shards, and keeps new ones out. See extension/src/shard_gate.c. */
+/** Lets the transactions of gateways end on all shards, and keeps new ones out. See extension/src/sharding/transaction/gate.c. */
 import { sleep } from "@quorate/common";
 import type pg from "pg";
 import type { SwitchOptions } from "../mover.ts";

@@ -1,6 +1,6 @@
 /**
  * Segments that the leader's archiver has found damaged, and left out: each other node's copy is offered to it in turn.
- * Only the archiver judges a copy. extension/src/archive.c describes the files.
+ * Only the archiver judges a copy. extension/src/backup/archive.c describes the files.
  */
 import { existsSync } from "node:fs";
 import { mkdir, readdir, rename, rm, writeFile } from "node:fs/promises";

@@ -129,7 +129,7 @@ export async function tablespaces({ sql, watch, paths, status: { node } }: Facts
         mend: `Mount ${place} on ${node}, for the user postgres. If its files are lost: "quorate node replace ${node}".`,
       };
     }
-    // extension/src/restoring.c writes it.
+    // extension/src/backup/restoring.c writes it.
     const note = `${place}.moved`;
     const why = place?.startsWith(`${paths.root}/`) ? await readFile(note, "utf8").catch(() => null) : null;
     if (why !== null) {

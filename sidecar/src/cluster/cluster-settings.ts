@@ -140,7 +140,7 @@ export function askPostgres({ dir, ports }: SidecarConfig, sql: string, ...value
   });
 }
 
-/** The cluster's own sessions load no libraries, and are known by their names (extension/src/own_logins.c). */
+/** The cluster's own sessions load no libraries, and are known by their names (extension/src/logins/own_logins.c). */
 async function tryUsersLogin({ dir, ports, node }: SidecarConfig): Promise<void> {
   const server = { socketDirectory: nodePaths(dir).run, port: ports.postgres };
   const options = "-c default_transaction_isolation=read\\ committed";

@@ -1,0 +1,91 @@
+/*-------------------------------------------------------------------------
+ *
+ * outcome.c
+ *	  Say what is left of a request whose session is ended from outside.
+ *
+ * Whoever made the request may want to make it again elsewhere, and may do so
+ * only if nothing of it was committed.  The SQLSTATE doesn't say that: a
+ * procedure commits on its way, and so do some utility statements and several
+ * statements in one message.  So errors of these kinds carry a DETAIL that ends
+ * with one of two sentences, never translated:
+ *
+ *	Nothing of the request was committed.
+ *	Part of the request was committed.
+ *
+ * They are 57P01 (the session is terminated), and whatever ends the wait of a
+ * transaction that is held by quorum/quiesce.c.  An error without either sentence
+ * leaves the question open.  A request is one message of the protocol: of those
+ * before it, up to the last Sync, the client has the answers.
+ *
+ * Runs in client backends; no locks.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/xact.h"
+#include "miscadmin.h"
+#include "nodes/parsenodes.h"
+#include "storage/proc.h"
+#include "tcop/tcopprot.h"
+
+#define NOTHING_COMMITTED	"Nothing of the request was committed."
+#define PARTLY_COMMITTED	"Part of the request was committed."
+
+/* The transaction that is being held, see quorum/quiesce.c */
+LocalTransactionId quorate_held = InvalidLocalTransactionId;
+
+/* When the request began that has committed something last */
+static TimestampTz committed_in = 0;
+
+static emit_log_hook_type next_emit_log = NULL;
+
+static void
+note_commit(XactEvent event, void *arg)
+{
+	if (event == XACT_EVENT_COMMIT || event == XACT_EVENT_PREPARE)
+		committed_in = GetCurrentStatementStartTimestamp();
+}
+
+/* These end somebody else's transaction before their own. */
+void
+quorate_note_utility_done(Node *statement)
+{
+	if (IsA(statement, TransactionStmt) &&
+		(castNode(TransactionStmt, statement)->kind == TRANS_STMT_COMMIT_PREPARED ||
+		 castNode(TransactionStmt, statement)->kind == TRANS_STMT_ROLLBACK_PREPARED))
+		committed_in = GetCurrentStatementStartTimestamp();
+}
+
+bool
+quorate_request_has_committed(void)
+{
+	return committed_in == GetCurrentStatementStartTimestamp();
+}
+
+static void
+tell_outcome(ErrorData *error)
+{
+	if (error->elevel >= ERROR && AmRegularBackendProcess() &&
+		debug_query_string != NULL &&
+		(error->sqlerrcode == ERRCODE_ADMIN_SHUTDOWN ||
+		 (quorate_held != InvalidLocalTransactionId &&
+		  quorate_held == MyProc->vxid.lxid)))
+	{
+		const char *outcome = quorate_request_has_committed() ?
+			PARTLY_COMMITTED : NOTHING_COMMITTED;
+
+		error->detail = error->detail == NULL ? pstrdup(outcome) :
+			psprintf("%s %s", error->detail, outcome);
+	}
+	if (next_emit_log)
+		next_emit_log(error);
+}
+
+void
+quorate_install_outcome(void)
+{
+	RegisterXactCallback(note_commit, NULL);
+	next_emit_log = emit_log_hook;
+	emit_log_hook = tell_outcome;
+}

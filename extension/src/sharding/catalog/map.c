@@ -1,0 +1,930 @@
+/*-------------------------------------------------------------------------
+ *
+ * map.c
+ *	  What this backend knows of the map.
+ *
+ * A database is a shard if quorate.shard has a row.  A backend reads our tables
+ * as it reads catalogs: with the newest snapshot, and only after an
+ * invalidation.  Each transaction that changes the map updates that row and
+ * invalidates its table.  So the news arrives with the locks of that
+ * transaction, also after COMMIT PREPARED and on followers.
+ *
+ * A gateway says by "quorate.map" which map it has planned with.  Another one,
+ * older or newer, is refused.  The exception is an open transaction that has
+ * passed this check: it goes on while nothing that it uses has changed.  Else
+ * each CREATE TABLE would abort all open transactions.  A gateway reads its map
+ * at home, where a change commits first.  So a shard that still has that change
+ * open or prepared waits for it, before it refuses.
+ *
+ * Runs in all backends of a database.  Locks: AccessShareLock on our tables
+ * while they are read.  The row of quorate.shard puts transactions that change
+ * definitions in order.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/genam.h"
+#include "access/htup_details.h"
+#include "access/parallel.h"
+#include "access/table.h"
+#include "access/tableam.h"
+#include "access/xact.h"
+#include "catalog/dependency.h"
+#include "catalog/namespace.h"
+#include "catalog/objectaddress.h"
+#include "catalog/pg_authid.h"
+#include "catalog/pg_collation.h"
+#include "catalog/pg_constraint.h"
+#include "catalog/pg_db_role_setting.h"
+#include "catalog/pg_depend.h"
+#include "catalog/pg_index.h"
+#include "catalog/pg_inherits.h"
+#include "catalog/pg_operator.h"
+#include "catalog/pg_policy.h"
+#include "catalog/pg_proc.h"
+#include "catalog/pg_rewrite.h"
+#include "catalog/pg_trigger.h"
+#include "commands/extension.h"
+#include "executor/spi.h"
+#include "miscadmin.h"
+#include "storage/latch.h"
+#include "storage/lmgr.h"
+#include "storage/proc.h"
+#include "storage/procarray.h"
+#include "utils/builtins.h"
+#include "utils/fmgroids.h"
+#include "utils/guc.h"
+#include "utils/inval.h"
+#include "utils/lsyscache.h"
+#include "utils/rel.h"
+#include "utils/snapmgr.h"
+#include "utils/syscache.h"
+#include "utils/timestamp.h"
+#include "utils/wait_event.h"
+#include "utils/xid8.h"
+
+#include "shard.h"
+
+/* See sharding/src/key-hash.ts */
+#define KEY_HASH_SEED		INT64CONST(0x7a5b22367996dcfd)
+
+#define MAX_CHANGED			256
+
+/* A resolver finishes a prepared transaction within this time. */
+#define MAP_WAIT_MS			5000
+
+/* Columns of our tables */
+enum
+{
+	SHARD_NAME = 1, SHARD_HOME, SHARD_LOW, SHARD_HIGH, SHARD_VERSION, SHARD_SCHEMA_VERSION,
+	SHARD_NEXT_TYPE_ID, SHARD_ALIKE_FROM, SHARD_ALIKE_TO
+};
+enum
+{
+	TABLES_KIND = 2, TABLES_PLACE, TABLES_KEY, TABLES_MOVED_BY = 6
+};
+enum
+{
+	BLOCKS_FILE = 2
+};
+enum
+{
+	FUNCTIONS_POSITION = 2
+};
+
+PG_FUNCTION_INFO_V1(quorate_sql_map_version);
+PG_FUNCTION_INFO_V1(quorate_sql_here);
+PG_FUNCTION_INFO_V1(quorate_sql_is_here);
+PG_FUNCTION_INFO_V1(quorate_sql_announce_shard);
+PG_FUNCTION_INFO_V1(quorate_sql_announce_map);
+PG_FUNCTION_INFO_V1(quorate_sql_claim_table);
+PG_FUNCTION_INFO_V1(quorate_sql_run_as_owner);
+PG_FUNCTION_INFO_V1(quorate_sql_kept_since);
+
+Shard		this_shard;
+bool		shard_known = false;
+bool		shard_possible = true;
+
+/* Our own SQL is running, as a superuser.  No guard applies to it. */
+bool		shard_in_own_code = false;
+
+static bool is_current = false;
+static uint64 invalidations = 0;
+static Oid	shard_table = InvalidOid;
+static char map_version[MAP_VERSION_LEN];
+
+/* Since this version, only shards without rows of their own have come or gone. */
+static int64 alike_since;
+
+/* The last transaction that has updated the row that we have read */
+static TransactionId updated_by = InvalidTransactionId;
+
+typedef struct KnownRelation
+{
+	Oid			relation;
+	Rows		rows;
+} KnownRelation;
+
+typedef struct KnownFunction
+{
+	Oid			function;
+	FunctionUse use;
+} KnownFunction;
+
+static HTAB *relations = NULL;
+static HTAB *functions = NULL;
+
+/* The last transaction whose map was ours, and what has changed since. */
+static struct
+{
+	LocalTransactionId transaction;
+	char		map[MAP_VERSION_LEN];
+	int64		version;
+	int64		low;
+	int64		high;
+	int			nchanged;
+	Oid			changed[MAX_CHANGED];
+}			passed;
+
+static bool
+has_changed(Oid relation)
+{
+	for (int i = 0; i < passed.nchanged; i++)
+	{
+		if (passed.changed[i] == relation)
+			return true;
+	}
+	return false;
+}
+
+static void
+forget_relation(Datum arg, Oid relation)
+{
+	if (!OidIsValid(relation) || relation == shard_table)
+	{
+		is_current = false;
+		shard_possible = true;
+		invalidations++;
+	}
+	if (!shard_known)
+		return;
+	(void) hash_search(relations, &relation, HASH_REMOVE, NULL);
+	if (!OidIsValid(relation) || passed.nchanged == MAX_CHANGED)
+		passed.transaction = InvalidLocalTransactionId;
+	else if (!has_changed(relation))
+		passed.changed[passed.nchanged++] = relation;
+}
+
+static void
+forget_names(Datum arg, int cache, uint32 hash)
+{
+	passed.transaction = InvalidLocalTransactionId;
+}
+
+/*
+ * A copy of the newest committed row of one of our tables, or NULL: the row
+ * with this key, or without a key the only one.
+ */
+static HeapTuple
+read_row(const char *name, Oid key, TupleDesc *columns)
+{
+	Relation	table = try_table_open(get_relname_relid(name, this_shard.schema), AccessShareLock);
+	Oid			index = InvalidOid;
+	ScanKeyData condition;
+	SysScanDesc scan;
+	HeapTuple	row;
+
+	if (table == NULL)
+		return NULL;
+	if (OidIsValid(key))
+		index = RelationGetPrimaryKeyIndex(table, false);
+	ScanKeyInit(&condition, 1, BTEqualStrategyNumber, F_OIDEQ, ObjectIdGetDatum(key));
+	scan = systable_beginscan(table, index, OidIsValid(index), NULL,
+							  OidIsValid(key) ? 1 : 0, &condition);
+	row = heap_copytuple(systable_getnext(scan));
+	*columns = CreateTupleDescCopy(RelationGetDescr(table));
+	systable_endscan(scan);
+	table_close(table, AccessShareLock);
+	return row;
+}
+
+static Datum
+column(HeapTuple row, TupleDesc columns, int number)
+{
+	bool		isnull;
+	Datum		value = heap_getattr(row, number, columns, &isnull);
+
+	if (isnull)
+		elog(ERROR, "column %d of a table of quorate_sharding is null", number);
+	return value;
+}
+
+static HTAB *
+empty_cache(HTAB *old, Size entry_size)
+{
+	HASHCTL		sizes = {.keysize = sizeof(Oid),.entrysize = entry_size};
+	HTAB	   *fresh = hash_create("quorate shard", 64, &sizes, HASH_ELEM | HASH_BLOBS);
+
+	if (old != NULL)
+		hash_destroy(old);
+	return fresh;
+}
+
+static bool
+read_shard(void)
+{
+	/* Only a superuser can create it.  Anybody may have tables with our names. */
+	Oid			extension = get_extension_oid("quorate_sharding", true);
+	TupleDesc	columns;
+	HeapTuple	row;
+
+	if (!OidIsValid(extension))
+		return false;
+	quorate_check_sql_version(extension);
+	this_shard.schema = get_extension_schema(extension);
+	shard_table = get_relname_relid("shard", this_shard.schema);
+	row = read_row("shard", InvalidOid, &columns);
+	if (row == NULL)
+		return false;
+
+	this_shard.name = *DatumGetName(column(row, columns, SHARD_NAME));
+	this_shard.home = *DatumGetName(column(row, columns, SHARD_HOME));
+	this_shard.is_home = namestrcmp(&this_shard.name, NameStr(this_shard.home)) == 0;
+	this_shard.low = DatumGetInt64(column(row, columns, SHARD_LOW));
+	this_shard.high = DatumGetInt64(column(row, columns, SHARD_HIGH));
+	this_shard.version = DatumGetInt64(column(row, columns, SHARD_VERSION));
+	this_shard.schema_version = DatumGetInt64(column(row, columns, SHARD_SCHEMA_VERSION));
+	this_shard.next_type_id = DatumGetObjectId(column(row, columns, SHARD_NEXT_TYPE_ID));
+	this_shard.written_by = HeapTupleHeaderGetXmin(row->t_data);
+	updated_by = HEAP_XMAX_IS_LOCKED_ONLY(row->t_data->t_infomask) ? InvalidTransactionId :
+		HeapTupleHeaderGetUpdateXid(row->t_data);
+	snprintf(map_version, sizeof(map_version), INT64_FORMAT "." INT64_FORMAT,
+			 this_shard.version, this_shard.schema_version);
+	alike_since = DatumGetInt64(column(row, columns, SHARD_ALIKE_TO)) == this_shard.version ?
+		DatumGetInt64(column(row, columns, SHARD_ALIKE_FROM)) : this_shard.version;
+
+	if (relations == NULL)
+	{
+		CacheRegisterSyscacheCallback(PROCOID, forget_names, (Datum) 0);
+		CacheRegisterSyscacheCallback(NAMESPACEOID, forget_names, (Datum) 0);
+	}
+	relations = empty_cache(relations, sizeof(KnownRelation));
+	functions = empty_cache(functions, sizeof(KnownFunction));
+	return true;
+}
+
+/* The slow part of is_shard(). */
+bool
+shard_refresh(void)
+{
+	static bool listens = false;
+
+	if (likely(is_current))
+		return shard_known;
+	if (!IsTransactionState() || !OidIsValid(MyDatabaseId) || HistoricSnapshotActive())
+		return false;
+	if (!listens)
+		CacheRegisterRelcacheCallback(forget_relation, (Datum) 0);
+	listens = true;
+
+	while (!is_current)
+	{
+		uint64		before = invalidations;
+
+		shard_known = read_shard();
+		is_current = invalidations == before;
+	}
+	shard_possible = shard_known;
+	return shard_known;
+}
+
+/* It grows when the map or a definition may have changed, once is_shard() has been asked. */
+uint64
+shard_map_invalidations(void)
+{
+	return invalidations;
+}
+
+void
+shard_require_shard(void)
+{
+	if (!is_shard())
+		ereport(ERROR,
+				(errcode(ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE),
+				 errmsg("this database is not a shard")));
+}
+
+static Rows
+read_rows_of(Oid relation)
+{
+	Rows		rows = {.kind = ROWS_LOCAL};
+	char		relkind = get_rel_relkind(relation);
+	TupleDesc	columns;
+	HeapTuple	row;
+	const char *kind;
+
+	if (relkind == '\0' || relkind == RELKIND_TOASTVALUE ||
+		get_rel_persistence(relation) == RELPERSISTENCE_TEMP ||
+		get_rel_namespace(relation) == this_shard.schema)
+		return rows;
+	rows.kind = relkind == RELKIND_VIEW ? ROWS_NONE : ROWS_SINGLE;
+	rows.place = this_shard.home;
+	row = read_row("tables", relation, &columns);
+	if (row == NULL)
+		return rows;
+
+	if (!heap_attisnull(row, TABLES_MOVED_BY, columns))
+		rows.moved_by = DatumGetFullTransactionId(column(row, columns, TABLES_MOVED_BY));
+	kind = TextDatumGetCString(column(row, columns, TABLES_KIND));
+	if (strcmp(kind, "sharded") == 0)
+	{
+		rows.kind = ROWS_SHARDED;
+		rows.key = DatumGetInt16(column(row, columns, TABLES_KEY));
+	}
+	else if (strcmp(kind, "reference") == 0)
+		rows.kind = ROWS_REFERENCE;
+	else
+		rows.place = *DatumGetName(column(row, columns, TABLES_PLACE));
+	return rows;
+}
+
+Rows
+shard_rows_of(Oid relation)
+{
+	KnownRelation *known;
+	Rows		rows = {.kind = ROWS_LOCAL};
+
+	if (relation < FirstNormalObjectId || !is_shard())
+		return rows;
+	known = hash_search(relations, &relation, HASH_FIND, NULL);
+	if (known != NULL)
+		return known->rows;
+
+	/* If the map changes meanwhile, the next is_shard() empties the cache. */
+	rows = read_rows_of(relation);
+	known = hash_search(relations, &relation, HASH_ENTER, NULL);
+	known->rows = rows;
+	return rows;
+}
+
+/* A short column of an object's row, or 0.  The row may be newer than this command. */
+static Datum
+newest_value(Oid catalog, Oid index, Oid object, AttrNumber number)
+{
+	Relation	table = table_open(catalog, AccessShareLock);
+	ScanKeyData key;
+	SysScanDesc scan;
+	HeapTuple	row;
+	Datum		value;
+
+	ScanKeyInit(&key, 1, BTEqualStrategyNumber, F_OIDEQ, ObjectIdGetDatum(object));
+	scan = systable_beginscan(table, index, true, SnapshotSelf, 1, &key);
+	row = systable_getnext(scan);
+	value = row == NULL ? (Datum) 0 : column(row, RelationGetDescr(table), number);
+	systable_endscan(scan);
+	table_close(table, AccessShareLock);
+	return value;
+}
+
+/* The relation that an object is, or is a part of.  Else InvalidOid. */
+Oid
+shard_relation_of(Oid catalog, Oid object)
+{
+	switch (catalog)
+	{
+		case RelationRelationId:
+			return object;
+		case ConstraintRelationId:
+			return DatumGetObjectId(newest_value(catalog, ConstraintOidIndexId, object, Anum_pg_constraint_conrelid));
+		case PolicyRelationId:
+			return DatumGetObjectId(newest_value(catalog, PolicyOidIndexId, object, Anum_pg_policy_polrelid));
+		case RewriteRelationId:
+			return DatumGetObjectId(newest_value(catalog, RewriteOidIndexId, object, Anum_pg_rewrite_ev_class));
+		case TriggerRelationId:
+			return DatumGetObjectId(newest_value(catalog, TriggerOidIndexId, object, Anum_pg_trigger_tgrelid));
+		default:
+			return InvalidOid;
+	}
+}
+
+/* The table of an index, also of one that is just being created.  Else the relation itself. */
+Oid
+shard_table_of(Oid relation)
+{
+	Oid			table = DatumGetObjectId(newest_value(IndexRelationId, IndexRelidIndexId, relation, Anum_pg_index_indrelid));
+
+	return OidIsValid(table) ? table : relation;
+}
+
+/* Also for a relation that is just being created. */
+Oid
+shard_schema_of(Oid relation)
+{
+	return DatumGetObjectId(newest_value(RelationRelationId, ClassOidIndexId, relation, Anum_pg_class_relnamespace));
+}
+
+/* Adds the operators and views that use this object to "reached".  True: a policy uses it. */
+static bool
+find_users(const ObjectAddress *object, ObjectAddresses *seen, List **reached)
+{
+	Relation	table = table_open(DependRelationId, AccessShareLock);
+	ScanKeyData keys[2];
+	SysScanDesc scan;
+	HeapTuple	row;
+	bool		found = false;
+
+	ScanKeyInit(&keys[0], Anum_pg_depend_refclassid, BTEqualStrategyNumber, F_OIDEQ,
+				ObjectIdGetDatum(object->classId));
+	ScanKeyInit(&keys[1], Anum_pg_depend_refobjid, BTEqualStrategyNumber, F_OIDEQ,
+				ObjectIdGetDatum(object->objectId));
+	scan = systable_beginscan(table, DependReferenceIndexId, true, NULL, 2, keys);
+	while (!found && (row = systable_getnext(scan)) != NULL)
+	{
+		Form_pg_depend depend = (Form_pg_depend) GETSTRUCT(row);
+		ObjectAddress user = {depend->classid, depend->objid, 0};
+
+		CHECK_FOR_INTERRUPTS();
+		if (user.classId == PolicyRelationId || user.classId == RewriteRelationId)
+		{
+			Oid			relation = shard_relation_of(user.classId, user.objectId);
+
+			/* Anybody can make those, and they never run in this session. */
+			if (isOtherTempNamespace(shard_schema_of(relation)))
+				continue;
+			found = user.classId == PolicyRelationId;
+			ObjectAddressSet(user, RelationRelationId, relation);
+		}
+		else if (user.classId != OperatorRelationId)
+			continue;
+		if (!object_address_present(&user, seen))
+		{
+			add_exact_object_address(&user, seen);
+			*reached = lappend(*reached, memcpy(palloc(sizeof(user)), &user, sizeof(user)));
+		}
+	}
+	systable_endscan(scan);
+	table_close(table, AccessShareLock);
+	return found;
+}
+
+/* Also through operators and views.  Without recursion: a chain of views has any length. */
+static bool
+is_in_policy(Oid function)
+{
+	ObjectAddress first = {ProcedureRelationId, function, 0};
+	ObjectAddresses *seen = new_object_addresses();
+	List	   *reached = list_make1(&first);
+	bool		found = false;
+
+	for (int i = 0; !found && i < list_length(reached); i++)
+		found = find_users(list_nth(reached, i), seen, &reached);
+	free_object_addresses(seen);
+	return found;
+}
+
+FunctionUse
+shard_use_of(Oid function)
+{
+	KnownFunction *known;
+	FunctionUse use = {.key = -1};
+	TupleDesc	columns;
+	HeapTuple	row;
+
+	if (function < FirstNormalObjectId || !is_shard())
+		return use;
+	known = hash_search(functions, &function, HASH_FIND, NULL);
+	if (known != NULL)
+		return known->use;
+
+	row = read_row("functions", function, &columns);
+	use.declared = row != NULL;
+	/* A procedure's position also counts its outputs. */
+	if (row != NULL && !heap_attisnull(row, FUNCTIONS_POSITION, columns) && get_func_prokind(function) == PROKIND_FUNCTION)
+		use.key = DatumGetInt32(column(row, columns, FUNCTIONS_POSITION));
+	use.in_policy = is_in_policy(function);
+	known = hash_search(functions, &function, HASH_ENTER, NULL);
+	known->use = use;
+	return use;
+}
+
+/* At home: may other shards have values of this sequence? */
+bool
+shard_has_given_blocks(Oid sequence, RelFileNumber file)
+{
+	TupleDesc	columns;
+	HeapTuple	row = read_row("blocks", sequence, &columns);
+
+	return row != NULL && DatumGetObjectId(column(row, columns, BLOCKS_FILE)) == file;
+}
+
+/* Does a move hold this table? */
+bool
+shard_is_held(Oid relation)
+{
+	TupleDesc	columns;
+
+	return read_row("held", relation, &columns) != NULL;
+}
+
+/* Has init_shard() marked this database?  It may be any of the cluster. */
+bool
+shard_is_marked(Oid database)
+{
+	Relation	table = table_open(DbRoleSettingRelationId, AccessShareLock);
+	ScanKeyData key;
+	SysScanDesc scan;
+	HeapTuple	row;
+	bool		found = false;
+
+	ScanKeyInit(&key, Anum_pg_db_role_setting_setdatabase, BTEqualStrategyNumber, F_OIDEQ,
+				ObjectIdGetDatum(database));
+	scan = systable_beginscan(table, DbRoleSettingDatidRolidIndexId, true, NULL, 1, &key);
+	while ((row = systable_getnext(scan)) != NULL)
+	{
+		Datum		settings = column(row, RelationGetDescr(table), Anum_pg_db_role_setting_setconfig);
+		List	   *names;
+		List	   *values;
+
+		TransformGUCArray(DatumGetArrayTypeP(settings), &names, &values);
+		foreach_ptr(char, name, names)
+			found |= strcmp(name, "quorate.sharded") == 0;
+	}
+	systable_endscan(scan);
+	table_close(table, AccessShareLock);
+	return found;
+}
+
+static bool
+has_own_rows(Oid relation)
+{
+	Relation	table = table_open(relation, AccessShareLock);
+	bool		found = false;
+
+	if (RELKIND_HAS_TABLE_AM(table->rd_rel->relkind))
+	{
+		Snapshot	snapshot = RegisterSnapshot(GetLatestSnapshot());
+		TupleTableSlot *slot = table_slot_create(table, NULL);
+		TableScanDesc scan = table_beginscan(table, snapshot, 0, NULL);
+
+		found = table_scan_getnextslot(scan, ForwardScanDirection, slot);
+		ExecDropSingleTupleTableSlot(slot);
+		table_endscan(scan);
+		UnregisterSnapshot(snapshot);
+	}
+	table_close(table, NoLock);
+	return found;
+}
+
+/* With its partitions, whatever the transaction's snapshot and policies show. */
+bool
+shard_is_empty(Oid relation)
+{
+	List	   *family = find_all_inheritors(relation, AccessShareLock, NULL);
+
+	foreach_oid(member, family)
+	{
+		if (has_own_rows(member))
+			return false;
+	}
+	return true;
+}
+
+bool
+shard_has_changed_definitions(void)
+{
+	return is_shard() && TransactionIdIsCurrentTransactionId(this_shard.written_by);
+}
+
+static bool
+has_map_to_compare(void)
+{
+	return shard_gateway_map != NULL && shard_gateway_map[0] != '\0' && !IsParallelWorker();
+}
+
+static void
+refuse_map(const char *ours)
+{
+	ereport(ERROR,
+			(errcode(ERRCODE_QUORATE_OTHER_MAP),
+			 errmsg("shard \"%s\" has map %s, but the statement was planned with map %s",
+					NameStr(this_shard.name), ours, shard_gateway_map),
+			 quorate_request_has_committed() ? errdetail_internal("committed") : 0,
+			 shard_note_refusal()));
+}
+
+static bool
+read_again(void)
+{
+	/* A commit is visible a moment before its invalidations are sent. */
+	AcceptInvalidationMessages();
+	is_current = false;
+	return is_shard();
+}
+
+static void
+parse_gateways_map(int64 *version, int64 *schema_version)
+{
+	char	   *dot;
+
+	*version = strtoi64(shard_gateway_map, &dot, 10);
+	*schema_version = *dot == '.' ? strtoi64(dot + 1, NULL, 10) : 0;
+}
+
+/* Not by the transaction's lock: a follower has none, and the wait needs an end. */
+static void
+wait_for_change(TransactionId change)
+{
+	uint32		event = WaitEventExtensionNew("QuorateMap");
+	TimestampTz since = GetCurrentTimestamp();
+
+	while (TransactionIdIsInProgress(change) &&
+		   !TimestampDifferenceExceeds(since, GetCurrentTimestamp(), MAP_WAIT_MS))
+	{
+		(void) WaitLatch(MyLatch, WL_LATCH_SET | WL_TIMEOUT | WL_EXIT_ON_PM_DEATH, 1, event);
+		ResetLatch(MyLatch);
+		CHECK_FOR_INTERRUPTS();
+	}
+}
+
+/* Is the gateway's map exactly ours? */
+void
+shard_compare_map(void)
+{
+	if (!has_map_to_compare() || !is_shard())
+		return;
+	shard_enter();
+	if (strcmp(shard_gateway_map, map_version) != 0)
+	{
+		int64		version;
+		int64		schema_version;
+
+		if (shard_has_changed_definitions() || !read_again())
+			return;
+		parse_gateways_map(&version, &schema_version);
+		if ((version > this_shard.version || schema_version > this_shard.schema_version) &&
+			TransactionIdIsValid(updated_by))
+		{
+			wait_for_change(updated_by);
+			if (!read_again())
+				return;
+		}
+		/* Only what runs on all shards must know which there are. */
+		if (!shard_everywhere && schema_version == this_shard.schema_version &&
+			version >= alike_since && version < this_shard.version)
+			return;
+		if (strcmp(shard_gateway_map, map_version) != 0)
+			refuse_map(map_version);
+	}
+	if (passed.transaction != MyProc->vxid.lxid || strcmp(passed.map, map_version) != 0)
+	{
+		passed.transaction = MyProc->vxid.lxid;
+		strlcpy(passed.map, map_version, sizeof(passed.map));
+		passed.version = this_shard.version;
+		passed.low = this_shard.low;
+		passed.high = this_shard.high;
+		passed.nchanged = 0;
+	}
+}
+
+/* If a key has moved, its old shard says so.  Those whose range has stayed needn't. */
+static bool
+has_other_keys(Oid relation)
+{
+	return (passed.low != this_shard.low || passed.high != this_shard.high) &&
+		shard_rows_of(relation).kind == ROWS_SHARDED;
+}
+
+/* Is it right about this relation, which is locked?  InvalidOid: about functions. */
+void
+shard_compare_map_for(Oid relation)
+{
+	if (has_map_to_compare() &&
+		(passed.transaction != MyProc->vxid.lxid || strcmp(passed.map, shard_gateway_map) != 0 ||
+		 has_changed(relation) || has_other_keys(relation)))
+		shard_compare_map();
+}
+
+/* After that: does it know all shards that have a copy of the reference tables? */
+void
+shard_compare_shards(void)
+{
+	if (passed.version != this_shard.version)
+		shard_compare_map();
+}
+
+/* This backend reads the map again now, and all others after the commit. */
+void
+shard_announce_change(void)
+{
+	CacheInvalidateRelcacheByRelid(shard_table);
+	CommandCounterIncrement();
+}
+
+/* Once in each transaction that changes definitions, before the first change. */
+void
+shard_raise_schema_version(void)
+{
+	if (shard_has_changed_definitions())
+		return;
+	shard_compare_map();
+	shard_run_own("UPDATE quorate.shard SET schema_version = schema_version + 1", 0, NULL, NULL, NULL);
+	shard_announce_change();
+
+	/* The update may have waited for another change. */
+	if (is_shard() && has_map_to_compare())
+	{
+		char	   *before = psprintf(INT64_FORMAT "." INT64_FORMAT,
+									  this_shard.version, this_shard.schema_version - 1);
+
+		if (strcmp(shard_gateway_map, before) != 0)
+			refuse_map(before);
+	}
+}
+
+/* Runs our own SQL as a superuser.  An abort restores user and settings. */
+void
+shard_run_own(const char *sql, int nargs, Oid *types, Datum *values, const char *nulls)
+{
+	bool		was_in_own_code = shard_in_own_code;
+	int			level = NewGUCNestLevel();
+	Oid			user;
+	int			security;
+
+	GetUserIdAndSecContext(&user, &security);
+	SetUserIdAndSecContext(BOOTSTRAP_SUPERUSERID, security | SECURITY_LOCAL_USERID_CHANGE);
+	RestrictSearchPath();
+	(void) set_config_option("quote_all_identifiers", "off", PGC_USERSET, PGC_S_SESSION,
+							 GUC_ACTION_SAVE, true, 0, false);
+	shard_in_own_code = true;
+	PG_TRY();
+	{
+		PushActiveSnapshot(GetTransactionSnapshot());
+		SPI_connect();
+		if (SPI_execute_with_args(sql, nargs, types, values, nulls, false, 0) < 0)
+			elog(ERROR, "could not run \"%s\"", sql);
+		SPI_finish();
+		PopActiveSnapshot();
+	}
+	PG_CATCH();
+	{
+		shard_in_own_code = was_in_own_code;
+		if (geterrcode() == ERRCODE_FEATURE_NOT_SUPPORTED || geterrcode() == ERRCODE_INVALID_TABLE_DEFINITION)
+			shard_note_refusal();
+		PG_RE_THROW();
+	}
+	PG_END_TRY();
+	shard_in_own_code = was_in_own_code;
+	AtEOXact_GUC(false, level);
+	SetUserIdAndSecContext(user, security);
+}
+
+Datum
+quorate_sql_map_version(PG_FUNCTION_ARGS)
+{
+	AcceptInvalidationMessages();
+	if (!is_shard())
+		PG_RETURN_NULL();
+	PG_RETURN_TEXT_P(cstring_to_text(map_version));
+}
+
+int64
+shard_hash_of_key(Datum key, Oid type)
+{
+	PGFunction	hash;
+
+	switch (type)
+	{
+		case INT2OID:
+			hash = hashint2extended;
+			break;
+		case INT4OID:
+		case DATEOID:
+			hash = hashint4extended;
+			break;
+		case INT8OID:
+		case TIMESTAMPOID:
+		case TIMESTAMPTZOID:
+			hash = hashint8extended;
+			break;
+		case TEXTOID:
+		case VARCHAROID:
+			hash = hashtextextended;
+			break;
+		case UUIDOID:
+			hash = uuid_hash_extended;
+			break;
+		default:
+			if (getBaseType(type) != type)
+				return shard_hash_of_key(key, getBaseType(type));
+			ereport(ERROR,
+					(errcode(ERRCODE_INVALID_TABLE_DEFINITION),
+					 errmsg("a key cannot have type %s", format_type_be(type))));
+	}
+	return DatumGetUInt64(DirectFunctionCall2Coll(hash, C_COLLATION_OID, key,
+												  Int64GetDatum(KEY_HASH_SEED))) >> 32;
+}
+
+bool
+shard_key_is_here(Datum key, Oid type)
+{
+	int64		hash = shard_hash_of_key(key, type);
+
+	return hash >= this_shard.low && hash < this_shard.high;
+}
+
+/*
+ * (table, key): the constraint of a sharded table.  LIKE and pg_dump copy it to
+ * tables that aren't sharded, and there it must hold for all rows.  Logical
+ * replication doesn't tell a constraint its table.
+ */
+Datum
+quorate_sql_here(PG_FUNCTION_ARGS)
+{
+	Oid			table = PG_GETARG_OID(0);
+	int64		hash;
+
+	if (!is_shard() || (OidIsValid(table) && shard_rows_of(table).kind != ROWS_SHARDED))
+		PG_RETURN_BOOL(true);
+	hash = shard_hash_of_key(PG_GETARG_DATUM(1), get_fn_expr_argtype(fcinfo->flinfo, 1));
+	if (hash >= this_shard.low && hash < this_shard.high)
+		PG_RETURN_BOOL(true);
+	shard_note_misplaced_row();
+	PG_RETURN_BOOL(false);
+}
+
+/* (key): the same question, where "no" is no fault */
+Datum
+quorate_sql_is_here(PG_FUNCTION_ARGS)
+{
+	PG_RETURN_BOOL(PG_ARGISNULL(0) || !is_shard() ||
+				   shard_key_is_here(PG_GETARG_DATUM(0), get_fn_expr_argtype(fcinfo->flinfo, 0)));
+}
+
+/* Backends that know the database as no shard listen to nothing else. */
+Datum
+quorate_sql_announce_shard(PG_FUNCTION_ARGS)
+{
+	CacheInvalidateRelcacheAll();
+	PG_RETURN_VOID();
+}
+
+/* The row of quorate.shard has been updated. */
+Datum
+quorate_sql_announce_map(PG_FUNCTION_ARGS)
+{
+	if (is_shard())
+		shard_announce_change();
+	PG_RETURN_VOID();
+}
+
+/* The rows of this table are about to get another place.  Is it empty? */
+Datum
+quorate_sql_claim_table(PG_FUNCTION_ARGS)
+{
+	Oid			relation = PG_GETARG_OID(0);
+
+	shard_check_not_held(relation);
+	LockRelationOid(relation, AccessExclusiveLock);
+	CacheInvalidateRelcacheByRelid(relation);
+	PG_RETURN_BOOL(!has_own_rows(relation));
+}
+
+/*
+ * (table, statement), for our own code.  PostgreSQL plans the constraints of a
+ * table while it alters it.  That can run whatever the owner has put there.
+ */
+Datum
+quorate_sql_run_as_owner(PG_FUNCTION_ARGS)
+{
+	Relation	table = table_open(PG_GETARG_OID(0), AccessExclusiveLock);
+	Oid			owner = table->rd_rel->relowner;
+	int			level = NewGUCNestLevel();
+	Oid			user;
+	int			security;
+
+	table_close(table, NoLock);
+	GetUserIdAndSecContext(&user, &security);
+	SetUserIdAndSecContext(owner, security | SECURITY_RESTRICTED_OPERATION);
+	SPI_connect();
+	if (SPI_execute(text_to_cstring(PG_GETARG_TEXT_PP(1)), false, 0) != SPI_OK_UTILITY)
+		elog(ERROR, "could not alter table %u", PG_GETARG_OID(0));
+	SPI_finish();
+	AtEOXact_GUC(false, level);
+	SetUserIdAndSecContext(user, security);
+	PG_RETURN_VOID();
+}
+
+/* The newest value, also in a transaction with an older snapshot. */
+Datum
+quorate_sql_kept_since(PG_FUNCTION_ARGS)
+{
+	TupleDesc	columns;
+	HeapTuple	row = is_shard() ? read_row("decisions_kept", InvalidOid, &columns) : NULL;
+
+	if (row == NULL)
+		ereport(ERROR,
+				(errcode(ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE),
+				 errmsg("this database is not a shard")));
+	return column(row, columns, 1);
+}

@@ -1,0 +1,624 @@
+/*-------------------------------------------------------------------------
+ *
+ * definitions.c
+ *	  Keep the definitions of all shards the same.
+ *
+ * A statement that changes definitions (statements.c) runs only if a
+ * gateway says that it sends it to all shards ("quorate.everywhere").  It
+ *
+ *	1. raises the schema version, which waits for other changes,
+ *	2. runs,
+ *	3. gives its types the ids that they get on all shards (types.c),
+ *	4. calls quorate.check_changes() for what it has touched (touched.c),
+ *	   which updates the map and refuses what one shard can't enforce.
+ *
+ * Step 4 looks at the catalogs, not at the statement.  So it doesn't matter by
+ * which statement a forbidden state is reached.
+ *
+ * Runs in client backends of a shard.  Locks: see catalog/map.c.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/genam.h"
+#include "access/htup_details.h"
+#include "access/table.h"
+#include "access/xact.h"
+#include "catalog/index.h"
+#include "catalog/namespace.h"
+#include "catalog/objectaddress.h"
+#include "catalog/pg_class.h"
+#include "catalog/pg_namespace.h"
+#include "catalog/pg_proc.h"
+#include "catalog/pg_type.h"
+#include "commands/extension.h"
+#include "commands/prepare.h"
+#include "commands/tablecmds.h"
+#include "miscadmin.h"
+#include "nodes/makefuncs.h"
+#include "tcop/pquery.h"
+#include "utils/acl.h"
+#include "utils/builtins.h"
+#include "utils/fmgroids.h"
+#include "utils/lsyscache.h"
+#include "utils/memutils.h"
+#include "utils/rel.h"
+#include "utils/snapmgr.h"
+#include "utils/syscache.h"
+
+#include "shard.h"
+#include "shard_split.h"
+
+PG_FUNCTION_INFO_V1(quorate_sql_shard_table);
+PG_FUNCTION_INFO_V1(quorate_sql_reference_table);
+PG_FUNCTION_INFO_V1(quorate_sql_shard_function);
+PG_FUNCTION_INFO_V1(quorate_sql_unshard_function);
+PG_FUNCTION_INFO_V1(quorate_sql_place_schema);
+
+/* The arguments of ProcessUtility(), and whom to pass them to */
+typedef struct Utility
+{
+	ProcessUtility_hook_type next;
+	PlannedStmt *pstmt;
+	const char *text;
+	bool		readOnlyTree;
+	ProcessUtilityContext context;
+	ParamListInfo params;
+	QueryEnvironment *queryEnv;
+	DestReceiver *dest;
+	QueryCompletion *qc;
+} Utility;
+
+/* A statement that changes definitions and is running.  They can be nested. */
+typedef struct Definition
+{
+	struct Definition *outer;
+	MemoryContext memory;
+	List	   *created;		/* of ObjectAddress, with those of inner ones */
+	Oid			altered;		/* by ALTER TABLE */
+	bool		fills;			/* it runs a query, which only home does */
+} Definition;
+
+static Definition *definition = NULL;
+
+/* Also counts those that a statement about temporary objects hides. */
+static int	definitions_running = 0;
+
+/* The transaction whose foreign keys are checked only when it ends */
+static bool keys_unchecked = false;
+
+static bool in_explain = false;
+
+/* The innermost statement changes only temporary objects, as far as its names tell. */
+static bool in_temporary = false;
+
+/* TRUNCATE is running: with RESTART IDENTITY, and in a function or a DO block. */
+bool		shard_restarts_identity = false;
+bool		shard_truncates_nested = false;
+
+static void
+run(Utility *u)
+{
+	u->next(u->pstmt, u->text, u->readOnlyTree, u->context, u->params, u->queryEnv, u->dest, u->qc);
+}
+
+static void
+refuse(const char *what, const char *hint)
+{
+	ereport(ERROR,
+			(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+			 errmsg("%s is not supported in a sharded database", what),
+			 errhint("%s", hint),
+			 shard_note_refusal()));
+}
+
+/* It commits on its way, so check_definitions() would come too late. */
+static void
+check_concurrent_index(IndexStmt *index, Oid table)
+{
+	Rows		rows = shard_rows_of(table);
+	char	   *key;
+
+	shard_compare_map();
+	if (!index->unique || rows.kind != ROWS_SHARDED)
+		return;
+	key = get_attname(table, rows.key, false);
+	foreach_node(IndexElem, element, index->indexParams)
+	{
+		if (element->name != NULL && strcmp(element->name, key) == 0 &&
+			element->collation == NIL && element->opclass == NIL)
+			return;
+	}
+	ereport(ERROR,
+			(errcode(ERRCODE_INVALID_TABLE_DEFINITION),
+			 errmsg("a unique index of the sharded table \"%s\" must contain its key", get_rel_name(table)),
+			 errhint("Add the column \"%s\" to it.", key)));
+}
+
+/*
+ * IF NOT EXISTS goes on with an index that has failed on some shard.  PostgreSQL
+ * would keep what is left of it, and clients see only home's catalog.  Nobody
+ * else is building it, because we have locked its table.
+ */
+static void
+build_concurrently(Utility *u, IndexStmt *index)
+{
+	Oid			table = RangeVarGetRelidExtended(index->relation, ShareUpdateExclusiveLock, 0,
+												 RangeVarCallbackOwnsRelation, NULL);
+	Oid			schema = get_rel_namespace(table);
+	Oid			old = index->if_not_exists ? get_relname_relid(index->idxname, schema) : InvalidOid;
+
+	check_concurrent_index(index, table);
+	if (get_rel_relkind(old) == RELKIND_INDEX && IndexGetRelation(old, false) == table && !get_index_isvalid(old))
+	{
+		ReindexStmt *again = makeNode(ReindexStmt);
+
+		again->kind = REINDEX_OBJECT_INDEX;
+		again->relation = makeRangeVar(get_namespace_name(schema), pstrdup(index->idxname), -1);
+		again->params = list_make1(makeDefElem("concurrently", NULL, -1));
+		u->pstmt = copyObject(u->pstmt);
+		u->pstmt->utilityStmt = (Node *) again;
+	}
+	run(u);
+}
+
+static bool
+is_concurrent(Node *node)
+{
+	return (IsA(node, IndexStmt) && ((IndexStmt *) node)->concurrent) ||
+		(IsA(node, DropStmt) && ((DropStmt *) node)->concurrent);
+}
+
+/* ALTER TABLE is about to compute values for the rows that the table has. */
+static void
+check_new_values(Oid table, bool from_sequence)
+{
+	Rows		rows = shard_rows_of(table);
+	bool		is_away = rows.kind == ROWS_SHARDED ||
+		(rows.kind == ROWS_SINGLE && namestrcmp(&rows.place, NameStr(this_shard.home)) != 0);
+
+	if ((rows.kind == ROWS_REFERENCE || (is_away && from_sequence)) && !shard_is_empty(table))
+		ereport(ERROR,
+				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+				 errmsg("each shard would draw its own values for the rows of \"%s\"", get_rel_name(table)),
+				 errhint("Add the column without a default, fill it, and then set the default."),
+				 shard_note_refusal()));
+}
+
+/* ALTER TYPE ... CASCADE alters the tables that were made OF the type. */
+static List *
+tables_altered_with(Oid relation)
+{
+	List	   *tables = NIL;
+	Relation	catalog;
+	ScanKeyData key;
+	SysScanDesc scan;
+	HeapTuple	row;
+
+	if (get_rel_relkind(relation) != RELKIND_COMPOSITE_TYPE)
+		return list_make1_oid(relation);
+	catalog = table_open(RelationRelationId, AccessShareLock);
+	ScanKeyInit(&key, Anum_pg_class_reloftype, BTEqualStrategyNumber, F_OIDEQ,
+				ObjectIdGetDatum(get_rel_type_id(relation)));
+	scan = systable_beginscan(catalog, InvalidOid, false, NULL, 1, &key);
+	while ((row = systable_getnext(scan)) != NULL)
+		tables = lappend_oid(tables, ((Form_pg_class) GETSTRUCT(row))->oid);
+	systable_endscan(scan);
+	table_close(catalog, AccessShareLock);
+	return tables;
+}
+
+void
+shard_check_function_in_definition(Oid function)
+{
+	if (OidIsValid(definition->altered) && shard_function_varies(function))
+	{
+		List	   *tables = tables_altered_with(definition->altered);
+
+		foreach_oid(table, tables)
+			check_new_values(table, function == F_NEXTVAL);
+	}
+}
+
+/* Afterwards: the statement has checked permissions, and has its lock. */
+static void
+check_new_identities(AlterTableStmt *alter, Oid table)
+{
+	foreach_node(AlterTableCmd, command, alter->cmds)
+	{
+		if (command->subtype != AT_AddColumn)
+			continue;
+		foreach_node(Constraint, constraint, castNode(ColumnDef, command->def)->constraints)
+		{
+			if (constraint->contype == CONSTR_IDENTITY)
+				check_new_values(table, true);
+		}
+	}
+}
+
+static void
+check_detach(AlterTableStmt *alter)
+{
+	foreach_node(AlterTableCmd, command, alter->cmds)
+	{
+		if (command->subtype == AT_DetachPartition && castNode(PartitionCmd, command->def)->concurrent)
+			refuse("DETACH PARTITION CONCURRENTLY", "Leave out CONCURRENTLY.");
+	}
+}
+
+bool
+shard_is_defining(void)
+{
+	return definition != NULL && !definition->fills;
+}
+
+bool
+shard_is_defining_temporary(void)
+{
+	return in_temporary && definition == NULL;
+}
+
+static void
+add_created(Definition *to, Oid catalog, Oid object)
+{
+	MemoryContext old = MemoryContextSwitchTo(to->memory);
+	ObjectAddress *address = palloc_object(ObjectAddress);
+	bool		is_new = true;
+
+	/* CREATE OR REPLACE reports an object again. */
+	foreach_ptr(ObjectAddress, each, to->created)
+		is_new &= each->classId != catalog || each->objectId != object;
+	ObjectAddressSet(*address, catalog, object);
+	if (is_new)
+		to->created = lappend(to->created, address);
+	MemoryContextSwitchTo(old);
+}
+
+void
+shard_note_created(Oid catalog, Oid object)
+{
+	/* EXPLAIN ANALYZE runs a prepared SELECT INTO without ProcessUtility(). */
+	if (in_explain && definition == NULL && catalog == RelationRelationId)
+	{
+		Relation	relation = RelationIdGetRelation(object);
+
+		if (!RelationUsesLocalBuffers(relation))
+			refuse("EXPLAIN of a definition", "Explain its query.");
+		RelationClose(relation);
+	}
+
+	/* A new row isn't visible yet.  A visible one is a shell that has its id. */
+	if (definition != NULL &&
+		(catalog != TypeRelationId || !SearchSysCacheExists1(TYPEOID, ObjectIdGetDatum(object))))
+		add_created(definition, catalog, object);
+}
+
+static void
+check_definitions(List *created)
+{
+	List	   *relations = NIL;
+
+	CommandCounterIncrement();
+	if (!is_shard())
+		return;					/* DROP EXTENSION */
+	foreach_ptr(ObjectAddress, object, created)
+	{
+		if (object->classId == RelationRelationId)
+			relations = lappend_oid(relations, object->objectId);
+	}
+	shard_check_touched(relations, !keys_unchecked);
+}
+
+static void
+run_definition(Utility *u)
+{
+	Node	   *node = u->pstmt->utilityStmt;
+	Definition	own = {definition, CurrentMemoryContext, NIL, InvalidOid, shard_is_filling(node)};
+	AlterTableStmt *alter = NULL;
+	bool		was_everywhere = shard_everywhere;
+	bool		was_after_writes = shard_is_after_writes;
+	Oid			unused_before = shard_unused_type_id;
+
+	if (own.outer == NULL)
+	{
+		PreventCommandIfReadOnly(CreateCommandName(node));
+		shard_raise_schema_version();
+	}
+	if (definitions_running == 0)
+		shard_begin_touching();
+	if (IsA(node, AlterTableStmt))
+	{
+		/* PostgreSQL takes the constraints out of the statement. */
+		alter = copyObject((AlterTableStmt *) node);
+		check_detach(alter);
+		own.altered = RangeVarGetRelid(alter->relation, NoLock, true);
+		/* Some of its commands, such as REPLICA IDENTITY, call no hook. */
+		shard_check_shadow(own.altered);
+		shard_check_not_held(own.altered);
+		shard_note_copy(own.altered);
+	}
+
+	if (own.fills)
+	{
+		u->pstmt = shard_own_part_of_filling(u->pstmt);
+		shard_everywhere = false;	/* for the functions of its query */
+		/* The other shards have yet to run the block that it is in. */
+		shard_is_after_writes |= was_everywhere && !shard_is_clients_text(u->text);
+	}
+
+	definition = &own;
+	definitions_running++;
+	PG_TRY();
+	{
+		run(u);
+	}
+	PG_FINALLY();
+	{
+		definition = own.outer;
+		definitions_running--;
+		shard_is_after_writes = was_after_writes;
+		if (own.fills)
+			shard_everywhere = was_everywhere;
+	}
+	PG_END_TRY();
+
+	if (OidIsValid(own.altered))
+		check_new_identities(alter, own.altered);
+	shard_renumber_types(node, own.created);
+	if (own.outer == NULL)
+	{
+		if (shard_unused_type_id != unused_before)
+		{
+			Oid			type = OIDOID;
+			Datum		value = ObjectIdGetDatum(shard_unused_type_id);
+
+			shard_run_own("UPDATE quorate.shard SET next_type_id = $1", 1, &type, &value, NULL);
+		}
+		check_definitions(own.created);
+		shard_check_temporary_names();
+		shard_check_temporary_uses();
+		return;
+	}
+	foreach_ptr(ObjectAddress, object, own.created)
+	{
+		if (object->classId != TypeRelationId)
+			add_created(own.outer, object->classId, object->objectId);
+	}
+}
+
+/* What EXPLAIN or CREATE TABLE AS runs, if that is a utility statement */
+static Node *
+inner_utility(Node *node)
+{
+	Node	   *query = IsA(node, ExplainStmt) ? ((ExplainStmt *) node)->query :
+		IsA(node, CreateTableAsStmt) ? ((CreateTableAsStmt *) node)->query : NULL;
+
+	return query != NULL && IsA(query, Query) ? ((Query *) query)->utilityStmt : NULL;
+}
+
+static const char *
+text_to_execute(Node *node)
+{
+	for (; node != NULL; node = inner_utility(node))
+	{
+		if (IsA(node, ExecuteStmt))
+			return pstrdup(FetchPreparedStatement(((ExecuteStmt *) node)->name, true)->plansource->query_string);
+	}
+	return NULL;
+}
+
+/* A statement that leaves the definitions as they are */
+static void
+run_other(Utility *u)
+{
+	Node	   *node = u->pstmt->utilityStmt;
+	const char *outer_text = shard_executed_text;
+	Definition *outer = definition;
+	bool		was_in_explain = in_explain;
+	bool		was_in_temporary = in_temporary;
+	bool		restarted = shard_restarts_identity;
+	bool		truncated_nested = shard_truncates_nested;
+	volatile bool has_snapshot = false;
+
+	if (IsA(node, NotifyStmt) || shard_changes_definitions(node))
+		shard_enter_block(u->text, NULL);
+	if (u->context == PROCESS_UTILITY_TOPLEVEL && ActiveSnapshotSet() &&
+		(IsA(node, CallStmt) || IsA(node, DoStmt) || IsA(node, CopyStmt)))
+		shard_see_commits(GetActiveSnapshot());
+	if (IsA(node, CopyStmt) && ((CopyStmt *) node)->relation != NULL)
+	{
+		Oid			table = shard_check_copy((CopyStmt *) node, u->text);
+
+		has_snapshot = !((CopyStmt *) node)->is_from && shard_begin_copy_to(table);
+	}
+	else if (IsA(node, NotifyStmt) || IsA(node, ListenStmt))
+		shard_check_notify();
+	else if (IsA(node, RefreshMatViewStmt))
+		shard_check_refresh((RefreshMatViewStmt *) node);
+	else if (IsA(node, LockStmt))
+		shard_check_lock((LockStmt *) node);
+	else if (IsA(node, DoStmt))
+		shard_compare_map_for(InvalidOid);
+	else if (IsA(node, ExplainStmt))
+	{
+		Node	   *inner = inner_utility(node);
+
+		if (inner != NULL && shard_changes_definitions(inner) && !shard_is_about_temporary(inner, u->text))
+			refuse("EXPLAIN of a definition", "Explain its query.");
+	}
+
+	if (u->context == PROCESS_UTILITY_TOPLEVEL)
+	{
+		shard_executed_text = text_to_execute(node);
+		shard_in_top_level_set = IsA(node, VariableSetStmt);
+	}
+	else
+		shard_note_nested_utility(node, shard_changes_definitions(node));
+	/* Temporary types keep their ids.  A DO block may define more. */
+	in_temporary = shard_changes_definitions(node);
+	if (in_temporary)
+		definition = NULL;
+	in_explain |= IsA(node, ExplainStmt);
+	shard_restarts_identity = IsA(node, TruncateStmt) && ((TruncateStmt *) node)->restart_seqs;
+	shard_truncates_nested = IsA(node, TruncateStmt) && u->context != PROCESS_UTILITY_TOPLEVEL;
+	PG_TRY();
+	{
+		run(u);
+	}
+	PG_FINALLY();
+	{
+		definition = outer;
+		in_explain = was_in_explain;
+		in_temporary = was_in_temporary;
+		shard_restarts_identity = restarted;
+		shard_truncates_nested = truncated_nested;
+		shard_executed_text = outer_text;
+		shard_in_top_level_set = false;
+	}
+	PG_END_TRY();
+	if (has_snapshot)
+		PopActiveSnapshot();
+	if (shard_changes_definitions(node))
+	{
+		shard_check_still_temporary(node, u->text);
+		shard_check_temporary_names();
+	}
+	if (IsA(node, ConstraintsSetStmt) && u->context != PROCESS_UTILITY_TOPLEVEL)
+		shard_add_constraints_errand((ConstraintsSetStmt *) node);
+
+	shard_check_subscription(node);
+
+	/* Now they have their locks. */
+	if (shard_everywhere && (IsA(node, TruncateStmt) || IsA(node, LockStmt)))
+		shard_compare_map();
+}
+
+void
+shard_run_utility(ProcessUtility_hook_type next, PlannedStmt *pstmt, const char *text,
+				  bool readOnlyTree, ProcessUtilityContext context, ParamListInfo params,
+				  QueryEnvironment *queryEnv, DestReceiver *dest, QueryCompletion *qc)
+{
+	Utility		u = {next, pstmt, text, readOnlyTree, context, params, queryEnv, dest, qc};
+	Node	   *node = pstmt->utilityStmt;
+
+	if (shard_in_own_code || (context == PROCESS_UTILITY_SUBCOMMAND && definition == NULL))
+		run(&u);
+	else if (context == PROCESS_UTILITY_SUBCOMMAND)
+		run_definition(&u);
+	else if (!shard_changes_definitions(node) || shard_is_about_temporary(node, text))
+		run_other(&u);
+	else
+	{
+		shard_require_everywhere(psprintf("run %s", CreateCommandName(node)));
+		/* A gateway sends a DO block to all shards if it only defines. */
+		if (context != PROCESS_UTILITY_TOPLEVEL && definition == NULL &&
+			(ActivePortal == NULL || ActivePortal->commandTag != CMDTAG_DO))
+			refuse("changing definitions in a function", "Send the statement by itself.");
+		if (context != PROCESS_UTILITY_TOPLEVEL && !creating_extension)
+		{
+			shard_note_nested_definition(node, text);
+			u.pstmt = shard_with_common_salt(pstmt);
+		}
+		if (!is_concurrent(node))
+			run_definition(&u);
+		else
+		{
+			/* The map has no indexes, so its version stays. */
+			shard_compare_map();
+			if (IsA(node, IndexStmt))
+				build_concurrently(&u, (IndexStmt *) node);
+			else
+				run(&u);
+		}
+	}
+	shard_check_own_locks(node);
+	if (context == PROCESS_UTILITY_TOPLEVEL)
+	{
+		shard_raise_caught_refusal();
+		shard_send_errands(text);
+	}
+}
+
+static void
+check_keys_at_end(XactEvent event, void *arg)
+{
+	if (keys_unchecked && (event == XACT_EVENT_PRE_COMMIT || event == XACT_EVENT_PRE_PREPARE) &&
+		is_shard())
+		shard_check_foreign_keys();
+	keys_unchecked = false;
+}
+
+/*
+ * A function that changes the map, for the owner of an object.  Tables that
+ * refer to each other are declared one after the other, so foreign keys can be
+ * checked only at the end of the transaction.
+ */
+static Datum
+declare(const char *sql, Oid catalog, Oid object, NullableDatum *argument)
+{
+	static bool listens = false;
+	Oid			types[2] = {OIDOID, TEXTOID};
+	Datum		values[2] = {ObjectIdGetDatum(object), argument ? argument->value : (Datum) 0};
+	ObjectAddress address = {catalog, object, 0};
+
+	shard_require_shard();
+	shard_require_everywhere("change the map");
+	shard_refuse_in_same_call("change the map");
+	if (definition == NULL && (ActivePortal == NULL || ActivePortal->commandTag != CMDTAG_SELECT))
+		refuse("changing the map in this statement", "Call the function in a SELECT of its own.");
+	shard_raise_schema_version();
+	if (!object_ownercheck(catalog, object, GetUserId()))
+		ereport(ERROR,
+				(errcode(ERRCODE_INSUFFICIENT_PRIVILEGE),
+				 errmsg("must be owner of %s", getObjectDescription(&address, false))));
+
+	if (!listens)
+		RegisterXactCallback(check_keys_at_end, NULL);
+	listens = true;
+	keys_unchecked = true;
+	if (definitions_running == 0)
+		shard_begin_touching();
+	shard_touch_object(catalog, object);
+	shard_run_own(sql, 2, types, values, argument && !argument->isnull ? "  " : " n");
+	check_definitions(NIL);
+	PG_RETURN_VOID();
+}
+
+Datum
+quorate_sql_shard_table(PG_FUNCTION_ARGS)
+{
+	return declare("SELECT quorate.set_kind($1, 'sharded', $2)",
+				   RelationRelationId, PG_GETARG_OID(0), &fcinfo->args[1]);
+}
+
+Datum
+quorate_sql_reference_table(PG_FUNCTION_ARGS)
+{
+	return declare("SELECT quorate.set_kind($1, 'reference', $2)",
+				   RelationRelationId, PG_GETARG_OID(0), NULL);
+}
+
+Datum
+quorate_sql_shard_function(PG_FUNCTION_ARGS)
+{
+	if (PG_ARGISNULL(0))
+		PG_RETURN_NULL();
+	return declare("SELECT quorate.set_argument($1, $2)",
+				   ProcedureRelationId, PG_GETARG_OID(0), &fcinfo->args[1]);
+}
+
+Datum
+quorate_sql_unshard_function(PG_FUNCTION_ARGS)
+{
+	return declare("DELETE FROM quorate.functions WHERE function = $1",
+				   ProcedureRelationId, PG_GETARG_OID(0), NULL);
+}
+
+Datum
+quorate_sql_place_schema(PG_FUNCTION_ARGS)
+{
+	return declare("SELECT quorate.set_place($1, $2)", NamespaceRelationId,
+				   get_namespace_oid(text_to_cstring(PG_GETARG_TEXT_PP(0)), false),
+				   &fcinfo->args[1]);
+}

@@ -1,0 +1,702 @@
+/*-------------------------------------------------------------------------
+ *
+ * functions.c
+ *	  A function's SELECT that needs the rows of all shards.
+ *
+ * A gateway doesn't see such a query.  So the planner keeps its text in the
+ * plan, and when the plan is to start, this shard becomes its gatherer:
+ *
+ *	1. It takes a snapshot, and sends the gateway the request that the other
+ *	   shards are to get.  Then it runs its own pieces.
+ *	2. The gateway asks the others.  Our connection is in the middle of a request,
+ *	   so it hands their answer to quorate.deliver() on a second one.
+ *	3. That backend puts it into a queue in dynamic shared memory.
+ *	4. The plan of the rest takes the place of the function's plan.
+ *
+ * The other shards read as the session's role, with our settings.  So a query
+ * with another user's rights is left to the guards, which refuse it.
+ *
+ * Runs in client backends of a shard.  No locks.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/parallel.h"
+#include "access/xact.h"
+#include "access/xlog.h"
+#include "catalog/pg_class.h"
+#include "catalog/pg_type.h"
+#include "executor/executor.h"
+#include "libpq/libpq.h"
+#include "libpq/pqformat.h"
+#include "miscadmin.h"
+#include "nodes/makefuncs.h"
+#include "nodes/nodeFuncs.h"
+#include "optimizer/planner.h"
+#include "parser/parse_coerce.h"
+#include "parser/parser.h"
+#include "storage/dsm.h"
+#include "storage/proc.h"
+#include "storage/shm_mq.h"
+#include "tcop/tcopprot.h"
+#include "utils/array.h"
+#include "utils/builtins.h"
+#include "utils/guc_tables.h"
+#include "utils/lsyscache.h"
+#include "utils/memutils.h"
+#include "utils/pg_locale.h"
+#include "utils/ruleutils.h"
+#include "utils/snapmgr.h"
+#include "utils/timestamp.h"
+#include "utils/typcache.h"
+#include "utils/wait_event.h"
+#include "varatt.h"
+
+#include "shard_split.h"
+
+PG_FUNCTION_INFO_V1(quorate_sql_deliver);
+
+#define SECRET_BYTES	16
+#define QUEUE_BYTES		(64 * 1024)
+#define MOST_TRIES		30
+
+/* The entry that has the text, at the end of a plan's range table.  If the query has money, its column is "lc_monetary". */
+#define TEXT_ENTRY		"quorate: its text"
+
+bool		shard_gathers_in_functions = true;
+
+/* The segment begins with the secret.  The queue follows. */
+typedef struct Question
+{
+	dsm_segment *segment;
+	shm_mq_handle *queue;
+	ParamListInfo params;
+	Keeping		keeping;
+} Question;
+
+/* The planner calls STABLE functions for its estimates, with the snapshot of whoever plans. */
+static bool is_planning = false;
+
+static planner_hook_type next_planner = NULL;
+static ExecutorStart_hook_type next_ExecutorStart = NULL;
+
+/* A parameter of a request for pieces may have a domain with a function.  The other shards are busy then. */
+static bool
+is_being_asked(void)
+{
+	return shard_is_in_call || (debug_query_string != NULL && strcmp(debug_query_string, PIECES_CALL) == 0);
+}
+
+static bool
+is_functions_query(const char *text)
+{
+	return unlikely(shard_known) && !shard_in_own_code && !IsParallelWorker() && quorate_is_pooled() &&
+		!shard_is_clients_text(text) && shard_is_gateways_session();
+}
+
+/* Without "standard_conforming_strings" the text would have other strings. */
+static bool
+may_ask(void)
+{
+	return shard_gathers_in_functions && shard_needs_all_rows() && !shard_everywhere && !is_being_asked() &&
+		!shard_is_after_writes && standard_conforming_strings;
+}
+
+static void
+set_for_now(const char *name, const char *value)
+{
+	(void) set_config_option(name, value, superuser() ? PGC_SUSET : PGC_USERSET, PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false);
+}
+
+/* Until AtEOXact_GUC(), the text of a value means the same value again. */
+static int
+write_exactly(void)
+{
+	int			level = NewGUCNestLevel();
+
+	set_for_now("extra_float_digits", "3");
+	set_for_now("datestyle", "ISO");
+	set_for_now("intervalstyle", "postgres");
+	set_for_now("standard_conforming_strings", "on");
+	return level;
+}
+
+/*
+ * The text
+ */
+
+/* An assignment's check of a length.  Written as a cast, it would cut the value instead. */
+static bool
+checks_length(Node *node)
+{
+	FuncExpr   *call = (FuncExpr *) node;
+
+	return IsA(node, FuncExpr) && call->funcformat == COERCE_IMPLICIT_CAST && list_length(call->args) == 3 &&
+		IsA(lthird(call->args), Const) && !DatumGetBool(((Const *) lthird(call->args))->constvalue);
+}
+
+/* The text of an array's cast says nothing about its elements. */
+static bool
+has_check_of_length(Node *node, void *context)
+{
+	return node != NULL && (checks_length(node) || expression_tree_walker(node, has_check_of_length, context));
+}
+
+/* PL/pgSQL assigns through a value's text, also where a cast would do something else. */
+static bool
+is_no_cast(CoerceViaIO *coercion)
+{
+	Oid			function;
+
+	return find_coercion_pathway(coercion->resulttype, exprType((Node *) coercion->arg), COERCION_EXPLICIT,
+								 &function) != COERCION_PATH_COERCEVIAIO;
+}
+
+static bool
+uses_whole_record(Node *node, void *context)
+{
+	if (node == NULL)
+		return false;
+	if (IsA(node, Var))
+		return ((Var *) node)->varattno == 0 && ((Var *) node)->vartype == RECORDOID;
+	if (IsA(node, Query))
+		return query_tree_walker((Query *) node, uses_whole_record, context, 0);
+	return expression_tree_walker(node, uses_whole_record, context);
+}
+
+static bool
+has_money(Oid type)
+{
+	TupleDesc	fields;
+	bool		has = false;
+
+	check_stack_depth();
+	type = getBaseType(type);
+	if (type_is_array(type))
+		return has_money(get_element_type(type));
+	if (get_typtype(type) != TYPTYPE_COMPOSITE)
+		return type == MONEYOID;
+	fields = lookup_rowtype_tupdesc_copy(type, -1);
+	for (int i = 0; i < fields->natts; i++)
+		has |= !TupleDescAttr(fields, i)->attisdropped && has_money(TupleDescAttr(fields, i)->atttypid);
+	return has;
+}
+
+/* Its text depends on "lc_monetary". */
+static bool
+sends_money(Node *node, void *context)
+{
+	if (node == NULL)
+		return false;
+	if (IsA(node, Const) || (IsA(node, Param) && ((Param *) node)->paramkind == PARAM_EXTERN))
+		return has_money(exprType(node));
+	if (IsA(node, Query))
+		return query_tree_walker((Query *) node, sends_money, context, 0);
+	return expression_tree_walker(node, sends_money, context);
+}
+
+/* The text makes names unique, see set_relation_column_names() and has_dangerous_join_using() in ruleutils.c. */
+static bool
+may_rename_columns(RangeTblEntry *entry)
+{
+	List	   *names = entry->eref->colnames;
+
+	if (entry->rtekind == RTE_JOIN && entry->alias == NULL)
+	{
+		for (int i = 0; i < entry->joinmergedcols; i++)
+		{
+			if (!IsA(list_nth(entry->joinaliasvars, i), Var))
+				return true;
+		}
+		return false;
+	}
+	return entry->rtekind != RTE_RELATION && !is_group_entry(entry) &&
+		list_length(list_union(NIL, names)) < list_length(names);
+}
+
+/* Views get their names back, so that they keep their owners' rights.  True: no text can say what the query does. */
+static bool
+prepare_for_text(Node *node, Query *whole)
+{
+	if (node == NULL)
+		return false;
+	if (IsA(node, RangeTblEntry))
+	{
+		RangeTblEntry *entry = (RangeTblEntry *) node;
+
+		entry->securityQuals = NIL;
+		if (entry->rtekind == RTE_SUBQUERY && OidIsValid(entry->relid))
+		{
+			entry->rtekind = RTE_RELATION;
+			entry->subquery = NULL;
+			entry->inh = true;
+		}
+		/* to_json() would show the new names. */
+		if (may_rename_columns(entry) && uses_whole_record((Node *) whole, NULL))
+			return true;
+		return entry->rtekind == RTE_NAMEDTUPLESTORE ||
+			(entry->rtekind == RTE_RELATION && get_rel_persistence(entry->relid) == RELPERSISTENCE_TEMP);
+	}
+	if (IsA(node, Param) && ((Param *) node)->paramkind == PARAM_EXTERN)
+		return !shard_can_travel(exprType(node)) || exprCollation(node) != get_typcollation(exprType(node));
+	if (IsA(node, FieldStore) || (IsA(node, SubscriptingRef) && ((SubscriptingRef *) node)->refassgnexpr != NULL))
+		return true;
+	if ((IsA(node, CoerceViaIO) && is_no_cast((CoerceViaIO *) node)) ||
+		(IsA(node, ArrayCoerceExpr) && has_check_of_length((Node *) ((ArrayCoerceExpr *) node)->elemexpr, NULL)))
+		return true;
+	if (checks_length(node))
+		((FuncExpr *) node)->funcformat = COERCE_EXPLICIT_CALL;
+	if (!IsA(node, Query))
+		return expression_tree_walker(node, prepare_for_text, whole);
+	return ((Query *) node)->commandType != CMD_SELECT || ((Query *) node)->rowMarks != NIL ||
+		query_tree_walker((Query *) node, prepare_for_text, whole, QTW_EXAMINE_RTES_BEFORE);
+}
+
+/*
+ * The plan itself stays that for one shard: a declared function may use it, too.
+ * One without parameters may be cached, and then be used by a caller that may ask.
+ */
+static PlannedStmt *
+plan_with_text(Query *query, const char *text, int options, ParamListInfo params)
+{
+	RangeTblEntry *entry = NULL;
+	PlannedStmt *plan;
+	bool		was_planning = is_planning;
+
+	if (likely(!shard_known))
+		return (next_planner ? next_planner : standard_planner) (query, text, options, params);
+	shard_check_ids(query);
+	if (is_functions_query(text) && (params == NULL || may_ask()) && query->commandType == CMD_SELECT &&
+		shard_reads_rows((Node *) query, &(RowsKind) {ROWS_SHARDED}))
+	{
+		Query	   *copy = copyObject(query);
+
+		copy->isReturn = false;
+		if (!prepare_for_text((Node *) copy, copy))
+		{
+			int			level = write_exactly();
+
+			entry = shard_unused_entry();
+			entry->eref = makeAlias(TEXT_ENTRY, sends_money((Node *) copy, NULL) ? list_make1(makeString(pstrdup(locale_monetary))) : NIL);
+			entry->enrname = pg_get_querydef(copy, false);
+			AtEOXact_GUC(true, level);
+		}
+	}
+	is_planning = true;
+	PG_TRY();
+	{
+		plan = (next_planner ? next_planner : standard_planner) (query, text, options, params);
+		if (entry != NULL)
+			plan->rtable = lappend(plan->rtable, entry);
+	}
+	PG_FINALLY();
+	{
+		is_planning = was_planning;
+	}
+	PG_END_TRY();
+	return plan;
+}
+
+static const char *
+text_in(PlannedStmt *plan)
+{
+	RangeTblEntry *entry = plan->rtable != NIL ? llast(plan->rtable) : NULL;
+
+	return entry != NULL && entry->rtekind == RTE_RESULT && strcmp(entry->eref->aliasname, TEXT_ENTRY) == 0 ?
+		entry->enrname : NULL;
+}
+
+/*
+ * Settings
+ */
+
+/* Of the transaction as a whole, or the gateway's own */
+static bool
+stays_here(const char *name)
+{
+	if (strncmp(name, "quorate.", 8) == 0)
+		return strcmp(name, "quorate.push_down") != 0 && strcmp(name, "quorate.snapshot") != 0;
+	return strncmp(name, "transaction_", 12) == 0 || strcmp(name, "seed") == 0 ||
+		strcmp(name, "role") == 0 || strcmp(name, "session_authorization") == 0;
+}
+
+static void
+add_text(ArrayBuildState *texts, const char *text)
+{
+	accumArrayResult(texts, CStringGetTextDatum(text), false, TEXTOID, CurrentMemoryContext);
+}
+
+/* The role, and then names and values.  After a procedure's COMMIT nothing shows what it has reset. */
+static Datum
+own_settings(Keeping keeping)
+{
+	ArrayBuildState *texts = initArrayResult(TEXTOID, CurrentMemoryContext, false);
+	bool		has_committed = GetCurrentTransactionStartTimestamp() > GetCurrentStatementStartTimestamp();
+
+	add_text(texts, GetUserNameFromId(GetUserId(), false));
+	add_text(texts, KEEPING_NAME);
+	add_text(texts, psprintf("%d", keeping));
+	foreach_ptr(struct config_generic, setting, quorate_visible_settings())
+	{
+		bool		may_differ = setting->source == PGC_S_SESSION || setting->stack != NULL ||
+			(has_committed && setting->context == PGC_USERSET);
+
+		if (may_differ && setting->context >= PGC_SUSET && !stays_here(setting->name))
+		{
+			add_text(texts, setting->name);
+			add_text(texts, ShowGUCOption(setting, false));
+		}
+	}
+	return makeArrayResult(texts, CurrentMemoryContext);
+}
+
+/* On the other shards, until AtEOXact_GUC() */
+int
+shard_take_settings(Datum settings, Keeping *keeping)
+{
+	int			level = NewGUCNestLevel();
+	Datum	   *texts;
+	int			count;
+
+	deconstruct_array_builtin(DatumGetArrayTypeP(settings), TEXTOID, &texts, NULL, &count);
+	if (count == 0 || strcmp(TextDatumGetCString(texts[0]), GetUserNameFromId(GetUserId(), false)) != 0)
+		ereport(ERROR,
+				(errcode(ERRCODE_QUORATE_ONLY_A_PART),
+				 errmsg("a function cannot read several shards with a role that a function has set"),
+				 errhint("Set the role in a statement of its own.")));
+	for (int i = 1; i + 1 < count; i += 2)
+	{
+		char	   *name = TextDatumGetCString(texts[i]);
+		char	   *value = TextDatumGetCString(texts[i + 1]);
+		const char *present = GetConfigOption(name, true, false);
+
+		if (strcmp(name, KEEPING_NAME) == 0)
+			*keeping = pg_strtoint32(value);
+		else if (present == NULL || strcmp(present, value) != 0)
+			set_for_now(name, value);
+	}
+	return level;
+}
+
+/*
+ * Asking
+ */
+
+static void
+set_parameter(ParamExternData *parameter, Oid type, Datum value, bool is_null)
+{
+	*parameter = (ParamExternData) {value, is_null, PARAM_FLAG_CONST, type};
+}
+
+/* Those of the query, and then the arguments of quorate.pieces().  A variable that it doesn't use has no type. */
+static ParamListInfo
+parameters_for(QueryDesc *query, const char *text, Keeping keeping)
+{
+	ParamListInfo own = copyParamList(query->params);
+	int			count = own != NULL ? own->numParams : 0;
+	ParamListInfo all = makeParamList(count + ARGUMENT_COUNT);
+	ParamExternData *arguments = &all->params[count];
+
+	for (int i = 0; i < count; i++)
+	{
+		bool		is_used = OidIsValid(own->params[i].ptype) && shard_can_travel(own->params[i].ptype);
+
+		set_parameter(&all->params[i], is_used ? own->params[i].ptype : TEXTOID, own->params[i].value,
+					  !is_used || own->params[i].isnull);
+	}
+	for (int i = 0; i < ARGUMENT_COUNT; i++)
+		set_parameter(&arguments[i], shard_argument_types[i], (Datum) 0, true);
+	set_parameter(&arguments[ARGUMENT_TEXT], TEXTOID, CStringGetTextDatum(text), false);
+	set_parameter(&arguments[ARGUMENT_GATHERER], TEXTOID, CStringGetTextDatum(NameStr(this_shard.name)), false);
+	set_parameter(&arguments[ARGUMENT_NOW], INT8OID, Int64GetDatum(GetCurrentTransactionStartTimestamp() + UNIX_EPOCH_US), false);
+	set_parameter(&arguments[ARGUMENT_SETTINGS], TEXTARRAYOID, own_settings(keeping), false);
+	return all;
+}
+
+static void
+append_hex(StringInfo text, const char *bytes, int length)
+{
+	appendStringInfoChar(text, ' ');
+	enlargeStringInfo(text, 2 * length);
+	text->len += hex_encode(bytes, length, text->data + text->len);
+	text->data[text->len] = '\0';
+}
+
+/* A gateway believes only this routine, see gateway/src/shards/leg.ts.  Each parameter is its type and its text. */
+static void
+ask_gateway(const char *shape, void *context)
+{
+	Question   *question = context;
+	ParamListInfo params = question->params;
+	bool		has_stamp = !params->params[params->numParams - ARGUMENT_COUNT + ARGUMENT_STAMP].isnull;
+	int			level = write_exactly();
+	StringInfoData text;
+
+	/* The others read the parameters before they have our settings. */
+	RestrictSearchPath();
+	initStringInfo(&text);
+	appendStringInfo(&text, "%s %s %u", shape, question->keeping != KEEP_NOT ? "kept" : has_stamp ? "stamp" : "transaction",
+					 dsm_segment_handle(question->segment));
+	append_hex(&text, dsm_segment_address(question->segment), SECRET_BYTES);
+	for (int i = 0; i < params->numParams; i++)
+	{
+		Oid			output;
+		bool		is_varlena;
+		char	   *value;
+
+		appendStringInfo(&text, " %u", params->params[i].ptype);
+		getTypeOutputInfo(params->params[i].ptype, &output, &is_varlena);
+		if (params->params[i].isnull)
+			appendStringInfoString(&text, " null");
+		else
+		{
+			value = OidOutputFunctionCall(output, params->params[i].value);
+			append_hex(&text, value, strlen(value));
+		}
+	}
+	AtEOXact_GUC(true, level);
+	ereport(INFO, (errcode(ERRCODE_QUORATE_CODE_HAS_RUN), errmsg_internal("%s", text.data), errhidecontext(true)));
+	pq_flush();
+}
+
+static void
+open_question(Question *question)
+{
+	shm_mq	   *queue;
+
+	question->segment = dsm_create(SECRET_BYTES + QUEUE_BYTES, 0);
+	if (!pg_strong_random(dsm_segment_address(question->segment), SECRET_BYTES))
+		elog(ERROR, "could not generate random bytes");
+	queue = shm_mq_create((char *) dsm_segment_address(question->segment) + SECRET_BYTES, QUEUE_BYTES);
+	shm_mq_set_receiver(queue, MyProc);
+	question->queue = shm_mq_attach(queue, question->segment, NULL);
+}
+
+/* A gateway answers, cancels us, or goes away. */
+static StringInfoData
+await_answer(Question *question)
+{
+	static uint32 event = 0;
+	StringInfoData answer;
+	shm_mq_result result;
+	Size		length;
+	void	   *bytes;
+
+	if (event == 0)
+		event = WaitEventExtensionNew("QuorateOtherShards");
+	while ((result = shm_mq_receive(question->queue, &length, &bytes, true)) == SHM_MQ_WOULD_BLOCK)
+	{
+		if ((WaitLatch(MyLatch, WL_LATCH_SET | WL_TIMEOUT | WL_EXIT_ON_PM_DEATH, 1000, event) & WL_TIMEOUT) != 0 &&
+			!pq_check_connection())
+			ClientConnectionLost = InterruptPending = true;
+		ResetLatch(MyLatch);
+		CHECK_FOR_INTERRUPTS();
+	}
+	if (result != SHM_MQ_SUCCESS)
+		ereport(ERROR,
+				(errcode(ERRCODE_CONNECTION_FAILURE),
+				 errmsg("the rows of other shards were lost on their way to this function"),
+				 shard_note_refusal()));
+	initReadOnlyStringInfo(&answer, bytes, length);
+	return answer;
+}
+
+/* No EXCEPTION block may hide it: the transaction has failed on that shard. */
+pg_noreturn static void
+raise_other_error(StringInfo answer)
+{
+	const char *code = pq_getmsgbytes(answer, 5);
+	char	  **fields = palloc_array(char *, 2);
+
+	for (int i = 0; i < 2; i++)
+	{
+		int			length = pq_getmsgint(answer, 4);
+
+		fields[i] = pnstrdup(pq_getmsgbytes(answer, length), length);
+	}
+	ereport(ERROR,
+			(errcode(MAKE_SQLSTATE(code[0], code[1], code[2], code[3], code[4])),
+			 errmsg_internal("%s", fields[0]), fields[1][0] != '\0' ? errhint("%s", fields[1]) : 0,
+			 shard_note_refusal()));
+}
+
+/* As in gateway/src/shards/snapshots.ts: it needn't be right.  "least": what a shard or the gateway has named. */
+static int64
+next_stamp(int64 least, int tries)
+{
+	static int64 offset = UNIX_EPOCH_US;
+	int64		now = GetCurrentTimestamp();
+
+	offset = Max(offset, least - now);
+	return now + offset + (tries < 2 ? 0 : INT64CONST(1000) << Min(tries - 2, 10));
+}
+
+/* Gives the text of the rest, up to its shape.  An answer begins with R and rows, L and a stamp, or E and an error. */
+static char *
+stage_all(ParamListInfo params, Keeping keeping, int64 kept_stamp)
+{
+	ParamExternData *stamp = &params->params[params->numParams - ARGUMENT_COUNT + ARGUMENT_STAMP];
+	int64		least = 0;
+	uint32		token = GetActiveSnapshot()->speculativeToken;
+
+	for (int tries = 0; tries < MOST_TRIES; tries++)
+	{
+		Question	question = {.params = params, .keeping = keeping};
+		char		kind = 'L';
+		char	   *rest;
+
+		if (!IsolationUsesXactSnapshot())
+			set_parameter(stamp, INT8OID, Int64GetDatum(keeping > KEEP_FIRST ? kept_stamp : next_stamp(least, tries)), false);
+		open_question(&question);
+		rest = shard_run_own_pieces(params, keeping, ask_gateway, &question, &least);
+		if (rest != NULL)
+		{
+			StringInfoData answer = await_answer(&question);
+
+			kind = pq_getmsgbyte(&answer);
+			if (kind == 'E')
+				raise_other_error(&answer);
+			if (kind == 'L')
+				least = pq_getmsgint64(&answer);
+			else
+				shard_stage_chunks(&answer);
+		}
+		dsm_detach(question.segment);
+		if (kind == 'R')
+			return rest;
+		if (keeping > KEEP_FIRST)
+			shard_refuse_overtaken();
+		GetActiveSnapshot()->speculativeToken = token;
+	}
+	ereport(ERROR,
+			(errcode(ERRCODE_T_R_SERIALIZATION_FAILURE),
+			 errmsg("could not take one snapshot on all shards: transactions on several shards kept overtaking it"),
+			 errhint("Repeat the transaction.")));
+}
+
+/* The function has prepared for the columns of its own plan. */
+static void
+require_same_columns(PlannedStmt *own, PlannedStmt *rest)
+{
+	List	   *types[2] = {NIL, NIL};
+
+	for (int i = 0; i < 2; i++)
+	{
+		foreach_node(TargetEntry, target, (i == 0 ? own : rest)->planTree->targetlist)
+			types[i] = target->resjunk ? types[i] : lappend_oid(types[i], exprType((Node *) target->expr));
+	}
+	if (!equal(types[0], types[1]))
+		elog(ERROR, "the text of a function's query has other columns than the query");
+}
+
+/* The other shards read parameters with the session's value, and the text with the present one. */
+static void
+require_same_money(PlannedStmt *plan)
+{
+	List	   *planned = llast_node(RangeTblEntry, plan->rtable)->eref->colnames;
+	bool		differs;
+
+	if (planned == NIL)
+		return;
+	differs = strcmp(strVal(linitial(planned)), locale_monetary) != 0;
+	for (GucStack *entry = find_option("lc_monetary", false, false, ERROR)->stack; entry != NULL; entry = entry->prev)
+		differs |= strcmp(entry->prior.val.stringval, locale_monetary) != 0;
+	if (differs)
+		ereport(ERROR,
+				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+				 errmsg("a function cannot send values of type money to other shards after \"lc_monetary\" has changed"),
+				 errhint("Set it for the role or the database, or use numeric."),
+				 shard_note_refusal()));
+}
+
+static void
+start_gathered(QueryDesc *query, int eflags, const char *text)
+{
+	ExecutorStart_hook_type next = next_ExecutorStart ? next_ExecutorStart : standard_ExecutorStart;
+	int64		stamp = 0;
+	Keeping		keeping = shard_keeps_snapshots() && !is_planning ? shard_keeping_for(query->snapshot, &stamp) : KEEP_NOT;
+	ParamListInfo params = parameters_for(query, text, keeping);
+	Oid		   *types = palloc_array(Oid, params->numParams);
+	PlannedStmt *rest;
+	List	   *queries;
+
+	require_same_money(query->plannedstmt);
+	for (int i = 0; i < params->numParams; i++)
+		types[i] = params->params[i].ptype;
+	PushActiveSnapshot(query->snapshot);
+	text = psprintf("%s */", stage_all(params, keeping, stamp));
+	queries = pg_analyze_and_rewrite_fixedparams(linitial_node(RawStmt, pg_parse_query(text)), text, types,
+												 params->numParams - ARGUMENT_COUNT, NULL);
+	rest = pg_plan_query(linitial_node(Query, queries), text, (eflags & EXEC_FLAG_BACKWARD) ? CURSOR_OPT_SCROLL : 0, params);
+	PopActiveSnapshot();
+	require_same_columns(query->plannedstmt, rest);
+	query->plannedstmt = rest;
+	query->sourceText = text;
+	query->params = params;
+	next(query, eflags);
+}
+
+static void
+start_query(QueryDesc *query, int eflags)
+{
+	const char *text = unlikely(shard_known) ? text_in(query->plannedstmt) : NULL;
+	void	   *outer;
+
+	if (likely(text == NULL) || !is_functions_query(query->sourceText) || !may_ask() ||
+		(eflags & EXEC_FLAG_EXPLAIN_ONLY) != 0 || query->queryEnv != NULL || RecoveryInProgress() ||
+		IsInParallelMode() || GetUserId() != GetOuterUserId() || InSecurityRestrictedOperation())
+	{
+		if (unlikely(shard_known))
+			shard_note_snapshot(query);
+		(next_ExecutorStart ? next_ExecutorStart : standard_ExecutorStart) (query, eflags);
+		return;
+	}
+	/* The planner of another rest may be calling the function. */
+	outer = shard_suspend_staging();
+	PG_TRY();
+	{
+		start_gathered(query, eflags, text);
+	}
+	PG_FINALLY();
+	{
+		shard_resume_staging(outer);
+	}
+	PG_END_TRY();
+}
+
+/* Its parameters: the handle of the segment, its secret, and the answer */
+Datum
+quorate_sql_deliver(PG_FUNCTION_ARGS)
+{
+	ParamExternData *arguments = shard_arguments_of("SELECT quorate.deliver()", (Oid[]) {INT8OID, BYTEAOID, BYTEAOID}, 3);
+	dsm_segment *segment = arguments[1].isnull || arguments[2].isnull ? NULL : dsm_attach(DatumGetInt64(arguments[0].value));
+	bytea	   *secret;
+	bytea	   *answer;
+	shm_mq	   *queue;
+
+	/* The function may have been cancelled meanwhile. */
+	if (segment == NULL)
+		PG_RETURN_NULL();
+	secret = DatumGetByteaPP(arguments[1].value);
+	answer = DatumGetByteaPP(arguments[2].value);
+	queue = (shm_mq *) ((char *) dsm_segment_address(segment) + SECRET_BYTES);
+	if (dsm_segment_map_length(segment) >= SECRET_BYTES + QUEUE_BYTES && VARSIZE_ANY_EXHDR(secret) == SECRET_BYTES &&
+		memcmp(dsm_segment_address(segment), VARDATA_ANY(secret), SECRET_BYTES) == 0 && shm_mq_get_sender(queue) == NULL)
+	{
+		shm_mq_set_sender(queue, MyProc);
+		(void) shm_mq_send(shm_mq_attach(queue, segment, NULL), VARSIZE_ANY_EXHDR(answer), VARDATA_ANY(answer), false, true);
+	}
+	dsm_detach(segment);
+	PG_RETURN_NULL();
+}
+
+/* After shard_install_staging(), whose hooks then get the rest. */
+void
+shard_install_functions(void)
+{
+	next_planner = planner_hook;
+	planner_hook = plan_with_text;
+	next_ExecutorStart = ExecutorStart_hook;
+	ExecutorStart_hook = start_query;
+}

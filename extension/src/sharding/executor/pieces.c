@@ -1,0 +1,759 @@
+/*-------------------------------------------------------------------------
+ *
+ * pieces.c
+ *	  Run a statement's pieces for a gateway.
+ *
+ * A gateway sends "SELECT quorate.pieces()" to all shards of a statement.  The
+ * request has the client's parameters, and then those of Argument.  The shard
+ * answers with DataRows of one value, whose first byte says what it is:
+ *
+ *	H	"<outcome> <clock> <shape> <rounds>".  The outcome is the SplitKind:
+ *		"staged", "final" or "apart".  Or nothing has run: "late" if the snapshot
+ *		can't be had, "transaction" if it has several rounds, may write, or
+ *		must keep its snapshot for a function.
+ *	T	"final": the client's RowDescription
+ *	F	"final": a count of 32 bits, and so many of the client's DataRows
+ *	S	"staged": rows for quorate.stage() on the gatherer, which keeps its own
+ *	A	"staged": the same for all shards
+ *
+ * Each round is a request of its own, after the rows of the last one were staged.
+ *
+ * A piece may have rows and columns that a view hides from the client.  So
+ * these functions work only as the whole text of a gateway's request, and a
+ * gateway takes that text from no client.
+ *
+ * Runs in client backends of a shard.  Locks: those of the statement's tables.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/xact.h"
+#include "catalog/namespace.h"
+#include "catalog/objectaddress.h"
+#include "catalog/pg_language.h"
+#include "catalog/pg_proc.h"
+#include "catalog/pg_type.h"
+#include "commands/explain.h"
+#include "executor/executor.h"
+#include "libpq/libpq.h"
+#include "libpq/pqformat.h"
+#include "libpq/protocol.h"
+#include "miscadmin.h"
+#include "nodes/nodeFuncs.h"
+#include "parser/analyze.h"
+#include "parser/parse_param.h"
+#include "parser/parser.h"
+#include "pgstat.h"
+#include "rewrite/rewriteHandler.h"
+#include "storage/proc.h"
+#include "tcop/pquery.h"
+#include "tcop/tcopprot.h"
+#include "utils/acl.h"
+#include "utils/array.h"
+#include "utils/builtins.h"
+#include "utils/guc.h"
+#include "utils/lsyscache.h"
+#include "utils/memutils.h"
+#include "utils/regproc.h"
+#include "utils/snapmgr.h"
+#include "utils/syscache.h"
+#include "varatt.h"
+
+#include "shard_split.h"
+
+PG_FUNCTION_INFO_V1(quorate_sql_pieces);
+PG_FUNCTION_INFO_V1(quorate_sql_stage);
+
+#define CHUNK_BYTES		(32 * 1024)
+
+const Oid	shard_argument_types[] = {TEXTOID, TEXTOID, INT8OID, INT8OID, BYTEAOID, TEXTARRAYOID, INT8OID, TEXTARRAYOID};
+
+typedef struct Request
+{
+	ParamListInfo params;
+	ParamExternData *arguments;
+	char	   *text;
+	ExplainState *explains;		/* how to show the pieces, or NULL */
+	bool		runs;			/* false: nobody wants the rows */
+	bool		may_be_skipped;	/* only the shard of the rest will know */
+	bool		is_statement;	/* false: only the source of an INSERT is read */
+	const char *gatherer;
+	int			round;
+	Snapshot	snapshot;
+	QueryEnvironment *staged;
+	Split		split;
+	int64		clock;
+	Keeping		keeping;
+	AskOthers	ask;			/* a function on this shard asks, not a gateway */
+	void	   *context;
+} Request;
+
+typedef struct Receiver
+{
+	DestReceiver functions;
+	Request    *request;
+	int			piece;
+	char		kind;			/* of its chunks.  0: this shard keeps the rows. */
+	RowCoder   *coder;
+	FmgrInfo   *outputs;		/* SPLIT_FINAL */
+	MemoryContext row_memory;
+	StringInfoData chunk;
+	uint32		rows;
+} Receiver;
+
+/* Code of the user must not call us in the gateway's name, nor run the rest meanwhile. */
+bool		shard_is_in_call = false;
+
+/* Gives the last parameters of the request. */
+ParamExternData *
+shard_arguments_of(const char *call, const Oid *types, int count)
+{
+	Portal		portal = ActivePortal;
+	ParamListInfo params = portal != NULL ? portal->portalParams : NULL;
+	bool		fits = !shard_is_in_call && is_shard() && shard_is_gateways_session() &&
+		params != NULL && params->paramFetch == NULL && params->numParams >= count && portal->name[0] == '\0' &&
+		debug_query_string != NULL && strcmp(debug_query_string, call) == 0 && strcmp(portal->sourceText, call) == 0;
+
+	for (int i = 0; fits && i < count; i++)
+		fits = params->params[params->numParams - count + i].ptype == types[i];
+	if (!fits || params->params[params->numParams - count].isnull)
+		ereport(ERROR,
+				(errcode(ERRCODE_INSUFFICIENT_PRIVILEGE),
+				 errmsg("only a gateway can run \"%s\"", call)));
+	return &params->params[params->numParams - count];
+}
+
+static void
+send_value(char kind, StringInfo head, StringInfo body)
+{
+	StringInfoData message;
+
+	pq_beginmessage(&message, PqMsg_DataRow);
+	pq_sendint16(&message, 1);
+	pq_sendint32(&message, 1 + head->len + (body != NULL ? body->len : 0));
+	pq_sendbyte(&message, kind);
+	pq_sendbytes(&message, head->data, head->len);
+	if (body != NULL)
+		pq_sendbytes(&message, body->data, body->len);
+	pq_endmessage(&message);
+}
+
+/*
+ * From the text to the query
+ */
+
+/* Each column is five texts: table, name, type, modifier, collation.  The tables are only names here, without rows. */
+static QueryEnvironment *
+stand_ins_for(ParamExternData *temporary)
+{
+	QueryEnvironment *environment;
+	Datum	   *texts;
+	int			count;
+
+	if (temporary->isnull || this_shard.is_home)
+		return NULL;
+	environment = create_queryEnv();
+	deconstruct_array_builtin(DatumGetArrayTypeP(temporary->value), TEXTOID, &texts, NULL, &count);
+	for (int at = 0; at + 5 <= count;)
+	{
+		EphemeralNamedRelation table = palloc0_object(EphemeralNamedRelationData);
+		List	   *columns[4] = {NIL};
+
+		table->md.name = TextDatumGetCString(texts[at]);
+		table->md.enrtype = ENR_NAMED_TUPLESTORE;
+		table->md.enrtuples = STAND_IN_ROWS;
+		for (; at + 5 <= count && strcmp(TextDatumGetCString(texts[at]), table->md.name) == 0; at += 5)
+		{
+			char	   *collation = TextDatumGetCString(texts[at + 4]);
+
+			columns[0] = lappend(columns[0], makeString(TextDatumGetCString(texts[at + 1])));
+			columns[1] = lappend_oid(columns[1], atooid(TextDatumGetCString(texts[at + 2])));
+			columns[2] = lappend_int(columns[2], pg_strtoint32(TextDatumGetCString(texts[at + 3])));
+			columns[3] = lappend_oid(columns[3], strcmp(collation, "-") == 0 ? InvalidOid :
+									 get_collation_oid(stringToQualifiedNameList(collation, NULL), false));
+		}
+		table->md.tupdesc = BuildDescFromLists(columns[0], columns[1], columns[2], columns[3]);
+		register_ENR(environment, table);
+	}
+	return environment;
+}
+
+/* A name without rows can't be written.  The pieces are all in the INSERT's source. */
+static Node *
+source_of(InsertStmt *insert)
+{
+	SelectStmt *source = (SelectStmt *) insert->selectStmt;
+
+	if (source == NULL || (insert->withClause != NULL && source->withClause != NULL))
+		return (Node *) insert;
+	if (insert->withClause != NULL)
+		source->withClause = insert->withClause;
+	return (Node *) source;
+}
+
+static Node *
+query_in(Request *request, Node *statement, QueryEnvironment *stand_ins)
+{
+	switch (nodeTag(statement))
+	{
+		case T_ExplainStmt:
+			{
+				ExplainState *options = NewExplainState();
+
+				ParseExplainOptionList(options, ((ExplainStmt *) statement)->options, make_parsestate(NULL));
+				request->explains = NewExplainState();
+				request->explains->costs = options->costs;
+				request->explains->verbose = options->verbose;
+				request->runs = options->analyze;
+				return query_in(request, ((ExplainStmt *) statement)->query, stand_ins);
+			}
+		case T_CreateTableAsStmt:
+			request->may_be_skipped = ((CreateTableAsStmt *) statement)->if_not_exists;
+			request->runs &= !((CreateTableAsStmt *) statement)->into->skipData;
+			return query_in(request, ((CreateTableAsStmt *) statement)->query, stand_ins);
+		case T_DeclareCursorStmt:
+			return query_in(request, ((DeclareCursorStmt *) statement)->query, stand_ins);
+		case T_CopyStmt:
+			return query_in(request, ((CopyStmt *) statement)->query, stand_ins);
+		case T_SelectStmt:
+			for (SelectStmt *arm = (SelectStmt *) statement; arm != NULL; arm = arm->larg)
+				arm->intoClause = NULL;
+			return statement;
+		case T_InsertStmt:
+			{
+				RangeVar   *table = ((InsertStmt *) statement)->relation;
+
+				request->is_statement = table->schemaname != NULL || get_ENR(stand_ins, table->relname) == NULL;
+				return request->is_statement ? statement : source_of((InsertStmt *) statement);
+			}
+		case T_UpdateStmt:
+		case T_DeleteStmt:
+			{
+				RangeVar   *table = IsA(statement, UpdateStmt) ? ((UpdateStmt *) statement)->relation : ((DeleteStmt *) statement)->relation;
+
+				if (table->schemaname == NULL && get_ENR(stand_ins, table->relname) != NULL)
+					shard_cannot_split("UPDATE or DELETE of a temporary table", "Read the other shards' rows into a second temporary table first.");
+				return statement;
+			}
+		default:
+			return statement;
+	}
+}
+
+static Query *
+analyse(Request *request)
+{
+	QueryEnvironment *stand_ins = stand_ins_for(&request->arguments[ARGUMENT_TEMPORARY]);
+	List	   *statements = raw_parser(request->text, RAW_PARSE_DEFAULT);
+	int			count = request->params->numParams - ARGUMENT_COUNT;
+	Oid		   *types = palloc_array(Oid, count);
+	ParseState *state = make_parsestate(NULL);
+	Node	   *statement;
+	Query	   *query;
+	List	   *queries;
+
+	if (list_length(statements) != 1)
+		elog(ERROR, "a request for pieces must have one statement");
+	for (int i = 0; i < count; i++)
+		types[i] = request->params->params[i].ptype;
+	statement = query_in(request, linitial_node(RawStmt, statements)->stmt, stand_ins);
+	state->p_sourcetext = request->text;
+	state->p_queryEnv = stand_ins;
+	state->p_resolve_unknowns = request->is_statement;
+	setup_parse_fixed_parameters(state, types, count);
+	query = shard_analyse_part(state, linitial_node(RawStmt, statements)->stmt, statement, &request->runs);
+	free_parsestate(state);
+	if (request->may_be_skipped && query->hasModifyingCTE)
+		shard_cannot_split("IF NOT EXISTS with a write in WITH", "Leave IF NOT EXISTS out.");
+	queries = QueryRewrite(query);
+	if (list_length(queries) != 1 || linitial_node(Query, queries)->querySource != QSRC_ORIGINAL ||
+		linitial_node(Query, queries)->commandType == CMD_UTILITY)
+		ereport(ERROR,
+				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+				 errmsg("a table with rules cannot be written by a statement over several shards"),
+				 errhint("Use a trigger instead of the rule.")));
+	return linitial(queries);
+}
+
+/* Before any piece runs: one may be from a view that the client can't use. */
+static bool
+check_rights(Node *node, void *context)
+{
+	if (node == NULL)
+		return false;
+	if (!IsA(node, Query))
+		return expression_tree_walker(node, check_rights, context);
+	foreach_node(RTEPermissionInfo, table, ((Query *) node)->rteperminfos)
+	{
+		if (!ExecCheckOneRelPerms(table))
+			aclcheck_error(ACLCHECK_NO_PRIV, get_relkind_objtype(get_rel_relkind(table->relid)), get_rel_name(table->relid));
+		if (shard_rows_of(table->relid).kind != ROWS_LOCAL)
+			shard_compare_map_for(table->relid);
+	}
+	return query_tree_walker((Query *) node, check_rights, context, 0);
+}
+
+/*
+ * Rows
+ */
+
+static bool
+is_binary(Request *request, int column)
+{
+	bytea	   *formats = DatumGetByteaPP(request->arguments[ARGUMENT_FORMATS].value);
+	int			count = VARSIZE_ANY_EXHDR(formats);
+
+	return count > 0 && VARDATA_ANY(formats)[count == 1 ? 0 : column] == 1;
+}
+
+static void
+end_message(StringInfo messages, int start)
+{
+	uint32		length = pg_hton32(messages->len - start - 1);
+
+	memcpy(messages->data + start + 1, &length, sizeof(length));
+}
+
+/* Drivers look up the ids of tables at home. */
+static void
+describe_final_rows(Request *request, PlannedStmt *plan)
+{
+	int			formats = VARSIZE_ANY_EXHDR(DatumGetByteaPP(request->arguments[ARGUMENT_FORMATS].value));
+	int			count = ExecCleanTargetListLength(plan->planTree->targetlist);
+	int			column = 0;
+	StringInfoData message;
+
+	if (formats > 1 && formats != count)
+		ereport(ERROR,
+				(errcode(ERRCODE_PROTOCOL_VIOLATION),
+				 errmsg("bind message has %d result formats but query has %d columns", formats, count)));
+	initStringInfo(&message);
+	pq_sendbyte(&message, PqMsg_RowDescription);
+	pq_sendint32(&message, 0);
+	pq_sendint16(&message, count);
+	foreach_node(TargetEntry, target, plan->planTree->targetlist)
+	{
+		int32		modifier = exprTypmod((Node *) target->expr);
+		Oid			type = getBaseTypeAndTypmod(exprType((Node *) target->expr), &modifier);
+
+		if (target->resjunk)
+			continue;
+		pq_sendstring(&message, target->resname);
+		pq_sendint32(&message, this_shard.is_home ? target->resorigtbl : InvalidOid);
+		pq_sendint16(&message, this_shard.is_home ? target->resorigcol : 0);
+		pq_sendint32(&message, type);
+		pq_sendint16(&message, get_typlen(type));
+		pq_sendint32(&message, modifier);
+		pq_sendint16(&message, is_binary(request, column++));
+	}
+	end_message(&message, 0);
+	send_value('T', &message, NULL);
+}
+
+static void
+write_final_row(Receiver *receiver, TupleTableSlot *row)
+{
+	StringInfo	chunk = &receiver->chunk;
+	int			start = chunk->len;
+
+	slot_getallattrs(row);
+	pq_sendbyte(chunk, PqMsg_DataRow);
+	pq_sendint32(chunk, 0);
+	pq_sendint16(chunk, row->tts_tupleDescriptor->natts);
+	for (int i = 0; i < row->tts_tupleDescriptor->natts; i++)
+	{
+		if (row->tts_isnull[i])
+			pq_sendint32(chunk, -1);
+		else if (is_binary(receiver->request, i))
+		{
+			bytea	   *bytes = SendFunctionCall(&receiver->outputs[i], row->tts_values[i]);
+
+			pq_sendint32(chunk, VARSIZE(bytes) - VARHDRSZ);
+			pq_sendbytes(chunk, VARDATA(bytes), VARSIZE(bytes) - VARHDRSZ);
+		}
+		else
+		{
+			char	   *text = OutputFunctionCall(&receiver->outputs[i], row->tts_values[i]);
+
+			pq_sendcountedtext(chunk, text, strlen(text));
+		}
+	}
+	end_message(chunk, start);
+}
+
+static void
+send_chunk(DestReceiver *self)
+{
+	Receiver   *receiver = (Receiver *) self;
+	StringInfoData head;
+
+	if (receiver->rows == 0)
+		return;
+	initStringInfo(&head);
+	if (receiver->outputs == NULL)
+	{
+		pq_sendbytes(&head, receiver->request->split.shape, SHAPE_LENGTH);
+		pq_sendint32(&head, receiver->piece);
+	}
+	pq_sendint32(&head, receiver->rows);
+	send_value(receiver->kind, &head, &receiver->chunk);
+	resetStringInfo(&receiver->chunk);
+	receiver->rows = 0;
+}
+
+static void
+begin_rows(DestReceiver *self, int operation, TupleDesc columns)
+{
+	Receiver   *receiver = (Receiver *) self;
+
+	receiver->row_memory = AllocSetContextCreate(CurrentMemoryContext, "quorate row", ALLOCSET_DEFAULT_SIZES);
+	initStringInfo(&receiver->chunk);
+	if (receiver->request->split.kind != SPLIT_FINAL)
+	{
+		receiver->coder = receiver->kind == 0 ? NULL : shard_row_coder(columns, true);
+		return;
+	}
+	receiver->outputs = palloc_array(FmgrInfo, columns->natts);
+	for (int i = 0; i < columns->natts; i++)
+	{
+		Oid			function;
+		bool		is_varlena;
+
+		(is_binary(receiver->request, i) ? getTypeBinaryOutputInfo : getTypeOutputInfo)
+			(TupleDescAttr(columns, i)->atttypid, &function, &is_varlena);
+		fmgr_info(function, &receiver->outputs[i]);
+	}
+}
+
+/* Rows without columns count, too, or a chunk of them would have no end. */
+static bool
+receive_row(TupleTableSlot *row, DestReceiver *self)
+{
+	Receiver   *receiver = (Receiver *) self;
+	MemoryContext old = MemoryContextSwitchTo(receiver->row_memory);
+
+	if (receiver->kind == 0)
+		shard_stage_own_row(receiver->piece, row);
+	else
+	{
+		if (receiver->outputs != NULL)
+			write_final_row(receiver, row);
+		else
+			shard_write_row(receiver->coder, row, &receiver->chunk);
+		if (receiver->chunk.len + ++receiver->rows >= CHUNK_BYTES)
+			send_chunk(self);
+	}
+	MemoryContextSwitchTo(old);
+	MemoryContextReset(receiver->row_memory);
+	return true;
+}
+
+/*
+ * Pieces
+ */
+
+static QueryDesc *
+start_piece(Request *request, PlannedStmt *plan, DestReceiver *receiver, int flags)
+{
+	QueryDesc  *query = CreateQueryDesc(plan, request->text, GetActiveSnapshot(), InvalidSnapshot,
+										receiver, request->params, request->staged, 0);
+
+	ExecutorStart(query, flags);
+	return query;
+}
+
+static void
+explain_piece(Request *request, PlannedStmt *plan, int piece)
+{
+	QueryDesc  *query = start_piece(request, plan, None_Receiver, EXEC_FLAG_EXPLAIN_ONLY);
+
+	ExplainPrintPlan(request->explains, query);
+	shard_describe_piece(piece, request->explains->str->data, request->runs ? 0 : plan->planTree->plan_rows);
+	resetStringInfo(request->explains->str);
+	ExecutorEnd(query);
+	FreeQueryDesc(query);
+}
+
+static void
+run_piece(Request *request, PlannedStmt *plan, int piece, char kind)
+{
+	Receiver	receiver = {{receive_row, begin_rows, send_chunk, NULL, DestNone}, request, piece, kind};
+	QueryDesc  *query = start_piece(request, plan, &receiver.functions, 0);
+
+	ExecutorRun(query, ForwardScanDirection, 0);
+	ExecutorFinish(query);
+	ExecutorEnd(query);
+	FreeQueryDesc(query);
+}
+
+static bool
+has_rows_here(Piece *piece)
+{
+	return piece->shard == NULL || strcmp(piece->shard, NameStr(this_shard.name)) == 0;
+}
+
+/* NULL: it is too late for that stamp.  It is our own copy, so later commands don't become visible in it. */
+static Snapshot
+take_snapshot(Request *request)
+{
+	ParamExternData *stamp = &request->arguments[ARGUMENT_STAMP];
+	CommandId	command = request->ask != NULL ? GetActiveSnapshot()->curcid : GetCurrentCommandId(false);
+	Snapshot	taken;
+	Snapshot	own;
+
+	if (!stamp->isnull && IsolationIsSerializable())
+		ereport(ERROR,
+				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+				 errmsg("a SERIALIZABLE transaction on several shards is not supported in a sharded database"),
+				 errhint("Name one key, or use REPEATABLE READ.")));
+	if (stamp->isnull)
+		taken = shard_take_held_snapshot();
+	else if (request->keeping == KEEP_NOT)
+		taken = shard_snapshot_as_of(DatumGetInt64(stamp->value), &request->clock);
+	else
+		taken = shard_kept_snapshot(request->keeping, request->ask != NULL ? GetActiveSnapshot() : NULL,
+									DatumGetInt64(stamp->value), &request->clock);
+	if (taken == NULL && !stamp->isnull)
+		return NULL;
+	if (taken != NULL && stamp->isnull && request->keeping == KEEP_FIRST)
+		shard_keep_snapshot(taken, shard_held_stamp(), false);
+	PushCopiedSnapshot(taken != NULL ? taken : GetActiveSnapshot());
+	GetActiveSnapshot()->curcid = command;
+	own = RegisterSnapshot(GetActiveSnapshot());
+	PopActiveSnapshot();
+	UnregisterSnapshotFromOwner(taken, TopTransactionResourceOwner);
+	return own;
+}
+
+static void
+tell_outcome(Request *request, const char *outcome)
+{
+	StringInfoData text;
+
+	if (request->ask != NULL)
+	{
+		if (request->snapshot != NULL)
+			request->ask(request->split.shape, request->context);
+		return;
+	}
+	initStringInfo(&text);
+	appendStringInfo(&text, "%s " INT64_FORMAT " %s %d", outcome, request->clock, request->split.shape, request->split.rounds);
+	send_value('H', &text, NULL);
+}
+
+/* One for each piece.  NULL: it is of another round, or nothing to this shard. */
+static List *
+plan_pieces(Request *request, bool explains)
+{
+	List	   *plans = NIL;
+
+	foreach_ptr(Piece, piece, request->split.pieces)
+	{
+		bool		is_due = piece->round == request->round && (has_rows_here(piece) || explains);
+
+		if (is_due && request->round > 0)
+			request->staged = shard_staged_for(piece->query);
+		plans = lappend(plans, is_due ? pg_plan_query(piece->query, request->text, CURSOR_OPT_PARALLEL_OK, request->params) : NULL);
+	}
+	return plans;
+}
+
+static void
+run_pieces(Request *request, List *plans, bool gathers, bool explains)
+{
+	PushCopiedSnapshot(request->snapshot);
+	foreach_ptr(Piece, piece, request->split.pieces)
+	{
+		int			number = foreach_current_index(piece);
+		PlannedStmt *plan = list_nth(plans, number);
+
+		if (plan != NULL && explains)
+			explain_piece(request, plan, number);
+		if (plan == NULL || !request->runs || !has_rows_here(piece))
+			continue;
+		shard_check_files(request->snapshot, plan->rtable);
+		run_piece(request, plan, number,
+				  request->split.kind == SPLIT_FINAL ? 'F' : piece->is_shared ? 'A' : gathers ? 0 : 'S');
+	}
+	PopActiveSnapshot();
+}
+
+static bool
+is_volatile_code(Oid function, void *context)
+{
+	return function >= FirstNormalObjectId && func_volatile(function) == PROVOLATILE_VOLATILE;
+}
+
+/* It gets the statement's snapshot, and may ask all shards. */
+static bool
+is_stable_code(Oid function, void *context)
+{
+	Oid			language;
+
+	if (function < FirstNormalObjectId || func_volatile(function) != PROVOLATILE_STABLE || shard_use_of(function).in_policy)
+		return false;
+	language = GetSysCacheOid1(PROCOID, Anum_pg_proc_prolang, ObjectIdGetDatum(function));
+	return language != ClanguageId && language != INTERNALlanguageId;
+}
+
+/* A gateway doesn't see the functions of operators, casts and policies. */
+static bool
+calls(Node *node, check_function_callback *is_wanted)
+{
+	if (node == NULL)
+		return false;
+	if (IsA(node, Query))
+		return query_tree_walker((Query *) node, calls, is_wanted, 0);
+	return check_functions_in_node(node, *is_wanted, NULL) || expression_tree_walker(node, calls, is_wanted);
+}
+
+/* Locks come before the snapshot, so that a wait for TRUNCATE doesn't fail the statement. */
+static void
+run_request(Request *request)
+{
+	Query	   *query = analyse(request);
+	Split	   *split = &request->split;
+	bool		gathers = strcmp(request->gatherer, NameStr(this_shard.name)) == 0;
+	bool		explains = gathers && request->explains != NULL;
+	bool		in_function = !request->arguments[ARGUMENT_SETTINGS].isnull;
+	bool		is_alone = !request->arguments[ARGUMENT_STAMP].isnull && !in_function;
+	bool		may_write = is_alone && calls((Node *) query, &(check_function_callback) {is_volatile_code});
+	List	   *plans;
+
+	if (!in_function && shard_keeps_snapshots() && shard_gathers_in_functions && !RecoveryInProgress() &&
+		calls((Node *) query, &(check_function_callback) {is_stable_code}))
+		request->keeping = KEEP_FIRST;
+	shard_inline_ctes(query);
+	(void) check_rights((Node *) query, NULL);
+	*split = shard_split(query, request->gatherer, !request->arguments[ARGUMENT_FORMATS].isnull, request->is_statement, in_function);
+	if (is_alone && (split->rounds > 1 || may_write || request->keeping != KEEP_NOT))
+	{
+		tell_outcome(request, "transaction");
+		return;
+	}
+	if (request->round > 0)
+		request->snapshot = RegisterSnapshot(shard_go_on_staging(request->text, *split));
+	plans = plan_pieces(request, explains);
+	if (request->round == 0 && (request->snapshot = take_snapshot(request)) == NULL)
+	{
+		tell_outcome(request, "late");
+		return;
+	}
+	tell_outcome(request, split->kind == SPLIT_FINAL ? "final" : split->kind == SPLIT_APART ? "apart" : "staged");
+	if (split->kind == SPLIT_FINAL && gathers)
+		describe_final_rows(request, linitial(plans));
+	if (split->kind == SPLIT_STAGED && request->round == 0)
+		shard_begin_staging(request->text, request->gatherer, *split, request->snapshot);
+
+	run_pieces(request, plans, gathers, explains);
+	UnregisterSnapshot(request->snapshot);
+	if (split->kind == SPLIT_STAGED && request->round == split->rounds - 1 && !gathers && !split->on_each)
+		shard_end_staging();
+}
+
+static void
+answer(Request *request)
+{
+	ParamExternData *arguments = &request->params->params[request->params->numParams - ARGUMENT_COUNT];
+	const char *executed = shard_executed_text;
+
+	request->arguments = arguments;
+	request->runs = request->is_statement = true;
+	request->text = TextDatumGetCString(arguments[ARGUMENT_TEXT].value);
+	request->gatherer = arguments[ARGUMENT_GATHERER].isnull ? "" : TextDatumGetCString(arguments[ARGUMENT_GATHERER].value);
+	request->round = arguments[ARGUMENT_ROUND].isnull ? 0 : DatumGetInt64(arguments[ARGUMENT_ROUND].value);
+	shard_is_in_call = true;
+	shard_executed_text = request->text;
+	PG_TRY();
+	{
+		run_request(request);
+		shard_end_as_owner();
+	}
+	PG_FINALLY();
+	{
+		shard_is_in_call = false;
+		shard_executed_text = executed;
+	}
+	PG_END_TRY();
+}
+
+/*
+ * For a function's query, which this shard gathers.  "ask" is called when it has
+ * its snapshot.  Gives the text of the rest, or NULL and the clock if it is late.
+ */
+char *
+shard_run_own_pieces(ParamListInfo params, Keeping keeping, AskOthers ask, void *context, int64 *clock)
+{
+	Request		request = {.params = params, .keeping = keeping, .ask = ask, .context = context};
+
+	answer(&request);
+	*clock = request.clock;
+	return request.snapshot == NULL ? NULL : shard_text_of_rest(request.text, request.split);
+}
+
+Datum
+quorate_sql_pieces(PG_FUNCTION_ARGS)
+{
+	ParamExternData *arguments = shard_arguments_of(PIECES_CALL, shard_argument_types, ARGUMENT_COUNT);
+	Request		request = {.params = ActivePortal->portalParams};
+	int			level = 0;
+
+	pgstat_report_activity(STATE_RUNNING, TextDatumGetCString(arguments[ARGUMENT_TEXT].value));
+	if (!arguments[ARGUMENT_NOW].isnull)
+	{
+		int64		now = DatumGetInt64(arguments[ARGUMENT_NOW].value);
+
+		shard_set_now(now);
+		/* The transaction is the gateway's own.  It is idle while other shards work. */
+		if (IdleInTransactionSessionTimeout > 0)
+			(void) set_config_option("idle_in_transaction_session_timeout", "0", PGC_USERSET, PGC_S_SESSION,
+									 GUC_ACTION_LOCAL, true, 0, false);
+		/* By this name the gateway finds deadlocks.  A function's query may be in a transaction that has one. */
+		if (arguments[ARGUMENT_SETTINGS].isnull)
+			shard_set_branch(psprintf(INT64_FORMAT " " INT64_FORMAT, now, DatumGetInt64(arguments[ARGUMENT_STAMP].value)));
+	}
+	if (!arguments[ARGUMENT_SETTINGS].isnull)
+		level = shard_take_settings(arguments[ARGUMENT_SETTINGS].value, &request.keeping);
+	answer(&request);
+	if (level > 0)
+		AtEOXact_GUC(true, level);
+	PG_RETURN_NULL();
+}
+
+/* Values of the kinds S and A, each behind its length */
+void
+shard_stage_chunks(StringInfo all)
+{
+	shard_is_in_call = true;
+	PG_TRY();
+	{
+		shard_begin_as_owner();
+		while (all->cursor < all->len)
+		{
+			int			length = pq_getmsgint(all, 4);
+			StringInfoData chunk;
+
+			initReadOnlyStringInfo(&chunk, unconstify(char *, pq_getmsgbytes(all, length)), length);
+			(void) pq_getmsgbyte(&chunk);
+			shard_stage_rows(&chunk);
+		}
+		shard_end_as_owner();
+	}
+	PG_FINALLY();
+	{
+		shard_is_in_call = false;
+	}
+	PG_END_TRY();
+}
+
+Datum
+quorate_sql_stage(PG_FUNCTION_ARGS)
+{
+	bytea	   *values = DatumGetByteaPP(shard_arguments_of("SELECT quorate.stage()", (Oid[]) {BYTEAOID}, 1)->value);
+	StringInfoData all;
+
+	initReadOnlyStringInfo(&all, VARDATA_ANY(values), VARSIZE_ANY_EXHDR(values));
+	shard_stage_chunks(&all);
+	PG_RETURN_NULL();
+}

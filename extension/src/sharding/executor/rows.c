@@ -1,0 +1,196 @@
+/*-------------------------------------------------------------------------
+ *
+ * rows.c
+ *	  Rows on their way from one shard to another.
+ *
+ * Each value has a length of 32 bits, or -1 for null, and then its bytes.  The
+ * most common types go as they are.  The others use their binary format, in which
+ * no setting changes a value, and an enum has its label.  Text is the last resort.
+ *
+ * Runs in client backends of a shard.  No locks.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/htup_details.h"
+#include "access/transam.h"
+#include "catalog/pg_type.h"
+#include "libpq/pqformat.h"
+#include "miscadmin.h"
+#include "utils/builtins.h"
+#include "utils/lsyscache.h"
+#include "utils/syscache.h"
+#include "utils/typcache.h"
+#include "varatt.h"
+
+#include "shard_split.h"
+
+typedef enum Form
+{
+	FORM_DATUM,
+	FORM_BYTES,
+	FORM_BINARY,
+	FORM_TEXT,
+} Form;
+
+typedef struct ColumnCoder
+{
+	Form		form;
+	FmgrInfo	function;
+	Oid			parameter;
+} ColumnCoder;
+
+struct RowCoder
+{
+	int			count;
+	ColumnCoder columns[FLEXIBLE_ARRAY_MEMBER];
+};
+
+/* A record without a named type can't be read back. */
+bool
+shard_can_travel(Oid type)
+{
+	return get_typtype(type) != TYPTYPE_PSEUDO;
+}
+
+/* Only their names are the same on all shards. */
+static bool
+has_own_ids(Oid type)
+{
+	return type == REGCONFIGOID || type == REGDICTIONARYOID || type == REGCLASSOID || type == REGNAMESPACEOID ||
+		type == REGROLEOID || type == REGCOLLATIONOID || type == REGPROCOID || type == REGPROCEDUREOID ||
+		type == REGOPEROID || type == REGOPERATOROID;
+}
+
+static bool
+has_binary_format(Oid type)
+{
+	HeapTuple	row;
+	bool		has;
+
+	check_stack_depth();
+	type = getBaseType(type);
+	/* tsqueryrecv() fails for an empty query. */
+	if (type == TSQUERYOID || has_own_ids(type))
+		return false;
+	row = SearchSysCache1(TYPEOID, ObjectIdGetDatum(type));
+	if (row == NULL)
+		elog(ERROR, "cache lookup failed for type %u", type);
+	has = OidIsValid(((Form_pg_type) GETSTRUCT(row))->typsend) && OidIsValid(((Form_pg_type) GETSTRUCT(row))->typreceive);
+	ReleaseSysCache(row);
+	if (type_is_array(type))
+		return has && has_binary_format(get_element_type(type));
+	if (type_is_multirange(type))
+		return has_binary_format(get_multirange_range(type));
+	if (type_is_range(type))
+		return has_binary_format(get_range_subtype(type));
+	if (type_is_rowtype(type))
+	{
+		TupleDesc	fields = lookup_rowtype_tupdesc_copy(type, -1);
+
+		for (int i = 0; i < fields->natts; i++)
+			has &= TupleDescAttr(fields, i)->attisdropped || has_binary_format(TupleDescAttr(fields, i)->atttypid);
+	}
+	return has;
+}
+
+static Form
+form_of(Oid type)
+{
+	if (type < FirstGenbkiObjectId && get_typbyval(type) && !has_own_ids(type))
+		return FORM_DATUM;
+	if (type == TEXTOID || type == VARCHAROID || type == BPCHAROID || type == BYTEAOID)
+		return FORM_BYTES;
+	return has_binary_format(type) ? FORM_BINARY : FORM_TEXT;
+}
+
+RowCoder *
+shard_row_coder(TupleDesc columns, bool writes)
+{
+	RowCoder   *coder = palloc0(offsetof(RowCoder, columns) + columns->natts * sizeof(ColumnCoder));
+
+	coder->count = columns->natts;
+	for (int i = 0; i < columns->natts; i++)
+	{
+		/* A domain's constraints aren't checked again: an outer join may have made it null. */
+		Oid			type = getBaseType(TupleDescAttr(columns, i)->atttypid);
+		ColumnCoder *column = &coder->columns[i];
+		Oid			function;
+		bool		is_varlena;
+
+		column->form = form_of(type);
+		if (column->form == FORM_DATUM || column->form == FORM_BYTES)
+			continue;
+		if (writes)
+			(column->form == FORM_BINARY ? getTypeBinaryOutputInfo : getTypeOutputInfo) (type, &function, &is_varlena);
+		else
+			(column->form == FORM_BINARY ? getTypeBinaryInputInfo : getTypeInputInfo) (type, &function, &column->parameter);
+		fmgr_info(function, &column->function);
+	}
+	return coder;
+}
+
+static void
+write_bytes(StringInfo into, const void *bytes, int length)
+{
+	pq_sendint32(into, length);
+	appendBinaryStringInfoNT(into, bytes, length);
+}
+
+void
+shard_write_row(RowCoder *coder, TupleTableSlot *row, StringInfo into)
+{
+	slot_getallattrs(row);
+	for (int i = 0; i < coder->count; i++)
+	{
+		ColumnCoder *column = &coder->columns[i];
+		Datum		value = row->tts_values[i];
+
+		if (row->tts_isnull[i])
+			pq_sendint32(into, -1);
+		else if (column->form == FORM_DATUM)
+		{
+			pq_sendint32(into, sizeof(int64));
+			pq_sendint64(into, (int64) value);
+		}
+		else if (column->form == FORM_TEXT)
+		{
+			char	   *text = OutputFunctionCall(&column->function, value);
+
+			write_bytes(into, text, strlen(text));
+		}
+		else
+		{
+			bytea	   *bytes = column->form == FORM_BYTES ? DatumGetByteaPP(value) : SendFunctionCall(&column->function, value);
+
+			write_bytes(into, VARDATA_ANY(bytes), VARSIZE_ANY_EXHDR(bytes));
+		}
+	}
+}
+
+void
+shard_read_row(RowCoder *coder, StringInfo from, Datum *values, bool *nulls)
+{
+	for (int i = 0; i < coder->count; i++)
+	{
+		ColumnCoder *column = &coder->columns[i];
+		int			length = (int32) pq_getmsgint(from, 4);
+		StringInfoData bytes;
+
+		nulls[i] = length < 0;
+		if (nulls[i])
+			values[i] = (Datum) 0;
+		else if (column->form == FORM_DATUM)
+			values[i] = (Datum) pq_getmsgint64(from);
+		else if (column->form == FORM_BYTES)
+			values[i] = PointerGetDatum(cstring_to_text_with_len(pq_getmsgbytes(from, length), length));
+		else if (column->form == FORM_TEXT)
+			values[i] = InputFunctionCall(&column->function, pnstrdup(pq_getmsgbytes(from, length), length), column->parameter, -1);
+		else
+		{
+			initReadOnlyStringInfo(&bytes, unconstify(char *, pq_getmsgbytes(from, length)), length);
+			values[i] = ReceiveFunctionCall(&column->function, &bytes, column->parameter, -1);
+		}
+	}
+}

@@ -1,0 +1,646 @@
+/*-------------------------------------------------------------------------
+ *
+ * sequences.c
+ *	  Values of home's sequences on the other shards.
+ *
+ * A sequence counts only at home.  Another shard draws from blocks of values:
+ *
+ *	quorate.wanted_blocks()		here: which sequences are running low
+ *	quorate.take_block()		at home: draws the values, and commits
+ *	quorate.add_block()			here
+ *
+ * The sidecar makes these calls.  A block is only in shared memory, so it ends
+ * with the server, and no later leader can give out its values again.  A block
+ * is taken only in answer to wanted_blocks().  It belongs to the sequence's
+ * file, which ALTER SEQUENCE and RESTART IDENTITY replace.
+ *
+ * The ids of one key should rise.  So a shard drops its blocks when home has
+ * drawn for its rows (quorate.drop_blocks()), and when rows have moved.
+ *
+ * The planner turns nextval() and identity columns into quorate.next_id().  COPY
+ * has no plan, so check_definitions() changes the defaults of serial columns.
+ * At home the planner puts a check in front of currval() and setval().
+ *
+ * Runs in client backends of a shard.  Locks: nextval()'s lock on the sequence;
+ * an object lock on it, between take_block() and setval(); a spinlock for each
+ * bucket of blocks.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/htup_details.h"
+#include "access/sequence.h"
+#include "access/table.h"
+#include "catalog/dependency.h"
+#include "catalog/pg_proc.h"
+#include "catalog/pg_sequence.h"
+#include "commands/sequence.h"
+#include "common/hashfn.h"
+#include "common/int.h"
+#include "funcapi.h"
+#include "miscadmin.h"
+#include "nodes/makefuncs.h"
+#include "nodes/nodeFuncs.h"
+#include "optimizer/planner.h"
+#include "parser/parse_coerce.h"
+#include "storage/lmgr.h"
+#include "storage/shmem.h"
+#include "storage/spin.h"
+#include "utils/acl.h"
+#include "utils/builtins.h"
+#include "utils/fmgroids.h"
+#include "utils/lsyscache.h"
+#include "utils/rel.h"
+#include "utils/syscache.h"
+#include "utils/tuplestore.h"
+#include "utils/wait_event.h"
+
+#include "shard.h"
+
+/* Buckets fill unevenly.  The first one is full at about half of all places. */
+#define BUCKETS				256
+#define SUPPLIES_PER_BUCKET	32
+
+/* The size of blocks doubles while one lasts less than this. */
+#define BLOCK_LIFE_US		(2 * 1000 * 1000)
+#define FIRST_BLOCK			1000
+#define SMALLEST_BLOCK		32
+#define LARGEST_BLOCK		128000
+
+#define BLOCK_POLL_MS		5
+
+PG_FUNCTION_INFO_V1(quorate_sql_next_id);
+PG_FUNCTION_INFO_V1(quorate_sql_next_identity);
+PG_FUNCTION_INFO_V1(quorate_sql_next_key);
+PG_FUNCTION_INFO_V1(quorate_sql_currval);
+PG_FUNCTION_INFO_V1(quorate_sql_hold_sequence);
+PG_FUNCTION_INFO_V1(quorate_sql_setval);
+PG_FUNCTION_INFO_V1(quorate_sql_wanted_blocks);
+PG_FUNCTION_INFO_V1(quorate_sql_add_block);
+PG_FUNCTION_INFO_V1(quorate_sql_has_blocks);
+PG_FUNCTION_INFO_V1(quorate_sql_drop_blocks);
+
+typedef struct Block
+{
+	int64		next;
+	int64		left;
+} Block;
+
+/* What this server has of one sequence */
+typedef struct Supply
+{
+	Oid			database;		/* InvalidOid: free */
+	Oid			sequence;
+	RelFileNumber file;
+	int64		version;		/* of the map, at the last draw */
+	bool		asked;			/* wanted_blocks() has listed it */
+	Block		current;
+	Block		spare;
+	int64		size;			/* of the next block */
+	int64		last_low;		/* of the last block; above last_high if none */
+	int64		last_high;
+	uint64		added_at;		/* QuorumClock() */
+	uint64		used_at;
+} Supply;
+
+typedef struct Bucket
+{
+	slock_t		mutex;
+	Supply		supplies[SUPPLIES_PER_BUCKET];
+} Bucket;
+
+typedef struct SequenceFacts
+{
+	RelFileNumber file;
+	uint64		step;
+	int64		largest_block;
+} SequenceFacts;
+
+static Bucket *buckets = NULL;
+static planner_hook_type next_planner = NULL;
+
+/* Without a lock: the sidecar must not wait for a prepared transaction. */
+static bool
+read_facts(Oid sequence, SequenceFacts *facts)
+{
+	HeapTuple	class_row = SearchSysCacheCopy1(RELOID, ObjectIdGetDatum(sequence));
+	HeapTuple	row = SearchSysCache1(SEQRELID, ObjectIdGetDatum(sequence));
+	Form_pg_sequence options;
+	uint64		values;
+
+	if (!HeapTupleIsValid(row))
+		return false;
+	options = (Form_pg_sequence) GETSTRUCT(row);
+	facts->step = pg_abs_s64(options->seqincrement);
+	values = ((uint64) options->seqmax - (uint64) options->seqmin) / facts->step;
+	/* Blocks get lost, so one is at most a thousandth of the sequence. */
+	facts->largest_block = Max(1, Min(LARGEST_BLOCK, values / 1000));
+	ReleaseSysCache(row);
+	if (!HeapTupleIsValid(class_row))
+		return false;
+	facts->file = ((Form_pg_class) GETSTRUCT(class_row))->relfilenode;
+	heap_freetuple(class_row);
+	return true;
+}
+
+static Bucket *
+bucket_of(Oid sequence)
+{
+	if (buckets == NULL)
+		ereport(ERROR,
+				(errcode(ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE),
+				 errmsg("a shard must load \"quorate\" by \"shared_preload_libraries\"")));
+	return &buckets[hash_combine(MyDatabaseId, murmurhash32(sequence)) % BUCKETS];
+}
+
+static Supply *
+find_supply(Bucket *bucket, Oid sequence, RelFileNumber file)
+{
+	for (int i = 0; i < SUPPLIES_PER_BUCKET; i++)
+	{
+		Supply	   *supply = &bucket->supplies[i];
+
+		if (supply->database == MyDatabaseId && supply->sequence == sequence && supply->file == file)
+			return supply;
+	}
+	return NULL;
+}
+
+/* In the place of the one that was unused longest.  Its values become a gap. */
+static Supply *
+new_supply(Bucket *bucket, Oid sequence, const SequenceFacts *facts)
+{
+	Supply	   *oldest = &bucket->supplies[0];
+
+	for (int i = 1; i < SUPPLIES_PER_BUCKET; i++)
+	{
+		if (bucket->supplies[i].used_at < oldest->used_at)
+			oldest = &bucket->supplies[i];
+	}
+	memset(oldest, 0, sizeof(Supply));
+	oldest->database = MyDatabaseId;
+	oldest->sequence = sequence;
+	oldest->file = facts->file;
+	oldest->size = Min(FIRST_BLOCK, facts->largest_block);
+	oldest->last_low = PG_INT64_MAX;
+	oldest->last_high = PG_INT64_MIN;
+	return oldest;
+}
+
+/* A block that is on its way is refused, too. */
+static void
+drop_blocks(Supply *supply)
+{
+	supply->asked = false;
+	supply->current.left = 0;
+	supply->spare.left = 0;
+}
+
+static bool
+try_to_draw(Oid sequence, const SequenceFacts *facts, int64 *value)
+{
+	Bucket	   *bucket = bucket_of(sequence);
+	uint64		now = QuorumClock();
+	Supply	   *supply;
+	bool		drawn;
+
+	SpinLockAcquire(&bucket->mutex);
+	supply = find_supply(bucket, sequence, facts->file);
+	if (supply == NULL)
+		supply = new_supply(bucket, sequence, facts);
+	if (supply->version < this_shard.version)
+	{
+		drop_blocks(supply);
+		supply->version = this_shard.version;
+	}
+	supply->used_at = now;
+	if (supply->current.left == 0)
+	{
+		supply->current = supply->spare;
+		supply->spare.left = 0;
+	}
+	drawn = supply->current.left > 0;
+	if (drawn)
+	{
+		*value = supply->current.next;
+		supply->current.next = (uint64) *value + facts->step;
+		supply->current.left--;
+	}
+	SpinLockRelease(&bucket->mutex);
+	return drawn;
+}
+
+static int64
+draw_from_block(Relation sequence)
+{
+	static uint32 wait_event = 0;
+	uint64		deadline = 0;
+	SequenceFacts facts;
+	int64		value;
+
+	PreventCommandIfReadOnly("nextval()");
+	if (!RelationIsPermanent(sequence))
+		ereport(ERROR,
+				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+				 errmsg("cannot use the unlogged sequence \"%s\" on several shards",
+						RelationGetRelationName(sequence)),
+				 errhint("Use ALTER SEQUENCE ... SET LOGGED."),
+				 shard_note_refusal()));
+	if (sequence->rd_createSubid != InvalidSubTransactionId ||
+		sequence->rd_firstRelfilelocatorSubid != InvalidSubTransactionId)
+		ereport(ERROR,
+				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+				 errmsg("shard \"%s\" cannot draw from sequence \"%s\" in the transaction that created or changed it",
+						NameStr(this_shard.name), RelationGetRelationName(sequence)),
+				 errhint("Commit first."),
+				 shard_note_refusal()));
+	if (!read_facts(RelationGetRelid(sequence), &facts))
+		elog(ERROR, "cache lookup failed for sequence %u", RelationGetRelid(sequence));
+
+	while (!try_to_draw(RelationGetRelid(sequence), &facts, &value))
+	{
+		if (deadline == 0)
+			deadline = QuorumClock() + (uint64) shard_block_timeout_ms * 1000;
+		if (QuorumClock() >= deadline)
+			ereport(ERROR,
+					(errcode(ERRCODE_QUORATE_NO_BLOCK),
+					 errmsg("shard \"%s\" has no values of sequence \"%s\"",
+							NameStr(this_shard.name), RelationGetRelationName(sequence)),
+					 errdetail("Its sidecar got none from shard \"%s\" within \"quorate.block_timeout\".",
+							   NameStr(this_shard.home)),
+					 errhint("Check that shard \"%s\" has a leader and that the sequence is not used up. Then try again.",
+							 NameStr(this_shard.home)),
+					 shard_note_refusal()));
+		if (wait_event == 0)
+			wait_event = WaitEventExtensionNew("QuorateBlock");
+		(void) WaitLatch(MyLatch, WL_LATCH_SET | WL_TIMEOUT | WL_EXIT_ON_PM_DEATH,
+						 BLOCK_POLL_MS, wait_event);
+		ResetLatch(MyLatch);
+		CHECK_FOR_INTERRUPTS();
+	}
+	return value;
+}
+
+static int64
+draw(Oid id, bool check_permissions)
+{
+	Relation	sequence;
+	int64		value;
+
+	if (!is_shard() || this_shard.is_home || shard_rows_of(id).kind == ROWS_LOCAL)
+	{
+		quorate_note_function(F_NEXTVAL);
+		return nextval_internal(id, check_permissions);
+	}
+	sequence = sequence_open(id, RowExclusiveLock);
+	if (check_permissions && pg_class_aclcheck(id, GetUserId(), ACL_USAGE | ACL_UPDATE) != ACLCHECK_OK)
+		aclcheck_error(ACLCHECK_NO_PRIV, OBJECT_SEQUENCE, RelationGetRelationName(sequence));
+	value = draw_from_block(sequence);
+	sequence_close(sequence, NoLock);
+	return value;
+}
+
+Datum
+quorate_sql_next_id(PG_FUNCTION_ARGS)
+{
+	PG_RETURN_INT64(draw(PG_GETARG_OID(0), true));
+}
+
+/* An identity column needs no right on its sequence.  SQL can't call this. */
+Datum
+quorate_sql_next_identity(PG_FUNCTION_ARGS)
+{
+	PG_RETURN_INT64(draw(PG_GETARG_OID(0), false));
+}
+
+/* (table [, number]): a value for an identity column, for whoever may insert it.  Without a number: its key. */
+Datum
+quorate_sql_next_key(PG_FUNCTION_ARGS)
+{
+	Oid			id = PG_GETARG_OID(0);
+	Relation	table = table_open(id, AccessShareLock);
+	Rows		rows = shard_rows_of(id);
+	int			column = PG_NARGS() > 1 ? PG_GETARG_INT32(1) : rows.kind == ROWS_SHARDED ? rows.key : 0;
+	Oid			sequence;
+
+	if (column < 1 || column > table->rd_att->natts ||
+		TupleDescAttr(table->rd_att, column - 1)->attisdropped ||
+		TupleDescAttr(table->rd_att, column - 1)->attidentity == '\0')
+		ereport(ERROR,
+				(errcode(ERRCODE_WRONG_OBJECT_TYPE),
+				 errmsg("\"%s\" has no such identity column", RelationGetRelationName(table))));
+	if (pg_class_aclcheck(id, GetUserId(), ACL_INSERT) != ACLCHECK_OK &&
+		pg_attribute_aclcheck(id, column, GetUserId(), ACL_INSERT) != ACLCHECK_OK)
+		aclcheck_error(ACLCHECK_NO_PRIV, OBJECT_TABLE, RelationGetRelationName(table));
+	sequence = getIdentitySequence(table, column, false);
+	table_close(table, NoLock);
+	PG_RETURN_INT64(draw(sequence, false));
+}
+
+/* (sequence, count) */
+Datum
+quorate_sql_wanted_blocks(PG_FUNCTION_ARGS)
+{
+	ReturnSetInfo *result = (ReturnSetInfo *) fcinfo->resultinfo;
+
+	InitMaterializedSRF(fcinfo, 0);
+	for (int i = 0; buckets != NULL && i < BUCKETS * SUPPLIES_PER_BUCKET; i++)
+	{
+		Bucket	   *bucket = &buckets[i / SUPPLIES_PER_BUCKET];
+		Supply	   *shared = &bucket->supplies[i % SUPPLIES_PER_BUCKET];
+		Supply		supply;
+		SequenceFacts facts;
+		Datum		values[2];
+		bool		nulls[2] = {false, false};
+		bool		wanted;
+		char	   *name;
+		char	   *schema;
+
+		/* One that is just being taken is found next time. */
+		if (shared->database != MyDatabaseId)
+			continue;
+		SpinLockAcquire(&bucket->mutex);
+		wanted = shared->database == MyDatabaseId && shared->spare.left == 0 &&
+			shared->current.left <= shared->size / 2;
+		shared->asked |= wanted;
+		supply = *shared;
+		SpinLockRelease(&bucket->mutex);
+		if (!wanted || !read_facts(supply.sequence, &facts) || facts.file != supply.file)
+			continue;
+		name = get_rel_name(supply.sequence);
+		schema = get_namespace_name(get_rel_namespace(supply.sequence));
+		if (name == NULL || schema == NULL)
+			continue;
+		values[0] = CStringGetTextDatum(quote_qualified_identifier(schema, name));
+		values[1] = Int32GetDatum(supply.size);
+		tuplestore_putvalues(result->setResult, result->setDesc, values, nulls);
+	}
+	return (Datum) 0;
+}
+
+/* (sequence, low, high): was it taken? */
+Datum
+quorate_sql_add_block(PG_FUNCTION_ARGS)
+{
+	char	   *name = text_to_cstring(PG_GETARG_TEXT_PP(0));
+	Oid			sequence = DatumGetObjectId(DirectFunctionCall1(regclassin, CStringGetDatum(name)));
+	int64		low = PG_GETARG_INT64(1);
+	int64		high = PG_GETARG_INT64(2);
+	Bucket	   *bucket = bucket_of(sequence);
+	uint64		now = QuorumClock();
+	SequenceFacts facts;
+	Supply	   *supply;
+	bool		taken;
+
+	if (!read_facts(sequence, &facts) || low > high)
+		ereport(ERROR,
+				(errcode(ERRCODE_INVALID_PARAMETER_VALUE),
+				 errmsg("this is not a block of a sequence")));
+
+	SpinLockAcquire(&bucket->mutex);
+	supply = find_supply(bucket, sequence, facts.file);
+	taken = supply != NULL && supply->asked && (low > supply->last_high || high < supply->last_low);
+	if (taken)
+	{
+		supply->asked = false;
+		supply->spare.next = low;
+		supply->spare.left = ((uint64) high - (uint64) low) / facts.step + 1;
+		supply->last_low = low;
+		supply->last_high = high;
+		if (supply->added_at != 0 && now - supply->added_at < BLOCK_LIFE_US)
+			supply->size = Min(supply->size * 2, facts.largest_block);
+		supply->added_at = now;
+	}
+	SpinLockRelease(&bucket->mutex);
+	PG_RETURN_BOOL(taken);
+}
+
+/* Has this server drawn from the sequence? */
+static bool
+look_for_blocks(Oid sequence, bool drops)
+{
+	Bucket	   *bucket = bucket_of(sequence);
+	SequenceFacts facts;
+	Supply	   *supply;
+
+	if (!read_facts(sequence, &facts))
+		return false;
+	SpinLockAcquire(&bucket->mutex);
+	supply = find_supply(bucket, sequence, facts.file);
+	if (supply != NULL && drops)
+	{
+		drop_blocks(supply);
+		/* If this happens often, the gaps should be small. */
+		supply->size = Min(Max(supply->size / 4, SMALLEST_BLOCK), facts.largest_block);
+	}
+	SpinLockRelease(&bucket->mutex);
+	return supply != NULL;
+}
+
+Datum
+quorate_sql_has_blocks(PG_FUNCTION_ARGS)
+{
+	PG_RETURN_BOOL(look_for_blocks(PG_GETARG_OID(0), false));
+}
+
+static bool
+may_draw(Oid sequence)
+{
+	Oid			table;
+	int32		column;
+
+	return pg_class_aclcheck(sequence, GetUserId(), ACL_USAGE | ACL_UPDATE) == ACLCHECK_OK ||
+		(sequenceIsOwned(sequence, DEPENDENCY_INTERNAL, &table, &column) &&
+		 (pg_class_aclcheck(table, GetUserId(), ACL_INSERT) == ACLCHECK_OK ||
+		  pg_attribute_aclcheck(table, column, GetUserId(), ACL_INSERT) == ACLCHECK_OK));
+}
+
+/* (sequence): this shard's next value will be above all that home has given. */
+Datum
+quorate_sql_drop_blocks(PG_FUNCTION_ARGS)
+{
+	Oid			sequence = PG_GETARG_OID(0);
+
+	if (!may_draw(sequence))
+		aclcheck_error(ACLCHECK_NO_PRIV, OBJECT_SEQUENCE, get_rel_name(sequence));
+	PG_RETURN_BOOL(look_for_blocks(sequence, true));
+}
+
+static bool
+has_given_blocks(Oid sequence)
+{
+	SequenceFacts facts;
+
+	return is_shard() && read_facts(sequence, &facts) && shard_has_given_blocks(sequence, facts.file);
+}
+
+static bool
+belongs_to_other_shards(Oid sequence)
+{
+	Oid			table;
+	int32		column;
+	Rows		rows;
+
+	if (!sequenceIsOwned(sequence, DEPENDENCY_AUTO, &table, &column) &&
+		!sequenceIsOwned(sequence, DEPENDENCY_INTERNAL, &table, &column))
+		return false;
+	rows = shard_rows_of(table);
+	return rows.kind == ROWS_SHARDED ||
+		(rows.kind == ROWS_SINGLE && namestrcmp(&rows.place, NameStr(this_shard.home)) != 0);
+}
+
+/* Home doesn't know what this session has drawn on other shards. */
+Datum
+quorate_sql_currval(PG_FUNCTION_ARGS)
+{
+	if (belongs_to_other_shards(PG_GETARG_OID(0)) || has_given_blocks(PG_GETARG_OID(0)))
+		ereport(ERROR,
+				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+				 errmsg("currval() is not supported for a sequence that other shards draw from"),
+				 errhint("Use INSERT ... RETURNING."),
+				 shard_note_refusal()));
+	shard_refuse_for_key("currval()", false);
+	quorate_note_function(F_CURRVAL);
+	return currval_oid(fcinfo);
+}
+
+/* For quorate.take_block(): setval() of this sequence waits until the transaction ends. */
+Datum
+quorate_sql_hold_sequence(PG_FUNCTION_ARGS)
+{
+	LockDatabaseObject(RelationRelationId, PG_GETARG_OID(0), 0, RowExclusiveLock);
+	PG_RETURN_VOID();
+}
+
+/* The other shards would go on with their blocks. */
+Datum
+quorate_sql_setval(PG_FUNCTION_ARGS)
+{
+	Datum		value;
+
+	shard_refuse_for_key("setval()", false);
+	/* quorate.take_block() may be taking the first one. */
+	LockDatabaseObject(RelationRelationId, PG_GETARG_OID(0), 0, ShareLock);
+	if (has_given_blocks(PG_GETARG_OID(0)))
+		ereport(ERROR,
+				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+				 errmsg("setval() is not supported for a sequence that other shards have drawn from"),
+				 errhint("Use ALTER SEQUENCE ... RESTART WITH."),
+				 shard_note_refusal()));
+	quorate_note_function(F_SETVAL_REGCLASS_INT8);
+	value = PG_NARGS() == 2 ? setval_oid(fcinfo) : setval3_oid(fcinfo);
+	UnlockDatabaseObject(RelationRelationId, PG_GETARG_OID(0), 0, ShareLock);
+	return value;
+}
+
+/* The name of our function that takes the place of this call, or NULL */
+static const char *
+substitute_for(Node *node)
+{
+	if (!IsA(node, FuncExpr))
+		return NULL;
+	switch (((FuncExpr *) node)->funcid)
+	{
+		case F_NEXTVAL:
+			return this_shard.is_home ? NULL : "next_id";
+		case F_CURRVAL:
+			return this_shard.is_home ? "checked_currval" : NULL;
+		case F_SETVAL_REGCLASS_INT8:
+		case F_SETVAL_REGCLASS_INT8_BOOL:
+			return this_shard.is_home ? "checked_setval" : NULL;
+		default:
+			return NULL;
+	}
+}
+
+static bool
+must_be_redirected(Node *node, void *context)
+{
+	if (node == NULL)
+		return false;
+	if (IsA(node, Query))
+		return query_tree_walker((Query *) node, must_be_redirected, context, 0);
+	if ((IsA(node, NextValueExpr) && !this_shard.is_home) || substitute_for(node) != NULL)
+		return true;
+	return expression_tree_walker(node, must_be_redirected, context);
+}
+
+/* Not by LookupFuncName(): the user may have no right on the schema. */
+static Oid
+own_function(const char *name, int nargs)
+{
+	Oid			types[] = {REGCLASSOID, INT8OID, BOOLOID};
+
+	if (strcmp(name, "next_identity") == 0)
+		types[1] = INTERNALOID;
+	return GetSysCacheOid3(PROCNAMEARGSNSP, Anum_pg_proc_oid, CStringGetDatum(name),
+						   PointerGetDatum(buildoidvector(types, nargs)),
+						   ObjectIdGetDatum(this_shard.schema));
+}
+
+static Node *
+redirect_identity(NextValueExpr *next)
+{
+	Const	   *sequence = makeConst(REGCLASSOID, -1, InvalidOid, sizeof(Oid),
+									 ObjectIdGetDatum(next->seqid), false, true);
+	FuncExpr   *call = makeFuncExpr(own_function("next_identity", 2), INT8OID,
+									list_make2(sequence, makeNullConst(INTERNALOID, -1, InvalidOid)),
+									InvalidOid, InvalidOid, COERCE_EXPLICIT_CALL);
+
+	return coerce_to_target_type(NULL, (Node *) call, INT8OID, next->typeId, -1,
+								 COERCION_ASSIGNMENT, COERCE_IMPLICIT_CAST, -1);
+}
+
+static Node *
+redirect(Node *node, void *context)
+{
+	if (node == NULL)
+		return NULL;
+	if (IsA(node, Query))
+		return (Node *) query_tree_mutator((Query *) node, redirect, context, 0);
+	if (IsA(node, NextValueExpr) && !this_shard.is_home)
+		return redirect_identity((NextValueExpr *) node);
+	node = expression_tree_mutator(node, redirect, context);
+	if (substitute_for(node) != NULL)
+	{
+		FuncExpr   *call = (FuncExpr *) node;
+
+		call->funcid = own_function(substitute_for(node), list_length(call->args));
+	}
+	return node;
+}
+
+static PlannedStmt *
+plan_with_blocks(Query *query, const char *text, int options, ParamListInfo params)
+{
+	if (is_shard() && must_be_redirected((Node *) query, NULL))
+		query = (Query *) redirect((Node *) query, NULL);
+	return (next_planner ? next_planner : standard_planner) (query, text, options, params);
+}
+
+void
+shard_install_planner(void)
+{
+	next_planner = planner_hook;
+	planner_hook = plan_with_blocks;
+}
+
+Size
+shard_blocks_size(void)
+{
+	return BUCKETS * sizeof(Bucket);
+}
+
+void
+shard_attach_blocks(void)
+{
+	bool		found;
+
+	buckets = ShmemInitStruct("quorate blocks", shard_blocks_size(), &found);
+	if (found)
+		return;
+	memset(buckets, 0, shard_blocks_size());
+	for (int i = 0; i < BUCKETS; i++)
+		SpinLockInit(&buckets[i].mutex);
+}

@@ -1,0 +1,573 @@
+/*-------------------------------------------------------------------------
+ *
+ * staged.c
+ *	  Keep the rows of pieces, and run the rest of a statement over them.
+ *
+ * quorate.pieces() begins a Staging, and quorate.stage() fills it.  Then the
+ * gateway sends the client's own statement, with a comment at its end.  The
+ * planner splits that statement again and plans the rest.  So cursors, portals,
+ * EXPLAIN and COPY work as they always do.  The comment also keeps a pool from
+ * taking the plan for the statement without it.
+ *
+ * A Staging belongs to the executor that runs the rest, and ends with it.  That
+ * executor gets the snapshot of the pieces.
+ *
+ * Runs in client backends of a shard.  No locks.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/detoast.h"
+#include "access/htup_details.h"
+#include "access/xact.h"
+#include "commands/explain.h"
+#include "executor/executor.h"
+#include "libpq/pqformat.h"
+#include "miscadmin.h"
+#include "nodes/nodeFuncs.h"
+#include "optimizer/planner.h"
+#include "tcop/tcopprot.h"
+#include "utils/guc.h"
+#include "utils/memutils.h"
+#include "utils/queryenvironment.h"
+#include "utils/resowner.h"
+#include "utils/snapmgr.h"
+#include "utils/tuplestore.h"
+
+#include "shard_split.h"
+
+/* How the comment begins, see gateway/src/shards/gather.ts */
+#define REST_MARK	"\n/* quorate: the rest "
+
+int			shard_staged_limit_kb = 256 * 1024;
+
+/* A rest is running whose pieces have written.  Only this shard could hide that from a function's query. */
+bool		shard_is_after_writes = false;
+
+typedef struct Store
+{
+	EphemeralNamedRelationData relation;
+	RowCoder   *coder;
+	const char *table;
+	const char *shard;
+	const char *plan;			/* for EXPLAIN */
+	double		guessed_rows;	/* if the piece hasn't run */
+	int64		bytes;
+} Store;
+
+typedef struct Staging
+{
+	MemoryContext memory;
+	MemoryContext row_memory;
+	ResourceOwner owner;		/* of its files and its snapshot */
+	uintptr_t	number;
+	SubTransactionId subtransaction;
+	const char *text;			/* of the rest, up to the shape in its comment */
+	const char *gatherer;
+	const char *shape;
+	bool		one_round;
+	bool		has_writes;		/* among its pieces */
+	bool		is_suspended;	/* it will be waiting again */
+	Snapshot	snapshot;
+	List	   *stores;
+	QueryEnvironment *by_name;
+	int64		bytes;
+	instr_time	pieces_time;	/* when they began; later, how long they took */
+	QueryDesc  *rest;			/* while that runs */
+} Staging;
+
+/* All in TopTransactionContext.  One that is neither waiting nor running only awaits its end. */
+static List *stagings = NIL;
+static Staging *waiting = NULL;
+
+static planner_hook_type next_planner = NULL;
+static ExecutorStart_hook_type next_ExecutorStart = NULL;
+static ExecutorRun_hook_type next_ExecutorRun = NULL;
+static explain_per_plan_hook_type next_explain = NULL;
+
+/* As in an abort: tuplestore_end() would repeat a write that has failed. */
+static void
+end_staging(Staging *staging)
+{
+	stagings = list_delete_ptr(stagings, staging);
+	ResourceOwnerRelease(staging->owner, RESOURCE_RELEASE_BEFORE_LOCKS, false, false);
+	ResourceOwnerRelease(staging->owner, RESOURCE_RELEASE_LOCKS, false, false);
+	ResourceOwnerRelease(staging->owner, RESOURCE_RELEASE_AFTER_LOCKS, false, false);
+	ResourceOwnerDelete(staging->owner);
+	MemoryContextDelete(staging->memory);
+}
+
+static void
+end_idle_stagings(void)
+{
+	waiting = NULL;
+	foreach_ptr(Staging, staging, list_copy(stagings))
+	{
+		if (staging->rest == NULL && !staging->is_suspended)
+			end_staging(staging);
+	}
+}
+
+/* In an abort its owner may be gone.  The transaction's own end frees everything. */
+static void
+end_rest(void *number)
+{
+	foreach_ptr(Staging, staging, stagings)
+	{
+		if (staging->number == (uintptr_t) number)
+		{
+			staging->rest = NULL;
+			if (IsTransactionState())
+				end_staging(staging);
+			return;
+		}
+	}
+}
+
+static void
+end_transaction(XactEvent event, void *arg)
+{
+	if (event == XACT_EVENT_PRE_COMMIT || event == XACT_EVENT_PRE_PREPARE)
+		end_idle_stagings();
+	else
+	{
+		stagings = NIL;
+		waiting = NULL;
+	}
+}
+
+static void
+end_subtransaction(SubXactEvent event, SubTransactionId own, SubTransactionId parent, void *arg)
+{
+	/* A function of a piece may have blocks of its own. */
+	if (event == SUBXACT_EVENT_ABORT_SUB && waiting != NULL && own <= waiting->subtransaction)
+		waiting = NULL;
+}
+
+static Store *
+make_store(Piece *piece)
+{
+	RangeTblEntry *staged = piece->staged;
+	Store	   *store = palloc0_object(Store);
+	ResourceOwner owner = CurrentResourceOwner;
+
+	store->relation.md.name = pstrdup(staged->enrname);
+	store->relation.md.enrtype = ENR_NAMED_TUPLESTORE;
+	store->relation.md.tupdesc = BuildDescFromLists(staged->eref->colnames, staged->coltypes,
+													staged->coltypmods, staged->colcollations);
+	store->table = pstrdup(piece->table != NULL ? piece->table : staged->enrname);
+	store->shard = piece->shard != NULL ? pstrdup(piece->shard) : NULL;
+	CurrentResourceOwner = waiting->owner;
+	store->relation.reldata = tuplestore_begin_heap(false, false, work_mem);
+	CurrentResourceOwner = owner;
+	return store;
+}
+
+bool
+shard_is_rest(const char *text)
+{
+	return strstr(text, REST_MARK) != NULL;
+}
+
+char *
+shard_text_of_rest(const char *text, Split split)
+{
+	return psprintf("%s" REST_MARK "%s", text, split.shape);
+}
+
+void
+shard_begin_staging(const char *text, const char *gatherer, Split split, Snapshot snapshot)
+{
+	static uintptr_t count = 0;
+	MemoryContext memory = AllocSetContextCreate(TopTransactionContext, "quorate staged rows", ALLOCSET_DEFAULT_SIZES);
+	MemoryContext old;
+
+	if (count++ == 0)
+	{
+		RegisterXactCallback(end_transaction, NULL);
+		RegisterSubXactCallback(end_subtransaction, NULL);
+	}
+	end_idle_stagings();
+	old = MemoryContextSwitchTo(memory);
+	waiting = palloc_object(Staging);
+	*waiting = (Staging) {
+		.memory = memory, .row_memory = AllocSetContextCreate(memory, "quorate staged row", ALLOCSET_DEFAULT_SIZES),
+		.number = count, .subtransaction = GetCurrentSubTransactionId(),
+		.text = shard_text_of_rest(text, split), .gatherer = pstrdup(gatherer), .shape = pstrdup(split.shape),
+		.one_round = split.one_round,
+		.by_name = create_queryEnv(), .owner = ResourceOwnerCreate(TopTransactionResourceOwner, "quorate staged rows")
+	};
+	INSTR_TIME_SET_CURRENT(waiting->pieces_time);
+	waiting->snapshot = RegisterSnapshotOnOwner(snapshot, waiting->owner);
+	MemoryContextSwitchTo(TopTransactionContext);
+	stagings = lappend(stagings, waiting);
+	MemoryContextSwitchTo(memory);
+	foreach_ptr(Piece, piece, split.pieces)
+	{
+		waiting->stores = lappend(waiting->stores, make_store(piece));
+		waiting->has_writes |= piece->query->commandType != CMD_SELECT || piece->query->hasModifyingCTE;
+		register_ENR(waiting->by_name, &((Store *) llast(waiting->stores))->relation);
+	}
+	MemoryContextSwitchTo(old);
+}
+
+/* For a function's query, which has a Staging of its own */
+void *
+shard_suspend_staging(void)
+{
+	Staging    *suspended = waiting;
+
+	if (suspended != NULL)
+		suspended->is_suspended = true;
+	waiting = NULL;
+	return suspended;
+}
+
+void
+shard_resume_staging(void *suspended)
+{
+	waiting = suspended;
+	if (waiting != NULL)
+		waiting->is_suspended = false;
+}
+
+/* This shard runs no rest. */
+void
+shard_end_staging(void)
+{
+	end_idle_stagings();
+}
+
+void
+shard_describe_piece(int piece, const char *plan, double rows)
+{
+	Store	   *store = list_nth(waiting->stores, piece);
+
+	store->plan = MemoryContextStrdup(waiting->memory, plan);
+	store->guessed_rows = rows;
+}
+
+pg_noreturn static void
+refuse_more(void)
+{
+	Store	   *largest = linitial(waiting->stores);
+
+	foreach_ptr(Store, store, waiting->stores)
+		largest = store->bytes > largest->bytes ? store : largest;
+	ereport(ERROR,
+			(errcode(ERRCODE_CONFIGURATION_LIMIT_EXCEEDED),
+			 errmsg("this statement would gather more than %s from several shards",
+					GetConfigOptionByName("quorate.staged_limit", NULL, false)),
+			 errdetail("The most came from \"%s\": " INT64_FORMAT " rows so far.",
+					   largest->table, tuplestore_tuple_count(largest->relation.reldata)),
+			 errhint("Filter that table, read fewer of its columns, or join and group it on its key. "
+					 "A cursor, a fetch size and COPY (SELECT ...) stage their whole result. "
+					 "EXPLAIN shows what each shard sends. Or raise \"quorate.staged_limit\".")));
+}
+
+static void
+keep_row(Store *store, Datum *values, bool *nulls)
+{
+	TupleDesc	columns = store->relation.md.tupdesc;
+	int64		bytes = MAXALIGN(SizeofMinimalTupleHeader) + heap_compute_data_size(columns, values, nulls);
+
+	store->bytes += bytes;
+	waiting->bytes += bytes;
+	if (waiting->bytes > shard_staged_limit_kb * INT64CONST(1024))
+		refuse_more();
+	tuplestore_putvalues(store->relation.reldata, columns, values, nulls);
+}
+
+/* Large values are fetched now: a cursor doesn't keep their table from being truncated. */
+void
+shard_stage_own_row(int piece, TupleTableSlot *row)
+{
+	Store	   *store = list_nth(waiting->stores, piece);
+	TupleDesc	columns = store->relation.md.tupdesc;
+	Datum	   *values = palloc_array(Datum, columns->natts);
+
+	slot_getallattrs(row);
+	for (int i = 0; i < columns->natts; i++)
+	{
+		values[i] = row->tts_values[i];
+		if (!row->tts_isnull[i] && TupleDescCompactAttr(columns, i)->attlen == -1 &&
+			VARATT_IS_EXTERNAL(DatumGetPointer(values[i])))
+			values[i] = PointerGetDatum(detoast_external_attr((struct varlena *) DatumGetPointer(values[i])));
+	}
+	keep_row(store, values, row->tts_isnull);
+}
+
+pg_noreturn static void
+refuse_other_shape(void)
+{
+	ereport(ERROR,
+			(errcode(ERRCODE_T_R_SERIALIZATION_FAILURE),
+			 errmsg("the shards have understood this statement in different ways"),
+			 errhint("Repeat it. If it fails again, see that all shards have the same version of Quorate and the same settings.")));
+}
+
+/* For a later round.  The snapshot stays the Staging's. */
+Snapshot
+shard_go_on_staging(const char *text, Split split)
+{
+	if (waiting == NULL || strcmp(shard_text_of_rest(text, split), waiting->text) != 0)
+		refuse_other_shape();
+	return waiting->snapshot;
+}
+
+static bool
+count_staged_rows(Node *node, void *context)
+{
+	if (node == NULL)
+		return false;
+	if (!IsA(node, Query))
+		return expression_tree_walker(node, count_staged_rows, context);
+	foreach_node(RangeTblEntry, entry, ((Query *) node)->rtable)
+	{
+		Store	   *store = shard_piece_number(entry) < 0 ? NULL : list_nth(waiting->stores, shard_piece_number(entry));
+
+		if (store != NULL)
+			entry->enrtuples = Max(tuplestore_tuple_count(store->relation.reldata), store->guessed_rows);
+	}
+	return query_tree_walker((Query *) node, count_staged_rows, context, 0);
+}
+
+/* Tells the planner how many rows are staged, and gives what the executor finds them by. */
+QueryEnvironment *
+shard_staged_for(Query *query)
+{
+	(void) count_staged_rows((Node *) query, NULL);
+	return waiting->by_name;
+}
+
+/* What another shard's quorate.pieces() has sent: the shape, the piece, the number of rows, the rows. */
+void
+shard_stage_rows(StringInfo chunk)
+{
+	const char *shape = pq_getmsgbytes(chunk, SHAPE_LENGTH);
+	uint32		piece = pq_getmsgint(chunk, 4);
+	uint32		rows = pq_getmsgint(chunk, 4);
+	MemoryContext old = CurrentMemoryContext;
+	Store	   *store;
+	Datum	   *values;
+	bool	   *nulls;
+
+	if (waiting == NULL || memcmp(shape, waiting->shape, SHAPE_LENGTH) != 0 || piece >= list_length(waiting->stores))
+		refuse_other_shape();
+	store = list_nth(waiting->stores, piece);
+	values = palloc_array(Datum, store->relation.md.tupdesc->natts);
+	nulls = palloc_array(bool, store->relation.md.tupdesc->natts);
+	MemoryContextSwitchTo(waiting->memory);
+	if (store->coder == NULL)
+		store->coder = shard_row_coder(store->relation.md.tupdesc, false);
+	MemoryContextSwitchTo(waiting->row_memory);
+	for (; rows > 0; rows--)
+	{
+		CHECK_FOR_INTERRUPTS();
+		shard_read_row(store->coder, chunk, values, nulls);
+		keep_row(store, values, nulls);
+		MemoryContextReset(waiting->row_memory);
+	}
+	MemoryContextSwitchTo(old);
+	pq_getmsgend(chunk);
+}
+
+/* Each table of a plan's range table must still have the rows that this snapshot has seen. */
+void
+shard_check_files(Snapshot snapshot, List *relations)
+{
+	foreach_node(RangeTblEntry, entry, relations)
+	{
+		if (entry->rtekind == RTE_RELATION)
+			shard_check_unchanged(snapshot, entry->relid);
+	}
+}
+
+/* Anybody may send such a text.  But a plan for it, also a cached one, is of a query with the same shape. */
+static bool
+is_awaited(const char *text)
+{
+	return waiting != NULL && !shard_is_in_call && text != NULL && strncmp(text, waiting->text, strlen(waiting->text)) == 0;
+}
+
+static bool
+is_rest(const char *text)
+{
+	const char *last_line = text != NULL && text == debug_query_string ? strrchr(text, '\n') : NULL;
+
+	return is_awaited(text) || (last_line != NULL && strncmp(last_line, REST_MARK, strlen(REST_MARK)) == 0);
+}
+
+pg_noreturn static void
+refuse_mark(void)
+{
+	ereport(ERROR,
+			(errcode(ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE),
+			 errmsg("no rows are staged for this statement"),
+			 errhint("Remove its last line. Only a gateway writes that comment.")));
+}
+
+static PlannedStmt *
+plan_rest(Query *query, const char *text, int options, ParamListInfo params)
+{
+	/* Without a Staging it must fail: a pool would use its plan again. */
+	if (unlikely(shard_known) && is_rest(text))
+	{
+		Split		split;
+
+		if (!is_awaited(text))
+			refuse_mark();
+		shard_inline_ctes(query);
+		split = shard_split(query, waiting->gatherer, false, true, waiting->one_round);
+		if (split.kind != SPLIT_STAGED || strcmp(split.shape, waiting->shape) != 0)
+			refuse_other_shape();
+		(void) shard_staged_for(query);
+	}
+	return (next_planner ? next_planner : standard_planner) (query, text, options, params);
+}
+
+static void
+start_rest(QueryDesc *query, int eflags)
+{
+	ExecutorStart_hook_type next = next_ExecutorStart ? next_ExecutorStart : standard_ExecutorStart;
+	Snapshot	held = unlikely(shard_known) && query->operation != CMD_SELECT ? shard_take_held_snapshot() : NULL;
+	Staging    *staging;
+	MemoryContextCallback *at_end;
+	instr_time	now;
+
+	/* A write that each shard does by itself has no pieces, but has their snapshot. */
+	if (held != NULL)
+	{
+		shard_begin_staging(query->sourceText, "", (Split) {SPLIT_STAGED}, held);
+		UnregisterSnapshotFromOwner(held, TopTransactionResourceOwner);
+	}
+	staging = waiting;
+	if (likely(staging == NULL) || (held == NULL && !is_awaited(query->sourceText)))
+	{
+		if (unlikely(shard_known))
+			shard_see_commits_in_plan(query);
+		next(query, eflags);
+		return;
+	}
+	/* A trigger's transition table could have the name of a piece. */
+	if (held == NULL && query->queryEnv != NULL)
+		refuse_mark();
+	INSTR_TIME_SET_CURRENT(now);
+	INSTR_TIME_SUBTRACT(now, staging->pieces_time);
+	staging->pieces_time = now;
+	waiting = NULL;
+	query->queryEnv = staging->by_name;
+	shard_check_files(staging->snapshot, query->plannedstmt->rtable);
+	PushCopiedSnapshot(staging->snapshot);
+	UnregisterSnapshot(query->snapshot);
+	query->snapshot = RegisterSnapshot(GetActiveSnapshot());
+	next(query, eflags);
+	PopActiveSnapshot();
+
+	at_end = MemoryContextAlloc(query->estate->es_query_cxt, sizeof(MemoryContextCallback));
+	at_end->func = end_rest;
+	at_end->arg = (void *) staging->number;
+	MemoryContextRegisterResetCallback(query->estate->es_query_cxt, at_end);
+	staging->rest = query;
+}
+
+static bool
+follows_writes(QueryDesc *query)
+{
+	foreach_ptr(Staging, staging, stagings)
+	{
+		if (staging->rest == query)
+			return staging->has_writes;
+	}
+	return false;
+}
+
+/* Stable functions and parallel workers take the active snapshot. */
+static void
+run_rest(RUN_PARAMETERS)
+{
+	ExecutorRun_hook_type next = next_ExecutorRun ? next_ExecutorRun : standard_ExecutorRun;
+	bool		pushes = unlikely(stagings != NIL) && query->snapshot != GetActiveSnapshot();
+
+	if (pushes)
+		PushActiveSnapshot(query->snapshot);
+	if (likely(!follows_writes(query)) || shard_is_after_writes)
+		next(RUN_ARGUMENTS);
+	else
+	{
+		shard_is_after_writes = true;
+		PG_TRY();
+		{
+			next(RUN_ARGUMENTS);
+		}
+		PG_FINALLY();
+		{
+			shard_is_after_writes = false;
+		}
+		PG_END_TRY();
+	}
+	if (pushes)
+		PopActiveSnapshot();
+}
+
+static void
+explain_piece(Store *store, ExplainState *state)
+{
+	const char *from = store->shard != NULL ? psprintf("shard %s", store->shard) : "each shard";
+	int64		rows = tuplestore_tuple_count(store->relation.reldata);
+	char	   *plan = pstrdup(store->plan != NULL ? store->plan : "");
+
+	if (state->format != EXPLAIN_FORMAT_TEXT)
+	{
+		ExplainOpenGroup("Piece", NULL, true, state);
+		ExplainPropertyText("Name", store->relation.md.name, state);
+		ExplainPropertyText("From", from, state);
+		if (state->analyze)
+		{
+			ExplainPropertyInteger("Staged Rows", NULL, rows, state);
+			ExplainPropertyInteger("Staged Size", "kB", (store->bytes + 1023) / 1024, state);
+		}
+		ExplainPropertyText("Plan", plan, state);
+		ExplainCloseGroup("Piece", NULL, true, state);
+		return;
+	}
+	appendStringInfo(state->str, "Staged as %s, from %s:", store->relation.md.name, from);
+	if (state->analyze)
+		appendStringInfo(state->str, " rows=" INT64_FORMAT " size=" INT64_FORMAT "kB", rows, (store->bytes + 1023) / 1024);
+	for (char *line = strsep(&plan, "\n"); plan != NULL; line = strsep(&plan, "\n"))
+		appendStringInfo(state->str, "\n  %s", line);
+	appendStringInfoChar(state->str, '\n');
+}
+
+static void
+explain_pieces(PlannedStmt *plan, IntoClause *into, ExplainState *state, const char *text,
+			   ParamListInfo params, QueryEnvironment *environment)
+{
+	if (next_explain)
+		next_explain(plan, into, state, text, params, environment);
+	foreach_ptr(Staging, staging, stagings)
+	{
+		if (staging->rest == NULL || staging->rest->plannedstmt != plan)
+			continue;
+		ExplainOpenGroup("Pieces", "Pieces", false, state);
+		foreach_ptr(Store, store, staging->stores)
+			explain_piece(store, state);
+		ExplainCloseGroup("Pieces", "Pieces", false, state);
+		if (state->analyze && state->summary)
+			ExplainPropertyFloat("Pieces Time", "ms", INSTR_TIME_GET_MILLISEC(staging->pieces_time), 3, state);
+	}
+}
+
+void
+shard_install_staging(void)
+{
+	next_planner = planner_hook;
+	planner_hook = plan_rest;
+	next_ExecutorStart = ExecutorStart_hook;
+	ExecutorStart_hook = start_rest;
+	next_ExecutorRun = ExecutorRun_hook;
+	ExecutorRun_hook = run_rest;
+	next_explain = explain_per_plan_hook;
+	explain_per_plan_hook = explain_pieces;
+}

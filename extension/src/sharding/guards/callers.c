@@ -1,0 +1,245 @@
+/*-------------------------------------------------------------------------
+ *
+ * callers.c
+ *	  Refuse for all keys what would work only for the keys of this shard.
+ *
+ * Code runs "for a key" if that key has chosen the shard: a trigger of a sharded
+ * table, a function that is declared for a key, and whatever a statement calls
+ * that uses no single table.  If such code uses what only this shard has, it
+ * fails for the keys of other shards.  So it is refused here, too.  Otherwise a
+ * test with one tenant would pass, and a reshard would break the application.
+ *
+ * Other code runs at a fixed place, and could insert only the rows of that
+ * place.  Neither rule applies while one shard has all keys.
+ *
+ * Runs in all backends of a shard.  No locks.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/htup_details.h"
+#include "access/relation.h"
+#include "catalog/pg_type.h"
+#include "commands/trigger.h"
+#include "nodes/nodeFuncs.h"
+#include "rewrite/rewriteHandler.h"
+#include "rewrite/rowsecurity.h"
+#include "utils/lsyscache.h"
+#include "utils/rel.h"
+#include "utils/rls.h"
+
+#include "shard.h"
+
+/* The client's statement, while its executor runs */
+QueryDesc  *shard_running_query = NULL;
+
+/* The table of the innermost running trigger.  ROWS_LOCAL also without one. */
+static RowsKind fired_on = ROWS_LOCAL;
+
+/* That trigger or an outer one has fired for a sharded table. */
+static bool in_sharded_trigger = false;
+
+/* The code of the trigger function that is about to be called */
+static PGFunction trigger_code = NULL;
+
+static int64
+hash_of_fired_row(FunctionCallInfo fcinfo)
+{
+	TriggerData *trigger = (TriggerData *) fcinfo->context;
+	AttrNumber	key;
+	Datum		value;
+	bool		is_null;
+
+	if (!CALLED_AS_TRIGGER(fcinfo) || fired_on != ROWS_SHARDED || !TRIGGER_FIRED_FOR_ROW(trigger->tg_event))
+		return ANY_KEY_HERE;
+	key = shard_rows_of(RelationGetRelid(trigger->tg_relation)).key;
+	value = heap_getattr(trigger->tg_trigtuple, key, RelationGetDescr(trigger->tg_relation), &is_null);
+	return is_null ? ANY_KEY_HERE : shard_hash_of_key(value, TupleDescAttr(RelationGetDescr(trigger->tg_relation), key - 1)->atttypid);
+}
+
+static Datum
+run_trigger(PG_FUNCTION_ARGS)
+{
+	RowsKind	outer = fired_on;
+	bool		was_in_sharded_trigger = in_sharded_trigger;
+	Datum		result = (Datum) 0;
+
+	fcinfo->flinfo->fn_addr = trigger_code;
+	if (CALLED_AS_TRIGGER(fcinfo))
+		fired_on = shard_rows_of(RelationGetRelid(((TriggerData *) fcinfo->context)->tg_relation)).kind;
+	in_sharded_trigger |= fired_on == ROWS_SHARDED;
+	PG_TRY();
+	{
+		result = shard_call_for_key(fcinfo, hash_of_fired_row(fcinfo));
+	}
+	PG_FINALLY();
+	{
+		fired_on = outer;
+		in_sharded_trigger = was_in_sharded_trigger;
+	}
+	PG_END_TRY();
+	return result;
+}
+
+/* The hook of fmgr doesn't get the trigger's table.  So we step in between it and the function, for this one call. */
+void
+shard_watch_trigger(FmgrHookEventType event, FmgrInfo *function)
+{
+	if (function->fn_addr == run_trigger)
+		function->fn_addr = trigger_code;
+	if (event == FHET_START && shard_known && get_func_rettype(function->fn_oid) == TRIGGEROID)
+	{
+		trigger_code = function->fn_addr;
+		function->fn_addr = run_trigger;
+	}
+}
+
+/* A declaration says nothing about a trigger of a single table or a view. */
+bool
+shard_trigger_can_be_declared(void)
+{
+	return fired_on == ROWS_SHARDED || fired_on == ROWS_REFERENCE;
+}
+
+bool
+shard_trigger_has_key(void)
+{
+	return fired_on == ROWS_SHARDED;
+}
+
+/* With SET quorate.shard the client has chosen the shard. */
+bool
+shard_has_only_some_keys(void)
+{
+	return shard_gateway_map[0] != '\0' && shard_nested != NESTED_ALLOW &&
+		!shard_has_all_keys();
+}
+
+/* The rest of a statement over shards runs at a fixed place. */
+static bool
+is_statement_for_key(void)
+{
+	bool		found = false;
+
+	if (shard_running_query == NULL || shard_everywhere || shard_is_rest(shard_running_query->sourceText))
+		return false;
+	foreach_node(RTEPermissionInfo, table, shard_running_query->plannedstmt->permInfos)
+	{
+		RowsKind	kind = shard_rows_of(table->relid).kind;
+
+		if (kind == ROWS_SINGLE || kind == ROWS_LOCAL)
+			return false;
+		found |= kind == ROWS_SHARDED;
+	}
+	return found;
+}
+
+/*
+ * "what" is on this shard, and on no other.  "is_nested": a function uses it,
+ * and not the client's own statement, which the gateway has sent here for it.
+ */
+void
+shard_refuse_for_key(const char *what, bool is_nested)
+{
+	if (shard_has_only_some_keys() &&
+		(in_sharded_trigger || shard_is_in_keyed_function() || (is_nested && is_statement_for_key())))
+		ereport(ERROR,
+				(errcode(ERRCODE_QUORATE_NOT_HERE),
+				 errmsg("a trigger or function that runs on the shard of a key cannot use %s", what),
+				 errdetail("That would work only for the keys on shard \"%s\".", NameStr(this_shard.name)),
+				 errhint("Use a statement of its own. A table can also be sharded by the same key, or become a reference table."),
+				 shard_note_refusal()));
+}
+
+/* A function or trigger inserts into this sharded table.  Gateways send undeclared functions home. */
+void
+shard_check_nested_insert(Oid relation)
+{
+	if (shard_has_only_some_keys() && !in_sharded_trigger && !shard_everywhere &&
+		(fired_on == ROWS_SINGLE || (this_shard.is_home && !is_statement_for_key())))
+		ereport(ERROR,
+				(errcode(ERRCODE_QUORATE_ONLY_A_PART),
+				 errmsg("a trigger or function without a key cannot insert into the sharded table \"%s\"", get_rel_name(relation)),
+				 errdetail("That would work only for the keys on shard \"%s\".", NameStr(this_shard.name)),
+				 errhint("Insert the rows in a statement of their own. Or pass the key, and declare the function with quorate.shard_function()."),
+				 shard_note_refusal()));
+}
+
+typedef struct PolicySearch
+{
+	PlannedStmt *plan;
+	Oid			found;			/* a single table */
+} PolicySearch;
+
+/* A policy for another role or command is not in the plan, and its tables aren't locked. */
+static bool
+is_in_plan(PlannedStmt *plan, Oid relation)
+{
+	foreach_node(RTEPermissionInfo, table, plan->permInfos)
+	{
+		if (table->relid == relation)
+			return true;
+	}
+	return false;
+}
+
+static bool
+finds_single_table(Node *node, PolicySearch *search)
+{
+	RangeTblEntry *entry = (RangeTblEntry *) node;
+	Relation	view;
+	Query	   *query;
+
+	if (node == NULL)
+		return false;
+	if (IsA(node, Query))
+		return query_tree_walker((Query *) node, finds_single_table, search, QTW_EXAMINE_RTES_BEFORE);
+	if (!IsA(node, RangeTblEntry))
+		return expression_tree_walker(node, finds_single_table, search);
+	if (entry->rtekind != RTE_RELATION || !is_in_plan(search->plan, entry->relid))
+		return false;
+	if (entry->relkind != RELKIND_VIEW)
+	{
+		search->found = entry->relid;
+		return shard_rows_of(entry->relid).kind == ROWS_SINGLE;
+	}
+	view = relation_open(entry->relid, NoLock);
+	query = copyObject(get_view_query(view));
+	relation_close(view, NoLock);
+	return finds_single_table((Node *) query, search);
+}
+
+/* A gateway doesn't see the tables of a policy, so it sends the statement to shards that lack them. */
+void
+shard_check_policies(PlannedStmt *plan, RTEPermissionInfo *table)
+{
+	PolicySearch search = {plan, InvalidOid};
+	RowsKind	kind;
+	Relation	relation;
+	List	   *conditions = NIL;
+
+	if (list_length(plan->permInfos) < 2 || !shard_has_only_some_keys())
+		return;
+	kind = shard_rows_of(table->relid).kind;
+	if ((kind != ROWS_SHARDED && kind != ROWS_REFERENCE) ||
+		check_enable_rls(table->relid, table->checkAsUser, true) != RLS_ENABLED)
+		return;
+	relation = RelationIdGetRelation(table->relid);
+	if (!RelationIsValid(relation))
+		return;
+	foreach_ptr(RowSecurityPolicy, policy, relation->rd_rsdesc != NULL ? relation->rd_rsdesc->policies : NIL)
+	{
+		if (policy->hassublinks)
+			conditions = lappend(lappend(conditions, copyObject(policy->qual)), copyObject(policy->with_check_qual));
+	}
+	RelationClose(relation);
+	if (finds_single_table((Node *) conditions, &search))
+		ereport(ERROR,
+				(errcode(ERRCODE_QUORATE_NOT_HERE),
+				 errmsg("a policy of \"%s\" cannot use the single table \"%s\"",
+						get_rel_name(table->relid), get_rel_name(search.found)),
+				 errdetail("That would work only on shard \"%s\".", NameStr(this_shard.name)),
+				 errhint("Make that table a reference table."),
+				 shard_note_refusal()));
+}

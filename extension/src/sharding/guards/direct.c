@@ -1,0 +1,95 @@
+/*-------------------------------------------------------------------------
+ *
+ * direct.c
+ *	  Let nobody take one shard's rows for the whole table.
+ *
+ * Whoever bypasses the gateways must ask for one shard's rows, by
+ * "quorate_sharding.one_shard".  The name is outside the prefix "quorate",
+ * because a server of release 0.1 refuses a login with an unknown name in it.
+ *
+ * Quorate's own sessions needn't ask: those of release 0.1 don't know how.
+ * They are the superuser's, on the socket, and named "quorate ...".
+ *
+ * Runs in all backends and background workers of a shard.  No locks.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/parallel.h"
+#include "catalog/pg_authid.h"
+#include "libpq/libpq-be.h"
+#include "miscadmin.h"
+#include "utils/guc.h"
+#include "utils/lsyscache.h"
+
+#include "shard.h"
+
+#define OWN_NAME	"quorate "
+
+static bool one_shard = false;
+
+static bool
+is_own_session(void)
+{
+	return strncmp(application_name, OWN_NAME, strlen(OWN_NAME)) == 0 &&
+		GetAuthenticatedUserId() == BOOTSTRAP_SUPERUSERID &&
+		(IsParallelWorker() || (MyProcPort != NULL && MyProcPort->raddr.addr.ss_family == AF_UNIX));
+}
+
+/* A gateway lets everybody read only after its client's "SET quorate.shard". */
+static bool
+has_asked(void)
+{
+	return shard_gateway_map[0] != '\0' ? shard_nested == NESTED_ALLOW : one_shard;
+}
+
+/* Needs no transaction. */
+bool
+shard_wants_a_part(void)
+{
+	return has_asked() || is_own_session();
+}
+
+bool
+shard_has_all_keys(void)
+{
+	return this_shard.low == 0 && this_shard.high > PG_UINT32_MAX;
+}
+
+/* A session without a gateway uses a sharded table.  ANALYZE runs the functions of indexes. */
+void
+shard_check_direct_use(Oid relation)
+{
+	if (!shard_wants_a_part() && !shard_has_all_keys() && !AmAutoVacuumWorkerProcess())
+		ereport(ERROR,
+				(errcode(ERRCODE_QUORATE_ONLY_A_PART),
+				 errmsg("this session would see only one shard's rows of \"%s\"", get_rel_name(relation)),
+				 errdetail("It runs on shard \"%s\", without a gateway.", NameStr(this_shard.name)),
+				 errhint("Connect through a gateway: \"quorate url\" prints its address. If you want only this shard's rows, set \"quorate_sharding.one_shard\" to on."),
+				 shard_note_refusal()));
+}
+
+/* vacuumlo removes each large object for which it finds no row. */
+void
+shard_check_unlink(void)
+{
+	if (has_asked() && !shard_has_all_keys())
+		ereport(ERROR,
+				(errcode(ERRCODE_QUORATE_ONLY_A_PART),
+				 errmsg("cannot remove a large object in a session that has asked for one shard's rows"),
+				 errdetail("Rows on other shards may refer to it."),
+				 errhint("Call lo_unlink() through a gateway, without \"quorate.shard\"."),
+				 shard_note_refusal()));
+}
+
+void
+shard_define_one_shard(void)
+{
+	DefineCustomBoolVariable("quorate_sharding.one_shard",
+							 "This session wants only this shard's rows of sharded tables.",
+							 "Off: only sessions of a gateway can use such tables.",
+							 &one_shard, false,
+							 PGC_USERSET, 0,
+							 NULL, NULL, NULL);
+}

@@ -1,0 +1,851 @@
+/*-------------------------------------------------------------------------
+ *
+ * guards.c
+ *	  Refuse statements whose answer would be wrong on this shard.
+ *
+ * A gateway plans by the text of a statement.  It may have an old map, and it
+ * doesn't see what functions and triggers do.  So each plan is checked when it
+ * has its locks and hasn't done anything yet:
+ *
+ *	QR010	the gateway has another map (catalog/map.c)
+ *	QR011	the rows of a table are on another shard
+ *	QR012	a function or a session would take this shard's rows for the whole table
+ *	0A000	a reference table would be written only here
+ *
+ * A row in the wrong place is refused by the table's constraint.
+ *
+ * A query is the client's own if it has the text that the client sent.  Every
+ * other query is nested, whatever has started it.  No function can catch a
+ * refusal for good (refusals.c).
+ *
+ * Runs in all backends of a shard.  Locks: COPY's lock, a moment earlier.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/parallel.h"
+#include "access/table.h"
+#include "access/xact.h"
+#include "catalog/dependency.h"
+#include "catalog/pg_aggregate.h"
+#include "catalog/pg_language.h"
+#include "catalog/pg_largeobject.h"
+#include "catalog/pg_namespace.h"
+#include "catalog/pg_proc.h"
+#include "catalog/pg_trigger.h"
+#include "catalog/pg_type.h"
+#include "commands/copy.h"
+#include "commands/extension.h"
+#include "common/string.h"
+#include "executor/executor.h"
+#include "executor/spi.h"
+#include "miscadmin.h"
+#include "parser/parse_expr.h"
+#include "parser/parsetree.h"
+#include "tcop/tcopprot.h"
+#include "utils/array.h"
+#include "utils/builtins.h"
+#include "utils/fmgroids.h"
+#include "utils/lsyscache.h"
+#include "utils/memutils.h"
+#include "utils/rel.h"
+#include "utils/snapmgr.h"
+#include "utils/syscache.h"
+
+#include "shard.h"
+
+PG_FUNCTION_INFO_V1(quorate_sql_varies);
+
+/* What a statement does with a table */
+typedef struct Use
+{
+	bool		reads;			/* its effect depends on which rows there are */
+	bool		writes;
+	bool		nested;
+} Use;
+
+/* Of the prepared statement that the client's EXECUTE runs */
+const char *shard_executed_text = NULL;
+
+/*
+ * The running functions that a gateway doesn't know of, the innermost last:
+ * those of triggers and of policies.  "quorate.nested" says
+ * nothing about them.
+ */
+static List *unseen = NIL;
+
+/* The same for functions that are declared for a key */
+static List *keyed = NIL;
+
+/* How many of those were running when one was called with the key of another shard.  0: none was. */
+static int	astray_at = 0;
+
+/* The code of the declared function that is about to be called */
+static PGFunction declared_code = NULL;
+
+/* When the last statement began that writes a reference table */
+static TimestampTz writes_copies_at = 0;
+
+/* The same for one that only calls a function that does the same on all shards */
+static TimestampTz calls_same_at = 0;
+
+static needs_fmgr_hook_type next_needs_fmgr = NULL;
+static fmgr_hook_type next_fmgr = NULL;
+
+static bool
+same_text(const char *one, const char *other)
+{
+	return one != NULL && other != NULL && (one == other || strcmp(one, other) == 0);
+}
+
+/* SPI has no other way to ask.  No relation has this name. */
+static bool
+is_in_spi(void)
+{
+	return SPI_unregister_relation("") != SPI_ERROR_UNCONNECTED;
+}
+
+/* A function may run the same text, with other parameters. */
+bool
+shard_is_clients_text(const char *text)
+{
+	return (same_text(text, debug_query_string) && (text == debug_query_string || !is_in_spi())) ||
+		same_text(text, shard_executed_text);
+}
+
+static bool
+has_gateway(void)
+{
+	return shard_gateway_map[0] != '\0';
+}
+
+void
+shard_require_everywhere(const char *what)
+{
+	if (!shard_everywhere)
+		ereport(ERROR,
+				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+				 errmsg("cannot %s on only one shard", what),
+				 errhint("Send the statement through a gateway, and not from a function or a DO block."),
+				 shard_note_refusal()));
+}
+
+static bool
+is_in_same_call(void)
+{
+	return shard_everywhere && calls_same_at == GetCurrentStatementStartTimestamp();
+}
+
+void
+shard_refuse_in_same_call(const char *what)
+{
+	if (is_in_same_call())
+		ereport(ERROR,
+				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+				 errmsg("a function that runs on all shards cannot %s", what),
+				 errhint("It can use only reference tables. Do the rest in a statement of its own."),
+				 shard_note_refusal()));
+}
+
+/* Only home has the session's temporary tables, and they may hide others. */
+static void
+check_use_in_same_call(Oid relation, RowsKind kind)
+{
+	if (is_in_same_call() &&
+		(kind == ROWS_SINGLE || kind == ROWS_SHARDED || get_rel_persistence(relation) == RELPERSISTENCE_TEMP))
+		shard_refuse_in_same_call(psprintf("use \"%s\"", get_rel_name(relation)));
+}
+
+/* A function may run on only some shards, for instance as a trigger of their rows. */
+static void
+require_same_on_all(const char *verb, Oid relation, bool nested)
+{
+	char	   *what = psprintf("%s \"%s\"", verb, get_rel_name(relation));
+
+	shard_require_everywhere(what);
+	if (nested && !creating_extension && !is_in_same_call())
+		ereport(ERROR,
+				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+				 errmsg("cannot %s in a function", what),
+				 errhint("Send the statement by itself."),
+				 shard_note_refusal()));
+}
+
+void
+shard_require_home(const char *what)
+{
+	if (!this_shard.is_home && has_gateway())
+		ereport(ERROR,
+				(errcode(ERRCODE_QUORATE_NOT_HERE),
+				 errmsg("%s are on shard \"%s\", not on \"%s\"", what,
+						NameStr(this_shard.home), NameStr(this_shard.name)),
+				 errhint("Use them in a statement of its own, not in a trigger or a function."),
+				 shard_note_refusal()));
+	/* The client's own statement makes large objects while it runs, and names the rest when it starts. */
+	shard_refuse_for_key(what, strcmp(what, "large objects") != 0);
+}
+
+/* Nobody listens on other shards. */
+void
+shard_check_notify(void)
+{
+	shard_require_home("notifications");
+}
+
+static void
+require_here(Oid relation, Rows *rows)
+{
+	if (namestrcmp(&rows->place, NameStr(this_shard.name)) != 0)
+		ereport(ERROR,
+				(errcode(ERRCODE_QUORATE_NOT_HERE),
+				 errmsg("\"%s\" is on shard \"%s\", not on \"%s\"", get_rel_name(relation),
+						NameStr(rows->place), NameStr(this_shard.name)),
+				 errhint("Use it in a statement of its own. A small table can become a reference table."),
+				 shard_note_refusal()));
+	if (get_rel_relkind(relation) != RELKIND_SEQUENCE && (unseen != NIL || keyed != NIL || shard_running_query != NULL))
+		shard_refuse_for_key(psprintf("the single table \"%s\"", get_rel_name(relation)), true);
+}
+
+/* A gateway has sent the running function here for its argument. */
+bool
+shard_is_in_keyed_function(void)
+{
+	return shard_nested == NESTED_DECLARED && keyed != NIL;
+}
+
+/* Operators, casts and constraints call functions that a gateway doesn't see. */
+static bool
+may_functions_read(void)
+{
+	return shard_nested == NESTED_ALLOW ||
+		(shard_nested == NESTED_DECLARED && astray_at == 0 && (keyed != NIL || IsParallelWorker()));
+}
+
+/* The running function is neither declared, nor a trigger's or a policy's. */
+bool
+shard_needs_all_rows(void)
+{
+	return unseen == NIL && !may_functions_read();
+}
+
+static void
+check_nested_read(Oid relation)
+{
+	if (unseen != NIL)
+	{
+		Oid			function = llast_oid(unseen);
+
+		if (get_func_rettype(function) == TRIGGEROID && !shard_trigger_can_be_declared())
+			ereport(ERROR,
+					(errcode(ERRCODE_QUORATE_ONLY_A_PART),
+					 errmsg("function %s() would see only one shard's rows of \"%s\"",
+							get_func_name(function), get_rel_name(relation)),
+					 errdetail("The table of its trigger has no key."),
+					 errhint("Shard that table by the same key, and declare the function. Or let the application do this."),
+					 shard_note_refusal()));
+		/* Nobody has sent a policy's call to the shard of its argument. */
+		if (!shard_use_of(function).declared || get_func_rettype(function) != TRIGGEROID)
+			ereport(ERROR,
+					(errcode(ERRCODE_QUORATE_ONLY_A_PART),
+					 errmsg("function %s() would see only one shard's rows of \"%s\"",
+							get_func_name(function), get_rel_name(relation)),
+					 get_func_rettype(function) == TRIGGEROID ?
+					 errhint("If it needs only rows with the key of its own row, declare it with quorate.shard_function(function, NULL).") :
+					 errhint("A policy can read the row itself, settings and reference tables."),
+					 shard_note_refusal()));
+	}
+	else if (!may_functions_read())
+		ereport(ERROR,
+				(errcode(ERRCODE_QUORATE_ONLY_A_PART),
+				 errmsg("a function would see only one shard's rows of \"%s\"", get_rel_name(relation)),
+				 errdetail("Only a plain SELECT with the session's own rights can ask other shards from a function."),
+				 errhint("If it needs only rows with one key, pass that key and declare the function with quorate.shard_function()."),
+				 shard_note_refusal()));
+}
+
+/* Members of pg_write_all_data need no grant, and could forge the map or a decision. */
+static void
+check_own_table(Oid relation)
+{
+	if (!superuser() && get_rel_namespace(relation) == this_shard.schema && !shard_is_shadow(relation))
+		ereport(ERROR,
+				(errcode(ERRCODE_INSUFFICIENT_PRIVILEGE),
+				 errmsg("only a superuser can write \"quorate.%s\"", get_rel_name(relation))));
+}
+
+static void
+check_use(Oid relation, Use use)
+{
+	Rows		rows = shard_rows_of(relation);
+
+	check_use_in_same_call(relation, rows.kind);
+	if (rows.kind == ROWS_LOCAL && use.writes)
+		check_own_table(relation);
+	if (rows.kind == ROWS_LOCAL)
+	{
+		shard_check_shadow(relation);
+		return;
+	}
+	shard_compare_map_for(relation);
+	if (rows.kind == ROWS_SHARDED && quorate_is_pooled() && !has_gateway())
+		ereport(ERROR,
+				(errcode(ERRCODE_QUORATE_ONLY_A_PART),
+				 errmsg("this session would see only one shard's rows of \"%s\"", get_rel_name(relation)),
+				 errdetail("Its gateway does not know that the database has shards."),
+				 errhint("Connect again, through a gateway whose configuration names the shards."),
+				 shard_note_refusal()));
+	if (rows.kind == ROWS_SHARDED && !has_gateway())
+		shard_check_direct_use(relation);
+	if (rows.kind == ROWS_SHARDED && (Transform_null_equals || !Array_nulls) && has_gateway())
+		ereport(ERROR,
+				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+				 errmsg("cannot use a sharded table with this value of \"%s\"",
+						Array_nulls ? "transform_null_equals" : "array_nulls"),
+				 errdetail("It changes which keys a statement names."),
+				 errhint("Use the default of that setting."),
+				 shard_note_refusal()));
+	if (rows.kind == ROWS_SINGLE)
+	{
+		/* An extension's script fills its tables on all shards. */
+		if (!creating_extension)
+			require_here(relation, &rows);
+	}
+	else if (rows.kind == ROWS_REFERENCE && use.writes)
+	{
+		require_same_on_all("write the reference table", relation, use.nested);
+		shard_compare_shards();
+		if (has_gateway() && !creating_extension)
+			writes_copies_at = GetCurrentStatementStartTimestamp();
+	}
+	else if (rows.kind == ROWS_SHARDED && use.reads && use.nested)
+		check_nested_read(relation);
+	else if (rows.kind == ROWS_SHARDED && use.writes && use.nested && keyed == NIL)
+		shard_check_nested_insert(relation);
+	else if (rows.kind == ROWS_SHARDED && use.reads && (shard_nested == NESTED_NONE || shard_nested == NESTED_SAME))
+		ereport(ERROR,
+				(errcode(ERRCODE_QUORATE_ONLY_A_PART),
+				 errmsg("this statement would see only one shard's rows of \"%s\"", get_rel_name(relation)),
+				 errdetail("The gateway did not find this table in the statement."),
+				 errhint("Name the table itself, with its schema."),
+				 shard_note_refusal()));
+}
+
+/*
+ * Only foreign keys run queries through SPI without firing triggers.  The rules
+ * for definitions ensure that each shard can check its own rows.
+ */
+static bool
+is_for_foreign_key(QueryDesc *query, int eflags)
+{
+	return (eflags & EXEC_FLAG_SKIP_TRIGGERS) != 0 && query->dest->mydest == DestSPI;
+}
+
+/* Only a declaration lets this query read sharded tables.  A reference table's trigger runs on all shards. */
+bool
+shard_reads_by_promise(QueryDesc *query, int eflags)
+{
+	return (unseen != NIL ? shard_trigger_has_key() : shard_is_in_keyed_function()) && shard_has_only_some_keys() &&
+		!shard_in_own_code && !is_for_foreign_key(query, eflags) && !shard_is_clients_text(query->sourceText);
+}
+
+/* The map has no temporary views, nor rules and policies of temporary tables. */
+static bool
+has_temporary_query(PlannedStmt *plan)
+{
+	bool		found = false;
+
+	foreach_node(RTEPermissionInfo, table, plan->permInfos)
+	{
+		Relation	relation;
+
+		if (table->relid < FirstNormalObjectId || shard_rows_of(table->relid).kind != ROWS_LOCAL)
+			continue;
+		relation = RelationIdGetRelation(table->relid);
+		if (!RelationIsValid(relation))
+			continue;
+		found |= RelationUsesLocalBuffers(relation) &&
+			(relation->rd_rules != NULL || relation->rd_rel->relrowsecurity);
+		RelationClose(relation);
+	}
+	return found;
+}
+
+/* Two sessions that lock different copies of a row wouldn't wait for each other. */
+static void
+check_row_locks(PlannedStmt *plan)
+{
+	foreach_node(PlanRowMark, mark, plan->rowMarks)
+	{
+		if (mark->strength >= LCS_FORNOKEYUPDATE &&
+			shard_rows_of(rt_fetch(mark->rti, plan->rtable)->relid).kind == ROWS_REFERENCE)
+			shard_require_home("exclusive locks on rows of reference tables");
+	}
+}
+
+void
+shard_check_plan(QueryDesc *query, int eflags)
+{
+	PlannedStmt *plan = query->plannedstmt;
+	bool		only_inserts = plan->commandType == CMD_INSERT && !plan->hasModifyingCTE;
+	Use			use;
+	List	   *told = NIL;
+
+	if (shard_in_own_code || plan->permInfos == NIL)
+		return;
+	/* A cascade writes one table, unless a rule has put another statement in its place. */
+	if (is_for_foreign_key(query, eflags) &&
+		(plan->commandType == CMD_SELECT || list_length(plan->permInfos) == 1))
+		return;
+	use.nested = !shard_is_clients_text(query->sourceText) || has_temporary_query(plan);
+	foreach_node(RTEPermissionInfo, table, plan->permInfos)
+	{
+		/* ON CONFLICT meets only rows with the same key.  FOR UPDATE sets no column. */
+		use.reads = !only_inserts || (table->requiredPerms & ACL_INSERT) == 0;
+		use.writes = (eflags & EXEC_FLAG_EXPLAIN_ONLY) == 0 &&
+			((table->requiredPerms & (ACL_INSERT | ACL_DELETE)) != 0 ||
+			 !bms_is_empty(table->updatedCols));
+		check_use(table->relid, use);
+		shard_check_policies(plan, table);
+		if (use.writes)
+			shard_note_written(table->relid);
+		if (use.writes && !use.nested)
+			shard_report_triggers(table->relid,
+								  ((table->requiredPerms & ACL_INSERT) != 0 ? TRIGGER_TYPE_INSERT : 0) |
+								  ((table->requiredPerms & ACL_DELETE) != 0 ? TRIGGER_TYPE_DELETE : 0) |
+								  (bms_is_empty(table->updatedCols) ? 0 : TRIGGER_TYPE_UPDATE), &told);
+	}
+	if (use.nested && !shard_everywhere && (eflags & EXEC_FLAG_EXPLAIN_ONLY) == 0)
+		check_row_locks(plan);
+}
+
+/* Like ours: a function of two columns.  Other expressions can crash the executor if they aren't planned. */
+static bool
+needs_no_planning(Expr *expression)
+{
+	FuncExpr   *call = (FuncExpr *) expression;
+
+	return IsA(expression, FuncExpr) && list_length(call->args) == 2 && get_func_nargs(call->funcid) == 2 &&
+		IsA(linitial(call->args), Var) && IsA(lsecond(call->args), Var);
+}
+
+/* Ours has one such text for each position and type of a key.  NULL: it is another constraint. */
+static Expr *
+constraint_of(const char *stored)
+{
+	static List *known = NIL;	/* of pairs: text, expression */
+	MemoryContext old;
+
+	foreach_ptr(List, pair, known)
+	{
+		if (strcmp(linitial(pair), stored) == 0)
+			return lsecond(pair);
+	}
+	if (!needs_no_planning(stringToNode(stored)))
+		return NULL;
+	old = MemoryContextSwitchTo(TopMemoryContext);
+	known = lappend(known, list_make2(pstrdup(stored), stringToNode(stored)));
+	MemoryContextSwitchTo(old);
+	return lsecond(llast(known));
+}
+
+/*
+ * PostgreSQL parses and plans a table's constraints for each statement that
+ * writes it, which takes a tenth of a short one.  If ours is the only one, we
+ * give the executor what it would make of it.  Its name proves nothing:
+ * quorate.check_guards() comes only after a definition, which can run functions.
+ */
+void
+shard_prepare_constraints(EState *estate)
+{
+	if ((estate->es_top_eflags & EXEC_FLAG_EXPLAIN_ONLY) != 0 || shard_is_defining())
+		return;
+	foreach_ptr(ResultRelInfo, target, estate->es_opened_result_relations)
+	{
+		TupleConstr *constraints = RelationGetDescr(target->ri_RelationDesc)->constr;
+		Expr	   *check;
+		MemoryContext old;
+
+		if (shard_rows_of(RelationGetRelid(target->ri_RelationDesc)).kind != ROWS_SHARDED ||
+			constraints == NULL || constraints->num_check != 1 ||
+			strcmp(constraints->check->ccname, "quorate_here") != 0)
+			continue;
+		check = constraint_of(constraints->check->ccbin);
+		if (check == NULL)
+			continue;
+		old = MemoryContextSwitchTo(estate->es_query_cxt);
+		target->ri_CheckConstraintExprs = palloc_object(ExprState *);
+		*target->ri_CheckConstraintExprs = ExecInitExpr(check, NULL);
+		MemoryContextSwitchTo(old);
+	}
+}
+
+/*
+ * COPY draws these values past the planner, so from this shard's own sequence.
+ * "is_filled": a gateway has put values in the place of the marker of DEFAULT.
+ * One of an older release refuses such a statement itself.
+ */
+static void
+check_copied_identities(CopyStmt *copy, Relation table, bool is_filled)
+{
+	TupleDesc	columns = RelationGetDescr(table);
+	List	   *given = CopyGetAttnums(columns, table, copy->attlist);
+
+	foreach_node(DefElem, option, copy->options)
+	{
+		if (strcmp(option->defname, "default") == 0 && !is_filled)
+			given = NIL;
+	}
+	for (int i = 0; i < columns->natts; i++)
+	{
+		Form_pg_attribute column = TupleDescAttr(columns, i);
+
+		if (column->attidentity != '\0' && !column->attisdropped && !list_member_int(given, i + 1))
+			ereport(ERROR,
+					(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+					 errmsg("COPY cannot draw values for identity column \"%s\" on several shards",
+							NameStr(column->attname)),
+					 errhint("Give the column's values, or use INSERT."),
+					 shard_note_refusal()));
+	}
+}
+
+/* COPY of a table has no plan.  Gives the table. */
+Oid
+shard_check_copy(CopyStmt *copy, const char *text)
+{
+	Use			use = {!copy->is_from, copy->is_from, !shard_is_clients_text(text)};
+	Relation	table = table_openrv(copy->relation, copy->is_from ? RowExclusiveLock : AccessShareLock);
+	Oid			relation = RelationGetRelid(table);
+	RowsKind	kind = shard_rows_of(relation).kind;
+
+	check_use(relation, use);
+	if (copy->is_from)
+		shard_note_copy(relation);
+	if (copy->is_from && !use.nested)
+		shard_report_triggers(relation, TRIGGER_TYPE_INSERT, &(List *) {NIL});
+	if (!copy->is_from)
+		shard_check_not_moved(GetActiveSnapshot(), relation);
+	if (copy->is_from && kind != ROWS_LOCAL && (kind != ROWS_SINGLE || !this_shard.is_home))
+		check_copied_identities(copy, table,
+								kind != ROWS_SINGLE && !use.nested && has_gateway() && shard_nested != NESTED_ALLOW);
+	table_close(table, NoLock);
+	return relation;
+}
+
+static void
+check_truncate(Oid relation)
+{
+	Rows		rows = shard_rows_of(relation);
+
+	shard_refuse_in_same_call("run TRUNCATE");
+	if (rows.kind == ROWS_LOCAL)
+		return;
+	shard_compare_map();
+	shard_report_triggers(relation, TRIGGER_TYPE_TRUNCATE, &(List *) {NIL});
+	/* Each shard must hear of it, or it goes on with its blocks. */
+	if (shard_restarts_identity && getOwnedSequences(relation) != NIL)
+		require_same_on_all("restart the sequences of", relation, shard_truncates_nested);
+	if (rows.kind != ROWS_SINGLE)
+		require_same_on_all("truncate", relation, shard_truncates_nested);
+	else if (!shard_everywhere)
+		require_here(relation, &rows);
+}
+
+static bool
+takes_advisory_lock(Oid function)
+{
+	switch (function)
+	{
+		case F_PG_ADVISORY_LOCK_INT8:
+		case F_PG_ADVISORY_LOCK_INT4_INT4:
+		case F_PG_ADVISORY_LOCK_SHARED_INT8:
+		case F_PG_ADVISORY_LOCK_SHARED_INT4_INT4:
+		case F_PG_ADVISORY_XACT_LOCK_INT8:
+		case F_PG_ADVISORY_XACT_LOCK_INT4_INT4:
+		case F_PG_ADVISORY_XACT_LOCK_SHARED_INT8:
+		case F_PG_ADVISORY_XACT_LOCK_SHARED_INT4_INT4:
+		case F_PG_TRY_ADVISORY_LOCK_INT8:
+		case F_PG_TRY_ADVISORY_LOCK_INT4_INT4:
+		case F_PG_TRY_ADVISORY_LOCK_SHARED_INT8:
+		case F_PG_TRY_ADVISORY_LOCK_SHARED_INT4_INT4:
+		case F_PG_TRY_ADVISORY_XACT_LOCK_INT8:
+		case F_PG_TRY_ADVISORY_XACT_LOCK_INT4_INT4:
+		case F_PG_TRY_ADVISORY_XACT_LOCK_SHARED_INT8:
+		case F_PG_TRY_ADVISORY_XACT_LOCK_SHARED_INT4_INT4:
+			return true;
+		default:
+			return false;
+	}
+}
+
+/* Also a stable function whose answer differs between the branches of a transaction. */
+static bool
+varies(char volatility, Oid schema, const char *name)
+{
+	static const char *const beginnings[] = {
+		"txid_", "pg_current_", "inet_", "pg_stat_", "pg_backend_pid", "pg_my_temp_schema",
+		"statement_timestamp", "mxid_age", "to_reg"
+	};
+
+	if (volatility != PROVOLATILE_STABLE || schema != PG_CATALOG_NAMESPACE)
+		return volatility == PROVOLATILE_VOLATILE;
+	for (int i = 0; i < lengthof(beginnings); i++)
+	{
+		if (strncmp(name, beginnings[i], strlen(beginnings[i])) == 0)
+			return true;
+	}
+	return strncmp(name, "pg_", 3) == 0 && pg_str_endswith(name, "_time");
+}
+
+bool
+shard_function_varies(Oid function)
+{
+	char		volatility = func_volatile(function);
+
+	return volatility != PROVOLATILE_IMMUTABLE &&
+		varies(volatility, get_func_namespace(function), get_func_name(function));
+}
+
+/* It takes columns of pg_proc, because the map's snapshot may show a function that is gone. */
+Datum
+quorate_sql_varies(PG_FUNCTION_ARGS)
+{
+	PG_RETURN_BOOL(varies(PG_GETARG_CHAR(0), PG_GETARG_OID(1), NameStr(*PG_GETARG_NAME(2))));
+}
+
+/* We see the calls that other functions make.  Our own draw from sequences, for sharded tables. */
+static bool
+is_opaque(Oid function)
+{
+	Oid			language;
+
+	if (function < FirstNormalObjectId)
+		return true;
+	language = GetSysCacheOid1(PROCOID, Anum_pg_proc_prolang, ObjectIdGetDatum(function));
+	return (language == ClanguageId || language == INTERNALlanguageId) &&
+		(get_func_namespace(function) != this_shard.schema || is_in_same_call());
+}
+
+/* An aggregate that rounds on its way, or that we know nothing of.  One with a sort operator is min() or max(). */
+static bool
+depends_on_order(Oid function)
+{
+	HeapTuple	row = SearchSysCache1(AGGFNOID, ObjectIdGetDatum(function));
+	Form_pg_aggregate aggregate;
+	bool		depends;
+
+	if (row == NULL)
+		return false;
+	aggregate = (Form_pg_aggregate) GETSTRUCT(row);
+	depends = !OidIsValid(aggregate->aggsortop) &&
+		(function >= FirstNormalObjectId || aggregate->aggtranstype == FLOAT4OID ||
+		 aggregate->aggtranstype == FLOAT8OID || aggregate->aggtranstype == FLOAT8ARRAYOID);
+	ReleaseSysCache(row);
+	return depends;
+}
+
+/* A gateway refuses such calls in the statement and in defaults.  It doesn't see those in functions, nor types. */
+static void
+check_same_for_copies(Oid function)
+{
+	if (!shard_everywhere || writes_copies_at != GetCurrentStatementStartTimestamp())
+		return;
+	if (depends_on_order(function))
+		ereport(ERROR,
+				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+				 errmsg("%s() could give each copy of a reference table another value", get_func_name(function)),
+				 errdetail("Its result may depend on the order of rows, and each copy has its own."),
+				 errhint("Compute the value first. Sums and averages of numeric don't depend on the order."),
+				 shard_note_refusal()));
+	if (is_opaque(function) && function != F_SET_CONFIG && function != F_PG_NOTIFY &&
+		!takes_advisory_lock(function) && shard_function_varies(function))
+		ereport(ERROR,
+				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+				 errmsg("%s() could give each copy of a reference table another value", get_func_name(function)),
+				 errhint("Use now(), which is the same on all shards, or compute the value first."),
+				 shard_note_refusal()));
+}
+
+static void
+check_call(Oid function)
+{
+	check_same_for_copies(function);
+	/* A planned call has become one of our functions (executor/sequences.c). */
+	if (this_shard.is_home &&
+		(function == F_CURRVAL || function == F_SETVAL_REGCLASS_INT8 || function == F_SETVAL_REGCLASS_INT8_BOOL))
+		ereport(ERROR,
+				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+				 errmsg("%s() is not supported here in a sharded database", get_func_name(function)),
+				 errhint("Call it in a SELECT or in PL/pgSQL, not in a SQL function or an argument of CALL."),
+				 shard_note_refusal()));
+	if (shard_is_defining())
+		shard_check_function_in_definition(function);
+	else if (function >= FirstNormalObjectId)
+	{
+		/* Its own statements are checked, too.  But it could catch their errors. */
+		if (has_gateway() && get_func_namespace(function) != this_shard.schema)
+			shard_compare_map_for(InvalidOid);
+	}
+	else if (function == F_SET_CONFIG)
+		shard_note_set_config();
+	else if (function == F_LO_UNLINK && unseen == NIL)
+		shard_check_unlink();
+	else if (function == F_PG_NOTIFY)
+		shard_check_notify();
+	else if (takes_advisory_lock(function) && !shard_everywhere)
+		shard_require_home("advisory locks");
+	else if (function == F_LASTVAL && has_gateway())
+		ereport(ERROR,
+				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+				 errmsg("lastval() is not supported in a sharded database"),
+				 errhint("Use INSERT ... RETURNING."),
+				 shard_note_refusal()));
+	else if (!this_shard.is_home &&
+			 (function == F_NEXTVAL || function == F_CURRVAL ||
+			  function == F_SETVAL_REGCLASS_INT8 || function == F_SETVAL_REGCLASS_INT8_BOOL))
+		ereport(ERROR,
+				(errcode(ERRCODE_QUORATE_NOT_HERE),
+				 errmsg("sequences are on shard \"%s\", not on \"%s\"",
+						NameStr(this_shard.home), NameStr(this_shard.name)),
+				 errhint("Call %s() in a statement of its own. quorate.next_id() works on all shards.",
+						 get_func_name(function)),
+				 shard_note_refusal()));
+}
+
+/*
+ * Our own code alters users' tables as a superuser.  PostgreSQL then computes
+ * the constant parts of their constraints, which must not run a user's code.
+ */
+static void
+check_trusted(Oid function)
+{
+	Oid			owner = GetSysCacheOid1(PROCOID, Anum_pg_proc_proowner, ObjectIdGetDatum(function));
+
+	if (!superuser_arg(owner))
+		ereport(ERROR,
+				(errcode(ERRCODE_INSUFFICIENT_PRIVILEGE),
+				 errmsg("cannot call function %s() while a table gets its place", get_func_name(function)),
+				 errhint("Make the key NOT NULL first, or add the constraint with this function afterwards.")));
+}
+
+void
+shard_note_access(ObjectAccessType access, Oid catalog, Oid object, int part, void *arg)
+{
+	shard_note_touched(access, catalog, object);
+	if (!shard_in_own_code && shard_is_defining_temporary())
+		shard_check_temporary_change(access, catalog, object, arg);
+	if (!shard_in_own_code && access != OAT_FUNCTION_EXECUTE && access != OAT_NAMESPACE_SEARCH)
+		shard_check_moving_object(access, catalog, object, arg);
+
+	if (shard_in_own_code)
+	{
+		if (access == OAT_FUNCTION_EXECUTE && object >= FirstNormalObjectId)
+			check_trusted(object);
+	}
+	else if (access == OAT_FUNCTION_EXECUTE && is_shard())
+		check_call(object);
+	else if (access == OAT_TRUNCATE && is_shard())
+		check_truncate(object);
+	else if (access == OAT_POST_CREATE && catalog == LargeObjectRelationId)
+		shard_require_home("large objects");
+	else if (access == OAT_POST_CREATE && part == 0)
+		shard_note_created(catalog, object);
+}
+
+static bool
+is_unseen(Oid function)
+{
+	return get_func_rettype(function) == TRIGGEROID || shard_use_of(function).in_policy;
+}
+
+/*
+ * This also keeps the planner from inlining a function.  The tables of one that
+ * returns a set would look like the client's own.  In our own code its body
+ * would be parsed past check_trusted().
+ */
+static bool
+needs_watching(Oid function)
+{
+	if (unlikely(shard_known) && function >= FirstNormalObjectId && IsTransactionState() &&
+		(shard_in_own_code || is_unseen(function) || shard_use_of(function).declared || get_func_retset(function)))
+		return true;
+	return next_needs_fmgr != NULL && next_needs_fmgr(function);
+}
+
+/* A gateway has sent no call behind an operator or a cast to the shard of its key. */
+static bool
+is_keyed(FmgrInfo *function)
+{
+	Node	   *call = function->fn_expr;
+
+	return shard_use_of(function->fn_oid).declared &&
+		(keyed != NIL || call == NULL ||
+		 (IsA(call, FuncExpr) && ((FuncExpr *) call)->funcformat == COERCE_EXPLICIT_CALL));
+}
+
+/*
+ * Nor does a gateway see a call in a default, a CHECK or another function.  With
+ * the key of another shard it counts as undeclared.  The hook gets no arguments,
+ * so this takes the place of the function's code for one call.
+ */
+static Datum
+call_declared(PG_FUNCTION_ARGS)
+{
+	int			key;
+	Oid			type;
+
+	fcinfo->flinfo->fn_addr = declared_code;
+	key = shard_use_of(fcinfo->flinfo->fn_oid).key;
+	type = get_fn_expr_argtype(fcinfo->flinfo, key);
+	if (!OidIsValid(type) || PG_ARGISNULL(key))
+		return shard_call_for_key(fcinfo, ANY_KEY_HERE);
+	if (!shard_key_is_here(PG_GETARG_DATUM(key), type))
+		astray_at = list_length(keyed);
+	return shard_call_for_key(fcinfo, shard_hash_of_key(PG_GETARG_DATUM(key), type));
+}
+
+static void
+watch_call(FmgrHookEventType event, FmgrInfo *function, Datum *private)
+{
+	if (next_fmgr)
+		next_fmgr(event, function, private);
+	shard_watch_trigger(event, function);
+	if (event != FHET_START)
+	{
+		if (unseen != NIL && llast_oid(unseen) == function->fn_oid)
+			unseen = list_delete_last(unseen);
+		else if (keyed != NIL && llast_oid(keyed) == function->fn_oid)
+			keyed = list_delete_last(keyed);
+		if (list_length(keyed) < astray_at)
+			astray_at = 0;
+		if (function->fn_addr == call_declared)
+			function->fn_addr = declared_code;
+	}
+	else if (unlikely(shard_known))
+	{
+		List	  **running = is_unseen(function->fn_oid) ? &unseen : is_keyed(function) ? &keyed : NULL;
+		MemoryContext old = MemoryContextSwitchTo(TopMemoryContext);
+
+		/* The setting outlasts the statement, and a gateway's own calls follow. */
+		if (running == &keyed && shard_nested == NESTED_SAME && shard_everywhere)
+			calls_same_at = writes_copies_at = GetCurrentStatementStartTimestamp();
+		if (running != NULL)
+			*running = lappend_oid(*running, function->fn_oid);
+		if (running == &keyed && shard_nested == NESTED_DECLARED && astray_at == 0)
+		{
+			declared_code = function->fn_addr;
+			function->fn_addr = call_declared;
+		}
+		MemoryContextSwitchTo(old);
+	}
+}
+
+void
+shard_install_guards(void)
+{
+	next_needs_fmgr = needs_fmgr_hook;
+	needs_fmgr_hook = needs_watching;
+	next_fmgr = fmgr_hook;
+	fmgr_hook = watch_call;
+}

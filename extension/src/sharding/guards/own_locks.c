@@ -1,0 +1,87 @@
+/*-------------------------------------------------------------------------
+ *
+ * own_locks.c
+ *	  Keep users from holding locks on our tables.
+ *
+ * A common restore point locks quorate.decisions against writers.  PostgreSQL
+ * locks the target of a statement when it parses it, and checks the rights only
+ * when it runs.  So any role could keep all restore points from being made.  An
+ * error gives the lock up.
+ *
+ * Runs in client backends of a shard.  No locks.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/xact.h"
+#include "catalog/namespace.h"
+#include "miscadmin.h"
+#include "parser/analyze.h"
+#include "storage/lmgr.h"
+#include "utils/guc.h"
+#include "utils/lsyscache.h"
+
+#include "shard.h"
+
+static post_parse_analyze_hook_type next_analyze = NULL;
+
+static bool
+is_user(void)
+{
+	return !shard_in_own_code && IsTransactionState() && is_shard() && !superuser_arg(GetSessionUserId()) && !superuser();
+}
+
+static void
+refuse(const char *table)
+{
+	ereport(ERROR,
+			(errcode(ERRCODE_INSUFFICIENT_PRIVILEGE),
+			 errmsg("only a superuser can write or lock \"quorate.%s\"", table)));
+}
+
+/* A gateway's decision has the lock by right. */
+static void
+check_decisions(LOCKMODE least)
+{
+	if (is_user() && CheckRelationOidLockedByMe(get_relname_relid("decisions", this_shard.schema), least, true) &&
+		GetConfigOption("quorate.deciding", false, false)[0] == '\0')
+		refuse("decisions");
+}
+
+static void
+check_analyzed(ParseState *state, Query *query, JumbleState *jumble)
+{
+	if (next_analyze)
+		next_analyze(state, query, jumble);
+	if (unlikely(shard_possible) && (query->commandType != CMD_SELECT || query->hasModifyingCTE))
+		check_decisions(RowExclusiveLock);
+}
+
+/* Before it waits for its locks.  Members of pg_write_all_data may lock any table. */
+void
+shard_check_lock(LockStmt *statement)
+{
+	foreach_node(RangeVar, name, statement->relations)
+	{
+		Oid			table = RangeVarGetRelid(name, NoLock, true);
+
+		if (statement->mode > AccessShareLock && is_user() && get_rel_namespace(table) == this_shard.schema &&
+			!shard_is_shadow(table))
+			refuse(name->relname);
+	}
+}
+
+/* A rule or the body of a function has been parsed.  A write to a view is turned into one to its table later. */
+void
+shard_check_own_locks(Node *statement)
+{
+	check_decisions(IsA(statement, ViewStmt) ? AccessShareLock : RowExclusiveLock);
+}
+
+void
+shard_install_own_locks(void)
+{
+	next_analyze = post_parse_analyze_hook;
+	post_parse_analyze_hook = check_analyzed;
+}

@@ -1,0 +1,211 @@
+/*-------------------------------------------------------------------------
+ *
+ * refusals.c
+ *	  Let no EXCEPTION block hide what a shard has refused.
+ *
+ * One server would have done what a guard refuses.  A function that catches the
+ * error and goes on would give a wrong answer, or lose a write.  So a guard
+ * notes its refusal.  If a function then rolls back, the refusal is raised again
+ * when the client's own statement ends, or else before the commit.
+ *
+ * Any error that reaches the client ends this.  So its savepoints work, and a
+ * handler may raise an error of its own.
+ *
+ * Runs in all backends of a shard.  No locks.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/xact.h"
+#include "executor/executor.h"
+#include "tcop/pquery.h"
+#include "utils/memutils.h"
+
+#include "shard.h"
+
+static MemoryContext memory = NULL;
+static ErrorData *refusal = NULL;
+static bool is_caught = false;
+
+/* It has never been raised: that was not possible where it was noted. */
+static bool is_put_off = false;
+
+static ExecutorRun_hook_type next_ExecutorRun = NULL;
+static ExecutorFinish_hook_type next_ExecutorFinish = NULL;
+
+/* Made at its first use: our SQL functions also run in a server without our hooks. */
+static MemoryContext
+own_memory(void)
+{
+	if (memory == NULL)
+		memory = AllocSetContextCreate(TopMemoryContext, "quorate refusal", ALLOCSET_SMALL_SIZES);
+	return memory;
+}
+
+static void
+forget(void)
+{
+	if (refusal != NULL)
+		MemoryContextReset(memory);
+	refusal = NULL;
+	is_caught = is_put_off = false;
+}
+
+/* Also after an error, PostgreSQL leaves both before it rolls back for the client. */
+static void
+note_rollback(void)
+{
+	if (error_context_stack == NULL && ActivePortal == NULL)
+		forget();
+	else
+		is_caught = refusal != NULL;
+}
+
+static void
+watch_transaction(XactEvent event, void *arg)
+{
+	if (event == XACT_EVENT_ABORT)
+		note_rollback();
+	else if (event == XACT_EVENT_PRE_COMMIT || event == XACT_EVENT_PRE_PREPARE)
+		shard_raise_caught_refusal();
+}
+
+static void
+watch_subtransaction(SubXactEvent event, SubTransactionId own, SubTransactionId parent, void *arg)
+{
+	if (event == SUBXACT_EVENT_ABORT_SUB)
+		note_rollback();
+}
+
+/* False: an earlier one is caught already. */
+static bool
+make_room(void)
+{
+	if (is_caught)
+		return false;
+	forget();
+	return true;
+}
+
+/* As the last argument of ereport(), or in PG_CATCH(). */
+int
+shard_note_refusal(void)
+{
+	MemoryContext old = MemoryContextSwitchTo(own_memory());
+
+	if (make_room())
+		refusal = CopyErrorData();
+	MemoryContextSwitchTo(old);
+	return 0;
+}
+
+/* PostgreSQL raises this one, after quorate.here() has said no. */
+void
+shard_note_misplaced_row(void)
+{
+	MemoryContext old = MemoryContextSwitchTo(own_memory());
+
+	if (make_room())
+	{
+		refusal = palloc0_object(ErrorData);
+		refusal->sqlerrcode = ERRCODE_CHECK_VIOLATION;
+		refusal->message = psprintf("the key of a new row does not belong to shard \"%s\"",
+									NameStr(this_shard.name));
+		refusal->hint = pstrdup("Write the row in a statement of its own.");
+	}
+	MemoryContextSwitchTo(old);
+}
+
+/* For a setting's assign hook, which must not fail.  Its check hook doesn't see a reset. */
+void
+shard_refuse_setting(const char *name)
+{
+	MemoryContext old = MemoryContextSwitchTo(own_memory());
+
+	if (make_room())
+	{
+		refusal = palloc0_object(ErrorData);
+		refusal->sqlerrcode = ERRCODE_INSUFFICIENT_PRIVILEGE;
+		refusal->message = psprintf("only a gateway can set \"%s\"", name);
+		refusal->hint = pstrdup("To read the rows of one shard, use SET quorate.shard.");
+		is_caught = is_put_off = true;
+	}
+	MemoryContextSwitchTo(old);
+}
+
+/* The client's statement ends. */
+void
+shard_raise_caught_refusal(void)
+{
+	if (is_caught)
+		ereport(ERROR,
+				(errcode(refusal->sqlerrcode),
+				 errmsg_internal("%s", refusal->message),
+				 refusal->detail != NULL ? errdetail_internal("%s", refusal->detail) : 0,
+				 refusal->hint != NULL ? errhint("%s", refusal->hint) : 0,
+				 is_put_off ? 0 : (errcontext("an EXCEPTION block has caught this error, but a sharded database cannot ignore it"))));
+	forget();
+}
+
+static void
+end_query(QueryDesc *query)
+{
+	if (unlikely(refusal != NULL) && shard_is_clients_text(query->sourceText))
+		shard_raise_caught_refusal();
+	shard_send_errands(query->sourceText);
+}
+
+static void
+run_query(RUN_PARAMETERS)
+{
+	ExecutorRun_hook_type next = next_ExecutorRun ? next_ExecutorRun : standard_ExecutorRun;
+
+	if (likely(!shard_known))
+		next(RUN_ARGUMENTS);
+	else
+	{
+		QueryDesc  *outer = shard_running_query;
+
+		if (shard_is_clients_text(query->sourceText))
+			shard_running_query = query;
+		PG_TRY();
+		{
+			next(RUN_ARGUMENTS);
+		}
+		PG_CATCH();
+		{
+			shard_running_query = outer;
+			/* A parallel worker's own note has ended with it. */
+			if (query->plannedstmt->parallelModeNeeded &&
+				(geterrcode() == ERRCODE_QUORATE_NOT_HERE || geterrcode() == ERRCODE_QUORATE_ONLY_A_PART))
+				shard_note_refusal();
+			PG_RE_THROW();
+		}
+		PG_END_TRY();
+		shard_running_query = outer;
+	}
+	end_query(query);
+}
+
+/* AFTER triggers run here. */
+static void
+finish_query(QueryDesc *query)
+{
+	if (next_ExecutorFinish)
+		next_ExecutorFinish(query);
+	else
+		standard_ExecutorFinish(query);
+	end_query(query);
+}
+
+void
+shard_install_refusals(void)
+{
+	next_ExecutorRun = ExecutorRun_hook;
+	ExecutorRun_hook = run_query;
+	next_ExecutorFinish = ExecutorFinish_hook;
+	ExecutorFinish_hook = finish_query;
+	RegisterXactCallback(watch_transaction, NULL);
+	RegisterSubXactCallback(watch_subtransaction, NULL);
+}

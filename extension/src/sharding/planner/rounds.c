@@ -1,0 +1,514 @@
+/*-------------------------------------------------------------------------
+ *
+ * rounds.c
+ *	  What one round of pieces computes for the next, and writes.
+ *
+ * A query that is shared runs once, on the gatherer, over its own pieces.  Then
+ * every shard gets its rows, and may use them like a reference table.  We share
+ *
+ *	- a subquery of one value in a condition, so that shards can filter by it,
+ *	- what a write on several shards reads, if each might compute other rows,
+ *	- the WITH queries of such a write.
+ *
+ * A write of a sharded table runs on each shard, with all rows of its sources.
+ * In WITH it is a piece.  All rounds have one snapshot, so as in PostgreSQL no
+ * part of a statement sees what another one has written.
+ *
+ * Runs in client backends of a shard.  No locks.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "catalog/pg_proc.h"
+#include "catalog/pg_type.h"
+#include "nodes/makefuncs.h"
+#include "nodes/nodeFuncs.h"
+#include "optimizer/optimizer.h"
+#include "optimizer/prep.h"
+#include "parser/parsetree.h"
+#include "rewrite/rewriteManip.h"
+#include "utils/builtins.h"
+#include "utils/syscache.h"
+
+#include "shard_split.h"
+
+static bool share_values(Node *node, Splitter *splitter);
+
+/*
+ * WITH
+ */
+
+typedef struct Inliner
+{
+	CommonTableExpr *cte;
+	Piece	   *piece;			/* has its rows.  NULL: its query takes its place. */
+	int			depth;
+} Inliner;
+
+static bool
+inline_cte(Node *node, Inliner *inliner)
+{
+	RangeTblEntry *entry = (RangeTblEntry *) node;
+
+	if (node == NULL)
+		return false;
+	if (IsA(node, Query))
+	{
+		inliner->depth++;
+		(void) query_tree_walker((Query *) node, inline_cte, inliner, QTW_EXAMINE_RTES_AFTER);
+		inliner->depth--;
+		return false;
+	}
+	if (!IsA(node, RangeTblEntry))
+		return expression_tree_walker(node, inline_cte, inliner);
+	if (entry->rtekind != RTE_CTE || entry->ctelevelsup != inliner->depth ||
+		strcmp(entry->ctename, inliner->cte->ctename) != 0)
+		return false;
+	if (inliner->piece != NULL)
+	{
+		Alias	   *names = entry->eref;
+
+		*entry = *copyObject(inliner->piece->staged);
+		entry->eref = names;
+	}
+	else
+	{
+		*entry = (RangeTblEntry) {
+			.type = T_RangeTblEntry, .rtekind = RTE_SUBQUERY, .alias = entry->alias, .eref = entry->eref,
+			.inFromCl = entry->inFromCl, .subquery = (Query *) copyObject(inliner->cte->ctequery)
+		};
+		IncrementVarSublevelsUp((Node *) entry->subquery, inliner->depth, 1);
+	}
+	return false;
+}
+
+static bool
+has_effects(Node *node, void *context)
+{
+	if (node == NULL)
+		return false;
+	if (!IsA(node, Query))
+		return expression_tree_walker(node, has_effects, context);
+	return ((Query *) node)->commandType != CMD_SELECT || ((Query *) node)->rowMarks != NIL ||
+		query_tree_walker((Query *) node, has_effects, context, 0);
+}
+
+static bool
+inline_all(Node *node, void *context)
+{
+	Query	   *query = (Query *) node;
+
+	if (node == NULL)
+		return false;
+	if (!IsA(node, Query))
+		return expression_tree_walker(node, inline_all, context);
+	foreach_node(CommonTableExpr, cte, query->cteList)
+	{
+		Inliner		inliner = {cte, NULL, -1};
+		bool		is_used_once = cte->cterefcount == 1 && cte->ctematerialized != CTEMaterializeAlways &&
+			!cte->cterecursive && !contain_volatile_functions(cte->ctequery);
+
+		if ((is_used_once || cte->cterefcount == 0) && !has_effects(cte->ctequery, NULL))
+		{
+			query->cteList = foreach_delete_current(query->cteList, cte);
+			(void) inline_cte(node, &inliner);
+		}
+	}
+	return query_tree_walker(query, inline_all, context, 0);
+}
+
+/* WITH queries become subqueries where the planner would make them that.  Unused ones go. */
+void
+shard_inline_ctes(Query *query)
+{
+	(void) inline_all((Node *) query, NULL);
+}
+
+/*
+ * Sharing
+ */
+
+static bool
+refers_outward(Node *node, int *depth)
+{
+	bool		found;
+
+	if (node == NULL)
+		return false;
+	if (IsA(node, Var))
+		return ((Var *) node)->varlevelsup > *depth;
+	if ((IsA(node, Aggref) && ((Aggref *) node)->agglevelsup > *depth) ||
+		(IsA(node, GroupingFunc) && ((GroupingFunc *) node)->agglevelsup > *depth) || IsA(node, MergeSupportFunc))
+		return true;
+	if (IsA(node, RangeTblEntry))
+		return ((RangeTblEntry *) node)->ctelevelsup > *depth;
+	if (!IsA(node, Query))
+		return expression_tree_walker(node, refers_outward, depth);
+	++*depth;
+	found = query_tree_walker((Query *) node, refers_outward, depth, QTW_EXAMINE_RTES_BEFORE);
+	--*depth;
+	return found;
+}
+
+static bool
+can_all_travel(List *targets)
+{
+	foreach_node(TargetEntry, target, targets)
+	{
+		if (!target->resjunk && !shard_can_travel(exprType((Node *) target->expr)))
+			return false;
+	}
+	return true;
+}
+
+static bool
+can_share(Query *query)
+{
+	int			depth = -1;
+
+	return can_all_travel(query->targetList) && !refers_outward((Node *) query, &depth) && !has_effects((Node *) query, NULL);
+}
+
+/* Gives the staged columns, as the targets of a query whose first relation they are. */
+static List *
+deliver(Piece *piece, List *targets)
+{
+	List	   *columns = NIL;
+
+	if (!can_all_travel(targets))
+		shard_cannot_split("a column of type record in a write", "Cast it to a named type, or give its fields.");
+	foreach_node(TargetEntry, target, targets)
+	{
+		if (!target->resjunk)
+			columns = lappend(columns, makeTargetEntry((Expr *) shard_staged_column(piece, 1, target),
+													   target->resno, target->resname, false));
+	}
+	return columns;
+}
+
+/* The query then only reads the staged rows. */
+static Piece *
+share(Splitter *splitter, Query *query)
+{
+	Query	   *own = copyObject(query);
+	bool		on_each = splitter->on_each;
+	Piece	   *piece;
+
+	splitter->on_each = false;
+	(void) share_values((Node *) own, splitter);
+	shard_split_query(splitter, own, false);
+	splitter->on_each = true;
+	piece = shard_add_piece(splitter, own);
+	splitter->on_each = on_each;
+	piece->shard = splitter->gatherer;
+	*query = (Query) {.type = T_Query, .commandType = CMD_SELECT, .canSetTag = true, .jointree = shard_from_one(1)};
+	query->targetList = deliver(piece, own->targetList);
+	query->rtable = list_make1(piece->staged);
+	return piece;
+}
+
+bool
+shard_reads_rows(Node *node, RowsKind *kind)
+{
+	if (node == NULL)
+		return false;
+	if (IsA(node, RangeTblEntry))
+		return ((RangeTblEntry *) node)->rtekind == RTE_RELATION && shard_rows_of(((RangeTblEntry *) node)->relid).kind == *kind;
+	if (IsA(node, Query))
+		return query_tree_walker((Query *) node, shard_reads_rows, kind, QTW_EXAMINE_RTES_BEFORE);
+	return expression_tree_walker(node, shard_reads_rows, kind);
+}
+
+/* A second row is an error, but only if the value is needed. */
+static bool
+share_in_condition(Node *node, Splitter *splitter)
+{
+	SubLink    *link = (SubLink *) node;
+	Level		nowhere = {0};
+
+	if (node == NULL || IsA(node, Query))
+		return false;
+	if (IsA(node, SubLink) &&
+		(link->subLinkType == EXPR_SUBLINK || link->subLinkType == EXISTS_SUBLINK || link->subLinkType == ARRAY_SUBLINK) &&
+		can_share((Query *) link->subselect) && !contain_volatile_functions(node) && !shard_can_compute(&nowhere, node))
+	{
+		Query	   *query = (Query *) link->subselect;
+
+		if (query->limitCount == NULL && link->subLinkType != ARRAY_SUBLINK)
+			query->limitCount = (Node *) makeConst(INT8OID, -1, InvalidOid, sizeof(int64), Int64GetDatum(2), false, FLOAT8PASSBYVAL);
+		(void) share(splitter, query);
+	}
+	return expression_tree_walker(node, share_in_condition, splitter);
+}
+
+/* Only where there are sharded rows to filter */
+static bool
+share_values(Node *node, Splitter *splitter)
+{
+	Query	   *query = (Query *) node;
+	RowsKind	sharded = ROWS_SHARDED;
+
+	if (node == NULL || !shard_push_down || splitter->one_round)
+		return false;
+	if (!IsA(node, Query))
+		return expression_tree_walker(node, share_values, splitter);
+	/* First, as in shard_split_query() */
+	(void) share_values((Node *) query->cteList, splitter);
+	if (query->commandType == CMD_SELECT && range_table_walker(query->rtable, shard_reads_rows, &sharded, QTW_EXAMINE_RTES_BEFORE))
+		(void) share_in_condition((Node *) query->jointree, splitter);
+	return query_tree_walker(query, share_values, splitter, QTW_IGNORE_CTE_SUBQUERIES);
+}
+
+/*
+ * Writes
+ */
+
+static bool
+picks_rows(Node *node, void *context)
+{
+	if (node == NULL)
+		return false;
+	if ((IsA(node, Aggref) && !shard_ignores_order((Aggref *) node)) || IsA(node, TableSampleClause) ||
+		(IsA(node, SubLink) && ((SubLink *) node)->subLinkType == ARRAY_SUBLINK))
+		return true;
+	if (IsA(node, Query))
+		return shard_picks_rows((Query *) node) || query_tree_walker((Query *) node, picks_rows, context, 0);
+	return expression_tree_walker(node, picks_rows, context);
+}
+
+/* All shards get the same staged rows in the same order.  But each copy of a reference table has its own. */
+static bool
+varies(Node *subquery)
+{
+	RowsKind	reference = ROWS_REFERENCE;
+
+	return contain_volatile_functions(subquery) || (picks_rows(subquery, NULL) && shard_reads_rows(subquery, &reference));
+}
+
+static bool
+share_what_varies(Node *node, Splitter *splitter)
+{
+	Query	   *query = (Query *) (node != NULL && IsA(node, SubLink) ? ((SubLink *) node)->subselect : node);
+
+	if (node == NULL || shard_is_policy(splitter, node))
+		return false;
+	if (IsA(query, Query) && varies(node) && can_share(query))
+		(void) share(splitter, query);
+	if (!IsA(node, Query))
+		return expression_tree_walker(node, share_what_varies, splitter);
+	shard_note_policies(splitter, query);
+	return query_tree_walker(query, share_what_varies, splitter, 0);
+}
+
+/* What couldn't be shared.  The write's own expressions run once for each row, on that row's shard. */
+static bool
+has_varying_source(Node *node, void *context)
+{
+	RangeTblEntry *entry = (RangeTblEntry *) node;
+
+	if (node == NULL)
+		return false;
+	if (IsA(node, RangeTblEntry))
+		return entry->tablesample != NULL ||
+			contain_volatile_functions((Node *) list_make3(entry->functions, entry->tablefunc, entry->values_lists));
+	if (IsA(node, Query) || (IsA(node, SubLink) && ((SubLink *) node)->subLinkType == ARRAY_SUBLINK))
+		return varies(node);
+	return expression_tree_walker(node, has_varying_source, context);
+}
+
+Rows
+shard_written_rows(Query *query)
+{
+	return shard_rows_of(query->resultRelation == 0 ? InvalidOid : rt_fetch(query->resultRelation, query->rtable)->relid);
+}
+
+static Node *
+is_here(Expr *key)
+{
+	Oid			function = GetSysCacheOid3(PROCNAMEARGSNSP, Anum_pg_proc_oid, CStringGetDatum("is_here"),
+										   PointerGetDatum(buildoidvector((Oid[]) {ANYELEMENTOID}, 1)),
+										   ObjectIdGetDatum(this_shard.schema));
+
+	return (Node *) makeFuncExpr(function, BOOLOID, list_make1(copyObject(key)), InvalidOid, InvalidOid, COERCE_EXPLICIT_CALL);
+}
+
+/* Every shard has the whole source.  Only that of a row's key can tell that it has no match. */
+static void
+insert_only_here(Query *merge, MergeAction *action, AttrNumber key)
+{
+	TargetEntry *value = get_tle_by_resno(action->targetList, key);
+
+	if (value == NULL || !shard_is_only_key(merge->mergeJoinCondition, merge->resultRelation, key, (Node *) value->expr))
+		shard_cannot_split("this MERGE", "Compare the key in ON with the value that it gets in INSERT.");
+	action->qual = make_and_qual(is_here(value->expr), action->qual);
+}
+
+/* Each row of the INSERT is made on the shard that it belongs to. */
+static bool
+inserts_in_place(Query *insert)
+{
+	TargetEntry *key = get_tle_by_resno(insert->targetList, shard_written_rows(insert).key);
+	Level		outer = {.query = insert};
+	Level		level = {.outer = &outer, .allows_random = true};
+	RangeTblEntry *source;
+	bool		is_cut = false;
+	Place		place;
+	int			relation;
+
+	if (key == NULL || list_length(insert->jointree->fromlist) != 1 || insert->cteList != NIL)
+		return false;
+	relation = linitial_node(RangeTblRef, insert->jointree->fromlist)->rtindex;
+	source = rt_fetch(relation, insert->rtable);
+	if (source->rtekind != RTE_SUBQUERY || source->subquery->rowMarks != NIL)
+		return false;
+	level.query = source->subquery;
+	place = shard_place_below_cut(&level, &is_cut);
+	foreach_ptr(Key, each, place.keys)
+		each->relation = relation;
+	return place.share == SHARE_PART && !is_cut && shard_key_in(&outer, place.keys, (Node *) key->expr) != NULL;
+}
+
+/* The gatherer computes whole rows, with their defaults.  Each shard takes those that belong to it. */
+static void
+share_new_rows(Splitter *splitter, Query *insert, Rows rows)
+{
+	Query	   *source = makeNode(Query);
+	Bitmapset  *relations = get_relids_in_jointree((Node *) insert->jointree, true, true);
+	Piece	   *piece;
+
+	source->commandType = CMD_SELECT;
+	source->canSetTag = true;
+	source->hasSubLinks = true;
+	source->hasTargetSRFs = insert->hasTargetSRFs;
+	source->jointree = insert->jointree;
+	source->cteList = insert->cteList;
+	foreach_node(RangeTblEntry, entry, insert->rtable)
+	{
+		bool		is_read = bms_is_member(foreach_current_index(entry) + 1, relations);
+
+		source->rtable = lappend(source->rtable, is_read ? entry : shard_unused_entry());
+		if (is_read)
+			lfirst(list_nth_cell(insert->rtable, foreach_current_index(entry))) = shard_unused_entry();
+	}
+	foreach_node(TargetEntry, target, insert->targetList)
+		source->targetList = lappend(source->targetList,
+									 makeTargetEntry(target->expr, foreach_current_index(target) + 1, target->resname, false));
+	piece = share(splitter, source);
+
+	insert->hasTargetSRFs = false;
+	insert->rtable = lappend(insert->rtable, piece->staged);
+	insert->jointree = shard_from_one(list_length(insert->rtable));
+	foreach_node(TargetEntry, target, insert->targetList)
+	{
+		target->expr = list_nth_node(TargetEntry, source->targetList, foreach_current_index(target))->expr;
+		((Var *) target->expr)->varno = ((Var *) target->expr)->varnosyn = list_length(insert->rtable);
+		if (rows.kind == ROWS_SHARDED && target->resno == rows.key)
+			insert->jointree->quals = is_here(target->expr);
+	}
+}
+
+/* It will run on each shard of its table. */
+static void
+split_write(Splitter *splitter, Query *write, bool is_in_place)
+{
+	Rows		rows = shard_written_rows(write);
+	int			flags = is_in_place ? QTW_IGNORE_RT_SUBQUERIES : 0;
+
+	if (rows.kind != ROWS_SHARDED && rows.kind != ROWS_SINGLE)
+		shard_cannot_split("writing a reference table, a view or a temporary table together with a sharded table",
+						   "Write each in a statement of its own.");
+	if (write->commandType == CMD_INSERT && !is_in_place)
+		share_new_rows(splitter, write, rows);
+	foreach_node(MergeAction, action, write->mergeActionList)
+	{
+		if (rows.kind == ROWS_SHARDED && action->commandType == CMD_INSERT)
+			insert_only_here(write, action, rows.key);
+	}
+	splitter->on_each = true;
+	shard_note_policies(splitter, write);
+	(void) query_tree_walker(write, share_what_varies, splitter, flags);
+	if (is_in_place)
+		(void) query_tree_walker(write, shard_split_subqueries, splitter, flags);
+	else
+	{
+		(void) share_values((Node *) write, splitter);
+		shard_split_query(splitter, write, false);
+	}
+	splitter->on_each = false;
+	if (query_tree_walker(write, has_varying_source, NULL, is_in_place ? flags : QTW_EXAMINE_RTES_BEFORE))
+		shard_cannot_split("a write whose source could give each shard other rows",
+						   "Put that source into a subquery that doesn't depend on the written row.");
+}
+
+static bool
+can_insert_in_place(Query *write)
+{
+	return write->commandType == CMD_INSERT && shard_written_rows(write).kind == ROWS_SHARDED && inserts_in_place(write);
+}
+
+static Piece *
+piece_for_cte(Splitter *splitter, Query *query, bool is_shared)
+{
+	Rows		rows = shard_written_rows(query);
+	Piece	   *piece;
+
+	if (query->commandType == CMD_SELECT)
+		return share(splitter, query);
+	split_write(splitter, query, can_insert_in_place(query));
+	query->canSetTag = true;
+	splitter->on_each = is_shared;
+	piece = shard_add_piece(splitter, query);
+	splitter->on_each = false;
+	piece->shard = rows.kind == ROWS_SINGLE ? pstrdup(NameStr(rows.place)) : NULL;
+	(void) deliver(piece, query->returningList);
+	return piece;
+}
+
+static bool
+writes_sharded_table(Query *query)
+{
+	foreach_node(CommonTableExpr, cte, query->cteList)
+	{
+		if (shard_written_rows((Query *) cte->ctequery).kind == ROWS_SHARDED)
+			return true;
+	}
+	return shard_written_rows(query).kind == ROWS_SHARDED;
+}
+
+/* False: it is an INSERT whose rows belong to other shards.  The gateway may not have asked those. */
+bool
+shard_split_statement(Splitter *splitter, Query *query)
+{
+	bool		has_other_writes = query->hasModifyingCTE;
+	bool		is_in_place;
+
+	if (writes_sharded_table(query) && query->hasRecursive && has_other_writes)
+		shard_cannot_split("a write in WITH RECURSIVE", "Move the recursion into a subquery.");
+	if (writes_sharded_table(query) && !query->hasRecursive)
+	{
+		while (query->cteList != NIL)
+		{
+			Inliner		inliner = {linitial(query->cteList), NULL, -1};
+
+			query->cteList = list_delete_first(query->cteList);
+			inliner.piece = piece_for_cte(splitter, (Query *) inliner.cte->ctequery,
+										  query->commandType != CMD_SELECT || query->cteList != NIL);
+			(void) inline_cte((Node *) query, &inliner);
+		}
+		query->hasModifyingCTE = false;
+	}
+	if (shard_written_rows(query).kind != ROWS_SHARDED)
+	{
+		(void) share_values((Node *) query, splitter);
+		shard_split_query(splitter, query, false);
+		return true;
+	}
+	if (query->commandType == CMD_INSERT)
+		(void) share_values((Node *) query, splitter);
+	is_in_place = can_insert_in_place(query);
+	if (query->commandType == CMD_INSERT && !is_in_place && !has_other_writes)
+		return false;
+	split_write(splitter, query, is_in_place);
+	return true;
+}

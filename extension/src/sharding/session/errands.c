@@ -1,0 +1,203 @@
+/*-------------------------------------------------------------------------
+ *
+ * errands.c
+ *	  Tell a gateway what only a shard can see of a statement.
+ *
+ * Some effects of a statement must hold on all shards of its transaction.  The
+ * shard words them as SQL, and the gateway runs that on the others before it
+ * answers its client (gateway/src/shards/errands.ts).  Such an errand is sent
+ * when the client's statement ends, unless an EXCEPTION block has undone it.
+ *
+ *	"set" SQL		a function's SET CONSTRAINTS
+ *	"lock" SQL		locks the other copies of rows of a reference table
+ *
+ * Two more messages let the gateway refuse what one server would do otherwise:
+ *
+ *	"trigger" name	an undeclared statement trigger fires on this shard
+ *	"copies" ...	see transaction/copies.c
+ *
+ * They are messages as in session.c.  A gateway of an older release takes
+ * each for "settings", which does no harm.
+ *
+ * Runs in client backends of a shard.  No locks.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/parallel.h"
+#include "access/xact.h"
+#include "catalog/pg_trigger.h"
+#include "commands/trigger.h"
+#include "common/string.h"
+#include "tcop/tcopprot.h"
+#include "utils/builtins.h"
+#include "utils/lsyscache.h"
+#include "utils/memutils.h"
+#include "utils/rel.h"
+
+#include "shard.h"
+
+/* Conditions are joined up to this length, with one of the last few errands. */
+#define ERRAND_BYTES		16384
+#define ERRANDS_JOINED		8
+
+typedef struct Errand
+{
+	SubTransactionId made_in;
+	char	   *head;
+	StringInfoData conditions;
+	int			last;			/* where the last condition begins */
+	char	   *tail;
+} Errand;
+
+static MemoryContext memory = NULL;
+static List *errands = NIL;
+
+/* A gateway believes only messages that name this routine.  RAISE can't. */
+void
+shard_report(const char *text)
+{
+	if (shard_gateway_map[0] != '\0')
+		ereport(INFO, (errcode(ERRCODE_QUORATE_CODE_HAS_RUN), errmsg_internal("%s", text), errhidecontext(true)));
+}
+
+/* Without a block no other shard takes part.  What runs on all of them needs no errand, nor does an errand. */
+bool
+shard_takes_errands(void)
+{
+	return shard_gateway_map[0] != '\0' && IsTransactionBlock() && !shard_everywhere && !IsParallelWorker() &&
+		debug_query_string != NULL && !pg_str_endswith(debug_query_string, OWN_QUESTION);
+}
+
+static void
+forget_errands(void)
+{
+	if (errands != NIL)
+		MemoryContextReset(memory);
+	errands = NIL;
+}
+
+static void
+watch_transaction(XactEvent event, void *arg)
+{
+	forget_errands();
+}
+
+static void
+watch_subtransaction(SubXactEvent event, SubTransactionId ending, SubTransactionId parent, void *arg)
+{
+	while (event == SUBXACT_EVENT_ABORT_SUB && errands != NIL && ((Errand *) llast(errands))->made_in >= ending)
+		errands = list_delete_last(errands);
+}
+
+static void
+add_errand(const char *head, const char *condition, const char *tail)
+{
+	MemoryContext old;
+	Errand	   *errand;
+
+	if (memory == NULL)
+	{
+		memory = AllocSetContextCreate(TopMemoryContext, "quorate errands", ALLOCSET_DEFAULT_SIZES);
+		RegisterXactCallback(watch_transaction, NULL);
+		RegisterSubXactCallback(watch_subtransaction, NULL);
+	}
+	if (errands == NIL)
+		MemoryContextReset(memory);
+	old = MemoryContextSwitchTo(memory);
+	errand = palloc0_object(Errand);
+	errand->made_in = GetCurrentSubTransactionId();
+	errand->head = pstrdup(head);
+	errand->tail = pstrdup(tail);
+	initStringInfo(&errand->conditions);
+	appendStringInfoString(&errand->conditions, condition);
+	errands = lappend(errands, errand);
+	MemoryContextSwitchTo(old);
+}
+
+void
+shard_add_lock_errand(const char *table, const char *condition, const char *clause)
+{
+	char	   *head = psprintf("lock SELECT FROM %s WHERE", table);
+
+	for (int i = list_length(errands) - 1; i >= Max(0, list_length(errands) - ERRANDS_JOINED); i--)
+	{
+		Errand	   *errand = list_nth(errands, i);
+
+		if (errand->made_in != GetCurrentSubTransactionId() || errand->conditions.len > ERRAND_BYTES ||
+			strcmp(errand->head, head) != 0 || strcmp(errand->tail, clause) != 0)
+			continue;
+		/* A join meets the same row again and again. */
+		if (strcmp(errand->conditions.data + errand->last, condition) != 0)
+		{
+			appendStringInfoString(&errand->conditions, " OR ");
+			errand->last = errand->conditions.len;
+			appendStringInfoString(&errand->conditions, condition);
+		}
+		return;
+	}
+	add_errand(head, condition, clause);
+}
+
+/* A function has run it. */
+void
+shard_add_constraints_errand(ConstraintsSetStmt *statement)
+{
+	StringInfoData names;
+
+	if (!shard_takes_errands())
+		return;
+	initStringInfo(&names);
+	foreach_node(RangeVar, name, statement->constraints)
+		appendStringInfo(&names, "%s%s", names.len > 0 ? ", " : "", quote_qualified_identifier(name->schemaname, name->relname));
+	add_errand("set SET CONSTRAINTS", names.len > 0 ? names.data : "ALL", statement->deferred ? "DEFERRED" : "IMMEDIATE");
+}
+
+/* "text": of a statement that has ended, or has sent the rows that were asked for. */
+void
+shard_send_errands(const char *text)
+{
+	if (likely(errands == NIL) || !shard_is_clients_text(text))
+		return;
+	foreach_ptr(Errand, errand, errands)
+	{
+		char	   *message = psprintf("%s %s %s", errand->head, errand->conditions.data, errand->tail);
+
+		shard_report(message);
+		pfree(message);
+	}
+	forget_errands();
+}
+
+/*
+ * The client's statement writes this sharded table.  "events": TRIGGER_TYPE_INSERT
+ * and its kin.  "told": the triggers that this plan has reported.  Those that an
+ * import puts on its tables only refuse.
+ */
+void
+shard_report_triggers(Oid relation, int events, List **told)
+{
+	Relation	table;
+
+	if (!IsTransactionBlock() || shard_rows_of(relation).kind != ROWS_SHARDED ||
+		!RelationIsValid(table = RelationIdGetRelation(relation)))
+		return;
+	for (int i = 0; table->trigdesc != NULL && i < table->trigdesc->numtriggers; i++)
+	{
+		Trigger		trigger = table->trigdesc->triggers[i];
+		char		silent = SessionReplicationRole == SESSION_REPLICATION_ROLE_REPLICA ?
+			TRIGGER_FIRES_ON_ORIGIN : TRIGGER_FIRES_ON_REPLICA;
+		char	   *message;
+
+		if (TRIGGER_FOR_ROW(trigger.tgtype) || (trigger.tgtype & events) == 0 || trigger.tgenabled == TRIGGER_DISABLED ||
+			trigger.tgenabled == silent || list_member_oid(*told, trigger.tgoid))
+			continue;
+		message = psprintf("trigger \"%s\" of \"%s\"", trigger.tgname, RelationGetRelationName(table));
+		if (!shard_use_of(trigger.tgfoid).declared &&
+			strncmp(get_namespace_name(get_func_namespace(trigger.tgfoid)), "quorate_", 8) != 0)
+			shard_report(message);
+		*told = lappend_oid(*told, trigger.tgoid);
+	}
+	RelationClose(table);
+}

@@ -1,0 +1,235 @@
+/*-------------------------------------------------------------------------
+ *
+ * session.c
+ *	  Help a gateway to keep one session on all shards.
+ *
+ * A gateway doesn't see what functions and triggers do to the session.  So a
+ * shard tells it, by a message of level INFO with the code QR014:
+ *
+ *	"settings"		code of this transaction may change settings, from now on
+ *	"temporary"		code has created, changed or dropped a temporary object
+ *	"committed"		a procedure no longer needs its snapshots on other shards
+ *
+ * The gateway then asks what has changed.  Its client never gets the message.
+ *
+ * Runs in client backends of a shard.  No locks.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/xact.h"
+#include "access/xlog.h"
+#include "catalog/pg_type.h"
+#include "executor/executor.h"
+#include "funcapi.h"
+#include "miscadmin.h"
+#include "nodes/makefuncs.h"
+#include "nodes/nodeFuncs.h"
+#include "parser/parse_coerce.h"
+#include "tcop/pquery.h"
+#include "utils/builtins.h"
+#include "utils/guc_tables.h"
+#include "utils/lsyscache.h"
+#include "utils/tuplestore.h"
+
+#include "shard.h"
+
+PG_FUNCTION_INFO_V1(quorate_sql_transaction_settings);
+PG_FUNCTION_INFO_V1(quorate_sql_as_parameter);
+PG_FUNCTION_INFO_V1(quorate_sql_write_again);
+PG_FUNCTION_INFO_V1(quorate_sql_confirm);
+
+/* When the last statement began whose settings need no further message */
+static TimestampTz told_at = 0;
+
+void
+shard_tell_gateway(const char *what)
+{
+	if (shard_gateway_map[0] != '\0')
+		ereport(INFO, (errcode(ERRCODE_QUORATE_CODE_HAS_RUN), errmsg_internal("%s", what)));
+}
+
+/*
+ * It counts for the rest of the transaction: PL/pgSQL prepares a call only once
+ * in it, so we don't see the later ones.  Without a block no other shard takes
+ * part.
+ */
+static void
+note_settings(void)
+{
+	if (IsTransactionBlock() && told_at != GetCurrentStatementStartTimestamp())
+	{
+		told_at = GetCurrentStatementStartTimestamp();
+		shard_tell_gateway("settings");
+	}
+}
+
+/* A gateway sees a call in the text of a SELECT without tables, and repeats it on the other shards. */
+void
+shard_note_set_config(void)
+{
+	Portal		portal = ActivePortal;
+
+	if (portal == NULL || portal->status != PORTAL_DEFINED || portal->strategy != PORTAL_ONE_SELECT ||
+		!shard_is_clients_text(portal->sourceText) ||
+		linitial_node(PlannedStmt, portal->stmts)->permInfos != NIL)
+		note_settings();
+}
+
+static bool
+outlasts_transaction(Node *statement)
+{
+	if (IsA(statement, CreateStmt))
+		return ((CreateStmt *) statement)->oncommit != ONCOMMIT_DROP;
+	if (IsA(statement, CreateTableAsStmt))
+		return ((CreateTableAsStmt *) statement)->into->onCommit != ONCOMMIT_DROP;
+	return IsA(statement, ViewStmt);
+}
+
+/* A function is about to run this statement. */
+void
+shard_note_nested_utility(Node *statement, bool is_temporary)
+{
+	if (IsA(statement, VariableSetStmt))
+		note_settings();
+	else if (is_temporary || IsA(statement, DiscardStmt))
+	{
+		if (outlasts_transaction(statement))
+			shard_require_home("temporary tables and views");
+		shard_tell_gateway("temporary");
+	}
+}
+
+/* The value that a SET LOCAL hides, if this transaction has set one that lasts.  Else NULL. */
+static const char *
+hidden_value(struct config_generic *setting)
+{
+	GucStack   *entry = setting->stack;
+	config_var_value *value = NULL;
+
+	for (; entry != NULL && entry->state == GUC_LOCAL; entry = entry->prev)
+		value = &entry->prior;
+	if (entry != NULL && entry->state == GUC_SET_LOCAL)
+		value = &entry->masked;
+	if (entry == NULL || value == NULL)
+		return NULL;
+	switch (setting->vartype)
+	{
+		case PGC_BOOL:
+			return value->val.boolval ? "on" : "off";
+		case PGC_INT:
+			return psprintf("%d", value->val.intval);
+		case PGC_REAL:
+			return psprintf("%g", value->val.realval);
+		case PGC_ENUM:
+			return config_enum_lookup_by_value((struct config_enum *) setting, value->val.enumval);
+		default:
+			return value->val.stringval != NULL ? value->val.stringval : "";
+	}
+}
+
+static void
+add_setting(ReturnSetInfo *result, const char *name, const char *value, bool is_local)
+{
+	Datum		values[3] = {CStringGetTextDatum(name), CStringGetTextDatum(value), BoolGetDatum(is_local)};
+	bool		nulls[3] = {false, false, false};
+
+	tuplestore_putvalues(result->setResult, result->setDesc, values, nulls);
+}
+
+/* What this transaction has set or reset: (name, value, is_local).  A value that lasts comes first. */
+Datum
+quorate_sql_transaction_settings(PG_FUNCTION_ARGS)
+{
+	ReturnSetInfo *result = (ReturnSetInfo *) fcinfo->resultinfo;
+
+	InitMaterializedSRF(fcinfo, 0);
+	foreach_ptr(struct config_generic, setting, quorate_visible_settings())
+	{
+		const char *hidden;
+
+		if (setting->stack == NULL || setting->context == PGC_INTERNAL)
+			continue;
+		hidden = hidden_value(setting);
+		if (hidden != NULL)
+			add_setting(result, setting->name, hidden, false);
+		add_setting(result, setting->name, ShowGUCOption(setting, false), setting->stack->state != GUC_SET);
+	}
+	return (Datum) 0;
+}
+
+/*
+ * (number, type, value): the text of a parameter that EXECUTE would make of this
+ * argument.  No cast in SQL follows the same rules.
+ */
+Datum
+quorate_sql_as_parameter(PG_FUNCTION_ARGS)
+{
+	Oid			wanted = PG_GETARG_OID(1);
+	Oid			given = get_fn_expr_argtype(fcinfo->flinfo, 2);
+	EState	   *state;
+	Node	   *value;
+	Datum		result;
+	int16		length;
+	bool		flag;
+	Oid			output;
+	int			level;
+
+	if (PG_ARGISNULL(0) || PG_ARGISNULL(1) || !OidIsValid(given))
+		PG_RETURN_NULL();
+	get_typlenbyval(given, &length, &flag);
+	value = (Node *) makeConst(given, -1, get_typcollation(given), length,
+							   PG_GETARG_DATUM(2), PG_ARGISNULL(2), flag);
+	value = coerce_to_target_type(NULL, value, given, wanted, -1,
+								  COERCION_ASSIGNMENT, COERCE_IMPLICIT_CAST, -1);
+	if (value == NULL)
+		ereport(ERROR,
+				(errcode(ERRCODE_DATATYPE_MISMATCH),
+				 errmsg("parameter $%d of type %s cannot be coerced to the expected type %s",
+						PG_GETARG_INT32(0), format_type_be(given), format_type_be(wanted)),
+				 errhint("You will need to rewrite or cast the expression.")));
+
+	state = CreateExecutorState();
+	result = ExecEvalExpr(ExecPrepareExpr((Expr *) value, state), GetPerTupleExprContext(state), &fcinfo->isnull);
+	if (!fcinfo->isnull)
+	{
+		/* The text must mean the same value again. */
+		level = NewGUCNestLevel();
+		(void) set_config_option("extra_float_digits", "3", PGC_USERSET, PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false);
+		(void) set_config_option("datestyle", "ISO", PGC_USERSET, PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false);
+		getTypeOutputInfo(exprType(value), &output, &flag);
+		result = CStringGetTextDatum(OidOutputFunctionCall(output, result));
+		AtEOXact_GUC(true, level);
+	}
+	FreeExecutorState(state);
+	return result;
+}
+
+/*
+ * Wait for the WAL that reserves the sequence values of this transaction, as its
+ * commit would.  Another shard may commit rows with them first.
+ */
+Datum
+quorate_sql_confirm(PG_FUNCTION_ARGS)
+{
+	if (!XLogRecPtrIsInvalid(QuorumSeenLSN))
+		XLogFlushCommit(QuorumSeenLSN);
+	shard_tell_clock();
+	PG_RETURN_VOID();
+}
+
+/*
+ * For quorate.decide().  A transaction may become read-only after it has
+ * written, and must still record its decision.  True: it was read-only.
+ */
+Datum
+quorate_sql_write_again(PG_FUNCTION_ARGS)
+{
+	/* What decide() sets concerns no other shard. */
+	told_at = GetCurrentStatementStartTimestamp();
+	if (!XactReadOnly || !TransactionIdIsValid(GetTopTransactionIdIfAny()))
+		PG_RETURN_BOOL(false);
+	XactReadOnly = false;
+	PG_RETURN_BOOL(true);
+}

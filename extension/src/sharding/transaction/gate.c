@@ -1,0 +1,211 @@
+/*-------------------------------------------------------------------------
+ *
+ * gate.c
+ *	  Let the transactions of gateways end before rows change their place.
+ *
+ * A gateway repeats a statement that a shard refuses for its map, unless the
+ * transaction has worked on that shard before.  So a switch causes no error if
+ * no transaction is open across it.  It closes this database's gate on all
+ * shards, and waits for those that have entered.
+ *
+ * A closed gate admits the transactions that began up to some moment.  All
+ * branches of a transaction have the time of its first one ("quorate.now"), so
+ * one that has entered on any shard can enter on all.  Later ones are refused
+ * as if their map were old.  They don't wait here, because their plans hold
+ * the locks that the switch needs.
+ *
+ * A backend declares its transaction and then looks at the gates.  A switch
+ * closes its gate and then looks at the declarations.  With a full barrier on
+ * both sides one of them sees the other.  A gate opens when its session ends.
+ *
+ * No answer depends on this file: the map's version and the locks of the tables
+ * ensure that.  Direct connections don't take part.
+ *
+ * Runs in client backends of a shard.  Locks: none; atomics in shared memory.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/parallel.h"
+#include "access/xact.h"
+#include "common/string.h"
+#include "funcapi.h"
+#include "miscadmin.h"
+#include "storage/ipc.h"
+#include "storage/proc.h"
+#include "storage/shmem.h"
+#include "tcop/tcopprot.h"
+#include "utils/fmgroids.h"
+#include "utils/inval.h"
+#include "utils/lsyscache.h"
+#include "utils/timestamp.h"
+
+#include "shard.h"
+
+PG_FUNCTION_INFO_V1(quorate_sql_close_gate);
+PG_FUNCTION_INFO_V1(quorate_sql_open_gate);
+PG_FUNCTION_INFO_V1(quorate_sql_entered);
+
+/* Only its backend writes it. */
+typedef struct Seat
+{
+	pg_atomic_uint32 entered;	/* its local transaction id */
+	pg_atomic_uint64 begun;
+	pg_atomic_uint32 closes;	/* a database, or InvalidOid */
+	pg_atomic_uint64 admits;	/* transactions that began up to this time */
+} Seat;
+
+typedef struct Gates
+{
+	pg_atomic_uint32 nclosed;
+	Seat		seats[FLEXIBLE_ARRAY_MEMBER];	/* by proc number */
+} Gates;
+
+static Gates *gates = NULL;
+
+static LocalTransactionId entered = InvalidLocalTransactionId;
+
+Size
+shard_gates_size(void)
+{
+	return add_size(offsetof(Gates, seats), mul_size(MaxBackends, sizeof(Seat)));
+}
+
+void
+shard_attach_gates(void)
+{
+	bool		found;
+
+	gates = ShmemInitStruct("quorate gates", shard_gates_size(), &found);
+	if (found)
+		return;
+	pg_atomic_init_u32(&gates->nclosed, 0);
+	for (int i = 0; i < MaxBackends; i++)
+	{
+		pg_atomic_init_u32(&gates->seats[i].entered, InvalidLocalTransactionId);
+		pg_atomic_init_u64(&gates->seats[i].begun, 0);
+		pg_atomic_init_u32(&gates->seats[i].closes, InvalidOid);
+		pg_atomic_init_u64(&gates->seats[i].admits, 0);
+	}
+}
+
+static bool
+is_admitted(TimestampTz begun)
+{
+	if (likely(pg_atomic_read_u32(&gates->nclosed) == 0))
+		return true;
+	for (int i = 0; i < MaxBackends; i++)
+	{
+		if (pg_atomic_read_membarrier_u32(&gates->seats[i].closes) == MyDatabaseId &&
+			begun > (TimestampTz) pg_atomic_read_u64(&gates->seats[i].admits))
+			return false;
+	}
+	return true;
+}
+
+/* A gateway's transaction is about to use the map. */
+void
+shard_enter(void)
+{
+	Seat	   *seat = &gates->seats[MyProcNumber];
+	TimestampTz begun = GetCurrentTransactionStartTimestamp();
+
+	if (entered == MyProc->vxid.lxid)
+		return;
+	pg_atomic_write_u64(&seat->begun, begun);
+	pg_atomic_write_membarrier_u32(&seat->entered, MyProc->vxid.lxid);
+
+	/* A procedure that has committed can't be repeated. */
+	if (!is_admitted(begun) && !quorate_request_has_committed())
+	{
+		pg_atomic_write_u32(&seat->entered, InvalidLocalTransactionId);
+		ereport(ERROR,
+				(errcode(ERRCODE_QUORATE_OTHER_MAP),
+				 errmsg("shard \"%s\" is about to get another map", NameStr(this_shard.name)),
+				 shard_note_refusal()));
+	}
+	entered = MyProc->vxid.lxid;
+}
+
+/* A gateway sends these before it has said which transaction they belong to, or where it can't repeat them. */
+bool
+shard_is_preparation(QueryDesc *query)
+{
+	List	   *targets = query->plannedstmt->planTree->targetlist;
+	Expr	   *first = targets == NIL ? NULL : linitial_node(TargetEntry, targets)->expr;
+	Oid			function = first != NULL && IsA(first, FuncExpr) ? ((FuncExpr *) first)->funcid : InvalidOid;
+
+	return function == F_SET_CONFIG || pg_str_endswith(query->sourceText, OWN_QUESTION) ||
+		(function >= FirstNormalObjectId && get_func_namespace(function) == this_shard.schema);
+}
+
+/*
+ * A statement without tables needs no map.  But after it the gateway could no
+ * longer leave the transaction block.  "query" is NULL for a utility statement.
+ */
+void
+shard_enter_block(const char *text, QueryDesc *query)
+{
+	if (entered == MyProc->vxid.lxid || shard_gateway_map[0] == '\0' || !IsTransactionBlock() ||
+		IsParallelWorker() || !shard_is_clients_text(text) || (query != NULL && shard_is_preparation(query)))
+		return;
+	shard_enter();
+	AcceptInvalidationMessages();
+	if (is_shard() && strtoi64(shard_gateway_map, NULL, 10) != this_shard.version)
+		shard_compare_map();
+}
+
+static void
+open_gate(int code, Datum arg)
+{
+	if (pg_atomic_exchange_u32(&gates->seats[MyProcNumber].closes, InvalidOid) != InvalidOid)
+		pg_atomic_fetch_sub_u32(&gates->nclosed, 1);
+}
+
+/* (admits).  It may be called again, with another time. */
+Datum
+quorate_sql_close_gate(PG_FUNCTION_ARGS)
+{
+	static bool listens = false;
+	Seat	   *seat;
+
+	shard_require_shard();
+	if (!listens)
+		before_shmem_exit(open_gate, (Datum) 0);
+	listens = true;
+	seat = &gates->seats[MyProcNumber];
+	pg_atomic_write_u64(&seat->admits, PG_GETARG_TIMESTAMPTZ(0));
+	if (pg_atomic_exchange_u32(&seat->closes, MyDatabaseId) == InvalidOid)
+		pg_atomic_fetch_add_u32(&gates->nclosed, 1);
+	PG_RETURN_VOID();
+}
+
+Datum
+quorate_sql_open_gate(PG_FUNCTION_ARGS)
+{
+	shard_require_shard();
+	open_gate(0, (Datum) 0);
+	PG_RETURN_VOID();
+}
+
+/* The open transactions of this database that have entered: (pid, begun) */
+Datum
+quorate_sql_entered(PG_FUNCTION_ARGS)
+{
+	ReturnSetInfo *set = (ReturnSetInfo *) fcinfo->resultinfo;
+
+	shard_require_shard();
+	InitMaterializedSRF(fcinfo, 0);
+	for (int i = 0; i < MaxBackends; i++)
+	{
+		volatile PGPROC *process = GetPGProcByNumber(i);
+		LocalTransactionId lxid = pg_atomic_read_membarrier_u32(&gates->seats[i].entered);
+		Datum		values[2] = {Int32GetDatum(process->pid), TimestampTzGetDatum(pg_atomic_read_u64(&gates->seats[i].begun))};
+		bool		nulls[2] = {false, false};
+
+		if (lxid != InvalidLocalTransactionId && process->vxid.lxid == lxid && process->databaseId == MyDatabaseId)
+			tuplestore_putvalues(set->setResult, set->setDesc, values, nulls);
+	}
+	return (Datum) 0;
+}

@@ -1,0 +1,1056 @@
+/*-------------------------------------------------------------------------
+ *
+ * stamps.c
+ *	  One snapshot over all shards (S4).
+ *
+ * Each transaction on several shards has one stamp.  A snapshot "as of T" shows
+ * exactly those whose stamp is at most T, so it shows the same ones on all
+ * shards.  Transactions on one shard have no stamp, and pay nothing.
+ *
+ *	participant		draws a bound from the clock just before its PREPARE
+ *	decider			draws the stamp just before its commit, above all bounds
+ *	COMMIT PREPARED	brings the stamp, which raises the clock before the commit
+ *
+ * A reader raises the clock to T, so whatever draws later is above T.  It takes
+ * an ordinary snapshot.  If that shows a stamp above T, the reader is late, and
+ * its gateway tries a later T.  Else it waits for those in flight whose bound is
+ * at most T, and adds those to the snapshot whose stamp is at most T.  They had
+ * done all their work before the snapshot, so it shows all that they have seen.
+ * See docs/decisions/0018-one-snapshot-over-shards.md.
+ *
+ * A gateway gives its orders by SET LOCAL quorate.stamp = 'verb number':
+ *
+ *	hold T		keep a snapshot for shard_take_held_snapshot()
+ *	copy T		keep one for the next COPY TO
+ *	open T		make it the snapshot of this REPEATABLE READ transaction
+ *	fire 0		run the deferred triggers now, as the commit would; tell the copies' digests
+ *	decide B	this commit draws a stamp above B
+ *
+ * The name in COMMIT PREPARED ends with ":at:" and the stamp, or with ":by:" and
+ * a value that the stamp doesn't exceed.  The answers are messages as in
+ * session/session.c: "clock N" or "late N".
+ *
+ * Runs in client backends of a shard.  Locks: one LWLock for the clock and the
+ * transactions in flight.  A reader waits for their transaction IDs.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/genam.h"
+#include "access/htup_details.h"
+#include "access/relation.h"
+#include "access/subtrans.h"
+#include "access/table.h"
+#include "access/transam.h"
+#include "access/twophase.h"
+#include "access/xact.h"
+#include "access/xlog.h"
+#include "catalog/pg_class.h"
+#include "commands/trigger.h"
+#include "executor/executor.h"
+#include "miscadmin.h"
+#include "port/pg_lfind.h"
+#include "storage/lmgr.h"
+#include "storage/proc.h"
+#include "storage/procarray.h"
+#include "storage/shmem.h"
+#include "utils/builtins.h"
+#include "utils/fmgroids.h"
+#include "utils/memutils.h"
+#include "utils/rel.h"
+#include "utils/resowner.h"
+#include "utils/snapmgr.h"
+#include "utils/timestamp.h"
+
+#include "shard.h"
+
+#define STAMPS_TRANCHE		"quorate stamps"
+
+/* Far from an overflow, whatever is added. */
+#define HIGHEST_STAMP		(INT64CONST(1) << 62)
+#define UNKNOWN_STAMP		PG_INT64_MAX
+
+/* A reader is late if more than so many commit while it waits. */
+#define LANDINGS			16384
+
+/* Enough for a change of the decider's leader. */
+#define LONGEST_WAIT_MS		30000
+
+/* A gateway acknowledges a commit with a part that is still prepared only after this time, see unfinished.ts. */
+#define UNFINISHED_MS		500
+
+PG_FUNCTION_INFO_V1(quorate_sql_clock);
+
+/* What is known of a stamp: low <= stamp <= high */
+typedef struct Stamp
+{
+	TransactionId xid;
+	TransactionId latest;		/* of its subtransactions */
+	int64		low;
+	int64		high;
+	Oid			database;
+} Stamp;
+
+/* A distributed transaction that is prepared, or commits as the decider */
+typedef struct Flight
+{
+	Stamp		stamp;
+	instr_time	since;
+	char		gid[GIDSIZE];	/* empty for a decider */
+} Flight;
+
+typedef struct Stamps
+{
+	LWLock	   *lock;
+	int64		life;
+	int64		clock;
+	int64		ended;			/* no stamp of a commit that has left "flights" is higher */
+	uint64		nlanded;
+	Stamp		landed[LANDINGS];	/* a ring of the last of them */
+	int			nflights;
+	Flight		flights[FLEXIBLE_ARRAY_MEMBER];
+} Stamps;
+
+typedef enum Wish
+{
+	WISH_NONE,
+	WISH_REPEATABLE,			/* shared, if its first query needs several shards */
+	WISH_SHARED,
+	WISH_ONE_KEY,				/* never shared.  An older gateway takes it for none. */
+} Wish;
+
+/* Of the open transaction.  All zero between transactions. */
+static struct
+{
+	bool		in_use;
+	char		gid[GIDSIZE];	/* it is about to be prepared */
+	bool		decides;
+	int64		bound;
+	TransactionId flying;		/* its own, or the prepared one that it finishes */
+	Snapshot	held;
+	int64		held_stamp;
+	bool		held_for_copy;
+	SubTransactionId held_in;
+	bool		is_shared;
+	Wish		told;
+}			own;
+
+static Stamps *stamps = NULL;
+
+/* ------------------------------------------------------------------------
+ * The clock, and the transactions in flight
+ * ------------------------------------------------------------------------
+ */
+
+static int
+most_flights(void)
+{
+	return MaxBackends + max_prepared_xacts;
+}
+
+static Size
+stamps_size(void)
+{
+	return add_size(offsetof(Stamps, flights), mul_size(most_flights(), sizeof(Flight)));
+}
+
+void
+shard_request_stamps(void)
+{
+	RequestAddinShmemSpace(stamps_size());
+	RequestNamedLWLockTranche(STAMPS_TRANCHE, 1);
+}
+
+void
+shard_attach_stamps(void)
+{
+	bool		found;
+
+	stamps = ShmemInitStruct("quorate stamps", stamps_size(), &found);
+	if (found)
+		return;
+	memset(stamps, 0, offsetof(Stamps, flights));
+	stamps->lock = &GetNamedLWLockTranche(STAMPS_TRANCHE)->lock;
+	if (!pg_strong_random(&stamps->life, sizeof(stamps->life)))
+		elog(FATAL, "could not generate a random number");
+}
+
+/* A server leads at most once in a life. */
+int64
+shard_life(void)
+{
+	return stamps->life;
+}
+
+/* Takes the lock, and raises the clock to at least "least", and then by "step". */
+static void
+lock_and_raise(int64 least, int step)
+{
+	int64		wanted = least + step;
+
+	for (;;)
+	{
+		int64		ceiling = shard_ceiling_for(wanted);
+
+		LWLockAcquire(stamps->lock, LW_EXCLUSIVE);
+		wanted = Max(stamps->clock, least) + step;
+		if (wanted <= ceiling)
+			break;
+		LWLockRelease(stamps->lock);
+	}
+	stamps->clock = wanted;
+}
+
+static int64
+read_clock(void)
+{
+	int64		clock;
+
+	lock_and_raise(0, 0);
+	clock = stamps->clock;
+	LWLockRelease(stamps->lock);
+	return clock;
+}
+
+/* A gateway believes only messages that name this routine.  RAISE can't. */
+static void
+tell_stamps(const char *what, int64 clock)
+{
+	ereport(INFO, (errcode(ERRCODE_QUORATE_CODE_HAS_RUN), errmsg_internal("%s " INT64_FORMAT, what, clock)));
+}
+
+/* For a member that has only read.  The stamp must be above those of all that it has seen. */
+void
+shard_tell_clock(void)
+{
+	if (is_shard() && !RecoveryInProgress())
+		tell_stamps("clock", read_clock());
+}
+
+/* After a decision is visible here, its stamp is at most this. */
+Datum
+quorate_sql_clock(PG_FUNCTION_ARGS)
+{
+	if (!is_shard())
+		PG_RETURN_NULL();
+	PG_RETURN_INT64(read_clock());
+}
+
+/* The next three need the lock. */
+static void
+add_flight(Stamp stamp, const char *gid)
+{
+	Flight	   *flight;
+
+	if (stamps->nflights == most_flights())
+		elog(ERROR, "too many distributed transactions are in flight");
+	flight = &stamps->flights[stamps->nflights++];
+	flight->stamp = stamp;
+	flight->stamp.database = MyDatabaseId;
+	INSTR_TIME_SET_CURRENT(flight->since);
+	strlcpy(flight->gid, gid, GIDSIZE);
+}
+
+static Flight *
+flight_of(TransactionId xid)
+{
+	for (int i = 0; i < stamps->nflights; i++)
+	{
+		if (stamps->flights[i].stamp.xid == xid)
+			return &stamps->flights[i];
+	}
+	return NULL;
+}
+
+/* A second PREPARE of a name is in flight, too, until it fails.  The first one has the lower bound. */
+static Flight *
+flight_named(const char *gid)
+{
+	Flight	   *found = NULL;
+
+	for (int i = 0; i < stamps->nflights; i++)
+	{
+		Flight	   *flight = &stamps->flights[i];
+
+		if (flight->stamp.database == MyDatabaseId && strcmp(flight->gid, gid) == 0 &&
+			(found == NULL || flight->stamp.low < found->stamp.low))
+			found = flight;
+	}
+	return found;
+}
+
+/* The transaction has ended, and snapshots show that. */
+static void
+land(TransactionId xid, bool committed)
+{
+	Flight	   *flight;
+
+	LWLockAcquire(stamps->lock, LW_EXCLUSIVE);
+	flight = flight_of(xid);
+	if (flight != NULL)
+	{
+		Stamp		stamp = flight->stamp;
+
+		if (committed)
+		{
+			/* A person has committed it, without a stamp.  At least the readers that were here are late. */
+			stamps->ended = Max(stamps->ended, stamp.high == UNKNOWN_STAMP ? stamps->clock + 1 : stamp.high);
+			stamps->clock = Max(stamps->clock, stamps->ended);
+			stamps->landed[stamps->nlanded++ % LANDINGS] = stamp;
+		}
+		*flight = stamps->flights[--stamps->nflights];
+	}
+	LWLockRelease(stamps->lock);
+}
+
+static void
+land_if_over(TransactionId xid)
+{
+	if (!TransactionIdIsInProgress(xid))
+		land(xid, TransactionIdDidCommit(xid));
+}
+
+/*
+ * The first use of this database in the server's life.  Any stamp up to the
+ * ceiling may be visible, and the bounds of prepared transactions are lost.
+ * Their subtransactions are older than any snapshot's xmax.
+ *
+ * It calls pg_prepared_xact() past the executor, which a quiesced server holds.
+ */
+void
+shard_resume_stamps(int64 ceiling)
+{
+	LOCAL_FCINFO(call, 0);
+	FmgrInfo	function;
+	ReturnSetInfo set = {.type = T_ReturnSetInfo,.allowedModes = SFRM_ValuePerCall};
+
+	set.econtext = CreateStandaloneExprContext();
+	fmgr_info(F_PG_PREPARED_XACT, &function);
+	InitFunctionCallInfoData(*call, &function, 0, InvalidOid, NULL, (Node *) &set);
+	for (Datum row = FunctionCallInvoke(call); set.isDone != ExprEndResult; row = FunctionCallInvoke(call))
+	{
+		HeapTupleHeader columns = DatumGetHeapTupleHeader(row);
+		bool		isnull;
+		TransactionId xid = DatumGetTransactionId(GetAttributeByNum(columns, 1, &isnull));
+		char	   *gid = TextDatumGetCString(GetAttributeByNum(columns, 2, &isnull));
+
+		if (DatumGetObjectId(GetAttributeByNum(columns, 5, &isnull)) != MyDatabaseId || !is_branch_name(gid))
+			continue;
+		LWLockAcquire(stamps->lock, LW_EXCLUSIVE);
+		if (flight_of(xid) == NULL)
+			add_flight((Stamp) {xid, xid, 0, UNKNOWN_STAMP}, gid);
+		LWLockRelease(stamps->lock);
+	}
+	FreeExprContext(set.econtext, true);
+
+	LWLockAcquire(stamps->lock, LW_EXCLUSIVE);
+	stamps->clock = Max(stamps->clock, ceiling);
+	stamps->ended = Max(stamps->ended, ceiling);
+	LWLockRelease(stamps->lock);
+}
+
+/* ------------------------------------------------------------------------
+ * Writers
+ * ------------------------------------------------------------------------
+ */
+
+/* Deferred triggers have run, so the transaction sees nothing new from here on. */
+static void
+take_off(bool decides)
+{
+	TransactionId xid = GetTopTransactionId();
+	TransactionId *children;
+	int			nchildren = xactGetCommittedChildren(&children);
+	Stamp		stamp = {xid, TransactionIdLatest(xid, nchildren, children), 0, UNKNOWN_STAMP};
+
+	lock_and_raise(decides ? own.bound : 0, 1);
+	stamp.low = stamps->clock;
+	if (decides)
+		stamp.high = stamp.low;
+	add_flight(stamp, decides ? "" : own.gid);
+	own.flying = xid;
+	LWLockRelease(stamps->lock);
+	tell_stamps("clock", stamp.low);
+}
+
+static void
+drop_held(void)
+{
+	Snapshot	held = own.held;
+
+	own.held = NULL;
+	if (held != NULL)
+		UnregisterSnapshotFromOwner(held, TopTransactionResourceOwner);
+}
+
+static void
+watch_transaction(XactEvent event, void *arg)
+{
+	if (likely(!own.in_use))
+		return;
+	if (event == XACT_EVENT_PRE_COMMIT || event == XACT_EVENT_PRE_PREPARE)
+	{
+		drop_held();
+		if ((event == XACT_EVENT_PRE_COMMIT ? own.decides : own.gid[0] != '\0') && is_shard())
+			take_off(event == XACT_EVENT_PRE_COMMIT);
+		return;
+	}
+	if (TransactionIdIsValid(own.flying))
+	{
+		if (own.flying != GetTopTransactionIdIfAny())
+			land_if_over(own.flying);
+		else if (event != XACT_EVENT_PREPARE)
+			land(own.flying, event == XACT_EVENT_COMMIT);
+	}
+	memset(&own, 0, sizeof(own));
+}
+
+/* The statement that it was held for has failed. */
+static void
+watch_subtransaction(SubXactEvent event, SubTransactionId ending, SubTransactionId parent, void *arg)
+{
+	if (event == SUBXACT_EVENT_ABORT_SUB && own.held != NULL && ending <= own.held_in)
+		drop_held();
+}
+
+static int64
+parse_stamp(const char *text)
+{
+	size_t		digits = strspn(text, "0123456789");
+	uint64		stamp = digits <= 19 ? strtou64(text, NULL, 10) : PG_UINT64_MAX;
+
+	if (digits == 0 || text[digits] != '\0' || stamp > HIGHEST_STAMP)
+		ereport(ERROR,
+				(errcode(ERRCODE_INVALID_PARAMETER_VALUE),
+				 errmsg("\"%s\" is not a stamp", text)));
+	return stamp;
+}
+
+/* Before COMMIT PREPARED or ROLLBACK PREPARED.  Takes the stamp off the name. */
+static void
+begin_finishing(TransactionStmt *statement)
+{
+	char	   *exact = strstr(statement->gid, ":at:");
+	char	   *suffix = exact != NULL ? exact : strstr(statement->gid, ":by:");
+	int64		stamp = suffix != NULL ? parse_stamp(suffix + 4) : 0;
+	Flight	   *flight;
+
+	if (suffix != NULL)
+		*suffix = '\0';
+	lock_and_raise(stamp, 0);
+	flight = flight_named(statement->gid);
+	if (flight != NULL)
+	{
+		own.in_use = true;
+		own.flying = flight->stamp.xid;
+		if (suffix != NULL)
+			flight->stamp.high = Min(flight->stamp.high, stamp);
+		if (exact != NULL)
+			flight->stamp.low = stamp;
+	}
+	LWLockRelease(stamps->lock);
+	if (flight != NULL && suffix == NULL && statement->kind == TRANS_STMT_COMMIT_PREPARED && shard_gateway_map[0] == '\0')
+		ereport(WARNING,
+				(errmsg("this commit has no stamp, so a read of several shards that is running now may see only a part of the transaction"),
+				 errhint("End the name with \":by:\" and the highest quorate.read_clock() of all shards.")));
+}
+
+/* It looks again: a slow PREPARE may have come in since begin_finishing(). */
+static void
+end_finishing(TransactionStmt *statement)
+{
+	TransactionId xid = own.flying;
+	Flight	   *flight;
+
+	own.flying = InvalidTransactionId;
+	LWLockAcquire(stamps->lock, LW_SHARED);
+	flight = flight_named(statement->gid);
+	if (flight != NULL && !TransactionIdIsValid(xid))
+		xid = flight->stamp.xid;
+	LWLockRelease(stamps->lock);
+	if (TransactionIdIsValid(xid))
+		land_if_over(xid);
+}
+
+/* ------------------------------------------------------------------------
+ * Readers
+ * ------------------------------------------------------------------------
+ */
+
+/* For the ID of a whole transaction. */
+static bool
+is_running_in(Snapshot snapshot, TransactionId xid)
+{
+	return TransactionIdFollowsOrEquals(xid, snapshot->xmax) || pg_lfind32(xid, snapshot->xip, snapshot->xcnt);
+}
+
+/* May it show a stamp above this one? */
+static bool
+shows_later(Snapshot snapshot, int64 stamp)
+{
+	bool		shows;
+
+	LWLockAcquire(stamps->lock, LW_SHARED);
+	shows = stamps->ended > stamp;
+	for (int i = 0; i < stamps->nflights && !shows; i++)
+	{
+		Flight	   *flight = &stamps->flights[i];
+
+		shows = flight->stamp.database == MyDatabaseId && flight->stamp.high > stamp &&
+			!is_running_in(snapshot, flight->stamp.xid);
+	}
+	LWLockRelease(stamps->lock);
+	return shows;
+}
+
+/* Does the one show a distributed transaction that the other doesn't? */
+bool
+shard_shows_more_stamps(Snapshot newer, Snapshot older)
+{
+	bool		shows = false;
+	int			nlanded;
+
+	LWLockAcquire(stamps->lock, LW_SHARED);
+	nlanded = Min(stamps->nlanded, LANDINGS);
+	for (int i = 0; i < nlanded + stamps->nflights && !shows; i++)
+	{
+		Stamp	   *each = i < nlanded ? &stamps->landed[i] : &stamps->flights[i - nlanded].stamp;
+
+		shows = TransactionIdFollowsOrEquals(each->xid, older->xmin) && each->database == MyDatabaseId &&
+			is_running_in(older, each->xid) && !is_running_in(newer, each->xid);
+	}
+	LWLockRelease(stamps->lock);
+	return shows;
+}
+
+/* Its client may know that it is committed.  A reader whose clock is behind must not pass it. */
+static bool
+may_be_acknowledged(Flight *flight)
+{
+	instr_time	age;
+
+	INSTR_TIME_SET_CURRENT(age);
+	INSTR_TIME_SUBTRACT(age, flight->since);
+	return flight->gid[0] != '\0' && INSTR_TIME_GET_MILLISEC(age) >= UNFINISHED_MS;
+}
+
+static void
+wait_for_flights(const Stamp *awaited, int count)
+{
+	int			usual_ms = LockTimeout;
+	int			most_ms = usual_ms > 0 ? Min(usual_ms, LONGEST_WAIT_MS) : LONGEST_WAIT_MS;
+	TimestampTz until = TimestampTzPlusMilliseconds(GetCurrentTimestamp(), most_ms);
+	MemoryContext context = CurrentMemoryContext;
+
+	PG_TRY();
+	{
+		for (int i = 0; i < count; i++)
+		{
+			LockTimeout = Max(1, TimestampDifferenceMilliseconds(GetCurrentTimestamp(), until));
+			XactLockTableWait(awaited[i].xid, NULL, NULL, XLTW_None);
+		}
+	}
+	PG_CATCH();
+	{
+		LockTimeout = usual_ms;
+		if (geterrcode() != ERRCODE_LOCK_NOT_AVAILABLE)
+			PG_RE_THROW();
+		MemoryContextSwitchTo(context);
+		FlushErrorState();
+		ereport(ERROR,
+				(errcode(ERRCODE_LOCK_NOT_AVAILABLE),
+				 errmsg("a snapshot over several shards has waited too long for a transaction in doubt on shard \"%s\"",
+						NameStr(this_shard.name)),
+				 errhint("Check that all shards have a leader. To read without waiting, set \"quorate.snapshot\" to \"local\".")));
+	}
+	PG_END_TRY();
+	LockTimeout = usual_ms;
+}
+
+/* What has become known of a committed one since "nlanded" was "since". */
+static Stamp
+final_stamp(Stamp stamp, uint64 since)
+{
+	Flight	   *flight;
+
+	LWLockAcquire(stamps->lock, LW_SHARED);
+	flight = flight_of(stamp.xid);
+	if (flight != NULL)
+		stamp = flight->stamp;
+	for (uint64 i = stamps->nlanded; flight == NULL && i > since && stamps->nlanded - i < LANDINGS; i--)
+	{
+		if (stamps->landed[(i - 1) % LANDINGS].xid == stamp.xid)
+		{
+			stamp = stamps->landed[(i - 1) % LANDINGS];
+			break;
+		}
+	}
+	LWLockRelease(stamps->lock);
+	return stamp;
+}
+
+/* Lists an ID as running, unless it belongs to one of "shown".  False: there is no room. */
+static bool
+keep_running(Snapshot snapshot, TransactionId xid, TransactionId top, TransactionId *shown, int nshown)
+{
+	if (pg_lfind32(top, shown, nshown))
+		return true;
+	if (xid == top)
+	{
+		if (snapshot->xcnt == GetMaxSnapshotXidCount())
+			return false;
+		snapshot->xip[snapshot->xcnt++] = xid;
+	}
+	else if (snapshot->subxcnt == GetMaxSnapshotSubxidCount())
+		snapshot->suboverflowed = true;
+	else
+		snapshot->subxip[snapshot->subxcnt++] = xid;
+	return true;
+}
+
+/*
+ * A registered copy that also shows these committed transactions, or NULL.  All
+ * their IDs are below "xmax".  Every other ID between the old and the new xmax
+ * must be listed: a reader would mark its rows as aborted.  Parallel workers
+ * copy the lists into arrays of the usual size.
+ */
+static Snapshot
+also_showing(Snapshot base, TransactionId *shown, int nshown, TransactionId xmax)
+{
+	SnapshotData wider = *base;
+	uint32		more = xmax - base->xmax;
+	Snapshot	result;
+	bool		fits = true;
+
+	wider.xmax = xmax;
+	wider.xip = palloc_array(TransactionId, Min(base->xcnt + more, GetMaxSnapshotXidCount()));
+	wider.subxip = palloc_array(TransactionId, Min(base->subxcnt + more, GetMaxSnapshotSubxidCount()));
+	wider.xcnt = 0;
+	wider.subxcnt = 0;
+	wider.copied = false;
+	for (int i = 0; i < base->xcnt; i++)
+		fits &= keep_running(&wider, base->xip[i], base->xip[i], shown, nshown);
+	for (int i = 0; !base->suboverflowed && i < base->subxcnt; i++)
+	{
+		TransactionId xid = base->subxip[i];
+
+		if (TransactionIdPrecedes(xid, base->xmax))
+			fits &= keep_running(&wider, xid, SubTransGetTopmostTransaction(xid), shown, nshown);
+	}
+	for (TransactionId xid = base->xmax; fits && xid != xmax;)
+	{
+		CHECK_FOR_INTERRUPTS();
+		fits = keep_running(&wider, xid, SubTransGetTopmostTransaction(xid), shown, nshown);
+		TransactionIdAdvance(xid);
+	}
+	if (wider.suboverflowed)
+		wider.subxcnt = 0;
+	result = fits ? RegisterSnapshotOnOwner(&wider, TopTransactionResourceOwner) : NULL;
+	pfree(wider.xip);
+	pfree(wider.subxip);
+	return result;
+}
+
+/* Waits for "awaited", and adds those up to the stamp.  NULL: late. */
+static Snapshot
+complete(Snapshot base, int64 stamp, const Stamp *awaited, int count, uint64 since)
+{
+	TransactionId *shown;
+	TransactionId xmax = base->xmax;
+	int			nshown = 0;
+
+	if (count == 0)
+		return RegisterSnapshotOnOwner(base, TopTransactionResourceOwner);
+	wait_for_flights(awaited, count);
+	shown = palloc_array(TransactionId, count);
+	for (int i = 0; i < count; i++)
+	{
+		Stamp		known;
+
+		if (!TransactionIdDidCommit(awaited[i].xid))
+			continue;
+		known = final_stamp(awaited[i], since);
+		if (known.low > stamp)
+			continue;
+		if (known.high > stamp)
+			return NULL;
+		shown[nshown++] = known.xid;
+		if (TransactionIdFollowsOrEquals(known.latest, xmax))
+		{
+			xmax = known.latest;
+			TransactionIdAdvance(xmax);
+		}
+	}
+	return also_showing(base, shown, nshown, xmax);
+}
+
+/*
+ * A snapshot that is registered with TopTransactionResourceOwner, or NULL if it
+ * is too late for this stamp.  It raises the clock, so the caller must know that
+ * the stamp comes from a gateway.
+ */
+Snapshot
+shard_snapshot_as_of(int64 stamp, int64 *clock)
+{
+	Stamp	   *awaited;
+	int			count = 0;
+	uint64		since;
+	Snapshot	base;
+	Snapshot	result = NULL;
+	bool		is_behind = false;
+
+	*clock = 0;
+	if (shard_snapshot == SHARD_SNAPSHOT_LOCAL)
+		return RegisterSnapshotOnOwner(GetTransactionSnapshot(), TopTransactionResourceOwner);
+	if (!is_shard() || stamp < 0 || stamp > HIGHEST_STAMP)
+		elog(ERROR, "cannot take a snapshot as of " INT64_FORMAT " here", stamp);
+
+	lock_and_raise(stamp, 0);
+	awaited = palloc_array(Stamp, stamps->nflights);
+	for (int i = 0; i < stamps->nflights; i++)
+	{
+		Flight	   *flight = &stamps->flights[i];
+
+		if (flight->stamp.database != MyDatabaseId)
+			continue;
+		if (flight->stamp.low <= stamp)
+			awaited[count++] = flight->stamp;
+		else
+			is_behind |= may_be_acknowledged(flight);
+	}
+	since = stamps->nlanded;
+	LWLockRelease(stamps->lock);
+
+	/* While it is registered, VACUUM keeps what the awaited ones have deleted. */
+	base = RegisterSnapshot(GetLatestSnapshot());
+	if (!is_behind && !shows_later(base, stamp))
+		result = complete(base, stamp, awaited, count, since);
+	UnregisterSnapshot(base);
+	pfree(awaited);
+
+	LWLockAcquire(stamps->lock, LW_SHARED);
+	*clock = stamps->clock;
+	LWLockRelease(stamps->lock);
+	return result;
+}
+
+static Snapshot
+take_held(bool for_copy)
+{
+	Snapshot	held = own.held;
+
+	if (held == NULL || own.held_for_copy != for_copy)
+		return NULL;
+	own.held = NULL;
+	held->curcid = GetCurrentCommandId(false);
+	return held;
+}
+
+/* What the order "hold" has left, or NULL.  The caller unregisters it from TopTransactionResourceOwner. */
+Snapshot
+shard_take_held_snapshot(void)
+{
+	return take_held(false);
+}
+
+int64
+shard_held_stamp(void)
+{
+	return own.held_stamp;
+}
+
+static TransactionId *
+copy_ids(const TransactionId *ids, int count)
+{
+	Size		size = count * sizeof(TransactionId);
+
+	return count == 0 ? NULL : memcpy(MemoryContextAlloc(TopTransactionContext, size), ids, size);
+}
+
+/* Its xmin stays, because registered snapshots are sorted by it.  A lower one hides nothing. */
+void
+shard_overwrite_snapshot(Snapshot snapshot, Snapshot newer)
+{
+	int			subxcnt = newer->suboverflowed ? 0 : newer->subxcnt;
+	TransactionId *xip = copy_ids(newer->xip, newer->xcnt);
+
+	snapshot->subxip = copy_ids(newer->subxip, subxcnt);
+	snapshot->subxcnt = subxcnt;
+	snapshot->suboverflowed = newer->suboverflowed;
+	snapshot->xip = xip;
+	snapshot->xcnt = newer->xcnt;
+	snapshot->xmax = newer->xmax;
+}
+
+static bool
+waits_for_commits(void)
+{
+	return shard_is_spread() || (shard_snapshot == SHARD_SNAPSHOT_STRICT && shard_gateway_map[0] != '\0');
+}
+
+/*
+ * A transaction becomes visible on one shard after the other.  One that has been
+ * on another shard may have seen it there, or have got a lock that it has held.
+ * So in READ COMMITTED it waits for those in flight, and its statement's snapshot
+ * is taken again.
+ */
+void
+shard_see_commits(Snapshot snapshot)
+{
+	Stamp	   *awaited;
+	int			count = 0;
+	Snapshot	newer;
+
+	if (!waits_for_commits() || IsolationUsesXactSnapshot() || shard_snapshot == SHARD_SNAPSHOT_LOCAL ||
+		RecoveryInProgress() || IsInParallelMode() || !is_shard())
+		return;
+	lock_and_raise(0, 0);
+	awaited = palloc_array(Stamp, stamps->nflights);
+	for (int i = 0; i < stamps->nflights; i++)
+	{
+		/* A decider commits before all others. */
+		if (stamps->flights[i].stamp.database == MyDatabaseId && stamps->flights[i].gid[0] != '\0')
+			awaited[count++] = stamps->flights[i].stamp;
+	}
+	LWLockRelease(stamps->lock);
+	wait_for_flights(awaited, count);
+	pfree(awaited);
+	newer = GetLatestSnapshot();
+	if (snapshot != NULL && (newer->xmax != snapshot->xmax || newer->xcnt != snapshot->xcnt))
+		shard_overwrite_snapshot(snapshot, newer);
+}
+
+/* Not for pieces, which have their snapshot.  Nor for the gateway's calls: two deciders would wait for each other. */
+void
+shard_see_commits_in_plan(QueryDesc *query)
+{
+	PlannedStmt *plan = query->plannedstmt;
+
+	if (waits_for_commits() && (plan->permInfos != NIL || plan->invalItems != NIL) && !shard_in_own_code &&
+		query->snapshot != NULL && query->snapshot->copied && shard_is_clients_text(query->sourceText) &&
+		shard_executed_text == NULL && !shard_is_preparation(query))
+		shard_see_commits(query->snapshot);
+}
+
+/* The order "open".  The gateway knows that its client has seen nothing of the old snapshot. */
+static void
+open_as_of(int64 stamp)
+{
+	Snapshot	first;
+	Snapshot	shared;
+	int64		clock;
+
+	if (XactIsoLevel != XACT_REPEATABLE_READ)
+		ereport(ERROR,
+				(errcode(ERRCODE_INVALID_TRANSACTION_STATE),
+				 errmsg("only a REPEATABLE READ transaction can be opened on all shards")));
+	first = GetTransactionSnapshot();
+	shared = shard_snapshot_as_of(stamp, &clock);
+	if (shared != NULL)
+	{
+		shard_overwrite_snapshot(first, shared);
+		UnregisterSnapshotFromOwner(shared, TopTransactionResourceOwner);
+		own.is_shared = true;
+	}
+	tell_stamps(shared != NULL ? "clock" : "late", clock);
+}
+
+/* The orders "hold" and "copy".  Above READ COMMITTED a statement has its transaction's snapshot. */
+static void
+hold_as_of(int64 stamp, bool for_copy)
+{
+	int64		clock = 0;
+
+	drop_held();
+	if (!IsolationUsesXactSnapshot())
+		own.held = shard_snapshot_as_of(stamp, &clock);
+	own.held_stamp = stamp;
+	own.held_for_copy = for_copy;
+	own.held_in = GetCurrentSubTransactionId();
+	tell_stamps(own.held != NULL || IsolationUsesXactSnapshot() ? "clock" : "late", clock);
+}
+
+/*
+ * TRUNCATE and a rewrite leave nothing for older snapshots, so this shard would
+ * show another moment than the others.  The relation must be locked.
+ */
+void
+shard_check_unchanged(Snapshot snapshot, Oid relation)
+{
+	Relation	table;
+	Relation	classes;
+	ScanKeyData key;
+	SysScanDesc scan;
+	HeapTuple	row;
+
+	if (shard_rows_of(relation).kind == ROWS_LOCAL)
+		return;
+	shard_check_not_moved(snapshot, relation);
+	table = relation_open(relation, NoLock);
+	if (RELKIND_HAS_TABLE_AM(table->rd_rel->relkind))
+	{
+		classes = table_open(RelationRelationId, AccessShareLock);
+		ScanKeyInit(&key, Anum_pg_class_oid, BTEqualStrategyNumber, F_OIDEQ, ObjectIdGetDatum(relation));
+		scan = systable_beginscan(classes, ClassOidIndexId, true, snapshot, 1, &key);
+		row = systable_getnext(scan);
+		/* A new partition has only newer rows.  A new table may have taken the name of another. */
+		if (row == NULL ? !table->rd_rel->relispartition :
+			((Form_pg_class) GETSTRUCT(row))->relfilenode != table->rd_rel->relfilenode)
+			ereport(ERROR,
+					(errcode(ERRCODE_T_R_SERIALIZATION_FAILURE),
+					 errmsg("table \"%s\" was created, truncated or rewritten after the snapshot was taken",
+							RelationGetRelationName(table)),
+					 errhint("Repeat the transaction.")));
+		systable_endscan(scan);
+		table_close(classes, AccessShareLock);
+	}
+	relation_close(table, NoLock);
+}
+
+/* A plan has its locks.  Checks of foreign keys may bring newer snapshots, which pass. */
+void
+shard_check_shared_plan(QueryDesc *query)
+{
+	if (likely(!own.is_shared) || shard_in_own_code || query->snapshot == NULL || !IsMVCCSnapshot(query->snapshot))
+		return;
+	foreach_node(RangeTblEntry, entry, query->plannedstmt->rtable)
+	{
+		if (entry->rtekind == RTE_RELATION && CheckRelationOidLockedByMe(entry->relid, AccessShareLock, true))
+			shard_check_unchanged(query->snapshot, entry->relid);
+	}
+}
+
+/* COPY TO has locked its table.  True: it has pushed a snapshot, which the caller pops. */
+bool
+shard_begin_copy_to(Oid relation)
+{
+	Snapshot	held = take_held(true);
+
+	if (held != NULL)
+	{
+		PushActiveSnapshot(held);
+		UnregisterSnapshotFromOwner(held, TopTransactionResourceOwner);
+	}
+	if (own.is_shared || (held != NULL && shard_snapshot != SHARD_SNAPSHOT_LOCAL))
+		shard_check_unchanged(GetActiveSnapshot(), relation);
+	return held != NULL;
+}
+
+/* ------------------------------------------------------------------------
+ * Statements
+ * ------------------------------------------------------------------------
+ */
+
+/*
+ * Unlike after SET CONSTRAINTS, what the triggers write is checked after them.
+ * PostgreSQL recycles the events, so no subtransaction may bring them back.
+ */
+static void
+fire_deferred(void)
+{
+	if (IsSubTransaction())
+		elog(ERROR, "cannot run deferred triggers in a subtransaction");
+	AfterTriggerFireDeferred();
+	shard_raise_caught_refusal();
+	shard_tell_copies();
+}
+
+/* The setting's check has made sure that a gateway has sent it. */
+static void
+obey(const char *order)
+{
+	const char *space = strchr(order, ' ');
+	int64		stamp = parse_stamp(space != NULL ? space + 1 : "");
+
+	own.in_use = true;
+	if (strncmp(order, "hold ", 5) == 0 || strncmp(order, "copy ", 5) == 0)
+		hold_as_of(stamp, order[0] == 'c');
+	else if (strncmp(order, "open ", 5) == 0)
+		open_as_of(stamp);
+	else if (strncmp(order, "fire ", 5) == 0)
+		fire_deferred();
+	else if (strncmp(order, "decide ", 7) == 0)
+	{
+		own.decides = true;
+		own.bound = stamp;
+	}
+	else
+		elog(ERROR, "unknown order \"%s\"", order);
+}
+
+/*
+ * Only a server knows a transaction's modes, because they may be defaults of the
+ * role.  A gateway waits for BEGIN anyway, so it hears them before the first
+ * query.  On a follower a transaction stays on its shard.
+ */
+static void
+tell_wish(void)
+{
+	Wish		wish = WISH_NONE;
+
+	if (XactIsoLevel == XACT_REPEATABLE_READ && shard_snapshot != SHARD_SNAPSHOT_LOCAL &&
+		shard_gateway_map[0] != '\0' && IsTransactionBlock() && !RecoveryInProgress())
+		wish = XactReadOnly || shard_snapshot >= SHARD_SNAPSHOT_ALWAYS ? WISH_SHARED : WISH_REPEATABLE;
+	else if (IsolationUsesXactSnapshot() && !(XactReadOnly && shard_snapshot == SHARD_SNAPSHOT_LOCAL) &&
+			 shard_gateway_map[0] != '\0' && IsTransactionBlock())
+		wish = WISH_ONE_KEY;
+	if (wish == own.told)
+		return;
+	own.in_use = true;
+	own.told = wish;
+	tell_stamps("wish", wish);
+}
+
+/* Gives the statement that is to run.  shard_check_branch() has accepted it. */
+PlannedStmt *
+shard_before_control(PlannedStmt *pstmt)
+{
+	TransactionStmt *statement = castNode(TransactionStmt, pstmt->utilityStmt);
+
+	if (statement->gid == NULL || !is_branch_name(statement->gid) || !IsTransactionState() ||
+		RecoveryInProgress() || !is_shard())
+		return pstmt;
+	if (statement->kind == TRANS_STMT_PREPARE)
+	{
+		own.in_use = true;
+		strlcpy(own.gid, statement->gid, GIDSIZE);
+		return pstmt;
+	}
+	if (IsTransactionBlock())
+		return pstmt;			/* it fails */
+	pstmt = copyObject(pstmt);
+	begin_finishing(castNode(TransactionStmt, pstmt->utilityStmt));
+	return pstmt;
+}
+
+/* A statement of the client has succeeded. */
+void
+shard_after_utility(Node *node)
+{
+	if (IsA(node, TransactionStmt))
+	{
+		TransactionStmt *statement = (TransactionStmt *) node;
+
+		if (statement->kind == TRANS_STMT_BEGIN || statement->kind == TRANS_STMT_START)
+			tell_wish();
+		else if (statement->kind == TRANS_STMT_COMMIT_PREPARED || statement->kind == TRANS_STMT_ROLLBACK_PREPARED)
+			end_finishing(statement);
+	}
+	else if (IsA(node, VariableSetStmt))
+	{
+		VariableSetStmt *set = (VariableSetStmt *) node;
+
+		if (set->kind != VAR_SET_VALUE || pg_strcasecmp(set->name, "quorate.stamp") != 0)
+			tell_wish();
+		else if (shard_stamp_order[0] != '\0' && is_shard())
+			obey(shard_stamp_order);
+	}
+}
+
+void
+shard_install_stamps(void)
+{
+	RegisterXactCallback(watch_transaction, NULL);
+	RegisterSubXactCallback(watch_subtransaction, NULL);
+}
