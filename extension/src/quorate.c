@@ -21,11 +21,20 @@
 #include "fmgr.h"
 #include "miscadmin.h"
 #include "storage/ipc.h"
+#include "storage/latch.h"
 #include "storage/shmem.h"
 #include "storage/spin.h"
 
+#include "backup/backup.h"
+#include "clients/clients.h"
 #include "logins/logins.h"
-#include "shard.h"
+#include "quorum/quorum.h"
+#include "sharding/executor/executor.h"
+#include "sharding/guards/guards.h"
+#include "sharding/planner/planner.h"
+#include "sharding/session/session.h"
+#include "sharding/transaction/transaction.h"
+#include "workflows/workflows.h"
 
 PG_MODULE_MAGIC_EXT(.name = "quorate", .version = QUORATE_SQL_VERSION);
 

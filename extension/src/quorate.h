@@ -1,16 +1,24 @@
 /*-------------------------------------------------------------------------
  *
  * quorate.h
- *	  Shared by the parts of the extension.
+ *	  What all parts of the extension share.  Every file includes it first.
  *
- * Processes and what they do here:
+ * Each part is a directory with a header of its name, which lists its files.
  *
- *	  postmaster		loads the library, reads the ruleset file
- *	  quorate control	answers the sidecar; the only writer of the rules in
- *						force and of the pending ruleset
- *	  startup			redo of ruleset records: writes the applied ruleset
- *	  walsenders, ...	evaluate the rules in force (quorum_routine.evaluate)
- *	  client backends	wait while quiesced; SQL functions read
+ *	quorum/					What makes a server a node of a cohort: rules, rulesets, reads, quiesce.
+ *	backup/					The archive of WAL, and servers that restore from it.
+ *	logins/					The cluster's own roles and logins, and revoked certificates.
+ *	clients/				What a client is told about its session, and when it counts as lost.
+ *	workflows/				What moves, imports, online changes and materialised tables need.
+ *	sharding/catalog/		The map: is this database a shard, and where are the rows?
+ *	sharding/session/		What a gateway and a shard tell each other besides statements.
+ *	sharding/planner/		Cut a statement into pieces that each shard answers, and the rest.
+ *	sharding/executor/		Run the pieces of a statement, and the rest over their rows.
+ *	sharding/guards/		Refuse what one shard would answer wrongly.
+ *	sharding/transaction/	Transactions and snapshots that span shards.
+ *	sharding/ddl/			Keep the definitions of all shards the same.
+ *
+ * quorate.c installs them.  updates.c updates their SQL.
  *
  *-------------------------------------------------------------------------
  */
@@ -19,18 +27,9 @@
 
 #include "postgres.h"
 
-#include "access/xlogdefs.h"
-#include "access/xlogreader.h"
-#include "lib/stringinfo.h"
-#include "nodes/plannodes.h"
-#include "port/atomics.h"
-#include "replication/quorum.h"
-#include "storage/condition_variable.h"
-#include "storage/latch.h"
-#include "storage/lwlock.h"
+#include "fmgr.h"
 
 #include "compat.h"
-#include "quorum/rule.h"
 
 /* SQLSTATEs of class QR, see docs/errors.md */
 #define ERRCODE_QUORATE_NOT_IN_TIME	MAKE_SQLSTATE('Q','R','0','0','1')
@@ -41,245 +40,8 @@
 #define ERRCODE_QUORATE_NO_BLOCK	MAKE_SQLSTATE('Q','R','0','1','3')
 #define ERRCODE_QUORATE_CODE_HAS_RUN	MAKE_SQLSTATE('Q','R','0','1','4')
 
-#define QUORATE_MAX_JOINT		8
-#define QUORATE_MAX_TEXT		(64 * 1024) /* of a ruleset */
-#define QUORATE_MAX_LIVES		256
-
-/* A ruleset as it lies in the log, in memory and in the file. */
-typedef struct RulesetId
-{
-	uint32		term;			/* whose leader wrote it */
-	uint64		version;
-	XLogRecPtr	lsn;			/* end of its record; 0 if there's none */
-	uint32		rulelen;
-	uint32		textlen;
-} RulesetId;
-
-typedef struct Ruleset
-{
-	RulesetId	id;				/* version 0: there is none */
-	char		rule[RULE_MAX_TEXT + 1];
-	char		text[QUORATE_MAX_TEXT + 1];
-} Ruleset;
-
-/* The rules that a commit LSN of "term" must meet, all of them. */
-typedef struct RulesInForce
-{
-	uint32		term;			/* 0: none */
-	int			njoint;
-	Rule		rule;
-	Rule		joint[QUORATE_MAX_JOINT];
-} RulesInForce;
-
-/* Where the ruleset that this leader writes has got to */
-typedef enum PendingStage
-{
-	PENDING_NONE = 0,
-	PENDING_ELECTION,			/* to be written as soon as we lead */
-	PENDING_WRITTEN,			/* in the log, not yet known to be committed */
-} PendingStage;
-
-/* A node that asked for log which this server has removed (quorum/refused.c) */
-typedef struct RefusedNode
-{
-	char		name[QUORUM_NAME_LEN];	/* empty: none */
-	uint64		at;				/* QuorumClock() */
-} RefusedNode;
-
-#define QUORATE_MAX_REFUSED	32
-
-/* Why a life doesn't count although rules name it (quorum/lives.c) */
-#define LIFE_TWO_MACHINES	1
-#define LIFE_SET_BACK		2
-
-/* A life of a node that has streamed from us as a member */
-typedef struct Life
-{
-	char		node[RULE_NODE_ID_LEN];
-	char		life[RULE_LIFE_LEN];	/* "": it doesn't say */
-	pg_atomic_uint64 acknowledged;	/* in this term, over connections that have
-									 * ended */
-	pg_atomic_uint32 trouble;	/* LIFE_... */
-	pg_atomic_uint32 suspect;	/* walsender whose client seems to be set back */
-	uint32		told;			/* the same, as the log says; control worker */
-} Life;
-
-typedef struct QuorateShared
-{
-	/*
-	 * Protects what follows up to the next comment.  Held for short, never
-	 * while a function of quorum.h is called: those call evaluate(), which
-	 * takes it in shared mode.
-	 */
-	LWLock	   *lock;
-	RulesInForce rules;			/* written by the control worker */
-	PendingStage stage;			/* written by the control worker */
-	Ruleset		pending;		/* written by the control worker */
-	Ruleset		applied;		/* written by startup and control worker */
-	uint64		applied_count;	/* grows with each change of "applied" */
-	int			nlives;			/* grows only */
-	Life		lives[QUORATE_MAX_LIVES];
-
-	/* clients/timing.c notes flushes until this QuorumClock(); 0 if not.  No lock. */
-	pg_atomic_uint64 timed_until;
-
-	/* Latch of the control worker or NULL; a pointer that is read atomically. */
-	pg_atomic_uint64 control_latch;
-
-	slock_t		refused_mutex;	/* for the next one */
-	RefusedNode refused[QUORATE_MAX_REFUSED];
-
-	/* Quiesce, see quorum/quiesce.c */
-	pg_atomic_uint32 quiesced;	/* GATE_* of quorum/quiesce.c */
-	pg_atomic_uint64 quiesced_until;	/* QuorumClock(), or 0: no end */
-	ConditionVariable quiesce_cv;
-	int			nadmitted;		/* constant */
-	pg_atomic_uint32 admitted[FLEXIBLE_ARRAY_MEMBER];	/* by proc number */
-} QuorateShared;
-
-/* NULL unless the library was loaded by shared_preload_libraries */
-extern QuorateShared *quorate_shared;
-
-/* settings (quorum/guc.c) */
-extern char *quorate_node_id;
-extern char *quorate_control_socket;
-extern bool quorate_member;
-extern bool quorate_observer;
-extern bool quorate_restoring;
-extern char *quorate_restoring_tablespaces;
-extern bool quorate_control;
-extern int	quorate_max_clients;
-
-extern void quorate_define_settings(void);
-extern void quorate_check_settings(void);
-extern void quorate_warn_settings(void);
-extern const char *quorate_socket_path(void);
-
-/* rules in force (quorum/cohort.c) */
-extern XLogRecPtr quorate_evaluate(TimeLineID tli, XLogRecPtr local,
-								   int npeers, const QuorumPeer *peers);
-extern void quorate_install_rules(uint32 term, const Rule *rule,
-								  int njoint, Rule *const *joint);
-extern void quorate_add_rule(const Rule *rule);
-extern void quorate_drop_joint(void);
-extern uint32 quorate_rules_term(void);
-extern int	quorate_rules_text(uint32 term, char **rule, char **joint);
-extern const char *quorate_peer_trouble(const QuorumPeer *peer, char life[RULE_LIFE_LEN]);
-
-/* lives (quorum/lives.c) */
-extern char *quorate_peer_life;
-extern int	quorate_introduce(XLogRecPtr start);
-extern const QuorumPeer *quorate_speaker(int npeers, const QuorumPeer *peers,
-										 const char *id, const char *life);
-extern void quorate_forget_troubles(void);
-extern const char *quorate_life_trouble(int identity);
-extern void quorate_warn_lives(void);
-
-/* backup/archive.c */
-extern bool quorate_check_wal;
-extern void quorate_install_archive_check(void);
-
-/* quorum/rmgr_id.c */
-extern int	quorate_rmgr_id;
-extern void quorate_claim_rmgr_id(void);
-
-/* rulesets (quorum/ruleset.c, quorum/ruleset_rmgr.c) */
-extern void quorate_ruleset_load(void);
-extern bool quorate_ruleset_is_news(const RulesetId *id);
-extern bool quorate_ruleset_apply(const RulesetId *id, const char *rule, const char *text);
-extern Ruleset *quorate_ruleset_copy(const Ruleset *shared);
-extern void quorate_register_rmgr(void);
-extern XLogRecPtr quorate_ruleset_insert(const Ruleset *ruleset);
-extern bool quorate_ruleset_decode(XLogReaderState *record, RulesetId *id,
-								   const char **rule, const char **text);
-
-/* quorum/quiesce.c */
-extern void quorate_install_quiesce_hooks(void);
-extern void quorate_quiesce(bool on, int timeout_ms);
-extern bool quorate_is_quiesced(void);
-extern QuorumResult quorate_fence(uint32 term);
-extern int	quorate_in_flight(void);
-extern bool quorate_seal(void);
-extern void quorate_end_if_fenced(const char *detail);
-
-/* clients/lost_peers.c */
-extern void quorate_install_lost_peers(void);
-
-/* clients/outcome.c */
-extern LocalTransactionId quorate_held;
-extern void quorate_install_outcome(void);
-extern bool quorate_request_has_committed(void);
-extern void quorate_note_utility_done(Node *statement);
-
-/* workflows/act_as.c */
-
-/* What to go back to.  After an error, the abort of the transaction does that. */
-typedef struct Acting
-{
-	Oid			user;			/* InvalidOid: nothing was changed */
-	int			context;
-	int			guc_level;
-} Acting;
-
-extern Acting quorate_begin_acting(Oid role);
-extern void quorate_end_acting(Acting acting);
-extern void quorate_define_act_as(void);
-extern void quorate_install_act_as(void);
-
 /* updates.c */
 extern void quorate_define_sql_version(void);
 extern void quorate_check_sql_version(Oid extension);
-
-/* workflows/materialized_guards.c */
-extern void quorate_install_materialized_guards(void);
-
-/* quorum/reads.c */
-extern int	quorate_lease_ms;
-extern void quorate_install_reads(void);
-extern void quorate_install_read_hooks(void);
-extern void quorate_check_read(void);
-extern void quorate_check_write(void);
-extern void quorate_check_utility(Node *statement);
-
-/* clients/timing.c */
-extern Size quorate_timing_size(void);
-extern void quorate_attach_timing(void);
-extern void quorate_install_timing(void);
-extern void quorate_note_flushes(XLogRecPtr local, int npeers, const QuorumPeer *peers);
-
-/* clients/report.c */
-extern void quorate_install_report(void);
-extern XLogRecPtr quorate_visible_here(void);
-extern bool quorate_is_pooled(void);
-extern List *quorate_visible_settings(void);
-extern void quorate_note_read(void);
-extern void quorate_note_function(Oid function);
-extern void quorate_note_utility(Node *statement);
-extern void quorate_note_write(PlannedStmt *plan);
-
-/* backup/restoring.c */
-extern void quorate_install_restoring(void);
-
-/* logins/revoked.c */
-extern void quorate_install_revoked(void);
-
-/* quorum/refused.c */
-extern void quorate_install_refused(void);
-extern void quorate_json_refused(StringInfo buf);
-
-/* quorum/control/status.c */
-extern const char *quorate_state_name(const QuorumInfo *info, bool stopping);
-extern void quorate_status_json(StringInfo buf, bool stopping);
-extern void quorate_note_wakeup(uint64 due);
-extern uint64 quorate_status_signature(bool stopping);
-extern void quorate_position(const QuorumInfo *info, TimeLineID *tli, XLogRecPtr *lsn);
-extern void quorate_json_lsn(StringInfo buf, const char *key, XLogRecPtr lsn);
-extern void quorate_json_position(StringInfo buf, TimeLineID tli, XLogRecPtr lsn);
-extern void quorate_json_ruleset(StringInfo buf, const RulesetId *id, const char *text);
-
-/* quorum/control/control.c */
-extern void quorate_register_control_worker(void);
-extern void quorate_wake_control(void);
-extern PGDLLEXPORT void quorate_control_main(Datum arg);
 
 #endif							/* QUORATE_H */

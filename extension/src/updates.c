@@ -38,7 +38,7 @@
 #include "utils/rel.h"
 #include "utils/snapmgr.h"
 
-#include "shard.h"
+#include "sharding/catalog/catalog.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_run_in_database);
 PGDLLEXPORT void quorate_update_main(Datum segment);

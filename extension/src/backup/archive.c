@@ -37,9 +37,11 @@
 #include "access/xlogarchive.h"
 #include "postmaster/interrupt.h"
 #include "postmaster/pgarch.h"
+#include "replication/quorum.h"
 #include "storage/fd.h"
 #include "utils/memutils.h"
 
+#include "backup/backup.h"
 #include "backup/wal_check.h"
 
 #define CHECKED_DIR		XLOGDIR "/archive_status/checked"

@@ -28,6 +28,9 @@
 #include "common/relpath.h"
 #include "storage/fd.h"
 
+#include "backup/backup.h"
+#include "quorum/quorum.h"
+
 static void
 note_move(const char *place, const char *wanted, int error)
 {

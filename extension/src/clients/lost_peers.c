@@ -22,6 +22,8 @@
  */
 #include "quorate.h"
 
+#include "clients/clients.h"
+
 #ifdef __linux__
 
 #include <netinet/in.h>

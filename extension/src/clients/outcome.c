@@ -29,6 +29,8 @@
 #include "storage/proc.h"
 #include "tcop/tcopprot.h"
 
+#include "clients/clients.h"
+
 #define NOTHING_COMMITTED	"Nothing of the request was committed."
 #define PARTLY_COMMITTED	"Part of the request was committed."
 

@@ -50,6 +50,8 @@
 #include "utils/relcache.h"
 #include "utils/tuplestore.h"
 
+#include "clients/clients.h"
+
 #define LAST_COMMIT_LSN		"quorate.last_commit_lsn"
 #define LAST_READ_LSN		"quorate.last_read_lsn"
 #define SETTINGS_CHANGES	"quorate.settings_changes"

@@ -23,6 +23,9 @@
 #include "utils/guc.h"
 #include "utils/guc_tables.h"
 
+#include "clients/clients.h"
+#include "quorum/quorum.h"
+
 #define COMMIT_TIMES	"quorate.commit_times"
 #define RING_SIZE		32768
 #define MAX_ASKED		256

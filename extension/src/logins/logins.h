@@ -1,12 +1,18 @@
 /*-------------------------------------------------------------------------
  *
  * logins.h
- *	  The cluster's own roles: shared by own_logins.c and own_roles.c.
+ *	  The cluster's own roles and logins, and revoked certificates.
+ *
+ *	own_logins.c	Logins of the cluster's own programs, whatever SQL has changed.
+ *	own_roles.c		Keeps SQL from taking away what the cluster's own logins need.
+ *	revoked.c		Refuse logins that show a revoked certificate.
  *
  *-------------------------------------------------------------------------
  */
-#ifndef QUORATE_OWN_H
-#define QUORATE_OWN_H
+#ifndef QUORATE_LOGINS_H
+#define QUORATE_LOGINS_H
+
+#include "quorate.h"
 
 #include "nodes/pg_list.h"
 
@@ -23,12 +29,17 @@ typedef struct OwnRole
 	List	   *verifiers;		/* NIL: the catalog's counts */
 } OwnRole;
 
+/* own_logins.c */
 extern char *quorate_own_directory;
-
 extern char *quorate_own_file(const char *name);
 extern List *quorate_own_roles(void);
 extern OwnRole *quorate_own_role(const char *name);
 extern void quorate_install_own_logins(void);
+
+/* own_roles.c */
 extern void quorate_install_own_roles(void);
 
-#endif							/* QUORATE_OWN_H */
+/* revoked.c */
+extern void quorate_install_revoked(void);
+
+#endif							/* QUORATE_LOGINS_H */

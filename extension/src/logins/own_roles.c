@@ -43,6 +43,7 @@
 #include "utils/syscache.h"
 
 #include "logins/logins.h"
+#include "quorum/quorum.h"
 
 static ProcessUtility_hook_type next_utility;
 static ExecutorCheckPerms_hook_type next_check;

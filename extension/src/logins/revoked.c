@@ -20,6 +20,8 @@
 #include "libpq/libpq.h"
 #include "storage/fd.h"
 
+#include "logins/logins.h"
+
 static ClientAuthentication_hook_type next_authentication = NULL;
 
 /* The subject is written as RFC 2253 says; our names have no commas. */

@@ -15,6 +15,9 @@
  */
 #include "quorate.h"
 
+#include "clients/clients.h"
+#include "quorum/quorum.h"
+
 typedef struct Leaves
 {
 	XLogRecPtr	local;

@@ -19,12 +19,16 @@
 #include "funcapi.h"
 #include "miscadmin.h"
 #include "replication/walreceiver.h"
+#include "storage/latch.h"
 #include "utils/array.h"
 #include "utils/builtins.h"
 #include "utils/lsyscache.h"
 #include "utils/pg_lsn.h"
 #include "utils/timestamp.h"
 #include "utils/wait_event.h"
+
+#include "clients/clients.h"
+#include "quorum/quorum.h"
 
 #define MAX_PEERS			64
 #define MIN_WAIT_MS			1

@@ -21,6 +21,9 @@
 #include "utils/guc.h"
 #include "utils/varlena.h"
 
+#include "backup/backup.h"
+#include "quorum/quorum.h"
+
 char	   *quorate_node_id = NULL;
 char	   *quorate_control_socket = NULL;
 bool		quorate_member = false;

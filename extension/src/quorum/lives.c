@@ -41,6 +41,8 @@
 #include "storage/ipc.h"
 #include "utils/guc.h"
 
+#include "quorum/quorum.h"
+
 /* What the client of this walsender says of itself (guc.c) */
 char	   *quorate_peer_life = NULL;
 

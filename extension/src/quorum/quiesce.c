@@ -41,7 +41,15 @@
 #include "tcop/utility.h"
 #include "utils/wait_event.h"
 
-#include "shard.h"
+#include "clients/clients.h"
+#include "quorum/quorum.h"
+#include "sharding/catalog/catalog.h"
+#include "sharding/ddl/ddl.h"
+#include "sharding/executor/executor.h"
+#include "sharding/guards/guards.h"
+#include "sharding/session/session.h"
+#include "sharding/transaction/transaction.h"
+#include "workflows/workflows.h"
 
 static ExecutorStart_hook_type next_ExecutorStart = NULL;
 static ProcessUtility_hook_type next_ProcessUtility = NULL;

@@ -48,13 +48,17 @@
 #include "catalog/objectaccess.h"
 #include "miscadmin.h"
 #include "replication/walsender.h"
+#include "storage/latch.h"
 #include "storage/pmsignal.h"
 #include "tcop/pquery.h"
 #include "tcop/utility.h"
 #include "utils/guc.h"
 #include "utils/wait_event.h"
 
-#include "shard.h"
+#include "clients/clients.h"
+#include "quorum/quorum.h"
+#include "sharding/catalog/catalog.h"
+#include "sharding/guards/guards.h"
 
 #define MAX_LEASE_MS		60000
 #define MIN_HEARTBEAT_MS	10

@@ -21,6 +21,8 @@
 #include "utils/guc.h"
 #include "utils/json.h"
 
+#include "quorum/quorum.h"
+
 /* A node asks every few seconds; what is older says nothing of the present. */
 #define REFUSED_KEPT	(60 * UINT64CONST(1000000))
 

@@ -19,6 +19,8 @@
 #include "storage/fd.h"
 #include "utils/guc.h"
 
+#include "quorum/quorum.h"
+
 #define ID_FILE		"quorate_resource_manager"
 
 #define CLASH_MESSAGE \

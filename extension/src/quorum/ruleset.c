@@ -33,6 +33,8 @@
 #include "storage/fd.h"
 #include "utils/wait_event.h"
 
+#include "quorum/quorum.h"
+
 #define RULESET_DIR		"quorate"
 #define RULESET_FILE	RULESET_DIR "/ruleset"
 #define RULESET_TEMP	RULESET_DIR "/ruleset.tmp"

@@ -24,6 +24,8 @@
 #include "access/xloginsert.h"
 #include "utils/memutils.h"
 
+#include "quorum/quorum.h"
+
 #define XLOG_QUORATE_RULESET	0x00
 
 /* Main data of the record; the rule and the text follow, without zero byte. */

@@ -27,6 +27,8 @@
 #include "utils/acl.h"
 #include "utils/guc.h"
 
+#include "workflows/workflows.h"
+
 static char *act_as = NULL;
 
 static planner_hook_type next_planner;

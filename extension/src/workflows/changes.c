@@ -44,8 +44,6 @@
 #include "utils/ruleutils.h"
 #include "utils/syscache.h"
 
-#include "shard.h"
-
 PG_FUNCTION_INFO_V1(quorate_sql_read_changes);
 
 /* A new type for a column, or a new default */

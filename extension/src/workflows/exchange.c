@@ -37,8 +37,6 @@
 #include "utils/rel.h"
 #include "utils/syscache.h"
 
-#include "shard.h"
-
 PG_FUNCTION_INFO_V1(quorate_sql_exchange);
 
 static void

@@ -34,6 +34,8 @@
 #include "utils/rel.h"
 #include "utils/snapmgr.h"
 
+#include "workflows/workflows.h"
+
 /* Of quorate.materialized. */
 #define COLUMN_SOURCE	3
 #define COLUMN_TARGET	4

@@ -28,6 +28,8 @@
 #include "utils/builtins.h"
 #include "utils/syscache.h"
 
+#include "workflows/workflows.h"
+
 PG_FUNCTION_INFO_V1(quorate_run_script);
 
 static DefElem *

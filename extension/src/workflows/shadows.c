@@ -36,7 +36,11 @@
 #include "utils/snapmgr.h"
 #include "utils/syscache.h"
 
-#include "shard.h"
+#include "clients/clients.h"
+#include "sharding/catalog/catalog.h"
+#include "sharding/guards/guards.h"
+#include "sharding/session/session.h"
+#include "workflows/workflows.h"
 
 /* See materializer/src/shards/move.ts */
 #define SHADOW_PREFIX		"shadow_"

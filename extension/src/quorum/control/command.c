@@ -17,6 +17,8 @@
 #include "utils/memutils.h"
 #include "utils/timestamp.h"
 
+#include "quorum/quorum.h"
+
 #define MIN_INTERVAL_MS		10
 
 /* Returns true when it has answered. */

@@ -21,6 +21,8 @@
 #include "storage/lock.h"
 #include "utils/timestamp.h"
 
+#include "quorum/quorum.h"
+
 #define CONSISTENCY_TIMEOUT_MS	10000
 
 /* --- elect --- */

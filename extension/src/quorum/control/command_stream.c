@@ -21,6 +21,8 @@
 #include "replication/walreceiver.h"
 #include "utils/memutils.h"
 
+#include "quorum/quorum.h"
+
 /* --- fence --- */
 
 typedef struct TailRulesets

@@ -30,6 +30,7 @@
 #include <unistd.h>
 
 #include "libpq/pqsignal.h"
+#include "mb/pg_wchar.h"
 #include "miscadmin.h"
 #include "pgstat.h"
 #include "postmaster/bgworker.h"
@@ -42,7 +43,8 @@
 #include "utils/memutils.h"
 #include "utils/timestamp.h"
 #include "utils/wait_event.h"
-#include "mb/pg_wchar.h"
+
+#include "quorum/quorum.h"
 
 #define RESTART_SECONDS		1
 #define WATCH_POLL_MS		100 /* receiver and walsenders set no latch here */

@@ -13,6 +13,8 @@
 #include "utils/memutils.h"
 #include "utils/timestamp.h"
 
+#include "quorum/quorum.h"
+
 #define FAST_POLL_MS		1
 #define SLOW_POLL_MS		20
 #define FAST_POLL_FOR_MS	1000

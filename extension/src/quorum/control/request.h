@@ -10,7 +10,10 @@
 
 #include "quorum/control/control.h"
 
+#include "replication/quorum.h"
 #include "utils/jsonb.h"
+
+#include "quorum/rule.h"
 
 /* A request while it is executed; all of it lives in the request's context. */
 typedef struct Request

@@ -21,6 +21,8 @@
 #include "storage/standby.h"
 #include "utils/timestamp.h"
 
+#include "quorum/quorum.h"
+
 /* Is there a ruleset record for whose sake we hold up checkpoints? */
 static bool holding_checkpoints = false;
 static TimestampTz holding_since = 0;

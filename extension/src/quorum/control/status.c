@@ -20,6 +20,8 @@
 #include "utils/json.h"
 #include "utils/timestamp.h"
 
+#include "quorum/quorum.h"
+
 #define MAX_PEERS	64
 
 /* While a leader's silence is between these, watchers hear how it grows. */

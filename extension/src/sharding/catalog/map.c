@@ -28,33 +28,22 @@
 #include "access/htup_details.h"
 #include "access/parallel.h"
 #include "access/table.h"
-#include "access/tableam.h"
 #include "access/xact.h"
 #include "catalog/dependency.h"
 #include "catalog/namespace.h"
 #include "catalog/objectaddress.h"
-#include "catalog/pg_authid.h"
-#include "catalog/pg_collation.h"
-#include "catalog/pg_constraint.h"
-#include "catalog/pg_db_role_setting.h"
 #include "catalog/pg_depend.h"
-#include "catalog/pg_index.h"
-#include "catalog/pg_inherits.h"
 #include "catalog/pg_operator.h"
 #include "catalog/pg_policy.h"
 #include "catalog/pg_proc.h"
 #include "catalog/pg_rewrite.h"
-#include "catalog/pg_trigger.h"
 #include "commands/extension.h"
-#include "executor/spi.h"
 #include "miscadmin.h"
 #include "storage/latch.h"
-#include "storage/lmgr.h"
 #include "storage/proc.h"
 #include "storage/procarray.h"
 #include "utils/builtins.h"
 #include "utils/fmgroids.h"
-#include "utils/guc.h"
 #include "utils/inval.h"
 #include "utils/lsyscache.h"
 #include "utils/rel.h"
@@ -64,10 +53,11 @@
 #include "utils/wait_event.h"
 #include "utils/xid8.h"
 
-#include "shard.h"
-
-/* See sharding/src/key-hash.ts */
-#define KEY_HASH_SEED		INT64CONST(0x7a5b22367996dcfd)
+#include "clients/clients.h"
+#include "sharding/catalog/catalog.h"
+#include "sharding/guards/guards.h"
+#include "sharding/session/session.h"
+#include "sharding/transaction/transaction.h"
 
 #define MAX_CHANGED			256
 
@@ -94,20 +84,13 @@ enum
 };
 
 PG_FUNCTION_INFO_V1(quorate_sql_map_version);
-PG_FUNCTION_INFO_V1(quorate_sql_here);
-PG_FUNCTION_INFO_V1(quorate_sql_is_here);
 PG_FUNCTION_INFO_V1(quorate_sql_announce_shard);
 PG_FUNCTION_INFO_V1(quorate_sql_announce_map);
-PG_FUNCTION_INFO_V1(quorate_sql_claim_table);
-PG_FUNCTION_INFO_V1(quorate_sql_run_as_owner);
 PG_FUNCTION_INFO_V1(quorate_sql_kept_since);
 
 Shard		this_shard;
 bool		shard_known = false;
 bool		shard_possible = true;
-
-/* Our own SQL is running, as a superuser.  No guard applies to it. */
-bool		shard_in_own_code = false;
 
 static bool is_current = false;
 static uint64 invalidations = 0;
@@ -209,8 +192,8 @@ read_row(const char *name, Oid key, TupleDesc *columns)
 	return row;
 }
 
-static Datum
-column(HeapTuple row, TupleDesc columns, int number)
+Datum
+shard_column(HeapTuple row, TupleDesc columns, int number)
 {
 	bool		isnull;
 	Datum		value = heap_getattr(row, number, columns, &isnull);
@@ -248,21 +231,21 @@ read_shard(void)
 	if (row == NULL)
 		return false;
 
-	this_shard.name = *DatumGetName(column(row, columns, SHARD_NAME));
-	this_shard.home = *DatumGetName(column(row, columns, SHARD_HOME));
+	this_shard.name = *DatumGetName(shard_column(row, columns, SHARD_NAME));
+	this_shard.home = *DatumGetName(shard_column(row, columns, SHARD_HOME));
 	this_shard.is_home = namestrcmp(&this_shard.name, NameStr(this_shard.home)) == 0;
-	this_shard.low = DatumGetInt64(column(row, columns, SHARD_LOW));
-	this_shard.high = DatumGetInt64(column(row, columns, SHARD_HIGH));
-	this_shard.version = DatumGetInt64(column(row, columns, SHARD_VERSION));
-	this_shard.schema_version = DatumGetInt64(column(row, columns, SHARD_SCHEMA_VERSION));
-	this_shard.next_type_id = DatumGetObjectId(column(row, columns, SHARD_NEXT_TYPE_ID));
+	this_shard.low = DatumGetInt64(shard_column(row, columns, SHARD_LOW));
+	this_shard.high = DatumGetInt64(shard_column(row, columns, SHARD_HIGH));
+	this_shard.version = DatumGetInt64(shard_column(row, columns, SHARD_VERSION));
+	this_shard.schema_version = DatumGetInt64(shard_column(row, columns, SHARD_SCHEMA_VERSION));
+	this_shard.next_type_id = DatumGetObjectId(shard_column(row, columns, SHARD_NEXT_TYPE_ID));
 	this_shard.written_by = HeapTupleHeaderGetXmin(row->t_data);
 	updated_by = HEAP_XMAX_IS_LOCKED_ONLY(row->t_data->t_infomask) ? InvalidTransactionId :
 		HeapTupleHeaderGetUpdateXid(row->t_data);
 	snprintf(map_version, sizeof(map_version), INT64_FORMAT "." INT64_FORMAT,
 			 this_shard.version, this_shard.schema_version);
-	alike_since = DatumGetInt64(column(row, columns, SHARD_ALIKE_TO)) == this_shard.version ?
-		DatumGetInt64(column(row, columns, SHARD_ALIKE_FROM)) : this_shard.version;
+	alike_since = DatumGetInt64(shard_column(row, columns, SHARD_ALIKE_TO)) == this_shard.version ?
+		DatumGetInt64(shard_column(row, columns, SHARD_ALIKE_FROM)) : this_shard.version;
 
 	if (relations == NULL)
 	{
@@ -335,17 +318,17 @@ read_rows_of(Oid relation)
 		return rows;
 
 	if (!heap_attisnull(row, TABLES_MOVED_BY, columns))
-		rows.moved_by = DatumGetFullTransactionId(column(row, columns, TABLES_MOVED_BY));
-	kind = TextDatumGetCString(column(row, columns, TABLES_KIND));
+		rows.moved_by = DatumGetFullTransactionId(shard_column(row, columns, TABLES_MOVED_BY));
+	kind = TextDatumGetCString(shard_column(row, columns, TABLES_KIND));
 	if (strcmp(kind, "sharded") == 0)
 	{
 		rows.kind = ROWS_SHARDED;
-		rows.key = DatumGetInt16(column(row, columns, TABLES_KEY));
+		rows.key = DatumGetInt16(shard_column(row, columns, TABLES_KEY));
 	}
 	else if (strcmp(kind, "reference") == 0)
 		rows.kind = ROWS_REFERENCE;
 	else
-		rows.place = *DatumGetName(column(row, columns, TABLES_PLACE));
+		rows.place = *DatumGetName(shard_column(row, columns, TABLES_PLACE));
 	return rows;
 }
 
@@ -366,62 +349,6 @@ shard_rows_of(Oid relation)
 	known = hash_search(relations, &relation, HASH_ENTER, NULL);
 	known->rows = rows;
 	return rows;
-}
-
-/* A short column of an object's row, or 0.  The row may be newer than this command. */
-static Datum
-newest_value(Oid catalog, Oid index, Oid object, AttrNumber number)
-{
-	Relation	table = table_open(catalog, AccessShareLock);
-	ScanKeyData key;
-	SysScanDesc scan;
-	HeapTuple	row;
-	Datum		value;
-
-	ScanKeyInit(&key, 1, BTEqualStrategyNumber, F_OIDEQ, ObjectIdGetDatum(object));
-	scan = systable_beginscan(table, index, true, SnapshotSelf, 1, &key);
-	row = systable_getnext(scan);
-	value = row == NULL ? (Datum) 0 : column(row, RelationGetDescr(table), number);
-	systable_endscan(scan);
-	table_close(table, AccessShareLock);
-	return value;
-}
-
-/* The relation that an object is, or is a part of.  Else InvalidOid. */
-Oid
-shard_relation_of(Oid catalog, Oid object)
-{
-	switch (catalog)
-	{
-		case RelationRelationId:
-			return object;
-		case ConstraintRelationId:
-			return DatumGetObjectId(newest_value(catalog, ConstraintOidIndexId, object, Anum_pg_constraint_conrelid));
-		case PolicyRelationId:
-			return DatumGetObjectId(newest_value(catalog, PolicyOidIndexId, object, Anum_pg_policy_polrelid));
-		case RewriteRelationId:
-			return DatumGetObjectId(newest_value(catalog, RewriteOidIndexId, object, Anum_pg_rewrite_ev_class));
-		case TriggerRelationId:
-			return DatumGetObjectId(newest_value(catalog, TriggerOidIndexId, object, Anum_pg_trigger_tgrelid));
-		default:
-			return InvalidOid;
-	}
-}
-
-/* The table of an index, also of one that is just being created.  Else the relation itself. */
-Oid
-shard_table_of(Oid relation)
-{
-	Oid			table = DatumGetObjectId(newest_value(IndexRelationId, IndexRelidIndexId, relation, Anum_pg_index_indrelid));
-
-	return OidIsValid(table) ? table : relation;
-}
-
-/* Also for a relation that is just being created. */
-Oid
-shard_schema_of(Oid relation)
-{
-	return DatumGetObjectId(newest_value(RelationRelationId, ClassOidIndexId, relation, Anum_pg_class_relnamespace));
 }
 
 /* Adds the operators and views that use this object to "reached".  True: a policy uses it. */
@@ -501,7 +428,7 @@ shard_use_of(Oid function)
 	use.declared = row != NULL;
 	/* A procedure's position also counts its outputs. */
 	if (row != NULL && !heap_attisnull(row, FUNCTIONS_POSITION, columns) && get_func_prokind(function) == PROKIND_FUNCTION)
-		use.key = DatumGetInt32(column(row, columns, FUNCTIONS_POSITION));
+		use.key = DatumGetInt32(shard_column(row, columns, FUNCTIONS_POSITION));
 	use.in_policy = is_in_policy(function);
 	known = hash_search(functions, &function, HASH_ENTER, NULL);
 	known->use = use;
@@ -515,7 +442,7 @@ shard_has_given_blocks(Oid sequence, RelFileNumber file)
 	TupleDesc	columns;
 	HeapTuple	row = read_row("blocks", sequence, &columns);
 
-	return row != NULL && DatumGetObjectId(column(row, columns, BLOCKS_FILE)) == file;
+	return row != NULL && DatumGetObjectId(shard_column(row, columns, BLOCKS_FILE)) == file;
 }
 
 /* Does a move hold this table? */
@@ -525,69 +452,6 @@ shard_is_held(Oid relation)
 	TupleDesc	columns;
 
 	return read_row("held", relation, &columns) != NULL;
-}
-
-/* Has init_shard() marked this database?  It may be any of the cluster. */
-bool
-shard_is_marked(Oid database)
-{
-	Relation	table = table_open(DbRoleSettingRelationId, AccessShareLock);
-	ScanKeyData key;
-	SysScanDesc scan;
-	HeapTuple	row;
-	bool		found = false;
-
-	ScanKeyInit(&key, Anum_pg_db_role_setting_setdatabase, BTEqualStrategyNumber, F_OIDEQ,
-				ObjectIdGetDatum(database));
-	scan = systable_beginscan(table, DbRoleSettingDatidRolidIndexId, true, NULL, 1, &key);
-	while ((row = systable_getnext(scan)) != NULL)
-	{
-		Datum		settings = column(row, RelationGetDescr(table), Anum_pg_db_role_setting_setconfig);
-		List	   *names;
-		List	   *values;
-
-		TransformGUCArray(DatumGetArrayTypeP(settings), &names, &values);
-		foreach_ptr(char, name, names)
-			found |= strcmp(name, "quorate.sharded") == 0;
-	}
-	systable_endscan(scan);
-	table_close(table, AccessShareLock);
-	return found;
-}
-
-static bool
-has_own_rows(Oid relation)
-{
-	Relation	table = table_open(relation, AccessShareLock);
-	bool		found = false;
-
-	if (RELKIND_HAS_TABLE_AM(table->rd_rel->relkind))
-	{
-		Snapshot	snapshot = RegisterSnapshot(GetLatestSnapshot());
-		TupleTableSlot *slot = table_slot_create(table, NULL);
-		TableScanDesc scan = table_beginscan(table, snapshot, 0, NULL);
-
-		found = table_scan_getnextslot(scan, ForwardScanDirection, slot);
-		ExecDropSingleTupleTableSlot(slot);
-		table_endscan(scan);
-		UnregisterSnapshot(snapshot);
-	}
-	table_close(table, NoLock);
-	return found;
-}
-
-/* With its partitions, whatever the transaction's snapshot and policies show. */
-bool
-shard_is_empty(Oid relation)
-{
-	List	   *family = find_all_inheritors(relation, AccessShareLock, NULL);
-
-	foreach_oid(member, family)
-	{
-		if (has_own_rows(member))
-			return false;
-	}
-	return true;
 }
 
 bool
@@ -742,43 +606,6 @@ shard_raise_schema_version(void)
 	}
 }
 
-/* Runs our own SQL as a superuser.  An abort restores user and settings. */
-void
-shard_run_own(const char *sql, int nargs, Oid *types, Datum *values, const char *nulls)
-{
-	bool		was_in_own_code = shard_in_own_code;
-	int			level = NewGUCNestLevel();
-	Oid			user;
-	int			security;
-
-	GetUserIdAndSecContext(&user, &security);
-	SetUserIdAndSecContext(BOOTSTRAP_SUPERUSERID, security | SECURITY_LOCAL_USERID_CHANGE);
-	RestrictSearchPath();
-	(void) set_config_option("quote_all_identifiers", "off", PGC_USERSET, PGC_S_SESSION,
-							 GUC_ACTION_SAVE, true, 0, false);
-	shard_in_own_code = true;
-	PG_TRY();
-	{
-		PushActiveSnapshot(GetTransactionSnapshot());
-		SPI_connect();
-		if (SPI_execute_with_args(sql, nargs, types, values, nulls, false, 0) < 0)
-			elog(ERROR, "could not run \"%s\"", sql);
-		SPI_finish();
-		PopActiveSnapshot();
-	}
-	PG_CATCH();
-	{
-		shard_in_own_code = was_in_own_code;
-		if (geterrcode() == ERRCODE_FEATURE_NOT_SUPPORTED || geterrcode() == ERRCODE_INVALID_TABLE_DEFINITION)
-			shard_note_refusal();
-		PG_RE_THROW();
-	}
-	PG_END_TRY();
-	shard_in_own_code = was_in_own_code;
-	AtEOXact_GUC(false, level);
-	SetUserIdAndSecContext(user, security);
-}
-
 Datum
 quorate_sql_map_version(PG_FUNCTION_ARGS)
 {
@@ -786,79 +613,6 @@ quorate_sql_map_version(PG_FUNCTION_ARGS)
 	if (!is_shard())
 		PG_RETURN_NULL();
 	PG_RETURN_TEXT_P(cstring_to_text(map_version));
-}
-
-int64
-shard_hash_of_key(Datum key, Oid type)
-{
-	PGFunction	hash;
-
-	switch (type)
-	{
-		case INT2OID:
-			hash = hashint2extended;
-			break;
-		case INT4OID:
-		case DATEOID:
-			hash = hashint4extended;
-			break;
-		case INT8OID:
-		case TIMESTAMPOID:
-		case TIMESTAMPTZOID:
-			hash = hashint8extended;
-			break;
-		case TEXTOID:
-		case VARCHAROID:
-			hash = hashtextextended;
-			break;
-		case UUIDOID:
-			hash = uuid_hash_extended;
-			break;
-		default:
-			if (getBaseType(type) != type)
-				return shard_hash_of_key(key, getBaseType(type));
-			ereport(ERROR,
-					(errcode(ERRCODE_INVALID_TABLE_DEFINITION),
-					 errmsg("a key cannot have type %s", format_type_be(type))));
-	}
-	return DatumGetUInt64(DirectFunctionCall2Coll(hash, C_COLLATION_OID, key,
-												  Int64GetDatum(KEY_HASH_SEED))) >> 32;
-}
-
-bool
-shard_key_is_here(Datum key, Oid type)
-{
-	int64		hash = shard_hash_of_key(key, type);
-
-	return hash >= this_shard.low && hash < this_shard.high;
-}
-
-/*
- * (table, key): the constraint of a sharded table.  LIKE and pg_dump copy it to
- * tables that aren't sharded, and there it must hold for all rows.  Logical
- * replication doesn't tell a constraint its table.
- */
-Datum
-quorate_sql_here(PG_FUNCTION_ARGS)
-{
-	Oid			table = PG_GETARG_OID(0);
-	int64		hash;
-
-	if (!is_shard() || (OidIsValid(table) && shard_rows_of(table).kind != ROWS_SHARDED))
-		PG_RETURN_BOOL(true);
-	hash = shard_hash_of_key(PG_GETARG_DATUM(1), get_fn_expr_argtype(fcinfo->flinfo, 1));
-	if (hash >= this_shard.low && hash < this_shard.high)
-		PG_RETURN_BOOL(true);
-	shard_note_misplaced_row();
-	PG_RETURN_BOOL(false);
-}
-
-/* (key): the same question, where "no" is no fault */
-Datum
-quorate_sql_is_here(PG_FUNCTION_ARGS)
-{
-	PG_RETURN_BOOL(PG_ARGISNULL(0) || !is_shard() ||
-				   shard_key_is_here(PG_GETARG_DATUM(0), get_fn_expr_argtype(fcinfo->flinfo, 0)));
 }
 
 /* Backends that know the database as no shard listen to nothing else. */
@@ -878,43 +632,6 @@ quorate_sql_announce_map(PG_FUNCTION_ARGS)
 	PG_RETURN_VOID();
 }
 
-/* The rows of this table are about to get another place.  Is it empty? */
-Datum
-quorate_sql_claim_table(PG_FUNCTION_ARGS)
-{
-	Oid			relation = PG_GETARG_OID(0);
-
-	shard_check_not_held(relation);
-	LockRelationOid(relation, AccessExclusiveLock);
-	CacheInvalidateRelcacheByRelid(relation);
-	PG_RETURN_BOOL(!has_own_rows(relation));
-}
-
-/*
- * (table, statement), for our own code.  PostgreSQL plans the constraints of a
- * table while it alters it.  That can run whatever the owner has put there.
- */
-Datum
-quorate_sql_run_as_owner(PG_FUNCTION_ARGS)
-{
-	Relation	table = table_open(PG_GETARG_OID(0), AccessExclusiveLock);
-	Oid			owner = table->rd_rel->relowner;
-	int			level = NewGUCNestLevel();
-	Oid			user;
-	int			security;
-
-	table_close(table, NoLock);
-	GetUserIdAndSecContext(&user, &security);
-	SetUserIdAndSecContext(owner, security | SECURITY_RESTRICTED_OPERATION);
-	SPI_connect();
-	if (SPI_execute(text_to_cstring(PG_GETARG_TEXT_PP(1)), false, 0) != SPI_OK_UTILITY)
-		elog(ERROR, "could not alter table %u", PG_GETARG_OID(0));
-	SPI_finish();
-	AtEOXact_GUC(false, level);
-	SetUserIdAndSecContext(user, security);
-	PG_RETURN_VOID();
-}
-
 /* The newest value, also in a transaction with an older snapshot. */
 Datum
 quorate_sql_kept_since(PG_FUNCTION_ARGS)
@@ -926,5 +643,5 @@ quorate_sql_kept_since(PG_FUNCTION_ARGS)
 		ereport(ERROR,
 				(errcode(ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE),
 				 errmsg("this database is not a shard")));
-	return column(row, columns, 1);
+	return shard_column(row, columns, 1);
 }

@@ -47,8 +47,13 @@
 #include "utils/snapmgr.h"
 #include "utils/syscache.h"
 
-#include "shard.h"
-#include "shard_split.h"
+#include "sharding/catalog/catalog.h"
+#include "sharding/ddl/ddl.h"
+#include "sharding/executor/executor.h"
+#include "sharding/guards/guards.h"
+#include "sharding/session/session.h"
+#include "sharding/transaction/transaction.h"
+#include "workflows/workflows.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_shard_table);
 PG_FUNCTION_INFO_V1(quorate_sql_reference_table);

@@ -34,7 +34,10 @@
 #include "utils/lsyscache.h"
 #include "utils/rel.h"
 
-#include "shard.h"
+#include "sharding/catalog/catalog.h"
+#include "sharding/ddl/ddl.h"
+#include "sharding/guards/guards.h"
+#include "sharding/session/session.h"
 
 /* Of the materialized view whose pieces have run last, and what to go back to */
 static struct

@@ -30,7 +30,7 @@
 #include "utils/memutils.h"
 #include "varatt.h"
 
-#include "shard.h"
+#include "sharding/ddl/ddl.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_nested_definitions);
 

@@ -17,8 +17,8 @@
 #include "access/xact.h"
 #include "catalog/dependency.h"
 #include "catalog/namespace.h"
-#include "catalog/pg_class.h"
 #include "catalog/pg_authid.h"
+#include "catalog/pg_class.h"
 #include "catalog/pg_db_role_setting.h"
 #include "catalog/pg_inherits.h"
 #include "commands/dbcommands.h"
@@ -31,7 +31,10 @@
 #include "utils/lsyscache.h"
 #include "utils/syscache.h"
 
-#include "shard.h"
+#include "sharding/catalog/catalog.h"
+#include "sharding/ddl/ddl.h"
+#include "sharding/guards/guards.h"
+#include "sharding/session/session.h"
 
 static bool
 becomes_temporary(RangeVar *name)

@@ -28,7 +28,8 @@
 #include "utils/inval.h"
 #include "utils/lsyscache.h"
 
-#include "shard.h"
+#include "sharding/catalog/catalog.h"
+#include "sharding/ddl/ddl.h"
 
 typedef struct Touched
 {

@@ -54,7 +54,10 @@
 #include "utils/rel.h"
 #include "utils/syscache.h"
 
-#include "shard.h"
+#include "sharding/catalog/catalog.h"
+#include "sharding/ddl/ddl.h"
+#include "sharding/guards/guards.h"
+#include "sharding/session/session.h"
 
 #define MAX_COLUMNS			4
 

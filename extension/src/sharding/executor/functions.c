@@ -25,7 +25,6 @@
 #include "access/parallel.h"
 #include "access/xact.h"
 #include "access/xlog.h"
-#include "catalog/pg_class.h"
 #include "catalog/pg_type.h"
 #include "executor/executor.h"
 #include "libpq/libpq.h"
@@ -34,7 +33,6 @@
 #include "nodes/makefuncs.h"
 #include "nodes/nodeFuncs.h"
 #include "optimizer/planner.h"
-#include "parser/parse_coerce.h"
 #include "parser/parser.h"
 #include "storage/dsm.h"
 #include "storage/proc.h"
@@ -44,16 +42,20 @@
 #include "utils/builtins.h"
 #include "utils/guc_tables.h"
 #include "utils/lsyscache.h"
-#include "utils/memutils.h"
 #include "utils/pg_locale.h"
 #include "utils/ruleutils.h"
 #include "utils/snapmgr.h"
 #include "utils/timestamp.h"
-#include "utils/typcache.h"
 #include "utils/wait_event.h"
 #include "varatt.h"
 
-#include "shard_split.h"
+#include "clients/clients.h"
+#include "sharding/catalog/catalog.h"
+#include "sharding/executor/executor.h"
+#include "sharding/guards/guards.h"
+#include "sharding/planner/planner.h"
+#include "sharding/session/session.h"
+#include "sharding/transaction/transaction.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_deliver);
 
@@ -126,133 +128,6 @@ write_exactly(void)
  * The text
  */
 
-/* An assignment's check of a length.  Written as a cast, it would cut the value instead. */
-static bool
-checks_length(Node *node)
-{
-	FuncExpr   *call = (FuncExpr *) node;
-
-	return IsA(node, FuncExpr) && call->funcformat == COERCE_IMPLICIT_CAST && list_length(call->args) == 3 &&
-		IsA(lthird(call->args), Const) && !DatumGetBool(((Const *) lthird(call->args))->constvalue);
-}
-
-/* The text of an array's cast says nothing about its elements. */
-static bool
-has_check_of_length(Node *node, void *context)
-{
-	return node != NULL && (checks_length(node) || expression_tree_walker(node, has_check_of_length, context));
-}
-
-/* PL/pgSQL assigns through a value's text, also where a cast would do something else. */
-static bool
-is_no_cast(CoerceViaIO *coercion)
-{
-	Oid			function;
-
-	return find_coercion_pathway(coercion->resulttype, exprType((Node *) coercion->arg), COERCION_EXPLICIT,
-								 &function) != COERCION_PATH_COERCEVIAIO;
-}
-
-static bool
-uses_whole_record(Node *node, void *context)
-{
-	if (node == NULL)
-		return false;
-	if (IsA(node, Var))
-		return ((Var *) node)->varattno == 0 && ((Var *) node)->vartype == RECORDOID;
-	if (IsA(node, Query))
-		return query_tree_walker((Query *) node, uses_whole_record, context, 0);
-	return expression_tree_walker(node, uses_whole_record, context);
-}
-
-static bool
-has_money(Oid type)
-{
-	TupleDesc	fields;
-	bool		has = false;
-
-	check_stack_depth();
-	type = getBaseType(type);
-	if (type_is_array(type))
-		return has_money(get_element_type(type));
-	if (get_typtype(type) != TYPTYPE_COMPOSITE)
-		return type == MONEYOID;
-	fields = lookup_rowtype_tupdesc_copy(type, -1);
-	for (int i = 0; i < fields->natts; i++)
-		has |= !TupleDescAttr(fields, i)->attisdropped && has_money(TupleDescAttr(fields, i)->atttypid);
-	return has;
-}
-
-/* Its text depends on "lc_monetary". */
-static bool
-sends_money(Node *node, void *context)
-{
-	if (node == NULL)
-		return false;
-	if (IsA(node, Const) || (IsA(node, Param) && ((Param *) node)->paramkind == PARAM_EXTERN))
-		return has_money(exprType(node));
-	if (IsA(node, Query))
-		return query_tree_walker((Query *) node, sends_money, context, 0);
-	return expression_tree_walker(node, sends_money, context);
-}
-
-/* The text makes names unique, see set_relation_column_names() and has_dangerous_join_using() in ruleutils.c. */
-static bool
-may_rename_columns(RangeTblEntry *entry)
-{
-	List	   *names = entry->eref->colnames;
-
-	if (entry->rtekind == RTE_JOIN && entry->alias == NULL)
-	{
-		for (int i = 0; i < entry->joinmergedcols; i++)
-		{
-			if (!IsA(list_nth(entry->joinaliasvars, i), Var))
-				return true;
-		}
-		return false;
-	}
-	return entry->rtekind != RTE_RELATION && !is_group_entry(entry) &&
-		list_length(list_union(NIL, names)) < list_length(names);
-}
-
-/* Views get their names back, so that they keep their owners' rights.  True: no text can say what the query does. */
-static bool
-prepare_for_text(Node *node, Query *whole)
-{
-	if (node == NULL)
-		return false;
-	if (IsA(node, RangeTblEntry))
-	{
-		RangeTblEntry *entry = (RangeTblEntry *) node;
-
-		entry->securityQuals = NIL;
-		if (entry->rtekind == RTE_SUBQUERY && OidIsValid(entry->relid))
-		{
-			entry->rtekind = RTE_RELATION;
-			entry->subquery = NULL;
-			entry->inh = true;
-		}
-		/* to_json() would show the new names. */
-		if (may_rename_columns(entry) && uses_whole_record((Node *) whole, NULL))
-			return true;
-		return entry->rtekind == RTE_NAMEDTUPLESTORE ||
-			(entry->rtekind == RTE_RELATION && get_rel_persistence(entry->relid) == RELPERSISTENCE_TEMP);
-	}
-	if (IsA(node, Param) && ((Param *) node)->paramkind == PARAM_EXTERN)
-		return !shard_can_travel(exprType(node)) || exprCollation(node) != get_typcollation(exprType(node));
-	if (IsA(node, FieldStore) || (IsA(node, SubscriptingRef) && ((SubscriptingRef *) node)->refassgnexpr != NULL))
-		return true;
-	if ((IsA(node, CoerceViaIO) && is_no_cast((CoerceViaIO *) node)) ||
-		(IsA(node, ArrayCoerceExpr) && has_check_of_length((Node *) ((ArrayCoerceExpr *) node)->elemexpr, NULL)))
-		return true;
-	if (checks_length(node))
-		((FuncExpr *) node)->funcformat = COERCE_EXPLICIT_CALL;
-	if (!IsA(node, Query))
-		return expression_tree_walker(node, prepare_for_text, whole);
-	return ((Query *) node)->commandType != CMD_SELECT || ((Query *) node)->rowMarks != NIL ||
-		query_tree_walker((Query *) node, prepare_for_text, whole, QTW_EXAMINE_RTES_BEFORE);
-}
-
 /*
  * The plan itself stays that for one shard: a declared function may use it, too.
  * One without parameters may be cached, and then be used by a caller that may ask.
@@ -273,12 +148,12 @@ plan_with_text(Query *query, const char *text, int options, ParamListInfo params
 		Query	   *copy = copyObject(query);
 
 		copy->isReturn = false;
-		if (!prepare_for_text((Node *) copy, copy))
+		if (!shard_prepare_for_text((Node *) copy, copy))
 		{
 			int			level = write_exactly();
 
 			entry = shard_unused_entry();
-			entry->eref = makeAlias(TEXT_ENTRY, sends_money((Node *) copy, NULL) ? list_make1(makeString(pstrdup(locale_monetary))) : NIL);
+			entry->eref = makeAlias(TEXT_ENTRY, shard_sends_money((Node *) copy, NULL) ? list_make1(makeString(pstrdup(locale_monetary))) : NIL);
 			entry->enrname = pg_get_querydef(copy, false);
 			AtEOXact_GUC(true, level);
 		}

@@ -60,7 +60,13 @@
 #include "utils/syscache.h"
 #include "varatt.h"
 
-#include "shard_split.h"
+#include "sharding/catalog/catalog.h"
+#include "sharding/ddl/ddl.h"
+#include "sharding/executor/executor.h"
+#include "sharding/guards/guards.h"
+#include "sharding/planner/planner.h"
+#include "sharding/session/session.h"
+#include "sharding/transaction/transaction.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_pieces);
 PG_FUNCTION_INFO_V1(quorate_sql_stage);

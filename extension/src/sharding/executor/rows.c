@@ -24,7 +24,7 @@
 #include "utils/typcache.h"
 #include "varatt.h"
 
-#include "shard_split.h"
+#include "sharding/executor/executor.h"
 
 typedef enum Form
 {

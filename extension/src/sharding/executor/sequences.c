@@ -17,9 +17,10 @@
  * The ids of one key should rise.  So a shard drops its blocks when home has
  * drawn for its rows (quorate.drop_blocks()), and when rows have moved.
  *
- * The planner turns nextval() and identity columns into quorate.next_id().  COPY
- * has no plan, so check_definitions() changes the defaults of serial columns.
- * At home the planner puts a check in front of currval() and setval().
+ * The planner turns nextval() and identity columns into quorate.next_id()
+ * (planner/sequence_calls.c).  COPY has no plan, so check_definitions() changes
+ * the defaults of serial columns.  At home the planner puts a check in front of
+ * currval() and setval().
  *
  * Runs in client backends of a shard.  Locks: nextval()'s lock on the sequence;
  * an object lock on it, between take_block() and setval(); a spinlock for each
@@ -33,17 +34,13 @@
 #include "access/sequence.h"
 #include "access/table.h"
 #include "catalog/dependency.h"
-#include "catalog/pg_proc.h"
 #include "catalog/pg_sequence.h"
 #include "commands/sequence.h"
 #include "common/hashfn.h"
 #include "common/int.h"
 #include "funcapi.h"
 #include "miscadmin.h"
-#include "nodes/makefuncs.h"
-#include "nodes/nodeFuncs.h"
-#include "optimizer/planner.h"
-#include "parser/parse_coerce.h"
+#include "storage/latch.h"
 #include "storage/lmgr.h"
 #include "storage/shmem.h"
 #include "storage/spin.h"
@@ -56,7 +53,11 @@
 #include "utils/tuplestore.h"
 #include "utils/wait_event.h"
 
-#include "shard.h"
+#include "clients/clients.h"
+#include "sharding/catalog/catalog.h"
+#include "sharding/executor/executor.h"
+#include "sharding/guards/guards.h"
+#include "sharding/session/session.h"
 
 /* Buckets fill unevenly.  The first one is full at about half of all places. */
 #define BUCKETS				256
@@ -118,7 +119,6 @@ typedef struct SequenceFacts
 } SequenceFacts;
 
 static Bucket *buckets = NULL;
-static planner_hook_type next_planner = NULL;
 
 /* Without a lock: the sidecar must not wait for a prepared transaction. */
 static bool
@@ -532,98 +532,6 @@ quorate_sql_setval(PG_FUNCTION_ARGS)
 	value = PG_NARGS() == 2 ? setval_oid(fcinfo) : setval3_oid(fcinfo);
 	UnlockDatabaseObject(RelationRelationId, PG_GETARG_OID(0), 0, ShareLock);
 	return value;
-}
-
-/* The name of our function that takes the place of this call, or NULL */
-static const char *
-substitute_for(Node *node)
-{
-	if (!IsA(node, FuncExpr))
-		return NULL;
-	switch (((FuncExpr *) node)->funcid)
-	{
-		case F_NEXTVAL:
-			return this_shard.is_home ? NULL : "next_id";
-		case F_CURRVAL:
-			return this_shard.is_home ? "checked_currval" : NULL;
-		case F_SETVAL_REGCLASS_INT8:
-		case F_SETVAL_REGCLASS_INT8_BOOL:
-			return this_shard.is_home ? "checked_setval" : NULL;
-		default:
-			return NULL;
-	}
-}
-
-static bool
-must_be_redirected(Node *node, void *context)
-{
-	if (node == NULL)
-		return false;
-	if (IsA(node, Query))
-		return query_tree_walker((Query *) node, must_be_redirected, context, 0);
-	if ((IsA(node, NextValueExpr) && !this_shard.is_home) || substitute_for(node) != NULL)
-		return true;
-	return expression_tree_walker(node, must_be_redirected, context);
-}
-
-/* Not by LookupFuncName(): the user may have no right on the schema. */
-static Oid
-own_function(const char *name, int nargs)
-{
-	Oid			types[] = {REGCLASSOID, INT8OID, BOOLOID};
-
-	if (strcmp(name, "next_identity") == 0)
-		types[1] = INTERNALOID;
-	return GetSysCacheOid3(PROCNAMEARGSNSP, Anum_pg_proc_oid, CStringGetDatum(name),
-						   PointerGetDatum(buildoidvector(types, nargs)),
-						   ObjectIdGetDatum(this_shard.schema));
-}
-
-static Node *
-redirect_identity(NextValueExpr *next)
-{
-	Const	   *sequence = makeConst(REGCLASSOID, -1, InvalidOid, sizeof(Oid),
-									 ObjectIdGetDatum(next->seqid), false, true);
-	FuncExpr   *call = makeFuncExpr(own_function("next_identity", 2), INT8OID,
-									list_make2(sequence, makeNullConst(INTERNALOID, -1, InvalidOid)),
-									InvalidOid, InvalidOid, COERCE_EXPLICIT_CALL);
-
-	return coerce_to_target_type(NULL, (Node *) call, INT8OID, next->typeId, -1,
-								 COERCION_ASSIGNMENT, COERCE_IMPLICIT_CAST, -1);
-}
-
-static Node *
-redirect(Node *node, void *context)
-{
-	if (node == NULL)
-		return NULL;
-	if (IsA(node, Query))
-		return (Node *) query_tree_mutator((Query *) node, redirect, context, 0);
-	if (IsA(node, NextValueExpr) && !this_shard.is_home)
-		return redirect_identity((NextValueExpr *) node);
-	node = expression_tree_mutator(node, redirect, context);
-	if (substitute_for(node) != NULL)
-	{
-		FuncExpr   *call = (FuncExpr *) node;
-
-		call->funcid = own_function(substitute_for(node), list_length(call->args));
-	}
-	return node;
-}
-
-static PlannedStmt *
-plan_with_blocks(Query *query, const char *text, int options, ParamListInfo params)
-{
-	if (is_shard() && must_be_redirected((Node *) query, NULL))
-		query = (Query *) redirect((Node *) query, NULL);
-	return (next_planner ? next_planner : standard_planner) (query, text, options, params);
-}
-
-void
-shard_install_planner(void)
-{
-	next_planner = planner_hook;
-	planner_hook = plan_with_blocks;
 }
 
 Size

@@ -35,7 +35,10 @@
 #include "utils/snapmgr.h"
 #include "utils/tuplestore.h"
 
-#include "shard_split.h"
+#include "sharding/catalog/catalog.h"
+#include "sharding/executor/executor.h"
+#include "sharding/planner/planner.h"
+#include "sharding/transaction/transaction.h"
 
 /* How the comment begins, see gateway/src/shards/gather.ts */
 #define REST_MARK	"\n/* quorate: the rest "

@@ -29,7 +29,10 @@
 #include "utils/rel.h"
 #include "utils/rls.h"
 
-#include "shard.h"
+#include "sharding/catalog/catalog.h"
+#include "sharding/executor/executor.h"
+#include "sharding/guards/guards.h"
+#include "sharding/session/session.h"
 
 /* The client's statement, while its executor runs */
 QueryDesc  *shard_running_query = NULL;

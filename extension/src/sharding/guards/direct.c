@@ -23,7 +23,9 @@
 #include "utils/guc.h"
 #include "utils/lsyscache.h"
 
-#include "shard.h"
+#include "sharding/catalog/catalog.h"
+#include "sharding/guards/guards.h"
+#include "sharding/session/session.h"
 
 #define OWN_NAME	"quorate "
 

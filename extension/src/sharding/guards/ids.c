@@ -22,7 +22,9 @@
 #include "parser/parsetree.h"
 #include "utils/lsyscache.h"
 
-#include "shard_split.h"
+#include "sharding/catalog/catalog.h"
+#include "sharding/guards/guards.h"
+#include "sharding/planner/planner.h"
 
 /* Where a value comes from.  One of VALUES may have several origins. */
 #define FROM_COLUMN		1		/* of type oid, in a sharded or reference table */

@@ -22,7 +22,9 @@
 #include "utils/guc.h"
 #include "utils/lsyscache.h"
 
-#include "shard.h"
+#include "sharding/catalog/catalog.h"
+#include "sharding/guards/guards.h"
+#include "workflows/workflows.h"
 
 static post_parse_analyze_hook_type next_analyze = NULL;
 

@@ -29,7 +29,9 @@
 #include "utils/lsyscache.h"
 #include "utils/rel.h"
 
-#include "shard_split.h"
+#include "sharding/catalog/catalog.h"
+#include "sharding/guards/guards.h"
+#include "sharding/planner/planner.h"
 
 /* What a condition says about the keys of its rows */
 typedef enum Keys

@@ -22,7 +22,9 @@
 #include "tcop/pquery.h"
 #include "utils/memutils.h"
 
-#include "shard.h"
+#include "sharding/catalog/catalog.h"
+#include "sharding/guards/guards.h"
+#include "sharding/session/session.h"
 
 static MemoryContext memory = NULL;
 static ErrorData *refusal = NULL;

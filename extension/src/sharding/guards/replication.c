@@ -41,7 +41,8 @@
 #include "utils/syscache.h"
 #include "utils/varlena.h"
 
-#include "shard.h"
+#include "sharding/catalog/catalog.h"
+#include "sharding/guards/guards.h"
 
 static void (*next_decode[RM_N_BUILTIN_IDS]) (LogicalDecodingContext *, XLogRecordBuffer *);
 

@@ -29,7 +29,8 @@
 #include "utils/lsyscache.h"
 #include "utils/syscache.h"
 
-#include "shard_split.h"
+#include "sharding/executor/executor.h"
+#include "sharding/planner/planner.h"
 
 typedef struct Partial
 {

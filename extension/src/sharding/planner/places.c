@@ -37,7 +37,9 @@
 #include "utils/fmgroids.h"
 #include "utils/lsyscache.h"
 
-#include "shard_split.h"
+#include "sharding/catalog/catalog.h"
+#include "sharding/guards/guards.h"
+#include "sharding/planner/planner.h"
 
 static const Place unknown = {SHARE_UNKNOWN};
 

@@ -31,7 +31,9 @@
 #include "utils/builtins.h"
 #include "utils/syscache.h"
 
-#include "shard_split.h"
+#include "sharding/catalog/catalog.h"
+#include "sharding/executor/executor.h"
+#include "sharding/planner/planner.h"
 
 static bool share_values(Node *node, Splitter *splitter);
 

@@ -41,7 +41,9 @@
 #include "utils/lsyscache.h"
 #include "varatt.h"
 
-#include "shard_split.h"
+#include "sharding/catalog/catalog.h"
+#include "sharding/executor/executor.h"
+#include "sharding/planner/planner.h"
 
 /* Raise it when the same query gets other pieces: during an upgrade, shards run different code. */
 #define SPLIT_VERSION	2

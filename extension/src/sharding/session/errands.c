@@ -36,7 +36,9 @@
 #include "utils/memutils.h"
 #include "utils/rel.h"
 
-#include "shard.h"
+#include "sharding/catalog/catalog.h"
+#include "sharding/guards/guards.h"
+#include "sharding/session/session.h"
 
 /* Conditions are joined up to this length, with one of the last few errands. */
 #define ERRAND_BYTES		16384

@@ -33,7 +33,10 @@
 #include "utils/lsyscache.h"
 #include "utils/tuplestore.h"
 
-#include "shard.h"
+#include "clients/clients.h"
+#include "sharding/guards/guards.h"
+#include "sharding/session/session.h"
+#include "sharding/transaction/transaction.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_transaction_settings);
 PG_FUNCTION_INFO_V1(quorate_sql_as_parameter);

@@ -29,7 +29,13 @@
 #include "utils/timestamp.h"
 #include "varatt.h"
 
-#include "shard.h"
+#include "clients/clients.h"
+#include "sharding/catalog/catalog.h"
+#include "sharding/executor/executor.h"
+#include "sharding/guards/guards.h"
+#include "sharding/planner/planner.h"
+#include "sharding/session/session.h"
+#include "sharding/transaction/transaction.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_branch_of);
 PG_FUNCTION_INFO_V1(quorate_sql_superuser_asks);

@@ -30,7 +30,8 @@
 #include "utils/lsyscache.h"
 #include "utils/rel.h"
 
-#include "shard.h"
+#include "sharding/catalog/catalog.h"
+#include "sharding/transaction/transaction.h"
 
 /* Gateways count microseconds, so a ceiling lasts for 19 hours. */
 #define CEILING_STEP	(INT64CONST(1) << 36)

@@ -35,12 +35,15 @@
 #include "storage/lmgr.h"
 #include "storage/proc.h"
 #include "utils/builtins.h"
+#include "utils/guc.h"
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
 #include "utils/rel.h"
 #include "utils/snapmgr.h"
 
-#include "shard.h"
+#include "sharding/catalog/catalog.h"
+#include "sharding/session/session.h"
+#include "sharding/transaction/transaction.h"
 
 /* A reference table that the transaction may have changed */
 typedef struct Written

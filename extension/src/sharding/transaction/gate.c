@@ -41,7 +41,11 @@
 #include "utils/lsyscache.h"
 #include "utils/timestamp.h"
 
-#include "shard.h"
+#include "clients/clients.h"
+#include "sharding/catalog/catalog.h"
+#include "sharding/guards/guards.h"
+#include "sharding/session/session.h"
+#include "sharding/transaction/transaction.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_close_gate);
 PG_FUNCTION_INFO_V1(quorate_sql_open_gate);

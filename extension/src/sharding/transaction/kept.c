@@ -26,7 +26,10 @@
 #include "utils/resowner.h"
 #include "utils/snapmgr.h"
 
-#include "shard_split.h"
+#include "sharding/catalog/catalog.h"
+#include "sharding/guards/guards.h"
+#include "sharding/session/session.h"
+#include "sharding/transaction/transaction.h"
 
 /* Each query of a VOLATILE function takes a place, too. */
 #define MOST_KEPT		64

@@ -1,0 +1,46 @@
+/*-------------------------------------------------------------------------
+ *
+ * clients.h
+ *	  What a client is told about its session, and when it counts as lost.
+ *
+ *	report.c		Tell a client what its last transaction did to its session.
+ *	outcome.c		Say what is left of a request whose session is ended from outside.
+ *	timing.c		The times of commits and flushes, for the traces of gateways.
+ *	lost_peers.c	tcp_user_timeout ends the connections of silent peers, and no others.
+ *
+ *-------------------------------------------------------------------------
+ */
+#ifndef QUORATE_CLIENTS_H
+#define QUORATE_CLIENTS_H
+
+#include "quorate.h"
+
+#include "nodes/plannodes.h"
+#include "replication/quorum.h"
+
+/* report.c */
+extern void quorate_install_report(void);
+extern XLogRecPtr quorate_visible_here(void);
+extern bool quorate_is_pooled(void);
+extern List *quorate_visible_settings(void);
+extern void quorate_note_read(void);
+extern void quorate_note_function(Oid function);
+extern void quorate_note_utility(Node *statement);
+extern void quorate_note_write(PlannedStmt *plan);
+
+/* outcome.c */
+extern LocalTransactionId quorate_held;
+extern void quorate_install_outcome(void);
+extern bool quorate_request_has_committed(void);
+extern void quorate_note_utility_done(Node *statement);
+
+/* timing.c */
+extern Size quorate_timing_size(void);
+extern void quorate_attach_timing(void);
+extern void quorate_install_timing(void);
+extern void quorate_note_flushes(XLogRecPtr local, int npeers, const QuorumPeer *peers);
+
+/* lost_peers.c */
+extern void quorate_install_lost_peers(void);
+
+#endif							/* QUORATE_CLIENTS_H */

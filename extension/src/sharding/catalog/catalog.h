@@ -1,0 +1,109 @@
+/*-------------------------------------------------------------------------
+ *
+ * catalog.h
+ *	  The map: is this database a shard, and where are the rows?
+ *
+ *	map.c		What this backend knows of the map.
+ *	keys.c		The hash of a key, and whether it belongs to this shard.
+ *	objects.c	Questions about PostgreSQL's own catalogs, and whether a table is empty.
+ *	own_code.c	Run the extension's own SQL, which keeps the map.
+ *
+ * The tables, and the rules for definitions, are in sql/quorate_sharding/.
+ *
+ *-------------------------------------------------------------------------
+ */
+#ifndef QUORATE_SHARDING_CATALOG_H
+#define QUORATE_SHARDING_CATALOG_H
+
+#include "quorate.h"
+
+#include "access/htup.h"
+#include "access/transam.h"
+#include "access/tupdesc.h"
+#include "common/relpath.h"
+
+#define MAP_VERSION_LEN		48
+
+/* The row of quorate.shard */
+typedef struct Shard
+{
+	NameData	name;
+	NameData	home;
+	bool		is_home;
+	int64		low;			/* of the hashes that are here */
+	int64		high;			/* the first that is not */
+	int64		version;
+	int64		schema_version;
+	Oid			next_type_id;	/* see sharding/ddl/types.c */
+	TransactionId written_by;
+	Oid			schema;			/* "quorate" */
+} Shard;
+
+typedef enum RowsKind
+{
+	ROWS_LOCAL,					/* catalogs, temporary tables, our own */
+	ROWS_NONE,					/* views */
+	ROWS_SINGLE,				/* sequences, too */
+	ROWS_SHARDED,
+	ROWS_REFERENCE,
+} RowsKind;
+
+/* Where the rows of a relation are */
+typedef struct Rows
+{
+	RowsKind	kind;
+	NameData	place;			/* ROWS_SINGLE */
+	AttrNumber	key;			/* ROWS_SHARDED */
+	FullTransactionId moved_by; /* the last switch, if there was one */
+} Rows;
+
+typedef struct FunctionUse
+{
+	bool		declared;		/* by quorate.shard_function() */
+	bool		in_policy;
+	int			key;			/* the argument that it is declared for, from 0; or -1 */
+} FunctionUse;
+
+/* map.c */
+extern Shard this_shard;		/* valid after is_shard() has said yes */
+extern bool shard_known;		/* what is_shard() said last */
+extern bool shard_possible;		/* false: known to be no shard */
+extern bool shard_refresh(void);
+extern void shard_require_shard(void);
+extern uint64 shard_map_invalidations(void);
+extern Rows shard_rows_of(Oid relation);
+extern FunctionUse shard_use_of(Oid function);
+extern bool shard_has_given_blocks(Oid sequence, RelFileNumber file);
+extern bool shard_is_held(Oid relation);
+extern bool shard_has_changed_definitions(void);
+extern void shard_compare_map(void);
+extern void shard_compare_map_for(Oid relation);
+extern void shard_compare_shards(void);
+extern void shard_announce_change(void);
+extern void shard_raise_schema_version(void);
+extern Datum shard_column(HeapTuple row, TupleDesc columns, int number);
+
+/* keys.c */
+extern int64 shard_hash_of_key(Datum key, Oid type);
+extern bool shard_key_is_here(Datum key, Oid type);
+
+/* objects.c */
+extern Oid	shard_relation_of(Oid catalog, Oid object);
+extern Oid	shard_table_of(Oid relation);
+extern Oid	shard_schema_of(Oid relation);
+extern bool shard_is_marked(Oid database);
+extern bool shard_is_empty(Oid relation);
+
+/* own_code.c */
+extern bool shard_in_own_code;
+extern void shard_run_own(const char *sql, int nargs, Oid *types, Datum *values,
+						  const char *nulls);
+
+/* All that a database without shards pays. */
+static inline bool
+is_shard(void)
+{
+	return unlikely(shard_possible) && shard_refresh();
+}
+
+#endif							/* QUORATE_SHARDING_CATALOG_H */

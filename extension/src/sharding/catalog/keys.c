@@ -1,0 +1,99 @@
+/*-------------------------------------------------------------------------
+ *
+ * keys.c
+ *	  The hash of a key, and whether it belongs to this shard.
+ *
+ * A shard has one range of hashes (map.c).  The constraint of each sharded
+ * table compares the hash of a row's key with that range.
+ *
+ * Runs in all backends of a database.  No locks but those of map.c.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "catalog/pg_collation.h"
+#include "utils/builtins.h"
+#include "utils/lsyscache.h"
+
+#include "sharding/catalog/catalog.h"
+#include "sharding/guards/guards.h"
+
+/* See sharding/src/key-hash.ts */
+#define KEY_HASH_SEED		INT64CONST(0x7a5b22367996dcfd)
+
+PG_FUNCTION_INFO_V1(quorate_sql_here);
+PG_FUNCTION_INFO_V1(quorate_sql_is_here);
+
+int64
+shard_hash_of_key(Datum key, Oid type)
+{
+	PGFunction	hash;
+
+	switch (type)
+	{
+		case INT2OID:
+			hash = hashint2extended;
+			break;
+		case INT4OID:
+		case DATEOID:
+			hash = hashint4extended;
+			break;
+		case INT8OID:
+		case TIMESTAMPOID:
+		case TIMESTAMPTZOID:
+			hash = hashint8extended;
+			break;
+		case TEXTOID:
+		case VARCHAROID:
+			hash = hashtextextended;
+			break;
+		case UUIDOID:
+			hash = uuid_hash_extended;
+			break;
+		default:
+			if (getBaseType(type) != type)
+				return shard_hash_of_key(key, getBaseType(type));
+			ereport(ERROR,
+					(errcode(ERRCODE_INVALID_TABLE_DEFINITION),
+					 errmsg("a key cannot have type %s", format_type_be(type))));
+	}
+	return DatumGetUInt64(DirectFunctionCall2Coll(hash, C_COLLATION_OID, key,
+												  Int64GetDatum(KEY_HASH_SEED))) >> 32;
+}
+
+bool
+shard_key_is_here(Datum key, Oid type)
+{
+	int64		hash = shard_hash_of_key(key, type);
+
+	return hash >= this_shard.low && hash < this_shard.high;
+}
+
+/*
+ * (table, key): the constraint of a sharded table.  LIKE and pg_dump copy it to
+ * tables that aren't sharded, and there it must hold for all rows.  Logical
+ * replication doesn't tell a constraint its table.
+ */
+Datum
+quorate_sql_here(PG_FUNCTION_ARGS)
+{
+	Oid			table = PG_GETARG_OID(0);
+	int64		hash;
+
+	if (!is_shard() || (OidIsValid(table) && shard_rows_of(table).kind != ROWS_SHARDED))
+		PG_RETURN_BOOL(true);
+	hash = shard_hash_of_key(PG_GETARG_DATUM(1), get_fn_expr_argtype(fcinfo->flinfo, 1));
+	if (hash >= this_shard.low && hash < this_shard.high)
+		PG_RETURN_BOOL(true);
+	shard_note_misplaced_row();
+	PG_RETURN_BOOL(false);
+}
+
+/* (key): the same question, where "no" is no fault */
+Datum
+quorate_sql_is_here(PG_FUNCTION_ARGS)
+{
+	PG_RETURN_BOOL(PG_ARGISNULL(0) || !is_shard() ||
+				   shard_key_is_here(PG_GETARG_DATUM(0), get_fn_expr_argtype(fcinfo->flinfo, 0)));
+}

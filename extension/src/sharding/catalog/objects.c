@@ -1,0 +1,166 @@
+/*-------------------------------------------------------------------------
+ *
+ * objects.c
+ *	  Questions about PostgreSQL's own catalogs, and whether a table is empty.
+ *
+ * The answers aren't cached, and don't depend on the transaction's snapshot.
+ *
+ * Runs in backends.  Locks: AccessShareLock on what is read;
+ * AccessExclusiveLock on a table that is claimed.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/genam.h"
+#include "access/table.h"
+#include "access/tableam.h"
+#include "catalog/pg_constraint.h"
+#include "catalog/pg_db_role_setting.h"
+#include "catalog/pg_index.h"
+#include "catalog/pg_inherits.h"
+#include "catalog/pg_policy.h"
+#include "catalog/pg_rewrite.h"
+#include "catalog/pg_trigger.h"
+#include "storage/lmgr.h"
+#include "utils/fmgroids.h"
+#include "utils/guc.h"
+#include "utils/inval.h"
+#include "utils/rel.h"
+#include "utils/snapmgr.h"
+
+#include "sharding/catalog/catalog.h"
+#include "workflows/workflows.h"
+
+PG_FUNCTION_INFO_V1(quorate_sql_claim_table);
+
+/* A short column of an object's row, or 0.  The row may be newer than this command. */
+static Datum
+newest_value(Oid catalog, Oid index, Oid object, AttrNumber number)
+{
+	Relation	table = table_open(catalog, AccessShareLock);
+	ScanKeyData key;
+	SysScanDesc scan;
+	HeapTuple	row;
+	Datum		value;
+
+	ScanKeyInit(&key, 1, BTEqualStrategyNumber, F_OIDEQ, ObjectIdGetDatum(object));
+	scan = systable_beginscan(table, index, true, SnapshotSelf, 1, &key);
+	row = systable_getnext(scan);
+	value = row == NULL ? (Datum) 0 : shard_column(row, RelationGetDescr(table), number);
+	systable_endscan(scan);
+	table_close(table, AccessShareLock);
+	return value;
+}
+
+/* The relation that an object is, or is a part of.  Else InvalidOid. */
+Oid
+shard_relation_of(Oid catalog, Oid object)
+{
+	switch (catalog)
+	{
+		case RelationRelationId:
+			return object;
+		case ConstraintRelationId:
+			return DatumGetObjectId(newest_value(catalog, ConstraintOidIndexId, object, Anum_pg_constraint_conrelid));
+		case PolicyRelationId:
+			return DatumGetObjectId(newest_value(catalog, PolicyOidIndexId, object, Anum_pg_policy_polrelid));
+		case RewriteRelationId:
+			return DatumGetObjectId(newest_value(catalog, RewriteOidIndexId, object, Anum_pg_rewrite_ev_class));
+		case TriggerRelationId:
+			return DatumGetObjectId(newest_value(catalog, TriggerOidIndexId, object, Anum_pg_trigger_tgrelid));
+		default:
+			return InvalidOid;
+	}
+}
+
+/* The table of an index, also of one that is just being created.  Else the relation itself. */
+Oid
+shard_table_of(Oid relation)
+{
+	Oid			table = DatumGetObjectId(newest_value(IndexRelationId, IndexRelidIndexId, relation, Anum_pg_index_indrelid));
+
+	return OidIsValid(table) ? table : relation;
+}
+
+/* Also for a relation that is just being created. */
+Oid
+shard_schema_of(Oid relation)
+{
+	return DatumGetObjectId(newest_value(RelationRelationId, ClassOidIndexId, relation, Anum_pg_class_relnamespace));
+}
+
+/* Has init_shard() marked this database?  It may be any of the cluster. */
+bool
+shard_is_marked(Oid database)
+{
+	Relation	table = table_open(DbRoleSettingRelationId, AccessShareLock);
+	ScanKeyData key;
+	SysScanDesc scan;
+	HeapTuple	row;
+	bool		found = false;
+
+	ScanKeyInit(&key, Anum_pg_db_role_setting_setdatabase, BTEqualStrategyNumber, F_OIDEQ,
+				ObjectIdGetDatum(database));
+	scan = systable_beginscan(table, DbRoleSettingDatidRolidIndexId, true, NULL, 1, &key);
+	while ((row = systable_getnext(scan)) != NULL)
+	{
+		Datum		settings = shard_column(row, RelationGetDescr(table), Anum_pg_db_role_setting_setconfig);
+		List	   *names;
+		List	   *values;
+
+		TransformGUCArray(DatumGetArrayTypeP(settings), &names, &values);
+		foreach_ptr(char, name, names)
+			found |= strcmp(name, "quorate.sharded") == 0;
+	}
+	systable_endscan(scan);
+	table_close(table, AccessShareLock);
+	return found;
+}
+
+static bool
+has_own_rows(Oid relation)
+{
+	Relation	table = table_open(relation, AccessShareLock);
+	bool		found = false;
+
+	if (RELKIND_HAS_TABLE_AM(table->rd_rel->relkind))
+	{
+		Snapshot	snapshot = RegisterSnapshot(GetLatestSnapshot());
+		TupleTableSlot *slot = table_slot_create(table, NULL);
+		TableScanDesc scan = table_beginscan(table, snapshot, 0, NULL);
+
+		found = table_scan_getnextslot(scan, ForwardScanDirection, slot);
+		ExecDropSingleTupleTableSlot(slot);
+		table_endscan(scan);
+		UnregisterSnapshot(snapshot);
+	}
+	table_close(table, NoLock);
+	return found;
+}
+
+/* With its partitions, whatever the transaction's snapshot and policies show. */
+bool
+shard_is_empty(Oid relation)
+{
+	List	   *family = find_all_inheritors(relation, AccessShareLock, NULL);
+
+	foreach_oid(member, family)
+	{
+		if (has_own_rows(member))
+			return false;
+	}
+	return true;
+}
+
+/* The rows of this table are about to get another place.  Is it empty? */
+Datum
+quorate_sql_claim_table(PG_FUNCTION_ARGS)
+{
+	Oid			relation = PG_GETARG_OID(0);
+
+	shard_check_not_held(relation);
+	LockRelationOid(relation, AccessExclusiveLock);
+	CacheInvalidateRelcacheByRelid(relation);
+	PG_RETURN_BOOL(!has_own_rows(relation));
+}

@@ -1,0 +1,93 @@
+/*-------------------------------------------------------------------------
+ *
+ * own_code.c
+ *	  Run the extension's own SQL, which keeps the map.
+ *
+ * It runs as the superuser, with a safe search path, and the guards know it by
+ * shard_in_own_code.  What it changes in a user's table runs as that table's
+ * owner, in a security-restricted operation.
+ *
+ * Runs in client backends of a shard.  Locks: those of the SQL;
+ * AccessExclusiveLock on a table that is changed.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/table.h"
+#include "catalog/pg_authid.h"
+#include "executor/spi.h"
+#include "miscadmin.h"
+#include "utils/builtins.h"
+#include "utils/guc.h"
+#include "utils/snapmgr.h"
+
+#include "sharding/catalog/catalog.h"
+#include "sharding/guards/guards.h"
+
+PG_FUNCTION_INFO_V1(quorate_sql_run_as_owner);
+
+/* Our own SQL is running, as a superuser.  No guard applies to it. */
+bool		shard_in_own_code = false;
+
+/* Runs our own SQL as a superuser.  An abort restores user and settings. */
+void
+shard_run_own(const char *sql, int nargs, Oid *types, Datum *values, const char *nulls)
+{
+	bool		was_in_own_code = shard_in_own_code;
+	int			level = NewGUCNestLevel();
+	Oid			user;
+	int			security;
+
+	GetUserIdAndSecContext(&user, &security);
+	SetUserIdAndSecContext(BOOTSTRAP_SUPERUSERID, security | SECURITY_LOCAL_USERID_CHANGE);
+	RestrictSearchPath();
+	(void) set_config_option("quote_all_identifiers", "off", PGC_USERSET, PGC_S_SESSION,
+							 GUC_ACTION_SAVE, true, 0, false);
+	shard_in_own_code = true;
+	PG_TRY();
+	{
+		PushActiveSnapshot(GetTransactionSnapshot());
+		SPI_connect();
+		if (SPI_execute_with_args(sql, nargs, types, values, nulls, false, 0) < 0)
+			elog(ERROR, "could not run \"%s\"", sql);
+		SPI_finish();
+		PopActiveSnapshot();
+	}
+	PG_CATCH();
+	{
+		shard_in_own_code = was_in_own_code;
+		if (geterrcode() == ERRCODE_FEATURE_NOT_SUPPORTED || geterrcode() == ERRCODE_INVALID_TABLE_DEFINITION)
+			shard_note_refusal();
+		PG_RE_THROW();
+	}
+	PG_END_TRY();
+	shard_in_own_code = was_in_own_code;
+	AtEOXact_GUC(false, level);
+	SetUserIdAndSecContext(user, security);
+}
+
+/*
+ * (table, statement), for our own code.  PostgreSQL plans the constraints of a
+ * table while it alters it.  That can run whatever the owner has put there.
+ */
+Datum
+quorate_sql_run_as_owner(PG_FUNCTION_ARGS)
+{
+	Relation	table = table_open(PG_GETARG_OID(0), AccessExclusiveLock);
+	Oid			owner = table->rd_rel->relowner;
+	int			level = NewGUCNestLevel();
+	Oid			user;
+	int			security;
+
+	table_close(table, NoLock);
+	GetUserIdAndSecContext(&user, &security);
+	SetUserIdAndSecContext(owner, security | SECURITY_RESTRICTED_OPERATION);
+	SPI_connect();
+	if (SPI_execute(text_to_cstring(PG_GETARG_TEXT_PP(1)), false, 0) != SPI_OK_UTILITY)
+		elog(ERROR, "could not alter table %u", PG_GETARG_OID(0));
+	SPI_finish();
+	AtEOXact_GUC(false, level);
+	SetUserIdAndSecContext(user, security);
+	PG_RETURN_VOID();
+}

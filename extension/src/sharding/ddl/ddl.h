@@ -1,0 +1,71 @@
+/*-------------------------------------------------------------------------
+ *
+ * ddl.h
+ *	  Keep the definitions of all shards the same.
+ *
+ *	statements.c	Which statements change the definitions that all shards share.
+ *	definitions.c	Keep the definitions of all shards the same.
+ *	touched.c		What a definition may have changed, so that only this is checked.
+ *	nested.c		Definitions that a DO block or a function makes.
+ *	filled.c		Tables and materialized views that a query fills.
+ *	types.c			Give new types the same ids on all shards.
+ *
+ *-------------------------------------------------------------------------
+ */
+#ifndef QUORATE_SHARDING_DDL_H
+#define QUORATE_SHARDING_DDL_H
+
+#include "quorate.h"
+
+#include "catalog/objectaccess.h"
+#include "parser/parse_node.h"
+#include "tcop/utility.h"
+
+/* statements.c */
+extern bool shard_changes_definitions(Node *node);
+extern bool shard_is_about_temporary(Node *node, const char *text);
+extern void shard_check_temporary_change(ObjectAccessType access, Oid catalog, Oid object, void *arg);
+extern void shard_check_shared_objects(Node *statement);
+extern void shard_check_still_temporary(Node *statement, const char *text);
+extern void shard_check_temporary_names(void);
+extern void shard_check_temporary_uses(void);
+extern void shard_mark_copy(CreatedbStmt *statement);
+
+/* definitions.c */
+extern bool shard_is_defining(void);
+extern bool shard_is_defining_temporary(void);
+extern bool shard_restarts_identity;
+extern bool shard_truncates_nested;
+extern void shard_note_created(Oid catalog, Oid object);
+extern void shard_check_function_in_definition(Oid function);
+extern void shard_run_utility(ProcessUtility_hook_type next, PlannedStmt *pstmt,
+							  const char *text, bool readOnlyTree,
+							  ProcessUtilityContext context, ParamListInfo params,
+							  QueryEnvironment *queryEnv, DestReceiver *dest,
+							  QueryCompletion *qc);
+
+/* touched.c */
+extern void shard_begin_touching(void);
+extern void shard_touch_object(Oid catalog, Oid object);
+extern void shard_note_touched(ObjectAccessType access, Oid catalog, Oid object);
+extern void shard_note_written(Oid table);
+extern void shard_check_touched(List *created, bool with_foreign_keys);
+extern void shard_check_foreign_keys(void);
+
+/* nested.c */
+extern void shard_note_nested_definition(Node *statement, const char *text);
+extern PlannedStmt *shard_with_common_salt(PlannedStmt *pstmt);
+
+/* filled.c */
+extern bool shard_is_filling(Node *statement);
+extern PlannedStmt *shard_own_part_of_filling(PlannedStmt *pstmt);
+extern void shard_check_refresh(RefreshMatViewStmt *refresh);
+extern Query *shard_analyse_part(ParseState *state, Node *statement, Node *part, bool *runs);
+extern void shard_begin_as_owner(void);
+extern void shard_end_as_owner(void);
+
+/* types.c */
+extern Oid	shard_unused_type_id;
+extern void shard_renumber_types(Node *statement, List *created);
+
+#endif							/* QUORATE_SHARDING_DDL_H */

@@ -1,0 +1,85 @@
+/*-------------------------------------------------------------------------
+ *
+ * executor.h
+ *	  Run the pieces of a statement, and the rest over their rows.
+ *
+ *	pieces.c		Run a statement's pieces for a gateway.
+ *	staged.c		Keep the rows of pieces, and run the rest of a statement over them.
+ *	rows.c			Rows on their way from one shard to another.
+ *	functions.c		A function's SELECT that needs the rows of all shards.
+ *	sequences.c		Values of home's sequences on the other shards.
+ *	constraints.c	Prepare a sharded table's constraint for the executor.
+ *
+ *-------------------------------------------------------------------------
+ */
+#ifndef QUORATE_SHARDING_EXECUTOR_H
+#define QUORATE_SHARDING_EXECUTOR_H
+
+#include "quorate.h"
+
+#include "sharding/planner/planner.h"
+#include "sharding/transaction/transaction.h"
+
+#define PIECES_CALL		"SELECT quorate.pieces()"
+
+/* The last parameters of a request for pieces */
+typedef enum Argument
+{
+	ARGUMENT_TEXT,				/* the client's statement */
+	ARGUMENT_GATHERER,
+	ARGUMENT_STAMP,				/* null: the transaction has its snapshot */
+	ARGUMENT_NOW,				/* null: it has its time */
+	ARGUMENT_FORMATS,			/* a byte each, as in Bind.  Null: never "final". */
+	ARGUMENT_TEMPORARY,			/* the columns of the temporary tables at home */
+	ARGUMENT_ROUND,
+	ARGUMENT_SETTINGS,			/* only for a function's query: see sharding/executor/functions.c */
+	ARGUMENT_COUNT
+} Argument;
+
+typedef void (*AskOthers) (const char *shape, void *context);
+
+typedef struct RowCoder RowCoder;
+
+/* pieces.c */
+extern bool shard_is_in_call;
+extern const Oid shard_argument_types[];
+extern ParamExternData *shard_arguments_of(const char *call, const Oid *types, int count);
+extern char *shard_run_own_pieces(ParamListInfo params, Keeping keeping, AskOthers ask, void *context, int64 *clock);
+extern void shard_stage_chunks(StringInfo all);
+
+/* staged.c */
+extern bool shard_is_rest(const char *text);
+extern int	shard_staged_limit_kb;
+extern void shard_install_staging(void);
+extern bool shard_is_after_writes;
+extern void shard_begin_staging(const char *text, const char *gatherer, Split split, Snapshot snapshot);
+extern Snapshot shard_go_on_staging(const char *text, Split split);
+extern void shard_end_staging(void);
+extern void *shard_suspend_staging(void);
+extern void shard_resume_staging(void *suspended);
+extern char *shard_text_of_rest(const char *text, Split split);
+extern QueryEnvironment *shard_staged_for(Query *query);
+extern void shard_describe_piece(int piece, const char *plan, double rows);
+extern void shard_stage_own_row(int piece, TupleTableSlot *row);
+extern void shard_stage_rows(StringInfo chunk);
+extern void shard_check_files(Snapshot snapshot, List *relations);
+
+/* rows.c */
+extern bool shard_can_travel(Oid type);
+extern RowCoder *shard_row_coder(TupleDesc columns, bool writes);
+extern void shard_write_row(RowCoder *coder, TupleTableSlot *row, StringInfo into);
+extern void shard_read_row(RowCoder *coder, StringInfo from, Datum *values, bool *nulls);
+
+/* functions.c */
+extern bool shard_gathers_in_functions;
+extern void shard_install_functions(void);
+extern int	shard_take_settings(Datum settings, Keeping *keeping);
+
+/* sequences.c */
+extern Size shard_blocks_size(void);
+extern void shard_attach_blocks(void);
+
+/* constraints.c */
+extern void shard_prepare_constraints(EState *estate);
+
+#endif							/* QUORATE_SHARDING_EXECUTOR_H */

@@ -1,0 +1,84 @@
+/*-------------------------------------------------------------------------
+ *
+ * guards.h
+ *	  Refuse what one shard would answer wrongly.
+ *
+ *	guards.c		Refuse statements whose answer would be wrong on this shard.
+ *	callers.c		Refuse for all keys what would work only for the keys of this shard.
+ *	promises.c		Refuse declared code that asks for another key.
+ *	ids.c			Let no column of type oid stand for a table, a function or the like.
+ *	direct.c		Let nobody take one shard's rows for the whole table.
+ *	replication.c	The guards of logical replication, which runs no plans.
+ *	own_locks.c		Keep users from holding locks on our tables.
+ *	refusals.c		Let no EXCEPTION block hide what a shard has refused.
+ *
+ *-------------------------------------------------------------------------
+ */
+#ifndef QUORATE_SHARDING_GUARDS_H
+#define QUORATE_SHARDING_GUARDS_H
+
+#include "quorate.h"
+
+#include "catalog/objectaccess.h"
+#include "executor/execdesc.h"
+#include "nodes/parsenodes.h"
+
+#define ANY_KEY_HERE	(-1)
+
+/* guards.c */
+extern const char *shard_executed_text;
+extern void shard_install_guards(void);
+extern bool shard_is_clients_text(const char *text);
+extern bool shard_needs_all_rows(void);
+extern bool shard_is_in_keyed_function(void);
+extern bool shard_reads_by_promise(QueryDesc *query, int eflags);
+extern void shard_check_plan(QueryDesc *query, int eflags);
+extern Oid	shard_check_copy(CopyStmt *copy, const char *text);
+extern void shard_check_notify(void);
+extern void shard_refuse_in_same_call(const char *what);
+extern bool shard_function_varies(Oid function);
+extern void shard_require_home(const char *what);
+extern void shard_note_access(ObjectAccessType access, Oid catalog, Oid object, int part, void *arg);
+extern void shard_require_everywhere(const char *what);
+
+/* callers.c */
+extern QueryDesc *shard_running_query;
+extern void shard_watch_trigger(FmgrHookEventType event, FmgrInfo *function);
+extern bool shard_trigger_can_be_declared(void);
+extern bool shard_trigger_has_key(void);
+extern bool shard_has_only_some_keys(void);
+extern void shard_refuse_for_key(const char *what, bool is_nested);
+extern void shard_check_nested_insert(Oid relation);
+extern void shard_check_policies(PlannedStmt *plan, RTEPermissionInfo *table);
+
+/* promises.c */
+extern Datum shard_call_for_key(FunctionCallInfo fcinfo, int64 hash);
+extern void shard_watch_keys(QueryDesc *query, int eflags);
+
+/* ids.c */
+extern void shard_check_ids(Query *query);
+
+/* direct.c */
+extern void shard_define_one_shard(void);
+extern bool shard_wants_a_part(void);
+extern bool shard_has_all_keys(void);
+extern void shard_check_direct_use(Oid relation);
+extern void shard_check_unlink(void);
+
+/* replication.c */
+extern void shard_install_replication(void);
+extern void shard_check_subscription(Node *statement);
+
+/* own_locks.c */
+extern void shard_check_lock(LockStmt *statement);
+extern void shard_check_own_locks(Node *statement);
+extern void shard_install_own_locks(void);
+
+/* refusals.c */
+extern void shard_install_refusals(void);
+extern int	shard_note_refusal(void);
+extern void shard_note_misplaced_row(void);
+extern void shard_refuse_setting(const char *name);
+extern void shard_raise_caught_refusal(void);
+
+#endif							/* QUORATE_SHARDING_GUARDS_H */

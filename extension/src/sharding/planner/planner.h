@@ -1,0 +1,155 @@
+/*-------------------------------------------------------------------------
+ *
+ * planner.h
+ *	  Cut a statement into pieces that each shard answers, and the rest.
+ *
+ *	places.c			Which parts of a query each shard can answer by itself.
+ *	split.c				Cut a query into pieces that each shard answers by itself, and the rest.
+ *	rounds.c			What one round of pieces computes for the next, and writes.
+ *	partial.c			Aggregates that pieces begin, and the rest ends.
+ *	query_text.c		Prepare a function's query for being sent to other shards as text.
+ *	sequence_calls.c	Redirect the calls of sequence functions to ours.
+ *
+ * docs/decisions/0019-every-shard-splits.md has the whole way of a statement.
+ *
+ *-------------------------------------------------------------------------
+ */
+#ifndef QUORATE_SHARDING_PLANNER_H
+#define QUORATE_SHARDING_PLANNER_H
+
+#include "quorate.h"
+
+#include "nodes/parsenodes.h"
+
+#include "sharding/catalog/catalog.h"
+
+/* How the names of staged rows begin if every shard gets them */
+#define SHARED_NAME		"shared"
+
+/* "enrtuples" of a temporary table on a shard that knows only its columns */
+#define STAND_IN_ROWS	(-1)
+
+/* What each shard gets if it computes a part of a query from its own rows */
+typedef enum Share
+{
+	SHARE_UNKNOWN,				/* nothing of use: only the rest can compute it */
+	SHARE_ALL,					/* all of its rows */
+	SHARE_PART,					/* some, and no other shard gets these */
+} Share;
+
+/* A column whose value, unless it is null, is a key of the shard that has the row */
+typedef struct Key
+{
+	int			relation;		/* 0: it is a column of a query's result */
+	AttrNumber	column;
+	bool		nullable;
+} Key;
+
+typedef struct Place
+{
+	Share		share;
+	List	   *keys;
+	bool		pinned;			/* SHARE_ALL, because it has an outer row's key */
+} Place;
+
+/* A query while it is judged.  Nothing outside of the outermost one may be used. */
+typedef struct Level
+{
+	Query	   *query;
+	struct Level *outer;
+	Bitmapset  *relations;		/* those that are judged, and may be used */
+	List	   *keys;			/* theirs */
+	bool		allows_random;	/* the query runs once */
+	bool		varies;			/* two shards might compute different values */
+} Level;
+
+typedef struct Piece
+{
+	Query	   *query;
+	const char *shard;			/* the only one that has rows, or NULL */
+	const char *table;			/* one that it reads, for messages */
+	RangeTblEntry *staged;		/* in its place in the rest */
+	bool		is_shared;		/* every shard gets its rows, not only the gatherer */
+	int			round;			/* from 0 */
+} Piece;
+
+typedef enum SplitKind
+{
+	SPLIT_STAGED,				/* the rest runs over the rows of the pieces */
+	SPLIT_FINAL,				/* the only piece gives the client's rows */
+	SPLIT_APART,				/* an INSERT whose rows belong to other shards */
+} SplitKind;
+
+#define SHAPE_LENGTH	32
+
+typedef struct Split
+{
+	SplitKind	kind;
+	List	   *pieces;
+	bool		on_each;		/* each shard runs the rest, for its own rows */
+	bool		one_round;		/* it may have no more */
+	int			rounds;
+	char		shape[SHAPE_LENGTH + 1];	/* the same on all shards, and for the rest */
+} Split;
+
+typedef struct Splitter
+{
+	Query	   *statement;		/* NULL: we see only a part of it */
+	const char *gatherer;
+	bool		one_round;
+	bool		on_each;		/* each shard will run the query that is being cut */
+	List	   *pieces;
+	List	   *policies;		/* conditions of tables, which are never cut */
+	StringInfoData shape;		/* what is hashed */
+	int			round;
+} Splitter;
+
+/* places.c */
+extern bool shard_is_key_equality(Oid operator, Oid collation);
+extern Node *shard_without_casts(Node *node);
+extern bool shard_is_object_id(Oid type);
+extern void shard_flatten_joins(Node *node, List **members, List **conditions);
+extern List *shard_conjuncts(Node *condition);
+extern List *shard_implied_conditions(List *equalities, List *facts);
+extern Place shard_place_of_join(Level *level, List *members, List *conditions);
+extern Place shard_place_below_cut(Level *level, bool *is_cut);
+extern bool shard_can_compute(Level *level, Node *expression);
+extern bool shard_can_filter(Level *level, Node *condition);
+extern Key *shard_key_in(Level *level, List *keys, Node *expression);
+extern bool shard_groups_by_key(Level *level, List *keys, List *clauses, List *targets);
+extern bool shard_is_only_key(Node *condition, int relation, AttrNumber key, Node *value);
+extern bool shard_picks_rows(Query *query);
+
+/* split.c */
+extern bool shard_push_down;
+extern Split shard_split(Query *query, const char *gatherer, bool may_be_final, bool is_statement, bool one_round);
+extern void shard_split_query(Splitter *splitter, Query *query, bool needs_one_row);
+extern bool shard_split_subqueries(Node *node, Splitter *splitter);
+extern void shard_note_policies(Splitter *splitter, Query *query);
+extern bool shard_is_policy(Splitter *splitter, Node *node);
+extern Piece *shard_add_piece(Splitter *splitter, Query *query);
+extern int	shard_piece_number(RangeTblEntry *entry);
+extern Var *shard_piece_column(Piece *piece, int relation, Expr *expression);
+extern Var *shard_staged_column(Piece *piece, int relation, TargetEntry *target);
+extern FromExpr *shard_from_one(int relation);
+extern RangeTblEntry *shard_unused_entry(void);
+pg_noreturn extern void shard_cannot_split(const char *what, const char *hint);
+
+/* rounds.c */
+extern void shard_inline_ctes(Query *query);
+extern bool shard_reads_rows(Node *node, RowsKind *kind);
+extern Rows shard_written_rows(Query *query);
+extern bool shard_split_statement(Splitter *splitter, Query *query);
+
+/* partial.c */
+extern bool shard_split_aggregates(Level *level, Place place, Piece *piece, int relation);
+extern bool shard_ignores_order(Aggref *aggregate);
+
+/* query_text.c */
+extern bool shard_sends_money(Node *node, void *context);
+extern bool shard_prepare_for_text(Node *node, Query *whole);
+
+/* sequence_calls.c */
+extern void shard_install_planner(void);
+
+#endif							/* QUORATE_SHARDING_PLANNER_H */

@@ -1,0 +1,371 @@
+/*-------------------------------------------------------------------------
+ *
+ * snapshots.c
+ *	  The reader's side of stamps: make a snapshot as of a stamp.
+ *
+ * A reader takes an ordinary snapshot, waits for the transactions in flight
+ * that may be below its stamp, and adds those that are.  stamps.c has the
+ * whole protocol, and the side of the writers.
+ *
+ * Runs in client backends of a shard.  Locks: the LWLock of the stamps, which
+ * is released before a reader waits for transaction IDs.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/subtrans.h"
+#include "access/transam.h"
+#include "access/xact.h"
+#include "access/xlog.h"
+#include "miscadmin.h"
+#include "port/pg_lfind.h"
+#include "storage/lmgr.h"
+#include "storage/proc.h"
+#include "storage/procarray.h"
+#include "utils/memutils.h"
+#include "utils/resowner.h"
+#include "utils/snapmgr.h"
+#include "utils/timestamp.h"
+
+#include "sharding/catalog/catalog.h"
+#include "sharding/guards/guards.h"
+#include "sharding/session/session.h"
+#include "sharding/transaction/stamps.h"
+#include "sharding/transaction/transaction.h"
+
+/* Enough for a change of the decider's leader. */
+#define LONGEST_WAIT_MS		30000
+
+/* A gateway acknowledges a commit with a part that is still prepared only after this time, see unfinished.ts. */
+#define UNFINISHED_MS		500
+
+/* For the ID of a whole transaction. */
+static bool
+is_running_in(Snapshot snapshot, TransactionId xid)
+{
+	return TransactionIdFollowsOrEquals(xid, snapshot->xmax) || pg_lfind32(xid, snapshot->xip, snapshot->xcnt);
+}
+
+/* May it show a stamp above this one? */
+static bool
+shows_later(Snapshot snapshot, int64 stamp)
+{
+	bool		shows;
+
+	LWLockAcquire(stamps->lock, LW_SHARED);
+	shows = stamps->ended > stamp;
+	for (int i = 0; i < stamps->nflights && !shows; i++)
+	{
+		Flight	   *flight = &stamps->flights[i];
+
+		shows = flight->stamp.database == MyDatabaseId && flight->stamp.high > stamp &&
+			!is_running_in(snapshot, flight->stamp.xid);
+	}
+	LWLockRelease(stamps->lock);
+	return shows;
+}
+
+/* Does the one show a distributed transaction that the other doesn't? */
+bool
+shard_shows_more_stamps(Snapshot newer, Snapshot older)
+{
+	bool		shows = false;
+	int			nlanded;
+
+	LWLockAcquire(stamps->lock, LW_SHARED);
+	nlanded = Min(stamps->nlanded, LANDINGS);
+	for (int i = 0; i < nlanded + stamps->nflights && !shows; i++)
+	{
+		Stamp	   *each = i < nlanded ? &stamps->landed[i] : &stamps->flights[i - nlanded].stamp;
+
+		shows = TransactionIdFollowsOrEquals(each->xid, older->xmin) && each->database == MyDatabaseId &&
+			is_running_in(older, each->xid) && !is_running_in(newer, each->xid);
+	}
+	LWLockRelease(stamps->lock);
+	return shows;
+}
+
+/* Its client may know that it is committed.  A reader whose clock is behind must not pass it. */
+static bool
+may_be_acknowledged(Flight *flight)
+{
+	instr_time	age;
+
+	INSTR_TIME_SET_CURRENT(age);
+	INSTR_TIME_SUBTRACT(age, flight->since);
+	return flight->gid[0] != '\0' && INSTR_TIME_GET_MILLISEC(age) >= UNFINISHED_MS;
+}
+
+static void
+wait_for_flights(const Stamp *awaited, int count)
+{
+	int			usual_ms = LockTimeout;
+	int			most_ms = usual_ms > 0 ? Min(usual_ms, LONGEST_WAIT_MS) : LONGEST_WAIT_MS;
+	TimestampTz until = TimestampTzPlusMilliseconds(GetCurrentTimestamp(), most_ms);
+	MemoryContext context = CurrentMemoryContext;
+
+	PG_TRY();
+	{
+		for (int i = 0; i < count; i++)
+		{
+			LockTimeout = Max(1, TimestampDifferenceMilliseconds(GetCurrentTimestamp(), until));
+			XactLockTableWait(awaited[i].xid, NULL, NULL, XLTW_None);
+		}
+	}
+	PG_CATCH();
+	{
+		LockTimeout = usual_ms;
+		if (geterrcode() != ERRCODE_LOCK_NOT_AVAILABLE)
+			PG_RE_THROW();
+		MemoryContextSwitchTo(context);
+		FlushErrorState();
+		ereport(ERROR,
+				(errcode(ERRCODE_LOCK_NOT_AVAILABLE),
+				 errmsg("a snapshot over several shards has waited too long for a transaction in doubt on shard \"%s\"",
+						NameStr(this_shard.name)),
+				 errhint("Check that all shards have a leader. To read without waiting, set \"quorate.snapshot\" to \"local\".")));
+	}
+	PG_END_TRY();
+	LockTimeout = usual_ms;
+}
+
+/* What has become known of a committed one since "nlanded" was "since". */
+static Stamp
+final_stamp(Stamp stamp, uint64 since)
+{
+	Flight	   *flight;
+
+	LWLockAcquire(stamps->lock, LW_SHARED);
+	flight = flight_of(stamp.xid);
+	if (flight != NULL)
+		stamp = flight->stamp;
+	for (uint64 i = stamps->nlanded; flight == NULL && i > since && stamps->nlanded - i < LANDINGS; i--)
+	{
+		if (stamps->landed[(i - 1) % LANDINGS].xid == stamp.xid)
+		{
+			stamp = stamps->landed[(i - 1) % LANDINGS];
+			break;
+		}
+	}
+	LWLockRelease(stamps->lock);
+	return stamp;
+}
+
+/* Lists an ID as running, unless it belongs to one of "shown".  False: there is no room. */
+static bool
+keep_running(Snapshot snapshot, TransactionId xid, TransactionId top, TransactionId *shown, int nshown)
+{
+	if (pg_lfind32(top, shown, nshown))
+		return true;
+	if (xid == top)
+	{
+		if (snapshot->xcnt == GetMaxSnapshotXidCount())
+			return false;
+		snapshot->xip[snapshot->xcnt++] = xid;
+	}
+	else if (snapshot->subxcnt == GetMaxSnapshotSubxidCount())
+		snapshot->suboverflowed = true;
+	else
+		snapshot->subxip[snapshot->subxcnt++] = xid;
+	return true;
+}
+
+/*
+ * A registered copy that also shows these committed transactions, or NULL.  All
+ * their IDs are below "xmax".  Every other ID between the old and the new xmax
+ * must be listed: a reader would mark its rows as aborted.  Parallel workers
+ * copy the lists into arrays of the usual size.
+ */
+static Snapshot
+also_showing(Snapshot base, TransactionId *shown, int nshown, TransactionId xmax)
+{
+	SnapshotData wider = *base;
+	uint32		more = xmax - base->xmax;
+	Snapshot	result;
+	bool		fits = true;
+
+	wider.xmax = xmax;
+	wider.xip = palloc_array(TransactionId, Min(base->xcnt + more, GetMaxSnapshotXidCount()));
+	wider.subxip = palloc_array(TransactionId, Min(base->subxcnt + more, GetMaxSnapshotSubxidCount()));
+	wider.xcnt = 0;
+	wider.subxcnt = 0;
+	wider.copied = false;
+	for (int i = 0; i < base->xcnt; i++)
+		fits &= keep_running(&wider, base->xip[i], base->xip[i], shown, nshown);
+	for (int i = 0; !base->suboverflowed && i < base->subxcnt; i++)
+	{
+		TransactionId xid = base->subxip[i];
+
+		if (TransactionIdPrecedes(xid, base->xmax))
+			fits &= keep_running(&wider, xid, SubTransGetTopmostTransaction(xid), shown, nshown);
+	}
+	for (TransactionId xid = base->xmax; fits && xid != xmax;)
+	{
+		CHECK_FOR_INTERRUPTS();
+		fits = keep_running(&wider, xid, SubTransGetTopmostTransaction(xid), shown, nshown);
+		TransactionIdAdvance(xid);
+	}
+	if (wider.suboverflowed)
+		wider.subxcnt = 0;
+	result = fits ? RegisterSnapshotOnOwner(&wider, TopTransactionResourceOwner) : NULL;
+	pfree(wider.xip);
+	pfree(wider.subxip);
+	return result;
+}
+
+/* Waits for "awaited", and adds those up to the stamp.  NULL: late. */
+static Snapshot
+complete(Snapshot base, int64 stamp, const Stamp *awaited, int count, uint64 since)
+{
+	TransactionId *shown;
+	TransactionId xmax = base->xmax;
+	int			nshown = 0;
+
+	if (count == 0)
+		return RegisterSnapshotOnOwner(base, TopTransactionResourceOwner);
+	wait_for_flights(awaited, count);
+	shown = palloc_array(TransactionId, count);
+	for (int i = 0; i < count; i++)
+	{
+		Stamp		known;
+
+		if (!TransactionIdDidCommit(awaited[i].xid))
+			continue;
+		known = final_stamp(awaited[i], since);
+		if (known.low > stamp)
+			continue;
+		if (known.high > stamp)
+			return NULL;
+		shown[nshown++] = known.xid;
+		if (TransactionIdFollowsOrEquals(known.latest, xmax))
+		{
+			xmax = known.latest;
+			TransactionIdAdvance(xmax);
+		}
+	}
+	return also_showing(base, shown, nshown, xmax);
+}
+
+/*
+ * A snapshot that is registered with TopTransactionResourceOwner, or NULL if it
+ * is too late for this stamp.  It raises the clock, so the caller must know that
+ * the stamp comes from a gateway.
+ */
+Snapshot
+shard_snapshot_as_of(int64 stamp, int64 *clock)
+{
+	Stamp	   *awaited;
+	int			count = 0;
+	uint64		since;
+	Snapshot	base;
+	Snapshot	result = NULL;
+	bool		is_behind = false;
+
+	*clock = 0;
+	if (shard_snapshot == SHARD_SNAPSHOT_LOCAL)
+		return RegisterSnapshotOnOwner(GetTransactionSnapshot(), TopTransactionResourceOwner);
+	if (!is_shard() || stamp < 0 || stamp > HIGHEST_STAMP)
+		elog(ERROR, "cannot take a snapshot as of " INT64_FORMAT " here", stamp);
+
+	lock_and_raise(stamp, 0);
+	awaited = palloc_array(Stamp, stamps->nflights);
+	for (int i = 0; i < stamps->nflights; i++)
+	{
+		Flight	   *flight = &stamps->flights[i];
+
+		if (flight->stamp.database != MyDatabaseId)
+			continue;
+		if (flight->stamp.low <= stamp)
+			awaited[count++] = flight->stamp;
+		else
+			is_behind |= may_be_acknowledged(flight);
+	}
+	since = stamps->nlanded;
+	LWLockRelease(stamps->lock);
+
+	/* While it is registered, VACUUM keeps what the awaited ones have deleted. */
+	base = RegisterSnapshot(GetLatestSnapshot());
+	if (!is_behind && !shows_later(base, stamp))
+		result = complete(base, stamp, awaited, count, since);
+	UnregisterSnapshot(base);
+	pfree(awaited);
+
+	LWLockAcquire(stamps->lock, LW_SHARED);
+	*clock = stamps->clock;
+	LWLockRelease(stamps->lock);
+	return result;
+}
+
+static TransactionId *
+copy_ids(const TransactionId *ids, int count)
+{
+	Size		size = count * sizeof(TransactionId);
+
+	return count == 0 ? NULL : memcpy(MemoryContextAlloc(TopTransactionContext, size), ids, size);
+}
+
+/* Its xmin stays, because registered snapshots are sorted by it.  A lower one hides nothing. */
+void
+shard_overwrite_snapshot(Snapshot snapshot, Snapshot newer)
+{
+	int			subxcnt = newer->suboverflowed ? 0 : newer->subxcnt;
+	TransactionId *xip = copy_ids(newer->xip, newer->xcnt);
+
+	snapshot->subxip = copy_ids(newer->subxip, subxcnt);
+	snapshot->subxcnt = subxcnt;
+	snapshot->suboverflowed = newer->suboverflowed;
+	snapshot->xip = xip;
+	snapshot->xcnt = newer->xcnt;
+	snapshot->xmax = newer->xmax;
+}
+
+static bool
+waits_for_commits(void)
+{
+	return shard_is_spread() || (shard_snapshot == SHARD_SNAPSHOT_STRICT && shard_gateway_map[0] != '\0');
+}
+
+/*
+ * A transaction becomes visible on one shard after the other.  One that has been
+ * on another shard may have seen it there, or have got a lock that it has held.
+ * So in READ COMMITTED it waits for those in flight, and its statement's snapshot
+ * is taken again.
+ */
+void
+shard_see_commits(Snapshot snapshot)
+{
+	Stamp	   *awaited;
+	int			count = 0;
+	Snapshot	newer;
+
+	if (!waits_for_commits() || IsolationUsesXactSnapshot() || shard_snapshot == SHARD_SNAPSHOT_LOCAL ||
+		RecoveryInProgress() || IsInParallelMode() || !is_shard())
+		return;
+	lock_and_raise(0, 0);
+	awaited = palloc_array(Stamp, stamps->nflights);
+	for (int i = 0; i < stamps->nflights; i++)
+	{
+		/* A decider commits before all others. */
+		if (stamps->flights[i].stamp.database == MyDatabaseId && stamps->flights[i].gid[0] != '\0')
+			awaited[count++] = stamps->flights[i].stamp;
+	}
+	LWLockRelease(stamps->lock);
+	wait_for_flights(awaited, count);
+	pfree(awaited);
+	newer = GetLatestSnapshot();
+	if (snapshot != NULL && (newer->xmax != snapshot->xmax || newer->xcnt != snapshot->xcnt))
+		shard_overwrite_snapshot(snapshot, newer);
+}
+
+/* Not for pieces, which have their snapshot.  Nor for the gateway's calls: two deciders would wait for each other. */
+void
+shard_see_commits_in_plan(QueryDesc *query)
+{
+	PlannedStmt *plan = query->plannedstmt;
+
+	if (waits_for_commits() && (plan->permInfos != NIL || plan->invalItems != NIL) && !shard_in_own_code &&
+		query->snapshot != NULL && query->snapshot->copied && shard_is_clients_text(query->sourceText) &&
+		shard_executed_text == NULL && !shard_is_preparation(query))
+		shard_see_commits(query->snapshot);
+}

@@ -1,0 +1,91 @@
+/*-------------------------------------------------------------------------
+ *
+ * transaction.h
+ *	  Transactions and snapshots that span shards.
+ *
+ *	stamps.c		One snapshot over all shards (S4).
+ *	clock.c			The clock that gives distributed transactions their stamps.
+ *	kept.c			One snapshot for a statement and its STABLE functions.
+ *	copies.c		Make the copies of a reference table behave like one table.
+ *	gate.c			Let the transactions of gateways end before rows change their place.
+ *	snapshots.c		The reader's side of stamps: make a snapshot as of a stamp.
+ *
+ *-------------------------------------------------------------------------
+ */
+#ifndef QUORATE_SHARDING_TRANSACTION_H
+#define QUORATE_SHARDING_TRANSACTION_H
+
+#include "quorate.h"
+
+#include "datatype/timestamp.h"
+#include "executor/execdesc.h"
+
+/* How the names of prepared branches begin, see sharding/src/resolve.ts */
+#define BRANCH_PREFIX		"quorate:"
+
+static inline bool
+is_branch_name(const char *gid)
+{
+	return strncmp(gid, BRANCH_PREFIX, strlen(BRANCH_PREFIX)) == 0;
+}
+
+#define UNIX_EPOCH_US	((int64) (POSTGRES_EPOCH_JDATE - UNIX_EPOCH_JDATE) * USECS_PER_DAY)
+
+/* Which snapshot a function's query wants.  The other shards get it as the setting KEEPING_NAME. */
+typedef enum Keeping
+{
+	KEEP_NOT,
+	KEEP_FIRST,					/* a new one, which is kept */
+	KEEP_AGAIN,					/* the kept one */
+	KEEP_IF_THERE,				/* the same, if the statement has been on that shard */
+} Keeping;
+
+/* Outside the prefix "quorate", in which a server of release 0.1 refuses unknown names */
+#define KEEPING_NAME	"quorate_sharding.keeping"
+
+/* stamps.c */
+extern Snapshot shard_take_held_snapshot(void);
+extern int64 shard_held_stamp(void);
+extern void shard_check_unchanged(Snapshot snapshot, Oid relation);
+extern void shard_check_shared_plan(QueryDesc *query);
+extern bool shard_begin_copy_to(Oid relation);
+extern void shard_tell_clock(void);
+extern PlannedStmt *shard_before_control(PlannedStmt *pstmt);
+extern void shard_after_utility(Node *node);
+extern int64 shard_life(void);
+extern void shard_resume_stamps(int64 ceiling);
+extern void shard_request_stamps(void);
+extern void shard_attach_stamps(void);
+extern void shard_install_stamps(void);
+
+/* clock.c */
+extern int64 shard_ceiling_for(int64 wanted);
+
+/* kept.c */
+extern bool shard_keeps_snapshots(void);
+extern void shard_note_snapshot(QueryDesc *query);
+extern void shard_keep_snapshot(Snapshot snapshot, int64 stamp, bool is_everywhere);
+extern Keeping shard_keeping_for(Snapshot snapshot, int64 *stamp);
+extern Snapshot shard_kept_snapshot(Keeping keeping, Snapshot caller, int64 stamp, int64 *clock);
+pg_noreturn extern void shard_refuse_overtaken(void);
+
+/* copies.c */
+extern void shard_note_copy(Oid relation);
+extern void shard_watch_copies(QueryDesc *query);
+extern void shard_tell_copies(void);
+
+/* gate.c */
+extern void shard_enter(void);
+extern bool shard_is_preparation(QueryDesc *query);
+extern void shard_enter_block(const char *text, QueryDesc *query);
+extern Size shard_gates_size(void);
+extern void shard_attach_gates(void);
+
+/* snapshots.c */
+extern void shard_see_commits(Snapshot snapshot);
+extern void shard_see_commits_in_plan(QueryDesc *query);
+extern Snapshot shard_snapshot_as_of(int64 stamp, int64 *clock);
+extern void shard_overwrite_snapshot(Snapshot snapshot, Snapshot newer);
+extern bool shard_shows_more_stamps(Snapshot newer, Snapshot older);
+
+#endif							/* QUORATE_SHARDING_TRANSACTION_H */
