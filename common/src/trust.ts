@@ -3,8 +3,8 @@
  * Every server watches that file, so both reach it the same way. Other programs skip our lines, which follow the PEM.
  *
  * Nodes sign their own certificates, so nobody knows all serial numbers. A revocation therefore raises the generation
- * of a name. A certificate has its generation in its subject; one without has generation 0. extension/src/logins/revoked.c
- * reads the same lines.
+ * of a name. A certificate has its generation in its subject; one without has generation 0.
+ * extension/src/logins/revoked.c reads the same lines.
  */
 import { X509Certificate } from "node:crypto";
 

@@ -1,4 +1,7 @@
-/** The test is the gateway: it gives the orders of extension/src/sharding/transaction/stamps.c to one shard, and hears its answers. */
+/**
+ * The test is the gateway: it gives the orders of extension/src/sharding/transaction/stamps.c to one shard, and hears
+ * its answers.
+ */
 
 import type { Server } from "@quorate/lab/servers/cluster.ts";
 import { oneShard } from "@quorate/lab/servers/shards.ts";

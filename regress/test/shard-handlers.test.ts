@@ -1,4 +1,7 @@
-/** What functions and DO blocks could hide from a shard's guards (extension/src/sharding/guards/refusals.c, ddl/nested.c). */
+/**
+ * What functions and DO blocks could hide from a shard's guards (extension/src/sharding/guards/refusals.c,
+ * ddl/nested.c).
+ */
 import { test } from "tap";
 import { connectTo, forAll, keyOn, startShards } from "../lib/shards.ts";
 

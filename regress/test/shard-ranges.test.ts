@@ -1,4 +1,7 @@
-/** The shards of a database and their ranges change (quorate.set_ranges, add_shard, remove_shard; extension/src/sharding/catalog/map.c). */
+/**
+ * The shards of a database and their ranges change (quorate.set_ranges, add_shard, remove_shard;
+ * extension/src/sharding/catalog/map.c).
+ */
 import { test } from "tap";
 import { connectTo, forAll, keyOn, startShards } from "../lib/shards.ts";
 

@@ -2,7 +2,8 @@
 -- keeps pg_write_all_data out, and the check also a writer with BYPASSRLS.
 -- 10 is the first superuser.  "is_superuser" would stay on while ANALYZE runs a function as a table's owner.
 -- "query": a view that nobody reads.  PostgreSQL notes what it depends on.
--- "is_whole": it may be read, as the workflow's "turn" has said.  extension/src/workflows/materialized_guards.c knows the columns' places.
+-- "is_whole": it may be read, as the workflow's "turn" has said.  extension/src/workflows/materialized_guards.c knows
+-- the columns' places.
 -- "database": the one that the workflow follows.  In a copy, or under another name, nothing keeps the table up to date.
 CREATE TABLE quorate.materialized (
 	id text PRIMARY KEY CHECK (pg_has_role(10::oid, 'USAGE')),

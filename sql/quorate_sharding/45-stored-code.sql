@@ -1,7 +1,8 @@
 /*
- * What the guards would refuse in triggers and functions, found before they run (extension/src/sharding/guards/guards.c,
- * guards/callers.c, executor/sequences.c, session/errands.c).  PostgreSQL doesn't know what a function's text uses, so this
- * reads its words.  It cannot tell which branches run, and it takes a name for the likeliest object.
+ * What the guards would refuse in triggers and functions, found before they run
+ * (extension/src/sharding/guards/guards.c, guards/callers.c, executor/sequences.c, session/errands.c).  PostgreSQL
+ * doesn't know what a function's text uses, so this reads its words.  It cannot tell which branches run, and it takes a
+ * name for the likeliest object.
  */
 
 -- Without comments.  A name with its qualifiers is one word, and in lower case unless it has quotes.

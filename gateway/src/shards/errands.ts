@@ -1,6 +1,7 @@
 /**
- * What only a shard can see of a statement, and tells the gateway: see extension/src/sharding/session/errands.c. Some of it is
- * repeated on the other shards. The rest shows that a statement or a transaction did not do what one server does.
+ * What only a shard can see of a statement, and tells the gateway: see extension/src/sharding/session/errands.c. Some
+ * of it is repeated on the other shards. The rest shows that a statement or a transaction did not do what one server
+ * does.
  */
 import type { ShardName } from "@quorate/sharding";
 import type { Context } from "./context.ts";

@@ -1,6 +1,6 @@
 /**
- * A function on one shard needs rows of the others, see extension/src/sharding/executor/functions.c. Its leg is in the middle of a
- * request, and keeps back whatever else it hears until this is over. So the session's other legs are free.
+ * A function on one shard needs rows of the others, see extension/src/sharding/executor/functions.c. Its leg is in the
+ * middle of a request, and keeps back whatever else it hears until this is over. So the session's other legs are free.
  */
 import type { Parameter } from "@quorate/sharding";
 import { int32Bytes, syncBytes } from "@quorate/wire/build.ts";

@@ -1,6 +1,7 @@
 /**
  * Legs that are no members of the session's transaction, but have one of their own. It keeps the snapshots that a function
- * may ask for again (extension/src/sharding/transaction/kept.c), until the function's transaction ends or the session needs the leg.
+ * may ask for again (extension/src/sharding/transaction/kept.c), until the function's transaction ends or the session
+ * needs the leg.
  */
 import type { ShardName } from "@quorate/sharding";
 import { txOpen } from "@quorate/wire/codec.ts";

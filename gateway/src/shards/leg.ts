@@ -28,7 +28,10 @@ export type Answer = {
 /** A shard's clock, or the bound or stamp that it has drawn. `late`: it couldn't take the snapshot that was asked for. */
 type Told = { readonly clock: bigint; readonly late: boolean };
 
-/** Whether a transaction wants one snapshot on all shards. In the order of `Wish` in extension/src/sharding/transaction/stamps.c. */
+/**
+ * Whether a transaction wants one snapshot on all shards. In the order of `Wish` in
+ * extension/src/sharding/transaction/stamps.c.
+ */
 const sharings = ["never", "if needed", "at once"] as const;
 
 export type Row = readonly (string | null)[];
@@ -90,7 +93,10 @@ type Pending = Options & {
   told?: Told;
 };
 
-/** Of an open transaction. `wish`: a Wish in extension/src/sharding/transaction/stamps.c. `hasAsked`: a function has had a question. */
+/**
+ * Of an open transaction. `wish`: a Wish in extension/src/sharding/transaction/stamps.c. `hasAsked`: a function has had
+ * a question.
+ */
 const nothingYet = () => ({ wrote: false, wish: 0, hasAsked: false });
 
 export class Leg implements Link {
@@ -217,7 +223,9 @@ export class Leg implements Link {
     this.session.data(bytes, start, end);
   }
 
-  /** A query of the gateway's own. Throws its error. By its comment it passes extension/src/sharding/transaction/gate.c. */
+  /**
+   * A query of the gateway's own. Throws its error. By its comment it passes extension/src/sharding/transaction/gate.c.
+   */
   async ask(sql: string, firm = false): Promise<Row[]> {
     const rows: Row[] = [];
     const hear: Hear = (message) => void (message[0] === be.dataRow && rows.push(readRow(message, 0)));

@@ -1,6 +1,6 @@
 /**
- * One round of `quorate.pieces()` on several shards, see extension/src/sharding/executor/pieces.c. The shards work at the same time, but
- * their answers are taken one after the other, so the same rows always come in the same order.
+ * One round of `quorate.pieces()` on several shards, see extension/src/sharding/executor/pieces.c. The shards work at
+ * the same time, but their answers are taken one after the other, so the same rows always come in the same order.
  */
 import { setTimeout as sleep } from "node:timers/promises";
 import type { Parameter } from "@quorate/sharding";

@@ -1,6 +1,7 @@
 /**
  * One snapshot over several shards (S4). The gateway names a stamp, and each shard shows the distributed transactions up to
- * it. A shard that already shows a later one is late, and all are asked again. See extension/src/sharding/transaction/stamps.c.
+ * it. A shard that already shows a later one is late, and all are asked again. See
+ * extension/src/sharding/transaction/stamps.c.
  */
 import type { ShardName } from "@quorate/sharding";
 import { query } from "@quorate/wire/build.ts";

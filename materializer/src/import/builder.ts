@@ -1,6 +1,6 @@
 /**
- * Making a definition can call its owner's code (extension/src/workflows/run_script.c). So a role does it that has the rights of
- * the database's owners, and no others. It exists only inside the transaction of a step.
+ * Making a definition can call its owner's code (extension/src/workflows/run_script.c). So a role does it that has the
+ * rights of the database's owners, and no others. It exists only inside the transaction of a step.
  */
 import pg from "pg";
 import { materializerErrors } from "../error-codes.ts";

@@ -1,4 +1,7 @@
-/** Lets the transactions of gateways end on all shards, and keeps new ones out. See extension/src/sharding/transaction/gate.c. */
+/**
+ * Lets the transactions of gateways end on all shards, and keeps new ones out. See
+ * extension/src/sharding/transaction/gate.c.
+ */
 import { sleep } from "@quorate/common";
 import type pg from "pg";
 import type { SwitchOptions } from "../mover.ts";

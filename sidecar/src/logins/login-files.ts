@@ -1,4 +1,7 @@
-/** What Postgres needs for the logins of the cluster's own roles, outside its catalog (extension/src/logins/own_logins.c). */
+/**
+ * What Postgres needs for the logins of the cluster's own roles, outside its catalog
+ * (extension/src/logins/own_logins.c).
+ */
 
 import { join } from "node:path";
 import type { PostgresOwner } from "@quorate/common";

@@ -1,6 +1,7 @@
 /**
- * The stamps of one shard, as a model of extension/src/sharding/transaction/stamps.c and transaction/clock.c. Each `yield` lets others run. The
- * C code is tested in regress/test/shard-stamps.test.ts; this model tries the design in all orders.
+ * The stamps of one shard, as a model of extension/src/sharding/transaction/stamps.c and transaction/clock.c. Each
+ * `yield` lets others run. The C code is tested in regress/test/shard-stamps.test.ts; this model tries the design in
+ * all orders.
  */
 
 /** Each takes one guard away. */
