@@ -55,6 +55,7 @@ test("promises of shards", async (t) => {
         run("select n from t where id in ($1, $2) limit 1"),
         run("delete from t where id = $1 or (id = $2 and n > 0)"),
         `${befriend} ${run("select from t where id = (select friend from t where id = $1)")}`,
+        `${befriend} ${run("select from t a, lateral (select from t where id = a.friend offset 0) b where a.id = $1")}`,
         run("select (select n from t where id = k) from unnest(array[$1, $2]) k"),
         run("do $b$ begin perform from t where id = OTHER; exception when others then null; end $b$"),
         `create trigger greet before update on t for each row execute function greet(); ${befriend}`,
@@ -69,6 +70,14 @@ test("promises of shards", async (t) => {
       "select case when random() > 2 then (select n from t where id = $2) end",
     ]) {
       t.equal(await each(run(what)), "ok,ok,ok,ok,ok,ok", what);
+    }
+    for (const join of [
+      "select count(*) from t a, lateral (select from t where id = a.id offset 0) b",
+      "select sum((select n from t where id = a.id)) from t a",
+    ]) {
+      t.equal(await attempt(`select run(${away}, 0, '${join}')`), "1", `whatever plan a join has: ${join}`);
+      const computed = join.replace("a.id", "a.id + 0");
+      t.equal(await attempt(`select run(${away}, 0, '${computed}')`), "QR012", "control: a computed key");
     }
     t.equal(await each("call give(KEY, OTHER)"), "ok,ok,QR012,ok,ok,QR012", "a procedure keeps to its shard");
     await a.query(`create table parts (gone int, id int, n int) partition by list (n); alter table parts drop gone;

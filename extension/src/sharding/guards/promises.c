@@ -11,6 +11,7 @@
  *
  * The values are computed after the scan's first call: one that never runs asks
  * for nothing.  If they come from an outer row, then also whenever the scan ends.
+ * That row's own key names none: it is here, and a hash join wouldn't show it.
  *
  * Runs in client backends of a shard.  No locks.
  *
@@ -99,8 +100,17 @@ is_key(ScanState *scan, Node *expression)
 	return IsA(var, Var) && var->varattno == shard_rows_of(RelationGetRelid(scan->ss_currentRelation)).key;
 }
 
+/* "joined": the parameters that hold the key of an outer row */
+static bool
+is_joined(Node *value, Bitmapset *joined)
+{
+	Param	   *param = (Param *) shard_without_casts(value);
+
+	return IsA(param, Param) && param->paramkind == PARAM_EXEC && bms_is_member(param->paramid, joined);
+}
+
 static Condition *
-read_comparison(ScanState *scan, Oid operator, Oid collation, List *sides, bool is_array)
+read_comparison(ScanState *scan, Oid operator, Oid collation, List *sides, bool is_array, Bitmapset *joined)
 {
 	for (int side = 0; list_length(sides) == 2 && side < (is_array ? 1 : 2); side++)
 	{
@@ -108,7 +118,7 @@ read_comparison(ScanState *scan, Oid operator, Oid collation, List *sides, bool 
 		Condition  *condition;
 		Oid			types[2];
 
-		if (!is_key(scan, list_nth(sides, side)) || !shard_is_key_equality(operator, collation) ||
+		if (!is_key(scan, list_nth(sides, side)) || !shard_is_key_equality(operator, collation) || is_joined(value, joined) ||
 			contain_var_clause(value) || contain_subplans(value) || contain_volatile_functions(value))
 			continue;
 		op_input_types(operator, &types[0], &types[1]);
@@ -123,7 +133,7 @@ read_comparison(ScanState *scan, Oid operator, Oid collation, List *sides, bool 
 
 /* NULL: it names no key.  A list means AND. */
 static Condition *
-read_condition(ScanState *scan, Node *node)
+read_condition(ScanState *scan, Node *node, Bitmapset *joined)
 {
 	OpExpr	   *one = (OpExpr *) node;
 	ScalarArrayOpExpr *any = (ScalarArrayOpExpr *) node;
@@ -134,16 +144,16 @@ read_condition(ScanState *scan, Node *node)
 	if (node == NULL)
 		return NULL;
 	if (IsA(node, OpExpr))
-		return read_comparison(scan, one->opno, one->inputcollid, one->args, false);
+		return read_comparison(scan, one->opno, one->inputcollid, one->args, false, joined);
 	if (IsA(node, ScalarArrayOpExpr) && any->useOr)
-		return read_comparison(scan, any->opno, any->inputcollid, any->args, true);
+		return read_comparison(scan, any->opno, any->inputcollid, any->args, true, joined);
 	if (!IsA(node, List) && !is_andclause(node) && !is_orclause(node))
 		return NULL;
 	condition = palloc0_object(Condition);
 	condition->is_or = is_orclause(node);
 	foreach_ptr(Node, part, IsA(node, List) ? (List *) node : ((BoolExpr *) node)->args)
 	{
-		condition->parts = lappend(condition->parts, read_condition(scan, part));
+		condition->parts = lappend(condition->parts, read_condition(scan, part, joined));
 		names_key |= llast(condition->parts) != NULL;
 	}
 	return names_key ? condition : NULL;
@@ -273,8 +283,41 @@ conditions_of(Plan *plan)
 	}
 }
 
+/* In a finished plan only varnosyn still says which table a value is from. */
 static bool
-watch_scans(PlanState *node, void *context)
+is_outer_key(EState *estate, Node *value)
+{
+	Var		   *var = (Var *) value;
+	RangeTblEntry *entry;
+
+	if (!IsA(value, Var) || var->varnosyn == 0 || var->varnosyn > estate->es_range_table_size)
+		return false;
+	entry = exec_rt_fetch(var->varnosyn, estate);
+	return entry->rtekind == RTE_RELATION && shard_rows_of(entry->relid).kind == ROWS_SHARDED &&
+		shard_rows_of(entry->relid).key == var->varattnosyn;
+}
+
+/* Adds the parameters in which this node passes a row's key to those below it. */
+static void
+note_joins(PlanState *node, Bitmapset **joined)
+{
+	foreach_node(NestLoopParam, param, IsA(node->plan, NestLoop) ? ((NestLoop *) node->plan)->nestParams : NIL)
+	{
+		if (is_outer_key(node->state, (Node *) param->paramval))
+			*joined = bms_add_member(*joined, param->paramno);
+	}
+	foreach_node(SubPlanState, inner, node->subPlan)
+	{
+		for (int i = 0; i < list_length(inner->subplan->args); i++)
+		{
+			if (is_outer_key(node->state, list_nth(inner->subplan->args, i)))
+				*joined = bms_add_member(*joined, list_nth_int(inner->subplan->parParam, i));
+		}
+	}
+}
+
+static bool
+watch_scans(PlanState *node, Bitmapset **joined)
 {
 	List	   *conditions = conditions_of(node->plan);
 	ScanState  *scan = (ScanState *) node;
@@ -283,7 +326,7 @@ watch_scans(PlanState *node, void *context)
 	/* Several nodes may have the same subplan. */
 	if (conditions != NIL && node->ExecProcNodeReal != next_watched_row &&
 		shard_rows_of(RelationGetRelid(scan->ss_currentRelation)).kind == ROWS_SHARDED)
-		condition = read_condition(scan, (Node *) conditions);
+		condition = read_condition(scan, (Node *) conditions, *joined);
 	if (condition != NULL)
 	{
 		Watch	   *watch = palloc_object(Watch);
@@ -294,7 +337,8 @@ watch_scans(PlanState *node, void *context)
 		MemoryContextRegisterResetCallback(CurrentMemoryContext, &watch->at_end);
 		ExecSetExecProcNode(node, next_watched_row);
 	}
-	return planstate_tree_walker(node, watch_scans, context);
+	note_joins(node, joined);
+	return planstate_tree_walker(node, watch_scans, joined);
 }
 
 /* After ExecutorStart() */
@@ -302,10 +346,11 @@ void
 shard_watch_keys(QueryDesc *query, int eflags)
 {
 	MemoryContext old;
+	Bitmapset  *joined = NULL;
 
 	if ((eflags & EXEC_FLAG_EXPLAIN_ONLY) != 0 || !shard_reads_by_promise(query, eflags))
 		return;
 	old = MemoryContextSwitchTo(query->estate->es_query_cxt);
-	(void) watch_scans(query->planstate, NULL);
+	(void) watch_scans(query->planstate, &joined);
 	MemoryContextSwitchTo(old);
 }
