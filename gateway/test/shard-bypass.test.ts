@@ -74,11 +74,16 @@ test("past the gateway", async (t) => {
     const refused = { code: 1, stderr: /only one shard's rows of "halves"/ };
     t.match(await tool("pg_dump", "-t", "halves", atHome), refused);
     t.match(await tool("pg_dump", "-t", "halves", `${atHome} options='${oneShard}'`), { code: 0 });
-    t.match(await tool("vacuumlo", atHome), refused);
+    const advised = await tool("vacuumlo", atHome);
+    t.match(advised, refused);
     for (const at of [`${atHome} options='${oneShard}'`, `${atGateway} options='-c quorate.shard=s1'`]) {
       t.match(await tool("vacuumlo", at), { code: 1, stderr: /cannot remove a large object/ });
     }
-    t.equal(await outcome(app, "select count(*) from pg_largeobject_metadata"), "2");
+    await app.query("select lo_create(0)");
+    const advice = /SELECT lo_unlink.*/.exec(advised.stderr)?.[0] ?? "no advice";
+    const removed = await app.query(advice.replace("the_table", "halves").replace("the_column", "file"));
+    t.equal(removed.rowCount, 1, "the hint's statement removes the orphan");
+    t.same((await app.query("select oid as file from pg_largeobject_metadata order by 1")).rows, files);
     t.equal(await outcome(app, `select lo_unlink(${files[0].file})`), "1", "control");
   });
 

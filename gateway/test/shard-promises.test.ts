@@ -94,6 +94,42 @@ test("promises of shards", async (t) => {
     t.equal(await attempt(`${cached} select transfer(${away}, ${far})`), "QR012", "with a generic plan");
   });
 
+  await t.test("an undeclared function that declared code calls must name the key", async (t) => {
+    await a.query(`create table children (id int); select quorate.shard_table('children', 'id');
+      alter table children add foreign key (id) references t on delete cascade;
+      create function share(k int) returns int ${code("update t set n = n where id = k; return helper(k)")};
+      create function shares() returns trigger ${code("found := helper(new.id); return new")};
+      select quorate.shard_function('share(int)', 'k'), quorate.shard_function('shares()', null);
+      create function whole() returns int language sql as 'select sum(n)::int from t'`);
+    const sql = (text: string) => `language sql as '${text}'`;
+    for (const [body, wanted] of [
+      [sql("select sum(n)::int from t"), "QR012"],
+      ["return (select sum(n) from t)", "QR012"],
+      ["return whole() + k", "QR012"],
+      [`immutable ${code("return whole()")}`, "QR012"],
+      [code("delete from t where n = 7; return 1"), "QR012"],
+      [code("return whole(); exception when others then return 1"), "QR012"],
+      [sql("select count(*)::int from t where id = k or n = 1"), "QR012"],
+      [sql("select n / (select sum(n)::int from t) from t where id = k"), "QR012"],
+      [sql("select n from t where id = k"), "1"],
+      [sql("select count(*)::int from t left join children using (id) where id = k"), "1"],
+      [sql("select n + (select count(*)::int from children c where c.id = t.id) from t where id = k"), "1"],
+      [`set plan_cache_mode = force_generic_plan ${code("return (select n from t where k is null or id = k)")}`, "1"],
+      [code("insert into children values (k); delete from t where id = k; return 1"), "1"],
+      ["return run(k, 0, 'select from t')", "1"],
+    ] as const) {
+      await a.query(`create or replace function helper(k int) returns int ${body}`);
+      t.same([await attempt(`select share(${home})`), await attempt(`select share(${away})`)], [wanted, wanted], body);
+    }
+    const fired = `create trigger shares after update on t for each row execute function shares();
+      update t set n = 1 where id = ${away}`;
+    t.equal(await attempt(fired), "ok", "control");
+    await a.query("create or replace function helper(k int) returns int return whole()");
+    t.equal(await attempt(fired), "QR012", "in a trigger");
+    t.equal(await attempt("select whole()"), "30", "by itself it asks all shards");
+    await a.query("drop table children");
+  });
+
   await t.test("no code of a client turns the guards off", async (t) => {
     const count = "return (select count(*) from t)";
     const made = (body: string, clause = "") =>

@@ -275,6 +275,40 @@ test("it finds a function that updates the key", async (t) => {
   await app.query("drop function hand_over; drop table carts cascade");
 });
 
+test("it names the statements without a key that declared code reaches", async (t) => {
+  await app.query(`create table sales (k int not null, n int); create view sale_view as table sales;
+    create function total_all() returns bigint language sql as 'select sum(n) from sales';
+    create function total_of(k int) returns bigint return (select sum(n) from sales where sales.k = total_of.k)`);
+  const check = async (body: string): Promise<string> => {
+    await app.query(`create or replace function share(t int) ${code(body, "int")}`);
+    return (await dryRun({ sales: { key: "k", declare: { share: "t" } } })).join("\n");
+  };
+  for (const body of [
+    "update sales set n = 1 where k = t; perform total_of(t)",
+    "perform from sale_view s where t = s.k for update",
+    "perform from sales a join sales b on a.k = b.k where a.k::bigint in (t)",
+    "perform from sales a join sales b using (k) where (k, a.n) = (t, 1)",
+    "insert into sales values (t)",
+  ]) {
+    t.equal(await check(body), "", body);
+  }
+  for (const body of [
+    "perform from sales where k = t; delete from sales where n = t",
+    "perform from sale_view where k >= t",
+    "perform from sales a join sales b on a.k = b.k",
+    "perform n / (select sum(n) from sales) from sales where k = t",
+  ]) {
+    t.match(await check(body), /only one shard's rows of public.sales: a statement in public.share/, body);
+  }
+  t.match(
+    await check("update sales set n = 1 where k = t; return total_all()"),
+    /share\(integer\) would be refused .* public.total_all\(\) names no key/,
+  );
+  await app.query("drop function share; create procedure purge() language sql as 'delete from sales'");
+  t.match(await dryRun({ sales: { key: "k" } }), [/purge\(\) .* has no argument for a key(?!.*--declare)/]);
+  await app.query("drop routine purge, total_all, total_of; drop table sales cascade");
+});
+
 test("it looks at all code that a new place breaks", async (t) => {
   await app.query(`
     create table bills (k int not null, n int default helper()); create table inbox (k int);

@@ -137,6 +137,7 @@ $$;
 --   assign     it gives the column "name" of NEW a value
 --   type       it may cast a value to "name", or declare a variable of that type
 --   total      "detail" is an aggregate that may round, of the column "name"
+--   scan       a statement looks for rows of "name".  "detail" has the columns that it may limit to single values
 CREATE FUNCTION quorate.phrases_in(words text[]) RETURNS TABLE (act text, name text, detail text)
 LANGUAGE SQL IMMUTABLE
 BEGIN ATOMIC
@@ -165,7 +166,29 @@ BEGIN ATOMIC
 		$r$(?:: :|\mas|(?:;(?! declare | begin )|\mdeclare) ID(?: constant)?) (ID(?:\.ID)?)(?= )$r$, 'ID', l.id), 'g') m
 	UNION ALL
 	SELECT 'total', m[2], m[1]
-	FROM lines l, regexp_matches(l.bare, format($r$[ .](sum|avg|stddev\w*|variance|var_pop|var_samp) \( (?:%1$s\.)*(%1$s) $r$, l.id), 'g') m;
+	FROM lines l, regexp_matches(l.bare, format($r$[ .](sum|avg|stddev\w*|variance|var_pop|var_samp) \( (?:%1$s\.)*(%1$s) $r$, l.id), 'g') m
+	UNION ALL
+	-- A column must be compared once for each time that the table is named, and not only with itself in a join.
+	SELECT 'scan', t.name, array_to_string(ARRAY(
+		SELECT c.name FROM (
+			SELECT translate(split_part(side, '.', -1), '"', ''),
+				split_part(m[1], '.', -1) = split_part(m[2], '.', -1) AND ARRAY[split_part(m[1], '.', -2), split_part(m[2], '.', -2)] <@ s.words
+			FROM regexp_matches(s.line, $r$(\S+) (?:=|in(?= \()) (\S+)$r$, 'g') m,
+				LATERAL (SELECT m[1] UNION SELECT m[2] WHERE split_part(m[1], '.', -1) <> split_part(m[2], '.', -1)) sides (side)
+			WHERE m[1] NOT IN ('<', '>', '!', ':', 'not')
+			UNION ALL
+			SELECT translate(split_part(part, '.', -1), '"', ''), m[1] = 'using'
+			FROM regexp_matches(s.line, $r$(\S+) \( ([^()]+) \) (\S+)$r$, 'g') m, string_to_table(m[2], ' , ') part
+			WHERE m[1] = 'using' OR m[3] IN ('=', 'in')) c (name, is_join)
+		GROUP BY c.name HAVING count(*) >= t.times AND NOT bool_and(c.is_join)), ' ')
+	FROM (
+		SELECT array_agg(x.word ORDER BY x.n),
+			regexp_replace(string_agg(CASE WHEN x.word ~ '^[eE]?''' THEN '?' ELSE x.word END, ' ' ORDER BY x.n) COLLATE "C", ' : : \S+', '', 'g') || ' ;'
+		FROM (SELECT u.word, u.n, count(*) FILTER (WHERE u.word = ';') OVER (ORDER BY u.n) FROM unnest(words) WITH ORDINALITY u (word, n)) x (word, n, statement)
+		GROUP BY x.statement) s (words, line),
+		LATERAL (
+			SELECT n.name, greatest(count(*) FILTER (WHERE n.act <> 'read'), count(*) FILTER (WHERE n.act <> 'read here'))
+			FROM quorate.names_in(s.words) n WHERE n.act IN ('read', 'read here', 'change') GROUP BY n.name) t (name, times);
 END;
 
 -- What a text uses itself.  "path" and "own_schema" say where its names are looked for first.  Besides those of names_in()
@@ -380,16 +403,17 @@ BEGIN ATOMIC
 		FROM quorate.user_relations v JOIN pg_rewrite w ON w.ev_class = v.oid AND w.ev_type = '1'
 		JOIN pg_depend d ON (d.classid, d.objid) = ('pg_rewrite'::regclass, w.oid)
 		WHERE d.refclassid IN ('pg_proc'::regclass, 'pg_class'::regclass) AND d.refobjid <> v.oid),
-	-- "is_local": it cannot ask other shards.
-	reached (id, act, relation, callee, name, is_local) AS (
+	-- "is_local": it cannot ask other shards.  "holder": the function that has a scan.
+	reached (id, act, relation, callee, name, is_local, holder) AS (
 		SELECT e.id, CASE WHEN e.relation IS NULL THEN 'call' ELSE 'read' END COLLATE "C", e.relation, coalesce(e.function, e.expression),
-			NULL::text COLLATE "C", e.role IN ('stored', 'event')
+			NULL::text COLLATE "C", e.role IN ('stored', 'event'), NULL::oid
 		FROM entries e
 		-- A function that only helps others runs where they do.
 		WHERE e.role <> 'function' OR e.is_declared OR e.function NOT IN (SELECT u.callee FROM uses u WHERE u.callee <> u.caller AND u.caller IN (SELECT x.function FROM entries x))
 		UNION
-		SELECT r.id, coalesce(u.act, r.act) COLLATE "C", u.relation, u.callee, CASE r.act WHEN 'set' THEN coalesce(u.name, r.name) ELSE u.name END COLLATE "C",
-			r.is_local OR u.caller IN (SELECT x.caller FROM uses x WHERE x.act = 'role')
+		SELECT r.id, coalesce(u.act, r.act) COLLATE "C", u.relation, u.callee, CASE WHEN r.act IN ('set', 'scan') THEN coalesce(u.name, r.name) ELSE u.name END COLLATE "C",
+			r.is_local OR u.caller IN (SELECT x.caller FROM uses x WHERE x.act = 'role'),
+			CASE WHEN u.act = 'scan' THEN u.caller WHEN u.act IS NULL THEN r.holder END
 		FROM reached r JOIN uses u ON u.caller = coalesce(r.callee, r.relation)
 		WHERE r.act = 'refresh' OR u.caller NOT IN (SELECT c.oid FROM pg_class c WHERE c.relkind = 'm')),
 	-- The sequences of what is not single at home.  "is_drawn": other shards take blocks of it.
@@ -408,7 +432,10 @@ BEGIN ATOMIC
 			WHERE r.act = 'draw' AND e.kind <> 'reference' AND e.runs_at IS DISTINCT FROM h.home) s (id, drawn_at) ON s.id = c.oid
 		WHERE c.relkind = 'S' GROUP BY c.oid, c.relpersistence),
 	verdicts AS (
-		SELECT e.what, e.function, r.name, t.oid::regclass AS relation, t.place, CASE
+		SELECT e.what, e.function, coalesce(r.holder::regprocedure::text COLLATE "C", r.name) AS name, t.oid::regclass AS relation, t.place, CASE
+			WHEN r.act = 'scan' THEN CASE WHEN e.is_declared AND (e.kind, t.kind) = ('sharded', 'sharded') AND keys_at IS NULL
+				AND e.key_type = t.key_type AND strpos(' ' || r.name || ' ', ' ' || t.key_name || ' ') = 0 THEN
+				CASE WHEN r.holder IN (SELECT f.function FROM quorate.functions f) THEN 'no key' ELSE 'no key in helper' END END
 			WHEN r.act = 'unknown' THEN CASE WHEN e.role = 'trigger' AND e.runs_at IS DISTINCT FROM h.home THEN 'unknown' END
 			WHEN r.act = 'home' THEN CASE WHEN e.runs_at IS DISTINCT FROM h.home AND (e.kind <> 'reference' OR r.name !~ 'advisory') THEN 'home' END
 			WHEN r.act = 'varies' THEN CASE WHEN e.kind = 'reference' AND e.role <> 'event' THEN 'varies' END
@@ -436,7 +463,8 @@ BEGIN ATOMIC
 				WHERE p.oid = e.function AND lower(translate(w, '"', '')) IN ('new.' || lower(e.key_name), 'old.' || lower(e.key_name))) THEN 'undeclared' END
 			WHEN e.role = 'trigger' THEN CASE
 				WHEN e.kind = 'single' OR r.act = 'insert' THEN 'keyless' WHEN NOT e.is_declared THEN 'undeclared' END
-			WHEN r.act <> 'read' OR r.is_local THEN CASE e.role WHEN 'function' THEN 'no argument' ELSE 'keyless' END END AS verdict
+			WHEN r.act <> 'read' OR r.is_local THEN CASE WHEN e.role <> 'function' THEN 'keyless'
+				WHEN (SELECT p.pronargs FROM pg_proc p WHERE p.oid = e.function) = 0 THEN 'no arguments' ELSE 'no argument' END END AS verdict
 		FROM quorate.shard h, reached r JOIN entries e ON e.id = r.id LEFT JOIN quorate.user_relations t ON t.oid = r.relation
 		UNION ALL
 		SELECT e.what, e.function, r.name, s.sequence, NULL, 'sequence'
@@ -484,6 +512,11 @@ BEGIN ATOMIC
 		('other key', 'would use %1$s, which has another kind of key', 'Shard the tables by the same key.'),
 		('old key', 'is declared for an old key, and could miss rows of %1$s', 'If it needs only rows with one value of the new key, say so with --declare.'),
 		('undeclared', 'would use the sharded table %1$s, but is not declared', 'If it needs only rows with the key of its own row, add --declare %L.'),
+		('no key', 'would see only one shard''s rows of %1$s: a statement in %3$s names no key', 'Compare the key with one value there.'),
+		('no key in helper', 'would be refused the rows of %1$s: a statement in the undeclared function %3$s names no key',
+			'Pass it the key, or let the application call it in a statement of its own.'),
+		('no arguments', 'would use the sharded table %1$s, but has no argument for a key',
+			'Give it one, and declare it for that. Or let the application run its statements.'),
 		('no argument', 'would use the sharded table %1$s, but is not declared',
 			'If it needs only rows with one key, name that argument: --declare ''%s=ARGUMENT''.')) w (verdict, message, hint) USING (verdict)
 	ORDER BY 2;

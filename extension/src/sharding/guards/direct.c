@@ -68,6 +68,9 @@ shard_check_direct_use(Oid relation)
 				(errcode(ERRCODE_QUORATE_ONLY_A_PART),
 				 errmsg("this session would see only one shard's rows of \"%s\"", get_rel_name(relation)),
 				 errdetail("It runs on shard \"%s\", without a gateway.", NameStr(this_shard.name)),
+				 strcmp(application_name, "vacuumlo") == 0 ?
+				 errhint("vacuumlo does not work in a sharded database. Run this through a gateway, with a NOT EXISTS for each column that refers to large objects: %s",
+						 "SELECT lo_unlink(m.oid) FROM pg_largeobject_metadata m WHERE NOT EXISTS (SELECT FROM the_table t WHERE t.the_column = m.oid)") :
 				 errhint("Connect through a gateway: \"quorate url\" prints its address. If you want only this shard's rows, set \"quorate_sharding.one_shard\" to on."),
 				 shard_note_refusal()));
 }

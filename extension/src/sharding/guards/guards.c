@@ -84,7 +84,13 @@ static List *unseen = NIL;
 /* The same for functions that are declared for a key */
 static List *keyed = NIL;
 
-/* How many of those were running when one was called with the key of another shard.  0: none was. */
+/* The same for all functions that we watch: those, and the undeclared ones that they call */
+static List *watched = NIL;
+
+/* The executor is about to look up this function for declared code.  The planner may still inline it. */
+static Oid	next_helper = InvalidOid;
+
+/* How many of "keyed" were running when one was called with the key of another shard.  0: none was. */
 static int	astray_at = 0;
 
 /* The code of the declared function that is about to be called */
@@ -347,12 +353,28 @@ is_for_foreign_key(QueryDesc *query, int eflags)
 	return (eflags & EXEC_FLAG_SKIP_TRIGGERS) != 0 && query->dest->mydest == DestSPI;
 }
 
+/* A parallel worker of a declared function's query, which has called no declared function itself */
+static bool
+is_in_worker_of_keyed(void)
+{
+	return IsParallelWorker() && shard_nested == NESTED_DECLARED && keyed == NIL && unseen == NIL;
+}
+
+/* For a query that reads by promise: it is an undeclared function's, which declared code has called. */
+bool
+shard_is_in_helper(void)
+{
+	return is_in_worker_of_keyed() ||
+		(watched != NIL && !list_member_oid(keyed, llast_oid(watched)) && !list_member_oid(unseen, llast_oid(watched)));
+}
+
 /* Only a declaration lets this query read sharded tables.  A reference table's trigger runs on all shards. */
 bool
 shard_reads_by_promise(QueryDesc *query, int eflags)
 {
-	return (unseen != NIL ? shard_trigger_has_key() : shard_is_in_keyed_function()) && shard_has_only_some_keys() &&
-		!shard_in_own_code && !is_for_foreign_key(query, eflags) && !shard_is_clients_text(query->sourceText);
+	return (unseen != NIL ? shard_trigger_has_key() : shard_is_in_keyed_function() || is_in_worker_of_keyed()) &&
+		shard_has_only_some_keys() && !shard_in_own_code &&
+		!is_for_foreign_key(query, eflags) && !shard_is_clients_text(query->sourceText);
 }
 
 /* The map has no temporary views, nor rules and policies of temporary tables. */
@@ -616,6 +638,7 @@ static void
 check_call(Oid function)
 {
 	check_same_for_copies(function);
+	next_helper = (keyed != NIL || unseen != NIL) && !is_opaque(function) ? function : InvalidOid;
 	/* A planned call has become one of our functions (executor/sequences.c). */
 	if (this_shard.is_home &&
 		(function == F_CURRVAL || function == F_SETVAL_REGCLASS_INT8 || function == F_SETVAL_REGCLASS_INT8_BOOL))
@@ -712,8 +735,11 @@ is_unseen(Oid function)
 static bool
 needs_watching(Oid function)
 {
+	bool		is_helper = function == next_helper;
+
+	next_helper = InvalidOid;
 	if (unlikely(shard_known) && function >= FirstNormalObjectId && IsTransactionState() &&
-		(shard_in_own_code || is_unseen(function) || shard_use_of(function).declared || get_func_retset(function)))
+		(shard_in_own_code || is_helper || is_unseen(function) || shard_use_of(function).declared || get_func_retset(function)))
 		return true;
 	return next_needs_fmgr != NULL && next_needs_fmgr(function);
 }
@@ -758,6 +784,8 @@ watch_call(FmgrHookEventType event, FmgrInfo *function, Datum *private)
 	shard_watch_trigger(event, function);
 	if (event != FHET_START)
 	{
+		if (watched != NIL && llast_oid(watched) == function->fn_oid)
+			watched = list_delete_last(watched);
 		if (unseen != NIL && llast_oid(unseen) == function->fn_oid)
 			unseen = list_delete_last(unseen);
 		else if (keyed != NIL && llast_oid(keyed) == function->fn_oid)
@@ -775,6 +803,7 @@ watch_call(FmgrHookEventType event, FmgrInfo *function, Datum *private)
 		/* The setting outlasts the statement, and a gateway's own calls follow. */
 		if (running == &keyed && shard_nested == NESTED_SAME && shard_everywhere)
 			calls_same_at = writes_copies_at = GetCurrentStatementStartTimestamp();
+		watched = lappend_oid(watched, function->fn_oid);
 		if (running != NULL)
 			*running = lappend_oid(*running, function->fn_oid);
 		if (running == &keyed && shard_nested == NESTED_DECLARED && astray_at == 0)

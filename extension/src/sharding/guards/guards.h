@@ -31,6 +31,7 @@ extern void shard_install_guards(void);
 extern bool shard_is_clients_text(const char *text);
 extern bool shard_needs_all_rows(void);
 extern bool shard_is_in_keyed_function(void);
+extern bool shard_is_in_helper(void);
 extern bool shard_reads_by_promise(QueryDesc *query, int eflags);
 extern void shard_check_plan(QueryDesc *query, int eflags);
 extern Oid	shard_check_copy(CopyStmt *copy, const char *text);

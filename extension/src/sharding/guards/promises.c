@@ -13,6 +13,9 @@
  * for nothing.  If they come from an outer row, then also whenever the scan ends.
  * That row's own key names none: it is here, and a hash join wouldn't show it.
  *
+ * The promise doesn't cover an undeclared function that such code calls.  Each scan
+ * of that helper must name a key.
+ *
  * Runs in client backends of a shard.  No locks.
  *
  *-------------------------------------------------------------------------
@@ -341,6 +344,50 @@ watch_scans(PlanState *node, Bitmapset **joined)
 	return planstate_tree_walker(node, watch_scans, joined);
 }
 
+/* Whether only rows with the keys that it names can pass.  A list means AND. */
+static bool
+is_limited_to_keys(ScanState *scan, Node *node)
+{
+	Param	   *tested = node != NULL && IsA(node, NullTest) ? (Param *) ((NullTest *) node)->arg : NULL;
+	bool		is_null;
+
+	check_stack_depth();
+	if (node == NULL)
+		return false;
+	/* Only a generic plan still has the first part of "$1 IS NULL OR key = $1". */
+	if (tested != NULL && IsA(tested, Param) && tested->paramkind == PARAM_EXTERN)
+		return !DatumGetBool(ExecEvalExpr(ExecInitExprWithParams((Expr *) node, scan->ps.state->es_param_list_info),
+										  scan->ps.ps_ExprContext, &is_null));
+	if (!IsA(node, List) && !is_andclause(node) && !is_orclause(node))
+		return read_condition(scan, node, NULL) != NULL;
+	foreach_ptr(Node, part, IsA(node, List) ? (List *) node : ((BoolExpr *) node)->args)
+	{
+		if (is_limited_to_keys(scan, part) != is_orclause(node))
+			return !is_orclause(node);
+	}
+	return is_orclause(node);
+}
+
+static bool
+require_keys(PlanState *node, void *context)
+{
+	ScanState  *scan = (ScanState *) node;
+	Plan	   *plan = node->plan;
+
+	if ((IsA(plan, SeqScan) || IsA(plan, SampleScan) || IsA(plan, IndexScan) || IsA(plan, IndexOnlyScan) ||
+		 IsA(plan, BitmapHeapScan)) &&
+		shard_rows_of(RelationGetRelid(scan->ss_currentRelation)).kind == ROWS_SHARDED &&
+		!is_limited_to_keys(scan, (Node *) conditions_of(plan)))
+		ereport(ERROR,
+				(errcode(ERRCODE_QUORATE_ONLY_A_PART),
+				 errmsg("an undeclared function would see only one shard's rows of \"%s\"",
+						RelationGetRelationName(scan->ss_currentRelation)),
+				 errdetail("Declared code has called it, and its statement names no key of that table."),
+				 errhint("Compare the key with a parameter, or call the function in a statement of its own. If one shard's rows are enough, declare it, too."),
+				 shard_note_refusal()));
+	return planstate_tree_walker(node, require_keys, context);
+}
+
 /* After ExecutorStart() */
 void
 shard_watch_keys(QueryDesc *query, int eflags)
@@ -351,6 +398,8 @@ shard_watch_keys(QueryDesc *query, int eflags)
 	if ((eflags & EXEC_FLAG_EXPLAIN_ONLY) != 0 || !shard_reads_by_promise(query, eflags))
 		return;
 	old = MemoryContextSwitchTo(query->estate->es_query_cxt);
+	if (shard_is_in_helper())
+		(void) require_keys(query->planstate, NULL);
 	(void) watch_scans(query->planstate, &joined);
 	MemoryContextSwitchTo(old);
 }
