@@ -203,7 +203,36 @@ test("a session on shards", async (t) => {
       const options = `format csv, on_error ignore, reject_limit 5, log_verbosity ${verbosity}`;
       t.match(await errorsOf(copy(`ints from stdin (${options})`, data)), /22P02.*REJECT_LIMIT \(5\)/);
     }
+    for (const limit of major < 18 ? [] : [1, 2, 5]) {
+      for (const more of [
+        "",
+        ", log_verbosity default",
+        ", log_verbosity verbose",
+        ", log_verbosity silent",
+      ]) {
+        const step = copy(
+          `ints from stdin (format csv, on_error ignore, reject_limit ${limit}${more})`,
+          data,
+        );
+        t.match(await errorsOf(step), new RegExp(`COPY ints, line ${2 * limit + 1}\\b`), `${limit}${more}`);
+      }
+    }
     t.same(await onEach("select count(*)::int from ints"), [0, 0, 0]);
+  });
+
+  await t.test("refusals name the way that works", async (t) => {
+    const app = await client();
+    await t.rejects(app.query("set client_encoding = 'LATIN1'; copy ints from stdin"), {
+      hint: /ENCODING 'LATIN1'/,
+    });
+    await t.rejects(
+      app.query(
+        "insert into ints (k, n) values (1, nextval('serials_k_seq')), (2, nextval('serials_k_seq'))",
+      ),
+      {
+        hint: /Leave the column out/,
+      },
+    );
   });
 
   await t.test("the ids of one key rise", async (t) => {

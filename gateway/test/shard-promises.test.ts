@@ -114,12 +114,19 @@ test("promises of shards", async (t) => {
       [sql("select n from t where id = k"), "1"],
       [sql("select count(*)::int from t left join children using (id) where id = k"), "1"],
       [sql("select n + (select count(*)::int from children c where c.id = t.id) from t where id = k"), "1"],
-      [`set plan_cache_mode = force_generic_plan ${code("return (select n from t where k is null or id = k)")}`, "1"],
+      [
+        `set plan_cache_mode = force_generic_plan ${code("return (select n from t where k is null or id = k)")}`,
+        "1",
+      ],
       [code("insert into children values (k); delete from t where id = k; return 1"), "1"],
       ["return run(k, 0, 'select from t')", "1"],
     ] as const) {
       await a.query(`create or replace function helper(k int) returns int ${body}`);
-      t.same([await attempt(`select share(${home})`), await attempt(`select share(${away})`)], [wanted, wanted], body);
+      t.same(
+        [await attempt(`select share(${home})`), await attempt(`select share(${away})`)],
+        [wanted, wanted],
+        body,
+      );
     }
     const fired = `create trigger shares after update on t for each row execute function shares();
       update t set n = 1 where id = ${away}`;

@@ -28,10 +28,13 @@ test("nothing blocks the shop", async (t) => {
   const { report } = await checked();
   t.equal(report.source?.tables, 10);
   t.same(topics(report.findings, "blocks"), []);
-  t.same(topics(report.findings, "warns"), [
+  // The settings of the two servers depend on the machine.
+  const warnings = topics(report.findings, "warns").filter((topic) => topic !== "server_settings");
+  t.same(warnings, [
     ...(is14 ? ["superuser"] : []),
     "unlogged",
     "materialized_views",
+    "custom_settings",
     "postgres",
     ...(is14 ? [] : ["passwords_hidden"]),
     "privileged",

@@ -168,6 +168,15 @@ test("a forced switch serves without the old server, which is closed when it com
   t.equal(await old.sql("select count(*) from pg_replication_slots where database = 'dead'"), "0");
 });
 
+test("a forced completion doesn't call a server closed that no switch has closed", async (t) => {
+  const { bench } = await importing(t, "unclosed", "create table t (k int primary key)");
+  await setReachable("unclosed", false);
+  await bench.order("unclosed", "switch", { force: true });
+  const { notes } = await bench.order("unclosed", "complete", { force: true });
+  t.match(String(notes), /wasn't reached, and may still take writes/);
+  t.notMatch(String(notes), /To open it/);
+});
+
 longTest("the copy that a forced cancellation keeps gives out no number twice", async (t) => {
   const { here, bench } = await importing(t, "kept", schema);
   await setReachable("kept", false);

@@ -16,6 +16,9 @@ const settings = {
   default_text_search_config: "pg_catalog.german",
   search_path: "Sales, public",
   "shop.currency": "EUR",
+  "shop.only_client": "c1",
+  statement_timeout: "777s",
+  max_files_per_process: "999",
 };
 const { old, leader, importing } = await startImports(
   tap,
@@ -102,11 +105,11 @@ test("the check says which settings it can't read", async (t) => {
     const own = (name: string) => ownServer(leader, name);
     const { report } = await checkImport(wishFor(old, "hiding"), own, new AbortController().signal);
     const finding = report.findings.find(({ topic }) => topic === "settings_hidden");
-    return finding && `${finding.level} ${finding.text}`;
+    return finding && `${finding.level} ${finding.text} ${finding.mend[0]}`;
   };
   t.match(
     await hidden("alter role importer in database hiding set timezone = 'UTC'"),
-    /^blocks .*: timezone\.$/,
+    /^blocks .*: timezone\. ALTER ROLE "importer" IN DATABASE "hiding" RESET TimeZone;$/,
   );
   t.match(
     await hidden("alter role web in database hiding set timezone = 'UTC'"),
@@ -114,6 +117,32 @@ test("the check says which settings it can't read", async (t) => {
     "nobody uses the server's",
   );
   t.equal(await hidden("alter database hiding set timezone = 'Asia/Kolkata'"), undefined);
+});
+
+test("the check names the server's settings that stay behind", async (t) => {
+  await old.sql("create database leaving owner shopkeeper");
+  const check = async () => {
+    const own = (name: string) => ownServer(leader, name);
+    const { report, facts } = await checkImport(wishFor(old, "leaving"), own, new AbortController().signal);
+    const mendOf = (wanted: string) => report.findings.find(({ topic }) => topic === wanted)?.mend ?? [];
+    const carried = facts?.ours.settings.carried.map(({ name }) => name) ?? [];
+    return { left: mendOf("server_settings").join("\n"), grants: mendOf("custom_settings"), carried };
+  };
+  const before = await check();
+  t.match(before.left, `ALTER DATABASE "leaving" SET "statement_timeout" = '777s'; -- here`);
+  t.match(before.left, "max_files_per_process = '999'");
+  t.notMatch(before.left, /datestyle|listen_addresses|lock_timeout/);
+  t.notOk(before.carried.includes("shop.only_client"), "nothing names it");
+
+  await old.sql("alter role importer in database leaving set statement_timeout = '1h'");
+  t.match((await check()).left, "statement_timeout: the server's value is hidden");
+  await old.sql("create domain mine as text check (value = current_setting('shop.currency'))", "leaving");
+  t.ok((await check()).carried.includes("shop.currency"), "a constraint names it");
+
+  await old.sql(before.grants.filter((line) => line.startsWith("GRANT")).join(""), "leaving");
+  const after = await check();
+  t.same([after.grants, after.carried.includes("shop.only_client")], [[], true]);
+  t.match(after.left, `"statement_timeout" = '777s'`);
 });
 
 test("a role that exists here gets its settings in the imported database only", async (t) => {

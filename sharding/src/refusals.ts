@@ -11,6 +11,10 @@ const refusals = {
     message: (name) => `${name} is on another shard than the rest of this statement`,
     hint: "Use it in a statement of its own. A small table can become a reference table.",
   },
+  draws_apart: {
+    message: (name) => `can't call ${name} in this write of a sharded table, because sequences count at home`,
+    hint: "Leave the column out, or write DEFAULT, so that its default draws the value. Or draw the values first, and pass them as parameters.",
+  },
   locks_apart: {
     message: (name) => `can't lock rows of a sharded table together with ${name}`,
     hint: "Lock only the sharded table, with FOR UPDATE OF, and join it only to reference tables. Use the rest in a statement of its own.",

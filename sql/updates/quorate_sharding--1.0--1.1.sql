@@ -1160,7 +1160,7 @@ BEGIN ATOMIC
 		FROM quorate.user_relations v JOIN pg_rewrite w ON w.ev_class = v.oid AND w.ev_type = '1'
 		JOIN pg_depend d ON (d.classid, d.objid) = ('pg_rewrite'::regclass, w.oid)
 		WHERE d.refclassid IN ('pg_proc'::regclass, 'pg_class'::regclass) AND d.refobjid <> v.oid),
-	-- "is_local": it cannot ask other shards.
+	-- "is_local": it cannot ask other shards.  "holder": the function that has a scan.
 	reached (id, act, relation, callee, name, is_local, holder) AS (
 		SELECT e.id, CASE WHEN e.relation IS NULL THEN 'call' ELSE 'read' END COLLATE "C", e.relation, coalesce(e.function, e.expression),
 			NULL::text COLLATE "C", e.role IN ('stored', 'event'), NULL::oid

@@ -40,6 +40,9 @@ const lineInContext = /((?:^|\n)COPY [^\n]+?, [^\s\d,]{1,20} )(\d+)/;
 /** The routines that report one skipped row, in PostgreSQL 18 and 17, and the one that reports how many there were. */
 const [skipsRow, countsSkipped] = [/^R(CopyFromTextLikeOneRow|NextCopyFrom)$/, "RCopyFrom"];
 
+/** Above this REJECT_LIMIT the lines of skipped rows aren't kept. */
+const mostKeptLines = 100_000;
+
 /** One character for each byte. Each begins with its letter. */
 const fieldsOf = (bytes: Buffer): string[] => bytes.toString("latin1", 5).split("\0");
 const messageOf = (type: number, fields: readonly string[]): Buffer =>
@@ -81,6 +84,10 @@ export class CopyDealer {
   #tellsSkipped = true;
   #skipped = 0;
   #skippedNotice: string[] | undefined;
+  /** Of the file, as far as the shards have named them. */
+  readonly #skippedLines: number[] = [];
+  /** The client hasn't asked for a notice for each skipped row. */
+  #hidesRows = false;
   /** Of earlier splitters. */
   #rowsBefore = 0;
 
@@ -98,8 +105,29 @@ export class CopyDealer {
     }
     if (format.rejectLimit !== undefined) {
       const [[level] = []] = await leg.ask("SHOW client_min_messages");
-      this.#tellsSkipped = !format.isSilent && level !== "warning" && level !== "error";
+      this.#tellsSkipped = level !== "warning" && level !== "error";
     }
+  }
+
+  /** The statement for the shards. They name each row that they skip, so that we know which one exceeds the limit. */
+  textFor(text: string): string {
+    const { rejectLimit } = this.#splitter.format;
+    const [limits, verbosities] = [text.match(/reject_limit/gi), text.match(/log_verbosity/gi)];
+    if (rejectLimit === undefined || rejectLimit > mostKeptLines || limits?.length !== 1) {
+      return text;
+    }
+    const verbose =
+      verbosities === null
+        ? text.replace(/([(,]\s*)(reject_limit\s)/i, "$1log_verbosity verbose, $2")
+        : text.replace(/([(,]\s*log_verbosity\s+)(default\b|silent\b|'default'|'silent')/i, "$1verbose");
+    this.#hidesRows = verbose !== text && (verbosities?.length ?? 0) < 2;
+    return this.#hidesRows ? verbose : text;
+  }
+
+  /** Of the skipped row that is one too many. */
+  get #lineOverLimit(): number | undefined {
+    const { rejectLimit = 0 } = this.#splitter.format;
+    return this.#skippedLines.sort((left, right) => left - right)[rejectLimit];
   }
 
   /** The next part of the file goes into COPY statements of its own. */
@@ -156,7 +184,10 @@ export class CopyDealer {
   }
 
   errorFrom(shard: ShardName, error: Failure): Failure {
-    return new Failure(messageOf(be.error, this.#renumbered(shard, fieldsOf(error.bytes))));
+    const inFile = new Failure(messageOf(be.error, this.#renumbered(shard, fieldsOf(error.bytes))));
+    // A shard counts only its own rows.
+    const line = error.code === "22P02" && error.field("R") === "CopyFrom" ? this.#lineOverLimit : undefined;
+    return line === undefined || line === lineOf(inFile) ? inFile : atLine(this.#reply, inFile, line);
   }
 
   /** Passes a shard's message on to the client. */
@@ -165,8 +196,15 @@ export class CopyDealer {
     if (fields?.includes(countsSkipped) === true && fields.includes("C00000")) {
       this.#skipped += Number(/\d+/.exec(fields.find((field) => field.startsWith("M")) ?? "")?.[0] ?? 0);
       this.#skippedNotice = fields;
-    } else {
-      this.#reply.hear(fields === undefined ? bytes : messageOf(be.notice, this.#renumbered(shard, fields)));
+      return;
+    }
+    const inFile = fields && this.#renumbered(shard, fields);
+    const isSkip = inFile?.some((field) => skipsRow.test(field)) === true && inFile.includes("C00000");
+    if (isSkip && (this.#splitter.format.rejectLimit ?? Number.POSITIVE_INFINITY) <= mostKeptLines) {
+      this.#skippedLines.push(Number(/\d+/.exec(inFile.find((field) => field.startsWith("M")) ?? "")?.[0]));
+    }
+    if (!(isSkip && this.#hidesRows)) {
+      this.#reply.hear(inFile === undefined ? bytes : messageOf(be.notice, inFile));
     }
   }
 
@@ -176,15 +214,18 @@ export class CopyDealer {
    */
   checkLimit(loaded: number): void {
     const { format, rows } = this.#splitter;
-    const skipped = this.#tellsSkipped ? this.#skipped : this.#rowsBefore + rows - loaded;
+    const isTold = this.#tellsSkipped && (!format.isSilent || this.#hidesRows);
+    const skipped = isTold ? this.#skipped : this.#rowsBefore + rows - loaded;
     if (format.rejectLimit !== undefined && skipped > format.rejectLimit) {
-      throw failure({
+      const line = this.#lineOverLimit;
+      const error = failure({
         code: "22P02",
         message: `skipped more than REJECT_LIMIT (${format.rejectLimit}) rows due to data type incompatibility`,
-        detail: this.#tellsSkipped
+        detail: isTold
           ? `${skipped} rows were skipped on all shards together.`
-          : `${skipped} rows were not loaded. With notices turned off, those that WHERE or a trigger leaves out count, too.`,
+          : `${skipped} rows were not loaded. With notices turned off, those that WHERE or a trigger leaves out count, too, and the line is unknown.`,
       });
+      throw line === undefined ? error : atLine(this.#reply, error, line);
     }
   }
 
@@ -193,7 +234,7 @@ export class CopyDealer {
     const counted = (text: string): string =>
       text.replace(/\d+/, String(this.#skipped)).replace("row was", this.#skipped > 1 ? "rows were" : "$&");
     const fields = this.#skippedNotice?.map((field) => (field.startsWith("M") ? counted(field) : field));
-    if (fields !== undefined) {
+    if (fields !== undefined && !this.#splitter.format.isSilent) {
       this.#reply.hear(messageOf(be.notice, fields));
     }
   }

@@ -89,7 +89,7 @@ type Stream = {
   readonly over: () => boolean;
 };
 
-async function start(reply: Reply, leg: Leg, heard: Hear | undefined): Promise<Stream> {
+async function start(reply: Reply, leg: Leg, text: string, heard: Hear | undefined): Promise<Stream> {
   const { client, legs } = reply.context;
   const { promise, resolve } = Promise.withResolvers<Buffer | undefined>();
   let over = false;
@@ -101,7 +101,7 @@ async function start(reply: Reply, leg: Leg, heard: Hear | undefined): Promise<S
       heard?.(each);
     }
   };
-  const answer = leg.request(query(reply.work.text), { hear }).finally(() => {
+  const answer = leg.request(query(text), { hear }).finally(() => {
     over = true;
     legs.used(leg);
     reply.context.transactions.current?.ranOn(leg);
@@ -128,11 +128,14 @@ export async function copyIn(
   }
   await dealer?.prepare(legs[0] as Leg);
   reply.opens();
+  const text = dealer?.textFor(reply.work.text) ?? reply.work.text;
   const streams: Stream[] = [];
   for (const leg of legs) {
     if (!streams.some(({ over }) => over())) {
       const hear: Hear = (each) => (dealer === undefined ? reply.hear(each) : dealer.hear(leg.shard, each));
-      streams.push(await start(reply, leg, dealer !== undefined || streams.length === 0 ? hear : undefined));
+      streams.push(
+        await start(reply, leg, text, dealer !== undefined || streams.length === 0 ? hear : undefined),
+      );
     }
   }
   let ending: Buffer | Failure | undefined;

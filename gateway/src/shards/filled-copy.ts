@@ -166,7 +166,7 @@ export async function copyFilled(reply: Reply, way: Filled, routed: Routed): Pro
     if ("refusal" in data) {
       throw failure(errorOf(data.refusal));
     }
-    ends.push(...(await load(reply, dealer, filler.text, data, toAll, routed)));
+    ends.push(...(await load(reply, dealer, dealer.textFor(filler.text), data, toAll, routed)));
     dealer.goOnWith(split);
     last = batch.last;
   }

@@ -4,7 +4,10 @@ import { type Failure, unsupported } from "./messages.ts";
 /** The settings that it depends on. */
 export const readingSettings = ["client_encoding", "standard_conforming_strings"];
 
-export const otherEncoding = unsupported("this client_encoding", "Use UTF8.");
+export const otherEncoding = unsupported(
+  "this client_encoding",
+  "Use UTF8. For a file in another encoding, give COPY or \\copy an option such as (ENCODING 'LATIN1').",
+);
 export const backslash = unsupported("a backslash with standard_conforming_strings off", "Set it to on.");
 
 /** What a text with a backslash gets, if anything. The values may be written as in SET. */

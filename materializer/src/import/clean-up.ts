@@ -95,17 +95,23 @@ async function reachOld(
   });
 }
 
-const leftOnOld = ({ old, schema }: Import): string =>
-  `${old.server.name} wasn't reached. To open it, run there: DROP PUBLICATION ${schema}; DROP SCHEMA ${schema} CASCADE`;
+/** `wasClosed`: a switch has certainly closed it. */
+const leftOnOld = ({ old, schema }: Import, wasClosed: boolean): string =>
+  `${old.server.name} wasn't reached${wasClosed ? ". To open it" : ", and may still take writes, which don't arrive here. To remove what the import has made"}, run there: DROP PUBLICATION ${schema}; DROP SCHEMA ${schema} CASCADE`;
 
 export function complete(it: Import, force: boolean, turn: Turn): Promise<string[]> {
   return scoped(turn.signal, async (signal) => {
     const here = await connect(it.new.server, signal);
+    const wasClosed =
+      (await hasSchema(here, it.schema)) &&
+      (await readRecord(it, here, "serving")).serving.forced === undefined;
     await release(it, "new", here, turn);
     await here.query(endRouteSql(it));
     const there = await reachOld(it, force, turn, signal);
     const notes =
-      there === undefined ? [leftOnOld(it)] : await leaveClosed(it, { old: there, new: here }, turn);
+      there === undefined
+        ? [leftOnOld(it, wasClosed)]
+        : await leaveClosed(it, { old: there, new: here }, turn);
     await forgetAccounts(it, await connect(it.own("postgres"), signal));
     return notes;
   });
@@ -188,7 +194,7 @@ export function cancel(it: Import, force: boolean, turn: Turn): Promise<string[]
     if (await hasAccounts(it, postgres)) {
       const there = await reachOld(it, force, turn, signal);
       if (there === undefined) {
-        notes.push(leftOnOld(it));
+        notes.push(leftOnOld(it, false));
       } else {
         await release(it, "old", there, turn);
       }

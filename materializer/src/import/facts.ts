@@ -19,6 +19,7 @@ import {
   relations,
 } from "./catalog.ts";
 import { danglingKeysSql, dependantsSql, leftOutSql, lonePartitionsSql, readUnmatched } from "./left-out.ts";
+import { type LeftSettings, leftBehind, type OtherSettings, readOtherSettings } from "./other-settings.ts";
 import type { Membership, OldRoles, OurRoles, Owner, Role, Setting } from "./role-plan.ts";
 import {
   maySet,
@@ -189,6 +190,7 @@ export type OldFacts = OldServer &
     readonly locale: Locale;
     readonly lists: Readonly<Record<ListName, readonly string[]>>;
     readonly resultSettings: ResultSettings;
+    readonly otherSettings: OtherSettings;
     readonly maySetReplicaRole: boolean;
     /** Options that leave out nothing. */
     readonly unmatched: readonly string[];
@@ -201,6 +203,7 @@ export type OurFacts = {
   readonly isSharded: boolean;
   readonly roles: OurRoles;
   readonly settings: SettingsPlan;
+  readonly leftSettings: LeftSettings;
   readonly extensions: readonly string[];
   readonly collations: readonly string[];
   /** Of those that the old server needs. */
@@ -287,6 +290,8 @@ export async function readOldFacts(
   for (const name of Object.keys(listSql) as ListName[]) {
     lists[name] = await readList(session, name);
   }
+  const resultSettings = await readResultSettings(session);
+  const known = [...Object.keys(resultSettings.values), ...resultSettings.hidden];
   return {
     ...(await onlyRow<OldServer>(session, serverSql)),
     ...(await readDatabaseRights(session)),
@@ -295,7 +300,8 @@ export async function readOldFacts(
     version: await readVersion(session),
     locale: await readLocale(session),
     maySetReplicaRole: await maySet(session, applyingSql),
-    resultSettings: await readResultSettings(session),
+    resultSettings,
+    otherSettings: await readOtherSettings(session, known),
     replicationProblem: await readLineage(server, signal).then(
       () => null,
       (error: Error) => messageOf(error.cause ?? error),
@@ -317,7 +323,7 @@ const objectsSql = `${tablesWhere("relkind not in ('i', 'I')")}
 export async function readOurFacts(
   session: pg.Client,
   target: { readonly name: string; readonly server: Server },
-  { locale, lists, resultSettings }: OldFacts,
+  { locale, lists, resultSettings, otherSettings }: OldFacts,
   signal: AbortSignal,
 ): Promise<OurFacts> {
   const missingLocales: string[] = [];
@@ -339,6 +345,7 @@ export async function readOurFacts(
   return {
     version: await readVersion(session),
     settings: await (exists ? withSession(target.server, signal, plan) : plan(session)),
+    leftSettings: await leftBehind(session, otherSettings),
     isSharded:
       (await column(session, "select where current_setting('quorate.gateway_key_hash', true) <> ''")).length >
       0,

@@ -6,6 +6,7 @@ import pg from "pg";
 import { listed } from "./catalog.ts";
 import type { Locale, OldFacts, OurFacts, Version } from "./facts.ts";
 import { about, blocks, type Maybe, warns } from "./finding.ts";
+import { judgeOtherSettings } from "./other-settings.ts";
 import {
   hasScram,
   heirOfPostgres,
@@ -348,7 +349,15 @@ function ofTarget(old: OldFacts, ours: OurFacts, { database }: ImportWish): Mayb
   ];
 }
 
-function ofSettings(old: OldFacts, ours: OurFacts, { database, source }: ImportWish): Maybe[] {
+function ofSettings(old: OldFacts, ours: OurFacts, wish: ImportWish): Maybe[] {
+  const { database, source } = wish;
+  const { hidden } = old.resultSettings;
+  const resets = old.settings
+    .filter(({ role, name }) => role === source.user && hidden.includes(name.toLowerCase()))
+    .map(({ inDatabase, name }) => {
+      const where = inDatabase ? ` IN DATABASE ${quoted(source.database)}` : "";
+      return `ALTER ROLE ${quoted(source.user)}${where} RESET ${name};`;
+    });
   const refused = ours.settings.refused.filter(({ isReplaced }) => !isReplaced);
   return [
     about(
@@ -362,13 +371,16 @@ function ofSettings(old: OldFacts, ours: OurFacts, { database, source }: ImportW
       ],
     ),
     about(
-      old.resultSettings.hidden.some((name) => isUsedFromServer(old, name)) ? blocks : warns,
+      hidden.some((name) => isUsedFromServer(old, name)) ? blocks : warns,
       "settings_hidden",
-      old.resultSettings.hidden,
+      hidden,
       `${source.user} or its connection has its own values of settings that change results, so the server's can't be read`,
-      (name) =>
-        `ALTER DATABASE ${quoted(source.database)} SET ${name} = …; -- to the server's value, or import as another role`,
+      [
+        ...resets,
+        `${resets.length > 0 ? "Or import" : "Import"} as another role, or give the database the server's values with ALTER DATABASE … SET.`,
+      ],
     ),
+    ...judgeOtherSettings(old.otherSettings, ours.leftSettings, ours.settings, wish),
   ];
 }
 

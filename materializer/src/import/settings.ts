@@ -27,6 +27,10 @@ const namedSql = `select distinct lower(found[1]) from (
       where ${isUserSchema("pronamespace")} and ${isNotOfExtension("pg_proc", "p.oid")}
     union all select concat(pg_get_expr(polqual, polrelid), pg_get_expr(polwithcheck, polrelid)) from pg_policy
     union all select pg_get_expr(adbin, adrelid) from pg_attrdef where adbin::text ~ ':funcid (2077|3294) '
+    union all select pg_get_constraintdef(oid) from pg_constraint where conbin::text ~ ':funcid (2077|3294) '
+    union all select pg_get_triggerdef(oid) from pg_trigger where tgqual::text ~ ':funcid (2077|3294) '
+    union all select pg_get_expr(typdefaultbin, 0) from pg_type where typdefaultbin::text ~ ':funcid (2077|3294) '
+    union all select pg_get_expr(proargdefaults, 0) from pg_proc where proargdefaults::text ~ ':funcid (2077|3294) '
     union all select pg_get_ruledef(oid) from pg_rewrite where oid >= 16384 and ev_action::text ~ ':funcid (2077|3294) '
   ) texts (text), regexp_matches(text, 'current_setting\\s*\\(\\s*''+(\\w+(?:\\.\\w+)+)''', 'gi') found`;
 
@@ -111,6 +115,8 @@ export type SettingsPlan = {
     readonly value: string;
     readonly isReplaced: boolean;
   }[];
+  /** Custom settings that this cluster doesn't take. */
+  readonly unknown: SettingsPlan["carried"];
 };
 
 /** `session` is on the database `target` if that exists, or else on any of ours. */
@@ -129,6 +135,7 @@ export async function planSettings(
     SettingsPlan["carried"][number][],
     SettingsPlan["refused"][number][],
   ];
+  const unknown: SettingsPlan["carried"][number][] = [];
   for (const [name, value] of Object.entries(old.values)) {
     const here = set.find((each) => each.name === name);
     if (here === undefined && plainValue(name, value) === plainValue(name, ours[name] ?? "")) {
@@ -142,7 +149,9 @@ export async function planSettings(
       carried.push({ name, value });
     } else if (ofPostgres.includes(name)) {
       refused.push({ name, value, isReplaced: here?.isOfTarget === true });
+    } else {
+      unknown.push({ name, value });
     }
   }
-  return { carried, refused };
+  return { carried, refused, unknown };
 }

@@ -165,14 +165,16 @@ function gatherPlan(needs: Needs, spread: Write["spread"], limits: Limits): Shar
 }
 
 /** Names what the writer of the statement should change first. */
-function refusalOf({ keys, places, traits }: Needs, limits: Limits): Refusal {
+function refusalOf({ keys, places, traits, written }: Needs, limits: Limits): Refusal {
   const unknown = keys.find(({ column }) => !limits.has(column));
   const [place] = places.values();
   if (traits.has("locks apart") && place !== undefined) {
     return { id: "locks_apart", name: place };
   }
   if (unknown === undefined && place !== undefined) {
-    return { id: "several_places", name: place };
+    const draws =
+      /(^|\.)nextval$/.test(place) && written.some(({ relation }) => relation?.kind === "sharded");
+    return { id: draws ? "draws_apart" : "several_places", name: place };
   }
   return (unknown ?? (keys[0] as KeyNeed)).otherwise;
 }
