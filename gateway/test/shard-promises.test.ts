@@ -133,6 +133,10 @@ test("promises of shards", async (t) => {
     t.equal(await attempt(fired), "ok", "control");
     await a.query("create or replace function helper(k int) returns int return whole()");
     t.equal(await attempt(fired), "QR012", "in a trigger");
+    const inWorker = "alter function whole() parallel safe; set local debug_parallel_query = on";
+    await a.query(`create function far_sum(k int) returns int parallel safe ${code("return (select whole() from t where id = k)")};
+      select quorate.shard_function('far_sum(int)', 'k')`);
+    t.equal(await attempt(`${inWorker}; select far_sum(${away})`), "QR012", "with parallel workers");
     t.equal(await attempt("select whole()"), "30", "by itself it asks all shards");
     await a.query("drop table children");
   });

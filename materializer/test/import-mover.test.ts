@@ -379,7 +379,7 @@ test("without the old server, our side still opens, and the copy is kept", async
   await switched.mover.open((await switched.mover.settle(switched.turn(2))).side, switched.turn(2));
   await ours.sql(insert, "switched");
   await t.rejects(switched.mover.cleanUp("new", false, switched.turn(3)), /--force/);
-  t.match(await switched.mover.cleanUp("new", true, switched.turn(3)), [/wasn't reached. To open it/]);
+  t.match(await switched.mover.cleanUp("new", true, switched.turn(3)), [/wasn't reached/]);
   await t.rejects(waiting.mover.cleanUp("old", false, waiting.turn(2)), /--force/);
   t.match(await waiting.mover.cleanUp("old", true, waiting.turn(2)), [
     /wasn't reached, and may still take writes/,

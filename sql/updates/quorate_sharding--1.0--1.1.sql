@@ -951,8 +951,8 @@ BEGIN ATOMIC
 			WHERE m[1] NOT IN ('<', '>', '!', ':', 'not')
 			UNION ALL
 			SELECT translate(split_part(part, '.', -1), '"', ''), m[1] = 'using'
-			FROM regexp_matches(s.line, $r$(\S+) \( ([^()]+) \) (\S+)$r$, 'g') m, string_to_table(m[2], ' , ') part
-			WHERE m[1] = 'using' OR m[3] IN ('=', 'in')) c (name, is_join)
+			FROM regexp_matches(s.line, $r$(\S+) \( ([^()]+) \)( =| in\M)?$r$, 'g') m, string_to_table(m[2], ' , ') part
+			WHERE m[1] = 'using' OR m[3] IS NOT NULL) c (name, is_join)
 		GROUP BY c.name HAVING count(*) >= t.times AND NOT bool_and(c.is_join)), ' ')
 	FROM (
 		SELECT array_agg(x.word ORDER BY x.n),
