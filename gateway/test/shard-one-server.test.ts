@@ -221,17 +221,17 @@ test("a session on shards", async (t) => {
   });
 
   await t.test("refusals name the way that works", async (t) => {
+    const hinting = (hint: RegExp) => ({ code: "0A000", hint });
     const app = await client();
-    await t.rejects(app.query("set client_encoding = 'LATIN1'; copy ints from stdin"), {
-      hint: /ENCODING 'LATIN1'/,
-    });
+    await t.rejects(
+      app.query("set client_encoding = 'LATIN1'; copy ints from stdin"),
+      hinting(/ENCODING 'LATIN1'/),
+    );
     await t.rejects(
       app.query(
         "insert into ints (k, n) values (1, nextval('serials_k_seq')), (2, nextval('serials_k_seq'))",
       ),
-      {
-        hint: /Leave the column out/,
-      },
+      hinting(/Leave the column out/),
     );
   });
 
