@@ -24,8 +24,9 @@ const options = new Command("bulk")
   .option("--rows <n>", "of about 230 bytes each", Number, 2_000_000)
   .option("--rounds <n>", "how many", Number, 5)
   .option("--rtt <ms,…>", "round trips to the followers", "0,2")
+  .option("--only <pattern>", "these works, after COPY", "")
   .parse()
-  .opts<{ rows: number; rounds: number; rtt: string }>();
+  .opts<{ rows: number; rounds: number; rtt: string; only: string }>();
 
 const timeoutMs = 3_600_000;
 const stockBin = process.env["QUORATE_STOCK_BIN"] ?? (await ensurePostgres({ flavour: "stock" })).bin;
@@ -43,8 +44,18 @@ function program(name: string, ...args: string[]): Step {
   };
 }
 
+const withDeadRows = (remainder: number): Step[] => [
+  sql(`delete from bulk where id % 10 = ${remainder}`),
+  // Like a table that is larger than the buffers: VACUUM then writes the pages itself.
+  sql("create extension if not exists pg_buffercache"),
+  sql(
+    "select count(pg_buffercache_evict(bufferid)) from pg_buffercache where relfilenode = pg_relation_filenode('bulk')",
+  ),
+];
+const vacuum = sql(`vacuum (buffer_usage_limit '${defaultSettings["vacuum_buffer_usage_limit"]}') bulk`);
+
 /** Each goes on with the tables of the one before. */
-const works: readonly Work[] = [
+const allWorks: readonly Work[] = [
   {
     name: "COPY",
     prepare: [
@@ -58,18 +69,12 @@ const works: readonly Work[] = [
     prepare: [],
     timed: sql("create table again with (autovacuum_enabled = off) as table bulk"),
   },
+  { name: "VACUUM", prepare: [sql("drop table if exists again"), ...withDeadRows(0)], timed: vacuum },
   {
-    name: "VACUUM",
-    prepare: [
-      sql("drop table again"),
-      sql("delete from bulk where id % 10 = 0"),
-      // Like a table that is larger than the buffers: VACUUM then writes the pages itself.
-      sql("create extension if not exists pg_buffercache"),
-      sql(
-        "select count(pg_buffercache_evict(bufferid)) from pg_buffercache where relfilenode = pg_relation_filenode('bulk')",
-      ),
-    ],
-    timed: sql(`vacuum (buffer_usage_limit '${defaultSettings["vacuum_buffer_usage_limit"]}') bulk`),
+    // Stock's VACUUM leaves the wait for the followers to the next commit.
+    name: "VACUUM, a commit",
+    prepare: withDeadRows(1),
+    timed: (server) => vacuum(server).then(() => server.sql("insert into bulk values (0)", timeoutMs)),
   },
   { name: "CREATE INDEX", prepare: [], timed: sql("create index on bulk (id)") },
   {
@@ -78,6 +83,8 @@ const works: readonly Work[] = [
     timed: program("pg_restore", "--exit-on-error", dump),
   },
 ];
+
+const works = allWorks.filter(({ name }) => name === "COPY" || new RegExp(options.only).test(name));
 
 /** Since the server started. A session tells its own when it ends. */
 async function walSyncsOf(server: Server): Promise<number> {
