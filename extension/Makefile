@@ -19,6 +19,8 @@ UPDATE_SCRIPTS = $(patsubst ../sql/updates/%,$(SQL_DIR)/%,$(wildcard ../sql/upda
 DATA = $(EXTENSION:%=../sql/%--1.0.sql)
 DATA_built = $(INSTALL_SCRIPTS) $(UPDATE_SCRIPTS)
 PG_CPPFLAGS = -Isrc -DQUORATE_SQL_VERSION='"$(SQL_VERSION)"'
+# A function that is not declared is taken to return an int.
+PG_CFLAGS += -Werror=implicit-function-declaration
 
 REGRESS = functions settings cohort
 REGRESS_OPTS = --inputdir=../regress --outputdir=$(or $(REGRESS_OUTPUT),../regress/results)
