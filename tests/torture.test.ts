@@ -19,13 +19,25 @@ if (why !== undefined) {
 }
 const needed = why === undefined ? {} : { skip: why };
 const seed = 1;
-const few = ["cut only replication from the leader", "freeze the leader's machine", "power off the leader"];
+const few = [
+  "cut only replication from the leader",
+  "freeze the leader's machine",
+  "power off the leader",
+  "the leader's disk hangs",
+];
 
-t.test("faults of network, machine and power lose nothing", needed, async (test) => {
+t.test("faults of network, machine, disk and power lose nothing", needed, async (test) => {
   const faults = allFaults.filter(({ name }) => few.includes(name));
   test.equal(faults.length, few.length);
   const say = (line: string): void => test.comment(line);
-  const result = await torture(test, { seed, count: few.length, faults, say, holdMs: [200, 600] });
+  const result = await torture(test, {
+    seed,
+    asMachines: true,
+    count: few.length,
+    faults,
+    say,
+    holdMs: [200, 600],
+  });
   test.comment(`${tableOf([result])}\n${summaryOf([result])}`);
   test.equal(result.strikes.length, few.length, "every fault was got over");
   test.ok(result.acknowledged > 100, `${result.acknowledged} acknowledged appends`);

@@ -132,15 +132,18 @@ export function copyCertificates({ tls }: BackupConfig, paths: BackupPaths, owne
     [key, paths.tls.key],
   ] as const;
   const outdated = files.filter(([content, to]) => !existsSync(to) || readFileSync(to, "utf8") !== content);
-  // Parsing costs far more than reading, and this is called every few seconds.
-  if (outdated.length > 0 && !new X509Certificate(cert).checkPrivateKey(createPrivateKey(key))) {
+  // This is called every few seconds. On a disk that hangs, even a mkdir would stop the sidecar from reporting that.
+  if (outdated.length === 0) {
+    return false;
+  }
+  if (!new X509Certificate(cert).checkPrivateKey(createPrivateKey(key))) {
     throw new Error(`${tls.keyFile} is not the key of ${tls.certFile}`);
   }
   makeDirectory(paths.tls.directory, owner);
   for (const [content, to] of outdated) {
     writeOwned(to, content, 0o600, owner);
   }
-  return outdated.length > 0;
+  return true;
 }
 
 function makeDirectory(directory: string, owner: PostgresOwner): void {
