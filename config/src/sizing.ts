@@ -110,8 +110,8 @@ export function diskSettings({ totalBytes, freeBytes }: DiskShare, isTenant: boo
   const sized = (usual: number, ofTenant: number, freeShare: number, most: number) => {
     const least = isTenant ? ofTenant : within(usual / 8, powerOfTwo((usual * totalBytes) / (8 * GB)), usual);
     const bytes = within(least, powerOfTwo(freeBytes * freeShare), most);
-    const basis =
-      bytes > least ? `${formatBytes(freeBytes)} of free disk` : `${formatBytes(totalBytes)} of disk`;
+    const free = `${formatBytes(freeBytes)} of free disk`;
+    const basis = bytes > least ? free : `the least for ${formatBytes(totalBytes)} of disk; ${free}`;
     return { value: sizeText(bytes), basis };
   };
   return {

@@ -158,7 +158,9 @@ async function change(
   const rollout = { session, cluster, names };
   const missed = await rollOut(rollout, version, to).catch(async (error: unknown) => {
     say(`${messageOf(error)}; putting the old settings back`);
-    throw cliErrors.error("refused", `${messageOf(error)}. ${await takeBack(rollout, to, old)}`);
+    // What hinders the new value, such as a node's own, often hinders the old one, too.
+    const outcome = (await takeBack(rollout, to, old)).replace(messageOf(error), "that hinders them, too");
+    throw cliErrors.error("refused", `${messageOf(error)}. ${outcome}`);
   });
   if (missed.length > 0) {
     throw cliErrors.error(
