@@ -13,6 +13,7 @@ import {
   judgeAlone,
   longestGapMs,
 } from "@quorate/lab/checkers/lists.ts";
+import { replaceSetBack } from "@quorate/lab/clusters/disks.ts";
 import { LabCluster, type LabOptions } from "@quorate/lab/clusters/lab-cluster.ts";
 import { makeColdTable } from "@quorate/lab/clusters/spoil.ts";
 import { expectedSum, schema, Workload } from "@quorate/lab/load/lists.ts";
@@ -142,6 +143,10 @@ export class TortureRun {
 
   async strike(fault: Fault): Promise<void> {
     const number = this.#strikes.length + 1;
+    if (/follower|minority/.test(fault.name)) {
+      // A node that was set back doesn't count in this term, so no other follower could be spared.
+      await replaceSetBack(this.#lab);
+    }
     const leader = await this.#lab.leader();
     const followers = this.#random.shuffle(this.#lab.ids.filter((id) => id !== leader));
     // Drawn here, so that what follows doesn't depend on what happened.

@@ -3,7 +3,6 @@ import path from "node:path";
 import { poll } from "@quorate/common";
 import { paths } from "@quorate/control/providers/local/files.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
-import { replaceSetBack } from "@quorate/lab/clusters/disks.ts";
 import type { LabCluster } from "@quorate/lab/clusters/lab-cluster.ts";
 import { flipBytes, hangDirectory, spoilPage } from "@quorate/lab/clusters/spoil.ts";
 import { type Fault, first, type Heal, nothing } from "./fault.ts";
@@ -92,7 +91,6 @@ export const storageFaults: readonly Fault[] = [
     survivable: true,
     weight: 1,
     strike: async ({ lab, leader, followers }) => {
-      await replaceSetBack(lab); // this follower won't count until the term ends
       await spoilWal(lab, leader, first(followers));
       lab.signal(lab.postgresPids(first(followers)), "SIGKILL");
       return nothing;

@@ -29,7 +29,6 @@ export async function setBack(
   id: string,
   meanwhile: () => Promise<void>,
 ): Promise<() => Promise<void>> {
-  await replaceSetBack(lab); // two of three would stop all writes
   const copy = `${lab.image(id)}.copy`;
   await copyDisk(lab, id, copy);
   await meanwhile();
