@@ -45,7 +45,7 @@ test("a function that a superuser's session runs for a table's owner decides no 
       as $$ begin if session_user <> 'app' then perform public.forge(); end if; return id; end $$;
     create table forger (id int primary key); create index on forger (harmless(id))`);
   await app.query("insert into forger values (1)");
-  const move = moveOf({ forger: { reference: true } });
+  const move = moveOf({ forger: { reference: true, despite: ["harmless"] } });
   await t.rejects(move.start(), /only its own gateway/);
   await move.end();
   await t.rejects(home.query("analyze forger"), /only its own gateway/);

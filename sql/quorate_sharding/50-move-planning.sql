@@ -169,7 +169,10 @@ BEGIN
 		of_reverse := ARRAY(
 			SELECT ROW(o.code, format('the way back%s would be closed: %s', w.whose, o.message), o.detail, coalesce(w.hint, o.hint))::quorate.obstacle
 			FROM (
-				SELECT tables, NULL, NULL
+				-- What is no table is refused anyway, and has no place to go back to.
+				SELECT tables, NULL, NULL WHERE NOT EXISTS (
+					SELECT FROM jsonb_array_elements(tables) t JOIN pg_class c ON c.oid = format('%I.%I', t->>'schema', t->>'name')::regclass
+					WHERE c.relkind NOT IN ('r', 'p'))
 				UNION ALL
 				SELECT m.plan->'tables', format(' of the move of %I.%I', m.plan #>> '{tables,0,schema}', m.plan #>> '{tables,0,name}'),
 					'Complete that workflow first. "quorate workflow list" shows it.'
