@@ -16,6 +16,7 @@ case "${1:-}" in
   pod) main=operator/src/pod-main.ts; shift ;;
   orchestrator) main=orchestrator/src/orchestrator-main.ts; shift ;;
   sidecar) main=sidecar/src/main.ts; shift ;;
+  worker) main=control/src/worker-main.ts; shift ;;
   *) main=orchestrator/cli/src/main.ts ;;
 esac
 
