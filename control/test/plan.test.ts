@@ -2,7 +2,7 @@ import { mkdirSync } from "node:fs";
 import path from "node:path";
 import { createLogger, poll, Supervised } from "@quorate/common";
 import t from "tap";
-import { begunNode } from "../src/providers/local/begun-node.ts";
+import { begunNode } from "../src/nodes/begun-node.ts";
 import { planNode } from "../src/providers/local/membership.ts";
 import {
   allPorts,

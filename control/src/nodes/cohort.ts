@@ -27,7 +27,7 @@ import { grpcAddress, isLeaderKnown, notRunning } from "../deployment/observe.ts
 import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
 import { handOver } from "../leader/change-leader.ts";
-import { begunNode, type Seen } from "../providers/local/begun-node.ts";
+import { begunNode, type Seen } from "./begun-node.ts";
 import { certsFor, hasCerts, revokeInFiles } from "../providers/local/certs.ts";
 import {
   type ClusterNode,

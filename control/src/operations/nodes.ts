@@ -17,7 +17,7 @@ const sleep = () => import("../nodes/suspend.ts");
 
 /** Nodes that have joined are in the cluster's record. Others are in the files of a local cluster. */
 const members = ({ file }: OpenCluster) =>
-  file.joined === true ? import("../providers/machines/members.ts") : import("../nodes/cohort.ts");
+  file.joined === true ? import("../providers/machines/supply.ts") : import("../nodes/cohort.ts");
 
 const control = (action: OperatorAction) =>
   row({

@@ -25,7 +25,7 @@ export {
   bringUpStep,
   leaderAmong,
 } from "../../../control/src/nodes/bring-up-step.ts";
-export { begunNode, type Seen } from "../../../control/src/providers/local/begun-node.ts";
+export { begunNode, type Seen } from "@quorate/control/nodes/begun-node.ts";
 export {
   accessOf,
   appUrl,

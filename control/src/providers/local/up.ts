@@ -31,7 +31,7 @@ import { securityWarnings } from "../../status/postgres-security.ts";
 import { watchUntilSignal } from "../../status/watch.ts";
 import { pgbackrestProgram, postgresPrograms, withInstalledPgbackrest } from "../../upgrades/installation.ts";
 import { initLocally, joinLocally } from "../machines/local.ts";
-import { changePolicy } from "../machines/members.ts";
+import { changePolicy } from "../machines/supply.ts";
 import { purge, supervisorPid } from "./down.ts";
 import {
   accessOf,

@@ -1,7 +1,7 @@
 /** Pure: which node an interrupted `quorate node add` or `node replace` had begun. */
 import type { ClusterFile } from "@quorate/config/cluster-file.ts";
-import type { ClusterNode } from "./files.ts";
-import type { NewNode } from "./membership.ts";
+import type { ClusterNode } from "../providers/local/files.ts";
+import type { NewNode } from "../providers/local/membership.ts";
 
 export type Seen = {
   /** In any ruleset that is known; empty: none is. */
