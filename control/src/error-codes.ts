@@ -1,5 +1,6 @@
 /** Errors of the command line. */
 import { defineErrors } from "@quorate/common";
+import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 
 export const cliErrors = defineErrors({
   bootstrap_failed: {
@@ -114,5 +115,7 @@ export const cliErrors = defineErrors({
     todo: "Add or remove --shard, as the message says.",
   },
 });
+
+export const bad = (message: string): Error => orchestratorErrors.error("bad_option", message);
 
 export const errorTable = cliErrors.table;

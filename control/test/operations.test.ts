@@ -5,14 +5,17 @@ import type { Target } from "../src/deployment/target.ts";
 import { allRows, perform } from "../src/operations/index.ts";
 import { performRow, row } from "../src/operations/row.ts";
 import { planCluster } from "../src/providers/local/plan.ts";
+import { deployLocally } from "../src/providers/local/provider.ts";
+import { machinesProvider } from "../src/providers/machines/provider.ts";
 import { addToResult, done, type Event, type Reporter, say } from "../src/report.ts";
 
 const silent: Reporter = { event: () => undefined };
 
 function targetOf(kind: { shards?: string[]; remote?: true }): Target {
-  const { shards, ...rest } = kind;
+  const { shards, remote } = kind;
   const file = { ...planCluster({ cluster: "s1", binDir: "/" }), ...(shards && { shards }) };
-  return { open: async () => ({ dir: "/nonexistent", file, ...rest }) };
+  const local = deployLocally({ dir: "/nonexistent", file });
+  return { open: async () => (remote ? { ...local, provider: machinesProvider } : local) };
 }
 
 t.test("bad input is refused before the cluster is looked for", async (t) => {
@@ -58,8 +61,9 @@ t.test("operations that would get past the register take no tenant", async (t) =
   });
   await t.rejects(perform("cluster suspend", shop, {}, silent), /looked for/);
   await t.rejects(perform("cluster suspend", { tenant: "fleet", open }, {}, silent), /stays awake/);
+  await t.rejects(perform("node add", { tenant: "fleet", open }, {}, silent), /keeps its nodes/);
   const forTenants =
-    /^(status|logs|events|explain( --table)?|psql|switchover|failover|(backup|role|secret) .+|database (list|fix-ctype)|policy (list|explain)|node (stop|start|restart|kill|lives|accept|put-back|clear)|cluster (settings|set|restart|suspend|resume))$/;
+    /^(status|logs|events|explain( --table)?|psql|switchover|failover|(backup|role|secret) .+|database (list|fix-ctype)|policy .+|node (add|remove|replace|stop|start|restart|kill|lives|accept|put-back|clear)|cluster (settings|set|restart|suspend|resume))$/;
   const forThisMachine = /^(prepare|up|down|certs init|node install-over)$/;
   for (const [name, { requires }] of Object.entries(await allRows())) {
     const isRefused = requires.some(({ capability, refusal }) => capability === "standalone" && refusal);

@@ -24,7 +24,7 @@ import type { Entry, Register } from "./register.ts";
 import { seal, stopSingleNode } from "./seal.ts";
 
 /** Says why, if such a host is alive. */
-async function unfitHosts(fleet: Fleet, ids?: readonly string[]) {
+export async function unfitHosts(fleet: Fleet, ids?: readonly string[]) {
   const { greetings, hindrances } = await callHosts(fleet, ids);
   const full = [...greetings].flatMap(([id, { cannotWrite }]) => (cannotWrite === true ? [id] : []));
   complaintsOf(hindrances).forEach(say);

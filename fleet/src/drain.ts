@@ -1,19 +1,14 @@
-/**
- * quorate fleet drain | remove. A move is an ordinary change of the cohort. The new seat is written down before it, and
- * the old one is given up after it. So the seats say what is left to do, and the map always has every node that counts.
- */
+/** quorate fleet drain | remove. For each cluster, one change of its members adds the new nodes and removes the old. */
 
 import { livePid, sendSignal, waitForExit } from "@quorate/common";
 import { hostPaths, keeperCluster, type Seat } from "@quorate/config/host-config.ts";
 import { leaderNode } from "@quorate/control/deployment/observe.ts";
-import { cliErrors } from "@quorate/control/error-codes.ts";
+import { bad, cliErrors } from "@quorate/control/error-codes.ts";
 import { betweenSteps } from "@quorate/control/interrupt.ts";
-import { cohortNodes } from "@quorate/control/nodes/bring-up.ts";
-import { goalOf, reachOrPlan } from "@quorate/control/nodes/cohort.ts";
-import { bad } from "@quorate/control/providers/machines/places.ts";
+import { changeMembers } from "@quorate/control/nodes/membership.ts";
 import { done, say, warn } from "@quorate/control/report.ts";
 import { Chores, titleOf } from "./chores.ts";
-import { makeNodeAt, removeCluster, removeNodeAt, seatsFor, whileAwake } from "./clusters.ts";
+import { removeCluster, seatsFor, whileAwake } from "./clusters.ts";
 import { onlyKeptOn } from "./dropped.ts";
 import {
   alone,
@@ -31,6 +26,7 @@ import { complaintsOf, type Hindrance } from "./orders.ts";
 import { whyNoRoom } from "./placement.ts";
 import { type Entry, type Recipe, type Register, withRegister } from "./register.ts";
 import { removeSpares } from "./spares.ts";
+import { drainSupply } from "./supply.ts";
 
 const staying = ({ draining }: Fleet, { seats }: Seated): Seat[] =>
   seats.filter(({ host }) => !draining.includes(host));
@@ -42,16 +38,14 @@ async function withNewSeats(register: Register, seated: Seated, nodes: number, a
   return [...seated.seats, ...(await seatsFor(register, { nodes, has, away }))];
 }
 
-/** Returns the seats that are left. Data is removed only when the leader says that the new ruleset is in force. */
-async function changeCohort(
+/** The new seats are written down. Returns the seats that are left. */
+async function moveToNewSeats(
   fleet: Fleet,
   seated: Seated,
   settings: Recipe["settings"],
   away: readonly string[],
 ): Promise<Seat[]> {
-  const { cluster } = seated;
   const seats = staying(fleet, seated);
-  const leaving = seated.seats.filter((seat) => !seats.includes(seat)).map(({ host }) => host);
   const newest = seats.at(-1)?.host ?? "";
   if (away.includes(newest)) {
     throw cliErrors.error(
@@ -59,22 +53,11 @@ async function changeCohort(
       `its new host ${newest} doesn't answer or can't write: repair it, or drain it, too`,
     );
   }
-  for (const seat of seats.filter(({ host }) => !away.includes(host))) {
-    await makeNodeAt(
-      fleet,
-      cluster,
-      seat,
-      { settings },
-      seated.seats.filter(({ host }) => !away.includes(host)),
-    );
-  }
-  const { file } = clusterIn(fleet, { cluster, seats });
-  const goal = goalOf({ policy: file.policy, nodes: cohortNodes(file), leaving });
-  const open = clusterIn(fleet, seated);
-  await whileAwake(open, () => reachOrPlan(open, () => goal, {}));
-  for (const host of leaving.filter((each) => !away.includes(each))) {
-    await removeNodeAt(fleet, cluster, host);
-  }
+  const supply = drainSupply(fleet, seated, settings, away);
+  const { nodes } = supply.shard().file;
+  const remove = nodes.filter(({ id }) => fleet.draining.includes(id));
+  const add = nodes.filter((node) => !remove.includes(node));
+  await whileAwake(supply.shard(), () => changeMembers(supply, { add, remove, purge: true }));
   betweenSteps();
   return seats;
 }
@@ -90,7 +73,7 @@ async function moveKeeper(before: Fleet, away: readonly string[]): Promise<void>
   );
   const fleet = openFleet(before);
   await configureHosts(fleet);
-  const keeper = await changeCohort(fleet, keeperOf(fleet), {}, away);
+  const keeper = await moveToNewSeats(fleet, keeperOf(fleet), {}, away);
   await configureHosts(await changeFleet(fleet, () => ({ keeper })));
 }
 
@@ -121,7 +104,7 @@ async function moveTenant(register: Register, cluster: string, away: readonly st
       seats: await seats(),
     }));
   const wider = await seat(() => withNewSeats(register, entry, entry.recipe.nodes, away));
-  const left = await changeCohort(fleet, wider, entry.recipe.settings, away);
+  const left = await moveToNewSeats(fleet, wider, entry.recipe.settings, away);
   await seat(async () => left);
 }
 

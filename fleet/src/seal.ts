@@ -1,7 +1,7 @@
 /** Before a database's nodes stop: no more commits, and all earlier ones in an archive that has been checked. */
 import { type LocalServer, localQuery, ownSession } from "@quorate/backup/local-sql.ts";
 import { messageOf, poll, sleep } from "@quorate/common";
-import { comparePositions } from "@quorate/consensus";
+import { comparePositions, parseRuleset } from "@quorate/consensus";
 import { grpcAddress, leaderNode, takeSightings } from "@quorate/control/deployment/observe.ts";
 import { withSocketOf } from "@quorate/control/deployment/superuser.ts";
 import type { ClusterNode, OpenCluster } from "@quorate/control/providers/local/files.ts";
@@ -126,18 +126,22 @@ async function closeLog(
   });
 }
 
-/** Pure. The newest log comes first. A majority has every acknowledged commit, and so has the newest log among it. */
+/**
+ * Pure. The newest log comes first. Under the policy majority, most nodes have every acknowledged commit, and so has the
+ * newest log among them. Under another one, a commit may be on few nodes.
+ */
 export function keptWithoutSeal(
   hosts: readonly string[],
   statuses: readonly { readonly node: string; readonly position: NodeStatus["position"] }[],
   problem: string,
+  isMajority = true,
 ): Kept {
   const known = statuses
     .flatMap(({ node, position }) => (position === null ? [] : [{ node, position }]))
     .sort((a, b) => comparePositions(b.position, a.position));
   return {
     hosts: [...new Set([...known.map(({ node }) => node), ...hosts])],
-    isWhole: hosts.length === 1 || known.length > hosts.length / 2,
+    isWhole: hosts.length === 1 || known.length > (isMajority ? hosts.length / 2 : hosts.length - 1),
     problem,
     untilMs: null,
   };
@@ -145,6 +149,11 @@ export function keptWithoutSeal(
 
 const statusesOf = async (cluster: OpenCluster): Promise<NodeStatus[]> =>
   (await takeSightings(cluster)).flatMap(({ status }) => status ?? []);
+
+function hasOtherPolicy({ ruleset }: NodeStatus): boolean {
+  const parsed = parseRuleset(ruleset?.text ?? "");
+  return parsed.ok && parsed.ruleset.name !== "majority";
+}
 
 /** `before`: of an interrupted drop, which may have stopped nodes. It stands unless the cluster can still commit. */
 export async function seal(fleet: Fleet, seated: Seated, before: Kept | undefined): Promise<Kept> {
@@ -170,7 +179,8 @@ export async function seal(fleet: Fleet, seated: Seated, before: Kept | undefine
       untilMs: end.problem === undefined ? Date.now() + keptMs : null,
     };
   } catch (error) {
-    return before ?? keptWithoutSeal(hosts, await statusesOf(cluster), messageOf(error));
+    const statuses = before === undefined ? await statusesOf(cluster) : [];
+    return before ?? keptWithoutSeal(hosts, statuses, messageOf(error), !statuses.some(hasOtherPolicy));
   }
 }
 

@@ -19,6 +19,9 @@ test("without a leader the newest log comes first, and only a majority vouches f
     isWhole: true,
     untilMs: null,
   });
+  const two = [at("h1", 2, 900n), at("h3", 3, 100n)];
+  t.equal(keptWithoutSeal(hosts, two, "why", false).isWhole, false, "under another policy, only all do");
+  t.equal(keptWithoutSeal(hosts, [...two, at("h2", 2, 1n)], "why", false).isWhole, true);
   const alone = keptWithoutSeal(hosts, [at("h2", 2, 1n), { node: "h1", position: null }], "why");
   t.match(alone, { hosts: ["h2", "h1", "h3"], isWhole: false });
   t.match(

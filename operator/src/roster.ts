@@ -4,6 +4,7 @@
  */
 import type { RecordedNode } from "@quorate/config/cluster-record.ts";
 import { nodeId } from "@quorate/consensus/types.ts";
+import { machineOfPod } from "@quorate/control/providers/machines/provider.ts";
 import { z } from "zod";
 import { nodePorts, printOf } from "./names.ts";
 import { clusterSpecSchema } from "./spec.ts";
@@ -87,5 +88,5 @@ export function recorded({
   zone = id,
   host = "",
 }: Pick<RosterNode, "id" | "zone" | "host">): RecordedNode {
-  return { id: nodeId(id), zone, region: "local", host, ports: nodePorts, machine: `pod-${id}` };
+  return { id: nodeId(id), zone, region: "local", host, ports: nodePorts, machine: machineOfPod(id) };
 }

@@ -230,7 +230,16 @@ export const operations = {
   ...trustOperations,
 
   listBackups: [nothing, z.array(backup)],
-  backUp: [z.object({ type: z.enum(["full", "diff", "incr"]), other: otherPostgres.nullable() }), outcome],
+  /** `from`: the node whose files are copied, by default this one. `fromLeader`: although a follower takes part. */
+  backUp: [
+    z.object({
+      type: z.enum(["full", "diff", "incr"]),
+      other: otherPostgres.nullable(),
+      from: text.optional(),
+      fromLeader: z.boolean().optional(),
+    }),
+    outcome,
+  ],
   verifyBackups: [nothing, outcome],
   /** On home's leader: it lists a common restore point in the repositories. */
   keepPoint: [pointSchema, nothing],

@@ -5,24 +5,57 @@ import type { ClusterPicture } from "../status/cluster-status.ts";
 export type BackupNodes = {
   readonly leader: string;
   readonly term: ClusterPicture["term"];
-  /** Undefined: the leader's files are copied. */
-  readonly follower: string | undefined;
-  readonly isSound: (id: string) => boolean;
+  /** It runs pgBackRest. */
+  readonly maker: string;
+  /** The second node that takes part: the leader, or a follower if the leader is the maker. */
+  readonly other: string | undefined;
+  /** Its files are copied. */
+  readonly from: string;
+};
+
+export type BackupAccess = {
+  /** Whether pgBackRest on the one node can read the files of the other. The hosts of a fleet can't. */
+  readonly canRead: (reader: string, owner: string) => boolean;
+  /** If the repository is on a disk that not all nodes have: those that have it, and answer. */
+  readonly holders?: readonly string[] | undefined;
 };
 
 /** A follower that streams, else the leader. A node with damaged pages may be rebuilt at any moment, so it comes last. */
-export function backupNodes({ leader, nodes, term, backup }: ClusterPicture, inFleet: boolean): BackupNodes {
+export function backupNodes(
+  { leader, nodes, term, backup }: ClusterPicture,
+  { canRead, holders }: BackupAccess,
+): BackupNodes {
   if (leader === null) {
     throw cliErrors.error("no_leader", 'a backup needs a leader: see "quorate status" for the reason');
   }
+  if (backup === null) {
+    throw cliErrors.error(
+      "no_backups",
+      "this cluster makes no backups: add a backup section to each node's sidecar.json (docs/backup.md)",
+    );
+  }
   const damaged = new Set([
-    ...(backup?.alarms ?? []).filter(({ code }) => code === "backup_damaged").map(({ node }) => node),
+    ...backup.alarms.filter(({ code }) => code === "backup_damaged").map(({ node }) => node),
     ...nodes.filter(({ pages }) => (pages?.bad.length ?? 0) > 0).map(({ id }) => id),
   ]);
   const isSound = (id: string): boolean => !damaged.has(id);
-  // The hosts of a fleet don't serve their files to each other.
-  const followers = inFleet ? [] : nodes.filter(({ id, streaming }) => id !== leader && streaming);
-  const follower =
-    followers.find(({ id }) => isSound(id))?.id ?? (isSound(leader) ? undefined : followers[0]?.id);
-  return { leader, term, follower, isSound };
+  const followers = nodes.filter(({ id, streaming }) => id !== leader && streaming).map(({ id }) => id);
+  const best = (ids: readonly string[]): string | undefined =>
+    ids.find(isSound) ?? (isSound(leader) ? undefined : ids[0]);
+  if (holders === undefined) {
+    const maker = best(followers.filter((id) => canRead(id, leader))) ?? leader;
+    return { leader, term, maker, other: maker === leader ? undefined : leader, from: maker };
+  }
+  const maker = [...followers, leader].find((id) => holders.includes(id));
+  if (maker === undefined) {
+    throw cliErrors.error(
+      "node_unreachable",
+      'the node that has the repository neither leads nor streams: see "quorate status"',
+    );
+  }
+  if (maker === leader) {
+    const other = best(followers.filter((id) => canRead(leader, id)));
+    return { leader, term, maker, other, from: other ?? leader };
+  }
+  return { leader, term, maker, other: leader, from: best([maker]) ?? leader };
 }

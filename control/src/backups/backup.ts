@@ -1,7 +1,8 @@
 /** quorate backup list | now | verify */
 
 import path from "node:path";
-import { type BackupWork, runBackup, runVerify } from "@quorate/backup/backup-work.ts";
+import { readReport } from "@quorate/backup/backup-report.ts";
+import { type BackupWork, runVerify } from "@quorate/backup/backup-work.ts";
 import { type LocalServer, nameTimeline } from "@quorate/backup/local-sql.ts";
 import type { RemotePostgres } from "@quorate/backup/pgbackrest-conf.ts";
 import { placeOf } from "@quorate/backup/place.ts";
@@ -9,6 +10,7 @@ import { allBackups } from "@quorate/backup/repository-info.ts";
 import { codeOf, messageOf, QuorateError, sleep } from "@quorate/common";
 import type { BackupType } from "@quorate/config/backup-config.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
+import type { NodeStatus } from "@quorate/proto";
 import { manage, type ReplyOf } from "@quorate/proto/management.ts";
 import { anyNode, grpcAddress, takeAwakePicture, takeSightings } from "../deployment/observe.ts";
 import { withSocketOf } from "../deployment/superuser.ts";
@@ -16,8 +18,8 @@ import { cliErrors } from "../error-codes.ts";
 import { findNode, type OpenCluster, paths } from "../providers/local/files.ts";
 import { warn } from "../report.ts";
 import { recordEvent } from "../status/events.ts";
-import { type BackupNodes, backupNodes } from "./backup-nodes.ts";
-import { type BackupSource, backupConfigOf, withBackupSource } from "./backup-source.ts";
+import { type BackupAccess, type BackupNodes, backupNodes } from "./backup-nodes.ts";
+import { type BackupSource, withBackupSource } from "./backup-source.ts";
 
 type Outcome = ReplyOf<"backUp">;
 
@@ -108,56 +110,42 @@ export async function makeBackup(
   type: BackupType = "incr",
   patienceMs = lockPatienceMs,
 ): Promise<Outcome["run"]> {
-  const choose = async () => backupNodes(await takeAwakePicture(cluster), cluster.inFleet === true);
+  const choose = async (): Promise<BackupNodes> => {
+    const picture = await takeAwakePicture(cluster);
+    return backupNodes(picture, accessOf(await statusesOf(cluster)));
+  };
   const first = await choose();
   try {
     return await makeBackupWith(cluster, first, type, patienceMs);
   } catch (error) {
     const second = madeDespite.includes(codeOf(error)) ? first : await choose().catch(() => first);
-    if (second.term === first.term && second.follower === first.follower) {
+    if (second.term === first.term && second.from === first.from) {
       throw error;
     }
-    const [before, now] = [first, second].map(({ follower, leader }) => follower ?? leader);
-    warn(`The backup from ${before} has failed (${messageOf(error)}). Trying ${now}.`);
+    warn(`The backup from ${first.from} has failed (${messageOf(error)}). Trying ${second.from}.`);
     return makeBackupWith(cluster, second, type, patienceMs);
   }
 }
 
 async function makeBackupWith(
   cluster: OpenCluster,
-  { leader, follower, term, isSound }: BackupNodes,
+  { leader, term, maker, other, from }: BackupNodes,
   type: BackupType,
   patienceMs: number,
 ): Promise<Outcome["run"]> {
-  if (cluster.remote === true) {
-    const maker = findNode(cluster, follower ?? leader);
-    await withSocketOf(findNode(cluster, leader), (server) => nameTimeline(server, term));
-    const place =
-      follower === undefined ? null : await placeIn(cluster, leader, { host: maker.host, tls: true });
-    warn(`${maker.id} makes the backup`);
-    const make = () => manage(grpcAddress(maker), "backUp", { type, other: place }, workTimeoutMs);
-    return runOf(await tell(cluster, "backup", () => whenFree(make, patienceMs)));
+  await withSocketOf(findNode(cluster, leader), (server) => nameTimeline(server, term));
+  const place = other === undefined ? null : placeIn(await statusesOf(cluster), maker, other);
+  if (other !== undefined && place === null) {
+    throw cliErrors.error(
+      "no_backups",
+      `the data of ${other} can't be read: its sidecar doesn't answer or makes no backups, or the node is on another machine ` +
+        "and has no backup.tls (docs/backup.md)",
+    );
   }
-  const { backup, host, node } = backupConfigOf(cluster);
-  const exclusive = backup.repository.type === "posix" && backup.repository.host !== undefined;
-  const maker = exclusive ? node.id : (follower ?? leader);
-  const other = maker === leader ? (exclusive ? follower : undefined) : leader;
-  const fromLeader = maker !== leader && !isSound(maker) && isSound(leader);
-  const from = maker === leader ? (other ?? leader) : fromLeader ? leader : maker;
-  const reach = { host, tls: backup.tls !== undefined };
-  await nameTimeline(localServer(cluster, leader), term);
-  return withBackupSource(reordered(cluster, maker), async (source) => {
-    const place = other === undefined ? "self" : await placeIn(cluster, other, reach);
-    const due = { type, from, fromLeader, reason: `requested by an operator, taken from ${from}` };
-    const make = () => runBackup(workOf(source), due, place);
-    return runOf(await tell(cluster, "backup", () => whenFree(make, patienceMs)));
-  });
-}
-
-/** The same cluster with this node first. */
-function reordered(cluster: OpenCluster, first: string): OpenCluster {
-  const nodes = [...cluster.file.nodes].sort((a, b) => Number(b.id === first) - Number(a.id === first));
-  return { ...cluster, file: { ...cluster.file, nodes } };
+  const request = { type, other: place, from, fromLeader: maker !== leader && from === leader };
+  warn(`${maker} makes the backup`);
+  const make = () => manage(grpcAddress(findNode(cluster, maker)), "backUp", request, workTimeoutMs);
+  return runOf(await tell(cluster, "backup", () => whenFree(make, patienceMs)));
 }
 
 export function localServer(cluster: OpenCluster, id: string): LocalServer {
@@ -167,19 +155,19 @@ export function localServer(cluster: OpenCluster, id: string): LocalServer {
   };
 }
 
-async function placeIn(
-  cluster: OpenCluster,
-  id: string,
-  reach: { readonly host: string; readonly tls: boolean },
-): Promise<RemotePostgres> {
-  const sighting = (await takeSightings(cluster)).find((each) => each.id === id);
-  const place = sighting?.status === undefined ? null : placeOf(sighting.status, reach);
-  if (place !== null) {
-    return place;
-  }
-  throw cliErrors.error(
-    "no_backups",
-    `the data of ${id} can't be read: its sidecar doesn't answer or makes no backups, or the node is on another machine ` +
-      "and has no backup.tls (docs/backup.md)",
-  );
+const statusesOf = async (cluster: OpenCluster): Promise<NodeStatus[]> =>
+  (await takeSightings(cluster)).flatMap(({ status }) => status ?? []);
+
+function placeIn(statuses: readonly NodeStatus[], reader: string, owner: string): RemotePostgres | null {
+  const [own, other] = [reader, owner].map((id) => statuses.find(({ node }) => node === id));
+  return own === undefined || other === undefined ? null : placeOf(other, { host: own.host, tls: true });
+}
+
+function accessOf(statuses: readonly NodeStatus[]): BackupAccess {
+  const nodesWith = (backsUp: boolean): string[] =>
+    statuses.filter(({ backup }) => readReport(backup)?.place.backsUp === backsUp).map(({ node }) => node);
+  return {
+    canRead: (reader, owner) => placeIn(statuses, reader, owner) !== null,
+    holders: nodesWith(false).length > 0 ? nodesWith(true) : undefined,
+  };
 }

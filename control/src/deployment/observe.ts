@@ -88,6 +88,10 @@ export async function takeLivePicture(cluster: OpenCluster): Promise<ClusterPict
   return picture;
 }
 
+export async function answers(cluster: OpenCluster, id: string): Promise<boolean> {
+  return (await takeLivePicture(cluster)).nodes.some((node) => node.id === id && node.problem === null);
+}
+
 export const needsWake = ({ leader, nodes }: ClusterPicture): boolean =>
   leader === null && nodes.some(({ role }) => role === "suspended" || role === "waking");
 

@@ -51,7 +51,12 @@ export const notListed = (by: string, shard: string): Error =>
   );
 
 /** As it is now. No other shard is asked. If no node answers, it has the listed ones, without what only they know. */
-export async function openShard(cluster: OpenCluster, name: string): Promise<OpenCluster> {
+export async function openShard<Of extends OpenCluster>(known: Of, name: string): Promise<Of> {
+  // What all shards have in common stays, like the provider.
+  return { ...known, ...(await findShard(known, name)) };
+}
+
+async function findShard(cluster: OpenCluster, name: string): Promise<OpenCluster> {
   const { places, file } = cluster;
   if (places === undefined) {
     return openCluster(shardDir(homeDirOf(cluster), file.shards ?? [name], name));
@@ -80,11 +85,11 @@ export async function openShard(cluster: OpenCluster, name: string): Promise<Ope
   return { ...cluster, file: { ...file, cluster: name, nodes } };
 }
 
-export const openShards = (home: OpenCluster, names: readonly string[]): Promise<OpenCluster[]> =>
+export const openShards = <Of extends OpenCluster>(home: Of, names: readonly string[]): Promise<Of[]> =>
   Promise.all(names.map((name) => (name === home.file.cluster ? home : openShard(home, name))));
 
 /** Home first. Also those that are no members, so it needs no leader. A cluster without shards is the only one. */
-export const listedShards = (home: OpenCluster): Promise<OpenCluster[]> =>
+export const listedShards = <Of extends OpenCluster>(home: Of): Promise<Of[]> =>
   openShards(home, home.file.shards ?? [home.file.cluster]);
 
 /** As they are now. Undefined: there are no shards, or none has joined yet. */
@@ -109,5 +114,5 @@ export async function needJoined(home: OpenCluster): Promise<JoinedShards> {
 }
 
 /** Home first. */
-export const memberShards = async (home: OpenCluster): Promise<OpenCluster[]> =>
+export const memberShards = async <Of extends OpenCluster>(home: Of): Promise<Of[]> =>
   openShards(home, (await needJoined(home)).names);

@@ -25,14 +25,16 @@ import { z } from "zod";
 import { cliErrors } from "../error-codes.ts";
 import {
   clusterExists,
-  type OpenCluster,
   openCluster,
   paths,
   resolveDir,
   writeJson,
 } from "../providers/local/files.ts";
+import { deployLocally } from "../providers/local/provider.ts";
 import { nodeDir, parseAddresses, systemNodeDir } from "../providers/machines/places.ts";
+import { machinesProvider, providerOfNodes } from "../providers/machines/provider.ts";
 import { say, shellWord } from "../report.ts";
+import type { Deployment } from "./deployment.ts";
 import { askLeader, grpcAddress } from "./observe.ts";
 import { describedCluster, describeTimeoutMs, openShard } from "./shard-set.ts";
 
@@ -44,7 +46,7 @@ export type Target = {
   /** A database of a fleet. It needs `open`. */
   readonly tenant?: string;
   /** In place of an address or a directory: a fleet finds its tenants in its register. */
-  readonly open?: () => Promise<OpenCluster>;
+  readonly open?: () => Promise<Deployment>;
   readonly twin?: boolean;
 };
 
@@ -115,7 +117,7 @@ function credentialAt(file: string): TlsFiles {
 }
 
 /** The first node that answers knows all the others. */
-async function discover(sidecars: readonly string[], cert: string): Promise<OpenCluster> {
+async function discover(sidecars: readonly string[], cert: string): Promise<Deployment> {
   const tls = credentialAt(cert);
   useClientAccess({ tls });
   const asked = sidecars.map((address) => manage(address, "describe", {}, describeTimeoutMs));
@@ -131,11 +133,11 @@ async function discover(sidecars: readonly string[], cert: string): Promise<Open
         `and whether ${cert} is of this cluster:\n  ${errors.map(messageOf).join("\n  ")}`,
     );
   });
-  return describedCluster(described, tls);
+  return { ...describedCluster(described, tls), provider: providerOfNodes(described.record.nodes) };
 }
 
 /** Of all shards, because any of them may be down. */
-const addressesOf = ({ file, places = [] }: OpenCluster): string[] =>
+const addressesOf = ({ file, places = [] }: Deployment): string[] =>
   places.length > 0
     ? places.flatMap(({ sidecars }) => sidecars.map(sidecarAddress))
     : file.nodes.map(grpcAddress);
@@ -196,7 +198,7 @@ function mayHideNode(): boolean {
 }
 
 /** For a command that is about one cluster. Of several shards, it needs the name of one. */
-export async function findCluster(target: Target): Promise<OpenCluster> {
+export async function findCluster(target: Target): Promise<Deployment> {
   const cluster = await findShardOrHome(target);
   const { shards } = cluster.file;
   if (shards !== undefined && target.shard === undefined) {
@@ -209,7 +211,7 @@ export async function findCluster(target: Target): Promise<OpenCluster> {
 }
 
 /** For a command that would make shards differ. */
-export async function findWhole(target: Target): Promise<OpenCluster> {
+export async function findWhole(target: Target): Promise<Deployment> {
   const cluster = await findShardOrHome(target);
   if (target.shard !== undefined) {
     throw cliErrors.error(
@@ -221,7 +223,7 @@ export async function findWhole(target: Target): Promise<OpenCluster> {
 }
 
 /** For a command that changes roles or databases. Gateways ask the cluster that they belong to. */
-export async function findInFront(target: Target): Promise<OpenCluster> {
+export async function findInFront(target: Target): Promise<Deployment> {
   const cluster = await findWhole(target);
   const upgrade = await askLeader(cluster, "twin", {}).catch(() => undefined);
   if (upgrade?.state?.stage.name === "in front") {
@@ -233,14 +235,15 @@ export async function findInFront(target: Target): Promise<OpenCluster> {
   return cluster;
 }
 
-export const isForAllShards = ({ file }: OpenCluster, { shard }: Target): boolean =>
+export const isForAllShards = ({ file }: Deployment, { shard }: Target): boolean =>
   file.shards !== undefined && shard === undefined;
 
 /** For a command that works with and without --shard. */
-export async function findShardOrHome(target: Target): Promise<OpenCluster> {
+export async function findShardOrHome(target: Target): Promise<Deployment> {
   const cluster = await findNamed(target);
   if (target.twin === true) {
-    return (await import("../upgrades/major/clusters.ts")).twinCluster(cluster);
+    const twin = await (await import("../upgrades/major/clusters.ts")).twinCluster(cluster);
+    return { ...twin, provider: machinesProvider };
   }
   const { shards } = cluster.file;
   const { shard = shards?.[0] } = target;
@@ -260,7 +263,7 @@ export async function findShardOrHome(target: Target): Promise<OpenCluster> {
   return openShard(cluster, shard);
 }
 
-async function findNamed(target: Target): Promise<OpenCluster> {
+async function findNamed(target: Target): Promise<Deployment> {
   if (target.open !== undefined) {
     return target.open();
   }
@@ -276,7 +279,7 @@ async function findNamed(target: Target): Promise<OpenCluster> {
     }
     return isNode(dir)
       ? discover(await sidecarsKnownIn(dir), path.join(dir, machineFiles.operator))
-      : openCluster(dir);
+      : deployLocally(openCluster(dir));
   }
   const cluster = await discover(context.sidecars, context.cert);
   const sidecars = addressesOf(cluster);

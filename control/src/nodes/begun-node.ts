@@ -1,7 +1,7 @@
 /** Pure: which node an interrupted `quorate node add` or `node replace` had begun. */
 import type { ClusterFile } from "@quorate/config/cluster-file.ts";
-import type { ClusterNode } from "../providers/local/files.ts";
-import type { NewNode } from "../providers/local/membership.ts";
+import type { ClusterNode } from "../deployment/deployment.ts";
+import type { NodeSpec } from "../deployment/provider.ts";
 
 export type Seen = {
   /** In any ruleset that is known; empty: none is. */
@@ -11,12 +11,12 @@ export type Seen = {
 };
 
 /**
- * A node that fits the request, and that is marked as being added, or is in cluster.json but not yet where it should
+ * A node that fits the request, and that is marked as being added, or is listed but not yet where it should
  * be. A marked node may be complete by now, through the orchestrators or the last step before the interruption.
  */
 export function begunNode(
   file: Pick<ClusterFile, "nodes">,
-  wish: NewNode,
+  wish: NodeSpec,
   seen: Seen,
 ): ClusterNode | undefined {
   const fits = file.nodes.filter(

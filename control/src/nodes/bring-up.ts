@@ -5,12 +5,10 @@ import {
   type CohortNode,
   cohortIds,
   type NodeId,
-  nodeId,
   planRulesetChange,
   type Ruleset,
   withLife,
 } from "@quorate/consensus";
-import { addressProperties } from "@quorate/orchestrator/addresses.ts";
 import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
 import { wakeIfAsleep } from "@quorate/orchestrator/shell/sleep.ts";
@@ -18,6 +16,7 @@ import { grpcAddress } from "../deployment/observe.ts";
 import { cliErrors } from "../error-codes.ts";
 import type { OpenCluster } from "../providers/local/files.ts";
 import { type BringUpStep, bringUpStep, leaderAmong } from "./bring-up-step.ts";
+import { cohortNodeOf } from "./member-goal.ts";
 
 const bringUpTimeoutMs = 300_000;
 /** A cluster with a leader is usable: don't wait longer than this for a node that doesn't come. */
@@ -36,12 +35,7 @@ function isVoter(node: ClusterFile["nodes"][number]): boolean {
 
 /** Observers aren't of the cohort. */
 export function cohortNodes(file: ClusterFile): CohortNode[] {
-  return file.nodes.filter(isVoter).map(({ id, zone, region, host, ports }) => ({
-    id: nodeId(id),
-    zone,
-    region,
-    properties: addressProperties(host, ports.postgres, ports.grpc),
-  }));
+  return file.nodes.filter(isVoter).map(cohortNodeOf);
 }
 
 /** Ruleset 1: the first node alone, whatever the policy, which may need more nodes than there are yet. */

@@ -3,15 +3,14 @@
 import { poll } from "@quorate/common";
 import { connectSidecar } from "@quorate/proto";
 import { manage, type ReplyOf } from "@quorate/proto/management.ts";
+import { type ClusterNode, type Deployment, findNode, isLocal, type Shard } from "../deployment/deployment.ts";
 import { grpcAddress, needsWake, takeLivePicture, takeSightings } from "../deployment/observe.ts";
 import { withProgressOf } from "../deployment/progress.ts";
+import type { NodeSupply } from "../deployment/provider.ts";
 import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
-import { revokeInFiles } from "../providers/local/certs.ts";
-import { type ClusterNode, findNode, type OpenCluster, openCluster } from "../providers/local/files.ts";
-import { needSupervisor, removeNodeFiles, setPolicy, tellSupervisor } from "../providers/local/membership.ts";
 import { reporter, say } from "../report.ts";
-import { changePolicy, tellOtherShards } from "./cohort.ts";
+import { changeMembers } from "./membership.ts";
 
 export type RecoverOptions = { readonly acceptLoss?: boolean; readonly dryRun?: boolean };
 type Plan = ReplyOf<"planRecovery">;
@@ -91,7 +90,7 @@ async function confirm(cluster: string): Promise<void> {
 }
 
 /** A suspended Postgres can't say what it has. */
-async function wake(cluster: OpenCluster): Promise<void> {
+async function wake(cluster: Shard): Promise<void> {
   const picture = await takeLivePicture(cluster);
   const asleep = needsWake(picture)
     ? picture.nodes.filter(({ role }) => role === "suspended" || role === "waking")
@@ -111,7 +110,7 @@ async function wake(cluster: OpenCluster): Promise<void> {
 }
 
 /** The node with the newest rules. A leader comes first, because it takes no record from others. */
-async function coordinatorOf(cluster: OpenCluster): Promise<ClusterNode> {
+async function coordinatorOf(cluster: Shard): Promise<ClusterNode> {
   const heard = (await takeSightings(cluster)).flatMap(({ status }) => status ?? []);
   // Such a node could win the election. It would never finish the recovery, nor shut the lost machines out.
   const old = heard.filter(({ sidecarVersion }) => sidecarVersion.startsWith("0.1."));
@@ -133,18 +132,6 @@ async function coordinatorOf(cluster: OpenCluster): Promise<ClusterNode> {
     throw cliErrors.error("node_unreachable", 'no node answers: see "quorate status"');
   }
   return findNode(cluster, best.node);
-}
-
-/** In a local cluster: the lost nodes are never started again. Their directories stay. */
-async function forget(before: OpenCluster, { lost }: Plan): Promise<OpenCluster> {
-  let cluster = setPolicy(before, "majority");
-  for (const id of lost.filter((each) => before.file.nodes.some((node) => node.id === each))) {
-    revokeInFiles(cluster, id);
-    cluster = removeNodeFiles(cluster, id);
-  }
-  await tellOtherShards(cluster);
-  tellSupervisor(cluster.dir);
-  return cluster;
 }
 
 async function awaitLeader(address: string, progress: () => number): Promise<void> {
@@ -186,11 +173,13 @@ function nextSteps({ survivors, empty, lost, policy }: Plan, isRemote: boolean):
   ];
 }
 
-export async function recover(cluster: OpenCluster, options: RecoverOptions) {
-  const { file, remote } = cluster;
-  if (remote !== true) {
-    needSupervisor(cluster);
-  }
+export function recover(deployment: Deployment, options: RecoverOptions) {
+  return deployment.provider.changeNodes(deployment, (supply) => recoverWith(supply, options));
+}
+
+async function recoverWith(supply: NodeSupply, options: RecoverOptions) {
+  const cluster = supply.shard();
+  const { file } = cluster;
   await wake(cluster);
   const address = grpcAddress(await coordinatorOf(cluster));
   const plan = await manage(address, "planRecovery", {});
@@ -215,12 +204,12 @@ export async function recover(cluster: OpenCluster, options: RecoverOptions) {
     say("It has begun, and continues without this command.");
     betweenSteps();
   }
-  const after = remote === true ? cluster : await forget(cluster, plan);
-  await withProgressOf(after, (progress) => awaitLeader(address, progress));
-  if (file.joined !== true && plan.empty.length > 0) {
-    await changePolicy(openCluster(after.dir), "majority", {}); // no record brings them back into the cohort
+  await supply.abandon?.(plan.lost);
+  await withProgressOf(supply.shard(), (progress) => awaitLeader(address, progress));
+  if (supply.declared !== undefined && plan.empty.length > 0) {
+    await changeMembers(supply, { policy: "majority" }); // no record brings them back into the cohort
   }
-  for (const line of nextSteps(plan, remote === true)) {
+  for (const line of nextSteps(plan, !isLocal(cluster))) {
     say(line);
   }
   return { ...plan, stage: "done" };

@@ -1,9 +1,9 @@
 /** Pure: what each kind of deployment can do. Refusals and the manual's table both follow from it. */
+import type { Provider } from "../deployment/provider.ts";
 import { bad } from "../providers/machines/places.ts";
 
 export type DeploymentKind = {
-  /** To a command, pods look like machines. So only the manual's table knows "kubernetes". */
-  readonly provider: "local" | "machines" | "kubernetes" | "fleet";
+  readonly provider: Provider["kind"];
   readonly hasShards: boolean;
   /** The cluster that holds a fleet's register. */
   readonly isRegister?: boolean;

@@ -1,23 +1,25 @@
 /** Operations on the nodes of one shard: who leads, who belongs to it, and who runs. */
 import { z } from "zod";
+import { bad } from "../error-codes.ts";
 import type { OperatorAction } from "../nodes/node-control.ts";
-import type { OpenCluster } from "../providers/local/files.ts";
-import { bad } from "../providers/machines/places.ts";
-import { bySpec, notOnKubernetes, standalone } from "./capabilities.ts";
+import { bySpec, notOnKubernetes, type Requirement, standalone } from "./capabilities.ts";
 import { optional, planOrDone, row } from "./row.ts";
 
 const { flag, text, texts, count } = optional;
 const id = z.string();
 const dryRun = flag;
-const ownNodes = [standalone('the fleet places its nodes, and "quorate fleet drain" moves them'), bySpec];
+const ownNodes: Requirement[] = [
+  {
+    capability: "notRegister",
+    refusal: () => bad('the fleet\'s own cluster keeps its nodes and its policy: "quorate fleet drain" moves them'),
+  },
+  bySpec,
+];
 
 const leader = () => import("../leader/change-leader.ts");
 const lives = () => import("../nodes/lives.ts");
+const members = () => import("../nodes/membership.ts");
 const sleep = () => import("../nodes/suspend.ts");
-
-/** Nodes that have joined are in the cluster's record. Others are in the files of a local cluster. */
-const members = ({ file }: OpenCluster) =>
-  file.joined === true ? import("../providers/machines/supply.ts") : import("../nodes/cohort.ts");
 
 const control = (action: OperatorAction) =>
   row({
@@ -57,28 +59,28 @@ export const rows = {
     scope: "shard",
     input: { id: text, zone: text, observer: flag, dryRun },
     requires: ownNodes,
-    run: async (cluster, input) => planOrDone(input, (await members(cluster)).addNode(cluster, input)),
+    run: async (cluster, input) => planOrDone(input, (await members()).addNode(cluster, input)),
   }),
   "node remove": row({
     scope: "shard",
     input: { id, policy: text, purge: flag, dryRun },
     requires: ownNodes,
     run: async (cluster, input) =>
-      planOrDone(input, (await members(cluster)).removeNode(cluster, input.id, input)),
+      planOrDone(input, (await members()).removeNode(cluster, input.id, input)),
   }),
   "node replace": row({
     scope: "shard",
     input: { id, dryRun },
     requires: ownNodes,
     run: async (cluster, input) =>
-      planOrDone(input, (await members(cluster)).replaceNode(cluster, input.id, input)),
+      planOrDone(input, (await members()).replaceNode(cluster, input.id, input)),
   }),
   "policy set": row({
     scope: "shard",
     input: { policy: z.string(), dryRun },
-    requires: [standalone("its policy is always majority"), bySpec],
+    requires: ownNodes,
     run: async (cluster, input) =>
-      planOrDone(input, (await members(cluster)).changePolicy(cluster, input.policy, input)),
+      planOrDone(input, (await members()).changePolicy(cluster, input.policy, input)),
   }),
   "node lives": row({
     scope: "shard",

@@ -1,5 +1,6 @@
 /** A row of a table of operations, and the one way to perform it. */
 import { z } from "zod";
+import type { Deployment } from "../deployment/deployment.ts";
 import {
   findCluster,
   findInFront,
@@ -8,7 +9,7 @@ import {
   isForAllShards,
   type Target,
 } from "../deployment/target.ts";
-import { homeDirOf, type OpenCluster } from "../providers/local/files.ts";
+import { homeDirOf } from "../providers/local/files.ts";
 import { bad } from "../providers/machines/places.ts";
 import { type Done, done, type Reporter, reportingTo } from "../report.ts";
 import { type DeploymentKind, type Requirement, unmet } from "./capabilities.ts";
@@ -38,7 +39,7 @@ export type Row<Of extends Scope = Scope, Input extends z.ZodObject = z.ZodObjec
   readonly requires: readonly Requirement[];
   /** Imports its body, so that a table is cheap to load. A dry run returns its plan. */
   run(
-    subject: Of extends "none" ? Target : OpenCluster,
+    subject: Of extends "none" ? Target : Deployment,
     input: z.output<Input>,
     target: Target,
   ): Promise<Result>;
@@ -74,8 +75,8 @@ export async function planOrDone<Work extends Promise<Outcome>>(
   return (dryRun === true ? plan : done()) as Awaited<Work> | Done;
 }
 
-const kindOf = ({ inFleet, remote, file }: OpenCluster): DeploymentKind => ({
-  provider: inFleet === true ? "fleet" : remote === true ? "machines" : "local",
+const kindOf = ({ provider, file }: Deployment): DeploymentKind => ({
+  provider: provider.kind,
   hasShards: file.shards !== undefined,
 });
 

@@ -17,6 +17,7 @@ import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import { readRuleset } from "@quorate/orchestrator/shell/coordinator-shell.ts";
 import type { Description } from "@quorate/proto/management.ts";
 import { describeAll, takePicture, takeSightings } from "../deployment/observe.ts";
+import type { Deployment } from "../deployment/deployment.ts";
 import { findCluster, type Target } from "../deployment/target.ts";
 import { cliErrors } from "../error-codes.ts";
 import { cohortNodes } from "../nodes/bring-up.ts";
@@ -71,9 +72,6 @@ async function ask(cluster: OpenCluster, orchestrator: ClusterOrchestrator): Pro
 }
 
 export async function opinions(cluster: OpenCluster, known?: readonly Description[]): Promise<Opinion[]> {
-  if (cluster.askOrchestrators !== undefined) {
-    return cluster.askOrchestrators();
-  }
   const { joined, nodes, orchestrators } = cluster.file;
   if (joined !== true) {
     return Promise.all(orchestrators.map((each) => ask(cluster, each)));
@@ -89,8 +87,9 @@ export async function opinions(cluster: OpenCluster, known?: readonly Descriptio
 }
 
 /** What each orchestrator decides at this moment, with its reasons. */
-export async function explain(cluster: OpenCluster): Promise<Opinion[]> {
-  const [all, picture] = await Promise.all([opinions(cluster), takePicture(cluster)]);
+export async function explain(cluster: Deployment): Promise<Opinion[]> {
+  const asked = cluster.provider.askOrchestrators?.(cluster) ?? opinions(cluster);
+  const [all, picture] = await Promise.all([asked, takePicture(cluster)]);
   [...failedCheckLines(picture), ...unknownCheckLines(picture)].forEach(note);
   return all;
 }

@@ -6,9 +6,10 @@ import { tmpdir } from "node:os";
 import path from "node:path";
 import { certify, freePortRange, newAuthority, newKey } from "@quorate/common";
 import { keyOf, newToken, proofOf } from "@quorate/config/joining.ts";
-import { addNode } from "@quorate/control/nodes/cohort.ts";
+import { addNode } from "@quorate/control/nodes/membership.ts";
 import { paths, writeCluster } from "@quorate/control/providers/local/files.ts";
 import { planCluster } from "@quorate/control/providers/local/plan.ts";
+import { deployLocally } from "@quorate/control/providers/local/provider.ts";
 import { backupOption } from "@quorate/control/providers/machines/backup-option.ts";
 import { checkShared, joinNode } from "@quorate/control/providers/machines/join.ts";
 import { parseAddresses, portsFrom } from "@quorate/control/providers/machines/places.ts";
@@ -50,7 +51,7 @@ t.test("node add writes nothing for nodes that this machine doesn't run", async 
     ...plan,
     nodes: plan.nodes.map((node, at) => ({ ...node, host: `127.0.1.${at + 1}` })),
   });
-  await test.rejects(addNode(cluster, {}), /on several machines/);
+  await test.rejects(addNode(deployLocally(cluster), {}), /on several machines/);
   test.notMatch(readFileSync(paths.clusterFile(dir), "utf8"), /n4/);
 });
 

@@ -1,15 +1,18 @@
 /** The first release's modules below cli/. package.json leads their paths here. */
 
 import * as connect from "../../../control/src/access/connect.ts";
+import type { Deployment } from "../../../control/src/deployment/deployment.ts";
+import type { NodeSpec } from "../../../control/src/deployment/provider.ts";
 import { findCluster } from "../../../control/src/deployment/target.ts";
 import * as leader from "../../../control/src/leader/change-leader.ts";
-import * as cohort from "../../../control/src/nodes/cohort.ts";
+import type * as cohort from "../../../control/src/nodes/cohort.ts";
+import * as members from "../../../control/src/nodes/membership.ts";
 import { nodeControl as control } from "../../../control/src/nodes/node-control.ts";
 import * as rolling from "../../../control/src/nodes/rolling.ts";
 import * as certs from "../../../control/src/providers/local/certs.ts";
 import { down as stop } from "../../../control/src/providers/local/down.ts";
-import { type OpenCluster, openCluster } from "../../../control/src/providers/local/files.ts";
-import type { NewNode } from "../../../control/src/providers/local/membership.ts";
+import { openCluster } from "../../../control/src/providers/local/files.ts";
+import { deployLocally } from "../../../control/src/providers/local/provider.ts";
 import { up as start } from "../../../control/src/providers/local/up.ts";
 import * as settings from "../../../control/src/settings/settings.ts";
 import * as explaining from "../../../control/src/status/explain.ts";
@@ -92,9 +95,9 @@ function planning<Before extends unknown[], Options>(
 
 /** A verb that takes the cluster's directory. */
 function inDirectory<Rest extends unknown[], Result>(
-  verb: (cluster: OpenCluster, ...rest: Rest) => Promise<Result>,
+  verb: (cluster: Deployment, ...rest: Rest) => Promise<Result>,
 ): (dir: string, ...rest: Rest) => Promise<Result> {
-  return async (dir, ...rest) => verb(openCluster(dir), ...rest);
+  return async (dir, ...rest) => verb(deployLocally(openCluster(dir)), ...rest);
 }
 
 export const down = answering(stop);
@@ -102,22 +105,22 @@ export const up = answering(start);
 export const backupList = inDirectory(printed.backupList);
 export const backupNow = inDirectory(printed.backupNow);
 export const backupVerify = inDirectory(printed.backupVerify);
-export const changePolicy = inDirectory(planning<[OpenCluster, string], ChangeOptions>(cohort.changePolicy));
+export const changePolicy = inDirectory(planning<[Deployment, string], ChangeOptions>(members.changePolicy));
 export const events = inDirectory(printed.events);
 export const failover = inDirectory(answering(leader.failover));
-export const logs = inDirectory(planning<[OpenCluster, string | undefined], LogOptions>(logsOf));
+export const logs = inDirectory(planning<[Deployment, string | undefined], LogOptions>(logsOf));
 export const nodeControl = inDirectory(answering(control));
 export const psql = inDirectory(connect.psql);
 export const removeNode = inDirectory(
-  planning<[OpenCluster, string], ChangeOptions & { purge?: boolean }>(cohort.removeNode),
+  planning<[Deployment, string], ChangeOptions & { purge?: boolean }>(members.removeNode),
 );
-export const replaceNode = inDirectory(planning<[OpenCluster, string], ChangeOptions>(cohort.replaceNode));
+export const replaceNode = inDirectory(planning<[Deployment, string], ChangeOptions>(members.replaceNode));
 export const rollingRestart = inDirectory(
-  planning<[OpenCluster, readonly string[]], ChangeOptions & leader.HandOverOptions>(rolling.rollingRestart),
+  planning<[Deployment, readonly string[]], ChangeOptions & leader.HandOverOptions>(rolling.rollingRestart),
 );
 export const switchover = inDirectory(answering(leader.switchover));
 export const upgradePostgres = inDirectory(
-  answering((cluster: OpenCluster, binDir: string | undefined, options: ChangeOptions) =>
+  answering((cluster: Deployment, binDir: string | undefined, options: ChangeOptions) =>
     upgrade(cluster, binDir, options),
   ),
 );
@@ -130,12 +133,12 @@ export const url = inDirectory((cluster, options: connect.TargetOptions & JsonOp
   ),
 );
 
-export const addNode = inDirectory((cluster, wish: NewNode, options: ChangeOptions) =>
-  printing(options, () => cohort.addNode(cluster, { ...wish, ...options })),
+export const addNode = inDirectory((cluster, wish: NodeSpec, options: ChangeOptions) =>
+  printing(options, () => members.addNode(cluster, { ...wish, ...options })),
 );
 
 export const changeSettings = inDirectory(
-  answering((cluster: OpenCluster, value: Settings, options: ChangeOptions) =>
+  answering((cluster: Deployment, value: Settings, options: ChangeOptions) =>
     settings.changeSettings(cluster, { value, unset: [] }, options),
   ),
 );

@@ -18,6 +18,7 @@ export {
   type NewIdentityOptions,
   writeFirstPromise,
 } from "../../../control/src/backups/new-identity.ts";
+export type { NodeSpec as NewNode, Replacement } from "../../../control/src/deployment/provider.ts";
 export { chooseSuccessor, type SuccessorInput } from "../../../control/src/leader/successor.ts";
 export {
   type BringUpInput,
@@ -54,9 +55,7 @@ export {
 export {
   addNodeFiles,
   markAdded,
-  type NewNode,
   planNode,
-  type Replacement,
   readReplacement,
   removeNodeData,
   removeNodeFiles,

@@ -434,10 +434,10 @@ function allHandlers(parts: OperationParts): Omit<OperationHandlers, "provisions
       const info = await backupWork(config, signal).pgbackrest.info();
       return allBackups(info);
     },
-    backUp: async ({ type, other }, signal) =>
+    backUp: async ({ type, other, from = config.node.id, fromLeader = false }, signal) =>
       runBackup(
         backupWork(config, signal),
-        { type, reason: `requested by an operator, taken from ${config.node.id}` },
+        { type, from, fromLeader, reason: `requested by an operator, taken from ${from}` },
         other ?? "self",
       ),
     verifyBackups: async (_, signal) => runVerify(backupWork(config, signal)),

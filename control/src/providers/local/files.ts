@@ -16,30 +16,16 @@ import {
 } from "@quorate/common";
 import type { BackupConfigInput } from "@quorate/config/backup-config.ts";
 import { type ClusterFile, loadClusterFile } from "@quorate/config/cluster-file.ts";
-import type { ShardPlace } from "@quorate/config/shard-list.ts";
 import type { OrchestratorConfigInput } from "@quorate/orchestrator/orchestrator-config.ts";
 import { type ClientAccess, useClientAccess } from "@quorate/proto";
+import type { ClusterNode, Shard } from "../../deployment/deployment.ts";
 import { cliErrors } from "../../error-codes.ts";
 import { shellWord } from "../../report.ts";
-import type { Opinion } from "../../status/explain.ts";
 import { packaged } from "../../upgrades/installation.ts";
 import { sidecarConfigFor } from "./plan.ts";
-export type OpenCluster = {
-  readonly dir: string;
-  /** It was found at an address. `file` is what a node has told, and there is no directory. */
-  readonly remote?: true;
-  /** If that node is of a shard: all shards that it lists. */
-  readonly places?: readonly ShardPlace[];
-  /** The new cluster of a major upgrade. */
-  readonly isTwin?: true;
-  /** It is of the fleet in `dir`. */
-  readonly inFleet?: true;
-  /** If its orchestrators serve many clusters, and so are not in `file`. */
-  readonly askOrchestrators?: () => Promise<Opinion[]>;
-  readonly file: ClusterFile;
-};
 
-export type ClusterNode = ClusterFile["nodes"][number];
+export { type ClusterNode, findNode } from "../../deployment/deployment.ts";
+export type OpenCluster = Shard;
 export type ClusterOrchestrator = ClusterFile["orchestrators"][number];
 
 export function isRoot(): boolean {
@@ -159,15 +145,6 @@ export function accessOf({ dir, file: { cluster, tls, tokenFile } }: OpenCluster
     tls: tls === undefined ? undefined : { ca: at(tls.ca), cert: at(tls.cert), key: at(tls.key) },
     tokenFile: tokenFile === undefined ? undefined : at(tokenFile),
   };
-}
-
-export function findNode(cluster: OpenCluster, id: string): ClusterNode {
-  const node = cluster.file.nodes.find((candidate) => candidate.id === id);
-  if (node === undefined) {
-    const known = cluster.file.nodes.map((candidate) => candidate.id).join(", ");
-    throw cliErrors.error("unknown_node", `there is no node "${id}": the nodes are ${known}`);
-  }
-  return node;
 }
 
 /** Write everything that a new cluster needs before its first process starts. */

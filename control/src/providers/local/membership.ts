@@ -7,6 +7,7 @@ import { knownPorts } from "@quorate/config/config-file.ts";
 import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
 import { isNodeId, nodeId } from "@quorate/consensus/types.ts";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
+import type { NodeSpec, Replacement } from "../../deployment/provider.ts";
 import { cliErrors } from "../../error-codes.ts";
 import {
   type ClusterNode,
@@ -22,16 +23,10 @@ import { allPorts } from "./plan.ts";
 import { livePid } from "./processes.ts";
 import { handOverLike } from "./root.ts";
 
-export type NewNode = {
-  readonly id?: string | undefined;
-  readonly zone?: string | undefined;
-  readonly observer?: boolean | undefined;
-};
-
 /** Pure: the node that would be added: the next free name, the zone with the fewest nodes, the next free ports. */
 export function planNode(
   { file }: Pick<OpenCluster, "file">,
-  wish: NewNode,
+  wish: NodeSpec,
   formerIds: readonly string[] = [],
 ): ClusterNode {
   const ids = new Set<string>([...formerIds, ...file.nodes.map((node) => node.id)]);
@@ -191,9 +186,6 @@ export function unsetInFiles({ dir, file }: OpenCluster, names: readonly string[
   }
   return found;
 }
-
-/** A node that is being replaced: its former place and role, and whether its old data is gone. */
-export type Replacement = ClusterNode & { readonly left: boolean };
 
 const replacementFile = (dir: string): string => path.join(dir, "replacing.json");
 

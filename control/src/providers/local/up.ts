@@ -26,12 +26,13 @@ import { backupSection, hasOwnKey, isUsual } from "../../backups/backup-section.
 import { describeAll, takeSightings } from "../../deployment/observe.ts";
 import { cliErrors } from "../../error-codes.ts";
 import { type BroughtUp, bringUp, cohortNodes } from "../../nodes/bring-up.ts";
+import { changePolicy } from "../../nodes/membership.ts";
 import { counted, reporter, say, shellWord } from "../../report.ts";
 import { securityWarnings } from "../../status/postgres-security.ts";
 import { watchUntilSignal } from "../../status/watch.ts";
 import { pgbackrestProgram, postgresPrograms, withInstalledPgbackrest } from "../../upgrades/installation.ts";
 import { initLocally, joinLocally } from "../machines/local.ts";
-import { changePolicy } from "../machines/supply.ts";
+import { deployLocally } from "./provider.ts";
 import { purge, supervisorPid } from "./down.ts";
 import {
   accessOf,
@@ -263,7 +264,7 @@ async function bringUpMachines(cluster: OpenCluster): Promise<BroughtUp> {
   const isNew = file.nodes.some(({ id }) => !existsSync(paths.sidecarConfig(dir, id)));
   const leader = await joinLocally(cluster);
   if (isNew && file.policy !== defaultPolicy) {
-    await changePolicy(cluster, file.policy, {});
+    await changePolicy(deployLocally(cluster), file.policy, {});
   }
   const listening = async () =>
     (await describeAll(cluster)).every(({ versions }) => versions.gateway !== null);

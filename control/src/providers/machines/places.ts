@@ -4,13 +4,13 @@ import { homedir } from "node:os";
 import path from "node:path";
 import { hostSchema } from "@quorate/config/config-file.ts";
 import { type NodeWish, nodeWishSchema } from "@quorate/config/joining.ts";
-import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
+import { bad } from "../../error-codes.ts";
+
+export { bad };
 
 export const defaultPort = 5432;
 /** The systemd unit of the package runs this one. */
 export const systemNodeDir = "/var/lib/quorate/node";
-
-export const bad = (message: string): Error => orchestratorErrors.error("bad_option", message);
 
 export function nodeDir(option: string | undefined): string {
   const dataHome = process.env["XDG_DATA_HOME"] ?? path.join(homedir(), ".local", "share");

@@ -1,0 +1,45 @@
+/** What an operation works on: a shard, the way to the other shards, and the provider of their nodes. */
+import type { ClusterFile } from "@quorate/config/cluster-file.ts";
+import type { ShardPlace } from "@quorate/config/shard-list.ts";
+import { cliErrors } from "../error-codes.ts";
+import type { Provider } from "./provider.ts";
+
+/** Enough to ask its nodes. A cluster without shards is one shard. */
+export type Shard = {
+  readonly dir: string;
+  /** It was found at an address. `file` is what a node has told, and there is no directory. */
+  readonly remote?: true;
+  /** If that node is of a shard: all shards that it lists. */
+  readonly places?: readonly ShardPlace[];
+  /** The new cluster of a major upgrade. */
+  readonly isTwin?: true;
+  readonly inFleet?: true;
+  readonly file: ClusterFile;
+};
+
+/** Its files are in a directory of this machine. */
+export type LocalShard = Shard & { readonly dir: string };
+
+/** Home, or the shard that the command names. shard-set.ts opens the others when they are needed. */
+export type Deployment = Shard & { readonly provider: Provider };
+
+export type ClusterNode = ClusterFile["nodes"][number];
+
+export const isLocal = (shard: Shard): boolean => shard.remote !== true;
+
+/** For code that only local clusters reach. */
+export function asLocal<Of extends Shard>(shard: Of): Of & LocalShard {
+  if (!isLocal(shard)) {
+    throw cliErrors.error("refused", `${shard.file.cluster} has no directory on this machine`);
+  }
+  return shard;
+}
+
+export function findNode({ file }: Pick<Shard, "file">, id: string): ClusterNode {
+  const node = file.nodes.find((candidate) => candidate.id === id);
+  if (node === undefined) {
+    const known = file.nodes.map((candidate) => candidate.id).join(", ");
+    throw cliErrors.error("unknown_node", `there is no node "${id}": the nodes are ${known}`);
+  }
+  return node;
+}

@@ -1,0 +1,78 @@
+/**
+ * Who supplies a deployment's nodes: a directory of this machine, machines that join, Kubernetes, or a fleet. Operations
+ * know only these interfaces. target.ts chooses the provider.
+ */
+import type { RequestOf } from "@quorate/proto/management.ts";
+import type { Opinion } from "../status/explain.ts";
+import type { ClusterNode, Shard } from "./deployment.ts";
+
+/** It has no state, so one serves all shards of a deployment. */
+export interface Provider {
+  /** For refusals and advice. */
+  readonly kind: "local" | "machines" | "kubernetes" | "fleet";
+  /** Refuses if nodes can't come or go now. A provider that has a lock holds it meanwhile. */
+  changeNodes<T>(shard: Shard, work: (supply: NodeSupply) => Promise<T>): Promise<T>;
+  /** If its orchestrators serve many clusters, and so are not the shard's own. */
+  askOrchestrators?(shard: Shard): Promise<Opinion[]>;
+}
+
+export type NodeSpec = {
+  readonly id?: string | undefined;
+  readonly zone?: string | undefined;
+  readonly observer?: boolean | undefined;
+};
+
+/** All of it becomes one ruleset. */
+export type MemberChange = {
+  readonly add?: readonly ClusterNode[];
+  readonly remove?: readonly ClusterNode[];
+  /** The data of the removed nodes goes, too. */
+  readonly purge?: boolean;
+  readonly policy?: string;
+};
+
+/** The nodes of one shard, during one command. Each method may be repeated after an interruption. */
+export interface NodeSupply {
+  /** As it is now. */
+  shard(): Shard;
+  readonly source: NodeFactory | NodeInviter;
+  /** What the provider's own files want. For all that is absent, the ruleset in force counts. */
+  declared?(): { readonly nodes: readonly ClusterNode[]; readonly policy?: string };
+  /** Refuses what this provider can't do. It changes nothing. */
+  check?(change: MemberChange): Promise<void>;
+  /** Before the cohort changes: stores the change, so that no other coordinator undoes it. */
+  begin?(change: MemberChange): Promise<void>;
+  /** After the node has left the cohort. */
+  destroy(node: ClusterNode, purge: boolean): Promise<void>;
+  /** What is left of a node whose `destroy` was interrupted, or had no purge. Returns what removes it. */
+  remainsOf?(id: string): ((purge: boolean) => Promise<void>) | undefined;
+  /** After a recovery without these nodes: they never start again. Their data stays. */
+  abandon?(ids: readonly string[]): Promise<void>;
+}
+
+/** It knows a node's address before the node exists. The command brings the node into the cohort. */
+export interface NodeFactory {
+  /** Changes nothing. */
+  plan(spec: NodeSpec): Promise<ClusterNode>;
+  /** Lists the node, and starts it empty. Returns it with the ports that it has got. */
+  create(node: ClusterNode): Promise<ClusterNode>;
+  /** Until then, the shard lists the node as `adding`. */
+  markAdded(id: string): Promise<void>;
+  /** With it, a node is replaced by removing it and making it again. */
+  readonly replacements?: ReplacementLog;
+}
+
+/** Nodes come with a token and their own address. The leader brings them into the cohort. */
+export interface NodeInviter {
+  /** A dry run returns its steps. */
+  invite(request: RequestOf<"invite">, dryRun: boolean): Promise<{ steps: string[] } | undefined>;
+}
+
+/** A node that is being replaced: its former place and role, and whether its old data is gone. */
+export type Replacement = ClusterNode & { readonly left: boolean };
+
+export interface ReplacementLog {
+  read(): Replacement | undefined;
+  write(replacement: Replacement): void;
+  remove(): void;
+}

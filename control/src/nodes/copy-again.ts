@@ -1,0 +1,86 @@
+/** Replaces the data of a node that answers: the old data is put aside, and the node is copied again. */
+import { poll } from "@quorate/common";
+import { defaultDetectorOptions, whyNotStopped } from "@quorate/consensus";
+import { connectSidecar } from "@quorate/proto";
+import { manage } from "@quorate/proto/management.ts";
+import type { ClusterNode, Shard } from "../deployment/deployment.ts";
+import { grpcAddress, leaderNode, takeLivePicture } from "../deployment/observe.ts";
+import { cliErrors } from "../error-codes.ts";
+import { say } from "../report.ts";
+import { whyKeepAside } from "../status/advice.ts";
+import { type ChangeOptions, withSession } from "./cohort.ts";
+import { leave as stepDown } from "./rolling.ts";
+
+const commitTimeoutMs = 10_000;
+
+export async function control(address: string, action: "stop" | "start" | "clear"): Promise<void> {
+  const client = connectSidecar(address);
+  const reply = await client.control({ action }).finally(() => client.close());
+  if (!reply.ok) {
+    throw cliErrors.error("refused", reply.refusal.message);
+  }
+}
+
+/** The data goes only after a commit without this node: another operator may have stopped a second one meanwhile. */
+async function emptyNode(shard: Shard, node: ClusterNode): Promise<void> {
+  const { id } = node;
+  const address = grpcAddress(node);
+  const hasData = (await takeLivePicture(shard)).nodes.some(
+    (each) => each.id === id && each.incarnation !== null,
+  );
+  if (hasData) {
+    await control(address, "stop");
+  }
+  const commit = async () =>
+    manage(grpcAddress(await leaderNode(shard)), "markNode", { id, as: "staying" }, commitTimeoutMs);
+  const limits = { what: "a commit", timeoutMs: commitTimeoutMs, intervalMs: 250 };
+  await poll(() => commit().catch(() => false), limits).catch(async () => {
+    await control(address, "start");
+    throw cliErrors.error("refused", `the cluster can't commit without ${id}, so it starts again as it was`);
+  });
+  if (hasData) {
+    await manage(address, "putAside", {});
+  }
+  await control(address, "start");
+}
+
+/** A dry run returns its steps. */
+export async function copyAgain(
+  shard: Shard,
+  node: ClusterNode,
+  options: ChangeOptions,
+): Promise<{ steps: string[] } | undefined> {
+  const { id } = node;
+  // It stays in the cohort, so no commit has fewer copies meanwhile. The orchestrators repair it like a lost disk.
+  await withSession(shard, async (session) => {
+    const stuck = whyKeepAside(await takeLivePicture(shard)) === null ? null : "it can't commit";
+    const why = stuck ?? whyNotStopped(session.observation(), id, defaultDetectorOptions.silentMs);
+    if (why !== null) {
+      throw cliErrors.error(
+        "refused",
+        `the cluster can't do without the data of ${id} now (${why}). Nothing was changed`,
+      );
+    }
+    if (options.dryRun !== true) {
+      await stepDown(session, id);
+    }
+  });
+  if (options.dryRun === true) {
+    const steps = [`stop ${id}, put its data aside, and copy it again`];
+    say(`1. ${steps[0]}\nNothing has been changed.`);
+    return { steps };
+  }
+  await emptyNode(shard, node);
+  say(`${id} is copied again. That continues without this command; "quorate status" shows the progress`);
+  const isBack = async (): Promise<boolean> => {
+    const { nodes, ruleset } = await takeLivePicture(shard);
+    return (
+      nodes.some((each) => each.id === id && each.streaming && each.counts) &&
+      (node.observer ?? ruleset?.cohort.includes(id)) === true
+    );
+  };
+  await poll(isBack, { what: `${id} to stream`, timeoutMs: 86_400_000, intervalMs: 1_000 });
+  say(`${id} is back. "quorate node clear ${id}" removes its old data`);
+  return undefined;
+}
+

@@ -1,0 +1,22 @@
+/** The providers of a cluster in a directory of this machine. Its supervisor runs the processes. */
+import { asLocal, type Deployment, type LocalShard } from "../../deployment/deployment.ts";
+import type { Provider } from "../../deployment/provider.ts";
+
+const supplies = () => import("./supply.ts");
+
+/** cluster.json lists the nodes and the policy, and all processes share the secrets. */
+const localProvider: Provider = {
+  kind: "local",
+  changeNodes: async (shard, work) => work((await supplies()).localSupply(asLocal(shard))),
+};
+
+/** `quorate up --as-machines`: the nodes are made by init and join. */
+const joinedProvider: Provider = {
+  kind: "local",
+  changeNodes: async (shard, work) => work((await supplies()).joinedSupply(asLocal(shard))),
+};
+
+export const deployLocally = (shard: LocalShard): Deployment & LocalShard => ({
+  ...shard,
+  provider: shard.file.joined === true ? joinedProvider : localProvider,
+});

@@ -1,0 +1,151 @@
+/** Nodes in a directory of this machine: their files are written and removed here, and the supervisor is told. */
+import { existsSync } from "node:fs";
+import { poll } from "@quorate/common";
+import { isNodeId } from "@quorate/consensus/types.ts";
+import type { ClusterNode, LocalShard } from "../../deployment/deployment.ts";
+import { askLeader } from "../../deployment/observe.ts";
+import type { NodeSpec, NodeSupply } from "../../deployment/provider.ts";
+import { betweenSteps } from "../../interrupt.ts";
+import { say } from "../../report.ts";
+import { nodesHaveChanged } from "../../shards/files.ts";
+import { joinLocally } from "../machines/local.ts";
+import { nodeSpecOf, portsFrom } from "../machines/places.ts";
+import { checkPolicy, invite, markLeaving } from "../machines/supply.ts";
+import { certsFor, hasCerts, revokeInFiles } from "./certs.ts";
+import { openCluster, paths, writeClusterFile } from "./files.ts";
+import {
+  addNodeFiles,
+  markAdded,
+  needSupervisor,
+  planNode,
+  readReplacement,
+  removeNodeData,
+  removeNodeFiles,
+  removeReplacement,
+  setPolicy,
+  tellSupervisor,
+  writeReplacement,
+} from "./membership.ts";
+import { livePid } from "./processes.ts";
+
+const stopTimeoutMs = 60_000;
+
+/** The other shards, and the supervisor. */
+function announce(shard: LocalShard): void {
+  if (shard.file.shards !== undefined) {
+    nodesHaveChanged(shard);
+  }
+  tellSupervisor(shard.dir);
+}
+
+async function create(before: LocalShard, node: ClusterNode): Promise<ClusterNode> {
+  const shard = before.file.nodes.some(({ id }) => id === node.id) ? before : addNodeFiles(before, node);
+  betweenSteps();
+  if (!hasCerts(shard, node.id)) {
+    await certsFor(shard, node.id);
+  }
+  betweenSteps();
+  announce(shard);
+  return node;
+}
+
+/** Of a node that cluster.json no longer lists. */
+async function clearAway(shard: LocalShard, id: string, purge: boolean): Promise<void> {
+  const { dir } = shard;
+  betweenSteps();
+  revokeInFiles(shard, id);
+  announce(shard);
+  betweenSteps();
+  if (purge) {
+    await poll(() => livePid(paths.sidecarPid(dir, id), paths.sidecarConfig(dir, id)) === undefined, {
+      what: `the sidecar of ${id} to stop`,
+      timeoutMs: stopTimeoutMs,
+    });
+    betweenSteps();
+    removeNodeData(shard, id);
+  }
+  say(`${id} is no longer part of the cluster${purge ? "; its data is removed" : ""}`);
+}
+
+async function abandon(before: LocalShard, ids: readonly string[]): Promise<void> {
+  let shard = setPolicy(before, "majority");
+  for (const id of ids.filter((each) => before.file.nodes.some((node) => node.id === each))) {
+    revokeInFiles(shard, id);
+    shard = removeNodeFiles(shard, id);
+  }
+  announce(shard);
+}
+
+export function localSupply(opened: LocalShard): NodeSupply {
+  needSupervisor(opened);
+  const { dir } = opened;
+  const shard = (): LocalShard => openCluster(dir);
+  return {
+    shard,
+    declared: () => shard().file,
+    source: {
+      plan: async (spec) => planNode(shard(), spec),
+      create: (node) => create(shard(), node),
+      markAdded: async (id) => markAdded(shard(), id),
+      replacements: {
+        read: () => readReplacement(dir),
+        write: (replacement) => writeReplacement(dir, replacement),
+        remove: () => removeReplacement(dir),
+      },
+    },
+    async begin({ policy }) {
+      if (policy !== undefined) {
+        setPolicy(shard(), policy);
+        betweenSteps();
+        tellSupervisor(dir);
+        betweenSteps();
+      }
+    },
+    destroy: ({ id }, purge) => clearAway(removeNodeFiles(shard(), id), id, purge),
+    remainsOf: (id) =>
+      isNodeId(id) && existsSync(paths.sidecarConfig(dir, id))
+        ? (purge) => clearAway(shard(), id, purge)
+        : undefined,
+    abandon: (ids) => abandon(shard(), ids),
+  };
+}
+
+/** A node without files is from an interrupted command, and joins first. */
+async function joinHere(shard: LocalShard, spec: NodeSpec): Promise<undefined> {
+  const { dir, file } = shard;
+  if (file.nodes.every(({ id }) => existsSync(paths.sidecarConfig(dir, id)))) {
+    const { formerIds } = await askLeader(shard, "record", {});
+    const ports = portsFrom(Math.max(...file.nodes.map((node) => node.ports.pooler ?? 0)) + 10);
+    writeClusterFile(dir, { ...file, nodes: [...file.nodes, { ...planNode(shard, spec, formerIds), ports }] });
+  }
+  await joinLocally(openCluster(dir));
+  say("It has copied the data, and streams.");
+  return undefined;
+}
+
+/** The record decides, as on machines. cluster.json follows it. */
+export function joinedSupply(opened: LocalShard): NodeSupply {
+  needSupervisor(opened);
+  const shard = (): LocalShard => openCluster(opened.dir);
+  return {
+    shard,
+    source: {
+      invite: (request, dryRun) =>
+        dryRun || request.replaces !== undefined
+          ? invite(shard(), request, dryRun)
+          : joinHere(shard(), nodeSpecOf(request.wish)),
+    },
+    check: ({ policy }) => checkPolicy(shard(), policy),
+    async begin(change) {
+      await markLeaving(shard(), change);
+      if (change.policy !== undefined) {
+        setPolicy(shard(), change.policy);
+      }
+    },
+    async destroy({ id }, purge) {
+      await askLeader(shard(), "markNode", { id, as: "gone" });
+      await clearAway(removeNodeFiles(shard(), id), id, purge);
+    },
+    abandon: (ids) => abandon(shard(), ids),
+  };
+}
