@@ -11,8 +11,9 @@ import { clusterSpecSchema } from "./spec.ts";
 
 const nodeSchema = z.object({
   id: z.string().regex(/^(s\d+)?n\d+$/),
-  /** From 1 to `nodes`. A node shares it only with its replacement. */
+  /** From 1 to `nodes`; those of observers begin at 101. A node shares it only with its replacement. */
   seat: z.int(),
+  observer: z.literal(true).optional(),
   zone: z.string().optional(),
   className: z.string().optional(),
   /** The address of its Service. */
@@ -87,6 +88,7 @@ export function recorded({
   id,
   zone = id,
   host = "",
-}: Pick<RosterNode, "id" | "zone" | "host">): RecordedNode {
-  return { id: nodeId(id), zone, region: "local", host, ports: nodePorts, machine: machineOfPod(id) };
+  observer,
+}: Pick<RosterNode, "id" | "zone" | "host" | "observer">): RecordedNode {
+  return { id: nodeId(id), zone, region: "local", host, ports: nodePorts, machine: machineOfPod(id), ...(observer && { observer }) };
 }

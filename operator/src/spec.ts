@@ -148,6 +148,12 @@ const database = z
 export const clusterSpecSchema = z
   .object({
     nodes: z.int().min(1).max(9).default(3).describe("Copies of the data; with shards, of each shard."),
+    observers: z
+      .int()
+      .min(0)
+      .max(9)
+      .optional()
+      .describe("More copies, for reads. They never lead, and no commit waits for them."),
     shards: z.int().min(2).max(64).optional(),
     zones: z
       .array(

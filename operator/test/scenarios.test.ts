@@ -29,6 +29,7 @@ for (const name of readdirSync(directory)) {
 
 const change = fc.oneof(
   fc.record({ nodes: fc.integer({ min: 1, max: 5 }) }),
+  fc.record({ observers: fc.nat(2) }),
   fc.record({ image: fc.constantFrom("one", "two", "broken") }),
   fc.record({ zones: fc.shuffledSubarray(["a", "b", "c", "d"], { minLength: 1 }) }),
   fc.record({ storage: fc.record({ size: fc.constant("1Gi"), className: fc.constantFrom("fast", "slow") }) }),
@@ -44,11 +45,12 @@ t.test(
     const histories = fc.array(fc.tuple(fc.oneof(change, fault), fc.nat(8)), { maxLength: 25, size: "max" });
     const property = fc.property(histories, (history) => {
       const world = new World();
-      const nodes = () =>
+      const all = () =>
         world.roster.shards.flatMap((shard) => shard.nodes).filter(({ stage }) => stage !== "gone");
+      const nodes = () => all().filter(({ observer }) => observer !== true);
       for (const [event, steps] of history) {
         if (Array.isArray(event)) {
-          world.conditions.set(nodes()[event[0] % nodes().length]?.id ?? "", event[1]);
+          world.conditions.set(all()[event[0] % all().length]?.id ?? "", event[1]);
         } else {
           world.change(event);
         }
@@ -65,6 +67,7 @@ t.test(
         nodes().filter(({ className }) => className === spec.storage.className).length,
         spec.nodes,
       );
+      assert.equal(all().length - nodes().length, spec.observers ?? 0);
       const counts = zones.map((zone) => nodes().filter((node) => node.zone === zone).length);
       assert.equal(
         counts.reduce((sum, each) => sum + each),

@@ -130,7 +130,7 @@ export class World {
       return undefined;
     }
     const members = nodes.filter(
-      ({ id }) => counts(id) || (cohort.recordedIds.includes(id) && this.#node(id).state === "working"),
+      ({ id, observer }) => counts(id) || (!observer && cohort.recordedIds.includes(id) && this.#node(id).state === "working"),
     );
     cohort.ruleset = rules(cohort.policy, members);
     const working = this.#working(cohort.ruleset);

@@ -85,7 +85,8 @@ export const cohortOf = ({ leaders }: Facts, { name }: Shard): readonly string[]
 /** Both Kubernetes and the cluster say so. */
 export function isWell(facts: Facts, shard: Shard, id: string): boolean {
   const { state, pod } = factsOf(facts, id);
-  return state === "working" && pod?.state === "ready" && cohortOf(facts, shard).includes(id);
+  const isObserver = shard.nodes.some((node) => node.id === id && node.observer === true);
+  return state === "working" && pod?.state === "ready" && (isObserver || cohortOf(facts, shard).includes(id));
 }
 
 export const isWhole = (facts: Facts, shard: Shard): boolean =>

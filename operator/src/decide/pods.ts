@@ -93,4 +93,18 @@ export function* rolling(facts: Facts): Steps {
       action: { kind, node },
     };
   }
+  yield* rollingObservers(facts, shards);
+}
+
+/** After the cohorts, and only while those that have the new spec work. */
+function* rollingObservers(facts: Facts, shards: readonly Shard[]): Steps {
+  const observers = shards.flatMap((shard) =>
+    shard.nodes
+      .filter(({ observer, stage }) => observer === true && stage === "member")
+      .map(({ id }) => ({ id, pod: factsOf(facts, id).pod, works: isWell(facts, shard, id) })),
+  );
+  const due = observers.find(({ id, pod, works }) => pod?.isOutdated && !pod.isCordoned && works && mayStop(facts, id));
+  if (due !== undefined && observers.every(({ pod, works }) => works || pod?.isOutdated)) {
+    yield { reason: "Restarting", text: `Restarting ${due.id} with the new spec`, action: { kind: "delete", node: due.id } };
+  }
 }

@@ -16,8 +16,12 @@ import {
 /** Storage that never mounts would otherwise get new volumes without end. */
 const mostFalseStarts = 2;
 
-const seated = ({ nodes }: Shard): RosterNode[] =>
+/** Above every seat of the cohort. */
+const firstObserverSeat = 101;
+
+const active = ({ nodes }: Shard): RosterNode[] =>
   nodes.filter(({ stage }) => stage === "new" || stage === "member");
+const seated = (shard: Shard): RosterNode[] => active(shard).filter(({ observer }) => observer !== true);
 
 /** The newest node of each seat that is wanted. */
 function holders({ roster }: Facts, shard: Shard): RosterNode[] {
@@ -37,7 +41,7 @@ const isLastTry = (facts: Facts, shard: Shard, node: RosterNode): boolean =>
   isFalseStart(facts, shard, node) && (shard.falseStarts ?? 0) >= mostFalseStarts;
 
 function* lastTries(facts: Facts, shard: Shard): Steps {
-  for (const { id } of seated(shard).filter((node) => isLastTry(facts, shard, node))) {
+  for (const { id } of active(shard).filter((node) => isLastTry(facts, shard, node))) {
     yield wait(
       `${id} doesn't start, like the new nodes before it: see "kubectl events". For another volume, annotate the claim ${facts.name}-${id} with ${annotations.replace}=true`,
     );
@@ -63,7 +67,8 @@ function whyUnfit(facts: Facts, shard: Shard, node: RosterNode): string | undefi
     return "the storage class has changed";
   }
   const before = holders(facts, shard).filter(({ zone, seat }) => zone === node.zone && seat < node.seat);
-  if (zones.length > 0 && (!zones.includes(node.zone ?? "") || before.length >= spec.nodes / zones.length)) {
+  const isCrowded = node.observer !== true && before.length >= spec.nodes / zones.length;
+  if (zones.length > 0 && (!zones.includes(node.zone ?? "") || isCrowded)) {
     return "it is needed in another zone";
   }
   // If its pod goes, too, it gets an empty volume.
@@ -73,7 +78,8 @@ function whyUnfit(facts: Facts, shard: Shard, node: RosterNode): string | undefi
 /** The emptiest one. Each shard begins with another zone, so that the first leaders are spread. */
 function zoneFor(facts: Facts, shard: Shard, seat: number): string | undefined {
   const { zones, shards } = facts.roster;
-  const others = holders(facts, shard).filter((node) => node.seat !== seat);
+  const peers = seat < firstObserverSeat ? holders(facts, shard) : active(shard);
+  const others = peers.filter((node) => node.seat !== seat);
   const count = (zone: string): number => others.filter((node) => node.zone === zone).length;
   const first = shards.indexOf(shard) % zones.length;
   return [...zones.slice(first), ...zones.slice(0, first)].sort((a, b) => count(a) - count(b))[0];
@@ -85,7 +91,8 @@ function add(facts: Facts, shard: Shard, seat: number, why = ""): Step {
   const id = `${shards === undefined ? "" : shard.name}n${lastNumber}`;
   const zone = zoneFor(facts, shard, seat);
   const origin = shard.stage === "founding" ? originOf(facts) : undefined;
-  const node: RosterNode = { id, seat, zone, origin, className: storage.className, stage: "new" };
+  const role = seat >= firstObserverSeat && ({ observer: true } as const);
+  const node: RosterNode = { id, seat, zone, origin, className: storage.className, stage: "new", ...role };
   return {
     reason: "AddingNode",
     text: `Adding ${id}${zone === undefined ? "" : ` in zone ${zone}`}${why}`,
@@ -183,12 +190,29 @@ function* ofSeat(facts: Facts, shard: Shard, seat: number): Steps {
   }
 }
 
+/** No commit needs an observer, so an unfit one goes before its successor comes. The cohort is completed first. */
+function* observing(facts: Facts, shard: Shard): Steps {
+  const { observers: wanted = 0, nodes } = facts.roster.spec;
+  for (const node of active(shard).filter(({ observer }) => observer === true)) {
+    const why = node.seat < firstObserverSeat + wanted ? whyUnfit(facts, shard, node) : "fewer observers are wanted";
+    if (why !== undefined) {
+      yield retire(facts, shard, node, why);
+    }
+  }
+  const isFree = (seat: number): boolean => shard.nodes.every((node) => node.seat !== seat || node.stage === "gone");
+  const free = Array.from({ length: wanted }, (_, at) => firstObserverSeat + at).find(isFree);
+  if (free !== undefined && isWhole(facts, shard) && cohortOf(facts, shard).length >= nodes) {
+    yield add(facts, shard, free, ", an observer");
+  }
+}
+
 export function* seating(facts: Facts, shard: Shard, leader: LeaderFacts): Steps {
   yield* recording(facts, shard, leader);
-  const last = Math.max(facts.roster.spec.nodes, ...shard.nodes.map(({ seat }) => seat));
+  const last = Math.max(facts.roster.spec.nodes, ...seated(shard).map(({ seat }) => seat));
   for (let seat = 1; seat <= last; seat++) {
     yield* ofSeat(facts, shard, seat);
   }
+  yield* observing(facts, shard);
   yield* lastTries(facts, shard);
   if (
     shard.falseStarts &&

@@ -107,8 +107,8 @@ export class Upkeep {
     // Kubelets learn of it by a watch, as our cache does.
     this.#files.push(estate.cached("ConfigMap", suffixes.addresses)?.data);
     for (const shard of roster.shards) {
-      const coming = shard.nodes.flatMap(({ id, stage }) =>
-        stage === "member" && factsOf(look.facts, id).state !== "silent" ? id : [],
+      const coming = shard.nodes.flatMap(({ id, stage, observer }) =>
+        stage === "member" && !observer && factsOf(look.facts, id).state !== "silent" ? id : [],
       );
       const { ruleset } = leaders.get(shard.name) ?? {};
       await this.#try("keep the disruption budget", async () =>
@@ -196,7 +196,8 @@ export class Upkeep {
     for (const shard of facts.roster.shards.filter(({ name }) => facts.leaders.has(name))) {
       for (const { id, counts, ignored } of sights.get(shard.name)?.picture.nodes ?? []) {
         const member = counts && ignored === null ? "follower" : "repairing";
-        const other = cohortOf(facts, shard).includes(id) ? member : "joining";
+        const outside = shard.nodes.some((node) => node.id === id && node.observer) ? "observer" : "joining";
+        const other = cohortOf(facts, shard).includes(id) ? member : outside;
         roles.set(id, id === facts.leaders.get(shard.name)?.id ? "leader" : other);
       }
     }
