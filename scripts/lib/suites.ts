@@ -313,6 +313,20 @@ export const longSuites: readonly FileSuite[] = [
     timeoutMinutes: 60,
   },
   {
+    name: "providers",
+    what: "one scenario in a directory, on machines and in a fleet, with and without shards",
+    needs: clusters,
+    files: ["tests/providers/{local,machines,fleet}.ts"],
+    timeoutMinutes: 45,
+  },
+  {
+    name: "providers-kubernetes",
+    what: "that scenario on a real Kubernetes; needs root",
+    needs: bothMajors,
+    files: ["tests/providers/kubernetes.ts"],
+    timeoutMinutes: 120,
+  },
+  {
     name: "rest-machines",
     what: "REST on machines and on shards",
     needs: clusters,

@@ -2,7 +2,6 @@
  * Who supplies a deployment's nodes: a directory of this machine, machines that join, Kubernetes, or a fleet. Operations
  * know only these interfaces. target.ts chooses the provider.
  */
-import type { RequestOf } from "@quorate/proto/management.ts";
 import type { Opinion } from "../status/explain.ts";
 import type { ClusterNode, Shard } from "./deployment.ts";
 
@@ -62,10 +61,13 @@ export interface NodeFactory {
   readonly replacements?: ReplacementLog;
 }
 
+/** `replaces`: a node that doesn't answer. */
+export type Invitation = { readonly spec: NodeSpec; readonly replaces?: string };
+
 /** Nodes come with a token and their own address. The leader brings them into the cohort. */
 export interface NodeInviter {
   /** A dry run returns its steps. */
-  invite(request: RequestOf<"invite">, dryRun: boolean): Promise<{ steps: string[] } | undefined>;
+  invite(request: Invitation, dryRun: boolean): Promise<{ steps: string[] } | undefined>;
 }
 
 /** A node that is being replaced: its former place and role, and whether its old data is gone. */

@@ -117,7 +117,7 @@ export function addNode(
   return deployment.provider.changeNodes(deployment, async (supply) => {
     const { source } = supply;
     if ("invite" in source) {
-      return source.invite({ wish: spec }, dryRun);
+      return source.invite({ spec }, dryRun);
     }
     const seen = await withSession(supply.shard(), async (session) => seenBy(session.observation()));
     const begun = begunNode(supply.shard().file, spec, seen);
@@ -202,7 +202,7 @@ export function replaceNode(
       return copyAgain(supply.shard(), node, options);
     }
     if ("invite" in source) {
-      return source.invite({ wish: {}, replaces: id }, options.dryRun === true);
+      return source.invite({ spec: {}, replaces: id }, options.dryRun === true);
     }
     throw cliErrors.error(
       "node_unreachable",

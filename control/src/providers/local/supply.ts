@@ -133,7 +133,7 @@ export function joinedSupply(opened: LocalShard): NodeSupply {
       invite: (request, dryRun) =>
         dryRun || request.replaces !== undefined
           ? invite(shard(), request, dryRun)
-          : joinHere(shard(), nodeSpecOf(request.wish)),
+          : joinHere(shard(), nodeSpecOf(request.spec)),
     },
     check: ({ policy }) => checkPolicy(shard(), policy),
     async begin(change) {

@@ -4,10 +4,10 @@
  */
 import { builtInPolicies } from "@quorate/consensus";
 import { parsePolicy } from "@quorate/orchestrator/policy-text.ts";
-import { manage, type RequestOf } from "@quorate/proto/management.ts";
+import { manage } from "@quorate/proto/management.ts";
 import type { ClusterNode, Shard } from "../../deployment/deployment.ts";
 import { answers, askLeader, describeAll, grpcAddress, leaderNode } from "../../deployment/observe.ts";
-import type { MemberChange, NodeSupply } from "../../deployment/provider.ts";
+import type { Invitation, MemberChange, NodeSupply } from "../../deployment/provider.ts";
 import { bad, cliErrors } from "../../error-codes.ts";
 import { control } from "../../nodes/copy-again.ts";
 import { addToResult, say } from "../../report.ts";
@@ -16,13 +16,13 @@ import { formatAddress, nodeSpecOf } from "./places.ts";
 /** Prints a token. A dry run returns its steps. */
 export async function invite(
   shard: Shard,
-  request: RequestOf<"invite">,
+  { spec, replaces }: Invitation,
   dryRun: boolean,
 ): Promise<{ steps: string[] } | undefined> {
-  const wish = nodeSpecOf(request.wish);
-  if (request.replaces !== undefined) {
+  const wish = nodeSpecOf(spec);
+  if (replaces !== undefined) {
     say(
-      `${request.replaces} doesn't answer. An empty machine can take its place, at any address. Keep the old one switched off.`,
+      `${replaces} doesn't answer. An empty machine can take its place, at any address. Keep the old one switched off.`,
     );
   }
   const leader = await leaderNode(shard);
@@ -34,7 +34,7 @@ export async function invite(
     say(`${steps.map((step, at) => `${at + 1}. ${step}`).join("\n")}\nNothing has been changed.`);
     return { steps };
   }
-  const token = await manage(grpcAddress(leader), "invite", { ...request, wish });
+  const token = await manage(grpcAddress(leader), "invite", { wish, replaces });
   say("Within an hour, run this on the new machine (with --systemd if it has the package):");
   say(`  quorate node join ${formatAddress(leader)} --token ${token}`);
   say(`For a container, set QUORATE_JOIN=${formatAddress(leader)} and QUORATE_TOKEN to this token.`);
