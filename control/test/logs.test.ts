@@ -5,6 +5,7 @@ import path from "node:path";
 import t from "tap";
 import { openCluster, paths, writeCluster } from "../src/providers/local/files.ts";
 import { planCluster } from "../src/providers/local/plan.ts";
+import { deployLocally } from "../src/providers/local/provider.ts";
 import { type Event, reportingTo } from "../src/report.ts";
 import { logs } from "../src/status/logs.ts";
 
@@ -15,7 +16,9 @@ t.test("the gateway's log is shown by its id", async (t) => {
   const line = { level: "info", time: new Date(), component: "gateway", msg: "a login failed" };
   writeFileSync(paths.gatewayLog(dir, "g1"), `${JSON.stringify(line)}\n`);
   const events: Event[] = [];
-  await reportingTo({ event: (event) => void events.push(event) }, () => logs(openCluster(dir), "g1", {}));
+  await reportingTo({ event: (event) => void events.push(event) }, () =>
+    logs(deployLocally(openCluster(dir)), "g1", {}),
+  );
   t.match(events, [{ kind: "log", line: { source: "g1", text: /a login failed/ } }]);
-  await t.rejects(logs(openCluster(dir), "g9", {}), /o3, g1/);
+  await t.rejects(logs(deployLocally(openCluster(dir)), "g9", {}), /o3, g1/);
 });

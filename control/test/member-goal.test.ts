@@ -19,7 +19,12 @@ const inForce = rulesetFor("any-n:n=2", three.map(cohortNodeOf), 1);
 
 function goalOf(input: Partial<GoalInput>, ruleset = inForce) {
   const goal = memberGoal({ nodes: undefined, policy: undefined, known: builtInPolicies, ...input }, ruleset);
-  return { ...goal, policy: goal.policy.name, options: { ...goal.options }, nodes: goal.nodes.map(({ id }) => id) };
+  return {
+    ...goal,
+    policy: goal.policy.name,
+    options: { ...goal.options },
+    nodes: goal.nodes.map(({ id }) => id),
+  };
 }
 
 t.test("what a change doesn't name stays as the ruleset has it", async (t) => {

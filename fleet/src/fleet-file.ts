@@ -133,7 +133,6 @@ export function clusterIn(fleet: Fleet, { cluster, seats }: Seated): OpenCluster
   return {
     dir: fleet.dir,
     remote: true,
-    inFleet: true,
     file: { version: 1, cluster, policy: "majority", nodes, tls, app, ...unused },
   };
 }

@@ -13,9 +13,15 @@ export const fleetProvider = (fleet: Fleet): Provider => ({
     withRegister(fleet, async (register) => {
       const entry = await register.hold(cluster);
       if (entry?.stage !== "ready") {
-        throw cliErrors.error("no_cluster", `${cluster} is no database that is ready: see "quorate fleet list"`);
+        throw cliErrors.error(
+          "no_cluster",
+          `${cluster} is no database that is ready: see "quorate fleet list"`,
+        );
       }
-      const [{ whileAwake }, { tenantSupply }] = await Promise.all([import("./clusters.ts"), import("./supply.ts")]);
+      const [{ whileAwake }, { tenantSupply }] = await Promise.all([
+        import("./clusters.ts"),
+        import("./supply.ts"),
+      ]);
       return whileAwake(clusterIn(fleet, entry), () => work(tenantSupply(register, entry)));
     }),
   askOrchestrators: ({ file }) => opinionsOn(openFleet(fleet), file.cluster),

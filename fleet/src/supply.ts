@@ -5,7 +5,12 @@
 import { nodesAt, type Seat } from "@quorate/config/host-config.ts";
 import { builtInPolicies } from "@quorate/consensus";
 import type { ClusterNode, Shard } from "@quorate/control/deployment/deployment.ts";
-import type { MemberChange, NodeFactory, NodeSpec, NodeSupply } from "@quorate/control/deployment/provider.ts";
+import type {
+  MemberChange,
+  NodeFactory,
+  NodeSpec,
+  NodeSupply,
+} from "@quorate/control/deployment/provider.ts";
 import { bad, cliErrors } from "@quorate/control/error-codes.ts";
 import { say } from "@quorate/control/report.ts";
 import { parsePolicy } from "@quorate/orchestrator/policy-text.ts";
@@ -29,7 +34,12 @@ function nodeAt({ hosts }: Fleet, seat: Seat): ClusterNode {
 }
 
 /** `away`: hosts that get no order. `fleet tend` makes what they lack. */
-function supplyOf(fleet: Fleet, store: SeatStore, settings: Recipe["settings"], away: readonly string[]): NodeSupply {
+function supplyOf(
+  fleet: Fleet,
+  store: SeatStore,
+  settings: Recipe["settings"],
+  away: readonly string[],
+): NodeSupply {
   const { cluster } = store.seated();
   const shard = (): Shard => clusterIn(fleet, store.seated());
   return {
@@ -86,7 +96,7 @@ async function seatFor(
   if (observer === true) {
     throw bad("a fleet's database has no observers: leave out --observer");
   }
-  if (id !== undefined && has.includes(id)) {
+  if (id !== undefined && has.some((host) => host === id)) {
     throw bad(`there is already a node on ${id}: choose another host`);
   }
   const fitting = hosts.filter((host) => (id ?? host.id) === host.id && (zone ?? host.zone) === host.zone);
@@ -117,10 +127,15 @@ async function check(fleet: Fleet, { seats }: Seated, change: MemberChange): Pro
   }
   const drained = seats.find(({ host }) => fleet.draining.includes(host));
   if (drained !== undefined) {
-    throw cliErrors.error("refused", `first finish the move of its nodes: run "quorate fleet drain ${drained.host}"`);
+    throw cliErrors.error(
+      "refused",
+      `first finish the move of its nodes: run "quorate fleet drain ${drained.host}"`,
+    );
   }
   if (remove.length > 0 && !purge) {
-    throw bad('a host keeps no data of a removed node: add --purge. To empty a host, use "quorate fleet drain"');
+    throw bad(
+      'a host keeps no data of a removed node: add --purge. To empty a host, use "quorate fleet drain"',
+    );
   }
   const hosts = [...add, ...remove].map(({ id }) => id);
   const [away] = (await unfitHosts(fleet, hosts)).away;

@@ -90,5 +90,13 @@ export function recorded({
   host = "",
   observer,
 }: Pick<RosterNode, "id" | "zone" | "host" | "observer">): RecordedNode {
-  return { id: nodeId(id), zone, region: "local", host, ports: nodePorts, machine: machineOfPod(id), ...(observer && { observer }) };
+  return {
+    id: nodeId(id),
+    zone,
+    region: "local",
+    host,
+    ports: nodePorts,
+    machine: machineOfPod(id),
+    ...(observer && { observer }),
+  };
 }

@@ -130,7 +130,8 @@ export class World {
       return undefined;
     }
     const members = nodes.filter(
-      ({ id, observer }) => counts(id) || (!observer && cohort.recordedIds.includes(id) && this.#node(id).state === "working"),
+      ({ id, observer }) =>
+        counts(id) || (!observer && cohort.recordedIds.includes(id) && this.#node(id).state === "working"),
     );
     cohort.ruleset = rules(cohort.policy, members);
     const working = this.#working(cohort.ruleset);

@@ -48,17 +48,13 @@ await t.test("an interrupted change of the node count is finished by the same co
     (await rulesetOf("shop")).cohort.length,
     (await run<{ nodes: unknown[] }>("status --tenant shop")).nodes.length,
   ];
-  for (const step of [1, 2, 4]) {
+  for (const step of [1, 2, 3]) {
     for (const [line, nodes] of [
       ["node remove h3 --purge --tenant shop", 2],
       ["node add --tenant shop", 3],
     ] as const) {
-      const isInterrupted = await endedAt(step, line);
-      test.ok(isInterrupted || step > 2, `${line} has a step ${step}`);
-      // A removal may be interrupted behind its last change.
-      if (isInterrupted) {
-        await run(line).catch((error: Error) => test.match(error.message, /there is no node "h3"/));
-      }
+      test.ok(await endedAt(step, line), `${line} has a step ${step}`);
+      await run(line);
       test.same(await counts(), [nodes, nodes], `${line}, after step ${step}`);
     }
   }

@@ -26,7 +26,10 @@ const sqlIn =
 async function finish(shop: Shop, kind: "Backup" | "Restore", spec: object): Promise<void> {
   await shop.apply(kind, { cluster: shop.name, ...spec });
   const job = `${kind.toLowerCase()} ${shop.name}`;
-  const status = await until(job, async () => /.*"(Done|Failed)".*/.exec(await shop.field(job, ".status"))?.[0]);
+  const status = await until(
+    job,
+    async () => /.*"(Done|Failed)".*/.exec(await shop.field(job, ".status"))?.[0],
+  );
   if (!status.includes('"Done"')) {
     throw new Error(`${job}: ${status}`);
   }
@@ -67,7 +70,8 @@ await t.test("an observer comes, has the rows, never counts, and goes", async (t
   await shop.apply("Cluster", { ...small, observers: 1 });
   await shop.ready();
   await shop.value("create table orders as select 42 as id");
-  const read = () => shop.quorate("psql", "--node", "n3", "--", "-Atc", "select id from orders").catch(() => "");
+  const read = () =>
+    shop.quorate("psql", "--node", "n3", "--", "-Atc", "select id from orders").catch(() => "");
   await until("the observer to have the row", async () => (await read()) === "42");
   test.same(JSON.parse(await shop.quorate("status", "--json")).ruleset.cohort, ["n1", "n2"]);
   test.equal(await shop.field("pod observed-n3", ".metadata.labels.quorate\\.dev/role"), "observer");

@@ -7,7 +7,11 @@ import { commandsFor, sqlAtUrl } from "./lib/commands.ts";
 import { type Deployed, eachShard, playScenario } from "./lib/scenario.ts";
 
 /** `restore` returns the directory of the copy. */
-async function deployedIn(dir: string, shards: readonly string[], restore: () => Promise<string>): Promise<Deployed> {
+async function deployedIn(
+  dir: string,
+  shards: readonly string[],
+  restore: () => Promise<string>,
+): Promise<Deployed> {
   const run = commandsFor("--dir", dir);
   return {
     shards,

@@ -8,6 +8,7 @@ import { checkLocaleName, createDatabaseLocale } from "@quorate/config/locale.ts
 import { manage, type RequestOf } from "@quorate/proto/management.ts";
 import { scramVerifier } from "@quorate/wire/scram.ts";
 import pg from "pg";
+import type { Deployment } from "../deployment/deployment.ts";
 import { anyNode, grpcAddress, leaderNode } from "../deployment/observe.ts";
 import { listedShards } from "../deployment/shard-set.ts";
 import { withSocketOf } from "../deployment/superuser.ts";
@@ -100,7 +101,7 @@ async function setPassword(
 }
 
 export async function setRole(
-  cluster: OpenCluster,
+  cluster: Deployment,
   how: "create" | "alter",
   name: string,
   options: { passwordFile?: string },

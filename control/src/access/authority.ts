@@ -1,7 +1,6 @@
 /** quorate certs rotate | revoke, for nodes of `init` and `join`. They keep the authority; its key never comes here. */
 import { X509Certificate } from "node:crypto";
 import { readFileSync } from "node:fs";
-import path from "node:path";
 import {
   compareAuthorities,
   coversRevoked,
@@ -13,19 +12,17 @@ import {
   messageOf,
   saysRevoked,
   validGeneration,
-  writeDurable,
 } from "@quorate/common";
 import { generationOf } from "@quorate/config/cluster-record.ts";
 import { backupClient } from "@quorate/config/machine-files.ts";
 import { manage, type ReplyOf } from "@quorate/proto/management.ts";
+import { accessOf, type Deployment, filesOf } from "../deployment/deployment.ts";
 import { askLeader, grpcAddress } from "../deployment/observe.ts";
 import { listedShards } from "../deployment/shard-set.ts";
-import { cliErrors } from "../error-codes.ts";
-import { certsRevoke, certsRotate, sayRotated } from "../providers/local/certs.ts";
-import { accessOf, type OpenCluster } from "../providers/local/files.ts";
-import { bad } from "../providers/machines/places.ts";
+import { bad, cliErrors } from "../error-codes.ts";
 import { say } from "../report.ts";
 import { recordEvent } from "../status/events.ts";
+import { sayRotated } from "./rotation-advice.ts";
 
 type Asked = { readonly id: string; readonly address: string };
 type Heard = Asked & { readonly trust: ReplyOf<"trust"> };
@@ -35,7 +32,7 @@ const askTimeoutMs = 20_000;
 /** Programs of the cluster have these names. */
 const ownNames = [backupClient, "gateway", "kubernetes"];
 
-async function survey(shards: readonly OpenCluster[]): Promise<Survey> {
+async function survey(shards: readonly Deployment[]): Promise<Survey> {
   const found: Survey = { heard: [], away: [] };
   const nodes = shards
     .flatMap(({ file }) => file.nodes)
@@ -65,10 +62,10 @@ function newestOf({ heard, away }: Survey): Heard {
   return newest;
 }
 
-const ownCertificate = (cluster: OpenCluster): X509Certificate =>
+const ownCertificate = (cluster: Deployment): X509Certificate =>
   new X509Certificate(readFileSync(accessOf(cluster).tls?.cert ?? ""));
 
-const note = (home: OpenCluster, outcome: string): Promise<unknown> =>
+const note = (home: Deployment, outcome: string): Promise<unknown> =>
   recordEvent(home, {
     by: "operator",
     kind: "planned",
@@ -88,16 +85,15 @@ async function spread(from: Heard, nodes: readonly Heard[]): Promise<void> {
 }
 
 /** `quorate up --as-machines` has made files for the command line and for clients. */
-async function renewLocalFiles(cluster: OpenCluster, { address, trust }: Heard): Promise<void> {
-  const { tls } = cluster.file;
-  if (cluster.remote !== true && tls !== undefined) {
+async function renewLocalFiles(cluster: Deployment, { address, trust }: Heard): Promise<void> {
+  const files = filesOf(cluster);
+  if (files?.storeCredential !== undefined) {
     const credential = await manage(address, "issueOperator", { name: "local", days: 3_650 });
-    await writeDurable(path.resolve(cluster.dir, tls.ca), trust.roots.join(""), { mode: 0o644 });
-    await writeDurable(path.resolve(cluster.dir, tls.cert), credential);
+    await files.storeCredential(trust.roots.join(""), credential);
   }
 }
 
-function checkRetirement(home: OpenCluster, { heard, away }: Survey, { trust }: Heard): void {
+function checkRetirement(home: Deployment, { heard, away }: Survey, { trust }: Heard): void {
   const refuse = (why: string): Error =>
     cliErrors.error("refused", `${why}. The old authority is still trusted`);
   const [absent] = away;
@@ -117,9 +113,10 @@ function checkRetirement(home: OpenCluster, { heard, away }: Survey, { trust }: 
   }
 }
 
-export async function rotate(home: OpenCluster, { retire = false }: { retire?: boolean }) {
-  if (home.file.joined !== true) {
-    return certsRotate(home.dir, retire);
+export async function rotate(home: Deployment, { retire = false }: { retire?: boolean }) {
+  const inFiles = filesOf(home)?.authority;
+  if (inFiles !== undefined) {
+    return inFiles.rotate(retire);
   }
   const shards = await listedShards(home);
   let found = await survey(shards);
@@ -154,14 +151,15 @@ export async function rotate(home: OpenCluster, { retire = false }: { retire?: b
   return { version: newest.trust.version, retired: retire, nodes: found.heard.map(({ id }) => id), away };
 }
 
-export async function revoke(home: OpenCluster, name: string) {
+export async function revoke(home: Deployment, name: string) {
   if (!isHostName(name)) {
     throw bad(
       `"${name}" can't be the name in a certificate: use the name of an operator, or of a removed node`,
     );
   }
-  if (home.file.joined !== true) {
-    return certsRevoke(home, name);
+  const inFiles = filesOf(home)?.authority;
+  if (inFiles !== undefined) {
+    return inFiles.revoke(name);
   }
   const shards = await listedShards(home);
   if (shards.some(({ file }) => file.nodes.some(({ id }) => id === name))) {

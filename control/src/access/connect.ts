@@ -4,22 +4,21 @@ import { spawn } from "node:child_process";
 import { hash } from "node:crypto";
 import { existsSync, mkdirSync } from "node:fs";
 import path from "node:path";
-import { libpqHost, readPasswordFile, writeDurable } from "@quorate/common";
+import { libpqHost, writeDurable } from "@quorate/common";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 import { manage } from "@quorate/proto/management.ts";
+import {
+  type ClusterNode,
+  type Deployment,
+  filesOf,
+  findNode,
+  type Shard,
+} from "../deployment/deployment.ts";
 import { anyNode, grpcAddress, leaderNode, takeAwakePicture } from "../deployment/observe.ts";
+import type { ClusterFiles } from "../deployment/provider.ts";
 import { withSocketOf } from "../deployment/superuser.ts";
 import { configHome } from "../deployment/target.ts";
 import { cliErrors } from "../error-codes.ts";
-import {
-  accessOf,
-  appUrl,
-  type ClusterNode,
-  findNode,
-  gatewayUrl,
-  type OpenCluster,
-  paths,
-} from "../providers/local/files.ts";
 import { packaged } from "../upgrades/installation.ts";
 
 export type TargetOptions = {
@@ -33,7 +32,7 @@ const oneShard = "-c quorate_sharding.one_shard=on";
 
 /** Only the gateway reaches all shards. What can't go through it must name its shard. */
 function isForAllShards(
-  { file }: OpenCluster,
+  { file }: Shard,
   options: TargetOptions & { all?: boolean; superuser?: boolean },
 ): boolean {
   if (file.shards === undefined || options.shard !== undefined) {
@@ -49,7 +48,7 @@ function isForAllShards(
   return true;
 }
 
-async function chooseNode(cluster: OpenCluster, { role, node }: TargetOptions): Promise<ClusterNode> {
+async function chooseNode(cluster: Deployment, { role, node }: TargetOptions): Promise<ClusterNode> {
   if (node !== undefined && role !== undefined) {
     throw orchestratorErrors.error("bad_option", "use either --role or --node, not both");
   }
@@ -70,22 +69,22 @@ async function chooseNode(cluster: OpenCluster, { role, node }: TargetOptions): 
 }
 
 /** Every node in one URL, for clients of libpq, which find the one that accepts writes. */
-function urlOfAll(cluster: OpenCluster): string {
+function urlOfAll(cluster: Shard, files: ClusterFiles): string {
   const first = cluster.file.nodes[0];
   if (first === undefined) {
     throw cliErrors.error("no_cluster", "the cluster has no nodes");
   }
   const hosts = cluster.file.nodes.map((node) => `${node.host}:${node.ports.postgres}`).join(",");
   const single = `${first.host}:${first.ports.postgres}`;
-  const one = appUrl(cluster, first).replace(`@${single}/`, `@${hosts}/`);
+  const one = files.nodeUrl(first).replace(`@${single}/`, `@${hosts}/`);
   return `${one}${one.includes("?") ? "&" : "?"}target_session_attrs=read-write`;
 }
 
 /** The application's password, and a file with the cluster's authority. */
-async function loginOf(cluster: OpenCluster): Promise<{ password: string; ca: string | undefined }> {
-  if (cluster.remote !== true) {
-    const password = readPasswordFile(path.resolve(cluster.dir, cluster.file.app.passwordFile));
-    return { password, ca: accessOf(cluster).tls?.ca };
+async function loginOf(cluster: Deployment): Promise<{ password: string; ca: string | undefined }> {
+  const files = filesOf(cluster);
+  if (files !== undefined) {
+    return files.appLogin();
   }
   const address = grpcAddress(await anyNode(cluster));
   const authority = await manage(address, "secret", { name: "authority" });
@@ -99,7 +98,7 @@ async function loginOf(cluster: OpenCluster): Promise<{ password: string; ca: st
 }
 
 /** Of machines that have none of their own. */
-function namedGateway({ file }: OpenCluster): string {
+function namedGateway({ file }: Shard): string {
   const address = process.env["QUORATE_GATEWAY"] ?? "";
   if (!/^[\w.-]+:\d+$/.test(address)) {
     const direct =
@@ -114,7 +113,7 @@ function namedGateway({ file }: OpenCluster): string {
 
 /** Each gateway leads to the leader, and a client takes the first one that answers. */
 async function urlOfMachines(
-  cluster: OpenCluster,
+  cluster: Deployment,
   options: TargetOptions & { all?: boolean },
 ): Promise<string> {
   const { shards, app } = cluster.file;
@@ -128,30 +127,30 @@ async function urlOfMachines(
 }
 
 /** Those of the gateways, as in a URL. */
-export function clientAddresses({ file }: OpenCluster): string | undefined {
-  const ofNodes =
-    file.joined === true
-      ? file.nodes.flatMap(({ host, ports }) => (ports.pooler === undefined ? [] : `${host}:${ports.pooler}`))
-      : [];
+export function clientAddresses({ file }: Shard): string | undefined {
+  const ofNodes = file.nodes.flatMap(({ host, ports }) =>
+    ports.pooler === undefined ? [] : `${host}:${ports.pooler}`,
+  );
   const own = file.gateways.map(({ host, ports }) => `${host}:${ports.any}`);
   return (own.length > 0 ? own : ofNodes).join(",") || undefined;
 }
 
-async function wantedUrl(cluster: OpenCluster, options: TargetOptions & { all?: boolean }): Promise<string> {
+async function wantedUrl(cluster: Deployment, options: TargetOptions & { all?: boolean }): Promise<string> {
   const isForAll = isForAllShards(cluster, options);
-  if (cluster.remote === true) {
+  const files = filesOf(cluster);
+  if (files === undefined) {
     return urlOfMachines(cluster, options);
   }
   if (!isForAll && options.all === true) {
-    return urlOfAll(cluster);
+    return urlOfAll(cluster, files);
   }
   if ((options.role ?? options.node ?? options.shard) === undefined) {
-    return gatewayUrl(cluster) ?? appUrl(cluster, await leaderNode(cluster));
+    return files.gatewayUrl() ?? files.nodeUrl(await leaderNode(cluster));
   }
-  return appUrl(cluster, await chooseNode(cluster, options));
+  return files.nodeUrl(await chooseNode(cluster, options));
 }
 
-export async function url(cluster: OpenCluster, options: TargetOptions & { all?: boolean }) {
+export async function url(cluster: Deployment, options: TargetOptions & { all?: boolean }) {
   const plain = await wantedUrl(cluster, options);
   const wanted =
     options.shard === undefined
@@ -161,7 +160,7 @@ export async function url(cluster: OpenCluster, options: TargetOptions & { all?:
 }
 
 function runPsql(
-  { file }: OpenCluster,
+  { file }: Shard,
   args: readonly string[],
   variables: Record<string, string>,
 ): Promise<number> {
@@ -177,7 +176,7 @@ function runPsql(
 }
 
 export async function psql(
-  cluster: OpenCluster,
+  cluster: Deployment,
   options: TargetOptions & { superuser?: boolean },
   args: readonly string[],
 ): Promise<number> {
@@ -195,7 +194,7 @@ export async function psql(
   if (options.superuser === true) {
     // Not the search path of the database's owner, whose functions could hide PostgreSQL's own.
     // In `public` they still win where their types fit better, and a fleet's superuser reaches other tenants.
-    const searchPath = cluster.inFleet === true ? "" : "public";
+    const searchPath = cluster.provider.kind === "fleet" ? "" : "public";
     const at = (sockets: string) =>
       runPsql(cluster, args, {
         ...port,
@@ -203,8 +202,8 @@ export async function psql(
         PGUSER: "postgres",
         PGOPTIONS: `-c search_path=${searchPath} ${settings}`,
       });
-    const here = path.join(paths.node(cluster.dir, node.id), "run");
-    return cluster.remote !== true && existsSync(here)
+    const here = filesOf(cluster)?.socketDirectory(node.id);
+    return here !== undefined && existsSync(here)
       ? at(here)
       : withSocketOf(node, ({ socketDirectory }) => at(socketDirectory));
   }
@@ -212,7 +211,7 @@ export async function psql(
 }
 
 async function psqlAsApp(
-  cluster: OpenCluster,
+  cluster: Deployment,
   args: readonly string[],
   place: Record<string, string>,
   checksAuthority = true,

@@ -11,11 +11,11 @@ import { formerRoleOf, rotatingGroupOf } from "@quorate/config/former-role.ts";
 import { type Rotatable, rotatable } from "@quorate/config/secret-rotation.ts";
 import { readVerifier, scramVerifier } from "@quorate/wire/scram.ts";
 import pg from "pg";
+import type { Deployment } from "../deployment/deployment.ts";
 import { memberShards } from "../deployment/shard-set.ts";
 import { withSocketOf } from "../deployment/superuser.ts";
 import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
-import type { OpenCluster } from "../providers/local/files.ts";
 import { bad } from "../providers/machines/places.ts";
 import { say } from "../report.ts";
 import { dropFormerSql } from "./former-roles.ts";
@@ -45,7 +45,7 @@ const whoNeeds: Readonly<Record<Rotatable, string>> = {
   replication: "",
 };
 
-function checked({ inFleet }: OpenCluster, word: string): Rotatable {
+function checked({ provider }: Deployment, word: string): Rotatable {
   const name = rotatable.find((each) => each === (word === "token" ? "monitoring" : word));
   if (name === undefined) {
     throw bad(
@@ -54,20 +54,20 @@ function checked({ inFleet }: OpenCluster, word: string): Rotatable {
         : `there is no secret "${word}": use one of ${rotatable.join(", ")}`,
     );
   }
-  if (inFleet === true && (name === "gateway" || name === "monitoring")) {
+  if (provider.kind === "fleet" && (name === "gateway" || name === "monitoring")) {
     throw bad(`in a fleet, the secret ${name} follows from the fleet's own, which can't be changed`);
   }
   return name;
 }
 
 /** Home comes first. */
-async function openAll(home: OpenCluster, name: Rotatable): Promise<[SharedSecret, ...SharedSecret[]]> {
+async function openAll(home: Deployment, name: Rotatable): Promise<[SharedSecret, ...SharedSecret[]]> {
   const others = home.file.shards === undefined ? [] : (await memberShards(home)).slice(1);
   return Promise.all([SharedSecret.open(home, name), ...others.map((each) => SharedSecret.open(each, name))]);
 }
 
 /** The role whose password is also in the catalog. */
-const roleOf = ({ file }: OpenCluster, name: Rotatable): string | undefined =>
+const roleOf = ({ file }: Deployment, name: Rotatable): string | undefined =>
   ({ app: file.app.user, monitor: "quorate_monitor" })[name as string];
 
 function run({ cluster }: SharedSecret, sql: string): ReturnType<typeof localQuery> {
@@ -148,7 +148,7 @@ function tellOfAbsent(all: readonly SharedSecret[]): string[] {
 }
 
 /** Returns the new value, and whether the old one still counts. */
-export async function rotateSecret(home: OpenCluster, word: string, { passwordFile, now }: RotateOptions) {
+export async function rotateSecret(home: Deployment, word: string, { passwordFile, now }: RotateOptions) {
   const name = checked(home, word);
   const given = passwordFile === undefined ? undefined : readPasswordFile(passwordFile);
   if (given !== undefined && !isPassword(given)) {
@@ -181,10 +181,12 @@ export async function rotateSecret(home: OpenCluster, word: string, { passwordFi
   return { name, value, oldWorks: all[0].state.former !== undefined, away: tellOfAbsent(all) };
 }
 
-export async function rotate(home: OpenCluster, word: string, options: RotateOptions) {
+export async function rotate(home: Deployment, word: string, options: RotateOptions) {
   const { name, oldWorks, away } = await rotateSecret(home, word, options);
   const advice =
-    home.inFleet === true && name === "app" ? whoNeeds.app.replace("url", "fleet url") : whoNeeds[name];
+    home.provider.kind === "fleet" && name === "app"
+      ? whoNeeds.app.replace("url", "fleet url")
+      : whoNeeds[name];
   say(`The secret ${name} is new. ${advice}`.trimEnd());
   say(
     oldWorks
@@ -194,7 +196,7 @@ export async function rotate(home: OpenCluster, word: string, options: RotateOpt
   return { name, oldWorks, away };
 }
 
-export async function retire(home: OpenCluster, word: string) {
+export async function retire(home: Deployment, word: string) {
   const name = checked(home, word);
   const all = await openAll(home, name);
   if (all.some(({ state }) => state.next !== undefined)) {

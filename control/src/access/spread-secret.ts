@@ -1,24 +1,17 @@
 /** One secret on the nodes of one cluster: what they have, and a new state for all of them. */
-import path from "node:path";
-import { codeOf, messageOf, poll, writeDurable } from "@quorate/common";
-import {
-  fileOfSecret,
-  type Rotatable,
-  type SecretState,
-  type SecretStates,
-  writeSecretState,
-} from "@quorate/config/secret-rotation.ts";
+import { codeOf, messageOf, poll } from "@quorate/common";
+import type { Rotatable, SecretState, SecretStates } from "@quorate/config/secret-rotation.ts";
 import { manage } from "@quorate/proto/management.ts";
+import { type ClusterNode, type Deployment, filesOf, type Shard } from "../deployment/deployment.ts";
 import { grpcAddress, leaderNode } from "../deployment/observe.ts";
 import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
-import { accessOf, type ClusterNode, type OpenCluster, paths } from "../providers/local/files.ts";
 
 const askTimeoutMs = 5_000;
 const leaderTimeoutMs = 60_000;
 
 /** `work` may be repeated: the leader may change meanwhile. */
-export function withLeader<T>(cluster: OpenCluster, work: (leader: ClusterNode) => Promise<T>): Promise<T> {
+export function withLeader<T>(cluster: Shard, work: (leader: ClusterNode) => Promise<T>): Promise<T> {
   let problem: unknown;
   const attempt = async (): Promise<[T] | undefined> => {
     try {
@@ -43,7 +36,7 @@ export function withLeader<T>(cluster: OpenCluster, work: (leader: ClusterNode) 
 }
 
 /** For each secret the newest state among the nodes that answer. Empty if none does. */
-export async function newestSecrets({ file }: OpenCluster): Promise<SecretStates> {
+export async function newestSecrets({ file }: Shard): Promise<SecretStates> {
   const replies = await Promise.all(
     file.nodes.map((node) => manage(grpcAddress(node), "secrets", {}, askTimeoutMs).catch(() => undefined)),
   );
@@ -52,7 +45,7 @@ export async function newestSecrets({ file }: OpenCluster): Promise<SecretStates
 }
 
 /** A node of an earlier release accepts only one value, so it would lose the others. */
-export async function needCurrentNodes({ file }: OpenCluster): Promise<void> {
+export async function needCurrentNodes({ file }: Shard): Promise<void> {
   const check = async (node: ClusterNode): Promise<void> => {
     const isOld = await manage(grpcAddress(node), "ownRoles", {}, askTimeoutMs).then(
       ({ needsRestart }) => needsRestart,
@@ -66,41 +59,22 @@ export async function needCurrentNodes({ file }: OpenCluster): Promise<void> {
   await Promise.all(file.nodes.map(check));
 }
 
-/** The nodes of a local cluster share their files, and may not write them. */
-async function writeLocally(cluster: OpenCluster, name: Rotatable, state: SecretState): Promise<void> {
-  const { dir, file, remote } = cluster;
-  const app = { ...file.app, passwordFile: path.resolve(dir, file.app.passwordFile) };
-  if (remote === true) {
-    return;
-  }
-  if (file.joined === true) {
-    return name === "app" ? writeDurable(app.passwordFile, `${state.value}\n`) : undefined;
-  }
-  const own = (user: string) => ({ user, passwordFile: path.join(paths.secrets(dir), `${user}.password`) });
-  const [monitor, replication, gateway] = [own("monitor"), own("replication"), own("gateway")];
-  const target = fileOfSecret(
-    { app, monitor, replication, gateway, tokenFile: accessOf(cluster).tokenFile },
-    name,
-  );
-  await (target && writeSecretState(target, state));
-}
-
 export class SharedSecret {
-  readonly cluster: OpenCluster;
+  readonly cluster: Deployment;
   readonly #name: Rotatable;
   #state: SecretState;
   /** The version in the cluster's record. */
   #noted: number;
   #away: readonly string[] = [];
 
-  private constructor(cluster: OpenCluster, name: Rotatable, state: SecretState, noted: number) {
+  private constructor(cluster: Deployment, name: Rotatable, state: SecretState, noted: number) {
     this.cluster = cluster;
     this.#name = name;
     this.#state = state;
     this.#noted = noted;
   }
 
-  static async open(cluster: OpenCluster, name: Rotatable): Promise<SharedSecret> {
+  static async open(cluster: Deployment, name: Rotatable): Promise<SharedSecret> {
     await leaderNode(cluster);
     await needCurrentNodes(cluster);
     const record = await withLeader(cluster, (leader) => manage(grpcAddress(leader), "record", {}));
@@ -132,7 +106,7 @@ export class SharedSecret {
     const state = { ...to, version: Math.max(from + 1, this.#state.version + 1, Date.now()) };
     await withLeader(cluster, (leader) => manage(grpcAddress(leader), "noteSecret", { name, from, state }));
     betweenSteps();
-    await writeLocally(cluster, name, state);
+    await filesOf(cluster)?.storeSecret(name, state);
     const put = (node: ClusterNode): Promise<{ id: string; why: string }[]> =>
       manage(grpcAddress(node), "putSecret", { name, state }, askTimeoutMs).then(
         () => [],
@@ -159,7 +133,7 @@ export class SharedSecret {
 }
 
 /** Gateways use home's password and token on all shards, so a shard that joins gets those that were rotated. */
-export async function shareSecrets(home: OpenCluster, shards: readonly OpenCluster[]): Promise<void> {
+export async function shareSecrets(home: Deployment, shards: readonly Deployment[]): Promise<void> {
   const rotated = Object.entries(await newestSecrets(home)).filter(([, { version }]) => version > 0);
   for (const shard of rotated.length === 0 ? [] : shards) {
     const has = await newestSecrets(shard);

@@ -53,7 +53,7 @@ export async function askRevocations(shards: readonly OpenCluster[]): Promise<Re
 
 export function placesOf(shards: readonly OpenCluster[]): Place[] {
   return shards.flatMap(({ file }) =>
-    (file.joined === true
+    (file.orchestrators.length === 0
       ? file.nodes.map((node) => ({ ...node, httpPort: node.ports.http }))
       : file.orchestrators
     )

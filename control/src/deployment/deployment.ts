@@ -1,8 +1,10 @@
 /** What an operation works on: a shard, the way to the other shards, and the provider of their nodes. */
+import path from "node:path";
 import type { ClusterFile } from "@quorate/config/cluster-file.ts";
 import type { ShardPlace } from "@quorate/config/shard-list.ts";
+import type { ClientAccess } from "@quorate/proto";
 import { cliErrors } from "../error-codes.ts";
-import type { Provider } from "./provider.ts";
+import type { ClusterFiles, Provider } from "./provider.ts";
 
 /** Enough to ask its nodes. A cluster without shards is one shard. */
 export type Shard = {
@@ -13,7 +15,6 @@ export type Shard = {
   readonly places?: readonly ShardPlace[];
   /** The new cluster of a major upgrade. */
   readonly isTwin?: true;
-  readonly inFleet?: true;
   readonly file: ClusterFile;
 };
 
@@ -24,6 +25,10 @@ export type LocalShard = Shard & { readonly dir: string };
 export type Deployment = Shard & { readonly provider: Provider };
 
 export type ClusterNode = ClusterFile["nodes"][number];
+export type ClusterOrchestrator = ClusterFile["orchestrators"][number];
+
+export const filesOf = (deployment: Deployment): ClusterFiles | undefined =>
+  deployment.provider.files?.(deployment);
 
 export const isLocal = (shard: Shard): boolean => shard.remote !== true;
 
@@ -33,6 +38,16 @@ export function asLocal<Of extends Shard>(shard: Of): Of & LocalShard {
     throw cliErrors.error("refused", `${shard.file.cluster} has no directory on this machine`);
   }
   return shard;
+}
+
+/** What the CLI shows to the parts of this cluster. */
+export function accessOf({ dir, file: { cluster, tls, tokenFile } }: Shard): ClientAccess {
+  const at = (name: string): string => path.resolve(dir, name);
+  return {
+    cluster,
+    tls: tls === undefined ? undefined : { ca: at(tls.ca), cert: at(tls.cert), key: at(tls.key) },
+    tokenFile: tokenFile === undefined ? undefined : at(tokenFile),
+  };
 }
 
 export function findNode({ file }: Pick<Shard, "file">, id: string): ClusterNode {

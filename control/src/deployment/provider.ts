@@ -2,6 +2,7 @@
  * Who supplies a deployment's nodes: a directory of this machine, machines that join, Kubernetes, or a fleet. Operations
  * know only these interfaces. target.ts chooses the provider.
  */
+import type { Rotatable, SecretState } from "@quorate/config/secret-rotation.ts";
 import type { Opinion } from "../status/explain.ts";
 import type { ClusterNode, Shard } from "./deployment.ts";
 
@@ -11,8 +12,29 @@ export interface Provider {
   readonly kind: "local" | "machines" | "kubernetes" | "fleet";
   /** Refuses if nodes can't come or go now. A provider that has a lock holds it meanwhile. */
   changeNodes<T>(shard: Shard, work: (supply: NodeSupply) => Promise<T>): Promise<T>;
+  /** Only if the cluster's files are on this machine. */
+  files?(shard: Shard): ClusterFiles;
   /** If its orchestrators serve many clusters, and so are not the shard's own. */
   askOrchestrators?(shard: Shard): Promise<Opinion[]>;
+}
+
+/** Of one shard. Without them, an operation asks the nodes, or has nothing more to change. */
+export interface ClusterFiles {
+  /** `ca`: the file of the authority. */
+  appLogin(): { readonly password: string; readonly ca: string | undefined };
+  gatewayUrl(): string | undefined;
+  nodeUrl(node: ClusterNode): string;
+  socketDirectory(id: string): string;
+  logOf(part: "sidecar" | "postgres" | "orchestrator" | "gateway" | "supervisor", id: string): string;
+  storeSecret(name: Rotatable, state: SecretState): Promise<void>;
+  /** The command line's own certificate, from an authority that the nodes keep. */
+  storeCredential?(roots: string, credential: string): Promise<void>;
+  /** If the authority is in these files, and not with the nodes. */
+  readonly authority?: {
+    renew(options: { readonly days?: number; readonly gatewayNames?: string[] }): Promise<object>;
+    rotate(retire: boolean): Promise<object>;
+    revoke(name: string): Promise<object>;
+  };
 }
 
 export type NodeSpec = {

@@ -23,13 +23,7 @@ import { useClientAccess } from "@quorate/proto";
 import { manage } from "@quorate/proto/management.ts";
 import { z } from "zod";
 import { cliErrors } from "../error-codes.ts";
-import {
-  clusterExists,
-  openCluster,
-  paths,
-  resolveDir,
-  writeJson,
-} from "../providers/local/files.ts";
+import { clusterExists, openCluster, paths, resolveDir, writeJson } from "../providers/local/files.ts";
 import { deployLocally } from "../providers/local/provider.ts";
 import { nodeDir, parseAddresses, systemNodeDir } from "../providers/machines/places.ts";
 import { machinesProvider, providerOfNodes } from "../providers/machines/provider.ts";

@@ -1,6 +1,6 @@
 /** A session with the nodes of a cohort, and the core's next step, again and again, until a goal is reached. */
 
-import { createLogger, messageOf, poll } from "@quorate/common";
+import { createLogger, messageOf } from "@quorate/common";
 import {
   type CohortGoal,
   type DryRun,

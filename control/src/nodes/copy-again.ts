@@ -83,4 +83,3 @@ export async function copyAgain(
   say(`${id} is back. "quorate node clear ${id}" removes its old data`);
   return undefined;
 }
-

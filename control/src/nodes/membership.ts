@@ -6,12 +6,25 @@ import { cohortIds, dryRunCohortChange, type NodeId, nodeId, type Observation } 
 import { knownPolicies, parsePolicy } from "@quorate/orchestrator/policy-text.ts";
 import { type ClusterNode, type Deployment, findNode } from "../deployment/deployment.ts";
 import { answers } from "../deployment/observe.ts";
-import type { MemberChange, NodeFactory, NodeSpec, NodeSupply, ReplacementLog } from "../deployment/provider.ts";
+import type {
+  MemberChange,
+  NodeFactory,
+  NodeSpec,
+  NodeSupply,
+  ReplacementLog,
+} from "../deployment/provider.ts";
 import { bad, cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
 import { note, say } from "../report.ts";
 import { begunNode, type Seen } from "./begun-node.ts";
-import { type ChangeOptions, type CohortPlan, reach, tellPlan, withEmptyNode, withSession } from "./cohort.ts";
+import {
+  type ChangeOptions,
+  type CohortPlan,
+  reach,
+  tellPlan,
+  withEmptyNode,
+  withSession,
+} from "./cohort.ts";
 import { copyAgain } from "./copy-again.ts";
 import { memberGoal } from "./member-goal.ts";
 
@@ -75,7 +88,6 @@ export async function changeMembers(
   const created: ClusterNode[] = [];
   for (const node of add) {
     created.push(await factoryOf(supply).create(node));
-    betweenSteps();
   }
   await withSession(supply.shard(), async (session) => {
     // An interrupted removal has already stopped them.
@@ -87,7 +99,6 @@ export async function changeMembers(
     await reach(session, goalWith(created), supply.shard());
   });
   for (const node of remove) {
-    betweenSteps();
     await supply.destroy(node, purge);
   }
   return undefined;
@@ -132,7 +143,11 @@ export function addNode(
 const isListed = (supply: NodeSupply, id: string): boolean =>
   supply.shard().file.nodes.some((node) => node.id === id);
 
-async function remove(supply: NodeSupply, id: string, options: MemberOptions): Promise<CohortPlan | undefined> {
+async function remove(
+  supply: NodeSupply,
+  id: string,
+  options: MemberOptions,
+): Promise<CohortPlan | undefined> {
   const { purge = false, dryRun = false } = options;
   const clear = isListed(supply, id) ? undefined : supply.remainsOf?.(id);
   if (clear === undefined) {
@@ -163,7 +178,9 @@ async function removeAndAdd(
 ): Promise<CohortPlan | undefined> {
   const begun = log.read();
   if (begun !== undefined && begun.id !== id) {
-    throw bad(`replacing ${begun.id} was interrupted: finish that first with "quorate node replace ${begun.id}"`);
+    throw bad(
+      `replacing ${begun.id} was interrupted: finish that first with "quorate node replace ${begun.id}"`,
+    );
   }
   const { left, ...node } = begun ?? { ...findNode(supply.shard(), id), left: false };
   if (options.dryRun === true) {

@@ -1,6 +1,7 @@
 /** Operations on who gets in: connections, roles, databases, secrets, certificates, and logins of the web page. */
 import { secretNames } from "@quorate/proto/management.ts";
 import { z } from "zod";
+import { filesOf } from "../deployment/deployment.ts";
 import { isForAllShards } from "../deployment/target.ts";
 import { standalone } from "./capabilities.ts";
 import { optional, row } from "./row.ts";
@@ -99,9 +100,7 @@ export const rows = {
     input: { days: count, gatewayNames: texts },
     requires: [ownAuthority],
     run: async (cluster, input) =>
-      cluster.file.joined === true
-        ? (await accounts()).renewOnNodes(cluster, input)
-        : (await import("../providers/local/certs.ts")).certsRenew(cluster.dir, input),
+      filesOf(cluster)?.authority?.renew(input) ?? (await accounts()).renewOnNodes(cluster, input),
   }),
   "certs rotate": row({
     scope: "all",

@@ -11,7 +11,8 @@ const dryRun = flag;
 const ownNodes: Requirement[] = [
   {
     capability: "notRegister",
-    refusal: () => bad('the fleet\'s own cluster keeps its nodes and its policy: "quorate fleet drain" moves them'),
+    refusal: () =>
+      bad('the fleet\'s own cluster keeps its nodes and its policy: "quorate fleet drain" moves them'),
   },
   bySpec,
 ];
@@ -65,15 +66,13 @@ export const rows = {
     scope: "shard",
     input: { id, policy: text, purge: flag, dryRun },
     requires: ownNodes,
-    run: async (cluster, input) =>
-      planOrDone(input, (await members()).removeNode(cluster, input.id, input)),
+    run: async (cluster, input) => planOrDone(input, (await members()).removeNode(cluster, input.id, input)),
   }),
   "node replace": row({
     scope: "shard",
     input: { id, dryRun },
     requires: ownNodes,
-    run: async (cluster, input) =>
-      planOrDone(input, (await members()).replaceNode(cluster, input.id, input)),
+    run: async (cluster, input) => planOrDone(input, (await members()).replaceNode(cluster, input.id, input)),
   }),
   "policy set": row({
     scope: "shard",

@@ -7,6 +7,7 @@ import { shardedDatabases } from "@quorate/backup/common-point.ts";
 import { localQuery, ownSession } from "@quorate/backup/local-sql.ts";
 import pg from "pg";
 import { shareSecrets } from "../access/spread-secret.ts";
+import type { Deployment } from "../deployment/deployment.ts";
 import { leaderNode } from "../deployment/observe.ts";
 import { memberShards, needJoined } from "../deployment/shard-set.ts";
 import { withSocketOf } from "../deployment/superuser.ts";
@@ -127,7 +128,7 @@ function ownersOf(leaders: readonly Leader[], database: string): Promise<unknown
 }
 
 /** At each start. The gateway logs in everywhere with what a client proved once, so the salts must be equal, too. */
-export async function joinShards(home: OpenCluster): Promise<void> {
+export async function joinShards(home: Deployment): Promise<void> {
   const leaders = await leadersOf(home);
   const { user, database } = home.file.app;
   const identifiers = await identifiersOf(leaders);

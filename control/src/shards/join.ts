@@ -1,6 +1,7 @@
 /** quorate shard join: running shards become members. Each step looks at what is there, so the command can be repeated. */
 import { isDeepStrictEqual } from "node:util";
 import type { JoinedShards } from "@quorate/config/cluster-record.ts";
+import type { Deployment } from "../deployment/deployment.ts";
 import { askLeader } from "../deployment/observe.ts";
 import { joinedShards, needJoined, notListed, openShard, openShards } from "../deployment/shard-set.ts";
 import { cliErrors } from "../error-codes.ts";
@@ -58,7 +59,7 @@ async function checkEmpty(shard: OpenCluster): Promise<void> {
 }
 
 /** The first members share the ranges. Restored ones have theirs already. */
-async function found(home: OpenCluster, wanted: readonly string[]): Promise<void> {
+async function found(home: Deployment, wanted: readonly string[]): Promise<void> {
   await using sessions = new Sessions();
   const leader = await lockMembers(home, sessions, "change");
   const joined = await joinedShards(home);
@@ -98,7 +99,7 @@ async function add(home: OpenCluster, name: string): Promise<void> {
 }
 
 /** Without names: all that are listed. Returns all members. */
-export async function joinListed(home: OpenCluster, named: readonly string[]): Promise<readonly string[]> {
+export async function joinListed(home: Deployment, named: readonly string[]): Promise<readonly string[]> {
   const listed = namesOf(home);
   const wanted = named.length > 0 ? named : listed;
   await found(home, wanted);

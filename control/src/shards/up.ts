@@ -3,6 +3,7 @@
 import { betweenSteps } from "../interrupt.ts";
 import { type BroughtUp, bringUp } from "../nodes/bring-up.ts";
 import { type OpenCluster, shardsOf } from "../providers/local/files.ts";
+import { deployLocally } from "../providers/local/provider.ts";
 import { joinShards } from "./accounts.ts";
 
 export { introduce, writeShards } from "./files.ts";
@@ -14,6 +15,6 @@ export async function bringUpShards(home: OpenCluster, progress: (line: string) 
   const each = (shard: OpenCluster) => bringUp(shard, (line) => progress(`${shard.file.cluster} ${line}`));
   const [brought] = await Promise.all([each(home), ...shardsOf(home).slice(1).map(each)]);
   betweenSteps();
-  await joinShards(home);
+  await joinShards(deployLocally(home));
   return brought;
 }

@@ -16,8 +16,8 @@ import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import { readRuleset } from "@quorate/orchestrator/shell/coordinator-shell.ts";
 import type { Description } from "@quorate/proto/management.ts";
-import { describeAll, takePicture, takeSightings } from "../deployment/observe.ts";
 import type { Deployment } from "../deployment/deployment.ts";
+import { describeAll, takePicture, takeSightings } from "../deployment/observe.ts";
 import { findCluster, type Target } from "../deployment/target.ts";
 import { cliErrors } from "../error-codes.ts";
 import { cohortNodes } from "../nodes/bring-up.ts";
@@ -34,10 +34,10 @@ type OrchestratorStatus = {
 };
 
 async function decisionsOf(
-  { file, dir }: OpenCluster,
+  cluster: OpenCluster,
   { id, host, httpPort }: ClusterOrchestrator,
 ): Promise<OrchestratorStatus["decisions"]> {
-  const { tls, tokenFile } = accessOf({ dir, file });
+  const { tls, tokenFile } = accessOf(cluster);
   const token = tokenFile === undefined ? undefined : new SecretFile(tokenFile).value;
   const asked = {
     host,
@@ -72,8 +72,8 @@ async function ask(cluster: OpenCluster, orchestrator: ClusterOrchestrator): Pro
 }
 
 export async function opinions(cluster: OpenCluster, known?: readonly Description[]): Promise<Opinion[]> {
-  const { joined, nodes, orchestrators } = cluster.file;
-  if (joined !== true) {
+  const { nodes, orchestrators } = cluster.file;
+  if (orchestrators.length > 0) {
     return Promise.all(orchestrators.map((each) => ask(cluster, each)));
   }
   const described = known ?? (await describeAll(cluster));

@@ -1,10 +1,10 @@
 /** quorate logs [ID]: without an ID the story of the whole cluster, merged by time. */
 import { messageOf, readLog, sleep } from "@quorate/common";
 import { manage } from "@quorate/proto/management.ts";
+import { type Deployment, filesOf, findNode } from "../deployment/deployment.ts";
 import { grpcAddress } from "../deployment/observe.ts";
 import { listedShards } from "../deployment/shard-set.ts";
 import { cliErrors } from "../error-codes.ts";
-import { findNode, type OpenCluster, paths } from "../providers/local/files.ts";
 import { reporter, warn } from "../report.ts";
 import { mergeStories, readComponentLine, readPostgresLine, type StoryLine } from "./log-lines.ts";
 
@@ -25,30 +25,24 @@ type LogSource = {
 const followMs = 500;
 const askTimeoutMs = 5_000;
 
-function sourcesOf(cluster: OpenCluster, id: string | undefined, options: LogOptions): LogSource[] {
-  const { dir, file } = cluster;
+function sourcesOf(cluster: Deployment, id: string | undefined, options: LogOptions): LogSource[] {
+  const { file } = cluster;
+  const files = filesOf(cluster);
   const fileOf = (nodeId: string, of: "sidecar" | "postgres"): LogSource["file"] =>
-    cluster.remote === true
-      ? { address: grpcAddress(findNode(cluster, nodeId)), of }
-      : paths[`${of}Log`](dir, nodeId);
+    files?.logOf(of, nodeId) ?? { address: grpcAddress(findNode(cluster, nodeId)), of };
   const node = (nodeId: string, postgres: boolean): LogSource[] => [
     { source: nodeId, file: fileOf(nodeId, "sidecar"), read: readComponentLine },
     ...(postgres
       ? [{ source: `${nodeId}/pg`, file: fileOf(nodeId, "postgres"), read: readPostgresLine }]
       : []),
   ];
-  const orchestrator = (orchestratorId: string): LogSource => ({
-    source: orchestratorId,
-    file: paths.orchestratorLog(dir, orchestratorId),
-    read: readComponentLine,
-  });
+  const ofProcess = (part: "supervisor" | "orchestrator" | "gateway", source: string): LogSource[] =>
+    files === undefined ? [] : [{ source, file: files.logOf(part, source), read: readComponentLine }];
   if (id === undefined) {
     const supervisor = file.shards === undefined ? "supervisor" : `${file.cluster}/super`;
     return [
-      ...(cluster.remote === true
-        ? []
-        : [{ source: supervisor, file: paths.supervisorLog(dir), read: readComponentLine }]),
-      ...file.orchestrators.map((each) => orchestrator(each.id)),
+      ...ofProcess("supervisor", supervisor),
+      ...file.orchestrators.flatMap((each) => ofProcess("orchestrator", each.id)),
       ...file.nodes.flatMap((each) => node(each.id, options.postgres === true)),
     ];
   }
@@ -56,10 +50,10 @@ function sourcesOf(cluster: OpenCluster, id: string | undefined, options: LogOpt
     return node(id, options.postgres !== false);
   }
   if (file.orchestrators.some((each) => each.id === id)) {
-    return [orchestrator(id)];
+    return ofProcess("orchestrator", id);
   }
   if (file.gateways.some((each) => each.id === id)) {
-    return [{ source: id, file: paths.gatewayLog(dir, id), read: readComponentLine }];
+    return ofProcess("gateway", id);
   }
   return [];
 }
@@ -103,7 +97,7 @@ class Tail {
 }
 
 export async function logs(
-  cluster: OpenCluster,
+  cluster: Deployment,
   id: string | undefined,
   options: LogOptions,
 ): Promise<undefined> {

@@ -1,15 +1,16 @@
 /** quorate status, of one shard. */
+
+import type { Deployment } from "../deployment/deployment.ts";
 import { describeAll, takePicture } from "../deployment/observe.ts";
-import type { OpenCluster } from "../providers/local/files.ts";
 import { withVerdicts } from "./cluster-status.ts";
 import { lastFailedChange } from "./no-leader.ts";
 import { warningsOf } from "./versions.ts";
 
-export async function status(cluster: OpenCluster) {
+export async function status(cluster: Deployment) {
   const [picture, described] = await Promise.all([takePicture(cluster), describeAll(cluster)]);
   const warnings = [
     ...(await lastFailedChange(cluster, picture)),
-    ...warningsOf(picture, described, cluster.inFleet && "fleet"),
+    ...warningsOf(picture, described, cluster.provider.kind === "fleet" ? "fleet" : "cluster"),
   ];
   const versions = Object.fromEntries(described.map((each) => [each.node, each.versions]));
   return { ...withVerdicts(picture), versions, warnings };

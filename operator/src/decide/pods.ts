@@ -103,8 +103,14 @@ function* rollingObservers(facts: Facts, shards: readonly Shard[]): Steps {
       .filter(({ observer, stage }) => observer === true && stage === "member")
       .map(({ id }) => ({ id, pod: factsOf(facts, id).pod, works: isWell(facts, shard, id) })),
   );
-  const due = observers.find(({ id, pod, works }) => pod?.isOutdated && !pod.isCordoned && works && mayStop(facts, id));
+  const due = observers.find(
+    ({ id, pod, works }) => pod?.isOutdated && !pod.isCordoned && works && mayStop(facts, id),
+  );
   if (due !== undefined && observers.every(({ pod, works }) => works || pod?.isOutdated)) {
-    yield { reason: "Restarting", text: `Restarting ${due.id} with the new spec`, action: { kind: "delete", node: due.id } };
+    yield {
+      reason: "Restarting",
+      text: `Restarting ${due.id} with the new spec`,
+      action: { kind: "delete", node: due.id },
+    };
   }
 }

@@ -153,7 +153,9 @@ function columnsOf(
 ): Pick<ClusterStatus, "writes" | "leader" | "nodes" | "gateways" | "lastBackup"> {
   const { facts, pictures, gateways } = seen;
   const { spec, shards } = facts.roster;
-  const well = shards.flatMap((shard) => shard.nodes.filter(({ id, observer }) => !observer && isWell(facts, shard, id)));
+  const well = shards.flatMap((shard) =>
+    shard.nodes.filter(({ id, observer }) => !observer && isWell(facts, shard, id)),
+  );
   const [lastBackup] = pictures.map(({ backup }) => backup?.last?.stoppedAt ?? "").sort();
   return {
     writes: writesOf(seen),

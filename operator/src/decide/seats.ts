@@ -194,12 +194,14 @@ function* ofSeat(facts: Facts, shard: Shard, seat: number): Steps {
 function* observing(facts: Facts, shard: Shard): Steps {
   const { observers: wanted = 0, nodes } = facts.roster.spec;
   for (const node of active(shard).filter(({ observer }) => observer === true)) {
-    const why = node.seat < firstObserverSeat + wanted ? whyUnfit(facts, shard, node) : "fewer observers are wanted";
+    const why =
+      node.seat < firstObserverSeat + wanted ? whyUnfit(facts, shard, node) : "fewer observers are wanted";
     if (why !== undefined) {
       yield retire(facts, shard, node, why);
     }
   }
-  const isFree = (seat: number): boolean => shard.nodes.every((node) => node.seat !== seat || node.stage === "gone");
+  const isFree = (seat: number): boolean =>
+    shard.nodes.every((node) => node.seat !== seat || node.stage === "gone");
   const free = Array.from({ length: wanted }, (_, at) => firstObserverSeat + at).find(isFree);
   if (free !== undefined && isWhole(facts, shard) && cohortOf(facts, shard).length >= nodes) {
     yield add(facts, shard, free, ", an observer");

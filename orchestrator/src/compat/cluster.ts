@@ -6,6 +6,7 @@ import type { Settings } from "@quorate/config/postgres-settings.ts";
 import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
 import { type OpenCluster, paths, writeJson } from "../../../control/src/providers/local/files.ts";
 
+export { begunNode, type Seen } from "@quorate/control/nodes/begun-node.ts";
 export { backupSection, hasOwnKey, isUsual } from "../../../control/src/backups/backup-section.ts";
 export {
   type BackupSource,
@@ -26,7 +27,6 @@ export {
   bringUpStep,
   leaderAmong,
 } from "../../../control/src/nodes/bring-up-step.ts";
-export { begunNode, type Seen } from "@quorate/control/nodes/begun-node.ts";
 export {
   accessOf,
   appUrl,

@@ -18,5 +18,6 @@ export const commandsFor =
 /** The URL is asked for once: it must hold for the cluster's life. Of several gateways, the first one is used. */
 export async function sqlAtUrl(run: Deployed["run"]): Promise<Sql> {
   const url = (await run("url")).trim().replace(/(@[^,/]+)[^/]*/, "$1");
-  return async (text) => (await withClient(url, (client) => client.query({ text, rowMode: "array" }))).rows.flat();
+  return async (text) =>
+    (await withClient(url, (client) => client.query({ text, rowMode: "array" }))).rows.flat();
 }

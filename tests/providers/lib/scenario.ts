@@ -59,7 +59,9 @@ async function onEachNode(deployed: Deployed, sql: string): Promise<string[]> {
   const all = await cohorts(deployed);
   for (const [at, shard] of eachShard(deployed).entries()) {
     for (const id of all[at] ?? []) {
-      values.push((await deployed.run("psql", ...shard, "--node", id, "--superuser", "--", "-XAtc", sql)).trim());
+      values.push(
+        (await deployed.run("psql", ...shard, "--node", id, "--superuser", "--", "-XAtc", sql)).trim(),
+      );
     }
   }
   return values;
@@ -116,7 +118,8 @@ export async function playScenario(test: Test, create: () => Promise<Deployed>):
   await step("add node", async (t) => {
     const wanted = (await cohorts(deployed)).map(({ length }) => length + 1);
     await deployed.addNodes();
-    const haveGrown = async () => String((await cohorts(deployed)).map(({ length }) => length)) === String(wanted);
+    const haveGrown = async () =>
+      String((await cohorts(deployed)).map(({ length }) => length)) === String(wanted);
     await t.resolves(eventually(`cohorts of ${wanted}`, haveGrown), "each cohort has one more node");
     await expectOnEachNode(t, deployed, "show work_mem", "7MB");
     await expectOnEachNode(t, deployed, roleSql, "1");
@@ -130,7 +133,11 @@ export async function playScenario(test: Test, create: () => Promise<Deployed>):
     }
     const after = await starts();
     t.equal(after.length, before.length);
-    t.same(after.filter((start) => before.includes(start)), [], "each Postgres has a new start");
+    t.same(
+      after.filter((start) => before.includes(start)),
+      [],
+      "each Postgres has a new start",
+    );
   });
 
   await test.test("backup and restore", async (t) => {

@@ -40,6 +40,7 @@ import {
 } from "@quorate/common";
 import { isLoopback } from "@quorate/config/config-file.ts";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
+import { sayRotated } from "../../access/rotation-advice.ts";
 import { say } from "../../report.ts";
 import { backupHolders, useBackupCertificates } from "./backup-certs.ts";
 import { supervisorPid } from "./down.ts";
@@ -348,20 +349,6 @@ export function certsRevoke(cluster: OpenCluster, name: string) {
 }
 
 /** `source`: where clients get the authority. */
-export function sayRotated(isRetired: boolean, source: string, ...more: readonly string[]): void {
-  const lines = isRetired
-    ? [
-        "The old authority is retired: the cluster refuses its certificates.",
-        `Clients that know only the old one still connect, but also trust whoever has its key. Give them ${source}.`,
-      ]
-    : [
-        "A new authority signs now, and both are trusted. Clients that know only the old one still connect.",
-        ...more,
-        'Then run "quorate certs rotate --retire".',
-      ];
-  say(lines.join("\n"));
-}
-
 /** Longer than running processes take to read new files. */
 const readAgainMs = 5_000;
 

@@ -17,16 +17,20 @@ import {
 import type { BackupConfigInput } from "@quorate/config/backup-config.ts";
 import { type ClusterFile, loadClusterFile } from "@quorate/config/cluster-file.ts";
 import type { OrchestratorConfigInput } from "@quorate/orchestrator/orchestrator-config.ts";
-import { type ClientAccess, useClientAccess } from "@quorate/proto";
-import type { ClusterNode, Shard } from "../../deployment/deployment.ts";
+import { useClientAccess } from "@quorate/proto";
+import { accessOf, type ClusterNode, type Shard } from "../../deployment/deployment.ts";
 import { cliErrors } from "../../error-codes.ts";
 import { shellWord } from "../../report.ts";
 import { packaged } from "../../upgrades/installation.ts";
 import { sidecarConfigFor } from "./plan.ts";
 
-export { type ClusterNode, findNode } from "../../deployment/deployment.ts";
+export {
+  accessOf,
+  type ClusterNode,
+  type ClusterOrchestrator,
+  findNode,
+} from "../../deployment/deployment.ts";
 export type OpenCluster = Shard;
-export type ClusterOrchestrator = ClusterFile["orchestrators"][number];
 
 export function isRoot(): boolean {
   return process.getuid?.() === 0;
@@ -135,16 +139,6 @@ function known(cluster: OpenCluster): OpenCluster {
   const addresses = cluster.file.nodes.map(({ host, ports }) => `${host}:${ports.grpc}`);
   useClientAccess(accessOf(cluster), addresses);
   return cluster;
-}
-
-/** What the CLI shows to the parts of this cluster. */
-export function accessOf({ dir, file: { cluster, tls, tokenFile } }: OpenCluster): ClientAccess {
-  const at = (name: string): string => path.resolve(dir, name);
-  return {
-    cluster,
-    tls: tls === undefined ? undefined : { ca: at(tls.ca), cert: at(tls.cert), key: at(tls.key) },
-    tokenFile: tokenFile === undefined ? undefined : at(tokenFile),
-  };
 }
 
 /** Write everything that a new cluster needs before its first process starts. */

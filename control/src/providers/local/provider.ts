@@ -1,6 +1,7 @@
 /** The providers of a cluster in a directory of this machine. Its supervisor runs the processes. */
 import { asLocal, type Deployment, type LocalShard } from "../../deployment/deployment.ts";
 import type { Provider } from "../../deployment/provider.ts";
+import { joinedFiles, sharedFiles } from "./cluster-files.ts";
 
 const supplies = () => import("./supply.ts");
 
@@ -8,12 +9,14 @@ const supplies = () => import("./supply.ts");
 const localProvider: Provider = {
   kind: "local",
   changeNodes: async (shard, work) => work((await supplies()).localSupply(asLocal(shard))),
+  files: (shard) => sharedFiles(asLocal(shard)),
 };
 
 /** `quorate up --as-machines`: the nodes are made by init and join. */
 const joinedProvider: Provider = {
   kind: "local",
   changeNodes: async (shard, work) => work((await supplies()).joinedSupply(asLocal(shard))),
+  files: (shard) => joinedFiles(asLocal(shard)),
 };
 
 export const deployLocally = (shard: LocalShard): Deployment & LocalShard => ({

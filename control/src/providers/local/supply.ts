@@ -46,6 +46,7 @@ async function create(before: LocalShard, node: ClusterNode): Promise<ClusterNod
   }
   betweenSteps();
   announce(shard);
+  betweenSteps();
   return node;
 }
 
@@ -101,7 +102,10 @@ export function localSupply(opened: LocalShard): NodeSupply {
         betweenSteps();
       }
     },
-    destroy: ({ id }, purge) => clearAway(removeNodeFiles(shard(), id), id, purge),
+    async destroy({ id }, purge) {
+      betweenSteps();
+      await clearAway(removeNodeFiles(shard(), id), id, purge);
+    },
     remainsOf: (id) =>
       isNodeId(id) && existsSync(paths.sidecarConfig(dir, id))
         ? (purge) => clearAway(shard(), id, purge)
@@ -116,7 +120,10 @@ async function joinHere(shard: LocalShard, spec: NodeSpec): Promise<undefined> {
   if (file.nodes.every(({ id }) => existsSync(paths.sidecarConfig(dir, id)))) {
     const { formerIds } = await askLeader(shard, "record", {});
     const ports = portsFrom(Math.max(...file.nodes.map((node) => node.ports.pooler ?? 0)) + 10);
-    writeClusterFile(dir, { ...file, nodes: [...file.nodes, { ...planNode(shard, spec, formerIds), ports }] });
+    writeClusterFile(dir, {
+      ...file,
+      nodes: [...file.nodes, { ...planNode(shard, spec, formerIds), ports }],
+    });
   }
   await joinLocally(openCluster(dir));
   say("It has copied the data, and streams.");

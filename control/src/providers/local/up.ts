@@ -32,7 +32,6 @@ import { securityWarnings } from "../../status/postgres-security.ts";
 import { watchUntilSignal } from "../../status/watch.ts";
 import { pgbackrestProgram, postgresPrograms, withInstalledPgbackrest } from "../../upgrades/installation.ts";
 import { initLocally, joinLocally } from "../machines/local.ts";
-import { deployLocally } from "./provider.ts";
 import { purge, supervisorPid } from "./down.ts";
 import {
   accessOf,
@@ -56,6 +55,7 @@ import { nodesWithoutGateway } from "./gateway-ports.ts";
 import { allPorts, contradiction, defaultPolicy, planCluster, type UpOptions } from "./plan.ts";
 import { isPortFree, livePid } from "./processes.ts";
 import { supervisorMain } from "./programs.ts";
+import { deployLocally } from "./provider.ts";
 import { chooseForGood, localeDifference, resourceManagerDifference } from "./resource-manager.ts";
 
 export type UpRequest = UpOptions & {

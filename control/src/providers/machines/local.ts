@@ -39,7 +39,7 @@ export async function initLocally(
 ): Promise<OpenCluster> {
   const repository = paths.repository(dir);
   const { shared } = await initNode({
-    ...placeOf(dir, findNode({ dir, file: plan }, "n1")),
+    ...placeOf(dir, findNode({ file: plan }, "n1")),
     cluster: plan.cluster,
     shared: {
       ...(backup !== false &&

@@ -93,7 +93,9 @@ export function machineSupply(shard: Shard): NodeSupply {
     begin: (change) => markLeaving(shard, change),
     async destroy(node, purge) {
       const isRevoked = await removeFromRecord(shard, node, purge);
-      say(`On ${node.host}, stop its service and remove its directory: that still has the cluster's secrets.`);
+      say(
+        `On ${node.host}, stop its service and remove its directory: that still has the cluster's secrets.`,
+      );
       say(
         isRevoked
           ? 'Its certificates are revoked. If its disk may get into other hands, also run "quorate certs rotate".'

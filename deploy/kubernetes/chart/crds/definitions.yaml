@@ -57,6 +57,11 @@ spec:
                   type: integer
                   minimum: 1
                   maximum: 9
+                observers:
+                  description: More copies, for reads. They never lead, and no commit waits for them.
+                  type: integer
+                  minimum: 0
+                  maximum: 9
                 shards:
                   type: integer
                   minimum: 2
