@@ -21,6 +21,7 @@ export const formats = {
   backupSecrets: { version: 1, writer: "quorate" },
   context: { version: 1, writer: "quorate" },
   replacement: { version: 1, writer: "quorate" },
+  jobRequest: { version: 1, writer: "quorate" },
   restorePoints: { version: 1, writer: "quorate" },
   promise: { version: 1, writer: "quorate" },
   life: { version: 1, writer: "quorate" },

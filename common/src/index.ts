@@ -23,6 +23,7 @@ export { defaultLogBounds, keepLogsBounded, type LogBounds, rotateLog } from "./
 export * from "./log-tail.ts";
 export { createLogger, createLoggerTo, type Logger, type LoggerOptions, logDestination } from "./logging.ts";
 export * from "./machine.ts";
+export * from "./on-demand.ts";
 export * from "./os-user.ts";
 export * from "./pgbackrest-version.ts";
 export * from "./pid-files.ts";

@@ -4,6 +4,7 @@
  */
 import { z } from "zod";
 import { hostSchema, labelSchema, nodeIdSchema, portsSchema } from "./config-file.ts";
+import { jobSchema } from "./jobs.ts";
 
 export const settingsSchema = z.record(
   z.string().regex(/^[a-z_][a-z0-9_.]*$/),
@@ -89,6 +90,8 @@ export const clusterRecordSchema = z.looseObject({
   /** A node whose authority is older fetches it from another node. The record has no keys. */
   authorityVersion: z.int().optional(),
   recovery: recoverySchema.optional(),
+  /** Newest first. A list that can't be read must not cost the rest of the record. */
+  jobs: z.array(jobSchema).catch([]).optional(),
   /** For the nodes' own gateways. Without settings REST is off. */
   rest: z.looseObject({ settings: restSettingsSchema, sealed: z.string().optional() }).optional(),
   /** The same for traces. */

@@ -20,6 +20,18 @@ export const cliErrors = defineErrors({
     means: "The directory has other files than a Quorate cluster. Nothing was changed.",
     todo: "Choose an empty or a new directory with --dir.",
   },
+  job_cancelled: {
+    means: 'Ctrl-C or "quorate job cancel" has stopped a job. What it has done stays.',
+    todo: "Run its command again to finish it.",
+  },
+  job_failed: {
+    means: "A job has not come to its end.",
+    todo: 'Run "quorate job list", and fix the reason. Then run its command again.',
+  },
+  job_running: {
+    means: "The shard has another unfinished job. Nothing was changed.",
+    todo: 'Wait for it, or run "quorate job cancel".',
+  },
   leader_change_failed: {
     means: "A leader change failed. No acknowledged transaction is lost.",
     todo: "The message names the missing nodes. Bring one of them back, then try again.",

@@ -36,8 +36,9 @@ function tell(event: Event): Promise<void> {
 
 async function work(): Promise<Outcome> {
   try {
-    const { name, target, input }: Request = JSON.parse(process.argv[2] ?? "");
-    return { kind: "result", result: await perform(name, target, input, { event: tell }) };
+    const { name, target, input, job }: Request = JSON.parse(process.argv[2] ?? "");
+    const caller = job && ({ kind: "program", ...job } as const);
+    return { kind: "result", result: await perform(name, target, input, { event: tell }, caller) };
   } catch (error) {
     const details = error instanceof QuorateError ? error.details : undefined;
     return { kind: "error", message: messageOf(error), code: codeOf(error), details };

@@ -15,6 +15,8 @@ import type { Event } from "./report.ts";
 /** Other users of the machine can read it. So a password goes through `stdin`, as the file "-". */
 export type Request<Of extends Name = Name> = Call<Of> & {
   readonly target: Pick<Target, "at" | "cert" | "dir" | "shard" | "twin">;
+  /** If the operation begins a job: its id, and who has asked. */
+  readonly job?: { readonly id: string; readonly by: string };
 };
 
 export type Outcome =

@@ -245,6 +245,15 @@ tests:
 
   - interval: 30s
     input_series:
+      - { series: 'quorate_jobs_stopped{cluster="well",instance="well"}', values: 1 1 0x58 }
+      - { series: 'quorate_jobs_stopped{cluster="ill",instance="ill"}', values: 1x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="QuorateJobStopped",alertstate="firing"})
+        eval_time: 10m
+        exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]
+
+  - interval: 30s
+    input_series:
       - { series: 'quorate_restore_point_age_seconds{cluster="well",instance="well"}', values: 60x60 }
       - { series: 'quorate_restore_point_age_seconds{cluster="ill",instance="ill"}', values: 0+30x60 }
     promql_expr_test:

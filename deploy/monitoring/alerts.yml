@@ -220,6 +220,15 @@ groups:
           summary: "A transaction over several shards is in doubt on {{ $labels.cluster }}, and keeps its locks."
           action: Run "quorate status". It says which shard must come back, or that you must decide.
 
+      - alert: QuorateJobStopped
+        expr: max by (cluster) (quorate_jobs_stopped) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A planned change of {{ $labels.cluster }} has stopped before its end."
+          action: Run "quorate job list". Repeat the command, or run "quorate job cancel".
+
       - alert: QuorateRestorePointOld
         expr: max by (cluster) (quorate_restore_point_age_seconds) > 300
         for: 2m

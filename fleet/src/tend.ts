@@ -8,6 +8,7 @@ import { moveNodes } from "./drain.ts";
 import { expireKept } from "./dropped.ts";
 import { alone, type Fleet, type FleetOption, keeperOf, openFleet } from "./fleet-file.ts";
 import { configureHosts, giveBucket, prepare } from "./hosts.ts";
+import { continueJobs } from "./jobs.ts";
 import { greetHosts, type Inventory, order } from "./orders.ts";
 import { reconcile } from "./reconcile.ts";
 import { type Register, sparesLock, withRegister } from "./register.ts";
@@ -113,6 +114,7 @@ export function tend(options: FleetOption) {
       }
     });
     await expireKept(fleet, chores);
+    await continueJobs(fleet, chores);
     chores.finish();
     await Promise.allSettled(fleet.hosts.map(({ id }) => order(fleet, id, "tended", {})));
     say("Nothing is left to do.");

@@ -13,6 +13,7 @@ import {
 } from "@quorate/config/cluster-record.ts";
 import { labelSchema, portsSchema, sqlNameSchema } from "@quorate/config/config-file.ts";
 import { importReportSchema, importWishSchema } from "@quorate/config/import-wish.ts";
+import { jobChangeSchema, jobOutputSchema, jobsViewSchema } from "@quorate/config/jobs.ts";
 import { nodeWishSchema, welcomeSchema } from "@quorate/config/joining.ts";
 import { restSecretsSchema } from "@quorate/config/rest-config.ts";
 import { pointQuerySchema, pointSchema, pointStateSchema } from "@quorate/config/restore-points.ts";
@@ -57,6 +58,8 @@ const description = z.object({
   /** On the leader: databases whose text search knows only ASCII. */
   asciiDatabases: texts.optional(),
   record: clusterRecordSchema,
+  /** Absent: this node runs no jobs. */
+  jobs: jobsViewSchema.optional().catch(undefined),
   /** What its `shardsFile` lists. */
   shards: shardListSchema.optional(),
   /** On the leader of home, if it makes backups. */
@@ -100,6 +103,12 @@ export const operations = {
   record: [nothing, clusterRecordSchema],
   /** The node asks the others for a newer record. */
   refreshRecord: [nothing, clusterRecordSchema],
+
+  /** On the leader. The reply shows whether the change was made. */
+  job: [
+    z.object({ change: jobChangeSchema.optional(), heartbeat: jobOutputSchema.optional() }),
+    jobsViewSchema.extend({ output: jobOutputSchema.optional() }),
+  ],
 
   /** Refused if this node's Postgres would refuse them. `without`: its own settings that will be removed. */
   checkSettings: [z.object({ settings: settingsSchema, without: texts }), nothing],
@@ -270,7 +279,11 @@ export const operations = {
   /** The PostgreSQL for the next start; without `binDir`, the configured one. Returns its version. */
   usePostgres: [z.object({ binDir: text.optional(), dryRun: z.boolean() }), text],
   /** From the installed files. Postgres continues, and the gateway's clients move to the next gateway. */
-  restartSidecar: [z.object({ dryRun: z.boolean() }), nothing],
+  restartSidecar: [
+    // `run`: as `describe` told it. A later run of the sidecar does nothing.
+    z.object({ dryRun: z.boolean(), run: text.optional() }),
+    nothing,
+  ],
 } as const;
 
 export type Operation = keyof typeof operations;

@@ -137,6 +137,8 @@ export type ControlRequest = {
   readonly counts?: string;
   /** For "check": what `pages.soundFor` says if the pages are sound. */
   readonly finding?: string;
+  /** For `restart`: the postmaster that it is about. If that has ended, nothing is done. */
+  readonly pid?: number;
 };
 export type Controlled = { readonly status: NodeStatus };
 

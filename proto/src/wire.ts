@@ -337,6 +337,7 @@ const controlRequest = z.object({
   incarnation: optionalText,
   counts: optionalText,
   finding: optionalText,
+  pid: z.number().default(0),
 });
 
 export const codecs = {
@@ -395,13 +396,14 @@ export const codecs = {
   control: {
     request: {
       decode: (wire: unknown): t.ControlRequest => {
-        const { action, term: of, incarnation, counts, finding } = controlRequest.parse(wire);
+        const { action, term: of, incarnation, counts, finding, pid } = controlRequest.parse(wire);
         return {
           action,
           ...(of === 0 ? {} : { term: of }),
           ...(incarnation === null ? {} : { incarnation }),
           ...(counts === null ? {} : { counts }),
           ...(finding === null ? {} : { finding }),
+          ...(pid === 0 ? {} : { pid }),
         };
       },
       encode: (r: t.ControlRequest): Wire => ({
@@ -410,6 +412,7 @@ export const codecs = {
         incarnation: r.incarnation ?? "",
         counts: r.counts ?? "",
         finding: r.finding ?? "",
+        pid: r.pid ?? 0,
       }),
     },
     reply: reply<t.Controlled>(z.object({ status: nodeStatus }), (r) => ({ status: putStatus(r.status) })),

@@ -141,6 +141,13 @@ export const longSuites: readonly FileSuite[] = [
     timeoutMinutes: 20,
   },
   {
+    name: "jobs",
+    what: "commands that are killed or frozen, and finished by a controller",
+    needs: clusters,
+    files: ["tests/long/jobs.ts"],
+    timeoutMinutes: 40,
+  },
+  {
     name: "large-values",
     what: "values of 270 and 540 MB in a stream",
     needs: servers,

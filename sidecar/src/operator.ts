@@ -47,6 +47,11 @@ export async function control(
 ): Promise<ControlProblem | null> {
   const { memory, supervisor } = node;
   const { action } = request;
+  // A job's runner that has been replaced may repeat its last request.
+  const run = request.pid === undefined ? undefined : supervisor.run;
+  if (action === "restart" && request.pid !== undefined && request.pid !== node.status().pid) {
+    return null;
+  }
   const wantsDown = action === "stop";
   const problem =
     controlProblem(node.core, request) ??
@@ -75,7 +80,7 @@ export async function control(
       if (action === "start") {
         await supervisor.start();
       } else {
-        await supervisor.restart("fast");
+        await supervisor.restart("fast", run);
       }
       return (await supervisor.whenAttached(signal)) === null ? late : null;
     case "stop":

@@ -29,6 +29,7 @@ import { atHome, type Home } from "./home.ts";
 import { startHttp } from "./http.ts";
 import { settleUpgrade } from "./in-place/files.ts";
 import { Participant } from "./in-place/participant.ts";
+import { JobKeeper } from "./jobs/job-keeper.ts";
 import { NodeSecrets } from "./logins/node-secrets.ts";
 import { Materializer } from "./materializer/materializer.ts";
 import { SidecarMetrics } from "./metrics.ts";
@@ -109,7 +110,10 @@ export async function serveNode(file: string, home: Home): Promise<void> {
     file: paths.record,
     postgres,
     status,
-    changed: () => membership.orchestrate(),
+    changed: () => {
+      membership.orchestrate();
+      jobs?.noticed();
+    },
     logger,
   });
   await keeper.load();
@@ -129,6 +133,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
   const walHold: WalHold = new WalHold({ config, status: () => node.status(), logger });
   let shards: ShardService | undefined;
   let materializer: Materializer | undefined;
+  let jobs: JobKeeper | undefined;
   let extensions: ExtensionUpdater | undefined;
   const { backup: backupConfig } = config;
   const backup =
@@ -167,6 +172,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
       shards?.noticed();
       materializer?.noticed();
       extensions?.noticed();
+      jobs?.noticed();
       suspender?.noticed();
     },
   });
@@ -224,7 +230,10 @@ export async function serveNode(file: string, home: Home): Promise<void> {
   });
   materializer = new Materializer({ file, postgres, status, peers: () => keeper.peers, wrote, logger });
   extensions = new ExtensionUpdater({ config, postgres, node, keeper, logger });
-  const endDuties = async (): Promise<void> => {
+  const isUpgrading = (): boolean =>
+    twin.state !== undefined || config.isTwin === true || node.hold !== undefined;
+  jobs = new JobKeeper({ config, keeper, status, isHeld: isUpgrading, registry, logger });
+  const endDuties = async (restarts = false): Promise<void> => {
     membership.end();
     slots?.end();
     suspender?.end();
@@ -232,6 +241,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
     walHold.end();
     materializer.end();
     extensions.end();
+    jobs.end(restarts);
     await backup?.end();
   };
   home.atEnd(() => {
@@ -256,7 +266,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
     keeper,
     questions: new Questions(postgres, config.replication.user),
     forbidden: () => {
-      if (twin.state !== undefined || config.isTwin === true || node.hold !== undefined) {
+      if (isUpgrading()) {
         return "a major upgrade is under way";
       }
       if (process.env["QUORATE_POD"] !== undefined) {
@@ -284,6 +294,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
       materializer,
       extensions,
       inPlace,
+      jobs,
       secrets,
       suspender,
       lacksSlot: async (name) => (await slots?.lacks(name)) ?? false,
@@ -297,7 +308,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
     isPeer: (name: string) => secrets.isPeer(name),
     asked: (operator: string, what: string) => {
       suspender.touched();
-      logger[what === "log" || what === "twin" ? "debug" : "info"](
+      logger[["log", "twin", "job"].includes(what) ? "debug" : "info"](
         { operator },
         `an operator asks for: ${what}`,
       );
@@ -376,7 +387,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
   const stop = async (why: string): Promise<void> => {
     const restarts = why === "restart";
     logger.info({ why }, "stopping");
-    const others = Promise.all([endDuties(), restarts ? pooler?.leave() : pooler?.stop()]);
+    const others = Promise.all([endDuties(restarts), restarts ? pooler?.leave() : pooler?.stop()]);
     const leaves = restarts || config.onTerminate === "leave";
     const twinStopped = leaves || twin.stop(why === "SIGUSR2" ? why : "SIGTERM");
     if (leaves || twin.hasRetired) {
@@ -429,6 +440,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
   shards?.noticed();
   materializer.noticed();
   extensions.noticed();
+  jobs.noticed();
   await pooler?.start();
   backup?.start({
     status,

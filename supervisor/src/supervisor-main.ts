@@ -25,6 +25,7 @@ import { commandLine, livePid } from "@quorate/control/providers/local/processes
 import { gatewayMain, orchestratorMain, sidecarMain } from "@quorate/control/providers/local/programs.ts";
 import { linesTo, reportByDefault } from "@quorate/control/report.ts";
 import { connectSidecar } from "@quorate/proto";
+import { watchJobs } from "./job-watch.ts";
 
 reportByDefault(linesTo(console));
 
@@ -302,7 +303,9 @@ async function main(): Promise<void> {
   }
   const supervisor = new Supervisor(openCluster(values.dir), log);
 
+  const ending = new AbortController();
   const end = (reason: string): void => {
+    ending.abort();
     supervisor
       .stop(reason)
       .then(() => {
@@ -326,6 +329,7 @@ async function main(): Promise<void> {
     (error) => log.warn({ err: error }, "a log can't be rotated"),
   );
   await supervisor.start();
+  await watchJobs(values.dir, log, ending.signal);
 }
 
 main().catch((error: unknown) => {

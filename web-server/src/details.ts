@@ -2,6 +2,7 @@
 import { ownSession, readsWithoutProof } from "@quorate/backup/local-sql.ts";
 import { describeAll } from "@quorate/control/deployment/observe.ts";
 import { lastingSocketOf } from "@quorate/control/deployment/superuser.ts";
+import { jobStatuses, presentJobs } from "@quorate/control/jobs/view.ts";
 import { findNode, type OpenCluster } from "@quorate/control/providers/local/files.ts";
 import { counted } from "@quorate/control/report.ts";
 import { doubtsOf } from "@quorate/control/shards/status.ts";
@@ -12,6 +13,7 @@ import { allWorkflows, hasEnded, type Workflow } from "@quorate/control/workflow
 import { describeWorkflow, progressLine } from "@quorate/control/workflows/view.ts";
 import type { Sessions, ShardDetails, WorkflowView } from "@quorate/web/api.ts";
 import pg from "pg";
+import { jobOfCluster } from "./job-list.ts";
 
 const askTimeoutMs = 3_000;
 const mostWorkflows = 50;
@@ -114,5 +116,6 @@ export async function detailsOf(cluster: OpenCluster, picture: ClusterPicture): 
       decisions: decisions.map(({ kind, row, reason }) => ({ kind, row, reason })),
     })),
     workflows,
+    jobs: jobStatuses(presentJobs(described)).map(jobOfCluster),
   };
 }

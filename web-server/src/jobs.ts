@@ -1,6 +1,9 @@
-/** Previews and carries out actions, each in a worker process. One action at a time. */
+/**
+ * Previews and carries out actions, each in a worker process. One action at a time. A long one is a job of the cluster
+ * with the same id. Only its lines, and the short actions, are kept here.
+ */
 import { randomUUID } from "node:crypto";
-import { codeOf, type Logger, messageOf } from "@quorate/common";
+import { codeOf, type Logger, messageOf, QuorateError } from "@quorate/common";
 import { explainRuleset } from "@quorate/consensus";
 import { takePicture } from "@quorate/control/deployment/observe.ts";
 import { cliErrors } from "@quorate/control/error-codes.ts";
@@ -62,12 +65,13 @@ export class Jobs {
   #perform(
     action: Action,
     { file }: OpenCluster,
-    dryRun: boolean,
+    job: Job | undefined,
     say: (line: string) => void,
   ): Promise<unknown> {
+    const dryRun = job === undefined;
     const target = { dir: this.#options.dir, ...(file.shards && { shard: action.shard }) };
     return performInWorker(
-      { ...callOf(action, dryRun), target },
+      { ...callOf(action, dryRun), target, ...(job && { job: { id: job.id, by: job.by } }) },
       {
         timeoutMs: dryRun ? previewTimeoutMs : jobTimeoutMs,
         onEvent(event) {
@@ -87,7 +91,10 @@ export class Jobs {
     const said: string[] = [];
     this.#previews += 1;
     try {
-      return { plan: (await this.#perform(action, shard, true, (line) => said.push(line))) as Plan, said };
+      return {
+        plan: (await this.#perform(action, shard, undefined, (line) => said.push(line))) as Plan,
+        said,
+      };
     } catch (error) {
       const why =
         codeOf(error) === "operation_timeout" ? "the preview took too long: try again" : messageOf(error);
@@ -201,10 +208,13 @@ export class Jobs {
     };
     const say = (line: string): void => update({ lines: [...job.lines, line].slice(-mostLines) });
     update({});
-    const state = await this.#perform(action, shard, false, say).then(
+    const state = await this.#perform(action, shard, begun, say).then(
       () => "done" as const,
       (error: unknown) => {
         `quorate: ${messageOf(error)}`.split("\n").forEach(say);
+        if (!(error instanceof QuorateError) || error.code === "operation_timeout") {
+          update({ hasLostWorker: true });
+        }
         return "failed" as const;
       },
     );

@@ -11,6 +11,7 @@ import type { Topics } from "@quorate/web/api.ts";
 import { pageFiles } from "@quorate/web/files.ts";
 import { requestSchema, verbsOf } from "./actions.ts";
 import type { Guard } from "./guard.ts";
+import { mergeJobs } from "./job-list.ts";
 import type { Jobs } from "./jobs.ts";
 
 export type Parts = {
@@ -101,7 +102,12 @@ function topicsFor(
           workflows: each.workflows?.map((workflow) => ({ ...workflow, lines: [] })) ?? null,
         })),
       }),
-    jobs: jobs.all.map((job) => (role === "operate" && job.by === name ? job : { ...job, lines: [] })),
+    ...(seen.details && {
+      jobs: mergeJobs(
+        jobs.all,
+        seen.details.flatMap((each) => each.jobs ?? []),
+      ).map((job) => (role === "operate" && job.by === name ? job : { ...job, lines: [] })),
+    }),
   };
 }
 

@@ -99,6 +99,8 @@ export type ShardDetails = {
   }[];
   /** Only the first shard has them. Null: its leader doesn't say. */
   readonly workflows: readonly WorkflowView[] | null;
+  /** Without their lines. */
+  readonly jobs?: readonly Job[];
 };
 
 export type Story = {
@@ -141,6 +143,9 @@ export type Job = {
   readonly command: string;
   readonly startedAt: string;
   readonly state: "running" | "done" | "failed";
+  readonly step?: string | null;
+  /** This server's process for it has died. If it is a job of the cluster, it goes on. */
+  readonly hasLostWorker?: boolean;
   /** Only for the operator who asked: they may hold an invitation. */
   readonly lines: readonly string[];
 };

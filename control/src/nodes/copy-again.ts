@@ -6,6 +6,7 @@ import { manage } from "@quorate/proto/management.ts";
 import type { ClusterNode, Shard } from "../deployment/deployment.ts";
 import { grpcAddress, leaderNode, takeLivePicture } from "../deployment/observe.ts";
 import { cliErrors } from "../error-codes.ts";
+import { once } from "../jobs/steps.ts";
 import { say } from "../report.ts";
 import { whyKeepAside } from "../status/advice.ts";
 import { type ChangeOptions, withSession } from "./cohort.ts";
@@ -44,15 +45,10 @@ async function emptyNode(shard: Shard, node: ClusterNode): Promise<void> {
   await control(address, "start");
 }
 
-/** A dry run returns its steps. */
-export async function copyAgain(
-  shard: Shard,
-  node: ClusterNode,
-  options: ChangeOptions,
-): Promise<{ steps: string[] } | undefined> {
-  const { id } = node;
+/** Refuses unless the cluster can spare the node. Then a leader hands over. */
+function release(shard: Shard, { id }: ClusterNode, options: ChangeOptions): Promise<void> {
   // It stays in the cohort, so no commit has fewer copies meanwhile. The orchestrators repair it like a lost disk.
-  await withSession(shard, async (session) => {
+  return withSession(shard, async (session) => {
     const stuck = whyKeepAside(await takeLivePicture(shard)) === null ? null : "it can't commit";
     const why = stuck ?? whyNotStopped(session.observation(), id, defaultDetectorOptions.silentMs);
     if (why !== null) {
@@ -65,12 +61,25 @@ export async function copyAgain(
       await stepDown(session, id);
     }
   });
+}
+
+/** A dry run returns its steps. */
+export async function copyAgain(
+  shard: Shard,
+  node: ClusterNode,
+  options: ChangeOptions,
+): Promise<{ steps: string[] } | undefined> {
+  const { id } = node;
   if (options.dryRun === true) {
+    await release(shard, node, options);
     const steps = [`stop ${id}, put its data aside, and copy it again`];
     say(`1. ${steps[0]}\nNothing has been changed.`);
     return { steps };
   }
-  await emptyNode(shard, node);
+  await once(`putting the data of ${id} aside`, async () => {
+    await release(shard, node, options);
+    await emptyNode(shard, node);
+  });
   say(`${id} is copied again. That continues without this command; "quorate status" shows the progress`);
   const isBack = async (): Promise<boolean> => {
     const { nodes, ruleset } = await takeLivePicture(shard);

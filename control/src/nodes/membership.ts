@@ -1,9 +1,10 @@
 /**
- * quorate node add | remove | replace, quorate policy set, for every provider. Ctrl-C is safe at any moment: the same
- * command continues, and the orchestrators finish what is half done.
+ * quorate node add | remove | replace, quorate policy set, for every provider. They may end at any moment: the next
+ * run continues, and the orchestrators finish what is half done.
  */
 import { cohortIds, dryRunCohortChange, type NodeId, nodeId, type Observation } from "@quorate/consensus";
 import { knownPolicies, parsePolicy } from "@quorate/orchestrator/policy-text.ts";
+import { z } from "zod";
 import { type ClusterNode, type Deployment, findNode } from "../deployment/deployment.ts";
 import { answers } from "../deployment/observe.ts";
 import type {
@@ -15,6 +16,7 @@ import type {
 } from "../deployment/provider.ts";
 import { bad, cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
+import { recall, remember } from "../jobs/steps.ts";
 import { note, say } from "../report.ts";
 import { begunNode, type Seen } from "./begun-node.ts";
 import {
@@ -131,8 +133,13 @@ export function addNode(
       return source.invite({ spec }, dryRun);
     }
     const seen = await withSession(supply.shard(), async (session) => seenBy(session.observation()));
-    const begun = begunNode(supply.shard().file, spec, seen);
-    const plan = await join(supply, begun ?? (await source.plan(spec)), begun !== undefined, { dryRun });
+    const { file } = supply.shard();
+    // The job's earlier runner may have finished its node.
+    const chosen = recall("new node", z.string());
+    const begun = file.nodes.find(({ id }) => id === chosen) ?? begunNode(file, spec, seen);
+    const node = begun ?? (await source.plan(spec));
+    await remember("new node", node.id);
+    const plan = await join(supply, node, begun !== undefined, { dryRun });
     if (begun?.adding === true && !dryRun) {
       say("this finished an interrupted command. To add another node, run the command again");
     }

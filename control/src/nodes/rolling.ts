@@ -12,8 +12,13 @@ import {
   whyNotStopped,
 } from "@quorate/consensus";
 import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
+import { z } from "zod";
+import type { Deployment } from "../deployment/deployment.ts";
+import { onEachShard } from "../deployment/each-shard.ts";
+import type { Target } from "../deployment/target.ts";
 import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
+import { checkJob, commitStep, decided, isResumed } from "../jobs/steps.ts";
 import { type HandOverOptions, handOver } from "../leader/change-leader.ts";
 import { warnBeforeRestarts } from "../leader/lacking-slots.ts";
 import { chooseSuccessor } from "../leader/successor.ts";
@@ -22,6 +27,7 @@ import { note, say } from "../report.ts";
 import { isStreaming } from "../status/cluster-status.ts";
 import { leaderAmong } from "./bring-up-step.ts";
 import { type ChangeOptions, withSession } from "./cohort.ts";
+import { nextRestartStep, type RestartView } from "./restart-planner.ts";
 
 /** Of time in which no node advances. */
 const streamTimeoutMs = 120_000;
@@ -30,26 +36,31 @@ const tell = (line: string): void => say(`  ${line}`);
 
 type RestartPlan = { readonly steps: readonly string[] };
 
+export type RestartOptions = ChangeOptions & HandOverOptions;
+
+/** What keeps the shard from being whole. */
+function missingIn(session: CohortSession): string[] {
+  const leader = leaderAmong(session.statuses());
+  if (leader === undefined) {
+    return ["a leader"];
+  }
+  // A new node may copy for hours, and no commit waits for it.
+  const cohort = session.observation().rulesets.flatMap(cohortIds);
+  return session
+    .statuses()
+    .filter(({ node, postgres }) => cohort.includes(node) || postgres === "running")
+    .filter(
+      (status) =>
+        !status.operatorStopped &&
+        !(isStreaming(status, leader) && status.consistent) &&
+        status.node !== leader.node,
+    )
+    .map(({ node }) => node);
+}
+
 /** Everybody streams, and has replayed enough to be elected: only then may one go down. */
 export async function whole(session: CohortSession, why: string): Promise<void> {
-  const missing = (): string[] => {
-    const leader = leaderAmong(session.statuses());
-    if (leader === undefined) {
-      return ["a leader"];
-    }
-    // A new node may copy for hours, and no commit waits for it.
-    const cohort = session.observation().rulesets.flatMap(cohortIds);
-    return session
-      .statuses()
-      .filter(({ node, postgres }) => cohort.includes(node) || postgres === "running")
-      .filter(
-        (status) =>
-          !status.operatorStopped &&
-          !(isStreaming(status, leader) && status.consistent) &&
-          status.node !== leader.node,
-      )
-      .map(({ node }) => node);
-  };
+  const missing = (): string[] => missingIn(session);
   const done = await session.waitWhileAdvancing(
     () => missing().length === 0 || undefined,
     streamTimeoutMs,
@@ -63,65 +74,197 @@ export async function whole(session: CohortSession, why: string): Promise<void> 
   }
 }
 
+/** Without `names`, all nodes. */
+export function restartShards(
+  cluster: Deployment,
+  target: Target,
+  names: readonly string[],
+  options: RestartOptions,
+): Promise<RestartPlan | undefined> {
+  const namesIn = ({ file }: OpenCluster): string[] =>
+    names.filter((name) => file.nodes.some(({ id }) => id === name));
+  const select = (shards: Deployment[]): Deployment[] => {
+    const nodes = shards.flatMap(({ file }) => file.nodes);
+    for (const name of names) {
+      findNode({ file: { ...cluster.file, nodes } }, name);
+    }
+    return shards.filter((shard) => names.length === 0 || namesIn(shard).length > 0);
+  };
+  const restart = (shard: OpenCluster, how: ChangeOptions) =>
+    rollingRestart(shard, namesIn(shard), { ...options, ...how });
+  return onEachShard(cluster, target, options, restart, select);
+}
+
+/** By node. Null: none ran. A node that didn't answer is absent. */
+const postmastersSchema = z.record(z.string(), z.int().nullable());
+type Postmasters = z.infer<typeof postmastersSchema>;
+
+const postmastersOf = (session: CohortSession, ids: readonly NodeId[]): Postmasters =>
+  Object.fromEntries(
+    session.statuses().flatMap(({ node, pid }) => (ids.includes(node) ? [[node, pid]] : [])),
+  );
+
+/** Its Postgres has started since then. */
+export function hasRestarted(session: CohortSession, id: NodeId, before: number | null | undefined): boolean {
+  const status = session.status(id);
+  return before !== undefined && status?.postgres === "running" && status.pid !== before;
+}
+
+const idsOf = ({ file }: OpenCluster, names: readonly string[]): NodeId[] =>
+  (names.length > 0 ? names : file.nodes.map(({ id }) => id)).map(nodeId);
+
+/** A job's next runner leaves out the nodes that have restarted since the first one began. */
 export async function rollingRestart(
   cluster: OpenCluster,
   names: readonly string[],
-  options: ChangeOptions & HandOverOptions,
+  options: RestartOptions,
 ): Promise<RestartPlan | undefined> {
   for (const name of names) {
     findNode(cluster, name);
   }
-  return withSession(cluster, (session) => {
-    refuseIfAway(session, names.length > 0 ? names : cluster.file.nodes.map(({ id }) => id));
-    return restartAll(session, cluster, names, options);
+  const ids = idsOf(cluster, names);
+  return withSession(cluster, async (session) => {
+    const away = awayFor(session, ids);
+    if (away.length > 0) {
+      throw unreachable(away, "Nothing was changed");
+    }
+    await announce(session, ids);
+    if (options.dryRun === true) {
+      return tellPlan(session, ids);
+    }
+    const key = `postmasters of ${cluster.file.cluster}`;
+    const before = await decided(key, postmastersSchema, () => postmastersOf(session, ids));
+    await restartInTurn(session, options, {
+      ...restartOf(session, ids, before),
+      async admit(id) {
+        if (
+          !(await session.waitFor(() => awayFor(session, [id]).length === 0 || undefined, streamTimeoutMs))
+        ) {
+          throw unreachable(awayFor(session, [id]), `${id} was not restarted`);
+        }
+      },
+    });
+    return undefined;
   });
 }
 
-/** While a machine is away, only nodes that the cluster can spare are restarted. */
-function refuseIfAway(session: CohortSession, names: readonly string[]): void {
+/** While a machine is away, only nodes that the cluster can spare are restarted. Empty: these may be. */
+function awayFor(session: CohortSession, ids: readonly NodeId[]): NodeId[] {
   const observation = session.observation();
   const away = observation.rulesets.flatMap(cohortIds).filter((id) => session.status(id) === undefined);
   const isSpare = (id: NodeId): boolean =>
     !away.includes(id) && whyNotStopped(observation, id, defaultDetectorOptions.silentMs) === null;
-  if (away.length > 0 && !names.map(nodeId).every(isSpare)) {
-    throw cliErrors.error(
-      "refused",
-      `a restart needs a complete cluster, but ${away.join(", ")} can't be reached. Nothing was changed`,
-    );
-  }
+  return away.length > 0 && !ids.every(isSpare) ? away : [];
 }
 
-export async function restartAll(
-  session: CohortSession,
-  { file }: OpenCluster,
-  names: readonly string[],
-  options: ChangeOptions & HandOverOptions,
-): Promise<RestartPlan | undefined> {
-  const leader = leaderAmong(session.statuses());
-  if (leader === undefined) {
+const unreachable = (away: readonly NodeId[], outcome: string): Error =>
+  cliErrors.error(
+    "refused",
+    `a restart needs a complete cluster, but ${away.join(", ")} can't be reached. ${outcome}`,
+  );
+
+async function announce(session: CohortSession, ids: readonly NodeId[]): Promise<void> {
+  if (leaderAmong(session.statuses()) === undefined && !isResumed()) {
     throw cliErrors.error("no_leader", 'no node leads: see "quorate status"');
   }
-  const wanted = (names.length > 0 ? names : file.nodes.map(({ id }) => id)).map(nodeId);
-  const order = [...wanted.filter((id) => id !== leader.node), ...wanted.filter((id) => id === leader.node)];
-  await warnBeforeRestarts(session, order);
-  if (options.dryRun === true) {
-    return tellPlan(order, leader.node);
-  }
-  await whole(session, "a restart needs a complete cluster");
-  for (const id of order) {
-    await leave(session, id, options);
-    betweenSteps();
-    await restart(session, id);
-    betweenSteps();
-  }
-  return undefined;
+  await warnBeforeRestarts(session, ids);
 }
 
-function tellPlan(order: readonly NodeId[], leader: NodeId): RestartPlan {
-  const steps = order.flatMap((id) => [
-    ...(id === leader ? [`hand the leadership over from ${id} to the most advanced follower`] : []),
-    `restart Postgres of ${id}, and wait until it streams again`,
-  ]);
+/** For a caller that knows by itself whether a restart is still needed. */
+export async function restartAll(
+  session: CohortSession,
+  cluster: OpenCluster,
+  names: readonly string[],
+  options: HandOverOptions,
+): Promise<void> {
+  const ids = idsOf(cluster, names);
+  await announce(session, ids);
+  // One that is starting now may have read its files already.
+  await whole(session, "a restart needs a complete cluster");
+  await restartInTurn(session, options, restartOf(session, ids, postmastersOf(session, ids)));
+}
+
+export interface Turns {
+  readonly ids: readonly NodeId[];
+  /** For messages, like "an upgrade". */
+  readonly what: string;
+  isFinished(id: NodeId): boolean;
+  /** Such a node goes first, and doesn't wait for the others. */
+  isBroken?(id: NodeId): boolean;
+  /** Returns when the node may take its turn. */
+  admit?(id: NodeId): Promise<void>;
+  /** The node doesn't lead, unless no other may. */
+  take(id: NodeId, isBroken: boolean): Promise<void>;
+}
+
+const restartOf = (session: CohortSession, ids: readonly NodeId[], before: Postmasters): Turns => ({
+  ids,
+  what: "a restart",
+  isFinished: (id) => hasRestarted(session, id, before[id]),
+  async take(id) {
+    betweenSteps();
+    await restartNode(session, id, before[id]);
+    betweenSteps();
+  },
+});
+
+const viewOf = (session: CohortSession, due: readonly NodeId[]): RestartView<NodeId> => ({
+  due,
+  broken: [],
+  leader: leaderAmong(session.statuses())?.node,
+  isWhole: missingIn(session).length === 0,
+  hasSuccessor: session.observation().rulesets.some(({ leaders }) => leaders.size > 1),
+});
+
+/** Each node gets at most one turn. */
+export async function restartInTurn(
+  session: CohortSession,
+  options: HandOverOptions,
+  turns: Turns,
+): Promise<void> {
+  const finished = new Set<NodeId>();
+  for (;;) {
+    for (const id of turns.ids.filter(turns.isFinished)) {
+      finished.add(id);
+    }
+    const due = turns.ids.filter((id) => !finished.has(id));
+    const broken = due.filter((id) => turns.isBroken?.(id) === true);
+    const step = nextRestartStep({ ...viewOf(session, due), broken });
+    if (!("node" in step)) {
+      if (step.kind === "done") {
+        return;
+      }
+      await whole(session, `${turns.what} needs a complete cluster`);
+      continue;
+    }
+    const { node } = step;
+    const isBroken = broken.includes(node);
+    await turns.admit?.(node);
+    await commitStep(`${turns.what} of ${node}`);
+    if (!isBroken) {
+      // Time has passed, so another node may be down, or this one may lead.
+      await whole(session, `${turns.what} needs a complete cluster`);
+      checkJob();
+      await leave(session, node, options);
+    }
+    await turns.take(node, isBroken);
+    finished.add(node);
+  }
+}
+
+function tellPlan(session: CohortSession, ids: readonly NodeId[]): RestartPlan {
+  const steps: string[] = [];
+  for (let due = ids; ; ) {
+    const step = nextRestartStep({ ...viewOf(session, due), isWhole: true });
+    if (!("node" in step)) {
+      break;
+    }
+    if (step.kind === "handOver") {
+      steps.push(`hand the leadership over from ${step.node} to the most advanced follower`);
+    }
+    steps.push(`restart Postgres of ${step.node}, and wait until it streams again`);
+    due = due.filter((id) => id !== step.node);
+  }
   for (const [index, step] of steps.entries()) {
     note(`${index + 1}. ${step}`);
   }
@@ -174,27 +317,32 @@ export function failureOf(
   };
 }
 
-/** Its Postgres restarts and answers. One that can't start is seen in its status, long before the request ends. */
-export async function startAgain(session: CohortSession, id: NodeId): Promise<void> {
-  const before = session.status(id);
+/**
+ * Its Postgres restarts and answers. One that can't start is seen in its status, long before the request ends.
+ * `pid`: of the postmaster that is meant. If that has ended, the node doesn't restart once more.
+ */
+export async function startAgain(session: CohortSession, id: NodeId, pid?: number): Promise<void> {
+  const before = pid ?? session.status(id)?.pid;
   const client = session.client(id);
   if (client === undefined) {
     throw cliErrors.error("node_unreachable", `${id}: no connection`);
   }
   let refusal: string | undefined;
-  void client.control({ action: "restart" }, { deadlineMs: restartDeadlineMs }).then(
-    (reply) => {
-      refusal = reply.ok ? undefined : reply.refusal.message;
-    },
-    (error: unknown) => {
-      refusal = messageOf(error);
-    },
-  );
+  void client
+    .control({ action: "restart", ...(pid !== undefined && { pid }) }, { deadlineMs: restartDeadlineMs })
+    .then(
+      (reply) => {
+        refusal = reply.ok ? undefined : reply.refusal.message;
+      },
+      (error: unknown) => {
+        refusal = messageOf(error);
+      },
+    );
   const failure = failureOf(session, id, "restart");
   const problem = await session.waitWhileAdvancing(
     () => {
       const status = session.status(id);
-      if (status?.postgres === "running" && status.pid !== before?.pid) {
+      if (status?.postgres === "running" && status.pid !== before) {
         return "";
       }
       return failure() ?? (refusal === undefined ? undefined : `${id} didn't restart: ${refusal}`);
@@ -210,9 +358,19 @@ export async function startAgain(session: CohortSession, id: NodeId): Promise<vo
   }
 }
 
-async function restart(session: CohortSession, id: NodeId): Promise<void> {
+/** Of a whole shard, which is whole again afterwards. `before`: its postmaster when the restart was decided. */
+export async function restartNode(
+  session: CohortSession,
+  id: NodeId,
+  before: number | null | undefined,
+): Promise<void> {
   const startedMs = performance.now();
-  await startAgain(session, id);
+  // One that an operator has stopped meanwhile has no postmaster.
+  await startAgain(
+    session,
+    id,
+    session.status(id)?.operatorStopped === true ? undefined : (before ?? undefined),
+  );
   await whole(session, `${id} was restarted`);
   say(
     `${id} was restarted and ${session.status(id)?.state === "leader" ? "leads" : "streams"} again after ${Math.round(performance.now() - startedMs)} ms`,

@@ -1,5 +1,7 @@
 /** The table of all operations on a cluster. A row's name is its command, with the option that selects it, if any. */
+import type { Job } from "@quorate/config/jobs.ts";
 import type { Target } from "../deployment/target.ts";
+import type { Caller } from "../jobs/driver.ts";
 import { bad } from "../providers/machines/places.ts";
 import type { Reporter } from "../report.ts";
 import { type InputOf, performRow, type ResultOf, type Row } from "./row.ts";
@@ -15,6 +17,7 @@ const families = [
   () => import("./upgrades.ts"),
   () => import("./shards.ts"),
   () => import("./workflows.ts"),
+  () => import("./jobs.ts"),
 ] as const;
 
 type Family = Awaited<ReturnType<(typeof families)[number]>>["rows"];
@@ -55,6 +58,16 @@ export async function perform<Of extends Name>(
   target: Target,
   input: Input<Of>,
   reporter: Reporter,
+  caller?: Caller,
 ): Promise<Result<Of>> {
-  return (await performRow(name, await rowOf(name), target, input, reporter)) as Result<Of>;
+  return (await performRow(name, await rowOf(name), target, input, reporter, caller)) as Result<Of>;
+}
+
+/** As a controller: does nothing if the job is over, or has a runner. */
+export async function continueJob(
+  { id, name, input }: Pick<Job, "id" | "name" | "input">,
+  target: Target,
+  reporter: Reporter,
+): Promise<void> {
+  await performRow(name, await rowOf(name), target, input, reporter, { kind: "controller", id });
 }

@@ -18,6 +18,7 @@ const ownNodes: Requirement[] = [
 ];
 
 const leader = () => import("../leader/change-leader.ts");
+const shards = () => import("../deployment/each-shard.ts");
 const lives = () => import("../nodes/lives.ts");
 const members = () => import("../nodes/membership.ts");
 const sleep = () => import("../nodes/suspend.ts");
@@ -60,26 +61,36 @@ export const rows = {
     scope: "shard",
     input: { id: text, zone: text, observer: flag, dryRun },
     requires: ownNodes,
+    // For a machine it only makes a token.
+    job: { when: ({ provider }) => provider.kind === "local" || provider.kind === "fleet" },
     run: async (cluster, input) => planOrDone(input, (await members()).addNode(cluster, input)),
   }),
   "node remove": row({
     scope: "shard",
     input: { id, policy: text, purge: flag, dryRun },
     requires: ownNodes,
+    job: { isDone: (code) => code === "unknown_node" },
     run: async (cluster, input) => planOrDone(input, (await members()).removeNode(cluster, input.id, input)),
   }),
   "node replace": row({
     scope: "shard",
     input: { id, dryRun },
     requires: ownNodes,
+    job: true,
     run: async (cluster, input) => planOrDone(input, (await members()).replaceNode(cluster, input.id, input)),
   }),
   "policy set": row({
-    scope: "shard",
+    scope: "either",
     input: { policy: z.string(), dryRun },
     requires: ownNodes,
-    run: async (cluster, input) =>
-      planOrDone(input, (await members()).changePolicy(cluster, input.policy, input)),
+    job: true,
+    run: async (cluster, input, target) =>
+      planOrDone(
+        input,
+        (await shards()).onEachShard(cluster, target, input, async (shard, options) =>
+          (await members()).changePolicy(shard, input.policy, options),
+        ),
+      ),
   }),
   "node lives": row({
     scope: "shard",
@@ -91,14 +102,12 @@ export const rows = {
   "node put-back": onData("putBack"),
   "node clear": onData("clearAside"),
   "cluster restart": row({
-    scope: "shard",
+    scope: "either",
     input: { ids: texts, wait: count, dryRun },
     requires: [],
-    run: async (cluster, input) =>
-      planOrDone(
-        input,
-        (await import("../nodes/rolling.ts")).rollingRestart(cluster, input.ids ?? [], input),
-      ),
+    job: true,
+    run: async (cluster, { ids = [], ...input }, target) =>
+      planOrDone(input, (await import("../nodes/rolling.ts")).restartShards(cluster, target, ids, input)),
   }),
   "cluster recover": row({
     scope: "shard",

@@ -9,6 +9,8 @@ import {
   isForAllShards,
   type Target,
 } from "../deployment/target.ts";
+import type { Caller } from "../jobs/driver.ts";
+import { isInJob } from "../jobs/steps.ts";
 import { homeDirOf } from "../providers/local/files.ts";
 import { bad } from "../providers/machines/places.ts";
 import { type Done, done, type Reporter, reportingTo } from "../report.ts";
@@ -31,12 +33,21 @@ export type Scope = keyof typeof finders | "none";
 /** JSON. Undefined: all was said by events, as by a stream. */
 type Outcome = object | undefined;
 
+export type JobRules<Input> = {
+  /** False: this time it runs without a job. */
+  when?(cluster: Deployment, input: Input): boolean;
+  /** Whether an error with this code only means that an earlier runner has finished the work. */
+  isDone?(code: string | undefined, cluster: Deployment, input: Input): boolean;
+};
+
 export type Row<Of extends Scope = Scope, Input extends z.ZodObject = z.ZodObject, Result = Outcome> = {
   readonly scope: Of;
   /** JSON only, so that it can be stored or sent. */
   readonly input: Input;
   /** In the order in which they are checked. */
   readonly requires: readonly Requirement[];
+  /** It runs as a job, except in a dry run. `run` must be able to continue what an earlier run has begun (jobs/steps.ts). */
+  readonly job?: true | JobRules<z.output<Input>>;
   /** Imports its body, so that a table is cheap to load. A dry run returns its plan. */
   run(
     subject: Of extends "none" ? Target : Deployment,
@@ -52,6 +63,7 @@ export function row<Of extends Scope, Shape extends z.ZodRawShape, Result extend
   readonly scope: Of;
   readonly input: Shape;
   readonly requires: readonly Requirement[];
+  readonly job?: true | JobRules<z.output<z.ZodObject<Shape, z.core.$strict>>>;
   readonly run: Row<Of, z.ZodObject<Shape, z.core.$strict>, Result>["run"];
 }): Row<Of, z.ZodObject<Shape, z.core.$strict>, Result> {
   return { ...definition, input: z.strictObject(definition.input) };
@@ -100,6 +112,13 @@ function validate({ input }: Row, given: object): Record<string, unknown> {
   return parsed.data;
 }
 
+/** An operation that another one performs is part of that one's job. */
+const isJob = ({ job }: Row, cluster: Deployment, input: Record<string, unknown>): boolean =>
+  job !== undefined &&
+  input["dryRun"] !== true &&
+  !isInJob() &&
+  (job === true || job.when?.(cluster, input) !== false);
+
 /** Validates, finds the cluster, refuses, runs. */
 export function performRow(
   name: string,
@@ -107,9 +126,14 @@ export function performRow(
   target: Target,
   given: object,
   reporter: Reporter,
+  caller?: Caller,
 ): Promise<Outcome> {
   return reportingTo(reporter, async () => {
     const input = validate(row, given);
+    const isContinued = caller?.kind === "controller";
+    if (isContinued && (row.job === undefined || input["dryRun"] === true)) {
+      throw bad(`"${name}" is no job`);
+    }
     if (target.tenant !== undefined) {
       // Before the fleet is asked: it may be down.
       refuse(name, row, { provider: "fleet", hasShards: false, isRegister: target.tenant === "fleet" });
@@ -117,13 +141,18 @@ export function performRow(
     if (row.scope === "none") {
       return row.run(target, input, target);
     }
-    const cluster = await finders[row.scope](target);
+    const finder = finders[row.scope];
+    const cluster = await finder(target);
     refuse(name, row, kindOf(cluster));
     await reporter.event({
       kind: "found",
       dir: homeDirOf(cluster),
       isAllShards: isForAllShards(cluster, target),
     });
-    return row.run(cluster, input, target);
+    if (!isContinued && !isJob(row, cluster, input)) {
+      return row.run(cluster, input, target);
+    }
+    const { runAsJob } = await import("../jobs/as-job.ts");
+    return runAsJob({ name, row, input, target, cluster, find: () => finder(target), caller });
   });
 }

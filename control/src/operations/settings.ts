@@ -24,6 +24,7 @@ export const rows = {
     scope: "all",
     input: { value: optional.settings, unset: texts, dryRun: flag },
     requires: [],
+    job: true,
     run: async (cluster, { value = {}, unset = [], ...input }) =>
       planOrDone(input, (await postgres()).changeSettings(cluster, { value, unset }, input)),
   }),

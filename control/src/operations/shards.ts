@@ -42,6 +42,7 @@ export const rows = {
           ),
       },
     ],
+    job: true,
     run: async (home, { name }) => done({ shard: await (await grow()).addShard(home, name) }),
   }),
   "shard join": row({
@@ -64,6 +65,7 @@ export const rows = {
     scope: "all",
     input: { name },
     requires: [...requires, bySpec],
+    job: { isDone: (code, { file }, input) => code === "bad_option" && !file.shards?.includes(input.name) },
     async run(home, { name }) {
       await (await grow()).removeShard(home, name);
       return done();

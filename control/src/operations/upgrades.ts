@@ -1,4 +1,5 @@
 /** Upgrades: to the installed release, or to another major version of PostgreSQL in one of two ways. */
+import path from "node:path";
 import { z } from "zod";
 import { cliErrors } from "../error-codes.ts";
 import { bad } from "../providers/machines/places.ts";
@@ -11,11 +12,25 @@ const advice = 'use "quorate fleet upgrade"';
 
 export const rows = {
   "cluster upgrade": row({
-    scope: "shard",
-    input: common,
+    scope: "either",
+    // A controller has another working directory.
+    input: {
+      ...common,
+      binDir: z
+        .string()
+        .overwrite((given) => path.resolve(given))
+        .exactOptional(),
+    },
     requires: [standalone(advice, "`fleet upgrade`"), bySpec],
-    run: async (cluster, input) =>
-      planOrDone(input, (await import("../upgrades/upgrade.ts")).upgrade(cluster, input.binDir, input)),
+    job: true,
+    async run(cluster, input, target) {
+      const { onEachShard } = await import("../deployment/each-shard.ts");
+      const { upgrade } = await import("../upgrades/upgrade.ts");
+      return planOrDone(
+        input,
+        onEachShard(cluster, target, input, (shard, options) => upgrade(shard, input.binDir, options)),
+      );
+    },
   }),
   "cluster upgrade --major": row({
     scope: "either",

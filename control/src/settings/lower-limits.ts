@@ -8,6 +8,7 @@ import type { NodeStatus } from "@quorate/proto";
 import { manage } from "@quorate/proto/management.ts";
 import { grpcAddress } from "../deployment/observe.ts";
 import { cliErrors } from "../error-codes.ts";
+import { commitStep } from "../jobs/steps.ts";
 import { handOver } from "../leader/change-leader.ts";
 import { chooseSuccessor } from "../leader/successor.ts";
 import { leaderAmong } from "../nodes/bring-up-step.ts";
@@ -58,6 +59,7 @@ export async function lowerLimits(
         chooseSuccessor({ observation, leader, flushed }));
     await prepare(first, await checkpoint(), names);
     await restartAll(session, cluster, [first], {});
+    await commitStep(`a handover to ${first}`);
     if (first !== leaderIn(session).node) {
       say(
         `handing the leadership over from ${leaderIn(session).node} to ${first}, which has the lower limits`,

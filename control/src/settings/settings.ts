@@ -10,10 +10,12 @@ import type { NodeId } from "@quorate/consensus";
 import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { manage, type ReplyOf } from "@quorate/proto/management.ts";
+import { z } from "zod";
+import { coveredShards } from "../deployment/each-shard.ts";
 import { askLeader, leaderNode } from "../deployment/observe.ts";
-import { joinedShards, listedShards, openShards } from "../deployment/shard-set.ts";
 import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
+import { checkJob, commitStep, finalError, isResumed, recall, remember } from "../jobs/steps.ts";
 import { leaderAmong } from "../nodes/bring-up-step.ts";
 import { type ChangeOptions, withSession } from "../nodes/cohort.ts";
 import { restartAll, startAgain, whole } from "../nodes/rolling.ts";
@@ -121,6 +123,10 @@ async function change(
   { value, unset }: SettingsChange,
   options: ChangeOptions,
 ) {
+  if (isResumed() && !session.statuses().some(isDown)) {
+    // A node that an earlier runner is restarting would count as away.
+    await whole(session, "the settings were being rolled out").catch(() => undefined);
+  }
   const { settings: from, previousSettings } = await recordOf(session);
   const to = Object.fromEntries(
     Object.entries({ ...from, ...value }).filter(([name]) => !unset.includes(name)),
@@ -142,6 +148,13 @@ async function change(
     say(`${steps.map((step, at) => `${at + 1}. ${step}`).join("\n")}\nNothing has been changed.`);
     return { steps };
   }
+  const rollout = { session, cluster, names };
+  const failureKey = `why the settings of ${cluster.file.cluster} go back`;
+  const failure = recall(failureKey, z.string());
+  if (failure !== undefined) {
+    throw finalError(`${failure}. ${await takeBack(rollout, from, old)}`);
+  }
+  await commitStep(`the settings of ${cluster.file.cluster}`);
   if (cluster.remote !== true && unsetInFiles(cluster, unset)) {
     // Nodes that can't start may need just that.
     await Promise.all(
@@ -155,10 +168,11 @@ async function change(
   const { version } = await askLeader(cluster, "putSettings", { from, to });
   say("the cluster has stored the settings");
   betweenSteps();
-  const rollout = { session, cluster, names };
   const missed = await rollOut(rollout, version, to).catch(async (error: unknown) => {
+    // A runner that was stopped takes nothing back. Without a leader, takeBack() says what stays.
+    await remember(failureKey, messageOf(error)).catch(checkJob);
     say(`${messageOf(error)}; putting the old settings back`);
-    throw cliErrors.error("refused", `${messageOf(error)}. ${await takeBack(rollout, to, old)}`);
+    throw finalError(`${messageOf(error)}. ${await takeBack(rollout, to, old)}`);
   });
   if (missed.length > 0) {
     throw cliErrors.error(
@@ -177,8 +191,7 @@ export async function changeSettings(
     throw bad("say what to change: --value name=value, or --unset name");
   }
   const lower = { value, unset: unset.map((name) => name.toLowerCase()) };
-  const joined = await joinedShards(cluster);
-  const shards = await (joined === undefined ? listedShards(cluster) : openShards(cluster, joined.names));
+  const shards = await coveredShards(cluster);
   const many = shards.length > 1;
   // Nothing is changed unless all shards can take part.
   await Promise.all(many ? shards.map(leaderNode) : []);

@@ -1,9 +1,11 @@
 /** quorate shard add | remove. Each step looks at what is there, so the same command finishes an interrupted one. */
 import { existsSync, rmSync } from "node:fs";
 import { guardedGet, poll, SecretFile } from "@quorate/common";
+import { z } from "zod";
 import { askLeader } from "../deployment/observe.ts";
 import { joinedShards, needJoined } from "../deployment/shard-set.ts";
 import { betweenSteps } from "../interrupt.ts";
+import { decided } from "../jobs/steps.ts";
 import { bringUp } from "../nodes/bring-up.ts";
 import { stopCluster, supervisorPid } from "../providers/local/down.ts";
 import {
@@ -69,7 +71,7 @@ export async function addShard(cluster: OpenCluster, wanted: string | undefined)
     (each) =>
       existsSync(paths.adding(dirOf(home, each))) || layouts.some(({ shards }) => !shards.includes(each)),
   );
-  const name = wanted ?? unfinished[0] ?? nextName(home);
+  const name = wanted ?? (await decided("new shard", z.string(), () => unfinished[0] ?? nextName(home)));
   if (!namesOf(home).includes(name)) {
     checkName(home, name);
     checkNoneMoves(layouts);

@@ -4,6 +4,7 @@ import { sleep } from "@quorate/common";
 import { ShardsClient } from "@quorate/proto/shards.ts";
 import { describeAll, grpcAddress, isDown, takePicture } from "../deployment/observe.ts";
 import { listedShards, openShard } from "../deployment/shard-set.ts";
+import { jobStatuses, presentJobs } from "../jobs/view.ts";
 import { findNode, type OpenCluster } from "../providers/local/files.ts";
 import { reporter } from "../report.ts";
 import { isLeaderUnknown } from "../status/advice.ts";
@@ -19,7 +20,8 @@ async function lookAt(shard: OpenCluster): Promise<ShardPicture> {
   const picture = isLeaderUnknown(first) && !isDown(first) ? await takePicture(shard) : first;
   const warnings = warningsOf(picture, described);
   const { restorePoint } = described.find(({ node }) => node === picture.leader) ?? {};
-  return { picture, inDoubt: await doubtsOf(shard, picture.leader), warnings, restorePoint };
+  const jobs = jobStatuses(presentJobs(described));
+  return { picture, inDoubt: await doubtsOf(shard, picture.leader), jobs, warnings, restorePoint };
 }
 
 export async function doubtsOf(shard: OpenCluster, leader: string | null): Promise<ShardPicture["inDoubt"]> {

@@ -1,6 +1,7 @@
 /** Pure: the lines of `quorate status` that come from the nodes' descriptions of themselves. */
 
 import type { Description } from "@quorate/proto/management.ts";
+import { jobStatuses, jobWarnings, presentJobs } from "../jobs/view.ts";
 import { shellWord } from "../report.ts";
 import type { ClusterPicture } from "./cluster-status.ts";
 import { securityWarnings } from "./postgres-security.ts";
@@ -33,7 +34,10 @@ export function warningsOf(
   const joined = record.nodes.length > 0;
   const size = ruleset?.cohort.length;
   const upgradable = described.filter(({ versions }) => versions.installed !== versions.sidecar);
+  const jobs = jobStatuses(presentJobs(described));
+  const hasJob = jobs.some(({ state }) => state === "running" || state === "interrupted");
   return [
+    ...jobWarnings(jobs),
     joined &&
       size === 1 &&
       'ONE COPY: only one node counts, so there is no failover. "quorate node add" lets a machine join.',
@@ -42,10 +46,13 @@ export function warningsOf(
       'TWO NODES: writes stop if either of them fails. "quorate node add" lets a third machine join.',
     joined && backup === null && "NO BACKUPS: docs/production.md says how to add them.",
     record.previousSettings !== null &&
+      !hasJob &&
       'New settings are being rolled out. If "quorate cluster set" was interrupted, run it again.',
     ...record.nodes.map(
       ({ id, leaving }) =>
-        leaving === true && `${id} is leaving. If "quorate node remove" was interrupted, run it again.`,
+        leaving === true &&
+        !hasJob &&
+        `${id} is leaving. If "quorate node remove" was interrupted, run it again.`,
     ),
     ...upgradable.map(
       ({ node, versions }) =>

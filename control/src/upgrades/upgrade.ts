@@ -7,14 +7,16 @@ import { cachedBuild } from "@quorate/config/builds.ts";
 import type { NodeId } from "@quorate/consensus";
 import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
 import { type Description, manage } from "@quorate/proto/management.ts";
+import { z } from "zod";
 import { onLeader } from "../access/accounts.ts";
 import { grpcAddress } from "../deployment/observe.ts";
 import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
+import { decided, isResumed, recall } from "../jobs/steps.ts";
 import { warnBeforeRestarts } from "../leader/lacking-slots.ts";
 import { leaderAmong } from "../nodes/bring-up-step.ts";
 import { type ChangeOptions, withSession } from "../nodes/cohort.ts";
-import { leave, restartAll, startAgain, whole } from "../nodes/rolling.ts";
+import { hasRestarted, leave, restartInTurn, restartNode, startAgain, whole } from "../nodes/rolling.ts";
 import { type ClusterNode, type OpenCluster, writeClusterFile } from "../providers/local/files.ts";
 import { bad } from "../providers/machines/places.ts";
 import { say } from "../report.ts";
@@ -82,7 +84,7 @@ async function plan(
 
 async function restartSidecar(session: CohortSession, { node, before }: Step): Promise<void> {
   const address = grpcAddress(node);
-  await manage(address, "restartSidecar", { dryRun: false });
+  await manage(address, "restartSidecar", { dryRun: false, run: before.run });
   const isBack = async (): Promise<boolean> => {
     const now = await manage(address, "describe", {}).catch(() => before);
     const serves = now.ports.pooler === undefined || now.versions.gateway === now.versions.installed;
@@ -135,6 +137,42 @@ async function tellOfUpdates(session: CohortSession, { file }: OpenCluster): Pro
   said?.warnings.forEach(say);
 }
 
+const postmasterSchema = z.int().nullable();
+/** Its postmaster when the new programs were in place. Any later one runs them. */
+const postmasterKey = ({ file }: OpenCluster, id: NodeId): string => `postmaster of ${file.cluster} ${id}`;
+
+async function upgradeNode(
+  session: CohortSession,
+  cluster: OpenCluster,
+  step: Step,
+  { binDir, isBroken }: { readonly binDir: string | undefined; readonly isBroken: boolean },
+): Promise<void> {
+  const { id } = step.node;
+  const address = grpcAddress(step.node);
+  if (binDir === undefined) {
+    const run = await decided(`sidecar of ${cluster.file.cluster} ${id}`, z.string(), () => step.before.run);
+    await restartSidecar(session, { ...step, before: { ...step.before, run } });
+    await mendOwnRoles(cluster, step);
+  }
+  await manage(address, "usePostgres", { binDir, dryRun: false });
+  if (!isBroken) {
+    await whole(session, "an upgrade needs a complete cluster");
+  }
+  const { pid } = await session.require(`${id} to answer`, () => session.status(id), restartTimeoutMs);
+  const before = await decided(postmasterKey(cluster, id), postmasterSchema, () => pid);
+  betweenSteps();
+  if (isBroken) {
+    await startAgain(session, id);
+  } else {
+    await leave(session, id);
+    betweenSteps();
+    await restartNode(session, id, before);
+    betweenSteps();
+  }
+  const { versions } = await manage(address, "describe", {});
+  say(`${id} runs Quorate ${versions.sidecar} and PostgreSQL ${versions.postgres ?? "(no answer yet)"}`);
+}
+
 /** With `given`, only PostgreSQL changes: to the one in that directory. */
 export async function upgrade(cluster: OpenCluster, given: string | undefined, options: ChangeOptions) {
   refreshProgramCopy();
@@ -144,6 +182,10 @@ export async function upgrade(cluster: OpenCluster, given: string | undefined, o
     await prepareMachine(build.major);
   }
   return withSession(cluster, async (session) => {
+    if (isResumed() && !session.statuses().some(({ postgres }) => postgres === "failed")) {
+      // An earlier runner may be restarting a node, which is not broken for that.
+      await whole(session, "an upgrade was under way").catch(() => undefined);
+    }
     const steps = await plan(session, cluster, binDir);
     const lines = steps.map(({ node, before: { versions }, postgres }) => {
       const own = binDir === undefined ? `Quorate ${versions.sidecar} to ${versions.installed}, ` : "";
@@ -162,24 +204,22 @@ export async function upgrade(cluster: OpenCluster, given: string | undefined, o
     if (binDir !== undefined && cluster.remote !== true) {
       writeClusterFile(cluster.dir, { ...cluster.file, binDir });
     }
-    for (const step of steps) {
-      const { id } = step.node;
-      await needAll(session, cluster.file.nodes);
-      const broken = isBroken(session, id);
-      if (!broken) {
-        await whole(session, "an upgrade needs a complete cluster");
-        await leave(session, id);
-      }
-      if (binDir === undefined) {
-        await restartSidecar(session, step);
-        await mendOwnRoles(cluster, step);
-      }
-      await manage(grpcAddress(step.node), "usePostgres", { binDir, dryRun: false });
-      betweenSteps();
-      await (broken ? startAgain(session, id) : restartAll(session, cluster, [id], {}));
-      const { versions } = await manage(grpcAddress(step.node), "describe", {});
-      say(`${id} runs Quorate ${versions.sidecar} and PostgreSQL ${versions.postgres ?? "(no answer yet)"}`);
-    }
+    await restartInTurn(
+      session,
+      {},
+      {
+        ids: steps.map(({ node }) => node.id),
+        what: "an upgrade",
+        isFinished: (id) => hasRestarted(session, id, recall(postmasterKey(cluster, id), postmasterSchema)),
+        isBroken: (id) => isBroken(session, id),
+        admit: () => needAll(session, cluster.file.nodes),
+        async take(id, isBroken) {
+          for (const step of steps.filter(({ node }) => node.id === id)) {
+            await upgradeNode(session, cluster, step, { binDir, isBroken });
+          }
+        },
+      },
+    );
     await tellOfUpdates(session, cluster);
   });
 }

@@ -1,5 +1,6 @@
 /** When a pod may be stopped. */
 import { changeProblem, type NodeId, type Ruleset } from "@quorate/consensus";
+import { nextRestartStep } from "@quorate/control/nodes/restart-planner.ts";
 import { hasPod, runs, type Shard } from "../roster.ts";
 import { cohortOf, type Facts, factsOf, isWell, isWhole, type Steps, wait } from "./facts.ts";
 
@@ -78,11 +79,14 @@ export function* rolling(facts: Facts): Steps {
     const cordoned = outdated.filter((id) => factsOf(facts, id).pod?.isCordoned);
     yield* cordoned.map((id) => wait(`${id} restarts when its machine is drained or uncordoned`));
     const due = outdated.filter((id) => !cordoned.includes(id));
-    const node = due.find((id) => id !== leader?.id) ?? due[0];
-    if (leader === undefined || node === undefined) {
+    // deadPods() takes the broken ones.
+    const hasSuccessor = (leader?.ruleset.leaders.size ?? 0) > 1;
+    const step = nextRestartStep({ due, broken: [], leader: leader?.id, isWhole: true, hasSuccessor });
+    if (leader === undefined || !("node" in step)) {
       continue;
     }
-    if (node === leader.id) {
+    const { node } = step;
+    if (step.kind === "handOver") {
       // If this fails, the node tries again when it is asked to stop.
       yield* handOver(facts, shard, node, "it must restart");
     }

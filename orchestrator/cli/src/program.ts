@@ -17,6 +17,7 @@ import { Argument, Command, Option } from "commander";
 import { addFleet } from "./commands/fleet.ts";
 import { addRest, addTracing } from "./commands/gateways.ts";
 import { groupByJob } from "./commands/help.ts";
+import { addJobs } from "./commands/jobs.ts";
 import { addMachines } from "./commands/machines.ts";
 import { addOperations } from "./commands/operations.ts";
 import {
@@ -78,6 +79,7 @@ export function buildProgram(exit: Exit): Command {
   addImport(program, exit);
   addWorkflows(program, exit);
   addWeb(program);
+  addJobs(program);
   addFleet(program, exit);
   groupByJob(program);
   return program;

@@ -233,11 +233,12 @@ export class Membership {
     const { secrets } = this.#options;
     await this.#duty("update its secrets", [secrets.situation], () => secrets.catchUp());
     const { version, missed } = keeper.record;
-    if ((version > 0 || every(resizeMs) > 0) && status.consistent) {
-      await this.#duty("load the settings", [version, pid, every(resizeMs)], () => node.loadSettings());
+    const { revision } = keeper;
+    if ((revision > 0 || every(resizeMs) > 0) && status.consistent) {
+      await this.#duty("load the settings", [revision, pid, every(resizeMs)], () => node.loadSettings());
     }
     if (missed.includes(status.node) && followsLeader(status)) {
-      await this.#duty("restart with the settings that it missed", [version], () => this.#restartIfNeeded());
+      await this.#duty("restart with the settings that it missed", [revision], () => this.#restartIfNeeded());
     }
     if (config.machine !== undefined) {
       await this.#duty("run its orchestrator", [ruleset?.version], async () => this.orchestrate());

@@ -38,6 +38,7 @@ import type { Description, OperationHandlers, RequestOf } from "@quorate/proto/m
 import type { ExtensionUpdater } from "../extensions/extension-updater.ts";
 import { handOverPreparer } from "../hand-over-facts.ts";
 import type { Participant } from "../in-place/participant.ts";
+import type { JobKeeper } from "../jobs/job-keeper.ts";
 import type { NodeSecrets } from "../logins/node-secrets.ts";
 import type { Materializer } from "../materializer/materializer.ts";
 import type { Pooler } from "../pooler/pooler.ts";
@@ -67,6 +68,7 @@ export type OperationParts = {
   readonly materializer: Materializer;
   readonly extensions: ExtensionUpdater;
   readonly inPlace: Participant;
+  readonly jobs: JobKeeper;
   readonly secrets: NodeSecrets;
   readonly lacksSlot: (name: string) => Promise<boolean>;
   readonly twin: Twin;
@@ -101,6 +103,7 @@ function describer({
   suspender,
   twin,
   extensions,
+  jobs,
   shardService,
 }: OperationParts): () => Promise<Description> {
   let asking: Promise<Record<string, unknown>[]> | undefined;
@@ -168,6 +171,7 @@ function describer({
       ],
       asciiDatabases: ascii as string[] | undefined,
       record: keeper.record,
+      jobs: jobs.describe(),
       shards: shards && [...shards.places],
       restorePoint: shardService?.points?.state,
     };
@@ -357,6 +361,7 @@ function allHandlers(parts: OperationParts): Omit<OperationHandlers, "provisions
     ...parts.suspender.handlers,
     ...settingHandlers(parts),
     ...parts.secrets.handlers,
+    ...parts.jobs.handlers,
     describe: describer(parts),
     // A new leader may have a newer one in its database.
     record: async () => (node.status().state === "leader" ? keeper.refresh() : keeper.record),
@@ -466,7 +471,7 @@ function allHandlers(parts: OperationParts): Omit<OperationHandlers, "provisions
 
     findPostgres: (request) => findPostgres(config, request),
     usePostgres: (request) => usePostgres(file, request),
-    async restartSidecar({ dryRun }) {
+    async restartSidecar({ dryRun, run: expected = thisRun }) {
       if (process.env["QUORATE_SUPERVISED"] === undefined) {
         throw refuse(
           `nothing would start the sidecar of ${config.node.id} again: run it with "quorate node run"`,
@@ -474,7 +479,7 @@ function allHandlers(parts: OperationParts): Omit<OperationHandlers, "provisions
       }
       // The installed release must load, and accept the configuration.
       await run(process.execPath, [...process.argv.slice(1), "--check"], { timeoutMs: 50_000 });
-      if (!dryRun) {
+      if (!dryRun && expected === thisRun) {
         setImmediate(parts.restart);
       }
       return {};

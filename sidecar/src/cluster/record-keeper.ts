@@ -2,6 +2,7 @@
  * The cluster's record on one node. The leader changes it in its database, so a change is as safe as any commit. Every
  * node keeps a copy in a file, because it needs the settings and the other nodes' addresses before Postgres runs.
  */
+import { isDeepStrictEqual } from "node:util";
 import { type LocalServer, localQuery, ownSession } from "@quorate/backup/local-sql.ts";
 import { checkFormat, formats, type Logger, readStored, stamped, writeCheckedJson } from "@quorate/common";
 import {
@@ -46,9 +47,12 @@ end if; end $$`;
 
 export const refuse = (message: string): Error => protoErrors.error("operation_refused", message);
 
+const besidesJobs = (record: ClusterRecord): object => ({ ...record, version: 0, format: 0, jobs: [] });
+
 export class RecordKeeper {
   readonly #options: RecordKeeperOptions;
   #record = emptyRecord;
+  #revision = 0;
   /** While this node leads that term. */
   #read: { readonly term: number; readonly stored: Promise<Stored> } | undefined;
   #changes: Promise<unknown> = Promise.resolve();
@@ -62,11 +66,17 @@ export class RecordKeeper {
     return this.#record;
   }
 
+  /** The last version that has changed more than jobs. Their steps give a node nothing to do. */
+  get revision(): number {
+    return this.#revision;
+  }
+
   async load(): Promise<void> {
     const { file, logger } = this.#options;
     const read = await readStored(formats.record, clusterRecordSchema, file);
     if (read.kind === "ok") {
       this.#record = read.value;
+      this.#revision = read.value.version;
     } else if (read.kind !== "absent") {
       logger.warn(`${file} can't be used: the other nodes will provide a new copy`);
     }
@@ -186,6 +196,9 @@ export class RecordKeeper {
       if (record.version > this.#record.version) {
         checkFormat(formats.record, record, "the cluster's record");
         await writeCheckedJson(this.#options.file, record);
+        if (!isDeepStrictEqual(besidesJobs(record), besidesJobs(this.#record))) {
+          this.#revision = record.version;
+        }
         this.#record = record;
         this.#options.changed();
       }

@@ -77,11 +77,11 @@ function fields({ verb, shard }: Wish, policies: Session["policies"]) {
   );
 }
 
-export function jobView({ command, state, by, startedAt, lines }: Job) {
+export function jobView({ command, state, by, startedAt, step, lines }: Job) {
   return el(
     `.item.${{ running: "warn", done: "good", failed: "bad" }[state]}`,
     el(".row", el("code", command), h("span", { class: "badge end", role: "status" }, state)),
-    el("p.muted.small", `asked by ${by}, `, time(startedAt)),
+    el("p.muted.small", `asked by ${by}, `, time(startedAt), step ? `; ${step}` : ""),
     lines.length > 0 &&
       h(
         "pre",
@@ -105,7 +105,7 @@ function previewView({ steps, warnings, command }: Preview) {
   ];
 }
 
-/** A server that has started again has forgotten its jobs, so the last word about this one is kept. */
+/** A server that has started again knows only the cluster's jobs, so the last word about this one is kept. */
 function Progress({ begun, live }: { begun: Job; live: Live }) {
   const last = useRef(begun);
   const told = live.jobs?.find(({ id }) => id === begun.id);

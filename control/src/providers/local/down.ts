@@ -84,7 +84,7 @@ export function purge(dir: string): void {
     }
     removeIfEmpty(shards);
   }
-  for (const name of ["nodes", "orchestrators", "gateways", "backup", "secrets", "tls", "ca.pem"]) {
+  for (const name of ["nodes", "orchestrators", "gateways", "backup", "secrets", "tls", "ca.pem", "jobs"]) {
     rmSync(path.join(dir, name), { recursive: true, force: true });
   }
   for (const file of [

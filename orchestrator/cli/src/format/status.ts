@@ -1,6 +1,7 @@
 /** quorate status for people, and its exit code. */
 import { codeOf, messageOf } from "@quorate/common";
 import { isDown } from "@quorate/control/deployment/observe.ts";
+import { runningJobLines } from "@quorate/control/jobs/view.ts";
 import type { Result } from "@quorate/control/operations/index.ts";
 import { shellWord } from "@quorate/control/report.ts";
 import { type ClusterPicture, formatPicture } from "@quorate/control/status/cluster-status.ts";
@@ -27,6 +28,7 @@ async function formatStatus(status: Status, { dir }: Found): Promise<string> {
           status.shards.map((picture) => ({
             picture,
             inDoubt: picture.inDoubt,
+            jobs: picture.jobs,
             warnings: picture.warnings,
             restorePoint,
           })),
@@ -36,7 +38,15 @@ async function formatStatus(status: Status, { dir }: Found): Promise<string> {
     return `cluster ${status.cluster}: not running. Start it with: ${up}`;
   }
   const described = Object.entries(status.versions).map(([node, versions]) => ({ node, versions }));
-  return [formatPicture(status), "", ...versionLines(described), ...status.warnings].join("\n").trimEnd();
+  return [
+    formatPicture(status),
+    "",
+    ...versionLines(described),
+    ...runningJobLines(status.jobs),
+    ...status.warnings,
+  ]
+    .join("\n")
+    .trimEnd();
 }
 
 /** Returns the exit code. */

@@ -1,0 +1,180 @@
+/**
+ * On the leader: writes the changes of jobs into the record, and keeps the lease of the running one. When that runs
+ * out, it starts a controller, which stays if this node stops leading. Without a running job it has no timer.
+ */
+import { fileURLToPath } from "node:url";
+import { isDeepStrictEqual } from "node:util";
+import { type Logger, OnDemand } from "@quorate/common";
+import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
+import { changeJobs, jobsOf } from "@quorate/config/job-planner.ts";
+import {
+  type ControllerRequest,
+  type Job,
+  type JobChange,
+  type JobOutput,
+  type JobsView,
+  runningJob,
+} from "@quorate/config/jobs.ts";
+import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import type { NodeStatus } from "@quorate/proto";
+import type { OperationHandlers } from "@quorate/proto/management.ts";
+import type { Registry } from "prom-client";
+import { type RecordKeeper, refuse } from "../cluster/record-keeper.ts";
+import { leadsWithQuorum } from "../roles.ts";
+import { registerJobMetrics } from "./job-metrics.ts";
+
+export type JobKeeperOptions = {
+  readonly config: SidecarConfig;
+  readonly keeper: RecordKeeper;
+  readonly status: () => NodeStatus;
+  /** A major upgrade is under way, which keeps its own state. */
+  readonly isHeld: () => boolean;
+  readonly registry: Registry;
+  readonly logger: Logger;
+};
+
+const lookMs = 1_000;
+
+export class JobKeeper {
+  readonly #options: JobKeeperOptions;
+  readonly #controller: OnDemand;
+  /** A new leader, and a new runner, begin with a whole lease. */
+  #lease: { readonly key: string; readonly sinceMs: number } | undefined;
+  #output: JobOutput | undefined;
+  #timer: NodeJS.Timeout | undefined;
+  #isEnded = false;
+
+  constructor(options: JobKeeperOptions) {
+    this.#options = options;
+    this.#controller = new OnDemand("the controller", options.logger);
+    registerJobMetrics(options.registry, () => this.#stopped());
+  }
+
+  readonly handlers: Pick<OperationHandlers, "job"> = {
+    job: async ({ change, heartbeat }) => {
+      const { keeper, status } = this.#options;
+      if (!leadsWithQuorum(status())) {
+        throw refuse(`${status().node} can't commit anything now: see "quorate status"`);
+      }
+      const job = runningJob(this.#jobsIn(await keeper.refresh()));
+      if (job !== undefined && job.id === heartbeat?.id && job.epoch === heartbeat.epoch) {
+        this.#lease = { key: this.#leaseKey(job), sinceMs: performance.now() };
+        this.#output = heartbeat;
+      }
+      if (change !== undefined) {
+        await this.#change(change);
+      }
+      return { ...this.#view(), output: this.#output };
+    },
+  };
+
+  /** Undefined: the node runs no jobs now. */
+  describe(): JobsView | undefined {
+    return this.#options.isHeld() ? undefined : this.#view();
+  }
+
+  /** On the leader: jobs that a person must look at, and one that nobody runs. */
+  #stopped(): number {
+    const { jobs, isLeader, isSilent } = this.#view();
+    return isLeader ? jobs.filter(({ isAbandoned }) => isAbandoned).length + Number(isSilent) : 0;
+  }
+
+  /** Called at each event of this node, and for each new record. */
+  noticed(): void {
+    const { keeper, status } = this.#options;
+    const isNeeded =
+      !this.#isEnded && runningJob(keeper.record.jobs ?? []) !== undefined && status().state === "leader";
+    if (isNeeded) {
+      this.#timer ??= setInterval(() => this.#look(), lookMs).unref();
+    } else {
+      clearInterval(this.#timer);
+      this.#timer = undefined;
+    }
+  }
+
+  /** If the sidecar `restarts`, a controller stays: it may be the one that has asked for that. */
+  end(restarts: boolean): void {
+    this.#isEnded = true;
+    this.noticed();
+    if (!restarts) {
+      this.#controller.stop();
+    }
+  }
+
+  /** After a recovery without a quorum, what was planned for the old nodes no longer holds. */
+  #originOf({ recovery }: ClusterRecord): string {
+    const { config, status } = this.#options;
+    return `${config.cluster} ${status().systemIdentifier} ${recovery?.term ?? 0}`;
+  }
+
+  #jobsIn(record: ClusterRecord): Job[] {
+    return jobsOf(record.jobs, this.#originOf(record));
+  }
+
+  #leaseKey({ id, epoch }: Job): string {
+    const { term, pid } = this.#options.status();
+    return `${term} ${pid} ${id} ${epoch}`;
+  }
+
+  /** Only time in which this node could take a heartbeat counts. */
+  #isSilent(jobs: readonly Job[]): boolean {
+    const job = runningJob(jobs);
+    if (job === undefined || !leadsWithQuorum(this.#options.status())) {
+      this.#lease = undefined;
+      return false;
+    }
+    const key = this.#leaseKey(job);
+    if (this.#lease?.key !== key) {
+      this.#lease = { key, sinceMs: performance.now() };
+    }
+    return performance.now() - this.#lease.sinceMs > job.runner.leaseMs;
+  }
+
+  #view(): JobsView {
+    const { keeper, status } = this.#options;
+    const jobs = this.#jobsIn(keeper.record);
+    return { jobs, isLeader: leadsWithQuorum(status()), isSilent: this.#isSilent(jobs) };
+  }
+
+  async #change(change: JobChange): Promise<void> {
+    const { keeper, logger } = this.#options;
+    const apply = (record: ClusterRecord): Job[] => {
+      const jobs = this.#jobsIn(record);
+      const now = new Date().toISOString();
+      return changeJobs(jobs, change, {
+        origin: this.#originOf(record),
+        now,
+        isSilent: this.#isSilent(jobs),
+      });
+    };
+    if (isDeepStrictEqual(apply(keeper.record), this.#jobsIn(keeper.record))) {
+      return;
+    }
+    const { jobs: [job] = [] } = await keeper.change((stored) => ({
+      ...stored,
+      record: { ...stored.record, jobs: apply(stored.record) },
+    }));
+    if (job !== undefined) {
+      const { command, by, state, epoch, step, error, isAbandoned } = job;
+      logger[isAbandoned ? "error" : "info"](
+        { command, by, state, epoch, step, problem: error?.message },
+        "a job has changed",
+      );
+    }
+  }
+
+  #look(): void {
+    const { config, isHeld } = this.#options;
+    const { jobs, isSilent } = this.#view();
+    const job = runningJob(jobs);
+    // Only a machine has an operator's certificate.
+    if (!isSilent || job?.runner.continuedBy !== "leader" || config.machine === undefined || isHeld()) {
+      return;
+    }
+    const { id, name, input, shard } = job;
+    const target = { dir: config.dir, ...(shard !== undefined && { shard }) };
+    const main = fileURLToPath(import.meta.resolve("@quorate/control/jobs/controller-main.ts"));
+    const request: ControllerRequest = { id, name, input, target };
+    this.#controller.need([main, JSON.stringify(request)], job.runner.leaseMs);
+  }
+}
