@@ -10,7 +10,7 @@ import { answerParent } from "./parent.ts";
 import { PidFile } from "./pid-file.ts";
 import { becomeUser, startFromReadableCopy } from "./run-as.ts";
 import { startGateway } from "./start.ts";
-import { Door } from "./succession/door.ts";
+import { TakeoverSocket } from "./takeover/takeover-socket.ts";
 import { buildNative } from "./transport/native-build.ts";
 
 const program = new Command("quorate-gateway")
@@ -126,12 +126,12 @@ const pidFile =
     : new PidFile(path.join(directory, "gateway.pid"), log);
 
 /** Beside the configuration, and opened before root is given up, for the same reason. */
-const door =
+const takeoverSocket =
   given.config === undefined
     ? undefined
     : orExit(() => {
         const file = `${path.join(directory, path.parse(given.config as string).name)}.sock`;
-        return Door.open({ file, takeOver: given.takeOver === true, log });
+        return TakeoverSocket.open({ file, takeOver: given.takeOver === true, log });
       }, log);
 
 // Now, not at the exit: by then it may have no right to write there.
@@ -151,7 +151,7 @@ const starting = startGateway({
   log,
   readConfig,
   shutdown,
-  door,
+  takeoverSocket,
   replaced: () => process.exit(0),
 }).catch((error: unknown) =>
   orExit(() => {
@@ -179,7 +179,7 @@ if (passwordFile !== undefined && config.home === undefined) {
   watchFile(passwordFile, { interval: 1_000, persistent: false }, () => void gateway.reload());
 }
 pidFile?.write();
-answerParent(gateway, door !== undefined, () => process.exit(0));
+answerParent(gateway, takeoverSocket !== undefined, () => process.exit(0));
 process.on("SIGTERM", shutdown);
 process.on("SIGINT", shutdown);
 log.info({ port: gateway.port }, "listening");

@@ -19,13 +19,13 @@ import type { LeaderSource } from "./route/leader-source.ts";
 import { type Parcel, type Pass, refuseParcel } from "./session/departures.ts";
 import { mockSecretOf } from "./session/login.ts";
 import type { ShardOptions } from "./shared.ts";
-import type { Door } from "./succession/door.ts";
-import { type OpenPort, sharePorts, wantedPorts } from "./succession/ports.ts";
-import { reachLeader } from "./succession/reach-leader.ts";
-import type { Spread } from "./succession/shared-commands.ts";
+import { type OpenPort, sharePorts, wantedPorts } from "./takeover/ports.ts";
+import { reachLeader } from "./takeover/reach-leader.ts";
+import type { Spread } from "./takeover/shared-commands.ts";
+import type { TakeoverSocket } from "./takeover/takeover-socket.ts";
 import type { Worker } from "./worker.ts";
 import { Counters } from "./workers/counters.ts";
-import { Crew } from "./workers/crew.ts";
+import { WorkerPool } from "./workers/worker-pool.ts";
 
 export type StartOptions = {
   readonly config: Config;
@@ -35,7 +35,7 @@ export type StartOptions = {
   readonly readConfig?: () => Config;
   readonly shutdown?: () => void;
   /** By which it follows another process, and another one follows it. */
-  readonly door?: Door | undefined;
+  readonly takeoverSocket?: TakeoverSocket | undefined;
   /** Another process has taken over, and no client is left. */
   readonly replaced?: () => void;
 };
@@ -81,7 +81,10 @@ export type Body = {
 
 export async function startGateway(options: StartOptions): Promise<RunningGateway> {
   const several = options.config.workers > 1;
-  return around(options, several ? (parts) => crew(parts) : async (parts) => (await single(parts)).body);
+  return around(
+    options,
+    several ? (parts) => workerPool(parts) : async (parts) => (await single(parts)).body,
+  );
 }
 
 /** One worker on this thread, whatever the configuration says; its state can be looked at. */
@@ -140,7 +143,7 @@ async function single(parts: BodyParts): Promise<{ worker: Worker; body: Body }>
     },
     makeRoom() {},
     everywhere: (words) => parts.spread(words, async (each) => answer(each)),
-    divert: (arrival) => fleet?.lobby.takes(arrival) ?? false,
+    divert: (arrival) => fleet?.pendingLogins.takes(arrival) ?? false,
   });
   const fleet: Fleet | undefined = parts.config.fleet && new Fleet(worker, parts.files);
   const answer = (words: readonly string[]): Answered =>
@@ -179,8 +182,8 @@ async function single(parts: BodyParts): Promise<{ worker: Worker; body: Body }>
   return { worker, body: fleet === undefined ? body : withFleet(body, fleet) };
 }
 
-async function crew(parts: BodyParts): Promise<Body> {
-  const made = new Crew(parts);
+async function workerPool(parts: BodyParts): Promise<Body> {
+  const made = new WorkerPool(parts);
   try {
     await made.start();
   } catch (error) {
@@ -234,16 +237,16 @@ async function around(
         shutdown();
         return done("SHUTDOWN");
       default:
-        return door?.commands.spread(words, here) ?? here(words);
+        return takeoverSocket?.commands.spread(words, here) ?? here(words);
     }
   };
   const { sidecarTokenFile: tokenFile } = config;
   const mockSecret = mockSecretOf(tokenFile === undefined ? undefined : new SecretFile(tokenFile).value);
   let started: Body | undefined;
-  const { door } = options;
+  const { takeoverSocket } = options;
   const rest = new RestMount(
     log,
-    door?.ports.find((each) => each.rest),
+    takeoverSocket?.ports.find((each) => each.rest),
   );
   const healthy = () =>
     started !== undefined &&
@@ -255,9 +258,9 @@ async function around(
   const metrics = async () => ((await started?.metrics()) ?? "") + leaseMetrics(leases()) + rest.metrics();
   const monitoring = new Monitoring(config, { metrics, healthy, log });
   // What can fail comes before this process listens: until then the one before it has everything.
-  await monitoring.open((port) => door?.mayHaveHeld(port) ?? false);
-  if (door?.follows) {
-    await reachLeader(leaders, config, door.leaderBefore, log);
+  await monitoring.open((port) => takeoverSocket?.mayHaveHeld(port) ?? false);
+  if (takeoverSocket?.follows) {
+    await reachLeader(leaders, config, takeoverSocket.leaderBefore, log);
   }
   const body: Body = await start({
     config,
@@ -267,10 +270,14 @@ async function around(
     log,
     mockSecret,
     ...budget,
-    generation: door?.generation ?? 0,
-    before: sharePorts(wantedPorts(door?.ports ?? [], config), config.workers, door?.descriptors),
-    cancelElsewhere: async (key) => door?.cancelElsewhere(key),
-    orders: door?.orders,
+    generation: takeoverSocket?.generation ?? 0,
+    before: sharePorts(
+      wantedPorts(takeoverSocket?.ports ?? [], config),
+      config.workers,
+      takeoverSocket?.descriptors,
+    ),
+    cancelElsewhere: async (key) => takeoverSocket?.cancelElsewhere(key),
+    orders: takeoverSocket?.orders,
     spread,
   });
   started = body;
@@ -290,14 +297,14 @@ async function around(
   const release = async (): Promise<void> => {
     unwatch();
     monitoring.close();
-    await Promise.all([door?.close(), budget.close(), shards.close()]);
+    await Promise.all([takeoverSocket?.close(), budget.close(), shards.close()]);
     leaders.close();
   };
   const end = (): Promise<void> => {
     ended ??= release();
     return ended;
   };
-  await door?.serve({
+  await takeoverSocket?.serve({
     get ports() {
       return [...body.ports, ...rest.ports];
     },
@@ -348,13 +355,13 @@ async function around(
     },
     async drain() {
       draining = true;
-      door?.stopOlder();
+      takeoverSocket?.stopOlder();
       await rest.end(present.drainMs); // its requests need their sessions
       await body.drain();
       await end();
     },
     hurry() {
-      door?.stopOlder();
+      takeoverSocket?.stopOlder();
       void rest.end(0);
       body.reconfigure({ ...present, drainMs: 0 }, files);
     },

@@ -11,8 +11,8 @@ import { Departures, type Pass } from "./session/departures.ts";
 import { Reception } from "./session/reception.ts";
 import { Shards } from "./shards/shards.ts";
 import { Shared, type WorkerOptions } from "./shared.ts";
-import type { OpenPort } from "./succession/ports.ts";
-import { Relays } from "./succession/relays.ts";
+import type { OpenPort } from "./takeover/ports.ts";
+import { Relays } from "./takeover/relays.ts";
 import type { Listener } from "./transport/transport.ts";
 
 const sweepEveryMs = 250;
@@ -22,7 +22,7 @@ const departMs = 5;
 /** While clients are waited for. */
 const lookAgainMs = 20;
 /** Of the clients that could not move. */
-const mostLogged = 20;
+const maxLogged = 20;
 
 export class Worker {
   readonly options: WorkerOptions;
@@ -200,7 +200,7 @@ export class Worker {
     if (count === 0) {
       return;
     }
-    const clients = sessions.slice(0, mostLogged).map(({ link, branch }) => {
+    const clients = sessions.slice(0, maxLogged).map(({ link, branch }) => {
       const { database, user } = branch.pool.account;
       return { peer: link.peer, database, user, pinned: branch.own || !branch.ties.none };
     });

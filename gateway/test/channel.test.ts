@@ -5,7 +5,7 @@ import { type Duplex, duplexPair } from "node:stream";
 import { buffer } from "node:stream/consumers";
 import { poll } from "@quorate/common";
 import t from "tap";
-import { Channel, type Question } from "../src/succession/channel.ts";
+import { Channel, type Question } from "../src/takeover/channel.ts";
 
 const asSocket = (stream: Duplex): Socket => stream as unknown as Socket;
 

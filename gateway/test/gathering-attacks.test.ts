@@ -54,7 +54,7 @@ test("attacks on statements over several shards", async (t) => {
   t.match(await said(clerk, "table shown"), /public\nC SELECT 1/, "control");
   t.match(await said(clerk, "table own.shown"), /42501/, "control");
 
-  await t.test("the express doesn't pass on a gateway's call", async (t) => {
+  await t.test("the fast path doesn't pass on a gateway's call", async (t) => {
     const values = ["table shown", "s2", String(Date.now() * 1000), "1", "", "{}", "0"];
     for (let times = 0; times < 4; times++) {
       clerk.send(

@@ -2,7 +2,7 @@
 import { codeOf } from "@quorate/common";
 import type pg from "pg";
 import { test } from "tap";
-import { Leg } from "../src/shards/leg.ts";
+import { ShardSession } from "../src/shards/shard-session.ts";
 import { startShards } from "./lib/shards.ts";
 
 const outcome = (client: pg.Client, text: string) => client.query(text).then(() => "ok", codeOf);
@@ -89,7 +89,7 @@ test("effects over shards", async (t) => {
     const share = () => outcome(b, "select from t, r where t.id = 2 and r.id = 1 for share of r nowait");
     const plain = "select from r where id = 1 for update";
     for (const text of [
-      ...[plain, plain, plain], // the last one takes the express
+      ...[plain, plain, plain], // the last one takes the fast path
       "select from r order by id limit 1 for update skip locked",
       "select from plain join r using (id) for update",
       "select take(1)",
@@ -117,8 +117,8 @@ test("effects over shards", async (t) => {
   await t.test(
     "the next holder of a lock sees what the last one has written elsewhere; so does a strict reader",
     async (t) => {
-      const { request } = Leg.prototype;
-      t.teardown(() => Object.assign(Leg.prototype, { request }));
+      const { request } = ShardSession.prototype;
+      t.teardown(() => Object.assign(ShardSession.prototype, { request }));
       await a.query(`create function n_of(k int) returns int stable language sql as 'select n from t where id = k';
       select quorate.shard_function('n_of(int)', 'k')`);
       const [locked, strict] = [
@@ -128,7 +128,7 @@ test("effects over shards", async (t) => {
       const reads = ["select n from t where id = 2", "select n_of(2)"];
       for (const [n, read] of [...reads, ...reads].entries()) {
         const [held, goOn] = [Promise.withResolvers<void>(), Promise.withResolvers<void>()];
-        Leg.prototype.request = async function (bytes, options) {
+        ShardSession.prototype.request = async function (bytes, options) {
           if (bytes.includes("COMMIT PREPARED")) {
             held.resolve();
             await goOn.promise;

@@ -5,8 +5,8 @@ import { message } from "@quorate/wire/build.ts";
 import { fe } from "@quorate/wire/codec.ts";
 import type pg from "pg";
 import { test } from "tap";
-import { Leg } from "../src/shards/leg.ts";
 import { failure } from "../src/shards/messages.ts";
+import { ShardSession } from "../src/shards/shard-session.ts";
 import { wire } from "./lib/raw-client.ts";
 import { bound, type Step, startTwins } from "./lib/twins.ts";
 
@@ -291,10 +291,10 @@ test("a session on shards", async (t) => {
 
   await t.test("a commit that a shard has missed is finished before its next statement", async (t) => {
     const [app, other] = [await client(), await client()];
-    const { request } = Leg.prototype;
-    t.teardown(() => Object.assign(Leg.prototype, { request }));
+    const { request } = ShardSession.prototype;
+    t.teardown(() => Object.assign(ShardSession.prototype, { request }));
     let losing = false;
-    Leg.prototype.request = async function (bytes, options) {
+    ShardSession.prototype.request = async function (bytes, options) {
       return losing && bytes.includes("COMMIT PREPARED")
         ? { end: undefined, error: failure({ code: "08006", message: "the shard was lost" }) }
         : request.call(this, bytes, options);

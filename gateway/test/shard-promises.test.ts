@@ -177,7 +177,7 @@ test("promises of shards", async (t) => {
     for (const [text, wanted] of [
       ["select seen()", "6"],
       ["set local quorate.snapshot = local; select growth()", "6"],
-      ...Array.from({ length: 3 }, () => ["select growth()", "0"] as const), // the last one takes the express
+      ...Array.from({ length: 3 }, () => ["select growth()", "0"] as const), // the last one takes the fast path
       ["select around()", "0"],
       ["select assigns()", "0"],
       ["select total() - late()", "0"],

@@ -130,11 +130,13 @@ test("sessions of a sharded database", async (t) => {
     t.equal(await value(await connect(), "select 1"), 1);
   });
 
-  await t.test("a number names only the legs of the client that was told it", async (t) => {
+  await t.test("a number names only the shard sessions of the client that was told it", async (t) => {
     await b.query(add(2));
-    const legs = [...(gateway.worker.shards?.others[0]?.clients.values() ?? [])].filter(({ gone }) => !gone);
-    t.ok(legs.length > 1);
-    for (const { processId, link } of legs) {
+    const shardSessions = [...(gateway.worker.shards?.others[0]?.clients.values() ?? [])].filter(
+      ({ gone }) => !gone,
+    );
+    t.ok(shardSessions.length > 1);
+    for (const { processId, link } of shardSessions) {
       t.equal(gateway.worker.clients.branchOf(processId)?.link.whole === link.whole, true);
     }
   });

@@ -28,7 +28,7 @@ test("waits over shards", async (t) => {
     async (t) => {
       const { sendCancel } = Clients.prototype;
       t.teardown(() => Object.assign(Clients.prototype, { sendCancel }));
-      // The second one takes the express, because it is known by then.
+      // The second one takes the fast path, because it is known by then.
       for (const text of [`${add(1)}; select`, add(1)]) {
         await b.query(text);
         await b.query(text);

@@ -37,7 +37,7 @@ test("one snapshot over shards", async (t) => {
   const repeatable = "begin isolation level repeatable read";
   t.afterEach(() => reader.query("rollback; reset all"));
 
-  await t.test("however a transaction gets its modes, also in the express", async (t) => {
+  await t.test("however a transaction gets its modes, also in the fast path", async (t) => {
     for (const [wanted, setting, ...begin] of [
       [200, "", `${repeatable} read only`],
       [200, "", "begin", "set transaction isolation level repeatable read, read only"],

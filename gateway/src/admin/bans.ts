@@ -15,7 +15,7 @@ export type Ban = {
   readonly text?: string;
 };
 
-const mostBans = 1_000;
+const maxBans = 1_000;
 const usage = "BAN QUERY fingerprint, or BAN QUERY fingerprint FOR 10min (s, min, h, d)";
 
 export class Bans {
@@ -41,8 +41,8 @@ export class Bans {
   }
 
   add(ban: Ban): void {
-    if (!this.has(ban.fingerprint) && this.values().length >= mostBans) {
-      throw new Error(`there are ${mostBans} bans already: lift one first`);
+    if (!this.has(ban.fingerprint) && this.values().length >= maxBans) {
+      throw new Error(`there are ${maxBans} bans already: lift one first`);
     }
     this.#all.set(ban.fingerprint, { ...this.#all.get(ban.fingerprint), ...ban });
   }

@@ -18,7 +18,7 @@ import { carryOut, type Operator } from "./operator.ts";
 
 const longestCommand = 10_000;
 /** Commands that wait for their turn, in bytes: then no more are read. */
-const mostWaiting = 64 * 1024;
+const maxWaiting = 64 * 1024;
 
 export class AdminSession implements LinkOwner {
   readonly #worker: Worker;
@@ -83,7 +83,7 @@ export class AdminSession implements LinkOwner {
     }
     this.#buffer = Buffer.concat([this.#buffer, bytes.subarray(start, end)]);
     this.#advance();
-    if (this.#buffer.length > mostWaiting) {
+    if (this.#buffer.length > maxWaiting) {
       this.#link.pause();
     }
   }
@@ -105,7 +105,7 @@ export class AdminSession implements LinkOwner {
       const type = this.#buffer[0];
       const text = this.#buffer.toString("utf8", 5, length);
       this.#buffer = this.#buffer.subarray(length + 1);
-      if (this.#buffer.length <= mostWaiting) {
+      if (this.#buffer.length <= maxWaiting) {
         this.#link.resume();
       }
       if (type === fe.terminate) {

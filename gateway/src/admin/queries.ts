@@ -7,7 +7,7 @@ import { Bans } from "./bans.ts";
 import { Query } from "./query.ts";
 
 /** When there are so many, the half that has taken less time is forgotten. */
-const mostQueries = 1_000;
+const maxQueries = 1_000;
 
 export class Queries {
   readonly bans = new Bans();
@@ -35,9 +35,9 @@ export class Queries {
   }
 
   #add(fingerprint: number, database: string): Query {
-    if (this.#all.size >= mostQueries) {
+    if (this.#all.size >= maxQueries) {
       this.#last = undefined;
-      for (const each of this.hottest().slice(mostQueries / 2)) {
+      for (const each of this.hottest().slice(maxQueries / 2)) {
         this.#all.delete(each.fingerprint);
       }
     }

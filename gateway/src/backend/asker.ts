@@ -1,23 +1,24 @@
 /** No more connections can be opened. So clients that keep one for a minor reason are asked to give it up. */
+
+import type { PoolConnections } from "./pool-connections.ts";
 import type { PoolHost } from "./pool-host.ts";
 import type { Queues } from "./queues.ts";
-import type { Stock } from "./stock.ts";
 
 /** For this time, waiters get only connections that others return. A timer for each waiter would cost more. */
 const askAfterMs = 5;
 
 export class Asker {
-  readonly #stock: Stock;
+  readonly #connections: PoolConnections;
   readonly #queues: Queues;
   #asking = false;
 
-  constructor(stock: Stock, queues: Queues) {
-    this.#stock = stock;
+  constructor(connections: PoolConnections, queues: Queues) {
+    this.#connections = connections;
     this.#queues = queues;
   }
 
   get #isNeeded(): boolean {
-    return this.#queues.count > this.#stock.connecting;
+    return this.#queues.count > this.#connections.connecting;
   }
 
   /** Not before we return to the waiter. */
@@ -28,7 +29,7 @@ export class Asker {
     this.#asking = true;
     host.later(askAfterMs, () => {
       this.#asking = false;
-      for (const server of this.#isNeeded ? this.#stock.all : []) {
+      for (const server of this.#isNeeded ? this.#connections.all : []) {
         if (server.holder?.yieldServer() === true) {
           return;
         }

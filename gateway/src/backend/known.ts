@@ -2,9 +2,9 @@
 import type { Reported } from "../session/settings.ts";
 import type { Surroundings } from "./look-around.ts";
 
-const mostCustomNames = 1000;
+const maxCustomNames = 1000;
 /** Clients may put anything into application_name: a process id, a kilobyte. */
-const mostGreetings = 200;
+const maxGreetings = 200;
 const functionsGoodForMs = 60_000;
 
 /** A question whose answer others await, too; they are told whether the server has refused it. */
@@ -41,7 +41,7 @@ export class Known {
   }
 
   noteGreeting(settings: string, reported: Reported): void {
-    if (this.#greetings.size >= mostGreetings) {
+    if (this.#greetings.size >= maxGreetings) {
       this.#greetings.clear();
     }
     this.#greetings.set(settings, reported);
@@ -57,7 +57,7 @@ export class Known {
   }
 
   noteCustomNames(names: readonly string[]): void {
-    if (this.#customNames.size < mostCustomNames) {
+    if (this.#customNames.size < maxCustomNames) {
       for (const name of names) {
         this.#customNames.add(name);
       }

@@ -23,7 +23,7 @@ export type LookupsOptions<Found> = {
   readonly isStrange: (found: Found | undefined) => boolean;
 };
 
-const mostRemembered = 10_000;
+const maxRemembered = 10_000;
 /** A server that takes longer has other troubles. */
 const answerMs = 300;
 
@@ -102,7 +102,7 @@ export class Lookups<Found> {
 }
 
 const withRoom = <Each>(map: Map<string, Each>): Map<string, Each> =>
-  map.size < mostRemembered ? map : new Map();
+  map.size < maxRemembered ? map : new Map();
 
 /** A name in a query. */
 export const quoted = (name: string): string => `E'${name.replaceAll("\\", "\\\\").replaceAll("'", "''")}'`;

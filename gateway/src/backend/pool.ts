@@ -16,10 +16,10 @@ import { whileHolding } from "./holding.ts";
 import { Known } from "./known.ts";
 import { lookAround } from "./look-around.ts";
 import { losesServer, secondLoss } from "./losses.ts";
+import { PoolConnections } from "./pool-connections.ts";
 import type { PoolHost, PoolLimits, PoolStart } from "./pool-host.ts";
 import { Queues } from "./queues.ts";
 import { hopelessLogin, poolStartup, ServerLogin } from "./server-login.ts";
-import { Stock } from "./stock.ts";
 import { Target } from "./target.ts";
 import { waitedTooLong } from "./waited-too-long.ts";
 import type { Place, Waiter } from "./waiters.ts";
@@ -47,9 +47,9 @@ export class Pool implements ConnectionOwner {
   readonly node: string | undefined;
   readonly account: Account;
   readonly known = new Known();
-  readonly #stock = new Stock();
+  readonly #connections = new PoolConnections();
   readonly #queues = new Queues();
-  readonly #asker = new Asker(this.#stock, this.#queues);
+  readonly #asker = new Asker(this.#connections, this.#queues);
   readonly #handover: Handover;
   readonly gate = new Gate();
   #target = new Target(undefined);
@@ -113,7 +113,7 @@ export class Pool implements ConnectionOwner {
       this.host.later(0, () => this.#queues.refuseAll(replaced));
     }
     if (this.gate.open && this.idle.length > 0 && this.#queues.countForAny === 0 && !client.own) {
-      const server = this.#stock.takeFor(client);
+      const server = this.#connections.takeFor(client);
       if (server.state.settings.same(client.settings)) {
         this.#handover.attach(server, client);
         return server;
@@ -151,11 +151,11 @@ export class Pool implements ConnectionOwner {
   // --- its connections
 
   get servers(): ReadonlySet<Connection> {
-    return this.#stock.all;
+    return this.#connections.all;
   }
 
   get idle(): readonly Connection[] {
-    return this.#stock.idle;
+    return this.#connections.idle;
   }
 
   /** A connection whose session is clean is free again. */
@@ -178,7 +178,7 @@ export class Pool implements ConnectionOwner {
     if (next !== undefined) {
       this.#handover.begin(server, next);
     } else {
-      this.#stock.rest(server);
+      this.#connections.rest(server);
     }
   }
 
@@ -193,7 +193,7 @@ export class Pool implements ConnectionOwner {
     if (!sameEndpoint(endpoint, this.endpoint)) {
       return "another node leads now";
     }
-    return this.#stock.takeShed() ? "other gateways need the node's connections" : undefined;
+    return this.#connections.takeShed() ? "other gateways need the node's connections" : undefined;
   }
 
   /** Another one may take its place. */
@@ -215,7 +215,7 @@ export class Pool implements ConnectionOwner {
 
   /** More want a new connection than there are on their way, and there is no place for another one. */
   #lacksNew(): boolean {
-    return this.#queues.countForNew > this.#stock.connecting && this.servers.size >= this.#limits.size;
+    return this.#queues.countForNew > this.#connections.connecting && this.servers.size >= this.#limits.size;
   }
 
   openMore(): void {
@@ -233,15 +233,15 @@ export class Pool implements ConnectionOwner {
     }
     while (
       mayTry &&
-      this.#stock.connecting < this.admittedCount &&
+      this.#connections.connecting < this.admittedCount &&
       (this.servers.size < this.#limits.size ||
-        (this.#stock.connecting === 0 && this.#queues.overdue(host.nowMs()))) &&
+        (this.#connections.connecting === 0 && this.#queues.overdue(host.nowMs()))) &&
       host.mayConnect(this, endpoint.node)
     ) {
       const writer = endpoint.term > 0 ? "leader" : "any";
       const login = new ServerLogin(this.account.keys, this.node === undefined ? writer : "follower");
       const server = new Connection(host.nextServerId(), this, login, endpoint, host.nowMs());
-      this.#stock.add(server);
+      this.#connections.add(server);
       server.begins(host.connect(server));
     }
     this.#asker.askIfNeeded(host);
@@ -258,7 +258,7 @@ export class Pool implements ConnectionOwner {
 
   /** How many connections there is use for now. */
   get wants(): number {
-    const busy = this.servers.size - this.idle.length - this.#stock.connecting;
+    const busy = this.servers.size - this.idle.length - this.#connections.connecting;
     return Math.min(this.#limits.size, busy + this.waitingCount);
   }
 
@@ -278,11 +278,11 @@ export class Pool implements ConnectionOwner {
     while (left > 0 && this.giveUpIdle()) {
       left--;
     }
-    this.#stock.shed(left);
+    this.#connections.shed(left);
   }
 
   #endServer(server: Connection, reason: string): void {
-    this.#stock.remove(server);
+    this.#connections.remove(server);
     if (server.plain) {
       server.end();
     } else {
@@ -314,7 +314,7 @@ export class Pool implements ConnectionOwner {
     if (!server.reader) {
       this.host.processes.set(server.processId, server);
     }
-    this.#stock.connected();
+    this.#connections.connected();
     this.#target.reached();
     lookAround(server, this, (found) => {
       if (found === undefined) {
@@ -340,8 +340,8 @@ export class Pool implements ConnectionOwner {
   }
 
   serverFailed(server: Connection, error: WireError, raw: Buffer | undefined): void {
-    this.#stock.connected();
-    this.#stock.remove(server);
+    this.#connections.connected();
+    this.#connections.remove(server);
     if (hopelessLogin.test(error.code)) {
       const old = server.endpoint.foreign && refusedByOld(error, server.endpoint, this.account.user);
       const isPassword = error.code === "28P01" && this.node === undefined;
@@ -363,7 +363,7 @@ export class Pool implements ConnectionOwner {
   }
 
   serverClosed(server: Connection, reason: string): void {
-    const wasIdle = this.#stock.remove(server);
+    const wasIdle = this.#connections.remove(server);
     if (server.holder === undefined && wasIdle) {
       const { database, user } = this.account;
       this.host.log("info", "an idle server connection was closed", { database, user, reason });
@@ -442,7 +442,7 @@ export class Pool implements ConnectionOwner {
   /** What it was asked may be answered yet; nothing more is sent to it. */
   #retire(server: Connection): void {
     server.retire();
-    this.#stock.remove(server);
+    this.#connections.remove(server);
     this.host.later(lastWordsMs, () => server.close("another node leads now"));
   }
 
@@ -468,7 +468,7 @@ export class Pool implements ConnectionOwner {
       if (next === undefined) {
         break;
       }
-      this.#handover.begin(this.#stock.takeLast() as Connection, next);
+      this.#handover.begin(this.#connections.takeLast() as Connection, next);
     }
     this.openMore();
   }
@@ -481,11 +481,11 @@ export class Pool implements ConnectionOwner {
     const now = this.host.nowMs();
     const { serverIdleMs, serverLifetimeMs, waitMs } = this.#limits;
     const idleMs = lonely ? Math.min(lonelyMs, serverIdleMs) : serverIdleMs;
-    const mostWaitMs = this.node === undefined ? waitMs : this.host.readWaitMs;
+    const maxWaitMs = this.node === undefined ? waitMs : this.host.readWaitMs;
     const refusal = lonely || !this.gate.open ? undefined : this.#refusal;
     if (refusal === undefined) {
-      this.#queues.refuseSince(now - mostWaitMs, () => waitedTooLong(waitMs, this.gate, this.#target));
-      this.#endAll(this.#stock.idleSince(now - idleMs, now - serverLifetimeMs), "idle");
+      this.#queues.refuseSince(now - maxWaitMs, () => waitedTooLong(waitMs, this.gate, this.#target));
+      this.#endAll(this.#connections.idleSince(now - idleMs, now - serverLifetimeMs), "idle");
     } else {
       this.#queues.refuseSince(now - Math.min(waitMs, lockedOutWaitMs), () => refusal);
     }

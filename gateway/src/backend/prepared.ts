@@ -2,7 +2,7 @@
 import type { Scale } from "./scale.ts";
 import type { Statement } from "./statements.ts";
 
-const mostStatements = 500;
+const maxStatements = 500;
 /**
  * PostgreSQL keeps the types that it has found for parameters, and converts silently when a column has got another one.
  * Nothing tells us of such a change if it is made elsewhere. So a client's Parse relies on ours only for this long.
@@ -104,7 +104,7 @@ export class Prepared {
 
   /** The oldest, when there are too many; no longer one of this connection's. */
   evict(): Statement | undefined {
-    if (this.#here.size < mostStatements) {
+    if (this.#here.size < maxStatements) {
       return undefined;
     }
     for (const oldest of this.#here.keys()) {

@@ -21,7 +21,7 @@ type State =
   | "refused";
 
 /** A transaction may have many cursors at a time; only of so many it is known what they gave before. */
-const mostParts = 64;
+const maxParts = 64;
 
 export class Result {
   #rows = 0;
@@ -67,7 +67,7 @@ export class Result {
 
   /** More of it may be asked for. */
   pauses(fingerprint: number): void {
-    if (this.#parts === undefined || this.#parts.size >= mostParts) {
+    if (this.#parts === undefined || this.#parts.size >= maxParts) {
       this.#parts = new Map();
     }
     const before = this.#parts.get(fingerprint);

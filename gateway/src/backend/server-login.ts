@@ -15,7 +15,7 @@ export type LoginStep =
   | { readonly kind: "ready" }
   | { readonly kind: "failed"; readonly error: WireError; readonly raw?: Buffer };
 
-const mostNotices = 100;
+const maxNotices = 100;
 const wait: LoginStep = { kind: "wait" };
 
 /** What the extension on the server tells of its session, as bits. */
@@ -128,7 +128,7 @@ export class ServerLogin {
           raw: Buffer.from(bytes.subarray(start, end)),
         };
       case be.notice:
-        if (this.notices.length < mostNotices) {
+        if (this.notices.length < maxNotices) {
           this.notices.push(Buffer.from(bytes.subarray(start, end)));
         }
         return wait;

@@ -87,17 +87,17 @@ export function isText(
   end: number,
 ): boolean {
   const { length } = body;
-  if (!current || !shared || end - start !== length || parseKey !== key || length > mostCompared) {
+  if (!current || !shared || end - start !== length || parseKey !== key || length > maxCompared) {
     return false;
   }
   return sameShort(bytes, start, end, bodyWords);
 }
-const mostCompared = 512;
+const maxCompared = 512;
 
 /** Clients can't reach statements of these names by chance: they are the pool's. */
 export const serverNamePrefix = "__quorate_";
 
-const mostStatements = 20_000;
+const maxStatements = 20_000;
 /** Total length of their texts. A client that has a statement keeps it, even if it is forgotten here. */
 const usualBytes = 64 * 1024 * 1024;
 
@@ -107,10 +107,10 @@ export class Statements {
   #bytes = 0;
   #nextId = 1;
   #epoch = 0;
-  readonly #mostBytes: number;
+  readonly #maxBytes: number;
 
   constructor(limitBytes = usualBytes) {
-    this.#mostBytes = limitBytes;
+    this.#maxBytes = limitBytes;
   }
 
   /** Grows when definitions change: what was prepared before may have another result now. */
@@ -178,7 +178,7 @@ export class Statements {
     }
     if (!this.#known.has(key)) {
       this.#bytes += key.length;
-      if (this.#known.size >= mostStatements / 2 || this.#bytes > this.#mostBytes / 2) {
+      if (this.#known.size >= maxStatements / 2 || this.#bytes > this.#maxBytes / 2) {
         this.#older = this.#known;
         this.#known = new Map();
         this.#bytes = key.length;

@@ -2,7 +2,7 @@
  * How many server connections there may be to each node, and how many there are: in memory that all workers share. The
  * main thread writes shares, each worker its own counts, so that a worker that ends leaves nothing behind.
  */
-const mostNodes = 256;
+const maxNodes = 256;
 /** For each node: its share, and whether a request for more was refused. */
 const nodeInts = 2;
 /** Of each node and worker: connections that are open or being opened, and how many there could be use for. */
@@ -29,18 +29,18 @@ export class NodeLimits {
   readonly #workers: Int32Array;
   readonly #own: number;
   /** One number, behind those of the nodes. */
-  readonly #unleasedAt = mostNodes;
+  readonly #unleasedAt = maxNodes;
 
   constructor(buffer: SharedArrayBuffer, workerId: number) {
     this.buffer = buffer;
-    this.#expiry = new Float64Array(buffer, 0, mostNodes + 1);
-    this.#nodes = new Int32Array(buffer, (mostNodes + 1) * 8, mostNodes * nodeInts);
-    this.#workers = new Int32Array(buffer, (mostNodes + 1) * 8 + mostNodes * nodeInts * 4);
-    this.#own = workerId * mostNodes * workerInts;
+    this.#expiry = new Float64Array(buffer, 0, maxNodes + 1);
+    this.#nodes = new Int32Array(buffer, (maxNodes + 1) * 8, maxNodes * nodeInts);
+    this.#workers = new Int32Array(buffer, (maxNodes + 1) * 8 + maxNodes * nodeInts * 4);
+    this.#own = workerId * maxNodes * workerInts;
   }
 
   static bufferFor(workers: number): SharedArrayBuffer {
-    return new SharedArrayBuffer((mostNodes + 1) * 8 + mostNodes * (nodeInts + workers * workerInts) * 4);
+    return new SharedArrayBuffer((maxNodes + 1) * 8 + maxNodes * (nodeInts + workers * workerInts) * 4);
   }
 
   /** Where each node's numbers are; the main thread gives places, and tells the others. */
@@ -68,7 +68,7 @@ export class NodeLimits {
   register(nodes: Iterable<string>): void {
     for (const node of nodes) {
       const used = Object.keys(this.#slots).length;
-      if (this.#slots[node] === undefined && used < mostNodes) {
+      if (this.#slots[node] === undefined && used < maxNodes) {
         this.#slots = { ...this.#slots, [node]: used };
       }
     }
@@ -86,7 +86,7 @@ export class NodeLimits {
 
   /** No sidecar leases connections any more, so old leases don't count. */
   endShares(): void {
-    this.#expiry.fill(Number.NEGATIVE_INFINITY, 0, mostNodes);
+    this.#expiry.fill(Number.NEGATIVE_INFINITY, 0, maxNodes);
   }
 
   limit(node: string): number {
@@ -123,7 +123,7 @@ export class NodeLimits {
       return 0;
     }
     let sum = 0;
-    for (let at = slot * workerInts + which; at < this.#workers.length; at += mostNodes * workerInts) {
+    for (let at = slot * workerInts + which; at < this.#workers.length; at += maxNodes * workerInts) {
       sum += Atomics.load(this.#workers, at);
     }
     return sum;
@@ -135,7 +135,7 @@ export class NodeLimits {
     if (slot === undefined || this.open(node) + 1 < this.limit(node)) {
       return false;
     }
-    for (let at = slot * workerInts; at < this.#workers.length; at += mostNodes * workerInts) {
+    for (let at = slot * workerInts; at < this.#workers.length; at += maxNodes * workerInts) {
       if (Atomics.load(this.#workers, at) === 0 && Atomics.load(this.#workers, at + 1) > 0) {
         return true;
       }
@@ -188,7 +188,7 @@ export class NodeLimits {
 
   /** The worker has ended. */
   clear(): void {
-    for (let at = 0; at < mostNodes * workerInts; at++) {
+    for (let at = 0; at < maxNodes * workerInts; at++) {
       Atomics.store(this.#workers, this.#own + at, 0);
     }
   }

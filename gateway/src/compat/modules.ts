@@ -19,6 +19,7 @@ export type { WorkerOptions } from "../shared.ts";
 export { NetLink, NetTransport } from "../transport/net-transport.ts";
 export { Worker } from "../worker.ts";
 export type { Answer, FromThread, ThreadData, ToThread } from "../workers/messages.ts";
+export { WorkerPool as Crew, type WorkerPoolOptions as CrewOptions } from "../workers/worker-pool.ts";
 
 export const answerParent = (gateway: RunningGateway, ended: () => void): void =>
   answer(gateway, false, ended);

@@ -23,9 +23,9 @@ type Answer = (name: string | undefined, error: WireError | undefined) => void;
 type Known = { readonly name: string | undefined; readonly atMs: number };
 
 const keptMs = 10_000;
-const mostKept = 1_000;
+const maxKept = 1_000;
 /** Strangers may come from any number of addresses. */
-const mostAsked = 100;
+const maxAsked = 100;
 
 const busy = wireError("FATAL", "53300", "too many host names are being looked up", {
   hint: "Lines of pg_hba.conf name hosts. Try again, or look whether the name server answers.",
@@ -54,7 +54,7 @@ export class HostNames {
       asked.push(done);
       return;
     }
-    if (this.#asked.size >= mostAsked) {
+    if (this.#asked.size >= maxAsked) {
       done(undefined, busy);
       return;
     }
@@ -79,7 +79,7 @@ export class HostNames {
 
   #found(address: string, name: string | undefined): void {
     this.#known.delete(address);
-    if (this.#known.size >= mostKept) {
+    if (this.#known.size >= maxKept) {
       this.#known.delete(this.#known.keys().next().value ?? "");
     }
     this.#known.set(address, { name, atMs: this.#transport.nowMs() });

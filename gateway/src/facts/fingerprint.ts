@@ -8,7 +8,7 @@ import { skipComment, skipLine } from "./lexer.ts";
 import { hashStart, hashStep, WordSet } from "./words.ts";
 
 /** What comes later in a text doesn't count: words, signs and constants, and how long all of them may be. */
-const mostParts = 1_000;
+const maxParts = 1_000;
 export const lookedAt = 16 * 1024;
 const longestShown = 500;
 
@@ -202,7 +202,7 @@ function look(bytes: Buffer, start: number, end: number, fold: Fold, reads: bool
       fold.space();
       continue;
     }
-    if (parts++ === mostParts) {
+    if (parts++ === maxParts) {
       fold.cut();
       return;
     }

@@ -47,10 +47,10 @@ export function factsWithoutParser(text: string): StatementFacts {
 }
 
 /** Stops beyond the limit. From where the parser might read the text otherwise, each byte counts. */
-function countParts(text: string, bytes: Buffer, mostParts: number): number {
+function countParts(text: string, bytes: Buffer, maxParts: number): number {
   let parts = 0;
   let at = 0;
-  while (at < text.length && parts <= mostParts) {
+  while (at < text.length && parts <= maxParts) {
     part.lastIndex = at;
     const found = part.exec(text)?.[0] ?? " ";
     const next = endOf(found, text, bytes, at);

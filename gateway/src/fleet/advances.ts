@@ -5,7 +5,7 @@
 import { hostOf, readAddress } from "../entry/address.ts";
 
 export const advanceMs = 60_000;
-const mostRegulars = 50_000;
+const maxRegulars = 50_000;
 
 export type AdvanceLimits = { readonly wakes: number; readonly wakesPerAddress: number };
 
@@ -43,7 +43,7 @@ export class Advances {
   /** True: that has repaid an advance. */
   loggedIn(tenant: string, origin: string): boolean {
     const regular = `${origin} ${tenant}`;
-    if (!this.#regulars.delete(regular) && this.#regulars.size >= mostRegulars) {
+    if (!this.#regulars.delete(regular) && this.#regulars.size >= maxRegulars) {
       this.#regulars.delete(this.#regulars.values().next().value as string);
     }
     this.#regulars.add(regular);

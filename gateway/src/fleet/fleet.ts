@@ -8,11 +8,11 @@ import type { FleetConfig } from "../config.ts";
 import type { ConfigFiles } from "../config-files.ts";
 import type { Clients } from "../session/clients.ts";
 import { type Parcel, type Pass, refuseParcel } from "../session/departures.ts";
-import { mostDescriptors } from "../session/reception.ts";
+import { maxDescriptors } from "../session/reception.ts";
 import type { Worker } from "../worker.ts";
 import { capacityOf } from "./destination.ts";
-import { Lobby } from "./lobby.ts";
 import { OpenTenant, type TenantHost } from "./open-tenant.ts";
+import { PendingLogins } from "./pending-logins.ts";
 import { Rounds } from "./shares.ts";
 
 const sweepEveryMs = 250;
@@ -27,10 +27,10 @@ export class Fleet implements TenantHost {
   readonly home: Worker;
   readonly follower: MapFollower;
   readonly rounds: Rounds;
-  readonly lobby = new Lobby(this);
+  readonly pendingLogins = new PendingLogins(this);
   readonly #open = new Map<string, OpenTenant>();
   readonly #slices = Array.from({ length: slices }, () => new Set<OpenTenant>());
-  readonly #descriptors = mostDescriptors();
+  readonly #descriptors = maxDescriptors();
   readonly totals = { servers: 0, sidecars: 0, tooHeavy: 0 };
   #opened = 0;
   #sweeps = 0;
@@ -150,7 +150,7 @@ export class Fleet implements TenantHost {
   #sweep(): void {
     const slice = this.#sweeps++ % slices;
     if (slice === 0 && !this.#isFrozen) {
-      this.lobby.sweep();
+      this.pendingLogins.sweep();
     }
     const nowMs = this.home.nowMs();
     for (const tenant of this.#slices[slice] ?? []) {

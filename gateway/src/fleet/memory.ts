@@ -6,19 +6,19 @@ import type { Worker } from "../worker.ts";
 type Load = { readonly bytes: number; end(): void };
 
 /** The fewest that must go. Pure. */
-export function heaviest<T extends Pick<Load, "bytes">>(loads: readonly T[], mostBytes: number): T[] {
+export function heaviest<T extends Pick<Load, "bytes">>(loads: readonly T[], maxBytes: number): T[] {
   let sum = 0;
   return loads
     .toSorted((a, b) => a.bytes - b.bytes)
     .filter(({ bytes }) => {
       sum += bytes;
-      return sum > mostBytes;
+      return sum > maxBytes;
     });
 }
 
 /** Returns how many connections it has ended. */
-export function keepWithin({ clients, pools, shared }: Worker, mostBytes: number): number {
-  const reason = `this tenant's connections need more than ${mostBytes} bytes of the gateway's memory`;
+export function keepWithin({ clients, pools, shared }: Worker, maxBytes: number): number {
+  const reason = `this tenant's connections need more than ${maxBytes} bytes of the gateway's memory`;
   const hint =
     "Prepare fewer statements, send shorter ones, read all answers, or have fleet.memoryBytes raised.";
   const scale = new Scale();
@@ -45,7 +45,7 @@ export function keepWithin({ clients, pools, shared }: Worker, mostBytes: number
       loads.push({ bytes: scale.take(), end: () => clients.cancelAndClose(server, reason) });
     }
   }
-  const ending = heaviest(loads, mostBytes);
+  const ending = heaviest(loads, maxBytes);
   for (const { end } of ending) {
     end();
   }

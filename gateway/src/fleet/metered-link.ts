@@ -12,7 +12,7 @@ import type { Backlog, Share } from "./shares.ts";
 /** Handled without a look at the clock. A client's bytes cost more: they may need the parser. */
 const pieceBytes = { client: 1024, server: 16 * 1024 };
 /** With so much waiting, the connection isn't read. */
-const mostKeptBytes = 16 * 1024;
+const maxKeptBytes = 16 * 1024;
 /** An estimate of TLS and system calls, which run outside the turns. In a large result they are most of the work. */
 const msPerByte = 4e-6;
 
@@ -129,7 +129,7 @@ export class MeteredLink implements ServerSideLink, LinkOwner, Backlog {
   }
 
   #regulate(): void {
-    if (this.#wish === "pause" || this.#keptBytes >= mostKeptBytes) {
+    if (this.#wish === "pause" || this.#keptBytes >= maxKeptBytes) {
       this.#inner.pause();
     } else {
       this.#inner.resume();

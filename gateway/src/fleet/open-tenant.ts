@@ -31,7 +31,7 @@ export type TenantHost = {
 /** Sidecars report changes at once. Positions and signs of life may be rare. */
 const pace = { intervalMs: 5_000, idleMs: 30_000, silenceMs: 8_000, pauseMs: 1_000, routesOnly: true };
 /** A byte that arrives takes at most about so many in memory. */
-const mostGrowth = 64;
+const maxGrowth = 64;
 /** No startup packet can name it, so a tenant's roles get no console. */
 const noConsole = { database: "\0", users: [], viewers: [] };
 
@@ -217,7 +217,7 @@ export class OpenTenant {
 
   #weigh(): void {
     const { settings, totals } = this.#host;
-    if (this.#unweighedBytes * mostGrowth >= settings.memoryBytes) {
+    if (this.#unweighedBytes * maxGrowth >= settings.memoryBytes) {
       this.#unweighedBytes = 0;
       totals.tooHeavy += keepWithin(this.worker, settings.memoryBytes);
     }

@@ -9,7 +9,7 @@ const waitingOf = ({ worker }: OpenTenant): number =>
   [...worker.pools.values()].reduce((sum, pool) => sum + pool.waitingCount, 0);
 const leaderOf = ({ worker }: OpenTenant): string | null => worker.options.leaders.view.leader?.node ?? null;
 
-export function fleetMetrics({ follower, open, lobby, rounds, clients, totals }: Fleet): string {
+export function fleetMetrics({ follower, open, pendingLogins, rounds, clients, totals }: Fleet): string {
   const sum = (of: (tenant: OpenTenant) => number) =>
     [...open.values()].reduce((all, each) => all + of(each), 0);
   const rows: [string, string, number][] = [
@@ -27,14 +27,14 @@ export function fleetMetrics({ follower, open, lobby, rounds, clients, totals }:
     [
       "unproved_wakes",
       "Tenants opened or woken in the last minute without a successful login.",
-      lobby.advances.size,
+      pendingLogins.advances.size,
     ],
-    ["held_logins", "Logins that wait because of these.", lobby.waiting],
+    ["held_logins", "Logins that wait because of these.", pendingLogins.waiting],
     ["rounds_total", "Rounds in which busy tenants took turns.", rounds.count],
     ["too_heavy_total", "Connections ended because of fleet.memoryBytes.", totals.tooHeavy],
-    ["refused_unknown_total", "Logins with a name that isn't in the map.", lobby.refused.unknown],
-    ["refused_wakes_total", "Logins that were held for too long.", lobby.refused.wakes],
-    ["refused_clients_total", "Logins beyond a limit of clients.", lobby.refused.clients],
+    ["refused_unknown_total", "Logins with a name that isn't in the map.", pendingLogins.refused.unknown],
+    ["refused_wakes_total", "Logins that were held for too long.", pendingLogins.refused.wakes],
+    ["refused_clients_total", "Logins beyond a limit of clients.", pendingLogins.refused.clients],
   ];
   return rows
     .map(([short, help, value]) => {

@@ -8,7 +8,7 @@ const quantumMs = 0.25;
 /** A tenant that needs a smaller part of all time never waits for a round. */
 const freePart = 0.1;
 /** A stall of the whole process is charged to whoever ran, so debts must have an end. */
-const mostDebtMs = 100;
+const maxDebtMs = 100;
 
 export interface Backlog {
   /** Does a small piece. False: nothing more can be done now. */
@@ -77,7 +77,7 @@ export class Share {
     }
     const nowMs = this.#rounds.loop.nowMs();
     const leftMs = this.#earn((nowMs - this.#atMs) * freePart);
-    this.#savedMs = Math.min(mostDebtMs, this.#savedMs + leftMs);
+    this.#savedMs = Math.min(maxDebtMs, this.#savedMs + leftMs);
     this.#atMs = nowMs;
     return this.#creditMs > 0;
   }
@@ -85,7 +85,7 @@ export class Share {
   end(): void {
     const nowMs = this.#rounds.loop.nowMs();
     this.#usedMs += nowMs - this.#atMs;
-    this.#creditMs = Math.max(-mostDebtMs, this.#creditMs - (nowMs - this.#atMs));
+    this.#creditMs = Math.max(-maxDebtMs, this.#creditMs - (nowMs - this.#atMs));
     this.#atMs = nowMs;
   }
 

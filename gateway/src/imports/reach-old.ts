@@ -8,11 +8,11 @@ import { upgradedSql } from "./guides.ts";
 
 const patienceMs = 3_000;
 /** Each one costs a connection in both clusters, also if no client comes. */
-const mostDatabases = 4;
+const maxDatabases = 4;
 
 const busiestSql =
   `SELECT datname FROM ${upgradedSql} WHERE side OPERATOR(pg_catalog.=) 'old' ` +
-  `ORDER BY pg_catalog.pg_stat_get_db_xact_commit(oid) DESC LIMIT ${mostDatabases}`;
+  `ORDER BY pg_catalog.pg_stat_get_db_xact_commit(oid) DESC LIMIT ${maxDatabases}`;
 
 /** It never fails: the first client finds whatever is missing. */
 export async function reachOld({ pools, options }: Worker): Promise<void> {

@@ -78,7 +78,7 @@ export class Line {
   async run(
     statements: readonly Statement[],
     patience?: Patience,
-    mostBytes = Number.POSITIVE_INFINITY,
+    maxBytes = Number.POSITIVE_INFINITY,
   ): Promise<Rows[]> {
     let running = true;
     patience?.onEnd(() => running && this.#cancel());
@@ -94,8 +94,8 @@ export class Line {
     let bytes = 0;
     this.#heard = (more) => {
       bytes += more;
-      if (bytes > mostBytes) {
-        reject(refusals.answer(mostBytes));
+      if (bytes > maxBytes) {
+        reject(refusals.answer(maxBytes));
         this.#cancel();
         this.close();
       }

@@ -20,7 +20,7 @@ const headersMs = 10_000;
 const keepAliveMs = 65_000;
 /** When it leaves, busy clients hear that in an answer. Closing their connections could cut a request on its way. */
 const graceMs = 1_000;
-const mostPipelined = 32;
+const maxPipelined = 32;
 const framing = /^(content-length|transfer-encoding|connection|trailer)$/i;
 const noBody = new Uint8Array();
 
@@ -54,7 +54,7 @@ export class Listener {
     this.#server.maxConnections = setup.config.connections;
     this.#server.timeout = setup.config.requestMs + headersMs;
     this.#server.on(setup.https ? "secureConnection" : "connection", (socket: net.Socket) => {
-      stopFloods(socket, { mostUnanswered: mostPipelined, takesChunks: true });
+      stopFloods(socket, { mostUnanswered: maxPipelined, takesChunks: true });
       this.#sockets.set(socket, { requests: 0 });
       socket.once("close", () => this.#sockets.delete(socket));
     });
@@ -65,7 +65,7 @@ export class Listener {
           response.destroy();
         });
       const use = this.#sockets.get(request.socket);
-      if (use === undefined || ++use.requests > mostPipelined) {
+      if (use === undefined || ++use.requests > maxPipelined) {
         request.socket.destroy();
         return;
       }

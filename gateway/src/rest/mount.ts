@@ -11,7 +11,7 @@ import { type Logger, messageOf } from "@quorate/common";
 import { isLoopback } from "@quorate/config/config-file.ts";
 import type { Config } from "../config.ts";
 import type { ConfigFiles } from "../config-files.ts";
-import type { OpenPort } from "../succession/ports.ts";
+import type { OpenPort } from "../takeover/ports.ts";
 import { Descriptors } from "../transport/descriptors.ts";
 import { descriptorOf } from "../transport/peer-watch.ts";
 import { Counts } from "./counts.ts";

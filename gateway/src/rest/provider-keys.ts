@@ -8,7 +8,7 @@ import type { Warn } from "./setup.ts";
 const [freshMs, keptMs] = [5 * 60_000, 24 * 3_600_000];
 /** Anybody can send tokens with unknown key ids. */
 const pauseMs = 10_000;
-const mostBytes = 1024 * 1024;
+const maxBytes = 1024 * 1024;
 
 async function fetchBounded(url: string, options: RequestInit): Promise<Response> {
   const { status, body } = await fetch(url, options);
@@ -16,8 +16,8 @@ async function fetchBounded(url: string, options: RequestInit): Promise<Response
   let bytes = 0;
   for await (const chunk of body ?? []) {
     bytes += chunk.length;
-    if (bytes > mostBytes) {
-      throw new Error(`the JWK set has more than ${mostBytes} bytes`);
+    if (bytes > maxBytes) {
+      throw new Error(`the JWK set has more than ${maxBytes} bytes`);
     }
     chunks.push(chunk);
   }

@@ -4,7 +4,7 @@ import type { Answer } from "@quorate/rest";
 import { refusals } from "./refusals.ts";
 
 /** So many of the largest fit. */
-const mostHeld = 8;
+const maxHeld = 8;
 /** The number of connections bounds these. */
 const smallBytes = 32 * 1024;
 
@@ -12,7 +12,7 @@ export class Room {
   #freeBytes: number;
 
   constructor({ bodyBytes, answerBytes }: RestConfig) {
-    this.#freeBytes = mostHeld * Math.max(bodyBytes, answerBytes);
+    this.#freeBytes = maxHeld * Math.max(bodyBytes, answerBytes);
   }
 
   hold(bytes: number): void {

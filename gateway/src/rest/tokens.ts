@@ -11,7 +11,7 @@ type Claims = Readonly<Record<string, unknown>>;
 type Verified = { readonly claims: Claims; readonly text: string };
 type Rules = Pick<RestConfig, "anonRole" | "jwtAudience" | "jwtRoleClaim">;
 
-const mostCached = 1_000;
+const maxCached = 1_000;
 const skewSeconds = 30;
 const nobody: Verified = { claims: {}, text: "{}" };
 const badToken = (message: string) => new Refused(401, "PGRST301", message);
@@ -118,7 +118,7 @@ export class Tokens {
       const signed = await compactVerify(token, key as JWK).catch(() => undefined);
       if (signed !== undefined) {
         const verified = readClaims(signed.payload);
-        if (this.#cache.size >= mostCached) {
+        if (this.#cache.size >= maxCached) {
           this.#cache.delete(this.#cache.keys().next().value as string);
         }
         if (keys === this.#keys) {

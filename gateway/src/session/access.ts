@@ -37,7 +37,7 @@ export const identityOf = ({ oid, database }: UserEntry): string | undefined =>
 const invalidDatabase = -2;
 
 /** How many connections the server lets them open. Their clients share these. */
-export function mostConnections({ superuser, limit, database }: UserEntry): number {
+export function maxConnections({ superuser, limit, database }: UserEntry): number {
   const limits = superuser ? [] : [limit, database?.limit ?? -1];
   return Math.min(...limits.filter((each) => each >= 0));
 }

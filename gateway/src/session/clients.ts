@@ -15,7 +15,7 @@ import type { Shards } from "../shards/shards.ts";
 import { aboveProcessIds, numberBits, type Shared } from "../shared.ts";
 import type { Tracer } from "../tracing/tracer.ts";
 import type { Link, LinkOwner, ServerSideLink } from "../transport/transport.ts";
-import { identityOf, mostConnections } from "./access.ts";
+import { identityOf, maxConnections } from "./access.ts";
 import type { Branch } from "./branch.ts";
 import { CancelKeys } from "./cancel-keys.ts";
 import type { Departures, Parcel } from "./departures.ts";
@@ -30,8 +30,13 @@ import type { Startup } from "./startup.ts";
 import { Tunnel } from "./tunnel.ts";
 
 /** What a session takes from its startup packet. */
-export type Wish = Pick<Startup, "database" | "user" | "settings" | "readOnly" | "own" | "minorVersion"> & {
-  /** Only for the legs of a sharded session that another process has begun: what its client was told there. */
+export type SessionSpec = Pick<
+  Startup,
+  "database" | "user" | "settings" | "readOnly" | "own" | "minorVersion"
+> & {
+  /**
+   * Only for the shard sessions of a sharded session that another process has begun: what its client was told there.
+   */
   readonly moved?:
     | { readonly processId: number; readonly cancelKey: string; readonly readsOwn: boolean }
     | undefined;
@@ -69,7 +74,7 @@ export class Clients implements SessionHost {
   // --- coming
 
   /** The pool of somebody who has logged in. */
-  poolOf({ database, user }: Wish, proof: Proof | undefined): Pool {
+  poolOf({ database, user }: SessionSpec, proof: Proof | undefined): Pool {
     const pool = this.#pools.of(database, user, undefined, undefined, proof && identityOf(proof.entry));
     if (proof !== undefined) {
       // The keys of a password that is about to end must not replace those of the new one.
@@ -77,8 +82,8 @@ export class Clients implements SessionHost {
       pool.account.useKeys(proof.keys, isFormer ? Number.NEGATIVE_INFINITY : proof.entry.readAtMs);
       pool.account.noteSuperuser(proof.entry.superuser);
     }
-    if (proof !== undefined && pool.servers.size > mostConnections(proof.entry)) {
-      pool.giveUp(pool.servers.size - mostConnections(proof.entry));
+    if (proof !== undefined && pool.servers.size > maxConnections(proof.entry)) {
+      pool.giveUp(pool.servers.size - maxConnections(proof.entry));
     }
     return pool;
   }
@@ -96,7 +101,7 @@ export class Clients implements SessionHost {
   }
 
   /** Whoever has proved himself gets a session; the link is its own from now on. `known`: its number on another shard. */
-  begin(link: Link, request: Wish, proof: Proof | undefined, known?: number): Session {
+  begin(link: Link, request: SessionSpec, proof: Proof | undefined, known?: number): Session {
     const { settings, readOnly } = request;
     const pool = this.poolOf(request, proof);
     const told = known ?? request.moved?.processId;
@@ -119,7 +124,7 @@ export class Clients implements SessionHost {
     return session;
   }
 
-  #welcome(session: Session, link: Link, request: Wish): void {
+  #welcome(session: Session, link: Link, request: SessionSpec): void {
     const { id, branch } = session;
     const { reported } = branch;
     const told = request.readOnly ? reported.with("in_hot_standby", "on") : reported;

@@ -1,7 +1,7 @@
 /** Sends clients to the process that has taken over the ports, as soon as they rest. */
 import { closeSync } from "node:fs";
 import { serialize } from "node:v8";
-import type { Relays } from "../succession/relays.ts";
+import type { Relays } from "../takeover/relays.ts";
 import { deadLink, type Link, type ServerSideLink } from "../transport/transport.ts";
 import type { Clients } from "./clients.ts";
 import { type MovedClient, rests, weightOf } from "./moving.ts";
@@ -26,10 +26,10 @@ export function refuseParcel({ fds }: Parcel): boolean[] {
 /** Which of them go on there; undefined: nobody knows, and nobody will take more. */
 export type Pass = (parcel: Parcel) => Promise<readonly boolean[] | undefined>;
 
-export const mostAtOnce = 64;
+export const maxAtOnce = 64;
 /** Clients with many prepared statements go in smaller groups: nobody is served while one is packed. */
-export const mostBytesAtOnce = 1_000_000;
-export const mostTries = 50;
+export const maxBytesAtOnce = 1_000_000;
+export const maxTries = 50;
 
 type Leaving = { readonly session: Session; readonly peer: string; readonly fd: number };
 
@@ -89,7 +89,7 @@ export class Departures {
     const waits = ({ phase }: Session) => phase.kind === "leaving";
     let bytes = 0;
     for (const session of [...all.filter(waits), ...all.filter((each) => !waits(each))]) {
-      if (leaving.length === mostAtOnce || bytes > mostBytesAtOnce) {
+      if (leaving.length === maxAtOnce || bytes > maxBytesAtOnce) {
         return;
       }
       if (!this.takes(session)) {
@@ -114,7 +114,7 @@ export class Departures {
   #tryAgain(session: Session): void {
     const tries = (this.#tries.get(session) ?? 0) + 1;
     this.#tries.set(session, tries);
-    if (tries > mostTries) {
+    if (tries > maxTries) {
       this.#stay(session);
     }
   }

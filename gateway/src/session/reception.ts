@@ -39,7 +39,7 @@ export class Reception implements LoginHost {
   readonly #ownNetworks: ReturnType<typeof ownNetworks>;
   readonly #hostNames: HostNames;
   /** The others are for clients and servers. */
-  readonly #descriptors = mostDescriptors() / 4;
+  readonly #descriptors = maxDescriptors() / 4;
   /** By follower; undefined: the leader. */
   readonly #checks = new Map<string | undefined, Checks>();
   #proxies: readonly Network[] = [];
@@ -316,7 +316,7 @@ export class Reception implements LoginHost {
 }
 
 /** As many descriptors as the process may have, with all its workers. */
-export function mostDescriptors(): number {
+export function maxDescriptors(): number {
   try {
     const [, most] = /^Max open files +(\d+)/m.exec(readFileSync("/proc/self/limits", "utf8")) ?? [];
     return Number(most ?? Number.POSITIVE_INFINITY);

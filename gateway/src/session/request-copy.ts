@@ -2,7 +2,7 @@
 import { copyShort, longestShort, wordsOf } from "@quorate/wire/buffer.ts";
 
 const spareBytes = 1024;
-const mostSpares = 256;
+const maxSpares = 256;
 const spares: RequestCopy[] = [];
 
 export class RequestCopy {
@@ -30,7 +30,7 @@ export class RequestCopy {
 
   /** It is no longer used. */
   giveBack(): void {
-    if (this.size === spareBytes && spares.length < mostSpares) {
+    if (this.size === spareBytes && spares.length < maxSpares) {
       spares.push(this);
     }
   }

@@ -4,7 +4,7 @@ import type { Statement } from "../backend/statements.ts";
 import type { TypeIds } from "../imports/crossing.ts";
 
 /** A client may describe any number of texts without a name. */
-const mostTold = 2_000;
+const maxTold = 2_000;
 
 export class SessionStatements {
   #named: Map<string, Statement> | undefined;
@@ -141,7 +141,7 @@ function withRoom<T>(map: Map<Statement, T> | undefined): Map<Statement, T> {
   if (map === undefined) {
     return new Map();
   }
-  if (map.size >= mostTold) {
+  if (map.size >= maxTold) {
     map.clear();
   }
   return map;

@@ -37,7 +37,7 @@ function keyOf(values: ReadonlyMap<string, string>, wanted: (name: string) => bo
   return names.length === 0 ? "" : JSON.stringify(names.map((name) => [name, values.get(name)]));
 }
 
-const mostInterned = 10_000;
+const maxInterned = 10_000;
 /** A client may set megabytes, each time others: they are its own, and go with it. */
 const longestInterned = 4_000;
 let interned = new Map<string, Settings>();
@@ -52,7 +52,7 @@ export function settingsOf(values: ReadonlyMap<string, string>): Settings {
   if (key.length > longestInterned) {
     return made; // comparable by its key
   }
-  if (interned.size >= mostInterned) {
+  if (interned.size >= maxInterned) {
     interned = new Map(); // as the old ones are
   }
   interned.set(key, made);
@@ -246,7 +246,7 @@ export class Reported {
     if (key.length > longestInterned) {
       return made;
     }
-    if (reports.size >= mostInterned) {
+    if (reports.size >= maxInterned) {
       reports = new Map();
     }
     reports.set(key, made);

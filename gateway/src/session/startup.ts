@@ -78,7 +78,7 @@ export type Packet =
   | Exclude<StartupPacket, { kind: "startup" }>
   | (StartupParameters & { readonly request: Startup | WireError });
 
-const mostKnown = 500;
+const maxKnown = 500;
 const longestKnown = 512;
 
 export class Startups {
@@ -103,7 +103,7 @@ export class Startups {
     }
     const made: Packet = { ...packet, request: requestOf(packet, this.#readOnly) };
     if (key !== "" && packet.bytes === bytes.length) {
-      if (this.#known.size >= mostKnown) {
+      if (this.#known.size >= maxKnown) {
         this.#known = new Map();
       }
       this.#known.set(key, made);

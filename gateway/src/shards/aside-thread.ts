@@ -28,13 +28,13 @@ export type About = {
 export type KeyedRoute = Route & { readonly soleKey?: SoleKey };
 
 /** The steps of one statement come one after the other, with those of a few other clients in between. */
-const mostKept = 4;
+const maxKept = 4;
 const kept = new Map<string, Parsed>();
 let last: { readonly key: string; readonly answer: string; readonly scope: Scope } | undefined;
 
 function keep(statement: Parsed): Parsed {
   kept.delete(statement.text);
-  if (kept.size >= mostKept) {
+  if (kept.size >= maxKept) {
     kept.delete(kept.keys().next().value as string);
   }
   kept.set(statement.text, statement);

@@ -3,8 +3,8 @@ import type { InternalResult } from "../backend/holder.ts";
 import { Job } from "../backend/job.ts";
 import type { Pool } from "../backend/pool.ts";
 import type { Transport } from "../transport/transport.ts";
-import type { Row } from "./leg.ts";
 import { failure } from "./messages.ts";
+import type { Row } from "./shard-session.ts";
 
 /** Sessions may hold all connections of the pool while they wait for the answer. */
 class UrgentJob extends Job {

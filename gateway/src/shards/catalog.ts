@@ -13,7 +13,7 @@ import { Unfinished } from "./unfinished.ts";
 const askEveryMs = 1_000;
 /** A database that isn't sharded after this time is no new one that is just being made a sharded one. */
 const settledMs = 2_000;
-const mostScopes = 1_000;
+const maxScopes = 1_000;
 
 /** Only a superuser can create the extension. A database that has been replaced has another oid. */
 const shardedSql =
@@ -71,7 +71,7 @@ export class Catalog {
   }
 
   keep(key: string, scope: Scope): void {
-    if (this.#scopes.size >= mostScopes) {
+    if (this.#scopes.size >= maxScopes) {
       this.#scopes = new Map();
     }
     if (scope.map === this.#map) {

@@ -19,7 +19,7 @@ export class Client {
   #input = new Frames();
   #wake: (() => void) | undefined;
   #paused = false;
-  /** The express has its request: the session reads nothing meanwhile. */
+  /** The fast path has its request: the session reads nothing meanwhile. */
   #lent = false;
   #held: Buffer[] = [];
   #heldBytes = 0;
@@ -135,7 +135,7 @@ export class Client {
     this.#input.take();
   }
 
-  // --- for the express
+  // --- for the fast path
 
   get input(): Frames {
     return this.#input;

@@ -6,11 +6,11 @@ import type { Node, TransactionStmt, VariableSetStmt } from "libpg-query";
 import { commit } from "./commit.ts";
 import { type Context, type End, portalOf } from "./context.ts";
 import { aimSetting, cursorName } from "./descriptions.ts";
-import type { Leg } from "./leg.ts";
-import { isGuard } from "./legs.ts";
 import { failure, unsupported } from "./messages.ts";
 import { runPrepare } from "./prepared.ts";
 import type { Reply } from "./reply.ts";
+import type { ShardSession } from "./shard-session.ts";
+import { isGuard } from "./shard-sessions.ts";
 import { as, callsIn, kindOf } from "./statements.ts";
 import type { Entry, Transaction } from "./transaction.ts";
 import { guardsFor, repeatCall } from "./transactions.ts";
@@ -69,16 +69,18 @@ export async function runCommand(reply: Reply): Promise<End> {
   }
 }
 
-/** A leg with the session's settings as they are now. */
-async function atHand({ transactions }: Context): Promise<Leg> {
+/** A shard session with the session's settings as they are now. */
+async function atHand({ transactions }: Context): Promise<ShardSession> {
   const { current, atHand: shard } = transactions;
   await (current && transactions.shareSettings(current, shard));
   return current === undefined ? transactions.outside(shard) : transactions.join(current, shard);
 }
 
 async function onMembers(context: Context, transaction: Transaction, sql: string): Promise<void> {
-  context.legs.used(await atHand(context));
-  const answers = await Promise.allSettled([...transaction.members.keys()].map((leg) => leg.ask(sql, true)));
+  context.shardSessions.used(await atHand(context));
+  const answers = await Promise.allSettled(
+    [...transaction.members.keys()].map((shardSession) => shardSession.ask(sql, true)),
+  );
   const failed = answers.find((each) => each.status === "rejected");
   if (failed !== undefined) {
     throw failed.reason;
@@ -203,10 +205,14 @@ async function useSavepoint(context: Context, control: TransactionStmt, sql: str
 }
 
 /** `name`: of a setting; undefined: any. */
-function noteSet({ legs, names, transactions }: Context, name: string | undefined, local: boolean): void {
+function noteSet(
+  { shardSessions, names, transactions }: Context,
+  name: string | undefined,
+  local: boolean,
+): void {
   const ofRole = name === "role" || name === "session_authorization";
   if (ofRole && !local) {
-    legs.roleMayChange();
+    shardSessions.roleMayChange();
   }
   if (transactions.current !== undefined && (ofRole || name === undefined || name === "search_path")) {
     names.changed(transactions.current, "names");
@@ -266,14 +272,19 @@ export async function runSetConfig(reply: Reply): Promise<End> {
 async function takeSnapshot(context: Context): Promise<void> {
   const { transactions, names } = context;
   const transaction = transactions.current;
-  const leg = transaction?.memberAt(transactions.atHand);
-  if (transaction !== undefined && leg !== undefined && leg.sharing !== "never" && !transaction.hasRead) {
+  const shardSession = transaction?.memberAt(transactions.atHand);
+  if (
+    transaction !== undefined &&
+    shardSession !== undefined &&
+    shardSession.sharing !== "never" &&
+    !transaction.hasRead
+  ) {
     transaction.needs(names.aim === undefined ? names.map.shards.map(({ name }) => name) : []);
-    await enter(context, names.aim ?? leg.shard);
+    await enter(context, names.aim ?? shardSession.shard);
   }
 }
 
-/** On one leg for the client, then on the other members, and later on those that join. */
+/** On one shard session for the client, then on the other members, and later on those that join. */
 async function runOnMembers(reply: Reply, kind: "mode" | "set" | "call"): Promise<End> {
   const { context, work } = reply;
   const first = await atHand(context);
@@ -285,8 +296,8 @@ async function runOnMembers(reply: Reply, kind: "mode" | "set" | "call"): Promis
     await context.transactions.shareSettings(transaction);
   } else if (transaction !== undefined) {
     const entry: Entry = kind === "call" ? { kind, bytes } : { kind, sql: work.statement.text };
-    for (const leg of [...transaction.members.keys()].filter((each) => each !== first)) {
-      await (entry.kind === "call" ? repeatCall(leg, entry) : leg.ask(work.statement.text));
+    for (const shardSession of [...transaction.members.keys()].filter((each) => each !== first)) {
+      await (entry.kind === "call" ? repeatCall(shardSession, entry) : shardSession.ask(work.statement.text));
     }
     transaction.add(entry);
   }
@@ -307,7 +318,7 @@ function setsConstants(node: Node): boolean {
   );
 }
 
-const enter = ({ transactions, names }: Context, shard: ShardName): Promise<Leg> =>
+const enter = ({ transactions, names }: Context, shard: ShardName): Promise<ShardSession> =>
   transactions.enter(shard, guardsFor(names.map.version));
 
 /** Runs it on these shards, and lets the last one answer. */
@@ -320,19 +331,19 @@ async function runOnEach(reply: Reply, shards: readonly ShardName[]): Promise<En
 }
 
 /** Those that have a server connection: the others have nothing of the session. */
-const holders = ({ legs }: Context): ShardName[] =>
-  legs.all.filter(({ session }) => session.branch.server !== undefined).map(({ shard }) => shard);
+const holders = ({ shardSessions }: Context): ShardName[] =>
+  shardSessions.all.filter(({ session }) => session.branch.server !== undefined).map(({ shard }) => shard);
 
 async function runDiscard(reply: Reply, all: boolean): Promise<End> {
   const { context } = reply;
-  const { legs, names, transactions, prepared, portals } = context;
-  const end = await runOnEach(reply, [...holders(context), all ? transactions.atHand : legs.home]);
+  const { shardSessions, names, transactions, prepared, portals } = context;
+  const end = await runOnEach(reply, [...holders(context), all ? transactions.atHand : shardSessions.home]);
   if (all) {
     names.aimAt(undefined, false);
     forgetStatements(prepared);
     portals.clear();
   }
-  if (!all || legs.last.shard === legs.home) {
+  if (!all || shardSessions.last.shard === shardSessions.home) {
     names.temporaryMayChange();
   }
   return end;
@@ -360,14 +371,16 @@ function deallocate({ prepared }: Context, name: string | undefined): End {
 /** FETCH, MOVE and CLOSE. A cursor that a function has opened is looked for where the last statement ran. */
 async function runCursor(reply: Reply, name: string | undefined): Promise<End> {
   const { context } = reply;
-  const { legs, portals, transactions } = context;
+  const { shardSessions, portals, transactions } = context;
   if (name === undefined) {
     const transaction = transactions.current;
     let end: End;
     // It reads no rows, so it is no work that would need a snapshot or a commit.
     for (const shard of new Set([...holders(context), transactions.atHand])) {
-      const leg = await (transaction ? transactions.join(transaction, shard) : transactions.outside(shard));
-      end = await reply.run(leg, reply.request(false));
+      const shardSession = await (transaction
+        ? transactions.join(transaction, shard)
+        : transactions.outside(shard));
+      end = await reply.run(shardSession, reply.request(false));
     }
     portals.clear();
     return end;
@@ -379,7 +392,9 @@ async function runCursor(reply: Reply, name: string | undefined): Promise<End> {
       "Open the cursor with DECLARE.",
     );
   }
-  const end = await runOnEach(reply, [(cursor?.kind === "bound" ? cursor.leg : legs.last).shard]);
+  const end = await runOnEach(reply, [
+    (cursor?.kind === "bound" ? cursor.shardSession : shardSessions.last).shard,
+  ]);
   if (kindOf(reply.work.statement.node) === "ClosePortalStmt") {
     portals.delete(cursorName(name));
   }

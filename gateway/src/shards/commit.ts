@@ -17,10 +17,10 @@ import { be } from "@quorate/wire/codec.ts";
 import { quoteName } from "../session/settings.ts";
 import type { Context } from "./context.ts";
 import { checkCopies } from "./errands.ts";
-import type { Answer, Leg } from "./leg.ts";
 import { knowsChangesSql } from "./map-reading.ts";
 import { type Failure, failure, tagOf } from "./messages.ts";
 import { rollBack } from "./roll-back.ts";
+import type { Answer, ShardSession } from "./shard-session.ts";
 import { allOf } from "./snapshots.ts";
 import type { Transaction } from "./transaction.ts";
 import { confirmSql, guardsFor } from "./transactions.ts";
@@ -70,7 +70,7 @@ export async function commit(context: Context): Promise<void> {
       await new DistributedCommit(context, transaction).run();
     } else if (only !== undefined) {
       const { end, error } = await send(context, only, "COMMIT");
-      context.legs.used(only);
+      context.shardSessions.used(only);
       if (error !== undefined || tagOf(end) !== "COMMIT") {
         throw error ?? rolledBack(`it had failed on shard ${only.shard}`);
       }
@@ -85,13 +85,18 @@ export async function commit(context: Context): Promise<void> {
 }
 
 /** Deferred triggers may have notices. */
-const send = ({ client }: Context, leg: Leg, sql: string, firm = true): Promise<Answer> =>
-  leg.request(query(sql), { firm, hear: (each) => void (each[0] === be.notice && client.send(each)) });
+const send = ({ client }: Context, shardSession: ShardSession, sql: string, firm = true): Promise<Answer> =>
+  shardSession.request(query(sql), {
+    firm,
+    hear: (each) => void (each[0] === be.notice && client.send(each)),
+  });
 
 /** The whole digest costs as much as the schema is large. It decides only if the quick ones aren't equal. */
-async function compareDefinitions(members: readonly Leg[], allHaveQuick: boolean): Promise<void> {
+async function compareDefinitions(members: readonly ShardSession[], allHaveQuick: boolean): Promise<void> {
   const digests = (name: string) =>
-    allOf(members.map(async (leg) => (await leg.ask(`SELECT quorate.${name}()`, true))[0]?.[0]));
+    allOf(
+      members.map(async (shardSession) => (await shardSession.ask(`SELECT quorate.${name}()`, true))[0]?.[0]),
+    );
   const quick = allHaveQuick ? await digests("quick_digest") : [];
   if (typeof quick[0] === "string" && quick.every((digest) => digest === quick[0])) {
     return;
@@ -128,9 +133,9 @@ class DistributedCommit {
   }
 
   async run(): Promise<void> {
-    const { legs } = this.#context;
+    const { shardSessions } = this.#context;
     const members = [...this.#transaction.members.keys()];
-    this.#step = beginCommit(await this.#askMembers(members), legs.home);
+    this.#step = beginCommit(await this.#askMembers(members), shardSessions.home);
     const { decider, participants } = this.#step.state;
     let outcome: "committed" | "rolled back" | "unknown" | undefined;
     while (outcome === undefined) {
@@ -147,32 +152,36 @@ class DistributedCommit {
         this.#step = stepCommit(this.#step.state, event);
       }
     }
-    legs.used(members.find(({ shard }) => shard === decider) ?? (members[0] as Leg));
+    shardSessions.used(members.find(({ shard }) => shard === decider) ?? (members[0] as ShardSession));
     this.#context.tally.shardCommitEnded(outcome);
     if (outcome === "committed" && (decider !== undefined || this.#error === undefined)) {
       return;
     }
-    for (const leg of members.filter(({ shard }) => participants.includes(shard))) {
-      await legs.disregard(leg);
+    for (const shardSession of members.filter(({ shard }) => participants.includes(shard))) {
+      await shardSessions.disregard(shardSession);
     }
     throw outcome === "unknown" ? unknown : (this.#error ?? rolledBack("a shard was lost during its commit"));
   }
 
   /** Who has written is what the servers say, or have said. NOTIFY takes no ID before the commit, so it is given one. */
-  async #askMembers(members: readonly Leg[]): Promise<{ shard: ShardName; hasId: boolean }[]> {
-    const { transactions, legs } = this.#context;
+  async #askMembers(members: readonly ShardSession[]): Promise<{ shard: ShardName; hasId: boolean }[]> {
+    const { transactions, shardSessions } = this.#context;
     const { marks, spreadGuards } = this.#transaction;
     const isQuick = marks.has("defines") ? knowsChangesSql : "NULL";
     const states = await allOf(
-      members.map(async (leg) => {
-        const { shard } = leg;
-        const id = marks.has("notifies") && shard === legs.home ? "id" : "id_if_assigned";
+      members.map(async (shardSession) => {
+        const { shard } = shardSession;
+        const id = marks.has("notifies") && shard === shardSessions.home ? "id" : "id_if_assigned";
         await transactions.join(this.#transaction, shard, spreadGuards); // deferred triggers wait for locks, too
-        await ((this.#map.defers || marks.has("defines") || marks.has("copies")) && this.#fireDeferred(leg));
-        if (leg.wrote && !marks.has("defines")) {
+        await ((this.#map.defers || marks.has("defines") || marks.has("copies")) &&
+          this.#fireDeferred(shardSession));
+        if (shardSession.wrote && !marks.has("defines")) {
           return { shard, hasId: true, isQuick: false };
         }
-        const [row = []] = await leg.ask(`SELECT pg_catalog.pg_current_xact_${id}(), ${isQuick}`, true);
+        const [row = []] = await shardSession.ask(
+          `SELECT pg_catalog.pg_current_xact_${id}(), ${isQuick}`,
+          true,
+        );
         return { shard, hasId: row[0] !== null, isQuick: row[1] === "t" };
       }),
     );
@@ -191,8 +200,8 @@ class DistributedCommit {
     return states;
   }
 
-  async #fireDeferred(leg: Leg): Promise<void> {
-    const { error } = await send(this.#context, leg, fireSql(this.#transaction), false);
+  async #fireDeferred(shardSession: ShardSession): Promise<void> {
+    const { error } = await send(this.#context, shardSession, fireSql(this.#transaction), false);
     if (error !== undefined) {
       throw error;
     }
@@ -236,31 +245,34 @@ class DistributedCommit {
     return `SET LOCAL quorate.deciding = '${this.#id}'; `;
   }
 
-  /** Only the role that has prepared a transaction can finish it, so that must be one that the leg has afterwards. */
+  /**
+   * Only the role that has prepared a transaction can finish it, so that must be one that the shard session has
+   * afterwards.
+   */
   get #ownerSql(): string {
-    if (this.#context.legs.identity !== undefined) {
+    if (this.#context.shardSessions.identity !== undefined) {
       return "SET ROLE NONE; ";
     }
     return this.#transaction.marks.has("names") ? "SET LOCAL role TO DEFAULT; " : "";
   }
 
   async #carryOut(order: Order, shard: ShardName): Promise<CommitEvent> {
-    const leg = this.#transaction.memberAt(shard) as Leg;
+    const shardSession = this.#transaction.memberAt(shard) as ShardSession;
     if (order === "settle") {
-      return this.#settle(leg).catch(() => ({ kind: "lost", shard }));
+      return this.#settle(shardSession).catch(() => ({ kind: "lost", shard }));
     }
     const finishes = order.endsWith(" prepared");
     if (finishes) {
-      await rollBack(leg); // if its PREPARE has failed
-      this.#context.legs.roleChanged(leg);
+      await rollBack(shardSession); // if its PREPARE has failed
+      this.#context.shardSessions.roleChanged(shardSession);
     }
     const sql = this.#sqlOf(order, shard);
-    let { end, error, told } = await send(this.#context, leg, sql);
+    let { end, error, told } = await send(this.#context, shardSession, sql);
     if (finishes && error !== undefined && isLoss(error)) {
-      ({ end, error } = await send(this.#context, leg, sql)); // the next leader has it
+      ({ end, error } = await send(this.#context, shardSession, sql)); // the next leader has it
     }
     if (order === "commit prepared" && !isFinished(error)) {
-      this.#context.legs.unfinished.add({ shard, sql });
+      this.#context.shardSessions.unfinished.add({ shard, sql });
       await sleep(unfinishedMs);
       this.#context.client.send(unfinishedWarning(shard));
     }
@@ -272,8 +284,8 @@ class DistributedCommit {
     if (error === undefined) {
       return { kind: "tag", shard, tag: tagOf(end) };
     }
-    // A leg that has ended may have ended after its order, whatever its last words were.
-    if (leg.state === "over" || isLoss(error)) {
+    // A shard session that has ended may have ended after its order, whatever its last words were.
+    if (shardSession.state === "over" || isLoss(error)) {
       return { kind: "lost", shard };
     }
     const tooLate = order === "decide" && tagOf(end) === "SET" && /^(23505|40000)$/.test(error.code);
@@ -283,17 +295,17 @@ class DistributedCommit {
     return { kind: "error", shard };
   }
 
-  async #settle(lost: Leg): Promise<CommitEvent> {
+  async #settle(lost: ShardSession): Promise<CommitEvent> {
     const { shard } = lost;
     await rollBack(lost);
-    const leg = await this.#context.legs.ready(shard, {
+    const shardSession = await this.#context.shardSessions.ready(shard, {
       ...guardsFor(this.#map.version),
       default_transaction_isolation: "read committed",
       default_transaction_read_only: "off",
       "quorate.read": "leader",
     });
     const sql = `${this.#decidingSql}SELECT quorate.settle('${this.#id}', ${this.#begunMs}, '${this.#identifier(shard)}', '${this.#proof}'), quorate.read_clock()`;
-    const [[verdict, clock] = []] = await leg.ask(sql, true);
+    const [[verdict, clock] = []] = await shardSession.ask(sql, true);
     if (verdict === "committed") {
       this.#stamp = stampSuffix("by", BigInt(clock as string));
     }

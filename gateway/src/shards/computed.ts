@@ -16,7 +16,6 @@ import type { End } from "./context.ts";
 import { inOrder } from "./copy.ts";
 import { askDescription } from "./descriptions.ts";
 import { gathererOf, stageFor } from "./gather.ts";
-import type { Leg, Row } from "./leg.ts";
 import {
   bind,
   describe,
@@ -32,6 +31,7 @@ import {
 } from "./messages.ts";
 import type { Reply } from "./reply.ts";
 import { homeHasDrawn, shardsDrawFrom } from "./rising-ids.ts";
+import type { Row, ShardSession } from "./shard-session.ts";
 import { draw, lockReferences, type Routed, runEverywhere, runPieces } from "./spread.ts";
 import { as, planned } from "./statements.ts";
 import { guardsFor } from "./transactions.ts";
@@ -44,7 +44,7 @@ type Found = {
 };
 
 /** The gateway holds all rows, because each shard must get its own in one statement. */
-const [mostRows, mostBytes] = [1_000_000, 32 * 1024 * 1024];
+const [maxRows, maxBytes] = [1_000_000, 32 * 1024 * 1024];
 
 const tooMany = failure({
   code: "54000",
@@ -77,11 +77,16 @@ const request = (
   ]);
 
 /** The shard that computes, or that gathers from others. */
-type Source = { readonly leg: Leg; readonly gathering: Gathering | undefined };
+type Source = { readonly shardSession: ShardSession; readonly gathering: Gathering | undefined };
 
-async function fetch(reply: Reply, { leg, gathering }: Source, sql: string, routed: Routed): Promise<Row[]> {
-  const limited = `${sql} LIMIT ${mostRows + 1}`;
-  const text = gathering ? await stageFor(reply, gathering, leg.shard, limited, routed) : limited;
+async function fetch(
+  reply: Reply,
+  { shardSession, gathering }: Source,
+  sql: string,
+  routed: Routed,
+): Promise<Row[]> {
+  const limited = `${sql} LIMIT ${maxRows + 1}`;
+  const text = gathering ? await stageFor(reply, gathering, shardSession.shard, limited, routed) : limited;
   const rows: Row[] = [];
   let bytes = 0;
   const hear = (message: Buffer): void => {
@@ -89,11 +94,11 @@ async function fetch(reply: Reply, { leg, gathering }: Source, sql: string, rout
       reply.hear(message);
     } else if (message[0] === be.dataRow) {
       bytes += message.length;
-      void (bytes <= mostBytes && rows.push(readRow(message, 0)));
+      void (bytes <= maxBytes && rows.push(readRow(message, 0)));
     }
   };
-  await reply.run(leg, request(text, routed.values?.parameters ?? [], [], false), hear);
-  if (bytes > mostBytes || rows.length > mostRows) {
+  await reply.run(shardSession, request(text, routed.values?.parameters ?? [], [], false), hear);
+  if (bytes > maxBytes || rows.length > maxRows) {
     throw tooMany;
   }
   return rows;
@@ -108,7 +113,7 @@ async function fromValues(
   const { count, cells } = insert.written();
   const sql = insert.keysQuery(
     cells,
-    source.leg.session.settings.told.get("DateStyle")?.startsWith("ISO") === true,
+    source.shardSession.session.settings.told.get("DateStyle")?.startsWith("ISO") === true,
   );
   const rows = sql === undefined ? [] : await fetch(reply, source, sql, routed);
   const keys = rows.map(([key]) => key ?? null);
@@ -124,14 +129,18 @@ async function fromQuery(
   source: Source,
   routed: Routed,
 ): Promise<Found> {
-  const { leg } = source;
-  const description = await askDescription(leg, insert.query(), typesOf(routed.values?.parameters ?? []));
+  const { shardSession } = source;
+  const description = await askDescription(
+    shardSession,
+    insert.query(),
+    typesOf(routed.values?.parameters ?? []),
+  );
   const fields = new Fields(description.rows);
   const names = Array.from({ length: description.rows[0] === be.rowDescription ? fields.count() : 0 }, () => {
     fields.text();
     return `pg_catalog.format_type(${fields.take(18).readUInt32BE(6)}, -1)`;
   });
-  const [[arrayNulls, exact, ...types] = []] = await leg.ask(
+  const [[arrayNulls, exact, ...types] = []] = await shardSession.ask(
     `SELECT ${[arrayNullsSql, exactSql, ...names].join(", ")}`,
   );
   if (arrayNulls !== "t") {
@@ -167,7 +176,7 @@ async function drawValues(
 }
 
 export async function runComputed(reply: Reply, way: Computed, routed: Routed): Promise<End> {
-  const { transactions, legs } = reply.context;
+  const { transactions, shardSessions } = reply.context;
   const { statement, binding, text } = reply.work;
   const insert = new ComputedInsert(statement, routed.scope);
   const transaction = await transactions.ensure();
@@ -175,23 +184,23 @@ export async function runComputed(reply: Reply, way: Computed, routed: Routed): 
   await (insert.table.kind === "reference" && lockReferences(reply, routed));
   const { gathering } = way;
   transaction.needs(gathering?.shards ?? []);
-  const leg = await transactions.enter(
+  const shardSession = await transactions.enter(
     gathering ? gathererOf(gathering, routed) : (way.at ?? transactions.atHand),
     guardsFor(routed.scope.map.version, way.nested ? "declared" : "refuse"),
     false,
     gathering !== undefined || way.at !== undefined,
   );
   // What is wrong with the statement as a whole might be right in its parts. Bind has described it already.
-  await (binding === undefined && askDescription(leg, text, noTypes));
+  await (binding === undefined && askDescription(shardSession, text, noTypes));
   try {
     const { count, cells, keys } = await (way.form === "values" ? fromValues : fromQuery)(
       reply,
       insert,
-      { leg, gathering },
+      { shardSession, gathering },
       routed,
     );
     if (planned(statement, routed.scope).runsCode) {
-      transaction.ranCode(leg);
+      transaction.ranCode(shardSession);
     }
     const draws = insert.draws(cells, count);
     if (draws === undefined) {
@@ -203,7 +212,7 @@ export async function runComputed(reply: Reply, way: Computed, routed: Routed): 
     }
     const serials = draws.filter((each) => each.sequence !== undefined);
     if (serials.length > 0) {
-      const shardFor = insert.placer(insert.filled(cells, drawn, keys), legs.home);
+      const shardFor = insert.placer(insert.filled(cells, drawn, keys), shardSessions.home);
       const shards = inOrder(routed.scope.map, [
         ...new Set(Array.from({ length: count }, (_, row) => shardFor(row))),
       ]);
@@ -219,7 +228,7 @@ export async function runComputed(reply: Reply, way: Computed, routed: Routed): 
     const deal = insert.deal(
       insert.filled(cells, drawn, keys),
       count,
-      legs.home,
+      shardSessions.home,
       routed.values?.parameters ?? [],
     );
     const run = () => runDeal(reply, deal, insert.table.kind === "reference", routed);

@@ -4,18 +4,18 @@ import type { Tally } from "../admin/tally.ts";
 import type { Pool } from "../backend/pool.ts";
 import type { Catalog } from "./catalog.ts";
 import type { Client } from "./client.ts";
+import type { KnownText } from "./fast-path/plan-cache.ts";
 import type { FetchedIds } from "./fetched-ids.ts";
-import type { Leg, Row } from "./leg.ts";
-import type { Legs } from "./legs.ts";
 import type { Names } from "./names.ts";
-import type { KnownText } from "./shortcuts.ts";
+import type { Row, ShardSession } from "./shard-session.ts";
+import type { ShardSessions } from "./shard-sessions.ts";
 import type { Description, Parsed, Texts } from "./statements.ts";
 import type { Transaction } from "./transaction.ts";
 import type { Transactions } from "./transactions.ts";
 
 export type Context = {
   readonly client: Client;
-  readonly legs: Legs;
+  readonly shardSessions: ShardSessions;
   readonly transactions: Transactions;
   readonly names: Names;
   readonly catalog: Catalog;
@@ -48,7 +48,7 @@ export type Prepared = {
   described?: Description;
   /** PREPARE has made it. Its rows must keep their shape. */
   readonly fixed?: boolean;
-  /** As the express has last found it. */
+  /** As the fast path has last found it. */
   known?: KnownText | undefined;
 };
 
@@ -68,7 +68,11 @@ export type Binding = {
 
 export type Portal =
   /** On a shard. `transaction`: the one that it ends with; undefined: it is a cursor WITH HOLD. */
-  | { readonly kind: "bound"; readonly leg: Leg; readonly transaction: Transaction | undefined }
+  | {
+      readonly kind: "bound";
+      readonly shardSession: ShardSession;
+      readonly transaction: Transaction | undefined;
+    }
   /** No shard has heard of it: it concerns several, or the session. */
   | {
       readonly kind: "kept" | "done";

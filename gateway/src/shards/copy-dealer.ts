@@ -15,9 +15,9 @@ import {
 import { message } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
 import { quoteName } from "../session/settings.ts";
-import type { Leg, Row } from "./leg.ts";
 import { Failure, failure } from "./messages.ts";
 import type { Reply } from "./reply.ts";
+import type { Row, ShardSession } from "./shard-session.ts";
 import { as } from "./statements.ts";
 
 /** The error of the data comes behind them. */
@@ -91,13 +91,15 @@ export class CopyDealer {
   }
 
   /** Asks what it must know of the session, which can't answer during the COPY. */
-  async prepare(leg: Leg): Promise<void> {
+  async prepare(shardSession: ShardSession): Promise<void> {
     const { group, format } = this.#splitter;
     if (group.type !== "integer" && group.type !== "uuid") {
-      [this.#circumstances = []] = await leg.ask(circumstancesSql(tableOf(this.#reply).sql, this.#key));
+      [this.#circumstances = []] = await shardSession.ask(
+        circumstancesSql(tableOf(this.#reply).sql, this.#key),
+      );
     }
     if (format.rejectLimit !== undefined) {
-      const [[level] = []] = await leg.ask("SHOW client_min_messages");
+      const [[level] = []] = await shardSession.ask("SHOW client_min_messages");
       this.#tellsSkipped = !format.isSilent && level !== "warning" && level !== "error";
     }
   }

@@ -13,10 +13,10 @@ import { be, fe } from "@quorate/wire/codec.ts";
 import type { Client } from "./client.ts";
 import type { End } from "./context.ts";
 import { CopyDealer, earliest, partsFor } from "./copy-dealer.ts";
-import type { Answer, Hear, Leg } from "./leg.ts";
-import type { Guards } from "./legs.ts";
 import { copyDone, type Failure, failure, tagOf } from "./messages.ts";
 import type { Reply } from "./reply.ts";
+import type { Answer, Hear, ShardSession } from "./shard-session.ts";
+import type { Guards } from "./shard-sessions.ts";
 import { holdSnapshot } from "./snapshots.ts";
 import type { Routed } from "./spread.ts";
 
@@ -43,7 +43,11 @@ export function copyLines(reply: Reply, way: Lines, { scope, guards }: Routed): 
   if (way.kind === "all lines") {
     return copyOut(reply, shards, guards);
   }
-  const splitter = new RowSplitter(reply.work.statement, way, reply.context.legs.last.session.settings.told);
+  const splitter = new RowSplitter(
+    reply.work.statement,
+    way,
+    reply.context.shardSessions.last.session.settings.told,
+  );
   return copyIn(
     reply,
     shards,
@@ -82,33 +86,33 @@ export async function copyOut(
 
 /** COPY FROM on one shard. */
 type Stream = {
-  readonly leg: Leg;
+  readonly shardSession: ShardSession;
   readonly answer: Promise<Answer>;
   /** CopyInResponse, unless it has failed first. */
   readonly response: Buffer | undefined;
   readonly over: () => boolean;
 };
 
-async function start(reply: Reply, leg: Leg, heard: Hear | undefined): Promise<Stream> {
-  const { client, legs } = reply.context;
+async function start(reply: Reply, shardSession: ShardSession, heard: Hear | undefined): Promise<Stream> {
+  const { client, shardSessions } = reply.context;
   const { promise, resolve } = Promise.withResolvers<Buffer | undefined>();
   let over = false;
   const hear = (each: Buffer): void => {
     if (each[0] === be.copyIn) {
-      leg.wake();
+      shardSession.wake();
       resolve(each);
     } else {
       heard?.(each);
     }
   };
-  const answer = leg.request(query(reply.work.text), { hear }).finally(() => {
+  const answer = shardSession.request(query(reply.work.text), { hear }).finally(() => {
     over = true;
-    legs.used(leg);
-    reply.context.transactions.current?.ranOn(leg);
+    shardSessions.used(shardSession);
+    reply.context.transactions.current?.ranOn(shardSession);
     resolve(undefined);
     client.wake();
   });
-  return { leg, answer, response: await promise, over: () => over };
+  return { shardSession, answer, response: await promise, over: () => over };
 }
 
 /** Without a dealer each shard gets all lines. */
@@ -122,17 +126,20 @@ export async function copyIn(
   const { transactions, client } = context;
   await (shards.length > 1 && transactions.ensure());
   transactions.current?.needs(shards);
-  const legs: Leg[] = [];
+  const shardSessions: ShardSession[] = [];
   for (const shard of shards) {
-    legs.push(await transactions.enter(shard, guards));
+    shardSessions.push(await transactions.enter(shard, guards));
   }
-  await dealer?.prepare(legs[0] as Leg);
+  await dealer?.prepare(shardSessions[0] as ShardSession);
   reply.opens();
   const streams: Stream[] = [];
-  for (const leg of legs) {
+  for (const shardSession of shardSessions) {
     if (!streams.some(({ over }) => over())) {
-      const hear: Hear = (each) => (dealer === undefined ? reply.hear(each) : dealer.hear(leg.shard, each));
-      streams.push(await start(reply, leg, dealer !== undefined || streams.length === 0 ? hear : undefined));
+      const hear: Hear = (each) =>
+        dealer === undefined ? reply.hear(each) : dealer.hear(shardSession.shard, each);
+      streams.push(
+        await start(reply, shardSession, dealer !== undefined || streams.length === 0 ? hear : undefined),
+      );
     }
   }
   let ending: Buffer | Failure | undefined;
@@ -147,12 +154,12 @@ export async function copyIn(
     // The error of a shard that has ended by itself is the reason for the others'.
     streams.sort((left, right) => Number(right.over()) - Number(left.over()));
     const last = ending instanceof Buffer ? ending : message(fe.copyFail, "it has failed on another shard\0");
-    await Promise.all(streams.map(({ leg, answer }) => leg.feed(last).then(() => answer)));
+    await Promise.all(streams.map(({ shardSession, answer }) => shardSession.feed(last).then(() => answer)));
   }
   const answers = await Promise.all(streams.map(({ answer }) => answer));
-  const errors = streams.flatMap(({ leg }, at) => {
+  const errors = streams.flatMap(({ shardSession }, at) => {
     const error = answers[at]?.error;
-    return error === undefined ? [] : [dealer?.errorFrom(leg.shard, error) ?? error];
+    return error === undefined ? [] : [dealer?.errorFrom(shardSession.shard, error) ?? error];
   });
   const error = earliest(ending instanceof Error ? [ending, ...errors] : errors);
   if (error !== undefined) {
@@ -206,11 +213,11 @@ async function pump(
       hasData || type === fe.copyDone
         ? await dealer?.deal(hasData ? next.subarray(5) : undefined)
         : undefined;
-    for (const { leg } of streams) {
-      for (const part of partsFor(leg.shard, dealt)) {
-        await leg.feed(message(fe.copyData, part));
+    for (const { shardSession } of streams) {
+      for (const part of partsFor(shardSession.shard, dealt)) {
+        await shardSession.feed(message(fe.copyData, part));
       }
-      await (dealer === undefined && hasData && leg.feed(next));
+      await (dealer === undefined && hasData && shardSession.feed(next));
     }
     if (dealt?.error !== undefined) {
       return dealt.error;

@@ -5,7 +5,7 @@
 import { deadlockVictims, type ShardName, type Wait } from "@quorate/sharding";
 import { wireError } from "@quorate/wire/errors.ts";
 import type { Context } from "./context.ts";
-import type { Answer, Leg } from "./leg.ts";
+import type { Answer, ShardSession } from "./shard-session.ts";
 
 /** As PostgreSQL's deadlock_timeout. The pauses between later looks grow to `longestPauseMs`. */
 const firstLookMs = 1_000;
@@ -47,8 +47,10 @@ async function isVictim(context: Context, name: string, shard: ShardName): Promi
 /** Ends a watch. */
 export type Watch = () => void;
 
-/** A request is under way on this leg, and is cancelled if it is in a deadlock. Undefined: it can't be in one. */
-export function watchForDeadlock(context: Context, leg: Leg): Watch | undefined {
+/**
+ * A request is under way on this shard session, and is cancelled if it is in a deadlock. Undefined: it can't be in one.
+ */
+export function watchForDeadlock(context: Context, shardSession: ShardSession): Watch | undefined {
   const name = context.transactions.name;
   if (name === undefined) {
     return undefined;
@@ -56,12 +58,12 @@ export function watchForDeadlock(context: Context, leg: Leg): Watch | undefined 
   let timer: NodeJS.Timeout | undefined;
   const lookIn = (pauseMs: number): void => {
     timer = setTimeout(async () => {
-      const found = await isVictim(context, name, leg.shard).catch(() => false);
+      const found = await isVictim(context, name, shardSession.shard).catch(() => false);
       if (timer === undefined) {
         return;
       }
       if (found) {
-        leg.turn(() => leg.interrupt(deadlock));
+        shardSession.turn(() => shardSession.interrupt(deadlock));
       }
       lookIn(Math.min(pauseMs * 2, longestPauseMs));
     }, pauseMs).unref();
@@ -74,7 +76,11 @@ export function watchForDeadlock(context: Context, leg: Leg): Watch | undefined 
 }
 
 /** The answer to such a request. */
-export function unlessDeadlocked(context: Context, leg: Leg, pending: Promise<Answer>): Promise<Answer> {
-  const watch = watchForDeadlock(context, leg);
+export function unlessDeadlocked(
+  context: Context,
+  shardSession: ShardSession,
+  pending: Promise<Answer>,
+): Promise<Answer> {
+  const watch = watchForDeadlock(context, shardSession);
   return watch === undefined ? pending : pending.finally(watch);
 }

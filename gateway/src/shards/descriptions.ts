@@ -5,8 +5,8 @@ import { be } from "@quorate/wire/codec.ts";
 import { rowShape } from "@quorate/wire/row-shape.ts";
 import { type Context, type Prepared, portalOf } from "./context.ts";
 import { plannedSoon } from "./large.ts";
-import type { Leg } from "./leg.ts";
 import { describe, failure, noData, otherRows, parse, unsupported, withoutPosition } from "./messages.ts";
+import type { ShardSession } from "./shard-session.ts";
 import {
   as,
   createdBy,
@@ -18,24 +18,31 @@ import {
 } from "./statements.ts";
 
 const queries = /^(Select|Insert|Update|Delete|Merge|Explain|DeclareCursor|Call|CreateTableAs)Stmt$/;
-const mostDescriptions = 16;
+const maxDescriptions = 16;
 
 /** It may have parameters and rows. */
 export const isQuery = ({ node }: Parsed): boolean => queries.test(kindOf(node));
 
 export const aimSetting = "quorate.shard";
 
-export async function askDescription(leg: Leg, text: string, given: Buffer): Promise<Description> {
+export async function askDescription(
+  shardSession: ShardSession,
+  text: string,
+  given: Buffer,
+): Promise<Description> {
   let [types, rows] = [given, noData];
-  const { error } = await leg.request(Buffer.concat([parse(text, given), describe("S", ""), syncBytes]), {
-    hear(message) {
-      if (message[0] === be.parameterDescription) {
-        types = Buffer.from(message.subarray(5));
-      } else if (message[0] === be.rowDescription) {
-        rows = Buffer.from(message);
-      }
+  const { error } = await shardSession.request(
+    Buffer.concat([parse(text, given), describe("S", ""), syncBytes]),
+    {
+      hear(message) {
+        if (message[0] === be.parameterDescription) {
+          types = Buffer.from(message.subarray(5));
+        } else if (message[0] === be.rowDescription) {
+          rows = Buffer.from(message);
+        }
+      },
     },
-  });
+  );
   if (error !== undefined) {
     throw error;
   }
@@ -44,7 +51,7 @@ export async function askDescription(leg: Leg, text: string, given: Buffer): Pro
 
 /** `fresh`: the client is told, so a server is asked even if the answer is known. */
 export async function describeQuery(
-  { transactions, legs }: Context,
+  { transactions, shardSessions }: Context,
   { text, types }: Prepared,
   { plan, descriptions }: Planned,
   fresh = false,
@@ -53,9 +60,9 @@ export async function describeQuery(
   let known = fresh ? undefined : descriptions.get(key);
   if (known === undefined) {
     // Temporary tables are at home.
-    const place = "refusal" in plan ? legs.home : "at" in plan ? plan.at : undefined;
+    const place = "refusal" in plan ? shardSessions.home : "at" in plan ? plan.at : undefined;
     known = await askDescription(await transactions.visit(place ?? transactions.atHand), text, types);
-    if (descriptions.size >= mostDescriptions) {
+    if (descriptions.size >= maxDescriptions) {
       descriptions.clear();
     }
     descriptions.set(key, known).set(known.types.toString("latin1"), known);
@@ -84,7 +91,7 @@ export async function describeAny(context: Context, prepared: Prepared, fresh = 
     return { types, rows: noData };
   }
   const cursor = fetch && portalOf(context, cursorName(fetch.portalname));
-  const shard = cursor?.kind === "bound" ? cursor.leg.shard : transactions.atHand;
+  const shard = cursor?.kind === "bound" ? cursor.shardSession.shard : transactions.atHand;
   return askDescription(await transactions.visit(shard), text, types);
 }
 

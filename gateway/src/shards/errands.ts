@@ -18,8 +18,8 @@ export async function runErrands({ transactions, names }: Context): Promise<void
   }
   for (const { kind, from, sql } of transaction.reports.takeErrands()) {
     if (kind === "set") {
-      for (const leg of [...transaction.members.keys()].filter(({ shard }) => shard !== from)) {
-        await leg.ask(sql);
+      for (const shardSession of [...transaction.members.keys()].filter(({ shard }) => shard !== from)) {
+        await shardSession.ask(sql);
       }
       transaction.add({ kind, sql });
     } else if (names.aim === undefined) {

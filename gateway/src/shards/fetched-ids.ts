@@ -12,7 +12,7 @@ import { as, callsIn, kindOf, type Parsed, type Planned } from "./statements.ts"
 /** Stands for all sequences. No name is empty. */
 const unknown = "";
 /** With more names, all sequences are meant. */
-const mostNames = 100;
+const maxNames = 100;
 
 export const fetchesIds = (text: string): boolean => /nextval/i.test(text);
 
@@ -79,7 +79,7 @@ export class FetchedIds {
     for (const { name: shard } of names.length > 0 ? map.shards : []) {
       const owed = new Set([...(this.#owed.get(shard) ?? []), ...names]);
       if (shard !== map.home) {
-        this.#owed.set(shard, owed.size > mostNames ? new Set([unknown]) : owed);
+        this.#owed.set(shard, owed.size > maxNames ? new Set([unknown]) : owed);
       }
     }
   }

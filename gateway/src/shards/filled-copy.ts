@@ -30,9 +30,9 @@ const batchBytes = 4 * 1024 * 1024;
 
 /** The map doesn't tell the sizes of integers apart. */
 async function lengthsOf(reply: Reply, { columns }: CopyFiller, { guards }: Routed): Promise<number[]> {
-  const { transactions, legs } = reply.context;
-  const leg = await transactions.enter(legs.home, guards);
-  const rows = await leg.ask(
+  const { transactions, shardSessions } = reply.context;
+  const shardSession = await transactions.enter(shardSessions.home, guards);
+  const rows = await shardSession.ask(
     `SELECT attname, attlen FROM pg_catalog.pg_attribute WHERE attrelid OPERATOR(pg_catalog.=) ${literal(tableOf(reply).sql)}::pg_catalog.regclass`,
   );
   return columns.map(({ name }) => Number(rows.find(([own]) => own === name)?.[1]));
@@ -85,14 +85,14 @@ async function load(
   toAll: boolean,
   routed: Routed,
 ): Promise<End[]> {
-  const { transactions, legs } = reply.context;
+  const { transactions, shardSessions } = reply.context;
   const first = await dealer.deal(data);
   const dealt = first.error === undefined ? [first, await dealer.deal(undefined)] : [first];
   const errors = dealt.flatMap(({ error }) => error ?? []);
   const ends: End[] = [];
   for (const shard of inOrder(routed.scope.map)) {
-    const source = toAll ? legs.home : shard;
-    const leg = await transactions.enter(shard, { ...routed.guards, ...(toAll && everywhere) });
+    const source = toAll ? shardSessions.home : shard;
+    const shardSession = await transactions.enter(shard, { ...routed.guards, ...(toAll && everywhere) });
     const parts = dealt.flatMap((each) => [...partsFor(source, each)]);
     const request = Buffer.concat([
       query(text),
@@ -102,7 +102,7 @@ async function load(
     const hear = (each: Buffer) =>
       void (shard === source && each[0] === be.notice && dealer.hear(shard, each));
     try {
-      const end = await reply.run(leg, request, hear);
+      const end = await reply.run(shardSession, request, hear);
       ends.push(...(shard === source ? [end] : []));
     } catch (error) {
       if (!(error instanceof Failure)) {
@@ -120,9 +120,9 @@ async function load(
 }
 
 export async function copyFilled(reply: Reply, way: Filled, routed: Routed): Promise<End> {
-  const { transactions, client, legs } = reply.context;
+  const { transactions, client, shardSessions } = reply.context;
   const { statement } = reply.work;
-  const { told } = legs.last.session.settings;
+  const { told } = shardSessions.last.session.settings;
   const filler = copyFiller(statement, way, told);
   if (filler.kind === "refused") {
     throw failure(errorOf(filler.refusal));
@@ -132,10 +132,10 @@ export async function copyFilled(reply: Reply, way: Filled, routed: Routed): Pro
   await (toAll && lockReferences(reply, routed));
   const lengths = await lengthsOf(reply, filler, routed);
   const split = (linesBefore: number) =>
-    new RowSplitter(statement, way.key ?? allAt(legs.home), told, linesBefore);
+    new RowSplitter(statement, way.key ?? allAt(shardSessions.home), told, linesBefore);
   const key = keyOfCopy(statement.node, routed.scope);
   const dealer = new CopyDealer(reply, split(0), key);
-  await dealer.prepare(await transactions.enter(legs.home, routed.guards));
+  await dealer.prepare(await transactions.enter(shardSessions.home, routed.guards));
   const [format, width] = [Number(filler.isBinary), way.width];
   const formats = Array.from({ length: width }, () => Buffer.of(0, format));
   reply.opens();

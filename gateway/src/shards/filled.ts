@@ -11,14 +11,14 @@ export async function runFilled(
   { defines, gathering }: Extract<Route, { kind: "filled" }>,
   routed: Routed,
 ): Promise<End> {
-  const { transactions, legs } = reply.context;
+  const { transactions, shardSessions } = reply.context;
   const { statement, text } = reply.work;
   const transaction = await transactions.ensure();
   await transactions.awaitLeaders(gathering?.shards ?? []);
   // Unlike other definitions it reads, so REPEATABLE READ must have its snapshot first.
-  const home = await transactions.enter(legs.home, routed.guards);
+  const home = await transactions.enter(shardSessions.home, routed.guards);
   const atHome = async (): Promise<Instead | undefined> =>
-    gathering && { text: await stageFor(reply, gathering, legs.home, text, routed) };
+    gathering && { text: await stageFor(reply, gathering, shardSessions.home, text, routed) };
   const end = defines
     ? await runEverywhere(reply, "definitions", routed, { atHome })
     : await reply.run(home, reply.request(false, await atHome()));

@@ -1,6 +1,7 @@
 /**
- * A function on one shard needs rows of the others, see extension/src/sharding/executor/functions.c. Its leg is in the
- * middle of a request, and keeps back whatever else it hears until this is over. So the session's other legs are free.
+ * A function on one shard needs rows of the others, see extension/src/sharding/executor/functions.c. Its shard session
+ * is in the middle of a request, and keeps back whatever else it hears until this is over. So the session's other shard
+ * sessions are free.
  */
 import type { Parameter } from "@quorate/sharding";
 import { int32Bytes, syncBytes } from "@quorate/wire/build.ts";
@@ -8,13 +9,13 @@ import { txIdle } from "@quorate/wire/codec.ts";
 import { settingsOf } from "../session/settings.ts";
 import type { Context } from "./context.ts";
 import { inOrder } from "./copy.ts";
-import { type Leg, noMoreQuestions } from "./leg.ts";
 import { asFailure, cancelled, failure, unsupported } from "./messages.ts";
 import { call, chunksOf, deliverCall, misunderstood, piecesSql, Round } from "./pieces.ts";
+import { noMoreQuestions, type ShardSession } from "./shard-session.ts";
 import { nextStamp } from "./snapshots.ts";
 import { guardsFor, notEverywhere } from "./transactions.ts";
 
-const mostBytes = 32 * 1024 * 1024;
+const maxBytes = 32 * 1024 * 1024;
 
 const tooMuch = failure({
   code: "53400",
@@ -43,17 +44,23 @@ const begin = call("BEGIN ISOLATION LEVEL READ COMMITTED");
 const onLeader = { "quorate.read": "leader" };
 
 /** The transaction's members have its own rows. Other shards needn't join: the request has the settings. */
-async function otherLegs({ transactions, legs, names }: Context, asker: Leg): Promise<Leg[]> {
+async function otherShardSessions(
+  { transactions, shardSessions, names }: Context,
+  asker: ShardSession,
+): Promise<ShardSession[]> {
   const transaction = transactions.current;
   const guards = guardsFor(names.map.version);
-  const found: Leg[] = [];
+  const found: ShardSession[] = [];
   for (const shard of inOrder(names.map).filter((each) => each !== asker.shard)) {
     const joins = transaction?.memberAt(shard) !== undefined || transaction?.marks.has("names") === true;
     found.push(
       await (transaction && joins
         ? transactions.join(transaction, shard, { ...notEverywhere, ...guards })
-        : (legs.kept.at(shard) ??
-          legs.ready(shard, legs.settings.values.has("quorate.read") ? { ...guards, ...onLeader } : guards))),
+        : (shardSessions.kept.at(shard) ??
+          shardSessions.ready(
+            shard,
+            shardSessions.settings.values.has("quorate.read") ? { ...guards, ...onLeader } : guards,
+          ))),
     );
   }
   return found;
@@ -61,7 +68,7 @@ async function otherLegs({ transactions, legs, names }: Context, asker: Leg): Pr
 
 async function answerTo(
   context: Context,
-  asker: Leg,
+  asker: ShardSession,
   [shape, snapshot]: readonly string[],
   parameters: readonly Parameter[],
   failed: Promise<void>,
@@ -76,19 +83,20 @@ async function answerTo(
   if (snapshot === "transaction" && transaction?.isShared !== true && context.names.map.shards.length > 1) {
     throw withoutSnapshot;
   }
-  const legs = await otherLegs(context, asker);
+  const shardSessions = await otherShardSessions(context, asker);
   const ask = call(piecesSql, parameters);
-  const { kept } = context.legs;
-  const newcomers = snapshot === "kept" ? legs.filter(({ status }) => status === txIdle) : [];
-  newcomers.forEach((leg) => void kept.add(leg));
-  const requestFor = (leg: Leg): Buffer => (newcomers.includes(leg) ? Buffer.concat([begin, ask]) : ask);
-  const round = new Round({ context, hear() {} }, legs, requestFor, false);
+  const { kept } = context.shardSessions;
+  const newcomers = snapshot === "kept" ? shardSessions.filter(({ status }) => status === txIdle) : [];
+  newcomers.forEach((shardSession) => void kept.add(shardSession));
+  const requestFor = (shardSession: ShardSession): Buffer =>
+    newcomers.includes(shardSession) ? Buffer.concat([begin, ask]) : ask;
+  const round = new Round({ context, hear() {} }, shardSessions, requestFor, false);
   void failed.then(() => round.giveUp(cancelled));
   const rows: Buffer[] = [];
   let bytes = 0;
   let isLate = false;
   try {
-    const outcome = legs.length > 0 ? await round.outcome() : undefined;
+    const outcome = shardSessions.length > 0 ? await round.outcome() : undefined;
     isLate = outcome?.kind === "late";
     if (isLate) {
       const late = Buffer.from("L________");
@@ -101,13 +109,16 @@ async function answerTo(
     for await (const more of round.rows()) {
       rows.push(...more);
       bytes = more.reduce((sum, { length }) => sum + length, bytes);
-      if (bytes > mostBytes) {
+      if (bytes > maxBytes) {
         throw tooMuch;
       }
     }
   } finally {
     // A cancel request would fail the transaction, in which the function is about to ask again.
-    await round.end((leg) => isLate && (kept.has(leg) || transaction?.memberAt(leg.shard) !== undefined));
+    await round.end(
+      (shardSession) =>
+        isLate && (kept.has(shardSession) || transaction?.memberAt(shardSession.shard) !== undefined),
+    );
   }
   return Buffer.concat([Buffer.from("R"), chunksOf(rows)]);
 }
@@ -129,12 +140,12 @@ function asAnswer(error: unknown): Buffer {
  */
 export async function answerFunction(
   context: Context,
-  asker: Leg,
+  asker: ShardSession,
   question: string,
   failed: Promise<void>,
 ): Promise<void> {
   if (question === noMoreQuestions) {
-    return context.legs.kept.releaseAll();
+    return context.shardSessions.kept.releaseAll();
   }
   const words = question.split(" ");
   const [handle = "", secret = "", ...pairs] = words.slice(2);
@@ -148,11 +159,11 @@ export async function answerFunction(
   });
   const answer = await answerTo(context, asker, words, parameters, failed).catch(asAnswer);
   try {
-    const { wish } = context.legs;
+    const { spec } = context.shardSessions;
     const guards = { ...guardsFor(context.names.map.version), ...onLeader, statement_timeout: "0" };
-    const settings = settingsOf(new Map([...wish.settings.values, ...Object.entries(guards)]));
+    const settings = settingsOf(new Map([...spec.settings.values, ...Object.entries(guards)]));
     const request = Buffer.concat([deliverCall(handle, Buffer.from(secret, "hex"), answer), syncBytes]);
-    await asker.askBeside({ ...wish, settings, own: false, moved: undefined }, request);
+    await asker.askBeside({ ...spec, settings, own: false, moved: undefined }, request);
   } catch {
     asker.turn(() => asker.cancel(() => {}));
   }

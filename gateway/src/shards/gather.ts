@@ -9,13 +9,13 @@ import { be } from "@quorate/wire/codec.ts";
 import type { Node } from "libpg-query";
 import type { End } from "./context.ts";
 import { inOrder, totalOf } from "./copy.ts";
-import type { Leg } from "./leg.ts";
-import type { Guards } from "./legs.ts";
 import { orLostRead } from "./lost-reads.ts";
 import { bind, describe, execute, Failure, failure, noTypes, parse, valuesOf } from "./messages.ts";
 import { call, kindAt, type Outcome, piecesCall, type Question, Round, stageCall } from "./pieces.ts";
 import type { Reply } from "./reply.ts";
 import { rollBack } from "./roll-back.ts";
+import type { ShardSession } from "./shard-session.ts";
+import type { Guards } from "./shard-sessions.ts";
 import { allOf, holdSnapshot, mostTries, nextStamp, tooLate } from "./snapshots.ts";
 import type { Routed } from "./spread.ts";
 import { as, kindOf, type Planned } from "./statements.ts";
@@ -23,7 +23,7 @@ import { as, kindOf, type Planned } from "./statements.ts";
 const batchBytes = 512 * 1024;
 
 /** A shard can't take rows while it sends its own, so the gateway holds those that all shards get. */
-const mostHeldBytes = 32 * 1024 * 1024;
+const maxHeldBytes = 32 * 1024 * 1024;
 
 const tooMuchToShare = failure({
   code: "53400",
@@ -65,15 +65,23 @@ function nowUs(): bigint {
   return BigInt(Math.round((Math.abs(fine - coarse) < 2 ? fine : coarse + 1) * 1000));
 }
 
-const stageOn = (reply: Reply, legs: readonly Leg[], rows: readonly Buffer[]): Promise<End[]> =>
-  allOf(legs.map((leg) => reply.run(leg, Buffer.concat([stageCall(rows), syncBytes]), unheard)));
+const stageOn = (
+  reply: Reply,
+  shardSessions: readonly ShardSession[],
+  rows: readonly Buffer[],
+): Promise<End[]> =>
+  allOf(
+    shardSessions.map((shardSession) =>
+      reply.run(shardSession, Buffer.concat([stageCall(rows), syncBytes]), unheard),
+    ),
+  );
 
 type Rows = AsyncIterable<readonly Buffer[]> | Iterable<readonly Buffer[]>;
 
 /** Gives the rows that are still to be staged. `bytes`: of all. */
 async function stageMost(
   reply: Reply,
-  legs: readonly Leg[],
+  shardSessions: readonly ShardSession[],
   all: Rows,
 ): Promise<{ left: Buffer[]; bytes: number }> {
   const left: Buffer[] = [];
@@ -83,7 +91,7 @@ async function stageMost(
       left.push(row);
       bytes += row.length;
       if (bytes - staged >= batchBytes) {
-        await stageOn(reply, legs, left.splice(0));
+        await stageOn(reply, shardSessions, left.splice(0));
         staged = bytes;
       }
     }
@@ -109,7 +117,12 @@ async function passOn(reply: Reply, round: Round): Promise<End> {
 }
 
 /** The last rows, the rest and the COMMIT go in one request. */
-async function finishAlone(reply: Reply, leg: Leg, left: readonly Buffer[], text: string): Promise<End> {
+async function finishAlone(
+  reply: Reply,
+  shardSession: ShardSession,
+  left: readonly Buffer[],
+  text: string,
+): Promise<End> {
   const { binding } = reply.work;
   let count = left.length > 0 ? -1 : 0; // quorate.stage() has a row, too
   const request = Buffer.concat([
@@ -121,7 +134,7 @@ async function finishAlone(reply: Reply, leg: Leg, left: readonly Buffer[], text
     commit,
     syncBytes,
   ]);
-  await reply.run(leg, request, (message) => {
+  await reply.run(shardSession, request, (message) => {
     if (count >= 0) {
       reply.hear(message);
     }
@@ -131,8 +144,8 @@ async function finishAlone(reply: Reply, leg: Leg, left: readonly Buffer[], text
 }
 
 /** Only leaders have stamps. */
-function onLeaders({ context: { legs } }: Reply, guards: Guards): Guards {
-  const { values } = legs.settings;
+function onLeaders({ context: { shardSessions } }: Reply, guards: Guards): Guards {
+  const { values } = shardSessions.settings;
   return values.has("quorate.read") && values.get("quorate.snapshot") !== "local"
     ? { ...guards, "quorate.read": "leader" }
     : guards;
@@ -150,11 +163,11 @@ async function readAlone(reply: Reply, way: Gathering, routed: Routed, plan: Pla
   const { context, work } = reply;
   const { parameters = [], results: formats = [] } = routed.values ?? {};
   const guards = onLeaders(reply, routed.guards);
-  const legs: Leg[] = [];
+  const shardSessions: ShardSession[] = [];
   for (const shard of gathererFirst(gathererOf(way, routed), way, routed)) {
-    legs.push(await context.transactions.outside(shard, guards));
+    shardSessions.push(await context.transactions.outside(shard, guards));
   }
-  const gatherer = legs[0] as Leg;
+  const gatherer = shardSessions[0] as ShardSession;
   const question = { text: work.text, parameters, formats, gatherer: gatherer.shard, temporary: undefined };
   const now = nowUs();
   for (let tries = 0; tries < mostTries; tries++) {
@@ -166,8 +179,8 @@ async function readAlone(reply: Reply, way: Gathering, routed: Routed, plan: Pla
     const opens = plan.outcome !== "final";
     const round = new Round(
       reply,
-      legs,
-      (leg) => (opens && leg === gatherer ? Buffer.concat([begin, ask]) : ask),
+      shardSessions,
+      (shardSession) => (opens && shardSession === gatherer ? Buffer.concat([begin, ask]) : ask),
       false,
     );
     try {
@@ -209,16 +222,16 @@ async function* gathererRows(round: Round, shared: Buffer[]): AsyncGenerator<rea
       bytes += row.length;
       shared.push(row);
     }
-    if (bytes > mostHeldBytes) {
+    if (bytes > maxHeldBytes) {
       throw tooMuchToShare;
     }
     yield rows.filter((each) => each[kindAt] !== sharedKind);
   }
 }
 
-async function stageAll(reply: Reply, legs: readonly Leg[], all: Rows): Promise<number> {
-  const { left, bytes } = await stageMost(reply, legs, all);
-  await (left.length > 0 && stageOn(reply, legs, left));
+async function stageAll(reply: Reply, shardSessions: readonly ShardSession[], all: Rows): Promise<number> {
+  const { left, bytes } = await stageMost(reply, shardSessions, all);
+  await (left.length > 0 && stageOn(reply, shardSessions, left));
   return bytes;
 }
 
@@ -247,9 +260,9 @@ async function runRounds(
   const { context } = reply;
   const transaction = await context.transactions.ensure();
   await context.transactions.awaitLeaders(shards);
-  const legs = await holdSnapshot(context, shards, guards);
-  const gatherer = legs[0] as Leg;
-  const runners = writers ? legs.filter(({ shard }) => writers.includes(shard)) : [gatherer];
+  const shardSessions = await holdSnapshot(context, shards, guards);
+  const gatherer = shardSessions[0] as ShardSession;
+  const runners = writers ? shardSessions.filter(({ shard }) => writers.includes(shard)) : [gatherer];
   const temporary = (usesTemporary && (await gatherer.ask(temporarySql))[0]?.[0]) || undefined;
   const question: Question = {
     text,
@@ -261,7 +274,7 @@ async function runRounds(
   let bytes = 0;
   for (let number = 0; ; number++) {
     const ask = piecesCall(question, number);
-    const round = new Round(reply, legs, () => ask, effect === "locks");
+    const round = new Round(reply, shardSessions, () => ask, effect === "locks");
     try {
       const outcome = await round.outcome();
       if (outcome.kind === "final") {
@@ -269,7 +282,7 @@ async function runRounds(
       }
       const [shared, isLast]: [Buffer[], boolean] = [[], number === outcome.rounds - 1];
       bytes += await stageAll(reply, [gatherer], gathererRows(round, shared));
-      bytes += await stageAll(reply, isLast ? runners : legs, [shared]);
+      bytes += await stageAll(reply, isLast ? runners : shardSessions, [shared]);
       if (outcome.kind === "apart") {
         return { kind: "answered", end: undefined };
       }
@@ -278,8 +291,8 @@ async function runRounds(
       }
     } finally {
       await round.end();
-      for (const leg of legs) {
-        transaction.ranOn(leg);
+      for (const shardSession of shardSessions) {
+        transaction.ranOn(shardSession);
       }
     }
   }
@@ -335,8 +348,8 @@ export async function writeGathered(reply: Reply, way: Gathering, routed: Routed
   }
   const ends: End[] = [];
   for (const shard of writers) {
-    const leg = await context.transactions.enter(shard, routed.guards);
-    ends.push(await reply.run(leg, reply.request(false, { text: found.text })));
+    const shardSession = await context.transactions.enter(shard, routed.guards);
+    ends.push(await reply.run(shardSession, reply.request(false, { text: found.text })));
   }
   return explains ? ends[0] : totalOf(ends);
 }

@@ -24,7 +24,7 @@ export async function orLostRead<Result>(
 ): Promise<Result> {
   const leaders = [];
   for (const shard of shards) {
-    const { pool } = (await context.legs.of(shard)).session.branch;
+    const { pool } = (await context.shardSessions.of(shard)).session.branch;
     leaders.push({ pool, endpoint: pool.endpoint });
   }
   try {

@@ -113,7 +113,7 @@ export class Fields {
   }
 }
 
-const mostInPieces = 1024 * 1024;
+const maxInPieces = 1024 * 1024;
 
 /** Gathers pieces of a stream, and gives whole messages. */
 export class Frames {
@@ -137,7 +137,7 @@ export class Frames {
       this.#pieces.push(Buffer.from(bytes.subarray(at, end)));
       this.#size += end - at;
     }
-    const total = this.#room === undefined && this.#size > mostInPieces ? (this.length ?? 0) + 1 : 0;
+    const total = this.#room === undefined && this.#size > maxInPieces ? (this.length ?? 0) + 1 : 0;
     if (total > this.#size && total <= maxMessageBytes) {
       const had = this.all;
       this.#room = Buffer.allocUnsafeSlow(total);

@@ -1,15 +1,15 @@
 /**
  * Clients of sharded databases that go on in another process. They leave between transactions, as those of
- * ../session/moving.ts do. Their legs stay behind, and the next process makes new ones.
+ * ../session/moving.ts do. Their shard sessions stay behind, and the next process makes new ones.
  */
 import { closeSync } from "node:fs";
 import { serialize } from "node:v8";
 import type { ShardName } from "@quorate/sharding";
-import type { Clients, Wish } from "../session/clients.ts";
-import { hasTls, mostAtOnce, mostBytesAtOnce, mostTries, type Pass } from "../session/departures.ts";
+import type { Clients, SessionSpec } from "../session/clients.ts";
+import { hasTls, maxAtOnce, maxBytesAtOnce, maxTries, type Pass } from "../session/departures.ts";
 import { type MovedClient, reportedOf, rests } from "../session/moving.ts";
 import { type Reported, settingsOf } from "../session/settings.ts";
-import type { Relays } from "../succession/relays.ts";
+import type { Relays } from "../takeover/relays.ts";
 import { deadLink, type LinkOwner, type WholeSession } from "../transport/transport.ts";
 import type { Context, Prepared } from "./context.ts";
 import { failure } from "./messages.ts";
@@ -31,7 +31,7 @@ export type Traveller = LinkOwner &
   WholeSession & {
     readonly context: Context;
     /** As at its login. */
-    readonly wish: Wish;
+    readonly spec: SessionSpec;
     readonly told: Reported;
   };
 
@@ -44,15 +44,15 @@ type Ticket = {
 type Leaving = { readonly session: Traveller; readonly fd: number; readonly moved: MovedWhole };
 
 /** During a PAUSE the next process could not ask for the map. */
-function isFree({ rests: isAtRest, context: { client, legs, portals, pool } }: Traveller): boolean {
-  const isLoose = ({ session }: (typeof legs.all)[number]): boolean =>
+function isFree({ rests: isAtRest, context: { client, shardSessions, portals, pool } }: Traveller): boolean {
+  const isLoose = ({ session }: (typeof shardSessions.all)[number]): boolean =>
     session.phase.kind === "looking" || rests(session);
   return (
     isAtRest &&
     !client.gone &&
     !pool.gate.paused &&
     portals.size === 0 &&
-    legs.all.every((leg) => leg.state === "open" && isLoose(leg))
+    shardSessions.all.every((shardSession) => shardSession.state === "open" && isLoose(shardSession))
   );
 }
 
@@ -79,7 +79,7 @@ export class ShardedDepartures {
     }
     const ticket: Ticket = { over: Promise.withResolvers(), state: "settling", tries: 0 };
     this.#tickets.set(session, ticket);
-    session.context.legs.settle().then(
+    session.context.shardSessions.settle().then(
       () => {
         ticket.state = "ready";
       },
@@ -110,7 +110,7 @@ export class ShardedDepartures {
   #collect(leaving: Leaving[]): void {
     let bytes = 0;
     for (const [session, ticket] of this.#tickets) {
-      if (ticket.state !== "ready" || leaving.length === mostAtOnce || bytes > mostBytesAtOnce) {
+      if (ticket.state !== "ready" || leaving.length === maxAtOnce || bytes > maxBytesAtOnce) {
         continue;
       }
       if (this.#over || !isFree(session)) {
@@ -127,7 +127,7 @@ export class ShardedDepartures {
         const moved = packUp(session, this.#clients, peer);
         leaving.push({ session, fd, moved });
         bytes += moved.prepared.reduce((sum, { text }) => sum + text.length, moved.kept.length);
-      } else if (++ticket.tries > mostTries) {
+      } else if (++ticket.tries > maxTries) {
         this.#stay(session);
       }
     }
@@ -177,32 +177,33 @@ export class ShardedDepartures {
   }
 }
 
-function packUp({ context, wish, told }: Traveller, clients: Clients, peer: string): MovedWhole {
-  const { client, legs, names, pool, prepared } = context;
+function packUp({ context, spec, told }: Traveller, clients: Clients, peer: string): MovedWhole {
+  const { client, shardSessions, names, pool, prepared } = context;
   const { database, user, keys, identity } = pool.account;
-  const { session: home } = legs.all.find(({ shard }) => shard === legs.home) ?? legs.last;
+  const { session: home } =
+    shardSessions.all.find(({ shard }) => shard === shardSessions.home) ?? shardSessions.last;
   return {
     database,
     user,
     peer,
     keys,
     identity,
-    readOnly: wish.readOnly,
+    readOnly: spec.readOnly,
     processId: home.processId,
     cancelKey: clients.cancelKeyOf(home),
-    startup: wish.settings.values,
-    settings: legs.settings.values,
+    startup: spec.settings.values,
+    settings: shardSessions.settings.values,
     reported: told.values,
     prepared: [...prepared].map(([name, { statement: _, known: __, ...rest }]) => ({ name, ...rest })),
     aim: names.aim,
-    role: legs.identity,
+    role: shardSessions.identity,
     readsOwn: told.readLevel.kind === "session",
-    unfinished: legs.unfinished.all,
+    unfinished: shardSessions.unfinished.all,
     kept: client.unread,
   };
 }
 
-export function wishOf({
+export function specOf({
   database,
   user,
   readOnly,
@@ -210,7 +211,7 @@ export function wishOf({
   processId,
   cancelKey,
   readsOwn,
-}: MovedWhole): Wish {
+}: MovedWhole): SessionSpec {
   const settings = settingsOf(startup);
   return {
     database,
@@ -223,14 +224,17 @@ export function wishOf({
   };
 }
 
-/** A session whose leg at home has just been opened is that of this client. Returns what the client has been told. */
+/**
+ * A session whose shard session at home has just been opened is that of this client. Returns what the client has been
+ * told.
+ */
 export async function unpack(
-  { legs, names, transactions, texts, prepared }: Context,
+  { shardSessions, names, transactions, texts, prepared }: Context,
   moved: MovedWhole,
 ): Promise<Reported> {
-  legs.goOn(settingsOf(moved.settings), moved.role);
+  shardSessions.goOn(settingsOf(moved.settings), moved.role);
   for (const part of moved.unfinished ?? []) {
-    legs.unfinished.add(part);
+    shardSessions.unfinished.add(part);
   }
   names.aimAt(moved.aim ?? "", false);
   for (const { name, ...statement } of moved.prepared) {
@@ -242,6 +246,6 @@ export async function unpack(
     prepared.set(name, { ...statement, statement: parsed[0] });
   }
   // A server says what it reports with these settings.
-  await (await transactions.outside(legs.home)).ask("SELECT", true);
+  await (await transactions.outside(shardSessions.home)).ask("SELECT", true);
   return reportedOf(moved.reported);
 }

@@ -4,9 +4,9 @@ import type { Pool } from "../backend/pool.ts";
 import { pins } from "../facts/statement-facts.ts";
 import type { Reported } from "../session/settings.ts";
 import type { Catalog } from "./catalog.ts";
-import type { Legs } from "./legs.ts";
 import { askMap } from "./map-reading.ts";
 import { failure } from "./messages.ts";
+import type { ShardSessions } from "./shard-sessions.ts";
 import type { Scope } from "./statements.ts";
 import type { Transaction } from "./transaction.ts";
 import type { Transactions } from "./transactions.ts";
@@ -38,7 +38,7 @@ type Usual = { readonly scope: Scope; readonly settlings: number; readonly told:
 export type NamesParts = {
   readonly catalog: Catalog;
   readonly pool: Pool;
-  readonly legs: Legs;
+  readonly shardSessions: ShardSessions;
   readonly transactions: Transactions;
   /** quorate.shard at the login. */
   readonly aim: ShardName | undefined;
@@ -98,24 +98,24 @@ export class Names {
 
   /** `usesRows`: else the statement can do without the definitions that its own transaction has made. */
   async scope(usesRows: boolean): Promise<Scope> {
-    const { catalog, pool, legs, transactions } = this.#parts;
+    const { catalog, pool, shardSessions, transactions } = this.#parts;
     const transaction = transactions.current;
     if (transaction === undefined) {
       this.#own = undefined;
-      await legs.settle();
+      await shardSessions.settle();
     }
     catalog.poll(pool);
     const own = this.#own?.transaction === transaction ? this.#own : undefined;
     if (own?.outdated === true && usesRows) {
-      const home = await transactions.visit(legs.home);
+      const home = await transactions.visit(shardSessions.home);
       // Not since its own map: all definitions of a transaction have one version.
       own.map = await askMap(async (sql) => (await home.ask(sql))[0]?.[0], catalog.map);
       own.outdated = false;
     }
     const map = own?.map ?? this.map;
-    const [{ settlings }, { told }] = [legs, legs.last.session.settings];
+    const [{ settlings }, { told }] = [shardSessions, shardSessions.last.session.settings];
     const path = told.get("search_path");
-    const key = [pool.account.user, legs.identity, path, legs.settings.parseKey].join("\0");
+    const key = [pool.account.user, shardSessions.identity, path, shardSessions.settings.parseKey].join("\0");
     let scope = own === undefined ? catalog.scope(key) : own.scope?.key === key ? own.scope.scope : undefined;
     if (scope?.map !== map) {
       scope = { map, searchPath: await this.#askPath(), madeOf: key.toLowerCase() };
@@ -146,32 +146,32 @@ export class Names {
 
   /** What `scope` would give, if nothing has changed since, and the session has no role, aim or temporary table. */
   get usualScope(): Scope | undefined {
-    const { catalog, legs, pool } = this.#parts;
+    const { catalog, shardSessions, pool } = this.#parts;
     const usual = this.#usual;
     catalog.poll(pool);
     const holds =
       usual !== undefined &&
       usual.scope.map === catalog.map &&
-      usual.settlings === legs.settlings &&
-      usual.told === legs.last.session.settings.told &&
-      legs.identity === undefined &&
+      usual.settlings === shardSessions.settlings &&
+      usual.told === shardSessions.last.session.settings.told &&
+      shardSessions.identity === undefined &&
       this.#temporary === undefined &&
       this.aim === undefined;
     return holds ? usual.scope : undefined;
   }
 
   async #withTemporary(without: Scope): Promise<Scope> {
-    const { legs, transactions } = this.#parts;
+    const { shardSessions, transactions } = this.#parts;
     const transaction = transactions.current;
     let known = this.#temporary;
-    // A function may have made them: then home's leg has found them, and is pinned.
-    const pinned = legs.all.some(({ session }) => (session.branch.ties.pins & pins.temp) !== 0);
+    // A function may have made them: then home's shard session has found them, and is pinned.
+    const pinned = shardSessions.all.some(({ session }) => (session.branch.ties.pins & pins.temp) !== 0);
     if (known === undefined && !pinned) {
       return without;
     }
     if (typeof known !== "object" || (known.transaction ?? transaction) !== transaction) {
-      const leg = await transactions.visit(legs.home);
-      const names = new Set((await leg.ask(temporarySql)).map(([name]) => name ?? ""));
+      const shardSession = await transactions.visit(shardSessions.home);
+      const names = new Set((await shardSession.ask(temporarySql)).map(([name]) => name ?? ""));
       // Such a name is then sent home, and fails there. Else it would mean the real table on the other shards.
       const away = transaction?.marks.has("temporary away") === true ? transaction.workers : [];
       for (const each of away) {
@@ -179,7 +179,7 @@ export class Names {
           names.add(name ?? "");
         }
       }
-      const isOwn = away.length > 0 || transaction?.members.has(leg) === true;
+      const isOwn = away.length > 0 || transaction?.members.has(shardSession) === true;
       known = { names, transaction: isOwn ? transaction : undefined };
       this.#temporary = names.size === 0 && !pinned && known.transaction === undefined ? undefined : known;
     }

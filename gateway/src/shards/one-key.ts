@@ -3,8 +3,8 @@
  * key, or to what has no key, whichever shard the next key is on.
  */
 import { type ShardName, type SoleKey, withKey } from "@quorate/sharding";
-import type { Leg } from "./leg.ts";
 import { unsupported } from "./messages.ts";
+import type { ShardSession } from "./shard-session.ts";
 import type { Transaction } from "./transaction.ts";
 
 const advice =
@@ -24,11 +24,11 @@ export class NextKey {
     this.#find = undefined;
   }
 
-  /** The statement has reached this leg. */
-  take(leg: Leg): SoleKey {
+  /** The statement has reached this shard session. */
+  take(shardSession: ShardSession): SoleKey {
     const find = this.#find;
     this.clear();
-    return leg.hasOneSnapshot ? find?.() : undefined;
+    return shardSession.hasOneSnapshot ? find?.() : undefined;
   }
 }
 
@@ -43,8 +43,8 @@ export function checkOneKey(transaction: Transaction, key: SoleKey): void {
 
 /** For a transaction that has worked on another shard. */
 export function checkSnapshotOn(transaction: Transaction, shard: ShardName): void {
-  const leg = transaction.memberAt(shard);
-  const own = leg && transaction.members.get(leg);
+  const shardSession = transaction.memberAt(shard);
+  const own = shardSession && transaction.members.get(shardSession);
   // The others have only taken locks, or changed definitions.
   const readsAlone = [...transaction.members.values()].every(
     (each) => (each.snapshot === "own") === (each === own),

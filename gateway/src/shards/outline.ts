@@ -5,7 +5,7 @@ type Tree = Record<string, unknown>;
 type Path = readonly string[];
 export type Outline = { readonly top: Tree; readonly cuts: readonly Path[] };
 
-const [mostFields, longestList] = [2_000, 100];
+const [maxFields, longestList] = [2_000, 100];
 
 export function outlineOf(node: Node): Outline {
   const [top, cuts]: [Tree, Path[]] = [{}, []];
@@ -15,7 +15,7 @@ export function outlineOf(node: Node): Outline {
     for (const [name, value] of Object.entries(from)) {
       if (typeof value !== "object" || value === null) {
         to[name] = value;
-      } else if (fields > mostFields || (Array.isArray(value) && value.length > longestList)) {
+      } else if (fields > maxFields || (Array.isArray(value) && value.length > longestList)) {
         cuts.push([...path, name]);
       } else {
         fields += Object.keys(value).length;

@@ -6,9 +6,9 @@ import { setTimeout as sleep } from "node:timers/promises";
 import type { Parameter } from "@quorate/sharding";
 import { syncBytes } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
-import type { Answer, Leg } from "./leg.ts";
 import { bind, execute, type Failure, failure, parse, typesOf, valuesOf } from "./messages.ts";
 import type { Reply } from "./reply.ts";
+import type { Answer, ShardSession } from "./shard-session.ts";
 import { heardClock } from "./snapshots.ts";
 
 export const piecesSql = "SELECT quorate.pieces()";
@@ -77,7 +77,7 @@ export type Outcome = {
 };
 
 type Stream = {
-  readonly leg: Leg;
+  readonly shardSession: ShardSession;
   readonly request: Buffer;
   started: boolean;
   outcome?: Outcome;
@@ -87,7 +87,7 @@ type Stream = {
 };
 
 /** Of one shard's answer, while it isn't that shard's turn. */
-const mostHeldBytes = 1024 * 1024;
+const maxHeldBytes = 1024 * 1024;
 /** A cancel request takes a new process. Most answers are here sooner. */
 const cancelAfterMs = 50;
 const cancelTakesMs = 5_000;
@@ -108,12 +108,17 @@ export class Round {
   #wake: (() => void) | undefined;
 
   /** `inTurn`: a shard begins when those before it have ended, so that two statements take their locks in the same order. */
-  constructor(reply: Listener, legs: readonly Leg[], requestFor: (leg: Leg) => Buffer, inTurn: boolean) {
+  constructor(
+    reply: Listener,
+    shardSessions: readonly ShardSession[],
+    requestFor: (shardSession: ShardSession) => Buffer,
+    inTurn: boolean,
+  ) {
     reply.context.checkCancel();
     this.#reply = reply;
-    this.#streams = legs.map((leg) => ({
-      leg,
-      request: requestFor(leg),
+    this.#streams = shardSessions.map((shardSession) => ({
+      shardSession,
+      request: requestFor(shardSession),
       started: false,
       rows: [],
       bytes: 0,
@@ -126,12 +131,14 @@ export class Round {
   #start(stream: Stream): void {
     stream.started = true;
     const hear = (message: Buffer): void => this.#hear(stream, message);
-    const isFull = (): boolean => stream.bytes > mostHeldBytes;
-    void stream.leg.request(Buffer.concat([stream.request, syncBytes]), { hear, isFull }).then((answer) => {
-      stream.answer = answer;
-      this.#error ??= answer.error;
-      this.#wake?.();
-    });
+    const isFull = (): boolean => stream.bytes > maxHeldBytes;
+    void stream.shardSession
+      .request(Buffer.concat([stream.request, syncBytes]), { hear, isFull })
+      .then((answer) => {
+        stream.answer = answer;
+        this.#error ??= answer.error;
+        this.#wake?.();
+      });
   }
 
   /** The rest of the statement repeats the notices that come before the outcome. */
@@ -153,7 +160,7 @@ export class Round {
       stream.rows.push(message);
       stream.bytes += message.length;
     }
-    stream.leg.wake();
+    stream.shardSession.wake();
     this.#wake?.();
   }
 
@@ -181,7 +188,9 @@ export class Round {
     return (late() ?? this.#streams[0])?.outcome as Outcome;
   }
 
-  /** The DataRows of one shard after the other. The first shard's leg is free once another one's rows come. */
+  /**
+   * The DataRows of one shard after the other. The first shard's shard session is free once another one's rows come.
+   */
   async *rows(): AsyncGenerator<readonly Buffer[]> {
     const first = this.#streams[0]?.outcome;
     for (const stream of this.#streams) {
@@ -201,11 +210,11 @@ export class Round {
   }
 
   #take(stream: Stream): Buffer[] {
-    const { rows, bytes, leg } = stream;
+    const { rows, bytes, shardSession } = stream;
     stream.rows = [];
     stream.bytes = 0;
-    if (bytes > mostHeldBytes) {
-      leg.turn(() => leg.readOn());
+    if (bytes > maxHeldBytes) {
+      shardSession.turn(() => shardSession.readOn());
     }
     return rows;
   }
@@ -216,8 +225,8 @@ export class Round {
     this.#wake?.();
   }
 
-  /** Afterwards no leg has a request of this round. What still runs is cancelled, unless it `isSpared`. */
-  async end(isSpared: (leg: Leg) => boolean = () => false): Promise<void> {
+  /** Afterwards no shard session has a request of this round. What still runs is cancelled, unless it `isSpared`. */
+  async end(isSpared: (shardSession: ShardSession) => boolean = () => false): Promise<void> {
     const running = () => this.#streams.filter(({ started, answer }) => started && answer === undefined);
     this.#isOver = true;
     if (running().length === 0) {
@@ -225,8 +234,8 @@ export class Round {
     }
     const cancels: Promise<void>[] = [];
     const timer = setTimeout(() => {
-      for (const { leg } of running().filter((each) => !isSpared(each.leg))) {
-        cancels.push(new Promise((resolve) => leg.turn(() => leg.cancel(resolve))));
+      for (const { shardSession } of running().filter((each) => !isSpared(each.shardSession))) {
+        cancels.push(new Promise((resolve) => shardSession.turn(() => shardSession.cancel(resolve))));
       }
     }, cancelAfterMs);
     for (const stream of running()) {

@@ -24,14 +24,17 @@ import { as, executedBy, planned } from "./statements.ts";
 import { guardsFor } from "./transactions.ts";
 
 /** PostgreSQL finds the type of a parameter that is declared as unknown. */
-async function typesNamed({ transactions, legs }: Context, names: readonly string[]): Promise<Buffer> {
+async function typesNamed(
+  { transactions, shardSessions }: Context,
+  names: readonly string[],
+): Promise<Buffer> {
   if (names.length === 0) {
     return noTypes;
   }
   const isUnknown = (name = "") => /^(pg_catalog\.)?unknown$/i.test(name);
   const casts = names.map((name, at) => `CAST($${at + 1} AS ${isUnknown(name) ? "pg_catalog.text" : name})`);
   const { types } = await askDescription(
-    await transactions.visit(legs.home),
+    await transactions.visit(shardSessions.home),
     `SELECT ${casts.join()}`,
     noTypes,
   ).catch(withoutPosition);
@@ -109,14 +112,14 @@ async function compute(
     scope.map.version,
     plan.kind === "one" && plan.nested === true ? "declared" : "refuse",
   );
-  const leg = await transactions.enter(
+  const shardSession = await transactions.enter(
     names.aim ?? (way.kind === "any" ? transactions.atHand : way.at),
     guards,
   );
   const calls = expressions.map((each, at) => `quorate.as_parameter(${at + 1}, ${types[at]}, ${each})`);
-  const [row = []] = await leg.ask(`VALUES (${calls.join()})`).catch(withoutPosition);
+  const [row = []] = await shardSession.ask(`VALUES (${calls.join()})`).catch(withoutPosition);
   if (runsCode) {
-    transaction.ranCode(leg);
+    transaction.ranCode(shardSession);
   }
   return row;
 }

@@ -3,21 +3,28 @@ import { setImmediate as nextTurn } from "node:timers/promises";
 import { query, syncBytes } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
 import type { Context, End, Work } from "./context.ts";
-import type { Answer, Hear, Leg } from "./leg.ts";
 import { bind, bindComplete, describe, execute, noData, parse, unsupported } from "./messages.ts";
+import type { Answer, Hear, ShardSession } from "./shard-session.ts";
 
 /** What a shard gets in the place of the client's own statement. */
 export type Instead = { readonly text: string; readonly types?: Buffer; readonly values?: Buffer };
 
 const longestCopied = 1024 * 1024;
 
-/** Others are served in between. Only the last part has a Sync, so an earlier answer means that the leg is over. */
-async function requestInParts(leg: Leg, [first, ...rest]: readonly Buffer[], hear: Hear): Promise<Answer> {
-  const answer = leg.request(first as Buffer, { hear });
+/**
+ * Others are served in between. Only the last part has a Sync, so an earlier answer means that the shard session is
+ * over.
+ */
+async function requestInParts(
+  shardSession: ShardSession,
+  [first, ...rest]: readonly Buffer[],
+  hear: Hear,
+): Promise<Answer> {
+  const answer = shardSession.request(first as Buffer, { hear });
   answer.catch(() => {}); // it is awaited below
   for (const part of rest) {
-    for (let at = 0; at < part.length && leg.works; at += longestCopied) {
-      await leg.feed(part.subarray(at, at + longestCopied));
+    for (let at = 0; at < part.length && shardSession.works; at += longestCopied) {
+      await shardSession.feed(part.subarray(at, at + longestCopied));
       await nextTurn();
     }
   }
@@ -77,19 +84,23 @@ export class Reply {
 
   /** Throws the shard's error. */
   async run(
-    leg: Leg,
+    shardSession: ShardSession,
     bytes: Buffer | readonly Buffer[],
     hear: Hear = (message) => this.hear(message),
   ): Promise<End> {
     this.context.checkCancel();
     const { end, error } = await (Buffer.isBuffer(bytes)
-      ? leg.request(bytes, { hear })
-      : requestInParts(leg, bytes, hear));
-    // Only a server names its routine. A leg that got none still reports the settings of its last use.
-    if (error === undefined || error.field("R") !== undefined || leg.session.branch.server !== undefined) {
-      this.context.legs.used(leg);
+      ? shardSession.request(bytes, { hear })
+      : requestInParts(shardSession, bytes, hear));
+    // Only a server names its routine. A shard session that got none still reports the settings of its last use.
+    if (
+      error === undefined ||
+      error.field("R") !== undefined ||
+      shardSession.session.branch.server !== undefined
+    ) {
+      this.context.shardSessions.used(shardSession);
     }
-    this.context.transactions.current?.ranOn(leg);
+    this.context.transactions.current?.ranOn(shardSession);
     if (error !== undefined) {
       throw error;
     }

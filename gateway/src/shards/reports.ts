@@ -5,7 +5,7 @@ import { failure } from "./messages.ts";
 export type Errand = { readonly kind: "set" | "lock"; readonly from: ShardName; readonly sql: string };
 
 /** Of the errands of one statement. */
-const mostCharacters = 32 * 1024 * 1024;
+const maxCharacters = 32 * 1024 * 1024;
 
 const locksTooMuch = failure({
   code: "54000",
@@ -26,7 +26,7 @@ export class Reports {
     const rest = text.slice((kind ?? "").length + 1);
     if (kind === "set" || kind === "lock") {
       this.#characters += rest.length;
-      void (this.#characters <= mostCharacters && this.#errands.push({ kind, from, sql: rest }));
+      void (this.#characters <= maxCharacters && this.#errands.push({ kind, from, sql: rest }));
     } else if (kind === "copies") {
       this.copies.set(from, rest === "" ? [] : rest.split("\n"));
     } else if (kind === "trigger") {
@@ -42,7 +42,7 @@ export class Reports {
   takeErrands(): Errand[] {
     const [errands, characters] = [this.#errands, this.#characters];
     this.dropErrands();
-    if (characters > mostCharacters) {
+    if (characters > maxCharacters) {
       throw locksTooMuch;
     }
     return errands;

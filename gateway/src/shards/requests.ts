@@ -15,7 +15,6 @@ import { rowShape } from "@quorate/wire/row-shape.ts";
 import { endsTransaction, isCommand } from "./commands.ts";
 import { type Binding, type Context, type Portal, type Prepared, portalOf } from "./context.ts";
 import { askDescription, describeAny } from "./descriptions.ts";
-import type { Leg } from "./leg.ts";
 import {
   bindComplete,
   emptyQuery,
@@ -29,6 +28,7 @@ import {
 } from "./messages.ts";
 import { backslash, otherEncoding } from "./reading.ts";
 import { aborted, runStatement } from "./run.ts";
+import type { ShardSession } from "./shard-session.ts";
 import { as, type Description, kindOf, type Parsed } from "./statements.ts";
 import { guardsFor } from "./transactions.ts";
 
@@ -38,8 +38,12 @@ type Text = { readonly text: string; readonly statements: readonly Parsed[] };
 const longestText = 4 * 1024 * 1024;
 
 /** The gateway must read a text, and the keys that come with it, as the shards will. */
-function checkReading({ legs }: Context, text: Buffer | string, statements: readonly Parsed[] = []): void {
-  const { told } = legs.last.session.settings;
+function checkReading(
+  { shardSessions }: Context,
+  text: Buffer | string,
+  statements: readonly Parsed[] = [],
+): void {
+  const { told } = shardSessions.last.session.settings;
   const utf8 = /^(UTF8|SQL_ASCII)$/.test(told.get("client_encoding") ?? "");
   if (!utf8 && !(isAscii(Buffer.from(text)) && statements.every(({ node }) => isCommand(node)))) {
     throw otherEncoding;
@@ -148,7 +152,7 @@ async function preparedOf(context: Context, name: string): Promise<Prepared> {
     const what = name === "" ? "unnamed prepared statement" : `prepared statement "${shown(name)}"`;
     throw failure({ code: "26000", message: `${what} does not exist` });
   }
-  // What the express has made isn't parsed yet, and the parser may be away.
+  // What the fast path has made isn't parsed yet, and the parser may be away.
   await (prepared.statement === undefined && context.texts.statementsOf(prepared.text));
   return prepared;
 }
@@ -206,16 +210,16 @@ function existing(context: Context, name: string): Portal {
 }
 
 /** The client's own message, for one shard. */
-async function passOn(context: Context, leg: Leg, bytes: Buffer): Promise<void> {
-  const { client, legs } = context;
+async function passOn(context: Context, shardSession: ShardSession, bytes: Buffer): Promise<void> {
+  const { client, shardSessions } = context;
   context.checkCancel();
   const hear = (each: Buffer) => void (each[0] !== be.parameterStatus && client.send(each));
-  const { end, error } = await leg.request(
+  const { end, error } = await shardSession.request(
     bytes[0] === fe.functionCall ? bytes : Buffer.concat([bytes, syncBytes]),
     { hear },
   );
-  legs.used(leg);
-  context.transactions.current?.ranOn(leg);
+  shardSessions.used(shardSession);
+  context.transactions.current?.ranOn(shardSession);
   if (error !== undefined) {
     throw error;
   }
@@ -224,14 +228,16 @@ async function passOn(context: Context, leg: Leg, bytes: Buffer): Promise<void> 
   }
 }
 
-/** The leg of a portal, as a part of the transaction that is open now. */
-async function legOf(
+/** The shard session of a portal, as a part of the transaction that is open now. */
+async function shardSessionOf(
   context: Context,
-  { leg, transaction }: Extract<Portal, { kind: "bound" }>,
-): Promise<Leg> {
+  { shardSession, transaction }: Extract<Portal, { kind: "bound" }>,
+): Promise<ShardSession> {
   const { transactions, names } = context;
   refuseIfFailed(context, undefined);
-  return transaction === undefined ? transactions.enter(leg.shard, guardsFor(names.map.version)) : leg;
+  return transaction === undefined
+    ? transactions.enter(shardSession.shard, guardsFor(names.map.version))
+    : shardSession;
 }
 
 export async function handleExecute(context: Context, bytes: Buffer): Promise<void> {
@@ -239,7 +245,7 @@ export async function handleExecute(context: Context, bytes: Buffer): Promise<vo
   const [name, limit] = [fields.name(), fields.int32()];
   const portal = existing(context, name);
   if (portal.kind === "bound") {
-    await passOn(context, await legOf(context, portal), bytes);
+    await passOn(context, await shardSessionOf(context, portal), bytes);
   } else if (portal.kind === "kept") {
     await runBinding(context, { ...portal.binding, binds: false, describes: false, limit });
   } else if (as(portal.binding.prepared.statement?.node, "SelectStmt") !== undefined) {
@@ -286,7 +292,7 @@ export async function handleDescribe(context: Context, bytes: Buffer): Promise<v
   }
   const portal = existing(context, name);
   if (portal.kind === "bound") {
-    await passOn(context, await legOf(context, portal), bytes);
+    await passOn(context, await shardSessionOf(context, portal), bytes);
     return;
   }
   const { prepared, values } = portal.binding;
@@ -299,7 +305,7 @@ export async function handleClose(context: Context, bytes: Buffer): Promise<void
   const portal = ofStatement ? undefined : portalOf(context, name);
   (ofStatement ? context.prepared : context.portals).delete(name);
   if (portal?.kind === "bound" && name !== "") {
-    const { error } = await portal.leg.request(Buffer.concat([bytes, syncBytes]), { firm: true });
+    const { error } = await portal.shardSession.request(Buffer.concat([bytes, syncBytes]), { firm: true });
     if (error !== undefined) {
       throw error;
     }
@@ -309,8 +315,8 @@ export async function handleClose(context: Context, bytes: Buffer): Promise<void
 
 /** Large objects are at home. */
 export async function handleFunctionCall(context: Context, bytes: Buffer): Promise<void> {
-  const { transactions, legs, names } = context;
+  const { transactions, shardSessions, names } = context;
   refuseIfFailed(context, undefined);
   const guards = guardsFor(names.map.version, names.aim === undefined ? "refuse" : "allow");
-  await passOn(context, await transactions.enter(names.aim ?? legs.home, guards), bytes);
+  await passOn(context, await transactions.enter(names.aim ?? shardSessions.home, guards), bytes);
 }

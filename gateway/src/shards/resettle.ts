@@ -2,8 +2,9 @@
  * A transaction with one snapshot stays on its first shard. If it has only read reference tables there, no key has chosen
  * that shard. It may then begin again on another one, if that shows the same rows in those tables.
  */
-import type { Leg } from "./leg.ts";
+
 import { Failure, failure } from "./messages.ts";
+import type { ShardSession } from "./shard-session.ts";
 
 export type ReadCopies = { readonly rowTypes: string; readonly digest: string };
 
@@ -14,8 +15,8 @@ export const copiesHaveChanged = failure({
 });
 
 /** Undefined: the transaction must stay on this shard. */
-export async function copiesReadOn(leg: Leg): Promise<ReadCopies | undefined> {
-  const [[rowTypes, digest] = []] = await leg
+export async function copiesReadOn(shardSession: ShardSession): Promise<ReadCopies | undefined> {
+  const [[rowTypes, digest] = []] = await shardSession
     .ask("SELECT t, quorate.digest_copies(t) FROM quorate.read_copies() t")
     .catch((error: unknown) => {
       // Version 1.0 of the extension lacks these functions.
@@ -29,8 +30,11 @@ export async function copiesReadOn(leg: Leg): Promise<ReadCopies | undefined> {
     : undefined;
 }
 
-export async function requireSameCopies(leg: Leg, { rowTypes, digest }: ReadCopies): Promise<void> {
-  const [[found] = []] = await leg.ask(`SELECT quorate.digest_copies('${rowTypes}')`);
+export async function requireSameCopies(
+  shardSession: ShardSession,
+  { rowTypes, digest }: ReadCopies,
+): Promise<void> {
+  const [[found] = []] = await shardSession.ask(`SELECT quorate.digest_copies('${rowTypes}')`);
   if (found !== digest) {
     throw copiesHaveChanged;
   }

@@ -6,29 +6,29 @@
 import type { ShardName } from "@quorate/sharding";
 import { literal } from "../session/settings.ts";
 import type { Context } from "./context.ts";
-import type { Leg } from "./leg.ts";
-import type { Guards } from "./legs.ts";
+import type { ShardSession } from "./shard-session.ts";
+import type { Guards } from "./shard-sessions.ts";
 
 /** Version 1.0 of the extension lacks the functions. */
-const haveFunctions = new WeakSet<Leg>();
+const haveFunctions = new WeakSet<ShardSession>();
 
 /** Whether this function gives true on any of these shards. Home has no blocks. */
 async function callOn(
-  { transactions, legs }: Context,
+  { transactions, shardSessions }: Context,
   shards: readonly ShardName[],
   guards: Guards,
   name: "has_blocks" | "drop_blocks",
   sequence: string,
 ): Promise<boolean> {
   let found = false;
-  for (const shard of shards.filter((each) => each !== legs.home)) {
-    const leg = await transactions.enter(shard, guards);
+  for (const shard of shards.filter((each) => each !== shardSessions.home)) {
+    const shardSession = await transactions.enter(shard, guards);
     if (
-      haveFunctions.has(leg) ||
-      (await leg.ask(`SELECT pg_catalog.to_regproc('quorate.${name}')`))[0]?.[0]
+      haveFunctions.has(shardSession) ||
+      (await shardSession.ask(`SELECT pg_catalog.to_regproc('quorate.${name}')`))[0]?.[0]
     ) {
-      haveFunctions.add(leg);
-      const [[answer] = []] = await leg.ask(`SELECT quorate.${name}(${literal(sequence)})`);
+      haveFunctions.add(shardSession);
+      const [[answer] = []] = await shardSession.ask(`SELECT quorate.${name}(${literal(sequence)})`);
       found ||= answer === "t";
     }
   }

@@ -1,16 +1,16 @@
-/** Ends the transaction of a leg, whatever happens to it meanwhile. */
+/** Ends the transaction of a shard session, whatever happens to it meanwhile. */
 import { txIdle } from "@quorate/wire/codec.ts";
-import type { Leg } from "./leg.ts";
+import type { ShardSession } from "./shard-session.ts";
 
 /** A late cancel request, or the loss of the server, may hit a ROLLBACK. */
-const mostRollbacks = 3;
+const maxRollbacks = 3;
 
-export async function rollBack(leg: Leg): Promise<void> {
-  for (let tries = 0; leg.status !== txIdle; tries++) {
-    if (tries === mostRollbacks) {
-      leg.turn(() => leg.close());
+export async function rollBack(shardSession: ShardSession): Promise<void> {
+  for (let tries = 0; shardSession.status !== txIdle; tries++) {
+    if (tries === maxRollbacks) {
+      shardSession.turn(() => shardSession.close());
     } else {
-      await leg.ask("ROLLBACK", true).catch(() => {});
+      await shardSession.ask("ROLLBACK", true).catch(() => {});
     }
   }
 }

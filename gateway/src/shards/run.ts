@@ -214,7 +214,7 @@ async function attempt(reply: Reply): Promise<End> {
       way.kind === "any" && signalled === undefined,
     );
     if (plan.runsCode) {
-      transactions.current?.ranCode(context.legs.last);
+      transactions.current?.ranCode(context.shardSessions.last);
     }
     return end;
   }
@@ -311,7 +311,7 @@ function narrow({ context, work: { statement } }: Reply, way: Route): Route {
     return way;
   }
   refuseWrapped(node);
-  return { kind: "place", at: typeof first === "string" ? first : context.legs.home };
+  return { kind: "place", at: typeof first === "string" ? first : context.shardSessions.home };
 }
 
 /** Of a write on several shards. */
@@ -341,7 +341,7 @@ async function runGathered(reply: Reply, way: Gathering, routed: Routed, plan: P
     ? copyOut(reply, [found.shard], routed.guards, found.text)
     : runOne(reply, found.shard, routed, { text: found.text }));
   if (plan.runsCode) {
-    context.transactions.current?.ranCode(context.legs.last);
+    context.transactions.current?.ranCode(context.shardSessions.last);
   }
   return end;
 }
@@ -357,16 +357,21 @@ async function runOne(
   isAnywhere = false,
 ): Promise<End> {
   const { context, work } = reply;
-  const { transactions, names, legs, portals } = context;
+  const { transactions, names, shardSessions, portals } = context;
   const { node, text } = work.statement;
   const cursor = as(node, "DeclareCursorStmt");
   for (const name of [work.binding?.portal, cursor?.portalname && cursorName(cursor.portalname)]) {
     await (name && refuseIfOpen(context, name, shard));
   }
   const isOver = cursor === undefined && (work.binding === undefined || work.binding.limit === 0);
-  const leg = await transactions.enter(shard, guards, kindOf(node) === "LockStmt", !(isAnywhere && isOver));
+  const shardSession = await transactions.enter(
+    shard,
+    guards,
+    kindOf(node) === "LockStmt",
+    !(isAnywhere && isOver),
+  );
   const transaction = transactions.current;
-  if (shard === legs.home) {
+  if (shard === shardSessions.home) {
     const select = as(node, "SelectStmt");
     const defines = select ? /\binto\b/i.test(text) : !neverDefines.test(kindOf(node));
     if (defines && kindOf(node) !== "CallStmt") {
@@ -376,18 +381,18 @@ async function runOne(
       transaction.marks.add("notifies");
     }
   }
-  const end = await reply.run(leg, reply.inParts(instead));
+  const end = await reply.run(shardSession, reply.inParts(instead));
   if (cursor !== undefined) {
     const holds = ((cursor.options ?? 0) & withHold) !== 0;
-    void (holds && transaction?.declaresHeld(leg));
+    void (holds && transaction?.declaresHeld(shardSession));
     portals.set(cursorName(cursor.portalname), {
       kind: "bound",
-      leg,
+      shardSession,
       transaction: holds ? undefined : transaction,
     });
   }
   if (work.binding !== undefined && transaction !== undefined) {
-    portals.set(work.binding.portal, { kind: "bound", leg, transaction });
+    portals.set(work.binding.portal, { kind: "bound", shardSession, transaction });
   }
   return end;
 }
@@ -395,10 +400,10 @@ async function runOne(
 /** Each shard knows only its own cursors. One that the gateway remembers may have ended with a savepoint. */
 async function refuseIfOpen(context: Context, name: string, shard: ShardName): Promise<void> {
   const portal = portalOf(context, name);
-  if (portal?.kind !== "bound" || portal.leg.shard === shard) {
+  if (portal?.kind !== "bound" || portal.shardSession.shard === shard) {
     return;
   }
-  const open = await (await context.transactions.visit(portal.leg.shard)).ask(
+  const open = await (await context.transactions.visit(portal.shardSession.shard)).ask(
     "SELECT name FROM pg_catalog.pg_cursors",
   );
   const found = open.find(([each]) => cursorName(each ?? "") === name);

@@ -1,12 +1,13 @@
 /**
- * A client of a sharded database. The session reads its messages in order, and runs each statement through the legs that
- * it needs. Home's leg stands for it in the worker: that has its number, its cancel key and its place among the clients.
+ * A client of a sharded database. The session reads its messages in order, and runs each statement through the shard
+ * sessions that it needs. Home's shard session stands for it in the worker: that has its number, its cancel key and its
+ * place among the clients.
  */
 import type { LoadedMap, ShardName } from "@quorate/sharding";
 import { parameterStatus, readyForQuery } from "@quorate/wire/build.ts";
 import { fe, txFailed, txIdle, txOpen } from "@quorate/wire/codec.ts";
 import type { Pool } from "../backend/pool.ts";
-import type { Wish } from "../session/clients.ts";
+import type { SessionSpec } from "../session/clients.ts";
 import { leftoversStatus, takeLeftovers } from "../session/leftovers.ts";
 import { nothingReported, type Reported, settingsOf } from "../session/settings.ts";
 import { hasVanished } from "../transport/peer-watch.ts";
@@ -20,11 +21,9 @@ import type { Context } from "./context.ts";
 import { unlessDeadlocked } from "./deadlocks.ts";
 import { aimSetting } from "./descriptions.ts";
 import { runErrands } from "./errands.ts";
-import { Express } from "./express.ts";
+import { FastPath } from "./fast-path/fast-path.ts";
 import { FetchedIds } from "./fetched-ids.ts";
 import { answerFunction } from "./functions.ts";
-import { type Answer, Leg, type LegOwner } from "./leg.ts";
-import { isGuard, Legs } from "./legs.ts";
 import { asFailure, cancelled, Failure, failure } from "./messages.ts";
 import { type MovedWhole, unpack } from "./moving.ts";
 import { checkShard, Names } from "./names.ts";
@@ -37,6 +36,8 @@ import {
   handleParse,
   handleQuery,
 } from "./requests.ts";
+import { type Answer, ShardSession, type ShardSessionOwner } from "./shard-session.ts";
+import { isGuard, ShardSessions } from "./shard-sessions.ts";
 import type { Shards } from "./shards.ts";
 import { idleTimeout } from "./transaction.ts";
 import { Transactions } from "./transactions.ts";
@@ -48,7 +49,7 @@ export type SessionParts = {
   /** The client's, at home. */
   readonly pool: Pool;
   readonly link: Link;
-  readonly wish: Wish;
+  readonly spec: SessionSpec;
   /** Another process has begun it. */
   readonly moved: MovedWhole | undefined;
 };
@@ -78,13 +79,13 @@ const handlers = new Map<number | undefined, Handler>([
   [fe.copyFail, ignore],
 ]);
 
-export class ShardedSession implements LinkOwner, LegOwner {
+export class ShardedSession implements LinkOwner, ShardSessionOwner {
   readonly client: Client;
   readonly home: ShardName;
-  readonly wish: Wish;
+  readonly spec: SessionSpec;
   readonly #context: Context;
   readonly #shards: Shards;
-  readonly #express: Express;
+  readonly #fastPath: FastPath;
   #told: Reported = nothingReported;
   /** "skipping": up to Sync, after an error. */
   #request: "none" | "open" | "cancelled" | "skipping" = "none";
@@ -93,38 +94,38 @@ export class ShardedSession implements LinkOwner, LegOwner {
   #isAsked = false;
   #idleTimer: NodeJS.Timeout | undefined;
 
-  constructor({ shards, catalog, map, pool, link, wish, moved }: SessionParts) {
+  constructor({ shards, catalog, map, pool, link, spec, moved }: SessionParts) {
     const { clients, shared } = shards.home;
     this.#shards = shards;
     this.home = map.home;
-    this.wish = wish;
+    this.spec = spec;
     this.client = new Client(link, shared.options.transport, () =>
       clients.tracer?.requestOf(this, pool.account),
     );
-    const { database, user, readOnly, own, minorVersion } = wish;
-    const settings = settingsOf(new Map([...wish.settings.values].filter(([name]) => name !== aimSetting)));
-    const legs = new Legs(
+    const { database, user, readOnly, own, minorVersion } = spec;
+    const settings = settingsOf(new Map([...spec.settings.values].filter(([name]) => name !== aimSetting)));
+    const shardSessions = new ShardSessions(
       map.home,
-      { database, user, readOnly, own, minorVersion, settings, moved: wish.moved },
+      { database, user, readOnly, own, minorVersion, settings, moved: spec.moved },
       this,
       (shard) => (shard === map.home ? clients : shards.reach(shard, pool).clients),
       catalog.unfinishedOf(pool),
     );
     const transactions = new Transactions(
-      legs,
+      shardSessions,
       () => names.map,
       ({ idleMs }) => this.#watchIdle(idleMs),
     );
     const names: Names = new Names({
       catalog,
       pool,
-      legs,
+      shardSessions,
       transactions,
-      aim: wish.settings.values.get(aimSetting) || undefined,
+      aim: spec.settings.values.get(aimSetting) || undefined,
     });
     this.#context = {
       client: this.client,
-      legs,
+      shardSessions,
       transactions,
       names,
       catalog,
@@ -139,12 +140,12 @@ export class ShardedSession implements LinkOwner, LegOwner {
         if (own.endpoint === undefined) {
           throw failure({ code: "57P03", message: `shard ${shard} has no leader` });
         }
-        const hasServer = legs.all.some(({ session }) => session.branch.server !== undefined);
+        const hasServer = shardSessions.all.some(({ session }) => session.branch.server !== undefined);
         return ask(shared.options.transport, own, sql, hasServer);
       },
       shardWorkingFor: (processId) => {
         const target = clients.branchOf(processId)?.link;
-        return target instanceof Leg ? target.whole.worksAt : undefined;
+        return target instanceof ShardSession ? target.whole.worksAt : undefined;
       },
       checkCancel: () => {
         if (this.#request === "cancelled" || this.#ended) {
@@ -152,12 +153,12 @@ export class ShardedSession implements LinkOwner, LegOwner {
         }
       },
     };
-    this.#express = new Express(this.#context, shards.shortcuts, shared.options.transport);
+    this.#fastPath = new FastPath(this.#context, shards.fastPlans, shared.options.transport);
     void this.#live(moved);
   }
 
   async #live(moved: MovedWhole | undefined): Promise<void> {
-    const { client, legs } = this.#context;
+    const { client, shardSessions } = this.#context;
     try {
       await (moved === undefined ? this.#greet() : this.#arrive(moved));
       for (let bytes = await this.#next(); bytes[0] !== fe.terminate; bytes = await this.#next()) {
@@ -172,24 +173,24 @@ export class ShardedSession implements LinkOwner, LegOwner {
     }
     this.#ended = true;
     clearTimeout(this.#idleTimer);
-    legs.close();
+    shardSessions.close();
   }
 
   async #greet(): Promise<void> {
-    const { client, legs, names } = this.#context;
-    const guard = [...legs.wish.settings.values.keys()].find(isGuard);
+    const { client, shardSessions, names } = this.#context;
+    const guard = [...shardSessions.spec.settings.values.keys()].find(isGuard);
     if (guard !== undefined) {
       throw guardRefused(guard);
     }
     checkShard(names.map, names.aim);
-    const home = await legs.of(legs.home, (message) => client.send(message));
+    const home = await shardSessions.of(shardSessions.home, (message) => client.send(message));
     this.#told = home.session.settings.told;
     client.send(readyForQuery(txIdle));
   }
 
   async #arrive(moved: MovedWhole): Promise<void> {
     this.#request = "open"; // it can't move on, or be shut down, half unpacked
-    await this.#context.legs.of(this.home);
+    await this.#context.shardSessions.of(this.home);
     this.#told = await unpack(this.#context, moved);
     this.#request = "none";
   }
@@ -202,7 +203,7 @@ export class ShardedSession implements LinkOwner, LegOwner {
         await leaving;
         continue;
       }
-      const taken = this.#between ? this.#express.takeWaiting() : "no";
+      const taken = this.#between ? this.#fastPath.takeWaiting() : "no";
       if (taken === "no") {
         this.client.drop();
         return bytes;
@@ -220,7 +221,7 @@ export class ShardedSession implements LinkOwner, LegOwner {
 
   /** What this throws ends the session. */
   async #handle(bytes: Buffer): Promise<void> {
-    const { transactions, legs } = this.#context;
+    const { transactions, shardSessions } = this.#context;
     const [type] = bytes;
     const handler = handlers.get(type);
     if (handler === undefined) {
@@ -239,7 +240,7 @@ export class ShardedSession implements LinkOwner, LegOwner {
       this.#request = "open";
     }
     try {
-      this.#express.throwFailure();
+      this.#fastPath.throwFailure();
       await handler(this.#context, bytes);
       if (transactions.current?.reports.hasErrands === true) {
         await runErrands(this.#context);
@@ -255,8 +256,8 @@ export class ShardedSession implements LinkOwner, LegOwner {
       this.client.send(this.#forClient(error).bytes);
       await transactions.fail();
     }
-    if (ends && legs.identity !== undefined && transactions.current === undefined) {
-      await legs.freeFromRole().catch(() => {}); // no fault of this request
+    if (ends && shardSessions.identity !== undefined && transactions.current === undefined) {
+      await shardSessions.freeFromRole().catch(() => {}); // no fault of this request
     }
     if (ends) {
       this.#ready();
@@ -285,14 +286,14 @@ export class ShardedSession implements LinkOwner, LegOwner {
   }
 
   #ready(): void {
-    const { client, legs, transactions, portals } = this.#context;
+    const { client, shardSessions, transactions, portals } = this.#context;
     const transaction = transactions.current;
-    for (const { session } of legs.all) {
+    for (const { session } of shardSessions.all) {
       if (takeLeftovers(session)) {
         client.send(leftoversStatus);
       }
     }
-    const { told } = legs.last.session.settings;
+    const { told } = shardSessions.last.session.settings;
     if (told !== this.#told) {
       for (const [name, value] of told.values) {
         if (this.#told.values.get(name) !== value) {
@@ -344,7 +345,7 @@ export class ShardedSession implements LinkOwner, LegOwner {
     this.#ended = true;
     if (this.#context.transactions.current?.phase !== "ending") {
       this.cancel(() => {});
-      this.#context.legs.close();
+      this.#context.shardSessions.close();
     }
   }
 
@@ -358,7 +359,7 @@ export class ShardedSession implements LinkOwner, LegOwner {
     return this.#told;
   }
 
-  // --- for its legs
+  // --- for its shard sessions
 
   get holds(): boolean {
     return this.#isAsked || (this.#context.transactions.current?.members.size ?? 0) > 0;
@@ -368,7 +369,7 @@ export class ShardedSession implements LinkOwner, LegOwner {
     return (
       this.#request === "none" &&
       !this.client.lent &&
-      !this.#express.leavesRequest &&
+      !this.#fastPath.leavesRequest &&
       this.#context.transactions.current === undefined
     );
   }
@@ -378,47 +379,47 @@ export class ShardedSession implements LinkOwner, LegOwner {
   }
 
   cancel(done: () => void): void {
-    const { legs } = this.#context;
+    const { shardSessions } = this.#context;
     if (this.#request === "open" && this.client.waitsSinceMs === undefined) {
       this.#request = "cancelled";
     }
-    this.#express.cancel();
-    let left = legs.all.length + 1;
+    this.#fastPath.cancel();
+    let left = shardSessions.all.length + 1;
     const one = (): void => void (--left === 0 && done());
-    for (const leg of legs.all) {
-      leg.cancel(one);
+    for (const shardSession of shardSessions.all) {
+      shardSession.cancel(one);
     }
     one();
   }
 
-  unlessDeadlocked(leg: Leg, pending: Promise<Answer>): Promise<Answer> {
-    return unlessDeadlocked(this.#context, leg, pending);
+  unlessDeadlocked(shardSession: ShardSession, pending: Promise<Answer>): Promise<Answer> {
+    return unlessDeadlocked(this.#context, shardSession, pending);
   }
 
   get worksAt(): ShardName | undefined {
-    return this.#context.legs.all.find(({ works }) => works)?.shard;
+    return this.#context.shardSessions.all.find(({ works }) => works)?.shard;
   }
 
-  async answerFunction(leg: Leg, question: string, failed: Promise<void>): Promise<void> {
+  async answerFunction(shardSession: ShardSession, question: string, failed: Promise<void>): Promise<void> {
     this.#isAsked = true;
-    await answerFunction(this.#context, leg, question, failed);
+    await answerFunction(this.#context, shardSession, question, failed);
     this.#isAsked = false;
   }
 
-  codeHasRun(leg: Leg, touched: string): void {
+  codeHasRun(shardSession: ShardSession, touched: string): void {
     const { names, transactions } = this.#context;
     if (touched === "temporary") {
       names.temporaryMayChange();
-      if (leg.shard !== this.home) {
+      if (shardSession.shard !== this.home) {
         transactions.current?.marks.add("temporary away");
       }
     } else {
-      transactions.current?.setsInCode(leg);
+      transactions.current?.setsInCode(shardSession);
     }
   }
 
-  reported(leg: Leg, text: string): void {
-    this.#context.transactions.current?.reports.hear(leg.shard, text);
+  reported(shardSession: ShardSession, text: string): void {
+    this.#context.transactions.current?.reports.hear(shardSession.shard, text);
   }
 
   wasLate(): void {
@@ -426,10 +427,10 @@ export class ShardedSession implements LinkOwner, LegOwner {
   }
 
   answered(): void {
-    this.#express.answered();
+    this.#fastPath.answered();
   }
 
-  legEnded(words: Buffer | undefined): void {
+  shardSessionEnded(words: Buffer | undefined): void {
     if (this.#ended) {
       return;
     }
@@ -448,15 +449,15 @@ export class ShardedSession implements LinkOwner, LegOwner {
 
   data(bytes: Buffer, start: number, end: number): void {
     const isQuick = this.#between && this.client.awaited && this.#shards.departures === undefined;
-    const at = isQuick ? this.#express.take(bytes, start, end) : start;
+    const at = isQuick ? this.#fastPath.take(bytes, start, end) : start;
     if (at < end) {
       this.client.data(bytes, at, end);
     }
   }
 
   drained(): void {
-    for (const leg of this.#context.legs.all) {
-      leg.readOn();
+    for (const shardSession of this.#context.shardSessions.all) {
+      shardSession.readOn();
     }
     this.client.wake();
   }

@@ -4,19 +4,19 @@ import { wireError } from "@quorate/wire/errors.ts";
 import type { Pool } from "../backend/pool.ts";
 import { Pools } from "../backend/pools.ts";
 import type { Config } from "../config.ts";
-import { Clients, type Wish } from "../session/clients.ts";
+import { Clients, type SessionSpec } from "../session/clients.ts";
 import type { Pass } from "../session/departures.ts";
 import type { Proof } from "../session/login.ts";
 import { type ShardOptions, Shared } from "../shared.ts";
-import type { Relays } from "../succession/relays.ts";
+import type { Relays } from "../takeover/relays.ts";
 import type { LinkOwner, ServerSideLink } from "../transport/transport.ts";
 import { Arrival } from "./arrival.ts";
 import { Catalog } from "./catalog.ts";
-import { Leg } from "./leg.ts";
+import { FastPlanCache } from "./fast-path/plan-cache.ts";
 import { failure } from "./messages.ts";
-import { type MovedWhole, ShardedDepartures, wishOf } from "./moving.ts";
+import { type MovedWhole, ShardedDepartures, specOf } from "./moving.ts";
 import { ShardedSession } from "./session.ts";
-import { Shortcuts } from "./shortcuts.ts";
+import { ShardSession } from "./shard-session.ts";
 import { Texts } from "./statements.ts";
 
 export type Cluster = { readonly shared: Shared; readonly pools: Pools; readonly clients: Clients };
@@ -30,7 +30,7 @@ const forgetMs = 600_000;
 export class Shards {
   readonly home: Cluster;
   readonly texts = new Texts();
-  readonly shortcuts = new Shortcuts(this.texts);
+  readonly fastPlans = new FastPlanCache(this.texts);
   #others: readonly OtherCluster[];
   #departures: ShardedDepartures | undefined;
   readonly #catalogs = new Map<string, Catalog>();
@@ -65,7 +65,7 @@ export class Shards {
       }
       for (const gone of before.filter((each) => !this.#others.includes(each))) {
         for (const { link } of [...gone.clients.values()]) {
-          if (link instanceof Leg) {
+          if (link instanceof ShardSession) {
             link.leaveIfIdle();
           }
         }
@@ -75,15 +75,15 @@ export class Shards {
   }
 
   /** Whoever has proved himself gets a session, of the kind that his database needs. */
-  begin(link: ServerSideLink, wish: Wish, proof: Proof | undefined, moved?: MovedWhole): LinkOwner {
+  begin(link: ServerSideLink, spec: SessionSpec, proof: Proof | undefined, moved?: MovedWhole): LinkOwner {
     const { clients, shared } = this.home;
     const { transport } = shared.options;
-    const catalog = this.#catalogs.get(wish.database) ?? new Catalog(transport);
+    const catalog = this.#catalogs.get(spec.database) ?? new Catalog(transport);
     if (catalog.staysUnsharded && moved === undefined) {
-      return clients.begin(link, wish, proof);
+      return clients.begin(link, spec, proof);
     }
-    const pool = clients.poolOf(wish, proof);
-    this.#catalogs.set(wish.database, catalog);
+    const pool = clients.poolOf(spec, proof);
+    this.#catalogs.set(spec.database, catalog);
     const arrival = new Arrival(link, transport, clients.expect(pool));
     const admit = () =>
       moved !== undefined && catalog.map === undefined
@@ -91,8 +91,8 @@ export class Shards {
         : arrival.becomes(() => {
             const { map } = catalog;
             return map === undefined
-              ? clients.begin(link, wish, proof)
-              : new ShardedSession({ shards: this, catalog, map, pool, link, wish, moved });
+              ? clients.begin(link, spec, proof)
+              : new ShardedSession({ shards: this, catalog, map, pool, link, spec, moved });
           });
     // That a database is not sharded counts only if home has just said so.
     const wasSharded = catalog.map !== undefined;
@@ -100,7 +100,7 @@ export class Shards {
     catalog.refresh(pool).then(
       () => {
         if (!wasSharded && catalog.map !== undefined) {
-          transport.turn(() => this.#endUnsharded(wish.database));
+          transport.turn(() => this.#endUnsharded(spec.database));
         }
         admit();
       },
@@ -118,7 +118,7 @@ export class Shards {
     let arrival: LinkOwner | undefined;
     const adopted = transport.adopt(fd, (link) => {
       link.speaksFor(moved.peer);
-      arrival = this.begin(link, wishOf(moved), undefined, moved);
+      arrival = this.begin(link, specOf(moved), undefined, moved);
       return arrival;
     });
     if (moved.kept.length > 0) {

@@ -6,9 +6,9 @@
 import type { ShardName } from "@quorate/sharding";
 import { query } from "@quorate/wire/build.ts";
 import type { Context } from "./context.ts";
-import type { Leg } from "./leg.ts";
-import type { Guards } from "./legs.ts";
 import { failure } from "./messages.ts";
+import type { ShardSession } from "./shard-session.ts";
+import type { Guards } from "./shard-sessions.ts";
 
 const monotonicUs = (): bigint => process.hrtime.bigint() / 1000n;
 
@@ -36,7 +36,7 @@ export const tooLate = failure({
   hint: "Repeat the transaction. To read each shard at its own moment, set quorate.snapshot to local.",
 });
 
-/** Waits for all, so that no leg has a request afterwards. Throws the first error. */
+/** Waits for all, so that no shard session has a request afterwards. Throws the first error. */
 export async function allOf<Value>(pending: readonly Promise<Value>[]): Promise<Value[]> {
   return (await Promise.allSettled(pending)).map((each) => {
     if (each.status === "rejected") {
@@ -49,10 +49,10 @@ export async function allOf<Value>(pending: readonly Promise<Value>[]): Promise<
 /** Who gets the snapshot: a statement that asks for it, the next COPY TO, or the whole transaction. */
 type Taker = "hold" | "copy" | "open";
 
-export async function shareSnapshot(legs: readonly Leg[], taker: Taker): Promise<void> {
+export async function shareSnapshot(shardSessions: readonly ShardSession[], taker: Taker): Promise<void> {
   for (let tries = 0; tries < mostTries; tries++) {
     const order = query(`SET LOCAL quorate.stamp = '${taker} ${nextStamp(tries)}'`);
-    const answers = await Promise.all(legs.map((leg) => leg.request(order)));
+    const answers = await Promise.all(shardSessions.map((shardSession) => shardSession.request(order)));
     const failed = answers.find(({ error }) => error !== undefined);
     if (failed !== undefined) {
       throw failed.error;
@@ -60,23 +60,23 @@ export async function shareSnapshot(legs: readonly Leg[], taker: Taker): Promise
     if (answers.every(({ told }) => told?.late === false)) {
       return;
     }
-    legs[0]?.whole.wasLate();
+    shardSessions[0]?.whole.wasLate();
   }
   throw tooLate;
 }
 
 /**
- * Makes these shards members of the transaction, and gives their legs in the same order. In READ COMMITTED each holds the
- * snapshot for the next statement that takes it. Above that level they have the transaction's snapshot.
+ * Makes these shards members of the transaction, and gives their shard sessions in the same order. In READ COMMITTED
+ * each holds the snapshot for the next statement that takes it. Above that level they have the transaction's snapshot.
  */
 export async function holdSnapshot(
   { transactions }: Context,
   shards: readonly ShardName[],
   guards: Guards,
   taker: Exclude<Taker, "open"> = "hold",
-): Promise<Leg[]> {
+): Promise<ShardSession[]> {
   const transaction = await transactions.ensure();
-  const legs = await transactions.enterAll(shards, guards);
-  await (transaction.isShared || shareSnapshot(legs, taker));
-  return legs;
+  const shardSessions = await transactions.enterAll(shards, guards);
+  await (transaction.isShared || shareSnapshot(shardSessions, taker));
+  return shardSessions;
 }

@@ -26,10 +26,10 @@ import type { End } from "./context.ts";
 import { copyIn, inOrder, totalOf } from "./copy.ts";
 import { existingIndex } from "./indexes.ts";
 import { aboutOf, isPlannedAside } from "./large.ts";
-import type { Row } from "./leg.ts";
-import type { Guards } from "./legs.ts";
 import { Failure, failure, tagOf, typesOf, valuesOf, withoutPosition } from "./messages.ts";
 import type { Instead, Reply } from "./reply.ts";
+import type { Row } from "./shard-session.ts";
+import type { Guards } from "./shard-sessions.ts";
 import { holdSnapshot } from "./snapshots.ts";
 import { kindOf, planned, type Scope } from "./statements.ts";
 import { confirmSql, everywhere } from "./transactions.ts";
@@ -143,7 +143,7 @@ export async function runRows(reply: Reply, shards: RowShards, routed: Routed): 
   return runPieces(reply, deal, requests, routed).catch(withoutPosition);
 }
 
-const mostReturnedBytes = 32 * 1024 * 1024;
+const maxReturnedBytes = 32 * 1024 * 1024;
 
 const returnsTooMuch = failure({
   code: "54000",
@@ -172,11 +172,11 @@ export async function runPieces(
         return;
       }
       bytes += message.length;
-      void (bytes <= mostReturnedBytes && returned[at]?.push(message));
+      void (bytes <= maxReturnedBytes && returned[at]?.push(message));
     };
-    const leg = await reply.context.transactions.enter(shard, guards);
-    ends.push(await reply.run(leg, requests[at] as Buffer, hear));
-    if (bytes > mostReturnedBytes) {
+    const shardSession = await reply.context.transactions.enter(shard, guards);
+    ends.push(await reply.run(shardSession, requests[at] as Buffer, hear));
+    if (bytes > maxReturnedBytes) {
       throw returnsTooMuch;
     }
   }
@@ -188,11 +188,11 @@ export async function runPieces(
 
 /** Keys come from home. A function of the user may write there, so it is a part of the transaction. So is a time. */
 export async function draw({ context }: Reply, sql: string, { scope, guards }: Routed): Promise<Row[]> {
-  const { transactions, texts, legs } = context;
+  const { transactions, texts, shardSessions } = context;
   const [statement] = (await texts.statementsOf(sql)) ?? [];
   const isTime = /::pg_catalog\.(date|timestamp)/.test(sql);
   if (statement !== undefined && !isTime && !planned(statement, scope).runsCode) {
-    const home = await transactions.visit(legs.home);
+    const home = await transactions.visit(shardSessions.home);
     const rows = await home.ask(sql).catch((error: unknown) => {
       const isReadOnly = error instanceof Failure && error.code === "25006";
       throw isReadOnly ? error.with({ M: "cannot execute INSERT in a read-only transaction" }) : error;
@@ -203,16 +203,16 @@ export async function draw({ context }: Reply, sql: string, { scope, guards }: R
   }
   (await transactions.ensure()).needs(inOrder(scope.map)); // its rows may belong anywhere
   transactions.nextKey.add(() => "place");
-  return (await transactions.enter(legs.home, guards)).ask(sql);
+  return (await transactions.enter(shardSessions.home, guards)).ask(sql);
 }
 
 export async function lockReferences(reply: Reply, { scope, guards }: Routed): Promise<void> {
   await reply.context.transactions.awaitLeaders(inOrder(scope.map));
   for (const shard of inOrder(scope.map)) {
-    const leg = await reply.context.transactions.enter(shard, { ...guards, ...everywhere });
+    const shardSession = await reply.context.transactions.enter(shard, { ...guards, ...everywhere });
     reply.context.transactions.current?.marks.add("copies");
     let version = "";
-    await reply.run(leg, referenceLock, (message) => {
+    await reply.run(shardSession, referenceLock, (message) => {
       version = message[0] === be.dataRow ? (readRow(message, 0)[0] ?? "") : version;
     });
     if (shard === scope.map.home && Number.parseInt(version, 10) !== Number.parseInt(scope.map.version, 10)) {
@@ -235,7 +235,7 @@ export async function runEverywhere(
   routed: Routed,
   { request, atHome }: Otherwise = {},
 ): Promise<End> {
-  const { transactions, names, legs } = reply.context;
+  const { transactions, names, shardSessions } = reply.context;
   const { statement } = reply.work;
   const transaction = await transactions.ensure();
   const shards = inOrder(routed.scope.map);
@@ -253,7 +253,7 @@ export async function runEverywhere(
     !/^(Lock|Truncate|Vacuum|Reindex|Cluster|CheckPoint)/.test(kindOf(statement.node));
   // Each server connection remembers the ids of types that it has rolled back. A lease is above all of them.
   if (defines) {
-    const [[oid] = []] = await (await transactions.enter(legs.home, guards, true)).ask(leaseSql);
+    const [[oid] = []] = await (await transactions.enter(shardSessions.home, guards, true)).ask(leaseSql);
     guards = { ...guards, "quorate.next_oid": oid ?? "" };
   }
   await existingIndex(reply); // in a transaction it can only refuse
@@ -264,9 +264,13 @@ export async function runEverywhere(
   const first = (await atHome?.()) ?? instead;
   let end: End;
   for (const shard of shards) {
-    const leg = await transactions.enter(shard, guards, changes === "definitions");
+    const shardSession = await transactions.enter(shard, guards, changes === "definitions");
     const own = await reply
-      .run(leg, request ?? reply.request(false, shard === legs.home ? first : instead), end && unheard)
+      .run(
+        shardSession,
+        request ?? reply.request(false, shard === shardSessions.home ? first : instead),
+        end && unheard,
+      )
       .catch(async (error: unknown) => {
         const later = used.filter((each) => shards.indexOf(each) > shards.indexOf(shard));
         throw (await inUseOn(reply, later, guards, error)) ?? error;
@@ -305,7 +309,7 @@ async function inUseOn(
     // A wait would only delay the error. The rollback that follows takes all of this back.
     const error = await transactions
       .join(transaction, shard, { ...guards, lock_timeout: "1ms" })
-      .then((leg) => reply.run(leg, reply.request(false), unheard))
+      .then((shardSession) => reply.run(shardSession, reply.request(false), unheard))
       .catch((each: unknown) => each);
     if (error instanceof Failure && error.code === "55006") {
       return error;
@@ -325,8 +329,8 @@ export async function runSteps(reply: Reply, routed: Routed): Promise<End> {
   let end: End;
   for (const shard of inOrder(routed.scope.map)) {
     try {
-      const leg = await transactions.outside(shard, { ...routed.guards, ...everywhere });
-      end = await reply.run(leg, reply.request(false, instead), end && unheard);
+      const shardSession = await transactions.outside(shard, { ...routed.guards, ...everywhere });
+      end = await reply.run(shardSession, reply.request(false, instead), end && unheard);
     } catch (error) {
       throw error instanceof Failure
         ? halfDone(error, kindOf(reply.work.statement.node), done, shard)

@@ -1,8 +1,10 @@
-/** A transaction of a sharded session: the legs that take part, and what one that joins late must do first. */
+/**
+ * A transaction of a sharded session: the shard sessions that take part, and what one that joins late must do first.
+ */
 import { type ShardName, type SoleKey, withKey } from "@quorate/sharding";
-import type { Leg } from "./leg.ts";
-import type { Guards } from "./legs.ts";
 import { Reports } from "./reports.ts";
+import type { ShardSession } from "./shard-session.ts";
+import type { Guards } from "./shard-sessions.ts";
 
 export type Entry =
   /** BEGIN, and SET TRANSACTION: they also count for a chained transaction, which has them `inherited`. */
@@ -60,12 +62,12 @@ export type Spread = {
 export const idleTimeout = "idle_in_transaction_session_timeout";
 const timeouts = ["lock_timeout", idleTimeout];
 
-const mostEntries = 10_000;
+const maxEntries = 10_000;
 
 export class Transaction {
-  readonly members = new Map<Leg, Member>();
+  readonly members = new Map<ShardSession, Member>();
   /** The members that the present statement has worked on, and whether they had worked before it. */
-  readonly touched = new Map<Leg, boolean>();
+  readonly touched = new Map<ShardSession, boolean>();
   readonly marks = new Set<Mark>();
   readonly reports = new Reports();
   /** What it keeps to, if it can't reach a second shard. See one-key.ts. */
@@ -78,7 +80,7 @@ export class Transaction {
   #phase: "open" | "failed" | "ending" = "open";
   #spread: Spread | undefined;
   /** The member that has run code of the user, until the others have what that has set. */
-  #setter: Leg | undefined;
+  #setter: ShardSession | undefined;
 
   /** Without `modes` it is implicit: it ends with its request. */
   constructor(modes?: readonly Entry[]) {
@@ -155,23 +157,25 @@ export class Transaction {
     return guards;
   }
 
-  declaresHeld(leg: Leg): void {
-    const member = this.members.get(leg);
+  declaresHeld(shardSession: ShardSession): void {
+    const member = this.members.get(shardSession);
     if (member !== undefined) {
       member.holds = true;
     }
   }
 
   holdsCursorOn(shard: ShardName): boolean {
-    return [...this.members].some(([leg, { holds }]) => leg.shard === shard && holds === true);
+    return [...this.members].some(
+      ([shardSession, { holds }]) => shardSession.shard === shard && holds === true,
+    );
   }
 
-  ranCode(leg: Leg): void {
-    this.#setter = leg;
+  ranCode(shardSession: ShardSession): void {
+    this.#setter = shardSession;
   }
 
-  setsInCode(leg: Leg): void {
-    const member = this.members.get(leg);
+  setsInCode(shardSession: ShardSession): void {
+    const member = this.members.get(shardSession);
     if (member !== undefined) {
       member.sets = true;
       this.marks.add("sets");
@@ -179,14 +183,14 @@ export class Transaction {
   }
 
   /** A statement of the client has run there. */
-  ranOn(leg: Leg): void {
-    if (this.members.get(leg)?.sets === true) {
-      this.ranCode(leg);
+  ranOn(shardSession: ShardSession): void {
+    if (this.members.get(shardSession)?.sets === true) {
+      this.ranCode(shardSession);
     }
   }
 
   /** A statement can run on this member at once: no member must leave, or be told anything first. */
-  isReadyOn(leg: Leg): boolean {
+  isReadyOn(shardSession: ShardSession): boolean {
     const spread = this.#spread;
     if (spread === undefined) {
       return this.members.size === 1;
@@ -196,12 +200,12 @@ export class Transaction {
         return false;
       }
     }
-    const shares = this.members.get(leg)?.snapshot === "shared";
-    return (!spread.oneSnapshot || shares) && (this.#setter ?? leg) === leg;
+    const shares = this.members.get(shardSession)?.snapshot === "shared";
+    return (!spread.oneSnapshot || shares) && (this.#setter ?? shardSession) === shardSession;
   }
 
   /** The member whose settings this shard may lack; without a shard, any other. The caller shares them. */
-  takeSetter(shard: ShardName | undefined): Leg | undefined {
+  takeSetter(shard: ShardName | undefined): ShardSession | undefined {
     const setter = this.#setter;
     if (setter === undefined || setter.shard === shard || this.#phase === "failed") {
       return undefined;
@@ -210,12 +214,12 @@ export class Transaction {
     return this.members.has(setter) ? setter : undefined;
   }
 
-  get workers(): Leg[] {
-    return [...this.members].filter(([, { worked }]) => worked).map(([leg]) => leg);
+  get workers(): ShardSession[] {
+    return [...this.members].filter(([, { worked }]) => worked).map(([shardSession]) => shardSession);
   }
 
-  memberAt(shard: ShardName): Leg | undefined {
-    return [...this.members.keys()].find((leg) => leg.shard === shard);
+  memberAt(shard: ShardName): ShardSession | undefined {
+    return [...this.members.keys()].find((shardSession) => shardSession.shard === shard);
   }
 
   /** BEGIN has come while it was implicit. */
@@ -225,7 +229,7 @@ export class Transaction {
   }
 
   add(entry: Entry): void {
-    if (this.#log.length >= mostEntries && (entry.kind === "set" || entry.kind === "call")) {
+    if (this.#log.length >= maxEntries && (entry.kind === "set" || entry.kind === "call")) {
       this.marks.add("overflows");
     } else {
       this.#log.push(entry);

@@ -1,14 +1,14 @@
-/** Gives a session's statements their legs: by themselves, or as members of its transaction. */
+/** Gives a session's statements their shard sessions: by themselves, or as members of its transaction. */
 import { randomBytes } from "node:crypto";
 import type { LoadedMap, ShardName } from "@quorate/sharding";
 import { txOpen } from "@quorate/wire/codec.ts";
 import { literal, quoteName } from "../session/settings.ts";
-import type { Leg } from "./leg.ts";
-import { type Guards, isGuard, type Legs } from "./legs.ts";
 import { unsupported } from "./messages.ts";
 import { checkOneKey, checkSnapshotOn, NextKey } from "./one-key.ts";
 import { copiesHaveChanged, copiesReadOn, type ReadCopies, requireSameCopies } from "./resettle.ts";
 import { rollBack } from "./roll-back.ts";
+import type { ShardSession } from "./shard-session.ts";
+import { type Guards, isGuard, type ShardSessions } from "./shard-sessions.ts";
 import { allOf, shareSnapshot } from "./snapshots.ts";
 import { type Entry, idleTimeout, type Member, type Spread, Transaction } from "./transaction.ts";
 
@@ -54,7 +54,7 @@ const setLocal = (wanted: Guards, given: Guards): string[] =>
 
 export class Transactions {
   readonly nextKey = new NextKey();
-  readonly #legs: Legs;
+  readonly #shardSessions: ShardSessions;
   readonly #map: () => LoadedMap;
   readonly #spreads: (spread: Spread) => void;
   #current: Transaction | undefined;
@@ -62,8 +62,8 @@ export class Transactions {
   #aloneName: string | undefined;
 
   /** `map`: the newest that is known. `spreads`: hears of each transaction that reaches a second shard. */
-  constructor(legs: Legs, map: () => LoadedMap, spreads: (spread: Spread) => void) {
-    this.#legs = legs;
+  constructor(shardSessions: ShardSessions, map: () => LoadedMap, spreads: (spread: Spread) => void) {
+    this.#shardSessions = shardSessions;
     this.#spreads = spreads;
     this.#map = map;
   }
@@ -84,7 +84,7 @@ export class Transactions {
 
   /** No shard hears of it before a statement needs that shard. */
   async begin(modes?: readonly Entry[]): Promise<Transaction> {
-    await this.#legs.settle();
+    await this.#shardSessions.settle();
     return this.beginSettled(modes);
   }
 
@@ -93,7 +93,7 @@ export class Transactions {
     return this.#current;
   }
 
-  /** No leg is in it any more. */
+  /** No shard session is in it any more. */
   over(): void {
     this.#current = undefined;
   }
@@ -123,38 +123,40 @@ export class Transactions {
   get atHand(): ShardName {
     const transaction = this.#current;
     if (transaction === undefined) {
-      return this.#unlessRemoved(this.#legs.atHand);
+      return this.#unlessRemoved(this.#shardSessions.atHand);
     }
     const { workers, members } = transaction;
     const [first] = [...workers, ...members.keys()];
-    const member = workers.find(({ shard }) => shard === this.#legs.home) ?? first;
-    return member?.shard ?? this.#unlessRemoved(this.#legs.last.shard);
+    const member = workers.find(({ shard }) => shard === this.#shardSessions.home) ?? first;
+    return member?.shard ?? this.#unlessRemoved(this.#shardSessions.last.shard);
   }
 
   #unlessRemoved(shard: ShardName): ShardName {
-    const { home } = this.#legs;
+    const { home } = this.#shardSessions;
     return shard === home || this.#map().shards.some(({ name }) => name === shard) ? shard : home;
   }
 
-  /** A leg that isn't in the transaction, if there is one. */
-  async outside(shard: ShardName, guards = guardsFor(this.#map().version)): Promise<Leg> {
+  /** A shard session that isn't in the transaction, if there is one. */
+  async outside(shard: ShardName, guards = guardsFor(this.#map().version)): Promise<ShardSession> {
     if (this.#current === undefined) {
-      await this.#legs.settle();
+      await this.#shardSessions.settle();
     }
-    return this.#legs.ready(shard, guards);
+    return this.#shardSessions.ready(shard, guards);
   }
 
   /** Before a statement locks anything on the first of these shards: else one shard's outage would block all. */
   async awaitLeaders(shards: readonly ShardName[]): Promise<void> {
     this.#current?.needs(shards);
     for (const shard of shards.filter((each) => this.#current?.memberAt(each) === undefined)) {
-      const { session } = await this.#legs.of(shard);
+      const { session } = await this.#shardSessions.of(shard);
       await (session.branch.pool.endpoint === undefined && (await this.outside(shard)).ask("SELECT"));
     }
   }
 
-  /** For a question of the gateway's own. The leg joins the transaction only if the answer may depend on that. */
-  async visit(shard: ShardName): Promise<Leg> {
+  /**
+   * For a question of the gateway's own. The shard session joins the transaction only if the answer may depend on that.
+   */
+  async visit(shard: ShardName): Promise<ShardSession> {
     const transaction = this.#current;
     await (transaction && this.shareSettings(transaction, shard));
     const matters = transaction?.log.some(({ kind }) => kind === "set" || kind === "call");
@@ -164,7 +166,7 @@ export class Transactions {
   }
 
   /** For a statement of the client. `defines`: it needs no snapshot that holds on all shards. `binds`: see `Member`. */
-  async enter(shard: ShardName, guards: Guards, defines = false, binds = true): Promise<Leg> {
+  async enter(shard: ShardName, guards: Guards, defines = false, binds = true): Promise<ShardSession> {
     const transaction = this.#current;
     if (transaction === undefined) {
       return this.outside(shard, guards);
@@ -172,42 +174,45 @@ export class Transactions {
     if (transaction.marks.has("uncompared")) {
       throw copiesHaveChanged;
     }
-    await this.#leave(transaction, (leg) => leg.shard !== shard && !transaction.workers.includes(leg));
+    await this.#leave(
+      transaction,
+      (shardSession) => shardSession.shard !== shard && !transaction.workers.includes(shardSession),
+    );
     await this.shareSettings(transaction, shard);
-    const first = transaction.workers.find((leg) => leg.shard !== shard);
+    const first = transaction.workers.find((shardSession) => shardSession.shard !== shard);
     await (first && this.#spread(transaction, first));
     const copies = first && !defines ? await this.#leaveUnbound(transaction, first) : undefined;
     const other = copies === undefined ? first : undefined;
-    const opens = ({ sharing }: Leg): boolean =>
+    const opens = ({ sharing }: ShardSession): boolean =>
       (sharing === "at once" || (sharing === "if needed" && (transaction.isWide || other !== undefined))) &&
       !defines &&
       !transaction.hasRead;
     if (other !== undefined && !defines && !opens(other)) {
       checkSnapshotOn(transaction, shard);
     }
-    const leg = await this.#work(transaction, shard, guards, binds);
-    const key = defines ? undefined : this.nextKey.take(leg);
+    const shardSession = await this.#work(transaction, shard, guards, binds);
+    const key = defines ? undefined : this.nextKey.take(shardSession);
     if (key === false) {
       transaction.needs(this.#map().shards.map(({ name }) => name));
     }
-    await (opens(other ?? leg) && this.#open(transaction, leg));
+    await (opens(other ?? shardSession) && this.#open(transaction, shardSession));
     if (copies !== undefined) {
-      transaction.touched.set(leg, true); // a second attempt wouldn't compare them
-      await requireSameCopies(leg, copies);
+      transaction.touched.set(shardSession, true); // a second attempt wouldn't compare them
+      await requireSameCopies(shardSession, copies);
       transaction.marks.delete("uncompared");
     }
     if (!defines) {
       checkOneKey(transaction, key);
-      (transaction.members.get(leg) as Member).snapshot ??= "own";
+      (transaction.members.get(shardSession) as Member).snapshot ??= "own";
     }
-    if (!transaction.members.has(this.#legs.last)) {
-      this.#legs.passed(leg); // one that has left no longer has the transaction's settings
+    if (!transaction.members.has(this.#shardSessions.last)) {
+      this.#shardSessions.passed(shardSession); // one that has left no longer has the transaction's settings
     }
-    return leg;
+    return shardSession;
   }
 
   /** The same for several shards at once, in the open transaction. */
-  async enterAll(shards: readonly ShardName[], guards: Guards): Promise<Leg[]> {
+  async enterAll(shards: readonly ShardName[], guards: Guards): Promise<ShardSession[]> {
     const transaction = this.#current as Transaction;
     transaction.needs(shards);
     const first = await this.enter(shards[0] as ShardName, guards);
@@ -219,15 +224,15 @@ export class Transactions {
     for (const shard of shards) {
       checkSnapshotOn(transaction, shard);
     }
-    const legs = await allOf(shards.map((shard) => this.#work(transaction, shard, guards)));
-    for (const leg of legs) {
-      (transaction.members.get(leg) as Member).snapshot ??= "own";
+    const shardSessions = await allOf(shards.map((shard) => this.#work(transaction, shard, guards)));
+    for (const shardSession of shardSessions) {
+      (transaction.members.get(shardSession) as Member).snapshot ??= "own";
     }
-    return legs;
+    return shardSessions;
   }
 
   /** It is about to use another shard than that of this worker. */
-  async #spread(transaction: Transaction, first: Leg): Promise<void> {
+  async #spread(transaction: Transaction, first: ShardSession): Promise<void> {
     if (transaction.spread === undefined) {
       const spread = await spreadOf(first);
       transaction.spreads(spread);
@@ -239,42 +244,47 @@ export class Transactions {
   }
 
   /** Gives what that worker has read, if it has left. */
-  async #leaveUnbound(transaction: Transaction, leg: Leg): Promise<ReadCopies | undefined> {
-    const { isBound, snapshot } = transaction.members.get(leg) as Member;
+  async #leaveUnbound(transaction: Transaction, shardSession: ShardSession): Promise<ReadCopies | undefined> {
+    const { isBound, snapshot } = transaction.members.get(shardSession) as Member;
     const mayLeave = transaction.spread?.oneSnapshot && snapshot === "own" && isBound === undefined;
-    const copies = mayLeave ? await copiesReadOn(leg) : undefined;
+    const copies = mayLeave ? await copiesReadOn(shardSession) : undefined;
     if (copies !== undefined) {
       transaction.marks.add("uncompared");
-      await this.#leave(transaction, (each) => each === leg);
+      await this.#leave(transaction, (each) => each === shardSession);
     }
     return copies;
   }
 
-  async #work(transaction: Transaction, shard: ShardName, guards: Guards, binds = true): Promise<Leg> {
-    const leg = await this.join(transaction, shard, {
+  async #work(
+    transaction: Transaction,
+    shard: ShardName,
+    guards: Guards,
+    binds = true,
+  ): Promise<ShardSession> {
+    const shardSession = await this.join(transaction, shard, {
       ...notEverywhere,
       ...transaction.spreadGuards,
       ...guards,
     });
-    const member = transaction.members.get(leg) as Member;
-    transaction.touched.set(leg, transaction.touched.get(leg) ?? member.worked);
+    const member = transaction.members.get(shardSession) as Member;
+    transaction.touched.set(shardSession, transaction.touched.get(shardSession) ?? member.worked);
     member.worked = true;
     if (binds) {
       member.isBound = true;
     }
-    return leg;
+    return shardSession;
   }
 
   /** Gives a REPEATABLE READ transaction one snapshot on all shards. A shard can't take it later. */
-  async #open(transaction: Transaction, first: Leg): Promise<void> {
+  async #open(transaction: Transaction, first: ShardSession): Promise<void> {
     const others = this.#map().shards.filter(({ name }) => name !== first.shard);
     if (others.length === 0) {
       return;
     }
     await this.shareSettings(transaction);
     await this.#spread(transaction, first);
-    const legs = await allOf(others.map(({ name }) => this.#work(transaction, name, {})));
-    await shareSnapshot([first, ...legs], "open");
+    const shardSessions = await allOf(others.map(({ name }) => this.#work(transaction, name, {})));
+    await shareSnapshot([first, ...shardSessions], "open");
     for (const member of transaction.members.values()) {
       member.snapshot = "shared";
     }
@@ -295,8 +305,8 @@ export class Transactions {
       local: local === "t",
     }));
     const tell = async (entry: Extract<Entry, { sql: string }>): Promise<void> => {
-      for (const leg of [...transaction.members.keys()].filter((each) => each !== setter)) {
-        await leg.ask(entry.sql);
+      for (const shardSession of [...transaction.members.keys()].filter((each) => each !== setter)) {
+        await shardSession.ask(entry.sql);
       }
       transaction.add(entry);
     };
@@ -321,79 +331,79 @@ export class Transactions {
       transaction.marks.add("names");
     }
     if (roles.some(({ local }) => !local)) {
-      this.#legs.roleMayChange();
+      this.#shardSessions.roleMayChange();
     }
     await tell({ kind: "set", sql: `SELECT ${calls.join(",")}` });
   }
 
   /** The member on that shard, with these guards. */
-  async join(transaction: Transaction, shard: ShardName, guards: Guards = {}): Promise<Leg> {
-    const leg = transaction.memberAt(shard);
-    const member = leg && transaction.members.get(leg);
-    if (leg === undefined || member === undefined) {
+  async join(transaction: Transaction, shard: ShardName, guards: Guards = {}): Promise<ShardSession> {
+    const shardSession = transaction.memberAt(shard);
+    const member = shardSession && transaction.members.get(shardSession);
+    if (shardSession === undefined || member === undefined) {
       return this.#joinLate(transaction, shard, guards);
     }
     const sets = setLocal(guards, member.guards);
     if (sets.length > 0) {
-      await leg.ask(sets.join(";"));
+      await shardSession.ask(sets.join(";"));
       member.guards = { ...member.guards, ...guards };
     }
-    return leg;
+    return shardSession;
   }
 
   /** Nothing follows BEGIN before its answer: if it failed, a statement behind it would commit by itself. */
-  async #joinLate(transaction: Transaction, shard: ShardName, guards: Guards): Promise<Leg> {
+  async #joinLate(transaction: Transaction, shard: ShardName, guards: Guards): Promise<ShardSession> {
     if (transaction.marks.has("overflows")) {
       throw unsupported("another shard after so many SET commands", "Use fewer of them in one transaction.");
     }
     const usual = guardsFor(this.#map().version);
-    const leg = await this.#legs.ready(shard, usual);
+    const shardSession = await this.#shardSessions.ready(shard, usual);
     const given = { ...usual, ...notEverywhere };
     try {
       let texts: string[] = [];
       for (const entry of transaction.log) {
         if (entry.kind === "call") {
-          await askAll(leg, texts);
+          await askAll(shardSession, texts);
           texts = [];
-          await repeatCall(leg, entry);
+          await repeatCall(shardSession, entry);
         } else if ("sql" in entry) {
           // A query is read as a whole, and those before this one may change how.
           if (/[\\\u0080-\uffff]/.test(entry.sql)) {
-            await askAll(leg, texts.splice(0));
+            await askAll(shardSession, texts.splice(0));
           }
           texts.push(entry.sql);
-          // A leg puts startup parameters back at the end of a request. That must come before the next savepoint.
+          // Startup parameters are put back at the end of a request. That must come before the next savepoint.
           if (entry.kind === "set" && /reset|default/i.test(entry.sql)) {
-            await askAll(leg, texts.splice(0));
+            await askAll(shardSession, texts.splice(0));
           }
         }
       }
-      await askAll(leg, [...texts, ...setLocal(guards, given)]);
+      await askAll(shardSession, [...texts, ...setLocal(guards, given)]);
     } catch (error) {
-      await rollBack(leg);
+      await rollBack(shardSession);
       throw error;
     }
-    transaction.members.set(leg, { worked: false, guards: { ...given, ...guards } });
-    return leg;
+    transaction.members.set(shardSession, { worked: false, guards: { ...given, ...guards } });
+    return shardSession;
   }
 
-  async #leave(transaction: Transaction, leaves: (leg: Leg) => boolean): Promise<void> {
-    const legs = [...transaction.members.keys()].filter(leaves);
-    for (const leg of legs) {
-      transaction.members.delete(leg);
+  async #leave(transaction: Transaction, leaves: (shardSession: ShardSession) => boolean): Promise<void> {
+    const shardSessions = [...transaction.members.keys()].filter(leaves);
+    for (const shardSession of shardSessions) {
+      transaction.members.delete(shardSession);
     }
-    await Promise.all(legs.map(rollBack));
+    await Promise.all(shardSessions.map(rollBack));
   }
 
   /** Before the commit: members that haven't worked leave, unless none would be left to keep the settings. */
   async thinOut(transaction: Transaction): Promise<void> {
     const [first] = transaction.members.keys();
     const stay = transaction.workers.length > 0 ? transaction.workers : [first];
-    await this.#leave(transaction, (leg) => !stay.includes(leg));
+    await this.#leave(transaction, (shardSession) => !stay.includes(shardSession));
     await (stay.length > 1 && this.shareSettings(transaction));
   }
 
-  /** Takes back the present statement. False: a leg that it has used would lose earlier work. */
+  /** Takes back the present statement. False: a shard session that it has used would lose earlier work. */
   async undoStatement(): Promise<boolean> {
     const transaction = this.#current;
     if (transaction === undefined) {
@@ -404,7 +414,7 @@ export class Transactions {
     }
     await this.#leave(
       transaction,
-      (leg) => transaction.touched.has(leg) || !transaction.workers.includes(leg),
+      (shardSession) => transaction.touched.has(shardSession) || !transaction.workers.includes(shardSession),
     );
     return transaction.workers.every(({ status }) => status === txOpen);
   }
@@ -422,9 +432,11 @@ export class Transactions {
       await this.#leave(transaction, () => true);
       return;
     }
-    // A leg that fails here says so again when the client rolls back.
+    // A shard session that fails here says so again when the client rolls back.
     const sound = [...transaction.members.keys()].filter(({ status }) => status === txOpen);
-    await Promise.allSettled(sound.map((leg) => leg.ask(`ROLLBACK TO ${quoteName(savepoint.name)}`, true)));
+    await Promise.allSettled(
+      sound.map((shardSession) => shardSession.ask(`ROLLBACK TO ${quoteName(savepoint.name)}`, true)),
+    );
   }
 
   /** What hasn't been committed is rolled back. */
@@ -439,20 +451,23 @@ export class Transactions {
 }
 
 /** A text may end in a comment. */
-async function askAll(leg: Leg, texts: readonly string[]): Promise<void> {
+async function askAll(shardSession: ShardSession, texts: readonly string[]): Promise<void> {
   if (texts.length > 0) {
-    await leg.ask(texts.join("\n;"));
+    await shardSession.ask(texts.join("\n;"));
   }
 }
 
-export async function repeatCall(leg: Leg, { bytes }: Extract<Entry, { kind: "call" }>): Promise<void> {
-  const { error } = await leg.request(bytes);
+export async function repeatCall(
+  shardSession: ShardSession,
+  { bytes }: Extract<Entry, { kind: "call" }>,
+): Promise<void> {
+  const { error } = await shardSession.request(bytes);
   if (error !== undefined) {
     throw error;
   }
 }
 
-async function spreadOf(first: Leg): Promise<Spread> {
+async function spreadOf(first: ShardSession): Promise<Spread> {
   const [[isolation, timeout, epoch, onlyReads, snapshot, idle] = []] = await first.ask(spreadSql);
   const [, count = "0", unit = ""] = /^(\d+)([a-z]+)$/.exec(idle ?? "") ?? [];
   const idleMs = Number(count) * (unitsMs[unit] ?? 0);

@@ -7,8 +7,8 @@ import { sleep } from "@quorate/common";
 import type { ShardName } from "@quorate/sharding";
 import { query } from "@quorate/wire/build.ts";
 import { errorBytes } from "@quorate/wire/errors.ts";
-import type { Leg } from "./leg.ts";
 import { type Failure, failure } from "./messages.ts";
+import type { ShardSession } from "./shard-session.ts";
 
 /** `sql`: its COMMIT PREPARED. */
 export type UnfinishedPart = { readonly shard: ShardName; readonly sql: string };
@@ -48,22 +48,22 @@ export class Unfinished {
     return this.#parts.has(shard);
   }
 
-  /** The leg has no transaction. If this throws, the next statement for its shard tries again. */
-  async finishOn(leg: Leg): Promise<void> {
-    const texts = this.#parts.get(leg.shard) ?? new Set<string>();
+  /** The shard session has no transaction. If this throws, the next statement for its shard tries again. */
+  async finishOn(shardSession: ShardSession): Promise<void> {
+    const texts = this.#parts.get(shardSession.shard) ?? new Set<string>();
     for (const sql of texts) {
-      await finish(leg, sql);
+      await finish(shardSession, sql);
       texts.delete(sql);
     }
-    if (this.#parts.get(leg.shard)?.size === 0) {
-      this.#parts.delete(leg.shard);
+    if (this.#parts.get(shardSession.shard)?.size === 0) {
+      this.#parts.delete(shardSession.shard);
     }
   }
 }
 
-async function finish(leg: Leg, sql: string): Promise<void> {
+async function finish(shardSession: ShardSession, sql: string): Promise<void> {
   for (let waitedMs = 0; waitedMs < patienceMs; waitedMs += retryMs) {
-    const { error } = await leg.request(query(sql));
+    const { error } = await shardSession.request(query(sql));
     if (error === undefined || isFinished(error)) {
       return;
     }
@@ -72,11 +72,11 @@ async function finish(leg: Leg, sql: string): Promise<void> {
     }
     if (!needsPatience(error)) {
       // Its code might say that the client's own statement has an unknown outcome.
-      throw notYet(leg.shard, error.message);
+      throw notYet(shardSession.shard, error.message);
     }
     await sleep(retryMs);
   }
-  throw notYet(leg.shard, "Its resolver must finish it. quorate status says why that waits.");
+  throw notYet(shardSession.shard, "Its resolver must finish it. quorate status says why that waits.");
 }
 
 const notYet = (shard: ShardName, detail: string): Failure =>

@@ -23,8 +23,8 @@ type Open = {
 const askEveryMs = 200;
 const giveUpMs = 10_000;
 /** MAX_ASKED in the extension. */
-const mostAsked = 256;
-const mostOpen = 2048;
+const maxAsked = 256;
+const maxOpen = 2048;
 
 /** Of one shard. */
 export class Flushes {
@@ -40,7 +40,7 @@ export class Flushes {
 
   /** False: too many are open. */
   find(commit: Commit, found: Found): boolean {
-    if (this.#open.length >= mostOpen) {
+    if (this.#open.length >= maxOpen) {
       return false;
     }
     this.#open.push({ commit, found, untilMs: this.#host.nowMs() + giveUpMs, told: new Set() });
@@ -60,7 +60,7 @@ export class Flushes {
       return; // nobody would close a pool that is made now
     }
     const pool = this.#host.ofGateway();
-    const asked = this.#open.splice(0, mostAsked);
+    const asked = this.#open.splice(0, maxAsked);
     const sinceUs = Math.min(...asked.map(({ commit }) => commit.beganUs));
     const question = [sinceUs, ...asked.map(({ commit }) => commit.lsn)].join(" ");
     new Job(pool, `SELECT pg_catalog.set_config('quorate.flush_times', '${question}', true)`, ({ rows }) => {

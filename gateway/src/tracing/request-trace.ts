@@ -29,7 +29,7 @@ export type Notes = {
   countedMs: number | undefined;
 };
 
-const mostSteps = 64;
+const maxSteps = 64;
 
 /** A server answers pipelined statements together. Apart, the first would seem to take the time of all. */
 export function withPipelinesJoined(steps: readonly Step[]): Step[] {
@@ -106,7 +106,7 @@ export class RequestTrace {
   }
 
   add(step: Step): void {
-    if (this.#notes && this.#notes.steps.length >= (step.commit ? 2 * mostSteps : mostSteps)) {
+    if (this.#notes && this.#notes.steps.length >= (step.commit ? 2 * maxSteps : maxSteps)) {
       this.#notes.omitted++;
     } else {
       this.#notes?.steps.push(step);

@@ -9,7 +9,7 @@ const held = "held for a leader";
 
 export class SessionTrace {
   readonly request: RequestTrace;
-  /** The same, unless this session is a leg: then the sharded session begins and ends requests. */
+  /** The same, unless this session is a shard session: then the sharded session begins and ends requests. */
   readonly own: RequestTrace | undefined;
   readonly #session: Session;
   readonly #shard: string | undefined;

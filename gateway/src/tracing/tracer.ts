@@ -21,7 +21,7 @@ import { type Notes, RequestTrace, withPipelinesJoined } from "./request-trace.t
 import { Sampler } from "./sampler.ts";
 import { SessionTrace } from "./session-trace.ts";
 
-const mostWaitingSpans = 4096;
+const maxWaitingSpans = 4096;
 
 function kept<Value>(map: WeakMap<object, Value>, key: object, value: Value): Value {
   map.set(key, value);
@@ -59,7 +59,7 @@ export class Tracer {
         new BatchSpanProcessor({
           exporter,
           scheduledDelayMillis: 500,
-          maxQueueSize: mostWaitingSpans,
+          maxQueueSize: maxWaitingSpans,
           maxExportBatchSize: 64,
         }),
       ],
@@ -79,7 +79,7 @@ export class Tracer {
               this.spans[sent ? "sent" : "failed"] += spans.length;
               if (!sent) {
                 this.#loses(String(result.error));
-              } else if (this.#losing && this.#waiting < mostWaitingSpans / 2) {
+              } else if (this.#losing && this.#waiting < maxWaitingSpans / 2) {
                 this.#losing = false;
                 this.#log.info("the collector takes spans again");
               }
@@ -115,7 +115,7 @@ export class Tracer {
   }
 
   #takesRoom(count: number): boolean {
-    if (this.#waiting + count > mostWaitingSpans) {
+    if (this.#waiting + count > maxWaitingSpans) {
       this.spans.dropped += count;
       this.#loses("the queue is full");
       return false;

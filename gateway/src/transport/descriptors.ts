@@ -14,8 +14,8 @@ type Addon = {
 export type Taken = { readonly bytes: Buffer; readonly fds: readonly number[] };
 
 /** As many descriptors as go at once. */
-export const mostPassed = 253;
-const mostBytes = 64 * 1024;
+export const maxPassed = 253;
+const maxBytes = 64 * 1024;
 const passMs = 1_000;
 
 export class Descriptors {
@@ -83,8 +83,8 @@ export class Descriptors {
 
   /** What was passed; undefined: nothing comes in this time, or nothing more. */
   take(socket: number, timeoutMs: number): Taken | undefined {
-    const bytes = Buffer.alloc(mostBytes);
-    const room = new Int32Array(mostPassed);
+    const bytes = Buffer.alloc(maxBytes);
+    const room = new Int32Array(maxPassed);
     const length = this.#addon.take(socket, bytes, Buffer.from(room.buffer), timeoutMs);
     if (length <= 0) {
       return undefined;

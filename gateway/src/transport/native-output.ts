@@ -3,7 +3,7 @@
 import { copyShort, longestShort } from "@quorate/wire/buffer.ts";
 
 const outputBytes = 512 * 1024;
-const mostRanges = 8192;
+const maxRanges = 8192;
 /** Makes no view, as `set(subarray)` does; works on any Uint8Array. */
 const copy = Buffer.prototype.copy as (
   this: Uint8Array,
@@ -16,7 +16,7 @@ const copy = Buffer.prototype.copy as (
 export class NativeOutput {
   readonly bytes = new ArrayBuffer(outputBytes);
   /** Of each piece: the link's number, its start and its end. */
-  readonly ranges = new ArrayBuffer(mostRanges * 12);
+  readonly ranges = new ArrayBuffer(maxRanges * 12);
   readonly #output = Buffer.from(this.bytes);
   readonly #words = new DataView(this.bytes);
   readonly #ranges = new Int32Array(this.ranges);
@@ -58,7 +58,7 @@ export class NativeOutput {
       ranges[this.#count * 3 - 1] = this.#length;
       return;
     }
-    if (this.#count === mostRanges) {
+    if (this.#count === maxRanges) {
       this.#length = to;
       this.flush();
       this.#put(id, bytes, start, end);

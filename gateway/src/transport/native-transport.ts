@@ -62,8 +62,8 @@ const event = { accept: 1, connected: 2, data: 3, drain: 4, closed: 5, secure: 6
 
 /** With io_uring the addon gives about half of it to the kernel as buffers. */
 const inputBytes = 2304 * 1024;
-const mostEvents = 1024;
-const mostLinks = 65_536;
+const maxEvents = 1024;
+const maxLinks = 65_536;
 const noBytes: Buffer = Buffer.alloc(0);
 export class NativeTransport implements Transport {
   readonly #addon: Instance;
@@ -99,8 +99,8 @@ export class NativeTransport implements Transport {
     this.#onBug = onBug;
     this.#net = new NetTransport(onBug);
     const input = new ArrayBuffer(inputBytes);
-    const events = new ArrayBuffer(mostEvents * 16);
-    const queued = new ArrayBuffer(mostLinks * 4);
+    const events = new ArrayBuffer(maxEvents * 16);
+    const queued = new ArrayBuffer(maxLinks * 4);
     const counts = this.#turn.shared;
     this.#input = Buffer.from(input);
     receivesInto(this.#input);

@@ -18,7 +18,7 @@ import type {
 } from "./transport.ts";
 
 const readBytes = 64 * 1024;
-const mostCopiedBytes = 32 * 1024;
+const maxCopiedBytes = 32 * 1024;
 const sslRequest = Buffer.alloc(8);
 sslRequest.writeInt32BE(8, 0);
 sslRequest.writeInt32BE(sslRequestCode, 4);
@@ -309,7 +309,7 @@ export class NetLink implements ServerSideLink, Writable, Watched {
     }
     const keepsIt = socket instanceof tls.TLSSocket || socket.writableLength > 0;
     // A new slab for each short message would cause a full garbage collection every thousand messages.
-    if (keepsIt && view.length <= mostCopiedBytes) {
+    if (keepsIt && view.length <= maxCopiedBytes) {
       socket.write(Buffer.from(view));
       return true;
     }

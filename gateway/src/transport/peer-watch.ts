@@ -29,7 +29,7 @@ export const hasVanished = (reason: string | undefined): boolean =>
 /** Within the time that a peer may be silent. */
 const rounds = 8;
 /** Others are served in between. */
-const mostAtOnce = 1_000;
+const maxAtOnce = 1_000;
 /** libuv's own ten probes, a second apart. */
 const nodeProbesMs = 10_000;
 
@@ -84,7 +84,7 @@ export class PeerWatch {
   }
 
   #look(left: SetIterator<Watched>): void {
-    for (let count = 0; count < mostAtOnce; count++) {
+    for (let count = 0; count < maxAtOnce; count++) {
       const { value: watched } = left.next();
       if (watched === undefined || this.#silentMs === 0) {
         this.#timer = undefined;

@@ -13,7 +13,7 @@ const firstQuota = Object.keys(kinds).length;
 const quotas = 1_000;
 const slotsPerWorker = firstQuota + quotas;
 /** Of workers that want the last place at the same moment. */
-const mostTries = 100;
+const maxTries = 100;
 
 const slotOf = (what: Counted): number => (typeof what === "number" ? firstQuota + what : kinds[what]);
 
@@ -58,7 +58,7 @@ export class Counters {
    * never both get the last place. Whoever steps back last sees that it is free, and tries again.
    */
   reserve(what: Counted, own: number, limit: number): boolean {
-    for (let tries = 0; tries < mostTries; tries++) {
+    for (let tries = 0; tries < maxTries; tries++) {
       this.set(what, own + 1);
       if (this.total(what) <= limit) {
         return true;

@@ -7,7 +7,7 @@ import type { Config } from "../config.ts";
 import type { ConfigFiles } from "../config-files.ts";
 import type { View } from "../route/leader-source.ts";
 import type { Parcel } from "../session/departures.ts";
-import type { OpenPort } from "../succession/ports.ts";
+import type { OpenPort } from "../takeover/ports.ts";
 
 /** Of a shard other than home. */
 export type ShardData = Pick<ThreadData, "view" | "counters" | "limits" | "slots"> & {

@@ -298,7 +298,7 @@ append_hex(StringInfo text, const char *bytes, int length)
 	text->data[text->len] = '\0';
 }
 
-/* A gateway believes only this routine, see gateway/src/shards/leg.ts.  Each parameter is its type and its text. */
+/* A gateway believes only this routine, see gateway/src/shards/shard-session.ts.  Each parameter is its type and its text. */
 static void
 ask_gateway(const char *shape, void *context)
 {

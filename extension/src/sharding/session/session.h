@@ -16,7 +16,7 @@
 
 #include "nodes/parsenodes.h"
 
-/* See ask() in gateway/src/shards/leg.ts */
+/* See ask() in gateway/src/shards/shard-session.ts */
 #define OWN_QUESTION		"/* gateway */"
 
 /* "quorate.nested": who may read sharded tables */

@@ -1,34 +1,39 @@
-/** One request of the express on a leg. It gives the client the answers, but for errors and ReadyForQuery. */
+/**
+ * One request of the fast path on a shard session. It gives the client the answers, but for errors and ReadyForQuery.
+ */
 import { parseCompleteBytes } from "@quorate/wire/build.ts";
 import { be, int32 } from "@quorate/wire/codec.ts";
 import { rowShape } from "@quorate/wire/row-shape.ts";
-import { heldBytes } from "./client.ts";
-import type { Context, Prepared } from "./context.ts";
-import { noRows } from "./express-reader.ts";
-import type { Leg, Taker } from "./leg.ts";
-import type { Guards } from "./legs.ts";
-import { type Failure, forgetTables } from "./messages.ts";
+import { heldBytes } from "../client.ts";
+import type { Context, Prepared } from "../context.ts";
+import { type Failure, forgetTables } from "../messages.ts";
+import type { ShardSession, Taker } from "../shard-session.ts";
+import type { Guards } from "../shard-sessions.ts";
+import { noRows } from "./request-matcher.ts";
 
-export interface TripOwner {
+export interface RoundTripOwner {
   readonly context: Context;
-  arrived(trip: Trip, error: Failure | undefined): void;
+  arrived(trip: RoundTrip, error: Failure | undefined): void;
 }
 
-/** "join" and "commit" are the gateway's own queries. "more": the leg has done earlier work of the transaction. */
+/**
+ * "join" and "commit" are the gateway's own queries. "more": the shard session has done earlier work of the
+ * transaction.
+ */
 type Purpose = "first" | "more" | "join" | "commit";
 
 const noneParsed: readonly undefined[] = [];
 const noGuards: Guards = {};
 
-export class Trip implements Taker {
-  readonly leg: Leg;
+export class RoundTrip implements Taker {
+  readonly shardSession: ShardSession;
   readonly purpose: Purpose;
   readonly firm: boolean;
   /** Of the client, before the answers. */
   readonly mark: number;
-  /** That the leg joins with. */
+  /** That the shard session joins with. */
   readonly guards: Guards;
-  readonly #owner: TripOwner;
+  readonly #owner: RoundTripOwner;
   /** For each statement what its Parse makes; undefined: the client has sent none. */
   readonly #parsed: readonly (Prepared | undefined)[];
   /** Statements up to the last one that was parsed, and those that have ended. */
@@ -38,13 +43,13 @@ export class Trip implements Taker {
   #heardStatus = false;
 
   constructor(
-    owner: TripOwner,
-    leg: Leg,
+    owner: RoundTripOwner,
+    shardSession: ShardSession,
     purpose: Purpose,
     parsed: readonly (Prepared | undefined)[] = noneParsed,
     guards = noGuards,
   ) {
-    this.leg = leg;
+    this.shardSession = shardSession;
     this.purpose = purpose;
     this.firm = purpose === "commit";
     this.mark = owner.context.client.mark;
@@ -63,8 +68,8 @@ export class Trip implements Taker {
   }
 
   skim(bytes: Buffer, start: number, end: number): number {
-    const { leg, purpose } = this;
-    const { client, legs, prepared } = this.#owner.context;
+    const { shardSession, purpose } = this;
+    const { client, shardSessions, prepared } = this.#owner.context;
     let run = start;
     let at = start;
     while (end - at >= 5) {
@@ -78,7 +83,7 @@ export class Trip implements Taker {
         run = next;
       } else if (type === be.commandComplete || type === be.portalSuspended) {
         this.#ends++;
-        leg.completed(bytes, at, next);
+        shardSession.completed(bytes, at, next);
       } else if (type === be.parseComplete) {
         const made = this.#parsed[this.#ends];
         this.#parses = this.#ends + 1;
@@ -90,7 +95,7 @@ export class Trip implements Taker {
         }
       } else if (type === be.rowDescription || type === be.noData) {
         this.#described(bytes, at, next);
-        if (leg.shard !== legs.home) {
+        if (shardSession.shard !== shardSessions.home) {
           forgetTables(bytes, at, next);
         }
       } else if (type !== be.dataRow && type !== be.bindComplete) {

@@ -22,7 +22,7 @@ const noRoom = wireError("FATAL", "53300", "the gateway has no place for another
   hint: "Raise its limit of open files, or connect to another gateway.",
 });
 
-export class Lobby {
+export class PendingLogins {
   readonly advances = new Advances();
   readonly refused = { unknown: 0, wakes: 0, clients: 0 };
   readonly #fleet: Fleet;

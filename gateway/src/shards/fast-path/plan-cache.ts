@@ -1,4 +1,4 @@
-/** The texts that the express knows, and what it does with each. One for each worker. */
+/** The texts that the fast path knows, and what it does with each. One for each worker. */
 import { isUtf8 } from "node:buffer";
 import {
   fills,
@@ -12,24 +12,24 @@ import {
 import { sameShort, wordsOf } from "@quorate/wire/buffer.ts";
 import { commandComplete } from "@quorate/wire/build.ts";
 import { rowShape } from "@quorate/wire/row-shape.ts";
-import { longestHarmless } from "../facts/parser.ts";
-import type { Prepared } from "./context.ts";
-import { fetchesIds } from "./fetched-ids.ts";
-import type { Guards } from "./legs.ts";
-import { noTypes, oidsOf, parse } from "./messages.ts";
-import { readersOf } from "./run.ts";
-import { as, type Description, kindOf, type Parsed, planned, type Scope, type Texts } from "./statements.ts";
-import type { Entry } from "./transaction.ts";
-import { guardsFor, notEverywhere } from "./transactions.ts";
+import { longestHarmless } from "../../facts/parser.ts";
+import type { Prepared } from "../context.ts";
+import { fetchesIds } from "../fetched-ids.ts";
+import { noTypes, oidsOf, parse } from "../messages.ts";
+import { readersOf } from "../run.ts";
+import type { Guards } from "../shard-sessions.ts";
+import { as, type Description, kindOf, type Parsed, planned, type Scope, type Texts } from "../statements.ts";
+import type { Entry } from "../transaction.ts";
+import { guardsFor, notEverywhere } from "../transactions.ts";
 
-export type StatementShortcut = {
+export type StatementFastPlan = {
   readonly kind: "statement";
   readonly plan: QuickPlan;
-  /** As JSON: those of a leg outside of a transaction. */
+  /** As JSON: those of a shard session outside of a transaction. */
   readonly guards: string;
   /** Those of a member. */
   readonly ofMember: Guards;
-  /** They are those that a leg joins a transaction with. */
+  /** They are those that a shard session joins a transaction with. */
   readonly usual: boolean;
   readonly runsCode: boolean;
   readonly hasRivals: boolean;
@@ -39,13 +39,13 @@ export type StatementShortcut = {
   readonly shape: number;
 };
 
-export type Shortcut =
-  | StatementShortcut
+export type FastPlan =
+  | StatementFastPlan
   | { readonly kind: "begin"; readonly modes: readonly Entry[]; readonly tag: Buffer }
   | { readonly kind: "commit" }
   | { readonly kind: "none" };
 
-const none: Shortcut = { kind: "none" };
+const none: FastPlan = { kind: "none" };
 
 /** A simple query with any constants, or the body of a Parse message. */
 export type KnownText = {
@@ -56,8 +56,8 @@ export type KnownText = {
   readonly parse: Buffer;
   readonly types: Buffer;
   readonly body: DataView;
-  readonly shortcuts: WeakMap<Scope, Shortcut>;
-  last: { readonly scope: Scope; readonly shortcut: Shortcut } | undefined;
+  readonly fastPlans: WeakMap<Scope, FastPlan>;
+  last: { readonly scope: Scope; readonly fastPlan: FastPlan } | undefined;
   /** What a session has sent after it. */
   next: KnownText | undefined;
 };
@@ -66,7 +66,7 @@ const kinds = /^(Select|Insert|Update|Delete|Merge|Call|Transaction)Stmt$/;
 /** The session keeps track of what these may do at home. */
 const needsCare = /notify|listen|pg_(cancel|terminate)_backend/i;
 
-function controlOf({ node, text }: Parsed): Shortcut {
+function controlOf({ node, text }: Parsed): FastPlan {
   const { kind, chain } = as(node, "TransactionStmt") ?? {};
   if (kind === "TRANS_STMT_BEGIN" || kind === "TRANS_STMT_START") {
     const tag = commandComplete(kind === "TRANS_STMT_BEGIN" ? "BEGIN" : "START TRANSACTION");
@@ -76,7 +76,7 @@ function controlOf({ node, text }: Parsed): Shortcut {
 }
 
 /** What run.ts would do with it. Undefined: no server has described it yet. */
-function shortcutOf({ template, types }: KnownText, statement: Parsed, scope: Scope): Shortcut | undefined {
+function fastPlanOf({ template, types }: KnownText, statement: Parsed, scope: Scope): FastPlan | undefined {
   const { node, text } = statement;
   if (kindOf(node) === "TransactionStmt") {
     return controlOf(statement);
@@ -115,16 +115,16 @@ function shortcutOf({ template, types }: KnownText, statement: Parsed, scope: Sc
 
 const longestText = 16 * 1024;
 /** Of all texts. When there are more, all are forgotten. */
-const mostCharacters = 512 * 1024;
+const maxCharacters = 512 * 1024;
 /** Of one outline. More are texts that differ in something else than constants. */
-const mostTemplates = 8;
+const maxTemplates = 8;
 const nothing = Buffer.alloc(0);
 
-export class Shortcuts {
+export class FastPlanCache {
   /** Of the text or the Bind that was read last. */
   readonly values = new Spans();
   readonly #texts: Texts;
-  /** By outlines. Null: no statement for the express. */
+  /** By outlines. Null: no statement for the fast path. */
   readonly #queries = new Map<number, KnownText[] | null>();
   readonly #bodies = new Map<string, KnownText | null>();
   /** Outlines that have come once. Only the second time is worth the work. */
@@ -150,7 +150,7 @@ export class Shortcuts {
         return each;
       }
     }
-    if (all === null || all?.length === mostTemplates || !this.#comesAgain(outline)) {
+    if (all === null || all?.length === maxTemplates || !this.#comesAgain(outline)) {
       return undefined;
     }
     const known = this.#learn(bytes.subarray(start, end), undefined);
@@ -215,20 +215,20 @@ export class Shortcuts {
   }
 
   /** `statement`: as the session has it. A description is kept with the tree that it was asked for. */
-  shortcut(known: KnownText, scope: Scope, statement = known.statement): Shortcut {
+  fastPlan(known: KnownText, scope: Scope, statement = known.statement): FastPlan {
     if (known.last?.scope === scope) {
-      return known.last.shortcut;
+      return known.last.fastPlan;
     }
-    const shortcut =
-      known.shortcuts.get(scope) ??
-      shortcutOf(known, statement, scope) ??
-      shortcutOf(known, this.#texts.statementsNow(known.text)?.[0] ?? statement, scope);
-    if (shortcut === undefined) {
+    const fastPlan =
+      known.fastPlans.get(scope) ??
+      fastPlanOf(known, statement, scope) ??
+      fastPlanOf(known, this.#texts.statementsNow(known.text)?.[0] ?? statement, scope);
+    if (fastPlan === undefined) {
       return none;
     }
-    known.shortcuts.set(scope, shortcut);
-    known.last = { scope, shortcut };
-    return shortcut;
+    known.fastPlans.set(scope, fastPlan);
+    known.last = { scope, fastPlan };
+    return fastPlan;
   }
 
   #keep<Known extends KnownText | null>(key: string, known: Known): Known {
@@ -246,7 +246,7 @@ export class Shortcuts {
 
   #count(characters: number): void {
     this.#characters += characters + 50;
-    if (this.#characters > mostCharacters) {
+    if (this.#characters > maxCharacters) {
       // An idle session would keep all that have followed its last one.
       for (const known of [...this.#queries.values(), ...this.#bodies.values()].flat()) {
         if (known !== null) {
@@ -291,7 +291,7 @@ function knownText(text: string, statement: Parsed, types: Buffer, template?: Te
     parse: message,
     types,
     body: wordsOf(message.subarray(6)),
-    shortcuts: new WeakMap(),
+    fastPlans: new WeakMap(),
     last: undefined,
     next: undefined,
   };

@@ -1,14 +1,14 @@
 /**
  * The way of a sharded session to one shard: an ordinary session of that shard's pools, whose client is the gateway
  * itself. So pooling, pins, shared statements, limits and changes of the leader are the same code as without shards.
- * A leg has one request at a time, and each ends with ReadyForQuery.
+ * A shard session has one request at a time, and each ends with ReadyForQuery.
  */
 import type { ShardName } from "@quorate/sharding";
 import { query } from "@quorate/wire/build.ts";
 import { be, fe, txIdle } from "@quorate/wire/codec.ts";
 import { readRow } from "@quorate/wire/data-row.ts";
 import { readErrorFields, severityAt, type WireError } from "@quorate/wire/errors.ts";
-import type { Clients, Wish } from "../session/clients.ts";
+import type { Clients, SessionSpec } from "../session/clients.ts";
 import type { Session } from "../session/session.ts";
 import { type Link, queueHighBytes, type WholeSession } from "../transport/transport.ts";
 import type { Client } from "./client.ts";
@@ -36,21 +36,21 @@ const sharings = ["never", "if needed", "at once"] as const;
 
 export type Row = readonly (string | null)[];
 
-export interface LegOwner extends WholeSession {
+export interface ShardSessionOwner extends WholeSession {
   readonly client: Client;
   readonly home: ShardName;
-  /** The session of a leg is over, with these words. */
-  legEnded(words: Buffer | undefined): void;
+  /** A shard session is over, with these words. */
+  shardSessionEnded(words: Buffer | undefined): void;
   /** A shard says what a function or trigger has touched: "settings" or "temporary". */
-  codeHasRun(leg: Leg, touched: string): void;
+  codeHasRun(shardSession: ShardSession, touched: string): void;
   /** A shard has sent one of the messages of extension/src/sharding/session/errands.c. */
-  reported(leg: Leg, text: string): void;
+  reported(shardSession: ShardSession, text: string): void;
   /** A function there needs rows of other shards. It never fails. */
-  answerFunction(leg: Leg, question: string, failed: Promise<void>): Promise<void>;
+  answerFunction(shardSession: ShardSession, question: string, failed: Promise<void>): Promise<void>;
   /** A snapshot over several shards has to be taken again. */
   wasLate(): void;
   /** The answer to a request that may be cancelled, unless that is in a deadlock over shards. */
-  unlessDeadlocked(leg: Leg, pending: Promise<Answer>): Promise<Answer>;
+  unlessDeadlocked(shardSession: ShardSession, pending: Promise<Answer>): Promise<Answer>;
   /** The shard that works for it now. */
   readonly worksAt: ShardName | undefined;
 }
@@ -81,7 +81,7 @@ export interface Taker {
   skim(bytes: Buffer, start: number, end: number): number;
   /** A message that it has left. */
   hear(message: Buffer): void;
-  /** The leg's session is still in the middle of its answer: it takes no request now. */
+  /** The shard session is still in the middle of its answer: it takes no request now. */
   done(error: Failure | undefined): void;
 }
 
@@ -99,9 +99,9 @@ type Pending = Options & {
  */
 const nothingYet = () => ({ wrote: false, wish: 0, hasAsked: false });
 
-export class Leg implements Link {
+export class ShardSession implements Link {
   readonly shard: ShardName;
-  readonly whole: LegOwner;
+  readonly whole: ShardSessionOwner;
   readonly #clients: Clients;
   readonly #frames = new Frames();
   #session: Session | undefined;
@@ -118,7 +118,7 @@ export class Leg implements Link {
   /** Settings with which its shard reads texts as the gateway does. */
   #plain: ReadonlyMap<string, string> | undefined;
 
-  constructor(shard: ShardName, whole: LegOwner, clients: Clients) {
+  constructor(shard: ShardName, whole: ShardSessionOwner, clients: Clients) {
     this.shard = shard;
     this.whole = whole;
     this.#clients = clients;
@@ -157,7 +157,7 @@ export class Leg implements Link {
     return this.#transaction.wish !== 0;
   }
 
-  /** What the client was told may be of another leg, or older than what a trigger has set. */
+  /** What the client was told may be of another shard session, or older than what a trigger has set. */
   get misreading(): Failure | undefined {
     const { branch, settings } = this.session;
     const { values } = branch.server?.state.reported ?? settings.now;
@@ -197,9 +197,9 @@ export class Leg implements Link {
   }
 
   /** `hear` gets what a client gets after its login. `processId`: the number that the client was told. */
-  open(wish: Wish, hear?: Hear, processId?: number): Promise<Answer> {
+  open(spec: SessionSpec, hear?: Hear, processId?: number): Promise<Answer> {
     return this.#begin({ hear, firm: true }, () => {
-      this.#session = this.#clients.begin(this, wish, undefined, processId);
+      this.#session = this.#clients.begin(this, spec, undefined, processId);
     });
   }
 
@@ -216,7 +216,9 @@ export class Leg implements Link {
     return options.firm === true ? pending : this.whole.unlessDeadlocked(this, pending);
   }
 
-  /** The same for a leg that is open and has no request, within a turn. The session may write into the bytes. */
+  /**
+   * The same for a shard session that is open and has no request, within a turn. The session may write into the bytes.
+   */
   pass(bytes: Buffer, start: number, end: number, taker: Taker): void {
     this.#pending = { taker, firm: taker.firm };
     this.session.drained();
@@ -322,9 +324,9 @@ export class Leg implements Link {
   }
 
   /** On another connection to its shard, which belongs to no session. Throws the error. */
-  async askBeside(wish: Wish, bytes: Buffer): Promise<void> {
+  async askBeside(spec: SessionSpec, bytes: Buffer): Promise<void> {
     const nothing = (): void => {};
-    const owner: LegOwner = {
+    const owner: ShardSessionOwner = {
       client: this.whole.client,
       home: this.whole.home,
       holds: true,
@@ -333,16 +335,17 @@ export class Leg implements Link {
       worksAt: undefined,
       cancel: (done) => done(),
       answered: nothing,
-      legEnded: nothing,
+      shardSessionEnded: nothing,
       codeHasRun: nothing,
       reported: nothing,
       wasLate: nothing,
       answerFunction: async () => {},
       unlessDeadlocked: (_, pending) => pending,
     };
-    const leg = new Leg(this.shard, owner, this.#clients);
-    const error = (await leg.open(wish)).error ?? (await leg.request(bytes, { firm: true })).error;
-    leg.turn(() => leg.close());
+    const shardSession = new ShardSession(this.shard, owner, this.#clients);
+    const error =
+      (await shardSession.open(spec)).error ?? (await shardSession.request(bytes, { firm: true })).error;
+    shardSession.turn(() => shardSession.close());
     if (error !== undefined) {
       throw error;
     }
@@ -466,7 +469,7 @@ export class Leg implements Link {
       this.#end();
     }
     if (wasOpen) {
-      this.whole.legEnded(this.#words);
+      this.whole.shardSessionEnded(this.#words);
     }
   }
 

@@ -1,16 +1,16 @@
-/** Reads a client's request where it lies, and finds out whether the express can take it. Nothing is done yet. */
+/** Reads a client's request where it lies, and finds out whether the fast path can take it. Nothing is done yet. */
 import { quickRoute, type ShardName, type SoleKey, type Spans, withKey } from "@quorate/sharding";
 import { copyBytes, nameIn } from "@quorate/wire/buffer.ts";
 import { fe, int16, int32, putInt32, zeroAt } from "@quorate/wire/codec.ts";
-import type { Prepared } from "./context.ts";
-import { noData, noTypes } from "./messages.ts";
-import type { KnownText, Shortcut, Shortcuts, StatementShortcut } from "./shortcuts.ts";
-import type { Description, Scope } from "./statements.ts";
+import type { Prepared } from "../context.ts";
+import { noData, noTypes } from "../messages.ts";
+import type { Description, Scope } from "../statements.ts";
+import type { FastPlan, FastPlanCache, KnownText, StatementFastPlan } from "./plan-cache.ts";
 
 /** BEGIN or COMMIT. */
 export type Control = {
   readonly kind: "control";
-  readonly shortcut: Extract<Shortcut, { kind: "begin" | "commit" }>;
+  readonly fastPlan: Extract<FastPlan, { kind: "begin" | "commit" }>;
   readonly end: number;
   /** Undefined: a simple query. */
   readonly bound: { readonly parsed: Prepared | undefined; readonly describes: boolean } | undefined;
@@ -22,7 +22,7 @@ export type Control = {
 export type Statements = {
   readonly kind: "statements";
   /** That of the last one. All have the same guards. */
-  readonly shortcut: StatementShortcut;
+  readonly fastPlan: StatementFastPlan;
   readonly end: number;
   /** Undefined: any. */
   readonly shard: ShardName | undefined;
@@ -33,7 +33,7 @@ export type Statements = {
   readonly length: number;
 };
 
-/** "incomplete": it ends in the middle of a message, and may still become one for the express. */
+/** "incomplete": it ends in the middle of a message, and may still become one for the fast path. */
 export type Reading = Control | Statements | "no" | "incomplete";
 
 export const longestRequest = 64 * 1024;
@@ -74,13 +74,13 @@ function readValues(bytes: Buffer, start: number, end: number, count: number, va
   return at + 2 <= end;
 }
 
-export class ExpressReader {
-  readonly #shortcuts: Shortcuts;
+export class RequestMatcher {
+  readonly #fastPlans: FastPlanCache;
   readonly #prepared: ReadonlyMap<string, Prepared>;
   #last: KnownText | undefined;
 
-  constructor(shortcuts: Shortcuts, prepared: ReadonlyMap<string, Prepared>) {
-    this.#shortcuts = shortcuts;
+  constructor(fastPlans: FastPlanCache, prepared: ReadonlyMap<string, Prepared>) {
+    this.#fastPlans = fastPlans;
     this.#prepared = prepared;
   }
 
@@ -102,28 +102,28 @@ export class ExpressReader {
   }
 
   #query(bytes: Buffer, start: number, all: number, scope: Scope): Reading {
-    const shortcuts = this.#shortcuts;
+    const fastPlans = this.#fastPlans;
     const end = endOf(fe.query, bytes, start, all);
     if (end <= start + 5 || bytes[end - 1] !== 0) {
       return "no";
     }
-    const known = this.#came(shortcuts.ofQuery(bytes, start + 5, end - 1, this.#last?.next));
-    const shortcut = known && shortcuts.shortcut(known, scope);
-    if (shortcut === undefined || shortcut.kind === "none") {
+    const known = this.#came(fastPlans.ofQuery(bytes, start + 5, end - 1, this.#last?.next));
+    const fastPlan = known && fastPlans.fastPlan(known, scope);
+    if (fastPlan === undefined || fastPlan.kind === "none") {
       return "no";
     }
-    if (shortcut.kind !== "statement") {
-      return { kind: "control", shortcut, end, bound: undefined, synced: true };
+    if (fastPlan.kind !== "statement") {
+      return { kind: "control", fastPlan, end, bound: undefined, synced: true };
     }
-    const shard = quickRoute(shortcut.plan, bytes, shortcuts.values);
+    const shard = quickRoute(fastPlan.plan, bytes, fastPlans.values);
     return shard === false
       ? "no"
       : {
           kind: "statements",
-          shortcut,
+          fastPlan,
           end,
           shard,
-          key: shortcuts.values.key,
+          key: fastPlans.values.key,
           parsed: noneParsed,
           length: 0,
         };
@@ -131,16 +131,16 @@ export class ExpressReader {
 
   #parse(bytes: Buffer, start: number, end: number): KnownText | undefined {
     const unnamed = end > start + 5 && bytes[start + 5] === 0;
-    return unnamed ? this.#came(this.#shortcuts.ofBody(bytes, start + 6, end, this.#last?.next)) : undefined;
+    return unnamed ? this.#came(this.#fastPlans.ofBody(bytes, start + 6, end, this.#last?.next)) : undefined;
   }
 
   /** Each statement: perhaps Parse, then Bind, perhaps Describe, then Execute. Only the unnamed portal is used. */
   #batch(bytes: Buffer, start: number, end: number, scope: Scope): Reading {
-    const { values } = this.#shortcuts;
+    const { values } = this.#fastPlans;
     const all: (Prepared | undefined)[] = [];
     let unnamed: Prepared | undefined;
     let onShard: KnownText | undefined;
-    let before: StatementShortcut | undefined;
+    let before: StatementFastPlan | undefined;
     let shard: ShardName | undefined;
     let key: SoleKey;
     let copied = start;
@@ -148,7 +148,7 @@ export class ExpressReader {
     for (let at = start; ; ) {
       const parseEnd = endOf(fe.parse, bytes, at, end);
       const text = parseEnd < 0 ? undefined : this.#parse(bytes, at, parseEnd);
-      const parsed = text && this.#shortcuts.preparedOf(text, bytes, at + 6, parseEnd);
+      const parsed = text && this.#fastPlans.preparedOf(text, bytes, at + 6, parseEnd);
       const bindAt = parsed === undefined ? at : parseEnd;
       const bindEnd = endOf(fe.bind, bytes, bindAt, end);
       if (bindEnd < 0) {
@@ -159,17 +159,17 @@ export class ExpressReader {
       const name = nameEnd < 0 ? undefined : nameIn(bytes, bindAt + 6, nameEnd);
       const prepared =
         name === "" ? unnamed : name !== undefined && !parsed ? this.#prepared.get(name) : undefined;
-      const known = prepared && (text ?? this.#shortcuts.ofPrepared(prepared));
-      const shortcut = known && this.#shortcuts.shortcut(known, scope, (text ?? prepared)?.statement);
+      const known = prepared && (text ?? this.#fastPlans.ofPrepared(prepared));
+      const fastPlan = known && this.#fastPlans.fastPlan(known, scope, (text ?? prepared)?.statement);
       if (
         prepared === undefined ||
         known === undefined ||
-        shortcut === undefined ||
-        shortcut.kind === "none"
+        fastPlan === undefined ||
+        fastPlan.kind === "none"
       ) {
         return "no";
       }
-      const count = shortcut.kind === "statement" ? shortcut.parameters : 0;
+      const count = fastPlan.kind === "statement" ? fastPlan.parameters : 0;
       const describes =
         endOf(fe.describe, bytes, bindEnd, end) === bindEnd + 7 && int16(bytes, bindEnd + 5) === 0x5000;
       const executeAt = describes ? bindEnd + 7 : bindEnd;
@@ -181,33 +181,33 @@ export class ExpressReader {
       if (!readValues(bytes, nameEnd + 1, bindEnd, count, values)) {
         return "no";
       }
-      const described = shortcut.kind === "statement" ? shortcut.description : noRows;
+      const described = fastPlan.kind === "statement" ? fastPlan.description : noRows;
       if (described !== undefined) {
         prepared.described ??= described;
       }
-      if (shortcut.kind !== "statement") {
+      if (fastPlan.kind !== "statement") {
         const alone =
-          before === undefined && prepared.types.length === 2 && (synced || shortcut.kind === "begin");
+          before === undefined && prepared.types.length === 2 && (synced || fastPlan.kind === "begin");
         const bound = { parsed, describes };
-        return alone ? { kind: "control", shortcut, end: synced ? at + 5 : at, bound, synced } : "no";
+        return alone ? { kind: "control", fastPlan, end: synced ? at + 5 : at, bound, synced } : "no";
       }
-      const own = quickRoute(shortcut.plan, bytes, values);
+      const own = quickRoute(fastPlan.plan, bytes, values);
       // A function or a trigger may change what the names of later statements mean.
       const fits =
         before === undefined ||
-        (!before.runsCode && !shortcut.hasRivals && before.guards === shortcut.guards);
+        (!before.runsCode && !fastPlan.hasRivals && before.guards === fastPlan.guards);
       if (own === false || !fits || (own ?? shard) !== (shard ?? own)) {
         return "no";
       }
-      if ((prepared.shape ?? shortcut.shape) !== shortcut.shape) {
+      if ((prepared.shape ?? fastPlan.shape) !== fastPlan.shape) {
         return "no";
       }
       if (describes && described !== undefined) {
-        prepared.shape = shortcut.shape; // as it will be in any case
+        prepared.shape = fastPlan.shape; // as it will be in any case
       }
       shard ??= own;
       key = withKey(key, values.key);
-      before = shortcut;
+      before = fastPlan;
       all.push(parsed);
       if (parsed === undefined) {
         const again = known === onShard ? 0 : known.parse.length;
@@ -221,7 +221,7 @@ export class ExpressReader {
       onShard = known;
       if (synced) {
         length = length === 0 ? 0 : add(bytes, copied, at + 5, length);
-        return { kind: "statements", shortcut, end: at + 5, shard, key, parsed: all, length };
+        return { kind: "statements", fastPlan, end: at + 5, shard, key, parsed: all, length };
       }
     }
   }

@@ -1,8 +1,11 @@
-/** Requests that come again take the express, and get the answers of one PostgreSQL. `npm test -- --suite shards` runs it. */
+/**
+ * Requests that come again take the fast path, and get the answers of one PostgreSQL. `npm test -- --suite shards` runs
+ * it.
+ */
 import { poll } from "@quorate/common";
 import { test } from "tap";
 import { Catalog } from "../src/shards/catalog.ts";
-import { Leg } from "../src/shards/leg.ts";
+import { ShardSession } from "../src/shards/shard-session.ts";
 import { startTestGateway } from "./lib/gateway.ts";
 import { RawClient, readable, wire } from "./lib/raw-client.ts";
 import { startShards } from "./lib/shards.ts";
@@ -30,7 +33,7 @@ const named = (name: string, ...values: string[]) => [bind("", name, values), de
 const run = (sql: string, ...values: string[]) => [parse("", sql), ...named("", ...values)];
 const batch = (...statements: Buffer[][]): Step => [1, ...statements.flat(), sync()];
 
-/** From their fourth time on, the ordinary way asks no shard. */
+/** From their fourth time on, the slow path asks no shard. */
 const quick: Record<string, readonly Step[]> = {
   "simple queries": [
     get(1),
@@ -69,7 +72,7 @@ const quick: Record<string, readonly Step[]> = {
   notices: ["select say(2)"],
 };
 
-/** The express begins them, and the ordinary way takes over. */
+/** The fast path begins them, and the slow path takes over. */
 const mixed: Record<string, readonly Step[]> = {
   errors: [
     add(2, -1000),
@@ -147,7 +150,7 @@ const mixed: Record<string, readonly Step[]> = {
   ],
 };
 
-test("the express", async (t) => {
+test("the fast path", async (t) => {
   const { gateway, servers, addresses, raw, client, onEach } = await startShards(t);
   await servers[0]?.sql("create database plain owner app");
   const login = { user: "app", database: "plain" };
@@ -156,7 +159,7 @@ test("the express", async (t) => {
   t.teardown(() => [plain, sharded].forEach((each) => void each.close()));
   await sharded.query(`${schema}; ${placing}`);
   await plain.query(schema);
-  const requests = t.capture(Leg.prototype, "request", Leg.prototype.request);
+  const requests = t.capture(ShardSession.prototype, "request", ShardSession.prototype.request);
   const answer = async (to: RawClient, step: Step) => {
     const [count, ...messages] = typeof step === "string" ? [1, query(step)] : step;
     to.send(...messages);
@@ -179,7 +182,7 @@ test("the express", async (t) => {
       t.same(await differences([...steps, ...steps, ...steps]), []);
       requests();
       t.same(await differences(steps), []);
-      t.equal(requests().length === 0, name in quick, "whether the express has done all");
+      t.equal(requests().length === 0, name in quick, "whether the fast path has done all");
     });
   }
 
@@ -248,7 +251,7 @@ test("the express", async (t) => {
     ]);
     t.notOk(
       requests().some(({ args }) => args[0].includes("update")),
-      "both were the express's",
+      "both were the fast path's",
     );
     await Promise.all([answer(sharded, "rollback"), answer(other, "rollback")]);
   });
@@ -287,7 +290,7 @@ test("the express", async (t) => {
     );
     (await RawClient.open(gateway.port)).send(request);
     t.equal(await cancelled, "57014");
-    t.equal(requests().length, 0, "it was the express's");
+    t.equal(requests().length, 0, "it was the fast path's");
     const next = waiter.query(add(2));
     await untilWaits(1);
     await holder.end();

@@ -17,7 +17,7 @@ import type { OpenPort } from "./ports.ts";
 import type { Address } from "./reach-leader.ts";
 import { SharedCommands } from "./shared-commands.ts";
 
-/** What the door needs of the gateway behind it. */
+/** What the takeover socket needs of the gateway behind it. */
 export type House = {
   readonly ports: readonly OpenPort[];
   readonly metricsPort: number | undefined;
@@ -33,7 +33,7 @@ export type House = {
   stop(): void;
 };
 
-/** The first message, which brings the descriptors of the side channel, of the door and of the ports. */
+/** The first message, which brings the descriptors of the side channel, of the takeover socket and of the ports. */
 type Greeting = {
   readonly pid: number;
   readonly generation: number;
@@ -49,16 +49,20 @@ type Greeting = {
 type Before = Greeting & {
   readonly socket: number;
   readonly side: number;
-  readonly door: number;
+  readonly takeoverSocket: number;
   readonly fds: readonly number[];
 };
 
 const answerMs = 5_000;
 const one: Buffer = Buffer.alloc(1);
 
-export type DoorOptions = { readonly file: string; readonly takeOver: boolean; readonly log: Logger };
+export type TakeoverSocketOptions = {
+  readonly file: string;
+  readonly takeOver: boolean;
+  readonly log: Logger;
+};
 
-export class Door {
+export class TakeoverSocket {
   readonly #descriptors: Descriptors;
   readonly #log: Logger;
   readonly #fd: number;
@@ -72,7 +76,7 @@ export class Door {
    * Called before root is given up. Undefined where processes can't follow each other: without the addon, or while another one
    * runs that isn't to be replaced.
    */
-  static open({ file, takeOver, log }: DoorOptions): Door | undefined {
+  static open({ file, takeOver, log }: TakeoverSocketOptions): TakeoverSocket | undefined {
     const descriptors = Descriptors.get();
     const socket = descriptors?.connectTo(file);
     if (descriptors === undefined) {
@@ -85,7 +89,7 @@ export class Door {
       return undefined;
     }
     if (socket !== undefined) {
-      return new Door(descriptors, log, greetingOf(descriptors, socket));
+      return new TakeoverSocket(descriptors, log, greetingOf(descriptors, socket));
     }
     rmSync(file, { force: true }); // of a process that has ended
     const fd = descriptors.listenAt(file);
@@ -93,14 +97,14 @@ export class Door {
       log.info({ file }, "no socket for a successor can be made here: a restart will cut the clients");
       return undefined;
     }
-    return new Door(descriptors, log, fd);
+    return new TakeoverSocket(descriptors, log, fd);
   }
 
   private constructor(descriptors: Descriptors, log: Logger, from: Before | number) {
     this.#descriptors = descriptors;
     this.#log = log;
     this.#before = typeof from === "number" ? undefined : from;
-    this.#fd = typeof from === "number" ? from : from.door;
+    this.#fd = typeof from === "number" ? from : from.takeoverSocket;
     this.commands = new SharedCommands(this.#before !== undefined);
   }
 
@@ -182,7 +186,7 @@ export class Door {
     this.#log.info({ oldPid: pid }, "took over from the process before this one");
   }
 
-  /** Somebody is at the door. What he gets is a copy: we go on until he says that he serves. */
+  /** Another process has connected. It gets copies: we go on until it says that it serves. */
   #greet(socket: net.Socket, house: House): void {
     if (this.#newer !== undefined) {
       socket.destroy();
@@ -287,11 +291,11 @@ export class Door {
 
 function greetingOf(descriptors: Descriptors, socket: number): Before {
   const taken = descriptors.take(socket, answerMs);
-  const [side, door, ...fds] = taken?.fds ?? [];
-  if (taken === undefined || side === undefined || door === undefined) {
+  const [side, takeoverSocket, ...fds] = taken?.fds ?? [];
+  if (taken === undefined || side === undefined || takeoverSocket === undefined) {
     throw new Error(
       "a gateway runs with this configuration, but doesn't hand over: another process may be taking its place",
     );
   }
-  return { ...(deserialize(taken.bytes) as Greeting), socket, side, door, fds };
+  return { ...(deserialize(taken.bytes) as Greeting), socket, side, takeoverSocket, fds };
 }

@@ -3,7 +3,7 @@ import type { Connection } from "./connection.ts";
 import { takeIdle } from "./take-idle.ts";
 import type { Waiter } from "./waiters.ts";
 
-export class Stock {
+export class PoolConnections {
   readonly #all = new Set<Connection>();
   readonly #idle: Connection[] = [];
   #connecting = 0;

@@ -1,26 +1,32 @@
 /**
- * The express: the quick way for requests whose statements are known and go to one shard, and for BEGIN and COMMIT
- * around them. It leaves the session and its legs as the ordinary way would, but waits for no promise and passes answers
- * on where they lie. The ordinary way gets all other requests, and finishes those that meet an error.
+ * The fast path, for requests whose statements are known and go to one shard, and for BEGIN and COMMIT
+ * around them. It leaves the session and its shard sessions as the slow path would, but waits for no promise and passes
+ * answers on where they lie. The slow path gets all other requests, and finishes those that meet an error.
  */
 import type { ShardName } from "@quorate/sharding";
 import { copyBytes, giveBuffer, takeBuffer } from "@quorate/wire/buffer.ts";
 import { commandComplete, parseCompleteBytes, query, readyForQuery, syncBytes } from "@quorate/wire/build.ts";
 import { txIdle, txOpen } from "@quorate/wire/codec.ts";
-import type { Reported } from "../session/settings.ts";
-import type { Transport } from "../transport/transport.ts";
-import { rolledBack } from "./commit.ts";
-import type { Context } from "./context.ts";
-import { type Watch, watchForDeadlock } from "./deadlocks.ts";
-import { type Control, ExpressReader, longestRequest, rewritten, type Statements } from "./express-reader.ts";
-import { Trip, type TripOwner } from "./express-trip.ts";
-import type { Leg } from "./leg.ts";
-import type { Guards } from "./legs.ts";
-import { bindComplete, cancelled, type Failure, noData } from "./messages.ts";
-import { rollBack } from "./roll-back.ts";
-import type { Shortcuts } from "./shortcuts.ts";
-import type { Scope } from "./statements.ts";
-import type { Entry, Transaction } from "./transaction.ts";
+import type { Reported } from "../../session/settings.ts";
+import type { Transport } from "../../transport/transport.ts";
+import { rolledBack } from "../commit.ts";
+import type { Context } from "../context.ts";
+import { type Watch, watchForDeadlock } from "../deadlocks.ts";
+import { bindComplete, cancelled, type Failure, noData } from "../messages.ts";
+import { rollBack } from "../roll-back.ts";
+import type { ShardSession } from "../shard-session.ts";
+import type { Guards } from "../shard-sessions.ts";
+import type { Scope } from "../statements.ts";
+import type { Entry, Transaction } from "../transaction.ts";
+import type { FastPlanCache } from "./plan-cache.ts";
+import {
+  type Control,
+  longestRequest,
+  RequestMatcher,
+  rewritten,
+  type Statements,
+} from "./request-matcher.ts";
+import { RoundTrip, type RoundTripOwner } from "./round-trip.ts";
 
 const readyIdle = readyForQuery(txIdle);
 const readyOpen = readyForQuery(txOpen);
@@ -31,24 +37,24 @@ const beginQueries = new WeakMap<Entry, Buffer>();
 /** A request that may have to be read again. */
 type Kept = { readonly bytes: Buffer; readonly length: number };
 
-export class Express implements TripOwner {
+export class FastPath implements RoundTripOwner {
   readonly context: Context;
-  readonly #reader: ExpressReader;
+  readonly #reader: RequestMatcher;
   readonly #transport: Transport;
   /** With these the gateway reads texts as the shards do. */
   #plainTold: Reported | undefined;
   #kept: Kept | undefined;
-  /** A leg has begun the transaction. The kept request follows when its session is ready for it. */
-  #joined: Leg | undefined;
+  /** A shard session has begun the transaction. The kept request follows when its session is ready for it. */
+  #joined: ShardSession | undefined;
   #watch: Watch | undefined;
   #failure: Failure | undefined;
   /** What has become of the client's next request, if it has been read already. */
   #verdict: "no" | "incomplete" | undefined;
   #cancelled = false;
 
-  constructor(context: Context, shortcuts: Shortcuts, transport: Transport) {
+  constructor(context: Context, fastPlans: FastPlanCache, transport: Transport) {
     this.context = context;
-    this.#reader = new ExpressReader(shortcuts, context.prepared);
+    this.#reader = new RequestMatcher(fastPlans, context.prepared);
     this.#transport = transport;
   }
 
@@ -99,15 +105,15 @@ export class Express implements TripOwner {
     return start;
   }
 
-  /** Undefined: the session is in no state for the express. */
+  /** Undefined: the session is in no state for the fast path. */
   #scope(): Scope | undefined {
-    const { legs, names, transactions } = this.context;
+    const { shardSessions, names, transactions } = this.context;
     const transaction = transactions.current;
     const simple =
       transaction === undefined
-        ? legs.settled
+        ? shardSessions.settled
         : transaction.explicit && transaction.phase === "open" && transaction.marks.size === 0;
-    const { told } = legs.last.session.settings;
+    const { told } = shardSessions.last.session.settings;
     if (told !== this.#plainTold) {
       if (told.get("client_encoding") !== "UTF8" || told.get("standard_conforming_strings") !== "on") {
         return undefined;
@@ -118,20 +124,26 @@ export class Express implements TripOwner {
   }
 
   /** The member on that shard, if it can take a request at once. Undefined: any shard. */
-  #memberOf(transaction: Transaction, shard: ShardName | undefined): Leg | undefined {
-    const { legs, transactions } = this.context;
-    const wanted = shard ?? (transaction.members.size === 1 ? legs.last.shard : transactions.atHand);
-    const leg = wanted === legs.last.shard ? legs.last : transaction.memberAt(wanted);
-    const sound = leg?.state === "open" && leg.status === txOpen && leg.session.phase.kind === "open";
-    return sound && transaction.members.has(leg) && transaction.isReadyOn(leg) ? leg : undefined;
+  #memberOf(transaction: Transaction, shard: ShardName | undefined): ShardSession | undefined {
+    const { shardSessions, transactions } = this.context;
+    const wanted = shard ?? (transaction.members.size === 1 ? shardSessions.last.shard : transactions.atHand);
+    const shardSession =
+      wanted === shardSessions.last.shard ? shardSessions.last : transaction.memberAt(wanted);
+    const sound =
+      shardSession?.state === "open" &&
+      shardSession.status === txOpen &&
+      shardSession.session.phase.kind === "open";
+    return sound && transaction.members.has(shardSession) && transaction.isReadyOn(shardSession)
+      ? shardSession
+      : undefined;
   }
 
-  #control({ shortcut, bound, synced }: Control): boolean {
+  #control({ fastPlan, bound, synced }: Control): boolean {
     const { client, transactions, prepared, portals } = this.context;
     const transaction = transactions.current;
-    const leg = transaction?.members.size === 1 ? this.#memberOf(transaction, undefined) : undefined;
+    const shardSession = transaction?.members.size === 1 ? this.#memberOf(transaction, undefined) : undefined;
     const hasCursors = portals.size > (portals.has("") ? 1 : 0);
-    if (shortcut.kind === "begin" ? transaction !== undefined : leg === undefined || hasCursors) {
+    if (fastPlan.kind === "begin" ? transaction !== undefined : shardSession === undefined || hasCursors) {
       return false;
     }
     portals.delete("");
@@ -147,14 +159,14 @@ export class Express implements TripOwner {
         client.send(noData);
       }
     }
-    if (shortcut.kind === "commit") {
+    if (fastPlan.kind === "commit") {
       transaction?.to("ending");
       client.lend();
-      leg?.pass(commitQuery, 0, commitQuery.length, new Trip(this, leg, "commit"));
+      shardSession?.pass(commitQuery, 0, commitQuery.length, new RoundTrip(this, shardSession, "commit"));
       return true;
     }
-    transactions.beginSettled(shortcut.modes);
-    client.send(shortcut.tag);
+    transactions.beginSettled(fastPlan.modes);
+    client.send(fastPlan.tag);
     client.active();
     if (synced) {
       client.pass(readyOpen, 0, readyOpen.length);
@@ -163,35 +175,39 @@ export class Express implements TripOwner {
   }
 
   #statements(reading: Statements, bytes: Buffer, start: number): boolean {
-    const { client, legs, transactions, prepared, portals } = this.context;
-    const { shortcut, parsed, end } = reading;
+    const { client, shardSessions, transactions, prepared, portals } = this.context;
+    const { fastPlan, parsed, end } = reading;
     const transaction = transactions.current;
     const joins = transaction?.members.size === 0;
-    const leg =
+    const shardSession =
       transaction === undefined || joins
-        ? legs.readyNow(reading.shard ?? transactions.atHand, shortcut.guards)
+        ? shardSessions.readyNow(reading.shard ?? transactions.atHand, fastPlan.guards)
         : this.#memberOf(transaction, reading.shard);
-    if (leg === undefined || leg.session.settings.told !== this.#plainTold || leg.misreading !== undefined) {
-      return false;
-    }
-    if (this.context.fetchedIds.isOwedBy(leg.shard)) {
-      return false;
-    }
-    const member = transaction?.members.get(leg);
-    const [mode, more] = joins ? transaction.log : noEntries;
     if (
-      joins &&
-      (mode?.kind !== "mode" || more !== undefined || !shortcut.usual || transaction.spread !== undefined)
+      shardSession === undefined ||
+      shardSession.session.settings.told !== this.#plainTold ||
+      shardSession.misreading !== undefined
     ) {
       return false;
     }
-    if (member !== undefined && !has(member.guards, shortcut.ofMember)) {
+    if (this.context.fetchedIds.isOwedBy(shardSession.shard)) {
       return false;
     }
-    if (member !== undefined && member.snapshot === undefined && leg.sharing === "at once") {
+    const member = transaction?.members.get(shardSession);
+    const [mode, more] = joins ? transaction.log : noEntries;
+    if (
+      joins &&
+      (mode?.kind !== "mode" || more !== undefined || !fastPlan.usual || transaction.spread !== undefined)
+    ) {
       return false;
     }
-    if (transaction !== undefined && leg.hasOneSnapshot && !transaction.takesKey(reading.key)) {
+    if (member !== undefined && !has(member.guards, fastPlan.ofMember)) {
+      return false;
+    }
+    if (member !== undefined && member.snapshot === undefined && shardSession.sharing === "at once") {
+      return false;
+    }
+    if (transaction !== undefined && shardSession.hasOneSnapshot && !transaction.takesKey(reading.key)) {
       return false;
     }
     this.#keep(bytes, start, end);
@@ -199,7 +215,12 @@ export class Express implements TripOwner {
     if (mode?.kind === "mode") {
       const begin = beginQueries.get(mode) ?? query(mode.sql);
       beginQueries.set(mode, begin);
-      leg.pass(begin, 0, begin.length, new Trip(this, leg, "join", undefined, shortcut.ofMember));
+      shardSession.pass(
+        begin,
+        0,
+        begin.length,
+        new RoundTrip(this, shardSession, "join", undefined, fastPlan.ofMember),
+      );
       return true;
     }
     if (parsed.length === 0) {
@@ -208,9 +229,9 @@ export class Express implements TripOwner {
     if (transaction === undefined || parsed.length === 0) {
       portals.delete("");
     } else {
-      portals.set("", { kind: "bound", leg, transaction });
+      portals.set("", { kind: "bound", shardSession, transaction });
     }
-    const trip = new Trip(this, leg, member?.worked === true ? "more" : "first", parsed);
+    const trip = new RoundTrip(this, shardSession, member?.worked === true ? "more" : "first", parsed);
     if (member !== undefined) {
       member.worked = true;
       member.snapshot ??= "own";
@@ -218,18 +239,18 @@ export class Express implements TripOwner {
         member.isBound = true;
       }
     }
-    if (shortcut.runsCode) {
-      transaction?.ranCode(leg);
+    if (fastPlan.runsCode) {
+      transaction?.ranCode(shardSession);
     }
     if (transaction?.spread !== undefined) {
       this.#transport.began();
-      this.#watch = watchForDeadlock(this.context, leg);
+      this.#watch = watchForDeadlock(this.context, shardSession);
     }
-    legs.passed(leg);
+    shardSessions.passed(shardSession);
     if (reading.length === 0) {
-      leg.pass(bytes, start, end, trip);
+      shardSession.pass(bytes, start, end, trip);
     } else {
-      leg.pass(rewritten, 0, reading.length, trip);
+      shardSession.pass(rewritten, 0, reading.length, trip);
     }
     return true;
   }
@@ -246,26 +267,26 @@ export class Express implements TripOwner {
     return kept;
   }
 
-  // --- for its trips
+  // --- for its round trips
 
-  arrived(trip: Trip, error: Failure | undefined): void {
+  arrived(trip: RoundTrip, error: Failure | undefined): void {
     this.#watch?.();
     this.#watch = undefined;
-    const { client, legs, names, transactions } = this.context;
-    const { leg, purpose } = trip;
+    const { client, shardSessions, names, transactions } = this.context;
+    const { shardSession, purpose } = trip;
     const transaction = transactions.current;
     if (transaction !== undefined && transaction.marks.size > 0) {
-      transaction.ranOn(leg);
+      transaction.ranOn(shardSession);
     }
     if (error !== undefined || (purpose === "commit" && !trip.committed)) {
       this.#transport.began();
-      void this.#recover(trip, error ?? rolledBack(`it had failed on shard ${leg.shard}`));
+      void this.#recover(trip, error ?? rolledBack(`it had failed on shard ${shardSession.shard}`));
       return;
     }
     if (purpose === "join") {
-      transaction?.members.set(leg, { worked: false, guards: trip.guards });
-      legs.passed(leg);
-      this.#joined = leg;
+      transaction?.members.set(shardSession, { worked: false, guards: trip.guards });
+      shardSessions.passed(shardSession);
+      this.#joined = shardSession;
       return;
     }
     if (purpose === "commit") {
@@ -278,7 +299,7 @@ export class Express implements TripOwner {
       giveBuffer(kept.bytes);
     }
     const hasErrands = transactions.current?.reports.hasErrands === true;
-    if (leg.session.settings.told === this.#plainTold && !trip.heardStatus && !hasErrands) {
+    if (shardSession.session.settings.told === this.#plainTold && !trip.heardStatus && !hasErrands) {
       client.pass(transactions.current === undefined ? readyIdle : readyOpen, 0, readyIdle.length);
       client.giveBack();
     } else {
@@ -287,7 +308,7 @@ export class Express implements TripOwner {
     }
   }
 
-  /** The session of a leg can take its next request. */
+  /** A shard session can take its next request. */
   answered(): void {
     if (this.#joined === undefined) {
       return;
@@ -305,20 +326,20 @@ export class Express implements TripOwner {
   }
 
   /** A shard that has another map has done nothing. The request is then made again, if its client can't notice that. */
-  async #recover({ leg, purpose, mark }: Trip, error: Failure): Promise<void> {
-    const { client, legs, transactions, catalog, pool } = this.context;
+  async #recover({ shardSession, purpose, mark }: RoundTrip, error: Failure): Promise<void> {
+    const { client, shardSessions, transactions, catalog, pool } = this.context;
     const kept = this.#takeKept();
-    await undefined; // the leg's session is in the middle of its answer
+    await undefined; // the shard session is in the middle of its answer
     if (purpose === "join") {
-      await rollBack(leg);
+      await rollBack(shardSession);
     } else {
-      legs.used(leg);
+      shardSessions.used(shardSession);
     }
     if (purpose === "commit") {
       await transactions.end();
     } else if (kept !== undefined && error.code === "QR010" && error.field("D") !== "committed") {
       transactions.current?.touched.clear();
-      transactions.current?.touched.set(leg, purpose === "more");
+      transactions.current?.touched.set(shardSession, purpose === "more");
       if (purpose !== "more" && client.takeBack(mark) && (await transactions.undoStatement())) {
         await catalog.refresh(pool).catch(() => {});
         if (!this.#cancelled) {
@@ -341,7 +362,7 @@ export class Express implements TripOwner {
 
   // --- for its session
 
-  /** The session is to read the next request, which the express may have begun. */
+  /** The session is to read the next request, which the fast path may have begun. */
   get leavesRequest(): boolean {
     return this.#verdict === "no";
   }

@@ -1,6 +1,6 @@
 /**
- * The legs of a session, and the settings that they share. What a statement sets on one shard is found there
- * afterwards, and given to each other leg before its next transaction.
+ * The shard sessions of a session, and the settings that they share. What a statement sets on one shard is found there
+ * afterwards, and given to each other shard session before its next transaction.
  */
 import { sleep } from "@quorate/common";
 import type { ShardName } from "@quorate/sharding";
@@ -8,13 +8,13 @@ import { syncBytes } from "@quorate/wire/build.ts";
 import { txIdle } from "@quorate/wire/codec.ts";
 import { pins } from "../facts/statement-facts.ts";
 import { isLevelSetting } from "../route/choose-follower.ts";
-import type { Clients, Wish } from "../session/clients.ts";
+import type { Clients, SessionSpec } from "../session/clients.ts";
 import { sameReads } from "../session/session-settings.ts";
 import { quoteName, type Settings, settingsChangeSql, settingsOf } from "../session/settings.ts";
-import { KeptLegs } from "./kept-legs.ts";
-import { type Hear, Leg, type LegOwner } from "./leg.ts";
+import { KeptShardSessions } from "./kept-shard-sessions.ts";
 import { failure } from "./messages.ts";
 import { readingSettings } from "./reading.ts";
+import { type Hear, ShardSession, type ShardSessionOwner } from "./shard-session.ts";
 import type { Unfinished } from "./unfinished.ts";
 
 /** Settings that only the gateway makes. */
@@ -24,7 +24,7 @@ export const isGuard = (name: string): boolean =>
 /** A server keeps these in its own way: they are asked for, and set by statements. */
 const isIdentity = (name: string): boolean => name === "role" || name === "session_authorization";
 
-const hasRole = ({ session }: Leg): boolean => (session.branch.ties.pins & pins.role) !== 0;
+const hasRole = ({ session }: ShardSession): boolean => (session.branch.ties.pins & pins.role) !== 0;
 
 const heldLookMs = 20;
 
@@ -41,19 +41,19 @@ type Known = {
   identity?: string | undefined;
 };
 
-export class Legs {
+export class ShardSessions {
   readonly home: ShardName;
-  readonly wish: Wish;
+  readonly spec: SessionSpec;
   readonly unfinished: Unfinished;
-  readonly kept = new KeptLegs();
-  readonly #owner: LegOwner;
+  readonly kept = new KeptShardSessions();
+  readonly #owner: ShardSessionOwner;
   readonly #clientsOf: (shard: ShardName) => Clients;
-  readonly #legs = new Map<ShardName, Leg>();
-  readonly #known = new WeakMap<Leg, Known>();
+  readonly #shardSessions = new Map<ShardName, ShardSession>();
+  readonly #known = new WeakMap<ShardSession, Known>();
   #settings: Settings;
   /** What RESET goes back to. */
   #startup: Settings;
-  #last: Leg | undefined;
+  #last: ShardSession | undefined;
   /** Statements that make the session's role. Undefined: it has never been another one than at the login. */
   #identity: string | undefined;
   #unsettled = false;
@@ -61,30 +61,30 @@ export class Legs {
 
   constructor(
     home: ShardName,
-    wish: Wish,
-    owner: LegOwner,
+    spec: SessionSpec,
+    owner: ShardSessionOwner,
     clientsOf: (shard: ShardName) => Clients,
     unfinished: Unfinished,
   ) {
     this.unfinished = unfinished;
     this.home = home;
-    this.wish = wish;
+    this.spec = spec;
     this.#owner = owner;
     this.#clientsOf = clientsOf;
-    this.#settings = wish.settings;
-    this.#startup = wish.settings;
-    if (wish.settings.values.has("role")) {
+    this.#settings = spec.settings;
+    this.#startup = spec.settings;
+    if (spec.settings.values.has("role")) {
       this.roleMayChange();
     }
   }
 
-  get all(): Leg[] {
-    return [...this.#legs.values()];
+  get all(): ShardSession[] {
+    return [...this.#shardSessions.values()];
   }
 
   /** The one that answered the client last. */
-  get last(): Leg {
-    return this.#last as Leg;
+  get last(): ShardSession {
+    return this.#last as ShardSession;
   }
 
   get settings(): Settings {
@@ -94,7 +94,7 @@ export class Legs {
   /** The session had these in another process. */
   goOn(settings: Settings, identity: string | undefined): void {
     this.#identity = identity ?? this.#identity;
-    this.#unsettled = false; // the new leg still has the role of the login
+    this.#unsettled = false; // the new shard session still has the role of the login
     this.#settings = settings;
   }
 
@@ -104,48 +104,50 @@ export class Legs {
 
   /** For what any shard can answer: home, unless it has no leader. */
   get atHand(): ShardName {
-    const pool = this.#legs.get(this.home)?.session.branch.pool;
+    const pool = this.#shardSessions.get(this.home)?.session.branch.pool;
     return pool?.endpoint === undefined ? this.last.shard : this.home;
   }
 
-  async of(shard: ShardName, hear?: Hear): Promise<Leg> {
-    const known = this.#legs.get(shard);
+  async of(shard: ShardName, hear?: Hear): Promise<ShardSession> {
+    const known = this.#shardSessions.get(shard);
     if (known?.state === "open") {
       return known;
     }
-    const leg = new Leg(shard, this.#owner, this.#clientsOf(shard));
-    this.#legs.set(shard, leg);
-    const { error } = await leg.open(this.wish, hear, this.#last?.session.processId);
+    const shardSession = new ShardSession(shard, this.#owner, this.#clientsOf(shard));
+    this.#shardSessions.set(shard, shardSession);
+    const { error } = await shardSession.open(this.spec, hear, this.#last?.session.processId);
     if (error !== undefined) {
-      this.#legs.delete(shard);
+      this.#shardSessions.delete(shard);
       throw error;
     }
-    this.#known.set(leg, { settings: leg.session.settings.now });
+    this.#known.set(shardSession, { settings: shardSession.session.settings.now });
     if (this.#last === undefined) {
       // Later server connections may have other defaults.
-      const told = [...leg.session.settings.told.values].filter(([name]) => readingSettings.includes(name));
-      this.#startup = settingsOf(new Map([...told, ...this.wish.settings.values]));
+      const told = [...shardSession.session.settings.told.values].filter(([name]) =>
+        readingSettings.includes(name),
+      );
+      this.#startup = settingsOf(new Map([...told, ...this.spec.settings.values]));
       this.#settings = this.#startup;
-      this.#last = leg;
+      this.#last = shardSession;
     }
-    // A number that clients were told names this client's legs, and never another client's.
-    leg.session.hasProcessId(this.#last.session.processId);
-    return leg;
+    // A number that clients were told names this client's shard sessions, and never another client's.
+    shardSession.session.hasProcessId(this.#last.session.processId);
+    return shardSession;
   }
 
-  #about(leg: Leg): Known {
-    return this.#known.get(leg) as Known;
+  #about(shardSession: ShardSession): Known {
+    return this.#known.get(shardSession) as Known;
   }
 
   /** The client's statements have run there. */
-  used(leg: Leg): void {
-    this.#last = leg;
+  used(shardSession: ShardSession): void {
+    this.#last = shardSession;
     this.#unsettled = true;
-    this.roleChanged(leg);
+    this.roleChanged(shardSession);
   }
 
-  roleChanged(leg: Leg): void {
-    this.#about(leg).identity = undefined;
+  roleChanged(shardSession: ShardSession): void {
+    this.#about(shardSession).identity = undefined;
   }
 
   roleMayChange(): void {
@@ -153,30 +155,33 @@ export class Legs {
     this.#unsettled = true;
   }
 
-  /** A leg may still be asking its server what a transaction has left behind. */
-  async #rest(leg: Leg): Promise<void> {
-    while (leg.state === "open" && leg.session.phase.kind === "looking") {
-      await leg.request(syncBytes, { firm: true });
+  /** A shard session may still be asking its server what a transaction has left behind. */
+  async #rest(shardSession: ShardSession): Promise<void> {
+    while (shardSession.state === "open" && shardSession.session.phase.kind === "looking") {
+      await shardSession.request(syncBytes, { firm: true });
     }
   }
 
   /** What has changed there isn't the session's, as after a transaction that was rolled back after its PREPARE. */
-  async disregard(leg: Leg): Promise<void> {
-    await this.#rest(leg);
-    this.#known.set(leg, { settings: leg.session.settings.now });
+  async disregard(shardSession: ShardSession): Promise<void> {
+    await this.#rest(shardSession);
+    this.#known.set(shardSession, { settings: shardSession.session.settings.now });
   }
 
-  /** It is the last one now, and no leg needs a look for that. The express begins only while all are settled. */
-  passed(leg: Leg): void {
-    this.#last = leg;
+  /**
+   * It is the last one now, and no shard session needs a look for that. The fast path begins only while all are
+   * settled.
+   */
+  passed(shardSession: ShardSession): void {
+    this.#last = shardSession;
   }
 
   /** It has the settings that it is known to have, and no role or temporary table of its own. */
-  #isCalm(leg: Leg): boolean {
-    const { phase, settings, branch } = leg.session;
+  #isCalm(shardSession: ShardSession): boolean {
+    const { phase, settings, branch } = shardSession.session;
     return (
       phase.kind === "open" &&
-      settings.now === this.#known.get(leg)?.settings &&
+      settings.now === this.#known.get(shardSession)?.settings &&
       (branch.ties.pins & (pins.role | pins.temp)) === 0
     );
   }
@@ -184,7 +189,9 @@ export class Legs {
   /** Between transactions: there is nothing to settle. */
   get settled(): boolean {
     if (this.#unsettled && this.#identity === undefined) {
-      this.#unsettled = this.all.some((leg) => leg.state !== "open" || !this.#isCalm(leg));
+      this.#unsettled = this.all.some(
+        (shardSession) => shardSession.state !== "open" || !this.#isCalm(shardSession),
+      );
     }
     return !this.#unsettled && (this.#identity !== undefined || this.#isCalm(this.last));
   }
@@ -195,14 +202,19 @@ export class Legs {
   }
 
   /** What `ready` would give, if it had nothing to do for that. `guards`: as JSON. */
-  readyNow(shard: ShardName, guards: string): Leg | undefined {
-    const leg = this.#legs.get(shard);
-    if (leg?.state !== "open" || leg.status !== txIdle || !this.#isCalm(leg) || this.#isHeld(leg)) {
+  readyNow(shard: ShardName, guards: string): ShardSession | undefined {
+    const shardSession = this.#shardSessions.get(shard);
+    if (
+      shardSession?.state !== "open" ||
+      shardSession.status !== txIdle ||
+      !this.#isCalm(shardSession) ||
+      this.#isHeld(shardSession)
+    ) {
       return undefined;
     }
-    const { from } = this.#about(leg);
+    const { from } = this.#about(shardSession);
     const fits = from?.shared === this.#settings && from.guards === guards;
-    return fits && !this.unfinished.isOn(shard) ? leg : undefined;
+    return fits && !this.unfinished.isOn(shard) ? shardSession : undefined;
   }
 
   /** Between transactions: what the last one has set becomes the whole session's. */
@@ -213,12 +225,12 @@ export class Legs {
     this.#settlings++;
     const { last } = this;
     // It has the last word: one that has left the transaction may have found an old value in another spelling.
-    for (const leg of [...this.all.filter((each) => each !== last), last]) {
-      await this.#rest(leg);
-      this.#adopt(leg);
+    for (const shardSession of [...this.all.filter((each) => each !== last), last]) {
+      await this.#rest(shardSession);
+      this.#adopt(shardSession);
     }
     for (const { shard } of this.all.filter(({ state }) => state === "over")) {
-      this.#legs.delete(shard); // its shard has been removed
+      this.#shardSessions.delete(shard); // its shard has been removed
     }
     if (this.#identity !== undefined || hasRole(last)) {
       this.#identity = await this.#identityOf(last);
@@ -229,32 +241,32 @@ export class Legs {
 
   /** Between transactions. If the session has its own role again, no shard needs to keep a connection for another. */
   async freeFromRole(): Promise<void> {
-    const others = this.all.filter((leg) => leg !== this.last && hasRole(leg));
+    const others = this.all.filter((shardSession) => shardSession !== this.last && hasRole(shardSession));
     await (others.length > 0 && this.#rest(this.last));
     if (others.length === 0 || hasRole(this.last)) {
       return;
     }
     await this.settle();
-    for (const leg of others) {
-      await leg.ask(this.#identity ?? "", true);
-      await this.disregard(leg);
+    for (const shardSession of others) {
+      await shardSession.ask(this.#identity ?? "", true);
+      await this.disregard(shardSession);
     }
   }
 
-  /** Another role than that of the login pins its leg. */
-  async #identityOf(leg: Leg): Promise<string> {
-    const { branch, settings } = leg.session;
+  /** Another role than that of the login pins its shard session. */
+  async #identityOf(shardSession: ShardSession): Promise<string> {
+    const { branch, settings } = shardSession.session;
     // RESET ROLE would bring back a startup parameter that SET ROLE NONE has dropped.
-    const dropped = this.wish.settings.values.has("role") ? "none" : undefined;
-    const unpinned = [[this.wish.user, settings.now.values.get("role") ?? dropped]];
-    const [[user, role] = []] = branch.server === undefined ? unpinned : await leg.ask(identitySql);
+    const dropped = this.spec.settings.values.has("role") ? "none" : undefined;
+    const unpinned = [[this.spec.user, settings.now.values.get("role") ?? dropped]];
+    const [[user, role] = []] = branch.server === undefined ? unpinned : await shardSession.ask(identitySql);
     const setRole = typeof role === "string" ? `SET ROLE ${quoteName(role)}` : "RESET ROLE";
     return `SET SESSION AUTHORIZATION ${quoteName(user ?? "")}; ${setRole}`;
   }
 
-  #adopt(leg: Leg): void {
-    const known = this.#about(leg);
-    const [before, now] = [known.settings.values, leg.session.settings.now.values];
+  #adopt(shardSession: ShardSession): void {
+    const known = this.#about(shardSession);
+    const [before, now] = [known.settings.values, shardSession.session.settings.now.values];
     if (before === now) {
       return;
     }
@@ -271,29 +283,34 @@ export class Legs {
       }
     }
     this.#settings = settingsOf(values);
-    known.settings = leg.session.settings.now;
+    known.settings = shardSession.session.settings.now;
     known.from = undefined;
   }
 
-  /** Its shard hands over. A pinned leg needn't ask its pool, which holds new transactions, so it waits here. */
-  #isHeld({ state, session: { branch } }: Leg): boolean {
+  /**
+   * Its shard hands over. A pinned shard session needn't ask its pool, which holds new transactions, so it waits here.
+   */
+  #isHeld({ state, session: { branch } }: ShardSession): boolean {
     return branch.pool.gate.holding && branch.server !== undefined && state === "open" && !this.#owner.holds;
   }
 
-  /** A leg without a transaction, with the session's settings and role, and these guards. It shows their commits. */
-  async ready(shard: ShardName, guards: Guards): Promise<Leg> {
-    const leg = await this.of(shard);
-    await (this.kept.has(leg) && this.kept.release(leg));
-    if (leg.status !== txIdle) {
-      throw new Error(`the leg to shard ${shard} is in a transaction`);
+  /**
+   * A shard session without a transaction, with the session's settings and role, and these guards. It shows their
+   * commits.
+   */
+  async ready(shard: ShardName, guards: Guards): Promise<ShardSession> {
+    const shardSession = await this.of(shard);
+    await (this.kept.has(shardSession) && this.kept.release(shardSession));
+    if (shardSession.status !== txIdle) {
+      throw new Error(`the shard session to shard ${shard} is in a transaction`);
     }
-    while (this.#isHeld(leg)) {
+    while (this.#isHeld(shardSession)) {
       await sleep(heldLookMs);
     }
-    await this.#rest(leg);
-    const known = this.#about(leg);
+    await this.#rest(shardSession);
+    const known = this.#about(shardSession);
     const from = { shared: this.#settings, guards: JSON.stringify(guards) };
-    const { settings } = leg.session;
+    const { settings } = shardSession.session;
     if (
       known.from?.shared !== from.shared ||
       known.from.guards !== from.guards ||
@@ -309,41 +326,41 @@ export class Legs {
             ...Object.entries(guards),
           ]),
         );
-      await give(leg, make(from.shared, settings.now), make(this.#startup, settings.startup));
+      await give(shardSession, make(from.shared, settings.now), make(this.#startup, settings.startup));
       known.settings = settings.now;
       known.from = from;
     }
     if (this.#identity && known.identity !== this.#identity) {
-      await leg.ask(this.#identity);
-      await this.#rest(leg);
+      await shardSession.ask(this.#identity);
+      await this.#rest(shardSession);
       known.identity = this.#identity;
     }
     // Only who can write has such commits, and only a leader can finish them.
-    if (this.unfinished.isOn(shard) && !this.wish.readOnly) {
-      await this.unfinished.finishOn(leg);
-      await this.#rest(leg);
+    if (this.unfinished.isOn(shard) && !this.spec.readOnly) {
+      await this.unfinished.finishOn(shardSession);
+      await this.#rest(shardSession);
     }
-    return leg;
+    return shardSession;
   }
 
   close(): void {
-    for (const leg of this.all) {
-      leg.turn(() => leg.close());
+    for (const shardSession of this.all) {
+      shardSession.turn(() => shardSession.close());
     }
   }
 }
 
 /** A pool gives a connection its settings. One that is pinned gets them here. */
-async function give(leg: Leg, now: Settings, startup: Settings): Promise<void> {
-  const { branch, settings } = leg.session;
+async function give(shardSession: ShardSession, now: Settings, startup: Settings): Promise<void> {
+  const { branch, settings } = shardSession.session;
   const { server } = branch;
   branch.pool.known.noteCustomNames([...now.values.keys()].filter((name) => name.includes(".")));
   const sql = server === undefined ? "" : settingsChangeSql(server.state.settings, now);
   if (server !== undefined && sql !== "") {
     await new Promise<void>((resolve, reject) =>
-      leg.turn(() =>
+      shardSession.turn(() =>
         server.internal(sql, ({ error }) => {
-          leg.wake();
+          shardSession.wake();
           return error === undefined ? resolve(server.state.has(now)) : reject(failure(error));
         }),
       ),

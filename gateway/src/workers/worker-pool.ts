@@ -17,14 +17,14 @@ import type { Config } from "../config.ts";
 import type { ConfigFiles } from "../config-files.ts";
 import type { LeaderSource } from "../route/leader-source.ts";
 import type { Parcel, Pass } from "../session/departures.ts";
-import { mustBeFree, type OpenPort } from "../succession/ports.ts";
-import type { Spread } from "../succession/shared-commands.ts";
+import { mustBeFree, type OpenPort } from "../takeover/ports.ts";
+import type { Spread } from "../takeover/shared-commands.ts";
 import { Descriptors } from "../transport/descriptors.ts";
 import { Counters } from "./counters.ts";
 import { mergeMetrics, mergeTables, type Part } from "./merge.ts";
 import type { Answer, Ending, FromThread, ShardData, ThreadData, ToThread } from "./messages.ts";
 
-export type CrewOptions = {
+export type WorkerPoolOptions = {
   readonly config: Config;
   readonly files: ConfigFiles;
   readonly leaders: LeaderSource;
@@ -40,22 +40,25 @@ export type CrewOptions = {
   readonly spread: Spread;
 };
 
-type CrewShard = OtherShard & { readonly counters: SharedArrayBuffer; readonly unsubscribe: () => void };
+type WorkerPoolShard = OtherShard & {
+  readonly counters: SharedArrayBuffer;
+  readonly unsubscribe: () => void;
+};
 
 const restartMs = 1_000;
 const answerMs = 5_000;
 /** This file's own ending: sources run as TypeScript, a published package as JavaScript. */
 const threadFile = new URL(`./thread${path.extname(import.meta.filename)}`, import.meta.url);
 
-export class Crew {
-  readonly #options: CrewOptions;
+export class WorkerPool {
+  readonly #options: WorkerPoolOptions;
   readonly #threads: (Thread | undefined)[] = [];
   readonly #buffer: SharedArrayBuffer;
   /** For workers that are started later. */
   readonly #bans = new Bans();
   readonly #asked = new Map<number, (answer: Answer) => void>();
   readonly #pauses = new Pauses();
-  #shards: readonly CrewShard[] = [];
+  #shards: readonly WorkerPoolShard[] = [];
   readonly #unsubscribe: () => void;
   #given: Pick<ThreadData, "config" | "files">;
   #nextId = 0;
@@ -65,7 +68,7 @@ export class Crew {
   /** Where each worker listens. */
   readonly #ports: (readonly OpenPort[])[] = [];
 
-  constructor(options: CrewOptions) {
+  constructor(options: WorkerPoolOptions) {
     this.#options = options;
     this.#given = { config: this.#share(options.config), files: options.files };
     this.#buffer = Counters.bufferFor(options.config.workers);
@@ -386,7 +389,7 @@ export class Crew {
   }
 }
 
-function dataOf({ name, leaders, counters, limits }: CrewShard): ShardData {
+function dataOf({ name, leaders, counters, limits }: WorkerPoolShard): ShardData {
   return { name, view: leaders.view, counters, limits: limits.buffer, slots: limits.slots };
 }
 
