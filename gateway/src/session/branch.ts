@@ -1,4 +1,5 @@
 /** A session on its cluster: the server connection that it holds, and what ties it there. */
+
 import { txIdle } from "@quorate/wire/codec.ts";
 import type { WireError } from "@quorate/wire/errors.ts";
 import type { Connection } from "../backend/connection.ts";
@@ -17,11 +18,12 @@ import { catchingUp, draining, leaving, open, waiting } from "./phase.ts";
 import { waitForLsnSql } from "./position.ts";
 import { ran } from "./ran.ts";
 import { afterReady, awaitsReady, beforeReady } from "./ready.ts";
-import { losesServerBefore, repeatWaiting, takeBack, takesCareOf } from "./repeats.ts";
+import { losesServerBefore, takeBack, takesCareOf } from "./repeats.ts";
 import type { Session } from "./session.ts";
 import { type Change, mayBeMisread, type Reported, type Settings } from "./settings.ts";
 import { Ties } from "./ties.ts";
 import { tooLarge } from "./too-large.ts";
+import { repeatWaiting } from "./waiting-request.ts";
 import { waitedInVain } from "./writers.ts";
 
 export class Branch implements Waiter {

@@ -6,13 +6,14 @@
  */
 
 import { describeStatement, flushBytes } from "@quorate/wire/build.ts";
+import { txIdle } from "@quorate/wire/codec.ts";
 import { wireError } from "@quorate/wire/errors.ts";
 import type { Connection } from "../backend/connection.ts";
 import { owed } from "../backend/ledger.ts";
 import type { Statement } from "../backend/statements.ts";
 import { blocked, fail, type Outcome } from "./outcome.ts";
+import { draining } from "./phase.ts";
 import { sendParse } from "./prepare.ts";
-import { askRows } from "./repeats.ts";
 import type { Session } from "./session.ts";
 
 /** As PostgreSQL says it, by a routine that drivers look for. */
@@ -89,5 +90,13 @@ function ask(session: Session, server: Connection, statement: Statement, prepare
   server.ledger.push(owed.describeHidden, undefined, statement);
   server.link.send(describe, 0, describe.length);
   server.link.send(flushBytes, 0, flushBytes.length);
-  askRows(session.branch, server, statement);
+  askRows(session, server, statement);
+}
+
+/** The next message waits for the description of this statement's rows on the server. */
+function askRows(session: Session, server: Connection, statement: Statement): void {
+  const request = session.ensureRequest();
+  const first = !request.unsynced && server.status === txIdle && server.ledger.countReady() === 0;
+  request.ask(statement, first);
+  session.to(draining);
 }

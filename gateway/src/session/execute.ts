@@ -12,9 +12,9 @@ import { asTold } from "./descriptions.ts";
 import { blocked, done, incomplete, malformed, type Outcome, sendBeginning } from "./outcome.ts";
 import { nameOnServer, scratch, unknownStatement } from "./prepare.ts";
 import { refuseBanned } from "./refuse.ts";
+import { beginsAnew } from "./result-parts.ts";
 import { segmentReads } from "./segment.ts";
 import type { Session } from "./session.ts";
-import { beginsAnew } from "./too-large.ts";
 
 export function handleBind(session: Session, bytes: Buffer, at: number, next: number, end: number): Outcome {
   const here = Math.min(next, end);

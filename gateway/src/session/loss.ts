@@ -8,6 +8,7 @@ import { secondLoss } from "../backend/losses.ts";
 import { nature } from "../facts/nature.ts";
 import { terminated } from "./aim.ts";
 import type { Branch } from "./branch.ts";
+import { aborted, requestLost } from "./loss-errors.ts";
 import { type Fate, type Loss, type LossRow, lossRowOf } from "./loss-rows.ts";
 import { lost, skipping } from "./phase.ts";
 import { losesServerBefore, noteLoss, repeat, repeatable, repeatIfItStops } from "./repeats.ts";
@@ -19,22 +20,6 @@ export function pinnedSessionLost(reason: string, inFlight: boolean): WireError 
     hint: "The session's state on the server is lost. Connect again.",
   });
 }
-
-/** The server has ended the request, and continues itself. */
-export const endedAlone: WireError = wireError("ERROR", "57P01", "the server has ended this request", {
-  detail: "Nothing was committed.",
-  hint: "An administrator may have ended it on purpose (pg_terminate_backend).",
-});
-
-/** For all that comes until the client ends the transaction. */
-export const aborted: WireError = wireError(
-  "ERROR",
-  "25P02",
-  "current transaction is aborted, commands ignored until end of transaction block",
-  { hint: "The connection to the server was lost. End the transaction with ROLLBACK, then repeat it." },
-);
-
-const requestLost: WireError = wireError("ERROR", "08006", "the connection to the server was lost");
 
 export function serverLost(
   branch: Branch,

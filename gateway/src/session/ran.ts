@@ -1,7 +1,7 @@
 /** A statement has ended: it is counted for the console, for traces, and for the limits of results. */
 import type { Ended, Result } from "../backend/result.ts";
 import type { Branch } from "./branch.ts";
-import { noteParts } from "./too-large.ts";
+import { noteParts } from "./result-parts.ts";
 
 export function ran({ session, pool }: Branch, fingerprint: number, result: Result, ended: Ended): void {
   if (fingerprint === 0) {

@@ -36,11 +36,15 @@ export function beforeReady(branch: Branch, server: Connection, status: number):
       branch.positionKnown(true);
     }
   }
-  if (status === txOpen && server.answers.result.state === "refused" && failTransaction(branch, server)) {
+  if (
+    status === txOpen &&
+    server.answers.result.state === "refused" &&
+    failTransaction(branch, server, goOnAfter)
+  ) {
     return true;
   }
   if (status !== txIdle) {
-    return status === txOpen && restoreInTransaction(branch, server);
+    return status === txOpen && restoreInTransaction(branch, server, goOnAfter);
   }
   // A client that is pinned for something that a check would find is checked when the SQL text says that it may be
   // over.
@@ -61,7 +65,7 @@ export function beforeReady(branch: Branch, server: Connection, status: number):
     makeAgain(branch, server, request);
     return true;
   }
-  return restoreAll(branch, server);
+  return restoreAll(branch, server, goOnAfter);
 }
 
 function transactionEnds(branch: Branch, server: Connection): void {

@@ -12,12 +12,9 @@ import { nature } from "../facts/nature.ts";
 import { noSuchProcess } from "./aim.ts";
 import type { Branch } from "./branch.ts";
 import { afterEnd, type Cut, leftOf, mayRepeat } from "./cut-short.ts";
-import { endedAlone } from "./loss.ts";
-import { draining, open, waiting } from "./phase.ts";
-import { afterReady, goOnAfter } from "./ready.ts";
+import { open, waiting } from "./phase.ts";
 import { describesAll, type Request } from "./request.ts";
 import { consume } from "./requests.ts";
-import { findWriter, mayHaveWritten } from "./writers.ts";
 
 /** A request that has been under way for longer was begun before, and is being executed. */
 const takeBackWithinMs = 2_000;
@@ -140,7 +137,7 @@ export function makeAgain(branch: Branch, server: Connection, request: Request):
   }
 }
 
-function sendAgain(
+export function sendAgain(
   { session }: Branch,
   server: Connection,
   request: Request,
@@ -164,14 +161,6 @@ function sendAgain(
   } else {
     server.close("a request could not be repeated");
   }
-}
-
-/** The next message waits for the description of this statement's rows on the server. */
-export function askRows({ session }: Branch, server: Connection, statement: Statement): void {
-  const request = session.ensureRequest();
-  const first = !request.unsynced && server.status === txIdle && server.ledger.countReady() === 0;
-  request.ask(statement, first);
-  session.to(draining);
 }
 
 /** Nothing else was asked there: another server is asked; false: there is more to it. */
@@ -272,38 +261,4 @@ export function losesServerBefore(branch: Branch, server: Connection): boolean {
   const isSecond = !isPlanned && isAnotherServer(branch.session.request?.firstLoss, server);
   noteLoss(branch, server.endpoint);
   return isSecond;
-}
-
-/** A request that waits is sent, or waits on. True: the next message's turn has come. */
-export function repeatWaiting(branch: Branch): boolean {
-  const { session, server } = branch;
-  const { request } = session;
-  const copy = request?.waiting;
-  if (request === undefined || copy === undefined) {
-    return true;
-  }
-  if (server === undefined) {
-    branch.acquire(branch.pool);
-    return false;
-  }
-  if (request.endedAt !== undefined && sameEndpoint(request.endedAt, server.endpoint)) {
-    session.failRequest(endedAlone);
-    afterReady(branch);
-  } else if (request.mayHaveRun) {
-    findWriter(branch, server, copy, (writer) => {
-      if (writer === undefined) {
-        request.hasRun(false);
-        branch.goOn();
-        return;
-      }
-      session.failRequest(mayHaveWritten(writer));
-      session.to(open);
-      goOnAfter(branch);
-    });
-    return false;
-  } else {
-    request.waitsNoMore();
-    sendAgain(branch, server, request, copy, request.seen);
-  }
-  return !session.phase.keeps;
 }

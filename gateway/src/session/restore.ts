@@ -5,24 +5,26 @@ import { txIdle, txOpen } from "@quorate/wire/codec.ts";
 import type { Connection } from "../backend/connection.ts";
 import type { Branch } from "./branch.ts";
 import { open, restoring } from "./phase.ts";
-import { goOnAfter } from "./ready.ts";
 import { settingsChangeSql, setWithoutQuerySql, takeRoleSql } from "./settings.ts";
 
+/** What follows once the client has had its ReadyForQuery. */
+export type Resume = (branch: Branch) => void;
+
 /** True: the client will be told later that its request is done. */
-export function restoreAll(branch: Branch, server: Connection): boolean {
+export function restoreAll(branch: Branch, server: Connection, resume: Resume): boolean {
   const { session, settings } = branch;
   if (settings === server.state.settings || session.unsynced || server.ledger.length > 0) {
     return false;
   }
   const sql = settingsChangeSql(server.state.settings, settings);
   if (sql !== "") {
-    restore(branch, server, sql, txIdle);
+    restore(branch, server, sql, txIdle, resume);
   }
   return sql !== "";
 }
 
 /** The same inside a transaction, where nothing has become the session's yet. */
-export function restoreInTransaction(branch: Branch, server: Connection): boolean {
+export function restoreInTransaction(branch: Branch, server: Connection, resume: Resume): boolean {
   const { session } = branch;
   const { transaction } = session;
   const resets = transaction?.takeResets();
@@ -44,7 +46,7 @@ export function restoreInTransaction(branch: Branch, server: Connection): boolea
   }
   const sql = setWithoutQuerySql(wanted);
   if (role === undefined) {
-    restore(branch, server, sql, txOpen);
+    restore(branch, server, sql, txOpen, resume);
     return true;
   }
   server.internal(sql, () => {}); // first, because the role may not be allowed to set them
@@ -53,12 +55,18 @@ export function restoreInTransaction(branch: Branch, server: Connection): boolea
       transaction.completed({ kind: "set", name: "role", value: role }, false);
     }
   });
-  restore(branch, server, "", txOpen);
+  restore(branch, server, "", txOpen, resume);
   return true;
 }
 
 /** The client gets its ReadyForQuery, with this status, when this has been executed. */
-export function restore(branch: Branch, server: Connection, sql: string, status: number): void {
+export function restore(
+  branch: Branch,
+  server: Connection,
+  sql: string,
+  status: number,
+  resume: Resume,
+): void {
   const { session } = branch;
   session.to(restoring(status));
   server.internal(sql, (result) => {
@@ -73,6 +81,6 @@ export function restore(branch: Branch, server: Connection, sql: string, status:
     }
     session.send(readyForQuery(status));
     session.to(open);
-    goOnAfter(branch);
+    resume(branch);
   });
 }

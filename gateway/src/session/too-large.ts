@@ -8,12 +8,10 @@ import { flushBytes } from "@quorate/wire/build.ts";
 import { txFailed, txIdle } from "@quorate/wire/codec.ts";
 import { type WireError, wireError } from "@quorate/wire/errors.ts";
 import type { Connection } from "../backend/connection.ts";
-import type { Ended, Result, ResultLimits } from "../backend/result.ts";
-import type { Statement } from "../backend/statements.ts";
-import { fingerprintOf } from "../facts/fingerprint.ts";
+import type { ResultLimits } from "../backend/result.ts";
 import { nature } from "../facts/nature.ts";
 import type { Branch } from "./branch.ts";
-import { restore } from "./restore.ts";
+import { type Resume, restore } from "./restore.ts";
 
 /** Other requests are on their way behind it: the cancel request must not come so late that it hits one of them. */
 const pipelinedMs = 250;
@@ -54,36 +52,12 @@ function errorOf(limit: keyof ResultLimits, most: number): WireError {
   });
 }
 
-/**
- * A result that is read in parts counts as a whole: by Execute with a number of rows, or by FETCH, until a cursor is
- * closed.
- */
-export function noteParts(result: Result, fingerprint: number, mark: number, ended: Ended): void {
-  const text = fingerprint ^ mark;
-  if (ended === "paused" || (text === fetches && ended === "done")) {
-    result.pauses(fingerprint);
-  } else {
-    result.isOver(text === closes ? fetches ^ mark : fingerprint);
-  }
-}
-
-/** A portal is made of it. */
-export function beginsAnew(statement: Statement, result: Result, fingerprint: number): void {
-  if (statement.fingerprint !== fetches) {
-    result.isOver(fingerprint);
-  }
-}
-
-const fingerprintOfText = (text: string): number => fingerprintOf(Buffer.from(text), 0, text.length);
-const fetches = fingerprintOfText("fetch c");
-const closes = fingerprintOfText("close c");
-
 /** The server has come to the end of a statement that has failed for the client: so the transaction has to fail there. */
-export function failTransaction(branch: Branch, server: Connection): boolean {
+export function failTransaction(branch: Branch, server: Connection, resume: Resume): boolean {
   const { session } = branch;
   if (session.gone || session.unsynced || server.ledger.length > 0) {
     return false;
   }
-  restore(branch, server, `ROLLBACK TO "result larger than the gateway allows"`, txFailed);
+  restore(branch, server, `ROLLBACK TO "result larger than the gateway allows"`, txFailed, resume);
   return true;
 }

@@ -4,7 +4,7 @@ import { commandComplete } from "@quorate/wire/build.ts";
 import { fe, zeroAt } from "@quorate/wire/codec.ts";
 import { errorBytes } from "@quorate/wire/errors.ts";
 import type { Effect, StatementFacts } from "../facts/statement-facts.ts";
-import { aborted } from "./loss.ts";
+import { aborted } from "./loss-errors.ts";
 import { done, ended, incomplete, type Outcome, readyFailed, readyIdle } from "./outcome.ts";
 import { type Lost, lost, open, skipping } from "./phase.ts";
 import { isExecuted } from "./segment.ts";
