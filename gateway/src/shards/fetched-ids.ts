@@ -14,8 +14,6 @@ const unknown = "";
 /** With more names, all sequences are meant. */
 const maxNames = 100;
 
-export const fetchesIds = (text: string): boolean => /nextval/i.test(text);
-
 /** It may draw from a shard's blocks. */
 export const mayDraw = ({ node, text }: Parsed, { runsCode }: Planned): boolean =>
   runsCode || kindOf(node) !== "SelectStmt" || /\b(insert|update|delete|merge|next_id)\b/i.test(text);
@@ -70,10 +68,9 @@ export class FetchedIds {
     return this.areOwed && this.#owed.has(shard);
   }
 
-  /** Before a statement runs. */
+  /** Before a statement that may call nextval(). */
   note({ names: { map } }: Context, statement: Parsed, parameters: readonly Parameter[]): void {
-    const calls = fetchesIds(statement.text) ? callsIn(statement.node) : [];
-    const names = calls
+    const names = callsIn(statement.node)
       .filter(({ name }) => name === "nextval")
       .map(({ args }) => nameIn(args[0], parameters));
     for (const { name: shard } of names.length > 0 ? map.shards : []) {

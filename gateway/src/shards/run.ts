@@ -1,4 +1,7 @@
-/** Runs one statement of a sharded session: plans it, finds its shards, and plans again if a shard has a newer map. */
+/**
+ * Runs one statement of a sharded session: plans it, finds its shards, and plans again if a shard has a newer map. What
+ * depends on the text of a statement for one shard is a duty of its plan (duties.ts), or the fast path would miss it.
+ */
 import { setTimeout as sleep } from "node:timers/promises";
 import {
   errorOf,
@@ -48,11 +51,10 @@ import {
 import { isGatewaysCall } from "./pieces.ts";
 import { workToExecute } from "./prepared.ts";
 import { type Instead, Reply } from "./reply.ts";
-import { hasKeys } from "./rivals.ts";
 import { signalledShard } from "./signals.ts";
 import { OtherShardsNow, type Routed, runEach, runEverywhere, runRows, runSteps } from "./spread.ts";
 import { as, type Description, executedBy, kindOf, type Planned } from "./statements.ts";
-import { everywhere, guardsFor, type Readers } from "./transactions.ts";
+import { everywhere, guardsFor } from "./transactions.ts";
 
 export const aborted = failure({
   code: "25P02",
@@ -166,7 +168,10 @@ async function attempt(reply: Reply): Promise<End> {
   }
   let scope = await names.scope(isQuery(statement) || /^(Copy|RefreshMatView)Stmt$/.test(kindOf(node)));
   let plan = await plannedSoon(statement, scope);
-  if (plan.doubtful || (plan.rivals.length > 0 && transactions.current?.marks.has("sets") === true)) {
+  if (
+    plan.duties.includes("confirm names") ||
+    (plan.rivals.length > 0 && transactions.current?.marks.has("sets") === true)
+  ) {
     scope = await names.confirm(scope);
     plan = await plannedSoon(statement, scope);
   }
@@ -180,7 +185,7 @@ async function attempt(reply: Reply): Promise<End> {
     aim === undefined || found.kind === "session"
       ? narrow(reply, found)
       : ({ kind: "place", at: aim } as const);
-  const guards = guardsFor(scope.map.version, aim === undefined ? readersOf(plan) : "allow");
+  const guards = guardsFor(scope.map.version, aim === undefined ? plan.readers : "allow");
   const routed: Routed = { scope, guards, values };
   if (way.kind === "refused" && !explains) {
     // A missing table is planned as one at home. Its own error says more than the refusal. Bind has asked already.
@@ -193,7 +198,9 @@ async function attempt(reply: Reply): Promise<End> {
     throw unsupported("this call", "Only a gateway makes it.");
   }
   await (context.fetchedIds.areOwed && mayDraw(statement, plan) && context.fetchedIds.settle(context, way));
-  context.fetchedIds.note(context, statement, values?.parameters ?? []);
+  if (plan.duties.includes("note fetched ids")) {
+    context.fetchedIds.note(context, statement, values?.parameters ?? []);
+  }
   if (aim === undefined) {
     transactions.nextKey.add(() => found.soleKey ?? soleKeyOf(plan.plan, values?.parameters ?? []));
   }
@@ -204,10 +211,12 @@ async function attempt(reply: Reply): Promise<End> {
   if (!explains && (way.kind === "place" || way.kind === "any") && kindOf(node) !== "CopyStmt") {
     await beginUnlessLast(reply);
     const alsoElsewhere = found.kind === "everywhere" && aim === undefined; // it is only explained
-    const signalled = aim === undefined ? signalledShard(reply, values?.parameters) : undefined;
+    const signals = aim === undefined && plan.duties.includes("route signal");
+    const signalled = signals ? signalledShard(reply, values?.parameters) : undefined;
     const shard = signalled ?? (way.kind === "any" ? transactions.atHand : way.at);
     const end = await runOne(
       reply,
+      plan,
       shard,
       alsoElsewhere ? { ...routed, guards: { ...guards, ...everywhere } } : routed,
       undefined,
@@ -240,18 +249,6 @@ async function attempt(reply: Reply): Promise<End> {
 async function attemptExecute(reply: Reply): Promise<End> {
   // A position would be one in the prepared text.
   return attempt(new Reply(reply.context, await workToExecute(reply))).catch(withoutPosition);
-}
-
-/** "none" costs a change of settings. Without a rival no name could mean a sharded table. */
-export function readersOf({ plan, rivals }: Planned): Readers {
-  if (plan.kind === "everywhere" && plan.calls === true) {
-    return "same";
-  }
-  const query = plan.kind === "filled" ? plan.source : plan;
-  if (query.kind === "one" && query.nested === true) {
-    return "declared";
-  }
-  return rivals.length > 0 && !hasKeys(plan) ? "none" : "refuse";
 }
 
 /** A shard wouldn't notice: it may get them in a block of the gateway's own. */
@@ -339,18 +336,17 @@ async function runGathered(reply: Reply, way: Gathering, routed: Routed, plan: P
   }
   const end = await (kindOf(node) === "CopyStmt"
     ? copyOut(reply, [found.shard], routed.guards, found.text)
-    : runOne(reply, found.shard, routed, { text: found.text }));
+    : runOne(reply, plan, found.shard, routed, { text: found.text }));
   if (plan.runsCode) {
     context.transactions.current?.ranCode(context.shardSessions.last);
   }
   return end;
 }
 
-const neverDefines = /^(Insert|Update|Delete|Merge|Explain|DeclareCursor|Notify|Listen|Unlisten)Stmt$/;
-
 /** `isAnywhere`: every shard would give the same answer. */
 async function runOne(
   reply: Reply,
+  { duties }: Planned,
   shard: ShardName,
   { guards }: Routed,
   instead?: Instead,
@@ -358,7 +354,7 @@ async function runOne(
 ): Promise<End> {
   const { context, work } = reply;
   const { transactions, names, shardSessions, portals } = context;
-  const { node, text } = work.statement;
+  const { node } = work.statement;
   const cursor = as(node, "DeclareCursorStmt");
   for (const name of [work.binding?.portal, cursor?.portalname && cursorName(cursor.portalname)]) {
     await (name && refuseIfOpen(context, name, shard));
@@ -372,13 +368,11 @@ async function runOne(
   );
   const transaction = transactions.current;
   if (shard === shardSessions.home) {
-    const select = as(node, "SelectStmt");
-    const defines = select ? /\binto\b/i.test(text) : !neverDefines.test(kindOf(node));
-    if (defines && kindOf(node) !== "CallStmt") {
+    if (duties.includes("note definitions")) {
       names.temporaryMayChange();
     }
-    if (transaction !== undefined && /notify|listen/i.test(text)) {
-      transaction.marks.add("notifies");
+    if (duties.includes("note notifications")) {
+      transaction?.marks.add("notifies");
     }
   }
   const end = await reply.run(shardSession, reply.inParts(instead));

@@ -1,4 +1,5 @@
 /** Texts of a sharded database, taken apart and planned. Both are kept for the next time. */
+
 import {
   explainedByShards,
   type LoadedMap,
@@ -11,9 +12,11 @@ import {
 import type { CreateTableAsStmt, ExecuteStmt, FuncCall, Node } from "libpg-query";
 import { canParse, loadParser, statementsOf } from "../facts/parser.ts";
 import { askPlanner, notPlanned } from "./aside.ts";
+import { allowsFastPath, type Duty, dutiesOf, type Subject } from "./duties.ts";
 import { type Outline, treeOf } from "./outline.ts";
 import type { Outcome } from "./pieces.ts";
 import { hasKeys, rivalsOf } from "./rivals.ts";
+import type { Readers } from "./transactions.ts";
 
 /** What names mean for some sessions. Plans last as long as it does. */
 export type Scope = Setting & {
@@ -31,8 +34,11 @@ export type Planned = {
   readonly runsCode: boolean;
   /** Schemas with a sharded table or a view that one of its names would mean under another search path. */
   readonly rivals: readonly string[];
-  /** A right that the map knows nothing of could make a shard find a rival, see `Names.confirm`. */
-  readonly doubtful: boolean;
+  /** Who may read sharded tables while it runs. */
+  readonly readers: Readers;
+  readonly duties: readonly Duty[];
+  /** It may take the fast path, if its values and the state of its session allow that. */
+  readonly fastPath: boolean;
   /** By the types that the client has given. */
   readonly descriptions: Map<string, Description>;
   /** What the shards made of it when it last ran on several. */
@@ -79,6 +85,18 @@ export function callsIn(node: Node): Call[] {
   return calls;
 }
 
+/** "none" costs a change of settings. Without a rival no name could mean a sharded table. */
+function readersOf({ plan, rivals }: Subject): Readers {
+  if (plan.kind === "everywhere" && plan.calls === true) {
+    return "same";
+  }
+  const query = plan.kind === "filled" ? plan.source : plan;
+  if (query.kind === "one" && query.nested === true) {
+    return "declared";
+  }
+  return rivals.length > 0 && !hasKeys(plan) ? "none" : "refuse";
+}
+
 export function planned(statement: Parsed, scope: Scope): Planned {
   let known = statement.plans.get(scope);
   if (known === undefined) {
@@ -89,11 +107,23 @@ export function planned(statement: Parsed, scope: Scope): Planned {
         ([schema, { routines }]) => schema !== "pg_catalog" && schema !== "quorate" && routines.has(name),
       );
     const rivals = rivalsOf(node, scope);
+    const calls = callsIn(node);
+    const subject: Subject = {
+      kind: kindOf(statement.node),
+      text: statement.text,
+      calls,
+      plan,
+      rivals,
+      scope,
+    };
+    const duties = dutiesOf(subject);
     known = {
       plan,
       rivals,
-      doubtful: rivals.some((schema) => !hasKeys(plan) || scope.madeOf.includes(schema.toLowerCase())),
-      runsCode: kindOf(node) === "DoStmt" || callsIn(node).some(isOwn),
+      readers: readersOf(subject),
+      duties,
+      fastPath: allowsFastPath(subject, duties),
+      runsCode: kindOf(node) === "DoStmt" || calls.some(isOwn),
       descriptions: new Map(),
     };
     statement.plans.set(scope, known);

@@ -1,4 +1,5 @@
 /** The texts that the fast path knows, and what it does with each. One for each worker. */
+
 import { isUtf8 } from "node:buffer";
 import {
   fills,
@@ -14,9 +15,8 @@ import { commandComplete } from "@quorate/wire/build.ts";
 import { rowShape } from "@quorate/wire/row-shape.ts";
 import { longestHarmless } from "../../facts/parser.ts";
 import type { Prepared } from "../context.ts";
-import { fetchesIds } from "../fetched-ids.ts";
+import { isFastKind } from "../duties.ts";
 import { noTypes, oidsOf, parse } from "../messages.ts";
-import { readersOf } from "../run.ts";
 import type { Guards } from "../shard-sessions.ts";
 import { as, type Description, kindOf, type Parsed, planned, type Scope, type Texts } from "../statements.ts";
 import type { Entry } from "../transaction.ts";
@@ -62,9 +62,9 @@ export type KnownText = {
   next: KnownText | undefined;
 };
 
-const kinds = /^(Select|Insert|Update|Delete|Merge|Call|Transaction)Stmt$/;
-/** The session keeps track of what these may do at home. */
-const needsCare = /notify|listen|pg_(cancel|terminate)_backend/i;
+const isControl = ({ node }: Parsed): boolean => kindOf(node) === "TransactionStmt";
+const isWorthKnowing = (statement: Parsed): boolean =>
+  isControl(statement) || isFastKind(kindOf(statement.node));
 
 function controlOf({ node, text }: Parsed): FastPlan {
   const { kind, chain } = as(node, "TransactionStmt") ?? {};
@@ -75,30 +75,25 @@ function controlOf({ node, text }: Parsed): FastPlan {
   return kind === "TRANS_STMT_COMMIT" && chain !== true ? { kind: "commit" } : none;
 }
 
-/** What run.ts would do with it. Undefined: no server has described it yet. */
+/** Its plan, for these types of parameters. Undefined: no server has described it yet. */
 function fastPlanOf({ template, types }: KnownText, statement: Parsed, scope: Scope): FastPlan | undefined {
-  const { node, text } = statement;
-  if (kindOf(node) === "TransactionStmt") {
+  if (isControl(statement)) {
     return controlOf(statement);
   }
-  const found = planned(statement, scope);
-  const { plan, runsCode, descriptions, doubtful, rivals } = found;
+  const { fastPath, plan, readers, runsCode, descriptions, rivals } = planned(statement, scope);
+  if (!fastPath) {
+    return none;
+  }
   const description = descriptions.get(types.toString("latin1"));
   if (template === undefined && description === undefined) {
     return undefined;
   }
   const oids = description && oidsOf(description.types);
   const quick = quickPlan(plan, oids);
-  const mayBeHome = quick !== undefined && (quick.at ?? scope.map.home) === scope.map.home;
-  const makesTable = kindOf(node) === "SelectStmt" && /\binto\b/i.test(text);
-  if (
-    quick === undefined ||
-    doubtful ||
-    (mayBeHome && (makesTable || needsCare.test(text) || fetchesIds(text)))
-  ) {
+  if (quick === undefined) {
     return none;
   }
-  const guards = guardsFor(scope.map.version, readersOf(found));
+  const guards = guardsFor(scope.map.version, readers);
   return {
     kind: "statement",
     plan: quick,
@@ -205,7 +200,7 @@ export class FastPlanCache {
     if (prepared.known?.types === types) {
       return prepared.known;
     }
-    if (statement === undefined || text.length > longestText || !kinds.test(kindOf(statement.node))) {
+    if (statement === undefined || text.length > longestText || !isWorthKnowing(statement)) {
       return undefined;
     }
     const key = parse(text, types).latin1Slice(6);
@@ -265,16 +260,15 @@ export class FastPlanCache {
     const readable = isUtf8(bytes) && !bytes.includes(0);
     const [statement, second] = (readable ? this.#texts.statementsNow(text) : undefined) ?? [];
     this.#count(types === undefined ? text.length : 0);
-    if (statement === undefined || second !== undefined || !kinds.test(kindOf(statement.node))) {
+    if (statement === undefined || second !== undefined || !isWorthKnowing(statement)) {
       return undefined;
     }
     if (types !== undefined) {
       return knownText(text, statement, types);
     }
-    const template =
-      kindOf(statement.node) === "TransactionStmt"
-        ? { fixed: Uint8Array.from(bytes), holes: [], node: statement.node }
-        : templateOf(bytes, statement.node);
+    const template = isControl(statement)
+      ? { fixed: Uint8Array.from(bytes), holes: [], node: statement.node }
+      : templateOf(bytes, statement.node);
     return (
       template &&
       knownText(text, { ...statement, node: template.node, plans: new WeakMap() }, nothing, template)

@@ -1,0 +1,97 @@
+/** Which statements may take the fast path, and which requests do. No server is needed. */
+import { mapFromJson } from "@quorate/sharding";
+import { test } from "tap";
+import { loadParser, statementsOf } from "../src/facts/parser.ts";
+import { type Parsed, planned, type Scope, Texts } from "../src/shards/statements.ts";
+
+await loadParser();
+
+const columns = [{ name: "id", type: "integer" }, { name: "n" }];
+const ranges = [
+  { low: 0, shard: "s1" },
+  { low: 2 ** 31, shard: "s2" },
+];
+const map = mapFromJson(
+  {
+    version: 1,
+    schemaVersion: 1,
+    home: "s1",
+    shards: ["s1", "s2"].map((name) => ({ name, identifier: name })),
+    groups: [{ name: "g", type: "integer", ranges }],
+    schemas: ["public", "other"],
+    relations: [
+      ...["t", "listeners"].map((name) => ({
+        schema: "public",
+        name,
+        kind: "sharded",
+        group: "g",
+        key: "id",
+        columns,
+      })),
+      ...["at_home", "twice"].map((name) => ({
+        schema: "public",
+        name,
+        kind: "single",
+        place: "s1",
+        columns,
+      })),
+      { schema: "other", name: "twice", kind: "sharded", group: "g", key: "id", columns },
+    ],
+  },
+  statementsOf,
+);
+const scope: Scope = { map, searchPath: ["public"], madeOf: "public" };
+const texts = new Texts();
+const planOf = (text: string) => planned(texts.statementsNow(text)?.[0] as Parsed, scope);
+
+/** Key 1 is on s1, and key 2 on s2. */
+test("a statement for one shard that has no duties may take it", async (t) => {
+  for (const text of [
+    "select 1",
+    "select n from t where id = $1",
+    "update t set n = 1 where id = 1",
+    "insert into t values ($1, 0)",
+    "delete from at_home",
+    "select 'nextval' from t where id = 1",
+  ]) {
+    const { duties, fastPath } = planOf(text);
+    t.same({ duties, fastPath }, { duties: [], fastPath: true }, text);
+  }
+});
+
+test("a duty keeps a statement off it", async (t) => {
+  for (const [text, duty] of [
+    ["select from twice", "confirm names"],
+    ["select nextval('s')", "note fetched ids"],
+    ["select pg_cancel_backend($1)", "route signal"],
+    ["select * into temp copied from at_home", "note definitions"],
+    ["select pg_notify('a', 'b')", "note notifications"],
+    ["select from listeners where id = $1", "note notifications"],
+  ] as const) {
+    const { duties, fastPath } = planOf(text);
+    t.same({ duties, fastPath }, { duties: [duty], fastPath: false }, text);
+  }
+  t.same(
+    [1, 2].map((id) => planOf(`select from listeners where id = ${id}`).fastPath),
+    [false, true],
+    "unless it is a duty at home, and the statement goes elsewhere",
+  );
+});
+
+test("all else stays off it", async (t) => {
+  for (const text of [
+    "select n from t",
+    "select n from t where id in (1, 2)",
+    "explain select n from t where id = 2",
+    "explain (shards) select n from t where id = 2",
+    "declare c cursor for select n from t where id = 2",
+    "copy (select n from t where id = 2) to stdout",
+    "select set_config('timezone', 'UTC', false)",
+    "SELECT quorate.pieces()",
+    "lock at_home",
+    "do 'begin end'",
+    "create temp table x ()",
+  ]) {
+    t.equal(planOf(text).fastPath, false, text);
+  }
+});
