@@ -3,7 +3,8 @@
 import { fe, maxMessageBytes } from "@quorate/wire/codec.ts";
 import type { RequestTrace } from "../tracing/request-trace.ts";
 import { deadLink, type Link, queueHighBytes, type Transport } from "../transport/transport.ts";
-import { type Failure, Frames } from "./messages.ts";
+import { MessageQueue } from "./message-queue.ts";
+import type { Failure } from "./messages.ts";
 
 /** As PostgreSQL's own buffer. */
 export const heldBytes = 8192;
@@ -16,7 +17,7 @@ export class Client {
   readonly trace: () => RequestTrace | undefined;
   readonly #transport: Transport;
   #link: Link;
-  #input = new Frames();
+  #input = new MessageQueue();
   #wake: (() => void) | undefined;
   #paused = false;
   /** The fast path has its request: the session reads nothing meanwhile. */
@@ -76,7 +77,7 @@ export class Client {
   close(): void {
     const link = this.#link;
     this.flush();
-    this.#input = new Frames();
+    this.#input = new MessageQueue();
     this.closed();
     this.#transport.turn(() => link.close());
   }
@@ -137,7 +138,7 @@ export class Client {
 
   // --- for the fast path
 
-  get input(): Frames {
+  get input(): MessageQueue {
     return this.#input;
   }
 

@@ -2,6 +2,7 @@
  * Runs one statement of a sharded session: plans it, finds its shards, and plans again if a shard has a newer map. What
  * depends on the text of a statement for one shard is a duty of its plan (duties.ts), or the fast path would miss it.
  */
+
 import { setTimeout as sleep } from "node:timers/promises";
 import {
   errorOf,
@@ -11,7 +12,6 @@ import {
   type LoadedMap,
   type Parameter,
   type Route,
-  type ShardName,
   soleKeyOf,
 } from "@quorate/sharding";
 import { commandComplete, dataRow, rowDescription } from "@quorate/wire/build.ts";
@@ -27,9 +27,9 @@ import {
 } from "./commands.ts";
 import { commit } from "./commit.ts";
 import { runComputed } from "./computed.ts";
-import { type Binding, type Context, type End, portalOf, type Work } from "./context.ts";
+import type { Binding, Context, End, Work } from "./context.ts";
 import { copyIn, copyLines, copyOut } from "./copy.ts";
-import { cursorName, describeAny, describeQuery, isQuery } from "./descriptions.ts";
+import { describeAny, describeQuery, isQuery } from "./descriptions.ts";
 import { checkTriggers, runErrands } from "./errands.ts";
 import { mayDraw } from "./fetched-ids.ts";
 import { runFilled } from "./filled.ts";
@@ -50,7 +50,8 @@ import {
 } from "./messages.ts";
 import { isGatewaysCall } from "./pieces.ts";
 import { workToExecute } from "./prepared.ts";
-import { type Instead, Reply } from "./reply.ts";
+import { Reply } from "./reply.ts";
+import { runOne, withHold } from "./run-one.ts";
 import { signalledShard } from "./signals.ts";
 import { OtherShardsNow, type Routed, runEach, runEverywhere, runRows, runSteps } from "./spread.ts";
 import { as, type Description, executedBy, kindOf, type Planned } from "./statements.ts";
@@ -342,72 +343,6 @@ async function runGathered(reply: Reply, way: Gathering, routed: Routed, plan: P
   }
   return end;
 }
-
-/** `isAnywhere`: every shard would give the same answer. */
-async function runOne(
-  reply: Reply,
-  { duties }: Planned,
-  shard: ShardName,
-  { guards }: Routed,
-  instead?: Instead,
-  isAnywhere = false,
-): Promise<End> {
-  const { context, work } = reply;
-  const { transactions, names, shardSessions, portals } = context;
-  const { node } = work.statement;
-  const cursor = as(node, "DeclareCursorStmt");
-  for (const name of [work.binding?.portal, cursor?.portalname && cursorName(cursor.portalname)]) {
-    await (name && refuseIfOpen(context, name, shard));
-  }
-  const isOver = cursor === undefined && (work.binding === undefined || work.binding.limit === 0);
-  const shardSession = await transactions.enter(
-    shard,
-    guards,
-    kindOf(node) === "LockStmt",
-    !(isAnywhere && isOver),
-  );
-  const transaction = transactions.current;
-  if (shard === shardSessions.home) {
-    if (duties.includes("note definitions")) {
-      names.temporaryMayChange();
-    }
-    if (duties.includes("note notifications")) {
-      transaction?.marks.add("notifies");
-    }
-  }
-  const end = await reply.run(shardSession, reply.inParts(instead));
-  if (cursor !== undefined) {
-    const holds = ((cursor.options ?? 0) & withHold) !== 0;
-    void (holds && transaction?.declaresHeld(shardSession));
-    portals.set(cursorName(cursor.portalname), {
-      kind: "bound",
-      shardSession,
-      transaction: holds ? undefined : transaction,
-    });
-  }
-  if (work.binding !== undefined && transaction !== undefined) {
-    portals.set(work.binding.portal, { kind: "bound", shardSession, transaction });
-  }
-  return end;
-}
-
-/** Each shard knows only its own cursors. One that the gateway remembers may have ended with a savepoint. */
-async function refuseIfOpen(context: Context, name: string, shard: ShardName): Promise<void> {
-  const portal = portalOf(context, name);
-  if (portal?.kind !== "bound" || portal.shardSession.shard === shard) {
-    return;
-  }
-  const open = await (await context.transactions.visit(portal.shardSession.shard)).ask(
-    "SELECT name FROM pg_catalog.pg_cursors",
-  );
-  const found = open.find(([each]) => cursorName(each ?? "") === name);
-  if (found !== undefined) {
-    throw failure({ code: "42P03", message: `cursor "${found[0]}" already exists` });
-  }
-}
-
-/** CURSOR_OPT_HOLD in PostgreSQL's source. */
-const withHold = 0x20;
 
 async function runWide(reply: Reply, way: Route, routed: Routed): Promise<End> {
   const { transactions } = reply.context;

@@ -3,6 +3,7 @@
  * sessions that it needs. Home's shard session stands for it in the worker: that has its number, its cancel key and its
  * place among the clients.
  */
+
 import type { LoadedMap, ShardName } from "@quorate/sharding";
 import { parameterStatus, readyForQuery } from "@quorate/wire/build.ts";
 import { fe, txFailed, txIdle, txOpen } from "@quorate/wire/codec.ts";
@@ -36,7 +37,8 @@ import {
   handleParse,
   handleQuery,
 } from "./requests.ts";
-import { type Answer, ShardSession, type ShardSessionOwner } from "./shard-session.ts";
+import { type Answer, ShardSession } from "./shard-session.ts";
+import type { ShardSessionOwner } from "./shard-session-owner.ts";
 import { isGuard, ShardSessions } from "./shard-sessions.ts";
 import type { Shards } from "./shards.ts";
 import { idleTimeout } from "./transaction.ts";

@@ -3,6 +3,7 @@
  * itself. So pooling, pins, shared statements, limits and changes of the leader are the same code as without shards.
  * A shard session has one request at a time, and each ends with ReadyForQuery.
  */
+
 import type { ShardName } from "@quorate/sharding";
 import { query } from "@quorate/wire/build.ts";
 import { be, fe, txIdle } from "@quorate/wire/codec.ts";
@@ -10,10 +11,11 @@ import { readRow } from "@quorate/wire/data-row.ts";
 import { readErrorFields, severityAt, type WireError } from "@quorate/wire/errors.ts";
 import type { Clients, SessionSpec } from "../session/clients.ts";
 import type { Session } from "../session/session.ts";
-import { type Link, queueHighBytes, type WholeSession } from "../transport/transport.ts";
-import type { Client } from "./client.ts";
-import { changesRows, Failure, Frames, failure, forgetTables } from "./messages.ts";
+import { type Link, queueHighBytes } from "../transport/transport.ts";
+import { MessageQueue } from "./message-queue.ts";
+import { changesRows, Failure, failure, forgetTables } from "./messages.ts";
 import { misreading } from "./reading.ts";
+import { detachedFrom, type ShardSessionOwner } from "./shard-session-owner.ts";
 import { heardClock } from "./snapshots.ts";
 
 export type Hear = (message: Buffer) => void;
@@ -35,25 +37,6 @@ type Told = { readonly clock: bigint; readonly late: boolean };
 const sharings = ["never", "if needed", "at once"] as const;
 
 export type Row = readonly (string | null)[];
-
-export interface ShardSessionOwner extends WholeSession {
-  readonly client: Client;
-  readonly home: ShardName;
-  /** A shard session is over, with these words. */
-  shardSessionEnded(words: Buffer | undefined): void;
-  /** A shard says what a function or trigger has touched: "settings" or "temporary". */
-  codeHasRun(shardSession: ShardSession, touched: string): void;
-  /** A shard has sent one of the messages of extension/src/sharding/session/errands.c. */
-  reported(shardSession: ShardSession, text: string): void;
-  /** A function there needs rows of other shards. It never fails. */
-  answerFunction(shardSession: ShardSession, question: string, failed: Promise<void>): Promise<void>;
-  /** A snapshot over several shards has to be taken again. */
-  wasLate(): void;
-  /** The answer to a request that may be cancelled, unless that is in a deadlock over shards. */
-  unlessDeadlocked(shardSession: ShardSession, pending: Promise<Answer>): Promise<Answer>;
-  /** The shard that works for it now. */
-  readonly worksAt: ShardName | undefined;
-}
 
 /** Of a notice that is only for the gateway, see extension/src/sharding/session/session.c. */
 const codeHasRun = "QR014";
@@ -103,7 +86,7 @@ export class ShardSession implements Link {
   readonly shard: ShardName;
   readonly whole: ShardSessionOwner;
   readonly #clients: Clients;
-  readonly #frames = new Frames();
+  readonly #queue = new MessageQueue();
   #session: Session | undefined;
   #pending: Pending | undefined;
   #status: number = txIdle;
@@ -325,24 +308,7 @@ export class ShardSession implements Link {
 
   /** On another connection to its shard, which belongs to no session. Throws the error. */
   async askBeside(spec: SessionSpec, bytes: Buffer): Promise<void> {
-    const nothing = (): void => {};
-    const owner: ShardSessionOwner = {
-      client: this.whole.client,
-      home: this.whole.home,
-      holds: true,
-      rests: false,
-      idleSinceMs: this.whole.idleSinceMs,
-      worksAt: undefined,
-      cancel: (done) => done(),
-      answered: nothing,
-      shardSessionEnded: nothing,
-      codeHasRun: nothing,
-      reported: nothing,
-      wasLate: nothing,
-      answerFunction: async () => {},
-      unlessDeadlocked: (_, pending) => pending,
-    };
-    const shardSession = new ShardSession(this.shard, owner, this.#clients);
+    const shardSession = new ShardSession(this.shard, detachedFrom(this.whole), this.#clients);
     const error =
       (await shardSession.open(spec)).error ?? (await shardSession.request(bytes, { firm: true })).error;
     shardSession.turn(() => shardSession.close());
@@ -424,7 +390,7 @@ export class ShardSession implements Link {
   send(bytes: Uint8Array, start: number, end: number): void {
     const pending = this.#pending;
     let at = start;
-    if (pending?.taker !== undefined && this.#frames.size === 0 && this.#asking === undefined) {
+    if (pending?.taker !== undefined && this.#queue.size === 0 && this.#asking === undefined) {
       at = pending.taker.skim(bytes as Buffer, start, end);
       if (end - at === 6 && bytes[at] === be.readyForQuery && !this.#transaction.hasAsked) {
         this.#ready(bytes[at + 5] as number);
@@ -433,8 +399,8 @@ export class ShardSession implements Link {
         return;
       }
     }
-    this.#frames.add(bytes, at, end);
-    for (let next = this.#frames.take(); next !== undefined; next = this.#frames.take()) {
+    this.#queue.add(bytes, at, end);
+    for (let next = this.#queue.take(); next !== undefined; next = this.#queue.take()) {
       this.#hear(next);
     }
   }

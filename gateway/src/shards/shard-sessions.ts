@@ -2,6 +2,7 @@
  * The shard sessions of a session, and the settings that they share. What a statement sets on one shard is found there
  * afterwards, and given to each other shard session before its next transaction.
  */
+
 import { sleep } from "@quorate/common";
 import type { ShardName } from "@quorate/sharding";
 import { syncBytes } from "@quorate/wire/build.ts";
@@ -14,7 +15,8 @@ import { quoteName, type Settings, settingsChangeSql, settingsOf } from "../sess
 import { KeptShardSessions } from "./kept-shard-sessions.ts";
 import { failure } from "./messages.ts";
 import { readingSettings } from "./reading.ts";
-import { type Hear, ShardSession, type ShardSessionOwner } from "./shard-session.ts";
+import { type Hear, ShardSession } from "./shard-session.ts";
+import type { ShardSessionOwner } from "./shard-session-owner.ts";
 import type { Unfinished } from "./unfinished.ts";
 
 /** Settings that only the gateway makes. */
