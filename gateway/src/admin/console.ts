@@ -1,4 +1,5 @@
 /** The console: a database of its own name, simple queries only, in the manner of PgBouncer's. */
+
 import { createHash, timingSafeEqual } from "node:crypto";
 import {
   backendKeyData,
@@ -8,8 +9,9 @@ import {
   readyForQuery,
   rowDescription,
 } from "@quorate/wire/build.ts";
-import { fe, int32, txIdle } from "@quorate/wire/codec.ts";
+import { fe, txIdle } from "@quorate/wire/codec.ts";
 import { errorBytes, type WireError, wireError } from "@quorate/wire/errors.ts";
+import { isValidLength, messageAt } from "@quorate/wire/frontend.ts";
 import type { Startup } from "../session/startup.ts";
 import { type Link, type LinkOwner, queueHighBytes, type ServerSideLink } from "../transport/transport.ts";
 import type { Worker } from "../worker.ts";
@@ -94,17 +96,16 @@ export class AdminSession implements LinkOwner {
         this.#whenRead = () => this.#advance();
         return;
       }
-      const length = int32(this.#buffer, 1);
-      if (length < 4 || length > longestCommand) {
+      const { type, length, rest, next, isPartial } = messageAt(this.#buffer);
+      if (!isValidLength(type, length) || length > longestCommand) {
         this.#fatal(wireError("FATAL", "08P01", "invalid message length"));
         return;
       }
-      if (this.#buffer.length < length + 1) {
+      if (isPartial) {
         return;
       }
-      const type = this.#buffer[0];
-      const text = this.#buffer.toString("utf8", 5, length);
-      this.#buffer = this.#buffer.subarray(length + 1);
+      const text = type === fe.query ? this.#buffer.toString("utf8", rest, next - 1) : "";
+      this.#buffer = this.#buffer.subarray(next);
       if (this.#buffer.length <= maxWaiting) {
         this.#link.resume();
       }

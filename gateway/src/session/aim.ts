@@ -3,9 +3,11 @@
  * pg_terminate_backend(), pg_stat_activity, pg_locks. The server gets the process in its place that works for this client
  * now, and checks whether whoever asks may do so. Until a signal is answered, the process is given to nobody else.
  */
+
 import { closeStatement, message } from "@quorate/wire/build.ts";
 import { fe, int32, putInt32 } from "@quorate/wire/codec.ts";
 import { wireError } from "@quorate/wire/errors.ts";
+import { BindReader } from "@quorate/wire/frontend.ts";
 import type { Connection } from "../backend/connection.ts";
 import { sameEndpoint } from "../backend/endpoint.ts";
 import { owed } from "../backend/ledger.ts";
@@ -77,21 +79,12 @@ export function aimParameters(
   end: number,
   signals: boolean,
 ): void {
-  const formats = start + 2 <= end ? bytes.readUInt16BE(start) : 0; // they tell no more than the values' lengths
+  const values = new BindReader();
   let parameters: ReadonlyMap<number, boolean> | undefined;
-  let at = start + 2 + formats * 2;
-  const count = at + 2 <= end ? bytes.readUInt16BE(at) : 0;
-  at += 2;
-  for (let each = 0; each < count && at + 4 <= end; each++) {
-    const length = int32(bytes, at);
-    at += 4;
-    if (length <= 0) {
-      continue;
-    }
-    if (at + length > end) {
-      return;
-    }
-    const isText = length >= 7 && length <= 10;
+  values.begin(bytes, start, end);
+  for (let each = 0; each < values.count && values.readValue(bytes); each++) {
+    const [at, length] = [values.valueAt, values.valueEnd - values.valueAt];
+    const isText = length >= 7 && length <= 10; // its format tells no more
     const told = isText ? Number(bytes.latin1Slice(at, at + length)) : length === 4 ? int32(bytes, at) : 0;
     if (told > aboveProcessIds && session.host.branchOf(told) !== undefined) {
       parameters ??= processNumbersIn(body, 0, body.indexOf(0)).parameters;
@@ -103,7 +96,6 @@ export function aimParameters(
     } else if (processId !== undefined) {
       putInt32(bytes, at, processId);
     }
-    at += length;
   }
 }
 

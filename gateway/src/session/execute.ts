@@ -1,8 +1,9 @@
 /** Bind, Describe, Execute and Close: names are those of the client, and become those of the server. */
 
-import { copyBytes, nameIn } from "@quorate/wire/buffer.ts";
+import { copyBytes } from "@quorate/wire/buffer.ts";
 import { closeCompleteBytes } from "@quorate/wire/build.ts";
-import { fe, putInt32, txIdle, zeroAt } from "@quorate/wire/codec.ts";
+import { fe, putInt32, txIdle } from "@quorate/wire/codec.ts";
+import { type FrontendMessage, target } from "@quorate/wire/frontend.ts";
 import { owed } from "../backend/ledger.ts";
 import type { Statement } from "../backend/statements.ts";
 import { unparsed } from "../facts/statement-facts.ts";
@@ -16,14 +17,15 @@ import { beginsAnew } from "./result-parts.ts";
 import { segmentReads } from "./segment.ts";
 import type { Session } from "./session.ts";
 
-export function handleBind(session: Session, bytes: Buffer, at: number, next: number, end: number): Outcome {
-  const here = Math.min(next, end);
-  const portalEnd = zeroAt(bytes, at + 5, here);
-  const nameEnd = portalEnd < 0 ? -1 : zeroAt(bytes, portalEnd + 1, here);
-  if (nameEnd < 0 || nameEnd - at > 900) {
+/** Of Bind up to its values, which must fit into `scratch` with another name. */
+const maxBindHeadBytes = 901;
+
+export function handleBind(session: Session, bytes: Buffer, message: FrontendMessage): Outcome {
+  const { at, portalAt, statementAt, statementEnd, rest: valuesAt, next, end } = message;
+  if (valuesAt - at > maxBindHeadBytes) {
     return next > end ? incomplete : malformed(session);
   }
-  const name = nameIn(bytes, portalEnd + 1, nameEnd);
+  const name = message.statement(bytes);
   let statement = session.statements.get(name);
   if (statement !== undefined && !session.branch.pool.host.queries.bans.none) {
     const outcome = refuseBanned(session, statement.fingerprint, statement.facts);
@@ -45,7 +47,7 @@ export function handleBind(session: Session, bytes: Buffer, at: number, next: nu
     if (next > end) {
       return incomplete;
     }
-    return unknownStatement(session, server, bytes.utf8Slice(portalEnd + 1, nameEnd));
+    return unknownStatement(session, server, bytes.utf8Slice(statementAt, statementEnd));
   }
   if (statement !== undefined && session.statements.told !== undefined) {
     const found = asTold(session, server, statement, name);
@@ -68,7 +70,7 @@ export function handleBind(session: Session, bytes: Buffer, at: number, next: nu
   const request = session.ensureRequest();
   request.keep(server.status !== txIdle, bytes, at, next, end);
   request.extend();
-  session.ensureTransaction().bind(nameIn(bytes, at + 5, portalEnd), statement);
+  session.ensureTransaction().bind(message.portal(bytes), statement);
   let serverName = statement === undefined ? undefined : nameOnServer(session, server, statement, name);
   const { signals = false, showsProcesses = false } = statement?.facts ?? {};
   if (statement !== undefined && (signals || showsProcesses) && next <= end) {
@@ -76,29 +78,26 @@ export function handleBind(session: Session, bytes: Buffer, at: number, next: nu
       request.onlyOnce();
     }
     serverName = aimStatement(session, server, statement, signals) ?? serverName;
-    aimParameters(session, statement, bytes, nameEnd + 1, next, signals);
+    aimParameters(session, statement, bytes, valuesAt, next, signals);
   }
   server.ledger.push(owed.bind, undefined, statement, name, undefined, fingerprint);
   if (serverName === undefined) {
     sendBeginning(session, server, bytes, at, next, end);
     return done;
   }
-  const portalLength = portalEnd + 1 - (at + 5);
+  const portalLength = statementAt - portalAt;
   scratch[0] = fe.bind;
-  putInt32(scratch, 1, next - at - 1 + serverName.length - (nameEnd - portalEnd - 1));
-  copyBytes(bytes, at + 5, portalEnd + 1, scratch, 5);
+  putInt32(scratch, 1, next - at - 1 + serverName.length - (statementEnd - statementAt));
+  copyBytes(bytes, portalAt, statementAt, scratch, 5);
   copyBytes(serverName, 0, serverName.length, scratch, 5 + portalLength);
   scratch[5 + portalLength + serverName.length] = 0;
   server.link.send(scratch, 0, 6 + portalLength + serverName.length);
-  sendBeginning(session, server, bytes, nameEnd + 1, next, end);
+  sendBeginning(session, server, bytes, valuesAt, next, end);
   return done;
 }
 
-export function handleDescribe(session: Session, bytes: Buffer, at: number, next: number): Outcome {
-  const nameEnd = zeroAt(bytes, at + 6, next);
-  if (nameEnd < 0) {
-    return malformed(session);
-  }
+export function handleDescribe(session: Session, bytes: Buffer, message: FrontendMessage): Outcome {
+  const { at, next } = message;
   const server = session.branch.need();
   if (server === undefined) {
     return blocked;
@@ -106,18 +105,18 @@ export function handleDescribe(session: Session, bytes: Buffer, at: number, next
   if (server.skipping) {
     return done;
   }
-  const ofStatement = bytes[at + 5] === 0x53;
+  const ofStatement = message.target === target.statement;
   let statement: Statement | undefined;
   let serverName: Buffer | undefined;
   let name: string | undefined;
   if (ofStatement) {
-    name = nameIn(bytes, at + 6, nameEnd);
+    name = message.statement(bytes);
     statement = session.statements.get(name);
     if (mustDrain(session, server, name, statement)) {
       return blocked;
     }
     if (statement === undefined && !session.branch.ties.verbatim) {
-      return unknownStatement(session, server, bytes.utf8Slice(at + 6, nameEnd));
+      return unknownStatement(session, server, bytes.utf8Slice(message.statementAt, message.statementEnd));
     }
     if (statement !== undefined && session.statements.told !== undefined) {
       const found = asTold(session, server, statement, name);
@@ -130,7 +129,7 @@ export function handleDescribe(session: Session, bytes: Buffer, at: number, next
       serverName = nameOnServer(session, server, statement, name);
     }
   } else {
-    statement = session.transaction?.portal(nameIn(bytes, at + 6, nameEnd));
+    statement = session.transaction?.portal(message.portal(bytes));
   }
   const request = session.ensureRequest();
   request.keep(server.status !== txIdle, bytes, at, next, next);
@@ -141,7 +140,7 @@ export function handleDescribe(session: Session, bytes: Buffer, at: number, next
   } else {
     scratch[0] = fe.describe;
     putInt32(scratch, 1, 6 + serverName.length);
-    scratch[5] = 0x53;
+    scratch[5] = target.statement;
     copyBytes(serverName, 0, serverName.length, scratch, 6);
     scratch[6 + serverName.length] = 0;
     server.link.send(scratch, 0, 7 + serverName.length);
@@ -149,11 +148,8 @@ export function handleDescribe(session: Session, bytes: Buffer, at: number, next
   return done;
 }
 
-export function handleExecute(session: Session, bytes: Buffer, at: number, next: number): Outcome {
-  const portalEnd = zeroAt(bytes, at + 5, next);
-  if (portalEnd < 0) {
-    return malformed(session);
-  }
+export function handleExecute(session: Session, bytes: Buffer, message: FrontendMessage): Outcome {
+  const { at, next } = message;
   const server = session.branch.need();
   if (server === undefined) {
     return blocked;
@@ -162,7 +158,7 @@ export function handleExecute(session: Session, bytes: Buffer, at: number, next:
     return done;
   }
   const transaction = session.ensureTransaction();
-  const statement = transaction.portal(nameIn(bytes, at + 5, portalEnd));
+  const statement = transaction.portal(message.portal(bytes));
   const facts = statement?.facts;
   if (facts !== undefined) {
     note(session.branch, facts);
@@ -184,17 +180,14 @@ export function handleExecute(session: Session, bytes: Buffer, at: number, next:
   return done;
 }
 
-export function handleClose(session: Session, bytes: Buffer, at: number, next: number): Outcome {
-  const nameEnd = zeroAt(bytes, at + 6, next);
-  if (nameEnd < 0) {
-    return malformed(session);
-  }
+export function handleClose(session: Session, bytes: Buffer, message: FrontendMessage): Outcome {
+  const { at, next } = message;
   const { server, ties } = session.branch;
   if (server?.skipping) {
     return done;
   }
-  const name = nameIn(bytes, at + 6, nameEnd);
-  if (bytes[at + 5] === 0x53) {
+  const name = message.statement(bytes);
+  if (message.target === target.statement) {
     if (server !== undefined && mustDrain(session, server, name)) {
       return blocked;
     }
@@ -217,7 +210,7 @@ export function handleClose(session: Session, bytes: Buffer, at: number, next: n
     return done;
   }
   const request = session.ensureRequest();
-  if (bytes[at + 5] !== 0x53) {
+  if (message.target !== target.statement) {
     request.keep(server.status !== txIdle, bytes, at, next, next);
   }
   request.extend();

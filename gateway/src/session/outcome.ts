@@ -8,9 +8,6 @@ import { owed } from "../backend/ledger.ts";
 import { serverNamePrefix } from "../backend/statements.ts";
 import type { Session } from "./session.ts";
 
-/** Of the messages that must be kept until they are complete: Parse and FunctionCall. */
-export const longestWhole = 64 * 1024 * 1024;
-
 export const readyIdle = readyForQuery(txIdle);
 export const readyFailed = readyForQuery(txFailed);
 

@@ -1,9 +1,9 @@
 /** Parse: statements that clients share, and the names that they have on a server. */
 
-import { nameIn } from "@quorate/wire/buffer.ts";
 import { closeStatement, message } from "@quorate/wire/build.ts";
-import { fe, putInt32, txFailed, txIdle, zeroAt } from "@quorate/wire/codec.ts";
+import { fe, putInt32, txFailed, txIdle } from "@quorate/wire/codec.ts";
 import { wireError } from "@quorate/wire/errors.ts";
+import type { FrontendMessage } from "@quorate/wire/frontend.ts";
 import type { Connection } from "../backend/connection.ts";
 import { owed } from "../backend/ledger.ts";
 import { isText, type Statement, serverNamePrefix } from "../backend/statements.ts";
@@ -11,34 +11,21 @@ import { fingerprintOf } from "../facts/fingerprint.ts";
 import { pins } from "../facts/statement-facts.ts";
 import { withTypeIds } from "../imports/crossing.ts";
 import { admit, mightFail, mustDrain, parseAs, parseKeyOf, wantsFreshTemp } from "./admission.ts";
-import { blocked, done, ended, fail, incomplete, longestWhole, malformed, type Outcome } from "./outcome.ts";
+import { blocked, done, fail, type Outcome } from "./outcome.ts";
 import { draining } from "./phase.ts";
 import { refuseBanned } from "./refuse.ts";
 import { segmentReads } from "./segment.ts";
 import type { Session } from "./session.ts";
 
 export const scratch = Buffer.allocUnsafeSlow(1024);
-export function handleParse(session: Session, bytes: Buffer, at: number, next: number, end: number): Outcome {
-  if (next > end) {
-    if (next - at <= longestWhole) {
-      return incomplete;
-    }
-    session.fatal(
-      wireError("FATAL", "54000", `the statement to prepare is longer than ${longestWhole} bytes`),
-    );
-    return ended;
-  }
-  const nameEnd = zeroAt(bytes, at + 5, next);
-  // Without types of parameters the message ends with a zero, so there is no need to look for one.
-  const hasEnd = nameEnd < next - 1 && (bytes[next - 1] === 0 || zeroAt(bytes, nameEnd + 1, next) >= 0);
-  if (nameEnd < 0 || !hasEnd) {
-    return malformed(session);
-  }
+
+export function handleParse(session: Session, bytes: Buffer, parse: FrontendMessage): Outcome {
+  const { at, rest: textAt, next, end } = parse;
   session.trace?.own?.reads(bytes, at, next);
   if (!session.branch.pool.host.queries.bans.none) {
-    const textEnd = zeroAt(bytes, nameEnd + 1, next);
-    const facts = session.branch.pool.host.facts.of(bytes, nameEnd + 1, textEnd);
-    const outcome = refuseBanned(session, fingerprintOf(bytes, nameEnd + 1, textEnd), facts);
+    const textEnd = parse.textEnd(bytes);
+    const facts = session.branch.pool.host.facts.of(bytes, textAt, textEnd);
+    const outcome = refuseBanned(session, fingerprintOf(bytes, textAt, textEnd), facts);
     if (outcome !== undefined) {
       return outcome;
     }
@@ -50,7 +37,7 @@ export function handleParse(session: Session, bytes: Buffer, at: number, next: n
   if (server.skipping) {
     return done;
   }
-  const name = nameIn(bytes, at + 5, nameEnd);
+  const name = parse.statement(bytes);
   if (name !== "" && mustDrain(session, server, name)) {
     return blocked;
   }
@@ -58,15 +45,15 @@ export function handleParse(session: Session, bytes: Buffer, at: number, next: n
   const key = parseKeyOf(session);
   const before = name === "" ? session.statements.get("") : undefined;
   const { typeIds } = session.statements;
-  const retyped = typeIds && withTypeIds(bytes.subarray(nameEnd + 1, next), typeIds);
+  const retyped = typeIds && withTypeIds(bytes.subarray(textAt, next), typeIds);
   let statement: Statement;
   if (retyped !== undefined) {
     statement = intern(session, retyped, 0, retyped.length, key);
-  } else if (before !== undefined && isText(before, key, bytes, nameEnd + 1, next)) {
+  } else if (before !== undefined && isText(before, key, bytes, textAt, next)) {
     statement = before;
     statement.parsed();
   } else {
-    statement = intern(session, bytes, nameEnd + 1, next, key);
+    statement = intern(session, bytes, textAt, next, key);
   }
   if (statement.facts.sqlPrepare && !ties.verbatim && !admit(session.branch, server, statement.facts)) {
     statement.notParsed();
@@ -75,7 +62,7 @@ export function handleParse(session: Session, bytes: Buffer, at: number, next: n
   if (wantsFreshTemp(session.branch, server, statement.facts)) {
     statement.notParsed();
     session.branch.swap("its temporary buffers are fixed");
-    return handleParse(session, bytes, at, next, end);
+    return handleParse(session, bytes, parse);
   }
   if (server.ledger.length > 0 && (server.ledger.parsedBeforeSync(statement) || mightFail(server))) {
     statement.notParsed();
@@ -105,7 +92,7 @@ export function handleParse(session: Session, bytes: Buffer, at: number, next: n
     } else if (server.status === txFailed) {
       tryParse(server, statement, () => server.ledger.push(owed.parseHidden));
     }
-    const shown = bytes.utf8Slice(at + 5, nameEnd);
+    const shown = bytes.utf8Slice(parse.statementAt, parse.statementEnd);
     return fail(session, server, wireError("ERROR", "42P05", `prepared statement "${shown}" already exists`));
   }
   if (ties.verbatim || (name === "" && statement.seen < 2)) {
@@ -116,8 +103,8 @@ export function handleParse(session: Session, bytes: Buffer, at: number, next: n
     if (retyped === undefined) {
       server.link.send(bytes, at, next);
     } else {
-      const parse = parseAs(name, statement);
-      server.link.send(parse, 0, parse.length);
+      const rewritten = parseAs(name, statement);
+      server.link.send(rewritten, 0, rewritten.length);
     }
   } else if (server.statements.has(statement)) {
     if (server.status === txFailed) {

@@ -1,6 +1,7 @@
 /** What a client has under way, and a copy of it for as long as it might have to be made again. */
 
-import { fe, int32, zeroAt } from "@quorate/wire/codec.ts";
+import { fe } from "@quorate/wire/codec.ts";
+import { FrontendReader, target } from "@quorate/wire/frontend.ts";
 import { nothingSeen, type Seen } from "../backend/answers.ts";
 import type { Endpoint } from "../backend/endpoint.ts";
 import type { FirstLoss } from "../backend/losses.ts";
@@ -323,16 +324,15 @@ export class Request {
 export function describesAll(request: Buffer): boolean {
   const told = new Set<string>();
   let unsure = false;
-  for (let at = 0; at + 5 <= request.length; ) {
-    const next = at + int32(request, at + 1) + 1;
-    const name = (from: number): string => request.latin1Slice(from, zeroAt(request, from, next));
-    switch (request[at]) {
+  const message = new FrontendReader();
+  for (message.read(request, 0, request.length); message.isReadable; message.readNext(request)) {
+    switch (message.type) {
       case fe.parse:
-        told.add(name(at + 5));
+        told.add(message.statement(request));
         break;
       case fe.describe:
-        if (request[at + 5] === 0x53) {
-          told.add(name(at + 6));
+        if (message.target === target.statement) {
+          told.add(message.statement(request));
         } else {
           unsure = false;
         }
@@ -341,7 +341,7 @@ export function describesAll(request: Buffer): boolean {
         if (unsure) {
           return false;
         }
-        unsure = !told.has(name(zeroAt(request, at + 5, next) + 1));
+        unsure = !told.has(message.statement(request));
         break;
       case fe.execute:
         if (unsure) {
@@ -351,7 +351,6 @@ export function describesAll(request: Buffer): boolean {
       default:
         break;
     }
-    at = next;
   }
   return true;
 }

@@ -3,8 +3,9 @@
  * answered here, and some must wait for a server connection. Only new texts need memory, not every message.
  */
 
-import { fe, int32, maxMessageBytes, maxSmallMessageBytes, txIdle } from "@quorate/wire/codec.ts";
+import { fe, txIdle } from "@quorate/wire/codec.ts";
 import { wireError } from "@quorate/wire/errors.ts";
+import { type FrontendMessage, FrontendReader, maxWholeMessageBytes } from "@quorate/wire/frontend.ts";
 import { owed } from "../backend/ledger.ts";
 import { longestAnalysed } from "../facts/facts.ts";
 import { fingerprintOf, lookedAt } from "../facts/fingerprint.ts";
@@ -18,7 +19,6 @@ import {
   done,
   ended,
   incomplete,
-  longestWhole,
   malformed,
   type Outcome,
   readyIdle,
@@ -30,25 +30,15 @@ import { refuseBanned } from "./refuse.ts";
 import type { Session } from "./session.ts";
 import { handleLost, handleSkipping } from "./without-server.ts";
 
-/** How long a client's messages may be, as PostgreSQL has it: those that are short are kept until they are complete. */
-const longest = new Int32Array(256).fill(maxMessageBytes);
-for (const type of [
-  fe.close,
-  fe.describe,
-  fe.execute,
-  fe.flush,
-  fe.sync,
-  fe.copyDone,
-  fe.copyFail,
-  fe.terminate,
-]) {
-  longest[type] = maxSmallMessageBytes;
-}
-longest[fe.functionCall] = longestWhole;
+/** Nobody is using it. A handler may wake another session, which then needs a reader of its own. */
+let spareReader: FrontendReader | undefined;
 
 /** Handles [start, end); gives where the first message starts that has to be kept. */
 export function consume(session: Session, bytes: Buffer, start: number, end: number): number {
-  const stopped = handleAll(session, bytes, start, end);
+  const reader = spareReader ?? new FrontendReader();
+  spareReader = undefined;
+  const stopped = handleAll(session, reader, bytes, start, end);
+  spareReader = reader;
   // Answers of our own go out with the server's next one: it costs a call of the system less. Is there none to come?
   const { server } = session.branch;
   if (server?.ledger.headIsMade && server.ledger.onlyMade) {
@@ -57,7 +47,13 @@ export function consume(session: Session, bytes: Buffer, start: number, end: num
   return stopped;
 }
 
-function handleAll(session: Session, bytes: Buffer, start: number, end: number): number {
+function handleAll(
+  session: Session,
+  reader: FrontendReader,
+  bytes: Buffer,
+  start: number,
+  end: number,
+): number {
   const { input } = session;
   const { server } = session.branch;
   if (server?.retired || server?.cancels.barred) {
@@ -73,18 +69,17 @@ function handleAll(session: Session, bytes: Buffer, start: number, end: number):
     return at;
   }
   while (end - at >= 5) {
-    const length = int32(bytes, at + 1);
-    if (length < 4 || length > (longest[bytes[at] as number] as number)) {
-      session.fatal(wireError("FATAL", "08P01", `invalid message length ${length}`));
+    if (!reader.read(bytes, at, end)) {
+      session.fatal(wireError("FATAL", "08P01", `invalid message length ${reader.length}`));
       return end;
     }
-    const next = at + length + 1;
-    const outcome = handle(session, bytes, at, next, end);
+    const { type, next } = reader;
+    const outcome = handleMessage(session, bytes, reader);
     if (outcome === blocked) {
       return at;
     }
     if (outcome === incomplete) {
-      input.wants(bytes[at] === fe.query ? neededOf(next - at) : next - at);
+      input.wants(type === fe.query ? neededOf(next - at) : next - at);
       return at;
     }
     if (outcome === ended) {
@@ -99,41 +94,37 @@ function handleAll(session: Session, bytes: Buffer, start: number, end: number):
   return at;
 }
 
-function handle(session: Session, bytes: Buffer, at: number, next: number, end: number): Outcome {
-  const type = bytes[at] as number;
+export function handleMessage(session: Session, bytes: Buffer, message: FrontendMessage): Outcome {
+  const { type, at, next, end } = message;
   const { phase } = session;
   if (phase.kind === "skipping") {
     return handleSkipping(session, phase.lost, type, next, end);
   }
   if (phase.kind === "lost") {
-    const outcome = handleLost(session, phase.lost, bytes, type, at, next, end);
+    const outcome = handleLost(session, phase.lost, bytes, message);
     if (outcome !== undefined) {
       return outcome;
     }
   }
+  if (!message.isReadable) {
+    return handleUnreadable(session, message);
+  }
   switch (type) {
     case fe.query:
-      return handleQuery(session, bytes, at, next, end);
+      return handleQuery(session, bytes, message);
     case fe.parse:
-      return handleParse(session, bytes, at, next, end);
+      return handleParse(session, bytes, message);
     case fe.bind:
-      return handleBind(session, bytes, at, next, end);
+      return handleBind(session, bytes, message);
     case fe.describe:
-      return next > end ? incomplete : handleDescribe(session, bytes, at, next);
+      return handleDescribe(session, bytes, message);
     case fe.execute:
-      return next > end ? incomplete : handleExecute(session, bytes, at, next);
+      return handleExecute(session, bytes, message);
     case fe.close:
-      return next > end ? incomplete : handleClose(session, bytes, at, next);
+      return handleClose(session, bytes, message);
     case fe.sync:
-      if (next - at !== 5) {
-        return malformed(session);
-      }
       return handleSync(session, bytes, at, next);
     case fe.flush:
-      // Refused here: on the server a malformed one would begin an error that nothing owed accounts for.
-      if (next - at !== 5) {
-        return malformed(session);
-      }
       session.branch.server?.link.send(bytes, at, next);
       return done;
     case fe.copyData:
@@ -144,9 +135,9 @@ function handle(session: Session, bytes: Buffer, at: number, next: number, end: 
       return done;
     case fe.copyDone:
     case fe.copyFail:
-      return next > end ? incomplete : handleCopyEnd(session, bytes, at, next);
+      return handleCopyEnd(session, bytes, at, next);
     case fe.functionCall:
-      return next > end ? incomplete : handleFunctionCall(session, bytes, at, next);
+      return handleFunctionCall(session, bytes, at, next);
     case fe.terminate:
       session.link.close();
       return ended;
@@ -154,6 +145,19 @@ function handle(session: Session, bytes: Buffer, at: number, next: number, end: 
       session.fatal(wireError("FATAL", "08P01", `invalid frontend message type ${type}`));
       return ended;
   }
+}
+
+/** A malformed message reaches no server: there it could begin an error that nothing owed accounts for. */
+function handleUnreadable(session: Session, { type, at, next, isPartial }: FrontendMessage): Outcome {
+  if (!isPartial || type === fe.sync || type === fe.flush) {
+    return malformed(session);
+  }
+  if (type === fe.parse && next - at > maxWholeMessageBytes) {
+    const text = `the statement to prepare is longer than ${maxWholeMessageBytes} bytes`;
+    session.fatal(wireError("FATAL", "54000", text));
+    return ended;
+  }
+  return incomplete;
 }
 
 function handleCopyEnd(session: Session, bytes: Buffer, at: number, next: number): Outcome {
@@ -192,7 +196,8 @@ function handleFunctionCall(session: Session, bytes: Buffer, at: number, next: n
 /** Of a query that is too long to be analysed, only what makes its fingerprint. The rest is passed on as it comes. */
 const neededOf = (length: number): number => (length - 6 > longestAnalysed ? 6 + lookedAt : length);
 
-function handleQuery(session: Session, bytes: Buffer, at: number, next: number, end: number): Outcome {
+function handleQuery(session: Session, bytes: Buffer, message: FrontendMessage): Outcome {
+  const { at, rest: textAt, next, end } = message;
   if (next > end && end - at < neededOf(next - at)) {
     return incomplete;
   }
@@ -200,10 +205,10 @@ function handleQuery(session: Session, bytes: Buffer, at: number, next: number, 
   const { host, account } = branch.pool;
   const known: Known =
     next > end
-      ? { facts: opaque, fingerprint: fingerprintOf(bytes, at + 5, end) }
-      : host.facts.query(bytes, at + 5, next - 1);
+      ? { facts: opaque, fingerprint: fingerprintOf(bytes, textAt, end) }
+      : host.facts.query(bytes, textAt, next - 1);
   const { facts } = known;
-  const fingerprint = host.queries.begins(account, known.fingerprint, bytes, at + 5, Math.min(next - 1, end));
+  const fingerprint = host.queries.begins(account, known.fingerprint, bytes, textAt, Math.min(next - 1, end));
   session.trace?.own?.reads(bytes, at, Math.min(next, end));
   if (!host.queries.bans.none) {
     const outcome = refuseBanned(session, fingerprint ^ account.mark, facts, true);
@@ -238,7 +243,7 @@ function handleQuery(session: Session, bytes: Buffer, at: number, next: number, 
     request.onlyOnce(); // elsewhere they would be others' processes
   }
   if (facts.signals || facts.showsProcesses) {
-    aimText(session, bytes, at + 5, next - 1, facts.signals);
+    aimText(session, bytes, textAt, next - 1, facts.signals);
   }
   const effects = facts.effects === null ? undefined : facts;
   server.ledger.push(owed.query, effects, undefined, undefined, undefined, fingerprint);

@@ -1,13 +1,14 @@
 /** Messages of a client whose request has failed, or whose transaction is gone with its server. */
 
 import { commandComplete } from "@quorate/wire/build.ts";
-import { fe, zeroAt } from "@quorate/wire/codec.ts";
+import { fe } from "@quorate/wire/codec.ts";
 import { errorBytes } from "@quorate/wire/errors.ts";
+import type { FrontendMessage } from "@quorate/wire/frontend.ts";
 import type { Effect, StatementFacts } from "../facts/statement-facts.ts";
 import { aborted } from "./loss-errors.ts";
 import { done, ended, incomplete, type Outcome, readyFailed, readyIdle } from "./outcome.ts";
 import { type Lost, lost, open, skipping } from "./phase.ts";
-import { isExecuted } from "./segment.ts";
+import { factsOf, isExecuted } from "./segment.ts";
 import type { Session } from "./session.ts";
 
 /** After an error of our own in the extended protocol: nothing counts until Sync. */
@@ -41,11 +42,9 @@ export function handleLost(
   session: Session,
   before: Lost,
   bytes: Buffer,
-  type: number,
-  at: number,
-  next: number,
-  end: number,
+  message: FrontendMessage,
 ): Outcome | undefined {
+  const { type, at, next, end } = message;
   if (next > end) {
     return type === fe.copyData ? done : incomplete;
   }
@@ -55,7 +54,7 @@ export function handleLost(
   const told = before.error === aborted;
   switch (type) {
     case fe.query: {
-      const facts = session.branch.pool.host.facts.of(bytes, at + 5, next - 1);
+      const facts = session.branch.pool.host.facts.of(bytes, message.rest, next - 1);
       const ending = before.begun ? endingOf(facts) : undefined;
       const alone = facts.effects?.length === 1 && ending?.chain === undefined;
       if (ending?.kind === "rollback" && !alone) {
@@ -89,7 +88,7 @@ export function handleLost(
       return undefined; // answered without a server
     case fe.parse:
     case fe.bind: {
-      const ending = before.begun ? endingOf(factsOf(session, bytes, type, at, next)) : undefined;
+      const ending = before.begun ? endingOf(factsOf(session, bytes, message)) : undefined;
       if (ending === undefined || !(told || isExecuted(bytes, next, end))) {
         break;
       }
@@ -120,26 +119,6 @@ function endingOf(
 ): Extract<Effect, { kind: "commit" | "rollback" }> | undefined {
   const first = facts?.effects?.[0];
   return first?.kind === "commit" || first?.kind === "rollback" ? first : undefined;
-}
-
-/** What is parsed, or bound. */
-function factsOf(
-  session: Session,
-  bytes: Buffer,
-  type: number,
-  at: number,
-  next: number,
-): StatementFacts | undefined {
-  const first = zeroAt(bytes, at + 5, next);
-  const second = first < 0 ? -1 : zeroAt(bytes, first + 1, next);
-  if (second < 0) {
-    return undefined;
-  }
-  if (type === fe.parse) {
-    return session.branch.pool.host.facts.of(bytes, first + 1, second);
-  }
-  const name = bytes.latin1Slice(first + 1, second);
-  return session.statements.get(name)?.facts;
 }
 
 /** `begun`: the client is still to end its transaction. */

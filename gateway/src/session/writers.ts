@@ -3,8 +3,10 @@
  * one of PostgreSQL's, or is written as a column, or through a cast, a view, a row security policy or an operator. Asked
  * only when such a request was cut short, before it is made again.
  */
-import { fe, int32, zeroAt } from "@quorate/wire/codec.ts";
+
+import { fe } from "@quorate/wire/codec.ts";
 import { type WireError, wireError } from "@quorate/wire/errors.ts";
+import { FrontendReader } from "@quorate/wire/frontend.ts";
 import type { Connection } from "../backend/connection.ts";
 import { secondLoss } from "../backend/losses.ts";
 import { writersSql } from "../backend/probe.ts";
@@ -123,19 +125,16 @@ const inLowerCase = (text: string): string => text.replace(/[A-Z]+/g, (letters) 
 /** All that the request has the server execute. */
 function textsOf(session: Session, request: Buffer): string {
   const texts: string[] = [];
-  for (let at = 0; at < request.length; ) {
-    const next = at + int32(request, at + 1) + 1;
-    const first = zeroAt(request, at + 5, next);
-    if (request[at] === fe.query) {
-      texts.push(request.utf8Slice(at + 5, next - 1));
-    } else if (request[at] === fe.parse) {
-      texts.push(request.utf8Slice(first + 1, zeroAt(request, first + 1, next)));
-    } else if (request[at] === fe.bind) {
-      const name = request.latin1Slice(first + 1, zeroAt(request, first + 1, next));
-      const body = session.statements.get(name)?.body;
+  const message = new FrontendReader();
+  for (message.read(request, 0, request.length); message.isReadable; message.readNext(request)) {
+    if (message.type === fe.query) {
+      texts.push(request.utf8Slice(message.rest, message.next - 1));
+    } else if (message.type === fe.parse) {
+      texts.push(request.utf8Slice(message.rest, message.textEnd(request)));
+    } else if (message.type === fe.bind) {
+      const body = session.statements.get(message.statement(request))?.body;
       texts.push(body === undefined ? "" : body.utf8Slice(0, body.indexOf(0)));
     }
-    at = next;
   }
   return texts.join("\n");
 }

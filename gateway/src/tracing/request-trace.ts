@@ -1,5 +1,7 @@
 /** Notes on a client's present request, from all of its shards. Spans are made of them when the request has ended. */
-import { be, fe, int32, txIdle } from "@quorate/wire/codec.ts";
+
+import { be, fe, txIdle } from "@quorate/wire/codec.ts";
+import { FrontendReader } from "@quorate/wire/frontend.ts";
 import type { Account } from "../backend/account.ts";
 import type { Endpoint } from "../backend/endpoint.ts";
 import type { Statement } from "../backend/statements.ts";
@@ -48,6 +50,8 @@ export function withPipelinesJoined(steps: readonly Step[]): Step[] {
   return joined;
 }
 
+const reader = new FrontendReader();
+
 export class RequestTrace {
   readonly #tracer: Tracer;
   readonly #account: Account;
@@ -83,17 +87,15 @@ export class RequestTrace {
   /** The client's messages in [start, end). */
   reads(bytes: Buffer, start: number, end: number): void {
     const notes = this.begins();
-    for (let at = start; at + 5 <= end; ) {
-      const next = Math.min(end, at + 1 + Math.max(4, int32(bytes, at + 1)));
-      if (bytes[at] === fe.query) {
-        notes.parent ??= parentIn(bytes, at + 5, next - 1);
-      } else if (bytes[at] === fe.parse) {
-        const text = bytes.indexOf(0, at + 5) + 1;
-        const stop = bytes.indexOf(0, text);
-        this.#ofPrepared = text > at && stop < next ? parentIn(bytes, text, stop) : undefined;
+    for (let more = reader.read(bytes, start, end); more; more = reader.readNext(bytes)) {
+      if (reader.type === fe.query) {
+        notes.parent ??= parentIn(bytes, reader.rest, Math.min(end, reader.next) - 1);
+      } else if (reader.type === fe.parse) {
+        this.#ofPrepared = reader.isReadable
+          ? parentIn(bytes, reader.rest, reader.textEnd(bytes))
+          : undefined;
         notes.parent ??= this.#ofPrepared;
       }
-      at = next;
     }
   }
 
