@@ -1,6 +1,7 @@
 /** The client of a sharded session: its whole messages, and answers that can be taken back until they are sent. */
 
-import { fe, maxMessageBytes } from "@quorate/wire/codec.ts";
+import { fe } from "@quorate/wire/codec.ts";
+import { isValidLength } from "@quorate/wire/frontend.ts";
 import type { RequestTrace } from "../tracing/request-trace.ts";
 import { deadLink, type Link, queueHighBytes, type Transport } from "../transport/transport.ts";
 import { MessageQueue } from "./message-queue.ts";
@@ -84,8 +85,8 @@ export class Client {
 
   /** The next message, if it is here. It stays the next one. */
   get ready(): Buffer | undefined {
-    const length = this.#input.length ?? 4;
-    if (length < 4 || length > maxMessageBytes) {
+    const { type, length } = this.#input;
+    if (length !== undefined && !isValidLength(type, length)) {
       return brokenLength;
     }
     return this.#input.peek() ?? (this.gone ? farewell : undefined);

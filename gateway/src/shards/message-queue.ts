@@ -75,6 +75,11 @@ export class MessageQueue {
     return this.#pieces[0] as Buffer;
   }
 
+  /** Of the next message; 0 if there is none. */
+  get type(): number {
+    return this.#size === 0 ? 0 : (this.#front(1)[0] as number);
+  }
+
   /** What the next message says of its length, if that has come. */
   get length(): number | undefined {
     return this.#size < 5 ? undefined : int32(this.#front(5), 1);

@@ -1,9 +1,11 @@
 /** Whole messages as a sharded session reads and makes them. An unsharded one only passes them on. */
+
 import { messageOf } from "@quorate/common";
 import type { ClientError, Parameter } from "@quorate/sharding";
 import { int32Bytes, message } from "@quorate/wire/build.ts";
 import { be, fe, int32, zeroAt } from "@quorate/wire/codec.ts";
 import { errorBytes, readErrorFields, type WireError } from "@quorate/wire/errors.ts";
+import { BindReader } from "@quorate/wire/frontend.ts";
 
 export const bindComplete = message(be.bindComplete);
 export const noData = message(be.noData);
@@ -68,19 +70,21 @@ export const asFailure = (error: unknown): Failure =>
 export const unsupported = (what: string, hint: string): Failure =>
   failure({ code: "0A000", message: `${what} is not supported in a sharded database`, hint });
 
-/** Reads the fields of a client's message, one after the other. */
+/** As PostgreSQL says it. */
+export const truncated = failure({ code: "08P01", message: "insufficient data left in message" });
+
+/** Reads the fields of a RowDescription, one after the other. */
 export class Fields {
   readonly #bytes: Buffer;
-  #at: number;
+  #at = 5;
 
-  constructor(bytes: Buffer, at = 5) {
+  constructor(bytes: Buffer) {
     this.#bytes = bytes;
-    this.#at = at;
   }
 
   take(length: number): Buffer {
     if (length < 0 || this.#at + length > this.#bytes.length) {
-      throw failure({ code: "08P01", message: "insufficient data left in message" });
+      throw truncated;
     }
     this.#at += length;
     return this.#bytes.subarray(this.#at - length, this.#at);
@@ -90,26 +94,8 @@ export class Fields {
     return this.take(this.#bytes.indexOf(0, this.#at) + 1 - this.#at || -1).subarray(0, -1);
   }
 
-  /** One character for each byte. */
-  name(): string {
-    return this.text().toString("latin1");
-  }
-
   count(): number {
     return this.take(2).readUInt16BE();
-  }
-
-  int32(): number {
-    return this.take(4).readInt32BE();
-  }
-
-  /** A count, and as many numbers of 16 bits. */
-  formats(): number[] {
-    return Array.from({ length: this.count() }, () => this.count());
-  }
-
-  get rest(): Buffer {
-    return this.#bytes.subarray(this.#at);
   }
 }
 
@@ -139,18 +125,27 @@ const isBinary = (formats: readonly number[], at: number): boolean =>
 
 /** `values`: what follows the names in Bind. `results`: the formats of the result's columns. */
 export function readValues(values: Buffer, types: Buffer): { parameters: Parameter[]; results: number[] } {
-  const fields = new Fields(values, 0);
-  const [formats, oids] = [fields.formats(), oidsOf(types)];
-  const parameters = Array.from({ length: fields.count() }, (_, at) => {
-    const length = fields.int32();
-    const bytes = length === -1 ? null : fields.take(length);
-    return { typeOid: oids[at] ?? 0, binary: isBinary(formats, at), bytes };
+  const reader = new BindReader();
+  if (!reader.begin(values, 0, values.length)) {
+    throw truncated;
+  }
+  const oids = oidsOf(types);
+  const parameters = Array.from({ length: reader.count }, (_, at) => {
+    if (!reader.readValue(values)) {
+      throw truncated;
+    }
+    const bytes = reader.form === "null" ? null : values.subarray(reader.valueAt, reader.valueEnd);
+    return { typeOid: oids[at] ?? 0, binary: reader.isBinary(values, at), bytes };
   });
-  if (formats.length > 1 && formats.length !== parameters.length) {
-    const text = `bind message has ${formats.length} parameter formats but ${parameters.length} parameters`;
+  if (!reader.formatsFit) {
+    const text = `bind message has ${reader.formatCount} parameter formats but ${reader.count} parameters`;
     throw failure({ code: "08P01", message: text });
   }
-  return { parameters, results: fields.formats() };
+  const length = reader.resultFormatCount(values);
+  if (length < 0) {
+    throw truncated;
+  }
+  return { parameters, results: Array.from({ length }, (_, at) => reader.resultFormat(values, at)) };
 }
 
 export const valuesOf = (parameters: readonly Parameter[], results: readonly number[]): Buffer =>

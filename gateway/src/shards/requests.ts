@@ -2,6 +2,7 @@
  * The messages of a sharded session, one statement at a time. The gateway keeps prepared statements and the names of
  * portals itself: which shard a statement needs is known only at its Bind.
  */
+
 import { isAscii, isUtf8 } from "node:buffer";
 import {
   closeCompleteBytes,
@@ -11,6 +12,7 @@ import {
   syncBytes,
 } from "@quorate/wire/build.ts";
 import { be, fe } from "@quorate/wire/codec.ts";
+import { type FrontendMessage, FrontendReader, target } from "@quorate/wire/frontend.ts";
 import { rowShape } from "@quorate/wire/row-shape.ts";
 import { endsTransaction, isCommand } from "./commands.ts";
 import { type Binding, type Context, type Portal, type Prepared, portalOf } from "./context.ts";
@@ -19,11 +21,11 @@ import {
   bindComplete,
   emptyQuery,
   Failure,
-  Fields,
   failure,
   noData,
   noTypes,
   readValues,
+  truncated,
   withFormats,
 } from "./messages.ts";
 import { backslash, otherEncoding } from "./reading.ts";
@@ -33,6 +35,37 @@ import { as, type Description, kindOf, type Parsed } from "./statements.ts";
 import { guardsFor } from "./transactions.ts";
 
 type Text = { readonly text: string; readonly statements: readonly Parsed[] };
+
+type Handler = (context: Context, bytes: Buffer, request: FrontendMessage) => Promise<void>;
+
+export const ignore: Handler = async () => {};
+
+/** By type. They get only complete messages that are readable. */
+export const handlers: ReadonlyMap<number, Handler> = new Map<number, Handler>([
+  [fe.query, handleQuery],
+  [fe.functionCall, handleFunctionCall],
+  [fe.parse, handleParse],
+  [fe.bind, handleBind],
+  [fe.describe, handleDescribe],
+  [fe.execute, handleExecute],
+  [fe.close, handleClose],
+  [fe.sync, ignore],
+  [fe.flush, async ({ client }) => client.flush()],
+  // The rest of a COPY that has failed.
+  [fe.copyData, ignore],
+  [fe.copyDone, ignore],
+  [fe.copyFail, ignore],
+]);
+
+/** As PostgreSQL says it. */
+export const malformed = failure({ code: "08P01", message: "invalid message format" });
+
+function present<Value>(value: Value | undefined): Value {
+  if (value === undefined) {
+    throw truncated;
+  }
+  return value;
+}
 
 /** Each is parsed, and its tree takes a hundred times as much memory. */
 const longestText = 4 * 1024 * 1024;
@@ -85,10 +118,14 @@ async function read(context: Context, bytes: Buffer): Promise<Text> {
   return { text, statements };
 }
 
-export async function handleQuery(context: Context, bytes: Buffer): Promise<void> {
+async function handleQuery(context: Context, bytes: Buffer, request: FrontendMessage): Promise<void> {
   context.prepared.delete("");
   context.portals.delete("");
-  const { text, statements } = await read(context, new Fields(bytes).text());
+  const textEnd = request.textEnd(bytes);
+  if (textEnd !== request.next - 1) {
+    throw malformed;
+  }
+  const { text, statements } = await read(context, bytes.subarray(request.rest, textEnd));
   if (statements.length === 0) {
     context.client.send(emptyQuery);
   }
@@ -121,11 +158,9 @@ function refuseIfFailed({ transactions }: Context, statement: Parsed | undefined
 
 const shown = (name: string): string => Buffer.from(name, "latin1").toString();
 
-export async function handleParse(context: Context, bytes: Buffer): Promise<void> {
-  const fields = new Fields(bytes);
-  const [name, body] = [fields.name(), fields.text()];
-  const types = Buffer.from(fields.rest);
-  fields.take(fields.count() * 4);
+async function handleParse(context: Context, bytes: Buffer, request: FrontendMessage): Promise<void> {
+  const [name, body] = [request.statement(bytes), bytes.subarray(request.rest, request.textEnd(bytes))];
+  const types = Buffer.from(present(request.parameterTypes(bytes)));
   if (name === "") {
     context.prepared.delete("");
   }
@@ -157,20 +192,18 @@ async function preparedOf(context: Context, name: string): Promise<Prepared> {
   return prepared;
 }
 
-/** Takes the next message if it is of this type and names this portal. Gives what follows the name. */
-async function follows({ client }: Context, type: number, names: string): Promise<Fields | undefined> {
-  const next = await client.peek();
-  if (next[0] !== type || next.toString("latin1", 5, 6 + names.length) !== `${names}\0`) {
-    return undefined;
-  }
-  client.drop();
-  return new Fields(next, 6 + names.length);
+/** Whether this is a Describe or an Execute of that portal. */
+function isAbout(bytes: Buffer, type: number, portal: string): boolean {
+  ahead.read(bytes, 0, bytes.length);
+  const ofPortal = type === fe.execute || ahead.target === target.portal;
+  return ahead.is(type) && ofPortal && ahead.portal(bytes) === portal;
 }
+const ahead = new FrontendReader();
 
 /** Bind, with the Describe and the Execute that follow it at once: they go to their shard together. */
-export async function handleBind(context: Context, bytes: Buffer): Promise<void> {
-  const fields = new Fields(bytes);
-  const [portal, name] = [fields.name(), fields.name()];
+async function handleBind(context: Context, bytes: Buffer, request: FrontendMessage): Promise<void> {
+  const { client } = context;
+  const [portal, name] = [request.portal(bytes), request.statement(bytes)];
   const prepared = await preparedOf(context, name);
   refuseIfFailed(context, prepared.statement);
   if (portal === "") {
@@ -178,9 +211,18 @@ export async function handleBind(context: Context, bytes: Buffer): Promise<void>
   } else if (portalOf(context, portal)?.kind === "kept") {
     throw failure({ code: "42P03", message: `cursor "${shown(portal)}" already exists` });
   }
-  const describes = (await follows(context, fe.describe, `P${portal}`)) !== undefined;
-  const limit = (await follows(context, fe.execute, portal))?.int32();
-  await runBinding(context, { prepared, name, portal, values: fields.rest, binds: true, describes, limit });
+  const describes = isAbout(await client.peek(), fe.describe, portal);
+  if (describes) {
+    client.drop();
+  }
+  const following = await client.peek();
+  let limit: number | undefined;
+  if (isAbout(following, fe.execute, portal)) {
+    client.drop();
+    limit = present(ahead.maxRows(following));
+  }
+  const values = bytes.subarray(request.rest);
+  await runBinding(context, { prepared, name, portal, values, binds: true, describes, limit });
 }
 
 async function runBinding(context: Context, binding: Binding): Promise<void> {
@@ -240,9 +282,8 @@ async function shardSessionOf(
     : shardSession;
 }
 
-export async function handleExecute(context: Context, bytes: Buffer): Promise<void> {
-  const fields = new Fields(bytes);
-  const [name, limit] = [fields.name(), fields.int32()];
+async function handleExecute(context: Context, bytes: Buffer, request: FrontendMessage): Promise<void> {
+  const [name, limit] = [request.portal(bytes), present(request.maxRows(bytes))];
   const portal = existing(context, name);
   if (portal.kind === "bound") {
     await passOn(context, await shardSessionOf(context, portal), bytes);
@@ -256,13 +297,11 @@ export async function handleExecute(context: Context, bytes: Buffer): Promise<vo
   }
 }
 
-function targetOf(bytes: Buffer, verb: string): { readonly ofStatement: boolean; readonly name: string } {
-  const fields = new Fields(bytes);
-  const [what = 0] = fields.take(1);
-  if (what !== 0x53 && what !== 0x50) {
-    throw failure({ code: "08P01", message: `invalid ${verb} message subtype ${what}` });
+function isOfStatement({ target: given }: FrontendMessage, verb: string): boolean {
+  if (given !== target.statement && given !== target.portal) {
+    throw failure({ code: "08P01", message: `invalid ${verb} message subtype ${given}` });
   }
-  return { ofStatement: what === 0x53, name: fields.name() };
+  return given === target.statement;
 }
 
 /** In a failed transaction PostgreSQL still describes a statement that has no rows. */
@@ -278,9 +317,9 @@ async function describeForClient(context: Context, prepared: Prepared): Promise<
   return described;
 }
 
-export async function handleDescribe(context: Context, bytes: Buffer): Promise<void> {
+async function handleDescribe(context: Context, bytes: Buffer, request: FrontendMessage): Promise<void> {
   const { client } = context;
-  const { ofStatement, name } = targetOf(bytes, "DESCRIBE");
+  const [ofStatement, name] = [isOfStatement(request, "DESCRIBE"), request.statement(bytes)];
   if (ofStatement) {
     const prepared = await preparedOf(context, name);
     const { types, rows } = await describeForClient(context, prepared);
@@ -300,8 +339,8 @@ export async function handleDescribe(context: Context, bytes: Buffer): Promise<v
   client.send(withFormats(rows, readValues(values, types).results));
 }
 
-export async function handleClose(context: Context, bytes: Buffer): Promise<void> {
-  const { ofStatement, name } = targetOf(bytes, "CLOSE");
+async function handleClose(context: Context, bytes: Buffer, request: FrontendMessage): Promise<void> {
+  const [ofStatement, name] = [isOfStatement(request, "CLOSE"), request.statement(bytes)];
   const portal = ofStatement ? undefined : portalOf(context, name);
   (ofStatement ? context.prepared : context.portals).delete(name);
   if (portal?.kind === "bound" && name !== "") {
@@ -314,7 +353,7 @@ export async function handleClose(context: Context, bytes: Buffer): Promise<void
 }
 
 /** Large objects are at home. */
-export async function handleFunctionCall(context: Context, bytes: Buffer): Promise<void> {
+async function handleFunctionCall(context: Context, bytes: Buffer): Promise<void> {
   const { transactions, shardSessions, names } = context;
   refuseIfFailed(context, undefined);
   const guards = guardsFor(names.map.version, names.aim === undefined ? "refuse" : "allow");

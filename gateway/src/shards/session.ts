@@ -7,6 +7,7 @@
 import type { LoadedMap, ShardName } from "@quorate/sharding";
 import { parameterStatus, readyForQuery } from "@quorate/wire/build.ts";
 import { fe, txFailed, txIdle, txOpen } from "@quorate/wire/codec.ts";
+import { messageAt } from "@quorate/wire/frontend.ts";
 import type { Pool } from "../backend/pool.ts";
 import type { SessionSpec } from "../session/clients.ts";
 import { leftoversStatus, takeLeftovers } from "../session/leftovers.ts";
@@ -28,15 +29,7 @@ import { answerFunction } from "./functions.ts";
 import { asFailure, cancelled, Failure, failure } from "./messages.ts";
 import { type MovedWhole, unpack } from "./moving.ts";
 import { checkShard, Names } from "./names.ts";
-import {
-  handleBind,
-  handleClose,
-  handleDescribe,
-  handleExecute,
-  handleFunctionCall,
-  handleParse,
-  handleQuery,
-} from "./requests.ts";
+import { handlers, ignore, malformed } from "./requests.ts";
 import { type Answer, ShardSession } from "./shard-session.ts";
 import type { ShardSessionOwner } from "./shard-session-owner.ts";
 import { isGuard, ShardSessions } from "./shard-sessions.ts";
@@ -56,30 +49,10 @@ export type SessionParts = {
   readonly moved: MovedWhole | undefined;
 };
 
-type Handler = (context: Context, bytes: Buffer) => Promise<void>;
-
 const idleTooLong = failure({
   code: "25P03",
   message: "terminating connection due to idle-in-transaction timeout",
 });
-
-const ignore: Handler = async () => {};
-
-const handlers = new Map<number | undefined, Handler>([
-  [fe.query, handleQuery],
-  [fe.functionCall, handleFunctionCall],
-  [fe.parse, handleParse],
-  [fe.bind, handleBind],
-  [fe.describe, handleDescribe],
-  [fe.execute, handleExecute],
-  [fe.close, handleClose],
-  [fe.sync, ignore],
-  [fe.flush, async ({ client }) => client.flush()],
-  // The rest of a COPY that has failed.
-  [fe.copyData, ignore],
-  [fe.copyDone, ignore],
-  [fe.copyFail, ignore],
-]);
 
 export class ShardedSession implements LinkOwner, ShardSessionOwner {
   readonly client: Client;
@@ -224,7 +197,8 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
   /** What this throws ends the session. */
   async #handle(bytes: Buffer): Promise<void> {
     const { transactions, shardSessions } = this.#context;
-    const [type] = bytes;
+    const request = messageAt(bytes);
+    const { type, endsRequest: ends } = request;
     const handler = handlers.get(type);
     if (handler === undefined) {
       const message =
@@ -237,13 +211,15 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
     if (type !== fe.flush) {
       this.client.trace()?.reads(bytes, 0, bytes.length);
     }
-    const ends = type === fe.sync || type === fe.query || type === fe.functionCall;
     if (this.#request === "none" && type !== fe.flush) {
       this.#request = "open";
     }
     try {
       this.#fastPath.throwFailure();
-      await handler(this.#context, bytes);
+      if (!request.isReadable) {
+        throw malformed;
+      }
+      await handler(this.#context, bytes, request);
       if (transactions.current?.reports.hasErrands === true) {
         await runErrands(this.#context);
       }

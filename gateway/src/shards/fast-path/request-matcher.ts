@@ -1,7 +1,9 @@
 /** Reads a client's request where it lies, and finds out whether the fast path can take it. Nothing is done yet. */
+
 import { quickRoute, type ShardName, type SoleKey, type Spans, withKey } from "@quorate/sharding";
-import { copyBytes, nameIn } from "@quorate/wire/buffer.ts";
-import { fe, int16, int32, putInt32, zeroAt } from "@quorate/wire/codec.ts";
+import { copyBytes } from "@quorate/wire/buffer.ts";
+import { fe, putInt32 } from "@quorate/wire/codec.ts";
+import { BindReader, FrontendReader, target } from "@quorate/wire/frontend.ts";
 import type { Prepared } from "../context.ts";
 import { noData, noTypes } from "../messages.ts";
 import type { Description, Scope } from "../statements.ts";
@@ -43,35 +45,32 @@ export const rewritten: Buffer = Buffer.allocUnsafeSlow(4 * longestRequest);
 export const noRows: Description = { types: noTypes, rows: noData };
 const noneParsed: readonly undefined[] = [];
 
-/** Where the message at `at` ends, if it is of this type and whole; else -1. */
-function endOf(type: number, bytes: Buffer, at: number, end: number): number {
-  const length = end - at >= 5 && bytes[at] === type ? int32(bytes, at + 1) : 0;
-  return length >= 4 && length < end - at ? at + length + 1 : -1;
-}
+/** Matching wakes no other session, so all share these. */
+const message = new FrontendReader();
+const parameters = new BindReader();
 
-function stoppedAt(bytes: Buffer, at: number, end: number): Reading {
-  const length = end - at >= 5 ? int32(bytes, at + 1) : longestRequest;
-  return at < end && length >= end - at && length <= longestRequest ? "incomplete" : "no";
+/** `restLength`: so many bytes follow the name. */
+const isOfUnnamedPortal = (type: number, restLength: number): boolean =>
+  message.is(type) && message.hasUnnamedPortal && message.next - message.rest === restLength;
+
+/** The message that was read last isn't the one that the fast path needs there. */
+function mismatch(): Reading {
+  const hasBegun = message.at < message.end;
+  return hasBegun && message.isPartial && message.length <= longestRequest ? "incomplete" : "no";
 }
 
 /** [start, end): what follows the names in Bind. False: it has not so many values, or is malformed. */
-function readValues(bytes: Buffer, start: number, end: number, count: number, values: Spans): boolean {
-  const formats = start + 2 <= end ? int16(bytes, start) : end;
-  let at = start + 4 + 2 * formats;
-  if (at > end || int16(bytes, at - 2) !== count || (formats > 1 && formats !== count)) {
+function findValues(bytes: Buffer, start: number, end: number, count: number, values: Spans): boolean {
+  if (!parameters.begin(bytes, start, end) || parameters.count !== count || !parameters.formatsFit) {
     return false;
   }
   for (let index = 0; index < count; index++) {
-    const length = at + 4 <= end ? int32(bytes, at) : end;
-    const next = at + 4 + Math.max(length, 0);
-    if (next > end || length < -1) {
+    if (!parameters.readValue(bytes)) {
       return false;
     }
-    const binary = formats > 0 && int16(bytes, start + 2 + (formats > 1 ? 2 * index : 0)) === 1;
-    values.set(index, length < 0 ? "null" : binary ? "binary" : "text", at + 4, next);
-    at = next;
+    values.set(index, parameters.form, parameters.valueAt, parameters.valueEnd);
   }
-  return at + 2 <= end;
+  return parameters.resultFormatCount(bytes) >= 0;
 }
 
 export class RequestMatcher {
@@ -85,11 +84,8 @@ export class RequestMatcher {
   }
 
   read(bytes: Buffer, start: number, all: number, scope: Scope): Reading {
-    const end = Math.min(all, start + longestRequest);
-    const reading =
-      bytes[start] === fe.query
-        ? this.#query(bytes, start, end, scope)
-        : this.#batch(bytes, start, end, scope);
+    message.read(bytes, start, Math.min(all, start + longestRequest));
+    const reading = message.type === fe.query ? this.#query(bytes, scope) : this.#batch(bytes, scope);
     return reading === "incomplete" && all - start >= longestRequest ? "no" : reading;
   }
 
@@ -101,13 +97,13 @@ export class RequestMatcher {
     return known;
   }
 
-  #query(bytes: Buffer, start: number, all: number, scope: Scope): Reading {
+  #query(bytes: Buffer, scope: Scope): Reading {
     const fastPlans = this.#fastPlans;
-    const end = endOf(fe.query, bytes, start, all);
-    if (end <= start + 5 || bytes[end - 1] !== 0) {
+    const { rest: textAt, next: end } = message;
+    if (!message.is(fe.query) || end === textAt || bytes[end - 1] !== 0) {
       return "no";
     }
-    const known = this.#came(fastPlans.ofQuery(bytes, start + 5, end - 1, this.#last?.next));
+    const known = this.#came(fastPlans.ofQuery(bytes, textAt, end - 1, this.#last?.next));
     const fastPlan = known && fastPlans.fastPlan(known, scope);
     if (fastPlan === undefined || fastPlan.kind === "none") {
       return "no";
@@ -129,13 +125,8 @@ export class RequestMatcher {
         };
   }
 
-  #parse(bytes: Buffer, start: number, end: number): KnownText | undefined {
-    const unnamed = end > start + 5 && bytes[start + 5] === 0;
-    return unnamed ? this.#came(this.#fastPlans.ofBody(bytes, start + 6, end, this.#last?.next)) : undefined;
-  }
-
   /** Each statement: perhaps Parse, then Bind, perhaps Describe, then Execute. Only the unnamed portal is used. */
-  #batch(bytes: Buffer, start: number, end: number, scope: Scope): Reading {
+  #batch(bytes: Buffer, scope: Scope): Reading {
     const { values } = this.#fastPlans;
     const all: (Prepared | undefined)[] = [];
     let unnamed: Prepared | undefined;
@@ -143,20 +134,25 @@ export class RequestMatcher {
     let before: StatementFastPlan | undefined;
     let shard: ShardName | undefined;
     let key: SoleKey;
-    let copied = start;
+    let copied = message.at;
     let length = 0;
-    for (let at = start; ; ) {
-      const parseEnd = endOf(fe.parse, bytes, at, end);
-      const text = parseEnd < 0 ? undefined : this.#parse(bytes, at, parseEnd);
-      const parsed = text && this.#fastPlans.preparedOf(text, bytes, at + 6, parseEnd);
-      const bindAt = parsed === undefined ? at : parseEnd;
-      const bindEnd = endOf(fe.bind, bytes, bindAt, end);
-      if (bindEnd < 0) {
-        return stoppedAt(bytes, bindAt, end);
+    for (;;) {
+      let text: KnownText | undefined;
+      let parsed: Prepared | undefined;
+      if (message.is(fe.parse) && message.hasUnnamedStatement) {
+        text = this.#came(this.#fastPlans.ofBody(bytes, message.rest, message.next, this.#last?.next));
+        if (text === undefined) {
+          return "no";
+        }
+        parsed = this.#fastPlans.preparedOf(text, bytes, message.rest, message.next);
+        unnamed = parsed;
+        message.readNext(bytes);
       }
-      unnamed = parsed ?? unnamed;
-      const nameEnd = bytes[bindAt + 5] === 0 ? zeroAt(bytes, bindAt + 6, bindEnd) : -1;
-      const name = nameEnd < 0 ? undefined : nameIn(bytes, bindAt + 6, nameEnd);
+      if (!message.is(fe.bind)) {
+        return mismatch();
+      }
+      const { at: bindAt, rest: valuesAt, next: bindEnd } = message;
+      const name = message.hasUnnamedPortal ? message.statement(bytes) : undefined;
       const prepared =
         name === "" ? unnamed : name !== undefined && !parsed ? this.#prepared.get(name) : undefined;
       const known = prepared && (text ?? this.#fastPlans.ofPrepared(prepared));
@@ -170,15 +166,18 @@ export class RequestMatcher {
         return "no";
       }
       const count = fastPlan.kind === "statement" ? fastPlan.parameters : 0;
-      const describes =
-        endOf(fe.describe, bytes, bindEnd, end) === bindEnd + 7 && int16(bytes, bindEnd + 5) === 0x5000;
-      const executeAt = describes ? bindEnd + 7 : bindEnd;
-      at = executeAt + 10;
-      if (endOf(fe.execute, bytes, executeAt, end) !== at || bytes[executeAt + 5] !== 0) {
-        return stoppedAt(bytes, executeAt, end);
+      message.readNext(bytes);
+      const describes = isOfUnnamedPortal(fe.describe, 0) && message.target === target.portal;
+      if (describes) {
+        message.readNext(bytes);
       }
-      const synced = endOf(fe.sync, bytes, at, end) === at + 5;
-      if (!readValues(bytes, nameEnd + 1, bindEnd, count, values)) {
+      if (!isOfUnnamedPortal(fe.execute, 4)) {
+        return mismatch();
+      }
+      message.readNext(bytes);
+      const synced = message.is(fe.sync);
+      const end = synced ? message.next : message.at;
+      if (!findValues(bytes, valuesAt, bindEnd, count, values)) {
         return "no";
       }
       const described = fastPlan.kind === "statement" ? fastPlan.description : noRows;
@@ -189,7 +188,7 @@ export class RequestMatcher {
         const alone =
           before === undefined && prepared.types.length === 2 && (synced || fastPlan.kind === "begin");
         const bound = { parsed, describes };
-        return alone ? { kind: "control", fastPlan, end: synced ? at + 5 : at, bound, synced } : "no";
+        return alone ? { kind: "control", fastPlan, end, bound, synced } : "no";
       }
       const own = quickRoute(fastPlan.plan, bytes, values);
       // A function or a trigger may change what the names of later statements mean.
@@ -215,13 +214,13 @@ export class RequestMatcher {
           return "no";
         }
         length = add(known.parse, 0, again, add(bytes, copied, bindAt, length));
-        length = addBindHead(bindEnd - nameEnd - 1, length);
-        copied = nameEnd + 1;
+        length = addBindHead(bindEnd - valuesAt, length);
+        copied = valuesAt;
       }
       onShard = known;
       if (synced) {
-        length = length === 0 ? 0 : add(bytes, copied, at + 5, length);
-        return { kind: "statements", fastPlan, end: at + 5, shard, key, parsed: all, length };
+        length = length === 0 ? 0 : add(bytes, copied, end, length);
+        return { kind: "statements", fastPlan, end, shard, key, parsed: all, length };
       }
     }
   }
