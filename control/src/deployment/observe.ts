@@ -13,6 +13,7 @@ import { cliErrors } from "../error-codes.ts";
 import { type ClusterNode, findNode, type OpenCluster, paths } from "../providers/local/files.ts";
 import { type ClusterPicture, pictureOf, type Sighting } from "../status/cluster-status.ts";
 import { askStatus } from "./client-cache.ts";
+import type { Sidecars } from "./cohort-session.ts";
 
 const askTimeoutMs = 3_000;
 const slowTries = 4;
@@ -70,6 +71,12 @@ export function isLeaderKnown(statuses: readonly NodeStatus[], nodeCount: number
   );
 }
 
+export const sidecarsOf = (cluster: OpenCluster): Sidecars => ({
+  addresses: cluster.file.nodes.map(grpcAddress),
+  suffice: (statuses) => isLeaderKnown(statuses, cluster.file.nodes.length),
+  noneAnswers: () => notRunning(cluster),
+});
+
 /** The picture of a cluster of which at least one sidecar answers. */
 export async function takeLivePicture(cluster: OpenCluster): Promise<ClusterPicture> {
   const answers = ({ nodes }: ClusterPicture): boolean => nodes.some(({ problem }) => problem === null);
@@ -101,8 +108,8 @@ export async function takeAwakePicture(cluster: OpenCluster): Promise<ClusterPic
   if (!needsWake(picture)) {
     return picture;
   }
-  const { withSession } = await import("../nodes/cohort.ts");
-  return withSession(cluster, () => takeLivePicture(cluster));
+  const { withCohortSession } = await import("./cohort-session.ts");
+  return withCohortSession(sidecarsOf(cluster), () => takeLivePicture(cluster), "awake");
 }
 
 export async function leaderNode(cluster: OpenCluster): Promise<ClusterNode> {

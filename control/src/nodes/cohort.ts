@@ -1,6 +1,6 @@
 /** A session with the nodes of a cohort, and the core's next step, again and again, until a goal is reached. */
 
-import { createLogger, messageOf } from "@quorate/common";
+import { messageOf } from "@quorate/common";
 import {
   type CohortGoal,
   type DryRun,
@@ -8,11 +8,11 @@ import {
   nextCohortStep,
   type Observation,
 } from "@quorate/consensus";
-import { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
+import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
 import { describeStep, isAction, performStep } from "@quorate/orchestrator/shell/cohort-steps.ts";
-import { wakeIfAsleep } from "@quorate/orchestrator/shell/sleep.ts";
+import { withCohortSession } from "../deployment/cohort-session.ts";
 import type { Shard } from "../deployment/deployment.ts";
-import { grpcAddress, isLeaderKnown, notRunning } from "../deployment/observe.ts";
+import { sidecarsOf } from "../deployment/observe.ts";
 import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
 import { handOver } from "../leader/change-leader.ts";
@@ -39,22 +39,7 @@ export async function withSession<T>(
   use: (session: CohortSession) => Promise<T>,
   wanted: "awake" | "as it is" = "awake",
 ): Promise<T> {
-  const session = new CohortSession({
-    addresses: cluster.file.nodes.map(grpcAddress),
-    log: createLogger({ name: "cli", level: "silent" }),
-  });
-  try {
-    await session.hear((statuses) => isLeaderKnown(statuses, cluster.file.nodes.length));
-    if (session.statuses().length === 0) {
-      throw notRunning(cluster);
-    }
-    if (wanted === "awake") {
-      await wakeIfAsleep(session);
-    }
-    return await use(session);
-  } finally {
-    session.close();
-  }
+  return withCohortSession(sidecarsOf(cluster), use, wanted);
 }
 
 type GoalNow = (observation: Observation) => CohortGoal;

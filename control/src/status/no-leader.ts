@@ -1,10 +1,7 @@
-/** Why no node leads: what the nodes do now, and how the last leader change failed. */
+/** Why no node leads: what the nodes do now. */
 import { whyNoLeader } from "@quorate/consensus";
 import { parseLsn } from "@quorate/consensus/types.ts";
-import type { OpenCluster } from "../providers/local/files.ts";
 import type { ClusterPicture } from "./cluster-status.ts";
-
-const recentEvents = 30;
 
 export function contenders({ leader, nodes }: ClusterPicture): string[] {
   if (leader !== null) {
@@ -16,22 +13,4 @@ export function contenders({ leader, nodes }: ClusterPicture): string[] {
     appliedLsn: parseLsn(node.appliedLsn ?? ""),
   }));
   return whyNoLeader(seen).map((why) => `No leader yet: ${why}.`);
-}
-
-/** From the audit trail of the nodes that have answered. */
-export async function lastFailedChange(cluster: OpenCluster, picture: ClusterPicture): Promise<string[]> {
-  const answering = picture.nodes.filter(({ state }) => state !== null).map(({ id }) => id);
-  if (picture.leader !== null || answering.length === 0) {
-    return [];
-  }
-  const nodes = cluster.file.nodes.filter(({ id }) => answering.includes(id));
-  const { collectEvents } = await import("./events.ts");
-  const { all } = await collectEvents({ ...cluster, file: { ...cluster.file, nodes } }, recentEvents).catch(
-    () => ({ all: [] }),
-  );
-  const last = all.findLast(({ kind }) => kind === "leader_change");
-  const ledTerm = Math.max(...picture.nodes.map(({ term }) => term ?? 0));
-  return last === undefined || last.ok || (last.term ?? 0) < ledTerm
-    ? []
-    : [`The last leader change (term ${last.term}) failed: ${last.outcome}`];
 }

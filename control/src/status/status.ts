@@ -4,7 +4,7 @@ import type { Deployment } from "../deployment/deployment.ts";
 import { describeAll, takePicture } from "../deployment/observe.ts";
 import { jobStatuses, presentJobs } from "../jobs/view.ts";
 import { withVerdicts } from "./cluster-status.ts";
-import { lastFailedChange } from "./no-leader.ts";
+import { lastFailedChange } from "./failed-change.ts";
 import { warningsOf } from "./versions.ts";
 
 export async function status(cluster: Deployment) {

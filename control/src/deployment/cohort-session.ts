@@ -1,0 +1,32 @@
+/** A session with all sidecars of one cluster, for the length of some work. */
+import { createLogger } from "@quorate/common";
+import { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
+import { wakeIfAsleep } from "@quorate/orchestrator/shell/sleep.ts";
+import type { NodeStatus } from "@quorate/proto";
+
+export type Sidecars = {
+  readonly addresses: string[];
+  /** These answers are enough to begin. */
+  readonly suffice: (statuses: readonly NodeStatus[]) => boolean;
+  readonly noneAnswers: () => Error;
+};
+
+export async function withCohortSession<T>(
+  { addresses, suffice, noneAnswers }: Sidecars,
+  use: (session: CohortSession) => Promise<T>,
+  wanted: "awake" | "as it is",
+): Promise<T> {
+  const session = new CohortSession({ addresses, log: createLogger({ name: "cli", level: "silent" }) });
+  try {
+    await session.hear(suffice);
+    if (session.statuses().length === 0) {
+      throw noneAnswers();
+    }
+    if (wanted === "awake") {
+      await wakeIfAsleep(session);
+    }
+    return await use(session);
+  } finally {
+    session.close();
+  }
+}
