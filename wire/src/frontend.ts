@@ -28,6 +28,9 @@ maxLengths[fe.functionCall] = maxWholeMessageBytes;
 export const isValidLength = (type: number, length: number): boolean =>
   length >= 4 && length <= (maxLengths[type] as number);
 
+/** V8 compares with these as constants, but would look up each field of an import. */
+const { parse, bind, describe, close, execute, sync, flush, copyDone, copyFail, functionCall } = fe;
+
 /** What Describe and Close are about. */
 export const target = { statement: 0x53, portal: 0x50 } as const;
 
@@ -78,13 +81,13 @@ export class FrontendReader {
   #readNames(bytes: Buffer, body: number): number {
     const { next, end } = this;
     switch (this.type) {
-      case fe.parse: {
+      case parse: {
         const nameEnd = next > end ? -1 : zeroAt(bytes, body, next);
         this.statementAt = body;
         this.statementEnd = nameEnd;
         return nameEnd >= 0 && hasZero(bytes, nameEnd + 1, next) ? nameEnd + 1 : -1;
       }
-      case fe.bind: {
+      case bind: {
         const here = next > end ? end : next;
         const portalEnd = zeroAt(bytes, body, here);
         const nameEnd = portalEnd < 0 ? -1 : zeroAt(bytes, portalEnd + 1, here);
@@ -94,8 +97,8 @@ export class FrontendReader {
         this.statementEnd = nameEnd;
         return nameEnd < 0 ? -1 : nameEnd + 1;
       }
-      case fe.describe:
-      case fe.close: {
+      case describe:
+      case close: {
         const nameEnd = next > end ? -1 : zeroAt(bytes, body + 1, next);
         this.target = nameEnd < 0 ? 0 : (bytes[body] as number);
         this.statementAt = body + 1;
@@ -104,18 +107,18 @@ export class FrontendReader {
         this.portalEnd = nameEnd;
         return nameEnd < 0 ? -1 : nameEnd + 1;
       }
-      case fe.execute: {
+      case execute: {
         const portalEnd = next > end ? -1 : zeroAt(bytes, body, next);
         this.portalAt = body;
         this.portalEnd = portalEnd;
         return portalEnd < 0 ? -1 : portalEnd + 1;
       }
-      case fe.sync:
-      case fe.flush:
+      case sync:
+      case flush:
         return next === body ? body : -1;
-      case fe.copyDone:
-      case fe.copyFail:
-      case fe.functionCall:
+      case copyDone:
+      case copyFail:
+      case functionCall:
         return next > end ? -1 : body;
       default:
         return body;

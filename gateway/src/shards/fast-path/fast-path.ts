@@ -3,8 +3,8 @@
  * around them. It leaves the session and its shard sessions as the slow path would, but waits for no promise and passes
  * answers on where they lie. The slow path gets all other requests, and finishes those that meet an error.
  */
+import { RequestCopy } from "../../session/request-copy.ts";
 import type { ShardName } from "@quorate/sharding";
-import { copyBytes, giveBuffer, takeBuffer } from "@quorate/wire/buffer.ts";
 import { commandComplete, parseCompleteBytes, query, readyForQuery, syncBytes } from "@quorate/wire/build.ts";
 import { txIdle, txOpen } from "@quorate/wire/codec.ts";
 import type { Reported } from "../../session/settings.ts";
@@ -35,7 +35,7 @@ const commitTag = commandComplete("COMMIT");
 const beginQueries = new WeakMap<Entry, Buffer>();
 
 /** A request that may have to be read again. */
-type Kept = { readonly bytes: Buffer; readonly length: number };
+type Kept = { readonly copy: RequestCopy; readonly length: number };
 
 export class FastPath implements RoundTripOwner {
   readonly context: Context;
@@ -256,9 +256,9 @@ export class FastPath implements RoundTripOwner {
   }
 
   #keep(bytes: Buffer, start: number, end: number): void {
-    const copy = takeBuffer(end - start);
-    copyBytes(bytes, start, end, copy, 0);
-    this.#kept = { bytes: copy, length: end - start };
+    const copy = RequestCopy.take(end - start);
+    copy.put(bytes, start, end, 0);
+    this.#kept = { copy, length: end - start };
   }
 
   #takeKept(): Kept | undefined {
@@ -294,10 +294,7 @@ export class FastPath implements RoundTripOwner {
       transactions.over();
       client.send(commitTag);
     }
-    const kept = this.#takeKept();
-    if (kept !== undefined) {
-      giveBuffer(kept.bytes);
-    }
+    this.#takeKept()?.copy.giveBack();
     const hasErrands = transactions.current?.reports.hasErrands === true;
     if (shardSession.session.settings.told === this.#plainTold && !trip.heardStatus && !hasErrands) {
       client.pass(transactions.current === undefined ? readyIdle : readyOpen, 0, readyIdle.length);
@@ -314,14 +311,15 @@ export class FastPath implements RoundTripOwner {
       return;
     }
     this.#joined = undefined;
-    const { bytes, length } = this.#takeKept() as Kept;
+    const { copy, length } = this.#takeKept() as Kept;
+    const { bytes } = copy;
     if (this.#cancelled) {
       this.#failure = cancelled;
       this.#handOver(syncBytes);
     } else if (this.#takeOne(bytes, 0, length) === 0) {
       this.#handOver(bytes.subarray(0, length));
     } else {
-      giveBuffer(bytes);
+      copy.giveBack();
     }
   }
 
@@ -343,7 +341,7 @@ export class FastPath implements RoundTripOwner {
       if (purpose !== "more" && client.takeBack(mark) && (await transactions.undoStatement())) {
         await catalog.refresh(pool).catch(() => {});
         if (!this.#cancelled) {
-          this.#handOver(kept.bytes.subarray(0, kept.length));
+          this.#handOver(kept.copy.bytes.subarray(0, kept.length));
           return;
         }
       }

@@ -1,7 +1,7 @@
 /** Reads a client's request where it lies, and finds out whether the fast path can take it. Nothing is done yet. */
 
 import { quickRoute, type ShardName, type SoleKey, type Spans, withKey } from "@quorate/sharding";
-import { copyBytes } from "@quorate/wire/buffer.ts";
+import { copyShort, longestShort, wordsOf } from "@quorate/wire/buffer.ts";
 import { fe, putInt32 } from "@quorate/wire/codec.ts";
 import { BindReader, FrontendReader, target } from "@quorate/wire/frontend.ts";
 import type { Prepared } from "../context.ts";
@@ -41,6 +41,8 @@ export type Reading = Control | Statements | "no" | "incomplete";
 export const longestRequest = 64 * 1024;
 /** On shards every statement is the unnamed one, so a Bind gets a Parse in front. Valid until the next reading. */
 export const rewritten: Buffer = Buffer.allocUnsafeSlow(4 * longestRequest);
+
+const rewrittenWords = wordsOf(rewritten);
 
 export const noRows: Description = { types: noTypes, rows: noData };
 const noneParsed: readonly undefined[] = [];
@@ -213,8 +215,11 @@ export class RequestMatcher {
         if (length + again + 2 * longestRequest > rewritten.length) {
           return "no";
         }
-        length = add(known.parse, 0, again, add(bytes, copied, bindAt, length));
-        length = addBindHead(bindEnd - valuesAt, length);
+        length = add(bytes, copied, bindAt, length);
+        if (again > 0) {
+          rewritten.set(known.parse, length);
+        }
+        length = addBindHead(bindEnd - valuesAt, length + again);
         copied = valuesAt;
       }
       onShard = known;
@@ -228,7 +233,11 @@ export class RequestMatcher {
 
 /** These write at `to` in `rewritten`, and give its new length. */
 function add(bytes: Buffer, start: number, end: number, to: number): number {
-  copyBytes(bytes, start, end, rewritten, to);
+  if (end - start > longestShort) {
+    bytes.copy(rewritten, to, start, end);
+  } else {
+    copyShort(bytes, start, end, rewrittenWords, to);
+  }
   return to + end - start;
 }
 
