@@ -1,8 +1,14 @@
 /** Which statements may take the fast path, and which requests do. No server is needed. */
+
 import { mapFromJson } from "@quorate/sharding";
 import { test } from "tap";
 import { loadParser, statementsOf } from "../src/facts/parser.ts";
+import type { Prepared } from "../src/shards/context.ts";
+import { FastPlanCache } from "../src/shards/fast-path/plan-cache.ts";
+import { RequestMatcher, rewritten } from "../src/shards/fast-path/request-matcher.ts";
+import { noData } from "../src/shards/messages.ts";
 import { type Parsed, planned, type Scope, Texts } from "../src/shards/statements.ts";
+import { wire } from "./lib/raw-client.ts";
 
 await loadParser();
 
@@ -94,4 +100,43 @@ test("all else stays off it", async (t) => {
   ]) {
     t.equal(planOf(text).fastPath, false, text);
   }
+});
+
+test("a request takes it only if it is complete, well formed, and allowed by its plan", async (t) => {
+  const { parse, bind, describe, execute, sync } = wire;
+  const types = Buffer.of(0, 1, 0, 0, 0, 23);
+  const preparedOf = (text: string): Prepared => {
+    planOf(text).descriptions.set(types.toString("latin1"), { types, rows: noData });
+    return { text, statement: texts.statementsNow(text)?.[0], types, shape: undefined };
+  };
+  const text = "delete from t where id = $1";
+  const prepared = new Map([
+    ["plain", preparedOf(text)],
+    ["duty", preparedOf("delete from listeners where id = $1")],
+  ]);
+  const matcher = new RequestMatcher(new FastPlanCache(texts), prepared);
+  const outcomeOf = (...messages: Buffer[]) => {
+    const bytes = Buffer.concat(messages);
+    const found = matcher.read(bytes, 0, bytes.length, scope);
+    return typeof found === "string" || found.kind === "control"
+      ? found
+      : [found.shard, rewritten.latin1Slice(0, found.length)];
+  };
+  const [bound, rest] = [bind("", "plain", ["2"]), [describe("P", ""), execute(""), sync()]];
+  const onShard = Buffer.concat([parse("", text, [23]), bind("", "", ["2"]), ...rest]);
+  t.same(outcomeOf(bound, ...rest), ["s2", onShard.latin1Slice()]);
+  t.equal(outcomeOf(bind("", "duty", ["2"]), ...rest), "no");
+  t.equal(outcomeOf(bind("portal", "plain", ["2"]), execute("portal"), sync()), "no");
+  t.equal(outcomeOf(bind("", "plain", ["2", "3"]), ...rest), "no");
+  t.equal(outcomeOf(bound, execute(""), bind("", "plain", ["1"]), ...rest), "no", "two shards");
+  t.equal(outcomeOf(Buffer.from(bound).fill(1, bound.length - 1), ...rest), "no", "a missing format");
+
+  // Between two messages the client may be waiting for an answer.
+  const whole = Buffer.concat([bound, ...rest]);
+  const borders = [bound.length, bound.length + 7, whole.length - 5];
+  const lengths = Array.from({ length: whole.length - 1 }, (_, at) => at + 1);
+  t.same(
+    lengths.map((length) => outcomeOf(whole.subarray(0, length))),
+    lengths.map((length) => (borders.includes(length) ? "no" : "incomplete")),
+  );
 });

@@ -2,7 +2,10 @@
  * Requests that come again take the fast path, and get the answers of one PostgreSQL. `npm test -- --suite shards` runs
  * it.
  */
+
 import { poll } from "@quorate/common";
+import { message } from "@quorate/wire/build.ts";
+import { fe } from "@quorate/wire/codec.ts";
 import { test } from "tap";
 import { Catalog } from "../src/shards/catalog.ts";
 import { ShardSession } from "../src/shards/shard-session.ts";
@@ -194,6 +197,30 @@ test("the fast path", async (t) => {
       await plain.query("");
       t.same(await answer(sharded, [1, bytes.subarray(at)]), wanted);
     }
+  });
+
+  await t.test("malformed messages get PostgreSQL's codes", async (t) => {
+    const codes = async (to: RawClient, step: Step) =>
+      (await answer(to, step)).map((line) => /\bC([0-9A-Z]{5})\b/.exec(line)?.[1] ?? line);
+    const steps: Step[] = [
+      [1, message(fe.query, `${get(2)}\0more\0`)],
+      [1, message(fe.query, get(2))],
+      batch([message(fe.parse, "\0select 1")]),
+      batch([message(fe.parse, "\0select 1\0\0\x01")]),
+      batch([message(fe.bind, "\0get")]),
+      batch([message(fe.describe, "X\0")]),
+      batch([message(fe.execute, "\0")]),
+      batch([message(fe.close, "S")]),
+    ];
+    for (const step of steps) {
+      t.same(await codes(sharded, step), await codes(plain, step), JSON.stringify(String(step)));
+    }
+    t.same(await differences([get(2)]), [], "the session goes on");
+    const other = await raw();
+    t.teardown(() => other.close());
+    const header = Buffer.of(fe.execute, 0, 0, 0, 0);
+    header.writeInt32BE(10_001, 1);
+    t.match((await answer(other, [1, header])).join(), /FATAL.*08P01/, "the rest of it isn't awaited");
   });
 
   const warm = async (to: RawClient, ...steps: Step[]) => {

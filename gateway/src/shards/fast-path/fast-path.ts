@@ -3,10 +3,11 @@
  * around them. It leaves the session and its shard sessions as the slow path would, but waits for no promise and passes
  * answers on where they lie. The slow path gets all other requests, and finishes those that meet an error.
  */
-import { RequestCopy } from "../../session/request-copy.ts";
+
 import type { ShardName } from "@quorate/sharding";
 import { commandComplete, parseCompleteBytes, query, readyForQuery, syncBytes } from "@quorate/wire/build.ts";
 import { txIdle, txOpen } from "@quorate/wire/codec.ts";
+import { RequestCopy } from "../../session/request-copy.ts";
 import type { Reported } from "../../session/settings.ts";
 import type { Transport } from "../../transport/transport.ts";
 import { rolledBack } from "../commit.ts";
