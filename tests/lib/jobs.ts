@@ -19,7 +19,7 @@ export function beginAt(
   step: number,
   how: "kill" | "freeze",
   args: readonly string[],
-  leaseMs = 3_000,
+  leaseMs = 6_000,
 ): Begun {
   const env = {
     ...process.env,

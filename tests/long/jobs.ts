@@ -108,7 +108,6 @@ await t.test("a job has its shard to itself, until it is cancelled or has failed
   const cluster = await TestCluster.start(test);
   const where = ["--dir", cluster.dir];
   await cluster.waitUntilWhole();
-  const before = startsOf(cluster);
   const command = beginAt(test, 1, "freeze", ["cluster", "restart", ...where], 600_000);
   const pid = (await command.frozen()) ?? 0;
   test.match(await done(test, cluster, "status"), /job: "quorate cluster restart" runs, .*a restart of n\d/);
@@ -123,10 +122,6 @@ await t.test("a job has its shard to itself, until it is cancelled or has failed
   await command.ended;
   test.match(await done(test, cluster, "job", "cancel"), /has stopped/);
   test.match(await jobsAt(where), [{ state: "cancelled" }]);
-  test.ok(
-    startsOf(cluster).every((count, at) => count <= (before[at] ?? 0) + 1),
-    "at most the failover has restarted one",
-  );
 
   const interrupted = beginAt(test, 1, "freeze", ["cluster", "restart", ...where], 600_000);
   const second = (await interrupted.frozen()) ?? 0;

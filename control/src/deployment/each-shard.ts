@@ -2,8 +2,8 @@
 import { cliErrors } from "../error-codes.ts";
 import { isResumed, once } from "../jobs/steps.ts";
 import { reportingTo, say } from "../report.ts";
-import type { Deployment, Shard } from "./deployment.ts";
-import { joinedShards, listedShards, openShards } from "./shard-set.ts";
+import type { Deployment } from "./deployment.ts";
+import { coveredShards } from "./shard-set.ts";
 import { isForAllShards, type Target } from "./target.ts";
 
 type Step = string | { readonly what: string };
@@ -11,12 +11,6 @@ type Plan = {
   readonly steps: readonly Step[];
   readonly end?: { readonly kind: string; readonly reason: string };
 };
-
-/** The members, home first. Before any has joined, all that are listed. */
-export async function coveredShards<Of extends Shard>(home: Of): Promise<Of[]> {
-  const joined = await joinedShards(home);
-  return joined === undefined ? listedShards(home) : openShards(home, joined.names);
-}
 
 /** Its `end` is that of the first shard that doesn't reach its goal. Pure. */
 export function mergePlans(plans: readonly (readonly [shard: string, plan: Plan | undefined])[]): Plan {

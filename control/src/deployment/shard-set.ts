@@ -105,6 +105,12 @@ export async function joinedShards(home: OpenCluster): Promise<JoinedShards | un
   return { names: names(all), adding: names(all.filter(({ dir }) => existsSync(paths.adding(dir)))) };
 }
 
+/** The members, home first. Before any has joined, all that are listed. */
+export async function coveredShards<Of extends OpenCluster>(home: Of): Promise<Of[]> {
+  const joined = await joinedShards(home);
+  return joined === undefined ? listedShards(home) : openShards(home, joined.names);
+}
+
 export async function needJoined(home: OpenCluster): Promise<JoinedShards> {
   const joined = await joinedShards(home);
   if (joined === undefined) {

@@ -10,8 +10,9 @@ import { listedShards, openShard } from "../deployment/shard-set.ts";
 import { isForAllShards, type Target } from "../deployment/target.ts";
 import type { Row } from "../operations/row.ts";
 import { done, say, warn } from "../report.ts";
-import { busyWith, type Caller, type JobCall, JobDriver, type JobPlace } from "./driver.ts";
+import { busyWith, type Caller, isSame, type JobCall, JobDriver, type JobPlace } from "./driver.ts";
 import { removeRequest, writeRequest } from "./requests.ts";
+import { hasEnded } from "./runner.ts";
 import { type JobStore, lookAtJobs, type SeenJobs, storeOf } from "./store.ts";
 import { commandOf, essenceOf } from "./view.ts";
 
@@ -31,6 +32,7 @@ const settleMs = 5_000;
 /** A shard that is down must not hold up the others. */
 const otherShardsMs = 10_000;
 const cancelAgainMs = 1_000;
+const leaderTimeoutMs = 60_000;
 
 async function findLeader(cluster: Deployment, mayWake: boolean): Promise<SeenJobs> {
   let seen = await lookAtJobs(cluster);
@@ -46,6 +48,11 @@ async function findLeader(cluster: Deployment, mayWake: boolean): Promise<SeenJo
     await poll(leads, { what: "a leader", timeoutMs: settleMs, intervalMs: 200 }).catch(() => undefined);
   }
   return seen;
+}
+
+async function hasLeaderSoon(store: JobStore): Promise<boolean> {
+  say(`this command's job is under way: waiting up to ${leaderTimeoutMs / 1_000} s for a leader`);
+  return (await store.ask({}, leaderTimeoutMs).catch(() => undefined)) !== undefined;
 }
 
 /** A job is stored before this looks. So of two that begin at once, at least one sees the other. */
@@ -114,19 +121,22 @@ function placeOf({ name, row, input, target, cluster, find }: RowCall, store: Jo
   };
 }
 
+/** The first Ctrl-C cancels, the second doesn't wait for the step, and the third ends the process. */
+async function driveAtTerminal(driver: JobDriver): Promise<object | undefined> {
+  let count = 0;
+  const cancel = (): void => {
+    driver.cancel();
+    count += 1;
+    if (count === 2) {
+      process.off("SIGINT", cancel);
+    }
+  };
+  process.on("SIGINT", cancel);
+  return driver.drive().finally(() => process.off("SIGINT", cancel));
+}
+
 export async function runAsJob(call: RowCall): Promise<object | undefined> {
   const { name, row, input, target, cluster, find, caller } = call;
-  const isController = caller?.kind === "controller";
-  const seen = await findLeader(cluster, !isController);
-  const store = storeOf(cluster, find, seen.address);
-  if (!seen.isLeader || !seen.isSupported) {
-    const unfinished = runningJob(seen.jobs);
-    const work = () => row.run(cluster, input, target);
-    if (isController) {
-      return undefined;
-    }
-    return unfinished === undefined ? work() : replacing(unfinished, store, work);
-  }
   const { shard, tenant } = target;
   const job: JobCall = {
     name,
@@ -135,10 +145,20 @@ export async function runAsJob(call: RowCall): Promise<object | undefined> {
     isForAllShards: isForAllShards(cluster, target) || row.scope === "all",
     command: commandOf(name, row.input, input, { shard, tenant }),
   };
-  const driver = new JobDriver(job, placeOf(call, store), caller);
-  const cancel = (): void => driver.cancel();
-  if (caller === undefined) {
-    process.on("SIGINT", cancel);
+  const isController = caller?.kind === "controller";
+  const seen = await findLeader(cluster, !isController);
+  const store = storeOf(cluster, find, seen.address);
+  const unfinished = runningJob(seen.jobs);
+  // The job itself may be why no node leads, as when it restarts a single node.
+  const follows =
+    !isController && unfinished !== undefined && isSame(unfinished, job) && !hasEnded(unfinished.runner);
+  if (seen.isSupported && (seen.isLeader || (follows && (await hasLeaderSoon(store))))) {
+    const driver = new JobDriver(job, placeOf(call, store), caller);
+    return caller === undefined ? driveAtTerminal(driver) : driver.drive();
   }
-  return driver.drive().finally(() => process.off("SIGINT", cancel));
+  if (isController) {
+    return undefined;
+  }
+  const work = () => row.run(cluster, input, target);
+  return unfinished === undefined ? work() : replacing(unfinished, store, work);
 }

@@ -54,7 +54,7 @@ const cancelled = ({ command }: Job): Error =>
     `"${command}" was cancelled. What it has done stays: run it again to finish it`,
   );
 
-const isSame = (job: Job, { name, input, shard }: JobCall): boolean =>
+export const isSame = (job: Job, { name, input, shard }: JobCall): boolean =>
   job.name === name && job.shard === shard && isDeepStrictEqual(job.input, input);
 
 const isFinal = (error: unknown): boolean =>

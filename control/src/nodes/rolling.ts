@@ -13,9 +13,6 @@ import {
 } from "@quorate/consensus";
 import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
 import { z } from "zod";
-import type { Deployment } from "../deployment/deployment.ts";
-import { onEachShard } from "../deployment/each-shard.ts";
-import type { Target } from "../deployment/target.ts";
 import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
 import { checkJob, commitStep, decided, isResumed } from "../jobs/steps.ts";
@@ -34,7 +31,7 @@ const streamTimeoutMs = 120_000;
 const restartDeadlineMs = 86_400_000;
 const tell = (line: string): void => say(`  ${line}`);
 
-type RestartPlan = { readonly steps: readonly string[] };
+export type RestartPlan = { readonly steps: readonly string[] };
 
 export type RestartOptions = ChangeOptions & HandOverOptions;
 
@@ -72,27 +69,6 @@ export async function whole(session: CohortSession, why: string): Promise<void> 
       `${why}, but ${missing().join(", ")} did not come back in time: see "quorate status", then run the command again`,
     );
   }
-}
-
-/** Without `names`, all nodes. */
-export function restartShards(
-  cluster: Deployment,
-  target: Target,
-  names: readonly string[],
-  options: RestartOptions,
-): Promise<RestartPlan | undefined> {
-  const namesIn = ({ file }: OpenCluster): string[] =>
-    names.filter((name) => file.nodes.some(({ id }) => id === name));
-  const select = (shards: Deployment[]): Deployment[] => {
-    const nodes = shards.flatMap(({ file }) => file.nodes);
-    for (const name of names) {
-      findNode({ file: { ...cluster.file, nodes } }, name);
-    }
-    return shards.filter((shard) => names.length === 0 || namesIn(shard).length > 0);
-  };
-  const restart = (shard: OpenCluster, how: ChangeOptions) =>
-    rollingRestart(shard, namesIn(shard), { ...options, ...how });
-  return onEachShard(cluster, target, options, restart, select);
 }
 
 /** By node. Null: none ran. A node that didn't answer is absent. */

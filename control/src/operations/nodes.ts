@@ -107,7 +107,10 @@ export const rows = {
     requires: [],
     job: true,
     run: async (cluster, { ids = [], ...input }, target) =>
-      planOrDone(input, (await import("../nodes/rolling.ts")).restartShards(cluster, target, ids, input)),
+      planOrDone(
+        input,
+        (await import("../nodes/restart-shards.ts")).restartShards(cluster, target, ids, input),
+      ),
   }),
   "cluster recover": row({
     scope: "shard",

@@ -11,8 +11,8 @@ import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.t
 import type { NodeStatus } from "@quorate/proto";
 import { manage, type ReplyOf } from "@quorate/proto/management.ts";
 import { z } from "zod";
-import { coveredShards } from "../deployment/each-shard.ts";
 import { askLeader, leaderNode } from "../deployment/observe.ts";
+import { coveredShards } from "../deployment/shard-set.ts";
 import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
 import { checkJob, commitStep, finalError, isResumed, recall, remember } from "../jobs/steps.ts";
