@@ -60,6 +60,15 @@ const nap = await run("fleet create nap");
 await query(shop, "create table t as select 1 as i; create table load ()");
 await query(nap, "create table t as select 7 as i");
 
+await t.test("tend finishes a tenant's job whose command is gone", async (test) => {
+  test.ok(await endedAt(1, "cluster set temp_buffers=9MB --tenant shop"));
+  const job = async () => (await run<{ jobs: { state: string }[] }>("job list --tenant shop")).jobs[0];
+  await until("its lease to run out", async () => (await job())?.state === "interrupted");
+  await run("fleet tend");
+  test.match(await job(), { state: "done", attempts: 1 });
+  test.same(readdirSync(path.join(dir, "jobs")), []);
+});
+
 await t.test(
   "the commands for a single cluster reach a tenant, and the fleet's own cluster",
   async (test) => {
