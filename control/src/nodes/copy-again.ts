@@ -1,7 +1,7 @@
 /** Replaces the data of a node that answers: the old data is put aside, and the node is copied again. */
+
 import { poll } from "@quorate/common";
 import { defaultDetectorOptions, whyNotStopped } from "@quorate/consensus";
-import { connectSidecar } from "@quorate/proto";
 import { manage } from "@quorate/proto/management.ts";
 import type { ClusterNode, Shard } from "../deployment/deployment.ts";
 import { grpcAddress, leaderNode, takeLivePicture } from "../deployment/observe.ts";
@@ -10,17 +10,10 @@ import { once } from "../jobs/steps.ts";
 import { say } from "../report.ts";
 import { whyKeepAside } from "../status/advice.ts";
 import { type ChangeOptions, withSession } from "./cohort.ts";
+import { control } from "./control-request.ts";
 import { leave as stepDown } from "./rolling.ts";
 
 const commitTimeoutMs = 10_000;
-
-export async function control(address: string, action: "stop" | "start" | "clear"): Promise<void> {
-  const client = connectSidecar(address);
-  const reply = await client.control({ action }).finally(() => client.close());
-  if (!reply.ok) {
-    throw cliErrors.error("refused", reply.refusal.message);
-  }
-}
 
 /** The data goes only after a commit without this node: another operator may have stopped a second one meanwhile. */
 async function emptyNode(shard: Shard, node: ClusterNode): Promise<void> {

@@ -9,7 +9,7 @@ import type { ClusterNode, Shard } from "../../deployment/deployment.ts";
 import { answers, askLeader, describeAll, grpcAddress, leaderNode } from "../../deployment/observe.ts";
 import type { Invitation, MemberChange, NodeSupply } from "../../deployment/provider.ts";
 import { bad, cliErrors } from "../../error-codes.ts";
-import { control } from "../../nodes/copy-again.ts";
+import { control } from "../../nodes/control-request.ts";
 import { addToResult, say } from "../../report.ts";
 import { formatAddress, nodeSpecOf } from "./places.ts";
 
