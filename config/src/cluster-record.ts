@@ -5,6 +5,7 @@
 import { z } from "zod";
 import { hostSchema, labelSchema, nodeIdSchema, portsSchema } from "./config-file.ts";
 import { jobSchema } from "./jobs.ts";
+import { topologySchema } from "./topology.ts";
 
 export const settingsSchema = z.record(
   z.string().regex(/^[a-z_][a-z0-9_.]*$/),
@@ -79,8 +80,10 @@ export const clusterRecordSchema = z.looseObject({
   nodes: z.array(recordedNodeSchema),
   /** Names of removed nodes. Their machines may come back, so no new node gets one of them. */
   formerIds: z.array(z.string()),
-  /** Only at the home of shards on machines. */
+  /** Only at home. The members of a local cluster are in its cluster.json instead. */
   shards: joinedShardsSchema.optional(),
+  /** Absent: the cluster is no shard, or was made as one by files. */
+  topology: topologySchema.optional(),
   sleep: sleepWishSchema.optional(),
   /** Of those that were rotated. `stage`: "next" or "former", while that value counts, too. */
   secrets: z.record(z.string(), z.looseObject({ version: z.int(), stage: z.string().optional() })).optional(),

@@ -88,7 +88,7 @@ export const gatewayConfigSchema = z.strictObject({
   sidecars,
   /** During a major upgrade: the new cluster. Its sidecars are at those ports or, plus the offset, beside them. */
   upgrade: z.strictObject({ portOffset: z.int(), systemIdentifier: z.string() }).optional(),
-  /** The other shards of sharded databases. `server` or `sidecars` above name their home. */
+  /** The other shards of sharded databases. `server` or `sidecars` above name their home. Empty: it is the only one. */
   shards: z
     .array(shard)
     .max(63)

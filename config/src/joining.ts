@@ -39,6 +39,8 @@ export const invitationSchema = z.looseObject({
   replaces: z.string().optional(),
   /** The machine that has used it. */
   usedBy: z.string().optional(),
+  /** It is for a machine of this new shard. */
+  shard: z.string().optional(),
 });
 
 export const greetingSchema = z.object({ handle: z.string() });
@@ -54,12 +56,16 @@ export const joinRequestSchema = z.object({
   dryRun: z.boolean(),
   /** Absent: its certificates would look like those of the machine that it replaces, so these can't be revoked. */
   hasGenerations: z.boolean().optional(),
+  /** It understands `founds`. */
+  canFound: z.boolean().optional(),
 });
 
 export const welcomeSchema = z.object({
   shared: sharedSchema,
   node: recordedNodeSchema,
   record: clusterRecordSchema,
+  /** The machine is the first one of a new shard. These are the keys of the other machines' tokens. */
+  founds: z.array(z.string()).optional(),
 });
 
 /** With every other code than 200. */

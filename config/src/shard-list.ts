@@ -1,23 +1,40 @@
-/** Where the shards are: `shards` of sidecar.json, or the file that its `shardsFile` names (docs/data-root.md). */
-import { statSync } from "node:fs";
-import { formats, messageOf } from "@quorate/common";
+/**
+ * Where the shards are. The cluster's record says that (topology.ts), unless whoever supplies the nodes does: by `shards`
+ * of sidecar.json, or by the file that its `shardsFile` names (docs/data-root.md).
+ */
+import { readFileSync, statSync } from "node:fs";
+import { formats, messageOf, parseCheckedJson } from "@quorate/common";
 import { z } from "zod";
-import { labelSchema, nodeIdSchema, parseConfigFile, portSchema } from "./config-file.ts";
+import { labelSchema, parseConfigFile } from "./config-file.ts";
+import { nodePaths } from "./node-paths.ts";
 import { loadSidecarConfig, type SidecarConfig } from "./sidecar-config.ts";
+import { shardSidecarSchema, type Topology, topologySchema } from "./topology.ts";
 
 export type ShardPlace = NonNullable<SidecarConfig["shards"]>[number];
 
 export const shardListSchema = z
-  .array(
-    z.object({
-      name: labelSchema,
-      sidecars: z.array(z.object({ id: nodeIdSchema, host: z.string().min(1), grpcPort: portSchema })),
-    }),
-  )
+  .array(z.object({ name: labelSchema, sidecars: z.array(shardSidecarSchema) }))
   .refine((all) => new Set(all.map(({ name }) => name)).size === all.length, "must differ in their names");
 
-export const isShard = ({ shards, shardsFile }: SidecarConfig): boolean =>
-  (shards ?? shardsFile) !== undefined;
+const recordPartSchema = z.object({ topology: topologySchema.optional() });
+
+/** In the node's copy of the record. The sidecar reports a copy that can't be read, and gets a new one. */
+function recordedTopology({ dir }: SidecarConfig): Topology | undefined {
+  try {
+    const read = parseCheckedJson(readFileSync(nodePaths(dir).record, "utf8"));
+    return read.kind === "ok" ? recordPartSchema.parse(read.value).topology : undefined;
+  } catch {
+    return undefined;
+  }
+}
+
+/** A cluster may become one while its sidecars run. */
+export const isShard = (config: SidecarConfig): boolean =>
+  (config.shards ?? config.shardsFile ?? recordedTopology(config)) !== undefined;
+
+/** Those that have nodes. */
+export const placesIn = ({ shards }: Topology): ShardPlace[] =>
+  shards.filter(({ sidecars }) => sidecars.length > 0).map(({ name, sidecars }) => ({ name, sidecars }));
 
 export const sidecarAddress = ({ host, grpcPort }: ShardPlace["sidecars"][number]): string =>
   `${host}:${grpcPort}`;
@@ -26,32 +43,48 @@ export const sidecarAddress = ({ host, grpcPort }: ShardPlace["sidecars"][number
 export class ShardList {
   readonly #file: string;
   readonly #config: SidecarConfig;
+  readonly #isRecord: boolean;
   #places: readonly ShardPlace[];
   #version = "";
 
   /** sidecar.json, and what it said at the start. */
   constructor(file: string, config: SidecarConfig) {
-    this.#file = config.shardsFile ?? file;
+    this.#isRecord = config.machine !== undefined && (config.shards ?? config.shardsFile) === undefined;
+    this.#file = config.shardsFile ?? (this.#isRecord ? nodePaths(config.dir).record : file);
     this.#config = config;
     this.#places = config.shards ?? [];
   }
 
-  /** The same array until the file changes. With a `problem`, the one that was read last. */
+  /** No file of a person or a provider takes the record's place. */
+  get isRecord(): boolean {
+    return this.#isRecord;
+  }
+
+  /** The same array until the list changes. With a `problem`, the one that was read last. */
   read(): { readonly places: readonly ShardPlace[]; readonly problem?: string } {
     try {
       const { ino, ctimeMs, size } = statSync(this.#file);
       const version = `${ino} ${ctimeMs} ${size}`;
       if (version !== this.#version) {
-        this.#places =
-          this.#config.shardsFile === undefined
-            ? (loadSidecarConfig(this.#file).shards ?? [])
-            : parseConfigFile(this.#file, shardListSchema, formats.shardList);
+        const places = this.#load();
+        // The record changes for many other reasons.
+        this.#places = JSON.stringify(places) === JSON.stringify(this.#places) ? this.#places : places;
         this.#version = version;
       }
       return { places: this.#places };
     } catch (error) {
       return { places: this.#places, problem: `the list of shards can't be read: ${messageOf(error)}` };
     }
+  }
+
+  #load(): readonly ShardPlace[] {
+    if (this.#isRecord) {
+      const topology = recordedTopology(this.#config);
+      return topology === undefined ? this.#places : placesIn(topology);
+    }
+    return this.#config.shardsFile === undefined
+      ? (loadSidecarConfig(this.#file).shards ?? [])
+      : parseConfigFile(this.#file, shardListSchema, formats.shardList);
   }
 
   others(): ShardPlace[] {

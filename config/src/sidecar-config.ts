@@ -113,7 +113,6 @@ export const sidecarConfigSchema = z.strictObject({
         ),
       }),
     )
-    .min(1)
     .optional(),
   /** In the place of `shards`, on machines: a file that lists all shards, home first (shard-list.ts). */
   shardsFile: pathSchema.optional(),

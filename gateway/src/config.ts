@@ -84,9 +84,12 @@ const untilRestart = [
 
 type Shards = NonNullable<Config["shards"]>;
 
-/** Shards may come and go, and their sidecars may change. But a gateway that has none makes other sessions. */
+/** With an empty list, home is the only shard so far. */
+export const servesShards = ({ shards, fleet }: Config): boolean =>
+  shards !== undefined && fleet === undefined;
+
+/** Shards may come and go, and their sidecars may change. */
 const canFollow = (now: Shards, fresh: Shards): boolean =>
-  (now.length === 0) === (fresh.length === 0) &&
   now.every(({ name, server }) =>
     fresh.every((each) => each.name !== name || isDeepStrictEqual(each.server, server)),
   );
@@ -99,7 +102,10 @@ export function whileRunning(now: Config, fresh: Config): { config: Config; wait
   const { keepMs } = now.authentication;
   const kept = Object.fromEntries(untilRestart.map((name) => [name, now[name]]));
   const sameFleet = now.fleet?.mapFile === fresh.fleet?.mapFile;
-  const sameShards = canFollow(now.shards ?? [], fresh.shards ?? []);
+  // A gateway that serves no shards makes other sessions, and other server connections.
+  const sameShards =
+    (now.shards === undefined) === (fresh.shards === undefined) &&
+    canFollow(now.shards ?? [], fresh.shards ?? []);
   return {
     config: {
       ...fresh,

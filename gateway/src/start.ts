@@ -7,7 +7,7 @@ import type { Orders } from "./admin/orders.ts";
 import { done } from "./admin/table.ts";
 import type { NodeLimits } from "./budget/node-limits.ts";
 import { budgetOf, leadersOf, type OtherShard, OtherShards } from "./clusters.ts";
-import { type Config, isOpenWithoutTls, whileRunning } from "./config.ts";
+import { type Config, isOpenWithoutTls, servesShards, whileRunning } from "./config.ts";
 import { type ConfigFiles, readFiles } from "./config-files.ts";
 import { withFleet } from "./fleet/body.ts";
 import { Fleet } from "./fleet/fleet.ts";
@@ -252,7 +252,7 @@ async function around(
     started !== undefined &&
     (started.serves?.() ?? (leaders.view.leader ?? leaders.view.suspended) !== undefined) &&
     !draining;
-  const home = { name: shards.all.length === 0 ? undefined : homeName, limits: budget.limits };
+  const home = { name: servesShards(config) ? homeName : undefined, limits: budget.limits };
   const leases = () =>
     [home, ...shards.all].flatMap(({ name, limits }) => limits.all.map((use) => ({ ...use, shard: name })));
   const metrics = async () => ((await started?.metrics()) ?? "") + leaseMetrics(leases()) + rest.metrics();

@@ -4,7 +4,7 @@
  */
 import type { Orders } from "./admin/orders.ts";
 import { Pools } from "./backend/pools.ts";
-import type { Config } from "./config.ts";
+import { type Config, servesShards } from "./config.ts";
 import { reachOld } from "./imports/reach-old.ts";
 import { Clients } from "./session/clients.ts";
 import { Departures, type Pass } from "./session/departures.ts";
@@ -29,7 +29,7 @@ export class Worker {
   readonly shared: Shared;
   readonly pools: Pools;
   readonly clients: Clients;
-  /** Undefined: the configuration names no other shards. */
+  /** Undefined: the configuration has no `shards`. */
   readonly shards: Shards | undefined;
   readonly reception: Reception;
   readonly #relays: Relays;
@@ -45,7 +45,7 @@ export class Worker {
     this.shared = new Shared(options);
     this.pools = new Pools(this.shared, () => this.clients);
     this.clients = new Clients(this.shared, this.pools);
-    this.shards = options.shards.length === 0 ? undefined : new Shards(this);
+    this.shards = servesShards(options.config) ? new Shards(this) : undefined;
     this.reception = new Reception(this);
     this.#relays = new Relays(options.transport);
     this.#unsubscribe = options.leaders.subscribe((view) => {

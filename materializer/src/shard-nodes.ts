@@ -5,8 +5,10 @@ import type { LocalServer } from "@quorate/backup/local-sql.ts";
 import { type Logger, readTlsFiles } from "@quorate/common";
 import { machineFiles } from "@quorate/config/machine-files.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
-import { ShardList, sidecarAddress } from "@quorate/config/shard-list.ts";
+import { ShardList, type ShardPlace, sidecarAddress } from "@quorate/config/shard-list.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+
+type Sidecars = ShardPlace["sidecars"];
 
 /** Call it before the process gives up root, who alone can read the certificate. `expired`: that must be read again. */
 export async function shardNodes(
@@ -16,7 +18,7 @@ export async function shardNodes(
   expired: () => void,
 ): Promise<(shard: string) => Promise<LocalServer[]>> {
   const list = new ShardList(file, config);
-  const sidecarsOf = (shard: string) => {
+  const sidecarsOf = (shard: string): Sidecars => {
     const { places, problem = `the list of shards lacks ${shard}` } = list.read();
     const place = places.find(({ name }) => name === shard);
     if (place === undefined) {
@@ -24,19 +26,30 @@ export async function shardNodes(
     }
     return place.sidecars;
   };
-  if (config.shardsFile === undefined) {
+  if (config.shardsFile === undefined && !list.isRecord) {
     return async (shard) => sidecarsOf(shard).flatMap(({ postgres }) => postgres ?? []);
   }
+  // A cluster may get its first shard while this process runs. The sidecars that allow that never run as root.
+  let opening = list.isRecord ? undefined : tunnelsOf(config, logger, expired);
+  await opening;
+  return async (shard) => {
+    const sidecars = sidecarsOf(shard);
+    opening ??= tunnelsOf(config, logger, expired);
+    return (await opening)(shard, sidecars);
+  };
+}
+
+async function tunnelsOf(config: SidecarConfig, logger: Logger, expired: () => void) {
   const { Tunnels } = await import("@quorate/proto/tunnels.ts");
   const pem = path.join(config.dir, machineFiles.operator);
   const operator = readTlsFiles({ ca: pem, cert: pem, key: pem });
   const untilMs = new X509Certificate(operator.cert).validToDate.getTime();
   const failed = ({ message }: Error) => logger.debug({ problem: message }, "a tunnel has failed");
   const tunnels = new Tunnels(nodePaths(config.dir).run, failed, operator);
-  return async (shard) => {
+  return async (shard: string, sidecars: Sidecars): Promise<LocalServer[]> => {
     if (Date.now() > untilMs) {
       expired();
     }
-    return await Promise.all(sidecarsOf(shard).map((each) => tunnels.to(shard, sidecarAddress(each))));
+    return await Promise.all(sidecars.map((each) => tunnels.to(shard, sidecarAddress(each))));
   };
 }

@@ -5,7 +5,6 @@
 
 import {
   clusterRecordSchema,
-  joinedShardsSchema,
   restSettingsSchema,
   revocationSchema,
   settingsSchema,
@@ -22,6 +21,7 @@ import { shardListSchema } from "@quorate/config/shard-list.ts";
 import { twinPlanSchema, twinStageSchema, twinStateSchema } from "@quorate/config/twin.ts";
 import { z } from "zod";
 import { inPlaceOperations } from "./in-place.ts";
+import { shardOperations } from "./shard-operations.ts";
 import { trustOperations } from "./trust-operations.ts";
 
 const nothing = z.object({});
@@ -60,8 +60,12 @@ const description = z.object({
   record: clusterRecordSchema,
   /** Absent: this node runs no jobs. */
   jobs: jobsViewSchema.optional().catch(undefined),
-  /** What its `shardsFile` lists. */
+  /** What its `shardsFile` lists, or else its record, if that has several. */
   shards: shardListSchema.optional(),
+  /** Its release can become a shard while it runs. */
+  followsTopology: z.boolean().optional(),
+  /** Its own gateway listens, and serves sharded databases. */
+  gatewayServesShards: z.boolean().optional(),
   /** On the leader of home, if it makes backups. */
   restorePoint: pointStateSchema.optional(),
 });
@@ -172,8 +176,7 @@ export const operations = {
   /** The data of a node that an operator has stopped. */
   putAside: [nothing, nothing],
 
-  /** On home's leader, if the members are still `from`. */
-  putShards: [z.object({ from: joinedShardsSchema.optional(), to: joinedShardsSchema }), nothing],
+  ...shardOperations,
 
   secret: [z.object({ name: z.enum(secretNames) }), text],
   /** Also for the cluster's other nodes. */

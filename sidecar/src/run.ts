@@ -7,7 +7,6 @@ import { ConfigError } from "@quorate/config/config-file.ts";
 import { renewCertificates } from "@quorate/config/machine-files.ts";
 import { checkNodeFormats } from "@quorate/config/node-formats.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
-import { isShard, ShardList } from "@quorate/config/shard-list.ts";
 import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { webDoor } from "@quorate/orchestrator/web-door.ts";
 import { type NodeStatus, serverCredentials, startSidecarServer, useClientAccess } from "@quorate/proto";
@@ -39,7 +38,7 @@ import { Pooler } from "./pooler/pooler.ts";
 import { Standing } from "./recovery/standing.ts";
 import { sidecarHandlers } from "./service.ts";
 import { copiesSlots } from "./settings.ts";
-import type { ShardService } from "./shards/shard-service.ts";
+import { ShardRole } from "./shards/shard-role.ts";
 import { SidecarNode } from "./sidecar-node.ts";
 import { Questions } from "./sleep/questions.ts";
 import { Suspender } from "./sleep/suspender.ts";
@@ -113,6 +112,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
     changed: () => {
       membership.orchestrate();
       jobs?.noticed();
+      shards?.look().catch((error: unknown) => logger.error({ err: error }, "can't serve as a shard"));
     },
     logger,
   });
@@ -131,7 +131,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
   let held: HeldSlots | undefined;
   let checks: NodeChecks | undefined;
   const walHold: WalHold = new WalHold({ config, status: () => node.status(), logger });
-  let shards: ShardService | undefined;
+  let shards: ShardRole | undefined;
   let materializer: Materializer | undefined;
   let jobs: JobKeeper | undefined;
   let extensions: ExtensionUpdater | undefined;
@@ -169,7 +169,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
       metrics?.record(event);
       checks?.noticed();
       slots?.noticed();
-      shards?.noticed();
+      shards?.service?.noticed();
       materializer?.noticed();
       extensions?.noticed();
       jobs?.noticed();
@@ -185,21 +185,19 @@ export async function serveNode(file: string, home: Home): Promise<void> {
     () => node.status(),
     () => node.watchers.count,
     { node: config.node.id, cluster: config.cluster },
-    () => shards?.oldestInDoubtMs ?? 0,
+    () => shards?.service?.oldestInDoubtMs ?? 0,
     !home.isShared,
   );
   const { registry } = metrics;
   if (backup !== undefined) {
     registerBackupMetrics(registry, () => backup.report());
   }
-  registerPointMetrics(registry, () => shards?.points?.state);
+  registerPointMetrics(registry, () => shards?.service?.points?.state);
   const connections = nodeBudget(node, config, paths);
   registerBudgetMetrics(registry, connections);
-  if (isShard(config)) {
-    const { ShardService } = await import("./shards/shard-service.ts");
-    const backups = () => backup?.report();
-    shards = new ShardService({ file, config, paths, owner, status, backups, registry, logger });
-  }
+  const backups = () => backup?.report();
+  shards = new ShardRole({ file, config, paths, owner, status, backups, keeper, registry, logger });
+  await shards.look();
   const pooler =
     config.ports.pooler === undefined
       ? undefined
@@ -211,13 +209,12 @@ export async function serveNode(file: string, home: Home): Promise<void> {
           recorded: () => keeper.record.nodes,
           rest: () => keeper.record.rest,
           tracing: () => keeper.record.tracing,
+          shards: () => shards.othersForGateway(),
           twin: () => twin.state,
           wrote,
           logger,
         });
   const secrets = new NodeSecrets({ config, paths, owner, node, keeper });
-  const otherShards = () => (isShard(config) ? shardList.others() : []);
-  const shardList = new ShardList(file, config);
   const membership: Membership = new Membership({
     config,
     paths,
@@ -225,7 +222,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
     keeper,
     secrets,
     standing,
-    otherShards,
+    otherShards: () => shards.others(),
     loggerOf,
   });
   materializer = new Materializer({ file, postgres, status, peers: () => keeper.peers, wrote, logger });
@@ -272,7 +269,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
       if (process.env["QUORATE_POD"] !== undefined) {
         return "a cluster on Kubernetes can't be suspended, because its operator needs a leader";
       }
-      return isShard(config)
+      return shards.isShard
         ? "a shard can't be suspended, because other shards may need its decisions"
         : undefined;
     },
@@ -299,7 +296,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
       suspender,
       lacksSlot: async (name) => (await slots?.lacks(name)) ?? false,
       twin,
-      shardService: shards,
+      shards,
       gateways: () => connections.holders,
       restart,
     }),
@@ -325,7 +322,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
             ...management,
             handlers: atHome(home, nodeChecks.around(management.handlers)),
           });
-          shards?.addTo(server);
+          shards.addTo(server);
         },
         whyAway: () =>
           twin.hasRetired
@@ -401,7 +398,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
       });
     }
     await twinStopped;
-    shards?.end();
+    shards.end();
     // Watchers see Postgres stop before their streams end.
     node.watchers.end();
     await grpc.stop();
@@ -437,7 +434,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
   inPlace.start();
   membership.start();
   slots?.noticed();
-  shards?.noticed();
+  shards.service?.noticed();
   materializer.noticed();
   extensions.noticed();
   jobs.noticed();

@@ -6,7 +6,7 @@ import type { Secret } from "@quorate/wire/scram.ts";
 import type { Orders } from "../admin/orders.ts";
 import { Queries } from "../admin/queries.ts";
 import { Room } from "../budget/room.ts";
-import type { Config } from "../config.ts";
+import { type Config, servesShards } from "../config.ts";
 import type { Facts } from "../facts/facts.ts";
 import { Imports } from "../imports/imports.ts";
 import { OldCluster } from "../imports/old-cluster.ts";
@@ -344,8 +344,8 @@ export class Pools implements PoolHost {
   }
 
   gatewayKey(): string | undefined {
-    const { shards, ownPassword } = this.#shared.options;
-    const password = shards.length === 0 ? undefined : ownPassword();
+    const { config, ownPassword } = this.#shared.options;
+    const password = servesShards(config) ? ownPassword() : undefined;
     return password === undefined ? undefined : gatewayKey(password);
   }
 

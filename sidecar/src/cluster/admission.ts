@@ -8,6 +8,7 @@ import {
   machineOf,
   type NodeWish,
 } from "@quorate/config/joining.ts";
+import { nodePrefixOf } from "@quorate/config/topology.ts";
 import { nodeId } from "@quorate/consensus";
 import { refuse, type Stored } from "./record-keeper.ts";
 
@@ -15,12 +16,46 @@ export const badToken =
   'the token is wrong, used, or older than an hour. Get another one with "quorate node add", or with ' +
   '"quorate node replace ID" if this machine takes the place of a node';
 
-export function checkWish({ nodes, formerIds }: ClusterRecord, { id }: NodeWish): void {
+/** Shards have one authority, so a name must be unique among all their nodes. */
+const idsOnShards = ({ topology }: ClusterRecord): string[] =>
+  topology?.shards.flatMap(({ sidecars }) => sidecars.map(({ id }) => id)) ?? [];
+
+export function withoutGateway({
+  pooler: _any,
+  poolerRead: _read,
+  ...ports
+}: JoinRequest["ports"]): RecordedNode["ports"] {
+  return ports;
+}
+
+/** Only home's nodes run gateways. */
+const portsIn = ({ topology, nodes }: ClusterRecord, { ports }: JoinRequest): RecordedNode["ports"] =>
+  topology !== undefined && nodes.every((node) => node.ports.pooler === undefined)
+    ? withoutGateway(ports)
+    : ports;
+
+/** That of a numbered shard, or plain "n". */
+function prefixIn({ topology, nodes }: ClusterRecord): string {
+  const own = topology?.shards
+    .slice(1)
+    .find(({ name }) => nodes.some(({ id }) => id.startsWith(nodePrefixOf(name))));
+  return own === undefined ? "n" : nodePrefixOf(own.name);
+}
+
+export function checkWish(record: ClusterRecord, { id }: NodeWish): void {
+  const { nodes, formerIds } = record;
   if (nodes.some((node) => node.id === id)) {
     throw refuse(`there is already a node ${id}: choose another name, or use "quorate node replace ${id}"`);
   }
   if (id !== undefined && formerIds.includes(id)) {
     throw refuse(`${id} was the name of a removed node: choose another name`);
+  }
+  if (id !== undefined && idsOnShards(record).includes(id)) {
+    throw refuse(`another shard has a node ${id}: choose another name`);
+  }
+  const prefix = prefixIn(record);
+  if (prefix !== "n" && id?.startsWith(prefix) === false) {
+    throw refuse(`the names of this shard's nodes begin with ${prefix}: choose another name`);
   }
 }
 
@@ -29,13 +64,14 @@ function newNode(
   wish: NodeWish,
 ): Pick<RecordedNode, "id" | "zone" | "region" | "observer"> {
   checkWish(record, wish);
-  const taken = new Set([...record.formerIds, ...record.nodes.map(({ id }) => id)]);
+  const taken = new Set([...record.formerIds, ...record.nodes.map(({ id }) => id), ...idsOnShards(record)]);
+  const prefix = prefixIn(record);
   let number = 1;
-  while (taken.has(`n${number}`)) {
+  while (taken.has(`${prefix}${number}`)) {
     number += 1;
   }
   const {
-    id = nodeId(`n${number}`),
+    id = nodeId(`${prefix}${number}`),
     zone = id,
     region = record.nodes[0]?.region ?? "local",
     observer,
@@ -100,16 +136,18 @@ export function admit(
   const { record, invitations } = stored;
   const machine = machineOf(request.claim);
   const invitation = invitations.find(
-    ({ key, expiresAtMs }) => key === keyOf(request.token) && nowMs < expiresAtMs,
+    ({ key, expiresAtMs, shard }) =>
+      key === keyOf(request.token) && nowMs < expiresAtMs && shard === undefined,
   );
   const known = record.nodes.find((node) => node.machine === machine);
   if (invitation === undefined || (invitation.usedBy !== undefined && invitation.usedBy !== known?.machine)) {
     throw refuse(badToken);
   }
-  const node =
+  const asked =
     known === undefined
       ? nodeFor(record, invitation, request, working)
       : nodeAgain(known, invitation, request);
+  const node = { ...asked, ports: portsIn(record, request) };
   const others = record.nodes.filter(({ id }) => id !== node.id);
   const there = others.find(({ host, ports }) => host === node.host && ports.grpc === node.ports.grpc);
   if (there !== undefined) {

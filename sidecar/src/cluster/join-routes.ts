@@ -7,7 +7,15 @@ import {
   messageOf,
   QuorateError,
 } from "@quorate/common";
-import { greetingSchema, handleOf, joinRequestSchema, machineOf, proofOf } from "@quorate/config/joining.ts";
+import {
+  greetingSchema,
+  handleOf,
+  type JoinRequest,
+  joinRequestSchema,
+  keyOf,
+  machineOf,
+  proofOf,
+} from "@quorate/config/joining.ts";
 import { authorityOf, sharedOf } from "@quorate/config/machine-files.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { NodeStatus } from "@quorate/proto";
@@ -15,6 +23,7 @@ import { ZodError } from "zod";
 import { leadsWithQuorum, workingNodes } from "../roles.ts";
 import { admit, badToken } from "./admission.ts";
 import { type RecordKeeper, refuse, type Stored } from "./record-keeper.ts";
+import { admitFounder, type Founding, founderFor, founderWelcome } from "./shard-founding.ts";
 
 export type JoinOptions = {
   readonly config: SidecarConfig;
@@ -26,13 +35,41 @@ export type JoinOptions = {
 
 const json = (value: object, code = 200): HttpAnswer => jsonAnswer(JSON.stringify(value), code);
 
-export function joinRoutes({
-  config,
-  keeper,
-  status,
-  isFounding,
-  logger,
-}: JoinOptions): Record<string, HttpRoute> {
+/** The machine asks again, at that node if there is one. */
+class Elsewhere extends Error {
+  readonly leader: { readonly host: string; readonly port: number } | undefined;
+
+  constructor(leader?: Elsewhere["leader"]) {
+    super("another machine has founded the shard");
+    this.leader = leader;
+  }
+}
+
+/** For the first machine of a new shard. */
+async function welcomeFounder({ config, keeper, logger }: JoinOptions, stored: Stored, request: JoinRequest) {
+  const found = (now: Stored): Founding => {
+    const founding = admitFounder(now, request, Date.now());
+    if (founding === undefined) {
+      throw new Elsewhere();
+    }
+    return founding;
+  };
+  let founding = found(stored);
+  const shared = sharedOf(config);
+  if (request.dryRun) {
+    const { node, record, shared: own } = founderWelcome(founding, shared, Date.now());
+    return { shared: { ...own, secrets: {} }, node, record: { ...record, settings: {} } };
+  }
+  await keeper.change((now) => {
+    founding = found(now);
+    return founding.stored;
+  });
+  logger.info({ shard: founding.shard, address: request.host }, "a machine founds a new shard");
+  return founderWelcome(founding, shared, Date.now());
+}
+
+export function joinRoutes(options: JoinOptions): Record<string, HttpRoute> {
+  const { config, keeper, status, isFounding, logger } = options;
   const onLeader = (work: (body: unknown, stored: Stored) => Promise<object>): HttpRoute => ({
     open: true,
     posted: true,
@@ -46,6 +83,9 @@ export function joinRoutes({
       try {
         return json(await work(JSON.parse(body), await keeper.stored()));
       } catch (error) {
+        if (error instanceof Elsewhere) {
+          return json({ problem: error.message, leader: error.leader }, 503);
+        }
         if (error instanceof QuorateError || error instanceof ZodError || error instanceof SyntaxError) {
           return json({ problem: messageOf(error) }, 403);
         }
@@ -55,17 +95,24 @@ export function joinRoutes({
     },
   });
   return {
-    "/authority": onLeader(async (body, { invitations }) => {
+    "/authority": onLeader(async (body, stored) => {
       const { handle } = greetingSchema.parse(body);
-      const invitation = invitations.find(({ key }) => handleOf(key) === handle);
+      const invitation = stored.invitations.find(({ key }) => handleOf(key) === handle);
       if (invitation === undefined) {
         throw refuse(badToken);
+      }
+      const founder = founderFor(stored, invitation);
+      if (founder !== undefined) {
+        throw new Elsewhere(founder);
       }
       const authority = authorityOf(config).cert;
       return { authority, proof: proofOf(invitation.key, authority) };
     }),
     "/join": onLeader(async (body, stored) => {
       const request = joinRequestSchema.parse(body);
+      if (stored.invitations.some(({ key, shard }) => key === keyOf(request.token) && shard !== undefined)) {
+        return welcomeFounder(options, stored, request);
+      }
       // First from memory: a stranger causes no work for Postgres.
       const admitTo = (now: Stored): Stored => admit(now, request, Date.now(), workingNodes(status()));
       const planned = admitTo(stored).record;

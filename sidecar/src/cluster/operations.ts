@@ -3,7 +3,6 @@
 import { createHmac, randomUUID } from "node:crypto";
 import { existsSync, readFileSync, statSync } from "node:fs";
 import path from "node:path";
-import { isDeepStrictEqual } from "node:util";
 import { type BackupWork, runBackup, runVerify } from "@quorate/backup/backup-work.ts";
 import { Pgbackrest } from "@quorate/backup/pgbackrest.ts";
 import { backupPaths } from "@quorate/backup/pgbackrest-conf.ts";
@@ -31,7 +30,6 @@ import { authorityOf, portableBackup, renewCertificates, sharedOf } from "@quora
 import { majorOfNode } from "@quorate/config/majors.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { resourceManagerLike } from "@quorate/config/resource-manager.ts";
-import { ShardList } from "@quorate/config/shard-list.ts";
 import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { TwinState } from "@quorate/config/twin.ts";
 import type { Description, OperationHandlers, RequestOf } from "@quorate/proto/management.ts";
@@ -43,7 +41,7 @@ import type { NodeSecrets } from "../logins/node-secrets.ts";
 import type { Materializer } from "../materializer/materializer.ts";
 import type { Pooler } from "../pooler/pooler.ts";
 import { seal, unseal } from "../pooler/sealed.ts";
-import type { ShardService } from "../shards/shard-service.ts";
+import type { ShardRole } from "../shards/shard-role.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
 import type { Suspender } from "../sleep/suspender.ts";
 import { ofMachine } from "../trust/trust-keeper.ts";
@@ -55,6 +53,7 @@ import { findPostgres, programsOfRelease } from "./find-postgres.ts";
 import type { Membership } from "./membership.ts";
 import { type RecordKeeper, refuse } from "./record-keeper.ts";
 import { checkRewritable } from "./rewritable.ts";
+import { topologyHandlers } from "./topology-handlers.ts";
 
 export type OperationParts = {
   /** sidecar.json, and what it said at the start. */
@@ -72,7 +71,7 @@ export type OperationParts = {
   readonly secrets: NodeSecrets;
   readonly lacksSlot: (name: string) => Promise<boolean>;
   readonly twin: Twin;
-  readonly shardService: ShardService | undefined;
+  readonly shards: ShardRole;
   readonly suspender: Suspender;
   readonly gateways: () => string[];
   readonly restart: () => void;
@@ -93,7 +92,6 @@ const foundsAgain =
   "it would make a second cluster if its volume were ever empty. Start it without QUORATE_INIT";
 
 function describer({
-  file,
   config,
   node,
   keeper,
@@ -104,10 +102,9 @@ function describer({
   twin,
   extensions,
   jobs,
-  shardService,
+  shards,
 }: OperationParts): () => Promise<Description> {
   let asking: Promise<Record<string, unknown>[]> | undefined;
-  const list = config.shardsFile === undefined ? undefined : new ShardList(file, config);
   let measuring: Promise<Description["disk"][]> | undefined;
   return async () => {
     measuring ??= diskRoom(config.dir)
@@ -135,8 +132,9 @@ function describer({
     const { running } = membership;
     const { failure } = settings;
     const { updates, warnings } = extensions.describe();
-    const shards = list?.read();
+    const asShard = shards.describe();
     return {
+      ...asShard,
       cluster: config.cluster,
       node: config.node.id,
       app: { user: config.app.user, database: config.app.database },
@@ -159,7 +157,7 @@ function describer({
         ...membership.warnings,
         ...suspender.warnings,
         ...warnings,
-        ...(shards?.problem === undefined ? [] : [shards.problem]),
+        ...asShard.warnings,
         ...(twin.state?.plan.founder === config.node.id ? [underWay(twin.state)] : []),
         ...(node.hold === undefined ? [] : [node.hold]),
         ...(node.lackOfRoom === undefined ? [] : [node.lackOfRoom]),
@@ -172,8 +170,8 @@ function describer({
       asciiDatabases: ascii as string[] | undefined,
       record: keeper.record,
       jobs: jobs.describe(),
-      shards: shards && [...shards.places],
-      restorePoint: shardService?.points?.state,
+      followsTopology: true,
+      gatewayServesShards: pooler?.servesShards,
     };
   };
 }
@@ -322,6 +320,13 @@ async function putAside({ config, node }: OperationParts): Promise<void> {
 const underWay = ({ plan: { major } }: TwinState): string =>
   `an upgrade is under way. "quorate cluster upgrade --major ${major}" says which side serves, and --twin lets a command go to the new cluster`;
 
+/** Also if it is the only one: its databases know it by its system identifier, which a major upgrade changes. */
+function checkNoShard({ shards }: OperationParts): void {
+  if (shards.isShard) {
+    throw refuse("a cluster with shards can't change its major version yet. Nothing was changed");
+  }
+}
+
 /** They would make the two clusters of an upgrade differ. */
 const notWithTwin = [
   "checkSettings",
@@ -337,6 +342,7 @@ const notWithTwin = [
   "inPlaceHold",
   "changeAuthority",
   "beginRecovery",
+  "beginTopology",
 ] as const;
 
 export function operationHandlers(parts: OperationParts): Omit<OperationHandlers, "provisions"> {
@@ -397,17 +403,7 @@ function allHandlers(parts: OperationParts): Omit<OperationHandlers, "provisions
       }
       return { shared: sharedOf(ofMachine(config)), node: known, record };
     },
-    putShards: ({ from, to }) =>
-      keeper
-        .change(({ record, invitations }) => {
-          if (
-            !isDeepStrictEqual([record.shards?.names, record.shards?.adding], [from?.names, from?.adding])
-          ) {
-            throw refuse("somebody else has added or removed a shard meanwhile: try again");
-          }
-          return { invitations, record: { ...record, shards: { ...record.shards, ...to } } };
-        })
-        .then(done),
+    ...topologyHandlers({ config, keeper, status: () => node.status() }),
     loginKey: async () => loginKey(config),
     revokeLogins: (revocation) => revokeLogins(keeper, revocation).then(done),
     checkImport: (wish, signal) => parts.materializer.checkImport(wish, signal),
@@ -431,6 +427,7 @@ function allHandlers(parts: OperationParts): Omit<OperationHandlers, "provisions
 
     ...parts.inPlace.handlers,
     async inPlaceCheck(request, signal) {
+      checkNoShard(parts);
       checkRewritable(file, config.node.id);
       return parts.inPlace.handlers.inPlaceCheck(request, signal);
     },
@@ -447,7 +444,7 @@ function allHandlers(parts: OperationParts): Omit<OperationHandlers, "provisions
       ),
     verifyBackups: async (_, signal) => runVerify(backupWork(config, signal)),
     async keepPoint(point) {
-      const points = parts.shardService?.points;
+      const points = parts.shards.service?.points;
       if (points === undefined) {
         throw refuse(`${config.node.id} doesn't lead home at the moment: try again`);
       }
@@ -461,6 +458,7 @@ function allHandlers(parts: OperationParts): Omit<OperationHandlers, "provisions
 
     twin: async () => ({ state: twin.state ?? null, gateways: parts.gateways() }),
     async beginTwin(request) {
+      checkNoShard(parts);
       checkRewritable(file, config.node.id);
       return twin.begin(request).then(done);
     },

@@ -2,6 +2,7 @@
 import type { RecordedNode } from "@quorate/config/cluster-record.ts";
 import { isLoopback } from "@quorate/config/config-file.ts";
 import type { gatewayConfigSchema } from "@quorate/config/gateway-config.ts";
+import type { ShardPlace } from "@quorate/config/shard-list.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { z } from "zod";
 import { peerAddresses } from "../backup/peers.ts";
@@ -28,6 +29,15 @@ export function sidecarsOf(
   const others = [...byId].filter(([id]) => id !== config.node.id).map(([, address]) => address);
   return [own, ...others.sort((a, b) => (`${a.host}:${a.grpcPort}` < `${b.host}:${b.grpcPort}` ? -1 : 1))];
 }
+
+/** The section `shards` of a gateway's configuration. */
+export const gatewayShardsOf = (others: readonly ShardPlace[]): GatewayConfigInput["shards"] =>
+  others
+    .filter(({ sidecars }) => sidecars.length > 0)
+    .map(({ name, sidecars }) => ({
+      name,
+      sidecars: sidecars.map(({ host, grpcPort }) => ({ host, grpcPort })),
+    }));
 
 function addressOf(text: string): SidecarAddress {
   const colon = text.lastIndexOf(":");

@@ -14,11 +14,18 @@ import { killLeftover, type Logger, Supervised, watchTlsFiles } from "@quorate/c
 import type { ClusterRecord, RecordedNode } from "@quorate/config/cluster-record.ts";
 import { tracingSchema } from "@quorate/config/gateway-config.ts";
 import { jwksUrlOf, type RestSecrets, restConfigSchema, restFiles } from "@quorate/config/rest-config.ts";
+import type { ShardPlace } from "@quorate/config/shard-list.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { TwinState } from "@quorate/config/twin.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { type FromGateway, fromGatewaySchema, type ToGateway } from "@quorate/proto/gateway-parent.ts";
-import { type GatewayConfigInput, poolerConfig, type SidecarAddress, sidecarsOf } from "./pooler-config.ts";
+import {
+  type GatewayConfigInput,
+  gatewayShardsOf,
+  poolerConfig,
+  type SidecarAddress,
+  sidecarsOf,
+} from "./pooler-config.ts";
 import { PoolerFiles, poolerFiles } from "./pooler-files.ts";
 import { unseal } from "./sealed.ts";
 
@@ -37,6 +44,8 @@ export type PoolerOptions = {
   readonly recorded: () => readonly RecordedNode[];
   readonly rest: () => ClusterRecord["rest"];
   readonly tracing: () => ClusterRecord["tracing"];
+  /** The other ones. Undefined: it serves no sharded databases. */
+  readonly shards: () => readonly ShardPlace[] | undefined;
   readonly twin: () => TwinState | undefined;
   /** Gets the lines of its log; without it they go to our standard output. */
   readonly wrote: ((line: string) => void) | undefined;
@@ -62,6 +71,8 @@ export class Pooler {
   #complained = "";
   #sidecars: readonly SidecarAddress[];
   #upgrade: GatewayConfigInput["upgrade"];
+  #shards: GatewayConfigInput["shards"];
+  #listensWithShards = false;
   #restIsUnusable = false;
   #nextId = 0;
   #listening: { readonly pid: number | undefined; readonly release: string | undefined } | undefined;
@@ -95,9 +106,9 @@ export class Pooler {
     this.#look();
     this.#child.start();
     const looker = setInterval(() => {
-      const before = this.#upgrade?.systemIdentifier;
+      const before = this.#kind;
       const hasChanged = this.#look();
-      if (before !== this.#upgrade?.systemIdentifier) {
+      if (before !== this.#kind) {
         this.#succeed();
       } else if (hasChanged) {
         this.#child.hangUp();
@@ -116,7 +127,16 @@ export class Pooler {
     }
   }
 
-  /** Another cluster needs another process. The ports stay open meanwhile. */
+  /** Another cluster needs another process, and so do the first shards. */
+  get #kind(): string {
+    return `${this.#upgrade?.systemIdentifier} ${this.#shards !== undefined}`;
+  }
+
+  get servesShards(): boolean {
+    return this.#listensWithShards && this.release !== undefined;
+  }
+
+  /** The ports stay open meanwhile. */
   #succeed(): void {
     const { release } = this;
     this.#child.say({ kind: "stay" } satisfies ToGateway);
@@ -142,10 +162,13 @@ export class Pooler {
     }
     const { rest, hasNewSecrets } = this.#writeRest();
     const tracing = tracingSchema.strip().safeParse(this.#options.tracing()).data;
+    const others = this.#options.shards();
+    this.#shards = others && gatewayShardsOf(others);
     const wanted = {
       ...(this.workers > 1 && { workers: this.workers }),
       ...poolerConfig(config, this.#sidecars),
       upgrade: this.#upgrade,
+      shards: this.#shards,
       rest,
       tracing,
     };
@@ -219,6 +242,7 @@ export class Pooler {
       this.#asked.get(message.id)?.(message.text);
     } else {
       this.#listening = { pid: this.pid, release: message.release };
+      this.#listensWithShards = this.#shards !== undefined;
       this.#options.logger.info({ port: message.port }, "the pooler listens");
     }
   }

@@ -87,13 +87,13 @@ export class ShardLeaders implements PointShards {
   }
 
   async #serverOf(shard: string, node: string): Promise<LocalServer> {
-    const { cluster, dir, ports, shardsFile } = this.#config;
+    const { cluster, dir, ports, shardsFile, machine } = this.#config;
     if (shard === cluster) {
       return { socketDirectory: nodePaths(dir).run, port: ports.postgres };
     }
     const listed = this.#others.all().find(({ name }) => name === shard);
     const sidecar = listed?.sidecars.find(({ id }) => id === node);
-    if (sidecar !== undefined && shardsFile !== undefined) {
+    if (sidecar !== undefined && sidecar.postgres === undefined && (shardsFile ?? machine) !== undefined) {
       return this.#presentTunnels().to(shard, sidecarAddress(sidecar));
     }
     if (sidecar?.postgres === undefined) {

@@ -1,4 +1,4 @@
-/** What a sidecar does because its cluster is a shard. Only the leader has work. Other clusters never load this folder. */
+/** What a sidecar does because its cluster is a shard. Only the leader has work. */
 import type { BackupReport } from "@quorate/backup/backup-report.ts";
 import { Pgbackrest } from "@quorate/backup/pgbackrest.ts";
 import { backupPaths } from "@quorate/backup/pgbackrest-conf.ts";
@@ -6,8 +6,9 @@ import { type Logger, messageOf, type PostgresOwner, sleep } from "@quorate/comm
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import { pointSchema } from "@quorate/config/restore-points.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import type { Topology } from "@quorate/config/topology.ts";
 import type { NodeStatus } from "@quorate/proto";
-import { addShards, type ShardHandlers, ShardRefusal, type ShardReply } from "@quorate/proto/shards.ts";
+import { type ShardHandlers, ShardRefusal, type ShardReply } from "@quorate/proto/shards.ts";
 import type { Registry } from "prom-client";
 import { localHistory } from "../backup/archive-watch.ts";
 import { leadsWithQuorum } from "../roles.ts";
@@ -23,7 +24,7 @@ import { databasesKept, isHome, Sessions } from "./sessions.ts";
 import { answerBackups, ShardLeaders } from "./shard-leaders.ts";
 import { registerShardMetrics } from "./shard-metrics.ts";
 
-type ShardServiceOptions = {
+export type ShardServiceOptions = {
   /** sidecar.json, and what it said at the start. */
   readonly file: string;
   readonly config: SidecarConfig;
@@ -31,6 +32,7 @@ type ShardServiceOptions = {
   readonly owner: PostgresOwner;
   readonly status: () => NodeStatus;
   readonly backups: () => BackupReport | undefined;
+  readonly topology: () => Topology | undefined;
   readonly registry: Registry;
   readonly logger: Logger;
 };
@@ -89,13 +91,13 @@ export class ShardService {
     return this.#leadership?.points();
   }
 
-  addTo(server: Parameters<typeof addShards>[0]): void {
-    const { config, backups } = this.#options;
+  get handlers(): ShardHandlers {
+    const { backups } = this.#options;
     const answering = (certified: string | undefined, work: keyof Leadership["sessions"]) => {
       const { identifier, sessions } = this.#leading();
       return { identifier, others: this.#others.all(), certified, sql: sessions[work].sql };
     };
-    const handlers: ShardHandlers = {
+    return {
       outcome: (request, certified) => answerOutcome(request, answering(certified, "decisions")),
       takeBlock: (request, certified) => answerTakeBlock(request, answering(certified, "blocks")),
       backups: ({ point }) => this.#backups(point),
@@ -113,7 +115,6 @@ export class ShardService {
         };
       },
     };
-    addShards(server, handlers, config.tls !== undefined);
   }
 
   #leading(): Leadership {
@@ -226,7 +227,14 @@ export class ShardService {
     let leadsHome: boolean | undefined;
     const retryMs = Math.min(intervalMs, pointRetryMs);
     void this.#repeat(signal, "make a restore point of all shards", 0, retryMs, async () => {
-      leadsHome ??= await isHome(sql).catch(() => undefined);
+      const recordedHome = this.#options.topology()?.shards[0]?.name;
+      // The backups of an only shard reach any moment.
+      if (recordedHome === home && this.#others.all().length === 0) {
+        points = undefined;
+        return slowBlocksMs;
+      }
+      leadsHome ??=
+        recordedHome === undefined ? await isHome(sql).catch(() => undefined) : recordedHome === home;
       if (leadsHome !== true) {
         return leadsHome === undefined ? slowBlocksMs : maxPointMs;
       }

@@ -44,6 +44,12 @@ export function ofMachine(config: SidecarConfig): SidecarConfig {
   return config;
 }
 
+/** With the node's own operator's certificate, for any shard. */
+export function asOperator({ dir }: SidecarConfig): ConnectOptions {
+  const text = readFileSync(path.join(dir, machineFiles.operator), "utf8");
+  return { credentials: fixedCredentials({ ca: text, cert: text, key: text }) };
+}
+
 /** On Kubernetes, the operator must have the new authority before the old one goes. Its copy is mounted here. */
 function waitsFor({ roots: [signer = ""], version }: Trust): string | undefined {
   const copy = process.env["QUORATE_AUTHORITY_COPY"];
@@ -66,12 +72,6 @@ export class TrustKeeper {
 
   get #trust(): Trust {
     return parseTrust(authorityOf(ofMachine(this.#config)).cert);
-  }
-
-  /** With the node's own operator's certificate, for any shard. */
-  get #asOperator(): ConnectOptions {
-    const text = readFileSync(path.join(this.#config.dir, machineFiles.operator), "utf8");
-    return { credentials: fixedCredentials({ ca: text, cert: text, key: text }) };
   }
 
   /** Applies `edit` and the record's revocations, then renews what has to be. One at a time. */
@@ -97,7 +97,7 @@ export class TrustKeeper {
   }
 
   async #fetchFrom(address: string): Promise<void> {
-    const other = await manage(address, "authority", {}, askTimeoutMs, this.#asOperator);
+    const other = await manage(address, "authority", {}, askTimeoutMs, asOperator(this.#config));
     signerOf(other); // throws for a pair that can't be used
     await this.update((own) => {
       const [theirs, ours] = [parseTrust(other.cert), parseTrust(own.cert)];
@@ -146,7 +146,7 @@ export class TrustKeeper {
   async tellShards(others: readonly ShardPlace[]): Promise<void> {
     const revoked = this.#keeper.record.revokedCertificates ?? [];
     const tell = async (address: string): Promise<void> => {
-      const options = this.#asOperator;
+      const options = asOperator(this.#config);
       const record = await manage(address, "record", {}, askTimeoutMs, options);
       if (!coversRevoked(record.revokedCertificates, revoked)) {
         await manage(address, "revokeCertificates", { revoked }, askTimeoutMs, options);

@@ -1,0 +1,105 @@
+/** Whether this node's cluster is a shard. It may become one at any time, and only then is the rest of this folder loaded. */
+import { isShard, ShardList, type ShardPlace } from "@quorate/config/shard-list.ts";
+import type { Description } from "@quorate/proto/management.ts";
+import { addShards, type ShardHandlers, ShardRefusal } from "@quorate/proto/shards.ts";
+import type { RecordKeeper } from "../cluster/record-keeper.ts";
+import type { ShardService, ShardServiceOptions } from "./shard-service.ts";
+import type { TopologyKeeper } from "./topology-keeper.ts";
+
+export type ShardRoleOptions = Omit<ShardServiceOptions, "topology"> & { readonly keeper: RecordKeeper };
+
+export class ShardRole {
+  readonly #options: ShardRoleOptions;
+  readonly #list: ShardList;
+  #starting: Promise<void> | undefined;
+  #service: ShardService | undefined;
+  #topology: TopologyKeeper | undefined;
+  #ended = false;
+
+  constructor(options: ShardRoleOptions) {
+    this.#options = options;
+    this.#list = new ShardList(options.file, options.config);
+  }
+
+  get isShard(): boolean {
+    return this.#starting !== undefined;
+  }
+
+  get service(): ShardService | undefined {
+    return this.#service;
+  }
+
+  /** At the start, and with each new record. */
+  async look(): Promise<void> {
+    if (this.#starting === undefined && isShard(this.#options.config)) {
+      this.#starting = this.#start().catch((error: unknown) => {
+        this.#starting = undefined;
+        throw error;
+      });
+    }
+    await this.#starting;
+  }
+
+  async #start(): Promise<void> {
+    const [{ ShardService }, { TopologyKeeper }] = await Promise.all([
+      import("./shard-service.ts"),
+      import("./topology-keeper.ts"),
+    ]);
+    if (this.#ended) {
+      return;
+    }
+    const { keeper } = this.#options;
+    this.#service = new ShardService({ ...this.#options, topology: () => keeper.record.topology });
+    this.#service.noticed();
+    this.#topology = this.#list.isRecord ? new TopologyKeeper(this.#options) : undefined;
+    this.#topology?.start();
+  }
+
+  others(): ShardPlace[] {
+    return this.isShard ? this.#list.others() : [];
+  }
+
+  /**
+   * Undefined: the node's gateway serves no sharded databases. It waits for the list of members, which only home has,
+   * and which is written when all nodes know the gateways' key. A connection that was opened before is never trusted.
+   */
+  othersForGateway(): ShardPlace[] | undefined {
+    const { config, keeper } = this.#options;
+    return (config.shards ?? keeper.record.shards) === undefined ? undefined : this.#list.others();
+  }
+
+  /** A cluster that is its own only shard lists none, so commands treat it as before. */
+  describe(): Pick<Description, "shards" | "restorePoint" | "warnings"> {
+    const hasFile = this.#options.config.shardsFile !== undefined;
+    const { places = [], problem } =
+      hasFile || (this.#list.isRecord && this.isShard) ? this.#list.read() : { problem: undefined };
+    return {
+      shards: hasFile || places.length > 1 ? [...places] : undefined,
+      restorePoint: this.#service?.points?.state,
+      warnings: [...(problem === undefined ? [] : [problem]), ...(this.#topology?.warnings ?? [])],
+    };
+  }
+
+  addTo(server: Parameters<typeof addShards>[0]): void {
+    const handlers = (): ShardHandlers => {
+      if (this.#service === undefined) {
+        throw new ShardRefusal("this cluster is no shard", true);
+      }
+      return this.#service.handlers;
+    };
+    const forwarding: ShardHandlers = {
+      outcome: (...call) => handlers().outcome(...call),
+      takeBlock: (...call) => handlers().takeBlock(...call),
+      doubts: (...call) => handlers().doubts(...call),
+      backups: (...call) => handlers().backups(...call),
+      listPoint: (...call) => handlers().listPoint(...call),
+    };
+    addShards(server, forwarding, this.#options.config.tls !== undefined);
+  }
+
+  end(): void {
+    this.#ended = true;
+    this.#service?.end();
+    this.#topology?.end();
+  }
+}
