@@ -112,8 +112,11 @@ test("check, import, switch, reverse, switch, complete", async (t) => {
   t.equal(await old.sql("select count(*) from pg_replication_slots"), "0");
 
   const alter = ["alter", "orders", "ALTER id TYPE bigint", "--database", "shop", "--dir", cluster.dir];
-  t.match(await quorate(...alter), { code: 1, stderr: /use ALTER TABLE.*\n.*cannot get shards/ });
-  t.match(await quorate("database", "shard", "shop", "--dir", cluster.dir), { stderr: /has no shards/ });
+  t.match(await quorate(...alter), { code: 1, stderr: /use ALTER TABLE.*\n.*quorate database shard shop/ });
+  t.match(await quorate("database", "shard", "shop", "--dir", cluster.dir), {
+    code: 1,
+    stderr: /add --accept-limits/,
+  });
 
   t.notMatch(said.join(), password);
   const logs = await run("grep", ["-rl", "--include=*.log", "--include=*.jsonl", password, cluster.dir], {

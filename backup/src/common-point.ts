@@ -59,6 +59,8 @@ const closedInUseSql = `select datname from pg_database d where not datallowconn
   and exists (select from pg_db_role_setting where setdatabase = d.oid and 'quorate.sharded=on' = any (setconfig))
   and (exists (select from pg_stat_activity where datid = d.oid and backend_type = 'client backend' and usename <> 'postgres')
     or exists (select from pg_prepared_xact() where dbid = d.oid))`;
+/** Has rows if some database of the cluster is sharded. */
+export const markedSql = "select from pg_db_role_setting where 'quorate.sharded=on' = any (setconfig)";
 const isShardedSql = "select from pg_extension where extname = 'quorate_sharding'";
 
 const refuse = (message: string): Error => backupErrors.error("no_restore_point", message);
@@ -112,7 +114,13 @@ export class Connections {
   }
 }
 
-async function enter(connections: Connections, name: string, leader: ShardLeader): Promise<Shard> {
+/** Until home has a sharded database, it is the whole cluster. */
+async function enter(
+  connections: Connections,
+  name: string,
+  leader: ShardLeader,
+  isHome: boolean,
+): Promise<Shard> {
   const control = await connections.open(leader.server, "postgres");
   const [{ snapshot, restored }] = (
     await control.query(`${snapshotSql}, to_regclass('${restoredTable}') as restored`)
@@ -135,7 +143,7 @@ async function enter(connections: Connections, name: string, leader: ShardLeader
       connections.close(client);
     }
   }
-  if (sessions.length === 0) {
+  if (sessions.length === 0 && !isHome) {
     throw refuse(
       `${name} has no sharded database, so it gets no restore point: see "quorate database create"`,
     );
@@ -179,7 +187,7 @@ async function writePoint(
   }
   const decided = await decidedAmongPrepared(sessions);
   const write = async (shard: Shard): Promise<Written> => {
-    const { rows } = await (shard.sessions[0] as Session).client.query(
+    const { rows } = await (shard.sessions[0]?.client ?? shard.control).query(
       "select lsn::text, pg_walfile_name(lsn) as segment from pg_create_restore_point($1) as lsn",
       [name],
     );
@@ -188,6 +196,9 @@ async function writePoint(
   const written = await Promise.all(others.map(write));
   const last = await write(home); // so that its sequences are beyond all values that the others have used
   await onAll("select from quorate.shard; commit"); // each has held its lock, and has led, until now
+  if (sessions.length === 0 && (await home.control.query(markedSql)).rowCount !== 0) {
+    throw refuse("a database has been sharded meanwhile, so no restore point was made: try again");
+  }
   return { decided, written: [last, ...written] };
 }
 
@@ -225,7 +236,7 @@ async function tryPoint(options: PointOptions): Promise<Point> {
   using connections = new Connections();
   const reach = async (name: string): Promise<Shard> => {
     const leader = await options.leaderOf(name);
-    return enter(connections, name, leader).catch((error: unknown) =>
+    return enter(connections, name, leader, name === options.home).catch((error: unknown) =>
       Promise.reject(codeOf(error) === "no_restore_point" ? error : refuse(`${name}: ${messageOf(error)}`)),
     );
   };

@@ -37,10 +37,9 @@ t.test("bad input is refused before the cluster is looked for", async (t) => {
 
 t.test("a row is refused for the deployment that lacks what it requires", async (t) => {
   const shards = ["s1", "s2"];
-  await t.rejects(perform("shard add", targetOf({ remote: true }), {}, silent), /this cluster has no shards/);
   await t.rejects(
-    perform("shard add", targetOf({ shards, remote: true }), {}, silent),
-    /can't start machines/,
+    perform("shard list", targetOf({ remote: true }), {}, silent),
+    /this cluster has no shards/,
   );
   await t.rejects(
     perform("shard join", targetOf({ shards }), { names: [] }, silent),

@@ -76,6 +76,7 @@ test("the files of three shards, and which of them a command is for", async (t) 
   const plain = writeCluster(path.join(root, "one"), planCluster({ cluster: "main", binDir: "/bin" }));
   t.equal((await findCluster({ dir: plain.dir })).dir, plain.dir, "control");
   await t.rejects(findCluster({ dir: plain.dir, shard: "s1" }), /this cluster has none/);
+  t.ok(await findCluster({ dir: plain.dir, shard: plain.file.cluster }), "but it may be named");
   t.match(contradiction(plain.file, { shards: 2 }), /it has no shards/);
 });
 

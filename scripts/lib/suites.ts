@@ -71,7 +71,7 @@ export const ciSuites: readonly FileSuite[] = [
     name: "shards",
     what: "several real shards",
     needs: clusters,
-    files: ["tests/shards/!(machines|unattended).ts", "gateway/test/shard-!(*.test).ts"],
+    files: ["tests/shards/!(first|first-machines|machines|unattended).ts", "gateway/test/shard-!(*.test).ts"],
     short: ["tests/shards/move.ts"],
   },
   {
@@ -354,6 +354,21 @@ export const longSuites: readonly FileSuite[] = [
     files: ["tests/shards/snapshots.ts"],
     env: { QUORATE_READS: "1000000", QUORATE_KILLS: "30" },
     timeoutMinutes: day,
+  },
+  {
+    name: "shards-first",
+    what: "a local cluster and machines get their first shard under load",
+    needs: clusters,
+    files: ["tests/shards/first{,-machines}.ts"],
+    timeoutMinutes: 40,
+  },
+  {
+    name: "shards-first-upgraded",
+    what: "the same, if the last release has made them",
+    needs: [...clusters, "earlier-release"],
+    files: ["tests/shards/first{,-machines}.ts"],
+    env: { QUORATE_FROM_RELEASE: "1" },
+    timeoutMinutes: 40,
   },
   {
     name: "shards-kills",

@@ -31,7 +31,7 @@ export class LoopbackMachines {
     withBackups: boolean,
     release?: BuiltRelease,
   ): Promise<LoopbackMachines> {
-    const on = new LoopbackMachines(await freePortRange());
+    const on = new LoopbackMachines(await freePortRange(2)); // eleven machines
     on.release = release;
     test.teardown(async () => {
       for (const machine of [...on.#services.keys()]) {

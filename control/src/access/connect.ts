@@ -118,7 +118,8 @@ async function urlOfMachines(
 ): Promise<string> {
   const { shards, app } = cluster.file;
   const direct = (options.role ?? options.node ?? options.shard) !== undefined;
-  const own = shards === undefined ? clientAddresses(cluster) : undefined;
+  const isNamed = shards !== undefined && process.env["QUORATE_GATEWAY"];
+  const own = isNamed ? undefined : clientAddresses(cluster);
   const node = direct ? await chooseNode(cluster, options) : undefined;
   const hosts = node === undefined ? (own ?? namedGateway(cluster)) : `${node.host}:${node.ports.postgres}`;
   const { password, ca = "" } = await loginOf(cluster);
@@ -181,12 +182,13 @@ export async function psql(
   args: readonly string[],
 ): Promise<number> {
   if (isForAllShards(cluster, options)) {
-    const { hostname, port, searchParams } = new URL(await wantedUrl(cluster, {}));
-    const place = { PGHOST: hostname, PGPORT: port };
+    // URL reads only one host.
+    const [, hosts = "", query = ""] = /@([^@/]+)\/[^?]*(.*)$/.exec(await wantedUrl(cluster, {})) ?? [];
+    const place = { PGHOST: hosts.replaceAll(/:\d+/g, ""), PGPORT: hosts.replaceAll(/[^,]*:/g, "") };
     // The gateway then proves that it has the password's verifier, so any authority may sign its certificate.
     return process.env["QUORATE_GATEWAY_PROOF"] === "password"
       ? psqlAsApp(cluster, args, { ...place, PGSSLMODE: "require", PGCHANNELBINDING: "require" }, false)
-      : psqlAsApp(cluster, args, place, searchParams.has("sslmode"));
+      : psqlAsApp(cluster, args, place, new URLSearchParams(query).has("sslmode"));
   }
   const node = await chooseNode(cluster, options);
   const port = { PGPORT: String(node.ports.postgres) };

@@ -7,6 +7,8 @@ import type { ReplayClient } from "@quorate/backup/archive-replay.ts";
 import { formatBytes } from "@quorate/backup/backup-report.ts";
 import { checkContents } from "@quorate/backup/backup-work.ts";
 import { describeDamage } from "@quorate/backup/bad-pages.ts";
+import { markedSql } from "@quorate/backup/common-point.ts";
+import { newSystemIdentifier } from "@quorate/backup/control-file.ts";
 import { backupErrors } from "@quorate/backup/error-codes.ts";
 import { type RestoreDataOptions, type RestoreSource, restoreData } from "@quorate/backup/restore-data.ts";
 import { messageOf, run, syncDirectory } from "@quorate/common";
@@ -50,7 +52,23 @@ const checkFailure = (label: string, error: unknown): Error =>
     `the copy of backup ${label} fails its check, and is not kept. Choose another backup with --backup-set, or leave out --check to get this one as it is. ${messageOf(error)}`,
   );
 
-/** Returns the new identity, and the settings that the old cluster had at that moment. */
+type Born = { readonly nowMs: number; readonly random: number };
+
+/** Returns what the copy's identifier must be made of, if it is the only shard of its databases. */
+async function asOnlyShard(client: ReplayClient, cluster: string, given?: Born): Promise<Born | undefined> {
+  if ((await client.query(markedSql)).length === 0) {
+    return undefined;
+  }
+  const { adoptOnlyShard } = await import("../shards/copies.ts");
+  const born = given ?? { nowMs: Date.now(), random: randomInt(4096) };
+  const identifier = String(newSystemIdentifier(born.nowMs, born.random));
+  return (await adoptOnlyShard(client.query, cluster, identifier)) ? born : undefined;
+}
+
+/**
+ * Returns the new identity, and the settings that the old cluster had at that moment. With `isOnlyShard`, the new
+ * cluster's sidecars and gateways must serve sharded databases.
+ */
 export async function restoreFirstNode({
   source,
   found,
@@ -69,6 +87,7 @@ export async function restoreFirstNode({
   let settings: Settings = {};
   let shown = 0;
   let lastCommit = "unknown";
+  let onlyShard: Born | undefined;
   if (found.plan.backup.damaged) {
     warn(
       `WARNING: backup ${found.plan.backup.label} ${describeDamage(found.plan.backup)}. It is restored as it is.`,
@@ -109,7 +128,8 @@ export async function restoreFirstNode({
         );
       }
       await shard?.join(client);
-      if (into.machine !== undefined && into.cluster === config.cluster) {
+      onlyShard = await asOnlyShard(client, into.cluster, shard?.born);
+      if (onlyShard === undefined && into.machine !== undefined && into.cluster === config.cluster) {
         const { closeRestored } = await import("../shards/copies.ts");
         await closeRestored(
           client.query,
@@ -133,7 +153,8 @@ export async function restoreFirstNode({
   } else if (lastCommit !== "unknown") {
     say(`the last restored commit: ${lastCommit}`);
   }
-  return { identity: await finishFirstNode(into, owner, shard?.born), settings };
+  const identity = await finishFirstNode(into, owner, onlyShard ?? shard?.born);
+  return { identity, settings, isOnlyShard: onlyShard !== undefined };
 }
 
 /** In a copy that has been replayed. Returns the settings that the original had. */

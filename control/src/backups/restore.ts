@@ -353,7 +353,7 @@ async function restoreInto(
     betweenSteps();
     const first = plan.nodes[0]?.id ?? "n1";
     const into = loadSidecarConfig(paths.sidecarConfig(dir, first));
-    const { identity, settings } = await restoreFirstNode({
+    const { identity, settings, isOnlyShard } = await restoreFirstNode({
       source,
       found,
       into,
@@ -363,6 +363,9 @@ async function restoreInto(
     // Who restores one shard has asked for its rows.
     const ofShard = original.file.shards === undefined ? {} : { "quorate_sharding.one_shard": "on" };
     await writeRecords(dir, plan, { ...settings, ...ofShard });
+    if (isOnlyShard) {
+      (await import("../shards/files.ts")).introduce([{ dir, file: plan }]);
+    }
     return identity;
   });
   note("");

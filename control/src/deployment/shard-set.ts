@@ -47,7 +47,7 @@ export function describedCluster(
 export const notListed = (by: string, shard: string): Error =>
   cliErrors.error(
     "wrong_shard",
-    `${by} doesn't list the shard ${shard}: add it to the shardsFile of each node, and try again`,
+    `${by} doesn't list the shard ${shard}: try again. If the nodes have a shardsFile, first add it to each`,
   );
 
 /** As it is now. No other shard is asked. If no node answers, it has the listed ones, without what only they know. */
@@ -58,6 +58,9 @@ export async function openShard<Of extends OpenCluster>(known: Of, name: string)
 
 async function findShard(cluster: OpenCluster, name: string): Promise<OpenCluster> {
   const { places, file } = cluster;
+  if (places === undefined && cluster.remote === true && name === file.cluster) {
+    return cluster;
+  }
   if (places === undefined) {
     return openCluster(shardDir(homeDirOf(cluster), file.shards ?? [name], name));
   }

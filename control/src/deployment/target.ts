@@ -241,7 +241,8 @@ export async function findShardOrHome(target: Target): Promise<Deployment> {
   }
   const { shards } = cluster.file;
   const { shard = shards?.[0] } = target;
-  if (shards === undefined ? shard === undefined : shard === cluster.file.cluster) {
+  // While a cluster gets its first shard, some of its nodes list none yet.
+  if (shard === cluster.file.cluster || (shards === undefined && shard === undefined)) {
     return cluster;
   }
   if (shard === undefined || shards?.length === 0) {

@@ -16,9 +16,11 @@ const capabilities = {
   local: ({ provider }) => provider === "local",
   remote: ({ provider }) => provider !== "local",
   shards: ({ hasShards }) => hasShards,
+  /** The gateways of pods serve sharded databases only if the resource has shards. */
+  shardable: ({ provider, hasShards }) => hasShards || provider !== "kubernetes",
   unsharded: ({ hasShards }) => !hasShards,
   /** Its nodes, or its directory, run the gateways. */
-  gateways: ({ provider, hasShards }) => provider === "local" || (provider === "machines" && !hasShards),
+  gateways: ({ provider }) => provider === "local" || provider === "machines",
 } satisfies Record<string, (deployment: DeploymentKind) => boolean>;
 
 export type Requirement = {
@@ -42,7 +44,7 @@ export const standalone = (advice = "it needs a cluster outside a fleet", instea
   ...(instead !== undefined && { instead }),
 });
 
-export const noShards = (): Error => bad('this cluster has no shards: make one with "quorate up --shards 2"');
+const noShards = (): Error => bad('this cluster has no shards: add one with "quorate shard add"');
 export const shards: Requirement = { capability: "shards", refusal: noShards };
 
 /** On Kubernetes the operator does it, when the resource changes. */

@@ -29,21 +29,10 @@ export const rows = {
   }),
   "shard add": row({
     scope: "all",
-    input: { name: text },
-    requires: [
-      ...requires,
-      bySpec,
-      {
-        capability: "local",
-        instead: "`shard join`",
-        refusal: () =>
-          bad(
-            'this command can\'t start machines: start the new shard, add it to the shardsFile of each node, and run "quorate shard join"',
-          ),
-      },
-    ],
+    input: { name: text, acceptLimits: flag },
+    requires: [standalone(), bySpec],
     job: true,
-    run: async (home, { name }) => done({ shard: await (await grow()).addShard(home, name) }),
+    run: async (home, { name, ...consent }) => done(await (await grow()).add(home, name, consent)),
   }),
   "shard join": row({
     scope: "all",
@@ -73,10 +62,10 @@ export const rows = {
   }),
   "database shard": row({
     scope: "all",
-    input: { name },
-    requires,
-    async run(home, { name }) {
-      await (await import("../shards/spread.ts")).shardDatabase(home, name);
+    input: { name, acceptLimits: flag },
+    requires: [standalone(), { capability: "shardable", instead: "with shards" }],
+    async run(home, { name, ...consent }) {
+      await (await import("../shards/spread.ts")).shardDatabase(home, name, consent);
       return done();
     },
   }),

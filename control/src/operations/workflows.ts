@@ -8,7 +8,7 @@ const { flag, text, texts, count } = optional;
 const set = z.literal(true).exactOptional();
 const requires = [standalone()];
 /** It is the database that needs them. */
-const withShards: readonly Requirement[] = [...requires, { capability: "shards" }];
+const withShards: readonly Requirement[] = [...requires, { capability: "shardable", instead: "with shards" }];
 
 const start = { database: text, name: text, dryRun: flag, throttle: text, wait: flag };
 const source = {

@@ -25,21 +25,20 @@ type Leader = {
 /** Statements may hold verifiers. */
 const options = `${ownSession} -c log_min_error_statement=panic -c log_statement=none`;
 
-/** Home's comes first. Fails before any change if a shard has none. */
-async function leadersOf(cluster: OpenCluster): Promise<Leader[]> {
-  return Promise.all(
-    (await memberShards(cluster)).map(async (shard): Promise<Leader> => {
-      const node = await leaderNode(shard);
-      return {
-        shard: shard.file.cluster,
-        run: (sql, values = [], database = "postgres") =>
-          withSocketOf(node, (server) =>
-            localQuery(server, sql, { applicationName: "quorate", options, values, database }),
-          ),
-      };
-    }),
-  );
+async function leaderOfShard(shard: OpenCluster): Promise<Leader> {
+  const node = await leaderNode(shard);
+  return {
+    shard: shard.file.cluster,
+    run: (sql, values = [], database = "postgres") =>
+      withSocketOf(node, (server) =>
+        localQuery(server, sql, { applicationName: "quorate", options, values, database }),
+      ),
+  };
 }
+
+/** Home's comes first. Fails before any change if a shard has none. */
+const leadersOf = async (cluster: OpenCluster): Promise<Leader[]> =>
+  Promise.all((await memberShards(cluster)).map(leaderOfShard));
 
 async function oneValue({ run }: Leader, ...query: Parameters<Leader["run"]>): Promise<unknown> {
   const [row = {}] = await run(...query);
@@ -83,6 +82,11 @@ async function isUnfinished([home]: readonly Leader[], database: string): Promis
   return (
     home !== undefined && (await home.run(sql, [database])).length > 0 && !(await isShard(home, database))
   );
+}
+
+/** It was made as a shard, and waits for the others. Otherwise it has been a cluster of its own. */
+export async function waitsForShards(home: OpenCluster): Promise<boolean> {
+  return isUnfinished([await leaderOfShard(home)], home.file.app.database);
 }
 
 const localeSql = `select concat_ws(' ', pg_encoding_to_char(encoding), datlocprovider, datcollate, datctype, datlocale, daticurules)

@@ -7,18 +7,26 @@ import type { ClusterFile } from "@quorate/config/cluster-file.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { resourceManagerLike } from "@quorate/config/resource-manager.ts";
 import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
+import { nextShardName } from "@quorate/config/topology.ts";
 import { manage } from "@quorate/proto/management.ts";
 import { writeRecords } from "../backups/restore.ts";
 import { grpcAddress, leaderNode } from "../deployment/observe.ts";
 import { defaultDays, giveCertificates } from "../providers/local/certs.ts";
 import { purge } from "../providers/local/down.ts";
-import { type OpenCluster, openCluster, paths, shardsOf, writeJson } from "../providers/local/files.ts";
-import { allPorts, basePortOf, maxShards } from "../providers/local/plan.ts";
+import {
+  type OpenCluster,
+  openCluster,
+  openDirToPostgres,
+  paths,
+  shardsOf,
+  writeJson,
+} from "../providers/local/files.ts";
+import { allPorts, basePortOf } from "../providers/local/plan.ts";
 import { isPortFree } from "../providers/local/processes.ts";
 import { handOverLike } from "../providers/local/root.ts";
 import { bad } from "../providers/machines/places.ts";
 import { dirOf, writeShard } from "./files.ts";
-import { namesOf } from "./layout.ts";
+import { checkNewName, namesOf } from "./layout.ts";
 import { planShard } from "./plan.ts";
 
 /** It has run, so it may have backups. An attempt that was interrupted earlier has left only files of ours. */
@@ -29,23 +37,16 @@ function hasData(dir: string): boolean {
   );
 }
 
-export function nextName(home: OpenCluster): string {
-  for (let number = 2; ; number++) {
-    if (!namesOf(home).includes(`s${number}`) && !hasData(dirOf(home, `s${number}`))) {
-      return `s${number}`;
-    }
-  }
-}
+export const nextName = (home: OpenCluster): string =>
+  nextShardName((name) => namesOf(home).includes(name) || hasData(dirOf(home, name)));
 
 /** For a shard that the cluster doesn't list. */
 export function checkName(home: OpenCluster, name: string): void {
-  const problem =
-    (!/^s[1-9]\d{0,5}$/.test(name) && `"${name}" is not the name of a shard: write s and a number`) ||
-    (namesOf(home).length >= maxShards && `a cluster has at most ${maxShards} shards: remove one first`) ||
-    (hasData(dirOf(home, name)) &&
-      `${dirOf(home, name)} has the data of a removed shard: delete that directory, or choose another name`);
-  if (problem !== false) {
-    throw bad(problem);
+  checkNewName(namesOf(home), name);
+  if (hasData(dirOf(home, name))) {
+    throw bad(
+      `${dirOf(home, name)} has the data of a removed shard: delete that directory, or choose another name`,
+    );
   }
 }
 
@@ -81,6 +82,7 @@ export async function writeAdded(home: OpenCluster, name: string): Promise<void>
   const plan = await planAdded(home, name);
   purge(dir);
   const added = writeShard(dir, plan, home.dir, {}, backup && { ...backup, ...(stanza && { stanza }) });
+  openDirToPostgres(paths.shards(home.dir));
   for (const file of plan.nodes.map(({ id }) => paths.sidecarConfig(dir, id))) {
     writeJson(file, { ...model, ...readConfig(file), postgres });
   }

@@ -2,6 +2,7 @@
 
 import type { BackupType } from "@quorate/config/backup-config.ts";
 import type { Point } from "@quorate/config/restore-points.ts";
+import { nodePrefixOf } from "@quorate/config/topology.ts";
 import { makeBackup } from "../backups/backup.ts";
 import { memberShards } from "../deployment/shard-set.ts";
 import type { OpenCluster } from "../providers/local/files.ts";
@@ -21,9 +22,11 @@ export function howToRestore({ name, at, backups }: Point): string {
     `To restore all shards to ${at}, give each a new machine, and the output of "quorate secret backup":`,
     ...Object.entries(backups).map(
       ([shard, label]) =>
-        `  quorate node init --cluster ${shard} --id ${shard}n1 --from-backup backup.json --to-name ${name} --backup-set ${label} --no-start`,
+        `  quorate node init --cluster ${shard} --id ${nodePrefixOf(shard)}1 --from-backup backup.json --to-name ${name} --backup-set ${label} --no-start`,
     ),
-    'Then start them with a shardsFile, and run "quorate shard join" (docs/scale-out.md).',
+    Object.keys(backups).length > 1
+      ? 'Then start them with a shardsFile, and run "quorate shard join" (docs/scale-out.md).'
+      : 'No other shard had data then. Start it with "quorate node run".',
   ].join("\n");
 }
 

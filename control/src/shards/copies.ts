@@ -44,6 +44,35 @@ export async function leaveOriginal(ask: Ask, identifiers: ReadonlyMap<string, s
   }
 }
 
+const otherShardsSql = "select name from quorate.shards union select name from quorate.shard offset 1";
+
+/**
+ * A copy whose databases have no other shard is a whole cluster. Their maps get its name and its identifier. False: it
+ * is no such copy, and nothing was changed.
+ */
+export async function adoptOnlyShard(ask: Ask, cluster: string, identifier: string): Promise<boolean> {
+  const databases = await shardedDatabases(ask);
+  for (const database of databases) {
+    if ((await ask(otherShardsSql, database)).length > 0) {
+      return false;
+    }
+  }
+  const name = pg.escapeLiteral(cluster);
+  for (const database of databases) {
+    // Without its sums, the description of the relations is made again.
+    await ask(
+      `update quorate.shards set name = ${name}; update quorate.shard set name = ${name}, home = ${name};
+       update quorate.tables set place = ${name} where place is not null; update quorate.schemas set place = ${name};
+       do $$ begin if to_regclass('quorate.described_sums') is not null then delete from quorate.described_sums; end if; end $$`,
+      database,
+    );
+  }
+  if (databases.length > 0) {
+    await leaveOriginal(ask, new Map([[cluster, identifier]]));
+  }
+  return databases.length > 0;
+}
+
 /** During the restore of a machine that keeps its cluster's name. Does nothing unless that is a shard. */
 export async function closeRestored(ask: Ask, point: string | undefined): Promise<void> {
   const databases = await shardedDatabases(ask);

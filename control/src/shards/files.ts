@@ -37,7 +37,9 @@ export function writeShards(
     const dir = shardDir(request.dir, names, plan.cluster);
     model = writeShard(dir, plan, model, shardSettings(request.settings ?? {}), backup).dir;
   }
-  openDirToPostgres(paths.shards(request.dir));
+  if (names.length > 1) {
+    openDirToPostgres(paths.shards(request.dir));
+  }
   return openCluster(request.dir);
 }
 

@@ -1,7 +1,7 @@
 /** quorate shard add | remove. Each step looks at what is there, so the same command finishes an interrupted one. */
 import { existsSync, rmSync } from "node:fs";
-import { guardedGet, poll, SecretFile } from "@quorate/common";
 import { z } from "zod";
+import { isNumbered } from "@quorate/config/topology.ts";
 import { askLeader } from "../deployment/observe.ts";
 import { joinedShards, needJoined } from "../deployment/shard-set.ts";
 import { betweenSteps } from "../interrupt.ts";
@@ -9,60 +9,67 @@ import { decided } from "../jobs/steps.ts";
 import { bringUp } from "../nodes/bring-up.ts";
 import { stopCluster, supervisorPid } from "../providers/local/down.ts";
 import {
-  accessOf,
   type OpenCluster,
   openCluster,
   paths,
   shardsOf,
   writeClusterFile,
 } from "../providers/local/files.ts";
-import { tellSupervisor } from "../providers/local/membership.ts";
+import { needSupervisor } from "../providers/local/membership.ts";
 import { startSupervisor } from "../providers/local/up.ts";
 import { bad } from "../providers/machines/places.ts";
 import { counted, say } from "../report.ts";
 import { checkName, nextName, writeAdded } from "./add-files.ts";
+import { type Added, addOnMachines } from "./add-machines.ts";
 import { dirOf, introduce } from "./files.ts";
-import { checkNoneMoves, layoutsAt, namesOf } from "./layout.ts";
+import { becomeHome, type Consent, needOwnGateways } from "./first-shard.ts";
+import { checkNewName, checkNoneMoves, layoutsAt, namesOf } from "./layout.ts";
+import { tellGateways } from "./local-gateways.ts";
 import { dismiss, enlist, untilUnused } from "./members.ts";
 import { leaderOf } from "./points.ts";
 import { databasesOf, Sessions } from "./sessions.ts";
 import { takeTurn } from "./turn.ts";
 
-const gatewayTimeoutMs = 60_000;
-const askTimeoutMs = 5_000;
-
-/** Home's list counts, so it comes last. */
+/** Home's list counts, so it comes last. Home alone lists none. */
 function writeNames(home: OpenCluster, shards: readonly string[]): OpenCluster {
   for (const { dir, file } of shardsOf({
     ...home,
     file: { ...home.file, shards: [...shards] },
   }).toReversed()) {
-    writeClusterFile(dir, { ...file, shards: [...shards] });
+    writeClusterFile(dir, { ...file, shards: shards.length > 1 ? [...shards] : undefined });
   }
   return openCluster(home.dir);
 }
 
-/** `hasLeader`: undefined if they are to know nothing of that shard. */
-async function tellGateways(home: OpenCluster, shard: string, hasLeader: "1" | undefined): Promise<void> {
-  tellSupervisor(home.dir);
-  const { tls, tokenFile } = accessOf(home);
-  const token = tokenFile === undefined ? undefined : new SecretFile(tokenFile).value;
-  const sample = new RegExp(`^quorate_gateway_shard_has_leader\\{.*shard="${shard}".*\\} (\\d)`, "m");
-  for (const { id, host, ports } of home.file.gateways) {
-    const asked = { host, port: ports.http, path: "/metrics", serverName: id, timeoutMs: askTimeoutMs };
-    const knows = async (): Promise<boolean> => {
-      const answer = await guardedGet({ ...asked, tls, token }).catch(() => undefined);
-      return answer?.code === 200 && sample.exec(answer.body)?.[1] === hasLeader;
-    };
-    await poll(knows, {
-      what: `the gateway ${id} to learn of ${shard}: see "quorate logs ${id}"`,
-      timeoutMs: gatewayTimeoutMs,
-      intervalMs: 100,
-    });
+/** quorate shard add */
+export async function add(home: OpenCluster, wanted: string | undefined, consent: Consent): Promise<Added> {
+  const isFirst = home.file.shards === undefined;
+  if (home.remote !== true && home.file.joined === true) {
+    throw bad('a cluster of "quorate up --as-machines" gets no shards: make one without that option');
   }
+  if (isFirst || home.remote === true) {
+    needOwnGateways(home);
+  }
+  if (isFirst && home.remote !== true) {
+    needSupervisor(home);
+    checkName(home, wanted ?? nextName(home));
+  } else if (isFirst && wanted !== undefined) {
+    checkNewName(namesOf(home), wanted);
+  }
+  if (isFirst) {
+    await becomeHome(home, "several", consent);
+  }
+  const added =
+    home.remote === true
+      ? await addOnMachines(home, wanted)
+      : { shard: await addShard(home, wanted), joined: true };
+  if (added.joined && (await databasesOf((await leaderOf(home))[1])).length === 0) {
+    say(`No database uses it yet: run "quorate database shard ${home.file.app.database}"`);
+  }
+  return added;
 }
 
-/** Without a name: one that is unfinished, or else the next. Returns the name. */
+/** In a directory. Without a name: one that is unfinished, or else the next. Returns the name. */
 export async function addShard(cluster: OpenCluster, wanted: string | undefined): Promise<string> {
   await using sessions = new Sessions();
   let [home, members] = await takeTurn(cluster, sessions);
@@ -102,6 +109,16 @@ export async function addShard(cluster: OpenCluster, wanted: string | undefined)
 const isBeforeFirstJoin = async (home: OpenCluster): Promise<boolean> =>
   (await joinedShards(home)) === undefined && (await databasesOf((await leaderOf(home))[1])).length === 0;
 
+/** False: the record doesn't list it. */
+async function dropFromTopology(home: OpenCluster, name: string): Promise<boolean> {
+  const { topology } = await askLeader(home, "record", {});
+  const isListed = topology?.shards.some((each) => each.name === name) === true;
+  if (isListed) {
+    await askLeader(home, "dropShard", { name });
+  }
+  return isListed;
+}
+
 export async function removeShard(cluster: OpenCluster, name: string): Promise<void> {
   if (name !== namesOf(cluster)[0] && (await isBeforeFirstJoin(cluster))) {
     return say(`${name} is not a member`);
@@ -111,13 +128,16 @@ export async function removeShard(cluster: OpenCluster, name: string): Promise<v
   const joined = await needJoined(home);
   const { names } = joined;
   if (home.remote === true && !names.includes(name)) {
+    await dropFromTopology(home, name);
     return say(`${name} is not a member`);
   }
   const rest = names.filter((each) => each !== name);
   const problem =
     (!names.includes(name) && `there is no shard "${name}": the shards are ${names.join(", ")}`) ||
     (name === names[0] && `${name} is home, which can't be removed: choose another shard`) ||
-    (rest.length < 2 && "a cluster keeps at least two shards: add another one first");
+    (rest.length < 2 &&
+      isNumbered(home.file.cluster) &&
+      "a cluster keeps at least two shards: add another one first");
   if (problem !== false) {
     throw bad(problem);
   }
@@ -126,9 +146,11 @@ export async function removeShard(cluster: OpenCluster, name: string): Promise<v
   if (home.remote === true) {
     const to = { names: rest, adding: joined.adding.filter((each) => each !== name) };
     await askLeader(home, "putShards", { from: joined, to });
-    return say(
-      `${name} has been removed. Take it out of the gateways and the shardsFile, and stop its nodes`,
-    );
+    betweenSteps();
+    const files = (await dropFromTopology(home, name))
+      ? "Stop"
+      : "Take it out of the gateways and the shardsFile, and stop";
+    return say(`${name} has been removed. ${files} its nodes`);
   }
   const gone = openCluster(dirOf(home, name));
   introduce(shardsOf(home).filter(({ dir }) => dir !== gone.dir));

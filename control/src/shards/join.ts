@@ -9,8 +9,9 @@ import { betweenSteps } from "../interrupt.ts";
 import type { OpenCluster } from "../providers/local/files.ts";
 import { bad } from "../providers/machines/places.ts";
 import { say } from "../report.ts";
-import { joinShards } from "./accounts.ts";
+import { joinShards, waitsForShards } from "./accounts.ts";
 import { joinRestored } from "./copies.ts";
+import { becomeHome } from "./first-shard.ts";
 import { checkNoneMoves, layoutsAt, namesOf } from "./layout.ts";
 import { enlist } from "./members.ts";
 import { leaderOf } from "./points.ts";
@@ -98,10 +99,24 @@ async function add(home: OpenCluster, name: string): Promise<void> {
   say(`${name} is a shard now`);
 }
 
+/** Home began without shards, and is no member yet. It keeps its databases, and the others join it one by one. */
+async function isInUseAlone(home: OpenCluster): Promise<boolean> {
+  return (
+    (await joinedShards(home)) === undefined &&
+    (await databasesOf((await leaderOf(home))[1])).length === 0 &&
+    !(await waitsForShards(home))
+  );
+}
+
 /** Without names: all that are listed. Returns all members. */
 export async function joinListed(home: Deployment, named: readonly string[]): Promise<readonly string[]> {
   const listed = namesOf(home);
   const wanted = named.length > 0 ? named : listed;
+  if (await isInUseAlone(home)) {
+    await checkListed(home, [...new Set([home.file.cluster, ...wanted])]);
+    // Whoever has given its nodes a shardsFile has decided.
+    await becomeHome(home, "several", { acceptLimits: true });
+  }
   await found(home, wanted);
   const { names, adding } = await needJoined(home);
   const layouts = await layoutsAt((await leaderOf(home))[1]);
@@ -115,6 +130,9 @@ export async function joinListed(home: Deployment, named: readonly string[]): Pr
     }
   }
   const members = [...new Set([...names, ...wanted])];
+  if (members.length > names.length || adding.length > 0) {
+    await joinShards(home);
+  }
   say(`the shards are ${members.join(", ")}`);
   return members;
 }

@@ -1,11 +1,13 @@
 /** Which shards a database has, and their ranges: quorate shard list. */
 import type { LocalServer } from "@quorate/backup/local-sql.ts";
+import { isNumbered } from "@quorate/config/topology.ts";
 import type { KeyRange } from "@quorate/sharding/map.ts";
 import { describeRange } from "@quorate/sharding/ranges.ts";
 import { joinedShards } from "../deployment/shard-set.ts";
 import { cliErrors } from "../error-codes.ts";
-import { noShards } from "../operations/capabilities.ts";
 import type { OpenCluster } from "../providers/local/files.ts";
+import { maxShards } from "../providers/local/plan.ts";
+import { bad } from "../providers/machines/places.ts";
 import { say } from "../report.ts";
 import { formatTable } from "../status/cluster-status.ts";
 import { leaderOf } from "./points.ts";
@@ -20,12 +22,18 @@ export type Layout = {
   readonly hasMaterialized: boolean;
 };
 
-/** Home's comes first. */
-export function namesOf({ file: { shards } }: OpenCluster): readonly string[] {
-  if (shards === undefined) {
-    throw noShards();
+/** Home's comes first. A cluster without shards is the only one. */
+export const namesOf = ({ file }: OpenCluster): readonly string[] => file.shards ?? [file.cluster];
+
+/** For a shard that is to be added to `names`. */
+export function checkNewName(names: readonly string[], name: string): void {
+  const problem =
+    (!isNumbered(name) && `"${name}" is not the name of a shard: write s and a number`) ||
+    (names.includes(name) && `${name} is the name of this cluster: choose another name`) ||
+    (names.length >= maxShards && `a cluster has at most ${maxShards} shards: remove one first`);
+  if (problem !== false) {
+    throw bad(problem);
   }
-  return shards;
 }
 
 export const addVerb = ({ remote }: OpenCluster): string => (remote === true ? "join" : "add");

@@ -137,7 +137,8 @@ export async function enlist(members: Members, shard: string, isInUse = false): 
   await untilEarlierWritersEnd(members);
   await withHeld(members, async (all, sessions) => {
     const lacking = all.filter(({ shards }) => !shards.includes(shard));
-    if (lacking.length === 0) {
+    // Before the first database is sharded, a new shard still needs the roles and the databases.
+    if (lacking.length === 0 && (isInUse || all.length > 0)) {
       return;
     }
     const both = {

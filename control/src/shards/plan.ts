@@ -1,6 +1,7 @@
 /** Pure: the options of `quorate up --shards` become one cluster.json for each shard. */
 import type { ClusterFile } from "@quorate/config/cluster-file.ts";
 import { defaultSettings, type Settings } from "@quorate/config/postgres-settings.ts";
+import { isNumbered } from "@quorate/config/topology.ts";
 import { nodeId } from "@quorate/consensus/types.ts";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 import {
@@ -33,10 +34,11 @@ export function planShard(
   }
   const input = { ...options, cluster, binDir, basePort: basePort + place * stride };
   const plan = planCluster({ ...input, gateway: false });
-  const named = <Part extends { id: string }>(part: Part) => ({ ...part, id: nodeId(cluster + part.id) });
+  const prefix = isNumbered(cluster) ? cluster : "";
+  const named = <Part extends { id: string }>(part: Part) => ({ ...part, id: nodeId(prefix + part.id) });
   return {
     ...plan,
-    shards: [...shards],
+    ...(shards.length > 1 && { shards: [...shards] }),
     nodes: plan.nodes.map(named),
     orchestrators: plan.orchestrators.slice(0, 1).map(named),
     gateways: place === 0 ? planCluster(input).gateways : [],

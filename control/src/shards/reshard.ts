@@ -81,7 +81,7 @@ async function plan(home: OpenCluster, database: string, change: Change, isDryRu
   const adds = [...new Set([change.into ?? []].flat())].filter((name) => !layout.shards.includes(name));
   if (home.remote === true && adds.length > 0) {
     throw bad(
-      `${adds[0]} is not a shard of ${database}: start it, and run "quorate shard join ${adds[0]}" first`,
+      `${adds[0]} is not a shard of ${database}: run "quorate shard add ${adds[0]}" first, or "quorate shard join" if the nodes have a shardsFile`,
     );
   }
   for (const name of adds.filter((each) => !namesOf(home).includes(each))) {

@@ -39,7 +39,7 @@ import { note, say, shellWord, warn } from "../report.ts";
 import { pgbackrestProgram, postgresPrograms } from "../upgrades/installation.ts";
 import { howToRestore, type ShownPoint, shown } from "./backup.ts";
 import { finishPrepared, leaveOriginal } from "./copies.ts";
-import { dirOf, writeShards } from "./files.ts";
+import { dirOf, introduce, writeShards } from "./files.ts";
 import { planShards, type ShardsOptions } from "./plan.ts";
 import { choosePoint } from "./point-choice.ts";
 import { backupsOfShards, type ShardBackups } from "./point-list.ts";
@@ -125,7 +125,7 @@ async function restoreAll(original: Original, point: Point, request: RestoreRequ
         nodes: [first],
       } = copy.file;
       await original.withSource(cluster, async (source) => {
-        const { settings } = await restoreFirstNode({
+        const { settings, isOnlyShard } = await restoreFirstNode({
           source,
           found: await lookForRestore(
             source.pgbackrest,
@@ -144,12 +144,15 @@ async function restoreAll(original: Original, point: Point, request: RestoreRequ
           },
         });
         await writeRecords(copy.dir, copy.file, settings);
+        if (isOnlyShard && copies.length === 1) {
+          introduce(copies);
+        }
       });
     }
   });
-  say(
-    `\nAll ${names.length} shards are restored to ${point.at}. Start them with\n  quorate up --dir ${shellWord(dir)}`,
-  );
+  const all =
+    names.length > 1 ? `All ${names.length} shards are` : "No other shard had data then. Home's nodes are";
+  say(`\n${all} restored to ${point.at}. Start them with\n  quorate up --dir ${shellWord(dir)}`);
   return { dir, ...shown(point) };
 }
 

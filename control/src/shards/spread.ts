@@ -9,15 +9,18 @@ import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
 import type { OpenCluster } from "../providers/local/files.ts";
 import { say } from "../report.ts";
+import { becomeHome, type Consent, needOwnGateways } from "./first-shard.ts";
 import { enlist, type Members, shareRanges } from "./members.ts";
+import { recreateExtensionSql } from "./own-extension.ts";
+import { leaderOf } from "./points.ts";
 import { column, databasesOf, identifierOf, Sessions } from "./sessions.ts";
 import { takeTurn, withPrograms } from "./turn.ts";
 
 const refused = (text: string): Error => cliErrors.error("refused", text);
 
 const exists = async (postgres: pg.Client, database: string): Promise<boolean> =>
-  (await column(postgres, "select from pg_database where datname = $1 and oid >= 16384", [database])).length >
-  0;
+  !["postgres", "template0", "template1"].includes(database) &&
+  (await column(postgres, "select from pg_database where datname = $1", [database])).length > 0;
 
 /** CREATE DATABASE through a gateway leaves an empty one on each shard, which is replaced. */
 async function checkOthers(
@@ -49,27 +52,59 @@ async function becomeOnlyShard(client: pg.Client, database: string, home: string
   const [name, identifier] = [home, await identifierOf(client)].map(pg.escapeLiteral);
   await client
     .query(
-      `create extension if not exists quorate; select quorate.init_shard(${name}, ${name}, array[${name}], array[${identifier}], with_objects => true)`,
+      `${recreateExtensionSql}; create extension if not exists quorate;
+       select quorate.init_shard(${name}, ${name}, array[${name}], array[${identifier}], with_objects => true)`,
     )
     .catch((error: unknown) => {
+      if (codeOf(error) === "2BP01") {
+        throw refused(
+          `${database} needs its extension quorate made again, but ${(error as pg.DatabaseError).detail}. Drop that, and make it again afterwards`,
+        );
+      }
       throw /^(0A|42|55)/.test(codeOf(error) ?? "")
         ? refused(`${database} can't be sharded: ${messageOf(error)}`)
         : error;
     });
 }
 
-export async function shardDatabase(cluster: OpenCluster, database: string): Promise<void> {
+/** Before anything changes. */
+async function checkDatabase(home: OpenCluster, database: string): Promise<void> {
+  await using sessions = new Sessions();
+  const [name, leader] = await leaderOf(home);
+  const postgres = await sessions.open(leader, "postgres");
+  if (!(await exists(postgres, database))) {
+    throw refused(`${name} has no database ${database} that could be sharded: see "quorate database list"`);
+  }
+  const sql = "select from pg_database where datname = $1 and encoding <> pg_char_to_encoding('UTF8')";
+  if ((await column(postgres, sql, [database])).length > 0) {
+    throw refused(`${database} can't be sharded: a shard must have the encoding UTF8`);
+  }
+}
+
+/** In a cluster without shards, home stays the only one. */
+export async function shardDatabase(
+  cluster: OpenCluster,
+  database: string,
+  consent: Consent = {},
+): Promise<void> {
+  const isAlone = cluster.file.shards === undefined;
+  await checkDatabase(cluster, database);
+  if (isAlone) {
+    needOwnGateways(cluster);
+    await becomeHome(cluster, "one", consent);
+  }
   await using sessions = new Sessions();
   const [current, turn] = await takeTurn(cluster, sessions);
-  const members = await withPrograms(turn);
-  const [home = "", ...others] = (await needJoined(current)).names;
-  if (!(await exists(await sessions.open(members.home, "postgres"), database))) {
-    throw refused(`${home} has no database ${database} that could be sharded: see "quorate database list"`);
-  }
+  const [home = cluster.file.cluster, ...others] =
+    current.file.shards === undefined ? [] : (await needJoined(current)).names;
+  const members = others.length === 0 ? turn : await withPrograms(turn);
   if (!(await databasesOf(members.home)).includes(database)) {
     await using own = new Sessions();
     await checkOthers(members, own, database, others);
     await becomeOnlyShard(await own.open(members.home, database), database, home);
+  }
+  if (others.length === 0) {
+    return say(`${database} is sharded, and ${home} is its only shard. "quorate alter" now works there`);
   }
   for (const shard of others) {
     betweenSteps();

@@ -6,7 +6,6 @@ import type { OpenCluster } from "../providers/local/files.ts";
 import { needSupervisor } from "../providers/local/membership.ts";
 import { say } from "../report.ts";
 import { postgresPrograms } from "../upgrades/installation.ts";
-import { namesOf } from "./layout.ts";
 import type { Members } from "./members.ts";
 import { leaderOf } from "./points.ts";
 import { column, Sessions } from "./sessions.ts";
@@ -35,7 +34,6 @@ export async function lockMembers(
 
 /** Gives the cluster as it is when the command has the lock. */
 export async function takeTurn(cluster: OpenCluster, sessions: Sessions): Promise<[OpenCluster, Members]> {
-  namesOf(cluster);
   if (cluster.remote !== true) {
     needSupervisor(cluster);
   }

@@ -68,7 +68,7 @@ function wishOf(argument: string, { key, to, reference }: MoveOptions): [string,
 
 function wayToShards({ file }: OpenCluster, database: string): string {
   return file.shards === undefined
-    ? 'This cluster cannot get shards. To have them, make one with "quorate up --shards 2", "quorate import" the database there, and run "quorate database shard".'
+    ? `Run "quorate database shard ${database}", which can't be undone. For more shards than this cluster, first run "quorate shard add".`
     : `To give it shards, run "quorate database shard ${database}", which can't be undone. Or name another one with --database.`;
 }
 

@@ -5,6 +5,7 @@ import path from "node:path";
 import { formats, readToEdit, sendSignal, stamped } from "@quorate/common";
 import { knownPorts } from "@quorate/config/config-file.ts";
 import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
+import { nodePrefixOf } from "@quorate/config/topology.ts";
 import { isNodeId, nodeId } from "@quorate/consensus/types.ts";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 import type { NodeSpec, Replacement } from "../../deployment/provider.ts";
@@ -39,7 +40,7 @@ export function planNode(
   if (wish.id !== undefined && ids.has(wish.id)) {
     throw orchestratorErrors.error("bad_option", `there is already a node ${wish.id}: choose another name`);
   }
-  const prefix = file.shards === undefined ? "n" : `${file.cluster}n`;
+  const prefix = file.shards === undefined ? "n" : nodePrefixOf(file.cluster);
   if (file.shards !== undefined && wish.id?.startsWith(prefix) === false) {
     throw orchestratorErrors.error(
       "bad_option",

@@ -35,6 +35,7 @@ import { type Secrets, type Shared, sharedSchema } from "@quorate/config/machine
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { type Setting, type Settings, whyNotForAll } from "@quorate/config/postgres-settings.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { firstTopology } from "@quorate/config/topology.ts";
 import { withOrigin } from "../../backups/backup-origin.ts";
 import { withRepository } from "../../backups/backup-source.ts";
 import { type RestoreRequest, targetOf } from "../../backups/restore.ts";
@@ -221,13 +222,13 @@ async function checkRepository({ backup, ...config }: SidecarConfig): Promise<vo
   }
 }
 
-/** Returns the settings that the cluster had at that moment. */
+/** `settings`: those that the cluster had at that moment. */
 async function restoreFrom(
   own: Shared,
   config: SidecarConfig,
   request: InitRequest,
   withMajor: WithMajor,
-): Promise<Settings> {
+): Promise<{ readonly settings: Settings; readonly isOnlyShard: boolean }> {
   const asked = {
     target: targetOf(
       (request.toTime ?? request.toLsn ?? request.toName) === undefined ? "latest" : undefined,
@@ -249,7 +250,7 @@ async function restoreFrom(
     );
     // After an upgrade in place, the repository has backups of two versions.
     const into = await withMajor(used.major);
-    return (await restoreFirstNode({ source, found, into, check: false, say })).settings;
+    return restoreFirstNode({ source, found, into, check: false, say });
   });
 }
 
@@ -265,7 +266,11 @@ export async function writeFirstNode(request: InitRequest, welcome: Welcome): Pr
       await checkRepository(config);
       const restored = origin && (await restoreFrom(origin, config, request, withMajor));
       await writeCheckedJson(nodePaths(machine.dir).founding, tokens.map(keyOf));
-      return { ...welcome.record, settings: { ...restored, ...request.settings } };
+      const asHome = restored?.isOnlyShard === true && {
+        topology: firstTopology(config.cluster, welcome.record.nodes),
+        shards: { names: [config.cluster], adding: [] },
+      };
+      return { ...welcome.record, ...asHome, settings: { ...restored?.settings, ...request.settings } };
     }),
   );
 }

@@ -13,6 +13,7 @@ import {
   run,
   runAsPostgres,
   sleep,
+  writeCheckedJson,
   writeDurable,
 } from "@quorate/common";
 import {
@@ -54,6 +55,8 @@ type Server = { readonly host: string; readonly port: number };
 
 const patienceMs = 180_000;
 const answerMs = 20_000;
+/** To home's leader, from there to a node of a new shard, and to that shard's leader. */
+const maxHops = 3;
 const mostBytes = 4 << 20;
 
 async function post(options: RequestOptions, body: object) {
@@ -86,9 +89,12 @@ async function askAt(
   // Nothing secret is sent, and nothing is believed without the proof.
   const greet = (server: Server) =>
     post({ ...server, path: "/authority", rejectUnauthorized: false }, { handle: handleOf(key) });
-  const greeted = await greet(first);
-  const leader = greeted.refusal?.leader ?? first;
-  const { json, refusal, ownAddress } = leader === first ? greeted : await greet(leader);
+  let [leader, greeted] = [first, await greet(first)];
+  for (let hops = 0; hops < maxHops && greeted.refusal?.leader !== undefined; hops++) {
+    leader = greeted.refusal.leader;
+    greeted = await greet(leader);
+  }
+  const { json, refusal, ownAddress } = greeted;
   if (refusal !== undefined) {
     throw new Error(refusal.problem);
   }
@@ -108,6 +114,7 @@ async function askAt(
     host: machine.address ?? ownAddress,
     ports: portsFrom(machine.port),
     hasGenerations: true,
+    canFound: true,
   };
   const answered = await post(trusted, asked);
   if (answered.refusal !== undefined) {
@@ -187,11 +194,18 @@ export async function joinNode(options: JoinOptions): Promise<Welcome> {
   return inNewDirectory(machine.dir, async () => {
     await writeDurable(claimFile(machine.dir), claim);
     const welcome = await ask({ ...options, machine }, { claim, dryRun: false });
-    await writeNode(machine, welcome, async () => welcome.record);
+    await writeNode(machine, welcome, async () => {
+      if (welcome.founds !== undefined) {
+        await writeCheckedJson(nodePaths(machine.dir).founding, welcome.founds);
+      }
+      return welcome.record;
+    });
     await removeDurable(claimFile(machine.dir));
     const { id, zone, host } = welcome.node;
+    const next =
+      welcome.founds === undefined ? "It counts when it has copied the data" : "It founds that shard";
     say(
-      `This machine is node ${id} of the cluster ${welcome.shared.cluster}: ${host}, zone ${zone}. It counts when it has copied the data.`,
+      `This machine is node ${id} of the cluster ${welcome.shared.cluster}: ${host}, zone ${zone}. ${next}.`,
     );
     return welcome;
   });

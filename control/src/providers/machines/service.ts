@@ -7,6 +7,7 @@ import { exec, execAs } from "@quorate/common/drop-root.ts";
 import { machineFiles } from "@quorate/config/machine-files.ts";
 import { handOverNode } from "@quorate/config/node-owner.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
+import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { takePicture } from "../../deployment/observe.ts";
 import { findCluster } from "../../deployment/target.ts";
 import { reporter, say } from "../../report.ts";
@@ -56,8 +57,9 @@ export async function startBySystemd(dir: string, id: string): Promise<void> {
   await giveToPostgres(dir);
   await run("systemctl", ["enable", "--now", "quorate.service"]);
   say("starting quorate.service");
+  const { cluster: shard } = loadSidecarConfig(path.join(dir, machineFiles.config));
   const working = async () => {
-    const picture = await findCluster({ dir }).then(takePicture, () => undefined);
+    const picture = await findCluster({ dir, shard }).then(takePicture, () => undefined);
     const isStuck = ({ problem }: NodePicture): boolean =>
       problem === null &&
       picture !== undefined &&

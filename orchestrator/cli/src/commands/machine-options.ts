@@ -28,6 +28,7 @@ import {
   nodeSpecOf,
   parseHost,
   parsePort,
+  portsFrom,
 } from "@quorate/control/providers/machines/places.ts";
 import {
   checkSystemd,
@@ -205,7 +206,7 @@ export async function rebuild(id: string, options: MachineOptions & Target): Pro
   const { dir: _, ...target } = options;
   const cluster = await findCluster(target);
   const { host: address, ports } = findNode(cluster, id);
-  const machine = { ...(await machineFor(options)), address, port: ports.pooler ?? defaultPort };
+  const machine = { ...(await machineFor(options)), address, port: ports.grpc - portsFrom(0).grpc };
   await checkMachine(machine);
   const welcome = await manage(grpcAddress(await anyNode(cluster)), "welcome", { id });
   await inNewDirectory(machine.dir, async () => {

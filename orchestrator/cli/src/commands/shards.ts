@@ -6,6 +6,11 @@ import { run, runs } from "./run.ts";
 
 const names = (text: string): string[] => text.split(",").map((name) => name.trim());
 
+const acceptLimits = [
+  "--accept-limits",
+  "the first time: agree to the limits of shards, and ask nothing",
+] as const;
+
 /** About all shards, so it has no --shard. */
 const wholeVerb: typeof localVerb = (...what) => withAddress(localVerb(...what));
 
@@ -57,11 +62,17 @@ function addMembers(program: Command, exit: (code: number) => void): void {
     .option("--database <name>", "default: all sharded ones")
     .addOption(jsonOption())
     .action(async (options) => exit((await run("shard compare", options)).same ? 0 : 1));
-  wholeVerb(shard, "add", 'start another shard; "quorate reshard" gives it rows', "quorate shard add")
+  wholeVerb(
+    shard,
+    "add",
+    "add a shard, also the first; on machines it prints their tokens",
+    "quorate shard add",
+  )
     .argument("[name]", "s and a number (default: an unfinished shard, or the next free name)")
+    .option(...acceptLimits)
     .addOption(jsonOption())
     .action(runs("shard add", "name"));
-  wholeVerb(shard, "join", "on machines: make running shards members", "quorate shard join s3")
+  wholeVerb(shard, "join", "with a shardsFile: make running shards members", "quorate shard join s3")
     .argument("[names...]", "default: all that the nodes' shardsFile lists")
     .addOption(jsonOption())
     .action(runs("shard join", "names"));
@@ -72,6 +83,7 @@ function addMembers(program: Command, exit: (code: number) => void): void {
     "quorate database shard shop",
   )
     .argument("<name>", "the database")
+    .option(...acceptLimits)
     .addOption(jsonOption())
     .action(runs("database shard", "name"));
   wholeVerb(shard, "remove", "remove a shard that has no range and no schema", "quorate shard remove s3")

@@ -1,0 +1,125 @@
+/**
+ * quorate shard add, on machines. While the shard lacks machines, the command prints a token for each, and ends. When it
+ * has them all, the same command makes it a member. sidecar/src/cluster/shard-founding.ts is the nodes' half.
+ */
+import { poll } from "@quorate/common";
+import type { RecordedNode } from "@quorate/config/cluster-record.ts";
+import { placesIn } from "@quorate/config/shard-list.ts";
+import { nextShardName } from "@quorate/config/topology.ts";
+import { builtInPolicies, type Ruleset } from "@quorate/consensus";
+import { manage } from "@quorate/proto/management.ts";
+import { askLeader, grpcAddress, leaderNode, takePicture } from "../deployment/observe.ts";
+import { withProgressOf } from "../deployment/progress.ts";
+import { openShard } from "../deployment/shard-set.ts";
+import { withSession } from "../nodes/cohort.ts";
+import type { ClusterNode, OpenCluster } from "../providers/local/files.ts";
+import { changePolicy } from "../providers/machines/members.ts";
+import { bad, formatAddress } from "../providers/machines/places.ts";
+import { addToResult, counted, say, warn } from "../report.ts";
+import { joinListed } from "./join.ts";
+import { checkNewName } from "./layout.ts";
+
+const limits = { timeoutMs: 120_000, intervalMs: 500 };
+
+const votersOf = <Node extends Pick<RecordedNode, "observer">>(nodes: readonly Node[]): Node[] =>
+  nodes.filter(({ observer }) => observer !== true);
+
+function tellTokens(name: string, through: ClusterNode, tokens: readonly string[]): void {
+  const address = formatAddress(through);
+  say(
+    `${name} needs ${counted(tokens.length, "machine")}. Within an hour, run one of these on each (with its --zone, and with --systemd if it has the package):`,
+  );
+  for (const token of tokens) {
+    say(`  quorate node join ${address} --token ${token}`);
+  }
+  say(`For a container, set QUORATE_JOIN=${address} and QUORATE_TOKEN to its token.`);
+  say(`Then run "quorate shard add ${name}" again.`);
+  addToResult({ address, tokens });
+}
+
+/** With its present nodes. Its first record is only a file until it has been founded. */
+async function untilFounded(home: OpenCluster, name: string): Promise<OpenCluster> {
+  const founded = async (): Promise<OpenCluster | false> => {
+    const shard = await openShard(home, name);
+    const { version, nodes } = await askLeader(shard, "record", {});
+    return version > 1 && nodes.length === shard.file.nodes.length && shard;
+  };
+  return await poll(() => founded().catch(() => false as const), {
+    what: `a leader of ${name}. If its first machine is lost, run "quorate shard remove ${name}"`,
+    ...limits,
+  });
+}
+
+async function untilAllCount(shard: OpenCluster): Promise<void> {
+  const { cluster, nodes } = shard.file;
+  const allCount = async (): Promise<boolean> => {
+    const { ruleset } = await takePicture(shard);
+    return votersOf(nodes).every(({ id }) => ruleset?.cohort.includes(id) === true);
+  };
+  const what = `the nodes of ${cluster} to copy its data: see "quorate status --shard ${cluster}"`;
+  await withProgressOf(shard, (progress) => poll(allCount, { what, progress, ...limits }));
+}
+
+const rulesetOf = (cluster: OpenCluster): Promise<Ruleset | undefined> =>
+  withSession(cluster, async (session) => session.observation().rulesets.at(-1));
+
+/** A cluster is founded with "majority". Another policy of the new shard is an operator's choice. */
+async function givePolicy(home: OpenCluster, shard: OpenCluster): Promise<void> {
+  const { name = "majority", options = {} } = (await rulesetOf(home)) ?? {};
+  if (name === "majority" || (await rulesetOf(shard))?.name !== "majority") {
+    return;
+  }
+  if (!builtInPolicies.some((each) => each.name === name)) {
+    const command = `quorate policy set --shard ${shard.file.cluster}`;
+    return warn(`Home's policy ${name} is your own module. Give it to the new shard with "${command}".`);
+  }
+  await changePolicy(
+    shard,
+    Object.keys(options).length === 0 ? name : `${name}:${JSON.stringify(options)}`,
+    {},
+  );
+}
+
+export type Added = { readonly shard: string; readonly joined: boolean };
+
+/** Without a name: one that is unfinished, or else the next. */
+export async function addOnMachines(cluster: OpenCluster, wanted: string | undefined): Promise<Added> {
+  const { topology, shards: members } = await askLeader(cluster, "record", {});
+  if (topology === undefined || members === undefined) {
+    throw bad('these shards are listed in a shardsFile: add the new one there, and run "quorate shard join"');
+  }
+  const names = topology.shards.map(({ name }) => name);
+  const unfinished = names.filter((each) => !members.names.includes(each) || members.adding.includes(each));
+  const name =
+    wanted ?? unfinished[0] ?? nextShardName((each) => [...names, ...topology.formerNames].includes(each));
+  if (!names.includes(name)) {
+    checkNewName(names, name);
+  } else if (!unfinished.includes(name)) {
+    say(`${name} is a shard already`);
+    return { shard: name, joined: true };
+  }
+  const count = votersOf(cluster.file.nodes).length;
+  // The node that has described the cluster may have had an older record.
+  const places = placesIn(topology);
+  const home = { ...cluster, places, file: { ...cluster.file, shards: places.map((each) => each.name) } };
+  if (!home.file.shards.includes(name)) {
+    const leader = await leaderNode(cluster);
+    tellTokens(name, leader, await manage(grpcAddress(leader), "inviteShard", { name, count }));
+    return { shard: name, joined: false };
+  }
+  const shard = await untilFounded(home, name);
+  const missing = members.adding.includes(name) ? 0 : count - votersOf(shard.file.nodes).length;
+  if (missing > 0) {
+    const leader = await leaderNode(shard);
+    const tokens: string[] = [];
+    while (tokens.length < missing) {
+      tokens.push(await manage(grpcAddress(leader), "invite", { wish: {} }));
+    }
+    tellTokens(name, leader, tokens);
+    return { shard: name, joined: false };
+  }
+  await untilAllCount(shard);
+  await givePolicy(home, shard);
+  await joinListed(home, [name]);
+  return { shard: name, joined: true };
+}

@@ -1,0 +1,65 @@
+/** The gateways of a local cluster when shards come and go. */
+import { spawn } from "node:child_process";
+import { closeSync, openSync } from "node:fs";
+import { guardedGet, poll, SecretFile } from "@quorate/common";
+import type { ClusterFile } from "@quorate/config/cluster-file.ts";
+import { accessOf, type OpenCluster, paths, shardsOf } from "../providers/local/files.ts";
+import { tellSupervisor } from "../providers/local/membership.ts";
+import { gatewayMain } from "../providers/local/programs.ts";
+import { say } from "../report.ts";
+import { introduce } from "./files.ts";
+
+type Gateway = ClusterFile["gateways"][number];
+
+const limits = { timeoutMs: 60_000, intervalMs: 100 };
+const askTimeoutMs = 5_000;
+
+/** Undefined: it doesn't answer. */
+async function metricsOf(home: OpenCluster, { id, host, ports }: Gateway): Promise<string | undefined> {
+  const { tls, tokenFile } = accessOf(home);
+  const token = tokenFile === undefined ? undefined : new SecretFile(tokenFile).value;
+  const asked = { host, port: ports.http, path: "/metrics", serverName: id, timeoutMs: askTimeoutMs };
+  const answer = await guardedGet({ ...asked, tls, token }).catch(() => undefined);
+  return answer?.code === 200 ? answer.body : undefined;
+}
+
+/** `hasLeader`: undefined if they are to know nothing of that shard. */
+export async function tellGateways(
+  home: OpenCluster,
+  shard: string,
+  hasLeader: "1" | undefined,
+): Promise<void> {
+  tellSupervisor(home.dir);
+  const sample = new RegExp(`^quorate_gateway_shard_has_leader\\{.*shard="${shard}".*\\} (\\d)`, "m");
+  for (const gateway of home.file.gateways) {
+    const knows = async (): Promise<boolean> => {
+      const metrics = await metricsOf(home, gateway);
+      return metrics !== undefined && sample.exec(metrics)?.[1] === hasLeader;
+    };
+    const what = `the gateway ${gateway.id} to learn of ${shard}: see "quorate logs ${gateway.id}"`;
+    await poll(knows, { what, ...limits });
+  }
+}
+
+/**
+ * A process serves shards from its start, or never. So another one takes the clients over, and the supervisor's next one
+ * takes them back. That also works if the supervisor and its gateway are still of an earlier release.
+ */
+export async function serveShardsLocally(home: OpenCluster): Promise<void> {
+  introduce(shardsOf(home));
+  for (const gateway of home.file.gateways) {
+    const { id } = gateway;
+    const serves = async (): Promise<boolean> =>
+      /^quorate_gateway_shard_has_leader\{/m.test((await metricsOf(home, gateway)) ?? "");
+    if (await serves()) {
+      continue;
+    }
+    say(`a new process of the gateway ${id} takes the clients over`);
+    const log = openSync(paths.gatewayLog(home.dir, id), "a");
+    const args = [gatewayMain, "--config", paths.gatewayConfig(home.dir, id), "--take-over"];
+    const child = spawn(process.execPath, args, { detached: true, stdio: ["ignore", log, log], cwd: "/" });
+    closeSync(log);
+    child.on("error", () => undefined).unref(); // the wait reports it
+    await poll(serves, { what: `the gateway ${id} to serve shards: see "quorate logs ${id}"`, ...limits });
+  }
+}
