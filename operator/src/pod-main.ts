@@ -58,6 +58,8 @@ const bucketVariables = (existsSync(mounts.bucket) ? readdirSync(mounts.bucket) 
 );
 const lacksBucket = existsSync(mounts.bucket) && bucketVariables.length === 0;
 
+const shardOf = ({ shard, isHome, cluster }: PodPlan): string | undefined => (isHome ? cluster : shard);
+
 function backupOf({ backup, cluster, shard }: PodPlan): Pick<Shared, "backup" | "secrets"> {
   if (backup === undefined) {
     return { secrets: {} };
@@ -96,22 +98,20 @@ function welcomeOf(plan: PodPlan): Welcome {
 }
 
 /** Each shard finds the restore point in home's repository. The secret may be older than a shard. */
-function ofShards(count = 0): Pick<InitRequest, "fromBackup" | "ofShards"> {
-  const names = Array.from({ length: count }, (_, at) => `s${at + 1}`);
+function ofShards(count = 0, home = "s1"): Pick<InitRequest, "fromBackup" | "ofShards"> {
+  const names = Array.from({ length: count }, (_, at) => (at === 0 ? home : `s${at + 1}`));
   const fileOf = (shard: string): string => path.join(mounts.restore, backupKey(shard));
   const known = names.filter((name) => existsSync(fileOf(name)));
   const shards = Object.fromEntries(known.map((name) => [name, readShardsSecret(fileOf(name))]));
   return {
-    fromBackup: fileOf("s1"),
-    ofShards: { names, secret: { ...readShardsSecret(fileOf("s1")), shards } },
+    fromBackup: fileOf(home),
+    ofShards: { names, secret: { ...readShardsSecret(fileOf(home)), shards } },
   };
 }
 
-async function makeNode(
-  machine: Machine,
-  welcome: Welcome,
-  { founding, shard, cluster }: PodPlan,
-): Promise<void> {
+async function makeNode(machine: Machine, welcome: Welcome, plan: PodPlan): Promise<void> {
+  const { founding, cluster } = plan;
+  const shard = shardOf(plan);
   if (welcome.shared.secrets.authorityKey === undefined || lacksBucket) {
     throw new Error(
       `the secret ${lacksBucket ? "of the bucket" : `${cluster}-keys`} is missing, and this volume has no copy of it`,
@@ -132,7 +132,7 @@ async function makeNode(
     ...restore,
     backupSet: shard && restore.backupSets?.[shard],
     fromBackup: path.join(mounts.restore, backupKey(shard)),
-    ...(shard && restore.backupSets === undefined && ofShards(founding.shards)),
+    ...(shard && restore.backupSets === undefined && ofShards(founding.shards, restore.home)),
   };
   await writeFirstNode(
     { ...(source as object), machine, wish: {}, shared: welcome.shared, settings, tokens: [] },
@@ -141,7 +141,7 @@ async function makeNode(
   await removeDurable(attempt);
 }
 
-async function refresh(machine: Machine, welcome: Welcome, { shard }: PodPlan): Promise<void> {
+async function refresh(machine: Machine, welcome: Welcome, plan: PodPlan): Promise<void> {
   const { secrets } = welcome.shared;
   const before = readToEdit<SidecarConfigInput>(formats.sidecarConfig, configFile);
   const [ours, theirs] = [parseTrust(textOf(own("authority")) ?? ""), parseTrust(secrets.authority ?? "")];
@@ -160,7 +160,7 @@ async function refresh(machine: Machine, welcome: Welcome, { shard }: PodPlan): 
     ...JSON.parse(await configText(machine, welcome)),
     postgres: before.postgres,
     ...(lacksBucket && { backup: before.backup }),
-    ...(shard && { shardsFile }),
+    ...(shardOf(plan) && { shardsFile }),
   };
   const files = [
     ...(["s3Key", "s3KeySecret", "s3Authority"] as const).map((name) => [own(name), secrets[name]] as const),

@@ -3,6 +3,7 @@
  * volumes. Each decision is written there before any object follows it (docs/decisions/0024).
  */
 import type { RecordedNode } from "@quorate/config/cluster-record.ts";
+import { isNumbered } from "@quorate/config/topology.ts";
 import { nodeId } from "@quorate/consensus/types.ts";
 import { machineOfPod } from "@quorate/control/providers/machines/provider.ts";
 import { z } from "zod";
@@ -24,7 +25,7 @@ const nodeSchema = z.object({
   stage: z.enum(["new", "member", "leaving", "gone"]),
 });
 
-/** A cluster without shards has one, with the cluster's name. */
+/** A cluster without shards has one, with the cluster's name. That keeps its name when it gets others. */
 const shardSchema = z.object({
   name: z.string().regex(/^[a-z][a-z\d-]*$/),
   /** Only in the first stage can an empty volume become a new database. No stage comes twice. */
@@ -59,6 +60,10 @@ export type RosterNode = z.infer<typeof nodeSchema>;
 
 export const hasPod = ({ stage }: RosterNode): boolean => stage === "member" || stage === "leaving";
 export const runs = ({ stage }: Shard): boolean => stage === "founded" || stage === "joined";
+
+/** Its home began as a cluster without shards. */
+export const hasGrown = ({ spec, shards: [home] }: Roster): boolean =>
+  spec.shards !== undefined && home !== undefined && !isNumbered(home.name);
 
 export function withShard(roster: Roster, { name }: Shard, change: Partial<Shard>): Roster {
   return {

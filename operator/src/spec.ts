@@ -154,7 +154,14 @@ export const clusterSpecSchema = z
       .max(9)
       .optional()
       .describe("More copies, for reads. They never lead, and no commit waits for them."),
-    shards: z.int().min(2).max(64).optional(),
+    shards: z
+      .int()
+      .min(2)
+      .max(64)
+      .optional()
+      .describe(
+        "Can be set later, but never removed. With shards there is no major upgrade, and a restore goes only to restore points, about a minute apart.",
+      ),
     zones: z
       .array(
         z
@@ -208,6 +215,9 @@ export const clusterSpecSchema = z
         secret: objectName.describe("The other cluster's secret NAME-backup."),
         claim: objectName.optional().describe("Its backup.claim, if it had one."),
         ...moment,
+        home: clusterName
+          .optional()
+          .describe("With shards, if the other cluster began without them: the name of its first shard."),
         backupSets: z
           .record(z.string(), z.string().max(64))
           .optional()
@@ -221,8 +231,8 @@ export const clusterSpecSchema = z
   })
   .meta(
     rules([
-      "has(self.shards) == has(oldSelf.shards)",
-      "shards can't be switched on or off: import into a new cluster",
+      "has(self.shards) || !has(oldSelf.shards)",
+      "shards can't be switched off: import into a new cluster",
     ]),
   );
 

@@ -341,6 +341,29 @@ await t.test(
   },
 );
 
+await t.test("a cluster gets its first shard, and is restored", async (t) => {
+  const [grown, copy] = [new Shop(lab, "grown"), new Shop(lab, "grown-copy")];
+  await grown.apply("Cluster", { ...small, backup });
+  await grown.ready();
+  await grown.underLoad(t, () => grown.change({ shards: 2 }));
+  // The sessions of its two clients end once.
+  await grown.underLoad(t, () => grown.quorate("database", "shard", "app"), 2);
+  await grown.underLoad(t, async () => {
+    await grown.quorate("move", "orders", "--key=id");
+    await grown.quorate("workflow", "switch", "--most-pause=10s");
+    await grown.quorate("workflow", "complete");
+  });
+  const sql = "select count(*) from orders";
+  t.not(await grown.quorate("psql", "--shard=s2", "--superuser", "--", "-Atc", sql), "0");
+  await t.rejects(grown.patch({ shards: null }), /can't be switched off/);
+  await grown.apply("Backup", { cluster: "grown" });
+  t.match(await ended("backup grown"), /Done/);
+  await grown.apply("Restore", { cluster: "grown", into: copy.name });
+  t.match(await ended("restore grown"), /Done/);
+  t.equal(await copy.value(sql), await grown.value(sql));
+  await Promise.all([grown.remove(), copy.remove()]);
+});
+
 await t.test("three shards become four, and are restored", async (t) => {
   const [wide, copy] = [new Shop(lab, "wide"), new Shop(lab, "wide-copy")];
   await wide.apply("Cluster", { ...small, shards: 3, backup, roles: [{ name: "web" }] });

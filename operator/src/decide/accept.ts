@@ -5,6 +5,7 @@ import { backupConfigSchema } from "@quorate/config/backup-config.ts";
 import { settingsSchema } from "@quorate/config/cluster-record.ts";
 import { poolerSettingsSchema } from "@quorate/config/pooler-settings.ts";
 import { protectedSettings } from "@quorate/config/postgres-settings.ts";
+import { isNumbered } from "@quorate/config/topology.ts";
 import type { CohortNode } from "@quorate/consensus";
 import { shardSettings } from "@quorate/control/shards/plan.ts";
 import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
@@ -45,6 +46,7 @@ export function whyNotPolicy(policy: string, nodes: readonly CohortNode[]): stri
 /** In rising order. Those of removed shards are missing. */
 export const restoredNumbers = ({ restore }: ClusterSpec): number[] =>
   Object.keys(restore?.backupSets ?? {})
+    .filter((name) => name !== restore?.home)
     .map((name) => Number(/^s([1-9]\d*)$/.exec(name)?.[1]))
     .sort((a, b) => a - b);
 
@@ -56,10 +58,11 @@ function whyNotRestore(spec: ClusterSpec): string | undefined {
   const { restore, shards } = spec;
   const numbers = restoredNumbers(spec);
   const isPoint = restore?.toName !== undefined && restore.toTime === undefined;
+  const hasHome = restore?.home !== undefined && Object.hasOwn(restore.backupSets ?? {}, restore.home);
   return restore === undefined ||
     shards === undefined ||
     findsPoint(spec) ||
-    (isPoint && numbers.length === shards && numbers.every(Number.isInteger))
+    (isPoint && numbers.length + Number(hasHome) === shards && numbers.every(Number.isInteger))
     ? undefined
     : `restore: ${shards} shards need toName, and backupSets with a label for each. Take both from a Backup's status, or leave out backupSets`;
 }
@@ -69,12 +72,14 @@ export function whyNotRestoreSecret(
   { restore, shards }: ClusterSpec,
   has: readonly string[],
 ): string | undefined {
-  const needs = (shards === undefined ? [undefined] : Object.keys(restore?.backupSets ?? { s1: "" })).map(
-    backupKey,
-  );
+  const needs = (
+    shards === undefined ? [undefined] : Object.keys(restore?.backupSets ?? { [restore?.home ?? "s1"]: "" })
+  ).map(backupKey);
+  const hasGrown = shards !== undefined && restore?.home === undefined && has.includes(backupKey("s2"));
+  const advice = hasGrown && !has.includes(backupKey("s1")) ? ". Name the first shard in restore.home" : "";
   return needs.every((key) => has.includes(key))
     ? undefined
-    : `restore.secret: it must have ${needs.join(", ")}, but has ${has.toSorted().join(", ")}`;
+    : `restore.secret: it must have ${needs.join(", ")}, but has ${has.toSorted().join(", ")}${advice}`;
 }
 
 export const whyNotBucket = (secret: Record<string, string>): string | undefined =>
@@ -93,8 +98,16 @@ export const whyTooLarge = (spec: unknown): string | undefined =>
     : undefined;
 
 function whyNotAfter(spec: ClusterSpec, before: Roster): string | undefined {
-  if ((spec.shards === undefined) !== (before.spec.shards === undefined)) {
-    return "shards: the volumes of this name are of another kind of cluster. Choose another name";
+  if (spec.shards === undefined && before.spec.shards !== undefined) {
+    return "shards: the volumes of this name are of a cluster with shards. Choose another name";
+  }
+  if (spec.shards !== undefined && before.spec.shards === undefined) {
+    if (!before.isOpen) {
+      return "shards: add them when the cluster is ready";
+    }
+    if (before.shards.some(({ name }) => isNumbered(name))) {
+      return "shards: this cluster's name is that of a shard. Restore it under another name";
+    }
   }
   if (before.shards.every(({ stage }) => stage === "founding")) {
     return undefined;

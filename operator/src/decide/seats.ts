@@ -1,4 +1,5 @@
 /** Which nodes a shard has. A new node counts before the old one leaves, and a volume is deleted last. */
+import { nodePrefixOf } from "@quorate/config/topology.ts";
 import { annotations, mounts, printOf } from "../names.ts";
 import { type RosterNode, type Shard, withNode, withShard } from "../roster.ts";
 import {
@@ -88,7 +89,7 @@ function zoneFor(facts: Facts, shard: Shard, seat: number): string | undefined {
 function add(facts: Facts, shard: Shard, seat: number, why = ""): Step {
   const { shards, storage } = facts.roster.spec;
   const lastNumber = shard.lastNumber + 1;
-  const id = `${shards === undefined ? "" : shard.name}n${lastNumber}`;
+  const id = `${shards === undefined ? "n" : nodePrefixOf(shard.name)}${lastNumber}`;
   const zone = zoneFor(facts, shard, seat);
   const origin = shard.stage === "founding" ? originOf(facts) : undefined;
   const role = seat >= firstObserverSeat && ({ observer: true } as const);

@@ -4,7 +4,7 @@
  */
 import { isDeepStrictEqual } from "node:util";
 import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
-import { backupPrint, runs, type Shard, withDone, withShard } from "../roster.ts";
+import { backupPrint, hasGrown, runs, type Shard, withDone, withShard } from "../roster.ts";
 import { restoredNumbers, settingsOf, whyNotPolicy } from "./accept.ts";
 import {
   cohortOf,
@@ -68,17 +68,36 @@ function* ofShard(facts: Facts, shard: Shard): Steps {
   yield* seating(facts, shard, leader);
 }
 
+const shardLimits = "With shards there is no major upgrade, and a restore goes only to restore points";
+
+/** For its first other shard, home's pods need the list of shards, and its Postgres needs prepared transactions. */
+function isHomeReady(facts: Facts): boolean {
+  const [home, ...others] = facts.roster.shards.filter(({ stage }) => stage === "joined");
+  if (home === undefined || others.length > 0 || !hasGrown(facts.roster)) {
+    return true;
+  }
+  const leader = facts.leaders.get(home.name);
+  return (
+    leader?.isSettingUnfinished === false &&
+    leader.settings["max_prepared_transactions"] !== undefined &&
+    home.nodes.every(({ id }) => factsOf(facts, id).pod?.isOutdated !== true)
+  );
+}
+
 function* shardCount(facts: Facts, shards: readonly Shard[]): Steps {
   const { spec, lastShard } = facts.roster;
   const last = shards.at(-1);
   const fresh = shards.filter(({ stage }) => stage !== "joined");
   if (last === undefined || shards.length < (spec.shards ?? 1)) {
-    const number = restoredNumbers(spec).find((each) => each > lastShard) ?? lastShard + 1;
-    const name = spec.shards === undefined ? facts.name : `s${number}`;
+    const home = spec.shards === undefined ? facts.name : lastShard === 0 ? spec.restore?.home : undefined;
+    const restored = home === undefined ? restoredNumbers(spec).find((each) => each > lastShard) : undefined;
+    const number = restored ?? lastShard + 1;
+    const name = home ?? `s${number}`;
+    const isFirst = shards.length === 1 && facts.roster.isOpen;
     const shard: Shard = { name, stage: "founding", lastNumber: 0, nodes: [] };
     yield {
       reason: "Founding",
-      text: `Making ${name}`,
+      text: `Making ${name}${isFirst ? `. ${shardLimits}` : ""}`,
       note: (roster) => ({ ...roster, lastShard: number, shards: [...roster.shards, shard] }),
     };
   } else if (shards.length > (spec.shards ?? 1)) {
@@ -91,7 +110,7 @@ function* shardCount(facts: Facts, shards: readonly Shard[]): Steps {
       note: (roster) =>
         withShard(roster, last, { ...gone, nodes: last.nodes.map((node) => ({ ...node, ...gone })) }),
     };
-  } else if (fresh.length > 0 && fresh.every((shard) => isComplete(facts, shard))) {
+  } else if (fresh.length > 0 && fresh.every((shard) => isComplete(facts, shard)) && isHomeReady(facts)) {
     const names = fresh.map(({ name }) => name);
     yield {
       reason: "Complete",

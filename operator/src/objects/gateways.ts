@@ -9,7 +9,7 @@ import type {
   V2HorizontalPodAutoscaler,
 } from "@kubernetes/client-node";
 import { annotations, labels, mounts, ports, printOf, suffixes } from "../names.ts";
-import { hasPod, type Roster, runs } from "../roster.ts";
+import { hasGrown, hasPod, type Roster, runs } from "../roster.ts";
 import type { ClusterSpec } from "../spec.ts";
 import { nameOf, type Owner, owned, podSpec, scratch, secretVolume, selecting } from "./common.ts";
 
@@ -76,10 +76,11 @@ export function shownSecret(pod: V1PodSpec | undefined): string | undefined {
 /** An autoscaler's choice stays. So does the present certificate, until the wanted one can be used. */
 export function gatewayDeployment(
   owner: Owner,
-  { spec, major }: Roster,
+  roster: Roster,
   present?: V1Deployment,
   hasCertificate = true,
 ): V1Deployment {
+  const { spec, major } = roster;
   const { replicas, maxReplicas, lingerSeconds, settings = {}, pods = {} } = spec.gateways;
   const selector = { matchLabels: selecting(owner, part) };
   const keys = nameOf(owner, suffixes.gateway);
@@ -103,8 +104,13 @@ export function gatewayDeployment(
       [mounts.tls]: secretVolume(staying ?? ownTlsSecret(owner, spec) ?? keys),
     },
   });
-  // All else is read again while the gateway runs.
-  const print = printOf([major, settings["workers"], settings["transport"]]);
+  // All else is read again while the gateway runs. One that has begun without shards can't serve any.
+  const print = printOf([
+    major,
+    settings["workers"],
+    settings["transport"],
+    ...(hasGrown(roster) ? ["shards"] : []),
+  ]);
   return {
     metadata: owned(owner, suffixes.gateway, part),
     spec: {

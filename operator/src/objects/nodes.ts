@@ -14,7 +14,7 @@ import { findsPoint, settingsOf } from "../decide/accept.ts";
 import { spareNodes } from "../decide/pods.ts";
 import { quantityOf } from "../decide/volumes.ts";
 import { annotations, labels, mounts, ports, printOf, suffixes } from "../names.ts";
-import type { Roster, RosterNode, Shard } from "../roster.ts";
+import { hasGrown, type Roster, type RosterNode, type Shard } from "../roster.ts";
 import type { ClusterSpec } from "../spec.ts";
 import {
   kept,
@@ -33,6 +33,8 @@ import { serviceHost } from "./gateways.ts";
 export type PodPlan = {
   readonly cluster: string;
   readonly shard: string | undefined;
+  /** In the place of `shard`: it is home, and keeps the cluster's name and stanza. An older pod ignores it. */
+  readonly isHome?: true;
   readonly node: Pick<RosterNode, "id" | "zone" | "host">;
   readonly major: number;
   readonly backup: ClusterSpec["backup"];
@@ -159,9 +161,11 @@ export function nodePod(owner: Owner, roster: Roster, shard: Shard, node: Roster
   const { spec, major, isOpen, bucketPrint } = roster;
   const { id, zone, host, seat } = node;
   const founds = shard.stage === "founding";
+  const isHome = hasGrown(roster) && shard.name === owner.name && shard.name === roster.shards[0]?.name;
   const plan: PodPlan = {
     cluster: owner.name,
-    shard: spec.shards === undefined ? undefined : shard.name,
+    shard: spec.shards === undefined || isHome ? undefined : shard.name,
+    ...(isHome && { isHome }),
     node: { id, zone, host },
     major,
     backup: spec.backup,

@@ -5,7 +5,7 @@ import { inOldPod } from "../compat/old-pod.ts";
 import type { Action } from "../decide/facts.ts";
 import { backupKey, suffixes } from "../names.ts";
 import { kept } from "../objects/common.ts";
-import { recorded } from "../roster.ts";
+import { hasGrown, recorded } from "../roster.ts";
 import { type Database, failInOneLine } from "./database.ts";
 import { type Estate, secretOf, textsOf } from "./estate.ts";
 import type { Look } from "./look.ts";
@@ -99,6 +99,10 @@ export async function perform(
           "secret",
           { name: "backup" },
         );
+      }
+      if (hasGrown(look.facts.roster)) {
+        // For the time in which home was the whole cluster.
+        texts[backupKey(undefined)] = texts[backupKey(shards[0]?.name)] ?? "";
       }
       return estate.keep("Secret", secretOf(metadata, texts));
     }

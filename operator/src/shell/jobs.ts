@@ -1,12 +1,13 @@
 /** Backups and Restores. Each is worked on until it is done or has failed. A new operator takes up the open ones. */
 import { isDeepStrictEqual } from "node:util";
 import { type Logger, messageOf } from "@quorate/common";
+import { isNumbered } from "@quorate/config/topology.ts";
 import { isReady, type JobStatus } from "../decide/report.ts";
 import { claimFacts } from "../decide/sights.ts";
 import { bytesOf, quantityOf } from "../decide/volumes.ts";
 import { annotations, suffixes } from "../names.ts";
 import { nameOf } from "../objects/common.ts";
-import { backupPrint } from "../roster.ts";
+import { backupPrint, hasGrown } from "../roster.ts";
 import { backupSpecSchema, restoreSpecSchema } from "../spec.ts";
 import { type Api, ApiError, type Objects } from "./api.ts";
 import type { Database } from "./database.ts";
@@ -24,7 +25,13 @@ type Context = {
 /** Of all shards. */
 type Point = { readonly name: string; readonly backups: Record<string, string> };
 
-const asRestore = ({ name, backups }: Point) => ({ toName: name, backupSets: backups });
+/** A point from before the first database was sharded has only home, and is restored without shards. */
+function asRestore({ name, backups }: Point) {
+  const [home = "", ...others] = Object.keys(backups);
+  return others.length === 0
+    ? { toName: name }
+    : { toName: name, backupSets: backups, ...(!isNumbered(home) && { home }) };
+}
 
 const failed = (error: unknown): JobStatus => ({ phase: "Failed", message: messageOf(error) });
 
@@ -104,6 +111,7 @@ async function makeCopy(job: Job, { api, namespace, database }: Context): Promis
   }
   const claims = await api.list("PersistentVolumeClaim", namespace, cluster);
   const bytes = Math.max(bytesOf(spec.storage.size), ...claims.map((claim) => claimFacts(claim).bytes));
+  const count = Object.keys(point?.backups ?? {}).length;
   await api.create("Cluster", {
     metadata: {
       namespace,
@@ -115,7 +123,7 @@ async function makeCopy(job: Job, { api, namespace, database }: Context): Promis
     },
     spec: {
       ...spec,
-      ...(point && { shards: Object.keys(point.backups).length }),
+      ...(point && { shards: count > 1 ? count : undefined }),
       ...(nodes !== undefined && nodes !== spec.nodes && { nodes, policy: "majority" }),
       storage: {
         ...spec.storage,
@@ -132,6 +140,7 @@ async function makeCopy(job: Job, { api, namespace, database }: Context): Promis
       restore: {
         secret,
         claim: spec.backup.claim,
+        ...(point === undefined && hasGrown(roster) && { home: roster.shards[0]?.name }),
         ...(point === undefined ? moment : asRestore(point)),
       },
     },

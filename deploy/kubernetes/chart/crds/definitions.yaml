@@ -63,6 +63,7 @@ spec:
                   minimum: 0
                   maximum: 9
                 shards:
+                  description: Can be set later, but never removed. With shards there is no major upgrade, and a restore goes only to restore points, about a minute apart.
                   type: integer
                   minimum: 2
                   maximum: 64
@@ -396,6 +397,11 @@ spec:
                       description: A restore point.
                       type: string
                       maxLength: 64
+                    home:
+                      description: "With shards, if the other cluster began without them: the name of its first shard."
+                      type: string
+                      maxLength: 40
+                      pattern: ^[a-z]([a-z0-9-]*[a-z0-9])?$
                     backupSets:
                       description: "With shards: the backup of each shard of the point toName. Default: as home's repository lists them."
                       type: object
@@ -411,8 +417,8 @@ spec:
               required:
                 - storage
               x-kubernetes-validations:
-                - rule: has(self.shards) == has(oldSelf.shards)
-                  message: "shards can't be switched on or off: import into a new cluster"
+                - rule: has(self.shards) || !has(oldSelf.shards)
+                  message: "shards can't be switched off: import into a new cluster"
             status:
               type: object
               x-kubernetes-preserve-unknown-fields: true
