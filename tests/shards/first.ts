@@ -43,9 +43,9 @@ async function prepare(t: Test): Promise<Local & { readonly place: string[] }> {
 
 const withUrl = async (on: Local): Promise<Local> => ({ ...on, url: (await done(on, "url")).trim() });
 
-async function start(t: Test, nodes: number): Promise<Local> {
+async function start(t: Test, nodes: number, ...more: string[]): Promise<Local> {
   const on = await prepare(t);
-  const up = ["up", "--detach", "--nodes", String(nodes), ...on.place];
+  const up = ["up", "--detach", "--nodes", String(nodes), ...on.place, ...more];
   if (process.env["QUORATE_FROM_RELEASE"] === undefined) {
     await done(on, ...up);
     return withUrl(on);
@@ -124,6 +124,20 @@ test("a cluster gets its first shard", async (t) => {
     const [copy, sql] = [await restoredCopy(t, on), "select count(*), sum(total) from orders"];
     t.same(await valuesAt(copy.url, sql), await valuesAt(on.url, sql));
   });
+  await done(on, "down");
+  await done(on, "up", "--detach");
+  t.same(await valuesAt(on.url, "select min(total) from orders where id < 20"), [2]);
+});
+
+test("so does one whose nodes have joined", async (t) => {
+  const on = await start(t, 2, "--as-machines");
+  const orders = await Orders.start(t, on.url);
+  await done(on, "shard", "add", "--accept-limits");
+  await orders.check(t, "after shard add"); // two nodes can't restart unnoticed
+  await spreadOrders(t, on, orders);
+  await done(on, "node", "add", "--shard", "s2");
+  t.match(JSON.parse(await done(on, "status", "--shard", "s2", "--json")).nodes.at(-1), { id: "s2n3" });
+  await orders.stop();
   await done(on, "down");
   await done(on, "up", "--detach");
   t.same(await valuesAt(on.url, "select min(total) from orders where id < 20"), [2]);

@@ -1,6 +1,6 @@
 /**
  * The shards of a cluster, in a directory or on machines. Machines list where shards are, and home's record says which
- * of them are members. In a directory, all are.
+ * of them are members. In a directory whose nodes share their files, all are.
  */
 import { existsSync } from "node:fs";
 import type { JoinedShards } from "@quorate/config/cluster-record.ts";
@@ -100,7 +100,7 @@ export async function joinedShards(home: OpenCluster): Promise<JoinedShards | un
   if (home.file.shards === undefined) {
     return undefined;
   }
-  if (home.remote === true) {
+  if (home.file.joined === true) {
     return (await askLeader(home, "record", {})).shards;
   }
   const all = shardsOf(openCluster(home.dir));

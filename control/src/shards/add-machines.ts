@@ -8,14 +8,15 @@ import { placesIn } from "@quorate/config/shard-list.ts";
 import { nextShardName } from "@quorate/config/topology.ts";
 import { builtInPolicies, type Ruleset } from "@quorate/consensus";
 import { manage } from "@quorate/proto/management.ts";
+import type { ClusterNode, Deployment, Shard } from "../deployment/deployment.ts";
 import { askLeader, grpcAddress, leaderNode, takePicture } from "../deployment/observe.ts";
 import { withProgressOf } from "../deployment/progress.ts";
 import { openShard } from "../deployment/shard-set.ts";
 import { withSession } from "../nodes/cohort.ts";
-import type { ClusterNode, OpenCluster } from "../providers/local/files.ts";
-import { changePolicy } from "../providers/machines/members.ts";
+import { changePolicy } from "../nodes/membership.ts";
 import { bad, formatAddress } from "../providers/machines/places.ts";
 import { addToResult, counted, say, warn } from "../report.ts";
+import { needOwnGateways } from "./first-shard.ts";
 import { joinListed } from "./join.ts";
 import { checkNewName } from "./layout.ts";
 
@@ -38,8 +39,8 @@ function tellTokens(name: string, through: ClusterNode, tokens: readonly string[
 }
 
 /** With its present nodes. Its first record is only a file until it has been founded. */
-async function untilFounded(home: OpenCluster, name: string): Promise<OpenCluster> {
-  const founded = async (): Promise<OpenCluster | false> => {
+async function untilFounded(home: Deployment, name: string): Promise<Deployment> {
+  const founded = async (): Promise<Deployment | false> => {
     const shard = await openShard(home, name);
     const { version, nodes } = await askLeader(shard, "record", {});
     return version > 1 && nodes.length === shard.file.nodes.length && shard;
@@ -50,7 +51,7 @@ async function untilFounded(home: OpenCluster, name: string): Promise<OpenCluste
   });
 }
 
-async function untilAllCount(shard: OpenCluster): Promise<void> {
+async function untilAllCount(shard: Shard): Promise<void> {
   const { cluster, nodes } = shard.file;
   const allCount = async (): Promise<boolean> => {
     const { ruleset } = await takePicture(shard);
@@ -60,11 +61,11 @@ async function untilAllCount(shard: OpenCluster): Promise<void> {
   await withProgressOf(shard, (progress) => poll(allCount, { what, progress, ...limits }));
 }
 
-const rulesetOf = (cluster: OpenCluster): Promise<Ruleset | undefined> =>
+const rulesetOf = (cluster: Shard): Promise<Ruleset | undefined> =>
   withSession(cluster, async (session) => session.observation().rulesets.at(-1));
 
 /** A cluster is founded with "majority". Another policy of the new shard is an operator's choice. */
-async function givePolicy(home: OpenCluster, shard: OpenCluster): Promise<void> {
+export async function givePolicy(home: Shard, shard: Deployment): Promise<void> {
   const { name = "majority", options = {} } = (await rulesetOf(home)) ?? {};
   if (name === "majority" || (await rulesetOf(shard))?.name !== "majority") {
     return;
@@ -83,8 +84,9 @@ async function givePolicy(home: OpenCluster, shard: OpenCluster): Promise<void> 
 export type Added = { readonly shard: string; readonly joined: boolean };
 
 /** Without a name: one that is unfinished, or else the next. */
-export async function addOnMachines(cluster: OpenCluster, wanted: string | undefined): Promise<Added> {
+export async function addOnMachines(cluster: Deployment, wanted: string | undefined): Promise<Added> {
   const { topology, shards: members } = await askLeader(cluster, "record", {});
+  needOwnGateways(cluster);
   if (topology === undefined || members === undefined) {
     throw bad('these shards are listed in a shardsFile: add the new one there, and run "quorate shard join"');
   }

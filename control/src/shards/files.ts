@@ -16,6 +16,7 @@ import {
   shardDir,
   shardsOf,
   writeCluster,
+  writeClusterFile,
   writeJson,
 } from "../providers/local/files.ts";
 import { planShards, type ShardsOptions, shardSettings } from "./plan.ts";
@@ -70,6 +71,17 @@ function copySecrets(from: string, to: string): void {
   }
 }
 
+/** Home's list counts, so it comes last. Home alone lists none. */
+export function writeNames(home: OpenCluster, shards: readonly string[]): OpenCluster {
+  for (const { dir, file } of shardsOf({
+    ...home,
+    file: { ...home.file, shards: [...shards] },
+  }).toReversed()) {
+    writeClusterFile(dir, { ...file, shards: shards.length > 1 ? [...shards] : undefined });
+  }
+  return openCluster(home.dir);
+}
+
 function putShards(file: string, shards: readonly object[]): void {
   const before = readJsonToEdit<{ shards?: unknown }>(file);
   if (!isDeepStrictEqual(before.shards, shards)) {
@@ -77,9 +89,9 @@ function putShards(file: string, shards: readonly object[]): void {
   }
 }
 
-/** Tells each sidecar and the gateway where the other shards are. */
+/** Tells each sidecar and the gateway where the other shards are. Nodes that have joined tell each other. */
 export function introduce(shards: readonly OpenCluster[]): void {
-  for (const { dir, file } of shards) {
+  for (const { dir, file } of shards.filter((shard) => shard.file.joined !== true)) {
     const others = shards
       .filter((other) => other.dir !== dir)
       .map((other) => ({

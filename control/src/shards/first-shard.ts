@@ -5,11 +5,11 @@
 import { messageOf, poll } from "@quorate/common";
 import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
 import { type Description, manage } from "@quorate/proto/management.ts";
+import { asLocal, type ClusterNode, type Deployment, isLocal, type Shard } from "../deployment/deployment.ts";
 import { askLeader, grpcAddress } from "../deployment/observe.ts";
 import { describeTimeoutMs } from "../deployment/shard-set.ts";
 import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
-import type { ClusterNode, OpenCluster } from "../providers/local/files.ts";
 import { reporter, say, warn } from "../report.ts";
 import { changeSettings } from "../settings/settings.ts";
 import { serveShardsLocally } from "./local-gateways.ts";
@@ -61,7 +61,7 @@ const describe = (node: ClusterNode): Promise<Description> =>
   manage(grpcAddress(node), "describe", {}, describeTimeoutMs);
 
 /** A node of an earlier release would neither know the gateways' key nor finish transactions in doubt. */
-async function checkNodes({ file }: OpenCluster): Promise<void> {
+async function checkNodes({ file }: Shard): Promise<void> {
   for (const node of file.nodes) {
     const { followsTopology, versions } = await describe(node).catch((error: unknown) => {
       throw refused(`the first shard needs all nodes, but ${node.id} doesn't answer: ${messageOf(error)}`);
@@ -76,7 +76,7 @@ async function checkNodes({ file }: OpenCluster): Promise<void> {
 }
 
 /** A new shard gets the record's settings, so the value must be there. */
-async function allowPreparedTransactions(home: OpenCluster, record: ClusterRecord): Promise<void> {
+async function allowPreparedTransactions(home: Deployment, record: ClusterRecord): Promise<void> {
   const name = "max_prepared_transactions";
   const sql = `select current_setting('max_connections')::int as connections, current_setting('${name}')::int as has`;
   const read = async (): Promise<{ connections: number; has: number }> => {
@@ -92,7 +92,7 @@ async function allowPreparedTransactions(home: OpenCluster, record: ClusterRecor
 }
 
 /** All nodes get the gateways' key before any gateway shows it. The list of members then lets the gateways go on. */
-async function beginTopology(home: OpenCluster): Promise<void> {
+async function beginTopology(home: Shard): Promise<void> {
   const { version } = await askLeader(home, "beginTopology", {});
   betweenSteps();
   await Promise.all(
@@ -102,9 +102,9 @@ async function beginTopology(home: OpenCluster): Promise<void> {
   betweenSteps();
 }
 
-async function untilGatewaysServe(home: OpenCluster): Promise<void> {
-  if (home.remote !== true && home.file.joined !== true) {
-    await serveShardsLocally(home);
+async function untilGatewaysServe(home: Shard): Promise<void> {
+  if (home.file.gateways.length > 0) {
+    await serveShardsLocally(asLocal(home));
   }
   for (const node of home.file.nodes.filter(({ ports }) => ports.pooler !== undefined)) {
     // A node that is away starts its gateway with the record.
@@ -122,17 +122,18 @@ async function untilGatewaysServe(home: OpenCluster): Promise<void> {
 }
 
 /** The clients of other gateways would be shut out of a sharded database. */
-export function needOwnGateways({ file, remote }: OpenCluster): void {
+export function needOwnGateways(home: Shard): void {
+  const { file } = home;
   if (file.gateways.length === 0 && file.nodes.every(({ ports }) => ports.pooler === undefined)) {
     throw refused(
-      remote === true
+      !isLocal(home)
         ? 'the nodes run no gateways. On Kubernetes, raise spec.shards. With a shardsFile, list the new shard there, and run "quorate shard join"'
         : "shards need a gateway, but this cluster was made without one",
     );
   }
 }
 
-export async function becomeHome(home: OpenCluster, growth: Growth, consent: Consent): Promise<void> {
+export async function becomeHome(home: Deployment, growth: Growth, consent: Consent): Promise<void> {
   const record = await askLeader(home, "record", {});
   const hasBegun = record.shards !== undefined;
   if (!hasBegun) {

@@ -2,6 +2,7 @@
 import { existsSync, rmSync } from "node:fs";
 import { z } from "zod";
 import { isNumbered } from "@quorate/config/topology.ts";
+import { asLocal, type Deployment, isLocal, type LocalShard } from "../deployment/deployment.ts";
 import { askLeader } from "../deployment/observe.ts";
 import { joinedShards, needJoined } from "../deployment/shard-set.ts";
 import { betweenSteps } from "../interrupt.ts";
@@ -13,15 +14,15 @@ import {
   openCluster,
   paths,
   shardsOf,
-  writeClusterFile,
 } from "../providers/local/files.ts";
 import { needSupervisor } from "../providers/local/membership.ts";
 import { startSupervisor } from "../providers/local/up.ts";
 import { bad } from "../providers/machines/places.ts";
 import { counted, say } from "../report.ts";
 import { checkName, nextName, writeAdded } from "./add-files.ts";
+import { addJoined } from "./add-joined.ts";
 import { type Added, addOnMachines } from "./add-machines.ts";
-import { dirOf, introduce } from "./files.ts";
+import { dirOf, introduce, writeNames } from "./files.ts";
 import { becomeHome, type Consent, needOwnGateways } from "./first-shard.ts";
 import { checkNewName, checkNoneMoves, layoutsAt, namesOf } from "./layout.ts";
 import { tellGateways } from "./local-gateways.ts";
@@ -30,47 +31,38 @@ import { leaderOf } from "./points.ts";
 import { databasesOf, Sessions } from "./sessions.ts";
 import { takeTurn } from "./turn.ts";
 
-/** Home's list counts, so it comes last. Home alone lists none. */
-function writeNames(home: OpenCluster, shards: readonly string[]): OpenCluster {
-  for (const { dir, file } of shardsOf({
-    ...home,
-    file: { ...home.file, shards: [...shards] },
-  }).toReversed()) {
-    writeClusterFile(dir, { ...file, shards: shards.length > 1 ? [...shards] : undefined });
-  }
-  return openCluster(home.dir);
-}
-
-/** quorate shard add */
-export async function add(home: OpenCluster, wanted: string | undefined, consent: Consent): Promise<Added> {
-  const isFirst = home.file.shards === undefined;
-  if (home.remote !== true && home.file.joined === true) {
-    throw bad('a cluster of "quorate up --as-machines" gets no shards: make one without that option');
-  }
-  if (isFirst || home.remote === true) {
-    needOwnGateways(home);
-  }
-  if (isFirst && home.remote !== true) {
+/** Before the cluster is changed. */
+function checkFirst(home: Deployment, wanted: string | undefined): void {
+  needOwnGateways(home);
+  if (isLocal(home)) {
     needSupervisor(home);
     checkName(home, wanted ?? nextName(home));
-  } else if (isFirst && wanted !== undefined) {
+  } else if (wanted !== undefined) {
     checkNewName(namesOf(home), wanted);
   }
-  if (isFirst) {
+}
+
+/** In a directory, in the way in which home's nodes were made. Returns the name. */
+export const addShard = (home: LocalShard, wanted: string | undefined): Promise<string> =>
+  home.file.joined === true ? addJoined(home, wanted) : addWithSharedFiles(home, wanted);
+
+/** quorate shard add */
+export async function add(home: Deployment, wanted: string | undefined, consent: Consent): Promise<Added> {
+  if (home.file.shards === undefined) {
+    checkFirst(home, wanted);
     await becomeHome(home, "several", consent);
   }
-  const added =
-    home.remote === true
-      ? await addOnMachines(home, wanted)
-      : { shard: await addShard(home, wanted), joined: true };
+  const added = isLocal(home)
+    ? { shard: await addShard(asLocal(home), wanted), joined: true }
+    : await addOnMachines(home, wanted);
   if (added.joined && (await databasesOf((await leaderOf(home))[1])).length === 0) {
     say(`No database uses it yet: run "quorate database shard ${home.file.app.database}"`);
   }
   return added;
 }
 
-/** In a directory. Without a name: one that is unfinished, or else the next. Returns the name. */
-export async function addShard(cluster: OpenCluster, wanted: string | undefined): Promise<string> {
+/** Without a name: one that is unfinished, or else the next. Returns the name. */
+async function addWithSharedFiles(cluster: LocalShard, wanted: string | undefined): Promise<string> {
   await using sessions = new Sessions();
   let [home, members] = await takeTurn(cluster, sessions);
   const layouts = await layoutsAt(members.home);
@@ -127,9 +119,12 @@ export async function removeShard(cluster: OpenCluster, name: string): Promise<v
   const [home, members] = await takeTurn(cluster, sessions);
   const joined = await needJoined(home);
   const { names } = joined;
-  if (home.remote === true && !names.includes(name)) {
+  // Nodes that have joined have the members in their record.
+  const isRecorded = home.file.joined === true;
+  const isHere = isLocal(home) && namesOf(home).includes(name);
+  if (isRecorded && !names.includes(name)) {
     await dropFromTopology(home, name);
-    return say(`${name} is not a member`);
+    return isHere ? stopShard(home, name) : say(`${name} is not a member`);
   }
   const rest = names.filter((each) => each !== name);
   const problem =
@@ -143,22 +138,30 @@ export async function removeShard(cluster: OpenCluster, name: string): Promise<v
   }
   await dismiss(members, name);
   await untilUnused(members, name);
-  if (home.remote === true) {
+  if (isRecorded) {
     const to = { names: rest, adding: joined.adding.filter((each) => each !== name) };
     await askLeader(home, "putShards", { from: joined, to });
     betweenSteps();
-    const files = (await dropFromTopology(home, name))
-      ? "Stop"
-      : "Take it out of the gateways and the shardsFile, and stop";
-    return say(`${name} has been removed. ${files} its nodes`);
   }
+  const wasInTopology = isRecorded && (await dropFromTopology(home, name));
+  if (isHere) {
+    return stopShard(home, name);
+  }
+  const stop = wasInTopology ? "Stop" : "Take it out of the gateways and the shardsFile, and stop";
+  say(`${name} has been removed. ${stop} its nodes`);
+}
+
+async function stopShard(home: LocalShard, name: string): Promise<void> {
   const gone = openCluster(dirOf(home, name));
   introduce(shardsOf(home).filter(({ dir }) => dir !== gone.dir));
   await tellGateways(home, name, undefined);
   betweenSteps();
   await stopCluster(gone, (line) => say(`${name}: ${line}`));
   betweenSteps();
-  writeNames(home, rest);
+  writeNames(
+    home,
+    namesOf(home).filter((each) => each !== name),
+  );
   say(
     `${name} has been removed. Delete ${gone.dir} when you no longer need the restore points that include it`,
   );

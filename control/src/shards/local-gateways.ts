@@ -3,7 +3,8 @@ import { spawn } from "node:child_process";
 import { closeSync, openSync } from "node:fs";
 import { guardedGet, poll, SecretFile } from "@quorate/common";
 import type { ClusterFile } from "@quorate/config/cluster-file.ts";
-import { accessOf, type OpenCluster, paths, shardsOf } from "../providers/local/files.ts";
+import { accessOf, type LocalShard } from "../deployment/deployment.ts";
+import { paths, shardsOf } from "../providers/local/files.ts";
 import { tellSupervisor } from "../providers/local/membership.ts";
 import { gatewayMain } from "../providers/local/programs.ts";
 import { say } from "../report.ts";
@@ -15,7 +16,7 @@ const limits = { timeoutMs: 60_000, intervalMs: 100 };
 const askTimeoutMs = 5_000;
 
 /** Undefined: it doesn't answer. */
-async function metricsOf(home: OpenCluster, { id, host, ports }: Gateway): Promise<string | undefined> {
+async function metricsOf(home: LocalShard, { id, host, ports }: Gateway): Promise<string | undefined> {
   const { tls, tokenFile } = accessOf(home);
   const token = tokenFile === undefined ? undefined : new SecretFile(tokenFile).value;
   const asked = { host, port: ports.http, path: "/metrics", serverName: id, timeoutMs: askTimeoutMs };
@@ -25,7 +26,7 @@ async function metricsOf(home: OpenCluster, { id, host, ports }: Gateway): Promi
 
 /** `hasLeader`: undefined if they are to know nothing of that shard. */
 export async function tellGateways(
-  home: OpenCluster,
+  home: LocalShard,
   shard: string,
   hasLeader: "1" | undefined,
 ): Promise<void> {
@@ -45,7 +46,7 @@ export async function tellGateways(
  * A process serves shards from its start, or never. So another one takes the clients over, and the supervisor's next one
  * takes them back. That also works if the supervisor and its gateway are still of an earlier release.
  */
-export async function serveShardsLocally(home: OpenCluster): Promise<void> {
+export async function serveShardsLocally(home: LocalShard): Promise<void> {
   introduce(shardsOf(home));
   for (const gateway of home.file.gateways) {
     const { id } = gateway;

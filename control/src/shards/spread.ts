@@ -7,7 +7,7 @@ import pg from "pg";
 import { needJoined } from "../deployment/shard-set.ts";
 import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
-import type { OpenCluster } from "../providers/local/files.ts";
+import type { Deployment } from "../deployment/deployment.ts";
 import { say } from "../report.ts";
 import { becomeHome, type Consent, needOwnGateways } from "./first-shard.ts";
 import { enlist, type Members, shareRanges } from "./members.ts";
@@ -68,7 +68,7 @@ async function becomeOnlyShard(client: pg.Client, database: string, home: string
 }
 
 /** Before anything changes. */
-async function checkDatabase(home: OpenCluster, database: string): Promise<void> {
+async function checkDatabase(home: Deployment, database: string): Promise<void> {
   await using sessions = new Sessions();
   const [name, leader] = await leaderOf(home);
   const postgres = await sessions.open(leader, "postgres");
@@ -83,7 +83,7 @@ async function checkDatabase(home: OpenCluster, database: string): Promise<void>
 
 /** In a cluster without shards, home stays the only one. */
 export async function shardDatabase(
-  cluster: OpenCluster,
+  cluster: Deployment,
   database: string,
   consent: Consent = {},
 ): Promise<void> {

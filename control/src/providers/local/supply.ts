@@ -8,11 +8,11 @@ import type { NodeSpec, NodeSupply } from "../../deployment/provider.ts";
 import { betweenSteps } from "../../interrupt.ts";
 import { say } from "../../report.ts";
 import { nodesHaveChanged } from "../../shards/files.ts";
-import { joinLocally } from "../machines/local.ts";
-import { nodeSpecOf, portsFrom } from "../machines/places.ts";
+import { joinLocally, nextPorts } from "../machines/local.ts";
+import { nodeSpecOf } from "../machines/places.ts";
 import { checkPolicy, invite, markLeaving } from "../machines/supply.ts";
 import { certsFor, hasCerts, revokeInFiles } from "./certs.ts";
-import { openCluster, paths, writeClusterFile } from "./files.ts";
+import { homeDirOf, openCluster, paths, writeClusterFile } from "./files.ts";
 import {
   addNodeFiles,
   markAdded,
@@ -119,7 +119,7 @@ async function joinHere(shard: LocalShard, spec: NodeSpec): Promise<undefined> {
   const { dir, file } = shard;
   if (file.nodes.every(({ id }) => existsSync(paths.sidecarConfig(dir, id)))) {
     const { formerIds } = await askLeader(shard, "record", {});
-    const ports = portsFrom(Math.max(...file.nodes.map((node) => node.ports.pooler ?? 0)) + 10);
+    const ports = nextPorts(shard, homeDirOf(shard) === dir);
     writeClusterFile(dir, {
       ...file,
       nodes: [...file.nodes, { ...planNode(shard, spec, formerIds), ports }],

@@ -263,6 +263,7 @@ async function bringUpMachines(cluster: OpenCluster): Promise<BroughtUp> {
   const { dir, file } = cluster;
   const isNew = file.nodes.some(({ id }) => !existsSync(paths.sidecarConfig(dir, id)));
   const leader = await joinLocally(cluster);
+  await Promise.all(shardsOf(cluster).slice(1).map(joinLocally));
   if (isNew && file.policy !== defaultPolicy) {
     await changePolicy(deployLocally(cluster), file.policy, {});
   }

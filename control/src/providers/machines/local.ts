@@ -16,6 +16,7 @@ import {
   openCluster,
   openDirToPostgres,
   paths,
+  shardsOf,
   writeClusterFile,
 } from "../local/files.ts";
 import { tellSupervisor } from "../local/membership.ts";
@@ -23,12 +24,22 @@ import type { UpRequest } from "../local/up.ts";
 import { backupOption } from "./backup-option.ts";
 import { initNode } from "./init.ts";
 import { joinNode } from "./join.ts";
-import { defaultPort, formatAddress } from "./places.ts";
+import { formatAddress, portsFrom } from "./places.ts";
 
 const limits = { timeoutMs: 300_000, intervalMs: 300 };
 
-function placeOf(dir: string, { id, zone, region, observer, host, ports }: ClusterNode) {
-  const machine = { dir: paths.node(dir, id), address: host, port: ports.pooler ?? defaultPort };
+const firstPortOf = ({ ports }: ClusterNode): number => ports.grpc - portsFrom(0).grpc;
+
+/** Above those of all shards' nodes, and of `before` more. Only home's nodes run gateways. */
+export function nextPorts(shard: OpenCluster, hasGateway: boolean, before = 0): ClusterNode["ports"] {
+  const highest = Math.max(...shardsOf(shard).flatMap(({ file }) => file.nodes.map(firstPortOf)));
+  const { pooler, poolerRead, ...own } = portsFrom(highest + 10 * (before + 1));
+  return hasGateway ? { pooler, poolerRead, ...own } : own;
+}
+
+export function placeOf(dir: string, node: ClusterNode) {
+  const { id, zone, region, observer, host } = node;
+  const machine = { dir: paths.node(dir, id), address: host, port: firstPortOf(node) };
   return { machine, wish: { id, zone, region, observer } };
 }
 
@@ -72,7 +83,7 @@ export async function initLocally(
 export async function joinLocally(cluster: OpenCluster): Promise<string> {
   const { dir, file } = cluster;
   say("waiting for a leader");
-  const founded = (): boolean => !existsSync(nodePaths(paths.node(dir, "n1")).founding);
+  const founded = (): boolean => !file.nodes.some(({ id }) => existsSync(nodePaths(paths.node(dir, id)).founding));
   const leading = await poll(async () => founded() && (await takePicture(cluster)).leader, {
     what: 'a leader: see "quorate logs"',
     ...limits,
