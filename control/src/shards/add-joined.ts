@@ -2,7 +2,7 @@
 import { mkdirSync } from "node:fs";
 import path from "node:path";
 import type { ClusterFile } from "@quorate/config/cluster-file.ts";
-import { nextShardName, nodePrefixOf } from "@quorate/config/topology.ts";
+import { nodePrefixOf } from "@quorate/config/topology.ts";
 import { nodeId } from "@quorate/consensus/types.ts";
 import { manage } from "@quorate/proto/management.ts";
 import type { LocalShard } from "../deployment/deployment.ts";
@@ -21,7 +21,7 @@ import { checkName } from "./add-files.ts";
 import { givePolicy } from "./add-machines.ts";
 import { dirOf, writeNames } from "./files.ts";
 import { joinListed } from "./join.ts";
-import { namesOf } from "./layout.ts";
+import { chooseName, namesOf } from "./layout.ts";
 
 /** The command line uses home's certificate and password there. */
 function planJoined(home: LocalShard, name: string): ClusterFile {
@@ -73,8 +73,7 @@ export async function addJoined(opened: LocalShard, wanted: string | undefined):
   const unfinished = (home.file.shards ?? []).filter(
     (each) => members?.names.includes(each) === false || members?.adding.includes(each),
   );
-  const name =
-    wanted ?? unfinished[0] ?? nextShardName((each) => [...namesOf(home), ...formerNames].includes(each));
+  const name = await chooseName(wanted, unfinished, [...namesOf(home), ...formerNames]);
   if (!namesOf(home).includes(name)) {
     checkName(home, name);
     home = await found(home, name);

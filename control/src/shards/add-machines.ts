@@ -5,7 +5,6 @@
 import { poll } from "@quorate/common";
 import type { RecordedNode } from "@quorate/config/cluster-record.ts";
 import { placesIn } from "@quorate/config/shard-list.ts";
-import { nextShardName } from "@quorate/config/topology.ts";
 import { builtInPolicies, type Ruleset } from "@quorate/consensus";
 import { manage } from "@quorate/proto/management.ts";
 import type { ClusterNode, Deployment, Shard } from "../deployment/deployment.ts";
@@ -18,7 +17,7 @@ import { bad, formatAddress } from "../providers/machines/places.ts";
 import { addToResult, counted, say, warn } from "../report.ts";
 import { needOwnGateways } from "./first-shard.ts";
 import { joinListed } from "./join.ts";
-import { checkNewName } from "./layout.ts";
+import { checkNewName, chooseName } from "./layout.ts";
 
 const limits = { timeoutMs: 120_000, intervalMs: 500 };
 
@@ -92,8 +91,7 @@ export async function addOnMachines(cluster: Deployment, wanted: string | undefi
   }
   const names = topology.shards.map(({ name }) => name);
   const unfinished = names.filter((each) => !members.names.includes(each) || members.adding.includes(each));
-  const name =
-    wanted ?? unfinished[0] ?? nextShardName((each) => [...names, ...topology.formerNames].includes(each));
+  const name = await chooseName(wanted, unfinished, [...names, ...topology.formerNames]);
   if (!names.includes(name)) {
     checkNewName(names, name);
   } else if (!unfinished.includes(name)) {

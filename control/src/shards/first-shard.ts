@@ -10,6 +10,7 @@ import { askLeader, grpcAddress } from "../deployment/observe.ts";
 import { describeTimeoutMs } from "../deployment/shard-set.ts";
 import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
+import { finalError, once } from "../jobs/steps.ts";
 import { reporter, say, warn } from "../report.ts";
 import { changeSettings } from "../settings/settings.ts";
 import { serveShardsLocally } from "./local-gateways.ts";
@@ -50,10 +51,12 @@ async function confirm(cluster: string, growth: Growth, { acceptLimits }: Consen
   }
   const { ask } = reporter();
   if (ask === undefined) {
-    throw refused("there is no terminal to ask. To agree to this, add --accept-limits. Nothing was changed");
+    throw finalError(
+      "there is no terminal to ask. To agree to this, add --accept-limits. Nothing was changed",
+    );
   }
   if ((await ask(`To go on, type the cluster's name (${cluster}): `)).trim() !== cluster) {
-    throw refused("that is not the cluster's name. Nothing was changed");
+    throw finalError("that is not the cluster's name. Nothing was changed");
   }
 }
 
@@ -141,7 +144,7 @@ export async function becomeHome(home: Deployment, growth: Growth, consent: Cons
   }
   const hasAgreed = growth === "one" ? hasBegun : (record.topology?.shards.length ?? 0) > 1;
   if (!hasAgreed) {
-    await confirm(home.file.cluster, growth, consent);
+    await once("the confirmation", () => confirm(home.file.cluster, growth, consent));
   }
   if (growth === "several") {
     await allowPreparedTransactions(home, record);

@@ -1,20 +1,13 @@
 /** quorate shard add | remove. Each step looks at what is there, so the same command finishes an interrupted one. */
 import { existsSync, rmSync } from "node:fs";
-import { z } from "zod";
 import { isNumbered } from "@quorate/config/topology.ts";
 import { asLocal, type Deployment, isLocal, type LocalShard } from "../deployment/deployment.ts";
 import { askLeader } from "../deployment/observe.ts";
 import { joinedShards, needJoined } from "../deployment/shard-set.ts";
 import { betweenSteps } from "../interrupt.ts";
-import { decided } from "../jobs/steps.ts";
 import { bringUp } from "../nodes/bring-up.ts";
 import { stopCluster, supervisorPid } from "../providers/local/down.ts";
-import {
-  type OpenCluster,
-  openCluster,
-  paths,
-  shardsOf,
-} from "../providers/local/files.ts";
+import { type OpenCluster, openCluster, paths, shardsOf } from "../providers/local/files.ts";
 import { needSupervisor } from "../providers/local/membership.ts";
 import { startSupervisor } from "../providers/local/up.ts";
 import { bad } from "../providers/machines/places.ts";
@@ -24,7 +17,7 @@ import { addJoined } from "./add-joined.ts";
 import { type Added, addOnMachines } from "./add-machines.ts";
 import { dirOf, introduce, writeNames } from "./files.ts";
 import { becomeHome, type Consent, needOwnGateways } from "./first-shard.ts";
-import { checkNewName, checkNoneMoves, layoutsAt, namesOf } from "./layout.ts";
+import { checkNewName, checkNoneMoves, chooseName, layoutsAt, namesOf } from "./layout.ts";
 import { tellGateways } from "./local-gateways.ts";
 import { dismiss, enlist, untilUnused } from "./members.ts";
 import { leaderOf } from "./points.ts";
@@ -70,7 +63,7 @@ async function addWithSharedFiles(cluster: LocalShard, wanted: string | undefine
     (each) =>
       existsSync(paths.adding(dirOf(home, each))) || layouts.some(({ shards }) => !shards.includes(each)),
   );
-  const name = wanted ?? (await decided("new shard", z.string(), () => unfinished[0] ?? nextName(home)));
+  const name = await chooseName(wanted, [...unfinished, nextName(home)], []);
   if (!namesOf(home).includes(name)) {
     checkName(home, name);
     checkNoneMoves(layouts);

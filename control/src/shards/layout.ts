@@ -1,10 +1,12 @@
 /** Which shards a database has, and their ranges: quorate shard list. */
 import type { LocalServer } from "@quorate/backup/local-sql.ts";
-import { isNumbered } from "@quorate/config/topology.ts";
+import { isNumbered, nextShardName } from "@quorate/config/topology.ts";
 import type { KeyRange } from "@quorate/sharding/map.ts";
 import { describeRange } from "@quorate/sharding/ranges.ts";
+import { z } from "zod";
 import { joinedShards } from "../deployment/shard-set.ts";
 import { cliErrors } from "../error-codes.ts";
+import { decided } from "../jobs/steps.ts";
 import type { OpenCluster } from "../providers/local/files.ts";
 import { maxShards } from "../providers/local/plan.ts";
 import { bad } from "../providers/machines/places.ts";
@@ -24,6 +26,16 @@ export type Layout = {
 
 /** Home's comes first. A cluster without shards is the only one. */
 export const namesOf = ({ file }: OpenCluster): readonly string[] => file.shards ?? [file.cluster];
+
+/** Of the shard to add: the first of `preferred`, or the next that isn't `taken`. A job's next runner gets the same one. */
+export async function chooseName(
+  wanted: string | undefined,
+  preferred: readonly string[],
+  taken: readonly string[],
+): Promise<string> {
+  const choose = (): string => preferred[0] ?? nextShardName((name) => taken.includes(name));
+  return wanted ?? (await decided("new shard", z.string(), choose));
+}
 
 /** For a shard that is to be added to `names`. */
 export function checkNewName(names: readonly string[], name: string): void {

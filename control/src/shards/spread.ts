@@ -4,10 +4,10 @@
  */
 import { codeOf, messageOf } from "@quorate/common";
 import pg from "pg";
+import type { Deployment } from "../deployment/deployment.ts";
 import { needJoined } from "../deployment/shard-set.ts";
 import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
-import type { Deployment } from "../deployment/deployment.ts";
 import { say } from "../report.ts";
 import { becomeHome, type Consent, needOwnGateways } from "./first-shard.ts";
 import { enlist, type Members, shareRanges } from "./members.ts";

@@ -83,7 +83,8 @@ export async function initLocally(
 export async function joinLocally(cluster: OpenCluster): Promise<string> {
   const { dir, file } = cluster;
   say("waiting for a leader");
-  const founded = (): boolean => !file.nodes.some(({ id }) => existsSync(nodePaths(paths.node(dir, id)).founding));
+  const founded = (): boolean =>
+    !file.nodes.some(({ id }) => existsSync(nodePaths(paths.node(dir, id)).founding));
   const leading = await poll(async () => founded() && (await takePicture(cluster)).leader, {
     what: 'a leader: see "quorate logs"',
     ...limits,
