@@ -21,7 +21,10 @@ test("machines get their first shard", async (t) => {
     for (const machine of [3, 2, 1]) {
       await machines.powerOff(machine);
       machines.boot(machine);
-      await machines.until("a whole cluster", async () => (await at("status")).code === 0);
+      await machines.until("a whole cluster", async () => {
+        const { nodes } = await json("status");
+        return nodes.filter(({ streaming }: { streaming: boolean }) => streaming).length >= 2;
+      });
     }
     await machines.until("the upgrade", async () => (await at("cluster", "upgrade")).code === 0);
   }
@@ -43,7 +46,7 @@ test("machines get their first shard", async (t) => {
   t.match(await json("shard", "add"), { shard: "s2", joined: true });
   t.same(await orders.check(t, "after shard add"), [], "clients notice nothing");
   t.equal((await done(on, "url")).trim(), urlOfAll);
-  t.match(await json("status", "--shard", "s2"), { ruleset: { name: "two-zones", cohort: { length: 3 } } });
+  t.match(await json("status", "--shard", "s2"), { ruleset: { policy: "two-zones", cohort: { length: 3 } } });
 
   await spreadOrders(t, on, orders);
   t.equal((await done(on, "psql", "--", "-Atc", "select min(total) from orders where id < 20")).trim(), "2");
