@@ -34,6 +34,10 @@ export const backupReportSchema = z.object({
     /** False: the repository is on another node, which makes the backups. */
     backsUp: z.boolean().default(true),
   }),
+  /** While backups move, nodes differ in it. Absent: the repository that the cluster was made with. */
+  repositoryId: z.string().optional(),
+  /** False: its Postgres was started before backups were added. */
+  archives: z.boolean().optional(),
   /** A backup, restore test or verification that runs here now. */
   running: z.object({ what: z.string(), since: z.string(), percent: z.number().nullable() }).nullable(),
   /** The last attempt of this node at a backup. */
@@ -124,10 +128,15 @@ function newest<T>(items: readonly T[], at: (item: T) => string): T | null {
 
 /** Null: no node has anything to do with backups. */
 export function backupPicture(reported: readonly Reported[]): BackupPicture | null {
-  const heard = reported.flatMap(({ node, report }) => (report === null ? [] : [{ node, report }]));
-  if (heard.length === 0) {
+  const all = reported.flatMap(({ node, report }) => (report === null ? [] : [{ node, report }]));
+  if (all.length === 0) {
     return null;
   }
+  // Backups in one repository and WAL in another restore nothing. The leader's repository is the one that grows.
+  const model =
+    all.find(({ report }) => report.archive !== null) ??
+    newest(all, ({ report }) => report.repository?.seenAt ?? "");
+  const heard = all.filter(({ report }) => report.repositoryId === model?.report.repositoryId);
   const repositories = heard.flatMap(({ report }) => (report.repository === null ? [] : [report.repository]));
   const repository = newest(repositories, ({ seenAt }) => seenAt);
   const archive = heard.map(({ report }) => report.archive).find((each) => each !== null) ?? null;
@@ -150,7 +159,7 @@ export function backupPicture(reported: readonly Reported[]): BackupPicture | nu
     restorable: typeof from === "string" ? { from, to, lsn } : null,
     restoreTest: newest(tests, ({ at }) => at),
     verify: newest(verifications, ({ at }) => at),
-    alarms: heard.flatMap(({ node, report }) => report.alarms.map((alarm) => ({ ...alarm, node }))),
+    alarms: all.flatMap(({ node, report }) => report.alarms.map((alarm) => ({ ...alarm, node }))),
   };
 }
 

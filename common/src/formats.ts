@@ -19,6 +19,7 @@ export const formats = {
   fleet: { version: 1, writer: "both" },
   host: { version: 1, writer: "both" },
   backupSecrets: { version: 1, writer: "quorate" },
+  backupSettings: { version: 1, writer: "quorate" },
   context: { version: 1, writer: "quorate" },
   replacement: { version: 1, writer: "quorate" },
   jobRequest: { version: 1, writer: "quorate" },

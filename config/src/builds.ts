@@ -3,6 +3,7 @@
  * when another release is installed, the node's `binDir` has to follow. The Debian package replaces its files in place.
  */
 import { existsSync } from "node:fs";
+import path from "node:path";
 import { fileURLToPath } from "node:url";
 import { run } from "@quorate/common";
 import { installedPrograms } from "./majors.ts";
@@ -17,6 +18,16 @@ export function cachedBuild(binDir: string): CachedBuild | undefined {
   const [, cache, major] =
     /^(.+)\/postgres\/(\d+)\.\d+-release-[0-9a-f]{12}\/ext-[0-9a-f]{12}\/bin$/.exec(binDir) ?? [];
   return cache === undefined ? undefined : { cache, major: Number(major) };
+}
+
+/** Where this machine may have pgBackRest, the best first: in the package, on the system, or in the cache. */
+export function pgbackrestCandidates(binDir: string): string[] {
+  const cache = cachedBuild(binDir)?.cache ?? process.env["QUORATE_CACHE_DIR"];
+  return [
+    path.resolve(import.meta.dirname, "../../pgbackrest/bin"),
+    ...(process.env["PATH"] ?? "").split(":").filter((each) => path.isAbsolute(each)),
+    ...(cache === undefined ? [] : [path.resolve(cache, "pgbackrest/bin")]),
+  ].map((directory) => path.join(directory, "pgbackrest"));
 }
 
 /**

@@ -69,6 +69,19 @@ export const recoverySchema = z.looseObject({
 });
 export type RecordedRecovery = z.infer<typeof recoverySchema>;
 
+/** Of "quorate backup set" (cluster-backup.ts). Without settings, each node's file decides. */
+export const recordedBackupSchema = z.looseObject({
+  /** Another one after each change of the settings. */
+  revision: z.string().optional(),
+  settings: z.record(z.string(), z.unknown()).optional(),
+  /** Another one for each new repository. Absent: it is the one that the nodes' files name. */
+  repositoryId: z.string().optional(),
+  movedAt: z.string().optional(),
+  /** The keys, and the former repositories. Gateways can read the record, but can't open this. */
+  sealed: z.string(),
+});
+export type RecordedBackup = z.infer<typeof recordedBackupSchema>;
+
 export const clusterRecordSchema = z.looseObject({
   version: z.int().min(0),
   settings: settingsSchema,
@@ -95,6 +108,7 @@ export const clusterRecordSchema = z.looseObject({
   recovery: recoverySchema.optional(),
   /** Newest first. A list that can't be read must not cost the rest of the record. */
   jobs: z.array(jobSchema).catch([]).optional(),
+  backup: recordedBackupSchema.optional(),
   /** For the nodes' own gateways. Without settings REST is off. */
   rest: z.looseObject({ settings: restSettingsSchema, sealed: z.string().optional() }).optional(),
   /** The same for traces. */

@@ -36,6 +36,8 @@ export const hostConfigSchema = z.strictObject({
   domain: z.string().optional(),
   /** The section of sidecar.json, without program and key. Its paths are relative to the host's directory. */
   backup: z.record(z.string(), z.unknown()).optional(),
+  /** Those that "quorate fleet backup" has replaced, the last one first. Restores still read them. */
+  formerBackups: z.array(z.record(z.string(), z.unknown())).optional(),
 });
 
 export type HostConfig = z.infer<typeof hostConfigSchema>;

@@ -77,6 +77,12 @@ export type Shared = z.infer<typeof sharedSchema>;
 /** pgBackRest admits clients by name, and a new node is on no list yet. So all nodes have this one. */
 export const backupClient = "quorate-backup";
 
+/** The section `backup.tls` of a machine. `at` gets the names of its files. */
+export function machineBackupTls(port: number, at = (name: string): string => name) {
+  const { tls, backupCert } = machineFiles;
+  return { port, certFile: at(backupCert), keyFile: at(tls.key), caFile: at(tls.ca), clients: [backupClient] };
+}
+
 /** The section without what differs between machines, and with the contents of the files that it names. */
 export function portableBackup(config: BackupConfig): Pick<Shared, "backup" | "secrets"> {
   const { pgbackrest: _program, tls: _tls, repository, cipherKeyFile, ...rest } = config;

@@ -44,6 +44,7 @@ export function checkNodeFormats(dir: string): void {
     [formats.founding, paths.founding],
     [formats.marker, paths.removed],
     [formats.record, paths.record],
+    [formats.backupSettings, paths.backupSettings],
     [formats.leases, paths.leases],
     [formats.inPlaceUpgrade, paths.upgrade],
     [formats.twin, paths.twin],

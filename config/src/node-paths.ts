@@ -20,6 +20,8 @@ export type NodePaths = {
   readonly events: string;
   /** The node's copy of the cluster's record. */
   readonly record: string;
+  /** Its copy of the cluster's backup settings. Their secrets are beside it. */
+  readonly backupSettings: string;
   /** Exists on the first node, until it leads a cluster that others can join. */
   readonly founding: string;
   /** Exists once the node knows that its cluster goes on without it. */
@@ -69,6 +71,7 @@ export function nodePaths(root: string): NodePaths {
     pages: join(state, "pages.json"),
     events: join(state, "events.jsonl"),
     record: join(state, "record.json"),
+    backupSettings: join(root, "backup-settings", "settings.json"),
     founding: join(state, "founding.json"),
     removed: join(state, "removed.json"),
     upgrade: join(state, "upgrade.json"),

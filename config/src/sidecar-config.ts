@@ -172,7 +172,7 @@ export function secretsOf(config: SidecarConfig): string[] {
 }
 
 /** Root may read a file that a superuser of the database can write. It then acts for no other user than that one. */
-function withinRightsOfOwner(file: string, config: SidecarConfig): SidecarConfig {
+export function withinRightsOfOwner(file: string, config: SidecarConfig): SidecarConfig {
   const owner = foreignOwner(dirname(resolve(file)), file);
   if (owner === undefined) {
     return config;

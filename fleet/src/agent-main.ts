@@ -55,7 +55,7 @@ if (process.argv.includes("--check")) {
   process.exit(0);
 }
 // Root builds what is missing, because the host's user can't write to root's cache.
-const host: Host = {
+let host: Host = {
   dir,
   binDir: await postgresPrograms(),
   pgbackrest: config.backup && (await pgbackrestProgram()),
@@ -130,7 +130,9 @@ async function configure({ config: next, earlier, cert, key }: Order<"configure"
   }
   if (
     servedOn(host).length > 0 &&
-    !isDeepStrictEqual(next.backup?.["repository"], before.backup?.["repository"])
+    ![next.backup, ...(next.formerBackups ?? [])].some((each) =>
+      isDeepStrictEqual(each?.["repository"], before.backup?.["repository"]),
+    )
   ) {
     throw new Error("its nodes have their backups in another place: give --backup as it was");
   }
@@ -239,6 +241,8 @@ const server = await startGuardedHttp({
     "/inventory": route(orders.inventory, async () => JSON.stringify(inventoryOf(host))),
     "/digest": route(orders.digest, ({ cluster }) => digestOf(loadSidecarConfig(paths.nodeConfig(cluster)))),
     "/bucket": route(orders.bucket, async (order) => {
+      // The fleet may have had no backups when this agent started.
+      host = { ...host, pgbackrest: host.pgbackrest ?? (await pgbackrestProgram()) };
       if (await takeKeys(host, order)) {
         sidecars.hangUp(); // they start again, and every Postgres continues
       }

@@ -33,6 +33,8 @@ const fleetSchema = hostConfigSchema.omit({ id: true, domain: true }).extend({
   names: z.array(z.string()),
   /** The bucket's keys, by their paths in a host's directory. */
   files: z.record(z.string(), z.string()),
+  /** Some clusters may still have former backup settings. */
+  movesBackups: z.literal(true).optional(),
 });
 
 export type Fleet = z.infer<typeof fleetSchema> & { readonly dir: string };

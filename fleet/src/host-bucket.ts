@@ -19,8 +19,8 @@ async function writeAll(dir: string, files: Record<string, string>): Promise<voi
 }
 
 /** In a copy of the host's directory, so that no node reads a key that doesn't work. */
-async function tryKeys(host: Host, { files, cipherKey }: Order<"bucket">): Promise<void> {
-  const config = loadHostConfig(host.dir);
+async function tryKeys(host: Host, { files, cipherKey, backup: next }: Order<"bucket">): Promise<void> {
+  const config = { ...loadHostConfig(host.dir), ...(next && { backup: next }) };
   const dir = path.join(host.dir, "trial");
   const paths = hostPaths(dir);
   const file = paths.nodeConfig(keeperCluster);
@@ -34,7 +34,7 @@ async function tryKeys(host: Host, { files, cipherKey }: Order<"bucket">): Promi
     const node = { cluster: keeperCluster, slot: 0, settings: {}, repository: config.keeperRepository };
     await writeDurable(file, JSON.stringify(configOf({ ...host, dir }, node)));
     const { backup, ...rest } = loadSidecarConfig(file);
-    if (backup?.repository.type === "s3") {
+    if (backup !== undefined && (backup.repository.type === "s3" || next !== undefined)) {
       await withRepository({ ...rest, backup }, ({ pgbackrest }) => pgbackrest.info());
     }
   } finally {
@@ -48,11 +48,11 @@ export async function takeKeys(host: Host, order: Order<"bucket">): Promise<bool
     const file = path.join(host.dir, name);
     return !existsSync(file) || readFileSync(file, "utf8") !== text;
   });
-  if (areNew || !order.isFounded) {
+  if (areNew || !order.isFounded || order.backup !== undefined) {
     await tryKeys(host, order);
   }
   if (areNew) {
     await writeAll(host.dir, order.files);
   }
-  return areNew;
+  return areNew && order.backup === undefined; // no node uses those of a new place yet
 }

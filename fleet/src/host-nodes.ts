@@ -4,6 +4,7 @@ import { rm } from "node:fs/promises";
 import path from "node:path";
 import { lookForRestore } from "@quorate/backup/restore-data.ts";
 import {
+  codeOf,
   livePid,
   makeDirectoryDurable,
   parseCheckedJson,
@@ -18,8 +19,8 @@ import {
 import {
   absoluteBackupConfig,
   type BackupConfig,
-  backupConfigSchema,
 } from "@quorate/config/backup-config.ts";
+import { type BackupSection, repositoryName } from "@quorate/config/cluster-backup.ts";
 import { emptyRecord } from "@quorate/config/cluster-record.ts";
 import { hostNamed, hostPaths, loadHostConfig, slotAt, slotPorts } from "@quorate/config/host-config.ts";
 import { secretFiles } from "@quorate/config/machine-files.ts";
@@ -30,10 +31,11 @@ import {
   type SidecarConfig,
   type SidecarConfigInput,
 } from "@quorate/config/sidecar-config.ts";
-import { withRepository } from "@quorate/control/backups/backup-source.ts";
+import { type BackupSource, withRepository } from "@quorate/control/backups/backup-source.ts";
 import { type FirstNodeRestore, restoreFirstNode } from "@quorate/control/backups/restore-node.ts";
 import { isPortFree } from "@quorate/control/providers/local/processes.ts";
 import { z } from "zod";
+import { clusterSection } from "./backup-section.ts";
 import { keepNode, keptData, putNodeAside } from "./host-kept.ts";
 import { copyKept } from "./kept-copy.ts";
 import { copyLeader, forgetPasswords } from "./live-copy.ts";
@@ -43,34 +45,21 @@ export type Host = { readonly dir: string; readonly binDir: string; readonly pgb
 
 const timeoutMs = 120_000;
 
-/** Each cluster has its own repository and key, and its own minute, so that not all backups begin at once. */
 function backupOf(
   { dir, pgbackrest }: Host,
+  backup: BackupSection,
   cluster: string,
   cipherKeyFile: string,
-): BackupConfig | undefined {
-  const { backup } = loadHostConfig(dir);
-  if (backup === undefined) {
-    return undefined;
-  }
-  const spread = Number.parseInt(cluster.slice(-6), 36);
-  const at = (hoursLater: number, days: string) =>
-    `${spread % 60} ${(Math.floor(spread / 60) + hoursLater) % 24} * * ${days}`;
-  const times = {
-    schedule: { full: at(0, "0"), diff: at(0, "1-6") },
-    restoreTest: at(2, "6"),
-    verify: at(3, "*"),
-  };
-  const section = backupConfigSchema.parse({ ...times, processes: 1, ...backup, pgbackrest, cipherKeyFile });
-  const repository = { ...section.repository, path: path.join(section.repository.path, cluster) };
-  return absoluteBackupConfig({ ...section, repository }, (name) => path.resolve(dir, name));
+): BackupConfig {
+  const section = clusterSection(backup, cluster, { pgbackrest, cipherKeyFile });
+  return absoluteBackupConfig(section, (name) => path.resolve(dir, name));
 }
 
 export function configOf(
   host: Host,
   { cluster, slot, settings, repository }: Omit<Order<"make">, "secrets">,
 ): SidecarConfigInput {
-  const { id, hosts } = loadHostConfig(host.dir);
+  const { id, hosts, backup } = loadHostConfig(host.dir);
   const [own, paths] = [hostNamed(hosts, id), hostPaths(host.dir)];
   return {
     cluster,
@@ -83,7 +72,7 @@ export function configOf(
     replication: { passwordFile: secretFiles.replication },
     monitor: { passwordFile: secretFiles.monitor },
     gateway: { passwordFile: secretFiles.gateway },
-    backup: backupOf(host, repository, path.join(paths.node(cluster), secretFiles.cipherKey)),
+    backup: backup && backupOf(host, backup, repository, path.join(paths.node(cluster), secretFiles.cipherKey)),
   };
 }
 
@@ -168,16 +157,32 @@ async function fromBackup(
   { room, segment = "", onlyPlans }: Trial = {},
 ): Promise<Settings> {
   const keyFile = path.join(into.dir, "secrets/original.key");
-  const backup = backupOf(host, repository, keyFile);
-  if (backup === undefined) {
+  const { backup: present, formerBackups = [] } = loadHostConfig(host.dir);
+  if (present === undefined) {
     throw new Error("this fleet makes no backups: leave out --at");
   }
+  const target = time === undefined ? ({ kind: "latest" } as const) : ({ kind: "time", time } as const);
+  const inPlace = <T>(section: BackupSection, work: (source: BackupSource) => Promise<T>): Promise<T> =>
+    withRepository({ ...into, cluster, backup: backupOf(host, section, repository, keyFile) }, work);
+  const look = async (section: BackupSection) => ({
+    section,
+    found: await inPlace(section, ({ pgbackrest }) => lookForRestore(pgbackrest, target)),
+  });
+  /** The moment, or the database's drop, may be from before a move of the backups. */
+  const lookInFormer = async (error: unknown) => {
+    for (const section of codeOf(error) === "nothing_to_restore" ? formerBackups : []) {
+      const former = "repository" in section ? await look(section).catch(() => undefined) : undefined;
+      if (former !== undefined) {
+        const until = new Date(former.found.plan.archivedUntilMs).toISOString();
+        say(`This is from the former backups in ${repositoryName(section)}, which end at ${until}.`);
+        return former;
+      }
+    }
+    throw error;
+  };
   await writeDurable(keyFile, cipherKey);
-  return withRepository({ ...into, cluster, backup }, async (source) => {
-    const found = await lookForRestore(
-      source.pgbackrest,
-      time === undefined ? { kind: "latest" } : { kind: "time", time },
-    );
+  try {
+    const { section, found } = await look(present).catch(lookInFormer);
     if (found.plan.lastSegment < segment) {
       throw new Error(`a restore would end with the segment ${found.plan.lastSegment}, before ${segment}`);
     }
@@ -185,9 +190,14 @@ async function fromBackup(
       return {};
     }
     const prepare = isBranch === true ? forgetPasswords : undefined;
-    return (await restoreFirstNode({ source, found, into, check: false, say, warn: say, room, prepare }))
-      .settings;
-  }).finally(() => rm(keyFile));
+    return await inPlace(
+      section,
+      async (source) =>
+        (await restoreFirstNode({ source, found, into, check: false, say, warn: say, room, prepare })).settings,
+    );
+  } finally {
+    await rm(keyFile);
+  }
 }
 
 export async function removeNode(

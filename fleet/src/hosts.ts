@@ -118,18 +118,21 @@ export function withHosts(
 
 type Backups = Pick<Fleet, "backup" | "files">;
 
-function backupsIn(where: string | false): Backups {
+/** `moves`: how often the fleet's backups have changed. The keys of each place have their own directory on a host. */
+export function backupsIn(where: string | false, moves = 0): Backups {
   const { backup, secrets } = where === false ? { secrets: {} } : backupOption(where, process.env);
-  const files = Object.entries(secrets).map(([name, text]) => [
-    secretFiles[name as keyof typeof secretFiles],
-    text,
-  ]);
-  return { backup, files: Object.fromEntries(files) };
+  const named = Object.entries(secrets).map(([name, text]) => [secretFiles[name as keyof typeof secretFiles], text] as const);
+  const at = (file: string): string => (moves === 0 ? file : `backups-${moves}/${file}`);
+  const renamed = (_: string, value: unknown): unknown => (named.some(([file]) => file === value) ? at(String(value)) : value);
+  return {
+    backup: backup && JSON.parse(JSON.stringify(backup, renamed)),
+    files: Object.fromEntries(named.map(([file, text]) => [at(file), text])),
+  };
 }
 
 const differs = (given: unknown, kept: unknown): boolean => JSON.stringify(given) !== JSON.stringify(kept);
 
-/** Pure. The bucket's keys may always change, its place only before the first backup. */
+/** Pure. The bucket's keys may always change, its place only before the first backup, or by "fleet backup". */
 export const mayBecome = (known: Backups & Pick<Fleet, "isFounded">, { backup }: Backups): boolean =>
   !differs(backup, known.backup) || (!known.isFounded && backup !== undefined && known.backup !== undefined);
 
@@ -172,7 +175,7 @@ async function planFleet(dir: string, options: InitOptions): Promise<Fleet> {
 }
 
 const configOf = (
-  { version, hosts, keeper, keeperRepository, backup, names }: Fleet,
+  { version, hosts, keeper, keeperRepository, backup, formerBackups, names }: Fleet,
   id: FleetHost["id"],
 ): HostConfig => ({
   id,
@@ -185,6 +188,7 @@ const configOf = (
   hosts,
   keeper,
   backup,
+  formerBackups,
 });
 
 const isDue = (file: string): boolean =>
@@ -235,9 +239,11 @@ export async function prepare(options: InitOptions): Promise<Fleet> {
   const unlock = await lockFleetFile(dir);
   try {
     const known = planned === undefined || existsSync(fleetFile(dir)) ? openFleet(options) : planned;
-    const { backup, files } = options.backup === undefined ? known : backupsIn(options.backup);
+    const given = options.backup === undefined ? known : backupsIn(options.backup, known.formerBackups?.length);
+    const { backup } = given;
+    const files = known.formerBackups === undefined ? given.files : { ...known.files, ...given.files };
     if (!mayBecome(known, { backup, files }) || differs(options.names ?? known.names, known.names)) {
-      throw bad(`the fleet in ${dir} was made with other backups or names: leave these options out`);
+      throw bad(`the fleet in ${dir} was made with other backups or names: leave these options out. "quorate fleet backup" moves backups`);
     }
     const hosts = withHosts(known.hosts, options.host ?? [], options);
     const reused = hosts.find(({ id }) => known.former.includes(id));

@@ -37,6 +37,9 @@ export const rows = {
     (await import("./drain.ts")).remove(options.host, options),
   ),
   "fleet tend": ofFleet({}, async (options) => (await import("./tend.ts")).tend(options)),
+  "fleet backup": ofFleet({ place: name }, async (options) =>
+    (await import("./backups.ts")).setFleetBackups(options.place, options),
+  ),
   "fleet upgrade": ofFleet({ dryRun: flag }, async (options) =>
     (await import("./upgrade.ts")).upgrade(options),
   ),

@@ -75,7 +75,13 @@ export const orders = {
   sleep: z.object({}),
   inventory: z.object({}),
   /** The bucket's keys, by their paths. The host tries them if they are new, or if the fleet is. */
-  bucket: z.object({ files: z.record(z.string(), z.string()), cipherKey: secret, isFounded: z.boolean() }),
+  bucket: z.object({
+    files: z.record(z.string(), z.string()),
+    cipherKey: secret,
+    isFounded: z.boolean(),
+    /** It tries this section, in place of its own. */
+    backup: z.record(z.string(), z.unknown()).optional(),
+  }),
   tended: z.object({}),
   restart: z.object({ dryRun: z.boolean() }),
   configure: z.object({

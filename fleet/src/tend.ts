@@ -2,6 +2,7 @@
 import { keeperCluster } from "@quorate/config/host-config.ts";
 import { cliErrors } from "@quorate/control/error-codes.ts";
 import { done, say } from "@quorate/control/report.ts";
+import { finishBackupMove } from "./backups.ts";
 import { Chores, titleOf } from "./chores.ts";
 import { makeNodeAt, removeUnfinished } from "./clusters.ts";
 import { moveNodes } from "./drain.ts";
@@ -104,6 +105,10 @@ export function tend(options: FleetOption) {
     await moveNodes(before, hindrances, chores);
     const fleet = openFleet(options);
     await replaceMissing(fleet, chores);
+    // A host that is away would give new nodes the former place.
+    if (hindrances.every(({ id }) => fleet.draining.includes(id))) {
+      await finishBackupMove(fleet, chores);
+    }
     await withRegister(fleet, async (register) => {
       await register.lock(sparesLock);
       for (const entry of (await register.all()).filter(({ stage }) => stage !== "ready")) {

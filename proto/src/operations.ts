@@ -20,6 +20,7 @@ import { rotatable, secretStateSchema, secretStatesSchema } from "@quorate/confi
 import { shardListSchema } from "@quorate/config/shard-list.ts";
 import { twinPlanSchema, twinStageSchema, twinStateSchema } from "@quorate/config/twin.ts";
 import { z } from "zod";
+import { backupOperations } from "./backup-operations.ts";
 import { inPlaceOperations } from "./in-place.ts";
 import { shardOperations } from "./shard-operations.ts";
 import { trustOperations } from "./trust-operations.ts";
@@ -240,6 +241,7 @@ export const operations = {
 
   ...inPlaceOperations,
   ...trustOperations,
+  ...backupOperations,
 
   listBackups: [nothing, z.array(backup)],
   /** `from`: the node whose files are copied, by default this one. `fromLeader`: although a follower takes part. */
@@ -306,6 +308,7 @@ export const openOperations: ReadonlySet<Operation> = new Set([
   "provisions",
   "use",
   "shedWal",
+  "usedBackups",
   // These need the secret id that an operator has given to the nodes.
   "inPlacePhase",
   "inPlaceRead",

@@ -3,6 +3,7 @@
 import { connect } from "node:net";
 import { parseArgs } from "node:util";
 import { codeOf, messageOf, runningRelease, SecretFile } from "@quorate/common";
+import { loadNodeConfig } from "@quorate/config/cluster-backup.ts";
 import { ConfigError } from "@quorate/config/config-file.ts";
 import { renewCertificates } from "@quorate/config/machine-files.ts";
 import { checkNodeFormats } from "@quorate/config/node-formats.ts";
@@ -12,7 +13,9 @@ import { webDoor } from "@quorate/orchestrator/web-door.ts";
 import { type NodeStatus, serverCredentials, startSidecarServer, useClientAccess } from "@quorate/proto";
 import { addManagement } from "@quorate/proto/management.ts";
 import { registerBackupMetrics } from "./backup/backup-metrics.ts";
-import { BackupService } from "./backup/backup-service.ts";
+import { prepareBackups } from "./backup/node-backups.ts";
+import { refreshCopy } from "./backup/settings-copy.ts";
+import { SettingsFollower } from "./backup/settings-follower.ts";
 import { registerPointMetrics } from "./backup/point-metrics.ts";
 import { registerBudgetMetrics } from "./budget/budget-metrics.ts";
 import { nodeBudget } from "./budget/node-budget.ts";
@@ -87,8 +90,9 @@ export async function serveNode(file: string, home: Home): Promise<void> {
   const paths = nodePaths(dir);
   const { unlock, freeGrpcPort, freeHttpPort } = await takeNode(first, home);
   await finishMove(file, dir);
-  const upgrade = await settleUpgrade(file, loadSidecarConfig(file));
-  const config = loadSidecarConfig(file);
+  await refreshCopy(file);
+  const upgrade = await settleUpgrade(file, loadNodeConfig(file));
+  const config = loadNodeConfig(file);
   const isMachine = config.machine !== undefined && config.isTwin !== true;
   if (isMachine) {
     // The machine may have been off for a year. A failure is reported when the next attempt fails, too.
@@ -135,12 +139,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
   let materializer: Materializer | undefined;
   let jobs: JobKeeper | undefined;
   let extensions: ExtensionUpdater | undefined;
-  const { backup: backupConfig } = config;
-  const backup =
-    backupConfig === undefined
-      ? undefined
-      : new BackupService({ config: { ...config, backup: backupConfig }, paths, owner, logger });
-  backup?.prepare();
+  const backup = prepareBackups(config, { paths, owner, logger });
   const node: SidecarNode = await SidecarNode.load({
     config,
     paths,
@@ -215,12 +214,14 @@ export async function serveNode(file: string, home: Home): Promise<void> {
           logger,
         });
   const secrets = new NodeSecrets({ config, paths, owner, node, keeper });
+  const backupSettings = new SettingsFollower({ file, config, keeper, backup, status, restart });
   const membership: Membership = new Membership({
     config,
     paths,
     node,
     keeper,
     secrets,
+    backupSettings,
     standing,
     otherShards: () => shards.others(),
     loggerOf,
@@ -252,7 +253,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
     await stopAsPlanned(node, keeper.peers, false, async () => shutdown.abort());
   };
   const twin: Twin = new Twin(await readState(dir), {
-    config: () => loadSidecarConfig(file),
+    config: () => loadNodeConfig(file),
     retire,
     restart,
     logger,
@@ -293,6 +294,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
       inPlace,
       jobs,
       secrets,
+      backupSettings,
       suspender,
       lacksSlot: async (name) => (await slots?.lacks(name)) ?? false,
       twin,

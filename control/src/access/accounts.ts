@@ -133,11 +133,16 @@ export async function readSecret(
   cluster: OpenCluster,
   name: RequestOf<"secret">["name"],
   isForAllShards = false,
+  former?: number,
 ) {
-  const value =
-    isForAllShards && name === "backup"
-      ? await (await import("../shards/secret.ts")).secretOfShards(cluster)
-      : await manage(grpcAddress(await anyNode(cluster)), "secret", { name });
+  if (name !== "backup") {
+    if (former !== undefined) {
+      throw bad("--former is only for the secret backup");
+    }
+    return { name, value: await manage(grpcAddress(await anyNode(cluster)), "secret", { name }) };
+  }
+  const { secretOfShard, secretOfShards } = await import("../shards/secret.ts");
+  const value = await (isForAllShards ? secretOfShards : secretOfShard)(cluster, former);
   return { name, value };
 }
 

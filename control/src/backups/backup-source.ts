@@ -12,7 +12,8 @@ import { Pgbackrest } from "@quorate/backup/pgbackrest.ts";
 import { type BackupPaths, backupPaths } from "@quorate/backup/pgbackrest-conf.ts";
 import { postgresUser } from "@quorate/common";
 import { type BackupConfig, remoteRepository } from "@quorate/config/backup-config.ts";
-import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { loadNodeConfig } from "@quorate/config/cluster-backup.ts";
+import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { cliErrors } from "../error-codes.ts";
 import { type OpenCluster, paths } from "../providers/local/files.ts";
 import { withInstalledPgbackrest } from "../upgrades/installation.ts";
@@ -25,10 +26,10 @@ export type BackupSource = {
   readonly pgbackrest: Pgbackrest;
 };
 
-/** The first node that has backups configured and the repository in its reach, as its sidecar.json says. */
+/** The first node that has backups configured and the repository in its reach, as its files say. */
 export function backupConfigOf(cluster: OpenCluster): BackupSource["config"] {
   const all = cluster.file.nodes.flatMap(({ id }) => {
-    const config = loadSidecarConfig(paths.sidecarConfig(cluster.dir, id));
+    const config = loadNodeConfig(paths.sidecarConfig(cluster.dir, id));
     return config.backup === undefined ? [] : [{ ...config, backup: config.backup }];
   });
   const found = all.find(({ backup, host }) => remoteRepository(backup, host) === null) ?? all[0];
@@ -37,7 +38,7 @@ export function backupConfigOf(cluster: OpenCluster): BackupSource["config"] {
   }
   throw cliErrors.error(
     "no_backups",
-    `the cluster in ${cluster.dir} makes no backups: add a backup section to each node's sidecar.json (docs/backup.md)`,
+    `the cluster in ${cluster.dir} makes no backups: add them with "quorate backup set PLACE"`,
   );
 }
 

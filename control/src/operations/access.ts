@@ -72,10 +72,10 @@ export const rows = {
   "role password": setRole("alter"),
   secret: row({
     scope: "either",
-    input: { name: z.enum(secretNames) },
+    input: { name: z.enum(secretNames), former: z.int().min(1).exactOptional() },
     requires: [byFleetUrl],
-    run: async (cluster, { name }, target) =>
-      (await accounts()).readSecret(cluster, name, isForAllShards(cluster, target)),
+    run: async (cluster, { name, former }, target) =>
+      (await accounts()).readSecret(cluster, name, isForAllShards(cluster, target), former),
   }),
   "secret rotate": row({
     scope: "serving",

@@ -1,8 +1,9 @@
 /** Operations on backups: of one shard, or of all with a common restore point. */
 import { z } from "zod";
 import { isForAllShards } from "../deployment/target.ts";
-import { standalone } from "./capabilities.ts";
-import { optional, row } from "./row.ts";
+import { makeRepositoryAt } from "../providers/local/files.ts";
+import { bySpec, standalone } from "./capabilities.ts";
+import { optional, planOrDone, row } from "./row.ts";
 
 const { flag, text, count } = optional;
 const byBranch = standalone('use "quorate branch --at", or "quorate fleet restore"', "`branch`");
@@ -49,6 +50,19 @@ export const rows = {
     input: {},
     requires: [],
     run: async (cluster) => (await ofOne()).verifyBackups(cluster),
+  }),
+  "backup set": row({
+    scope: "all",
+    input: { place: text, dryRun: flag },
+    requires: [standalone('use "quorate fleet backup"', "`fleet backup`"), bySpec],
+    async run(cluster, { place, ...input }) {
+      const { noChange, readChange } = await import("../backups/backup-change.ts");
+      const change = place === undefined ? noChange : readChange(place, process.env);
+      if (cluster.remote !== true) {
+        makeRepositoryAt(change.settings);
+      }
+      return planOrDone(input, (await import("../backups/set-backups.ts")).setAndAdvise(cluster, change, input));
+    },
   }),
   restore: row({
     scope: "either",

@@ -23,9 +23,17 @@ export type ShardsSecret = z.infer<typeof secretSchema>;
 export const readShardsSecret = (file: string): ShardsSecret =>
   parseConfigFile(file, secretSchema, formats.backupSecrets);
 
-export async function secretOfShards(home: OpenCluster): Promise<string> {
+/** `former`: of the repository so many moves ago. */
+export async function secretOfShard(shard: OpenCluster, former?: number): Promise<string> {
+  const address = grpcAddress(await anyNode(shard));
+  return former === undefined
+    ? manage(address, "secret", { name: "backup" })
+    : manage(address, "formerBackups", { moves: former });
+}
+
+export async function secretOfShards(home: OpenCluster, former?: number): Promise<string> {
   const ask = async (shard: OpenCluster): Promise<object> =>
-    JSON.parse(await manage(grpcAddress(await anyNode(shard)), "secret", { name: "backup" }));
+    JSON.parse(await secretOfShard(shard, former));
   const own = await ask(home);
   const others = (await listedShards(home)).slice(1).map((shard) =>
     ask(shard).then(

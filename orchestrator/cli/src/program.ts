@@ -341,7 +341,7 @@ function addBackups(program: Command): void {
     });
   const backup = program
     .command("backup")
-    .description("list, make or verify backups; scheduled backups need no command")
+    .description("list, make, verify, add or move backups; scheduled ones need no command")
     .addHelpText("after", "\nExample:\n  $ quorate backup list");
   verb(backup, "list", "list the backups in the repository", "quorate backup list --json")
     .option("--json", "for programs: a JSON array")
@@ -353,6 +353,16 @@ function addBackups(program: Command): void {
     .option("--json", "for programs: one JSON object")
     .action(async (options) => {
       await run("backup now", options, (made) => ("message" in made ? console.log(made.message) : undefined));
+    });
+  verb(backup, "set", "add backups, move them, or change their settings", "quorate backup set s3://bucket/path")
+    .argument(
+      "[place]",
+      "s3://bucket/path, a directory that all machines share, or a .json file with the fields to change (default: finish an interrupted change)",
+    )
+    .option("--dry-run", "only try to read the repository, and show the steps")
+    .option("--json", "for programs: one JSON object")
+    .action(async (place: string | undefined, options) => {
+      await run("backup set", { ...options, place });
     });
   verb(backup, "verify", "check all checksums in the repository", "quorate backup verify")
     .option("--json", "for programs: one JSON object")

@@ -5,6 +5,7 @@ import type { Alarm } from "@quorate/backup/backup-report.ts";
 export type AlarmSource =
   | "repository"
   | "archiver"
+  | "mode"
   | "lag"
   | "gap"
   | "age"

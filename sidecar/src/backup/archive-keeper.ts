@@ -31,6 +31,7 @@ import {
   type ArchiveState,
   localHistory,
   markReady,
+  missingHistory,
   readArchiveState,
   repairArchive,
 } from "./archive-watch.ts";
@@ -47,6 +48,8 @@ export type ArchiveKeeperOptions = {
   readonly pgbackrest: Pgbackrest;
   /** Whether the repository is within this node's own reach: only there a place in it can be made. */
   readonly holdsRepository: boolean;
+  /** The repository may be younger than the leader's timeline, so Postgres may not push its history file there. */
+  readonly isLate?: boolean;
   /** The other nodes, for copies of damaged segments. */
   readonly walSources: () => Promise<WalSource[]>;
   readonly alarms: Alarms;
@@ -86,6 +89,7 @@ export class ArchiveKeeper {
   #closing = false;
   #ledTerm = 0;
   #ledSinceMs = 0;
+  #historyTerm = 0;
   #waking = notWoken;
   /** Whether the repository could be read when it was tried last. */
   #readable = true;
@@ -218,6 +222,7 @@ export class ArchiveKeeper {
   /** With a repository that can be read. Throws BackupError. */
   async tend(status: NodeStatus, info: RepositoryInfo, nowMs: number): Promise<void> {
     await this.prepareRepository(info);
+    await this.#offerHistory(status.term, info);
     const plan = this.#plan;
     const waitingSegments = this.#state?.waitingSegments ?? 0;
     const newest = info.kind === "ok" ? info.backups.findLast(isSound) : undefined;
@@ -245,6 +250,18 @@ export class ArchiveKeeper {
     if (wake) {
       await this.#wakeArchiver();
     }
+  }
+
+  /** Before the first backup ends, because no restore can begin without that file. */
+  async #offerHistory(term: number, info: RepositoryInfo): Promise<void> {
+    const { isLate = false, postgres, owner } = this.#options;
+    if (!isLate || this.#historyTerm === term || (info.kind === "ok" && info.backups.length > 0)) {
+      return;
+    }
+    const files = missingHistory(emptyListing, await localHistory(postgres.dataDirectory, term));
+    await repairArchive(postgres.dataDirectory, owner, files, 1);
+    await this.#wakeArchiver();
+    this.#historyTerm = term;
   }
 
   /** Any of Postgres's processes looks for work at this signal. */

@@ -29,6 +29,7 @@ import { NodeData } from "./node-data.ts";
 import { Peers } from "./peers.ts";
 import { lacksUpgrade, RepositoryView } from "./repository-view.ts";
 import { Rest } from "./rest.ts";
+import { asSeenFrom } from "./seen-nodes.ts";
 import { TlsServer } from "./tls-server.ts";
 
 export type BackupServiceOptions = {
@@ -37,6 +38,9 @@ export type BackupServiceOptions = {
   readonly owner: PostgresOwner;
   readonly logger: Logger;
   readonly peers?: Pick<Peers, "ask" | "tell" | "close">;
+  readonly repositoryId?: string | undefined;
+  /** Whether the running Postgres archives. Default: it does. */
+  readonly archives?: () => boolean;
   /** For tests of schedules. */
   readonly clock?: () => number;
 };
@@ -66,6 +70,8 @@ export class BackupService {
   #host: BackupHost | null = null;
   #ticker: Ticker | undefined;
   #failedLooks = 0;
+  /** Of the Postgres with this pid. */
+  #archiving: { readonly pid: NodeStatus["pid"]; readonly isOn: boolean } | undefined;
 
   constructor(options: BackupServiceOptions) {
     this.#options = options;
@@ -108,6 +114,7 @@ export class BackupService {
       owner,
       pgbackrest: this.#pgbackrest,
       holdsRepository: this.#holdsRepository,
+      isLate: options.repositoryId !== undefined,
       walSources: async () => {
         const own = this.#host?.status();
         return own === undefined ? [] : walSources(config, own, await this.#peers.ask(own));
@@ -132,7 +139,9 @@ export class BackupService {
     this.#duties = new BackupDuties({
       config,
       postgres: this.#local(),
-      peers: this.#peers,
+      peers: {
+        ask: async (own) => (await this.#peers.ask(own)).map((each) => asSeenFrom(options.repositoryId, each)),
+      },
       repository: this.#repository,
       archive: this.#archive,
       alarms: this.#alarms,
@@ -216,7 +225,7 @@ export class BackupService {
   // ---- what others see
 
   report(): BackupReport {
-    const { config } = this.#options;
+    const { config, repositoryId } = this.#options;
     const { dataDirectory, socketDirectory } = this.#local();
     return {
       place: {
@@ -226,6 +235,8 @@ export class BackupService {
         conf: this.#paths.conf,
         backsUp: this.#holdsRepository,
       },
+      ...(repositoryId !== undefined && { repositoryId }),
+      ...(!this.#archives && { archives: false }),
       running: this.#runner.running,
       ...this.#duties.report(),
       repository: this.#repository.report(),
@@ -262,6 +273,9 @@ export class BackupService {
     if (!leads) {
       this.#archive.forget();
     }
+    if (running && !this.#checkArchiving(status, leads)) {
+      return;
+    }
     const nowMs = this.#clock();
     const hasWork = this.#duties.isDue(nowMs) || this.#archive.waits;
     if (!running || !this.#rest.wakes(status, this.report(), hasWork, nowMs)) {
@@ -281,6 +295,29 @@ export class BackupService {
     if (this.#runner.isFree(nowMs)) {
       await this.#duties.decide(status, nowMs);
     }
+  }
+
+  /** Until its first look, a sidecar can't count on a Postgres that was there before it. */
+  get #archives(): boolean {
+    return this.#archiving?.isOn ?? this.#options.archives?.() ?? true;
+  }
+
+  #checkArchiving({ pid }: NodeStatus, leads: boolean): boolean {
+    // "Off" is read again: a Postgres that has just started may not have written its note yet.
+    if (this.#archiving?.pid !== pid || !this.#archives) {
+      const before = this.#archives;
+      this.#archiving = { pid, isOn: this.#options.archives?.() ?? true };
+      if (before !== this.#archives) {
+        this.#host?.changed();
+      }
+    }
+    const failure = {
+      code: "archive_failed",
+      message: "the leader archives nothing, because its Postgres was started before backups were added",
+      todo: 'run "quorate backup set", which restarts it',
+    } as const;
+    this.#alarms.set("mode", leads && !this.#archives ? failure : null);
+    return this.#archives;
   }
 
   /** False: nothing can be decided. A failed check of the archive must not keep backups from being made. */

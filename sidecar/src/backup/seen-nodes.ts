@@ -57,6 +57,13 @@ export function seenNodes(
   return [...known, ...strangers];
 }
 
+/** While backups are added or move: a node that archives elsewhere, or not yet, takes no part in this node's backups. */
+export function asSeenFrom(repositoryId: string | undefined, status: NodeStatus): NodeStatus {
+  const report = readReport(status.backup);
+  const { backup: _, ...without } = status;
+  return report === null || (report.repositoryId === repositoryId && report.archives !== false) ? status : without;
+}
+
 /** A damaged backup is in the repository, where it tells whose files it has, and when to try again. */
 function failedAtMsOf(run: BackupReport["lastRun"]): number | null {
   return run === null || run.ok || run.problem?.code === "backup_damaged" ? null : Date.parse(run.at);

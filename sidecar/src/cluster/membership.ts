@@ -17,6 +17,7 @@ import { makeOrchestrator } from "@quorate/orchestrator/run.ts";
 import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { z } from "zod";
+import type { SettingsFollower } from "../backup/settings-follower.ts";
 import type { NodeSecrets } from "../logins/node-secrets.ts";
 import { Recovery } from "../recovery/recovery.ts";
 import type { Standing } from "../recovery/standing.ts";
@@ -38,6 +39,7 @@ export type MembershipOptions = {
   readonly standing: Standing;
   readonly otherShards: () => readonly ShardPlace[];
   readonly secrets: NodeSecrets;
+  readonly backupSettings?: SettingsFollower;
   readonly loggerOf: (component: string) => Logger;
 };
 
@@ -102,6 +104,7 @@ export class Membership {
       ...this.recovery.warnings,
       ...this.#failures.values(),
       ...this.#options.secrets.warnings,
+      ...(this.#options.backupSettings?.warnings ?? []),
     ];
   }
 
@@ -245,6 +248,9 @@ export class Membership {
       await this.#duty("admit nodes", [version, state, ruleset?.version], () => this.#enrol(status));
     }
     await this.#keepTrust(status);
+    await this.#duty("take the cluster's backup settings", [version], async () =>
+      this.#options.backupSettings?.catchUp(),
+    );
   }
 
   async #keepTrust(status: NodeStatus): Promise<void> {

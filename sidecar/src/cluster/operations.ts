@@ -3,23 +3,15 @@
 import { createHmac, randomUUID } from "node:crypto";
 import { existsSync, readFileSync, statSync } from "node:fs";
 import path from "node:path";
-import { type BackupWork, runBackup, runVerify } from "@quorate/backup/backup-work.ts";
-import { Pgbackrest } from "@quorate/backup/pgbackrest.ts";
-import { backupPaths } from "@quorate/backup/pgbackrest-conf.ts";
-import { findPoints } from "@quorate/backup/point-files.ts";
-import { allBackups } from "@quorate/backup/repository-info.ts";
-import { lookForRestore } from "@quorate/backup/restore-data.ts";
 import {
   diskRoom,
   formats,
   installedRelease,
   parseTrust,
-  postgresUser,
   readLog,
   readToEdit,
   run,
   runningRelease,
-  stamped,
   writeDurable,
 } from "@quorate/common";
 import { generationOf } from "@quorate/config/cluster-record.ts";
@@ -27,12 +19,12 @@ import { readSecret } from "@quorate/config/config-file.ts";
 import { keyOf, newToken, tokenLifeMs } from "@quorate/config/joining.ts";
 import { hasAsciiCtypeSql } from "@quorate/config/locale.ts";
 import { authorityOf, portableBackup, renewCertificates, sharedOf } from "@quorate/config/machine-files.ts";
-import { majorOfNode } from "@quorate/config/majors.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
-import { resourceManagerLike } from "@quorate/config/resource-manager.ts";
 import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { TwinState } from "@quorate/config/twin.ts";
 import type { Description, OperationHandlers, RequestOf } from "@quorate/proto/management.ts";
+import { backupHandlers, backupSecret } from "../backup/handlers.ts";
+import type { SettingsFollower } from "../backup/settings-follower.ts";
 import type { ExtensionUpdater } from "../extensions/extension-updater.ts";
 import { handOverPreparer } from "../hand-over-facts.ts";
 import type { Participant } from "../in-place/participant.ts";
@@ -69,6 +61,7 @@ export type OperationParts = {
   readonly inPlace: Participant;
   readonly jobs: JobKeeper;
   readonly secrets: NodeSecrets;
+  readonly backupSettings: SettingsFollower;
   readonly lacksSlot: (name: string) => Promise<boolean>;
   readonly twin: Twin;
   readonly shards: ShardRole;
@@ -176,42 +169,10 @@ function describer({
   };
 }
 
-function backupWork(config: SidecarConfig, signal: AbortSignal): BackupWork {
-  const { backup, host, dir } = config;
-  if (backup === undefined) {
-    throw refuse(
-      `${config.node.id} makes no backups: add a backup section to each node's sidecar.json (docs/backup.md)`,
-    );
-  }
-  const owner = postgresUser(config.postgres.osUser);
-  const place = {
-    stanza: backup.stanza ?? config.cluster,
-    paths: backupPaths(dir, backup, host),
-    owner,
-    signal,
-  };
-  const pgbackrest = new Pgbackrest({ ...place, config: backup, host });
-  return {
-    ...place,
-    pgbackrest,
-    config: { ...config, backup },
-    nodePaths: nodePaths(dir),
-    onPercent: () => undefined,
-  };
-}
-
 function secretOf(config: SidecarConfig, { name }: RequestOf<"secret">): string {
-  const { cluster, app, backup, tls, monitor, tokenFile } = config;
+  const { app, backup, tls, monitor, tokenFile } = config;
   if (name === "backup" && backup !== undefined) {
-    const shared = {
-      cluster,
-      major: majorOfNode(config.dir),
-      ...resourceManagerLike(nodePaths(config.dir).data),
-      locale: config.postgres.locale,
-      app: { user: app.user, database: app.database },
-      ...portableBackup(backup),
-    };
-    return JSON.stringify(stamped(formats.backupSecrets, shared), undefined, 2);
+    return backupSecret(config, portableBackup(backup));
   }
   const files = {
     app: app.passwordFile,
@@ -332,6 +293,8 @@ const notWithTwin = [
   "checkSettings",
   "putSettings",
   "putRest",
+  "checkBackups",
+  "putBackups",
   "noteSecret",
   "tracing",
   "invite",
@@ -432,28 +395,14 @@ function allHandlers(parts: OperationParts): Omit<OperationHandlers, "provisions
       return parts.inPlace.handlers.inPlaceCheck(request, signal);
     },
 
-    async listBackups(_, signal) {
-      const info = await backupWork(config, signal).pgbackrest.info();
-      return allBackups(info);
-    },
-    backUp: async ({ type, other, from = config.node.id, fromLeader = false }, signal) =>
-      runBackup(
-        backupWork(config, signal),
-        { type, from, fromLeader, reason: `requested by an operator, taken from ${from}` },
-        other ?? "self",
-      ),
-    verifyBackups: async (_, signal) => runVerify(backupWork(config, signal)),
+    ...backupHandlers(config),
+    ...parts.backupSettings.handlers,
     async keepPoint(point) {
       const points = parts.shards.service?.points;
       if (points === undefined) {
         throw refuse(`${config.node.id} doesn't lead home at the moment: try again`);
       }
       return points.keep(point).then(done);
-    },
-    findPoints: async (query, signal) => findPoints(backupWork(config, signal), query),
-    async planRestore({ target, set }, signal) {
-      const { plan } = await lookForRestore(backupWork(config, signal).pgbackrest, target, set);
-      return { backup: plan.backup.label, segments: plan.segments, archivedUntilMs: plan.archivedUntilMs };
     },
 
     twin: async () => ({ state: twin.state ?? null, gateways: parts.gateways() }),

@@ -18,6 +18,7 @@ import {
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { manage, type OperationHandlers, type RequestOf } from "@quorate/proto/management.ts";
 import { peerAddresses } from "../backup/peers.ts";
+import { resealed } from "../backup/recorded-settings.ts";
 import { askPostgres } from "../cluster/cluster-settings.ts";
 import { type RecordKeeper, refuse } from "../cluster/record-keeper.ts";
 import { asScript, builtInRoles } from "../extensions/built-in-roles.ts";
@@ -156,7 +157,7 @@ export class NodeSecrets {
     return done;
   }
 
-  /** REST's secrets are sealed with the gateways' password. */
+  /** REST's secrets are sealed with the gateways' password, and those of backups with that of replication. */
   #note({ name, from, state: { version, value, next, former } }: RequestOf<"noteSecret">): Promise<unknown> {
     const { config, keeper } = this.#options;
     return keeper.change(({ record, invitations }) => {
@@ -167,7 +168,8 @@ export class NodeSecrets {
       const secrets = { ...record.secrets, [name]: { version, stage } };
       const open = name === "gateway" ? unseal(config, record.rest?.sealed) : undefined;
       const rest = record.rest && open && { rest: { ...record.rest, sealed: seal(config, open, value) } };
-      return { invitations, record: { ...record, ...rest, secrets } };
+      const backup = name === "replication" && record.backup && { backup: resealed(config, record.backup, value) };
+      return { invitations, record: { ...record, ...rest, ...backup, secrets } };
     });
   }
 }

@@ -9,6 +9,7 @@ import {
 import { backupErrors } from "@quorate/backup/error-codes.ts";
 import { findPoints } from "@quorate/backup/point-files.ts";
 import { messageOf, sleep } from "@quorate/common";
+import { repositoryPlace } from "@quorate/config/cluster-backup.ts";
 import type { Point, PointState } from "@quorate/config/restore-points.ts";
 import type { PointLister } from "./point-lister.ts";
 
@@ -81,6 +82,7 @@ export class PointKeeper {
         this.#hasRead = true;
         this.#note(newest);
       }
+      await this.#forgetIfMoved();
       if (await this.#isDue()) {
         const leaderOf = (shard: string) => shards.leaderOf(shard);
         await this.keep(await makeCommonPoint({ home, leaderOf, maxTries, archiveWaitMs, signal }));
@@ -130,6 +132,17 @@ export class PointKeeper {
     if (point !== undefined && point.at >= (this.#newest?.at ?? "")) {
       this.#newest = point;
       this.#completeUntilMs = Math.max(this.#completeUntilMs, timeOfPoint(point.name) ?? 0);
+    }
+  }
+
+  /** A point needs each shard's backup from that time. A shard that has moved has left it in its former repository. */
+  async #forgetIfMoved(): Promise<void> {
+    const hasMoved = async ([shard, then]: [string, Record<string, unknown>]): Promise<boolean> => {
+      const now = await this.#options.shards.placeOf(shard).catch(() => then);
+      return repositoryPlace(now, shard) !== repositoryPlace(then, shard);
+    };
+    if ((await Promise.all(Object.entries(this.#newest?.places ?? {}).map(hasMoved))).includes(true)) {
+      this.#newest = undefined;
     }
   }
 

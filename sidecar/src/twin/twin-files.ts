@@ -46,7 +46,7 @@ export const writeState = (dir: string, state: TwinState): Promise<void> =>
   writeCheckedJson(stateFile(dir), stamped(formats.twin, state));
 
 /** Its record is newer than any of the old cluster, so none of those ever replaces it. */
-export async function makeTwinFiles({ dir, node }: SidecarConfig, plan: TwinPlan): Promise<void> {
+export async function makeTwinFiles({ dir, node, cluster }: SidecarConfig, plan: TwinPlan): Promise<void> {
   const paths = nodePaths(twinDir(dir));
   // The new cluster counts its terms and rulesets from the beginning.
   const { recovery: _, ...record } = plan.record;
@@ -54,7 +54,14 @@ export async function makeTwinFiles({ dir, node }: SidecarConfig, plan: TwinPlan
   await makeDirectoryDurable(paths.log, 0o755);
   await makeDirectoryDurable(paths.state);
   const nodes = record.nodes.map((each) => twinOf(each, plan));
-  await writeCheckedJson(paths.record, { ...record, version: record.version + 1, missed: [], nodes });
+  const backup = record.backup?.settings && {
+    backup: {
+      ...record.backup,
+      revision: plan.id,
+      settings: { ...record.backup.settings, stanza: stanzaOf(cluster, plan) },
+    },
+  };
+  await writeCheckedJson(paths.record, { ...record, ...backup, version: record.version + 1, missed: [], nodes });
   if (plan.founder === node.id) {
     await writeCheckedJson(paths.founding, []);
   }

@@ -19,7 +19,7 @@ import { isLoopback } from "@quorate/config/config-file.ts";
 import type { Welcome } from "@quorate/config/joining.ts";
 import { checkLocale } from "@quorate/config/locale.ts";
 import {
-  backupClient,
+  machineBackupTls,
   machineFiles,
   renewCertificates,
   type Secrets,
@@ -117,14 +117,8 @@ export async function checkMachine(machine: Machine): Promise<void> {
 
 /** The text of sidecar.json. */
 export async function configText(machine: Machine, { shared, node }: Welcome): Promise<string> {
-  const { tls, backupCert } = machineFiles;
-  const backupTls = {
-    port: backupPortFrom(machine.port),
-    certFile: backupCert,
-    keyFile: tls.key,
-    caFile: tls.ca,
-    clients: [backupClient],
-  };
+  const { tls } = machineFiles;
+  const backupTls = machineBackupTls(backupPortFrom(machine.port));
   const config = {
     cluster: shared.cluster,
     node: { id: node.id, zone: node.zone, region: node.region },

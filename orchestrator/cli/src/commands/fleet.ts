@@ -93,6 +93,9 @@ export function addFleet(program: Command, exit: (code: number) => void): void {
   verb("tend", "for a timer: renew certificates, refill spares, finish interrupted work").action(
     runs("fleet tend"),
   );
+  verb("backup", "add backups to all databases, or move them", " s3://bucket/path")
+    .argument("<place>", "s3://bucket/path, a directory that all machines share, or a .json file")
+    .action(runs("fleet backup", "place"));
   verb("upgrade", "start the installed release, host by host and database by database")
     .option("--dry-run", "only check it, and change nothing")
     .action(runs("fleet upgrade"));

@@ -159,6 +159,11 @@ export function addAccess(program: Command, certs: Command): void {
         secretNames,
       ),
     )
+    .addOption(
+      new Option("--former [moves]", "of the repository that the backups have left, so many moves ago")
+        .preset("1")
+        .argParser(positiveInteger),
+    )
     .addOption(jsonOption())
     .action(async (name, options) => {
       await run("secret", { ...options, name }, ({ value }) => console.log(value));

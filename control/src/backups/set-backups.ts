@@ -1,0 +1,242 @@
+/**
+ * quorate backup set: adds backups, moves them, or changes their settings. Every node tries the repository first. Then
+ * the leader commits the settings to the cluster's record, and each sidecar takes them by itself. The same command
+ * finishes one that was interrupted.
+ */
+import { isDeepStrictEqual } from "node:util";
+import { codeOf, messageOf, poll } from "@quorate/common";
+import { type ClusterBackups, repositoryName } from "@quorate/config/cluster-backup.ts";
+import { manage, type ReplyOf, type RequestOf } from "@quorate/proto/management.ts";
+import { askLeader, grpcAddress, takeAwakePicture } from "../deployment/observe.ts";
+import { listedShards } from "../deployment/shard-set.ts";
+import { cliErrors } from "../error-codes.ts";
+import { betweenSteps } from "../interrupt.ts";
+import { rollingRestart } from "../nodes/rolling.ts";
+import type { ClusterNode, OpenCluster } from "../providers/local/files.ts";
+import { bad } from "../providers/machines/places.ts";
+import { say, warn } from "../report.ts";
+import { makeBackup } from "./backup.ts";
+import { type BackupChange, type BackupPlan, planBackups } from "./backup-change.ts";
+import { archiveNow } from "./restore.ts";
+
+export type SetOptions = {
+  readonly dryRun?: boolean;
+  /** The name of the new settings. Default: a random one. */
+  readonly revision?: string;
+};
+
+type ShardPlan = BackupPlan & {
+  readonly shard: OpenCluster;
+  readonly before: ClusterBackups;
+  /** Those that answer. */
+  readonly nodes: readonly ClusterNode[];
+};
+
+const askTimeoutMs = 5_000;
+const checkTimeoutMs = 240_000;
+/** Of time in which nothing advances. */
+const stallTimeoutMs = 120_000;
+/** A node whose attempt a restart has ended would wait for minutes. */
+const ownAttemptAfterMs = 20_000;
+
+const askUsed = (node: ClusterNode): Promise<ReplyOf<"usedBackups">> =>
+  manage(grpcAddress(node), "usedBackups", {}, askTimeoutMs);
+
+/** Of the nodes that answer. One of an earlier release would go on with its own file. */
+async function answering({ file }: OpenCluster): Promise<ClusterNode[]> {
+  const asked = file.nodes.map((node) =>
+    askUsed(node).then(
+      () => [node],
+      (error: unknown) =>
+        codeOf(error) === "rpc_protocol"
+          ? Promise.reject(bad(`${node.id} runs an earlier release: run "quorate cluster upgrade" first`))
+          : [],
+    ),
+  );
+  return (await Promise.all(asked)).flat();
+}
+
+async function planShard(shard: OpenCluster, change: BackupChange, isDry: boolean): Promise<ShardPlan> {
+  const { cluster, shards } = shard.file;
+  const nodes = await answering(shard);
+  const needsKey = !isDry && "repository" in change.settings && !("cipherKeyFile" in change.settings);
+  const before = await askLeader(shard, "backupSettings", { needsKey });
+  // In a common repository, each shard needs its own stanza. By default that is its name.
+  const { stanza } = change.settings;
+  const own = shards === undefined || stanza === undefined ? {} : { stanza: `${stanza}-${cluster}` };
+  const plan = planBackups(
+    cluster,
+    { ...before, firstKey: before.firstKey ?? (isDry ? "a dry run encrypts nothing" : undefined) },
+    { ...change, settings: { ...change.settings, ...own } },
+  );
+  const away = shard.file.nodes.filter((node) => !nodes.includes(node)).map(({ id }) => id);
+  if (away.length > 0 && plan.kind === "add") {
+    throw cliErrors.error(
+      "node_unreachable",
+      `each Postgres must restart for its first backups, but ${away.join(", ")} can't be reached. Nothing was changed`,
+    );
+  }
+  if (away.length > 0) {
+    warn(`${away.join(", ")} can't try the repository now. A node that comes back takes the settings by itself.`);
+  }
+  return { ...plan, shard, before, nodes };
+}
+
+/** One node makes the cluster's place in a new repository. The others must find it there. */
+async function check({ access, kind, nodes }: ShardPlan, isDry: boolean): Promise<void> {
+  const ask = (node: ClusterNode, step: RequestOf<"checkBackups">["step"]) =>
+    manage(grpcAddress(node), "checkBackups", { ...access, step }, checkTimeoutMs).catch((error: unknown) => {
+      // What follows the semicolon is advice for a repository in use.
+      const why = messageOf(error).replace(/; Quorate keeps trying$/, "");
+      throw bad(`${node.id} can't use ${repositoryName(access.settings)}: ${why}. The backups stay as they are`);
+    });
+  const writers: ClusterNode[] = [];
+  for (const node of nodes) {
+    const { canCreate, overrides } = await ask(node, kind === "keep" ? "keep" : "read");
+    writers.push(...(canCreate ? [node] : []));
+    if (overrides.length > 0) {
+      warn(`The sidecar.json of ${node.id} overrides ${overrides.join(", ")}.`);
+    }
+  }
+  const [first] = writers;
+  if (first === undefined) {
+    throw bad(`no node that answers reaches ${repositoryName(access.settings)}. The backups stay as they are`);
+  }
+  if (kind !== "keep" && !isDry) {
+    await ask(first, "create");
+    for (const node of nodes.filter((each) => each !== first)) {
+      await ask(node, "find");
+    }
+  }
+}
+
+const differs = ({ before, access }: ShardPlan): boolean => !isDeepStrictEqual(before.present, access);
+
+function stepsOf(plan: ShardPlan): string[] {
+  const { shard, kind, before, access } = plan;
+  const [name, place] = [shard.file.cluster, repositoryName(access.settings)];
+  if (!differs(plan)) {
+    return [`${name} has these settings already, with backups in ${place}`];
+  }
+  return [
+    `store the settings of ${name}, with backups in ${place}; each sidecar restarts, and its Postgres continues`,
+    ...(kind === "add" ? ["restart each Postgres, the leader last and after it has handed over"] : []),
+    ...(kind === "keep" ? [] : ["make a full backup"]),
+    ...(kind === "move"
+      ? [
+          `${repositoryName(before.present?.settings ?? {})} stays as it is, and restores up to the move. Later commits can be restored when that backup has ended`,
+        ]
+      : []),
+  ];
+}
+
+/** Returns the nodes whose Postgres doesn't archive yet. */
+async function awaitSidecars({ nodes }: ShardPlan, revision: string | null): Promise<string[]> {
+  const stale: string[] = [];
+  for (const node of nodes) {
+    let used: ReplyOf<"usedBackups"> | undefined;
+    const hasTaken = async (): Promise<boolean> => {
+      used = await askUsed(node).catch(() => undefined);
+      return used?.revision === revision;
+    };
+    await poll(hasTaken, { what: node.id, timeoutMs: stallTimeoutMs, intervalMs: 300 }).catch(() => {
+      throw cliErrors.error(
+        "node_unreachable",
+        `the settings are stored, but ${node.id} hasn't taken them: ${used?.obstacle ?? 'see "quorate status"'}. It keeps trying. Then run "quorate backup set" again`,
+      );
+    });
+    stale.push(...(used?.needsRestart === true ? [node.id] : []));
+  }
+  return stale;
+}
+
+/** Until the leader has seen a backup and its WAL in the repository. The nodes begin that backup by themselves. */
+async function awaitRestorable(shard: OpenCluster): Promise<void> {
+  const { cluster } = shard.file;
+  let [looks, idleSinceMs, said] = [0, performance.now(), ""];
+  const isRestorable = async (): Promise<boolean> => {
+    const { backup } = await takeAwakePicture(shard);
+    const { running = null, count = 0 } = backup ?? {};
+    if (typeof backup?.restorable?.lsn === "string" && backup.archive?.gap === null) {
+      return true;
+    }
+    if (running !== null) {
+      [looks, idleSinceMs] = [looks + 1, performance.now()];
+      const line = `${running.node} makes a ${running.what}: ${Math.floor((running.percent ?? 0) / 10) * 10} %`;
+      if (line !== said) {
+        say(line);
+      }
+      said = line;
+    } else if (count === 0 && performance.now() - idleSinceMs > ownAttemptAfterMs) {
+      say((await makeBackup(shard, "full")).message);
+      [looks, idleSinceMs] = [looks + 1, performance.now()];
+    }
+    return false;
+  };
+  await poll(isRestorable, {
+    what: `a restorable backup of ${cluster} (the settings are in force: see "quorate status")`,
+    timeoutMs: stallTimeoutMs,
+    progress: () => looks,
+    intervalMs: 1_000,
+  });
+}
+
+/** Refuses unless all shards can use the repository. Beyond a dry run, it also makes their places in it. */
+export async function checkBackups(
+  home: OpenCluster,
+  change: BackupChange,
+  { dryRun = false }: SetOptions = {},
+): Promise<ShardPlan[]> {
+  const plans: ShardPlan[] = [];
+  for (const shard of await listedShards(home)) {
+    const plan = await planShard(shard, change, dryRun);
+    await check(plan, dryRun);
+    plans.push(plan);
+  }
+  return plans;
+}
+
+export async function setBackups(home: OpenCluster, change: BackupChange, options: SetOptions = {}) {
+  const plans = await checkBackups(home, change, options);
+  if (options.dryRun === true) {
+    const steps = plans.flatMap(stepsOf);
+    say(`${steps.map((step, at) => `${at + 1}. ${step}`).join("\n")}\nNothing has been changed.`);
+    return { steps };
+  }
+  for (const { shard } of plans.filter(({ kind }) => kind === "move")) {
+    await archiveNow(shard); // so the former repository reaches as far as it can
+  }
+  // All shards at once: a common restore point needs all of them in one era of repositories.
+  const revisions = new Map<ShardPlan, string | null>();
+  for (const plan of plans) {
+    const { shard, access, before } = plan;
+    betweenSteps();
+    const request = { ...access, from: before.revision, revision: options.revision };
+    revisions.set(plan, differs(plan) ? await askLeader(shard, "putBackups", request) : before.revision);
+    say(`${shard.file.cluster} has stored the settings, with backups in ${repositoryName(access.settings)}`);
+  }
+  for (const [plan, revision] of revisions) {
+    betweenSteps();
+    const stale = await awaitSidecars(plan, revision);
+    if (stale.length > 0) {
+      await rollingRestart(plan.shard, stale, {});
+    }
+  }
+  for (const { shard } of plans) {
+    await awaitRestorable(shard);
+    say(`${shard.file.cluster} can be restored from its repository`);
+  }
+  return undefined;
+}
+
+/** The command. What was printed before names the old place and the old keys. */
+export async function setAndAdvise(home: OpenCluster, change: BackupChange, options: SetOptions) {
+  const plan = await setBackups(home, change, options);
+  if (plan === undefined) {
+    say('Store the output of "quorate secret backup" away from the cluster: it has the place and the keys.');
+    if ((await askLeader(home, "backupSettings", { needsKey: false })).former.length > 0) {
+      say('Nothing expires in a former repository. "quorate secret backup --former" prints the way to it.');
+    }
+  }
+  return plan;
+}

@@ -1,0 +1,83 @@
+/** Whether this node can use a repository, before the cluster's settings name it. The node's own files stay as they are. */
+import { mkdtemp, rm } from "node:fs/promises";
+import { prepareBackup } from "@quorate/backup/backup-environment.ts";
+import { Pgbackrest } from "@quorate/backup/pgbackrest.ts";
+import { backupPaths } from "@quorate/backup/pgbackrest-conf.ts";
+import type { RepositoryInfo } from "@quorate/backup/repository-info.ts";
+import { postgresUser } from "@quorate/common";
+import { remoteRepository } from "@quorate/config/backup-config.ts";
+import {
+  backupCopyDir,
+  combinedBackup,
+  overriddenFields,
+  writtenSection,
+} from "@quorate/config/cluster-backup.ts";
+import { nodePaths } from "@quorate/config/node-paths.ts";
+import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
+import type { ReplyOf, RequestOf } from "@quorate/proto/management.ts";
+import { refuse } from "../cluster/record-keeper.ts";
+import { planCopy, writeSecretFiles } from "./settings-copy.ts";
+
+type Request = RequestOf<"checkBackups">;
+
+const createTimeoutMs = 60_000;
+const placeFields: readonly string[] = ["repository", "cipherKeyFile"];
+
+/** `own`: the system identifier of this node's data, if it has any. Pure. */
+export function whyNotUsable(info: RepositoryInfo, step: Request["step"], own: string | null): string | undefined {
+  if (step !== "keep" && info.kind === "ok" && own !== null && info.systemIdentifier !== own) {
+    return 'another cluster of the same name has its backups there: choose another place, or set "stanza" in a .json file';
+  }
+  return step === "find" && info.kind !== "ok"
+    ? "it doesn't see what another node has written there: all machines must share that directory"
+    : undefined;
+}
+
+/** `file`: sidecar.json. */
+export async function checkRepository(
+  file: string,
+  systemIdentifier: string | null,
+  { step, ...access }: Request,
+  signal: AbortSignal,
+): Promise<ReplyOf<"checkBackups">> {
+  const config = loadSidecarConfig(file);
+  const { dir, host, cluster, ports } = config;
+  const written = writtenSection(file);
+  const copy = await planCopy(file, access.settings, "");
+  const overrides = overriddenFields(written, copy);
+  const stays = overrides.find((name) => placeFields.includes(name));
+  if (step !== "keep" && stays !== undefined) {
+    throw refuse(`${file} overrides backup.${stays}, so this node wouldn't move: remove its backup section`);
+  }
+  // Beside the copy, so that relative names mean the same.
+  const scratch = await mkdtemp(`${backupCopyDir(dir)}.check-`);
+  try {
+    await writeSecretFiles(scratch, access);
+    const backup = combinedBackup({ loaded: config.backup, written }, copy, scratch);
+    if (remoteRepository(backup, host) !== null) {
+      return { canCreate: false, overrides };
+    }
+    const { data, run } = nodePaths(dir);
+    const place = {
+      stanza: backup.stanza ?? cluster,
+      paths: backupPaths(scratch, backup, host),
+      owner: postgresUser(config.postgres.osUser),
+    };
+    const postgres = { dataDirectory: data, socketDirectory: run, port: ports.postgres };
+    prepareBackup({ ...place, config: { ...config, backup }, postgres });
+    const pgbackrest = new Pgbackrest({ ...place, config: backup, host, signal });
+    const why = whyNotUsable(await pgbackrest.info(), step, systemIdentifier);
+    if (why !== undefined) {
+      throw refuse(why);
+    }
+    // Where the place exists, this only takes the lock in it. That shows that this node may write, too.
+    if ((step === "create" || step === "find") && systemIdentifier !== null) {
+      await pgbackrest.command("writing to the repository", ["--no-online", "stanza-create"], {
+        timeoutMs: createTimeoutMs,
+      });
+    }
+    return { canCreate: systemIdentifier !== null, overrides };
+  } finally {
+    await rm(scratch, { recursive: true, force: true });
+  }
+}

@@ -1,0 +1,154 @@
+/**
+ * Keeps a node at the backup settings of the cluster's record. They take effect at a start of the sidecar, so it
+ * restarts itself for new ones. Its Postgres continues.
+ */
+import { randomBytes, randomUUID } from "node:crypto";
+import { messageOf } from "@quorate/common";
+import { readBackupCopy } from "@quorate/config/cluster-backup.ts";
+import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import type { NodeStatus } from "@quorate/proto";
+import type { OperationHandlers, RequestOf } from "@quorate/proto/management.ts";
+import { type RecordKeeper, refuse } from "../cluster/record-keeper.ts";
+import type { BackupService } from "./backup-service.ts";
+import { backupSecret } from "./handlers.ts";
+import { peerAddresses } from "./peers.ts";
+import { clusterBackups, withFirstKey, withSettings } from "./recorded-settings.ts";
+import { checkRepository } from "./repository-check.ts";
+import { writeCopy } from "./settings-copy.ts";
+
+export type SettingsFollowerOptions = {
+  /** sidecar.json, and what counted at the start. */
+  readonly file: string;
+  readonly config: SidecarConfig;
+  readonly keeper: RecordKeeper;
+  readonly backup: BackupService | undefined;
+  readonly status: () => NodeStatus;
+  readonly restart: () => void;
+};
+
+type Handlers = Pick<
+  OperationHandlers,
+  "backupSettings" | "checkBackups" | "putBackups" | "usedBackups" | "formerBackups"
+>;
+
+const staggerMs = 2_000;
+const unsupervised = 'nothing would start its sidecar again: run it with "quorate node run"';
+const isSupervised = (): boolean => process.env["QUORATE_SUPERVISED"] !== undefined;
+
+/** One after the other, so that most orchestrators run at any time. The leader is last. Pure. */
+export function restartDelayMs(self: string, leads: boolean, cohort: readonly string[]): number {
+  const others = cohort.filter((id) => id !== self);
+  return staggerMs * (leads ? others.length + Math.min(1, others.length) : others.filter((id) => id < self).length);
+}
+
+export class SettingsFollower {
+  readonly #options: SettingsFollowerOptions;
+  readonly #used: { readonly revision?: string; readonly repositoryId?: string | undefined };
+  #behindSinceMs: number | undefined;
+  #obstacle: string | undefined;
+
+  constructor(options: SettingsFollowerOptions) {
+    this.#options = options;
+    this.#used = readBackupCopy(options.config.dir) ?? {};
+  }
+
+  /** For `quorate status`. */
+  get warnings(): string[] {
+    const { keeper, backup, status } = this.#options;
+    const { movedAt, repositoryId } = keeper.record.backup ?? {};
+    const isEmpty = repositoryId === this.#used.repositoryId && backup?.report().repository?.count === 0;
+    return movedAt !== undefined && isEmpty && status().state === "leader"
+      ? [
+          `the new repository has no backup yet, so commits since ${movedAt} can't be restored. For earlier ones, use "quorate secret backup --former"`,
+        ]
+      : [];
+  }
+
+  /** False: not yet. */
+  async catchUp(): Promise<boolean> {
+    const { file, config, keeper, status, restart } = this.#options;
+    const recorded = keeper.record.backup;
+    if (recorded?.revision === undefined || recorded.revision === this.#used.revision || config.isTwin === true) {
+      return true;
+    }
+    const { node, state, ruleset } = status();
+    const cohort = peerAddresses(ruleset?.text).map(({ id }) => id);
+    this.#obstacle = this.#busy(recorded.repositoryId);
+    this.#behindSinceMs ??= performance.now();
+    const isDue = performance.now() - this.#behindSinceMs >= restartDelayMs(node, state === "leader", cohort);
+    if (!isDue || this.#obstacle !== undefined) {
+      return false;
+    }
+    try {
+      if (!isSupervised()) {
+        throw new Error("restart its sidecar");
+      }
+      await writeCopy(file, recorded);
+    } catch (error) {
+      this.#obstacle = messageOf(error);
+      throw error;
+    }
+    restart();
+    return true;
+  }
+
+  /** A restart would end it. Work in a repository that the cluster leaves isn't waited for: it may hang. */
+  #busy(repositoryId: string | undefined): string | undefined {
+    const { backup, status } = this.#options;
+    const running = repositoryId === this.#used.repositoryId ? backup?.report().running : undefined;
+    return status().clone ? "it is copying its data" : running ? `its ${running.what} runs` : undefined;
+  }
+
+  get handlers(): Handlers {
+    const { file, config, keeper, backup, status } = this.#options;
+    return {
+      backupSettings: async ({ needsKey }) => {
+        const known = clusterBackups(config, (await keeper.refresh()).backup);
+        if (!needsKey || known.present !== null || known.firstKey !== undefined) {
+          return known;
+        }
+        const key = randomBytes(24).toString("base64url");
+        const changed = await keeper.change(({ record, invitations }) => ({
+          invitations,
+          record: { ...record, backup: withFirstKey(config, record.backup, key) },
+        }));
+        return clusterBackups(config, changed.backup);
+      },
+      checkBackups: async (request, signal) => {
+        if (process.env["QUORATE_POD"] !== undefined) {
+          throw refuse("on Kubernetes, change spec.backup");
+        }
+        if (!isSupervised()) {
+          throw refuse(unsupervised);
+        }
+        return checkRepository(file, status().systemIdentifier, request, signal);
+      },
+      putBackups: (request) => this.#put(request),
+      usedBackups: async () => ({
+        revision: this.#used.revision ?? null,
+        needsRestart: !status().operatorStopped && backup?.report().archives === false,
+        obstacle: this.#obstacle,
+      }),
+      formerBackups: async ({ moves }) => {
+        const { former } = clusterBackups(config, keeper.record.backup);
+        const found = former[moves - 1];
+        if (found === undefined) {
+          throw refuse(`the cluster has ${former.length === 0 ? "no former repository" : `only ${former.length}`}`);
+        }
+        return backupSecret(config, { backup: found.settings, secrets: found.secrets });
+      },
+    };
+  }
+
+  async #put({ from, revision = randomUUID(), ...access }: RequestOf<"putBackups">): Promise<string> {
+    const { config, keeper } = this.#options;
+    const change = { revision, at: new Date().toISOString() };
+    await keeper.change(({ record, invitations }) => {
+      if ((record.backup?.revision ?? null) !== from) {
+        throw refuse("somebody else has changed the backup settings meanwhile: try again");
+      }
+      return { invitations, record: { ...record, backup: withSettings(config, record.backup, access, change) } };
+    });
+    return revision;
+  }
+}
