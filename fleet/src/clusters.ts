@@ -17,7 +17,7 @@ import { suspendCluster, wakeCluster } from "@quorate/orchestrator/shell/sleep.t
 import { titleOf } from "./chores.ts";
 import { clusterIn, type Fleet, openFleet, type Seated, secretsOf } from "./fleet-file.ts";
 import type { Kept } from "./kept.ts";
-import { momentOf } from "./moment.ts";
+import { momentOf } from "@quorate/control/backups/moment.ts";
 import { callHosts, complaintsOf, type Order, order } from "./orders.ts";
 import { place, type Wish } from "./placement.ts";
 import type { Entry, Register } from "./register.ts";

@@ -22,7 +22,7 @@ import {
   secretsOf,
 } from "./fleet-file.ts";
 import { dropLines, keptText, warningAtEnd } from "./kept.ts";
-import { momentOf } from "./moment.ts";
+import { momentOf } from "@quorate/control/backups/moment.ts";
 import {
   type Dropped,
   type Entry,

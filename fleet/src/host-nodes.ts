@@ -38,7 +38,7 @@ import { z } from "zod";
 import { clusterSection } from "./backup-section.ts";
 import { keepNode, keptData, putNodeAside } from "./host-kept.ts";
 import { copyKept } from "./kept-copy.ts";
-import { copyLeader, forgetPasswords } from "./live-copy.ts";
+import { copyLeader, forgetPasswords } from "@quorate/control/backups/live-copy.ts";
 import type { Inventory, Order, Sleep } from "./orders.ts";
 
 export type Host = { readonly dir: string; readonly binDir: string; readonly pgbackrest: string | undefined };

@@ -12,7 +12,7 @@ import { postgresUser, run, withinRoom, writeDurable } from "@quorate/common";
 import { lifeFile, nodePaths } from "@quorate/config/node-paths.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
-import { finishFirstNode, leaveOriginal } from "@quorate/control/backups/restore-node.ts";
+import { finishFirstNode, leaveOriginal } from "./restore-node.ts";
 import pg from "pg";
 
 const emptied = [
