@@ -32,13 +32,13 @@ import {
   type SidecarConfigInput,
 } from "@quorate/config/sidecar-config.ts";
 import { type BackupSource, withRepository } from "@quorate/control/backups/backup-source.ts";
-import { type FirstNodeRestore, restoreFirstNode } from "@quorate/control/backups/restore-node.ts";
+import { fillFirstNode } from "@quorate/control/backups/origin.ts";
+import type { FirstNodeRestore } from "@quorate/control/backups/restore-node.ts";
 import { isPortFree } from "@quorate/control/providers/local/processes.ts";
 import { z } from "zod";
 import { clusterSection } from "./backup-section.ts";
 import { keepNode, keptData, putNodeAside } from "./host-kept.ts";
 import { copyKept } from "./kept-copy.ts";
-import { copyLeader, forgetPasswords } from "@quorate/control/backups/live-copy.ts";
 import type { Inventory, Order, Sleep } from "./orders.ts";
 
 export type Host = { readonly dir: string; readonly binDir: string; readonly pgbackrest: string | undefined };
@@ -131,15 +131,17 @@ export async function makeNode(host: Host, order: Order<"make">): Promise<string
   return lines.filter((line) => !line.startsWith("restored ")).join("\n");
 }
 
-function fill(
+async function fill(
   host: Host,
   origin: NonNullable<Order<"make">["origin"]>,
   into: SidecarConfig,
   say: (line: string) => void,
 ): Promise<Settings> {
   switch (origin.kind) {
-    case "leader":
-      return copyLeader(loadSidecarConfig(hostPaths(host.dir).nodeConfig(origin.cluster)), into);
+    case "leader": {
+      const from = loadSidecarConfig(hostPaths(host.dir).nodeConfig(origin.cluster));
+      return (await fillFirstNode({ kind: "leader", from }, into)).settings;
+    }
     case "kept":
       return copyKept(keptData(host.dir, origin.cluster), origin.lsn, into);
     case "backup":
@@ -189,12 +191,8 @@ async function fromBackup(
     if (onlyPlans === true) {
       return {};
     }
-    const prepare = isBranch === true ? forgetPasswords : undefined;
-    return await inPlace(
-      section,
-      async (source) =>
-        (await restoreFirstNode({ source, found, into, check: false, say, warn: say, room, prepare })).settings,
-    );
+    const origin = { kind: "backup", found, check: false, say, warn: say, room, isBranch } as const;
+    return (await inPlace(section, (source) => fillFirstNode({ ...origin, source }, into))).settings;
   } finally {
     await rm(keyFile);
   }

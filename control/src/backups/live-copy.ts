@@ -12,8 +12,9 @@ import { postgresUser, run, withinRoom, writeDurable } from "@quorate/common";
 import { lifeFile, nodePaths } from "@quorate/config/node-paths.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
-import { finishFirstNode, leaveOriginal } from "./restore-node.ts";
+import { asOnlyShard, type Born, finishFirstNode, leaveOriginal } from "./restore-node.ts";
 import pg from "pg";
+import type { Filled } from "./origin.ts";
 
 const emptied = [
   "pg_wal",
@@ -53,7 +54,7 @@ async function bytesOfCopy(from: SidecarConfig, into: SidecarConfig): Promise<nu
 }
 
 /** Other clusters run on that disk. */
-export async function copyLeader(from: SidecarConfig, into: SidecarConfig): Promise<Settings> {
+export async function copyLeader(from: SidecarConfig, into: SidecarConfig): Promise<Filled> {
   const copy = { what: "the branch", directory: into.dir, bytes: await bytesOfCopy(from, into) };
   return withinRoom(copy, AbortSignal.timeout(timeoutMs), (signal) => copyAndReplay(from, into, signal));
 }
@@ -62,12 +63,13 @@ async function copyAndReplay(
   from: SidecarConfig,
   into: SidecarConfig,
   signal: AbortSignal,
-): Promise<Settings> {
+): Promise<Filled> {
   const owner = postgresUser(into.postgres.osUser);
   const { dataNew, log } = nodePaths(into.dir);
   const wal = path.join(into.dir, "wal.new");
   const end = await copyFiles(from, dataNew, wal, signal);
   let settings: Settings = {};
+  let born: Born | undefined;
   await replayArchive(
     {
       ...into.postgres,
@@ -81,13 +83,13 @@ async function copyAndReplay(
       signal,
     },
     async (client) => {
+      born = await asOnlyShard(client, into.cluster);
       await forgetPasswords(client);
       settings = await leaveOriginal(client, into);
     },
   );
   await rm(wal, { recursive: true });
-  await finishFirstNode(into, owner);
-  return settings;
+  return { identity: await finishFirstNode(into, owner, born), settings, isOnlyShard: born !== undefined };
 }
 
 async function copyFiles(from: SidecarConfig, data: string, wal: string, signal: AbortSignal) {

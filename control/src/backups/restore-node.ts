@@ -52,10 +52,10 @@ const checkFailure = (label: string, error: unknown): Error =>
     `the copy of backup ${label} fails its check, and is not kept. Choose another backup with --backup-set, or leave out --check to get this one as it is. ${messageOf(error)}`,
   );
 
-type Born = { readonly nowMs: number; readonly random: number };
+export type Born = { readonly nowMs: number; readonly random: number };
 
 /** Returns what the copy's identifier must be made of, if it is the only shard of its databases. */
-async function asOnlyShard(client: ReplayClient, cluster: string, given?: Born): Promise<Born | undefined> {
+export async function asOnlyShard(client: ReplayClient, cluster: string, given?: Born): Promise<Born | undefined> {
   if ((await client.query(markedSql)).length === 0) {
     return undefined;
   }

@@ -43,7 +43,7 @@ import { isPortFree } from "../providers/local/processes.ts";
 import { note, shellWord, warn } from "../report.ts";
 import { programsForBackup } from "../upgrades/installation.ts";
 import { type BackupSource, withBackupSource } from "./backup-source.ts";
-import { restoreFirstNode } from "./restore-node.ts";
+import { type Filled, fillFirstNode, type Origin } from "./origin.ts";
 
 export type RestoreRequest = {
   readonly into?: string;
@@ -57,6 +57,8 @@ export type RestoreRequest = {
   readonly name?: string;
   readonly check?: boolean;
   readonly dryRun?: boolean;
+  /** The original lives on, and the copy is started at once. */
+  readonly isBranch?: boolean;
 };
 
 const archiveWaitMs = 30_000;
@@ -143,7 +145,8 @@ export async function restore(original: OpenCluster, word: string | undefined, r
       }
       return plan;
     }
-    return restoreInto(original, source, found, request);
+    const shard = original.file.shards === undefined ? undefined : original.file.cluster;
+    return restoreInto(newPlan(original, request), source, found, request, shard);
   });
 }
 
@@ -278,7 +281,7 @@ export async function archiveNow(original: OpenCluster): Promise<string | undefi
   });
 }
 
-function showPlan({ plan }: RestoreSource, request: RestoreRequest) {
+export function showPlan({ plan }: RestoreSource, request: RestoreRequest) {
   const { backup } = plan;
   note(
     `backup ${backup.label} (${backup.type}, ${formatBytes(backup.databaseBytes)}) of ${new Date(backup.stoppedAtMs).toISOString()}${backup.damaged ? ", DAMAGED" : ""}`,
@@ -336,48 +339,59 @@ export type RestoredCluster = {
   readonly backup: string;
 };
 
-async function restoreInto(
-  original: OpenCluster,
-  source: BackupSource,
-  found: RestoreSource,
-  request: RestoreRequest,
-): Promise<RestoredCluster> {
-  const dir = path.resolve(request.into ?? "");
-  const { config } = source;
-  // Not the node's binDir: root would run what that node's user has chosen.
-  const binDir = await programsForBackup(original.file.binDir, found.plan.backup.major);
-  const plan = { ...newPlan(original, request), binDir };
-  const identity = await fillDirectory(dir, async () => {
-    writeCluster(dir, plan, config.postgres.settings, localBackup(config.backup.pgbackrest));
+/** What a copy takes over from its original's nodes. Without `pgbackrest` it makes no backups. */
+export type Like = { readonly settings: Settings; readonly pgbackrest: string | undefined };
+
+/** A new local cluster whose first node has the data of `origin`. `recorded`: more settings for its record. */
+export function makeLocalCopy(
+  dir: string,
+  plan: ClusterFile,
+  like: Like,
+  origin: Origin,
+  recorded: Settings = {},
+): Promise<Filled["identity"]> {
+  return fillDirectory(dir, async () => {
+    writeCluster(dir, plan, like.settings, like.pgbackrest === undefined ? undefined : localBackup(like.pgbackrest));
     openDirToPostgres(dir);
     betweenSteps();
-    const first = plan.nodes[0]?.id ?? "n1";
-    const into = loadSidecarConfig(paths.sidecarConfig(dir, first));
-    const { identity, settings, isOnlyShard } = await restoreFirstNode({
-      source,
-      found,
-      into,
-      check: request.check === true,
-      say: note,
-    });
-    // Who restores one shard has asked for its rows.
-    const ofShard = original.file.shards === undefined ? {} : { "quorate_sharding.one_shard": "on" };
-    await writeRecords(dir, plan, { ...settings, ...ofShard });
+    const into = loadSidecarConfig(paths.sidecarConfig(dir, plan.nodes[0]?.id ?? "n1"));
+    const { identity, settings, isOnlyShard } = await fillFirstNode(origin, into);
+    await writeRecords(dir, plan, { ...settings, ...recorded });
     if (isOnlyShard) {
       (await import("../shards/files.ts")).introduce([{ dir, file: plan }]);
     }
     return identity;
   });
-  note("");
-  note(
-    `The new cluster ${plan.cluster} (system identifier ${identity.systemIdentifier}) is ready. Start it with`,
+}
+
+/** `shard`: the name of the original, if it is one shard of several. */
+export async function restoreInto(
+  model: ClusterFile,
+  source: BackupSource,
+  found: RestoreSource,
+  request: RestoreRequest,
+  shard?: string,
+): Promise<RestoredCluster> {
+  const dir = path.resolve(request.into ?? "");
+  const { postgres, backup } = source.config;
+  const { check = false, isBranch } = request;
+  // Not the node's binDir: root would run what that node's user has chosen.
+  const plan = { ...model, binDir: await programsForBackup(model.binDir, found.plan.backup.major) };
+  const identity = await makeLocalCopy(
+    dir,
+    plan,
+    { settings: postgres.settings, pgbackrest: backup.pgbackrest },
+    { kind: "backup", source, found, check, isBranch, say: note },
+    // Who restores one shard has asked for its rows.
+    shard === undefined ? {} : { "quorate_sharding.one_shard": "on" },
   );
-  note(`  quorate up --dir ${shellWord(dir)}`);
-  if (original.file.shards !== undefined) {
-    note(
-      `It has only the rows of ${original.file.cluster}, and can't take that shard's place. Without --shard, all shards are restored.`,
-    );
+  if (isBranch !== true) {
+    note("");
+    note(`The new cluster ${plan.cluster} (system identifier ${identity.systemIdentifier}) is ready. Start it with`);
+    note(`  quorate up --dir ${shellWord(dir)}`);
   }
-  const { label } = found.plan.backup;
-  return { cluster: plan.cluster, dir, backup: label, ...identity };
+  if (shard !== undefined) {
+    note(`It has only the rows of ${shard}, and can't take that shard's place. Without --shard, all shards are restored.`);
+  }
+  return { cluster: plan.cluster, dir, backup: found.plan.backup.label, ...identity };
 }

@@ -73,10 +73,16 @@ export const rows = {
         ? (await import("../shards/restore.ts")).restoreShards(cluster, input.word, input)
         : (await import("../backups/restore.ts")).restore(cluster, input.word, input),
   }),
+  "branch --into": row({
+    scope: "all",
+    input: { into: z.string(), moment: text, nodes: count, basePort: count },
+    requires: [standalone("name the database, and leave out --into", "`branch`"), { capability: "unmanaged", instead: "a Restore" }],
+    run: async (cluster, input) => (await import("../backups/branch.ts")).branch(cluster, input),
+  }),
   "restore --from-backup": row({
     scope: "none",
     input: { ...restore, fromBackup: z.string() },
-    requires: [byBranch, { capability: "shards", instead: "`node init`" }],
+    requires: [byBranch],
     run: async (target, input) =>
       (await import("../shards/restore.ts")).restoreShardsFrom(input.fromBackup, input.word, {
         ...target,

@@ -17,10 +17,12 @@ import {
   fillDirectory,
   newPlan,
   type RestoreRequest,
+  restoreInto,
+  showPlan,
   targetOf,
   writeRecords,
 } from "../backups/restore.ts";
-import { restoreFirstNode } from "../backups/restore-node.ts";
+import { fillFirstNode, type Origin } from "../backups/origin.ts";
 import { takePicture } from "../deployment/observe.ts";
 import { joinedShards, openShards } from "../deployment/shard-set.ts";
 import { cliErrors } from "../error-codes.ts";
@@ -44,7 +46,7 @@ import { planShards, type ShardsOptions } from "./plan.ts";
 import { choosePoint } from "./point-choice.ts";
 import { backupsOfShards, type ShardBackups } from "./point-list.ts";
 import { makePoint } from "./points.ts";
-import { backupsInSecret, originOfShard, readShardsSecret } from "./secret.ts";
+import { backupsInSecret, originOfShard, readShardsSecret, type ShardsSecret } from "./secret.ts";
 
 /** What the new cluster is made from. */
 type Original = {
@@ -125,14 +127,16 @@ async function restoreAll(original: Original, point: Point, request: RestoreRequ
         nodes: [first],
       } = copy.file;
       await original.withSource(cluster, async (source) => {
-        const { settings, isOnlyShard } = await restoreFirstNode({
+        const into = loadSidecarConfig(paths.sidecarConfig(copy.dir, first?.id ?? ""));
+        const origin: Origin = {
+          kind: "backup",
+          isBranch: request.isBranch,
           source,
           found: await lookForRestore(
             source.pgbackrest,
             { kind: "name", name: point.name },
             point.backups[cluster],
           ),
-          into: loadSidecarConfig(paths.sidecarConfig(copy.dir, first?.id ?? "")),
           check: request.check === true,
           say: (line) => say(`${cluster}: ${line}`),
           shard: {
@@ -142,7 +146,8 @@ async function restoreAll(original: Original, point: Point, request: RestoreRequ
                 leaveOriginal(query, identifiers),
               ),
           },
-        });
+        };
+        const { settings, isOnlyShard } = await fillFirstNode(origin, into);
         await writeRecords(copy.dir, copy.file, settings);
         if (isOnlyShard && copies.length === 1) {
           introduce(copies);
@@ -152,7 +157,8 @@ async function restoreAll(original: Original, point: Point, request: RestoreRequ
   });
   const all =
     names.length > 1 ? `All ${names.length} shards are` : "No other shard had data then. Home's nodes are";
-  say(`\n${all} restored to ${point.at}. Start them with\n  quorate up --dir ${shellWord(dir)}`);
+  const start = request.isBranch === true ? "" : ` Start them with\n  quorate up --dir ${shellWord(dir)}`;
+  say(`\n${all} restored to ${point.at}.${start}`);
   return { dir, ...shown(point) };
 }
 
@@ -211,15 +217,43 @@ export async function restoreShardsFrom(
       '--from-backup restores all shards: leave out --shard, or use "quorate node init --from-backup"',
     );
   }
-  checkRequest(request);
-  const [secret, config] = [readShardsSecret(file), anyNodeConfig()];
+  return restoreFromSecret(readShardsSecret(file), word, request);
+}
+
+async function planLike(secret: ShardsSecret, cluster: string, { nodes, basePort }: RestoreRequest): Promise<ClusterFile> {
+  const plan = planCluster({
+    cluster,
+    binDir: await postgresPrograms(secret.major),
+    ...(nodes !== undefined && { nodes }),
+    ...(basePort !== undefined && { basePort }),
+  });
+  return { ...plan, app: { ...plan.app, ...secret.app } };
+}
+
+async function restoreUnsharded(secret: ShardsSecret, word: string | undefined, request: RestoreRequest) {
+  const target = targetOf(word, request);
+  if (request.into === undefined && request.dryRun !== true) {
+    throw bad('add --into DIR for a new cluster on this machine. On machines, use "quorate node init --from-backup"');
+  }
+  const plan = await planLike(secret, request.name ?? `${secret.cluster}-restored`, request);
+  if (request.dryRun !== true) {
+    await checkInto(request, [plan]);
+  }
+  return withOrigin(secret, anyNodeConfig(), async (source) => {
+    const found = await lookForRestore(source.pgbackrest, target, request.backupSet);
+    const shownPlan = showPlan(found, request);
+    return request.dryRun === true ? shownPlan : restoreInto(plan, source, found, request);
+  });
+}
+
+export async function restoreFromSecret(secret: ShardsSecret, word: string | undefined, request: RestoreRequest) {
+  const config = anyNodeConfig();
   const from = backupsInSecret(secret, config);
   // Earlier releases print home's secret without the others.
   if (secret.shards === undefined && (await from.points({ count: 1 })).length === 0) {
-    throw bad(
-      `--from-backup ${file} is of one cluster, not of all shards: restore it with "quorate node init --from-backup"`,
-    );
+    return restoreUnsharded(secret, word, request);
   }
+  checkRequest(request);
   if (request.dryRun === true) {
     return showPoint(from, targetOf(word, request));
   }
@@ -228,13 +262,7 @@ export async function restoreShardsFrom(
     return tellMachines(await choosePoint(from, targetOnMachines(word, request, why)));
   }
   const point = await choosePoint(from, targetOf(word, request));
-  const { nodes, basePort } = request;
-  const model = planCluster({
-    cluster: secret.cluster,
-    binDir: await postgresPrograms(secret.major),
-    ...(nodes !== undefined && { nodes }),
-    ...(basePort !== undefined && { basePort }),
-  });
+  const model = await planLike(secret, secret.cluster, request);
   const withSource: Original["withSource"] = (shard, work) =>
     withOrigin(originOfShard(secret, shard, point), config, work);
   return restoreAll(

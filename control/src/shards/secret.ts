@@ -23,6 +23,8 @@ export type ShardsSecret = z.infer<typeof secretSchema>;
 export const readShardsSecret = (file: string): ShardsSecret =>
   parseConfigFile(file, secretSchema, formats.backupSecrets);
 
+export const parseShardsSecret = (text: string): ShardsSecret => secretSchema.parse(JSON.parse(text));
+
 /** `former`: of the repository so many moves ago. */
 export async function secretOfShard(shard: OpenCluster, former?: number): Promise<string> {
   const address = grpcAddress(await anyNode(shard));

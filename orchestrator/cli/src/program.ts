@@ -332,7 +332,7 @@ function addBackups(program: Command): void {
         parseBasePort,
       ),
     )
-    .option("--from-backup <file>", 'restore all shards of a lost cluster, by its "quorate secret backup"')
+    .option("--from-backup <file>", 'restore a lost cluster, or a former repository, by its "quorate secret backup"')
     .option("--check", "check the result with amcheck")
     .option("--dry-run", "only show which backup and which WAL would be used")
     .option("--json", "for programs: one JSON object")

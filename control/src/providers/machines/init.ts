@@ -39,7 +39,7 @@ import { firstTopology } from "@quorate/config/topology.ts";
 import { withOrigin } from "../../backups/backup-origin.ts";
 import { withRepository } from "../../backups/backup-source.ts";
 import { type RestoreRequest, targetOf } from "../../backups/restore.ts";
-import { restoreFirstNode } from "../../backups/restore-node.ts";
+import { fillFirstNode } from "../../backups/origin.ts";
 import { say } from "../../report.ts";
 import { originOfNode } from "../../shards/node-origin.ts";
 import { readShardsSecret, type ShardsSecret } from "../../shards/secret.ts";
@@ -250,7 +250,7 @@ async function restoreFrom(
     );
     // After an upgrade in place, the repository has backups of two versions.
     const into = await withMajor(used.major);
-    return restoreFirstNode({ source, found, into, check: false, say });
+    return fillFirstNode({ kind: "backup", source, found, check: false, say }, into);
   });
 }
 

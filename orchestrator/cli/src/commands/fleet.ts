@@ -1,11 +1,12 @@
 /** The verbs of a fleet. */
 
+import { bad } from "@quorate/control/providers/machines/places.ts";
 import type { Input, Name, Result } from "@quorate/fleet/operations.ts";
 import { type Command, InvalidArgumentError } from "commander";
 import type { Terminal } from "../format/terminal.ts";
 import { idleSeconds } from "./cluster.ts";
 import { group, hostNames, jsonOption, localVerb, positiveInteger, setting } from "./parts.ts";
-import { type ForPeople, present, withArguments } from "./run.ts";
+import { type ForPeople, present, run as runOnCluster, withArguments } from "./run.ts";
 
 const several = (text: string, before: string[] = []): string[] => [...before, text];
 const dir = "the fleet's directory (default: $QUORATE_FLEET, /etc/quorate/fleet, or one per user)";
@@ -153,19 +154,39 @@ export function addFleet(program: Command, exit: (code: number) => void): void {
     .option("--yes", "really")
     .action(runs("fleet purge", "name"));
 
+  addBranch(program);
+}
+
+/** `--at` is a moment here, so a node's address is `--from`. */
+function addBranch(program: Command): void {
   withRecipe(
     localVerb(
       program,
       "branch",
-      "copy a fleet's database, as it is or was",
-      "quorate branch shop --at yesterday",
-      dir,
+      "copy a cluster or a fleet's database, as it is or was",
+      "quorate branch --into /srv/try --at yesterday",
+      "the directory of the local cluster, or of the fleet (default: as for their other commands)",
     ),
     1,
   )
-    .argument("<database>", "the original")
-    .argument("[name]", "of the branch (default: DATABASE-branch)")
+    .argument("[database]", "in a fleet: the original")
+    .argument("[name]", "in a fleet: of the branch (default: DATABASE-branch)")
     .option("--at <moment>", 'from the backups: yesterday, "2 hours ago", or "2026-11-21 13:05" (UTC)')
+    .option("--into <directory>", "outside a fleet: the branch runs on this machine, in this new directory")
+    .option("--base-port <port>", "with --into: its first port (default: a free one)", positiveInteger)
+    .option("--from <address>", 'with --into: any node of the original (default: $QUORATE_AT, or see "quorate context")')
+    .option("--cert <file>", "with --into: your operator's certificate (default: $QUORATE_CERT)")
     .addOption(jsonOption())
-    .action(runs("branch", "from", "name"));
+    .action(async (database: string | undefined, name: string | undefined, options) => {
+      const { into, basePort, from, cert, idle, set, at, ...common } = options;
+      const ofOther = database === undefined ? (idle ?? set) : (into ?? basePort ?? from ?? cert);
+      if (ofOther !== undefined || (database ?? into) === undefined) {
+        throw bad(
+          "name a fleet's database, with --idle and --set if you like; or copy another cluster with --into DIR, and perhaps --base-port, --from and --cert",
+        );
+      }
+      await (database === undefined
+        ? runOnCluster("branch --into", { ...common, into, basePort, cert, at: from, moment: at })
+        : run("branch", { ...common, from: database, name, idle, set, at }));
+    });
 }

@@ -16,10 +16,10 @@ const jobs: Readonly<Record<string, readonly string[]>> = {
     "certs",
     "secret",
   ],
-  "Back up and restore:": ["backup", "restore"],
+  "Back up and restore:": ["backup", "restore", "branch"],
   "Move data:": ["import", "materialize", "workflow"],
   "Shards:": ["shard", "reshard", "move", "alter"],
-  "Many small databases:": ["fleet", "branch"],
+  "Many small databases:": ["fleet"],
 };
 
 export const otherCommands = "Other commands:";

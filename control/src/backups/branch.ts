@@ -1,0 +1,93 @@
+/**
+ * quorate branch --into: a running copy of any cluster on this machine, as it is or was. It is a restore that needs no
+ * choice of ports, and is started. A local cluster without shards is copied from its leader, so it needs no backups.
+ */
+import { existsSync } from "node:fs";
+import path from "node:path";
+import { codeOf } from "@quorate/common";
+import { loadNodeConfig } from "@quorate/config/cluster-backup.ts";
+import { leaderNode } from "../deployment/observe.ts";
+import { cliErrors } from "../error-codes.ts";
+import { type OpenCluster, paths } from "../providers/local/files.ts";
+import { basePortOf, defaultBasePort, defaultPolicy } from "../providers/local/plan.ts";
+import { up } from "../providers/local/up.ts";
+import { makePoint } from "../shards/points.ts";
+import { restoreFromSecret, restoreShards } from "../shards/restore.ts";
+import { parseShardsSecret, secretOfShard, secretOfShards } from "../shards/secret.ts";
+import { momentOf } from "./moment.ts";
+import { archiveNow, checkInto, makeLocalCopy, newPlan, type RestoreRequest, restore } from "./restore.ts";
+
+export type BranchRequest = {
+  readonly into: string;
+  readonly moment?: string;
+  readonly nodes?: number;
+  readonly basePort?: number;
+};
+
+type Copy = (request: RestoreRequest) => Promise<unknown>;
+
+const portStep = 100;
+const maxPortTries = 50;
+
+function fromLeader(original: OpenCluster): Copy {
+  return async (request) => {
+    const plan = newPlan(original, request);
+    const dir = await checkInto(request, [plan]);
+    const from = loadNodeConfig(paths.sidecarConfig(original.dir, (await leaderNode(original)).id));
+    const like = { settings: from.postgres.settings, pgbackrest: from.backup?.pgbackrest };
+    return makeLocalCopy(dir, plan, like, { kind: "leader", from });
+  };
+}
+
+/** The data comes from the repository, so this machine must reach that. */
+async function fromRepository(home: OpenCluster, toTime: string | undefined): Promise<Copy> {
+  const hasShards = home.file.shards !== undefined;
+  const secret = parseShardsSecret(await (hasShards ? secretOfShards : secretOfShard)(home));
+  const repository = secret.backup?.["repository"] as { type: string; path: string } | undefined;
+  if (repository?.type === "posix" && !existsSync(repository.path)) {
+    throw cliErrors.error(
+      "no_backups",
+      `a branch is made from the backups, but this machine has no ${repository.path}: mount it here`,
+    );
+  }
+  if (!hasShards) {
+    await archiveNow(home);
+  }
+  const toName = hasShards && toTime === undefined ? (await makePoint(home)).name : undefined;
+  const word = (toTime ?? toName) === undefined ? "latest" : undefined;
+  return (request) => restoreFromSecret(secret, word, { ...request, toTime, toName });
+}
+
+async function copyOf(home: OpenCluster, moment: string | undefined): Promise<Copy> {
+  const toTime = moment === undefined || moment === "now" ? undefined : momentOf(moment, Date.now());
+  if (home.remote === true) {
+    return fromRepository(home, toTime);
+  }
+  // Its own policy may need more nodes than the branch has.
+  const original = { ...home, file: { ...home.file, policy: defaultPolicy } };
+  const hasShards = home.file.shards !== undefined;
+  if (moment === undefined && !hasShards) {
+    return fromLeader(original);
+  }
+  const word = toTime === undefined ? "latest" : undefined;
+  return (request) => (hasShards ? restoreShards : restore)(original, word, { ...request, toTime });
+}
+
+export async function branch(home: OpenCluster, { into, moment, nodes = 1, basePort }: BranchRequest) {
+  await checkInto({ into }, []);
+  const copy = await copyOf(home, moment);
+  const name = home.file.shards === undefined && { name: `${home.file.cluster.slice(0, 40)}-branch` };
+  const firstPort = (home.remote === true ? defaultBasePort : basePortOf(home.file)) + portStep;
+  // Ports are checked before anything is written.
+  for (let tries = 1; ; tries++) {
+    try {
+      await copy({ into, nodes, ...name, isBranch: true, basePort: basePort ?? firstPort + (tries - 1) * portStep });
+      break;
+    } catch (error) {
+      if (codeOf(error) !== "port_taken" || basePort !== undefined || tries === maxPortTries) {
+        throw error;
+      }
+    }
+  }
+  return up({ dir: path.resolve(into), detach: true });
+}
