@@ -37,6 +37,7 @@ export const ports = {
   grpc: 5435,
   http: 5436,
   backup: 5437,
+  rest: 3000,
 } as const;
 export const nodePorts = { postgres: ports.postgres, grpc: ports.grpc, http: ports.http };
 
@@ -60,6 +61,9 @@ export const suffixes = {
   addresses: "addresses",
   gateway: "gateway",
   backup: "backup",
+  /** Of a repository that the backups have left. */
+  formerBackup: (place: string): string => `backup-${printOf(place).slice(0, 8)}`,
+  rest: "rest",
   tls: "tls",
   founder: (id: string): string => `${id}-found`,
   account: (role: string): string => (role === "app" ? "app" : `role-${role.replaceAll("_", "-")}`),

@@ -121,6 +121,14 @@ const tls = z
   })
   .meta(rules(["!(has(self.secret) && has(self.issuerRef))", "name either secret or issuerRef"]));
 
+const rest = z.object({
+  roles: z.array(sqlName).max(200).default([]).describe("Roles that tokens may name. Missing ones are made."),
+  jwtSecret: objectName
+    .optional()
+    .describe("With the key jwtSecret: a secret, public keys, or their URL. Default: a random secret."),
+  settings: anything.optional().describe("database, schemas, anonRole …, as in docs/rest.md."),
+});
+
 const moment = {
   toTime: z.string().max(64).optional().describe("Like 2026-11-21T13:05:31Z. Default: all of the archive."),
   toName: z.string().max(64).optional().describe("A restore point."),
@@ -199,6 +207,7 @@ export const clusterSpecSchema = z
     roles: named(role).default([]),
     databases: named(database).default([]),
     gateways: gateways.prefault({}),
+    rest: rest.optional().describe("The gateways also serve a database over HTTP, on port 3000."),
     tls: tls.prefault({}),
     image: z.string().min(1).optional().describe("Default: the operator's."),
     imagePullSecrets: z.array(z.object({ name: objectName })).optional(),

@@ -167,6 +167,7 @@ export class World {
       leaders,
       passwords,
       hasBackupSecret: this.#hasBackupSecret,
+      restPrint: JSON.stringify(this.roster.spec.rest),
     };
   }
 

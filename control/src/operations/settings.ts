@@ -1,11 +1,11 @@
 /** Operations on the settings of Postgres, and on those of the gateways. */
 import { z } from "zod";
-import { bySpec, notOnKubernetes, type Requirement, standalone } from "./capabilities.ts";
+import { bySpec, type Requirement, standalone } from "./capabilities.ts";
 import { optional, planOrDone, row } from "./row.ts";
 
 const { flag, text, texts, count } = optional;
 const inOwnFile: Requirement = { capability: "gateways", instead: "manual" };
-const forRest = [standalone(), notOnKubernetes, inOwnFile];
+const forRest = [standalone(), bySpec, inOwnFile];
 const forTracing = [standalone(), bySpec, inOwnFile];
 
 const postgres = () => import("../settings/settings.ts");
@@ -34,6 +34,12 @@ export const rows = {
     requires: forRest,
     run: async (target, input) => (await rest()).switchOn({ ...target, ...input }),
   }),
+  "rest on --roles-only": row({
+    scope: "serving",
+    input: { role: texts, set: texts, passwordFile: z.string(), rolesOnly: flag },
+    requires: [standalone()],
+    run: async (cluster, input) => (await rest()).makeOnlyRoles(cluster, input),
+  }),
   "rest off": row({
     scope: "none",
     input: { config: text },
@@ -43,13 +49,13 @@ export const rows = {
   "rest show": row({
     scope: "none",
     input: { config: text },
-    requires: forRest,
+    requires: [standalone()],
     run: async (target, input) => (await rest()).show({ ...target, ...input }),
   }),
   "rest token": row({
     scope: "none",
     input: { config: text, role: z.string(), claim: texts, minutes: count },
-    requires: forRest,
+    requires: [standalone()],
     run: async (target, input) => (await rest()).makeToken(input.role, { ...target, ...input }),
   }),
   "tracing on": row({

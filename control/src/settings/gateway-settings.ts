@@ -13,6 +13,7 @@ export interface Place {
   /** Null: REST is off. */
   readonly settings: Settings | null;
   readonly secrets: { readonly [Name in keyof RestSecrets]?: string | undefined };
+  /** None: the operator has put the settings into the record, and only it changes them. */
   readonly hosts: readonly string[];
   readonly hasTls: boolean;
   /** False: no running gateway was found. */
@@ -76,16 +77,19 @@ export function inFile(file: string): Place {
   };
 }
 
+export const withoutGateways =
+  "this cluster runs no gateway itself: name the file of yours with --config gateway.json. On Kubernetes, change spec.rest";
+
 export async function placeOf(cluster: OpenCluster): Promise<Place> {
   const [gateway] = cluster.file.gateways;
   if (cluster.remote !== true && gateway !== undefined) {
     return inFile(paths.gatewayConfig(cluster.dir, gateway.id));
   }
   const hosts = cluster.file.nodes.filter(({ ports }) => ports.pooler !== undefined).map(({ host }) => host);
-  if (hosts.length === 0) {
-    throw bad("this cluster runs no gateway itself: name the file of yours with --config gateway.json");
-  }
   const { secrets = {}, ...found } = await askLeader(cluster, "rest", {});
+  if (hosts.length === 0 && found.settings === null) {
+    throw bad(withoutGateways);
+  }
   return {
     ...found,
     secrets,

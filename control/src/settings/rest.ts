@@ -23,7 +23,7 @@ import { cliErrors } from "../error-codes.ts";
 import type { OpenCluster } from "../providers/local/files.ts";
 import { bad } from "../providers/machines/places.ts";
 import { say } from "../report.ts";
-import { inFile, type Place, placeOf, type Settings } from "./gateway-settings.ts";
+import { inFile, type Place, placeOf, type Settings, withoutGateways } from "./gateway-settings.ts";
 
 type Where = Target & { config?: string };
 type Wishes = {
@@ -153,16 +153,17 @@ async function missingOf(
   return (await onLeader(cluster, sql, database)).map((row) => String(row["what"]));
 }
 
-/** Home comes last, so a role that is there is everywhere. A role that exists keeps its password. */
+/** Home comes last, so a role that is there is everywhere. A role that exists keeps its password, unless it `resets`. */
 async function makeRoles(
   cluster: OpenCluster,
   user: string,
   password: string,
   roles: string[],
+  resets = false,
 ): Promise<void> {
   const namesAt = async (shard: OpenCluster) =>
     (await onLeader(shard, "select rolname from pg_roles")).map((row) => row["rolname"]);
-  const isNew = !(await namesAt(cluster)).includes(user);
+  const isNew = resets || !(await namesAt(cluster)).includes(user);
   const login = `alter role ${quoted(user)} login noinherit password '${scramVerifier(password)}'`;
   for (const shard of cluster.file.shards === undefined
     ? [cluster]
@@ -179,9 +180,31 @@ async function makeRoles(
   }
 }
 
+/** For gateways that somebody else configures, like the operator. */
+export async function makeOnlyRoles(cluster: OpenCluster, options: Wishes & { passwordFile: string }) {
+  const config = restConfigSchema.parse(settingsOf({ database: cluster.file.app.database }, options));
+  const password = readPasswordFile(options.passwordFile).trim();
+  if (!isPassword(password)) {
+    throw bad(`the password ${passwordRule}`);
+  }
+  const roles = [options.role ?? [], config.anonRole ?? []].flat();
+  await checkRoles(cluster, config, roles, true);
+  await makeRoles(cluster, config.user, password, roles, true);
+  say(`${config.user} has that password, and may become ${roles.join(", ") || "no further role"}.`);
+  return { user: config.user, roles };
+}
+
+async function findChangeable(where: Where): Promise<Place> {
+  const place = await find(where);
+  if (place.hosts.length === 0) {
+    throw bad(withoutGateways);
+  }
+  return place;
+}
+
 export async function switchOn(options: Where & Wishes) {
   const cluster = await findWhole(options);
-  const place = await find(options);
+  const place = await findChangeable(options);
   const settings = settingsOf({ database: cluster.file.app.database, ...place.settings }, options);
   const config = restConfigSchema.parse(settings);
   const password = given(options.passwordFile) ?? place.secrets.password;
@@ -239,7 +262,7 @@ export async function switchOn(options: Where & Wishes) {
 }
 
 export async function switchOff(where: Where) {
-  const place = await find(where);
+  const place = await findChangeable(where);
   const isTold = await place.put(null);
   if (isTold && place.settings !== null) {
     await waitFor(urlsOf(place, restConfigSchema.parse(place.settings)), undefined);

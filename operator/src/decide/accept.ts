@@ -11,6 +11,7 @@ import { shardSettings } from "@quorate/control/shards/plan.ts";
 import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import { z } from "zod";
 import { backupKey } from "../names.ts";
+import { whyNotRest } from "../rest.ts";
 import { type Roster, recorded } from "../roster.ts";
 import type { ClusterSpec } from "../spec.ts";
 
@@ -147,6 +148,7 @@ export function whyRefused(
   const cohort = nodes.map(({ id, zone, region }) => ({ id, zone, region }));
   return (
     whyNotPolicy(spec.policy, cohort) ??
+    whyNotRest(spec) ??
     (before && whyNotAfter(spec, before)) ??
     (before?.isOpen ? undefined : whyNotRestore(spec))
   );

@@ -52,6 +52,8 @@ export type Facts = {
   /** By role: a print of the password that it should have. */
   readonly passwords: ReadonlyMap<string, string>;
   readonly hasBackupSecret: boolean;
+  /** Of `spec.rest` and its secrets, once the gateways' secret has those. */
+  readonly restPrint?: string | undefined;
 };
 
 export type Action =
@@ -61,6 +63,7 @@ export type Action =
   | { readonly kind: "evict" | "delete"; readonly node: string }
   | { readonly kind: "role"; readonly name: string }
   | { readonly kind: "database"; readonly name: string; readonly owner: string; readonly locale?: string }
+  | { readonly kind: "rest" }
   | { readonly kind: "saveBackupAccess" };
 
 /** First the action, then the note in the roster. With neither, it only says what the operator waits for. */

@@ -146,6 +146,19 @@ function* accounts({ roster: { spec, done }, passwords }: Facts): Steps {
   }
 }
 
+/** After the databases, one of which it serves. */
+function* rest({ roster: { spec, done }, restPrint }: Facts): Steps {
+  const wanted = spec.rest === undefined ? "" : restPrint;
+  if (wanted !== undefined && wanted !== (done["rest"] ?? "")) {
+    yield {
+      reason: "Rest",
+      text: wanted === "" ? "Switching REST off" : "Making the roles of REST, and switching it on",
+      action: { kind: "rest" },
+      note: (roster) => withDone(roster, "rest", wanted),
+    };
+  }
+}
+
 function* settings(facts: Facts, shards: readonly Shard[]): Steps {
   const wanted = settingsOf(facts.roster.spec);
   const settingNames = Object.keys(wanted).sort();
@@ -221,6 +234,7 @@ export function* nextSteps(facts: Facts): Steps {
   }
   if (areLed) {
     yield* accounts(facts);
+    yield* rest(facts);
   }
   // Pods first: a setting may need their new memory, or a library of their new image.
   yield* rolling(facts);

@@ -9,6 +9,7 @@ import type {
   V2HorizontalPodAutoscaler,
 } from "@kubernetes/client-node";
 import { annotations, labels, mounts, ports, printOf, suffixes } from "../names.ts";
+import { restSection } from "../rest.ts";
 import { hasGrown, hasPod, type Roster, runs } from "../roster.ts";
 import type { ClusterSpec } from "../spec.ts";
 import { nameOf, type Owner, owned, podSpec, scratch, secretVolume, selecting } from "./common.ts";
@@ -34,7 +35,8 @@ export function clientNames(owner: Owner, { tls }: ClusterSpec): string[] {
 export const ownTlsSecret = (owner: Owner, { tls }: ClusterSpec): string | undefined =>
   tls.secret ?? (tls.issuerRef && nameOf(owner, suffixes.tls));
 
-export function addressFiles(owner: Owner, { shards, spec }: Roster): V1ConfigMap {
+export function addressFiles(owner: Owner, roster: Roster): V1ConfigMap {
+  const { shards, spec } = roster;
   const listed = shards.filter(runs).map(({ name, nodes }) => ({
     name,
     sidecars: nodes.filter(hasPod).map(({ id, host }) => ({ id, host, grpcPort: ports.grpc })),
@@ -57,6 +59,7 @@ export function addressFiles(owner: Owner, { shards, spec }: Roster): V1ConfigMa
     },
     sidecarTokenFile: `${mounts.keys}/monitoring`,
     sidecars: home?.sidecars,
+    rest: restSection(roster),
     ...(spec.shards !== undefined && { shards: others }),
   };
   return {
@@ -142,13 +145,14 @@ export function gatewayDeployment(
   };
 }
 
-export function gatewayService(owner: Owner, { gateways }: ClusterSpec): V1Service {
+export function gatewayService(owner: Owner, { gateways, rest }: ClusterSpec): V1Service {
+  const names = ["clients", "reads", ...(rest === undefined ? [] : (["rest"] as const))] as const;
   return {
     metadata: { ...owned(owner, "", part), annotations: gateways.serviceAnnotations ?? {} },
     spec: {
       type: gateways.serviceType,
       selector: selecting(owner, part),
-      ports: (["clients", "reads"] as const).map((name) => ({ name, port: ports[name] })),
+      ports: names.map((name) => ({ name, port: ports[name] })),
     },
   };
 }

@@ -1,14 +1,18 @@
 /** Carries out the action of a step. Each one may be repeated. */
+import { repositoryPlace } from "@quorate/config/cluster-backup.ts";
+import { restConfigSchema } from "@quorate/config/rest-config.ts";
 import type { Call } from "@quorate/control/operations/index.ts";
 import { outcomeIn, resultOf } from "@quorate/control/worker.ts";
 import { inOldPod } from "../compat/old-pod.ts";
 import type { Action } from "../decide/facts.ts";
 import { backupKey, suffixes } from "../names.ts";
 import { kept } from "../objects/common.ts";
+import { restSettings } from "../rest.ts";
 import { hasGrown, recorded } from "../roster.ts";
 import { type Database, failInOneLine } from "./database.ts";
 import { type Estate, secretOf, textsOf } from "./estate.ts";
 import type { Look } from "./look.ts";
+import { restSecretsOf } from "./secrets.ts";
 
 /** No repair waits longer behind an operation. Only those that restart nodes or join shards may take longer. */
 const timeoutMs = 300_000;
@@ -35,6 +39,35 @@ async function inPod(
     return inOldPod(call, exec);
   }
   throw new Error(`"${name}" was interrupted in its pod. ${stderr.slice(-500)}`);
+}
+
+/** The record gets it, too, for "kubectl quorate rest token". */
+async function applyRest({ facts: { roster } }: Look, estate: Estate, database: Database): Promise<unknown> {
+  const [{ rest }, home, secrets] = [roster.spec, roster.shards[0]?.name ?? "", restSecretsOf(estate)];
+  if (rest === undefined) {
+    return database.askLeader(home, "putRest", { settings: null });
+  }
+  if (secrets === undefined) {
+    throw new Error("the gateways' secret lacks the password of REST");
+  }
+  const settings = restSettings(rest);
+  const { user, database: served, anonRole } = restConfigSchema.parse(settings);
+  const role = [...rest.roles, ...(anonRole === undefined ? [] : [anonRole])];
+  await database.perform(
+    { name: "rest on --roles-only", input: { role, set: [`user=${user}`, `database=${served}`], passwordFile: "-" } },
+    { stdin: secrets.password, timeoutMs },
+  );
+  return database.askLeader(home, "putRest", { settings, secrets });
+}
+
+/** Undefined: the text is not what `quorate secret backup` prints. */
+function placeIn(text: string | undefined): string | undefined {
+  try {
+    const { backup, cluster } = JSON.parse(text ?? "");
+    return repositoryPlace(backup, cluster);
+  } catch {
+    return undefined;
+  }
 }
 
 export async function perform(
@@ -88,11 +121,14 @@ export async function perform(
           { timeoutMs },
         )
       );
+    case "rest":
+      return applyRest(look, estate, database);
     case "saveBackupAccess": {
       const { shards, spec } = look.facts.roster;
       const metadata = kept(estate.owner, suffixes.backup);
       // Older restore points need the shards that were removed since.
-      const texts = textsOf(await estate.find("Secret", metadata)) ?? {};
+      const before = textsOf(await estate.find("Secret", metadata)) ?? {};
+      const texts = { ...before };
       for (const { name } of shards.filter(({ stage }) => stage === "joined")) {
         texts[backupKey(spec.shards === undefined ? undefined : name)] = await database.askLeader(
           name,
@@ -103,6 +139,14 @@ export async function perform(
       if (hasGrown(look.facts.roster)) {
         // For the time in which home was the whole cluster.
         texts[backupKey(undefined)] = texts[backupKey(shards[0]?.name)] ?? "";
+      }
+      const left = Object.keys(before)
+        .map((key) => [placeIn(before[key]), placeIn(texts[key])])
+        .find(([then, now]) => then !== now)?.[0];
+      if (left !== undefined) {
+        const former = kept(estate.owner, suffixes.formerBackup(left));
+        await estate.keep("Secret", secretOf(former, before));
+        estate.tell("Normal", "BackupsMoved", `The secret ${former.name} restores from the former repository`);
       }
       return estate.keep("Secret", secretOf(metadata, texts));
     }

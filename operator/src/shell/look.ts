@@ -7,7 +7,7 @@ import { nodePod } from "../objects/nodes.ts";
 import type { Roster } from "../roster.ts";
 import type { Database, ShardSight } from "./database.ts";
 import type { Estate, Texts } from "./estate.ts";
-import { authorityIn, passwordPrint } from "./secrets.ts";
+import { authorityIn, passwordPrint, restSecretsOf } from "./secrets.ts";
 
 export type Look = {
   readonly facts: Facts;
@@ -62,8 +62,10 @@ export async function takeLook(
     keys && [...passwords].map(([role, password]) => [role, passwordPrint(keys, role, password)]),
   );
   const hasBackupSecret = estate.cached("Secret", suffixes.backup) !== undefined;
+  const rest = restSecretsOf(estate);
+  const restPrint = keys && rest && passwordPrint(keys, "rest", JSON.stringify([roster.spec.rest, rest]));
   return {
-    facts: { name: owner.name, roster, nodes, leaders, passwords: prints, hasBackupSecret },
+    facts: { name: owner.name, roster, nodes, leaders, passwords: prints, hasBackupSecret, restPrint },
     sights,
     pods,
     nodePods,

@@ -2,6 +2,7 @@
 import { randomBytes, X509Certificate } from "node:crypto";
 import { type Authority, certify, newKey } from "@quorate/common";
 import { isCertificateGood } from "@quorate/config/machine-files.ts";
+import { jwtKeysOf, type RestSecrets, restFiles } from "@quorate/config/rest-config.ts";
 import { labels, ports, printOf, suffixes } from "../names.ts";
 import { kept, nameOf, owned } from "../objects/common.ts";
 import {
@@ -34,12 +35,38 @@ export function withRotated(estate: Estate, keys: Texts, rotated: Texts | undefi
   return { ...keys, ...Object.fromEntries(known) };
 }
 
+/** It is kept, because tokens outlive a Cluster. A given secret that can't be used changes nothing. */
+export async function keepRestSecret(estate: Estate, rest: NonNullable<ClusterSpec["rest"]>): Promise<void> {
+  const metadata = kept(estate.owner, suffixes.rest);
+  const before = textsOf(await estate.find("Secret", metadata)) ?? {};
+  const random = (): string => randomBytes(32).toString("base64url");
+  const given = rest.jwtSecret && (await estate.given(rest.jwtSecret))["jwtSecret"]?.trim();
+  if (rest.jwtSecret !== undefined && !given) {
+    throw new Error(`the secret ${rest.jwtSecret} has no key jwtSecret`);
+  }
+  const jwtSecret = given || before["jwtSecret"] || random();
+  jwtKeysOf(jwtSecret);
+  await estate.keep("Secret", secretOf(metadata, { password: before["password"] || random(), jwtSecret }));
+}
+
+/** As the gateways have them. */
+export function restSecretsOf(estate: Estate): RestSecrets | undefined {
+  const { [restFiles.passwordFile]: password, [restFiles.jwtSecretFile]: jwtSecret } =
+    textsOf(estate.cached("Secret", suffixes.gateway)) ?? {};
+  return password && jwtSecret ? { password, jwtSecret } : undefined;
+}
+
 /** Gateways face the clients, so they don't get the authority's key. */
 export async function keepGatewaySecret(estate: Estate, spec: ClusterSpec, keys: Texts): Promise<Texts> {
   const metadata = owned(estate.owner, suffixes.gateway);
   const authority = authorityIn(keys);
-  const { "tls.key": key = newKey(), "tls.crt": before } =
-    textsOf(await estate.find("Secret", metadata)) ?? {};
+  const present = textsOf(await estate.find("Secret", metadata)) ?? {};
+  const { "tls.key": key = newKey(), "tls.crt": before } = present;
+  // The files stay when REST ends: a gateway may still have the configuration that names them.
+  const {
+    password: restPassword = present[restFiles.passwordFile],
+    jwtSecret = present[restFiles.jwtSecretFile],
+  } = textsOf(estate.cached("Secret", suffixes.rest)) ?? {};
   const hosts = [...clientNames(estate.owner, spec), "localhost"];
   const isGood =
     before !== undefined &&
@@ -53,6 +80,7 @@ export async function keepGatewaySecret(estate: Estate, spec: ClusterSpec, keys:
     "tls.key": key,
     password: keys["gateway"] ?? "",
     monitoring: keys["monitoring"] ?? "",
+    ...(restPassword && jwtSecret && { [restFiles.passwordFile]: restPassword, [restFiles.jwtSecretFile]: jwtSecret }),
   };
   await estate.keep("Secret", secretOf(metadata, texts));
   return texts;

@@ -1,5 +1,6 @@
 /** Makes a cluster's objects match its roster. This goes on while a step is under way. One failure stops nothing else. */
 import { messageOf } from "@quorate/common";
+import { restFiles } from "@quorate/config/rest-config.ts";
 import { cohortOf, factsOf } from "../decide/facts.ts";
 import { bytesOf, quantityOf, volumeBytes } from "../decide/volumes.ts";
 import { annotations, labels, printOf, suffixes } from "../names.ts";
@@ -15,6 +16,7 @@ import {
   givenCertificate,
   keepAccount,
   keepGatewaySecret,
+  keepRestSecret,
   passwordOf,
   passwordPrint,
 } from "./secrets.ts";
@@ -71,6 +73,10 @@ export class Upkeep {
     if (spec.tls.issuerRef !== undefined) {
       await this.#try("get a certificate from cert-manager", () => askCertManager(estate, spec));
     }
+    const { rest } = spec;
+    if (rest !== undefined) {
+      await this.#try("write the secret of REST", () => keepRestSecret(estate, rest));
+    }
     const made = await this.#try("make the gateways' certificate", () =>
       keepGatewaySecret(estate, spec, keys),
     );
@@ -80,6 +86,7 @@ export class Upkeep {
         : await this.#try("use the certificate", () => givenCertificate(estate, ownTls));
     this.#hasCertificate = shown !== undefined;
     this.#files.push(made?.["password"], made?.["monitoring"], made?.["tls.crt"], shown?.["tls.crt"]);
+    this.#files.push(...Object.values(restFiles).flatMap((name) => made?.[name] ?? []));
     const authority = authoritiesOf(estate, spec, shown);
     const passwords = new Map<string, string>();
     for (const role of [{ name: "app" }, ...spec.roles]) {

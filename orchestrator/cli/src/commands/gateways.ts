@@ -1,5 +1,5 @@
 /** The verbs for what gateways do besides SQL: REST and traces. */
-import { type Command, InvalidArgumentError } from "commander";
+import { type Command, InvalidArgumentError, Option } from "commander";
 import { group, jsonOption, localVerb, positiveInteger, withAddress } from "./parts.ts";
 import { runs } from "./run.ts";
 
@@ -30,8 +30,15 @@ export function addRest(program: Command): void {
     .option("--unset <name>", "give a setting its default (repeatable)", several)
     .option("--jwt-secret-file <file>", "a secret, a JWK, a JWK set or its URL (default: make a secret)")
     .option("--password-file <file>", "of the authenticator (default: make one)")
+    .addOption(
+      new Option("--roles-only", "configure no gateway: only make the roles, and set that password").conflicts([
+        "config",
+        "unset",
+        "jwtSecretFile",
+      ]),
+    )
     .addOption(jsonOption())
-    .action(runs("rest on"));
+    .action((options) => runs(options.rolesOnly === true ? "rest on --roles-only" : "rest on")(options));
   verb("off", "switch REST off, and forget its settings").addOption(jsonOption()).action(runs("rest off"));
   verb("show", "print the addresses and settings of REST").addOption(jsonOption()).action(runs("rest show"));
   verb("token", "print a JWT for a role", " member --claim sub=ada")
