@@ -20,7 +20,7 @@ import {
   writeDurable,
 } from "@quorate/common";
 import type { ClusterFile } from "@quorate/config/cluster-file.ts";
-import { emptyRecord } from "@quorate/config/cluster-record.ts";
+import { emptyRecord, type RecordedBackup } from "@quorate/config/cluster-record.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
@@ -304,11 +304,11 @@ export function showPlan({ plan }: RestoreSource, request: RestoreRequest) {
   };
 }
 
-export async function writeRecords(dir: string, { nodes }: ClusterFile, settings: Settings): Promise<void> {
+export async function writeRecords(dir: string, { nodes }: ClusterFile, settings: Settings, backup?: RecordedBackup): Promise<void> {
   for (const { id } of nodes) {
     const { state, record } = nodePaths(paths.node(dir, id));
     mkdirSync(state, { recursive: true, mode: 0o700 });
-    await writeCheckedJson(record, { ...emptyRecord, version: 1, settings });
+    await writeCheckedJson(record, { ...emptyRecord, version: 1, settings, backup });
   }
 }
 

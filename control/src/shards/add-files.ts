@@ -4,6 +4,7 @@ import { existsSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { formats, readToEdit } from "@quorate/common";
 import type { ClusterFile } from "@quorate/config/cluster-file.ts";
+import type { RecordedBackup } from "@quorate/config/cluster-record.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { resourceManagerLike } from "@quorate/config/resource-manager.ts";
 import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
@@ -68,10 +69,17 @@ async function planAdded(home: OpenCluster, name: string): Promise<ClusterFile> 
 
 const readConfig = (file: string): SidecarConfigInput => readToEdit(formats.sidecarConfig, file);
 
+/** Home's settings of "quorate backup set". Their secrets open with the password that all shards share. */
+function forShard({ movedAt: _, ...recorded }: RecordedBackup, home: string, name: string): RecordedBackup {
+  const stanza = recorded.settings?.["stanza"];
+  const own = typeof stanza === "string" && `${stanza.replace(new RegExp(`-${home}$`), "")}-${name}`;
+  return own ? { ...recorded, settings: { ...recorded.settings, stanza: own } } : recorded;
+}
+
 export async function writeAdded(home: OpenCluster, name: string): Promise<void> {
   const dir = dirOf(home, name);
   const leader = await leaderNode(home);
-  const { settings } = await manage(grpcAddress(leader), "record", {});
+  const { settings, backup: recorded } = await manage(grpcAddress(leader), "record", {});
   const model = readConfig(paths.sidecarConfig(home.dir, leader.id));
   const { backup } = model;
   const postgres = {
@@ -86,7 +94,7 @@ export async function writeAdded(home: OpenCluster, name: string): Promise<void>
   for (const file of plan.nodes.map(({ id }) => paths.sidecarConfig(dir, id))) {
     writeJson(file, { ...model, ...readConfig(file), postgres });
   }
-  await writeRecords(dir, plan, settings);
+  await writeRecords(dir, plan, settings, recorded && forShard(recorded, home.file.cluster, name));
   handOverLike(
     paths.node(home.dir, leader.id),
     dir,

@@ -2,8 +2,9 @@
 
 import { existsSync, mkdirSync, rmSync } from "node:fs";
 import path from "node:path";
-import { formats, readToEdit, sendSignal, stamped } from "@quorate/common";
+import { asOwnerOf, formats, readJsonFile, readToEdit, sendSignal, stamped } from "@quorate/common";
 import { knownPorts } from "@quorate/config/config-file.ts";
+import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
 import { nodePrefixOf } from "@quorate/config/topology.ts";
 import { isNodeId, nodeId } from "@quorate/consensus/types.ts";
@@ -94,6 +95,16 @@ function emptiestZone(nodes: readonly ClusterNode[]): string {
   return zone;
 }
 
+/** A node asks for the record only when it has data. Until then it would use the repository that its file names. */
+function inheritBackups(model: string, node: string): void {
+  const [from, to] = [nodePaths(model), nodePaths(node)];
+  if (existsSync(from.backupSettings) && existsSync(from.record)) {
+    const record = asOwnerOf(model, () => readJsonFile(from.record));
+    mkdirSync(to.state, { recursive: true, mode: 0o700 });
+    writeJson(to.record, record);
+  }
+}
+
 /** Its settings are those of the other nodes. */
 export function addNodeFiles(cluster: OpenCluster, node: ClusterNode): OpenCluster {
   const { dir, file } = cluster;
@@ -110,6 +121,7 @@ export function addNodeFiles(cluster: OpenCluster, node: ClusterNode): OpenClust
     host,
     ports: knownPorts(ports),
   });
+  inheritBackups(paths.node(dir, model.id), paths.node(dir, id));
   handOverLike(paths.node(dir, model.id), dir, [id]);
   return rewrite(cluster, [...file.nodes, { ...node, adding: true }]);
 }
