@@ -90,7 +90,10 @@ export function loadNodeConfig(file: string): SidecarConfig {
     return config;
   }
   const own = { loaded: config.backup, written: writtenSection(file) };
-  return withinRightsOfOwner(file, { ...config, backup: combinedBackup(own, copy, backupCopyDir(config.dir)) });
+  return withinRightsOfOwner(file, {
+    ...config,
+    backup: combinedBackup(own, copy, backupCopyDir(config.dir)),
+  });
 }
 
 /** The same for two sections that lead to the same backups, whatever their keys and schedules. Pure. */
@@ -109,7 +112,10 @@ export function repositoryName(settings: BackupSection): string {
 }
 
 /** Those of `secrets` whose files the settings name. Pure. */
-export function namedSecrets(settings: BackupSection, secrets: BackupAccess["secrets"]): BackupAccess["secrets"] {
+export function namedSecrets(
+  settings: BackupSection,
+  secrets: BackupAccess["secrets"],
+): BackupAccess["secrets"] {
   const text = JSON.stringify(settings);
   const named = Object.entries(secretFiles).filter(([, file]) => text.includes(JSON.stringify(file)));
   return Object.fromEntries(Object.entries(secrets).filter(([name]) => named.some(([key]) => key === name)));

@@ -37,6 +37,8 @@ export const importWishSchema = z.object({
   oneWay: z.boolean().default(false),
   /** Names, in which `*` stands for any text. A table is SCHEMA.NAME, or in `public`. */
   leftOut: z.object({ schemas: patterns, tables: patterns, extensions: patterns }).optional(),
+  /** The database is of a fleet, whose hosts it shares with strangers. */
+  inFleet: z.literal(true).optional(),
   /** For a major upgrade: the old server is the leader of these nodes. The roles and the empty database are here already. */
   upgradeOf: z.array(z.object({ host: z.string(), port: z.int(), grpcPort: z.int() })).optional(),
 });

@@ -80,7 +80,13 @@ export const backupClient = "quorate-backup";
 /** The section `backup.tls` of a machine. `at` gets the names of its files. */
 export function machineBackupTls(port: number, at = (name: string): string => name) {
   const { tls, backupCert } = machineFiles;
-  return { port, certFile: at(backupCert), keyFile: at(tls.key), caFile: at(tls.ca), clients: [backupClient] };
+  return {
+    port,
+    certFile: at(backupCert),
+    keyFile: at(tls.key),
+    caFile: at(tls.ca),
+    clients: [backupClient],
+  };
 }
 
 /** The section without what differs between machines, and with the contents of the files that it names. */

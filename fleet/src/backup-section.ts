@@ -18,5 +18,8 @@ export function clusterSection(
     verify: at(3, "*"),
   };
   const section = backupConfigSchema.parse({ ...times, processes: 1, ...backup, ...own });
-  return { ...section, repository: { ...section.repository, path: path.join(section.repository.path, cluster) } };
+  return {
+    ...section,
+    repository: { ...section.repository, path: path.join(section.repository.path, cluster) },
+  };
 }

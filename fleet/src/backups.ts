@@ -56,7 +56,9 @@ async function moveCluster(fleet: Fleet, seated: Seated): Promise<void> {
   const revision = `fleet-${fleet.formerBackups?.length ?? 0}`;
   const cluster = clusterIn(fleet, seated);
   const used = await Promise.all(
-    cluster.file.nodes.map((node) => manage(grpcAddress(node), "usedBackups", {}, askTimeoutMs).catch(() => undefined)),
+    cluster.file.nodes.map((node) =>
+      manage(grpcAddress(node), "usedBackups", {}, askTimeoutMs).catch(() => undefined),
+    ),
   );
   if (used.every((each) => each?.revision === revision && !each.needsRestart)) {
     return;
@@ -153,7 +155,9 @@ export function setFleetBackups(place: string, options: FleetOption) {
     chores.finish();
     say(`All databases have their backups in ${repositoryName(fleet.backup ?? {})}.`);
     if (fleet.formerBackups?.some((each) => "repository" in each)) {
-      say("Nothing expires in a former place. Restores to earlier moments, and of dropped databases, still read it.");
+      say(
+        "Nothing expires in a former place. Restores to earlier moments, and of dropped databases, still read it.",
+      );
     }
     return done();
   });

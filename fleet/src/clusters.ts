@@ -1,10 +1,11 @@
 /** Makes and removes a fleet's clusters. No client has seen a half-made one, so it is removed, never continued. */
 
 import { randomBytes, randomInt } from "node:crypto";
-import { createLogger, messageOf } from "@quorate/common";
+import { createLogger, messageOf, poll } from "@quorate/common";
 import { keeperCluster, type Seat } from "@quorate/config/host-config.ts";
 import { cohortIds } from "@quorate/consensus";
 import { newestSecrets } from "@quorate/control/access/spread-secret.ts";
+import { momentOf } from "@quorate/control/backups/moment.ts";
 import { archiveNow } from "@quorate/control/backups/restore.ts";
 import { askLeader, grpcAddress, leaderNode } from "@quorate/control/deployment/observe.ts";
 import { cliErrors } from "@quorate/control/error-codes.ts";
@@ -14,14 +15,16 @@ import type { OpenCluster } from "@quorate/control/providers/local/files.ts";
 import { say } from "@quorate/control/report.ts";
 import { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
 import { suspendCluster, wakeCluster } from "@quorate/orchestrator/shell/sleep.ts";
+import { manage } from "@quorate/proto/management.ts";
 import { titleOf } from "./chores.ts";
 import { clusterIn, type Fleet, openFleet, type Seated, secretsOf } from "./fleet-file.ts";
 import type { Kept } from "./kept.ts";
-import { momentOf } from "@quorate/control/backups/moment.ts";
 import { callHosts, complaintsOf, type Order, order } from "./orders.ts";
 import { place, type Wish } from "./placement.ts";
 import type { Entry, Register } from "./register.ts";
 import { seal, stopSingleNode } from "./seal.ts";
+
+const askTimeoutMs = 3_000;
 
 /** Says why, if such a host is alive. */
 export async function unfitHosts(fleet: Fleet, ids?: readonly string[]) {
@@ -65,7 +68,24 @@ export async function whileAwake<T>(cluster: OpenCluster, work: () => Promise<T>
   return work().finally(() => clearInterval(timer));
 }
 
-type Contents = Pick<Order<"make">, "origin" | "settings">;
+type Contents = Pick<Order<"make">, "origin" | "settings" | "major">;
+
+/** Of the nodes that answer. */
+export async function runsWorkflow({ file }: OpenCluster): Promise<boolean> {
+  const asked = file.nodes.map((node) =>
+    manage(grpcAddress(node), "use", {}, askTimeoutMs).catch(() => undefined),
+  );
+  return (await Promise.all(asked)).some((use) => use?.busy.some((why) => why.includes("a workflow runs")));
+}
+
+/** The cluster's nodes know it: it may have been upgraded, or copied. Undefined: none with data answers. */
+async function majorOf(fleet: Fleet, seated: Seated): Promise<number | undefined> {
+  const asked = clusterIn(fleet, seated).file.nodes.map(async (node) => {
+    const { major } = await manage(grpcAddress(node), "inPlaceState", {}, askTimeoutMs);
+    return major ?? Promise.reject(new Error("it has no data"));
+  });
+  return Promise.any(asked).catch(() => undefined);
+}
 
 /** A cluster begins with those that follow from the fleet's secret. Only its nodes know those that were rotated. */
 export async function presentSecrets(fleet: Fleet, seated: Seated) {
@@ -91,6 +111,7 @@ export async function makeNodeAt(
   const repository = cluster === keeperCluster ? fleet.keeperRepository : cluster;
   const said = await order(fleet, host, "make", {
     ...contents,
+    major: (await majorOf(fleet, { cluster, seats: others })) ?? contents.major,
     cluster,
     slot,
     repository,
@@ -122,8 +143,15 @@ export async function removeNodeAt(
 /** Returns when all nodes count. The first seat gets the data of `origin`. */
 export async function found(fleet: Fleet, seated: Seated, { origin, ...rest }: Contents): Promise<void> {
   const { cluster, seats } = seated;
+  let { major } = rest;
   for (const [at, seat] of seats.entries()) {
-    await makeNodeAt(fleet, cluster, seat, { ...rest, ...(at === 0 && { origin }) });
+    if (at === 1 && origin !== undefined) {
+      major = await poll(() => majorOf(fleet, { cluster, seats: seats.slice(0, 1) }), {
+        what: `the first node of ${cluster} to answer`,
+        timeoutMs: 120_000,
+      });
+    }
+    await makeNodeAt(fleet, cluster, seat, { ...rest, major, ...(at === 0 && { origin }) });
     betweenSteps();
   }
   const open = clusterIn(fleet, seated);
@@ -198,7 +226,11 @@ export async function makeCluster(
   const { recipe } = wanted;
   const { fleet } = register;
   for (const [name, value] of Object.entries(recipe.settings)) {
-    await (await import("@quorate/control/providers/machines/init.ts")).checkSetting(name, value, undefined);
+    await (await import("@quorate/control/providers/machines/init.ts")).checkSetting(
+      name,
+      value,
+      recipe.major,
+    );
   }
   const { away, full } = await unfitHosts(fleet);
   const source = original && (await originOf(fleet, original, recipe.at));
@@ -221,6 +253,7 @@ export async function makeCluster(
     await found(fleet, entry, {
       settings: recipe.settings,
       origin: source?.origin,
+      major: recipe.major,
     });
     // Not earlier: the first node would be suspended while the others copy it.
     if (recipe.idleSeconds > 0) {

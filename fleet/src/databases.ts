@@ -5,6 +5,7 @@ import { messageOf, parseMoment } from "@quorate/common";
 import { tenantLimits } from "@quorate/config/fleet-map.ts";
 import { hostPorts, keeperCluster } from "@quorate/config/host-config.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
+import { momentOf } from "@quorate/control/backups/moment.ts";
 import { grpcAddress, takePicture } from "@quorate/control/deployment/observe.ts";
 import { cliErrors } from "@quorate/control/error-codes.ts";
 import { bad } from "@quorate/control/providers/machines/places.ts";
@@ -22,7 +23,6 @@ import {
   secretsOf,
 } from "./fleet-file.ts";
 import { dropLines, keptText, warningAtEnd } from "./kept.ts";
-import { momentOf } from "@quorate/control/backups/moment.ts";
 import {
   type Dropped,
   type Entry,
@@ -42,16 +42,21 @@ export type CreateOptions = FleetOption & {
   readonly idle?: number;
   readonly set?: Settings;
   readonly at?: string;
+  readonly major?: number;
 };
 
 const defaultIdleSeconds = 300;
 
-async function recipeOf(register: Register, { template, nodes, idle, set, at }: CreateOptions) {
+async function recipeOf(register: Register, { template, nodes, idle, set, at, major }: CreateOptions) {
+  if (template !== undefined && major !== undefined) {
+    throw bad("a copy has the PostgreSQL of its template: leave out --major");
+  }
   const original = template === undefined ? undefined : await register.ready(template);
   const recipe: Recipe = {
     nodes: nodes ?? register.fleet.nodes,
     idleSeconds: idle ?? defaultIdleSeconds,
     settings: { ...original?.recipe.settings, ...set },
+    ...(major !== undefined && { major }),
     ...(original && { from: original.cluster }),
     ...(at !== undefined && { at }),
   };
@@ -269,6 +274,15 @@ export function drop(name: string, options: FleetOption & { readonly yes?: boole
     const entry = await register.find(name);
     if (entry === undefined && !(await register.dropped()).some((each) => each.name === name)) {
       throw bad(`the fleet has no database ${name}: see "quorate fleet list"`);
+    }
+    if (
+      entry?.stage === "ready" &&
+      (await (await clusters()).runsWorkflow(clusterIn(register.fleet, entry)))
+    ) {
+      throw cliErrors.error(
+        "refused",
+        `${name} is being imported, and its slot would fill the old server's disk: first run "quorate workflow cancel --tenant ${name}", or complete it`,
+      );
     }
     if (entry !== undefined) {
       const itsSpare = async () =>

@@ -33,6 +33,8 @@ const fleetSchema = hostConfigSchema.omit({ id: true, domain: true }).extend({
   names: z.array(z.string()),
   /** The bucket's keys, by their paths in a host's directory. */
   files: z.record(z.string(), z.string()),
+  /** The servers that its databases may be imported from (import-sources.ts). */
+  importFrom: z.array(z.string()).optional(),
   /** Some clusters may still have former backup settings. */
   movesBackups: z.literal(true).optional(),
 });

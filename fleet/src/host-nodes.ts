@@ -16,14 +16,13 @@ import {
   writeCheckedJson,
   writeDurable,
 } from "@quorate/common";
-import {
-  absoluteBackupConfig,
-  type BackupConfig,
-} from "@quorate/config/backup-config.ts";
+import { absoluteBackupConfig, type BackupConfig } from "@quorate/config/backup-config.ts";
+import { cachedBuild, findInstalledBuild } from "@quorate/config/builds.ts";
 import { type BackupSection, repositoryName } from "@quorate/config/cluster-backup.ts";
 import { emptyRecord } from "@quorate/config/cluster-record.ts";
 import { hostNamed, hostPaths, loadHostConfig, slotAt, slotPorts } from "@quorate/config/host-config.ts";
 import { secretFiles } from "@quorate/config/machine-files.ts";
+import { installedPrograms, majorOfNode } from "@quorate/config/majors.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import {
@@ -35,6 +34,8 @@ import { type BackupSource, withRepository } from "@quorate/control/backups/back
 import { fillFirstNode } from "@quorate/control/backups/origin.ts";
 import type { FirstNodeRestore } from "@quorate/control/backups/restore-node.ts";
 import { isPortFree } from "@quorate/control/providers/local/processes.ts";
+import type { WithMajor } from "@quorate/control/providers/machines/node-files.ts";
+import { majorOfPrograms } from "@quorate/control/upgrades/installation.ts";
 import { z } from "zod";
 import { clusterSection } from "./backup-section.ts";
 import { keepNode, keptData, putNodeAside } from "./host-kept.ts";
@@ -44,6 +45,29 @@ import type { Inventory, Order, Sleep } from "./orders.ts";
 export type Host = { readonly dir: string; readonly binDir: string; readonly pgbackrest: string | undefined };
 
 const timeoutMs = 120_000;
+
+/** By bin directory. */
+const knownMajors = new Map<string, number | undefined>();
+
+/** With the programs of this major version. Default: those of new clusters. */
+export async function hostWith(host: Host, major: number | undefined): Promise<Host> {
+  if (major === undefined) {
+    return host;
+  }
+  knownMajors.set(host.binDir, knownMajors.get(host.binDir) ?? (await majorOfPrograms(host.binDir)));
+  if (major === knownMajors.get(host.binDir)) {
+    return host;
+  }
+  const build = cachedBuild(host.binDir);
+  const binDir =
+    build === undefined ? installedPrograms(major) : await findInstalledBuild({ ...build, major });
+  if (binDir === undefined) {
+    throw new Error(
+      `it lacks PostgreSQL ${major}: install a package that has it, or run "quorate prepare --major ${major}" there`,
+    );
+  }
+  return { ...host, binDir };
+}
 
 function backupOf(
   { dir, pgbackrest }: Host,
@@ -72,7 +96,8 @@ export function configOf(
     replication: { passwordFile: secretFiles.replication },
     monitor: { passwordFile: secretFiles.monitor },
     gateway: { passwordFile: secretFiles.gateway },
-    backup: backup && backupOf(host, backup, repository, path.join(paths.node(cluster), secretFiles.cipherKey)),
+    backup:
+      backup && backupOf(host, backup, repository, path.join(paths.node(cluster), secretFiles.cipherKey)),
   };
 }
 
@@ -96,10 +121,12 @@ export async function rehearse(host: Host, order: Order<"rehearse">): Promise<vo
   const trial = { cluster: `${cluster}.trial` };
   await removeNode(host, trial);
   try {
-    const into = await writeNodeFiles(host, { ...order, slot: 0, settings: {} }, trial.cluster);
+    const withMajor: WithMajor = async (major) =>
+      writeNodeFiles(await hostWith(host, major), { ...order, slot: 0, settings: {} }, trial.cluster);
+    const into = await withMajor();
     const origin = { kind: "backup", cluster, repository, cipherKey: secrets.cipherKey } as const;
     const room = { what: "the trial restore", isOptional: true };
-    await fromBackup(host, origin, into, () => undefined, { room, segment, onlyPlans });
+    await fromBackup(host, origin, into, withMajor, () => undefined, { room, segment, onlyPlans });
   } finally {
     await removeNode(host, trial);
   }
@@ -116,7 +143,8 @@ export async function makeNode(host: Host, order: Order<"make">): Promise<string
     }
     await removeDurable(mark);
   }
-  const into = await writeNodeFiles(host, order, cluster);
+  const withMajor: WithMajor = async (major) => writeNodeFiles(await hostWith(host, major), order, cluster);
+  const into = await withMajor(order.major);
   for (const port of Object.values(into.ports)) {
     if (port !== undefined && !(await isPortFree(into.host, port))) {
       throw new Error(`port ${port} is used by another program: a host's ports must be free (docs/fleet.md)`);
@@ -124,7 +152,7 @@ export async function makeNode(host: Host, order: Order<"make">): Promise<string
   }
   const lines: string[] = [];
   if (origin !== undefined) {
-    const settings = await fill(host, origin, into, (line) => lines.push(line));
+    const settings = await fill(host, origin, into, withMajor, (line) => lines.push(line));
     await writeCheckedJson(node.record, { ...emptyRecord, version: 1, settings });
   }
   await writeDurable(mark, "");
@@ -135,17 +163,22 @@ async function fill(
   host: Host,
   origin: NonNullable<Order<"make">["origin"]>,
   into: SidecarConfig,
+  withMajor: WithMajor,
   say: (line: string) => void,
 ): Promise<Settings> {
   switch (origin.kind) {
     case "leader": {
       const from = loadSidecarConfig(hostPaths(host.dir).nodeConfig(origin.cluster));
-      return (await fillFirstNode({ kind: "leader", from }, into)).settings;
+      return (await fillFirstNode({ kind: "leader", from }, await withMajor(majorOfNode(from.dir)))).settings;
     }
-    case "kept":
-      return copyKept(keptData(host.dir, origin.cluster), origin.lsn, into);
+    case "kept": {
+      const data = keptData(host.dir, origin.cluster);
+      const major =
+        data === undefined ? undefined : Number(readFileSync(path.join(data, "PG_VERSION"), "utf8"));
+      return copyKept(data, origin.lsn, await withMajor(major));
+    }
     case "backup":
-      return fromBackup(host, origin, into, say);
+      return fromBackup(host, origin, into, withMajor, say);
   }
 }
 
@@ -155,6 +188,7 @@ async function fromBackup(
   host: Host,
   { cluster, repository, cipherKey, time, isBranch }: Order<"make">["origin"] & { kind: "backup" },
   into: SidecarConfig,
+  withMajor: WithMajor,
   say: (line: string) => void,
   { room, segment = "", onlyPlans }: Trial = {},
 ): Promise<Settings> {
@@ -192,7 +226,8 @@ async function fromBackup(
       return {};
     }
     const origin = { kind: "backup", found, check: false, say, warn: say, room, isBranch } as const;
-    return (await inPlace(section, (source) => fillFirstNode({ ...origin, source }, into))).settings;
+    const node = await withMajor(found.plan.backup.major);
+    return (await inPlace(section, (source) => fillFirstNode({ ...origin, source }, node))).settings;
   } finally {
     await rm(keyFile);
   }

@@ -1,31 +1,30 @@
 /** A package replaces PostgreSQL in its place. In a clone, each build has a directory of its own. */
-import path from "node:path";
-import { formats, type Logger, readToEdit, run, writeDurable } from "@quorate/common";
+import { formats, type Logger, readToEdit, writeDurable } from "@quorate/common";
+import { cachedBuild } from "@quorate/config/builds.ts";
 import { hostPaths } from "@quorate/config/host-config.ts";
 import { majorOfNode } from "@quorate/config/majors.ts";
-import { type Host, servedOn } from "./host-nodes.ts";
+import { type Host, hostWith, servedOn } from "./host-nodes.ts";
 
-/**
- * Each node uses the host's PostgreSQL from its next start on, unless its data is of another major version.
- * Returns the clusters for which that failed.
- */
+/** Each node uses the host's PostgreSQL of its major version from its next start on. Returns the clusters for which that failed. */
 export async function givePrograms(host: Host, log: Logger): Promise<string[]> {
   const failed: string[] = [];
-  const { binDir } = host;
   const { node, nodeConfig } = hostPaths(host.dir);
-  let version: string | undefined;
+  const byMajor = new Map<number, Promise<Host>>();
   for (const cluster of servedOn(host)) {
     try {
       const written = readToEdit<{ postgres: { binDir: string } }>(
         formats.sidecarConfig,
         nodeConfig(cluster),
       );
-      if (written.postgres.binDir === binDir) {
+      // A node that has no data yet was given the programs for the data that it will copy.
+      const major = majorOfNode(node(cluster)) ?? cachedBuild(written.postgres.binDir)?.major;
+      if (major === undefined) {
         continue;
       }
-      version ??= (await run(path.join(binDir, "postgres"), ["--version"])).stdout;
-      const major = majorOfNode(node(cluster));
-      if (major === undefined || version.includes(`(PostgreSQL) ${major}`)) {
+      const programs = byMajor.get(major) ?? hostWith(host, major);
+      byMajor.set(major, programs);
+      const { binDir } = await programs;
+      if (written.postgres.binDir !== binDir) {
         const next = { ...written, postgres: { ...written.postgres, binDir } };
         await writeDurable(nodeConfig(cluster), JSON.stringify(next, undefined, 2));
       }

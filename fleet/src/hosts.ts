@@ -59,6 +59,7 @@ import {
   saveFleet,
   secretsOf,
 } from "./fleet-file.ts";
+import { parseImportSources } from "./import-sources.ts";
 import { followsFrom, nextVersion, outOfDateAdvice } from "./lineage.ts";
 import { callHosts, complaintsOf, greetHosts, type Hindrance, order } from "./orders.ts";
 import { place } from "./placement.ts";
@@ -71,6 +72,7 @@ export type InitOptions = FleetOption & {
   readonly slots?: number;
   readonly backup?: string | false;
   readonly names?: string[];
+  readonly importFrom?: string;
 };
 
 const days = 365;
@@ -121,9 +123,12 @@ type Backups = Pick<Fleet, "backup" | "files">;
 /** `moves`: how often the fleet's backups have changed. The keys of each place have their own directory on a host. */
 export function backupsIn(where: string | false, moves = 0): Backups {
   const { backup, secrets } = where === false ? { secrets: {} } : backupOption(where, process.env);
-  const named = Object.entries(secrets).map(([name, text]) => [secretFiles[name as keyof typeof secretFiles], text] as const);
+  const named = Object.entries(secrets).map(
+    ([name, text]) => [secretFiles[name as keyof typeof secretFiles], text] as const,
+  );
   const at = (file: string): string => (moves === 0 ? file : `backups-${moves}/${file}`);
-  const renamed = (_: string, value: unknown): unknown => (named.some(([file]) => file === value) ? at(String(value)) : value);
+  const renamed = (_: string, value: unknown): unknown =>
+    named.some(([file]) => file === value) ? at(String(value)) : value;
   return {
     backup: backup && JSON.parse(JSON.stringify(backup, renamed)),
     files: Object.fromEntries(named.map(([file, text]) => [at(file), text])),
@@ -239,11 +244,14 @@ export async function prepare(options: InitOptions): Promise<Fleet> {
   const unlock = await lockFleetFile(dir);
   try {
     const known = planned === undefined || existsSync(fleetFile(dir)) ? openFleet(options) : planned;
-    const given = options.backup === undefined ? known : backupsIn(options.backup, known.formerBackups?.length);
+    const given =
+      options.backup === undefined ? known : backupsIn(options.backup, known.formerBackups?.length);
     const { backup } = given;
     const files = known.formerBackups === undefined ? given.files : { ...known.files, ...given.files };
     if (!mayBecome(known, { backup, files }) || differs(options.names ?? known.names, known.names)) {
-      throw bad(`the fleet in ${dir} was made with other backups or names: leave these options out. "quorate fleet backup" moves backups`);
+      throw bad(
+        `the fleet in ${dir} was made with other backups or names: leave these options out. "quorate fleet backup" moves backups`,
+      );
     }
     const hosts = withHosts(known.hosts, options.host ?? [], options);
     const reused = hosts.find(({ id }) => known.former.includes(id));
@@ -254,7 +262,9 @@ export async function prepare(options: InitOptions): Promise<Fleet> {
     }
     const hasNewBackups = differs([backup, files], [known.backup, known.files]);
     const hasChanged = hasNewBackups || hosts.length > known.hosts.length;
-    const fleet = { ...known, hosts, backup, files, ...(hasChanged && nextVersion(known)) };
+    const importFrom =
+      options.importFrom === undefined ? known.importFrom : parseImportSources(options.importFrom);
+    const fleet = { ...known, hosts, backup, files, importFrom, ...(hasChanged && nextVersion(known)) };
     await saveFleet(fleet);
     if (hasNewBackups) {
       say("fleet.json has the new keys or place of the backups: renew your safe copy.");

@@ -11,9 +11,11 @@ const plan = {
   basePort: count,
   slots: count,
   names: texts,
+  importFrom: text,
   backup: z.union([z.string(), z.literal(false)]).exactOptional(),
 };
 const recipe = { nodes: count, idle: count, set: settings };
+const fresh = { ...recipe, template: text, major: count };
 
 const hosts = () => import("./hosts.ts");
 const databases = () => import("./databases.ts");
@@ -43,13 +45,22 @@ export const rows = {
   "fleet upgrade": ofFleet({ dryRun: flag }, async (options) =>
     (await import("./upgrade.ts")).upgrade(options),
   ),
+  "fleet upgrade --major": ofFleet(
+    {
+      major: z.int(),
+      names: z.array(name).min(1, "name the databases: each one stops for its upgrade"),
+      dryRun: flag,
+      withoutBackup: flag,
+    },
+    async (options) => (await import("./major.ts")).upgradeMajor(options.names, options),
+  ),
   "fleet restore": ofFleet({ from: name, name: text, at: text, nodes: count, yes: flag }, async (options) =>
     (await databases()).restore(options.from, options.name, options),
   ),
-  "fleet create": ofFleet({ ...recipe, name, template: text }, async (options) =>
+  "fleet create": ofFleet({ ...fresh, name }, async (options) =>
     (await databases()).create(options.name, options),
   ),
-  "fleet spares": ofFleet({ ...recipe, count: z.int().nonnegative(), template: text }, async (options) =>
+  "fleet spares": ofFleet({ ...fresh, count: z.int().nonnegative() }, async (options) =>
     (await databases()).spares(options.count, options),
   ),
   "fleet list": ofFleet({}, async (options) => (await databases()).list(options)),

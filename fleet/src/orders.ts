@@ -33,6 +33,8 @@ export const orders = {
     secrets,
     settings: settingsSchema,
     repository: tenantNameSchema,
+    /** Of PostgreSQL, for a node without an origin. Default: that of a new cluster. */
+    major: z.int().optional(),
     /** Without it the node has no data. */
     origin: z
       .discriminatedUnion("kind", [

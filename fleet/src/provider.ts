@@ -5,6 +5,7 @@ import type { Provider } from "@quorate/control/deployment/provider.ts";
 import { cliErrors } from "@quorate/control/error-codes.ts";
 import { watchersOf } from "@quorate/orchestrator/fleet/rendezvous.ts";
 import { clusterIn, type Fleet, openFleet, operatorTls } from "./fleet-file.ts";
+import { checkImportSource } from "./import-sources.ts";
 import { withRegister } from "./register.ts";
 
 export const fleetProvider = (fleet: Fleet): Provider => ({
@@ -25,6 +26,7 @@ export const fleetProvider = (fleet: Fleet): Provider => ({
       return whileAwake(clusterIn(fleet, entry), () => work(tenantSupply(register, entry)));
     }),
   askOrchestrators: ({ file }) => opinionsOn(openFleet(fleet), file.cluster),
+  checkImportSource: (source) => checkImportSource(fleet, source),
 });
 
 function opinionsOn(fleet: Fleet, cluster: string) {

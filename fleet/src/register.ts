@@ -25,6 +25,8 @@ export type Recipe = {
   readonly nodes: number;
   readonly idleSeconds: number;
   readonly settings: Settings;
+  /** Of PostgreSQL when it was made, if that was asked for. */
+  readonly major?: number;
   /** The cluster that it is a copy of, and the moment as the operator wrote it. */
   readonly from?: string;
   readonly at?: string;

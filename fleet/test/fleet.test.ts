@@ -1,9 +1,9 @@
 import { hostNamed, type Seat } from "@quorate/config/host-config.ts";
 import { nodeId } from "@quorate/consensus";
+import { momentOf } from "@quorate/control/backups/moment.ts";
 import t from "tap";
 import { mayBecome, withHosts } from "../src/hosts.ts";
 import { editionOf, followsFrom, nextVersion } from "../src/lineage.ts";
-import { momentOf } from "@quorate/control/backups/moment.ts";
 import { place, whyNoRoom } from "../src/placement.ts";
 import { reconcile, whyNoRestore } from "../src/reconcile.ts";
 import type { Entry } from "../src/register.ts";

@@ -217,6 +217,8 @@ test("a wrong map leads to no other tenant, and a tenant can't send the gateway 
     t.rejects(connect("stale_db", "red"), /no node leads/),
     t.rejects(imported, /being imported/),
   ]);
+  await blue.postgres.sql("alter database template1 set quorate_import.serves = 'new'");
+  await t.resolves(imported, "from the switch on it is served here");
 });
 
 test("strangers wake only a few tenants, and a client from elsewhere waits for its own", async (t) => {

@@ -7,7 +7,12 @@ import type { ClusterSpec } from "./spec.ts";
 type Rest = NonNullable<ClusterSpec["rest"]>;
 
 /** The operator decides the address and the files. */
-const ownSettingsSchema = restConfigSchema.omit({ host: true, port: true, passwordFile: true, jwtSecretFile: true });
+const ownSettingsSchema = restConfigSchema.omit({
+  host: true,
+  port: true,
+  passwordFile: true,
+  jwtSecretFile: true,
+});
 
 export const restSettings = ({ settings }: Rest): Record<string, unknown> => ({
   database: "app",

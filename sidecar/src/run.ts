@@ -14,9 +14,9 @@ import { type NodeStatus, serverCredentials, startSidecarServer, useClientAccess
 import { addManagement } from "@quorate/proto/management.ts";
 import { registerBackupMetrics } from "./backup/backup-metrics.ts";
 import { prepareBackups } from "./backup/node-backups.ts";
+import { registerPointMetrics } from "./backup/point-metrics.ts";
 import { refreshCopy } from "./backup/settings-copy.ts";
 import { SettingsFollower } from "./backup/settings-follower.ts";
-import { registerPointMetrics } from "./backup/point-metrics.ts";
 import { registerBudgetMetrics } from "./budget/budget-metrics.ts";
 import { nodeBudget } from "./budget/node-budget.ts";
 import { NodeChecks } from "./checks/node-checks.ts";

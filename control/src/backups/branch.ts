@@ -81,7 +81,13 @@ export async function branch(home: OpenCluster, { into, moment, nodes = 1, baseP
   // Ports are checked before anything is written.
   for (let tries = 1; ; tries++) {
     try {
-      await copy({ into, nodes, ...name, isBranch: true, basePort: basePort ?? firstPort + (tries - 1) * portStep });
+      await copy({
+        into,
+        nodes,
+        ...name,
+        isBranch: true,
+        basePort: basePort ?? firstPort + (tries - 1) * portStep,
+      });
       break;
     } catch (error) {
       if (codeOf(error) !== "port_taken" || basePort !== undefined || tries === maxPortTries) {

@@ -12,9 +12,9 @@ import { postgresUser, run, withinRoom, writeDurable } from "@quorate/common";
 import { lifeFile, nodePaths } from "@quorate/config/node-paths.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
-import { asOnlyShard, type Born, finishFirstNode, leaveOriginal } from "./restore-node.ts";
 import pg from "pg";
 import type { Filled } from "./origin.ts";
+import { asOnlyShard, type Born, finishFirstNode, leaveOriginal } from "./restore-node.ts";
 
 const emptied = [
   "pg_wal",
@@ -59,11 +59,7 @@ export async function copyLeader(from: SidecarConfig, into: SidecarConfig): Prom
   return withinRoom(copy, AbortSignal.timeout(timeoutMs), (signal) => copyAndReplay(from, into, signal));
 }
 
-async function copyAndReplay(
-  from: SidecarConfig,
-  into: SidecarConfig,
-  signal: AbortSignal,
-): Promise<Filled> {
+async function copyAndReplay(from: SidecarConfig, into: SidecarConfig, signal: AbortSignal): Promise<Filled> {
   const owner = postgresUser(into.postgres.osUser);
   const { dataNew, log } = nodePaths(into.dir);
   const wal = path.join(into.dir, "wal.new");

@@ -7,7 +7,10 @@ import { type FirstNodeRestore, restoreFirstNode } from "./restore-node.ts";
 export type Origin =
   /** A leader on this machine. That is always a branch. */
   | { readonly kind: "leader"; readonly from: SidecarConfig }
-  | ({ readonly kind: "backup"; readonly isBranch?: boolean | undefined } & Omit<FirstNodeRestore, "into" | "prepare">);
+  | ({ readonly kind: "backup"; readonly isBranch?: boolean | undefined } & Omit<
+      FirstNodeRestore,
+      "into" | "prepare"
+    >);
 
 export type Filled = {
   readonly identity: { readonly systemIdentifier: string; readonly timeline: number };

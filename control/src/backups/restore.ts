@@ -304,7 +304,12 @@ export function showPlan({ plan }: RestoreSource, request: RestoreRequest) {
   };
 }
 
-export async function writeRecords(dir: string, { nodes }: ClusterFile, settings: Settings, backup?: RecordedBackup): Promise<void> {
+export async function writeRecords(
+  dir: string,
+  { nodes }: ClusterFile,
+  settings: Settings,
+  backup?: RecordedBackup,
+): Promise<void> {
   for (const { id } of nodes) {
     const { state, record } = nodePaths(paths.node(dir, id));
     mkdirSync(state, { recursive: true, mode: 0o700 });
@@ -351,7 +356,12 @@ export function makeLocalCopy(
   recorded: Settings = {},
 ): Promise<Filled["identity"]> {
   return fillDirectory(dir, async () => {
-    writeCluster(dir, plan, like.settings, like.pgbackrest === undefined ? undefined : localBackup(like.pgbackrest));
+    writeCluster(
+      dir,
+      plan,
+      like.settings,
+      like.pgbackrest === undefined ? undefined : localBackup(like.pgbackrest),
+    );
     openDirToPostgres(dir);
     betweenSteps();
     const into = loadSidecarConfig(paths.sidecarConfig(dir, plan.nodes[0]?.id ?? "n1"));
@@ -387,11 +397,15 @@ export async function restoreInto(
   );
   if (isBranch !== true) {
     note("");
-    note(`The new cluster ${plan.cluster} (system identifier ${identity.systemIdentifier}) is ready. Start it with`);
+    note(
+      `The new cluster ${plan.cluster} (system identifier ${identity.systemIdentifier}) is ready. Start it with`,
+    );
     note(`  quorate up --dir ${shellWord(dir)}`);
   }
   if (shard !== undefined) {
-    note(`It has only the rows of ${shard}, and can't take that shard's place. Without --shard, all shards are restored.`);
+    note(
+      `It has only the rows of ${shard}, and can't take that shard's place. Without --shard, all shards are restored.`,
+    );
   }
   return { cluster: plan.cluster, dir, backup: found.plan.backup.label, ...identity };
 }

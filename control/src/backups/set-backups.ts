@@ -77,7 +77,9 @@ async function planShard(shard: OpenCluster, change: BackupChange, isDry: boolea
     );
   }
   if (away.length > 0) {
-    warn(`${away.join(", ")} can't try the repository now. A node that comes back takes the settings by itself.`);
+    warn(
+      `${away.join(", ")} can't try the repository now. A node that comes back takes the settings by itself.`,
+    );
   }
   return { ...plan, shard, before, nodes };
 }
@@ -88,7 +90,9 @@ async function check({ access, kind, nodes }: ShardPlan, isDry: boolean): Promis
     manage(grpcAddress(node), "checkBackups", { ...access, step }, checkTimeoutMs).catch((error: unknown) => {
       // What follows the semicolon is advice for a repository in use.
       const why = messageOf(error).replace(/; Quorate keeps trying$/, "");
-      throw bad(`${node.id} can't use ${repositoryName(access.settings)}: ${why}. The backups stay as they are`);
+      throw bad(
+        `${node.id} can't use ${repositoryName(access.settings)}: ${why}. The backups stay as they are`,
+      );
     });
   const writers: ClusterNode[] = [];
   for (const node of nodes) {
@@ -100,7 +104,9 @@ async function check({ access, kind, nodes }: ShardPlan, isDry: boolean): Promis
   }
   const [first] = writers;
   if (first === undefined) {
-    throw bad(`no node that answers reaches ${repositoryName(access.settings)}. The backups stay as they are`);
+    throw bad(
+      `no node that answers reaches ${repositoryName(access.settings)}. The backups stay as they are`,
+    );
   }
   if (kind !== "keep" && !isDry) {
     await ask(first, "create");

@@ -16,6 +16,8 @@ export interface Provider {
   files?(shard: Shard): ClusterFiles;
   /** If its orchestrators serve many clusters, and so are not the shard's own. */
   askOrchestrators?(shard: Shard): Promise<Opinion[]>;
+  /** If its machines are shared with strangers: throws for a server that nothing may be imported from. */
+  checkImportSource?(source: { readonly host: string; readonly port: number }): void;
 }
 
 /** Of one shard. Without them, an operation asks the nodes, or has nothing more to change. */

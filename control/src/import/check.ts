@@ -4,7 +4,7 @@ import { manage } from "@quorate/proto/management.ts";
 import { z } from "zod";
 import { clientAddresses } from "../access/connect.ts";
 import { grpcAddress, leaderNode } from "../deployment/observe.ts";
-import type { OpenCluster } from "../providers/local/files.ts";
+import type { Deployment } from "../deployment/deployment.ts";
 import { bad } from "../providers/machines/places.ts";
 import { counted, say } from "../report.ts";
 import { parseSources } from "./url.ts";
@@ -21,11 +21,17 @@ export type SourceOptions = {
 const checkTimeoutMs = 300_000;
 
 function wishOf(
-  cluster: OpenCluster,
+  cluster: Deployment,
   { source, secret }: Pick<ImportWish, "source" | "secret">,
   options: SourceOptions,
 ): ImportWish {
-  const { database = source.database, oneWay } = options;
+  const { provider, file } = cluster;
+  const inFleet = provider.checkImportSource !== undefined;
+  const { database = inFleet ? file.app.database : source.database, oneWay } = options;
+  if (inFleet && database !== file.app.database) {
+    throw bad("in a fleet, --tenant names the database: leave out --database");
+  }
+  provider.checkImportSource?.(source);
   const { excludeSchema: schemas, excludeTable: tables, excludeExtension: extensions } = options;
   const wish = importWishSchema.safeParse({
     source,
@@ -33,6 +39,7 @@ function wishOf(
     database,
     address: clientAddresses(cluster),
     oneWay,
+    ...(inFleet && { inFleet }),
     ...((schemas ?? tables ?? extensions) && { leftOut: { schemas, tables, extensions } }),
   });
   if (!wish.success) {
@@ -56,7 +63,7 @@ export const ignoresExclusions = (
 type Examined = { readonly wish: ImportWish; readonly report: ImportReport };
 
 /** Of several hosts, the first one that answers and is no standby counts. */
-async function findPrimary(cluster: OpenCluster, url: string, options: SourceOptions): Promise<Examined> {
+async function findPrimary(cluster: Deployment, url: string, options: SourceOptions): Promise<Examined> {
   const wishes = parseSources(url, options.passwordFile, process.env).map((each) =>
     wishOf(cluster, each, options),
   );
@@ -73,10 +80,19 @@ async function findPrimary(cluster: OpenCluster, url: string, options: SourceOpt
 }
 
 /** Says what it finds. */
-export async function examine(cluster: OpenCluster, url: string, options: SourceOptions): Promise<Examined> {
+export async function examine(cluster: Deployment, url: string, options: SourceOptions): Promise<Examined> {
   const { wish, report } = await findPrimary(cluster, url, options);
   if (ignoresExclusions(wish, report)) {
     throw bad("the leader runs an earlier release, which would leave nothing out: finish the upgrade first");
+  }
+  if (
+    wish.inFleet === true &&
+    report.source !== null &&
+    !report.findings.some(({ topic }) => topic === "fleet")
+  ) {
+    throw bad(
+      'the leader runs an earlier release, which would let anything in: run "quorate fleet upgrade" first',
+    );
   }
   const { host, port, database } = wish.source;
   if (report.source !== null) {
@@ -92,7 +108,7 @@ export async function examine(cluster: OpenCluster, url: string, options: Source
   return { wish, report };
 }
 
-export async function check(cluster: OpenCluster, url: string, options: SourceOptions) {
+export async function check(cluster: Deployment, url: string, options: SourceOptions) {
   const { report } = await examine(cluster, url, options);
   const ok = !isBlocked(report);
   say(ok ? "Nothing blocks the import." : "Mend what blocks the import, and check again.");

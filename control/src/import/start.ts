@@ -1,7 +1,7 @@
 /** quorate import */
 
 import { cliErrors } from "../error-codes.ts";
-import type { OpenCluster } from "../providers/local/files.ts";
+import type { Deployment } from "../deployment/deployment.ts";
 import { say } from "../report.ts";
 import { beginWorkflow, type StartOptions } from "../workflows/records.ts";
 import { watchUntilFollowing } from "../workflows/verbs.ts";
@@ -9,7 +9,7 @@ import { examine, isBlocked, type SourceOptions } from "./check.ts";
 
 export type ImportOptions = SourceOptions & StartOptions & { readonly name?: string };
 
-export async function startImport(cluster: OpenCluster, url: string, options: ImportOptions) {
+export async function startImport(cluster: Deployment, url: string, options: ImportOptions) {
   const { wish, report } = await examine(cluster, url, options);
   const { source, database } = wish;
   if (isBlocked(report)) {

@@ -61,7 +61,10 @@ export const rows = {
       if (cluster.remote !== true) {
         makeRepositoryAt(change.settings);
       }
-      return planOrDone(input, (await import("../backups/set-backups.ts")).setAndAdvise(cluster, change, input));
+      return planOrDone(
+        input,
+        (await import("../backups/set-backups.ts")).setAndAdvise(cluster, change, input),
+      );
     },
   }),
   restore: row({
@@ -76,7 +79,10 @@ export const rows = {
   "branch --into": row({
     scope: "all",
     input: { into: z.string(), moment: text, nodes: count, basePort: count },
-    requires: [standalone("name the database, and leave out --into", "`branch`"), { capability: "unmanaged", instead: "a Restore" }],
+    requires: [
+      standalone("name the database, and leave out --into", "`branch`"),
+      { capability: "unmanaged", instead: "a Restore" },
+    ],
     run: async (cluster, input) => (await import("../backups/branch.ts")).branch(cluster, input),
   }),
   "restore --from-backup": row({

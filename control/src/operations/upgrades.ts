@@ -64,7 +64,7 @@ export const rows = {
     scope: "either",
     input: { ...common, major: z.int(), withoutBackup: flag },
     requires: [
-      standalone(advice),
+      standalone(advice, "`fleet upgrade`"),
       {
         capability: "unsharded",
         refusal: () =>

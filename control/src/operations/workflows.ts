@@ -1,14 +1,17 @@
 /** Operations on data that moves while it is used: they start workflows, and give them orders. */
 import type { OrderKind } from "@quorate/sharding/workflow.ts";
 import { z } from "zod";
+import { bad } from "../providers/machines/places.ts";
 import { type Requirement, standalone } from "./capabilities.ts";
 import { optional, row } from "./row.ts";
 
 const { flag, text, texts, count } = optional;
 const set = z.literal(true).exactOptional();
-const requires = [standalone()];
+const requires: readonly Requirement[] = [
+  { capability: "notRegister", refusal: () => bad("the fleet's own cluster runs no workflows") },
+];
 /** It is the database that needs them. */
-const withShards: readonly Requirement[] = [...requires, { capability: "shardable", instead: "with shards" }];
+const withShards: readonly Requirement[] = [standalone(), { capability: "shardable", instead: "with shards" }];
 
 const start = { database: text, name: text, dryRun: flag, throttle: text, wait: flag };
 const source = {
@@ -69,7 +72,7 @@ export const rows = {
   materialize: row({
     scope: "all",
     input: { ...start, table: z.string(), query: z.string(), key: text, to: text },
-    requires,
+    requires: [standalone()],
     run: async (cluster, input) =>
       (await import("../workflows/materialize.ts")).materialize(cluster, input.table, input.query, input),
   }),

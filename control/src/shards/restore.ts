@@ -12,6 +12,7 @@ import type { Point } from "@quorate/config/restore-points.ts";
 import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { withOrigin } from "../backups/backup-origin.ts";
 import { type BackupSource, backupConfigOf, withBackupSource } from "../backups/backup-source.ts";
+import { fillFirstNode, type Origin } from "../backups/origin.ts";
 import {
   checkInto,
   fillDirectory,
@@ -22,7 +23,6 @@ import {
   targetOf,
   writeRecords,
 } from "../backups/restore.ts";
-import { fillFirstNode, type Origin } from "../backups/origin.ts";
 import { takePicture } from "../deployment/observe.ts";
 import { joinedShards, openShards } from "../deployment/shard-set.ts";
 import { cliErrors } from "../error-codes.ts";
@@ -220,7 +220,11 @@ export async function restoreShardsFrom(
   return restoreFromSecret(readShardsSecret(file), word, request);
 }
 
-async function planLike(secret: ShardsSecret, cluster: string, { nodes, basePort }: RestoreRequest): Promise<ClusterFile> {
+async function planLike(
+  secret: ShardsSecret,
+  cluster: string,
+  { nodes, basePort }: RestoreRequest,
+): Promise<ClusterFile> {
   const plan = planCluster({
     cluster,
     binDir: await postgresPrograms(secret.major),
@@ -233,7 +237,9 @@ async function planLike(secret: ShardsSecret, cluster: string, { nodes, basePort
 async function restoreUnsharded(secret: ShardsSecret, word: string | undefined, request: RestoreRequest) {
   const target = targetOf(word, request);
   if (request.into === undefined && request.dryRun !== true) {
-    throw bad('add --into DIR for a new cluster on this machine. On machines, use "quorate node init --from-backup"');
+    throw bad(
+      'add --into DIR for a new cluster on this machine. On machines, use "quorate node init --from-backup"',
+    );
   }
   const plan = await planLike(secret, request.name ?? `${secret.cluster}-restored`, request);
   if (request.dryRun !== true) {
@@ -246,7 +252,11 @@ async function restoreUnsharded(secret: ShardsSecret, word: string | undefined, 
   });
 }
 
-export async function restoreFromSecret(secret: ShardsSecret, word: string | undefined, request: RestoreRequest) {
+export async function restoreFromSecret(
+  secret: ShardsSecret,
+  word: string | undefined,
+  request: RestoreRequest,
+) {
   const config = anyNodeConfig();
   const from = backupsInSecret(secret, config);
   // Earlier releases print home's secret without the others.

@@ -34,8 +34,7 @@ export async function secretOfShard(shard: OpenCluster, former?: number): Promis
 }
 
 export async function secretOfShards(home: OpenCluster, former?: number): Promise<string> {
-  const ask = async (shard: OpenCluster): Promise<object> =>
-    JSON.parse(await secretOfShard(shard, former));
+  const ask = async (shard: OpenCluster): Promise<object> => JSON.parse(await secretOfShard(shard, former));
   const own = await ask(home);
   const others = (await listedShards(home)).slice(1).map((shard) =>
     ask(shard).then(

@@ -53,7 +53,7 @@ export async function postgresPrograms(wanted?: number): Promise<string> {
   );
 }
 
-async function majorOfPrograms(binDir: string): Promise<number | undefined> {
+export async function majorOfPrograms(binDir: string): Promise<number | undefined> {
   const said = await run(path.join(binDir, "postgres"), ["--version"]).catch(() => undefined);
   return Number(/\(PostgreSQL\) (\d+)/.exec(said?.stdout ?? "")?.[1]) || undefined;
 }

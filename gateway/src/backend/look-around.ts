@@ -17,6 +17,8 @@ export type Surroundings = {
   readonly identity: string | undefined;
   /** The database is being imported: another server may serve it. */
   readonly isImport: boolean;
+  /** It has been switched, so this one does. */
+  readonly servesImport?: boolean;
   /** In a major upgrade: the imported database that this one goes with. */
   readonly guide?: string | undefined;
 };
@@ -30,14 +32,19 @@ export function lookAround(server: Connection, pool: Pool, done: Done): void {
     ? `${aboutDatabaseSql}; ${guideSql}`
     : aboutDatabaseSql;
   if (isTenant) {
-    // All tenants share the facts, so none adds to them. An import could make the gateway connect anywhere.
+    // All tenants share the facts, so none adds to them. Following an import could make the gateway connect anywhere.
     const refuse = (): void => {
-      pool.end(wireError("FATAL", "0A000", "a fleet's gateway serves no database that is being imported"));
+      pool.end(
+        wireError("FATAL", "0A000", "this database is being imported: until the switch, use the old server"),
+      );
       server.dismiss();
     };
     lookAtDatabase(
       server,
-      (found) => (found?.isImport ? refuse() : done(found && { ...found, guide: undefined })),
+      (found) =>
+        found?.isImport && found.servesImport !== true
+          ? refuse()
+          : done(found && { ...found, isImport: false, guide: undefined }),
       sql,
     );
     return;
@@ -85,6 +92,7 @@ function lookAtDatabase(server: Connection, done: Done, sql: string): void {
       loginTriggers: loginTriggers === "true",
       identity: isOurs ? (identity ?? undefined) : undefined,
       isImport: isOurs && serves != null,
+      servesImport: serves === "new",
       guide: result.rows[1]?.[0] ?? undefined,
     });
   });

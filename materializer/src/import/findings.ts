@@ -6,6 +6,7 @@ import pg from "pg";
 import { listed } from "./catalog.ts";
 import type { Locale, OldFacts, OurFacts, Version } from "./facts.ts";
 import { about, blocks, type Maybe, warns } from "./finding.ts";
+import { ofFleet } from "./fleet-findings.ts";
 import {
   hasScram,
   heirOfPostgres,
@@ -460,7 +461,12 @@ function ofRoles(old: OldFacts, ours: OurFacts, { database }: ImportWish): Maybe
 
 /** What blocks comes first. */
 export function judge(old: OldFacts, ours: OurFacts, wish: ImportWish): Finding[] {
-  const ofOld = [...ofServer(old), ...ofRights(old, wish), ...ofContents(old)];
+  const ofOld = [
+    ...ofServer(old),
+    ...ofRights(old, wish),
+    ...ofContents(old),
+    ...(wish.inFleet ? ofFleet(old.lists) : []),
+  ];
   const isUpgrade = wish.upgradeOf !== undefined;
   const ofBoth = isUpgrade
     ? [judgeMixedOwners(old.owners, old.lists.codeOwners, ours.roles.mighty)]

@@ -54,7 +54,10 @@ async function applyRest({ facts: { roster } }: Look, estate: Estate, database: 
   const { user, database: served, anonRole } = restConfigSchema.parse(settings);
   const role = [...rest.roles, ...(anonRole === undefined ? [] : [anonRole])];
   await database.perform(
-    { name: "rest on --roles-only", input: { role, set: [`user=${user}`, `database=${served}`], passwordFile: "-" } },
+    {
+      name: "rest on --roles-only",
+      input: { role, set: [`user=${user}`, `database=${served}`], passwordFile: "-" },
+    },
     { stdin: secrets.password, timeoutMs },
   );
   return database.askLeader(home, "putRest", { settings, secrets });
@@ -146,7 +149,11 @@ export async function perform(
       if (left !== undefined) {
         const former = kept(estate.owner, suffixes.formerBackup(left));
         await estate.keep("Secret", secretOf(former, before));
-        estate.tell("Normal", "BackupsMoved", `The secret ${former.name} restores from the former repository`);
+        estate.tell(
+          "Normal",
+          "BackupsMoved",
+          `The secret ${former.name} restores from the former repository`,
+        );
       }
       return estate.keep("Secret", secretOf(metadata, texts));
     }

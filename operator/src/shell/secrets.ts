@@ -80,7 +80,8 @@ export async function keepGatewaySecret(estate: Estate, spec: ClusterSpec, keys:
     "tls.key": key,
     password: keys["gateway"] ?? "",
     monitoring: keys["monitoring"] ?? "",
-    ...(restPassword && jwtSecret && { [restFiles.passwordFile]: restPassword, [restFiles.jwtSecretFile]: jwtSecret }),
+    ...(restPassword &&
+      jwtSecret && { [restFiles.passwordFile]: restPassword, [restFiles.jwtSecretFile]: jwtSecret }),
   };
   await estate.keep("Secret", secretOf(metadata, texts));
   return texts;

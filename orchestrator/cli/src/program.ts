@@ -332,7 +332,10 @@ function addBackups(program: Command): void {
         parseBasePort,
       ),
     )
-    .option("--from-backup <file>", 'restore a lost cluster, or a former repository, by its "quorate secret backup"')
+    .option(
+      "--from-backup <file>",
+      'restore a lost cluster, or a former repository, by its "quorate secret backup"',
+    )
     .option("--check", "check the result with amcheck")
     .option("--dry-run", "only show which backup and which WAL would be used")
     .option("--json", "for programs: one JSON object")
@@ -354,7 +357,12 @@ function addBackups(program: Command): void {
     .action(async (options) => {
       await run("backup now", options, (made) => ("message" in made ? console.log(made.message) : undefined));
     });
-  verb(backup, "set", "add backups, move them, or change their settings", "quorate backup set s3://bucket/path")
+  verb(
+    backup,
+    "set",
+    "add backups, move them, or change their settings",
+    "quorate backup set s3://bucket/path",
+  )
     .argument(
       "[place]",
       "s3://bucket/path, a directory that all machines share, or a .json file with the fields to change (default: finish an interrupted change)",

@@ -140,7 +140,8 @@ export class BackupService {
       config,
       postgres: this.#local(),
       peers: {
-        ask: async (own) => (await this.#peers.ask(own)).map((each) => asSeenFrom(options.repositoryId, each)),
+        ask: async (own) =>
+          (await this.#peers.ask(own)).map((each) => asSeenFrom(options.repositoryId, each)),
       },
       repository: this.#repository,
       archive: this.#archive,

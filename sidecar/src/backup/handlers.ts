@@ -31,9 +31,7 @@ export function backupSecret(config: SidecarConfig, access: Pick<Shared, "backup
 function backupWork(config: SidecarConfig, signal: AbortSignal): BackupWork {
   const { backup, host, dir } = config;
   if (backup === undefined) {
-    throw refuse(
-      `${config.node.id} makes no backups: add them with "quorate backup set PLACE"`,
-    );
+    throw refuse(`${config.node.id} makes no backups: add them with "quorate backup set PLACE"`);
   }
   const owner = postgresUser(config.postgres.osUser);
   const place = {
@@ -52,7 +50,10 @@ function backupWork(config: SidecarConfig, signal: AbortSignal): BackupWork {
   };
 }
 
-type Handlers = Pick<OperationHandlers, "listBackups" | "backUp" | "verifyBackups" | "findPoints" | "planRestore">;
+type Handlers = Pick<
+  OperationHandlers,
+  "listBackups" | "backUp" | "verifyBackups" | "findPoints" | "planRestore"
+>;
 
 export function backupHandlers(config: SidecarConfig): Handlers {
   return {

@@ -30,7 +30,9 @@ const passwordOf = ({ replication }: Node): SecretFile => new SecretFile(replica
 
 /** Undefined: this node lacks the password. */
 export function openSecrets(node: Node, recorded: RecordedBackup | undefined): Sealed | undefined {
-  return recorded && sealedSchema.safeParse(openWith(passwordOf(node).accepted, purpose, recorded.sealed)).data;
+  return (
+    recorded && sealedSchema.safeParse(openWith(passwordOf(node).accepted, purpose, recorded.sealed)).data
+  );
 }
 
 /** When the password is rotated. */
@@ -55,14 +57,21 @@ export function clusterBackups(node: Node, recorded: RecordedBackup | undefined)
   const settings = recorded?.settings;
   return {
     revision: recorded?.revision ?? null,
-    present: settings === undefined || open === undefined ? runningAccess(node) : { settings, secrets: open.secrets },
+    present:
+      settings === undefined || open === undefined
+        ? runningAccess(node)
+        : { settings, secrets: open.secrets },
     former: open?.former ?? [],
     firstKey: open?.firstKey,
   };
 }
 
 /** It changes nothing for the nodes. */
-export function withFirstKey(node: Node, recorded: RecordedBackup | undefined, firstKey: string): RecordedBackup {
+export function withFirstKey(
+  node: Node,
+  recorded: RecordedBackup | undefined,
+  firstKey: string,
+): RecordedBackup {
   const secrets = { secrets: {}, former: [], firstKey, ...openSecrets(node, recorded) };
   return { ...recorded, sealed: sealWith(passwordOf(node).value, purpose, secrets) };
 }

@@ -24,7 +24,11 @@ const createTimeoutMs = 60_000;
 const placeFields: readonly string[] = ["repository", "cipherKeyFile"];
 
 /** `own`: the system identifier of this node's data, if it has any. Pure. */
-export function whyNotUsable(info: RepositoryInfo, step: Request["step"], own: string | null): string | undefined {
+export function whyNotUsable(
+  info: RepositoryInfo,
+  step: Request["step"],
+  own: string | null,
+): string | undefined {
   if (step !== "keep" && info.kind === "ok" && own !== null && info.systemIdentifier !== own) {
     return 'another cluster of the same name has its backups there: choose another place, or set "stanza" in a .json file';
   }

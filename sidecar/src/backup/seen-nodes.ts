@@ -61,7 +61,9 @@ export function seenNodes(
 export function asSeenFrom(repositoryId: string | undefined, status: NodeStatus): NodeStatus {
   const report = readReport(status.backup);
   const { backup: _, ...without } = status;
-  return report === null || (report.repositoryId === repositoryId && report.archives !== false) ? status : without;
+  return report === null || (report.repositoryId === repositoryId && report.archives !== false)
+    ? status
+    : without;
 }
 
 /** A damaged backup is in the repository, where it tells whose files it has, and when to try again. */

@@ -67,7 +67,10 @@ export async function planCopy(file: string, settings: BackupSection, revision: 
   return { ...before, revision, settings, machine, superseded: before?.superseded ?? writtenSection(file) };
 }
 
-export async function writeSecretFiles(directory: string, { settings, secrets }: BackupAccess): Promise<void> {
+export async function writeSecretFiles(
+  directory: string,
+  { settings, secrets }: BackupAccess,
+): Promise<void> {
   await makeDirectoryDurable(path.join(directory, "secrets"));
   for (const [name, text] of Object.entries(namedSecrets(settings, secrets))) {
     await writeDurable(path.join(directory, secretFiles[name as keyof typeof secretFiles]), text);

@@ -38,7 +38,9 @@ const isSupervised = (): boolean => process.env["QUORATE_SUPERVISED"] !== undefi
 /** One after the other, so that most orchestrators run at any time. The leader is last. Pure. */
 export function restartDelayMs(self: string, leads: boolean, cohort: readonly string[]): number {
   const others = cohort.filter((id) => id !== self);
-  return staggerMs * (leads ? others.length + Math.min(1, others.length) : others.filter((id) => id < self).length);
+  return (
+    staggerMs * (leads ? others.length + Math.min(1, others.length) : others.filter((id) => id < self).length)
+  );
 }
 
 export class SettingsFollower {
@@ -68,7 +70,11 @@ export class SettingsFollower {
   async catchUp(): Promise<boolean> {
     const { file, config, keeper, status, restart } = this.#options;
     const recorded = keeper.record.backup;
-    if (recorded?.revision === undefined || recorded.revision === this.#used.revision || config.isTwin === true) {
+    if (
+      recorded?.revision === undefined ||
+      recorded.revision === this.#used.revision ||
+      config.isTwin === true
+    ) {
       return true;
     }
     const { node, state, ruleset } = status();
@@ -133,7 +139,9 @@ export class SettingsFollower {
         const { former } = clusterBackups(config, keeper.record.backup);
         const found = former[moves - 1];
         if (found === undefined) {
-          throw refuse(`the cluster has ${former.length === 0 ? "no former repository" : `only ${former.length}`}`);
+          throw refuse(
+            `the cluster has ${former.length === 0 ? "no former repository" : `only ${former.length}`}`,
+          );
         }
         return backupSecret(config, { backup: found.settings, secrets: found.secrets });
       },
@@ -147,7 +155,10 @@ export class SettingsFollower {
       if ((record.backup?.revision ?? null) !== from) {
         throw refuse("somebody else has changed the backup settings meanwhile: try again");
       }
-      return { invitations, record: { ...record, backup: withSettings(config, record.backup, access, change) } };
+      return {
+        invitations,
+        record: { ...record, backup: withSettings(config, record.backup, access, change) },
+      };
     });
     return revision;
   }

@@ -168,7 +168,8 @@ export class NodeSecrets {
       const secrets = { ...record.secrets, [name]: { version, stage } };
       const open = name === "gateway" ? unseal(config, record.rest?.sealed) : undefined;
       const rest = record.rest && open && { rest: { ...record.rest, sealed: seal(config, open, value) } };
-      const backup = name === "replication" && record.backup && { backup: resealed(config, record.backup, value) };
+      const backup = name === "replication" &&
+        record.backup && { backup: resealed(config, record.backup, value) };
       return { invitations, record: { ...record, ...rest, ...backup, secrets } };
     });
   }

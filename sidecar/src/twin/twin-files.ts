@@ -61,7 +61,13 @@ export async function makeTwinFiles({ dir, node, cluster }: SidecarConfig, plan:
       settings: { ...record.backup.settings, stanza: stanzaOf(cluster, plan) },
     },
   };
-  await writeCheckedJson(paths.record, { ...record, ...backup, version: record.version + 1, missed: [], nodes });
+  await writeCheckedJson(paths.record, {
+    ...record,
+    ...backup,
+    version: record.version + 1,
+    missed: [],
+    nodes,
+  });
   if (plan.founder === node.id) {
     await writeCheckedJson(paths.founding, []);
   }

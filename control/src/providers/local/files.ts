@@ -278,7 +278,11 @@ function makeRepository(directory: string): void {
 /** For a section that names a new directory of this machine. Its parent may be a mount, so that is never made. */
 export function makeRepositoryAt(section: Readonly<Record<string, unknown>>): void {
   const { repository } = section as Partial<BackupConfigInput>;
-  if (repository?.type === "posix" && !existsSync(repository.path) && existsSync(path.dirname(repository.path))) {
+  if (
+    repository?.type === "posix" &&
+    !existsSync(repository.path) &&
+    existsSync(path.dirname(repository.path))
+  ) {
     makeRepository(repository.path);
   }
 }

@@ -1,11 +1,12 @@
 /** The verbs of a fleet. */
 
+import { defaultMajor } from "@quorate/config/majors.ts";
 import { bad } from "@quorate/control/providers/machines/places.ts";
 import type { Input, Name, Result } from "@quorate/fleet/operations.ts";
 import { type Command, InvalidArgumentError } from "commander";
 import type { Terminal } from "../format/terminal.ts";
 import { idleSeconds } from "./cluster.ts";
-import { group, hostNames, jsonOption, localVerb, positiveInteger, setting } from "./parts.ts";
+import { group, hostNames, jsonOption, localVerb, parseMajor, positiveInteger, setting } from "./parts.ts";
 import { type ForPeople, present, run as runOnCluster, withArguments } from "./run.ts";
 
 const several = (text: string, before: string[] = []): string[] => [...before, text];
@@ -50,7 +51,8 @@ const withPlan = (command: Command): Command =>
     .option("--slots <count>", "how many nodes a new host takes (default: 300)", positiveInteger)
     .option("--names <names>", "by which clients reach the gateways; *.DOMAIN switches SNI on", hostNames)
     .option("--backup <place>", "s3://bucket/path, a directory that all machines share, or a .json file")
-    .option("--no-backup", "make no backups");
+    .option("--no-backup", "make no backups")
+    .option("--import-from <servers>", "all that databases may be imported from: names, *.DOMAIN, networks");
 
 const withRecipe = (command: Command, nodes: number): Command =>
   command
@@ -64,6 +66,7 @@ export function addFleet(program: Command, exit: (code: number) => void): void {
     localVerb(fleet, name, summary, `quorate fleet ${name}${example}`, dir).addOption(jsonOption());
   const named = (name: string, summary: string, example = ""): Command =>
     verb(name, summary, ` shop${example}`).argument("<database>", "its name");
+  const major = ["--major <version>", `of PostgreSQL (default: ${defaultMajor})`, parseMajor] as const;
   const template = ["--template <database>", "begin as a copy of this database"] as const;
 
   withPlan(verb("up", "make or start a fleet, and renew its certificates")).action(runs("fleet up"));
@@ -98,8 +101,18 @@ export function addFleet(program: Command, exit: (code: number) => void): void {
     .argument("<place>", "s3://bucket/path, a directory that all machines share, or a .json file")
     .action(runs("fleet backup", "place"));
   verb("upgrade", "start the installed release, host by host and database by database")
+    .argument("[database...]", 'with --major: those that get it; "fleet": its own cluster')
+    .option("--major <version>", "instead: STOP these databases, one at a time, for pg_upgrade", parseMajor)
+    .option("--without-backup", "with --major: although there would be no way back")
     .option("--dry-run", "only check it, and change nothing")
-    .action(runs("fleet upgrade"));
+    .action(async (names: string[], options) => {
+      if (options.major === undefined && (names.length > 0 || options.withoutBackup === true)) {
+        throw bad("a release is for the whole fleet: databases and --without-backup need --major");
+      }
+      await (options.major === undefined
+        ? run("fleet upgrade", options)
+        : run("fleet upgrade --major", { ...options, names }));
+    });
   named("restore", `bring a dropped database back; "fleet": the fleet's own cluster`)
     .argument("[name]", "its new name (default: the old one)")
     .option("--at <moment>", "as for branch (default: as it was dropped)")
@@ -108,10 +121,12 @@ export function addFleet(program: Command, exit: (code: number) => void): void {
     .action(runs("fleet restore", "from", "name"));
   withRecipe(named("create", "make a database, as a cluster of its own"), 3)
     .option(...template)
+    .option(...major)
     .action(runs("fleet create", "name"));
   withRecipe(verb("spares", "make databases in advance, so that create takes no time", " 5"), 3)
     .argument("<count>", "how many there shall be with these options", count)
     .option(...template)
+    .option(...major)
     .action(runs("fleet spares", "count"));
   verb("list", "list the databases")
     .option("--dropped", "those that were dropped")
@@ -174,7 +189,10 @@ function addBranch(program: Command): void {
     .option("--at <moment>", 'from the backups: yesterday, "2 hours ago", or "2026-11-21 13:05" (UTC)')
     .option("--into <directory>", "outside a fleet: the branch runs on this machine, in this new directory")
     .option("--base-port <port>", "with --into: its first port (default: a free one)", positiveInteger)
-    .option("--from <address>", 'with --into: any node of the original (default: $QUORATE_AT, or see "quorate context")')
+    .option(
+      "--from <address>",
+      'with --into: any node of the original (default: $QUORATE_AT, or see "quorate context")',
+    )
     .option("--cert <file>", "with --into: your operator's certificate (default: $QUORATE_CERT)")
     .addOption(jsonOption())
     .action(async (database: string | undefined, name: string | undefined, options) => {

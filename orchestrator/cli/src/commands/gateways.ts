@@ -31,11 +31,10 @@ export function addRest(program: Command): void {
     .option("--jwt-secret-file <file>", "a secret, a JWK, a JWK set or its URL (default: make a secret)")
     .option("--password-file <file>", "of the authenticator (default: make one)")
     .addOption(
-      new Option("--roles-only", "configure no gateway: only make the roles, and set that password").conflicts([
-        "config",
-        "unset",
-        "jwtSecretFile",
-      ]),
+      new Option(
+        "--roles-only",
+        "configure no gateway: only make the roles, and set that password",
+      ).conflicts(["config", "unset", "jwtSecretFile"]),
     )
     .addOption(jsonOption())
     .action((options) => runs(options.rolesOnly === true ? "rest on --roles-only" : "rest on")(options));
