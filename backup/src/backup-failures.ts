@@ -20,7 +20,7 @@ const patterns: readonly Pattern[] = [
     code: "repository_full",
     match: /No space left on device|Disk quota exceeded|ENOSPC|EntityTooLarge|QuotaExceeded/i,
     says: "the repository is full",
-    todo: "free some space there, or lower backup.retention in sidecar.json; archiving then continues by itself",
+    todo: 'free some space there, or lower backup.retention with "quorate backup set"; archiving then continues by itself',
   },
   {
     code: "certificate_refused",

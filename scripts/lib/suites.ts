@@ -341,6 +341,27 @@ export const longSuites: readonly FileSuite[] = [
     timeoutMinutes: 30,
   },
   {
+    name: "rest-kubernetes",
+    what: "REST on a real Kubernetes; needs root",
+    needs: bothMajors,
+    files: ["tests/kubernetes/rest.ts"],
+    timeoutMinutes: 60,
+  },
+  {
+    name: "backup-set",
+    what: "backups are added and moved, and clusters are branched",
+    needs: clusters,
+    files: ["tests/backup-set/{local,machines}.ts"],
+    timeoutMinutes: 45,
+  },
+  {
+    name: "fleet-changes",
+    what: "a fleet's backups move; a database is imported, and another gets a new major version",
+    needs: bothMajors,
+    files: ["tests/fleet/changes.ts"],
+    timeoutMinutes: 45,
+  },
+  {
     name: "room",
     what: "second copies on disks that are too small",
     needs: clusters,

@@ -32,7 +32,7 @@ const gatewaysReadMs = 3_000;
 
 const whyNot: Readonly<Record<string, string>> = {
   backup:
-    "the key of the backups can't be changed, because pgBackRest can't encrypt a repository again. Start a new repository with a new key",
+    "the key of the backups can't be changed, because pgBackRest can't encrypt a repository again. Give \"quorate backup set\" a file with a new repository and cipherKeyFile",
   authority: 'the authority is no password: see "quorate certs --help"',
   postgres: "the superuser has no password: it logs in only at a node's own socket",
 };

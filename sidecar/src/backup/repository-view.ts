@@ -135,7 +135,7 @@ export class RepositoryView {
       todo:
         seer === null
           ? `mount the repository's disk; to start with an empty repository instead, remove ${this.#options.seenFile} on every node; until then WAL waits`
-          : "mount the repository's disk, or correct backup.repository in sidecar.json; until then WAL waits",
+          : 'mount the repository\'s disk, or choose another place with "quorate backup set"; until then WAL waits',
     } as const;
     throw new BackupError(failure, "reading the repository");
   }

@@ -88,7 +88,7 @@ async function check(cluster: OpenCluster, options: InPlaceOptions) {
   const { leader, obstacles } = await survey(cluster);
   if (leader.backup === undefined && options.withoutBackup !== true) {
     obstacles.push(
-      "The cluster makes no backups, so there would be no way back. Add them (docs/backup.md), or use --without-backup.",
+      'The cluster makes no backups, so there would be no way back. Add them with "quorate backup set", or use --without-backup.',
     );
   }
   heed(obstacles.map(blocking));
