@@ -6,9 +6,10 @@ import { existsSync } from "node:fs";
 import path from "node:path";
 import { codeOf } from "@quorate/common";
 import { loadNodeConfig } from "@quorate/config/cluster-backup.ts";
+import { isLocal, type Shard } from "../deployment/deployment.ts";
 import { leaderNode } from "../deployment/observe.ts";
 import { cliErrors } from "../error-codes.ts";
-import { type OpenCluster, paths } from "../providers/local/files.ts";
+import { paths } from "../providers/local/files.ts";
 import { basePortOf, defaultBasePort, defaultPolicy } from "../providers/local/plan.ts";
 import { up } from "../providers/local/up.ts";
 import { makePoint } from "../shards/points.ts";
@@ -29,7 +30,7 @@ type Copy = (request: RestoreRequest) => Promise<unknown>;
 const portStep = 100;
 const maxPortTries = 50;
 
-function fromLeader(original: OpenCluster): Copy {
+function fromLeader(original: Shard): Copy {
   return async (request) => {
     const plan = newPlan(original, request);
     const dir = await checkInto(request, [plan]);
@@ -40,7 +41,7 @@ function fromLeader(original: OpenCluster): Copy {
 }
 
 /** The data comes from the repository, so this machine must reach that. */
-async function fromRepository(home: OpenCluster, toTime: string | undefined): Promise<Copy> {
+async function fromRepository(home: Shard, toTime: string | undefined): Promise<Copy> {
   const hasShards = home.file.shards !== undefined;
   const secret = parseShardsSecret(await (hasShards ? secretOfShards : secretOfShard)(home));
   const repository = secret.backup?.["repository"] as { type: string; path: string } | undefined;
@@ -58,9 +59,9 @@ async function fromRepository(home: OpenCluster, toTime: string | undefined): Pr
   return (request) => restoreFromSecret(secret, word, { ...request, toTime, toName });
 }
 
-async function copyOf(home: OpenCluster, moment: string | undefined): Promise<Copy> {
+async function copyOf(home: Shard, moment: string | undefined): Promise<Copy> {
   const toTime = moment === undefined || moment === "now" ? undefined : momentOf(moment, Date.now());
-  if (home.remote === true) {
+  if (!isLocal(home)) {
     return fromRepository(home, toTime);
   }
   // Its own policy may need more nodes than the branch has.
@@ -73,11 +74,11 @@ async function copyOf(home: OpenCluster, moment: string | undefined): Promise<Co
   return (request) => (hasShards ? restoreShards : restore)(original, word, { ...request, toTime });
 }
 
-export async function branch(home: OpenCluster, { into, moment, nodes = 1, basePort }: BranchRequest) {
+export async function branch(home: Shard, { into, moment, nodes = 1, basePort }: BranchRequest) {
   await checkInto({ into }, []);
   const copy = await copyOf(home, moment);
   const name = home.file.shards === undefined && { name: `${home.file.cluster.slice(0, 40)}-branch` };
-  const firstPort = (home.remote === true ? defaultBasePort : basePortOf(home.file)) + portStep;
+  const firstPort = isLocal(home) ? basePortOf(newPlan(home, {})) : defaultBasePort + portStep;
   // Ports are checked before anything is written.
   for (let tries = 1; ; tries++) {
     try {

@@ -55,7 +55,11 @@ const checkFailure = (label: string, error: unknown): Error =>
 export type Born = { readonly nowMs: number; readonly random: number };
 
 /** Returns what the copy's identifier must be made of, if it is the only shard of its databases. */
-export async function asOnlyShard(client: ReplayClient, cluster: string, given?: Born): Promise<Born | undefined> {
+export async function asOnlyShard(
+  client: ReplayClient,
+  cluster: string,
+  given?: Born,
+): Promise<Born | undefined> {
   if ((await client.query(markedSql)).length === 0) {
     return undefined;
   }

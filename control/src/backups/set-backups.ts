@@ -7,26 +7,30 @@ import { isDeepStrictEqual } from "node:util";
 import { codeOf, messageOf, poll } from "@quorate/common";
 import { type ClusterBackups, repositoryName } from "@quorate/config/cluster-backup.ts";
 import { manage, type ReplyOf, type RequestOf } from "@quorate/proto/management.ts";
+import type { ClusterNode, Shard } from "../deployment/deployment.ts";
 import { askLeader, grpcAddress, takeAwakePicture } from "../deployment/observe.ts";
-import { listedShards } from "../deployment/shard-set.ts";
-import { cliErrors } from "../error-codes.ts";
+import { coveredShards } from "../deployment/shard-set.ts";
+import { bad, cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
 import { rollingRestart } from "../nodes/rolling.ts";
-import type { ClusterNode, OpenCluster } from "../providers/local/files.ts";
-import { bad } from "../providers/machines/places.ts";
 import { say, warn } from "../report.ts";
 import { makeBackup } from "./backup.ts";
 import { type BackupChange, type BackupPlan, planBackups } from "./backup-change.ts";
 import { archiveNow } from "./restore.ts";
 
+/** Restarts the Postgres of these nodes, one after the other. */
+export type Restart = (shard: Shard, ids: string[]) => Promise<unknown>;
+
 export type SetOptions = {
+  /** Default: without a job. */
+  readonly restart?: Restart;
   readonly dryRun?: boolean;
   /** The name of the new settings. Default: a random one. */
   readonly revision?: string;
 };
 
 type ShardPlan = BackupPlan & {
-  readonly shard: OpenCluster;
+  readonly shard: Shard;
   readonly before: ClusterBackups;
   /** Those that answer. */
   readonly nodes: readonly ClusterNode[];
@@ -43,7 +47,7 @@ const askUsed = (node: ClusterNode): Promise<ReplyOf<"usedBackups">> =>
   manage(grpcAddress(node), "usedBackups", {}, askTimeoutMs);
 
 /** Of the nodes that answer. One of an earlier release would go on with its own file. */
-async function answering({ file }: OpenCluster): Promise<ClusterNode[]> {
+async function answering({ file }: Shard): Promise<ClusterNode[]> {
   const asked = file.nodes.map((node) =>
     askUsed(node).then(
       () => [node],
@@ -56,7 +60,7 @@ async function answering({ file }: OpenCluster): Promise<ClusterNode[]> {
   return (await Promise.all(asked)).flat();
 }
 
-async function planShard(shard: OpenCluster, change: BackupChange, isDry: boolean): Promise<ShardPlan> {
+async function planShard(shard: Shard, change: BackupChange, isDry: boolean): Promise<ShardPlan> {
   const { cluster, shards } = shard.file;
   const nodes = await answering(shard);
   const needsKey = !isDry && "repository" in change.settings && !("cipherKeyFile" in change.settings);
@@ -157,7 +161,7 @@ async function awaitSidecars({ nodes }: ShardPlan, revision: string | null): Pro
 }
 
 /** Until the leader has seen a backup and its WAL in the repository. The nodes begin that backup by themselves. */
-async function awaitRestorable(shard: OpenCluster): Promise<void> {
+async function awaitRestorable(shard: Shard): Promise<void> {
   const { cluster } = shard.file;
   let [looks, idleSinceMs, said] = [0, performance.now(), ""];
   const isRestorable = async (): Promise<boolean> => {
@@ -189,12 +193,12 @@ async function awaitRestorable(shard: OpenCluster): Promise<void> {
 
 /** Refuses unless all shards can use the repository. Beyond a dry run, it also makes their places in it. */
 export async function checkBackups(
-  home: OpenCluster,
+  home: Shard,
   change: BackupChange,
   { dryRun = false }: SetOptions = {},
 ): Promise<ShardPlan[]> {
   const plans: ShardPlan[] = [];
-  for (const shard of await listedShards(home)) {
+  for (const shard of await coveredShards(home)) {
     const plan = await planShard(shard, change, dryRun);
     await check(plan, dryRun);
     plans.push(plan);
@@ -202,7 +206,7 @@ export async function checkBackups(
   return plans;
 }
 
-export async function setBackups(home: OpenCluster, change: BackupChange, options: SetOptions = {}) {
+export async function setBackups(home: Shard, change: BackupChange, options: SetOptions = {}) {
   const plans = await checkBackups(home, change, options);
   if (options.dryRun === true) {
     const steps = plans.flatMap(stepsOf);
@@ -212,7 +216,7 @@ export async function setBackups(home: OpenCluster, change: BackupChange, option
   for (const { shard } of plans.filter(({ kind }) => kind === "move")) {
     await archiveNow(shard); // so the former repository reaches as far as it can
   }
-  // All shards at once: a common restore point needs all of them in one era of repositories.
+  // All shards at once: a common restore point needs a backup of each in its present repository.
   const revisions = new Map<ShardPlan, string | null>();
   for (const plan of plans) {
     const { shard, access, before } = plan;
@@ -225,7 +229,7 @@ export async function setBackups(home: OpenCluster, change: BackupChange, option
     betweenSteps();
     const stale = await awaitSidecars(plan, revision);
     if (stale.length > 0) {
-      await rollingRestart(plan.shard, stale, {});
+      await (options.restart?.(plan.shard, stale) ?? rollingRestart(plan.shard, stale, {}));
     }
   }
   for (const { shard } of plans) {
@@ -236,7 +240,7 @@ export async function setBackups(home: OpenCluster, change: BackupChange, option
 }
 
 /** The command. What was printed before names the old place and the old keys. */
-export async function setAndAdvise(home: OpenCluster, change: BackupChange, options: SetOptions) {
+export async function setAndAdvise(home: Shard, change: BackupChange, options: SetOptions) {
   const plan = await setBackups(home, change, options);
   if (plan === undefined) {
     say('Store the output of "quorate secret backup" away from the cluster: it has the place and the keys.');

@@ -28,6 +28,8 @@ export interface ClusterFiles {
   nodeUrl(node: ClusterNode): string;
   socketDirectory(id: string): string;
   logOf(part: "sidecar" | "postgres" | "orchestrator" | "gateway" | "supervisor", id: string): string;
+  /** For a `backup` section that names a new directory: only root may be able to make that. */
+  makeRepository(section: Readonly<Record<string, unknown>>): void;
   storeSecret(name: Rotatable, state: SecretState): Promise<void>;
   /** The command line's own certificate, from an authority that the nodes keep. */
   storeCredential?(roots: string, credential: string): Promise<void>;

@@ -3,8 +3,8 @@ import { type ImportReport, type ImportWish, importWishSchema } from "@quorate/c
 import { manage } from "@quorate/proto/management.ts";
 import { z } from "zod";
 import { clientAddresses } from "../access/connect.ts";
-import { grpcAddress, leaderNode } from "../deployment/observe.ts";
 import type { Deployment } from "../deployment/deployment.ts";
+import { grpcAddress, leaderNode } from "../deployment/observe.ts";
 import { bad } from "../providers/machines/places.ts";
 import { counted, say } from "../report.ts";
 import { parseSources } from "./url.ts";

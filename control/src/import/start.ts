@@ -1,7 +1,7 @@
 /** quorate import */
 
-import { cliErrors } from "../error-codes.ts";
 import type { Deployment } from "../deployment/deployment.ts";
+import { cliErrors } from "../error-codes.ts";
 import { say } from "../report.ts";
 import { beginWorkflow, type StartOptions } from "../workflows/records.ts";
 import { watchUntilFollowing } from "../workflows/verbs.ts";

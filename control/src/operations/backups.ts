@@ -1,9 +1,11 @@
 /** Operations on backups: of one shard, or of all with a common restore point. */
 import { z } from "zod";
+import type { Restart } from "../backups/set-backups.ts";
+import { filesOf } from "../deployment/deployment.ts";
 import { isForAllShards } from "../deployment/target.ts";
-import { makeRepositoryAt } from "../providers/local/files.ts";
+import { reporter } from "../report.ts";
 import { bySpec, standalone } from "./capabilities.ts";
-import { optional, planOrDone, row } from "./row.ts";
+import { optional, performRow, planOrDone, row } from "./row.ts";
 
 const { flag, text, count } = optional;
 const byBranch = standalone('use "quorate branch --at", or "quorate fleet restore"', "`branch`");
@@ -55,16 +57,18 @@ export const rows = {
     scope: "all",
     input: { place: text, dryRun: flag },
     requires: [standalone('use "quorate fleet backup"', "`fleet backup`"), bySpec],
-    async run(cluster, { place, ...input }) {
+    async run(cluster, { place, ...input }, target) {
       const { noChange, readChange } = await import("../backups/backup-change.ts");
+      const { setAndAdvise } = await import("../backups/set-backups.ts");
       const change = place === undefined ? noChange : readChange(place, process.env);
-      if (cluster.remote !== true) {
-        makeRepositoryAt(change.settings);
-      }
-      return planOrDone(
-        input,
-        (await import("../backups/set-backups.ts")).setAndAdvise(cluster, change, input),
-      );
+      filesOf(cluster)?.makeRepository(change.settings);
+      // The change has secrets, so it is no job itself. The nodes do all but this part by themselves.
+      const restart: Restart = async ({ file }, ids) => {
+        const ofShard = { ...target, ...(file.shards !== undefined && { shard: file.cluster }) };
+        const { rows } = await import("./nodes.ts");
+        await performRow("cluster restart", rows["cluster restart"], ofShard, { ids }, reporter());
+      };
+      return planOrDone(input, setAndAdvise(cluster, change, { ...input, restart }));
     },
   }),
   restore: row({

@@ -11,7 +11,10 @@ const requires: readonly Requirement[] = [
   { capability: "notRegister", refusal: () => bad("the fleet's own cluster runs no workflows") },
 ];
 /** It is the database that needs them. */
-const withShards: readonly Requirement[] = [standalone(), { capability: "shardable", instead: "with shards" }];
+const withShards: readonly Requirement[] = [
+  standalone(),
+  { capability: "shardable", instead: "with shards" },
+];
 
 const start = { database: text, name: text, dryRun: flag, throttle: text, wait: flag };
 const source = {

@@ -3,7 +3,7 @@
  * restarts itself for new ones. Its Postgres continues.
  */
 import { randomBytes, randomUUID } from "node:crypto";
-import { messageOf } from "@quorate/common";
+import { installedRelease, messageOf, runningRelease } from "@quorate/common";
 import { readBackupCopy } from "@quorate/config/cluster-backup.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { NodeStatus } from "@quorate/proto";
@@ -126,6 +126,9 @@ export class SettingsFollower {
         }
         if (!isSupervised()) {
           throw refuse(unsupervised);
+        }
+        if (installedRelease() !== runningRelease) {
+          throw refuse('its sidecar would restart as another release: run "quorate cluster upgrade" first');
         }
         return checkRepository(file, status().systemIdentifier, request, signal);
       },

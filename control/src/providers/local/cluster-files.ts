@@ -9,7 +9,7 @@ import {
 } from "@quorate/config/secret-rotation.ts";
 import { accessOf, type LocalShard } from "../../deployment/deployment.ts";
 import type { ClusterFiles } from "../../deployment/provider.ts";
-import { appUrl, gatewayUrl, paths } from "./files.ts";
+import { appUrl, gatewayUrl, makeRepositoryAt, paths } from "./files.ts";
 
 const certs = () => import("./certs.ts");
 
@@ -21,6 +21,7 @@ const common = (shard: LocalShard) =>
     gatewayUrl: () => gatewayUrl(shard),
     nodeUrl: (node) => appUrl(shard, node),
     socketDirectory: (id) => path.join(paths.node(shard.dir, id), "run"),
+    makeRepository: makeRepositoryAt,
     logOf: (part, id) =>
       part === "supervisor" ? paths.supervisorLog(shard.dir) : paths[`${part}Log`](shard.dir, id),
   }) satisfies Partial<ClusterFiles>;

@@ -284,6 +284,28 @@ spec:
                   x-kubernetes-validations:
                     - rule: "!has(self.maxReplicas) || self.maxReplicas >= self.replicas"
                       message: maxReplicas must be at least replicas
+                rest:
+                  description: The gateways also serve a database over HTTP, on port 3000.
+                  type: object
+                  properties:
+                    roles:
+                      default: []
+                      description: Roles that tokens may name. Missing ones are made.
+                      maxItems: 200
+                      type: array
+                      items:
+                        type: string
+                        maxLength: 63
+                        pattern: ^[a-z]([a-z0-9_]*[a-z0-9])?$
+                    jwtSecret:
+                      description: "With the key jwtSecret: a secret, public keys, or their URL. Default: a random secret."
+                      type: string
+                      maxLength: 253
+                      pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
+                    settings:
+                      description: database, schemas, anonRole …, as in docs/rest.md.
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
                 tls:
                   default: {}
                   type: object
