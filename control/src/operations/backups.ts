@@ -3,6 +3,7 @@ import { z } from "zod";
 import type { Restart } from "../backups/set-backups.ts";
 import { filesOf } from "../deployment/deployment.ts";
 import { isForAllShards } from "../deployment/target.ts";
+import { bad } from "../error-codes.ts";
 import { reporter } from "../report.ts";
 import { bySpec, standalone } from "./capabilities.ts";
 import { optional, performRow, planOrDone, row } from "./row.ts";
@@ -56,7 +57,10 @@ export const rows = {
   "backup set": row({
     scope: "all",
     input: { place: text, dryRun: flag },
-    requires: [standalone('use "quorate fleet backup"', "`fleet backup`"), bySpec],
+    requires: [
+      standalone('use "quorate fleet backup"', "`fleet backup`"),
+      { ...bySpec, refusal: () => bad("on Kubernetes, change spec.backup") },
+    ],
     async run(cluster, { place, ...input }, target) {
       const { noChange, readChange } = await import("../backups/backup-change.ts");
       const { setAndAdvise } = await import("../backups/set-backups.ts");

@@ -285,8 +285,15 @@ export class Database {
     return host;
   }
 
+  /** Home has no leader with a quorum. False before the first look. */
+  get isLeaderless(): boolean {
+    const statuses = this.#hosts(this.#roster?.shards[0]?.name).flatMap((host) => this.#status(host) ?? []);
+    return this.#roster !== undefined && !statuses.some(leadsWithQuorum);
+  }
+
+  /** Default: of home. */
   askLeader<Name extends Operation>(
-    shard: string,
+    shard: string | undefined,
     name: Name,
     request: RequestOf<Name>,
   ): Promise<ReplyOf<Name>> {

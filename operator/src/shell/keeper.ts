@@ -1,6 +1,7 @@
 /** Looks after one Cluster: looks, keeps its objects, takes at most one step, and reports. */
 import { isDeepStrictEqual } from "node:util";
 import { type Logger, messageOf, sleep } from "@quorate/common";
+import type { BackupAccess } from "@quorate/config/cluster-backup.ts";
 import { isWait, type Step } from "../decide/facts.ts";
 import { Announcer } from "../decide/news.ts";
 import { type Report, statusOf } from "../decide/report.ts";
@@ -11,6 +12,7 @@ import { nameOf } from "../objects/common.ts";
 import type { Roster } from "../roster.ts";
 import { perform } from "./actions.ts";
 import { ApiError, type Objects } from "./api.ts";
+import { BucketTrial } from "./bucket-trial.ts";
 import { Database } from "./database.ts";
 import type { Estate } from "./estate.ts";
 import { type Look, takeLook } from "./look.ts";
@@ -27,6 +29,10 @@ type Failure = { readonly count: number; readonly retryAtMs: number; readonly te
 export class Keeper {
   readonly estate: Estate;
   readonly database = new Database(() => this.wake());
+  readonly #bucketTrial = new BucketTrial(
+    async (access) => this.database.askLeader(undefined, "checkBackups", { ...access, step: "read" }),
+    () => this.wake(),
+  );
   readonly #papers: Papers;
   readonly #announcer = new Announcer();
   readonly #log: Logger;
@@ -118,7 +124,10 @@ export class Keeper {
     const upkeep = new Upkeep(this.estate);
     const { problems } = upkeep;
     const before = await this.#roster(cluster);
-    const accepted = await this.#papers.accept(cluster.spec, before).catch((error: unknown) => {
+    // Without a leader the change may be the repair, and there is no archive to lose.
+    const whyNotAccess = (access: BackupAccess) =>
+      this.database.isLeaderless ? undefined : this.#bucketTrial.whyNot(access);
+    const accepted = await this.#papers.accept(cluster.spec, before, whyNotAccess).catch((error: unknown) => {
       problems.push(`The spec isn't used: ${messageOf(error)}`);
       return before;
     });

@@ -1,6 +1,7 @@
 /** What can't be made again: a cluster's roster and its keys. If somebody deletes them, they come back from memory. */
 import { isDeepStrictEqual } from "node:util";
 import { type Authority, messageOf } from "@quorate/common";
+import type { BackupAccess } from "@quorate/config/cluster-backup.ts";
 import { defaultMajor } from "@quorate/config/majors.ts";
 import { backupOption } from "@quorate/control/providers/machines/backup-option.ts";
 import { newSecrets } from "@quorate/control/providers/machines/init.ts";
@@ -19,6 +20,7 @@ import { nodePod } from "../objects/nodes.ts";
 import { type Roster, rosterSchema, type Shard } from "../roster.ts";
 import { type ClusterSpec, clusterSpecSchema } from "../spec.ts";
 import { type Objects, unless } from "./api.ts";
+import { bucketAccess } from "./bucket-trial.ts";
 import { type Estate, secretOf, type Texts, textsOf } from "./estate.ts";
 import { authorityIn } from "./secrets.ts";
 
@@ -155,8 +157,12 @@ export class Papers {
     }
   }
 
-  /** Throws why it is refused. */
-  async accept(given: unknown, before: Roster | undefined): Promise<Roster> {
+  /** Throws why it is refused. `whyNotAccess`: about a bucket, or keys of it, that the running nodes don't have. */
+  async accept(
+    given: unknown,
+    before: Roster | undefined,
+    whyNotAccess: (access: BackupAccess) => string | undefined = () => undefined,
+  ): Promise<Roster> {
     refuse(whyTooLarge(given));
     const spec = clusterSpecSchema.parse(given);
     const base = before ?? (await this.#first(spec));
@@ -174,6 +180,16 @@ export class Papers {
     if (!isDeepStrictEqual(spec, before?.spec)) {
       refuse(whyRefused(spec, zones, before));
       await this.#tryOut(roster);
+    }
+    const url = spec.backup?.url;
+    const isNew = url !== before?.spec.backup?.url || roster.bucketPrint !== before?.bucketPrint;
+    const cipherKey = url !== undefined && isNew && base.isOpen && (await this.keys(base))?.["cipherKey"];
+    if (url !== undefined && cipherKey) {
+      const { name } = this.#estate.owner;
+      const home = base.shards[0]?.name ?? name;
+      refuse(
+        whyNotAccess(bucketAccess(url, bucket ?? {}, home === name ? name : `${name}-${home}`, cipherKey)),
+      );
     }
     return this.write(roster);
   }

@@ -33,6 +33,7 @@ type Handlers = Pick<
 
 const staggerMs = 2_000;
 const unsupervised = 'nothing would start its sidecar again: run it with "quorate node run"';
+const bySpec = "on Kubernetes, change spec.backup";
 const isSupervised = (): boolean => process.env["QUORATE_SUPERVISED"] !== undefined;
 
 /** One after the other, so that most orchestrators run at any time. The leader is last. Pure. */
@@ -121,8 +122,10 @@ export class SettingsFollower {
         return clusterBackups(config, changed.backup);
       },
       checkBackups: async (request, signal) => {
+        const check = () => checkRepository(file, status().systemIdentifier, request, signal);
         if (process.env["QUORATE_POD"] !== undefined) {
-          throw refuse("on Kubernetes, change spec.backup");
+          // The operator only lets it read. Its pods get the settings from the spec.
+          return request.step === "read" ? check() : Promise.reject(refuse(bySpec));
         }
         if (!isSupervised()) {
           throw refuse(unsupervised);
@@ -130,7 +133,7 @@ export class SettingsFollower {
         if (installedRelease() !== runningRelease) {
           throw refuse('its sidecar would restart as another release: run "quorate cluster upgrade" first');
         }
-        return checkRepository(file, status().systemIdentifier, request, signal);
+        return check();
       },
       putBackups: (request) => this.#put(request),
       usedBackups: async () => ({
