@@ -9,7 +9,7 @@ import { purge } from "../src/providers/local/down.ts";
 import { openWhole, paths, shardsOf, writeCluster } from "../src/providers/local/files.ts";
 import { planNode } from "../src/providers/local/membership.ts";
 import { allPorts, contradiction, parseShardCount, planCluster } from "../src/providers/local/plan.ts";
-import { introduce, writeShards } from "../src/shards/files.ts";
+import { introduce, writeShards } from "../src/providers/local/shard-files.ts";
 import { planShards, shardSettings } from "../src/shards/plan.ts";
 import { formatShards, shardsStatus } from "../src/shards/view.ts";
 import { pictureOf } from "../src/status/cluster-status.ts";

@@ -246,7 +246,7 @@ class Supervisor {
     const { dir, file } = this.#cluster;
     if (file.shards?.[0] === file.cluster) {
       // Its files may be gone, or be those of another release by now.
-      await import("@quorate/control/shards/last-point.ts")
+      await import("@quorate/control/providers/local/last-point.ts")
         .then(({ makeLastPoint }) => makeLastPoint(openCluster(dir), this.#log))
         .catch((error: unknown) => this.#log.warn({ err: error }, "could not make a restore point"));
     }

@@ -368,7 +368,7 @@ export function makeLocalCopy(
     const { identity, settings, isOnlyShard } = await fillFirstNode(origin, into);
     await writeRecords(dir, plan, { ...settings, ...recorded });
     if (isOnlyShard) {
-      (await import("../shards/files.ts")).introduce([{ dir, file: plan }]);
+      (await import("../providers/local/shard-files.ts")).introduce([{ dir, file: plan }]);
     }
     return identity;
   });

@@ -11,9 +11,9 @@ import { describeTimeoutMs } from "../deployment/shard-set.ts";
 import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
 import { finalError, once } from "../jobs/steps.ts";
+import { serveShardsLocally } from "../providers/local/shard-gateways.ts";
 import { reporter, say, warn } from "../report.ts";
 import { changeSettings } from "../settings/settings.ts";
-import { serveShardsLocally } from "./local-gateways.ts";
 import { leaderOf } from "./points.ts";
 import { Sessions } from "./sessions.ts";
 

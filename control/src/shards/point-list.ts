@@ -18,8 +18,8 @@ import { withBackupSource } from "../backups/backup-source.ts";
 import { anyNode, grpcAddress, takePicture } from "../deployment/observe.ts";
 import { openShards } from "../deployment/shard-set.ts";
 import { clusterExists, type OpenCluster, openCluster, paths, writeJson } from "../providers/local/files.ts";
+import { dirOf } from "../providers/local/shard-files.ts";
 import { askLeader } from "../workflows/records.ts";
-import { dirOf } from "./files.ts";
 
 /** The backups of all shards: those of a cluster, or those that `quorate secret backup` leads to. */
 export interface ShardBackups {

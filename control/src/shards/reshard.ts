@@ -9,6 +9,7 @@ import {
   soleShard,
 } from "@quorate/sharding/ranges.ts";
 import { cliErrors } from "../error-codes.ts";
+import { checkName } from "../providers/local/add-shard-files.ts";
 import { type OpenCluster, openCluster } from "../providers/local/files.ts";
 import { bad } from "../providers/machines/places.ts";
 import { say } from "../report.ts";
@@ -24,7 +25,6 @@ import {
   setThrottle,
 } from "../workflows/records.ts";
 import { watchUntilFollowing } from "../workflows/verbs.ts";
-import { checkName } from "./add-files.ts";
 import { addShard } from "./grow.ts";
 import { checkNoneMoves, layoutsAt, namesOf } from "./layout.ts";
 import { leaderOf } from "./points.ts";

@@ -36,12 +36,12 @@ import {
   writeJson,
 } from "../providers/local/files.ts";
 import { basePortOf, planCluster, sidecarConfigFor } from "../providers/local/plan.ts";
+import { dirOf, introduce, writeShards } from "../providers/local/shard-files.ts";
 import { bad } from "../providers/machines/places.ts";
 import { note, say, shellWord, warn } from "../report.ts";
 import { pgbackrestProgram, postgresPrograms } from "../upgrades/installation.ts";
 import { howToRestore, type ShownPoint, shown } from "./backup.ts";
 import { finishPrepared, leaveOriginal } from "./copies.ts";
-import { dirOf, introduce, writeShards } from "./files.ts";
 import { planShards, type ShardsOptions } from "./plan.ts";
 import { choosePoint } from "./point-choice.ts";
 import { backupsOfShards, type ShardBackups } from "./point-list.ts";

@@ -7,7 +7,7 @@ import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
 import { type OpenCluster, paths, writeJson } from "../../../control/src/providers/local/files.ts";
 
 export { begunNode, type Seen } from "@quorate/control/nodes/begun-node.ts";
-export { backupSection, hasOwnKey, isUsual } from "../../../control/src/backups/backup-section.ts";
+export { backupSection, hasOwnKey, isUsual } from "@quorate/control/providers/local/backup-section.ts";
 export {
   type BackupSource,
   backupConfigOf,

@@ -116,7 +116,7 @@ export async function down(dir: string, options: { purge?: boolean }) {
   say(stopped ? "The cluster has stopped." : "The cluster did not run.");
   if (log !== undefined) {
     const { lines } = await readLog(paths.supervisorLog(dir), log.offset);
-    const warning = (await import("../../shards/last-point.ts")).lastPointWarning(lines);
+    const warning = (await import("./last-point.ts")).lastPointWarning(lines);
     if (warning !== undefined) {
       warn(warning);
     }

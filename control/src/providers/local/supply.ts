@@ -7,7 +7,6 @@ import { askLeader } from "../../deployment/observe.ts";
 import type { NodeSpec, NodeSupply } from "../../deployment/provider.ts";
 import { betweenSteps } from "../../interrupt.ts";
 import { say } from "../../report.ts";
-import { nodesHaveChanged } from "../../shards/files.ts";
 import { joinLocally, nextPorts } from "../machines/local.ts";
 import { nodeSpecOf } from "../machines/places.ts";
 import { checkPolicy, invite, markLeaving } from "../machines/supply.ts";
@@ -27,6 +26,7 @@ import {
   writeReplacement,
 } from "./membership.ts";
 import { livePid } from "./processes.ts";
+import { nodesHaveChanged } from "./shard-files.ts";
 
 const stopTimeoutMs = 60_000;
 

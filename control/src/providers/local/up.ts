@@ -22,7 +22,6 @@ import { budgetIn } from "@quorate/config/sizing.ts";
 import { twinDir } from "@quorate/config/twin.ts";
 import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import { localLink } from "../../access/web-logins.ts";
-import { backupSection, hasOwnKey, isUsual } from "../../backups/backup-section.ts";
 import { describeAll, takeSightings } from "../../deployment/observe.ts";
 import { cliErrors } from "../../error-codes.ts";
 import { type BroughtUp, bringUp, cohortNodes } from "../../nodes/bring-up.ts";
@@ -32,6 +31,7 @@ import { securityWarnings } from "../../status/postgres-security.ts";
 import { watchUntilSignal } from "../../status/watch.ts";
 import { pgbackrestProgram, postgresPrograms, withInstalledPgbackrest } from "../../upgrades/installation.ts";
 import { initLocally, joinLocally } from "../machines/local.ts";
+import { backupSection, hasOwnKey, isUsual } from "./backup-section.ts";
 import { purge, supervisorPid } from "./down.ts";
 import {
   accessOf,
@@ -76,7 +76,7 @@ const gatewayStartTimeoutMs = 20_000;
 const healthTimeoutMs = 2_000;
 
 const progress = say;
-const withShards = () => import("../../shards/up.ts");
+const withShards = () => import("./up-shards.ts");
 
 /** Undefined: no node has data. Near the end of an upgrade the nodes differ, and the earlier version never runs again. */
 function majorIn(dir: string): number | undefined {

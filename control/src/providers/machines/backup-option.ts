@@ -3,7 +3,7 @@ import { readFileSync } from "node:fs";
 import path from "node:path";
 import { backupConfigSchema } from "@quorate/config/backup-config.ts";
 import { portableBackup, type Shared, secretFiles } from "@quorate/config/machine-files.ts";
-import { backupSection, hasOwnKey, isUsual } from "../../backups/backup-section.ts";
+import { backupSection, hasOwnKey, isUsual } from "../local/backup-section.ts";
 import { bad } from "./places.ts";
 
 type BackupPart = Pick<Shared, "backup" | "secrets">;

@@ -3,12 +3,12 @@ import { spawn } from "node:child_process";
 import { closeSync, openSync } from "node:fs";
 import { guardedGet, poll, SecretFile } from "@quorate/common";
 import type { ClusterFile } from "@quorate/config/cluster-file.ts";
-import { accessOf, type LocalShard } from "../deployment/deployment.ts";
-import { paths, shardsOf } from "../providers/local/files.ts";
-import { tellSupervisor } from "../providers/local/membership.ts";
-import { gatewayMain } from "../providers/local/programs.ts";
-import { say } from "../report.ts";
-import { introduce } from "./files.ts";
+import { accessOf, type LocalShard } from "../../deployment/deployment.ts";
+import { say } from "../../report.ts";
+import { paths, shardsOf } from "./files.ts";
+import { tellSupervisor } from "./membership.ts";
+import { gatewayMain } from "./programs.ts";
+import { introduce } from "./shard-files.ts";
 
 type Gateway = ClusterFile["gateways"][number];
 

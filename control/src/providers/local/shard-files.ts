@@ -6,7 +6,8 @@ import { livePid, readJsonToEdit, sendSignal } from "@quorate/common";
 import type { BackupConfigInput } from "@quorate/config/backup-config.ts";
 import type { ClusterFile } from "@quorate/config/cluster-file.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
-import { localServer } from "../backups/backup.ts";
+import { localServer } from "../../backups/backup.ts";
+import { planShards, type ShardsOptions, shardSettings } from "../../shards/plan.ts";
 import {
   homeDirOf,
   type OpenCluster,
@@ -18,8 +19,7 @@ import {
   writeCluster,
   writeClusterFile,
   writeJson,
-} from "../providers/local/files.ts";
-import { planShards, type ShardsOptions, shardSettings } from "./plan.ts";
+} from "./files.ts";
 
 /** Also of a shard that is not listed: one that has been removed keeps its directory, until an operator deletes it. */
 export const dirOf = (home: OpenCluster, name: string): string =>

@@ -3,7 +3,7 @@ import path from "node:path";
 import { messageOf, readJsonFile } from "@quorate/common";
 import { type BackupConfigInput, backupConfigSchema } from "@quorate/config/backup-config.ts";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
-import { localBackup } from "../providers/local/files.ts";
+import { localBackup } from "./files.ts";
 
 /** `file`: the parts of the section that are not as usual; its paths are absolute. Undefined: all as usual. */
 export function backupSection(file: string | undefined, pgbackrest: string): BackupConfigInput {

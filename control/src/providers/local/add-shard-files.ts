@@ -10,25 +10,18 @@ import { resourceManagerLike } from "@quorate/config/resource-manager.ts";
 import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
 import { nextShardName } from "@quorate/config/topology.ts";
 import { manage } from "@quorate/proto/management.ts";
-import { writeRecords } from "../backups/restore.ts";
-import { grpcAddress, leaderNode } from "../deployment/observe.ts";
-import { defaultDays, giveCertificates } from "../providers/local/certs.ts";
-import { purge } from "../providers/local/down.ts";
-import {
-  type OpenCluster,
-  openCluster,
-  openDirToPostgres,
-  paths,
-  shardsOf,
-  writeJson,
-} from "../providers/local/files.ts";
-import { allPorts, basePortOf } from "../providers/local/plan.ts";
-import { isPortFree } from "../providers/local/processes.ts";
-import { handOverLike } from "../providers/local/root.ts";
-import { bad } from "../providers/machines/places.ts";
-import { dirOf, writeShard } from "./files.ts";
-import { checkNewName, namesOf } from "./layout.ts";
-import { planShard } from "./plan.ts";
+import { writeRecords } from "../../backups/restore.ts";
+import { grpcAddress, leaderNode } from "../../deployment/observe.ts";
+import { checkNewName, namesOf } from "../../shards/layout.ts";
+import { planShard } from "../../shards/plan.ts";
+import { bad } from "../machines/places.ts";
+import { defaultDays, giveCertificates } from "./certs.ts";
+import { purge } from "./down.ts";
+import { type OpenCluster, openCluster, openDirToPostgres, paths, shardsOf, writeJson } from "./files.ts";
+import { allPorts, basePortOf } from "./plan.ts";
+import { isPortFree } from "./processes.ts";
+import { handOverLike } from "./root.ts";
+import { dirOf, writeShard } from "./shard-files.ts";
 
 /** It has run, so it may have backups. An attempt that was interrupted earlier has left only files of ours. */
 function hasData(dir: string): boolean {

@@ -1,14 +1,14 @@
 /** What `quorate up` does besides, if the cluster has shards. Other clusters never load it. */
 
-import { betweenSteps } from "../interrupt.ts";
-import { type BroughtUp, bringUp } from "../nodes/bring-up.ts";
-import { type OpenCluster, shardsOf } from "../providers/local/files.ts";
-import { deployLocally } from "../providers/local/provider.ts";
-import { joinShards } from "./accounts.ts";
+import { betweenSteps } from "../../interrupt.ts";
+import { type BroughtUp, bringUp } from "../../nodes/bring-up.ts";
+import { joinShards } from "../../shards/accounts.ts";
+import { type OpenCluster, shardsOf } from "./files.ts";
+import { deployLocally } from "./provider.ts";
 
-export { introduce, writeShards } from "./files.ts";
-export { planShards } from "./plan.ts";
-export { watchShards } from "./status.ts";
+export { planShards } from "../../shards/plan.ts";
+export { watchShards } from "../../shards/status.ts";
+export { introduce, writeShards } from "./shard-files.ts";
 
 /** Returns home's leader. */
 export async function bringUpShards(home: OpenCluster, progress: (line: string) => void): Promise<BroughtUp> {
