@@ -1,7 +1,7 @@
 /** The list of the restore points that commands have made. */
 import { mkdirSync } from "node:fs";
 import { test } from "tap";
-import { type OpenCluster, paths } from "../src/providers/local/files.ts";
+import { paths } from "../src/providers/local/files.ts";
 import { backupsOfShards, keepRequested } from "../src/shards/point-list.ts";
 
 test("commands that run at once keep all their points", async (t) => {

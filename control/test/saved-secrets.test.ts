@@ -3,7 +3,8 @@ import { writeFileSync } from "node:fs";
 import path from "node:path";
 import { SecretFile } from "@quorate/common";
 import { test } from "tap";
-import { appUrl, findNode, writeCluster } from "../src/providers/local/files.ts";
+import { findNode } from "../src/deployment/deployment.ts";
+import { appUrl, writeCluster } from "../src/providers/local/files.ts";
 import { planCluster } from "../src/providers/local/plan.ts";
 
 for (const encoding of ["utf8", "utf16le"] as const) {

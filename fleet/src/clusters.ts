@@ -7,11 +7,11 @@ import { cohortIds } from "@quorate/consensus";
 import { newestSecrets } from "@quorate/control/access/spread-secret.ts";
 import { momentOf } from "@quorate/control/backups/moment.ts";
 import { archiveNow } from "@quorate/control/backups/restore.ts";
+import type { Shard } from "@quorate/control/deployment/deployment.ts";
 import { askLeader, grpcAddress, leaderNode } from "@quorate/control/deployment/observe.ts";
 import { cliErrors } from "@quorate/control/error-codes.ts";
 import { betweenSteps } from "@quorate/control/interrupt.ts";
 import { bringUp } from "@quorate/control/nodes/bring-up.ts";
-import type { OpenCluster } from "@quorate/control/providers/local/files.ts";
 import { say } from "@quorate/control/report.ts";
 import { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
 import { suspendCluster, wakeCluster } from "@quorate/orchestrator/shell/sleep.ts";
@@ -37,10 +37,7 @@ export async function unfitHosts(fleet: Fleet, ids?: readonly string[]) {
   return { away: hindrances.map(({ id }) => id), full };
 }
 
-async function inSession(
-  { file }: OpenCluster,
-  work: (session: CohortSession) => Promise<unknown>,
-): Promise<void> {
+async function inSession({ file }: Shard, work: (session: CohortSession) => Promise<unknown>): Promise<void> {
   const log = createLogger({ name: "cli", level: "silent" });
   const session = new CohortSession({ addresses: file.nodes.map(grpcAddress), log });
   try {
@@ -51,12 +48,11 @@ async function inSession(
   }
 }
 
-export const wake = (cluster: OpenCluster) => inSession(cluster, (session) => wakeCluster(session));
-export const suspend = (cluster: OpenCluster) =>
-  inSession(cluster, (session) => suspendCluster(session, false));
+export const wake = (cluster: Shard) => inSession(cluster, (session) => wakeCluster(session));
+export const suspend = (cluster: Shard) => inSession(cluster, (session) => suspendCluster(session, false));
 
 /** An operator's request counts as use, and wakes a cluster that was faster. */
-export async function whileAwake<T>(cluster: OpenCluster, work: () => Promise<T>): Promise<T> {
+export async function whileAwake<T>(cluster: Shard, work: () => Promise<T>): Promise<T> {
   let isAsking = false;
   const timer = setInterval(async () => {
     if (!isAsking) {
@@ -71,7 +67,7 @@ export async function whileAwake<T>(cluster: OpenCluster, work: () => Promise<T>
 type Contents = Pick<Order<"make">, "origin" | "settings" | "major">;
 
 /** Of the nodes that answer. */
-export async function runsWorkflow({ file }: OpenCluster): Promise<boolean> {
+export async function runsWorkflow({ file }: Shard): Promise<boolean> {
   const asked = file.nodes.map((node) =>
     manage(grpcAddress(node), "use", {}, askTimeoutMs).catch(() => undefined),
   );

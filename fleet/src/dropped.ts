@@ -1,7 +1,6 @@
 /** What becomes of the data that hosts keep of dropped databases: a restore reads it, and later it is deleted. */
 import { messageOf } from "@quorate/common";
-import { cliErrors } from "@quorate/control/error-codes.ts";
-import { bad } from "@quorate/control/providers/machines/places.ts";
+import { bad, cliErrors } from "@quorate/control/error-codes.ts";
 import { say } from "@quorate/control/report.ts";
 import type { Chores } from "./chores.ts";
 import { type Fleet, type FleetOption, openFleet, secretsOf } from "./fleet-file.ts";

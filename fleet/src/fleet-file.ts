@@ -7,10 +7,11 @@ import { formats, poll, type TlsFiles, takePidFile, writeDurable } from "@quorat
 import { parseConfigFile } from "@quorate/config/config-file.ts";
 import { tenantSecret } from "@quorate/config/fleet-map.ts";
 import { hostConfigSchema, keeperCluster, nodesAt, type Seat } from "@quorate/config/host-config.ts";
+import type { Shard } from "@quorate/control/deployment/deployment.ts";
 import { grpcAddress } from "@quorate/control/deployment/observe.ts";
 import { cliErrors } from "@quorate/control/error-codes.ts";
 import { betweenSteps } from "@quorate/control/interrupt.ts";
-import { type OpenCluster, resolveDir } from "@quorate/control/providers/local/files.ts";
+import { resolveDir } from "@quorate/control/providers/local/files.ts";
 import { say } from "@quorate/control/report.ts";
 import { useClientAccess } from "@quorate/proto";
 import { z } from "zod";
@@ -129,7 +130,7 @@ export type Seated = { readonly cluster: string; readonly seats: readonly Seat[]
 export const keeperOf = ({ keeper }: Fleet): Seated => ({ cluster: keeperCluster, seats: keeper });
 
 /** As the other commands know a cluster. */
-export function clusterIn(fleet: Fleet, { cluster, seats }: Seated): OpenCluster {
+export function clusterIn(fleet: Fleet, { cluster, seats }: Seated): Shard {
   const [nodes, tls] = [nodesAt(fleet.hosts, seats), operatorTls(fleet)];
   useClientAccess({ tls, cluster }, nodes.map(grpcAddress));
   const app = { user: "app", database: "app", passwordFile: "" };

@@ -5,7 +5,7 @@
 import { BlockList, isIP } from "node:net";
 import { isLoopback } from "@quorate/config/config-file.ts";
 import { type FleetHost, slotPorts } from "@quorate/config/host-config.ts";
-import { bad } from "@quorate/control/providers/machines/places.ts";
+import { bad } from "@quorate/control/error-codes.ts";
 
 const familyOf = (address: string): "ipv4" | "ipv6" => (isIP(address) === 6 ? "ipv6" : "ipv4");
 /** Its last label has a letter first: resolvers take 0x7f.1 and 2130706433 for addresses. */

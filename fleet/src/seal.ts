@@ -2,9 +2,9 @@
 import { type LocalServer, localQuery, ownSession } from "@quorate/backup/local-sql.ts";
 import { messageOf, poll, sleep } from "@quorate/common";
 import { comparePositions, parseRuleset } from "@quorate/consensus";
+import type { ClusterNode, Shard } from "@quorate/control/deployment/deployment.ts";
 import { grpcAddress, leaderNode, takeSightings } from "@quorate/control/deployment/observe.ts";
 import { withSocketOf } from "@quorate/control/deployment/superuser.ts";
-import type { ClusterNode, OpenCluster } from "@quorate/control/providers/local/files.ts";
 import { say } from "@quorate/control/report.ts";
 import { connectSidecar, type NodeStatus, type SidecarClient } from "@quorate/proto";
 import { manage } from "@quorate/proto/management.ts";
@@ -147,7 +147,7 @@ export function keptWithoutSeal(
   };
 }
 
-const statusesOf = async (cluster: OpenCluster): Promise<NodeStatus[]> =>
+const statusesOf = async (cluster: Shard): Promise<NodeStatus[]> =>
   (await takeSightings(cluster)).flatMap(({ status }) => status ?? []);
 
 function hasOtherPolicy({ ruleset }: NodeStatus): boolean {

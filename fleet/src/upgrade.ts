@@ -5,10 +5,9 @@
 import { poll, refreshProgramCopy } from "@quorate/common";
 import { keeperCluster } from "@quorate/config/host-config.ts";
 import { takeSightings } from "@quorate/control/deployment/observe.ts";
-import { cliErrors } from "@quorate/control/error-codes.ts";
+import { bad, cliErrors } from "@quorate/control/error-codes.ts";
 import { betweenSteps } from "@quorate/control/interrupt.ts";
 import { rollingRestart } from "@quorate/control/nodes/rolling.ts";
-import { bad } from "@quorate/control/providers/machines/places.ts";
 import { counted, done, say } from "@quorate/control/report.ts";
 import { workTogether } from "@quorate/control/upgrades/upgrade.ts";
 import { Chores, titleOf } from "./chores.ts";

@@ -20,7 +20,8 @@ import {
   sendSignal,
   takePidFile,
 } from "@quorate/common";
-import { type OpenCluster, openCluster, paths } from "@quorate/control/providers/local/files.ts";
+import type { LocalShard } from "@quorate/control/deployment/deployment.ts";
+import { openCluster, paths } from "@quorate/control/providers/local/files.ts";
 import { commandLine, livePid } from "@quorate/control/providers/local/processes.ts";
 import { gatewayMain, orchestratorMain, sidecarMain } from "@quorate/control/providers/local/programs.ts";
 import { linesTo, reportByDefault } from "@quorate/control/report.ts";
@@ -36,7 +37,7 @@ const gatewayStopTimeoutMs = 10_000;
 const gatewayPatienceMs = 3_000;
 const handoverTimeoutMs = 2_000;
 
-async function leaderOf(cluster: OpenCluster): Promise<string | undefined> {
+async function leaderOf(cluster: LocalShard): Promise<string | undefined> {
   const answers = await Promise.all(
     cluster.file.nodes.map(async (node) => {
       const client = connectSidecar(`${node.host}:${node.ports.grpc}`);
@@ -69,7 +70,7 @@ function handsOver(socketFile: string): Promise<boolean> {
 }
 
 class Supervisor {
-  #cluster: OpenCluster;
+  #cluster: LocalShard;
   readonly #log: Logger;
   readonly #sidecars = new Map<string, Supervised>();
   readonly #orchestrators = new Map<string, Supervised>();
@@ -79,7 +80,7 @@ class Supervisor {
   #reloading: Promise<unknown> = Promise.resolve();
   #stopped: Promise<void> | undefined;
 
-  constructor(cluster: OpenCluster, log: Logger) {
+  constructor(cluster: LocalShard, log: Logger) {
     this.#cluster = cluster;
     this.#log = log;
   }

@@ -1,9 +1,9 @@
 /** What the nodes don't tell by themselves: sessions, workflows, warnings, and what the orchestrators think. */
 import { ownSession, readsWithoutProof } from "@quorate/backup/local-sql.ts";
+import { findNode, type Shard } from "@quorate/control/deployment/deployment.ts";
 import { describeAll } from "@quorate/control/deployment/observe.ts";
 import { lastingSocketOf } from "@quorate/control/deployment/superuser.ts";
 import { jobStatuses, presentJobs } from "@quorate/control/jobs/view.ts";
-import { findNode, type OpenCluster } from "@quorate/control/providers/local/files.ts";
 import { counted } from "@quorate/control/report.ts";
 import { doubtsOf } from "@quorate/control/shards/status.ts";
 import type { ClusterPicture } from "@quorate/control/status/cluster-status.ts";
@@ -29,12 +29,7 @@ const factsSql = `select count(*)::int as open, count(*) filter (where state = '
 /** One connection for each node, which ends by itself when nobody looks. */
 const pools = new Map<string, pg.Pool>();
 
-async function query<Row>(
-  cluster: OpenCluster,
-  id: string,
-  sql: string,
-  values: unknown[] = [],
-): Promise<Row[]> {
+async function query<Row>(cluster: Shard, id: string, sql: string, values: unknown[] = []): Promise<Row[]> {
   const { socketDirectory: host, port } = await lastingSocketOf(cluster.file.cluster, findNode(cluster, id));
   const pool =
     pools.get(`${host}:${port}`) ??
@@ -68,7 +63,7 @@ function workflowView(workflow: Workflow): WorkflowView {
   };
 }
 
-async function workflowsOf(cluster: OpenCluster, leader: string | null): Promise<WorkflowView[] | null> {
+async function workflowsOf(cluster: Shard, leader: string | null): Promise<WorkflowView[] | null> {
   const { cluster: name, shards = [name] } = cluster.file;
   if (shards[0] !== name) {
     return [];
@@ -86,7 +81,7 @@ async function workflowsOf(cluster: OpenCluster, leader: string | null): Promise
   );
 }
 
-export async function detailsOf(cluster: OpenCluster, picture: ClusterPicture): Promise<ShardDetails> {
+export async function detailsOf(cluster: Shard, picture: ClusterPicture): Promise<ShardDetails> {
   const { leader, term } = picture;
   const asked = picture.nodes
     .filter(({ id, streaming }) => streaming || id === leader)

@@ -5,10 +5,10 @@
 import { randomUUID } from "node:crypto";
 import { codeOf, type Logger, messageOf, QuorateError } from "@quorate/common";
 import { explainRuleset } from "@quorate/consensus";
+import { findNode, type Shard } from "@quorate/control/deployment/deployment.ts";
 import { takePicture } from "@quorate/control/deployment/observe.ts";
 import { cliErrors } from "@quorate/control/error-codes.ts";
 import { cohortNodes } from "@quorate/control/nodes/bring-up.ts";
-import { findNode, type OpenCluster } from "@quorate/control/providers/local/files.ts";
 import { counted } from "@quorate/control/report.ts";
 import type { ClusterPicture } from "@quorate/control/status/cluster-status.ts";
 import { recordEvent } from "@quorate/control/status/events.ts";
@@ -20,7 +20,7 @@ import { callOf, fingerprintOf, outageOf, type Plan, wordsOf } from "./actions.t
 export type JobsOptions = {
   readonly dir: string;
   readonly server: string;
-  readonly find: () => Promise<readonly OpenCluster[]>;
+  readonly find: () => Promise<readonly Shard[]>;
   readonly changed: () => void;
   readonly log: Logger;
 };
@@ -32,7 +32,7 @@ const mostJobs = 10;
 const mostLines = 200;
 
 /** What the steps alone don't say. */
-function risksOf(action: Action, { file }: OpenCluster, picture: ClusterPicture): readonly string[] {
+function risksOf(action: Action, { file }: Shard, picture: ClusterPicture): readonly string[] {
   if (action.verb === "policy") {
     return explainRuleset(rulesetFor(action.policy, cohortNodes(file), 1)).warnings;
   }
@@ -64,7 +64,7 @@ export class Jobs {
 
   #perform(
     action: Action,
-    { file }: OpenCluster,
+    { file }: Shard,
     job: Job | undefined,
     say: (line: string) => void,
   ): Promise<unknown> {
@@ -84,7 +84,7 @@ export class Jobs {
     );
   }
 
-  async #dryRun(action: Action, shard: OpenCluster): Promise<{ plan: Plan; said: string[] }> {
+  async #dryRun(action: Action, shard: Shard): Promise<{ plan: Plan; said: string[] }> {
     if (this.#previews >= mostPreviews) {
       throw cliErrors.error("web_busy", "other previews are being made: try again");
     }
@@ -104,7 +104,7 @@ export class Jobs {
     }
   }
 
-  async #plan(action: Action): Promise<{ shard: OpenCluster; preview: Preview }> {
+  async #plan(action: Action): Promise<{ shard: Shard; preview: Preview }> {
     const shards = await this.#options.find();
     const shard = shards.find(({ file }) => file.cluster === action.shard);
     if (shard === undefined) {
@@ -184,7 +184,7 @@ export class Jobs {
     }
   }
 
-  #record(shard: OpenCluster, { by, command, state }: Job): Promise<number> {
+  #record(shard: Shard, { by, command, state }: Job): Promise<number> {
     const { log, server } = this.#options;
     const outcome = `${state === "running" ? "asked for" : `${state}:`} "${command}"`;
     log.info({ by }, outcome);
@@ -199,7 +199,7 @@ export class Jobs {
     });
   }
 
-  async #run(shard: OpenCluster, action: Action, begun: Job): Promise<void> {
+  async #run(shard: Shard, action: Action, begun: Job): Promise<void> {
     let job = begun;
     const update = (change: Partial<Job>): void => {
       job = { ...job, ...change };

@@ -1,7 +1,7 @@
 /** Watches all shards for all viewers, and only while there are some. */
 import type { Logger } from "@quorate/common";
 import { placesOf } from "@quorate/control/access/web-logins.ts";
-import type { OpenCluster } from "@quorate/control/providers/local/files.ts";
+import type { Shard } from "@quorate/control/deployment/deployment.ts";
 import type { Topics } from "@quorate/web/api.ts";
 import { ShardWatch } from "./shard-watch.ts";
 
@@ -10,14 +10,14 @@ const lingerMs = 10_000;
 const mostStories = 100;
 
 export class Lookout {
-  readonly #find: () => Promise<readonly OpenCluster[]>;
+  readonly #find: () => Promise<readonly Shard[]>;
   readonly #changed: () => void;
   readonly #log: Logger;
-  #watched: readonly { readonly shard: OpenCluster; readonly watch: ShardWatch }[] = [];
+  #watched: readonly { readonly shard: Shard; readonly watch: ShardWatch }[] = [];
   #timer: NodeJS.Timeout | undefined;
   #wantedAtMs = 0;
 
-  constructor(find: () => Promise<readonly OpenCluster[]>, changed: () => void, log: Logger) {
+  constructor(find: () => Promise<readonly Shard[]>, changed: () => void, log: Logger) {
     this.#find = find;
     this.#changed = changed;
     this.#log = log;
@@ -65,7 +65,7 @@ export class Lookout {
     }
   }
 
-  #follow(shards: readonly OpenCluster[]): void {
+  #follow(shards: readonly Shard[]): void {
     const before = this.#watched;
     this.#watched = shards.map((shard) => {
       const old = before.find((each) => each.shard.file.cluster === shard.file.cluster);

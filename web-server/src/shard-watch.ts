@@ -1,7 +1,7 @@
 /** One shard, while somebody looks and its nodes stay the same. */
 import { type Logger, messageOf } from "@quorate/common";
 import { failedChecks, isChecked } from "@quorate/consensus";
-import type { OpenCluster } from "@quorate/control/providers/local/files.ts";
+import type { Shard } from "@quorate/control/deployment/deployment.ts";
 import type { ClusterPicture, Sighting } from "@quorate/control/status/cluster-status.ts";
 import { collectEvents } from "@quorate/control/status/events.ts";
 import { followPicture } from "@quorate/control/status/watch.ts";
@@ -33,7 +33,7 @@ export class ShardWatch {
   #waitsSinceMs: number | undefined;
 
   /** `changed` is for what must be shown at once, not for positions in the log. */
-  constructor(cluster: OpenCluster, before: Known, changed: () => void, log: Logger) {
+  constructor(cluster: Shard, before: Known, changed: () => void, log: Logger) {
     this.known = { ...before };
     const details = recent(async () => {
       if (this.#picture !== undefined) {

@@ -8,18 +8,18 @@ import { checkLocaleName, createDatabaseLocale } from "@quorate/config/locale.ts
 import { manage, type RequestOf } from "@quorate/proto/management.ts";
 import { scramVerifier } from "@quorate/wire/scram.ts";
 import pg from "pg";
-import type { Deployment } from "../deployment/deployment.ts";
+import type { Deployment, Shard } from "../deployment/deployment.ts";
 import { anyNode, grpcAddress, leaderNode } from "../deployment/observe.ts";
 import { listedShards } from "../deployment/shard-set.ts";
 import { withSocketOf } from "../deployment/superuser.ts";
-import type { OpenCluster } from "../providers/local/files.ts";
-import { bad, formatAddress } from "../providers/machines/places.ts";
+import { bad } from "../error-codes.ts";
+import { formatAddress } from "../providers/machines/places.ts";
 import { reporter, say, shellWord } from "../report.ts";
 
 const withShards = () => import("../shards/accounts.ts");
 
 export async function onLeader(
-  cluster: OpenCluster,
+  cluster: Shard,
   sql: string,
   database = "postgres",
   more = "",
@@ -46,7 +46,7 @@ const lists = {
   role: "select rolname as name from pg_roles where rolcanlogin and rolname !~ '^(postgres$|quorate_)' order by 1",
 };
 
-export async function list(cluster: OpenCluster, what: keyof typeof lists) {
+export async function list(cluster: Shard, what: keyof typeof lists) {
   const rows = await onLeader(cluster, lists[what]);
   for (const row of rows) {
     say(
@@ -60,7 +60,7 @@ export async function list(cluster: OpenCluster, what: keyof typeof lists) {
 }
 
 export async function createDatabase(
-  cluster: OpenCluster,
+  cluster: Shard,
   name: string,
   owner = cluster.file.app.user,
   locale?: string,
@@ -82,7 +82,7 @@ export async function createDatabase(
 
 /** The password never leaves this process: the server gets its verifier. */
 async function setPassword(
-  cluster: OpenCluster,
+  cluster: Shard,
   how: "create" | "alter",
   name: string,
   file: string | undefined,
@@ -130,7 +130,7 @@ export async function setRole(
 }
 
 export async function readSecret(
-  cluster: OpenCluster,
+  cluster: Shard,
   name: RequestOf<"secret">["name"],
   isForAllShards = false,
   former?: number,
@@ -147,7 +147,7 @@ export async function readSecret(
 }
 
 export async function issueOperator(
-  cluster: OpenCluster,
+  cluster: Shard,
   name: string,
   { days = 365, out = `${name}.pem` }: { days?: number; out?: string },
 ) {
@@ -167,7 +167,7 @@ export async function issueOperator(
   return { file: out, days };
 }
 
-export async function renewOnNodes(cluster: OpenCluster, options: { days?: number; gatewayNames?: unknown }) {
+export async function renewOnNodes(cluster: Shard, options: { days?: number; gatewayNames?: unknown }) {
   if ((options.days ?? options.gatewayNames) !== undefined) {
     throw bad(
       "these nodes make their own certificates, for a year: put more names into machine.names of each sidecar.json",

@@ -2,12 +2,11 @@
 import { localQuery, ownSession } from "@quorate/backup/local-sql.ts";
 import { poll } from "@quorate/common";
 import { computedIndexesSql, defaultLocale, hasAsciiCtypeSql } from "@quorate/config/locale.ts";
+import type { ClusterNode, Shard } from "../deployment/deployment.ts";
 import { describeAll, leaderNode } from "../deployment/observe.ts";
 import { memberShards } from "../deployment/shard-set.ts";
 import { withSocketOf } from "../deployment/superuser.ts";
-import { cliErrors } from "../error-codes.ts";
-import type { ClusterNode, OpenCluster } from "../providers/local/files.ts";
-import { bad } from "../providers/machines/places.ts";
+import { bad, cliErrors } from "../error-codes.ts";
 import { say } from "../report.ts";
 
 const longMs = 7 * 24 * 3_600_000;
@@ -41,7 +40,7 @@ const storedSql = `select format('%s.%I', attrelid::regclass, attname) as text
   from pg_attribute join pg_class c on c.oid = attrelid
   where atttypid = 'tsvector'::regtype and relkind in ('r', 'm') order by 1`;
 
-async function fixShard(shard: OpenCluster, leader: ClusterNode, name: string): Promise<void> {
+async function fixShard(shard: Shard, leader: ClusterNode, name: string): Promise<void> {
   await ask(leader, changeSql, [name]);
   const [lsn = ""] = await ask(leader, "select pg_current_wal_lsn() as text");
   const running = (await describeAll(shard)).filter(({ versions }) => versions.postgres !== null);
@@ -61,7 +60,7 @@ async function fixShard(shard: OpenCluster, leader: ClusterNode, name: string): 
   }
 }
 
-export async function fixCtype(cluster: OpenCluster, name: string) {
+export async function fixCtype(cluster: Shard, name: string) {
   const shards = cluster.file.shards === undefined ? [cluster] : await memberShards(cluster);
   const led = await Promise.all(shards.map(async (shard) => ({ shard, leader: await leaderNode(shard) })));
   for (const { leader } of led) {

@@ -4,11 +4,10 @@ import { generationOf, type Revocation } from "@quorate/config/cluster-record.ts
 import { isLoopback } from "@quorate/config/config-file.ts";
 import { manage } from "@quorate/proto/management.ts";
 import type { Place, Role } from "@quorate/web/api.ts";
+import type { Shard } from "../deployment/deployment.ts";
 import { askLeader, grpcAddress } from "../deployment/observe.ts";
 import { listedShards } from "../deployment/shard-set.ts";
-import { cliErrors } from "../error-codes.ts";
-import type { OpenCluster } from "../providers/local/files.ts";
-import { bad } from "../providers/machines/places.ts";
+import { bad, cliErrors } from "../error-codes.ts";
 import { say } from "../report.ts";
 import { recordEvent } from "../status/events.ts";
 import { tokenOf } from "./web-token.ts";
@@ -18,7 +17,7 @@ const askTimeoutMs = 10_000;
 const stragglersMs = 500;
 const mostHours = 24 * 365;
 
-const addressesOf = (shards: readonly OpenCluster[]): string[] =>
+const addressesOf = (shards: readonly Shard[]): string[] =>
   shards.flatMap(({ file }) => file.nodes.map(grpcAddress));
 
 const nobodyAnswers = (): Promise<never> =>
@@ -30,7 +29,7 @@ const nobodyAnswers = (): Promise<never> =>
   );
 
 /** Shards on machines have one authority, and so one key. In a directory, home's counts. */
-export function askKey(shards: readonly OpenCluster[]): Promise<string> {
+export function askKey(shards: readonly Shard[]): Promise<string> {
   const addresses = addressesOf(shards.filter(({ remote }, at) => at === 0 || remote === true));
   return Promise.any(addresses.map((address) => manage(address, "loginKey", {}, askTimeoutMs))).catch(
     nobodyAnswers,
@@ -38,7 +37,7 @@ export function askKey(shards: readonly OpenCluster[]): Promise<string> {
 }
 
 /** All that any node knows of. */
-export async function askRevocations(shards: readonly OpenCluster[]): Promise<Revocation[]> {
+export async function askRevocations(shards: readonly Shard[]): Promise<Revocation[]> {
   const known: Revocation[] = [];
   const asked = addressesOf(shards).map(async (address) => {
     known.push(...((await manage(address, "record", {}, askTimeoutMs)).revokedLogins ?? []));
@@ -51,7 +50,7 @@ export async function askRevocations(shards: readonly OpenCluster[]): Promise<Re
   return known;
 }
 
-export function placesOf(shards: readonly OpenCluster[]): Place[] {
+export function placesOf(shards: readonly Shard[]): Place[] {
   return shards.flatMap(({ file }) =>
     (file.orchestrators.length === 0
       ? file.nodes.map((node) => ({ ...node, httpPort: node.ports.http }))
@@ -71,7 +70,7 @@ function checkName(name: string): void {
   }
 }
 
-async function makeLogin(home: OpenCluster, name: string, role: Role, hours: number) {
+async function makeLogin(home: Shard, name: string, role: Role, hours: number) {
   const shards = await listedShards(home);
   const [key, revoked] = await Promise.all([askKey(shards), askRevocations(shards)]);
   const expiresAtMs = Date.now() + hours * 3_600_000;
@@ -81,10 +80,10 @@ async function makeLogin(home: OpenCluster, name: string, role: Role, hours: num
 }
 
 /** For whoever has started a local cluster. */
-export const localLink = async (home: OpenCluster): Promise<string | null> =>
+export const localLink = async (home: Shard): Promise<string | null> =>
   (await makeLogin(home, "local", "operate", 24)).links[0] ?? null;
 
-const note = (home: OpenCluster, outcome: string): Promise<number> =>
+const note = (home: Shard, outcome: string): Promise<number> =>
   recordEvent(home, {
     by: "operator",
     kind: "planned",
@@ -95,7 +94,7 @@ const note = (home: OpenCluster, outcome: string): Promise<number> =>
     durationMs: 0,
   });
 
-export async function login(home: OpenCluster, name: string, { role, hours }: { role: Role; hours: number }) {
+export async function login(home: Shard, name: string, { role, hours }: { role: Role; hours: number }) {
   checkName(name);
   if (hours > mostHours) {
     throw bad(`a login is valid for a year at most: use --hours ${mostHours}, or less`);
@@ -107,7 +106,7 @@ export async function login(home: OpenCluster, name: string, { role, hours }: { 
   return made;
 }
 
-export async function revoke(home: OpenCluster, name: string) {
+export async function revoke(home: Shard, name: string) {
   checkName(name);
   const shards = await listedShards(home);
   const generation = generationOf(name, await askRevocations(shards)) + 1;

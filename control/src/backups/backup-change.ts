@@ -8,8 +8,8 @@ import {
   repositoryPlace,
 } from "@quorate/config/cluster-backup.ts";
 import { secretFiles } from "@quorate/config/machine-files.ts";
+import { bad } from "../error-codes.ts";
 import { backupOption } from "../providers/machines/backup-option.ts";
-import { bad } from "../providers/machines/places.ts";
 
 /** Only the fields that change, and the contents of the files that they name. */
 export type BackupChange = BackupAccess;

@@ -14,8 +14,9 @@ import { postgresUser } from "@quorate/common";
 import { type BackupConfig, remoteRepository } from "@quorate/config/backup-config.ts";
 import { loadNodeConfig } from "@quorate/config/cluster-backup.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import type { LocalShard } from "../deployment/deployment.ts";
 import { cliErrors } from "../error-codes.ts";
-import { type OpenCluster, paths } from "../providers/local/files.ts";
+import { paths } from "../providers/local/files.ts";
 import { withInstalledPgbackrest } from "../upgrades/installation.ts";
 
 export type BackupSource = {
@@ -27,7 +28,7 @@ export type BackupSource = {
 };
 
 /** The first node that has backups configured and the repository in its reach, as its files say. */
-export function backupConfigOf(cluster: OpenCluster): BackupSource["config"] {
+export function backupConfigOf(cluster: LocalShard): BackupSource["config"] {
   const all = cluster.file.nodes.flatMap(({ id }) => {
     const config = loadNodeConfig(paths.sidecarConfig(cluster.dir, id));
     return config.backup === undefined ? [] : [{ ...config, backup: config.backup }];
@@ -43,7 +44,7 @@ export function backupConfigOf(cluster: OpenCluster): BackupSource["config"] {
 }
 
 export async function withBackupSource<T>(
-  cluster: OpenCluster,
+  cluster: LocalShard,
   work: (source: BackupSource) => Promise<T>,
 ): Promise<T> {
   const config = backupConfigOf(cluster);

@@ -12,10 +12,11 @@ import type { BackupType } from "@quorate/config/backup-config.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { manage, type ReplyOf } from "@quorate/proto/management.ts";
+import { findNode, type Shard } from "../deployment/deployment.ts";
 import { anyNode, grpcAddress, takeAwakePicture, takeSightings } from "../deployment/observe.ts";
 import { withSocketOf } from "../deployment/superuser.ts";
 import { cliErrors } from "../error-codes.ts";
-import { findNode, type OpenCluster, paths } from "../providers/local/files.ts";
+import { paths } from "../providers/local/files.ts";
 import { warn } from "../report.ts";
 import { recordEvent } from "../status/events.ts";
 import { type BackupAccess, type BackupNodes, backupNodes } from "./backup-nodes.ts";
@@ -32,7 +33,7 @@ const lockRetryMs = 3_000;
 const workTimeoutMs = 24 * 86_400_000;
 
 /** A local cluster's backups can be read while it is stopped. */
-export async function backupsOf(cluster: OpenCluster): Promise<Readonly<ReplyOf<"listBackups">>> {
+export async function backupsOf(cluster: Shard): Promise<Readonly<ReplyOf<"listBackups">>> {
   if (cluster.remote === true) {
     return manage(grpcAddress(await anyNode(cluster)), "listBackups", {});
   }
@@ -55,7 +56,7 @@ function workOf(source: BackupSource): BackupWork {
 
 /** Into the audit trail of every node in reach: an operator's backup counts like one of the schedule. */
 async function tell(
-  cluster: OpenCluster,
+  cluster: Shard,
   row: "backup" | "verify",
   work: () => Promise<Outcome>,
 ): Promise<Outcome> {
@@ -82,7 +83,7 @@ function runOf({ run, problem }: Outcome): Outcome["run"] {
   return run;
 }
 
-export async function verifyBackups(cluster: OpenCluster): Promise<Outcome["run"]> {
+export async function verifyBackups(cluster: Shard): Promise<Outcome["run"]> {
   const verify = async (): Promise<Outcome> =>
     cluster.remote === true
       ? manage(grpcAddress(await anyNode(cluster)), "verifyBackups", {}, workTimeoutMs)
@@ -106,7 +107,7 @@ async function whenFree(make: () => Promise<Outcome>, patienceMs: number): Promi
 
 /** By the node that has the repository, if only one has. A node may stop meanwhile, or cease to lead: then others try once. */
 export async function makeBackup(
-  cluster: OpenCluster,
+  cluster: Shard,
   type: BackupType = "incr",
   patienceMs = lockPatienceMs,
 ): Promise<Outcome["run"]> {
@@ -128,7 +129,7 @@ export async function makeBackup(
 }
 
 async function makeBackupWith(
-  cluster: OpenCluster,
+  cluster: Shard,
   { leader, term, maker, other, from }: BackupNodes,
   type: BackupType,
   patienceMs: number,
@@ -148,14 +149,14 @@ async function makeBackupWith(
   return runOf(await tell(cluster, "backup", () => whenFree(make, patienceMs)));
 }
 
-export function localServer(cluster: OpenCluster, id: string): LocalServer {
+export function localServer(cluster: Shard, id: string): LocalServer {
   return {
     socketDirectory: path.join(paths.node(cluster.dir, id), "run"),
     port: findNode(cluster, id).ports.postgres,
   };
 }
 
-const statusesOf = async (cluster: OpenCluster): Promise<NodeStatus[]> =>
+const statusesOf = async (cluster: Shard): Promise<NodeStatus[]> =>
   (await takeSightings(cluster)).flatMap(({ status }) => status ?? []);
 
 function placeIn(statuses: readonly NodeStatus[], reader: string, owner: string): RemotePostgres | null {

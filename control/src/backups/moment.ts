@@ -1,6 +1,6 @@
 /** Pure: the moment of a branch. */
 import { formatMoment, momentExamples, parseMoment } from "@quorate/common";
-import { bad } from "../providers/machines/places.ts";
+import { bad } from "../error-codes.ts";
 
 /** As Postgres takes it for the target of a recovery. */
 export function momentOf(text: string, nowMs: number): string {

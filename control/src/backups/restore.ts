@@ -26,6 +26,7 @@ import type { Settings } from "@quorate/config/postgres-settings.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 import { manage } from "@quorate/proto/management.ts";
+import type { Shard } from "../deployment/deployment.ts";
 import { anyNode, grpcAddress, needsWake, takeAwakePicture, takePicture } from "../deployment/observe.ts";
 import { withSocketOf } from "../deployment/superuser.ts";
 import { cliErrors } from "../error-codes.ts";
@@ -33,7 +34,6 @@ import { betweenSteps } from "../interrupt.ts";
 import {
   checkReachable,
   localBackup,
-  type OpenCluster,
   openDirToPostgres,
   paths,
   writeCluster,
@@ -121,7 +121,7 @@ function describe(target: ReplayTarget): string {
   }
 }
 
-export async function restore(original: OpenCluster, word: string | undefined, request: RestoreRequest) {
+export async function restore(original: Shard, word: string | undefined, request: RestoreRequest) {
   const target = targetOf(word, request);
   if (original.remote === true) {
     return prepareForMachines(original, target, request);
@@ -151,7 +151,7 @@ export async function restore(original: OpenCluster, word: string | undefined, r
 }
 
 /** The data goes from the repository to the new machine. From here: the last WAL, the plan, and the command. */
-async function prepareForMachines(original: OpenCluster, target: ReplayTarget, request: RestoreRequest) {
+async function prepareForMachines(original: Shard, target: ReplayTarget, request: RestoreRequest) {
   if ((request.into ?? request.nodes ?? request.basePort ?? request.check) !== undefined) {
     throw bad("--into, --nodes, --base-port and --check are for local clusters: leave them out");
   }
@@ -211,7 +211,7 @@ export async function checkInto(request: RestoreRequest, plans: readonly Cluster
   return dir;
 }
 
-export function newPlan(original: OpenCluster, request: RestoreRequest): ClusterFile {
+export function newPlan(original: Shard, request: RestoreRequest): ClusterFile {
   const { file } = original;
   const oldBase = basePortOf(file);
   const plan = planCluster({
@@ -229,12 +229,12 @@ export function newPlan(original: OpenCluster, request: RestoreRequest): Cluster
 }
 
 /** The archive of a suspended cluster ends before its sleep. Only a leader can show that nothing has happened since. */
-async function pictureAfterWake(original: OpenCluster): ReturnType<typeof takePicture> {
+async function pictureAfterWake(original: Shard): ReturnType<typeof takePicture> {
   const picture = await takePicture(original);
   return needsWake(picture) ? takeAwakePicture(original).catch(() => picture) : picture;
 }
 
-async function runningCluster(original: OpenCluster): Promise<RunningCluster | undefined> {
+async function runningCluster(original: Shard): Promise<RunningCluster | undefined> {
   const { leader, commitLsn } = await pictureAfterWake(original);
   return leader === null || commitLsn === null ? undefined : { nowMs: Date.now(), lsn: commitLsn };
 }
@@ -245,7 +245,7 @@ export const endsBefore = (lastSegment: string, closed: string | undefined): boo
   segmentNumber(lastSegment, defaultSegmentBytes) < segmentNumber(closed, defaultSegmentBytes);
 
 /** If the original runs, its last WAL is archived first, so that "latest" is what it says. Returns that segment. */
-export async function archiveNow(original: OpenCluster): Promise<string | undefined> {
+export async function archiveNow(original: Shard): Promise<string | undefined> {
   const picture = await pictureAfterWake(original);
   const leader = original.file.nodes.find(({ id }) => id === picture.leader);
   if (leader === undefined) {

@@ -10,10 +10,11 @@ import {
   type RequestOf,
 } from "@quorate/proto/management.ts";
 import { cliErrors } from "../error-codes.ts";
-import { type ClusterNode, findNode, type OpenCluster, paths } from "../providers/local/files.ts";
+import { paths } from "../providers/local/files.ts";
 import { type ClusterPicture, pictureOf, type Sighting } from "../status/cluster-status.ts";
 import { askStatus } from "./client-cache.ts";
 import type { Sidecars } from "./cohort-session.ts";
+import { type ClusterNode, findNode, type Shard } from "./deployment.ts";
 
 const askTimeoutMs = 3_000;
 const slowTries = 4;
@@ -35,7 +36,7 @@ export function sightingOf(node: ClusterNode, status: NodeStatus | undefined, pr
   };
 }
 
-async function ask({ dir, remote }: OpenCluster, node: ClusterNode): Promise<Sighting> {
+async function ask({ dir, remote }: Shard, node: ClusterNode): Promise<Sighting> {
   try {
     return sightingOf(node, await askStatus(grpcAddress(node), askTimeoutMs));
   } catch (error) {
@@ -46,11 +47,11 @@ async function ask({ dir, remote }: OpenCluster, node: ClusterNode): Promise<Sig
   }
 }
 
-export async function takeSightings(cluster: OpenCluster): Promise<Sighting[]> {
+export async function takeSightings(cluster: Shard): Promise<Sighting[]> {
   return Promise.all(cluster.file.nodes.map((node) => ask(cluster, node)));
 }
 
-export async function takePicture(cluster: OpenCluster): Promise<ClusterPicture> {
+export async function takePicture(cluster: Shard): Promise<ClusterPicture> {
   return pictureOf(cluster.file.cluster, await takeSightings(cluster), cluster.remote);
 }
 
@@ -71,14 +72,14 @@ export function isLeaderKnown(statuses: readonly NodeStatus[], nodeCount: number
   );
 }
 
-export const sidecarsOf = (cluster: OpenCluster): Sidecars => ({
+export const sidecarsOf = (cluster: Shard): Sidecars => ({
   addresses: cluster.file.nodes.map(grpcAddress),
   suffice: (statuses) => isLeaderKnown(statuses, cluster.file.nodes.length),
   noneAnswers: () => notRunning(cluster),
 });
 
 /** The picture of a cluster of which at least one sidecar answers. */
-export async function takeLivePicture(cluster: OpenCluster): Promise<ClusterPicture> {
+export async function takeLivePicture(cluster: Shard): Promise<ClusterPicture> {
   const answers = ({ nodes }: ClusterPicture): boolean => nodes.some(({ problem }) => problem === null);
   let picture = await takePicture(cluster);
   // Slow is not the same as down.
@@ -95,7 +96,7 @@ export async function takeLivePicture(cluster: OpenCluster): Promise<ClusterPict
   return picture;
 }
 
-export async function answers(cluster: OpenCluster, id: string): Promise<boolean> {
+export async function answers(cluster: Shard, id: string): Promise<boolean> {
   return (await takeLivePicture(cluster)).nodes.some((node) => node.id === id && node.problem === null);
 }
 
@@ -103,7 +104,7 @@ export const needsWake = ({ leader, nodes }: ClusterPicture): boolean =>
   leader === null && nodes.some(({ role }) => role === "suspended" || role === "waking");
 
 /** A suspended cluster is woken first. */
-export async function takeAwakePicture(cluster: OpenCluster): Promise<ClusterPicture> {
+export async function takeAwakePicture(cluster: Shard): Promise<ClusterPicture> {
   const picture = await takeLivePicture(cluster);
   if (!needsWake(picture)) {
     return picture;
@@ -112,7 +113,7 @@ export async function takeAwakePicture(cluster: OpenCluster): Promise<ClusterPic
   return withCohortSession(sidecarsOf(cluster), () => takeLivePicture(cluster), "awake");
 }
 
-export async function leaderNode(cluster: OpenCluster): Promise<ClusterNode> {
+export async function leaderNode(cluster: Shard): Promise<ClusterNode> {
   const isOnlySlow = ({ leader, nodes }: ClusterPicture): boolean =>
     leader === null && nodes.some(({ hearsLeader }) => hearsLeader);
   let picture = await takeAwakePicture(cluster);
@@ -128,7 +129,7 @@ export async function leaderNode(cluster: OpenCluster): Promise<ClusterNode> {
   return findNode(cluster, picture.leader);
 }
 
-export function notRunning({ dir, remote, file }: OpenCluster): Error {
+export function notRunning({ dir, remote, file }: Shard): Error {
   const none = file.shards === undefined ? "no node" : `no node of ${file.cluster}`;
   return remote === true
     ? cliErrors.error("node_unreachable", `${none} answers at its own address: see "quorate status"`)
@@ -136,7 +137,7 @@ export function notRunning({ dir, remote, file }: OpenCluster): Error {
 }
 
 /** The first one that answers. */
-export function anyNode(cluster: OpenCluster): Promise<ClusterNode> {
+export function anyNode(cluster: Shard): Promise<ClusterNode> {
   const asked = cluster.file.nodes.map((node) =>
     manage(grpcAddress(node), "describe", {}, slowTries * askTimeoutMs).then(() => node),
   );
@@ -144,7 +145,7 @@ export function anyNode(cluster: OpenCluster): Promise<ClusterNode> {
 }
 
 export async function askLeader<Name extends Operation>(
-  cluster: OpenCluster,
+  cluster: Shard,
   operation: Name,
   request: RequestOf<Name>,
 ): Promise<ReplyOf<Name>> {
@@ -152,7 +153,7 @@ export async function askLeader<Name extends Operation>(
 }
 
 /** Of the nodes that answer. */
-export async function describeAll({ file }: OpenCluster): Promise<Description[]> {
+export async function describeAll({ file }: Shard): Promise<Description[]> {
   const asked = file.nodes.map((node) =>
     manage(grpcAddress(node), "describe", { recheck: true }, askTimeoutMs).catch(() => []),
   );

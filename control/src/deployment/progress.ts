@@ -1,13 +1,13 @@
 /** For waits whose length depends on the size of the data. */
 import { createLogger } from "@quorate/common";
 import { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
-import type { OpenCluster } from "../providers/local/files.ts";
 import { say } from "../report.ts";
+import type { Shard } from "./deployment.ts";
 import { grpcAddress } from "./observe.ts";
 
 /** `progress` is for `poll`. It grows while a node copies or replays. No node has to answer yet. */
 export async function withProgressOf<T>(
-  cluster: OpenCluster,
+  cluster: Shard,
   wait: (progress: () => number) => Promise<T>,
 ): Promise<T> {
   const session = new CohortSession({

@@ -8,22 +8,16 @@ import { sidecarAddress } from "@quorate/config/shard-list.ts";
 import { useClientAccess } from "@quorate/proto";
 import { type Description, manage } from "@quorate/proto/management.ts";
 import { cliErrors } from "../error-codes.ts";
-import {
-  homeDirOf,
-  type OpenCluster,
-  openCluster,
-  paths,
-  shardDir,
-  shardsOf,
-} from "../providers/local/files.ts";
+import { homeDirOf, openCluster, paths, shardDir, shardsOf } from "../providers/local/files.ts";
+import type { Shard } from "./deployment.ts";
 import { askLeader } from "./observe.ts";
 
 export const describeTimeoutMs = 10_000;
 
 export function describedCluster(
   { cluster, app, record, shards }: Description,
-  tls: OpenCluster["file"]["tls"],
-): OpenCluster {
+  tls: Shard["file"]["tls"],
+): Shard {
   const nodes = record.nodes.map(({ machine: _, ...node }) => node);
   const local = { host: "", binDir: "", policy: "", orchestrators: [], gateways: [] };
   const names = shards && { shards: shards.map(({ name }) => name) };
@@ -51,12 +45,12 @@ export const notListed = (by: string, shard: string): Error =>
   );
 
 /** As it is now. No other shard is asked. If no node answers, it has the listed ones, without what only they know. */
-export async function openShard<Of extends OpenCluster>(known: Of, name: string): Promise<Of> {
+export async function openShard<Of extends Shard>(known: Of, name: string): Promise<Of> {
   // What all shards have in common stays, like the provider.
   return { ...known, ...(await findShard(known, name)) };
 }
 
-async function findShard(cluster: OpenCluster, name: string): Promise<OpenCluster> {
+async function findShard(cluster: Shard, name: string): Promise<Shard> {
   const { places, file } = cluster;
   if (places === undefined && cluster.remote === true && name === file.cluster) {
     return cluster;
@@ -88,15 +82,15 @@ async function findShard(cluster: OpenCluster, name: string): Promise<OpenCluste
   return { ...cluster, file: { ...file, cluster: name, nodes } };
 }
 
-export const openShards = <Of extends OpenCluster>(home: Of, names: readonly string[]): Promise<Of[]> =>
+export const openShards = <Of extends Shard>(home: Of, names: readonly string[]): Promise<Of[]> =>
   Promise.all(names.map((name) => (name === home.file.cluster ? home : openShard(home, name))));
 
 /** Home first. Also those that are no members, so it needs no leader. A cluster without shards is the only one. */
-export const listedShards = <Of extends OpenCluster>(home: Of): Promise<Of[]> =>
+export const listedShards = <Of extends Shard>(home: Of): Promise<Of[]> =>
   openShards(home, home.file.shards ?? [home.file.cluster]);
 
 /** As they are now. Undefined: there are no shards, or none has joined yet. */
-export async function joinedShards(home: OpenCluster): Promise<JoinedShards | undefined> {
+export async function joinedShards(home: Shard): Promise<JoinedShards | undefined> {
   if (home.file.shards === undefined) {
     return undefined;
   }
@@ -104,17 +98,17 @@ export async function joinedShards(home: OpenCluster): Promise<JoinedShards | un
     return (await askLeader(home, "record", {})).shards;
   }
   const all = shardsOf(openCluster(home.dir));
-  const names = (shards: OpenCluster[]) => shards.map(({ file }) => file.cluster);
+  const names = (shards: Shard[]) => shards.map(({ file }) => file.cluster);
   return { names: names(all), adding: names(all.filter(({ dir }) => existsSync(paths.adding(dir)))) };
 }
 
 /** The members, home first. Before any has joined, all that are listed. */
-export async function coveredShards<Of extends OpenCluster>(home: Of): Promise<Of[]> {
+export async function coveredShards<Of extends Shard>(home: Of): Promise<Of[]> {
   const joined = await joinedShards(home);
   return joined === undefined ? listedShards(home) : openShards(home, joined.names);
 }
 
-export async function needJoined(home: OpenCluster): Promise<JoinedShards> {
+export async function needJoined(home: Shard): Promise<JoinedShards> {
   const joined = await joinedShards(home);
   if (joined === undefined) {
     throw cliErrors.error("refused", 'the shards have not joined yet: run "quorate shard join" first');
@@ -123,5 +117,5 @@ export async function needJoined(home: OpenCluster): Promise<JoinedShards> {
 }
 
 /** Home first. */
-export const memberShards = async <Of extends OpenCluster>(home: Of): Promise<Of[]> =>
+export const memberShards = async <Of extends Shard>(home: Of): Promise<Of[]> =>
   openShards(home, (await needJoined(home)).names);

@@ -7,8 +7,8 @@ import path from "node:path";
 import type { LocalServer } from "@quorate/backup/local-sql.ts";
 import { tunnel } from "@quorate/proto/management.ts";
 import { Tunnels } from "@quorate/proto/tunnels.ts";
-import type { ClusterNode } from "../providers/local/files.ts";
 import { warn } from "../report.ts";
+import type { ClusterNode } from "./deployment.ts";
 import { grpcAddress } from "./observe.ts";
 
 /** While `work` runs, a socket in a private directory of this machine leads there. */

@@ -5,7 +5,7 @@ import { z } from "zod";
 import { clientAddresses } from "../access/connect.ts";
 import type { Deployment } from "../deployment/deployment.ts";
 import { grpcAddress, leaderNode } from "../deployment/observe.ts";
-import { bad } from "../providers/machines/places.ts";
+import { bad } from "../error-codes.ts";
 import { counted, say } from "../report.ts";
 import { parseSources } from "./url.ts";
 

@@ -1,10 +1,10 @@
 /** quorate workflow password */
-import type { OpenCluster } from "../providers/local/files.ts";
+import type { Shard } from "../deployment/deployment.ts";
 import { done, say } from "../report.ts";
 import { askLeader, findWorkflow } from "../workflows/records.ts";
 import { readPassword } from "./url.ts";
 
-export async function setPassword(cluster: OpenCluster, wanted: string | undefined, file: string) {
+export async function setPassword(cluster: Shard, wanted: string | undefined, file: string) {
   const password = readPassword(file);
   const { name } = await findWorkflow(cluster, wanted);
   await askLeader(cluster, "select quorate.set_import_password($1, $2)", name, password);

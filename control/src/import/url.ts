@@ -10,7 +10,7 @@ import {
   readTextFile,
 } from "@quorate/common";
 import { type ImportWish, sslModes } from "@quorate/config/import-wish.ts";
-import { bad } from "../providers/machines/places.ts";
+import { bad } from "../error-codes.ts";
 
 /** The parameters that count, and the variables that stand in for them. PGOPTIONS is meant for people's sessions. */
 const variables = {

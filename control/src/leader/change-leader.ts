@@ -14,10 +14,10 @@ import { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
 import { askLeader, changeAsPlanned } from "@quorate/orchestrator/shell/hand-over.ts";
 import { wakeIfAsleep } from "@quorate/orchestrator/shell/sleep.ts";
 import type { NodeStatus } from "@quorate/proto";
+import { findNode, type Shard } from "../deployment/deployment.ts";
 import { grpcAddress, notRunning } from "../deployment/observe.ts";
 import { cliErrors } from "../error-codes.ts";
 import { leaderAmong } from "../nodes/bring-up-step.ts";
-import { findNode, type OpenCluster } from "../providers/local/files.ts";
 import { say } from "../report.ts";
 import { isStreaming } from "../status/cluster-status.ts";
 import { waitForSlots, warnOfKnownSlots, warnOfSlots } from "./lacking-slots.ts";
@@ -36,7 +36,7 @@ type Situation = {
 
 async function withSituation<Result>(
   verb: LeaderPlanInput["verb"],
-  cluster: OpenCluster,
+  cluster: Shard,
   wished: string | undefined,
   act: (situation: Situation) => Promise<Result>,
 ): Promise<Result> {
@@ -138,7 +138,7 @@ async function showPlan(verb: LeaderPlanInput["verb"], { session, leader, to }: 
   return { steps, lostSlots };
 }
 
-export async function failover(cluster: OpenCluster, options: LeaderOptions) {
+export async function failover(cluster: Shard, options: LeaderOptions) {
   return withSituation("failover", cluster, options.to, async (situation) => {
     const { session, leader, to } = situation;
     if (options.dryRun === true) {
@@ -167,7 +167,7 @@ export async function failover(cluster: OpenCluster, options: LeaderOptions) {
   });
 }
 
-export async function switchover(cluster: OpenCluster, options: LeaderOptions) {
+export async function switchover(cluster: Shard, options: LeaderOptions) {
   return withSituation("switchover", cluster, options.to, async (situation) => {
     const { session, leader, to } = situation;
     if (leader === undefined) {

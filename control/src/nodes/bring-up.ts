@@ -12,9 +12,9 @@ import {
 import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
 import { wakeIfAsleep } from "@quorate/orchestrator/shell/sleep.ts";
+import type { Shard } from "../deployment/deployment.ts";
 import { grpcAddress } from "../deployment/observe.ts";
 import { cliErrors } from "../error-codes.ts";
-import type { OpenCluster } from "../providers/local/files.ts";
 import { type BringUpStep, bringUpStep, leaderAmong } from "./bring-up-step.ts";
 import { cohortNodeOf } from "./member-goal.ts";
 
@@ -47,7 +47,7 @@ function firstRuleset(nodes: readonly CohortNode[], first: NodeId): Ruleset {
   );
 }
 
-export async function bringUp(cluster: OpenCluster, progress: (line: string) => void): Promise<BroughtUp> {
+export async function bringUp(cluster: Shard, progress: (line: string) => void): Promise<BroughtUp> {
   const session = new CohortSession({
     addresses: cluster.file.nodes.map(grpcAddress),
     log: createLogger({ name: "cli", level: "silent" }),
@@ -60,14 +60,14 @@ export async function bringUp(cluster: OpenCluster, progress: (line: string) => 
 }
 
 class BringUp {
-  readonly #cluster: OpenCluster;
+  readonly #cluster: Shard;
   readonly #session: CohortSession;
   readonly #progress: (line: string) => void;
   readonly #pointed = new Set<string>();
   readonly #startedMs = performance.now();
   #last = "";
 
-  constructor(cluster: OpenCluster, session: CohortSession, progress: (line: string) => void) {
+  constructor(cluster: Shard, session: CohortSession, progress: (line: string) => void) {
     this.#cluster = cluster;
     this.#session = session;
     this.#progress = progress;

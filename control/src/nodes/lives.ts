@@ -3,9 +3,9 @@
  */
 import { formatBytes } from "@quorate/backup/backup-report.ts";
 import { connectSidecar, type NodeStatus } from "@quorate/proto";
+import { findNode, type Shard } from "../deployment/deployment.ts";
 import { grpcAddress, takeLivePicture } from "../deployment/observe.ts";
 import { cliErrors } from "../error-codes.ts";
-import { findNode, type OpenCluster } from "../providers/local/files.ts";
 import { say } from "../report.ts";
 import { lacksBytes, whyKeepAside, whyNotPutBack } from "../status/advice.ts";
 import type { ClusterPicture, NodePicture } from "../status/cluster-status.ts";
@@ -35,7 +35,7 @@ function describe(node: NodePicture, ruleset: ClusterPicture["ruleset"]): string
   ];
 }
 
-export async function showLives(cluster: OpenCluster) {
+export async function showLives(cluster: Shard) {
   const { nodes, ruleset } = await takeLivePicture(cluster);
   for (const node of nodes) {
     for (const line of describe(node, ruleset)) {
@@ -65,7 +65,7 @@ export async function showLives(cluster: OpenCluster) {
 }
 
 async function ask(
-  cluster: OpenCluster,
+  cluster: Shard,
   id: string,
   request: Parameters<ReturnType<typeof connectSidecar>["control"]>[0],
 ): Promise<NodeStatus> {
@@ -81,10 +81,7 @@ async function ask(
   }
 }
 
-async function look(
-  cluster: OpenCluster,
-  id: string,
-): Promise<{ picture: ClusterPicture; node: NodePicture }> {
+async function look(cluster: Shard, id: string): Promise<{ picture: ClusterPicture; node: NodePicture }> {
   findNode(cluster, id);
   const picture = await takeLivePicture(cluster);
   const node = picture.nodes.find((each) => each.id === id);
@@ -95,7 +92,7 @@ async function look(
 }
 
 /** The data that a node has counts from now on for the life that the ruleset names. */
-export async function acceptLife(cluster: OpenCluster, id: string, { dryRun }: Options) {
+export async function acceptLife(cluster: Shard, id: string, { dryRun }: Options) {
   const { picture, node } = await look(cluster, id);
   const { leader, ruleset } = picture;
   const counts = ruleset?.incarnations[id];
@@ -142,7 +139,7 @@ export async function acceptLife(cluster: OpenCluster, id: string, { dryRun }: O
   return { node: id, changed: true, counts };
 }
 
-export async function putBack(cluster: OpenCluster, id: string, { dryRun }: Options) {
+export async function putBack(cluster: Shard, id: string, { dryRun }: Options) {
   const { picture, node } = await look(cluster, id);
   const [first] = node.aside;
   if (first === undefined) {
@@ -164,7 +161,7 @@ export async function putBack(cluster: OpenCluster, id: string, { dryRun }: Opti
   return { node: id, directory: first.directory };
 }
 
-export async function clearAside(cluster: OpenCluster, id: string, { dryRun }: Options) {
+export async function clearAside(cluster: Shard, id: string, { dryRun }: Options) {
   const { picture, node } = await look(cluster, id);
   const what = node.aside.map(({ directory, bytes }) => `${directory} (${formatBytes(bytes)})`).join(", ");
   if (what === "") {

@@ -3,9 +3,9 @@ import { messageOf } from "@quorate/common";
 import { defaultDetectorOptions, whyNotStopped } from "@quorate/consensus";
 import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
 import { type ControlAction, connectSidecar } from "@quorate/proto";
+import { type ClusterNode, findNode, type Shard } from "../deployment/deployment.ts";
 import { grpcAddress } from "../deployment/observe.ts";
 import { cliErrors } from "../error-codes.ts";
-import { type ClusterNode, findNode, type OpenCluster } from "../providers/local/files.ts";
 import { say } from "../report.ts";
 import { withSession } from "./cohort.ts";
 import { failureOf } from "./rolling.ts";
@@ -84,7 +84,7 @@ function refuseToEndWrites(session: CohortSession, { id }: ClusterNode): void {
 }
 
 export async function nodeControl(
-  cluster: OpenCluster,
+  cluster: Shard,
   action: OperatorAction,
   id: string,
   { force = false }: { force?: boolean } = {},

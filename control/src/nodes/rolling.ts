@@ -13,13 +13,13 @@ import {
 } from "@quorate/consensus";
 import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
 import { z } from "zod";
+import { findNode, type Shard } from "../deployment/deployment.ts";
 import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
 import { checkJob, commitStep, decided, isResumed } from "../jobs/steps.ts";
 import { type HandOverOptions, handOver } from "../leader/change-leader.ts";
 import { warnBeforeRestarts } from "../leader/lacking-slots.ts";
 import { chooseSuccessor } from "../leader/successor.ts";
-import { findNode, type OpenCluster } from "../providers/local/files.ts";
 import { note, say } from "../report.ts";
 import { isStreaming } from "../status/cluster-status.ts";
 import { leaderAmong } from "./bring-up-step.ts";
@@ -86,12 +86,12 @@ export function hasRestarted(session: CohortSession, id: NodeId, before: number 
   return before !== undefined && status?.postgres === "running" && status.pid !== before;
 }
 
-const idsOf = ({ file }: OpenCluster, names: readonly string[]): NodeId[] =>
+const idsOf = ({ file }: Shard, names: readonly string[]): NodeId[] =>
   (names.length > 0 ? names : file.nodes.map(({ id }) => id)).map(nodeId);
 
 /** A job's next runner leaves out the nodes that have restarted since the first one began. */
 export async function rollingRestart(
-  cluster: OpenCluster,
+  cluster: Shard,
   names: readonly string[],
   options: RestartOptions,
 ): Promise<RestartPlan | undefined> {
@@ -149,7 +149,7 @@ async function announce(session: CohortSession, ids: readonly NodeId[]): Promise
 /** For a caller that knows by itself whether a restart is still needed. */
 export async function restartAll(
   session: CohortSession,
-  cluster: OpenCluster,
+  cluster: Shard,
   names: readonly string[],
   options: HandOverOptions,
 ): Promise<void> {

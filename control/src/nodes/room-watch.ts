@@ -1,16 +1,16 @@
 /** A change of the cohort doesn't wait for hours for a node that has no room for its data. */
 import { commonErrors } from "@quorate/common";
+import type { Shard } from "../deployment/deployment.ts";
 import { describeAll } from "../deployment/observe.ts";
-import type { OpenCluster } from "../providers/local/files.ts";
 
 /** The node tries again meanwhile, so space that was just freed counts. */
 const lookEveryMs = 15_000;
 
 export class RoomWatch {
-  readonly #cluster: OpenCluster;
+  readonly #cluster: Shard;
   #lookedMs = performance.now();
 
-  constructor(cluster: OpenCluster) {
+  constructor(cluster: Shard) {
     this.#cluster = cluster;
   }
 

@@ -1,15 +1,15 @@
 /** quorate cluster suspend, quorate cluster resume */
 import { isAsleep, suspendCluster, wakeCluster } from "@quorate/orchestrator/shell/sleep.ts";
 import { manage } from "@quorate/proto/management.ts";
+import type { Shard } from "../deployment/deployment.ts";
 import { grpcAddress } from "../deployment/observe.ts";
-import type { OpenCluster } from "../providers/local/files.ts";
 import { say } from "../report.ts";
 import { withSession } from "./cohort.ts";
 
-const sidecarsOf = ({ file }: OpenCluster): Record<string, string> =>
+const sidecarsOf = ({ file }: Shard): Record<string, string> =>
   Object.fromEntries(file.nodes.map((node) => [node.id, grpcAddress(node)]));
 
-export async function setIdleTime(cluster: OpenCluster, afterSeconds: number) {
+export async function setIdleTime(cluster: Shard, afterSeconds: number) {
   await withSession(cluster, async (session) =>
     manage(await wakeCluster(session), "putSleep", {
       afterSeconds,
@@ -25,7 +25,7 @@ export async function setIdleTime(cluster: OpenCluster, afterSeconds: number) {
   return { afterSeconds };
 }
 
-export async function suspend(cluster: OpenCluster, force: boolean) {
+export async function suspend(cluster: Shard, force: boolean) {
   const suspended = await withSession(
     cluster,
     async (session) => {
@@ -51,7 +51,7 @@ export async function suspend(cluster: OpenCluster, force: boolean) {
   return { suspended };
 }
 
-export async function resume(cluster: OpenCluster) {
+export async function resume(cluster: Shard) {
   return withSession(
     cluster,
     async (session) => {

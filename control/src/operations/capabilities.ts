@@ -1,6 +1,6 @@
 /** Pure: what each kind of deployment can do. Refusals and the manual's table both follow from it. */
 import type { Provider } from "../deployment/provider.ts";
-import { bad } from "../providers/machines/places.ts";
+import { bad } from "../error-codes.ts";
 
 export type DeploymentKind = {
   readonly provider: Provider["kind"];

@@ -1,8 +1,8 @@
 /** The table of all operations on a cluster. A row's name is its command, with the option that selects it, if any. */
 import type { Job } from "@quorate/config/jobs.ts";
 import type { Target } from "../deployment/target.ts";
+import { bad } from "../error-codes.ts";
 import type { Caller } from "../jobs/driver.ts";
-import { bad } from "../providers/machines/places.ts";
 import type { Reporter } from "../report.ts";
 import { type InputOf, performRow, type ResultOf, type Row } from "./row.ts";
 

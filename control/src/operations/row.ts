@@ -9,10 +9,10 @@ import {
   isForAllShards,
   type Target,
 } from "../deployment/target.ts";
+import { bad } from "../error-codes.ts";
 import type { Caller } from "../jobs/driver.ts";
 import { isInJob } from "../jobs/steps.ts";
 import { homeDirOf } from "../providers/local/files.ts";
-import { bad } from "../providers/machines/places.ts";
 import { type Done, done, type Reporter, reportingTo } from "../report.ts";
 import { type DeploymentKind, type Requirement, unmet } from "./capabilities.ts";
 

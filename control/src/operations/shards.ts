@@ -1,6 +1,6 @@
 /** Operations that change which shards there are, and their ranges. */
 import { z } from "zod";
-import { bad } from "../providers/machines/places.ts";
+import { bad } from "../error-codes.ts";
 import { done } from "../report.ts";
 import { bySpec, shards, standalone } from "./capabilities.ts";
 import { optional, row } from "./row.ts";

@@ -1,8 +1,7 @@
 /** Upgrades: to the installed release, or to another major version of PostgreSQL in one of two ways. */
 import path from "node:path";
 import { z } from "zod";
-import { cliErrors } from "../error-codes.ts";
-import { bad } from "../providers/machines/places.ts";
+import { bad, cliErrors } from "../error-codes.ts";
 import { bySpec, notOnKubernetes, standalone } from "./capabilities.ts";
 import { optional, planOrDone, row } from "./row.ts";
 

@@ -1,7 +1,7 @@
 /** Operations on data that moves while it is used: they start workflows, and give them orders. */
 import type { OrderKind } from "@quorate/sharding/workflow.ts";
 import { z } from "zod";
-import { bad } from "../providers/machines/places.ts";
+import { bad } from "../error-codes.ts";
 import { type Requirement, standalone } from "./capabilities.ts";
 import { optional, row } from "./row.ts";
 

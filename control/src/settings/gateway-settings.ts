@@ -3,9 +3,10 @@ import { chownSync, existsSync, renameSync, rmSync, statSync, writeFileSync } fr
 import path from "node:path";
 import { findOsUser, formats, livePid, readTextFile, readToEdit, sendSignal } from "@quorate/common";
 import { type RestSecrets, restFiles } from "@quorate/config/rest-config.ts";
+import type { Shard } from "../deployment/deployment.ts";
 import { askLeader } from "../deployment/observe.ts";
-import { type OpenCluster, paths } from "../providers/local/files.ts";
-import { bad } from "../providers/machines/places.ts";
+import { bad } from "../error-codes.ts";
+import { paths } from "../providers/local/files.ts";
 
 export type Settings = Record<string, unknown>;
 
@@ -80,7 +81,7 @@ export function inFile(file: string): Place {
 export const withoutGateways =
   "this cluster runs no gateway itself: name the file of yours with --config gateway.json. On Kubernetes, change spec.rest";
 
-export async function placeOf(cluster: OpenCluster): Promise<Place> {
+export async function placeOf(cluster: Shard): Promise<Place> {
   const [gateway] = cluster.file.gateways;
   if (cluster.remote !== true && gateway !== undefined) {
     return inFile(paths.gatewayConfig(cluster.dir, gateway.id));

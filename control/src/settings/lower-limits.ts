@@ -6,6 +6,7 @@ import { type NodeId, noLsn, successors } from "@quorate/consensus";
 import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { manage } from "@quorate/proto/management.ts";
+import { findNode, type Shard } from "../deployment/deployment.ts";
 import { grpcAddress } from "../deployment/observe.ts";
 import { cliErrors } from "../error-codes.ts";
 import { commitStep } from "../jobs/steps.ts";
@@ -13,7 +14,6 @@ import { handOver } from "../leader/change-leader.ts";
 import { chooseSuccessor } from "../leader/successor.ts";
 import { leaderAmong } from "../nodes/bring-up-step.ts";
 import { restartAll, whole } from "../nodes/rolling.ts";
-import { findNode, type OpenCluster } from "../providers/local/files.ts";
 import { say } from "../report.ts";
 
 const checkpointMs = 3_600_000;
@@ -29,7 +29,7 @@ function leaderIn(session: CohortSession): NodeStatus {
 /** `high`: for each node that runs with higher limits than it should, their names. */
 export async function lowerLimits(
   session: CohortSession,
-  cluster: OpenCluster,
+  cluster: Shard,
   high: ReadonlyMap<NodeId, string[]>,
 ): Promise<void> {
   const addressOf = (id: NodeId): string => grpcAddress(findNode(cluster, id));

@@ -17,11 +17,10 @@ import { scramVerifier } from "@quorate/wire/scram.ts";
 import { SignJWT } from "jose";
 import pg from "pg";
 import { onLeader, quoted } from "../access/accounts.ts";
+import type { Shard } from "../deployment/deployment.ts";
 import { memberShards } from "../deployment/shard-set.ts";
 import { findWhole, type Target } from "../deployment/target.ts";
-import { cliErrors } from "../error-codes.ts";
-import type { OpenCluster } from "../providers/local/files.ts";
-import { bad } from "../providers/machines/places.ts";
+import { bad, cliErrors } from "../error-codes.ts";
 import { say } from "../report.ts";
 import { inFile, type Place, placeOf, type Settings, withoutGateways } from "./gateway-settings.ts";
 
@@ -97,7 +96,7 @@ async function waitFor(urls: readonly string[], revision: string | undefined): P
 }
 
 async function checkRoles(
-  cluster: OpenCluster,
+  cluster: Shard,
   { user, database }: RestConfig,
   roles: string[],
   knowsPassword: boolean,
@@ -130,10 +129,7 @@ async function checkRoles(
 }
 
 /** What the settings name, and the database lacks. */
-async function missingOf(
-  cluster: OpenCluster,
-  { database, schemas, preRequest }: RestConfig,
-): Promise<string[]> {
+async function missingOf(cluster: Shard, { database, schemas, preRequest }: RestConfig): Promise<string[]> {
   const asked = schemas.map((name) => ({
     what: `schema ${name}`,
     rows: `pg_namespace where nspname = ${pg.escapeLiteral(name)}`,
@@ -155,13 +151,13 @@ async function missingOf(
 
 /** Home comes last, so a role that is there is everywhere. A role that exists keeps its password, unless it `resets`. */
 async function makeRoles(
-  cluster: OpenCluster,
+  cluster: Shard,
   user: string,
   password: string,
   roles: string[],
   resets = false,
 ): Promise<void> {
-  const namesAt = async (shard: OpenCluster) =>
+  const namesAt = async (shard: Shard) =>
     (await onLeader(shard, "select rolname from pg_roles")).map((row) => row["rolname"]);
   const isNew = resets || !(await namesAt(cluster)).includes(user);
   const login = `alter role ${quoted(user)} login noinherit password '${scramVerifier(password)}'`;
@@ -181,7 +177,7 @@ async function makeRoles(
 }
 
 /** For gateways that somebody else configures, like the operator. */
-export async function makeOnlyRoles(cluster: OpenCluster, options: Wishes & { passwordFile: string }) {
+export async function makeOnlyRoles(cluster: Shard, options: Wishes & { passwordFile: string }) {
   const config = restConfigSchema.parse(settingsOf({ database: cluster.file.app.database }, options));
   const password = readPasswordFile(options.passwordFile).trim();
   if (!isPassword(password)) {

@@ -11,24 +11,23 @@ import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.t
 import type { NodeStatus } from "@quorate/proto";
 import { manage, type ReplyOf } from "@quorate/proto/management.ts";
 import { z } from "zod";
+import type { Shard } from "../deployment/deployment.ts";
 import { askLeader, leaderNode } from "../deployment/observe.ts";
 import { coveredShards } from "../deployment/shard-set.ts";
-import { cliErrors } from "../error-codes.ts";
+import { bad, cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
 import { checkJob, commitStep, finalError, isResumed, recall, remember } from "../jobs/steps.ts";
 import { leaderAmong } from "../nodes/bring-up-step.ts";
 import { type ChangeOptions, withSession } from "../nodes/cohort.ts";
 import { restartAll, startAgain, whole } from "../nodes/rolling.ts";
-import type { OpenCluster } from "../providers/local/files.ts";
 import { unsetInFiles } from "../providers/local/membership.ts";
-import { bad } from "../providers/machines/places.ts";
 import { say } from "../report.ts";
 import { formatTable } from "../status/cluster-status.ts";
 import { lowerLimits } from "./lower-limits.ts";
 
 export type SettingsChange = { readonly value: Settings; readonly unset: readonly string[] };
 
-type Rollout = { readonly session: CohortSession; readonly cluster: OpenCluster; readonly names: string[] };
+type Rollout = { readonly session: CohortSession; readonly cluster: Shard; readonly names: string[] };
 
 const addressOf = ({ host, grpcPort }: NodeStatus): string => `${host}:${grpcPort}`;
 
@@ -119,7 +118,7 @@ async function takeBack(rollout: Rollout, from: Settings, to: Settings): Promise
 
 async function change(
   session: CohortSession,
-  cluster: OpenCluster,
+  cluster: Shard,
   { value, unset }: SettingsChange,
   options: ChangeOptions,
 ) {
@@ -183,7 +182,7 @@ async function change(
 }
 
 export async function changeSettings(
-  cluster: OpenCluster,
+  cluster: Shard,
   { value, unset }: SettingsChange,
   options: ChangeOptions,
 ) {
@@ -231,7 +230,7 @@ function sourceLines(sources: Sources): string[] {
 }
 
 /** quorate cluster settings. A node of an earlier release tells no sources. */
-export async function listSettings(cluster: OpenCluster, options: { sources?: boolean } = {}) {
+export async function listSettings(cluster: Shard, options: { sources?: boolean } = {}) {
   const { settings, nodes } = await withSession(cluster, async (session) => {
     const asked = session.statuses().map((status) =>
       manage(addressOf(status), "settingSources", {}).then(

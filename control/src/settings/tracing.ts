@@ -2,14 +2,15 @@
 import { statSync } from "node:fs";
 import { formats, livePid, readToEdit, sendSignal } from "@quorate/common";
 import { tracingSchema } from "@quorate/config/gateway-config.ts";
+import type { Shard } from "../deployment/deployment.ts";
 import { askLeader } from "../deployment/observe.ts";
-import { type OpenCluster, paths } from "../providers/local/files.ts";
-import { bad } from "../providers/machines/places.ts";
+import { bad } from "../error-codes.ts";
+import { paths } from "../providers/local/files.ts";
 import { say } from "../report.ts";
 import { replace, type Settings } from "./gateway-settings.ts";
 
 export async function switchOn(
-  cluster: OpenCluster,
+  cluster: Shard,
   wanted: { endpoint: string; ratio?: number; perSecond?: number },
 ) {
   const { data, error } = tracingSchema.safeParse(wanted);
@@ -20,14 +21,14 @@ export async function switchOn(
 }
 
 /** `wanted`: null is off. Without it nothing changes. */
-export async function change(cluster: OpenCluster, wanted?: Settings | null) {
+export async function change(cluster: Shard, wanted?: Settings | null) {
   const settings = await exchange(cluster, wanted);
   const lines = Object.entries(settings ?? {}).map(([name, value]) => `${name} = ${value}`);
   say([`Traces are ${settings === null ? "off" : "on"}.`, ...lines].join("\n"));
   return { settings };
 }
 
-async function exchange(cluster: OpenCluster, settings?: Settings | null): Promise<Settings | null> {
+async function exchange(cluster: Shard, settings?: Settings | null): Promise<Settings | null> {
   const own = cluster.remote === true ? [] : cluster.file.gateways;
   const onNodes = cluster.file.nodes.some(({ ports }) => ports.pooler !== undefined);
   if (!onNodes && own.length === 0) {

@@ -7,12 +7,11 @@ import { shardedDatabases } from "@quorate/backup/common-point.ts";
 import { localQuery, ownSession } from "@quorate/backup/local-sql.ts";
 import pg from "pg";
 import { shareSecrets } from "../access/spread-secret.ts";
-import type { Deployment } from "../deployment/deployment.ts";
+import type { Deployment, Shard } from "../deployment/deployment.ts";
 import { leaderNode } from "../deployment/observe.ts";
 import { memberShards, needJoined } from "../deployment/shard-set.ts";
 import { withSocketOf } from "../deployment/superuser.ts";
 import { cliErrors } from "../error-codes.ts";
-import type { OpenCluster } from "../providers/local/files.ts";
 import { addVerb } from "./layout.ts";
 import { Sessions } from "./sessions.ts";
 import { lockMembers } from "./turn.ts";
@@ -25,7 +24,7 @@ type Leader = {
 /** Statements may hold verifiers. */
 const options = `${ownSession} -c log_min_error_statement=panic -c log_statement=none`;
 
-async function leaderOfShard(shard: OpenCluster): Promise<Leader> {
+async function leaderOfShard(shard: Shard): Promise<Leader> {
   const node = await leaderNode(shard);
   return {
     shard: shard.file.cluster,
@@ -37,7 +36,7 @@ async function leaderOfShard(shard: OpenCluster): Promise<Leader> {
 }
 
 /** Home's comes first. Fails before any change if a shard has none. */
-const leadersOf = async (cluster: OpenCluster): Promise<Leader[]> =>
+const leadersOf = async (cluster: Shard): Promise<Leader[]> =>
   Promise.all((await memberShards(cluster)).map(leaderOfShard));
 
 async function oneValue({ run }: Leader, ...query: Parameters<Leader["run"]>): Promise<unknown> {
@@ -85,7 +84,7 @@ async function isUnfinished([home]: readonly Leader[], database: string): Promis
 }
 
 /** It was made as a shard, and waits for the others. Otherwise it has been a cluster of its own. */
-export async function waitsForShards(home: OpenCluster): Promise<boolean> {
+export async function waitsForShards(home: Shard): Promise<boolean> {
   return isUnfinished([await leaderOfShard(home)], home.file.app.database);
 }
 
@@ -158,12 +157,7 @@ export async function joinShards(home: Deployment): Promise<void> {
 }
 
 /** Until it is complete everywhere, only superusers can connect at home. */
-export async function createDatabase(
-  home: OpenCluster,
-  name: string,
-  owner: string,
-  sql: string,
-): Promise<void> {
+export async function createDatabase(home: Shard, name: string, owner: string, sql: string): Promise<void> {
   await using sessions = new Sessions();
   await lockMembers(home, sessions, "keep");
   const [adding] = (await needJoined(home)).adding;
@@ -196,7 +190,7 @@ export async function createDatabase(
 }
 
 export async function setRole(
-  home: OpenCluster,
+  home: Shard,
   how: "create" | "alter",
   name: string,
   sqlTo: (what: typeof how) => string,

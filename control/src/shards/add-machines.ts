@@ -11,9 +11,10 @@ import type { ClusterNode, Deployment, Shard } from "../deployment/deployment.ts
 import { askLeader, grpcAddress, leaderNode, takePicture } from "../deployment/observe.ts";
 import { withProgressOf } from "../deployment/progress.ts";
 import { openShard } from "../deployment/shard-set.ts";
+import { bad } from "../error-codes.ts";
 import { withSession } from "../nodes/cohort.ts";
 import { changePolicy } from "../nodes/membership.ts";
-import { bad, formatAddress } from "../providers/machines/places.ts";
+import { formatAddress } from "../providers/machines/places.ts";
 import { addToResult, counted, say, warn } from "../report.ts";
 import { needOwnGateways } from "./first-shard.ts";
 import { joinListed } from "./join.ts";

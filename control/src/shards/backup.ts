@@ -4,8 +4,8 @@ import type { BackupType } from "@quorate/config/backup-config.ts";
 import type { Point } from "@quorate/config/restore-points.ts";
 import { nodePrefixOf } from "@quorate/config/topology.ts";
 import { makeBackup } from "../backups/backup.ts";
+import type { Shard } from "../deployment/deployment.ts";
 import { memberShards } from "../deployment/shard-set.ts";
-import type { OpenCluster } from "../providers/local/files.ts";
 import { say, warn } from "../report.ts";
 import { backupsOfShards, restorablePoints } from "./point-list.ts";
 import { makePoint } from "./points.ts";
@@ -30,7 +30,7 @@ export function howToRestore({ name, at, backups }: Point): string {
   ].join("\n");
 }
 
-export async function backUpShards(home: OpenCluster, type?: BackupType): Promise<ShownPoint> {
+export async function backUpShards(home: Shard, type?: BackupType): Promise<ShownPoint> {
   for (const shard of await memberShards(home)) {
     const { cluster } = shard.file;
     const made = await makeBackup(shard, type).catch((error: unknown) => {
@@ -48,6 +48,6 @@ export async function backUpShards(home: OpenCluster, type?: BackupType): Promis
   return shown(point);
 }
 
-export async function listPoints(home: OpenCluster): Promise<ShownPoint[]> {
+export async function listPoints(home: Shard): Promise<ShownPoint[]> {
   return (await restorablePoints(backupsOfShards(home), { count: listedPoints })).map(shown);
 }

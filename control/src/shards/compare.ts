@@ -1,9 +1,9 @@
 /** quorate shard compare: whether all copies of each reference table have the same rows. */
 import { codeOf, sleep } from "@quorate/common";
 import type pg from "pg";
+import type { Shard } from "../deployment/deployment.ts";
 import { openShard } from "../deployment/shard-set.ts";
 import { cliErrors } from "../error-codes.ts";
-import type { OpenCluster } from "../providers/local/files.ts";
 import { counted, say } from "../report.ts";
 import { leaderOf } from "./points.ts";
 import { column, databasesOf, Sessions } from "./sessions.ts";
@@ -88,7 +88,7 @@ function describe({ rows, differing }: ComparedTable): string {
     : `${home} has ${counted(count, "row")}, and these copies differ: ${others.join(", ")}`;
 }
 
-export async function compareShards(cluster: OpenCluster, wanted: string | undefined) {
+export async function compareShards(cluster: Shard, wanted: string | undefined) {
   const [, home] = await leaderOf(cluster);
   const all = (await databasesOf(home)).sort();
   if (wanted !== undefined && !all.includes(wanted)) {

@@ -7,9 +7,9 @@ import { localQuery, ownSession } from "@quorate/backup/local-sql.ts";
 import { restoredTable } from "@quorate/config/cluster-record.ts";
 import { parseName } from "@quorate/sharding/resolve.ts";
 import pg from "pg";
+import type { Shard } from "../deployment/deployment.ts";
 import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
-import type { OpenCluster } from "../providers/local/files.ts";
 import { say } from "../report.ts";
 import { pointsTable } from "./point-list.ts";
 import { leaderOf } from "./points.ts";
@@ -91,7 +91,7 @@ export async function closeRestored(ask: Ask, point: string | undefined): Promis
     ${databases.map((name) => `alter database ${pg.escapeIdentifier(name)} connection limit 0`).join(";")}`);
 }
 
-async function lookAt(shard: OpenCluster) {
+async function lookAt(shard: Shard) {
   const [name, leader] = await leaderOf(shard);
   const ask: Ask = (sql, database = "postgres") =>
     localQuery(leader, sql, { database, options: ownSession, applicationName: "quorate shard" });
@@ -107,7 +107,7 @@ async function lookAt(shard: OpenCluster) {
 }
 
 /** Home comes first. Each step ends on all shards before the next one begins, so another attempt can continue. */
-export async function joinRestored(shards: readonly OpenCluster[]): Promise<void> {
+export async function joinRestored(shards: readonly Shard[]): Promise<void> {
   const copies = await Promise.all(shards.map(lookAt));
   const identifiers = new Map(copies.map(({ name, identifier }) => [name, identifier]));
   const stranger = copies.find(({ point, known }) =>

@@ -1,20 +1,20 @@
 /** quorate shard add | remove. Each step looks at what is there, so the same command finishes an interrupted one. */
 import { existsSync, rmSync } from "node:fs";
 import { isNumbered } from "@quorate/config/topology.ts";
-import { asLocal, type Deployment, isLocal, type LocalShard } from "../deployment/deployment.ts";
+import { asLocal, type Deployment, isLocal, type LocalShard, type Shard } from "../deployment/deployment.ts";
 import { askLeader } from "../deployment/observe.ts";
 import { joinedShards, needJoined } from "../deployment/shard-set.ts";
+import { bad } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
 import { bringUp } from "../nodes/bring-up.ts";
 import { addJoined } from "../providers/local/add-joined-shard.ts";
 import { checkName, nextName, writeAdded } from "../providers/local/add-shard-files.ts";
 import { stopCluster, supervisorPid } from "../providers/local/down.ts";
-import { type OpenCluster, openCluster, paths, shardsOf } from "../providers/local/files.ts";
+import { openCluster, paths, shardsOf } from "../providers/local/files.ts";
 import { needSupervisor } from "../providers/local/membership.ts";
 import { dirOf, introduce, writeNames } from "../providers/local/shard-files.ts";
 import { tellGateways } from "../providers/local/shard-gateways.ts";
 import { startSupervisor } from "../providers/local/up.ts";
-import { bad } from "../providers/machines/places.ts";
 import { counted, say } from "../report.ts";
 import { type Added, addOnMachines } from "./add-machines.ts";
 import { becomeHome, type Consent, needOwnGateways } from "./first-shard.ts";
@@ -91,11 +91,11 @@ async function addWithSharedFiles(cluster: LocalShard, wanted: string | undefine
 }
 
 /** Restored shards have rows before they join. */
-const isBeforeFirstJoin = async (home: OpenCluster): Promise<boolean> =>
+const isBeforeFirstJoin = async (home: Shard): Promise<boolean> =>
   (await joinedShards(home)) === undefined && (await databasesOf((await leaderOf(home))[1])).length === 0;
 
 /** False: the record doesn't list it. */
-async function dropFromTopology(home: OpenCluster, name: string): Promise<boolean> {
+async function dropFromTopology(home: Shard, name: string): Promise<boolean> {
   const { topology } = await askLeader(home, "record", {});
   const isListed = topology?.shards.some((each) => each.name === name) === true;
   if (isListed) {
@@ -104,7 +104,7 @@ async function dropFromTopology(home: OpenCluster, name: string): Promise<boolea
   return isListed;
 }
 
-export async function removeShard(cluster: OpenCluster, name: string): Promise<void> {
+export async function removeShard(cluster: Shard, name: string): Promise<void> {
   if (name !== namesOf(cluster)[0] && (await isBeforeFirstJoin(cluster))) {
     return say(`${name} is not a member`);
   }

@@ -1,13 +1,11 @@
 /** quorate shard join: running shards become members. Each step looks at what is there, so the command can be repeated. */
 import { isDeepStrictEqual } from "node:util";
 import type { JoinedShards } from "@quorate/config/cluster-record.ts";
-import type { Deployment } from "../deployment/deployment.ts";
+import type { Deployment, Shard } from "../deployment/deployment.ts";
 import { askLeader } from "../deployment/observe.ts";
 import { joinedShards, needJoined, notListed, openShard, openShards } from "../deployment/shard-set.ts";
-import { cliErrors } from "../error-codes.ts";
+import { bad, cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
-import type { OpenCluster } from "../providers/local/files.ts";
-import { bad } from "../providers/machines/places.ts";
 import { say } from "../report.ts";
 import { joinShards, waitsForShards } from "./accounts.ts";
 import { joinRestored } from "./copies.ts";
@@ -19,7 +17,7 @@ import { column, databasesOf, Sessions } from "./sessions.ts";
 import { lockMembers, takeTurn, withPrograms } from "./turn.ts";
 
 /** A leader answers only the shards that it lists. */
-async function checkListed(home: OpenCluster, names: readonly string[]): Promise<void> {
+async function checkListed(home: Shard, names: readonly string[]): Promise<void> {
   const leaders = await Promise.all(
     (await openShards(home, names)).map((shard) => askLeader(shard, "describe", {})),
   );
@@ -41,7 +39,7 @@ async function checkListed(home: OpenCluster, names: readonly string[]): Promise
 }
 
 /** Its databases will be replaced. */
-async function checkEmpty(shard: OpenCluster): Promise<void> {
+async function checkEmpty(shard: Shard): Promise<void> {
   await using sessions = new Sessions();
   const [name, leader] = await leaderOf(shard);
   const ownSql =
@@ -80,7 +78,7 @@ async function found(home: Deployment, wanted: readonly string[]): Promise<void>
   await joinShards(home);
 }
 
-async function add(home: OpenCluster, name: string): Promise<void> {
+async function add(home: Shard, name: string): Promise<void> {
   await using sessions = new Sessions();
   const members = await withPrograms((await takeTurn(home, sessions))[1]);
   let joined = await needJoined(home);
@@ -100,7 +98,7 @@ async function add(home: OpenCluster, name: string): Promise<void> {
 }
 
 /** Home began without shards, and is no member yet. It keeps its databases, and the others join it one by one. */
-async function isInUseAlone(home: OpenCluster): Promise<boolean> {
+async function isInUseAlone(home: Shard): Promise<boolean> {
   return (
     (await joinedShards(home)) === undefined &&
     (await databasesOf((await leaderOf(home))[1])).length === 0 &&

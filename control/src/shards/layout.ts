@@ -4,12 +4,11 @@ import { isNumbered, nextShardName } from "@quorate/config/topology.ts";
 import type { KeyRange } from "@quorate/sharding/map.ts";
 import { describeRange } from "@quorate/sharding/ranges.ts";
 import { z } from "zod";
+import type { Shard } from "../deployment/deployment.ts";
 import { joinedShards } from "../deployment/shard-set.ts";
-import { cliErrors } from "../error-codes.ts";
+import { bad, cliErrors } from "../error-codes.ts";
 import { decided } from "../jobs/steps.ts";
-import type { OpenCluster } from "../providers/local/files.ts";
 import { maxShards } from "../providers/local/plan.ts";
-import { bad } from "../providers/machines/places.ts";
 import { say } from "../report.ts";
 import { formatTable } from "../status/cluster-status.ts";
 import { leaderOf } from "./points.ts";
@@ -25,7 +24,7 @@ export type Layout = {
 };
 
 /** Home's comes first. A cluster without shards is the only one. */
-export const namesOf = ({ file }: OpenCluster): readonly string[] => file.shards ?? [file.cluster];
+export const namesOf = ({ file }: Shard): readonly string[] => file.shards ?? [file.cluster];
 
 /** Of the shard to add: the first of `preferred`, or the next that isn't `taken`. A job's next runner gets the same one. */
 export async function chooseName(
@@ -48,7 +47,7 @@ export function checkNewName(names: readonly string[], name: string): void {
   }
 }
 
-export const addVerb = ({ remote }: OpenCluster): string => (remote === true ? "join" : "add");
+export const addVerb = ({ remote }: Shard): string => (remote === true ? "join" : "add");
 
 export async function layoutsAt(home: LocalServer): Promise<Layout[]> {
   await using sessions = new Sessions();
@@ -87,7 +86,7 @@ export function checkNoneMoves(layouts: readonly Layout[]): void {
   }
 }
 
-export async function listShards(home: OpenCluster) {
+export async function listShards(home: Shard) {
   const listed = namesOf(home);
   const { names = [], adding = [] } = (await joinedShards(home)) ?? {};
   const unjoined = listed.filter((name) => !names.includes(name) || adding.includes(name));

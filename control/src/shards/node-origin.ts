@@ -2,7 +2,7 @@
 import type { ReplayTarget } from "@quorate/backup/archive-replay.ts";
 import type { Shared } from "@quorate/config/machine-files.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
-import { bad } from "../providers/machines/places.ts";
+import { bad } from "../error-codes.ts";
 import { choosePoint } from "./point-choice.ts";
 import { backupsInSecret, originOfShard, type ShardsSecret } from "./secret.ts";
 

@@ -15,9 +15,10 @@ import { manage } from "@quorate/proto/management.ts";
 import { z } from "zod";
 import { backupsOf } from "../backups/backup.ts";
 import { withBackupSource } from "../backups/backup-source.ts";
+import type { Shard } from "../deployment/deployment.ts";
 import { anyNode, grpcAddress, takePicture } from "../deployment/observe.ts";
 import { openShards } from "../deployment/shard-set.ts";
-import { clusterExists, type OpenCluster, openCluster, paths, writeJson } from "../providers/local/files.ts";
+import { clusterExists, openCluster, paths, writeJson } from "../providers/local/files.ts";
 import { dirOf } from "../providers/local/shard-files.ts";
 import { askLeader } from "../workflows/records.ts";
 
@@ -50,9 +51,9 @@ const listWaitMs = 60_000;
 const findTimeoutMs = 3_600_000;
 
 export const pointsTable = "quorate_cluster.restore_points";
-const pointsFile = ({ dir }: OpenCluster): string => path.join(paths.shards(dir), "restore-points.json");
+const pointsFile = ({ dir }: Shard): string => path.join(paths.shards(dir), "restore-points.json");
 
-async function requestedOf(home: OpenCluster): Promise<Point[]> {
+async function requestedOf(home: Shard): Promise<Point[]> {
   if (home.remote !== true) {
     const file = pointsFile(home);
     return existsSync(file) ? parseConfigFile(file, z.array(pointSchema), formats.restorePoints) : [];
@@ -69,7 +70,7 @@ async function requestedOf(home: OpenCluster): Promise<Point[]> {
   );
 }
 
-export async function keepRequested(home: OpenCluster, point: Point): Promise<void> {
+export async function keepRequested(home: Shard, point: Point): Promise<void> {
   const stored = stamped(formats.restorePoints, point);
   if (home.remote !== true) {
     const take = () => takePidFile(`${pointsFile(home)}.lock`);
@@ -94,7 +95,7 @@ export async function keepRequested(home: OpenCluster, point: Point): Promise<vo
 }
 
 /** On machines, a shard that has been removed or doesn't answer can't be asked, so its points stay. */
-export function backupsOfShards(home: OpenCluster): ShardBackups {
+export function backupsOfShards(home: Shard): ShardBackups {
   const requested = (): Promise<Point[]> => requestedOf(home);
   if (home.remote !== true) {
     return {

@@ -4,11 +4,11 @@ import type { LocalServer } from "@quorate/backup/local-sql.ts";
 import { codeOf, poll } from "@quorate/common";
 import type { Point } from "@quorate/config/restore-points.ts";
 import { backupsOf, localServer } from "../backups/backup.ts";
+import type { Shard } from "../deployment/deployment.ts";
 import { askLeader, leaderNode } from "../deployment/observe.ts";
 import { needJoined, openShards } from "../deployment/shard-set.ts";
 import { lastingSocketOf } from "../deployment/superuser.ts";
 import { cliErrors } from "../error-codes.ts";
-import type { OpenCluster } from "../providers/local/files.ts";
 import { warn } from "../report.ts";
 import { keepRequested } from "./point-list.ts";
 
@@ -17,7 +17,7 @@ const archiveWaitMs = 60_000;
 /** A new leader first has to find out that it leads home. */
 const keeperWaitMs = 10_000;
 
-export async function leaderOf(shard: OpenCluster): Promise<[string, LocalServer]> {
+export async function leaderOf(shard: Shard): Promise<[string, LocalServer]> {
   const [{ cluster }, node] = [shard.file, await leaderNode(shard)];
   return [
     cluster,
@@ -25,7 +25,7 @@ export async function leaderOf(shard: OpenCluster): Promise<[string, LocalServer
   ];
 }
 
-async function reach(home: OpenCluster, name: string): Promise<ShardLeader> {
+async function reach(home: Shard, name: string): Promise<ShardLeader> {
   const [shard = home] = await openShards(home, [name]);
   const [, server] = await leaderOf(shard);
   const backup = (await backupsOf(shard)).findLast(({ damaged }) => !damaged)?.label;
@@ -35,7 +35,7 @@ async function reach(home: OpenCluster, name: string): Promise<ShardLeader> {
   return { server, backup };
 }
 
-async function listInRepository(home: OpenCluster, point: Point): Promise<void> {
+async function listInRepository(home: Shard, point: Point): Promise<void> {
   const attempt = (): Promise<unknown> =>
     askLeader(home, "keepPoint", point).catch((error: unknown) => {
       if (codeOf(error) !== "rpc_protocol") {
@@ -50,7 +50,7 @@ async function listInRepository(home: OpenCluster, point: Point): Promise<void> 
 }
 
 /** It is listed in the repository only. */
-export async function makeUnrequestedPoint(home: OpenCluster, signal?: AbortSignal): Promise<Point> {
+export async function makeUnrequestedPoint(home: Shard, signal?: AbortSignal): Promise<Point> {
   await needJoined(home);
   const leaderOf = (name: string): Promise<ShardLeader> => reach(home, name);
   const point = await makeCommonPoint({ home: home.file.cluster, leaderOf, maxTries, archiveWaitMs, signal });
@@ -58,7 +58,7 @@ export async function makeUnrequestedPoint(home: OpenCluster, signal?: AbortSign
   return point;
 }
 
-export async function makePoint(home: OpenCluster): Promise<Point> {
+export async function makePoint(home: Shard): Promise<Point> {
   const point = await makeUnrequestedPoint(home);
   await keepRequested(home, point);
   return point;

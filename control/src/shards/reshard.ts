@@ -8,10 +8,10 @@ import {
   type Reshard,
   soleShard,
 } from "@quorate/sharding/ranges.ts";
-import { cliErrors } from "../error-codes.ts";
+import type { Shard } from "../deployment/deployment.ts";
+import { bad, cliErrors } from "../error-codes.ts";
 import { checkName } from "../providers/local/add-shard-files.ts";
-import { type OpenCluster, openCluster } from "../providers/local/files.ts";
-import { bad } from "../providers/machines/places.ts";
+import { openCluster } from "../providers/local/files.ts";
 import { say } from "../report.ts";
 import { formatTable } from "../status/cluster-status.ts";
 import { tellOfUncheckedCode } from "../workflows/code-check.ts";
@@ -34,7 +34,7 @@ import { pauseLines, predictPause } from "./predict-pause.ts";
 const workflowName = (database: string): string => `reshard-${database.replace(/[^\w.-]/gu, "_")}`;
 
 /** The same command again only watches. True if it is under way. */
-async function isUnderWay(home: OpenCluster, name: string, wish: string): Promise<boolean> {
+async function isUnderWay(home: Shard, name: string, wish: string): Promise<boolean> {
   if (!(await allWorkflows(home)).some((each) => each.name === name && !hasEnded(each))) {
     return false;
   }
@@ -50,7 +50,7 @@ type Change = Reshard & { readonly despite?: readonly string[] };
 
 /** Version 1.0 of the extension checks only the tables, and names the first obstacle. */
 async function checkObstacles(
-  home: OpenCluster,
+  home: Shard,
   database: string,
   ranges: readonly KeyRange[],
   { despite = [] }: Change,
@@ -67,7 +67,7 @@ async function checkObstacles(
 }
 
 /** Says what will happen. Refuses before anything has changed. */
-async function plan(home: OpenCluster, database: string, change: Change, isDryRun: boolean) {
+async function plan(home: Shard, database: string, change: Change, isDryRun: boolean) {
   const [, leader] = await leaderOf(home);
   const layouts = await layoutsAt(leader);
   const layout = layouts.find((each) => each.database === database);
@@ -112,11 +112,7 @@ async function plan(home: OpenCluster, database: string, change: Change, isDryRu
   return { database, adds, ranges, moves, pause };
 }
 
-export async function reshard(
-  home: OpenCluster,
-  wanted: Reshard,
-  options: StartOptions & Pick<Change, "despite">,
-) {
+export async function reshard(home: Shard, wanted: Reshard, options: StartOptions & Pick<Change, "despite">) {
   const change: Change = { ...wanted, ...(options.despite && { despite: options.despite }) };
   const { database = home.file.app.database, dryRun = false } = options;
   const name = workflowName(database);

@@ -23,21 +23,14 @@ import {
   targetOf,
   writeRecords,
 } from "../backups/restore.ts";
+import type { Shard } from "../deployment/deployment.ts";
 import { takePicture } from "../deployment/observe.ts";
 import { joinedShards, openShards } from "../deployment/shard-set.ts";
-import { cliErrors } from "../error-codes.ts";
+import { bad, cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
-import {
-  localBackup,
-  type OpenCluster,
-  openCluster,
-  paths,
-  shardsOf,
-  writeJson,
-} from "../providers/local/files.ts";
+import { localBackup, openCluster, paths, shardsOf, writeJson } from "../providers/local/files.ts";
 import { basePortOf, planCluster, sidecarConfigFor } from "../providers/local/plan.ts";
 import { dirOf, introduce, writeShards } from "../providers/local/shard-files.ts";
-import { bad } from "../providers/machines/places.ts";
 import { note, say, shellWord, warn } from "../report.ts";
 import { pgbackrestProgram, postgresPrograms } from "../upgrades/installation.ts";
 import { howToRestore, type ShownPoint, shown } from "./backup.ts";
@@ -67,8 +60,8 @@ function checkRequest({ name, backupSet }: RestoreRequest): void {
 }
 
 /** Only then can a point be made now. */
-async function allLead(home: OpenCluster): Promise<boolean> {
-  const leads = async (shard: OpenCluster): Promise<boolean> => (await takePicture(shard)).leader !== null;
+async function allLead(home: Shard): Promise<boolean> {
+  const leads = async (shard: Shard): Promise<boolean> => (await takePicture(shard)).leader !== null;
   if (!(await leads(home))) {
     return false;
   }
@@ -77,7 +70,7 @@ async function allLead(home: OpenCluster): Promise<boolean> {
 }
 
 /** Undefined: the present. */
-async function pointOf(home: OpenCluster, target: ReplayTarget): Promise<Point | undefined> {
+async function pointOf(home: Shard, target: ReplayTarget): Promise<Point | undefined> {
   return target.kind === "latest" && (await allLead(home))
     ? undefined
     : choosePoint(backupsOfShards(home), target);
@@ -162,7 +155,7 @@ async function restoreAll(original: Original, point: Point, request: RestoreRequ
   return { dir, ...shown(point) };
 }
 
-export async function restoreShards(home: OpenCluster, word: string | undefined, request: RestoreRequest) {
+export async function restoreShards(home: Shard, word: string | undefined, request: RestoreRequest) {
   checkRequest(request);
   if (request.dryRun === true) {
     const target = targetOf(word, request);

@@ -9,10 +9,10 @@ import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { manage } from "@quorate/proto/management.ts";
 import { z } from "zod";
 import { withOrigin } from "../backups/backup-origin.ts";
+import type { Shard } from "../deployment/deployment.ts";
 import { anyNode, grpcAddress } from "../deployment/observe.ts";
 import { listedShards } from "../deployment/shard-set.ts";
-import type { OpenCluster } from "../providers/local/files.ts";
-import { bad } from "../providers/machines/places.ts";
+import { bad } from "../error-codes.ts";
 import { warn } from "../report.ts";
 import { archiveReaches, type ShardBackups } from "./point-list.ts";
 
@@ -26,15 +26,15 @@ export const readShardsSecret = (file: string): ShardsSecret =>
 export const parseShardsSecret = (text: string): ShardsSecret => secretSchema.parse(JSON.parse(text));
 
 /** `former`: of the repository so many moves ago. */
-export async function secretOfShard(shard: OpenCluster, former?: number): Promise<string> {
+export async function secretOfShard(shard: Shard, former?: number): Promise<string> {
   const address = grpcAddress(await anyNode(shard));
   return former === undefined
     ? manage(address, "secret", { name: "backup" })
     : manage(address, "formerBackups", { moves: former });
 }
 
-export async function secretOfShards(home: OpenCluster, former?: number): Promise<string> {
-  const ask = async (shard: OpenCluster): Promise<object> => JSON.parse(await secretOfShard(shard, former));
+export async function secretOfShards(home: Shard, former?: number): Promise<string> {
+  const ask = async (shard: Shard): Promise<object> => JSON.parse(await secretOfShard(shard, former));
   const own = await ask(home);
   const others = (await listedShards(home)).slice(1).map((shard) =>
     ask(shard).then(

@@ -2,10 +2,10 @@
 
 import { sleep } from "@quorate/common";
 import { ShardsClient } from "@quorate/proto/shards.ts";
+import { findNode, type Shard } from "../deployment/deployment.ts";
 import { describeAll, grpcAddress, isDown, takePicture } from "../deployment/observe.ts";
 import { listedShards, openShard } from "../deployment/shard-set.ts";
 import { jobStatuses, presentJobs } from "../jobs/view.ts";
-import { findNode, type OpenCluster } from "../providers/local/files.ts";
 import { reporter } from "../report.ts";
 import { isLeaderUnknown } from "../status/advice.ts";
 import { warningsOf } from "../status/versions.ts";
@@ -14,7 +14,7 @@ import { type ShardPicture, shardsStatus } from "./view.ts";
 const askTimeoutMs = 3_000;
 const watchMs = 1_000;
 
-async function lookAt(shard: OpenCluster): Promise<ShardPicture> {
+async function lookAt(shard: Shard): Promise<ShardPicture> {
   const [first, described] = await Promise.all([takePicture(shard), describeAll(shard)]);
   // Slow is not the same as down, and this process has just connected to all shards at once.
   const picture = isLeaderUnknown(first) && !isDown(first) ? await takePicture(shard) : first;
@@ -24,7 +24,7 @@ async function lookAt(shard: OpenCluster): Promise<ShardPicture> {
   return { picture, inDoubt: await doubtsOf(shard, picture.leader), jobs, warnings, restorePoint };
 }
 
-export async function doubtsOf(shard: OpenCluster, leader: string | null): Promise<ShardPicture["inDoubt"]> {
+export async function doubtsOf(shard: Shard, leader: string | null): Promise<ShardPicture["inDoubt"]> {
   if (leader === null) {
     return null;
   }
@@ -34,13 +34,13 @@ export async function doubtsOf(shard: OpenCluster, leader: string | null): Promi
   return reply?.doubts ?? null;
 }
 
-const lookAtAll = async (home: OpenCluster): Promise<ShardPicture[]> =>
+const lookAtAll = async (home: Shard): Promise<ShardPicture[]> =>
   Promise.all((await listedShards(home)).map(lookAt));
 
-export const statusOfShards = async (home: OpenCluster) => shardsStatus(await lookAtAll(home));
+export const statusOfShards = async (home: Shard) => shardsStatus(await lookAtAll(home));
 
 /** An event for each look, until a signal comes. */
-export async function watchShards(home: OpenCluster, footer = ""): Promise<undefined> {
+export async function watchShards(home: Shard, footer = ""): Promise<undefined> {
   const ended = new AbortController();
   for (const signal of ["SIGINT", "SIGTERM", "SIGHUP"] as const) {
     process.once(signal, () => ended.abort());

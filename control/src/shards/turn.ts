@@ -1,8 +1,8 @@
 /** Commands that change which shards there are take turns, by a lock at home. */
 import type { LocalServer } from "@quorate/backup/local-sql.ts";
+import type { Shard } from "../deployment/deployment.ts";
 import { openShard } from "../deployment/shard-set.ts";
 import { cliErrors } from "../error-codes.ts";
-import type { OpenCluster } from "../providers/local/files.ts";
 import { needSupervisor } from "../providers/local/membership.ts";
 import { say } from "../report.ts";
 import { postgresPrograms } from "../upgrades/installation.ts";
@@ -17,7 +17,7 @@ const closedSql = `select datname from pg_database d where case
 
 /** While `sessions` last. Returns home's leader. */
 export async function lockMembers(
-  cluster: OpenCluster,
+  cluster: Shard,
   sessions: Sessions,
   to: "keep" | "change",
 ): Promise<LocalServer> {
@@ -33,7 +33,7 @@ export async function lockMembers(
 }
 
 /** Gives the cluster as it is when the command has the lock. */
-export async function takeTurn(cluster: OpenCluster, sessions: Sessions): Promise<[OpenCluster, Members]> {
+export async function takeTurn(cluster: Shard, sessions: Sessions): Promise<[Shard, Members]> {
   if (cluster.remote !== true) {
     needSupervisor(cluster);
   }

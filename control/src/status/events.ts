@@ -4,9 +4,9 @@ import { messageOf } from "@quorate/common";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 import { type AuditEvent, AuditTrail, mergeEvents } from "@quorate/orchestrator/events.ts";
 import { connectSidecar } from "@quorate/proto";
+import type { ClusterNode, Shard } from "../deployment/deployment.ts";
 import { grpcAddress } from "../deployment/observe.ts";
 import { cliErrors } from "../error-codes.ts";
-import type { ClusterNode, OpenCluster } from "../providers/local/files.ts";
 import { warn } from "../report.ts";
 
 const maxEvents = 100_000;
@@ -33,7 +33,7 @@ async function ask(node: ClusterNode, limit: number): Promise<Kept> {
 
 /** `silent`: the nodes that have not answered. */
 export async function collectEvents(
-  { file }: OpenCluster,
+  { file }: Shard,
   limit = maxEvents,
 ): Promise<{ all: AuditEvent[]; silent: string[] }> {
   const kept = await Promise.all(file.nodes.map((node) => ask(node, limit)));
@@ -45,10 +45,7 @@ export async function collectEvents(
 }
 
 /** Into the audit trail of every node in reach. Returns how many have it. */
-export async function recordEvent(
-  { file }: OpenCluster,
-  event: Omit<AuditEvent, "id" | "at">,
-): Promise<number> {
+export async function recordEvent({ file }: Shard, event: Omit<AuditEvent, "id" | "at">): Promise<number> {
   const clients = new Map(file.nodes.map((node) => [node.id, connectSidecar(grpcAddress(node))]));
   const count = await new AuditTrail({
     by: event.by,
@@ -69,7 +66,7 @@ export type EventsOptions = {
 const defaultLines = 50;
 
 export async function events(
-  cluster: OpenCluster,
+  cluster: Shard,
   id: string | undefined,
   options: EventsOptions,
 ): Promise<AuditEvent | AuditEvent[]> {

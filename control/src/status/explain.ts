@@ -16,12 +16,11 @@ import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import { readRuleset } from "@quorate/orchestrator/shell/coordinator-shell.ts";
 import type { Description } from "@quorate/proto/management.ts";
-import type { Deployment } from "../deployment/deployment.ts";
+import { accessOf, type ClusterOrchestrator, type Deployment, type Shard } from "../deployment/deployment.ts";
 import { describeAll, takePicture, takeSightings } from "../deployment/observe.ts";
 import { findCluster, type Target } from "../deployment/target.ts";
 import { cliErrors } from "../error-codes.ts";
 import { cohortNodes } from "../nodes/bring-up.ts";
-import { accessOf, type ClusterOrchestrator, type OpenCluster } from "../providers/local/files.ts";
 import { planCluster, type UpOptions } from "../providers/local/plan.ts";
 import { note } from "../report.ts";
 import { failedCheckLines, unknownCheckLines } from "./check-advice.ts";
@@ -34,7 +33,7 @@ type OrchestratorStatus = {
 };
 
 async function decisionsOf(
-  cluster: OpenCluster,
+  cluster: Shard,
   { id, host, httpPort }: ClusterOrchestrator,
 ): Promise<OrchestratorStatus["decisions"]> {
   const { tls, tokenFile } = accessOf(cluster);
@@ -62,7 +61,7 @@ export type Opinion = OrchestratorStatus & {
   readonly problem?: string;
 };
 
-async function ask(cluster: OpenCluster, orchestrator: ClusterOrchestrator): Promise<Opinion> {
+async function ask(cluster: Shard, orchestrator: ClusterOrchestrator): Promise<Opinion> {
   const { id, zone } = orchestrator;
   try {
     return { orchestrator: id, zone, answers: true, decisions: await decisionsOf(cluster, orchestrator) };
@@ -71,7 +70,7 @@ async function ask(cluster: OpenCluster, orchestrator: ClusterOrchestrator): Pro
   }
 }
 
-export async function opinions(cluster: OpenCluster, known?: readonly Description[]): Promise<Opinion[]> {
+export async function opinions(cluster: Shard, known?: readonly Description[]): Promise<Opinion[]> {
   const { nodes, orchestrators } = cluster.file;
   if (orchestrators.length > 0) {
     return Promise.all(orchestrators.map((each) => ask(cluster, each)));

@@ -1,11 +1,11 @@
 /** How the last leader change failed, while no node leads. */
-import type { OpenCluster } from "../providers/local/files.ts";
+import type { Shard } from "../deployment/deployment.ts";
 import type { ClusterPicture } from "./cluster-status.ts";
 
 const recentEvents = 30;
 
 /** From the audit trail of the nodes that have answered. */
-export async function lastFailedChange(cluster: OpenCluster, picture: ClusterPicture): Promise<string[]> {
+export async function lastFailedChange(cluster: Shard, picture: ClusterPicture): Promise<string[]> {
   const answering = picture.nodes.filter(({ state }) => state !== null).map(({ id }) => id);
   if (picture.leader !== null || answering.length === 0) {
     return [];

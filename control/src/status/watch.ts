@@ -1,13 +1,13 @@
 /** quorate status --watch: an event for each change. */
 import { CohortWatcher } from "@quorate/orchestrator/shell/cohort-watcher.ts";
+import type { Shard } from "../deployment/deployment.ts";
 import { grpcAddress, sightingOf } from "../deployment/observe.ts";
-import type { OpenCluster } from "../providers/local/files.ts";
 import { reporter } from "../report.ts";
 import { type ClusterPicture, pictureOf, type Sighting } from "./cluster-status.ts";
 
 /** Calls `show` after each event, at most once in `pauseMs`; returns a function that ends it. */
 export function followPicture(
-  cluster: OpenCluster,
+  cluster: Shard,
   show: (picture: ClusterPicture, sightings: readonly Sighting[]) => void,
   pauseMs = 100,
 ): () => void {
@@ -37,7 +37,7 @@ export function followPicture(
   };
 }
 
-export async function watchUntilSignal(cluster: OpenCluster, footer = ""): Promise<undefined> {
+export async function watchUntilSignal(cluster: Shard, footer = ""): Promise<undefined> {
   const listener = reporter();
   const stop = followPicture(cluster, (picture) => void listener.event({ kind: "status", picture, footer }));
   await new Promise<void>((resolve) => {

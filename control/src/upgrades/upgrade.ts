@@ -9,16 +9,16 @@ import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.t
 import { type Description, manage } from "@quorate/proto/management.ts";
 import { z } from "zod";
 import { onLeader } from "../access/accounts.ts";
+import type { ClusterNode, Shard } from "../deployment/deployment.ts";
 import { grpcAddress } from "../deployment/observe.ts";
-import { cliErrors } from "../error-codes.ts";
+import { bad, cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
 import { decided, isResumed, recall } from "../jobs/steps.ts";
 import { warnBeforeRestarts } from "../leader/lacking-slots.ts";
 import { leaderAmong } from "../nodes/bring-up-step.ts";
 import { type ChangeOptions, withSession } from "../nodes/cohort.ts";
 import { hasRestarted, leave, restartInTurn, restartNode, startAgain, whole } from "../nodes/rolling.ts";
-import { type ClusterNode, type OpenCluster, writeClusterFile } from "../providers/local/files.ts";
-import { bad } from "../providers/machines/places.ts";
+import { writeClusterFile } from "../providers/local/files.ts";
 import { say } from "../report.ts";
 import { prepareMachine } from "./prepare.ts";
 
@@ -52,11 +52,7 @@ async function needAll(session: CohortSession, nodes: readonly ClusterNode[]): P
 }
 
 /** Everything that can be refused is refused here. */
-async function plan(
-  session: CohortSession,
-  { file }: OpenCluster,
-  binDir: string | undefined,
-): Promise<Step[]> {
+async function plan(session: CohortSession, { file }: Shard, binDir: string | undefined): Promise<Step[]> {
   const leader = leaderAmong(session.statuses())?.node;
   await needAll(session, file.nodes);
   const turn = ({ id }: ClusterNode): number => (isBroken(session, id) ? -1 : Number(id === leader));
@@ -98,7 +94,7 @@ async function restartSidecar(session: CohortSession, { node, before }: Step): P
 }
 
 /** An earlier release let SQL break the replication login. A node that restarts would then lose its leader. */
-async function mendOwnRoles(cluster: OpenCluster, { node }: Step): Promise<void> {
+async function mendOwnRoles(cluster: Shard, { node }: Step): Promise<void> {
   const own = await manage(grpcAddress(node), "ownRoles", {}).catch(() => undefined);
   if (own?.needsRestart === true) {
     await onLeader(
@@ -114,7 +110,7 @@ const aboutUpdates =
   "When all nodes run the release, the leader updates Quorate's extensions in every database. Going back one release leaves them as they are, and works with them.";
 
 /** The nodes are upgraded either way, so an update that takes longer is no failure. */
-async function tellOfUpdates(session: CohortSession, { file }: OpenCluster): Promise<void> {
+async function tellOfUpdates(session: CohortSession, { file }: Shard): Promise<void> {
   let said: Description | undefined;
   const isSettled = async (): Promise<boolean> => {
     const leader = file.nodes.find(({ id }) => id === leaderAmong(session.statuses())?.node);
@@ -139,11 +135,11 @@ async function tellOfUpdates(session: CohortSession, { file }: OpenCluster): Pro
 
 const postmasterSchema = z.int().nullable();
 /** Its postmaster when the new programs were in place. Any later one runs them. */
-const postmasterKey = ({ file }: OpenCluster, id: NodeId): string => `postmaster of ${file.cluster} ${id}`;
+const postmasterKey = ({ file }: Shard, id: NodeId): string => `postmaster of ${file.cluster} ${id}`;
 
 async function upgradeNode(
   session: CohortSession,
-  cluster: OpenCluster,
+  cluster: Shard,
   step: Step,
   { binDir, isBroken }: { readonly binDir: string | undefined; readonly isBroken: boolean },
 ): Promise<void> {
@@ -174,7 +170,7 @@ async function upgradeNode(
 }
 
 /** With `given`, only PostgreSQL changes: to the one in that directory. */
-export async function upgrade(cluster: OpenCluster, given: string | undefined, options: ChangeOptions) {
+export async function upgrade(cluster: Shard, given: string | undefined, options: ChangeOptions) {
   refreshProgramCopy();
   const binDir = given === undefined ? undefined : path.resolve(given);
   const build = cluster.remote === true ? undefined : cachedBuild(cluster.file.binDir);

@@ -1,6 +1,6 @@
 /** quorate materialize: a table that a workflow keeps equal to a query (docs/materialize.md). */
 import pg from "pg";
-import type { OpenCluster } from "../providers/local/files.ts";
+import type { Shard } from "../deployment/deployment.ts";
 import { say } from "../report.ts";
 import { formatTable } from "../status/cluster-status.ts";
 import type { TableOptions } from "./move.ts";
@@ -22,12 +22,7 @@ function describe({ role, sql }: Definition["columns"][number]): string {
       : `${role}(${sql === "true" ? "*" : sql})`;
 }
 
-export async function materialize(
-  cluster: OpenCluster,
-  table: string,
-  query: string,
-  options: MaterializeOptions,
-) {
+export async function materialize(cluster: Shard, table: string, query: string, options: MaterializeOptions) {
   const { database = cluster.file.app.database, name = "", dryRun, key = "", to = "" } = options;
   const wish = [table, query, key, to];
   // The transaction never commits, so it may change definitions on home alone.

@@ -1,7 +1,7 @@
 /** quorate move and alter: tables of a sharded database get another key, place or type, while they are used (docs/moving.md). */
 
+import type { Shard } from "../deployment/deployment.ts";
 import { cliErrors } from "../error-codes.ts";
-import type { OpenCluster } from "../providers/local/files.ts";
 import { say } from "../report.ts";
 import { formatTable } from "../status/cluster-status.ts";
 import { tellOfUncheckedCode } from "./code-check.ts";
@@ -66,7 +66,7 @@ function wishOf(argument: string, { key, to, reference }: MoveOptions): [string,
   return [table, own === undefined ? { key, to, reference } : { key: own }];
 }
 
-function wayToShards({ file }: OpenCluster, database: string): string {
+function wayToShards({ file }: Shard, database: string): string {
   return file.shards === undefined
     ? `Run "quorate database shard ${database}", which can't be undone. For more shards than this cluster, first run "quorate shard add".`
     : `To give it shards, run "quorate database shard ${database}", which can't be undone. Or name another one with --database.`;
@@ -85,7 +85,7 @@ type Start = {
 };
 
 async function start(
-  cluster: OpenCluster,
+  cluster: Shard,
   { plan, begin, wish, without = [], movesCode }: Start,
   options: TableOptions,
 ) {
@@ -117,7 +117,7 @@ async function start(
   return await watchUntilFollowing(cluster, begun, options);
 }
 
-export function move(cluster: OpenCluster, tables: readonly string[], options: MoveOptions) {
+export function move(cluster: Shard, tables: readonly string[], options: MoveOptions) {
   const places = tables
     .map((each) => wishOf(each, options))
     .map(([table, place], at) => [table, { ...place, ...(at === 0 && functionsOf(options)) }]);
@@ -135,7 +135,7 @@ export function move(cluster: OpenCluster, tables: readonly string[], options: M
 }
 
 export function alter(
-  cluster: OpenCluster,
+  cluster: Shard,
   table: string,
   changes: readonly string[],
   { back = [], oneWay, ...options }: AlterOptions,

@@ -3,10 +3,10 @@ import { localQuery, ownSession } from "@quorate/backup/local-sql.ts";
 import { manage } from "@quorate/proto/management.ts";
 import type { Side, WorkflowState } from "@quorate/sharding/workflow.ts";
 import pg from "pg";
+import type { Shard } from "../deployment/deployment.ts";
 import { grpcAddress, leaderNode } from "../deployment/observe.ts";
 import { withSocketOf } from "../deployment/superuser.ts";
 import { cliErrors } from "../error-codes.ts";
-import type { OpenCluster } from "../providers/local/files.ts";
 
 export type Difference = {
   readonly table: string;
@@ -61,7 +61,7 @@ const options = `${ownSession} -c quorate.control=on -c log_min_error_statement=
 
 /** On the leader, of home if there are shards. The server's refusals come with their hints. */
 export async function askHome<Row>(
-  cluster: OpenCluster,
+  cluster: Shard,
   database: string,
   sql: string,
   ...values: string[]
@@ -78,7 +78,7 @@ export async function askHome<Row>(
 }
 
 /** Where the records are. */
-export const askLeader = <Row>(cluster: OpenCluster, sql: string, ...values: string[]): Promise<Row[]> =>
+export const askLeader = <Row>(cluster: Shard, sql: string, ...values: string[]): Promise<Row[]> =>
   askHome(cluster, "postgres", sql, ...values);
 
 /** What all verbs that start a workflow take. */
@@ -91,7 +91,7 @@ export type StartOptions = {
 
 /** `call` begins a workflow, and returns its name. The throttle commits with it, so no byte is copied without. */
 export async function beginWorkflow(
-  cluster: OpenCluster,
+  cluster: Shard,
   { throttle = "off" }: StartOptions,
   call: string,
   ...values: string[]
@@ -105,12 +105,12 @@ export async function beginWorkflow(
 }
 
 /** `most`: a size, "auto" or "off". */
-export async function setThrottle(cluster: OpenCluster, name: string, most: string): Promise<void> {
+export async function setThrottle(cluster: Shard, name: string, most: string): Promise<void> {
   await askLeader(cluster, "select quorate.throttle_workflow($1, nullif($2, 'off'))", name, most);
 }
 
 export async function allWorkflows(
-  cluster: OpenCluster,
+  cluster: Shard,
   ask = (sql: string) => askLeader<Answered>(cluster, sql),
 ): Promise<Workflow[]> {
   if ((await ask("select from pg_extension where extname = 'quorate_workflows'")).length === 0) {
@@ -122,7 +122,7 @@ export async function allWorkflows(
 
 export const hasEnded = ({ state }: Workflow): boolean => state === "complete" || state === "cancelled";
 
-export const findWorkflow = async (cluster: OpenCluster, name: string | undefined): Promise<Workflow> =>
+export const findWorkflow = async (cluster: Shard, name: string | undefined): Promise<Workflow> =>
   chooseWorkflow(await allWorkflows(cluster), name);
 
 /** Without a name: the only one that is under way. */
@@ -142,7 +142,7 @@ export function chooseWorkflow(all: readonly Workflow[], name: string | undefine
   throw cliErrors.error("no_workflow", names === "" ? problem : `${problem}: name one of ${names}`);
 }
 
-export async function lookAt(cluster: OpenCluster, name: string): Promise<Answered> {
+export async function lookAt(cluster: Shard, name: string): Promise<Answered> {
   const [row] = await askLeader<Answered>(
     cluster,
     `select to_json(w) as workflow, order_number, answer_number, answer_done, answer

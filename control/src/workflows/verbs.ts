@@ -1,8 +1,8 @@
 /** quorate workflow. The leader does the work: these verbs ask for it, and watch. They can be interrupted at any time. */
 import { codeOf, sleep } from "@quorate/common";
 import type { OrderKind } from "@quorate/sharding/workflow.ts";
+import type { Shard } from "../deployment/deployment.ts";
 import { cliErrors } from "../error-codes.ts";
-import type { OpenCluster } from "../providers/local/files.ts";
 import { say } from "../report.ts";
 import { leaderOf } from "../shards/points.ts";
 import { type PredictedPause, pauseLines, predictPause } from "../shards/predict-pause.ts";
@@ -35,24 +35,20 @@ const progressMs = 2_000;
 /** For a leader to come back, or a problem to go away. */
 const patienceMs = 60_000;
 
-export async function list(cluster: OpenCluster) {
+export async function list(cluster: Shard) {
   const workflows = await allWorkflows(cluster);
   listLines(workflows).forEach(say);
   return workflows;
 }
 
-export async function show(cluster: OpenCluster, name: string | undefined): Promise<Workflow> {
+export async function show(cluster: Shard, name: string | undefined): Promise<Workflow> {
   const workflow = await findWorkflow(cluster, name);
   describeWorkflow(workflow).forEach(say);
   return workflow;
 }
 
 /** `most`: a size, "auto" or "off". */
-export async function throttle(
-  cluster: OpenCluster,
-  wanted: string | undefined,
-  most: string,
-): Promise<Workflow> {
+export async function throttle(cluster: Shard, wanted: string | undefined, most: string): Promise<Workflow> {
   const { name } = await findWorkflow(cluster, wanted);
   await setThrottle(cluster, name, most);
   const workflow = await show(cluster, name);
@@ -64,7 +60,7 @@ export async function throttle(
 
 /** Says what happens, until `isOver`. */
 export async function watch(
-  cluster: OpenCluster,
+  cluster: Shard,
   name: string,
   isOver: (seen: Answered) => boolean,
 ): Promise<Answered> {
@@ -106,7 +102,7 @@ export async function watch(
 
 /** For the verbs that start a workflow. Ends when it can be switched. */
 export async function watchUntilFollowing(
-  cluster: OpenCluster,
+  cluster: Shard,
   name: string,
   { wait }: StartOptions,
 ): Promise<Workflow> {
@@ -140,7 +136,7 @@ export type OrderOptions = {
 
 /** Gives the order, and waits for its answer. */
 export async function carryOut(
-  cluster: OpenCluster,
+  cluster: Shard,
   name: string,
   kind: OrderKind,
   { mostPause, cancelAfter, uncompared, force }: OrderOptions,
@@ -163,7 +159,7 @@ export async function carryOut(
 }
 
 /** Of a workflow that moves rows between shards. */
-async function pauseOf(cluster: OpenCluster, { name, kind }: Workflow): Promise<PredictedPause | undefined> {
+async function pauseOf(cluster: Shard, { name, kind }: Workflow): Promise<PredictedPause | undefined> {
   if (!["reshard", "move", "alter"].includes(kind)) {
     return undefined;
   }
@@ -173,7 +169,7 @@ async function pauseOf(cluster: OpenCluster, { name, kind }: Workflow): Promise<
 }
 
 export async function order(
-  cluster: OpenCluster,
+  cluster: Shard,
   wanted: string | undefined,
   kind: OrderKind,
   options: OrderOptions,

@@ -11,9 +11,9 @@ import {
 } from "@quorate/backup/backup-report.ts";
 import { freePortRange, guardedGet, poll, SecretFile } from "@quorate/common";
 import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
+import { accessOf } from "@quorate/control/deployment/deployment.ts";
 import { takeSightings } from "@quorate/control/deployment/observe.ts";
 import {
-  accessOf,
   localBackup,
   openDirToPostgres,
   paths,

@@ -18,15 +18,9 @@ import {
   poll,
   sendSignal,
 } from "@quorate/common";
+import { type ClusterNode, findNode, type LocalShard } from "@quorate/control/deployment/deployment.ts";
 import { takePicture } from "@quorate/control/deployment/observe.ts";
-import {
-  appUrl,
-  type ClusterNode,
-  findNode,
-  type OpenCluster,
-  openCluster,
-  paths,
-} from "@quorate/control/providers/local/files.ts";
+import { appUrl, openCluster, paths } from "@quorate/control/providers/local/files.ts";
 import { livePid } from "@quorate/control/providers/local/processes.ts";
 import {
   type ClusterPicture,
@@ -92,7 +86,7 @@ export class TestCluster {
   readonly dir: string;
   readonly basePort: number;
   readonly #options: TestClusterOptions;
-  #open: OpenCluster | undefined;
+  #open: LocalShard | undefined;
 
   private constructor(dir: string, basePort: number, options: TestClusterOptions) {
     this.dir = dir;
@@ -167,7 +161,7 @@ export class TestCluster {
     return run;
   }
 
-  get open(): OpenCluster {
+  get open(): LocalShard {
     this.#open ??= openCluster(this.dir);
     return this.#open;
   }

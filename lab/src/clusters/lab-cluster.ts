@@ -28,18 +28,11 @@ import {
   Supervised,
   sendSignal,
 } from "@quorate/common";
+import { accessOf, findNode, type LocalShard } from "@quorate/control/deployment/deployment.ts";
 import { takePicture } from "@quorate/control/deployment/observe.ts";
 import { bringUp } from "@quorate/control/nodes/bring-up.ts";
 import { certsInit } from "@quorate/control/providers/local/certs.ts";
-import {
-  accessOf,
-  appUrl,
-  findNode,
-  type OpenCluster,
-  openCluster,
-  paths,
-  writeCluster,
-} from "@quorate/control/providers/local/files.ts";
+import { appUrl, openCluster, paths, writeCluster } from "@quorate/control/providers/local/files.ts";
 import { planCluster } from "@quorate/control/providers/local/plan.ts";
 import { livePid } from "@quorate/control/providers/local/processes.ts";
 import { orchestratorMain, sidecarMain } from "@quorate/control/providers/local/programs.ts";
@@ -80,13 +73,13 @@ export type LabOptions = {
 };
 
 export class LabCluster {
-  open: OpenCluster;
+  open: LocalShard;
   readonly net: NetLab;
   readonly #children = new Map<string, Supervised>();
   readonly #ends: (() => Promise<void>)[] = [];
   readonly #log: ReturnType<typeof createLogger>;
 
-  private constructor(open: OpenCluster, net: NetLab) {
+  private constructor(open: LocalShard, net: NetLab) {
     this.open = open;
     this.net = net;
     this.#log = createLogger({ name: "lab", file: path.join(open.dir, "lab.log") });

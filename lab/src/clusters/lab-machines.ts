@@ -3,13 +3,9 @@ import { copyFileSync, mkdirSync } from "node:fs";
 import path from "node:path";
 import { poll, run } from "@quorate/common";
 import { machineFiles, secretFiles } from "@quorate/config/machine-files.ts";
+import type { LocalShard } from "@quorate/control/deployment/deployment.ts";
 import { askLeader } from "@quorate/control/deployment/observe.ts";
-import {
-  type OpenCluster,
-  openCluster,
-  paths,
-  writeClusterFile,
-} from "@quorate/control/providers/local/files.ts";
+import { openCluster, paths, writeClusterFile } from "@quorate/control/providers/local/files.ts";
 import { quorateBin } from "./cluster.ts";
 import type { NetLab } from "./netlab.ts";
 
@@ -23,7 +19,7 @@ export type MachinesOptions = {
 const timeoutMs = 600_000;
 
 /** cluster.json lets the lab and the command line reach the nodes. */
-function writeAccess({ dir, file }: OpenCluster, first: string): void {
+function writeAccess({ dir, file }: LocalShard, first: string): void {
   const tls = { ca: "ca.pem", cert: "tls/operator.pem", key: "tls/operator.pem" };
   for (const [from, to] of [
     [machineFiles.tls.ca, tls.ca],
@@ -36,11 +32,7 @@ function writeAccess({ dir, file }: OpenCluster, first: string): void {
   writeClusterFile(dir, { ...file, tls });
 }
 
-export async function initAndJoin(
-  cluster: OpenCluster,
-  net: NetLab,
-  options: MachinesOptions,
-): Promise<void> {
+export async function initAndJoin(cluster: LocalShard, net: NetLab, options: MachinesOptions): Promise<void> {
   const { dir, file } = cluster;
   const init = [
     ...["init", "--cluster", file.cluster],

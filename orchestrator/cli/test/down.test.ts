@@ -6,8 +6,9 @@ import { mkdirSync, readFileSync, rmSync, symlinkSync, writeFileSync } from "nod
 import path from "node:path";
 import { isAlive, livePid, takePidFile } from "@quorate/common";
 import { hostPaths } from "@quorate/config/host-config.ts";
+import type { LocalShard } from "@quorate/control/deployment/deployment.ts";
 import { stopCluster, supervisorPid } from "@quorate/control/providers/local/down.ts";
-import { type OpenCluster, paths, writeCluster } from "@quorate/control/providers/local/files.ts";
+import { paths, writeCluster } from "@quorate/control/providers/local/files.ts";
 import { planCluster } from "@quorate/control/providers/local/plan.ts";
 import { stopHost } from "@quorate/fleet/stop-host.ts";
 import t, { type Test } from "tap";
@@ -25,10 +26,10 @@ async function start(t: Test, script: string, args: string[], pidFile: string): 
   return Number(child.pid);
 }
 
-const clusterIn = (dir: string): OpenCluster =>
+const clusterIn = (dir: string): LocalShard =>
   writeCluster(dir, planCluster({ cluster: "main", binDir: "/", nodes: 1 }));
 
-function startAll(t: Test, { dir }: OpenCluster): Promise<number[]> {
+function startAll(t: Test, { dir }: LocalShard): Promise<number[]> {
   const [sidecar, orchestrator] = [paths.sidecarConfig(dir, "n1"), paths.orchestratorConfig(dir, "o1")];
   return Promise.all([
     start(t, "supervisor-main.js", ["--dir", dir], paths.supervisorPid(dir)),

@@ -4,7 +4,8 @@ import { existsSync } from "node:fs";
 import { formats, readJsonFile, readToEdit } from "@quorate/common";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
-import { type OpenCluster, paths, writeJson } from "../../../control/src/providers/local/files.ts";
+import type { LocalShard } from "../../../control/src/deployment/deployment.ts";
+import { paths, writeJson } from "../../../control/src/providers/local/files.ts";
 
 export { begunNode, type Seen } from "@quorate/control/nodes/begun-node.ts";
 export { backupSection, hasOwnKey, isUsual } from "@quorate/control/providers/local/backup-section.ts";
@@ -19,6 +20,13 @@ export {
   type NewIdentityOptions,
   writeFirstPromise,
 } from "../../../control/src/backups/new-identity.ts";
+export {
+  accessOf,
+  type ClusterNode,
+  type ClusterOrchestrator,
+  findNode,
+  type LocalShard as OpenCluster,
+} from "../../../control/src/deployment/deployment.ts";
 export type { NodeSpec as NewNode, Replacement } from "../../../control/src/deployment/provider.ts";
 export { chooseSuccessor, type SuccessorInput } from "../../../control/src/leader/successor.ts";
 export {
@@ -28,19 +36,14 @@ export {
   leaderAmong,
 } from "../../../control/src/nodes/bring-up-step.ts";
 export {
-  accessOf,
   appUrl,
-  type ClusterNode,
-  type ClusterOrchestrator,
   checkReachable,
   closedParent,
   clusterExists,
-  findNode,
   gatewayUrl,
   isRoot,
   letPostgresRead,
   localBackup,
-  type OpenCluster,
   openCluster,
   openDirToPostgres,
   paths,
@@ -106,7 +109,7 @@ export function settingsOf(dir: string, id: string): Settings {
   return existsSync(file) ? (readJsonFile<SidecarConfigInput>(file).postgres.settings ?? {}) : {};
 }
 
-export function writeSettings({ dir, file: { nodes } }: OpenCluster, change: Settings): void {
+export function writeSettings({ dir, file: { nodes } }: LocalShard, change: Settings): void {
   for (const file of nodes.map(({ id }) => paths.sidecarConfig(dir, id))) {
     const config = readToEdit<SidecarConfigInput>(formats.sidecarConfig, file);
     const settings = { ...config.postgres.settings, ...change };

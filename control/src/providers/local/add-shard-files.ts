@@ -11,13 +11,14 @@ import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
 import { nextShardName } from "@quorate/config/topology.ts";
 import { manage } from "@quorate/proto/management.ts";
 import { writeRecords } from "../../backups/restore.ts";
+import type { LocalShard } from "../../deployment/deployment.ts";
 import { grpcAddress, leaderNode } from "../../deployment/observe.ts";
+import { bad } from "../../error-codes.ts";
 import { checkNewName, namesOf } from "../../shards/layout.ts";
 import { planShard } from "../../shards/plan.ts";
-import { bad } from "../machines/places.ts";
 import { defaultDays, giveCertificates } from "./certs.ts";
 import { purge } from "./down.ts";
-import { type OpenCluster, openCluster, openDirToPostgres, paths, shardsOf, writeJson } from "./files.ts";
+import { openCluster, openDirToPostgres, paths, shardsOf, writeJson } from "./files.ts";
 import { allPorts, basePortOf } from "./plan.ts";
 import { isPortFree } from "./processes.ts";
 import { handOverLike } from "./root.ts";
@@ -31,11 +32,11 @@ function hasData(dir: string): boolean {
   );
 }
 
-export const nextName = (home: OpenCluster): string =>
+export const nextName = (home: LocalShard): string =>
   nextShardName((name) => namesOf(home).includes(name) || hasData(dirOf(home, name)));
 
 /** For a shard that the cluster doesn't list. */
-export function checkName(home: OpenCluster, name: string): void {
+export function checkName(home: LocalShard, name: string): void {
   checkNewName(namesOf(home), name);
   if (hasData(dirOf(home, name))) {
     throw bad(
@@ -45,7 +46,7 @@ export function checkName(home: OpenCluster, name: string): void {
 }
 
 /** With the first ports that no shard has, and no other program. */
-async function planAdded(home: OpenCluster, name: string): Promise<ClusterFile> {
+async function planAdded(home: LocalShard, name: string): Promise<ClusterFile> {
   const { policy, binDir, app } = home.file;
   const voters = home.file.nodes.filter(({ observer }) => observer !== true);
   const zones = [...new Set(voters.map(({ zone }) => zone))];
@@ -69,7 +70,7 @@ function forShard({ movedAt: _, ...recorded }: RecordedBackup, home: string, nam
   return own ? { ...recorded, settings: { ...recorded.settings, stanza: own } } : recorded;
 }
 
-export async function writeAdded(home: OpenCluster, name: string): Promise<void> {
+export async function writeAdded(home: LocalShard, name: string): Promise<void> {
   const dir = dirOf(home, name);
   const leader = await leaderNode(home);
   const { settings, backup: recorded } = await manage(grpcAddress(leader), "record", {});

@@ -9,7 +9,8 @@ import { formats, readToEdit } from "@quorate/common";
 import { defaultTlsPort } from "@quorate/config/backup-config.ts";
 import { backupClient } from "@quorate/config/machine-files.ts";
 import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
-import { type ClusterNode, type OpenCluster, paths, writeJson } from "./files.ts";
+import type { ClusterNode, LocalShard } from "../../deployment/deployment.ts";
+import { paths, writeJson } from "./files.ts";
 
 export type BackupHolder = {
   readonly name: string;
@@ -23,14 +24,14 @@ function configOf(dir: string, id: string): SidecarConfigInput {
 }
 
 /** Nodes with backups in a cluster of more than one machine; on one machine everything is in reach anyway. */
-function nodesWithTransfer({ dir, file }: OpenCluster): ClusterNode[] {
+function nodesWithTransfer({ dir, file }: LocalShard): ClusterNode[] {
   if (new Set(file.nodes.map(({ host }) => host)).size < 2) {
     return [];
   }
   return file.nodes.filter(({ id }) => configOf(dir, id).backup !== undefined);
 }
 
-export function backupHolders(cluster: OpenCluster): BackupHolder[] {
+export function backupHolders(cluster: LocalShard): BackupHolder[] {
   return nodesWithTransfer(cluster).map(({ id, host }) => ({
     name: backupClient,
     node: id,
@@ -40,7 +41,7 @@ export function backupHolders(cluster: OpenCluster): BackupHolder[] {
 }
 
 /** Into each sidecar.json, keeping a port that is there. Nodes on one machine get ports in a row. */
-export function useBackupCertificates(cluster: OpenCluster): void {
+export function useBackupCertificates(cluster: LocalShard): void {
   const nodes = nodesWithTransfer(cluster);
   for (const { id, host } of nodes) {
     const config = configOf(cluster.dir, id);

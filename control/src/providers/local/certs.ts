@@ -41,13 +41,13 @@ import {
 import { isLoopback } from "@quorate/config/config-file.ts";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 import { sayRotated } from "../../access/rotation-advice.ts";
+import type { LocalShard } from "../../deployment/deployment.ts";
 import { say } from "../../report.ts";
 import { backupHolders, useBackupCertificates } from "./backup-certs.ts";
 import { supervisorPid } from "./down.ts";
 import {
   homeDirOf,
   letPostgresRead,
-  type OpenCluster,
   openWhole,
   paths,
   shardsOf,
@@ -74,7 +74,7 @@ type Holder = {
   readonly postgresReads?: boolean;
 };
 
-function holders(cluster: OpenCluster): Holder[] {
+function holders(cluster: LocalShard): Holder[] {
   const { dir, file } = cluster;
   return [
     ...file.nodes.map(({ id, host }) => ({
@@ -187,7 +187,7 @@ export type CertsOptions = {
   readonly gatewayNames?: readonly string[];
 };
 
-function withNames(cluster: OpenCluster, names: readonly string[] | undefined): OpenCluster {
+function withNames(cluster: LocalShard, names: readonly string[] | undefined): LocalShard {
   if (names === undefined) {
     return cluster;
   }
@@ -241,7 +241,7 @@ export async function certsInit(dir: string, { days = defaultDays, gatewayNames 
   return { authority, days };
 }
 
-export async function giveCertificates(cluster: OpenCluster, authority: string, days: number): Promise<void> {
+export async function giveCertificates(cluster: LocalShard, authority: string, days: number): Promise<void> {
   const { dir } = cluster;
   for (const holder of holders(cluster)) {
     await issue(authority, holder, days);
@@ -261,7 +261,7 @@ export async function giveCertificates(cluster: OpenCluster, authority: string, 
 }
 
 /** True also in a cluster without certificates: it needs none. */
-export function hasCerts(cluster: OpenCluster, id: string): boolean {
+export function hasCerts(cluster: LocalShard, id: string): boolean {
   if (cluster.file.tls === undefined) {
     return true;
   }
@@ -276,7 +276,7 @@ export function hasCerts(cluster: OpenCluster, id: string): boolean {
 }
 
 /** For a node that is added; nothing to do in a cluster without certificates. */
-export async function certsFor(cluster: OpenCluster, id: string): Promise<void> {
+export async function certsFor(cluster: LocalShard, id: string): Promise<void> {
   if (cluster.file.tls === undefined) {
     return;
   }
@@ -313,7 +313,7 @@ function needAuthority(dir: string): string {
 }
 
 /** Every part of every shard gets this ca.pem. The authority's own copy comes first, so a repeated command finds it. */
-function spreadTrust(cluster: OpenCluster, text: string): void {
+function spreadTrust(cluster: LocalShard, text: string): void {
   const own: Holder = { name: "", host: undefined, dir: path.join(homeDirOf(cluster), "tls") };
   for (const holder of [own, ...shardsOf(cluster).flatMap(holders)].filter(({ dir }) => existsSync(dir))) {
     asOwnerOf(holder.nodeDir ?? holder.dir, () =>
@@ -323,7 +323,7 @@ function spreadTrust(cluster: OpenCluster, text: string): void {
 }
 
 /** Nothing to do without certificates, or where the nodes keep the authority. */
-export function revokeInFiles(cluster: OpenCluster, name: string): void {
+export function revokeInFiles(cluster: LocalShard, name: string): void {
   const authority = path.join(homeDirOf(cluster), "tls");
   if (cluster.file.joined !== true && existsSync(path.join(authority, "ca.key"))) {
     const trust = parseTrust(readAuthority(authority).cert);
@@ -331,7 +331,7 @@ export function revokeInFiles(cluster: OpenCluster, name: string): void {
   }
 }
 
-export function certsRevoke(cluster: OpenCluster, name: string) {
+export function certsRevoke(cluster: LocalShard, name: string) {
   needAuthority(cluster.dir);
   if (
     shardsOf(cluster)

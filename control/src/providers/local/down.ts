@@ -4,9 +4,10 @@ import { existsSync, readdirSync, rmdirSync, rmSync } from "node:fs";
 import path from "node:path";
 import { livePids, readLog } from "@quorate/common";
 import { twinDir } from "@quorate/config/twin.ts";
+import type { LocalShard } from "../../deployment/deployment.ts";
 import { cliErrors } from "../../error-codes.ts";
 import { say, warn } from "../../report.ts";
-import { type OpenCluster, openWhole, paths, shardsOf } from "./files.ts";
+import { openWhole, paths, shardsOf } from "./files.ts";
 import { type Running, running, stopProcess } from "./processes.ts";
 
 const stopTimeoutMs = 120_000;
@@ -22,10 +23,10 @@ export function supervisorPid(dir: string): number | undefined {
 }
 
 /** Directories below nodes/. */
-const withTwins = ({ nodes }: OpenCluster["file"]): string[] => nodes.flatMap(({ id }) => [id, twinDir(id)]);
+const withTwins = ({ nodes }: LocalShard["file"]): string[] => nodes.flatMap(({ id }) => [id, twinDir(id)]);
 
 /** What may still run without a supervisor. */
-const leftovers = ({ dir, file }: OpenCluster): Running[] => [
+const leftovers = ({ dir, file }: LocalShard): Running[] => [
   ...file.orchestrators.flatMap(({ id }) =>
     running(`orchestrator ${id}`, paths.orchestratorPid(dir, id), paths.orchestratorConfig(dir, id)),
   ),
@@ -38,13 +39,13 @@ const leftovers = ({ dir, file }: OpenCluster): Running[] => [
 ];
 
 /** What may outlive its sidecar. */
-const poolers = ({ dir, file }: OpenCluster): Running[] =>
+const poolers = ({ dir, file }: LocalShard): Running[] =>
   file.nodes.flatMap(({ id }) => running(`the gateway of ${id}`, paths.poolerPid(dir, id)));
-const postmasters = ({ dir, file }: OpenCluster): Running[] =>
+const postmasters = ({ dir, file }: LocalShard): Running[] =>
   withTwins(file).flatMap((id) => running(`Postgres of ${id}`, paths.postmasterPid(dir, id)));
 
 /** Stops whatever of the cluster runs, of whichever release; false if nothing did. */
-export async function stopCluster(cluster: OpenCluster, progress: Progress): Promise<boolean> {
+export async function stopCluster(cluster: LocalShard, progress: Progress): Promise<boolean> {
   const supervisors = supervisorPids(cluster.dir);
   if (supervisors.length > 0) {
     progress("stopping the orchestrators, the sidecars and Postgres");
@@ -108,7 +109,7 @@ function removeIfEmpty(dir: string): void {
 export async function down(dir: string, options: { purge?: boolean }) {
   const home = openWhole(dir);
   const [, ...others] = shardsOf(home);
-  const stopShard = (cluster: OpenCluster): Promise<boolean> =>
+  const stopShard = (cluster: LocalShard): Promise<boolean> =>
     stopCluster(cluster, (line) => say(others.length === 0 ? line : `${cluster.file.cluster}: ${line}`));
   const log = others.length === 0 ? undefined : await readLog(paths.supervisorLog(dir), null);
   // Home has the gateway, whose last transactions need all shards.

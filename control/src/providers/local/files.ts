@@ -18,19 +18,11 @@ import type { BackupConfigInput } from "@quorate/config/backup-config.ts";
 import { type ClusterFile, loadClusterFile } from "@quorate/config/cluster-file.ts";
 import type { OrchestratorConfigInput } from "@quorate/orchestrator/orchestrator-config.ts";
 import { useClientAccess } from "@quorate/proto";
-import { accessOf, type ClusterNode, type Shard } from "../../deployment/deployment.ts";
+import { accessOf, type ClusterNode, type LocalShard } from "../../deployment/deployment.ts";
 import { cliErrors } from "../../error-codes.ts";
 import { shellWord } from "../../report.ts";
 import { packaged } from "../../upgrades/installation.ts";
 import { sidecarConfigFor } from "./plan.ts";
-
-export {
-  accessOf,
-  type ClusterNode,
-  type ClusterOrchestrator,
-  findNode,
-} from "../../deployment/deployment.ts";
-export type OpenCluster = Shard;
 
 export function isRoot(): boolean {
   return process.getuid?.() === 0;
@@ -88,7 +80,7 @@ export function clusterExists(dir: string): boolean {
   return existsSync(paths.clusterFile(dir));
 }
 
-export function openCluster(dir: string): OpenCluster {
+export function openCluster(dir: string): LocalShard {
   if (!clusterExists(dir)) {
     throw cliErrors.error(
       "no_cluster",
@@ -108,7 +100,7 @@ export function openCluster(dir: string): OpenCluster {
 }
 
 /** Home's directory, which holds those of the other shards. Without shards, the cluster's own. */
-export function homeDirOf({ dir, file: { cluster, shards } }: OpenCluster): string {
+export function homeDirOf({ dir, file: { cluster, shards } }: LocalShard): string {
   return shards === undefined || shards[0] === cluster ? dir : path.resolve(dir, "../..");
 }
 
@@ -117,13 +109,13 @@ export function shardDir(homeDir: string, shards: readonly string[], name: strin
 }
 
 /** All shards of a local cluster, home first; shard-set.ts is for any cluster. One without shards is the only one. */
-export function shardsOf(cluster: OpenCluster): OpenCluster[] {
+export function shardsOf(cluster: LocalShard): LocalShard[] {
   const { shards } = cluster.file;
   return shards?.map((name) => openCluster(shardDir(homeDirOf(cluster), shards, name))) ?? [cluster];
 }
 
 /** For commands that start or stop all shards. */
-export function openWhole(dir: string): OpenCluster {
+export function openWhole(dir: string): LocalShard {
   const cluster = openCluster(dir);
   if (homeDirOf(cluster) !== dir) {
     throw cliErrors.error(
@@ -135,7 +127,7 @@ export function openWhole(dir: string): OpenCluster {
 }
 
 /** This process may talk to the cluster's nodes. */
-function known(cluster: OpenCluster): OpenCluster {
+function known(cluster: LocalShard): LocalShard {
   const addresses = cluster.file.nodes.map(({ host, ports }) => `${host}:${ports.grpc}`);
   useClientAccess(accessOf(cluster), addresses);
   return cluster;
@@ -147,7 +139,7 @@ export function writeCluster(
   file: ClusterFile,
   settings: Readonly<Record<string, string | number | boolean>> = {},
   backup?: BackupConfigInput,
-): OpenCluster {
+): LocalShard {
   mkdirSync(dir, { recursive: true, mode: 0o755 });
   mkdirSync(paths.secrets(dir), { recursive: true, mode: 0o700 });
   writeSecret(path.join(paths.secrets(dir), "replication.password"));
@@ -184,7 +176,7 @@ export function writeCluster(
 }
 
 /** Another build of Postgres than last time: both files name its bin directory. */
-export function updateBinDir(cluster: OpenCluster, binDir: string): OpenCluster {
+export function updateBinDir(cluster: LocalShard, binDir: string): LocalShard {
   if (cluster.file.binDir === binDir) {
     return cluster;
   }
@@ -366,18 +358,18 @@ export function openDirToPostgres(dir: string): void {
   }
 }
 
-export function appUrl(cluster: OpenCluster, node: ClusterNode): string {
+export function appUrl(cluster: LocalShard, node: ClusterNode): string {
   return `${appUrlAt(cluster, node.host, node.ports.postgres)}${tlsQuery(cluster)}`;
 }
 
 /** With certificates, clients check the server's. They need none of their own. */
-function tlsQuery(cluster: OpenCluster): string {
+function tlsQuery(cluster: LocalShard): string {
   const { tls } = accessOf(cluster);
   return tls === undefined ? "" : `?sslmode=verify-full&sslrootcert=${encodeURIComponent(tls.ca)}`;
 }
 
 /** The connection string that holds for the cluster's life, if it has a gateway. */
-export function gatewayUrl(cluster: OpenCluster, port: "any" | "read" = "any"): string | undefined {
+export function gatewayUrl(cluster: LocalShard, port: "any" | "read" = "any"): string | undefined {
   const gateway = cluster.file.gateways[0];
   if (gateway === undefined) {
     const [node] = cluster.file.joined === true ? cluster.file.nodes : [];
@@ -391,7 +383,7 @@ export function gatewayUrl(cluster: OpenCluster, port: "any" | "read" = "any"): 
   return `${appUrlAt(cluster, gateway.host, gateway.ports[port])}${query}`;
 }
 
-function appUrlAt(cluster: OpenCluster, host: string, port: number): string {
+function appUrlAt(cluster: LocalShard, host: string, port: number): string {
   const { user, database, passwordFile } = cluster.file.app;
   const password = readPasswordFile(path.resolve(cluster.dir, passwordFile));
   return `postgresql://${user}:${encodeURIComponent(password)}@${host}:${port}/${database}`;

@@ -1,7 +1,7 @@
 /** Waits until the ports for clients accept connections. */
 import { connect } from "node:net";
 import { poll } from "@quorate/common";
-import type { OpenCluster } from "./files.ts";
+import type { LocalShard } from "../../deployment/deployment.ts";
 
 function accepts(host: string, port: number): Promise<boolean> {
   return new Promise((resolve) => {
@@ -16,7 +16,7 @@ function accepts(host: string, port: number): Promise<boolean> {
 }
 
 /** Gives the nodes whose own gateway doesn't listen in time. */
-export async function nodesWithoutGateway({ file }: OpenCluster, timeoutMs: number): Promise<string[]> {
+export async function nodesWithoutGateway({ file }: LocalShard, timeoutMs: number): Promise<string[]> {
   const asked = file.nodes.map(({ id, host, ports }) => {
     const wanted = [ports.pooler ?? [], ports.poolerRead ?? []].flat();
     const isDone = async (): Promise<boolean> =>

@@ -2,13 +2,13 @@
 import { once } from "node:events";
 import { codeOf, type Logger, messageOf, poll } from "@quorate/common";
 import { backupConfigOf } from "../../backups/backup-source.ts";
+import type { LocalShard } from "../../deployment/deployment.ts";
 import { makeUnrequestedPoint } from "../../shards/points.ts";
-import type { OpenCluster } from "./files.ts";
 
 const timeoutMs = 30_000;
 const failure = "no restore point of all shards has the last commits";
 
-function makesBackups(home: OpenCluster): boolean {
+function makesBackups(home: LocalShard): boolean {
   try {
     return backupConfigOf(home) !== undefined;
   } catch {
@@ -17,7 +17,7 @@ function makesBackups(home: OpenCluster): boolean {
 }
 
 /** In home's supervisor. It never throws, and never holds up the stop for long. */
-export async function makeLastPoint(home: OpenCluster, log: Logger): Promise<void> {
+export async function makeLastPoint(home: LocalShard, log: Logger): Promise<void> {
   if (!makesBackups(home)) {
     return;
   }

@@ -9,11 +9,10 @@ import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
 import { nodePrefixOf } from "@quorate/config/topology.ts";
 import { isNodeId, nodeId } from "@quorate/consensus/types.ts";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
+import type { ClusterNode, LocalShard } from "../../deployment/deployment.ts";
 import type { NodeSpec, Replacement } from "../../deployment/provider.ts";
 import { cliErrors } from "../../error-codes.ts";
 import {
-  type ClusterNode,
-  type OpenCluster,
   openCluster,
   paths,
   tellGateways,
@@ -27,7 +26,7 @@ import { handOverLike } from "./root.ts";
 
 /** Pure: the node that would be added: the next free name, the zone with the fewest nodes, the next free ports. */
 export function planNode(
-  { file }: Pick<OpenCluster, "file">,
+  { file }: Pick<LocalShard, "file">,
   wish: NodeSpec,
   formerIds: readonly string[] = [],
 ): ClusterNode {
@@ -106,7 +105,7 @@ function inheritBackups(model: string, node: string): void {
 }
 
 /** Its settings are those of the other nodes. */
-export function addNodeFiles(cluster: OpenCluster, node: ClusterNode): OpenCluster {
+export function addNodeFiles(cluster: LocalShard, node: ClusterNode): LocalShard {
   const { dir, file } = cluster;
   const model = file.nodes[0];
   if (model === undefined) {
@@ -127,32 +126,32 @@ export function addNodeFiles(cluster: OpenCluster, node: ClusterNode): OpenClust
 }
 
 /** It has got where it was to be. */
-export function markAdded({ dir, file }: OpenCluster, id: string): void {
+export function markAdded({ dir, file }: LocalShard, id: string): void {
   const nodes = file.nodes.map(({ adding, ...node }) =>
     node.id === id || adding === undefined ? node : { ...node, adding },
   );
   writeClusterFile(dir, { ...file, nodes });
 }
 
-export function removeNodeFiles(cluster: OpenCluster, id: string): OpenCluster {
+export function removeNodeFiles(cluster: LocalShard, id: string): LocalShard {
   return rewrite(
     cluster,
     cluster.file.nodes.filter((node) => node.id !== id),
   );
 }
 
-export function removeNodeData(cluster: OpenCluster, id: string): void {
+export function removeNodeData(cluster: LocalShard, id: string): void {
   rmSync(paths.node(cluster.dir, id), { recursive: true, force: true });
 }
 
-export function setPolicy(cluster: OpenCluster, policy: string): OpenCluster {
+export function setPolicy(cluster: LocalShard, policy: string): LocalShard {
   const file = { ...cluster.file, policy };
   writeClusterFile(cluster.dir, file);
   writeOrchestratorConfigs(cluster.dir, file);
   return { dir: cluster.dir, file };
 }
 
-function rewrite(cluster: OpenCluster, nodes: readonly ClusterNode[]): OpenCluster {
+function rewrite(cluster: LocalShard, nodes: readonly ClusterNode[]): LocalShard {
   const file = { ...cluster.file, nodes: [...nodes] };
   writeClusterFile(cluster.dir, file);
   writeOrchestratorConfigs(cluster.dir, file);
@@ -161,7 +160,7 @@ function rewrite(cluster: OpenCluster, nodes: readonly ClusterNode[]): OpenClust
 }
 
 /** Before any file is written: only a supervisor on this machine can start and stop the nodes of these files. */
-export function needSupervisor({ dir, file }: OpenCluster): void {
+export function needSupervisor({ dir, file }: LocalShard): void {
   if (file.nodes.some(({ host }) => host !== file.host)) {
     throw cliErrors.error(
       "refused",
@@ -186,7 +185,7 @@ export function tellSupervisor(dir: string): void {
 }
 
 /** Removes settings from the nodes' own files. True if one of them was there. */
-export function unsetInFiles({ dir, file }: OpenCluster, names: readonly string[]): boolean {
+export function unsetInFiles({ dir, file }: LocalShard, names: readonly string[]): boolean {
   let found = false;
   for (const name of file.nodes.map(({ id }) => paths.sidecarConfig(dir, id)).filter(existsSync)) {
     const config = readToEdit<SidecarConfigInput>(formats.sidecarConfig, name);

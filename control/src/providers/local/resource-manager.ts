@@ -5,14 +5,15 @@ import { defaultLocale } from "@quorate/config/locale.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { defaultResourceManagerId, resourceManagerIn } from "@quorate/config/resource-manager.ts";
 import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
-import { type OpenCluster, paths, shardsOf, writeJson } from "./files.ts";
+import type { LocalShard } from "../../deployment/deployment.ts";
+import { paths, shardsOf, writeJson } from "./files.ts";
 
 const readConfig = (file: string): SidecarConfigInput => readToEdit(formats.sidecarConfig, file);
 
 type Founding = Pick<SidecarConfigInput["postgres"], "resourceManagerId" | "locale">;
 
 /** Before any node of a local cluster has data. */
-export function chooseForGood(cluster: OpenCluster, { resourceManagerId, locale }: Founding): void {
+export function chooseForGood(cluster: LocalShard, { resourceManagerId, locale }: Founding): void {
   if ((resourceManagerId ?? locale) === undefined) {
     return;
   }
@@ -25,7 +26,7 @@ export function chooseForGood(cluster: OpenCluster, { resourceManagerId, locale 
 }
 
 /** Undefined: the option agrees with the local cluster. */
-export function resourceManagerDifference({ dir, file }: OpenCluster, wanted?: number): string | undefined {
+export function resourceManagerDifference({ dir, file }: LocalShard, wanted?: number): string | undefined {
   const [first] = file.nodes;
   if (wanted === undefined || first === undefined) {
     return undefined;
@@ -40,7 +41,7 @@ export function resourceManagerDifference({ dir, file }: OpenCluster, wanted?: n
     : `its WAL resource manager has the id ${has} for good, but --resource-manager-id says ${wanted}`;
 }
 
-export function localeDifference({ dir, file }: OpenCluster, wanted?: string): string | undefined {
+export function localeDifference({ dir, file }: LocalShard, wanted?: string): string | undefined {
   const [first] = file.nodes;
   if (wanted === undefined || first === undefined) {
     return undefined;

@@ -3,8 +3,9 @@ import { lstatSync, readdirSync, realpathSync } from "node:fs";
 import path from "node:path";
 import { closedTo, foreignOwner, type OsUser } from "@quorate/common";
 import { handOver, letRead } from "@quorate/common/drop-root.ts";
+import type { LocalShard } from "../../deployment/deployment.ts";
 import { warn } from "../../report.ts";
-import { type OpenCluster, paths, writeClusterFile } from "./files.ts";
+import { paths, writeClusterFile } from "./files.ts";
 
 /** Whether `user` can add to the directory, or put another one in its place. */
 function isChangeableBy(user: OsUser, directory: string): boolean {
@@ -26,7 +27,7 @@ function isChangeableBy(user: OsUser, directory: string): boolean {
 }
 
 /** The nodes say that they run these programs now. The command line takes psql and pg_dump from there. */
-export function adoptBinDir({ dir, file }: OpenCluster, said: string): void {
+export function adoptBinDir({ dir, file }: LocalShard, said: string): void {
   const binDir = path.resolve(said);
   const user = foreignOwner(...file.nodes.map(({ id }) => paths.node(dir, id)));
   if (user !== undefined && isChangeableBy(user, binDir)) {

@@ -7,10 +7,10 @@ import type { BackupConfigInput } from "@quorate/config/backup-config.ts";
 import type { ClusterFile } from "@quorate/config/cluster-file.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import { localServer } from "../../backups/backup.ts";
+import type { LocalShard } from "../../deployment/deployment.ts";
 import { planShards, type ShardsOptions, shardSettings } from "../../shards/plan.ts";
 import {
   homeDirOf,
-  type OpenCluster,
   openCluster,
   openDirToPostgres,
   paths,
@@ -22,7 +22,7 @@ import {
 } from "./files.ts";
 
 /** Also of a shard that is not listed: one that has been removed keeps its directory, until an operator deletes it. */
-export const dirOf = (home: OpenCluster, name: string): string =>
+export const dirOf = (home: LocalShard, name: string): string =>
   shardDir(home.dir, [home.file.cluster], name);
 
 /** All shards get the same secrets. Home is written last, because its cluster.json says that all are there. */
@@ -30,7 +30,7 @@ export function writeShards(
   request: ShardsOptions & { readonly dir: string; readonly settings?: Settings },
   binDir: string,
   backup?: BackupConfigInput,
-): OpenCluster {
+): LocalShard {
   const plans = planShards(request, binDir);
   const names = plans.map(({ cluster }) => cluster);
   let model: string | undefined;
@@ -51,7 +51,7 @@ export function writeShard(
   model: string | undefined,
   settings: Settings,
   backup: BackupConfigInput | undefined,
-): OpenCluster {
+): LocalShard {
   mkdirSync(dir, { recursive: true, mode: 0o755 });
   mkdirSync(paths.secrets(dir), { mode: 0o700 });
   if (model !== undefined) {
@@ -72,7 +72,7 @@ function copySecrets(from: string, to: string): void {
 }
 
 /** Home's list counts, so it comes last. Home alone lists none. */
-export function writeNames(home: OpenCluster, shards: readonly string[]): OpenCluster {
+export function writeNames(home: LocalShard, shards: readonly string[]): LocalShard {
   for (const { dir, file } of shardsOf({
     ...home,
     file: { ...home.file, shards: [...shards] },
@@ -90,7 +90,7 @@ function putShards(file: string, shards: readonly object[]): void {
 }
 
 /** Tells each sidecar and the gateway where the other shards are. Nodes that have joined tell each other. */
-export function introduce(shards: readonly OpenCluster[]): void {
+export function introduce(shards: readonly LocalShard[]): void {
   for (const { dir, file } of shards.filter((shard) => shard.file.joined !== true)) {
     const others = shards
       .filter((other) => other.dir !== dir)
@@ -119,7 +119,7 @@ export function introduce(shards: readonly OpenCluster[]): void {
 }
 
 /** Sidecars notice their new files by themselves. The gateway is told by home's supervisor. */
-export function nodesHaveChanged(shard: OpenCluster): void {
+export function nodesHaveChanged(shard: LocalShard): void {
   introduce(shardsOf(shard));
   const home = homeDirOf(shard);
   const supervisor = livePid(paths.supervisorPid(home), home);

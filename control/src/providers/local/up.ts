@@ -22,6 +22,7 @@ import { budgetIn } from "@quorate/config/sizing.ts";
 import { twinDir } from "@quorate/config/twin.ts";
 import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import { localLink } from "../../access/web-logins.ts";
+import { accessOf, findNode, type LocalShard } from "../../deployment/deployment.ts";
 import { describeAll, takeSightings } from "../../deployment/observe.ts";
 import { cliErrors } from "../../error-codes.ts";
 import { type BroughtUp, bringUp, cohortNodes } from "../../nodes/bring-up.ts";
@@ -34,14 +35,11 @@ import { initLocally, joinLocally } from "../machines/local.ts";
 import { backupSection, hasOwnKey, isUsual } from "./backup-section.ts";
 import { purge, supervisorPid } from "./down.ts";
 import {
-  accessOf,
   appUrl,
   checkPostgresUser,
   checkReachable,
   clusterExists,
-  findNode,
   gatewayUrl,
-  type OpenCluster,
   openCluster,
   openDirToPostgres,
   openWhole,
@@ -140,7 +138,7 @@ async function checkRequest(request: UpRequest): Promise<void> {
 }
 
 /** Without the key no backup can be read: it is shown once, to be kept elsewhere. */
-function showRepositoryKey(cluster: OpenCluster, backup: BackupConfigInput): void {
+function showRepositoryKey(cluster: LocalShard, backup: BackupConfigInput): void {
   const { dir } = cluster;
   const file = paths.repositoryKey(dir);
   const { repository } = backup;
@@ -159,7 +157,7 @@ function backupFile({ backup }: UpRequest): string | undefined {
 }
 
 /** Before any file is changed. A sidecar would refuse, too, but only its log would say why. */
-function checkFormats({ dir, file }: OpenCluster): void {
+function checkFormats({ dir, file }: LocalShard): void {
   for (const { id } of file.nodes) {
     checkFileFormat(formats.sidecarConfig, paths.sidecarConfig(dir, id));
     checkNodeFormats(paths.node(dir, id));
@@ -191,7 +189,7 @@ async function useInstalledPrograms({ dir, major }: UpRequest): Promise<void> {
   }
 }
 
-async function prepareFiles(request: UpRequest): Promise<OpenCluster> {
+async function prepareFiles(request: UpRequest): Promise<LocalShard> {
   const { dir, settings = {} } = request;
   if (clusterExists(dir)) {
     await useInstalledPrograms(request);
@@ -259,7 +257,7 @@ function signalled(): Promise<NodeJS.Signals> {
   });
 }
 
-async function bringUpMachines(cluster: OpenCluster): Promise<BroughtUp> {
+async function bringUpMachines(cluster: LocalShard): Promise<BroughtUp> {
   const { dir, file } = cluster;
   const isNew = file.nodes.some(({ id }) => !existsSync(paths.sidecarConfig(dir, id)));
   const leader = await joinLocally(cluster);
@@ -354,7 +352,7 @@ export async function up(request: UpRequest) {
 }
 
 /** After an update of the installation, the processes are still those of before. */
-async function tellOtherRelease(cluster: OpenCluster): Promise<void> {
+async function tellOtherRelease(cluster: LocalShard): Promise<void> {
   const others = (await takeSightings(cluster)).flatMap(({ status }) =>
     status === undefined || status.sidecarVersion === runningRelease ? [] : status.sidecarVersion,
   );
@@ -366,7 +364,7 @@ async function tellOtherRelease(cluster: OpenCluster): Promise<void> {
 }
 
 /** A cluster without its front door is a cluster all the same: then that is said. */
-async function gatewayListens(cluster: OpenCluster): Promise<void> {
+async function gatewayListens(cluster: LocalShard): Promise<void> {
   const { dir, file } = cluster;
   const { tls } = accessOf(cluster);
   for (const { id, host, ports } of file.gateways) {
@@ -389,7 +387,7 @@ async function gatewayListens(cluster: OpenCluster): Promise<void> {
 }
 
 /** It ends with one connection string and one link. */
-function announce(cluster: OpenCluster, leader: string, page: string): void {
+function announce(cluster: LocalShard, leader: string, page: string): void {
   const { shards } = cluster.file;
   const poolers = cluster.file.nodes.flatMap(({ id, host, ports }) =>
     ports.pooler === undefined ? [] : [`${id} ${host}:${ports.pooler}`],
@@ -410,7 +408,7 @@ function announce(cluster: OpenCluster, leader: string, page: string): void {
 }
 
 /** Home has the gateway, so it stops first. */
-async function stopSupervisors(shards: readonly OpenCluster[]): Promise<void> {
+async function stopSupervisors(shards: readonly LocalShard[]): Promise<void> {
   const pids = shards.flatMap(({ dir }) => supervisorPid(dir) ?? []);
   if (pids.length === 0) {
     return;

@@ -40,6 +40,7 @@ import { withOrigin } from "../../backups/backup-origin.ts";
 import { withRepository } from "../../backups/backup-source.ts";
 import { fillFirstNode } from "../../backups/origin.ts";
 import { type RestoreRequest, targetOf } from "../../backups/restore.ts";
+import { bad } from "../../error-codes.ts";
 import { say } from "../../report.ts";
 import { originOfNode } from "../../shards/node-origin.ts";
 import { readShardsSecret, type ShardsSecret } from "../../shards/secret.ts";
@@ -52,7 +53,7 @@ import {
   type WithMajor,
   writeNode,
 } from "./node-files.ts";
-import { bad, parseAddresses, portsFrom } from "./places.ts";
+import { parseAddresses, portsFrom } from "./places.ts";
 
 export type InitRequest = Pick<RestoreRequest, "toTime" | "toLsn" | "toName" | "backupSet"> & {
   readonly machine: Machine;

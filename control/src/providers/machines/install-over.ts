@@ -6,9 +6,9 @@ import { existsSync, realpathSync } from "node:fs";
 import path from "node:path";
 import { pathToFileURL } from "node:url";
 import { readJsonFile, runningRelease, writeDurable } from "@quorate/common";
+import { bad } from "../../error-codes.ts";
 import { say } from "../../report.ts";
 import { sidecarMain } from "../local/programs.ts";
-import { bad } from "./places.ts";
 
 const launcher = "orchestrator/cli/bin/quorate.js";
 const sidecar = "sidecar/src/main.ts";

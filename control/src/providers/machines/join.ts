@@ -29,7 +29,7 @@ import {
   welcomeSchema,
 } from "@quorate/config/joining.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
-import { cliErrors } from "../../error-codes.ts";
+import { bad, cliErrors } from "../../error-codes.ts";
 import { say, warn } from "../../report.ts";
 import { printable } from "../../status/log-lines.ts";
 import {
@@ -40,7 +40,7 @@ import {
   type Machine,
   writeNode,
 } from "./node-files.ts";
-import { bad, parseAddresses, portsFrom } from "./places.ts";
+import { parseAddresses, portsFrom } from "./places.ts";
 
 export type JoinOptions = {
   /** Nodes of the cluster. */

@@ -6,19 +6,11 @@ import { operatorCredential, poll } from "@quorate/common";
 import type { ClusterFile } from "@quorate/config/cluster-file.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { manage } from "@quorate/proto/management.ts";
+import { type ClusterNode, findNode, type LocalShard } from "../../deployment/deployment.ts";
 import { grpcAddress, takePicture } from "../../deployment/observe.ts";
 import { withProgressOf } from "../../deployment/progress.ts";
 import { say } from "../../report.ts";
-import {
-  type ClusterNode,
-  findNode,
-  type OpenCluster,
-  openCluster,
-  openDirToPostgres,
-  paths,
-  shardsOf,
-  writeClusterFile,
-} from "../local/files.ts";
+import { openCluster, openDirToPostgres, paths, shardsOf, writeClusterFile } from "../local/files.ts";
 import { tellSupervisor } from "../local/membership.ts";
 import type { UpRequest } from "../local/up.ts";
 import { backupOption } from "./backup-option.ts";
@@ -31,7 +23,7 @@ const limits = { timeoutMs: 300_000, intervalMs: 300 };
 const firstPortOf = ({ ports }: ClusterNode): number => ports.grpc - portsFrom(0).grpc;
 
 /** Above those of all shards' nodes, and of `before` more. Only home's nodes run gateways. */
-export function nextPorts(shard: OpenCluster, hasGateway: boolean, before = 0): ClusterNode["ports"] {
+export function nextPorts(shard: LocalShard, hasGateway: boolean, before = 0): ClusterNode["ports"] {
   const highest = Math.max(...shardsOf(shard).flatMap(({ file }) => file.nodes.map(firstPortOf)));
   const { pooler, poolerRead, ...own } = portsFrom(highest + 10 * (before + 1));
   return hasGateway ? { pooler, poolerRead, ...own } : own;
@@ -47,7 +39,7 @@ export function placeOf(dir: string, node: ClusterNode) {
 export async function initLocally(
   { dir, backup, major, resourceManagerId, locale, settings = {} }: UpRequest,
   plan: ClusterFile,
-): Promise<OpenCluster> {
+): Promise<LocalShard> {
   const repository = paths.repository(dir);
   const { shared } = await initNode({
     ...placeOf(dir, findNode({ file: plan }, "n1")),
@@ -80,7 +72,7 @@ export async function initLocally(
 }
 
 /** Nodes of cluster.json that have no files yet join. Returns the leader, when the new ones stream and count. */
-export async function joinLocally(cluster: OpenCluster): Promise<string> {
+export async function joinLocally(cluster: LocalShard): Promise<string> {
   const { dir, file } = cluster;
   say("waiting for a leader");
   const founded = (): boolean =>

@@ -6,8 +6,6 @@ import { hostSchema } from "@quorate/config/config-file.ts";
 import { type NodeWish, nodeWishSchema } from "@quorate/config/joining.ts";
 import { bad } from "../../error-codes.ts";
 
-export { bad };
-
 export const defaultPort = 5432;
 /** The systemd unit of the package runs this one. */
 export const systemNodeDir = "/var/lib/quorate/node";

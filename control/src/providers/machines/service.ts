@@ -10,12 +10,13 @@ import { nodePaths } from "@quorate/config/node-paths.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { takePicture } from "../../deployment/observe.ts";
 import { findCluster } from "../../deployment/target.ts";
+import { bad } from "../../error-codes.ts";
 import { reporter, say } from "../../report.ts";
 import { hindrancesOf } from "../../status/advice.ts";
 import type { NodePicture } from "../../status/cluster-status.ts";
 import { isRoot } from "../local/files.ts";
 import { sidecarMain } from "../local/programs.ts";
-import { bad, systemNodeDir } from "./places.ts";
+import { systemNodeDir } from "./places.ts";
 
 const startTimeoutMs = 120_000;
 

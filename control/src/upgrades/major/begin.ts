@@ -2,6 +2,7 @@
 import { randomBytes } from "node:crypto";
 import type { TwinPlan } from "@quorate/config/twin.ts";
 import { manage } from "@quorate/proto/management.ts";
+import { findNode, type Shard } from "../../deployment/deployment.ts";
 import {
   askLeader as askSidecar,
   grpcAddress,
@@ -10,7 +11,6 @@ import {
 } from "../../deployment/observe.ts";
 import { betweenSteps } from "../../interrupt.ts";
 import { withSession } from "../../nodes/cohort.ts";
-import { findNode, type OpenCluster } from "../../providers/local/files.ts";
 import { counted, say } from "../../report.ts";
 import { isWhole } from "../../status/cluster-status.ts";
 import { askLeader } from "../../workflows/records.ts";
@@ -28,7 +28,7 @@ const foundTimeoutMs = 180_000;
 const sizeSql = `select pg_size_pretty(sum(pg_database_size(oid))) as size,
   (sum(pg_database_size(oid)) + pg_size_bytes(current_setting('max_wal_size')))::float8 as bytes from pg_database`;
 
-async function planOf(cluster: OpenCluster, { major, portOffset = 100 }: BeginOptions): Promise<TwinPlan> {
+async function planOf(cluster: Shard, { major, portOffset = 100 }: BeginOptions): Promise<TwinPlan> {
   const { nodes, joined, policy } = cluster.file;
   const record = await askSidecar(cluster, "record", {});
   const isChanging =
@@ -51,7 +51,7 @@ async function planOf(cluster: OpenCluster, { major, portOffset = 100 }: BeginOp
 }
 
 /** Everything that can be refused is refused here. It changes nothing. */
-export async function planUpgrade(cluster: OpenCluster, options: BeginOptions): Promise<TwinPlan> {
+export async function planUpgrade(cluster: Shard, options: BeginOptions): Promise<TwinPlan> {
   if (!isWhole(await takeAwakePicture(cluster))) {
     throw refusal('an upgrade needs a complete cluster: see "quorate status"');
   }

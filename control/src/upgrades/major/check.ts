@@ -3,9 +3,9 @@ import path from "node:path";
 import type { Finding } from "@quorate/config/import-wish.ts";
 import { compareSqlVersions, ownExtensions } from "@quorate/config/sql-versions.ts";
 import { manage, type ReplyOf } from "@quorate/proto/management.ts";
+import type { Shard } from "../../deployment/deployment.ts";
 import { grpcAddress } from "../../deployment/observe.ts";
 import { cliErrors } from "../../error-codes.ts";
-import type { OpenCluster } from "../../providers/local/files.ts";
 import { say } from "../../report.ts";
 import { securityWarning, securityWarnings } from "../../status/postgres-security.ts";
 import { askHome, askLeader } from "../../workflows/records.ts";
@@ -95,7 +95,7 @@ export function heed(findings: readonly Finding[]): void {
 }
 
 /** A machine knows where its package has them. For a local cluster they are found or built here. */
-export async function findPrograms(cluster: OpenCluster, options: MajorOptions): Promise<Programs> {
+export async function findPrograms(cluster: Shard, options: MajorOptions): Promise<Programs> {
   const { major } = options;
   const given = options.binDir ?? (cluster.remote === true ? undefined : await postgresPrograms(major));
   const request = { major, binDir: given && path.resolve(given) };
@@ -106,7 +106,7 @@ export async function findPrograms(cluster: OpenCluster, options: MajorOptions):
 }
 
 /** It only reads. `from`: the version that the leader runs. `databases`: all that take connections. */
-export async function checkMajor(cluster: OpenCluster, options: MajorOptions) {
+export async function checkMajor(cluster: Shard, options: MajorOptions) {
   const [{ from = "", databases = [] } = {}] = await askLeader<{ from?: string; databases?: string[] }>(
     cluster,
     `select split_part(current_setting('server_version'), ' ', 1) as from,

@@ -5,16 +5,16 @@ import type { RecordedNode } from "@quorate/config/cluster-record.ts";
 import { type TwinPlan, type TwinState, twinOf } from "@quorate/config/twin.ts";
 import { useClientAccess } from "@quorate/proto";
 import { manage } from "@quorate/proto/management.ts";
+import { accessOf, type Shard } from "../../deployment/deployment.ts";
 import { grpcAddress } from "../../deployment/observe.ts";
 import { cliErrors } from "../../error-codes.ts";
-import { accessOf, type OpenCluster } from "../../providers/local/files.ts";
 
 export type Upgrade = {
   readonly plan: TwinPlan;
   /** At the nodes' own ports. */
-  readonly old: OpenCluster;
+  readonly old: Shard;
   /** The new cluster, wherever its nodes are now. */
-  readonly next: OpenCluster;
+  readonly next: Shard;
   /** Of the nodes that answer. Null: it has no twin. */
   readonly states: ReadonlyMap<string, TwinState | null>;
   /** The old cluster has begun to stop for good. */
@@ -27,13 +27,13 @@ export const refusal = (text: string): Error => cliErrors.error("refused", text)
 export const commandOf = ({ major }: { major: number }, step?: string): string =>
   `"quorate cluster upgrade --major ${major}${step === undefined ? "" : ` --${step}`}"`;
 
-export function withNodes(cluster: OpenCluster, recorded: readonly RecordedNode[]): OpenCluster {
+export function withNodes(cluster: Shard, recorded: readonly RecordedNode[]): Shard {
   const nodes = recorded.map(({ machine: _, ...node }) => node);
   useClientAccess(accessOf(cluster), nodes.map(grpcAddress));
   return { ...cluster, file: { ...cluster.file, nodes } };
 }
 
-async function statesOf({ file }: OpenCluster): Promise<Upgrade["states"]> {
+async function statesOf({ file }: Shard): Promise<Upgrade["states"]> {
   const asked = file.nodes.map((node) =>
     manage(grpcAddress(node), "twin", {}, askTimeoutMs).then(
       ({ state }) => [[node.id, state] as const],
@@ -43,7 +43,7 @@ async function statesOf({ file }: OpenCluster): Promise<Upgrade["states"]> {
   return new Map((await Promise.all(asked)).flat());
 }
 
-export async function upgradeOf(cluster: OpenCluster, plan: TwinPlan): Promise<Upgrade> {
+export async function upgradeOf(cluster: Shard, plan: TwinPlan): Promise<Upgrade> {
   const old = withNodes(cluster, plan.record.nodes);
   const states = await statesOf(old);
   const isEnding = [...states.values()].some((state) => /retired|moving|moved/.test(state?.stage.name ?? ""));
@@ -69,13 +69,13 @@ export async function upgradeOf(cluster: OpenCluster, plan: TwinPlan): Promise<U
 export const hasMoved = (states: Upgrade["states"], id: string): boolean =>
   states.get(id) === null || states.get(id)?.stage.name === "moved";
 
-export async function findUpgrade(cluster: OpenCluster): Promise<Upgrade | undefined> {
+export async function findUpgrade(cluster: Shard): Promise<Upgrade | undefined> {
   const state = [...(await statesOf(cluster)).values()].find((each) => each !== null);
   return state && upgradeOf(cluster, state.plan);
 }
 
 /** For --twin. */
-export async function twinCluster(cluster: OpenCluster): Promise<OpenCluster> {
+export async function twinCluster(cluster: Shard): Promise<Shard> {
   const upgrade = await findUpgrade(cluster);
   if (upgrade === undefined) {
     throw refusal("no node tells of a major upgrade, so there is no new cluster: leave out --twin");

@@ -3,10 +3,10 @@ import { createHash } from "node:crypto";
 import { type ImportWish, importWishSchema } from "@quorate/config/import-wish.ts";
 import type { TwinPlan } from "@quorate/config/twin.ts";
 import { scramVerifier } from "@quorate/wire/scram.ts";
+import type { Shard } from "../../deployment/deployment.ts";
 import { askLeader as askSidecar, leaderNode } from "../../deployment/observe.ts";
 import { withSocketOf } from "../../deployment/superuser.ts";
 import { betweenSteps } from "../../interrupt.ts";
-import type { OpenCluster } from "../../providers/local/files.ts";
 import { say } from "../../report.ts";
 import {
   type Both,
@@ -46,7 +46,7 @@ export const importsOf = ({ next }: Upgrade, timeoutMs?: number): Promise<Workfl
 
 const databasesSql = "select datname from pg_database where datallowconn and datconnlimit <> -2 order by 1";
 
-export async function databasesOf(cluster: OpenCluster): Promise<string[]> {
+export async function databasesOf(cluster: Shard): Promise<string[]> {
   return (await persist("a leader", () => askLeader<{ datname: string }>(cluster, databasesSql))).map(
     ({ datname }) => datname,
   );
@@ -56,11 +56,7 @@ export async function databasesOf(cluster: OpenCluster): Promise<string[]> {
 export const lackingImports = (databases: readonly string[], imports: readonly Workflow[]): string[] =>
   databases.filter((name) => !isOwnDatabase(name) && !imports.some(({ summary }) => summary === name));
 
-export async function wishFor(
-  old: OpenCluster,
-  { password }: TwinPlan,
-  database: string,
-): Promise<ImportWish> {
+export async function wishFor(old: Shard, { password }: TwinPlan, database: string): Promise<ImportWish> {
   const upgradeOf = old.file.nodes.map(({ host, ports }) => ({
     host,
     port: ports.postgres,
@@ -80,7 +76,7 @@ export async function wishFor(
 /** Roles with their passwords, settings, and the rights that no import brings. `between` makes databases. */
 export async function copyAccounts(
   { major }: TwinPlan,
-  [source, target]: readonly [OpenCluster, OpenCluster],
+  [source, target]: readonly [Shard, Shard],
   between?: (both: Both) => Promise<void>,
 ): Promise<void> {
   const binDir = await postgresPrograms(major);

@@ -4,13 +4,14 @@ import type { RecordedNode } from "@quorate/config/cluster-record.ts";
 import { raiseSequences } from "@quorate/config/raise-sequences.ts";
 import { twinOf } from "@quorate/config/twin.ts";
 import { manage } from "@quorate/proto/management.ts";
+import type { Shard } from "../../deployment/deployment.ts";
 import { askLeader as askSidecar, grpcAddress, leaderNode, takePicture } from "../../deployment/observe.ts";
 import { withProgressOf } from "../../deployment/progress.ts";
 import { withSocketOf } from "../../deployment/superuser.ts";
 import { betweenSteps } from "../../interrupt.ts";
 import { withSession } from "../../nodes/cohort.ts";
 import { leave } from "../../nodes/rolling.ts";
-import { type OpenCluster, openCluster, paths } from "../../providers/local/files.ts";
+import { openCluster, paths } from "../../providers/local/files.ts";
 import { tellSupervisor } from "../../providers/local/membership.ts";
 import { livePid } from "../../providers/local/processes.ts";
 import { adoptBinDir } from "../../providers/local/root.ts";
@@ -27,7 +28,7 @@ const moveTimeoutMs = 180_000;
 const endTimeoutMs = 86_400_000;
 
 /** Those of a local cluster must forget the old one, before a new node answers at its addresses. */
-async function restartOrchestrators({ dir, file }: OpenCluster): Promise<void> {
+async function restartOrchestrators({ dir, file }: Shard): Promise<void> {
   const pids = () => file.orchestrators.map(({ id }) => livePid(paths.orchestratorPid(dir, id)));
   const before = pids();
   if (before.length > 0) {
@@ -50,7 +51,7 @@ async function retireOld({ old, next, states }: Upgrade, nodes: readonly Recorde
 }
 
 /** These nodes lead or stream, at these addresses. */
-export function awaitWorking(cluster: OpenCluster, nodes: readonly RecordedNode[]): Promise<unknown> {
+export function awaitWorking(cluster: Shard, nodes: readonly RecordedNode[]): Promise<unknown> {
   const work = async (): Promise<boolean> => {
     const picture = await takePicture(cluster);
     return nodes.every(
@@ -108,7 +109,7 @@ const sweepSql = `do $$ begin
 end $$`;
 
 /** Behind a closed gate the database has got the new cluster's rows, but not its sequences. */
-async function mendSequences(old: OpenCluster, database: string): Promise<void> {
+async function mendSequences(old: Shard, database: string): Promise<void> {
   await withSocketOf(await leaderNode(old), async (server) => {
     await using sessions = new Sessions();
     const session = await sessions.open(server, database);

@@ -3,9 +3,10 @@
 import { isDeepStrictEqual } from "node:util";
 import { formats, readToEdit } from "@quorate/common";
 import { manage } from "@quorate/proto/management.ts";
+import type { Shard } from "../../deployment/deployment.ts";
 import { grpcAddress } from "../../deployment/observe.ts";
 import { betweenSteps } from "../../interrupt.ts";
-import { type OpenCluster, paths, writeJson } from "../../providers/local/files.ts";
+import { paths, writeJson } from "../../providers/local/files.ts";
 import { tellSupervisor } from "../../providers/local/membership.ts";
 import { say } from "../../report.ts";
 import { askLeader } from "../../workflows/records.ts";
@@ -14,7 +15,7 @@ import { persist, presentNodes, refusal, type Upgrade } from "./clusters.ts";
 const turnMs = 10_000;
 
 /** Those of a local cluster that belong to no node. Returns how many will restart. */
-export function tellOwnGateways({ dir, file }: OpenCluster, upgrade: object | undefined): number {
+export function tellOwnGateways({ dir, file }: Shard, upgrade: object | undefined): number {
   let changed = 0;
   for (const { id } of file.gateways) {
     const before = readToEdit<{ upgrade?: object }>(formats.gatewayConfig, paths.gatewayConfig(dir, id));
@@ -30,7 +31,7 @@ export function tellOwnGateways({ dir, file }: OpenCluster, upgrade: object | un
 }
 
 /** A gateway keeps its leases until its last client has moved. */
-async function gatewaysOf({ file }: OpenCluster): Promise<string[]> {
+async function gatewaysOf({ file }: Shard): Promise<string[]> {
   const asked = file.nodes.map((node) =>
     manage(grpcAddress(node), "twin", {}, 5_000).then(
       ({ gateways }) => gateways,
@@ -41,12 +42,12 @@ async function gatewaysOf({ file }: OpenCluster): Promise<string[]> {
 }
 
 /** Gateways take turns, because their clients wait while the new processes connect. A slow one holds nobody up. */
-async function awaitFewer(left: OpenCluster, most: number): Promise<void> {
+async function awaitFewer(left: Shard, most: number): Promise<void> {
   const areFewer = async () => (await gatewaysOf(left)).length <= Math.max(most, 0);
   await persist("a gateway", areFewer, { timeoutMs: turnMs }).catch(() => undefined);
 }
 
-export async function identifierOf(cluster: OpenCluster): Promise<string> {
+export async function identifierOf(cluster: Shard): Promise<string> {
   const sql = "select system_identifier::text as id from pg_control_system()";
   return persist("a leader", async () => (await askLeader<{ id: string }>(cluster, sql))[0]?.id ?? false);
 }

@@ -4,10 +4,10 @@ import { messageOf } from "@quorate/common";
 import type { NodeStatus } from "@quorate/proto";
 import type { InPlaceStep } from "@quorate/proto/in-place.ts";
 import { manage } from "@quorate/proto/management.ts";
+import { type ClusterNode, findNode, type Shard } from "../../deployment/deployment.ts";
 import { grpcAddress } from "../../deployment/observe.ts";
 import { cliErrors } from "../../error-codes.ts";
 import { betweenSteps } from "../../interrupt.ts";
-import { type ClusterNode, findNode, type OpenCluster } from "../../providers/local/files.ts";
 import { say } from "../../report.ts";
 import type { Programs } from "./check.ts";
 
@@ -17,7 +17,7 @@ const answerTimeoutMs = 20_000;
 
 /** Returns when the upgrade is decided. The nodes do the rest. */
 export async function reachDecision(
-  cluster: OpenCluster,
+  cluster: Shard,
   leader: NodeStatus,
   { major, needsArchive }: { readonly major: number; readonly needsArchive: boolean },
   programs: Programs,

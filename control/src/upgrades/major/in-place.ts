@@ -7,16 +7,16 @@ import { cohortIds } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
 import { manage } from "@quorate/proto/management.ts";
 import { backupsOf, makeBackup } from "../../backups/backup.ts";
+import { findNode, type Shard } from "../../deployment/deployment.ts";
 import { grpcAddress, takePicture } from "../../deployment/observe.ts";
 import { withSocketOf } from "../../deployment/superuser.ts";
-import { cliErrors } from "../../error-codes.ts";
+import { bad, cliErrors } from "../../error-codes.ts";
 import { betweenSteps } from "../../interrupt.ts";
 import { leaderAmong } from "../../nodes/bring-up-step.ts";
 import { withSession } from "../../nodes/cohort.ts";
 import { whole } from "../../nodes/rolling.ts";
-import { findNode, type OpenCluster, paths } from "../../providers/local/files.ts";
+import { paths } from "../../providers/local/files.ts";
 import { adoptBinDir } from "../../providers/local/root.ts";
-import { bad } from "../../providers/machines/places.ts";
 import { addToResult, say } from "../../report.ts";
 import { checkMajor, heed, type MajorOptions } from "./check.ts";
 import { reachDecision, workTimeoutMs } from "./in-place-steps.ts";
@@ -26,7 +26,7 @@ type InPlaceOptions = MajorOptions & { readonly withoutBackup?: boolean };
 const settleTimeoutMs = 120_000;
 
 /** The oldest major version that a node has, when no upgrade is under way. `restarting`: silence is expected. */
-async function settledMajor({ file }: OpenCluster, restarting: boolean): Promise<number> {
+async function settledMajor({ file }: Shard, restarting: boolean): Promise<number> {
   let seen = "";
   let waits = restarting;
   const look = async (): Promise<number | undefined> => {
@@ -59,7 +59,7 @@ async function settledMajor({ file }: OpenCluster, restarting: boolean): Promise
 }
 
 /** The leader of a cluster in which all running nodes stream, and what keeps nodes from taking part. */
-function survey(cluster: OpenCluster): Promise<{ leader: NodeStatus; obstacles: string[] }> {
+function survey(cluster: Shard): Promise<{ leader: NodeStatus; obstacles: string[] }> {
   return withSession(cluster, async (session) => {
     await whole(session, "an upgrade needs a complete cluster");
     const leader = await session.require("a leader", () => leaderAmong(session.statuses()), settleTimeoutMs);
@@ -84,7 +84,7 @@ function blocking(obstacle: string): Finding {
 }
 
 /** All that can be refused is refused here. */
-async function check(cluster: OpenCluster, options: InPlaceOptions) {
+async function check(cluster: Shard, options: InPlaceOptions) {
   const { leader, obstacles } = await survey(cluster);
   if (leader.backup === undefined && options.withoutBackup !== true) {
     obstacles.push(
@@ -107,7 +107,7 @@ async function check(cluster: OpenCluster, options: InPlaceOptions) {
   return { programs, findings };
 }
 
-async function backUpBefore(cluster: OpenCluster): Promise<void> {
+async function backUpBefore(cluster: Shard): Promise<void> {
   say("making a backup");
   await makeBackup(cluster, "incr", workTimeoutMs);
   const label = (await backupsOf(cluster)).at(-1)?.label;
@@ -116,7 +116,7 @@ async function backUpBefore(cluster: OpenCluster): Promise<void> {
 }
 
 /** The nodes make it by themselves, as they make the first backup of a new cluster. */
-async function awaitBackup(cluster: OpenCluster, major: number): Promise<void> {
+async function awaitBackup(cluster: Shard, major: number): Promise<void> {
   say(`waiting for the first backup of PostgreSQL ${major}`);
   let activeAtMs = performance.now();
   const look = async () => {
@@ -142,7 +142,7 @@ async function awaitBackup(cluster: OpenCluster, major: number): Promise<void> {
 }
 
 /** It can be repeated. pg_upgrade keeps neither extended statistics nor the counters that autovacuum uses. */
-async function finish(cluster: OpenCluster, leader: NodeStatus, major: number): Promise<void> {
+async function finish(cluster: Shard, leader: NodeStatus, major: number): Promise<void> {
   if (cluster.remote !== true) {
     const { binDir } = loadSidecarConfig(paths.sidecarConfig(cluster.dir, leader.node)).postgres;
     adoptBinDir(cluster, binDir);
@@ -164,7 +164,7 @@ async function finish(cluster: OpenCluster, leader: NodeStatus, major: number): 
   say(`The cluster runs PostgreSQL ${major}. "quorate node clear ID" removes the old data of a node.`);
 }
 
-export async function upgradeInPlace(cluster: OpenCluster, options: InPlaceOptions) {
+export async function upgradeInPlace(cluster: Shard, options: InPlaceOptions) {
   const { major, dryRun = false } = options;
   const has = await settledMajor(cluster, false);
   if (has > major) {

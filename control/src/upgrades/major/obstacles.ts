@@ -1,6 +1,6 @@
 /** What a copy through the Materializer would lose, or can't do. It only reads the old cluster. */
 import type { Finding } from "@quorate/config/import-wish.ts";
-import type { OpenCluster } from "../../providers/local/files.ts";
+import type { Shard } from "../../deployment/deployment.ts";
 import { allWorkflows, askHome, askLeader, hasEnded } from "../../workflows/records.ts";
 
 /** `sql` gives names. */
@@ -99,7 +99,7 @@ const blocks = (names: readonly string[], text: string, mend: string): Finding[]
     : [{ level: "blocks", topic: "upgrade", text: `${text}: ${names.join(", ")}.`, mend: [mend] }];
 
 async function ask(
-  cluster: OpenCluster,
+  cluster: Shard,
   database: string,
   questions: readonly Question[],
   prefix: string,
@@ -111,7 +111,7 @@ async function ask(
 
 /** What only the cluster has that an end gives up. Its gates are closed. */
 export async function findStrays(
-  cluster: OpenCluster,
+  cluster: Shard,
   side: string,
   databases: readonly string[],
 ): Promise<Finding[]> {
@@ -126,7 +126,7 @@ export async function findStrays(
 }
 
 /** An import refuses these too, but only when the databases before it have switched. */
-export async function findLateTables(old: OpenCluster, databases: readonly string[]): Promise<Finding[]> {
+export async function findLateTables(old: Shard, databases: readonly string[]): Promise<Finding[]> {
   const findings: Finding[] = [];
   for (const database of databases) {
     findings.push(...(await ask(old, database, [ofServingDatabase], `${database}: `)));
@@ -142,8 +142,8 @@ const droppedRolesSql = `select quote_ident(rolname) as role, array_agg(distinct
 
 /** Roles that only `spare` has, and that can't be dropped there. Only a person knows who gets their objects. */
 export async function findDroppedRoles(
-  serving: OpenCluster,
-  spare: OpenCluster,
+  serving: Shard,
+  spare: Shard,
   side: "old" | "new",
 ): Promise<Finding[]> {
   const present = await askLeader<{ rolname: string }>(serving, "select rolname from pg_roles");
@@ -160,7 +160,7 @@ export async function findDroppedRoles(
 }
 
 /** Asked again before a switch. */
-export async function findLosses(cluster: OpenCluster, databases: readonly string[]): Promise<Finding[]> {
+export async function findLosses(cluster: Shard, databases: readonly string[]): Promise<Finding[]> {
   const running = (await allWorkflows(cluster)).filter((each) => !hasEnded(each)).map(({ name }) => name);
   const findings = [
     ...blocks(running, "Workflows are under way", "Complete or cancel them."),
@@ -180,7 +180,7 @@ export async function findLosses(cluster: OpenCluster, databases: readonly strin
 }
 
 /** Each database has a stream. Copies and comparisons need a little more. */
-export async function findShortages(cluster: OpenCluster, databaseCount: number): Promise<Finding[]> {
+export async function findShortages(cluster: Shard, databaseCount: number): Promise<Finding[]> {
   const short = await askLeader<{ name: string; needed: string }>(
     cluster,
     `select name, used + $1 as needed from (select 'max_replication_slots', count(*) from pg_replication_slots

@@ -2,10 +2,10 @@
 import { formatRuleset, memberOf, planRulesetChange, type Ruleset } from "@quorate/consensus";
 import { addressProperties } from "@quorate/orchestrator/addresses.ts";
 import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
+import { findNode, type Shard } from "../../deployment/deployment.ts";
 import { leaderAmong } from "../../nodes/bring-up-step.ts";
 import { withSession } from "../../nodes/cohort.ts";
 import { leave, whole } from "../../nodes/rolling.ts";
-import { findNode, type OpenCluster } from "../../providers/local/files.ts";
 import { persist } from "./clusters.ts";
 
 const settleTimeoutMs = 180_000;
@@ -14,7 +14,7 @@ const changeTimeoutMs = 10_000;
 /** One step. True: they are in force. */
 async function approach(
   session: CohortSession,
-  cluster: OpenCluster,
+  cluster: Shard,
   model: Ruleset | undefined,
 ): Promise<boolean> {
   const leader = leaderAmong(session.statuses());
@@ -59,7 +59,7 @@ async function approach(
 }
 
 /** Returns when all nodes that answer stream under these rules. Without `model`, only addresses change. */
-export function settleRules(cluster: OpenCluster, model?: Ruleset): Promise<void> {
+export function settleRules(cluster: Shard, model?: Ruleset): Promise<void> {
   return withSession(cluster, async (session) => {
     await persist(
       'the new cluster to have its rules ("quorate status --twin")',

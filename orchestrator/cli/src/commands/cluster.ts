@@ -1,8 +1,8 @@
 /** quorate cluster upgrade, suspend and resume. */
 
 import { parseDuration } from "@quorate/common";
+import { bad } from "@quorate/control/error-codes.ts";
 import type { Input } from "@quorate/control/operations/index.ts";
-import { bad } from "@quorate/control/providers/machines/places.ts";
 import { type Command, InvalidArgumentError, Option } from "commander";
 import { jsonOption, parseMajor, throttleOption, verb } from "./parts.ts";
 import { run, runs } from "./run.ts";

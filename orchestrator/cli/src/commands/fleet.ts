@@ -1,7 +1,7 @@
 /** The verbs of a fleet. */
 
 import { defaultMajor } from "@quorate/config/majors.ts";
-import { bad } from "@quorate/control/providers/machines/places.ts";
+import { bad } from "@quorate/control/error-codes.ts";
 import type { Input, Name, Result } from "@quorate/fleet/operations.ts";
 import { type Command, InvalidArgumentError } from "commander";
 import type { Terminal } from "../format/terminal.ts";

@@ -7,10 +7,11 @@ import { newToken, type Welcome } from "@quorate/config/joining.ts";
 import { machineFiles } from "@quorate/config/machine-files.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { findNode } from "@quorate/control/deployment/deployment.ts";
 import { anyNode, grpcAddress } from "@quorate/control/deployment/observe.ts";
 import { findCluster, leaveContext, type Target } from "@quorate/control/deployment/target.ts";
-import { cliErrors } from "@quorate/control/error-codes.ts";
-import { findNode, isRoot } from "@quorate/control/providers/local/files.ts";
+import { bad, cliErrors } from "@quorate/control/error-codes.ts";
+import { isRoot } from "@quorate/control/providers/local/files.ts";
 import { backupOption } from "@quorate/control/providers/machines/backup-option.ts";
 import { type InitRequest, initNode, planFirstNode } from "@quorate/control/providers/machines/init.ts";
 import { joinNode, planJoin } from "@quorate/control/providers/machines/join.ts";
@@ -21,7 +22,6 @@ import {
   writeNode,
 } from "@quorate/control/providers/machines/node-files.ts";
 import {
-  bad,
   defaultPort,
   formatAddress,
   nodeDir,

@@ -1,7 +1,6 @@
 /** quorate web status | run: the command line as a client of the API. */
 import { sleep } from "@quorate/common";
-import { cliErrors } from "@quorate/control/error-codes.ts";
-import { bad } from "@quorate/control/providers/machines/places.ts";
+import { bad, cliErrors } from "@quorate/control/error-codes.ts";
 import { say } from "@quorate/control/report.ts";
 import { formatTable } from "@quorate/control/status/cluster-status.ts";
 import type { Action, Overview } from "@quorate/web/api.ts";

@@ -21,6 +21,13 @@ export {
   writeRecords,
 } from "../../../../control/src/backups/restore.ts";
 export {
+  accessOf,
+  type ClusterNode,
+  type ClusterOrchestrator,
+  findNode,
+  type LocalShard as OpenCluster,
+} from "../../../../control/src/deployment/deployment.ts";
+export {
   anyNode,
   askLeader,
   describeAll,
@@ -45,21 +52,16 @@ export {
   hasCerts,
 } from "../../../../control/src/providers/local/certs.ts";
 export {
-  accessOf,
   appUrl,
-  type ClusterNode,
-  type ClusterOrchestrator,
   checkPostgresUser,
   checkReachable,
   closedParent,
   clusterExists,
-  findNode,
   gatewayUrl,
   homeDirOf,
   isRoot,
   letPostgresRead,
   localBackup,
-  type OpenCluster,
   openCluster,
   openDirToPostgres,
   openWhole,

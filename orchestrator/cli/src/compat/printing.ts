@@ -1,8 +1,8 @@
 /** Operations of both earlier releases, as they were called and as they printed. */
 import * as backup from "../../../../control/src/backups/backup.ts";
 import * as restoring from "../../../../control/src/backups/restore.ts";
+import type { LocalShard } from "../../../../control/src/deployment/deployment.ts";
 import * as certs from "../../../../control/src/providers/local/certs.ts";
-import type { OpenCluster } from "../../../../control/src/providers/local/files.ts";
 import * as audit from "../../../../control/src/status/events.ts";
 import * as watch from "../../../../control/src/status/watch.ts";
 import { printBackups } from "../format/backups.ts";
@@ -17,24 +17,24 @@ export type RestoreRequest = restoring.RestoreRequest & JsonOption;
 
 const printMessage = ({ message }: { message: string }): void => console.log(message);
 
-export const backupList = (cluster: OpenCluster, options: JsonOption) =>
+export const backupList = (cluster: LocalShard, options: JsonOption) =>
   printing(options, () => backup.backupsOf(cluster), printBackups);
 
 export const backupNow = (
-  cluster: OpenCluster,
+  cluster: LocalShard,
   options: JsonOption & { readonly type?: Parameters<typeof backup.makeBackup>[1] },
 ) => printing(options, () => backup.makeBackup(cluster, options.type), printMessage);
 
-export const backupVerify = (cluster: OpenCluster, options: JsonOption) =>
+export const backupVerify = (cluster: LocalShard, options: JsonOption) =>
   printing(options, () => backup.verifyBackups(cluster), printMessage);
 
-export const restore = (original: OpenCluster, word: string | undefined, request: RestoreRequest) =>
+export const restore = (original: LocalShard, word: string | undefined, request: RestoreRequest) =>
   printing(request, () => restoring.restore(original, word, request));
 
-export const events = (cluster: OpenCluster, id: string | undefined, options: EventsOptions) =>
+export const events = (cluster: LocalShard, id: string | undefined, options: EventsOptions) =>
   printing(options, () => audit.events(cluster, id, options), printEvents);
 
-export const watchUntilSignal = (cluster: OpenCluster, json: boolean, footer = "") =>
+export const watchUntilSignal = (cluster: LocalShard, json: boolean, footer = "") =>
   printing({ json }, () => watch.watchUntilSignal(cluster, footer));
 
 /** A program's options may have other fields. */
