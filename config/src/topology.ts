@@ -93,3 +93,5 @@ export function mergeTopologies(own: Topology, other: Topology): Topology {
   );
   return { ...list, shards };
 }
+
+export const maxShards = 64;

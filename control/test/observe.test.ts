@@ -22,7 +22,7 @@ t.test("a leader whose sidecar is slow is asked again, while a follower hears it
         return { id: `n${at + 1}`, zone: "a", host: "127.0.0.1", ports: { grpc: server.port } };
       }),
     );
-    return (await leaderNode({ remote: true, file: { cluster: "main", nodes } } as never)).id;
+    return (await leaderNode({ file: { cluster: "main", nodes } } as never)).id;
   };
   await Promise.all([
     t.resolveMatch(leaderOf(followerStatus("n2", "n1")), "n1"),

@@ -1,11 +1,12 @@
 /** The list of the restore points that commands have made. */
 import { mkdirSync } from "node:fs";
 import { test } from "tap";
+import type { LocalShard } from "../src/deployment/deployment.ts";
 import { paths } from "../src/providers/local/files.ts";
 import { backupsOfShards, keepRequested } from "../src/shards/point-list.ts";
 
 test("commands that run at once keep all their points", async (t) => {
-  const home = { dir: t.testdir() } as OpenCluster;
+  const home = { dir: t.testdir() } as LocalShard;
   mkdirSync(paths.shards(home.dir), { recursive: true });
   const names = ["3fa1", "3fa2", "3fa3"].map((end) => `shards-20261226-050000-${end}`);
   const backups = { s1: "20261226-040000F" };

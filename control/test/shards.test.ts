@@ -4,6 +4,7 @@ import path from "node:path";
 import { gatewayConfigSchema } from "@quorate/config/gateway-config.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { test } from "tap";
+import { asLocal } from "../src/deployment/deployment.ts";
 import { findCluster, findWhole } from "../src/deployment/target.ts";
 import { purge } from "../src/providers/local/down.ts";
 import { openWhole, paths, shardsOf, writeCluster } from "../src/providers/local/files.ts";
@@ -47,7 +48,7 @@ test("the files of three shards, and which of them a command is for", async (t) 
     const values = shards.map((each) => readFileSync(path.join(paths.secrets(each.dir), secret), "utf8"));
     t.equal(new Set(values).size, 1, secret);
   }
-  const s2 = await findCluster({ dir, shard: "s2" });
+  const s2 = asLocal(await findCluster({ dir, shard: "s2" }));
   t.match(loadSidecarConfig(paths.sidecarConfig(s2.dir, "s2n1")), {
     cluster: "s2",
     gateway: {},

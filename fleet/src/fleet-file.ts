@@ -136,8 +136,6 @@ export function clusterIn(fleet: Fleet, { cluster, seats }: Seated): Shard {
   const app = { user: "app", database: "app", passwordFile: "" };
   const unused = { host: "", binDir: "", orchestrators: [], gateways: [] };
   return {
-    dir: fleet.dir,
-    remote: true,
     file: { version: 1, cluster, policy: "majority", nodes, tls, app, ...unused },
   };
 }

@@ -22,7 +22,7 @@ export async function continueJobs(fleet: Fleet, chores: Chores): Promise<void> 
         return removeRequest(dir, id);
       }
       const open = () => findTenant(tenant, { dir });
-      if ((await orphanOf(await open(), request)) !== undefined) {
+      if ((await orphanOf(dir, await open(), request)) !== undefined) {
         await continueJob(request, { tenant, open }, reporter());
       }
     });

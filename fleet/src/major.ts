@@ -5,12 +5,13 @@ import { upgradeInPlace } from "@quorate/control/upgrades/major/in-place.ts";
 import { Chores } from "./chores.ts";
 import { wake, whileAwake } from "./clusters.ts";
 import { alone, clusterIn, type Fleet, type FleetOption, keeperOf, type Seated } from "./fleet-file.ts";
+import { fleetProvider } from "./provider.ts";
 import { withRegister } from "./register.ts";
 
 type MajorOptions = { readonly major: number; readonly dryRun?: boolean; readonly withoutBackup?: boolean };
 
 async function upgradeOne(fleet: Fleet, seated: Seated, options: MajorOptions): Promise<void> {
-  const cluster = clusterIn(fleet, seated);
+  const cluster = { ...clusterIn(fleet, seated), provider: fleetProvider(fleet) };
   // One that is in the middle of an upgrade has no leader. The upgrade says what is wrong.
   await wake(cluster).catch(() => undefined);
   await whileAwake(cluster, () => upgradeInPlace(cluster, options));

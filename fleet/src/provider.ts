@@ -10,6 +10,7 @@ import { withRegister } from "./register.ts";
 
 export const fleetProvider = (fleet: Fleet): Provider => ({
   kind: "fleet",
+  jobsDir: () => fleet.dir,
   changeNodes: ({ file: { cluster } }, work) =>
     withRegister(fleet, async (register) => {
       const entry = await register.hold(cluster);

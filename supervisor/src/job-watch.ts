@@ -13,7 +13,7 @@ export async function watchJobs(dir: string, log: Logger, signal: AbortSignal): 
   const look = async (): Promise<void> => {
     for (const request of readRequests(dir)) {
       const cluster = openCluster(dir);
-      const job = await orphanOf(cluster, request);
+      const job = await orphanOf(dir, cluster, request);
       if (job !== undefined && !signal.aborted) {
         const { id, name, input, shard } = request;
         const target = { dir: homeDirOf(cluster), ...(shard !== undefined && { shard }) };

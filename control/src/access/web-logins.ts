@@ -4,7 +4,7 @@ import { generationOf, type Revocation } from "@quorate/config/cluster-record.ts
 import { isLoopback } from "@quorate/config/config-file.ts";
 import { manage } from "@quorate/proto/management.ts";
 import type { Place, Role } from "@quorate/web/api.ts";
-import type { Shard } from "../deployment/deployment.ts";
+import { isLocal, type Shard } from "../deployment/deployment.ts";
 import { askLeader, grpcAddress } from "../deployment/observe.ts";
 import { listedShards } from "../deployment/shard-set.ts";
 import { bad, cliErrors } from "../error-codes.ts";
@@ -30,7 +30,7 @@ const nobodyAnswers = (): Promise<never> =>
 
 /** Shards on machines have one authority, and so one key. In a directory, home's counts. */
 export function askKey(shards: readonly Shard[]): Promise<string> {
-  const addresses = addressesOf(shards.filter(({ remote }, at) => at === 0 || remote === true));
+  const addresses = addressesOf(shards.filter((shard, at) => at === 0 || !isLocal(shard)));
   return Promise.any(addresses.map((address) => manage(address, "loginKey", {}, askTimeoutMs))).catch(
     nobodyAnswers,
   );

@@ -12,7 +12,7 @@ import type { BackupType } from "@quorate/config/backup-config.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { manage, type ReplyOf } from "@quorate/proto/management.ts";
-import { findNode, type Shard } from "../deployment/deployment.ts";
+import { findNode, isLocal, type LocalShard, type Shard } from "../deployment/deployment.ts";
 import { anyNode, grpcAddress, takeAwakePicture, takeSightings } from "../deployment/observe.ts";
 import { withSocketOf } from "../deployment/superuser.ts";
 import { cliErrors } from "../error-codes.ts";
@@ -34,7 +34,7 @@ const workTimeoutMs = 24 * 86_400_000;
 
 /** A local cluster's backups can be read while it is stopped. */
 export async function backupsOf(cluster: Shard): Promise<Readonly<ReplyOf<"listBackups">>> {
-  if (cluster.remote === true) {
+  if (!isLocal(cluster)) {
     return manage(grpcAddress(await anyNode(cluster)), "listBackups", {});
   }
   const info = await withBackupSource(cluster, ({ pgbackrest }) => pgbackrest.info());
@@ -85,7 +85,7 @@ function runOf({ run, problem }: Outcome): Outcome["run"] {
 
 export async function verifyBackups(cluster: Shard): Promise<Outcome["run"]> {
   const verify = async (): Promise<Outcome> =>
-    cluster.remote === true
+    !isLocal(cluster)
       ? manage(grpcAddress(await anyNode(cluster)), "verifyBackups", {}, workTimeoutMs)
       : withBackupSource(cluster, (source) => runVerify(workOf(source)));
   return runOf(await tell(cluster, "verify", verify));
@@ -149,7 +149,7 @@ async function makeBackupWith(
   return runOf(await tell(cluster, "backup", () => whenFree(make, patienceMs)));
 }
 
-export function localServer(cluster: Shard, id: string): LocalServer {
+export function localServer(cluster: LocalShard, id: string): LocalServer {
   return {
     socketDirectory: path.join(paths.node(cluster.dir, id), "run"),
     port: findNode(cluster, id).ports.postgres,

@@ -6,7 +6,7 @@ import { existsSync } from "node:fs";
 import path from "node:path";
 import { codeOf } from "@quorate/common";
 import { loadNodeConfig } from "@quorate/config/cluster-backup.ts";
-import { isLocal, type Shard } from "../deployment/deployment.ts";
+import { isLocal, type LocalShard, type Shard } from "../deployment/deployment.ts";
 import { leaderNode } from "../deployment/observe.ts";
 import { cliErrors } from "../error-codes.ts";
 import { paths } from "../providers/local/files.ts";
@@ -30,7 +30,7 @@ type Copy = (request: RestoreRequest) => Promise<unknown>;
 const portStep = 100;
 const maxPortTries = 50;
 
-function fromLeader(original: Shard): Copy {
+function fromLeader(original: LocalShard): Copy {
   return async (request) => {
     const plan = newPlan(original, request);
     const dir = await checkInto(request, [plan]);

@@ -26,7 +26,7 @@ import type { Settings } from "@quorate/config/postgres-settings.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 import { manage } from "@quorate/proto/management.ts";
-import type { Shard } from "../deployment/deployment.ts";
+import { isLocal, type Shard } from "../deployment/deployment.ts";
 import { anyNode, grpcAddress, needsWake, takeAwakePicture, takePicture } from "../deployment/observe.ts";
 import { withSocketOf } from "../deployment/superuser.ts";
 import { cliErrors } from "../error-codes.ts";
@@ -123,7 +123,7 @@ function describe(target: ReplayTarget): string {
 
 export async function restore(original: Shard, word: string | undefined, request: RestoreRequest) {
   const target = targetOf(word, request);
-  if (original.remote === true) {
+  if (!isLocal(original)) {
     return prepareForMachines(original, target, request);
   }
   if (request.dryRun !== true) {

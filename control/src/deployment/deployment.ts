@@ -8,10 +8,9 @@ import type { ClusterFiles, Provider } from "./provider.ts";
 
 /** Enough to ask its nodes. A cluster without shards is one shard. */
 export type Shard = {
-  readonly dir: string;
-  /** It was found at an address. `file` is what a node has told, and there is no directory. */
-  readonly remote?: true;
-  /** If that node is of a shard: all shards that it lists. */
+  /** Only if its files are on this machine. Otherwise `file` is what a node, or a fleet's register, has told. */
+  readonly dir?: string;
+  /** All shards, as the node that was asked lists them. */
   readonly places?: readonly ShardPlace[];
   /** The new cluster of a major upgrade. */
   readonly isTwin?: true;
@@ -30,7 +29,7 @@ export type ClusterOrchestrator = ClusterFile["orchestrators"][number];
 export const filesOf = (deployment: Deployment): ClusterFiles | undefined =>
   deployment.provider.files?.(deployment);
 
-export const isLocal = (shard: Shard): boolean => shard.remote !== true;
+export const isLocal = <Of extends Shard>(shard: Of): shard is Of & LocalShard => shard.dir !== undefined;
 
 /** For code that only local clusters reach. */
 export function asLocal<Of extends Shard>(shard: Of): Of & LocalShard {
@@ -41,7 +40,7 @@ export function asLocal<Of extends Shard>(shard: Of): Of & LocalShard {
 }
 
 /** What the CLI shows to the parts of this cluster. */
-export function accessOf({ dir, file: { cluster, tls, tokenFile } }: Shard): ClientAccess {
+export function accessOf({ dir = "", file: { cluster, tls, tokenFile } }: Shard): ClientAccess {
   const at = (name: string): string => path.resolve(dir, name);
   return {
     cluster,

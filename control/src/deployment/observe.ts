@@ -14,7 +14,7 @@ import { paths } from "../providers/local/files.ts";
 import { type ClusterPicture, pictureOf, type Sighting } from "../status/cluster-status.ts";
 import { askStatus } from "./client-cache.ts";
 import type { Sidecars } from "./cohort-session.ts";
-import { type ClusterNode, findNode, type Shard } from "./deployment.ts";
+import { type ClusterNode, findNode, isLocal, type Shard } from "./deployment.ts";
 
 const askTimeoutMs = 3_000;
 const slowTries = 4;
@@ -36,12 +36,12 @@ export function sightingOf(node: ClusterNode, status: NodeStatus | undefined, pr
   };
 }
 
-async function ask({ dir, remote }: Shard, node: ClusterNode): Promise<Sighting> {
+async function ask({ dir }: Shard, node: ClusterNode): Promise<Sighting> {
   try {
     return sightingOf(node, await askStatus(grpcAddress(node), askTimeoutMs));
   } catch (error) {
     const sighting = sightingOf(node, undefined, `its sidecar doesn't answer: ${messageOf(error)}`);
-    return remote === true
+    return dir === undefined
       ? sighting
       : { ...sighting, diskFull: await fullDirectory([paths.node(dir, node.id)]).catch(() => null) };
   }
@@ -52,7 +52,7 @@ export async function takeSightings(cluster: Shard): Promise<Sighting[]> {
 }
 
 export async function takePicture(cluster: Shard): Promise<ClusterPicture> {
-  return pictureOf(cluster.file.cluster, await takeSightings(cluster), cluster.remote);
+  return pictureOf(cluster.file.cluster, await takeSightings(cluster), isLocal(cluster) ? undefined : true);
 }
 
 /** No program listens there, or it refuses us. Asking again changes nothing. */
@@ -129,9 +129,9 @@ export async function leaderNode(cluster: Shard): Promise<ClusterNode> {
   return findNode(cluster, picture.leader);
 }
 
-export function notRunning({ dir, remote, file }: Shard): Error {
+export function notRunning({ dir, file }: Shard): Error {
   const none = file.shards === undefined ? "no node" : `no node of ${file.cluster}`;
-  return remote === true
+  return dir === undefined
     ? cliErrors.error("node_unreachable", `${none} answers at its own address: see "quorate status"`)
     : cliErrors.error("not_running", `the cluster in ${dir} is not running: start it with "quorate up"`);
 }

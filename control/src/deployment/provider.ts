@@ -4,7 +4,7 @@
  */
 import type { Rotatable, SecretState } from "@quorate/config/secret-rotation.ts";
 import type { Opinion } from "../status/explain.ts";
-import type { ClusterNode, Shard } from "./deployment.ts";
+import type { ClusterNode, Deployment, Shard } from "./deployment.ts";
 
 /** It has no state, so one serves all shards of a deployment. */
 export interface Provider {
@@ -14,6 +14,10 @@ export interface Provider {
   changeNodes<T>(shard: Shard, work: (supply: NodeSupply) => Promise<T>): Promise<T>;
   /** Only if the cluster's files are on this machine. */
   files?(shard: Shard): ClusterFiles;
+  /** Only if the command itself makes and stops shards. Otherwise their machines come with tokens. */
+  shardFactory?(home: Deployment): Promise<ShardFactory>;
+  /** Where the requests of unfinished jobs are kept. Without it, the shard's leader continues them. */
+  jobsDir?(shard: Shard): string;
   /** If its orchestrators serve many clusters, and so are not the shard's own. */
   askOrchestrators?(shard: Shard): Promise<Opinion[]>;
   /** If its machines are shared with strangers: throws for a server that nothing may be imported from. */
@@ -22,6 +26,24 @@ export interface Provider {
 
 /** Of one shard. Without them, an operation asks the nodes, or has nothing more to change. */
 export interface ClusterFiles {
+  readonly homeDir: string;
+  /** Only these files list the nodes and the shards. Otherwise the cluster's record does. */
+  readonly listsMembers: boolean;
+  /** Refuses unless a supervisor runs that acts on these files. */
+  needSupervisor(): void;
+  /** Of the gateways that belong to no node. */
+  gateways(): { readonly config: string; readonly pid: string }[];
+  /** Sets or removes "upgrade" in their files. Returns how many of them will restart. */
+  tellGatewaysOfUpgrade(upgrade: object | undefined): number;
+  /** Those that belong to no node. Returns what says whether all run again. */
+  restartOrchestrators(): () => boolean;
+  /** From the nodes' own files. True if one of them was there. */
+  unsetSettings(names: readonly string[]): boolean;
+  /** The programs of PostgreSQL that the operator has named. */
+  useBinDir(binDir: string): void;
+  /** Those that the nodes say they run. Root refuses a directory that their user can change. */
+  adoptBinDir(binDir: string): void;
+  binDirOf(id: string): string;
   /** `ca`: the file of the authority. */
   appLogin(): { readonly password: string; readonly ca: string | undefined };
   gatewayUrl(): string | undefined;
@@ -39,6 +61,17 @@ export interface ClusterFiles {
     rotate(retire: boolean): Promise<object>;
     revoke(name: string): Promise<object>;
   };
+}
+
+export interface ShardFactory {
+  /** Refuses a name that the cluster doesn't list, and can't use. Default: the next one. */
+  checkName(name?: string): void;
+  /** Without a name: one that is unfinished, or else the next. Returns the name when it is a member. */
+  add(name: string | undefined): Promise<string>;
+  /** After it has ceased to be a member. */
+  stop(name: string): Promise<void>;
+  /** For the first shard: the gateways that belong to no node begin to serve shards. */
+  startGateways(): Promise<void>;
 }
 
 export type NodeSpec = {

@@ -9,7 +9,7 @@ import { useClientAccess } from "@quorate/proto";
 import { type Description, manage } from "@quorate/proto/management.ts";
 import { cliErrors } from "../error-codes.ts";
 import { homeDirOf, openCluster, paths, shardDir, shardsOf } from "../providers/local/files.ts";
-import type { Shard } from "./deployment.ts";
+import { isLocal, type Shard } from "./deployment.ts";
 import { askLeader } from "./observe.ts";
 
 export const describeTimeoutMs = 10_000;
@@ -22,8 +22,6 @@ export function describedCluster(
   const local = { host: "", binDir: "", policy: "", orchestrators: [], gateways: [] };
   const names = shards && { shards: shards.map(({ name }) => name) };
   return {
-    dir: "/",
-    remote: true,
     ...(shards && { places: shards }),
     file: {
       version: 1,
@@ -52,13 +50,13 @@ export async function openShard<Of extends Shard>(known: Of, name: string): Prom
 
 async function findShard(cluster: Shard, name: string): Promise<Shard> {
   const { places, file } = cluster;
-  if (places === undefined && cluster.remote === true && name === file.cluster) {
-    return cluster;
-  }
-  if (places === undefined) {
+  if (isLocal(cluster)) {
     return openCluster(shardDir(homeDirOf(cluster), file.shards ?? [name], name));
   }
-  const sidecars = places.find((each) => each.name === name)?.sidecars;
+  if (places === undefined && name === file.cluster) {
+    return cluster;
+  }
+  const sidecars = places?.find((each) => each.name === name)?.sidecars;
   if (sidecars === undefined) {
     throw notListed(file.cluster, name);
   }
@@ -68,7 +66,7 @@ async function findShard(cluster: Shard, name: string): Promise<Shard> {
   const described = await Promise.any(asked).catch(() => undefined);
   if (described !== undefined) {
     return describedCluster(
-      { ...described, shards: described.shards?.length ? described.shards : [...places] },
+      { ...described, shards: described.shards?.length ? described.shards : [...(places ?? [])] },
       file.tls,
     );
   }
@@ -94,7 +92,7 @@ export async function joinedShards(home: Shard): Promise<JoinedShards | undefine
   if (home.file.shards === undefined) {
     return undefined;
   }
-  if (home.file.joined === true) {
+  if (!isLocal(home) || home.file.joined === true) {
     return (await askLeader(home, "record", {})).shards;
   }
   const all = shardsOf(openCluster(home.dir));

@@ -89,19 +89,19 @@ async function replacing<T>(job: Job, store: JobStore, repair: () => Promise<T>)
 }
 
 function placeOf({ name, row, input, target, cluster, find }: RowCall, store: JobStore): JobPlace {
-  const isInDirectory = cluster.provider.kind === "local" || cluster.provider.kind === "fleet";
+  const dir = cluster.provider.jobsDir?.(cluster);
   const { shard, tenant } = target;
   return {
     store,
-    continuedBy: isInDirectory ? "directory" : "leader",
+    continuedBy: dir === undefined ? "leader" : "directory",
     async keepRequest(id) {
-      if (isInDirectory) {
-        await writeRequest(cluster.dir, { id, name, input, shard, tenant }).catch((error: unknown) =>
+      if (dir !== undefined) {
+        await writeRequest(dir, { id, name, input, shard, tenant }).catch((error: unknown) =>
           warn(`warning: if this command is interrupted, it must be repeated: ${messageOf(error)}`),
         );
       }
     },
-    dropRequest: (id) => (isInDirectory ? removeRequest(cluster.dir, id) : undefined),
+    dropRequest: (id) => (dir === undefined ? undefined : removeRequest(dir, id)),
     async work(isResumed) {
       const now = isResumed ? await find() : cluster;
       const other = await conflictingJob(now, isForAllShards(now, target));

@@ -47,12 +47,12 @@ export function readRequests(dir: string): JobRequest[] {
 }
 
 /** Returns the job if nobody runs it. Removes the request if the job is over. It wakes no node. */
-export async function orphanOf(shard: Shard, { id }: JobRequest): Promise<Job | undefined> {
+export async function orphanOf(dir: string, shard: Shard, { id }: JobRequest): Promise<Job | undefined> {
   const { jobs, isLeader, isSilent } = await lookAtJobs(shard);
   const job = jobs.find((each) => each.id === id);
-  const writtenAtMs = statSync(fileOf(shard.dir, id), { throwIfNoEntry: false })?.mtimeMs ?? 0;
+  const writtenAtMs = statSync(fileOf(dir, id), { throwIfNoEntry: false })?.mtimeMs ?? 0;
   if (job === undefined ? isLeader && Date.now() - writtenAtMs > beginMs : job.state !== "running") {
-    removeRequest(shard.dir, id);
+    removeRequest(dir, id);
   }
   return isSilent && job?.state === "running" ? job : undefined;
 }

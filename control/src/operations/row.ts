@@ -1,6 +1,6 @@
 /** A row of a table of operations, and the one way to perform it. */
 import { z } from "zod";
-import type { Deployment } from "../deployment/deployment.ts";
+import { type Deployment, filesOf } from "../deployment/deployment.ts";
 import {
   findCluster,
   findInFront,
@@ -12,7 +12,6 @@ import {
 import { bad } from "../error-codes.ts";
 import type { Caller } from "../jobs/driver.ts";
 import { isInJob } from "../jobs/steps.ts";
-import { homeDirOf } from "../providers/local/files.ts";
 import { type Done, done, type Reporter, reportingTo } from "../report.ts";
 import { type DeploymentKind, type Requirement, unmet } from "./capabilities.ts";
 
@@ -146,7 +145,7 @@ export function performRow(
     refuse(name, row, kindOf(cluster));
     await reporter.event({
       kind: "found",
-      dir: homeDirOf(cluster),
+      dir: filesOf(cluster)?.homeDir ?? "",
       isAllShards: isForAllShards(cluster, target),
     });
     if (!isContinued && !isJob(row, cluster, input)) {

@@ -3,10 +3,9 @@ import { chownSync, existsSync, renameSync, rmSync, statSync, writeFileSync } fr
 import path from "node:path";
 import { findOsUser, formats, livePid, readTextFile, readToEdit, sendSignal } from "@quorate/common";
 import { type RestSecrets, restFiles } from "@quorate/config/rest-config.ts";
-import type { Shard } from "../deployment/deployment.ts";
+import { type Deployment, filesOf } from "../deployment/deployment.ts";
 import { askLeader } from "../deployment/observe.ts";
 import { bad } from "../error-codes.ts";
-import { paths } from "../providers/local/files.ts";
 
 export type Settings = Record<string, unknown>;
 
@@ -81,10 +80,10 @@ export function inFile(file: string): Place {
 export const withoutGateways =
   "this cluster runs no gateway itself: name the file of yours with --config gateway.json. On Kubernetes, change spec.rest";
 
-export async function placeOf(cluster: Shard): Promise<Place> {
-  const [gateway] = cluster.file.gateways;
-  if (cluster.remote !== true && gateway !== undefined) {
-    return inFile(paths.gatewayConfig(cluster.dir, gateway.id));
+export async function placeOf(cluster: Deployment): Promise<Place> {
+  const [gateway] = filesOf(cluster)?.gateways() ?? [];
+  if (gateway !== undefined) {
+    return inFile(gateway.config);
   }
   const hosts = cluster.file.nodes.filter(({ ports }) => ports.pooler !== undefined).map(({ host }) => host);
   const { secrets = {}, ...found } = await askLeader(cluster, "rest", {});

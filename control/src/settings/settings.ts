@@ -11,7 +11,7 @@ import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.t
 import type { NodeStatus } from "@quorate/proto";
 import { manage, type ReplyOf } from "@quorate/proto/management.ts";
 import { z } from "zod";
-import type { Shard } from "../deployment/deployment.ts";
+import { type Deployment, filesOf, type Shard } from "../deployment/deployment.ts";
 import { askLeader, leaderNode } from "../deployment/observe.ts";
 import { coveredShards } from "../deployment/shard-set.ts";
 import { bad, cliErrors } from "../error-codes.ts";
@@ -20,7 +20,6 @@ import { checkJob, commitStep, finalError, isResumed, recall, remember } from ".
 import { leaderAmong } from "../nodes/bring-up-step.ts";
 import { type ChangeOptions, withSession } from "../nodes/cohort.ts";
 import { restartAll, startAgain, whole } from "../nodes/rolling.ts";
-import { unsetInFiles } from "../providers/local/membership.ts";
 import { say } from "../report.ts";
 import { formatTable } from "../status/cluster-status.ts";
 import { lowerLimits } from "./lower-limits.ts";
@@ -118,7 +117,7 @@ async function takeBack(rollout: Rollout, from: Settings, to: Settings): Promise
 
 async function change(
   session: CohortSession,
-  cluster: Shard,
+  cluster: Deployment,
   { value, unset }: SettingsChange,
   options: ChangeOptions,
 ) {
@@ -130,7 +129,8 @@ async function change(
   const to = Object.fromEntries(
     Object.entries({ ...from, ...value }).filter(([name]) => !unset.includes(name)),
   );
-  await check(session, to, cluster.remote === true ? [] : [...unset]).catch((error: unknown) => {
+  const files = filesOf(cluster);
+  await check(session, to, files === undefined ? [] : [...unset]).catch((error: unknown) => {
     throw bad(`${messageOf(error)}. Nothing was changed`);
   });
   // An interrupted rollout is finished, too.
@@ -154,7 +154,7 @@ async function change(
     throw finalError(`${failure}. ${await takeBack(rollout, from, old)}`);
   }
   await commitStep(`the settings of ${cluster.file.cluster}`);
-  if (cluster.remote !== true && unsetInFiles(cluster, unset)) {
+  if (files?.unsetSettings(unset) === true) {
     // Nodes that can't start may need just that.
     await Promise.all(
       session
@@ -182,7 +182,7 @@ async function change(
 }
 
 export async function changeSettings(
-  cluster: Shard,
+  cluster: Deployment,
   { value, unset }: SettingsChange,
   options: ChangeOptions,
 ) {

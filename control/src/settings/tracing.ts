@@ -2,15 +2,14 @@
 import { statSync } from "node:fs";
 import { formats, livePid, readToEdit, sendSignal } from "@quorate/common";
 import { tracingSchema } from "@quorate/config/gateway-config.ts";
-import type { Shard } from "../deployment/deployment.ts";
+import { type Deployment, filesOf } from "../deployment/deployment.ts";
 import { askLeader } from "../deployment/observe.ts";
 import { bad } from "../error-codes.ts";
-import { paths } from "../providers/local/files.ts";
 import { say } from "../report.ts";
 import { replace, type Settings } from "./gateway-settings.ts";
 
 export async function switchOn(
-  cluster: Shard,
+  cluster: Deployment,
   wanted: { endpoint: string; ratio?: number; perSecond?: number },
 ) {
   const { data, error } = tracingSchema.safeParse(wanted);
@@ -21,25 +20,24 @@ export async function switchOn(
 }
 
 /** `wanted`: null is off. Without it nothing changes. */
-export async function change(cluster: Shard, wanted?: Settings | null) {
+export async function change(cluster: Deployment, wanted?: Settings | null) {
   const settings = await exchange(cluster, wanted);
   const lines = Object.entries(settings ?? {}).map(([name, value]) => `${name} = ${value}`);
   say([`Traces are ${settings === null ? "off" : "on"}.`, ...lines].join("\n"));
   return { settings };
 }
 
-async function exchange(cluster: Shard, settings?: Settings | null): Promise<Settings | null> {
-  const own = cluster.remote === true ? [] : cluster.file.gateways;
+async function exchange(cluster: Deployment, settings?: Settings | null): Promise<Settings | null> {
+  const own = filesOf(cluster)?.gateways() ?? [];
   const onNodes = cluster.file.nodes.some(({ ports }) => ports.pooler !== undefined);
   if (!onNodes && own.length === 0) {
     throw bad('this cluster runs no gateway itself: set "tracing" in the file of yours');
   }
   const recorded = onNodes ? (await askLeader(cluster, "tracing", { settings })).settings : null;
-  return own.map(({ id }) => inFile(cluster.dir, id, settings))[0] ?? recorded;
+  return own.map(({ config, pid }) => inFile(config, pid, settings))[0] ?? recorded;
 }
 
-function inFile(dir: string, id: string, settings?: Settings | null): Settings | null {
-  const file = paths.gatewayConfig(dir, id);
+function inFile(file: string, pidFile: string, settings?: Settings | null): Settings | null {
   const config = readToEdit<{ tracing?: Settings }>(formats.gatewayConfig, file);
   if (settings === undefined) {
     return config.tracing ?? null;
@@ -49,7 +47,7 @@ function inFile(dir: string, id: string, settings?: Settings | null): Settings |
     `${JSON.stringify({ ...config, tracing: settings ?? undefined }, undefined, 2)}\n`,
     statSync(file),
   );
-  const pid = livePid(paths.gatewayPid(dir, id), file);
+  const pid = livePid(pidFile, file);
   if (pid !== undefined) {
     sendSignal(pid, "SIGHUP");
   }

@@ -4,7 +4,7 @@ import type { BackupType } from "@quorate/config/backup-config.ts";
 import type { Point } from "@quorate/config/restore-points.ts";
 import { nodePrefixOf } from "@quorate/config/topology.ts";
 import { makeBackup } from "../backups/backup.ts";
-import type { Shard } from "../deployment/deployment.ts";
+import { isLocal, type Shard } from "../deployment/deployment.ts";
 import { memberShards } from "../deployment/shard-set.ts";
 import { say, warn } from "../report.ts";
 import { backupsOfShards, restorablePoints } from "./point-list.ts";
@@ -41,7 +41,7 @@ export async function backUpShards(home: Shard, type?: BackupType): Promise<Show
   }
   const point = await makePoint(home);
   say(
-    home.remote === true
+    !isLocal(home)
       ? howToRestore(point)
       : `All shards can be restored to one moment with: quorate restore --to-name ${point.name} --into DIR`,
   );

@@ -5,13 +5,12 @@
 import { messageOf, poll } from "@quorate/common";
 import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
 import { type Description, manage } from "@quorate/proto/management.ts";
-import { asLocal, type ClusterNode, type Deployment, isLocal, type Shard } from "../deployment/deployment.ts";
+import { type ClusterNode, type Deployment, isLocal, type Shard } from "../deployment/deployment.ts";
 import { askLeader, grpcAddress } from "../deployment/observe.ts";
 import { describeTimeoutMs } from "../deployment/shard-set.ts";
 import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
 import { finalError, once } from "../jobs/steps.ts";
-import { serveShardsLocally } from "../providers/local/shard-gateways.ts";
 import { reporter, say, warn } from "../report.ts";
 import { changeSettings } from "../settings/settings.ts";
 import { leaderOf } from "./points.ts";
@@ -105,9 +104,9 @@ async function beginTopology(home: Shard): Promise<void> {
   betweenSteps();
 }
 
-async function untilGatewaysServe(home: Shard): Promise<void> {
+async function untilGatewaysServe(home: Deployment): Promise<void> {
   if (home.file.gateways.length > 0) {
-    await serveShardsLocally(asLocal(home));
+    await (await home.provider.shardFactory?.(home))?.startGateways();
   }
   for (const node of home.file.nodes.filter(({ ports }) => ports.pooler !== undefined)) {
     // A node that is away starts its gateway with the record.

@@ -1,93 +1,46 @@
 /** quorate shard add | remove. Each step looks at what is there, so the same command finishes an interrupted one. */
-import { existsSync, rmSync } from "node:fs";
 import { isNumbered } from "@quorate/config/topology.ts";
-import { asLocal, type Deployment, isLocal, type LocalShard, type Shard } from "../deployment/deployment.ts";
+import { type Deployment, filesOf, type Shard } from "../deployment/deployment.ts";
 import { askLeader } from "../deployment/observe.ts";
+import type { ShardFactory } from "../deployment/provider.ts";
 import { joinedShards, needJoined } from "../deployment/shard-set.ts";
 import { bad } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
-import { bringUp } from "../nodes/bring-up.ts";
-import { addJoined } from "../providers/local/add-joined-shard.ts";
-import { checkName, nextName, writeAdded } from "../providers/local/add-shard-files.ts";
-import { stopCluster, supervisorPid } from "../providers/local/down.ts";
-import { openCluster, paths, shardsOf } from "../providers/local/files.ts";
-import { needSupervisor } from "../providers/local/membership.ts";
-import { dirOf, introduce, writeNames } from "../providers/local/shard-files.ts";
-import { tellGateways } from "../providers/local/shard-gateways.ts";
-import { startSupervisor } from "../providers/local/up.ts";
-import { counted, say } from "../report.ts";
+import { say } from "../report.ts";
 import { type Added, addOnMachines } from "./add-machines.ts";
 import { becomeHome, type Consent, needOwnGateways } from "./first-shard.ts";
-import { checkNewName, checkNoneMoves, chooseName, layoutsAt, namesOf } from "./layout.ts";
-import { dismiss, enlist, untilUnused } from "./members.ts";
+import { checkNewName, namesOf } from "./layout.ts";
+import { dismiss, untilUnused } from "./members.ts";
 import { leaderOf } from "./points.ts";
 import { databasesOf, Sessions } from "./sessions.ts";
 import { takeTurn } from "./turn.ts";
 
 /** Before the cluster is changed. */
-function checkFirst(home: Deployment, wanted: string | undefined): void {
+function checkFirst(home: Deployment, factory: ShardFactory | undefined, wanted: string | undefined): void {
   needOwnGateways(home);
-  if (isLocal(home)) {
-    needSupervisor(home);
-    checkName(home, wanted ?? nextName(home));
+  filesOf(home)?.needSupervisor();
+  if (factory !== undefined) {
+    factory.checkName(wanted);
   } else if (wanted !== undefined) {
     checkNewName(namesOf(home), wanted);
   }
 }
 
-/** In a directory, in the way in which home's nodes were made. Returns the name. */
-export const addShard = (home: LocalShard, wanted: string | undefined): Promise<string> =>
-  home.file.joined === true ? addJoined(home, wanted) : addWithSharedFiles(home, wanted);
-
 /** quorate shard add */
 export async function add(home: Deployment, wanted: string | undefined, consent: Consent): Promise<Added> {
+  const factory = await home.provider.shardFactory?.(home);
   if (home.file.shards === undefined) {
-    checkFirst(home, wanted);
+    checkFirst(home, factory, wanted);
     await becomeHome(home, "several", consent);
   }
-  const added = isLocal(home)
-    ? { shard: await addShard(asLocal(home), wanted), joined: true }
-    : await addOnMachines(home, wanted);
+  const added =
+    factory === undefined
+      ? await addOnMachines(home, wanted)
+      : { shard: await factory.add(wanted), joined: true };
   if (added.joined && (await databasesOf((await leaderOf(home))[1])).length === 0) {
     say(`No database uses it yet: run "quorate database shard ${home.file.app.database}"`);
   }
   return added;
-}
-
-/** Without a name: one that is unfinished, or else the next. Returns the name. */
-async function addWithSharedFiles(cluster: LocalShard, wanted: string | undefined): Promise<string> {
-  await using sessions = new Sessions();
-  let [home, members] = await takeTurn(cluster, sessions);
-  const layouts = await layoutsAt(members.home);
-  const unfinished = namesOf(home).filter(
-    (each) =>
-      existsSync(paths.adding(dirOf(home, each))) || layouts.some(({ shards }) => !shards.includes(each)),
-  );
-  const name = await chooseName(wanted, [...unfinished, nextName(home)], []);
-  if (!namesOf(home).includes(name)) {
-    checkName(home, name);
-    checkNoneMoves(layouts);
-    await writeAdded(home, name);
-    betweenSteps();
-    home = writeNames(home, [...namesOf(home), name]);
-    betweenSteps();
-  } else if (!unfinished.includes(name)) {
-    say(`${name} is a shard already`);
-    return name;
-  }
-  introduce(shardsOf(home));
-  const added = openCluster(dirOf(home, name));
-  if (supervisorPid(added.dir) === undefined) {
-    say(`starting ${counted(added.file.nodes.length, "node")} in ${added.dir}`);
-    await startSupervisor(added.dir, false);
-  }
-  await bringUp(added, (line) => say(`${name} ${line}`));
-  betweenSteps();
-  await tellGateways(home, name, "1");
-  await enlist({ ...members, home: (await leaderOf(home))[1] }, name);
-  rmSync(paths.adding(added.dir), { force: true });
-  say(`${name} is a shard now`);
-  return name;
 }
 
 /** Restored shards have rows before they join. */
@@ -104,7 +57,7 @@ async function dropFromTopology(home: Shard, name: string): Promise<boolean> {
   return isListed;
 }
 
-export async function removeShard(cluster: Shard, name: string): Promise<void> {
+export async function removeShard(cluster: Deployment, name: string): Promise<void> {
   if (name !== namesOf(cluster)[0] && (await isBeforeFirstJoin(cluster))) {
     return say(`${name} is not a member`);
   }
@@ -112,12 +65,11 @@ export async function removeShard(cluster: Shard, name: string): Promise<void> {
   const [home, members] = await takeTurn(cluster, sessions);
   const joined = await needJoined(home);
   const { names } = joined;
-  // Nodes that have joined have the members in their record.
-  const isRecorded = home.file.joined === true;
-  const isHere = isLocal(home) && namesOf(home).includes(name);
+  const isRecorded = filesOf(home)?.listsMembers !== true;
+  const factory = namesOf(home).includes(name) ? await home.provider.shardFactory?.(home) : undefined;
   if (isRecorded && !names.includes(name)) {
     await dropFromTopology(home, name);
-    return isHere ? stopShard(home, name) : say(`${name} is not a member`);
+    return factory?.stop(name) ?? say(`${name} is not a member`);
   }
   const rest = names.filter((each) => each !== name);
   const problem =
@@ -137,25 +89,9 @@ export async function removeShard(cluster: Shard, name: string): Promise<void> {
     betweenSteps();
   }
   const wasInTopology = isRecorded && (await dropFromTopology(home, name));
-  if (isHere) {
-    return stopShard(home, name);
+  if (factory !== undefined) {
+    return factory.stop(name);
   }
   const stop = wasInTopology ? "Stop" : "Take it out of the gateways and the shardsFile, and stop";
   say(`${name} has been removed. ${stop} its nodes`);
-}
-
-async function stopShard(home: LocalShard, name: string): Promise<void> {
-  const gone = openCluster(dirOf(home, name));
-  introduce(shardsOf(home).filter(({ dir }) => dir !== gone.dir));
-  await tellGateways(home, name, undefined);
-  betweenSteps();
-  await stopCluster(gone, (line) => say(`${name}: ${line}`));
-  betweenSteps();
-  writeNames(
-    home,
-    namesOf(home).filter((each) => each !== name),
-  );
-  say(
-    `${name} has been removed. Delete ${gone.dir} when you no longer need the restore points that include it`,
-  );
 }

@@ -78,7 +78,7 @@ async function found(home: Deployment, wanted: readonly string[]): Promise<void>
   await joinShards(home);
 }
 
-async function add(home: Shard, name: string): Promise<void> {
+async function add(home: Deployment, name: string): Promise<void> {
   await using sessions = new Sessions();
   const members = await withPrograms((await takeTurn(home, sessions))[1]);
   let joined = await needJoined(home);

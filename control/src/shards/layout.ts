@@ -1,14 +1,13 @@
 /** Which shards a database has, and their ranges: quorate shard list. */
 import type { LocalServer } from "@quorate/backup/local-sql.ts";
-import { isNumbered, nextShardName } from "@quorate/config/topology.ts";
+import { isNumbered, maxShards, nextShardName } from "@quorate/config/topology.ts";
 import type { KeyRange } from "@quorate/sharding/map.ts";
 import { describeRange } from "@quorate/sharding/ranges.ts";
 import { z } from "zod";
-import type { Shard } from "../deployment/deployment.ts";
+import { isLocal, type Shard } from "../deployment/deployment.ts";
 import { joinedShards } from "../deployment/shard-set.ts";
 import { bad, cliErrors } from "../error-codes.ts";
 import { decided } from "../jobs/steps.ts";
-import { maxShards } from "../providers/local/plan.ts";
 import { say } from "../report.ts";
 import { formatTable } from "../status/cluster-status.ts";
 import { leaderOf } from "./points.ts";
@@ -47,7 +46,7 @@ export function checkNewName(names: readonly string[], name: string): void {
   }
 }
 
-export const addVerb = ({ remote }: Shard): string => (remote === true ? "join" : "add");
+export const addVerb = (home: Shard): string => (isLocal(home) ? "add" : "join");
 
 export async function layoutsAt(home: LocalServer): Promise<Layout[]> {
   await using sessions = new Sessions();

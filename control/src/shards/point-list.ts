@@ -15,7 +15,7 @@ import { manage } from "@quorate/proto/management.ts";
 import { z } from "zod";
 import { backupsOf } from "../backups/backup.ts";
 import { withBackupSource } from "../backups/backup-source.ts";
-import type { Shard } from "../deployment/deployment.ts";
+import { isLocal, type LocalShard, type Shard } from "../deployment/deployment.ts";
 import { anyNode, grpcAddress, takePicture } from "../deployment/observe.ts";
 import { openShards } from "../deployment/shard-set.ts";
 import { clusterExists, openCluster, paths, writeJson } from "../providers/local/files.ts";
@@ -51,10 +51,10 @@ const listWaitMs = 60_000;
 const findTimeoutMs = 3_600_000;
 
 export const pointsTable = "quorate_cluster.restore_points";
-const pointsFile = ({ dir }: Shard): string => path.join(paths.shards(dir), "restore-points.json");
+const pointsFile = ({ dir }: LocalShard): string => path.join(paths.shards(dir), "restore-points.json");
 
 async function requestedOf(home: Shard): Promise<Point[]> {
-  if (home.remote !== true) {
+  if (isLocal(home)) {
     const file = pointsFile(home);
     return existsSync(file) ? parseConfigFile(file, z.array(pointSchema), formats.restorePoints) : [];
   }
@@ -72,7 +72,7 @@ async function requestedOf(home: Shard): Promise<Point[]> {
 
 export async function keepRequested(home: Shard, point: Point): Promise<void> {
   const stored = stamped(formats.restorePoints, point);
-  if (home.remote !== true) {
+  if (isLocal(home)) {
     const take = () => takePidFile(`${pointsFile(home)}.lock`);
     const release = await poll(take, {
       what: "another command to list its restore point",
@@ -97,7 +97,7 @@ export async function keepRequested(home: Shard, point: Point): Promise<void> {
 /** On machines, a shard that has been removed or doesn't answer can't be asked, so its points stay. */
 export function backupsOfShards(home: Shard): ShardBackups {
   const requested = (): Promise<Point[]> => requestedOf(home);
-  if (home.remote !== true) {
+  if (isLocal(home)) {
     return {
       requested,
       points: (query) => withBackupSource(home, (source) => findPoints(source, query)),

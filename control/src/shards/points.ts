@@ -4,7 +4,7 @@ import type { LocalServer } from "@quorate/backup/local-sql.ts";
 import { codeOf, poll } from "@quorate/common";
 import type { Point } from "@quorate/config/restore-points.ts";
 import { backupsOf, localServer } from "../backups/backup.ts";
-import type { Shard } from "../deployment/deployment.ts";
+import { isLocal, type Shard } from "../deployment/deployment.ts";
 import { askLeader, leaderNode } from "../deployment/observe.ts";
 import { needJoined, openShards } from "../deployment/shard-set.ts";
 import { lastingSocketOf } from "../deployment/superuser.ts";
@@ -19,10 +19,7 @@ const keeperWaitMs = 10_000;
 
 export async function leaderOf(shard: Shard): Promise<[string, LocalServer]> {
   const [{ cluster }, node] = [shard.file, await leaderNode(shard)];
-  return [
-    cluster,
-    shard.remote === true ? await lastingSocketOf(cluster, node) : localServer(shard, node.id),
-  ];
+  return [cluster, isLocal(shard) ? localServer(shard, node.id) : await lastingSocketOf(cluster, node)];
 }
 
 async function reach(home: Shard, name: string): Promise<ShardLeader> {

@@ -8,10 +8,8 @@ import {
   type Reshard,
   soleShard,
 } from "@quorate/sharding/ranges.ts";
-import type { Shard } from "../deployment/deployment.ts";
+import type { Deployment, Shard } from "../deployment/deployment.ts";
 import { bad, cliErrors } from "../error-codes.ts";
-import { checkName } from "../providers/local/add-shard-files.ts";
-import { openCluster } from "../providers/local/files.ts";
 import { say } from "../report.ts";
 import { formatTable } from "../status/cluster-status.ts";
 import { tellOfUncheckedCode } from "../workflows/code-check.ts";
@@ -25,7 +23,6 @@ import {
   setThrottle,
 } from "../workflows/records.ts";
 import { watchUntilFollowing } from "../workflows/verbs.ts";
-import { addShard } from "./grow.ts";
 import { checkNoneMoves, layoutsAt, namesOf } from "./layout.ts";
 import { leaderOf } from "./points.ts";
 import { pauseLines, predictPause } from "./predict-pause.ts";
@@ -67,7 +64,7 @@ async function checkObstacles(
 }
 
 /** Says what will happen. Refuses before anything has changed. */
-async function plan(home: Shard, database: string, change: Change, isDryRun: boolean) {
+async function plan(home: Deployment, database: string, change: Change, isDryRun: boolean) {
   const [, leader] = await leaderOf(home);
   const layouts = await layoutsAt(leader);
   const layout = layouts.find((each) => each.database === database);
@@ -79,13 +76,14 @@ async function plan(home: Shard, database: string, change: Change, isDryRun: boo
     );
   }
   const adds = [...new Set([change.into ?? []].flat())].filter((name) => !layout.shards.includes(name));
-  if (home.remote === true && adds.length > 0) {
+  const factory = adds.length > 0 ? await home.provider.shardFactory?.(home) : undefined;
+  if (factory === undefined && adds.length > 0) {
     throw bad(
       `${adds[0]} is not a shard of ${database}: run "quorate shard add ${adds[0]}" first, or "quorate shard join" if the nodes have a shardsFile`,
     );
   }
   for (const name of adds.filter((each) => !namesOf(home).includes(each))) {
-    checkName(home, name);
+    factory?.checkName(name);
   }
   checkNoneMoves(adds.length > 0 ? layouts : [layout]);
   const chosen = chooseRanges(layout.ranges, [...layout.shards, ...adds], change);
@@ -112,7 +110,11 @@ async function plan(home: Shard, database: string, change: Change, isDryRun: boo
   return { database, adds, ranges, moves, pause };
 }
 
-export async function reshard(home: Shard, wanted: Reshard, options: StartOptions & Pick<Change, "despite">) {
+export async function reshard(
+  home: Deployment,
+  wanted: Reshard,
+  options: StartOptions & Pick<Change, "despite">,
+) {
   const change: Change = { ...wanted, ...(options.despite && { despite: options.despite }) };
   const { database = home.file.app.database, dryRun = false } = options;
   const name = workflowName(database);
@@ -127,7 +129,7 @@ export async function reshard(home: Shard, wanted: Reshard, options: StartOption
       return planned;
     }
     for (const shard of planned.adds) {
-      await addShard(openCluster(home.dir), shard);
+      await (await home.provider.shardFactory?.(home))?.add(shard);
     }
     await beginWorkflow(home, options, "quorate.start_reshard($1, $2)", database, JSON.stringify(change));
   } else if (options.throttle !== undefined) {

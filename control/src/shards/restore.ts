@@ -23,7 +23,7 @@ import {
   targetOf,
   writeRecords,
 } from "../backups/restore.ts";
-import type { Shard } from "../deployment/deployment.ts";
+import { isLocal, type Shard } from "../deployment/deployment.ts";
 import { takePicture } from "../deployment/observe.ts";
 import { joinedShards, openShards } from "../deployment/shard-set.ts";
 import { bad, cliErrors } from "../error-codes.ts";
@@ -164,7 +164,7 @@ export async function restoreShards(home: Shard, word: string | undefined, reque
     }
     return showPoint(backupsOfShards(home), target);
   }
-  if (home.remote === true) {
+  if (!isLocal(home)) {
     const why =
       "--into, --nodes, --base-port, --check and --to-lsn are not for all shards on machines: leave them out";
     const point = await pointOf(home, targetOnMachines(word, request, why));

@@ -1,9 +1,8 @@
 /** Commands that change which shards there are take turns, by a lock at home. */
 import type { LocalServer } from "@quorate/backup/local-sql.ts";
-import type { Shard } from "../deployment/deployment.ts";
+import { type Deployment, filesOf, type Shard } from "../deployment/deployment.ts";
 import { openShard } from "../deployment/shard-set.ts";
 import { cliErrors } from "../error-codes.ts";
-import { needSupervisor } from "../providers/local/membership.ts";
 import { say } from "../report.ts";
 import { postgresPrograms } from "../upgrades/installation.ts";
 import type { Members } from "./members.ts";
@@ -33,10 +32,11 @@ export async function lockMembers(
 }
 
 /** Gives the cluster as it is when the command has the lock. */
-export async function takeTurn(cluster: Shard, sessions: Sessions): Promise<[Shard, Members]> {
-  if (cluster.remote !== true) {
-    needSupervisor(cluster);
-  }
+export async function takeTurn<Of extends Deployment>(
+  cluster: Of,
+  sessions: Sessions,
+): Promise<[Of, Members]> {
+  filesOf(cluster)?.needSupervisor();
   const home = await lockMembers(cluster, sessions, "change");
   const [closed] = await column(await sessions.open(home, "postgres"), closedSql);
   if (closed !== undefined) {

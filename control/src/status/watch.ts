@@ -1,6 +1,6 @@
 /** quorate status --watch: an event for each change. */
 import { CohortWatcher } from "@quorate/orchestrator/shell/cohort-watcher.ts";
-import type { Shard } from "../deployment/deployment.ts";
+import { isLocal, type Shard } from "../deployment/deployment.ts";
 import { grpcAddress, sightingOf } from "../deployment/observe.ts";
 import { reporter } from "../report.ts";
 import { type ClusterPicture, pictureOf, type Sighting } from "./cluster-status.ts";
@@ -24,7 +24,7 @@ export function followPicture(
         const view = views.get(grpcAddress(node));
         return sightingOf(node, view?.reachable ? view.status : undefined, view?.lastEnd?.message);
       });
-      show(pictureOf(cluster.file.cluster, sightings, cluster.remote), sightings);
+      show(pictureOf(cluster.file.cluster, sightings, isLocal(cluster) ? undefined : true), sightings);
     }, pauseMs);
   };
   const watcher = new CohortWatcher({ watcher: "cli", nowMs: () => performance.now(), onEvent: soon });

@@ -9,7 +9,7 @@ import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.t
 import { type Description, manage } from "@quorate/proto/management.ts";
 import { z } from "zod";
 import { onLeader } from "../access/accounts.ts";
-import type { ClusterNode, Shard } from "../deployment/deployment.ts";
+import { type ClusterNode, type Deployment, filesOf, type Shard } from "../deployment/deployment.ts";
 import { grpcAddress } from "../deployment/observe.ts";
 import { bad, cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
@@ -18,7 +18,6 @@ import { warnBeforeRestarts } from "../leader/lacking-slots.ts";
 import { leaderAmong } from "../nodes/bring-up-step.ts";
 import { type ChangeOptions, withSession } from "../nodes/cohort.ts";
 import { hasRestarted, leave, restartInTurn, restartNode, startAgain, whole } from "../nodes/rolling.ts";
-import { writeClusterFile } from "../providers/local/files.ts";
 import { say } from "../report.ts";
 import { prepareMachine } from "./prepare.ts";
 
@@ -170,10 +169,11 @@ async function upgradeNode(
 }
 
 /** With `given`, only PostgreSQL changes: to the one in that directory. */
-export async function upgrade(cluster: Shard, given: string | undefined, options: ChangeOptions) {
+export async function upgrade(cluster: Deployment, given: string | undefined, options: ChangeOptions) {
   refreshProgramCopy();
   const binDir = given === undefined ? undefined : path.resolve(given);
-  const build = cluster.remote === true ? undefined : cachedBuild(cluster.file.binDir);
+  const files = filesOf(cluster);
+  const build = files === undefined ? undefined : cachedBuild(cluster.file.binDir);
   if (binDir === undefined && build !== undefined) {
     await prepareMachine(build.major);
   }
@@ -197,8 +197,8 @@ export async function upgrade(cluster: Shard, given: string | undefined, options
       say("One node after the other; the leader hands over first. Nothing has been changed.");
       return { steps: lines };
     }
-    if (binDir !== undefined && cluster.remote !== true) {
-      writeClusterFile(cluster.dir, { ...cluster.file, binDir });
+    if (binDir !== undefined) {
+      files?.useBinDir(binDir);
     }
     await restartInTurn(
       session,

@@ -1,7 +1,7 @@
 /** The first release's modules below cli/. package.json leads their paths here. */
 
 import * as connect from "../../../control/src/access/connect.ts";
-import type { Deployment } from "../../../control/src/deployment/deployment.ts";
+import type { Deployment, LocalShard } from "../../../control/src/deployment/deployment.ts";
 import type { NodeSpec } from "../../../control/src/deployment/provider.ts";
 import { findCluster } from "../../../control/src/deployment/target.ts";
 import * as leader from "../../../control/src/leader/change-leader.ts";
@@ -95,7 +95,7 @@ function planning<Before extends unknown[], Options>(
 
 /** A verb that takes the cluster's directory. */
 function inDirectory<Rest extends unknown[], Result>(
-  verb: (cluster: Deployment, ...rest: Rest) => Promise<Result>,
+  verb: (cluster: Deployment & LocalShard, ...rest: Rest) => Promise<Result>,
 ): (dir: string, ...rest: Rest) => Promise<Result> {
   return async (dir, ...rest) => verb(deployLocally(openCluster(dir)), ...rest);
 }

@@ -5,7 +5,7 @@ import type { ClusterFile } from "@quorate/config/cluster-file.ts";
 import { nodePrefixOf } from "@quorate/config/topology.ts";
 import { nodeId } from "@quorate/consensus/types.ts";
 import { manage } from "@quorate/proto/management.ts";
-import type { LocalShard } from "../../deployment/deployment.ts";
+import type { Deployment, LocalShard } from "../../deployment/deployment.ts";
 import { askLeader, grpcAddress, leaderNode } from "../../deployment/observe.ts";
 import { needJoined } from "../../deployment/shard-set.ts";
 import { betweenSteps } from "../../interrupt.ts";
@@ -19,9 +19,8 @@ import { formatAddress } from "../machines/places.ts";
 import { checkName } from "./add-shard-files.ts";
 import { purge, supervisorPid } from "./down.ts";
 import { openCluster, openDirToPostgres, paths, writeClusterFile } from "./files.ts";
-import { deployLocally } from "./provider.ts";
 import { dirOf, writeNames } from "./shard-files.ts";
-import { startSupervisor } from "./up.ts";
+import { startSupervisor } from "./start-supervisor.ts";
 
 /** The command line uses home's certificate and password there. */
 function planJoined(home: LocalShard, name: string): ClusterFile {
@@ -60,8 +59,12 @@ async function found(home: LocalShard, name: string): Promise<LocalShard> {
 }
 
 /** Without a name: one that is unfinished, or else the next. Returns the name. */
-export async function addJoined(opened: LocalShard, wanted: string | undefined): Promise<string> {
-  let home = opened;
+export async function addJoined(
+  opened: Deployment & LocalShard,
+  wanted: string | undefined,
+): Promise<string> {
+  const { provider } = opened;
+  let home: LocalShard = opened;
   // An attempt has ended between a join and the list, so that node has never run.
   for (const { name, sidecars } of (await askLeader(home, "record", {})).topology?.shards ?? []) {
     if (sidecars.length > 0 && !namesOf(home).includes(name)) {
@@ -87,7 +90,7 @@ export async function addJoined(opened: LocalShard, wanted: string | undefined):
     await startSupervisor(added.dir, false);
   }
   await joinLocally(added);
-  await givePolicy(home, deployLocally(added));
-  await joinListed(deployLocally(home), [name]);
+  await givePolicy(home, { ...added, provider });
+  await joinListed({ ...home, provider }, [name]);
   return name;
 }

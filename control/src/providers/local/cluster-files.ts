@@ -1,22 +1,74 @@
 /** What operations read and write in a local cluster's directory, beside what they ask of its nodes. */
 import path from "node:path";
-import { readPasswordFile, writeDurable } from "@quorate/common";
+import { isDeepStrictEqual } from "node:util";
+import { formats, readPasswordFile, readToEdit, writeDurable } from "@quorate/common";
 import {
   fileOfSecret,
   type Rotatable,
   type SecretState,
   writeSecretState,
 } from "@quorate/config/secret-rotation.ts";
+import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { accessOf, type LocalShard } from "../../deployment/deployment.ts";
 import type { ClusterFiles } from "../../deployment/provider.ts";
-import { appUrl, gatewayUrl, makeRepositoryAt, paths } from "./files.ts";
+import {
+  appUrl,
+  gatewayUrl,
+  homeDirOf,
+  makeRepositoryAt,
+  openCluster,
+  paths,
+  writeClusterFile,
+  writeJson,
+} from "./files.ts";
+import { needSupervisor, tellSupervisor, unsetInFiles } from "./membership.ts";
+import { livePid } from "./processes.ts";
+import { adoptBinDir } from "./root.ts";
 
 const certs = () => import("./certs.ts");
 
 const appPasswordFile = ({ dir, file }: LocalShard): string => path.resolve(dir, file.app.passwordFile);
 
+function tellGatewaysOfUpgrade({ dir, file }: LocalShard, upgrade: object | undefined): number {
+  let changed = 0;
+  for (const { id } of file.gateways) {
+    const before = readToEdit<{ upgrade?: object }>(formats.gatewayConfig, paths.gatewayConfig(dir, id));
+    if (!isDeepStrictEqual(before.upgrade, upgrade)) {
+      writeJson(paths.gatewayConfig(dir, id), { ...before, upgrade });
+      changed++;
+    }
+  }
+  if (file.gateways.length > 0) {
+    tellSupervisor(dir);
+  }
+  return changed;
+}
+
+function restartOrchestrators({ dir, file }: LocalShard): () => boolean {
+  const pids = () => file.orchestrators.map(({ id }) => livePid(paths.orchestratorPid(dir, id)));
+  const before = pids();
+  if (before.length > 0) {
+    tellSupervisor(dir);
+  }
+  return () => pids().every((pid) => pid !== undefined && !before.includes(pid));
+}
+
 const common = (shard: LocalShard) =>
   ({
+    homeDir: homeDirOf(shard),
+    needSupervisor: () => needSupervisor(shard),
+    gateways: () =>
+      shard.file.gateways.map(({ id }) => ({
+        config: paths.gatewayConfig(shard.dir, id),
+        pid: paths.gatewayPid(shard.dir, id),
+      })),
+    tellGatewaysOfUpgrade: (upgrade) => tellGatewaysOfUpgrade(shard, upgrade),
+    restartOrchestrators: () => restartOrchestrators(shard),
+    unsetSettings: (names) => unsetInFiles(shard, names),
+    useBinDir: (binDir) => writeClusterFile(shard.dir, { ...shard.file, binDir }),
+    // During a major upgrade `shard` has the nodes of the record.
+    adoptBinDir: (binDir) => adoptBinDir(openCluster(shard.dir), binDir),
+    binDirOf: (id) => loadSidecarConfig(paths.sidecarConfig(shard.dir, id)).postgres.binDir,
     appLogin: () => ({ password: readPasswordFile(appPasswordFile(shard)), ca: accessOf(shard).tls?.ca }),
     gatewayUrl: () => gatewayUrl(shard),
     nodeUrl: (node) => appUrl(shard, node),
@@ -43,6 +95,7 @@ async function storeSharedSecret(shard: LocalShard, name: Rotatable, state: Secr
 
 export const sharedFiles = (shard: LocalShard): ClusterFiles => ({
   ...common(shard),
+  listsMembers: true,
   storeSecret: (name, state) => storeSharedSecret(shard, name, state),
   authority: {
     renew: async (options) => (await certs()).certsRenew(shard.dir, options),
@@ -54,6 +107,7 @@ export const sharedFiles = (shard: LocalShard): ClusterFiles => ({
 /** Nodes that have joined keep their own secrets. The directory has copies for the command line and for clients. */
 export const joinedFiles = (shard: LocalShard): ClusterFiles => ({
   ...common(shard),
+  listsMembers: false,
   storeSecret: async (name, { value }) =>
     name === "app" ? writeDurable(appPasswordFile(shard), `${value}\n`) : undefined,
   async storeCredential(roots, credential) {

@@ -2,6 +2,7 @@
 
 import type { ClusterFile } from "@quorate/config/cluster-file.ts";
 import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
+import { maxShards } from "@quorate/config/topology.ts";
 import { nodeId } from "@quorate/consensus/types.ts";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 import { portsFrom } from "../machines/places.ts";
@@ -29,7 +30,6 @@ export const defaultZones: readonly string[] = ["a", "b", "c"];
 export const defaultPolicy = "majority";
 export const defaultBasePort = 5500;
 export const maxNodes = 20;
-export const maxShards = 64;
 
 const zonePattern = /^[A-Za-z0-9][A-Za-z0-9_.-]{0,62}$/;
 const host = "127.0.0.1";

@@ -1,7 +1,6 @@
 /** quorate up: from nothing, or from a stopped cluster, to a running one. */
 
-import { spawn } from "node:child_process";
-import { existsSync, openSync, readdirSync, readFileSync } from "node:fs";
+import { existsSync, readdirSync, readFileSync } from "node:fs";
 import path from "node:path";
 import {
   checkFileFormat,
@@ -51,10 +50,10 @@ import {
 } from "./files.ts";
 import { nodesWithoutGateway } from "./gateway-ports.ts";
 import { allPorts, contradiction, defaultPolicy, planCluster, type UpOptions } from "./plan.ts";
-import { isPortFree, livePid } from "./processes.ts";
-import { supervisorMain } from "./programs.ts";
+import { isPortFree } from "./processes.ts";
 import { deployLocally } from "./provider.ts";
 import { chooseForGood, localeDifference, resourceManagerDifference } from "./resource-manager.ts";
+import { startSupervisor, supervisorStartTimeoutMs } from "./start-supervisor.ts";
 
 export type UpRequest = UpOptions & {
   readonly dir: string;
@@ -68,7 +67,6 @@ export type UpRequest = UpOptions & {
 };
 
 const clusterName = "main";
-const supervisorStartTimeoutMs = 60_000;
 const stopTimeoutMs = 120_000;
 const gatewayStartTimeoutMs = 20_000;
 const healthTimeoutMs = 2_000;
@@ -215,38 +213,6 @@ async function prepareFiles(request: UpRequest): Promise<LocalShard> {
     showRepositoryKey(cluster, backup);
   }
   return cluster;
-}
-
-/** With a lifeline the supervisor stops the cluster when this process ends, however it ends. */
-export async function startSupervisor(dir: string, lifeline: boolean): Promise<number> {
-  const output = openSync(paths.supervisorLog(dir), "a");
-  const args = [supervisorMain, "--dir", dir, ...(lifeline ? ["--lifeline"] : [])];
-  const child = spawn(process.execPath, args, {
-    detached: true,
-    stdio: [lifeline ? "pipe" : "ignore", output, output],
-    cwd: "/",
-  });
-  let problem: string | undefined;
-  child.once("error", (error) => {
-    problem = error.message;
-  });
-  child.once("exit", (code) => {
-    problem = `exit code ${code}, see ${paths.supervisorLog(dir)}`;
-  });
-  await poll(
-    () => {
-      if (problem !== undefined) {
-        throw new Error(`the supervisor could not start: ${problem}`);
-      }
-      return livePid(paths.supervisorPid(dir), dir) === child.pid;
-    },
-    { what: "the supervisor to start", timeoutMs: supervisorStartTimeoutMs },
-  );
-  child.unref();
-  if (child.pid === undefined) {
-    throw new Error("the supervisor has no process id");
-  }
-  return child.pid;
 }
 
 function signalled(): Promise<NodeJS.Signals> {

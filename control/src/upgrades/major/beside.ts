@@ -1,7 +1,7 @@
 /** quorate cluster upgrade --major: a new cluster beside the old one (docs/decisions/0022). Every step can be repeated. */
 import { messageOf } from "@quorate/common";
 import type { OrderKind } from "@quorate/sharding/workflow.ts";
-import type { Shard } from "../../deployment/deployment.ts";
+import type { Deployment } from "../../deployment/deployment.ts";
 import { askLeader as askSidecar } from "../../deployment/observe.ts";
 import { betweenSteps } from "../../interrupt.ts";
 import { addToResult, say } from "../../report.ts";
@@ -226,7 +226,7 @@ async function checkStep(
 }
 
 /** Undefined: there is nothing to do. */
-async function begin(cluster: Shard, step: Step, options: BesideOptions): Promise<Upgrade | undefined> {
+async function begin(cluster: Deployment, step: Step, options: BesideOptions): Promise<Upgrade | undefined> {
   const sql = "select current_setting('server_version_num')::int / 10000 as has";
   const [{ has = 0 } = {}] = await askLeader<{ has?: number }>(cluster, sql);
   const idle = `the cluster runs PostgreSQL ${has}, and no upgrade is under way`;
@@ -242,7 +242,7 @@ async function begin(cluster: Shard, step: Step, options: BesideOptions): Promis
   return upgradeOf(cluster, await planUpgrade(cluster, options));
 }
 
-export async function upgradeBeside(cluster: Shard, step: Step, options: BesideOptions) {
+export async function upgradeBeside(cluster: Deployment, step: Step, options: BesideOptions) {
   const upgrade = (await findUpgrade(cluster)) ?? (await begin(cluster, step, options));
   if (upgrade === undefined) {
     return options.dryRun === true ? { steps: [] } : undefined;

@@ -3,7 +3,7 @@ import path from "node:path";
 import type { Finding } from "@quorate/config/import-wish.ts";
 import { compareSqlVersions, ownExtensions } from "@quorate/config/sql-versions.ts";
 import { manage, type ReplyOf } from "@quorate/proto/management.ts";
-import type { Shard } from "../../deployment/deployment.ts";
+import { isLocal, type Shard } from "../../deployment/deployment.ts";
 import { grpcAddress } from "../../deployment/observe.ts";
 import { cliErrors } from "../../error-codes.ts";
 import { say } from "../../report.ts";
@@ -97,7 +97,7 @@ export function heed(findings: readonly Finding[]): void {
 /** A machine knows where its package has them. For a local cluster they are found or built here. */
 export async function findPrograms(cluster: Shard, options: MajorOptions): Promise<Programs> {
   const { major } = options;
-  const given = options.binDir ?? (cluster.remote === true ? undefined : await postgresPrograms(major));
+  const given = options.binDir ?? (isLocal(cluster) ? await postgresPrograms(major) : undefined);
   const request = { major, binDir: given && path.resolve(given) };
   const asked = cluster.file.nodes.map(
     async (node) => [node.id, await manage(grpcAddress(node), "findPostgres", request)] as const,

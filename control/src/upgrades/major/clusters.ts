@@ -5,14 +5,14 @@ import type { RecordedNode } from "@quorate/config/cluster-record.ts";
 import { type TwinPlan, type TwinState, twinOf } from "@quorate/config/twin.ts";
 import { useClientAccess } from "@quorate/proto";
 import { manage } from "@quorate/proto/management.ts";
-import { accessOf, type Shard } from "../../deployment/deployment.ts";
+import { accessOf, type Deployment, type Shard } from "../../deployment/deployment.ts";
 import { grpcAddress } from "../../deployment/observe.ts";
 import { cliErrors } from "../../error-codes.ts";
 
 export type Upgrade = {
   readonly plan: TwinPlan;
   /** At the nodes' own ports. */
-  readonly old: Shard;
+  readonly old: Deployment;
   /** The new cluster, wherever its nodes are now. */
   readonly next: Shard;
   /** Of the nodes that answer. Null: it has no twin. */
@@ -27,7 +27,7 @@ export const refusal = (text: string): Error => cliErrors.error("refused", text)
 export const commandOf = ({ major }: { major: number }, step?: string): string =>
   `"quorate cluster upgrade --major ${major}${step === undefined ? "" : ` --${step}`}"`;
 
-export function withNodes(cluster: Shard, recorded: readonly RecordedNode[]): Shard {
+export function withNodes<Of extends Shard>(cluster: Of, recorded: readonly RecordedNode[]): Of {
   const nodes = recorded.map(({ machine: _, ...node }) => node);
   useClientAccess(accessOf(cluster), nodes.map(grpcAddress));
   return { ...cluster, file: { ...cluster.file, nodes } };
@@ -43,22 +43,22 @@ async function statesOf({ file }: Shard): Promise<Upgrade["states"]> {
   return new Map((await Promise.all(asked)).flat());
 }
 
-export async function upgradeOf(cluster: Shard, plan: TwinPlan): Promise<Upgrade> {
+export async function upgradeOf(cluster: Deployment, plan: TwinPlan): Promise<Upgrade> {
   const old = withNodes(cluster, plan.record.nodes);
   const states = await statesOf(old);
   const isEnding = [...states.values()].some((state) => /retired|moving|moved/.test(state?.stage.name ?? ""));
   const nodes = plan.record.nodes.map((node) =>
     isEnding && hasMoved(states, node.id) ? node : twinOf(node, plan),
   );
-  const { dir, file } = withNodes(cluster, nodes);
+  const { file } = withNodes(cluster, nodes);
+  // It has no directory, so its paths must not be relative to one.
+  const { tls, tokenFile } = accessOf(cluster);
   return {
     plan,
     old,
     next: {
-      dir,
-      remote: true,
       isTwin: true,
-      file: { ...file, joined: true, orchestrators: [], gateways: [] },
+      file: { ...file, tls, tokenFile, joined: true, orchestrators: [], gateways: [] },
     },
     states,
     isEnding,
@@ -69,13 +69,13 @@ export async function upgradeOf(cluster: Shard, plan: TwinPlan): Promise<Upgrade
 export const hasMoved = (states: Upgrade["states"], id: string): boolean =>
   states.get(id) === null || states.get(id)?.stage.name === "moved";
 
-export async function findUpgrade(cluster: Shard): Promise<Upgrade | undefined> {
+export async function findUpgrade(cluster: Deployment): Promise<Upgrade | undefined> {
   const state = [...(await statesOf(cluster)).values()].find((each) => each !== null);
   return state && upgradeOf(cluster, state.plan);
 }
 
 /** For --twin. */
-export async function twinCluster(cluster: Shard): Promise<Shard> {
+export async function twinCluster(cluster: Deployment): Promise<Shard> {
   const upgrade = await findUpgrade(cluster);
   if (upgrade === undefined) {
     throw refusal("no node tells of a major upgrade, so there is no new cluster: leave out --twin");

@@ -4,23 +4,19 @@ import type { RecordedNode } from "@quorate/config/cluster-record.ts";
 import { raiseSequences } from "@quorate/config/raise-sequences.ts";
 import { twinOf } from "@quorate/config/twin.ts";
 import { manage } from "@quorate/proto/management.ts";
-import type { Shard } from "../../deployment/deployment.ts";
+import { type Deployment, filesOf, type Shard } from "../../deployment/deployment.ts";
 import { askLeader as askSidecar, grpcAddress, leaderNode, takePicture } from "../../deployment/observe.ts";
 import { withProgressOf } from "../../deployment/progress.ts";
 import { withSocketOf } from "../../deployment/superuser.ts";
 import { betweenSteps } from "../../interrupt.ts";
 import { withSession } from "../../nodes/cohort.ts";
 import { leave } from "../../nodes/rolling.ts";
-import { openCluster, paths } from "../../providers/local/files.ts";
-import { tellSupervisor } from "../../providers/local/membership.ts";
-import { livePid } from "../../providers/local/processes.ts";
-import { adoptBinDir } from "../../providers/local/root.ts";
 import { say } from "../../report.ts";
 import { column, Sessions } from "../../shards/sessions.ts";
 import { askHome, askLeader } from "../../workflows/records.ts";
 import { hasMoved, persist, presentNodes, type Upgrade, withNodes } from "./clusters.ts";
 import { databasesOf, upgradeRole } from "./contents.ts";
-import { identifierOf, tellOwnGateways } from "./gateways.ts";
+import { identifierOf } from "./gateways.ts";
 import { settleRules } from "./rules.ts";
 
 const moveTimeoutMs = 180_000;
@@ -28,15 +24,9 @@ const moveTimeoutMs = 180_000;
 const endTimeoutMs = 86_400_000;
 
 /** Those of a local cluster must forget the old one, before a new node answers at its addresses. */
-async function restartOrchestrators({ dir, file }: Shard): Promise<void> {
-  const pids = () => file.orchestrators.map(({ id }) => livePid(paths.orchestratorPid(dir, id)));
-  const before = pids();
-  if (before.length > 0) {
-    tellSupervisor(dir);
-    await persist("the orchestrators to restart", async () =>
-      pids().every((pid) => pid !== undefined && !before.includes(pid)),
-    );
-  }
+async function restartOrchestrators(old: Deployment): Promise<void> {
+  const runAgain = filesOf(old)?.restartOrchestrators();
+  await (runAgain && persist("the orchestrators to restart", async () => runAgain()));
 }
 
 async function retireOld({ old, next, states }: Upgrade, nodes: readonly RecordedNode[]): Promise<void> {
@@ -85,14 +75,15 @@ export async function takePlaces(upgrade: Upgrade, force: boolean): Promise<void
     await settleRules(next);
     say(`${node.id} runs PostgreSQL ${plan.major} on its usual ports`);
   }
-  const recorded = old.file.joined === true ? plan.record.nodes : [];
+  const files = filesOf(old);
+  const recorded = files?.listsMembers === true ? [] : plan.record.nodes;
   await persist("the cluster's record", () => askSidecar(next, "putNodes", { nodes: recorded }));
   await persist("the upgrade's role to go", () => askLeader(next, `drop role if exists ${upgradeRole}`));
   const binDir = [...states.values()].find((state) => state !== null)?.binDir;
-  if (old.remote !== true && binDir !== undefined) {
-    adoptBinDir(openCluster(old.dir), binDir);
+  if (binDir !== undefined) {
+    files?.adoptBinDir(binDir);
   }
-  tellOwnGateways(old, undefined);
+  files?.tellGatewaysOfUpgrade(undefined);
   await endTwins(nodes, false);
 }
 

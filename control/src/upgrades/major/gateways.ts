@@ -1,34 +1,14 @@
 /** Gateways change their cluster by a takeover. The old cluster serves before and after it, so clients move one by one. */
 
-import { isDeepStrictEqual } from "node:util";
-import { formats, readToEdit } from "@quorate/common";
 import { manage } from "@quorate/proto/management.ts";
-import type { Shard } from "../../deployment/deployment.ts";
+import { filesOf, type Shard } from "../../deployment/deployment.ts";
 import { grpcAddress } from "../../deployment/observe.ts";
 import { betweenSteps } from "../../interrupt.ts";
-import { paths, writeJson } from "../../providers/local/files.ts";
-import { tellSupervisor } from "../../providers/local/membership.ts";
 import { say } from "../../report.ts";
 import { askLeader } from "../../workflows/records.ts";
 import { persist, presentNodes, refusal, type Upgrade } from "./clusters.ts";
 
 const turnMs = 10_000;
-
-/** Those of a local cluster that belong to no node. Returns how many will restart. */
-export function tellOwnGateways({ dir, file }: Shard, upgrade: object | undefined): number {
-  let changed = 0;
-  for (const { id } of file.gateways) {
-    const before = readToEdit<{ upgrade?: object }>(formats.gatewayConfig, paths.gatewayConfig(dir, id));
-    if (!isDeepStrictEqual(before.upgrade, upgrade)) {
-      writeJson(paths.gatewayConfig(dir, id), { ...before, upgrade });
-      changed++;
-    }
-  }
-  if (file.gateways.length > 0) {
-    tellSupervisor(dir);
-  }
-  return changed;
-}
 
 /** A gateway keeps its leases until its last client has moved. */
 async function gatewaysOf({ file }: Shard): Promise<string[]> {
@@ -68,7 +48,7 @@ export async function moveGateways(upgrade: Upgrade, to: "old" | "new", force = 
   }
   say(`the gateways restart for the ${to} cluster; their clients stay connected`);
   const all = (await gatewaysOf(left)).length;
-  await awaitFewer(left, all - tellOwnGateways(old, setting));
+  await awaitFewer(left, all - (filesOf(old)?.tellGatewaysOfUpgrade(setting) ?? 0));
   for (const node of nodes) {
     const before = (await gatewaysOf(left)).length;
     await manage(grpcAddress(node), "stageTwin", stage);

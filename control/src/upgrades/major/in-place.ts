@@ -2,12 +2,11 @@
 import { localQuery, ownSession } from "@quorate/backup/local-sql.ts";
 import { messageOf, poll } from "@quorate/common";
 import type { Finding } from "@quorate/config/import-wish.ts";
-import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { cohortIds } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
 import { manage } from "@quorate/proto/management.ts";
 import { backupsOf, makeBackup } from "../../backups/backup.ts";
-import { findNode, type Shard } from "../../deployment/deployment.ts";
+import { type Deployment, filesOf, findNode, type Shard } from "../../deployment/deployment.ts";
 import { grpcAddress, takePicture } from "../../deployment/observe.ts";
 import { withSocketOf } from "../../deployment/superuser.ts";
 import { bad, cliErrors } from "../../error-codes.ts";
@@ -15,8 +14,6 @@ import { betweenSteps } from "../../interrupt.ts";
 import { leaderAmong } from "../../nodes/bring-up-step.ts";
 import { withSession } from "../../nodes/cohort.ts";
 import { whole } from "../../nodes/rolling.ts";
-import { paths } from "../../providers/local/files.ts";
-import { adoptBinDir } from "../../providers/local/root.ts";
 import { addToResult, say } from "../../report.ts";
 import { checkMajor, heed, type MajorOptions } from "./check.ts";
 import { reachDecision, workTimeoutMs } from "./in-place-steps.ts";
@@ -142,11 +139,9 @@ async function awaitBackup(cluster: Shard, major: number): Promise<void> {
 }
 
 /** It can be repeated. pg_upgrade keeps neither extended statistics nor the counters that autovacuum uses. */
-async function finish(cluster: Shard, leader: NodeStatus, major: number): Promise<void> {
-  if (cluster.remote !== true) {
-    const { binDir } = loadSidecarConfig(paths.sidecarConfig(cluster.dir, leader.node)).postgres;
-    adoptBinDir(cluster, binDir);
-  }
+async function finish(cluster: Deployment, leader: NodeStatus, major: number): Promise<void> {
+  const files = filesOf(cluster);
+  files?.adoptBinDir(files.binDirOf(leader.node));
   say("collecting statistics");
   await withSocketOf(findNode(cluster, leader.node), async (server) => {
     const session = { options: ownSession, applicationName: "quorate upgrade", statementTimeoutMs: 0 };
@@ -164,7 +159,7 @@ async function finish(cluster: Shard, leader: NodeStatus, major: number): Promis
   say(`The cluster runs PostgreSQL ${major}. "quorate node clear ID" removes the old data of a node.`);
 }
 
-export async function upgradeInPlace(cluster: Shard, options: InPlaceOptions) {
+export async function upgradeInPlace(cluster: Deployment, options: InPlaceOptions) {
   const { major, dryRun = false } = options;
   const has = await settledMajor(cluster, false);
   if (has > major) {

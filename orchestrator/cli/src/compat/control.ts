@@ -1,5 +1,6 @@
 /** The modules of c1ecebb3 that are now in control/ and web-server/. package.json leads their paths here. */
 
+export { maxShards } from "@quorate/config/topology.ts";
 export {
   backupsOf,
   localServer,
@@ -85,7 +86,6 @@ export {
   defaultPolicy,
   defaultZones,
   maxNodes,
-  maxShards,
   type PlanInput,
   parseBasePort,
   parseNodeCount,
