@@ -10,10 +10,10 @@ import { scramVerifier } from "@quorate/wire/scram.ts";
 import pg from "pg";
 import type { Deployment, Shard } from "../deployment/deployment.ts";
 import { anyNode, grpcAddress, leaderNode } from "../deployment/observe.ts";
+import { formatAddress } from "../deployment/places.ts";
 import { listedShards } from "../deployment/shard-set.ts";
 import { withSocketOf } from "../deployment/superuser.ts";
 import { bad } from "../error-codes.ts";
-import { formatAddress } from "../providers/machines/places.ts";
 import { reporter, say, shellWord } from "../report.ts";
 
 const withShards = () => import("../shards/accounts.ts");

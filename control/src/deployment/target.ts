@@ -25,11 +25,11 @@ import { z } from "zod";
 import { cliErrors } from "../error-codes.ts";
 import { clusterExists, openCluster, paths, resolveDir, writeJson } from "../providers/local/files.ts";
 import { deployLocally } from "../providers/local/provider.ts";
-import { nodeDir, parseAddresses, systemNodeDir } from "../providers/machines/places.ts";
 import { machinesProvider, providerOfNodes } from "../providers/machines/provider.ts";
 import { say, shellWord } from "../report.ts";
 import type { Deployment } from "./deployment.ts";
 import { askLeader, grpcAddress } from "./observe.ts";
+import { nodeDir, parseAddresses, systemNodeDir } from "./places.ts";
 import { describedCluster, describeTimeoutMs, openShard } from "./shard-set.ts";
 
 export type Target = {

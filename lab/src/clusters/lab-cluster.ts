@@ -30,13 +30,13 @@ import {
 } from "@quorate/common";
 import { accessOf, findNode, type LocalShard } from "@quorate/control/deployment/deployment.ts";
 import { takePicture } from "@quorate/control/deployment/observe.ts";
+import { defaultPort, portsFrom } from "@quorate/control/deployment/places.ts";
 import { bringUp } from "@quorate/control/nodes/bring-up.ts";
 import { certsInit } from "@quorate/control/providers/local/certs.ts";
 import { appUrl, openCluster, paths, writeCluster } from "@quorate/control/providers/local/files.ts";
 import { planCluster } from "@quorate/control/providers/local/plan.ts";
 import { livePid } from "@quorate/control/providers/local/processes.ts";
 import { orchestratorMain, sidecarMain } from "@quorate/control/providers/local/programs.ts";
-import { defaultPort, portsFrom } from "@quorate/control/providers/machines/places.ts";
 import { type ClusterPicture, formatPicture, isWhole } from "@quorate/control/status/cluster-status.ts";
 import { followPicture } from "@quorate/control/status/watch.ts";
 import { processesIn } from "@quorate/sidecar/postgres-process.ts";

@@ -5,7 +5,7 @@ import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
 import { maxShards } from "@quorate/config/topology.ts";
 import { nodeId } from "@quorate/consensus/types.ts";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
-import { portsFrom } from "../machines/places.ts";
+import { portsFrom } from "../../deployment/places.ts";
 
 export type UpOptions = {
   readonly nodes?: number;

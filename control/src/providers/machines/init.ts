@@ -40,6 +40,7 @@ import { withOrigin } from "../../backups/backup-origin.ts";
 import { withRepository } from "../../backups/backup-source.ts";
 import { fillFirstNode } from "../../backups/origin.ts";
 import { type RestoreRequest, targetOf } from "../../backups/restore.ts";
+import { parseAddresses, portsFrom } from "../../deployment/places.ts";
 import { bad } from "../../error-codes.ts";
 import { say } from "../../report.ts";
 import { originOfNode } from "../../shards/node-origin.ts";
@@ -53,7 +54,6 @@ import {
   type WithMajor,
   writeNode,
 } from "./node-files.ts";
-import { parseAddresses, portsFrom } from "./places.ts";
 
 export type InitRequest = Pick<RestoreRequest, "toTime" | "toLsn" | "toName" | "backupSet"> & {
   readonly machine: Machine;

@@ -29,6 +29,7 @@ import {
   welcomeSchema,
 } from "@quorate/config/joining.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
+import { parseAddresses, portsFrom } from "../../deployment/places.ts";
 import { bad, cliErrors } from "../../error-codes.ts";
 import { say, warn } from "../../report.ts";
 import { printable } from "../../status/log-lines.ts";
@@ -40,7 +41,6 @@ import {
   type Machine,
   writeNode,
 } from "./node-files.ts";
-import { parseAddresses, portsFrom } from "./places.ts";
 
 export type JoinOptions = {
   /** Nodes of the cluster. */

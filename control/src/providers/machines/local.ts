@@ -8,6 +8,7 @@ import { nodePaths } from "@quorate/config/node-paths.ts";
 import { manage } from "@quorate/proto/management.ts";
 import { type ClusterNode, findNode, type LocalShard } from "../../deployment/deployment.ts";
 import { grpcAddress, takePicture } from "../../deployment/observe.ts";
+import { formatAddress, portsFrom } from "../../deployment/places.ts";
 import { withProgressOf } from "../../deployment/progress.ts";
 import { say } from "../../report.ts";
 import { openCluster, openDirToPostgres, paths, shardsOf, writeClusterFile } from "../local/files.ts";
@@ -16,7 +17,6 @@ import type { UpRequest } from "../local/up.ts";
 import { backupOption } from "./backup-option.ts";
 import { initNode } from "./init.ts";
 import { joinNode } from "./join.ts";
-import { formatAddress, portsFrom } from "./places.ts";
 
 const limits = { timeoutMs: 300_000, intervalMs: 300 };
 

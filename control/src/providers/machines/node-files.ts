@@ -28,11 +28,11 @@ import {
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { budgetIn } from "@quorate/config/sizing.ts";
+import { backupPortFrom, portsFrom } from "../../deployment/places.ts";
 import { bad, cliErrors } from "../../error-codes.ts";
 import { pgbackrestProgram, postgresPrograms } from "../../upgrades/installation.ts";
 import { checkPostgresUser, checkReachable, isRoot } from "../local/files.ts";
 import { isPortFree } from "../local/processes.ts";
-import { backupPortFrom, portsFrom } from "./places.ts";
 
 export type Machine = {
   readonly dir: string;

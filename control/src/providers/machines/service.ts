@@ -9,6 +9,7 @@ import { handOverNode } from "@quorate/config/node-owner.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { takePicture } from "../../deployment/observe.ts";
+import { systemNodeDir } from "../../deployment/places.ts";
 import { findCluster } from "../../deployment/target.ts";
 import { bad } from "../../error-codes.ts";
 import { reporter, say } from "../../report.ts";
@@ -16,7 +17,6 @@ import { hindrancesOf } from "../../status/advice.ts";
 import type { NodePicture } from "../../status/cluster-status.ts";
 import { isRoot } from "../local/files.ts";
 import { sidecarMain } from "../local/programs.ts";
-import { systemNodeDir } from "./places.ts";
 
 const startTimeoutMs = 120_000;
 

@@ -7,11 +7,11 @@ import { parsePolicy } from "@quorate/orchestrator/policy-text.ts";
 import { manage } from "@quorate/proto/management.ts";
 import type { ClusterNode, Shard } from "../../deployment/deployment.ts";
 import { answers, askLeader, describeAll, grpcAddress, leaderNode } from "../../deployment/observe.ts";
+import { formatAddress, nodeSpecOf } from "../../deployment/places.ts";
 import type { Invitation, MemberChange, NodeSupply } from "../../deployment/provider.ts";
 import { bad, cliErrors } from "../../error-codes.ts";
 import { control } from "../../nodes/control-request.ts";
 import { addToResult, say } from "../../report.ts";
-import { formatAddress, nodeSpecOf } from "./places.ts";
 
 /** Prints a token. A dry run returns its steps. */
 export async function invite(

@@ -9,6 +9,15 @@ import { nodePaths } from "@quorate/config/node-paths.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { findNode } from "@quorate/control/deployment/deployment.ts";
 import { anyNode, grpcAddress } from "@quorate/control/deployment/observe.ts";
+import {
+  defaultPort,
+  formatAddress,
+  nodeDir,
+  nodeSpecOf,
+  parseHost,
+  parsePort,
+  portsFrom,
+} from "@quorate/control/deployment/places.ts";
 import { findCluster, leaveContext, type Target } from "@quorate/control/deployment/target.ts";
 import { bad, cliErrors } from "@quorate/control/error-codes.ts";
 import { isRoot } from "@quorate/control/providers/local/files.ts";
@@ -21,15 +30,6 @@ import {
   inNewDirectory,
   writeNode,
 } from "@quorate/control/providers/machines/node-files.ts";
-import {
-  defaultPort,
-  formatAddress,
-  nodeDir,
-  nodeSpecOf,
-  parseHost,
-  parsePort,
-  portsFrom,
-} from "@quorate/control/providers/machines/places.ts";
 import {
   checkSystemd,
   giveToPostgres,

@@ -1,6 +1,6 @@
 /** The verbs that put nodes on machines, that give people and applications access, and that take it back. */
 import { defaultMajor } from "@quorate/config/majors.ts";
-import { systemNodeDir } from "@quorate/control/providers/machines/places.ts";
+import { systemNodeDir } from "@quorate/control/deployment/places.ts";
 import { secretNames } from "@quorate/proto/management.ts";
 import { Argument, type Command, Option } from "commander";
 import {

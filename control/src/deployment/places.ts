@@ -4,7 +4,7 @@ import { homedir } from "node:os";
 import path from "node:path";
 import { hostSchema } from "@quorate/config/config-file.ts";
 import { type NodeWish, nodeWishSchema } from "@quorate/config/joining.ts";
-import { bad } from "../../error-codes.ts";
+import { bad } from "../error-codes.ts";
 
 export const defaultPort = 5432;
 /** The systemd unit of the package runs this one. */
