@@ -155,6 +155,31 @@ test("a package explains itself, and names what others import", async (t) => {
   }
 });
 
+/** Operations that make a cluster on this machine, or read a stopped one's backups. This list may only shrink. */
+const onThisMachine = [
+  "backups/backup-change.ts",
+  "backups/backup-origin.ts",
+  "backups/backup-source.ts",
+  "backups/backup.ts",
+  "backups/branch.ts",
+  "backups/restore.ts",
+  "operations/machine.ts",
+  "shards/plan.ts",
+  "shards/point-list.ts",
+  "shards/restore.ts",
+  "status/explain.ts",
+  "upgrades/prepare.ts",
+];
+
+test("an operation knows its provider only by the interface", async (t) => {
+  const importsProvider = (file: string): boolean => /"(\.\.\/)+providers\//.test(read(file));
+  const operations = sources.filter((file) => /^control\/src\/(?!providers\/|deployment\/)/.test(file));
+  t.same(
+    operations.filter(importsProvider).map((file) => path.relative("control/src", file)),
+    onThisMachine,
+  );
+});
+
 test("control: what isn't allowed is found", async (t) => {
   const rows = rowsOf("| `a/`, `b/` | x | c (types); d as a program |\n| `e/` | y | everything |");
   const found = (file: string, text: string) => violations(new Map([[file, text]]), rows);

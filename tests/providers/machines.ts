@@ -1,6 +1,7 @@
 /** The scenario of all providers on machines that have joined with tokens. They are directories on loopback. */
 import { writeFileSync } from "node:fs";
 import path from "node:path";
+import { freePortRange } from "@quorate/common";
 import { test } from "tap";
 import { LoopbackMachines } from "../lib/loopback-machines.ts";
 import { commandsFor, sqlAtUrl } from "./lib/commands.ts";
@@ -23,6 +24,37 @@ test("one shard", (t) =>
         await on.done(4, `node init ${place} --from-backup ${secret}`);
         on.boot(4);
         return eventually("the copy's URL", () => sqlAtUrl(commandsFor("--dir", on.file(4))));
+      },
+    };
+  }));
+
+test("two shards", (t) =>
+  playScenario(t, async () => {
+    const on = await LoopbackMachines.start(t, 2, true);
+    const run = commandsFor("--dir", on.file(1));
+    const json = async (...words: string[]) => JSON.parse(await run(...words, "--json"));
+    const { tokens } = await json("shard", "add", "--accept-limits");
+    await on.join(3, 1, tokens[0]);
+    await on.join(4, 1, tokens[1]);
+    t.match(await json("shard", "add"), { shard: "s2", joined: true });
+    await run("database", "shard", "app");
+    return {
+      shards: ["main", "s2"],
+      run,
+      sql: await sqlAtUrl(run),
+      async addNodes() {
+        await on.join(5, 1, (await json("node", "add", "--shard", "main")).token);
+        await on.join(6, 3, (await json("node", "add", "--shard", "s2")).token);
+      },
+      async restore() {
+        const [secret, dir] = [path.join(on.root, "backup.json"), path.join(on.root, "copy")];
+        writeFileSync(secret, await run("secret", "backup"));
+        const place = ["--into", dir, "--nodes", "1", "--base-port", String(await freePortRange(2))];
+        await commandsFor()("restore", "latest", "--from-backup", secret, ...place);
+        const inCopy = commandsFor("--dir", dir);
+        t.teardown(() => inCopy("down"));
+        await inCopy("up", "--detach");
+        return sqlAtUrl(inCopy);
       },
     };
   }));

@@ -7,8 +7,8 @@ import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
 import type { LocalShard } from "../../../control/src/deployment/deployment.ts";
 import { paths, writeJson } from "../../../control/src/providers/local/files.ts";
 
-export { begunNode, type Seen } from "@quorate/control/nodes/begun-node.ts";
-export { backupSection, hasOwnKey, isUsual } from "@quorate/control/providers/local/backup-section.ts";
+export { begunNode, type Seen } from "../../../control/src/nodes/begun-node.ts";
+export { backupSection, hasOwnKey, isUsual } from "../../../control/src/providers/local/backup-section.ts";
 export {
   type BackupSource,
   backupConfigOf,
