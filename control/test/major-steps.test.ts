@@ -1,7 +1,4 @@
 import t from "tap";
-import { planCluster } from "../src/providers/local/plan.ts";
-import { deployLocally } from "../src/providers/local/provider.ts";
-import { upgradeBeside } from "../src/upgrades/major/beside.ts";
 import { judgeNeeds } from "../src/upgrades/major/check.ts";
 import { type Standing, type Step, stepLines, switchedLine, whyNot } from "../src/upgrades/major/steps.ts";
 
@@ -40,14 +37,6 @@ t.test("every node needs the extensions and libraries", async (t) => {
   t.match(judged("vector", "2", { extensions: {} }), /^blocks .* missing in PostgreSQL 18 on n2/);
   t.match(judged("vector", "2", { extensions: { vector: "3" } }), /^blocks .* differs/);
   t.match(judged("mine", null, { libraries: [] }), /^blocks The library mine/);
-});
-
-t.test("shards are refused before any node is asked", async (t) => {
-  const file = { ...planCluster({ cluster: "s1", binDir: "/" }), shards: ["s1", "s2"] };
-  await t.rejects(
-    upgradeBeside(deployLocally({ dir: "/nonexistent", file }), "copy", { major: 18 }),
-    /with shards/,
-  );
 });
 
 t.test("a pause is named only if it was recorded", async (t) => {

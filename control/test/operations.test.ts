@@ -46,6 +46,10 @@ t.test("a row is refused for the deployment that lacks what it requires", async 
     /is for shards on machines/,
   );
   await t.rejects(
+    perform("cluster upgrade --major", targetOf({ shards }), { major: 18, step: "copy" }, silent),
+    /with shards can't change its major version/,
+  );
+  await t.rejects(
     perform("cluster upgrade --in-place", targetOf({ shards }), { major: 18 }, silent),
     /can't be upgraded in place/,
   );

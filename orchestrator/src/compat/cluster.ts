@@ -7,8 +7,6 @@ import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
 import type { LocalShard } from "../../../control/src/deployment/deployment.ts";
 import { paths, writeJson } from "../../../control/src/providers/local/files.ts";
 
-export { begunNode, type Seen } from "../../../control/src/nodes/begun-node.ts";
-export { backupSection, hasOwnKey, isUsual } from "../../../control/src/providers/local/backup-section.ts";
 export {
   type BackupSource,
   backupConfigOf,
@@ -29,12 +27,14 @@ export {
 } from "../../../control/src/deployment/deployment.ts";
 export type { NodeSpec as NewNode, Replacement } from "../../../control/src/deployment/provider.ts";
 export { chooseSuccessor, type SuccessorInput } from "../../../control/src/leader/successor.ts";
+export { begunNode, type Seen } from "../../../control/src/nodes/begun-node.ts";
 export {
   type BringUpInput,
   type BringUpStep,
   bringUpStep,
   leaderAmong,
 } from "../../../control/src/nodes/bring-up-step.ts";
+export { backupSection, hasOwnKey, isUsual } from "../../../control/src/providers/local/backup-section.ts";
 export {
   appUrl,
   checkReachable,
