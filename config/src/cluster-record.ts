@@ -4,6 +4,8 @@
  */
 import { z } from "zod";
 import { hostSchema, labelSchema, nodeIdSchema, portsSchema } from "./config-file.ts";
+import { jobSchema } from "./jobs.ts";
+import { topologySchema } from "./topology.ts";
 
 export const settingsSchema = z.record(
   z.string().regex(/^[a-z_][a-z0-9_.]*$/),
@@ -67,6 +69,19 @@ export const recoverySchema = z.looseObject({
 });
 export type RecordedRecovery = z.infer<typeof recoverySchema>;
 
+/** Of "quorate backup set" (cluster-backup.ts). Without settings, each node's file decides. */
+export const recordedBackupSchema = z.looseObject({
+  /** Another one after each change of the settings. */
+  revision: z.string().optional(),
+  settings: z.record(z.string(), z.unknown()).optional(),
+  /** Another one for each new repository. Absent: it is the one that the nodes' files name. */
+  repositoryId: z.string().optional(),
+  movedAt: z.string().optional(),
+  /** The keys, and the former repositories. Gateways can read the record, but can't open this. */
+  sealed: z.string(),
+});
+export type RecordedBackup = z.infer<typeof recordedBackupSchema>;
+
 export const clusterRecordSchema = z.looseObject({
   version: z.int().min(0),
   settings: settingsSchema,
@@ -78,8 +93,10 @@ export const clusterRecordSchema = z.looseObject({
   nodes: z.array(recordedNodeSchema),
   /** Names of removed nodes. Their machines may come back, so no new node gets one of them. */
   formerIds: z.array(z.string()),
-  /** Only at the home of shards on machines. */
+  /** Only at home. The members of a local cluster are in its cluster.json instead. */
   shards: joinedShardsSchema.optional(),
+  /** Absent: the cluster is no shard, or was made as one by files. */
+  topology: topologySchema.optional(),
   sleep: sleepWishSchema.optional(),
   /** Of those that were rotated. `stage`: "next" or "former", while that value counts, too. */
   secrets: z.record(z.string(), z.looseObject({ version: z.int(), stage: z.string().optional() })).optional(),
@@ -89,6 +106,9 @@ export const clusterRecordSchema = z.looseObject({
   /** A node whose authority is older fetches it from another node. The record has no keys. */
   authorityVersion: z.int().optional(),
   recovery: recoverySchema.optional(),
+  /** Newest first. A list that can't be read must not cost the rest of the record. */
+  jobs: z.array(jobSchema).catch([]).optional(),
+  backup: recordedBackupSchema.optional(),
   /** For the nodes' own gateways. Without settings REST is off. */
   rest: z.looseObject({ settings: restSettingsSchema, sealed: z.string().optional() }).optional(),
   /** The same for traces. */

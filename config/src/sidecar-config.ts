@@ -113,7 +113,6 @@ export const sidecarConfigSchema = z.strictObject({
         ),
       }),
     )
-    .min(1)
     .optional(),
   /** In the place of `shards`, on machines: a file that lists all shards, home first (shard-list.ts). */
   shardsFile: pathSchema.optional(),
@@ -173,7 +172,7 @@ export function secretsOf(config: SidecarConfig): string[] {
 }
 
 /** Root may read a file that a superuser of the database can write. It then acts for no other user than that one. */
-function withinRightsOfOwner(file: string, config: SidecarConfig): SidecarConfig {
+export function withinRightsOfOwner(file: string, config: SidecarConfig): SidecarConfig {
   const owner = foreignOwner(dirname(resolve(file)), file);
   if (owner === undefined) {
     return config;

@@ -1,5 +1,6 @@
 /** Errors of the command line. */
 import { defineErrors } from "@quorate/common";
+import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 
 export const cliErrors = defineErrors({
   bootstrap_failed: {
@@ -18,6 +19,18 @@ export const cliErrors = defineErrors({
   directory_in_use: {
     means: "The directory has other files than a Quorate cluster. Nothing was changed.",
     todo: "Choose an empty or a new directory with --dir.",
+  },
+  job_cancelled: {
+    means: 'Ctrl-C or "quorate job cancel" has stopped a job. What it has done stays.',
+    todo: "Run its command again to finish it.",
+  },
+  job_failed: {
+    means: "A job has not come to its end.",
+    todo: 'Run "quorate job list", and fix the reason. Then run its command again.',
+  },
+  job_running: {
+    means: "The shard has another unfinished job. Nothing was changed.",
+    todo: 'Wait for it, or run "quorate job cancel".',
   },
   leader_change_failed: {
     means: "A leader change failed. No acknowledged transaction is lost.",
@@ -114,5 +127,7 @@ export const cliErrors = defineErrors({
     todo: "Add or remove --shard, as the message says.",
   },
 });
+
+export const bad = (message: string): Error => orchestratorErrors.error("bad_option", message);
 
 export const errorTable = cliErrors.table;

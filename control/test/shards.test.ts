@@ -4,12 +4,13 @@ import path from "node:path";
 import { gatewayConfigSchema } from "@quorate/config/gateway-config.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { test } from "tap";
+import { asLocal } from "../src/deployment/deployment.ts";
 import { findCluster, findWhole } from "../src/deployment/target.ts";
 import { purge } from "../src/providers/local/down.ts";
 import { openWhole, paths, shardsOf, writeCluster } from "../src/providers/local/files.ts";
 import { planNode } from "../src/providers/local/membership.ts";
 import { allPorts, contradiction, parseShardCount, planCluster } from "../src/providers/local/plan.ts";
-import { introduce, writeShards } from "../src/shards/files.ts";
+import { introduce, writeShards } from "../src/providers/local/shard-files.ts";
 import { planShards, shardSettings } from "../src/shards/plan.ts";
 import { formatShards, shardsStatus } from "../src/shards/view.ts";
 import { pictureOf } from "../src/status/cluster-status.ts";
@@ -47,7 +48,7 @@ test("the files of three shards, and which of them a command is for", async (t) 
     const values = shards.map((each) => readFileSync(path.join(paths.secrets(each.dir), secret), "utf8"));
     t.equal(new Set(values).size, 1, secret);
   }
-  const s2 = await findCluster({ dir, shard: "s2" });
+  const s2 = asLocal(await findCluster({ dir, shard: "s2" }));
   t.match(loadSidecarConfig(paths.sidecarConfig(s2.dir, "s2n1")), {
     cluster: "s2",
     gateway: {},
@@ -76,6 +77,7 @@ test("the files of three shards, and which of them a command is for", async (t) 
   const plain = writeCluster(path.join(root, "one"), planCluster({ cluster: "main", binDir: "/bin" }));
   t.equal((await findCluster({ dir: plain.dir })).dir, plain.dir, "control");
   await t.rejects(findCluster({ dir: plain.dir, shard: "s1" }), /this cluster has none/);
+  t.ok(await findCluster({ dir: plain.dir, shard: plain.file.cluster }), "but it may be named");
   t.match(contradiction(plain.file, { shards: 2 }), /it has no shards/);
 });
 

@@ -7,10 +7,11 @@ import { formats, poll, type TlsFiles, takePidFile, writeDurable } from "@quorat
 import { parseConfigFile } from "@quorate/config/config-file.ts";
 import { tenantSecret } from "@quorate/config/fleet-map.ts";
 import { hostConfigSchema, keeperCluster, nodesAt, type Seat } from "@quorate/config/host-config.ts";
+import type { Shard } from "@quorate/control/deployment/deployment.ts";
 import { grpcAddress } from "@quorate/control/deployment/observe.ts";
 import { cliErrors } from "@quorate/control/error-codes.ts";
 import { betweenSteps } from "@quorate/control/interrupt.ts";
-import { type OpenCluster, resolveDir } from "@quorate/control/providers/local/files.ts";
+import { resolveDir } from "@quorate/control/providers/local/files.ts";
 import { say } from "@quorate/control/report.ts";
 import { useClientAccess } from "@quorate/proto";
 import { z } from "zod";
@@ -33,6 +34,10 @@ const fleetSchema = hostConfigSchema.omit({ id: true, domain: true }).extend({
   names: z.array(z.string()),
   /** The bucket's keys, by their paths in a host's directory. */
   files: z.record(z.string(), z.string()),
+  /** The servers that its databases may be imported from (import-sources.ts). */
+  importFrom: z.array(z.string()).optional(),
+  /** Some clusters may still have former backup settings. */
+  movesBackups: z.literal(true).optional(),
 });
 
 export type Fleet = z.infer<typeof fleetSchema> & { readonly dir: string };
@@ -125,15 +130,12 @@ export type Seated = { readonly cluster: string; readonly seats: readonly Seat[]
 export const keeperOf = ({ keeper }: Fleet): Seated => ({ cluster: keeperCluster, seats: keeper });
 
 /** As the other commands know a cluster. */
-export function clusterIn(fleet: Fleet, { cluster, seats }: Seated): OpenCluster {
+export function clusterIn(fleet: Fleet, { cluster, seats }: Seated): Shard {
   const [nodes, tls] = [nodesAt(fleet.hosts, seats), operatorTls(fleet)];
   useClientAccess({ tls, cluster }, nodes.map(grpcAddress));
   const app = { user: "app", database: "app", passwordFile: "" };
   const unused = { host: "", binDir: "", orchestrators: [], gateways: [] };
   return {
-    dir: fleet.dir,
-    remote: true,
-    inFleet: true,
     file: { version: 1, cluster, policy: "majority", nodes, tls, app, ...unused },
   };
 }

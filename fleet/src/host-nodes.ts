@@ -4,6 +4,7 @@ import { rm } from "node:fs/promises";
 import path from "node:path";
 import { lookForRestore } from "@quorate/backup/restore-data.ts";
 import {
+  codeOf,
   livePid,
   makeDirectoryDurable,
   parseCheckedJson,
@@ -15,14 +16,13 @@ import {
   writeCheckedJson,
   writeDurable,
 } from "@quorate/common";
-import {
-  absoluteBackupConfig,
-  type BackupConfig,
-  backupConfigSchema,
-} from "@quorate/config/backup-config.ts";
+import { absoluteBackupConfig, type BackupConfig } from "@quorate/config/backup-config.ts";
+import { cachedBuild, findInstalledBuild } from "@quorate/config/builds.ts";
+import { type BackupSection, repositoryName } from "@quorate/config/cluster-backup.ts";
 import { emptyRecord } from "@quorate/config/cluster-record.ts";
 import { hostNamed, hostPaths, loadHostConfig, slotAt, slotPorts } from "@quorate/config/host-config.ts";
 import { secretFiles } from "@quorate/config/machine-files.ts";
+import { installedPrograms, majorOfNode } from "@quorate/config/majors.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import {
@@ -30,47 +30,60 @@ import {
   type SidecarConfig,
   type SidecarConfigInput,
 } from "@quorate/config/sidecar-config.ts";
-import { withRepository } from "@quorate/control/backups/backup-source.ts";
-import { type FirstNodeRestore, restoreFirstNode } from "@quorate/control/backups/restore-node.ts";
+import { type BackupSource, withRepository } from "@quorate/control/backups/backup-source.ts";
+import { fillFirstNode } from "@quorate/control/backups/origin.ts";
+import type { FirstNodeRestore } from "@quorate/control/backups/restore-node.ts";
 import { isPortFree } from "@quorate/control/providers/local/processes.ts";
+import type { WithMajor } from "@quorate/control/providers/machines/node-files.ts";
+import { majorOfPrograms } from "@quorate/control/upgrades/installation.ts";
 import { z } from "zod";
+import { clusterSection } from "./backup-section.ts";
 import { keepNode, keptData, putNodeAside } from "./host-kept.ts";
 import { copyKept } from "./kept-copy.ts";
-import { copyLeader, forgetPasswords } from "./live-copy.ts";
 import type { Inventory, Order, Sleep } from "./orders.ts";
 
 export type Host = { readonly dir: string; readonly binDir: string; readonly pgbackrest: string | undefined };
 
 const timeoutMs = 120_000;
 
-/** Each cluster has its own repository and key, and its own minute, so that not all backups begin at once. */
+/** By bin directory. */
+const knownMajors = new Map<string, number | undefined>();
+
+/** With the programs of this major version. Default: those of new clusters. */
+export async function hostWith(host: Host, major: number | undefined): Promise<Host> {
+  if (major === undefined) {
+    return host;
+  }
+  knownMajors.set(host.binDir, knownMajors.get(host.binDir) ?? (await majorOfPrograms(host.binDir)));
+  if (major === knownMajors.get(host.binDir)) {
+    return host;
+  }
+  const build = cachedBuild(host.binDir);
+  const binDir =
+    build === undefined ? installedPrograms(major) : await findInstalledBuild({ ...build, major });
+  if (binDir === undefined) {
+    throw new Error(
+      `it lacks PostgreSQL ${major}: install a package that has it, or run "quorate prepare --major ${major}" there`,
+    );
+  }
+  return { ...host, binDir };
+}
+
 function backupOf(
   { dir, pgbackrest }: Host,
+  backup: BackupSection,
   cluster: string,
   cipherKeyFile: string,
-): BackupConfig | undefined {
-  const { backup } = loadHostConfig(dir);
-  if (backup === undefined) {
-    return undefined;
-  }
-  const spread = Number.parseInt(cluster.slice(-6), 36);
-  const at = (hoursLater: number, days: string) =>
-    `${spread % 60} ${(Math.floor(spread / 60) + hoursLater) % 24} * * ${days}`;
-  const times = {
-    schedule: { full: at(0, "0"), diff: at(0, "1-6") },
-    restoreTest: at(2, "6"),
-    verify: at(3, "*"),
-  };
-  const section = backupConfigSchema.parse({ ...times, processes: 1, ...backup, pgbackrest, cipherKeyFile });
-  const repository = { ...section.repository, path: path.join(section.repository.path, cluster) };
-  return absoluteBackupConfig({ ...section, repository }, (name) => path.resolve(dir, name));
+): BackupConfig {
+  const section = clusterSection(backup, cluster, { pgbackrest, cipherKeyFile });
+  return absoluteBackupConfig(section, (name) => path.resolve(dir, name));
 }
 
 export function configOf(
   host: Host,
   { cluster, slot, settings, repository }: Omit<Order<"make">, "secrets">,
 ): SidecarConfigInput {
-  const { id, hosts } = loadHostConfig(host.dir);
+  const { id, hosts, backup } = loadHostConfig(host.dir);
   const [own, paths] = [hostNamed(hosts, id), hostPaths(host.dir)];
   return {
     cluster,
@@ -83,7 +96,8 @@ export function configOf(
     replication: { passwordFile: secretFiles.replication },
     monitor: { passwordFile: secretFiles.monitor },
     gateway: { passwordFile: secretFiles.gateway },
-    backup: backupOf(host, repository, path.join(paths.node(cluster), secretFiles.cipherKey)),
+    backup:
+      backup && backupOf(host, backup, repository, path.join(paths.node(cluster), secretFiles.cipherKey)),
   };
 }
 
@@ -107,10 +121,12 @@ export async function rehearse(host: Host, order: Order<"rehearse">): Promise<vo
   const trial = { cluster: `${cluster}.trial` };
   await removeNode(host, trial);
   try {
-    const into = await writeNodeFiles(host, { ...order, slot: 0, settings: {} }, trial.cluster);
+    const withMajor: WithMajor = async (major) =>
+      writeNodeFiles(await hostWith(host, major), { ...order, slot: 0, settings: {} }, trial.cluster);
+    const into = await withMajor();
     const origin = { kind: "backup", cluster, repository, cipherKey: secrets.cipherKey } as const;
     const room = { what: "the trial restore", isOptional: true };
-    await fromBackup(host, origin, into, () => undefined, { room, segment, onlyPlans });
+    await fromBackup(host, origin, into, withMajor, () => undefined, { room, segment, onlyPlans });
   } finally {
     await removeNode(host, trial);
   }
@@ -127,7 +143,8 @@ export async function makeNode(host: Host, order: Order<"make">): Promise<string
     }
     await removeDurable(mark);
   }
-  const into = await writeNodeFiles(host, order, cluster);
+  const withMajor: WithMajor = async (major) => writeNodeFiles(await hostWith(host, major), order, cluster);
+  const into = await withMajor(order.major);
   for (const port of Object.values(into.ports)) {
     if (port !== undefined && !(await isPortFree(into.host, port))) {
       throw new Error(`port ${port} is used by another program: a host's ports must be free (docs/fleet.md)`);
@@ -135,26 +152,33 @@ export async function makeNode(host: Host, order: Order<"make">): Promise<string
   }
   const lines: string[] = [];
   if (origin !== undefined) {
-    const settings = await fill(host, origin, into, (line) => lines.push(line));
+    const settings = await fill(host, origin, into, withMajor, (line) => lines.push(line));
     await writeCheckedJson(node.record, { ...emptyRecord, version: 1, settings });
   }
   await writeDurable(mark, "");
   return lines.filter((line) => !line.startsWith("restored ")).join("\n");
 }
 
-function fill(
+async function fill(
   host: Host,
   origin: NonNullable<Order<"make">["origin"]>,
   into: SidecarConfig,
+  withMajor: WithMajor,
   say: (line: string) => void,
 ): Promise<Settings> {
   switch (origin.kind) {
-    case "leader":
-      return copyLeader(loadSidecarConfig(hostPaths(host.dir).nodeConfig(origin.cluster)), into);
-    case "kept":
-      return copyKept(keptData(host.dir, origin.cluster), origin.lsn, into);
+    case "leader": {
+      const from = loadSidecarConfig(hostPaths(host.dir).nodeConfig(origin.cluster));
+      return (await fillFirstNode({ kind: "leader", from }, await withMajor(majorOfNode(from.dir)))).settings;
+    }
+    case "kept": {
+      const data = keptData(host.dir, origin.cluster);
+      const major =
+        data === undefined ? undefined : Number(readFileSync(path.join(data, "PG_VERSION"), "utf8"));
+      return copyKept(data, origin.lsn, await withMajor(major));
+    }
     case "backup":
-      return fromBackup(host, origin, into, say);
+      return fromBackup(host, origin, into, withMajor, say);
   }
 }
 
@@ -164,30 +188,49 @@ async function fromBackup(
   host: Host,
   { cluster, repository, cipherKey, time, isBranch }: Order<"make">["origin"] & { kind: "backup" },
   into: SidecarConfig,
+  withMajor: WithMajor,
   say: (line: string) => void,
   { room, segment = "", onlyPlans }: Trial = {},
 ): Promise<Settings> {
   const keyFile = path.join(into.dir, "secrets/original.key");
-  const backup = backupOf(host, repository, keyFile);
-  if (backup === undefined) {
+  const { backup: present, formerBackups = [] } = loadHostConfig(host.dir);
+  if (present === undefined) {
     throw new Error("this fleet makes no backups: leave out --at");
   }
+  const target = time === undefined ? ({ kind: "latest" } as const) : ({ kind: "time", time } as const);
+  const inPlace = <T>(section: BackupSection, work: (source: BackupSource) => Promise<T>): Promise<T> =>
+    withRepository({ ...into, cluster, backup: backupOf(host, section, repository, keyFile) }, work);
+  const look = async (section: BackupSection) => ({
+    section,
+    found: await inPlace(section, ({ pgbackrest }) => lookForRestore(pgbackrest, target)),
+  });
+  /** The moment, or the database's drop, may be from before a move of the backups. */
+  const lookInFormer = async (error: unknown) => {
+    for (const section of codeOf(error) === "nothing_to_restore" ? formerBackups : []) {
+      const former = "repository" in section ? await look(section).catch(() => undefined) : undefined;
+      if (former !== undefined) {
+        const until = new Date(former.found.plan.archivedUntilMs).toISOString();
+        say(`This is from the former backups in ${repositoryName(section)}, which end at ${until}.`);
+        return former;
+      }
+    }
+    throw error;
+  };
   await writeDurable(keyFile, cipherKey);
-  return withRepository({ ...into, cluster, backup }, async (source) => {
-    const found = await lookForRestore(
-      source.pgbackrest,
-      time === undefined ? { kind: "latest" } : { kind: "time", time },
-    );
+  try {
+    const { section, found } = await look(present).catch(lookInFormer);
     if (found.plan.lastSegment < segment) {
       throw new Error(`a restore would end with the segment ${found.plan.lastSegment}, before ${segment}`);
     }
     if (onlyPlans === true) {
       return {};
     }
-    const prepare = isBranch === true ? forgetPasswords : undefined;
-    return (await restoreFirstNode({ source, found, into, check: false, say, warn: say, room, prepare }))
-      .settings;
-  }).finally(() => rm(keyFile));
+    const origin = { kind: "backup", found, check: false, say, warn: say, room, isBranch } as const;
+    const node = await withMajor(found.plan.backup.major);
+    return (await inPlace(section, (source) => fillFirstNode({ ...origin, source }, node))).settings;
+  } finally {
+    await rm(keyFile);
+  }
 }
 
 export async function removeNode(

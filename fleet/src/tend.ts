@@ -2,12 +2,14 @@
 import { keeperCluster } from "@quorate/config/host-config.ts";
 import { cliErrors } from "@quorate/control/error-codes.ts";
 import { done, say } from "@quorate/control/report.ts";
+import { finishBackupMove } from "./backups.ts";
 import { Chores, titleOf } from "./chores.ts";
 import { makeNodeAt, removeUnfinished } from "./clusters.ts";
 import { moveNodes } from "./drain.ts";
 import { expireKept } from "./dropped.ts";
 import { alone, type Fleet, type FleetOption, keeperOf, openFleet } from "./fleet-file.ts";
 import { configureHosts, giveBucket, prepare } from "./hosts.ts";
+import { continueJobs } from "./jobs.ts";
 import { greetHosts, type Inventory, order } from "./orders.ts";
 import { reconcile } from "./reconcile.ts";
 import { type Register, sparesLock, withRegister } from "./register.ts";
@@ -103,6 +105,10 @@ export function tend(options: FleetOption) {
     await moveNodes(before, hindrances, chores);
     const fleet = openFleet(options);
     await replaceMissing(fleet, chores);
+    // A host that is away would give new nodes the former place.
+    if (hindrances.every(({ id }) => fleet.draining.includes(id))) {
+      await finishBackupMove(fleet, chores);
+    }
     await withRegister(fleet, async (register) => {
       await register.lock(sparesLock);
       for (const entry of (await register.all()).filter(({ stage }) => stage !== "ready")) {
@@ -113,6 +119,7 @@ export function tend(options: FleetOption) {
       }
     });
     await expireKept(fleet, chores);
+    await continueJobs(fleet, chores);
     chores.finish();
     await Promise.allSettled(fleet.hosts.map(({ id }) => order(fleet, id, "tended", {})));
     say("Nothing is left to do.");

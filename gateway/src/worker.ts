@@ -4,15 +4,15 @@
  */
 import type { Orders } from "./admin/orders.ts";
 import { Pools } from "./backend/pools.ts";
-import type { Config } from "./config.ts";
+import { type Config, servesShards } from "./config.ts";
 import { reachOld } from "./imports/reach-old.ts";
 import { Clients } from "./session/clients.ts";
 import { Departures, type Pass } from "./session/departures.ts";
 import { Reception } from "./session/reception.ts";
 import { Shards } from "./shards/shards.ts";
 import { Shared, type WorkerOptions } from "./shared.ts";
-import type { OpenPort } from "./succession/ports.ts";
-import { Relays } from "./succession/relays.ts";
+import type { OpenPort } from "./takeover/ports.ts";
+import { Relays } from "./takeover/relays.ts";
 import type { Listener } from "./transport/transport.ts";
 
 const sweepEveryMs = 250;
@@ -22,14 +22,14 @@ const departMs = 5;
 /** While clients are waited for. */
 const lookAgainMs = 20;
 /** Of the clients that could not move. */
-const mostLogged = 20;
+const maxLogged = 20;
 
 export class Worker {
   readonly options: WorkerOptions;
   readonly shared: Shared;
   readonly pools: Pools;
   readonly clients: Clients;
-  /** Undefined: the configuration names no other shards. */
+  /** Undefined: the configuration has no `shards`. */
   readonly shards: Shards | undefined;
   readonly reception: Reception;
   readonly #relays: Relays;
@@ -45,7 +45,7 @@ export class Worker {
     this.shared = new Shared(options);
     this.pools = new Pools(this.shared, () => this.clients);
     this.clients = new Clients(this.shared, this.pools);
-    this.shards = options.shards.length === 0 ? undefined : new Shards(this);
+    this.shards = servesShards(options.config) ? new Shards(this) : undefined;
     this.reception = new Reception(this);
     this.#relays = new Relays(options.transport);
     this.#unsubscribe = options.leaders.subscribe((view) => {
@@ -200,7 +200,7 @@ export class Worker {
     if (count === 0) {
       return;
     }
-    const clients = sessions.slice(0, mostLogged).map(({ link, branch }) => {
+    const clients = sessions.slice(0, maxLogged).map(({ link, branch }) => {
       const { database, user } = branch.pool.account;
       return { peer: link.peer, database, user, pinned: branch.own || !branch.ties.none };
     });

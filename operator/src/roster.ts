@@ -3,15 +3,18 @@
  * volumes. Each decision is written there before any object follows it (docs/decisions/0024).
  */
 import type { RecordedNode } from "@quorate/config/cluster-record.ts";
+import { isNumbered } from "@quorate/config/topology.ts";
 import { nodeId } from "@quorate/consensus/types.ts";
+import { machineOfPod } from "@quorate/control/providers/machines/provider.ts";
 import { z } from "zod";
 import { nodePorts, printOf } from "./names.ts";
 import { clusterSpecSchema } from "./spec.ts";
 
 const nodeSchema = z.object({
   id: z.string().regex(/^(s\d+)?n\d+$/),
-  /** From 1 to `nodes`. A node shares it only with its replacement. */
+  /** From 1 to `nodes`; those of observers begin at 101. A node shares it only with its replacement. */
   seat: z.int(),
+  observer: z.literal(true).optional(),
   zone: z.string().optional(),
   className: z.string().optional(),
   /** The address of its Service. */
@@ -22,7 +25,7 @@ const nodeSchema = z.object({
   stage: z.enum(["new", "member", "leaving", "gone"]),
 });
 
-/** A cluster without shards has one, with the cluster's name. */
+/** A cluster without shards has one, with the cluster's name. That keeps its name when it gets others. */
 const shardSchema = z.object({
   name: z.string().regex(/^[a-z][a-z\d-]*$/),
   /** Only in the first stage can an empty volume become a new database. No stage comes twice. */
@@ -58,6 +61,10 @@ export type RosterNode = z.infer<typeof nodeSchema>;
 export const hasPod = ({ stage }: RosterNode): boolean => stage === "member" || stage === "leaving";
 export const runs = ({ stage }: Shard): boolean => stage === "founded" || stage === "joined";
 
+/** Its home began as a cluster without shards. */
+export const hasGrown = ({ spec, shards: [home] }: Roster): boolean =>
+  spec.shards !== undefined && home !== undefined && !isNumbered(home.name);
+
 export function withShard(roster: Roster, { name }: Shard, change: Partial<Shard>): Roster {
   return {
     ...roster,
@@ -86,6 +93,15 @@ export function recorded({
   id,
   zone = id,
   host = "",
-}: Pick<RosterNode, "id" | "zone" | "host">): RecordedNode {
-  return { id: nodeId(id), zone, region: "local", host, ports: nodePorts, machine: `pod-${id}` };
+  observer,
+}: Pick<RosterNode, "id" | "zone" | "host" | "observer">): RecordedNode {
+  return {
+    id: nodeId(id),
+    zone,
+    region: "local",
+    host,
+    ports: nodePorts,
+    machine: machineOfPod(id),
+    ...(observer && { observer }),
+  };
 }

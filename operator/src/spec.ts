@@ -121,6 +121,14 @@ const tls = z
   })
   .meta(rules(["!(has(self.secret) && has(self.issuerRef))", "name either secret or issuerRef"]));
 
+const rest = z.object({
+  roles: z.array(sqlName).max(200).default([]).describe("Roles that tokens may name. Missing ones are made."),
+  jwtSecret: objectName
+    .optional()
+    .describe("With the key jwtSecret: a secret, public keys, or their URL. Default: a random secret."),
+  settings: anything.optional().describe("database, schemas, anonRole …, as in docs/rest.md."),
+});
+
 const moment = {
   toTime: z.string().max(64).optional().describe("Like 2026-11-21T13:05:31Z. Default: all of the archive."),
   toName: z.string().max(64).optional().describe("A restore point."),
@@ -148,7 +156,20 @@ const database = z
 export const clusterSpecSchema = z
   .object({
     nodes: z.int().min(1).max(9).default(3).describe("Copies of the data; with shards, of each shard."),
-    shards: z.int().min(2).max(64).optional(),
+    observers: z
+      .int()
+      .min(0)
+      .max(9)
+      .optional()
+      .describe("More copies, for reads. They never lead, and no commit waits for them."),
+    shards: z
+      .int()
+      .min(2)
+      .max(64)
+      .optional()
+      .describe(
+        "Can be set later, but never removed. With shards there is no major upgrade, and a restore goes only to restore points, about a minute apart.",
+      ),
     zones: z
       .array(
         z
@@ -186,6 +207,7 @@ export const clusterSpecSchema = z
     roles: named(role).default([]),
     databases: named(database).default([]),
     gateways: gateways.prefault({}),
+    rest: rest.optional().describe("The gateways also serve a database over HTTP, on port 3000."),
     tls: tls.prefault({}),
     image: z.string().min(1).optional().describe("Default: the operator's."),
     imagePullSecrets: z.array(z.object({ name: objectName })).optional(),
@@ -202,6 +224,9 @@ export const clusterSpecSchema = z
         secret: objectName.describe("The other cluster's secret NAME-backup."),
         claim: objectName.optional().describe("Its backup.claim, if it had one."),
         ...moment,
+        home: clusterName
+          .optional()
+          .describe("With shards, if the other cluster began without them: the name of its first shard."),
         backupSets: z
           .record(z.string(), z.string().max(64))
           .optional()
@@ -215,8 +240,8 @@ export const clusterSpecSchema = z
   })
   .meta(
     rules([
-      "has(self.shards) == has(oldSelf.shards)",
-      "shards can't be switched on or off: import into a new cluster",
+      "has(self.shards) || !has(oldSelf.shards)",
+      "shards can't be switched off: import into a new cluster",
     ]),
   );
 

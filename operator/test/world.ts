@@ -130,7 +130,8 @@ export class World {
       return undefined;
     }
     const members = nodes.filter(
-      ({ id }) => counts(id) || (cohort.recordedIds.includes(id) && this.#node(id).state === "working"),
+      ({ id, observer }) =>
+        counts(id) || (!observer && cohort.recordedIds.includes(id) && this.#node(id).state === "working"),
     );
     cohort.ruleset = rules(cohort.policy, members);
     const working = this.#working(cohort.ruleset);
@@ -166,6 +167,7 @@ export class World {
       leaders,
       passwords,
       hasBackupSecret: this.#hasBackupSecret,
+      restPrint: JSON.stringify(this.roster.spec.rest),
     };
   }
 

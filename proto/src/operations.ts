@@ -5,7 +5,6 @@
 
 import {
   clusterRecordSchema,
-  joinedShardsSchema,
   restSettingsSchema,
   revocationSchema,
   settingsSchema,
@@ -13,6 +12,7 @@ import {
 } from "@quorate/config/cluster-record.ts";
 import { labelSchema, portsSchema, sqlNameSchema } from "@quorate/config/config-file.ts";
 import { importReportSchema, importWishSchema } from "@quorate/config/import-wish.ts";
+import { jobChangeSchema, jobOutputSchema, jobsViewSchema } from "@quorate/config/jobs.ts";
 import { nodeWishSchema, welcomeSchema } from "@quorate/config/joining.ts";
 import { restSecretsSchema } from "@quorate/config/rest-config.ts";
 import { pointQuerySchema, pointSchema, pointStateSchema } from "@quorate/config/restore-points.ts";
@@ -20,7 +20,9 @@ import { rotatable, secretStateSchema, secretStatesSchema } from "@quorate/confi
 import { shardListSchema } from "@quorate/config/shard-list.ts";
 import { twinPlanSchema, twinStageSchema, twinStateSchema } from "@quorate/config/twin.ts";
 import { z } from "zod";
+import { backupOperations } from "./backup-operations.ts";
 import { inPlaceOperations } from "./in-place.ts";
+import { shardOperations } from "./shard-operations.ts";
 import { trustOperations } from "./trust-operations.ts";
 
 const nothing = z.object({});
@@ -57,8 +59,14 @@ const description = z.object({
   /** On the leader: databases whose text search knows only ASCII. */
   asciiDatabases: texts.optional(),
   record: clusterRecordSchema,
-  /** What its `shardsFile` lists. */
+  /** Absent: this node runs no jobs. */
+  jobs: jobsViewSchema.optional().catch(undefined),
+  /** What its `shardsFile` lists, or else its record, if that has several. */
   shards: shardListSchema.optional(),
+  /** Its release can become a shard while it runs. */
+  followsTopology: z.boolean().optional(),
+  /** Its own gateway listens, and serves sharded databases. */
+  gatewayServesShards: z.boolean().optional(),
   /** On the leader of home, if it makes backups. */
   restorePoint: pointStateSchema.optional(),
 });
@@ -100,6 +108,12 @@ export const operations = {
   record: [nothing, clusterRecordSchema],
   /** The node asks the others for a newer record. */
   refreshRecord: [nothing, clusterRecordSchema],
+
+  /** On the leader. The reply shows whether the change was made. */
+  job: [
+    z.object({ change: jobChangeSchema.optional(), heartbeat: jobOutputSchema.optional() }),
+    jobsViewSchema.extend({ output: jobOutputSchema.optional() }),
+  ],
 
   /** Refused if this node's Postgres would refuse them. `without`: its own settings that will be removed. */
   checkSettings: [z.object({ settings: settingsSchema, without: texts }), nothing],
@@ -163,8 +177,7 @@ export const operations = {
   /** The data of a node that an operator has stopped. */
   putAside: [nothing, nothing],
 
-  /** On home's leader, if the members are still `from`. */
-  putShards: [z.object({ from: joinedShardsSchema.optional(), to: joinedShardsSchema }), nothing],
+  ...shardOperations,
 
   secret: [z.object({ name: z.enum(secretNames) }), text],
   /** Also for the cluster's other nodes. */
@@ -228,9 +241,19 @@ export const operations = {
 
   ...inPlaceOperations,
   ...trustOperations,
+  ...backupOperations,
 
   listBackups: [nothing, z.array(backup)],
-  backUp: [z.object({ type: z.enum(["full", "diff", "incr"]), other: otherPostgres.nullable() }), outcome],
+  /** `from`: the node whose files are copied, by default this one. `fromLeader`: although a follower takes part. */
+  backUp: [
+    z.object({
+      type: z.enum(["full", "diff", "incr"]),
+      other: otherPostgres.nullable(),
+      from: text.optional(),
+      fromLeader: z.boolean().optional(),
+    }),
+    outcome,
+  ],
   verifyBackups: [nothing, outcome],
   /** On home's leader: it lists a common restore point in the repositories. */
   keepPoint: [pointSchema, nothing],
@@ -261,7 +284,11 @@ export const operations = {
   /** The PostgreSQL for the next start; without `binDir`, the configured one. Returns its version. */
   usePostgres: [z.object({ binDir: text.optional(), dryRun: z.boolean() }), text],
   /** From the installed files. Postgres continues, and the gateway's clients move to the next gateway. */
-  restartSidecar: [z.object({ dryRun: z.boolean() }), nothing],
+  restartSidecar: [
+    // `run`: as `describe` told it. A later run of the sidecar does nothing.
+    z.object({ dryRun: z.boolean(), run: text.optional() }),
+    nothing,
+  ],
 } as const;
 
 export type Operation = keyof typeof operations;
@@ -281,6 +308,7 @@ export const openOperations: ReadonlySet<Operation> = new Set([
   "provisions",
   "use",
   "shedWal",
+  "usedBackups",
   // These need the secret id that an operator has given to the nodes.
   "inPlacePhase",
   "inPlaceRead",

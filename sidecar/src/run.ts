@@ -3,18 +3,20 @@
 import { connect } from "node:net";
 import { parseArgs } from "node:util";
 import { codeOf, messageOf, runningRelease, SecretFile } from "@quorate/common";
+import { loadNodeConfig } from "@quorate/config/cluster-backup.ts";
 import { ConfigError } from "@quorate/config/config-file.ts";
 import { renewCertificates } from "@quorate/config/machine-files.ts";
 import { checkNodeFormats } from "@quorate/config/node-formats.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
-import { isShard, ShardList } from "@quorate/config/shard-list.ts";
 import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { webDoor } from "@quorate/orchestrator/web-door.ts";
 import { type NodeStatus, serverCredentials, startSidecarServer, useClientAccess } from "@quorate/proto";
 import { addManagement } from "@quorate/proto/management.ts";
 import { registerBackupMetrics } from "./backup/backup-metrics.ts";
-import { BackupService } from "./backup/backup-service.ts";
+import { prepareBackups } from "./backup/node-backups.ts";
 import { registerPointMetrics } from "./backup/point-metrics.ts";
+import { refreshCopy } from "./backup/settings-copy.ts";
+import { SettingsFollower } from "./backup/settings-follower.ts";
 import { registerBudgetMetrics } from "./budget/budget-metrics.ts";
 import { nodeBudget } from "./budget/node-budget.ts";
 import { NodeChecks } from "./checks/node-checks.ts";
@@ -29,6 +31,7 @@ import { atHome, type Home } from "./home.ts";
 import { startHttp } from "./http.ts";
 import { settleUpgrade } from "./in-place/files.ts";
 import { Participant } from "./in-place/participant.ts";
+import { JobKeeper } from "./jobs/job-keeper.ts";
 import { NodeSecrets } from "./logins/node-secrets.ts";
 import { Materializer } from "./materializer/materializer.ts";
 import { SidecarMetrics } from "./metrics.ts";
@@ -38,7 +41,7 @@ import { Pooler } from "./pooler/pooler.ts";
 import { Standing } from "./recovery/standing.ts";
 import { sidecarHandlers } from "./service.ts";
 import { copiesSlots } from "./settings.ts";
-import type { ShardService } from "./shards/shard-service.ts";
+import { ShardRole } from "./shards/shard-role.ts";
 import { SidecarNode } from "./sidecar-node.ts";
 import { Questions } from "./sleep/questions.ts";
 import { Suspender } from "./sleep/suspender.ts";
@@ -87,8 +90,9 @@ export async function serveNode(file: string, home: Home): Promise<void> {
   const paths = nodePaths(dir);
   const { unlock, freeGrpcPort, freeHttpPort } = await takeNode(first, home);
   await finishMove(file, dir);
-  const upgrade = await settleUpgrade(file, loadSidecarConfig(file));
-  const config = loadSidecarConfig(file);
+  await refreshCopy(file);
+  const upgrade = await settleUpgrade(file, loadNodeConfig(file));
+  const config = loadNodeConfig(file);
   const isMachine = config.machine !== undefined && config.isTwin !== true;
   if (isMachine) {
     // The machine may have been off for a year. A failure is reported when the next attempt fails, too.
@@ -109,7 +113,11 @@ export async function serveNode(file: string, home: Home): Promise<void> {
     file: paths.record,
     postgres,
     status,
-    changed: () => membership.orchestrate(),
+    changed: () => {
+      membership.orchestrate();
+      jobs?.noticed();
+      shards?.look().catch((error: unknown) => logger.error({ err: error }, "can't serve as a shard"));
+    },
     logger,
   });
   await keeper.load();
@@ -127,15 +135,11 @@ export async function serveNode(file: string, home: Home): Promise<void> {
   let held: HeldSlots | undefined;
   let checks: NodeChecks | undefined;
   const walHold: WalHold = new WalHold({ config, status: () => node.status(), logger });
-  let shards: ShardService | undefined;
+  let shards: ShardRole | undefined;
   let materializer: Materializer | undefined;
+  let jobs: JobKeeper | undefined;
   let extensions: ExtensionUpdater | undefined;
-  const { backup: backupConfig } = config;
-  const backup =
-    backupConfig === undefined
-      ? undefined
-      : new BackupService({ config: { ...config, backup: backupConfig }, paths, owner, logger });
-  backup?.prepare();
+  const backup = prepareBackups(config, { paths, owner, logger });
   const node: SidecarNode = await SidecarNode.load({
     config,
     paths,
@@ -164,9 +168,10 @@ export async function serveNode(file: string, home: Home): Promise<void> {
       metrics?.record(event);
       checks?.noticed();
       slots?.noticed();
-      shards?.noticed();
+      shards?.service?.noticed();
       materializer?.noticed();
       extensions?.noticed();
+      jobs?.noticed();
       suspender?.noticed();
     },
   });
@@ -179,21 +184,19 @@ export async function serveNode(file: string, home: Home): Promise<void> {
     () => node.status(),
     () => node.watchers.count,
     { node: config.node.id, cluster: config.cluster },
-    () => shards?.oldestInDoubtMs ?? 0,
+    () => shards?.service?.oldestInDoubtMs ?? 0,
     !home.isShared,
   );
   const { registry } = metrics;
   if (backup !== undefined) {
     registerBackupMetrics(registry, () => backup.report());
   }
-  registerPointMetrics(registry, () => shards?.points?.state);
+  registerPointMetrics(registry, () => shards?.service?.points?.state);
   const connections = nodeBudget(node, config, paths);
   registerBudgetMetrics(registry, connections);
-  if (isShard(config)) {
-    const { ShardService } = await import("./shards/shard-service.ts");
-    const backups = () => backup?.report();
-    shards = new ShardService({ file, config, paths, owner, status, backups, registry, logger });
-  }
+  const backups = () => backup?.report();
+  shards = new ShardRole({ file, config, paths, owner, status, backups, keeper, registry, logger });
+  await shards.look();
   const pooler =
     config.ports.pooler === undefined
       ? undefined
@@ -205,26 +208,30 @@ export async function serveNode(file: string, home: Home): Promise<void> {
           recorded: () => keeper.record.nodes,
           rest: () => keeper.record.rest,
           tracing: () => keeper.record.tracing,
+          shards: () => shards.othersForGateway(),
           twin: () => twin.state,
           wrote,
           logger,
         });
   const secrets = new NodeSecrets({ config, paths, owner, node, keeper });
-  const otherShards = () => (isShard(config) ? shardList.others() : []);
-  const shardList = new ShardList(file, config);
+  const backupSettings = new SettingsFollower({ file, config, keeper, backup, status, restart });
   const membership: Membership = new Membership({
     config,
     paths,
     node,
     keeper,
     secrets,
+    backupSettings,
     standing,
-    otherShards,
+    otherShards: () => shards.others(),
     loggerOf,
   });
   materializer = new Materializer({ file, postgres, status, peers: () => keeper.peers, wrote, logger });
   extensions = new ExtensionUpdater({ config, postgres, node, keeper, logger });
-  const endDuties = async (): Promise<void> => {
+  const isUpgrading = (): boolean =>
+    twin.state !== undefined || config.isTwin === true || node.hold !== undefined;
+  jobs = new JobKeeper({ config, keeper, status, isHeld: isUpgrading, registry, logger });
+  const endDuties = async (restarts = false): Promise<void> => {
     membership.end();
     slots?.end();
     suspender?.end();
@@ -232,6 +239,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
     walHold.end();
     materializer.end();
     extensions.end();
+    jobs.end(restarts);
     await backup?.end();
   };
   home.atEnd(() => {
@@ -245,7 +253,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
     await stopAsPlanned(node, keeper.peers, false, async () => shutdown.abort());
   };
   const twin: Twin = new Twin(await readState(dir), {
-    config: () => loadSidecarConfig(file),
+    config: () => loadNodeConfig(file),
     retire,
     restart,
     logger,
@@ -256,13 +264,13 @@ export async function serveNode(file: string, home: Home): Promise<void> {
     keeper,
     questions: new Questions(postgres, config.replication.user),
     forbidden: () => {
-      if (twin.state !== undefined || config.isTwin === true || node.hold !== undefined) {
+      if (isUpgrading()) {
         return "a major upgrade is under way";
       }
       if (process.env["QUORATE_POD"] !== undefined) {
         return "a cluster on Kubernetes can't be suspended, because its operator needs a leader";
       }
-      return isShard(config)
+      return shards.isShard
         ? "a shard can't be suspended, because other shards may need its decisions"
         : undefined;
     },
@@ -284,11 +292,13 @@ export async function serveNode(file: string, home: Home): Promise<void> {
       materializer,
       extensions,
       inPlace,
+      jobs,
       secrets,
+      backupSettings,
       suspender,
       lacksSlot: async (name) => (await slots?.lacks(name)) ?? false,
       twin,
-      shardService: shards,
+      shards,
       gateways: () => connections.holders,
       restart,
     }),
@@ -297,7 +307,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
     isPeer: (name: string) => secrets.isPeer(name),
     asked: (operator: string, what: string) => {
       suspender.touched();
-      logger[what === "log" || what === "twin" ? "debug" : "info"](
+      logger[["log", "twin", "job"].includes(what) ? "debug" : "info"](
         { operator },
         `an operator asks for: ${what}`,
       );
@@ -314,7 +324,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
             ...management,
             handlers: atHome(home, nodeChecks.around(management.handlers)),
           });
-          shards?.addTo(server);
+          shards.addTo(server);
         },
         whyAway: () =>
           twin.hasRetired
@@ -376,7 +386,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
   const stop = async (why: string): Promise<void> => {
     const restarts = why === "restart";
     logger.info({ why }, "stopping");
-    const others = Promise.all([endDuties(), restarts ? pooler?.leave() : pooler?.stop()]);
+    const others = Promise.all([endDuties(restarts), restarts ? pooler?.leave() : pooler?.stop()]);
     const leaves = restarts || config.onTerminate === "leave";
     const twinStopped = leaves || twin.stop(why === "SIGUSR2" ? why : "SIGTERM");
     if (leaves || twin.hasRetired) {
@@ -390,7 +400,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
       });
     }
     await twinStopped;
-    shards?.end();
+    shards.end();
     // Watchers see Postgres stop before their streams end.
     node.watchers.end();
     await grpc.stop();
@@ -426,9 +436,10 @@ export async function serveNode(file: string, home: Home): Promise<void> {
   inPlace.start();
   membership.start();
   slots?.noticed();
-  shards?.noticed();
+  shards.service?.noticed();
   materializer.noticed();
   extensions.noticed();
+  jobs.noticed();
   await pooler?.start();
   backup?.start({
     status,

@@ -20,11 +20,13 @@ import {
   sendSignal,
   takePidFile,
 } from "@quorate/common";
-import { type OpenCluster, openCluster, paths } from "@quorate/control/providers/local/files.ts";
+import type { LocalShard } from "@quorate/control/deployment/deployment.ts";
+import { openCluster, paths } from "@quorate/control/providers/local/files.ts";
 import { commandLine, livePid } from "@quorate/control/providers/local/processes.ts";
 import { gatewayMain, orchestratorMain, sidecarMain } from "@quorate/control/providers/local/programs.ts";
 import { linesTo, reportByDefault } from "@quorate/control/report.ts";
 import { connectSidecar } from "@quorate/proto";
+import { watchJobs } from "./job-watch.ts";
 
 reportByDefault(linesTo(console));
 
@@ -35,7 +37,7 @@ const gatewayStopTimeoutMs = 10_000;
 const gatewayPatienceMs = 3_000;
 const handoverTimeoutMs = 2_000;
 
-async function leaderOf(cluster: OpenCluster): Promise<string | undefined> {
+async function leaderOf(cluster: LocalShard): Promise<string | undefined> {
   const answers = await Promise.all(
     cluster.file.nodes.map(async (node) => {
       const client = connectSidecar(`${node.host}:${node.ports.grpc}`);
@@ -68,7 +70,7 @@ function handsOver(socketFile: string): Promise<boolean> {
 }
 
 class Supervisor {
-  #cluster: OpenCluster;
+  #cluster: LocalShard;
   readonly #log: Logger;
   readonly #sidecars = new Map<string, Supervised>();
   readonly #orchestrators = new Map<string, Supervised>();
@@ -78,7 +80,7 @@ class Supervisor {
   #reloading: Promise<unknown> = Promise.resolve();
   #stopped: Promise<void> | undefined;
 
-  constructor(cluster: OpenCluster, log: Logger) {
+  constructor(cluster: LocalShard, log: Logger) {
     this.#cluster = cluster;
     this.#log = log;
   }
@@ -245,7 +247,7 @@ class Supervisor {
     const { dir, file } = this.#cluster;
     if (file.shards?.[0] === file.cluster) {
       // Its files may be gone, or be those of another release by now.
-      await import("@quorate/control/shards/last-point.ts")
+      await import("@quorate/control/providers/local/last-point.ts")
         .then(({ makeLastPoint }) => makeLastPoint(openCluster(dir), this.#log))
         .catch((error: unknown) => this.#log.warn({ err: error }, "could not make a restore point"));
     }
@@ -302,7 +304,9 @@ async function main(): Promise<void> {
   }
   const supervisor = new Supervisor(openCluster(values.dir), log);
 
+  const ending = new AbortController();
   const end = (reason: string): void => {
+    ending.abort();
     supervisor
       .stop(reason)
       .then(() => {
@@ -326,6 +330,7 @@ async function main(): Promise<void> {
     (error) => log.warn({ err: error }, "a log can't be rotated"),
   );
   await supervisor.start();
+  await watchJobs(values.dir, log, ending.signal);
 }
 
 main().catch((error: unknown) => {

@@ -5,12 +5,12 @@ import { json } from "node:stream/consumers";
 import { type Logger, poll, QuorateError, redactText } from "@quorate/common";
 import { builtInPolicies } from "@quorate/consensus";
 import type { Login } from "@quorate/control/access/web-token.ts";
-import { cliErrors } from "@quorate/control/error-codes.ts";
-import { bad } from "@quorate/control/providers/machines/places.ts";
+import { bad, cliErrors } from "@quorate/control/error-codes.ts";
 import type { Topics } from "@quorate/web/api.ts";
 import { pageFiles } from "@quorate/web/files.ts";
 import { requestSchema, verbsOf } from "./actions.ts";
 import type { Guard } from "./guard.ts";
+import { mergeJobs } from "./job-list.ts";
 import type { Jobs } from "./jobs.ts";
 
 export type Parts = {
@@ -101,7 +101,12 @@ function topicsFor(
           workflows: each.workflows?.map((workflow) => ({ ...workflow, lines: [] })) ?? null,
         })),
       }),
-    jobs: jobs.all.map((job) => (role === "operate" && job.by === name ? job : { ...job, lines: [] })),
+    ...(seen.details && {
+      jobs: mergeJobs(
+        jobs.all,
+        seen.details.flatMap((each) => each.jobs ?? []),
+      ).map((job) => (role === "operate" && job.by === name ? job : { ...job, lines: [] })),
+    }),
   };
 }
 

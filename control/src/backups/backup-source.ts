@@ -12,9 +12,11 @@ import { Pgbackrest } from "@quorate/backup/pgbackrest.ts";
 import { type BackupPaths, backupPaths } from "@quorate/backup/pgbackrest-conf.ts";
 import { postgresUser } from "@quorate/common";
 import { type BackupConfig, remoteRepository } from "@quorate/config/backup-config.ts";
-import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { loadNodeConfig } from "@quorate/config/cluster-backup.ts";
+import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import type { LocalShard } from "../deployment/deployment.ts";
 import { cliErrors } from "../error-codes.ts";
-import { type OpenCluster, paths } from "../providers/local/files.ts";
+import { paths } from "../providers/local/files.ts";
 import { withInstalledPgbackrest } from "../upgrades/installation.ts";
 
 export type BackupSource = {
@@ -25,10 +27,10 @@ export type BackupSource = {
   readonly pgbackrest: Pgbackrest;
 };
 
-/** The first node that has backups configured and the repository in its reach, as its sidecar.json says. */
-export function backupConfigOf(cluster: OpenCluster): BackupSource["config"] {
+/** The first node that has backups configured and the repository in its reach, as its files say. */
+export function backupConfigOf(cluster: LocalShard): BackupSource["config"] {
   const all = cluster.file.nodes.flatMap(({ id }) => {
-    const config = loadSidecarConfig(paths.sidecarConfig(cluster.dir, id));
+    const config = loadNodeConfig(paths.sidecarConfig(cluster.dir, id));
     return config.backup === undefined ? [] : [{ ...config, backup: config.backup }];
   });
   const found = all.find(({ backup, host }) => remoteRepository(backup, host) === null) ?? all[0];
@@ -37,12 +39,12 @@ export function backupConfigOf(cluster: OpenCluster): BackupSource["config"] {
   }
   throw cliErrors.error(
     "no_backups",
-    `the cluster in ${cluster.dir} makes no backups: add a backup section to each node's sidecar.json (docs/backup.md)`,
+    `the cluster in ${cluster.dir} makes no backups: add them with "quorate backup set PLACE"`,
   );
 }
 
 export async function withBackupSource<T>(
-  cluster: OpenCluster,
+  cluster: LocalShard,
   work: (source: BackupSource) => Promise<T>,
 ): Promise<T> {
   const config = backupConfigOf(cluster);

@@ -20,12 +20,13 @@ import {
   writeDurable,
 } from "@quorate/common";
 import type { ClusterFile } from "@quorate/config/cluster-file.ts";
-import { emptyRecord } from "@quorate/config/cluster-record.ts";
+import { emptyRecord, type RecordedBackup } from "@quorate/config/cluster-record.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 import { manage } from "@quorate/proto/management.ts";
+import { isLocal, type Shard } from "../deployment/deployment.ts";
 import { anyNode, grpcAddress, needsWake, takeAwakePicture, takePicture } from "../deployment/observe.ts";
 import { withSocketOf } from "../deployment/superuser.ts";
 import { cliErrors } from "../error-codes.ts";
@@ -33,7 +34,6 @@ import { betweenSteps } from "../interrupt.ts";
 import {
   checkReachable,
   localBackup,
-  type OpenCluster,
   openDirToPostgres,
   paths,
   writeCluster,
@@ -43,7 +43,7 @@ import { isPortFree } from "../providers/local/processes.ts";
 import { note, shellWord, warn } from "../report.ts";
 import { programsForBackup } from "../upgrades/installation.ts";
 import { type BackupSource, withBackupSource } from "./backup-source.ts";
-import { restoreFirstNode } from "./restore-node.ts";
+import { type Filled, fillFirstNode, type Origin } from "./origin.ts";
 
 export type RestoreRequest = {
   readonly into?: string;
@@ -57,6 +57,8 @@ export type RestoreRequest = {
   readonly name?: string;
   readonly check?: boolean;
   readonly dryRun?: boolean;
+  /** The original lives on, and the copy is started at once. */
+  readonly isBranch?: boolean;
 };
 
 const archiveWaitMs = 30_000;
@@ -119,9 +121,9 @@ function describe(target: ReplayTarget): string {
   }
 }
 
-export async function restore(original: OpenCluster, word: string | undefined, request: RestoreRequest) {
+export async function restore(original: Shard, word: string | undefined, request: RestoreRequest) {
   const target = targetOf(word, request);
-  if (original.remote === true) {
+  if (!isLocal(original)) {
     return prepareForMachines(original, target, request);
   }
   if (request.dryRun !== true) {
@@ -143,12 +145,13 @@ export async function restore(original: OpenCluster, word: string | undefined, r
       }
       return plan;
     }
-    return restoreInto(original, source, found, request);
+    const shard = original.file.shards === undefined ? undefined : original.file.cluster;
+    return restoreInto(newPlan(original, request), source, found, request, shard);
   });
 }
 
 /** The data goes from the repository to the new machine. From here: the last WAL, the plan, and the command. */
-async function prepareForMachines(original: OpenCluster, target: ReplayTarget, request: RestoreRequest) {
+async function prepareForMachines(original: Shard, target: ReplayTarget, request: RestoreRequest) {
   if ((request.into ?? request.nodes ?? request.basePort ?? request.check) !== undefined) {
     throw bad("--into, --nodes, --base-port and --check are for local clusters: leave them out");
   }
@@ -208,7 +211,7 @@ export async function checkInto(request: RestoreRequest, plans: readonly Cluster
   return dir;
 }
 
-export function newPlan(original: OpenCluster, request: RestoreRequest): ClusterFile {
+export function newPlan(original: Shard, request: RestoreRequest): ClusterFile {
   const { file } = original;
   const oldBase = basePortOf(file);
   const plan = planCluster({
@@ -226,12 +229,12 @@ export function newPlan(original: OpenCluster, request: RestoreRequest): Cluster
 }
 
 /** The archive of a suspended cluster ends before its sleep. Only a leader can show that nothing has happened since. */
-async function pictureAfterWake(original: OpenCluster): ReturnType<typeof takePicture> {
+async function pictureAfterWake(original: Shard): ReturnType<typeof takePicture> {
   const picture = await takePicture(original);
   return needsWake(picture) ? takeAwakePicture(original).catch(() => picture) : picture;
 }
 
-async function runningCluster(original: OpenCluster): Promise<RunningCluster | undefined> {
+async function runningCluster(original: Shard): Promise<RunningCluster | undefined> {
   const { leader, commitLsn } = await pictureAfterWake(original);
   return leader === null || commitLsn === null ? undefined : { nowMs: Date.now(), lsn: commitLsn };
 }
@@ -242,7 +245,7 @@ export const endsBefore = (lastSegment: string, closed: string | undefined): boo
   segmentNumber(lastSegment, defaultSegmentBytes) < segmentNumber(closed, defaultSegmentBytes);
 
 /** If the original runs, its last WAL is archived first, so that "latest" is what it says. Returns that segment. */
-export async function archiveNow(original: OpenCluster): Promise<string | undefined> {
+export async function archiveNow(original: Shard): Promise<string | undefined> {
   const picture = await pictureAfterWake(original);
   const leader = original.file.nodes.find(({ id }) => id === picture.leader);
   if (leader === undefined) {
@@ -278,7 +281,7 @@ export async function archiveNow(original: OpenCluster): Promise<string | undefi
   });
 }
 
-function showPlan({ plan }: RestoreSource, request: RestoreRequest) {
+export function showPlan({ plan }: RestoreSource, request: RestoreRequest) {
   const { backup } = plan;
   note(
     `backup ${backup.label} (${backup.type}, ${formatBytes(backup.databaseBytes)}) of ${new Date(backup.stoppedAtMs).toISOString()}${backup.damaged ? ", DAMAGED" : ""}`,
@@ -301,11 +304,16 @@ function showPlan({ plan }: RestoreSource, request: RestoreRequest) {
   };
 }
 
-export async function writeRecords(dir: string, { nodes }: ClusterFile, settings: Settings): Promise<void> {
+export async function writeRecords(
+  dir: string,
+  { nodes }: ClusterFile,
+  settings: Settings,
+  backup?: RecordedBackup,
+): Promise<void> {
   for (const { id } of nodes) {
     const { state, record } = nodePaths(paths.node(dir, id));
     mkdirSync(state, { recursive: true, mode: 0o700 });
-    await writeCheckedJson(record, { ...emptyRecord, version: 1, settings });
+    await writeCheckedJson(record, { ...emptyRecord, version: 1, settings, backup });
   }
 }
 
@@ -336,45 +344,68 @@ export type RestoredCluster = {
   readonly backup: string;
 };
 
-async function restoreInto(
-  original: OpenCluster,
+/** What a copy takes over from its original's nodes. Without `pgbackrest` it makes no backups. */
+export type Like = { readonly settings: Settings; readonly pgbackrest: string | undefined };
+
+/** A new local cluster whose first node has the data of `origin`. `recorded`: more settings for its record. */
+export function makeLocalCopy(
+  dir: string,
+  plan: ClusterFile,
+  like: Like,
+  origin: Origin,
+  recorded: Settings = {},
+): Promise<Filled["identity"]> {
+  return fillDirectory(dir, async () => {
+    writeCluster(
+      dir,
+      plan,
+      like.settings,
+      like.pgbackrest === undefined ? undefined : localBackup(like.pgbackrest),
+    );
+    openDirToPostgres(dir);
+    betweenSteps();
+    const into = loadSidecarConfig(paths.sidecarConfig(dir, plan.nodes[0]?.id ?? "n1"));
+    const { identity, settings, isOnlyShard } = await fillFirstNode(origin, into);
+    await writeRecords(dir, plan, { ...settings, ...recorded });
+    if (isOnlyShard) {
+      (await import("../providers/local/shard-files.ts")).introduce([{ dir, file: plan }]);
+    }
+    return identity;
+  });
+}
+
+/** `shard`: the name of the original, if it is one shard of several. */
+export async function restoreInto(
+  model: ClusterFile,
   source: BackupSource,
   found: RestoreSource,
   request: RestoreRequest,
+  shard?: string,
 ): Promise<RestoredCluster> {
   const dir = path.resolve(request.into ?? "");
-  const { config } = source;
+  const { postgres, backup } = source.config;
+  const { check = false, isBranch } = request;
   // Not the node's binDir: root would run what that node's user has chosen.
-  const binDir = await programsForBackup(original.file.binDir, found.plan.backup.major);
-  const plan = { ...newPlan(original, request), binDir };
-  const identity = await fillDirectory(dir, async () => {
-    writeCluster(dir, plan, config.postgres.settings, localBackup(config.backup.pgbackrest));
-    openDirToPostgres(dir);
-    betweenSteps();
-    const first = plan.nodes[0]?.id ?? "n1";
-    const into = loadSidecarConfig(paths.sidecarConfig(dir, first));
-    const { identity, settings } = await restoreFirstNode({
-      source,
-      found,
-      into,
-      check: request.check === true,
-      say: note,
-    });
+  const plan = { ...model, binDir: await programsForBackup(model.binDir, found.plan.backup.major) };
+  const identity = await makeLocalCopy(
+    dir,
+    plan,
+    { settings: postgres.settings, pgbackrest: backup.pgbackrest },
+    { kind: "backup", source, found, check, isBranch, say: note },
     // Who restores one shard has asked for its rows.
-    const ofShard = original.file.shards === undefined ? {} : { "quorate_sharding.one_shard": "on" };
-    await writeRecords(dir, plan, { ...settings, ...ofShard });
-    return identity;
-  });
-  note("");
-  note(
-    `The new cluster ${plan.cluster} (system identifier ${identity.systemIdentifier}) is ready. Start it with`,
+    shard === undefined ? {} : { "quorate_sharding.one_shard": "on" },
   );
-  note(`  quorate up --dir ${shellWord(dir)}`);
-  if (original.file.shards !== undefined) {
+  if (isBranch !== true) {
+    note("");
     note(
-      `It has only the rows of ${original.file.cluster}, and can't take that shard's place. Without --shard, all shards are restored.`,
+      `The new cluster ${plan.cluster} (system identifier ${identity.systemIdentifier}) is ready. Start it with`,
+    );
+    note(`  quorate up --dir ${shellWord(dir)}`);
+  }
+  if (shard !== undefined) {
+    note(
+      `It has only the rows of ${shard}, and can't take that shard's place. Without --shard, all shards are restored.`,
     );
   }
-  const { label } = found.plan.backup;
-  return { cluster: plan.cluster, dir, backup: label, ...identity };
+  return { cluster: plan.cluster, dir, backup: found.plan.backup.label, ...identity };
 }

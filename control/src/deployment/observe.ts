@@ -10,9 +10,11 @@ import {
   type RequestOf,
 } from "@quorate/proto/management.ts";
 import { cliErrors } from "../error-codes.ts";
-import { type ClusterNode, findNode, type OpenCluster, paths } from "../providers/local/files.ts";
+import { paths } from "../providers/local/files.ts";
 import { type ClusterPicture, pictureOf, type Sighting } from "../status/cluster-status.ts";
 import { askStatus } from "./client-cache.ts";
+import type { Sidecars } from "./cohort-session.ts";
+import { type ClusterNode, findNode, isLocal, type Shard } from "./deployment.ts";
 
 const askTimeoutMs = 3_000;
 const slowTries = 4;
@@ -34,23 +36,23 @@ export function sightingOf(node: ClusterNode, status: NodeStatus | undefined, pr
   };
 }
 
-async function ask({ dir, remote }: OpenCluster, node: ClusterNode): Promise<Sighting> {
+async function ask({ dir }: Shard, node: ClusterNode): Promise<Sighting> {
   try {
     return sightingOf(node, await askStatus(grpcAddress(node), askTimeoutMs));
   } catch (error) {
     const sighting = sightingOf(node, undefined, `its sidecar doesn't answer: ${messageOf(error)}`);
-    return remote === true
+    return dir === undefined
       ? sighting
       : { ...sighting, diskFull: await fullDirectory([paths.node(dir, node.id)]).catch(() => null) };
   }
 }
 
-export async function takeSightings(cluster: OpenCluster): Promise<Sighting[]> {
+export async function takeSightings(cluster: Shard): Promise<Sighting[]> {
   return Promise.all(cluster.file.nodes.map((node) => ask(cluster, node)));
 }
 
-export async function takePicture(cluster: OpenCluster): Promise<ClusterPicture> {
-  return pictureOf(cluster.file.cluster, await takeSightings(cluster), cluster.remote);
+export async function takePicture(cluster: Shard): Promise<ClusterPicture> {
+  return pictureOf(cluster.file.cluster, await takeSightings(cluster), isLocal(cluster) ? undefined : true);
 }
 
 /** No program listens there, or it refuses us. Asking again changes nothing. */
@@ -70,8 +72,14 @@ export function isLeaderKnown(statuses: readonly NodeStatus[], nodeCount: number
   );
 }
 
+export const sidecarsOf = (cluster: Shard): Sidecars => ({
+  addresses: cluster.file.nodes.map(grpcAddress),
+  suffice: (statuses) => isLeaderKnown(statuses, cluster.file.nodes.length),
+  noneAnswers: () => notRunning(cluster),
+});
+
 /** The picture of a cluster of which at least one sidecar answers. */
-export async function takeLivePicture(cluster: OpenCluster): Promise<ClusterPicture> {
+export async function takeLivePicture(cluster: Shard): Promise<ClusterPicture> {
   const answers = ({ nodes }: ClusterPicture): boolean => nodes.some(({ problem }) => problem === null);
   let picture = await takePicture(cluster);
   // Slow is not the same as down.
@@ -88,20 +96,24 @@ export async function takeLivePicture(cluster: OpenCluster): Promise<ClusterPict
   return picture;
 }
 
+export async function answers(cluster: Shard, id: string): Promise<boolean> {
+  return (await takeLivePicture(cluster)).nodes.some((node) => node.id === id && node.problem === null);
+}
+
 export const needsWake = ({ leader, nodes }: ClusterPicture): boolean =>
   leader === null && nodes.some(({ role }) => role === "suspended" || role === "waking");
 
 /** A suspended cluster is woken first. */
-export async function takeAwakePicture(cluster: OpenCluster): Promise<ClusterPicture> {
+export async function takeAwakePicture(cluster: Shard): Promise<ClusterPicture> {
   const picture = await takeLivePicture(cluster);
   if (!needsWake(picture)) {
     return picture;
   }
-  const { withSession } = await import("../nodes/cohort.ts");
-  return withSession(cluster, () => takeLivePicture(cluster));
+  const { withCohortSession } = await import("./cohort-session.ts");
+  return withCohortSession(sidecarsOf(cluster), () => takeLivePicture(cluster), "awake");
 }
 
-export async function leaderNode(cluster: OpenCluster): Promise<ClusterNode> {
+export async function leaderNode(cluster: Shard): Promise<ClusterNode> {
   const isOnlySlow = ({ leader, nodes }: ClusterPicture): boolean =>
     leader === null && nodes.some(({ hearsLeader }) => hearsLeader);
   let picture = await takeAwakePicture(cluster);
@@ -117,15 +129,15 @@ export async function leaderNode(cluster: OpenCluster): Promise<ClusterNode> {
   return findNode(cluster, picture.leader);
 }
 
-export function notRunning({ dir, remote, file }: OpenCluster): Error {
+export function notRunning({ dir, file }: Shard): Error {
   const none = file.shards === undefined ? "no node" : `no node of ${file.cluster}`;
-  return remote === true
+  return dir === undefined
     ? cliErrors.error("node_unreachable", `${none} answers at its own address: see "quorate status"`)
     : cliErrors.error("not_running", `the cluster in ${dir} is not running: start it with "quorate up"`);
 }
 
 /** The first one that answers. */
-export function anyNode(cluster: OpenCluster): Promise<ClusterNode> {
+export function anyNode(cluster: Shard): Promise<ClusterNode> {
   const asked = cluster.file.nodes.map((node) =>
     manage(grpcAddress(node), "describe", {}, slowTries * askTimeoutMs).then(() => node),
   );
@@ -133,7 +145,7 @@ export function anyNode(cluster: OpenCluster): Promise<ClusterNode> {
 }
 
 export async function askLeader<Name extends Operation>(
-  cluster: OpenCluster,
+  cluster: Shard,
   operation: Name,
   request: RequestOf<Name>,
 ): Promise<ReplyOf<Name>> {
@@ -141,7 +153,7 @@ export async function askLeader<Name extends Operation>(
 }
 
 /** Of the nodes that answer. */
-export async function describeAll({ file }: OpenCluster): Promise<Description[]> {
+export async function describeAll({ file }: Shard): Promise<Description[]> {
   const asked = file.nodes.map((node) =>
     manage(grpcAddress(node), "describe", { recheck: true }, askTimeoutMs).catch(() => []),
   );

@@ -1,6 +1,6 @@
 /**
  * The shards of a cluster, in a directory or on machines. Machines list where shards are, and home's record says which
- * of them are members. In a directory, all are.
+ * of them are members. In a directory whose nodes share their files, all are.
  */
 import { existsSync } from "node:fs";
 import type { JoinedShards } from "@quorate/config/cluster-record.ts";
@@ -8,28 +8,20 @@ import { sidecarAddress } from "@quorate/config/shard-list.ts";
 import { useClientAccess } from "@quorate/proto";
 import { type Description, manage } from "@quorate/proto/management.ts";
 import { cliErrors } from "../error-codes.ts";
-import {
-  homeDirOf,
-  type OpenCluster,
-  openCluster,
-  paths,
-  shardDir,
-  shardsOf,
-} from "../providers/local/files.ts";
+import { homeDirOf, openCluster, paths, shardDir, shardsOf } from "../providers/local/files.ts";
+import { isLocal, type Shard } from "./deployment.ts";
 import { askLeader } from "./observe.ts";
 
 export const describeTimeoutMs = 10_000;
 
 export function describedCluster(
   { cluster, app, record, shards }: Description,
-  tls: OpenCluster["file"]["tls"],
-): OpenCluster {
+  tls: Shard["file"]["tls"],
+): Shard {
   const nodes = record.nodes.map(({ machine: _, ...node }) => node);
   const local = { host: "", binDir: "", policy: "", orchestrators: [], gateways: [] };
   const names = shards && { shards: shards.map(({ name }) => name) };
   return {
-    dir: "/",
-    remote: true,
     ...(shards && { places: shards }),
     file: {
       version: 1,
@@ -47,16 +39,24 @@ export function describedCluster(
 export const notListed = (by: string, shard: string): Error =>
   cliErrors.error(
     "wrong_shard",
-    `${by} doesn't list the shard ${shard}: add it to the shardsFile of each node, and try again`,
+    `${by} doesn't list the shard ${shard}: try again. If the nodes have a shardsFile, first add it to each`,
   );
 
 /** As it is now. No other shard is asked. If no node answers, it has the listed ones, without what only they know. */
-export async function openShard(cluster: OpenCluster, name: string): Promise<OpenCluster> {
+export async function openShard<Of extends Shard>(known: Of, name: string): Promise<Of> {
+  // What all shards have in common stays, like the provider.
+  return { ...known, ...(await findShard(known, name)) };
+}
+
+async function findShard(cluster: Shard, name: string): Promise<Shard> {
   const { places, file } = cluster;
-  if (places === undefined) {
+  if (isLocal(cluster)) {
     return openCluster(shardDir(homeDirOf(cluster), file.shards ?? [name], name));
   }
-  const sidecars = places.find((each) => each.name === name)?.sidecars;
+  if (places === undefined && name === file.cluster) {
+    return cluster;
+  }
+  const sidecars = places?.find((each) => each.name === name)?.sidecars;
   if (sidecars === undefined) {
     throw notListed(file.cluster, name);
   }
@@ -66,7 +66,7 @@ export async function openShard(cluster: OpenCluster, name: string): Promise<Ope
   const described = await Promise.any(asked).catch(() => undefined);
   if (described !== undefined) {
     return describedCluster(
-      { ...described, shards: described.shards?.length ? described.shards : [...places] },
+      { ...described, shards: described.shards?.length ? described.shards : [...(places ?? [])] },
       file.tls,
     );
   }
@@ -80,27 +80,33 @@ export async function openShard(cluster: OpenCluster, name: string): Promise<Ope
   return { ...cluster, file: { ...file, cluster: name, nodes } };
 }
 
-export const openShards = (home: OpenCluster, names: readonly string[]): Promise<OpenCluster[]> =>
+export const openShards = <Of extends Shard>(home: Of, names: readonly string[]): Promise<Of[]> =>
   Promise.all(names.map((name) => (name === home.file.cluster ? home : openShard(home, name))));
 
 /** Home first. Also those that are no members, so it needs no leader. A cluster without shards is the only one. */
-export const listedShards = (home: OpenCluster): Promise<OpenCluster[]> =>
+export const listedShards = <Of extends Shard>(home: Of): Promise<Of[]> =>
   openShards(home, home.file.shards ?? [home.file.cluster]);
 
 /** As they are now. Undefined: there are no shards, or none has joined yet. */
-export async function joinedShards(home: OpenCluster): Promise<JoinedShards | undefined> {
+export async function joinedShards(home: Shard): Promise<JoinedShards | undefined> {
   if (home.file.shards === undefined) {
     return undefined;
   }
-  if (home.remote === true) {
+  if (!isLocal(home) || home.file.joined === true) {
     return (await askLeader(home, "record", {})).shards;
   }
   const all = shardsOf(openCluster(home.dir));
-  const names = (shards: OpenCluster[]) => shards.map(({ file }) => file.cluster);
+  const names = (shards: Shard[]) => shards.map(({ file }) => file.cluster);
   return { names: names(all), adding: names(all.filter(({ dir }) => existsSync(paths.adding(dir)))) };
 }
 
-export async function needJoined(home: OpenCluster): Promise<JoinedShards> {
+/** The members, home first. Before any has joined, all that are listed. */
+export async function coveredShards<Of extends Shard>(home: Of): Promise<Of[]> {
+  const joined = await joinedShards(home);
+  return joined === undefined ? listedShards(home) : openShards(home, joined.names);
+}
+
+export async function needJoined(home: Shard): Promise<JoinedShards> {
   const joined = await joinedShards(home);
   if (joined === undefined) {
     throw cliErrors.error("refused", 'the shards have not joined yet: run "quorate shard join" first');
@@ -109,5 +115,5 @@ export async function needJoined(home: OpenCluster): Promise<JoinedShards> {
 }
 
 /** Home first. */
-export const memberShards = async (home: OpenCluster): Promise<OpenCluster[]> =>
+export const memberShards = async <Of extends Shard>(home: Of): Promise<Of[]> =>
   openShards(home, (await needJoined(home)).names);

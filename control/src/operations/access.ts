@@ -1,6 +1,7 @@
 /** Operations on who gets in: connections, roles, databases, secrets, certificates, and logins of the web page. */
 import { secretNames } from "@quorate/proto/management.ts";
 import { z } from "zod";
+import { filesOf } from "../deployment/deployment.ts";
 import { isForAllShards } from "../deployment/target.ts";
 import { standalone } from "./capabilities.ts";
 import { optional, row } from "./row.ts";
@@ -71,10 +72,10 @@ export const rows = {
   "role password": setRole("alter"),
   secret: row({
     scope: "either",
-    input: { name: z.enum(secretNames) },
+    input: { name: z.enum(secretNames), former: z.int().min(1).exactOptional() },
     requires: [byFleetUrl],
-    run: async (cluster, { name }, target) =>
-      (await accounts()).readSecret(cluster, name, isForAllShards(cluster, target)),
+    run: async (cluster, { name, former }, target) =>
+      (await accounts()).readSecret(cluster, name, isForAllShards(cluster, target), former),
   }),
   "secret rotate": row({
     scope: "serving",
@@ -99,9 +100,7 @@ export const rows = {
     input: { days: count, gatewayNames: texts },
     requires: [ownAuthority],
     run: async (cluster, input) =>
-      cluster.file.joined === true
-        ? (await accounts()).renewOnNodes(cluster, input)
-        : (await import("../providers/local/certs.ts")).certsRenew(cluster.dir, input),
+      filesOf(cluster)?.authority?.renew(input) ?? (await accounts()).renewOnNodes(cluster, input),
   }),
   "certs rotate": row({
     scope: "all",

@@ -1,8 +1,12 @@
 /** Operations on backups: of one shard, or of all with a common restore point. */
 import { z } from "zod";
+import type { Restart } from "../backups/set-backups.ts";
+import { filesOf } from "../deployment/deployment.ts";
 import { isForAllShards } from "../deployment/target.ts";
-import { standalone } from "./capabilities.ts";
-import { optional, row } from "./row.ts";
+import { bad } from "../error-codes.ts";
+import { reporter } from "../report.ts";
+import { bySpec, standalone } from "./capabilities.ts";
+import { optional, performRow, planOrDone, row } from "./row.ts";
 
 const { flag, text, count } = optional;
 const byBranch = standalone('use "quorate branch --at", or "quorate fleet restore"', "`branch`");
@@ -50,6 +54,27 @@ export const rows = {
     requires: [],
     run: async (cluster) => (await ofOne()).verifyBackups(cluster),
   }),
+  "backup set": row({
+    scope: "all",
+    input: { place: text, dryRun: flag },
+    requires: [
+      standalone('use "quorate fleet backup"', "`fleet backup`"),
+      { ...bySpec, refusal: () => bad("on Kubernetes, change spec.backup") },
+    ],
+    async run(cluster, { place, ...input }, target) {
+      const { noChange, readChange } = await import("../backups/backup-change.ts");
+      const { setAndAdvise } = await import("../backups/set-backups.ts");
+      const change = place === undefined ? noChange : readChange(place, process.env);
+      filesOf(cluster)?.makeRepository(change.settings);
+      // The change has secrets, so it is no job itself. The nodes do all but this part by themselves.
+      const restart: Restart = async ({ file }, ids) => {
+        const ofShard = { ...target, ...(file.shards !== undefined && { shard: file.cluster }) };
+        const { rows } = await import("./nodes.ts");
+        await performRow("cluster restart", rows["cluster restart"], ofShard, { ids }, reporter());
+      };
+      return planOrDone(input, setAndAdvise(cluster, change, { ...input, restart }));
+    },
+  }),
   restore: row({
     scope: "either",
     input: restore,
@@ -59,10 +84,19 @@ export const rows = {
         ? (await import("../shards/restore.ts")).restoreShards(cluster, input.word, input)
         : (await import("../backups/restore.ts")).restore(cluster, input.word, input),
   }),
+  "branch --into": row({
+    scope: "all",
+    input: { into: z.string(), moment: text, nodes: count, basePort: count },
+    requires: [
+      standalone("name the database, and leave out --into", "`branch`"),
+      { capability: "unmanaged", instead: "a Restore" },
+    ],
+    run: async (cluster, input) => (await import("../backups/branch.ts")).branch(cluster, input),
+  }),
   "restore --from-backup": row({
     scope: "none",
     input: { ...restore, fromBackup: z.string() },
-    requires: [byBranch, { capability: "shards", instead: "`node init`" }],
+    requires: [byBranch],
     run: async (target, input) =>
       (await import("../shards/restore.ts")).restoreShardsFrom(input.fromBackup, input.word, {
         ...target,

@@ -1,5 +1,6 @@
 /** A row of a table of operations, and the one way to perform it. */
 import { z } from "zod";
+import { type Deployment, filesOf } from "../deployment/deployment.ts";
 import {
   findCluster,
   findInFront,
@@ -8,8 +9,9 @@ import {
   isForAllShards,
   type Target,
 } from "../deployment/target.ts";
-import { homeDirOf, type OpenCluster } from "../providers/local/files.ts";
-import { bad } from "../providers/machines/places.ts";
+import { bad } from "../error-codes.ts";
+import type { Caller } from "../jobs/driver.ts";
+import { isInJob } from "../jobs/steps.ts";
 import { type Done, done, type Reporter, reportingTo } from "../report.ts";
 import { type DeploymentKind, type Requirement, unmet } from "./capabilities.ts";
 
@@ -30,15 +32,24 @@ export type Scope = keyof typeof finders | "none";
 /** JSON. Undefined: all was said by events, as by a stream. */
 type Outcome = object | undefined;
 
+export type JobRules<Input> = {
+  /** False: this time it runs without a job. */
+  when?(cluster: Deployment, input: Input): boolean;
+  /** Whether an error with this code only means that an earlier runner has finished the work. */
+  isDone?(code: string | undefined, cluster: Deployment, input: Input): boolean;
+};
+
 export type Row<Of extends Scope = Scope, Input extends z.ZodObject = z.ZodObject, Result = Outcome> = {
   readonly scope: Of;
   /** JSON only, so that it can be stored or sent. */
   readonly input: Input;
   /** In the order in which they are checked. */
   readonly requires: readonly Requirement[];
+  /** It runs as a job, except in a dry run. `run` must be able to continue what an earlier run has begun (jobs/steps.ts). */
+  readonly job?: true | JobRules<z.output<Input>>;
   /** Imports its body, so that a table is cheap to load. A dry run returns its plan. */
   run(
-    subject: Of extends "none" ? Target : OpenCluster,
+    subject: Of extends "none" ? Target : Deployment,
     input: z.output<Input>,
     target: Target,
   ): Promise<Result>;
@@ -51,6 +62,7 @@ export function row<Of extends Scope, Shape extends z.ZodRawShape, Result extend
   readonly scope: Of;
   readonly input: Shape;
   readonly requires: readonly Requirement[];
+  readonly job?: true | JobRules<z.output<z.ZodObject<Shape, z.core.$strict>>>;
   readonly run: Row<Of, z.ZodObject<Shape, z.core.$strict>, Result>["run"];
 }): Row<Of, z.ZodObject<Shape, z.core.$strict>, Result> {
   return { ...definition, input: z.strictObject(definition.input) };
@@ -74,8 +86,8 @@ export async function planOrDone<Work extends Promise<Outcome>>(
   return (dryRun === true ? plan : done()) as Awaited<Work> | Done;
 }
 
-const kindOf = ({ inFleet, remote, file }: OpenCluster): DeploymentKind => ({
-  provider: inFleet === true ? "fleet" : remote === true ? "machines" : "local",
+const kindOf = ({ provider, file }: Deployment): DeploymentKind => ({
+  provider: provider.kind,
   hasShards: file.shards !== undefined,
 });
 
@@ -99,6 +111,13 @@ function validate({ input }: Row, given: object): Record<string, unknown> {
   return parsed.data;
 }
 
+/** An operation that another one performs is part of that one's job. */
+const isJob = ({ job }: Row, cluster: Deployment, input: Record<string, unknown>): boolean =>
+  job !== undefined &&
+  input["dryRun"] !== true &&
+  !isInJob() &&
+  (job === true || job.when?.(cluster, input) !== false);
+
 /** Validates, finds the cluster, refuses, runs. */
 export function performRow(
   name: string,
@@ -106,9 +125,14 @@ export function performRow(
   target: Target,
   given: object,
   reporter: Reporter,
+  caller?: Caller,
 ): Promise<Outcome> {
   return reportingTo(reporter, async () => {
     const input = validate(row, given);
+    const isContinued = caller?.kind === "controller";
+    if (isContinued && (row.job === undefined || input["dryRun"] === true)) {
+      throw bad(`"${name}" is no job`);
+    }
     if (target.tenant !== undefined) {
       // Before the fleet is asked: it may be down.
       refuse(name, row, { provider: "fleet", hasShards: false, isRegister: target.tenant === "fleet" });
@@ -116,13 +140,18 @@ export function performRow(
     if (row.scope === "none") {
       return row.run(target, input, target);
     }
-    const cluster = await finders[row.scope](target);
+    const finder = finders[row.scope];
+    const cluster = await finder(target);
     refuse(name, row, kindOf(cluster));
     await reporter.event({
       kind: "found",
-      dir: homeDirOf(cluster),
+      dir: filesOf(cluster)?.homeDir ?? "",
       isAllShards: isForAllShards(cluster, target),
     });
-    return row.run(cluster, input, target);
+    if (!isContinued && !isJob(row, cluster, input)) {
+      return row.run(cluster, input, target);
+    }
+    const { runAsJob } = await import("../jobs/as-job.ts");
+    return runAsJob({ name, row, input, target, cluster, find: () => finder(target), caller });
   });
 }

@@ -1,6 +1,6 @@
 /** Operations that change which shards there are, and their ranges. */
 import { z } from "zod";
-import { bad } from "../providers/machines/places.ts";
+import { bad } from "../error-codes.ts";
 import { done } from "../report.ts";
 import { bySpec, shards, standalone } from "./capabilities.ts";
 import { optional, row } from "./row.ts";
@@ -29,20 +29,10 @@ export const rows = {
   }),
   "shard add": row({
     scope: "all",
-    input: { name: text },
-    requires: [
-      ...requires,
-      bySpec,
-      {
-        capability: "local",
-        instead: "`shard join`",
-        refusal: () =>
-          bad(
-            'this command can\'t start machines: start the new shard, add it to the shardsFile of each node, and run "quorate shard join"',
-          ),
-      },
-    ],
-    run: async (home, { name }) => done({ shard: await (await grow()).addShard(home, name) }),
+    input: { name: text, acceptLimits: flag },
+    requires: [standalone(), bySpec],
+    job: true,
+    run: async (home, { name, ...consent }) => done(await (await grow()).add(home, name, consent)),
   }),
   "shard join": row({
     scope: "all",
@@ -64,6 +54,7 @@ export const rows = {
     scope: "all",
     input: { name },
     requires: [...requires, bySpec],
+    job: { isDone: (code, { file }, input) => code === "bad_option" && !file.shards?.includes(input.name) },
     async run(home, { name }) {
       await (await grow()).removeShard(home, name);
       return done();
@@ -71,10 +62,10 @@ export const rows = {
   }),
   "database shard": row({
     scope: "all",
-    input: { name },
-    requires,
-    async run(home, { name }) {
-      await (await import("../shards/spread.ts")).shardDatabase(home, name);
+    input: { name, acceptLimits: flag },
+    requires: [standalone(), { capability: "shardable", instead: "with shards" }],
+    async run(home, { name, ...consent }) {
+      await (await import("../shards/spread.ts")).shardDatabase(home, name, consent);
       return done();
     },
   }),

@@ -1,7 +1,7 @@
 /** Upgrades: to the installed release, or to another major version of PostgreSQL in one of two ways. */
+import path from "node:path";
 import { z } from "zod";
-import { cliErrors } from "../error-codes.ts";
-import { bad } from "../providers/machines/places.ts";
+import { bad, cliErrors } from "../error-codes.ts";
 import { bySpec, notOnKubernetes, standalone } from "./capabilities.ts";
 import { optional, planOrDone, row } from "./row.ts";
 
@@ -11,11 +11,25 @@ const advice = 'use "quorate fleet upgrade"';
 
 export const rows = {
   "cluster upgrade": row({
-    scope: "shard",
-    input: common,
+    scope: "either",
+    // A controller has another working directory.
+    input: {
+      ...common,
+      binDir: z
+        .string()
+        .overwrite((given) => path.resolve(given))
+        .exactOptional(),
+    },
     requires: [standalone(advice, "`fleet upgrade`"), bySpec],
-    run: async (cluster, input) =>
-      planOrDone(input, (await import("../upgrades/upgrade.ts")).upgrade(cluster, input.binDir, input)),
+    job: true,
+    async run(cluster, input, target) {
+      const { onEachShard } = await import("../deployment/each-shard.ts");
+      const { upgrade } = await import("../upgrades/upgrade.ts");
+      return planOrDone(
+        input,
+        onEachShard(cluster, target, input, (shard, options) => upgrade(shard, input.binDir, options)),
+      );
+    },
   }),
   "cluster upgrade --major": row({
     scope: "either",
@@ -49,7 +63,7 @@ export const rows = {
     scope: "either",
     input: { ...common, major: z.int(), withoutBackup: flag },
     requires: [
-      standalone(advice),
+      standalone(advice, "`fleet upgrade`"),
       {
         capability: "unsharded",
         refusal: () =>

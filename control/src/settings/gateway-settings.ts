@@ -3,9 +3,9 @@ import { chownSync, existsSync, renameSync, rmSync, statSync, writeFileSync } fr
 import path from "node:path";
 import { findOsUser, formats, livePid, readTextFile, readToEdit, sendSignal } from "@quorate/common";
 import { type RestSecrets, restFiles } from "@quorate/config/rest-config.ts";
+import { type Deployment, filesOf } from "../deployment/deployment.ts";
 import { askLeader } from "../deployment/observe.ts";
-import { type OpenCluster, paths } from "../providers/local/files.ts";
-import { bad } from "../providers/machines/places.ts";
+import { bad } from "../error-codes.ts";
 
 export type Settings = Record<string, unknown>;
 
@@ -13,6 +13,7 @@ export interface Place {
   /** Null: REST is off. */
   readonly settings: Settings | null;
   readonly secrets: { readonly [Name in keyof RestSecrets]?: string | undefined };
+  /** None: the operator has put the settings into the record, and only it changes them. */
   readonly hosts: readonly string[];
   readonly hasTls: boolean;
   /** False: no running gateway was found. */
@@ -76,16 +77,19 @@ export function inFile(file: string): Place {
   };
 }
 
-export async function placeOf(cluster: OpenCluster): Promise<Place> {
-  const [gateway] = cluster.file.gateways;
-  if (cluster.remote !== true && gateway !== undefined) {
-    return inFile(paths.gatewayConfig(cluster.dir, gateway.id));
+export const withoutGateways =
+  "this cluster runs no gateway itself: name the file of yours with --config gateway.json. On Kubernetes, change spec.rest";
+
+export async function placeOf(cluster: Deployment): Promise<Place> {
+  const [gateway] = filesOf(cluster)?.gateways() ?? [];
+  if (gateway !== undefined) {
+    return inFile(gateway.config);
   }
   const hosts = cluster.file.nodes.filter(({ ports }) => ports.pooler !== undefined).map(({ host }) => host);
-  if (hosts.length === 0) {
-    throw bad("this cluster runs no gateway itself: name the file of yours with --config gateway.json");
-  }
   const { secrets = {}, ...found } = await askLeader(cluster, "rest", {});
+  if (hosts.length === 0 && found.settings === null) {
+    throw bad(withoutGateways);
+  }
   return {
     ...found,
     secrets,

@@ -6,13 +6,14 @@ import { type NodeId, noLsn, successors } from "@quorate/consensus";
 import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { manage } from "@quorate/proto/management.ts";
+import { findNode, type Shard } from "../deployment/deployment.ts";
 import { grpcAddress } from "../deployment/observe.ts";
 import { cliErrors } from "../error-codes.ts";
+import { commitStep } from "../jobs/steps.ts";
 import { handOver } from "../leader/change-leader.ts";
 import { chooseSuccessor } from "../leader/successor.ts";
 import { leaderAmong } from "../nodes/bring-up-step.ts";
 import { restartAll, whole } from "../nodes/rolling.ts";
-import { findNode, type OpenCluster } from "../providers/local/files.ts";
 import { say } from "../report.ts";
 
 const checkpointMs = 3_600_000;
@@ -28,7 +29,7 @@ function leaderIn(session: CohortSession): NodeStatus {
 /** `high`: for each node that runs with higher limits than it should, their names. */
 export async function lowerLimits(
   session: CohortSession,
-  cluster: OpenCluster,
+  cluster: Shard,
   high: ReadonlyMap<NodeId, string[]>,
 ): Promise<void> {
   const addressOf = (id: NodeId): string => grpcAddress(findNode(cluster, id));
@@ -58,6 +59,7 @@ export async function lowerLimits(
         chooseSuccessor({ observation, leader, flushed }));
     await prepare(first, await checkpoint(), names);
     await restartAll(session, cluster, [first], {});
+    await commitStep(`a handover to ${first}`);
     if (first !== leaderIn(session).node) {
       say(
         `handing the leadership over from ${leaderIn(session).node} to ${first}, which has the lower limits`,

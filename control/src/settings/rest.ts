@@ -17,13 +17,12 @@ import { scramVerifier } from "@quorate/wire/scram.ts";
 import { SignJWT } from "jose";
 import pg from "pg";
 import { onLeader, quoted } from "../access/accounts.ts";
+import type { Shard } from "../deployment/deployment.ts";
 import { memberShards } from "../deployment/shard-set.ts";
 import { findWhole, type Target } from "../deployment/target.ts";
-import { cliErrors } from "../error-codes.ts";
-import type { OpenCluster } from "../providers/local/files.ts";
-import { bad } from "../providers/machines/places.ts";
+import { bad, cliErrors } from "../error-codes.ts";
 import { say } from "../report.ts";
-import { inFile, type Place, placeOf, type Settings } from "./gateway-settings.ts";
+import { inFile, type Place, placeOf, type Settings, withoutGateways } from "./gateway-settings.ts";
 
 type Where = Target & { config?: string };
 type Wishes = {
@@ -97,7 +96,7 @@ async function waitFor(urls: readonly string[], revision: string | undefined): P
 }
 
 async function checkRoles(
-  cluster: OpenCluster,
+  cluster: Shard,
   { user, database }: RestConfig,
   roles: string[],
   knowsPassword: boolean,
@@ -130,10 +129,7 @@ async function checkRoles(
 }
 
 /** What the settings name, and the database lacks. */
-async function missingOf(
-  cluster: OpenCluster,
-  { database, schemas, preRequest }: RestConfig,
-): Promise<string[]> {
+async function missingOf(cluster: Shard, { database, schemas, preRequest }: RestConfig): Promise<string[]> {
   const asked = schemas.map((name) => ({
     what: `schema ${name}`,
     rows: `pg_namespace where nspname = ${pg.escapeLiteral(name)}`,
@@ -153,16 +149,17 @@ async function missingOf(
   return (await onLeader(cluster, sql, database)).map((row) => String(row["what"]));
 }
 
-/** Home comes last, so a role that is there is everywhere. A role that exists keeps its password. */
+/** Home comes last, so a role that is there is everywhere. A role that exists keeps its password, unless it `resets`. */
 async function makeRoles(
-  cluster: OpenCluster,
+  cluster: Shard,
   user: string,
   password: string,
   roles: string[],
+  resets = false,
 ): Promise<void> {
-  const namesAt = async (shard: OpenCluster) =>
+  const namesAt = async (shard: Shard) =>
     (await onLeader(shard, "select rolname from pg_roles")).map((row) => row["rolname"]);
-  const isNew = !(await namesAt(cluster)).includes(user);
+  const isNew = resets || !(await namesAt(cluster)).includes(user);
   const login = `alter role ${quoted(user)} login noinherit password '${scramVerifier(password)}'`;
   for (const shard of cluster.file.shards === undefined
     ? [cluster]
@@ -179,9 +176,31 @@ async function makeRoles(
   }
 }
 
+/** For gateways that somebody else configures, like the operator. */
+export async function makeOnlyRoles(cluster: Shard, options: Wishes & { passwordFile: string }) {
+  const config = restConfigSchema.parse(settingsOf({ database: cluster.file.app.database }, options));
+  const password = readPasswordFile(options.passwordFile).trim();
+  if (!isPassword(password)) {
+    throw bad(`the password ${passwordRule}`);
+  }
+  const roles = [options.role ?? [], config.anonRole ?? []].flat();
+  await checkRoles(cluster, config, roles, true);
+  await makeRoles(cluster, config.user, password, roles, true);
+  say(`${config.user} has that password, and may become ${roles.join(", ") || "no further role"}.`);
+  return { user: config.user, roles };
+}
+
+async function findChangeable(where: Where): Promise<Place> {
+  const place = await find(where);
+  if (place.hosts.length === 0) {
+    throw bad(withoutGateways);
+  }
+  return place;
+}
+
 export async function switchOn(options: Where & Wishes) {
   const cluster = await findWhole(options);
-  const place = await find(options);
+  const place = await findChangeable(options);
   const settings = settingsOf({ database: cluster.file.app.database, ...place.settings }, options);
   const config = restConfigSchema.parse(settings);
   const password = given(options.passwordFile) ?? place.secrets.password;
@@ -239,7 +258,7 @@ export async function switchOn(options: Where & Wishes) {
 }
 
 export async function switchOff(where: Where) {
-  const place = await find(where);
+  const place = await findChangeable(where);
   const isTold = await place.put(null);
   if (isTold && place.settings !== null) {
     await waitFor(urlsOf(place, restConfigSchema.parse(place.settings)), undefined);

@@ -10,23 +10,23 @@ import type { NodeId } from "@quorate/consensus";
 import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { manage, type ReplyOf } from "@quorate/proto/management.ts";
+import { z } from "zod";
+import { type Deployment, filesOf, type Shard } from "../deployment/deployment.ts";
 import { askLeader, leaderNode } from "../deployment/observe.ts";
-import { joinedShards, listedShards, openShards } from "../deployment/shard-set.ts";
-import { cliErrors } from "../error-codes.ts";
+import { coveredShards } from "../deployment/shard-set.ts";
+import { bad, cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
+import { checkJob, commitStep, finalError, isResumed, recall, remember } from "../jobs/steps.ts";
 import { leaderAmong } from "../nodes/bring-up-step.ts";
 import { type ChangeOptions, withSession } from "../nodes/cohort.ts";
 import { restartAll, startAgain, whole } from "../nodes/rolling.ts";
-import type { OpenCluster } from "../providers/local/files.ts";
-import { unsetInFiles } from "../providers/local/membership.ts";
-import { bad } from "../providers/machines/places.ts";
 import { say } from "../report.ts";
 import { formatTable } from "../status/cluster-status.ts";
 import { lowerLimits } from "./lower-limits.ts";
 
 export type SettingsChange = { readonly value: Settings; readonly unset: readonly string[] };
 
-type Rollout = { readonly session: CohortSession; readonly cluster: OpenCluster; readonly names: string[] };
+type Rollout = { readonly session: CohortSession; readonly cluster: Shard; readonly names: string[] };
 
 const addressOf = ({ host, grpcPort }: NodeStatus): string => `${host}:${grpcPort}`;
 
@@ -117,15 +117,20 @@ async function takeBack(rollout: Rollout, from: Settings, to: Settings): Promise
 
 async function change(
   session: CohortSession,
-  cluster: OpenCluster,
+  cluster: Deployment,
   { value, unset }: SettingsChange,
   options: ChangeOptions,
 ) {
+  if (isResumed() && !session.statuses().some(isDown)) {
+    // A node that an earlier runner is restarting would count as away.
+    await whole(session, "the settings were being rolled out").catch(() => undefined);
+  }
   const { settings: from, previousSettings } = await recordOf(session);
   const to = Object.fromEntries(
     Object.entries({ ...from, ...value }).filter(([name]) => !unset.includes(name)),
   );
-  await check(session, to, cluster.remote === true ? [] : [...unset]).catch((error: unknown) => {
+  const files = filesOf(cluster);
+  await check(session, to, files === undefined ? [] : [...unset]).catch((error: unknown) => {
     throw bad(`${messageOf(error)}. Nothing was changed`);
   });
   // An interrupted rollout is finished, too.
@@ -142,7 +147,14 @@ async function change(
     say(`${steps.map((step, at) => `${at + 1}. ${step}`).join("\n")}\nNothing has been changed.`);
     return { steps };
   }
-  if (cluster.remote !== true && unsetInFiles(cluster, unset)) {
+  const rollout = { session, cluster, names };
+  const failureKey = `why the settings of ${cluster.file.cluster} go back`;
+  const failure = recall(failureKey, z.string());
+  if (failure !== undefined) {
+    throw finalError(`${failure}. ${await takeBack(rollout, from, old)}`);
+  }
+  await commitStep(`the settings of ${cluster.file.cluster}`);
+  if (files?.unsetSettings(unset) === true) {
     // Nodes that can't start may need just that.
     await Promise.all(
       session
@@ -155,12 +167,13 @@ async function change(
   const { version } = await askLeader(cluster, "putSettings", { from, to });
   say("the cluster has stored the settings");
   betweenSteps();
-  const rollout = { session, cluster, names };
   const missed = await rollOut(rollout, version, to).catch(async (error: unknown) => {
+    // A runner that was stopped takes nothing back. Without a leader, takeBack() says what stays.
+    await remember(failureKey, messageOf(error)).catch(checkJob);
     say(`${messageOf(error)}; putting the old settings back`);
     // What hinders the new value, such as a node's own, often hinders the old one, too.
     const outcome = (await takeBack(rollout, to, old)).replace(messageOf(error), "that hinders them, too");
-    throw cliErrors.error("refused", `${messageOf(error)}. ${outcome}`);
+    throw finalError(`${messageOf(error)}. ${outcome}`);
   });
   if (missed.length > 0) {
     throw cliErrors.error(
@@ -171,7 +184,7 @@ async function change(
 }
 
 export async function changeSettings(
-  cluster: OpenCluster,
+  cluster: Deployment,
   { value, unset }: SettingsChange,
   options: ChangeOptions,
 ) {
@@ -179,8 +192,7 @@ export async function changeSettings(
     throw bad("say what to change: --value name=value, or --unset name");
   }
   const lower = { value, unset: unset.map((name) => name.toLowerCase()) };
-  const joined = await joinedShards(cluster);
-  const shards = await (joined === undefined ? listedShards(cluster) : openShards(cluster, joined.names));
+  const shards = await coveredShards(cluster);
   const many = shards.length > 1;
   // Nothing is changed unless all shards can take part.
   await Promise.all(many ? shards.map(leaderNode) : []);
@@ -220,7 +232,7 @@ function sourceLines(sources: Sources): string[] {
 }
 
 /** quorate cluster settings. A node of an earlier release tells no sources. */
-export async function listSettings(cluster: OpenCluster, options: { sources?: boolean } = {}) {
+export async function listSettings(cluster: Shard, options: { sources?: boolean } = {}) {
   const { settings, nodes } = await withSession(cluster, async (session) => {
     const asked = session.statuses().map((status) =>
       manage(addressOf(status), "settingSources", {}).then(

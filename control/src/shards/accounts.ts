@@ -7,11 +7,11 @@ import { shardedDatabases } from "@quorate/backup/common-point.ts";
 import { localQuery, ownSession } from "@quorate/backup/local-sql.ts";
 import pg from "pg";
 import { shareSecrets } from "../access/spread-secret.ts";
+import type { Deployment, Shard } from "../deployment/deployment.ts";
 import { leaderNode } from "../deployment/observe.ts";
 import { memberShards, needJoined } from "../deployment/shard-set.ts";
 import { withSocketOf } from "../deployment/superuser.ts";
 import { cliErrors } from "../error-codes.ts";
-import type { OpenCluster } from "../providers/local/files.ts";
 import { addVerb } from "./layout.ts";
 import { Sessions } from "./sessions.ts";
 import { lockMembers } from "./turn.ts";
@@ -24,21 +24,20 @@ type Leader = {
 /** Statements may hold verifiers. */
 const options = `${ownSession} -c log_min_error_statement=panic -c log_statement=none`;
 
-/** Home's comes first. Fails before any change if a shard has none. */
-async function leadersOf(cluster: OpenCluster): Promise<Leader[]> {
-  return Promise.all(
-    (await memberShards(cluster)).map(async (shard): Promise<Leader> => {
-      const node = await leaderNode(shard);
-      return {
-        shard: shard.file.cluster,
-        run: (sql, values = [], database = "postgres") =>
-          withSocketOf(node, (server) =>
-            localQuery(server, sql, { applicationName: "quorate", options, values, database }),
-          ),
-      };
-    }),
-  );
+async function leaderOfShard(shard: Shard): Promise<Leader> {
+  const node = await leaderNode(shard);
+  return {
+    shard: shard.file.cluster,
+    run: (sql, values = [], database = "postgres") =>
+      withSocketOf(node, (server) =>
+        localQuery(server, sql, { applicationName: "quorate", options, values, database }),
+      ),
+  };
 }
+
+/** Home's comes first. Fails before any change if a shard has none. */
+const leadersOf = async (cluster: Shard): Promise<Leader[]> =>
+  Promise.all((await memberShards(cluster)).map(leaderOfShard));
 
 async function oneValue({ run }: Leader, ...query: Parameters<Leader["run"]>): Promise<unknown> {
   const [row = {}] = await run(...query);
@@ -84,6 +83,11 @@ async function isUnfinished([home]: readonly Leader[], database: string): Promis
   );
 }
 
+/** It was made as a shard, and waits for the others. Otherwise it has been a cluster of its own. */
+export async function waitsForShards(home: Shard): Promise<boolean> {
+  return isUnfinished([await leaderOfShard(home)], home.file.app.database);
+}
+
 const localeSql = `select concat_ws(' ', pg_encoding_to_char(encoding), datlocprovider, datcollate, datctype, datlocale, daticurules)
   from pg_database where datname = $1`;
 
@@ -127,7 +131,7 @@ function ownersOf(leaders: readonly Leader[], database: string): Promise<unknown
 }
 
 /** At each start. The gateway logs in everywhere with what a client proved once, so the salts must be equal, too. */
-export async function joinShards(home: OpenCluster): Promise<void> {
+export async function joinShards(home: Deployment): Promise<void> {
   const leaders = await leadersOf(home);
   const { user, database } = home.file.app;
   const identifiers = await identifiersOf(leaders);
@@ -153,12 +157,7 @@ export async function joinShards(home: OpenCluster): Promise<void> {
 }
 
 /** Until it is complete everywhere, only superusers can connect at home. */
-export async function createDatabase(
-  home: OpenCluster,
-  name: string,
-  owner: string,
-  sql: string,
-): Promise<void> {
+export async function createDatabase(home: Shard, name: string, owner: string, sql: string): Promise<void> {
   await using sessions = new Sessions();
   await lockMembers(home, sessions, "keep");
   const [adding] = (await needJoined(home)).adding;
@@ -191,7 +190,7 @@ export async function createDatabase(
 }
 
 export async function setRole(
-  home: OpenCluster,
+  home: Shard,
   how: "create" | "alter",
   name: string,
   sqlTo: (what: typeof how) => string,

@@ -2,9 +2,10 @@
 
 import type { BackupType } from "@quorate/config/backup-config.ts";
 import type { Point } from "@quorate/config/restore-points.ts";
+import { nodePrefixOf } from "@quorate/config/topology.ts";
 import { makeBackup } from "../backups/backup.ts";
+import { isLocal, type Shard } from "../deployment/deployment.ts";
 import { memberShards } from "../deployment/shard-set.ts";
-import type { OpenCluster } from "../providers/local/files.ts";
 import { say, warn } from "../report.ts";
 import { backupsOfShards, restorablePoints } from "./point-list.ts";
 import { makePoint } from "./points.ts";
@@ -21,13 +22,15 @@ export function howToRestore({ name, at, backups }: Point): string {
     `To restore all shards to ${at}, give each a new machine, and the output of "quorate secret backup":`,
     ...Object.entries(backups).map(
       ([shard, label]) =>
-        `  quorate node init --cluster ${shard} --id ${shard}n1 --from-backup backup.json --to-name ${name} --backup-set ${label} --no-start`,
+        `  quorate node init --cluster ${shard} --id ${nodePrefixOf(shard)}1 --from-backup backup.json --to-name ${name} --backup-set ${label} --no-start`,
     ),
-    'Then start them with a shardsFile, and run "quorate shard join" (docs/scale-out.md).',
+    Object.keys(backups).length > 1
+      ? 'Then start them with a shardsFile, and run "quorate shard join" (docs/scale-out.md).'
+      : 'No other shard had data then. Start it with "quorate node run".',
   ].join("\n");
 }
 
-export async function backUpShards(home: OpenCluster, type?: BackupType): Promise<ShownPoint> {
+export async function backUpShards(home: Shard, type?: BackupType): Promise<ShownPoint> {
   for (const shard of await memberShards(home)) {
     const { cluster } = shard.file;
     const made = await makeBackup(shard, type).catch((error: unknown) => {
@@ -38,13 +41,13 @@ export async function backUpShards(home: OpenCluster, type?: BackupType): Promis
   }
   const point = await makePoint(home);
   say(
-    home.remote === true
+    !isLocal(home)
       ? howToRestore(point)
       : `All shards can be restored to one moment with: quorate restore --to-name ${point.name} --into DIR`,
   );
   return shown(point);
 }
 
-export async function listPoints(home: OpenCluster): Promise<ShownPoint[]> {
+export async function listPoints(home: Shard): Promise<ShownPoint[]> {
   return (await restorablePoints(backupsOfShards(home), { count: listedPoints })).map(shown);
 }

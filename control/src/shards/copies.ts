@@ -7,9 +7,9 @@ import { localQuery, ownSession } from "@quorate/backup/local-sql.ts";
 import { restoredTable } from "@quorate/config/cluster-record.ts";
 import { parseName } from "@quorate/sharding/resolve.ts";
 import pg from "pg";
+import type { Shard } from "../deployment/deployment.ts";
 import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
-import type { OpenCluster } from "../providers/local/files.ts";
 import { say } from "../report.ts";
 import { pointsTable } from "./point-list.ts";
 import { leaderOf } from "./points.ts";
@@ -44,6 +44,35 @@ export async function leaveOriginal(ask: Ask, identifiers: ReadonlyMap<string, s
   }
 }
 
+const otherShardsSql = "select name from quorate.shards union select name from quorate.shard offset 1";
+
+/**
+ * A copy whose databases have no other shard is a whole cluster. Their maps get its name and its identifier. False: it
+ * is no such copy, and nothing was changed.
+ */
+export async function adoptOnlyShard(ask: Ask, cluster: string, identifier: string): Promise<boolean> {
+  const databases = await shardedDatabases(ask);
+  for (const database of databases) {
+    if ((await ask(otherShardsSql, database)).length > 0) {
+      return false;
+    }
+  }
+  const name = pg.escapeLiteral(cluster);
+  for (const database of databases) {
+    // Without its sums, the description of the relations is made again.
+    await ask(
+      `update quorate.shards set name = ${name}; update quorate.shard set name = ${name}, home = ${name};
+       update quorate.tables set place = ${name} where place is not null; update quorate.schemas set place = ${name};
+       do $$ begin if to_regclass('quorate.described_sums') is not null then delete from quorate.described_sums; end if; end $$`,
+      database,
+    );
+  }
+  if (databases.length > 0) {
+    await leaveOriginal(ask, new Map([[cluster, identifier]]));
+  }
+  return databases.length > 0;
+}
+
 /** During the restore of a machine that keeps its cluster's name. Does nothing unless that is a shard. */
 export async function closeRestored(ask: Ask, point: string | undefined): Promise<void> {
   const databases = await shardedDatabases(ask);
@@ -62,7 +91,7 @@ export async function closeRestored(ask: Ask, point: string | undefined): Promis
     ${databases.map((name) => `alter database ${pg.escapeIdentifier(name)} connection limit 0`).join(";")}`);
 }
 
-async function lookAt(shard: OpenCluster) {
+async function lookAt(shard: Shard) {
   const [name, leader] = await leaderOf(shard);
   const ask: Ask = (sql, database = "postgres") =>
     localQuery(leader, sql, { database, options: ownSession, applicationName: "quorate shard" });
@@ -78,7 +107,7 @@ async function lookAt(shard: OpenCluster) {
 }
 
 /** Home comes first. Each step ends on all shards before the next one begins, so another attempt can continue. */
-export async function joinRestored(shards: readonly OpenCluster[]): Promise<void> {
+export async function joinRestored(shards: readonly Shard[]): Promise<void> {
   const copies = await Promise.all(shards.map(lookAt));
   const identifiers = new Map(copies.map(({ name, identifier }) => [name, identifier]));
   const stranger = copies.find(({ point, known }) =>

@@ -1,15 +1,15 @@
 /** quorate shard join: running shards become members. Each step looks at what is there, so the command can be repeated. */
 import { isDeepStrictEqual } from "node:util";
 import type { JoinedShards } from "@quorate/config/cluster-record.ts";
+import type { Deployment, Shard } from "../deployment/deployment.ts";
 import { askLeader } from "../deployment/observe.ts";
 import { joinedShards, needJoined, notListed, openShard, openShards } from "../deployment/shard-set.ts";
-import { cliErrors } from "../error-codes.ts";
+import { bad, cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
-import type { OpenCluster } from "../providers/local/files.ts";
-import { bad } from "../providers/machines/places.ts";
 import { say } from "../report.ts";
-import { joinShards } from "./accounts.ts";
+import { joinShards, waitsForShards } from "./accounts.ts";
 import { joinRestored } from "./copies.ts";
+import { becomeHome } from "./first-shard.ts";
 import { checkNoneMoves, layoutsAt, namesOf } from "./layout.ts";
 import { enlist } from "./members.ts";
 import { leaderOf } from "./points.ts";
@@ -17,7 +17,7 @@ import { column, databasesOf, Sessions } from "./sessions.ts";
 import { lockMembers, takeTurn, withPrograms } from "./turn.ts";
 
 /** A leader answers only the shards that it lists. */
-async function checkListed(home: OpenCluster, names: readonly string[]): Promise<void> {
+async function checkListed(home: Shard, names: readonly string[]): Promise<void> {
   const leaders = await Promise.all(
     (await openShards(home, names)).map((shard) => askLeader(shard, "describe", {})),
   );
@@ -39,7 +39,7 @@ async function checkListed(home: OpenCluster, names: readonly string[]): Promise
 }
 
 /** Its databases will be replaced. */
-async function checkEmpty(shard: OpenCluster): Promise<void> {
+async function checkEmpty(shard: Shard): Promise<void> {
   await using sessions = new Sessions();
   const [name, leader] = await leaderOf(shard);
   const ownSql =
@@ -58,7 +58,7 @@ async function checkEmpty(shard: OpenCluster): Promise<void> {
 }
 
 /** The first members share the ranges. Restored ones have theirs already. */
-async function found(home: OpenCluster, wanted: readonly string[]): Promise<void> {
+async function found(home: Deployment, wanted: readonly string[]): Promise<void> {
   await using sessions = new Sessions();
   const leader = await lockMembers(home, sessions, "change");
   const joined = await joinedShards(home);
@@ -78,7 +78,7 @@ async function found(home: OpenCluster, wanted: readonly string[]): Promise<void
   await joinShards(home);
 }
 
-async function add(home: OpenCluster, name: string): Promise<void> {
+async function add(home: Deployment, name: string): Promise<void> {
   await using sessions = new Sessions();
   const members = await withPrograms((await takeTurn(home, sessions))[1]);
   let joined = await needJoined(home);
@@ -97,10 +97,24 @@ async function add(home: OpenCluster, name: string): Promise<void> {
   say(`${name} is a shard now`);
 }
 
+/** Home began without shards, and is no member yet. It keeps its databases, and the others join it one by one. */
+async function isInUseAlone(home: Shard): Promise<boolean> {
+  return (
+    (await joinedShards(home)) === undefined &&
+    (await databasesOf((await leaderOf(home))[1])).length === 0 &&
+    !(await waitsForShards(home))
+  );
+}
+
 /** Without names: all that are listed. Returns all members. */
-export async function joinListed(home: OpenCluster, named: readonly string[]): Promise<readonly string[]> {
+export async function joinListed(home: Deployment, named: readonly string[]): Promise<readonly string[]> {
   const listed = namesOf(home);
   const wanted = named.length > 0 ? named : listed;
+  if (await isInUseAlone(home)) {
+    await checkListed(home, [...new Set([home.file.cluster, ...wanted])]);
+    // Whoever has given its nodes a shardsFile has decided.
+    await becomeHome(home, "several", { acceptLimits: true });
+  }
   await found(home, wanted);
   const { names, adding } = await needJoined(home);
   const layouts = await layoutsAt((await leaderOf(home))[1]);
@@ -114,6 +128,9 @@ export async function joinListed(home: OpenCluster, named: readonly string[]): P
     }
   }
   const members = [...new Set([...names, ...wanted])];
+  if (members.length > names.length || adding.length > 0) {
+    await joinShards(home);
+  }
   say(`the shards are ${members.join(", ")}`);
   return members;
 }

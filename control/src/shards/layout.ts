@@ -1,11 +1,13 @@
 /** Which shards a database has, and their ranges: quorate shard list. */
 import type { LocalServer } from "@quorate/backup/local-sql.ts";
+import { isNumbered, maxShards, nextShardName } from "@quorate/config/topology.ts";
 import type { KeyRange } from "@quorate/sharding/map.ts";
 import { describeRange } from "@quorate/sharding/ranges.ts";
+import { z } from "zod";
+import { isLocal, type Shard } from "../deployment/deployment.ts";
 import { joinedShards } from "../deployment/shard-set.ts";
-import { cliErrors } from "../error-codes.ts";
-import { noShards } from "../operations/capabilities.ts";
-import type { OpenCluster } from "../providers/local/files.ts";
+import { bad, cliErrors } from "../error-codes.ts";
+import { decided } from "../jobs/steps.ts";
 import { say } from "../report.ts";
 import { formatTable } from "../status/cluster-status.ts";
 import { leaderOf } from "./points.ts";
@@ -20,15 +22,31 @@ export type Layout = {
   readonly hasMaterialized: boolean;
 };
 
-/** Home's comes first. */
-export function namesOf({ file: { shards } }: OpenCluster): readonly string[] {
-  if (shards === undefined) {
-    throw noShards();
-  }
-  return shards;
+/** Home's comes first. A cluster without shards is the only one. */
+export const namesOf = ({ file }: Shard): readonly string[] => file.shards ?? [file.cluster];
+
+/** Of the shard to add: the first of `preferred`, or the next that isn't `taken`. A job's next runner gets the same one. */
+export async function chooseName(
+  wanted: string | undefined,
+  preferred: readonly string[],
+  taken: readonly string[],
+): Promise<string> {
+  const choose = (): string => preferred[0] ?? nextShardName((name) => taken.includes(name));
+  return wanted ?? (await decided("new shard", z.string(), choose));
 }
 
-export const addVerb = ({ remote }: OpenCluster): string => (remote === true ? "join" : "add");
+/** For a shard that is to be added to `names`. */
+export function checkNewName(names: readonly string[], name: string): void {
+  const problem =
+    (!isNumbered(name) && `"${name}" is not the name of a shard: write s and a number`) ||
+    (names.includes(name) && `${name} is the name of this cluster: choose another name`) ||
+    (names.length >= maxShards && `a cluster has at most ${maxShards} shards: remove one first`);
+  if (problem !== false) {
+    throw bad(problem);
+  }
+}
+
+export const addVerb = (home: Shard): string => (isLocal(home) ? "add" : "join");
 
 export async function layoutsAt(home: LocalServer): Promise<Layout[]> {
   await using sessions = new Sessions();
@@ -67,7 +85,7 @@ export function checkNoneMoves(layouts: readonly Layout[]): void {
   }
 }
 
-export async function listShards(home: OpenCluster) {
+export async function listShards(home: Shard) {
   const listed = namesOf(home);
   const { names = [], adding = [] } = (await joinedShards(home)) ?? {};
   const unjoined = listed.filter((name) => !names.includes(name) || adding.includes(name));

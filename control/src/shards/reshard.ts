@@ -8,9 +8,8 @@ import {
   type Reshard,
   soleShard,
 } from "@quorate/sharding/ranges.ts";
-import { cliErrors } from "../error-codes.ts";
-import { type OpenCluster, openCluster } from "../providers/local/files.ts";
-import { bad } from "../providers/machines/places.ts";
+import type { Deployment, Shard } from "../deployment/deployment.ts";
+import { bad, cliErrors } from "../error-codes.ts";
 import { say } from "../report.ts";
 import { formatTable } from "../status/cluster-status.ts";
 import { tellOfUncheckedCode } from "../workflows/code-check.ts";
@@ -24,8 +23,6 @@ import {
   setThrottle,
 } from "../workflows/records.ts";
 import { watchUntilFollowing } from "../workflows/verbs.ts";
-import { checkName } from "./add-files.ts";
-import { addShard } from "./grow.ts";
 import { checkNoneMoves, layoutsAt, namesOf } from "./layout.ts";
 import { leaderOf } from "./points.ts";
 import { pauseLines, predictPause } from "./predict-pause.ts";
@@ -34,7 +31,7 @@ import { pauseLines, predictPause } from "./predict-pause.ts";
 const workflowName = (database: string): string => `reshard-${database.replace(/[^\w.-]/gu, "_")}`;
 
 /** The same command again only watches. True if it is under way. */
-async function isUnderWay(home: OpenCluster, name: string, wish: string): Promise<boolean> {
+async function isUnderWay(home: Shard, name: string, wish: string): Promise<boolean> {
   if (!(await allWorkflows(home)).some((each) => each.name === name && !hasEnded(each))) {
     return false;
   }
@@ -50,7 +47,7 @@ type Change = Reshard & { readonly despite?: readonly string[] };
 
 /** Version 1.0 of the extension checks only the tables, and names the first obstacle. */
 async function checkObstacles(
-  home: OpenCluster,
+  home: Shard,
   database: string,
   ranges: readonly KeyRange[],
   { despite = [] }: Change,
@@ -67,7 +64,7 @@ async function checkObstacles(
 }
 
 /** Says what will happen. Refuses before anything has changed. */
-async function plan(home: OpenCluster, database: string, change: Change, isDryRun: boolean) {
+async function plan(home: Deployment, database: string, change: Change, isDryRun: boolean) {
   const [, leader] = await leaderOf(home);
   const layouts = await layoutsAt(leader);
   const layout = layouts.find((each) => each.database === database);
@@ -79,13 +76,14 @@ async function plan(home: OpenCluster, database: string, change: Change, isDryRu
     );
   }
   const adds = [...new Set([change.into ?? []].flat())].filter((name) => !layout.shards.includes(name));
-  if (home.remote === true && adds.length > 0) {
+  const factory = adds.length > 0 ? await home.provider.shardFactory?.(home) : undefined;
+  if (factory === undefined && adds.length > 0) {
     throw bad(
-      `${adds[0]} is not a shard of ${database}: start it, and run "quorate shard join ${adds[0]}" first`,
+      `${adds[0]} is not a shard of ${database}: run "quorate shard add ${adds[0]}" first, or "quorate shard join" if the nodes have a shardsFile`,
     );
   }
   for (const name of adds.filter((each) => !namesOf(home).includes(each))) {
-    checkName(home, name);
+    factory?.checkName(name);
   }
   checkNoneMoves(adds.length > 0 ? layouts : [layout]);
   const chosen = chooseRanges(layout.ranges, [...layout.shards, ...adds], change);
@@ -113,7 +111,7 @@ async function plan(home: OpenCluster, database: string, change: Change, isDryRu
 }
 
 export async function reshard(
-  home: OpenCluster,
+  home: Deployment,
   wanted: Reshard,
   options: StartOptions & Pick<Change, "despite">,
 ) {
@@ -131,7 +129,7 @@ export async function reshard(
       return planned;
     }
     for (const shard of planned.adds) {
-      await addShard(openCluster(home.dir), shard);
+      await (await home.provider.shardFactory?.(home))?.add(shard);
     }
     await beginWorkflow(home, options, "quorate.start_reshard($1, $2)", database, JSON.stringify(change));
   } else if (options.throttle !== undefined) {

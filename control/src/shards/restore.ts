@@ -12,39 +12,34 @@ import type { Point } from "@quorate/config/restore-points.ts";
 import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { withOrigin } from "../backups/backup-origin.ts";
 import { type BackupSource, backupConfigOf, withBackupSource } from "../backups/backup-source.ts";
+import { fillFirstNode, type Origin } from "../backups/origin.ts";
 import {
   checkInto,
   fillDirectory,
   newPlan,
   type RestoreRequest,
+  restoreInto,
+  showPlan,
   targetOf,
   writeRecords,
 } from "../backups/restore.ts";
-import { restoreFirstNode } from "../backups/restore-node.ts";
+import { isLocal, type Shard } from "../deployment/deployment.ts";
 import { takePicture } from "../deployment/observe.ts";
 import { joinedShards, openShards } from "../deployment/shard-set.ts";
-import { cliErrors } from "../error-codes.ts";
+import { bad, cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
-import {
-  localBackup,
-  type OpenCluster,
-  openCluster,
-  paths,
-  shardsOf,
-  writeJson,
-} from "../providers/local/files.ts";
+import { localBackup, openCluster, paths, shardsOf, writeJson } from "../providers/local/files.ts";
 import { basePortOf, planCluster, sidecarConfigFor } from "../providers/local/plan.ts";
-import { bad } from "../providers/machines/places.ts";
+import { dirOf, introduce, writeShards } from "../providers/local/shard-files.ts";
 import { note, say, shellWord, warn } from "../report.ts";
 import { pgbackrestProgram, postgresPrograms } from "../upgrades/installation.ts";
 import { howToRestore, type ShownPoint, shown } from "./backup.ts";
 import { finishPrepared, leaveOriginal } from "./copies.ts";
-import { dirOf, writeShards } from "./files.ts";
 import { planShards, type ShardsOptions } from "./plan.ts";
 import { choosePoint } from "./point-choice.ts";
 import { backupsOfShards, type ShardBackups } from "./point-list.ts";
 import { makePoint } from "./points.ts";
-import { backupsInSecret, originOfShard, readShardsSecret } from "./secret.ts";
+import { backupsInSecret, originOfShard, readShardsSecret, type ShardsSecret } from "./secret.ts";
 
 /** What the new cluster is made from. */
 type Original = {
@@ -65,8 +60,8 @@ function checkRequest({ name, backupSet }: RestoreRequest): void {
 }
 
 /** Only then can a point be made now. */
-async function allLead(home: OpenCluster): Promise<boolean> {
-  const leads = async (shard: OpenCluster): Promise<boolean> => (await takePicture(shard)).leader !== null;
+async function allLead(home: Shard): Promise<boolean> {
+  const leads = async (shard: Shard): Promise<boolean> => (await takePicture(shard)).leader !== null;
   if (!(await leads(home))) {
     return false;
   }
@@ -75,7 +70,7 @@ async function allLead(home: OpenCluster): Promise<boolean> {
 }
 
 /** Undefined: the present. */
-async function pointOf(home: OpenCluster, target: ReplayTarget): Promise<Point | undefined> {
+async function pointOf(home: Shard, target: ReplayTarget): Promise<Point | undefined> {
   return target.kind === "latest" && (await allLead(home))
     ? undefined
     : choosePoint(backupsOfShards(home), target);
@@ -125,14 +120,16 @@ async function restoreAll(original: Original, point: Point, request: RestoreRequ
         nodes: [first],
       } = copy.file;
       await original.withSource(cluster, async (source) => {
-        const { settings } = await restoreFirstNode({
+        const into = loadSidecarConfig(paths.sidecarConfig(copy.dir, first?.id ?? ""));
+        const origin: Origin = {
+          kind: "backup",
+          isBranch: request.isBranch,
           source,
           found: await lookForRestore(
             source.pgbackrest,
             { kind: "name", name: point.name },
             point.backups[cluster],
           ),
-          into: loadSidecarConfig(paths.sidecarConfig(copy.dir, first?.id ?? "")),
           check: request.check === true,
           say: (line) => say(`${cluster}: ${line}`),
           shard: {
@@ -142,18 +139,23 @@ async function restoreAll(original: Original, point: Point, request: RestoreRequ
                 leaveOriginal(query, identifiers),
               ),
           },
-        });
+        };
+        const { settings, isOnlyShard } = await fillFirstNode(origin, into);
         await writeRecords(copy.dir, copy.file, settings);
+        if (isOnlyShard && copies.length === 1) {
+          introduce(copies);
+        }
       });
     }
   });
-  say(
-    `\nAll ${names.length} shards are restored to ${point.at}. Start them with\n  quorate up --dir ${shellWord(dir)}`,
-  );
+  const all =
+    names.length > 1 ? `All ${names.length} shards are` : "No other shard had data then. Home's nodes are";
+  const start = request.isBranch === true ? "" : ` Start them with\n  quorate up --dir ${shellWord(dir)}`;
+  say(`\n${all} restored to ${point.at}.${start}`);
   return { dir, ...shown(point) };
 }
 
-export async function restoreShards(home: OpenCluster, word: string | undefined, request: RestoreRequest) {
+export async function restoreShards(home: Shard, word: string | undefined, request: RestoreRequest) {
   checkRequest(request);
   if (request.dryRun === true) {
     const target = targetOf(word, request);
@@ -162,7 +164,7 @@ export async function restoreShards(home: OpenCluster, word: string | undefined,
     }
     return showPoint(backupsOfShards(home), target);
   }
-  if (home.remote === true) {
+  if (!isLocal(home)) {
     const why =
       "--into, --nodes, --base-port, --check and --to-lsn are not for all shards on machines: leave them out";
     const point = await pointOf(home, targetOnMachines(word, request, why));
@@ -208,15 +210,53 @@ export async function restoreShardsFrom(
       '--from-backup restores all shards: leave out --shard, or use "quorate node init --from-backup"',
     );
   }
-  checkRequest(request);
-  const [secret, config] = [readShardsSecret(file), anyNodeConfig()];
+  return restoreFromSecret(readShardsSecret(file), word, request);
+}
+
+async function planLike(
+  secret: ShardsSecret,
+  cluster: string,
+  { nodes, basePort }: RestoreRequest,
+): Promise<ClusterFile> {
+  const plan = planCluster({
+    cluster,
+    binDir: await postgresPrograms(secret.major),
+    ...(nodes !== undefined && { nodes }),
+    ...(basePort !== undefined && { basePort }),
+  });
+  return { ...plan, app: { ...plan.app, ...secret.app } };
+}
+
+async function restoreUnsharded(secret: ShardsSecret, word: string | undefined, request: RestoreRequest) {
+  const target = targetOf(word, request);
+  if (request.into === undefined && request.dryRun !== true) {
+    throw bad(
+      'add --into DIR for a new cluster on this machine. On machines, use "quorate node init --from-backup"',
+    );
+  }
+  const plan = await planLike(secret, request.name ?? `${secret.cluster}-restored`, request);
+  if (request.dryRun !== true) {
+    await checkInto(request, [plan]);
+  }
+  return withOrigin(secret, anyNodeConfig(), async (source) => {
+    const found = await lookForRestore(source.pgbackrest, target, request.backupSet);
+    const shownPlan = showPlan(found, request);
+    return request.dryRun === true ? shownPlan : restoreInto(plan, source, found, request);
+  });
+}
+
+export async function restoreFromSecret(
+  secret: ShardsSecret,
+  word: string | undefined,
+  request: RestoreRequest,
+) {
+  const config = anyNodeConfig();
   const from = backupsInSecret(secret, config);
   // Earlier releases print home's secret without the others.
   if (secret.shards === undefined && (await from.points({ count: 1 })).length === 0) {
-    throw bad(
-      `--from-backup ${file} is of one cluster, not of all shards: restore it with "quorate node init --from-backup"`,
-    );
+    return restoreUnsharded(secret, word, request);
   }
+  checkRequest(request);
   if (request.dryRun === true) {
     return showPoint(from, targetOf(word, request));
   }
@@ -225,13 +265,7 @@ export async function restoreShardsFrom(
     return tellMachines(await choosePoint(from, targetOnMachines(word, request, why)));
   }
   const point = await choosePoint(from, targetOf(word, request));
-  const { nodes, basePort } = request;
-  const model = planCluster({
-    cluster: secret.cluster,
-    binDir: await postgresPrograms(secret.major),
-    ...(nodes !== undefined && { nodes }),
-    ...(basePort !== undefined && { basePort }),
-  });
+  const model = await planLike(secret, secret.cluster, request);
   const withSource: Original["withSource"] = (shard, work) =>
     withOrigin(originOfShard(secret, shard, point), config, work);
   return restoreAll(

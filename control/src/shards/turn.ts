@@ -1,12 +1,10 @@
 /** Commands that change which shards there are take turns, by a lock at home. */
 import type { LocalServer } from "@quorate/backup/local-sql.ts";
+import { type Deployment, filesOf, type Shard } from "../deployment/deployment.ts";
 import { openShard } from "../deployment/shard-set.ts";
 import { cliErrors } from "../error-codes.ts";
-import type { OpenCluster } from "../providers/local/files.ts";
-import { needSupervisor } from "../providers/local/membership.ts";
 import { say } from "../report.ts";
 import { postgresPrograms } from "../upgrades/installation.ts";
-import { namesOf } from "./layout.ts";
 import type { Members } from "./members.ts";
 import { leaderOf } from "./points.ts";
 import { column, Sessions } from "./sessions.ts";
@@ -18,7 +16,7 @@ const closedSql = `select datname from pg_database d where case
 
 /** While `sessions` last. Returns home's leader. */
 export async function lockMembers(
-  cluster: OpenCluster,
+  cluster: Shard,
   sessions: Sessions,
   to: "keep" | "change",
 ): Promise<LocalServer> {
@@ -34,11 +32,11 @@ export async function lockMembers(
 }
 
 /** Gives the cluster as it is when the command has the lock. */
-export async function takeTurn(cluster: OpenCluster, sessions: Sessions): Promise<[OpenCluster, Members]> {
-  namesOf(cluster);
-  if (cluster.remote !== true) {
-    needSupervisor(cluster);
-  }
+export async function takeTurn<Of extends Deployment>(
+  cluster: Of,
+  sessions: Sessions,
+): Promise<[Of, Members]> {
+  filesOf(cluster)?.needSupervisor();
   const home = await lockMembers(cluster, sessions, "change");
   const [closed] = await column(await sessions.open(home, "postgres"), closedSql);
   if (closed !== undefined) {

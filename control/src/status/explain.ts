@@ -16,11 +16,11 @@ import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import { readRuleset } from "@quorate/orchestrator/shell/coordinator-shell.ts";
 import type { Description } from "@quorate/proto/management.ts";
+import { accessOf, type ClusterOrchestrator, type Deployment, type Shard } from "../deployment/deployment.ts";
 import { describeAll, takePicture, takeSightings } from "../deployment/observe.ts";
 import { findCluster, type Target } from "../deployment/target.ts";
 import { cliErrors } from "../error-codes.ts";
 import { cohortNodes } from "../nodes/bring-up.ts";
-import { accessOf, type ClusterOrchestrator, type OpenCluster } from "../providers/local/files.ts";
 import { planCluster, type UpOptions } from "../providers/local/plan.ts";
 import { note } from "../report.ts";
 import { failedCheckLines, unknownCheckLines } from "./check-advice.ts";
@@ -33,10 +33,10 @@ type OrchestratorStatus = {
 };
 
 async function decisionsOf(
-  { file, dir }: OpenCluster,
+  cluster: Shard,
   { id, host, httpPort }: ClusterOrchestrator,
 ): Promise<OrchestratorStatus["decisions"]> {
-  const { tls, tokenFile } = accessOf({ dir, file });
+  const { tls, tokenFile } = accessOf(cluster);
   const token = tokenFile === undefined ? undefined : new SecretFile(tokenFile).value;
   const asked = {
     host,
@@ -61,7 +61,7 @@ export type Opinion = OrchestratorStatus & {
   readonly problem?: string;
 };
 
-async function ask(cluster: OpenCluster, orchestrator: ClusterOrchestrator): Promise<Opinion> {
+async function ask(cluster: Shard, orchestrator: ClusterOrchestrator): Promise<Opinion> {
   const { id, zone } = orchestrator;
   try {
     return { orchestrator: id, zone, answers: true, decisions: await decisionsOf(cluster, orchestrator) };
@@ -70,12 +70,9 @@ async function ask(cluster: OpenCluster, orchestrator: ClusterOrchestrator): Pro
   }
 }
 
-export async function opinions(cluster: OpenCluster, known?: readonly Description[]): Promise<Opinion[]> {
-  if (cluster.askOrchestrators !== undefined) {
-    return cluster.askOrchestrators();
-  }
-  const { joined, nodes, orchestrators } = cluster.file;
-  if (joined !== true) {
+export async function opinions(cluster: Shard, known?: readonly Description[]): Promise<Opinion[]> {
+  const { nodes, orchestrators } = cluster.file;
+  if (orchestrators.length > 0) {
     return Promise.all(orchestrators.map((each) => ask(cluster, each)));
   }
   const described = known ?? (await describeAll(cluster));
@@ -89,8 +86,9 @@ export async function opinions(cluster: OpenCluster, known?: readonly Descriptio
 }
 
 /** What each orchestrator decides at this moment, with its reasons. */
-export async function explain(cluster: OpenCluster): Promise<Opinion[]> {
-  const [all, picture] = await Promise.all([opinions(cluster), takePicture(cluster)]);
+export async function explain(cluster: Deployment): Promise<Opinion[]> {
+  const asked = cluster.provider.askOrchestrators?.(cluster) ?? opinions(cluster);
+  const [all, picture] = await Promise.all([asked, takePicture(cluster)]);
   [...failedCheckLines(picture), ...unknownCheckLines(picture)].forEach(note);
   return all;
 }

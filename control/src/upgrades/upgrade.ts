@@ -7,16 +7,17 @@ import { cachedBuild } from "@quorate/config/builds.ts";
 import type { NodeId } from "@quorate/consensus";
 import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
 import { type Description, manage } from "@quorate/proto/management.ts";
+import { z } from "zod";
 import { onLeader } from "../access/accounts.ts";
+import { type ClusterNode, type Deployment, filesOf, type Shard } from "../deployment/deployment.ts";
 import { grpcAddress } from "../deployment/observe.ts";
-import { cliErrors } from "../error-codes.ts";
+import { bad, cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
+import { decided, isResumed, recall } from "../jobs/steps.ts";
 import { warnBeforeRestarts } from "../leader/lacking-slots.ts";
 import { leaderAmong } from "../nodes/bring-up-step.ts";
 import { type ChangeOptions, withSession } from "../nodes/cohort.ts";
-import { leave, restartAll, startAgain, whole } from "../nodes/rolling.ts";
-import { type ClusterNode, type OpenCluster, writeClusterFile } from "../providers/local/files.ts";
-import { bad } from "../providers/machines/places.ts";
+import { hasRestarted, leave, restartInTurn, restartNode, startAgain, whole } from "../nodes/rolling.ts";
 import { say } from "../report.ts";
 import { prepareMachine } from "./prepare.ts";
 
@@ -50,11 +51,7 @@ async function needAll(session: CohortSession, nodes: readonly ClusterNode[]): P
 }
 
 /** Everything that can be refused is refused here. */
-async function plan(
-  session: CohortSession,
-  { file }: OpenCluster,
-  binDir: string | undefined,
-): Promise<Step[]> {
+async function plan(session: CohortSession, { file }: Shard, binDir: string | undefined): Promise<Step[]> {
   const leader = leaderAmong(session.statuses())?.node;
   await needAll(session, file.nodes);
   const turn = ({ id }: ClusterNode): number => (isBroken(session, id) ? -1 : Number(id === leader));
@@ -82,7 +79,7 @@ async function plan(
 
 async function restartSidecar(session: CohortSession, { node, before }: Step): Promise<void> {
   const address = grpcAddress(node);
-  await manage(address, "restartSidecar", { dryRun: false });
+  await manage(address, "restartSidecar", { dryRun: false, run: before.run });
   const isBack = async (): Promise<boolean> => {
     const now = await manage(address, "describe", {}).catch(() => before);
     const serves = now.ports.pooler === undefined || now.versions.gateway === now.versions.installed;
@@ -96,7 +93,7 @@ async function restartSidecar(session: CohortSession, { node, before }: Step): P
 }
 
 /** An earlier release let SQL break the replication login. A node that restarts would then lose its leader. */
-async function mendOwnRoles(cluster: OpenCluster, { node }: Step): Promise<void> {
+async function mendOwnRoles(cluster: Shard, { node }: Step): Promise<void> {
   const own = await manage(grpcAddress(node), "ownRoles", {}).catch(() => undefined);
   if (own?.needsRestart === true) {
     await onLeader(
@@ -112,7 +109,7 @@ const aboutUpdates =
   "When all nodes run the release, the leader updates Quorate's extensions in every database. Going back one release leaves them as they are, and works with them.";
 
 /** The nodes are upgraded either way, so an update that takes longer is no failure. */
-async function tellOfUpdates(session: CohortSession, { file }: OpenCluster): Promise<void> {
+async function tellOfUpdates(session: CohortSession, { file }: Shard): Promise<void> {
   let said: Description | undefined;
   const isSettled = async (): Promise<boolean> => {
     const leader = file.nodes.find(({ id }) => id === leaderAmong(session.statuses())?.node);
@@ -135,15 +132,56 @@ async function tellOfUpdates(session: CohortSession, { file }: OpenCluster): Pro
   said?.warnings.forEach(say);
 }
 
+const postmasterSchema = z.int().nullable();
+/** Its postmaster when the new programs were in place. Any later one runs them. */
+const postmasterKey = ({ file }: Shard, id: NodeId): string => `postmaster of ${file.cluster} ${id}`;
+
+async function upgradeNode(
+  session: CohortSession,
+  cluster: Shard,
+  step: Step,
+  { binDir, isBroken }: { readonly binDir: string | undefined; readonly isBroken: boolean },
+): Promise<void> {
+  const { id } = step.node;
+  const address = grpcAddress(step.node);
+  if (binDir === undefined) {
+    const run = await decided(`sidecar of ${cluster.file.cluster} ${id}`, z.string(), () => step.before.run);
+    await restartSidecar(session, { ...step, before: { ...step.before, run } });
+    await mendOwnRoles(cluster, step);
+  }
+  await manage(address, "usePostgres", { binDir, dryRun: false });
+  if (!isBroken) {
+    await whole(session, "an upgrade needs a complete cluster");
+  }
+  const { pid } = await session.require(`${id} to answer`, () => session.status(id), restartTimeoutMs);
+  const before = await decided(postmasterKey(cluster, id), postmasterSchema, () => pid);
+  betweenSteps();
+  if (isBroken) {
+    await startAgain(session, id);
+  } else {
+    await leave(session, id);
+    betweenSteps();
+    await restartNode(session, id, before);
+    betweenSteps();
+  }
+  const { versions } = await manage(address, "describe", {});
+  say(`${id} runs Quorate ${versions.sidecar} and PostgreSQL ${versions.postgres ?? "(no answer yet)"}`);
+}
+
 /** With `given`, only PostgreSQL changes: to the one in that directory. */
-export async function upgrade(cluster: OpenCluster, given: string | undefined, options: ChangeOptions) {
+export async function upgrade(cluster: Deployment, given: string | undefined, options: ChangeOptions) {
   refreshProgramCopy();
   const binDir = given === undefined ? undefined : path.resolve(given);
-  const build = cluster.remote === true ? undefined : cachedBuild(cluster.file.binDir);
+  const files = filesOf(cluster);
+  const build = files === undefined ? undefined : cachedBuild(cluster.file.binDir);
   if (binDir === undefined && build !== undefined) {
     await prepareMachine(build.major);
   }
   return withSession(cluster, async (session) => {
+    if (isResumed() && !session.statuses().some(({ postgres }) => postgres === "failed")) {
+      // An earlier runner may be restarting a node, which is not broken for that.
+      await whole(session, "an upgrade was under way").catch(() => undefined);
+    }
     const steps = await plan(session, cluster, binDir);
     const lines = steps.map(({ node, before: { versions }, postgres }) => {
       const own = binDir === undefined ? `Quorate ${versions.sidecar} to ${versions.installed}, ` : "";
@@ -159,27 +197,25 @@ export async function upgrade(cluster: OpenCluster, given: string | undefined, o
       say("One node after the other; the leader hands over first. Nothing has been changed.");
       return { steps: lines };
     }
-    if (binDir !== undefined && cluster.remote !== true) {
-      writeClusterFile(cluster.dir, { ...cluster.file, binDir });
+    if (binDir !== undefined) {
+      files?.useBinDir(binDir);
     }
-    for (const step of steps) {
-      const { id } = step.node;
-      await needAll(session, cluster.file.nodes);
-      const broken = isBroken(session, id);
-      if (!broken) {
-        await whole(session, "an upgrade needs a complete cluster");
-        await leave(session, id);
-      }
-      if (binDir === undefined) {
-        await restartSidecar(session, step);
-        await mendOwnRoles(cluster, step);
-      }
-      await manage(grpcAddress(step.node), "usePostgres", { binDir, dryRun: false });
-      betweenSteps();
-      await (broken ? startAgain(session, id) : restartAll(session, cluster, [id], {}));
-      const { versions } = await manage(grpcAddress(step.node), "describe", {});
-      say(`${id} runs Quorate ${versions.sidecar} and PostgreSQL ${versions.postgres ?? "(no answer yet)"}`);
-    }
+    await restartInTurn(
+      session,
+      {},
+      {
+        ids: steps.map(({ node }) => node.id),
+        what: "an upgrade",
+        isFinished: (id) => hasRestarted(session, id, recall(postmasterKey(cluster, id), postmasterSchema)),
+        isBroken: (id) => isBroken(session, id),
+        admit: () => needAll(session, cluster.file.nodes),
+        async take(id, isBroken) {
+          for (const step of steps.filter(({ node }) => node.id === id)) {
+            await upgradeNode(session, cluster, step, { binDir, isBroken });
+          }
+        },
+      },
+    );
     await tellOfUpdates(session, cluster);
   });
 }

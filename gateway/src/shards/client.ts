@@ -1,9 +1,11 @@
 /** The client of a sharded session: its whole messages, and answers that can be taken back until they are sent. */
 
-import { fe, maxMessageBytes } from "@quorate/wire/codec.ts";
+import { fe } from "@quorate/wire/codec.ts";
+import { isValidLength } from "@quorate/wire/frontend.ts";
 import type { RequestTrace } from "../tracing/request-trace.ts";
 import { deadLink, type Link, queueHighBytes, type Transport } from "../transport/transport.ts";
-import { type Failure, Frames } from "./messages.ts";
+import { MessageQueue } from "./message-queue.ts";
+import type { Failure } from "./messages.ts";
 
 /** As PostgreSQL's own buffer. */
 export const heldBytes = 8192;
@@ -16,10 +18,10 @@ export class Client {
   readonly trace: () => RequestTrace | undefined;
   readonly #transport: Transport;
   #link: Link;
-  #input = new Frames();
+  #input = new MessageQueue();
   #wake: (() => void) | undefined;
   #paused = false;
-  /** The express has its request: the session reads nothing meanwhile. */
+  /** The fast path has its request: the session reads nothing meanwhile. */
   #lent = false;
   #held: Buffer[] = [];
   #heldBytes = 0;
@@ -76,15 +78,15 @@ export class Client {
   close(): void {
     const link = this.#link;
     this.flush();
-    this.#input = new Frames();
+    this.#input = new MessageQueue();
     this.closed();
     this.#transport.turn(() => link.close());
   }
 
   /** The next message, if it is here. It stays the next one. */
   get ready(): Buffer | undefined {
-    const length = this.#input.length ?? 4;
-    if (length < 4 || length > maxMessageBytes) {
+    const { type, length } = this.#input;
+    if (length !== undefined && !isValidLength(type, length)) {
       return brokenLength;
     }
     return this.#input.peek() ?? (this.gone ? farewell : undefined);
@@ -135,9 +137,9 @@ export class Client {
     this.#input.take();
   }
 
-  // --- for the express
+  // --- for the fast path
 
-  get input(): Frames {
+  get input(): MessageQueue {
     return this.#input;
   }
 

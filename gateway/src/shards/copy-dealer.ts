@@ -15,9 +15,9 @@ import {
 import { message } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
 import { quoteName } from "../session/settings.ts";
-import type { Leg, Row } from "./leg.ts";
 import { Failure, failure } from "./messages.ts";
 import type { Reply } from "./reply.ts";
+import type { Row, ShardSession } from "./shard-session.ts";
 import { as } from "./statements.ts";
 
 /** The error of the data comes behind them. */
@@ -41,7 +41,7 @@ const lineInContext = /((?:^|\n)COPY [^\n]+?, [^\s\d,]{1,20} )(\d+)/;
 const [skipsRow, countsSkipped] = [/^R(CopyFromTextLikeOneRow|NextCopyFrom)$/, "RCopyFrom"];
 
 /** Above this REJECT_LIMIT the lines of skipped rows aren't kept. */
-const mostKeptLines = 100_000;
+const maxKeptLines = 100_000;
 
 /** One character for each byte. Each begins with its letter. */
 const fieldsOf = (bytes: Buffer): string[] => bytes.toString("latin1", 5).split("\0");
@@ -98,13 +98,15 @@ export class CopyDealer {
   }
 
   /** Asks what it must know of the session, which can't answer during the COPY. */
-  async prepare(leg: Leg): Promise<void> {
+  async prepare(shardSession: ShardSession): Promise<void> {
     const { group, format } = this.#splitter;
     if (group.type !== "integer" && group.type !== "uuid") {
-      [this.#circumstances = []] = await leg.ask(circumstancesSql(tableOf(this.#reply).sql, this.#key));
+      [this.#circumstances = []] = await shardSession.ask(
+        circumstancesSql(tableOf(this.#reply).sql, this.#key),
+      );
     }
     if (format.rejectLimit !== undefined) {
-      const [[level] = []] = await leg.ask("SHOW client_min_messages");
+      const [[level] = []] = await shardSession.ask("SHOW client_min_messages");
       this.#tellsSkipped = level !== "warning" && level !== "error";
     }
   }
@@ -113,7 +115,7 @@ export class CopyDealer {
   textFor(text: string): string {
     const { rejectLimit } = this.#splitter.format;
     const [limits, verbosities] = [text.match(/reject_limit/gi), text.match(/log_verbosity/gi)];
-    if (rejectLimit === undefined || rejectLimit > mostKeptLines || limits?.length !== 1) {
+    if (rejectLimit === undefined || rejectLimit > maxKeptLines || limits?.length !== 1) {
       return text;
     }
     const verbose =
@@ -200,7 +202,7 @@ export class CopyDealer {
     }
     const inFile = fields && this.#renumbered(shard, fields);
     const isSkip = inFile?.some((field) => skipsRow.test(field)) === true && inFile.includes("C00000");
-    if (isSkip && (this.#splitter.format.rejectLimit ?? Number.POSITIVE_INFINITY) <= mostKeptLines) {
+    if (isSkip && (this.#splitter.format.rejectLimit ?? Number.POSITIVE_INFINITY) <= maxKeptLines) {
       this.#skippedLines.push(Number(/\d+/.exec(inFile.find((field) => field.startsWith("M")) ?? "")?.[0]));
     }
     if (!(isSkip && this.#hidesRows)) {

@@ -12,9 +12,7 @@ import { as, callsIn, kindOf, type Parsed, type Planned } from "./statements.ts"
 /** Stands for all sequences. No name is empty. */
 const unknown = "";
 /** With more names, all sequences are meant. */
-const mostNames = 100;
-
-export const fetchesIds = (text: string): boolean => /nextval/i.test(text);
+const maxNames = 100;
 
 /** It may draw from a shard's blocks. */
 export const mayDraw = ({ node, text }: Parsed, { runsCode }: Planned): boolean =>
@@ -70,16 +68,15 @@ export class FetchedIds {
     return this.areOwed && this.#owed.has(shard);
   }
 
-  /** Before a statement runs. */
+  /** Before a statement that may call nextval(). */
   note({ names: { map } }: Context, statement: Parsed, parameters: readonly Parameter[]): void {
-    const calls = fetchesIds(statement.text) ? callsIn(statement.node) : [];
-    const names = calls
+    const names = callsIn(statement.node)
       .filter(({ name }) => name === "nextval")
       .map(({ args }) => nameIn(args[0], parameters));
     for (const { name: shard } of names.length > 0 ? map.shards : []) {
       const owed = new Set([...(this.#owed.get(shard) ?? []), ...names]);
       if (shard !== map.home) {
-        this.#owed.set(shard, owed.size > mostNames ? new Set([unknown]) : owed);
+        this.#owed.set(shard, owed.size > maxNames ? new Set([unknown]) : owed);
       }
     }
   }

@@ -1,9 +1,11 @@
 /** Whole messages as a sharded session reads and makes them. An unsharded one only passes them on. */
+
 import { messageOf } from "@quorate/common";
 import type { ClientError, Parameter } from "@quorate/sharding";
 import { int32Bytes, message } from "@quorate/wire/build.ts";
-import { be, fe, int32, maxMessageBytes, zeroAt } from "@quorate/wire/codec.ts";
+import { be, fe, int32, zeroAt } from "@quorate/wire/codec.ts";
 import { errorBytes, readErrorFields, type WireError } from "@quorate/wire/errors.ts";
+import { BindReader } from "@quorate/wire/frontend.ts";
 
 export const bindComplete = message(be.bindComplete);
 export const noData = message(be.noData);
@@ -68,19 +70,21 @@ export const asFailure = (error: unknown): Failure =>
 export const unsupported = (what: string, hint: string): Failure =>
   failure({ code: "0A000", message: `${what} is not supported in a sharded database`, hint });
 
-/** Reads the fields of a client's message, one after the other. */
+/** As PostgreSQL says it. */
+export const truncated = failure({ code: "08P01", message: "insufficient data left in message" });
+
+/** Reads the fields of a RowDescription, one after the other. */
 export class Fields {
   readonly #bytes: Buffer;
-  #at: number;
+  #at = 5;
 
-  constructor(bytes: Buffer, at = 5) {
+  constructor(bytes: Buffer) {
     this.#bytes = bytes;
-    this.#at = at;
   }
 
   take(length: number): Buffer {
     if (length < 0 || this.#at + length > this.#bytes.length) {
-      throw failure({ code: "08P01", message: "insufficient data left in message" });
+      throw truncated;
     }
     this.#at += length;
     return this.#bytes.subarray(this.#at - length, this.#at);
@@ -90,122 +94,8 @@ export class Fields {
     return this.take(this.#bytes.indexOf(0, this.#at) + 1 - this.#at || -1).subarray(0, -1);
   }
 
-  /** One character for each byte. */
-  name(): string {
-    return this.text().toString("latin1");
-  }
-
   count(): number {
     return this.take(2).readUInt16BE();
-  }
-
-  int32(): number {
-    return this.take(4).readInt32BE();
-  }
-
-  /** A count, and as many numbers of 16 bits. */
-  formats(): number[] {
-    return Array.from({ length: this.count() }, () => this.count());
-  }
-
-  get rest(): Buffer {
-    return this.#bytes.subarray(this.#at);
-  }
-}
-
-const mostInPieces = 1024 * 1024;
-
-/** Gathers pieces of a stream, and gives whole messages. */
-export class Frames {
-  #pieces: Buffer[] = [];
-  #size = 0;
-  /** Of a long message that is coming. Joining its pieces at the end would hold up other clients. */
-  #room: Buffer | undefined;
-
-  get size(): number {
-    return this.#size;
-  }
-
-  get all(): Buffer {
-    return Buffer.concat(this.#pieces);
-  }
-
-  /** Takes a copy. */
-  add(bytes: Uint8Array, start: number, end: number): void {
-    const at = this.#room === undefined ? start : this.#fill(this.#room, bytes, start, end);
-    if (end > at) {
-      this.#pieces.push(Buffer.from(bytes.subarray(at, end)));
-      this.#size += end - at;
-    }
-    const total = this.#room === undefined && this.#size > mostInPieces ? (this.length ?? 0) + 1 : 0;
-    if (total > this.#size && total <= maxMessageBytes) {
-      const had = this.all;
-      this.#room = Buffer.allocUnsafeSlow(total);
-      this.#size = 0;
-      this.#fill(this.#room, had, 0, had.length);
-    }
-  }
-
-  /** Gives where it has stopped. */
-  #fill(room: Buffer, bytes: Uint8Array, start: number, end: number): number {
-    const stop = Math.min(end, start + room.length - this.#size);
-    room.set(bytes.subarray(start, stop), this.#size);
-    this.#size += stop - start;
-    this.#pieces = [room.subarray(0, this.#size)];
-    this.#room = this.#size < room.length ? room : undefined;
-    return stop;
-  }
-
-  /** They come before all others. */
-  putBack(bytes: Buffer): void {
-    this.#room = undefined;
-    this.#pieces.unshift(bytes);
-    this.#size += bytes.length;
-  }
-
-  /** Its beginning: so many bytes or more, if it has them. It must have some. */
-  beginning(length: number): Buffer {
-    return this.#front(Math.min(length, this.#size));
-  }
-
-  /** No more than were looked at. */
-  skip(length: number): void {
-    this.#room = undefined;
-    const rest = (this.#pieces[0] as Buffer).subarray(length);
-    if (rest.length === 0) {
-      this.#pieces.shift();
-    } else {
-      this.#pieces[0] = rest;
-    }
-    this.#size -= length;
-  }
-
-  /** The first piece, made at least so long. */
-  #front(length: number): Buffer {
-    if ((this.#pieces[0] as Buffer).length < length) {
-      this.#pieces = [Buffer.concat(this.#pieces)];
-    }
-    return this.#pieces[0] as Buffer;
-  }
-
-  /** What the next message says of its length, if that has come. */
-  get length(): number | undefined {
-    return this.#size < 5 ? undefined : int32(this.#front(5), 1);
-  }
-
-  peek(): Buffer | undefined {
-    const { length } = this;
-    return length === undefined || length < 4 || this.#size <= length
-      ? undefined
-      : this.#front(length + 1).subarray(0, length + 1);
-  }
-
-  take(): Buffer | undefined {
-    const next = this.peek();
-    if (next !== undefined) {
-      this.skip(next.length);
-    }
-    return next;
   }
 }
 
@@ -235,18 +125,27 @@ const isBinary = (formats: readonly number[], at: number): boolean =>
 
 /** `values`: what follows the names in Bind. `results`: the formats of the result's columns. */
 export function readValues(values: Buffer, types: Buffer): { parameters: Parameter[]; results: number[] } {
-  const fields = new Fields(values, 0);
-  const [formats, oids] = [fields.formats(), oidsOf(types)];
-  const parameters = Array.from({ length: fields.count() }, (_, at) => {
-    const length = fields.int32();
-    const bytes = length === -1 ? null : fields.take(length);
-    return { typeOid: oids[at] ?? 0, binary: isBinary(formats, at), bytes };
+  const reader = new BindReader();
+  if (!reader.begin(values, 0, values.length)) {
+    throw truncated;
+  }
+  const oids = oidsOf(types);
+  const parameters = Array.from({ length: reader.count }, (_, at) => {
+    if (!reader.readValue(values)) {
+      throw truncated;
+    }
+    const bytes = reader.form === "null" ? null : values.subarray(reader.valueAt, reader.valueEnd);
+    return { typeOid: oids[at] ?? 0, binary: reader.isBinary(values, at), bytes };
   });
-  if (formats.length > 1 && formats.length !== parameters.length) {
-    const text = `bind message has ${formats.length} parameter formats but ${parameters.length} parameters`;
+  if (!reader.formatsFit) {
+    const text = `bind message has ${reader.formatCount} parameter formats but ${reader.count} parameters`;
     throw failure({ code: "08P01", message: text });
   }
-  return { parameters, results: fields.formats() };
+  const length = reader.resultFormatCount(values);
+  if (length < 0) {
+    throw truncated;
+  }
+  return { parameters, results: Array.from({ length }, (_, at) => reader.resultFormat(values, at)) };
 }
 
 export const valuesOf = (parameters: readonly Parameter[], results: readonly number[]): Buffer =>

@@ -1,4 +1,8 @@
-/** Runs one statement of a sharded session: plans it, finds its shards, and plans again if a shard has a newer map. */
+/**
+ * Runs one statement of a sharded session: plans it, finds its shards, and plans again if a shard has a newer map. What
+ * depends on the text of a statement for one shard is a duty of its plan (duties.ts), or the fast path would miss it.
+ */
+
 import { setTimeout as sleep } from "node:timers/promises";
 import {
   errorOf,
@@ -8,7 +12,6 @@ import {
   type LoadedMap,
   type Parameter,
   type Route,
-  type ShardName,
   soleKeyOf,
 } from "@quorate/sharding";
 import { commandComplete, dataRow, rowDescription } from "@quorate/wire/build.ts";
@@ -24,9 +27,9 @@ import {
 } from "./commands.ts";
 import { commit } from "./commit.ts";
 import { runComputed } from "./computed.ts";
-import { type Binding, type Context, type End, portalOf, type Work } from "./context.ts";
+import type { Binding, Context, End, Work } from "./context.ts";
 import { copyIn, copyLines, copyOut } from "./copy.ts";
-import { cursorName, describeAny, describeQuery, isQuery } from "./descriptions.ts";
+import { describeAny, describeQuery, isQuery } from "./descriptions.ts";
 import { checkTriggers, runErrands } from "./errands.ts";
 import { mayDraw } from "./fetched-ids.ts";
 import { runFilled } from "./filled.ts";
@@ -47,12 +50,12 @@ import {
 } from "./messages.ts";
 import { isGatewaysCall } from "./pieces.ts";
 import { workToExecute } from "./prepared.ts";
-import { type Instead, Reply } from "./reply.ts";
-import { hasKeys } from "./rivals.ts";
+import { Reply } from "./reply.ts";
+import { runOne, withHold } from "./run-one.ts";
 import { signalledShard } from "./signals.ts";
 import { OtherShardsNow, type Routed, runEach, runEverywhere, runRows, runSteps } from "./spread.ts";
 import { as, type Description, executedBy, kindOf, type Planned } from "./statements.ts";
-import { everywhere, guardsFor, type Readers } from "./transactions.ts";
+import { everywhere, guardsFor } from "./transactions.ts";
 
 export const aborted = failure({
   code: "25P02",
@@ -166,7 +169,10 @@ async function attempt(reply: Reply): Promise<End> {
   }
   let scope = await names.scope(isQuery(statement) || /^(Copy|RefreshMatView)Stmt$/.test(kindOf(node)));
   let plan = await plannedSoon(statement, scope);
-  if (plan.doubtful || (plan.rivals.length > 0 && transactions.current?.marks.has("sets") === true)) {
+  if (
+    plan.duties.includes("confirm names") ||
+    (plan.rivals.length > 0 && transactions.current?.marks.has("sets") === true)
+  ) {
     scope = await names.confirm(scope);
     plan = await plannedSoon(statement, scope);
   }
@@ -180,7 +186,7 @@ async function attempt(reply: Reply): Promise<End> {
     aim === undefined || found.kind === "session"
       ? narrow(reply, found)
       : ({ kind: "place", at: aim } as const);
-  const guards = guardsFor(scope.map.version, aim === undefined ? readersOf(plan) : "allow");
+  const guards = guardsFor(scope.map.version, aim === undefined ? plan.readers : "allow");
   const routed: Routed = { scope, guards, values };
   if (way.kind === "refused" && !explains) {
     // A missing table is planned as one at home. Its own error says more than the refusal. Bind has asked already.
@@ -193,7 +199,9 @@ async function attempt(reply: Reply): Promise<End> {
     throw unsupported("this call", "Only a gateway makes it.");
   }
   await (context.fetchedIds.areOwed && mayDraw(statement, plan) && context.fetchedIds.settle(context, way));
-  context.fetchedIds.note(context, statement, values?.parameters ?? []);
+  if (plan.duties.includes("note fetched ids")) {
+    context.fetchedIds.note(context, statement, values?.parameters ?? []);
+  }
   if (aim === undefined) {
     transactions.nextKey.add(() => found.soleKey ?? soleKeyOf(plan.plan, values?.parameters ?? []));
   }
@@ -204,17 +212,19 @@ async function attempt(reply: Reply): Promise<End> {
   if (!explains && (way.kind === "place" || way.kind === "any") && kindOf(node) !== "CopyStmt") {
     await beginUnlessLast(reply);
     const alsoElsewhere = found.kind === "everywhere" && aim === undefined; // it is only explained
-    const signalled = aim === undefined ? signalledShard(reply, values?.parameters) : undefined;
+    const signals = aim === undefined && plan.duties.includes("route signal");
+    const signalled = signals ? signalledShard(reply, values?.parameters) : undefined;
     const shard = signalled ?? (way.kind === "any" ? transactions.atHand : way.at);
     const end = await runOne(
       reply,
+      plan,
       shard,
       alsoElsewhere ? { ...routed, guards: { ...guards, ...everywhere } } : routed,
       undefined,
       way.kind === "any" && signalled === undefined,
     );
     if (plan.runsCode) {
-      transactions.current?.ranCode(context.legs.last);
+      transactions.current?.ranCode(context.shardSessions.last);
     }
     return end;
   }
@@ -240,18 +250,6 @@ async function attempt(reply: Reply): Promise<End> {
 async function attemptExecute(reply: Reply): Promise<End> {
   // A position would be one in the prepared text.
   return attempt(new Reply(reply.context, await workToExecute(reply))).catch(withoutPosition);
-}
-
-/** "none" costs a change of settings. Without a rival no name could mean a sharded table. */
-export function readersOf({ plan, rivals }: Planned): Readers {
-  if (plan.kind === "everywhere" && plan.calls === true) {
-    return "same";
-  }
-  const query = plan.kind === "filled" ? plan.source : plan;
-  if (query.kind === "one" && query.nested === true) {
-    return "declared";
-  }
-  return rivals.length > 0 && !hasKeys(plan) ? "none" : "refuse";
 }
 
 /** A shard wouldn't notice: it may get them in a block of the gateway's own. */
@@ -311,7 +309,7 @@ function narrow({ context, work: { statement } }: Reply, way: Route): Route {
     return way;
   }
   refuseWrapped(node);
-  return { kind: "place", at: typeof first === "string" ? first : context.legs.home };
+  return { kind: "place", at: typeof first === "string" ? first : context.shardSessions.home };
 }
 
 /** Of a write on several shards. */
@@ -339,76 +337,12 @@ async function runGathered(reply: Reply, way: Gathering, routed: Routed, plan: P
   }
   const end = await (kindOf(node) === "CopyStmt"
     ? copyOut(reply, [found.shard], routed.guards, found.text)
-    : runOne(reply, found.shard, routed, { text: found.text }));
+    : runOne(reply, plan, found.shard, routed, { text: found.text }));
   if (plan.runsCode) {
-    context.transactions.current?.ranCode(context.legs.last);
+    context.transactions.current?.ranCode(context.shardSessions.last);
   }
   return end;
 }
-
-const neverDefines = /^(Insert|Update|Delete|Merge|Explain|DeclareCursor|Notify|Listen|Unlisten)Stmt$/;
-
-/** `isAnywhere`: every shard would give the same answer. */
-async function runOne(
-  reply: Reply,
-  shard: ShardName,
-  { guards }: Routed,
-  instead?: Instead,
-  isAnywhere = false,
-): Promise<End> {
-  const { context, work } = reply;
-  const { transactions, names, legs, portals } = context;
-  const { node, text } = work.statement;
-  const cursor = as(node, "DeclareCursorStmt");
-  for (const name of [work.binding?.portal, cursor?.portalname && cursorName(cursor.portalname)]) {
-    await (name && refuseIfOpen(context, name, shard));
-  }
-  const isOver = cursor === undefined && (work.binding === undefined || work.binding.limit === 0);
-  const leg = await transactions.enter(shard, guards, kindOf(node) === "LockStmt", !(isAnywhere && isOver));
-  const transaction = transactions.current;
-  if (shard === legs.home) {
-    const select = as(node, "SelectStmt");
-    const defines = select ? /\binto\b/i.test(text) : !neverDefines.test(kindOf(node));
-    if (defines && kindOf(node) !== "CallStmt") {
-      names.temporaryMayChange();
-    }
-    if (transaction !== undefined && /notify|listen/i.test(text)) {
-      transaction.marks.add("notifies");
-    }
-  }
-  const end = await reply.run(leg, reply.inParts(instead));
-  if (cursor !== undefined) {
-    const holds = ((cursor.options ?? 0) & withHold) !== 0;
-    void (holds && transaction?.declaresHeld(leg));
-    portals.set(cursorName(cursor.portalname), {
-      kind: "bound",
-      leg,
-      transaction: holds ? undefined : transaction,
-    });
-  }
-  if (work.binding !== undefined && transaction !== undefined) {
-    portals.set(work.binding.portal, { kind: "bound", leg, transaction });
-  }
-  return end;
-}
-
-/** Each shard knows only its own cursors. One that the gateway remembers may have ended with a savepoint. */
-async function refuseIfOpen(context: Context, name: string, shard: ShardName): Promise<void> {
-  const portal = portalOf(context, name);
-  if (portal?.kind !== "bound" || portal.leg.shard === shard) {
-    return;
-  }
-  const open = await (await context.transactions.visit(portal.leg.shard)).ask(
-    "SELECT name FROM pg_catalog.pg_cursors",
-  );
-  const found = open.find(([each]) => cursorName(each ?? "") === name);
-  if (found !== undefined) {
-    throw failure({ code: "42P03", message: `cursor "${found[0]}" already exists` });
-  }
-}
-
-/** CURSOR_OPT_HOLD in PostgreSQL's source. */
-const withHold = 0x20;
 
 async function runWide(reply: Reply, way: Route, routed: Routed): Promise<End> {
   const { transactions } = reply.context;

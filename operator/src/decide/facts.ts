@@ -52,6 +52,8 @@ export type Facts = {
   /** By role: a print of the password that it should have. */
   readonly passwords: ReadonlyMap<string, string>;
   readonly hasBackupSecret: boolean;
+  /** Of `spec.rest` and its secrets, once the gateways' secret has those. */
+  readonly restPrint?: string | undefined;
 };
 
 export type Action =
@@ -61,6 +63,7 @@ export type Action =
   | { readonly kind: "evict" | "delete"; readonly node: string }
   | { readonly kind: "role"; readonly name: string }
   | { readonly kind: "database"; readonly name: string; readonly owner: string; readonly locale?: string }
+  | { readonly kind: "rest" }
   | { readonly kind: "saveBackupAccess" };
 
 /** First the action, then the note in the roster. With neither, it only says what the operator waits for. */
@@ -85,7 +88,8 @@ export const cohortOf = ({ leaders }: Facts, { name }: Shard): readonly string[]
 /** Both Kubernetes and the cluster say so. */
 export function isWell(facts: Facts, shard: Shard, id: string): boolean {
   const { state, pod } = factsOf(facts, id);
-  return state === "working" && pod?.state === "ready" && cohortOf(facts, shard).includes(id);
+  const isObserver = shard.nodes.some((node) => node.id === id && node.observer === true);
+  return state === "working" && pod?.state === "ready" && (isObserver || cohortOf(facts, shard).includes(id));
 }
 
 export const isWhole = (facts: Facts, shard: Shard): boolean =>

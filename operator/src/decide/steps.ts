@@ -4,7 +4,7 @@
  */
 import { isDeepStrictEqual } from "node:util";
 import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
-import { backupPrint, runs, type Shard, withDone, withShard } from "../roster.ts";
+import { backupPrint, hasGrown, runs, type Shard, withDone, withShard } from "../roster.ts";
 import { restoredNumbers, settingsOf, whyNotPolicy } from "./accept.ts";
 import {
   cohortOf,
@@ -68,17 +68,36 @@ function* ofShard(facts: Facts, shard: Shard): Steps {
   yield* seating(facts, shard, leader);
 }
 
+const shardLimits = "With shards there is no major upgrade, and a restore goes only to restore points";
+
+/** For its first other shard, home's pods need the list of shards, and its Postgres needs prepared transactions. */
+function isHomeReady(facts: Facts): boolean {
+  const [home, ...others] = facts.roster.shards.filter(({ stage }) => stage === "joined");
+  if (home === undefined || others.length > 0 || !hasGrown(facts.roster)) {
+    return true;
+  }
+  const leader = facts.leaders.get(home.name);
+  return (
+    leader?.isSettingUnfinished === false &&
+    leader.settings["max_prepared_transactions"] !== undefined &&
+    home.nodes.every(({ id }) => factsOf(facts, id).pod?.isOutdated !== true)
+  );
+}
+
 function* shardCount(facts: Facts, shards: readonly Shard[]): Steps {
   const { spec, lastShard } = facts.roster;
   const last = shards.at(-1);
   const fresh = shards.filter(({ stage }) => stage !== "joined");
   if (last === undefined || shards.length < (spec.shards ?? 1)) {
-    const number = restoredNumbers(spec).find((each) => each > lastShard) ?? lastShard + 1;
-    const name = spec.shards === undefined ? facts.name : `s${number}`;
+    const home = spec.shards === undefined ? facts.name : lastShard === 0 ? spec.restore?.home : undefined;
+    const restored = home === undefined ? restoredNumbers(spec).find((each) => each > lastShard) : undefined;
+    const number = restored ?? lastShard + 1;
+    const name = home ?? `s${number}`;
+    const isFirst = shards.length === 1 && facts.roster.isOpen;
     const shard: Shard = { name, stage: "founding", lastNumber: 0, nodes: [] };
     yield {
       reason: "Founding",
-      text: `Making ${name}`,
+      text: `Making ${name}${isFirst ? `. ${shardLimits}` : ""}`,
       note: (roster) => ({ ...roster, lastShard: number, shards: [...roster.shards, shard] }),
     };
   } else if (shards.length > (spec.shards ?? 1)) {
@@ -91,7 +110,7 @@ function* shardCount(facts: Facts, shards: readonly Shard[]): Steps {
       note: (roster) =>
         withShard(roster, last, { ...gone, nodes: last.nodes.map((node) => ({ ...node, ...gone })) }),
     };
-  } else if (fresh.length > 0 && fresh.every((shard) => isComplete(facts, shard))) {
+  } else if (fresh.length > 0 && fresh.every((shard) => isComplete(facts, shard)) && isHomeReady(facts)) {
     const names = fresh.map(({ name }) => name);
     yield {
       reason: "Complete",
@@ -123,6 +142,19 @@ function* accounts({ roster: { spec, done }, passwords }: Facts): Steps {
       text: `Making the database ${name}`,
       action: { kind: "database", name, owner, ...(locale && { locale }) },
       note: (roster) => withDone(roster, `database ${name}`, owner),
+    };
+  }
+}
+
+/** After the databases, one of which it serves. */
+function* rest({ roster: { spec, done }, restPrint }: Facts): Steps {
+  const wanted = spec.rest === undefined ? "" : restPrint;
+  if (wanted !== undefined && wanted !== (done["rest"] ?? "")) {
+    yield {
+      reason: "Rest",
+      text: wanted === "" ? "Switching REST off" : "Making the roles of REST, and switching it on",
+      action: { kind: "rest" },
+      note: (roster) => withDone(roster, "rest", wanted),
     };
   }
 }
@@ -202,6 +234,7 @@ export function* nextSteps(facts: Facts): Steps {
   }
   if (areLed) {
     yield* accounts(facts);
+    yield* rest(facts);
   }
   // Pods first: a setting may need their new memory, or a library of their new image.
   yield* rolling(facts);

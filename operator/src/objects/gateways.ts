@@ -9,7 +9,8 @@ import type {
   V2HorizontalPodAutoscaler,
 } from "@kubernetes/client-node";
 import { annotations, labels, mounts, ports, printOf, suffixes } from "../names.ts";
-import { hasPod, type Roster, runs } from "../roster.ts";
+import { restSection } from "../rest.ts";
+import { hasGrown, hasPod, type Roster, runs } from "../roster.ts";
 import type { ClusterSpec } from "../spec.ts";
 import { nameOf, type Owner, owned, podSpec, scratch, secretVolume, selecting } from "./common.ts";
 
@@ -34,7 +35,8 @@ export function clientNames(owner: Owner, { tls }: ClusterSpec): string[] {
 export const ownTlsSecret = (owner: Owner, { tls }: ClusterSpec): string | undefined =>
   tls.secret ?? (tls.issuerRef && nameOf(owner, suffixes.tls));
 
-export function addressFiles(owner: Owner, { shards, spec }: Roster): V1ConfigMap {
+export function addressFiles(owner: Owner, roster: Roster): V1ConfigMap {
+  const { shards, spec } = roster;
   const listed = shards.filter(runs).map(({ name, nodes }) => ({
     name,
     sidecars: nodes.filter(hasPod).map(({ id, host }) => ({ id, host, grpcPort: ports.grpc })),
@@ -57,6 +59,7 @@ export function addressFiles(owner: Owner, { shards, spec }: Roster): V1ConfigMa
     },
     sidecarTokenFile: `${mounts.keys}/monitoring`,
     sidecars: home?.sidecars,
+    rest: restSection(roster),
     ...(spec.shards !== undefined && { shards: others }),
   };
   return {
@@ -76,10 +79,11 @@ export function shownSecret(pod: V1PodSpec | undefined): string | undefined {
 /** An autoscaler's choice stays. So does the present certificate, until the wanted one can be used. */
 export function gatewayDeployment(
   owner: Owner,
-  { spec, major }: Roster,
+  roster: Roster,
   present?: V1Deployment,
   hasCertificate = true,
 ): V1Deployment {
+  const { spec, major } = roster;
   const { replicas, maxReplicas, lingerSeconds, settings = {}, pods = {} } = spec.gateways;
   const selector = { matchLabels: selecting(owner, part) };
   const keys = nameOf(owner, suffixes.gateway);
@@ -103,8 +107,13 @@ export function gatewayDeployment(
       [mounts.tls]: secretVolume(staying ?? ownTlsSecret(owner, spec) ?? keys),
     },
   });
-  // All else is read again while the gateway runs.
-  const print = printOf([major, settings["workers"], settings["transport"]]);
+  // All else is read again while the gateway runs. One that has begun without shards can't serve any.
+  const print = printOf([
+    major,
+    settings["workers"],
+    settings["transport"],
+    ...(hasGrown(roster) ? ["shards"] : []),
+  ]);
   return {
     metadata: owned(owner, suffixes.gateway, part),
     spec: {
@@ -136,13 +145,14 @@ export function gatewayDeployment(
   };
 }
 
-export function gatewayService(owner: Owner, { gateways }: ClusterSpec): V1Service {
+export function gatewayService(owner: Owner, { gateways, rest }: ClusterSpec): V1Service {
+  const names = ["clients", "reads", ...(rest === undefined ? [] : (["rest"] as const))] as const;
   return {
     metadata: { ...owned(owner, "", part), annotations: gateways.serviceAnnotations ?? {} },
     spec: {
       type: gateways.serviceType,
       selector: selecting(owner, part),
-      ports: (["clients", "reads"] as const).map((name) => ({ name, port: ports[name] })),
+      ports: names.map((name) => ({ name, port: ports[name] })),
     },
   };
 }

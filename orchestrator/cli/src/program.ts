@@ -17,6 +17,7 @@ import { Argument, Command, Option } from "commander";
 import { addFleet } from "./commands/fleet.ts";
 import { addRest, addTracing } from "./commands/gateways.ts";
 import { groupByJob } from "./commands/help.ts";
+import { addJobs } from "./commands/jobs.ts";
 import { addMachines } from "./commands/machines.ts";
 import { addOperations } from "./commands/operations.ts";
 import {
@@ -78,6 +79,7 @@ export function buildProgram(exit: Exit): Command {
   addImport(program, exit);
   addWorkflows(program, exit);
   addWeb(program);
+  addJobs(program);
   addFleet(program, exit);
   groupByJob(program);
   return program;
@@ -330,7 +332,10 @@ function addBackups(program: Command): void {
         parseBasePort,
       ),
     )
-    .option("--from-backup <file>", 'restore all shards of a lost cluster, by its "quorate secret backup"')
+    .option(
+      "--from-backup <file>",
+      'restore a lost cluster, or a former repository, by its "quorate secret backup"',
+    )
     .option("--check", "check the result with amcheck")
     .option("--dry-run", "only show which backup and which WAL would be used")
     .option("--json", "for programs: one JSON object")
@@ -339,7 +344,7 @@ function addBackups(program: Command): void {
     });
   const backup = program
     .command("backup")
-    .description("list, make or verify backups; scheduled backups need no command")
+    .description("list, make, verify, add or move backups; scheduled ones need no command")
     .addHelpText("after", "\nExample:\n  $ quorate backup list");
   verb(backup, "list", "list the backups in the repository", "quorate backup list --json")
     .option("--json", "for programs: a JSON array")
@@ -351,6 +356,21 @@ function addBackups(program: Command): void {
     .option("--json", "for programs: one JSON object")
     .action(async (options) => {
       await run("backup now", options, (made) => ("message" in made ? console.log(made.message) : undefined));
+    });
+  verb(
+    backup,
+    "set",
+    "add backups, move them, or change their settings",
+    "quorate backup set s3://bucket/path",
+  )
+    .argument(
+      "[place]",
+      "s3://bucket/path, a directory that all machines share, or a .json file with the fields to change (default: finish an interrupted change)",
+    )
+    .option("--dry-run", "only try to read the repository, and show the steps")
+    .option("--json", "for programs: one JSON object")
+    .action(async (place: string | undefined, options) => {
+      await run("backup set", { ...options, place });
     });
   verb(backup, "verify", "check all checksums in the repository", "quorate backup verify")
     .option("--json", "for programs: one JSON object")

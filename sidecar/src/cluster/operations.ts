@@ -3,24 +3,15 @@
 import { createHmac, randomUUID } from "node:crypto";
 import { existsSync, readFileSync, statSync } from "node:fs";
 import path from "node:path";
-import { isDeepStrictEqual } from "node:util";
-import { type BackupWork, runBackup, runVerify } from "@quorate/backup/backup-work.ts";
-import { Pgbackrest } from "@quorate/backup/pgbackrest.ts";
-import { backupPaths } from "@quorate/backup/pgbackrest-conf.ts";
-import { findPoints } from "@quorate/backup/point-files.ts";
-import { allBackups } from "@quorate/backup/repository-info.ts";
-import { lookForRestore } from "@quorate/backup/restore-data.ts";
 import {
   diskRoom,
   formats,
   installedRelease,
   parseTrust,
-  postgresUser,
   readLog,
   readToEdit,
   run,
   runningRelease,
-  stamped,
   writeDurable,
 } from "@quorate/common";
 import { generationOf } from "@quorate/config/cluster-record.ts";
@@ -28,21 +19,21 @@ import { readSecret } from "@quorate/config/config-file.ts";
 import { keyOf, newToken, tokenLifeMs } from "@quorate/config/joining.ts";
 import { hasAsciiCtypeSql } from "@quorate/config/locale.ts";
 import { authorityOf, portableBackup, renewCertificates, sharedOf } from "@quorate/config/machine-files.ts";
-import { majorOfNode } from "@quorate/config/majors.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
-import { resourceManagerLike } from "@quorate/config/resource-manager.ts";
-import { ShardList } from "@quorate/config/shard-list.ts";
 import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { TwinState } from "@quorate/config/twin.ts";
 import type { Description, OperationHandlers, RequestOf } from "@quorate/proto/management.ts";
+import { backupHandlers, backupSecret } from "../backup/handlers.ts";
+import type { SettingsFollower } from "../backup/settings-follower.ts";
 import type { ExtensionUpdater } from "../extensions/extension-updater.ts";
 import { handOverPreparer } from "../hand-over-facts.ts";
 import type { Participant } from "../in-place/participant.ts";
+import type { JobKeeper } from "../jobs/job-keeper.ts";
 import type { NodeSecrets } from "../logins/node-secrets.ts";
 import type { Materializer } from "../materializer/materializer.ts";
 import type { Pooler } from "../pooler/pooler.ts";
 import { seal, unseal } from "../pooler/sealed.ts";
-import type { ShardService } from "../shards/shard-service.ts";
+import type { ShardRole } from "../shards/shard-role.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
 import type { Suspender } from "../sleep/suspender.ts";
 import { ofMachine } from "../trust/trust-keeper.ts";
@@ -54,6 +45,7 @@ import { findPostgres, programsOfRelease } from "./find-postgres.ts";
 import type { Membership } from "./membership.ts";
 import { type RecordKeeper, refuse } from "./record-keeper.ts";
 import { checkRewritable } from "./rewritable.ts";
+import { topologyHandlers } from "./topology-handlers.ts";
 
 export type OperationParts = {
   /** sidecar.json, and what it said at the start. */
@@ -67,10 +59,12 @@ export type OperationParts = {
   readonly materializer: Materializer;
   readonly extensions: ExtensionUpdater;
   readonly inPlace: Participant;
+  readonly jobs: JobKeeper;
   readonly secrets: NodeSecrets;
+  readonly backupSettings: SettingsFollower;
   readonly lacksSlot: (name: string) => Promise<boolean>;
   readonly twin: Twin;
-  readonly shardService: ShardService | undefined;
+  readonly shards: ShardRole;
   readonly suspender: Suspender;
   readonly gateways: () => string[];
   readonly restart: () => void;
@@ -91,7 +85,6 @@ const foundsAgain =
   "it would make a second cluster if its volume were ever empty. Start it without QUORATE_INIT";
 
 function describer({
-  file,
   config,
   node,
   keeper,
@@ -101,10 +94,10 @@ function describer({
   suspender,
   twin,
   extensions,
-  shardService,
+  jobs,
+  shards,
 }: OperationParts): () => Promise<Description> {
   let asking: Promise<Record<string, unknown>[]> | undefined;
-  const list = config.shardsFile === undefined ? undefined : new ShardList(file, config);
   let measuring: Promise<Description["disk"][]> | undefined;
   return async () => {
     measuring ??= diskRoom(config.dir)
@@ -132,8 +125,9 @@ function describer({
     const { running } = membership;
     const { failure } = settings;
     const { updates, warnings } = extensions.describe();
-    const shards = list?.read();
+    const asShard = shards.describe();
     return {
+      ...asShard,
       cluster: config.cluster,
       node: config.node.id,
       app: { user: config.app.user, database: config.app.database },
@@ -156,7 +150,7 @@ function describer({
         ...membership.warnings,
         ...suspender.warnings,
         ...warnings,
-        ...(shards?.problem === undefined ? [] : [shards.problem]),
+        ...asShard.warnings,
         ...(twin.state?.plan.founder === config.node.id ? [underWay(twin.state)] : []),
         ...(node.hold === undefined ? [] : [node.hold]),
         ...(node.lackOfRoom === undefined ? [] : [node.lackOfRoom]),
@@ -168,48 +162,17 @@ function describer({
       ],
       asciiDatabases: ascii as string[] | undefined,
       record: keeper.record,
-      shards: shards && [...shards.places],
-      restorePoint: shardService?.points?.state,
+      jobs: jobs.describe(),
+      followsTopology: true,
+      gatewayServesShards: pooler?.servesShards,
     };
-  };
-}
-
-function backupWork(config: SidecarConfig, signal: AbortSignal): BackupWork {
-  const { backup, host, dir } = config;
-  if (backup === undefined) {
-    throw refuse(
-      `${config.node.id} makes no backups: add a backup section to each node's sidecar.json (docs/backup.md)`,
-    );
-  }
-  const owner = postgresUser(config.postgres.osUser);
-  const place = {
-    stanza: backup.stanza ?? config.cluster,
-    paths: backupPaths(dir, backup, host),
-    owner,
-    signal,
-  };
-  const pgbackrest = new Pgbackrest({ ...place, config: backup, host });
-  return {
-    ...place,
-    pgbackrest,
-    config: { ...config, backup },
-    nodePaths: nodePaths(dir),
-    onPercent: () => undefined,
   };
 }
 
 function secretOf(config: SidecarConfig, { name }: RequestOf<"secret">): string {
-  const { cluster, app, backup, tls, monitor, tokenFile } = config;
+  const { app, backup, tls, monitor, tokenFile } = config;
   if (name === "backup" && backup !== undefined) {
-    const shared = {
-      cluster,
-      major: majorOfNode(config.dir),
-      ...resourceManagerLike(nodePaths(config.dir).data),
-      locale: config.postgres.locale,
-      app: { user: app.user, database: app.database },
-      ...portableBackup(backup),
-    };
-    return JSON.stringify(stamped(formats.backupSecrets, shared), undefined, 2);
+    return backupSecret(config, portableBackup(backup));
   }
   const files = {
     app: app.passwordFile,
@@ -318,11 +281,20 @@ async function putAside({ config, node }: OperationParts): Promise<void> {
 const underWay = ({ plan: { major } }: TwinState): string =>
   `an upgrade is under way. "quorate cluster upgrade --major ${major}" says which side serves, and --twin lets a command go to the new cluster`;
 
+/** Also if it is the only one: its databases know it by its system identifier, which a major upgrade changes. */
+function checkNoShard({ shards }: OperationParts): void {
+  if (shards.isShard) {
+    throw refuse("a cluster with shards can't change its major version yet. Nothing was changed");
+  }
+}
+
 /** They would make the two clusters of an upgrade differ. */
 const notWithTwin = [
   "checkSettings",
   "putSettings",
   "putRest",
+  "checkBackups",
+  "putBackups",
   "noteSecret",
   "tracing",
   "invite",
@@ -333,6 +305,7 @@ const notWithTwin = [
   "inPlaceHold",
   "changeAuthority",
   "beginRecovery",
+  "beginTopology",
 ] as const;
 
 export function operationHandlers(parts: OperationParts): Omit<OperationHandlers, "provisions"> {
@@ -357,6 +330,7 @@ function allHandlers(parts: OperationParts): Omit<OperationHandlers, "provisions
     ...parts.suspender.handlers,
     ...settingHandlers(parts),
     ...parts.secrets.handlers,
+    ...parts.jobs.handlers,
     describe: describer(parts),
     // A new leader may have a newer one in its database.
     record: async () => (node.status().state === "leader" ? keeper.refresh() : keeper.record),
@@ -392,17 +366,7 @@ function allHandlers(parts: OperationParts): Omit<OperationHandlers, "provisions
       }
       return { shared: sharedOf(ofMachine(config)), node: known, record };
     },
-    putShards: ({ from, to }) =>
-      keeper
-        .change(({ record, invitations }) => {
-          if (
-            !isDeepStrictEqual([record.shards?.names, record.shards?.adding], [from?.names, from?.adding])
-          ) {
-            throw refuse("somebody else has added or removed a shard meanwhile: try again");
-          }
-          return { invitations, record: { ...record, shards: { ...record.shards, ...to } } };
-        })
-        .then(done),
+    ...topologyHandlers({ config, keeper, status: () => node.status() }),
     loginKey: async () => loginKey(config),
     revokeLogins: (revocation) => revokeLogins(keeper, revocation).then(done),
     checkImport: (wish, signal) => parts.materializer.checkImport(wish, signal),
@@ -426,36 +390,24 @@ function allHandlers(parts: OperationParts): Omit<OperationHandlers, "provisions
 
     ...parts.inPlace.handlers,
     async inPlaceCheck(request, signal) {
+      checkNoShard(parts);
       checkRewritable(file, config.node.id);
       return parts.inPlace.handlers.inPlaceCheck(request, signal);
     },
 
-    async listBackups(_, signal) {
-      const info = await backupWork(config, signal).pgbackrest.info();
-      return allBackups(info);
-    },
-    backUp: async ({ type, other }, signal) =>
-      runBackup(
-        backupWork(config, signal),
-        { type, reason: `requested by an operator, taken from ${config.node.id}` },
-        other ?? "self",
-      ),
-    verifyBackups: async (_, signal) => runVerify(backupWork(config, signal)),
+    ...backupHandlers(config),
+    ...parts.backupSettings.handlers,
     async keepPoint(point) {
-      const points = parts.shardService?.points;
+      const points = parts.shards.service?.points;
       if (points === undefined) {
         throw refuse(`${config.node.id} doesn't lead home at the moment: try again`);
       }
       return points.keep(point).then(done);
     },
-    findPoints: async (query, signal) => findPoints(backupWork(config, signal), query),
-    async planRestore({ target, set }, signal) {
-      const { plan } = await lookForRestore(backupWork(config, signal).pgbackrest, target, set);
-      return { backup: plan.backup.label, segments: plan.segments, archivedUntilMs: plan.archivedUntilMs };
-    },
 
     twin: async () => ({ state: twin.state ?? null, gateways: parts.gateways() }),
     async beginTwin(request) {
+      checkNoShard(parts);
       checkRewritable(file, config.node.id);
       return twin.begin(request).then(done);
     },
@@ -466,7 +418,7 @@ function allHandlers(parts: OperationParts): Omit<OperationHandlers, "provisions
 
     findPostgres: (request) => findPostgres(config, request),
     usePostgres: (request) => usePostgres(file, request),
-    async restartSidecar({ dryRun }) {
+    async restartSidecar({ dryRun, run: expected = thisRun }) {
       if (process.env["QUORATE_SUPERVISED"] === undefined) {
         throw refuse(
           `nothing would start the sidecar of ${config.node.id} again: run it with "quorate node run"`,
@@ -474,7 +426,7 @@ function allHandlers(parts: OperationParts): Omit<OperationHandlers, "provisions
       }
       // The installed release must load, and accept the configuration.
       await run(process.execPath, [...process.argv.slice(1), "--check"], { timeoutMs: 50_000 });
-      if (!dryRun) {
+      if (!dryRun && expected === thisRun) {
         setImmediate(parts.restart);
       }
       return {};

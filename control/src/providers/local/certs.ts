@@ -40,13 +40,14 @@ import {
 } from "@quorate/common";
 import { isLoopback } from "@quorate/config/config-file.ts";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
+import { sayRotated } from "../../access/rotation-advice.ts";
+import type { LocalShard } from "../../deployment/deployment.ts";
 import { say } from "../../report.ts";
 import { backupHolders, useBackupCertificates } from "./backup-certs.ts";
 import { supervisorPid } from "./down.ts";
 import {
   homeDirOf,
   letPostgresRead,
-  type OpenCluster,
   openWhole,
   paths,
   shardsOf,
@@ -73,7 +74,7 @@ type Holder = {
   readonly postgresReads?: boolean;
 };
 
-function holders(cluster: OpenCluster): Holder[] {
+function holders(cluster: LocalShard): Holder[] {
   const { dir, file } = cluster;
   return [
     ...file.nodes.map(({ id, host }) => ({
@@ -186,7 +187,7 @@ export type CertsOptions = {
   readonly gatewayNames?: readonly string[];
 };
 
-function withNames(cluster: OpenCluster, names: readonly string[] | undefined): OpenCluster {
+function withNames(cluster: LocalShard, names: readonly string[] | undefined): LocalShard {
   if (names === undefined) {
     return cluster;
   }
@@ -240,7 +241,7 @@ export async function certsInit(dir: string, { days = defaultDays, gatewayNames 
   return { authority, days };
 }
 
-export async function giveCertificates(cluster: OpenCluster, authority: string, days: number): Promise<void> {
+export async function giveCertificates(cluster: LocalShard, authority: string, days: number): Promise<void> {
   const { dir } = cluster;
   for (const holder of holders(cluster)) {
     await issue(authority, holder, days);
@@ -260,7 +261,7 @@ export async function giveCertificates(cluster: OpenCluster, authority: string, 
 }
 
 /** True also in a cluster without certificates: it needs none. */
-export function hasCerts(cluster: OpenCluster, id: string): boolean {
+export function hasCerts(cluster: LocalShard, id: string): boolean {
   if (cluster.file.tls === undefined) {
     return true;
   }
@@ -275,7 +276,7 @@ export function hasCerts(cluster: OpenCluster, id: string): boolean {
 }
 
 /** For a node that is added; nothing to do in a cluster without certificates. */
-export async function certsFor(cluster: OpenCluster, id: string): Promise<void> {
+export async function certsFor(cluster: LocalShard, id: string): Promise<void> {
   if (cluster.file.tls === undefined) {
     return;
   }
@@ -312,7 +313,7 @@ function needAuthority(dir: string): string {
 }
 
 /** Every part of every shard gets this ca.pem. The authority's own copy comes first, so a repeated command finds it. */
-function spreadTrust(cluster: OpenCluster, text: string): void {
+function spreadTrust(cluster: LocalShard, text: string): void {
   const own: Holder = { name: "", host: undefined, dir: path.join(homeDirOf(cluster), "tls") };
   for (const holder of [own, ...shardsOf(cluster).flatMap(holders)].filter(({ dir }) => existsSync(dir))) {
     asOwnerOf(holder.nodeDir ?? holder.dir, () =>
@@ -322,7 +323,7 @@ function spreadTrust(cluster: OpenCluster, text: string): void {
 }
 
 /** Nothing to do without certificates, or where the nodes keep the authority. */
-export function revokeInFiles(cluster: OpenCluster, name: string): void {
+export function revokeInFiles(cluster: LocalShard, name: string): void {
   const authority = path.join(homeDirOf(cluster), "tls");
   if (cluster.file.joined !== true && existsSync(path.join(authority, "ca.key"))) {
     const trust = parseTrust(readAuthority(authority).cert);
@@ -330,7 +331,7 @@ export function revokeInFiles(cluster: OpenCluster, name: string): void {
   }
 }
 
-export function certsRevoke(cluster: OpenCluster, name: string) {
+export function certsRevoke(cluster: LocalShard, name: string) {
   needAuthority(cluster.dir);
   if (
     shardsOf(cluster)
@@ -348,20 +349,6 @@ export function certsRevoke(cluster: OpenCluster, name: string) {
 }
 
 /** `source`: where clients get the authority. */
-export function sayRotated(isRetired: boolean, source: string, ...more: readonly string[]): void {
-  const lines = isRetired
-    ? [
-        "The old authority is retired: the cluster refuses its certificates.",
-        `Clients that know only the old one still connect, but also trust whoever has its key. Give them ${source}.`,
-      ]
-    : [
-        "A new authority signs now, and both are trusted. Clients that know only the old one still connect.",
-        ...more,
-        'Then run "quorate certs rotate --retire".',
-      ];
-  say(lines.join("\n"));
-}
-
 /** Longer than running processes take to read new files. */
 const readAgainMs = 5_000;
 

@@ -2,15 +2,17 @@
 
 import { existsSync, mkdirSync, rmSync } from "node:fs";
 import path from "node:path";
-import { formats, readToEdit, sendSignal, stamped } from "@quorate/common";
+import { asOwnerOf, formats, readJsonFile, readToEdit, sendSignal, stamped } from "@quorate/common";
 import { knownPorts } from "@quorate/config/config-file.ts";
+import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
+import { nodePrefixOf } from "@quorate/config/topology.ts";
 import { isNodeId, nodeId } from "@quorate/consensus/types.ts";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
+import type { ClusterNode, LocalShard } from "../../deployment/deployment.ts";
+import type { NodeSpec, Replacement } from "../../deployment/provider.ts";
 import { cliErrors } from "../../error-codes.ts";
 import {
-  type ClusterNode,
-  type OpenCluster,
   openCluster,
   paths,
   tellGateways,
@@ -22,16 +24,10 @@ import { allPorts } from "./plan.ts";
 import { livePid } from "./processes.ts";
 import { handOverLike } from "./root.ts";
 
-export type NewNode = {
-  readonly id?: string | undefined;
-  readonly zone?: string | undefined;
-  readonly observer?: boolean | undefined;
-};
-
 /** Pure: the node that would be added: the next free name, the zone with the fewest nodes, the next free ports. */
 export function planNode(
-  { file }: Pick<OpenCluster, "file">,
-  wish: NewNode,
+  { file }: Pick<LocalShard, "file">,
+  wish: NodeSpec,
   formerIds: readonly string[] = [],
 ): ClusterNode {
   const ids = new Set<string>([...formerIds, ...file.nodes.map((node) => node.id)]);
@@ -44,7 +40,7 @@ export function planNode(
   if (wish.id !== undefined && ids.has(wish.id)) {
     throw orchestratorErrors.error("bad_option", `there is already a node ${wish.id}: choose another name`);
   }
-  const prefix = file.shards === undefined ? "n" : `${file.cluster}n`;
+  const prefix = file.shards === undefined ? "n" : nodePrefixOf(file.cluster);
   if (file.shards !== undefined && wish.id?.startsWith(prefix) === false) {
     throw orchestratorErrors.error(
       "bad_option",
@@ -98,8 +94,18 @@ function emptiestZone(nodes: readonly ClusterNode[]): string {
   return zone;
 }
 
+/** A node asks for the record only when it has data. Until then it would use the repository that its file names. */
+function inheritBackups(model: string, node: string): void {
+  const [from, to] = [nodePaths(model), nodePaths(node)];
+  if (existsSync(from.backupSettings) && existsSync(from.record)) {
+    const record = asOwnerOf(model, () => readJsonFile(from.record));
+    mkdirSync(to.state, { recursive: true, mode: 0o700 });
+    writeJson(to.record, record);
+  }
+}
+
 /** Its settings are those of the other nodes. */
-export function addNodeFiles(cluster: OpenCluster, node: ClusterNode): OpenCluster {
+export function addNodeFiles(cluster: LocalShard, node: ClusterNode): LocalShard {
   const { dir, file } = cluster;
   const model = file.nodes[0];
   if (model === undefined) {
@@ -114,37 +120,38 @@ export function addNodeFiles(cluster: OpenCluster, node: ClusterNode): OpenClust
     host,
     ports: knownPorts(ports),
   });
+  inheritBackups(paths.node(dir, model.id), paths.node(dir, id));
   handOverLike(paths.node(dir, model.id), dir, [id]);
   return rewrite(cluster, [...file.nodes, { ...node, adding: true }]);
 }
 
 /** It has got where it was to be. */
-export function markAdded({ dir, file }: OpenCluster, id: string): void {
+export function markAdded({ dir, file }: LocalShard, id: string): void {
   const nodes = file.nodes.map(({ adding, ...node }) =>
     node.id === id || adding === undefined ? node : { ...node, adding },
   );
   writeClusterFile(dir, { ...file, nodes });
 }
 
-export function removeNodeFiles(cluster: OpenCluster, id: string): OpenCluster {
+export function removeNodeFiles(cluster: LocalShard, id: string): LocalShard {
   return rewrite(
     cluster,
     cluster.file.nodes.filter((node) => node.id !== id),
   );
 }
 
-export function removeNodeData(cluster: OpenCluster, id: string): void {
+export function removeNodeData(cluster: LocalShard, id: string): void {
   rmSync(paths.node(cluster.dir, id), { recursive: true, force: true });
 }
 
-export function setPolicy(cluster: OpenCluster, policy: string): OpenCluster {
+export function setPolicy(cluster: LocalShard, policy: string): LocalShard {
   const file = { ...cluster.file, policy };
   writeClusterFile(cluster.dir, file);
   writeOrchestratorConfigs(cluster.dir, file);
   return { dir: cluster.dir, file };
 }
 
-function rewrite(cluster: OpenCluster, nodes: readonly ClusterNode[]): OpenCluster {
+function rewrite(cluster: LocalShard, nodes: readonly ClusterNode[]): LocalShard {
   const file = { ...cluster.file, nodes: [...nodes] };
   writeClusterFile(cluster.dir, file);
   writeOrchestratorConfigs(cluster.dir, file);
@@ -153,7 +160,7 @@ function rewrite(cluster: OpenCluster, nodes: readonly ClusterNode[]): OpenClust
 }
 
 /** Before any file is written: only a supervisor on this machine can start and stop the nodes of these files. */
-export function needSupervisor({ dir, file }: OpenCluster): void {
+export function needSupervisor({ dir, file }: LocalShard): void {
   if (file.nodes.some(({ host }) => host !== file.host)) {
     throw cliErrors.error(
       "refused",
@@ -178,7 +185,7 @@ export function tellSupervisor(dir: string): void {
 }
 
 /** Removes settings from the nodes' own files. True if one of them was there. */
-export function unsetInFiles({ dir, file }: OpenCluster, names: readonly string[]): boolean {
+export function unsetInFiles({ dir, file }: LocalShard, names: readonly string[]): boolean {
   let found = false;
   for (const name of file.nodes.map(({ id }) => paths.sidecarConfig(dir, id)).filter(existsSync)) {
     const config = readToEdit<SidecarConfigInput>(formats.sidecarConfig, name);
@@ -191,9 +198,6 @@ export function unsetInFiles({ dir, file }: OpenCluster, names: readonly string[
   }
   return found;
 }
-
-/** A node that is being replaced: its former place and role, and whether its old data is gone. */
-export type Replacement = ClusterNode & { readonly left: boolean };
 
 const replacementFile = (dir: string): string => path.join(dir, "replacing.json");
 

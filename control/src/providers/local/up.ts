@@ -1,7 +1,6 @@
 /** quorate up: from nothing, or from a stopped cluster, to a running one. */
 
-import { spawn } from "node:child_process";
-import { existsSync, openSync, readdirSync, readFileSync } from "node:fs";
+import { existsSync, readdirSync, readFileSync } from "node:fs";
 import path from "node:path";
 import {
   checkFileFormat,
@@ -22,26 +21,24 @@ import { budgetIn } from "@quorate/config/sizing.ts";
 import { twinDir } from "@quorate/config/twin.ts";
 import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import { localLink } from "../../access/web-logins.ts";
-import { backupSection, hasOwnKey, isUsual } from "../../backups/backup-section.ts";
+import { accessOf, findNode, type LocalShard } from "../../deployment/deployment.ts";
 import { describeAll, takeSightings } from "../../deployment/observe.ts";
 import { cliErrors } from "../../error-codes.ts";
 import { type BroughtUp, bringUp, cohortNodes } from "../../nodes/bring-up.ts";
+import { changePolicy } from "../../nodes/membership.ts";
 import { counted, reporter, say, shellWord } from "../../report.ts";
 import { securityWarnings } from "../../status/postgres-security.ts";
 import { watchUntilSignal } from "../../status/watch.ts";
 import { pgbackrestProgram, postgresPrograms, withInstalledPgbackrest } from "../../upgrades/installation.ts";
 import { initLocally, joinLocally } from "../machines/local.ts";
-import { changePolicy } from "../machines/members.ts";
+import { backupSection, hasOwnKey, isUsual } from "./backup-section.ts";
 import { purge, supervisorPid } from "./down.ts";
 import {
-  accessOf,
   appUrl,
   checkPostgresUser,
   checkReachable,
   clusterExists,
-  findNode,
   gatewayUrl,
-  type OpenCluster,
   openCluster,
   openDirToPostgres,
   openWhole,
@@ -53,9 +50,10 @@ import {
 } from "./files.ts";
 import { nodesWithoutGateway } from "./gateway-ports.ts";
 import { allPorts, contradiction, defaultPolicy, planCluster, type UpOptions } from "./plan.ts";
-import { isPortFree, livePid } from "./processes.ts";
-import { supervisorMain } from "./programs.ts";
+import { isPortFree } from "./processes.ts";
+import { deployLocally } from "./provider.ts";
 import { chooseForGood, localeDifference, resourceManagerDifference } from "./resource-manager.ts";
+import { startSupervisor, supervisorStartTimeoutMs } from "./start-supervisor.ts";
 
 export type UpRequest = UpOptions & {
   readonly dir: string;
@@ -69,13 +67,12 @@ export type UpRequest = UpOptions & {
 };
 
 const clusterName = "main";
-const supervisorStartTimeoutMs = 60_000;
 const stopTimeoutMs = 120_000;
 const gatewayStartTimeoutMs = 20_000;
 const healthTimeoutMs = 2_000;
 
 const progress = say;
-const withShards = () => import("../../shards/up.ts");
+const withShards = () => import("./up-shards.ts");
 
 /** Undefined: no node has data. Near the end of an upgrade the nodes differ, and the earlier version never runs again. */
 function majorIn(dir: string): number | undefined {
@@ -139,7 +136,7 @@ async function checkRequest(request: UpRequest): Promise<void> {
 }
 
 /** Without the key no backup can be read: it is shown once, to be kept elsewhere. */
-function showRepositoryKey(cluster: OpenCluster, backup: BackupConfigInput): void {
+function showRepositoryKey(cluster: LocalShard, backup: BackupConfigInput): void {
   const { dir } = cluster;
   const file = paths.repositoryKey(dir);
   const { repository } = backup;
@@ -158,7 +155,7 @@ function backupFile({ backup }: UpRequest): string | undefined {
 }
 
 /** Before any file is changed. A sidecar would refuse, too, but only its log would say why. */
-function checkFormats({ dir, file }: OpenCluster): void {
+function checkFormats({ dir, file }: LocalShard): void {
   for (const { id } of file.nodes) {
     checkFileFormat(formats.sidecarConfig, paths.sidecarConfig(dir, id));
     checkNodeFormats(paths.node(dir, id));
@@ -190,7 +187,7 @@ async function useInstalledPrograms({ dir, major }: UpRequest): Promise<void> {
   }
 }
 
-async function prepareFiles(request: UpRequest): Promise<OpenCluster> {
+async function prepareFiles(request: UpRequest): Promise<LocalShard> {
   const { dir, settings = {} } = request;
   if (clusterExists(dir)) {
     await useInstalledPrograms(request);
@@ -218,38 +215,6 @@ async function prepareFiles(request: UpRequest): Promise<OpenCluster> {
   return cluster;
 }
 
-/** With a lifeline the supervisor stops the cluster when this process ends, however it ends. */
-export async function startSupervisor(dir: string, lifeline: boolean): Promise<number> {
-  const output = openSync(paths.supervisorLog(dir), "a");
-  const args = [supervisorMain, "--dir", dir, ...(lifeline ? ["--lifeline"] : [])];
-  const child = spawn(process.execPath, args, {
-    detached: true,
-    stdio: [lifeline ? "pipe" : "ignore", output, output],
-    cwd: "/",
-  });
-  let problem: string | undefined;
-  child.once("error", (error) => {
-    problem = error.message;
-  });
-  child.once("exit", (code) => {
-    problem = `exit code ${code}, see ${paths.supervisorLog(dir)}`;
-  });
-  await poll(
-    () => {
-      if (problem !== undefined) {
-        throw new Error(`the supervisor could not start: ${problem}`);
-      }
-      return livePid(paths.supervisorPid(dir), dir) === child.pid;
-    },
-    { what: "the supervisor to start", timeoutMs: supervisorStartTimeoutMs },
-  );
-  child.unref();
-  if (child.pid === undefined) {
-    throw new Error("the supervisor has no process id");
-  }
-  return child.pid;
-}
-
 function signalled(): Promise<NodeJS.Signals> {
   return new Promise((resolve) => {
     for (const signal of ["SIGINT", "SIGTERM", "SIGHUP"] as const) {
@@ -258,12 +223,13 @@ function signalled(): Promise<NodeJS.Signals> {
   });
 }
 
-async function bringUpMachines(cluster: OpenCluster): Promise<BroughtUp> {
+async function bringUpMachines(cluster: LocalShard): Promise<BroughtUp> {
   const { dir, file } = cluster;
   const isNew = file.nodes.some(({ id }) => !existsSync(paths.sidecarConfig(dir, id)));
   const leader = await joinLocally(cluster);
+  await Promise.all(shardsOf(cluster).slice(1).map(joinLocally));
   if (isNew && file.policy !== defaultPolicy) {
-    await changePolicy(cluster, file.policy, {});
+    await changePolicy(deployLocally(cluster), file.policy, {});
   }
   const listening = async () =>
     (await describeAll(cluster)).every(({ versions }) => versions.gateway !== null);
@@ -352,7 +318,7 @@ export async function up(request: UpRequest) {
 }
 
 /** After an update of the installation, the processes are still those of before. */
-async function tellOtherRelease(cluster: OpenCluster): Promise<void> {
+async function tellOtherRelease(cluster: LocalShard): Promise<void> {
   const others = (await takeSightings(cluster)).flatMap(({ status }) =>
     status === undefined || status.sidecarVersion === runningRelease ? [] : status.sidecarVersion,
   );
@@ -364,7 +330,7 @@ async function tellOtherRelease(cluster: OpenCluster): Promise<void> {
 }
 
 /** A cluster without its front door is a cluster all the same: then that is said. */
-async function gatewayListens(cluster: OpenCluster): Promise<void> {
+async function gatewayListens(cluster: LocalShard): Promise<void> {
   const { dir, file } = cluster;
   const { tls } = accessOf(cluster);
   for (const { id, host, ports } of file.gateways) {
@@ -387,7 +353,7 @@ async function gatewayListens(cluster: OpenCluster): Promise<void> {
 }
 
 /** It ends with one connection string and one link. */
-function announce(cluster: OpenCluster, leader: string, page: string): void {
+function announce(cluster: LocalShard, leader: string, page: string): void {
   const { shards } = cluster.file;
   const poolers = cluster.file.nodes.flatMap(({ id, host, ports }) =>
     ports.pooler === undefined ? [] : [`${id} ${host}:${ports.pooler}`],
@@ -408,7 +374,7 @@ function announce(cluster: OpenCluster, leader: string, page: string): void {
 }
 
 /** Home has the gateway, so it stops first. */
-async function stopSupervisors(shards: readonly OpenCluster[]): Promise<void> {
+async function stopSupervisors(shards: readonly LocalShard[]): Promise<void> {
   const pids = shards.flatMap(({ dir }) => supervisorPid(dir) ?? []);
   if (pids.length === 0) {
     return;

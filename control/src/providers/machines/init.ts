@@ -35,10 +35,13 @@ import { type Secrets, type Shared, sharedSchema } from "@quorate/config/machine
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { type Setting, type Settings, whyNotForAll } from "@quorate/config/postgres-settings.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { firstTopology } from "@quorate/config/topology.ts";
 import { withOrigin } from "../../backups/backup-origin.ts";
 import { withRepository } from "../../backups/backup-source.ts";
+import { fillFirstNode } from "../../backups/origin.ts";
 import { type RestoreRequest, targetOf } from "../../backups/restore.ts";
-import { restoreFirstNode } from "../../backups/restore-node.ts";
+import { parseAddresses, portsFrom } from "../../deployment/places.ts";
+import { bad } from "../../error-codes.ts";
 import { say } from "../../report.ts";
 import { originOfNode } from "../../shards/node-origin.ts";
 import { readShardsSecret, type ShardsSecret } from "../../shards/secret.ts";
@@ -51,7 +54,6 @@ import {
   type WithMajor,
   writeNode,
 } from "./node-files.ts";
-import { bad, parseAddresses, portsFrom } from "./places.ts";
 
 export type InitRequest = Pick<RestoreRequest, "toTime" | "toLsn" | "toName" | "backupSet"> & {
   readonly machine: Machine;
@@ -221,13 +223,13 @@ async function checkRepository({ backup, ...config }: SidecarConfig): Promise<vo
   }
 }
 
-/** Returns the settings that the cluster had at that moment. */
+/** `settings`: those that the cluster had at that moment. */
 async function restoreFrom(
   own: Shared,
   config: SidecarConfig,
   request: InitRequest,
   withMajor: WithMajor,
-): Promise<Settings> {
+): Promise<{ readonly settings: Settings; readonly isOnlyShard: boolean }> {
   const asked = {
     target: targetOf(
       (request.toTime ?? request.toLsn ?? request.toName) === undefined ? "latest" : undefined,
@@ -249,7 +251,7 @@ async function restoreFrom(
     );
     // After an upgrade in place, the repository has backups of two versions.
     const into = await withMajor(used.major);
-    return (await restoreFirstNode({ source, found, into, check: false, say })).settings;
+    return fillFirstNode({ kind: "backup", source, found, check: false, say }, into);
   });
 }
 
@@ -265,7 +267,11 @@ export async function writeFirstNode(request: InitRequest, welcome: Welcome): Pr
       await checkRepository(config);
       const restored = origin && (await restoreFrom(origin, config, request, withMajor));
       await writeCheckedJson(nodePaths(machine.dir).founding, tokens.map(keyOf));
-      return { ...welcome.record, settings: { ...restored, ...request.settings } };
+      const asHome = restored?.isOnlyShard === true && {
+        topology: firstTopology(config.cluster, welcome.record.nodes),
+        shards: { names: [config.cluster], adding: [] },
+      };
+      return { ...welcome.record, ...asHome, settings: { ...restored?.settings, ...request.settings } };
     }),
   );
 }

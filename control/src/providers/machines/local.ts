@@ -6,29 +6,32 @@ import { operatorCredential, poll } from "@quorate/common";
 import type { ClusterFile } from "@quorate/config/cluster-file.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { manage } from "@quorate/proto/management.ts";
+import { type ClusterNode, findNode, type LocalShard } from "../../deployment/deployment.ts";
 import { grpcAddress, takePicture } from "../../deployment/observe.ts";
+import { formatAddress, portsFrom } from "../../deployment/places.ts";
 import { withProgressOf } from "../../deployment/progress.ts";
 import { say } from "../../report.ts";
-import {
-  type ClusterNode,
-  findNode,
-  type OpenCluster,
-  openCluster,
-  openDirToPostgres,
-  paths,
-  writeClusterFile,
-} from "../local/files.ts";
+import { openCluster, openDirToPostgres, paths, shardsOf, writeClusterFile } from "../local/files.ts";
 import { tellSupervisor } from "../local/membership.ts";
 import type { UpRequest } from "../local/up.ts";
 import { backupOption } from "./backup-option.ts";
 import { initNode } from "./init.ts";
 import { joinNode } from "./join.ts";
-import { defaultPort, formatAddress } from "./places.ts";
 
 const limits = { timeoutMs: 300_000, intervalMs: 300 };
 
-function placeOf(dir: string, { id, zone, region, observer, host, ports }: ClusterNode) {
-  const machine = { dir: paths.node(dir, id), address: host, port: ports.pooler ?? defaultPort };
+const firstPortOf = ({ ports }: ClusterNode): number => ports.grpc - portsFrom(0).grpc;
+
+/** Above those of all shards' nodes, and of `before` more. Only home's nodes run gateways. */
+export function nextPorts(shard: LocalShard, hasGateway: boolean, before = 0): ClusterNode["ports"] {
+  const highest = Math.max(...shardsOf(shard).flatMap(({ file }) => file.nodes.map(firstPortOf)));
+  const { pooler, poolerRead, ...own } = portsFrom(highest + 10 * (before + 1));
+  return hasGateway ? { pooler, poolerRead, ...own } : own;
+}
+
+export function placeOf(dir: string, node: ClusterNode) {
+  const { id, zone, region, observer, host } = node;
+  const machine = { dir: paths.node(dir, id), address: host, port: firstPortOf(node) };
   return { machine, wish: { id, zone, region, observer } };
 }
 
@@ -36,10 +39,10 @@ function placeOf(dir: string, { id, zone, region, observer, host, ports }: Clust
 export async function initLocally(
   { dir, backup, major, resourceManagerId, locale, settings = {} }: UpRequest,
   plan: ClusterFile,
-): Promise<OpenCluster> {
+): Promise<LocalShard> {
   const repository = paths.repository(dir);
   const { shared } = await initNode({
-    ...placeOf(dir, findNode({ dir, file: plan }, "n1")),
+    ...placeOf(dir, findNode({ file: plan }, "n1")),
     cluster: plan.cluster,
     shared: {
       ...(backup !== false &&
@@ -69,10 +72,11 @@ export async function initLocally(
 }
 
 /** Nodes of cluster.json that have no files yet join. Returns the leader, when the new ones stream and count. */
-export async function joinLocally(cluster: OpenCluster): Promise<string> {
+export async function joinLocally(cluster: LocalShard): Promise<string> {
   const { dir, file } = cluster;
   say("waiting for a leader");
-  const founded = (): boolean => !existsSync(nodePaths(paths.node(dir, "n1")).founding);
+  const founded = (): boolean =>
+    !file.nodes.some(({ id }) => existsSync(nodePaths(paths.node(dir, id)).founding));
   const leading = await poll(async () => founded() && (await takePicture(cluster)).leader, {
     what: 'a leader: see "quorate logs"',
     ...limits,

@@ -19,7 +19,7 @@ import { isLoopback } from "@quorate/config/config-file.ts";
 import type { Welcome } from "@quorate/config/joining.ts";
 import { checkLocale } from "@quorate/config/locale.ts";
 import {
-  backupClient,
+  machineBackupTls,
   machineFiles,
   renewCertificates,
   type Secrets,
@@ -28,11 +28,11 @@ import {
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { budgetIn } from "@quorate/config/sizing.ts";
-import { cliErrors } from "../../error-codes.ts";
+import { backupPortFrom, portsFrom } from "../../deployment/places.ts";
+import { bad, cliErrors } from "../../error-codes.ts";
 import { pgbackrestProgram, postgresPrograms } from "../../upgrades/installation.ts";
 import { checkPostgresUser, checkReachable, isRoot } from "../local/files.ts";
 import { isPortFree } from "../local/processes.ts";
-import { backupPortFrom, bad, portsFrom } from "./places.ts";
 
 export type Machine = {
   readonly dir: string;
@@ -117,14 +117,8 @@ export async function checkMachine(machine: Machine): Promise<void> {
 
 /** The text of sidecar.json. */
 export async function configText(machine: Machine, { shared, node }: Welcome): Promise<string> {
-  const { tls, backupCert } = machineFiles;
-  const backupTls = {
-    port: backupPortFrom(machine.port),
-    certFile: backupCert,
-    keyFile: tls.key,
-    caFile: tls.ca,
-    clients: [backupClient],
-  };
+  const { tls } = machineFiles;
+  const backupTls = machineBackupTls(backupPortFrom(machine.port));
   const config = {
     cluster: shared.cluster,
     node: { id: node.id, zone: node.zone, region: node.region },

@@ -7,14 +7,16 @@ import { exec, execAs } from "@quorate/common/drop-root.ts";
 import { machineFiles } from "@quorate/config/machine-files.ts";
 import { handOverNode } from "@quorate/config/node-owner.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
+import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { takePicture } from "../../deployment/observe.ts";
+import { systemNodeDir } from "../../deployment/places.ts";
 import { findCluster } from "../../deployment/target.ts";
+import { bad } from "../../error-codes.ts";
 import { reporter, say } from "../../report.ts";
 import { hindrancesOf } from "../../status/advice.ts";
 import type { NodePicture } from "../../status/cluster-status.ts";
 import { isRoot } from "../local/files.ts";
 import { sidecarMain } from "../local/programs.ts";
-import { bad, systemNodeDir } from "./places.ts";
 
 const startTimeoutMs = 120_000;
 
@@ -56,8 +58,9 @@ export async function startBySystemd(dir: string, id: string): Promise<void> {
   await giveToPostgres(dir);
   await run("systemctl", ["enable", "--now", "quorate.service"]);
   say("starting quorate.service");
+  const { cluster: shard } = loadSidecarConfig(path.join(dir, machineFiles.config));
   const working = async () => {
-    const picture = await findCluster({ dir }).then(takePicture, () => undefined);
+    const picture = await findCluster({ dir, shard }).then(takePicture, () => undefined);
     const isStuck = ({ problem }: NodePicture): boolean =>
       problem === null &&
       picture !== undefined &&

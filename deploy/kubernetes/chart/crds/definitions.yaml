@@ -57,7 +57,13 @@ spec:
                   type: integer
                   minimum: 1
                   maximum: 9
+                observers:
+                  description: More copies, for reads. They never lead, and no commit waits for them.
+                  type: integer
+                  minimum: 0
+                  maximum: 9
                 shards:
+                  description: Can be set later, but never removed. With shards there is no major upgrade, and a restore goes only to restore points, about a minute apart.
                   type: integer
                   minimum: 2
                   maximum: 64
@@ -278,6 +284,28 @@ spec:
                   x-kubernetes-validations:
                     - rule: "!has(self.maxReplicas) || self.maxReplicas >= self.replicas"
                       message: maxReplicas must be at least replicas
+                rest:
+                  description: The gateways also serve a database over HTTP, on port 3000.
+                  type: object
+                  properties:
+                    roles:
+                      default: []
+                      description: Roles that tokens may name. Missing ones are made.
+                      maxItems: 200
+                      type: array
+                      items:
+                        type: string
+                        maxLength: 63
+                        pattern: ^[a-z]([a-z0-9_]*[a-z0-9])?$
+                    jwtSecret:
+                      description: "With the key jwtSecret: a secret, public keys, or their URL. Default: a random secret."
+                      type: string
+                      maxLength: 253
+                      pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
+                    settings:
+                      description: database, schemas, anonRole …, as in docs/rest.md.
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
                 tls:
                   default: {}
                   type: object
@@ -391,6 +419,11 @@ spec:
                       description: A restore point.
                       type: string
                       maxLength: 64
+                    home:
+                      description: "With shards, if the other cluster began without them: the name of its first shard."
+                      type: string
+                      maxLength: 40
+                      pattern: ^[a-z]([a-z0-9-]*[a-z0-9])?$
                     backupSets:
                       description: "With shards: the backup of each shard of the point toName. Default: as home's repository lists them."
                       type: object
@@ -406,8 +439,8 @@ spec:
               required:
                 - storage
               x-kubernetes-validations:
-                - rule: has(self.shards) == has(oldSelf.shards)
-                  message: "shards can't be switched on or off: import into a new cluster"
+                - rule: has(self.shards) || !has(oldSelf.shards)
+                  message: "shards can't be switched off: import into a new cluster"
             status:
               type: object
               x-kubernetes-preserve-unknown-fields: true

@@ -5,11 +5,21 @@ const jobs: Readonly<Record<string, readonly string[]>> = {
   "Start and stop:": ["up", "down", "prepare"],
   "Connect:": ["url", "psql", "database", "role", "rest", "context"],
   "Watch:": ["status", "web", "logs", "events", "explain", "tracing"],
-  "Change the cluster:": ["switchover", "failover", "leader", "node", "cluster", "policy", "certs", "secret"],
-  "Back up and restore:": ["backup", "restore"],
+  "Change the cluster:": [
+    "switchover",
+    "failover",
+    "leader",
+    "node",
+    "cluster",
+    "policy",
+    "job",
+    "certs",
+    "secret",
+  ],
+  "Back up and restore:": ["backup", "restore", "branch"],
   "Move data:": ["import", "materialize", "workflow"],
   "Shards:": ["shard", "reshard", "move", "alter"],
-  "Many small databases:": ["fleet", "branch"],
+  "Many small databases:": ["fleet"],
 };
 
 export const otherCommands = "Other commands:";

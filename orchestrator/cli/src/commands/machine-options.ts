@@ -7,10 +7,20 @@ import { newToken, type Welcome } from "@quorate/config/joining.ts";
 import { machineFiles } from "@quorate/config/machine-files.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { findNode } from "@quorate/control/deployment/deployment.ts";
 import { anyNode, grpcAddress } from "@quorate/control/deployment/observe.ts";
+import {
+  defaultPort,
+  formatAddress,
+  nodeDir,
+  nodeSpecOf,
+  parseHost,
+  parsePort,
+  portsFrom,
+} from "@quorate/control/deployment/places.ts";
 import { findCluster, leaveContext, type Target } from "@quorate/control/deployment/target.ts";
-import { cliErrors } from "@quorate/control/error-codes.ts";
-import { findNode, isRoot } from "@quorate/control/providers/local/files.ts";
+import { bad, cliErrors } from "@quorate/control/error-codes.ts";
+import { isRoot } from "@quorate/control/providers/local/files.ts";
 import { backupOption } from "@quorate/control/providers/machines/backup-option.ts";
 import { type InitRequest, initNode, planFirstNode } from "@quorate/control/providers/machines/init.ts";
 import { joinNode, planJoin } from "@quorate/control/providers/machines/join.ts";
@@ -20,15 +30,6 @@ import {
   inNewDirectory,
   writeNode,
 } from "@quorate/control/providers/machines/node-files.ts";
-import {
-  bad,
-  defaultPort,
-  formatAddress,
-  nodeDir,
-  nodeSpecOf,
-  parseHost,
-  parsePort,
-} from "@quorate/control/providers/machines/places.ts";
 import {
   checkSystemd,
   giveToPostgres,
@@ -205,7 +206,7 @@ export async function rebuild(id: string, options: MachineOptions & Target): Pro
   const { dir: _, ...target } = options;
   const cluster = await findCluster(target);
   const { host: address, ports } = findNode(cluster, id);
-  const machine = { ...(await machineFor(options)), address, port: ports.pooler ?? defaultPort };
+  const machine = { ...(await machineFor(options)), address, port: ports.grpc - portsFrom(0).grpc };
   await checkMachine(machine);
   const welcome = await manage(grpcAddress(await anyNode(cluster)), "welcome", { id });
   await inNewDirectory(machine.dir, async () => {

@@ -1,6 +1,6 @@
 /** The verbs that put nodes on machines, that give people and applications access, and that take it back. */
 import { defaultMajor } from "@quorate/config/majors.ts";
-import { systemNodeDir } from "@quorate/control/providers/machines/places.ts";
+import { systemNodeDir } from "@quorate/control/deployment/places.ts";
 import { secretNames } from "@quorate/proto/management.ts";
 import { Argument, type Command, Option } from "commander";
 import {
@@ -158,6 +158,11 @@ export function addAccess(program: Command, certs: Command): void {
       new Argument("<name>", "app and monitor are roles; monitoring is the token for /metrics").choices(
         secretNames,
       ),
+    )
+    .addOption(
+      new Option("--former [moves]", "of the repository that the backups have left, so many moves ago")
+        .preset("1")
+        .argParser(positiveInteger),
     )
     .addOption(jsonOption())
     .action(async (name, options) => {

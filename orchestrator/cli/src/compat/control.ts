@@ -1,5 +1,6 @@
 /** The modules of c1ecebb3 that are now in control/ and web-server/. package.json leads their paths here. */
 
+export { maxShards } from "@quorate/config/topology.ts";
 export {
   backupsOf,
   localServer,
@@ -20,6 +21,13 @@ export {
   targetOf,
   writeRecords,
 } from "../../../../control/src/backups/restore.ts";
+export {
+  accessOf,
+  type ClusterNode,
+  type ClusterOrchestrator,
+  findNode,
+  type LocalShard as OpenCluster,
+} from "../../../../control/src/deployment/deployment.ts";
 export {
   anyNode,
   askLeader,
@@ -45,21 +53,16 @@ export {
   hasCerts,
 } from "../../../../control/src/providers/local/certs.ts";
 export {
-  accessOf,
   appUrl,
-  type ClusterNode,
-  type ClusterOrchestrator,
   checkPostgresUser,
   checkReachable,
   closedParent,
   clusterExists,
-  findNode,
   gatewayUrl,
   homeDirOf,
   isRoot,
   letPostgresRead,
   localBackup,
-  type OpenCluster,
   openCluster,
   openDirToPostgres,
   openWhole,
@@ -83,7 +86,6 @@ export {
   defaultPolicy,
   defaultZones,
   maxNodes,
-  maxShards,
   type PlanInput,
   parseBasePort,
   parseNodeCount,

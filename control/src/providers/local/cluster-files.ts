@@ -1,0 +1,120 @@
+/** What operations read and write in a local cluster's directory, beside what they ask of its nodes. */
+import path from "node:path";
+import { isDeepStrictEqual } from "node:util";
+import { formats, readPasswordFile, readToEdit, writeDurable } from "@quorate/common";
+import {
+  fileOfSecret,
+  type Rotatable,
+  type SecretState,
+  writeSecretState,
+} from "@quorate/config/secret-rotation.ts";
+import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { accessOf, type LocalShard } from "../../deployment/deployment.ts";
+import type { ClusterFiles } from "../../deployment/provider.ts";
+import {
+  appUrl,
+  gatewayUrl,
+  homeDirOf,
+  makeRepositoryAt,
+  openCluster,
+  paths,
+  writeClusterFile,
+  writeJson,
+} from "./files.ts";
+import { needSupervisor, tellSupervisor, unsetInFiles } from "./membership.ts";
+import { livePid } from "./processes.ts";
+import { adoptBinDir } from "./root.ts";
+
+const certs = () => import("./certs.ts");
+
+const appPasswordFile = ({ dir, file }: LocalShard): string => path.resolve(dir, file.app.passwordFile);
+
+function tellGatewaysOfUpgrade({ dir, file }: LocalShard, upgrade: object | undefined): number {
+  let changed = 0;
+  for (const { id } of file.gateways) {
+    const before = readToEdit<{ upgrade?: object }>(formats.gatewayConfig, paths.gatewayConfig(dir, id));
+    if (!isDeepStrictEqual(before.upgrade, upgrade)) {
+      writeJson(paths.gatewayConfig(dir, id), { ...before, upgrade });
+      changed++;
+    }
+  }
+  if (file.gateways.length > 0) {
+    tellSupervisor(dir);
+  }
+  return changed;
+}
+
+function restartOrchestrators({ dir, file }: LocalShard): () => boolean {
+  const pids = () => file.orchestrators.map(({ id }) => livePid(paths.orchestratorPid(dir, id)));
+  const before = pids();
+  if (before.length > 0) {
+    tellSupervisor(dir);
+  }
+  return () => pids().every((pid) => pid !== undefined && !before.includes(pid));
+}
+
+const common = (shard: LocalShard) =>
+  ({
+    homeDir: homeDirOf(shard),
+    needSupervisor: () => needSupervisor(shard),
+    gateways: () =>
+      shard.file.gateways.map(({ id }) => ({
+        config: paths.gatewayConfig(shard.dir, id),
+        pid: paths.gatewayPid(shard.dir, id),
+      })),
+    tellGatewaysOfUpgrade: (upgrade) => tellGatewaysOfUpgrade(shard, upgrade),
+    restartOrchestrators: () => restartOrchestrators(shard),
+    unsetSettings: (names) => unsetInFiles(shard, names),
+    useBinDir: (binDir) => writeClusterFile(shard.dir, { ...shard.file, binDir }),
+    // During a major upgrade `shard` has the nodes of the record.
+    adoptBinDir: (binDir) => adoptBinDir(openCluster(shard.dir), binDir),
+    binDirOf: (id) => loadSidecarConfig(paths.sidecarConfig(shard.dir, id)).postgres.binDir,
+    appLogin: () => ({ password: readPasswordFile(appPasswordFile(shard)), ca: accessOf(shard).tls?.ca }),
+    gatewayUrl: () => gatewayUrl(shard),
+    nodeUrl: (node) => appUrl(shard, node),
+    socketDirectory: (id) => path.join(paths.node(shard.dir, id), "run"),
+    makeRepository: makeRepositoryAt,
+    logOf: (part, id) =>
+      part === "supervisor" ? paths.supervisorLog(shard.dir) : paths[`${part}Log`](shard.dir, id),
+  }) satisfies Partial<ClusterFiles>;
+
+/** The nodes share these files, and may not write them. */
+async function storeSharedSecret(shard: LocalShard, name: Rotatable, state: SecretState): Promise<void> {
+  const app = { ...shard.file.app, passwordFile: appPasswordFile(shard) };
+  const own = (user: string) => ({
+    user,
+    passwordFile: path.join(paths.secrets(shard.dir), `${user}.password`),
+  });
+  const [monitor, replication, gateway] = [own("monitor"), own("replication"), own("gateway")];
+  const target = fileOfSecret(
+    { app, monitor, replication, gateway, tokenFile: accessOf(shard).tokenFile },
+    name,
+  );
+  await (target && writeSecretState(target, state));
+}
+
+export const sharedFiles = (shard: LocalShard): ClusterFiles => ({
+  ...common(shard),
+  listsMembers: true,
+  storeSecret: (name, state) => storeSharedSecret(shard, name, state),
+  authority: {
+    renew: async (options) => (await certs()).certsRenew(shard.dir, options),
+    rotate: async (retire) => (await certs()).certsRotate(shard.dir, retire),
+    revoke: async (name) => (await certs()).certsRevoke(shard, name),
+  },
+});
+
+/** Nodes that have joined keep their own secrets. The directory has copies for the command line and for clients. */
+export const joinedFiles = (shard: LocalShard): ClusterFiles => ({
+  ...common(shard),
+  listsMembers: false,
+  storeSecret: async (name, { value }) =>
+    name === "app" ? writeDurable(appPasswordFile(shard), `${value}\n`) : undefined,
+  async storeCredential(roots, credential) {
+    const { tls } = accessOf(shard);
+    if (tls !== undefined) {
+      await writeDurable(tls.ca, roots, { mode: 0o644 });
+      await writeDurable(tls.cert, credential);
+    }
+  },
+});
