@@ -51,7 +51,7 @@ export async function openShard<Of extends Shard>(known: Of, name: string): Prom
 async function findShard(cluster: Shard, name: string): Promise<Shard> {
   const { places, file } = cluster;
   if (isLocal(cluster)) {
-    return openCluster(shardDir(homeDirOf(cluster), file.shards ?? [name], name));
+    return openCluster(shardDir(homeDirOf(cluster), file.shards ?? [file.cluster], name));
   }
   if (places === undefined && name === file.cluster) {
     return cluster;

@@ -145,7 +145,15 @@ export async function enlist(members: Members, shard: string, isInUse = false): 
       home: await sessions.open(way.from, "postgres"),
       added: await sessions.open(way.to, "postgres"),
     };
-    const addSql = `select quorate.add_shard(${pg.escapeLiteral(shard)}, '${await identifierOf(both.added)}')`;
+    const identifier = await identifierOf(both.added);
+    // Its databases will be dropped.
+    if (identifier === (await identifierOf(both.home))) {
+      throw cliErrors.error(
+        "shards_differ",
+        `the address of ${shard} leads to home, or to a copy of its files`,
+      );
+    }
+    const addSql = `select quorate.add_shard(${pg.escapeLiteral(shard)}, '${identifier}')`;
     for (const { home } of lacking) {
       await home.query([addSql, ...(await column(home, lockTablesSql))].join(";"));
     }
