@@ -44,6 +44,9 @@ export type PlanInput = {
 /** It archives the WAL up to here before a restore begins. */
 export type RunningCluster = { readonly nowMs: number; readonly lsn: string };
 
+/** pgBackRest cuts its times to whole seconds, so an event may have been this much later than it says. */
+const timeResolutionMs = 1000;
+
 /** In milliseconds, with a fraction; undefined: no time. */
 export function parseTime(text: string): number | undefined {
   const micros = parseMoment(text);
@@ -106,7 +109,11 @@ function chooseBackup(wish: Wish): Backup {
   const usable = wish.backups.filter(
     (each) => (label === undefined ? !each.damaged : each.label === label) && inHistory(each, history),
   );
-  const [oldest, backup] = [usable[0], usable.findLast((each) => reaches(each, target))];
+  const oldest = usable[0];
+  const backup =
+    usable.findLast((each) =>
+      reaches({ ...each, stoppedAtMs: each.stoppedAtMs + timeResolutionMs }, target),
+    ) ?? usable.find((each) => reaches(each, target));
   if (oldest === undefined) {
     throw nothingUsable(wish);
   }
@@ -202,7 +209,7 @@ function lastNeeded(range: ArchiveRange, backup: Backup, input: PlanInput): stri
     if (range.missing.length > 0) {
       throw gap(`to ${target.time}`);
     }
-    if (running !== undefined && askedMs <= running.nowMs) {
+    if (askedMs < untilMs + timeResolutionMs || (running !== undefined && askedMs <= running.nowMs)) {
       return range.lastWhole;
     }
     throw backupErrors.error(

@@ -135,6 +135,18 @@ test("which backup a restore uses", async (t) => {
     "nothing_to_restore",
     /ends at 2026-11-15 01:05:30/,
   );
+  const until = (time: string, change = {}) => plan({ kind: "time", time: `2026-11-15 ${time}` }, change);
+  t.match(until("01:05:30.451867"), { lastSegment: names[4] }, "the listing has whole seconds");
+  refusal(() => until("01:05:31"), "nothing_to_restore", /ends at/);
+  const backups = [
+    backup({ label: "first", stoppedAtMs: at("2026-11-15T01:01:00") }),
+    backup({ label: "second", stoppedAtMs: at("2026-11-15T01:04:00") }),
+  ];
+  t.same(
+    ["01:01:00.2", "01:04:00.2", "01:04:01"].map((time) => until(time, { backups }).backup.label),
+    ["first", "first", "second"],
+    "a backup that ended in the target's second is used only if there is no other",
+  );
   refusal(() => plan({ kind: "lsn", lsn: "0/F000000" }), "nothing_to_restore", /archive ends with/);
   const running = { nowMs: at("2026-11-16T00:30:00"), lsn: "0/F000100" };
   const later = { kind: "time", time: "2026-11-16 00:00" } as const;
