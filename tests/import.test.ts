@@ -111,8 +111,6 @@ test("check, import, switch, reverse, switch, complete", async (t) => {
   t.type(await order(gateway), "number");
   t.equal(await old.sql("select count(*) from pg_replication_slots"), "0");
 
-  const alter = ["alter", "orders", "ALTER id TYPE bigint", "--database", "shop", "--dir", cluster.dir];
-  t.match(await quorate(...alter), { code: 1, stderr: /use ALTER TABLE.*\n.*quorate database shard shop/ });
   t.match(await quorate("database", "shard", "shop", "--dir", cluster.dir), {
     code: 1,
     stderr: /add --accept-limits/,

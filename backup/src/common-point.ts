@@ -4,6 +4,7 @@
  *
  * Home's leader makes them by itself, and the command line on request. They differ only in how they reach the shards.
  */
+import { isShardedSql } from "@quorate/config/sharding-extension.ts";
 import { randomBytes } from "node:crypto";
 import type { Socket } from "node:net";
 import { codeOf, messageOf, poll, sleep } from "@quorate/common";
@@ -61,7 +62,6 @@ const closedInUseSql = `select datname from pg_database d where not datallowconn
     or exists (select from pg_prepared_xact() where dbid = d.oid))`;
 /** Has rows if some database of the cluster is sharded. */
 export const markedSql = "select from pg_db_role_setting where 'quorate.sharded=on' = any (setconfig)";
-const isShardedSql = "select from pg_extension where extname = 'quorate_sharding'";
 
 const refuse = (message: string): Error => backupErrors.error("no_restore_point", message);
 

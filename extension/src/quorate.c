@@ -171,6 +171,7 @@ _PG_init(void)
 	quorate_install_outcome();
 	quorate_install_archive_check();
 	quorate_install_materialized_guards();
+	quorate_install_held_guards();
 	quorate_install_own_logins();
 	shard_install_stamps();
 	shard_install_guards();

@@ -158,7 +158,9 @@ BEGIN
 	PERFORM quorate.alter_tables(id, side);
 	PERFORM quorate.replace_guards(id, side);
 	UPDATE quorate.tables t SET moved_by = pg_current_xact_id() FROM quorate.held h WHERE h.move = id AND h.relation = t.relation;
-	PERFORM quorate.set_table_place(h.relation, h.places->side) FROM quorate.held h WHERE h.relation = ANY (changed);
+	-- A database without shards has one place, without a name.
+	PERFORM quorate.set_table_place(h.relation, CASE WHEN quorate.map_version() IS NULL THEN '{"kind": "single", "shard": ""}' ELSE h.places->side END)
+	FROM quorate.held h WHERE h.relation = ANY (changed);
 	FOR r IN
 		SELECT h.relation, h.shadow, h.places->CASE side WHEN 'old' THEN 'new' ELSE 'old' END AS other
 		FROM quorate.held h WHERE h.move = id AND h.shadow IS NOT NULL
@@ -168,7 +170,7 @@ BEGIN
 	END LOOP;
 	UPDATE quorate.held h SET shadow = h.spare, spare = h.shadow WHERE h.move = id AND h.spare IS NOT NULL;
 	UPDATE quorate.shard SET version = version + 1;
-	PERFORM quorate.unguarded(format('SELECT quorate.update_defaults(%L)', changed));
+	PERFORM quorate.unguarded(format('SELECT quorate.update_defaults(%L)', changed)) FROM quorate.shard;
 	IF sums IS NOT NULL THEN
 		INSERT INTO quorate.described_sums SELECT sums.* ON CONFLICT DO NOTHING;
 		PERFORM quorate.describe_relations(changed ||

@@ -11,6 +11,9 @@ BEGIN
 	END IF;
 	IF NOT EXISTS (SELECT FROM pg_extension WHERE extname = 'quorate_sharding') THEN
 		CREATE EXTENSION quorate_sharding;
+	ELSIF (SELECT obj_description(oid, 'pg_extension') FROM pg_extension WHERE extname = 'quorate_sharding') = 'only for quorate alter' THEN
+		RAISE object_not_in_prerequisite_state USING MESSAGE = 'a workflow changes columns in this database',
+			HINT = 'Complete or cancel it first. If there is none, drop the extension quorate_sharding.';
 	END IF;
 	PERFORM quorate.become_shard(name, home, shards, identifiers, with_objects);
 END

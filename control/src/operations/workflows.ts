@@ -69,7 +69,7 @@ export const rows = {
   alter: row({
     scope: "all",
     input: { ...start, table: z.string(), changes: z.array(z.string()), back: texts, oneWay: set },
-    requires: withShards,
+    requires: [standalone()],
     run: async (cluster, input) => (await moves()).alter(cluster, input.table, input.changes, input),
   }),
   materialize: row({

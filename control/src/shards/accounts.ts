@@ -3,6 +3,7 @@
  * command can finish an interrupted one.
  */
 
+import { isShardedSql } from "@quorate/config/sharding-extension.ts";
 import { shardedDatabases } from "@quorate/backup/common-point.ts";
 import { localQuery, ownSession } from "@quorate/backup/local-sql.ts";
 import pg from "pg";
@@ -72,7 +73,7 @@ async function identifiersOf(leaders: readonly Leader[]): Promise<unknown[]> {
 }
 
 async function isShard({ run }: Leader, database: string): Promise<boolean> {
-  return (await run("select from pg_extension where extname = 'quorate_sharding'", [], database)).length > 0;
+  return (await run(isShardedSql, [], database)).length > 0;
 }
 
 /** A database is made closed, and opens in the transaction that makes it a shard. So one that is closed later stays so. */

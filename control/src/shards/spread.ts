@@ -2,6 +2,7 @@
  * quorate database shard. The database becomes its own only shard, and then the others join it as new shards would. The
  * same command finishes an interrupted one.
  */
+import { hasShadowsSql, isShardedSql } from "@quorate/config/sharding-extension.ts";
 import { codeOf, messageOf } from "@quorate/common";
 import pg from "pg";
 import type { Deployment } from "../deployment/deployment.ts";
@@ -79,6 +80,10 @@ async function checkDatabase(home: Deployment, database: string): Promise<void> 
   if ((await column(postgres, sql, [database])).length > 0) {
     throw refused(`${database} can't be sharded: a shard must have the encoding UTF8`);
   }
+  const inside = await sessions.open(leader, database);
+  if ((await column(inside, `${hasShadowsSql} except all ${isShardedSql}`)).length > 0) {
+    throw refused(`a workflow changes columns in ${database}: complete or cancel it first`);
+  }
 }
 
 /** In a cluster without shards, home stays the only one. */
@@ -104,7 +109,7 @@ export async function shardDatabase(
     await becomeOnlyShard(await own.open(members.home, database), database, home);
   }
   if (others.length === 0) {
-    return say(`${database} is sharded, and ${home} is its only shard. "quorate alter" now works there`);
+    return say(`${database} is sharded, and ${home} is its only shard`);
   }
   for (const shard of others) {
     betweenSteps();

@@ -1,5 +1,8 @@
-/** quorate move and alter: tables of a sharded database get another key, place or type, while they are used (docs/moving.md). */
+/** quorate move and alter: tables get another key, place or type, while they are used (docs/moving.md). */
 
+import { addShadowsSql, isShardedSql } from "@quorate/config/sharding-extension.ts";
+import pg from "pg";
+import { describeAll } from "../deployment/observe.ts";
 import type { Shard } from "../deployment/deployment.ts";
 import { cliErrors } from "../error-codes.ts";
 import { say } from "../report.ts";
@@ -73,36 +76,39 @@ function wayToShards({ file }: Shard, database: string): string {
 }
 
 type Start = {
-  /** A call that checks the wish in its database. */
-  readonly plan: string;
+  /** A call that checks the wish in its database. It gets the wish as literals. */
+  readonly plan: (...wish: string[]) => string;
   /** A call that gets that database, a name and the wish. */
   readonly begin: string;
   readonly wish: readonly string[];
-  /** What a database without shards can do instead. */
-  readonly without?: readonly string[];
-  /** Stored code may run elsewhere afterwards. */
+  /** Rows, and so stored code, may be on other shards afterwards. */
   readonly movesCode?: true;
 };
 
-async function start(
-  cluster: Shard,
-  { plan, begin, wish, without = [], movesCode }: Start,
-  options: TableOptions,
-) {
-  const { database = cluster.file.app.database, name = "", dryRun } = options;
-  const isSharded = "select from pg_extension where extname = 'quorate_sharding'";
-  if ((await askHome(cluster, database, isSharded)).length === 0) {
-    const ways = [...without, wayToShards(cluster, database)];
-    throw cliErrors.error(
-      "refused",
-      [`database "${database}" has no shards, and this command needs them.`, ...ways].join("\n  "),
-    );
+/** A leader of an earlier release would neither continue the workflow nor guard its tables. */
+async function checkReleases(cluster: Shard): Promise<void> {
+  const old = (await describeAll(cluster)).find(({ versions }) => versions.postgres !== null && !versions.sql);
+  if (old !== undefined) {
+    throw cliErrors.error("refused", `${old.node} runs an earlier release: run "quorate cluster upgrade" first`);
   }
+}
+
+async function start(cluster: Shard, { plan, begin, wish, movesCode }: Start, options: TableOptions) {
+  const { database = cluster.file.app.database, name = "", dryRun } = options;
+  if ((await askHome(cluster, database, isShardedSql)).length === 0) {
+    if (movesCode) {
+      throw cliErrors.error(
+        "refused",
+        `database "${database}" has no shards, and this command needs them.\n  ${wayToShards(cluster, database)}`,
+      );
+    }
+    await checkReleases(cluster);
+  }
+  // The transaction never commits.
   const [{ tables = [] } = {}] = await askHome<{ tables?: MovedTable[] }>(
     cluster,
     database,
-    `select ${plan} as tables`,
-    ...wish,
+    `begin; ${addShadowsSql}; select ${plan(...wish.map(pg.escapeLiteral))} as tables`,
   );
   const rows = tables.map((each) => [`${each.schema}.${each.name}`, describe(each.old), describe(each.new)]);
   formatTable([["TABLE", "NOW", "AFTER THE SWITCH"], ...rows]).forEach(say);
@@ -125,7 +131,7 @@ export function move(cluster: Shard, tables: readonly string[], options: MoveOpt
   return start(
     cluster,
     {
-      plan: "quorate.plan_move($1)",
+      plan: (places) => `quorate.plan_move(${places})`,
       begin: "quorate.move_tables($1, $3, nullif($2, ''))",
       wish,
       movesCode: true,
@@ -141,9 +147,9 @@ export function alter(
   { back = [], oneWay, ...options }: AlterOptions,
 ) {
   const list = (parameter: string): string => `array(select json_array_elements_text(${parameter}))`;
-  const plan = `quorate.plan_alter($1, ${list("$2")}, ${list("$3")}, $4)`;
+  const plan: Start["plan"] = (name, there, again, isOneWay) =>
+    `quorate.plan_alter(${name}, ${list(there)}, ${list(again)}, ${isOneWay})`;
   const begin = `quorate.alter_table($1, $3, ${list("$4")}, nullif($2, ''), ${list("$5")}, $6)`;
   const wish = [table, JSON.stringify(changes), JSON.stringify(back), String(oneWay === true)];
-  const without = ["Without shards, use ALTER TABLE. It locks the table while it writes all rows again."];
-  return start(cluster, { plan, begin, wish, without }, options);
+  return start(cluster, { plan, begin, wish }, options);
 }

@@ -13,8 +13,8 @@
  * rows have other transaction IDs than before, so older snapshots are refused.
  * See docs/decisions/0021-shadow-tables.md.
  *
- * Runs in backends of a shard.  Locks: ShareLock on a shadow while it gets an
- * index, AccessShareLock on what is copied.
+ * Runs in backends of a shard, and for held.c.  Locks: ShareLock on a shadow
+ * while it gets an index, AccessShareLock on what is copied.
  *
  *-------------------------------------------------------------------------
  */
@@ -70,7 +70,8 @@ quorate_sql_make_shadow(PG_FUNCTION_ARGS)
 	Relation	shadow;
 	Oid			id;
 
-	shard_require_shard();
+	if (!is_plain_with_shadows())
+		shard_require_shard();
 	if (form->relkind != RELKIND_RELATION || !RelationIsPermanent(table))
 		elog(ERROR, "\"%s\" cannot have a shadow", RelationGetRelationName(table));
 	for (int i = 0; i < columns->natts; i++)
@@ -188,7 +189,7 @@ shard_check_moving_object(ObjectAccessType access, Oid catalog, Oid object, void
 void
 shard_check_not_moved(Snapshot snapshot, Oid relation)
 {
-	FullTransactionId move = shard_rows_of(relation).moved_by;
+	FullTransactionId move = shard_moved_by(relation);
 	TransactionId xid = XidFromFullTransactionId(move);
 
 	if (!FullTransactionIdIsValid(move) || !XidInMVCCSnapshot(xid, snapshot) ||

@@ -9,6 +9,7 @@
  *	materialized.c			Takes the query of a materialised table apart.
  *	materialized_guards.c	Those guards of materialised tables that no trigger can be.
  *	shadows.c				The hidden tables that rows are copied into while they move.
+ *	held.c					The guards of shadows and held tables, in a database without shards.
  *	exchange.c				Exchange the rows of two tables, by exchanging their files.
  *	changes.c				Reads the changes of columns that a workflow is asked to make.
  *
@@ -35,6 +36,9 @@ extern Acting quorate_begin_acting(Oid role);
 extern void quorate_end_acting(Acting acting);
 extern void quorate_define_act_as(void);
 extern void quorate_install_act_as(void);
+
+/* held.c */
+extern void quorate_install_held_guards(void);
 
 /* materialized_guards.c */
 extern void quorate_install_materialized_guards(void);

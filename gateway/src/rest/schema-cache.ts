@@ -1,4 +1,5 @@
 /** The schema as requests see it. While they come, a digest of the catalogs shows whether it has changed. */
+import { isShardedSql } from "@quorate/config/sharding-extension.ts";
 import { setTimeout as sleep } from "node:timers/promises";
 import { catalogStatement, readSchema, type Schema } from "@quorate/rest";
 import pg from "pg";
@@ -38,7 +39,7 @@ const versions = [
 
 const digestStatement = plain(`select ${versions.join(" || ' ' || ")},
   (select rolsuper from pg_roles where rolname = session_user),
-  exists (select from pg_extension where extname = 'quorate_sharding')`);
+  exists (${isShardedSql})`);
 
 /** Those that the authenticator may set. A database's come last, and win. */
 const settingsStatement = plain(`select r.rolname, lower(split_part(c, '=', 1)), substr(c, strpos(c, '=') + 1)

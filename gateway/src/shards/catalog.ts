@@ -2,6 +2,7 @@
  * The map of one database, as a worker knows it. It is read from home through the pool of the session that needs it.
  * Shards refuse statements that were planned with another map, so asking now and then only spares such refusals.
  */
+import { isShardedSql } from "@quorate/config/sharding-extension.ts";
 import type { LoadedMap } from "@quorate/sharding";
 import type { Pool } from "../backend/pool.ts";
 import type { Transport } from "../transport/transport.ts";
@@ -17,7 +18,7 @@ const maxScopes = 1_000;
 
 /** Only a superuser can create the extension. A database that has been replaced has another oid. */
 const shardedSql =
-  "SELECT d.oid FROM pg_catalog.pg_database d, pg_catalog.pg_extension e WHERE e.extname OPERATOR(pg_catalog.=) 'quorate_sharding' " +
+  `SELECT d.oid FROM pg_catalog.pg_database d WHERE EXISTS (${isShardedSql}) ` +
   "AND d.datname OPERATOR(pg_catalog.=) pg_catalog.current_database()";
 
 type Reading = { readonly now: Promise<void>; next?: Promise<void> };

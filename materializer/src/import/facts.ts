@@ -1,4 +1,5 @@
 /** What the check of an import needs to know about the old server and about this cluster. It only reads. */
+import { isShardedSql } from "@quorate/config/sharding-extension.ts";
 import { messageOf } from "@quorate/common";
 import type { ImportWish } from "@quorate/config/import-wish.ts";
 import pg from "pg";
@@ -337,7 +338,7 @@ export async function readOurFacts(
   const readTarget = async (inTarget: pg.Client) => ({
     objects: await column(inTarget, objectsSql),
     isShard:
-      (await column(inTarget, "select from pg_extension where extname = 'quorate_sharding'")).length > 0,
+      (await column(inTarget, isShardedSql)).length > 0,
     locale: await readLocale(inTarget),
   });
   const exists = await hasDatabase(session, target.name);

@@ -1,4 +1,5 @@
 /** What home says about a sharded database. */
+import { isShardedSql } from "@quorate/config/sharding-extension.ts";
 import type { KeyRange, ShardName } from "@quorate/sharding/map.ts";
 import type pg from "pg";
 import type { TableName } from "../stream/plan.ts";
@@ -25,6 +26,6 @@ export async function shardsOf(home: pg.Client): Promise<ShardName[]> {
 }
 
 export async function isSharded(session: pg.Client): Promise<boolean> {
-  const { rowCount } = await session.query("select from pg_extension where extname = 'quorate_sharding'");
+  const { rowCount } = await session.query(isShardedSql);
   return rowCount === 1;
 }

@@ -8,6 +8,9 @@ import pg from "pg";
 import type { Conversion } from "../stream/conversion.ts";
 import type { RowFilter, TableName, TablePlan } from "../stream/plan.ts";
 
+/** A database without shards is its own only shard, and has this name. */
+export const noShard: ShardName = "";
+
 export type Place =
   | { readonly kind: "sharded"; readonly key: string; readonly type: KeyType }
   | { readonly kind: "single"; readonly shard: ShardName }
@@ -40,6 +43,8 @@ export type Move = {
 /** A move, and the shards that it is made on. The first one is home. */
 export type PlannedMove = Move & { readonly id: string; readonly shards: readonly ShardName[] };
 
+export const isPlain = ({ shards }: PlannedMove): boolean => shards[0] === noShard;
+
 export const sides: readonly Side[] = ["old", "new"];
 
 /** The rows of a table that one shard has. */
@@ -51,7 +56,7 @@ function shareOf({ ranges }: Move, table: MovedTable, side: Side, shard: ShardNa
     return "none";
   }
   if (place.kind !== "sharded") {
-    return place.kind === "reference" || place.shard === shard ? "all" : "none";
+    return place.kind === "reference" || place.shard === shard || shard === noShard ? "all" : "none";
   }
   const span = spanOf(ranges[side], shard);
   return span === undefined ? "none" : { key: place.key, type: place.type, low: span.low, high: span.high };

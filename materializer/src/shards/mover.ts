@@ -1,4 +1,5 @@
-/** The mover for all that moves inside a sharded database (docs/decisions/0021-shadow-tables.md). */
+/** The mover for all that moves inside a database (docs/decisions/0021-shadow-tables.md). */
+import { addShadowsSql, hasShadowsSql, removeShadowsSql } from "@quorate/config/sharding-extension.ts";
 import { codeOf, sleep } from "@quorate/common";
 import type { ShardName } from "@quorate/sharding/map.ts";
 import { otherSide, type Serving, type Side } from "@quorate/sharding/workflow.ts";
@@ -8,8 +9,9 @@ import type { Fence, Mover, Surroundings, SwitchOptions, Turn } from "../mover.t
 import { connect, type Server, withSession } from "../server.ts";
 import type { StreamPlan } from "../stream/plan.ts";
 import { isSharded, shardsOf } from "./catalog.ts";
-import { changesRanges, lanesOf, ledgerOf, type Move, type PlannedMove, publicationOf } from "./move.ts";
+import { changesRanges, isPlain, lanesOf, ledgerOf, type Move, noShard, type PlannedMove, publicationOf } from "./move.ts";
 import { obstaclesOn } from "./pause.ts";
+import { isExtensionNeedless } from "./plain.ts";
 import {
   analyzeShadows,
   beginSql,
@@ -22,6 +24,11 @@ import { decideSwitch, endEarlierSwitches, lockTables, resolveEarlierSwitches, t
 
 /** Runs at home, in a transaction in which no definition can change. */
 export type Planner = (home: pg.Client) => Promise<Move>;
+
+type Needs = { readonly needsShards: boolean };
+
+const hasShadows = async (session: pg.Client): Promise<boolean> =>
+  (await session.query(hasShadowsSql)).rowCount === 1;
 
 const mostLockTries = 30;
 const betweenLockTriesMs = 500;
@@ -43,21 +50,29 @@ function asRefusal(error: unknown): unknown {
     : error;
 }
 
+function unlessNoDatabase(error: unknown): undefined {
+  if (codeOf((error as Error).cause) !== "3D000") {
+    throw error;
+  }
+}
+
 class ShardMover implements Mover {
   readonly deletesOldSide = true;
   readonly followsWhileIndexing = true;
   readonly #around: Surroundings;
   readonly #database: string;
   readonly #planner: Planner;
+  readonly #needsShards: boolean;
 
-  constructor(around: Surroundings, database: string, planner: Planner) {
+  constructor(around: Surroundings, database: string, planner: Planner, { needsShards }: Needs) {
+    this.#needsShards = needsShards;
     this.#around = around;
     this.#database = database;
     this.#planner = planner;
   }
 
   #server(shard: ShardName): Server {
-    return this.#around.shard(shard, this.#database);
+    return shard === noShard ? this.#around.own(this.#database) : this.#around.shard(shard, this.#database);
   }
 
   #atHome<T>(turn: Turn, work: (home: pg.Client) => Promise<T>): Promise<T> {
@@ -82,13 +97,8 @@ class ShardMover implements Mover {
   /** Undefined: `prepare` has made nothing, perhaps because the wish names no sharded database. */
   #moveIfAny(turn: Turn): Promise<PlannedMove | undefined> {
     return this.#atHome(turn, async (home) =>
-      (await isSharded(home)) ? this.#storedMove(home) : undefined,
-    ).catch((error: unknown) => {
-      if (codeOf((error as Error).cause) !== "3D000") {
-        throw error;
-      }
-      return undefined;
-    });
+      (await hasShadows(home)) ? this.#storedMove(home) : undefined,
+    ).catch(unlessNoDatabase);
   }
 
   async #move(turn: Turn): Promise<PlannedMove> {
@@ -122,7 +132,8 @@ class ShardMover implements Mover {
   }
 
   async #plan(home: pg.Client): Promise<PlannedMove> {
-    const move = { ...(await this.#planner(home)), id: this.#around.id, shards: await shardsOf(home) };
+    const [first = noShard, ...rest] = await shardsOf(home);
+    const move = { ...(await this.#planner(home)), id: this.#around.id, shards: [first, ...rest] };
     const others = (await home.query<{ plan: Move }>("select plan from quorate.moves")).rows;
     if (others.some(({ plan }) => changesRanges(plan) || changesRanges(move))) {
       throw materializerErrors.error(
@@ -136,7 +147,9 @@ class ShardMover implements Mover {
   /** Home comes first: from then on it refuses definitions for all shards. */
   async prepare(turn: Turn): Promise<void> {
     const move = await this.#atHome(turn, async (home) => {
-      if (!(await isSharded(home))) {
+      if (!this.#needsShards) {
+        await home.query(addShadowsSql).catch((error: unknown) => Promise.reject(asRefusal(error)));
+      } else if (!(await isSharded(home))) {
         throw materializerErrors.error(
           "move_refused",
           `database "${this.#database}" has no shards. Name a sharded one.`,
@@ -233,19 +246,22 @@ class ShardMover implements Mover {
   }
 
   async ready(to: Side, options: SwitchOptions, turn: Turn): Promise<void> {
-    const { id, shards, tables } = await this.#move(turn);
+    const move = await this.#move(turn);
+    const { id, shards, tables } = move;
     if (tables.some((table) => table[to].filling === "never")) {
       throw materializerErrors.error("move_refused", "this workflow goes one way. Complete it.");
     }
+    if (!isPlain(move)) {
     await this.#atHome(turn, (home) =>
       this.#change(home, turn, async () => {
         await home.query("select quorate.try_places($1, $2)", [JSON.stringify(tables), to]);
         await describeAgain(home);
       }),
     );
+    }
     for (let looks = 1; ; looks++) {
       const found = await this.#onEach(shards, turn, async (session, shard) =>
-        (await obstaclesOn(session, id, options)).map((what) => `on ${shard}, ${what}`),
+        (await obstaclesOn(session, id, options)).map((what) => (shard === noShard ? what : `on ${shard}, ${what}`)),
       );
       const obstacles = found.flat().join("; ");
       if (obstacles === "") {
@@ -286,9 +302,19 @@ class ShardMover implements Mover {
         this.#change(session, turn, () => session.query("select quorate.end_move($1)", [id])),
       );
     }
+    await (this.#needsShards || this.#removeShadows(turn));
     return [];
+  }
+
+  /** A database without shards is then as it was. */
+  #removeShadows(turn: Turn): Promise<void> {
+    return this.#atHome(turn, async (home) => {
+      if ((await hasShadows(home)) && !(await isSharded(home)) && (await isExtensionNeedless(home, turn.signal))) {
+        await this.#change(home, turn, () => home.query(removeShadowsSql));
+      }
+    }).catch(unlessNoDatabase);
   }
 }
 
-export const shardMover = (around: Surroundings, database: string, planner: Planner): Mover =>
-  new ShardMover(around, database, planner);
+export const shardMover = (around: Surroundings, database: string, planner: Planner, needs: Needs = { needsShards: true }): Mover =>
+  new ShardMover(around, database, planner, needs);

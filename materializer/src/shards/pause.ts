@@ -70,7 +70,8 @@ export async function obstaclesOn(session: pg.Client, id: string, options: Switc
      select format('process %s of %s has a transaction since %s', pid, usename, xact_start::timestamptz(0))
      from pg_stat_activity a where backend_type = 'client backend' and xact_start < now() - $2::interval
        and case when pid in (select e.pid from quorate.entered() e) then $3
-         else pid in (select l.pid from locking l) and application_name not like 'quorate materializer%' end
+         else pid in (select l.pid from locking l) and application_name not like 'quorate materializer%'
+           and ($3 or quorate.map_version() is not null) end
      union all
      select format('process %s runs %s', pid, query) from pg_stat_activity
      where backend_type = 'autovacuum worker' and query like '%(to prevent wraparound)' and pid in (select l.pid from locking l)`,

@@ -10,8 +10,9 @@ import { materializerErrors } from "../error-codes.ts";
 import type { SwitchOptions, Turn } from "../mover.ts";
 import { sqlName } from "../stream/plan.ts";
 import { clockOf, commitOverShards, finish } from "./commit.ts";
-import { changesRanges, type PlannedMove, shadowOf, sides } from "./move.ts";
+import { changesRanges, isPlain, type PlannedMove, shadowOf, sides } from "./move.ts";
 import { pauseGateways } from "./pause.ts";
+import { lockPlainTables } from "./plain.ts";
 
 /** A runner that is frozen holds up the application at most so long. */
 const silence = "10s";
@@ -44,6 +45,9 @@ export async function lockTables(
         begin; ${lockSql(shadows, "share update exclusive")}`);
     }),
   );
+  if (isPlain(move)) {
+    return lockPlainTables(sessions[0] as pg.Client, move.id, options);
+  }
   await pauseGateways(sessions, options, turn.signal);
   await sessions[0]?.query("select from quorate.shard for update");
   const sql = lockSql(move.tables.map(sqlName), "access exclusive");
@@ -81,6 +85,13 @@ export async function decideSwitch(
   );
   if (changed.rowCount !== 1) {
     throw turnOver(turn);
+  }
+  if (isPlain(move)) {
+    // A definition that was under way when the workflow began has passed no guard.
+    await home.query("select quorate.check_premises()");
+    await switchOn(home, move, to);
+    await home.query("commit");
+    return;
   }
   const transaction = { id: transactionOf(move.id, turn.number), shards: move.shards };
   // Each definition has been checked against the places that a reshard keeps.

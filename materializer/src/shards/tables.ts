@@ -34,5 +34,6 @@ export function alterMover(wish: unknown, around: Surroundings): Mover {
     around,
     database,
     planBy("quorate.plan_alter($1, $2, $3, $4)", table, changes, back, isOneWay),
+    { needsShards: false },
   );
 }

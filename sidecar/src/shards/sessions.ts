@@ -1,4 +1,5 @@
 /** A few connections to this node's Postgres as its superuser, for work that is repeated often. */
+import { isShardedSql } from "@quorate/config/sharding-extension.ts";
 import { type LocalServer, ownSession, readsWithoutProof } from "@quorate/backup/local-sql.ts";
 import { codeOf } from "@quorate/common";
 import pg from "pg";
@@ -90,7 +91,7 @@ const databasesSql = `select datname as name from pg_database
 export async function shardedDatabases(sql: Sql, known: readonly string[] = []): Promise<string[]> {
   const all = await sql<{ name: string }>("postgres", databasesSql);
   const isSharded = (name: string): Promise<boolean> =>
-    sql(name, "select from pg_extension where extname = 'quorate_sharding'").then(
+    sql(name, isShardedSql).then(
       (rows) => rows.length > 0,
       (error: unknown) => (isGone(error) ? false : Promise.reject(error)),
     );

@@ -20,6 +20,7 @@
 #include "access/htup.h"
 #include "access/transam.h"
 #include "access/tupdesc.h"
+#include "access/xact.h"
 #include "common/relpath.h"
 
 #define MAP_VERSION_LEN		48
@@ -68,6 +69,7 @@ typedef struct FunctionUse
 extern Shard this_shard;		/* valid after is_shard() has said yes */
 extern bool shard_known;		/* what is_shard() said last */
 extern bool shard_possible;		/* false: known to be no shard */
+extern bool shard_has_no_row;	/* the extension is there, but the database is no shard */
 extern bool shard_refresh(void);
 extern void shard_require_shard(void);
 extern uint64 shard_map_invalidations(void);
@@ -75,6 +77,8 @@ extern Rows shard_rows_of(Oid relation);
 extern FunctionUse shard_use_of(Oid function);
 extern bool shard_has_given_blocks(Oid sequence, RelFileNumber file);
 extern bool shard_is_held(Oid relation);
+extern bool shard_holds_tables(void);
+extern FullTransactionId shard_moved_by(Oid relation);
 extern bool shard_has_changed_definitions(void);
 extern void shard_compare_map(void);
 extern void shard_compare_map_for(Oid relation);
@@ -104,6 +108,13 @@ static inline bool
 is_shard(void)
 {
 	return unlikely(shard_possible) && shard_refresh();
+}
+
+/* See workflows/held.c. */
+static inline bool
+is_plain_with_shadows(void)
+{
+	return !is_shard() && unlikely(shard_has_no_row) && IsTransactionState();
 }
 
 #endif							/* QUORATE_SHARDING_CATALOG_H */

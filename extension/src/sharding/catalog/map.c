@@ -91,6 +91,7 @@ PG_FUNCTION_INFO_V1(quorate_sql_kept_since);
 Shard		this_shard;
 bool		shard_known = false;
 bool		shard_possible = true;
+bool		shard_has_no_row = false;
 
 static bool is_current = false;
 static uint64 invalidations = 0;
@@ -150,9 +151,10 @@ forget_relation(Datum arg, Oid relation)
 		shard_possible = true;
 		invalidations++;
 	}
+	if (relations != NULL)
+		(void) hash_search(relations, &relation, HASH_REMOVE, NULL);
 	if (!shard_known)
 		return;
-	(void) hash_search(relations, &relation, HASH_REMOVE, NULL);
 	if (!OidIsValid(relation) || passed.nchanged == MAX_CHANGED)
 		passed.transaction = InvalidLocalTransactionId;
 	else if (!has_changed(relation))
@@ -222,12 +224,21 @@ read_shard(void)
 	TupleDesc	columns;
 	HeapTuple	row;
 
+	shard_has_no_row = false;
 	if (!OidIsValid(extension))
 		return false;
 	quorate_check_sql_version(extension);
 	this_shard.schema = get_extension_schema(extension);
 	shard_table = get_relname_relid("shard", this_shard.schema);
 	row = read_row("shard", InvalidOid, &columns);
+	if (relations == NULL)
+	{
+		CacheRegisterSyscacheCallback(PROCOID, forget_names, (Datum) 0);
+		CacheRegisterSyscacheCallback(NAMESPACEOID, forget_names, (Datum) 0);
+	}
+	relations = empty_cache(relations, sizeof(KnownRelation));
+	functions = empty_cache(functions, sizeof(KnownFunction));
+	shard_has_no_row = row == NULL;
 	if (row == NULL)
 		return false;
 
@@ -246,14 +257,6 @@ read_shard(void)
 			 this_shard.version, this_shard.schema_version);
 	alike_since = DatumGetInt64(shard_column(row, columns, SHARD_ALIKE_TO)) == this_shard.version ?
 		DatumGetInt64(shard_column(row, columns, SHARD_ALIKE_FROM)) : this_shard.version;
-
-	if (relations == NULL)
-	{
-		CacheRegisterSyscacheCallback(PROCOID, forget_names, (Datum) 0);
-		CacheRegisterSyscacheCallback(NAMESPACEOID, forget_names, (Datum) 0);
-	}
-	relations = empty_cache(relations, sizeof(KnownRelation));
-	functions = empty_cache(functions, sizeof(KnownFunction));
 	return true;
 }
 
@@ -332,15 +335,12 @@ read_rows_of(Oid relation)
 	return rows;
 }
 
-Rows
-shard_rows_of(Oid relation)
+static Rows
+known_rows_of(Oid relation)
 {
-	KnownRelation *known;
-	Rows		rows = {.kind = ROWS_LOCAL};
+	KnownRelation *known = hash_search(relations, &relation, HASH_FIND, NULL);
+	Rows		rows;
 
-	if (relation < FirstNormalObjectId || !is_shard())
-		return rows;
-	known = hash_search(relations, &relation, HASH_FIND, NULL);
 	if (known != NULL)
 		return known->rows;
 
@@ -349,6 +349,20 @@ shard_rows_of(Oid relation)
 	known = hash_search(relations, &relation, HASH_ENTER, NULL);
 	known->rows = rows;
 	return rows;
+}
+
+Rows
+shard_rows_of(Oid relation)
+{
+	return relation >= FirstNormalObjectId && is_shard() ? known_rows_of(relation) : (Rows) {.kind = ROWS_LOCAL};
+}
+
+/* The last switch of this table, also in a database without shards */
+FullTransactionId
+shard_moved_by(Oid relation)
+{
+	return relation >= FirstNormalObjectId && (is_shard() || shard_has_no_row) ?
+		known_rows_of(relation).moved_by : InvalidFullTransactionId;
 }
 
 /* Adds the operators and views that use this object to "reached".  True: a policy uses it. */
@@ -452,6 +466,12 @@ shard_is_held(Oid relation)
 	TupleDesc	columns;
 
 	return read_row("held", relation, &columns) != NULL;
+}
+
+bool
+shard_holds_tables(void)
+{
+	return shard_is_held(InvalidOid);
 }
 
 bool

@@ -277,8 +277,8 @@ check_nested_read(Oid relation)
 }
 
 /* Members of pg_write_all_data need no grant, and could forge the map or a decision. */
-static void
-check_own_table(Oid relation)
+void
+shard_check_own_table(Oid relation)
 {
 	if (!superuser() && get_rel_namespace(relation) == this_shard.schema && !shard_is_shadow(relation))
 		ereport(ERROR,
@@ -293,7 +293,7 @@ check_use(Oid relation, Use use)
 
 	check_use_in_same_call(relation, rows.kind);
 	if (rows.kind == ROWS_LOCAL && use.writes)
-		check_own_table(relation);
+		shard_check_own_table(relation);
 	if (rows.kind == ROWS_LOCAL)
 	{
 		shard_check_shadow(relation);
@@ -685,8 +685,8 @@ check_call(Oid function)
  * Our own code alters users' tables as a superuser.  PostgreSQL then computes
  * the constant parts of their constraints, which must not run a user's code.
  */
-static void
-check_trusted(Oid function)
+void
+shard_check_trusted(Oid function)
 {
 	Oid			owner = GetSysCacheOid1(PROCOID, Anum_pg_proc_proowner, ObjectIdGetDatum(function));
 
@@ -709,7 +709,7 @@ shard_note_access(ObjectAccessType access, Oid catalog, Oid object, int part, vo
 	if (shard_in_own_code)
 	{
 		if (access == OAT_FUNCTION_EXECUTE && object >= FirstNormalObjectId)
-			check_trusted(object);
+			shard_check_trusted(object);
 	}
 	else if (access == OAT_FUNCTION_EXECUTE && is_shard())
 		check_call(object);
@@ -730,7 +730,7 @@ is_unseen(Oid function)
 /*
  * This also keeps the planner from inlining a function.  The tables of one that
  * returns a set would look like the client's own.  In our own code its body
- * would be parsed past check_trusted().
+ * would be parsed past shard_check_trusted().
  */
 static bool
 needs_watching(Oid function)

@@ -96,7 +96,7 @@ shard_note_refusal(void)
 {
 	MemoryContext old = MemoryContextSwitchTo(own_memory());
 
-	if (make_room())
+	if (!shard_has_no_row && make_room())
 		refusal = CopyErrorData();
 	MemoryContextSwitchTo(old);
 	return 0;
