@@ -1,5 +1,9 @@
 /** quorate fleet drain | remove. For each cluster, one change of its members adds the new nodes and removes the old. */
 
+import { hasEnded } from "@quorate/control/jobs/runner.ts";
+import { runningJob } from "@quorate/config/jobs.ts";
+import { busyWith } from "@quorate/control/jobs/driver.ts";
+import { lookAtJobs } from "@quorate/control/jobs/store.ts";
 import { livePid, sendSignal, waitForExit } from "@quorate/common";
 import { hostPaths, keeperCluster, type Seat } from "@quorate/config/host-config.ts";
 import { leaderNode } from "@quorate/control/deployment/observe.ts";
@@ -95,6 +99,12 @@ async function moveTenant(register: Register, cluster: string, away: readonly st
       "no_leader",
       `it has no leader: see "quorate status --tenant ${entry.name ?? cluster}". If most of its nodes are lost for good, drop it, and use "quorate fleet restore". That may lose the newest commits`,
     );
+  }
+  const { jobs, isSilent } = await lookAtJobs(clusterIn(fleet, entry));
+  const job = runningJob(jobs);
+  // One whose command is gone may need this move, and "fleet tend" continues it afterwards.
+  if (job !== undefined && !isSilent && !hasEnded(job.runner)) {
+    throw busyWith(job);
   }
   // Its name and its limits may change meanwhile.
   const seat = (seats: () => Promise<Seat[]>) =>

@@ -1,4 +1,5 @@
 /** quorate fleet tend: all that a fleet needs from time to time. It never decides that a host is dead. */
+import { continueUpgrade } from "./upgrade.ts";
 import { keeperCluster } from "@quorate/config/host-config.ts";
 import { cliErrors } from "@quorate/control/error-codes.ts";
 import { done, say } from "@quorate/control/report.ts";
@@ -119,6 +120,7 @@ export function tend(options: FleetOption) {
       }
     });
     await expireKept(fleet, chores);
+    await chores.attempt("the upgrade", () => continueUpgrade(fleet));
     await continueJobs(fleet, chores);
     chores.finish();
     await Promise.allSettled(fleet.hosts.map(({ id }) => order(fleet, id, "tended", {})));

@@ -2,13 +2,15 @@
  * quorate fleet upgrade. First the shared processes restart, host by host, while every Postgres continues. Then each
  * cluster that is awake restarts node by node. A sleeper starts the installed Postgres when it wakes.
  */
+import { randomUUID } from "node:crypto";
+import { fleetProvider } from "./provider.ts";
+import { UpgradeProgress } from "./upgrade-progress.ts";
 import { poll, refreshProgramCopy } from "@quorate/common";
 import { keeperCluster } from "@quorate/config/host-config.ts";
 import { takeSightings } from "@quorate/control/deployment/observe.ts";
 import { bad, cliErrors } from "@quorate/control/error-codes.ts";
-import { betweenSteps } from "@quorate/control/interrupt.ts";
-import { rollingRestart } from "@quorate/control/nodes/rolling.ts";
-import { counted, done, say } from "@quorate/control/report.ts";
+import { perform } from "@quorate/control/operations/index.ts";
+import { counted, done, reporter, say } from "@quorate/control/report.ts";
 import { workTogether } from "@quorate/control/upgrades/upgrade.ts";
 import { Chores, titleOf } from "./chores.ts";
 import { whileAwake } from "./clusters.ts";
@@ -18,7 +20,8 @@ import { withRegister } from "./register.ts";
 
 const limits = { timeoutMs: 180_000, intervalMs: 300 };
 
-async function check(fleet: Fleet): Promise<void> {
+/** Returns the release that all hosts have. */
+async function check(fleet: Fleet): Promise<string> {
   const { greetings, hindrances } = await callHosts(fleet);
   const [away] = hindrances;
   if (away !== undefined) {
@@ -36,6 +39,7 @@ async function check(fleet: Fleet): Promise<void> {
   }
   await Promise.all(fleet.hosts.map(({ id }) => order(fleet, id, "restart", { dryRun: true })));
   say(listed.join("\n"));
+  return all[0]?.installed ?? "";
 }
 
 /** Returns when every node that answered before answers again. */
@@ -75,7 +79,6 @@ async function restartHost(fleet: Fleet, id: string, clusters: readonly Seated[]
     await poll(isDone, { ...limits, what: `${id} to serve ${each.cluster} (see log/sidecars.log there)` });
   }
   say(`${id} runs Quorate ${running}`);
-  betweenSteps();
 }
 
 /** False: no Postgres of it runs. */
@@ -87,43 +90,61 @@ async function restartCluster(fleet: Fleet, seated: Seated, title: string): Prom
   }
   say(`restarting ${title}`);
   const ids = sightings.filter(({ status }) => status?.operatorStopped !== true).map(({ id }) => id);
-  await whileAwake(cluster, () => rollingRestart(cluster, ids, {}));
+  const target = { tenant: seated.cluster, open: async () => ({ ...cluster, provider: fleetProvider(fleet) }) };
+  const caller = { kind: "program", id: randomUUID(), by: "fleet upgrade" } as const;
+  await whileAwake(cluster, () => perform("cluster restart", target, { ids }, reporter(), caller));
   return true;
+}
+
+async function restartAll(fleet: Fleet, progress: UpgradeProgress): Promise<void> {
+  const entries = await withRegister(fleet, (register) => register.createTables().then(() => register.all()));
+  for (const { id } of fleet.hosts) {
+    await progress.once(`host ${id}`, () => restartHost(fleet, id, [keeperOf(fleet), ...entries]));
+  }
+  // If the new Postgres can't start, it ends here, before any tenant is touched.
+  await progress.once(keeperCluster, () => restartCluster(fleet, keeperOf(fleet), keeperCluster));
+  const chores = new Chores();
+  let sleepers = 0;
+  for (const { cluster, name } of entries) {
+    const title = titleOf({ cluster, name });
+    const restart = () =>
+      withRegister(fleet, async (register) => {
+        const entry = await register.hold(cluster);
+        if (entry?.stage === "ready" && !(await restartCluster(fleet, entry, title))) {
+          sleepers++;
+        }
+      });
+    await chores.attempt(title, () => progress.once(cluster, restart));
+  }
+  chores.finish();
+  say(
+    `The fleet is upgraded. ${counted(sleepers, "database")} stayed suspended, and will wake with the new programs.`,
+  );
 }
 
 export function upgrade(options: FleetOption & { readonly dryRun?: boolean }) {
   return alone(options, async (fleet) => {
     refreshProgramCopy();
-    await check(fleet);
+    const release = await check(fleet);
     if (options.dryRun === true) {
       say("One host after the other, then each database that is awake. Nothing has been changed.");
       return done();
     }
-    const entries = await withRegister(fleet, (register) =>
-      register.createTables().then(() => register.all()),
-    );
-    for (const { id } of fleet.hosts) {
-      await restartHost(fleet, id, [keeperOf(fleet), ...entries]);
-    }
-    // If the new Postgres can't start, it ends here, before any tenant is touched.
-    await restartCluster(fleet, keeperOf(fleet), keeperCluster);
-    const chores = new Chores();
-    let sleepers = 0;
-    for (const { cluster, name } of entries) {
-      const title = titleOf({ cluster, name });
-      await chores.attempt(title, () =>
-        withRegister(fleet, async (register) => {
-          const entry = await register.hold(cluster);
-          if (entry?.stage === "ready" && !(await restartCluster(fleet, entry, title))) {
-            sleepers++;
-          }
-        }),
-      );
-    }
-    chores.finish();
-    say(
-      `The fleet is upgraded. ${counted(sleepers, "database")} stayed suspended, and will wake with the new programs.`,
-    );
+    const progress = new UpgradeProgress(fleet.dir, release);
+    await progress.keptDuring(() => restartAll(fleet, progress));
     return done();
   });
+}
+
+/** Part of quorate fleet tend. It waits for hosts that are away. */
+export async function continueUpgrade(fleet: Fleet): Promise<void> {
+  if (!UpgradeProgress.isUnfinished(fleet.dir)) {
+    return;
+  }
+  const progress = new UpgradeProgress(fleet.dir, await check(fleet));
+  if (!progress.isResumed) {
+    throw bad('the hosts have got another release since it began: run "quorate fleet upgrade"');
+  }
+  say('continuing "quorate fleet upgrade"');
+  await progress.keptDuring(() => restartAll(fleet, progress));
 }

@@ -136,7 +136,7 @@ test("only the table and its types are held, and an old snapshot is refused", as
 
   const [old, holder] = [await connect("app"), await connect("app")];
   await old.query("begin isolation level repeatable read; select 1");
-  await holder.query("begin; select from held");
+  await holder.query("begin; select from held; select pg_sleep(0.6)");
   await t.rejects(bench.order("held", "switch", patient), /has a transaction since/);
   await bench.order("held", "switch", { ...patient, cancelAfterMs: 1 });
   await t.rejects(holder.query("select"), "--cancel-after ends what has the table");

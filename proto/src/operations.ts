@@ -61,6 +61,8 @@ const description = z.object({
   record: clusterRecordSchema,
   /** Absent: this node runs no jobs. */
   jobs: jobsViewSchema.optional().catch(undefined),
+  /** On the leader: the workflows that are under way. Their problems may quote rows, so only `workflow show` tells them. */
+  workflows: z.array(z.object({ name: z.string(), state: z.string(), hasProblem: z.boolean() })).optional(),
   /** What its `shardsFile` lists, or else its record, if that has several. */
   shards: shardListSchema.optional(),
   /** Its release can become a shard while it runs. */

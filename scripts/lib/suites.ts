@@ -144,7 +144,7 @@ export const longSuites: readonly FileSuite[] = [
     name: "jobs",
     what: "commands that are killed or frozen, and finished by a controller",
     needs: clusters,
-    files: ["tests/long/jobs.ts"],
+    files: ["tests/long/jobs.ts", "tests/long/alter.ts"],
     timeoutMinutes: 40,
   },
   {

@@ -163,7 +163,13 @@ await t.test(
     const config = JSON.parse(readFileSync(file, "utf8"));
     symlinkSync(config.postgres.binDir, binDir);
     writeFileSync(file, JSON.stringify({ ...config, postgres: { ...config.postgres, binDir } }));
-    test.same(await underLoad(() => run("fleet upgrade")), { errors: [], missing: 0 });
+    const outcome = await underLoad(async () => {
+      // After the hosts, in the restart of the fleet's own cluster.
+      test.ok(await endedAt(hosts.length + 2, "fleet upgrade"));
+      await run("fleet tend");
+    });
+    test.same(outcome, { errors: [], missing: 0 });
+    test.same(readdirSync(path.join(dir, "jobs")), [], "tend has finished it");
     test.same(
       pids().filter((pid) => pid === undefined || before.includes(pid)),
       [],

@@ -2,6 +2,7 @@
  * A running leader on this machine becomes the first node of another cluster. It is PostgreSQL's base backup with `cp`
  * as the copier, so a file system that can copy on write shares the blocks. The WAL of that time makes the copy consistent.
  */
+import { endPlainAlters } from "../workflows/copied-alters.ts";
 import { readdir, rm } from "node:fs/promises";
 import path from "node:path";
 import { type ReplayClient, replayArchive } from "@quorate/backup/archive-replay.ts";
@@ -79,6 +80,7 @@ async function copyAndReplay(from: SidecarConfig, into: SidecarConfig, signal: A
       signal,
     },
     async (client) => {
+      await endPlainAlters(client.query);
       born = await asOnlyShard(client, into.cluster);
       await forgetPasswords(client);
       settings = await leaveOriginal(client, into);

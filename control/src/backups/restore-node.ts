@@ -1,5 +1,6 @@
 /** A backup becomes the data of the first node of another cluster. */
 
+import { endPlainAlters } from "../workflows/copied-alters.ts";
 import { randomInt } from "node:crypto";
 import { mkdirSync, renameSync } from "node:fs";
 import path from "node:path";
@@ -132,6 +133,7 @@ export async function restoreFirstNode({
         );
       }
       await shard?.join(client);
+      await endPlainAlters(client.query);
       onlyShard = await asOnlyShard(client, into.cluster, shard?.born);
       if (onlyShard === undefined && into.machine !== undefined && into.cluster === config.cluster) {
         const { closeRestored } = await import("../shards/copies.ts");

@@ -66,6 +66,18 @@ export function runningJobLines(jobs: readonly JobStatus[]): string[] {
     );
 }
 
+export type WorkflowStatus = NonNullable<Description["workflows"]>[number];
+
+export const workflowsOf = (described: readonly Pick<Description, "workflows">[]): WorkflowStatus[] =>
+  described.flatMap(({ workflows }) => workflows ?? []);
+
+export function workflowLines(workflows: readonly WorkflowStatus[]): string[] {
+  return workflows.map(
+    ({ name, state, hasProblem }) =>
+      `workflow: ${name} is ${state}${hasProblem ? ", and has a PROBLEM" : ""}; see "quorate workflow show ${shellWord(name)}"`,
+  );
+}
+
 /** Without what means the same as nothing, so that the command line's input equals the web page's. */
 export function essenceOf(input: Readonly<Record<string, unknown>>): Record<string, unknown> {
   const isEmpty = (value: unknown): boolean =>

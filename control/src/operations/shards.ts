@@ -47,6 +47,7 @@ export const rows = {
           bad('this command is for shards on machines: use "quorate shard add" for a local cluster'),
       },
     ],
+    job: true,
     run: async (home, { names }) =>
       done({ shards: await (await import("../shards/join.ts")).joinListed(home, names) }),
   }),

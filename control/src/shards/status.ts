@@ -5,7 +5,7 @@ import { ShardsClient } from "@quorate/proto/shards.ts";
 import { findNode, type Shard } from "../deployment/deployment.ts";
 import { describeAll, grpcAddress, isDown, takePicture } from "../deployment/observe.ts";
 import { listedShards, openShard } from "../deployment/shard-set.ts";
-import { jobStatuses, presentJobs } from "../jobs/view.ts";
+import { jobStatuses, presentJobs, workflowsOf } from "../jobs/view.ts";
 import { reporter } from "../report.ts";
 import { isLeaderUnknown } from "../status/advice.ts";
 import { warningsOf } from "../status/versions.ts";
@@ -21,7 +21,7 @@ async function lookAt(shard: Shard): Promise<ShardPicture> {
   const warnings = warningsOf(picture, described);
   const { restorePoint } = described.find(({ node }) => node === picture.leader) ?? {};
   const jobs = jobStatuses(presentJobs(described));
-  return { picture, inDoubt: await doubtsOf(shard, picture.leader), jobs, warnings, restorePoint };
+  return { picture, inDoubt: await doubtsOf(shard, picture.leader), jobs, workflows: workflowsOf(described), warnings, restorePoint };
 }
 
 export async function doubtsOf(shard: Shard, leader: string | null): Promise<ShardPicture["inDoubt"]> {

@@ -3,7 +3,7 @@
 import { ago } from "@quorate/backup/backup-report.ts";
 import type { PointState } from "@quorate/config/restore-points.ts";
 import type { Doubt } from "@quorate/proto/shards.ts";
-import { type JobStatus, runningJobLines } from "../jobs/view.ts";
+import { type JobStatus, runningJobLines, type WorkflowStatus, workflowLines } from "../jobs/view.ts";
 import { alarmsOn, isLeaderUnknown } from "../status/advice.ts";
 import { type ClusterPicture, formatTable, isWhole, withVerdicts } from "../status/cluster-status.ts";
 
@@ -13,6 +13,7 @@ export type ShardPicture = {
   readonly inDoubt: readonly Doubt[] | null;
   readonly warnings: readonly string[];
   readonly jobs?: readonly JobStatus[] | undefined;
+  readonly workflows?: readonly WorkflowStatus[] | undefined;
   /** Only the leader of home knows it. */
   readonly restorePoint?: PointState | undefined;
 };
@@ -99,7 +100,7 @@ export function formatShards(shards: readonly ShardPicture[], nowMs = Date.now()
     "",
     ...pointLines(shards[0], nowMs),
     ...doubtLines(shards),
-    ...named(({ jobs = [], warnings }) => [...runningJobLines(jobs), ...warnings]),
+    ...named(({ jobs = [], workflows = [], warnings }) => [...runningJobLines(jobs), ...workflowLines(workflows), ...warnings]),
     '"quorate status --shard NAME" shows the nodes and backups of a shard.',
   ].join("\n");
 }

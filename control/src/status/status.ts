@@ -2,7 +2,7 @@
 
 import type { Deployment } from "../deployment/deployment.ts";
 import { describeAll, takePicture } from "../deployment/observe.ts";
-import { jobStatuses, presentJobs } from "../jobs/view.ts";
+import { jobStatuses, presentJobs, workflowsOf } from "../jobs/view.ts";
 import { withVerdicts } from "./cluster-status.ts";
 import { lastFailedChange } from "./failed-change.ts";
 import { warningsOf } from "./versions.ts";
@@ -14,5 +14,5 @@ export async function status(cluster: Deployment) {
     ...warningsOf(picture, described, cluster.provider.kind === "fleet" ? "fleet" : "cluster"),
   ];
   const versions = Object.fromEntries(described.map((each) => [each.node, each.versions]));
-  return { ...withVerdicts(picture), versions, jobs: jobStatuses(presentJobs(described)), warnings };
+  return { ...withVerdicts(picture), versions, jobs: jobStatuses(presentJobs(described)), workflows: workflowsOf(described), warnings };
 }

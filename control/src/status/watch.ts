@@ -1,9 +1,16 @@
 /** quorate status --watch: an event for each change. */
+import { once } from "node:events";
+import { isDeepStrictEqual } from "node:util";
+import { sleep } from "@quorate/common";
+import { type JobStatus, jobStatuses, presentJobs, type WorkflowStatus, workflowsOf } from "../jobs/view.ts";
 import { CohortWatcher } from "@quorate/orchestrator/shell/cohort-watcher.ts";
 import { isLocal, type Shard } from "../deployment/deployment.ts";
-import { grpcAddress, sightingOf } from "../deployment/observe.ts";
+import { describeAll, grpcAddress, sightingOf } from "../deployment/observe.ts";
 import { reporter } from "../report.ts";
 import { type ClusterPicture, pictureOf, type Sighting } from "./cluster-status.ts";
+
+/** No event of a node tells of jobs and workflows. */
+const lookAtWorkMs = 3_000;
 
 /** Calls `show` after each event, at most once in `pauseMs`; returns a function that ends it. */
 export function followPicture(
@@ -39,11 +46,29 @@ export function followPicture(
 
 export async function watchUntilSignal(cluster: Shard, footer = ""): Promise<undefined> {
   const listener = reporter();
-  const stop = followPicture(cluster, (picture) => void listener.event({ kind: "status", picture, footer }));
-  await new Promise<void>((resolve) => {
-    for (const signal of ["SIGINT", "SIGTERM", "SIGHUP"] as const) {
-      process.once(signal, () => resolve());
-    }
+  const ended = new AbortController();
+  for (const signal of ["SIGINT", "SIGTERM", "SIGHUP"] as const) {
+    process.once(signal, () => ended.abort());
+  }
+  let picture: ClusterPicture | undefined;
+  let work: { jobs: JobStatus[]; workflows: WorkflowStatus[] } = { jobs: [], workflows: [] };
+  const show = (): void => void (picture && listener.event({ kind: "status", picture, ...work, footer }));
+  const stop = followPicture(cluster, (seen) => {
+    picture = seen;
+    show();
   });
+  const look = async (): Promise<void> => {
+    const described = await describeAll(cluster);
+    const now = { jobs: jobStatuses(presentJobs(described)), workflows: workflowsOf(described) };
+    if (!ended.signal.aborted && !isDeepStrictEqual(now, work)) {
+      work = now;
+      show();
+    }
+  };
+  const over = once(ended.signal, "abort");
+  while (!ended.signal.aborted) {
+    await Promise.race([look(), over]);
+    await sleep(lookAtWorkMs, ended.signal).catch(() => undefined);
+  }
   stop();
 }

@@ -95,6 +95,7 @@ function describer({
   twin,
   extensions,
   jobs,
+  materializer,
   shards,
 }: OperationParts): () => Promise<Description> {
   let asking: Promise<Record<string, unknown>[]> | undefined;
@@ -114,9 +115,10 @@ function describer({
         asking = undefined;
       });
     const late = new Promise<[]>((resolve) => setTimeout(resolve, describeMs, []).unref());
-    const [[{ version = null, sql = null, pending = [], ascii } = {}], [disk]] = await Promise.all([
+    const [[{ version = null, sql = null, pending = [], ascii } = {}], [disk], workflows] = await Promise.all([
       Promise.race([asking, late]),
       Promise.race([measuring, late]),
+      Promise.race([materializer.underWay(), late]),
     ]);
     // ALTER SYSTEM may name a lower limit than the log allows. No restart changes that.
     const adopted =
@@ -163,6 +165,7 @@ function describer({
       asciiDatabases: ascii as string[] | undefined,
       record: keeper.record,
       jobs: jobs.describe(),
+      workflows,
       followsTopology: true,
       gatewayServesShards: pooler?.servesShards,
     };

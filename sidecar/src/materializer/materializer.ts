@@ -2,6 +2,7 @@
  * Runs the materializer on the leader, while the cluster has unfinished workflows. It is a process for the reasons of
  * decision 0013. All that it knows is in the database, so the next leader's continues.
  */
+import type { Description } from "@quorate/proto/management.ts";
 import { type ChildProcess, spawn } from "node:child_process";
 import { createInterface } from "node:readline";
 import { fileURLToPath } from "node:url";
@@ -60,6 +61,7 @@ export class Materializer {
   #leadership: string | undefined;
   #child: ChildProcess | undefined;
   #timer: NodeJS.Timeout | undefined;
+  #listing: Promise<Record<string, unknown>[]> | undefined;
   #quickDeaths = 0;
   #ended = false;
 
@@ -81,6 +83,28 @@ export class Materializer {
 
   get isRunning(): boolean {
     return this.#child !== undefined;
+  }
+
+  /** Empty also if Postgres doesn't say. A materialised table follows for ever, so it counts only while it can't. */
+  async underWay(): Promise<NonNullable<Description["workflows"]>> {
+    if (!this.isRunning) {
+      return [];
+    }
+    this.#listing ??= localQuery(
+      this.#options.postgres,
+      `${unfinishedWorkflowsSql("name, state, problem")}
+         and (kind <> 'materialize' or state <> 'following' or problem is not null) order by started_at`,
+      { applicationName: "quorate sidecar", options: `${ownSession} -c quorate.control=on` },
+    )
+      .catch(() => [])
+      .finally(() => {
+        this.#listing = undefined;
+      });
+    return (await this.#listing).map(({ name, state, problem }) => ({
+      name: String(name),
+      state: String(state),
+      hasProblem: problem !== null,
+    }));
   }
 
   end(): void {

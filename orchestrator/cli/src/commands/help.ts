@@ -17,8 +17,8 @@ const jobs: Readonly<Record<string, readonly string[]>> = {
     "secret",
   ],
   "Back up and restore:": ["backup", "restore", "branch"],
-  "Move data:": ["import", "materialize", "workflow"],
-  "Shards:": ["shard", "reshard", "move", "alter"],
+  "Move data:": ["import", "alter", "materialize", "workflow"],
+  "Shards:": ["shard", "reshard", "move"],
   "Many small databases:": ["fleet"],
 };
 

@@ -39,7 +39,7 @@ function addMoves(program: Command): void {
     .action(runs("move", "tables"));
   starting(
     "alter",
-    "with shards: change types of columns, while their table is used",
+    "change types of columns, while their table is used",
     "orders 'ALTER COLUMN id TYPE bigint'",
   )
     .argument("<table>", "its partitions follow it")

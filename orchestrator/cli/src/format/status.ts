@@ -1,7 +1,7 @@
 /** quorate status for people, and its exit code. */
 import { codeOf, messageOf } from "@quorate/common";
 import { isDown } from "@quorate/control/deployment/observe.ts";
-import { runningJobLines } from "@quorate/control/jobs/view.ts";
+import { runningJobLines, workflowLines } from "@quorate/control/jobs/view.ts";
 import type { Result } from "@quorate/control/operations/index.ts";
 import { shellWord } from "@quorate/control/report.ts";
 import { type ClusterPicture, formatPicture } from "@quorate/control/status/cluster-status.ts";
@@ -29,6 +29,7 @@ async function formatStatus(status: Status, { dir }: Found): Promise<string> {
             picture,
             inDoubt: picture.inDoubt,
             jobs: picture.jobs,
+            workflows: picture.workflows,
             warnings: picture.warnings,
             restorePoint,
           })),
@@ -43,6 +44,7 @@ async function formatStatus(status: Status, { dir }: Found): Promise<string> {
     "",
     ...versionLines(described),
     ...runningJobLines(status.jobs),
+    ...workflowLines(status.workflows),
     ...status.warnings,
   ]
     .join("\n")

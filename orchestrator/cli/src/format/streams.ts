@@ -1,4 +1,5 @@
 /** Logs, and the status while it is watched. On a screen the status is redrawn in place. Programs get a line of JSON each. */
+import { jobWarnings, runningJobLines, workflowLines } from "@quorate/control/jobs/view.ts";
 import type { Event } from "@quorate/control/report.ts";
 import { formatShards, type ShardPicture, shardsStatus } from "@quorate/control/shards/view.ts";
 import { formatPicture, pictureJson } from "@quorate/control/status/cluster-status.ts";
@@ -19,10 +20,15 @@ export function streamPrinter(forPrograms: boolean): (event: Event) => void {
     const redraws = !json && process.stdout.isTTY;
     if (event.kind === "log") {
       console.log(json ? lineJson(event.line) : formatStoryLine(event.line));
-    } else if (event.kind === "status" && redraws) {
-      process.stdout.write(`${clearScreen}${formatPicture(event.picture)}\n${event.footer}`);
     } else if (event.kind === "status") {
-      console.log(json ? pictureJson(event.picture) : `${formatPicture(event.picture)}\n`);
+      const { picture, jobs, workflows, footer } = event;
+      const lines = [...runningJobLines(jobs), ...workflowLines(workflows), ...jobWarnings(jobs)];
+      const page = `${[formatPicture(picture), ...lines].join("\n")}\n`;
+      if (redraws) {
+        process.stdout.write(`${clearScreen}${page}${footer}`);
+      } else {
+        console.log(json ? pictureJson(picture, undefined, { jobs, workflows }) : page);
+      }
     } else if (event.kind === "shards") {
       const page = json ? shardsJson(event.shards) : `${formatShards(event.shards)}\n`;
       // That a restore point gets older is no change, except on a screen.
