@@ -4,12 +4,13 @@
  *
  * Home's leader makes them by itself, and the command line on request. They differ only in how they reach the shards.
  */
-import { isShardedSql } from "@quorate/config/sharding-extension.ts";
+
 import { randomBytes } from "node:crypto";
 import type { Socket } from "node:net";
 import { codeOf, messageOf, poll, sleep } from "@quorate/common";
 import { restoredTable } from "@quorate/config/cluster-record.ts";
 import type { Point } from "@quorate/config/restore-points.ts";
+import { isShardedSql } from "@quorate/config/sharding-extension.ts";
 import pg from "pg";
 import { backupErrors } from "./error-codes.ts";
 import { type LocalServer, ownSession } from "./local-sql.ts";

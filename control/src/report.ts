@@ -2,9 +2,10 @@
  * What an operation tells while it works: events to a reporter. Whoever performs the operation supplies the reporter,
  * and decides what is printed, sent or stored.
  */
-import type { JobStatus, WorkflowStatus } from "./jobs/view.ts";
+
 import { AsyncLocalStorage } from "node:async_hooks";
 import { shellQuote } from "@quorate/backup/archive-command.ts";
+import type { JobStatus, WorkflowStatus } from "./jobs/view.ts";
 import type { ShardPicture } from "./shards/view.ts";
 import type { ClusterPicture } from "./status/cluster-status.ts";
 import type { StoryLine } from "./status/log-lines.ts";
@@ -25,7 +26,13 @@ export type Event =
   /** The result of an operation that goes on running, like `up` in the foreground. */
   | { readonly kind: "ready"; readonly result: object }
   | { readonly kind: "log"; readonly line: StoryLine }
-  | { readonly kind: "status"; readonly picture: ClusterPicture; readonly jobs: readonly JobStatus[]; readonly workflows: readonly WorkflowStatus[]; readonly footer: string }
+  | {
+      readonly kind: "status";
+      readonly picture: ClusterPicture;
+      readonly jobs: readonly JobStatus[];
+      readonly workflows: readonly WorkflowStatus[];
+      readonly footer: string;
+    }
   | { readonly kind: "shards"; readonly shards: readonly ShardPicture[]; readonly footer: string };
 
 export interface Reporter {

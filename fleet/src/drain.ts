@@ -1,14 +1,14 @@
 /** quorate fleet drain | remove. For each cluster, one change of its members adds the new nodes and removes the old. */
 
-import { hasEnded } from "@quorate/control/jobs/runner.ts";
-import { runningJob } from "@quorate/config/jobs.ts";
-import { busyWith } from "@quorate/control/jobs/driver.ts";
-import { lookAtJobs } from "@quorate/control/jobs/store.ts";
 import { livePid, sendSignal, waitForExit } from "@quorate/common";
 import { hostPaths, keeperCluster, type Seat } from "@quorate/config/host-config.ts";
+import { runningJob } from "@quorate/config/jobs.ts";
 import { leaderNode } from "@quorate/control/deployment/observe.ts";
 import { bad, cliErrors } from "@quorate/control/error-codes.ts";
 import { betweenSteps } from "@quorate/control/interrupt.ts";
+import { busyWith } from "@quorate/control/jobs/driver.ts";
+import { hasEnded } from "@quorate/control/jobs/runner.ts";
+import { lookAtJobs } from "@quorate/control/jobs/store.ts";
 import { changeMembers } from "@quorate/control/nodes/membership.ts";
 import { done, say, warn } from "@quorate/control/report.ts";
 import { Chores, titleOf } from "./chores.ts";

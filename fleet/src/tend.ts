@@ -1,5 +1,5 @@
 /** quorate fleet tend: all that a fleet needs from time to time. It never decides that a host is dead. */
-import { continueUpgrade } from "./upgrade.ts";
+
 import { keeperCluster } from "@quorate/config/host-config.ts";
 import { cliErrors } from "@quorate/control/error-codes.ts";
 import { done, say } from "@quorate/control/report.ts";
@@ -15,6 +15,7 @@ import { greetHosts, type Inventory, order } from "./orders.ts";
 import { reconcile } from "./reconcile.ts";
 import { type Register, sparesLock, withRegister } from "./register.ts";
 import { refill, removeSpares } from "./spares.ts";
+import { continueUpgrade } from "./upgrade.ts";
 
 /**
  * Nodes that the register lacks: their host was away at its restore, or a `create` continued without its lock. They hold

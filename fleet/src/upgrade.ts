@@ -3,8 +3,6 @@
  * cluster that is awake restarts node by node. A sleeper starts the installed Postgres when it wakes.
  */
 import { randomUUID } from "node:crypto";
-import { fleetProvider } from "./provider.ts";
-import { UpgradeProgress } from "./upgrade-progress.ts";
 import { poll, refreshProgramCopy } from "@quorate/common";
 import { keeperCluster } from "@quorate/config/host-config.ts";
 import { takeSightings } from "@quorate/control/deployment/observe.ts";
@@ -16,7 +14,9 @@ import { Chores, titleOf } from "./chores.ts";
 import { whileAwake } from "./clusters.ts";
 import { alone, clusterIn, type Fleet, type FleetOption, keeperOf, type Seated } from "./fleet-file.ts";
 import { callHosts, greet, order } from "./orders.ts";
+import { fleetProvider } from "./provider.ts";
 import { withRegister } from "./register.ts";
+import { UpgradeProgress } from "./upgrade-progress.ts";
 
 const limits = { timeoutMs: 180_000, intervalMs: 300 };
 
@@ -90,7 +90,10 @@ async function restartCluster(fleet: Fleet, seated: Seated, title: string): Prom
   }
   say(`restarting ${title}`);
   const ids = sightings.filter(({ status }) => status?.operatorStopped !== true).map(({ id }) => id);
-  const target = { tenant: seated.cluster, open: async () => ({ ...cluster, provider: fleetProvider(fleet) }) };
+  const target = {
+    tenant: seated.cluster,
+    open: async () => ({ ...cluster, provider: fleetProvider(fleet) }),
+  };
   const caller = { kind: "program", id: randomUUID(), by: "fleet upgrade" } as const;
   await whileAwake(cluster, () => perform("cluster restart", target, { ids }, reporter(), caller));
   return true;

@@ -28,7 +28,11 @@ const patient = { mostPauseMs: 9_000 };
 async function start(table: string, change: string): Promise<void> {
   await bench.client.query("select quorate.alter_table('app', $1, $2, $1)", [table, [change]]);
   bench.restart();
-  const seen = await bench.until(table, "to follow", (each) => (each["compared"] ?? each["problem"]) !== null);
+  const seen = await bench.until(
+    table,
+    "to follow",
+    (each) => (each["compared"] ?? each["problem"]) !== null,
+  );
   if (seen["compared"] !== "equal") {
     throw new Error(JSON.stringify(seen));
   }
@@ -96,7 +100,10 @@ test("under writes that lock two tables in both orders, and across the runner's 
   t.same(counts.rows, [acknowledged]);
   t.same(await leftOvers(), []);
   t.equal(
-    await firstValue(app, "select pg_get_expr(adbin, 0) from pg_attrdef where adrelid = 'orders'::regclass and adnum = 1"),
+    await firstValue(
+      app,
+      "select pg_get_expr(adbin, 0) from pg_attrdef where adrelid = 'orders'::regclass and adnum = 1",
+    ),
     "nextval('orders_id_seq'::regclass)",
   );
   await t.rejects(app.query(`${item} (-1)`), { code: "23503" }, "the foreign key holds");
@@ -156,7 +163,9 @@ test("a trial leaves nothing, and runs no code of a user's as a superuser", asyn
     create table baited (n int check (n > bait()))`);
   const plan = (table: string) =>
     admin
-      .query(`begin; ${addShadowsSql}; select quorate.plan_alter('${table}', '{alter n type bigint}', '{}', false)`)
+      .query(
+        `begin; ${addShadowsSql}; select quorate.plan_alter('${table}', '{alter n type bigint}', '{}', false)`,
+      )
       .finally(() => admin.query("rollback"));
   await t.resolves(plan("other"));
   await t.rejects(plan("baited"), /cannot call function bait/);

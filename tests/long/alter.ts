@@ -15,7 +15,10 @@ const until = <T>(what: string, probe: () => T | Promise<T>) =>
 
 async function valueIn(cluster: TestCluster, sql: string): Promise<unknown> {
   const leader = cluster.superuser(await cluster.waitForLeader(() => true));
-  return withClient(leader, async (client) => (await client.query({ text: sql, rowMode: "array" })).rows[0]?.[0]);
+  return withClient(
+    leader,
+    async (client) => (await client.query({ text: sql, rowMode: "array" })).rows[0]?.[0],
+  );
 }
 
 async function killLeader(cluster: TestCluster): Promise<void> {
@@ -83,7 +86,9 @@ await t.test("under load", async (test) => {
     sendSignal(pid ?? Number.NaN, "SIGKILL");
     const headers = { authorization: `Bearer ${token}` };
     const onPage = async () => (await fetch(new URL("/api/v1/jobs", links[0]), { headers })).text();
-    test.comment(await until("the page to show it", async () => /.*cluster restart.*/.exec(await onPage())?.[0]));
+    test.comment(
+      await until("the page to show it", async () => /.*cluster restart.*/.exec(await onPage())?.[0]),
+    );
     test.match(await endOfJob(where), { state: "done", attempts: 1 }, "a controller has finished it");
     test.match(watched, running);
   });

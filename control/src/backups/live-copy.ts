@@ -2,7 +2,7 @@
  * A running leader on this machine becomes the first node of another cluster. It is PostgreSQL's base backup with `cp`
  * as the copier, so a file system that can copy on write shares the blocks. The WAL of that time makes the copy consistent.
  */
-import { endPlainAlters } from "../workflows/copied-alters.ts";
+
 import { readdir, rm } from "node:fs/promises";
 import path from "node:path";
 import { type ReplayClient, replayArchive } from "@quorate/backup/archive-replay.ts";
@@ -14,6 +14,7 @@ import { lifeFile, nodePaths } from "@quorate/config/node-paths.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import pg from "pg";
+import { endPlainAlters } from "../workflows/copied-alters.ts";
 import type { Filled } from "./origin.ts";
 import { asOnlyShard, type Born, finishFirstNode, leaveOriginal } from "./restore-node.ts";
 

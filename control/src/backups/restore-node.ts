@@ -1,6 +1,5 @@
 /** A backup becomes the data of the first node of another cluster. */
 
-import { endPlainAlters } from "../workflows/copied-alters.ts";
 import { randomInt } from "node:crypto";
 import { mkdirSync, renameSync } from "node:fs";
 import path from "node:path";
@@ -21,6 +20,7 @@ import { scramVerifier } from "@quorate/wire/scram.ts";
 import pg from "pg";
 import { dropFormerSql } from "../access/former-roles.ts";
 import { warn } from "../report.ts";
+import { endPlainAlters } from "../workflows/copied-alters.ts";
 import type { BackupSource } from "./backup-source.ts";
 import { giveNewIdentity, writeFirstPromise } from "./new-identity.ts";
 

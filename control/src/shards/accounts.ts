@@ -3,9 +3,9 @@
  * command can finish an interrupted one.
  */
 
-import { isShardedSql } from "@quorate/config/sharding-extension.ts";
 import { shardedDatabases } from "@quorate/backup/common-point.ts";
 import { localQuery, ownSession } from "@quorate/backup/local-sql.ts";
+import { isShardedSql } from "@quorate/config/sharding-extension.ts";
 import pg from "pg";
 import { shareSecrets } from "../access/spread-secret.ts";
 import type { Deployment, Shard } from "../deployment/deployment.ts";

@@ -2,8 +2,9 @@
  * quorate database shard. The database becomes its own only shard, and then the others join it as new shards would. The
  * same command finishes an interrupted one.
  */
-import { hasShadowsSql, isShardedSql } from "@quorate/config/sharding-extension.ts";
+
 import { codeOf, messageOf } from "@quorate/common";
+import { hasShadowsSql, isShardedSql } from "@quorate/config/sharding-extension.ts";
 import pg from "pg";
 import type { Deployment } from "../deployment/deployment.ts";
 import { needJoined } from "../deployment/shard-set.ts";

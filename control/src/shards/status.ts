@@ -21,7 +21,14 @@ async function lookAt(shard: Shard): Promise<ShardPicture> {
   const warnings = warningsOf(picture, described);
   const { restorePoint } = described.find(({ node }) => node === picture.leader) ?? {};
   const jobs = jobStatuses(presentJobs(described));
-  return { picture, inDoubt: await doubtsOf(shard, picture.leader), jobs, workflows: workflowsOf(described), warnings, restorePoint };
+  return {
+    picture,
+    inDoubt: await doubtsOf(shard, picture.leader),
+    jobs,
+    workflows: workflowsOf(described),
+    warnings,
+    restorePoint,
+  };
 }
 
 export async function doubtsOf(shard: Shard, leader: string | null): Promise<ShardPicture["inDoubt"]> {

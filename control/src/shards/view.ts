@@ -100,7 +100,11 @@ export function formatShards(shards: readonly ShardPicture[], nowMs = Date.now()
     "",
     ...pointLines(shards[0], nowMs),
     ...doubtLines(shards),
-    ...named(({ jobs = [], workflows = [], warnings }) => [...runningJobLines(jobs), ...workflowLines(workflows), ...warnings]),
+    ...named(({ jobs = [], workflows = [], warnings }) => [
+      ...runningJobLines(jobs),
+      ...workflowLines(workflows),
+      ...warnings,
+    ]),
     '"quorate status --shard NAME" shows the nodes and backups of a shard.',
   ].join("\n");
 }

@@ -14,5 +14,11 @@ export async function status(cluster: Deployment) {
     ...warningsOf(picture, described, cluster.provider.kind === "fleet" ? "fleet" : "cluster"),
   ];
   const versions = Object.fromEntries(described.map((each) => [each.node, each.versions]));
-  return { ...withVerdicts(picture), versions, jobs: jobStatuses(presentJobs(described)), workflows: workflowsOf(described), warnings };
+  return {
+    ...withVerdicts(picture),
+    versions,
+    jobs: jobStatuses(presentJobs(described)),
+    workflows: workflowsOf(described),
+    warnings,
+  };
 }

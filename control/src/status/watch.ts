@@ -2,10 +2,10 @@
 import { once } from "node:events";
 import { isDeepStrictEqual } from "node:util";
 import { sleep } from "@quorate/common";
-import { type JobStatus, jobStatuses, presentJobs, type WorkflowStatus, workflowsOf } from "../jobs/view.ts";
 import { CohortWatcher } from "@quorate/orchestrator/shell/cohort-watcher.ts";
 import { isLocal, type Shard } from "../deployment/deployment.ts";
 import { describeAll, grpcAddress, sightingOf } from "../deployment/observe.ts";
+import { type JobStatus, jobStatuses, presentJobs, type WorkflowStatus, workflowsOf } from "../jobs/view.ts";
 import { reporter } from "../report.ts";
 import { type ClusterPicture, pictureOf, type Sighting } from "./cluster-status.ts";
 

@@ -2,8 +2,8 @@
 
 import { addShadowsSql, isShardedSql } from "@quorate/config/sharding-extension.ts";
 import pg from "pg";
-import { describeAll } from "../deployment/observe.ts";
 import type { Shard } from "../deployment/deployment.ts";
+import { describeAll } from "../deployment/observe.ts";
 import { cliErrors } from "../error-codes.ts";
 import { say } from "../report.ts";
 import { formatTable } from "../status/cluster-status.ts";
@@ -87,9 +87,14 @@ type Start = {
 
 /** A leader of an earlier release would neither continue the workflow nor guard its tables. */
 async function checkReleases(cluster: Shard): Promise<void> {
-  const old = (await describeAll(cluster)).find(({ versions }) => versions.postgres !== null && !versions.sql);
+  const old = (await describeAll(cluster)).find(
+    ({ versions }) => versions.postgres !== null && !versions.sql,
+  );
   if (old !== undefined) {
-    throw cliErrors.error("refused", `${old.node} runs an earlier release: run "quorate cluster upgrade" first`);
+    throw cliErrors.error(
+      "refused",
+      `${old.node} runs an earlier release: run "quorate cluster upgrade" first`,
+    );
   }
 }
 

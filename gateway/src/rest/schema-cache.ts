@@ -1,6 +1,7 @@
 /** The schema as requests see it. While they come, a digest of the catalogs shows whether it has changed. */
-import { isShardedSql } from "@quorate/config/sharding-extension.ts";
+
 import { setTimeout as sleep } from "node:timers/promises";
+import { isShardedSql } from "@quorate/config/sharding-extension.ts";
 import { catalogStatement, readSchema, type Schema } from "@quorate/rest";
 import pg from "pg";
 import type { Counts } from "./counts.ts";

@@ -1,7 +1,8 @@
 /** What the check of an import needs to know about the old server and about this cluster. It only reads. */
-import { isShardedSql } from "@quorate/config/sharding-extension.ts";
+
 import { messageOf } from "@quorate/common";
 import type { ImportWish } from "@quorate/config/import-wish.ts";
+import { isShardedSql } from "@quorate/config/sharding-extension.ts";
 import pg from "pg";
 import { connect, type Server, scoped, withSession } from "../server.ts";
 import { applyingSql } from "../stream/plan.ts";
@@ -337,8 +338,7 @@ export async function readOurFacts(
     and (context = 'user' or context = 'superuser' and name ~ '^(log_|track_|deadlock_|temp_file_)')`;
   const readTarget = async (inTarget: pg.Client) => ({
     objects: await column(inTarget, objectsSql),
-    isShard:
-      (await column(inTarget, isShardedSql)).length > 0,
+    isShard: (await column(inTarget, isShardedSql)).length > 0,
     locale: await readLocale(inTarget),
   });
   const exists = await hasDatabase(session, target.name);

@@ -1,6 +1,7 @@
 /** The mover for all that moves inside a database (docs/decisions/0021-shadow-tables.md). */
-import { addShadowsSql, hasShadowsSql, removeShadowsSql } from "@quorate/config/sharding-extension.ts";
+
 import { codeOf, sleep } from "@quorate/common";
+import { addShadowsSql, hasShadowsSql, removeShadowsSql } from "@quorate/config/sharding-extension.ts";
 import type { ShardName } from "@quorate/sharding/map.ts";
 import { otherSide, type Serving, type Side } from "@quorate/sharding/workflow.ts";
 import pg from "pg";
@@ -9,7 +10,16 @@ import type { Fence, Mover, Surroundings, SwitchOptions, Turn } from "../mover.t
 import { connect, type Server, withSession } from "../server.ts";
 import type { StreamPlan } from "../stream/plan.ts";
 import { isSharded, shardsOf } from "./catalog.ts";
-import { changesRanges, isPlain, lanesOf, ledgerOf, type Move, noShard, type PlannedMove, publicationOf } from "./move.ts";
+import {
+  changesRanges,
+  isPlain,
+  lanesOf,
+  ledgerOf,
+  type Move,
+  noShard,
+  type PlannedMove,
+  publicationOf,
+} from "./move.ts";
 import { obstaclesOn } from "./pause.ts";
 import { isExtensionNeedless } from "./plain.ts";
 import {
@@ -252,16 +262,18 @@ class ShardMover implements Mover {
       throw materializerErrors.error("move_refused", "this workflow goes one way. Complete it.");
     }
     if (!isPlain(move)) {
-    await this.#atHome(turn, (home) =>
-      this.#change(home, turn, async () => {
-        await home.query("select quorate.try_places($1, $2)", [JSON.stringify(tables), to]);
-        await describeAgain(home);
-      }),
-    );
+      await this.#atHome(turn, (home) =>
+        this.#change(home, turn, async () => {
+          await home.query("select quorate.try_places($1, $2)", [JSON.stringify(tables), to]);
+          await describeAgain(home);
+        }),
+      );
     }
     for (let looks = 1; ; looks++) {
       const found = await this.#onEach(shards, turn, async (session, shard) =>
-        (await obstaclesOn(session, id, options)).map((what) => (shard === noShard ? what : `on ${shard}, ${what}`)),
+        (await obstaclesOn(session, id, options)).map((what) =>
+          shard === noShard ? what : `on ${shard}, ${what}`,
+        ),
       );
       const obstacles = found.flat().join("; ");
       if (obstacles === "") {
@@ -309,12 +321,20 @@ class ShardMover implements Mover {
   /** A database without shards is then as it was. */
   #removeShadows(turn: Turn): Promise<void> {
     return this.#atHome(turn, async (home) => {
-      if ((await hasShadows(home)) && !(await isSharded(home)) && (await isExtensionNeedless(home, turn.signal))) {
+      if (
+        (await hasShadows(home)) &&
+        !(await isSharded(home)) &&
+        (await isExtensionNeedless(home, turn.signal))
+      ) {
         await this.#change(home, turn, () => home.query(removeShadowsSql));
       }
     }).catch(unlessNoDatabase);
   }
 }
 
-export const shardMover = (around: Surroundings, database: string, planner: Planner, needs: Needs = { needsShards: true }): Mover =>
-  new ShardMover(around, database, planner, needs);
+export const shardMover = (
+  around: Surroundings,
+  database: string,
+  planner: Planner,
+  needs: Needs = { needsShards: true },
+): Mover => new ShardMover(around, database, planner, needs);

@@ -115,11 +115,13 @@ function describer({
         asking = undefined;
       });
     const late = new Promise<[]>((resolve) => setTimeout(resolve, describeMs, []).unref());
-    const [[{ version = null, sql = null, pending = [], ascii } = {}], [disk], workflows] = await Promise.all([
-      Promise.race([asking, late]),
-      Promise.race([measuring, late]),
-      Promise.race([materializer.underWay(), late]),
-    ]);
+    const [[{ version = null, sql = null, pending = [], ascii } = {}], [disk], workflows] = await Promise.all(
+      [
+        Promise.race([asking, late]),
+        Promise.race([measuring, late]),
+        Promise.race([materializer.underWay(), late]),
+      ],
+    );
     // ALTER SYSTEM may name a lower limit than the log allows. No restart changes that.
     const adopted =
       (pending as string[]).length > 0 ? await node.tuning.adopted().catch((): string[] => []) : [];

@@ -2,7 +2,7 @@
  * Runs the materializer on the leader, while the cluster has unfinished workflows. It is a process for the reasons of
  * decision 0013. All that it knows is in the database, so the next leader's continues.
  */
-import type { Description } from "@quorate/proto/management.ts";
+
 import { type ChildProcess, spawn } from "node:child_process";
 import { createInterface } from "node:readline";
 import { fileURLToPath } from "node:url";
@@ -29,6 +29,7 @@ import {
   unfinishedWorkflowsSql,
 } from "@quorate/config/workflow-records.ts";
 import { type NodeStatus, useClientAccess } from "@quorate/proto";
+import type { Description } from "@quorate/proto/management.ts";
 import { manage } from "@quorate/proto/management.ts";
 import { checkOtherNodes } from "../checks/provisions.ts";
 
