@@ -1,5 +1,4 @@
 /** A definition is checked only for what it changes. That must miss nothing, and cost the same among many tables. */
-import { readFileSync } from "node:fs";
 import tap, { test } from "tap";
 import { connectTo, forAll, outdatedSql, startShards } from "../lib/shards.ts";
 
@@ -28,13 +27,6 @@ test("a change reaches all that uses the changed object", async (t) => {
     create view far as select * from near;
     create type lib.span as range (subtype = int); alter domain lib.inner add check (value <> 0);
     select quorate.reference_table('lib.moods')`);
-  const released = readFileSync(new URL("../../sql/quorate_sharding--1.0.sql", import.meta.url), "utf8");
-  const [, linesSql] = /FUNCTION quorate\.definitions\(\).*?BEGIN ATOMIC(.*?);\nEND;/s.exec(released) ?? [];
-  t.same(
-    (await admin.run("select quorate.definitions()")).flat().sort(),
-    (await admin.run(linesSql ?? "")).flat().sort(),
-    "the digest is still that of version 1.0, which other shards may have",
-  );
   for (const step of [
     "select quorate.shard_table('parts', 'k'), quorate.shard_table('refers', 'k')",
     "alter table parts attach partition loose for values with (modulus 2, remainder 1)",
@@ -65,6 +57,31 @@ test("a change reaches all that uses the changed object", async (t) => {
   await admin.run("begin; update quorate.described set entry = '{}' where relation = 'refers'::regclass");
   t.equal(await admin.value(outdatedSql), "public.refers", "control");
   await admin.run("rollback");
+});
+
+test("schema tools see what they see without shards", async (t) => {
+  const schema = `create schema app; create sequence app.numbers;
+    create table app.kinds (id serial primary key);
+    create table app.notes (tenant serial, id bigserial, n int default nextval('app.numbers') check (n > 0),
+      kind int references app.kinds, primary key (tenant, id));
+    create table app.events (tenant int not null, id serial, day int) partition by list (day);
+    create table app.events1 partition of app.events for values in (1)`;
+  const later = "create table app.archive (like app.notes including all); alter table app.events add body text";
+  const seenSql = `select format('%s %s %s', conrelid::regclass, conname, pg_get_constraintdef(oid))
+      from pg_constraint where connamespace = 'app'::regnamespace
+    union all select format('%s %s %s %s', table_name, column_name, is_nullable, column_default)
+      from information_schema.columns where table_schema = 'app'
+    union all select trigger_name from information_schema.triggers where trigger_schema = 'app'
+    union all select indexdef from pg_indexes where schemaname = 'app' order by 1`;
+  await server.sql("create database twin");
+  const twin = await connectTo(server, "twin", "postgres");
+  await twin.run(`${schema}; ${later}`);
+  await everywhere(`${schema}; select quorate.reference_table('app.kinds'),
+    quorate.shard_table('app.notes', 'tenant'), quorate.shard_table('app.events', 'tenant'); ${later}`);
+  t.same(await admin.run(seenSql), await twin.run(seenSql));
+  await twin.run("alter table app.notes add check (tenant > 0)");
+  t.notSame(await admin.run(seenSql), await twin.run(seenSql), "control");
+  await everywhere("drop schema app cascade");
 });
 
 test("a change is refused for what it does to other relations", async (t) => {

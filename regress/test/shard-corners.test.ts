@@ -47,19 +47,6 @@ test("corners of a shard", async (t) => {
     t.equal(await s1.attempt("select quorate.run_as_owner('rates', 'drop table rates')"), "42501");
   });
 
-  await t.test("another constraint with the guard's name doesn't crash the server", async (t) => {
-    // The call lacks an argument until it is planned. The row is written before the new definitions are checked.
-    const swap = `create table w (id int, s text); select quorate.shard_table('w', 'id');
-      insert into w values (${keyOn.s1}, 'a');
-      create function put() returns int language plpgsql
-        as $$ begin insert into w values (${keyOn.s1}, 'a', 1); return 1; end $$;
-      create function fill() returns int language plpgsql
-        as $$ begin create temp table z on commit drop as select put(); return 1; end $$;
-      alter table w drop constraint quorate_here, add x int default fill(),
-        add constraint quorate_here check (pg_catalog.normalize(s) <> '') not valid`;
-    t.equal(await s1.attempt(forAll(swap)), "42P16");
-  });
-
   await t.test("EXPLAIN makes no table on one shard", async (t) => {
     await s1.run(
       "prepare lasting as select 1 as a into lonely; prepare brief as select 1 as a into temp own",
@@ -209,7 +196,7 @@ test("corners of a shard", async (t) => {
   await t.test("a table that has just been made isn't taken for a missing one", async (t) => {
     await other.run("begin; drop table if exists fresh");
     await everywhere("create table fresh (k int); select quorate.shard_table('fresh', 'k')");
-    await t.rejects(other.run("alter table fresh drop constraint quorate_here"), { code: "0A000" });
+    await t.rejects(other.run("alter table fresh add n int"), { code: "0A000" });
     await other.run("rollback");
   });
 

@@ -71,6 +71,46 @@ test("guards of a shard", async (t) => {
     ]);
   });
 
+  await t.test("no definition opens a way for such a row", async (t) => {
+    await everywhere(`create table parts (customer int, n int) partition by list (n);
+      create table part1 partition of parts for values in (1); create table part2 partition of parts default;
+      create function strays() returns trigger language plpgsql as 'begin new.customer = ${atHome}; return new; end';
+      select quorate.shard_table('parts', 'customer')`);
+    const add = (table: string, key: number): string => `insert into ${table} (customer) values (${key})`;
+    const strays = "create trigger strays before insert or update on parts for each row execute function strays()";
+    const guard = '"Quorate_ConstraintTrigger_here"';
+    const admin = await connectTo(server, "s2", "postgres");
+    await s2.run(`insert into parts values (${away}, 1)`);
+    for (const [session, table, change] of [
+      [s2, "remarks", "alter table remarks disable trigger all"],
+      [s2, "remarks", `drop trigger ${guard} on remarks`],
+      [s2, "remarks", `alter trigger ${guard} on remarks rename to other`],
+      [s2, "parts", "alter table parts alter customer type bigint"],
+      [s2, "parts", "alter table part2 disable trigger all"],
+      [admin, "orders", "alter table orders disable trigger all"],
+      [admin, "orders", "alter table orders enable trigger all; set local session_replication_role = replica"],
+      [admin, "parts", `alter table part2 disable trigger ${guard}`],
+    ] as const) {
+      const cases: Case[] = [
+        [`${change}; ${add(table, atHome)}`, "23514"],
+        [`${change}; ${add(table, away)}`, "ok"],
+      ];
+      await expect(t, session, cases, forAll(""));
+    }
+    const cases: Case[] = [
+      [`update parts set n = 2, customer = ${atHome}`, "23514"],
+      ["update parts set n = 2", "ok"],
+      [`with w as (update parts set customer = ${atHome}) select`, "23514"],
+      [`alter table parts alter customer type int using ${atHome}`, "23514"],
+      [`${strays}; update parts set n = 1`, "23514"],
+      [`${strays}; copy parts from program 'echo ${away},1' (format csv)`, "23514"],
+      [`copy parts from program 'echo ${atHome},1' (format csv)`, "23514"],
+      [`copy parts from program 'echo ${away},1' (format csv)`, "ok"],
+    ];
+    await expect(t, admin, cases, forAll(""));
+    await everywhere("drop table parts");
+  });
+
   await t.test("rows that aren't here, and copies that would differ", async (t) => {
     const single = [
       "table settings",
@@ -239,8 +279,7 @@ test("guards of a shard", async (t) => {
       ["alter table orders alter customer drop not null", "42P16"],
       ["alter table orders drop customer", "42P16"],
       ["alter table orders rename customer to buyer", "ok"],
-      ["alter table orders drop constraint quorate_here", "42P16"],
-      ["alter table orders drop constraint quorate_here, add constraint quorate_here check (true)", "42P16"],
+      ["alter table orders drop constraint quorate_here", "42704"],
       ["alter table countries add r float default random()", "0A000"],
       ["alter table countries add r timestamptz default statement_timestamp()", "0A000"],
       ["alter table countries add r timestamptz default now()", "ok"],

@@ -123,6 +123,43 @@ test("a leader updates its databases", async (t) => {
     t.equal(await server.value(next), before);
   });
 
+  await t.test("tables lose what version 1.0 has put on them, also one that is in use", async (t) => {
+    const define = (sql: string): string => `set local quorate.everywhere = on; ${sql}`;
+    await make(
+      "early",
+      `${old}; create extension quorate_sharding version '1.0';
+       select quorate.init_shard('s1', 's1', '{s1,s2}', array[quorate.own_identifier(), quorate.own_identifier()])`,
+    );
+    await inDatabase(
+      "early",
+      define(`create table busy (n int, k serial); create table heir () inherits (busy);
+        create table parts (id serial, k int) partition by list (id); create table part partition of parts default;
+        select quorate.shard_table('busy', 'k'), quorate.shard_table('parts', 'k');
+        create table copied (like part including all)`),
+    );
+    const oursSql = `select string_agg(distinct id::regclass::text, ' ') from (
+      select conrelid from pg_constraint where conname = 'quorate_here'
+      union select adrelid from pg_attrdef where pg_get_expr(adbin, adrelid) ~ 'quorate') ours (id)`;
+    const stateSql = "select array[quorate.definitions_digest(), quorate.map_version()]";
+    const before = await inDatabase("early", stateSql);
+    t.equal(await inDatabase("early", oursSql), "busy copied heir part parts", "control");
+    const holder = await server.connect("", "early");
+    await holder.query("begin; lock only busy in access share mode");
+    t.equal(await round(), "busy");
+    t.equal(await inDatabase("early", versionsSql), library);
+    t.equal(await inDatabase("early", oursSql), "busy heir");
+    t.same(await inDatabase("early", stateSql), before, "other shards notice nothing");
+    await t.rejects(inDatabase("early", "insert into busy values (0, 2)"), { code: "23514" });
+    await holder.end();
+    t.equal(await round(), "done");
+    t.equal(await inDatabase("early", oursSql), null);
+    t.same(await inDatabase("early", stateSql), before, "nor afterwards");
+    for (const table of ["busy", "heir", "parts"]) {
+      await t.rejects(inDatabase("early", `insert into ${table} values (0, 2)`), { code: "23514" }, table);
+      await t.resolves(inDatabase("early", `insert into ${table} values (0, 1)`));
+    }
+  });
+
   await t.test("a lock is not waited for", async (t) => {
     await make("locked");
     const holder = await server.connect("", "locked");

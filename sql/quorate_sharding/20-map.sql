@@ -173,6 +173,8 @@ RETURN (
 			'expression', CASE
 				WHEN a.attnum = key AND a.attidentity <> '' THEN format('quorate.next_key(%L::regclass)', relation::regclass)
 				WHEN a.attidentity <> '' THEN format('quorate.next_value(%L::regclass, %s)', relation::regclass, a.attnum)
+				WHEN a.attnum = key AND quorate.serial_sequence(d) IS NOT NULL
+					THEN format('quorate.next_id(%L::regclass)', quorate.serial_sequence(d))
 				-- The text of a constant of money depends on the session that reads the map.
 				WHEN coalesce(d.adbin, t.typdefaultbin)::text ~ ':consttype 79[01] ' THEN NULL
 				WHEN a.attnum = key OR (d.adbin IS NOT NULL AND a.attgenerated = ''

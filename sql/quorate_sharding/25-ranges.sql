@@ -77,6 +77,7 @@ BEGIN
 	INSERT INTO quorate.decisions_kept VALUES (0);
 	INSERT INTO quorate.clock VALUES (0, 0);
 	PERFORM quorate.update_views();
+	PERFORM quorate.update_guards();
 	PERFORM quorate.announce_shard();
 END
 $$;

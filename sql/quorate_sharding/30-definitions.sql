@@ -16,15 +16,6 @@ BEGIN
 END
 $$;
 
--- By the stored expression, because pg_get_constraintdef() would lock the table.  What is NOT ENFORCED is never validated.
-CREATE FUNCTION quorate.has_guard(relation regclass, key smallint) RETURNS boolean
-LANGUAGE SQL STABLE
-RETURN coalesce((
-	SELECT c.convalidated AND c.conbin::text ~
-		format('^[{]FUNCEXPR :funcid %s [^{]*[{]VAR :varno 1 :varattno -6 [^{]*[{]VAR :varno 1 :varattno %s [^{]*$',
-			'quorate.here(oid, anyelement)'::regprocedure::oid, key)
-	FROM pg_constraint c WHERE c.conrelid = relation AND c.contypid = 0 AND c.conname = 'quorate_here'), false);
-
 CREATE FUNCTION quorate.set_kind(target regclass, new_kind text, key_name text) RETURNS void
 LANGUAGE plpgsql
 AS $$
@@ -50,15 +41,9 @@ BEGIN
 	IF NOT k.attnotnull THEN
 		PERFORM quorate.run_as_owner(target, format('ALTER TABLE %s ALTER %I SET NOT NULL', target, key_name));
 	END IF;
-	IF NOT quorate.has_guard(target, k.attnum) THEN
-		IF EXISTS (SELECT FROM pg_constraint c WHERE c.conrelid = target AND c.contypid = 0 AND c.conname = 'quorate_here') THEN
-			EXECUTE format('ALTER TABLE %s DROP CONSTRAINT quorate_here', target);
-		END IF;
-		-- Not on a partitioned table: ATTACH PARTITION would demand it of the new partition.
-		IF new_kind = 'sharded' AND r.relkind = 'r' THEN
-			EXECUTE format('ALTER TABLE %s ADD CONSTRAINT quorate_here CHECK (quorate.here(tableoid, %I))', target, key_name);
-		END IF;
-	END IF;
+	PERFORM quorate.convert_table(target);
+	DELETE FROM quorate.copied_guards g WHERE g.relation = target;
+	PERFORM quorate.update_guards(ARRAY[target::oid]);
 	PERFORM quorate.set_kind(i.inhrelid, new_kind, key_name) FROM pg_inherits i WHERE i.inhparent = target;
 END
 $$;
@@ -117,27 +102,6 @@ BEGIN
 END
 $$;
 
--- For COPY.  See extension/src/sharding/executor/sequences.c.
-CREATE FUNCTION quorate.update_defaults(scope oid[] DEFAULT quorate.all_relations()) RETURNS void
-LANGUAGE plpgsql
-AS $$
-DECLARE
-	r record;
-BEGIN
-	FOR r IN
-		SELECT t.relation, a.attname, quorate.serial_sequence(d) AS sequence
-		FROM quorate.tables t
-		JOIN pg_attrdef d ON d.adrelid = t.relation
-		JOIN pg_attribute a ON a.attrelid = d.adrelid AND a.attnum = d.adnum
-		WHERE t.relation = ANY (scope) AND t.kind <> 'reference'
-			AND strpos(d.adbin::text, ':funcid ' || 'nextval(regclass)'::regprocedure::oid || ' ') > 0
-	LOOP
-		CONTINUE WHEN r.sequence IS NULL;
-		EXECUTE format('ALTER TABLE ONLY %s ALTER %I SET DEFAULT quorate.next_id(%L::regclass)', r.relation, r.attname, r.sequence);
-	END LOOP;
-END
-$$;
-
 CREATE FUNCTION quorate.update_map(created oid[], scope oid[] DEFAULT quorate.all_relations()) RETURNS void
 LANGUAGE plpgsql
 AS $$
@@ -180,7 +144,7 @@ BEGIN
 		WHERE r.place <> r.home OR r.moved_by IS NOT NULL;
 	END LOOP;
 
-	PERFORM quorate.update_defaults(scope);
+	PERFORM quorate.update_guards(scope);
 END
 $$;
 

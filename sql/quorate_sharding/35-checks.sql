@@ -85,12 +85,9 @@ DECLARE
 	r record;
 BEGIN
 	FOR r IN
-		SELECT t.relation FROM quorate.tables t
-		WHERE t.relation = ANY (scope) AND t.kind = 'sharded' AND NOT quorate.has_guard(t.relation, t.key)
-			AND (SELECT c.relkind = 'r' FROM pg_class c WHERE c.oid = t.relation)
+		SELECT w.relation::regclass FROM quorate.wanted_guards w WHERE w.relation = ANY (scope) AND NOT quorate.has_guard(w.relation, w.key)
 	LOOP
-		RAISE invalid_table_definition USING MESSAGE = format('the sharded table %s needs its constraint quorate_here', r.relation),
-			HINT = 'Leave that constraint as it is. It keeps each row on its shard.';
+		RAISE invalid_table_definition USING MESSAGE = format('the sharded table %s has lost the trigger that keeps each row on its shard', r.relation);
 	END LOOP;
 END
 $$;

@@ -10,6 +10,13 @@ BEGIN ATOMIC
 			FROM pg_attribute a WHERE a.attrelid = c.oid AND c.reltype <> 0 AND a.attnum > 0 AND NOT a.attisdropped
 		UNION ALL SELECT (k.conrelid::regclass, k.contypid, k.conname, k.contype, k.conkey)::text
 			FROM pg_constraint k WHERE k.conrelid = c.oid
+		-- The constraint that the table would have in version 1.0.
+		UNION ALL SELECT (c.oid::regclass, 0, 'quorate_here'::text, 'c'::text, ARRAY[-6, a.attnum])::text
+			FROM pg_attribute a
+			WHERE a.attrelid = c.oid AND NOT a.attisdropped AND a.attnum = coalesce(
+					(SELECT w.key FROM quorate.wanted_guards w WHERE w.relation = c.oid),
+					(SELECT g.key FROM quorate.copied_guards g WHERE g.relation = c.oid))
+				AND NOT EXISTS (SELECT FROM pg_constraint k WHERE k.conrelid = c.oid AND k.contypid = 0 AND k.conname = 'quorate_here')
 		OFFSET 0) l (line)
 	WHERE c.oid = ANY (scope);
 END;

@@ -120,7 +120,7 @@ BEGIN
 END
 $$;
 
--- Tables whose key changes get the constraint of that side.  Children inherit it, and LIKE may have copied one to any table.
+-- The tables have the places of that side.  Those whose key has changed lose a constraint of version 1.0, too.
 CREATE FUNCTION quorate.replace_guards(id text, side text) RETURNS void
 LANGUAGE plpgsql
 AS $$
@@ -129,16 +129,11 @@ DECLARE
 		SELECT h.relation FROM quorate.held h WHERE h.move = id AND h.places->'old'->'key' IS DISTINCT FROM h.places->'new'->'key');
 BEGIN
 	LOOP
-		PERFORM quorate.unguarded(format('ALTER TABLE %s DROP CONSTRAINT quorate_here', c.conrelid::regclass))
-		FROM pg_constraint c WHERE c.conrelid = ANY (tables) AND c.conname = 'quorate_here' AND c.coninhcount = 0;
+		PERFORM quorate.convert_table(c.relation) FROM quorate.guard_constraints c WHERE c.relation = ANY (tables) AND NOT c.is_inherited;
 		EXIT WHEN NOT FOUND;
 	END LOOP;
-	PERFORM quorate.unguarded(format('ALTER TABLE %s ADD CONSTRAINT quorate_here CHECK (quorate.here(tableoid, %I)) NOT VALID',
-		h.relation, h.places->side->>'key'))
-	FROM quorate.held h JOIN pg_class c ON c.oid = h.relation
-	WHERE c.oid = ANY (tables) AND h.places->side ? 'key' AND c.relkind = 'r'
-		AND (c.relispartition OR NOT EXISTS (SELECT FROM pg_inherits i WHERE i.inhrelid = c.oid));
-	UPDATE pg_constraint c SET convalidated = true WHERE c.conrelid = ANY (tables) AND c.conname = 'quorate_here';
+	DELETE FROM quorate.copied_guards g WHERE g.relation = ANY (tables);
+	PERFORM quorate.update_guards(ARRAY(SELECT h.relation FROM quorate.held h WHERE h.move = id));
 END
 $$;
 
@@ -155,8 +150,8 @@ DECLARE
 	sums quorate.described_sums := (SELECT s FROM quorate.described_sums s);
 BEGIN
 	PERFORM quorate.check_not_replicated(ARRAY(SELECT h.relation FROM quorate.held h WHERE h.move = id));
+	PERFORM quorate.drop_guards(changed);
 	PERFORM quorate.alter_tables(id, side);
-	PERFORM quorate.replace_guards(id, side);
 	UPDATE quorate.tables t SET moved_by = pg_current_xact_id() FROM quorate.held h WHERE h.move = id AND h.relation = t.relation;
 	-- A database without shards has one place, without a name.
 	PERFORM quorate.set_table_place(h.relation, CASE WHEN quorate.map_version() IS NULL THEN '{"kind": "single", "shard": ""}' ELSE h.places->side END)
@@ -170,7 +165,7 @@ BEGIN
 	END LOOP;
 	UPDATE quorate.held h SET shadow = h.spare, spare = h.shadow WHERE h.move = id AND h.spare IS NOT NULL;
 	UPDATE quorate.shard SET version = version + 1;
-	PERFORM quorate.unguarded(format('SELECT quorate.update_defaults(%L)', changed)) FROM quorate.shard;
+	PERFORM quorate.replace_guards(id, side);
 	IF sums IS NOT NULL THEN
 		INSERT INTO quorate.described_sums SELECT sums.* ON CONFLICT DO NOTHING;
 		PERFORM quorate.describe_relations(changed ||

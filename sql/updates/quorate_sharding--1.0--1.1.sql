@@ -47,6 +47,8 @@ RETURN (
 			'expression', CASE
 				WHEN a.attnum = key AND a.attidentity <> '' THEN format('quorate.next_key(%L::regclass)', relation::regclass)
 				WHEN a.attidentity <> '' THEN format('quorate.next_value(%L::regclass, %s)', relation::regclass, a.attnum)
+				WHEN a.attnum = key AND quorate.serial_sequence(d) IS NOT NULL
+					THEN format('quorate.next_id(%L::regclass)', quorate.serial_sequence(d))
 				-- The text of a constant of money depends on the session that reads the map.
 				WHEN coalesce(d.adbin, t.typdefaultbin)::text ~ ':consttype 79[01] ' THEN NULL
 				WHEN a.attnum = key OR (d.adbin IS NOT NULL AND a.attgenerated = ''
@@ -118,23 +120,149 @@ RETURN (
 		'schemas', (SELECT jsonb_agg(nspname ORDER BY nspname) FROM pg_namespace WHERE nspname !~ '^pg_(toast|temp)'))
 	FROM quorate.shard s);
 
-CREATE FUNCTION quorate.update_defaults(scope oid[] DEFAULT quorate.all_relations()) RETURNS void
+-- A trigger takes the place of the constraint of a sharded table.
+CREATE VIEW quorate.wanted_guards AS
+	SELECT t.relation::oid, t.key FROM quorate.tables t
+	WHERE t.kind = 'sharded' AND (SELECT c.relkind = 'r' FROM pg_class c WHERE c.oid = t.relation)
+		AND (SELECT NOT a.attisdropped FROM pg_attribute a WHERE a.attrelid = t.relation AND a.attnum = t.key);
+
+CREATE FUNCTION quorate.refuse_row() RETURNS trigger
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
+AS $$
+BEGIN
+	RAISE check_violation USING MESSAGE = format('new row for relation "%s" violates check constraint "quorate_here"', TG_TABLE_NAME),
+		DETAIL = 'Its key belongs to another shard.', SCHEMA = TG_TABLE_SCHEMA, TABLE = TG_TABLE_NAME, CONSTRAINT = 'quorate_here';
+END
+$$;
+
+CREATE VIEW quorate.guards AS
+	SELECT g.oid, g.tgrelid AS relation, g.tgname AS name, substring(g.tgqual::text FROM ':varattno ([0-9]+) ')::smallint AS key
+	FROM pg_trigger g WHERE g.tgfoid = 'quorate.refuse_row()'::regprocedure AND g.tgisinternal;
+
+CREATE VIEW quorate.guard_constraints AS
+	SELECT c.conrelid AS relation, c.conkey[2] AS key, c.convalidated AS is_valid, c.coninhcount > 0 AS is_inherited
+	FROM pg_constraint c
+	WHERE c.contypid = 0 AND c.conname = 'quorate_here' AND c.conbin::text ~
+		format('^[{]FUNCEXPR :funcid %s [^{]*[{]VAR :varno 1 :varattno -6 [^{]*[{]VAR [^{]*$', 'quorate.here(oid, anyelement)'::regprocedure::oid);
+
+CREATE TABLE quorate.copied_guards (relation regclass PRIMARY KEY, key smallint NOT NULL);
+
+CREATE OR REPLACE FUNCTION quorate.has_guard(relation regclass, key smallint) RETURNS boolean
+LANGUAGE SQL STABLE
+RETURN EXISTS (SELECT FROM quorate.guards g WHERE g.relation = has_guard.relation AND g.key = has_guard.key)
+	OR EXISTS (SELECT FROM quorate.guard_constraints c WHERE c.relation = has_guard.relation AND c.key = has_guard.key AND c.is_valid);
+
+CREATE FUNCTION quorate.hide_trigger(target regclass, name name) RETURNS void
+LANGUAGE SQL
+RETURN quorate.unguarded(format($$
+	WITH hidden AS (UPDATE pg_trigger SET tgisinternal = true WHERE tgrelid = %1$s AND tgname = %2$L RETURNING tableoid, oid)
+	UPDATE pg_depend d SET deptype = 'a' FROM hidden h WHERE (d.classid, d.objid) = (h.tableoid, h.oid) AND d.refobjsubid > 0;
+	ALTER TABLE ONLY %3$s ENABLE ALWAYS TRIGGER %2$I$$, target::oid, name, target));
+
+CREATE FUNCTION quorate.drop_guards(scope oid[]) RETURNS void
+LANGUAGE plpgsql
+AS $$
+BEGIN
+	PERFORM quorate.unguarded(format('DROP TRIGGER %I ON %s', g.name, g.relation::regclass)) FROM quorate.guards g WHERE g.relation = ANY (scope);
+END
+$$;
+
+CREATE FUNCTION quorate.update_guards(scope oid[] DEFAULT quorate.all_relations()) RETURNS void
 LANGUAGE plpgsql
 AS $$
 DECLARE
 	r record;
 BEGIN
+	DELETE FROM quorate.copied_guards g WHERE g.relation = ANY (scope) AND NOT EXISTS (SELECT FROM pg_class c WHERE c.oid = g.relation);
 	FOR r IN
-		SELECT t.relation, a.attname, quorate.serial_sequence(d) AS sequence
-		FROM quorate.tables t
-		JOIN pg_attrdef d ON d.adrelid = t.relation
-		JOIN pg_attribute a ON a.attrelid = d.adrelid AND a.attnum = d.adnum
-		WHERE t.relation = ANY (scope) AND t.kind <> 'reference'
-			AND strpos(d.adbin::text, ':funcid ' || 'nextval(regclass)'::regprocedure::oid || ' ') > 0
+		SELECT g.relation FROM quorate.guards g
+		WHERE g.relation = ANY (scope) AND g.key IS DISTINCT FROM (SELECT w.key FROM quorate.wanted_guards w WHERE w.relation = g.relation)
 	LOOP
-		CONTINUE WHEN r.sequence IS NULL;
-		EXECUTE format('ALTER TABLE ONLY %s ALTER %I SET DEFAULT quorate.next_id(%L::regclass)', r.relation, r.attname, r.sequence);
+		PERFORM quorate.drop_guards(ARRAY[r.relation]);
 	END LOOP;
+	FOR r IN
+		SELECT w.relation::regclass, (SELECT a.attname FROM pg_attribute a WHERE a.attrelid = w.relation AND a.attnum = w.key) AS key
+		FROM quorate.wanted_guards w WHERE w.relation = ANY (scope) AND NOT quorate.has_guard(w.relation, w.key)
+	LOOP
+		PERFORM quorate.unguarded(format('CREATE TRIGGER "Quorate_ConstraintTrigger_here" AFTER INSERT OR UPDATE ON %s FOR EACH ROW '
+			'WHEN (NOT quorate.here(NEW.tableoid, NEW.%I)) EXECUTE FUNCTION quorate.refuse_row()', r.relation, r.key));
+		PERFORM quorate.hide_trigger(r.relation, 'Quorate_ConstraintTrigger_here');
+	END LOOP;
+	PERFORM quorate.unguarded(format('ALTER TABLE ONLY %s ENABLE ALWAYS TRIGGER %I', g.tgrelid::regclass, g.tgname))
+	FROM pg_trigger g
+	WHERE g.tgrelid = ANY (scope) AND g.tgisinternal AND g.tgenabled <> 'A'
+		AND (SELECT p.pronamespace = 'quorate'::regnamespace FROM pg_proc p WHERE p.oid = g.tgfoid);
+END
+$$;
+
+CREATE VIEW quorate.changed_defaults AS
+	SELECT d.adrelid AS relation, d.adnum, quorate.serial_sequence(d) AS sequence FROM pg_attrdef d
+	WHERE strpos(d.adbin::text, ':funcid ' || 'quorate.next_id(regclass)'::regprocedure::oid || ' ') > 0 AND quorate.serial_sequence(d) IS NOT NULL;
+
+CREATE FUNCTION quorate.update_defaults(scope oid[] DEFAULT quorate.all_relations()) RETURNS void
+LANGUAGE plpgsql
+AS $$
+BEGIN
+	PERFORM quorate.unguarded(format('ALTER TABLE ONLY %s ALTER %I SET DEFAULT nextval(%L::regclass)', d.relation::regclass, a.attname, d.sequence))
+	FROM quorate.changed_defaults d JOIN pg_attribute a ON a.attrelid = d.relation AND a.attnum = d.adnum WHERE d.relation = ANY (scope);
+END
+$$;
+
+CREATE FUNCTION quorate.convert_table(target regclass) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
+AS $$
+DECLARE
+	family oid[];
+BEGIN
+	IF EXISTS (SELECT FROM quorate.guard_constraints c WHERE c.relation = target AND NOT c.is_inherited) THEN
+		PERFORM quorate.unguarded(format('LOCK %s', target));
+		family := ARRAY(
+			WITH RECURSIVE f (member) AS (SELECT target::oid UNION SELECT i.inhrelid FROM f JOIN pg_inherits i ON i.inhparent = f.member) TABLE f);
+		INSERT INTO quorate.copied_guards
+		SELECT c.relation, c.key FROM quorate.guard_constraints c
+		WHERE c.relation = ANY (family) AND NOT EXISTS (SELECT FROM quorate.wanted_guards w WHERE w.relation = c.relation)
+		ON CONFLICT DO NOTHING;
+		PERFORM quorate.unguarded(format('ALTER TABLE %s DROP CONSTRAINT IF EXISTS quorate_here', target));
+		PERFORM quorate.update_guards(family);
+	END IF;
+	PERFORM quorate.update_defaults(ARRAY[target::oid]);
+END
+$$;
+
+CREATE FUNCTION quorate.unconverted_tables() RETURNS SETOF regclass
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	SELECT c.oid::regclass FROM pg_class c JOIN quorate.user_schemas n ON n.oid = c.relnamespace
+	WHERE c.relkind IN ('r', 'p') AND c.oid IN (
+		SELECT g.relation FROM quorate.guard_constraints g WHERE NOT g.is_inherited UNION SELECT d.relation FROM quorate.changed_defaults d);
+END;
+
+CREATE OR REPLACE FUNCTION quorate.replace_guards(id text, side text) RETURNS void
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	tables oid[] := ARRAY(
+		SELECT h.relation FROM quorate.held h WHERE h.move = id AND h.places->'old'->'key' IS DISTINCT FROM h.places->'new'->'key');
+BEGIN
+	LOOP
+		PERFORM quorate.convert_table(c.relation) FROM quorate.guard_constraints c WHERE c.relation = ANY (tables) AND NOT c.is_inherited;
+		EXIT WHEN NOT FOUND;
+	END LOOP;
+	DELETE FROM quorate.copied_guards g WHERE g.relation = ANY (tables);
+	PERFORM quorate.update_guards(ARRAY(SELECT h.relation FROM quorate.held h WHERE h.move = id));
+END
+$$;
+
+CREATE OR REPLACE FUNCTION quorate.become_added_shard(own name, model quorate.shard) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
+AS $$
+BEGIN
+	INSERT INTO quorate.shard VALUES (own, model.home, 0, 0, model.version, model.schema_version, model.next_type_id);
+	INSERT INTO quorate.decisions_kept VALUES (0);
+	INSERT INTO quorate.clock VALUES (0, 0);
+	PERFORM quorate.update_views();
+	PERFORM quorate.update_guards();
+	PERFORM quorate.announce_shard();
 END
 $$;
 
@@ -180,7 +308,7 @@ BEGIN
 		WHERE r.place <> r.home OR r.moved_by IS NOT NULL;
 	END LOOP;
 
-	PERFORM quorate.update_defaults(scope);
+	PERFORM quorate.update_guards(scope);
 END
 $$;
 
@@ -219,12 +347,9 @@ DECLARE
 	r record;
 BEGIN
 	FOR r IN
-		SELECT t.relation FROM quorate.tables t
-		WHERE t.relation = ANY (scope) AND t.kind = 'sharded' AND NOT quorate.has_guard(t.relation, t.key)
-			AND (SELECT c.relkind = 'r' FROM pg_class c WHERE c.oid = t.relation)
+		SELECT w.relation::regclass FROM quorate.wanted_guards w WHERE w.relation = ANY (scope) AND NOT quorate.has_guard(w.relation, w.key)
 	LOOP
-		RAISE invalid_table_definition USING MESSAGE = format('the sharded table %s needs its constraint quorate_here', r.relation),
-			HINT = 'Leave that constraint as it is. It keeps each row on its shard.';
+		RAISE invalid_table_definition USING MESSAGE = format('the sharded table %s has lost the trigger that keeps each row on its shard', r.relation);
 	END LOOP;
 END
 $$;
@@ -273,6 +398,13 @@ BEGIN ATOMIC
 			FROM pg_attribute a WHERE a.attrelid = c.oid AND c.reltype <> 0 AND a.attnum > 0 AND NOT a.attisdropped
 		UNION ALL SELECT (k.conrelid::regclass, k.contypid, k.conname, k.contype, k.conkey)::text
 			FROM pg_constraint k WHERE k.conrelid = c.oid
+		-- The constraint that the table would have in version 1.0.
+		UNION ALL SELECT (c.oid::regclass, 0, 'quorate_here'::text, 'c'::text, ARRAY[-6, a.attnum])::text
+			FROM pg_attribute a
+			WHERE a.attrelid = c.oid AND NOT a.attisdropped AND a.attnum = coalesce(
+					(SELECT w.key FROM quorate.wanted_guards w WHERE w.relation = c.oid),
+					(SELECT g.key FROM quorate.copied_guards g WHERE g.relation = c.oid))
+				AND NOT EXISTS (SELECT FROM pg_constraint k WHERE k.conrelid = c.oid AND k.contypid = 0 AND k.conname = 'quorate_here')
 		OFFSET 0) l (line)
 	WHERE c.oid = ANY (scope);
 END;
@@ -502,15 +634,9 @@ BEGIN
 	IF NOT k.attnotnull THEN
 		PERFORM quorate.run_as_owner(target, format('ALTER TABLE %s ALTER %I SET NOT NULL', target, key_name));
 	END IF;
-	IF NOT quorate.has_guard(target, k.attnum) THEN
-		IF EXISTS (SELECT FROM pg_constraint c WHERE c.conrelid = target AND c.contypid = 0 AND c.conname = 'quorate_here') THEN
-			EXECUTE format('ALTER TABLE %s DROP CONSTRAINT quorate_here', target);
-		END IF;
-		-- Not on a partitioned table: ATTACH PARTITION would demand it of the new partition.
-		IF new_kind = 'sharded' AND r.relkind = 'r' THEN
-			EXECUTE format('ALTER TABLE %s ADD CONSTRAINT quorate_here CHECK (quorate.here(tableoid, %I))', target, key_name);
-		END IF;
-	END IF;
+	PERFORM quorate.convert_table(target);
+	DELETE FROM quorate.copied_guards g WHERE g.relation = target;
+	PERFORM quorate.update_guards(ARRAY[target::oid]);
 	PERFORM quorate.set_kind(i.inhrelid, new_kind, key_name) FROM pg_inherits i WHERE i.inhparent = target;
 END
 $$;
@@ -541,8 +667,8 @@ DECLARE
 	sums quorate.described_sums := (SELECT s FROM quorate.described_sums s);
 BEGIN
 	PERFORM quorate.check_not_replicated(ARRAY(SELECT h.relation FROM quorate.held h WHERE h.move = id));
+	PERFORM quorate.drop_guards(changed);
 	PERFORM quorate.alter_tables(id, side);
-	PERFORM quorate.replace_guards(id, side);
 	UPDATE quorate.tables t SET moved_by = pg_current_xact_id() FROM quorate.held h WHERE h.move = id AND h.relation = t.relation;
 	-- A database without shards has one place, without a name.
 	PERFORM quorate.set_table_place(h.relation, CASE WHEN quorate.map_version() IS NULL THEN '{"kind": "single", "shard": ""}' ELSE h.places->side END)
@@ -556,7 +682,7 @@ BEGIN
 	END LOOP;
 	UPDATE quorate.held h SET shadow = h.spare, spare = h.shadow WHERE h.move = id AND h.spare IS NOT NULL;
 	UPDATE quorate.shard SET version = version + 1;
-	PERFORM quorate.unguarded(format('SELECT quorate.update_defaults(%L)', changed)) FROM quorate.shard;
+	PERFORM quorate.replace_guards(id, side);
 	IF sums IS NOT NULL THEN
 		INSERT INTO quorate.described_sums SELECT sums.* ON CONFLICT DO NOTHING;
 		PERFORM quorate.describe_relations(changed ||
@@ -573,6 +699,8 @@ DECLARE
 		'update_defaults', 'update_map', 'update_views', 'check_keys', 'check_guards', 'check_foreign_keys',
 		'check_hidden_queries', 'check_resharded_tables', 'definitions_of', 'other_definitions', 'users_of',
 		'change_number', 'describe_relations', 'reset_described', 'check_changes', 'check_definitions',
+		'wanted_guards', 'refuse_row', 'guards', 'guard_constraints', 'copied_guards', 'hide_trigger', 'drop_guards', 'update_guards',
+		'changed_defaults', 'convert_table', 'unconverted_tables',
 		'check_changed_foreign_keys', 'quick_digest', 'map_since', 'check_places'];
 	r record;
 BEGIN
@@ -1586,3 +1714,19 @@ END
 $$;
 
 GRANT EXECUTE ON FUNCTION quorate.unshard_function, quorate.read_copies, quorate.digest_copies, quorate.exact_text TO PUBLIC;
+
+-- Last, because clients queue behind these locks.  The sidecar converts the tables that are in use or too many, one at a time.
+DO $$
+DECLARE
+	target regclass;
+BEGIN
+	FOR target IN SELECT quorate.unconverted_tables() LIMIT 50 LOOP
+		BEGIN
+			PERFORM quorate.unguarded(format('LOCK %s NOWAIT', target));
+			PERFORM quorate.convert_table(target);
+		EXCEPTION WHEN lock_not_available THEN
+			NULL;
+		END;
+	END LOOP;
+END
+$$;

@@ -92,7 +92,7 @@ async function becomeShard(both: Both, shard: string): Promise<void> {
   const [state] = await column(both.home, "select to_json(s)::text from quorate.shard s");
   await both.added.query("begin");
   await nameDerivedKeys(both);
-  for (const table of ["shards", "tables", "functions", "schemas"]) {
+  for (const table of ["shards", "tables", "functions", "schemas", "copied_guards"]) {
     await copyRows(both, `quorate.${table}`);
   }
   // Home's transaction IDs mean nothing here.

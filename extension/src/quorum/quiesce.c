@@ -176,7 +176,7 @@ hold_ExecutorStart(QueryDesc *queryDesc, int eflags)
 		standard_ExecutorStart(queryDesc, eflags);
 	if (is_shard())
 	{
-		shard_prepare_constraints(queryDesc->estate);
+		shard_prepare_guards(queryDesc->estate);
 		shard_watch_copies(queryDesc);
 		shard_watch_keys(queryDesc, eflags);
 	}

@@ -68,7 +68,7 @@ const listSql = {
   materializedViews: tablesWhere("relkind = 'm'"),
   inTablespaces: tablesWhere("reltablespace <> 0"),
   firingOnReplicas: `select format('%s ENABLE TRIGGER %I', name, tgname) from ${relations} c
-    join pg_trigger on tgrelid = c.oid where tgenabled in ('A', 'R') and tgname !~ '^${ownPrefix}'
+    join pg_trigger on tgrelid = c.oid where tgenabled in ('A', 'R') and not tgisinternal and tgname !~ '^${ownPrefix}'
     union all select format('%s ENABLE RULE %I', name, rulename) from ${relations} c
     join pg_rewrite on ev_class = c.oid where ev_enabled in ('A', 'R')`,
   inOurSchema: `select c.oid::regclass::text from pg_class c

@@ -16,6 +16,8 @@ export interface Catalog {
   versionsIn(database: Database): Promise<Versions>;
   /** In one transaction. */
   update(database: Database, extensions: readonly string[], version: string): Promise<void>;
+  /** What an update of a shard has left, because tables were in use or too many. Each gets a transaction of its own. */
+  convertTables(database: Database, goesOn: () => boolean): Promise<void>;
   /** Returns how many were missing. */
   complete(steps: readonly RoleStep[]): Promise<number>;
   end(): Promise<void>;
@@ -36,6 +38,10 @@ const declareSql = `create function pg_temp.run_in_database(oid, text) returns t
 
 const versionsSql = `select coalesce(json_object_agg(extname, extversion), '{}') from pg_extension
   where extname in (${ownExtensions.map(pg.escapeLiteral).join(", ")})`;
+
+/** An answer has at most 1 kB. Tables that stay busy must not hide the others. */
+const unconvertedSql = `select coalesce(json_agg(id), '[]')
+  from (select id::oid from quorate.unconverted_tables() id order by random() limit 50) chosen`;
 
 /** By SQLSTATE. An earlier release let a superuser close the database, or drop it. */
 const reopening: Readonly<Record<string, string>> = {
@@ -75,6 +81,22 @@ export async function openCatalog({ socketDirectory, port }: LocalServer): Promi
     async update(database, extensions, version) {
       const to = pg.escapeLiteral(version);
       await runIn(database, extensions.map((name) => `alter extension ${name} update to ${to}`).join("; "));
+    },
+    async convertTables(database, goesOn) {
+      const failures: unknown[] = [];
+      while (failures.length === 0 && goesOn()) {
+        const tables: string[] = JSON.parse(await runIn(database, unconvertedSql));
+        if (tables.length === 0) {
+          return;
+        }
+        for (const table of tables) {
+          const sql = `select quorate.convert_table(${pg.escapeLiteral(table)})`;
+          await (goesOn() && runIn(database, sql).catch((error: unknown) => failures.push(error)));
+        }
+      }
+      if (failures.length > 0) {
+        throw failures[0];
+      }
     },
     async complete(steps) {
       const { rows } = await client.query(`select array[${steps.map(({ has }) => has).join(", ")}] as has`);

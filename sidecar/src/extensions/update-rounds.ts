@@ -106,7 +106,7 @@ export class UpdateRounds {
       for (const database of await this.#list(catalog)) {
         if (goesOn() && !visited.has(database.oid)) {
           visited.add(database.oid);
-          await this.#visit(catalog, database, mayUpdate);
+          await this.#visit(catalog, database, mayUpdate, goesOn);
         }
       }
     }
@@ -139,7 +139,7 @@ export class UpdateRounds {
     return databases;
   }
 
-  async #visit(catalog: Catalog, database: Database, mayUpdate: () => Promise<boolean>): Promise<void> {
+  async #visit(catalog: Catalog, database: Database, mayUpdate: () => Promise<boolean>, goesOn: () => boolean): Promise<void> {
     const { nowMs, logger } = this.#options;
     const known = this.#known.get(database.oid);
     const isSettled = known?.finding.kind === "current" || known?.finding.kind === "newer";
@@ -151,11 +151,18 @@ export class UpdateRounds {
     }
     let finding: Finding;
     try {
-      finding = findingOf(await catalog.versionsIn(database), this.#library);
+      const versions = await catalog.versionsIn(database);
+      finding = findingOf(versions, this.#library);
       if (finding.kind === "outdated" && (await mayUpdate())) {
         await catalog.update(database, finding.extensions, this.#library);
         logger.info({ database: database.name, version: this.#library }, "the extensions were updated");
         finding = { kind: "current" };
+      }
+      if (finding.kind === "current" && versions.quorate_sharding !== undefined) {
+        await catalog.convertTables(database, goesOn);
+        if (!goesOn()) {
+          return;
+        }
       }
     } catch (error) {
       finding = { kind: "failing", why: messageOf(error), isBusy: passing.has(codeOf(error) ?? "") };

@@ -3,7 +3,7 @@
  * keys.c
  *	  The hash of a key, and whether it belongs to this shard.
  *
- * A shard has one range of hashes (map.c).  The constraint of each sharded
+ * A shard has one range of hashes (map.c).  The guard of each sharded
  * table compares the hash of a row's key with that range.
  *
  * Runs in all backends of a database.  No locks but those of map.c.
@@ -71,9 +71,9 @@ shard_key_is_here(Datum key, Oid type)
 }
 
 /*
- * (table, key): the constraint of a sharded table.  LIKE and pg_dump copy it to
- * tables that aren't sharded, and there it must hold for all rows.  Logical
- * replication doesn't tell a constraint its table.
+ * (table, key): the condition of a sharded table's guard.  In version 1.0 it is
+ * a constraint.  LIKE and pg_dump copy that to tables that aren't sharded, and
+ * there it must hold for all rows.  Logical replication doesn't tell it its table.
  */
 Datum
 quorate_sql_here(PG_FUNCTION_ARGS)

@@ -51,6 +51,7 @@
 #include "sharding/ddl/ddl.h"
 #include "sharding/executor/executor.h"
 #include "sharding/guards/guards.h"
+#include "sharding/planner/planner.h"
 #include "sharding/session/session.h"
 #include "sharding/transaction/transaction.h"
 #include "workflows/workflows.h"
@@ -106,6 +107,12 @@ static void
 run(Utility *u)
 {
 	u->next(u->pstmt, u->text, u->readOnlyTree, u->context, u->params, u->queryEnv, u->dest, u->qc);
+}
+
+static void
+run_copy(void *utility)
+{
+	run(utility);
 }
 
 static void
@@ -321,6 +328,7 @@ run_definition(Utility *u)
 	Node	   *node = u->pstmt->utilityStmt;
 	Definition	own = {definition, CurrentMemoryContext, NIL, InvalidOid, shard_is_filling(node)};
 	AlterTableStmt *alter = NULL;
+	List	   *unguarded = NIL;
 	bool		was_everywhere = shard_everywhere;
 	bool		was_after_writes = shard_is_after_writes;
 	Oid			unused_before = shard_unused_type_id;
@@ -342,6 +350,8 @@ run_definition(Utility *u)
 		shard_check_shadow(own.altered);
 		shard_check_not_held(own.altered);
 		shard_note_copy(own.altered);
+		u->pstmt = shard_spare_own_triggers(u->pstmt);
+		unguarded = shard_lift_guards(alter);
 	}
 
 	if (own.fills)
@@ -368,6 +378,7 @@ run_definition(Utility *u)
 	}
 	PG_END_TRY();
 
+	shard_restore_guards(unguarded);
 	if (OidIsValid(own.altered))
 		check_new_identities(alter, own.altered);
 	shard_renumber_types(node, own.created);
@@ -425,6 +436,7 @@ run_other(Utility *u)
 	bool		restarted = shard_restarts_identity;
 	bool		truncated_nested = shard_truncates_nested;
 	volatile bool has_snapshot = false;
+	volatile Oid filled = InvalidOid;
 
 	if (IsA(node, NotifyStmt) || shard_changes_definitions(node))
 		shard_enter_block(u->text, NULL);
@@ -436,6 +448,8 @@ run_other(Utility *u)
 		Oid			table = shard_check_copy((CopyStmt *) node, u->text);
 
 		has_snapshot = !((CopyStmt *) node)->is_from && shard_begin_copy_to(table);
+		if (((CopyStmt *) node)->is_from && !this_shard.is_home)
+			filled = table;
 	}
 	else if (IsA(node, NotifyStmt) || IsA(node, ListenStmt))
 		shard_check_notify();
@@ -469,7 +483,10 @@ run_other(Utility *u)
 	shard_truncates_nested = IsA(node, TruncateStmt) && u->context != PROCESS_UTILITY_TOPLEVEL;
 	PG_TRY();
 	{
-		run(u);
+		if (OidIsValid(filled))
+			shard_copy_with_blocks(filled, run_copy, u);
+		else
+			run(u);
 	}
 	PG_FINALLY();
 	{

@@ -8,7 +8,6 @@
  *	rows.c			Rows on their way from one shard to another.
  *	functions.c		A function's SELECT that needs the rows of all shards.
  *	sequences.c		Values of home's sequences on the other shards.
- *	constraints.c	Prepare a sharded table's constraint for the executor.
  *
  *-------------------------------------------------------------------------
  */
@@ -78,8 +77,5 @@ extern int	shard_take_settings(Datum settings, Keeping *keeping);
 /* sequences.c */
 extern Size shard_blocks_size(void);
 extern void shard_attach_blocks(void);
-
-/* constraints.c */
-extern void shard_prepare_constraints(EState *estate);
 
 #endif							/* QUORATE_SHARDING_EXECUTOR_H */

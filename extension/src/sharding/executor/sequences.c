@@ -18,9 +18,8 @@
  * drawn for its rows (quorate.drop_blocks()), and when rows have moved.
  *
  * The planner turns nextval() and identity columns into quorate.next_id()
- * (planner/sequence_calls.c).  COPY has no plan, so check_definitions() changes
- * the defaults of serial columns.  At home the planner puts a check in front of
- * currval() and setval().
+ * (planner/sequence_calls.c), as COPY does with nextval() in defaults.  At home
+ * the planner puts a check in front of currval() and setval().
  *
  * Runs in client backends of a shard.  Locks: nextval()'s lock on the sequence;
  * an object lock on it, between take_block() and setval(); a spinlock for each

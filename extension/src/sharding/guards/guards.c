@@ -12,7 +12,7 @@
  *	QR012	a function or a session would take this shard's rows for the whole table
  *	0A000	a reference table would be written only here
  *
- * A row in the wrong place is refused by the table's constraint.
+ * A row in the wrong place is refused by the table's guard (rows.c).
  *
  * A query is the client's own if it has the text that the client sent.  Every
  * other query is nested, whatever has started it.  No function can catch a

@@ -6,6 +6,7 @@
  *	guards.c		Refuse statements whose answer would be wrong on this shard.
  *	callers.c		Refuse for all keys what would work only for the keys of this shard.
  *	promises.c		Refuse declared code that asks for another key.
+ *	rows.c			Help the trigger that keeps each row on its shard.
  *	ids.c			Let no column of type oid stand for a table, a function or the like.
  *	direct.c		Let nobody take one shard's rows for the whole table.
  *	replication.c	The guards of logical replication, which runs no plans.
@@ -57,6 +58,12 @@ extern void shard_check_policies(PlannedStmt *plan, RTEPermissionInfo *table);
 /* promises.c */
 extern Datum shard_call_for_key(FunctionCallInfo fcinfo, int64 hash);
 extern void shard_watch_keys(QueryDesc *query, int eflags);
+
+/* rows.c */
+extern void shard_prepare_guards(EState *estate);
+extern PlannedStmt *shard_spare_own_triggers(PlannedStmt *pstmt);
+extern List *shard_lift_guards(AlterTableStmt *alter);
+extern void shard_restore_guards(List *tables);
 
 /* ids.c */
 extern void shard_check_ids(Query *query);

@@ -102,7 +102,7 @@ shard_note_refusal(void)
 	return 0;
 }
 
-/* PostgreSQL raises this one, after quorate.here() has said no. */
+/* The table's guard raises this one, after quorate.here() has said no. */
 void
 shard_note_misplaced_row(void)
 {

@@ -151,5 +151,6 @@ extern bool shard_prepare_for_text(Node *node, Query *whole);
 
 /* sequence_calls.c */
 extern void shard_install_planner(void);
+extern void shard_copy_with_blocks(Oid relation, void (*copy) (void *), void *argument);
 
 #endif							/* QUORATE_SHARDING_PLANNER_H */

@@ -7,12 +7,17 @@
  * home, currval() and setval() need a check.  A planner hook replaces these
  * calls by the functions of executor/sequences.c.
  *
+ * COPY has no plan, and no hook.  It takes the defaults from this backend's
+ * relation cache, so they are replaced there while it runs.  The catalog keeps
+ * what the application has defined.
+ *
  * Runs in backends of a shard.  No locks.
  *
  *-------------------------------------------------------------------------
  */
 #include "quorate.h"
 
+#include "access/table.h"
 #include "catalog/pg_proc.h"
 #include "nodes/makefuncs.h"
 #include "nodes/nodeFuncs.h"
@@ -20,10 +25,24 @@
 #include "parser/parse_coerce.h"
 #include "utils/builtins.h"
 #include "utils/fmgroids.h"
+#include "utils/inval.h"
+#include "utils/memutils.h"
+#include "utils/rel.h"
 #include "utils/syscache.h"
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/planner/planner.h"
+
+/* A running COPY.  Both lists have a text for each default of its table. */
+typedef struct Copy
+{
+	struct Copy *outer;
+	Relation	table;
+	List	   *stored;
+	List	   *redirected;
+} Copy;
+
+static Copy *running_copy = NULL;
 
 static planner_hook_type next_planner = NULL;
 
@@ -110,6 +129,65 @@ plan_with_blocks(Query *query, const char *text, int options, ParamListInfo para
 	if (is_shard() && must_be_redirected((Node *) query, NULL))
 		query = (Query *) redirect((Node *) query, NULL);
 	return (next_planner ? next_planner : standard_planner) (query, text, options, params);
+}
+
+static void
+replace_defaults(Relation table, List *from, List *to)
+{
+	TupleConstr *constraints = RelationGetDescr(table)->constr;
+
+	for (int i = 0; constraints != NULL && i < Min(constraints->num_defval, list_length(from)); i++)
+	{
+		char	   *old = constraints->defval[i].adbin;
+
+		if (list_nth(from, i) == list_nth(to, i) || strcmp(old, list_nth(from, i)) != 0)
+			continue;
+		constraints->defval[i].adbin = MemoryContextStrdup(CacheMemoryContext, list_nth(to, i));
+		pfree(old);
+	}
+}
+
+/* ANALYZE may make PostgreSQL read the table's defaults again, before COPY has taken them. */
+static void
+redirect_again(Datum arg, Oid relation)
+{
+	for (Copy *copy = running_copy; copy != NULL; copy = copy->outer)
+		replace_defaults(copy->table, copy->stored, copy->redirected);
+}
+
+/* Away from home: runs a COPY into this table, which is locked. */
+void
+shard_copy_with_blocks(Oid relation, void (*copy) (void *), void *argument)
+{
+	static bool listens = false;
+	Copy		own = {running_copy, table_open(relation, NoLock), NIL, NIL};
+	TupleConstr *constraints = RelationGetDescr(own.table)->constr;
+
+	for (int i = 0; constraints != NULL && i < constraints->num_defval; i++)
+		own.stored = lappend(own.stored, pstrdup(constraints->defval[i].adbin));
+	foreach_ptr(char, text, own.stored)
+	{
+		Node	   *value = stringToNode(text);
+
+		own.redirected = lappend(own.redirected, must_be_redirected(value, NULL) ? nodeToString(redirect(value, NULL)) : text);
+	}
+	if (!listens)
+		CacheRegisterRelcacheCallback(redirect_again, (Datum) 0);
+	listens = true;
+
+	running_copy = &own;
+	PG_TRY();
+	{
+		replace_defaults(own.table, own.stored, own.redirected);
+		copy(argument);
+	}
+	PG_FINALLY();
+	{
+		running_copy = own.outer;
+		replace_defaults(own.table, own.redirected, own.stored);
+	}
+	PG_END_TRY();
+	table_close(own.table, NoLock);
 }
 
 void

@@ -51,9 +51,6 @@ const descriptions = [
   ...["\\d orders_pkey", "\\d customers_id_seq", "\\sv spent", "\\sf twice", "select * from orders \\gdesc"],
 ];
 
-/** A sharded table has one more constraint. */
-const withoutGuard = (text: string): string => text.replace(/^Check constraints:\n +"quorate_here".*\n/m, "");
-
 async function contentsOf(database: Database): Promise<string> {
   const lines: string[] = [];
   for (const table of tables) {
