@@ -66,7 +66,8 @@ test("schema tools see what they see without shards", async (t) => {
       kind int references app.kinds, primary key (tenant, id));
     create table app.events (tenant int not null, id serial, day int) partition by list (day);
     create table app.events1 partition of app.events for values in (1)`;
-  const later = "create table app.archive (like app.notes including all); alter table app.events add body text";
+  const later =
+    "create table app.archive (like app.notes including all); alter table app.events add body text";
   const seenSql = `select format('%s %s %s', conrelid::regclass, conname, pg_get_constraintdef(oid))
       from pg_constraint where connamespace = 'app'::regnamespace
     union all select format('%s %s %s %s', table_name, column_name, is_nullable, column_default)

@@ -77,7 +77,8 @@ test("guards of a shard", async (t) => {
       create function strays() returns trigger language plpgsql as 'begin new.customer = ${atHome}; return new; end';
       select quorate.shard_table('parts', 'customer')`);
     const add = (table: string, key: number): string => `insert into ${table} (customer) values (${key})`;
-    const strays = "create trigger strays before insert or update on parts for each row execute function strays()";
+    const strays =
+      "create trigger strays before insert or update on parts for each row execute function strays()";
     const guard = '"Quorate_ConstraintTrigger_here"';
     const admin = await connectTo(server, "s2", "postgres");
     await s2.run(`insert into parts values (${away}, 1)`);
@@ -88,7 +89,11 @@ test("guards of a shard", async (t) => {
       [s2, "parts", "alter table parts alter customer type bigint"],
       [s2, "parts", "alter table part2 disable trigger all"],
       [admin, "orders", "alter table orders disable trigger all"],
-      [admin, "orders", "alter table orders enable trigger all; set local session_replication_role = replica"],
+      [
+        admin,
+        "orders",
+        "alter table orders enable trigger all; set local session_replication_role = replica",
+      ],
       [admin, "parts", `alter table part2 disable trigger ${guard}`],
     ] as const) {
       const cases: Case[] = [
@@ -275,7 +280,10 @@ test("guards of a shard", async (t) => {
         "truncate orders; alter table orders drop constraint orders_customer_fkey, alter customer type text",
         "42P16",
       ],
-      [`alter table orders alter customer type bigint using ${atHome}`, "23514"],
+      [
+        `alter table orders drop constraint orders_customer_fkey, alter customer type bigint using ${atHome}`,
+        "23514",
+      ],
       ["alter table orders alter customer drop not null", "42P16"],
       ["alter table orders drop customer", "42P16"],
       ["alter table orders rename customer to buyer", "ok"],

@@ -137,6 +137,8 @@ test("a leader updates its databases", async (t) => {
         select quorate.shard_table('busy', 'k'), quorate.shard_table('parts', 'k');
         create table copied (like part including all)`),
     );
+    const insert = (table: string, key: number) =>
+      inDatabase("early", `set quorate_sharding.one_shard = on; insert into ${table} values (0, ${key})`);
     const oursSql = `select string_agg(distinct id::regclass::text, ' ') from (
       select conrelid from pg_constraint where conname = 'quorate_here'
       union select adrelid from pg_attrdef where pg_get_expr(adbin, adrelid) ~ 'quorate') ours (id)`;
@@ -149,14 +151,14 @@ test("a leader updates its databases", async (t) => {
     t.equal(await inDatabase("early", versionsSql), library);
     t.equal(await inDatabase("early", oursSql), "busy heir");
     t.same(await inDatabase("early", stateSql), before, "other shards notice nothing");
-    await t.rejects(inDatabase("early", "insert into busy values (0, 2)"), { code: "23514" });
+    await t.rejects(insert("busy", 2), { code: "23514" });
     await holder.end();
     t.equal(await round(), "done");
     t.equal(await inDatabase("early", oursSql), null);
     t.same(await inDatabase("early", stateSql), before, "nor afterwards");
     for (const table of ["busy", "heir", "parts"]) {
-      await t.rejects(inDatabase("early", `insert into ${table} values (0, 2)`), { code: "23514" }, table);
-      await t.resolves(inDatabase("early", `insert into ${table} values (0, 1)`));
+      await t.rejects(insert(table, 2), { code: "23514" }, table);
+      await t.resolves(insert(table, 1));
     }
   });
 

@@ -139,7 +139,12 @@ export class UpdateRounds {
     return databases;
   }
 
-  async #visit(catalog: Catalog, database: Database, mayUpdate: () => Promise<boolean>, goesOn: () => boolean): Promise<void> {
+  async #visit(
+    catalog: Catalog,
+    database: Database,
+    mayUpdate: () => Promise<boolean>,
+    goesOn: () => boolean,
+  ): Promise<void> {
     const { nowMs, logger } = this.#options;
     const known = this.#known.get(database.oid);
     const isSettled = known?.finding.kind === "current" || known?.finding.kind === "newer";

@@ -89,7 +89,7 @@ export const tools: Suite = {
     await answers.note(way, "the rows", contentsOf(database));
     for (const command of descriptions) {
       const said = database.client("psql", ["-X", "-v", "ON_ERROR_STOP=1"], {}, command);
-      await answers.note(way, command, said.then(withoutGuard));
+      await answers.note(way, command, said);
     }
     await answers.note(way, "pg_dump, restored into a new database", restored(database));
     return answers.of(way);
