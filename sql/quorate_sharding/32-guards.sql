@@ -84,7 +84,7 @@ BEGIN
 	END LOOP;
 	PERFORM quorate.unguarded(format('ALTER TABLE ONLY %s ENABLE ALWAYS TRIGGER %I', g.tgrelid::regclass, g.tgname))
 	FROM pg_trigger g
-	WHERE g.tgrelid = ANY (scope) AND g.tgisinternal AND g.tgenabled <> 'A'
+	WHERE g.tgrelid = ANY (scope) AND g.tgisinternal AND g.tgenabled <> 'A' AND g.tgfoid >= 16384
 		AND (SELECT p.pronamespace = 'quorate'::regnamespace FROM pg_proc p WHERE p.oid = g.tgfoid);
 END
 $$;
