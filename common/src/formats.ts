@@ -16,6 +16,7 @@ export const formats = {
   orchestratorConfig: { version: 1, writer: "people" },
   shardList: { version: 1, writer: "both" },
   cluster: { version: 1, writer: "both", versionKey: "version" },
+  shardPlan: { version: 1, writer: "both" },
   fleet: { version: 1, writer: "both" },
   host: { version: 1, writer: "both" },
   backupSecrets: { version: 1, writer: "quorate" },

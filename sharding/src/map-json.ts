@@ -117,7 +117,10 @@ function relationOf(fields: Fields, known: Known): Relation {
     }
     case "sharded": {
       const names = columns.map(({ name }) => name);
-      return { kind, columns, group: groupNamed(fields, known), key: oneOf(fields, "key", names) };
+      const place = isAbsent(fields["follows"])
+        ? { key: oneOf(fields, "key", names) }
+        : { key: "", follows: oneOf(fields, "follows", names) };
+      return { kind, columns, group: groupNamed(fields, known), ...place };
     }
     case "reference":
       return { kind, columns };

@@ -34,7 +34,10 @@ type Columns = { readonly columns: readonly TableColumn[] };
 export type ShardedTable = Columns & {
   readonly kind: "sharded";
   readonly group: Group;
+  /** Empty: it has no such column, and `follows`. */
   readonly key: string;
+  /** This column refers to a row of another sharded table, whose key and shard each row shares. */
+  readonly follows?: string;
 };
 
 /** `query`: as `pg_get_viewdef` writes it with an empty search path. Undefined: it can't be parsed. */

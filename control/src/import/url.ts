@@ -57,7 +57,7 @@ function readText(file: string, what: string, read = readTextFile): string {
 
 type Source = Pick<ImportWish, "source" | "secret">;
 
-function placesOf(hostList = "", portList = ""): { host: string; port: number }[] {
+function placesOf(hostList = "", portList = "", takesSocket = false): { host: string; port: number }[] {
   const [hosts, ports] = [hostList.split(","), portList.split(",")];
   return hosts.map((host, at) => {
     const port = Number(ports[ports.length === 1 ? 0 : at] || 5432);
@@ -65,7 +65,7 @@ function placesOf(hostList = "", portList = ""): { host: string; port: number }[
     if (host === "" || !fits || !(Number.isInteger(port) && port > 0 && port < 65_536)) {
       throw bad(`the URL needs a host and a valid port: ${connectionStringForm}`);
     }
-    if (host.startsWith("/")) {
+    if (host.startsWith("/") && !takesSocket) {
       throw bad("the URL names a socket: give an address that every node can reach");
     }
     return { host, port };
@@ -77,6 +77,7 @@ export function parseSources(
   url: string,
   passwordFile: string | undefined,
   environment: NodeJS.ProcessEnv,
+  { takesSocket = false } = {},
 ): Source[] {
   const parameters = parametersOf(url);
   const get = (name: keyof typeof variables): string | undefined =>
@@ -87,7 +88,7 @@ export function parseSources(
     return file && readText(file, name);
   };
   const [places, user, binding = "prefer"] = [
-    placesOf(get("host"), get("port")),
+    placesOf(get("host"), get("port"), takesSocket),
     get("user"),
     get("channel_binding"),
   ];

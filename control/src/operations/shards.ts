@@ -5,7 +5,7 @@ import { done } from "../report.ts";
 import { bySpec, shards, standalone } from "./capabilities.ts";
 import { optional, row } from "./row.ts";
 
-const { flag, text, texts } = optional;
+const { flag, text, texts, count } = optional;
 const name = z.string();
 const names = z.array(name);
 const requires = [standalone(), shards];
@@ -20,6 +20,12 @@ export const rows = {
     input: {},
     requires,
     run: async (home) => (await import("../shards/layout.ts")).listShards(home),
+  }),
+  "shard plan": row({
+    scope: "none",
+    input: { url: text, passwordFile: text, database: text, tenantTable: text, key: text, sample: count },
+    requires: [standalone("give it the database's URL", "by URL")],
+    run: async (target, input) => (await import("../advisor/plan.ts")).planShards(target, input),
   }),
   "shard compare": row({
     scope: "all",

@@ -57,6 +57,7 @@ export const rows = {
     input: {
       ...start,
       tables: z.array(z.string()),
+      plan: text,
       key: text,
       to: text,
       reference: set,

@@ -2,18 +2,21 @@
 
 import { addShadowsSql, isShardedSql } from "@quorate/config/sharding-extension.ts";
 import pg from "pg";
+import { type PlanFile, readPlan } from "../advisor/plan-file.ts";
 import type { Shard } from "../deployment/deployment.ts";
 import { describeAll } from "../deployment/observe.ts";
-import { cliErrors } from "../error-codes.ts";
-import { say } from "../report.ts";
+import { bad, cliErrors } from "../error-codes.ts";
+import { say, warn } from "../report.ts";
 import { formatTable } from "../status/cluster-status.ts";
 import { tellOfUncheckedCode } from "./code-check.ts";
-import { askHome, beginWorkflow, type StartOptions } from "./records.ts";
+import { askHome, askLeader, beginWorkflow, type StartOptions } from "./records.ts";
 import { watchUntilFollowing } from "./verbs.ts";
 
 export type TableOptions = StartOptions & { readonly name?: string };
 
 export type MoveOptions = TableOptions & {
+  /** A file. */
+  readonly plan?: string;
   readonly key?: string;
   readonly to?: string;
   readonly reference?: true;
@@ -52,9 +55,15 @@ function splitAtEquals(text: string): [string, string | undefined] {
 }
 
 /** What the wish of any one table says about functions. */
-function functionsOf({ declare, despite }: MoveOptions): object {
-  const declared = declare?.map(splitAtEquals).map(([name, argument]) => [name, argument ?? null]);
-  return { declare: declared && Object.fromEntries(declared), despite };
+function functionsOf({ declare = [], despite = [] }: MoveOptions, plan: PlanFile | undefined): object {
+  const given = declare.map(splitAtEquals).map(([name, argument]) => [name, argument ?? null]);
+  const parts = [plan ?? {}, ...Object.values(plan?.tables ?? {})] as Pick<PlanFile, "declare" | "despite">[];
+  const declared = [...parts.flatMap((part) => Object.entries(part.declare ?? {})), ...given];
+  const unchecked = [...parts.flatMap((part) => part.despite ?? []), ...despite];
+  return {
+    ...(declared.length > 0 && { declare: Object.fromEntries(declared) }),
+    ...(unchecked.length > 0 && { despite: unchecked }),
+  };
 }
 
 /** `argument`: TABLE, or TABLE=KEY. */
@@ -128,10 +137,25 @@ async function start(cluster: Shard, { plan, begin, wish, movesCode }: Start, op
   return await watchUntilFollowing(cluster, begun, options);
 }
 
-export function move(cluster: Shard, tables: readonly string[], options: MoveOptions) {
-  const places = tables
-    .map((each) => wishOf(each, options))
-    .map(([table, place], at) => [table, { ...place, ...(at === 0 && functionsOf(options)) }]);
+/** An import may have given it another name. */
+async function databaseOf(cluster: Shard, { database }: PlanFile): Promise<TableOptions> {
+  const sql = "select from pg_database where datname = $1";
+  return database !== undefined && (await askLeader(cluster, sql, database)).length > 0 ? { database } : {};
+}
+
+export async function move(cluster: Shard, tables: readonly string[], options: MoveOptions) {
+  if (tables.length > 0 === (options.plan !== undefined)) {
+    throw bad("name the tables, or give --plan, but not both");
+  }
+  const plan = options.plan === undefined ? undefined : readPlan(options.plan);
+  if (plan?.verdict === "don't shard") {
+    warn(`warning: ${options.plan} advises against sharding this database`);
+  }
+  const wishes = plan ? Object.entries(plan.tables) : tables.map((each) => wishOf(each, options));
+  const places = wishes.map(([table, place], at) => [
+    table,
+    { ...place, declare: undefined, despite: undefined, ...(at === 0 && functionsOf(options, plan)) },
+  ]);
   const wish = [JSON.stringify(Object.fromEntries(places))];
   return start(
     cluster,
@@ -141,7 +165,7 @@ export function move(cluster: Shard, tables: readonly string[], options: MoveOpt
       wish,
       movesCode: true,
     },
-    options,
+    { ...(plan && (await databaseOf(cluster, plan))), ...options },
   );
 }
 

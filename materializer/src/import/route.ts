@@ -1,4 +1,6 @@
 /** What tells gateways to send the database's clients to the side that serves (gateway/README.md#imports). */
+
+import { tlsChecks } from "@quorate/backup/source-login.ts";
 import {
   clockSecondsSql,
   importSettingSql,
@@ -10,7 +12,6 @@ import pg from "pg";
 import type { Turn } from "../mover.ts";
 import { column } from "./catalog.ts";
 import type { Import } from "./sides.ts";
-import { tlsChecks } from "./source.ts";
 
 const { escapeIdentifier: quoted, escapeLiteral: literal } = pg;
 

@@ -2,45 +2,14 @@
 
 import { writeFile } from "node:fs/promises";
 import path from "node:path";
-import { type ConnectionOptions, rootCertificates } from "node:tls";
-import { codeOf, messageOf } from "@quorate/common";
+import { rootCertificates } from "node:tls";
+import { loginConfig, wantsOtherKind } from "@quorate/backup/source-login.ts";
 import type { ImportWish } from "@quorate/config/import-wish.ts";
 import pg from "pg";
 import { formerLeader } from "../leaders.ts";
 import { clientConfig, type Server } from "../server.ts";
-import { requireChannelBinding } from "./channel-binding.ts";
 import { leftOutSessionSql } from "./left-out.ts";
 
-export function tlsChecks({ source: { sslmode, rootCert } }: ImportWish): "nothing" | "authority" | "name" {
-  if (sslmode === "verify-full") {
-    return "name";
-  }
-  return sslmode === "verify-ca" || rootCert !== undefined ? "authority" : "nothing";
-}
-
-function tlsOptions(wish: ImportWish): ConnectionOptions {
-  const { host, rootCert, cert } = wish.source;
-  const checks = tlsChecks(wish);
-  return {
-    host,
-    ca: rootCert,
-    cert,
-    key: wish.secret.key,
-    rejectUnauthorized: checks !== "nothing",
-    ...(checks !== "name" && { checkServerIdentity: () => undefined }),
-  };
-}
-
-function configOf(wish: ImportWish, usesTls: boolean): pg.ClientConfig {
-  const { host, port, user, database, options, needsChannelBinding } = wish.source;
-  const missing = () =>
-    Promise.reject(new Error("it asks for a password: give it in --password-file or PGPASSWORD"));
-  const password = wish.secret.password || missing;
-  const config = { host, port, user, database, password, options, ssl: usesTls && tlsOptions(wish) };
-  return needsChannelBinding === true ? requireChannelBinding(config) : config;
-}
-
-/** False if the server has no TLS, or if its pg_hba.conf wants the other kind of connection. */
 async function admits(name: string, config: pg.ClientConfig): Promise<boolean> {
   const client = new pg.Client(await clientConfig({ name, isOurs: false, address: async () => config }));
   client.on("error", () => undefined);
@@ -48,7 +17,7 @@ async function admits(name: string, config: pg.ClientConfig): Promise<boolean> {
     await client.connect();
     return true;
   } catch (error) {
-    if (codeOf(error) === "28000" || /does not support SSL/.test(messageOf(error))) {
+    if (wantsOtherKind(error)) {
       return false;
     }
     throw new Error(`can't connect to ${name}`, { cause: error });
@@ -68,7 +37,7 @@ export function oldServer(wish: ImportWish): Server {
   const triesTls = sslmode !== "disable" && sslmode !== "allow";
   if (wish.upgradeOf !== undefined) {
     const nodes = wish.upgradeOf.map((node) => ({
-      config: configOf(wishAt(wish, node), triesTls),
+      config: loginConfig(wishAt(wish, node), triesTls),
       sidecar: `${node.host}:${node.grpcPort}`,
     }));
     return formerLeader(`the old cluster's ${database}`, nodes);
@@ -79,8 +48,8 @@ export function oldServer(wish: ImportWish): Server {
     isOurs: false,
     sessionSql: leftOutSessionSql(wish),
     async address() {
-      usesTls ??= (await admits(name, configOf(wish, triesTls))) ? triesTls : !triesTls;
-      return configOf(wish, usesTls);
+      usesTls ??= (await admits(name, loginConfig(wish, triesTls))) ? triesTls : !triesTls;
+      return loginConfig(wish, usesTls);
     },
   };
 }

@@ -32,6 +32,8 @@ const main = path.join(root, isClone ? name : `dist/${name.replace(/\.ts$/, ".js
 // Its URL may have a password, and everybody can see the arguments of a process.
 if (process.argv.includes("import")) {
   process.title = "quorate import";
+} else if (process.argv.includes("shard") && process.argv.includes("plan")) {
+  process.title = "quorate shard plan";
 }
 
 function findNode() {

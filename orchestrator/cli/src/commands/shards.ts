@@ -1,10 +1,17 @@
 /** The verbs that change which shards there are, and their ranges. */
 
-import type { Command } from "commander";
+import { type Command, InvalidArgumentError } from "commander";
 import { group, jsonOption, localVerb, throttleOption, withAddress } from "./parts.ts";
 import { run, runs } from "./run.ts";
 
 const names = (text: string): string[] => text.split(",").map((name) => name.trim());
+
+function rowCount(text: string): number {
+  if (!/^\d{1,9}$/.test(text)) {
+    throw new InvalidArgumentError("Use a whole number, like 100000.");
+  }
+  return Number(text);
+}
 
 const acceptLimits = [
   "--accept-limits",
@@ -49,7 +56,29 @@ function addResharding(program: Command): void {
 }
 
 function addMembers(program: Command, exit: (code: number) => void): void {
-  const shard = group(program, "shard", "preview: list, compare, add or remove shards", "quorate shard list");
+  const shard = group(
+    program,
+    "shard",
+    "preview: plan, list, compare, add or remove shards",
+    "quorate shard list",
+  );
+  wholeVerb(
+    shard,
+    "plan",
+    "read any PostgreSQL, and say whether and how to shard it",
+    "quorate shard plan postgresql://admin@old.example.com/shop --json > plan.json",
+  )
+    .argument("[url]", "default: a database of this cluster")
+    .option("--password-file <file>", '"-" is the input (default: in the URL, or $PGPASSWORD)')
+    .option("--database <name>", "without a URL (default: the cluster's first one)")
+    .option("--tenant-table <table>", "it lists the tenants (default: the likeliest one)")
+    .option("--key <column>", "it names a row's tenant")
+    .option("--sample <rows>", "read about so many of a table (default: 20000)", rowCount)
+    .addOption(jsonOption())
+    .hook("preAction", () => {
+      process.title = "quorate shard plan"; // as in bin/quorate.js, which may be another process
+    })
+    .action(runs("shard plan", "url"));
   wholeVerb(shard, "list", "list the shards and their ranges of keys", "quorate shard list --json")
     .addOption(jsonOption())
     .action(runs("shard list"));

@@ -28,8 +28,15 @@ function addMoves(program: Command): void {
     "customers=id orders --key customer_id",
   )
     .argument(
-      "<table...>",
+      "[table...]",
       "tables that refer to each other move together; TABLE=COLUMN gives one its own key",
+    )
+    .addOption(
+      new Option("--plan <file>", 'all that "shard plan --json" has proposed').conflicts([
+        "key",
+        "to",
+        "reference",
+      ]),
     )
     .addOption(new Option("--key <column>", "shard them by this column").conflicts(["to", "reference"]))
     .addOption(new Option("--to <shard>", "put all their rows on this shard").conflicts("reference"))

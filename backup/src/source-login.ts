@@ -1,0 +1,41 @@
+/** The login at a foreign PostgreSQL, with sslmode as libpq treats it. */
+import type { ConnectionOptions } from "node:tls";
+import { codeOf, messageOf } from "@quorate/common";
+import type { ImportWish } from "@quorate/config/import-wish.ts";
+import type pg from "pg";
+import { requireChannelBinding } from "./channel-binding.ts";
+
+type Login = Pick<ImportWish, "source" | "secret">;
+
+export function tlsChecks({ source: { sslmode, rootCert } }: Login): "nothing" | "authority" | "name" {
+  if (sslmode === "verify-full") {
+    return "name";
+  }
+  return sslmode === "verify-ca" || rootCert !== undefined ? "authority" : "nothing";
+}
+
+function tlsOptions(wish: Login): ConnectionOptions {
+  const { host, rootCert, cert } = wish.source;
+  const checks = tlsChecks(wish);
+  return {
+    host,
+    ca: rootCert,
+    cert,
+    key: wish.secret.key,
+    rejectUnauthorized: checks !== "nothing",
+    ...(checks !== "name" && { checkServerIdentity: () => undefined }),
+  };
+}
+
+export function loginConfig(wish: Login, usesTls: boolean): pg.ClientConfig {
+  const { host, port, user, database, options, needsChannelBinding } = wish.source;
+  const missing = () =>
+    Promise.reject(new Error("it asks for a password: give it in --password-file or PGPASSWORD"));
+  const password = wish.secret.password || missing;
+  const config = { host, port, user, database, password, options, ssl: usesTls && tlsOptions(wish) };
+  return needsChannelBinding === true ? requireChannelBinding(config) : config;
+}
+
+/** The server has no TLS, or its pg_hba.conf wants the other kind of connection. */
+export const wantsOtherKind = (error: unknown): boolean =>
+  codeOf(error) === "28000" || /does not support SSL/.test(messageOf(error));

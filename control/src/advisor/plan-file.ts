@@ -1,0 +1,62 @@
+/** The file of `quorate move --plan`: what `quorate shard plan --json` has printed, or only its "tables". */
+import { readFileSync } from "node:fs";
+import { checkFormat, decodeText, formats, isJsonObject, messageOf, parseJsonText } from "@quorate/common";
+import { z } from "zod";
+import { bad } from "../error-codes.ts";
+
+const declare = z.record(z.string(), z.string().nullable()).optional();
+const despite = z.array(z.string()).optional();
+
+const place = z.union(
+  [
+    z.strictObject({ key: z.string().min(1), declare, despite }),
+    z.strictObject({ to: z.string().min(1), declare, despite }),
+    z.strictObject({ reference: z.literal(true), declare, despite }),
+  ],
+  { error: 'write {"key": "COLUMN"}, {"reference": true} or {"to": "SHARD"}, or leave the table out' },
+);
+
+const planSchema = z.object({
+  database: z.string().optional(),
+  verdict: z.string().optional(),
+  tables: z.record(z.string(), place),
+  declare,
+  despite,
+});
+
+export type PlanFile = z.infer<typeof planSchema>;
+
+export function parsePlan(text: string, file: string): PlanFile {
+  if (/^\s*(reading the catalogs|Tenants:)/.test(text)) {
+    throw bad(
+      `${file} has the text for people: save the output of "quorate shard plan --json", without 2>&1`,
+    );
+  }
+  const json = parseJsonText(text, file);
+  // A table may be called "tables", too.
+  const isWhole =
+    isJsonObject(json) && isJsonObject(json["tables"]) && !place.safeParse(json["tables"]).success;
+  if (isWhole) {
+    checkFormat(formats.shardPlan, json, file);
+  }
+  const parsed = planSchema.safeParse(isWhole ? json : { tables: json });
+  if (!parsed.success) {
+    const problems = parsed.error.issues.map(({ path, message }) => `${path.join(".")}: ${message}`);
+    throw bad([`${file} is no plan:`, ...problems].join("\n  "));
+  }
+  if (Object.keys(parsed.data.tables).length === 0) {
+    throw bad(`${file} gives no table another place`);
+  }
+  return parsed.data;
+}
+
+/** "-" is the standard input. */
+export function readPlan(file: string): PlanFile {
+  let bytes: Buffer;
+  try {
+    bytes = readFileSync(file === "-" ? 0 : file);
+  } catch (error) {
+    throw bad(`can't read the plan: ${messageOf(error)}`);
+  }
+  return parsePlan(decodeText(bytes, file), file);
+}

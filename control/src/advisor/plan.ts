@@ -1,0 +1,148 @@
+/** quorate shard plan: asks a database what sharding/src/advisor/ needs to know (docs/shard-an-application.md). */
+import { setFlagsFromString } from "node:v8";
+import { ownSession } from "@quorate/backup/local-sql.ts";
+import { codeOf, formats, stamped } from "@quorate/common";
+import {
+  type Advice,
+  type Answer,
+  adviceOf,
+  Catalog,
+  candidatesOf,
+  placementFor,
+  type Question,
+  questionsOf,
+  type Tenant,
+  tenantsBy,
+  tenantsIn,
+} from "@quorate/sharding/advisor.ts";
+import pg from "pg";
+import { leaderNode } from "../deployment/observe.ts";
+import { withSocketOf } from "../deployment/superuser.ts";
+import { findWhole, type Target } from "../deployment/target.ts";
+import { bad, cliErrors } from "../error-codes.ts";
+import { counted, note, say } from "../report.ts";
+import { readFacts, readStatements } from "./catalogs.ts";
+import { Reader } from "./reader.ts";
+import { describeAdvice } from "./view.ts";
+
+export type PlanOptions = {
+  readonly url?: string;
+  readonly passwordFile?: string;
+  readonly database?: string;
+  readonly tenantTable?: string;
+  readonly key?: string;
+  readonly sample?: number;
+};
+
+export type Plan = { readonly database: string } & Advice;
+
+const defaultSampleRows = 20_000;
+const sampleTimeoutMs = 5_000;
+/** For all samples together. */
+const mostSamplingMs = 120_000;
+const tellEveryMs = 3_000;
+
+function namedTenant(catalog: Catalog, { tenantTable, key }: PlanOptions): Tenant | undefined {
+  const { tables } = catalog.facts;
+  if (tenantTable !== undefined) {
+    const bare = (name: string): string => name.replaceAll('"', "").replace(/^public\./i, "");
+    const table =
+      tables.find(({ name }) => bare(name) === bare(tenantTable)) ??
+      tables.find(({ name }) => bare(name).toLowerCase() === bare(tenantTable).toLowerCase());
+    const tenant = table && tenantsIn(catalog, table);
+    if (tenant === undefined) {
+      throw bad(
+        table === undefined
+          ? `there is no table ${tenantTable}: name its schema, unless that is "public"`
+          : `${table.name} has no unique column of an integer type, text or uuid: name the tenants' column with --key`,
+      );
+    }
+    return { ...tenant, column: key ?? tenant.column };
+  }
+  const tenant = key === undefined ? undefined : tenantsBy(catalog, key);
+  if (key !== undefined && tenant === undefined) {
+    throw bad(`no table has a NOT NULL column "${key}" of a type that can be a key`);
+  }
+  return tenant;
+}
+
+/** A table that is slow, locked or forbidden costs only its own answer. */
+async function answersTo(reader: Reader, questions: readonly Question[]): Promise<Answer[]> {
+  const answers: Answer[] = [];
+  const sinceMs = performance.now();
+  let toldMs = Number.NEGATIVE_INFINITY;
+  for (const [at, question] of questions.entries()) {
+    if (performance.now() - toldMs > tellEveryMs) {
+      toldMs = performance.now();
+      say(`reading samples of rows: ${at + 1} of ${questions.length}`);
+    }
+    if (performance.now() - sinceMs > mostSamplingMs) {
+      answers.push({ ...question, problem: "the time for samples was used up. Try a lower --sample" });
+      continue;
+    }
+    try {
+      answers.push({ ...question, rows: await reader.ask(question.sql, sampleTimeoutMs) });
+    } catch (error) {
+      if (!(error instanceof pg.DatabaseError)) {
+        throw error;
+      }
+      const known = { "42501": "this role may not read all of them", "55P03": "they are locked" };
+      answers.push({ ...question, problem: known[error.code as keyof typeof known] ?? error.message });
+    }
+  }
+  return answers;
+}
+
+export async function planWith(reader: Reader, options: PlanOptions): Promise<Plan> {
+  const { database } = reader;
+  say(`reading the catalogs of database "${database}"`);
+  const catalog = new Catalog(await readFacts(reader));
+  say(`looking for tenants in ${counted(catalog.tables.size, "table")}`);
+  const candidates = candidatesOf(catalog);
+  const [best] = candidates.map(({ table, column, type }) => ({ table, column, type }));
+  const tenant = namedTenant(catalog, options) ?? best;
+  const placement = tenant && placementFor(catalog, tenant);
+  const statements = await readStatements(reader);
+  const { sample = defaultSampleRows } = options;
+  const answers = await answersTo(
+    reader,
+    placement && sample > 0 ? questionsOf(catalog, placement, sample) : [],
+  );
+  // V8's optimizer needs over 500 MB for the grammar.
+  setFlagsFromString("--no-wasm-dynamic-tiering");
+  setFlagsFromString("--no-wasm-tier-up");
+  const { loadModule, parseSync } = await import("libpg-query");
+  await loadModule();
+  const advice = adviceOf(
+    catalog,
+    { candidates, placement, answers, statements },
+    (text) => parseSync(text).stmts,
+  );
+  note(`\n${describeAdvice(advice)}`);
+  return stamped(formats.shardPlan, { database, ...advice });
+}
+
+export async function planShards(target: Target, options: PlanOptions): Promise<Plan> {
+  const { url, passwordFile } = options;
+  if (url !== undefined) {
+    if (options.database !== undefined) {
+      throw bad("the URL names the database: leave out --database");
+    }
+    await using reader = await Reader.at(url, passwordFile);
+    return await planWith(reader, options);
+  }
+  if (passwordFile !== undefined) {
+    throw bad("--password-file is for a URL: give one, or leave it out");
+  }
+  const cluster = await findWhole(target);
+  const { database = cluster.file.app.database } = options;
+  return withSocketOf(await leaderNode(cluster), async ({ socketDirectory: host, port }) => {
+    const config = { host, port, database, user: "postgres", options: ownSession };
+    await using reader = await Reader.open(config).catch((error: unknown) => {
+      throw codeOf(error) === "3D000"
+        ? cliErrors.error("refused", `there is no database "${database}": see "quorate database list"`)
+        : error;
+    });
+    return await planWith(reader, options);
+  });
+}

@@ -1,0 +1,116 @@
+/** quorate shard plan on a PostgreSQL without our extensions, and the file that quorate move takes. */
+import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import path from "node:path";
+import { startPostgres } from "@quorate/lab/servers/plain.ts";
+import pg from "pg";
+import tap, { test } from "tap";
+import { parsePlan, readPlan } from "../src/advisor/plan-file.ts";
+import { type Input, perform } from "../src/operations/index.ts";
+
+const postgres = await startPostgres({ shared_preload_libraries: "pg_stat_statements" });
+const admin = new pg.Client({ host: postgres.socket, port: postgres.port, user: "postgres" });
+await admin.connect();
+tap.teardown(() => admin.end().then(() => postgres.stop()));
+
+let printed = "";
+function plan(input: Input<"shard plan"> = {}, login = "postgres") {
+  const url = `postgresql://${login}@127.0.0.1:${postgres.port}/postgres`;
+  const event = (each: object): void => {
+    printed = "text" in each ? String(each.text) : printed;
+  };
+  return perform("shard plan", {}, { url, ...input }, { event });
+}
+
+await admin.query(`
+  create role reader login password 'secret'; create schema "Odd Place";
+  create table shops (id serial primary key, touched timestamptz);
+  create table users (id uuid primary key default gen_random_uuid(), shop_id int not null references shops, email text);
+  create unique index one_email on users (lower(email));
+  create table orders (id bigint generated always as identity primary key, shop_id int not null references shops, buyer uuid references users);
+  create table "Odd Place"."Line's" ("Order" bigint not null references orders, seller uuid references users);
+  create table events (shop_id int not null, at date) partition by range (at); create table events_all partition of events default;
+  create unlogged table carts (shop_id int not null); create table drafts (shop_id int references shops);
+  create policy own on carts using (exists (select from orders));
+  create view large as select * from orders;
+  create function touch() returns trigger language plpgsql as 'begin new.touched := now(); return new; end';
+  create trigger touch before update on shops for each row execute function touch();
+  insert into shops select from generate_series(1, 10); insert into users (shop_id) select id from shops;
+  insert into orders (shop_id, buyer) select shop_id, id from users, generate_series(1, 30);
+  insert into "Odd Place"."Line's" select id, buyer from orders;
+  insert into "Odd Place"."Line's" select o.id, u.id from orders o, users u where o.shop_id <> u.shop_id limit 2`);
+
+test("it proposes places, and lists all obstacles", async (t) => {
+  const found = await plan();
+  const byShop = { key: "shop_id" };
+  t.same(found.tables, {
+    ...{ shops: { reference: true }, users: byShop, orders: byShop, events: byShop, carts: byShop },
+    [`"Odd Place"."Line's"`]: { key: "Order" },
+  });
+  t.match(found, { verdict: "mend first", declare: { "touch()": null }, tenant: { table: "shops" } });
+  t.same(found.obstacles.map(({ level, topic }) => `${level} ${topic}`).sort(), [
+    "blocks crossing_rows",
+    "blocks policy",
+    "blocks unmovable",
+    "costs nullable_key",
+    "costs probed_index",
+    "costs reference_table",
+  ]);
+  t.match(found.obstacles[0]?.text, /^2 of 302 rows .* "Line's_seller_fkey"$/);
+  t.ok(Math.abs(Number(found.largestTenant) - 0.1) < 0.01);
+  t.match(printed, /No prediction .* lacks the view pg_stat_statements/);
+  t.same(parsePlan(JSON.stringify(found), "plan.json").tables, found.tables);
+});
+
+test("it predicts from pg_stat_statements, without its own statements", async (t) => {
+  await admin.query("create extension pg_stat_statements; select pg_stat_statements_reset()");
+  await plan();
+  for (const sql of [1, 2, 3]
+    .map((shop) => `select * from large where shop_id = ${shop}`)
+    .concat("table events")) {
+    await admin.query(sql);
+  }
+  t.match((await plan()).calls, { calls: 4, shares: { oneShard: 0.75, allShards: 0.25 } });
+  t.match(printed, /75% stay on one shard/);
+});
+
+test("locked and forbidden tables cost only their own samples", async (t) => {
+  await admin.query("begin; lock users");
+  const locked = await plan().finally(() => admin.query("rollback"));
+  t.match(locked.obstacles.at(-1), { topic: "unsampled", text: /they are locked/ });
+  const forbidden = await plan({}, "reader:secret");
+  t.match(forbidden.obstacles.at(-1), { topic: "unsampled", text: /may not read/ });
+  t.match(forbidden.calls, { problem: /pg_read_all_stats/ });
+  t.same([locked.tables, forbidden.tables], [(await plan({ sample: 50 })).tables, locked.tables]);
+});
+
+test("the tenants can be named, and bad input is refused", async (t) => {
+  t.match((await plan({ tenantTable: "Public.Users" })).tenant, { table: "users" });
+  t.match((await plan({ key: "shop_id" })).tenant, { table: "shops" });
+  await t.rejects(plan({ tenantTable: "nobody" }), /there is no table nobody/);
+  await t.rejects(plan({ key: "email" }), /no table has a NOT NULL column "email"/);
+  await t.rejects(plan({}, "reader:wrong"), /can't connect to .* password authentication failed/);
+  await admin.query("insert into orders (shop_id) select 1 from generate_series(1, 9000)");
+  t.match(await plan(), { verdict: "don't shard", reasons: [/^one tenant has \d+% of the rows/] });
+});
+
+test("a plan as people save and edit it", async (t) => {
+  const dir = mkdtempSync(path.join(tmpdir(), "quorate-"));
+  t.teardown(() => rmSync(dir, { recursive: true }));
+  const tables = { tables: { key: "a" }, b: { reference: true } };
+  const text = JSON.stringify({ tables, later: 1 }, undefined, 2).replaceAll("\n", "\r\n");
+  writeFileSync(path.join(dir, "plan"), `\ufeff${text}`, "utf16le");
+  t.same(readPlan(path.join(dir, "plan")), { tables });
+  t.same(parsePlan(JSON.stringify(tables), "f"), { tables }, "only its tables");
+  t.throws(() => readPlan(path.join(dir, "none")), /can't read the plan/);
+  for (const [bad, message] of [
+    ['{"tables": {"a": {"kye": "b"}}}', /tables\.a: write \{"key"/],
+    ['{"tables": {"a": {"key": "b"},}}', /line 1, column 31: .* remove the comma/],
+    ['{"tables": {}}', /gives no table another place/],
+    ['{"format": 2, "tables": {}}', /has format 2/],
+    ["[]", /is no plan/],
+    ["reading the catalogs of", /--json/],
+  ] as const) {
+    t.throws(() => parsePlan(bad, "f"), message);
+  }
+});

@@ -1,0 +1,205 @@
+/** Where the application's statements would run: those of pg_stat_statements, through the gateway's own planner. */
+import type { Node, RangeVar } from "libpg-query";
+import { keyTypes } from "../key-hash.ts";
+import { evenRanges, type ShardMap } from "../map.ts";
+import { mapFromJson, type Parser } from "../map-json.ts";
+import { planStatement } from "../planner/plan.ts";
+import { as, tagOf, walk } from "../planner/tree.ts";
+import type { ShardPlan } from "../plans.ts";
+import { errorOf } from "../refusals.ts";
+import { type ColumnFacts, shareOf, sumOf, type TableFacts } from "./facts.ts";
+import { type Catalog, isSharded, type Placement } from "./placement.ts";
+import { mayCross, sampleName } from "./samples.ts";
+
+export type Counted = { readonly text: string; readonly calls: number };
+
+/** "byId": it finds its row by a unique value, or a new row's parent. It asks further shards only if the likeliest one lacks that. */
+export const ways = ["oneShard", "byId", "allShards", "refused", "unread"] as const;
+export type Way = (typeof ways)[number];
+
+export type Prediction = {
+  /** Of statements that use the application's tables. */
+  readonly calls: number;
+  readonly shares: Readonly<Record<Way, number>>;
+  /** The most frequent of those that are refused or ask all shards. */
+  readonly statements: readonly (Counted & { readonly way: Way; readonly why?: string })[];
+};
+
+const mostShown = 10;
+const longestShown = 300;
+
+const columnJson = ({ name, type, default: own }: ColumnFacts): object => ({
+  name,
+  type,
+  default: own === "drawn" ? "volatile" : own,
+  expression: own && "NULL",
+});
+
+/** The columns whose value names one row, each with the column that it comes from in the end. */
+function idsOf(catalog: Catalog, placement: Placement, table: TableFacts): Record<string, string> {
+  const rootOf = (own: TableFacts, name: string, depth: number): string | undefined => {
+    const place = placement.places.get(own.name);
+    if (!isSharded(place) || (place.kind === "keyed" && place.key === name) || depth > 20) {
+      return undefined;
+    }
+    const isLink = catalog
+      .keysOf(own.name)
+      .filter((key) => key.isValid && key.partition === null && String(key.columns) === name);
+    const link = isLink.find(
+      (key) => mayCross(placement, key) || (place.kind === "follower" && place.by === key),
+    );
+    const above =
+      link && rootOf(catalog.tables.get(link.parent) as TableFacts, link.references[0] ?? "", depth + 1);
+    const isUnique = own.uniques.some(({ kind, columns }) => kind === "whole" && String(columns) === name);
+    return above ?? (isUnique ? `${own.schema}.${own.relname}.${name}` : undefined);
+  };
+  const typed = table.columns.filter(({ type }) => type !== null);
+  return Object.fromEntries(
+    typed.map(({ name }) => [name, rootOf(table, name, 0)]).filter(([, root]) => root !== undefined),
+  );
+}
+
+function placeJson(catalog: Catalog, placement: Placement, table: TableFacts): object {
+  const place = placement.places.get(table.name);
+  if (!isSharded(place)) {
+    return { kind: place?.kind, place: "s1" };
+  }
+  const ids = idsOf(catalog, placement, table);
+  const sharded = {
+    kind: "sharded",
+    group: placement.tenant.type,
+    ids,
+    keepsKey: Object.keys(ids).length > 0,
+  };
+  return { ...sharded, [place.kind === "keyed" ? "key" : "follows"]: place.key };
+}
+
+/** As `quorate.map()` would give it after the move, on two shards. */
+function mapAfter(catalog: Catalog, placement: Placement, parse: Parser): ShardMap {
+  const { tables, views, functions } = catalog.facts;
+  const shards = ["s1", "s2"];
+  const relations = [
+    ...tables.flatMap((table) => {
+      const own = { columns: table.columns.map(columnJson), ...placeJson(catalog, placement, table) };
+      return [table, ...table.partitions].map(({ schema, relname: name }) => ({ schema, name, ...own }));
+    }),
+    ...views.map(({ schema, relname: name, columns, definition }) => ({
+      schema,
+      name,
+      columns: columns.map((each) => ({ name: each })),
+      ...(definition === null ? { kind: "single", place: "s1" } : { kind: "view", definition }),
+    })),
+  ];
+  const routines = [
+    ...functions.map(({ schema, relname, volatility }) => ({
+      schema,
+      name: relname,
+      volatile: volatility === "volatile",
+    })),
+    ...["random", "nextval", "clock_timestamp", "gen_random_uuid"].map((name) => ({
+      schema: "pg_catalog",
+      name,
+    })),
+  ];
+  const json = {
+    version: 1,
+    schemaVersion: 1,
+    home: "s1",
+    shards: shards.map((name) => ({ name, identifier: name })),
+    groups: keyTypes.map((type) => ({ name: type, type, ranges: evenRanges(shards) })),
+    relations,
+    routines,
+  };
+  return mapFromJson(json, parse);
+}
+
+/** Parameters hide whether several keys are equal. Those of one statement mostly are, unless they are a list. */
+function wayOf(plan: ShardPlan, isIntoFollower: boolean): Way {
+  if ("byId" in plan && plan.byId !== undefined) {
+    return "byId";
+  }
+  switch (plan.kind) {
+    case "one":
+      return plan.keys.some((key) => key.kind === "parameter" && key.list)
+        ? wayOf(plan.otherwise, isIntoFollower)
+        : "oneShard";
+    case "place":
+    case "any":
+    case "rows":
+      return "oneShard";
+    case "computed": {
+      const source = wayOf(plan.source, false);
+      return isIntoFollower && source === "oneShard" ? "byId" : source;
+    }
+    case "refused":
+      return "refused";
+    default:
+      return "allShards";
+  }
+}
+
+/** The server puts a parameter in the place of each constant, also where the grammar has none. */
+const parsable = (text: string): string =>
+  text
+    .replace(/\b(interval|date|time(?:stamp(?:tz)?)?(?: with(?:out)? time zone)?) (\$\d+)/gi, "$2::$1")
+    .replace(/\b(extract ?\() ?\$\d+/gi, "$1year");
+
+function statementOf(text: string, parse: Parser): Node | undefined {
+  try {
+    return parse(parsable(text))?.[0]?.stmt;
+  } catch {
+    return undefined;
+  }
+}
+
+export function predict(
+  catalog: Catalog,
+  placement: Placement,
+  statements: readonly Counted[],
+  parse: Parser,
+): Prediction {
+  const map = mapAfter(catalog, placement, parse);
+  const searchPath = [...new Set(["public", ...map.schemas.keys()])].filter((name) => name !== "pg_catalog");
+  const setting = { map, searchPath };
+  const find = ({ schemaname, relname = "" }: RangeVar) =>
+    (schemaname === undefined ? searchPath : [schemaname])
+      .map((schema) => map.schemas.get(schema)?.relations.get(relname))
+      .find((relation) => relation !== undefined);
+  const judged = statements.flatMap((counted): Prediction["statements"] => {
+    const node = statementOf(counted.text, parse);
+    if (node === undefined) {
+      const isAboutRows = /^[\s(]*(select|insert|update|delete|merge|with|<insuff|\/\*)/i.test(counted.text);
+      return isAboutRows ? [{ ...counted, way: "unread" }] : [];
+    }
+    let usesTable = false;
+    walk(node, (_, value) => {
+      usesTable ||= value !== null && "relname" in (value as object) && find(value as RangeVar) !== undefined;
+      return !usesTable;
+    });
+    if (
+      !usesTable ||
+      counted.text.includes(sampleName) ||
+      !/^(Select|Insert|Update|Delete|Merge)/.test(tagOf(node))
+    ) {
+      return [];
+    }
+    const plan = planStatement(node, setting);
+    const target = find(as(node, "InsertStmt")?.relation ?? {});
+    const way = wayOf(plan, target?.kind === "sharded" && target.follows !== undefined);
+    return [{ ...counted, way, ...(plan.kind === "refused" && { why: errorOf(plan.refusal).message }) }];
+  });
+  const callsOf = (way?: Way): number =>
+    sumOf(judged, (each) => (each.way === (way ?? each.way) ? each.calls : 0));
+  const shares = Object.fromEntries(ways.map((way) => [way, shareOf(callsOf(way), callsOf())]));
+  const frequent = (way: Way) =>
+    judged
+      .filter((each) => each.way === way)
+      .sort((one, other) => other.calls - one.calls)
+      .slice(0, mostShown)
+      .map((each) => ({ ...each, text: each.text.replace(/[\s\p{Cc}]+/gu, " ").slice(0, longestShown) }));
+  return {
+    calls: callsOf(),
+    shares: shares as Prediction["shares"],
+    statements: [...frequent("refused"), ...frequent("allShards")],
+  };
+}

@@ -1,0 +1,310 @@
+/**
+ * Who the tenants are, and where each table goes for them. A *tenant table* has a NOT NULL column that names a tenant, or
+ * a chain of NOT NULL foreign keys to such a table. Those are sharded, their other parents become reference tables, and
+ * the rest stays single.
+ */
+import type { KeyType } from "../key-hash.ts";
+import { columnOf, type Facts, type ForeignKeyFacts, shareOf, sumOf, type TableFacts } from "./facts.ts";
+
+export type Tenant = {
+  /** Null: no table lists the tenants. */
+  readonly table: string | null;
+  /** What other tables call the key. */
+  readonly column: string;
+  readonly type: KeyType;
+};
+
+export type Sharded =
+  | { readonly kind: "keyed"; readonly key: string }
+  | { readonly kind: "follower"; readonly key: string; readonly by: ForeignKeyFacts };
+
+export type Place = Sharded | { readonly kind: "reference" | "single"; readonly why: string };
+
+export type Placement = {
+  readonly tenant: Tenant;
+  readonly places: ReadonlyMap<string, Place>;
+  /** With the table of tenants. */
+  readonly tenantTables: ReadonlySet<string>;
+  /** Tenant tables that aren't sharded, each with the foreign key that prevents it. */
+  readonly heldBack: ReadonlyMap<string, ForeignKeyFacts>;
+  /** From tables that can't be sharded, to tables that are too important to hold back. */
+  readonly blocking: readonly ForeignKeyFacts[];
+};
+
+export const isSharded = (place: Place | undefined): place is Sharded =>
+  place?.kind === "keyed" || place?.kind === "follower";
+
+/** Tables of up to this weight are held back for the sake of a foreign key, and the table of tenants is copied. */
+const smallWeight = 0.1;
+/** So that tables count where there are next to no rows. */
+const leastBytes = 1 << 20;
+const leastWrites = 100;
+const mostCandidates = 50;
+
+/** The facts by name, and what each table weighs: its shares of bytes and of writes. All weights add up to 1. */
+export class Catalog {
+  readonly facts: Facts;
+  readonly tables: ReadonlyMap<string, TableFacts>;
+  readonly #own: ReadonlyMap<string, readonly ForeignKeyFacts[]>;
+  readonly #incoming: ReadonlyMap<string, readonly ForeignKeyFacts[]>;
+  readonly #weights: ReadonlyMap<string, number>;
+
+  constructor(facts: Facts) {
+    const bytes = sumOf(facts.tables, (table) => table.bytes + leastBytes);
+    const writes = sumOf(facts.tables, (table) => table.writes + leastWrites);
+    const weightOf = (table: TableFacts): number =>
+      (shareOf(table.bytes + leastBytes, bytes) + shareOf(table.writes + leastWrites, writes)) / 2;
+    this.facts = facts;
+    this.tables = new Map(facts.tables.map((table) => [table.name, table]));
+    this.#own = Map.groupBy(facts.foreignKeys, ({ table }) => table);
+    this.#incoming = Map.groupBy(facts.foreignKeys, ({ parent }) => parent);
+    this.#weights = new Map(facts.tables.map((table) => [table.name, weightOf(table)]));
+  }
+
+  keysOf(table: string): readonly ForeignKeyFacts[] {
+    return this.#own.get(table) ?? [];
+  }
+
+  keysTo(table: string): readonly ForeignKeyFacts[] {
+    return this.#incoming.get(table) ?? [];
+  }
+
+  weightOf(tables: Iterable<string>): number {
+    return sumOf(tables, (name) => this.#weights.get(name) ?? 0);
+  }
+
+  canBeKey(table: string, name: string | undefined): name is string {
+    const column = columnOf(this.tables.get(table), name);
+    return (
+      column !== undefined && column.type !== null && !column.isNullable && column.default !== "generated"
+    );
+  }
+}
+
+function commonest(names: readonly string[]): string | undefined {
+  const groups = [...Map.groupBy(names, (name) => name)];
+  return groups.sort(([, one], [, other]) => other.length - one.length)[0]?.[0];
+}
+
+/** The column of the table of tenants that others refer to. */
+function keyOfTenants(catalog: Catalog, table: string): string | undefined {
+  const isOne = ({ length }: readonly string[]): boolean => length === 1;
+  const referred = catalog.keysTo(table).map(({ references }) => references);
+  const unique = catalog.tables.get(table)?.uniques.filter(({ kind }) => kind === "whole") ?? [];
+  return commonest(referred.filter(isOne).flat()) ?? unique.map(({ columns }) => columns).find(isOne)?.[0];
+}
+
+const plain = (name: string): string => name.toLowerCase().replaceAll("_", "");
+
+/** "company_id" and "companyId" are named after "companies". */
+function isNamedAfter(column: string, { relname }: TableFacts): boolean {
+  const stem = /^(.+)id$/.exec(plain(column))?.[1];
+  return (
+    stem !== undefined && [stem, `${stem}s`, `${stem}es`, stem.replace(/y$/, "ies")].includes(plain(relname))
+  );
+}
+
+/** Undefined: it has no key that could be hashed. */
+export function tenantsIn(catalog: Catalog, table: TableFacts): Tenant | undefined {
+  const key = keyOfTenants(catalog, table.name);
+  const type = columnOf(table, key)?.type;
+  const referring = catalog
+    .keysTo(table.name)
+    .filter((each) => each.table !== table.name && String(each.references) === key);
+  const column =
+    commonest(referring.flatMap(({ columns }) => columns)) ??
+    catalog.facts.tables.flatMap(({ columns }) => columns).find(({ name }) => isNamedAfter(name, table))
+      ?.name ??
+    key;
+  return column === undefined || type === undefined || type === null
+    ? undefined
+    : { table: table.name, column, type };
+}
+
+/** Undefined: no table has such a column that could be a key. */
+export function tenantsBy(catalog: Catalog, column: string): Tenant | undefined {
+  const having = catalog.facts.tables.filter(({ name }) => catalog.canBeKey(name, column));
+  const type = commonest(having.map((table) => columnOf(table, column)?.type ?? "")) as KeyType | undefined;
+  const parent = commonest(
+    catalog.facts.foreignKeys.filter(({ columns }) => String(columns) === column).map((each) => each.parent),
+  );
+  const table = parent ?? catalog.facts.tables.find((each) => isNamedAfter(column, each))?.name ?? null;
+  return type && { table, column, type };
+}
+
+/** The columns of a table that name a tenant, also if they may be null. The usual one comes first. */
+export function tenantColumns(catalog: Catalog, tenant: Tenant, table: TableFacts): string[] {
+  const key = tenant.table === null ? undefined : keyOfTenants(catalog, tenant.table);
+  if (table.name === tenant.table) {
+    return key === undefined ? [] : [key];
+  }
+  const own = catalog.keysOf(table.name);
+  const referring = own
+    .filter(({ parent }) => parent === tenant.table)
+    .flatMap(({ columns, references }) => columns[references.indexOf(key ?? "")] ?? []);
+  // Each table has an "id" of its own. A column that refers to something else means that.
+  const meansOther = own.some(({ columns, parent, references }) => {
+    const isOther = parent !== tenant.table && String(references) !== tenant.column;
+    return isOther && String(columns) === tenant.column;
+  });
+  const isNamed = referring.includes(tenant.column) || (plain(tenant.column) !== "id" && !meansOther);
+  return [...new Set([...(isNamed ? [tenant.column] : []), ...referring])].filter(
+    (name) => columnOf(table, name)?.type === tenant.type,
+  );
+}
+
+function canFollow(
+  catalog: Catalog,
+  { table, columns, parent, partition, isValid }: ForeignKeyFacts,
+): boolean {
+  const type = columnOf(catalog.tables.get(table), columns[0])?.type ?? "";
+  return (
+    columns.length === 1 &&
+    catalog.canBeKey(table, columns[0]) &&
+    /^(integer|text|uuid)$/.test(type) &&
+    isValid &&
+    partition === null &&
+    catalog.tables.get(parent)?.isPartitioned === false
+  );
+}
+
+/** Level by level, so that each follower has the shortest chain. It prefers a parent with which it is deleted. */
+function shardedTables(catalog: Catalog, tenant: Tenant, without: ReadonlySet<string>): Map<string, Sharded> {
+  const sharded = new Map<string, Sharded>();
+  for (const table of catalog.facts.tables.filter(({ name }) => !without.has(name))) {
+    const key = tenantColumns(catalog, tenant, table).find((name) => catalog.canBeKey(table.name, name));
+    if (key !== undefined) {
+      sharded.set(table.name, { kind: "keyed", key });
+    }
+  }
+  for (let level = [...sharded.keys()]; level.length > 0; ) {
+    const keys = level.flatMap((name) => catalog.keysTo(name));
+    level = [];
+    for (const by of keys.sort((one, other) => Number(other.cascades) - Number(one.cascades))) {
+      const parent = sharded.get(by.parent);
+      const key = parent?.kind === "keyed" ? by.columns[by.references.indexOf(parent.key)] : undefined;
+      const place: Sharded | false = catalog.canBeKey(by.table, key)
+        ? { kind: "keyed", key }
+        : canFollow(catalog, by) && { kind: "follower", key: by.columns[0] as string, by };
+      if (place && !sharded.has(by.table) && !without.has(by.table)) {
+        sharded.set(by.table, place);
+        level.push(by.table);
+      }
+    }
+  }
+  return sharded;
+}
+
+type Choice = Pick<Placement, "heldBack" | "blocking"> & { readonly sharded: ReadonlyMap<string, Sharded> };
+
+const leadingIn = (catalog: Catalog, sharded: ReadonlyMap<string, Sharded>): ForeignKeyFacts[] =>
+  catalog.facts.foreignKeys.filter(({ table, parent }) => !sharded.has(table) && sharded.has(parent));
+
+/** No other table may refer to a sharded one. So its parent is held back, with all that this entails, if that is little. */
+function choose(catalog: Catalog, tenant: Tenant, left: readonly string[]): Choice {
+  let heldBack = new Map<string, ForeignKeyFacts>();
+  const shardedWithout = (held: ReadonlyMap<string, unknown>) =>
+    shardedTables(catalog, tenant, new Set([...left, ...held.keys()]));
+  let sharded = shardedWithout(heldBack);
+  const whole = catalog.weightOf(sharded.keys());
+  for (const [parent, [first]] of Map.groupBy(leadingIn(catalog, sharded), (each) => each.parent)) {
+    const known = new Set(leadingIn(catalog, sharded));
+    const held = new Map(heldBack);
+    let rest = sharded;
+    for (let keys = sharded.has(parent) && first ? [first] : []; keys.length > 0; ) {
+      for (const each of keys) {
+        held.set(each.parent, held.get(each.parent) ?? each);
+      }
+      const before = rest;
+      rest = shardedWithout(held);
+      for (const name of [...before.keys()].filter((each) => !rest.has(each) && !held.has(each))) {
+        held.set(name, first as ForeignKeyFacts);
+      }
+      keys = leadingIn(catalog, rest).filter((each) => !known.has(each));
+    }
+    if (catalog.weightOf(rest.keys()) >= (1 - smallWeight) * whole) {
+      [heldBack, sharded] = [held, rest];
+    }
+  }
+  return { sharded, heldBack, blocking: leadingIn(catalog, sharded) };
+}
+
+/** The table of tenants is copied, so that tables of all kinds may refer to it. It is sharded if that works better. */
+function chooseWithTenants(catalog: Catalog, tenant: Tenant): Choice {
+  const withTenants = choose(catalog, tenant, []);
+  if (tenant.table === null) {
+    return withTenants;
+  }
+  const copied = choose(catalog, tenant, [tenant.table]);
+  const own = catalog.tables.get(tenant.table) as TableFacts;
+  const isLarge =
+    catalog.weightOf([own.name]) > smallWeight &&
+    (own.bytes > 16 * leastBytes || own.writes > 1_000 * leastWrites);
+  const gain = ({ sharded }: Choice): number =>
+    catalog.weightOf([...sharded.keys()].filter((name) => isLarge || name !== own.name));
+  const fewer = copied.blocking.length - withTenants.blocking.length;
+  return fewer > 0 || (fewer === 0 && gain(withTenants) > gain(copied) + 1e-9) ? withTenants : copied;
+}
+
+export function placementFor(catalog: Catalog, tenant: Tenant): Placement {
+  const { sharded, heldBack, blocking } = chooseWithTenants(catalog, tenant);
+  const places = new Map<string, Place>(sharded);
+  // A Map's iterator also meets what is added meanwhile.
+  for (const [name] of places) {
+    for (const { parent } of catalog.keysOf(name).filter((each) => !places.has(each.parent))) {
+      const why = parent === tenant.table ? "it lists the tenants" : `${name} refers to it`;
+      places.set(parent, { kind: "reference", why });
+    }
+  }
+  if (tenant.table !== null && !places.has(tenant.table) && catalog.keysOf(tenant.table).length === 0) {
+    places.set(tenant.table, { kind: "reference", why: "it lists the tenants" });
+  }
+  for (const table of catalog.facts.tables.filter(({ name }) => !places.has(name))) {
+    const [column] = tenantColumns(catalog, tenant, table);
+    const why = heldBack.has(table.name)
+      ? `${heldBack.get(table.name)?.table} can't be sharded`
+      : column === undefined || table.name === tenant.table
+        ? "it belongs to no tenant"
+        : `${column} may be null`;
+    places.set(table.name, { kind: "single", why });
+  }
+  const tenantTables = new Set(shardedTables(catalog, tenant, new Set()).keys());
+  return { tenant, places, tenantTables, heldBack, blocking };
+}
+
+export type Candidate = Tenant & { readonly tables: number; readonly weight: number };
+
+/**
+ * The best comes first. Rows that name their tenant themselves count fully, and followers half. A table that has few rows
+ * and belongs to no tenant, like a list of countries, reaches much and spreads nothing.
+ */
+export function candidatesOf(catalog: Catalog): Candidate[] {
+  const { tables } = catalog.facts;
+  const names = tables.flatMap(({ columns }) => columns.map(({ name }) => name));
+  const frequent = [...Map.groupBy(names, (name) => name)]
+    .filter(([name, all]) => all.length > 1 && /.(_id|Id|ID)$|^tenant$/.test(name))
+    .sort(([, one], [, other]) => other.length - one.length);
+  const referred = tables
+    .filter(({ name }) => catalog.keysTo(name).length > 0)
+    .sort((one, other) => catalog.keysTo(other.name).length - catalog.keysTo(one.name).length);
+  const all = [
+    ...referred.slice(0, mostCandidates).map((table) => tenantsIn(catalog, table)),
+    ...frequent.slice(0, mostCandidates).map(([name]) => tenantsBy(catalog, name)),
+  ].filter((tenant) => tenant !== undefined);
+  return [...Map.groupBy(all, ({ table, column }) => table ?? ` ${column}`).values()]
+    .map(([first]) => {
+      const tenant = first as Tenant;
+      const sharded = [...shardedTables(catalog, tenant, new Set())];
+      const own = catalog.tables.get(tenant.table ?? "");
+      const isList = own !== undefined && own.rows > 0 && own.rows < 8;
+      const score = sumOf(
+        sharded.filter(([name]) => name !== tenant.table),
+        ([name, { kind }]) => catalog.weightOf([name]) * (kind === "keyed" ? 1 : 0.5) * (isList ? 0.5 : 1),
+      );
+      const weight = catalog.weightOf(sharded.map(([name]) => name));
+      return { candidate: { ...tenant, tables: sharded.length, weight }, score };
+    })
+    .filter(({ score }) => score > 0)
+    .sort((one, other) => other.score - one.score)
+    .map(({ candidate }) => candidate);
+}

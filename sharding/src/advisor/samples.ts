@@ -1,0 +1,111 @@
+/** What only rows can tell, as queries that read a bounded number of them. */
+import { quotedName } from "../texts/tokens.ts";
+import { type ForeignKeyFacts, type RelationName, shareOf, sumOf, type TableFacts } from "./facts.ts";
+import { type Catalog, isSharded, type Placement } from "./placement.ts";
+
+export type Question =
+  /** One row: `seen`, and `crossing`. */
+  | { readonly kind: "crossing"; readonly key: ForeignKeyFacts; readonly sql: string }
+  /** A row for each of the largest tenants: `tenant`, `count`, and `seen`. */
+  | { readonly kind: "tenants"; readonly table: TableFacts; readonly sql: string };
+
+export type Answer = Question &
+  ({ readonly rows: readonly Readonly<Record<string, unknown>>[] } | { readonly problem: string });
+
+/** By this name the advisor knows its own statements in pg_stat_statements. */
+export const sampleName = "quorate_sample";
+
+const tablesForTenants = 3;
+const leastRowsForTenants = 100;
+
+const sqlName = ({ schema, relname }: RelationName): string => `${quotedName(schema)}.${quotedName(relname)}`;
+const equal = (one: string, other: string): string => `${one} OPERATOR(pg_catalog.=) ${other}`;
+
+/** The key of the row with this alias, up the chain of its parents. */
+function keySql(catalog: Catalog, placement: Placement, table: string, alias: string): string {
+  const place = placement.places.get(table);
+  if (!isSharded(place)) {
+    return "NULL";
+  }
+  const own = `${alias}.${quotedName(place.key)}`;
+  if (place.kind === "keyed") {
+    return own;
+  }
+  const [{ parent, references }, above] = [place.by, `${alias}p`];
+  const from = `ONLY ${sqlName(catalog.tables.get(parent) as TableFacts)} ${above}`;
+  const found = equal(`${above}.${quotedName(references[0] ?? "")}`, own);
+  return `(SELECT ${keySql(catalog, placement, parent, above)} FROM ${from} WHERE ${found})`;
+}
+
+/** Pages are chosen at random, so the time doesn't grow with the table. */
+function sampleOf(table: TableFacts, name: RelationName, columns: readonly string[], most: number): string {
+  const rows = table.rows > 0 ? table.rows : table.bytes / 100;
+  const part = rows > most ? ` TABLESAMPLE SYSTEM (${((100 * most) / rows).toPrecision(3)})` : "";
+  const list = [...new Set(columns)].map(quotedName).join(", ");
+  return `(SELECT ${list} FROM ${sqlName(name)}${part} LIMIT ${2 * most}) ${sampleName}`;
+}
+
+/** Foreign keys between sharded tables that don't make the keys equal by themselves. */
+export function mayCross({ places }: Placement, key: ForeignKeyFacts): boolean {
+  const [own, parent] = [places.get(key.table), places.get(key.parent)];
+  if (!isSharded(own) || !isSharded(parent) || (own.kind === "follower" && own.by === key)) {
+    return false;
+  }
+  const at = key.columns.indexOf(own.key);
+  return own.kind === "follower" || parent.kind === "follower" || key.references[at] !== parent.key;
+}
+
+/** Those about the largest tables come first. `most`: about so many rows of a table are read. */
+export function questionsOf(catalog: Catalog, placement: Placement, most: number): Question[] {
+  const keyOf = (table: string): string => (placement.places.get(table) as { readonly key: string }).key;
+  const tables = catalog.facts.tables
+    .filter(({ name, bytes }) => bytes > 0 && isSharded(placement.places.get(name)))
+    .sort((one, other) => other.bytes - one.bytes);
+  const tenants = tables.slice(0, tablesForTenants).map((table): Question => {
+    const key = keySql(catalog, placement, table.name, sampleName);
+    const sql = `SELECT ${key}::text AS tenant, count(*) AS count, sum(count(*)) OVER () AS seen
+      FROM ${sampleOf(table, table, [keyOf(table.name)], most)} GROUP BY 1 ORDER BY 2 DESC LIMIT 20`;
+    return { kind: "tenants", table, sql };
+  });
+  const crossings = tables.flatMap((table) =>
+    catalog
+      .keysOf(table.name)
+      .filter((key) => mayCross(placement, key))
+      .map((key): Question => {
+        const joined = key.columns.map((name, at) =>
+          equal(`p.${quotedName(key.references[at] ?? "")}`, `${sampleName}.${quotedName(name)}`),
+        );
+        const theirs = `(SELECT ${keySql(catalog, placement, key.parent, "p")}
+          FROM ${sqlName(catalog.tables.get(key.parent) as TableFacts)} p WHERE ${joined.join(" AND ")} LIMIT 1)`;
+        const differs = `NOT ${equal(keySql(catalog, placement, table.name, sampleName), theirs)}`;
+        const sample = sampleOf(table, key.partition ?? table, [keyOf(table.name), ...key.columns], most);
+        const sql = `SELECT count(*) AS seen, count(*) FILTER (WHERE ${differs}) AS crossing FROM ${sample}`;
+        return { kind: "crossing", key, sql };
+      }),
+  );
+  return [...tenants, ...crossings];
+}
+
+/** Its share of the bytes of the largest sharded tables. Null: there are too few rows to say. */
+export function largestTenantOf(answers: readonly Answer[]): number | null {
+  const samples = answers.flatMap((answer) =>
+    answer.kind === "tenants" && "rows" in answer && Number(answer.rows[0]?.["seen"]) >= leastRowsForTenants
+      ? [answer]
+      : [],
+  );
+  const parts = samples.flatMap(({ table, rows }) =>
+    rows.map((row) => ({
+      tenant: row["tenant"],
+      bytes: table.bytes * shareOf(Number(row["count"]), Number(row["seen"])),
+    })),
+  );
+  const sums = [...Map.groupBy(parts, ({ tenant }) => tenant).values()].map((own) =>
+    sumOf(own, ({ bytes }) => bytes),
+  );
+  return sums.length === 0
+    ? null
+    : shareOf(
+        Math.max(...sums),
+        sumOf(samples, ({ table }) => table.bytes),
+      );
+}

@@ -1,0 +1,127 @@
+/**
+ * The advisor's scenarios in testdata/advice.scenarios. A table is "NAME [SIZE] [WRITES/s]: COLUMNS". Behind a column,
+ * "+" makes it a serial primary key, "!" unique, "?" nullable, ">TABLE" a foreign key, and ">>TABLE" one that cascades.
+ * "(a b)" is a unique index. `REWRITE=1` writes the advice that is given now; read the difference before you keep it.
+ */
+import { readFileSync, writeFileSync } from "node:fs";
+import path from "node:path";
+import { loadModule, parseSync } from "libpg-query";
+import t from "tap";
+import type { Facts, ForeignKeyFacts, FunctionFacts, TableFacts } from "../src/advisor/facts.ts";
+import { adviceOf, Catalog, candidatesOf, percent, placementFor } from "../src/advisor/index.ts";
+
+await loadModule();
+
+const seconds = 86_400;
+const matches = (text: string, pattern: RegExp): string[][] =>
+  [...text.matchAll(pattern)].map((each) => each.slice(1));
+
+function tableOf([name = "", size = "0MB", rate = "0", list = ""]: string[]): [
+  TableFacts,
+  ForeignKeyFacts[],
+] {
+  const bytes = Number.parseInt(size, 10) * (size.endsWith("GB") ? 2 ** 30 : 2 ** 20);
+  const own = matches(list, /(?:^|, )(\w+)([+!?]?)(?:(>+)(\w+))?/g);
+  const uniques = [
+    ...own.filter(([, mark]) => mark === "+" || mark === "!").map(([column = ""]) => [column]),
+    ...matches(list, /\((.*)\)/g).map(([columns = ""]) => columns.split(" ")),
+  ];
+  const writes = Number(rate) * seconds;
+  const table: TableFacts = {
+    ...{
+      name,
+      schema: "public",
+      relname: name,
+      isPartitioned: false,
+      partitions: [],
+      hindrances: [],
+      place: null,
+    },
+    ...{ bytes, rows: bytes / 128, writes, inserts: writes },
+    columns: own.map(([column = "", mark]) => ({
+      name: column,
+      type: "integer",
+      isNullable: mark === "?",
+      default: mark === "+" ? "drawn" : null,
+    })),
+    uniques: uniques.map((columns) => ({
+      name: `${name}_${columns}`,
+      columns,
+      kind: "whole",
+      nullsAreEqual: false,
+    })),
+  };
+  const keys = own.flatMap(([column = "", , arrow, parent]) => {
+    const key = {
+      name: `${name}_${column}`,
+      table: name,
+      partition: null,
+      columns: [column],
+      references: ["id"],
+    };
+    return parent === undefined ? [] : [{ ...key, parent, isValid: true, cascades: arrow === ">>" }];
+  });
+  return [table, keys];
+}
+
+function factsOf(text: string): Facts {
+  const tables = matches(text, /^(\w+)(?: (\d+[MG]B))?(?: (\d+)\/s)?: (.*)/gm).map(tableOf);
+  const code = matches(text, /^(?:trigger|function) (\w+)(?: on (\w+))?: (.*)/gm);
+  return {
+    seconds,
+    tables: tables.map(([table]) => table),
+    foreignKeys: tables.flatMap(([, keys]) => keys),
+    functions: code.map(
+      ([relname = "", table, source = ""]): FunctionFacts => ({
+        ...{ name: `${relname}()`, schema: "public", relname, source },
+        ...{ volatility: "volatile", isTrigger: table !== undefined, isDeclared: false },
+      }),
+    ),
+    triggers: code.flatMap(([name = "", table]) =>
+      table ? [{ name, table, function: `${name}()`, isForRows: true }] : [],
+    ),
+    hiddenQueries: [],
+    views: [],
+  };
+}
+
+function advised(text: string): string {
+  const catalog = new Catalog(factsOf(text));
+  const candidates = candidatesOf(catalog);
+  const placement = candidates[0] && placementFor(catalog, candidates[0]);
+  const statements = matches(text, /^call (\d+): (.*)/gm).map(([calls, sql = ""]) => ({
+    calls: Number(calls),
+    text: sql,
+  }));
+  const { verdict, reasons, details, obstacles, declare, calls } = adviceOf(
+    catalog,
+    { candidates, placement, answers: [], statements },
+    (sql) => parseSync(sql).stmts,
+  );
+  const shares = Object.entries("shares" in calls ? calls.shares : {}).filter(([, share]) => share > 0);
+  return [
+    [verdict, ...reasons].join(": "),
+    ...details.map(({ table, place }) => `${table} ${place}`),
+    ...obstacles
+      .filter(({ topic }) => topic !== "reference_table")
+      .map(({ level, text }) => `${level}: ${text}`),
+    ...Object.keys(declare).map((name) => `declares ${name}`),
+    ...shares.map(([way, share]) => `${way} ${percent(share)}`),
+  ].join("\n");
+}
+
+t.test("scenarios", async (t) => {
+  const file = path.join(import.meta.dirname, "../testdata/advice.scenarios");
+  const [header, ...blocks] = readFileSync(file, "utf8").trimEnd().split("\n\n");
+  const cases = blocks.map((each) => each.split(/\n----\n?/));
+  if (process.env["REWRITE"] === "1") {
+    writeFileSync(
+      file,
+      `${[header, ...cases.map(([text = ""]) => `${text}\n----\n${advised(text)}`)].join("\n\n")}\n`,
+    );
+    return;
+  }
+  for (const [text = "", advice] of cases) {
+    t.equal(advised(text), advice, text.split("\n", 1).join());
+  }
+});
