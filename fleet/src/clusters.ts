@@ -11,8 +11,9 @@ import type { Shard } from "@quorate/control/deployment/deployment.ts";
 import { askLeader, grpcAddress, leaderNode } from "@quorate/control/deployment/observe.ts";
 import { cliErrors } from "@quorate/control/error-codes.ts";
 import { betweenSteps } from "@quorate/control/interrupt.ts";
-import { bringUp } from "@quorate/control/nodes/bring-up.ts";
-import { say } from "@quorate/control/report.ts";
+import { bringUp, cohortNodes } from "@quorate/control/nodes/bring-up.ts";
+import { say, warn } from "@quorate/control/report.ts";
+import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
 import { suspendCluster, wakeCluster } from "@quorate/orchestrator/shell/sleep.ts";
 import { manage } from "@quorate/proto/management.ts";
@@ -21,7 +22,7 @@ import { clusterIn, type Fleet, openFleet, type Seated, secretsOf } from "./flee
 import type { Kept } from "./kept.ts";
 import { callHosts, complaintsOf, type Order, order } from "./orders.ts";
 import { place, type Wish } from "./placement.ts";
-import type { Entry, Register } from "./register.ts";
+import type { Entry, Recipe, Register } from "./register.ts";
 import { seal, stopSingleNode } from "./seal.ts";
 
 const askTimeoutMs = 3_000;
@@ -137,7 +138,12 @@ export async function removeNodeAt(
 }
 
 /** Returns when all nodes count. The first seat gets the data of `origin`. */
-export async function found(fleet: Fleet, seated: Seated, { origin, ...rest }: Contents): Promise<void> {
+export async function found(
+  fleet: Fleet,
+  seated: Seated,
+  { origin, ...rest }: Contents,
+  policy?: string,
+): Promise<void> {
   const { cluster, seats } = seated;
   let { major } = rest;
   for (const [at, seat] of seats.entries()) {
@@ -151,7 +157,7 @@ export async function found(fleet: Fleet, seated: Seated, { origin, ...rest }: C
     betweenSteps();
   }
   const open = clusterIn(fleet, seated);
-  await bringUp(open, () => undefined);
+  await bringUp({ file: { ...open.file, ...(policy !== undefined && { policy }) } }, () => undefined);
   // It also returns when a node is late. Then the first node alone would acknowledge commits.
   await inSession(open, (session) => {
     const allCount = () =>
@@ -167,6 +173,7 @@ export async function found(fleet: Fleet, seated: Seated, { origin, ...rest }: C
 
 /** A dropped one has no seats. `copy`: the data that a host keeps of it, instead of its backups. */
 export type Original = Seated & {
+  readonly recipe: Pick<Recipe, "policy">;
   /** The asked moment lies behind its drop, where its archive ends. */
   readonly hasEnded?: boolean;
   readonly copy?: { readonly host: string; readonly lsn?: string | undefined };
@@ -214,6 +221,19 @@ export async function seatsFor(register: Register, wish: Wish): Promise<Seat[]> 
   return seats;
 }
 
+/** A copy may have fewer nodes, or other zones. */
+function inheritedPolicy(fleet: Fleet, copy: Entry, policy: string | undefined): string | undefined {
+  try {
+    if (policy !== undefined) {
+      rulesetFor(policy, cohortNodes(clusterIn(fleet, copy).file), 1);
+    }
+    return policy;
+  } catch (error) {
+    warn(`WARNING: ${titleOf(copy)} gets the policy majority, because its original's ${messageOf(error)}.`);
+    return undefined;
+  }
+}
+
 export async function makeCluster(
   register: Register,
   wanted: Pick<Entry, "name" | "recipe" | "digest"> & Partial<Pick<Entry, "limits">>,
@@ -245,12 +265,14 @@ export async function makeCluster(
     ...wanted,
     seats: await seatsFor(register, wish),
   }));
+  const policy = inheritedPolicy(fleet, entry, original?.recipe.policy);
   try {
-    await found(fleet, entry, {
-      settings: recipe.settings,
-      origin: source?.origin,
-      major: recipe.major,
-    });
+    await found(
+      fleet,
+      entry,
+      { settings: recipe.settings, origin: source?.origin, major: recipe.major },
+      policy,
+    );
     // Not earlier: the first node would be suspended while the others copy it.
     if (recipe.idleSeconds > 0) {
       await askLeader(clusterIn(fleet, entry), "putSleep", { afterSeconds: recipe.idleSeconds });
@@ -259,7 +281,11 @@ export async function makeCluster(
     await removeCluster(register, entry).catch(() => undefined); // the next command about this name does it
     throw error;
   }
-  return register.write<Entry>(() => ({ ...entry, stage: "ready" }));
+  return register.write<Entry>(() => ({
+    ...entry,
+    stage: "ready",
+    recipe: { ...recipe, ...(policy !== undefined && { policy }) },
+  }));
 }
 
 /** Whoever finishes a drop does this first. Undefined: no client has ever had the cluster. */

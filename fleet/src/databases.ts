@@ -25,6 +25,7 @@ import { dropLines, keptText, warningAtEnd } from "./kept.ts";
 import {
   type Dropped,
   type Entry,
+  optionsOf,
   type Recipe,
   type Register,
   sparesLock,
@@ -105,7 +106,7 @@ export async function create(
     const { recipe, original, fallback, limits = {} } = await plan(register, options);
     const before = await register.find(name);
     if (before?.stage === "ready") {
-      if (!isDeepStrictEqual(before.recipe, recipe)) {
+      if (!isDeepStrictEqual(optionsOf(before.recipe), recipe)) {
         throw cliErrors.error(
           "refused",
           `${name} exists, and was made with other options: choose another name`,
@@ -166,7 +167,7 @@ const noBackups = (): Error =>
 /** It holds the dropped cluster, so its kept data stays until the command ends. */
 async function originalsOf(
   register: Register,
-  { cluster, at: droppedAt }: Dropped,
+  { cluster, recipe, at: droppedAt }: Dropped,
   at: string | undefined,
 ): Promise<Pick<Plan, "original" | "fallback">> {
   const { fleet } = register;
@@ -178,7 +179,7 @@ async function originalsOf(
       .catch((error: unknown) => say(messageOf(error)));
   }
   const kept = await register.kept(cluster);
-  const backups = { cluster, seats: [] };
+  const backups = { cluster, recipe, seats: [] };
   if (kept === undefined || at !== undefined) {
     if (fleet.backup === undefined) {
       throw noBackups();
@@ -233,11 +234,8 @@ export async function restore(
       `no database ${from} was dropped: see "quorate fleet list --dropped". For one that exists, use "quorate branch --at"`,
     );
   }
-  const {
-    cluster,
-    limits,
-    recipe: { at: _, ...kept },
-  } = old;
+  const { cluster, limits } = old;
+  const { at: _, ...kept } = optionsOf(old.recipe);
   const recipe = { ...kept, nodes: nodes ?? kept.nodes, from: cluster, ...(at !== undefined && { at }) };
   return create(name ?? old.name, options, true, async (register) => ({
     recipe,

@@ -30,7 +30,11 @@ export type Recipe = {
   /** The cluster that it is a copy of, and the moment as the operator wrote it. */
   readonly from?: string;
   readonly at?: string;
+  /** For its copies: the one that it was given last, or has inherited. It is no option, so it isn't compared. */
+  readonly policy?: string;
 };
+
+export const optionsOf = ({ policy: _, ...options }: Recipe): Recipe => options;
 
 export type Entry = Seated & {
   /** Null: a spare. */
@@ -39,7 +43,7 @@ export type Entry = Seated & {
   readonly stage: "making" | "ready" | "dropping";
   readonly recipe: Recipe;
   readonly limits: NonNullable<Tenant["limits"]>;
-  /** Of a spare: that of its template when it was copied. */
+  /** Of a spare: that of its template's contents and policy when it was copied. */
   readonly digest?: string | null;
 };
 
@@ -206,7 +210,10 @@ export class Register {
   }
 
   spares(recipe: Recipe): Promise<Entry[]> {
-    return this.#select("where name is null and stage = 'ready' and recipe = $1", recipe);
+    return this.#select(
+      "where name is null and stage = 'ready' and recipe - 'policy' = $1",
+      optionsOf(recipe),
+    );
   }
 
   /** One transaction, while no other command writes: `decide` reads, and its entry goes into the register and the map. */

@@ -1,7 +1,7 @@
 /** Before a database's nodes stop: no more commits, and all earlier ones in an archive that has been checked. */
 import { type LocalServer, localQuery, ownSession } from "@quorate/backup/local-sql.ts";
 import { messageOf, poll, sleep } from "@quorate/common";
-import { comparePositions, parseRuleset } from "@quorate/consensus";
+import { canFulfil, comparePositions, parseRule, parseRuleset } from "@quorate/consensus";
 import type { ClusterNode, Shard } from "@quorate/control/deployment/deployment.ts";
 import { grpcAddress, leaderNode, takeSightings } from "@quorate/control/deployment/observe.ts";
 import { withSocketOf } from "@quorate/control/deployment/superuser.ts";
@@ -155,6 +155,11 @@ function hasOtherPolicy({ ruleset }: NodeStatus): boolean {
   return parsed.ok && parsed.ruleset.name !== "majority";
 }
 
+function hasQuorum({ node, rule, followers }: NodeStatus): boolean {
+  const parsed = parseRule(rule ?? "");
+  return parsed.ok && canFulfil(parsed.rule, new Set([node, ...followers.map((each) => each.node)]));
+}
+
 /** `before`: of an interrupted drop, which may have stopped nodes. It stands unless the cluster can still commit. */
 export async function seal(fleet: Fleet, seated: Seated, before: Kept | undefined): Promise<Kept> {
   const cluster = clusterIn(fleet, seated);
@@ -162,9 +167,7 @@ export async function seal(fleet: Fleet, seated: Seated, before: Kept | undefine
   try {
     const leader = await leaderNode(cluster);
     const canCommit = async () =>
-      (await statusesOf(cluster)).find(
-        ({ node, followers }) => node === leader.id && followers.length + 1 > hosts.length / 2,
-      );
+      (await statusesOf(cluster)).find((each) => each.node === leader.id && hasQuorum(each));
     const status = await poll(canCommit, {
       what: "its leader to have a quorum",
       timeoutMs: 5_000,

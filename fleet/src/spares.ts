@@ -29,12 +29,13 @@ export async function refill(register: Register, { recipe, count }: Stock): Prom
     return;
   }
   // Before the copies: a change in between makes them look stale, never fresh.
-  const digest =
+  const contents =
     original === undefined
       ? null
       : await order(fleet, (await leaderNode(clusterIn(fleet, original))).id, "digest", {
           cluster: original.cluster,
         });
+  const digest = original?.recipe.policy === undefined ? contents : `${contents} ${original.recipe.policy}`;
   await removeSpares(register, async () =>
     (await register.spares(recipe)).find((each) => each.digest !== digest),
   );

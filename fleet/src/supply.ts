@@ -188,5 +188,14 @@ export function tenantSupply(register: Register, held: Entry): NodeSupply {
       at < entry.recipe.nodes ? node : { ...node, adding: true };
     return { ...rest, file: { ...file, nodes: file.nodes.map(marked) } };
   };
-  return { ...supply, shard, check: (change) => check(fleet, entry, change) };
+  return {
+    ...supply,
+    shard,
+    check: (change) => check(fleet, entry, change),
+    async begin({ policy }) {
+      if (policy !== undefined) {
+        await write(({ recipe }) => ({ recipe: { ...recipe, policy } }));
+      }
+    },
+  };
 }

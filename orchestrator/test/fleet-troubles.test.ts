@@ -1,8 +1,10 @@
+import { formatRuleset, nodeId } from "@quorate/consensus";
 import { testReport } from "@quorate/lab/samples/backups.ts";
 import { followerStatus, leaderStatus, member, statusOf } from "@quorate/lab/samples/statuses.ts";
 import type { NodeStatus } from "@quorate/proto";
 import t from "tap";
 import { troublesOf } from "../src/fleet/troubles.ts";
+import { rulesetFor } from "../src/policy-text.ts";
 
 const at = new Date(0).toISOString();
 const of = (statuses: NodeStatus[], nowMs = 0) => troublesOf({ nodes: 3, statuses, isHealthy: true }, nowMs);
@@ -17,6 +19,29 @@ t.test("a sleeper is well while all its nodes answer, and can't wake without mos
   test.same(of(asleep, 1e9), []);
   test.same(of(asleep.slice(1)), ["node_missing"]);
   test.same(of(asleep.slice(2)), ["no_writes", "node_missing"]);
+});
+
+t.test("a sleeper's policy says which nodes it needs to wake", async (test) => {
+  const cohort = ["n1", "n2", "n3"].map((id, at) => ({ id: nodeId(id), zone: "aab"[at] ?? "", region: "r" }));
+  const asleep = (id: string, policy: string, version = 2): NodeStatus => {
+    const ruleset = { version, text: formatRuleset(rulesetFor(policy, cohort, version)) };
+    return statusOf(id, { postgres: "stopped", state: null, sleep: "suspended", ruleset });
+  };
+  const canWrite = (...statuses: NodeStatus[]): boolean => !of(statuses).includes("no_writes");
+  for (const [policy, ids, wanted] of [
+    ["majority", ["n1", "n2"], true],
+    ["any-n:n=2", ["n1", "n2"], false],
+    ["any-n:n=2", ["n1", "n2", "n3"], true],
+    ["cross-zone", ["n1", "n2"], false],
+    ["cross-zone", ["n1", "n3"], true],
+  ] as const) {
+    test.equal(canWrite(...ids.map((id) => asleep(id, policy))), wanted, `${policy} with ${ids}`);
+  }
+  test.notOk(canWrite(asleep("n1", "majority"), asleep("n2", "any-n:n=2", 3)), "the newest ruleset counts");
+  test.notOk(
+    canWrite(asleep("n1", "majority"), { ...asleep("n2", "majority"), operatorStopped: true }),
+    "a node that an operator has stopped doesn't wake",
+  );
 });
 
 t.test("a cluster that is awake needs a leader, its followers, and room", async (test) => {

@@ -1,4 +1,5 @@
 /** The scenario of all providers for a fleet's database, which has no shards. Then what only a fleet does with nodes. */
+import { quorate } from "@quorate/lab/clusters/cluster.ts";
 import t from "tap";
 import { query, testFleet } from "../fleet/lib.ts";
 import { commandsFor } from "./lib/commands.ts";
@@ -72,4 +73,18 @@ await t.test("a drain keeps a database's node count and policy", async (test) =>
   await run("fleet tend");
   await eventually("only shop", async () => (await listed()).length === 1);
   test.same((await rulesetOf("shop")).cohort, ["h1", "h2", "h4"]);
+});
+
+await t.test("a branch and a restore inherit the policy, if their nodes fit it", async (test) => {
+  await run("policy set cross-zone --tenant shop");
+  await test.resolves(run("fleet create shop --nodes 3 --idle 0"), "the policy is no option of create");
+  await run("branch shop two --nodes 2");
+  test.match(await rulesetOf("two"), { policy: "cross-zone" });
+  const { stderr } = await quorate("branch", "two", "one", "--dir", fleet.dir);
+  test.match(stderr, /WARNING: one gets the policy majority, because its original's policy cross-zone can't/);
+  test.match(await rulesetOf("one"), { policy: "majority" });
+  test.match(await run("fleet drop two --yes"), { kept: { isWhole: true, segment: String } });
+  const restored = await run("fleet restore two");
+  test.match(await rulesetOf("two"), { policy: "cross-zone", cohort: { length: 2 } });
+  test.same(await query(restored, "select count(*)::int from orders"), [100]);
 });

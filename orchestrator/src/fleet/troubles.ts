@@ -1,6 +1,6 @@
 /** What a person must know about one cluster of a fleet, awake or not. Pure. */
 import { backupPicture, readReport } from "@quorate/backup/backup-report.ts";
-import { failedChecks, hasBadPages } from "@quorate/consensus";
+import { changeProblem, failedChecks, hasBadPages, parseRuleset } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
 
 export type Trouble =
@@ -24,6 +24,14 @@ export type Seen = {
 
 const restorableWithinMs = 300_000;
 
+/** Whether those that answer could elect a leader, by the newest ruleset that they know. */
+function canWake(statuses: readonly NodeStatus[], nodes: number): boolean {
+  const able = new Set(statuses.filter(({ operatorStopped }) => !operatorStopped).map(({ node }) => node));
+  const [newest] = statuses.flatMap(({ ruleset }) => ruleset ?? []).sort((a, b) => b.version - a.version);
+  const parsed = parseRuleset(newest?.text ?? "");
+  return parsed.ok ? changeProblem([parsed.ruleset], able) === null : able.size > nodes / 2;
+}
+
 export function troublesOf({ nodes, statuses, isHealthy }: Seen, nowMs: number): Trouble[] {
   const leader = statuses.filter(({ state }) => state === "leader").sort((a, b) => b.term - a.term)[0];
   const sleeps = statuses.every(({ sleep }) => sleep === "suspended");
@@ -32,8 +40,7 @@ export function troublesOf({ nodes, statuses, isHealthy }: Seen, nowMs: number):
   const backups = backupPicture(statuses.map(({ node, backup }) => ({ node, report: readReport(backup) })));
   const restorableTo = backups?.restorable?.to;
   const found: Record<Trouble, boolean> = {
-    // A sleeper needs a majority to wake.
-    no_writes: !isHealthy || (sleeps ? statuses.length <= nodes / 2 : leader === undefined),
+    no_writes: !isHealthy || (sleeps ? !canWake(statuses, nodes) : leader === undefined),
     node_missing: working < nodes,
     disk_full: statuses.some(({ diskFull }) => diskFull !== null),
     bad_pages: statuses.some(hasBadPages),
