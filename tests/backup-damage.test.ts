@@ -5,7 +5,7 @@ import { runScheduledVerify } from "@quorate/backup/backup-work.ts";
 import type { Backup } from "@quorate/backup/repository-info.ts";
 import { poll } from "@quorate/common";
 import { nodePaths } from "@quorate/config/node-paths.ts";
-import { withBackupSource } from "@quorate/control/backups/backup-source.ts";
+import { withBackupSource } from "@quorate/control/providers/local/backups.ts";
 import { paths } from "@quorate/control/providers/local/files.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import {

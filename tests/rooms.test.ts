@@ -155,21 +155,8 @@ test("a package explains itself, and names what others import", async (t) => {
   }
 });
 
-/** Operations that make a cluster on this machine, or read a stopped one's backups. This list may only shrink. */
-const onThisMachine = [
-  "backups/backup-change.ts",
-  "backups/backup-origin.ts",
-  "backups/backup-source.ts",
-  "backups/backup.ts",
-  "backups/branch.ts",
-  "backups/restore.ts",
-  "operations/machine.ts",
-  "shards/plan.ts",
-  "shards/point-list.ts",
-  "shards/restore.ts",
-  "status/explain.ts",
-  "upgrades/prepare.ts",
-];
+/** These families of the table have the verbs that make a cluster on this machine, and name their bodies. */
+const onThisMachine = ["operations/backups.ts", "operations/machine.ts"];
 
 test("an operation knows its provider only by the interface", async (t) => {
   const importsProvider = (file: string): boolean => /"(\.\.\/)+providers\//.test(read(file));

@@ -10,6 +10,7 @@ import {
   certify,
   holderOf,
   isSignedBy,
+  makeDirectoryDurable,
   mergeRevoked,
   newKey,
   operatorChain,
@@ -227,4 +228,14 @@ export async function renewCertificates(
     await writeDurable(at(file), await make());
   }
   return due.length;
+}
+
+export async function writeSecrets(dir: string, secrets: Secrets): Promise<void> {
+  await makeDirectoryDurable(path.join(dir, "secrets"));
+  for (const [name, file] of Object.entries(secretFiles)) {
+    const text = secrets[name as keyof Secrets];
+    if (text !== undefined) {
+      await writeDurable(path.join(dir, file), text, { mode: file.startsWith("secrets/") ? 0o600 : 0o644 });
+    }
+  }
 }

@@ -99,3 +99,9 @@ export async function whyNotForAll(
   const wanted = Object.hasOwn(refusedAtStart, name) && refusedAtStart[name]?.(await show());
   return wanted ? `${name} must be ${wanted}, or PostgreSQL fails at its next start` : undefined;
 }
+
+/** A prepared transaction may outlast its connection, and that connection's successor may prepare another one. */
+export function shardSettings(given: Settings): Settings {
+  const connections = Number(given["max_connections"] ?? defaultSettings["max_connections"]);
+  return { max_prepared_transactions: 2 * connections, ...given };
+}

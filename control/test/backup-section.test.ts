@@ -2,7 +2,7 @@ import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { test } from "tap";
-import { backupSection, hasOwnKey, isUsual } from "../src/providers/local/backup-section.ts";
+import { backupSection, hasOwnKey, isUsual } from "../src/backups/backup-section.ts";
 
 test("--backup FILE: only what differs, and nothing that isn't understood", async (t) => {
   const directory = mkdtempSync(path.join(tmpdir(), "quorate-section-"));

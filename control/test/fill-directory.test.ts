@@ -1,8 +1,8 @@
 import { existsSync, readdirSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { test } from "tap";
-import { fillDirectory } from "../src/backups/restore.ts";
 import { paths } from "../src/providers/local/files.ts";
+import { fillDirectory } from "../src/providers/local/restore.ts";
 import { up } from "../src/providers/local/up.ts";
 
 test("up refuses a directory until its restore has ended", async (t) => {

@@ -2,6 +2,7 @@ import { chmodSync, existsSync, mkdtempSync, readFileSync, rmSync } from "node:f
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { gatewayConfigSchema } from "@quorate/config/gateway-config.ts";
+import { shardSettings } from "@quorate/config/postgres-settings.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { test } from "tap";
 import { asLocal } from "../src/deployment/deployment.ts";
@@ -10,8 +11,8 @@ import { purge } from "../src/providers/local/down.ts";
 import { openWhole, paths, shardsOf, writeCluster } from "../src/providers/local/files.ts";
 import { planNode } from "../src/providers/local/membership.ts";
 import { allPorts, contradiction, parseShardCount, planCluster } from "../src/providers/local/plan.ts";
+import { planShards } from "../src/providers/local/plan-shards.ts";
 import { introduce, writeShards } from "../src/providers/local/shard-files.ts";
-import { planShards, shardSettings } from "../src/shards/plan.ts";
 import { formatShards, shardsStatus } from "../src/shards/view.ts";
 import { pictureOf } from "../src/status/cluster-status.ts";
 

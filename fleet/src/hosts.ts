@@ -31,11 +31,12 @@ import {
   slotPorts,
 } from "@quorate/config/host-config.ts";
 import { secretFiles } from "@quorate/config/machine-files.ts";
+import { backupOption } from "@quorate/control/backups/backup-option.ts";
 import { bad, cliErrors } from "@quorate/control/error-codes.ts";
 import { betweenSteps } from "@quorate/control/interrupt.ts";
-import { checkPostgresUser, checkReachable } from "@quorate/control/providers/local/files.ts";
+import { checkReachable } from "@quorate/control/providers/local/files.ts";
+import { checkPostgresUser } from "@quorate/control/upgrades/installation.ts";
 import { sidecarMain } from "@quorate/control/providers/local/programs.ts";
-import { backupOption } from "@quorate/control/providers/machines/backup-option.ts";
 import { counted, done, say, shellWord } from "@quorate/control/report.ts";
 import { formatTable } from "@quorate/control/status/cluster-status.ts";
 import { pgbackrestProgram, postgresPrograms } from "@quorate/control/upgrades/installation.ts";

@@ -17,7 +17,7 @@ import type { Welcome } from "@quorate/config/joining.ts";
 import { machineFiles, type Shared, secretFiles } from "@quorate/config/machine-files.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
-import { backupOption } from "@quorate/control/providers/machines/backup-option.ts";
+import { backupOption } from "@quorate/control/backups/backup-option.ts";
 import { type InitRequest, writeFirstNode } from "@quorate/control/providers/machines/init.ts";
 import {
   checkEmpty,

@@ -4,9 +4,9 @@ import { tmpdir } from "node:os";
 import path from "node:path";
 import { asUser, canRead, findOsUser, type OsUser } from "@quorate/common";
 import { handOverNode } from "@quorate/config/node-owner.ts";
-import { withBackupSource } from "@quorate/control/backups/backup-source.ts";
+import { localBackup } from "@quorate/control/backups/backup-section.ts";
+import { withBackupSource } from "@quorate/control/providers/local/backups.ts";
 import {
-  localBackup,
   openCluster,
   paths,
   updateBinDir,

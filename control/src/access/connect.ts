@@ -16,7 +16,7 @@ import {
 } from "../deployment/deployment.ts";
 import { anyNode, grpcAddress, leaderNode, takeAwakePicture } from "../deployment/observe.ts";
 import type { ClusterFiles } from "../deployment/provider.ts";
-import { withSocketOf } from "../deployment/superuser.ts";
+import { withSocketIn } from "../deployment/superuser.ts";
 import { configHome } from "../deployment/target.ts";
 import { cliErrors } from "../error-codes.ts";
 import { packaged } from "../upgrades/installation.ts";
@@ -197,17 +197,14 @@ export async function psql(
     // Not the search path of the database's owner, whose functions could hide PostgreSQL's own.
     // In `public` they still win where their types fit better, and a fleet's superuser reaches other tenants.
     const searchPath = cluster.provider.kind === "fleet" ? "" : "public";
-    const at = (sockets: string) =>
+    return withSocketIn(cluster, node, ({ socketDirectory }) =>
       runPsql(cluster, args, {
         ...port,
-        PGHOST: libpqHost(sockets),
+        PGHOST: libpqHost(socketDirectory),
         PGUSER: "postgres",
         PGOPTIONS: `-c search_path=${searchPath} ${settings}`,
-      });
-    const here = filesOf(cluster)?.socketDirectory(node.id);
-    return here !== undefined && existsSync(here)
-      ? at(here)
-      : withSocketOf(node, ({ socketDirectory }) => at(socketDirectory));
+      }),
+    );
   }
   return psqlAsApp(cluster, args, { ...port, PGHOST: node.host, PGOPTIONS: settings });
 }

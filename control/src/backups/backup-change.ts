@@ -9,7 +9,7 @@ import {
 } from "@quorate/config/cluster-backup.ts";
 import { secretFiles } from "@quorate/config/machine-files.ts";
 import { bad } from "../error-codes.ts";
-import { backupOption } from "../providers/machines/backup-option.ts";
+import { backupOption } from "./backup-option.ts";
 
 /** Only the fields that change, and the contents of the files that they name. */
 export type BackupChange = BackupAccess;

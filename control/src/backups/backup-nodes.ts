@@ -2,6 +2,9 @@
 import { cliErrors } from "../error-codes.ts";
 import type { ClusterPicture } from "../status/cluster-status.ts";
 
+/** As long as a timer can run. The node ends work that makes no progress. */
+export const workTimeoutMs = 24 * 86_400_000;
+
 export type BackupNodes = {
   readonly leader: string;
   readonly term: ClusterPicture["term"];

@@ -4,8 +4,8 @@ import { tmpdir } from "node:os";
 import path from "node:path";
 import { absoluteBackupConfig, backupConfigSchema } from "@quorate/config/backup-config.ts";
 import type { Shared } from "@quorate/config/machine-files.ts";
+import { writeSecrets } from "@quorate/config/machine-files.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
-import { writeSecrets } from "../providers/machines/node-files.ts";
 import { pgbackrestProgram } from "../upgrades/installation.ts";
 import { type BackupSource, withRepository } from "./backup-source.ts";
 

@@ -11,13 +11,8 @@ import { prepareBackup } from "@quorate/backup/backup-environment.ts";
 import { Pgbackrest } from "@quorate/backup/pgbackrest.ts";
 import { type BackupPaths, backupPaths } from "@quorate/backup/pgbackrest-conf.ts";
 import { postgresUser } from "@quorate/common";
-import { type BackupConfig, remoteRepository } from "@quorate/config/backup-config.ts";
-import { loadNodeConfig } from "@quorate/config/cluster-backup.ts";
+import type { BackupConfig } from "@quorate/config/backup-config.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
-import type { LocalShard } from "../deployment/deployment.ts";
-import { cliErrors } from "../error-codes.ts";
-import { paths } from "../providers/local/files.ts";
-import { withInstalledPgbackrest } from "../upgrades/installation.ts";
 
 export type BackupSource = {
   readonly config: SidecarConfig & { readonly backup: BackupConfig };
@@ -26,32 +21,6 @@ export type BackupSource = {
   readonly owner: ReturnType<typeof postgresUser>;
   readonly pgbackrest: Pgbackrest;
 };
-
-/** The first node that has backups configured and the repository in its reach, as its files say. */
-export function backupConfigOf(cluster: LocalShard): BackupSource["config"] {
-  const all = cluster.file.nodes.flatMap(({ id }) => {
-    const config = loadNodeConfig(paths.sidecarConfig(cluster.dir, id));
-    return config.backup === undefined ? [] : [{ ...config, backup: config.backup }];
-  });
-  const found = all.find(({ backup, host }) => remoteRepository(backup, host) === null) ?? all[0];
-  if (found !== undefined) {
-    return found;
-  }
-  throw cliErrors.error(
-    "no_backups",
-    `the cluster in ${cluster.dir} makes no backups: add them with "quorate backup set PLACE"`,
-  );
-}
-
-export async function withBackupSource<T>(
-  cluster: LocalShard,
-  work: (source: BackupSource) => Promise<T>,
-): Promise<T> {
-  const config = backupConfigOf(cluster);
-  return withRepository({ ...config, backup: await withInstalledPgbackrest(config.backup) }, work, {
-    isOwnersConfig: true,
-  });
-}
 
 /** `work` may use the repository; its temporary directory is gone afterwards. */
 export async function withRepository<T>(

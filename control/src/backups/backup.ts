@@ -1,26 +1,21 @@
 /** quorate backup list | now | verify */
 
-import path from "node:path";
 import { readReport } from "@quorate/backup/backup-report.ts";
-import { type BackupWork, runVerify } from "@quorate/backup/backup-work.ts";
-import { type LocalServer, nameTimeline } from "@quorate/backup/local-sql.ts";
+import { nameTimeline } from "@quorate/backup/local-sql.ts";
 import type { RemotePostgres } from "@quorate/backup/pgbackrest-conf.ts";
 import { placeOf } from "@quorate/backup/place.ts";
-import { allBackups } from "@quorate/backup/repository-info.ts";
 import { codeOf, messageOf, QuorateError, sleep } from "@quorate/common";
 import type { BackupType } from "@quorate/config/backup-config.ts";
-import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { manage, type ReplyOf } from "@quorate/proto/management.ts";
-import { findNode, isLocal, type LocalShard, type Shard } from "../deployment/deployment.ts";
-import { anyNode, grpcAddress, takeAwakePicture, takeSightings } from "../deployment/observe.ts";
+import { backupsAt } from "../deployment/backups.ts";
+import { findNode, type Shard } from "../deployment/deployment.ts";
+import { grpcAddress, takeAwakePicture, takeSightings } from "../deployment/observe.ts";
 import { withSocketOf } from "../deployment/superuser.ts";
 import { cliErrors } from "../error-codes.ts";
-import { paths } from "../providers/local/files.ts";
 import { warn } from "../report.ts";
 import { recordEvent } from "../status/events.ts";
-import { type BackupAccess, type BackupNodes, backupNodes } from "./backup-nodes.ts";
-import { type BackupSource, withBackupSource } from "./backup-source.ts";
+import { type BackupAccess, type BackupNodes, backupNodes, workTimeoutMs } from "./backup-nodes.ts";
 
 type Outcome = ReplyOf<"backUp">;
 
@@ -29,30 +24,8 @@ const madeDespite: readonly unknown[] = ["backup_damaged", "verify_failed", "exp
 const lockPatienceMs = 120_000;
 const lockRetryMs = 3_000;
 
-/** As long as a timer can run. The node ends work that makes no progress. */
-const workTimeoutMs = 24 * 86_400_000;
-
-/** A local cluster's backups can be read while it is stopped. */
-export async function backupsOf(cluster: Shard): Promise<Readonly<ReplyOf<"listBackups">>> {
-  if (!isLocal(cluster)) {
-    return manage(grpcAddress(await anyNode(cluster)), "listBackups", {});
-  }
-  const info = await withBackupSource(cluster, ({ pgbackrest }) => pgbackrest.info());
-  return allBackups(info);
-}
-
-function workOf(source: BackupSource): BackupWork {
-  return {
-    pgbackrest: source.pgbackrest,
-    config: source.config,
-    stanza: source.stanza,
-    paths: source.paths,
-    nodePaths: nodePaths(source.config.dir),
-    owner: source.owner,
-    signal: new AbortController().signal,
-    onPercent: () => undefined,
-  };
-}
+export const backupsOf = (cluster: Shard): Promise<Readonly<ReplyOf<"listBackups">>> =>
+  backupsAt(cluster).list();
 
 /** Into the audit trail of every node in reach: an operator's backup counts like one of the schedule. */
 async function tell(
@@ -84,11 +57,7 @@ function runOf({ run, problem }: Outcome): Outcome["run"] {
 }
 
 export async function verifyBackups(cluster: Shard): Promise<Outcome["run"]> {
-  const verify = async (): Promise<Outcome> =>
-    !isLocal(cluster)
-      ? manage(grpcAddress(await anyNode(cluster)), "verifyBackups", {}, workTimeoutMs)
-      : withBackupSource(cluster, (source) => runVerify(workOf(source)));
-  return runOf(await tell(cluster, "verify", verify));
+  return runOf(await tell(cluster, "verify", () => backupsAt(cluster).verify()));
 }
 
 /** The schedule's backups, their expiry and their checks take pgBackRest's lock, too. */
@@ -147,13 +116,6 @@ async function makeBackupWith(
   warn(`${maker} makes the backup`);
   const make = () => manage(grpcAddress(findNode(cluster, maker)), "backUp", request, workTimeoutMs);
   return runOf(await tell(cluster, "backup", () => whenFree(make, patienceMs)));
-}
-
-export function localServer(cluster: LocalShard, id: string): LocalServer {
-  return {
-    socketDirectory: path.join(paths.node(cluster.dir, id), "run"),
-    port: findNode(cluster, id).ports.postgres,
-  };
 }
 
 const statusesOf = async (cluster: Shard): Promise<NodeStatus[]> =>

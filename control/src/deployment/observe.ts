@@ -51,8 +51,11 @@ export async function takeSightings(cluster: Shard): Promise<Sighting[]> {
   return Promise.all(cluster.file.nodes.map((node) => ask(cluster, node)));
 }
 
+export const pictureFrom = (cluster: Shard, sightings: readonly Sighting[]): ClusterPicture =>
+  pictureOf(cluster.file.cluster, sightings, isLocal(cluster) ? undefined : true);
+
 export async function takePicture(cluster: Shard): Promise<ClusterPicture> {
-  return pictureOf(cluster.file.cluster, await takeSightings(cluster), isLocal(cluster) ? undefined : true);
+  return pictureFrom(cluster, await takeSightings(cluster));
 }
 
 /** No program listens there, or it refuses us. Asking again changes nothing. */

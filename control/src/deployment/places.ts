@@ -6,6 +6,8 @@ import { hostSchema } from "@quorate/config/config-file.ts";
 import { type NodeWish, nodeWishSchema } from "@quorate/config/joining.ts";
 import { bad } from "../error-codes.ts";
 
+export const defaultNodes = 3;
+export const defaultZones: readonly string[] = ["a", "b", "c"];
 export const defaultPort = 5432;
 /** The systemd unit of the package runs this one. */
 export const systemNodeDir = "/var/lib/quorate/node";
@@ -15,6 +17,10 @@ export function nodeDir(option: string | undefined): string {
   const usual = process.getuid?.() === 0 ? systemNodeDir : path.join(dataHome, "quorate", "node");
   return path.resolve(option || process.env["QUORATE_DIR"] || usual);
 }
+
+/** Nodes get the zones in turn. The first one has the number 1. */
+export const zoneOfNode = (number: number, zones = defaultZones): string =>
+  zones[(number - 1) % zones.length] ?? "a";
 
 export function portsFrom(first: number) {
   return { pooler: first, poolerRead: first + 1, postgres: first + 2, grpc: first + 3, http: first + 4 };

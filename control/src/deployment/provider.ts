@@ -48,7 +48,6 @@ export interface ClusterFiles {
   appLogin(): { readonly password: string; readonly ca: string | undefined };
   gatewayUrl(): string | undefined;
   nodeUrl(node: ClusterNode): string;
-  socketDirectory(id: string): string;
   logOf(part: "sidecar" | "postgres" | "orchestrator" | "gateway" | "supervisor", id: string): string;
   /** For a `backup` section that names a new directory: only root may be able to make that. */
   makeRepository(section: Readonly<Record<string, unknown>>): void;

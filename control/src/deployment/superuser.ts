@@ -1,14 +1,15 @@
 /** The superuser logs in only at a node's local socket. An operator gets there through the node's sidecar. */
 import { once } from "node:events";
-import { mkdtempSync, rmSync } from "node:fs";
+import { existsSync, mkdtempSync, rmSync } from "node:fs";
 import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import path from "node:path";
 import type { LocalServer } from "@quorate/backup/local-sql.ts";
 import { tunnel } from "@quorate/proto/management.ts";
 import { Tunnels } from "@quorate/proto/tunnels.ts";
+import { localServer } from "../providers/local/files.ts";
 import { warn } from "../report.ts";
-import type { ClusterNode } from "./deployment.ts";
+import { type ClusterNode, isLocal, type Shard } from "./deployment.ts";
 import { grpcAddress } from "./observe.ts";
 
 /** While `work` runs, a socket in a private directory of this machine leads there. */
@@ -31,6 +32,22 @@ export async function withSocketOf<T>(
   }
 }
 
+/** Undefined: the node's socket is not in reach of this machine. */
+function ownSocketOf(shard: Shard, { id }: ClusterNode): LocalServer | undefined {
+  const server = isLocal(shard) ? localServer(shard, id) : undefined;
+  return server !== undefined && existsSync(server.socketDirectory) ? server : undefined;
+}
+
+/** A local cluster's node needs no tunnel, and so no sidecar that has one. */
+export function withSocketIn<T>(
+  shard: Shard,
+  node: ClusterNode,
+  work: (server: LocalServer) => Promise<T>,
+): Promise<T> {
+  const own = ownSocketOf(shard, node);
+  return own === undefined ? withSocketOf(node, work) : work(own);
+}
+
 let tunnels: Tunnels | undefined;
 
 /** The same until this process ends, for commands that work on many nodes at once. */
@@ -41,4 +58,8 @@ export function lastingSocketOf(cluster: string, node: ClusterNode): Promise<Loc
     tunnels = new Tunnels(directory, (error) => warn(`quorate: ${error.message}`));
   }
   return tunnels.to(cluster, grpcAddress(node));
+}
+
+export async function lastingSocketIn(shard: Shard, node: ClusterNode): Promise<LocalServer> {
+  return ownSocketOf(shard, node) ?? lastingSocketOf(shard.file.cluster, node);
 }

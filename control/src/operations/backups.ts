@@ -1,7 +1,7 @@
 /** Operations on backups: of one shard, or of all with a common restore point. */
 import { z } from "zod";
 import type { Restart } from "../backups/set-backups.ts";
-import { filesOf } from "../deployment/deployment.ts";
+import { filesOf, isLocal } from "../deployment/deployment.ts";
 import { isForAllShards } from "../deployment/target.ts";
 import { bad } from "../error-codes.ts";
 import { reporter } from "../report.ts";
@@ -27,6 +27,7 @@ const restore = {
 };
 
 const ofOne = () => import("../backups/backup.ts");
+const intoDirectory = () => import("../providers/local/restore-shards.ts");
 const ofAll = () => import("../shards/backup.ts");
 
 export const rows = {
@@ -79,10 +80,20 @@ export const rows = {
     scope: "either",
     input: restore,
     requires: [byBranch, { capability: "unsharded", instead: "to a point" }],
-    run: async (cluster, input, target) =>
-      isForAllShards(cluster, target)
-        ? (await import("../shards/restore.ts")).restoreShards(cluster, input.word, input)
-        : (await import("../backups/restore.ts")).restore(cluster, input.word, input),
+    async run(cluster, { word, ...input }, target) {
+      if (!isForAllShards(cluster, target)) {
+        return isLocal(cluster)
+          ? (await import("../providers/local/restore.ts")).restore(cluster, word, input)
+          : (await import("../backups/restore.ts")).restoreOnMachines(cluster, word, input);
+      }
+      const { planRestoreOfShards, restoreShardsOnMachines } = await import("../shards/restore.ts");
+      if (input.dryRun === true) {
+        return planRestoreOfShards(cluster, word, input);
+      }
+      return isLocal(cluster)
+        ? (await intoDirectory()).restoreShards(cluster, word, input)
+        : restoreShardsOnMachines(cluster, word, input);
+    },
   }),
   "branch --into": row({
     scope: "all",
@@ -91,14 +102,14 @@ export const rows = {
       standalone("name the database, and leave out --into", "`branch`"),
       { capability: "unmanaged", instead: "a Restore" },
     ],
-    run: async (cluster, input) => (await import("../backups/branch.ts")).branch(cluster, input),
+    run: async (cluster, input) => (await import("../providers/local/branch.ts")).branch(cluster, input),
   }),
   "restore --from-backup": row({
     scope: "none",
     input: { ...restore, fromBackup: z.string() },
     requires: [byBranch],
     run: async (target, input) =>
-      (await import("../shards/restore.ts")).restoreShardsFrom(input.fromBackup, input.word, {
+      (await intoDirectory()).restoreShardsFrom(input.fromBackup, input.word, {
         ...target,
         ...input,
       }),

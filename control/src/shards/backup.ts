@@ -4,10 +4,11 @@ import type { BackupType } from "@quorate/config/backup-config.ts";
 import type { Point } from "@quorate/config/restore-points.ts";
 import { nodePrefixOf } from "@quorate/config/topology.ts";
 import { makeBackup } from "../backups/backup.ts";
+import { backupsAt } from "../deployment/backups.ts";
 import { isLocal, type Shard } from "../deployment/deployment.ts";
 import { memberShards } from "../deployment/shard-set.ts";
 import { say, warn } from "../report.ts";
-import { backupsOfShards, restorablePoints } from "./point-list.ts";
+import { restorablePoints } from "./point-list.ts";
 import { makePoint } from "./points.ts";
 
 /** Besides those that a command has made. A year has half a million. */
@@ -49,5 +50,5 @@ export async function backUpShards(home: Shard, type?: BackupType): Promise<Show
 }
 
 export async function listPoints(home: Shard): Promise<ShownPoint[]> {
-  return (await restorablePoints(backupsOfShards(home), { count: listedPoints })).map(shown);
+  return (await restorablePoints(backupsAt(home), { count: listedPoints })).map(shown);
 }

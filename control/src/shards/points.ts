@@ -3,14 +3,14 @@ import { makeCommonPoint, type ShardLeader } from "@quorate/backup/common-point.
 import type { LocalServer } from "@quorate/backup/local-sql.ts";
 import { codeOf, poll } from "@quorate/common";
 import type { Point } from "@quorate/config/restore-points.ts";
-import { backupsOf, localServer } from "../backups/backup.ts";
-import { isLocal, type Shard } from "../deployment/deployment.ts";
+import { backupsOf } from "../backups/backup.ts";
+import { backupsAt } from "../deployment/backups.ts";
+import type { Shard } from "../deployment/deployment.ts";
 import { askLeader, leaderNode } from "../deployment/observe.ts";
 import { needJoined, openShards } from "../deployment/shard-set.ts";
-import { lastingSocketOf } from "../deployment/superuser.ts";
+import { lastingSocketIn } from "../deployment/superuser.ts";
 import { cliErrors } from "../error-codes.ts";
 import { warn } from "../report.ts";
-import { keepRequested } from "./point-list.ts";
 
 const maxTries = 10;
 const archiveWaitMs = 60_000;
@@ -18,8 +18,7 @@ const archiveWaitMs = 60_000;
 const keeperWaitMs = 10_000;
 
 export async function leaderOf(shard: Shard): Promise<[string, LocalServer]> {
-  const [{ cluster }, node] = [shard.file, await leaderNode(shard)];
-  return [cluster, isLocal(shard) ? localServer(shard, node.id) : await lastingSocketOf(cluster, node)];
+  return [shard.file.cluster, await lastingSocketIn(shard, await leaderNode(shard))];
 }
 
 async function reach(home: Shard, name: string): Promise<ShardLeader> {
@@ -57,6 +56,6 @@ export async function makeUnrequestedPoint(home: Shard, signal?: AbortSignal): P
 
 export async function makePoint(home: Shard): Promise<Point> {
   const point = await makeUnrequestedPoint(home);
-  await keepRequested(home, point);
+  await backupsAt(home).keepRequested(point);
   return point;
 }

@@ -1,56 +1,20 @@
-/** quorate restore for all shards together: of a cluster, or by the output of `quorate secret backup`. */
+/** quorate restore for all shards together: the restore point, and the commands for new machines. */
 
-import { mkdtempSync, rmSync } from "node:fs";
-import { tmpdir } from "node:os";
-import path from "node:path";
 import type { ReplayTarget } from "@quorate/backup/archive-replay.ts";
-import { newSystemIdentifier } from "@quorate/backup/control-file.ts";
-import { lookForRestore } from "@quorate/backup/restore-data.ts";
-import type { ClusterFile } from "@quorate/config/cluster-file.ts";
-import type { Settings } from "@quorate/config/postgres-settings.ts";
 import type { Point } from "@quorate/config/restore-points.ts";
-import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
-import { withOrigin } from "../backups/backup-origin.ts";
-import { type BackupSource, backupConfigOf, withBackupSource } from "../backups/backup-source.ts";
-import { fillFirstNode, type Origin } from "../backups/origin.ts";
-import {
-  checkInto,
-  fillDirectory,
-  newPlan,
-  type RestoreRequest,
-  restoreInto,
-  showPlan,
-  targetOf,
-  writeRecords,
-} from "../backups/restore.ts";
-import { isLocal, type Shard } from "../deployment/deployment.ts";
+import { type RestoreRequest, targetOf } from "../backups/restore.ts";
+import { backupsAt } from "../deployment/backups.ts";
+import type { Shard } from "../deployment/deployment.ts";
 import { takePicture } from "../deployment/observe.ts";
 import { joinedShards, openShards } from "../deployment/shard-set.ts";
 import { bad, cliErrors } from "../error-codes.ts";
-import { betweenSteps } from "../interrupt.ts";
-import { localBackup, openCluster, paths, shardsOf, writeJson } from "../providers/local/files.ts";
-import { basePortOf, planCluster, sidecarConfigFor } from "../providers/local/plan.ts";
-import { dirOf, introduce, writeShards } from "../providers/local/shard-files.ts";
-import { note, say, shellWord, warn } from "../report.ts";
-import { pgbackrestProgram, postgresPrograms } from "../upgrades/installation.ts";
+import { note, warn } from "../report.ts";
 import { howToRestore, type ShownPoint, shown } from "./backup.ts";
-import { finishPrepared, leaveOriginal } from "./copies.ts";
-import { planShards, type ShardsOptions } from "./plan.ts";
 import { choosePoint } from "./point-choice.ts";
-import { backupsOfShards, type ShardBackups } from "./point-list.ts";
+import type { ShardBackups } from "./point-list.ts";
 import { makePoint } from "./points.ts";
-import { backupsInSecret, originOfShard, readShardsSecret, type ShardsSecret } from "./secret.ts";
 
-/** What the new cluster is made from. */
-type Original = {
-  /** Each new shard is like this. */
-  readonly model: ClusterFile;
-  readonly settings: Settings;
-  readonly pgbackrest: string;
-  readonly withSource: (shard: string, work: (source: BackupSource) => Promise<void>) => Promise<void>;
-};
-
-function checkRequest({ name, backupSet }: RestoreRequest): void {
+export function checkRequest({ name, backupSet }: RestoreRequest): void {
   if ((name ?? backupSet) !== undefined) {
     throw cliErrors.error(
       "wrong_shard",
@@ -70,14 +34,12 @@ async function allLead(home: Shard): Promise<boolean> {
 }
 
 /** Undefined: the present. */
-async function pointOf(home: Shard, target: ReplayTarget): Promise<Point | undefined> {
-  return target.kind === "latest" && (await allLead(home))
-    ? undefined
-    : choosePoint(backupsOfShards(home), target);
+export async function pointOf(home: Shard, target: ReplayTarget): Promise<Point | undefined> {
+  return target.kind === "latest" && (await allLead(home)) ? undefined : choosePoint(backupsAt(home), target);
 }
 
 /** A dry run makes no point, so it shows the newest one that is there. */
-async function showPoint(from: ShardBackups, target: ReplayTarget): Promise<ShownPoint> {
+export async function showPoint(from: ShardBackups, target: ReplayTarget): Promise<ShownPoint> {
   const point = await choosePoint(from, target);
   const lines = Object.entries(point.backups).map(([shard, label]) => `${shard}: backup ${label}`);
   note([...lines, `to the restore point ${point.name} of ${point.at}`].join("\n"));
@@ -85,7 +47,11 @@ async function showPoint(from: ShardBackups, target: ReplayTarget): Promise<Show
 }
 
 /** The data goes from the repository to the new machines. From here: the point, and the commands. */
-function targetOnMachines(word: string | undefined, request: RestoreRequest, why: string): ReplayTarget {
+export function targetOnMachines(
+  word: string | undefined,
+  request: RestoreRequest,
+  why: string,
+): ReplayTarget {
   const { into, nodes, basePort, check, toLsn, toTime, toName } = request;
   if ((into ?? nodes ?? basePort ?? check ?? toLsn) !== undefined) {
     throw bad(why);
@@ -93,184 +59,28 @@ function targetOnMachines(word: string | undefined, request: RestoreRequest, why
   return targetOf(word ?? ((toTime ?? toName) === undefined ? "latest" : undefined), request);
 }
 
-function tellMachines(point: Point): ShownPoint {
+export function tellMachines(point: Point): ShownPoint {
   note(howToRestore(point));
   return shown(point);
 }
 
-function sizeOf(model: ClusterFile, names: readonly string[]): ShardsOptions {
-  const { policy, nodes } = model;
-  const zones = [...new Set(nodes.map(({ zone }) => zone))];
-  return { names, nodes: nodes.length, zones, policy, basePort: basePortOf(model) };
-}
-
-async function restoreAll(original: Original, point: Point, request: RestoreRequest) {
-  const { model, settings, pgbackrest } = original;
-  const names = Object.keys(point.backups);
-  const size = sizeOf(model, names);
-  const dir = await checkInto(request, planShards(size, model.binDir));
-  const nowMs = Date.now();
-  const identifiers = new Map(names.map((name, at) => [name, String(newSystemIdentifier(nowMs, at))]));
-  await fillDirectory(dir, async () => {
-    const copies = shardsOf(writeShards({ ...size, dir, settings }, model.binDir, localBackup(pgbackrest)));
-    for (const [at, copy] of copies.entries()) {
-      betweenSteps();
-      const {
-        cluster,
-        nodes: [first],
-      } = copy.file;
-      await original.withSource(cluster, async (source) => {
-        const into = loadSidecarConfig(paths.sidecarConfig(copy.dir, first?.id ?? ""));
-        const origin: Origin = {
-          kind: "backup",
-          isBranch: request.isBranch,
-          source,
-          found: await lookForRestore(
-            source.pgbackrest,
-            { kind: "name", name: point.name },
-            point.backups[cluster],
-          ),
-          check: request.check === true,
-          say: (line) => say(`${cluster}: ${line}`),
-          shard: {
-            born: { nowMs, random: at },
-            join: ({ query }) =>
-              finishPrepared(query, (gid) => point.decided.includes(gid)).then(() =>
-                leaveOriginal(query, identifiers),
-              ),
-          },
-        };
-        const { settings, isOnlyShard } = await fillFirstNode(origin, into);
-        await writeRecords(copy.dir, copy.file, settings);
-        if (isOnlyShard && copies.length === 1) {
-          introduce(copies);
-        }
-      });
-    }
-  });
-  const all =
-    names.length > 1 ? `All ${names.length} shards are` : "No other shard had data then. Home's nodes are";
-  const start = request.isBranch === true ? "" : ` Start them with\n  quorate up --dir ${shellWord(dir)}`;
-  say(`\n${all} restored to ${point.at}.${start}`);
-  return { dir, ...shown(point) };
-}
-
-export async function restoreShards(home: Shard, word: string | undefined, request: RestoreRequest) {
+export async function planRestoreOfShards(home: Shard, word: string | undefined, request: RestoreRequest) {
   checkRequest(request);
-  if (request.dryRun === true) {
-    const target = targetOf(word, request);
-    if (target.kind === "latest" && (await allLead(home))) {
-      warn("All shards have a leader, so the restore itself would make a new point first.");
-    }
-    return showPoint(backupsOfShards(home), target);
-  }
-  if (!isLocal(home)) {
-    const why =
-      "--into, --nodes, --base-port, --check and --to-lsn are not for all shards on machines: leave them out";
-    const point = await pointOf(home, targetOnMachines(word, request, why));
-    return tellMachines(point ?? (await makePoint(home)));
-  }
-  const model = newPlan(home, request);
-  let point = await pointOf(home, targetOf(word, request));
-  if (point === undefined) {
-    await checkInto(request, planShards(sizeOf(model, home.file.shards ?? []), model.binDir));
-    point = await makePoint(home);
-  }
-  const { postgres, backup } = backupConfigOf(home);
-  const withSource: Original["withSource"] = (shard, work) =>
-    withBackupSource(openCluster(dirOf(home, shard)), work);
-  return restoreAll(
-    { model, settings: postgres.settings, pgbackrest: backup.pgbackrest, withSource },
-    point,
-    request,
-  );
-}
-
-/** pgBackRest wants to know a node, even to read a repository. */
-function anyNodeConfig(): SidecarConfig {
-  const scratch = mkdtempSync(path.join(tmpdir(), "quorate-"));
-  try {
-    const plan = planCluster({ cluster: "any", binDir: "/", nodes: 1 });
-    const file = path.join(scratch, "sidecar.json");
-    writeJson(file, sidecarConfigFor(plan, plan.nodes[0] as ClusterFile["nodes"][number], {}));
-    return loadSidecarConfig(file);
-  } finally {
-    rmSync(scratch, { recursive: true, force: true });
-  }
-}
-
-/** Nothing is needed of the original but its repositories. Without --into it prints the commands for machines. */
-export async function restoreShardsFrom(
-  file: string,
-  word: string | undefined,
-  request: RestoreRequest & { readonly shard?: string },
-) {
-  if (request.shard !== undefined) {
-    throw bad(
-      '--from-backup restores all shards: leave out --shard, or use "quorate node init --from-backup"',
-    );
-  }
-  return restoreFromSecret(readShardsSecret(file), word, request);
-}
-
-async function planLike(
-  secret: ShardsSecret,
-  cluster: string,
-  { nodes, basePort }: RestoreRequest,
-): Promise<ClusterFile> {
-  const plan = planCluster({
-    cluster,
-    binDir: await postgresPrograms(secret.major),
-    ...(nodes !== undefined && { nodes }),
-    ...(basePort !== undefined && { basePort }),
-  });
-  return { ...plan, app: { ...plan.app, ...secret.app } };
-}
-
-async function restoreUnsharded(secret: ShardsSecret, word: string | undefined, request: RestoreRequest) {
   const target = targetOf(word, request);
-  if (request.into === undefined && request.dryRun !== true) {
-    throw bad(
-      'add --into DIR for a new cluster on this machine. On machines, use "quorate node init --from-backup"',
-    );
+  if (target.kind === "latest" && (await allLead(home))) {
+    warn("All shards have a leader, so the restore itself would make a new point first.");
   }
-  const plan = await planLike(secret, request.name ?? `${secret.cluster}-restored`, request);
-  if (request.dryRun !== true) {
-    await checkInto(request, [plan]);
-  }
-  return withOrigin(secret, anyNodeConfig(), async (source) => {
-    const found = await lookForRestore(source.pgbackrest, target, request.backupSet);
-    const shownPlan = showPlan(found, request);
-    return request.dryRun === true ? shownPlan : restoreInto(plan, source, found, request);
-  });
+  return showPoint(backupsAt(home), target);
 }
 
-export async function restoreFromSecret(
-  secret: ShardsSecret,
+export async function restoreShardsOnMachines(
+  home: Shard,
   word: string | undefined,
   request: RestoreRequest,
 ) {
-  const config = anyNodeConfig();
-  const from = backupsInSecret(secret, config);
-  // Earlier releases print home's secret without the others.
-  if (secret.shards === undefined && (await from.points({ count: 1 })).length === 0) {
-    return restoreUnsharded(secret, word, request);
-  }
   checkRequest(request);
-  if (request.dryRun === true) {
-    return showPoint(from, targetOf(word, request));
-  }
-  if (request.into === undefined) {
-    const why = "--nodes, --base-port and --check are for a new cluster on this machine: add --into DIR";
-    return tellMachines(await choosePoint(from, targetOnMachines(word, request, why)));
-  }
-  const point = await choosePoint(from, targetOf(word, request));
-  const model = await planLike(secret, secret.cluster, request);
-  const withSource: Original["withSource"] = (shard, work) =>
-    withOrigin(originOfShard(secret, shard, point), config, work);
-  return restoreAll(
-    { model, settings: {}, pgbackrest: await pgbackrestProgram(), withSource },
-    point,
-    request,
-  );
+  const why =
+    "--into, --nodes, --base-port, --check and --to-lsn are not for all shards on machines: leave them out";
+  const point = await pointOf(home, targetOnMachines(word, request, why));
+  return tellMachines(point ?? (await makePoint(home)));
 }

@@ -10,6 +10,7 @@ import {
   failureTable,
   formatExplanation,
   isNodeId,
+  nodeId,
   type Ruleset,
 } from "@quorate/consensus";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
@@ -18,10 +19,10 @@ import { readRuleset } from "@quorate/orchestrator/shell/coordinator-shell.ts";
 import type { Description } from "@quorate/proto/management.ts";
 import { accessOf, type ClusterOrchestrator, type Deployment, type Shard } from "../deployment/deployment.ts";
 import { describeAll, takePicture, takeSightings } from "../deployment/observe.ts";
+import { defaultNodes, zoneOfNode } from "../deployment/places.ts";
 import { findCluster, type Target } from "../deployment/target.ts";
 import { cliErrors } from "../error-codes.ts";
 import { cohortNodes } from "../nodes/bring-up.ts";
-import { planCluster, type UpOptions } from "../providers/local/plan.ts";
 import { note } from "../report.ts";
 import { failedCheckLines, unknownCheckLines } from "./check-advice.ts";
 
@@ -111,10 +112,11 @@ async function rulesetInForce(target: Target): Promise<Ruleset> {
   throw cliErrors.error("not_running", `no node tells its ruleset: start the cluster with "quorate up"`);
 }
 
-export type PolicyExplainOptions = UpOptions &
-  Target & {
-    readonly cohort?: readonly CohortNode[];
-  };
+export type PolicyExplainOptions = Target & {
+  readonly nodes?: number;
+  readonly zones?: readonly string[];
+  readonly cohort?: readonly CohortNode[];
+};
 
 /** `n1=eu/a,n2=eu/b`: nodes with their region and zone, or with a zone alone. */
 export function parseCohort(text: string): CohortNode[] {
@@ -151,8 +153,12 @@ async function rulesetOf(policy: string, options: PolicyExplainOptions): Promise
   const asked = options.nodes !== undefined || options.zones !== undefined;
   const unlessNone = (error: unknown) => (codeOf(error) === "no_cluster" ? undefined : Promise.reject(error));
   const found = asked ? undefined : await findCluster(options).catch(unlessNone);
-  const file = found?.file ?? planCluster({ ...options, policy, cluster: "main", binDir: "/" });
-  return rulesetFor(policy, cohortNodes(file), 1);
+  const imagined = Array.from({ length: options.nodes ?? defaultNodes }, (_, at) => ({
+    id: nodeId(`n${at + 1}`),
+    zone: zoneOfNode(at + 1, options.zones),
+    region: "local",
+  }));
+  return rulesetFor(policy, found === undefined ? imagined : cohortNodes(found.file), 1);
 }
 
 export async function policyExplain(policy: string | undefined, options: PolicyExplainOptions) {

@@ -3,11 +3,11 @@ import { once } from "node:events";
 import { isDeepStrictEqual } from "node:util";
 import { sleep } from "@quorate/common";
 import { CohortWatcher } from "@quorate/orchestrator/shell/cohort-watcher.ts";
-import { isLocal, type Shard } from "../deployment/deployment.ts";
-import { describeAll, grpcAddress, sightingOf } from "../deployment/observe.ts";
+import type { Shard } from "../deployment/deployment.ts";
+import { describeAll, grpcAddress, pictureFrom, sightingOf } from "../deployment/observe.ts";
 import { type JobStatus, jobStatuses, presentJobs, type WorkflowStatus, workflowsOf } from "../jobs/view.ts";
 import { reporter } from "../report.ts";
-import { type ClusterPicture, pictureOf, type Sighting } from "./cluster-status.ts";
+import type { ClusterPicture, Sighting } from "./cluster-status.ts";
 
 /** No event of a node tells of jobs and workflows. */
 const lookAtWorkMs = 3_000;
@@ -31,7 +31,7 @@ export function followPicture(
         const view = views.get(grpcAddress(node));
         return sightingOf(node, view?.reachable ? view.status : undefined, view?.lastEnd?.message);
       });
-      show(pictureOf(cluster.file.cluster, sightings, isLocal(cluster) ? undefined : true), sightings);
+      show(pictureFrom(cluster, sightings), sightings);
     }, pauseMs);
   };
   const watcher = new CohortWatcher({ watcher: "cli", nowMs: () => performance.now(), onEvent: soon });

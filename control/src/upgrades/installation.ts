@@ -1,8 +1,9 @@
 /** PostgreSQL and pgBackRest: the Debian package has them beside the sources. Otherwise they are built or fetched. */
 
+import { spawnSync } from "node:child_process";
 import { existsSync } from "node:fs";
 import path from "node:path";
-import { buildAddon, messageOf, run } from "@quorate/common";
+import { buildAddon, findOsUser, messageOf, run } from "@quorate/common";
 import { defaultMajor, installedPrograms, programsVariable } from "@quorate/config/majors.ts";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 import { cliErrors } from "../error-codes.ts";
@@ -11,6 +12,25 @@ import { warn } from "../report.ts";
 export function packaged(name: string): string | undefined {
   const file = path.resolve(import.meta.dirname, "../../..", name);
   return existsSync(file) ? file : undefined;
+}
+
+export function isRoot(): boolean {
+  return process.getuid?.() === 0;
+}
+
+/** Without that user, sidecars would wait for it without end. */
+export function checkPostgresUser(): void {
+  const setUp = packaged("scripts/bootstrap.js");
+  if (isRoot() && findOsUser("postgres") === undefined && setUp !== undefined) {
+    spawnSync(process.execPath, [setUp, "system"], { stdio: ["ignore", 2, 2] });
+  }
+  if (isRoot() && findOsUser("postgres") === undefined) {
+    throw cliErrors.error(
+      "no_postgres_user",
+      "Postgres can't run as root, and there is no user postgres. Make it, then try again:\n" +
+        "  useradd --system --user-group --home-dir /var/lib/postgresql --create-home --shell /bin/bash postgres",
+    );
+  }
 }
 
 let hasAddon: boolean | undefined;

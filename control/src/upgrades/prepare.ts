@@ -4,7 +4,6 @@ import path from "node:path";
 import { formats, messageOf, postgresUser, readToEdit, writeAsOwnerOf } from "@quorate/common";
 import { readableProgram } from "@quorate/common/drop-root.ts";
 import { cachedBuild, findInstalledBuild } from "@quorate/config/builds.ts";
-import { checkPostgresUser } from "../providers/local/files.ts";
 import { say, warn } from "../report.ts";
 import {
   nativeTransport,
@@ -12,6 +11,7 @@ import {
   postgresPrograms,
   withInstalledPgbackrest,
 } from "./installation.ts";
+import { checkPostgresUser } from "./installation.ts";
 
 /** Returns PostgreSQL's bin directory. */
 export async function prepareMachine(major: number | undefined): Promise<string> {

@@ -1,7 +1,8 @@
 /** How the files of a LabCluster differ from the defaults. */
 import { readJsonFile } from "@quorate/common";
 import type { BackupConfigInput } from "@quorate/config/backup-config.ts";
-import { localBackup, writeJson } from "@quorate/control/providers/local/files.ts";
+import { localBackup } from "@quorate/control/backups/backup-section.ts";
+import { writeJson } from "@quorate/control/providers/local/files.ts";
 import { ensurePgbackrest } from "../../../scripts/pgbackrest.ts";
 
 /** Small disks, small machine. */

@@ -5,7 +5,7 @@
 import { codeOf, messageOf } from "@quorate/common";
 import type { BackupAccess } from "@quorate/config/cluster-backup.ts";
 import { secretFiles } from "@quorate/config/machine-files.ts";
-import { backupOption } from "@quorate/control/providers/machines/backup-option.ts";
+import { backupOption } from "@quorate/control/backups/backup-option.ts";
 import { printOf } from "../names.ts";
 import type { Texts } from "./estate.ts";
 

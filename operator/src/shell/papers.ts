@@ -3,7 +3,7 @@ import { isDeepStrictEqual } from "node:util";
 import { type Authority, messageOf } from "@quorate/common";
 import type { BackupAccess } from "@quorate/config/cluster-backup.ts";
 import { defaultMajor } from "@quorate/config/majors.ts";
-import { backupOption } from "@quorate/control/providers/machines/backup-option.ts";
+import { backupOption } from "@quorate/control/backups/backup-option.ts";
 import { newSecrets } from "@quorate/control/providers/machines/init.ts";
 import {
   whyNotBackupClaim,

@@ -2,11 +2,10 @@
 
 import { runningRelease } from "@quorate/common";
 import { defaultMajor } from "@quorate/config/majors.ts";
+import { defaultNodes, defaultZones } from "@quorate/control/deployment/places.ts";
 import {
   defaultBasePort,
-  defaultNodes,
   defaultPolicy,
-  defaultZones,
   parseBasePort,
   parseNodeCount,
   parseShardCount,

@@ -26,10 +26,7 @@ import type { Settings } from "./cluster.ts";
 
 export { backupClient } from "@quorate/config/machine-files.ts";
 export type { TargetOptions } from "../../../control/src/access/connect.ts";
-export {
-  type RestoredCluster,
-  targetOf,
-} from "../../../control/src/backups/restore.ts";
+export { targetOf } from "../../../control/src/backups/restore.ts";
 export {
   grpcAddress,
   leaderNode,
@@ -60,6 +57,7 @@ export {
   stopCluster,
   supervisorPid,
 } from "../../../control/src/providers/local/down.ts";
+export type { RestoredCluster } from "../../../control/src/providers/local/restore.ts";
 export type { UpRequest } from "../../../control/src/providers/local/up.ts";
 export { parseCohort } from "../../../control/src/status/explain.ts";
 export {

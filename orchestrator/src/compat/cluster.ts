@@ -7,11 +7,9 @@ import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
 import type { LocalShard } from "../../../control/src/deployment/deployment.ts";
 import { paths, writeJson } from "../../../control/src/providers/local/files.ts";
 
-export {
-  type BackupSource,
-  backupConfigOf,
-  withBackupSource,
-} from "../../../control/src/backups/backup-source.ts";
+export { backupSection, hasOwnKey, isUsual } from "@quorate/control/backups/backup-section.ts";
+export { localBackup } from "../../../control/src/backups/backup-section.ts";
+export type { BackupSource } from "../../../control/src/backups/backup-source.ts";
 export {
   giveNewIdentity,
   type NewIdentity,
@@ -25,6 +23,7 @@ export {
   findNode,
   type LocalShard as OpenCluster,
 } from "../../../control/src/deployment/deployment.ts";
+export { defaultNodes, defaultZones } from "../../../control/src/deployment/places.ts";
 export type { NodeSpec as NewNode, Replacement } from "../../../control/src/deployment/provider.ts";
 export { chooseSuccessor, type SuccessorInput } from "../../../control/src/leader/successor.ts";
 export { begunNode, type Seen } from "../../../control/src/nodes/begun-node.ts";
@@ -34,27 +33,9 @@ export {
   bringUpStep,
   leaderAmong,
 } from "../../../control/src/nodes/bring-up-step.ts";
-export { backupSection, hasOwnKey, isUsual } from "../../../control/src/providers/local/backup-section.ts";
-export {
-  appUrl,
-  checkReachable,
-  closedParent,
-  clusterExists,
-  gatewayUrl,
-  isRoot,
-  letPostgresRead,
-  localBackup,
-  openCluster,
-  openDirToPostgres,
-  paths,
-  resolveDir,
-  tellGateways as writeGatewayConfigs,
-  updateBinDir,
-  writeCluster,
-  writeClusterFile,
-  writeJson,
-  writeOrchestratorConfigs,
-} from "../../../control/src/providers/local/files.ts";
+export { backupConfigOf, withBackupSource } from "../../../control/src/providers/local/backups.ts";
+export { appUrl, checkReachable, closedParent, clusterExists, gatewayUrl, letPostgresRead, openCluster, openDirToPostgres, paths, resolveDir, tellGateways as writeGatewayConfigs, updateBinDir, writeCluster, writeClusterFile, writeJson, writeOrchestratorConfigs } from "../../../control/src/providers/local/files.ts";
+export { isRoot } from "../../../control/src/upgrades/installation.ts";
 export {
   addNodeFiles,
   markAdded,
@@ -71,9 +52,7 @@ export {
   allPorts,
   contradiction,
   defaultBasePort,
-  defaultNodes,
   defaultPolicy,
-  defaultZones,
   maxNodes,
   type PlanInput,
   parseBasePort,

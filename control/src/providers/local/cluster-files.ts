@@ -72,7 +72,6 @@ const common = (shard: LocalShard) =>
     appLogin: () => ({ password: readPasswordFile(appPasswordFile(shard)), ca: accessOf(shard).tls?.ca }),
     gatewayUrl: () => gatewayUrl(shard),
     nodeUrl: (node) => appUrl(shard, node),
-    socketDirectory: (id) => path.join(paths.node(shard.dir, id), "run"),
     makeRepository: makeRepositoryAt,
     logOf: (part, id) =>
       part === "supervisor" ? paths.supervisorLog(shard.dir) : paths[`${part}Log`](shard.dir, id),

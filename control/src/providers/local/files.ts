@@ -1,32 +1,20 @@
 /** The directory of a local cluster (docs/data-root.md): where it is, what the CLI writes into it. */
 
-import { spawnSync } from "node:child_process";
 import { randomBytes } from "node:crypto";
 import { chmodSync, chownSync, existsSync, mkdirSync, statSync, writeFileSync } from "node:fs";
 import { homedir } from "node:os";
 import path from "node:path";
-import {
-  findOsUser,
-  formats,
-  type OsUser,
-  readJsonFile,
-  readPasswordFile,
-  readToEdit,
-  writeAsOwnerOf,
-} from "@quorate/common";
+import type { LocalServer } from "@quorate/backup/local-sql.ts";
+import { findOsUser, formats, type OsUser, readJsonFile, readPasswordFile, readToEdit, writeAsOwnerOf } from "@quorate/common";
 import type { BackupConfigInput } from "@quorate/config/backup-config.ts";
 import { type ClusterFile, loadClusterFile } from "@quorate/config/cluster-file.ts";
 import type { OrchestratorConfigInput } from "@quorate/orchestrator/orchestrator-config.ts";
 import { useClientAccess } from "@quorate/proto";
-import { accessOf, type ClusterNode, type LocalShard } from "../../deployment/deployment.ts";
+import { accessOf, type ClusterNode, findNode, type LocalShard } from "../../deployment/deployment.ts";
 import { cliErrors } from "../../error-codes.ts";
 import { shellWord } from "../../report.ts";
-import { packaged } from "../../upgrades/installation.ts";
+import { isRoot } from "../../upgrades/installation.ts";
 import { sidecarConfigFor } from "./plan.ts";
-
-export function isRoot(): boolean {
-  return process.getuid?.() === 0;
-}
 
 /** --dir, else $QUORATE_DIR, else a place that fits the user: root's must be reachable by user postgres. */
 export function resolveDir(option: string | undefined): string {
@@ -249,15 +237,6 @@ export function tellGateways(dir: string, file: ClusterFile): void {
   }
 }
 
-/** The default: a directory of the cluster, encrypted. Relative to a node's directory, like all in sidecar.json. */
-export function localBackup(pgbackrest: string): BackupConfigInput {
-  return {
-    pgbackrest,
-    repository: { type: "posix", path: "../../backup" },
-    cipherKeyFile: "../../secrets/repository.key",
-  };
-}
-
 /** It belongs to the user that Postgres runs as, which writes into it. */
 function makeRepository(directory: string): void {
   mkdirSync(directory, { recursive: true, mode: 0o700 });
@@ -335,21 +314,6 @@ export function checkReachable(dir: string): void {
   );
 }
 
-/** Without that user, sidecars would wait for it without end. */
-export function checkPostgresUser(): void {
-  const setUp = packaged("scripts/bootstrap.js");
-  if (isRoot() && findOsUser("postgres") === undefined && setUp !== undefined) {
-    spawnSync(process.execPath, [setUp, "system"], { stdio: ["ignore", 2, 2] });
-  }
-  if (isRoot() && findOsUser("postgres") === undefined) {
-    throw cliErrors.error(
-      "no_postgres_user",
-      "Postgres can't run as root, and there is no user postgres. Make it, then try again:\n" +
-        "  useradd --system --user-group --home-dir /var/lib/postgresql --create-home --shell /bin/bash postgres",
-    );
-  }
-}
-
 /** Open the cluster's own directory to user postgres (a umask may have closed it). */
 export function openDirToPostgres(dir: string): void {
   if (isRoot()) {
@@ -387,4 +351,11 @@ function appUrlAt(cluster: LocalShard, host: string, port: number): string {
   const { user, database, passwordFile } = cluster.file.app;
   const password = readPasswordFile(path.resolve(cluster.dir, passwordFile));
   return `postgresql://${user}:${encodeURIComponent(password)}@${host}:${port}/${database}`;
+}
+
+export function localServer(cluster: LocalShard, id: string): LocalServer {
+  return {
+    socketDirectory: path.join(paths.node(cluster.dir, id), "run"),
+    port: findNode(cluster, id).ports.postgres,
+  };
 }

@@ -1,9 +1,9 @@
 /** The restore point of a local cluster that stops. Home stops before the other shards, and its gateway before its nodes. */
 import { once } from "node:events";
 import { codeOf, type Logger, messageOf, poll } from "@quorate/common";
-import { backupConfigOf } from "../../backups/backup-source.ts";
 import type { LocalShard } from "../../deployment/deployment.ts";
 import { makeUnrequestedPoint } from "../../shards/points.ts";
+import { backupConfigOf } from "./backups.ts";
 
 const timeoutMs = 30_000;
 const failure = "no restore point of all shards has the last commits";

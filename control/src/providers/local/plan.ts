@@ -5,7 +5,7 @@ import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
 import { maxShards } from "@quorate/config/topology.ts";
 import { nodeId } from "@quorate/consensus/types.ts";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
-import { portsFrom } from "../../deployment/places.ts";
+import { defaultNodes, defaultZones, portsFrom, zoneOfNode } from "../../deployment/places.ts";
 
 export type UpOptions = {
   readonly nodes?: number;
@@ -25,8 +25,6 @@ export type PlanInput = UpOptions & {
   readonly settings?: Readonly<Record<string, string | number | boolean>>;
 };
 
-export const defaultNodes = 3;
-export const defaultZones: readonly string[] = ["a", "b", "c"];
 export const defaultPolicy = "majority";
 export const defaultBasePort = 5500;
 export const maxNodes = 20;
@@ -114,7 +112,6 @@ function planParts(input: PlanInput): ClusterFile {
   const zones = input.zones ?? defaultZones;
   const base = input.basePort ?? defaultBasePort;
   const stride = portStride(count);
-  const zoneOf = (index: number): string => zones[(index - 1) % zones.length] ?? "a";
   const numbers = Array.from({ length: count }, (_, i) => i + 1);
   const used = zones.slice(0, count);
   return {
@@ -127,7 +124,7 @@ function planParts(input: PlanInput): ClusterFile {
     tokenFile: "secrets/api.token",
     nodes: numbers.map((i) => ({
       id: nodeId(`n${i}`),
-      zone: zoneOf(i),
+      zone: zoneOfNode(i, zones),
       region: "local",
       host,
       ports: {
@@ -151,7 +148,7 @@ function planParts(input: PlanInput): ClusterFile {
         : [
             {
               id: nodeId("g1"),
-              zone: zoneOf(1),
+              zone: zoneOfNode(1, zones),
               host,
               ports: { any: base, read: base + stride, http: base + 2 * stride },
             },

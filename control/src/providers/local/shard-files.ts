@@ -6,11 +6,11 @@ import { livePid, readJsonToEdit, sendSignal } from "@quorate/common";
 import type { BackupConfigInput } from "@quorate/config/backup-config.ts";
 import type { ClusterFile } from "@quorate/config/cluster-file.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
-import { localServer } from "../../backups/backup.ts";
+import { shardSettings } from "@quorate/config/postgres-settings.ts";
 import type { LocalShard } from "../../deployment/deployment.ts";
-import { planShards, type ShardsOptions, shardSettings } from "../../shards/plan.ts";
 import {
   homeDirOf,
+  localServer,
   openCluster,
   openDirToPostgres,
   paths,
@@ -20,6 +20,7 @@ import {
   writeClusterFile,
   writeJson,
 } from "./files.ts";
+import { planShards, type ShardsOptions } from "./plan-shards.ts";
 
 /** Also of a shard that is not listed: one that has been removed keeps its directory, until an operator deletes it. */
 export const dirOf = (home: LocalShard, name: string): string =>

@@ -7,8 +7,8 @@ import { joinShards } from "../../shards/accounts.ts";
 import { shardsOf } from "./files.ts";
 import { deployLocally } from "./provider.ts";
 
-export { planShards } from "../../shards/plan.ts";
 export { watchShards } from "../../shards/status.ts";
+export { planShards } from "./plan-shards.ts";
 export { introduce, writeShards } from "./shard-files.ts";
 
 /** Returns home's leader. */

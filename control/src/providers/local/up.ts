@@ -21,6 +21,7 @@ import { budgetIn } from "@quorate/config/sizing.ts";
 import { twinDir } from "@quorate/config/twin.ts";
 import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import { localLink } from "../../access/web-logins.ts";
+import { backupSection, hasOwnKey, isUsual } from "../../backups/backup-section.ts";
 import { accessOf, findNode, type LocalShard } from "../../deployment/deployment.ts";
 import { describeAll, takeSightings } from "../../deployment/observe.ts";
 import { cliErrors } from "../../error-codes.ts";
@@ -31,23 +32,9 @@ import { securityWarnings } from "../../status/postgres-security.ts";
 import { watchUntilSignal } from "../../status/watch.ts";
 import { pgbackrestProgram, postgresPrograms, withInstalledPgbackrest } from "../../upgrades/installation.ts";
 import { initLocally, joinLocally } from "../machines/local.ts";
-import { backupSection, hasOwnKey, isUsual } from "./backup-section.ts";
 import { purge, supervisorPid } from "./down.ts";
-import {
-  appUrl,
-  checkPostgresUser,
-  checkReachable,
-  clusterExists,
-  gatewayUrl,
-  openCluster,
-  openDirToPostgres,
-  openWhole,
-  paths,
-  shardsOf,
-  updateBinDir,
-  writeCluster,
-  writeJson,
-} from "./files.ts";
+import { appUrl, checkReachable, clusterExists, gatewayUrl, openCluster, openDirToPostgres, openWhole, paths, shardsOf, updateBinDir, writeCluster, writeJson } from "./files.ts";
+import { checkPostgresUser } from "../../upgrades/installation.ts";
 import { nodesWithoutGateway } from "./gateway-ports.ts";
 import { allPorts, contradiction, defaultPolicy, planCluster, type UpOptions } from "./plan.ts";
 import { isPortFree } from "./processes.ts";

@@ -6,6 +6,7 @@ import { operatorCredential, poll } from "@quorate/common";
 import type { ClusterFile } from "@quorate/config/cluster-file.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { manage } from "@quorate/proto/management.ts";
+import { backupOption } from "../../backups/backup-option.ts";
 import { type ClusterNode, findNode, type LocalShard } from "../../deployment/deployment.ts";
 import { grpcAddress, takePicture } from "../../deployment/observe.ts";
 import { formatAddress, portsFrom } from "../../deployment/places.ts";
@@ -14,7 +15,6 @@ import { say } from "../../report.ts";
 import { openCluster, openDirToPostgres, paths, shardsOf, writeClusterFile } from "../local/files.ts";
 import { tellSupervisor } from "../local/membership.ts";
 import type { UpRequest } from "../local/up.ts";
-import { backupOption } from "./backup-option.ts";
 import { initNode } from "./init.ts";
 import { joinNode } from "./join.ts";
 

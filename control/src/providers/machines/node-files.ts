@@ -22,8 +22,8 @@ import {
   machineBackupTls,
   machineFiles,
   renewCertificates,
-  type Secrets,
   secretFiles,
+  writeSecrets,
 } from "@quorate/config/machine-files.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
@@ -31,7 +31,8 @@ import { budgetIn } from "@quorate/config/sizing.ts";
 import { backupPortFrom, portsFrom } from "../../deployment/places.ts";
 import { bad, cliErrors } from "../../error-codes.ts";
 import { pgbackrestProgram, postgresPrograms } from "../../upgrades/installation.ts";
-import { checkPostgresUser, checkReachable, isRoot } from "../local/files.ts";
+import { checkReachable } from "../local/files.ts";
+import { checkPostgresUser, isRoot } from "../../upgrades/installation.ts";
 import { isPortFree } from "../local/processes.ts";
 
 export type Machine = {
@@ -143,16 +144,6 @@ export async function configText(machine: Machine, { shared, node }: Welcome): P
     backup: shared.backup && { ...shared.backup, pgbackrest: await pgbackrestProgram(), tls: backupTls },
   };
   return `${JSON.stringify(config, undefined, 2)}\n`;
-}
-
-export async function writeSecrets(dir: string, secrets: Secrets): Promise<void> {
-  await makeDirectoryDurable(path.join(dir, "secrets"));
-  for (const [name, file] of Object.entries(secretFiles)) {
-    const text = secrets[name as keyof Secrets];
-    if (text !== undefined) {
-      await writeDurable(path.join(dir, file), text, { mode: file.startsWith("secrets/") ? 0o600 : 0o644 });
-    }
-  }
 }
 
 /** No other command makes a node there meanwhile. */

@@ -15,7 +15,7 @@ import { bad } from "../../error-codes.ts";
 import { reporter, say } from "../../report.ts";
 import { hindrancesOf } from "../../status/advice.ts";
 import type { NodePicture } from "../../status/cluster-status.ts";
-import { isRoot } from "../local/files.ts";
+import { isRoot } from "../../upgrades/installation.ts";
 import { sidecarMain } from "../local/programs.ts";
 
 const startTimeoutMs = 120_000;

@@ -7,6 +7,7 @@ import { newToken, type Welcome } from "@quorate/config/joining.ts";
 import { machineFiles } from "@quorate/config/machine-files.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { backupOption } from "@quorate/control/backups/backup-option.ts";
 import { findNode } from "@quorate/control/deployment/deployment.ts";
 import { anyNode, grpcAddress } from "@quorate/control/deployment/observe.ts";
 import {
@@ -20,8 +21,7 @@ import {
 } from "@quorate/control/deployment/places.ts";
 import { findCluster, leaveContext, type Target } from "@quorate/control/deployment/target.ts";
 import { bad, cliErrors } from "@quorate/control/error-codes.ts";
-import { isRoot } from "@quorate/control/providers/local/files.ts";
-import { backupOption } from "@quorate/control/providers/machines/backup-option.ts";
+import { isRoot } from "@quorate/control/upgrades/installation.ts";
 import { type InitRequest, initNode, planFirstNode } from "@quorate/control/providers/machines/init.ts";
 import { joinNode, planJoin } from "@quorate/control/providers/machines/join.ts";
 import {
@@ -30,6 +30,7 @@ import {
   inNewDirectory,
   writeNode,
 } from "@quorate/control/providers/machines/node-files.ts";
+import { followInstallation } from "@quorate/control/upgrades/prepare.ts";
 import {
   checkSystemd,
   giveToPostgres,
@@ -37,7 +38,6 @@ import {
   startBySystemd,
 } from "@quorate/control/providers/machines/service.ts";
 import { reporter, say, shellWord } from "@quorate/control/report.ts";
-import { followInstallation } from "@quorate/control/upgrades/prepare.ts";
 import { manage } from "@quorate/proto/management.ts";
 import { hostNames, parseMajor, parseResourceManagerId } from "./parts.ts";
 

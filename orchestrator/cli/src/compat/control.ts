@@ -1,26 +1,14 @@
 /** The modules of c1ecebb3 that are now in control/ and web-server/. package.json leads their paths here. */
 
+export { writeSecrets } from "@quorate/config/machine-files.ts";
+export { shardSettings } from "@quorate/config/postgres-settings.ts";
 export { maxShards } from "@quorate/config/topology.ts";
-export {
-  backupsOf,
-  localServer,
-  makeBackup,
-} from "../../../../control/src/backups/backup.ts";
-export {
-  type BackupSource,
-  backupConfigOf,
-  withBackupSource,
-  withRepository,
-} from "../../../../control/src/backups/backup-source.ts";
-export {
-  archiveNow,
-  checkInto,
-  fillDirectory,
-  newPlan,
-  type RestoredCluster,
-  targetOf,
-  writeRecords,
-} from "../../../../control/src/backups/restore.ts";
+export { backupOption } from "@quorate/control/backups/backup-option.ts";
+export { planShard, planShards, type ShardsOptions } from "@quorate/control/providers/local/plan-shards.ts";
+export { backupsOf, makeBackup } from "../../../../control/src/backups/backup.ts";
+export { localBackup } from "../../../../control/src/backups/backup-section.ts";
+export { type BackupSource, withRepository } from "../../../../control/src/backups/backup-source.ts";
+export { archiveNow, targetOf } from "../../../../control/src/backups/restore.ts";
 export {
   accessOf,
   type ClusterNode,
@@ -44,7 +32,9 @@ export {
   takePicture,
   takeSightings,
 } from "../../../../control/src/deployment/observe.ts";
+export { defaultNodes, defaultZones } from "../../../../control/src/deployment/places.ts";
 export { type BroughtUp, bringUp, cohortNodes } from "../../../../control/src/nodes/bring-up.ts";
+export { backupConfigOf, withBackupSource } from "../../../../control/src/providers/local/backups.ts";
 export {
   type CertsOptions,
   certsFor,
@@ -52,39 +42,14 @@ export {
   giveCertificates,
   hasCerts,
 } from "../../../../control/src/providers/local/certs.ts";
-export {
-  appUrl,
-  checkPostgresUser,
-  checkReachable,
-  closedParent,
-  clusterExists,
-  gatewayUrl,
-  homeDirOf,
-  isRoot,
-  letPostgresRead,
-  localBackup,
-  openCluster,
-  openDirToPostgres,
-  openWhole,
-  paths,
-  resolveDir,
-  shardDir,
-  shardsOf,
-  tellGateways,
-  updateBinDir,
-  writeCluster,
-  writeClusterFile,
-  writeJson,
-  writeOrchestratorConfigs,
-} from "../../../../control/src/providers/local/files.ts";
+export { appUrl, checkReachable, closedParent, clusterExists, gatewayUrl, homeDirOf, letPostgresRead, localServer, openCluster, openDirToPostgres, openWhole, paths, resolveDir, shardDir, shardsOf, tellGateways, updateBinDir, writeCluster, writeClusterFile, writeJson, writeOrchestratorConfigs } from "../../../../control/src/providers/local/files.ts";
+export { checkPostgresUser, isRoot } from "../../../../control/src/upgrades/installation.ts";
 export {
   allPorts,
   basePortOf,
   contradiction,
   defaultBasePort,
-  defaultNodes,
   defaultPolicy,
-  defaultZones,
   maxNodes,
   type PlanInput,
   parseBasePort,
@@ -104,7 +69,13 @@ export {
   sidecarMain,
   supervisorMain,
 } from "../../../../control/src/providers/local/programs.ts";
-export { backupOption } from "../../../../control/src/providers/machines/backup-option.ts";
+export {
+  checkInto,
+  fillDirectory,
+  newPlan,
+  type RestoredCluster,
+  writeRecords,
+} from "../../../../control/src/providers/local/restore.ts";
 export {
   checkSetting,
   type InitRequest,
@@ -122,7 +93,6 @@ export {
   type Machine,
   type WithMajor,
   writeNode,
-  writeSecrets,
 } from "../../../../control/src/providers/machines/node-files.ts";
 export {
   checkSystemd,
@@ -137,12 +107,6 @@ export {
   shareRanges,
   untilUnused,
 } from "../../../../control/src/shards/members.ts";
-export {
-  planShard,
-  planShards,
-  type ShardsOptions,
-  shardSettings,
-} from "../../../../control/src/shards/plan.ts";
 export {
   ableNodes,
   adviceOn,

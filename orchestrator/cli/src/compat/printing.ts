@@ -1,8 +1,9 @@
 /** Operations of both earlier releases, as they were called and as they printed. */
 import * as backup from "../../../../control/src/backups/backup.ts";
 import * as restoring from "../../../../control/src/backups/restore.ts";
-import type { LocalShard } from "../../../../control/src/deployment/deployment.ts";
+import { isLocal, type LocalShard, type Shard } from "../../../../control/src/deployment/deployment.ts";
 import * as certs from "../../../../control/src/providers/local/certs.ts";
+import { restore as restoreHere } from "../../../../control/src/providers/local/restore.ts";
 import * as audit from "../../../../control/src/status/events.ts";
 import * as watch from "../../../../control/src/status/watch.ts";
 import { printBackups } from "../format/backups.ts";
@@ -28,8 +29,8 @@ export const backupNow = (
 export const backupVerify = (cluster: LocalShard, options: JsonOption) =>
   printing(options, () => backup.verifyBackups(cluster), printMessage);
 
-export const restore = (original: LocalShard, word: string | undefined, request: RestoreRequest) =>
-  printing(request, () => restoring.restore(original, word, request));
+export const restore = (original: Shard, word: string | undefined, request: RestoreRequest) =>
+  printing<object>(request, () => isLocal(original) ? restoreHere(original, word, request) : restoring.restoreOnMachines(original, word, request));
 
 export const events = (cluster: LocalShard, id: string | undefined, options: EventsOptions) =>
   printing(options, () => audit.events(cluster, id, options), printEvents);

@@ -1,16 +1,10 @@
 /** Pure: the options of `quorate up --shards` become one cluster.json for each shard. */
 import type { ClusterFile } from "@quorate/config/cluster-file.ts";
-import { defaultSettings, type Settings } from "@quorate/config/postgres-settings.ts";
 import { isNumbered } from "@quorate/config/topology.ts";
 import { nodeId } from "@quorate/consensus/types.ts";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
-import {
-  defaultBasePort,
-  defaultNodes,
-  planCluster,
-  shardStride,
-  type UpOptions,
-} from "../providers/local/plan.ts";
+import { defaultNodes } from "../../deployment/places.ts";
+import { defaultBasePort, planCluster, shardStride, type UpOptions } from "./plan.ts";
 
 /**
  * Home has the place 0, and the only gateway. A place has its own ports. One orchestrator per shard is enough, because
@@ -52,10 +46,4 @@ export type ShardsOptions = UpOptions & { readonly names?: readonly string[] };
 export function planShards(options: ShardsOptions, binDir: string): ClusterFile[] {
   const { shards = 0, names = Array.from({ length: shards }, (_, at) => `s${at + 1}`) } = options;
   return names.map((name, at) => planShard(options, binDir, names, name, at));
-}
-
-/** A prepared transaction may outlast its connection, and that connection's successor may prepare another one. */
-export function shardSettings(given: Settings): Settings {
-  const connections = Number(given["max_connections"] ?? defaultSettings["max_connections"]);
-  return { max_prepared_transactions: 2 * connections, ...given };
 }

@@ -3,7 +3,15 @@ import path from "node:path";
 import { messageOf, readJsonFile } from "@quorate/common";
 import { type BackupConfigInput, backupConfigSchema } from "@quorate/config/backup-config.ts";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
-import { localBackup } from "./files.ts";
+
+/** The default: a directory of the cluster, encrypted. Relative to a node's directory, like all in sidecar.json. */
+export function localBackup(pgbackrest: string): BackupConfigInput {
+  return {
+    pgbackrest,
+    repository: { type: "posix", path: "../../backup" },
+    cipherKeyFile: "../../secrets/repository.key",
+  };
+}
 
 /** `file`: the parts of the section that are not as usual; its paths are absolute. Undefined: all as usual. */
 export function backupSection(file: string | undefined, pgbackrest: string): BackupConfigInput {

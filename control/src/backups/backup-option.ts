@@ -3,8 +3,8 @@ import { readFileSync } from "node:fs";
 import path from "node:path";
 import { backupConfigSchema } from "@quorate/config/backup-config.ts";
 import { portableBackup, type Shared, secretFiles } from "@quorate/config/machine-files.ts";
-import { bad } from "../../error-codes.ts";
-import { backupSection, hasOwnKey, isUsual } from "../local/backup-section.ts";
+import { bad } from "../error-codes.ts";
+import { backupSection, hasOwnKey, isUsual } from "./backup-section.ts";
 
 type BackupPart = Pick<Shared, "backup" | "secrets">;
 

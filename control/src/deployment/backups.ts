@@ -1,0 +1,17 @@
+/** Who reads a cluster's backups: a node, or the command itself if the cluster is local. That one may be stopped. */
+import type { Point } from "@quorate/config/restore-points.ts";
+import type { ReplyOf } from "@quorate/proto/management.ts";
+import { localBackups } from "../providers/local/backups.ts";
+import { backupsOnNodes } from "../providers/machines/backups.ts";
+import type { ShardBackups } from "../shards/point-list.ts";
+import { isLocal, type Shard } from "./deployment.ts";
+
+/** Of one shard. Only home has restore points. */
+export interface Backups extends ShardBackups {
+  list(): Promise<Readonly<ReplyOf<"listBackups">>>;
+  verify(): Promise<ReplyOf<"verifyBackups">>;
+  keepRequested(point: Point): Promise<void>;
+}
+
+export const backupsAt = (shard: Shard): Backups =>
+  isLocal(shard) ? localBackups(shard) : backupsOnNodes(shard);

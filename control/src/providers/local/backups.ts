@@ -1,0 +1,102 @@
+/** The backups of a local cluster, as its files name them. A file lists the restore points that commands have made. */
+import { existsSync } from "node:fs";
+import path from "node:path";
+import { type BackupWork, runVerify } from "@quorate/backup/backup-work.ts";
+import { findPoints } from "@quorate/backup/point-files.ts";
+import { allBackups } from "@quorate/backup/repository-info.ts";
+import { formats, poll, stamped, takePidFile } from "@quorate/common";
+import { remoteRepository } from "@quorate/config/backup-config.ts";
+import { loadNodeConfig } from "@quorate/config/cluster-backup.ts";
+import { parseConfigFile } from "@quorate/config/config-file.ts";
+import { nodePaths } from "@quorate/config/node-paths.ts";
+import { type Point, pointSchema } from "@quorate/config/restore-points.ts";
+import { z } from "zod";
+import { type BackupSource, withRepository } from "../../backups/backup-source.ts";
+import type { Backups } from "../../deployment/backups.ts";
+import type { LocalShard } from "../../deployment/deployment.ts";
+import { cliErrors } from "../../error-codes.ts";
+import { archiveReaches, maxRequested } from "../../shards/point-list.ts";
+import { withInstalledPgbackrest } from "../../upgrades/installation.ts";
+import { clusterExists, openCluster, paths, writeJson } from "./files.ts";
+import { dirOf } from "./shard-files.ts";
+
+const listWaitMs = 60_000;
+
+/** The first node that has backups configured and the repository in its reach, as its files say. */
+export function backupConfigOf(cluster: LocalShard): BackupSource["config"] {
+  const all = cluster.file.nodes.flatMap(({ id }) => {
+    const config = loadNodeConfig(paths.sidecarConfig(cluster.dir, id));
+    return config.backup === undefined ? [] : [{ ...config, backup: config.backup }];
+  });
+  const found = all.find(({ backup, host }) => remoteRepository(backup, host) === null) ?? all[0];
+  if (found !== undefined) {
+    return found;
+  }
+  throw cliErrors.error(
+    "no_backups",
+    `the cluster in ${cluster.dir} makes no backups: add them with "quorate backup set PLACE"`,
+  );
+}
+
+export async function withBackupSource<T>(
+  cluster: LocalShard,
+  work: (source: BackupSource) => Promise<T>,
+): Promise<T> {
+  const config = backupConfigOf(cluster);
+  return withRepository({ ...config, backup: await withInstalledPgbackrest(config.backup) }, work, {
+    isOwnersConfig: true,
+  });
+}
+
+function workOf(source: BackupSource): BackupWork {
+  return {
+    pgbackrest: source.pgbackrest,
+    config: source.config,
+    stanza: source.stanza,
+    paths: source.paths,
+    nodePaths: nodePaths(source.config.dir),
+    owner: source.owner,
+    signal: new AbortController().signal,
+    onPercent: () => undefined,
+  };
+}
+
+const pointsFile = ({ dir }: LocalShard): string => path.join(paths.shards(dir), "restore-points.json");
+
+function requestedOf(home: LocalShard): Point[] {
+  const file = pointsFile(home);
+  return existsSync(file) ? parseConfigFile(file, z.array(pointSchema), formats.restorePoints) : [];
+}
+
+async function keepRequested(home: LocalShard, point: Point): Promise<void> {
+  const take = () => takePidFile(`${pointsFile(home)}.lock`);
+  const release = await poll(take, {
+    what: "another command to list its restore point",
+    timeoutMs: listWaitMs,
+  });
+  try {
+    writeJson(
+      pointsFile(home),
+      [...requestedOf(home), stamped(formats.restorePoints, point)].slice(-maxRequested),
+    );
+  } finally {
+    release();
+  }
+}
+
+const listOf = async (shard: LocalShard) =>
+  allBackups(await withBackupSource(shard, ({ pgbackrest }) => pgbackrest.info()));
+
+export const localBackups = (shard: LocalShard): Backups => ({
+  list: () => listOf(shard),
+  verify: () => withBackupSource(shard, (source) => runVerify(workOf(source))),
+  requested: async () => requestedOf(shard),
+  keepRequested: (point) => keepRequested(shard, point),
+  points: (query) => withBackupSource(shard, (source) => findPoints(source, query)),
+  backupsOf: async (name) =>
+    clusterExists(dirOf(shard, name)) ? listOf(openCluster(dirOf(shard, name))) : [],
+  hasWal: (name, point) =>
+    withBackupSource(openCluster(dirOf(shard, name)), ({ pgbackrest }) =>
+      archiveReaches(pgbackrest, name, point),
+    ),
+});

@@ -1,0 +1,205 @@
+/** quorate restore of all shards into a new local cluster: from a local one, or by the output of `quorate secret backup`. */
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import path from "node:path";
+import { newSystemIdentifier } from "@quorate/backup/control-file.ts";
+import { lookForRestore } from "@quorate/backup/restore-data.ts";
+import type { ClusterFile } from "@quorate/config/cluster-file.ts";
+import type { Settings } from "@quorate/config/postgres-settings.ts";
+import type { Point } from "@quorate/config/restore-points.ts";
+import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { withOrigin } from "../../backups/backup-origin.ts";
+import { localBackup } from "../../backups/backup-section.ts";
+import type { BackupSource } from "../../backups/backup-source.ts";
+import { fillFirstNode, type Origin } from "../../backups/origin.ts";
+import { type RestoreRequest, showPlan, targetOf } from "../../backups/restore.ts";
+import type { LocalShard } from "../../deployment/deployment.ts";
+import { bad } from "../../error-codes.ts";
+import { betweenSteps } from "../../interrupt.ts";
+import { say, shellWord } from "../../report.ts";
+import { shown } from "../../shards/backup.ts";
+import { finishPrepared, leaveOriginal } from "../../shards/copies.ts";
+import { choosePoint } from "../../shards/point-choice.ts";
+import { makePoint } from "../../shards/points.ts";
+import { checkRequest, pointOf, showPoint, targetOnMachines, tellMachines } from "../../shards/restore.ts";
+import { backupsInSecret, originOfShard, readShardsSecret, type ShardsSecret } from "../../shards/secret.ts";
+import { pgbackrestProgram, postgresPrograms } from "../../upgrades/installation.ts";
+import { backupConfigOf, withBackupSource } from "./backups.ts";
+import { openCluster, paths, shardsOf, writeJson } from "./files.ts";
+import { basePortOf, planCluster, sidecarConfigFor } from "./plan.ts";
+import { planShards, type ShardsOptions } from "./plan-shards.ts";
+import { checkInto, fillDirectory, newPlan, restoreInto, writeRecords } from "./restore.ts";
+import { dirOf, introduce, writeShards } from "./shard-files.ts";
+
+/** What the new cluster is made from. */
+type Original = {
+  /** Each new shard is like this. */
+  readonly model: ClusterFile;
+  readonly settings: Settings;
+  readonly pgbackrest: string;
+  readonly withSource: (shard: string, work: (source: BackupSource) => Promise<void>) => Promise<void>;
+};
+
+function sizeOf(model: ClusterFile, names: readonly string[]): ShardsOptions {
+  const { policy, nodes } = model;
+  const zones = [...new Set(nodes.map(({ zone }) => zone))];
+  return { names, nodes: nodes.length, zones, policy, basePort: basePortOf(model) };
+}
+
+async function restoreAll(original: Original, point: Point, request: RestoreRequest) {
+  const { model, settings, pgbackrest } = original;
+  const names = Object.keys(point.backups);
+  const size = sizeOf(model, names);
+  const dir = await checkInto(request, planShards(size, model.binDir));
+  const nowMs = Date.now();
+  const identifiers = new Map(names.map((name, at) => [name, String(newSystemIdentifier(nowMs, at))]));
+  await fillDirectory(dir, async () => {
+    const copies = shardsOf(writeShards({ ...size, dir, settings }, model.binDir, localBackup(pgbackrest)));
+    for (const [at, copy] of copies.entries()) {
+      betweenSteps();
+      const {
+        cluster,
+        nodes: [first],
+      } = copy.file;
+      await original.withSource(cluster, async (source) => {
+        const into = loadSidecarConfig(paths.sidecarConfig(copy.dir, first?.id ?? ""));
+        const origin: Origin = {
+          kind: "backup",
+          isBranch: request.isBranch,
+          source,
+          found: await lookForRestore(
+            source.pgbackrest,
+            { kind: "name", name: point.name },
+            point.backups[cluster],
+          ),
+          check: request.check === true,
+          say: (line) => say(`${cluster}: ${line}`),
+          shard: {
+            born: { nowMs, random: at },
+            join: ({ query }) =>
+              finishPrepared(query, (gid) => point.decided.includes(gid)).then(() =>
+                leaveOriginal(query, identifiers),
+              ),
+          },
+        };
+        const { settings, isOnlyShard } = await fillFirstNode(origin, into);
+        await writeRecords(copy.dir, copy.file, settings);
+        if (isOnlyShard && copies.length === 1) {
+          introduce(copies);
+        }
+      });
+    }
+  });
+  const all =
+    names.length > 1 ? `All ${names.length} shards are` : "No other shard had data then. Home's nodes are";
+  const start = request.isBranch === true ? "" : ` Start them with\n  quorate up --dir ${shellWord(dir)}`;
+  say(`\n${all} restored to ${point.at}.${start}`);
+  return { dir, ...shown(point) };
+}
+
+export async function restoreShards(home: LocalShard, word: string | undefined, request: RestoreRequest) {
+  checkRequest(request);
+  const model = newPlan(home, request);
+  let point = await pointOf(home, targetOf(word, request));
+  if (point === undefined) {
+    await checkInto(request, planShards(sizeOf(model, home.file.shards ?? []), model.binDir));
+    point = await makePoint(home);
+  }
+  const { postgres, backup } = backupConfigOf(home);
+  const withSource: Original["withSource"] = (shard, work) =>
+    withBackupSource(openCluster(dirOf(home, shard)), work);
+  return restoreAll(
+    { model, settings: postgres.settings, pgbackrest: backup.pgbackrest, withSource },
+    point,
+    request,
+  );
+}
+
+/** pgBackRest wants to know a node, even to read a repository. */
+function anyNodeConfig(): SidecarConfig {
+  const scratch = mkdtempSync(path.join(tmpdir(), "quorate-"));
+  try {
+    const plan = planCluster({ cluster: "any", binDir: "/", nodes: 1 });
+    const file = path.join(scratch, "sidecar.json");
+    writeJson(file, sidecarConfigFor(plan, plan.nodes[0] as ClusterFile["nodes"][number], {}));
+    return loadSidecarConfig(file);
+  } finally {
+    rmSync(scratch, { recursive: true, force: true });
+  }
+}
+
+/** Nothing is needed of the original but its repositories. Without --into it prints the commands for machines. */
+export async function restoreShardsFrom(
+  file: string,
+  word: string | undefined,
+  request: RestoreRequest & { readonly shard?: string },
+) {
+  if (request.shard !== undefined) {
+    throw bad(
+      '--from-backup restores all shards: leave out --shard, or use "quorate node init --from-backup"',
+    );
+  }
+  return restoreFromSecret(readShardsSecret(file), word, request);
+}
+
+async function planLike(
+  secret: ShardsSecret,
+  cluster: string,
+  { nodes, basePort }: RestoreRequest,
+): Promise<ClusterFile> {
+  const plan = planCluster({
+    cluster,
+    binDir: await postgresPrograms(secret.major),
+    ...(nodes !== undefined && { nodes }),
+    ...(basePort !== undefined && { basePort }),
+  });
+  return { ...plan, app: { ...plan.app, ...secret.app } };
+}
+
+async function restoreUnsharded(secret: ShardsSecret, word: string | undefined, request: RestoreRequest) {
+  const target = targetOf(word, request);
+  if (request.into === undefined && request.dryRun !== true) {
+    throw bad(
+      'add --into DIR for a new cluster on this machine. On machines, use "quorate node init --from-backup"',
+    );
+  }
+  const plan = await planLike(secret, request.name ?? `${secret.cluster}-restored`, request);
+  if (request.dryRun !== true) {
+    await checkInto(request, [plan]);
+  }
+  return withOrigin(secret, anyNodeConfig(), async (source) => {
+    const found = await lookForRestore(source.pgbackrest, target, request.backupSet);
+    const shownPlan = showPlan(found, request);
+    return request.dryRun === true ? shownPlan : restoreInto(plan, source, found, request);
+  });
+}
+
+export async function restoreFromSecret(
+  secret: ShardsSecret,
+  word: string | undefined,
+  request: RestoreRequest,
+) {
+  const config = anyNodeConfig();
+  const from = backupsInSecret(secret, config);
+  // Earlier releases print home's secret without the others.
+  if (secret.shards === undefined && (await from.points({ count: 1 })).length === 0) {
+    return restoreUnsharded(secret, word, request);
+  }
+  checkRequest(request);
+  if (request.dryRun === true) {
+    return showPoint(from, targetOf(word, request));
+  }
+  if (request.into === undefined) {
+    const why = "--nodes, --base-port and --check are for a new cluster on this machine: add --into DIR";
+    return tellMachines(await choosePoint(from, targetOnMachines(word, request, why)));
+  }
+  const point = await choosePoint(from, targetOf(word, request));
+  const model = await planLike(secret, secret.cluster, request);
+  const withSource: Original["withSource"] = (shard, work) =>
+    withOrigin(originOfShard(secret, shard, point), config, work);
+  return restoreAll(
+    { model, settings: {}, pgbackrest: await pgbackrestProgram(), withSource },
+    point,
+    request,
+  );
+}
