@@ -4,40 +4,10 @@
  */
 
 import { X509Certificate } from "node:crypto";
-import {
-  chmodSync,
-  existsSync,
-  mkdirSync,
-  mkdtempSync,
-  readFileSync,
-  renameSync,
-  rmSync,
-  writeFileSync,
-} from "node:fs";
-import { isIP } from "node:net";
+import { existsSync, mkdirSync, readFileSync, renameSync, rmSync, writeFileSync } from "node:fs";
 import path from "node:path";
 
-import {
-  type Authority,
-  asOwnerOf,
-  bridgesOf,
-  formats,
-  formatTrust,
-  holderOf,
-  isRotating,
-  parseTrust,
-  readJsonFile,
-  readToEdit,
-  retired,
-  rotated,
-  run,
-  settled,
-  signerOf,
-  sleep,
-  validGeneration,
-  withRevoked,
-  writeDurable,
-} from "@quorate/common";
+import { type Authority, asOwnerOf, bridgesOf, certify, newAuthority, newKey, type Subject, formats, formatTrust, holderOf, isRotating, parseTrust, readJsonFile, readToEdit, retired, rotated, run, settled, signerOf, sleep, validGeneration, withRevoked, writeDurable } from "@quorate/common";
 import { isLoopback } from "@quorate/config/config-file.ts";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 import { sayRotated } from "../../access/rotation-advice.ts";
@@ -45,22 +15,12 @@ import type { LocalShard } from "../../deployment/deployment.ts";
 import { say } from "../../report.ts";
 import { backupHolders, useBackupCertificates } from "./backup-certs.ts";
 import { supervisorPid } from "./down.ts";
-import {
-  homeDirOf,
-  letPostgresRead,
-  openWhole,
-  paths,
-  shardsOf,
-  writeClusterFile,
-  writeJson,
-} from "./files.ts";
+import { homeDirOf, letPostgresRead, openWhole, paths, shardsOf, writeClusterFile, writeJson } from "./files.ts";
 export const defaultDays = 365;
-const authorityDays = 3_650;
-const timeoutMs = 30_000;
 
 type Holder = {
   readonly name: string;
-  /** Where it is reached; undefined: it only calls others. */
+  /** Where it is reached; undefined: it is the operator's, and only calls others. */
   readonly host: string | undefined;
   /** Other names and addresses by which it is reached. */
   readonly names?: readonly string[] | undefined;
@@ -100,14 +60,9 @@ function holders(cluster: LocalShard): Holder[] {
   ];
 }
 
-async function openssl(...args: string[]): Promise<void> {
-  await run("openssl", args, { timeoutMs });
-}
-
-const newKey = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes"];
-
 /** Under other names first: a certificate and its key appear together. */
-function install(holder: Holder, texts: readonly (readonly [file: string, text: Buffer])[]): void {
+function install(holder: Holder, named: Readonly<Record<string, string>>): void {
+  const texts = Object.entries(named).map(([name, text]) => [path.join(holder.dir, name), text] as const);
   mkdirSync(holder.dir, { recursive: true, mode: 0o700 });
   for (const [file, text] of texts) {
     rmSync(`${file}.new`, { force: true });
@@ -127,43 +82,25 @@ function readAuthority(directory: string): Authority {
   return settled({ cert: read("ca.pem"), key: read("ca.key") });
 }
 
+/** The key comes last, because it says that there is an authority. */
+async function writeAuthority(directory: string, { cert, key }: Authority): Promise<void> {
+  await writeDurable(path.join(directory, "ca.pem"), cert, { mode: 0o644 });
+  await writeDurable(path.join(directory, "ca.key"), key);
+}
+
 async function issue(authority: string, holder: Holder, days: number): Promise<void> {
-  const work = mkdtempSync(path.join(authority, "new-"));
-  const at = (name: string): string => path.join(work, name);
-  try {
-    const signing = readAuthority(authority);
-    const generation = validGeneration(holder.name, parseTrust(signing.cert).revoked);
-    writeFileSync(at("signer.pem"), signerOf(signing));
-    writeFileSync(at("key.pem"), "", { mode: 0o600 });
-    await openssl(
-      "req",
-      ...newKey,
-      "-keyout",
-      at("key.pem"),
-      "-out",
-      at("csr.pem"),
-      "-subj",
-      `${generation === 0 ? "" : `/dnQualifier=${generation}`}/CN=${holder.name}`,
-    );
-    const reached = [
-      holder.name,
-      ...(holder.host === undefined ? [] : [holder.host]),
-      ...(holder.names ?? []),
-    ];
-    const names = [...new Set(reached)].map((name) => `${isIP(name) === 0 ? "DNS" : "IP"}:${name}`);
-    const extensions = ["extendedKeyUsage=serverAuth,clientAuth", `subjectAltName=${names.join(",")}`, ""];
-    writeFileSync(at("extensions"), extensions.join("\n"));
-    const ca = ["-CA", at("signer.pem"), "-CAkey", path.join(authority, "ca.key"), "-CAcreateserial"];
-    const out = ["-days", String(days), "-extfile", at("extensions"), "-out", at("cert.pem")];
-    await openssl("x509", "-req", "-in", at("csr.pem"), ...ca, ...out);
-    writeFileSync(at("cert.pem"), bridgesOf(signing).join(""), { flag: "a" });
-    const texts = [path.join(authority, "ca.pem"), at("key.pem"), at("cert.pem")].map(
-      (file) => [path.join(holder.dir, path.basename(file)), readFileSync(file)] as const,
-    );
-    asOwnerOf(holder.nodeDir ?? holder.dir, () => install(holder, texts));
-  } finally {
-    rmSync(work, { recursive: true, force: true });
-  }
+  const { name, host, names = [] } = holder;
+  const [signing, key] = [readAuthority(authority), newKey()];
+  const subject: Subject = {
+    name,
+    unit: host === undefined ? "operator" : "node",
+    hosts: [name, ...(host === undefined ? [] : [host]), ...names],
+    days,
+  };
+  // A node's certificate comes with its chain.
+  const cert = (await certify(subject, key, signing)) + (host === undefined ? bridgesOf(signing).join("") : "");
+  const texts = { "ca.pem": readFileSync(path.join(authority, "ca.pem"), "utf8"), "key.pem": key, "cert.pem": cert };
+  asOwnerOf(holder.nodeDir ?? holder.dir, () => install(holder, texts));
 }
 
 function use(file: string, tls: object): void {
@@ -219,19 +156,7 @@ export async function certsInit(dir: string, { days = defaultDays, gatewayNames 
   }
   mkdirSync(authority, { recursive: true, mode: 0o700 });
   const key = path.join(authority, "ca.key");
-  writeFileSync(key, "", { mode: 0o600 });
-  const subject = ["-subj", `/CN=quorate ${cluster.file.cluster}`, "-days", String(authorityDays)];
-  await openssl(
-    "req",
-    "-x509",
-    ...newKey,
-    "-keyout",
-    key,
-    "-out",
-    path.join(authority, "ca.pem"),
-    ...subject,
-  );
-  chmodSync(key, 0o600);
+  await writeAuthority(authority, await newAuthority(cluster.file.cluster));
   for (const shard of shards) {
     await giveCertificates(shard, authority, days);
   }
@@ -317,7 +242,7 @@ function spreadTrust(cluster: LocalShard, text: string): void {
   const own: Holder = { name: "", host: undefined, dir: path.join(homeDirOf(cluster), "tls") };
   for (const holder of [own, ...shardsOf(cluster).flatMap(holders)].filter(({ dir }) => existsSync(dir))) {
     asOwnerOf(holder.nodeDir ?? holder.dir, () =>
-      install(holder, [[path.join(holder.dir, "ca.pem"), Buffer.from(text)]]),
+      install(holder, { "ca.pem": text }),
     );
   }
 }
@@ -348,7 +273,6 @@ export function certsRevoke(cluster: LocalShard, name: string) {
   return { name };
 }
 
-/** `source`: where clients get the authority. */
 /** Longer than running processes take to read new files. */
 const readAgainMs = 5_000;
 
@@ -365,8 +289,7 @@ export async function certsRotate(dir: string, retire: boolean) {
   }
   if (!retire || isRotating(trust)) {
     const { cert, key } = await rotated(before, cluster.file.cluster);
-    await writeDurable(path.join(authority, "ca.pem"), cert, { mode: 0o644 });
-    await writeDurable(path.join(authority, "ca.key"), key);
+    await writeAuthority(authority, { cert, key });
     const signer = new X509Certificate(signerOf({ cert, key })).publicKey;
     const isOld = (holder: Holder): boolean =>
       !existsSync(path.join(holder.dir, "cert.pem")) ||
