@@ -2,7 +2,7 @@
 
 import { randomBytes } from "node:crypto";
 import { existsSync, writeFileSync } from "node:fs";
-import { localQuery } from "@quorate/backup/local-sql.ts";
+import { localQuery, ownSession } from "@quorate/backup/local-sql.ts";
 import { isPassword, passwordRule, readPasswordFile } from "@quorate/common";
 import { checkLocaleName, createDatabaseLocale } from "@quorate/config/locale.ts";
 import { manage, type RequestOf } from "@quorate/proto/management.ts";
@@ -11,9 +11,9 @@ import pg from "pg";
 import type { Deployment, Shard } from "../deployment/deployment.ts";
 import { anyNode, grpcAddress, leaderNode } from "../deployment/observe.ts";
 import { formatAddress } from "../deployment/places.ts";
-import { listedShards } from "../deployment/shard-set.ts";
+import { everyShard, listedShards } from "../deployment/shard-set.ts";
 import { withSocketOf } from "../deployment/superuser.ts";
-import { bad } from "../error-codes.ts";
+import { bad, cliErrors } from "../error-codes.ts";
 import { reporter, say, shellWord } from "../report.ts";
 
 const withShards = () => import("../shards/accounts.ts");
@@ -92,11 +92,20 @@ async function setPassword(
     throw bad(`the password ${passwordRule}`);
   }
   const verifier = scramVerifier(password);
-  const sqlTo = (what: typeof how): string =>
-    `${what} role ${quoted(name)} ${what === "create" ? "login" : ""} password '${verifier}'`;
-  await (cluster.file.shards === undefined
-    ? onLeader(cluster, sqlTo(how))
-    : (await withShards()).setRole(cluster, how, name, sqlTo));
+  const role = quoted(name);
+  const shards = await everyShard(cluster);
+  const existsSql = `select from pg_catalog.pg_roles where rolname = ${pg.escapeLiteral(name)}`;
+  const exists = await Promise.all(shards.map(async (shard) => (await onLeader(shard, existsSql, "postgres", ownSession)).length > 0));
+  if (exists[0] === (how === "create")) {
+    const problem =
+      how === "create" ? "already exists: choose another name" : 'does not exist: use "quorate role create"';
+    throw cliErrors.error("refused", `the role ${name} ${problem}`);
+  }
+  // Home comes last, so the same command can finish an interrupted one.
+  for (const [at, shard] of [...shards.entries()].reverse()) {
+    const change = exists[at] === true ? `alter role ${role}` : `create role ${role} login`;
+    await onLeader(shard, `${change} password '${verifier}'`, "postgres", ownSession);
+  }
   return password;
 }
 

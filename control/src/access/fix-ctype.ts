@@ -4,7 +4,7 @@ import { poll } from "@quorate/common";
 import { computedIndexesSql, defaultLocale, hasAsciiCtypeSql } from "@quorate/config/locale.ts";
 import type { ClusterNode, Shard } from "../deployment/deployment.ts";
 import { describeAll, leaderNode } from "../deployment/observe.ts";
-import { memberShards } from "../deployment/shard-set.ts";
+import { everyShard } from "../deployment/shard-set.ts";
 import { withSocketOf } from "../deployment/superuser.ts";
 import { bad, cliErrors } from "../error-codes.ts";
 import { say } from "../report.ts";
@@ -61,7 +61,7 @@ async function fixShard(shard: Shard, leader: ClusterNode, name: string): Promis
 }
 
 export async function fixCtype(cluster: Shard, name: string) {
-  const shards = cluster.file.shards === undefined ? [cluster] : await memberShards(cluster);
+  const shards = await everyShard(cluster);
   const led = await Promise.all(shards.map(async (shard) => ({ shard, leader: await leaderNode(shard) })));
   for (const { leader } of led) {
     if ((await ask(leader, fittingSql, [name])).length === 0) {

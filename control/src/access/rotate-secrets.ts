@@ -3,6 +3,7 @@
  * old one. So the cluster works after each step, and the same command finishes an interrupted one.
  */
 
+import { everyShard } from "../deployment/shard-set.ts";
 import { randomBytes } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
 import { localQuery, ownSession } from "@quorate/backup/local-sql.ts";
@@ -12,7 +13,6 @@ import { type Rotatable, rotatable } from "@quorate/config/secret-rotation.ts";
 import { readVerifier, scramVerifier } from "@quorate/wire/scram.ts";
 import pg from "pg";
 import type { Deployment } from "../deployment/deployment.ts";
-import { memberShards } from "../deployment/shard-set.ts";
 import { withSocketOf } from "../deployment/superuser.ts";
 import { bad, cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
@@ -61,7 +61,7 @@ function checked({ provider }: Deployment, word: string): Rotatable {
 
 /** Home comes first. */
 async function openAll(home: Deployment, name: Rotatable): Promise<[SharedSecret, ...SharedSecret[]]> {
-  const others = home.file.shards === undefined ? [] : (await memberShards(home)).slice(1);
+  const others = (await everyShard(home)).slice(1);
   return Promise.all([SharedSecret.open(home, name), ...others.map((each) => SharedSecret.open(each, name))]);
 }
 

@@ -117,3 +117,7 @@ export async function needJoined(home: Shard): Promise<JoinedShards> {
 /** Home first. */
 export const memberShards = async <Of extends Shard>(home: Of): Promise<Of[]> =>
   openShards(home, (await needJoined(home)).names);
+
+/** For what must be the same on all shards. A cluster without shards is the only one. */
+export const everyShard = async <Of extends Shard>(home: Of): Promise<Of[]> =>
+  home.file.shards === undefined ? [home] : memberShards(home);

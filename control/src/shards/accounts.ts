@@ -189,23 +189,3 @@ export async function createDatabase(home: Shard, name: string, owner: string, s
   }
   await finishDatabase(leaders, name, identifiers);
 }
-
-export async function setRole(
-  home: Shard,
-  how: "create" | "alter",
-  name: string,
-  sqlTo: (what: typeof how) => string,
-): Promise<void> {
-  const leaders = await leadersOf(home);
-  const exists = await Promise.all(
-    leaders.map((leader) => oneValue(leader, "select true from pg_roles where rolname = $1", [name])),
-  );
-  if ((exists[0] === true) === (how === "create")) {
-    const problem =
-      how === "create" ? "already exists: choose another name" : 'does not exist: use "quorate role create"';
-    throw cliErrors.error("refused", `the role ${name} ${problem}`);
-  }
-  for (const [at, { run }] of [...leaders.entries()].reverse()) {
-    await run(sqlTo(exists[at] === true ? "alter" : "create"));
-  }
-}
