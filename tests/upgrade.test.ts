@@ -145,6 +145,23 @@ t.test("from the last release", { skip: whyNot ?? false }, async (test) => {
   }
 });
 
+/** This release's commands, while the sidecars still run an earlier one. */
+async function backsUp(test: Test, there: readonly string[]): Promise<void> {
+  test.match(await quorate("backup", "now", ...there), { code: 0, stdout: /backup made/ });
+  test.match(await quorate("backup", "verify", ...there), { code: 0, stdout: /all checksums are right/ });
+}
+
+const whyNotLocal = (!everything && 'only in the suite "upgrade-long"') || (await whyNoRelease(lastRelease));
+t.test("backups of a local cluster that runs the last release", { skip: whyNotLocal ?? false }, async (test) => {
+  const { node, root, launcher, bin } = await ensureRelease(lastRelease);
+  const cluster = await TestCluster.prepare(test);
+  const there = ["--dir", cluster.dir];
+  const up = ["up", ...there, "--base-port", String(cluster.basePort), "--nodes", "2", "--detach"];
+  await run(node, [path.join(root, launcher), ...up], { env: { QUORATE_BIN_DIR: bin }, timeoutMs: 600_000 });
+  cluster.reopen();
+  await backsUp(test, there);
+});
+
 // It has only local clusters, and only PostgreSQL 18.
 const whyNotFirst =
   (!everything && 'only in the suite "upgrade-long"') ||
@@ -176,6 +193,7 @@ t.test("from the first release", { skip: whyNotFirst ?? false }, async (test) =>
     const advice = /runs the first release.*Nothing was changed.*"quorate down" and then "quorate up"/;
     test.match(await quorate("cluster", ...verb, ...there), { code: 1, stderr: advice }, verb.join(" "));
   }
+  await backsUp(test, there);
   test.has(await quorate("down", ...there), { code: 0 });
   test.has(await quorate("up", ...there, "--detach"), { code: 0 });
   await ack(append);

@@ -23,6 +23,8 @@ const firstRelease =
   'this node runs the first release, which lacks this command and can\'t be upgraded while it runs. Nothing was changed. Run "quorate down" and then "quorate up" of this release; ' +
   "on separate machines, stop all sidecars and start those of this release (docs/upgrade.md)";
 
+export const isFirstRelease = (error: unknown): boolean => messageOf(error).endsWith(firstRelease);
+
 /** Only the first release lacks the service. */
 const withAdvice = (error: ServiceError): ServiceError =>
   error.code === status.UNIMPLEMENTED ? Object.assign(error, { details: firstRelease }) : error;

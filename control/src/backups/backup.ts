@@ -7,11 +7,11 @@ import { placeOf } from "@quorate/backup/place.ts";
 import { codeOf, messageOf, QuorateError, sleep } from "@quorate/common";
 import type { BackupType } from "@quorate/config/backup-config.ts";
 import type { NodeStatus } from "@quorate/proto";
-import { manage, type ReplyOf } from "@quorate/proto/management.ts";
+import { isFirstRelease, manage, type ReplyOf } from "@quorate/proto/management.ts";
 import { backupsAt } from "../deployment/backups.ts";
 import { findNode, type Shard } from "../deployment/deployment.ts";
 import { grpcAddress, takeAwakePicture, takeSightings } from "../deployment/observe.ts";
-import { withSocketOf } from "../deployment/superuser.ts";
+import { withSocketIn } from "../deployment/superuser.ts";
 import { cliErrors } from "../error-codes.ts";
 import { warn } from "../report.ts";
 import { recordEvent } from "../status/events.ts";
@@ -103,7 +103,7 @@ async function makeBackupWith(
   type: BackupType,
   patienceMs: number,
 ): Promise<Outcome["run"]> {
-  await withSocketOf(findNode(cluster, leader), (server) => nameTimeline(server, term));
+  await withSocketIn(cluster, findNode(cluster, leader), (server) => nameTimeline(server, term));
   const place = other === undefined ? null : placeIn(await statusesOf(cluster), maker, other);
   if (other !== undefined && place === null) {
     throw cliErrors.error(
@@ -114,7 +114,8 @@ async function makeBackupWith(
   }
   const request = { type, other: place, from, fromLeader: maker !== leader && from === leader };
   warn(`${maker} makes the backup`);
-  const make = () => manage(grpcAddress(findNode(cluster, maker)), "backUp", request, workTimeoutMs);
+  const make = () => manage(grpcAddress(findNode(cluster, maker)), "backUp", request, workTimeoutMs).catch(
+    (error: unknown) => (isFirstRelease(error) && backupsAt(cluster).backUpFor?.(maker, request)) || Promise.reject(error));
   return runOf(await tell(cluster, "backup", () => whenFree(make, patienceMs)));
 }
 

@@ -11,7 +11,7 @@ import { formatMoment, messageOf, momentExamples, parseMoment, poll } from "@quo
 import { manage } from "@quorate/proto/management.ts";
 import type { Shard } from "../deployment/deployment.ts";
 import { anyNode, grpcAddress, needsWake, takeAwakePicture, takePicture } from "../deployment/observe.ts";
-import { withSocketOf } from "../deployment/superuser.ts";
+import { withSocketIn } from "../deployment/superuser.ts";
 import { bad } from "../error-codes.ts";
 import { note, warn } from "../report.ts";
 
@@ -146,7 +146,7 @@ export async function archiveNow(original: Shard): Promise<string | undefined> {
     warn("The cluster has no leader that could archive its last WAL, so the newest commits may be missing.");
     return undefined;
   }
-  return await withSocketOf(leader, async (postgres) => {
+  return await withSocketIn(original, leader, async (postgres) => {
     const [row] = await localQuery(
       postgres,
       // A switch right behind another one does nothing and names a segment that is never complete.

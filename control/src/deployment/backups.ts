@@ -1,6 +1,6 @@
 /** Who reads a cluster's backups: a node, or the command itself if the cluster is local. That one may be stopped. */
 import type { Point } from "@quorate/config/restore-points.ts";
-import type { ReplyOf } from "@quorate/proto/management.ts";
+import type { ReplyOf, RequestOf } from "@quorate/proto/management.ts";
 import { localBackups } from "../providers/local/backups.ts";
 import { backupsOnNodes } from "../providers/machines/backups.ts";
 import type { ShardBackups } from "../shards/point-list.ts";
@@ -10,6 +10,8 @@ import { isLocal, type Shard } from "./deployment.ts";
 export interface Backups extends ShardBackups {
   list(): Promise<Readonly<ReplyOf<"listBackups">>>;
   verify(): Promise<ReplyOf<"verifyBackups">>;
+  /** In place of this node's sidecar. Absent: the command can't read the node's data. */
+  backUpFor?(id: string, request: RequestOf<"backUp">): Promise<ReplyOf<"backUp">>;
   keepRequested(point: Point): Promise<void>;
 }
 

@@ -1,7 +1,7 @@
 /** The backups of a local cluster, as its files name them. A file lists the restore points that commands have made. */
 import { existsSync } from "node:fs";
 import path from "node:path";
-import { type BackupWork, runVerify } from "@quorate/backup/backup-work.ts";
+import { type BackupWork, runBackup, runVerify } from "@quorate/backup/backup-work.ts";
 import { findPoints } from "@quorate/backup/point-files.ts";
 import { allBackups } from "@quorate/backup/repository-info.ts";
 import { formats, poll, stamped, takePidFile } from "@quorate/common";
@@ -10,10 +10,11 @@ import { loadNodeConfig } from "@quorate/config/cluster-backup.ts";
 import { parseConfigFile } from "@quorate/config/config-file.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { type Point, pointSchema } from "@quorate/config/restore-points.ts";
+import type { RequestOf } from "@quorate/proto/management.ts";
 import { z } from "zod";
 import { type BackupSource, withRepository } from "../../backups/backup-source.ts";
 import type { Backups } from "../../deployment/backups.ts";
-import type { LocalShard } from "../../deployment/deployment.ts";
+import { findNode, type LocalShard } from "../../deployment/deployment.ts";
 import { cliErrors } from "../../error-codes.ts";
 import { archiveReaches, maxRequested } from "../../shards/point-list.ts";
 import { withInstalledPgbackrest } from "../../upgrades/installation.ts";
@@ -84,12 +85,19 @@ async function keepRequested(home: LocalShard, point: Point): Promise<void> {
   }
 }
 
+function backUpFor(shard: LocalShard, id: string, { type, other, from = id, fromLeader = false }: RequestOf<"backUp">) {
+  const wanted = { type, from, fromLeader, reason: `requested by an operator, taken from ${from}` };
+  const onlyMaker = { ...shard, file: { ...shard.file, nodes: [findNode(shard, id)] } };
+  return withBackupSource(onlyMaker, (source) => runBackup(workOf(source), wanted, other ?? "self"));
+}
+
 const listOf = async (shard: LocalShard) =>
   allBackups(await withBackupSource(shard, ({ pgbackrest }) => pgbackrest.info()));
 
 export const localBackups = (shard: LocalShard): Backups => ({
   list: () => listOf(shard),
   verify: () => withBackupSource(shard, (source) => runVerify(workOf(source))),
+  backUpFor: (id, request) => backUpFor(shard, id, request),
   requested: async () => requestedOf(shard),
   keepRequested: (point) => keepRequested(shard, point),
   points: (query) => withBackupSource(shard, (source) => findPoints(source, query)),
