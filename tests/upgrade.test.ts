@@ -152,15 +152,22 @@ async function backsUp(test: Test, there: readonly string[]): Promise<void> {
 }
 
 const whyNotLocal = (!everything && 'only in the suite "upgrade-long"') || (await whyNoRelease(lastRelease));
-t.test("backups of a local cluster that runs the last release", { skip: whyNotLocal ?? false }, async (test) => {
-  const { node, root, launcher, bin } = await ensureRelease(lastRelease);
-  const cluster = await TestCluster.prepare(test);
-  const there = ["--dir", cluster.dir];
-  const up = ["up", ...there, "--base-port", String(cluster.basePort), "--nodes", "2", "--detach"];
-  await run(node, [path.join(root, launcher), ...up], { env: { QUORATE_BIN_DIR: bin }, timeoutMs: 600_000 });
-  cluster.reopen();
-  await backsUp(test, there);
-});
+t.test(
+  "backups of a local cluster that runs the last release",
+  { skip: whyNotLocal ?? false },
+  async (test) => {
+    const { node, root, launcher, bin } = await ensureRelease(lastRelease);
+    const cluster = await TestCluster.prepare(test);
+    const there = ["--dir", cluster.dir];
+    const up = ["up", ...there, "--base-port", String(cluster.basePort), "--nodes", "2", "--detach"];
+    await run(node, [path.join(root, launcher), ...up], {
+      env: { QUORATE_BIN_DIR: bin },
+      timeoutMs: 600_000,
+    });
+    cluster.reopen();
+    await backsUp(test, there);
+  },
+);
 
 // It has only local clusters, and only PostgreSQL 18.
 const whyNotFirst =

@@ -35,11 +35,14 @@ import { backupOption } from "@quorate/control/backups/backup-option.ts";
 import { bad, cliErrors } from "@quorate/control/error-codes.ts";
 import { betweenSteps } from "@quorate/control/interrupt.ts";
 import { checkReachable } from "@quorate/control/providers/local/files.ts";
-import { checkPostgresUser } from "@quorate/control/upgrades/installation.ts";
 import { sidecarMain } from "@quorate/control/providers/local/programs.ts";
 import { counted, done, say, shellWord } from "@quorate/control/report.ts";
 import { formatTable } from "@quorate/control/status/cluster-status.ts";
-import { pgbackrestProgram, postgresPrograms } from "@quorate/control/upgrades/installation.ts";
+import {
+  checkPostgresUser,
+  pgbackrestProgram,
+  postgresPrograms,
+} from "@quorate/control/upgrades/installation.ts";
 import { Chores } from "./chores.ts";
 import { found, wake } from "./clusters.ts";
 import {

@@ -14,11 +14,11 @@ const rulesetOf = async (name: string) => (await run<Status>(`status --tenant ${
 
 await t.test("one shard", (test) =>
   playScenario(test, async () => {
-    const shop = await run("fleet create shop --nodes 2 --idle 0");
+    const first = await run("fleet create shop --nodes 2 --idle 0");
     return {
       shards: [],
       run: commandsFor("--dir", fleet.dir, "--tenant", "shop"),
-      sql: (text) => query(shop, text),
+      sql: (text) => query(first, text),
       addNodes: () => run("node add --tenant shop"),
       async restore() {
         const copy = await run("branch shop copy --at now");
@@ -27,6 +27,13 @@ await t.test("one shard", (test) =>
     };
   }),
 );
+
+// The scenario leaves it so. Then each of the cases below can run alone, too.
+const shop = await run("fleet create shop --nodes 3 --idle 0");
+await query(shop, "create table kept as select 7 as i");
+for (const { name } of (await listed()).filter(({ name }) => name !== "shop")) {
+  await run(`fleet drop ${name} --yes`);
+}
 
 await t.test("what a fleet can't do is refused, and changes nothing", async (test) => {
   const before = await rulesetOf("shop");
@@ -44,7 +51,6 @@ await t.test("what a fleet can't do is refused, and changes nothing", async (tes
 });
 
 await t.test("an interrupted change of the node count is finished by the same command", async (test) => {
-  const shop = await run("fleet url shop");
   const counts = async () => [
     (await rulesetOf("shop")).cohort.length,
     (await run<{ nodes: unknown[] }>("status --tenant shop")).nodes.length,
@@ -59,11 +65,10 @@ await t.test("an interrupted change of the node count is finished by the same co
       test.same(await counts(), [nodes, nodes], `${line}, after step ${step}`);
     }
   }
-  test.same(await query(shop, "select count(*)::int from orders"), [100]);
+  test.same(await query(shop, "table kept"), [7]);
 });
 
 await t.test("a drain keeps a database's node count and policy", async (test) => {
-  await run("fleet drop copy --yes");
   await run("policy set any-n:n=2 --tenant shop");
   await run(`fleet up --host h4=${fleet.net}.4/c`);
   await run("fleet drain h3");
@@ -86,5 +91,5 @@ await t.test("a branch and a restore inherit the policy, if their nodes fit it",
   test.match(await run("fleet drop two --yes"), { kept: { isWhole: true, segment: String } });
   const restored = await run("fleet restore two");
   test.match(await rulesetOf("two"), { policy: "cross-zone", cohort: { length: 2 } });
-  test.same(await query(restored, "select count(*)::int from orders"), [100]);
+  test.same(await query(restored, "table kept"), [7]);
 });

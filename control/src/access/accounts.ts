@@ -95,7 +95,9 @@ async function setPassword(
   const role = quoted(name);
   const shards = await everyShard(cluster);
   const existsSql = `select from pg_catalog.pg_roles where rolname = ${pg.escapeLiteral(name)}`;
-  const exists = await Promise.all(shards.map(async (shard) => (await onLeader(shard, existsSql, "postgres", ownSession)).length > 0));
+  const exists = await Promise.all(
+    shards.map(async (shard) => (await onLeader(shard, existsSql, "postgres", ownSession)).length > 0),
+  );
   if (exists[0] === (how === "create")) {
     const problem =
       how === "create" ? "already exists: choose another name" : 'does not exist: use "quorate role create"';

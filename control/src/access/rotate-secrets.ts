@@ -3,7 +3,6 @@
  * old one. So the cluster works after each step, and the same command finishes an interrupted one.
  */
 
-import { everyShard } from "../deployment/shard-set.ts";
 import { randomBytes } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
 import { localQuery, ownSession } from "@quorate/backup/local-sql.ts";
@@ -13,6 +12,7 @@ import { type Rotatable, rotatable } from "@quorate/config/secret-rotation.ts";
 import { readVerifier, scramVerifier } from "@quorate/wire/scram.ts";
 import pg from "pg";
 import type { Deployment } from "../deployment/deployment.ts";
+import { everyShard } from "../deployment/shard-set.ts";
 import { withSocketOf } from "../deployment/superuser.ts";
 import { bad, cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";

@@ -114,8 +114,11 @@ async function makeBackupWith(
   }
   const request = { type, other: place, from, fromLeader: maker !== leader && from === leader };
   warn(`${maker} makes the backup`);
-  const make = () => manage(grpcAddress(findNode(cluster, maker)), "backUp", request, workTimeoutMs).catch(
-    (error: unknown) => (isFirstRelease(error) && backupsAt(cluster).backUpFor?.(maker, request)) || Promise.reject(error));
+  const make = () =>
+    manage(grpcAddress(findNode(cluster, maker)), "backUp", request, workTimeoutMs).catch(
+      (error: unknown) =>
+        (isFirstRelease(error) && backupsAt(cluster).backUpFor?.(maker, request)) || Promise.reject(error),
+    );
   return runOf(await tell(cluster, "backup", () => whenFree(make, patienceMs)));
 }
 

@@ -6,12 +6,12 @@ import { readableProgram } from "@quorate/common/drop-root.ts";
 import { cachedBuild, findInstalledBuild } from "@quorate/config/builds.ts";
 import { say, warn } from "../report.ts";
 import {
+  checkPostgresUser,
   nativeTransport,
   pgbackrestProgram,
   postgresPrograms,
   withInstalledPgbackrest,
 } from "./installation.ts";
-import { checkPostgresUser } from "./installation.ts";
 
 /** Returns PostgreSQL's bin directory. */
 export async function prepareMachine(major: number | undefined): Promise<string> {

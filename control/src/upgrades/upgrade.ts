@@ -18,8 +18,8 @@ import { warnBeforeRestarts } from "../leader/lacking-slots.ts";
 import { leaderAmong } from "../nodes/bring-up-step.ts";
 import { type ChangeOptions, withSession } from "../nodes/cohort.ts";
 import { hasRestarted, leave, restartInTurn, restartNode, startAgain, whole } from "../nodes/rolling.ts";
-import { prepareMachine } from "./prepare.ts";
 import { say } from "../report.ts";
+import { prepareMachine } from "./prepare.ts";
 
 const restartTimeoutMs = 120_000;
 const updatesTimeoutMs = 20_000;

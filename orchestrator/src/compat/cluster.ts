@@ -34,8 +34,24 @@ export {
   leaderAmong,
 } from "../../../control/src/nodes/bring-up-step.ts";
 export { backupConfigOf, withBackupSource } from "../../../control/src/providers/local/backups.ts";
-export { appUrl, checkReachable, closedParent, clusterExists, gatewayUrl, letPostgresRead, openCluster, openDirToPostgres, paths, resolveDir, tellGateways as writeGatewayConfigs, updateBinDir, writeCluster, writeClusterFile, writeJson, writeOrchestratorConfigs } from "../../../control/src/providers/local/files.ts";
-export { isRoot } from "../../../control/src/upgrades/installation.ts";
+export {
+  appUrl,
+  checkReachable,
+  closedParent,
+  clusterExists,
+  gatewayUrl,
+  letPostgresRead,
+  openCluster,
+  openDirToPostgres,
+  paths,
+  resolveDir,
+  tellGateways as writeGatewayConfigs,
+  updateBinDir,
+  writeCluster,
+  writeClusterFile,
+  writeJson,
+  writeOrchestratorConfigs,
+} from "../../../control/src/providers/local/files.ts";
 export {
   addNodeFiles,
   markAdded,
@@ -79,6 +95,7 @@ export {
   pictureOf,
   type Sighting,
 } from "../../../control/src/status/cluster-status.ts";
+export { isRoot } from "../../../control/src/upgrades/installation.ts";
 
 export type { Settings };
 

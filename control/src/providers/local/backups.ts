@@ -85,7 +85,11 @@ async function keepRequested(home: LocalShard, point: Point): Promise<void> {
   }
 }
 
-function backUpFor(shard: LocalShard, id: string, { type, other, from = id, fromLeader = false }: RequestOf<"backUp">) {
+function backUpFor(
+  shard: LocalShard,
+  id: string,
+  { type, other, from = id, fromLeader = false }: RequestOf<"backUp">,
+) {
   const wanted = { type, from, fromLeader, reason: `requested by an operator, taken from ${from}` };
   const onlyMaker = { ...shard, file: { ...shard.file, nodes: [findNode(shard, id)] } };
   return withBackupSource(onlyMaker, (source) => runBackup(workOf(source), wanted, other ?? "self"));

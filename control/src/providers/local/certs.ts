@@ -7,7 +7,30 @@ import { X509Certificate } from "node:crypto";
 import { existsSync, mkdirSync, readFileSync, renameSync, rmSync, writeFileSync } from "node:fs";
 import path from "node:path";
 
-import { type Authority, asOwnerOf, bridgesOf, certify, newAuthority, newKey, type Subject, formats, formatTrust, holderOf, isRotating, parseTrust, readJsonFile, readToEdit, retired, rotated, run, settled, signerOf, sleep, validGeneration, withRevoked, writeDurable } from "@quorate/common";
+import {
+  type Authority,
+  asOwnerOf,
+  bridgesOf,
+  certify,
+  formats,
+  formatTrust,
+  holderOf,
+  isRotating,
+  newAuthority,
+  newKey,
+  parseTrust,
+  readJsonFile,
+  readToEdit,
+  retired,
+  rotated,
+  type Subject,
+  settled,
+  signerOf,
+  sleep,
+  validGeneration,
+  withRevoked,
+  writeDurable,
+} from "@quorate/common";
 import { isLoopback } from "@quorate/config/config-file.ts";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 import { sayRotated } from "../../access/rotation-advice.ts";
@@ -15,7 +38,15 @@ import type { LocalShard } from "../../deployment/deployment.ts";
 import { say } from "../../report.ts";
 import { backupHolders, useBackupCertificates } from "./backup-certs.ts";
 import { supervisorPid } from "./down.ts";
-import { homeDirOf, letPostgresRead, openWhole, paths, shardsOf, writeClusterFile, writeJson } from "./files.ts";
+import {
+  homeDirOf,
+  letPostgresRead,
+  openWhole,
+  paths,
+  shardsOf,
+  writeClusterFile,
+  writeJson,
+} from "./files.ts";
 export const defaultDays = 365;
 
 type Holder = {
@@ -98,8 +129,13 @@ async function issue(authority: string, holder: Holder, days: number): Promise<v
     days,
   };
   // A node's certificate comes with its chain.
-  const cert = (await certify(subject, key, signing)) + (host === undefined ? bridgesOf(signing).join("") : "");
-  const texts = { "ca.pem": readFileSync(path.join(authority, "ca.pem"), "utf8"), "key.pem": key, "cert.pem": cert };
+  const cert =
+    (await certify(subject, key, signing)) + (host === undefined ? bridgesOf(signing).join("") : "");
+  const texts = {
+    "ca.pem": readFileSync(path.join(authority, "ca.pem"), "utf8"),
+    "key.pem": key,
+    "cert.pem": cert,
+  };
   asOwnerOf(holder.nodeDir ?? holder.dir, () => install(holder, texts));
 }
 
@@ -241,9 +277,7 @@ function needAuthority(dir: string): string {
 function spreadTrust(cluster: LocalShard, text: string): void {
   const own: Holder = { name: "", host: undefined, dir: path.join(homeDirOf(cluster), "tls") };
   for (const holder of [own, ...shardsOf(cluster).flatMap(holders)].filter(({ dir }) => existsSync(dir))) {
-    asOwnerOf(holder.nodeDir ?? holder.dir, () =>
-      install(holder, { "ca.pem": text }),
-    );
+    asOwnerOf(holder.nodeDir ?? holder.dir, () => install(holder, { "ca.pem": text }));
   }
 }
 

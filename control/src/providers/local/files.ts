@@ -5,7 +5,15 @@ import { chmodSync, chownSync, existsSync, mkdirSync, statSync, writeFileSync } 
 import { homedir } from "node:os";
 import path from "node:path";
 import type { LocalServer } from "@quorate/backup/local-sql.ts";
-import { findOsUser, formats, type OsUser, readJsonFile, readPasswordFile, readToEdit, writeAsOwnerOf } from "@quorate/common";
+import {
+  findOsUser,
+  formats,
+  type OsUser,
+  readJsonFile,
+  readPasswordFile,
+  readToEdit,
+  writeAsOwnerOf,
+} from "@quorate/common";
 import type { BackupConfigInput } from "@quorate/config/backup-config.ts";
 import { type ClusterFile, loadClusterFile } from "@quorate/config/cluster-file.ts";
 import type { OrchestratorConfigInput } from "@quorate/orchestrator/orchestrator-config.ts";

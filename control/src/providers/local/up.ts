@@ -30,11 +30,28 @@ import { changePolicy } from "../../nodes/membership.ts";
 import { counted, reporter, say, shellWord } from "../../report.ts";
 import { securityWarnings } from "../../status/postgres-security.ts";
 import { watchUntilSignal } from "../../status/watch.ts";
-import { pgbackrestProgram, postgresPrograms, withInstalledPgbackrest } from "../../upgrades/installation.ts";
+import {
+  checkPostgresUser,
+  pgbackrestProgram,
+  postgresPrograms,
+  withInstalledPgbackrest,
+} from "../../upgrades/installation.ts";
 import { initLocally, joinLocally } from "../machines/local.ts";
 import { purge, supervisorPid } from "./down.ts";
-import { appUrl, checkReachable, clusterExists, gatewayUrl, openCluster, openDirToPostgres, openWhole, paths, shardsOf, updateBinDir, writeCluster, writeJson } from "./files.ts";
-import { checkPostgresUser } from "../../upgrades/installation.ts";
+import {
+  appUrl,
+  checkReachable,
+  clusterExists,
+  gatewayUrl,
+  openCluster,
+  openDirToPostgres,
+  openWhole,
+  paths,
+  shardsOf,
+  updateBinDir,
+  writeCluster,
+  writeJson,
+} from "./files.ts";
 import { nodesWithoutGateway } from "./gateway-ports.ts";
 import { allPorts, contradiction, defaultPolicy, planCluster, type UpOptions } from "./plan.ts";
 import { isPortFree } from "./processes.ts";

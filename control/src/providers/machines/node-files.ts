@@ -30,9 +30,13 @@ import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-c
 import { budgetIn } from "@quorate/config/sizing.ts";
 import { backupPortFrom, portsFrom } from "../../deployment/places.ts";
 import { bad, cliErrors } from "../../error-codes.ts";
-import { pgbackrestProgram, postgresPrograms } from "../../upgrades/installation.ts";
+import {
+  checkPostgresUser,
+  isRoot,
+  pgbackrestProgram,
+  postgresPrograms,
+} from "../../upgrades/installation.ts";
 import { checkReachable } from "../local/files.ts";
-import { checkPostgresUser, isRoot } from "../../upgrades/installation.ts";
 import { isPortFree } from "../local/processes.ts";
 
 export type Machine = {

@@ -21,7 +21,6 @@ import {
 } from "@quorate/control/deployment/places.ts";
 import { findCluster, leaveContext, type Target } from "@quorate/control/deployment/target.ts";
 import { bad, cliErrors } from "@quorate/control/error-codes.ts";
-import { isRoot } from "@quorate/control/upgrades/installation.ts";
 import { type InitRequest, initNode, planFirstNode } from "@quorate/control/providers/machines/init.ts";
 import { joinNode, planJoin } from "@quorate/control/providers/machines/join.ts";
 import {
@@ -30,7 +29,6 @@ import {
   inNewDirectory,
   writeNode,
 } from "@quorate/control/providers/machines/node-files.ts";
-import { followInstallation } from "@quorate/control/upgrades/prepare.ts";
 import {
   checkSystemd,
   giveToPostgres,
@@ -38,6 +36,8 @@ import {
   startBySystemd,
 } from "@quorate/control/providers/machines/service.ts";
 import { reporter, say, shellWord } from "@quorate/control/report.ts";
+import { isRoot } from "@quorate/control/upgrades/installation.ts";
+import { followInstallation } from "@quorate/control/upgrades/prepare.ts";
 import { manage } from "@quorate/proto/management.ts";
 import { hostNames, parseMajor, parseResourceManagerId } from "./parts.ts";
 

@@ -42,8 +42,29 @@ export {
   giveCertificates,
   hasCerts,
 } from "../../../../control/src/providers/local/certs.ts";
-export { appUrl, checkReachable, closedParent, clusterExists, gatewayUrl, homeDirOf, letPostgresRead, localServer, openCluster, openDirToPostgres, openWhole, paths, resolveDir, shardDir, shardsOf, tellGateways, updateBinDir, writeCluster, writeClusterFile, writeJson, writeOrchestratorConfigs } from "../../../../control/src/providers/local/files.ts";
-export { checkPostgresUser, isRoot } from "../../../../control/src/upgrades/installation.ts";
+export {
+  appUrl,
+  checkReachable,
+  closedParent,
+  clusterExists,
+  gatewayUrl,
+  homeDirOf,
+  letPostgresRead,
+  localServer,
+  openCluster,
+  openDirToPostgres,
+  openWhole,
+  paths,
+  resolveDir,
+  shardDir,
+  shardsOf,
+  tellGateways,
+  updateBinDir,
+  writeCluster,
+  writeClusterFile,
+  writeJson,
+  writeOrchestratorConfigs,
+} from "../../../../control/src/providers/local/files.ts";
 export {
   allPorts,
   basePortOf,
@@ -137,6 +158,8 @@ export {
 } from "../../../../control/src/status/events.ts";
 export { followPicture } from "../../../../control/src/status/watch.ts";
 export {
+  checkPostgresUser,
+  isRoot,
   packaged,
   pgbackrestProgram,
   postgresPrograms,

@@ -30,7 +30,11 @@ export const backupVerify = (cluster: LocalShard, options: JsonOption) =>
   printing(options, () => backup.verifyBackups(cluster), printMessage);
 
 export const restore = (original: Shard, word: string | undefined, request: RestoreRequest) =>
-  printing<object>(request, () => isLocal(original) ? restoreHere(original, word, request) : restoring.restoreOnMachines(original, word, request));
+  printing<object>(request, () =>
+    isLocal(original)
+      ? restoreHere(original, word, request)
+      : restoring.restoreOnMachines(original, word, request),
+  );
 
 export const events = (cluster: LocalShard, id: string | undefined, options: EventsOptions) =>
   printing(options, () => audit.events(cluster, id, options), printEvents);
