@@ -10,7 +10,7 @@ import { fullDisk, fullWords } from "../src/decide/sights.ts";
 import { bytesOf, quantityOf, volumeBytes } from "../src/decide/volumes.ts";
 import { nodeBudget } from "../src/objects/nodes.ts";
 import type { Shard } from "../src/roster.ts";
-import { conditions, World } from "./world.ts";
+import { conditions, restartJob, World } from "./world.ts";
 
 const world = new World();
 world.happen('{"storage": {"size": "10Gi", "maxSize": "20Gi"}}');
@@ -64,6 +64,18 @@ t.test("a cluster whose claims are deleted isn't healthy", async (t) => {
   };
   t.match(health(conditions.well), { status: "True" });
   t.match(health(conditions.deleted), { status: "False", message: /claims of n2 are deleted.*Stop no pod/ });
+});
+
+t.test("nor is one whose job has failed while nobody watched", async (t) => {
+  const failed = new World();
+  failed.play();
+  const warnings = (isAbandoned: boolean) => {
+    failed.jobs = [{ ...restartJob, state: "failed", error: "n2 doesn't start", isAbandoned }];
+    const seen = { facts: failed.facts(), pictures: [], writing: [], gateways: undefined, gatewayProblem: undefined };
+    return statusOf({ seen, problems: [], work: [] }, 1, undefined, "").warnings;
+  };
+  t.match(warnings(true), [/^JOB FAILED.*n2 doesn't start.*"kubectl quorate job cancel"/]);
+  t.same(warnings(false), []);
 });
 
 t.test("the status says that the first backup is missing", async (t) => {

@@ -1,8 +1,9 @@
 /** A cluster and its Kubernetes as a model. It does what the steps ask for, and throws if one of them does harm. */
 import assert from "node:assert";
+import type { JobStatus } from "@quorate/control/jobs/view.ts";
 import { changeProblem, nodeId, type Ruleset } from "@quorate/consensus";
 import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
-import { settingsOf, whyRefused } from "../src/decide/accept.ts";
+import { settingsOf, usablePart, whyRefused } from "../src/decide/accept.ts";
 import {
   type Action,
   type Facts,
@@ -47,6 +48,11 @@ export const conditions = {
   unplaced: { state: "silent", pod: { ...pod, state: "waiting", problem: "no machine takes its pod" } },
 } satisfies Record<string, NodeFacts>;
 
+export const restartJob: JobStatus = {
+  ...{ id: "1", command: "quorate cluster restart", by: "alice", startedAt: "", state: "running" },
+  ...{ step: null, error: null, attempts: 0, isAbandoned: false },
+};
+
 type Cohort = {
   leader: string;
   ruleset: Ruleset;
@@ -78,16 +84,25 @@ export class World {
   readonly conditions = new Map<string, keyof typeof conditions>();
   /** This operation fails. */
   failing = "nothing";
+  jobs: JobStatus[] = [];
+  /** The Cluster's spec, while a part of it waits. */
+  #given: Record<string, unknown> | undefined;
+  #waits: readonly string[] = [];
   #hasBackupSecret = false;
   readonly cohorts = new Map<string, Cohort>();
-  /** Of each pod. The image "broken" doesn't start. */
+  /** Of each pod. The image "broken" doesn't start, and "0.1" is of that release. */
   readonly #images = new Map<string, string | undefined>();
 
   /** Returns why it is refused. */
   change(part: object): string | undefined {
-    const spec = clusterSpecSchema.parse({ ...this.roster.spec, ...part });
+    const given = { ...(this.#given ?? this.roster.spec), ...part };
+    const before = this.roster.shards.length > 0 ? this.roster : undefined;
+    const unable = [...this.#images].flatMap(([id, image]) => (image === "0.1" ? id : []));
+    const usable = usablePart(given, before, unable.sort());
+    [this.#given, this.#waits] = [usable.waits.length > 0 ? given : undefined, usable.waits];
+    const spec = clusterSpecSchema.parse(usable.spec);
     const { zones = this.roster.zones } = spec;
-    const why = whyRefused(spec, zones, this.roster.shards.length > 0 ? this.roster : undefined);
+    const why = whyRefused(spec, zones, before);
     this.roster = why === undefined ? { ...this.roster, spec, zones } : this.roster;
     return why;
   }
@@ -136,7 +151,7 @@ export class World {
     cohort.ruleset = rules(cohort.policy, members);
     const working = this.#working(cohort.ruleset);
     cohort.leader = working.find((id) => id === cohort.leader) ?? working[0] ?? "";
-    return { ...cohort, id: cohort.leader, major: 18, formerIds: [], isSettingUnfinished: false };
+    return { ...cohort, id: cohort.leader, major: 18, formerIds: [], isSettingUnfinished: false, jobs: this.jobs };
   }
 
   facts(): Facts {
@@ -230,10 +245,13 @@ export class World {
   play(most = 300): string[] {
     const told: string[] = [];
     while (told.length < most) {
+      if (this.#given !== undefined) {
+        this.change({});
+      }
       const steps = [...nextSteps(this.facts())];
       const step = steps.find((each) => !isWait(each) && !told.includes(`${each.text}: FAILED`));
       if (step === undefined) {
-        return [...told, ...steps.filter(isWait).map(({ text }) => text)];
+        return [...told, ...steps.filter(isWait).map(({ text }) => text), ...this.#waits];
       }
       told.push(this.#take(step));
     }
@@ -249,6 +267,8 @@ export class World {
         this.failing = [second, ...rest].join(" ");
       } else if (event === "the backups' secret is deleted") {
         this.#hasBackupSecret = false;
+      } else if (first === "job") {
+        this.jobs = [{ ...restartJob, state: second as JobStatus["state"] }];
       } else if (first === "without") {
         return this.change({ [second ?? ""]: undefined }) ?? [];
       } else if (second === "is" && rest.join() in conditions) {

@@ -97,17 +97,41 @@ export const whyTooLarge = (spec: unknown): string | undefined =>
     ? `it has more than ${mostSpecLength} characters as JSON. Shorten it`
     : undefined;
 
+function whyNoFirstShard({ isOpen, shards }: Roster, unable: readonly string[]): string | undefined {
+  if (shards.some(({ name }) => isNumbered(name))) {
+    return "this cluster's name is that of a shard. Restore it under another name";
+  }
+  if (!isOpen) {
+    return "they come when the cluster is ready";
+  }
+  return unable.length === 0
+    ? undefined
+    : `they come when ${unable.join(", ")} answer, with an image of release 0.2 or later`;
+}
+
+/**
+ * `shards` can't be taken out of a spec again. So while the cluster can't get them, the rest of the spec is used: it may
+ * be the remedy. `unable`: nodes that aren't known to be able to become home.
+ */
+export function usablePart(
+  given: Readonly<Record<string, unknown>>,
+  before: Roster | undefined,
+  unable: readonly string[],
+): { readonly spec: object; readonly waits: readonly string[] } {
+  const { shards, ...spec } = given;
+  // Without its shards, a restore would bring back only home's rows.
+  const isRestoring = before?.isOpen === false && given["restore"] !== undefined;
+  const isFirst = shards !== undefined && before !== undefined && before.spec.shards === undefined;
+  const why = isFirst && !isRestoring ? whyNoFirstShard(before, unable) : undefined;
+  return why === undefined ? { spec: given, waits: [] } : { spec, waits: [`No shards yet: ${why}`] };
+}
+
 function whyNotAfter(spec: ClusterSpec, before: Roster): string | undefined {
   if (spec.shards === undefined && before.spec.shards !== undefined) {
     return "shards: the volumes of this name are of a cluster with shards. Choose another name";
   }
-  if (spec.shards !== undefined && before.spec.shards === undefined) {
-    if (!before.isOpen) {
-      return "shards: add them when the cluster is ready";
-    }
-    if (before.shards.some(({ name }) => isNumbered(name))) {
-      return "shards: this cluster's name is that of a shard. Restore it under another name";
-    }
+  if (spec.shards !== undefined && before.spec.shards === undefined && !before.isOpen) {
+    return "shards: this restore began without them. Restore under another name";
   }
   if (before.shards.every(({ stage }) => stage === "founding")) {
     return undefined;

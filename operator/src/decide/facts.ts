@@ -2,6 +2,7 @@
 
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import type { Ruleset } from "@quorate/consensus";
+import type { JobStatus } from "@quorate/control/jobs/view.ts";
 import type { Call } from "@quorate/control/operations/index.ts";
 import type { Roster, RosterNode, Shard } from "../roster.ts";
 
@@ -41,6 +42,7 @@ export type LeaderFacts = {
   readonly formerIds: readonly string[];
   readonly settings: Settings;
   readonly isSettingUnfinished: boolean;
+  readonly jobs: readonly JobStatus[];
 };
 
 export type Facts = {

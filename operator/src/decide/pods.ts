@@ -70,6 +70,16 @@ export function* rolling(facts: Facts): Steps {
   if (!shards.every((shard) => isWhole(facts, shard))) {
     return;
   }
+  // It may restart a node at any moment, and no budget holds that up.
+  const job = [...facts.leaders.values()]
+    .flatMap(({ jobs }) => jobs)
+    .find(({ state }) => state === "running" || state === "interrupted");
+  if (job !== undefined) {
+    if ([...facts.nodes.values()].some(({ pod }) => pod?.isOutdated)) {
+      yield wait(`Pods restart when "${job.command}" has ended`);
+    }
+    return;
+  }
   for (const shard of shards) {
     const leader = facts.leaders.get(shard.name);
     const outdated = cohortOf(facts, shard).filter(

@@ -1,5 +1,6 @@
 /** What `kubectl get clusters` shows. */
 import type { V1Deployment, V2HorizontalPodAutoscaler } from "@kubernetes/client-node";
+import { jobWarnings } from "@quorate/control/jobs/view.ts";
 import { alarmsOn, localHint } from "@quorate/control/status/advice.ts";
 import type { ClusterPicture } from "@quorate/control/status/cluster-status.ts";
 import { type Facts, factsOf, isWell } from "./facts.ts";
@@ -113,6 +114,7 @@ function warningsOf({ facts, pictures, autoscaler }: Seen, now: string): string[
       ? `The volumes of ${atBound.join(", ")} are over 80 % full: raise storage.maxSize.`
       : "",
     ...(isOpen ? alarms.map(forKubectl) : []),
+    ...[...facts.leaders.values()].flatMap(({ jobs }) => jobWarnings(jobs)).map(forKubectl),
     deleted.length > 0
       ? `The claims of ${deleted.join(", ")} are deleted, so their data goes with their pods. Stop no pod until they are replaced.`
       : "",

@@ -13,6 +13,7 @@ import {
   writeDurable,
 } from "@quorate/common";
 import { parseRuleset } from "@quorate/consensus";
+import { jobStatuses, presentJobs } from "@quorate/control/jobs/view.ts";
 import type { Call, Name, Result } from "@quorate/control/operations/index.ts";
 import { type ClusterPicture, pictureOf } from "@quorate/control/status/cluster-status.ts";
 import { performInWorker } from "@quorate/control/worker.ts";
@@ -85,6 +86,7 @@ function leaderFacts(
     formerIds,
     settings,
     isSettingUnfinished: previousSettings !== null,
+    jobs: jobStatuses(presentJobs([own])),
   };
 }
 
@@ -118,6 +120,8 @@ export class Database {
   #certifiedFor = "";
   /** As the nodes have last described it, by host. */
   #records = new Map<string, Description["record"]>();
+  /** Those that have said so at the last look. */
+  #followingTopology = new Set<string>();
   #roster: Roster | undefined;
   #rotated: { readonly versions: string; readonly values: Record<string, string> } | undefined;
 
@@ -191,8 +195,16 @@ export class Database {
         }),
       ),
     );
+    const described = [...seen.values()].flatMap(({ descriptions }) => [...descriptions.values()]);
+    this.#followingTopology = new Set(described.flatMap(({ node, followsTopology }) => (followsTopology ? node : [])));
     await this.#readRotated();
     return seen;
+  }
+
+  /** Nodes of an earlier release, and those that don't answer. */
+  unableToBeHome(roster: Roster | undefined): string[] {
+    const nodes = roster?.shards[0]?.nodes.filter(hasPod) ?? [];
+    return nodes.map(({ id }) => id).filter((id) => !this.#followingTopology.has(id));
   }
 
   /** By name, after "quorate secret rotate". Undefined: no node has told them yet. */

@@ -2,6 +2,7 @@
 import { isDeepStrictEqual } from "node:util";
 import { type Logger, messageOf, sleep } from "@quorate/common";
 import type { BackupAccess } from "@quorate/config/cluster-backup.ts";
+import { usablePart } from "../decide/accept.ts";
 import { isWait, type Step } from "../decide/facts.ts";
 import { Announcer } from "../decide/news.ts";
 import { type Report, statusOf } from "../decide/report.ts";
@@ -127,7 +128,9 @@ export class Keeper {
     // Without a leader the change may be the repair, and there is no archive to lose.
     const whyNotAccess = (access: BackupAccess) =>
       this.database.isLeaderless ? undefined : this.#bucketTrial.whyNot(access);
-    const accepted = await this.#papers.accept(cluster.spec, before, whyNotAccess).catch((error: unknown) => {
+    const given = cluster.spec as Record<string, unknown>;
+    const { spec, waits } = usablePart(given, before, this.database.unableToBeHome(before));
+    const accepted = await this.#papers.accept(spec, before, whyNotAccess).catch((error: unknown) => {
       problems.push(`The spec isn't used: ${messageOf(error)}`);
       return before;
     });
@@ -169,7 +172,7 @@ export class Keeper {
         gatewayProblem: gatewayPods.map(problemOf).find(Boolean),
       },
       problems: [...problems, ...steps.flatMap(({ text }) => this.#failures.get(text)?.text || [])],
-      work: paused ? ["Paused"] : [this.#current?.step ?? [], steps].flat().map(({ text }) => text),
+      work: paused ? ["Paused"] : [...[this.#current?.step ?? [], steps].flat().map(({ text }) => text), ...waits],
     };
   }
 
