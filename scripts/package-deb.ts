@@ -1,6 +1,5 @@
 /** Makes the Debian package of a node, for this machine's release and architecture (docs/install.md). */
 
-import { globSync } from "node:fs";
 import { mkdir, mkdtemp, readFile, rm, symlink, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import path from "node:path";
@@ -8,7 +7,16 @@ import { messageOf, run } from "@quorate/common";
 import { Command } from "commander";
 import { ensurePostgres } from "./build-postgres.ts";
 import { controlFile, debianVersion } from "./lib/deb.ts";
-import { addDependencies, addSources, copy, readJson, staticFiles } from "./lib/deb-files.ts";
+import {
+  addDependencies,
+  addPostgres,
+  addSources,
+  call,
+  copy,
+  postgresDirectory,
+  readJson,
+  staticFiles,
+} from "./lib/deb-files.ts";
 import { pinnedReleases } from "./lib/postgres/release.ts";
 import { makeWrapper } from "./lib/private-root.ts";
 import { terminalProgress } from "./lib/progress.ts";
@@ -17,10 +25,6 @@ import { ensurePgbackrest } from "./pgbackrest.ts";
 
 const home = "opt/quorate";
 const pinnedNode = "node_modules/node/bin/node";
-
-async function call(cwd: string, command: string, ...args: string[]): Promise<string> {
-  return (await run(command, args, { cwd, timeoutMs: 1_800_000 })).stdout.trim();
-}
 
 /** The packaged gateway builds it, so it has the name that the gateway will look for. Returns the file. */
 function addNativeTransport(root: string): Promise<string> {
@@ -31,25 +35,12 @@ function addNativeTransport(root: string): Promise<string> {
   return call(root, path.join(root, pinnedNode), "--input-type=commonjs", "--eval", script);
 }
 
-/** Headers and PGXS stay, so that extensions can be compiled. Returns the programs and libraries. */
-async function addPostgres(prefix: string, target: string): Promise<string[]> {
-  await copy(prefix, target, (file) => file !== "lib/pgxs/src/test");
-  const binaries = globSync(["bin/*", "lib/*.so*"], { cwd: target, withFileTypes: true })
-    .filter((entry) => entry.isFile())
-    .map((entry) => path.resolve(target, entry.parentPath, entry.name));
-  await call(target, "strip", "--strip-debug", ...binaries, ...globSync("lib/*.a", { cwd: target }));
-  // They would look for libpq in the cache where they were built.
-  await call(target, "patchelf", "--set-rpath", "$ORIGIN/../lib", ...binaries);
-  return binaries;
-}
-
 /** All of them, or a node that runs one would lose its programs with the next package. */
 async function addMajors(root: string): Promise<{ binaries: string[]; postgresVersion: string }> {
   const [binaries, versions]: [string[], string[]] = [[], []];
   for (const { major } of pinnedReleases) {
     const { prefix, sourceTree, version } = await ensurePostgres({ major });
-    // Nodes of earlier releases name "postgres", and have their extensions there.
-    const target = path.join(root, major === 18 ? "postgres" : `postgres-${major}`);
+    const target = path.join(root, postgresDirectory(major));
     binaries.push(...(await addPostgres(prefix, target)));
     await copy(path.join(sourceTree, "COPYRIGHT"), path.join(target, "COPYRIGHT"));
     versions.push(version);

@@ -71,7 +71,13 @@ t.test("nor is one whose job has failed while nobody watched", async (t) => {
   failed.play();
   const warnings = (isAbandoned: boolean) => {
     failed.jobs = [{ ...restartJob, state: "failed", error: "n2 doesn't start", isAbandoned }];
-    const seen = { facts: failed.facts(), pictures: [], writing: [], gateways: undefined, gatewayProblem: undefined };
+    const seen = {
+      facts: failed.facts(),
+      pictures: [],
+      writing: [],
+      gateways: undefined,
+      gatewayProblem: undefined,
+    };
     return statusOf({ seen, problems: [], work: [] }, 1, undefined, "").warnings;
   };
   t.match(warnings(true), [/^JOB FAILED.*n2 doesn't start.*"kubectl quorate job cancel"/]);

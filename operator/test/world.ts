@@ -1,7 +1,7 @@
 /** A cluster and its Kubernetes as a model. It does what the steps ask for, and throws if one of them does harm. */
 import assert from "node:assert";
-import type { JobStatus } from "@quorate/control/jobs/view.ts";
 import { changeProblem, nodeId, type Ruleset } from "@quorate/consensus";
+import type { JobStatus } from "@quorate/control/jobs/view.ts";
 import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import { settingsOf, usablePart, whyRefused } from "../src/decide/accept.ts";
 import {
@@ -151,7 +151,14 @@ export class World {
     cohort.ruleset = rules(cohort.policy, members);
     const working = this.#working(cohort.ruleset);
     cohort.leader = working.find((id) => id === cohort.leader) ?? working[0] ?? "";
-    return { ...cohort, id: cohort.leader, major: 18, formerIds: [], isSettingUnfinished: false, jobs: this.jobs };
+    return {
+      ...cohort,
+      id: cohort.leader,
+      major: 18,
+      formerIds: [],
+      isSettingUnfinished: false,
+      jobs: this.jobs,
+    };
   }
 
   facts(): Facts {

@@ -1,7 +1,8 @@
-/** Copies the files that the Debian package takes from the clone. */
+/** Copies the files that the Debian package takes from the clone and from the cache. */
 import { existsSync, globSync } from "node:fs";
 import { cp, mkdir, readFile, symlink, writeFile } from "node:fs/promises";
 import path from "node:path";
+import { run } from "@quorate/common";
 import { contentsOf, isNeededToRun } from "./deb.ts";
 import { repoRoot } from "./repo.ts";
 
@@ -19,6 +20,10 @@ export const staticFiles = [
 ] as const;
 
 export const readJson = async (file: string) => JSON.parse(await readFile(path.join(repoRoot, file), "utf8"));
+
+export async function call(cwd: string, command: string, ...args: string[]): Promise<string> {
+  return (await run(command, args, { cwd, timeoutMs: 1_800_000 })).stdout.trim();
+}
 
 export function copy(
   from: string,
@@ -58,4 +63,19 @@ export async function addDependencies(root: string): Promise<void> {
   for (const file of globSync(licenses, { cwd: repoRoot })) {
     await copy(path.join(repoRoot, file), path.join(root, "node_modules/node/LICENSE"));
   }
+}
+
+/** Nodes of earlier releases name "postgres", and have their extensions there. */
+export const postgresDirectory = (major: number): string => (major === 18 ? "postgres" : `postgres-${major}`);
+
+/** Headers and PGXS stay, so that extensions can be compiled. Returns the programs and libraries. */
+export async function addPostgres(prefix: string, target: string): Promise<string[]> {
+  await copy(prefix, target, (file) => file !== "lib/pgxs/src/test");
+  const binaries = globSync(["bin/*", "lib/*.so*"], { cwd: target, withFileTypes: true })
+    .filter((entry) => entry.isFile())
+    .map((entry) => path.resolve(target, entry.parentPath, entry.name));
+  await call(target, "strip", "--strip-debug", ...binaries, ...globSync("lib/*.a", { cwd: target }));
+  // They would look for libpq in the cache where they were built.
+  await call(target, "patchelf", "--set-rpath", "$ORIGIN/../lib", ...binaries);
+  return binaries;
 }

@@ -285,8 +285,8 @@ export const longSuites: readonly FileSuite[] = [
   {
     name: "kubernetes",
     what: "the operator on a real Kubernetes; needs root",
-    needs: bothMajors,
-    files: ["tests/kubernetes/suite.ts"],
+    needs: [...bothMajors, "earlier-release"],
+    files: ["tests/kubernetes/{suite,first-shard,backups}.ts"],
     timeoutMinutes: 180,
   },
   {

@@ -3,23 +3,15 @@ import { request } from "node:https";
 import { text } from "node:stream/consumers";
 import { startKubernetes } from "@quorate/lab/kubernetes/kubernetes.ts";
 import t from "tap";
-import { deployed, Shop, until } from "./shop.ts";
+import { install, Shop, small, until } from "./shop.ts";
 
 const lab = await startKubernetes();
 t.teardown(() => lab.stop());
-await lab.helm(
-  ...`upgrade --install quorate ${deployed}/chart -n quorate --create-namespace --wait --set=image=quorate:lab`.split(
-    " ",
-  ),
-);
+await install(lab);
 
 await t.test("it is switched on and off, and no gateway restarts", async (test) => {
-  const shop = new Shop(lab, "shop");
-  await shop.apply("Cluster", {
-    nodes: 1,
-    storage: { size: "2Gi" },
-    gateways: { replicas: 1, lingerSeconds: 0 },
-  });
+  const shop = new Shop(lab, "served");
+  await shop.apply("Cluster", small);
   await shop.ready();
   await shop.value("create table todos as select 42 as id");
   const pods = await shop.each("pods", ".metadata.uid");

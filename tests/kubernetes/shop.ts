@@ -29,6 +29,26 @@ export const until = <T>(
     intervalMs: 2_000,
   });
 
+/** As the manual installs and upgrades. `from`: deploy/kubernetes of some release. */
+export async function install(lab: Kubernetes, image = "quorate:lab", from = deployed): Promise<string> {
+  await lab.kubectl("apply", `--filename=${from}/chart/crds/`);
+  const options = ["--namespace=quorate", "--create-namespace", "--wait", `--set=image=${image}`];
+  return lab.helm("upgrade", "--install", "quorate", `${from}/chart`, ...options);
+}
+
+export const putSecret = (lab: Kubernetes, name: string, stringData: object): Promise<string> =>
+  lab.kubectl("apply", "--filename=-", {
+    input: JSON.stringify({ apiVersion: "v1", kind: "Secret", metadata: { name }, stringData }),
+  });
+
+/** The bucket s3://NAME, and the secret that opens it. */
+export async function addBucket(lab: Kubernetes, name = "backups", secret = "bucket"): Promise<void> {
+  const { authority, variables } = await lab.bucket(name);
+  await putSecret(lab, secret, { ...variables, "ca.crt": authority });
+}
+
+export const small = { nodes: 1, storage: { size: "2Gi" }, gateways: { replicas: 1, lingerSeconds: 0 } };
+
 export class Shop {
   readonly lab: Kubernetes;
   readonly name: string;
@@ -68,6 +88,21 @@ export class Shop {
     );
   says = (words: RegExp): Promise<Status> =>
     this.when(`to say ${words}`, ({ message }) => words.test(message));
+
+  /** Applies a Backup or a Restore of this cluster, which must succeed. */
+  async finish(kind: "Backup" | "Restore", spec: object = {}, name = this.name): Promise<void> {
+    await this.apply(kind, { cluster: this.name, ...spec }, name);
+    const job = `${kind.toLowerCase()} ${name}`;
+    let status = "";
+    const hasEnded = async (): Promise<boolean> => {
+      status = await this.field(job, ".status");
+      return /"(Done|Failed)"/.test(status);
+    };
+    await until(job, hasEnded, () => status);
+    if (!status.includes('"Done"')) {
+      throw new Error(`${job}: ${status}`);
+    }
+  }
 
   /** Of all nodes' pods, or of their claims. */
   async each(kind: "pods" | "pvc", jsonPath: string): Promise<string[]> {

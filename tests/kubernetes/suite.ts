@@ -3,27 +3,16 @@ import { readFileSync } from "node:fs";
 import { certify, newAuthority, newKey } from "@quorate/common";
 import { startKubernetes } from "@quorate/lab/kubernetes/kubernetes.ts";
 import t from "tap";
-import { deployed, Shop, until } from "./shop.ts";
+import { addBucket, deployed, install, putSecret, Shop, small, until } from "./shop.ts";
 
 const lab = await startKubernetes();
 t.teardown(() => lab.stop());
 const shop = new Shop(lab, "shop");
 const { kubectl, field } = shop;
 const backup = { url: "s3://backups/shop", secret: "bucket" };
-const small = { nodes: 1, storage: { size: "2Gi" }, gateways: { replicas: 1, lingerSeconds: 0 } };
 /** A commit that is under way when its leader dies has no known outcome. There are two clients. */
 const inFlight = 2;
 
-const install = (image: string) =>
-  lab.helm(
-    ...`upgrade --install quorate ${deployed}/chart -n quorate --create-namespace --wait --set=image=${image}`.split(
-      " ",
-    ),
-  );
-const putSecret = (name: string, stringData: object) =>
-  lab.kubectl("apply", "--filename=-", {
-    input: JSON.stringify({ apiVersion: "v1", kind: "Secret", metadata: { name }, stringData }),
-  });
 const ended = (job: string) =>
   until(job, async () => /.*"(Done|Failed)".*/.exec(await field(job, ".status"))?.[0]);
 const gone = (object: string) =>
@@ -37,9 +26,8 @@ const events = () => kubectl("events --for=cluster/shop");
 
 await t.test("the chart, in a namespace that allows only restricted pods", async (t) => {
   await kubectl("label --overwrite namespace default pod-security.kubernetes.io/enforce=restricted");
-  t.match(await install("quorate:lab"), /deployed/);
-  const { authority, variables } = await lab.bucket("backups");
-  await putSecret("bucket", { ...variables, "ca.crt": authority });
+  t.match(await install(lab), /deployed/);
+  await addBucket(lab);
 });
 
 await t.test("the YAML of the README", async (t) => {
@@ -190,7 +178,7 @@ await t.test("a failover without the operator and the API server", (t) =>
 
 await t.test("settings, roles, databases, policy and size change at once", (t) =>
   shop.underLoad(t, async () => {
-    await putSecret("web", { password: "first/p@ss" });
+    await putSecret(lab, "web", { password: "first/p@ss" });
     await shop.change({
       postgres: { settings: { work_mem: "9MB", shared_buffers: "80MB" } },
       roles: [{ name: "web", passwordSecret: "web" }],
@@ -210,7 +198,7 @@ await t.test("settings, roles, databases, policy and size change at once", (t) =
       /rows/,
       "running gateways have their new limit",
     );
-    await putSecret("web", { password: "second" });
+    await putSecret(lab, "web", { password: "second" });
     await shop.patch({ postgres: { settings: { work_mem: "much" } } });
     await shop.says(/work_mem to much has failed: .*invalid value/);
     await shop.change({ postgres: { settings: { work_mem: null } } });
@@ -236,7 +224,7 @@ await t.test("a wrong image, then an upgrade of the operator and all pods", (t) 
     await shop.patch({ image: "quorate:missing" });
     t.equal((await shop.says(/Waiting for n\d+: .*quorate:missing/)).writes, "yes");
     await lab.loadImage("quorate:next", { version: "0.2.1" });
-    await install("quorate:next");
+    await install(lab, "quorate:next");
     await shop.change({ image: null, pods: { resources: { requests: { memory: "400Mi" } } } });
     const { versions } = JSON.parse(await shop.quorate("status", "--json"));
     t.same(
@@ -309,7 +297,7 @@ await t.test(
         key,
         authority,
       );
-      await putSecret("company", { "tls.crt": cert, "tls.key": key, "ca.crt": authority.cert });
+      await putSecret(lab, "company", { "tls.crt": cert, "tls.key": key, "ca.crt": authority.cert });
       return authority.cert;
     };
     const spec = {
@@ -341,29 +329,6 @@ await t.test(
   },
 );
 
-await t.test("a cluster gets its first shard, and is restored", async (t) => {
-  const [grown, copy] = [new Shop(lab, "grown"), new Shop(lab, "grown-copy")];
-  await grown.apply("Cluster", { ...small, backup });
-  await grown.ready();
-  await grown.underLoad(t, () => grown.change({ shards: 2 }));
-  // The sessions of its two clients end once.
-  await grown.underLoad(t, () => grown.quorate("database", "shard", "app"), 2);
-  await grown.underLoad(t, async () => {
-    await grown.quorate("move", "orders", "--key=id");
-    await grown.quorate("workflow", "switch", "--most-pause=10s");
-    await grown.quorate("workflow", "complete");
-  });
-  const sql = "select count(*) from orders";
-  t.not(await grown.quorate("psql", "--shard=s2", "--superuser", "--", "-Atc", sql), "0");
-  await t.rejects(grown.patch({ shards: null }), /can't be switched off/);
-  await grown.apply("Backup", { cluster: "grown" });
-  t.match(await ended("backup grown"), /Done/);
-  await grown.apply("Restore", { cluster: "grown", into: copy.name });
-  t.match(await ended("restore grown"), /Done/);
-  t.equal(await copy.value(sql), await grown.value(sql));
-  await Promise.all([grown.remove(), copy.remove()]);
-});
-
 await t.test("three shards become four, and are restored", async (t) => {
   const [wide, copy] = [new Shop(lab, "wide"), new Shop(lab, "wide-copy")];
   await wide.apply("Cluster", { ...small, shards: 3, backup, roles: [{ name: "web" }] });
@@ -385,10 +350,8 @@ await t.test("three shards become four, and are restored", async (t) => {
   await wide.change({ shards: 4 });
   const count = await wide.value("select count(*) from orders");
   t.equal(await wide.quorate("psql", "--", "-Atc", "select count(*) from orders"), count);
-  await wide.apply("Backup", { cluster: "wide" });
-  t.match(await ended("backup wide"), /Done/);
-  await wide.apply("Restore", { cluster: "wide", into: copy.name });
-  t.match(await ended("restore wide"), /Done/);
+  await wide.finish("Backup");
+  await wide.finish("Restore", { into: copy.name });
   t.equal(await copy.value("select count(*) from orders"), count);
   const key = newKey();
   const cert = await certify(
@@ -396,7 +359,7 @@ await t.test("three shards become four, and are restored", async (t) => {
     key,
     await newAuthority("other"),
   );
-  await putSecret("other", { "tls.crt": cert, "tls.key": key });
+  await putSecret(lab, "other", { "tls.crt": cert, "tls.key": key });
   await wide.change({ tls: { secret: "other" } });
   t.equal(
     await wide.quorate("psql", "--", "-Atc", "select count(*) from orders"),

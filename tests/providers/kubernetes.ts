@@ -1,20 +1,15 @@
 /** The scenario of all providers on a real Kubernetes, where most steps change the spec. Then observers. It needs root. */
 import { startKubernetes } from "@quorate/lab/kubernetes/kubernetes.ts";
 import t from "tap";
-import { deployed, Shop, until } from "../kubernetes/shop.ts";
+import { addBucket, install, Shop, small, until } from "../kubernetes/shop.ts";
 import { type Deployed, playScenario, type Sql } from "./lib/scenario.ts";
 
 const lab = await startKubernetes();
 t.teardown(() => lab.stop());
-const install = `upgrade --install quorate ${deployed}/chart -n quorate --create-namespace --wait --set=image=quorate:lab`;
-await lab.helm(...install.split(" "));
-const { authority, variables } = await lab.bucket("backups");
-const stringData = { ...variables, "ca.crt": authority };
-await lab.kubectl("apply", "--filename=-", {
-  input: JSON.stringify({ apiVersion: "v1", kind: "Secret", metadata: { name: "bucket" }, stringData }),
-});
+await install(lab);
+await addBucket(lab);
 
-const small = { nodes: 2, storage: { size: "2Gi" }, gateways: { replicas: 1, lingerSeconds: 0 } };
+const pair = { ...small, nodes: 2 };
 
 const sqlIn =
   (shop: Shop): Sql =>
@@ -23,21 +18,9 @@ const sqlIn =
     return (await pool.query({ text, rowMode: "array" }).finally(() => pool.end())).rows.flat();
   };
 
-async function finish(shop: Shop, kind: "Backup" | "Restore", spec: object): Promise<void> {
-  await shop.apply(kind, { cluster: shop.name, ...spec });
-  const job = `${kind.toLowerCase()} ${shop.name}`;
-  const status = await until(
-    job,
-    async () => /.*"(Done|Failed)".*/.exec(await shop.field(job, ".status"))?.[0],
-  );
-  if (!status.includes('"Done"')) {
-    throw new Error(`${job}: ${status}`);
-  }
-}
-
 async function create(shop: Shop, copy: Shop, shards: readonly string[]): Promise<Deployed> {
   const backup = { url: `s3://backups/${shop.name}`, secret: "bucket" };
-  await shop.apply("Cluster", { ...small, backup, ...(shards.length > 0 && { shards: shards.length }) });
+  await shop.apply("Cluster", { ...pair, backup, ...(shards.length > 0 && { shards: shards.length }) });
   await shop.ready();
   return {
     shards,
@@ -45,10 +28,10 @@ async function create(shop: Shop, copy: Shop, shards: readonly string[]): Promis
     run: (...words) => shop.quorate(...words),
     createRole: (name) => shop.change({ roles: [{ name }] }),
     set: (name, value) => shop.change({ postgres: { settings: { [name]: value } } }),
-    addNodes: () => shop.change({ nodes: small.nodes + 1 }),
-    backUp: () => finish(shop, "Backup", {}),
+    addNodes: () => shop.change({ nodes: pair.nodes + 1 }),
+    backUp: () => shop.finish("Backup"),
     async restore() {
-      await finish(shop, "Restore", { into: copy.name, nodes: 1 });
+      await shop.finish("Restore", { into: copy.name, nodes: 1 });
       return sqlIn(copy);
     },
   };
@@ -67,7 +50,7 @@ for (const [name, shards] of [
 
 await t.test("an observer comes, has the rows, never counts, and goes", async (test) => {
   const shop = new Shop(lab, "observed");
-  await shop.apply("Cluster", { ...small, observers: 1 });
+  await shop.apply("Cluster", { ...pair, observers: 1 });
   await shop.ready();
   await shop.value("create table orders as select 42 as id");
   const read = () =>

@@ -3,7 +3,16 @@ import { mkdir, symlink, writeFile } from "node:fs/promises";
 import path from "node:path";
 import { installedRelease } from "@quorate/common";
 import { debianVersion } from "../../../scripts/lib/deb.ts";
-import { dependenciesLayer, type Part, partOf, pauseLayer, sourcesLayer, systemLayer } from "./layers.ts";
+import type { Release } from "../machines/releases.ts";
+import {
+  dependenciesLayer,
+  type Part,
+  partOf,
+  pauseLayer,
+  releaseLayer,
+  sourcesLayer,
+  systemLayer,
+} from "./layers.ts";
 import { shell } from "./programs.ts";
 
 export type Image = { readonly name: string } & (
@@ -94,6 +103,10 @@ export async function productImage(directory: string, tag: string, version?: str
     await sourcesLayer(`${directory}/sources`, release),
   ];
   return layOut(directory, fullName(tag), layers, productConfig);
+}
+
+export async function releaseImage(directory: string, tag: string, release: Release): Promise<Image> {
+  return layOut(directory, fullName(tag), [await systemLayer(), await releaseLayer(release)], productConfig);
 }
 
 /** Of a layout, only the parts that containerd lacks are sent. */

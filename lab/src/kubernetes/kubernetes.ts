@@ -6,9 +6,10 @@ import { tmpdir } from "node:os";
 import path from "node:path";
 import { json } from "node:stream/consumers";
 import { livePid, poll, sendSignal, waitForExit } from "@quorate/common";
+import type { Release } from "../machines/releases.ts";
 import { toolsOf } from "./api-server.ts";
 import type { Orders } from "./hub-main.ts";
-import { productImage } from "./images.ts";
+import { productImage, releaseImage } from "./images.ts";
 import { forward, machines } from "./network.ts";
 import { shell, whyNoKubernetes } from "./programs.ts";
 
@@ -60,6 +61,9 @@ export function attach(directory: string) {
     /** From this checkout's sources. A dead machine gets it when it starts. */
     async loadImage(tag = "quorate:lab", { version }: { readonly version?: string } = {}): Promise<void> {
       await order("load", await productImage(mkdtempSync(`${directory}/image-`), tag, version));
+    },
+    async loadRelease(tag: string, release: Release): Promise<void> {
+      await order("load", await releaseImage(mkdtempSync(`${directory}/image-`), tag, release));
     },
     /** By the ID in its pod's status. It needs no API server. */
     killContainer: (machine: string, id: string) =>

@@ -7,10 +7,18 @@ import { pipeline } from "node:stream/promises";
 import { ensurePostgres } from "../../../scripts/build-postgres.ts";
 import { systemTarget } from "../../../scripts/lib/apt.ts";
 import { makeCacheDirectory, withLock } from "../../../scripts/lib/cache.ts";
-import { addDependencies, addSources, copy, staticFiles } from "../../../scripts/lib/deb-files.ts";
+import {
+  addDependencies,
+  addPostgres,
+  addSources,
+  copy,
+  postgresDirectory,
+  staticFiles,
+} from "../../../scripts/lib/deb-files.ts";
 import { pinnedReleases } from "../../../scripts/lib/postgres/release.ts";
 import { terminalProgress } from "../../../scripts/lib/progress.ts";
 import { repoRoot } from "../../../scripts/lib/repo.ts";
+import { type BuiltRelease, ensureRelease, type Release } from "../machines/releases.ts";
 import { shell } from "./programs.ts";
 
 export type Part = { readonly file: string; readonly hash: string; readonly size: number };
@@ -82,11 +90,11 @@ const installation = `
   mkdir -p gateway/native
   mv /mnt/build gateway/native/`;
 
-/** Debian with the package. */
+/** Debian with the package. A change of the extension or of the sources doesn't make it again. */
 export async function systemLayer(): Promise<Part> {
   const inputs = [installation, ...textsOf("gateway/native/*.[ch]", "deploy/debian/*")];
   for (const { major } of pinnedReleases) {
-    inputs.push((await ensurePostgres({ major })).prefix);
+    inputs.push((await ensurePostgres({ major, flavour: "patched" })).prefix);
   }
   return cached("system", inputs, async (tree) => {
     const deb = await shell(
@@ -115,6 +123,15 @@ export function dependenciesLayer(): Promise<Part> {
   });
 }
 
+async function addExtensions(root: string): Promise<void> {
+  for (const { major } of pinnedReleases) {
+    const { prefix } = await ensurePostgres({ major });
+    for (const file of globSync(["lib/quorate*", "share/extension/quorate*"], { cwd: prefix })) {
+      await copy(path.join(prefix, file), path.join(root, postgresDirectory(major), file));
+    }
+  }
+}
+
 export function sourcesLayer(file: string, version: string): Promise<Part> {
   const health = ["deploy/healthcheck.sh", "usr/local/bin/quorate-healthcheck", "755"] as const;
   return pack(file, async (tree) => {
@@ -122,9 +139,33 @@ export function sourcesLayer(file: string, version: string): Promise<Part> {
       await shell('install -D "$@"', `--mode=${mode}`, path.join(repoRoot, from), path.join(tree, to));
     }
     await addSources(`${tree}/opt/quorate`, version);
+    await addExtensions(`${tree}/opt/quorate`);
     await copy(`${repoRoot}/docs`, `${tree}/opt/quorate/docs`);
     await openToAll(tree);
   });
+}
+
+/** The release's own scripts choose its files. */
+async function addRelease(tree: string, { root, node, bin }: BuiltRelease): Promise<void> {
+  const home = `${tree}/opt/quorate`;
+  const script = `
+    const { addDependencies, addSources, readJson } = await import("./scripts/lib/deb-files.ts");
+    const { buildNative } = await import("./gateway/src/transport/native-build.ts");
+    const [, home] = process.argv;
+    await addSources(home, (await readJson("package.json")).version);
+    await addDependencies(home);
+    buildNative(undefined, home + "/gateway/native/build");`;
+  await shell('cd "$1"; "$2" --input-type=module --eval "$3" "$4"', root, node, script, home);
+  await shell('install -D "$1/deploy/quorate.sh" "$2/usr/bin/quorate"', root, tree);
+  await addPostgres(path.dirname(bin), `${home}/postgres`);
+  // It hides the directory of the layer below.
+  await writeFile(`${home}/postgres/.wh..wh..opq`, "");
+  await openToAll(tree);
+}
+
+/** An earlier release, on top of the system. Only the default major of PostgreSQL is its own. */
+export function releaseLayer(release: Release): Promise<Part> {
+  return cached("release", [release.commit], async (tree) => addRelease(tree, await ensureRelease(release)));
 }
 
 /** The program that holds a pod's namespaces. */

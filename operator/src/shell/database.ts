@@ -196,7 +196,9 @@ export class Database {
       ),
     );
     const described = [...seen.values()].flatMap(({ descriptions }) => [...descriptions.values()]);
-    this.#followingTopology = new Set(described.flatMap(({ node, followsTopology }) => (followsTopology ? node : [])));
+    this.#followingTopology = new Set(
+      described.flatMap(({ node, followsTopology }) => (followsTopology ? node : [])),
+    );
     await this.#readRotated();
     return seen;
   }

@@ -172,7 +172,9 @@ export class Keeper {
         gatewayProblem: gatewayPods.map(problemOf).find(Boolean),
       },
       problems: [...problems, ...steps.flatMap(({ text }) => this.#failures.get(text)?.text || [])],
-      work: paused ? ["Paused"] : [...[this.#current?.step ?? [], steps].flat().map(({ text }) => text), ...waits],
+      work: paused
+        ? ["Paused"]
+        : [...[this.#current?.step ?? [], steps].flat().map(({ text }) => text), ...waits],
     };
   }
 
