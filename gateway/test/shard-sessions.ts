@@ -96,6 +96,16 @@ test("sessions of a sharded database", async (t) => {
     await t.rejects(early.query("select 1"));
   });
 
+  await t.test("also if nobody logs in afterwards", async (t) => {
+    await servers[0]?.sql("create database later owner app");
+    const early = await client({ database: "later" });
+    const admin = await servers[0]?.connect("", "later");
+    await admin?.query(`create extension quorate;
+      select quorate.init_shard('s1', 's1', '{s1}', array[system_identifier::text]) from pg_control_system()`);
+    const hasEnded = () => early.query("select 1").then(() => false, () => true);
+    await t.resolves(poll(hasEnded, { what: "the session to end", timeoutMs: 120_000 }));
+  });
+
   await t.test("a startup parameter that was reset is there for a shard that joins late", async (t) => {
     const c = await client({ options: "-c app.n=1" });
     const read = "select current_setting('app.n') from t where id = 2";

@@ -26,6 +26,7 @@ type OtherCluster = Cluster & { readonly name: ShardName; readonly unsubscribe: 
 /** A login waits this long for home, if home has said before that its database is sharded. */
 const answerMs = 300;
 const forgetMs = 600_000;
+const recheckMs = 2_000;
 
 export class Shards {
   readonly home: Cluster;
@@ -34,6 +35,7 @@ export class Shards {
   #others: readonly OtherCluster[];
   #departures: ShardedDepartures | undefined;
   readonly #catalogs = new Map<string, Catalog>();
+  readonly #rechecking = new Set<string>();
   /** For a pool of another shard: the one at home with the same role and database. */
   readonly #twins = new WeakMap<Pool, Pool>();
 
@@ -97,19 +99,46 @@ export class Shards {
     // That a database is not sharded counts only if home has just said so.
     const wasSharded = catalog.map !== undefined;
     transport.began();
-    catalog.refresh(pool).then(
-      () => {
-        if (!wasSharded && catalog.map !== undefined) {
-          transport.turn(() => this.#endUnsharded(spec.database));
-        }
-        admit();
-      },
-      (error: unknown) => (catalog.map === undefined ? arrival.refuse(error) : admit()),
+    this.#refresh(catalog, pool).then(admit, (error: unknown) =>
+      catalog.map === undefined ? arrival.refuse(error) : admit(),
     );
     if (wasSharded) {
       shared.later(answerMs, admit);
     }
     return arrival;
+  }
+
+  async #refresh(catalog: Catalog, pool: Pool): Promise<void> {
+    const wasSharded = catalog.map !== undefined;
+    await catalog.refresh(pool);
+    if (!wasSharded && catalog.map !== undefined) {
+      this.home.shared.options.transport.turn(() => this.#endUnsharded(pool.account.database));
+    }
+  }
+
+  /** A database may be sharded while its clients work, and nobody logs in. One that isn't used costs nothing. */
+  #recheck(pool: Pool): void {
+    const { pools, shared } = this.home;
+    const { database, user } = pool.account;
+    const atLeader = pools.get(`${database}\0${user}`);
+    const catalog = this.#catalogs.get(database) ?? new Catalog(shared.options.transport);
+    if (
+      catalog.map !== undefined ||
+      !atLeader?.account.clients ||
+      shared.nowMs() - catalog.askedAtMs < recheckMs ||
+      this.#rechecking.has(database)
+    ) {
+      return;
+    }
+    this.#catalogs.set(database, catalog);
+    this.#rechecking.add(database);
+    shared.options.transport.began();
+    void this.#refresh(catalog, atLeader)
+      .catch(() => undefined)
+      .then(() => {
+        pool.wasAsked = atLeader.wasAsked = false;
+        this.#rechecking.delete(database);
+      });
   }
 
   /** A client of another process goes on here. */
@@ -152,7 +181,7 @@ export class Shards {
   reach(shard: ShardName, twin: Pool): { readonly clients: Clients; readonly pool: Pool } {
     const cluster = this.others.find(({ name }) => name === shard);
     if (cluster === undefined) {
-      const hint = "Add it to shards in the gateway's configuration, and reload that.";
+      const hint = "If that lasts, add it to shards in the gateway's configuration, and reload that.";
       throw failure({ code: "F0000", message: `the gateway doesn't know the shard ${shard}`, hint });
     }
     if (twin.gate.over) {
@@ -180,6 +209,11 @@ export class Shards {
     for (const { pools, clients } of this.others) {
       pools.sweep();
       clients.sweep();
+    }
+    for (const pool of this.home.pools.values()) {
+      if (pool.wasAsked || pool.servers.size > pool.idle.length) {
+        this.#recheck(pool);
+      }
     }
     for (const [database, { askedAtMs, map }] of this.#catalogs) {
       if (map === undefined && this.home.shared.nowMs() - askedAtMs > forgetMs) {
