@@ -10,7 +10,7 @@ import { mergePlans } from "../src/deployment/each-shard.ts";
 import { betweenSteps } from "../src/interrupt.ts";
 import { type Caller, type JobCall, JobDriver } from "../src/jobs/driver.ts";
 import { hasEnded, newRunner } from "../src/jobs/runner.ts";
-import { decided, finalError, once } from "../src/jobs/steps.ts";
+import { decided, declinedError, finalError, once } from "../src/jobs/steps.ts";
 import { commandOf, essenceOf, jobStatuses, jobWarnings } from "../src/jobs/view.ts";
 import { allRows } from "../src/operations/index.ts";
 import { done, reportingTo, say } from "../src/report.ts";
@@ -175,6 +175,15 @@ t.test("controllers try three times, or once if that is final; then the status s
       /^JOB FAILED: "quorate node add": n2 is away/,
     ]);
   }
+});
+
+t.test("a job that nobody has agreed to is cancelled, also if its terminal has gone at the question", async (t) => {
+  const leader = new Leader();
+  const runner = newRunner({ isController: false, continuedBy: "directory" });
+  await leader.ask({ change: { kind: "begin", request: { ...call, id: runner.id, by: "" }, runner } });
+  leader.isSilent = true;
+  await t.rejects(leader.control(() => Promise.reject(declinedError("no terminal"))), /no terminal/);
+  t.match(leader.jobs, [{ state: "cancelled", isAbandoned: false }]);
 });
 
 t.test("a job is shown as its command, without the values of settings", async (t) => {

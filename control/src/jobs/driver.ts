@@ -259,7 +259,8 @@ export class JobDriver {
       code: codeOf(error) ?? "job_failed",
       message: messageOf(error).slice(0, maxErrorLength),
     };
-    if (await this.#end(run, job, { state: "failed", error: stored, isFinal: isFinal(error) })) {
+    const state = error instanceof QuorateError && error.details["isDeclined"] === true ? "cancelled" : "failed";
+    if (await this.#end(run, job, { state, error: stored, isFinal: isFinal(error) })) {
       throw error;
     }
     return again;

@@ -68,6 +68,10 @@ export async function once(step: string, work: () => Promise<unknown>): Promise<
   }
 }
 
+/** Nobody has agreed to the job, so it is cancelled, and hasn't failed. */
+export const declinedError = (message: string): Error =>
+  cliErrors.error("refused", message, { details: { isDeclined: true } });
+
 /** A controller needn't try again after this error. */
 export const finalError = (message: string): Error =>
   cliErrors.error("refused", message, { details: { isFinal: true } });
