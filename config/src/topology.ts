@@ -29,6 +29,14 @@ export const topologySchema = z.looseObject({
 });
 
 export type Topology = z.infer<typeof topologySchema>;
+
+/** What home's sidecars tell gateways. `home`: its own nodes, if the record has them. */
+export const announcementSchema = z.object({
+  home: z.array(shardSidecarSchema),
+  others: z.array(z.object({ name: labelSchema, sidecars: z.array(shardSidecarSchema) })),
+});
+export type Announcement = z.infer<typeof announcementSchema>;
+
 type Entry = z.infer<typeof entrySchema>;
 type Node = Pick<Entry["sidecars"][number], "id" | "host"> & { readonly ports: { readonly grpc: number } };
 

@@ -79,7 +79,15 @@ export function leadersOf(
     return fixedServer(cluster.server.host, cluster.server.port);
   }
   useClientAccess({ tls: config.sidecarTls, tokenFile: config.sidecarTokenFile });
-  return new SidecarWatch(cluster.sidecars, `gateway-${process.pid}`, cluster.upgrade);
+  // A node's own gateway is told by its sidecar.
+  const withTopology = cluster === config && (config.home ?? config.fleet) === undefined;
+  return new SidecarWatch(
+    cluster.sidecars,
+    `gateway-${process.pid}`,
+    cluster.upgrade,
+    undefined,
+    withTopology,
+  );
 }
 
 export type OtherShard = Budget & { readonly name: string; readonly leaders: LeaderSource };

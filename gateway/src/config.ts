@@ -4,6 +4,7 @@ import path from "node:path";
 import { isDeepStrictEqual } from "node:util";
 import { formats, parseStored } from "@quorate/common";
 import { gatewayConfigSchema } from "@quorate/config/gateway-config.ts";
+import type { Announcement } from "@quorate/config/topology.ts";
 import type { z } from "zod";
 import { isIn, readAddress, readNetwork } from "./entry/address.ts";
 
@@ -88,6 +89,21 @@ type Shards = NonNullable<Config["shards"]>;
 export const servesShards = ({ shards, fleet }: Config): boolean =>
   shards !== undefined && fleet === undefined;
 
+/** The file's entries win. `announced`: undefined while home has named no shards. */
+export function withAnnounced(config: Config, announced: Announcement["others"] | undefined): Config {
+  if (announced === undefined) {
+    return config;
+  }
+  const { shards = [] } = config;
+  const more = announced
+    .filter(({ name }) => !shards.some((each) => each.name === name))
+    .map(({ name, sidecars }) => ({
+      name,
+      sidecars: sidecars.map(({ host, grpcPort }) => ({ host, grpcPort })),
+    }));
+  return { ...config, shards: [...shards, ...more] };
+}
+
 /** Shards may come and go, and their sidecars may change. */
 const canFollow = (now: Shards, fresh: Shards): boolean =>
   now.every(({ name, server }) =>
@@ -102,9 +118,9 @@ export function whileRunning(now: Config, fresh: Config): { config: Config; wait
   const { keepMs } = now.authentication;
   const kept = Object.fromEntries(untilRestart.map((name) => [name, now[name]]));
   const sameFleet = now.fleet?.mapFile === fresh.fleet?.mapFile;
-  // A gateway that serves no shards makes other sessions, and other server connections.
+  // Sessions in sharded databases can't go on without shards.
   const sameShards =
-    (now.shards === undefined) === (fresh.shards === undefined) &&
+    (now.shards === undefined || fresh.shards !== undefined) &&
     canFollow(now.shards ?? [], fresh.shards ?? []);
   return {
     config: {

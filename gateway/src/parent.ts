@@ -28,4 +28,5 @@ export function answerParent(gateway: RunningGateway, canHandOver: boolean, ende
   });
   const { port, readPort } = gateway;
   say({ kind: "listening", release: runningRelease, port, ...(readPort === undefined ? {} : { readPort }) });
+  void gateway.withShards.then(() => say({ kind: "servesShards" }));
 }

@@ -1,5 +1,6 @@
 /** Starts a gateway in this process: one worker on this thread, or several threads that share the port. */
 import { type Logger, messageOf, SecretFile, watchTlsFiles } from "@quorate/common";
+import type { Announcement } from "@quorate/config/topology.ts";
 import { homeName } from "./admin/clusters.ts";
 import { type Answered, answerCommand } from "./admin/commands.ts";
 import { leaseMetrics, metricsText } from "./admin/metrics.ts";
@@ -7,7 +8,7 @@ import type { Orders } from "./admin/orders.ts";
 import { done } from "./admin/table.ts";
 import type { NodeLimits } from "./budget/node-limits.ts";
 import { budgetOf, leadersOf, type OtherShard, OtherShards } from "./clusters.ts";
-import { type Config, isOpenWithoutTls, servesShards, whileRunning } from "./config.ts";
+import { type Config, isOpenWithoutTls, servesShards, whileRunning, withAnnounced } from "./config.ts";
 import { type ConfigFiles, readFiles } from "./config-files.ts";
 import { withFleet } from "./fleet/body.ts";
 import { Fleet } from "./fleet/fleet.ts";
@@ -44,6 +45,8 @@ export type RunningGateway = {
   readonly port: number;
   readonly readPort: number | undefined;
   readonly metricsPort: number | undefined;
+  /** Ends when it serves sharded databases. */
+  readonly withShards: Promise<void>;
   /** What /metrics shows. */
   metrics(): Promise<string>;
   reload(): void;
@@ -172,7 +175,7 @@ async function single(parts: BodyParts): Promise<{ worker: Worker; body: Body }>
     relay: () => worker.relay(),
     metrics: () => metricsText(worker),
     reconfigure(config, files) {
-      worker.shards?.follow(parts.shards.all.map(forOneWorker));
+      worker.followShards(parts.shards.all.map(forOneWorker));
       reconfigure(config, files);
     },
     limitsChanged: () => transport.turn(() => worker.limitsChanged()),
@@ -205,15 +208,37 @@ async function around(
   let ended: Promise<void> | undefined;
   let present = config;
   let files = readFiles(config);
+  /** Those of the file, and those that home has named. */
+  let listed = config.shards;
+  let announced: Announcement["others"] | undefined;
+  let isStarting = false;
+  const withShards = Promise.withResolvers<void>();
+  const use = (fresh: Config): void => {
+    shards.reconfigure(fresh);
+    started?.reconfigure(fresh, files);
+    present = fresh;
+    if (servesShards(fresh)) {
+      withShards.resolve();
+    }
+  };
+  leaders.onShards?.((others) => {
+    // A worker that is starting would serve a sharded database as a plain one. Until the next status it has no leader.
+    if (isStarting) {
+      return false;
+    }
+    announced = others;
+    use(withAnnounced({ ...present, shards: listed }, others));
+    log.info({ shards: others.map(({ name }) => name) }, "home has named the other shards");
+    return true;
+  });
   const reload = (): Answered => {
     try {
       const read = options.readConfig?.() ?? config;
       readFiles(read); // also those that would count after a restart
-      const { config: fresh, waiting } = whileRunning(present, read);
+      const { config: fresh, waiting } = whileRunning(present, withAnnounced(read, announced));
       files = readFiles(fresh);
-      shards.reconfigure(fresh);
-      body.reconfigure(fresh, files);
-      present = fresh;
+      listed = waiting.includes("shards") ? listed : read.shards;
+      use(fresh);
       void rest.follow(fresh, files, body.port);
       budget.reconfigure(fresh);
       leaders.follow?.(fresh.sidecars);
@@ -252,9 +277,10 @@ async function around(
     started !== undefined &&
     (started.serves?.() ?? (leaders.view.leader ?? leaders.view.suspended) !== undefined) &&
     !draining;
-  const home = { name: servesShards(config) ? homeName : undefined, limits: budget.limits };
   const leases = () =>
-    [home, ...shards.all].flatMap(({ name, limits }) => limits.all.map((use) => ({ ...use, shard: name })));
+    [{ name: servesShards(present) ? homeName : undefined, limits: budget.limits }, ...shards.all].flatMap(
+      ({ name, limits }) => limits.all.map((use) => ({ ...use, shard: name })),
+    );
   const metrics = async () => ((await started?.metrics()) ?? "") + leaseMetrics(leases()) + rest.metrics();
   const monitoring = new Monitoring(config, { metrics, healthy, log });
   // What can fail comes before this process listens: until then the one before it has everything.
@@ -262,8 +288,9 @@ async function around(
   if (takeoverSocket?.follows) {
     await reachLeader(leaders, config, takeoverSocket.leaderBefore, log);
   }
+  isStarting = true;
   const body: Body = await start({
-    config,
+    config: present,
     files,
     leaders,
     shards,
@@ -281,6 +308,10 @@ async function around(
     spread,
   });
   started = body;
+  isStarting = false;
+  if (servesShards(present)) {
+    withShards.resolve();
+  }
   await rest.follow(config, files, body.port);
   if (isOpenWithoutTls(config)) {
     log.warn(
@@ -346,6 +377,7 @@ async function around(
     port: body.port,
     readPort: body.readPort,
     metricsPort: monitoring.port,
+    withShards: withShards.promise,
     metrics,
     reload() {
       // A process that only relays must not begin to watch or lease again.

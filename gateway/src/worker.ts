@@ -10,7 +10,7 @@ import { Clients } from "./session/clients.ts";
 import { Departures, type Pass } from "./session/departures.ts";
 import { Reception } from "./session/reception.ts";
 import { Shards } from "./shards/shards.ts";
-import { Shared, type WorkerOptions } from "./shared.ts";
+import { type ShardOptions, Shared, type WorkerOptions } from "./shared.ts";
 import type { OpenPort } from "./takeover/ports.ts";
 import { Relays } from "./takeover/relays.ts";
 import type { Listener } from "./transport/transport.ts";
@@ -29,9 +29,9 @@ export class Worker {
   readonly shared: Shared;
   readonly pools: Pools;
   readonly clients: Clients;
-  /** Undefined: the configuration has no `shards`. */
-  readonly shards: Shards | undefined;
   readonly reception: Reception;
+  #shards: Shards | undefined;
+  #otherShards: readonly ShardOptions[];
   readonly #relays: Relays;
   readonly #listeners: Listener[] = [];
   readonly #ports: OpenPort[] = [];
@@ -45,7 +45,8 @@ export class Worker {
     this.shared = new Shared(options);
     this.pools = new Pools(this.shared, () => this.clients);
     this.clients = new Clients(this.shared, this.pools);
-    this.shards = servesShards(options.config) ? new Shards(this) : undefined;
+    this.#otherShards = options.shards;
+    this.#shards = servesShards(options.config) ? new Shards(this) : undefined;
     this.reception = new Reception(this);
     this.#relays = new Relays(options.transport);
     this.#unsubscribe = options.leaders.subscribe((view) => {
@@ -54,6 +55,11 @@ export class Worker {
         this.clients.follow(view);
       });
     });
+  }
+
+  /** Undefined: it serves no sharded databases. */
+  get shards(): Shards | undefined {
+    return this.#shards;
   }
 
   get config(): Config {
@@ -135,8 +141,20 @@ export class Worker {
     return server.port;
   }
 
+  /** Before `reconfigure`. */
+  followShards(others: readonly ShardOptions[]): void {
+    this.#otherShards = others;
+    this.#shards?.follow(others);
+  }
+
   reconfigure(config: Config): void {
     this.shared.reconfigure(config);
+    if (this.#shards === undefined && servesShards(config)) {
+      this.#shards = new Shards(this);
+      this.#shards.follow(this.#otherShards);
+      // The server connections that there are haven't shown the gateways' key.
+      this.options.transport.turn(() => this.pools.defaultsChanged());
+    }
     this.pools.reconfigure(config);
     this.shards?.reconfigure(config);
     this.reception.reconfigure();

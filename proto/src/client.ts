@@ -54,6 +54,7 @@ export type WatchOptions = {
   /** Or this often, while all is well with its node and nothing changes. It says so in advance. */
   readonly idleMs?: number;
   readonly routesOnly?: boolean;
+  readonly withTopology?: boolean;
   /** No message for this long, beyond an announced rest, ends the watch with reason `timeout`. */
   readonly silenceMs: number;
   readonly signal?: AbortSignal;
@@ -267,10 +268,18 @@ function watchStatus(
   options: WatchOptions,
   handlers: WatchHandlers,
 ): () => void {
-  const { watcher, intervalMs, idleMs = 0, routesOnly = false, silenceMs, signal } = options;
+  const {
+    watcher,
+    intervalMs,
+    idleMs = 0,
+    routesOnly = false,
+    withTopology = false,
+    silenceMs,
+    signal,
+  } = options;
   const stub = link.stub as unknown as { watch: StreamMethod };
   const stream = stub.watch(
-    codecs.watch.request.encode({ watcher, intervalMs, idleMs, routesOnly }),
+    codecs.watch.request.encode({ watcher, intervalMs, idleMs, routesOnly, withTopology }),
     link.metadata(),
   );
   let over = false;

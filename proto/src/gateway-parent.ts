@@ -18,5 +18,7 @@ export const fromGatewaySchema = z.discriminatedUnion("kind", [
     release: z.string().optional(),
   }),
   z.object({ kind: z.literal("metrics"), id: z.number(), text: z.string() }),
+  /** From now on it serves sharded databases. */
+  z.object({ kind: z.literal("servesShards") }),
 ]);
 export type FromGateway = z.infer<typeof fromGatewaySchema>;

@@ -176,6 +176,8 @@ export type WatchRequest = {
   readonly idleMs?: number;
   /** Changes that don't decide where clients go wait for the interval. */
   readonly routesOnly?: boolean;
+  /** The statuses say where the shards are. */
+  readonly withTopology?: boolean;
 };
 
 export type { PostgresState, Receiver, RefusedNode };
@@ -265,6 +267,8 @@ export type NodeStatus = {
   readonly allSlots?: readonly SlotReport[];
   /** In a watch: unless something changes, the next status comes only after this time. */
   readonly restsMs?: number;
+  /** In a watch that asks for it, at the home of shards: an Announcement as JSON. */
+  readonly topology?: string;
   /** The directory of this node whose disk is full; null: none. */
   readonly diskFull: string | null;
   /** Which life of the node its data is; null: no data, or not distinguished. */

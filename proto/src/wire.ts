@@ -160,6 +160,7 @@ const nodeStatusFields = z.object({
   diskStuckMs: uint32,
   delays: z.object({ processorMs: uint32, diskMs: uint32 }).nullish(),
   restsMs: uint32.default(0),
+  topology: text.optional(),
   sleep: z.enum(sleepPhases).optional().catch(undefined),
   slots: z.object({ names: z.array(text) }).nullish(),
   allSlots: z.object({ list: z.array(slotReport) }).nullish(),
@@ -179,6 +180,7 @@ const nodeStatus = nodeStatusFields.transform(
     backup,
     delays,
     restsMs,
+    topology,
     sleep,
     slots,
     allSlots,
@@ -190,6 +192,7 @@ const nodeStatus = nodeStatusFields.transform(
     controlAgeMs: controlAgeMsPlusOne === 0 ? null : controlAgeMsPlusOne - 1,
     ...(backup === "" ? {} : { backup }),
     ...(delays ? { delays } : {}),
+    ...(topology ? { topology } : {}),
     ...(sleep ? { sleep } : {}),
     ...(pages ? { pages } : {}),
     ...(checks ? { checks: checks.list } : {}),
@@ -443,7 +446,13 @@ export const codecs = {
   },
   watch: {
     request: plain<t.WatchRequest>(
-      z.object({ watcher: text, intervalMs: uint32, idleMs: uint32, routesOnly: z.boolean() }),
+      z.object({
+        watcher: text,
+        intervalMs: uint32,
+        idleMs: uint32,
+        routesOnly: z.boolean(),
+        withTopology: z.boolean(),
+      }),
     ),
     reply: statusCodec,
   },

@@ -197,6 +197,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
   const backups = () => backup?.report();
   shards = new ShardRole({ file, config, paths, owner, status, backups, keeper, registry, logger });
   await shards.look();
+  node.watchers.topology = shards.announcement;
   const pooler =
     config.ports.pooler === undefined
       ? undefined

@@ -7,13 +7,15 @@ import { isAtRest, isCalm, isNews, routeOf } from "./status-news.ts";
 
 const minIntervalMs = 20;
 
-type Watcher = { readonly request: WatchRequest; timer?: NodeJS.Timeout; route?: string };
+type Watcher = { readonly request: WatchRequest; timer?: NodeJS.Timeout; route?: string; topology?: string };
 
 export class Watchers {
   readonly #current: () => NodeStatus;
   readonly #watchers = new Map<Subscription, Watcher>();
   /** The last status that all were sent. */
   #published: NodeStatus | undefined;
+  /** For those that ask. Empty: this cluster is not the home of shards. */
+  topology = (): string => "";
 
   /** `current` makes a new status (with a new seq) each time. */
   constructor(current: () => NodeStatus) {
@@ -44,12 +46,14 @@ export class Watchers {
       return;
     }
     const status = this.#current();
-    if (this.#rests(status)) {
-      return;
-    }
-    this.#published = status;
+    const isNew = !this.#rests(status);
+    this.#published = isNew ? status : this.#published;
     for (const [subscription, watcher] of this.#watchers) {
-      if (!watcher.request.routesOnly || watcher.route !== routeOf(status)) {
+      const { routesOnly, withTopology } = watcher.request;
+      if (
+        (isNew && (!routesOnly || watcher.route !== routeOf(status))) ||
+        (withTopology === true && watcher.topology !== this.topology())
+      ) {
         this.#send(subscription, watcher, status, 0);
       }
     }
@@ -79,7 +83,10 @@ export class Watchers {
       },
       Math.max(intervalMs, restsMs, minIntervalMs),
     );
-    subscription.send(restsMs === 0 ? status : { ...status, restsMs });
+    const topology = watcher.request.withTopology === true ? this.topology() : "";
+    watcher.topology = topology;
+    const told = topology === "" ? status : { ...status, topology };
+    subscription.send(restsMs === 0 ? told : { ...told, restsMs });
   }
 
   end(): void {

@@ -28,6 +28,23 @@ test("the interval counts from the last status that was sent", async (t) => {
   t.ok(heartbeat - change > intervalMs - 10, `${heartbeat - change} ms after the change`);
 });
 
+test("a resting node tells of a new topology at once, to those that ask", async (t) => {
+  const watchers = new Watchers(() => followerStatus("n2", "n1"));
+  const over = new AbortController();
+  t.teardown(() => over.abort());
+  const sent: unknown[] = [];
+  for (const withTopology of [true, false]) {
+    const send = ({ topology }: NodeStatus) => sent.push([withTopology, topology]);
+    watchers.add({ watcher: "test", intervalMs: 600_000, withTopology }, { send, end() {}, signal: over.signal });
+  }
+  watchers.publish();
+  sent.length = 0;
+  watchers.topology = () => "{}";
+  watchers.publish();
+  watchers.publish();
+  t.same(sent, [[true, "{}"]]);
+});
+
 test("an idle node rests, but tells of changes and of growing ages at once", async (t) => {
   let status = followerStatus("n2", "n1");
   const watchers = new Watchers(() => status);

@@ -344,8 +344,8 @@ export class Pools implements PoolHost {
   }
 
   gatewayKey(): string | undefined {
-    const { config, ownPassword } = this.#shared.options;
-    const password = servesShards(config) ? ownPassword() : undefined;
+    const { config, options } = this.#shared;
+    const password = servesShards(config) ? options.ownPassword() : undefined;
     return password === undefined ? undefined : gatewayKey(password);
   }
 

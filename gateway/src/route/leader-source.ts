@@ -1,4 +1,5 @@
 /** Who leads, in which term; the gateway sends nothing to anyone else. */
+import type { Announcement } from "@quorate/config/topology.ts";
 import type { SidecarClient } from "@quorate/proto";
 import type { Endpoint } from "../backend/endpoint.ts";
 
@@ -31,6 +32,11 @@ export interface LeaderSource {
   subscribe(changed: (view: View) => void): () => void;
   /** Nodes have been added or removed; for sources that listen to sidecars. */
   follow?(addresses: readonly { readonly host: string; readonly grpcPort: number }[]): void;
+  /**
+   * `take` gets the other shards whenever home names others, before the view that follows from that status. If it
+   * returns false, that status is dropped.
+   */
+  onShards?(take: (others: Announcement["others"]) => boolean): void;
   /** Those that answer, by node; where there are none, connections are not leased. */
   sidecars?(): ReadonlyMap<string, SidecarClient>;
   /** A client waits for a suspended cluster. Repeated for as long as it waits. */

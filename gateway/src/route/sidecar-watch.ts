@@ -1,6 +1,7 @@
 /** The leader as the sidecars' status streams tell it; streams that end are opened again, with a pause in between. */
 
-import { connectSidecar, type SidecarClient } from "@quorate/proto";
+import { type Announcement, announcementSchema } from "@quorate/config/topology.ts";
+import { connectSidecar, type NodeStatus, type SidecarClient } from "@quorate/proto";
 import type { Config } from "../config.ts";
 import type { LeaderSource, View } from "./leader-source.ts";
 import { emptyTable, nodeForgotten, sameView, statusSeen, streamLost, viewOf } from "./leader-table.ts";
@@ -22,6 +23,8 @@ type Watched = {
   readonly client: SidecarClient;
   readonly over: AbortController;
   node?: string;
+  /** The node that answers at this address, also if it answers at another one. */
+  answers?: string;
   /** Its last watch has ended, and the next has said nothing yet. */
   isLost?: boolean;
   /** It was just asked to wake, in this phase. */
@@ -39,13 +42,22 @@ export class SidecarWatch implements LeaderSource {
   #toldAtMs = 0;
   /** A sidecar that answers only now is asked too. */
   #wakesUntilMs = 0;
+  readonly #withTopology: boolean;
+  #configured: readonly SidecarAddress[] = [];
+  #takeShards: ((others: Announcement["others"]) => boolean) | undefined;
+  /** `term`: of the leader that has sent it, or 0. */
+  #announced:
+    | { readonly text: string; readonly term: number; readonly home: Announcement["home"] }
+    | undefined;
 
   constructor(
     addresses: readonly SidecarAddress[],
     watcher: string,
     upgrade?: Config["upgrade"],
     manner = usualManner,
+    withTopology = false,
   ) {
+    this.#withTopology = withTopology;
     this.#manner = manner;
     this.#upgrade = upgrade;
     this.#watcher = watcher;
@@ -58,10 +70,18 @@ export class SidecarWatch implements LeaderSource {
 
   /** Nodes have been added or removed. */
   follow(addresses: readonly SidecarAddress[]): void {
+    this.#configured = addresses;
     const offsets = [0, this.#upgrade?.portOffset ?? 0];
     const wanted = new Set(
       addresses.flatMap(({ host, grpcPort }) => offsets.map((by) => `${host}:${grpcPort + by}`)),
     );
+    // The configuration may have another name for an announced node's address.
+    const known = [...wanted].map((address) => this.#watched.get(address)?.answers);
+    for (const { id, host, grpcPort } of this.#announced?.home ?? []) {
+      if (!known.includes(id)) {
+        wanted.add(`${host}:${grpcPort}`);
+      }
+    }
     for (const [address, watched] of this.#watched) {
       if (wanted.has(address)) {
         continue;
@@ -90,15 +110,30 @@ export class SidecarWatch implements LeaderSource {
     }
     const { intervalMs, idleMs, silenceMs, pauseMs, routesOnly } = this.#manner;
     watched.client.watch(
-      { watcher: this.#watcher, intervalMs, idleMs, silenceMs, routesOnly, signal },
+      {
+        watcher: this.#watcher,
+        intervalMs,
+        idleMs,
+        silenceMs,
+        routesOnly,
+        withTopology: this.#withTopology,
+        signal,
+      },
       {
         status: (status) => {
           if (this.#upgrade !== undefined && status.systemIdentifier !== this.#upgrade.systemIdentifier) {
             return;
           }
+          if (!this.#takeTopology(status)) {
+            return;
+          }
           watched.isLost = false;
+          watched.answers = status.node;
           this.#speaksFor(watched, status.node);
           this.#change(statusSeen(this.#table, status, performance.now()));
+          if (this.#announced !== undefined) {
+            this.follow(this.#configured);
+          }
           if (performance.now() < this.#wakesUntilMs) {
             this.#askToWake();
           }
@@ -108,6 +143,7 @@ export class SidecarWatch implements LeaderSource {
             return;
           }
           watched.isLost = true;
+          delete watched.answers;
           if (watched.node !== undefined) {
             this.#change(streamLost(this.#table, watched.node));
           }
@@ -115,6 +151,29 @@ export class SidecarWatch implements LeaderSource {
         },
       },
     );
+  }
+
+  onShards(take: (others: Announcement["others"]) => boolean): void {
+    this.#takeShards = take;
+  }
+
+  /** The newest leader's counts. Before one has spoken, any node's does. False: this status must be dropped. */
+  #takeTopology({ topology: text, state, term: own }: NodeStatus): boolean {
+    const before = this.#announced;
+    const term = state === "leader" ? own : 0;
+    if (text === undefined || (before !== undefined && (term === 0 || term < before.term))) {
+      return true;
+    }
+    if (text === before?.text) {
+      this.#announced = { ...before, term };
+      return true;
+    }
+    const { home, others } = announcementSchema.parse(JSON.parse(text));
+    if (this.#takeShards?.(others) !== true) {
+      return false;
+    }
+    this.#announced = { text, term, home };
+    return true;
   }
 
   /** If the node has had another address, the silence there says nothing about it. */
@@ -192,6 +251,7 @@ export class SidecarWatch implements LeaderSource {
 
   close(): void {
     this.#listeners.clear();
+    this.#announced = undefined;
     for (const { client, over } of this.#watched.values()) {
       over.abort();
       client.close();

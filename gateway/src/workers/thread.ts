@@ -109,7 +109,7 @@ port.on("message", (message: ToThread) => {
     }
     case "shards":
       shards = message.shards.map((each) => shards.find(({ name }) => name === each.name) ?? shardOf(each));
-      worker.shards?.follow(shards);
+      worker.followShards(shards);
       return;
     case "config":
       try {

@@ -71,8 +71,7 @@ export class Pooler {
   #complained = "";
   #sidecars: readonly SidecarAddress[];
   #upgrade: GatewayConfigInput["upgrade"];
-  #shards: GatewayConfigInput["shards"];
-  #listensWithShards = false;
+  #pidWithShards: number | undefined;
   #restIsUnusable = false;
   #nextId = 0;
   #listening: { readonly pid: number | undefined; readonly release: string | undefined } | undefined;
@@ -106,9 +105,10 @@ export class Pooler {
     this.#look();
     this.#child.start();
     const looker = setInterval(() => {
-      const before = this.#kind;
+      const before = this.#upgrade?.systemIdentifier;
       const hasChanged = this.#look();
-      if (before !== this.#kind) {
+      // Another cluster needs another process.
+      if (before !== this.#upgrade?.systemIdentifier) {
         this.#succeed();
       } else if (hasChanged) {
         this.#child.hangUp();
@@ -127,13 +127,8 @@ export class Pooler {
     }
   }
 
-  /** Another cluster needs another process, and so do the first shards. */
-  get #kind(): string {
-    return `${this.#upgrade?.systemIdentifier} ${this.#shards !== undefined}`;
-  }
-
   get servesShards(): boolean {
-    return this.#listensWithShards && this.release !== undefined;
+    return this.pid !== undefined && this.pid === this.#pidWithShards;
   }
 
   /** The ports stay open meanwhile. */
@@ -163,12 +158,11 @@ export class Pooler {
     const { rest, hasNewSecrets } = this.#writeRest();
     const tracing = tracingSchema.strip().safeParse(this.#options.tracing()).data;
     const others = this.#options.shards();
-    this.#shards = others && gatewayShardsOf(others);
     const wanted = {
       ...(this.workers > 1 && { workers: this.workers }),
       ...poolerConfig(config, this.#sidecars),
       upgrade: this.#upgrade,
-      shards: this.#shards,
+      shards: others && gatewayShardsOf(others),
       rest,
       tracing,
     };
@@ -240,9 +234,10 @@ export class Pooler {
     const message: FromGateway = parsed.data;
     if (message.kind === "metrics") {
       this.#asked.get(message.id)?.(message.text);
+    } else if (message.kind === "servesShards") {
+      this.#pidWithShards = this.pid;
     } else {
       this.#listening = { pid: this.pid, release: message.release };
-      this.#listensWithShards = this.#shards !== undefined;
       this.#options.logger.info({ port: message.port }, "the pooler listens");
     }
   }

@@ -1,5 +1,6 @@
 /** Whether this node's cluster is a shard. It may become one at any time, and only then is the rest of this folder loaded. */
 import { isShard, ShardList, type ShardPlace } from "@quorate/config/shard-list.ts";
+import type { Announcement } from "@quorate/config/topology.ts";
 import type { Description } from "@quorate/proto/management.ts";
 import { addShards, type ShardHandlers, ShardRefusal } from "@quorate/proto/shards.ts";
 import type { RecordKeeper } from "../cluster/record-keeper.ts";
@@ -68,15 +69,41 @@ export class ShardRole {
     return (config.shards ?? keeper.record.shards) === undefined ? undefined : this.#list.others();
   }
 
+  /** The same for gateways that others run, as JSON. Empty: this cluster is not the home of shards. */
+  readonly announcement = (): string => {
+    const { config, keeper } = this.#options;
+    if (keeper.record.shards === undefined) {
+      return "";
+    }
+    const places = this.#list.read().places.map(({ name, sidecars }) => ({
+      name,
+      sidecars: sidecars.map(({ id, host, grpcPort }) => ({ id, host, grpcPort })),
+    }));
+    return JSON.stringify({
+      home: (this.#list.isRecord && places.find(({ name }) => name === config.cluster)?.sidecars) || [],
+      others: places.filter(({ name, sidecars }) => name !== config.cluster && sidecars.length > 0),
+    } satisfies Announcement);
+  };
+
   /** A cluster that is its own only shard lists none, so commands treat it as before. */
   describe(): Pick<Description, "shards" | "restorePoint" | "warnings"> {
     const hasFile = this.#options.config.shardsFile !== undefined;
     const { places = [], problem } =
       hasFile || (this.#list.isRecord && this.isShard) ? this.#list.read() : { problem: undefined };
+    const { restore } = this.#options.keeper.record;
+    const isRestoring = restore !== undefined && !hasFile && this.#options.status().state === "leader";
     return {
       shards: hasFile || places.length > 1 ? [...places] : undefined,
       restorePoint: this.#service?.points?.state,
-      warnings: [...(problem === undefined ? [] : [problem]), ...(this.#topology?.warnings ?? [])],
+      warnings: [
+        ...(problem === undefined ? [] : [problem]),
+        ...(isRestoring
+          ? [
+              `the sharded databases are closed until ${restore.shards.join(", ")} have been restored, too: run "quorate shard add"`,
+            ]
+          : []),
+        ...(this.#topology?.warnings ?? []),
+      ],
     };
   }
 

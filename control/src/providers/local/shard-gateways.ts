@@ -14,6 +14,7 @@ type Gateway = ClusterFile["gateways"][number];
 
 const limits = { timeoutMs: 60_000, intervalMs: 100 };
 const askTimeoutMs = 5_000;
+const followMs = 10_000;
 
 /** Undefined: it doesn't answer. */
 async function metricsOf(home: LocalShard, { id, host, ports }: Gateway): Promise<string | undefined> {
@@ -43,8 +44,8 @@ export async function tellGateways(
 }
 
 /**
- * A process serves shards from its start, or never. So another one takes the clients over, and the supervisor's next one
- * takes them back. That also works if the supervisor and its gateway are still of an earlier release.
+ * Home's sidecars tell the gateways. A process of release 0.1 doesn't listen, so another one takes its clients over, and
+ * the supervisor's next one takes them back.
  */
 export async function serveShardsLocally(home: LocalShard): Promise<void> {
   introduce(shardsOf(home));
@@ -52,7 +53,11 @@ export async function serveShardsLocally(home: LocalShard): Promise<void> {
     const { id } = gateway;
     const serves = async (): Promise<boolean> =>
       /^quorate_gateway_shard_has_leader\{/m.test((await metricsOf(home, gateway)) ?? "");
-    if (await serves()) {
+    const follows = poll(serves, { what: id, ...limits, timeoutMs: followMs }).then(
+      () => true,
+      () => false,
+    );
+    if (await follows) {
       continue;
     }
     say(`a new process of the gateway ${id} takes the clients over`);
