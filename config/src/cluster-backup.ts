@@ -8,6 +8,7 @@ import { isDeepStrictEqual } from "node:util";
 import { formats, readJsonFile } from "@quorate/common";
 import { z } from "zod";
 import { absoluteBackupConfig, type BackupConfig, backupConfigSchema } from "./backup-config.ts";
+import type { RecordedBackup } from "./cluster-record.ts";
 import { parseConfigFile } from "./config-file.ts";
 import { secretFiles } from "./machine-files.ts";
 import { nodePaths } from "./node-paths.ts";
@@ -102,6 +103,12 @@ export function repositoryPlace(settings: BackupSection, cluster: string): strin
   const server = repository?.type === "s3" ? [repository.endpoint, repository.bucket] : [repository?.host];
   return JSON.stringify([stanza, repository?.type, ...server, repository?.path]);
 }
+
+/** Home's settings, for a new shard. Their secrets open with the password that all shards share. Pure. */
+export const backupOfShard = (
+  { movedAt: _, ...recorded }: RecordedBackup,
+  stanza: string | undefined,
+): RecordedBackup => ({ ...recorded, settings: recorded.settings && { ...recorded.settings, stanza } });
 
 /** For people. Pure. */
 export function repositoryName(settings: BackupSection): string {

@@ -82,6 +82,14 @@ export const recordedBackupSchema = z.looseObject({
 });
 export type RecordedBackup = z.infer<typeof recordedBackupSchema>;
 
+/** At a restored home, until the other `shards` of that point have joined it (shard-origins.ts). */
+export const pendingRestoreSchema = z.looseObject({
+  point: z.string(),
+  shards: z.array(labelSchema),
+  sealed: z.string(),
+});
+export type PendingRestore = z.infer<typeof pendingRestoreSchema>;
+
 export const clusterRecordSchema = z.looseObject({
   version: z.int().min(0),
   settings: settingsSchema,
@@ -97,6 +105,7 @@ export const clusterRecordSchema = z.looseObject({
   shards: joinedShardsSchema.optional(),
   /** Absent: the cluster is no shard, or was made as one by files. */
   topology: topologySchema.optional(),
+  restore: pendingRestoreSchema.optional(),
   sleep: sleepWishSchema.optional(),
   /** Of those that were rotated. `stage`: "next" or "former", while that value counts, too. */
   secrets: z.record(z.string(), z.looseObject({ version: z.int(), stage: z.string().optional() })).optional(),

@@ -7,6 +7,7 @@ import { z } from "zod";
 import { clusterRecordSchema, recordedNodeSchema } from "./cluster-record.ts";
 import { hostSchema, labelSchema, nodeIdSchema, portSchema, portsSchema } from "./config-file.ts";
 import { sharedSchema } from "./machine-files.ts";
+import { shardOriginSchema } from "./shard-origins.ts";
 
 export const tokenLifeMs = 3_600_000;
 export const shortestToken = 24;
@@ -66,6 +67,8 @@ export const welcomeSchema = z.object({
   record: clusterRecordSchema,
   /** The machine is the first one of a new shard. These are the keys of the other machines' tokens. */
   founds: z.array(z.string()).optional(),
+  /** That shard's data comes from a backup. */
+  restores: shardOriginSchema.optional(),
 });
 
 /** With every other code than 200. */

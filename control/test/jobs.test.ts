@@ -177,14 +177,20 @@ t.test("controllers try three times, or once if that is final; then the status s
   }
 });
 
-t.test("a job that nobody has agreed to is cancelled, also if its terminal has gone at the question", async (t) => {
-  const leader = new Leader();
-  const runner = newRunner({ isController: false, continuedBy: "directory" });
-  await leader.ask({ change: { kind: "begin", request: { ...call, id: runner.id, by: "" }, runner } });
-  leader.isSilent = true;
-  await t.rejects(leader.control(() => Promise.reject(declinedError("no terminal"))), /no terminal/);
-  t.match(leader.jobs, [{ state: "cancelled", isAbandoned: false }]);
-});
+t.test(
+  "a job that nobody has agreed to is cancelled, also if its terminal has gone at the question",
+  async (t) => {
+    const leader = new Leader();
+    const runner = newRunner({ isController: false, continuedBy: "directory" });
+    await leader.ask({ change: { kind: "begin", request: { ...call, id: runner.id, by: "" }, runner } });
+    leader.isSilent = true;
+    await t.rejects(
+      leader.control(() => Promise.reject(declinedError("no terminal"))),
+      /no terminal/,
+    );
+    t.match(leader.jobs, [{ state: "cancelled", isAbandoned: false }]);
+  },
+);
 
 t.test("a job is shown as its command, without the values of settings", async (t) => {
   const rows = await allRows();

@@ -102,7 +102,11 @@ test("sessions of a sharded database", async (t) => {
     const admin = await servers[0]?.connect("", "later");
     await admin?.query(`create extension quorate;
       select quorate.init_shard('s1', 's1', '{s1}', array[system_identifier::text]) from pg_control_system()`);
-    const hasEnded = () => early.query("select 1").then(() => false, () => true);
+    const hasEnded = () =>
+      early.query("select 1").then(
+        () => false,
+        () => true,
+      );
     await t.resolves(poll(hasEnded, { what: "the session to end", timeoutMs: 120_000 }));
   });
 

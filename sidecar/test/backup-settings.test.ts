@@ -7,6 +7,7 @@ import { writeCheckedJson } from "@quorate/common";
 import { type BackupAccess, loadNodeConfig } from "@quorate/config/cluster-backup.ts";
 import { emptyRecord, type RecordedBackup } from "@quorate/config/cluster-record.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
+import { openWith } from "@quorate/config/sealing.ts";
 import type { NodeStatus } from "@quorate/proto";
 import t, { type Test } from "tap";
 import {
@@ -20,7 +21,6 @@ import { whyNotUsable } from "../src/backup/repository-check.ts";
 import { asSeenFrom } from "../src/backup/seen-nodes.ts";
 import { refreshCopy } from "../src/backup/settings-copy.ts";
 import { restartDelayMs } from "../src/backup/settings-follower.ts";
-import { openWith } from "../src/cluster/sealing.ts";
 
 const ownSection = {
   pgbackrest: "/bin/sh",

@@ -5,6 +5,7 @@ import { type JoinRequest, keyOf, tokenLifeMs } from "@quorate/config/joining.ts
 import type { Shared } from "@quorate/config/machine-files.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { isShard, ShardList } from "@quorate/config/shard-list.ts";
+import { pendingRestore } from "@quorate/config/shard-origins.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import {
   firstTopology,
@@ -78,6 +79,25 @@ t.test("the first machine with a token founds the shard, once", async (t) => {
     [{ host: "m2", port: 5436 }, undefined, { host: "m2", port: 5436 }],
   );
   t.throws(() => inviteFounders(stored, "s2", [keyOf("d")], 0), /has founded s2 meanwhile/);
+});
+
+t.test("it gets the record's backup settings, and the way to its backup if home was restored", async (t) => {
+  const origin = { origin: { ...shared, secrets: { cipherKey: "hidden" } }, point: "p", backupSet: "1F" };
+  const restore = pendingRestore("p", { s2: origin }, "password");
+  const backup = { revision: "r", settings: { fullEveryDays: 3 }, movedAt: "then", sealed: "keys" };
+  const stored = { ...founding.stored, record: { ...founding.stored.record, restore, backup } };
+  const welcomeWith = (replication: string) =>
+    founderWelcome({ ...founding, stored }, { ...shared, secrets: { replication } }, 0);
+  const welcome = welcomeWith("password");
+  t.same(welcome.record.backup, {
+    revision: "r",
+    settings: { fullEveryDays: 3, stanza: "main-s2" },
+    sealed: "keys",
+  });
+  t.same([welcome.restores, welcome.record.restore], [origin, undefined]);
+  t.notMatch(JSON.stringify(restore), "hidden");
+  t.throws(() => welcomeWith("rotated"), /restore home again/);
+  t.doesNotThrow(() => inviteFounders(dropShard(stored, "s2"), "s2", [], 0), "a lost machine costs no name");
 });
 
 t.test("what can't found a shard", async (t) => {

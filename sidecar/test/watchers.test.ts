@@ -35,7 +35,10 @@ test("a resting node tells of a new topology at once, to those that ask", async 
   const sent: unknown[] = [];
   for (const withTopology of [true, false]) {
     const send = ({ topology }: NodeStatus) => sent.push([withTopology, topology]);
-    watchers.add({ watcher: "test", intervalMs: 600_000, withTopology }, { send, end() {}, signal: over.signal });
+    watchers.add(
+      { watcher: "test", intervalMs: 600_000, withTopology },
+      { send, end() {}, signal: over.signal },
+    );
   }
   watchers.publish();
   sent.length = 0;

@@ -30,6 +30,7 @@ export class LoopbackMachines {
     count: number,
     withBackups: boolean,
     release?: BuiltRelease,
+    moreOfInit = "",
   ): Promise<LoopbackMachines> {
     const on = new LoopbackMachines(await freePortRange(2)); // eleven machines
     on.release = release;
@@ -45,7 +46,7 @@ export class LoopbackMachines {
       }
     });
     const backup = withBackups ? ` --backup ${on.root}/backups` : "";
-    const { tokens } = JSON.parse(await on.done(1, `node init ${on.#place(1)}${backup} --json`));
+    const { tokens } = JSON.parse(await on.done(1, `node init ${on.#place(1)}${backup}${moreOfInit} --json`));
     on.boot(1);
     for (let machine = 2; machine <= count; machine++) {
       await on.join(machine, 1, tokens[machine - 2]);

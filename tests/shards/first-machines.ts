@@ -1,18 +1,74 @@
 /**
- * Machines get their first shard by tokens, under load, and then all its machines are replaced. Nobody edits a file.
- * With QUORATE_FROM_RELEASE the last release has made home.
+ * Machines get their first shard by tokens, under load, and then all its machines are replaced, and all shards
+ * are restored. Nobody edits a file, not of a standalone gateway either. With QUORATE_FROM_RELEASE the last release has made home.
  */
+import { writeFileSync } from "node:fs";
+import { readBackupCopy } from "@quorate/config/cluster-backup.ts";
+import { machineFiles, secretFiles } from "@quorate/config/machine-files.ts";
 import { quorate } from "@quorate/lab/clusters/cluster.ts";
 import { ensureRelease, lastRelease } from "@quorate/lab/machines/releases.ts";
-import { test } from "tap";
+import { GatewayProcesses } from "@quorate/lab/servers/gateway-process.ts";
+import { type Test, test } from "tap";
 import { LoopbackMachines } from "../lib/loopback-machines.ts";
 import { done, type Growing, Orders, spreadOrders, valuesAt } from "./lib/growth.ts";
+
+const sumsSql = "select count(*), sum(total) from orders";
+
+const commandsAt =
+  (machines: LoopbackMachines): Growing["quorate"] =>
+  (...words) =>
+    quorate(...words.toSpliced(words.includes("--") ? 1 : words.length, 0, "--dir", machines.file(1)));
+
+/** node-postgres takes one host. */
+const firstOf = (url: string): string => url.trim().replace(/(@[^,/]+)[^/]*/, "$1");
+
+/** Its file names one node of home, and no shard. Returns its URL. */
+async function startGateway(t: Test, machines: LoopbackMachines, url: string): Promise<string> {
+  const gateways = new GatewayProcesses();
+  t.teardown(() => gateways.end());
+  const at = (name: string): string => machines.file(1, name);
+  const { ca, cert, key } = machineFiles.tls;
+  gateways.configure({
+    listen: { port: machines.port(10) + 1 },
+    workers: 2,
+    authentication: { user: "quorate_gateway", passwordFile: at(secretFiles.gateway) },
+    sidecarTls: { ca: at(ca), cert: at(cert), key: at(key) },
+    sidecars: [{ host: "127.0.0.1", grpcPort: machines.port(1) + 3 }],
+  });
+  const { port } = await gateways.start();
+  return url.replace(/@.*/, `@127.0.0.1:${port}/app`);
+}
+
+/** Onto one machine for each shard. */
+async function restore(t: Test, file: string, wanted: unknown[]): Promise<void> {
+  const machines = await LoopbackMachines.start(t, 1, true, undefined, ` --from-backup ${file}`);
+  const at = commandsAt(machines);
+  const before: Growing = { url: "", quorate: at };
+  const add = async () => JSON.parse(await done(before, "shard", "add", "--json"));
+  await machines.until("home", async () => /closed until s2/.test((await at("status")).stdout));
+  const url = firstOf(await done(before, "url"));
+  await t.rejects(valuesAt(url, sumsSql), { code: "53300" });
+  t.match(await at("database", "shard", "app"), { code: 1, stderr: /restore .* is unfinished/ });
+  t.match(await at("shard", "add", "s3"), { code: 1, stderr: /restore .* is unfinished/ });
+  const lost = await add();
+  t.match(lost, { joined: false, waiting: [{ shard: "s2", tokens: { length: 1 } }] });
+  await machines.join(2, 1, lost.tokens[0]);
+  await machines.powerOff(2);
+  await done(before, "shard", "remove", "s2");
+  await machines.join(3, 1, (await add()).tokens[0]);
+  t.match(await add(), { shard: "s2", joined: true });
+  t.same(await valuesAt(url, sumsSql), wanted);
+  await valuesAt(url, "alter table orders add note text");
+  await valuesAt(url, "insert into orders (total) select 1 from generate_series(1, 20)");
+  await valuesAt(url, "update orders set total = 4");
+  t.notMatch(await done(before, "status"), /closed until/);
+  await machines.until("the copy's own backups", async () => (await at("backup", "now")).code === 0);
+}
 
 test("machines get their first shard", async (t) => {
   const release = process.env["QUORATE_FROM_RELEASE"] && (await ensureRelease(lastRelease));
   const machines = await LoopbackMachines.start(t, 3, true, release || undefined);
-  const at = (...words: string[]) =>
-    quorate(...words.toSpliced(words.includes("--") ? 1 : words.length, 0, "--dir", machines.file(1)));
+  const at = commandsAt(machines);
   const before: Growing = { url: "", quorate: at };
   const json = async (...words: string[]) => JSON.parse(await done(before, ...words, "--json"));
   if (release) {
@@ -30,9 +86,9 @@ test("machines get their first shard", async (t) => {
   }
   await done(before, "policy", "set", "two-zones");
   const urlOfAll = (await done(before, "url")).trim();
-  // node-postgres takes one host.
-  const on = { ...before, url: urlOfAll.replace(/(@[^,/]+)[^/]*/, "$1") };
-  const orders = await Orders.start(t, on.url);
+  const on = { ...before, url: firstOf(urlOfAll) };
+  const standalone = await startGateway(t, machines, on.url);
+  const orders = await Orders.start(t, on.url, standalone);
 
   t.match(await at("shard", "add"), { code: 1, stderr: /--accept-limits/ });
   const first = await json("shard", "add", "--accept-limits");
@@ -68,4 +124,32 @@ test("machines get their first shard", async (t) => {
     const hasPoint = async () => (await json("status")).restorePoint?.newest?.at > since;
     await machines.until("home's leader to reach the new machines for a restore point", hasPoint);
   });
+
+  await done(on, "switchover", "--shard", "main");
+  t.same(await orders.check(t, "with a leader that the gateway's file doesn't name"), []);
+});
+
+test("shards on machines are restored by commands", async (t) => {
+  const machines = await LoopbackMachines.start(t, 1, true);
+  const before: Growing = { url: "", quorate: commandsAt(machines) };
+  const on = { ...before, url: firstOf(await done(before, "url")) };
+  writeFileSync(`${machines.root}/often.json`, JSON.stringify({ archive: { timeoutSeconds: 10 } }));
+  await done(on, "backup", "set", `${machines.root}/often.json`);
+  // It names no shard.
+  const secretFile = `${machines.root}/backup.json`;
+  writeFileSync(secretFile, await done(on, "secret", "backup"));
+  const standalone = await startGateway(t, machines, on.url);
+  const orders = await Orders.start(t, on.url, standalone);
+  const { tokens } = JSON.parse(await done(on, "shard", "add", "--accept-limits", "--json"));
+  await machines.join(2, 1, tokens[0]);
+  await done(on, "shard", "add");
+  await orders.check(t, "after shard add"); // one node can't restart unnoticed
+  await spreadOrders(t, on, orders);
+  await orders.stop();
+  const sums = await valuesAt(standalone, sumsSql);
+  t.same(await valuesAt(on.url, sumsSql), sums);
+  await machines.until("a restore point", async () => (await on.quorate("restore")).code === 0);
+  t.ok(readBackupCopy(machines.file(2)), "the shard follows the record's backup settings");
+  await Promise.all([1, 2].map((machine) => machines.powerOff(machine)));
+  await t.test("onto other machines", (t) => restore(t, secretFile, sums));
 });

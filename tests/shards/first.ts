@@ -170,6 +170,14 @@ test("a database that is its own only shard is altered online", async (t) => {
     t.same(await valuesAt(copy.url, sql), await valuesAt(on.url, sql));
   });
 
+  await t.test("so is its branch", async (t) => {
+    const copy = await prepare(t);
+    await done(on, "branch", "--into", copy.dir, ...copy.place);
+    const { url } = await withUrl(copy);
+    await valuesAt(url, "alter table orders add note text");
+    t.same(await valuesAt(url, "insert into orders default values returning total"), ["1"]);
+  });
+
   await done(on, "shard", "add", "--accept-limits");
   await done(on, "shard", "remove", "s2");
   t.match(JSON.parse(await done(on, "status", "--json")), { leader: "n1" }, "a first shard can be given up");

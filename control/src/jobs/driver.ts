@@ -259,7 +259,8 @@ export class JobDriver {
       code: codeOf(error) ?? "job_failed",
       message: messageOf(error).slice(0, maxErrorLength),
     };
-    const state = error instanceof QuorateError && error.details["isDeclined"] === true ? "cancelled" : "failed";
+    const state =
+      error instanceof QuorateError && error.details["isDeclined"] === true ? "cancelled" : "failed";
     if (await this.#end(run, job, { state, error: stored, isFinal: isFinal(error) })) {
       throw error;
     }

@@ -3,11 +3,12 @@
  * has them all, the same command makes it a member. sidecar/src/cluster/shard-founding.ts is the nodes' half.
  */
 import { poll } from "@quorate/common";
-import type { RecordedNode } from "@quorate/config/cluster-record.ts";
+import type { PendingRestore, RecordedNode } from "@quorate/config/cluster-record.ts";
 import { placesIn } from "@quorate/config/shard-list.ts";
+import type { Topology } from "@quorate/config/topology.ts";
 import { builtInPolicies, type Ruleset } from "@quorate/consensus";
 import { manage } from "@quorate/proto/management.ts";
-import type { ClusterNode, Deployment, Shard } from "../deployment/deployment.ts";
+import type { Deployment, Shard } from "../deployment/deployment.ts";
 import { askLeader, grpcAddress, leaderNode, takePicture } from "../deployment/observe.ts";
 import { formatAddress } from "../deployment/places.ts";
 import { withProgressOf } from "../deployment/progress.ts";
@@ -25,17 +26,21 @@ const limits = { timeoutMs: 120_000, intervalMs: 500 };
 const votersOf = <Node extends Pick<RecordedNode, "observer">>(nodes: readonly Node[]): Node[] =>
   nodes.filter(({ observer }) => observer !== true);
 
-function tellTokens(name: string, through: ClusterNode, tokens: readonly string[]): void {
-  const address = formatAddress(through);
-  say(
-    `${name} needs ${counted(tokens.length, "machine")}. Within an hour, run one of these on each (with its --zone, and with --systemd if it has the package):`,
-  );
-  for (const token of tokens) {
-    say(`  quorate node join ${address} --token ${token}`);
+/** For the machines that a shard lacks. */
+type Invited = { readonly shard: string; readonly address: string; readonly tokens: readonly string[] };
+
+function tellTokens(waiting: readonly Invited[], command: string): void {
+  for (const { shard, address, tokens } of waiting) {
+    say(
+      `${shard} needs ${counted(tokens.length, "machine")}. Within an hour, run one of these on each (with its --zone, and with --systemd if it has the package):`,
+    );
+    for (const token of tokens) {
+      say(`  quorate node join ${address} --token ${token}`);
+    }
   }
-  say(`For a container, set QUORATE_JOIN=${address} and QUORATE_TOKEN to its token.`);
-  say(`Then run "quorate shard add ${name}" again.`);
-  addToResult({ address, tokens });
+  say("For a container, set QUORATE_JOIN to that address, and QUORATE_TOKEN to its token.");
+  say(`Then run "${command}" again.`);
+  addToResult({ address: waiting[0]?.address, tokens: waiting[0]?.tokens, waiting });
 }
 
 /** With its present nodes. Its first record is only a file until it has been founded. */
@@ -46,7 +51,7 @@ async function untilFounded(home: Deployment, name: string): Promise<Deployment>
     return version > 1 && nodes.length === shard.file.nodes.length && shard;
   };
   return await poll(() => founded().catch(() => false as const), {
-    what: `a leader of ${name}. If its first machine is lost, run "quorate shard remove ${name}"`,
+    what: `a leader of ${name}. If its first machine still restores a backup, try again later. If it is lost, run "quorate shard remove ${name}"`,
     ...limits,
   });
 }
@@ -83,6 +88,62 @@ export async function givePolicy(home: Shard, shard: Deployment): Promise<void> 
 
 export type Added = { readonly shard: string; readonly joined: boolean };
 
+/** The node that has described the cluster may have had an older record. */
+function withTopology(cluster: Deployment, topology: Topology): Deployment {
+  const places = placesIn(topology);
+  return { ...cluster, places, file: { ...cluster.file, shards: places.map(({ name }) => name) } };
+}
+
+/** Undefined: it has as many as home. */
+async function inviteMissing(home: Deployment, name: string): Promise<Invited | undefined> {
+  const count = votersOf(home.file.nodes).length;
+  if (home.file.shards?.includes(name) !== true) {
+    const leader = await leaderNode(home);
+    const tokens = await manage(grpcAddress(leader), "inviteShard", { name, count });
+    return { shard: name, address: formatAddress(leader), tokens };
+  }
+  const shard = await untilFounded(home, name);
+  const leader = await leaderNode(shard);
+  const tokens: string[] = [];
+  while (tokens.length < count - votersOf(shard.file.nodes).length) {
+    tokens.push(await manage(grpcAddress(leader), "invite", { wish: {} }));
+  }
+  return tokens.length === 0 ? undefined : { shard: name, address: formatAddress(leader), tokens };
+}
+
+async function join(home: Deployment, names: readonly string[]): Promise<void> {
+  for (const name of names) {
+    const shard = await untilFounded(home, name);
+    await untilAllCount(shard);
+    await givePolicy(home, shard);
+  }
+  await joinListed(home, names);
+}
+
+/** Home has been restored. The first machine of each other shard restores that one, and then all join together. */
+export async function addRestored(
+  cluster: Deployment,
+  { point, shards }: PendingRestore,
+  topology: Topology,
+  wanted: string | undefined,
+): Promise<Added> {
+  if (wanted !== undefined && !shards.includes(wanted)) {
+    throw bad(`the restore to ${point} is unfinished: run "quorate shard add" without a name`);
+  }
+  const home = withTopology(cluster, topology);
+  const waiting: Invited[] = [];
+  for (const name of shards) {
+    waiting.push(...[await inviteMissing(home, name)].filter((each) => each !== undefined));
+  }
+  if (waiting.length > 0) {
+    say("The first machine of each shard restores its backup. Start the others when it has ended.");
+    tellTokens(waiting, "quorate shard add");
+  } else {
+    await join(home, shards);
+  }
+  return { shard: waiting[0]?.shard ?? wanted ?? shards[0] ?? "", joined: waiting.length === 0 };
+}
+
 /** Without a name: one that is unfinished, or else the next. */
 export async function addOnMachines(cluster: Deployment, wanted: string | undefined): Promise<Added> {
   const { topology, shards: members } = await askLeader(cluster, "record", {});
@@ -99,28 +160,12 @@ export async function addOnMachines(cluster: Deployment, wanted: string | undefi
     say(`${name} is a shard already`);
     return { shard: name, joined: true };
   }
-  const count = votersOf(cluster.file.nodes).length;
-  // The node that has described the cluster may have had an older record.
-  const places = placesIn(topology);
-  const home = { ...cluster, places, file: { ...cluster.file, shards: places.map((each) => each.name) } };
-  if (!home.file.shards.includes(name)) {
-    const leader = await leaderNode(cluster);
-    tellTokens(name, leader, await manage(grpcAddress(leader), "inviteShard", { name, count }));
-    return { shard: name, joined: false };
+  const home = withTopology(cluster, topology);
+  const invited = members.adding.includes(name) ? undefined : await inviteMissing(home, name);
+  if (invited === undefined) {
+    await join(home, [name]);
+  } else {
+    tellTokens([invited], `quorate shard add ${name}`);
   }
-  const shard = await untilFounded(home, name);
-  const missing = members.adding.includes(name) ? 0 : count - votersOf(shard.file.nodes).length;
-  if (missing > 0) {
-    const leader = await leaderNode(shard);
-    const tokens: string[] = [];
-    while (tokens.length < missing) {
-      tokens.push(await manage(grpcAddress(leader), "invite", { wish: {} }));
-    }
-    tellTokens(name, leader, tokens);
-    return { shard: name, joined: false };
-  }
-  await untilAllCount(shard);
-  await givePolicy(home, shard);
-  await joinListed(home, [name]);
-  return { shard: name, joined: true };
+  return { shard: name, joined: invited === undefined };
 }

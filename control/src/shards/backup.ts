@@ -2,7 +2,6 @@
 
 import type { BackupType } from "@quorate/config/backup-config.ts";
 import type { Point } from "@quorate/config/restore-points.ts";
-import { nodePrefixOf } from "@quorate/config/topology.ts";
 import { makeBackup } from "../backups/backup.ts";
 import { backupsAt } from "../deployment/backups.ts";
 import { isLocal, type Shard } from "../deployment/deployment.ts";
@@ -19,15 +18,13 @@ export type ShownPoint = Pick<Point, "name" | "at" | "backups">;
 export const shown = ({ name, at, backups }: Point): ShownPoint => ({ name, at, backups });
 
 export function howToRestore({ name, at, backups }: Point): string {
+  const others = Object.keys(backups).slice(1);
   return [
-    `To restore all shards to ${at}, give each a new machine, and the output of "quorate secret backup":`,
-    ...Object.entries(backups).map(
-      ([shard, label]) =>
-        `  quorate node init --cluster ${shard} --id ${nodePrefixOf(shard)}1 --from-backup backup.json --to-name ${name} --backup-set ${label} --no-start`,
-    ),
-    Object.keys(backups).length > 1
-      ? 'Then start them with a shardsFile, and run "quorate shard join" (docs/scale-out.md).'
-      : 'No other shard had data then. Start it with "quorate node run".',
+    `To restore all shards to ${at}, give a new machine the output of "quorate secret backup", and run there:`,
+    `  quorate node init --address ADDRESS --backup NEW_PLACE --from-backup backup.json --to-name ${name}`,
+    others.length > 0
+      ? `That is home. "quorate shard add" then prints tokens for the machines of ${others.join(", ")}.`
+      : "No other shard had data then.",
   ].join("\n");
 }
 

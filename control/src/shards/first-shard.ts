@@ -10,7 +10,7 @@ import { askLeader, grpcAddress } from "../deployment/observe.ts";
 import { describeTimeoutMs } from "../deployment/shard-set.ts";
 import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
-import { finalError, once } from "../jobs/steps.ts";
+import { declinedError, once } from "../jobs/steps.ts";
 import { reporter, say, warn } from "../report.ts";
 import { changeSettings } from "../settings/settings.ts";
 import { leaderOf } from "./points.ts";
@@ -30,7 +30,7 @@ export function limitsOf(growth: Growth): string {
   const lines = [
     "can't change its major version of PostgreSQL, be suspended, or go back to an earlier release",
     "has rules for the SQL of its sharded databases (docs/shard-sql.md). Only superusers change roles in its other databases",
-    'needs "shards" in the file of each gateway that you run yourself (docs/resharding.md)',
+    "needs this release on each gateway that you run yourself",
     ...(growth === "one"
       ? []
       : [
@@ -50,12 +50,12 @@ async function confirm(cluster: string, growth: Growth, { acceptLimits }: Consen
   }
   const { ask } = reporter();
   if (ask === undefined) {
-    throw finalError(
+    throw declinedError(
       "there is no terminal to ask. To agree to this, add --accept-limits. Nothing was changed",
     );
   }
   if ((await ask(`To go on, type the cluster's name (${cluster}): `)).trim() !== cluster) {
-    throw finalError("that is not the cluster's name. Nothing was changed");
+    throw declinedError("that is not the cluster's name. Nothing was changed");
   }
 }
 
@@ -104,7 +104,7 @@ async function beginTopology(home: Shard): Promise<void> {
   betweenSteps();
 }
 
-async function untilGatewaysServe(home: Deployment): Promise<void> {
+export async function untilGatewaysServe(home: Deployment): Promise<void> {
   if (home.file.gateways.length > 0) {
     await (await home.provider.shardFactory?.(home))?.startGateways();
   }
@@ -137,6 +137,9 @@ export function needOwnGateways(home: Shard): void {
 
 export async function becomeHome(home: Deployment, growth: Growth, consent: Consent): Promise<void> {
   const record = await askLeader(home, "record", {});
+  if (record.restore !== undefined) {
+    throw refused('the restore of the other shards is unfinished: run "quorate shard add"');
+  }
   const hasBegun = record.shards !== undefined;
   if (!hasBegun) {
     await checkNodes(home);

@@ -7,7 +7,7 @@ import { joinedShards, needJoined } from "../deployment/shard-set.ts";
 import { bad } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
 import { say } from "../report.ts";
-import { type Added, addOnMachines } from "./add-machines.ts";
+import { type Added, addOnMachines, addRestored } from "./add-machines.ts";
 import { becomeHome, type Consent, needOwnGateways } from "./first-shard.ts";
 import { checkNewName, namesOf } from "./layout.ts";
 import { dismiss, untilUnused } from "./members.ts";
@@ -28,6 +28,10 @@ function checkFirst(home: Deployment, factory: ShardFactory | undefined, wanted:
 
 /** quorate shard add */
 export async function add(home: Deployment, wanted: string | undefined, consent: Consent): Promise<Added> {
+  const { restore, topology } = await askLeader(home, "record", {});
+  if (restore !== undefined && topology !== undefined) {
+    return addRestored(home, restore, topology, wanted);
+  }
   const factory = await home.provider.shardFactory?.(home);
   if (home.file.shards === undefined) {
     checkFirst(home, factory, wanted);
@@ -58,6 +62,12 @@ async function dropFromTopology(home: Shard, name: string): Promise<boolean> {
 }
 
 export async function removeShard(cluster: Deployment, name: string): Promise<void> {
+  if ((await askLeader(cluster, "record", {})).restore?.shards.includes(name) === true) {
+    await askLeader(cluster, "dropShard", { name });
+    return say(
+      `The restore still needs ${name}. Stop its machines, and run "quorate shard add" for new tokens`,
+    );
+  }
   if (name !== namesOf(cluster)[0] && (await isBeforeFirstJoin(cluster))) {
     return say(`${name} is not a member`);
   }

@@ -9,7 +9,7 @@ import { betweenSteps } from "../interrupt.ts";
 import { say } from "../report.ts";
 import { joinShards, waitsForShards } from "./accounts.ts";
 import { joinRestored } from "./copies.ts";
-import { becomeHome } from "./first-shard.ts";
+import { becomeHome, untilGatewaysServe } from "./first-shard.ts";
 import { checkNoneMoves, layoutsAt, namesOf } from "./layout.ts";
 import { enlist } from "./members.ts";
 import { leaderOf } from "./points.ts";
@@ -74,6 +74,7 @@ async function found(home: Deployment, wanted: readonly string[]): Promise<void>
     await (mapped.length > 0 ? joinRestored(shards) : Promise.all(shards.map(checkEmpty)));
     await askLeader(home, "putShards", { to: { names, adding: [] } });
     betweenSteps();
+    await untilGatewaysServe(home);
   }
   await joinShards(home);
 }

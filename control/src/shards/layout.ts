@@ -46,7 +46,8 @@ export function checkNewName(names: readonly string[], name: string): void {
   }
 }
 
-export const addVerb = (home: Shard): string => (isLocal(home) ? "add" : "join");
+export const addVerb = (home: Shard): string =>
+  isLocal(home) || home.file.nodes.some(({ ports }) => ports.pooler !== undefined) ? "add" : "join";
 
 export async function layoutsAt(home: LocalServer): Promise<Layout[]> {
   await using sessions = new Sessions();

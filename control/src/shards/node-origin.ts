@@ -1,6 +1,9 @@
 /** quorate node init --from-backup for one of several shards: all of them must get the same restore point. */
 import type { ReplayTarget } from "@quorate/backup/archive-replay.ts";
+import type { PendingRestore } from "@quorate/config/cluster-record.ts";
 import type { Shared } from "@quorate/config/machine-files.ts";
+import type { Point } from "@quorate/config/restore-points.ts";
+import { pendingRestore } from "@quorate/config/shard-origins.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { bad } from "../error-codes.ts";
 import { choosePoint } from "./point-choice.ts";
@@ -10,7 +13,20 @@ export type NodeOrigin = {
   readonly origin: Shared;
   readonly target: ReplayTarget;
   readonly backupSet: string | undefined;
+  /** If the repository lists the target. */
+  readonly point?: Point;
 };
+
+/** For the record of the restored home. `password`: its new one for replication. */
+export function restoreOfOthers(secret: ShardsSecret, point: Point, password: string): PendingRestore {
+  const origins = Object.entries(point.backups)
+    .filter(([shard]) => shard !== secret.cluster)
+    .map(([shard, backupSet]) => [
+      shard,
+      { origin: originOfShard(secret, shard, point), point: point.name, backupSet },
+    ]);
+  return pendingRestore(point.name, Object.fromEntries(origins), password);
+}
 
 /** `config`: of the new node, whose cluster has the shard's name. `all`: the shards that are restored, if known. */
 export async function originOfNode(
@@ -38,12 +54,13 @@ export async function originOfNode(
   }
   if (!names.includes(shard)) {
     throw bad(
-      `--from-backup: the file is for all shards. Add --cluster with one of ${names.join(", ")}. For one shard's rows alone, use "quorate secret backup --shard NAME"`,
+      `--from-backup: the file is for all shards. Leave out --cluster. For one shard's rows alone, use "quorate secret backup --shard NAME"`,
     );
   }
   return {
     origin: originOfShard(secret, shard, point),
     target: { kind: "name", name: point.name },
     backupSet: backupSet ?? point.backups[shard],
+    point,
   };
 }

@@ -10,7 +10,7 @@ import { restorablePoints, type ShardBackups } from "./point-list.ts";
 /** The very newest may have a shard whose backups are gone. */
 const candidates = 10;
 
-function queryFor(target: ReplayTarget): PointQuery | undefined {
+export function queryFor(target: ReplayTarget): PointQuery | undefined {
   switch (target.kind) {
     case "name":
       return { name: target.name };

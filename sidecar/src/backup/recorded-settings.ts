@@ -13,9 +13,9 @@ import {
 } from "@quorate/config/cluster-backup.ts";
 import type { RecordedBackup } from "@quorate/config/cluster-record.ts";
 import { portableBackup } from "@quorate/config/machine-files.ts";
+import { openWith, sealWith } from "@quorate/config/sealing.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { z } from "zod";
-import { openWith, sealWith } from "../cluster/sealing.ts";
 
 type Node = Pick<SidecarConfig, "cluster" | "replication" | "backup">;
 

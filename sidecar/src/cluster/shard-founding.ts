@@ -3,6 +3,7 @@
  * shard, and takes the other tokens' keys along. Home sends the other machines there. Pure.
  */
 import { withRevoked } from "@quorate/common";
+import { backupOfShard } from "@quorate/config/cluster-backup.ts";
 import { emptyRecord, type RecordedNode } from "@quorate/config/cluster-record.ts";
 import {
   type Invitation,
@@ -13,6 +14,7 @@ import {
   type Welcome,
 } from "@quorate/config/joining.ts";
 import type { Shared } from "@quorate/config/machine-files.ts";
+import { originIn, type ShardOrigin } from "@quorate/config/shard-origins.ts";
 import { nodePrefixOf, type Topology, withNodes, withoutShard, withShard } from "@quorate/config/topology.ts";
 import { nodeId } from "@quorate/consensus";
 import { badToken, checkWish, withoutGateway } from "./admission.ts";
@@ -47,7 +49,7 @@ export function inviteFounders(
   };
 }
 
-/** Its tokens and the certificates of its nodes end. */
+/** Its tokens and the certificates of its nodes end. One that is being restored stays listed, for other machines. */
 export function dropShard(stored: Stored, shard: string): Stored {
   const { record, invitations } = stored;
   const { topology } = record;
@@ -59,8 +61,11 @@ export function dropShard(stored: Stored, shard: string): Stored {
     throw refuse(`${shard} is still a member`);
   }
   const revokedCertificates = withRevoked(record.revokedCertificates, ...entry.sidecars.map(({ id }) => id));
+  const rest = record.restore?.shards.includes(shard)
+    ? withNodes(topology, shard, [])
+    : withoutShard(topology, shard);
   return {
-    record: { ...record, revokedCertificates, topology: withoutShard(topology, shard) },
+    record: { ...record, revokedCertificates, topology: rest },
     invitations: invitations.filter((each) => each.shard !== shard),
   };
 }
@@ -120,18 +125,31 @@ export function admitFounder(stored: Stored, request: JoinRequest, nowMs: number
   return { stored: { record, invitations }, shard, node };
 }
 
+function originOf({ record: { restore } }: Stored, shard: string, home: Shared): ShardOrigin | undefined {
+  if (restore?.shards.includes(shard) !== true) {
+    return undefined;
+  }
+  const origin = originIn(restore, shard, home.secrets.replication ?? "");
+  if (origin === undefined) {
+    throw refuse(
+      `the secrets have been rotated since home was restored, so the keys of the backups of ${shard} can't be read: restore home again`,
+    );
+  }
+  return origin;
+}
+
 /** `home`: what home's own machines get. The shard's backups go to the same repository, under a stanza of their own. */
 export function founderWelcome({ stored, shard, node }: Founding, home: Shared, nowMs: number): Welcome {
   const { settings, topology, revokedCertificates, revokedLogins } = stored.record;
-  const backup = home.backup && {
-    ...home.backup,
-    stanza: `${home.backup["stanza"] ?? home.cluster}-${shard}`,
-  };
+  const stanza = `${home.backup?.["stanza"] ?? home.cluster}-${shard}`;
+  const recorded = stored.record.backup && backupOfShard(stored.record.backup, stanza);
+  const backup = home.backup && { ...home.backup, stanza };
   const record = { ...emptyRecord, version: 1, settings, nodes: [node] };
   return {
     shared: { ...home, cluster: shard, backup },
     node,
-    record: { ...record, topology, revokedCertificates, revokedLogins },
+    record: { ...record, topology, revokedCertificates, revokedLogins, backup: recorded },
+    restores: originOf(stored, shard, home),
     founds: stored.invitations
       .filter((each) => each.shard === shard && each.usedBy === undefined && nowMs < each.expiresAtMs)
       .map(({ key }) => key),

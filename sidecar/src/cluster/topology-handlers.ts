@@ -72,7 +72,10 @@ export function topologyHandlers(parts: TopologyParts): Handlers {
         if (!isDeepStrictEqual([record.shards?.names, record.shards?.adding], [from?.names, from?.adding])) {
           throw refuse("somebody else has added or removed a shard meanwhile: try again");
         }
-        return { invitations, record: { ...record, shards: { ...record.shards, ...to } } };
+        return {
+          invitations,
+          record: { ...record, restore: undefined, shards: { ...record.shards, ...to } },
+        };
       });
       return {};
     },

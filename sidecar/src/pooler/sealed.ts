@@ -1,8 +1,8 @@
 /** The secrets of REST in the cluster's record, sealed with the gateways' password. */
 import { SecretFile } from "@quorate/common";
 import { type RestSecrets, restSecretsSchema } from "@quorate/config/rest-config.ts";
+import { openWith, sealWith } from "@quorate/config/sealing.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
-import { openWith, sealWith } from "../cluster/sealing.ts";
 
 function passwordOf({ gateway }: SidecarConfig): SecretFile {
   if (gateway === undefined) {

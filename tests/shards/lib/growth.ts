@@ -29,28 +29,32 @@ export const valuesAt = async (url: string, sql: string): Promise<unknown[]> =>
 export class Orders {
   readonly #url: string;
   readonly #acknowledged: number[] = [];
+  /** By client. */
+  readonly #counts = Array<number>(clients).fill(0);
   readonly #errors: string[] = [];
   readonly #ended = new AbortController();
   readonly #running: Promise<void>[];
 
-  private constructor(url: string) {
+  private constructor(url: string, other: string) {
     this.#url = url;
-    this.#running = Array.from({ length: clients }, () => this.#client());
+    this.#running = Array.from({ length: clients }, (_, at) => this.#client(at, at === 0 ? other : url));
   }
 
-  static async start(test: Test, url: string): Promise<Orders> {
+  /** `other`: for one of the clients. */
+  static async start(test: Test, url: string, other = url): Promise<Orders> {
     await valuesAt(url, "create table orders (id serial primary key, total int default 1)");
-    const orders = new Orders(url);
+    const orders = new Orders(url, other);
     test.teardown(() => orders.stop());
     return orders;
   }
 
-  async #client(): Promise<void> {
+  async #client(at: number, url: string): Promise<void> {
     while (!this.#ended.signal.aborted) {
-      await withClient(this.#url, async (client) => {
+      await withClient(url, async (client) => {
         while (!this.#ended.signal.aborted) {
           const { rows } = await client.query("insert into orders default values returning id");
           this.#acknowledged.push(Number(rows[0].id));
+          this.#counts[at] = (this.#counts[at] ?? 0) + 1;
           await sleep(restMs); // the pace of the load
         }
       }).catch((error: unknown) => {
@@ -62,9 +66,9 @@ export class Orders {
 
   /** More orders are acknowledged, and all earlier ones are there. Returns the errors since the last call. */
   async check(test: Test, when: string): Promise<string[]> {
-    const wanted = this.#acknowledged.length + 10 * clients;
+    const wanted = this.#counts.map((count) => count + 10);
     const seen = () => this.#errors.slice(-5).join("\n");
-    await poll(() => this.#acknowledged.length >= wanted, {
+    await poll(() => this.#counts.every((count, at) => count >= (wanted[at] ?? 0)), {
       what: `orders ${when}`,
       timeoutMs: 120_000,
       seen,
@@ -75,6 +79,11 @@ export class Orders {
     test.same(lost, [], `no write is lost ${when}`);
     test.equal(new Set(acknowledged).size, acknowledged.length, "no id is given twice");
     return this.#errors.splice(0);
+  }
+
+  /** Since the last check. */
+  get errorCount(): number {
+    return this.#errors.length;
   }
 
   async stop(): Promise<void> {
@@ -91,9 +100,11 @@ export async function shardDatabase(
   ...flags: string[]
 ): Promise<void> {
   await done(on, "database", "shard", "app", ...flags);
+  // Before any other login, at which the gateway would notice it.
+  await poll(() => orders.errorCount >= clients, { what: "all sessions to end", timeoutMs: 120_000 });
   const errors = await orders.check(test, "after database shard");
   const isExpected = (line: string): boolean => /^(57P01|lost|EPIPE|ECONNRESET)/.test(line);
-  test.ok(errors.length <= clients && errors.every(isExpected), "sessions end at most once", { errors });
+  test.ok(errors.length === clients && errors.every(isExpected), "sessions end once", { errors });
 }
 
 export async function finishWorkflow(on: Growing, ...start: string[]): Promise<void> {

@@ -3,6 +3,7 @@
 import { existsSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { formats, readToEdit } from "@quorate/common";
+import { backupOfShard } from "@quorate/config/cluster-backup.ts";
 import type { ClusterFile } from "@quorate/config/cluster-file.ts";
 import type { RecordedBackup } from "@quorate/config/cluster-record.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
@@ -63,11 +64,12 @@ async function planAdded(home: LocalShard, name: string): Promise<ClusterFile> {
 
 const readConfig = (file: string): SidecarConfigInput => readToEdit(formats.sidecarConfig, file);
 
-/** Home's settings of "quorate backup set". Their secrets open with the password that all shards share. */
-function forShard({ movedAt: _, ...recorded }: RecordedBackup, home: string, name: string): RecordedBackup {
+/** In a common repository, each shard needs its own stanza. By default that is its name. */
+function forShard(recorded: RecordedBackup, home: string, name: string): RecordedBackup {
   const stanza = recorded.settings?.["stanza"];
-  const own = typeof stanza === "string" && `${stanza.replace(new RegExp(`-${home}$`), "")}-${name}`;
-  return own ? { ...recorded, settings: { ...recorded.settings, stanza: own } } : recorded;
+  const own =
+    typeof stanza === "string" ? `${stanza.replace(new RegExp(`-${home}$`), "")}-${name}` : undefined;
+  return backupOfShard(recorded, own);
 }
 
 export async function writeAdded(home: LocalShard, name: string): Promise<void> {

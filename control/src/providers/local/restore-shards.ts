@@ -2,6 +2,7 @@
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
+import type { ReplayTarget } from "@quorate/backup/archive-replay.ts";
 import { newSystemIdentifier } from "@quorate/backup/control-file.ts";
 import { lookForRestore } from "@quorate/backup/restore-data.ts";
 import type { ClusterFile } from "@quorate/config/cluster-file.ts";
@@ -19,7 +20,7 @@ import { betweenSteps } from "../../interrupt.ts";
 import { say, shellWord } from "../../report.ts";
 import { shown } from "../../shards/backup.ts";
 import { finishPrepared, leaveOriginal } from "../../shards/copies.ts";
-import { choosePoint } from "../../shards/point-choice.ts";
+import { choosePoint, queryFor } from "../../shards/point-choice.ts";
 import { makePoint } from "../../shards/points.ts";
 import { checkRequest, pointOf, showPoint, targetOnMachines, tellMachines } from "../../shards/restore.ts";
 import { backupsInSecret, originOfShard, readShardsSecret, type ShardsSecret } from "../../shards/secret.ts";
@@ -140,6 +141,17 @@ export async function restoreShardsFrom(
     );
   }
   return restoreFromSecret(readShardsSecret(file), word, request);
+}
+
+/** Also a secret that was printed before the first shard was added may be for all shards. */
+export async function isHomeOfShards(secret: ShardsSecret, target: ReplayTarget): Promise<boolean> {
+  const query = queryFor(target);
+  if (secret.shards !== undefined || query === undefined) {
+    return secret.shards !== undefined;
+  }
+  const newest = (await backupsInSecret(secret, anyNodeConfig()).points(query)).at(-1);
+  const [home, ...others] = Object.keys(newest?.backups ?? {});
+  return home === secret.cluster && others.length > 0;
 }
 
 async function planLike(

@@ -2,11 +2,10 @@
 
 import { randomBytes } from "node:crypto";
 import { once } from "node:events";
-import { mkdirSync } from "node:fs";
 import { createServer } from "node:https";
 import { connect } from "node:net";
 import path from "node:path";
-import { lookForRestore } from "@quorate/backup/restore-data.ts";
+import type { ReplayTarget } from "@quorate/backup/archive-replay.ts";
 import {
   certify,
   formats,
@@ -19,7 +18,12 @@ import {
   run,
   writeCheckedJson,
 } from "@quorate/common";
-import { emptyRecord, recordedNodeSchema, settingsSchema } from "@quorate/config/cluster-record.ts";
+import {
+  type ClusterRecord,
+  emptyRecord,
+  recordedNodeSchema,
+  settingsSchema,
+} from "@quorate/config/cluster-record.ts";
 import { labelSchema, parseConfigFile } from "@quorate/config/config-file.ts";
 import {
   handleOf,
@@ -33,17 +37,20 @@ import {
 import { checkLocale } from "@quorate/config/locale.ts";
 import { type Secrets, type Shared, sharedSchema } from "@quorate/config/machine-files.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
-import { type Setting, type Settings, whyNotForAll } from "@quorate/config/postgres-settings.ts";
+import {
+  type Setting,
+  type Settings,
+  shardSettings,
+  whyNotForAll,
+} from "@quorate/config/postgres-settings.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
-import { firstTopology } from "@quorate/config/topology.ts";
-import { withOrigin } from "../../backups/backup-origin.ts";
+import { firstTopology, withShard } from "@quorate/config/topology.ts";
 import { withRepository } from "../../backups/backup-source.ts";
-import { fillFirstNode } from "../../backups/origin.ts";
 import { type RestoreRequest, targetOf } from "../../backups/restore.ts";
 import { parseAddresses, portsFrom } from "../../deployment/places.ts";
 import { bad } from "../../error-codes.ts";
 import { say } from "../../report.ts";
-import { originOfNode } from "../../shards/node-origin.ts";
+import { type NodeOrigin, originOfNode, restoreOfOthers } from "../../shards/node-origin.ts";
 import { readShardsSecret, type ShardsSecret } from "../../shards/secret.ts";
 import { postgresPrograms } from "../../upgrades/installation.ts";
 import {
@@ -54,6 +61,7 @@ import {
   type WithMajor,
   writeNode,
 } from "./node-files.ts";
+import { restoreMachine } from "./restore-data.ts";
 
 export type InitRequest = Pick<RestoreRequest, "toTime" | "toLsn" | "toName" | "backupSet"> & {
   readonly machine: Machine;
@@ -82,6 +90,19 @@ const originOf = ({ fromBackup }: InitRequest): Shared | undefined =>
 const majorOf = (request: InitRequest): number | undefined =>
   request.shared.major ?? originOf(request)?.major;
 
+const targetIn = (request: InitRequest): ReplayTarget =>
+  targetOf((request.toTime ?? request.toLsn ?? request.toName) === undefined ? "latest" : undefined, request);
+
+/** Shards keep their names, because the maps have them. */
+async function defaultName(request: InitRequest): Promise<string> {
+  if (request.fromBackup === undefined) {
+    return "main";
+  }
+  const secret = readShardsSecret(request.fromBackup);
+  const { isHomeOfShards } = await import("../local/restore-shards.ts");
+  return (await isHomeOfShards(secret, targetIn(request))) ? secret.cluster : `${secret.cluster}-restored`;
+}
+
 export async function newSecrets(cluster: string): Promise<Secrets> {
   const { cert: authority, key: authorityKey } = await newAuthority(cluster);
   const names = ["app", "replication", "monitor", "gateway", "monitoring", "cipherKey"];
@@ -92,7 +113,7 @@ export async function newSecrets(cluster: string): Promise<Secrets> {
 export async function planFirstNode(request: InitRequest): Promise<Welcome> {
   const { machine, wish, shared, settings } = request;
   const origin = originOf(request);
-  const cluster = request.cluster ?? (origin === undefined ? "main" : `${origin.cluster}-restored`);
+  const cluster = request.cluster ?? (await defaultName(request));
   if (!labelSchema.safeParse(cluster).success) {
     throw bad(`--cluster ${cluster}: use a short name of letters, digits, _, . and -`);
   }
@@ -223,36 +244,44 @@ async function checkRepository({ backup, ...config }: SidecarConfig): Promise<vo
   }
 }
 
-/** `settings`: those that the cluster had at that moment. */
+/** Returns the node's first record. It has the settings that the cluster had at that moment. */
 async function restoreFrom(
-  own: Shared,
-  config: SidecarConfig,
   request: InitRequest,
+  { record, shared }: Welcome,
+  config: SidecarConfig,
   withMajor: WithMajor,
-): Promise<{ readonly settings: Settings; readonly isOnlyShard: boolean }> {
-  const asked = {
-    target: targetOf(
-      (request.toTime ?? request.toLsn ?? request.toName) === undefined ? "latest" : undefined,
-      request,
-    ),
-    backupSet: request.backupSet,
-  };
+): Promise<ClusterRecord> {
+  const asked = { target: targetIn(request), backupSet: request.backupSet };
   const secret = request.ofShards?.secret ?? readShardsSecret(request.fromBackup ?? "");
-  const { origin, target, backupSet } =
-    secret.shards === undefined
-      ? { origin: own, ...asked }
+  // `planFirstNode` has found a restore point of several shards.
+  const isHome = request.cluster === undefined && config.cluster === secret.cluster;
+  const from: NodeOrigin =
+    secret.shards === undefined && !isHome
+      ? { origin: originOf(request) ?? secret, ...asked }
       : await originOfNode(secret, config, asked, request.ofShards?.names);
-  mkdirSync(nodePaths(config.dir).log, { recursive: true });
-  return withOrigin(origin, config, async (source) => {
-    const found = await lookForRestore(source.pgbackrest, target, backupSet);
-    const { backup: used, segments, archivedUntilMs } = found.plan;
-    say(
-      `restoring backup ${used.label} and up to ${segments} segments of WAL; the archive reaches ${new Date(archivedUntilMs).toISOString()}`,
-    );
-    // After an upgrade in place, the repository has backups of two versions.
-    const into = await withMajor(used.major);
-    return fillFirstNode({ kind: "backup", source, found, check: false, say }, into);
-  });
+  const restored = await restoreMachine(from, config, withMajor);
+  const settings = { ...restored.settings, ...request.settings };
+  const topology = firstTopology(config.cluster, record.nodes);
+  if (restored.isOnlyShard) {
+    return { ...record, settings, topology, shards: { names: [config.cluster], adding: [] } };
+  }
+  // The operator brings the other shards' nodes by itself.
+  if (from.point === undefined || request.ofShards !== undefined || config.cluster !== secret.cluster) {
+    return { ...record, settings };
+  }
+  const restore = restoreOfOthers(secret, from.point, shared.secrets.replication ?? "");
+  if (restore.shards.length === 0) {
+    return { ...record, settings };
+  }
+  say(
+    `Home is restored to ${from.point.at}. When its other machines have joined, run "quorate shard add" to restore ${restore.shards.join(", ")}.`,
+  );
+  return {
+    ...record,
+    settings: shardSettings(settings),
+    topology: restore.shards.reduce(withShard, topology),
+    restore,
+  };
 }
 
 export async function writeFirstNode(request: InitRequest, welcome: Welcome): Promise<void> {
@@ -261,17 +290,15 @@ export async function writeFirstNode(request: InitRequest, welcome: Welcome): Pr
   if (request.awaitsOthers === true) {
     await awaitOthers(request, welcome);
   }
-  const origin = originOf(request);
   await inNewDirectory(machine.dir, () =>
     writeNode(machine, welcome, async (config, withMajor) => {
       await checkRepository(config);
-      const restored = origin && (await restoreFrom(origin, config, request, withMajor));
+      const record =
+        request.fromBackup === undefined
+          ? { ...welcome.record, settings: request.settings }
+          : await restoreFrom(request, welcome, config, withMajor);
       await writeCheckedJson(nodePaths(machine.dir).founding, tokens.map(keyOf));
-      const asHome = restored?.isOnlyShard === true && {
-        topology: firstTopology(config.cluster, welcome.record.nodes),
-        shards: { names: [config.cluster], adding: [] },
-      };
-      return { ...welcome.record, ...asHome, settings: { ...restored?.settings, ...request.settings } };
+      return record;
     }),
   );
 }

@@ -194,7 +194,12 @@ export async function joinNode(options: JoinOptions): Promise<Welcome> {
   return inNewDirectory(machine.dir, async () => {
     await writeDurable(claimFile(machine.dir), claim);
     const welcome = await ask({ ...options, machine }, { claim, dryRun: false });
-    await writeNode(machine, welcome, async () => {
+    await writeNode(machine, welcome, async (config, withMajor) => {
+      if (welcome.restores !== undefined) {
+        const { origin, point: name, backupSet } = welcome.restores;
+        const { restoreMachine } = await import("./restore-data.ts");
+        await restoreMachine({ origin, target: { kind: "name", name }, backupSet }, config, withMajor);
+      }
       if (welcome.founds !== undefined) {
         await writeCheckedJson(nodePaths(machine.dir).founding, welcome.founds);
       }
