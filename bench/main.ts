@@ -6,6 +6,7 @@ import { runInForeground } from "../scripts/lib/foreground.ts";
 const benchmarks = new Map([
   ["backup", "backups and restores, beside plain pgBackRest"],
   ["bulk", "COPY, VACUUM and the like, beside stock synchronous replication"],
+  ["by-id", "a row of a sharded table by its id alone, beside its key"],
   ["commit", "commits, beside stock synchronous replication"],
   ["failover", "the write gap when the leader is killed, beside Patroni"],
   ["fleet", "one gateway with many tenants, beside PgBouncer"],

@@ -377,6 +377,13 @@ export const longSuites: readonly FileSuite[] = [
     timeoutMinutes: day,
   },
   {
+    name: "orms",
+    what: "Django and Active Record on two shards, and on one server",
+    needs: clusters,
+    files: ["tests/orms/compare.ts"],
+    timeoutMinutes: 30,
+  },
+  {
     name: "shards-first",
     what: "a local cluster and machines get their first shard under load",
     needs: clusters,

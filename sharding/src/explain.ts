@@ -69,6 +69,11 @@ function whereOf(route: Route, { shards, home }: LoadedMap): string[] {
 }
 
 export const explainRows = (plan: ShardPlan, route: Route, map: LoadedMap): string[] => [
-  ...whereOf(route, map),
+  ...(plan.byId === undefined
+    ? whereOf(route, map)
+    : [
+        "Runs on the likeliest shard of its id",
+        `  If that has no such row: ${plan.byId.isRead ? "on all, in one snapshot" : "on the others, one after the other"}`,
+      ]),
   `  Plan: ${describePlan(plan)}`,
 ];

@@ -33,7 +33,7 @@ export { type LoadedMap, mapFromJson } from "./map-json.ts";
 export { keyOfCopy } from "./planner/commands.ts";
 export type { Setting } from "./planner/needs.ts";
 export { planStatement } from "./planner/plan.ts";
-export { describePlan, type ShardPlan } from "./plans.ts";
+export { type ById, describePlan, type ShardPlan } from "./plans.ts";
 export { type QuickPlan, quickPlan, quickRoute, Spans } from "./quick-route.ts";
 export { type ClientError, errorOf, type Refusal, type RefusedPlan } from "./refusals.ts";
 export {
@@ -49,7 +49,7 @@ export {
   type Verdict,
   verdictOf,
 } from "./resolve.ts";
-export { type Gathering, type Route, route, soleKeyOf } from "./route.ts";
+export { type Gathering, type Route, route, rowHashOf, rowOf, soleKeyOf } from "./route.ts";
 export { type SoleKey, withKey } from "./sole-key.ts";
 export { type Cells, ComputedInsert, type Values } from "./texts/computed.ts";
 export { type Deal, dealRows, inOrderOfValues, type Piece } from "./texts/deal.ts";

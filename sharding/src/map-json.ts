@@ -1,7 +1,7 @@
 /** Reads what `quorate.map()` returns. */
 import type { RawStmt, SelectStmt } from "libpg-query";
 import { keyHashFormat, keyTypes } from "./key-hash.ts";
-import type { Group, Relation, Routine, ShardMap, ShardName, TableColumn } from "./map.ts";
+import type { Group, Relation, Routine, ShardedTable, ShardMap, ShardName, TableColumn } from "./map.ts";
 import { as } from "./planner/tree.ts";
 
 export type LoadedMap = ShardMap & {
@@ -105,6 +105,16 @@ type Known = {
 const groupNamed = (fields: Fields, { groups }: Known): Group =>
   groups.get(textOf(fields, "group")) ?? malformed(`there is no group ${String(fields["group"])}`);
 
+/** Version 1.0 of the extension tells none of these. */
+function idsOf(fields: Fields): Pick<ShardedTable, "ids" | "keepsKey" | "statementTriggers"> {
+  const ids = isAbsent(fields["ids"]) ? undefined : objectOf(fields["ids"], "ids");
+  return {
+    ...(ids && { ids: new Map(Object.keys(ids).map((column) => [column, textOf(ids, column)])) }),
+    ...(fields["keepsKey"] === true && { keepsKey: true }),
+    ...(fields["statementTriggers"] === true && { statementTriggers: true }),
+  };
+}
+
 function relationOf(fields: Fields, known: Known): Relation {
   const columns = objectsOf(fields, "columns").map(columnOf);
   const kind = oneOf(fields, "kind", ["single", "sharded", "reference", "view"]);
@@ -120,7 +130,7 @@ function relationOf(fields: Fields, known: Known): Relation {
       const place = isAbsent(fields["follows"])
         ? { key: oneOf(fields, "key", names) }
         : { key: "", follows: oneOf(fields, "follows", names) };
-      return { kind, columns, group: groupNamed(fields, known), ...place };
+      return { kind, columns, group: groupNamed(fields, known), ...place, ...idsOf(fields) };
     }
     case "reference":
       return { kind, columns };

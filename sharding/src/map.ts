@@ -38,6 +38,15 @@ export type ShardedTable = Columns & {
   readonly key: string;
   /** This column refers to a row of another sharded table, whose key and shard each row shares. */
   readonly follows?: string;
+  /**
+   * By column: the unique column whose values it has. That is itself, or the end of its foreign keys. All rows with one
+   * value of one id have the same key, in whichever table they are.
+   */
+  readonly ids?: ReadonlyMap<string, string>;
+  /** Its shards refuse a change of a row's key. */
+  readonly keepsKey?: true;
+  /** Known only with `ids`: UPDATE or DELETE fires a trigger even if it finds no row. */
+  readonly statementTriggers?: true;
 };
 
 /** `query`: as `pg_get_viewdef` writes it with an empty search path. Undefined: it can't be parsed. */

@@ -71,7 +71,21 @@ export type Gather = {
 /** The shards of these keys, or of all these groups. */
 export type Reach = { readonly groups: readonly Group[]; readonly keys: readonly KeyInput[] | undefined };
 
-export type ShardPlan =
+/** It names a row by an id. Only the shard of that row finds any rows, and it finds all. */
+export type ById = {
+  readonly id: string;
+  /** Its group has the type of the id. */
+  readonly value: KeyInput;
+  /** The key that it sets, which is the row's own unless it fails. */
+  readonly likely?: KeyInput;
+  /** It neither writes nor locks, and can be gathered. */
+  readonly isRead: boolean;
+};
+
+/** With `byId`, the rest says what it would do without that. */
+export type ShardPlan = KeyedPlan & { readonly byId?: ById };
+
+type KeyedPlan =
   | FixedPlan
   | (Gather & {
       readonly reads: Reach;
@@ -119,7 +133,11 @@ const keyText = (key: KeyInput | "default"): string =>
 const keysText = (keys: readonly (KeyInput | "default")[]): string => `(${keys.map(keyText).join(", ")})`;
 
 /** One line. */
-export function describePlan(plan: ShardPlan): string {
+export function describePlan({ byId, ...plan }: ShardPlan): string {
+  if (byId !== undefined) {
+    const by = `by id ${keysText([byId.value])}${byId.likely ? ` likely ${keysText([byId.likely])}` : ""}`;
+    return byId.isRead ? `${by}, else ${describePlan(plan)}` : by;
+  }
   switch (plan.kind) {
     case "place":
       return `at ${plan.at}`;

@@ -2,7 +2,8 @@
 import { hashBytes, hashHalves, type KeyHash, type KeyType } from "./key-hash.ts";
 import { hashOfText, scalarTypes } from "./key-values.ts";
 import { type Group, type ShardName, shardOf } from "./map.ts";
-import { needsOneKey, type ShardPlan } from "./plans.ts";
+import { type ById, type KeyInput, needsOneKey, type ShardPlan } from "./plans.ts";
+import { rowHashOf } from "./route.ts";
 import { keyIn, type SoleKey, withKey } from "./sole-key.ts";
 
 /** "quoted": a string constant of SQL, with its quotes. */
@@ -15,6 +16,8 @@ export class Spans {
   readonly ends: number[] = [];
   /** As `quickRoute` has last found it. */
   key: SoleKey;
+  /** The same for a plan with an id: see `rowOf`. */
+  row = 0;
 
   /** In the order of their indexes. */
   set(index: number, form: Form, start: number, end: number): void {
@@ -32,10 +35,38 @@ export type QuickPlan = {
   readonly literal?: SoleKey;
   /** Different keys would be refused, also on one shard. */
   readonly needsOneKey?: true;
+  /** The shard that the rest gives is only the likely one. */
+  readonly byId?: {
+    readonly id: string;
+    readonly group: Group;
+    readonly value: { readonly index: number } | KeyHash;
+  };
 };
+
+const isPlain = (key: KeyInput & { kind: "parameter" }, oids: readonly number[] | undefined): boolean =>
+  !key.list && (oids === undefined || scalarTypes.get(oids[key.number - 1] ?? 0) === key.group.type);
+
+function quickById({ id, value, likely }: ById, oids: readonly number[] | undefined): QuickPlan | undefined {
+  const given =
+    value.kind === "literal"
+      ? value.hashes[0]
+      : isPlain(value, oids)
+        ? { index: value.number - 1 }
+        : undefined;
+  const keys =
+    likely?.kind === "parameter" && isPlain(likely, oids)
+      ? [{ group: likely.group, index: likely.number - 1 }]
+      : [];
+  return given === undefined
+    ? undefined
+    : { at: undefined, keys, byId: { id, group: value.group, value: given } };
+}
 
 /** `oids`: the types of the parameters; undefined: they are a template's holes. Undefined: it takes route.ts. */
 export function quickPlan(plan: ShardPlan, oids: readonly number[] | undefined): QuickPlan | undefined {
+  if (plan.byId !== undefined) {
+    return quickById(plan.byId, oids);
+  }
   if (plan.kind === "any" || plan.kind === "place") {
     return plan.kind === "place" ? { at: plan.at, keys: [], literal: "place" } : { at: undefined, keys: [] };
   }
@@ -52,10 +83,7 @@ export function quickPlan(plan: ShardPlan, oids: readonly number[] | undefined):
         shards.add(shardOf(group, hash));
         literal = withKey(literal, keyIn(group, hash));
       }
-    } else if (
-      key.list ||
-      (oids !== undefined && scalarTypes.get(oids[key.number - 1] ?? 0) !== group.type)
-    ) {
+    } else if (!isPlain(key, oids)) {
       return undefined;
     } else {
       keys.push({ group, index: key.number - 1 });
@@ -164,6 +192,14 @@ function hashAt(type: KeyType, bytes: Uint8Array, values: Spans, index: number):
 export function quickRoute(plan: QuickPlan, bytes: Uint8Array, values: Spans): ShardName | undefined | false {
   let { at } = plan;
   values.key = plan.literal;
+  if (plan.byId !== undefined) {
+    const { id, group, value } = plan.byId;
+    const hash = typeof value === "number" ? value : hashAt(group.type, bytes, values, value.index);
+    if (hash === undefined) {
+      return false;
+    }
+    values.row = rowHashOf(id, hash);
+  }
   for (const { group, index } of plan.keys) {
     const hash = hashAt(group.type, bytes, values, index);
     if (hash === undefined) {

@@ -1,7 +1,9 @@
 /** A plan and its parameters give the shards. */
+import type { KeyHash } from "./key-hash.ts";
 import { type Hashes, hashesOfParameter, type Parameter } from "./key-values.ts";
 import { type ShardName, shardOf, shardsOf } from "./map.ts";
 import {
+  type ById,
   type Computed,
   type FixedPlan,
   type Gather,
@@ -73,6 +75,26 @@ function soleOf(keys: readonly (KeyInput | "default")[], parameters: readonly Pa
     .filter((key) => key !== "default")
     .flatMap((key) => hashesOf(key, parameters)?.map((hash) => keyIn(key.group, hash)) ?? [])
     .reduce(withKey, undefined);
+}
+
+/** A small integer that stands for this value of an id. `hash`: of the value, as of a key. */
+export function rowHashOf(id: string, hash: KeyHash): number {
+  let mixed = hash;
+  for (let at = 0; at < id.length; at++) {
+    mixed = Math.imul(mixed ^ id.charCodeAt(at), 0x01000193);
+  }
+  return mixed >> 1;
+}
+
+/** Undefined: the value is NULL, or of a type whose equality may match several ids. */
+export function rowOf(
+  { id, value, likely }: ById,
+  parameters: readonly Parameter[],
+): { readonly row: number; readonly likely: ShardName | undefined } | undefined {
+  const [hash] = hashesOf(value, parameters) ?? [];
+  return hash === undefined
+    ? undefined
+    : { row: rowHashOf(id, hash), likely: likely && shardsFor([likely], parameters)?.[0] };
 }
 
 /** Of the keys and places that a statement names, as far as they can be read before it runs. */

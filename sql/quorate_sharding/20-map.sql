@@ -216,6 +216,7 @@ RETURN (
 -- Read it with the settings of quorate.describe_map().
 CREATE VIEW quorate.map_entries AS
 	SELECT r.oid, r.nspname, r.relname, jsonb_build_object('columns', quorate.describe_columns(r.oid, r.key)) ||
+		CASE r.kind WHEN 'sharded' THEN quorate.describe_ids(r.oid) ELSE '{}' END ||
 		jsonb_strip_nulls(jsonb_build_object(
 			'schema', r.nspname, 'name', r.relname, 'kind', r.kind, 'place', r.place, 'group', r.key_type, 'key', r.key_name,
 			'definition', CASE WHEN r.relkind IN ('v', 'm') THEN

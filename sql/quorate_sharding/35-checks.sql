@@ -102,13 +102,14 @@ BEGIN
 		SELECT c.conname, f.oid::regclass AS source, f.kind AS source_kind, t.oid::regclass AS target, t.kind AS target_kind
 		FROM pg_constraint c, quorate.user_relation(c.conrelid) f, quorate.user_relation(c.confrelid) t
 		WHERE c.conrelid = ANY (scope) AND c.contype = 'f' AND t.kind <> 'reference'
-			AND (f.place = t.place OR (f.key_type = t.key_type AND array_position(c.conkey, f.key) = array_position(c.confkey, t.key))) IS NOT TRUE
+			AND (f.place = t.place OR (f.key_type = t.key_type
+				AND (array_position(c.conkey, f.key) = array_position(c.confkey, t.key) OR quorate.is_link(c, f.key, t.key)))) IS NOT TRUE
 		ORDER BY c.conparentid <> 0
 	LOOP
 		RETURN NEXT ROW('42P16', format('foreign key "%s" of %s could refer to a row on another shard', r.conname, r.source),
 			format('%s is a %s table, and %s is a %s table.', r.source, r.source_kind, r.target, r.target_kind),
 			format('If %1$s is small and seldom written, make it a reference table first: "quorate move %1$s --reference". '
-				'Otherwise shard both tables together, by columns that this foreign key joins.', r.target))::quorate.obstacle;
+				'Otherwise shard both tables together, by keys that are equal in a row and its parent.', r.target))::quorate.obstacle;
 	END LOOP;
 END
 $$;

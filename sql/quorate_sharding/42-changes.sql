@@ -118,6 +118,8 @@ BEGIN
 	PERFORM quorate.check_hidden_queries(scope);
 	PERFORM quorate.check_resharded_tables(scope);
 	PERFORM quorate.check_premises();
+	PERFORM quorate.update_links(quorate.with_parents(scope));
+	PERFORM quorate.check_links(scope);
 	IF with_foreign_keys THEN
 		PERFORM quorate.check_foreign_keys(scope);
 	END IF;

@@ -328,7 +328,9 @@ BEGIN
 		FROM quorate.moves m WHERE m.plan->'ranges'->'old' <> m.plan->'ranges'->'new'
 		UNION ALL SELECT x FROM unnest(targets) t, quorate.table_obstacles(t) x
 		UNION ALL SELECT x FROM quorate.replication_obstacles(targets) x
-		UNION ALL SELECT x FROM unnest(quorate.place_obstacles(tables, 'new')) x WHERE x.message <> ALL (nullable)));
+		UNION ALL SELECT x FROM jsonb_array_elements(tables) t, quorate.identity_obstacles(format('%I.%I', t->>'schema', t->>'name')::regclass, t) x
+		UNION ALL SELECT x FROM unnest(quorate.place_obstacles(tables, 'new')) x WHERE x.message <> ALL (nullable)
+		UNION ALL SELECT x FROM quorate.crossing_obstacles(tables) x));
 	RETURN tables;
 END
 $$;

@@ -28,8 +28,9 @@ BEGIN
 END
 $$;
 
--- A stream needs one index, to find rows.  Converted values need all: two of them may have become equal.
-CREATE FUNCTION quorate.add_shadow(target regclass, name name, with_all_indexes boolean) RETURNS regclass
+-- A stream needs one index, to find rows.  Converted values need all: two of them may have become equal.  Otherwise an index
+-- without the keys isn't unique: one stream may bring a value before another has removed it.
+CREATE FUNCTION quorate.add_shadow(target regclass, name name, with_all_indexes boolean, places jsonb DEFAULT '{}') RETURNS regclass
 LANGUAGE plpgsql
 AS $$
 DECLARE
@@ -41,9 +42,11 @@ BEGIN
 	FROM pg_class c WHERE c.oid = target AND s.oid = shadow;
 	UPDATE pg_attribute s SET attstattarget = a.attstattarget, attoptions = a.attoptions
 	FROM pg_attribute a WHERE a.attrelid = target AND s.attrelid = shadow AND s.attnum = a.attnum AND a.attnum > 0;
-	PERFORM quorate.index_shadow(i.indexrelid, shadow, i.indisunique AND i.indimmediate AND NOT i.indisexclusion)
-	FROM pg_index i, coalesce(i.indexrelid = pg_get_replica_identity_index(target), i.indisprimary) finds_rows
-	WHERE i.indrelid = target AND (finds_rows OR with_all_indexes);
+	PERFORM quorate.index_shadow(i.indexrelid, shadow,
+		i.indisunique AND i.indimmediate AND NOT i.indisexclusion AND (with_all_indexes OR quorate.index_has_keys(i.indexrelid, places)))
+	FROM pg_index i, pg_get_replica_identity_index(target) identifying
+	WHERE i.indrelid = target AND (with_all_indexes OR i.indexrelid = identifying
+		OR (i.indisprimary AND (identifying IS NULL OR NOT quorate.index_has_keys(identifying, places))));
 	RETURN shadow;
 END
 $$;
@@ -65,13 +68,14 @@ BEGIN
 	-- An index may be being built CONCURRENTLY.
 	EXECUTE format('LOCK ONLY %s IN SHARE UPDATE EXCLUSIVE MODE', target);
 	PERFORM quorate.check_movable(target);
+	PERFORM quorate.refuse(ARRAY(SELECT o FROM quorate.identity_obstacles(target, places) o));
 	IF shadow_name IS NOT NULL THEN
-		shadow := quorate.add_shadow(target, shadow_name, spare_name IS NOT NULL);
+		shadow := quorate.add_shadow(target, shadow_name, spare_name IS NOT NULL, places);
 		PERFORM quorate.guard_shadow(shadow, places->'new');
 	END IF;
 	-- Only ALTER TABLE knows what becomes of the indexes, so it must find them all.
 	IF spare_name IS NOT NULL THEN
-		spare := quorate.add_shadow(target, spare_name, true);
+		spare := quorate.add_shadow(target, spare_name, true, places);
 		-- ALTER TABLE would check the converted values, and the switch does not.
 		PERFORM quorate.alter_columns(copy, format('ADD CONSTRAINT %I %s', c.conname, pg_get_constraintdef(c.oid)))
 		FROM pg_constraint c, unnest(ARRAY[shadow, spare]) copy
@@ -86,7 +90,7 @@ BEGIN
 		PERFORM quorate.alter_columns(shadow, places->'new'->>'alter');
 	END IF;
 
-	-- An index that identifies rows is unique, so it has the keys of both sides.
+	-- One whose index lacks a key is left to quorate.watch_table().
 	SELECT CASE c.relreplident WHEN 'd' THEN 'DEFAULT' ELSE 'NOTHING' END INTO identity
 	FROM pg_class c WHERE c.oid = target AND is_source AND c.relreplident <> 'f' AND pg_get_replica_identity_index(target) IS NULL;
 	IF FOUND THEN
@@ -146,6 +150,7 @@ DECLARE
 	-- A reshard changes only ranges.
 	changed oid[] := ARRAY(
 		SELECT h.relation FROM quorate.held h WHERE h.move = id AND (h.places->'old') - 'rows' <> (h.places->'new') - 'rows');
+	around oid[];
 	-- Writing to the catalogs removes this row.
 	sums quorate.described_sums := (SELECT s FROM quorate.described_sums s);
 BEGIN
@@ -166,9 +171,15 @@ BEGIN
 	UPDATE quorate.held h SET shadow = h.spare, spare = h.shadow WHERE h.move = id AND h.spare IS NOT NULL;
 	UPDATE quorate.shard SET version = version + 1;
 	PERFORM quorate.replace_guards(id, side);
+	-- ALTER TABLE has made its foreign keys again.  Other links were checked when the move began, so this reads no rows.
+	IF changed <> '{}' THEN
+		around := quorate.tables_around(id);
+		PERFORM quorate.update_links(around, EXISTS (SELECT FROM quorate.held h WHERE h.move = id AND h.places->side ? 'alter'));
+		PERFORM quorate.check_links(around);
+	END IF;
 	IF sums IS NOT NULL THEN
 		INSERT INTO quorate.described_sums SELECT sums.* ON CONFLICT DO NOTHING;
-		PERFORM quorate.describe_relations(changed ||
+		PERFORM quorate.describe_relations(quorate.with_referrers(changed) ||
 			quorate.users_of(array_fill('pg_class'::regclass::oid, ARRAY[cardinality(changed)]), changed, true));
 	END IF;
 	PERFORM quorate.announce_shard();

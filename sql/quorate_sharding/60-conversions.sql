@@ -26,6 +26,13 @@ BEGIN
 		WHERE (d.refclassid, d.refobjid, d.refobjsubid) = ('pg_class'::regclass, target, a.attnum) AND NOT stays_integer
 			AND (c.contype IN ('f', 'x') OR to_jsonb(c) @> '{"conperiod": true}' OR c.condeferrable AND c.contype <> 't')
 		UNION ALL
+		SELECT format('New values could be equal on two shards, and the unique index %s lacks the key.', i.indexrelid::regclass), 'Use ALTER TABLE.'
+		FROM pg_index i, quorate.place_of(target) place
+		WHERE i.indrelid = target AND i.indisunique AND place->>'kind' = 'sharded' AND NOT stays_integer
+			AND (NOT place ? 'key' OR NOT quorate.index_has_keys(i.indexrelid, jsonb_build_object('old', place)))
+			AND (a.attnum = ANY (i.indkey) OR EXISTS (
+				SELECT FROM pg_depend d WHERE (d.classid, d.objid, d.refobjid, d.refobjsubid) = ('pg_class'::regclass, i.indexrelid, target, a.attnum)))
+		UNION ALL
 		SELECT format('It identifies rows, and a stream cannot look for a value of the type %s.', t.oid::regtype),
 			'Such a column can have PostgreSQL''s own types, and enums.'
 		FROM pg_index i, pg_type t

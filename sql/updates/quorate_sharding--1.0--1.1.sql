@@ -76,8 +76,63 @@ CREATE INDEX ON quorate.described (written_in);
 CREATE INDEX described_dropped ON quorate.described (written_in) WHERE lines_hash IS NULL;
 CREATE TABLE quorate.described_sums (entry_hash integer NOT NULL, lines_hash bit(256) NOT NULL, is_only boolean PRIMARY KEY DEFAULT true);
 
+CREATE FUNCTION quorate.is_link(c pg_constraint, child_key smallint, parent_key smallint) RETURNS boolean
+LANGUAGE SQL IMMUTABLE
+RETURN c.contype = 'f' AND child_key <> ALL (c.conkey) AND parent_key <> ALL (c.confkey);
+
+CREATE FUNCTION quorate.has_heirs(target oid) RETURNS boolean
+LANGUAGE SQL STABLE
+RETURN (SELECT c.relkind = 'r' AND c.relhassubclass FROM pg_class c WHERE c.oid = target);
+
+CREATE FUNCTION quorate.valid_links(target oid) RETURNS SETOF pg_constraint
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	SELECT k.c FROM (SELECT c FROM pg_constraint c WHERE c.conrelid = target AND c.contype = 'f' AND c.convalidated OFFSET 0) k
+	WHERE (
+			SELECT f.key_type = t.key_type AND quorate.is_link(k.c, f.key, t.key)
+			FROM quorate.tables f, quorate.tables t WHERE f.relation = target AND t.relation = (k.c).confrelid)
+		AND NOT EXISTS (SELECT FROM pg_constraint p WHERE p.oid = (k.c).conparentid AND p.conrelid = target)
+		AND NOT quorate.has_heirs((k.c).confrelid);
+END;
+
+CREATE FUNCTION quorate.global_uniques(target oid) RETURNS TABLE (columns smallint[], is_certain boolean)
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	SELECT c.conkey, NOT c.condeferrable AND (SELECT i.indisvalid FROM pg_index i WHERE i.indexrelid = c.conindid)
+	FROM pg_constraint c
+	WHERE c.conrelid = target AND c.contype IN ('p', 'u')
+		AND (SELECT t.kind = 'sharded' AND coalesce(t.key, 0) <> ALL (c.conkey) FROM quorate.tables t WHERE t.relation = target);
+END;
+
+CREATE FUNCTION quorate.describe_ids(target oid) RETURNS jsonb
+LANGUAGE plpgsql STABLE
+AS $$
+DECLARE
+	ids jsonb;
+BEGIN
+	IF quorate.has_heirs(target) OR NOT EXISTS (SELECT FROM quorate.global_uniques(target) UNION ALL SELECT FROM quorate.valid_links(target)) THEN
+		RETURN '{}';
+	END IF;
+	WITH RECURSIVE chain (start, relation, number, depth) AS (
+		SELECT s.columns[1], target, s.columns[1], 0 FROM (
+			SELECT u.columns FROM quorate.global_uniques(target) u WHERE u.is_certain
+			UNION SELECT l.conkey FROM quorate.valid_links(target) l) s
+		WHERE cardinality(s.columns) = 1
+		UNION ALL
+		SELECT c.start, l.confrelid, l.confkey[1], c.depth + 1 FROM chain c, LATERAL (
+			SELECT v.confrelid, v.confkey FROM quorate.valid_links(c.relation) v WHERE v.conkey = ARRAY[c.number] ORDER BY v.conname LIMIT 1) l
+		WHERE c.depth < 8)
+	SELECT jsonb_object_agg(
+		(SELECT a.attname FROM pg_attribute a WHERE a.attrelid = target AND a.attnum = e.start), format('%s.%s', e.relation::regclass, e.number))
+	INTO ids FROM (SELECT DISTINCT ON (c.start) * FROM chain c ORDER BY c.start, c.depth DESC) e;
+	RETURN jsonb_strip_nulls(jsonb_build_object('ids', ids, 'keepsKey', true, 'statementTriggers', nullif(EXISTS (
+		SELECT FROM pg_trigger g WHERE g.tgrelid = target AND NOT g.tgisinternal AND g.tgtype & 1 = 0 AND g.tgtype & 24 <> 0), false)));
+END
+$$;
+
 CREATE VIEW quorate.map_entries AS
 	SELECT r.oid, r.nspname, r.relname, jsonb_build_object('columns', quorate.describe_columns(r.oid, r.key)) ||
+		CASE r.kind WHEN 'sharded' THEN quorate.describe_ids(r.oid) ELSE '{}' END ||
 		jsonb_strip_nulls(jsonb_build_object(
 			'schema', r.nspname, 'name', r.relname, 'kind', r.kind, 'place', r.place, 'group', r.key_type, 'key', r.key_name,
 			'definition', CASE WHEN r.relkind IN ('v', 'm') THEN
@@ -262,6 +317,7 @@ BEGIN
 	INSERT INTO quorate.clock VALUES (0, 0);
 	PERFORM quorate.update_views();
 	PERFORM quorate.update_guards();
+	PERFORM quorate.update_links(quorate.all_relations(), true);
 	PERFORM quorate.announce_shard();
 END
 $$;
@@ -535,6 +591,8 @@ BEGIN
 	PERFORM quorate.check_hidden_queries(scope);
 	PERFORM quorate.check_resharded_tables(scope);
 	PERFORM quorate.check_premises();
+	PERFORM quorate.update_links(quorate.with_parents(scope));
+	PERFORM quorate.check_links(scope);
 	IF with_foreign_keys THEN
 		PERFORM quorate.check_foreign_keys(scope);
 	END IF;
@@ -663,6 +721,7 @@ DECLARE
 	-- A reshard changes only ranges.
 	changed oid[] := ARRAY(
 		SELECT h.relation FROM quorate.held h WHERE h.move = id AND (h.places->'old') - 'rows' <> (h.places->'new') - 'rows');
+	around oid[];
 	-- Writing to the catalogs removes this row.
 	sums quorate.described_sums := (SELECT s FROM quorate.described_sums s);
 BEGIN
@@ -683,9 +742,15 @@ BEGIN
 	UPDATE quorate.held h SET shadow = h.spare, spare = h.shadow WHERE h.move = id AND h.spare IS NOT NULL;
 	UPDATE quorate.shard SET version = version + 1;
 	PERFORM quorate.replace_guards(id, side);
+	-- ALTER TABLE has made its foreign keys again.  Other links were checked when the move began, so this reads no rows.
+	IF changed <> '{}' THEN
+		around := quorate.tables_around(id);
+		PERFORM quorate.update_links(around, EXISTS (SELECT FROM quorate.held h WHERE h.move = id AND h.places->side ? 'alter'));
+		PERFORM quorate.check_links(around);
+	END IF;
 	IF sums IS NOT NULL THEN
 		INSERT INTO quorate.described_sums SELECT sums.* ON CONFLICT DO NOTHING;
-		PERFORM quorate.describe_relations(changed ||
+		PERFORM quorate.describe_relations(quorate.with_referrers(changed) ||
 			quorate.users_of(array_fill('pg_class'::regclass::oid, ARRAY[cardinality(changed)]), changed, true));
 	END IF;
 	PERFORM quorate.announce_shard();
@@ -869,13 +934,14 @@ BEGIN
 		SELECT c.conname, f.oid::regclass AS source, f.kind AS source_kind, t.oid::regclass AS target, t.kind AS target_kind
 		FROM pg_constraint c, quorate.user_relation(c.conrelid) f, quorate.user_relation(c.confrelid) t
 		WHERE c.conrelid = ANY (scope) AND c.contype = 'f' AND t.kind <> 'reference'
-			AND (f.place = t.place OR (f.key_type = t.key_type AND array_position(c.conkey, f.key) = array_position(c.confkey, t.key))) IS NOT TRUE
+			AND (f.place = t.place OR (f.key_type = t.key_type
+				AND (array_position(c.conkey, f.key) = array_position(c.confkey, t.key) OR quorate.is_link(c, f.key, t.key)))) IS NOT TRUE
 		ORDER BY c.conparentid <> 0
 	LOOP
 		RETURN NEXT ROW('42P16', format('foreign key "%s" of %s could refer to a row on another shard', r.conname, r.source),
 			format('%s is a %s table, and %s is a %s table.', r.source, r.source_kind, r.target, r.target_kind),
 			format('If %1$s is small and seldom written, make it a reference table first: "quorate move %1$s --reference". '
-				'Otherwise shard both tables together, by columns that this foreign key joins.', r.target))::quorate.obstacle;
+				'Otherwise shard both tables together, by keys that are equal in a row and its parent.', r.target))::quorate.obstacle;
 	END LOOP;
 END
 $$;
@@ -919,6 +985,363 @@ BEGIN
 		RETURN NEXT ROW('0A000', format('trigger "%s" could make the copies of the reference table %s differ', r.tgname, r.relation),
 			NULL,
 			format('If its function does the same on all shards, run SELECT quorate.shard_function(%L, NULL).', r.function))::quorate.obstacle;
+	END LOOP;
+END
+$$;
+
+-- Foreign keys without the key.
+
+CREATE FUNCTION quorate.check_link() RETURNS trigger
+LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_check_link';
+
+CREATE FUNCTION quorate.keep_key() RETURNS trigger
+LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_keep_key';
+
+CREATE FUNCTION quorate.add_link_trigger(statement text, foreign_key oid, is_deferrable boolean, is_deferred boolean) RETURNS void
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_add_link_trigger';
+
+CREATE FUNCTION quorate.check_linked_rows(foreign_key oid, child_key smallint, parent_key smallint) RETURNS void
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_check_linked_rows';
+
+CREATE FUNCTION quorate.keys_of(target oid) RETURNS TABLE (move text, side text, key smallint, key_type text)
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	WITH moved AS (
+		SELECT h.move, s.side, a.attnum, h.places->s.side->>'type'
+		FROM quorate.held h, (VALUES ('old'), ('new')) s (side), pg_attribute a
+		WHERE h.relation = target AND a.attrelid = target AND a.attname = (h.places->s.side->>'key')::name)
+	SELECT * FROM moved
+	UNION ALL
+	SELECT NULL, NULL, t.key, t.key_type FROM quorate.tables t
+	WHERE t.relation = target AND t.key NOT IN (SELECT m.attnum FROM moved m) AND t.key IS NOT NULL;
+END;
+
+CREATE FUNCTION quorate.wanted_link_triggers(target oid)
+RETURNS TABLE (arguments text[], event text, condition text, foreign_key oid, is_deferrable boolean, is_deferred boolean, is_valid boolean)
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	-- Thousands of tables may refer to its key.  Their foreign keys aren't read.
+	WITH own AS MATERIALIZED (
+		SELECT g.tgconstraint, g.tgfoid, g.tgdeferrable, g.tginitdeferred, e.is_child
+		FROM pg_trigger g, LATERAL (SELECT g.tgfoid IN ('"RI_FKey_check_ins"'::regproc, '"RI_FKey_check_upd"'::regproc)) e (is_child)
+		WHERE g.tgrelid = target AND g.tgfoid < 10000 AND (e.is_child OR g.tgconstrindid = ANY (ARRAY(
+			SELECT i.indexrelid FROM pg_index i, quorate.keys_of(target) k WHERE i.indrelid = target AND k.key <> ALL (i.indkey[:i.indnkeyatts - 1]))))),
+	ends AS (
+		SELECT c.oid, c.convalidated, g.tgfoid, g.tgdeferrable, g.tginitdeferred, f.key AS child_key, t.key AS parent_key, g.is_child,
+			CASE WHEN g.is_child THEN c.conkey ELSE c.confkey END AS columns
+		FROM own g JOIN pg_constraint c ON c.oid = g.tgconstraint, quorate.keys_of(c.conrelid) f, quorate.keys_of(c.confrelid) t
+		WHERE f.key_type = t.key_type AND quorate.is_link(c, f.key, t.key) AND (f.move <> t.move OR f.side = t.side) IS NOT FALSE),
+	-- Beside each trigger of PostgreSQL after which a row may still refer to a parent.  A change of partition deletes the row.
+	wanted (role, event, columns, child_key, parent_key, foreign_key, is_deferrable, is_deferred, is_valid) AS (
+		SELECT CASE WHEN e.is_child THEN 'child' ELSE 'parent' END, m.event, e.columns, e.child_key, e.parent_key,
+			e.oid, e.tgdeferrable, e.tginitdeferred, e.convalidated
+		FROM ends e JOIN (VALUES
+			('"RI_FKey_check_ins"'::regproc, 'INSERT', false), ('"RI_FKey_check_upd"', 'UPDATE', false),
+			('"RI_FKey_noaction_del"', 'DELETE', false), ('"RI_FKey_noaction_upd"', 'UPDATE', false), ('"RI_FKey_noaction_upd"', 'DELETE', true),
+			('"RI_FKey_setdefault_del"', 'DELETE', false), ('"RI_FKey_setdefault_upd"', 'UPDATE', false)) m (function, event, of_partition)
+			ON m.function = e.tgfoid
+		WHERE NOT m.of_partition OR (SELECT c.relispartition FROM pg_class c WHERE c.oid = target)
+		UNION
+		SELECT 'key', 'UPDATE', ARRAY[k.key], k.key, k.key, 0::oid, false, false, false FROM (
+			SELECT CASE WHEN e.is_child THEN e.child_key ELSE e.parent_key END FROM ends e
+			UNION SELECT t.key FROM quorate.tables t, quorate.global_uniques(target) WHERE t.relation = target AND t.key IS NOT NULL) k (key))
+	SELECT ARRAY[w.role, w.child_key::text, w.parent_key::text,
+			concat_ws(' ', w.event, w.foreign_key, w.is_deferrable, w.is_deferred, w.columns, a.types)],
+		w.event,
+		-- As PostgreSQL's own, it leaves no pending event if there is nothing to check.
+		CASE WHEN w.event = 'UPDATE' THEN format('pg_catalog.record_image_ne(ROW(%s), ROW(%s))', a.old, a.new) ||
+			CASE w.role WHEN 'child' THEN format(' AND pg_catalog.num_nulls(%s) = 0', a.new) ELSE '' END END,
+		w.foreign_key, w.is_deferrable, w.is_deferred, w.is_valid
+	FROM wanted w, LATERAL (
+		SELECT string_agg(format('OLD.%I', p.attname), ', ' ORDER BY p.attnum), string_agg(format('NEW.%I', p.attname), ', ' ORDER BY p.attnum),
+			array_agg(p.atttypid ORDER BY p.attnum)
+		FROM pg_attribute p WHERE p.attrelid = target AND p.attnum = ANY (w.columns)) a (old, new, types)
+	WHERE (SELECT c.relkind = 'r' FROM pg_class c WHERE c.oid = target);
+END;
+
+CREATE FUNCTION quorate.link_triggers(target oid) RETURNS TABLE (id oid, name name, foreign_key oid, arguments text[])
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	SELECT g.oid, g.tgname, g.tgconstraint, string_to_array(encode(g.tgargs, 'escape'), E'\\000') FROM pg_trigger g
+	WHERE g.tgrelid = target AND g.tgisinternal AND g.tgfoid IN ('quorate.check_link()'::regprocedure, 'quorate.keep_key()'::regprocedure);
+END;
+
+CREATE FUNCTION quorate.update_links(scope oid[], is_trusted boolean DEFAULT false) RETURNS void
+LANGUAGE plpgsql SET jit = off SET plan_cache_mode = force_generic_plan
+AS $$
+DECLARE
+	target regclass;
+	r record;
+BEGIN
+	FOR target IN
+		SELECT DISTINCT s FROM unnest(scope) s WHERE EXISTS (SELECT FROM quorate.keys_of(s) UNION ALL SELECT FROM quorate.link_triggers(s)) ORDER BY 1
+	LOOP
+		FOR r IN
+			WITH wanted AS MATERIALIZED (SELECT * FROM quorate.wanted_link_triggers(target))
+			SELECT w.*, NULL AS name FROM wanted w WHERE w.arguments NOT IN (SELECT g.arguments[:4] FROM quorate.link_triggers(target) g)
+			UNION ALL
+			SELECT NULL, NULL, NULL, NULL, NULL, NULL, NULL, g.name FROM quorate.link_triggers(target) g
+			WHERE g.arguments[:4] NOT IN (SELECT w.arguments FROM wanted w)
+		LOOP
+			-- Triggers fire in the order of their names: the key's is the first, and a link's follows those of its foreign key.
+			PERFORM quorate.unguarded(CASE WHEN r.name IS NOT NULL THEN format('DROP TRIGGER %I ON %s', r.name, target) ELSE
+				format('SELECT quorate.add_link_trigger(%L, %s, %L, %L)',
+					format('CREATE TRIGGER %I AFTER %s ON %s FOR EACH ROW %s EXECUTE FUNCTION quorate.%s(%s, %L)',
+						CASE r.foreign_key WHEN 0 THEN 'Quorate_A_ConstraintTrigger_key' ELSE 'quorate_ConstraintTrigger_link' END,
+						r.event, target, 'WHEN (' || r.condition || ')',
+						CASE r.foreign_key WHEN 0 THEN 'keep_key' ELSE 'check_link' END,
+						(SELECT string_agg(quote_literal(a), ', ' ORDER BY n) FROM unnest(r.arguments) WITH ORDINALITY u (a, n)),
+						CASE WHEN r.event <> 'INSERT' OR (is_trusted AND r.is_valid) THEN 'checked' ELSE 'unchecked' END),
+					r.foreign_key, r.is_deferrable, r.is_deferred) END);
+		END LOOP;
+	END LOOP;
+END
+$$;
+
+CREATE FUNCTION quorate.check_links(scope oid[], with_invalid boolean DEFAULT false) RETURNS void
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	r record;
+BEGIN
+	FOR r IN
+		SELECT g.*, (SELECT c.convalidated FROM pg_constraint c WHERE c.oid = g.foreign_key) AS is_valid
+		FROM (SELECT DISTINCT unnest(scope)) s (id), quorate.link_triggers(s.id) g WHERE g.arguments[5] = 'unchecked' ORDER BY g.foreign_key
+	LOOP
+		CONTINUE WHEN NOT (r.is_valid OR with_invalid);
+		PERFORM quorate.check_linked_rows(r.foreign_key, r.arguments[2]::smallint, r.arguments[3]::smallint);
+		PERFORM quorate.unguarded(format('UPDATE pg_trigger SET tgargs = decode(%L, ''escape'') WHERE oid = %s',
+			array_to_string(r.arguments[:4] || ARRAY['checked', ''], E'\\000'), r.id))
+		WHERE r.is_valid;
+	END LOOP;
+END
+$$;
+
+CREATE FUNCTION quorate.with_parents(scope oid[]) RETURNS oid[]
+LANGUAGE SQL STABLE
+RETURN scope || ARRAY(
+	SELECT DISTINCT p.id FROM unnest(scope) s, LATERAL (
+		SELECT c.confrelid FROM pg_constraint c, quorate.keys_of(s) f, quorate.keys_of(c.confrelid) t
+		WHERE c.conrelid = s AND quorate.is_link(c, f.key, t.key) OFFSET 0) k (id),
+		LATERAL (
+			WITH RECURSIVE family (id) AS (SELECT k.id UNION SELECT i.inhrelid FROM pg_inherits i JOIN family f ON i.inhparent = f.id)
+			SELECT * FROM family) p);
+
+CREATE FUNCTION quorate.with_referrers(scope oid[]) RETURNS oid[]
+LANGUAGE SQL STABLE
+RETURN ARRAY(
+	WITH RECURSIVE reached (id) AS (
+		SELECT unnest(scope)
+		UNION
+		SELECT c.conrelid FROM reached r, LATERAL (
+			SELECT c.conrelid FROM pg_depend d JOIN pg_constraint c ON c.oid = d.objid
+			WHERE (d.refclassid, d.refobjid, d.classid) = ('pg_class'::regclass, r.id, 'pg_constraint'::regclass) AND c.confrelid = r.id OFFSET 0) c
+		WHERE EXISTS (SELECT FROM quorate.keys_of(c.conrelid)))
+	SELECT r.id FROM reached r);
+
+CREATE FUNCTION quorate.tables_around(id text) RETURNS oid[]
+LANGUAGE SQL STABLE
+RETURN ARRAY(
+	WITH own AS (SELECT h.relation::oid FROM quorate.held h WHERE h.move = id)
+	SELECT o.relation FROM own o
+	UNION
+	SELECT e.id FROM pg_constraint c, unnest(ARRAY[c.conrelid, c.confrelid]) e (id)
+	WHERE c.contype = 'f' AND (c.conrelid IN (SELECT * FROM own) OR c.confrelid IN (SELECT * FROM own))
+		AND EXISTS (SELECT FROM quorate.keys_of(e.id))
+	ORDER BY 1);
+
+CREATE FUNCTION quorate.index_has_keys(index oid, places jsonb) RETURNS boolean
+LANGUAGE SQL STABLE
+RETURN NOT EXISTS (
+	SELECT FROM pg_index i JOIN pg_attribute a ON a.attrelid = i.indrelid
+	WHERE i.indexrelid = index AND a.attname::text IN (places->'old'->>'key', places->'new'->>'key')
+		AND a.attnum <> ALL (i.indkey[:i.indnkeyatts - 1]));
+
+CREATE FUNCTION quorate.watch_table(target regclass) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
+AS $$
+BEGIN
+	UPDATE quorate.held h
+	SET identity = CASE c.relreplident WHEN 'd' THEN 'DEFAULT' ELSE format('USING INDEX %I', i.relname) END
+	FROM pg_class c JOIN pg_class i ON i.oid = pg_get_replica_identity_index(target)
+	WHERE h.relation = target AND c.oid = target AND c.relkind = 'r' AND c.relreplident <> 'f' AND NOT quorate.index_has_keys(i.oid, h.places);
+	IF FOUND THEN
+		PERFORM quorate.unguarded(format('ALTER TABLE %s REPLICA IDENTITY FULL', target));
+	END IF;
+	PERFORM quorate.update_links(ARRAY[target::oid]);
+END
+$$;
+
+CREATE FUNCTION quorate.release_table(id text, target regclass) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
+AS $$
+BEGIN
+	UPDATE quorate.held h SET places = h.places #- '{old,key}' #- '{new,key}' WHERE h.move = id AND (h.places->'old' ? 'key' OR h.places->'new' ? 'key');
+	PERFORM quorate.unguarded('ALTER TABLE ' || target || ' REPLICA IDENTITY ' || h.identity) FROM quorate.held h WHERE (h.relation, h.move) = (target, id);
+	UPDATE quorate.held h SET identity = NULL WHERE (h.relation, h.move) = (target, id);
+	PERFORM quorate.update_links(ARRAY[target::oid]);
+END
+$$;
+
+CREATE FUNCTION quorate.crossing_obstacles(tables jsonb) RETURNS SETOF quorate.obstacle
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	r record;
+	detail text;
+BEGIN
+	FOR r IN
+		WITH moved AS MATERIALIZED (
+			SELECT format('%I.%I', t->>'schema', t->>'name')::regclass::oid AS id, t->'new' AS place FROM jsonb_array_elements(tables) t)
+		SELECT c.oid, c.conname, c.conrelid::regclass AS child, c.confrelid::regclass AS parent,
+			f.attnum AS child_key, f.attname AS child_name, t.attnum AS parent_key, t.attname AS parent_name
+		FROM pg_constraint c LEFT JOIN moved m ON m.id = c.conrelid LEFT JOIN moved n ON n.id = c.confrelid
+		JOIN pg_attribute f ON f.attrelid = c.conrelid AND f.attname::text = coalesce(m.place, quorate.place_of(c.conrelid))->>'key'
+		JOIN pg_attribute t ON t.attrelid = c.confrelid AND t.attname::text = coalesce(n.place, quorate.place_of(c.confrelid))->>'key'
+		WHERE c.contype = 'f' AND c.conparentid = 0 AND coalesce(m.id, n.id) IS NOT NULL AND quorate.is_link(c, f.attnum, t.attnum)
+			AND quorate.key_type(f.atttypid, f.attcollation) = quorate.key_type(t.atttypid, t.attcollation)
+			AND EXISTS (SELECT FROM pg_trigger g WHERE g.tgconstraint = c.oid)
+		ORDER BY c.conrelid::regclass::text, c.conname
+	LOOP
+		BEGIN
+			PERFORM quorate.check_linked_rows(r.oid, r.child_key, r.parent_key);
+		EXCEPTION WHEN foreign_key_violation THEN
+			GET STACKED DIAGNOSTICS detail = PG_EXCEPTION_DETAIL;
+			RETURN NEXT ROW('23503', format('rows of %s refer by foreign key "%s" to rows of %s with another key', r.child, r.conname, r.parent), detail,
+				format('Change those whose "%s" differs from their parent''s "%s", or drop the foreign key.', r.child_name, r.parent_name))::quorate.obstacle;
+		END;
+	END LOOP;
+END
+$$;
+
+CREATE FUNCTION quorate.identity_obstacles(target regclass, places jsonb) RETURNS SETOF quorate.obstacle
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	SELECT '55000', format('cannot move %s', target), 'It has a virtual column, and its replica identity lacks the key.',
+		'Create a unique index on its primary key and the key, and use ALTER TABLE ... REPLICA IDENTITY USING INDEX.'
+	WHERE EXISTS (SELECT FROM pg_attribute a WHERE a.attrelid = target AND a.attgenerated = 'v')
+		AND NOT quorate.index_has_keys(pg_get_replica_identity_index(target), places);
+END;
+
+DROP FUNCTION quorate.add_shadow;
+
+CREATE FUNCTION quorate.add_shadow(target regclass, name name, with_all_indexes boolean, places jsonb DEFAULT '{}') RETURNS regclass
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	shadow regclass := quorate.make_shadow(target, name);
+BEGIN
+	PERFORM quorate.hide(shadow);
+	-- For pg_stats, which shows values.  A stream acts as the owner, and isn't forced.
+	UPDATE pg_class s SET relrowsecurity = c.relrowsecurity, relforcerowsecurity = c.relforcerowsecurity
+	FROM pg_class c WHERE c.oid = target AND s.oid = shadow;
+	UPDATE pg_attribute s SET attstattarget = a.attstattarget, attoptions = a.attoptions
+	FROM pg_attribute a WHERE a.attrelid = target AND s.attrelid = shadow AND s.attnum = a.attnum AND a.attnum > 0;
+	PERFORM quorate.index_shadow(i.indexrelid, shadow,
+		i.indisunique AND i.indimmediate AND NOT i.indisexclusion AND (with_all_indexes OR quorate.index_has_keys(i.indexrelid, places)))
+	FROM pg_index i, pg_get_replica_identity_index(target) identifying
+	WHERE i.indrelid = target AND (with_all_indexes OR i.indexrelid = identifying
+		OR (i.indisprimary AND (identifying IS NULL OR NOT quorate.index_has_keys(identifying, places))));
+	RETURN shadow;
+END
+$$;
+
+CREATE OR REPLACE FUNCTION quorate.hold_table(id text, target regclass, places jsonb, shadow_name name, spare_name name, is_source boolean) RETURNS void
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	shadow regclass;
+	spare regclass;
+	identity text;
+BEGIN
+	-- An index may be being built CONCURRENTLY.
+	EXECUTE format('LOCK ONLY %s IN SHARE UPDATE EXCLUSIVE MODE', target);
+	PERFORM quorate.check_movable(target);
+	PERFORM quorate.refuse(ARRAY(SELECT o FROM quorate.identity_obstacles(target, places) o));
+	IF shadow_name IS NOT NULL THEN
+		shadow := quorate.add_shadow(target, shadow_name, spare_name IS NOT NULL, places);
+		PERFORM quorate.guard_shadow(shadow, places->'new');
+	END IF;
+	-- Only ALTER TABLE knows what becomes of the indexes, so it must find them all.
+	IF spare_name IS NOT NULL THEN
+		spare := quorate.add_shadow(target, spare_name, true, places);
+		-- ALTER TABLE would check the converted values, and the switch does not.
+		PERFORM quorate.alter_columns(copy, format('ADD CONSTRAINT %I %s', c.conname, pg_get_constraintdef(c.oid)))
+		FROM pg_constraint c, unnest(ARRAY[shadow, spare]) copy
+		WHERE c.conrelid = target AND c.contype IN ('c', 'n') AND c.convalidated AND c.conname <> 'quorate_here'
+			AND c.conkey && (0::smallint || ARRAY(
+				SELECT a.attnum FROM pg_attribute a WHERE a.attrelid = target AND places->'new'->'conversions' ? a.attname));
+		-- PostgreSQL 17 has no constraint for NOT NULL.
+		PERFORM quorate.alter_columns(copy, format('ALTER %I SET NOT NULL', a.attname))
+		FROM pg_attribute a, unnest(ARRAY[shadow, spare]) copy
+		WHERE a.attrelid = target AND a.attnotnull AND places->'new'->'conversions' ? a.attname
+			AND NOT EXISTS (SELECT FROM pg_constraint c WHERE c.conrelid = target AND c.contype = 'n' AND c.conkey[1] = a.attnum);
+		PERFORM quorate.alter_columns(shadow, places->'new'->>'alter');
+	END IF;
+
+	-- One whose index lacks a key is left to quorate.watch_table().
+	SELECT CASE c.relreplident WHEN 'd' THEN 'DEFAULT' ELSE 'NOTHING' END INTO identity
+	FROM pg_class c WHERE c.oid = target AND is_source AND c.relreplident <> 'f' AND pg_get_replica_identity_index(target) IS NULL;
+	IF FOUND THEN
+		PERFORM quorate.unguarded(format('ALTER TABLE %s REPLICA IDENTITY FULL', target));
+	END IF;
+	INSERT INTO quorate.held VALUES (target, id, places, shadow, spare, identity, quorate.premises_of(target, places));
+END
+$$;
+
+CREATE OR REPLACE FUNCTION quorate.check_convertible(target regclass, name text, new_type oid, stays_integer boolean) RETURNS void
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	a pg_attribute := (SELECT p FROM pg_attribute p WHERE p.attrelid = target AND p.attname = name);
+	only_integers text := 'Such a column can only go from one integer type to another, without USING.';
+	r record;
+BEGIN
+	FOR r IN
+		SELECT 'It is generated.' AS why, 'Use ALTER TABLE.' AS hint WHERE a.attgenerated <> ''
+		UNION ALL
+		SELECT 'It is the key by which the table is sharded.', only_integers
+		WHERE quorate.place_of(target)->>'key' = name AND NOT stays_integer
+		UNION ALL
+		SELECT format('The constraint "%s" would not be checked for its new values.', c.conname), only_integers || ' Or drop the constraint first.'
+		FROM pg_depend d JOIN pg_constraint c
+			ON d.classid = 'pg_constraint'::regclass AND d.objid = c.oid OR d.classid = 'pg_class'::regclass AND d.objid = c.conindid AND c.contype <> 'f'
+		WHERE (d.refclassid, d.refobjid, d.refobjsubid) = ('pg_class'::regclass, target, a.attnum) AND NOT stays_integer
+			AND (c.contype IN ('f', 'x') OR to_jsonb(c) @> '{"conperiod": true}' OR c.condeferrable AND c.contype <> 't')
+		UNION ALL
+		SELECT format('New values could be equal on two shards, and the unique index %s lacks the key.', i.indexrelid::regclass), 'Use ALTER TABLE.'
+		FROM pg_index i, quorate.place_of(target) place
+		WHERE i.indrelid = target AND i.indisunique AND place->>'kind' = 'sharded' AND NOT stays_integer
+			AND (NOT place ? 'key' OR NOT quorate.index_has_keys(i.indexrelid, jsonb_build_object('old', place)))
+			AND (a.attnum = ANY (i.indkey) OR EXISTS (
+				SELECT FROM pg_depend d WHERE (d.classid, d.objid, d.refobjid, d.refobjsubid) = ('pg_class'::regclass, i.indexrelid, target, a.attnum)))
+		UNION ALL
+		SELECT format('It identifies rows, and a stream cannot look for a value of the type %s.', t.oid::regtype),
+			'Such a column can have PostgreSQL''s own types, and enums.'
+		FROM pg_index i, pg_type t
+		WHERE i.indrelid = target AND (i.indisprimary OR i.indisreplident) AND a.attnum = ANY (i.indkey)
+			AND t.oid IN (a.atttypid, new_type) AND t.typnamespace <> 'pg_catalog'::regnamespace AND t.typtype <> 'e'
+	LOOP
+		RAISE feature_not_supported USING MESSAGE = format('a workflow cannot convert the column "%s" of %s', name, target),
+			DETAIL = r.why, HINT = r.hint;
+	END LOOP;
+END
+$$;
+
+DO $$
+DECLARE
+	r record;
+BEGIN
+	FOR r IN
+		SELECT DISTINCT p.oid::regprocedure AS function, CASE a.grantee WHEN 0 THEN 'PUBLIC' ELSE a.grantee::regrole::text END AS grantee
+		FROM pg_proc p, aclexplode(coalesce(p.proacl, acldefault('f', p.proowner))) a
+		WHERE p.pronamespace = 'quorate'::regnamespace AND a.grantee <> a.grantor AND p.proname IN (
+			'is_link', 'has_heirs', 'valid_links', 'global_uniques', 'describe_ids', 'check_link', 'keep_key', 'add_link_trigger',
+			'check_linked_rows', 'keys_of', 'wanted_link_triggers', 'link_triggers', 'update_links', 'check_links', 'with_parents',
+			'with_referrers', 'tables_around', 'index_has_keys', 'watch_table', 'release_table', 'crossing_obstacles',
+			'identity_obstacles', 'add_shadow')
+	LOOP
+		EXECUTE format('REVOKE ALL ON FUNCTION %s FROM %s', r.function, r.grantee);
 	END LOOP;
 END
 $$;
@@ -1671,7 +2094,9 @@ BEGIN
 		FROM quorate.moves m WHERE m.plan->'ranges'->'old' <> m.plan->'ranges'->'new'
 		UNION ALL SELECT x FROM unnest(targets) t, quorate.table_obstacles(t) x
 		UNION ALL SELECT x FROM quorate.replication_obstacles(targets) x
-		UNION ALL SELECT x FROM unnest(quorate.place_obstacles(tables, 'new')) x WHERE x.message <> ALL (nullable)));
+		UNION ALL SELECT x FROM jsonb_array_elements(tables) t, quorate.identity_obstacles(format('%I.%I', t->>'schema', t->>'name')::regclass, t) x
+		UNION ALL SELECT x FROM unnest(quorate.place_obstacles(tables, 'new')) x WHERE x.message <> ALL (nullable)
+		UNION ALL SELECT x FROM quorate.crossing_obstacles(tables) x));
 	RETURN tables;
 END
 $$;

@@ -8,6 +8,7 @@ import type { Pool } from "../backend/pool.ts";
 import type { Transport } from "../transport/transport.ts";
 import { ask } from "./ask.ts";
 import { askMap } from "./map-reading.ts";
+import { RowShards } from "./row-shards.ts";
 import type { Scope } from "./statements.ts";
 import { Unfinished } from "./unfinished.ts";
 
@@ -24,6 +25,7 @@ const shardedSql =
 type Reading = { readonly now: Promise<void>; next?: Promise<void> };
 
 export class Catalog {
+  readonly rowShards = new RowShards();
   readonly #transport: Transport;
   #map: LoadedMap | undefined;
   #oid: string | undefined;

@@ -98,7 +98,7 @@ export const misunderstood = failure({
   hint: "Repeat it. If it fails again, see that all shards have the same version of Quorate and the same settings.",
 });
 
-type Listener = Pick<Reply, "context" | "hear">;
+type Listener = Pick<Reply, "context" | "hear"> & Partial<Pick<Reply, "rowsFrom">>;
 
 export class Round {
   readonly #reply: Listener;
@@ -116,6 +116,7 @@ export class Round {
   ) {
     reply.context.checkCancel();
     this.#reply = reply;
+    reply.rowsFrom = shardSessions[0]?.shard;
     this.#streams = shardSessions.map((shardSession) => ({
       shardSession,
       request: requestFor(shardSession),
@@ -157,6 +158,9 @@ export class Round {
       heardClock(BigInt(clock));
       stream.outcome = { kind: kind as Outcome["kind"], shape, rounds: Number(rounds) };
     } else {
+      if (stream !== this.#streams[0]) {
+        this.#reply.rowsFrom = stream.shardSession.shard;
+      }
       stream.rows.push(message);
       stream.bytes += message.length;
     }

@@ -1,5 +1,6 @@
 /** Sends one statement to shards, and gives the client what it is owed of their answers, each part once. */
 import { setImmediate as nextTurn } from "node:timers/promises";
+import type { ShardName } from "@quorate/sharding";
 import { query, syncBytes } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
 import type { Context, End, Work } from "./context.ts";
@@ -34,6 +35,8 @@ async function requestInParts(
 export class Reply {
   readonly context: Context;
   readonly work: Work;
+  /** Of a statement in pieces: the last shard that has sent rows, or else the gatherer. */
+  rowsFrom: ShardName | undefined;
   #owesBind: boolean;
   #owesDescription: boolean;
   #rows = 0;

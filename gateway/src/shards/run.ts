@@ -17,6 +17,7 @@ import {
 import { commandComplete, dataRow, rowDescription } from "@quorate/wire/build.ts";
 import { rowShape } from "@quorate/wire/row-shape.ts";
 import type { Node, WithClause } from "libpg-query";
+import { runById } from "./by-id.ts";
 import {
   endsTransaction,
   isCommand,
@@ -188,7 +189,8 @@ async function attempt(reply: Reply): Promise<End> {
       : ({ kind: "place", at: aim } as const);
   const guards = guardsFor(scope.map.version, aim === undefined ? plan.readers : "allow");
   const routed: Routed = { scope, guards, values };
-  if (way.kind === "refused" && !explains) {
+  const byId = explains || aim !== undefined ? undefined : plan.plan.byId;
+  if (way.kind === "refused" && !explains && byId === undefined) {
     // A missing table is planned as one at home. Its own error says more than the refusal. Bind has asked already.
     if (binding === undefined && isQuery(statement)) {
       await describeQuery(context, { text: work.text, statement, types: noTypes, shape: undefined }, plan);
@@ -204,6 +206,10 @@ async function attempt(reply: Reply): Promise<End> {
   }
   if (aim === undefined) {
     transactions.nextKey.add(() => found.soleKey ?? soleKeyOf(plan.plan, values?.parameters ?? []));
+  }
+  if (byId !== undefined && executes) {
+    await beginUnlessLast(reply);
+    return runById(reply, plan, byId, routed, () => runUnnamed(reply, way, routed, plan));
   }
   if (!explains && way.kind === "gather" && !way.onEach && (executes || !writesInWith(node))) {
     await beginUnlessLast(reply);
@@ -342,6 +348,16 @@ async function runGathered(reply: Reply, way: Gathering, routed: Routed, plan: P
     context.transactions.current?.ranCode(context.shardSessions.last);
   }
   return end;
+}
+
+/** A statement with an id, as if it had none. */
+async function runUnnamed(reply: Reply, way: Route, routed: Routed, plan: Planned): Promise<End> {
+  if (way.kind === "place") {
+    return runOne(reply, plan, way.at, routed);
+  }
+  return way.kind === "gather" && !way.onEach
+    ? runGathered(reply, way, routed, plan)
+    : finished(reply, await runWide(reply, way, routed));
 }
 
 async function runWide(reply: Reply, way: Route, routed: Routed): Promise<End> {

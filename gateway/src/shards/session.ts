@@ -15,6 +15,7 @@ import { nothingReported, type Reported, settingsOf } from "../session/settings.
 import { hasVanished } from "../transport/peer-watch.ts";
 import type { Link, LinkOwner } from "../transport/transport.ts";
 import { ask } from "./ask.ts";
+import { Missed } from "./by-id.ts";
 import type { Catalog } from "./catalog.ts";
 import { brokenLength, Client } from "./client.ts";
 import { guardRefused } from "./commands.ts";
@@ -107,6 +108,7 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
       texts: shards.texts,
       tally: shared.tally,
       fetchedIds: new FetchedIds(),
+      missed: new Missed(),
       pool,
       prepared: new Map(),
       portals: new Map(),
@@ -264,8 +266,9 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
   }
 
   #ready(): void {
-    const { client, shardSessions, transactions, portals } = this.#context;
+    const { client, shardSessions, transactions, portals, missed } = this.#context;
     const transaction = transactions.current;
+    missed.take();
     for (const { session } of shardSessions.all) {
       if (takeLeftovers(session)) {
         client.send(leftoversStatus);

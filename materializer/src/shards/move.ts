@@ -147,7 +147,13 @@ export function lanesOf(move: PlannedMove, from: Side, source: ShardName): Lane[
       return [];
     }
     const { conversions, filling } = table[to];
-    const plan = { source: { schema: table.schema, name: table.name }, target: shadow, ...rows };
+    const place = table[from];
+    const plan = {
+      source: { schema: table.schema, name: table.name },
+      target: shadow,
+      ...rows,
+      ...(place.kind === "sharded" && { sourceKey: place.key }),
+    };
     return filling === "never"
       ? []
       : [{ ...plan, ...(conversions && { conversions: new Map(Object.entries(conversions)) }) }];

@@ -29,6 +29,7 @@ import {
   indexShadows,
   largeIndexes,
   makeShadows,
+  tablesAround,
 } from "./shadows.ts";
 import { decideSwitch, endEarlierSwitches, lockTables, resolveEarlierSwitches, turnOver } from "./switch.ts";
 
@@ -52,7 +53,7 @@ const calledSql = `select sum(hashtextextended(text, 0))::text as stamp from (
 
 /** What the checks of a shard raise: features, names, values and states that don't fit. */
 function asRefusal(error: unknown): unknown {
-  return error instanceof pg.DatabaseError && /^(0A|22|3F|42|55000)/.test(error.code ?? "")
+  return error instanceof pg.DatabaseError && /^(0A|22|23503|3F|42|55000)/.test(error.code ?? "")
     ? materializerErrors.error(
         "move_refused",
         [`${error.message}.`, error.detail, error.hint].filter(Boolean).join(" "),
@@ -174,12 +175,31 @@ class ShardMover implements Mover {
     await this.#onEach(move.shards.slice(1), turn, (session, shard) =>
       this.#change(session, turn, () => makeShadows(session, move, shard, turn.number)),
     );
+    await this.#watchTables(move, turn);
     const large = (await this.#onEach(move.shards, turn, (session) => largeIndexes(session, move.id))).flat();
     if (large.length > 0) {
       await this.#onEach(move.shards, turn, (session, shard) =>
         indexShadows({ server: this.#server(shard), session }, move.id, turn, large),
       );
     }
+  }
+
+  /** Each table is locked by itself. The old rows are checked when no new one can refer to another key. */
+  async #watchTables({ id, shards }: PlannedMove, turn: Turn): Promise<void> {
+    await this.#onEach(shards, turn, async (session) => {
+      const tables = await tablesAround(session, id);
+      for (const table of tables) {
+        await this.#change(session, turn, () =>
+          session.query("select quorate.watch_table($1::oid)", [table]),
+        );
+      }
+      for (const table of tables) {
+        turn.doing("checking that rows refer only to rows with their own key");
+        await session.query("select quorate.check_links($1, true)", [[table]]).catch((error: unknown) => {
+          throw asRefusal(error);
+        });
+      }
+    });
   }
 
   settle(turn: Turn): Promise<Serving> {
@@ -310,9 +330,14 @@ class ShardMover implements Mover {
   async cleanUp(_keep: Side, _force: boolean, turn: Turn): Promise<readonly string[]> {
     const { id = "", shards = [] } = (await this.#moveIfAny(turn)) ?? {};
     for (const some of [shards.slice(1), shards.slice(0, 1)]) {
-      await this.#onEach(some, turn, (session) =>
-        this.#change(session, turn, () => session.query("select quorate.end_move($1)", [id])),
-      );
+      await this.#onEach(some, turn, async (session) => {
+        for (const table of await tablesAround(session, id)) {
+          await this.#change(session, turn, () =>
+            session.query("select quorate.release_table($1, $2::oid)", [id, table]),
+          );
+        }
+        await this.#change(session, turn, () => session.query("select quorate.end_move($1)", [id]));
+      });
     }
     await (this.#needsShards || this.#removeShadows(turn));
     return [];

@@ -73,6 +73,17 @@ export async function describeAgain(home: pg.Client): Promise<void> {
   }
 }
 
+/**
+ * The tables whose triggers or replica identity a move changes, see sql/quorate_sharding/37-links.sql. Version 1.0 of the
+ * extension has no such tables.
+ */
+export async function tablesAround(session: pg.Client, id: string): Promise<number[]> {
+  const known = await session.query("select from to_regproc('quorate.tables_around') f where f is not null");
+  return known.rowCount === 0
+    ? []
+    : (await session.query("select quorate.tables_around($1) as ids", [id])).rows[0].ids;
+}
+
 /** To build one of these would write so much WAL that this shard might give up a stream's slot. */
 export async function largeIndexes(session: pg.Client, id: string): Promise<string[]> {
   const { rows } = await session.query<{ index: string }>(

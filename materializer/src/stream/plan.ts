@@ -9,7 +9,7 @@ export type TableName = { readonly schema: string; readonly name: string };
 export const sqlName = ({ schema, name }: TableName): string =>
   `${pg.escapeIdentifier(schema)}.${pg.escapeIdentifier(name)}`;
 
-/** The same condition twice: for the source, and for changes. Its column is in the replica identity. NULL never passes. */
+/** The same condition twice: for the source, and for changes. Its column is in the replica identity, which may be FULL. NULL never passes. */
 export type RowFilter = {
   readonly column: string;
   readonly sql: string;
@@ -22,6 +22,8 @@ export type TablePlan = {
   /** Before the copy it needs only one index: on the columns of the source's replica identity, or of its primary key. */
   readonly target: TableName;
   readonly filter?: RowFilter;
+  /** Several sources write the target, and each has its own values in this column. Rows are found by it, too. */
+  readonly sourceKey?: string;
   /** Without it, the target has the source's rows as they are. */
   readonly derivation?: Derivation;
   readonly conversions?: Conversions;

@@ -187,6 +187,14 @@ function requireTypes(source: Described, target: Described, server: Server): voi
   }
 }
 
+/** A row that is deleted on one source may be inserted on another, and the streams have no common order. */
+function withKey(source: Described, name: string | undefined): Described {
+  const { key } = source;
+  return name === undefined || key.length === 0 || key.some((column) => column.name === name)
+    ? source
+    : { ...source, key: [...key, { name, equals: "operator(pg_catalog.=)", cast: "" }] };
+}
+
 export async function describeTables(
   from: { readonly server: Server; readonly client: Session },
   to: pg.Client,
@@ -204,8 +212,8 @@ export async function describeTables(
       tables.map(({ target }) => target),
     ),
   ]);
-  return tables.map(({ filter, derivation, conversions }, at) => {
-    const [source, target] = [sources[at] as Described, targets[at] as Described];
+  return tables.map(({ filter, derivation, conversions, sourceKey }, at) => {
+    const [source, target] = [withKey(sources[at] as Described, sourceKey), targets[at] as Described];
     if (derivation !== undefined) {
       return { source, target, filter, derivation };
     }

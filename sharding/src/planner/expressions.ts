@@ -1,7 +1,7 @@
 /** The subqueries and the calls in expressions. */
 import type { ColumnRef, FuncCall, Node, SelectStmt, SubLink, TypeName, WindowDef } from "libpg-query";
 import { flowsOf, type Subqueries } from "./conditions.ts";
-import type { Column } from "./flows.ts";
+import type { Column, Flow } from "./flows.ts";
 import { isMapFunction, readMapFunction } from "./map-functions.ts";
 import { fieldNamed, hasUnknownNames, type Scope, type Shape, shapeNamed, systemColumns } from "./names.ts";
 import { type Needs, Refused } from "./needs.ts";
@@ -27,11 +27,16 @@ const describesServer =
 /** One server gives all rows of a statement the same value. Each shard has its own. */
 const ofBranch = /^(statement_timestamp|txid_current.*|pg_current_(xact_id.*|snapshot))$/;
 
+/** The map doesn't tell aggregates. These are none. */
+const plainFunctions =
+  /^(lower|upper|length|concat|abs|round|now|date_trunc|timezone|extract|to_char|substring|btrim|to_jsonb?|row_to_json|jsonb?_build_(array|object))$/;
+
 function readCall(needs: Needs, call: FuncCall, scope: Scope): void {
   const { funcname, args = [], agg_order } = call;
   const names = namesOf(funcname);
   const name = names.join(".");
   const own = names.at(-1) ?? "";
+  needs.aggregates += Number(own !== "" && !plainFunctions.test(own));
   if (homeOnly.test(own)) {
     needs.atHome(name);
   }
@@ -77,6 +82,7 @@ function readName(needs: Needs, names: readonly string[], scope: Scope): void {
   } else if (names.length > 1) {
     // t.f is f(t) if t has no such column.
     const shape = shapeNamed(scope, names.slice(0, -1));
+    needs.aggregates += Number(name !== "" && fieldNamed(shape, name) === undefined);
     if (!hasUnknownNames(shape) && fieldNamed(shape, name) === undefined) {
       readCall(needs, { funcname: [{ String: { sval: name } }] }, scope);
     }
@@ -129,6 +135,7 @@ export function readExpressions(needs: Needs, trees: unknown, scope: Scope): Con
         return true;
       case "JsonArrayAgg":
       case "JsonObjectAgg":
+        needs.aggregates += 1;
         needs.traits.add("varies");
         return true;
       case "CurrentOfExpr":
@@ -148,14 +155,16 @@ export const inSpan = ({ number }: Column, [from, to]: Span): boolean => number 
 
 /**
  * `span`: the columns whose rows the condition removes. Never those of an outer query, nor those of the side that an
- * outer join preserves.
+ * outer join preserves. Gives the flows that it has added.
  */
-export function readCondition(needs: Needs, condition: Node | undefined, scope: Scope, span: Span): void {
+export function readCondition(needs: Needs, condition: Node | undefined, scope: Scope, span: Span): Flow[] {
   const own = needs.flows.next;
   const { subqueries } = readExpressions(needs, condition, scope);
-  for (const flow of flowsOf(condition, scope, subqueries)) {
-    if (inSpan(flow.into, span) || flow.into.number >= own) {
-      needs.flows.add(flow);
-    }
+  const flows = flowsOf(condition, scope, subqueries).filter(
+    ({ into }) => inSpan(into, span) || into.number >= own,
+  );
+  for (const flow of flows) {
+    needs.flows.add(flow);
   }
+  return flows;
 }

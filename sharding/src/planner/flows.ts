@@ -20,7 +20,11 @@ export type Column = {
   readonly number: number;
   /** "constant": a subquery makes it of constants. Null: nothing flows through it. */
   readonly type: KeyType | "constant" | null;
+  readonly owner?: Owner;
 };
+
+/** Of a column with the values of an id, see `ShardedTable`. `key`: of the rows that have its value. */
+export type Owner = { readonly id: string; readonly key: Column };
 
 export type Source = Column | Constant;
 export type Flow = { readonly into: Column; readonly from: readonly Source[] };
@@ -55,6 +59,14 @@ function connects(source: Source, { type }: Column): boolean {
     : type === "constant" || fits(source, type);
 }
 
+/** The keys of these sources, if all have the values of this id. */
+function keysOf(sources: readonly Source[], id: string | undefined): Column[] | undefined {
+  const keys = sources.flatMap((each) =>
+    each.kind === "column" && each.owner && each.owner.id === id ? [each.owner.key] : [],
+  );
+  return keys.length > 0 && keys.length === sources.length ? keys : undefined;
+}
+
 /** Fewer keys are more likely on one shard. A list may have any number of them. */
 function weightOf(constants: ReadonlySet<Constant>): number {
   let weight = 0;
@@ -79,21 +91,32 @@ export class Flows {
     return this.#columns;
   }
 
-  column(type: Column["type"]): Column {
-    return { kind: "column", number: this.#columns++, type };
+  column(type: Column["type"], owner?: Owner): Column {
+    return { kind: "column", number: this.#columns++, type, ...(owner && { owner }) };
   }
 
   /** A column that has no other values than its sources. */
   madeOf(type: Column["type"], from: readonly Source[]): Column {
-    const into = this.column(type);
+    const id = from[0]?.kind === "column" ? from[0].owner?.id : undefined;
+    const keys = keysOf(from, id);
+    const into = this.column(
+      type,
+      keys && { id: id as string, key: this.madeOf(keys[0]?.type ?? null, keys) },
+    );
     this.#keep({ into, from });
     return into;
   }
 
-  /** A column of constants may have any type, so no comparison says anything about it. */
+  /** A column of constants may have any type, so no comparison says anything about it. Equal ids have equal keys. */
   add(flow: Flow): void {
-    if (flow.into.type !== "constant") {
-      this.#keep(flow);
+    const { into, from } = flow;
+    if (into.type === "constant") {
+      return;
+    }
+    this.#keep(flow);
+    const keys = keysOf(from, into.owner?.id);
+    if (into.owner !== undefined && keys !== undefined && from.every((source) => connects(source, into))) {
+      this.#keep({ into: into.owner.key, from: keys });
     }
   }
 

@@ -3,6 +3,7 @@ import type { Alias, JoinExpr, Node, RangeVar } from "libpg-query";
 import type { Relation } from "../map.ts";
 import { equal } from "./conditions.ts";
 import { inSpan, readCondition, readExpressions, type Span } from "./expressions.ts";
+import type { Column } from "./flows.ts";
 import {
   concatenated,
   type Field,
@@ -30,11 +31,17 @@ export type Place = {
   readonly locks: (name: string | undefined) => boolean;
 };
 
-function shapeOfTable(needs: Needs, { columns }: Relation): Shape {
-  return {
-    fields: columns.map(({ name, type }) => ({ name, column: needs.flows.column(type) })),
-    open: false,
-  };
+/** `key`: of a sharded table's rows. */
+function shapeOfTable({ flows }: Needs, relation: Relation, key: Column | undefined): Shape {
+  const sharded = relation.kind === "sharded" ? relation : undefined;
+  const fields = relation.columns.map(({ name, type }) => {
+    const id = sharded?.ids?.get(name);
+    return {
+      name,
+      column: name === sharded?.key ? key : flows.column(type, key && id ? { id, key } : undefined),
+    };
+  });
+  return { fields, open: false };
 }
 
 /** Notes what is needed to read its rows. */
@@ -50,9 +57,9 @@ export function readRelation(needs: Needs, name: string, relation: Relation, loc
       relation.columns.map((column) => ({ String: { sval: column.name } })),
     );
   }
-  const shape = shapeOfTable(needs, relation);
+  let column: Column | undefined;
   if (relation.kind === "sharded") {
-    const column = fieldNamed(shape, relation.key)?.column ?? needs.flows.column(null);
+    column = needs.flows.column(relation.group.type);
     needs.keys.push({ group: relation.group, column, otherwise: { id: "several_shards", name } });
     needs.tables.locked += Number(locked);
   } else if (relation.kind === "single") {
@@ -64,7 +71,7 @@ export function readRelation(needs: Needs, name: string, relation: Relation, loc
   } else {
     needs.traits.add("reads reference");
   }
-  return shape;
+  return shapeOfTable(needs, relation, column);
 }
 
 const aliased = (shape: Shape, alias: Alias | undefined, name?: string): Item =>

@@ -2,7 +2,7 @@
 import type { RangeVar } from "libpg-query";
 import type { Group, Relation, Routine, ShardMap, ShardName } from "../map.ts";
 import type { Refusal, RefusalId } from "../refusals.ts";
-import { type Column, Flows, type Source } from "./flows.ts";
+import { type Column, type Flow, Flows, type Source } from "./flows.ts";
 
 /** What names mean in a session. */
 export type Setting = {
@@ -68,6 +68,16 @@ export class Needs {
   readonly tables = { locked: 0, placed: 0 };
   /** A reference table under FOR UPDATE. */
   lockedCopy: string | undefined;
+  /** Nothing but that lock has given it a place. */
+  onlyLocksAtHome = false;
+  /** The client's own SELECT, UPDATE or DELETE, if that is the whole statement. */
+  main: unknown;
+  /** What the WHERE of `main` demands. Empty if it can give a row although none passes, as an aggregate does. */
+  named: readonly Flow[] = [];
+  /** What UPDATE sets the key to, where the shard refuses a change. */
+  assignedKey: Source | undefined;
+  /** How many calls have been read that may be aggregates. */
+  aggregates = 0;
   #steps = 0;
   #effects = 0;
 

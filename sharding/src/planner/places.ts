@@ -9,7 +9,7 @@ import type { RowKey, Write } from "./writes.ts";
 
 type Limits = ReadonlyMap<Column, ReadonlySet<Constant>>;
 
-function inputOf(constant: Constant, group: Group): KeyInput {
+export function inputOf(constant: Constant, group: Group): KeyInput {
   if (constant.kind === "parameter") {
     return {
       kind: "parameter",
@@ -193,10 +193,10 @@ export function planOf(needs: Needs, spread?: Write["spread"]): ShardPlan {
   if (needs.lockedCopy === undefined) {
     return planWithPlaces(needs, spread);
   }
-  const hasPlace = needs.places.size > 0;
+  needs.onlyLocksAtHome = needs.places.size === 0;
   needs.atHome(`FOR UPDATE of ${needs.lockedCopy}`);
   const plan = planWithPlaces(needs, spread);
-  return plan.kind === "one" && !hasPlace ? { ...plan, at: undefined } : plan;
+  return plan.kind === "one" && needs.onlyLocksAtHome ? { ...plan, at: undefined } : plan;
 }
 
 function planWithPlaces(needs: Needs, spread?: Write["spread"]): ShardPlan {

@@ -2,6 +2,7 @@
 import type { Node, SelectStmt } from "libpg-query";
 import type { ShardPlan } from "../plans.ts";
 import { refused } from "../refusals.ts";
+import { withById } from "./by-id.ts";
 import { becomesTemporary, planCommand, planCopy } from "./commands.ts";
 import { orComputed } from "./computed.ts";
 import { readExpressions } from "./expressions.ts";
@@ -77,13 +78,19 @@ function planWith(needs: Needs, node: Node): ShardPlan {
   return planOf(needs);
 }
 
+function planMain(statement: Node, setting: Setting): ShardPlan {
+  const needs = new Needs(setting);
+  needs.main = as(statement, "SelectStmt") ?? as(statement, "UpdateStmt") ?? as(statement, "DeleteStmt");
+  return withById(planWith(needs, statement), needs);
+}
+
 /** S5: a plan gives the answer of one PostgreSQL that has all rows, or it is a refusal. */
 export function planStatement(statement: Node, setting: Setting): ShardPlan {
   try {
     const plan = (node: Node): ShardPlan => planWith(new Needs(setting), node);
     const insert = as(statement, "InsertStmt");
     return insert === undefined
-      ? (planFilled(statement, setting) ?? planSameCall(statement, setting) ?? plan(statement))
+      ? (planFilled(statement, setting) ?? planSameCall(statement, setting) ?? planMain(statement, setting))
       : orComputed(plan(statement), insert, setting, plan);
   } catch (error) {
     if (error instanceof Refused) {

@@ -255,10 +255,17 @@ function readLevel(needs: Needs, query: SelectStmt, outer: Scope, locked: boolea
     needs.traits.add("locks apart");
   }
   const span = [first, needs.flows.next] as const;
-  readCondition(needs, query.whereClause, scope, span);
+  const named = readCondition(needs, query.whereClause, scope, span);
+  const { aggregates } = needs;
   const { targetList, groupClause, havingClause, windowClause, sortClause, distinctClause } = query;
   const rest = [targetList, groupClause, havingClause, windowClause, sortClause, distinctClause];
   const { windows } = readExpressions(needs, rest, scope);
+  const isOneGroup =
+    groupClause?.some((node) => as(node, "GroupingSet") !== undefined) ??
+    (havingClause !== undefined || needs.aggregates > aggregates);
+  if (query === needs.main && !isOneGroup) {
+    needs.named = named;
+  }
   const outputs = outputsOf(needs, targetList, scope);
   return shapeOf(
     needs,

@@ -12,7 +12,7 @@ import type { Relation, ShardedTable } from "../map.ts";
 import { readCondition, readExpressions, type Span } from "./expressions.ts";
 import { type Column, nullConstant, type Source } from "./flows.ts";
 import { readFrom, readItem, readRelation } from "./from.ts";
-import { fieldNamed, type Item, itemOf, type Scope, type Shape, unknownShape, within } from "./names.ts";
+import { type Item, itemOf, type Scope, type Shape, unknownShape, within } from "./names.ts";
 import { Needs, Refused } from "./needs.ts";
 import { outputsOf, readQuery, readWith, shapeOf } from "./queries.ts";
 import { as, isStar, itemsOf } from "./tree.ts";
@@ -70,7 +70,7 @@ function readTarget(
   { name, alias, relation, sharded }: Target,
 ): { item: Item; key: Column | undefined } {
   const shape = relation === undefined ? unknownShape : readRelation(needs, name, relation, false);
-  return { item: itemOf({ name: alias, shape }), key: sharded && fieldNamed(shape, sharded.key)?.column };
+  return { item: itemOf({ name: alias, shape }), key: sharded && needs.keys.at(-1)?.column };
 }
 
 /** Its rows after the write. Of their values only the key is known: triggers may change the others. */
@@ -102,8 +102,14 @@ function noteDefault(needs: Needs, { relation }: Target, name: string | undefine
   }
 }
 
-/** SET. Returns the new key, if it is given one. */
-function readAssignments(needs: Needs, target: Target, list: readonly Node[] = [], scope: Scope): Column[] {
+/** SET. Returns the new key, if it is given one. `isKept`: a shard refuses another one than the row has. */
+function readAssignments(
+  needs: Needs,
+  target: Target,
+  list: readonly Node[] = [],
+  scope: Scope,
+  isKept = false,
+): Column[] {
   readExpressions(needs, list, scope);
   const { sharded, name: table } = target;
   return list.flatMap((node) => {
@@ -113,6 +119,10 @@ function readAssignments(needs: Needs, target: Target, list: readonly Node[] = [
     const value = row === undefined || row.some(isStar) ? val : row[(several?.colno ?? 0) - 1];
     if (isDefault(value) || row?.some(isStar) === true) {
       noteDefault(needs, target, name);
+    }
+    if (isKept && name === sharded?.key) {
+      needs.assignedKey = sourceOf(value, scope);
+      return [];
     }
     return sharded === undefined || name !== sharded.key
       ? []
@@ -220,8 +230,11 @@ function readChange(needs: Needs, change: UpdateStmt & DeleteStmt, scope: Scope)
     needs.traits.add("varies"); // if several rows match, any of them is taken
   }
   const level = within(scope, [item, ...others]);
-  readCondition(needs, change.whereClause, level, [first, needs.flows.next]);
-  const changed = readAssignments(needs, target, change.targetList, level);
+  const named = readCondition(needs, change.whereClause, level, [first, needs.flows.next]);
+  if (change === needs.main) {
+    needs.named = named;
+  }
+  const changed = readAssignments(needs, target, change.targetList, level, target.sharded?.keepsKey);
   const shape = readReturning(
     needs,
     change.returningClause,
@@ -250,7 +263,7 @@ function readMerge(needs: Needs, merge: MergeStmt, scope: Scope): Write {
     const level = within(scope, seen);
     readExpressions(needs, condition, level);
     if (commandType !== "CMD_INSERT") {
-      return readAssignments(needs, target, targetList, level);
+      return readAssignments(needs, target, targetList, level, target.sharded?.keepsKey);
     }
     readExpressions(needs, targetList, level);
     const given = readRow(needs, target, columnsOf(target, targetList), values, level);

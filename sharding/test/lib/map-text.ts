@@ -16,7 +16,7 @@ await loadModule();
 export const parse = (text: string): Node => parseSync(text).stmts?.[0]?.stmt as Node;
 
 function columnOf(text: string): TableColumn {
-  const [, name = "", type = "other", mark] = /^(\w+)(?: (\w+)([!=*])?)?$/.exec(text) ?? [];
+  const [, name = "", type = "other", mark] = /^(\w+)(?: (\w+)([!=*])?)?(?: of \S+)?$/.exec(text) ?? [];
   const column = { name, type: type === "other" ? null : (type as KeyType) };
   return mark === undefined
     ? column
@@ -47,7 +47,18 @@ export function mapOf(text: string): ShardMap {
     } else if (kind === "view") {
       schema.relations.set(name, { kind, columns, query: as(parse(query.join(": ")), "SelectStmt") });
     } else {
-      schema.relations.set(name, { kind, columns, place: first, group: groups.get(first), key: second });
+      const ids = new Map(
+        [...list.matchAll(/(\w+) \S+ of ([^\s,]+)/g)].map(([, column, id]) => [column, id]),
+      );
+      schema.relations.set(name, {
+        kind,
+        columns,
+        place: first,
+        group: groups.get(first),
+        key: second,
+        ...(ids.size > 0 && { ids, keepsKey: true }),
+        ...(third === "triggers" && { statementTriggers: true }),
+      });
     }
   }
   return { home: "s1", schemas };

@@ -5,6 +5,7 @@
  *
  *	map.c		What this backend knows of the map.
  *	keys.c		The hash of a key, and whether it belongs to this shard.
+ *	id_columns.c	The columns of a sharded table whose value belongs to one key.
  *	objects.c	Questions about PostgreSQL's own catalogs, and whether a table is empty.
  *	own_code.c	Run the extension's own SQL, which keeps the map.
  *
@@ -22,6 +23,7 @@
 #include "access/tupdesc.h"
 #include "access/xact.h"
 #include "common/relpath.h"
+#include "nodes/pg_list.h"
 
 #define MAP_VERSION_LEN		48
 
@@ -65,6 +67,20 @@ typedef struct FunctionUse
 	int			key;			/* the argument that it is declared for, from 0; or -1 */
 } FunctionUse;
 
+/* A unique column of a sharded table that isn't its key */
+typedef struct Id
+{
+	Oid			table;
+	AttrNumber	column;
+} Id;
+
+/* A column that has only values of that one */
+typedef struct IdColumn
+{
+	AttrNumber	column;
+	Id			id;
+} IdColumn;
+
 /* map.c */
 extern Shard this_shard;		/* valid after is_shard() has said yes */
 extern bool shard_known;		/* what is_shard() said last */
@@ -90,6 +106,16 @@ extern Datum shard_column(HeapTuple row, TupleDesc columns, int number);
 /* keys.c */
 extern int64 shard_hash_of_key(Datum key, Oid type);
 extern bool shard_key_is_here(Datum key, Oid type);
+
+/* id_columns.c */
+extern List *shard_id_columns(Oid relation);
+extern bool shard_has_heirs(Oid relation);
+
+static inline bool
+shard_same_id(Id one, Id other)
+{
+	return one.table == other.table && one.column == other.column;
+}
 
 /* objects.c */
 extern Oid	shard_relation_of(Oid catalog, Oid object);

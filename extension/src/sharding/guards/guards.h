@@ -8,6 +8,7 @@
  *	promises.c		Refuse declared code that asks for another key.
  *	rows.c			Help the trigger that keeps each row on its shard.
  *	ids.c			Let no column of type oid stand for a table, a function or the like.
+ *	links.c			Keep a row on the shard of the row that it refers to.
  *	direct.c		Let nobody take one shard's rows for the whole table.
  *	replication.c	The guards of logical replication, which runs no plans.
  *	own_locks.c		Keep users from holding locks on our tables.

@@ -5,7 +5,9 @@
  *
  * A part of a query has a Share.  A sharded table's is SHARE_PART, and a
  * reference table's is SHARE_ALL.  The rules for the other parts follow from
- * what a Key is: all rows that have one value there are on one shard.
+ * what a Key is: all rows that have one value there are on one shard.  That
+ * holds for a table's key, and for its id columns (catalog/id_columns.c).  Two
+ * Keys can be compared only if they have the same Id.
  *
  *	- Parts that are joined by equal keys give a part.
  *	- What every shard has in full may be joined to a part.  It may not be
@@ -24,6 +26,9 @@
  */
 #include "quorate.h"
 
+#include "access/genam.h"
+#include "access/htup_details.h"
+#include "access/relation.h"
 #include "access/stratnum.h"
 #include "access/transam.h"
 #include "catalog/pg_proc.h"
@@ -36,22 +41,24 @@
 #include "parser/parsetree.h"
 #include "utils/fmgroids.h"
 #include "utils/lsyscache.h"
+#include "utils/rel.h"
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
 #include "sharding/planner/planner.h"
 
 static const Place unknown = {SHARE_UNKNOWN};
+static const Id of_shard_key = {InvalidOid};
 
 static Place place_of_member(Level *level, Node *member);
 static Place place_of_query(Level *outer, Query *query);
 
 static Key *
-make_key(int relation, AttrNumber column, bool nullable)
+make_key(int relation, AttrNumber column, bool nullable, Id id)
 {
 	Key		   *key = palloc_object(Key);
 
-	*key = (Key) {relation, column, nullable};
+	*key = (Key) {relation, column, nullable, id};
 	return key;
 }
 
@@ -116,44 +123,68 @@ shard_without_casts(Node *node)
 }
 
 static Key *
-find_key(List *keys, int relation, AttrNumber column)
+find_key(List *keys, int relation, AttrNumber column, Id id)
 {
 	foreach_ptr(Key, key, keys)
 	{
-		if (key->relation == relation && key->column == column)
+		if (key->relation == relation && key->column == column && shard_same_id(key->id, id))
 			return key;
 	}
 	return NULL;
 }
 
-/* Whether the expression is one of these keys of its own level */
-Key *
-shard_key_in(Level *level, List *keys, Node *expression)
+/* Those of these keys of its own level that the expression is, one for each Id */
+static List *
+keys_in(Level *level, List *keys, Node *expression)
 {
 	Var		   *var = (Var *) shard_without_casts(expression);
 	RangeTblEntry *entry;
-	Key		   *key;
+	List	   *found = NIL;
 
 	if (!IsA(var, Var) || var->varlevelsup != 0)
-		return NULL;
+		return NIL;
 	entry = rt_fetch(var->varno, level->query->rtable);
-	key = is_group_entry(entry) ?
-		shard_key_in(level, keys, list_nth(group_expressions(entry), var->varattno - 1)) :
-		find_key(keys, var->varno, var->varattno);
-	return key == NULL || var->varnullingrels == NULL ? key : make_key(key->relation, key->column, true);
+	if (is_group_entry(entry))
+		found = keys_in(level, keys, list_nth(group_expressions(entry), var->varattno - 1));
+	foreach_ptr(Key, key, keys)
+	{
+		if (key->relation == var->varno && key->column == var->varattno && find_key(found, key->relation, key->column, key->id) == NULL)
+			found = lappend(found, make_key(key->relation, key->column, key->nullable, key->id));
+	}
+	foreach_ptr(Key, key, found)
+		key->nullable |= var->varnullingrels != NULL;
+	return found;
 }
 
-static bool
-is_outer_key(Level *level, Node *expression)
+static Key *
+key_with_id(List *keys, Id id)
+{
+	foreach_ptr(Key, key, keys)
+	{
+		if (shard_same_id(key->id, id))
+			return key;
+	}
+	return NULL;
+}
+
+/* Whether the expression is one of these keys of its own level, and its hash tells the shard */
+Key *
+shard_key_in(Level *level, List *keys, Node *expression)
+{
+	return key_with_id(keys_in(level, keys, expression), of_shard_key);
+}
+
+static List *
+outer_keys_in(Level *level, Node *expression)
 {
 	Var		   *var = (Var *) shard_without_casts(expression);
 	Var			own;
 
 	if (!IsA(var, Var) || var->varlevelsup == 0 || (level = level_above(level, var->varlevelsup)) == NULL)
-		return false;
+		return NIL;
 	own = *var;
 	own.varlevelsup = 0;
-	return shard_key_in(level, level->keys, (Node *) &own) != NULL;
+	return keys_in(level, level->keys, (Node *) &own);
 }
 
 static OpExpr *
@@ -184,6 +215,54 @@ shard_is_only_key(Node *condition, int relation, AttrNumber key, Node *value)
 	return false;
 }
 
+/* This column of the index equals a constant in each row that passes the conditions. */
+static bool
+is_given(Relation index, int at, int relation, List *conditions)
+{
+	foreach_ptr(Node, condition, conditions)
+	{
+		OpExpr	   *equality = as_key_equality(condition);
+
+		for (int side = 0; equality != NULL && side < 2; side++)
+		{
+			Var		   *var = (Var *) shard_without_casts(list_nth(equality->args, side));
+			Node	   *value = shard_without_casts(list_nth(equality->args, 1 - side));
+
+			if (IsA(var, Var) && var->varlevelsup == 0 && var->varno == relation && var->varattno == index->rd_index->indkey.values[at] &&
+				(IsA(value, Const) || IsA(value, Param)) && op_in_opfamily(equality->opno, index->rd_opfamily[at]))
+				return true;
+		}
+	}
+	return false;
+}
+
+/* WHERE names one row of a sharded table, by all columns of a unique index.  An index that only some shards have may make them disagree. */
+bool
+shard_names_one_row(Query *query, int relation)
+{
+	RangeTblEntry *entry = rt_fetch(relation, query->rtable);
+	List	   *conditions = shard_conjuncts(query->jointree->quals);
+	Relation	table;
+	bool		found = false;
+
+	if (entry->rtekind != RTE_RELATION || shard_rows_of(entry->relid).kind != ROWS_SHARDED || shard_has_heirs(entry->relid))
+		return false;
+	table = relation_open(entry->relid, NoLock);
+	foreach_oid(id, RelationGetIndexList(table))
+	{
+		Relation	index = index_open(id, AccessShareLock);
+		bool		fits = index->rd_index->indisunique && index->rd_index->indimmediate && index->rd_index->indisvalid &&
+			heap_attisnull(index->rd_indextuple, Anum_pg_index_indpred, NULL);
+
+		for (int at = 0; fits && at < index->rd_index->indnkeyatts; at++)
+			fits = index->rd_index->indkey.values[at] > 0 && is_given(index, at, relation, conditions);
+		found |= fits;
+		index_close(index, AccessShareLock);
+	}
+	relation_close(table, NoLock);
+	return found;
+}
+
 /* Rows that these clauses call equal are on one shard. */
 bool
 shard_groups_by_key(Level *level, List *keys, List *clauses, List *targets)
@@ -191,10 +270,12 @@ shard_groups_by_key(Level *level, List *keys, List *clauses, List *targets)
 	foreach_node(SortGroupClause, clause, clauses)
 	{
 		Node	   *expression = get_sortgroupclause_expr(clause, targets);
-		Key		   *key = shard_key_in(level, keys, expression);
 
-		if (key != NULL && !key->nullable && shard_is_key_equality(clause->eqop, exprCollation(expression)))
-			return true;
+		foreach_ptr(Key, key, keys_in(level, keys, expression))
+		{
+			if (!key->nullable && shard_is_key_equality(clause->eqop, exprCollation(expression)))
+				return true;
+		}
 	}
 	return false;
 }
@@ -324,9 +405,12 @@ shard_can_filter(Level *level, Node *condition)
 	column = (Param *) shard_without_casts(lsecond(test->args));
 	if (place.share != SHARE_PART)
 		return place.share == SHARE_ALL;
-	return IsA(column, Param) && column->paramkind == PARAM_SUBLINK &&
-		find_key(place.keys, 0, column->paramid) != NULL &&
-		shard_key_in(level, level->keys, linitial(test->args)) != NULL;
+	foreach_ptr(Key, key, keys_in(level, level->keys, linitial(test->args)))
+	{
+		if (IsA(column, Param) && column->paramkind == PARAM_SUBLINK && find_key(place.keys, 0, column->paramid, key->id) != NULL)
+			return true;
+	}
+	return false;
 }
 
 static bool
@@ -446,12 +530,12 @@ shard_implied_conditions(List *equalities, List *facts)
 
 /* The column equals a key.  So it is one, and so are all keys of the part that it is a key of. */
 static void
-add_key(Var *var, List **keys, List **parts)
+add_key(Var *var, Id id, List **keys, List **parts)
 {
-	*keys = lappend(*keys, make_key(var->varno, var->varattno, false));
+	*keys = lappend(*keys, make_key(var->varno, var->varattno, false, id));
 	foreach_ptr(Place, part, *parts)
 	{
-		if (find_key(part->keys, var->varno, var->varattno) != NULL)
+		if (find_key(part->keys, var->varno, var->varattno, id) != NULL)
 		{
 			*keys = list_concat(*keys, part->keys);
 			*parts = foreach_delete_current(*parts, part);
@@ -479,10 +563,13 @@ reaches_parts(Level *level, List **keys, List *parts, List *conditions, bool fro
 				Node	   *from = list_nth(equality->args, side);
 				Var		   *to = (Var *) shard_without_casts(list_nth(equality->args, 1 - side));
 
-				if (IsA(to, Var) && to->varlevelsup == 0 && bms_is_member(to->varno, level->relations) &&
-					find_key(*keys, to->varno, to->varattno) == NULL &&
-					(shard_key_in(level, *keys, from) != NULL || (from_outside && is_outer_key(level, from))))
-					add_key(to, keys, &parts);
+				if (!IsA(to, Var) || to->varlevelsup != 0 || !bms_is_member(to->varno, level->relations))
+					continue;
+				foreach_ptr(Key, key, list_concat(keys_in(level, *keys, from), from_outside ? outer_keys_in(level, from) : NIL))
+				{
+					if (find_key(*keys, to->varno, to->varattno, key->id) == NULL)
+						add_key(to, key->id, keys, &parts);
+				}
 			}
 		}
 	} while (list_length(*keys) > before);
@@ -544,9 +631,11 @@ compares_keys(Level *level, List *conditions, List *left, List *right)
 
 		for (int side = 0; equality != NULL && side < 2; side++)
 		{
-			if (shard_key_in(level, left, list_nth(equality->args, side)) != NULL &&
-				shard_key_in(level, right, list_nth(equality->args, 1 - side)) != NULL)
-				return true;
+			foreach_ptr(Key, key, keys_in(level, left, list_nth(equality->args, side)))
+			{
+				if (key_with_id(keys_in(level, right, list_nth(equality->args, 1 - side)), key->id) != NULL)
+					return true;
+			}
 		}
 	}
 	return false;
@@ -581,11 +670,23 @@ is_same_on_all(Level *level, Node *expression)
 	return shard_can_compute(&own, expression) && !own.varies;
 }
 
+/* A query's table is locked, and an unchecked NOT NULL counts as none. */
+static bool
+is_never_null(Oid relation, AttrNumber column)
+{
+	Relation	table = relation_open(relation, NoLock);
+	bool		result = is_valid_not_null(RelationGetDescr(table), column - 1);
+
+	relation_close(table, NoLock);
+	return result;
+}
+
 static Place
 place_of_table(Level *level, RangeTblEntry *entry, int relation)
 {
 	Rows		rows = shard_rows_of(entry->relid);
 	TableSampleClause *sample = entry->tablesample;
+	List	   *keys;
 
 	if (rows.kind == ROWS_REFERENCE && sample == NULL)
 		return (Place) {SHARE_ALL};
@@ -594,7 +695,10 @@ place_of_table(Level *level, RangeTblEntry *entry, int relation)
 	/* The built-in methods take a share of the rows.  Others may take a number. */
 	if (sample != NULL && (sample->tsmhandler >= FirstNormalObjectId || !is_same_on_all(level, (Node *) sample)))
 		return unknown;
-	return (Place) {SHARE_PART, list_make1(make_key(relation, rows.key, false))};
+	keys = list_make1(make_key(relation, rows.key, false, of_shard_key));
+	foreach_ptr(IdColumn, each, shard_id_columns(entry->relid))
+		keys = lappend(keys, make_key(relation, each->column, !is_never_null(entry->relid, each->column), each->id));
+	return (Place) {SHARE_PART, keys};
 }
 
 static Place
@@ -676,7 +780,7 @@ place_of_union(Level *level, Node *node)
 		return unknown;
 	foreach_ptr(Key, key, left.keys)
 	{
-		Key		   *other = find_key(right.keys, 0, key->column);
+		Key		   *other = find_key(right.keys, 0, key->column, key->id);
 
 		if (other == NULL || list_nth_oid(operation->colTypes, key->column - 1) != list_nth_oid(top->colTypes, key->column - 1))
 			left.keys = foreach_delete_current(left.keys, key);
@@ -754,10 +858,8 @@ shard_place_below_cut(Level *level, bool *is_cut)
 	place.keys = NIL;
 	foreach_node(TargetEntry, target, query->targetList)
 	{
-		Key		   *key = shard_key_in(level, keys, (Node *) target->expr);
-
-		if (key != NULL && !target->resjunk)
-			place.keys = lappend(place.keys, make_key(0, target->resno, key->nullable));
+		foreach_ptr(Key, key, target->resjunk ? NIL : keys_in(level, keys, (Node *) target->expr))
+			place.keys = lappend(place.keys, make_key(0, target->resno, key->nullable, key->id));
 	}
 	return place;
 }

@@ -37,12 +37,13 @@ typedef enum Share
 	SHARE_PART,					/* some, and no other shard gets these */
 } Share;
 
-/* A column whose value, unless it is null, is a key of the shard that has the row */
+/* A column whose value, unless it is null, belongs to the shard that has the row */
 typedef struct Key
 {
 	int			relation;		/* 0: it is a column of a query's result */
 	AttrNumber	column;
 	bool		nullable;
+	Id			id;				/* whose values it has.  All zero: those of shard keys. */
 } Key;
 
 typedef struct Place
@@ -118,6 +119,7 @@ extern bool shard_can_filter(Level *level, Node *condition);
 extern Key *shard_key_in(Level *level, List *keys, Node *expression);
 extern bool shard_groups_by_key(Level *level, List *keys, List *clauses, List *targets);
 extern bool shard_is_only_key(Node *condition, int relation, AttrNumber key, Node *value);
+extern bool shard_names_one_row(Query *query, int relation);
 extern bool shard_picks_rows(Query *query);
 
 /* split.c */

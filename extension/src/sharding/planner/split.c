@@ -267,15 +267,19 @@ shard_from_one(int relation)
 	return makeFromExpr(list_make1(reference), NULL);
 }
 
-/* Each shard can lock its own rows, if none of them is cut off afterwards. */
+/* Each shard can lock its own rows, if none of them is cut off afterwards: there is no LIMIT, or only one shard has any. */
 static bool
 can_lock_in_piece(Query *query)
 {
+	bool		is_cut = query->limitCount != NULL;
+
+	for (int relation = 1; is_cut && relation <= list_length(query->rtable); relation++)
+		is_cut = !shard_names_one_row(query, relation);
 	foreach_node(RowMarkClause, mark, query->rowMarks)
 	{
 		RangeTblEntry *entry = rt_fetch(mark->rti, query->rtable);
 
-		if (query->limitCount != NULL || entry->rtekind != RTE_RELATION ||
+		if (is_cut || entry->rtekind != RTE_RELATION ||
 			shard_rows_of(entry->relid).kind != ROWS_SHARDED)
 			return false;
 	}
@@ -380,7 +384,7 @@ make_cut(Cutter *cutter, Cut found, List *members, List *conditions)
 	{
 		if (bms_is_member(mark->rti, cut->replaced))
 			shard_cannot_split("this use of FOR UPDATE or FOR SHARE",
-							   "Name one key. Or lock in a SELECT of its own, without LIMIT, that joins sharded tables only on their keys.");
+							   "Name one key, or one row by a unique index. Or lock in a SELECT of its own, without LIMIT, that joins sharded tables only on their keys.");
 	}
 	foreach_ptr(Node, condition, conditions)
 	{

@@ -10,6 +10,7 @@ import { txIdle, txOpen } from "@quorate/wire/codec.ts";
 import { RequestCopy } from "../../session/request-copy.ts";
 import type { Reported } from "../../session/settings.ts";
 import type { Transport } from "../../transport/transport.ts";
+import { likeliestShard } from "../by-id.ts";
 import { rolledBack } from "../commit.ts";
 import type { Context } from "../context.ts";
 import { type Watch, watchForDeadlock } from "../deadlocks.ts";
@@ -180,10 +181,12 @@ export class FastPath implements RoundTripOwner {
     const { fastPlan, parsed, end } = reading;
     const transaction = transactions.current;
     const joins = transaction?.members.size === 0;
+    const { byId } = fastPlan.plan;
+    const shard = byId ? likeliestShard(this.context, byId.group, reading.row, reading.shard) : reading.shard;
     const shardSession =
       transaction === undefined || joins
-        ? shardSessions.readyNow(reading.shard ?? transactions.atHand, fastPlan.guards)
-        : this.#memberOf(transaction, reading.shard);
+        ? shardSessions.readyNow(shard ?? transactions.atHand, fastPlan.guards)
+        : this.#memberOf(transaction, shard);
     if (
       shardSession === undefined ||
       shardSession.session.settings.told !== this.#plainTold ||
@@ -206,6 +209,9 @@ export class FastPath implements RoundTripOwner {
       return false;
     }
     if (member !== undefined && member.snapshot === undefined && shardSession.sharing === "at once") {
+      return false;
+    }
+    if (byId !== undefined && shardSession.hasOneSnapshot) {
       return false;
     }
     if (transaction !== undefined && shardSession.hasOneSnapshot && !transaction.takesKey(reading.key)) {
@@ -233,10 +239,13 @@ export class FastPath implements RoundTripOwner {
       portals.set("", { kind: "bound", shardSession, transaction });
     }
     const trip = new RoundTrip(this, shardSession, member?.worked === true ? "more" : "first", parsed);
+    if (byId !== undefined) {
+      trip.looksFor(reading.row, fastPlan.ofMember["quorate.map"] as string, byId.group.ranges.length > 1);
+    }
     if (member !== undefined) {
       member.worked = true;
       member.snapshot ??= "own";
-      if (reading.shard !== undefined) {
+      if (shard !== undefined) {
         member.isBound = true;
       }
     }
@@ -288,6 +297,11 @@ export class FastPath implements RoundTripOwner {
       transaction?.members.set(shardSession, { worked: false, guards: trip.guards });
       shardSessions.passed(shardSession);
       this.#joined = shardSession;
+      return;
+    }
+    if (trip.hasMissed) {
+      this.#transport.began();
+      this.#searchOn(trip);
       return;
     }
     if (purpose === "commit") {
@@ -349,6 +363,19 @@ export class FastPath implements RoundTripOwner {
     }
     this.#failure = this.#cancelled && error.code === "QR010" ? cancelled : error;
     this.#handOver(syncBytes);
+  }
+
+  /** The client has got nothing of that answer, except notices. */
+  #searchOn({ shardSession, sought }: RoundTrip): void {
+    const { copy, length } = this.#takeKept() as Kept;
+    queueMicrotask(() => {
+      if (this.#cancelled) {
+        this.#failure = cancelled;
+      } else {
+        this.context.missed.note(shardSession.shard, sought?.version as string);
+      }
+      this.#handOver(this.#cancelled ? syncBytes : copy.bytes.subarray(0, length));
+    });
   }
 
   /** The session goes on as if the client had sent these messages. */

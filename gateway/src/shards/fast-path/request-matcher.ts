@@ -29,6 +29,8 @@ export type Statements = {
   /** Undefined: any. */
   readonly shard: ShardName | undefined;
   readonly key: SoleKey;
+  /** Only if its plan has an id. It is then the only statement, and `shard` is a guess. */
+  readonly row: number;
   /** For each statement what its Parse makes; undefined: it had none. Empty in a simple query. */
   readonly parsed: readonly (Prepared | undefined)[];
   /** So much of `rewritten` goes to the shard. 0: the request goes as it is. */
@@ -122,6 +124,7 @@ export class RequestMatcher {
           end,
           shard,
           key: fastPlans.values.key,
+          row: fastPlans.values.row,
           parsed: noneParsed,
           length: 0,
         };
@@ -197,6 +200,9 @@ export class RequestMatcher {
       const fits =
         before === undefined ||
         (!before.runsCode && !fastPlan.hasRivals && before.guards === fastPlan.guards);
+      if (fastPlan.plan.byId !== undefined && (before !== undefined || !synced)) {
+        return before === undefined ? mismatch() : "no";
+      }
       if (own === false || !fits || (own ?? shard) !== (shard ?? own)) {
         return "no";
       }
@@ -225,7 +231,7 @@ export class RequestMatcher {
       onShard = known;
       if (synced) {
         length = length === 0 ? 0 : add(bytes, copied, end, length);
-        return { kind: "statements", fastPlan, end, shard, key, parsed: all, length };
+        return { kind: "statements", fastPlan, end, shard, key, row: values.row, parsed: all, length };
       }
     }
   }

@@ -4,6 +4,7 @@
 import { parseCompleteBytes } from "@quorate/wire/build.ts";
 import { be, int32 } from "@quorate/wire/codec.ts";
 import { rowShape } from "@quorate/wire/row-shape.ts";
+import { isMiss } from "../by-id.ts";
 import { heldBytes } from "../client.ts";
 import type { Context, Prepared } from "../context.ts";
 import { type Failure, forgetTables } from "../messages.ts";
@@ -21,6 +22,9 @@ export interface RoundTripOwner {
  * transaction.
  */
 type Purpose = "first" | "more" | "join" | "commit";
+
+/** A row that is looked for by its id. `version`: of the map. */
+type Sought = { readonly row: number; readonly version: string };
 
 const noneParsed: readonly undefined[] = [];
 const noGuards: Guards = {};
@@ -41,6 +45,10 @@ export class RoundTrip implements Taker {
   #ends = 0;
   #committed = false;
   #heardStatus = false;
+  #sought: Sought | undefined;
+  /** The answer so far, while it is unknown whether the row is there. */
+  #withheld: Buffer[] | undefined;
+  #hasMissed = false;
 
   constructor(
     owner: RoundTripOwner,
@@ -67,9 +75,36 @@ export class RoundTrip implements Taker {
     return this.#heardStatus;
   }
 
+  /** `mayBeElsewhere`: other shards have rows, too. */
+  looksFor(row: number, version: string, mayBeElsewhere: boolean): void {
+    this.#sought = { row, version };
+    this.#withheld = mayBeElsewhere ? [] : undefined;
+  }
+
+  get sought(): Sought | undefined {
+    return this.#sought;
+  }
+
+  get hasMissed(): boolean {
+    return this.#hasMissed;
+  }
+
+  /** The answer is the client's after all. */
+  #release(): void {
+    const withheld = this.#withheld ?? [];
+    this.#withheld = undefined;
+    for (const bytes of withheld) {
+      this.#owner.context.client.send(bytes);
+    }
+  }
+
+  #send(bytes: Buffer): void {
+    void (this.#withheld?.push(bytes) ?? this.#owner.context.client.send(bytes));
+  }
+
   skim(bytes: Buffer, start: number, end: number): number {
     const { shardSession, purpose } = this;
-    const { client, shardSessions, prepared } = this.#owner.context;
+    const { client, shardSessions, prepared, catalog } = this.#owner.context;
     let run = start;
     let at = start;
     while (end - at >= 5) {
@@ -77,6 +112,13 @@ export class RoundTrip implements Taker {
       const next = at + int32(bytes, at + 1) + 1;
       if (next > end) {
         break;
+      }
+      if (this.#withheld !== undefined && (type === be.dataRow || type === be.commandComplete)) {
+        this.#hasMissed = isMiss(bytes, at, next);
+        if (!this.#hasMissed) {
+          catalog.rowShards.set((this.#sought as Sought).row, shardSession.shard);
+          this.#release();
+        }
       }
       if (type === be.commandComplete && (purpose === "join" || purpose === "commit")) {
         this.#committed = bytes[at + 5] === 0x43;
@@ -91,7 +133,7 @@ export class RoundTrip implements Taker {
         run = next;
         if (made !== undefined) {
           prepared.set("", made);
-          client.send(parseCompleteBytes);
+          this.#send(parseCompleteBytes);
         }
       } else if (type === be.rowDescription || type === be.noData) {
         this.#described(bytes, at, next);
@@ -103,7 +145,11 @@ export class RoundTrip implements Taker {
       }
       at = next;
     }
-    if (at > run && ((at < end && bytes[at] === be.readyForQuery) || at - run > heldBytes)) {
+    if (
+      this.#withheld === undefined &&
+      at > run &&
+      ((at < end && bytes[at] === be.readyForQuery) || at - run > heldBytes)
+    ) {
       client.pass(bytes, run, at);
     } else {
       this.#hold(bytes, run, at);
@@ -125,7 +171,7 @@ export class RoundTrip implements Taker {
   /** An error may follow, after which they are taken back. */
   #hold(bytes: Buffer, start: number, end: number): void {
     if (end > start) {
-      this.#owner.context.client.send(Buffer.from(bytes.subarray(start, end)));
+      this.#send(Buffer.from(bytes.subarray(start, end)));
     }
   }
 
@@ -142,6 +188,9 @@ export class RoundTrip implements Taker {
   done(error: Failure | undefined): void {
     if (error !== undefined && this.#parses <= this.#ends && this.#parsed[this.#ends] !== undefined) {
       this.#owner.context.prepared.delete(""); // its Parse has failed
+    }
+    if (error !== undefined) {
+      this.#release();
     }
     this.#owner.arrived(this, error);
   }

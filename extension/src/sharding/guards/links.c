@@ -1,0 +1,448 @@
+/*-------------------------------------------------------------------------
+ *
+ * links.c
+ *	  Keep a row on the shard of the row that it refers to.
+ *
+ * PostgreSQL checks a foreign key with this shard's rows.  If it lacks the keys
+ * of its tables, a row could refer to one with another key as long as the two
+ * share a shard.  A reshard would part them, and the planners take the keys of
+ * joined rows for equal.  So internal triggers demand equal keys.
+ *
+ * They fire after PostgreSQL's own, and are deferred with them.  That on the
+ * parent is for a row that another one replaces.  No key can change: that would
+ * not wait for the lock of a child that is being inserted.
+ * sql/quorate_sharding/37-links.sql says which triggers a table has.
+ *
+ * Runs in all backends of a shard.  Locks: FOR KEY SHARE on the parent's row;
+ * ShareRowExclusiveLock on a table that gets a trigger.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/htup_details.h"
+#include "access/table.h"
+#include "access/xact.h"
+#include "catalog/dependency.h"
+#include "catalog/namespace.h"
+#include "catalog/pg_authid.h"
+#include "catalog/pg_constraint.h"
+#include "catalog/pg_trigger.h"
+#include "commands/trigger.h"
+#include "executor/spi.h"
+#include "miscadmin.h"
+#include "parser/parser.h"
+#include "utils/acl.h"
+#include "utils/builtins.h"
+#include "utils/guc.h"
+#include "utils/lsyscache.h"
+#include "utils/rel.h"
+#include "utils/rls.h"
+#include "utils/ruleutils.h"
+#include "utils/snapmgr.h"
+#include "utils/syscache.h"
+
+#include "sharding/catalog/catalog.h"
+#include "sharding/guards/guards.h"
+
+PG_FUNCTION_INFO_V1(quorate_sql_check_link);
+PG_FUNCTION_INFO_V1(quorate_sql_keep_key);
+PG_FUNCTION_INFO_V1(quorate_sql_add_link_trigger);
+PG_FUNCTION_INFO_V1(quorate_sql_check_linked_rows);
+
+/* Of the triggers */
+enum
+{
+	LINK_ROLE, LINK_CHILD_KEY, LINK_PARENT_KEY, LINK_ARGUMENTS = 5
+};
+
+typedef struct End
+{
+	Relation	table;
+	const char *alias;			/* in our queries */
+	AttrNumber	key;
+	AttrNumber	columns[INDEX_MAX_KEYS];
+	Oid			equals[INDEX_MAX_KEYS]; /* the parent's column is on their left */
+} End;
+
+typedef struct Link
+{
+	NameData	name;
+	int			count;			/* of its columns */
+	End			child;
+	End			parent;
+} Link;
+
+/* The row that a trigger has fired for: its columns of the foreign key, and then its key */
+typedef struct Fired
+{
+	End		   *end;
+	Oid			types[INDEX_MAX_KEYS + 1];
+	Datum		values[INDEX_MAX_KEYS + 1];
+} Fired;
+
+typedef struct KnownPlan
+{
+	Oid			trigger;
+	SPIPlanPtr	plan;
+} KnownPlan;
+
+static HTAB *plans = NULL;
+
+static void
+open_link(Link *link, Oid constraint, AttrNumber child_key, AttrNumber parent_key)
+{
+	HeapTuple	row = SearchSysCacheCopy1(CONSTROID, ObjectIdGetDatum(constraint));
+	Form_pg_constraint form = row == NULL ? NULL : (Form_pg_constraint) GETSTRUCT(row);
+
+	if (form == NULL || form->contype != CONSTRAINT_FOREIGN)
+		elog(ERROR, "there is no foreign key %u", constraint);
+	link->name = form->conname;
+	link->child = (End) {table_open(form->conrelid, AccessShareLock), "c", child_key};
+	link->parent = (End) {table_open(form->confrelid, RowShareLock), "p", parent_key};
+	DeconstructFkConstraintRow(row, &link->count, link->child.columns, link->parent.columns,
+							   link->child.equals, link->parent.equals, NULL, NULL, NULL);
+	heap_freetuple(row);
+}
+
+static void
+close_link(Link *link)
+{
+	table_close(link->child.table, AccessShareLock);
+	table_close(link->parent.table, NoLock);
+}
+
+/*
+ * Queries
+ */
+
+static Form_pg_attribute
+column_of(End *end, AttrNumber number)
+{
+	if (number < 1 || number > RelationGetNumberOfAttributes(end->table))
+		elog(ERROR, "\"%s\" has no column %d", RelationGetRelationName(end->table), number);
+	return TupleDescAttr(RelationGetDescr(end->table), number - 1);
+}
+
+static char *
+column_sql(End *end, AttrNumber number)
+{
+	return quote_qualified_identifier(end->alias, NameStr(column_of(end, number)->attname));
+}
+
+/* Of the row with the end's alias.  Two keys may have different collations. */
+static char *
+key_sql(End *end)
+{
+	return psprintf("%s%s", column_sql(end, end->key),
+					OidIsValid(column_of(end, end->key)->attcollation) ? " COLLATE pg_catalog.\"C\"" : "");
+}
+
+static char *
+table_sql(End *end)
+{
+	return psprintf("%s%s %s", end->table->rd_rel->relkind == RELKIND_PARTITIONED_TABLE ? "" : "ONLY ",
+					quote_qualified_identifier(get_namespace_name(RelationGetNamespace(end->table)),
+											   RelationGetRelationName(end->table)), end->alias);
+}
+
+/* Conditions for the parent of the fired row; without one, for that of the child's alias. */
+static void
+append_match(StringInfo sql, Link *link, Fired *fired)
+{
+	End		   *end = fired != NULL ? fired->end : &link->child;
+
+	for (int i = 0; i < link->count; i++)
+	{
+		Form_pg_attribute wanted = column_of(&link->parent, link->parent.columns[i]);
+		Form_pg_attribute given = column_of(end, end->columns[i]);
+
+		appendStringInfoString(sql, " AND ");
+		generate_operator_clause(sql, column_sql(&link->parent, wanted->attnum), wanted->atttypid, end->equals[i],
+								 fired != NULL ? psprintf("$%d", i + 1) : column_sql(end, given->attnum), given->atttypid);
+		if (OidIsValid(wanted->attcollation) && wanted->attcollation != given->attcollation)
+			appendStringInfo(sql, " COLLATE %s", generate_collation_name(wanted->attcollation));
+	}
+}
+
+static SPIPlanPtr
+prepare(StringInfo sql, Link *link, Fired *fired)
+{
+	SPIPlanPtr	plan = SPI_prepare(sql->data, fired != NULL ? link->count + 1 : 0, fired != NULL ? fired->types : NULL);
+
+	if (plan == NULL)
+		elog(ERROR, "could not prepare \"%s\"", sql->data);
+	return plan;
+}
+
+/* Without triggers, as the queries of foreign keys: by that the guards know them.  Gives the first row, or NULL. */
+static HeapTuple
+first_row(SPIPlanPtr plan, Fired *fired, Snapshot snapshot)
+{
+	if (SPI_execute_snapshot(plan, fired != NULL ? fired->values : NULL, NULL, snapshot, InvalidSnapshot, false, false, 1) != SPI_OK_SELECT)
+		elog(ERROR, "could not compare the keys of a foreign key");
+	return SPI_processed > 0 ? SPI_tuptable->vals[0] : NULL;
+}
+
+/* An abort takes it back. */
+static void
+become(Oid user, Oid *old_user, int *old_security)
+{
+	GetUserIdAndSecContext(old_user, old_security);
+	SetUserIdAndSecContext(user, *old_security | SECURITY_LOCAL_USERID_CHANGE | SECURITY_NOFORCE_RLS | SECURITY_RESTRICTED_OPERATION);
+}
+
+/* Whether a row with the fired row's values is in the parent table, and has another key.  It stays until the transaction ends. */
+static bool
+has_other_parent(Link *link, Fired *fired, Oid trigger)
+{
+	KnownPlan  *known;
+	HeapTuple	row;
+	bool		found;
+	bool		is_null;
+	Oid			user;
+	int			security;
+
+	if (plans == NULL)
+		plans = hash_create("quorate links", 64, &(HASHCTL) {.keysize = sizeof(Oid),.entrysize = sizeof(KnownPlan)},
+							HASH_ELEM | HASH_BLOBS);
+	known = hash_search(plans, &trigger, HASH_ENTER, &found);
+	if (!found)
+		known->plan = NULL;
+
+	become(link->parent.table->rd_rel->relowner, &user, &security);
+	/* Its text may have old names. */
+	if (known->plan == NULL || !SPI_plan_is_valid(known->plan))
+	{
+		SPIPlanPtr	plan = known->plan;
+		StringInfoData sql;
+
+		known->plan = NULL;
+		if (plan != NULL)
+			SPI_freeplan(plan);
+		initStringInfo(&sql);
+		appendStringInfo(&sql, "SELECT %s OPERATOR(pg_catalog.<>) $%d FROM %s WHERE true",
+						 key_sql(&link->parent), link->count + 1, table_sql(&link->parent));
+		append_match(&sql, link, fired);
+		appendStringInfoString(&sql, " FOR KEY SHARE OF p");
+		plan = prepare(&sql, link, fired);
+		SPI_keepplan(plan);
+		known->plan = plan;
+	}
+	row = first_row(known->plan, fired, InvalidSnapshot);
+	SetUserIdAndSecContext(user, security);
+	return row != NULL && DatumGetBool(SPI_getbinval(row, SPI_tuptable->tupdesc, 1, &is_null));
+}
+
+/*
+ * The foreign key's values in a child whose parent has another key, or NULL.  It
+ * sees all that has committed.  Only a superuser may be able to read both tables,
+ * and then no function of a user can run.
+ */
+static HeapTuple
+find_crossing(Link *link, Fired *fired)
+{
+	Oid			owner = link->child.table->rd_rel->relowner;
+	bool		has_one_owner = owner == link->parent.table->rd_rel->relowner;
+	bool		was_in_own_code = shard_in_own_code;
+	int			level = NewGUCNestLevel();
+	HeapTuple volatile row = NULL;
+	StringInfoData sql;
+	Oid			user;
+	int			security;
+
+	RestrictSearchPath();
+	initStringInfo(&sql);
+	for (int i = 0; i < link->count; i++)
+		appendStringInfo(&sql, "%s%s", i == 0 ? "SELECT " : ", ", column_sql(&link->child, link->child.columns[i]));
+	appendStringInfo(&sql, " FROM %s, %s WHERE %s OPERATOR(pg_catalog.<>) %s", table_sql(&link->child),
+					 table_sql(&link->parent), key_sql(&link->child), key_sql(&link->parent));
+	append_match(&sql, link, NULL);
+	if (fired != NULL)
+		append_match(&sql, link, fired);
+
+	become(has_one_owner ? owner : BOOTSTRAP_SUPERUSERID, &user, &security);
+	shard_in_own_code = !has_one_owner;
+	PG_TRY();
+	{
+		CommandCounterIncrement();
+		row = first_row(prepare(&sql, link, fired), fired, GetLatestSnapshot());
+	}
+	PG_FINALLY();
+	{
+		shard_in_own_code = was_in_own_code;
+	}
+	PG_END_TRY();
+	SetUserIdAndSecContext(user, security);
+	AtEOXact_GUC(false, level);
+	return row;
+}
+
+/*
+ * Errors are PostgreSQL's own, because it raises them if the two rows are on different shards.
+ */
+
+/* " (a, b)=(1, 2)", or nothing if the user may not see the row */
+static char *
+values_for(Link *link, End *end, HeapTuple row)
+{
+	Oid			table = RelationGetRelid(end->table);
+	StringInfoData names;
+	StringInfoData values;
+
+	if (check_enable_rls(table, InvalidOid, true) == RLS_ENABLED || pg_class_aclcheck(table, GetUserId(), ACL_SELECT) != ACLCHECK_OK)
+		return "";
+	initStringInfo(&names);
+	initStringInfo(&values);
+	for (int i = 0; i < link->count; i++)
+	{
+		appendStringInfo(&names, "%s%s", i > 0 ? ", " : "", NameStr(column_of(end, end->columns[i])->attname));
+		appendStringInfo(&values, "%s%s", i > 0 ? ", " : "", SPI_getvalue(row, SPI_tuptable->tupdesc, i + 1));
+	}
+	return psprintf(" (%s)=(%s)", names.data, values.data);
+}
+
+static void
+refuse_crossing(Link *link, Fired *fired)
+{
+	HeapTuple	row = find_crossing(link, fired);
+	const char *child = RelationGetRelationName(link->child.table);
+	const char *parent = RelationGetRelationName(link->parent.table);
+	bool		of_parent = fired != NULL && fired->end == &link->parent;
+	char	   *values;
+
+	if (row == NULL)
+		return;
+	values = values_for(link, of_parent ? &link->parent : &link->child, row);
+	ereport(ERROR,
+			(errcode(ERRCODE_FOREIGN_KEY_VIOLATION),
+			 of_parent ?
+			 errmsg("update or delete on table \"%s\" violates foreign key constraint \"%s\" on table \"%s\"",
+					parent, NameStr(link->name), child) :
+			 errmsg("insert or update on table \"%s\" violates foreign key constraint \"%s\"", child, NameStr(link->name)),
+			 of_parent ? errdetail("Key%s is still referenced from table \"%s\".", values, child) :
+			 fired != NULL ? errdetail("Key%s is not present in table \"%s\".", values, parent) :
+			 errdetail("Key%s is present in table \"%s\", but with another \"%s\".", values, parent,
+					   NameStr(column_of(&link->parent, link->parent.key)->attname)),
+			 errhint("In a sharded database, a row and the row that it refers to must have equal keys."),
+			 errtableconstraint(link->child.table, NameStr(link->name))));
+}
+
+/*
+ * Triggers
+ */
+
+static TriggerData *
+trigger_of(FunctionCallInfo fcinfo)
+{
+	TriggerData *trigger = (TriggerData *) fcinfo->context;
+
+	if (!CALLED_AS_TRIGGER(fcinfo) || !TRIGGER_FIRED_FOR_ROW(trigger->tg_event) || !trigger->tg_trigger->tgisinternal ||
+		trigger->tg_trigger->tgnargs != LINK_ARGUMENTS)
+		ereport(ERROR,
+				(errcode(ERRCODE_E_R_I_E_TRIGGER_PROTOCOL_VIOLATED),
+				 errmsg("%s() is only for Quorate's own triggers", get_func_name(fcinfo->flinfo->fn_oid))));
+	return trigger;
+}
+
+/* False: one of its values is null, so it refers to nothing. */
+static bool
+read_fired(Fired *fired, Link *link, TupleTableSlot *row)
+{
+	End		   *end = fired->end;
+	bool		is_null = false;
+
+	for (int i = 0; !is_null && i <= link->count; i++)
+	{
+		AttrNumber	number = i < link->count ? end->columns[i] : end->key;
+
+		fired->types[i] = column_of(end, number)->atttypid;
+		fired->values[i] = slot_getattr(row, number, &is_null);
+	}
+	return !is_null;
+}
+
+/* The row may have changed again since.  So only the tables as they are now can fail it. */
+Datum
+quorate_sql_check_link(PG_FUNCTION_ARGS)
+{
+	TriggerData *trigger = trigger_of(fcinfo);
+	char	  **arguments = trigger->tg_trigger->tgargs;
+	bool		is_child = strcmp(arguments[LINK_ROLE], "child") == 0;
+	Link		link;
+	Fired		fired = {is_child ? &link.child : &link.parent};
+
+	open_link(&link, trigger->tg_trigger->tgconstraint,
+			  pg_strtoint16(arguments[LINK_CHILD_KEY]), pg_strtoint16(arguments[LINK_PARENT_KEY]));
+	if (RelationGetRelid(fired.end->table) != RelationGetRelid(trigger->tg_relation))
+		elog(ERROR, "trigger \"%s\" is not on the table of its foreign key", trigger->tg_trigger->tgname);
+	if (read_fired(&fired, &link, is_child && TRIGGER_FIRED_BY_UPDATE(trigger->tg_event) ? trigger->tg_newslot : trigger->tg_trigslot))
+	{
+		SPI_connect();
+		if (has_other_parent(&link, &fired, trigger->tg_trigger->tgoid))
+			refuse_crossing(&link, &fired);
+		SPI_finish();
+	}
+	close_link(&link);
+	return PointerGetDatum(NULL);
+}
+
+/* It fires only if the key has changed. */
+Datum
+quorate_sql_keep_key(PG_FUNCTION_ARGS)
+{
+	TriggerData *trigger = trigger_of(fcinfo);
+	AttrNumber	key = pg_strtoint16(trigger->tg_trigger->tgargs[LINK_CHILD_KEY]);
+
+	ereport(ERROR,
+			(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+			 errmsg("cannot change the key \"%s\" of a row of \"%s\"",
+					get_attname(RelationGetRelid(trigger->tg_relation), key, false), RelationGetRelationName(trigger->tg_relation)),
+			 errdetail("The table is sharded by that column, or a workflow is sharding it."),
+			 errhint("Delete the row, and insert it with the new key."),
+			 errtablecol(trigger->tg_relation, key),
+			 shard_note_refusal()));
+	return PointerGetDatum(NULL);
+}
+
+/*
+ * (statement, foreign key or 0, deferrable, deferred), for our own code.  SET
+ * CONSTRAINTS finds the trigger by its foreign key.  It goes with that, or with
+ * its table, and stands in the way of no change of a column.
+ */
+Datum
+quorate_sql_add_link_trigger(PG_FUNCTION_ARGS)
+{
+	char	   *sql = text_to_cstring(PG_GETARG_TEXT_PP(0));
+	CreateTrigStmt *statement = castNode(CreateTrigStmt, linitial_node(RawStmt, raw_parser(sql, RAW_PARSE_DEFAULT))->stmt);
+	Oid			table = RangeVarGetRelid(statement->relation, ShareRowExclusiveLock, false);
+	Oid			constraint = PG_GETARG_OID(1);
+	ObjectAddress trigger;
+	ObjectAddress owner;
+
+	statement->deferrable = PG_GETARG_BOOL(2);
+	statement->initdeferred = PG_GETARG_BOOL(3);
+	trigger = CreateTriggerFiringOn(statement, sql, table, InvalidOid, constraint, InvalidOid, InvalidOid, InvalidOid,
+									NULL, true, false, TRIGGER_FIRES_ALWAYS);
+	CommandCounterIncrement();
+	deleteDependencyRecordsForClass(TriggerRelationId, trigger.objectId, ConstraintRelationId, DEPENDENCY_INTERNAL);
+	deleteDependencyRecordsForClass(TriggerRelationId, trigger.objectId, RelationRelationId, DEPENDENCY_NORMAL);
+	ObjectAddressSet(owner, ConstraintRelationId, constraint);
+	if (OidIsValid(constraint))
+		recordDependencyOn(&trigger, &owner, DEPENDENCY_AUTO);
+	PG_RETURN_VOID();
+}
+
+/* (foreign key, child's key, parent's key): all rows */
+Datum
+quorate_sql_check_linked_rows(PG_FUNCTION_ARGS)
+{
+	Link		link;
+
+	open_link(&link, PG_GETARG_OID(0), PG_GETARG_INT16(1), PG_GETARG_INT16(2));
+	SPI_connect();
+	refuse_crossing(&link, NULL);
+	SPI_finish();
+	close_link(&link);
+	PG_RETURN_VOID();
+}

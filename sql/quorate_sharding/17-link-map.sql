@@ -1,0 +1,64 @@
+/*
+ * Links, as the map sees them.  A link is a foreign key between sharded tables
+ * of one group that has neither table's key.  37-links.sql enforces them.
+ */
+
+-- With a key on only one side, a row could refer to nothing but its own key.
+CREATE FUNCTION quorate.is_link(c pg_constraint, child_key smallint, parent_key smallint) RETURNS boolean
+LANGUAGE SQL IMMUTABLE
+RETURN c.contype = 'f' AND child_key <> ALL (c.conkey) AND parent_key <> ALL (c.confkey);
+
+-- A query of such a table also reads its children, and no constraint covers those.
+CREATE FUNCTION quorate.has_heirs(target oid) RETURNS boolean
+LANGUAGE SQL STABLE
+RETURN (SELECT c.relkind = 'r' AND c.relhassubclass FROM pg_class c WHERE c.oid = target);
+
+-- The links of a table that hold for all its rows.  Those that PostgreSQL derives for a parent's partitions are left out.
+CREATE FUNCTION quorate.valid_links(target oid) RETURNS SETOF pg_constraint
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	SELECT k.c FROM (SELECT c FROM pg_constraint c WHERE c.conrelid = target AND c.contype = 'f' AND c.convalidated OFFSET 0) k
+	WHERE (
+			SELECT f.key_type = t.key_type AND quorate.is_link(k.c, f.key, t.key)
+			FROM quorate.tables f, quorate.tables t WHERE f.relation = target AND t.relation = (k.c).confrelid)
+		AND NOT EXISTS (SELECT FROM pg_constraint p WHERE p.oid = (k.c).conparentid AND p.conrelid = target)
+		AND NOT quorate.has_heirs((k.c).confrelid);
+END;
+
+-- Its unique constraints without the key.  A bare index comes and goes CONCURRENTLY, without a new map.
+CREATE FUNCTION quorate.global_uniques(target oid) RETURNS TABLE (columns smallint[], is_certain boolean)
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	SELECT c.conkey, NOT c.condeferrable AND (SELECT i.indisvalid FROM pg_index i WHERE i.indexrelid = c.conindid)
+	FROM pg_constraint c
+	WHERE c.conrelid = target AND c.contype IN ('p', 'u')
+		AND (SELECT t.kind = 'sharded' AND coalesce(t.key, 0) <> ALL (c.conkey) FROM quorate.tables t WHERE t.relation = target);
+END;
+
+-- A sharded table's part of the map.  "ids": the columns whose value belongs to one row of a table, and so to one key.
+-- Each has the name of that table, and the number of its column.  extension/src/sharding/catalog/id_columns.c finds the same.
+CREATE FUNCTION quorate.describe_ids(target oid) RETURNS jsonb
+LANGUAGE plpgsql STABLE
+AS $$
+DECLARE
+	ids jsonb;
+BEGIN
+	IF quorate.has_heirs(target) OR NOT EXISTS (SELECT FROM quorate.global_uniques(target) UNION ALL SELECT FROM quorate.valid_links(target)) THEN
+		RETURN '{}';
+	END IF;
+	WITH RECURSIVE chain (start, relation, number, depth) AS (
+		SELECT s.columns[1], target, s.columns[1], 0 FROM (
+			SELECT u.columns FROM quorate.global_uniques(target) u WHERE u.is_certain
+			UNION SELECT l.conkey FROM quorate.valid_links(target) l) s
+		WHERE cardinality(s.columns) = 1
+		UNION ALL
+		SELECT c.start, l.confrelid, l.confkey[1], c.depth + 1 FROM chain c, LATERAL (
+			SELECT v.confrelid, v.confkey FROM quorate.valid_links(c.relation) v WHERE v.conkey = ARRAY[c.number] ORDER BY v.conname LIMIT 1) l
+		WHERE c.depth < 8)
+	SELECT jsonb_object_agg(
+		(SELECT a.attname FROM pg_attribute a WHERE a.attrelid = target AND a.attnum = e.start), format('%s.%s', e.relation::regclass, e.number))
+	INTO ids FROM (SELECT DISTINCT ON (c.start) * FROM chain c ORDER BY c.start, c.depth DESC) e;
+	RETURN jsonb_strip_nulls(jsonb_build_object('ids', ids, 'keepsKey', true, 'statementTriggers', nullif(EXISTS (
+		SELECT FROM pg_trigger g WHERE g.tgrelid = target AND NOT g.tgisinternal AND g.tgtype & 1 = 0 AND g.tgtype & 24 <> 0), false)));
+END
+$$;
