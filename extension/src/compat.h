@@ -35,6 +35,7 @@
 
 #else							/* 17 */
 
+#include "access/genam.h"
 #include "access/xloginsert.h"
 #include "catalog/pg_attrdef.h"
 #include "commands/defrem.h"
@@ -65,6 +66,7 @@
 #define ri_CheckConstraintExprs		ri_ConstraintExprs
 #define TupleDescCompactAttr		TupleDescAttr
 #define ExecutorRun(...)			ExecutorRun(__VA_ARGS__, true)
+#define index_beginscan(table, index, snapshot, counts, keys, orders) index_beginscan(table, index, snapshot, keys, orders)
 #define pg_abs_s64(value)			((value) < 0 ? -(uint64) (value) : (uint64) (value))
 #define populate_compact_attribute(columns, i)	((void) 0)
 #define RelationGetPrimaryKeyIndex(table, deferrable) RelationGetPrimaryKeyIndex(table)

@@ -34,6 +34,7 @@
 #include "sharding/planner/planner.h"
 #include "sharding/session/session.h"
 #include "sharding/transaction/transaction.h"
+#include "sharding/unique/unique.h"
 #include "workflows/workflows.h"
 
 PG_MODULE_MAGIC_EXT(.name = "quorate", .version = QUORATE_SQL_VERSION);
@@ -61,6 +62,8 @@ request_shmem(void)
 	RequestAddinShmemSpace(shard_branches_size());
 	RequestAddinShmemSpace(shard_blocks_size());
 	RequestAddinShmemSpace(shard_gates_size());
+	RequestAddinShmemSpace(shard_marks_size());
+	RequestAddinShmemSpace(shard_seats_size());
 	RequestAddinShmemSpace(quorate_timing_size());
 	shard_request_stamps();
 	RequestNamedLWLockTranche(QUORATE_TRANCHE, 1);
@@ -94,6 +97,8 @@ start_shmem(void)
 	shard_attach_branches();
 	shard_attach_blocks();
 	shard_attach_gates();
+	shard_attach_marks();
+	shard_attach_seats();
 	shard_attach_stamps();
 	LWLockRelease(AddinShmemInitLock);
 }
@@ -142,6 +147,7 @@ _PG_init(void)
 	quorate_install_timing();
 	shard_define_settings();
 	shard_define_one_shard();
+	shard_define_probes();
 	quorate_define_act_as();
 	quorate_define_sql_version();
 	quorate_claim_rmgr_id();
@@ -181,6 +187,7 @@ _PG_init(void)
 	shard_install_planner();
 	shard_install_staging();
 	shard_install_functions();
+	shard_install_probes();
 	quorate_install_act_as();
 	quorum_routine = &routine;
 

@@ -15,6 +15,7 @@
  *	sharding/planner/		Cut a statement into pieces that each shard answers, and the rest.
  *	sharding/executor/		Run the pieces of a statement, and the rest over their rows.
  *	sharding/guards/		Refuse what one shard would answer wrongly.
+ *	sharding/unique/		Unique indexes without the key hold over all shards.
  *	sharding/transaction/	Transactions and snapshots that span shards.
  *	sharding/ddl/			Keep the definitions of all shards the same.
  *

@@ -1,5 +1,4 @@
 /** What a session on shards must see as on one server: the files of COPY, the order of a key's ids, and its own commits. */
-import { poll } from "@quorate/common";
 import { major } from "@quorate/lab/version.ts";
 import { message } from "@quorate/wire/build.ts";
 import { fe } from "@quorate/wire/codec.ts";
@@ -7,6 +6,7 @@ import type pg from "pg";
 import { test } from "tap";
 import { failure } from "../src/shards/messages.ts";
 import { ShardSession } from "../src/shards/shard-session.ts";
+import { handOutBlocks } from "./lib/blocks.ts";
 import { wire } from "./lib/raw-client.ts";
 import { bound, type Step, startTwins } from "./lib/twins.ts";
 
@@ -236,31 +236,8 @@ test("a session on shards", async (t) => {
   });
 
   await t.test("the ids of one key rise", async (t) => {
-    const [app, ...admins] = [
-      await client(),
-      ...(await Promise.all(servers.map((each) => each.connect("", "app")))),
-    ];
-    let ended = false;
-    // In the place of the sidecars.
-    const handOut = async (): Promise<boolean> => {
-      for (const admin of admins.slice(1)) {
-        for (const { sequence, count } of (await admin.query("select * from quorate.wanted_blocks()")).rows) {
-          const block = await admins[0]?.query("select * from quorate.take_block($1, $2)", [sequence, count]);
-          await admin.query("select quorate.add_block($1, $2, $3)", [
-            sequence,
-            block?.rows[0].low,
-            block?.rows[0].high,
-          ]);
-        }
-      }
-      return ended;
-    };
-    const handing = poll(handOut, { what: "the end of the test", timeoutMs: 300_000 });
-    t.teardown(async () => {
-      ended = true;
-      await handing;
-      await Promise.all(admins.map((each) => each.end()));
-    });
+    const app = await client();
+    await handOutBlocks(t, { servers });
     await app.query(`create table notes (k int, id bigserial, no int generated always as identity, step int);
       select quorate.shard_table('notes', 'k'); insert into notes (k, step) select generate_series(1, 6), 0`);
     const all = [1, 2, 3, 4, 5, 6];

@@ -26,20 +26,19 @@ const dryRun = (tables: object): Promise<string[]> => obstaclesOf("plan_move($1)
 test("a dry run lists all obstacles at once", async (t) => {
   await app.query(`
     create table users (id int primary key); create table log (what text); create unlogged table drafts (org int not null);
-    create table docs (id int primary key, org int not null, slug text unique, author int references users);
+    create table docs (id int primary key, org int not null, slug text unique, exclude (slug with =), author int references users);
     create table tags (org int); create table keyless (id int);
     ${trigger("logged", "docs", "insert into log values (new.slug)")}; ${trigger("told", "docs", "notify docs")}`);
   await shards.onEach("select quorate.unguarded('create publication feed for table public.docs')");
   const byOrg = { key: "org" };
   const found = await dryRun({ docs: byOrg, drafts: byOrg, tags: byOrg, keyless: byOrg });
-  t.equal(found.length, 9);
+  t.equal(found.length, 8);
   t.match(found, [
     /keyless has no column "org"/,
     /"org" of public.tags may be null/,
     /drafts. It is unlogged/,
     /docs while it is in the publication "feed"/,
-    /docs_(pkey|slug_key) .* must contain its key/,
-    /docs_(pkey|slug_key) .* must contain its key/,
+    /docs_slug_excl .* must contain its key/,
     /foreign key "docs_author_fkey"/,
     /trigger "logged" on public.docs would use public.log, which is only on shard s1/,
     /trigger "told" on public.docs would call pg_notify away from home/,

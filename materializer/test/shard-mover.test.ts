@@ -54,7 +54,6 @@ test("what can't move is refused, and nothing is made", async (t) => {
     [{ scratch: { key: "id" } }, /unlogged/],
     [{ derived: { key: "id" } }, /identity has a generated column/],
     ...since18<(typeof cases)[number]>([{ doubles: { key: "id" } }, /virtual column/]),
-    [{ customers: { key: "name" } }, /customers_pkey .* must contain its key/],
     [{ customers: { key: "id" } }, /foreign key .* another shard/],
     [{ orders: { key: "customer" } }, /"quorate move public.customers --reference"/],
     [{ orders_low: { key: "customer" } }, /must be placed like/],

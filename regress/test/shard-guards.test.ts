@@ -266,8 +266,9 @@ test("guards of a shard", async (t) => {
   await t.test("definitions that a shard can't enforce", async (t) => {
     const policy = "create policy p on orders using";
     const cases: Case[] = [
-      ["create unique index on orders (id)", "42P16"],
-      ["create unique index on orders (id) include (customer)", "42P16"],
+      // Only a gateway of this release can compare its rows with those of other shards.
+      ["create unique index on orders (id)", "0A000"],
+      ["create unique index on orders (id) include (customer)", "0A000"],
       ["create unique index on orders (id, customer)", "ok"],
       ["alter table orders add exclude (id with =)", "42P16"],
       ["alter table orders add exclude (id with =, customer with =)", "ok"],
@@ -315,7 +316,7 @@ test("guards of a shard", async (t) => {
       "create table a (k int primary key); create table b (k int references a); select quorate.shard_table('a', 'k')";
     await t.rejects(s2.run(forAll(half)), { code: "42P16" }, "a foreign key is checked at the commit");
     await s2.run("set quorate.everywhere = on");
-    await t.rejects(s2.run("create unique index concurrently on orders (id)"), { code: "42P16" });
+    await t.rejects(s2.run("create unique index concurrently on orders (id)"), { code: "0A000" });
     await t.resolves(s2.run("create unique index concurrently on orders (id, customer)"));
     await s2.run("reset quorate.everywhere");
   });
@@ -340,7 +341,7 @@ test("guards of a shard", async (t) => {
     await s2.run(declare);
     await s1.run(`begin; ${declare}`);
     const refused = t.rejects(builder.run("create unique index concurrently on late (other)"), {
-      code: "42P16",
+      code: "0A000",
     });
     await server.untilValue("select count(*) from pg_locks where not granted", "1");
     await s1.run("commit");

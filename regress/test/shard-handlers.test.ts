@@ -47,7 +47,7 @@ test("functions and blocks on a shard", async (t) => {
       [block(ignoring("create table t ()")), "0A000"],
       [block(ignoring("notify a")), "QR011"],
       [block(ignoring(insert(keyOn.s1))), "23514"],
-      [forAll(block(ignoring("create unique index on orders (note)"))), "42P16"],
+      [forAll(block(ignoring("alter table orders add exclude (note with =)"))), "42P16"],
       [block(ignoring("set local quorate.map = '1.1'; perform from countries")), "42501"],
       [block(ignoring(insert(keyOn.s2))), "ok"],
       [block(ignoring("perform 1 / 0")), "ok"],

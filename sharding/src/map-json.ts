@@ -8,6 +8,8 @@ export type LoadedMap = ShardMap & {
   /** As `quorate.map_version()` writes it. */
   readonly version: string;
   readonly shards: readonly { readonly name: ShardName; readonly identifier: string }[];
+  /** Those that have a range of keys. */
+  readonly keyShards: readonly ShardName[];
   /** Some constraints or triggers can be deferred. */
   readonly defers: boolean;
 };
@@ -203,7 +205,8 @@ export function mapFromJson(json: unknown, parse: Parser, before?: LoadedMap): L
   }
   const version = `${wholeOf(fields, "version")}.${wholeOf(fields, "schemaVersion")}`;
   const defers = fields["defers"] === true;
-  const map = { version, home: oneOf(fields, "home", names), shards, schemas, defers };
+  const keyShards = [...new Set(groups.flatMap(({ ranges }) => ranges.map(({ shard }) => shard)))];
+  const map = { version, home: oneOf(fields, "home", names), shards, keyShards, schemas, defers };
   reads.set(map, read);
   return map;
 }

@@ -79,6 +79,7 @@ BEGIN
 	PERFORM quorate.update_views();
 	PERFORM quorate.update_guards();
 	PERFORM quorate.update_links(quorate.all_relations(), true);
+	PERFORM quorate.update_probes();
 	PERFORM quorate.announce_shard();
 END
 $$;

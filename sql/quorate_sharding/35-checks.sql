@@ -40,22 +40,13 @@ BEGIN
 	END LOOP;
 
 	FOR r IN
-		SELECT i.indexrelid::regclass AS index, u.relation,
-			(SELECT a.attname FROM pg_attribute a WHERE a.attrelid = u.relation AND a.attnum = u.key) AS key_name
-		FROM quorate.tables u
-		JOIN pg_index i ON i.indrelid = u.relation AND (i.indisunique OR i.indisexclusion)
-		WHERE u.relation = ANY (scope) AND u.kind = 'sharded' AND NOT EXISTS (
-			SELECT FROM generate_series(0, i.indnkeyatts - 1) n
-			WHERE i.indkey[n] = u.key AND quorate.key_type('text'::regtype, i.indcollation[n]) IS NOT NULL
-				AND CASE WHEN i.indisexclusion
-					THEN (SELECT (o.oprname, o.oprnamespace) = ('=', 'pg_catalog'::regnamespace)
-						FROM pg_constraint c JOIN pg_operator o ON o.oid = c.conexclop[n + 1]
-						WHERE c.conrelid = i.indrelid AND c.conindid = i.indexrelid)
-					ELSE (SELECT o.opcnamespace = 'pg_catalog'::regnamespace AND o.opcintype <> 'bpchar'::regtype FROM pg_opclass o WHERE o.oid = i.indclass[n]) END)
+		SELECT i.indexrelid::regclass AS index, i.indrelid::regclass AS relation FROM pg_index i
+		WHERE i.indrelid = ANY (scope) AND (i.indisexclusion OR i.indisunique AND (SELECT c.relam <> 403 FROM pg_class c WHERE c.oid = i.indexrelid))
+			AND quorate.lacks_key(i.indexrelid)
 	LOOP
 		RETURN NEXT ROW('42P16', format('%s of the sharded table %s must contain its key', r.index, r.relation),
-			'A shard can compare only its own rows.',
-			format('Add the column "%s" to the constraint or index.', r.key_name))::quorate.obstacle;
+			'Other shards are asked only for equal values in a B-tree, not for overlapping ones.',
+			'Leave the table single. Only if rows with different keys may overlap, add the key WITH = to the constraint.')::quorate.obstacle;
 	END LOOP;
 
 	FOR r IN

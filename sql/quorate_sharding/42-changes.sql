@@ -114,6 +114,7 @@ BEGIN
 		EXIT WHEN pending = '{}';
 	END LOOP;
 	PERFORM quorate.check_keys(scope);
+	PERFORM quorate.update_probes(scope);
 	PERFORM quorate.check_guards(scope);
 	PERFORM quorate.check_hidden_queries(scope);
 	PERFORM quorate.check_resharded_tables(scope);

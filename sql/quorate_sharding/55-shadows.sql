@@ -169,6 +169,7 @@ BEGIN
 		PERFORM quorate.guard_shadow(r.shadow, r.other);
 	END LOOP;
 	UPDATE quorate.held h SET shadow = h.spare, spare = h.shadow WHERE h.move = id AND h.spare IS NOT NULL;
+	PERFORM quorate.update_probes(ARRAY(SELECT h.relation FROM quorate.held h WHERE h.move = id));
 	UPDATE quorate.shard SET version = version + 1;
 	PERFORM quorate.replace_guards(id, side);
 	-- ALTER TABLE has made its foreign keys again.  Other links were checked when the move began, so this reads no rows.

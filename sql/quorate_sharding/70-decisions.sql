@@ -86,12 +86,13 @@ BEGIN ATOMIC
 	SELECT count(*) FROM gone;
 END;
 
--- Who waits for whose lock in this database.  A prepared transaction has the pid 0.
+-- Who waits for whose lock in this database.  A prepared transaction has the pid 0, and one on another shard -1.
 CREATE FUNCTION quorate.waits()
 RETURNS TABLE (waiter_pid integer, waiter text, holder_pid integer, holder text, since timestamptz)
 LANGUAGE SQL SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 BEGIN ATOMIC
 	SELECT DISTINCT l.pid, quorate.branch_of(l.pid), h, quorate.branch_of(h), l.waitstart
 	FROM (SELECT pid, waitstart FROM pg_locks WHERE NOT granted OFFSET 0) l
-	JOIN pg_stat_activity a ON a.pid = l.pid AND a.datname = current_database(), unnest(pg_blocking_pids(l.pid)) h;
+	JOIN pg_stat_activity a ON a.pid = l.pid AND a.datname = current_database(), unnest(pg_blocking_pids(l.pid)) h
+	UNION ALL SELECT w.pid, quorate.branch_of(w.pid), -1, w.holder, w.since FROM quorate.probe_waits() w;
 END;

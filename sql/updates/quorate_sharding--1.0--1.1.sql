@@ -318,6 +318,7 @@ BEGIN
 	PERFORM quorate.update_views();
 	PERFORM quorate.update_guards();
 	PERFORM quorate.update_links(quorate.all_relations(), true);
+	PERFORM quorate.update_probes();
 	PERFORM quorate.announce_shard();
 END
 $$;
@@ -587,6 +588,7 @@ BEGIN
 		EXIT WHEN pending = '{}';
 	END LOOP;
 	PERFORM quorate.check_keys(scope);
+	PERFORM quorate.update_probes(scope);
 	PERFORM quorate.check_guards(scope);
 	PERFORM quorate.check_hidden_queries(scope);
 	PERFORM quorate.check_resharded_tables(scope);
@@ -740,6 +742,7 @@ BEGIN
 		PERFORM quorate.guard_shadow(r.shadow, r.other);
 	END LOOP;
 	UPDATE quorate.held h SET shadow = h.spare, spare = h.shadow WHERE h.move = id AND h.spare IS NOT NULL;
+	PERFORM quorate.update_probes(ARRAY(SELECT h.relation FROM quorate.held h WHERE h.move = id));
 	UPDATE quorate.shard SET version = version + 1;
 	PERFORM quorate.replace_guards(id, side);
 	-- ALTER TABLE has made its foreign keys again.  Other links were checked when the move began, so this reads no rows.
@@ -852,6 +855,120 @@ RETURN EXISTS (
 		(p.oid < 10000 AND p.proname IN ('tsvector_update_trigger', 'tsvector_update_trigger_column', 'suppress_redundant_updates_trigger'))
 		OR (p.probin, p.prosrc) = ('$libdir/moddatetime', 'moddatetime')));
 
+-- Unique indexes without the key
+CREATE FUNCTION quorate.collect_values() RETURNS trigger
+LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_collect_values';
+
+CREATE FUNCTION quorate.add_probe_trigger("table" regclass, function regprocedure, "constraint" oid) RETURNS void
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_add_probe_trigger';
+
+CREATE FUNCTION quorate.drawn_uuid(uuid, internal) RETURNS uuid
+LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_drawn_uuid';
+
+CREATE FUNCTION quorate.probe_waits(OUT pid integer, OUT holder text, OUT since timestamptz) RETURNS SETOF record
+LANGUAGE C ROWS 10 AS 'MODULE_PATHNAME', 'quorate_sql_probe_waits';
+
+CREATE FUNCTION quorate.probe_postponed() RETURNS void
+LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_probe_postponed';
+
+-- These three are only for gateways.
+CREATE FUNCTION quorate.probe(questions text[]) RETURNS text
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_probe';
+
+CREATE FUNCTION quorate.answer_probes(answers text[]) RETURNS text
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_answer_probes';
+
+CREATE FUNCTION quorate.finish_index(index oid) RETURNS void
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_finish_index';
+
+-- A unique or exclusion index of a sharded table, whose rows can conflict although their keys differ.
+CREATE FUNCTION quorate.lacks_key(index oid) RETURNS boolean
+LANGUAGE plpgsql STABLE
+AS $$
+BEGIN
+	RETURN EXISTS (
+		SELECT FROM pg_index i JOIN quorate.tables u ON u.relation = i.indrelid
+		WHERE i.indexrelid = index AND (i.indisunique OR i.indisexclusion) AND u.kind = 'sharded' AND NOT EXISTS (
+			SELECT FROM generate_series(0, i.indnkeyatts - 1) n
+			WHERE i.indkey[n] = u.key AND quorate.key_type('text'::regtype, i.indcollation[n]) IS NOT NULL
+				AND CASE WHEN i.indisexclusion
+					THEN (SELECT (o.oprname, o.oprnamespace) = ('=', 'pg_catalog'::regnamespace)
+						FROM pg_constraint c JOIN pg_operator o ON o.oid = c.conexclop[n + 1]
+						WHERE c.conrelid = i.indrelid AND c.conindid = i.indexrelid)
+					ELSE (SELECT o.opcnamespace = 'pg_catalog'::regnamespace AND o.opcintype <> 'bpchar'::regtype FROM pg_opclass o WHERE o.oid = i.indclass[n]) END));
+END
+$$;
+
+-- One trigger serves all indexes of a table, but for those of deferrable constraints.
+CREATE FUNCTION quorate.add_probes(target regclass, "constraint" oid) RETURNS void
+LANGUAGE plpgsql
+AS $$
+BEGIN
+	IF (SELECT c.relkind = 'r' FROM pg_class c WHERE c.oid = target) AND NOT EXISTS (
+		SELECT FROM pg_trigger g
+		WHERE g.tgrelid = target AND g.tgfoid = 'quorate.collect_values()'::regprocedure AND g.tgconstraint = "constraint") THEN
+		PERFORM quorate.unguarded(format('SELECT quorate.add_probe_trigger(%s, %L, %s)', target::oid, 'quorate.collect_values()', "constraint"));
+	END IF;
+END
+$$;
+
+-- A trigger stays when its last index goes: to drop it would lock out readers.
+CREATE FUNCTION quorate.update_probes(scope oid[] DEFAULT quorate.all_relations()) RETURNS void
+LANGUAGE plpgsql
+AS $$
+BEGIN
+	PERFORM quorate.unguarded(format('DROP TRIGGER %I ON %s', g.tgname, g.tgrelid::regclass))
+	FROM pg_trigger g
+	WHERE g.tgrelid = ANY (scope) AND g.tgfoid = 'quorate.collect_values()'::regprocedure
+		AND NOT EXISTS (SELECT FROM quorate.tables t WHERE t.relation = g.tgrelid AND t.kind = 'sharded');
+	PERFORM quorate.add_probes(i.indrelid, coalesce((
+		SELECT c.oid FROM pg_constraint c
+		WHERE c.conrelid = i.indrelid AND c.conindid = i.indexrelid AND c.contype IN ('p', 'u') AND c.condeferrable), 0))
+	FROM pg_index i WHERE i.indrelid = ANY (scope) AND i.indisunique AND quorate.lacks_key(i.indexrelid);
+END
+$$;
+
+-- To build it again would compare only this shard's rows.
+CREATE FUNCTION quorate.refuse_unfinished(index regclass) RETURNS void
+LANGUAGE plpgsql
+AS $$
+BEGIN
+	IF quorate.lacks_key(index) THEN
+		RAISE object_not_in_prerequisite_state
+		USING MESSAGE = format('the unique index %s is invalid, and only a new one is checked over all shards', index),
+			HINT = 'Drop it with DROP INDEX CONCURRENTLY IF EXISTS. Then create it again.';
+	END IF;
+END
+$$;
+
+DO $$
+DECLARE
+	r record;
+BEGIN
+	FOR r IN
+		SELECT DISTINCT p.oid::regprocedure AS function, CASE a.grantee WHEN 0 THEN 'PUBLIC' ELSE a.grantee::regrole::text END AS grantee
+		FROM pg_proc p, aclexplode(coalesce(p.proacl, acldefault('f', p.proowner))) a
+		WHERE p.pronamespace = 'quorate'::regnamespace AND a.grantee <> a.grantor AND p.proname IN (
+			'collect_values', 'add_probe_trigger', 'drawn_uuid', 'probe_waits', 'probe_postponed', 'probe',
+			'answer_probes', 'finish_index', 'lacks_key', 'add_probes', 'update_probes', 'refuse_unfinished')
+	LOOP
+		EXECUTE format('REVOKE ALL ON FUNCTION %s FROM %s', r.function, r.grantee);
+	END LOOP;
+END
+$$;
+
+GRANT EXECUTE ON FUNCTION quorate.drawn_uuid, quorate.probe, quorate.answer_probes, quorate.probe_postponed, quorate.finish_index TO PUBLIC;
+
+CREATE OR REPLACE FUNCTION quorate.waits()
+RETURNS TABLE (waiter_pid integer, waiter text, holder_pid integer, holder text, since timestamptz)
+LANGUAGE SQL SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+	SELECT DISTINCT l.pid, quorate.branch_of(l.pid), h, quorate.branch_of(h), l.waitstart
+	FROM (SELECT pid, waitstart FROM pg_locks WHERE NOT granted OFFSET 0) l
+	JOIN pg_stat_activity a ON a.pid = l.pid AND a.datname = current_database(), unnest(pg_blocking_pids(l.pid)) h
+	UNION ALL SELECT w.pid, quorate.branch_of(w.pid), -1, w.holder, w.since FROM quorate.probe_waits() w;
+END;
+
 CREATE FUNCTION quorate.key_obstacles(scope oid[] DEFAULT quorate.all_relations()) RETURNS SETOF quorate.obstacle
 LANGUAGE plpgsql
 AS $$
@@ -894,22 +1011,13 @@ BEGIN
 	END LOOP;
 
 	FOR r IN
-		SELECT i.indexrelid::regclass AS index, u.relation,
-			(SELECT a.attname FROM pg_attribute a WHERE a.attrelid = u.relation AND a.attnum = u.key) AS key_name
-		FROM quorate.tables u
-		JOIN pg_index i ON i.indrelid = u.relation AND (i.indisunique OR i.indisexclusion)
-		WHERE u.relation = ANY (scope) AND u.kind = 'sharded' AND NOT EXISTS (
-			SELECT FROM generate_series(0, i.indnkeyatts - 1) n
-			WHERE i.indkey[n] = u.key AND quorate.key_type('text'::regtype, i.indcollation[n]) IS NOT NULL
-				AND CASE WHEN i.indisexclusion
-					THEN (SELECT (o.oprname, o.oprnamespace) = ('=', 'pg_catalog'::regnamespace)
-						FROM pg_constraint c JOIN pg_operator o ON o.oid = c.conexclop[n + 1]
-						WHERE c.conrelid = i.indrelid AND c.conindid = i.indexrelid)
-					ELSE (SELECT o.opcnamespace = 'pg_catalog'::regnamespace AND o.opcintype <> 'bpchar'::regtype FROM pg_opclass o WHERE o.oid = i.indclass[n]) END)
+		SELECT i.indexrelid::regclass AS index, i.indrelid::regclass AS relation FROM pg_index i
+		WHERE i.indrelid = ANY (scope) AND (i.indisexclusion OR i.indisunique AND (SELECT c.relam <> 403 FROM pg_class c WHERE c.oid = i.indexrelid))
+			AND quorate.lacks_key(i.indexrelid)
 	LOOP
 		RETURN NEXT ROW('42P16', format('%s of the sharded table %s must contain its key', r.index, r.relation),
-			'A shard can compare only its own rows.',
-			format('Add the column "%s" to the constraint or index.', r.key_name))::quorate.obstacle;
+			'Other shards are asked only for equal values in a B-tree, not for overlapping ones.',
+			'Leave the table single. Only if rows with different keys may overlap, add the key WITH = to the constraint.')::quorate.obstacle;
 	END LOOP;
 
 	FOR r IN

@@ -49,6 +49,7 @@
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
 #include "sharding/transaction/transaction.h"
+#include "sharding/unique/unique.h"
 #include "workflows/workflows.h"
 
 static ExecutorStart_hook_type next_ExecutorStart = NULL;
@@ -179,6 +180,7 @@ hold_ExecutorStart(QueryDesc *queryDesc, int eflags)
 		shard_prepare_guards(queryDesc->estate);
 		shard_watch_copies(queryDesc);
 		shard_watch_keys(queryDesc, eflags);
+		shard_watch_conflicts(queryDesc);
 	}
 }
 

@@ -201,6 +201,7 @@ extern int	quorate_lease_ms;
 extern void quorate_install_reads(void);
 extern void quorate_install_read_hooks(void);
 extern void quorate_check_read(void);
+extern void quorate_prove_leadership(void);
 extern void quorate_check_write(void);
 extern void quorate_check_utility(Node *statement);
 

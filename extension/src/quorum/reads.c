@@ -193,7 +193,15 @@ quorate_check_read(void)
 	quorate_note_read();
 }
 
-/* The same for a statement that may write, and may find nothing to write. */
+/* For an answer that another shard's commit relies on.  No lease and no setting can replace the heartbeat. */
+void
+quorate_prove_leadership(void)
+{
+	if (RecoveryInProgress() || !QuorumProve(QuorumClock(), read_timeout_ms))
+		refuse_outdated();
+}
+
+/* Like quorate_check_read(), for a statement that may write, and may find nothing to write. */
 void
 quorate_check_write(void)
 {

@@ -202,7 +202,8 @@ export function poolStartup(
   const database = foreign?.database ?? account.database;
   const key = foreign === undefined ? host.gatewayKey() : undefined;
   const timed = host.traces ? " -c quorate_trace.commits=on" : "";
-  const options = `-c quorate.report_settings=on${timed}${key === undefined ? "" : ` -c quorate.gateway_key=${key}`}`;
+  const probes = foreign === undefined ? " -c quorate_sharding.probes=on" : "";
+  const options = `-c quorate.report_settings=on${timed}${probes}${key === undefined ? "" : ` -c quorate.gateway_key=${key}`}`;
   return startup(new Map(Object.entries({ user, database, options })));
 }
 

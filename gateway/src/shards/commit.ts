@@ -19,6 +19,7 @@ import type { Context } from "./context.ts";
 import { checkCopies } from "./errands.ts";
 import { knowsChangesSql } from "./map-reading.ts";
 import { type Failure, failure, tagOf } from "./messages.ts";
+import { probePostponed } from "./probes.ts";
 import { rollBack } from "./roll-back.ts";
 import type { Answer, ShardSession } from "./shard-session.ts";
 import { allOf } from "./snapshots.ts";
@@ -185,6 +186,7 @@ class DistributedCommit {
         return { shard, hasId: row[0] !== null, isQuick: row[1] === "t" };
       }),
     );
+    await probePostponed(this.#context);
     checkCopies(this.#transaction);
     // The query of a cursor WITH HOLD runs in the commit, and may fail. So it must not come after the decision.
     const writes = states.some(({ hasId }) => hasId);

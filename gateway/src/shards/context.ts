@@ -8,6 +8,7 @@ import type { Client } from "./client.ts";
 import type { KnownText } from "./fast-path/plan-cache.ts";
 import type { FetchedIds } from "./fetched-ids.ts";
 import type { Names } from "./names.ts";
+import type { ProbeLine } from "./probe-line.ts";
 import type { Row, ShardSession } from "./shard-session.ts";
 import type { ShardSessions } from "./shard-sessions.ts";
 import type { Description, Parsed, Texts } from "./statements.ts";
@@ -31,6 +32,8 @@ export type Context = {
   readonly portals: Map<string, Portal>;
   /** Outside of the session, with its role. Fails if the shard has no leader. */
   askShard(shard: ShardName, sql: string): Promise<readonly Row[]>;
+  /** The way of probes and their verdicts to that shard. */
+  probeLine(shard: ShardName): ProbeLine;
   /** Where the client with this number has a statement running, if it is this worker's. */
   shardWorkingFor(processId: number): ShardName | undefined;
   /** Throws if the client has cancelled its request, or its session has ended. */

@@ -24,14 +24,14 @@ const begunMs = (name: string): number => Number.parseFloat(name) || 0;
 async function waitsOn({ askShard }: Context, shard: ShardName): Promise<Wait[]> {
   const rows = await askShard(shard, waitsSql).catch(() => []);
   return rows.map(([waiterPid, waiter, holderPid, holder, since]) => ({
-    shard,
+    shard: holderPid === "-1" ? `${shard}, in a probe` : shard, // no server sees such a wait
     waiter: waiter || `on ${shard}: ${waiterPid}`,
     holder: holder || `on ${shard}: ${holderPid}`,
     since: since ?? "",
   }));
 }
 
-async function isVictim(context: Context, name: string, shard: ShardName): Promise<boolean> {
+export async function isVictim(context: Context, name: string, shard: ShardName): Promise<boolean> {
   if (!(await waitsOn(context, shard)).some(({ waiter }) => waiter === name)) {
     return false;
   }

@@ -1,11 +1,12 @@
 /**
- * CREATE INDEX IF NOT EXISTS after a concurrent build that has stopped half way. As on one server, the index that exists
- * counts, and not what the statement says. Else the shards that lack it could build another one.
+ * Concurrent builds, which each shard commits by itself. After one that has stopped half way, IF NOT EXISTS takes the index
+ * that exists, as on one server, and not what the statement says. Else the shards that lack it could build another one.
  */
 import { literal } from "../session/settings.ts";
 import type { Context } from "./context.ts";
 import { inOrder } from "./copy.ts";
 import { failure } from "./messages.ts";
+import { asGateway } from "./probe-line.ts";
 import type { Instead, Reply } from "./reply.ts";
 import { as } from "./statements.ts";
 
@@ -50,4 +51,19 @@ export async function existingIndex({ context, work }: Reply): Promise<Instead |
     });
   }
   return { text: atHome.replace(" INDEX ", " INDEX CONCURRENTLY IF NOT EXISTS ") };
+}
+
+/** The id of an index that stays invalid at home until all shards have it, see extension/src/sharding/unique/built.c. */
+const unfinished = new WeakMap<Context, string>();
+
+export function noteBuilt(context: Context, report: string): void {
+  const [, id] = /^index (\d+)$/.exec(report) ?? [];
+  void (id && unfinished.set(context, id));
+}
+
+/** After home's step: what makes its index valid, unless it is. */
+export function takeFinishSql(context: Context): string | undefined {
+  const id = unfinished.get(context);
+  unfinished.delete(context);
+  return id && asGateway(`SELECT quorate.finish_index(${id})`);
 }

@@ -16,6 +16,8 @@ const locksTooMuch = failure({
 export class Reports {
   /** For each reference table that a shard has changed: a digest, and its name. An older release tells none. */
   readonly copies = new Map<ShardName, string[]>();
+  /** Those whose probes wait until the other members are free, see probes.ts. */
+  readonly postponed = new Set<ShardName>();
   #errands: Errand[] = [];
   #characters = 0;
   readonly #triggers = new Set<string>();

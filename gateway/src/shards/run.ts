@@ -51,6 +51,7 @@ import {
 } from "./messages.ts";
 import { isGatewaysCall } from "./pieces.ts";
 import { workToExecute } from "./prepared.ts";
+import { probePostponed } from "./probes.ts";
 import { Reply } from "./reply.ts";
 import { runOne, withHold } from "./run-one.ts";
 import { signalledShard } from "./signals.ts";
@@ -84,6 +85,7 @@ export async function runStatement(context: Context, work: Work): Promise<void> 
     try {
       context.checkCancel();
       end = await attempt(new Reply(context, work)).finally(() => context.transactions.nextKey.clear());
+      await (transactions.current?.reports.postponed.size && probePostponed(context));
       break;
     } catch (error) {
       if (error instanceof Refusal && tries === 0 && pool.endpoint !== undefined) {

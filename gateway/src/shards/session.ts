@@ -26,6 +26,10 @@ import { aimSetting } from "./descriptions.ts";
 import { runErrands } from "./errands.ts";
 import { FastPath } from "./fast-path/fast-path.ts";
 import { FetchedIds } from "./fetched-ids.ts";
+import { lineOf } from "./probe-line.ts";
+import { answerProbe } from "./probes.ts";
+import { noteBuilt } from "./indexes.ts";
+import { isProbe } from "./shard-session.ts";
 import { answerFunction } from "./functions.ts";
 import { asFailure, cancelled, Failure, failure } from "./messages.ts";
 import { type MovedWhole, unpack } from "./moving.ts";
@@ -120,6 +124,8 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
         const hasServer = shardSessions.all.some(({ session }) => session.branch.server !== undefined);
         return ask(shared.options.transport, own, sql, hasServer);
       },
+      probeLine: (shard) =>
+        lineOf(shard === map.home ? pool : shards.reach(shard, pool).pool, shared.options.transport),
       shardWorkingFor: (processId) => {
         const target = clients.branchOf(processId)?.link;
         return target instanceof ShardSession ? target.whole.worksAt : undefined;
@@ -249,7 +255,7 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
       const committed = error.field("D") === "committed";
       return error.with({
         C: committed ? "55000" : "40001",
-        M: "definitions or the map of shards have changed meanwhile",
+        M: error.field("D") === "raced" ? error.field("M") : "definitions or the map of shards have changed meanwhile",
         D: committed ? "A part of the request has been committed." : undefined,
         H: committed ? "Check what is left to do." : "Nothing was committed. You can repeat the transaction.",
       });
@@ -383,7 +389,7 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
 
   async answerFunction(shardSession: ShardSession, question: string, failed: Promise<void>): Promise<void> {
     this.#isAsked = true;
-    await answerFunction(this.#context, shardSession, question, failed);
+    await (isProbe(question) ? answerProbe : answerFunction)(this.#context, shardSession, question, failed);
     this.#isAsked = false;
   }
 
@@ -400,6 +406,7 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
   }
 
   reported(shardSession: ShardSession, text: string): void {
+    noteBuilt(this.#context, text);
     this.#context.transactions.current?.reports.hear(shardSession.shard, text);
   }
 

@@ -43,11 +43,14 @@ const codeHasRun = "QR014";
 
 /** Any function can raise such a notice, but not in the name of these routines. */
 const stampsRoutine = "tell_stamps";
-const questionRoutine = "ask_gateway";
+const questionRoutines: ReadonlySet<string | undefined> = new Set(["ask_gateway", "ask_probe"]);
 const reportRoutine = "shard_report";
 
 /** Instead of a function's question: its transaction has ended, so the other shards needn't keep its snapshots. */
 export const noMoreQuestions = "committed";
+
+/** Such a question leaves nothing on other shards, see probes.ts. */
+export const isProbe = (question: string): boolean => question.startsWith("probe ");
 
 type Options = {
   readonly hear?: Hear | undefined;
@@ -118,6 +121,10 @@ export class ShardSession implements Link {
   /** It has a request that the client may cancel. */
   get works(): boolean {
     return this.#pending !== undefined && this.#pending.firm !== true;
+  }
+
+  get isBusy(): boolean {
+    return this.#pending !== undefined;
   }
 
   /** As in its last ReadyForQuery. */
@@ -249,6 +256,11 @@ export class ShardSession implements Link {
     }
   }
 
+  /** Its request waits for an answer that won't come. Even a COMMIT has done nothing yet. */
+  abandon(): void {
+    void (this.#asking?.kept.length === 0 && this.#clients.cancelSession(this.session, () => {}));
+  }
+
   /** Cancels its request, which then fails with this error. If that ends first, the next one waits for the cancel request. */
   interrupt(reason: WireError): void {
     const { branch } = this.session;
@@ -295,7 +307,7 @@ export class ShardSession implements Link {
     const kept: Buffer[] = [];
     const asking = { kept, bytes: 0, fail };
     this.#asking = asking;
-    this.#transaction.hasAsked = question !== noMoreQuestions;
+    this.#transaction.hasAsked = isProbe(question) ? this.#transaction.hasAsked : question !== noMoreQuestions;
     this.wake();
     await Promise.resolve(); // not within this turn
     await this.whole.answerFunction(this, question, failed);
@@ -319,7 +331,7 @@ export class ShardSession implements Link {
 
   #note(text: string, routine: string | undefined): void {
     const [word, number = ""] = text.split(" ");
-    if (routine === questionRoutine || text === noMoreQuestions) {
+    if (questionRoutines.has(routine) || text === noMoreQuestions) {
       void this.#answer(text);
     } else if (routine === reportRoutine) {
       this.whole.reported(this, text);
@@ -347,7 +359,7 @@ export class ShardSession implements Link {
     }
     // The function's own pieces may raise notices. If those had to wait, it would never take its answer.
     const isAside =
-      notice !== undefined && notice.get("R") !== questionRoutine && notice.get("M") !== noMoreQuestions;
+      notice !== undefined && !questionRoutines.has(notice.get("R")) && notice.get("M") !== noMoreQuestions;
     if (this.#asking !== undefined && !(isAside && this.#asking.kept.length === 0)) {
       this.#asking.kept.push(message);
       this.#asking.bytes += message.length;

@@ -24,11 +24,11 @@ import { scramVerifier } from "@quorate/wire/scram.ts";
 import { askPlanner } from "./aside.ts";
 import type { End } from "./context.ts";
 import { copyIn, inOrder, totalOf } from "./copy.ts";
-import { existingIndex } from "./indexes.ts";
+import { existingIndex, takeFinishSql } from "./indexes.ts";
 import { aboutOf, isPlannedAside } from "./large.ts";
 import { Failure, failure, tagOf, typesOf, valuesOf, withoutPosition } from "./messages.ts";
 import type { Instead, Reply } from "./reply.ts";
-import type { Row } from "./shard-session.ts";
+import type { Row, ShardSession } from "./shard-session.ts";
 import type { Guards } from "./shard-sessions.ts";
 import { holdSnapshot } from "./snapshots.ts";
 import { kindOf, planned, type Scope } from "./statements.ts";
@@ -327,17 +327,24 @@ export async function runSteps(reply: Reply, routed: Routed): Promise<End> {
   const instead = await existingIndex(reply);
   const done: ShardName[] = [];
   let end: End;
-  for (const shard of inOrder(routed.scope.map)) {
+  let finishSql: string | undefined;
+  const step = async (shard: ShardName, run: (shardSession: ShardSession) => Promise<unknown>) => {
     try {
-      const shardSession = await transactions.outside(shard, { ...routed.guards, ...everywhere });
-      end = await reply.run(shardSession, reply.request(false, instead), end && unheard);
+      await run(await transactions.outside(shard, { ...routed.guards, ...everywhere }));
     } catch (error) {
-      throw error instanceof Failure
-        ? halfDone(error, kindOf(reply.work.statement.node), done, shard)
-        : error;
+      const kind = finishSql === undefined ? kindOf(reply.work.statement.node) : "unfinished";
+      throw error instanceof Failure ? halfDone(error, kind, done, shard) : error;
+    } finally {
+      finishSql ??= takeFinishSql(reply.context);
     }
     done.push(shard);
+  };
+  for (const shard of inOrder(routed.scope.map)) {
+    await step(shard, async (shardSession) => {
+      end = await reply.run(shardSession, reply.request(false, instead), end && unheard);
+    });
   }
+  await (finishSql && step(routed.scope.map.home, (home) => home.ask(finishSql as string)));
   return end;
 }
 
@@ -345,6 +352,7 @@ export async function runSteps(reply: Reply, routed: Routed): Promise<End> {
 const waysOn: Readonly<Record<string, string>> = {
   IndexStmt:
     "Repeat it with IF NOT EXISTS and the index's name: that builds what is missing or invalid on any shard.",
+  unfinished: "Drop the invalid index with DROP INDEX CONCURRENTLY IF EXISTS. Then create it again.",
   DropStmt: "Repeat it with IF EXISTS: that drops it on the other shards.",
 };
 

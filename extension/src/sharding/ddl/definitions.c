@@ -54,6 +54,7 @@
 #include "sharding/planner/planner.h"
 #include "sharding/session/session.h"
 #include "sharding/transaction/transaction.h"
+#include "sharding/unique/unique.h"
 #include "workflows/workflows.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_shard_table);
@@ -125,8 +126,8 @@ refuse(const char *what, const char *hint)
 			 shard_note_refusal()));
 }
 
-/* It commits on its way, so check_definitions() would come too late. */
-static void
+/* It commits on its way, so check_definitions() would come too late.  True: it may need probes. */
+static bool
 check_concurrent_index(IndexStmt *index, Oid table)
 {
 	Rows		rows = shard_rows_of(table);
@@ -134,18 +135,20 @@ check_concurrent_index(IndexStmt *index, Oid table)
 
 	shard_compare_map();
 	if (!index->unique || rows.kind != ROWS_SHARDED)
-		return;
-	key = get_attname(table, rows.key, false);
+		return false;
+	key = rows.key > 0 ? get_attname(table, rows.key, false) : "";
 	foreach_node(IndexElem, element, index->indexParams)
 	{
 		if (element->name != NULL && strcmp(element->name, key) == 0 &&
 			element->collation == NIL && element->opclass == NIL)
-			return;
+			return false;
 	}
+	if (shard_has_probes() && strcmp(index->accessMethod, "btree") == 0)
+		return true;
 	ereport(ERROR,
 			(errcode(ERRCODE_INVALID_TABLE_DEFINITION),
 			 errmsg("a unique index of the sharded table \"%s\" must contain its key", get_rel_name(table)),
-			 errhint("Add the column \"%s\" to it.", key)));
+			 errdetail("Other shards are asked only for a B-tree, and only with version 1.1 of quorate_sharding.")));
 }
 
 /*
@@ -160,8 +163,9 @@ build_concurrently(Utility *u, IndexStmt *index)
 												 RangeVarCallbackOwnsRelation, NULL);
 	Oid			schema = get_rel_namespace(table);
 	Oid			old = index->if_not_exists ? get_relname_relid(index->idxname, schema) : InvalidOid;
+	bool		is_probed = check_concurrent_index(index, table);
+	List	   *before = is_probed ? shard_before_concurrent_build(table, old) : NIL;
 
-	check_concurrent_index(index, table);
 	if (get_rel_relkind(old) == RELKIND_INDEX && IndexGetRelation(old, false) == table && !get_index_isvalid(old))
 	{
 		ReindexStmt *again = makeNode(ReindexStmt);
@@ -173,6 +177,8 @@ build_concurrently(Utility *u, IndexStmt *index)
 		u->pstmt->utilityStmt = (Node *) again;
 	}
 	run(u);
+	if (is_probed)
+		shard_after_concurrent_build(table, before);
 }
 
 static bool
@@ -320,6 +326,8 @@ check_definitions(List *created)
 			relations = lappend_oid(relations, object->objectId);
 	}
 	shard_check_touched(relations, !keys_unchecked);
+	foreach_oid(relation, relations)
+		shard_check_built(relation);
 }
 
 static void
@@ -332,6 +340,7 @@ run_definition(Utility *u)
 	bool		was_everywhere = shard_everywhere;
 	bool		was_after_writes = shard_is_after_writes;
 	Oid			unused_before = shard_unused_type_id;
+	List	   *unfinished = own.outer == NULL && IsA(node, AlterTableStmt) ? shard_unfinished_indexes() : NIL;
 
 	if (own.outer == NULL)
 	{
@@ -392,6 +401,8 @@ run_definition(Utility *u)
 			shard_run_own("UPDATE quorate.shard SET next_type_id = $1", 1, &type, &value, NULL);
 		}
 		check_definitions(own.created);
+		foreach_oid(index, unfinished)
+			shard_check_built(index);
 		shard_check_temporary_names();
 		shard_check_temporary_uses();
 		return;
@@ -455,6 +466,8 @@ run_other(Utility *u)
 		shard_check_notify();
 	else if (IsA(node, RefreshMatViewStmt))
 		shard_check_refresh((RefreshMatViewStmt *) node);
+	else if (IsA(node, ReindexStmt))
+		shard_check_reindex((ReindexStmt *) node);
 	else if (IsA(node, LockStmt))
 		shard_check_lock((LockStmt *) node);
 	else if (IsA(node, DoStmt))

@@ -57,6 +57,7 @@
 #include "sharding/executor/executor.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
+#include "sharding/unique/unique.h"
 
 /* Buckets fill unevenly.  The first one is full at about half of all places. */
 #define BUCKETS				256
@@ -284,19 +285,24 @@ draw_from_block(Relation sequence)
 static int64
 draw(Oid id, bool check_permissions)
 {
-	Relation	sequence;
+	uint32		setvals = shard_count_setvals(false);
 	int64		value;
 
 	if (!is_shard() || this_shard.is_home || shard_rows_of(id).kind == ROWS_LOCAL)
 	{
 		quorate_note_function(F_NEXTVAL);
-		return nextval_internal(id, check_permissions);
+		value = nextval_internal(id, check_permissions);
 	}
-	sequence = sequence_open(id, RowExclusiveLock);
-	if (check_permissions && pg_class_aclcheck(id, GetUserId(), ACL_USAGE | ACL_UPDATE) != ACLCHECK_OK)
-		aclcheck_error(ACLCHECK_NO_PRIV, OBJECT_SEQUENCE, RelationGetRelationName(sequence));
-	value = draw_from_block(sequence);
-	sequence_close(sequence, NoLock);
+	else
+	{
+		Relation	sequence = sequence_open(id, RowExclusiveLock);
+
+		if (check_permissions && pg_class_aclcheck(id, GetUserId(), ACL_USAGE | ACL_UPDATE) != ACLCHECK_OK)
+			aclcheck_error(ACLCHECK_NO_PRIV, OBJECT_SEQUENCE, RelationGetRelationName(sequence));
+		value = draw_from_block(sequence);
+		sequence_close(sequence, NoLock);
+	}
+	shard_note_draw(id, value, setvals);
 	return value;
 }
 
@@ -529,6 +535,7 @@ quorate_sql_setval(PG_FUNCTION_ARGS)
 				 shard_note_refusal()));
 	quorate_note_function(F_SETVAL_REGCLASS_INT8);
 	value = PG_NARGS() == 2 ? setval_oid(fcinfo) : setval3_oid(fcinfo);
+	(void) shard_count_setvals(true);
 	UnlockDatabaseObject(RelationRelationId, PG_GETARG_OID(0), 0, ShareLock);
 	return value;
 }

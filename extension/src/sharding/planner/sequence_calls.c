@@ -5,7 +5,8 @@
  *
  * Away from home, nextval() and identity columns must draw from blocks.  At
  * home, currval() and setval() need a check.  A planner hook replaces these
- * calls by the functions of executor/sequences.c.
+ * calls by the functions of executor/sequences.c.  In an INSERT into a sharded
+ * table all draws pass our functions, so that unique/marks.c knows them.
  *
  * COPY has no plan, and no hook.  It takes the defaults from this backend's
  * relation cache, so they are replaced there while it runs.  The catalog keeps
@@ -23,6 +24,7 @@
 #include "nodes/nodeFuncs.h"
 #include "optimizer/planner.h"
 #include "parser/parse_coerce.h"
+#include "parser/parsetree.h"
 #include "utils/builtins.h"
 #include "utils/fmgroids.h"
 #include "utils/inval.h"
@@ -32,6 +34,7 @@
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/planner/planner.h"
+#include "sharding/unique/unique.h"
 
 /* A running COPY.  Both lists have a text for each default of its table. */
 typedef struct Copy
@@ -84,7 +87,9 @@ own_function(const char *name, int nargs)
 {
 	Oid			types[] = {REGCLASSOID, INT8OID, BOOLOID};
 
-	if (strcmp(name, "next_identity") == 0)
+	if (strcmp(name, "drawn_uuid") == 0)
+		types[0] = UUIDOID;
+	if (strcmp(name, "next_identity") == 0 || strcmp(name, "drawn_uuid") == 0)
 		types[1] = INTERNALOID;
 	return GetSysCacheOid3(PROCNAMEARGSNSP, Anum_pg_proc_oid, CStringGetDatum(name),
 						   PointerGetDatum(buildoidvector(types, nargs)),
@@ -123,11 +128,47 @@ redirect(Node *node, void *context)
 	return node;
 }
 
+/* Away from home, sequences are redirected already. */
+static Node *
+note_draws(Node *node, void *context)
+{
+	FuncExpr   *call;
+
+	if (node != NULL && IsA(node, NextValueExpr))
+		return redirect_identity((NextValueExpr *) node);
+	if (node == NULL || IsA(node, Query))
+		return node;
+	node = expression_tree_mutator(node, note_draws, context);
+	call = (FuncExpr *) node;
+	if (IsA(node, FuncExpr) && call->funcid == F_NEXTVAL)
+		call->funcid = own_function("next_id", 1);
+	else if (IsA(node, FuncExpr) && call->funcresulttype == UUIDOID && shard_is_random_uuid(call->funcid))
+		return (Node *) makeFuncExpr(own_function("drawn_uuid", 2), UUIDOID, list_make2(call, makeNullConst(INTERNALOID, -1, InvalidOid)),
+									 InvalidOid, InvalidOid, COERCE_EXPLICIT_CALL);
+	return node;
+}
+
+/* A default is in the target list, or in the rows of VALUES. */
+static void
+note_draws_of(Query *query)
+{
+	foreach_node(CommonTableExpr, each, query->cteList)
+		note_draws_of(castNode(Query, each->ctequery));
+	if (query->commandType != CMD_INSERT ||
+		shard_rows_of(rt_fetch(query->resultRelation, query->rtable)->relid).kind != ROWS_SHARDED || !shard_has_probes())
+		return;
+	query->targetList = (List *) note_draws((Node *) query->targetList, NULL);
+	foreach_node(RangeTblEntry, entry, query->rtable)
+		entry->values_lists = (List *) note_draws((Node *) entry->values_lists, NULL);
+}
+
 static PlannedStmt *
 plan_with_blocks(Query *query, const char *text, int options, ParamListInfo params)
 {
 	if (is_shard() && must_be_redirected((Node *) query, NULL))
 		query = (Query *) redirect((Node *) query, NULL);
+	if (is_shard())
+		note_draws_of(query);
 	return (next_planner ? next_planner : standard_planner) (query, text, options, params);
 }
 

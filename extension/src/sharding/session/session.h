@@ -53,6 +53,7 @@ extern void shard_define_settings(void);
 extern bool shard_is_gateways_session(void);
 extern bool shard_is_spread(void);
 extern void shard_set_branch(const char *name);
+extern char *shard_branch_of(int pid);
 extern void shard_set_now(int64 unix_us);
 extern void shard_check_branch(TransactionStmt *statement);
 extern Size shard_branches_size(void);

@@ -36,6 +36,7 @@
 #include "sharding/planner/planner.h"
 #include "sharding/session/session.h"
 #include "sharding/transaction/transaction.h"
+#include "sharding/unique/unique.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_branch_of);
 PG_FUNCTION_INFO_V1(quorate_sql_superuser_asks);
@@ -303,9 +304,9 @@ assign_branch(const char *newval, void *extra)
 	SpinLockRelease(&branch->mutex);
 }
 
-/* (pid): its "quorate.branch", or NULL */
-Datum
-quorate_sql_branch_of(PG_FUNCTION_ARGS)
+/* Its "quorate.branch", the name that it has while it waits in a probe, or NULL */
+char *
+shard_branch_of(int pid)
 {
 	for (int i = 0; branches != NULL && i < MaxBackends; i++)
 	{
@@ -314,10 +315,20 @@ quorate_sql_branch_of(PG_FUNCTION_ARGS)
 		SpinLockAcquire(&branches[i].mutex);
 		branch = branches[i];
 		SpinLockRelease(&branches[i].mutex);
-		if (branch.pid == PG_GETARG_INT32(0) && NameStr(branch.name)[0] != '\0')
-			PG_RETURN_TEXT_P(cstring_to_text(NameStr(branch.name)));
+		if (branch.pid == pid && NameStr(branch.name)[0] != '\0')
+			return pstrdup(NameStr(branch.name));
 	}
-	PG_RETURN_NULL();
+	return shard_name_of_waiter(pid);
+}
+
+Datum
+quorate_sql_branch_of(PG_FUNCTION_ARGS)
+{
+	char	   *name = shard_branch_of(PG_GETARG_INT32(0));
+
+	if (name == NULL)
+		PG_RETURN_NULL();
+	PG_RETURN_TEXT_P(cstring_to_text(name));
 }
 
 Size

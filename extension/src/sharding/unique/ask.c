@@ -1,0 +1,593 @@
+/*-------------------------------------------------------------------------
+ *
+ * ask.c
+ *	  Probe a batch of values, and wait for rivals.
+ *
+ * The backend sends its question to the gateway, in the middle of its request.
+ * The gateway has the other shards search (search.c), and hands their verdict to
+ * quorate.answer_probes() on another connection.  That puts it into the asker's
+ * seat in shared memory.
+ *
+ * No search waits.  If an open transaction has a value, the asker sleeps and
+ * asks again.  From then on it is a waiter: it publishes its batch, and others
+ * pass over those rows.  That is safe because it withdraws them before its last
+ * probe.  So of two rivals one goes on, and the other waits for its end, as on
+ * one server.  Random pauses keep them from withdrawing together again and again.
+ *
+ * A waiter shows in quorate.waits(), and has its gateway look for deadlocks.
+ *
+ * Runs in client backends of a shard.  Locks: a spinlock for each seat.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/xact.h"
+#include "catalog/pg_type.h"
+#include "common/pg_prng.h"
+#include "funcapi.h"
+#include "libpq/libpq.h"
+#include "libpq/pqformat.h"
+#include "miscadmin.h"
+#include "storage/dsm.h"
+#include "storage/ipc.h"
+#include "storage/latch.h"
+#include "storage/lock.h"
+#include "storage/proc.h"
+#include "storage/shmem.h"
+#include "storage/spin.h"
+#include "utils/array.h"
+#include "utils/builtins.h"
+#include "utils/guc.h"
+#include "utils/inval.h"
+#include "utils/lsyscache.h"
+#include "utils/memutils.h"
+#include "utils/syscache.h"
+#include "utils/timestamp.h"
+#include "utils/wait_event.h"
+
+#include "clients/clients.h"
+#include "sharding/catalog/catalog.h"
+#include "sharding/guards/guards.h"
+#include "sharding/session/session.h"
+#include "sharding/unique/unique.h"
+
+#define ANSWER_BYTES		400
+#define LONGEST_PAUSE_MS	64
+
+/* A change of the map commits on all shards within this time. */
+#define STALE_MS			30000
+
+PG_FUNCTION_INFO_V1(quorate_sql_answer_probes);
+PG_FUNCTION_INFO_V1(quorate_sql_probe_waits);
+
+/* Of a backend that asks */
+typedef struct Seat
+{
+	slock_t		mutex;
+	int			pid;			/* 0: it doesn't */
+	Oid			database;
+	uint64		question;
+	char		answer[ANSWER_BYTES];	/* empty: none yet */
+	dsm_handle	rows;			/* of a waiter: an array of WaitersRow */
+	NameData	name;			/* of a waiter without "quorate.branch" */
+	NameData	holder;			/* whom it waits for */
+	TimestampTz since;
+} Seat;
+
+typedef struct WaitersRow
+{
+	uint64		definition;
+	Oid			table;
+	ItemPointerData row;
+} WaitersRow;
+
+typedef struct WaitersRows
+{
+	int			count;
+	WaitersRow	all[FLEXIBLE_ARRAY_MEMBER];
+} WaitersRows;
+
+static const char *const purposes[] = {"written", "after-all", "now", "unwritten", "built"};
+
+static Seat *seats = NULL;		/* by proc number */
+static bool gateway_answers = false;
+
+#define own_seat	(&seats[MyProcNumber])
+
+static uint32
+wait_event(void)
+{
+	static uint32 event = 0;
+
+	if (event == 0)
+		event = WaitEventExtensionNew("QuorateUnique");
+	return event;
+}
+
+bool
+shard_can_probe(void)
+{
+	return gateway_answers && seats != NULL && shard_is_gateways_session();
+}
+
+void
+shard_require_probes(Oid table)
+{
+	if (!shard_can_probe())
+		ereport(ERROR,
+				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+				 errmsg("this session cannot check the unique values of \"%s\" on the other shards", get_rel_name(table)),
+				 shard_is_gateways_session() ? errhint("Its gateway is of an older release. Upgrade that.") :
+				 errhint("Write the table through a gateway."),
+				 shard_note_refusal()));
+}
+
+/* A client can't make this setting.  It counts for one call, because a client's transaction may go on. */
+void
+shard_require_gateways_call(void)
+{
+	if (!is_shard() || seats == NULL || strcmp(GetConfigOption("quorate.deciding", false, false), "probe") != 0)
+		ereport(ERROR,
+				(errcode(ERRCODE_INSUFFICIENT_PRIVILEGE),
+				 errmsg("only a gateway can call this function")));
+	(void) set_config_option("quorate.deciding", "", PGC_USERSET, PGC_S_SESSION, GUC_ACTION_LOCAL, true, 0, false);
+}
+
+/*
+ * The question
+ */
+
+static void
+send_name(StringInfo into, const char *name)
+{
+	appendBinaryStringInfo(into, name, strlen(name) + 1);
+}
+
+/* Only one mark is completed at a time.  -1: none is unknown. */
+static int
+group_with_unknown_mark(Batch *batch)
+{
+	for (int i = 0; i < count_groups(batch); i++)
+	{
+		if (batch_groups(batch)[i].unknown_mark != 0)
+			return i;
+	}
+	return -1;
+}
+
+/* As search.c reads it.  An index that the statement has dropped meanwhile is left out. */
+static void
+write_question(StringInfo into, Batch *batch, Purpose purpose)
+{
+	bool	   *exists = palloc_array(bool, count_groups(batch));
+	int			bounded = group_with_unknown_mark(batch);
+
+	pq_sendint64(into, this_shard.schema_version);
+	pq_sendint32(into, bounded);
+	pq_sendint64(into, bounded >= 0 ? batch_groups(batch)[bounded].drawn : 0);
+	pq_sendint32(into, count_groups(batch));
+	for (int i = 0; i < count_groups(batch); i++)
+	{
+		UniqueIndex *index = &batch_groups(batch)[i].index;
+
+		exists[i] = SearchSysCacheExists1(RELOID, ObjectIdGetDatum(index->oid));
+		send_name(into, exists[i] ? get_namespace_name(get_rel_namespace(index->table)) : "");
+		send_name(into, exists[i] ? get_rel_name(index->table) : "");
+		pq_sendint64(into, index->definition);
+		/* Others come and go CONCURRENTLY, one shard after the other. */
+		pq_sendbyte(into, index->has_constraint || purpose == PROBE_BUILT);
+	}
+	for (int i = 0; i < count_entries(batch); i++)
+	{
+		ProbeEntry *entry = &batch_entries(batch)[i];
+
+		if (entry->group < 0 || !exists[entry->group])
+			continue;
+		pq_sendint32(into, i);
+		pq_sendint32(into, entry->group);
+		pq_sendint32(into, entry->length);
+		pq_sendbytes(into, batch->values.data + entry->offset, entry->length);
+	}
+}
+
+/* A gateway believes only this routine, see gateway/src/shards/shard-session.ts.  "name": it is to look for a deadlock. */
+static void
+ask_probe(Batch *batch, Purpose purpose, const char *name)
+{
+	uint64		number = pg_prng_uint64(&pg_global_prng_state);
+	StringInfoData question;
+	char	   *hex;
+
+	initStringInfo(&question);
+	write_question(&question, batch, purpose);
+	hex = palloc0(2 * question.len + 1);
+	hex_encode(question.data, question.len, hex);
+
+	SpinLockAcquire(&own_seat->mutex);
+	own_seat->pid = MyProcPid;
+	own_seat->database = MyDatabaseId;
+	own_seat->question = number;
+	own_seat->answer[0] = '\0';
+	SpinLockRelease(&own_seat->mutex);
+	ereport(INFO,
+			(errcode(ERRCODE_QUORATE_CODE_HAS_RUN),
+			 errmsg_internal("probe %s %d:" UINT64_FORMAT " " INT64_FORMAT " " INT64_FORMAT " %s %s", purposes[purpose],
+							 MyProcNumber, number, this_shard.low, this_shard.high, hex, name),
+			 errhidecontext(true), errhidestmt(true)));
+	pq_flush();
+}
+
+/* A gateway answers, cancels us, or goes away. */
+static void
+await_answer(char *answer)
+{
+	for (;;)
+	{
+		SpinLockAcquire(&own_seat->mutex);
+		memcpy(answer, own_seat->answer, ANSWER_BYTES);
+		SpinLockRelease(&own_seat->mutex);
+		if (answer[0] != '\0')
+			return;
+		if ((WaitLatch(MyLatch, WL_LATCH_SET | WL_TIMEOUT | WL_EXIT_ON_PM_DEATH, 1000, wait_event()) & WL_TIMEOUT) != 0 &&
+			!pq_check_connection())
+			ClientConnectionLost = InterruptPending = true;
+		ResetLatch(MyLatch);
+		CHECK_FOR_INTERRUPTS();
+	}
+}
+
+/* (answers): each is a seat, a colon, the question's number, a space, and the verdict.  Gives "t" or "f" for each. */
+Datum
+quorate_sql_answer_probes(PG_FUNCTION_ARGS)
+{
+	Datum	   *texts;
+	int			count;
+	StringInfoData taken;
+
+	shard_require_gateways_call();
+	deconstruct_array_builtin(PG_GETARG_ARRAYTYPE_P(0), TEXTOID, &texts, NULL, &count);
+	initStringInfo(&taken);
+	for (int i = 0; i < count; i++)
+	{
+		char	   *rest = TextDatumGetCString(texts[i]);
+		uint64		seat = strtou64(rest, &rest, 10);
+		uint64		question = *rest == ':' ? strtou64(rest + 1, &rest, 10) : 0;
+		bool		waits = false;
+
+		if (seat < MaxBackends && rest[0] == ' ' && rest[1] != '\0')
+		{
+			SpinLockAcquire(&seats[seat].mutex);
+			waits = seats[seat].pid != 0 && seats[seat].question == question;
+			if (waits)
+				strlcpy(seats[seat].answer, rest + 1, ANSWER_BYTES);
+			SpinLockRelease(&seats[seat].mutex);
+		}
+		if (waits)
+			SetLatch(&GetPGProcByNumber(seat)->procLatch);
+		appendStringInfo(&taken, "%s%c", i > 0 ? "\n" : "", waits ? 't' : 'f');
+	}
+	PG_RETURN_TEXT_P(cstring_to_text(taken.data));
+}
+
+/*
+ * Waiters
+ */
+
+static int
+compare_rows(const void *left, const void *right)
+{
+	return memcmp(left, right, offsetof(WaitersRow, row) + sizeof(ItemPointerData));
+}
+
+static dsm_segment *
+publish_rows(Batch *batch)
+{
+	dsm_segment *segment = dsm_create(offsetof(WaitersRows, all) + count_entries(batch) * sizeof(WaitersRow), 0);
+	WaitersRows *rows = dsm_segment_address(segment);
+
+	rows->count = count_entries(batch);
+	for (int i = 0; i < rows->count; i++)
+	{
+		ProbeEntry *entry = &batch_entries(batch)[i];
+		UniqueIndex *index = &batch_groups(batch)[entry->group].index;
+
+		rows->all[i] = (WaitersRow) {index->definition, index->table, entry->row};
+	}
+	qsort(rows->all, rows->count, sizeof(WaitersRow), compare_rows);
+	SpinLockAcquire(&own_seat->mutex);
+	own_seat->rows = dsm_segment_handle(segment);
+	SpinLockRelease(&own_seat->mutex);
+	return segment;
+}
+
+static void
+withdraw_rows(dsm_segment *segment)
+{
+	SpinLockAcquire(&own_seat->mutex);
+	own_seat->rows = DSM_HANDLE_INVALID;
+	SpinLockRelease(&own_seat->mutex);
+	dsm_detach(segment);
+}
+
+static bool
+find_seat(int pid, Seat *copy)
+{
+	for (int i = 0; seats != NULL && pid != 0 && i < MaxBackends; i++)
+	{
+		if (seats[i].pid != pid)
+			continue;
+		SpinLockAcquire(&seats[i].mutex);
+		*copy = seats[i];
+		SpinLockRelease(&seats[i].mutex);
+		if (copy->pid == pid)
+			return true;
+	}
+	return false;
+}
+
+/* True: that backend will probe this row's value again, or roll the row back. */
+bool
+shard_is_waiters_row(int pid, const UniqueIndex *index, ItemPointer row)
+{
+	WaitersRow	wanted = {index->definition, index->table, *row};
+	dsm_segment *segment;
+	WaitersRows *rows;
+	Seat		seat;
+	Seat		later;
+	bool		found;
+
+	if (!find_seat(pid, &seat) || seat.rows == DSM_HANDLE_INVALID || (segment = dsm_attach(seat.rows)) == NULL)
+		return false;
+	/* The handle may have become another segment's. */
+	rows = dsm_segment_address(segment);
+	found = find_seat(pid, &later) && later.rows == seat.rows &&
+		bsearch(&wanted, rows->all, rows->count, sizeof(WaitersRow), compare_rows) != NULL;
+	dsm_detach(segment);
+	return found;
+}
+
+/* NULL: it doesn't wait in a probe. */
+char *
+shard_name_of_waiter(int pid)
+{
+	Seat		seat;
+
+	return find_seat(pid, &seat) && seat.since != 0 ? pstrdup(NameStr(seat.name)) : NULL;
+}
+
+/* A name begins with the transaction's start, see gateway/src/shards/deadlocks.ts. */
+static void
+note_wait(const char *holder, TimestampTz since)
+{
+	NameData	names[2];
+
+	namestrcpy(&names[0], psprintf("%.6f on %s: %d", (GetCurrentTransactionStartTimestamp() + UNIX_EPOCH_US) / 1e6,
+								   NameStr(this_shard.name), MyProcPid));
+	namestrcpy(&names[1], holder);
+	SpinLockAcquire(&own_seat->mutex);
+	own_seat->name = names[0];
+	own_seat->holder = names[1];
+	own_seat->since = since;
+	SpinLockRelease(&own_seat->mutex);
+}
+
+/* (pid, holder, since) */
+Datum
+quorate_sql_probe_waits(PG_FUNCTION_ARGS)
+{
+	ReturnSetInfo *set = (ReturnSetInfo *) fcinfo->resultinfo;
+
+	InitMaterializedSRF(fcinfo, 0);
+	for (int i = 0; seats != NULL && i < MaxBackends; i++)
+	{
+		Seat		seat;
+
+		if (find_seat(seats[i].pid, &seat) && seat.database == MyDatabaseId && seat.since != 0 && NameStr(seat.holder)[0] != '\0')
+			tuplestore_putvalues(set->setResult, set->setDesc,
+								 (Datum[]) {Int32GetDatum(seat.pid), CStringGetTextDatum(NameStr(seat.holder)), TimestampTzGetDatum(seat.since)},
+								 (bool[]) {false, false, false});
+	}
+	return (Datum) 0;
+}
+
+/*
+ * A definition has locked the table on another shard, and waits for us here.
+ * We give way, and a gateway repeats our statement if it can.
+ */
+static void
+check_not_in_way(Batch *batch)
+{
+	LockData   *locks = GetLockStatusData();
+
+	for (int i = 0; i < locks->nelements; i++)
+	{
+		LockInstanceData *lock = &locks->locks[i];
+
+		for (int j = 0; lock->waitLockMode == AccessExclusiveLock && j < count_groups(batch); j++)
+		{
+			if (lock->locktag.locktag_type == LOCKTAG_RELATION && lock->locktag.locktag_field1 == MyDatabaseId &&
+				lock->locktag.locktag_field2 == batch_groups(batch)[j].index.table)
+				ereport(ERROR,
+						(errcode(ERRCODE_QUORATE_OTHER_MAP),
+						 errmsg("\"%s\" is about to get another definition", get_rel_name(lock->locktag.locktag_field2)),
+						 quorate_request_has_committed() ? errdetail_internal("committed") : 0,
+						 shard_note_refusal()));
+		}
+	}
+}
+
+/*
+ * The probe
+ */
+
+/* What follows this word at the start of an answer, or NULL */
+static const char *
+after(const char *answer, const char *word)
+{
+	int			length = strlen(word);
+
+	if (strncmp(answer, word, length) != 0)
+		return NULL;
+	return answer[length] == ' ' ? answer + length + 1 : answer[length] == '\0' ? "" : NULL;
+}
+
+/* No EXCEPTION block may hide it: the transaction may have failed on another shard. */
+pg_noreturn static void
+raise_trouble(int code, const char *message)
+{
+	ereport(ERROR,
+			(errcode(code),
+			 errmsg_internal("%s", message),
+			 errcontext("while checking unique values on the other shards"),
+			 shard_note_refusal()));
+}
+
+static void
+complete_mark(Batch *batch, const char *text)
+{
+	int			number = group_with_unknown_mark(batch);
+	char	   *rest = unconstify(char *, text);
+	int64		bounds[4];
+
+	if (number < 0 || text[0] == '\0')
+		return;
+	for (int i = 0; i < lengthof(bounds); i++)
+		bounds[i] = strtoi64(rest, &rest, 10);
+	shard_complete_mark(&batch_groups(batch)[number].index, batch_groups(batch)[number].unknown_mark, bounds);
+}
+
+static void
+pause_for(int tries)
+{
+	int			longest = Min(LONGEST_PAUSE_MS, 2 << Min(tries, 8));
+
+	(void) WaitLatch(MyLatch, WL_TIMEOUT | WL_EXIT_ON_PM_DEATH, pg_prng_int64_range(&pg_global_prng_state, 1, longest), wait_event());
+	CHECK_FOR_INTERRUPTS();
+	AcceptInvalidationMessages();
+	shard_require_shard();
+}
+
+static int
+probe(Batch *batch, Purpose purpose)
+{
+	dsm_segment *published = NULL;
+	TimestampTz since = 0;
+	TimestampTz stale_since = 0;
+	TimestampTz looked_at = 0;
+
+	for (int tries = 0;; tries++)
+	{
+		bool		looks = since != 0 && TimestampDifferenceExceeds(Max(since, looked_at), GetCurrentTimestamp(), DeadlockTimeout);
+		char		answer[ANSWER_BYTES];
+		const char *rest;
+		bool		is_stale;
+
+		MemoryContextReset(CurrentMemoryContext);
+		ask_probe(batch, purpose, looks ? shard_branch_of(MyProcPid) : "");
+		await_answer(answer);
+		looked_at = looks ? GetCurrentTimestamp() : looked_at;
+		if ((rest = after(answer, "error")) != NULL && strlen(rest) > 6)
+			raise_trouble(MAKE_SQLSTATE(rest[0], rest[1], rest[2], rest[3], rest[4]), rest + 6);
+		if (after(answer, "open") == NULL && after(answer, "locked") == NULL && after(answer, "stale") == NULL)
+		{
+			bool		was_published = published != NULL;
+
+			if (was_published)
+				withdraw_rows(published);
+			published = NULL;
+			if ((rest = after(answer, "taken")) != NULL && atoi(rest) >= 0 && atoi(rest) < count_entries(batch))
+				return atoi(rest);
+			if (after(answer, "later") != NULL && purpose < PROBE_NOW)
+				return POSTPONED;
+			if (after(answer, "later") != NULL && purpose == PROBE_UNWRITTEN)
+				return ALL_FREE;
+			if ((rest = after(answer, "free")) == NULL)
+				elog(ERROR, "unexpected answer to a probe: \"%s\"", answer);
+			if (was_published)
+				continue;
+			complete_mark(batch, rest);
+			return ALL_FREE;
+		}
+
+		is_stale = after(answer, "stale") != NULL;
+		since = since != 0 ? since : GetCurrentTimestamp();
+		stale_since = !is_stale ? 0 : stale_since != 0 ? stale_since : GetCurrentTimestamp();
+		if (is_stale && TimestampDifferenceExceeds(stale_since, GetCurrentTimestamp(), STALE_MS))
+			raise_trouble(ERRCODE_T_R_SERIALIZATION_FAILURE, "the shards still have different maps or definitions");
+		if (LockTimeout > 0 && TimestampDifferenceExceeds(since, GetCurrentTimestamp(), LockTimeout))
+			ereport(ERROR, (errcode(ERRCODE_LOCK_NOT_AVAILABLE), errmsg("canceling statement due to lock timeout")));
+		if (after(answer, "locked") != NULL)
+			check_not_in_way(batch);
+		note_wait(is_stale ? "" : strchr(answer, ' ') != NULL ? strchr(answer, ' ') + 1 : "", since);
+		if (published == NULL && purpose <= PROBE_NOW)
+			published = publish_rows(batch);
+		pause_for(tries);
+	}
+}
+
+static void
+leave_seat(int code, Datum arg)
+{
+	SpinLockAcquire(&own_seat->mutex);
+	own_seat->pid = 0;
+	own_seat->rows = DSM_HANDLE_INVALID;
+	own_seat->since = 0;
+	SpinLockRelease(&own_seat->mutex);
+}
+
+/* Gives ALL_FREE, POSTPONED, or the first entry whose value another shard has. */
+int
+shard_probe(Batch *batch, Purpose purpose)
+{
+	MemoryContext memory;
+	MemoryContext old;
+	int			result;
+
+	if (count_entries(batch) == 0)
+		return ALL_FREE;
+	shard_require_shard();
+	shard_require_probes(batch_groups(batch)->index.table);
+	memory = AllocSetContextCreate(CurrentMemoryContext, "quorate question", ALLOCSET_DEFAULT_SIZES);
+	old = MemoryContextSwitchTo(memory);
+	PG_ENSURE_ERROR_CLEANUP(leave_seat, (Datum) 0);
+	{
+		result = probe(batch, purpose);
+	}
+	PG_END_ENSURE_ERROR_CLEANUP(leave_seat, (Datum) 0);
+	leave_seat(0, (Datum) 0);
+	MemoryContextSwitchTo(old);
+	MemoryContextDelete(memory);
+	return result;
+}
+
+Size
+shard_seats_size(void)
+{
+	return mul_size(MaxBackends, sizeof(Seat));
+}
+
+void
+shard_attach_seats(void)
+{
+	bool		found;
+
+	seats = ShmemInitStruct("quorate probes", shard_seats_size(), &found);
+	if (found)
+		return;
+	memset(seats, 0, shard_seats_size());
+	for (int i = 0; i < MaxBackends; i++)
+		SpinLockInit(&seats[i].mutex);
+}
+
+/* Outside the prefix "quorate", because a server of release 0.1 refuses a login with an unknown name in it. */
+void
+shard_define_probes(void)
+{
+	DefineCustomBoolVariable("quorate_sharding.probes",
+							 "This connection's gateway asks the other shards for unique values.",
+							 NULL,
+							 &gateway_answers, false,
+							 PGC_BACKEND, GUC_NO_SHOW_ALL | GUC_NOT_IN_SAMPLE | GUC_DISALLOW_IN_FILE,
+							 NULL, NULL, NULL);
+}

@@ -1,0 +1,271 @@
+/*-------------------------------------------------------------------------
+ *
+ * built.c
+ *	  Check the rows of a new index.
+ *
+ * Shards build an index one after the other, home first.  Each then probes all
+ * of its rows on those before it.  That compares any two rows: a write after
+ * the build has its own probe, and the check sees one from before.
+ *
+ * CONCURRENTLY, each shard commits by itself.  So home's index stays invalid
+ * until the gateway has heard from all, and calls quorate.finish_index().  As
+ * on one server, a build that fails leaves an invalid index that clients see.
+ * REINDEX would make that valid without a check, so it is refused.
+ *
+ * Runs in client backends of a shard.  Locks: those of the build.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/genam.h"
+#include "access/htup_details.h"
+#include "access/table.h"
+#include "access/tableam.h"
+#include "access/xact.h"
+#include "catalog/index.h"
+#include "catalog/namespace.h"
+#include "catalog/pg_type.h"
+#include "commands/defrem.h"
+#include "executor/executor.h"
+#include "miscadmin.h"
+#include "storage/lmgr.h"
+#include "utils/fmgroids.h"
+#include "utils/guc.h"
+#include "utils/inval.h"
+#include "utils/lsyscache.h"
+#include "utils/memutils.h"
+#include "utils/rel.h"
+#include "utils/snapmgr.h"
+
+#include "sharding/catalog/catalog.h"
+#include "sharding/guards/guards.h"
+#include "sharding/session/session.h"
+#include "sharding/unique/unique.h"
+
+PG_FUNCTION_INFO_V1(quorate_sql_finish_index);
+
+/* NULL: this relation is no index that needs probes. */
+static UniqueIndex *
+probed_index(Oid oid)
+{
+	Oid			owner = get_rel_relkind(oid) == RELKIND_INDEX ? IndexGetRelation(oid, true) : InvalidOid;
+	UniqueIndex *found = NULL;
+	Relation	table;
+
+	if (shard_rows_of(owner).kind != ROWS_SHARDED || shard_has_all_keys() ||
+		(table = try_table_open(owner, AccessShareLock)) == NULL)
+		return NULL;
+	foreach_ptr(UniqueIndex, index, shard_unique_indexes(table))
+		found = index->oid == oid && index->is_probed ? index : found;
+	table_close(table, AccessShareLock);
+	return found;
+}
+
+/* A row may have left this shard since the scan began, and another shard may have its value now. */
+static void
+check_batch(Relation table, Batch *batch)
+{
+	int			taken;
+
+	while ((taken = shard_probe(batch, PROBE_BUILT)) != ALL_FREE)
+	{
+		Datum		values[INDEX_MAX_KEYS];
+		bool		nulls[INDEX_MAX_KEYS];
+		const UniqueIndex *index = shard_values_of_entry(batch, taken, values, nulls);
+		TupleTableSlot *row = table_slot_create(table, NULL);
+		TransactionId holder;
+		Presence	presence = shard_find_value(table, index, values, nulls, row, &holder);
+
+		ExecDropSingleTupleTableSlot(row);
+		if (presence == VALUE_TAKEN)
+			shard_raise_duplicate(index, values, nulls, true);
+		if (presence == VALUE_OPEN)
+			XactLockTableWait(holder, table, NULL, XLTW_None);
+		else
+			batch_entries(batch)[taken].group = -1;
+	}
+	shard_empty_batch(batch);
+}
+
+/* As a build does, it runs the index's functions as the table's owner. */
+static void
+check_rows(UniqueIndex *index)
+{
+	Relation	table = table_open(index->table, AccessShareLock);
+	Snapshot	snapshot = RegisterSnapshot(GetLatestSnapshot());
+	TableScanDesc scan = table_beginscan(table, snapshot, 0, NULL);
+	TupleTableSlot *row = table_slot_create(table, NULL);
+	MemoryContext memory = AllocSetContextCreate(CurrentMemoryContext, "quorate built rows", ALLOCSET_DEFAULT_SIZES);
+	Batch	   *batch = shard_new_batch();
+	int			level = NewGUCNestLevel();
+	IndexReader *reader;
+	Oid			user;
+	int			security;
+
+	GetUserIdAndSecContext(&user, &security);
+	SetUserIdAndSecContext(table->rd_rel->relowner, security | SECURITY_RESTRICTED_OPERATION);
+	RestrictSearchPath();
+	PushActiveSnapshot(snapshot);
+	reader = shard_index_reader(index);
+	while (table_scan_getnextslot(scan, ForwardScanDirection, row))
+	{
+		MemoryContext old = MemoryContextSwitchTo(memory);
+
+		CHECK_FOR_INTERRUPTS();
+		if (shard_read_index_values(reader, row))
+			(void) shard_add_to_batch(batch, reader, &row->tts_tid);
+		if (is_full_batch(batch))
+			check_batch(table, batch);
+		if (reader->state != NULL)
+			ResetPerTupleExprContext(reader->state);
+		MemoryContextSwitchTo(old);
+		MemoryContextReset(memory);
+	}
+	check_batch(table, batch);
+	PopActiveSnapshot();
+	AtEOXact_GUC(false, level);
+	SetUserIdAndSecContext(user, security);
+	MemoryContextDelete(memory);
+	ExecDropSingleTupleTableSlot(row);
+	table_endscan(scan);
+	UnregisterSnapshot(snapshot);
+	table_close(table, NoLock);
+}
+
+/* A definition has made this relation, or has made it valid. */
+void
+shard_check_built(Oid relation)
+{
+	UniqueIndex *index = this_shard.is_home ? NULL : probed_index(relation);
+
+	if (index != NULL && index->is_valid)
+		check_rows(index);
+}
+
+/* The invalid unique indexes of sharded tables.  A rewrite of its table makes one valid. */
+List *
+shard_unfinished_indexes(void)
+{
+	Relation	catalog = table_open(IndexRelationId, AccessShareLock);
+	List	   *found = NIL;
+	ScanKeyData key;
+	SysScanDesc scan;
+	HeapTuple	row;
+
+	ScanKeyInit(&key, Anum_pg_index_indisvalid, BTEqualStrategyNumber, F_BOOLEQ, BoolGetDatum(false));
+	scan = systable_beginscan(catalog, InvalidOid, false, NULL, 1, &key);
+	while ((row = systable_getnext(scan)) != NULL)
+	{
+		Form_pg_index index = (Form_pg_index) GETSTRUCT(row);
+
+		if (index->indisunique && get_rel_relkind(index->indrelid) == RELKIND_RELATION &&
+			shard_rows_of(index->indrelid).kind == ROWS_SHARDED)
+			found = lappend_oid(found, index->indexrelid);
+	}
+	systable_endscan(scan);
+	table_close(catalog, AccessShareLock);
+	return found;
+}
+
+/* It looks at the catalog, because a build that has failed early leaves an index that takes no entries. */
+static void
+refuse_unfinished(Oid index)
+{
+	Oid			type = OIDOID;
+	Datum		value = ObjectIdGetDatum(index);
+
+	if (shard_has_probes() && !shard_has_all_keys())
+		shard_run_own("SELECT quorate.refuse_unfinished($1)", 1, &type, &value, NULL);
+}
+
+void
+shard_check_reindex(ReindexStmt *statement)
+{
+	Oid			named = statement->relation != NULL ? RangeVarGetRelid(statement->relation, NoLock, true) : InvalidOid;
+	bool		is_concurrent = false;
+
+	foreach_node(DefElem, option, statement->params)
+		is_concurrent |= strcmp(option->defname, "concurrently") == 0 && defGetBoolean(option);
+	/* These skip invalid indexes. */
+	if (statement->kind == REINDEX_OBJECT_SYSTEM || (is_concurrent && statement->kind != REINDEX_OBJECT_INDEX))
+		return;
+	foreach_oid(index, shard_unfinished_indexes())
+	{
+		if (statement->kind == REINDEX_OBJECT_INDEX ? index == named :
+			statement->kind == REINDEX_OBJECT_SCHEMA ? get_rel_namespace(index) == get_namespace_oid(statement->name, true) :
+			statement->kind != REINDEX_OBJECT_TABLE || IndexGetRelation(index, true) == named ||
+			get_rel_relkind(named) == RELKIND_PARTITIONED_TABLE)
+			refuse_unfinished(index);
+	}
+}
+
+/*
+ * For a unique index that may lack the key.  The build waits for all writers
+ * before it takes entries, so by then all have the trigger.  "existing": what
+ * IF NOT EXISTS has found.  Gives the table's indexes, in memory that outlasts
+ * the build's commits.
+ */
+List *
+shard_before_concurrent_build(Oid oid, Oid existing)
+{
+	Oid			type = OIDOID;
+	Datum		value = ObjectIdGetDatum(oid);
+	Relation	table = table_open(oid, NoLock);
+	MemoryContext old = MemoryContextSwitchTo(PortalContext);
+	List	   *indexes = RelationGetIndexList(table);
+
+	MemoryContextSwitchTo(old);
+	table_close(table, NoLock);
+	if (!shard_has_all_keys())
+		shard_require_probes(oid);
+	if (list_member_oid(indexes, existing) && !get_index_isvalid(existing))
+		refuse_unfinished(existing);
+	shard_run_own("SELECT quorate.add_probes($1, 0)", 1, &type, &value, NULL);
+	return indexes;
+}
+
+/* The transaction that makes the index valid is still open. */
+void
+shard_after_concurrent_build(Oid oid, List *before)
+{
+	Relation	table;
+	List	   *indexes;
+
+	CommandCounterIncrement();
+	table = table_open(oid, ShareUpdateExclusiveLock);
+	indexes = list_difference_oid(RelationGetIndexList(table), before);
+	table_close(table, NoLock);
+	shard_require_shard();
+	foreach_oid(index, indexes)
+	{
+		shard_check_built(index);
+		if (this_shard.is_home && probed_index(index) != NULL)
+		{
+			index_set_state_flags(index, INDEX_DROP_CLEAR_VALID);
+			shard_report(psprintf("index %u", index));
+		}
+	}
+}
+
+/* (index), at home */
+Datum
+quorate_sql_finish_index(PG_FUNCTION_ARGS)
+{
+	Oid			table = IndexGetRelation(PG_GETARG_OID(0), true);
+	UniqueIndex *index;
+
+	shard_require_gateways_call();
+	if (OidIsValid(table))
+		LockRelationOid(table, ShareUpdateExclusiveLock);
+	shard_compare_map();
+	index = probed_index(PG_GETARG_OID(0));
+	if (index == NULL)
+		ereport(ERROR,
+				(errcode(ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE),
+				 errmsg("the index was dropped while other shards built it")));
+	if (!index->is_valid)
+		index_set_state_flags(index->oid, INDEX_CREATE_SET_VALID);
+	CacheInvalidateRelcacheByRelid(table);
+	PG_RETURN_VOID();
+}

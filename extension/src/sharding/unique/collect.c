@@ -1,0 +1,430 @@
+/*-------------------------------------------------------------------------
+ *
+ * collect.c
+ *	  Collect the values that a statement has written.
+ *
+ * An internal AFTER trigger sees each new row, whatever has written it.  The
+ * values go into the batch of the query or command whose triggers are firing,
+ * and are probed when that ends.  So an EXCEPTION block catches the error, as
+ * on one server.  A deferrable constraint has a trigger of its own, which
+ * SET CONSTRAINTS takes for one of the constraint's.
+ *
+ * While the transaction is busy on other shards, its gateway postpones the
+ * probe.  The batch then goes into a temporary file, and the gateway calls
+ * quorate.probe_postponed() before it answers its client.  No transaction
+ * commits or is prepared with a value that hasn't passed.
+ *
+ * Runs in client backends of a shard.  Locks: ShareRowExclusiveLock on a table
+ * that gets a trigger.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/htup_details.h"
+#include "access/tableam.h"
+#include "access/xact.h"
+#include "catalog/dependency.h"
+#include "catalog/pg_constraint.h"
+#include "catalog/pg_trigger.h"
+#include "commands/trigger.h"
+#include "executor/executor.h"
+#include "nodes/makefuncs.h"
+#include "storage/buffile.h"
+#include "tcop/utility.h"
+#include "utils/datum.h"
+#include "utils/lsyscache.h"
+#include "utils/memutils.h"
+#include "utils/rel.h"
+#include "utils/resowner.h"
+#include "utils/snapmgr.h"
+#include "utils/syscache.h"
+
+#include "clients/clients.h"
+#include "sharding/catalog/catalog.h"
+#include "sharding/guards/guards.h"
+#include "sharding/session/session.h"
+#include "sharding/unique/unique.h"
+
+PG_FUNCTION_INFO_V1(quorate_sql_collect_values);
+PG_FUNCTION_INFO_V1(quorate_sql_add_probe_trigger);
+PG_FUNCTION_INFO_V1(quorate_sql_probe_postponed);
+
+/* A query or command whose triggers are firing.  Outside of all, those of the commit are. */
+typedef struct Firing
+{
+	EState	   *state;
+	MemoryContext memory;
+	Batch	   *batch;
+} Firing;
+
+typedef struct Postponed
+{
+	SubTransactionId made_in;
+	int			file;
+	off_t		offset;
+	int			lengths[3];
+} Postponed;
+
+static Firing firing;
+
+static BufFile *postponed_file = NULL;
+static List *postponed = NIL;
+
+static ExecutorFinish_hook_type next_ExecutorFinish = NULL;
+static ProcessUtility_hook_type next_ProcessUtility = NULL;
+
+static void
+postpone(Batch *batch)
+{
+	StringInfo	parts[] = {&batch->groups, &batch->entries, &batch->values};
+	MemoryContext old = MemoryContextSwitchTo(TopTransactionContext);
+	Postponed  *place = palloc_object(Postponed);
+
+	if (postponed_file == NULL)
+	{
+		ResourceOwner owner = CurrentResourceOwner;
+
+		CurrentResourceOwner = TopTransactionResourceOwner;
+		postponed_file = BufFileCreateTemp(false);
+		CurrentResourceOwner = owner;
+	}
+	/* Batches that were read back, or rolled back, leave the position anywhere. */
+	if (postponed != NIL)
+	{
+		Postponed  *last = llast(postponed);
+
+		if (BufFileSeek(postponed_file, last->file, last->offset + last->lengths[0] + last->lengths[1] + last->lengths[2], SEEK_SET) != 0)
+			elog(ERROR, "could not seek in the file of postponed probes");
+	}
+	place->made_in = GetCurrentSubTransactionId();
+	BufFileTell(postponed_file, &place->file, &place->offset);
+	for (int i = 0; i < lengthof(parts); i++)
+	{
+		place->lengths[i] = parts[i]->len;
+		BufFileWrite(postponed_file, parts[i]->data, parts[i]->len);
+	}
+	postponed = lappend(postponed, place);
+	MemoryContextSwitchTo(old);
+}
+
+pg_noreturn static void
+refuse(Batch *batch, int entry)
+{
+	Datum		values[INDEX_MAX_KEYS];
+	bool		nulls[INDEX_MAX_KEYS];
+
+	/* The value was free before the row was written.  A gateway repeats the statement if it can. */
+	if (batch_groups(batch)[batch_entries(batch)[entry].group].skips_conflicts)
+		ereport(ERROR,
+				(errcode(ERRCODE_QUORATE_OTHER_MAP),
+				 errmsg("another shard has taken a unique value meanwhile"),
+				 errdetail_internal(quorate_request_has_committed() ? "committed" : "raced"),
+				 shard_note_refusal()));
+	shard_raise_duplicate(shard_values_of_entry(batch, entry, values, nulls), values, nulls, false);
+}
+
+static void
+check_batch(Batch *batch, Purpose purpose)
+{
+	int			result;
+
+	for (int i = 0; purpose == PROBE_WRITTEN && i < count_groups(batch); i++)
+	{
+		if (batch_groups(batch)[i].index.is_deferrable || shard_everywhere)
+			purpose = PROBE_AFTER_ALL;
+	}
+	result = shard_probe(batch, purpose);
+	if (result == POSTPONED)
+		postpone(batch);
+	else if (result != ALL_FREE)
+		refuse(batch, result);
+	shard_empty_batch(batch);
+}
+
+static void
+check_last_batch(Firing ended, Purpose purpose)
+{
+	if (likely(ended.batch == NULL))
+		return;
+	check_batch(ended.batch, purpose);
+	MemoryContextDelete(ended.memory);
+}
+
+/* If one fails, all stay: a rollback to a later savepoint wouldn't take their rows back. */
+static void
+check_postponed(void)
+{
+	Batch	   *batch = postponed != NIL ? shard_new_batch() : NULL;
+
+	foreach_ptr(Postponed, place, postponed)
+	{
+		StringInfo	parts[] = {&batch->groups, &batch->entries, &batch->values};
+
+		if (BufFileSeek(postponed_file, place->file, place->offset, SEEK_SET) != 0)
+			elog(ERROR, "could not seek in the file of postponed probes");
+		for (int i = 0; i < lengthof(parts); i++)
+		{
+			enlargeStringInfo(parts[i], place->lengths[i]);
+			BufFileReadExact(postponed_file, parts[i]->data, place->lengths[i]);
+			parts[i]->len = place->lengths[i];
+		}
+		check_batch(batch, PROBE_NOW);
+	}
+	postponed = NIL;
+	if (postponed_file != NULL)
+		BufFileClose(postponed_file);
+	postponed_file = NULL;
+}
+
+Datum
+quorate_sql_probe_postponed(PG_FUNCTION_ARGS)
+{
+	check_postponed();
+	PG_RETURN_VOID();
+}
+
+/*
+ * The trigger
+ */
+
+/* A reader for each index that this trigger is for.  REINDEX CONCURRENTLY has two equal ones for a while. */
+static List *
+readers_for(TriggerData *event)
+{
+	List	   *readers = NIL;
+
+	foreach_ptr(UniqueIndex, index, shard_unique_indexes(event->tg_relation))
+	{
+		bool		is_wanted = index->is_probed &&
+			(OidIsValid(event->tg_trigger->tgconstraint) ? get_constraint_index(event->tg_trigger->tgconstraint) == index->oid :
+			 !index->is_deferrable);
+
+		foreach_ptr(IndexReader, other, readers)
+			is_wanted &= other->index.definition != index->definition || !other->index.is_valid;
+		if (is_wanted)
+			readers = lappend(readers, shard_index_reader(index));
+	}
+	return readers;
+}
+
+/*
+ * The old version has passed, or is in a batch.  But its deferred check is
+ * skipped now that it is gone.
+ */
+static bool
+keeps_values(IndexReader *reader, TupleTableSlot *old)
+{
+	Datum		values[INDEX_MAX_KEYS];
+	bool		nulls[INDEX_MAX_KEYS];
+	bool		keeps;
+
+	if (reader->index.is_deferrable && slot_is_current_xact_tuple(old))
+		return false;
+	memcpy(values, reader->values, sizeof(values));
+	memcpy(nulls, reader->nulls, sizeof(nulls));
+	keeps = shard_read_index_values(reader, old);
+	for (int i = 0; keeps && i < reader->index.count; i++)
+	{
+		int16		length;
+		bool		by_value;
+
+		get_typlenbyval(reader->index.types[i], &length, &by_value);
+		keeps = nulls[i] == reader->nulls[i] && (nulls[i] || datum_image_eq(values[i], reader->values[i], by_value, length));
+	}
+	memcpy(reader->values, values, sizeof(values));
+	memcpy(reader->nulls, nulls, sizeof(nulls));
+	return keeps;
+}
+
+static void
+collect(IndexReader *reader, TupleTableSlot *row)
+{
+	uint64		unknown_mark;
+	ProbeGroup *group;
+
+	if (!shard_needs_probe(reader, &unknown_mark))
+		return;
+	shard_require_probes(reader->index.table);
+	if (firing.batch == NULL)
+	{
+		MemoryContext old;
+
+		firing.memory = AllocSetContextCreate(CurTransactionContext, "quorate probe", ALLOCSET_DEFAULT_SIZES);
+		old = MemoryContextSwitchTo(firing.memory);
+		firing.batch = shard_new_batch();
+		MemoryContextSwitchTo(old);
+	}
+	group = shard_add_to_batch(firing.batch, reader, &row->tts_tid);
+	group->skips_conflicts = firing.state != NULL && shard_skips_conflicts(firing.state, &reader->index);
+	if (unknown_mark != 0)
+	{
+		group->unknown_mark = unknown_mark;
+		group->drawn = shard_integer_of(reader->values[0], reader->index.types[0]);
+	}
+	if (is_full_batch(firing.batch))
+		check_batch(firing.batch, PROBE_WRITTEN);
+}
+
+Datum
+quorate_sql_collect_values(PG_FUNCTION_ARGS)
+{
+	TriggerData *event = (TriggerData *) fcinfo->context;
+	bool		is_update;
+	TupleTableSlot *row;
+
+	if (!CALLED_AS_TRIGGER(fcinfo) || !event->tg_trigger->tgisinternal)
+		elog(ERROR, "this function is only for internal triggers");
+	is_update = TRIGGER_FIRED_BY_UPDATE(event->tg_event);
+	row = is_update ? event->tg_newslot : event->tg_trigslot;
+
+	/* To give keys to another shard, a switch must lock the table. */
+	if (!is_shard() || shard_has_all_keys() ||
+		(event->tg_trigger->tgdeferrable && !table_tuple_satisfies_snapshot(event->tg_relation, row, SnapshotSelf)))
+		return PointerGetDatum(NULL);
+	if (fcinfo->flinfo->fn_extra == NULL)
+	{
+		MemoryContext old = MemoryContextSwitchTo(fcinfo->flinfo->fn_mcxt);
+
+		fcinfo->flinfo->fn_extra = list_make1(readers_for(event));
+		MemoryContextSwitchTo(old);
+	}
+	foreach_ptr(IndexReader, reader, linitial(fcinfo->flinfo->fn_extra))
+	{
+		if (reader->state != NULL)
+			ResetPerTupleExprContext(reader->state);
+		if (shard_read_index_values(reader, row) && !(is_update && keeps_values(reader, event->tg_trigslot)))
+			collect(reader, row);
+	}
+	return PointerGetDatum(NULL);
+}
+
+/* (table, function, constraint): the constraint is a deferrable one, or 0 for all other indexes. */
+Datum
+quorate_sql_add_probe_trigger(PG_FUNCTION_ARGS)
+{
+	CreateTrigStmt *statement = makeNode(CreateTrigStmt);
+	Oid			table = PG_GETARG_OID(0);
+	Oid			constraint = PG_GETARG_OID(2);
+	HeapTuple	row = SearchSysCacheCopy1(CONSTROID, ObjectIdGetDatum(constraint));
+	ObjectAddress trigger;
+
+	statement->trigname = "Quorate_ConstraintTrigger_unique";
+	statement->row = true;
+	statement->timing = TRIGGER_TYPE_AFTER;
+	statement->events = TRIGGER_TYPE_INSERT | TRIGGER_TYPE_UPDATE;
+	statement->isconstraint = statement->deferrable = row != NULL;
+	statement->initdeferred = row != NULL && ((Form_pg_constraint) GETSTRUCT(row))->condeferred;
+	trigger = CreateTriggerFiringOn(statement, NULL, table, InvalidOid, constraint, InvalidOid, PG_GETARG_OID(1),
+									InvalidOid, NULL, true, false, TRIGGER_FIRES_ALWAYS);
+	/* It goes with its constraint, but can also go alone. */
+	if (row != NULL)
+	{
+		CommandCounterIncrement();
+		deleteDependencyRecordsForClass(trigger.classId, trigger.objectId, ConstraintRelationId, DEPENDENCY_INTERNAL);
+		recordDependencyOn(&trigger, &(ObjectAddress) {ConstraintRelationId, constraint, 0}, DEPENDENCY_AUTO);
+	}
+	CommandCounterIncrement();
+	PG_RETURN_VOID();
+}
+
+/*
+ * Hooks
+ */
+
+static void
+finish_query(QueryDesc *query)
+{
+	ExecutorFinish_hook_type next = next_ExecutorFinish ? next_ExecutorFinish : standard_ExecutorFinish;
+	Firing		outer = firing;
+	Firing		own;
+
+	if (likely(!shard_known) || (query->operation == CMD_SELECT && !query->plannedstmt->hasModifyingCTE))
+	{
+		next(query);
+		return;
+	}
+	firing = (Firing) {query->estate};
+	PG_TRY();
+	{
+		next(query);
+		own = firing;
+	}
+	PG_FINALLY();
+	{
+		firing = outer;
+	}
+	PG_END_TRY();
+	check_last_batch(own, PROBE_WRITTEN);
+}
+
+/* COPY and SET CONSTRAINTS fire triggers, and so does a gateway's order to run the deferred ones. */
+static void
+run_utility(PlannedStmt *pstmt, const char *text, bool readOnlyTree, ProcessUtilityContext context,
+			ParamListInfo params, QueryEnvironment *queryEnv, DestReceiver *dest, QueryCompletion *qc)
+{
+	ProcessUtility_hook_type next = next_ProcessUtility ? next_ProcessUtility : standard_ProcessUtility;
+	Firing		outer = firing;
+	Firing		own;
+
+	if (!IsA(pstmt->utilityStmt, CopyStmt) && !IsA(pstmt->utilityStmt, ConstraintsSetStmt) &&
+		!IsA(pstmt->utilityStmt, VariableSetStmt))
+	{
+		next(pstmt, text, readOnlyTree, context, params, queryEnv, dest, qc);
+		return;
+	}
+	firing = (Firing) {NULL};
+	PG_TRY();
+	{
+		next(pstmt, text, readOnlyTree, context, params, queryEnv, dest, qc);
+		own = firing;
+	}
+	PG_FINALLY();
+	{
+		firing = outer;
+	}
+	PG_END_TRY();
+	check_last_batch(own, PROBE_WRITTEN);
+}
+
+static void
+watch_transaction(XactEvent event, void *arg)
+{
+	Firing		last = firing;
+
+	if (event == XACT_EVENT_PRE_COMMIT || event == XACT_EVENT_PRE_PREPARE)
+	{
+		if (likely(last.batch == NULL && postponed_file == NULL))
+			return;
+		firing = (Firing) {NULL};
+		PushActiveSnapshot(GetTransactionSnapshot());
+		check_last_batch(last, PROBE_NOW);
+		check_postponed();
+		PopActiveSnapshot();
+	}
+	else if (event == XACT_EVENT_ABORT)
+	{
+		firing = (Firing) {NULL};
+		postponed = NIL;
+		postponed_file = NULL;
+	}
+}
+
+static void
+watch_subtransaction(SubXactEvent event, SubTransactionId ending, SubTransactionId parent, void *arg)
+{
+	while (event == SUBXACT_EVENT_ABORT_SUB && postponed != NIL && ((Postponed *) llast(postponed))->made_in >= ending)
+		postponed = list_delete_last(postponed);
+}
+
+/* After shard_install_stamps().  Later callbacks run first, and readers wait for a commit that has its stamp. */
+void
+shard_install_probes(void)
+{
+	next_ExecutorFinish = ExecutorFinish_hook;
+	ExecutorFinish_hook = finish_query;
+	next_ProcessUtility = ProcessUtility_hook;
+	ProcessUtility_hook = run_utility;
+	RegisterXactCallback(watch_transaction, NULL);
+	RegisterSubXactCallback(watch_subtransaction, NULL);
+}

@@ -1,0 +1,276 @@
+/*-------------------------------------------------------------------------
+ *
+ * conflicts.c
+ *	  ON CONFLICT, if the other row may be on any shard.
+ *
+ * PostgreSQL finds a conflict on this shard by itself.  For the rest, the plan
+ * gets a last BEFORE trigger, which exists only in this execution:
+ *
+ *	DO NOTHING	probes the row before it is written, and skips it if another
+ *				shard has its value.  The usual probe follows the write.
+ *	DO UPDATE	can't update a row on another shard, so the usual probe fails.
+ *				Then a row of another key must fail on this shard, too.
+ *
+ * Runs in client backends of a shard.  Locks: waits for transactions.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/tableam.h"
+#include "catalog/pg_trigger.h"
+#include "commands/trigger.h"
+#include "executor/execPartition.h"
+#include "executor/executor.h"
+#include "executor/nodeModifyTable.h"
+#include "pgstat.h"
+#include "storage/lmgr.h"
+#include "utils/datum.h"
+#include "utils/fmgroids.h"
+#include "utils/rel.h"
+
+#include "sharding/catalog/catalog.h"
+#include "sharding/guards/guards.h"
+#include "sharding/unique/unique.h"
+
+/* A table or partition that the plan inserts into */
+typedef struct Target
+{
+	ModifyTableState *insert;
+	ResultRelInfo *table;
+	List	   *readers;		/* of its arbiters that are probed */
+	TupleTableSlot *row;
+	TupleTableSlot *other;
+} Target;
+
+/* The rows for a partitioned table.  PostgreSQL opens each partition when its first row comes. */
+typedef struct Source
+{
+	ModifyTableState *insert;
+	ExecProcNodeMtd next_row;
+	List	   *seen;			/* of ResultRelInfo */
+	MemoryContextCallback ends;
+	dlist_node	link;
+} Source;
+
+static dlist_head sources = DLIST_STATIC_INIT(sources);
+
+static bool
+skips(ModifyTableState *insert)
+{
+	return ((ModifyTable *) insert->ps.plan)->onConflictAction == ONCONFLICT_NOTHING;
+}
+
+/* PostgreSQL checks these before it looks for a conflict. */
+static void
+check_row(Target *target)
+{
+	EState	   *state = target->insert->ps.state;
+
+	if (target->table->ri_WithCheckOptions != NIL)
+		ExecWithCheckOptions(WCO_RLS_INSERT_CHECK, target->table, target->row, state);
+	if (target->table->ri_RelationDesc->rd_att->constr != NULL)
+		ExecConstraints(target->table, target->row, state);
+}
+
+static bool
+is_taken_elsewhere(Target *target)
+{
+	Batch	   *batch = shard_new_batch();
+	uint64		unknown_mark;
+
+	foreach_ptr(IndexReader, reader, target->readers)
+	{
+		if (shard_read_index_values(reader, target->row) && shard_needs_probe(reader, &unknown_mark))
+			(void) shard_add_to_batch(batch, reader, &target->row->tts_tid);
+	}
+	return shard_probe(batch, PROBE_UNWRITTEN) != ALL_FREE;
+}
+
+static bool
+meets_other_key(Target *target, IndexReader *reader)
+{
+	Relation	table = target->table->ri_RelationDesc;
+	AttrNumber	key = shard_rows_of(RelationGetRelid(table)).key;
+	TransactionId holder;
+	Presence	presence;
+	bool		is_null;
+
+	if (key <= 0 || !shard_read_index_values(reader, target->row) || slot_attisnull(target->row, key))
+		return false;
+	while ((presence = shard_find_value(table, &reader->index, reader->values, reader->nulls, target->other, &holder)) == VALUE_OPEN)
+	{
+		ExecClearTuple(target->other);
+		XactLockTableWait(holder, table, NULL, XLTW_None);
+	}
+	return presence == VALUE_TAKEN &&
+		!datum_image_eq(slot_getattr(target->row, key, &is_null), slot_getattr(target->other, key, &is_null),
+						TupleDescAttr(table->rd_att, key - 1)->attbyval, TupleDescAttr(table->rd_att, key - 1)->attlen);
+}
+
+static Datum
+before_insert(PG_FUNCTION_ARGS)
+{
+	TriggerData *event = (TriggerData *) fcinfo->context;
+	Target	   *target = fcinfo->flinfo->fn_extra;
+	TupleConstr *constraints = event->tg_relation->rd_att->constr;
+
+	ExecCopySlot(target->row, event->tg_trigslot);
+	target->row->tts_tableOid = RelationGetRelid(event->tg_relation);
+	if (constraints != NULL && constraints->has_generated_stored)
+		ExecComputeStoredGenerated(target->table, target->insert->ps.state, target->row, CMD_INSERT);
+	foreach_ptr(IndexReader, reader, target->readers)
+	{
+		if (reader->state != NULL)
+			ResetPerTupleExprContext(reader->state);
+		if (!skips(target->insert) && meets_other_key(target, reader))
+		{
+			check_row(target);
+			shard_raise_duplicate(&reader->index, reader->values, reader->nulls, false);
+		}
+	}
+	if (!skips(target->insert) || !is_taken_elsewhere(target))
+		return PointerGetDatum(event->tg_trigtuple);
+	check_row(target);
+	return PointerGetDatum(NULL);
+}
+
+/* The table has triggers if it has a probed index.  Their description is this execution's own copy. */
+static void
+add_trigger(ModifyTableState *insert, ResultRelInfo *table)
+{
+	EState	   *state = insert->ps.state;
+	MemoryContext old = MemoryContextSwitchTo(state->es_query_cxt);
+	TriggerDesc *triggers = table->ri_TrigDesc;
+	List	   *arbiters = table->ri_onConflictArbiterIndexes;
+	List	   *indexes = triggers != NULL ? shard_unique_indexes(table->ri_RelationDesc) : NIL;
+	Target	   *target = palloc0_object(Target);
+
+	foreach_ptr(UniqueIndex, index, indexes)
+	{
+		if (index->is_probed && !index->is_deferrable && (arbiters == NIL || list_member_oid(arbiters, index->oid)))
+			target->readers = lappend(target->readers, shard_index_reader(index));
+	}
+	if (target->readers != NIL)
+	{
+		int			count = triggers->numtriggers++;
+
+		target->insert = insert;
+		target->table = table;
+		target->row = ExecInitExtraTupleSlot(state, RelationGetDescr(table->ri_RelationDesc), &TTSOpsVirtual);
+		target->other = table_slot_create(table->ri_RelationDesc, &state->es_tupleTable);
+		triggers->trig_insert_before_row = true;
+		triggers->triggers = repalloc_array(triggers->triggers, Trigger, count + 1);
+		triggers->triggers[count] = (Trigger) {
+			.tgname = "ON CONFLICT on all shards",.tgfoid = F_UNIQUE_KEY_RECHECK,.tgenabled = TRIGGER_FIRES_ALWAYS,.tgisinternal = true,
+			.tgtype = TRIGGER_TYPE_ROW | TRIGGER_TYPE_BEFORE | TRIGGER_TYPE_INSERT,
+		};
+		table->ri_TrigFunctions = repalloc_array(table->ri_TrigFunctions, FmgrInfo, count + 1);
+		table->ri_TrigFunctions[count] = (FmgrInfo) {
+			.fn_addr = before_insert,.fn_oid = F_UNIQUE_KEY_RECHECK,.fn_stats = TRACK_FUNC_ALL,.fn_extra = target,.fn_mcxt = state->es_query_cxt,
+		};
+		table->ri_TrigWhenExprs = repalloc0_array(table->ri_TrigWhenExprs, ExprState *, count, count + 1);
+		if (table->ri_TrigInstrument != NULL)
+			table->ri_TrigInstrument = InstrAlloc(count + 1, state->es_instrument, false);
+	}
+	MemoryContextSwitchTo(old);
+}
+
+static TupleTableSlot *
+next_row(PlanState *plan)
+{
+	dlist_iter	each;
+
+	dlist_foreach(each, &sources)
+	{
+		Source	   *source = dlist_container(Source, link, each.cur);
+		ModifyTableState *insert = source->insert;
+		TupleTableSlot *row;
+		ResultRelInfo *partition;
+
+		if (outerPlanState(insert) != plan)
+			continue;
+		row = source->next_row(plan);
+		if (TupIsNull(row))
+			return row;
+		partition = ExecFindPartition(insert, insert->rootResultRelInfo, insert->mt_partition_tuple_routing, row, plan->state);
+		if (!list_member_ptr(source->seen, partition))
+		{
+			MemoryContext old = MemoryContextSwitchTo(plan->state->es_query_cxt);
+
+			source->seen = lappend(source->seen, partition);
+			MemoryContextSwitchTo(old);
+			add_trigger(insert, partition);
+		}
+		return row;
+	}
+	elog(ERROR, "the rows of an INSERT have no source");
+}
+
+static void
+forget_source(void *source)
+{
+	dlist_delete(&((Source *) source)->link);
+}
+
+static void
+watch_insert(PlanState *plan)
+{
+	ModifyTableState *insert = (ModifyTableState *) plan;
+	Source	   *source;
+
+	if (!IsA(plan, ModifyTableState) || ((ModifyTable *) plan->plan)->onConflictAction == ONCONFLICT_NONE ||
+		shard_rows_of(RelationGetRelid(insert->rootResultRelInfo->ri_RelationDesc)).kind != ROWS_SHARDED || shard_has_all_keys())
+		return;
+	if (insert->mt_partition_tuple_routing == NULL)
+	{
+		add_trigger(insert, insert->resultRelInfo);
+		return;
+	}
+	source = MemoryContextAllocZero(plan->state->es_query_cxt, sizeof(Source));
+	source->insert = insert;
+	source->next_row = outerPlanState(insert)->ExecProcNodeReal;
+	source->ends = (MemoryContextCallback) {forget_source, source};
+	dlist_push_head(&sources, &source->link);
+	MemoryContextRegisterResetCallback(plan->state->es_query_cxt, &source->ends);
+	ExecSetExecProcNode(outerPlanState(insert), next_row);
+}
+
+/* When the executor has started */
+void
+shard_watch_conflicts(QueryDesc *query)
+{
+	if ((query->estate->es_top_eflags & EXEC_FLAG_EXPLAIN_ONLY) != 0)
+		return;
+	watch_insert(query->planstate);
+	foreach_ptr(PlanState, plan, query->estate->es_auxmodifytables)
+	{
+		if (plan != query->planstate)
+			watch_insert(plan);
+	}
+}
+
+static bool
+skips_in(List *tables, const UniqueIndex *index)
+{
+	foreach_ptr(ResultRelInfo, table, tables)
+	{
+		FmgrInfo   *last = table->ri_TrigDesc != NULL ? &table->ri_TrigFunctions[table->ri_TrigDesc->numtriggers - 1] : NULL;
+
+		if (last == NULL || last->fn_addr != before_insert || !skips(((Target *) last->fn_extra)->insert))
+			continue;
+		foreach_ptr(IndexReader, reader, ((Target *) last->fn_extra)->readers)
+		{
+			if (reader->index.oid == index->oid)
+				return true;
+		}
+	}
+	return false;
+}
+
+/* Has this execution found the values of the index free before it wrote them? */
+bool
+shard_skips_conflicts(EState *state, const UniqueIndex *index)
+{
+	return skips_in(state->es_opened_result_relations, index) || skips_in(state->es_tuple_routing_result_relations, index);
+}

@@ -1,0 +1,346 @@
+/*-------------------------------------------------------------------------
+ *
+ * search.c
+ *	  Answer the probes of other shards.
+ *
+ * A search sees uncommitted and prepared rows, as an index's own check does.  It
+ * never waits for a lock, so one connection of a gateway serves many probes.  If
+ * the asker's transaction has a branch here, the search runs in that.
+ *
+ * An answer is this shard's range of hashes, and one of
+ *
+ *	free [bounds]	with two pairs of bounds of an index, for a new mark (marks.c)
+ *	taken entry
+ *	open holder		an open transaction writes or deletes one of the values
+ *	locked holder	the table is locked
+ *	stale			the asker has other definitions
+ *
+ * It is given only when the quorum has confirmed this leader after the search.
+ * So a later leader's writes come after the asker's, and their probes see it.
+ *
+ * Runs in client backends of a shard.  Locks: AccessShareLock on the tables,
+ * which keeps the range as it is.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/genam.h"
+#include "access/itup.h"
+#include "access/relscan.h"
+#include "access/subtrans.h"
+#include "access/table.h"
+#include "access/tableam.h"
+#include "access/xact.h"
+#include "access/xlog.h"
+#include "catalog/namespace.h"
+#include "catalog/pg_type.h"
+#include "common/hashfn.h"
+#include "libpq/pqformat.h"
+#include "miscadmin.h"
+#include "storage/lmgr.h"
+#include "storage/proc.h"
+#include "storage/procarray.h"
+#include "utils/array.h"
+#include "utils/builtins.h"
+#include "utils/guc.h"
+#include "utils/inval.h"
+#include "utils/lsyscache.h"
+#include "utils/memutils.h"
+#include "utils/rel.h"
+#include "utils/snapmgr.h"
+
+#include "quorum/quorum.h"
+#include "sharding/catalog/catalog.h"
+#include "sharding/session/session.h"
+#include "sharding/unique/unique.h"
+
+PG_FUNCTION_INFO_V1(quorate_sql_probe);
+
+/* A group of the question */
+typedef struct Target
+{
+	Relation	table;			/* NULL: it has none */
+	List	   *indexes;		/* one valid index, or all that are being built */
+	RowCoder   *coder;
+} Target;
+
+static void
+set_keys(Relation index, ScanKey keys, Datum *values, bool *nulls)
+{
+	for (int i = 0; i < IndexRelationGetNumberOfKeyAttributes(index); i++)
+	{
+		Oid			type = index->rd_opcintype[i];
+		Oid			equals = get_opfamily_member(index->rd_opfamily[i], type, type, BTEqualStrategyNumber);
+
+		if (nulls[i])
+			ScanKeyEntryInitialize(&keys[i], SK_ISNULL | SK_SEARCHNULL, i + 1, InvalidStrategy, InvalidOid, InvalidOid, InvalidOid, (Datum) 0);
+		else
+			ScanKeyEntryInitialize(&keys[i], 0, i + 1, BTEqualStrategyNumber, InvalidOid, index->rd_indcollation[i],
+								   get_opcode(equals), values[i]);
+	}
+}
+
+/* 0: it is prepared, or has ended. */
+static int
+pid_of(TransactionId transaction)
+{
+	return BackendXidGetPid(SubTransGetTopmostTransaction(transaction));
+}
+
+/*
+ * With VALUE_TAKEN, "found" has the row.  With VALUE_OPEN, "holder" is the
+ * transaction to wait for.
+ *
+ * A scan copies a page's entries before it looks at their rows.  If an update
+ * commits in between, it finds neither version.  So a scan that has met only
+ * dead rows counts when the next one meets the same.
+ */
+Presence
+shard_find_value(Relation table, const UniqueIndex *unique, Datum *values, bool *nulls, TupleTableSlot *found, TransactionId *holder)
+{
+	Relation	index = index_open(unique->oid, AccessShareLock);
+	Presence	presence = VALUE_FREE;
+	ScanKeyData keys[INDEX_MAX_KEYS];
+	SnapshotData dirty;
+	IndexScanDesc scan;
+	uint64		met = 0;
+	uint64		met_before;
+
+	InitDirtySnapshot(dirty);
+	set_keys(index, keys, values, nulls);
+	scan = index_beginscan(table, index, &dirty, NULL, unique->count, 0);
+	do
+	{
+		ItemPointer entry;
+
+		CHECK_FOR_INTERRUPTS();
+		met_before = met;
+		met = 0;
+		index_rescan(scan, keys, unique->count, NULL, 0);
+		while (presence != VALUE_TAKEN && (entry = index_getnext_tid(scan, ForwardScanDirection)) != NULL)
+		{
+			met += hash_bytes_extended((unsigned char *) entry, sizeof(*entry), 0) | 1;
+			do
+			{
+				if (!index_fetch_heap(scan, found) ||
+					(TransactionIdIsValid(dirty.xmin) && shard_is_waiters_row(pid_of(dirty.xmin), unique, &found->tts_tid)))
+					continue;
+				*holder = TransactionIdIsValid(dirty.xmin) ? dirty.xmin : dirty.xmax;
+				presence = TransactionIdIsValid(*holder) ? VALUE_OPEN : VALUE_TAKEN;
+			} while (presence != VALUE_TAKEN && scan->xs_heap_continue);
+		}
+	} while (presence == VALUE_FREE && met != met_before);
+	index_endscan(scan);
+	index_close(index, AccessShareLock);
+	return presence;
+}
+
+/* Of the entries on one side of a value, also dead and uncommitted ones */
+static char *
+bounds_of(Relation table, const UniqueIndex *unique, StrategyNumber side, int64 drawn)
+{
+	Relation	index = index_open(unique->oid, AccessShareLock);
+	IndexScanDesc scan = index_beginscan(table, index, SnapshotAny, NULL, 1, 0);
+	Oid			type = unique->types[0];
+	int64		min = PG_INT64_MAX;
+	int64		max = PG_INT64_MIN;
+	ScanKeyData key;
+
+	scan->xs_want_itup = true;
+	ScanKeyEntryInitialize(&key, 0, 1, side, INT8OID, InvalidOid,
+						   get_opcode(get_opfamily_member(index->rd_opfamily[0], type, INT8OID, side)), Int64GetDatum(drawn));
+	for (int end = 0; end < 2; end++)
+	{
+		bool		is_null;
+		int64		value;
+
+		index_rescan(scan, &key, 1, NULL, 0);
+		if (index_getnext_tid(scan, end == 0 ? ForwardScanDirection : BackwardScanDirection) == NULL)
+			continue;
+		value = shard_integer_of(index_getattr(scan->xs_itup, 1, scan->xs_itupdesc, &is_null), type);
+		min = Min(min, value);
+		max = Max(max, value);
+	}
+	index_endscan(scan);
+	index_close(index, AccessShareLock);
+	return psprintf(INT64_FORMAT " " INT64_FORMAT, min, max);
+}
+
+/* As gateway/src/shards/deadlocks.ts calls it */
+static char *
+name_of(int pid)
+{
+	char	   *name = shard_branch_of(pid);
+
+	return name != NULL ? name : psprintf("on %s: %d", NameStr(this_shard.name), pid);
+}
+
+static char *
+locker_of(Oid relation)
+{
+	LOCKTAG		tag;
+	int			count;
+	VirtualTransactionId *holders;
+	PGPROC	   *process;
+
+	SET_LOCKTAG_RELATION(tag, MyDatabaseId, relation);
+	holders = GetLockConflicts(&tag, AccessShareLock, &count);
+	process = count > 0 ? ProcNumberGetProc(holders[0].procNumber) : NULL;
+	return psprintf("locked %s", name_of(process != NULL ? process->pid : 0));
+}
+
+/* Gives the answer if the search can't go on. */
+static char *
+open_target(Target *target, StringInfo question, int64 schema_version)
+{
+	const char *schema = pq_getmsgrawstring(question);
+	const char *name = pq_getmsgrawstring(question);
+	uint64		definition = pq_getmsgint64(question);
+	bool		must_exist = pq_getmsgbyte(question);
+	Oid			table = get_relname_relid(name, get_namespace_oid(schema, true));
+
+	if (name[0] == '\0')
+		return NULL;
+	if (!OidIsValid(table))
+		return "stale";
+	if (!ConditionalLockRelationOid(table, AccessShareLock))
+		return locker_of(table);
+	target->table = try_table_open(table, NoLock);
+	if (target->table == NULL || shard_rows_of(table).kind != ROWS_SHARDED || this_shard.schema_version != schema_version)
+		return "stale";
+
+	/* REINDEX locks only the index that strongly. */
+	foreach_oid(index, RelationGetIndexList(target->table))
+	{
+		if (!ConditionalLockRelationOid(index, AccessShareLock))
+			return locker_of(index);
+		UnlockRelationOid(index, AccessShareLock);
+	}
+	foreach_ptr(UniqueIndex, index, shard_unique_indexes(target->table))
+	{
+		if (index->definition != definition)
+			continue;
+		target->indexes = index->is_valid ? list_make1(index) : lappend(target->indexes, index);
+		if (index->is_valid)
+			break;
+	}
+	if (target->indexes != NIL)
+		target->coder = shard_row_coder(shard_index_columns(linitial(target->indexes)), false);
+	else if (must_exist)
+		ereport(ERROR,
+				(errcode(ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE),
+				 errmsg("shard \"%s\" lacks a unique index of \"%s\" that another shard has", NameStr(this_shard.name), name)));
+	return NULL;
+}
+
+/* NULL: free.  A taken value counts more than an open one, so that nobody waits only to fail. */
+static char *
+search_entries(Target *targets, int count, StringInfo question)
+{
+	MemoryContext memory = AllocSetContextCreate(CurrentMemoryContext, "quorate search", ALLOCSET_DEFAULT_SIZES);
+	MemoryContext old = MemoryContextSwitchTo(memory);
+	int			taken = -1;
+	int			holder_pid = -1;
+
+	while (taken < 0 && question->cursor < question->len)
+	{
+		int			number = pq_getmsgint(question, 4);
+		uint32		group = pq_getmsgint(question, 4);
+		int			length = pq_getmsgint(question, 4);
+		Target	   *target = group < count ? &targets[group] : NULL;
+		Datum		values[INDEX_MAX_KEYS];
+		bool		nulls[INDEX_MAX_KEYS];
+		StringInfoData bytes;
+		TupleTableSlot *row;
+
+		initReadOnlyStringInfo(&bytes, unconstify(char *, pq_getmsgbytes(question, length)), length);
+		if (target == NULL || target->indexes == NIL)
+			continue;
+		shard_read_row(target->coder, &bytes, values, nulls);
+		row = table_slot_create(target->table, NULL);
+		foreach_ptr(UniqueIndex, index, target->indexes)
+		{
+			TransactionId holder;
+			Presence	presence;
+
+			if (!nulls[0])
+				shard_raise_marks(index, values[0]);
+			presence = shard_find_value(target->table, index, values, nulls, row, &holder);
+			if (presence == VALUE_TAKEN)
+				taken = number;
+			else if (presence == VALUE_OPEN && holder_pid < 0)
+				holder_pid = pid_of(holder);
+		}
+		ExecDropSingleTupleTableSlot(row);
+		MemoryContextReset(memory);
+	}
+	MemoryContextSwitchTo(old);
+	MemoryContextDelete(memory);
+	return taken >= 0 ? psprintf("taken %d", taken) : holder_pid >= 0 ? psprintf("open %s", name_of(holder_pid)) : NULL;
+}
+
+/* The question is as ask.c writes it. */
+static char *
+answer_to(StringInfo question)
+{
+	int64		schema_version = pq_getmsgint64(question);
+	int			bounded = pq_getmsgint(question, 4);
+	int64		drawn = pq_getmsgint64(question);
+	int			count = pq_getmsgint(question, 4);
+	Target	   *targets = palloc0_array(Target, count);
+	char	   *finding = NULL;
+	int			level = 0;
+
+	for (int i = 0; finding == NULL && i < count; i++)
+	{
+		finding = open_target(&targets[i], question, schema_version);
+		if (level == 0 && targets[i].indexes != NIL && ((UniqueIndex *) linitial(targets[i].indexes))->needs_settings)
+			level = shard_use_plain_settings();
+	}
+	if (finding == NULL)
+		finding = search_entries(targets, count, question);
+	if (level != 0)
+		AtEOXact_GUC(true, level);
+	if (finding == NULL && bounded >= 0 && bounded < count && targets[bounded].indexes != NIL)
+	{
+		UniqueIndex *index = linitial(targets[bounded].indexes);
+
+		if (index->is_valid)
+			finding = psprintf("free %s %s", bounds_of(targets[bounded].table, index, BTLessEqualStrategyNumber, drawn),
+							   bounds_of(targets[bounded].table, index, BTGreaterStrategyNumber, drawn));
+	}
+	shard_require_shard();
+	finding = psprintf(INT64_FORMAT " " INT64_FORMAT " %s", this_shard.low, this_shard.high, finding != NULL ? finding : "free");
+	for (int i = 0; i < count; i++)
+	{
+		if (targets[i].table != NULL)
+			table_close(targets[i].table, AccessShareLock);
+	}
+	return finding;
+}
+
+/* (questions): gives a line for each. */
+Datum
+quorate_sql_probe(PG_FUNCTION_ARGS)
+{
+	Datum	   *texts;
+	int			count;
+	StringInfoData answers;
+
+	shard_require_gateways_call();
+	deconstruct_array_builtin(PG_GETARG_ARRAYTYPE_P(0), TEXTOID, &texts, NULL, &count);
+	initStringInfo(&answers);
+	AcceptInvalidationMessages();
+	for (int i = 0; i < count; i++)
+	{
+		char	   *hex = TextDatumGetCString(texts[i]);
+		char	   *bytes = palloc0(strlen(hex) / 2 + 1);
+		StringInfoData question;
+
+		initReadOnlyStringInfo(&question, bytes, hex_decode(hex, strlen(hex), bytes));
+		appendStringInfo(&answers, "%s%s", i > 0 ? "\n" : "", answer_to(&question));
+	}
+	quorate_prove_leadership();
+	PG_RETURN_TEXT_P(cstring_to_text(answers.data));
+}

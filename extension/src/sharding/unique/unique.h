@@ -1,0 +1,171 @@
+/*-------------------------------------------------------------------------
+ *
+ * unique.h
+ *	  Unique indexes without the key hold over all shards.
+ *
+ * A shard writes its row, and then has the others look for the value: that is
+ * a probe.  docs/decisions/0036-write-then-probe.md says why this is enough.
+ *
+ *	indexes.c	Which indexes need a probe, and the values that a row has in them.
+ *	collect.c	Collect the values that a statement has written.
+ *	marks.c		Spare the probe for a value that the statement has drawn itself.
+ *	ask.c		Probe a batch of values, and wait for rivals.
+ *	search.c	Answer the probes of other shards.
+ *	conflicts.c	ON CONFLICT, if the other row may be on any shard.
+ *	built.c		Check the rows of a new index.
+ *
+ *-------------------------------------------------------------------------
+ */
+#ifndef QUORATE_SHARDING_UNIQUE_H
+#define QUORATE_SHARDING_UNIQUE_H
+
+#include "quorate.h"
+
+#include "executor/execdesc.h"
+#include "nodes/execnodes.h"
+
+#include "sharding/executor/executor.h"
+
+/* A unique index of a sharded table that lacks the key, and that takes new entries */
+typedef struct UniqueIndex
+{
+	Oid			table;
+	Oid			oid;
+	RelFileNumber file;
+	uint64		definition;		/* the same on all shards, whatever its name is */
+	bool		is_probed;		/* else a foreign key keeps equal values together */
+	bool		is_valid;
+	bool		is_deferrable;
+	bool		has_constraint;
+	bool		nulls_are_equal;
+	bool		is_plain;		/* no expression, no predicate */
+	bool		needs_settings; /* to send its values */
+	Oid			sequence;		/* that its first column draws from */
+	RelFileNumber sequence_file;
+	Oid			column_default;
+	int			count;
+	AttrNumber	columns[INDEX_MAX_KEYS];
+	Oid			types[INDEX_MAX_KEYS];
+} UniqueIndex;
+
+/* Gives the values of rows in one index */
+typedef struct IndexReader
+{
+	UniqueIndex index;
+	Datum		values[INDEX_MAX_KEYS];
+	bool		nulls[INDEX_MAX_KEYS];
+	MemoryContext memory;
+	IndexInfo  *info;			/* these three unless it is plain */
+	EState	   *state;
+	ExprState  *predicate;
+	TupleTableSlot *slot;		/* these two once it has written values */
+	RowCoder   *coder;
+} IndexReader;
+
+/* The values of one index in a batch */
+typedef struct ProbeGroup
+{
+	UniqueIndex index;
+	bool		skips_conflicts;	/* by ON CONFLICT DO NOTHING */
+	uint64		unknown_mark;	/* see marks.c */
+	int64		drawn;			/* a value that was drawn for it */
+} ProbeGroup;
+
+typedef struct ProbeEntry
+{
+	int			group;			/* -1: it no longer counts */
+	int			offset;			/* in the batch's values */
+	int			length;
+	ItemPointerData row;
+} ProbeEntry;
+
+/* Without pointers, so that it can go into a file */
+typedef struct Batch
+{
+	StringInfoData groups;
+	StringInfoData entries;
+	StringInfoData values;
+} Batch;
+
+#define batch_groups(batch)		((ProbeGroup *) (batch)->groups.data)
+#define batch_entries(batch)	((ProbeEntry *) (batch)->entries.data)
+#define count_groups(batch)		((int) ((batch)->groups.len / sizeof(ProbeGroup)))
+#define count_entries(batch)	((int) ((batch)->entries.len / sizeof(ProbeEntry)))
+#define is_full_batch(batch)	((batch)->values.len + (batch)->entries.len > 256 * 1024)
+
+/* A gateway gets these names, see gateway/src/shards/probes.ts. */
+typedef enum Purpose
+{
+	PROBE_WRITTEN,				/* it may be postponed if other shards are busy */
+	PROBE_AFTER_ALL,			/* it waits for the statement's other shards */
+	PROBE_NOW,					/* it can't be postponed */
+	PROBE_UNWRITTEN,			/* for ON CONFLICT DO NOTHING */
+	PROBE_BUILT,				/* only on shards that have built the index */
+} Purpose;
+
+/* Else a probe gives the number of an entry whose value is taken. */
+#define ALL_FREE	(-1)
+#define POSTPONED	(-2)
+
+typedef enum Presence
+{
+	VALUE_FREE,
+	VALUE_TAKEN,
+	VALUE_OPEN,
+} Presence;
+
+/* indexes.c */
+extern bool shard_has_probes(void);
+extern List *shard_unique_indexes(Relation table);
+extern IndexReader *shard_index_reader(const UniqueIndex *index);
+extern bool shard_read_index_values(IndexReader *reader, TupleTableSlot *row);
+extern TupleDesc shard_index_columns(const UniqueIndex *index);
+extern int	shard_use_plain_settings(void);
+extern Batch *shard_new_batch(void);
+extern void shard_empty_batch(Batch *batch);
+extern ProbeGroup *shard_add_to_batch(Batch *batch, IndexReader *reader, ItemPointer row);
+extern const UniqueIndex *shard_values_of_entry(Batch *batch, int entry, Datum *values, bool *nulls);
+pg_noreturn extern void shard_raise_duplicate(const UniqueIndex *index, Datum *values, bool *nulls, bool is_built);
+
+/* collect.c */
+extern void shard_install_probes(void);
+
+/* marks.c */
+extern Size shard_marks_size(void);
+extern void shard_attach_marks(void);
+extern uint32 shard_count_setvals(bool adds);
+extern void shard_note_draw(Oid sequence, int64 value, uint32 setvals);
+extern bool shard_is_random_uuid(Oid function);
+extern bool shard_needs_probe(IndexReader *reader, uint64 *unknown_mark);
+extern void shard_complete_mark(const UniqueIndex *index, uint64 mark, const int64 bounds[4]);
+extern void shard_raise_marks(const UniqueIndex *index, Datum value);
+extern bool shard_is_integer(Oid type);
+extern int64 shard_integer_of(Datum value, Oid type);
+
+/* ask.c */
+extern void shard_define_probes(void);
+extern Size shard_seats_size(void);
+extern void shard_attach_seats(void);
+extern bool shard_can_probe(void);
+extern void shard_require_probes(Oid table);
+extern void shard_require_gateways_call(void);
+extern int	shard_probe(Batch *batch, Purpose purpose);
+extern bool shard_is_waiters_row(int pid, const UniqueIndex *index, ItemPointer row);
+extern char *shard_name_of_waiter(int pid);
+
+/* search.c */
+extern Presence shard_find_value(Relation table, const UniqueIndex *index, Datum *values, bool *nulls,
+								 TupleTableSlot *found, TransactionId *holder);
+
+/* conflicts.c */
+extern void shard_watch_conflicts(QueryDesc *query);
+extern bool shard_skips_conflicts(EState *state, const UniqueIndex *index);
+
+/* built.c */
+extern void shard_check_built(Oid index);
+extern List *shard_unfinished_indexes(void);
+extern void shard_check_reindex(ReindexStmt *statement);
+extern List *shard_before_concurrent_build(Oid table, Oid existing);
+extern void shard_after_concurrent_build(Oid table, List *before);
+
+#endif							/* QUORATE_SHARDING_UNIQUE_H */

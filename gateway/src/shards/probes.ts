@@ -1,0 +1,144 @@
+/**
+ * A shard has written values of a unique index, and asks whether another shard has one of them: see
+ * extension/src/sharding/unique/ask.c. Its shard session is in the middle of a request, as in functions.ts.
+ */
+import { sleep } from "@quorate/common";
+import { type ProbeAnswer, readProbeAnswer, type ShardName, textOfFinding, verdictOfProbe } from "@quorate/sharding";
+import { txOpen } from "@quorate/wire/codec.ts";
+import type { Context } from "./context.ts";
+import { inOrder } from "./copy.ts";
+import { isVictim } from "./deadlocks.ts";
+import { asFailure, Failure } from "./messages.ts";
+import { callSql } from "./probe-line.ts";
+import type { ShardSession } from "./shard-session.ts";
+
+/** As `Purpose` in extension/src/sharding/unique/unique.h. */
+type Purpose = "written" | "after-all" | "now" | "unwritten" | "built";
+
+type Question = {
+  readonly purpose: Purpose;
+  readonly span: { readonly low: number; readonly high: number };
+  readonly values: string;
+  /** It has waited for a while, under this name. */
+  readonly waiter: string;
+};
+
+const retryMs = 50;
+
+/** The leader may have changed. A probe changes nothing, so it can be repeated. */
+const mayPass = (error: unknown): boolean => error instanceof Failure && /^(08|57P0[12]|QR003)/.test(error.code);
+
+/** The transaction's own rows, locks and definitions are on its members. */
+function memberAt({ transactions }: Context, shard: ShardName): ShardSession | undefined {
+  const member = transactions.current?.memberAt(shard);
+  return member?.status === txOpen && transactions.current?.members.get(member)?.worked === true ? member : undefined;
+}
+
+async function answerOf(context: Context, shard: ShardName, values: string): Promise<ProbeAnswer> {
+  const member = memberAt(context, shard);
+  if (member !== undefined) {
+    return readProbeAnswer((await member.ask(callSql("probe", [values]), true))[0]?.[0] ?? "");
+  }
+  const { host, limits } = context.pool;
+  for (const sinceMs = host.nowMs(); ; await sleep(retryMs)) {
+    try {
+      return readProbeAnswer(await context.probeLine(shard).call("probe", values));
+    } catch (error) {
+      if (!mayPass(error) || host.nowMs() - sinceMs > limits.waitMs) {
+        throw error;
+      }
+    }
+  }
+}
+
+function shardsFor({ names: { map } }: Context, asker: ShardSession, purpose: Purpose): ShardName[] {
+  const all = inOrder(map);
+  return purpose === "built"
+    ? all.slice(0, all.indexOf(asker.shard))
+    : map.keyShards.filter((shard) => shard !== asker.shard);
+}
+
+/** Other members have a request, or get one before the statement or the deferred triggers have ended. */
+function mustPostpone({ transactions }: Context, asker: ShardSession, purpose: Purpose): boolean {
+  const transaction = transactions.current;
+  const others = [...(transaction?.members.keys() ?? [])].filter((each) => each !== asker);
+  if (transaction === undefined || !transaction.members.has(asker)) {
+    return false;
+  }
+  const isEverywhere = transaction.members.get(asker)?.guards["quorate.everywhere"] === "on";
+  const isInCommit = transaction.phase === "ending" && others.length > 0;
+  return (
+    others.some(({ isBusy }) => isBusy) ||
+    (purpose === "after-all" && (transactions.isHalfDone || isEverywhere)) ||
+    (isInCommit && purpose !== "now")
+  );
+}
+
+async function verdictFor(
+  context: Context,
+  asker: ShardSession,
+  { purpose, span, values, waiter }: Question,
+  failed: Promise<void>,
+): Promise<string> {
+  if (mustPostpone(context, asker, purpose)) {
+    context.transactions.current?.reports.postponed.add(asker.shard);
+    return "later";
+  }
+  const shards = shardsFor(context, asker, purpose);
+  const pending = shards.map((shard) => answerOf(context, shard, values));
+  const ofMembers = pending.filter((_, at) => memberAt(context, shards[at] as ShardName));
+  // A member must be free again before the asker goes on.
+  const answers = await Promise.race([Promise.all(pending), failed]).finally(() => Promise.allSettled(ofMembers));
+  if (answers === undefined) {
+    return "stale";
+  }
+  const verdict = verdictOfProbe(purpose === "built" ? undefined : span, answers);
+  if (verdict.kind === "stale") {
+    await Promise.race([context.catalog.refresh(context.pool).catch(() => {}), failed]);
+  } else if (waiter !== "" && "holder" in verdict && (await isVictim(context, waiter, asker.shard))) {
+    return "error 40P01 deadlock detected";
+  }
+  return textOfFinding(verdict);
+}
+
+function asVerdict(error: unknown): string {
+  const found = asFailure(error);
+  return `error ${found.code === "QR010" ? "40001" : found.code} ${found.field("M")?.replace(/[^ -~]/g, "?")}`;
+}
+
+/**
+ * `question`: as `ask_probe` writes it. `failed`: the asker waits no longer. This never fails: if the verdict can't be
+ * delivered, the asker is cancelled.
+ */
+export async function answerProbe(
+  context: Context,
+  asker: ShardSession,
+  question: string,
+  failed: Promise<void>,
+): Promise<void> {
+  const [, purpose, seat, low, high, values = "", ...name] = question.split(" ");
+  const span = { low: Number(low), high: Number(high) };
+  let hasFailed = false;
+  void failed.then(() => {
+    hasFailed = true;
+  });
+  const verdict = await verdictFor(
+    context,
+    asker,
+    { purpose: purpose as Purpose, span, values, waiter: name.join(" ") },
+    failed,
+  ).catch(asVerdict);
+  const deliver = async () => context.probeLine(asker.shard).call("answer_probes", `${seat} ${verdict}`);
+  const delivered = hasFailed || (await Promise.race([deliver().catch(deliver).catch(() => "f"), failed])) !== "f";
+  if (!delivered) {
+    asker.turn(() => asker.abandon());
+  }
+}
+
+/** After a statement, and after the deferred triggers of a commit: all members are free. */
+export async function probePostponed({ transactions: { current } }: Context): Promise<void> {
+  for (const shard of current?.reports.postponed ?? []) {
+    current?.reports.postponed.delete(shard);
+    await current?.memberAt(shard)?.ask("SELECT quorate.probe_postponed()");
+  }
+}

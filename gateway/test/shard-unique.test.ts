@@ -1,0 +1,281 @@
+/** Unique indexes without the key: the answers of one server, whichever shards the rows are on. */
+import { poll } from "@quorate/common";
+import { message } from "@quorate/wire/build.ts";
+import { fe } from "@quorate/wire/codec.ts";
+import type pg from "pg";
+import { test } from "tap";
+import { ProbeLine } from "../src/shards/probe-line.ts";
+import { handOutBlocks } from "./lib/blocks.ts";
+import { wire } from "./lib/raw-client.ts";
+import { bound, type Step, startTwins } from "./lib/twins.ts";
+
+const copy = (rest: string, data: string): Step => [
+  wire.query(`copy ${rest} from stdin (format csv)`),
+  message(fe.copyData, Buffer.from(data)),
+  wire.copyDone(),
+];
+
+const outcome = (client: pg.Client, text: string): Promise<string> =>
+  client.query(text).then(
+    ({ rowCount }) => `${rowCount}`,
+    ({ code }) => code,
+  );
+
+test("unique values on three shards", async (t) => {
+  const twins = await startTwins(t);
+  const { same, errorsOf, client, servers, onEach } = twins;
+  const keysSql = "select array(select k from generate_series(1, 30) k where quorate.is_here(k))";
+  // `home`, `away` and `far` are on different shards, and `near` is with `away`.
+  const [[home], [away, near], [far]] = (await onEach(keysSql)) as [[number], [number, number], [number]];
+  const others = [near, home, far];
+  const [app, one, two] = await Promise.all([client(), client(), client()]);
+  t.teardown(() => Promise.all([app, one, two].map((each) => each.end())));
+  const make = async (sql: string, ...tables: string[]) => {
+    await same(t, [sql]);
+    t.equal(await errorsOf(`select ${tables.map((table) => `quorate.shard_table('${table}', 'org')`)}`), "");
+  };
+  const waitsSql = "select count(*)::int from quorate.waits() where holder_pid = -1";
+  const waiter = () =>
+    poll(async () => (await onEach(waitsSql)).includes(1), { what: "a waiter", timeoutMs: 60_000 });
+  await make(
+    `create type mood as enum ('sad', 'glad');
+    create table users (id int primary key, org int not null, email text unique, gone bool, nick text, mood mood, tags text[],
+      up text generated always as (upper(nick)) stored);
+    create unique index live_nicks on users (lower(nick)) where gone is not true;
+    create unique index moods on users (mood, tags)`,
+    "users",
+  );
+
+  await t.test("writes get PostgreSQL's own error", async (t) => {
+    await same(t, [`insert into users values (1, ${away}, 'a', null, 'Ann', 'sad', '{é}')`]);
+    for (const org of others) {
+      await same(
+        t,
+        [
+          `insert into users (id, org) values (1, ${org})`,
+          bound("insert into users (id, org, email) values (2, $1, $2) returning id", `${org}`, "a"),
+          bound("insert into users (id, org, email) values (2, $1, $2) returning id", `${org}`, "a"),
+          `insert into users (id, org, nick) values (2, ${org}, 'ANN')`,
+          `insert into users (id, org, mood, tags) values (2, ${org}, 'sad', '{é}')`,
+          `insert into users (id, org, nick, gone, mood) values (2, ${org}, 'ANN', true, 'sad')`,
+          `update users set gone = false where org = ${org} and id = 2`,
+          "update users set email = 'a' where id = 2",
+          `merge into users u using (values (${org})) v (org) on u.org = v.org and id = 2 when matched then update set id = 1`,
+          "update users set email = 'b' where id = 2",
+          "delete from users where id = 2",
+        ],
+        8,
+      );
+    }
+  });
+
+  await t.test("a transaction meets its own rows", async (t) => {
+    for (const org of others) {
+      await same(
+        t,
+        [
+          `insert into users (id, org) values (5, ${away}), (5, ${org})`,
+          `insert into users (id, org) select 5, o from unnest('{${away}, ${org}}'::int[]) o`,
+          `begin; insert into users (id, org) values (5, ${away}); savepoint s`,
+          `insert into users (id, org) values (5, ${org})`,
+          `rollback to s; delete from users where id = 5; insert into users (id, org) values (5, ${org}); commit`,
+          "delete from users where id = 5",
+        ],
+        3,
+      );
+      t.match(await errorsOf(copy("users (id, org)", `5,${away}\n6,${far}\n5,${org}\n`)), /23505.*\(id\)=\(5\)/);
+    }
+    const rows = Array.from({ length: 12_000 }, (_, at) => `${at + 10},${at % 7},m${at}\n`).join("");
+    t.match(await errorsOf(copy("users (id, org, email)", `${rows}9,${far},a\n`)), /23505.*users_email_key/);
+    await same(t, [
+      "begin; truncate users",
+      copy("users (id, org, email)", `1,${home},a\n2,${far},b\n`),
+      "rollback",
+      "select id, email from users",
+    ]);
+  });
+
+  await t.test("triggers and functions", async (t) => {
+    await same(t, [
+      `create function add(org int, id int) returns text language plpgsql as $$ begin
+        insert into users (id, org) values (id, org); return 'new'; exception when unique_violation then return sqlerrm; end $$`,
+    ]);
+    t.equal(await errorsOf("select quorate.shard_function('add(int, int)', 'org')"), "");
+    await make(
+      `create table signups (org int not null, id int);
+      create function sign_up() returns trigger language plpgsql as $$ begin
+        insert into users (id, org) values (new.id, new.org); return new; end $$;
+      create trigger sign_up before insert on signups for each row execute function sign_up()`,
+      "signups",
+    );
+    await same(t, others.map((org) => `select add(${org}, 1)`));
+    for (const org of others) {
+      t.match(await errorsOf(`insert into signups values (${org}, 1)`), /23505/);
+      t.match(await errorsOf(copy("signups", `${away},7\n${org},7\n`)), /23505/);
+    }
+  });
+
+  await t.test("ON CONFLICT", async (t) => {
+    await make(
+      `create table parts (id int, day int, org int not null, primary key (id, day)) partition by list (day);
+      create table part1 partition of parts for values in (1); create table part2 partition of parts default`,
+      "parts",
+    );
+    await same(t, [`insert into parts values (1, 1, ${away}), (1, 2, ${away})`]);
+    for (const org of others) {
+      await same(
+        t,
+        [
+          `insert into users (id, org) values (1, ${org}), (8, ${org}) on conflict (id) do nothing returning id`,
+          `insert into users (id, org, nick) values (9, ${org}, 'ann') on conflict do nothing`,
+          `insert into users (id, org, email) values (9, ${org}, 'a') on conflict (id) do nothing`,
+          `insert into users (id, org) values (8, ${org}) on conflict (id) do update set email = 'c' returning email`,
+          `with made as (insert into parts values (1, 1, ${org}), (1, 2, ${org}), (${org + 1}, 2, ${org})
+            on conflict do nothing returning id) select * from made`,
+          `insert into parts values (1, 2, ${org})`,
+          "delete from users where id = 8",
+        ],
+        2,
+      );
+      const upsert = `insert into users (id, org) values (1, ${org}) on conflict (id) do update set email = 'c'`;
+      t.match(await errorsOf(upsert), /23505.*users_pkey/, "another tenant's row isn't updated");
+    }
+  });
+
+  await t.test("deferrable constraints, and equal nulls", async (t) => {
+    await make(
+      `create table seats (org int not null, no int unique deferrable, code int unique deferrable initially deferred,
+        flag int default random(1, 1000000000) unique nulls not distinct)`,
+      "seats",
+    );
+    for (const org of others) {
+      await same(
+        t,
+        [
+          `insert into seats values (${away}, 1, 1, null); insert into seats values (${org}, 2, 2)`,
+          `insert into seats values (${org}, 3, 3, null)`,
+          `insert into seats values (${org}, 1, 3)`,
+          `insert into seats values (${org}, 3, 1)`,
+          "update seats set no = 3 - no",
+          "update seats set no = 7",
+          `begin; update seats set code = 1 where org = ${org}; update seats set code = 2 where org = ${away}; commit`,
+          `begin; insert into seats values (${org}, 4, 2); update seats set no = 5 where org = ${org} and no = 4`,
+          "commit",
+          `begin; insert into seats values (${away}, 8, 8); insert into seats values (${org}, 9, 8)`,
+          "commit",
+          `begin; insert into seats values (${org}, 4, 2)`,
+          "set constraints seats_code_key immediate",
+          "rollback",
+          `begin; set constraints seats_no_key deferred; insert into seats values (${org}, 2, 9)`,
+          `delete from seats where org = ${org} and code = 9; commit`,
+          "select no, code from seats order by 1; truncate seats",
+        ],
+        7,
+      );
+    }
+  });
+
+  await t.test("a later index checks the old rows", async (t) => {
+    const valid = "select indisvalid from pg_index where indexrelid = 'later'::regclass";
+    await make("create table tags (org int not null, name text, n numeric)", "tags");
+    for (const org of others) {
+      await same(
+        t,
+        [
+          `truncate tags; insert into tags values (${away}, 'x', 1.1), (${org}, 'x', 1.2)`,
+          "alter table tags add unique (name)",
+          "create unique index on tags (upper(name))",
+          "alter table tags add c int default 1 unique",
+          "begin; alter table tags add unique (n)",
+          "alter table tags alter n type int",
+          "rollback",
+          `begin; alter table tags add unique (n); insert into tags values (${org}, 'y', 1.10)`,
+          "rollback",
+        ],
+        5,
+      );
+      t.match(await errorsOf("create unique index concurrently later on tags (name)"), /23505.*\(x\) is duplicated/);
+      await same(t, ["select count(*) from tags"]);
+      t.same((await app.query(valid)).rows, [{ indisvalid: false }]);
+      t.match(await errorsOf("reindex index later"), /55000/);
+      t.match(await errorsOf("create unique index concurrently if not exists later on tags (name)"), /55000/);
+      t.equal(await errorsOf("drop index concurrently if exists later"), "");
+    }
+    await same(t, ["update tags set name = n", "create unique index concurrently later on tags (name)", valid]);
+    await same(t, ["reindex index concurrently later", ...others.map((org) => `insert into tags values (${org}, '1.1')`)], 3);
+    await same(t, ["alter table tags add unique using index later", `insert into tags values (${home}, '1.1')`], 1);
+  });
+
+  await t.test("drawn values ask no other shard, until a client gives one", async (t) => {
+    await handOutBlocks(t, twins);
+    const calls = t.capture(ProbeLine.prototype, "call", ProbeLine.prototype.call);
+    await make(
+      `create table notes (id bigserial primary key, org int not null, no int generated by default as identity unique,
+        token uuid default gen_random_uuid() unique)`,
+      "notes",
+    );
+    const add = async (org: number) =>
+      Number((await app.query("insert into notes (org) values ($1), ($1) returning id", [org])).rows[1].id);
+    const addAll = async () => [await add(away), await add(far), await add(home)] as const;
+    await addAll();
+    await addAll();
+    t.ok(calls().length > 0, "the first ones learn what the other shards have");
+    const [inBlock, , atHome] = await addAll();
+    t.equal(calls().length, 0);
+    for (const [org, id] of [[away, inBlock + 1], [home, atHome + 2]] as const) {
+      await app.query("insert into notes (id, org) values ($1, $2)", [id, far]);
+      t.equal(await outcome(app, `insert into notes (org) values (${org}), (${org})`), "23505");
+    }
+    await app.query("alter sequence notes_id_seq restart");
+    t.equal(await outcome(app, `insert into notes (org) values (${home})`), "23505", "after a restart");
+  });
+
+  await t.test("an open rival is waited for", async (t) => {
+    const insert = (org: number, id: number, rest = "") => `insert into users (id, org) values (${id}, ${org}) ${rest}`;
+    for (const [id, end, rest, wanted] of [
+      [20, "commit", "", "23505"],
+      [21, "rollback", "", "1"],
+      [22, "commit", "on conflict do nothing", "0"],
+    ] as const) {
+      await one.query(`begin; ${insert(away, id)}`);
+      const second = outcome(two, insert(far, id, rest));
+      await waiter();
+      await one.query(end);
+      t.equal(await second, wanted);
+    }
+    await one.query(`begin; ${insert(away, 30)}`);
+    t.equal(await outcome(two, `set local lock_timeout = '20ms'; ${insert(far, 30)}`), "55P03");
+    await two.query(`begin; ${insert(far, 31)}`);
+    const crossed = [outcome(one, insert(away, 31)), outcome(two, insert(far, 30))];
+    t.same((await Promise.all(crossed)).sort(), ["1", "40P01"]);
+    await Promise.all([one.query("rollback"), two.query("rollback")]);
+    for (const rest of ["", "on conflict do nothing"]) {
+      const ends = new Set<string>();
+      for (let id = 100; id < 110; id++) {
+        const racers = [outcome(one, insert(away, id, rest)), outcome(two, insert(far, id, rest)), outcome(app, insert(home, id, rest))];
+        ends.add((await Promise.all(racers)).sort().join());
+      }
+      t.same([...ends], [rest === "" ? "1,23505,23505" : "0,0,1"], "one wins each race");
+      await app.query("delete from users where id >= 100");
+    }
+  });
+
+  await t.test("a writer gives way to a definition", async (t) => {
+    await one.query(`begin; insert into users (id, org) values (40, ${away})`);
+    const altered = outcome(two, "alter table users add more int");
+    const waits = "select count(*)::int from pg_locks where not granted";
+    await poll(async () => (await onEach(waits)).includes(1), { what: "ALTER TABLE", timeoutMs: 60_000 });
+    t.equal(await outcome(one, `insert into users (id, org) values (41, ${away})`), "40001");
+    await one.query("rollback");
+    t.equal(await altered, "null");
+  });
+
+  await t.test("who can't probe is refused", async (t) => {
+    const direct = await servers[1]?.connect("", "app");
+    t.teardown(() => direct?.end());
+    await t.rejects(direct?.query(`insert into users (id, org) values (50, ${away})`) as Promise<unknown>, { code: "0A000" });
+    t.equal((await direct?.query("update users set tags = tags where id = 1"))?.rowCount, 1);
+    t.match(await errorsOf("select quorate.probe('{}')"), /42501/);
+    t.match(await errorsOf("alter table users add exclude (id with =)"), /42P16/);
+  });
+});
