@@ -20,6 +20,7 @@ const benchmarks = new Map([
   ["shards", "what shards cost"],
   ["size", "an operator's work on a database of N and of 10 N megabytes"],
   ["tracing", "what traces cost"],
+  ["unique", "an INSERT with a unique value over all shards, beside one without"],
 ]);
 
 const usage = `Usage: npm run bench -- NAME [options]    (NAME --help lists the options)

@@ -83,7 +83,10 @@ test("unique values on three shards", async (t) => {
         ],
         3,
       );
-      t.match(await errorsOf(copy("users (id, org)", `5,${away}\n6,${far}\n5,${org}\n`)), /23505.*\(id\)=\(5\)/);
+      t.match(
+        await errorsOf(copy("users (id, org)", `5,${away}\n6,${far}\n5,${org}\n`)),
+        /23505.*\(id\)=\(5\)/,
+      );
     }
     const rows = Array.from({ length: 12_000 }, (_, at) => `${at + 10},${at % 7},m${at}\n`).join("");
     t.match(await errorsOf(copy("users (id, org, email)", `${rows}9,${far},a\n`)), /23505.*users_email_key/);
@@ -108,7 +111,10 @@ test("unique values on three shards", async (t) => {
       create trigger sign_up before insert on signups for each row execute function sign_up()`,
       "signups",
     );
-    await same(t, others.map((org) => `select add(${org}, 1)`));
+    await same(
+      t,
+      others.map((org) => `select add(${org}, 1)`),
+    );
     for (const org of others) {
       t.match(await errorsOf(`insert into signups values (${org}, 1)`), /23505/);
       t.match(await errorsOf(copy("signups", `${away},7\n${org},7\n`)), /23505/);
@@ -194,16 +200,31 @@ test("unique values on three shards", async (t) => {
         ],
         5,
       );
-      t.match(await errorsOf("create unique index concurrently later on tags (name)"), /23505.*\(x\) is duplicated/);
+      t.match(
+        await errorsOf("create unique index concurrently later on tags (name)"),
+        /23505.*\(x\) is duplicated/,
+      );
       await same(t, ["select count(*) from tags"]);
       t.same((await app.query(valid)).rows, [{ indisvalid: false }]);
       t.match(await errorsOf("reindex index later"), /55000/);
       t.match(await errorsOf("create unique index concurrently if not exists later on tags (name)"), /55000/);
       t.equal(await errorsOf("drop index concurrently if exists later"), "");
     }
-    await same(t, ["update tags set name = n", "create unique index concurrently later on tags (name)", valid]);
-    await same(t, ["reindex index concurrently later", ...others.map((org) => `insert into tags values (${org}, '1.1')`)], 3);
-    await same(t, ["alter table tags add unique using index later", `insert into tags values (${home}, '1.1')`], 1);
+    await same(t, [
+      "update tags set name = n",
+      "create unique index concurrently later on tags (name)",
+      valid,
+    ]);
+    await same(
+      t,
+      ["reindex index concurrently later", ...others.map((org) => `insert into tags values (${org}, '1.1')`)],
+      3,
+    );
+    await same(
+      t,
+      ["alter table tags add unique using index later", `insert into tags values (${home}, '1.1')`],
+      1,
+    );
   });
 
   await t.test("drawn values ask no other shard, until a client gives one", async (t) => {
@@ -222,7 +243,10 @@ test("unique values on three shards", async (t) => {
     t.ok(calls().length > 0, "the first ones learn what the other shards have");
     const [inBlock, , atHome] = await addAll();
     t.equal(calls().length, 0);
-    for (const [org, id] of [[away, inBlock + 1], [home, atHome + 2]] as const) {
+    for (const [org, id] of [
+      [away, inBlock + 1],
+      [home, atHome + 2],
+    ] as const) {
       await app.query("insert into notes (id, org) values ($1, $2)", [id, far]);
       t.equal(await outcome(app, `insert into notes (org) values (${org}), (${org})`), "23505");
     }
@@ -231,7 +255,8 @@ test("unique values on three shards", async (t) => {
   });
 
   await t.test("an open rival is waited for", async (t) => {
-    const insert = (org: number, id: number, rest = "") => `insert into users (id, org) values (${id}, ${org}) ${rest}`;
+    const insert = (org: number, id: number, rest = "") =>
+      `insert into users (id, org) values (${id}, ${org}) ${rest}`;
     for (const [id, end, rest, wanted] of [
       [20, "commit", "", "23505"],
       [21, "rollback", "", "1"],
@@ -252,7 +277,11 @@ test("unique values on three shards", async (t) => {
     for (const rest of ["", "on conflict do nothing"]) {
       const ends = new Set<string>();
       for (let id = 100; id < 110; id++) {
-        const racers = [outcome(one, insert(away, id, rest)), outcome(two, insert(far, id, rest)), outcome(app, insert(home, id, rest))];
+        const racers = [
+          outcome(one, insert(away, id, rest)),
+          outcome(two, insert(far, id, rest)),
+          outcome(app, insert(home, id, rest)),
+        ];
         ends.add((await Promise.all(racers)).sort().join());
       }
       t.same([...ends], [rest === "" ? "1,23505,23505" : "0,0,1"], "one wins each race");
@@ -273,7 +302,9 @@ test("unique values on three shards", async (t) => {
   await t.test("who can't probe is refused", async (t) => {
     const direct = await servers[1]?.connect("", "app");
     t.teardown(() => direct?.end());
-    await t.rejects(direct?.query(`insert into users (id, org) values (50, ${away})`) as Promise<unknown>, { code: "0A000" });
+    await t.rejects(direct?.query(`insert into users (id, org) values (50, ${away})`) as Promise<unknown>, {
+      code: "0A000",
+    });
     t.equal((await direct?.query("update users set tags = tags where id = 1"))?.rowCount, 1);
     t.match(await errorsOf("select quorate.probe('{}')"), /42501/);
     t.match(await errorsOf("alter table users add exclude (id with =)"), /42P16/);

@@ -34,7 +34,15 @@ export { keyOfCopy } from "./planner/commands.ts";
 export type { Setting } from "./planner/needs.ts";
 export { planStatement } from "./planner/plan.ts";
 export { type ById, describePlan, type ShardPlan } from "./plans.ts";
-export { type Bounds, type Finding, type HashSpan, type ProbeAnswer, readProbeAnswer, textOfFinding, verdictOfProbe } from "./probe.ts";
+export {
+  type Bounds,
+  type Finding,
+  type HashSpan,
+  type ProbeAnswer,
+  readProbeAnswer,
+  textOfFinding,
+  verdictOfProbe,
+} from "./probe.ts";
 export { type QuickPlan, quickPlan, quickRoute, Spans } from "./quick-route.ts";
 export { type ClientError, errorOf, type Refusal, type RefusedPlan } from "./refusals.ts";
 export {

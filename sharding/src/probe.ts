@@ -25,7 +25,9 @@ const allHashes = 2 ** 32;
 /** Each shard answers at another moment. If rows have moved in between, some keys are in no answer. */
 export function coversAllKeys(spans: readonly HashSpan[]): boolean {
   const sorted = spans.filter(({ low, high }) => low < high).sort((one, other) => one.low - other.low);
-  return sorted.every(({ low }, at) => low === (sorted[at - 1]?.high ?? 0)) && sorted.at(-1)?.high === allHashes;
+  return (
+    sorted.every(({ low }, at) => low === (sorted[at - 1]?.high ?? 0)) && sorted.at(-1)?.high === allHashes
+  );
 }
 
 function hullOf(all: readonly Bounds[]): Bounds {
@@ -39,18 +41,24 @@ function hullOf(all: readonly Bounds[]): Bounds {
 /** Only if each shard has told its own. */
 function boundsOf(findings: readonly Finding[]): Bounds[] | undefined {
   const all = findings.map((each) => (each.kind === "free" ? each.bounds : undefined));
-  return all.includes(undefined) ? undefined : [0, 1].map((side) => hullOf(all.flatMap((each) => each?.[side] ?? [])));
+  return all.includes(undefined)
+    ? undefined
+    : [0, 1].map((side) => hullOf(all.flatMap((each) => each?.[side] ?? [])));
 }
 
 /** `own`: of the shard that asks. Undefined: the answers needn't cover all keys, as when an index is being built. */
 export function verdictOfProbe(own: HashSpan | undefined, answers: readonly ProbeAnswer[]): Finding {
   const findings = answers.map(({ finding }) => finding);
-  const [taken] = findings.filter((each) => each.kind === "taken").sort((one, other) => one.entry - other.entry);
+  const [taken] = findings
+    .filter((each) => each.kind === "taken")
+    .sort((one, other) => one.entry - other.entry);
   const hindrance = (["locked", "open", "stale"] as const)
     .map((kind) => findings.find((each) => each.kind === kind))
     .find((each) => each !== undefined);
   const isComplete = own === undefined || coversAllKeys([own, ...answers.map(({ span }) => span)]);
-  return taken ?? hindrance ?? (isComplete ? { kind: "free", bounds: boundsOf(findings) } : { kind: "stale" });
+  return (
+    taken ?? hindrance ?? (isComplete ? { kind: "free", bounds: boundsOf(findings) } : { kind: "stale" })
+  );
 }
 
 /** As extension/src/sharding/unique/search.c writes it. */

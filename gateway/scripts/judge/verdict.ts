@@ -111,7 +111,7 @@ const refusals: readonly (readonly [RegExp, string?])[] = [
   [/^0A000: (.*) is not supported (?:in a sharded database|for a sequence that other shards)/],
   [/^0A000: .*cannot draw from sequence/, "a sequence in the transaction that has made it"],
   [/^42P16: foreign key .* could refer to a row on another shard/, "a foreign key without the key"],
-  [/^42P16: .* must contain its key/, "a unique constraint without the key"],
+  [/^42P16: .* must contain its key/, "an exclusion constraint without the key"],
   [/^42P16: the sharded table .* would have no valid key/, "a column that can't be a key"],
 ];
 

@@ -52,7 +52,9 @@ export class ProbeLine extends OwnWaiter {
   #calls: Call[] = [];
   #state:
     | { readonly kind: "none" | "waiting" }
-    | { readonly kind: "idle" | "busy"; readonly server: Connection; readonly sinceMs: number } = { kind: "none" };
+    | { readonly kind: "idle" | "busy"; readonly server: Connection; readonly sinceMs: number } = {
+    kind: "none",
+  };
   #timer: NodeJS.Timeout | undefined;
 
   constructor(pool: Pool, transport: Transport) {
@@ -138,11 +140,19 @@ export class ProbeLine extends OwnWaiter {
     const groups = [...Map.groupBy(calls, ({ routine }) => routine)].sort(
       ([one], [other]) => routines.indexOf(one) - routines.indexOf(other),
     );
-    const sql = groups.map(([routine, own]) => callSql(routine, own.map(({ text }) => text)));
+    const sql = groups.map(([routine, own]) =>
+      callSql(
+        routine,
+        own.map(({ text }) => text),
+      ),
+    );
     server.internal(sql.join("; "), (result) => {
       this.#state = state;
       this.#transport.began();
-      this.#settle(groups.flatMap(([, own]) => own), result);
+      this.#settle(
+        groups.flatMap(([, own]) => own),
+        result,
+      );
       this.#goOn();
     });
   }

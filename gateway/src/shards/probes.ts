@@ -3,7 +3,13 @@
  * extension/src/sharding/unique/ask.c. Its shard session is in the middle of a request, as in functions.ts.
  */
 import { sleep } from "@quorate/common";
-import { type ProbeAnswer, readProbeAnswer, type ShardName, textOfFinding, verdictOfProbe } from "@quorate/sharding";
+import {
+  type ProbeAnswer,
+  readProbeAnswer,
+  type ShardName,
+  textOfFinding,
+  verdictOfProbe,
+} from "@quorate/sharding";
 import { txOpen } from "@quorate/wire/codec.ts";
 import type { Context } from "./context.ts";
 import { inOrder } from "./copy.ts";
@@ -26,12 +32,15 @@ type Question = {
 const retryMs = 50;
 
 /** The leader may have changed. A probe changes nothing, so it can be repeated. */
-const mayPass = (error: unknown): boolean => error instanceof Failure && /^(08|57P0[12]|QR003)/.test(error.code);
+const mayPass = (error: unknown): boolean =>
+  error instanceof Failure && /^(08|57P0[12]|QR003)/.test(error.code);
 
 /** The transaction's own rows, locks and definitions are on its members. */
 function memberAt({ transactions }: Context, shard: ShardName): ShardSession | undefined {
   const member = transactions.current?.memberAt(shard);
-  return member?.status === txOpen && transactions.current?.members.get(member)?.worked === true ? member : undefined;
+  return member?.status === txOpen && transactions.current?.members.get(member)?.worked === true
+    ? member
+    : undefined;
 }
 
 async function answerOf(context: Context, shard: ShardName, values: string): Promise<ProbeAnswer> {
@@ -88,7 +97,9 @@ async function verdictFor(
   const pending = shards.map((shard) => answerOf(context, shard, values));
   const ofMembers = pending.filter((_, at) => memberAt(context, shards[at] as ShardName));
   // A member must be free again before the asker goes on.
-  const answers = await Promise.race([Promise.all(pending), failed]).finally(() => Promise.allSettled(ofMembers));
+  const answers = await Promise.race([Promise.all(pending), failed]).finally(() =>
+    Promise.allSettled(ofMembers),
+  );
   if (answers === undefined) {
     return "stale";
   }
@@ -129,7 +140,14 @@ export async function answerProbe(
     failed,
   ).catch(asVerdict);
   const deliver = async () => context.probeLine(asker.shard).call("answer_probes", `${seat} ${verdict}`);
-  const delivered = hasFailed || (await Promise.race([deliver().catch(deliver).catch(() => "f"), failed])) !== "f";
+  const delivered =
+    hasFailed ||
+    (await Promise.race([
+      deliver()
+        .catch(deliver)
+        .catch(() => "f"),
+      failed,
+    ])) !== "f";
   if (!delivered) {
     asker.turn(() => asker.abandon());
   }

@@ -26,16 +26,15 @@ import { aimSetting } from "./descriptions.ts";
 import { runErrands } from "./errands.ts";
 import { FastPath } from "./fast-path/fast-path.ts";
 import { FetchedIds } from "./fetched-ids.ts";
-import { lineOf } from "./probe-line.ts";
-import { answerProbe } from "./probes.ts";
-import { noteBuilt } from "./indexes.ts";
-import { isProbe } from "./shard-session.ts";
 import { answerFunction } from "./functions.ts";
+import { noteBuilt } from "./indexes.ts";
 import { asFailure, cancelled, Failure, failure } from "./messages.ts";
 import { type MovedWhole, unpack } from "./moving.ts";
 import { checkShard, Names } from "./names.ts";
+import { lineOf } from "./probe-line.ts";
+import { answerProbe } from "./probes.ts";
 import { handlers, ignore, malformed } from "./requests.ts";
-import { type Answer, ShardSession } from "./shard-session.ts";
+import { type Answer, isProbe, ShardSession } from "./shard-session.ts";
 import type { ShardSessionOwner } from "./shard-session-owner.ts";
 import { isGuard, ShardSessions } from "./shard-sessions.ts";
 import type { Shards } from "./shards.ts";
@@ -255,7 +254,10 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
       const committed = error.field("D") === "committed";
       return error.with({
         C: committed ? "55000" : "40001",
-        M: error.field("D") === "raced" ? error.field("M") : "definitions or the map of shards have changed meanwhile",
+        M:
+          error.field("D") === "raced"
+            ? error.field("M")
+            : "definitions or the map of shards have changed meanwhile",
         D: committed ? "A part of the request has been committed." : undefined,
         H: committed ? "Check what is left to do." : "Nothing was committed. You can repeat the transaction.",
       });

@@ -307,7 +307,9 @@ export class ShardSession implements Link {
     const kept: Buffer[] = [];
     const asking = { kept, bytes: 0, fail };
     this.#asking = asking;
-    this.#transaction.hasAsked = isProbe(question) ? this.#transaction.hasAsked : question !== noMoreQuestions;
+    this.#transaction.hasAsked = isProbe(question)
+      ? this.#transaction.hasAsked
+      : question !== noMoreQuestions;
     this.wake();
     await Promise.resolve(); // not within this turn
     await this.whole.answerFunction(this, question, failed);

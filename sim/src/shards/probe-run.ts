@@ -1,13 +1,26 @@
 /** A few writers of one unique index on a few shards, in an order that a seed chooses, while leaders change and rows move (S6). */
 import { Random } from "@quorate/lab/random.ts";
 import { type Finding, type ProbeAnswer, verdictOfProbe } from "@quorate/sharding";
-import { covers, isLive, Leader, type ProbeBug, type Question, type Row, type Shard, type Writer } from "./probes.ts";
+import {
+  covers,
+  isLive,
+  Leader,
+  type ProbeBug,
+  type Question,
+  type Row,
+  type Shard,
+  type Writer,
+} from "./probes.ts";
 import { Lost, type Steps } from "./stamps.ts";
 
 type Actor = { readonly steps: Steps; readonly speed: number };
 
 /** `unprobed`: commits of a drawn value that has asked no other shard. */
-export type ProbeResult = { readonly commits: number; readonly unprobed: number; readonly violation?: string };
+export type ProbeResult = {
+  readonly commits: number;
+  readonly unprobed: number;
+  readonly violation?: string;
+};
 
 const mostSteps = 20_000;
 const keys = 6;
@@ -110,7 +123,9 @@ class ProbeRun {
     }
     left.isLocked = right.isLocked = true;
     const borders = Array.from({ length: keys + 1 }, (_, key) => hashOf(key));
-    const border = this.#random.pick(borders.filter((each) => left.span.low <= each && each <= right.span.high));
+    const border = this.#random.pick(
+      borders.filter((each) => left.span.low <= each && each <= right.span.high),
+    );
     const spans = new Map([
       [left, { low: left.span.low, high: border }],
       [right, { low: border, high: right.span.high }],
@@ -182,7 +197,8 @@ class ProbeRun {
   /** "deleted": the transaction deletes a row first, and gives its value to another key. */
   *#insert(source: "given" | "drawn" | "deleted"): Steps {
     const hash = hashOf(this.#random.whole(0, keys - 1));
-    const owner = () => this.#shards.find(({ span, isLocked }) => !isLocked && span.low <= hash && hash < span.high);
+    const owner = () =>
+      this.#shards.find(({ span, isLocked }) => !isLocked && span.low <= hash && hash < span.high);
     while (owner() === undefined) {
       yield;
     }
@@ -210,7 +226,8 @@ class ProbeRun {
       writer.state = "prepared";
       yield* this.#pause();
     }
-    writer.state = passes && writer.state !== "aborted" && this.#random.chance(0.85) ? "committed" : "aborted";
+    writer.state =
+      passes && writer.state !== "aborted" && this.#random.chance(0.85) ? "committed" : "aborted";
     this.#result.commits += Number(writer.state === "committed");
     this.#check();
   }
@@ -255,4 +272,5 @@ class ProbeRun {
   }
 }
 
-export const runProbes = (bug: ProbeBug | undefined, seed: number): ProbeResult => new ProbeRun(bug, seed).run();
+export const runProbes = (bug: ProbeBug | undefined, seed: number): ProbeResult =>
+  new ProbeRun(bug, seed).run();

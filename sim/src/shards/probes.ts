@@ -51,7 +51,8 @@ export type Question = {
 /** The values of the sequence that other shards may have. `isKnown`: also those from before this mark. */
 type Mark = { values: Set<number>; older: readonly Bounds[]; isKnown: boolean };
 
-const isOpen = (writer: Writer | undefined): boolean => writer?.state === "open" || writer?.state === "prepared";
+const isOpen = (writer: Writer | undefined): boolean =>
+  writer?.state === "open" || writer?.state === "prepared";
 
 export const isLive = ({ writer, deleter }: Row): boolean =>
   writer.state === "committed" && deleter?.state !== "committed";
@@ -73,7 +74,11 @@ export class Leader {
   successor(): Leader {
     const next = new Leader([...this.rows], this.#bug);
     const frozen = (writer: Writer): Writer => ({ ...writer });
-    this.rows = this.rows.map((row) => ({ ...row, writer: frozen(row.writer), deleter: row.deleter && frozen(row.deleter) }));
+    this.rows = this.rows.map((row) => ({
+      ...row,
+      writer: frozen(row.writer),
+      deleter: row.deleter && frozen(row.deleter),
+    }));
     this.#isDeposed = true;
     for (const writer of this.writers) {
       if (writer.state === "prepared") {
@@ -103,9 +108,18 @@ export class Leader {
   }
 
   /** What the index says. `ignores`: a probe passes over the open rows of a waiter. */
-  look(value: number, own: Writer | undefined, ignores: (writer: Writer) => boolean = () => false): Finding["kind"] {
+  look(
+    value: number,
+    own: Writer | undefined,
+    ignores: (writer: Writer) => boolean = () => false,
+  ): Finding["kind"] {
     const kinds = this.rows.map(({ value: each, writer, deleter }) => {
-      if (each !== value || writer.state === "aborted" || deleter?.state === "committed" || (own && deleter === own)) {
+      if (
+        each !== value ||
+        writer.state === "aborted" ||
+        deleter?.state === "committed" ||
+        (own && deleter === own)
+      ) {
         return "free";
       }
       if (isOpen(writer) && writer !== own) {
@@ -152,12 +166,14 @@ export class Leader {
     this.writers.add(reader);
     void (marksLate || this.#raiseMarks(question.value));
     yield* pause();
-    const own = question.branchAt === shard && bug !== "a transaction waits for itself" ? question.writer : undefined;
+    const own =
+      question.branchAt === shard && bug !== "a transaction waits for itself" ? question.writer : undefined;
     const kind = this.look(question.value, own, (holder) => this.#ignores(holder));
     const values = this.rows.map(({ value }) => value);
-    const bounds = [values.filter((each) => each <= question.value), values.filter((each) => each > question.value)].map(
-      (side) => ({ min: BigInt(Math.min(...side, 1e9)), max: BigInt(Math.max(...side, 0)) }),
-    );
+    const bounds = [
+      values.filter((each) => each <= question.value),
+      values.filter((each) => each > question.value),
+    ].map((side) => ({ min: BigInt(Math.min(...side, 1e9)), max: BigInt(Math.max(...side, 0)) }));
     yield* pause();
     void (marksLate && this.#raiseMarks(question.value));
     this.writers.delete(reader);
