@@ -93,8 +93,9 @@ export async function runCommand(
       heard(String(text));
     });
   }
-  const [, signal] = await once(child, "close");
-  if (diesBefore !== undefined && signal !== "SIGKILL") {
+  const [code, signal] = await once(child, "close");
+  // quorate.js hands on how its child ended.
+  if (diesBefore !== undefined && signal !== "SIGKILL" && code !== 137) {
     throw new Error(`the command didn't get to ${diesBefore}:\n${said}`);
   }
   return said;
