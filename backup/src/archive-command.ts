@@ -145,6 +145,8 @@ export function pushScript(config: BackupConfig, stanza: string, paths: BackupPa
     'true 2>/dev/null > "$said" || said=/dev/null',
     `pushed=${shellQuote(`${paths.spool}/archive/${stanza}/out/`)}"\${wal##*/}.ok"`,
     ...backlogLines(config),
+    "# stanza-create may hold the lock of an asynchronous push, which would then wait a minute for nothing.",
+    '[ -e "$ready" ] || backlog=--no-archive-async',
     'if [ -e "$checked" ]; then set -- $backlog "$checked"; else set -- --no-archive-async "$wal"; fi',
     `env "$mark" ${shellQuote(config.pgbackrest)} ${options} archive-push "$@" > "$said" 2>&1 &`,
     "push=$!",
