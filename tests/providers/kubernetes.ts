@@ -42,10 +42,10 @@ for (const [name, shards] of [
   ["two", ["s1", "s2"]],
 ] as const) {
   const [shop, copy] = [new Shop(lab, name), new Shop(lab, `${name}-copy`)];
-  await t.test(name === "one" ? "one shard" : "two shards", (test) =>
-    playScenario(test, () => create(shop, copy, shards)),
-  );
-  await Promise.all([shop.remove(), copy.remove()]);
+  await t.test(name === "one" ? "one shard" : "two shards", async (test) => {
+    await playScenario(test, () => create(shop, copy, shards));
+    await Promise.all([shop.remove(), copy.remove()]);
+  });
 }
 
 await t.test("an observer comes, has the rows, never counts, and goes", async (test) => {
