@@ -37,3 +37,12 @@ t.test("gateways restart only for settings that they can't read again", async (t
   t.strictSame(podWith({ pool: { size: 5 } }), podWith({}));
   t.strictNotSame(podWith({ workers: 2 }), podWith({}));
 });
+
+t.test("nor for a cluster's first shard", async (t) => {
+  const world = new World();
+  world.play();
+  const before = gatewayDeployment(owner, world.roster);
+  world.happen('{"shards": 2}');
+  t.equal(world.roster.shards.length, 2);
+  t.strictSame(gatewayDeployment(owner, world.roster), before);
+});

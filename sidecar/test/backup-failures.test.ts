@@ -97,7 +97,13 @@ test("wrong key, another cluster's repository, no repository", async (t) => {
 
   const { paths } = await repository(t, data, { archive: { async: true } });
   const view = path.join(data, "pg_wal/archive_status/checked");
-  await runAsPostgres("sh", ["-c", 'mkdir -p "$1/archive_status"; ln "$2" "$1"; touch "$1/archive_status/$(basename "$2").ready"', "sh", view, wal]);
+  await runAsPostgres("sh", [
+    "-c",
+    'mkdir -p "$1/archive_status"; ln "$2" "$1"; touch "$1/archive_status/$(basename "$2").ready"',
+    "sh",
+    view,
+    wal,
+  ]);
   const asyncLog = path.join(paths.root, "log/main-archive-push-async.log");
   await push(paths.pushScript);
   await t.rejects(readFile(asyncLog), { code: "ENOENT" }, "no push competes for the lock of stanza-create");

@@ -78,11 +78,18 @@ await t.test("a new cluster of one node", async (test) => {
   await install(lab);
   await shop.apply("Cluster", specOf(shop, 1));
   await shop.ready();
+  const gateways = () =>
+    shop.field(
+      `pods --selector=quorate.dev/cluster=${shop.name},quorate.dev/part=gateway`,
+      ".items[*].metadata.uid",
+    );
+  const before = await gateways();
   // Its only node restarts twice, and each client may have a commit under way.
   await shop.underLoad(test, () => shop.change({ shards: 2 }), 4);
   await test.rejects(shop.patch({ shards: null }), /can't be switched off/);
   await restore(test, shop, "home-alone");
   await spread(test, shop);
+  test.equal(await gateways(), before, "no gateway has restarted");
   await restore(test, shop, "grown-copy");
   await shop.remove();
 });

@@ -10,7 +10,7 @@ import type {
 } from "@kubernetes/client-node";
 import { annotations, labels, mounts, ports, printOf, suffixes } from "../names.ts";
 import { restSection } from "../rest.ts";
-import { hasGrown, hasPod, type Roster, runs } from "../roster.ts";
+import { hasPod, type Roster, runs } from "../roster.ts";
 import type { ClusterSpec } from "../spec.ts";
 import { nameOf, type Owner, owned, podSpec, scratch, secretVolume, selecting } from "./common.ts";
 
@@ -107,13 +107,8 @@ export function gatewayDeployment(
       [mounts.tls]: secretVolume(staying ?? ownTlsSecret(owner, spec) ?? keys),
     },
   });
-  // All else is read again while the gateway runs. One that has begun without shards can't serve any.
-  const print = printOf([
-    major,
-    settings["workers"],
-    settings["transport"],
-    ...(hasGrown(roster) ? ["shards"] : []),
-  ]);
+  // All else is read again while the gateway runs.
+  const print = printOf([major, settings["workers"], settings["transport"]]);
   return {
     metadata: owned(owner, suffixes.gateway, part),
     spec: {
