@@ -35,7 +35,7 @@ test("one shard", async (t) => {
 
   await t.test("a place that can't be used changes nothing", async (t) => {
     const failed = await quorate("backup", "set", place("unmounted/backups"), "--dir", cluster.dir);
-    t.match(failed, { stderr: /n\d can't use .*The backups stay as they are/s });
+    t.match(failed, { stderr: /n\d can't use .*Mount or make .*The backups stay as they are/s });
     t.match(await run("backup", "set", place("first"), "--dry-run"), /restart each Postgres/);
     t.equal((await cluster.picture()).backup, null);
   });

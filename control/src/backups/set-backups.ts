@@ -94,9 +94,10 @@ async function check({ access, kind, nodes }: ShardPlan, isDry: boolean): Promis
     manage(grpcAddress(node), "checkBackups", { ...access, step }, checkTimeoutMs).catch((error: unknown) => {
       // What follows the semicolon is advice for a repository in use.
       const why = messageOf(error).replace(/; Quorate keeps trying$/, "");
-      throw bad(
-        `${node.id} can't use ${repositoryName(access.settings)}: ${why}. The backups stay as they are`,
-      );
+      const place = repositoryName(access.settings);
+      // A sidecar has no rights beyond those of Postgres's user.
+      const advice = why.includes("it is missing") ? ` Mount or make ${place}, with Postgres's user as its owner.` : "";
+      throw bad(`${node.id} can't use ${place}: ${why}.${advice} The backups stay as they are`);
     });
   const writers: ClusterNode[] = [];
   for (const node of nodes) {
