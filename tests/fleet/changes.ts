@@ -75,6 +75,7 @@ await t.test(
   "a database gets a new major version, and its later nodes and copies have the right one",
   async (test) => {
     const majorSql = "select current_setting('server_version_num')::int / 10000";
+    await run(`fleet backup ${dir}/second`);
     const aged = await run("fleet create aged --nodes 2 --idle 0 --major 17");
     await query(aged, "create table marks (what text); insert into marks values ('a')");
     test.same(await query(await run("branch aged twin --nodes 2"), majorSql), [17]);

@@ -96,7 +96,9 @@ async function check({ access, kind, nodes }: ShardPlan, isDry: boolean): Promis
       const why = messageOf(error).replace(/; Quorate keeps trying$/, "");
       const place = repositoryName(access.settings);
       // A sidecar has no rights beyond those of Postgres's user.
-      const advice = why.includes("it is missing") ? ` Mount or make ${place}, with Postgres's user as its owner.` : "";
+      const advice = why.includes("it is missing")
+        ? ` Mount or make ${place}, with Postgres's user as its owner.`
+        : "";
       throw bad(`${node.id} can't use ${place}: ${why}.${advice} The backups stay as they are`);
     });
   const writers: ClusterNode[] = [];
