@@ -16,14 +16,18 @@ const steps = (some: number[], all: number): number[] =>
 const startsOf = (cluster: TestCluster): number[] =>
   cluster.ids.map((id) => cluster.log(id, "postgres").split("starting PostgreSQL").length - 1);
 
-/** Each node restarts exactly once, and no two are down at a time. */
+/**
+ * Each node restarts exactly once, and no two are down at a time. In an upgrade the leader does so twice: when it hands
+ * over, and when it has the new programs.
+ */
 async function restartsOnce(
   test: Test,
   cluster: TestCluster,
   title: string,
   work: () => Promise<void>,
+  { isUpgrade = false } = {},
 ): Promise<void> {
-  await cluster.waitUntilWhole();
+  const { leader } = await cluster.waitUntilWhole();
   const before = startsOf(cluster);
   let maxDown = 0;
   const watch = setInterval(() => {
@@ -34,7 +38,7 @@ async function restartsOnce(
   await cluster.waitUntilWhole();
   test.same(
     startsOf(cluster),
-    before.map((count) => count + 1),
+    before.map((count, at) => count + (isUpgrade && cluster.ids[at] === leader ? 2 : 1)),
     `${title}: each node has restarted once`,
   );
   test.ok(maxDown <= 1, `${title}: at most ${maxDown} down`);
@@ -162,8 +166,12 @@ await t.test(
       );
     }
     for (const step of steps([1], 9)) {
-      await restartsOnce(test, cluster, `upgrade at ${step}`, () =>
-        killed(test, step, "cluster upgrade", where),
+      await restartsOnce(
+        test,
+        cluster,
+        `upgrade at ${step}`,
+        () => killed(test, step, "cluster upgrade", where),
+        { isUpgrade: true },
       );
     }
     test.notOk(existsSync(path.join(cluster.dir, "jobs")), "the supervisor had no part in it");
