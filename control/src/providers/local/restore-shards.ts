@@ -4,6 +4,7 @@ import { tmpdir } from "node:os";
 import path from "node:path";
 import type { ReplayTarget } from "@quorate/backup/archive-replay.ts";
 import { newSystemIdentifier } from "@quorate/backup/control-file.ts";
+import { findPoints } from "@quorate/backup/point-files.ts";
 import { lookForRestore } from "@quorate/backup/restore-data.ts";
 import type { ClusterFile } from "@quorate/config/cluster-file.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
@@ -149,7 +150,12 @@ export async function isHomeOfShards(secret: ShardsSecret, target: ReplayTarget)
   if (secret.shards !== undefined || query === undefined) {
     return secret.shards !== undefined;
   }
-  const newest = (await backupsInSecret(secret, anyNodeConfig()).points(query)).at(-1);
+  const newest = await withOrigin(secret, anyNodeConfig(), async (source) =>
+    // Without recent points it has no shards, and its whole archive needn't be walked.
+    (await findPoints(source, { count: 1 }, true)).length === 0
+      ? undefined
+      : (await findPoints(source, query)).at(-1),
+  );
   const [home, ...others] = Object.keys(newest?.backups ?? {});
   return home === secret.cluster && others.length > 0;
 }
