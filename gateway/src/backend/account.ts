@@ -22,6 +22,7 @@ export class Account {
   #identity: string | undefined;
   #mayBeSuperuser = true;
   #clients = 0;
+  #wasUsed = false;
 
   constructor(database: string, user: string, keys: Secret | undefined, identity: string | undefined) {
     this.database = database;
@@ -29,6 +30,19 @@ export class Account {
     this.mark = hashOf(database);
     this.#keys = keys;
     this.#identity = identity;
+  }
+
+  /** Somebody has asked for a connection since `forgetUse`. */
+  get wasUsed(): boolean {
+    return this.#wasUsed;
+  }
+
+  noteUse(): void {
+    this.#wasUsed = true;
+  }
+
+  forgetUse(): void {
+    this.#wasUsed = false;
   }
 
   get keys(): Secret | undefined {

@@ -55,8 +55,6 @@ export class Pool implements ConnectionOwner {
   #target = new Target(undefined);
   #limits: PoolLimits;
   #usedAtMs: number;
-  /** Somebody has asked for a connection since this was reset. */
-  wasAsked = false;
 
   constructor({ host, database, user, keys, limits, node, identity }: PoolStart) {
     this.host = host;
@@ -111,7 +109,7 @@ export class Pool implements ConnectionOwner {
 
   /** A connection for this client at once, or undefined: then `granted` or `refused` comes later. */
   acquire(client: Waiter): Connection | undefined {
-    this.wasAsked = true;
+    this.account.noteUse();
     if (this.gate.over) {
       this.host.later(0, () => this.#queues.refuseAll(replaced));
     }

@@ -136,7 +136,8 @@ export class Shards {
     void this.#refresh(catalog, atLeader)
       .catch(() => undefined)
       .then(() => {
-        pool.wasAsked = atLeader.wasAsked = false;
+        pool.account.forgetUse();
+        atLeader.account.forgetUse();
         this.#rechecking.delete(database);
       });
   }
@@ -211,7 +212,7 @@ export class Shards {
       clients.sweep();
     }
     for (const pool of this.home.pools.values()) {
-      if (pool.wasAsked || pool.servers.size > pool.idle.length) {
+      if (pool.account.wasUsed || pool.servers.size > pool.idle.length) {
         this.#recheck(pool);
       }
     }
