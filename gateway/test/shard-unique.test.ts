@@ -6,6 +6,7 @@ import type pg from "pg";
 import { test } from "tap";
 import { ProbeLine } from "../src/shards/probe-line.ts";
 import { handOutBlocks } from "./lib/blocks.ts";
+import { startTestGateway } from "./lib/gateway.ts";
 import { wire } from "./lib/raw-client.ts";
 import { bound, type Step, startTwins } from "./lib/twins.ts";
 
@@ -297,6 +298,21 @@ test("unique values on three shards", async (t) => {
     t.equal(await outcome(one, `insert into users (id, org) values (41, ${away})`), "40001");
     await one.query("rollback");
     t.equal(await altered, "null");
+  });
+
+  await t.test("writers that hold all connections of their pool get their answers", async (t) => {
+    const { addresses } = twins;
+    const small = await startTestGateway(addresses.server, { ...addresses, pool: { size: 1 } });
+    t.teardown(() => small.close());
+    const writers = [home, away, far, near].map(async (org, at) => {
+      const writer = await small.client({ user: "app", database: "app" });
+      for (let id = 200 + at; id < 240; id += 4) {
+        await writer.query("insert into users (id, org) values ($1, $2)", [id, org]);
+      }
+      await writer.end();
+    });
+    await Promise.all(writers);
+    t.equal(await outcome(app, "select from users where id >= 200"), "40");
   });
 
   await t.test("who can't probe is refused", async (t) => {

@@ -8,6 +8,15 @@ export class PoolConnections {
   readonly #idle: Connection[] = [];
   #connecting = 0;
   #shed = 0;
+  #beyondSize = 0;
+
+  get beyondSize(): number {
+    return this.#beyondSize;
+  }
+
+  widen(isWide: boolean): void {
+    this.#beyondSize = Number(isWide);
+  }
 
   get all(): ReadonlySet<Connection> {
     return this.#all;

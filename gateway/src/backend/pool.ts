@@ -18,27 +18,12 @@ import { lookAround } from "./look-around.ts";
 import { losesServer, secondLoss } from "./losses.ts";
 import { PoolConnections } from "./pool-connections.ts";
 import type { PoolHost, PoolLimits, PoolStart } from "./pool-host.ts";
+import { forsakenMs, lastWordsMs, lockedOutWaitMs, lonelyMs, retryMs } from "./pool-times.ts";
 import { Queues } from "./queues.ts";
 import { hopelessLogin, poolStartup, ServerLogin } from "./server-login.ts";
 import { Target } from "./target.ts";
 import { waitedTooLong } from "./waited-too-long.ts";
 import type { Place, Waiter } from "./waiters.ts";
-
-/** A node that has lost the leadership has this time to finish earlier requests: answers may be on their way. */
-const lastWordsMs = 1_000;
-
-/**
- * A connection keeps its database from being dropped, renamed or copied (template1 is, by CREATE DATABASE). PostgreSQL
- * waits 5 s for others to leave.
- */
-const lonelyMs = 2_000;
-
-const retryMs = 100;
-/** With refused keys, a longer wait ends the session: its next login brings new ones. */
-const lockedOutWaitMs = 10_000;
-
-/** A pool without clients and connections is forgotten after this time. */
-const forsakenMs = 60_000;
 
 const wantedNew = "a session needs its own connection";
 
@@ -103,6 +88,15 @@ export class Pool implements ConnectionOwner {
   limit(limits: PoolLimits): void {
     this.#limits = limits;
     this.openMore();
+  }
+
+  /** While the gateway keeps a connection for itself, the pool may have one more. */
+  widen(isWide: boolean): void {
+    this.#connections.widen(isWide);
+  }
+
+  get #room(): number {
+    return this.#limits.size + this.#connections.beyondSize - this.servers.size;
   }
 
   // --- waiters
@@ -199,8 +193,8 @@ export class Pool implements ConnectionOwner {
 
   /** Another one may take its place. */
   #whyUsedUp({ tenancy }: Connection, nowMs: number): string | undefined {
-    const { size, serverLifetimeMs } = this.#limits;
-    const tooMany = this.servers.size > size && !this.#queues.overdue(nowMs);
+    const { serverLifetimeMs } = this.#limits;
+    const tooMany = this.#room < 0 && !this.#queues.overdue(nowMs);
     const isOld = nowMs - tenancy.connectedAtMs > serverLifetimeMs && this.#refusal === undefined;
     if (tooMany || isOld || tenancy.isExpired) {
       return "lifetime over";
@@ -216,7 +210,7 @@ export class Pool implements ConnectionOwner {
 
   /** More want a new connection than there are on their way, and there is no place for another one. */
   #lacksNew(): boolean {
-    return this.#queues.countForNew > this.#connections.connecting && this.servers.size >= this.#limits.size;
+    return this.#queues.countForNew > this.#connections.connecting && this.#room <= 0;
   }
 
   openMore(): void {
@@ -235,8 +229,7 @@ export class Pool implements ConnectionOwner {
     while (
       mayTry &&
       this.#connections.connecting < this.admittedCount &&
-      (this.servers.size < this.#limits.size ||
-        (this.#connections.connecting === 0 && this.#queues.overdue(host.nowMs()))) &&
+      (this.#room > 0 || (this.#connections.connecting === 0 && this.#queues.overdue(host.nowMs()))) &&
       host.mayConnect(this, endpoint.node)
     ) {
       const writer = endpoint.term > 0 ? "leader" : "any";
@@ -260,7 +253,7 @@ export class Pool implements ConnectionOwner {
   /** How many connections there is use for now. */
   get wants(): number {
     const busy = this.servers.size - this.idle.length - this.#connections.connecting;
-    return Math.min(this.#limits.size, busy + this.waitingCount);
+    return Math.min(this.#limits.size + this.#connections.beyondSize, busy + this.waitingCount);
   }
 
   /** Ends one idle connection to make room for another pool's. */

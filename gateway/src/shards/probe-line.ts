@@ -1,6 +1,6 @@
 /**
  * The connection on which a worker sends probes and their verdicts to one shard. Sessions that wait for a probe may hold
- * all other connections of the pool, so this one is kept while probes keep coming. No call on it waits for a lock. Those
+ * all other connections of the pool, so this one is beyond its size, and is kept while probes keep coming. No call on it waits for a lock. Those
  * that come meanwhile go together, and share one proof of the leader.
  */
 import type { WireError } from "@quorate/wire/errors.ts";
@@ -86,6 +86,7 @@ export class ProbeLine extends OwnWaiter {
 
   refused(error: WireError): void {
     this.#state = { kind: "none" };
+    this.#pool.widen(false);
     this.#transport.began();
     for (const { reject } of this.#calls.splice(0)) {
       reject(failure(error));
@@ -96,6 +97,7 @@ export class ProbeLine extends OwnWaiter {
     const [state, pool] = [this.#state, this.#pool];
     if (state.kind === "none" && this.#calls.length > 0) {
       this.#state = { kind: "waiting" };
+      pool.widen(true);
       const server = pool.acquire(this);
       void (server && this.granted(server));
     } else if (state.kind === "idle") {
@@ -114,6 +116,7 @@ export class ProbeLine extends OwnWaiter {
     const state = this.#state;
     if (state.kind === "idle") {
       this.#state = { kind: "none" };
+      this.#pool.widen(false);
       this.#goOn();
       void (state.server.phase !== "closed" && this.#pool.release(state.server));
     }

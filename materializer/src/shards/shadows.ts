@@ -3,12 +3,22 @@ import type { ShardName } from "@quorate/sharding/map.ts";
 import type { Side } from "@quorate/sharding/workflow.ts";
 import type pg from "pg";
 import { type Builder, whileBuilding } from "../building.ts";
+import { materializerErrors } from "../error-codes.ts";
 import { revocationsSql } from "../grants.ts";
 import type { Turn } from "../mover.ts";
 import { useOwnSettings } from "../own-settings.ts";
 import { publicationOptions } from "../server.ts";
 import { ledgerColumns, sqlName } from "../stream/plan.ts";
-import { lanesOf, ledgerOf, type PlannedMove, publicationOf, rowsOf, shadowOf, sides } from "./move.ts";
+import {
+  lanesOf,
+  ledgerOf,
+  type MovedTable,
+  type PlannedMove,
+  publicationOf,
+  rowsOf,
+  shadowOf,
+  sides,
+} from "./move.ts";
 
 /**
  * Begins a transaction in which no definition can change. Clients queue behind the locks that it asks for, so it gives up
@@ -18,6 +28,23 @@ export const beginSql =
   "begin; select from quorate.shard for update; set local lock_timeout = '200ms'; set local deadlock_timeout = '10ms'";
 
 const define = (session: pg.Client, sql: string) => session.query("select quorate.unguarded($1)", [sql]);
+
+/** Home has planned the move. A shard with version 1.0 of the extension would compare only its own rows. */
+async function checkUniqueIndexes(session: pg.Client, table: MovedTable, shard: ShardName): Promise<void> {
+  const { rows } = await session.query<{ index: string }>(
+    `select i.indexrelid::regclass as index from pg_index i
+     where to_regproc('quorate.update_probes') is null and i.indrelid = $1::regclass and i.indisunique and not exists (
+       select from pg_attribute a
+       where a.attrelid = i.indrelid and a.attname = $2 and a.attnum = any (i.indkey[0:i.indnkeyatts - 1]))`,
+    [sqlName(table), "key" in table.new ? table.new.key : null],
+  );
+  if (table.new.kind === "sharded" && rows[0] !== undefined) {
+    throw materializerErrors.error(
+      "move_refused",
+      `shard ${shard} can't keep ${rows[0].index} unique over all shards. Cancel this workflow, and upgrade that shard first.`,
+    );
+  }
+}
 
 /** In a transaction of `beginSql`. It does nothing if that has been done. */
 export async function makeShadows(
@@ -39,6 +66,7 @@ export async function makeShadows(
   const sources = { old: sourcesOf("old"), new: sourcesOf("new") };
   for (const table of move.tables) {
     const name = sqlName(table);
+    await checkUniqueIndexes(session, table, shard);
     const places = sides.map((side) => [side, { ...table[side], rows: rowsOf(move, table, side, shard) }]);
     await session.query("select quorate.hold_table($1, $2, $3, $4, $5, $6)", [
       id,

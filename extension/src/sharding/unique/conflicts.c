@@ -38,7 +38,7 @@ typedef struct Target
 {
 	ModifyTableState *insert;
 	ResultRelInfo *table;
-	List	   *readers;		/* of its arbiters that are probed */
+	List	   *readers;		/* of its arbiters that lack the key */
 	TupleTableSlot *row;
 	TupleTableSlot *other;
 } Target;
@@ -148,7 +148,7 @@ add_trigger(ModifyTableState *insert, ResultRelInfo *table)
 
 	foreach_ptr(UniqueIndex, index, indexes)
 	{
-		if (index->is_probed && !index->is_deferrable && (arbiters == NIL || list_member_oid(arbiters, index->oid)))
+		if ((index->is_probed || !skips(insert)) && !index->is_deferrable && (arbiters == NIL || list_member_oid(arbiters, index->oid)))
 			target->readers = lappend(target->readers, shard_index_reader(index));
 	}
 	if (target->readers != NIL)
