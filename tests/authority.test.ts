@@ -90,10 +90,7 @@ t.test("revoke and rotate", async (test) => {
   test.match(await as("carol", 3, "certs rotate --retire"), /is retired/);
   await oldSession;
   test.same(parseTrust(on.text(2, "ca.pem")).roots, parseTrust(rotated).roots.slice(0, 1));
-  // Each node reads its new files in its own time.
-  await on.until("n2 to refuse bob", async () =>
-    /certificate of bob in .* authority that was retired/.test(await as("bob", 2, "status")),
-  );
+  test.match(await as("bob", 2, "status"), /certificate of bob in .* authority that was retired/);
   await test.rejects(replication("bob", 1));
   test.match(await as("carol", 1, "backup now --type full"), /full backup made/, "over pgBackRest's TLS");
   isOver = true;

@@ -34,6 +34,8 @@ export type TrustHandlers = Pick<
 >;
 
 const askTimeoutMs = 3_000;
+/** An operator's command has just heard that node, and fails if it is slow now. */
+const orderedFetchMs = 30_000;
 
 export function ofMachine(config: SidecarConfig): SidecarConfig {
   if (config.machine === undefined) {
@@ -96,8 +98,8 @@ export class TrustKeeper {
     return done;
   }
 
-  async #fetchFrom(address: string): Promise<void> {
-    const other = await manage(address, "authority", {}, askTimeoutMs, asOperator(this.#config));
+  async #fetchFrom(address: string, timeoutMs = askTimeoutMs): Promise<void> {
+    const other = await manage(address, "authority", {}, timeoutMs, asOperator(this.#config));
     signerOf(other); // throws for a pair that can't be used
     await this.update((own) => {
       const [theirs, ours] = [parseTrust(other.cert), parseTrust(own.cert)];
@@ -189,7 +191,7 @@ export class TrustKeeper {
       });
       return this.#changed();
     },
-    fetchAuthority: ({ from }) => this.#fetchFrom(from).then(() => this.#changed()),
+    fetchAuthority: ({ from }) => this.#fetchFrom(from, orderedFetchMs).then(() => this.#changed()),
     revokeCertificates: async ({ revoked }) => {
       await this.publish(revoked);
       await this.update();
