@@ -1,0 +1,237 @@
+/** Tables as ORMs make them: foreign keys on ids, and statements that name a row by its id. */
+
+import { Random } from "@quorate/lab/random.ts";
+import { test } from "tap";
+import { randomJoin } from "./lib/random-joins.ts";
+import { wire } from "./lib/raw-client.ts";
+import { bound, startTwins } from "./lib/twins.ts";
+
+const schema = `
+  create table plans (id int primary key, name text);
+  create table projects (id int primary key, org int not null, plan int references plans, name text);
+  create table tasks (id int primary key, org int not null, title text, hits int not null default 0,
+    project int constraint of_project references projects on delete cascade on update cascade,
+    parent int constraint of_parent references tasks on delete set null);
+  create table notes (id int primary key, org int not null, task int constraint of_task references tasks deferrable initially deferred)`;
+
+/** Ids end with their key. */
+const rows = `
+  insert into plans values (1, 'free');
+  insert into projects select n, n, 1, 'p' || n from generate_series(1, 9) n;
+  insert into tasks select 10 + n, n, 't' || n, 0, n from generate_series(1, 9) n;
+  insert into tasks select 20 + n, n, 'u' || n, 0, n, 10 + n from generate_series(1, 9) n;
+  insert into notes select n, n, 10 + n from generate_series(1, 9) n`;
+
+const orgs = [1, 2, 3, 4, 5, 6];
+
+test("tables with ids", async (t) => {
+  const { same, errorsOf, client, onEach } = await startTwins(t);
+  await same(t, [schema]);
+  const placing = ["projects", "tasks", "notes"].map((table) => `quorate.shard_table('${table}', 'org')`);
+  t.equal(await errorsOf(`select quorate.reference_table('plans'), ${placing}`), "");
+  await same(t, [rows]);
+  const app = await client();
+  t.teardown(() => app.end());
+  const explained = async (sql: string): Promise<string> =>
+    (await app.query({ text: sql, rowMode: "array" })).rows.join("\n");
+  const places = await Promise.all(
+    orgs.map((org) => explained(`explain (shards) select from tasks where org = ${org}`)),
+  );
+  const [apart = 0, beside = 0] = [false, true].map((shares) =>
+    orgs.find((org) => org > 2 && (places[org - 1]?.split("\n")[0] === places[1]?.split("\n")[0]) === shares),
+  );
+  t.ok(apart > 0 && beside > 0, "key 2 shares its shard with one key, and not with another");
+
+  await t.test("random joins; QUORATE_STATEMENTS says how many", async (t) => {
+    const random = new Random(1);
+    await same(t, Array.from({ length: Number(process.env["QUORATE_STATEMENTS"] ?? 60) }, () => randomJoin(random)));
+  });
+
+  await t.test("a reference to another key fails alike on the same shard and on another", async (t) => {
+    const violates = (constraint: string, message = /^insert or update on table/) => ({
+      code: "23503",
+      constraint,
+      message,
+    });
+    for (const org of [apart, beside]) {
+      const detail = 'Key (project)=(2) is not present in table "projects".';
+      await t.rejects(app.query(`insert into tasks (id, org, project) values (90, ${org}, 2)`), {
+        ...violates("of_project"),
+        detail,
+      });
+      await t.rejects(
+        app.query(`update tasks set parent = 12 where id = ${20 + org}`),
+        violates("of_parent"),
+      );
+      await app.query(`begin; insert into notes values (90, ${org}, 12)`);
+      await t.rejects(app.query("commit"), violates("of_task"), "at the commit");
+      await t.rejects(
+        app.query(`begin; set constraints of_task immediate; update notes set task = 12 where id = ${org}`),
+        violates("of_task"),
+      );
+      await app.query("rollback");
+      await app.query(
+        `begin; delete from tasks where id = 12; insert into tasks (id, org) values (12, ${org})`,
+      );
+      await t.rejects(
+        app.query("commit"),
+        violates("of_task", /^update or delete on table "tasks"/),
+        "a parent is replaced",
+      );
+      await t.rejects(app.query(`update projects set org = ${org} where id = 2`), {
+        code: "0A000",
+        message: /cannot change the key/,
+      });
+
+      await app.query(`alter table notes add project int; update notes set project = 2 where id = ${org}`);
+      const adding = "alter table notes add constraint later foreign key (project) references projects";
+      await t.rejects(app.query(adding), violates("later"), "old rows");
+      await app.query(`${adding} not valid`);
+      t.match(
+        await explained("explain (shards) select from notes where project = 2"),
+        "Runs pieces",
+        "it isn't trusted yet",
+      );
+      await t.rejects(app.query("alter table notes validate constraint later"), violates("later"));
+      await app.query("update notes set project = org");
+      await app.query("alter table notes validate constraint later");
+      t.match(await explained("explain (shards) select from notes where project = 2"), "likeliest");
+      await app.query("alter table notes drop project");
+    }
+    await t.rejects(app.query("alter table notes add foreign key (org) references projects"), {
+      code: "42P16",
+    });
+  });
+
+  await t.test("the triggers follow their foreign keys, and no tool sees them", async (t) => {
+    await same(t, [
+      "begin; update notes set task = task, org = org; update notes set task = null where id = 9; alter table notes add x int; commit",
+      "alter table tasks alter id type bigint, alter org type bigint",
+      "alter table tasks rename project to plan; alter table projects rename to works",
+      "insert into tasks (id, org, plan) values (92, 2, 2)",
+      "alter table tasks rename plan to project; alter table works rename to projects",
+      "alter table tasks alter constraint of_parent deferrable initially deferred",
+      `begin; update tasks set parent = 12 where id = ${20 + beside}; update tasks set parent = null where id = ${20 + beside}; commit`,
+      "select count(*) from pg_trigger where not tgisinternal",
+      "select conname from pg_constraint where contype in ('f', 't') and connamespace = 'public'::regnamespace order by 1",
+    ]);
+    t.match(await errorsOf(`insert into tasks (id, org, project) values (90, ${beside}, 2)`), "23503");
+    await same(t, [
+      "create table parts (id int primary key, org int not null) partition by range (id)",
+      "create table low partition of parts for values from (0) to (10)",
+      "create table uses (org int not null, part int references parts, n int) partition by list (n)",
+    ]);
+    await app.query("select quorate.shard_table('parts', 'org'), quorate.shard_table('uses', 'org')");
+    await same(t, [
+      "create table high partition of parts for values from (10) to (20); create table rest partition of uses default",
+      "insert into parts values (2, 2), (12, 2); insert into uses values (2, 12)",
+    ]);
+    t.match(await errorsOf(`insert into uses values (${beside}, 2)`), "23503", "partitions");
+    const replacing = `with gone as (delete from parts where org = 2 and id = 12 returning id) insert into parts select id, ${beside} from gone`;
+    t.match(await errorsOf(replacing), "23503");
+    await same(t, ["alter table uses detach partition rest", "drop table uses, rest, parts"]);
+  });
+
+  await t.test("what ORMs send", async (t) => {
+    // The third time it takes the fast path.
+    for (let round = 0; round < 3; round++) {
+      await same(t, [
+        ...orgs.map((org) => `select tasks.* from tasks where id = ${10 + org} limit 21`),
+        ...orgs.map((org) => bound("select title from tasks where project = $1 order by id", `${org}`)),
+        ...orgs.map((org) =>
+          bound("update tasks set hits = hits + 1 where id = $1 returning hits", `${20 + org}`),
+        ),
+        ...orgs.map(
+          (org) => `update tasks set org = ${org}, title = 'saved', project = ${org} where id = ${10 + org}`,
+        ),
+        bound("select title from tasks where project = $1 order by id", "99"),
+        bound("update tasks set hits = hits + 1 where id = $1 returning hits", "99"),
+        "update tasks set org = 1, title = 'saved', project = 1 where id = 99",
+        ...orgs.flatMap((org) => [
+          "begin",
+          bound(
+            "select * from projects p join plans on plans.id = p.plan where p.id = $1 limit 1 for update",
+            `${org}`,
+          ),
+          bound("update tasks set hits = hits + 1 where id = $1 returning hits", `${21 + org}`),
+          "select * from tasks where id = 99 limit 1 for update",
+          "commit",
+        ]),
+      ]);
+    }
+    await same(t, [
+      "select p.*, count(t.id) from projects p left join tasks t on t.project = p.id group by p.id order by p.id",
+      "select parent, count(*) from tasks group by parent order by 1",
+      "select t.id, n.id from tasks t full join notes n on n.task = t.id order by 1, 2",
+      "select p.id, t.id from projects p join tasks t on t.id = p.id + 11 or t.hits = p.id order by 1, 2",
+      "select p.id, n.task from projects p join notes n on n.id = p.id order by 1",
+      "select count(*) from tasks where id = 13; select count(*) from tasks where id = 14",
+      [
+        wire.parse("", "select id from tasks where id = 13 limit 1 for update"),
+        wire.bind("named", "", []),
+        wire.execute("named"),
+        wire.sync(),
+      ],
+      "update projects set id = 108 where id = 8; delete from notes where id = 7; delete from projects where id = 7",
+      "delete from notes where id = 6; delete from tasks where id = 16; select * from tasks order by id",
+    ]);
+    const joined = await explained(
+      "explain select p.*, count(t.id) from projects p left join tasks t on t.project = p.id group by p.id",
+    );
+    t.same(joined.match(/Staged as \w+/g), ["Staged as piece1"], "each shard joins its own rows");
+  });
+
+  await t.test("a row that is known is asked for on one shard", async (t) => {
+    const shardsAsked = async (sql: string): Promise<number> => {
+      await app.query("begin");
+      await app.query(sql);
+      const open = await onEach("select count(*)::int from pg_locks where relation = 'tasks'::regclass");
+      await app.query("rollback");
+      return open.filter((count) => count !== 0).length;
+    };
+    for (const sql of ["select from tasks where id = ", "update tasks set hits = 0 where id = "]) {
+      t.same(
+        [
+          await shardsAsked(`${sql}12`),
+          await shardsAsked(`${sql}${10 + apart}`),
+          await shardsAsked(`${sql}99`),
+        ],
+        [1, 1, 3],
+        sql,
+      );
+    }
+  });
+
+  await t.test("a wrong guess changes no answer", async (t) => {
+    const move = (org: number) =>
+      `delete from tasks where id = 50; insert into tasks (id, org) values (50, ${org})`;
+    await same(t, [
+      ...orgs.flatMap((org) => [move(org), bound("select org from tasks where id = $1", "50")]),
+      ...orgs.flatMap((org) => [move(org), bound("update tasks set hits = 1 where id = $1", "50")]),
+      ...["repeatable read", "serializable"].flatMap((level) =>
+        orgs.flatMap((org) => [
+          move(org),
+          `begin isolation level ${level}`,
+          "select org from tasks where id = 50",
+          "update tasks set hits = 2 where id = 50",
+          "commit",
+        ]),
+      ),
+      `create function spare() returns trigger language plpgsql as $$begin raise notice 'spared'; return null; end$$;
+       create trigger spare before delete on tasks for each row execute function spare()`,
+      ...[1, 2, 3].flatMap(() => ["select from tasks where id = 50", "delete from tasks where id = 50"]),
+      "drop trigger spare on tasks",
+    ]);
+    const other = await client();
+    t.teardown(() => other.end());
+    await other.query(move(2));
+    await app.query("begin isolation level repeatable read; select from tasks where id = 11");
+    await other.query(`${move(apart)}; select from tasks where id = 50`);
+    t.same(
+      (await app.query("select org from tasks where id = 50")).rows,
+      [{ org: "2" }],
+      "an older snapshot",
+    );
+    await app.query("commit");
+  });
+});
