@@ -44,7 +44,10 @@ test("tables with ids", async (t) => {
 
   await t.test("random joins; QUORATE_STATEMENTS says how many", async (t) => {
     const random = new Random(1);
-    await same(t, Array.from({ length: Number(process.env["QUORATE_STATEMENTS"] ?? 60) }, () => randomJoin(random)));
+    await same(
+      t,
+      Array.from({ length: Number(process.env["QUORATE_STATEMENTS"] ?? 60) }, () => randomJoin(random)),
+    );
   });
 
   await t.test("a reference to another key fails alike on the same shard and on another", async (t) => {

@@ -32,7 +32,11 @@ async function start(call: string, name: string): Promise<void> {
 let round = 0;
 
 /** Before each order rows change, and two exchange their keys. So two streams have changes of one id. */
-async function carryOut(t: Test, name: string, orders: readonly ("switch" | "reverse" | "complete" | "cancel")[]) {
+async function carryOut(
+  t: Test,
+  name: string,
+  orders: readonly ("switch" | "reverse" | "complete" | "cancel")[],
+) {
   const rowsSql = "select string_agg(t::text, ' ' order by id) from tasks t";
   for (const order of orders) {
     const [one, other] = ++round % 2 ? [1, 2] : [2, 1];
@@ -70,10 +74,18 @@ test("the tables are moved, resharded and altered, and each way leads back", asy
   const [first] = (await app.query("explain (shards) select from tasks where project = 1")).rows;
   t.match(first, { "QUERY PLAN": /likeliest/ }, "the map knows the foreign key");
 
-  await t.rejects(home.query("select quorate.plan_alter('projects', '{alter code type int using length(code)}', '{}', true)"), {
-    detail: /could be equal on two shards/,
-  });
-  await start("alter_table('app', 'projects', '{alter id type bigint, alter org type bigint}', 'wider')", "wider");
+  await t.rejects(
+    home.query(
+      "select quorate.plan_alter('projects', '{alter code type int using length(code)}', '{}', true)",
+    ),
+    {
+      detail: /could be equal on two shards/,
+    },
+  );
+  await start(
+    "alter_table('app', 'projects', '{alter id type bigint, alter org type bigint}', 'wider')",
+    "wider",
+  );
   await carryOut(t, "wider", ["switch", "reverse", "switch", "complete"]);
   await t.rejects(app.query("update projects set org = 4 where id = 2"), { code: "0A000" });
 

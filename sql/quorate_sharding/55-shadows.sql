@@ -193,6 +193,7 @@ LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
 AS $$
 DECLARE
 	r quorate.held;
+	around oid[] := quorate.tables_around(id);
 BEGIN
 	DELETE FROM quorate.moves m WHERE m.id = end_move.id;
 	IF NOT FOUND THEN
@@ -205,5 +206,6 @@ BEGIN
 		PERFORM quorate.drop_hidden(r.shadow), quorate.drop_hidden(r.spare);
 		PERFORM quorate.unguarded('ALTER TABLE ' || r.relation || ' REPLICA IDENTITY ' || r.identity);
 	END LOOP;
+	PERFORM quorate.update_links(around);
 END
 $$;

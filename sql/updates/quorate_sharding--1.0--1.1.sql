@@ -1331,6 +1331,28 @@ BEGIN ATOMIC
 		AND NOT quorate.index_has_keys(pg_get_replica_identity_index(target), places);
 END;
 
+CREATE OR REPLACE FUNCTION quorate.end_move(id text) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
+AS $$
+DECLARE
+	r quorate.held;
+	around oid[] := quorate.tables_around(id);
+BEGIN
+	DELETE FROM quorate.moves m WHERE m.id = end_move.id;
+	IF NOT FOUND THEN
+		RETURN;
+	END IF;
+	PERFORM quorate.unguarded(format('DROP PUBLICATION quorate_%1$s_old, quorate_%1$s_new', id));
+	PERFORM quorate.drop_hidden(('quorate.ledger_' || id)::regclass);
+	-- What is null is left out.
+	FOR r IN DELETE FROM quorate.held h WHERE h.move = id RETURNING h.* LOOP
+		PERFORM quorate.drop_hidden(r.shadow), quorate.drop_hidden(r.spare);
+		PERFORM quorate.unguarded('ALTER TABLE ' || r.relation || ' REPLICA IDENTITY ' || r.identity);
+	END LOOP;
+	PERFORM quorate.update_links(around);
+END
+$$;
+
 DROP FUNCTION quorate.add_shadow;
 
 CREATE FUNCTION quorate.add_shadow(target regclass, name name, with_all_indexes boolean, places jsonb DEFAULT '{}') RETURNS regclass

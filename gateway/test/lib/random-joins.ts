@@ -15,8 +15,14 @@ type Source = { readonly sql: string; readonly columns: readonly Column[] };
 export function randomJoin(random: Random): string {
   let aliases = 0;
   const table = (): Source => {
-    const [name, alias] = [random.pick(["plans", "projects", "projects", "tasks", "tasks", "tasks", "notes"]), `t${aliases++}`];
-    const columns = Object.entries(tables[name] ?? {}).map(([column, of]) => ({ sql: `${alias}.${column}`, of }));
+    const [name, alias] = [
+      random.pick(["plans", "projects", "projects", "tasks", "tasks", "tasks", "notes"]),
+      `t${aliases++}`,
+    ];
+    const columns = Object.entries(tables[name] ?? {}).map(([column, of]) => ({
+      sql: `${alias}.${column}`,
+      of,
+    }));
     return { sql: `${name} ${alias}`, columns };
   };
   const pair = (left: Source, right: Source): [string, string] => {
@@ -44,7 +50,13 @@ export function randomJoin(random: Random): string {
       `select ${sql}, count(*) over () ${from}`,
       `select ${sql}, 1 ${from} ${random.pick(["union all", "union", "except"])} select task, 1 from notes`,
     ]);
-    return { sql: `(${query}) ${alias} (a, n)`, columns: [{ sql: `${alias}.a`, of }, { sql: `${alias}.n`, of: "count" }] };
+    return {
+      sql: `(${query}) ${alias} (a, n)`,
+      columns: [
+        { sql: `${alias}.a`, of },
+        { sql: `${alias}.n`, of: "count" },
+      ],
+    };
   };
   let from = source();
   for (let joins = random.below(3); joins > 0; joins--) {
