@@ -79,6 +79,7 @@ test("the tables are moved, resharded and altered, and each way leads back", asy
       "select quorate.plan_alter('projects', '{alter code type int using length(code)}', '{}', true)",
     ),
     {
+      code: "0A000",
       detail: /could be equal on two shards/,
     },
   );

@@ -48,8 +48,8 @@ def migrate(*operations, runs=True):
     return lambda name: state.apps.get_model("shop", name)
 
 
-def model(title, options=None, **fields):
-    return migrations.CreateModel(title, [("id", models.BigAutoField(primary_key=True)), *fields.items()], options)
+def model(name, options=None, /, **fields):
+    return migrations.CreateModel(name, [("id", models.BigAutoField(primary_key=True)), *fields.items()], options)
 
 
 def text(**more):
