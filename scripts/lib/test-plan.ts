@@ -1,18 +1,12 @@
 /** From the arguments of `npm test` to what is built and what runs. */
 import path from "node:path";
 import { Command } from "commander";
+import { longSuites } from "./long-suites.ts";
 import { type Need, otherMajors } from "./needs.ts";
 import { versionVariable } from "./postgres/release.ts";
 import { repoRoot } from "./repo.ts";
-import {
-  ciSuites,
-  type FileSuite,
-  filesForOtherMajors,
-  filesOf,
-  longSuites,
-  programSuites,
-  shortFilesOf,
-} from "./suites.ts";
+import type { FileSuite } from "./suite.ts";
+import { ciSuites, filesForOtherMajors, filesOf, programSuites, shortFilesOf } from "./suites.ts";
 import type { TestFile } from "./test-files.ts";
 
 /** What isn't a tap test. Plain `npm test` runs them all. */
