@@ -89,8 +89,34 @@ function keeperWith(s2: () => object, signal = new AbortController().signal) {
   const shards = new ShardLeaders({ cluster: "s1" } as never, others as never, async () => whole);
   const points: Point[] = [];
   const lister = { list: async (each: Point) => void points.push(each) } as never;
-  return { keeper: new PointKeeper({ home: "s1", shards, lister, intervalMs: 0, signal }), points };
+  const isAlone = () => false;
+  return { keeper: new PointKeeper({ home: "s1", shards, lister, isAlone, intervalMs: 0, signal }), points };
 }
+
+t.test("an only shard makes points if a restore would otherwise go to an old one", async (t) => {
+  const aloneWith = (info: () => Promise<object>) => {
+    const shards = {
+      leaderOf: () => Promise.reject(new Error("a point is being made")),
+      placeOf: async () => ({}),
+      lackOf: async () => undefined,
+      list: async () => undefined,
+    };
+    const lister = { list: async () => undefined, repository: { pgbackrest: { info } } } as never;
+    const { signal } = new AbortController();
+    return new PointKeeper({ home: "s1", shards, lister, isAlone: () => true, intervalMs: 0, signal });
+  };
+  const keeper = aloneWith(async () => ({ kind: "absent" }));
+  await keeper.turn();
+  t.notOk(keeper.isNeeded, "it has never had another shard");
+  await keeper.keep(point);
+  await t.rejects(keeper.turn(), /a point is being made/);
+  t.ok(keeper.isNeeded);
+  await t.rejects(
+    aloneWith(() => Promise.reject(new Error("no answer"))).turn(),
+    /no answer/,
+    "it asks again",
+  );
+});
 
 t.test("a point that a shard's archive doesn't reach is neither listed nor shown", async (t) => {
   const { keeper, points } = keeperWith(() => ({ missing: segment(257), gap: segment(257) }));

@@ -30,6 +30,8 @@ export type PointKeeperOptions = {
   readonly home: string;
   readonly shards: PointShards;
   readonly lister: PointLister;
+  /** No other shard is listed. */
+  readonly isAlone: () => boolean;
   readonly intervalMs: number;
   readonly signal: AbortSignal;
 };
@@ -48,10 +50,11 @@ const maxTries = 2;
 /** A new leader archives what the last one has left out after 10 s. */
 const repairWaitMs = 15_000;
 const repairLookMs = 1_000;
+const idleLookMs = 1_000;
 
 export class PointKeeper {
   readonly #options: PointKeeperOptions;
-  readonly #beganMs = Date.now();
+  #beganMs = Date.now();
   #hasRead = false;
   #newest: Point | undefined;
   #completeUntilMs = 0;
@@ -59,6 +62,14 @@ export class PointKeeper {
 
   constructor(options: PointKeeperOptions) {
     this.#options = options;
+  }
+
+  /**
+   * The backups of an only shard reach any moment. But if its repository has a point, a restore without the cluster goes
+   * to the newest one. So that must not stay one from before the last other shard was removed.
+   */
+  get isNeeded(): boolean {
+    return this.#newest !== undefined || !this.#options.isAlone();
   }
 
   get state(): PointState {
@@ -73,16 +84,22 @@ export class PointKeeper {
 
   /** Returns the pause before the next turn. */
   async turn(): Promise<number> {
-    const { home, shards, lister, intervalMs, signal } = this.#options;
+    const { home, shards, lister, isAlone, intervalMs, signal } = this.#options;
     const startedMs = Date.now();
     try {
       if (!this.#hasRead) {
         // A list that can't be read must not keep new points from being made.
-        const [newest] = await findPoints(lister.repository, { count: 1 }, true).catch(() => []);
+        const [newest] = await findPoints(lister.repository, { count: 1 }, true).catch((error: unknown) =>
+          isAlone() ? Promise.reject(error) : [],
+        );
         this.#hasRead = true;
         this.#note(newest);
       }
       await this.#forgetIfMoved();
+      if (!this.isNeeded) {
+        [this.#beganMs, this.#completeUntilMs, this.#problem] = [startedMs, 0, null];
+        return idleLookMs;
+      }
       if (await this.#isDue()) {
         const leaderOf = (shard: string) => shards.leaderOf(shard);
         await this.keep(await makeCommonPoint({ home, leaderOf, maxTries, archiveWaitMs, signal }));

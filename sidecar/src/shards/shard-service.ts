@@ -226,22 +226,18 @@ export class ShardService {
     let points: PointKeeper | undefined;
     let leadsHome: boolean | undefined;
     const retryMs = Math.min(intervalMs, pointRetryMs);
+    const isAlone = (): boolean => this.#options.topology() !== undefined && this.#others.all().length === 0;
     void this.#repeat(signal, "make a restore point of all shards", 0, retryMs, async () => {
       const recordedHome = this.#options.topology()?.shards[0]?.name;
-      // The backups of an only shard reach any moment.
-      if (recordedHome === home && this.#others.all().length === 0) {
-        points = undefined;
-        return slowBlocksMs;
-      }
       leadsHome ??=
         recordedHome === undefined ? await isHome(sql).catch(() => undefined) : recordedHome === home;
       if (leadsHome !== true) {
         return leadsHome === undefined ? slowBlocksMs : maxPointMs;
       }
-      points ??= new PointKeeper({ home, shards: this.#leaders, lister, intervalMs, signal });
+      points ??= new PointKeeper({ home, shards: this.#leaders, lister, isAlone, intervalMs, signal });
       return points.turn();
     });
-    return () => points;
+    return () => (points?.isNeeded === true ? points : undefined);
   }
 
   /** `turn` returns the pause before the next one. While leaders change much may fail; each problem is logged once. */

@@ -16,7 +16,7 @@ import { parseShardsSecret, secretOfShard, secretOfShards } from "../../shards/s
 import { paths } from "./files.ts";
 import { basePortOf, defaultBasePort, defaultPolicy } from "./plan.ts";
 import { checkInto, makeLocalCopy, newPlan, restore } from "./restore.ts";
-import { restoreFromSecret, restoreShards } from "./restore-shards.ts";
+import { restoreFromSecret, restoreShards, restoreUnsharded } from "./restore-shards.ts";
 import { up } from "./up.ts";
 
 export type BranchRequest = {
@@ -57,7 +57,9 @@ async function fromRepository(home: Shard, toTime: string | undefined): Promise<
   }
   const toName = hasShards && toTime === undefined ? (await makePoint(home)).name : undefined;
   const word = (toTime ?? toName) === undefined ? "latest" : undefined;
-  return (request) => restoreFromSecret(secret, word, { ...request, toTime, toName });
+  // An only shard may have restore points from the time when it had others.
+  const restoreFrom = hasShards ? restoreFromSecret : restoreUnsharded;
+  return (request) => restoreFrom(secret, word, { ...request, toTime, toName });
 }
 
 async function copyOf(home: Shard, moment: string | undefined): Promise<Copy> {

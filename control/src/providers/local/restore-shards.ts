@@ -174,7 +174,11 @@ async function planLike(
   return { ...plan, app: { ...plan.app, ...secret.app } };
 }
 
-async function restoreUnsharded(secret: ShardsSecret, word: string | undefined, request: RestoreRequest) {
+export async function restoreUnsharded(
+  secret: ShardsSecret,
+  word: string | undefined,
+  request: RestoreRequest,
+) {
   const target = targetOf(word, request);
   if (request.into === undefined && request.dryRun !== true) {
     throw bad(
