@@ -64,9 +64,9 @@ export function changeJobs(jobs: readonly Job[], change: JobChange, facts: JobFa
   if (change.kind !== "begin") {
     const next = jobs.map((job) => (job.id === change.id ? changed(job, change, facts) : job));
     const [newest] = next;
-    // Who has repeated a failed job with success has dealt with it.
+    // Who has repeated a failed job with success has dealt with it. A command names its node or shard, but no values.
     return next.map((job) =>
-      newest?.state === "done" && job.name === newest.name ? { ...job, isAbandoned: false } : job,
+      newest?.state === "done" && job.command === newest.command ? { ...job, isAbandoned: false } : job,
     );
   }
   const { request, runner } = change;

@@ -11,9 +11,9 @@ const runner = (isController: boolean): Runner => ({
   continuedBy: "leader",
   leaseMs: 1,
 });
-const begin = (id: string, name = "cluster restart"): JobChange => ({
+const begin = (id: string, name = "cluster restart", command = name): JobChange => ({
   kind: "begin",
-  request: { id, name, input: {}, isForAllShards: false, command: name, by: "me" },
+  request: { id, name, input: {}, isForAllShards: false, command, by: "me" },
   runner: runner(false),
 });
 const apply = (jobs: readonly Job[], change: JobChange, isSilent = false): Job[] =>
@@ -64,14 +64,15 @@ t.test("three failures of controllers stop a job, until somebody deals with it",
   const crashed = [1, 2, 3, 4].reduce((each, epoch) => apply(each, takeOver(epoch), true), begun);
   t.match(crashed, [{ state: "failed", isAbandoned: true }], "controllers that die count, too");
 
-  const run = (before: Job[], name: string): Job[] => {
+  const run = (before: Job[], name: string, command = name): Job[] => {
     const other = randomUUID();
-    return apply(apply(before, begin(other, name)), end(1, "done", true, other));
+    return apply(apply(before, begin(other, name, command)), end(1, "done", true, other));
   };
   const later = Array.from({ length: 20 }).reduce<Job[]>((each) => run(each, "policy set"), jobs);
   t.equal(later.length, 6, "the list stays short");
   t.match(later.at(-1), { id, isAbandoned: true }, "other jobs run, and don't hide it");
   const isAlarmed = (each: Job[]): boolean => each.some(({ isAbandoned }) => isAbandoned);
+  t.ok(isAlarmed(run(later, "cluster restart", "cluster restart n2")), "nor does one for another node");
   t.notOk(isAlarmed(run(later, "cluster restart")));
   t.notOk(isAlarmed(apply(later, { kind: "cancel", id, isGone: false })));
 });
