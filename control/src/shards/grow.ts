@@ -68,7 +68,9 @@ export async function removeShard(cluster: Deployment, name: string): Promise<vo
       `The restore still needs ${name}. Stop its machines, and run "quorate shard add" for new tokens`,
     );
   }
-  if (name !== namesOf(cluster)[0] && (await isBeforeFirstJoin(cluster))) {
+  const isAlone = cluster.file.shards === undefined;
+  if (name !== namesOf(cluster)[0] && (isAlone || (await isBeforeFirstJoin(cluster)))) {
+    await dropFromTopology(cluster, name); // it may have tokens, and no machine yet
     return say(`${name} is not a member`);
   }
   await using sessions = new Sessions();
