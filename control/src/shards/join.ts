@@ -1,12 +1,12 @@
 /** quorate shard join: running shards become members. Each step looks at what is there, so the command can be repeated. */
 import { isDeepStrictEqual } from "node:util";
-import type { JoinedShards } from "@quorate/config/cluster-record.ts";
+import type { ClusterRecord, JoinedShards } from "@quorate/config/cluster-record.ts";
 import type { Deployment, Shard } from "../deployment/deployment.ts";
 import { askLeader } from "../deployment/observe.ts";
 import { joinedShards, needJoined, notListed, openShard, openShards } from "../deployment/shard-set.ts";
 import { bad, cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
-import { say } from "../report.ts";
+import { say, warn } from "../report.ts";
 import { joinShards, waitsForShards } from "./accounts.ts";
 import { joinRestored } from "./copies.ts";
 import { becomeHome, untilGatewaysServe } from "./first-shard.ts";
@@ -15,6 +15,14 @@ import { enlist } from "./members.ts";
 import { leaderOf } from "./points.ts";
 import { column, databasesOf, Sessions } from "./sessions.ts";
 import { lockMembers, takeTurn, withPrograms } from "./turn.ts";
+
+/** "quorate backup set" changes only members, and a shard's machines may wait for hours before it is one. Pure. */
+export function hasMissedBackups(home: ClusterRecord, shard: string, own: ClusterRecord): boolean {
+  const [wanted, has] = [home, own].map(({ backup }) => backup?.settings?.["repository"]);
+  return (
+    wanted !== undefined && home.shards?.names.includes(shard) === false && !isDeepStrictEqual(wanted, has)
+  );
+}
 
 /** A leader answers only the shards that it lists. */
 async function checkListed(home: Shard, names: readonly string[]): Promise<void> {
@@ -34,6 +42,11 @@ async function checkListed(home: Shard, names: readonly string[]): Promise<void>
     }
     if (!isDeepStrictEqual(record.settings, leaders[0]?.record.settings)) {
       say(`${cluster} has other settings than home: make them equal with "quorate cluster set"`);
+    }
+    if (hasMissedBackups(leaders[0]?.record ?? record, cluster, record)) {
+      warn(
+        `WARNING: ${cluster} has missed a change of home's backups. When it has joined, repeat "quorate backup set" with the place`,
+      );
     }
   }
 }
