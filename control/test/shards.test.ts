@@ -1,18 +1,22 @@
 import { chmodSync, existsSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
+import { emptyRecord } from "@quorate/config/cluster-record.ts";
 import { gatewayConfigSchema } from "@quorate/config/gateway-config.ts";
 import { shardSettings } from "@quorate/config/postgres-settings.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { test } from "tap";
 import { asLocal } from "../src/deployment/deployment.ts";
 import { findCluster, findWhole } from "../src/deployment/target.ts";
+import { withSteps } from "../src/jobs/steps.ts";
 import { purge } from "../src/providers/local/down.ts";
 import { openWhole, paths, shardsOf, writeCluster } from "../src/providers/local/files.ts";
 import { planNode } from "../src/providers/local/membership.ts";
 import { allPorts, contradiction, parseShardCount, planCluster } from "../src/providers/local/plan.ts";
 import { planShards } from "../src/providers/local/plan-shards.ts";
 import { introduce, writeShards } from "../src/providers/local/shard-files.ts";
+import { dropDatabases } from "../src/shards/copy-accounts.ts";
+import { hasMissedBackups } from "../src/shards/join.ts";
 import { formatShards, shardsStatus } from "../src/shards/view.ts";
 import { pictureOf } from "../src/status/cluster-status.ts";
 
@@ -111,4 +115,34 @@ test("the page of all shards names what is wrong", async (t) => {
   t.match(idle, "newest restore point: shards-1, 60 min ago; it has all commits until 30 s ago");
   t.notMatch(idle, "restore_point_old");
   t.match(pageWith(at, 3_600, "s2 has no leader"), /waits: s2 has no leader\nALARM restore_point_old/);
+});
+
+test("a runner that has been replaced drops no database of a new shard", async (t) => {
+  const dropped = async (check: () => void): Promise<string[]> => {
+    const sent: unknown[] = [];
+    const query = async (sql: unknown) => {
+      sent.push(sql);
+      return { rows: [["app"]] };
+    };
+    const steps = { isResumed: false, check, commit: async () => undefined, recall: () => undefined };
+    await withSteps(steps, () => dropDatabases({ query } as never, () => false)).catch(() => undefined);
+    return sent.map(String).filter((sql) => sql.startsWith("drop"));
+  };
+  t.same(await dropped(() => undefined), ['drop database "app" with (force)']);
+  const replaced = (): never => {
+    throw new Error("replaced");
+  };
+  t.same(await dropped(replaced), []);
+});
+
+test("a shard that was founded before home's backups moved", async (t) => {
+  const at = (place: string) => ({
+    ...emptyRecord,
+    backup: { sealed: "", settings: { repository: { type: "posix", path: place } } },
+  });
+  const home = { ...at("/new"), shards: { names: ["main", "s2"], adding: [] } };
+  t.ok(hasMissedBackups(home, "s3", at("/old")));
+  t.ok(hasMissedBackups(home, "s3", emptyRecord));
+  t.notOk(hasMissedBackups(home, "s3", at("/new")));
+  t.notOk(hasMissedBackups(home, "s2", at("/old")), "members have been told");
 });

@@ -6,7 +6,7 @@ import { manage } from "@quorate/proto/management.ts";
 import type { ClusterNode, Shard } from "../deployment/deployment.ts";
 import { grpcAddress, leaderNode, takeLivePicture } from "../deployment/observe.ts";
 import { cliErrors } from "../error-codes.ts";
-import { once } from "../jobs/steps.ts";
+import { checkJob, once } from "../jobs/steps.ts";
 import { say } from "../report.ts";
 import { whyKeepAside } from "../status/advice.ts";
 import { type ChangeOptions, withSession } from "./cohort.ts";
@@ -22,6 +22,7 @@ async function emptyNode(shard: Shard, node: ClusterNode): Promise<void> {
   const hasData = (await takeLivePicture(shard)).nodes.some(
     (each) => each.id === id && each.incarnation !== null,
   );
+  checkJob();
   if (hasData) {
     await control(address, "stop");
   }

@@ -16,7 +16,7 @@ import type {
 } from "../deployment/provider.ts";
 import { bad, cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
-import { recall, remember } from "../jobs/steps.ts";
+import { checkJob, recall, remember } from "../jobs/steps.ts";
 import { note, say } from "../report.ts";
 import { begunNode, type Seen } from "./begun-node.ts";
 import {
@@ -101,6 +101,7 @@ export async function changeMembers(
     await reach(session, goalWith(created), supply.shard());
   });
   for (const node of remove) {
+    checkJob(); // a runner that has taken over may have added it again
     await supply.destroy(node, purge);
   }
   return undefined;

@@ -3,6 +3,7 @@ import path from "node:path";
 import type { LocalServer } from "@quorate/backup/local-sql.ts";
 import { run } from "@quorate/common";
 import pg from "pg";
+import { checkJob } from "../jobs/steps.ts";
 import { column, plainSession } from "./sessions.ts";
 
 /** PostgreSQL's programs, home's leader, and that of the new shard. */
@@ -90,6 +91,7 @@ export async function dropDatabases(added: pg.Client, stays: (name: string) => b
   );
   for (const name of all.filter((each) => !stays(each)).map(pg.escapeIdentifier)) {
     await added.query(`alter database ${name} is_template false`).catch(() => undefined); // a half dropped one refuses
+    checkJob(); // a runner that has taken over may have put the shard to work
     await added.query(`drop database ${name} with (force)`);
   }
 }

@@ -10,6 +10,7 @@ import { askLeader, grpcAddress, leaderNode } from "../../deployment/observe.ts"
 import { formatAddress } from "../../deployment/places.ts";
 import { needJoined } from "../../deployment/shard-set.ts";
 import { betweenSteps } from "../../interrupt.ts";
+import { checkJob } from "../../jobs/steps.ts";
 import { say } from "../../report.ts";
 import { givePolicy } from "../../shards/add-machines.ts";
 import { joinListed } from "../../shards/join.ts";
@@ -47,6 +48,7 @@ async function found(home: LocalShard, name: string): Promise<LocalShard> {
   const [dir, plan] = [dirOf(home, name), planJoined(home, name)];
   const leader = await leaderNode(home);
   const [token = ""] = await manage(grpcAddress(leader), "inviteShard", { name, count: 1 });
+  checkJob();
   purge(dir);
   mkdirSync(dir, { recursive: true, mode: 0o755 });
   openDirToPostgres(paths.shards(home.dir));

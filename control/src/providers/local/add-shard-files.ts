@@ -14,6 +14,7 @@ import { manage } from "@quorate/proto/management.ts";
 import type { LocalShard } from "../../deployment/deployment.ts";
 import { grpcAddress, leaderNode } from "../../deployment/observe.ts";
 import { bad } from "../../error-codes.ts";
+import { checkJob } from "../../jobs/steps.ts";
 import { checkNewName, namesOf } from "../../shards/layout.ts";
 import { defaultDays, giveCertificates } from "./certs.ts";
 import { purge } from "./down.ts";
@@ -84,6 +85,7 @@ export async function writeAdded(home: LocalShard, name: string): Promise<void> 
   };
   const stanza = backup?.stanza?.replace(new RegExp(`-${home.file.cluster}$`), "");
   const plan = await planAdded(home, name);
+  checkJob();
   purge(dir);
   const added = writeShard(dir, plan, home.dir, {}, backup && { ...backup, ...(stanza && { stanza }) });
   openDirToPostgres(paths.shards(home.dir));
