@@ -274,7 +274,7 @@ test("guards of a shard", async (t) => {
       ["alter table orders add exclude (id with =, customer with =)", "ok"],
       ["alter table orders add foreign key (id) references customers not valid", "42P16"],
       ["alter table orders add foreign key (customer) references customers", "ok"],
-      ["alter table settings add c int references customers", "42P16"],
+      ["alter table settings add c int references customers; commit", "42P16"],
       ["alter table orders add s text references settings", "42P16"],
       ["alter table orders alter customer type bigint", "ok"],
       [

@@ -34,6 +34,13 @@ export const longSuites: readonly FileSuite[] = [
     timeoutMinutes: 40,
   },
   {
+    name: "followers",
+    what: "tables that follow a parent are moved back and resharded under writes",
+    needs: servers,
+    files: ["materializer/test/followers.test.ts"],
+    env: { QUORATE_ALL_FOLLOWERS: "1" },
+  },
+  {
     name: "large-values",
     what: "values of 270 and 540 MB in a stream",
     needs: servers,

@@ -11,25 +11,27 @@ export {
   stepCommit,
 } from "./commit.ts";
 export { type CopySplitter, copySplitter } from "./compat/copy-splitter.ts";
-export { circumstancesSql, type Doubt, hashesSql } from "./copy/doubts.ts";
+export { circumstancesSql, type Doubt, doubtsSql, hashesSql } from "./copy/doubts.ts";
 export { type CopyFiller, copyFiller, type Filling } from "./copy/filler.ts";
 export { CopyJoiner } from "./copy/joiner.ts";
 export { type DataError, RowSplitter, type Split } from "./copy/splitter.ts";
 export { explainedByShards, explainRows } from "./explain.ts";
 export { hashSql, type KeyHash, type KeyType } from "./key-hash.ts";
-export type { Parameter } from "./key-values.ts";
+export { hashOfText, type Parameter } from "./key-values.ts";
 export {
   evenRanges,
   type Group,
   type KeyRange,
   type Relation,
   referenceLockSql,
+  type ShardedTable,
   type ShardMap,
   type ShardName,
   shardOf,
   shardsOf,
 } from "./map.ts";
 export { type LoadedMap, mapFromJson } from "./map-json.ts";
+export { parentsSql, parentType, textsSql } from "./parents.ts";
 export { keyOfCopy } from "./planner/commands.ts";
 export type { Setting } from "./planner/needs.ts";
 export { planStatement } from "./planner/plan.ts";

@@ -49,6 +49,9 @@ export type ShardedTable = Columns & {
   readonly statementTriggers?: true;
 };
 
+/** The column that decides where a new row goes. */
+export const placingColumn = ({ key, follows }: ShardedTable): string => follows ?? key;
+
 /** `query`: as `pg_get_viewdef` writes it with an empty search path. Undefined: it can't be parsed. */
 type Defined = { readonly query: SelectStmt | undefined };
 

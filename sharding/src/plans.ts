@@ -1,6 +1,6 @@
 /** Where a statement runs, as data. A plan depends on the map and the search path, but not on the parameters. */
 import type { KeyHash } from "./key-hash.ts";
-import type { Group, ShardName, TableColumn } from "./map.ts";
+import type { Group, ShardedTable, ShardName, TableColumn } from "./map.ts";
 import type { Refusal } from "./refusals.ts";
 
 export type KeyInput = { readonly group: Group } & (
@@ -16,6 +16,9 @@ export type FilledColumns = {
   /** The option DEFAULT may stand for them, in these fields of the client's data. In the order of the fields. */
   readonly marked: readonly { readonly column: TableColumn; readonly field: number }[];
 };
+
+/** Where the lines of COPY FROM have their key. For a `follower` that field names a parent instead. */
+export type CopiedKey = { readonly group: Group; readonly field: number; readonly follower?: ShardedTable };
 
 /** Plans that need no key. */
 export type FixedPlan =
@@ -40,7 +43,7 @@ export type FixedPlan =
   | (FilledColumns & {
       readonly kind: "filled lines";
       readonly width: number;
-      readonly key: { readonly group: Group; readonly field: number } | undefined;
+      readonly key: CopiedKey | undefined;
     })
   /** COPY TO of a whole table: the lines of one shard after the other. */
   | { readonly kind: "all lines"; readonly group: Group }
@@ -148,8 +151,11 @@ export function describePlan({ byId, ...plan }: ShardPlan): string {
       return plan.kind;
     case "lines":
       return `lines by field ${plan.field + 1}`;
-    case "filled lines":
-      return `lines filled with ${[...plan.columns, ...plan.marked.map(({ column }) => column)].map(({ name }) => name).join(", ")}`;
+    case "filled lines": {
+      const filled = [...plan.columns, ...plan.marked.map(({ column }) => column)].map(({ name }) => name);
+      const byParent = plan.key?.follower && ` by the parent in field ${plan.key.field + 1}`;
+      return `lines${byParent ?? ""}${filled.length > 0 ? ` filled with ${filled.join(", ")}` : ""}`;
+    }
     case "computed":
       return `${plan.form === "values" ? "keys" : "rows"} from (${describePlan(plan.source)})`;
     case "filled":

@@ -23,13 +23,19 @@ CREATE TABLE quorate.shards (
 
 -- A table without a row is a single table at home.  Each partition has a row.
 -- "moved_by": the switch that has put its rows here.  Such a table no longer follows the place of its schema.
+-- A sharded table has a "key", or its column "follows" refers to the column "referenced" of its "parent" (36-followers.sql).
 CREATE TABLE quorate.tables (
 	relation regclass PRIMARY KEY,
 	kind text NOT NULL CHECK (kind IN ('single', 'sharded', 'reference')),
 	place name CHECK ((place IS NOT NULL) = (kind = 'single')),
-	key smallint CHECK ((key IS NOT NULL) = (kind = 'sharded')),
+	key smallint,
 	key_type text,
-	moved_by xid8);
+	moved_by xid8,
+	follows smallint,
+	parent regclass,
+	referenced smallint,
+	CONSTRAINT tables_check1 CHECK (num_nonnulls(key, follows) = (kind = 'sharded')::integer));
+CREATE INDEX tables_by_parent ON quorate.tables (parent) WHERE parent IS NOT NULL;
 
 -- The workflows that move rows.  "plan" is a Move of materializer/src/shards/move.ts.  Only home's "side", "since" and "turn" count.
 CREATE TABLE quorate.moves (

@@ -3,7 +3,7 @@
  * of one group that has neither table's key.  37-links.sql enforces them.
  */
 
--- With a key on only one side, a row could refer to nothing but its own key.
+-- With a key on only one side, a row could refer to nothing but its own key.  A table that follows has the key 0.
 CREATE FUNCTION quorate.is_link(c pg_constraint, child_key smallint, parent_key smallint) RETURNS boolean
 LANGUAGE SQL IMMUTABLE
 RETURN c.contype = 'f' AND child_key <> ALL (c.conkey) AND parent_key <> ALL (c.confkey);
@@ -19,7 +19,7 @@ LANGUAGE SQL STABLE
 BEGIN ATOMIC
 	SELECT k.c FROM (SELECT c FROM pg_constraint c WHERE c.conrelid = target AND c.contype = 'f' AND c.convalidated OFFSET 0) k
 	WHERE (
-			SELECT f.key_type = t.key_type AND quorate.is_link(k.c, f.key, t.key)
+			SELECT f.key_type = t.key_type AND quorate.is_link(k.c, coalesce(f.key, 0::smallint), coalesce(t.key, 0::smallint))
 			FROM quorate.tables f, quorate.tables t WHERE f.relation = target AND t.relation = (k.c).confrelid)
 		AND NOT EXISTS (SELECT FROM pg_constraint p WHERE p.oid = (k.c).conparentid AND p.conrelid = target)
 		AND NOT quorate.has_heirs((k.c).confrelid);

@@ -27,7 +27,7 @@ BEGIN
 	IF NOT FOUND THEN
 		RAISE wrong_object_type USING MESSAGE = format('%s is not an ordinary or partitioned table that all shards have', target);
 	END IF;
-	IF (r.kind, r.key_name::text) IS NOT DISTINCT FROM (new_kind, key_name) THEN
+	IF (r.kind, quorate.placing_column(quorate.place_of(target))::text) IS NOT DISTINCT FROM (new_kind, key_name) THEN
 		RETURN;
 	END IF;
 	PERFORM quorate.require_empty(target);
@@ -123,7 +123,7 @@ BEGIN
 		END IF;
 	END LOOP;
 
-	PERFORM quorate.set_kind(i.inhrelid, p.kind, p.key_name)
+	PERFORM quorate.set_kind(i.inhrelid, p.kind, quorate.placing_column(quorate.place_of(p.oid)))
 	FROM pg_inherits i, quorate.user_relation(i.inhparent) p, quorate.user_relation(i.inhrelid) c
 	WHERE i.inhrelid = ANY (scope) AND p.kind <> 'single' AND c.kind = 'single';
 

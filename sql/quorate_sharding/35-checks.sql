@@ -17,6 +17,8 @@ BEGIN
 				'with all six decimals, text or varchar with a deterministic collation, or a domain over one of these. It can change only within its kind.')::quorate.obstacle;
 	END LOOP;
 
+	RETURN QUERY SELECT * FROM quorate.follower_obstacles(scope);
+
 	FOR r IN
 		SELECT t.relation FROM quorate.tables t JOIN pg_class c ON c.oid = t.relation
 		WHERE t.relation = ANY (scope) AND t.kind = 'reference' AND c.relpersistence <> 'p'
@@ -94,14 +96,20 @@ BEGIN
 		FROM pg_constraint c, quorate.user_relation(c.conrelid) f, quorate.user_relation(c.confrelid) t
 		WHERE c.conrelid = ANY (scope) AND c.contype = 'f' AND t.kind <> 'reference'
 			AND (f.place = t.place OR (f.key_type = t.key_type
-				AND (array_position(c.conkey, f.key) = array_position(c.confkey, t.key) OR quorate.is_link(c, f.key, t.key)))) IS NOT TRUE
+				AND (array_position(c.conkey, f.key) = array_position(c.confkey, t.key)
+					OR quorate.is_link(c, coalesce(f.key, 0::smallint), coalesce(t.key, 0::smallint))))) IS NOT TRUE
 		ORDER BY c.conparentid <> 0
 	LOOP
 		RETURN NEXT ROW('42P16', format('foreign key "%s" of %s could refer to a row on another shard', r.conname, r.source),
 			format('%s is a %s table, and %s is a %s table.', r.source, r.source_kind, r.target, r.target_kind),
 			format('If %1$s is small and seldom written, make it a reference table first: "quorate move %1$s --reference". '
-				'Otherwise shard both tables together, by keys that are equal in a row and its parent.', r.target))::quorate.obstacle;
+				'Otherwise shard both tables together, by keys that are equal in a row and its parent, or let one follow the other.', r.target))::quorate.obstacle;
 	END LOOP;
+
+	RETURN QUERY
+	SELECT '42P16', format('%s follows %s, and needs its foreign key to that table', t.relation, t.parent), NULL::text,
+		'Add it again in the transaction that drops it. Or give the table another place first, with "quorate move".'
+	FROM quorate.without_parent(scope) t;
 END
 $$;
 

@@ -14,21 +14,22 @@ LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_keep_key';
 CREATE FUNCTION quorate.add_link_trigger(statement text, foreign_key oid, is_deferrable boolean, is_deferred boolean) RETURNS void
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_add_link_trigger';
 
-CREATE FUNCTION quorate.check_linked_rows(foreign_key oid, child_key smallint, parent_key smallint) RETURNS void
+CREATE FUNCTION quorate.check_linked_rows(foreign_key oid, child_path text, parent_path text) RETURNS void
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_check_linked_rows';
 
--- The key of a table, and those that a move gives it.
-CREATE FUNCTION quorate.keys_of(target oid) RETURNS TABLE (move text, side text, key smallint, key_type text)
+-- The key of a table, and those that a move gives it.  That of a table that follows is 0.  "path": see quorate.key_path().
+CREATE FUNCTION quorate.keys_of(target oid) RETURNS TABLE (move text, side text, key smallint, key_type text, path text)
 LANGUAGE SQL STABLE
 BEGIN ATOMIC
 	WITH moved AS (
-		SELECT h.move, s.side, a.attnum, h.places->s.side->>'type'
-		FROM quorate.held h, (VALUES ('old'), ('new')) s (side), pg_attribute a
-		WHERE h.relation = target AND a.attrelid = target AND a.attname = (h.places->s.side->>'key')::name)
-	SELECT * FROM moved
+		SELECT h.move, s.side, coalesce(k.attnum, 0::smallint), h.places->s.side->>'type', coalesce(k.attnum::text, quorate.key_path(target, s.side)) AS path
+		FROM quorate.held h, (VALUES ('old'), ('new')) s (side), quorate.column_number(target, (h.places->s.side->>'key')::name) k (attnum)
+		WHERE h.relation = target AND (k.attnum IS NOT NULL OR h.places->s.side ? 'follows'))
+	SELECT * FROM moved m WHERE m.path IS NOT NULL
 	UNION ALL
-	SELECT NULL, NULL, t.key, t.key_type FROM quorate.tables t
-	WHERE t.relation = target AND t.key NOT IN (SELECT m.attnum FROM moved m) AND t.key IS NOT NULL;
+	SELECT NULL, NULL, coalesce(t.key, 0::smallint), t.key_type, o.path
+	FROM quorate.tables t, LATERAL (SELECT coalesce(t.key::text, quorate.key_path(target)) WHERE t.kind = 'sharded' OFFSET 0) o (path)
+	WHERE t.relation = target AND o.path IS NOT NULL AND NOT EXISTS (SELECT FROM moved m WHERE m.path = o.path);
 END;
 
 -- "arguments": all that the trigger depends on.  Names are not among them, so it outlives a renaming.
@@ -43,7 +44,8 @@ BEGIN ATOMIC
 		WHERE g.tgrelid = target AND g.tgfoid < 10000 AND (e.is_child OR g.tgconstrindid = ANY (ARRAY(
 			SELECT i.indexrelid FROM pg_index i, quorate.keys_of(target) k WHERE i.indrelid = target AND k.key <> ALL (i.indkey[:i.indnkeyatts - 1]))))),
 	ends AS (
-		SELECT c.oid, c.convalidated, g.tgfoid, g.tgdeferrable, g.tginitdeferred, f.key AS child_key, t.key AS parent_key, g.is_child,
+		SELECT c.oid, c.convalidated, g.tgfoid, g.tgdeferrable, g.tginitdeferred, f.path AS child_key, t.path AS parent_key, g.is_child,
+			quorate.is_first_step(c, f.path) AS is_followed, CASE WHEN g.is_child THEN f.key ELSE t.key END AS own_key,
 			CASE WHEN g.is_child THEN c.conkey ELSE c.confkey END AS columns
 		FROM own g JOIN pg_constraint c ON c.oid = g.tgconstraint, quorate.keys_of(c.conrelid) f, quorate.keys_of(c.confrelid) t
 		WHERE f.key_type = t.key_type AND quorate.is_link(c, f.key, t.key) AND (f.move <> t.move OR f.side = t.side) IS NOT FALSE),
@@ -56,12 +58,17 @@ BEGIN ATOMIC
 			('"RI_FKey_noaction_del"', 'DELETE', false), ('"RI_FKey_noaction_upd"', 'UPDATE', false), ('"RI_FKey_noaction_upd"', 'DELETE', true),
 			('"RI_FKey_setdefault_del"', 'DELETE', false), ('"RI_FKey_setdefault_upd"', 'UPDATE', false)) m (function, event, of_partition)
 			ON m.function = e.tgfoid
-		WHERE NOT m.of_partition OR (SELECT c.relispartition FROM pg_class c WHERE c.oid = target)
+		WHERE NOT e.is_followed AND (NOT m.of_partition OR (SELECT c.relispartition FROM pg_class c WHERE c.oid = target))
 		UNION
-		SELECT 'key', 'UPDATE', ARRAY[k.key], k.key, k.key, 0::oid, false, false, false FROM (
-			SELECT CASE WHEN e.is_child THEN e.child_key ELSE e.parent_key END FROM ends e
+		-- See extension/src/sharding/guards/followers.c.  One pair on a parent serves all that follow one column.
+		SELECT CASE WHEN e.is_child THEN 'follower' ELSE 'followed' END, m.event, e.columns,
+			CASE WHEN e.is_child THEN e.child_key ELSE e.columns[1]::text END, e.parent_key, CASE WHEN e.is_child THEN e.oid ELSE 0::oid END, false, false, false
+		FROM ends e, (VALUES ('INSERT'), ('UPDATE')) m (event) WHERE e.is_followed
+		UNION
+		SELECT 'key', 'UPDATE', ARRAY[k.key], k.key::text, k.key::text, 0::oid, false, false, false FROM (
+			SELECT e.own_key FROM ends e WHERE e.own_key <> 0
 			UNION SELECT t.key FROM quorate.tables t, quorate.global_uniques(target) WHERE t.relation = target AND t.key IS NOT NULL) k (key))
-	SELECT ARRAY[w.role, w.child_key::text, w.parent_key::text,
+	SELECT ARRAY[w.role, w.child_key, w.parent_key,
 			concat_ws(' ', w.event, w.foreign_key, w.is_deferrable, w.is_deferred, w.columns, a.types)],
 		w.event,
 		-- As PostgreSQL's own, it leaves no pending event if there is nothing to check.
@@ -80,7 +87,8 @@ CREATE FUNCTION quorate.link_triggers(target oid) RETURNS TABLE (id oid, name na
 LANGUAGE SQL STABLE
 BEGIN ATOMIC
 	SELECT g.oid, g.tgname, g.tgconstraint, string_to_array(encode(g.tgargs, 'escape'), E'\\000') FROM pg_trigger g
-	WHERE g.tgrelid = target AND g.tgisinternal AND g.tgfoid IN ('quorate.check_link()'::regprocedure, 'quorate.keep_key()'::regprocedure);
+	WHERE g.tgrelid = target AND g.tgisinternal AND g.tgfoid IN ('quorate.check_link()'::regprocedure, 'quorate.keep_key()'::regprocedure,
+		'quorate.check_follower()'::regprocedure, 'quorate.check_followed()'::regprocedure);
 END;
 
 -- "is_trusted": the rows are known to fit.
@@ -105,11 +113,11 @@ BEGIN
 			PERFORM quorate.unguarded(CASE WHEN r.name IS NOT NULL THEN format('DROP TRIGGER %I ON %s', r.name, target) ELSE
 				format('SELECT quorate.add_link_trigger(%L, %s, %L, %L)',
 					format('CREATE TRIGGER %I AFTER %s ON %s FOR EACH ROW %s EXECUTE FUNCTION quorate.%s(%s, %L)',
-						CASE r.foreign_key WHEN 0 THEN 'Quorate_A_ConstraintTrigger_key' ELSE 'quorate_ConstraintTrigger_link' END,
+						CASE r.arguments[1] WHEN 'key' THEN 'Quorate_A_ConstraintTrigger_key' ELSE 'quorate_ConstraintTrigger_link' END,
 						r.event, target, 'WHEN (' || r.condition || ')',
-						CASE r.foreign_key WHEN 0 THEN 'keep_key' ELSE 'check_link' END,
+						CASE WHEN r.arguments[1] = 'key' THEN 'keep_key' WHEN r.arguments[1] LIKE 'follow%' THEN 'check_' || r.arguments[1] ELSE 'check_link' END,
 						(SELECT string_agg(quote_literal(a), ', ' ORDER BY n) FROM unnest(r.arguments) WITH ORDINALITY u (a, n)),
-						CASE WHEN r.event <> 'INSERT' OR (is_trusted AND r.is_valid) THEN 'checked' ELSE 'unchecked' END),
+						CASE WHEN (r.arguments[1], r.event) <> ('child', 'INSERT') OR (is_trusted AND r.is_valid) THEN 'checked' ELSE 'unchecked' END),
 					r.foreign_key, r.is_deferrable, r.is_deferred) END);
 		END LOOP;
 	END LOOP;
@@ -129,7 +137,7 @@ BEGIN
 		FROM (SELECT DISTINCT unnest(scope)) s (id), quorate.link_triggers(s.id) g WHERE g.arguments[5] = 'unchecked' ORDER BY g.foreign_key
 	LOOP
 		CONTINUE WHEN NOT (r.is_valid OR with_invalid);
-		PERFORM quorate.check_linked_rows(r.foreign_key, r.arguments[2]::smallint, r.arguments[3]::smallint);
+		PERFORM quorate.check_linked_rows(r.foreign_key, r.arguments[2], r.arguments[3]);
 		PERFORM quorate.unguarded(format('UPDATE pg_trigger SET tgargs = decode(%L, ''escape'') WHERE oid = %s',
 			array_to_string(r.arguments[:4] || ARRAY['checked', ''], E'\\000'), r.id))
 		WHERE r.is_valid;
@@ -182,7 +190,7 @@ CREATE FUNCTION quorate.index_has_keys(index oid, places jsonb) RETURNS boolean
 LANGUAGE SQL STABLE
 RETURN NOT EXISTS (
 	SELECT FROM pg_index i JOIN pg_attribute a ON a.attrelid = i.indrelid
-	WHERE i.indexrelid = index AND a.attname::text IN (places->'old'->>'key', places->'new'->>'key')
+	WHERE i.indexrelid = index AND a.attname IN (quorate.placing_column(places->'old'), quorate.placing_column(places->'new'))
 		AND a.attnum <> ALL (i.indkey[:i.indnkeyatts - 1]));
 
 -- Before the streams begin.  It locks the table, so each has a transaction of its own.  A stream needs the key of a row
@@ -207,7 +215,8 @@ CREATE FUNCTION quorate.release_table(id text, target regclass) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
 AS $$
 BEGIN
-	UPDATE quorate.held h SET places = h.places #- '{old,key}' #- '{new,key}' WHERE h.move = id AND (h.places->'old' ? 'key' OR h.places->'new' ? 'key');
+	UPDATE quorate.held h SET places = jsonb_build_object('old', (h.places->'old') - '{key,follows}'::text[], 'new', (h.places->'new') - '{key,follows}'::text[])
+	WHERE h.move = id AND coalesce(quorate.placing_column(h.places->'old'), quorate.placing_column(h.places->'new')) IS NOT NULL;
 	PERFORM quorate.unguarded('ALTER TABLE ' || target || ' REPLICA IDENTITY ' || h.identity) FROM quorate.held h WHERE (h.relation, h.move) = (target, id);
 	UPDATE quorate.held h SET identity = NULL WHERE (h.relation, h.move) = (target, id);
 	PERFORM quorate.update_links(ARRAY[target::oid]);
@@ -226,12 +235,16 @@ BEGIN
 		WITH moved AS MATERIALIZED (
 			SELECT format('%I.%I', t->>'schema', t->>'name')::regclass::oid AS id, t->'new' AS place FROM jsonb_array_elements(tables) t)
 		SELECT c.oid, c.conname, c.conrelid::regclass AS child, c.confrelid::regclass AS parent,
-			f.attnum AS child_key, f.attname AS child_name, t.attnum AS parent_key, t.attname AS parent_name
-		FROM pg_constraint c LEFT JOIN moved m ON m.id = c.conrelid LEFT JOIN moved n ON n.id = c.confrelid
-		JOIN pg_attribute f ON f.attrelid = c.conrelid AND f.attname::text = coalesce(m.place, quorate.place_of(c.conrelid))->>'key'
-		JOIN pg_attribute t ON t.attrelid = c.confrelid AND t.attname::text = coalesce(n.place, quorate.place_of(c.confrelid))->>'key'
-		WHERE c.contype = 'f' AND c.conparentid = 0 AND coalesce(m.id, n.id) IS NOT NULL AND quorate.is_link(c, f.attnum, t.attnum)
-			AND quorate.key_type(f.atttypid, f.attcollation) = quorate.key_type(t.atttypid, t.attcollation)
+			f.path AS child_key, coalesce('"' || (p.child->>'key') || '"', 'key') AS child_name,
+			t.path AS parent_key, coalesce('"' || (p.parent->>'key') || '"', 'key') AS parent_name
+		FROM pg_constraint c LEFT JOIN moved m ON m.id = c.conrelid LEFT JOIN moved n ON n.id = c.confrelid,
+			LATERAL (
+				SELECT coalesce(m.place, quorate.place_of(c.conrelid)), coalesce(n.place, quorate.place_of(c.confrelid))
+				WHERE c.contype = 'f' AND c.conparentid = 0 AND coalesce(m.id, n.id) IS NOT NULL OFFSET 0) p (child, parent),
+			LATERAL (SELECT quorate.key_path(c.conrelid, 'new', tables) WHERE p.child ? 'type' OFFSET 0) f (path),
+			LATERAL (SELECT quorate.key_path(c.confrelid, 'new', tables) WHERE p.parent ? 'type' OFFSET 0) t (path)
+		WHERE p.child->>'type' = p.parent->>'type' AND NOT quorate.is_first_step(c, f.path) AND t.path IS NOT NULL
+			AND quorate.is_link(c, CASE WHEN p.child ? 'key' THEN f.path ELSE '0' END::smallint, CASE WHEN p.parent ? 'key' THEN t.path ELSE '0' END::smallint)
 			AND EXISTS (SELECT FROM pg_trigger g WHERE g.tgconstraint = c.oid)
 		ORDER BY c.conrelid::regclass::text, c.conname
 	LOOP
@@ -240,7 +253,7 @@ BEGIN
 		EXCEPTION WHEN foreign_key_violation THEN
 			GET STACKED DIAGNOSTICS detail = PG_EXCEPTION_DETAIL;
 			RETURN NEXT ROW('23503', format('rows of %s refer by foreign key "%s" to rows of %s with another key', r.child, r.conname, r.parent), detail,
-				format('Change those whose "%s" differs from their parent''s "%s", or drop the foreign key.', r.child_name, r.parent_name))::quorate.obstacle;
+				format('Change those whose %s differs from their parent''s %s, or drop the foreign key.', r.child_name, r.parent_name))::quorate.obstacle;
 		END;
 	END LOOP;
 END

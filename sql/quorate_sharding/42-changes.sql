@@ -93,6 +93,7 @@ AS $$
 DECLARE
 	scope oid[] := '{}';
 	pending oid[];
+	must_wait boolean := false;
 	r record;
 BEGIN
 	IF touched IS NULL OR NOT EXISTS (SELECT FROM quorate.described_sums) THEN
@@ -103,6 +104,7 @@ BEGIN
 	END IF;
 	LOOP
 		PERFORM quorate.update_map(created, pending);
+		must_wait := quorate.update_followers(pending) OR must_wait;
 		PERFORM quorate.update_views(pending);
 		r := quorate.describe_relations(pending);
 		scope := scope || pending;
@@ -119,9 +121,11 @@ BEGIN
 	PERFORM quorate.check_hidden_queries(scope);
 	PERFORM quorate.check_resharded_tables(scope);
 	PERFORM quorate.check_premises();
-	PERFORM quorate.update_links(quorate.with_parents(scope));
-	PERFORM quorate.check_links(scope);
-	IF with_foreign_keys THEN
+	PERFORM quorate.update_links(quorate.with_parents(quorate.with_followers(scope)));
+	PERFORM quorate.check_links(quorate.with_followers(scope));
+	IF must_wait THEN
+		PERFORM quorate.postpone_foreign_keys();
+	ELSIF with_foreign_keys THEN
 		PERFORM quorate.check_foreign_keys(scope);
 	END IF;
 END

@@ -7,7 +7,12 @@
 CREATE FUNCTION quorate.place_of(target regclass) RETURNS jsonb
 LANGUAGE SQL STABLE
 RETURN (
-	SELECT jsonb_strip_nulls(jsonb_build_object('kind', u.kind, 'shard', u.place, 'key', u.key_name, 'type', u.key_type))
+	SELECT jsonb_strip_nulls(jsonb_build_object('kind', u.kind, 'shard', u.place, 'key', u.key_name, 'type', u.key_type, 'follows', (
+		SELECT jsonb_build_object('column', a.attname, 'schema', n.nspname, 'table', p.relname, 'references', r.attname)
+		FROM quorate.tables t JOIN pg_attribute a ON a.attrelid = t.relation AND a.attnum = t.follows
+		JOIN pg_class p ON p.oid = t.parent JOIN pg_namespace n ON n.oid = p.relnamespace
+		JOIN pg_attribute r ON r.attrelid = t.parent AND r.attnum = t.referenced
+		WHERE t.relation = target)))
 	FROM quorate.user_relations u WHERE u.oid = target);
 
 -- Only the map changes.
@@ -16,8 +21,9 @@ LANGUAGE SQL
 BEGIN ATOMIC
 	DELETE FROM quorate.tables t WHERE t.relation = target;
 	INSERT INTO quorate.tables VALUES (target, place->>'kind', place->>'shard',
-		(SELECT a.attnum FROM pg_attribute a WHERE a.attrelid = target AND a.attname = place->>'key'),
-		place->>'type', pg_current_xact_id());
+		quorate.column_number(target, (place->>'key')::name), place->>'type', pg_current_xact_id(),
+		quorate.column_number(target, (place #>> '{follows,column}')::name), quorate.parent_in(place),
+		quorate.column_number(quorate.parent_in(place), (place #>> '{follows,references}')::name));
 END;
 
 CREATE FUNCTION quorate.check_places() RETURNS void
@@ -260,6 +266,7 @@ DECLARE
 	tables jsonb := '[]';
 	r record;
 	target regclass;
+	named regclass[] := '{}';
 	targets regclass[];
 	o quorate.obstacle;
 	obstacles quorate.obstacle[] := '{}';
@@ -273,12 +280,10 @@ BEGIN
 	LOOP
 		BEGIN
 			target := quorate.table_named(r.name);
-			IF quorate.place_of(target) = quorate.wished_place(target, r.wish) THEN
-				RAISE object_not_in_prerequisite_state USING MESSAGE = format('%s has this place already', target), HINT = 'Leave it out.';
-			END IF;
 			SELECT tables || jsonb_agg(f.moved || jsonb_build_object('old', quorate.place_of(f.member), 'new', quorate.wished_place(f.member, r.wish)))
 			INTO tables FROM quorate.family_of(target) f;
-		EXCEPTION WHEN undefined_table OR undefined_column OR undefined_object OR invalid_parameter_value OR object_not_in_prerequisite_state THEN
+			named := named || target;
+		EXCEPTION WHEN undefined_table OR undefined_column OR undefined_object OR invalid_parameter_value THEN
 			GET STACKED DIAGNOSTICS o.code = RETURNED_SQLSTATE, o.message = MESSAGE_TEXT, o.hint = PG_EXCEPTION_HINT;
 			obstacles := obstacles || ROW(o.code, o.message, NULL, nullif(o.hint, ''))::quorate.obstacle;
 		END;
@@ -287,6 +292,10 @@ BEGIN
 		RAISE invalid_parameter_value USING MESSAGE = 'a move needs at least one table, and each only once',
 			HINT = 'Partitions follow their table.';
 	END IF;
+	tables := quorate.plan_followers(tables);
+	targets := ARRAY(SELECT format('%I.%I', t->>'schema', t->>'name')::regclass FROM jsonb_array_elements(tables) t);
+	obstacles := obstacles || ARRAY(
+		SELECT ROW('55000', format('%s has this place already', n), NULL, 'Leave it out.')::quorate.obstacle FROM unnest(named) n WHERE n <> ALL (targets));
 
 	FOR r IN
 		SELECT n.*, quorate.function_named(n.name) AS function FROM jsonb_each(wishes) w, LATERAL (
@@ -314,7 +323,7 @@ BEGIN
 	FOR r IN
 		SELECT a.attrelid::regclass AS relation, a.attname
 		FROM jsonb_array_elements(tables) t
-		JOIN pg_attribute a ON a.attrelid = format('%I.%I', t->>'schema', t->>'name')::regclass AND a.attname = t->'new'->>'key'
+		JOIN pg_attribute a ON a.attrelid = format('%I.%I', t->>'schema', t->>'name')::regclass AND a.attname = quorate.placing_column(t->'new')
 		WHERE NOT a.attnotnull OR EXISTS (
 			SELECT FROM pg_constraint c WHERE c.conrelid = a.attrelid AND c.contype = 'n' AND c.conkey[1] = a.attnum AND NOT c.convalidated)
 	LOOP
@@ -322,12 +331,12 @@ BEGIN
 			format('First run ALTER TABLE %s ALTER %I SET NOT NULL.', r.relation, r.attname))::quorate.obstacle;
 		nullable := nullable || format('the sharded table %s would have no valid key', r.relation);
 	END LOOP;
-	targets := ARRAY(SELECT format('%I.%I', t->>'schema', t->>'name')::regclass FROM jsonb_array_elements(tables) t);
 	PERFORM quorate.refuse(obstacles || ARRAY(
 		SELECT ROW('55000', 'ranges can''t change while another workflow moves rows', NULL, 'Complete or cancel the reshard first.')::quorate.obstacle
 		FROM quorate.moves m WHERE m.plan->'ranges'->'old' <> m.plan->'ranges'->'new'
 		UNION ALL SELECT x FROM unnest(targets) t, quorate.table_obstacles(t) x
 		UNION ALL SELECT x FROM quorate.replication_obstacles(targets) x
+		UNION ALL SELECT x FROM quorate.following_obstacles(tables) x
 		UNION ALL SELECT x FROM jsonb_array_elements(tables) t, quorate.identity_obstacles(format('%I.%I', t->>'schema', t->>'name')::regclass, t) x
 		UNION ALL SELECT x FROM unnest(quorate.place_obstacles(tables, 'new')) x WHERE x.message <> ALL (nullable)
 		UNION ALL SELECT x FROM quorate.crossing_obstacles(tables) x));
@@ -348,7 +357,10 @@ BEGIN
 			ARRAY(SELECT f FROM unnest(despite) name, quorate.function_named(name) f WHERE f IS NOT NULL)::oid[]) o);
 	END IF;
 	PERFORM quorate.refuse(ARRAY(
-		SELECT o FROM unnest(targets) t, quorate.table_obstacles(t) o UNION ALL SELECT o FROM quorate.replication_obstacles(targets) o)
+		SELECT o FROM unnest(targets) t, quorate.table_obstacles(t) o UNION ALL SELECT o FROM quorate.replication_obstacles(targets) o
+		UNION ALL SELECT o FROM quorate.following_obstacles((
+			SELECT jsonb_agg(jsonb_build_object('schema', u.nspname, 'name', u.relname, 'old', p, 'new', p))
+			FROM unnest(targets) t, quorate.user_relation(t) u, quorate.place_of(t) p)) o)
 		|| quorate.new_code_obstacles(of_code));
 END
 $$;

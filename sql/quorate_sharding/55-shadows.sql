@@ -28,7 +28,7 @@ BEGIN
 END
 $$;
 
--- A stream needs one index, to find rows.  Converted values need all: two of them may have become equal.  Otherwise an index
+-- A stream needs an index to find rows, also by their parents.  Converted values need all: two of them may have become equal.  Otherwise an index
 -- without the keys isn't unique: one stream may bring a value before another has removed it.
 CREATE FUNCTION quorate.add_shadow(target regclass, name name, with_all_indexes boolean, places jsonb DEFAULT '{}') RETURNS regclass
 LANGUAGE plpgsql
@@ -46,6 +46,7 @@ BEGIN
 		i.indisunique AND i.indimmediate AND NOT i.indisexclusion AND (with_all_indexes OR quorate.index_has_keys(i.indexrelid, places)))
 	FROM pg_index i, pg_get_replica_identity_index(target) identifying
 	WHERE i.indrelid = target AND (with_all_indexes OR i.indexrelid = identifying
+		OR i.indkey[0] = quorate.column_number(target, (places #>> '{new,follows,column}')::name)
 		OR (i.indisprimary AND (identifying IS NULL OR NOT quorate.index_has_keys(identifying, places))));
 	RETURN shadow;
 END

@@ -26,7 +26,7 @@ GRANT EXECUTE ON FUNCTION
 	quorate.unshard_function, quorate.read_copies, quorate.digest_copies, quorate.exact_text,
 	quorate.here, quorate.next_id, quorate.next_identity, quorate.next_key, quorate.next_value,
 	quorate.checked_currval, quorate.checked_setval(regclass, bigint), quorate.checked_setval(regclass, bigint, boolean),
-	quorate.has_blocks, quorate.drop_blocks,
+	quorate.has_blocks, quorate.drop_blocks, quorate.find_parents,
 	quorate.drawn_uuid, quorate.probe, quorate.answer_probes, quorate.probe_postponed, quorate.finish_index,
 	quorate.is_here, quorate.refuse_inexact, quorate.pieces, quorate.stage, quorate.deliver,
 	quorate.quick_digest, quorate.map_since,

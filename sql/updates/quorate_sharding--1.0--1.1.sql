@@ -66,6 +66,10 @@ DROP FUNCTION quorate.check_definitions, quorate.check_places, quorate.update_de
 	quorate.update_views, quorate.check_keys, quorate.check_guards, quorate.check_foreign_keys,
 	quorate.check_hidden_queries, quorate.check_resharded_tables;
 
+ALTER TABLE quorate.tables ADD COLUMN follows smallint, ADD COLUMN parent regclass, ADD COLUMN referenced smallint,
+	DROP CONSTRAINT tables_check1, ADD CONSTRAINT tables_check1 CHECK (num_nonnulls(key, follows) = (kind = 'sharded')::integer);
+CREATE INDEX tables_by_parent ON quorate.tables (parent) WHERE parent IS NOT NULL;
+
 CREATE TABLE quorate.described (
 	relation oid PRIMARY KEY,
 	written_in bigint NOT NULL,
@@ -89,7 +93,7 @@ LANGUAGE SQL STABLE
 BEGIN ATOMIC
 	SELECT k.c FROM (SELECT c FROM pg_constraint c WHERE c.conrelid = target AND c.contype = 'f' AND c.convalidated OFFSET 0) k
 	WHERE (
-			SELECT f.key_type = t.key_type AND quorate.is_link(k.c, f.key, t.key)
+			SELECT f.key_type = t.key_type AND quorate.is_link(k.c, coalesce(f.key, 0::smallint), coalesce(t.key, 0::smallint))
 			FROM quorate.tables f, quorate.tables t WHERE f.relation = target AND t.relation = (k.c).confrelid)
 		AND NOT EXISTS (SELECT FROM pg_constraint p WHERE p.oid = (k.c).conparentid AND p.conrelid = target)
 		AND NOT quorate.has_heirs((k.c).confrelid);
@@ -135,6 +139,7 @@ CREATE VIEW quorate.map_entries AS
 		CASE r.kind WHEN 'sharded' THEN quorate.describe_ids(r.oid) ELSE '{}' END ||
 		jsonb_strip_nulls(jsonb_build_object(
 			'schema', r.nspname, 'name', r.relname, 'kind', r.kind, 'place', r.place, 'group', r.key_type, 'key', r.key_name,
+			'follows', (SELECT a.attname FROM quorate.tables t JOIN pg_attribute a ON a.attrelid = t.relation AND a.attnum = t.follows WHERE t.relation = r.oid),
 			'definition', CASE WHEN r.relkind IN ('v', 'm') THEN
 				coalesce((SELECT v.definition FROM quorate.views v WHERE v.view = r.oid), pg_get_viewdef(r.oid), '') END)) AS entry
 	FROM quorate.user_relations r;
@@ -344,7 +349,7 @@ BEGIN
 		END IF;
 	END LOOP;
 
-	PERFORM quorate.set_kind(i.inhrelid, p.kind, p.key_name)
+	PERFORM quorate.set_kind(i.inhrelid, p.kind, quorate.placing_column(quorate.place_of(p.oid)))
 	FROM pg_inherits i, quorate.user_relation(i.inhparent) p, quorate.user_relation(i.inhrelid) c
 	WHERE i.inhrelid = ANY (scope) AND p.kind <> 'single' AND c.kind = 'single';
 
@@ -567,6 +572,7 @@ AS $$
 DECLARE
 	scope oid[] := '{}';
 	pending oid[];
+	must_wait boolean := false;
 	r record;
 BEGIN
 	IF touched IS NULL OR NOT EXISTS (SELECT FROM quorate.described_sums) THEN
@@ -577,6 +583,7 @@ BEGIN
 	END IF;
 	LOOP
 		PERFORM quorate.update_map(created, pending);
+		must_wait := quorate.update_followers(pending) OR must_wait;
 		PERFORM quorate.update_views(pending);
 		r := quorate.describe_relations(pending);
 		scope := scope || pending;
@@ -593,9 +600,11 @@ BEGIN
 	PERFORM quorate.check_hidden_queries(scope);
 	PERFORM quorate.check_resharded_tables(scope);
 	PERFORM quorate.check_premises();
-	PERFORM quorate.update_links(quorate.with_parents(scope));
-	PERFORM quorate.check_links(scope);
-	IF with_foreign_keys THEN
+	PERFORM quorate.update_links(quorate.with_parents(quorate.with_followers(scope)));
+	PERFORM quorate.check_links(quorate.with_followers(scope));
+	IF must_wait THEN
+		PERFORM quorate.postpone_foreign_keys();
+	ELSIF with_foreign_keys THEN
 		PERFORM quorate.check_foreign_keys(scope);
 	END IF;
 END
@@ -680,7 +689,7 @@ BEGIN
 	IF NOT FOUND THEN
 		RAISE wrong_object_type USING MESSAGE = format('%s is not an ordinary or partitioned table that all shards have', target);
 	END IF;
-	IF (r.kind, r.key_name::text) IS NOT DISTINCT FROM (new_kind, key_name) THEN
+	IF (r.kind, quorate.placing_column(quorate.place_of(target))::text) IS NOT DISTINCT FROM (new_kind, key_name) THEN
 		RETURN;
 	END IF;
 	PERFORM quorate.require_empty(target);
@@ -988,6 +997,8 @@ BEGIN
 				'with all six decimals, text or varchar with a deterministic collation, or a domain over one of these. It can change only within its kind.')::quorate.obstacle;
 	END LOOP;
 
+	RETURN QUERY SELECT * FROM quorate.follower_obstacles(scope);
+
 	FOR r IN
 		SELECT t.relation FROM quorate.tables t JOIN pg_class c ON c.oid = t.relation
 		WHERE t.relation = ANY (scope) AND t.kind = 'reference' AND c.relpersistence <> 'p'
@@ -1043,14 +1054,20 @@ BEGIN
 		FROM pg_constraint c, quorate.user_relation(c.conrelid) f, quorate.user_relation(c.confrelid) t
 		WHERE c.conrelid = ANY (scope) AND c.contype = 'f' AND t.kind <> 'reference'
 			AND (f.place = t.place OR (f.key_type = t.key_type
-				AND (array_position(c.conkey, f.key) = array_position(c.confkey, t.key) OR quorate.is_link(c, f.key, t.key)))) IS NOT TRUE
+				AND (array_position(c.conkey, f.key) = array_position(c.confkey, t.key)
+					OR quorate.is_link(c, coalesce(f.key, 0::smallint), coalesce(t.key, 0::smallint))))) IS NOT TRUE
 		ORDER BY c.conparentid <> 0
 	LOOP
 		RETURN NEXT ROW('42P16', format('foreign key "%s" of %s could refer to a row on another shard', r.conname, r.source),
 			format('%s is a %s table, and %s is a %s table.', r.source, r.source_kind, r.target, r.target_kind),
 			format('If %1$s is small and seldom written, make it a reference table first: "quorate move %1$s --reference". '
-				'Otherwise shard both tables together, by keys that are equal in a row and its parent.', r.target))::quorate.obstacle;
+				'Otherwise shard both tables together, by keys that are equal in a row and its parent, or let one follow the other.', r.target))::quorate.obstacle;
 	END LOOP;
+
+	RETURN QUERY
+	SELECT '42P16', format('%s follows %s, and needs its foreign key to that table', t.relation, t.parent), NULL::text,
+		'Add it again in the transaction that drops it. Or give the table another place first, with "quorate move".'
+	FROM quorate.without_parent(scope) t;
 END
 $$;
 
@@ -1099,6 +1116,325 @@ $$;
 
 -- Foreign keys without the key.
 
+CREATE FUNCTION quorate.find_parents("table" regclass, "values" text[]) RETURNS text
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_find_parents';
+
+CREATE FUNCTION quorate.check_follower() RETURNS trigger
+LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_check_follower';
+
+CREATE FUNCTION quorate.check_followed() RETURNS trigger
+LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_check_followed';
+
+CREATE FUNCTION quorate.postpone_foreign_keys() RETURNS void
+LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_postpone_foreign_keys';
+
+CREATE FUNCTION quorate.placing_column(place jsonb) RETURNS name
+LANGUAGE SQL IMMUTABLE
+RETURN coalesce(place->>'key', place #>> '{follows,column}');
+
+CREATE FUNCTION quorate.parent_in(place jsonb) RETURNS regclass
+LANGUAGE SQL STABLE
+RETURN to_regclass(quote_ident(place #>> '{follows,schema}') || '.' || quote_ident(place #>> '{follows,table}'));
+
+CREATE FUNCTION quorate.column_number(target oid, name name) RETURNS smallint
+LANGUAGE SQL STABLE
+RETURN (SELECT a.attnum FROM pg_attribute a WHERE a.attrelid = target AND a.attname = name AND a.attnum > 0);
+
+CREATE OR REPLACE FUNCTION quorate.place_of(target regclass) RETURNS jsonb
+LANGUAGE SQL STABLE
+RETURN (
+	SELECT jsonb_strip_nulls(jsonb_build_object('kind', u.kind, 'shard', u.place, 'key', u.key_name, 'type', u.key_type, 'follows', (
+		SELECT jsonb_build_object('column', a.attname, 'schema', n.nspname, 'table', p.relname, 'references', r.attname)
+		FROM quorate.tables t JOIN pg_attribute a ON a.attrelid = t.relation AND a.attnum = t.follows
+		JOIN pg_class p ON p.oid = t.parent JOIN pg_namespace n ON n.oid = p.relnamespace
+		JOIN pg_attribute r ON r.attrelid = t.parent AND r.attnum = t.referenced
+		WHERE t.relation = target)))
+	FROM quorate.user_relations u WHERE u.oid = target);
+
+CREATE OR REPLACE FUNCTION quorate.set_table_place(target regclass, place jsonb) RETURNS void
+LANGUAGE SQL
+BEGIN ATOMIC
+	DELETE FROM quorate.tables t WHERE t.relation = target;
+	INSERT INTO quorate.tables VALUES (target, place->>'kind', place->>'shard',
+		quorate.column_number(target, (place->>'key')::name), place->>'type', pg_current_xact_id(),
+		quorate.column_number(target, (place #>> '{follows,column}')::name), quorate.parent_in(place),
+		quorate.column_number(quorate.parent_in(place), (place #>> '{follows,references}')::name));
+END;
+
+CREATE FUNCTION quorate.key_path(target oid, side text DEFAULT NULL, tables jsonb DEFAULT '[]') RETURNS text
+LANGUAGE plpgsql STABLE
+AS $$
+DECLARE
+	path text := '';
+	place jsonb;
+BEGIN
+	-- MAX_KEY_STEPS in extension/src/sharding/guards/guards.h
+	FOR step IN 0..16 LOOP
+		place := coalesce(
+			(SELECT t->side FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace, jsonb_array_elements(tables) t
+				WHERE c.oid = target AND (t->>'schema', t->>'name') = (n.nspname::text, c.relname::text)),
+			(SELECT h.places->side FROM quorate.held h WHERE h.relation = target),
+			quorate.place_of(target));
+		path := path || quorate.column_number(target, quorate.placing_column(place));
+		IF path IS NULL OR place ? 'key' THEN
+			RETURN path;
+		END IF;
+		target := quorate.parent_in(place);
+		path := path || ' ' || target || ' ' || quorate.column_number(target, (place #>> '{follows,references}')::name) || ' ';
+	END LOOP;
+	RETURN NULL;
+END
+$$;
+
+CREATE FUNCTION quorate.is_first_step(c pg_constraint, path text) RETURNS boolean
+LANGUAGE SQL IMMUTABLE
+RETURN cardinality(c.conkey) = 1 AND starts_with(path, c.conkey[1]::text || ' ' || c.confrelid::text || ' ' || c.confkey[1]::text || ' ');
+
+CREATE FUNCTION quorate.parents_by(target oid, number smallint)
+RETURNS TABLE (name name, parent regclass, referenced smallint, is_key boolean, is_whole boolean, is_valid boolean, key_type text)
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	SELECT c.conname, p.relation, r.number, r.number IS NOT DISTINCT FROM p.key, cardinality(c.conkey) = 1, c.convalidated, p.key_type
+	FROM pg_constraint c JOIN quorate.tables p ON p.relation = c.confrelid AND p.kind = 'sharded',
+		LATERAL (SELECT c.confkey[array_position(c.conkey, parents_by.number)]) r (number)
+	WHERE c.conrelid = target AND c.contype = 'f' AND r.number IS NOT NULL AND NOT to_jsonb(c) @> '{"conenforced": false}'
+		AND c.confrelid <> coalesce(pg_partition_root(target)::oid, target)
+		AND NOT EXISTS (SELECT FROM pg_constraint d WHERE d.oid = c.conparentid AND d.conrelid = target);
+END;
+
+CREATE FUNCTION quorate.place_by_parent(target regclass, must_be_empty boolean) RETURNS boolean
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	was quorate.tables := (SELECT t FROM quorate.tables t WHERE t.relation = target);
+	now quorate.tables := was;
+	number smallint := coalesce(was.key, was.follows);
+	p record;
+BEGIN
+	SELECT * INTO p FROM quorate.parents_by(target, number) b WHERE b.is_key OR b.is_whole
+	ORDER BY b.is_key DESC, b.parent IS DISTINCT FROM was.parent, b.name LIMIT 1;
+	IF NOT p.is_key THEN
+		SELECT NULL, number, p.parent, p.referenced, p.key_type INTO now.key, now.follows, now.parent, now.referenced, now.key_type;
+	ELSIF was.follows IS NULL THEN
+		RETURN false;
+	ELSIF p.is_key THEN
+		SELECT number, NULL, NULL, NULL, p.key_type INTO now.key, now.follows, now.parent, now.referenced, now.key_type;
+	ELSIF NOT EXISTS (SELECT FROM quorate.tables t JOIN pg_class c ON c.oid = t.relation WHERE t.relation = was.parent AND t.kind = 'sharded') THEN
+		now := NULL;
+	END IF;
+	IF now IS NOT DISTINCT FROM was THEN
+		RETURN false;
+	END IF;
+	IF must_be_empty AND now IS NULL AND NOT quorate.claim_table(target) THEN
+		RAISE dependent_objects_still_exist USING MESSAGE = format('%s follows this table, and has rows', target),
+			HINT = 'Drop or empty it first. Or give it another place with "quorate move".';
+	ELSIF must_be_empty THEN
+		PERFORM quorate.require_empty(target);
+	END IF;
+	DELETE FROM quorate.tables t WHERE t.relation = target;
+	INSERT INTO quorate.tables SELECT now.* WHERE now.relation IS NOT NULL;
+	RETURN true;
+END
+$$;
+
+CREATE FUNCTION quorate.column_to_place_by(target oid) RETURNS name
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	WITH RECURSIVE above (relation, key, parent) AS (
+		SELECT p.relation, p.key, p.parent FROM pg_constraint c JOIN quorate.tables p ON p.relation = c.confrelid WHERE c.conrelid = target
+		UNION
+		SELECT p.relation, p.key, p.parent FROM above b JOIN quorate.tables p ON p.relation = b.parent),
+	-- Each table has an "id" of its own.
+	keys (name, type) AS (
+		SELECT k.attname, quorate.key_type(k.atttypid, k.attcollation)
+		FROM above b JOIN pg_attribute k ON k.attrelid = b.relation AND k.attnum = b.key
+		WHERE NOT EXISTS (SELECT FROM pg_constraint u WHERE u.conrelid = b.relation AND u.contype IN ('p', 'u') AND u.conkey = ARRAY[b.key])
+			AND lower(k.attname) <> 'id')
+	SELECT a.attname FROM pg_attribute a, quorate.key_type(a.atttypid, a.attcollation) own_type, LATERAL (
+		SELECT CASE
+			WHEN EXISTS (SELECT FROM quorate.parents_by(target, a.attnum) b WHERE b.is_key) THEN 1
+			WHEN (a.attname, own_type) IN (SELECT * FROM keys) THEN 2
+			WHEN own_type IN ('integer', 'text', 'uuid') AND EXISTS (
+				SELECT FROM quorate.parents_by(target, a.attnum) b JOIN pg_class c ON c.oid = b.parent WHERE b.is_whole AND c.relkind = 'r') THEN 3 END
+		OFFSET 0) r (rank)
+	WHERE a.attrelid = target AND a.attnum > 0 AND a.attnotnull AND NOT a.attisdropped AND a.attgenerated = '' AND r.rank IS NOT NULL
+	ORDER BY r.rank, NOT EXISTS (SELECT FROM pg_constraint c WHERE c.conrelid = target AND c.conkey = ARRAY[a.attnum] AND c.confdeltype = 'c'), a.attnum
+	LIMIT 1;
+END;
+
+CREATE FUNCTION quorate.without_parent(scope oid[]) RETURNS SETOF quorate.tables
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	SELECT t.* FROM quorate.tables t
+	WHERE t.relation = ANY (scope) AND t.follows IS NOT NULL AND NOT EXISTS (
+		SELECT FROM quorate.parents_by(t.relation, t.follows) b WHERE b.is_whole AND (b.parent, b.referenced) = (t.parent, t.referenced));
+END;
+
+CREATE FUNCTION quorate.update_followers(scope oid[]) RETURNS boolean
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	r record;
+	has_changed boolean;
+	is_unplaced boolean;
+BEGIN
+	-- Only tables that refer to each other in a circle would go on for ever.
+	FOR round IN 1..40 LOOP
+		has_changed := false;
+		is_unplaced := false;
+		FOR r IN
+			SELECT s.id, t.kind, t.follows FROM (SELECT DISTINCT unnest(scope)) s (id) LEFT JOIN quorate.tables t ON t.relation = s.id
+			WHERE t.follows IS NOT NULL OR t.kind IS DISTINCT FROM 'reference' AND EXISTS (
+				SELECT FROM pg_constraint c JOIN quorate.tables p ON p.relation = c.confrelid AND p.kind = 'sharded'
+				WHERE c.conrelid = s.id AND (t.key IS NULL OR c.conkey = ARRAY[t.key] AND c.confkey[1] IS DISTINCT FROM p.key))
+			ORDER BY s.id::regclass::text
+		LOOP
+			IF r.kind = 'sharded' THEN
+				has_changed := quorate.place_by_parent(r.id, true) OR has_changed;
+			ELSIF EXISTS (SELECT FROM pg_inherits i WHERE i.inhrelid = r.id)
+				OR NOT EXISTS (SELECT FROM quorate.user_relation(r.id) u WHERE u.schema NOT IN (SELECT s.schema FROM quorate.schemas s)) THEN
+				CONTINUE;
+			ELSIF quorate.column_to_place_by(r.id) IS NULL THEN
+				is_unplaced := is_unplaced OR quorate.claim_table(r.id);
+			ELSIF quorate.claim_table(r.id) THEN
+				PERFORM quorate.set_kind(r.id, 'sharded', quorate.column_to_place_by(r.id));
+				has_changed := true;
+			ELSE
+				-- Now, because the shards that lack its rows would place it.
+				PERFORM quorate.check_foreign_keys(ARRAY[r.id]);
+			END IF;
+		END LOOP;
+		EXIT WHEN NOT has_changed;
+		PERFORM quorate.update_guards(scope);
+	END LOOP;
+	RETURN is_unplaced OR EXISTS (SELECT FROM quorate.without_parent(scope));
+END
+$$;
+
+CREATE FUNCTION quorate.with_followers(scope oid[]) RETURNS oid[]
+LANGUAGE SQL STABLE
+RETURN scope || ARRAY(
+	WITH RECURSIVE followers (id) AS (
+		SELECT t.relation::oid FROM quorate.tables t WHERE t.parent = ANY (scope)
+		UNION
+		SELECT t.relation::oid FROM quorate.tables t WHERE t.relation = ANY (scope) AND t.follows IS NOT NULL
+		UNION
+		SELECT t.relation::oid FROM followers f, LATERAL (SELECT t.relation FROM quorate.tables t WHERE t.parent = f.id OFFSET 0) t)
+	SELECT f.id FROM followers f
+	UNION
+	SELECT c.conrelid FROM followers f, LATERAL (
+		SELECT c.conrelid FROM pg_depend d JOIN pg_constraint c ON c.oid = d.objid
+		WHERE (d.refclassid, d.refobjid, d.classid) = ('pg_class'::regclass, f.id, 'pg_constraint'::regclass) AND c.confrelid = f.id OFFSET 0) c);
+
+CREATE FUNCTION quorate.follower_obstacles(scope oid[]) RETURNS SETOF quorate.obstacle
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	SELECT '42P16', format(w.message, t.relation, t.parent), NULL, w.hint
+	FROM quorate.tables t JOIN pg_attribute a ON a.attrelid = t.relation AND a.attnum = t.follows
+	JOIN pg_attribute r ON r.attrelid = t.parent AND r.attnum = t.referenced, LATERAL (
+		SELECT 'the sharded table %s would have no valid key',
+			'It follows a parent. The column for that is NOT NULL and not generated. Like the one that it refers to, it has an integer type, uuid, '
+				'or text or varchar with a deterministic collation.'
+		WHERE (a.attnotnull AND NOT a.attisdropped AND a.attgenerated = '' AND r.attgenerated = ''
+			AND quorate.key_type(a.atttypid, a.attcollation) = quorate.key_type(r.atttypid, r.attcollation)
+			AND quorate.key_type(a.atttypid, a.attcollation) IN ('integer', 'text', 'uuid')) IS NOT TRUE
+		UNION ALL
+		SELECT '%s cannot follow the partitioned table %s', 'Give it a column with the key of that table.'
+		FROM pg_class c WHERE c.oid = t.parent AND c.relkind <> 'r'
+		UNION ALL
+		SELECT '%s follows %s, and its parents lead to no key', 'One of the first 16 must be sharded by a column that follows no other table.'
+		WHERE NOT a.attisdropped AND NOT r.attisdropped AND quorate.key_path(t.relation) IS NULL) w (message, hint)
+	WHERE t.relation = ANY (scope);
+END;
+
+CREATE FUNCTION quorate.check_not_followed(target oid, number smallint, value text) RETURNS void
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	r record;
+	is_followed boolean;
+BEGIN
+	FOR r IN
+		SELECT c.conname, c.conrelid::regclass AS child, f.relname AS child_name, f.relkind, f.relnamespace::regnamespace AS schema,
+			p.relname AS parent_name, a.attname, quorate.key_type(a.atttypid, a.attcollation) AS type
+		FROM pg_constraint c JOIN pg_class f ON f.oid = c.conrelid JOIN pg_class p ON p.oid = target
+		JOIN pg_attribute a ON a.attrelid = c.conrelid AND a.attnum = c.conkey[1]
+		WHERE c.confrelid = target AND c.confkey = ARRAY[number] AND f.relkind = 'r'
+			AND EXISTS (SELECT FROM quorate.keys_of(c.conrelid) k WHERE quorate.is_first_step(c, k.path))
+	LOOP
+		EXECUTE format('SELECT EXISTS (SELECT FROM ONLY %s WHERE %I = %L::%s)', r.child, r.attname, value, replace(r.type, 'integer', 'int8'))
+		INTO is_followed;
+		IF is_followed THEN
+			RAISE foreign_key_violation
+			USING MESSAGE = format('update or delete on table "%s" violates foreign key constraint "%s" on table "%s"', r.parent_name, r.conname, r.child_name),
+				DETAIL = format('Key is still referenced from table "%s".', r.child_name),
+				HINT = 'In a sharded database, no row with another key can take the place of a row that others follow.',
+				SCHEMA = r.schema, TABLE = r.child_name, CONSTRAINT = r.conname;
+		END IF;
+	END LOOP;
+END
+$$;
+
+CREATE FUNCTION quorate.plan_followers(tables jsonb) RETURNS jsonb
+LANGUAGE plpgsql SET jit = off
+AS $$
+DECLARE
+	ids oid[] := ARRAY(SELECT format('%I.%I', t->>'schema', t->>'name')::regclass::oid FROM jsonb_array_elements(tables) t);
+	r record;
+	done integer := 0;
+BEGIN
+	WHILE done < cardinality(ids) LOOP
+		FOR r IN
+			SELECT u.oid, u.nspname, u.relname, u.relkind, quorate.place_of(u.oid) AS place
+			FROM quorate.tables t, quorate.user_relation(t.relation) u WHERE t.parent = ids[done + 1] AND t.relation <> ALL (ids) ORDER BY 2, 3
+		LOOP
+			ids := ids || r.oid;
+			tables := tables || jsonb_build_object('schema', r.nspname, 'name', r.relname, 'isLeaf', r.relkind = 'r', 'old', r.place, 'new',
+				CASE WHEN tables->done->'new' ? 'key'
+					THEN quorate.wished_place(r.oid, jsonb_build_object('key', quorate.placing_column(r.place))) ELSE tables->done->'new' END);
+		END LOOP;
+		done := done + 1;
+	END LOOP;
+	PERFORM quorate.set_table_place(id, tables->(n::integer - 1)->'new') FROM unnest(ids) WITH ORDINALITY u (id, n);
+	FOR round IN 1..40 LOOP
+		EXIT WHEN (SELECT bool_or(quorate.place_by_parent(t.relation, false)) FROM quorate.tables t WHERE t.relation = ANY (ids) AND t.kind = 'sharded') IS NOT TRUE;
+	END LOOP;
+	WITH RECURSIVE planned AS MATERIALIZED (
+		SELECT u.n, u.id, CASE WHEN p ? 'follows' THEN t || jsonb_build_object('new', p) ELSE t END AS moved, quorate.parent_in(p)::oid AS parent
+		FROM unnest(ids) WITH ORDINALITY u (id, n), quorate.place_of(u.id) p, LATERAL (SELECT tables->(u.n::integer - 1)) e (t)),
+	changed (id) AS (
+		SELECT p.id FROM planned p WHERE p.moved->'old' <> p.moved->'new'
+		UNION
+		SELECT p.id FROM changed c JOIN planned p ON p.parent = c.id)
+	SELECT coalesce(jsonb_agg(p.moved ORDER BY p.n), '[]') INTO tables FROM planned p WHERE p.id IN (SELECT c.id FROM changed c);
+	RAISE assert_failure;
+EXCEPTION WHEN assert_failure THEN
+	RETURN tables;
+END
+$$;
+
+CREATE FUNCTION quorate.following_obstacles(tables jsonb) RETURNS SETOF quorate.obstacle
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	WITH moved AS MATERIALIZED (SELECT format('%I.%I', t->>'schema', t->>'name')::regclass AS id, t AS places FROM jsonb_array_elements(tables) t)
+	SELECT DISTINCT '55000', format('cannot move %s, which follows %s', m.id, s.parent), w.why, w.hint
+	FROM moved m CROSS JOIN LATERAL (
+		SELECT v.side, v.other, quorate.parent_in(m.places->v.side) FROM (VALUES ('old', 'new'), ('new', 'old')) v (side, other)
+		WHERE m.places->v.side ? 'follows') s (side, other, parent)
+	LEFT JOIN moved p ON p.id = s.parent, LATERAL (
+		SELECT 'They have different owners.', 'Give them one owner until the workflow has ended.'
+		FROM pg_class c, pg_class d WHERE (c.oid, d.oid) = (m.id, p.id) AND c.relowner <> d.relowner
+		UNION ALL
+		SELECT 'On one side that is a reference table, which is read at home, and this table has rows elsewhere.', 'Move this table home first.'
+		FROM quorate.shard h
+		WHERE p.places->s.other->>'kind' = 'reference' AND m.places->s.other->>'kind' <> 'reference' AND m.places->s.other->>'shard' IS DISTINCT FROM h.home
+		UNION ALL
+		SELECT 'Its foreign key is not valid, so a row may have no parent.', format('Run ALTER TABLE %s VALIDATE CONSTRAINT %I.', m.id, min(c.conname::text))
+		FROM pg_constraint c
+		WHERE (c.conrelid, c.confrelid) = (m.id, s.parent) AND c.conkey = ARRAY[quorate.column_number(m.id, quorate.placing_column(m.places->s.side))]
+		HAVING NOT bool_or(c.convalidated)) w (why, hint);
+END;
+
 CREATE FUNCTION quorate.check_link() RETURNS trigger
 LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_check_link';
 
@@ -1108,20 +1444,21 @@ LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_keep_key';
 CREATE FUNCTION quorate.add_link_trigger(statement text, foreign_key oid, is_deferrable boolean, is_deferred boolean) RETURNS void
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_add_link_trigger';
 
-CREATE FUNCTION quorate.check_linked_rows(foreign_key oid, child_key smallint, parent_key smallint) RETURNS void
+CREATE FUNCTION quorate.check_linked_rows(foreign_key oid, child_path text, parent_path text) RETURNS void
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_check_linked_rows';
 
-CREATE FUNCTION quorate.keys_of(target oid) RETURNS TABLE (move text, side text, key smallint, key_type text)
+CREATE FUNCTION quorate.keys_of(target oid) RETURNS TABLE (move text, side text, key smallint, key_type text, path text)
 LANGUAGE SQL STABLE
 BEGIN ATOMIC
 	WITH moved AS (
-		SELECT h.move, s.side, a.attnum, h.places->s.side->>'type'
-		FROM quorate.held h, (VALUES ('old'), ('new')) s (side), pg_attribute a
-		WHERE h.relation = target AND a.attrelid = target AND a.attname = (h.places->s.side->>'key')::name)
-	SELECT * FROM moved
+		SELECT h.move, s.side, coalesce(k.attnum, 0::smallint), h.places->s.side->>'type', coalesce(k.attnum::text, quorate.key_path(target, s.side)) AS path
+		FROM quorate.held h, (VALUES ('old'), ('new')) s (side), quorate.column_number(target, (h.places->s.side->>'key')::name) k (attnum)
+		WHERE h.relation = target AND (k.attnum IS NOT NULL OR h.places->s.side ? 'follows'))
+	SELECT * FROM moved m WHERE m.path IS NOT NULL
 	UNION ALL
-	SELECT NULL, NULL, t.key, t.key_type FROM quorate.tables t
-	WHERE t.relation = target AND t.key NOT IN (SELECT m.attnum FROM moved m) AND t.key IS NOT NULL;
+	SELECT NULL, NULL, coalesce(t.key, 0::smallint), t.key_type, o.path
+	FROM quorate.tables t, LATERAL (SELECT coalesce(t.key::text, quorate.key_path(target)) WHERE t.kind = 'sharded' OFFSET 0) o (path)
+	WHERE t.relation = target AND o.path IS NOT NULL AND NOT EXISTS (SELECT FROM moved m WHERE m.path = o.path);
 END;
 
 CREATE FUNCTION quorate.wanted_link_triggers(target oid)
@@ -1135,7 +1472,8 @@ BEGIN ATOMIC
 		WHERE g.tgrelid = target AND g.tgfoid < 10000 AND (e.is_child OR g.tgconstrindid = ANY (ARRAY(
 			SELECT i.indexrelid FROM pg_index i, quorate.keys_of(target) k WHERE i.indrelid = target AND k.key <> ALL (i.indkey[:i.indnkeyatts - 1]))))),
 	ends AS (
-		SELECT c.oid, c.convalidated, g.tgfoid, g.tgdeferrable, g.tginitdeferred, f.key AS child_key, t.key AS parent_key, g.is_child,
+		SELECT c.oid, c.convalidated, g.tgfoid, g.tgdeferrable, g.tginitdeferred, f.path AS child_key, t.path AS parent_key, g.is_child,
+			quorate.is_first_step(c, f.path) AS is_followed, CASE WHEN g.is_child THEN f.key ELSE t.key END AS own_key,
 			CASE WHEN g.is_child THEN c.conkey ELSE c.confkey END AS columns
 		FROM own g JOIN pg_constraint c ON c.oid = g.tgconstraint, quorate.keys_of(c.conrelid) f, quorate.keys_of(c.confrelid) t
 		WHERE f.key_type = t.key_type AND quorate.is_link(c, f.key, t.key) AND (f.move <> t.move OR f.side = t.side) IS NOT FALSE),
@@ -1148,12 +1486,17 @@ BEGIN ATOMIC
 			('"RI_FKey_noaction_del"', 'DELETE', false), ('"RI_FKey_noaction_upd"', 'UPDATE', false), ('"RI_FKey_noaction_upd"', 'DELETE', true),
 			('"RI_FKey_setdefault_del"', 'DELETE', false), ('"RI_FKey_setdefault_upd"', 'UPDATE', false)) m (function, event, of_partition)
 			ON m.function = e.tgfoid
-		WHERE NOT m.of_partition OR (SELECT c.relispartition FROM pg_class c WHERE c.oid = target)
+		WHERE NOT e.is_followed AND (NOT m.of_partition OR (SELECT c.relispartition FROM pg_class c WHERE c.oid = target))
 		UNION
-		SELECT 'key', 'UPDATE', ARRAY[k.key], k.key, k.key, 0::oid, false, false, false FROM (
-			SELECT CASE WHEN e.is_child THEN e.child_key ELSE e.parent_key END FROM ends e
+		-- See extension/src/sharding/guards/followers.c.  One pair on a parent serves all that follow one column.
+		SELECT CASE WHEN e.is_child THEN 'follower' ELSE 'followed' END, m.event, e.columns,
+			CASE WHEN e.is_child THEN e.child_key ELSE e.columns[1]::text END, e.parent_key, CASE WHEN e.is_child THEN e.oid ELSE 0::oid END, false, false, false
+		FROM ends e, (VALUES ('INSERT'), ('UPDATE')) m (event) WHERE e.is_followed
+		UNION
+		SELECT 'key', 'UPDATE', ARRAY[k.key], k.key::text, k.key::text, 0::oid, false, false, false FROM (
+			SELECT e.own_key FROM ends e WHERE e.own_key <> 0
 			UNION SELECT t.key FROM quorate.tables t, quorate.global_uniques(target) WHERE t.relation = target AND t.key IS NOT NULL) k (key))
-	SELECT ARRAY[w.role, w.child_key::text, w.parent_key::text,
+	SELECT ARRAY[w.role, w.child_key, w.parent_key,
 			concat_ws(' ', w.event, w.foreign_key, w.is_deferrable, w.is_deferred, w.columns, a.types)],
 		w.event,
 		-- As PostgreSQL's own, it leaves no pending event if there is nothing to check.
@@ -1171,7 +1514,8 @@ CREATE FUNCTION quorate.link_triggers(target oid) RETURNS TABLE (id oid, name na
 LANGUAGE SQL STABLE
 BEGIN ATOMIC
 	SELECT g.oid, g.tgname, g.tgconstraint, string_to_array(encode(g.tgargs, 'escape'), E'\\000') FROM pg_trigger g
-	WHERE g.tgrelid = target AND g.tgisinternal AND g.tgfoid IN ('quorate.check_link()'::regprocedure, 'quorate.keep_key()'::regprocedure);
+	WHERE g.tgrelid = target AND g.tgisinternal AND g.tgfoid IN ('quorate.check_link()'::regprocedure, 'quorate.keep_key()'::regprocedure,
+		'quorate.check_follower()'::regprocedure, 'quorate.check_followed()'::regprocedure);
 END;
 
 CREATE FUNCTION quorate.update_links(scope oid[], is_trusted boolean DEFAULT false) RETURNS void
@@ -1195,11 +1539,11 @@ BEGIN
 			PERFORM quorate.unguarded(CASE WHEN r.name IS NOT NULL THEN format('DROP TRIGGER %I ON %s', r.name, target) ELSE
 				format('SELECT quorate.add_link_trigger(%L, %s, %L, %L)',
 					format('CREATE TRIGGER %I AFTER %s ON %s FOR EACH ROW %s EXECUTE FUNCTION quorate.%s(%s, %L)',
-						CASE r.foreign_key WHEN 0 THEN 'Quorate_A_ConstraintTrigger_key' ELSE 'quorate_ConstraintTrigger_link' END,
+						CASE r.arguments[1] WHEN 'key' THEN 'Quorate_A_ConstraintTrigger_key' ELSE 'quorate_ConstraintTrigger_link' END,
 						r.event, target, 'WHEN (' || r.condition || ')',
-						CASE r.foreign_key WHEN 0 THEN 'keep_key' ELSE 'check_link' END,
+						CASE WHEN r.arguments[1] = 'key' THEN 'keep_key' WHEN r.arguments[1] LIKE 'follow%' THEN 'check_' || r.arguments[1] ELSE 'check_link' END,
 						(SELECT string_agg(quote_literal(a), ', ' ORDER BY n) FROM unnest(r.arguments) WITH ORDINALITY u (a, n)),
-						CASE WHEN r.event <> 'INSERT' OR (is_trusted AND r.is_valid) THEN 'checked' ELSE 'unchecked' END),
+						CASE WHEN (r.arguments[1], r.event) <> ('child', 'INSERT') OR (is_trusted AND r.is_valid) THEN 'checked' ELSE 'unchecked' END),
 					r.foreign_key, r.is_deferrable, r.is_deferred) END);
 		END LOOP;
 	END LOOP;
@@ -1217,7 +1561,7 @@ BEGIN
 		FROM (SELECT DISTINCT unnest(scope)) s (id), quorate.link_triggers(s.id) g WHERE g.arguments[5] = 'unchecked' ORDER BY g.foreign_key
 	LOOP
 		CONTINUE WHEN NOT (r.is_valid OR with_invalid);
-		PERFORM quorate.check_linked_rows(r.foreign_key, r.arguments[2]::smallint, r.arguments[3]::smallint);
+		PERFORM quorate.check_linked_rows(r.foreign_key, r.arguments[2], r.arguments[3]);
 		PERFORM quorate.unguarded(format('UPDATE pg_trigger SET tgargs = decode(%L, ''escape'') WHERE oid = %s',
 			array_to_string(r.arguments[:4] || ARRAY['checked', ''], E'\\000'), r.id))
 		WHERE r.is_valid;
@@ -1262,7 +1606,7 @@ CREATE FUNCTION quorate.index_has_keys(index oid, places jsonb) RETURNS boolean
 LANGUAGE SQL STABLE
 RETURN NOT EXISTS (
 	SELECT FROM pg_index i JOIN pg_attribute a ON a.attrelid = i.indrelid
-	WHERE i.indexrelid = index AND a.attname::text IN (places->'old'->>'key', places->'new'->>'key')
+	WHERE i.indexrelid = index AND a.attname IN (quorate.placing_column(places->'old'), quorate.placing_column(places->'new'))
 		AND a.attnum <> ALL (i.indkey[:i.indnkeyatts - 1]));
 
 CREATE FUNCTION quorate.watch_table(target regclass) RETURNS void
@@ -1284,7 +1628,8 @@ CREATE FUNCTION quorate.release_table(id text, target regclass) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
 AS $$
 BEGIN
-	UPDATE quorate.held h SET places = h.places #- '{old,key}' #- '{new,key}' WHERE h.move = id AND (h.places->'old' ? 'key' OR h.places->'new' ? 'key');
+	UPDATE quorate.held h SET places = jsonb_build_object('old', (h.places->'old') - '{key,follows}'::text[], 'new', (h.places->'new') - '{key,follows}'::text[])
+	WHERE h.move = id AND coalesce(quorate.placing_column(h.places->'old'), quorate.placing_column(h.places->'new')) IS NOT NULL;
 	PERFORM quorate.unguarded('ALTER TABLE ' || target || ' REPLICA IDENTITY ' || h.identity) FROM quorate.held h WHERE (h.relation, h.move) = (target, id);
 	UPDATE quorate.held h SET identity = NULL WHERE (h.relation, h.move) = (target, id);
 	PERFORM quorate.update_links(ARRAY[target::oid]);
@@ -1302,12 +1647,16 @@ BEGIN
 		WITH moved AS MATERIALIZED (
 			SELECT format('%I.%I', t->>'schema', t->>'name')::regclass::oid AS id, t->'new' AS place FROM jsonb_array_elements(tables) t)
 		SELECT c.oid, c.conname, c.conrelid::regclass AS child, c.confrelid::regclass AS parent,
-			f.attnum AS child_key, f.attname AS child_name, t.attnum AS parent_key, t.attname AS parent_name
-		FROM pg_constraint c LEFT JOIN moved m ON m.id = c.conrelid LEFT JOIN moved n ON n.id = c.confrelid
-		JOIN pg_attribute f ON f.attrelid = c.conrelid AND f.attname::text = coalesce(m.place, quorate.place_of(c.conrelid))->>'key'
-		JOIN pg_attribute t ON t.attrelid = c.confrelid AND t.attname::text = coalesce(n.place, quorate.place_of(c.confrelid))->>'key'
-		WHERE c.contype = 'f' AND c.conparentid = 0 AND coalesce(m.id, n.id) IS NOT NULL AND quorate.is_link(c, f.attnum, t.attnum)
-			AND quorate.key_type(f.atttypid, f.attcollation) = quorate.key_type(t.atttypid, t.attcollation)
+			f.path AS child_key, coalesce('"' || (p.child->>'key') || '"', 'key') AS child_name,
+			t.path AS parent_key, coalesce('"' || (p.parent->>'key') || '"', 'key') AS parent_name
+		FROM pg_constraint c LEFT JOIN moved m ON m.id = c.conrelid LEFT JOIN moved n ON n.id = c.confrelid,
+			LATERAL (
+				SELECT coalesce(m.place, quorate.place_of(c.conrelid)), coalesce(n.place, quorate.place_of(c.confrelid))
+				WHERE c.contype = 'f' AND c.conparentid = 0 AND coalesce(m.id, n.id) IS NOT NULL OFFSET 0) p (child, parent),
+			LATERAL (SELECT quorate.key_path(c.conrelid, 'new', tables) WHERE p.child ? 'type' OFFSET 0) f (path),
+			LATERAL (SELECT quorate.key_path(c.confrelid, 'new', tables) WHERE p.parent ? 'type' OFFSET 0) t (path)
+		WHERE p.child->>'type' = p.parent->>'type' AND NOT quorate.is_first_step(c, f.path) AND t.path IS NOT NULL
+			AND quorate.is_link(c, CASE WHEN p.child ? 'key' THEN f.path ELSE '0' END::smallint, CASE WHEN p.parent ? 'key' THEN t.path ELSE '0' END::smallint)
 			AND EXISTS (SELECT FROM pg_trigger g WHERE g.tgconstraint = c.oid)
 		ORDER BY c.conrelid::regclass::text, c.conname
 	LOOP
@@ -1316,7 +1665,7 @@ BEGIN
 		EXCEPTION WHEN foreign_key_violation THEN
 			GET STACKED DIAGNOSTICS detail = PG_EXCEPTION_DETAIL;
 			RETURN NEXT ROW('23503', format('rows of %s refer by foreign key "%s" to rows of %s with another key', r.child, r.conname, r.parent), detail,
-				format('Change those whose "%s" differs from their parent''s "%s", or drop the foreign key.', r.child_name, r.parent_name))::quorate.obstacle;
+				format('Change those whose %s differs from their parent''s %s, or drop the foreign key.', r.child_name, r.parent_name))::quorate.obstacle;
 		END;
 	END LOOP;
 END
@@ -1371,6 +1720,7 @@ BEGIN
 		i.indisunique AND i.indimmediate AND NOT i.indisexclusion AND (with_all_indexes OR quorate.index_has_keys(i.indexrelid, places)))
 	FROM pg_index i, pg_get_replica_identity_index(target) identifying
 	WHERE i.indrelid = target AND (with_all_indexes OR i.indexrelid = identifying
+		OR i.indkey[0] = quorate.column_number(target, (places #>> '{new,follows,column}')::name)
 		OR (i.indisprimary AND (identifying IS NULL OR NOT quorate.index_has_keys(identifying, places))));
 	RETURN shadow;
 END
@@ -1469,7 +1819,11 @@ BEGIN
 			'is_link', 'has_heirs', 'valid_links', 'global_uniques', 'describe_ids', 'check_link', 'keep_key', 'add_link_trigger',
 			'check_linked_rows', 'keys_of', 'wanted_link_triggers', 'link_triggers', 'update_links', 'check_links', 'with_parents',
 			'with_referrers', 'tables_around', 'index_has_keys', 'watch_table', 'release_table', 'crossing_obstacles',
-			'identity_obstacles', 'add_shadow')
+			'identity_obstacles', 'add_shadow',
+			'find_parents', 'check_follower', 'check_followed', 'postpone_foreign_keys', 'placing_column', 'parent_in',
+			'column_number', 'key_path', 'is_first_step', 'parents_by', 'place_by_parent', 'column_to_place_by', 'without_parent',
+			'update_followers', 'with_followers', 'follower_obstacles', 'check_not_followed', 'plan_followers',
+			'following_obstacles')
 	LOOP
 		EXECUTE format('REVOKE ALL ON FUNCTION %s FROM %s', r.function, r.grantee);
 	END LOOP;
@@ -2156,6 +2510,7 @@ DECLARE
 	tables jsonb := '[]';
 	r record;
 	target regclass;
+	named regclass[] := '{}';
 	targets regclass[];
 	o quorate.obstacle;
 	obstacles quorate.obstacle[] := '{}';
@@ -2169,12 +2524,10 @@ BEGIN
 	LOOP
 		BEGIN
 			target := quorate.table_named(r.name);
-			IF quorate.place_of(target) = quorate.wished_place(target, r.wish) THEN
-				RAISE object_not_in_prerequisite_state USING MESSAGE = format('%s has this place already', target), HINT = 'Leave it out.';
-			END IF;
 			SELECT tables || jsonb_agg(f.moved || jsonb_build_object('old', quorate.place_of(f.member), 'new', quorate.wished_place(f.member, r.wish)))
 			INTO tables FROM quorate.family_of(target) f;
-		EXCEPTION WHEN undefined_table OR undefined_column OR undefined_object OR invalid_parameter_value OR object_not_in_prerequisite_state THEN
+			named := named || target;
+		EXCEPTION WHEN undefined_table OR undefined_column OR undefined_object OR invalid_parameter_value THEN
 			GET STACKED DIAGNOSTICS o.code = RETURNED_SQLSTATE, o.message = MESSAGE_TEXT, o.hint = PG_EXCEPTION_HINT;
 			obstacles := obstacles || ROW(o.code, o.message, NULL, nullif(o.hint, ''))::quorate.obstacle;
 		END;
@@ -2183,6 +2536,10 @@ BEGIN
 		RAISE invalid_parameter_value USING MESSAGE = 'a move needs at least one table, and each only once',
 			HINT = 'Partitions follow their table.';
 	END IF;
+	tables := quorate.plan_followers(tables);
+	targets := ARRAY(SELECT format('%I.%I', t->>'schema', t->>'name')::regclass FROM jsonb_array_elements(tables) t);
+	obstacles := obstacles || ARRAY(
+		SELECT ROW('55000', format('%s has this place already', n), NULL, 'Leave it out.')::quorate.obstacle FROM unnest(named) n WHERE n <> ALL (targets));
 
 	FOR r IN
 		SELECT n.*, quorate.function_named(n.name) AS function FROM jsonb_each(wishes) w, LATERAL (
@@ -2210,7 +2567,7 @@ BEGIN
 	FOR r IN
 		SELECT a.attrelid::regclass AS relation, a.attname
 		FROM jsonb_array_elements(tables) t
-		JOIN pg_attribute a ON a.attrelid = format('%I.%I', t->>'schema', t->>'name')::regclass AND a.attname = t->'new'->>'key'
+		JOIN pg_attribute a ON a.attrelid = format('%I.%I', t->>'schema', t->>'name')::regclass AND a.attname = quorate.placing_column(t->'new')
 		WHERE NOT a.attnotnull OR EXISTS (
 			SELECT FROM pg_constraint c WHERE c.conrelid = a.attrelid AND c.contype = 'n' AND c.conkey[1] = a.attnum AND NOT c.convalidated)
 	LOOP
@@ -2218,12 +2575,12 @@ BEGIN
 			format('First run ALTER TABLE %s ALTER %I SET NOT NULL.', r.relation, r.attname))::quorate.obstacle;
 		nullable := nullable || format('the sharded table %s would have no valid key', r.relation);
 	END LOOP;
-	targets := ARRAY(SELECT format('%I.%I', t->>'schema', t->>'name')::regclass FROM jsonb_array_elements(tables) t);
 	PERFORM quorate.refuse(obstacles || ARRAY(
 		SELECT ROW('55000', 'ranges can''t change while another workflow moves rows', NULL, 'Complete or cancel the reshard first.')::quorate.obstacle
 		FROM quorate.moves m WHERE m.plan->'ranges'->'old' <> m.plan->'ranges'->'new'
 		UNION ALL SELECT x FROM unnest(targets) t, quorate.table_obstacles(t) x
 		UNION ALL SELECT x FROM quorate.replication_obstacles(targets) x
+		UNION ALL SELECT x FROM quorate.following_obstacles(tables) x
 		UNION ALL SELECT x FROM jsonb_array_elements(tables) t, quorate.identity_obstacles(format('%I.%I', t->>'schema', t->>'name')::regclass, t) x
 		UNION ALL SELECT x FROM unnest(quorate.place_obstacles(tables, 'new')) x WHERE x.message <> ALL (nullable)
 		UNION ALL SELECT x FROM quorate.crossing_obstacles(tables) x));
@@ -2243,7 +2600,10 @@ BEGIN
 			ARRAY(SELECT f FROM unnest(despite) name, quorate.function_named(name) f WHERE f IS NOT NULL)::oid[]) o);
 	END IF;
 	PERFORM quorate.refuse(ARRAY(
-		SELECT o FROM unnest(targets) t, quorate.table_obstacles(t) o UNION ALL SELECT o FROM quorate.replication_obstacles(targets) o)
+		SELECT o FROM unnest(targets) t, quorate.table_obstacles(t) o UNION ALL SELECT o FROM quorate.replication_obstacles(targets) o
+		UNION ALL SELECT o FROM quorate.following_obstacles((
+			SELECT jsonb_agg(jsonb_build_object('schema', u.nspname, 'name', u.relname, 'old', p, 'new', p))
+			FROM unnest(targets) t, quorate.user_relation(t) u, quorate.place_of(t) p)) o)
 		|| quorate.new_code_obstacles(of_code));
 END
 $$;
@@ -2269,6 +2629,7 @@ END
 $$;
 
 GRANT EXECUTE ON FUNCTION quorate.unshard_function, quorate.read_copies, quorate.digest_copies, quorate.exact_text TO PUBLIC;
+GRANT EXECUTE ON FUNCTION quorate.find_parents TO PUBLIC;
 
 -- Last, because clients queue behind these locks.  The sidecar converts the tables that are in use or too many, one at a time.
 DO $$

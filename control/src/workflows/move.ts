@@ -30,6 +30,7 @@ export type AlterOptions = TableOptions & { readonly back?: readonly string[]; r
 /** As quorate.plan_move() and quorate.plan_alter() give them. */
 type Place = {
   readonly key?: string;
+  readonly follows?: { readonly column: string; readonly table: string };
   readonly shard?: string;
   readonly conversions?: Readonly<Record<string, { readonly to: string }>>;
 };
@@ -40,11 +41,14 @@ type MovedTable = {
   readonly new: Place;
 };
 
-function describe({ key, shard, conversions }: Place): string {
+function describe({ key, follows, shard, conversions }: Place): string {
   if (conversions !== undefined) {
     return Object.entries(conversions)
       .map(([name, { to }]) => `${name} ${to}`)
       .join(", ");
+  }
+  if (follows !== undefined) {
+    return `follows ${follows.table} by ${follows.column}`;
   }
   return key !== undefined ? `sharded by ${key}` : shard !== undefined ? `single, on ${shard}` : "reference";
 }

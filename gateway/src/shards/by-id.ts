@@ -5,10 +5,11 @@
  * After a miss, a read asks all shards in one snapshot: between two tries a transaction may delete the row, and insert it
  * with another key. A write or a lock tries one shard after the other. On one server it would miss such a row, too.
  */
-import { type ById, type Group, rowOf, type ShardName, shardsOf } from "@quorate/sharding";
+import { type ById, rowOf, type ShardName, shardsOf } from "@quorate/sharding";
 import { be } from "@quorate/wire/codec.ts";
-import type { Context, End } from "./context.ts";
+import type { End } from "./context.ts";
 import { inOrder } from "./copy.ts";
+import { likeliestShard } from "./likeliest.ts";
 import { Failure } from "./messages.ts";
 import type { Reply } from "./reply.ts";
 import { runOne } from "./run-one.ts";
@@ -18,18 +19,6 @@ import type { Planned } from "./statements.ts";
 /** The message in [start, end) ends a statement that has found no row. */
 export const isMiss = (bytes: Buffer, start: number, end: number): boolean =>
   bytes[start] === be.commandComplete && bytes[end - 2] === 0x30 && bytes[end - 3] === 0x20;
-
-/** `likely`: the shard of the key that the statement sets. */
-export function likeliestShard(
-  { catalog, transactions, shardSessions }: Context,
-  { ranges }: Group,
-  row: number,
-  likely: ShardName | undefined,
-): ShardName {
-  const guess = likely ?? catalog.rowShards.get(row) ?? transactions.current?.workers.at(-1)?.shard;
-  const wanted = guess ?? shardSessions.last.shard;
-  return (ranges.find(({ shard }) => shard === wanted) ?? (ranges[0] as Group["ranges"][0])).shard;
-}
 
 /** The shard on which the fast path has run the present request, and found nothing. A trigger there must not fire twice. */
 export class Missed {

@@ -29,6 +29,7 @@ import {
   valuesOf,
   withoutPosition,
 } from "./messages.ts";
+import { findParents } from "./parents.ts";
 import type { Reply } from "./reply.ts";
 import { homeHasDrawn, shardsDrawFrom } from "./rising-ids.ts";
 import type { Row, ShardSession } from "./shard-session.ts";
@@ -209,6 +210,12 @@ export async function runComputed(reply: Reply, way: Computed, routed: Routed): 
     const drawn = new Map<string, Values>();
     for (const { name, expression, count: wanted } of draws.filter((each) => each.sequence === undefined)) {
       drawn.set(name, await drawValues(reply, expression, wanted, routed));
+    }
+    const { table } = insert;
+    if (table.kind === "sharded" && table.follows !== undefined) {
+      const values = insert.parentsIn(insert.filled(cells, drawn, keys));
+      const name = as(statement.node, "InsertStmt")?.relation ?? {};
+      await findParents(reply.context, { table, name, values }, insert.parents);
     }
     const serials = draws.filter((each) => each.sequence !== undefined);
     if (serials.length > 0) {

@@ -6,9 +6,11 @@ import {
   circumstancesSql,
   type DataError,
   type Doubt,
+  doubtsSql,
   hashesSql,
   type KeyHash,
   type RowSplitter,
+  type ShardedTable,
   type ShardName,
   type Split,
 } from "@quorate/sharding";
@@ -16,6 +18,7 @@ import { message } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
 import { quoteName } from "../session/settings.ts";
 import { Failure, failure } from "./messages.ts";
+import { findParents } from "./parents.ts";
 import type { Reply } from "./reply.ts";
 import type { Row, ShardSession } from "./shard-session.ts";
 import { as } from "./statements.ts";
@@ -146,9 +149,25 @@ export class CopyDealer {
       return { parts: [first.data], error: first.error && dataFailure(this.#reply, first.error) };
     }
     const hashes = new Map<Doubt, KeyHash>();
-    const unreadable = await this.#hashInto(hashes, first.doubts);
+    const unreadable = await (splitter.follower === undefined
+      ? this.#hashInto(hashes, first.doubts)
+      : this.#findInto(hashes, splitter.follower, first.doubts));
     const { data, error } = splitter.resolve(hashes);
     return { parts: [first.data, data], error: unreadable ?? (error && dataFailure(this.#reply, error)) };
+  }
+
+  /** No shard is in a COPY meanwhile, see filled-copy.ts. Any of them refuses a row without its parent. */
+  async #findInto(
+    hashes: Map<Doubt, KeyHash>,
+    table: ShardedTable,
+    values: readonly Doubt[],
+  ): Promise<undefined> {
+    const name = as(this.#reply.work.statement.node, "CopyStmt")?.relation ?? {};
+    const arraySql = (some: readonly Doubt[]): string => doubtsSql(this.#splitter.format.encoding, some);
+    await findParents(this.#reply.context, { table, name, values, arraySql }, hashes);
+    for (const value of values.filter((each) => !hashes.has(each))) {
+      hashes.set(value, 0);
+    }
   }
 
   /** One key with bytes that its encoding lacks fails the question. Halving finds the first such key. */

@@ -1,6 +1,7 @@
 /**
  * COPY FROM that leaves out a key, or other columns whose defaults home must compute. A connection can't do that while
- * it copies. So the gateway gathers rows, draws their values, and gives them to the shards as a COPY of their own.
+ * it copies, nor look for the parents of rows that follow. So the gateway gathers rows, draws their values, and gives them
+ * to the shards as a COPY of their own.
  */
 import {
   type CopyFiller,

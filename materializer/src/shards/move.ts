@@ -6,13 +6,23 @@ import { type Span, spanOf } from "@quorate/sharding/ranges.ts";
 import { otherSide, type Side } from "@quorate/sharding/workflow.ts";
 import pg from "pg";
 import type { Conversion } from "../stream/conversion.ts";
-import type { RowFilter, TableName, TablePlan } from "../stream/plan.ts";
+import { hasParentSql } from "../stream/followers.ts";
+import { type RowFilter, sqlName, type TableName, type TablePlan } from "../stream/plan.ts";
 
 /** A database without shards is its own only shard, and has this name. */
 export const noShard: ShardName = "";
 
+/** `column` refers to the column `references` of that table. */
+type Follows = {
+  readonly column: string;
+  readonly schema: string;
+  readonly table: string;
+  readonly references: string;
+};
+
 export type Place =
   | { readonly kind: "sharded"; readonly key: string; readonly type: KeyType }
+  | { readonly kind: "sharded"; readonly follows: Follows; readonly type: KeyType }
   | { readonly kind: "single"; readonly shard: ShardName }
   | { readonly kind: "reference" };
 
@@ -47,32 +57,58 @@ export const isPlain = ({ shards }: PlannedMove): boolean => shards[0] === noSha
 
 export const sides: readonly Side[] = ["old", "new"];
 
-/** The rows of a table that one shard has. */
-type Share = "none" | "all" | (Span & { readonly key: string; readonly type: KeyType });
+/** `key`: all that leads from a row to its key. `sql`: the condition for its rows. */
+type Part = Span & { readonly key: string; readonly type: KeyType; readonly sql: string };
 
-function shareOf({ ranges }: Move, table: MovedTable, side: Side, shard: ShardName): Share {
+/** The rows of a table that one shard has. */
+type Share = "none" | "all" | Part;
+
+const followsOf = (place: Place): Follows | undefined => ("follows" in place ? place.follows : undefined);
+
+const parentIn = ({ tables }: Move, follows: Follows | undefined): MovedTable | undefined =>
+  follows && tables.find(({ schema, name }) => schema === follows.schema && name === follows.table);
+
+function shareOf(move: Move, table: MovedTable, side: Side, shard: ShardName): Share {
   const place = table[side];
   if (!table.isLeaf) {
     return "none";
   }
   if (place.kind !== "sharded") {
-    return place.kind === "reference" || place.shard === shard || shard === noShard ? "all" : "none";
+    return place.kind === "reference" || place.shard === shard ? "all" : "none";
   }
-  const span = spanOf(ranges[side], shard);
-  return span === undefined ? "none" : { key: place.key, type: place.type, low: span.low, high: span.high };
+  const span = spanOf(move.ranges[side], shard);
+  if (span === undefined) {
+    return "none";
+  }
+  const own = { type: place.type, low: span.low, high: span.high };
+  if ("key" in place) {
+    const sql = `${hashSql(place.type, pg.escapeIdentifier(place.key))} between ${own.low} and ${own.high - 1}`;
+    return { ...own, key: place.key, sql };
+  }
+  const { column, schema, table: name, references } = place.follows;
+  const parent = parentIn(move, place.follows);
+  // A parent that doesn't move is on the shard of each row.
+  const above =
+    parent === undefined ? { key: "", sql: "true" } : (shareOf(move, parent, side, shard) as Part);
+  const parents = `select ${pg.escapeIdentifier(references)} from only ${sqlName({ schema, name })} where ${above.sql}`;
+  const key = JSON.stringify([column, schema, name, references, above.key]);
+  return { ...own, key, sql: `${pg.escapeIdentifier(column)} in (${parents})` };
 }
 
-function conditionOf(share: Share): string {
-  return typeof share === "string"
-    ? String(share === "all")
-    : `${hashSql(share.type, pg.escapeIdentifier(share.key))} between ${share.low} and ${share.high - 1}`;
-}
+const conditionOf = (share: Share): string =>
+  typeof share === "string" ? String(share === "all") : share.sql;
 
 /** The condition for the rows that a shard has of a table, in SQL. */
-export const rowsOf = (move: Move, table: MovedTable, side: Side, shard: ShardName): string =>
+const rowsOf = (move: Move, table: MovedTable, side: Side, shard: ShardName): string =>
   conditionOf(shareOf(move, table, side, shard));
 
-function filterOf(share: Exclude<Share, string>): RowFilter {
+/** As much of that as a constraint can check. */
+export function checkOf(move: Move, table: MovedTable, side: Side, shard: ShardName): string {
+  const share = shareOf(move, table, side, shard);
+  return conditionOf(share !== "none" && "follows" in table[side] ? "all" : share);
+}
+
+function filterOf(share: Part): RowFilter {
   const has = (value: string): boolean => {
     const hash = hashOfText(share.type, value);
     if (hash === undefined) {
@@ -135,28 +171,80 @@ export function rowsBetween(
   return typeof share === "string" ? {} : { filter: filterOf(share) };
 }
 
+/** Which rows go from `source` to `target`, and how. Undefined: none. */
+function filterFor(
+  move: PlannedMove,
+  table: MovedTable,
+  from: Side,
+  source: ShardName,
+  target: ShardName,
+): Pick<TablePlan, "filter"> | undefined {
+  const to = otherSide(from);
+  const follows = followsOf(table[to]);
+  if (!feeds(move, table[from], source, target) || shareOf(move, table, from, source) === "none") {
+    return undefined;
+  }
+  if (follows === undefined) {
+    return rowsBetween(move, table, from, source, target);
+  }
+  const parent = parentIn(move, follows);
+  const shadow = parent && shadowOf(move, parent, to, target);
+  const share = shareOf(move, table, to, target);
+  // Where the parents stay, so do their children.
+  if (parent === undefined || shadow === undefined || typeof share === "string") {
+    return source === target && share !== "none" ? {} : undefined;
+  }
+  const above = filterFor(move, parent, from, source, target);
+  const { column, references } = follows;
+  return (
+    above && {
+      filter: {
+        column,
+        sql: share.sql,
+        has: () => true,
+        parent: {
+          source: { schema: parent.schema, name: parent.name },
+          target: shadow,
+          column: references,
+          depth: 1 + (above.filter?.parent?.depth ?? 0),
+        },
+      },
+    }
+  );
+}
+
+function withOrphans(plan: TablePlan): TablePlan {
+  const { filter, source } = plan;
+  if (filter?.parent === undefined) {
+    return plan;
+  }
+  const { parent } = filter;
+  const own = `${sqlName(source)}.${pg.escapeIdentifier(filter.column)}`;
+  const orphansSql = `not ${hasParentSql({ ...parent, target: parent.source }, own)}`;
+  return { ...plan, filter: { ...filter, parent: { ...parent, orphansSql } } };
+}
+
 /** What a shard sends while that side serves. */
 export function lanesOf(move: PlannedMove, from: Side, source: ShardName): Lane[] {
   const to = otherSide(from);
+  const sent = new Set<MovedTable>();
   const planOf = (table: MovedTable, target: ShardName): TablePlan[] => {
-    const [shadow, rows] = [
-      shadowOf(move, table, to, target),
-      rowsBetween(move, table, from, source, target),
-    ];
-    if (shadow === undefined || rows === undefined || !feeds(move, table[from], source, target)) {
+    const [shadow, rows] = [shadowOf(move, table, to, target), filterFor(move, table, from, source, target)];
+    const { conversions, filling } = table[to];
+    if (shadow === undefined || rows === undefined || filling === "never") {
       return [];
     }
-    const { conversions, filling } = table[to];
     const place = table[from];
     const plan = {
       source: { schema: table.schema, name: table.name },
       target: shadow,
       ...rows,
-      ...(place.kind === "sharded" && { sourceKey: place.key }),
+      ...(place.kind === "sharded" && { sourceKey: "key" in place ? place.key : place.follows.column }),
+      ...(conversions && { conversions: new Map(Object.entries(conversions)) }),
     };
-    return filling === "never"
-      ? []
-      : [{ ...plan, ...(conversions && { conversions: new Map(Object.entries(conversions)) }) }];
+    const isFirst = !sent.has(table);
+    sent.add(table);
+    return [isFirst ? withOrphans(plan) : plan];
   };
   return move.shards
     .map((target) => ({ target, tables: move.tables.flatMap((table) => planOf(table, target)) }))

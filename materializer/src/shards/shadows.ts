@@ -10,12 +10,12 @@ import { useOwnSettings } from "../own-settings.ts";
 import { publicationOptions } from "../server.ts";
 import { ledgerColumns, sqlName } from "../stream/plan.ts";
 import {
+  checkOf,
   lanesOf,
   ledgerOf,
   type MovedTable,
   type PlannedMove,
   publicationOf,
-  rowsOf,
   shadowOf,
   sides,
 } from "./move.ts";
@@ -46,6 +46,17 @@ async function checkUniqueIndexes(session: pg.Client, table: MovedTable, shard: 
   }
 }
 
+/** Version 1.0 of the extension has no place for such a table. */
+async function checkFollowing(session: pg.Client, table: MovedTable, shard: ShardName): Promise<void> {
+  const sql = "select where to_regproc('quorate.key_path') is null";
+  if ("follows" in table.new && (await session.query(sql)).rowCount === 1) {
+    throw materializerErrors.error(
+      "move_refused",
+      `shard ${shard} can't let ${sqlName(table)} follow its parent. Cancel this workflow, and upgrade that shard first.`,
+    );
+  }
+}
+
 /** In a transaction of `beginSql`. It does nothing if that has been done. */
 export async function makeShadows(
   session: pg.Client,
@@ -66,8 +77,9 @@ export async function makeShadows(
   const sources = { old: sourcesOf("old"), new: sourcesOf("new") };
   for (const table of move.tables) {
     const name = sqlName(table);
+    await checkFollowing(session, table, shard);
     await checkUniqueIndexes(session, table, shard);
-    const places = sides.map((side) => [side, { ...table[side], rows: rowsOf(move, table, side, shard) }]);
+    const places = sides.map((side) => [side, { ...table[side], rows: checkOf(move, table, side, shard) }]);
     await session.query("select quorate.hold_table($1, $2, $3, $4, $5, $6)", [
       id,
       name,

@@ -71,14 +71,16 @@ export async function takePairings(streams: readonly Stream[], signal: AbortSign
         const settings = table.conversions === undefined ? "" : writer.computing.exact;
         const target = { server, reader, table: table.target, where: "true", generated, settings };
         const pairing = pairings.get(name) ?? { table, target, sources: [] };
-        pairing.sources.push({
-          server: stream.plan.source,
-          reader: snapshots[at]?.readers[0] as pg.Client,
-          table: table.source,
-          where: table.filter?.sql ?? "true",
-          generated,
-          settings,
-        });
+        for (const where of [table.filter?.sql ?? "true", table.filter?.parent?.orphansSql ?? []].flat()) {
+          pairing.sources.push({
+            server: stream.plan.source,
+            reader: snapshots[at]?.readers[0] as pg.Client,
+            table: table.source,
+            where,
+            generated,
+            settings,
+          });
+        }
         pairings.set(name, pairing);
       }
     }

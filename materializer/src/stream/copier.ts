@@ -48,6 +48,13 @@ const isCopied = ({ lanes }: Stream): boolean =>
       plan.tables.every(({ source }) => isComplete(ledger.copied.get(sqlName(source)))),
   );
 
+/** The changes of a table that follows can be applied only if the target has all of its parents. */
+function isDue({ lane: { ledger }, table: { source, filter } }: Job): boolean {
+  const hasParents =
+    filter?.parent === undefined || isComplete(ledger.copied.get(sqlName(filter.parent.source)));
+  return hasParents && !isComplete(ledger.copied.get(source.name));
+}
+
 /** The stream stands exactly at the snapshot afterwards. */
 export async function followToSnapshot(
   stream: Stream,
@@ -157,9 +164,7 @@ export class Copier {
           .flatMap(([lane, tables]) => tables.map((table) => ({ lane, table })))
           .sort((a, b) => b.table.source.bytes - a.table.source.bytes);
         await checkRoom(this.uncopied);
-        const waiting = this.#jobs.filter(
-          ({ lane, table }) => !isComplete(lane.ledger.copied.get(table.source.name)),
-        );
+        const waiting = this.#jobs.filter(isDue);
         const chunks = new Chunks(this.#stream.plan.source, waiting, this.#limits.chunkBytes);
         await Promise.race([
           this.#feedBrake(signal),

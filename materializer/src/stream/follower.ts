@@ -5,6 +5,7 @@ import { scoped } from "../server.ts";
 import { Bound, chunkColumn } from "./bound.ts";
 import { Changes, type News } from "./changes.ts";
 import { Deltas } from "./deltas.ts";
+import { depthOf } from "./followers.ts";
 import { describeLargeRow, isTooLarge } from "./large-rows.ts";
 import type { Lsn } from "./lsn.ts";
 import type { Change, Relation } from "./pgoutput.ts";
@@ -268,10 +269,10 @@ export class Follower {
     this.#heldBytes = 0;
     await Promise.all(
       this.#lanes.map(async ({ lane, holding, undecided }) => {
-        for (const receiver of holding) {
+        for (const receiver of [...holding].sort((one, other) => depthOf(one.table) - depthOf(other.table))) {
           const waiting = undecided.get(receiver);
           await (waiting && this.#decide(receiver, waiting));
-          await lane.writer.write(receiver);
+          await lane.writer.write(receiver, this.#open === undefined);
         }
         holding.clear();
       }),

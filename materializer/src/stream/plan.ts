@@ -14,6 +14,19 @@ export type RowFilter = {
   readonly column: string;
   readonly sql: string;
   readonly has: (value: string) => boolean;
+  readonly parent?: ParentFilter;
+};
+
+/**
+ * A change doesn't tell whether its row passes, so `has` lets all pass. The target takes a new row if it has the row that
+ * the column refers to, which the same lane brings. The source keeps rows from getting a parent of another lane.
+ */
+export type ParentFilter = Pick<TablePlan, "source" | "target"> & {
+  readonly column: string;
+  /** How many parents are above the table. */
+  readonly depth: number;
+  /** For one lane: the rows that have no parent. None takes them, so they are missing. */
+  readonly orphansSql?: string;
 };
 
 /** Tables with storage, so partitions count one by one. Columns are matched by name. */

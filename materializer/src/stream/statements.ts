@@ -109,13 +109,19 @@ export class Statements {
       : value;
   }
 
-  insert(rows: readonly Row[]): Statement {
+  /** The place in a row of the column of the table's filter. */
+  get filtered(): number {
+    return this.#sent.find(({ name }) => name === this.#table.filter?.column)?.at ?? -1;
+  }
+
+  /** `admits`: makes a condition of that column's value. */
+  insert(rows: readonly Row[], admits?: (value: string) => string): Statement {
     const given = new Given(rows);
     const values = this.#sent.map((column) => this.#value(given, column, (row) => row[column.at]));
-    return given.statement(
-      (u) =>
-        `insert into ${this.#table.target.name} ${listOf(this.#sent)} overriding system value select ${values} from ${u}`,
-    );
+    const where = admits?.(values[this.#sent.findIndex(({ at }) => at === this.filtered)] as string);
+    const write = (u: string): string =>
+      `insert into ${this.#table.target.name} ${listOf(this.#sent)} overriding system value select ${values} from ${u}`;
+    return where === undefined ? given.statement(write) : given.lookUp((u) => `${write(u)} where ${where}`);
   }
 
   delete(rows: readonly Row[]): Statement {

@@ -7,6 +7,7 @@ import { connect, type Server } from "../server.ts";
 import { Deltas } from "./deltas.ts";
 import type { Derivation } from "./derivation.ts";
 import type { NetEffect } from "./fold.ts";
+import { depthOf, hasParentSql, Unsure } from "./followers.ts";
 import { applyingSql } from "./plan.ts";
 import { lost, type Receiver } from "./receiver.ts";
 import type { Statement } from "./statements.ts";
@@ -36,6 +37,8 @@ export class Writer {
   readonly #setUp = new Set<Derivation>();
   /** Those that the open transaction has written for. */
   readonly #unsettled = new Map<Derivation, Table>();
+  /** Of the open transaction, too. */
+  readonly #unsure = new Map<Table, Unsure>();
 
   private constructor(client: pg.Client, server: Server, computing: Computing) {
     this.client = client;
@@ -110,6 +113,13 @@ export class Writer {
       }
     }
     this.#unsettled.clear();
+    for (const { table, removal } of [...this.#unsure.values()].sort(
+      (a, b) => depthOf(a.table) - depthOf(b.table),
+    )) {
+      await this.actAs(table.target.owner);
+      await this.client.query(removal);
+    }
+    this.#unsure.clear();
     await this.actAs("");
     await commit(this.client);
     this.#owner = undefined;
@@ -122,9 +132,10 @@ export class Writer {
     await this.client.query(`${verb} only ${target.name}`);
   }
 
-  async write(held: Receiver | Deltas): Promise<void> {
+  /** `isWhole`: the changes end with a transaction of the source. */
+  async write(held: Receiver | Deltas, isWhole: boolean): Promise<void> {
     try {
-      await (held instanceof Deltas ? this.#derive(held) : this.#mirror(held));
+      await (held instanceof Deltas ? this.#derive(held) : this.#mirror(held, isWhole));
     } catch (cause) {
       const code = codeOf(cause) ?? "";
       // A query or a conversion fails for a row. That change would come for ever, but a new copy works once the row is mended.
@@ -147,9 +158,17 @@ export class Writer {
     }
   }
 
-  async #mirror(receiver: Receiver): Promise<void> {
+  async #mirror(receiver: Receiver, isWhole: boolean): Promise<void> {
     const { table, statements } = receiver;
     const net = receiver.net();
+    const parent = table.filter?.parent;
+    const isSure = isWhole && this.#unsure.size === 0;
+    if (parent !== undefined && !isSure) {
+      const unsure = this.#unsure.get(table) ?? new Unsure(table);
+      const at = statements.filtered;
+      unsure.add([...net.inserted, ...net.updated.map(({ row }) => row)].map((row) => row[at]));
+      this.#unsure.set(table, unsure);
+    }
     if (net.deleted.length > 0) {
       // Rows without a key are found by their text.
       await this.#use(table.source.key.length === 0 ? this.computing.exact : this.computing.own);
@@ -160,7 +179,8 @@ export class Writer {
       await this.#update(receiver, net);
     }
     if (net.inserted.length > 0) {
-      await this.#run(table, statements.insert(net.inserted), net.inserted.length);
+      const admits = parent && isSure ? (value: string) => hasParentSql(parent, value) : undefined;
+      await this.#run(table, statements.insert(net.inserted, admits), net.inserted.length);
     }
   }
 
@@ -187,11 +207,11 @@ export class Writer {
     await this.client.query("release updating");
   }
 
-  /** A statement that misses a row would leave the sides different, and nobody would know. */
-  async #run({ target }: Table, statement: Statement, rows: number): Promise<void> {
+  /** A statement that misses a row would leave the sides different, and nobody would know. A follower's may be for other lanes. */
+  async #run({ target, filter }: Table, statement: Statement, rows: number): Promise<void> {
     await this.actAs(target.owner);
     const { rowCount, command } = await this.client.query(statement);
-    if (rowCount !== rows) {
+    if (rowCount !== rows && filter?.parent === undefined) {
       throw changedByOthers(`${command} found ${rowCount} of ${rows} rows`);
     }
   }

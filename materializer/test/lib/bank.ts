@@ -38,7 +38,7 @@ const anyDay = (random: Random): string => `2026-01-${String(1 + random.whole(1,
 
 type CopyConnection = { sendCopyFromChunk(bytes: Buffer): void; endCopyFrom(): void };
 
-function copyIn(client: pg.Client, sql: string, text: string): Promise<void> {
+export function copyIn(client: pg.Client, sql: string, text: string | Buffer): Promise<void> {
   return new Promise((resolve, reject) => {
     const handleCopyInResponse = (connection: CopyConnection): void => {
       connection.sendCopyFromChunk(Buffer.from(text));

@@ -36,6 +36,17 @@ export function circumstancesSql(table: string, key: string): string {
   return `SELECT (${length}), pg_catalog.to_json(pg_catalog.now()), ${values.join(", ")}`;
 }
 
+function keysSql(encoding: string, doubts: readonly Doubt[]): string {
+  const read = `pg_catalog.convert_from(pg_catalog.decode(pg_catalog.substr(doubt, 2), 'hex'),
+    CASE pg_catalog.left(doubt, 1) WHEN 'u' THEN 'UTF8' ELSE ${quotedText(encoding)} END::pg_catalog.name)`;
+  return `(SELECT ${read} AS key, number
+    FROM pg_catalog.string_to_table('${doubts.join(",")}', ',') WITH ORDINALITY doubts (doubt, number) OFFSET 0) keys`;
+}
+
+/** An array with their texts. */
+export const doubtsSql = (encoding: string, doubts: readonly Doubt[]): string =>
+  `ARRAY(SELECT key FROM ${keysSql(encoding, doubts)} ORDER BY number)`;
+
 /** For any session. It gives a row for each doubt: the hash, or NULL if the key is no value of its type. */
 export function hashesSql(
   type: KeyType,
@@ -45,8 +56,6 @@ export function hashesSql(
 ): string {
   const { name } = sqlTypes[type];
   const sets = values.map((value, at) => `SET LOCAL ${settings[at]} = ${quotedText(value ?? "")}; `);
-  const read = `pg_catalog.convert_from(pg_catalog.decode(pg_catalog.substr(doubt, 2), 'hex'),
-    CASE pg_catalog.left(doubt, 1) WHEN 'u' THEN 'UTF8' ELSE ${quotedText(encoding)} END::pg_catalog.name)`;
   const key =
     type === "text" && length
       ? `pg_catalog.left(key, ${Number(length)})`
@@ -54,7 +63,5 @@ export function hashesSql(
         ? `CASE pg_catalog.lower(pg_catalog.btrim(key)) WHEN 'now' THEN ${quotedText(now.replaceAll('"', ""))} ELSE key END`
         : "key";
   return `${sets.join("")}SELECT CASE WHEN pg_catalog.pg_input_is_valid(key, '${name}') THEN ${hashSql(type, `((${key})::${name})`)} END
-    FROM (SELECT ${read} AS key, number
-      FROM pg_catalog.string_to_table('${doubts.join(",")}', ',') WITH ORDINALITY doubts (doubt, number) OFFSET 0) keys
-    ORDER BY number`;
+    FROM ${keysSql(encoding, doubts)} ORDER BY number`;
 }

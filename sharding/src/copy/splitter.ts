@@ -2,7 +2,9 @@
 import { hashBytes, type KeyHash, type KeyType } from "../key-hash.ts";
 import { isTimeType } from "../key-times.ts";
 import { hashOfBinary, hashOfText } from "../key-values.ts";
-import { type Group, type ShardName, shardOf, shardsOf } from "../map.ts";
+import { type Group, type ShardedTable, type ShardName, shardOf, shardsOf } from "../map.ts";
+import { parentType, textOfBinary } from "../parents.ts";
+import type { CopiedKey } from "../plans.ts";
 import type { ClientError } from "../refusals.ts";
 import type { Statement } from "../texts/statements.ts";
 import { type Doubt, doubtOf } from "./doubts.ts";
@@ -84,6 +86,8 @@ export class RowSplitter {
   readonly shards: readonly ShardName[];
   readonly format: CopyFormat;
   readonly group: Group;
+  /** Each of its values is a doubt: only the shards know where that parent is. */
+  readonly follower: ShardedTable | undefined;
   readonly #reader: UnitReader;
   readonly #numbers: ReadonlyMap<ShardName, LineNumbers>;
   readonly #held = new HeldData();
@@ -97,12 +101,13 @@ export class RowSplitter {
   /** For a statement whose plan is "lines". `linesBefore`: earlier statements have taken so much of the file. */
   constructor(
     { node }: Statement,
-    { group, field }: { readonly group: Group; readonly field: number },
+    { group, field, follower }: CopiedKey,
     reported: Reported,
     linesBefore = 0,
   ) {
     this.format = formatOf(node, reported);
     this.group = group;
+    this.follower = follower;
     this.shards = shardsOf(group);
     this.#reader =
       this.format.kind === "binary" ? new TupleReader(field) : new LineReader(this.format, field, reported);
@@ -202,8 +207,12 @@ export class RowSplitter {
     this.#error = this.#held.isTooLong ? { ...tooLong, line: this.#lines + 1 } : undefined;
   }
 
-  #deal(parts: Parts, row: Row, key: Uint8Array | undefined, isUtf8: boolean): void {
-    const hash = key === undefined ? 0 : hashOf(this.group.type, key, this.format.kind === "binary", isUtf8);
+  #deal(parts: Parts, row: Row, field: Uint8Array | undefined, isUtf8: boolean): void {
+    const { follower } = this;
+    const isBinary = this.format.kind === "binary";
+    const key = field && follower && isBinary ? textOfBinary(parentType(follower), field) : field;
+    const hash =
+      key === undefined ? 0 : follower ? undefined : hashOf(this.group.type, key, isBinary, isUtf8);
     this.#rows++;
     if (hash !== undefined && this.#waiting.length === 0) {
       this.#give(parts, shardOf(this.group, hash), row);

@@ -1,6 +1,6 @@
 /** Statements that aren't queries: definitions, maintenance, COPY of a table, and those about the session. */
 import type { CopyStmt, Node, RangeVar, ViewStmt } from "libpg-query";
-import type { TableColumn } from "../map.ts";
+import { placingColumn, type TableColumn } from "../map.ts";
 import type { ShardPlan } from "../plans.ts";
 import { refused } from "../refusals.ts";
 import { onlyDefines } from "./blocks.ts";
@@ -173,9 +173,15 @@ export function planCopy(
         column.name === relation.key ? column.default : column.identity,
       );
       const plan = filled(wanted);
-      const field = [...plan.columns.map((column) => column.name), ...listed].indexOf(relation.key);
+      const field = [...plan.columns.map((column) => column.name), ...listed].indexOf(
+        placingColumn(relation),
+      );
       if (field < 0) {
         return refused("key_unknown", name);
+      }
+      // The shards that it looks for parents on can't answer during a COPY.
+      if (relation.follows !== undefined) {
+        return { ...plan, key: { group, field, follower: relation } };
       }
       return wanted.length > 0 ? { ...plan, key: { group, field } } : { kind: "lines", group, field };
     }

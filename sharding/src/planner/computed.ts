@@ -4,7 +4,7 @@
  */
 import type { FuncCall, InsertStmt, Node } from "libpg-query";
 import { isTimeType } from "../key-times.ts";
-import type { Relation } from "../map.ts";
+import { placingColumn, type Relation } from "../map.ts";
 import type { ShardPlan } from "../plans.ts";
 import type { Refusal } from "../refusals.ts";
 import { Needs, type Setting } from "./needs.ts";
@@ -99,7 +99,9 @@ function computed(
     const names = (cols ?? []).map((node) => as(node, "ResTarget")?.name);
     const valueIn = (row: readonly Node[], at: number) =>
       row[cols === undefined ? at : names.indexOf(table.columns[at]?.name)];
-    const key = table.columns.findIndex(({ name }) => table.kind === "sharded" && name === table.key);
+    const key = table.columns.findIndex(
+      ({ name }) => table.kind === "sharded" && name === placingColumn(table),
+    );
     const others = rows.map((row) =>
       table.columns.map((_, at) =>
         at === key || isDefault(valueIn(row, at)) ? nothing : (valueIn(row, at) as Node),

@@ -8,7 +8,7 @@ import type {
   ReturningClause,
   UpdateStmt,
 } from "libpg-query";
-import type { Relation, ShardedTable } from "../map.ts";
+import { placingColumn, type Relation, type ShardedTable } from "../map.ts";
 import { readCondition, readExpressions, type Span } from "./expressions.ts";
 import { type Column, nullConstant, type Source } from "./flows.ts";
 import { readFrom, readItem, readRelation } from "./from.ts";
@@ -73,18 +73,20 @@ function readTarget(
   return { item: itemOf({ name: alias, shape }), key: sharded && needs.keys.at(-1)?.column };
 }
 
-/** Its rows after the write. Of their values only the key is known: triggers may change the others. */
+/** Its rows after the write. Of their values only the key is known, and whose their ids are: triggers may change the others. */
 function afterwards(
   needs: Needs,
   { alias, relation, sharded }: Target,
   keys: readonly (Column | undefined)[],
+  withIds = false,
 ): Item {
   const from = allKnown(keys);
   const column = sharded && from && needs.flows.madeOf(sharded.group.type, from);
-  const fields = relation?.columns.map(({ name }) => ({
-    name,
-    column: name === sharded?.key ? column : undefined,
-  }));
+  const fields = relation?.columns.map(({ name, type }) => {
+    const id = withIds ? sharded?.ids?.get(name) : undefined;
+    const ofId = column && id !== undefined ? needs.flows.column(type, { id, key: column }) : undefined;
+    return { name, column: name === sharded?.key ? column : ofId };
+  });
   return itemOf({ name: alias, shape: fields === undefined ? unknownShape : { fields, open: false } });
 }
 
@@ -134,10 +136,19 @@ const columnsOf = ({ relation }: Target, listed: readonly Node[] | undefined): (
   listed?.map((node) => as(node, "ResTarget")?.name) ?? relation?.columns.map(({ name }) => name) ?? [];
 
 /** A key without a default is NULL, which every shard refuses. */
-function defaultKey({ columns, key }: ShardedTable): RowKey {
-  return columns.some((column) => column.name === key && column.default !== undefined)
-    ? "default"
-    : nullConstant;
+function defaultKey(table: ShardedTable): RowKey {
+  const { columns, follows } = table;
+  const hasDefault = columns.some((each) => each.name === placingColumn(table) && each.default !== undefined);
+  return !hasDefault ? nullConstant : follows === undefined ? "default" : undefined;
+}
+
+/** Of a new row with this value in its placing column. One that follows has the key of the row that the value is from. */
+function keyFor(table: ShardedTable | undefined, value: Source | undefined): Source | undefined {
+  if (table?.follows === undefined || value === nullConstant) {
+    return value;
+  }
+  const owner = value?.kind === "column" ? value.owner : undefined;
+  return owner?.id === table.ids?.get(table.follows) ? owner?.key : undefined;
 }
 
 /** Returns its key. */
@@ -160,7 +171,8 @@ function readRow(
   if (sharded === undefined || shifted) {
     return undefined;
   }
-  return isDefault(valueFor(sharded.key)) ? defaultKey(sharded) : sourceOf(valueFor(sharded.key), scope);
+  const value = valueFor(placingColumn(sharded));
+  return isDefault(value) ? defaultKey(sharded) : keyFor(sharded, sourceOf(value, scope));
 }
 
 function newRows(needs: Needs, { sharded, name }: Target, keys: readonly RowKey[]): Column | undefined {
@@ -184,7 +196,8 @@ function keyOfQuery(needs: Needs, insert: InsertStmt, target: Target, scope: Sco
   for (const { name } of target.relation?.columns.filter((column) => !given.includes(column.name)) ?? []) {
     noteDefault(needs, target, name);
   }
-  return open ? undefined : fields[given.indexOf(target.sharded?.key)]?.column;
+  const { sharded } = target;
+  return open ? undefined : keyFor(sharded, fields[given.indexOf(sharded && placingColumn(sharded))]?.column);
 }
 
 function readInsert(needs: Needs, insert: InsertStmt, scope: Scope): Write {
@@ -213,7 +226,7 @@ function readInsert(needs: Needs, insert: InsertStmt, scope: Scope): Write {
   const shape = readReturning(
     needs,
     insert.returningClause,
-    within(scope, [afterwards(needs, target, [key, ...changed])]),
+    within(scope, [afterwards(needs, target, [key, ...changed], true)]),
   );
   if (key === undefined || overridden) {
     return { shape };

@@ -1,8 +1,10 @@
 /** The texts for an INSERT whose plan is "computed". Values travel between shards as text, with the name of their type. */
 import type { InsertStmt, Node } from "libpg-query";
+import type { KeyHash } from "../key-hash.ts";
 import { isTimeType } from "../key-times.ts";
 import { hashOfText, type Parameter } from "../key-values.ts";
-import { type Relation, type ShardName, shardOf, type TableColumn } from "../map.ts";
+import { placingColumn, type Relation, type ShardName, shardOf, type TableColumn } from "../map.ts";
+import { parentType } from "../parents.ts";
 import { Needs, type Setting } from "../planner/needs.ts";
 import { as, isStar, walk } from "../planner/tree.ts";
 import { isDefault, rowsOf } from "../planner/writes.ts";
@@ -71,6 +73,8 @@ const shown = (sql: string, isExact: boolean): string => (isExact ? sql : `quora
 
 export class ComputedInsert {
   readonly table: Relation;
+  /** If the table follows: for each of `parentsIn` that was found, a hash that belongs to its shard. */
+  readonly parents = new Map<string, KeyHash>();
   readonly #insert: InsertStmt;
   readonly #text: string;
   readonly #tokens: readonly Token[];
@@ -102,10 +106,19 @@ export class ComputedInsert {
     return listed ?? this.table.columns.map(({ name }) => name);
   }
 
-  /** A key travels in the type that is hashed. */
+  /** A key travels in the type that is hashed, and so does the id of a parent. */
   #keyType(name: string | undefined): string | undefined {
     const { table } = this;
-    return table.kind === "sharded" && table.key === name ? sqlTypes[table.group.type].name : undefined;
+    if (table.kind !== "sharded" || placingColumn(table) !== name) {
+      return undefined;
+    }
+    return sqlTypes[table.follows === undefined ? table.group.type : parentType(table)].name;
+  }
+
+  /** The values of the placing column, each once. `cells` must have them. */
+  parentsIn(cells: readonly Cells[]): string[] {
+    const key = cells.find(({ name }) => this.#keyType(name) !== undefined);
+    return [...new Set(key?.kind === "computed" ? key.values : [])].filter((value) => value !== null);
   }
 
   /** The columns of VALUES, and how many rows it has. */
@@ -147,6 +160,7 @@ export class ComputedInsert {
     const { table } = this;
     return (
       table.kind !== "sharded" ||
+      table.follows !== undefined ||
       keys.every((key) => key === null || hashOfText(table.group.type, key) !== undefined)
     );
   }
@@ -209,7 +223,8 @@ export class ComputedInsert {
       this.table.kind === "reference"
         ? column.default === "volatile"
         : this.table.kind === "sharded" &&
-          (column.sequence !== undefined || (column.name === this.table.key && column.default !== undefined));
+          (column.sequence !== undefined ||
+            (column.name === placingColumn(this.table) && column.default !== undefined));
     const draws: Draw[] = [];
     for (const column of this.table.columns.filter(isDrawn)) {
       const { name } = column;
@@ -247,9 +262,14 @@ export class ComputedInsert {
       if (table.kind !== "sharded") {
         return table.kind === "single" ? table.place : home;
       }
-      // Every shard refuses a NULL.
+      // Every shard refuses a NULL, and a row without its parent.
       const value = key?.kind === "computed" ? key.values[row] : undefined;
-      return shardOf(table.group, (typeof value === "string" ? hashOfText(table.group.type, value) : 0) ?? 0);
+      if (typeof value !== "string") {
+        return shardOf(table.group, 0);
+      }
+      const hash =
+        table.follows === undefined ? hashOfText(table.group.type, value) : this.parents.get(value);
+      return shardOf(table.group, hash ?? 0);
     };
   }
 
@@ -273,7 +293,7 @@ export class ComputedInsert {
 
   #soleKey(cells: readonly Cells[]): SoleKey {
     const { table } = this;
-    if (table.kind !== "sharded") {
+    if (table.kind !== "sharded" || table.follows !== undefined) {
       return table.kind === "single" ? "place" : undefined;
     }
     const key = cells.find(({ name }) => this.#keyType(name) !== undefined);

@@ -55,7 +55,7 @@ export function mapOf(text: string): ShardMap {
         columns,
         place: first,
         group: groups.get(first),
-        key: second,
+        ...(second === "follows" ? { key: "", follows: third } : { key: second }),
         ...(ids.size > 0 && { ids, keepsKey: true }),
         ...(third === "triggers" && { statementTriggers: true }),
       });

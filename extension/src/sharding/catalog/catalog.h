@@ -56,7 +56,10 @@ typedef struct Rows
 {
 	RowsKind	kind;
 	NameData	place;			/* ROWS_SINGLE */
-	AttrNumber	key;			/* ROWS_SHARDED */
+	AttrNumber	key;			/* ROWS_SHARDED, unless it follows */
+	AttrNumber	follows;		/* this column refers to ... */
+	AttrNumber	referenced;		/* ... this one ... */
+	Oid			parent;			/* ... of this table */
 	FullTransactionId moved_by; /* the last switch, if there was one */
 } Rows;
 

@@ -72,7 +72,7 @@ enum
 };
 enum
 {
-	TABLES_KIND = 2, TABLES_PLACE, TABLES_KEY, TABLES_MOVED_BY = 6
+	TABLES_KIND = 2, TABLES_PLACE, TABLES_KEY, TABLES_MOVED_BY = 6, TABLES_FOLLOWS, TABLES_PARENT, TABLES_REFERENCED
 };
 enum
 {
@@ -323,7 +323,14 @@ read_rows_of(Oid relation)
 	if (!heap_attisnull(row, TABLES_MOVED_BY, columns))
 		rows.moved_by = DatumGetFullTransactionId(shard_column(row, columns, TABLES_MOVED_BY));
 	kind = TextDatumGetCString(shard_column(row, columns, TABLES_KIND));
-	if (strcmp(kind, "sharded") == 0)
+	if (strcmp(kind, "sharded") == 0 && heap_attisnull(row, TABLES_KEY, columns))
+	{
+		rows.kind = ROWS_SHARDED;
+		rows.follows = DatumGetInt16(shard_column(row, columns, TABLES_FOLLOWS));
+		rows.parent = DatumGetObjectId(shard_column(row, columns, TABLES_PARENT));
+		rows.referenced = DatumGetInt16(shard_column(row, columns, TABLES_REFERENCED));
+	}
+	else if (strcmp(kind, "sharded") == 0)
 	{
 		rows.kind = ROWS_SHARDED;
 		rows.key = DatumGetInt16(shard_column(row, columns, TABLES_KEY));

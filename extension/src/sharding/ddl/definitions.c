@@ -62,6 +62,7 @@ PG_FUNCTION_INFO_V1(quorate_sql_reference_table);
 PG_FUNCTION_INFO_V1(quorate_sql_shard_function);
 PG_FUNCTION_INFO_V1(quorate_sql_unshard_function);
 PG_FUNCTION_INFO_V1(quorate_sql_place_schema);
+PG_FUNCTION_INFO_V1(quorate_sql_postpone_foreign_keys);
 
 /* The arguments of ProcessUtility(), and whom to pass them to */
 typedef struct Utility
@@ -584,6 +585,24 @@ check_keys_at_end(XactEvent event, void *arg)
 	keys_unchecked = false;
 }
 
+static void
+postpone_foreign_keys(void)
+{
+	static bool listens = false;
+
+	if (!listens)
+		RegisterXactCallback(check_keys_at_end, NULL);
+	listens = true;
+	keys_unchecked = true;
+}
+
+Datum
+quorate_sql_postpone_foreign_keys(PG_FUNCTION_ARGS)
+{
+	postpone_foreign_keys();
+	PG_RETURN_VOID();
+}
+
 /*
  * A function that changes the map, for the owner of an object.  Tables that
  * refer to each other are declared one after the other, so foreign keys can be
@@ -592,7 +611,6 @@ check_keys_at_end(XactEvent event, void *arg)
 static Datum
 declare(const char *sql, Oid catalog, Oid object, NullableDatum *argument)
 {
-	static bool listens = false;
 	Oid			types[2] = {OIDOID, TEXTOID};
 	Datum		values[2] = {ObjectIdGetDatum(object), argument ? argument->value : (Datum) 0};
 	ObjectAddress address = {catalog, object, 0};
@@ -608,10 +626,7 @@ declare(const char *sql, Oid catalog, Oid object, NullableDatum *argument)
 				(errcode(ERRCODE_INSUFFICIENT_PRIVILEGE),
 				 errmsg("must be owner of %s", getObjectDescription(&address, false))));
 
-	if (!listens)
-		RegisterXactCallback(check_keys_at_end, NULL);
-	listens = true;
-	keys_unchecked = true;
+	postpone_foreign_keys();
 	if (definitions_running == 0)
 		shard_begin_touching();
 	shard_touch_object(catalog, object);

@@ -57,6 +57,8 @@ hash_of_fired_row(FunctionCallInfo fcinfo)
 	if (!CALLED_AS_TRIGGER(fcinfo) || fired_on != ROWS_SHARDED || !TRIGGER_FIRED_FOR_ROW(trigger->tg_event))
 		return ANY_KEY_HERE;
 	key = shard_rows_of(RelationGetRelid(trigger->tg_relation)).key;
+	if (key == InvalidAttrNumber)
+		return ANY_KEY_HERE;
 	value = heap_getattr(trigger->tg_trigtuple, key, RelationGetDescr(trigger->tg_relation), &is_null);
 	return is_null ? ANY_KEY_HERE : shard_hash_of_key(value, TupleDescAttr(RelationGetDescr(trigger->tg_relation), key - 1)->atttypid);
 }

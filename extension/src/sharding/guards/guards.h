@@ -9,6 +9,7 @@
  *	rows.c			Help the trigger that keeps each row on its shard.
  *	ids.c			Let no column of type oid stand for a table, a function or the like.
  *	links.c			Keep a row on the shard of the row that it refers to.
+ *	followers.c		Keep a row that has no key with the row that it follows.
  *	direct.c		Let nobody take one shard's rows for the whole table.
  *	replication.c	The guards of logical replication, which runs no plans.
  *	own_locks.c		Keep users from holding locks on our tables.
@@ -26,6 +27,24 @@
 #include "nodes/parsenodes.h"
 
 #define ANY_KEY_HERE	(-1)
+#define NO_PARENT		(-2)
+
+#define MAX_KEY_STEPS	16
+
+/* The way from a row to its key.  Each step goes by a column to a parent, and the last column is the key. */
+typedef struct KeyPath
+{
+	int			steps;
+	AttrNumber	columns[MAX_KEY_STEPS + 1];
+	Oid			parents[MAX_KEY_STEPS];
+	AttrNumber	referenced[MAX_KEY_STEPS];
+} KeyPath;
+
+/* Of the triggers of links and followers */
+enum
+{
+	LINK_ROLE, LINK_CHILD_KEY, LINK_PARENT_KEY, LINK_ARGUMENTS = 5
+};
 
 /* guards.c */
 extern const char *shard_executed_text;
@@ -68,6 +87,14 @@ extern void shard_restore_guards(List *tables);
 
 /* ids.c */
 extern void shard_check_ids(Query *query);
+
+/* links.c */
+extern struct TriggerData *shard_link_trigger(FunctionCallInfo fcinfo);
+
+/* followers.c */
+extern void shard_read_key_path(KeyPath *path, const char *text);
+extern int64 shard_hash_by_path(const KeyPath *path, Datum value, Oid type);
+extern int64 shard_hash_of_row(Relation table, TupleTableSlot *row);
 
 /* direct.c */
 extern void shard_define_one_shard(void);

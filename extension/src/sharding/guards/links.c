@@ -50,17 +50,11 @@ PG_FUNCTION_INFO_V1(quorate_sql_keep_key);
 PG_FUNCTION_INFO_V1(quorate_sql_add_link_trigger);
 PG_FUNCTION_INFO_V1(quorate_sql_check_linked_rows);
 
-/* Of the triggers */
-enum
-{
-	LINK_ROLE, LINK_CHILD_KEY, LINK_PARENT_KEY, LINK_ARGUMENTS = 5
-};
-
 typedef struct End
 {
 	Relation	table;
 	const char *alias;			/* in our queries */
-	AttrNumber	key;
+	KeyPath		path;
 	AttrNumber	columns[INDEX_MAX_KEYS];
 	Oid			equals[INDEX_MAX_KEYS]; /* the parent's column is on their left */
 } End;
@@ -73,7 +67,7 @@ typedef struct Link
 	End			parent;
 } Link;
 
-/* The row that a trigger has fired for: its columns of the foreign key, and then its key */
+/* The row that a trigger has fired for: its columns of the foreign key, and then the first one of its path */
 typedef struct Fired
 {
 	End		   *end;
@@ -90,7 +84,7 @@ typedef struct KnownPlan
 static HTAB *plans = NULL;
 
 static void
-open_link(Link *link, Oid constraint, AttrNumber child_key, AttrNumber parent_key)
+open_link(Link *link, Oid constraint, const char *child_path, const char *parent_path)
 {
 	HeapTuple	row = SearchSysCacheCopy1(CONSTROID, ObjectIdGetDatum(constraint));
 	Form_pg_constraint form = row == NULL ? NULL : (Form_pg_constraint) GETSTRUCT(row);
@@ -98,8 +92,10 @@ open_link(Link *link, Oid constraint, AttrNumber child_key, AttrNumber parent_ke
 	if (form == NULL || form->contype != CONSTRAINT_FOREIGN)
 		elog(ERROR, "there is no foreign key %u", constraint);
 	link->name = form->conname;
-	link->child = (End) {table_open(form->conrelid, AccessShareLock), "c", child_key};
-	link->parent = (End) {table_open(form->confrelid, RowShareLock), "p", parent_key};
+	link->child = (End) {table_open(form->conrelid, AccessShareLock), "c"};
+	link->parent = (End) {table_open(form->confrelid, RowShareLock), "p"};
+	shard_read_key_path(&link->child.path, child_path);
+	shard_read_key_path(&link->parent.path, parent_path);
 	DeconstructFkConstraintRow(row, &link->count, link->child.columns, link->parent.columns,
 							   link->child.equals, link->parent.equals, NULL, NULL, NULL);
 	heap_freetuple(row);
@@ -130,20 +126,51 @@ column_sql(End *end, AttrNumber number)
 	return quote_qualified_identifier(end->alias, NameStr(column_of(end, number)->attname));
 }
 
-/* Of the row with the end's alias.  Two keys may have different collations. */
-static char *
-key_sql(End *end)
-{
-	return psprintf("%s%s", column_sql(end, end->key),
-					OidIsValid(column_of(end, end->key)->attcollation) ? " COLLATE pg_catalog.\"C\"" : "");
-}
-
 static char *
 table_sql(End *end)
 {
 	return psprintf("%s%s %s", end->table->rd_rel->relkind == RELKIND_PARTITIONED_TABLE ? "" : "ONLY ",
 					quote_qualified_identifier(get_namespace_name(RelationGetNamespace(end->table)),
 											   RelationGetRelationName(end->table)), end->alias);
+}
+
+/* Of the row with the end's alias, which is in the table where that step of the path begins.  Two keys may have different collations. */
+static char *
+key_sql(End *end, const KeyPath *path, int step)
+{
+	char	   *own = column_sql(end, path->columns[step]);
+	End			parent;
+	Oid			collation;
+	char	   *sql;
+
+	if (step == path->steps)
+		return psprintf("%s%s", own, OidIsValid(column_of(end, path->columns[step])->attcollation) ? " COLLATE pg_catalog.\"C\"" : "");
+	parent = (End) {table_open(path->parents[step], AccessShareLock), psprintf("%sp", end->alias)};
+	collation = column_of(&parent, path->referenced[step])->attcollation;
+	sql = psprintf("(SELECT %s FROM %s WHERE %s OPERATOR(pg_catalog.=) %s%s%s)", key_sql(&parent, path, step + 1), table_sql(&parent),
+				   column_sql(&parent, path->referenced[step]), own,
+				   OidIsValid(collation) ? " COLLATE " : "", OidIsValid(collation) ? generate_collation_name(collation) : "");
+	table_close(parent.table, NoLock);
+	return sql;
+}
+
+static bool
+has_follower(Link *link)
+{
+	return link->child.path.steps + link->parent.path.steps > 0;
+}
+
+static bool
+is_owner_of_path(Oid user, End *end)
+{
+	for (int step = 0; step < end->path.steps; step++)
+	{
+		HeapTuple	row = SearchSysCacheCopy1(RELOID, ObjectIdGetDatum(end->path.parents[step]));
+
+		if (row == NULL || ((Form_pg_class) GETSTRUCT(row))->relowner != user)
+			return false;
+	}
+	return end->table->rd_rel->relowner == user;
 }
 
 /* Conditions for the parent of the fired row; without one, for that of the child's alias. */
@@ -192,12 +219,13 @@ become(Oid user, Oid *old_user, int *old_security)
 	SetUserIdAndSecContext(user, *old_security | SECURITY_LOCAL_USERID_CHANGE | SECURITY_NOFORCE_RLS | SECURITY_RESTRICTED_OPERATION);
 }
 
-/* Whether a row with the fired row's values is in the parent table, and has another key.  It stays until the transaction ends. */
+/* Whether a row with the fired row's values is in the parent table, and may have another key.  It stays until the transaction ends. */
 static bool
 has_other_parent(Link *link, Fired *fired, Oid trigger)
 {
 	KnownPlan  *known;
 	HeapTuple	row;
+	Datum		value;
 	bool		found;
 	bool		is_null;
 	Oid			user;
@@ -221,8 +249,11 @@ has_other_parent(Link *link, Fired *fired, Oid trigger)
 		if (plan != NULL)
 			SPI_freeplan(plan);
 		initStringInfo(&sql);
-		appendStringInfo(&sql, "SELECT %s OPERATOR(pg_catalog.<>) $%d FROM %s WHERE true",
-						 key_sql(&link->parent), link->count + 1, table_sql(&link->parent));
+		if (has_follower(link))
+			appendStringInfo(&sql, "SELECT %s", column_sql(&link->parent, link->parent.path.columns[0]));
+		else
+			appendStringInfo(&sql, "SELECT %s OPERATOR(pg_catalog.<>) $%d", key_sql(&link->parent, &link->parent.path, 0), link->count + 1);
+		appendStringInfo(&sql, " FROM %s WHERE true", table_sql(&link->parent));
 		append_match(&sql, link, fired);
 		appendStringInfoString(&sql, " FOR KEY SHARE OF p");
 		plan = prepare(&sql, link, fired);
@@ -231,7 +262,15 @@ has_other_parent(Link *link, Fired *fired, Oid trigger)
 	}
 	row = first_row(known->plan, fired, InvalidSnapshot);
 	SetUserIdAndSecContext(user, security);
-	return row != NULL && DatumGetBool(SPI_getbinval(row, SPI_tuptable->tupdesc, 1, &is_null));
+	if (row == NULL)
+		return false;
+	value = SPI_getbinval(row, SPI_tuptable->tupdesc, 1, &is_null);
+	if (!has_follower(link))
+		return DatumGetBool(value);
+	/* The way from a parent that is gone to its key may be gone, too. */
+	return is_null || fired->end == &link->parent ||
+		shard_hash_by_path(&link->parent.path, value, SPI_gettypeid(SPI_tuptable->tupdesc, 1)) !=
+		shard_hash_by_path(&link->child.path, fired->values[link->count], fired->types[link->count]);
 }
 
 /*
@@ -243,7 +282,7 @@ static HeapTuple
 find_crossing(Link *link, Fired *fired)
 {
 	Oid			owner = link->child.table->rd_rel->relowner;
-	bool		has_one_owner = owner == link->parent.table->rd_rel->relowner;
+	bool		has_one_owner = is_owner_of_path(owner, &link->child) && is_owner_of_path(owner, &link->parent);
 	bool		was_in_own_code = shard_in_own_code;
 	int			level = NewGUCNestLevel();
 	HeapTuple volatile row = NULL;
@@ -256,7 +295,7 @@ find_crossing(Link *link, Fired *fired)
 	for (int i = 0; i < link->count; i++)
 		appendStringInfo(&sql, "%s%s", i == 0 ? "SELECT " : ", ", column_sql(&link->child, link->child.columns[i]));
 	appendStringInfo(&sql, " FROM %s, %s WHERE %s OPERATOR(pg_catalog.<>) %s", table_sql(&link->child),
-					 table_sql(&link->parent), key_sql(&link->child), key_sql(&link->parent));
+					 table_sql(&link->parent), key_sql(&link->child, &link->child.path, 0), key_sql(&link->parent, &link->parent.path, 0));
 	append_match(&sql, link, NULL);
 	if (fired != NULL)
 		append_match(&sql, link, fired);
@@ -323,7 +362,8 @@ refuse_crossing(Link *link, Fired *fired)
 			 of_parent ? errdetail("Key%s is still referenced from table \"%s\".", values, child) :
 			 fired != NULL ? errdetail("Key%s is not present in table \"%s\".", values, parent) :
 			 errdetail("Key%s is present in table \"%s\", but with another \"%s\".", values, parent,
-					   NameStr(column_of(&link->parent, link->parent.key)->attname)),
+					   get_attname(link->parent.path.steps > 0 ? link->parent.path.parents[link->parent.path.steps - 1] :
+								   RelationGetRelid(link->parent.table), link->parent.path.columns[link->parent.path.steps], false)),
 			 errhint("In a sharded database, a row and the row that it refers to must have equal keys."),
 			 errtableconstraint(link->child.table, NameStr(link->name))));
 }
@@ -332,8 +372,8 @@ refuse_crossing(Link *link, Fired *fired)
  * Triggers
  */
 
-static TriggerData *
-trigger_of(FunctionCallInfo fcinfo)
+TriggerData *
+shard_link_trigger(FunctionCallInfo fcinfo)
 {
 	TriggerData *trigger = (TriggerData *) fcinfo->context;
 
@@ -354,7 +394,7 @@ read_fired(Fired *fired, Link *link, TupleTableSlot *row)
 
 	for (int i = 0; !is_null && i <= link->count; i++)
 	{
-		AttrNumber	number = i < link->count ? end->columns[i] : end->key;
+		AttrNumber	number = i < link->count ? end->columns[i] : end->path.columns[0];
 
 		fired->types[i] = column_of(end, number)->atttypid;
 		fired->values[i] = slot_getattr(row, number, &is_null);
@@ -366,14 +406,13 @@ read_fired(Fired *fired, Link *link, TupleTableSlot *row)
 Datum
 quorate_sql_check_link(PG_FUNCTION_ARGS)
 {
-	TriggerData *trigger = trigger_of(fcinfo);
+	TriggerData *trigger = shard_link_trigger(fcinfo);
 	char	  **arguments = trigger->tg_trigger->tgargs;
 	bool		is_child = strcmp(arguments[LINK_ROLE], "child") == 0;
 	Link		link;
 	Fired		fired = {is_child ? &link.child : &link.parent};
 
-	open_link(&link, trigger->tg_trigger->tgconstraint,
-			  pg_strtoint16(arguments[LINK_CHILD_KEY]), pg_strtoint16(arguments[LINK_PARENT_KEY]));
+	open_link(&link, trigger->tg_trigger->tgconstraint, arguments[LINK_CHILD_KEY], arguments[LINK_PARENT_KEY]);
 	if (RelationGetRelid(fired.end->table) != RelationGetRelid(trigger->tg_relation))
 		elog(ERROR, "trigger \"%s\" is not on the table of its foreign key", trigger->tg_trigger->tgname);
 	if (read_fired(&fired, &link, is_child && TRIGGER_FIRED_BY_UPDATE(trigger->tg_event) ? trigger->tg_newslot : trigger->tg_trigslot))
@@ -391,7 +430,7 @@ quorate_sql_check_link(PG_FUNCTION_ARGS)
 Datum
 quorate_sql_keep_key(PG_FUNCTION_ARGS)
 {
-	TriggerData *trigger = trigger_of(fcinfo);
+	TriggerData *trigger = shard_link_trigger(fcinfo);
 	AttrNumber	key = pg_strtoint16(trigger->tg_trigger->tgargs[LINK_CHILD_KEY]);
 
 	ereport(ERROR,
@@ -433,13 +472,13 @@ quorate_sql_add_link_trigger(PG_FUNCTION_ARGS)
 	PG_RETURN_VOID();
 }
 
-/* (foreign key, child's key, parent's key): all rows */
+/* (foreign key, child's path, parent's path): all rows */
 Datum
 quorate_sql_check_linked_rows(PG_FUNCTION_ARGS)
 {
 	Link		link;
 
-	open_link(&link, PG_GETARG_OID(0), PG_GETARG_INT16(1), PG_GETARG_INT16(2));
+	open_link(&link, PG_GETARG_OID(0), text_to_cstring(PG_GETARG_TEXT_PP(1)), text_to_cstring(PG_GETARG_TEXT_PP(2)));
 	SPI_connect();
 	refuse_crossing(&link, NULL);
 	SPI_finish();

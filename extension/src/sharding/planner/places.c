@@ -695,7 +695,7 @@ place_of_table(Level *level, RangeTblEntry *entry, int relation)
 	/* The built-in methods take a share of the rows.  Others may take a number. */
 	if (sample != NULL && (sample->tsmhandler >= FirstNormalObjectId || !is_same_on_all(level, (Node *) sample)))
 		return unknown;
-	keys = list_make1(make_key(relation, rows.key, false, of_shard_key));
+	keys = rows.key == InvalidAttrNumber ? NIL : list_make1(make_key(relation, rows.key, false, of_shard_key));
 	foreach_ptr(IdColumn, each, shard_id_columns(entry->relid))
 		keys = lappend(keys, make_key(relation, each->column, !is_never_null(entry->relid, each->column), each->id));
 	return (Place) {SHARE_PART, keys};

@@ -420,6 +420,10 @@ split_write(Splitter *splitter, Query *write, bool is_in_place)
 	if (rows.kind != ROWS_SHARDED && rows.kind != ROWS_SINGLE)
 		shard_cannot_split("writing a reference table, a view or a temporary table together with a sharded table",
 						   "Write each in a statement of its own.");
+	/* No shard could tell that a row has no parent on any. */
+	if (write->commandType == CMD_INSERT && !is_in_place && rows.follows != InvalidAttrNumber)
+		shard_cannot_split("an INSERT into a table that follows another, in a statement with WITH and other writes",
+						   "Send that INSERT by itself. Or take its parents from rows of one key.");
 	if (write->commandType == CMD_INSERT && !is_in_place)
 		share_new_rows(splitter, write, rows);
 	foreach_node(MergeAction, action, write->mergeActionList)

@@ -91,7 +91,8 @@ static bool
 meets_other_key(Target *target, IndexReader *reader)
 {
 	Relation	table = target->table->ri_RelationDesc;
-	AttrNumber	key = shard_rows_of(RelationGetRelid(table)).key;
+	Rows		rows = shard_rows_of(RelationGetRelid(table));
+	AttrNumber	key = rows.follows != InvalidAttrNumber ? rows.follows : rows.key;
 	TransactionId holder;
 	Presence	presence;
 	bool		is_null;
@@ -103,6 +104,8 @@ meets_other_key(Target *target, IndexReader *reader)
 		ExecClearTuple(target->other);
 		XactLockTableWait(holder, table, NULL, XLTW_None);
 	}
+	if (presence == VALUE_TAKEN && rows.follows != InvalidAttrNumber)
+		return shard_hash_of_row(table, target->row) != shard_hash_of_row(table, target->other);
 	return presence == VALUE_TAKEN &&
 		!datum_image_eq(slot_getattr(target->row, key, &is_null), slot_getattr(target->other, key, &is_null),
 						TupleDescAttr(table->rd_att, key - 1)->attbyval, TupleDescAttr(table->rd_att, key - 1)->attlen);

@@ -1,0 +1,401 @@
+/*-------------------------------------------------------------------------
+ *
+ * followers.c
+ *	  Keep a row that has no key with the row that it follows.
+ *
+ * A following table has the key of its parent, whose row a foreign key names.
+ * That foreign key keeps it on the parent's shard.  Internal triggers add what
+ * it allows, but what would work only for some keys:
+ *
+ *	- The parent must be there when the statement ends, also if the foreign key
+ *	  is deferred or switched off.
+ *	- A row can't get a parent with another key.
+ *	- No row with another key can take the place of a parent.
+ *
+ * So the key of a row never changes, which streams rely on.  Keys are compared
+ * by their hashes: those alone decide where rows are.  Parents are read past
+ * rights and policies, as a foreign key does it.
+ * sql/quorate_sharding/37-links.sql says which triggers a table has.
+ *
+ * Runs in all backends of a shard.  Locks: AccessShareLock on the parents.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/genam.h"
+#include "access/htup_details.h"
+#include "access/table.h"
+#include "access/tableam.h"
+#include "access/xact.h"
+#include "catalog/pg_am.h"
+#include "catalog/pg_index.h"
+#include "catalog/pg_type.h"
+#include "commands/trigger.h"
+#include "miscadmin.h"
+#include "nodes/miscnodes.h"
+#include "storage/bufmgr.h"
+#include "storage/lmgr.h"
+#include "storage/proc.h"
+#include "utils/acl.h"
+#include "utils/array.h"
+#include "utils/builtins.h"
+#include "utils/lsyscache.h"
+#include "utils/memutils.h"
+#include "utils/rel.h"
+#include "utils/rls.h"
+#include "utils/snapmgr.h"
+
+#include "sharding/catalog/catalog.h"
+#include "sharding/guards/guards.h"
+
+/* A gateway may ask outside of its transaction, where nobody would find a deadlock. */
+#define LOOKUP_LOCK_TIMEOUT_MS	30000
+
+PG_FUNCTION_INFO_V1(quorate_sql_check_follower);
+PG_FUNCTION_INFO_V1(quorate_sql_check_followed);
+PG_FUNCTION_INFO_V1(quorate_sql_find_parents);
+
+/* "key", or "column parent referenced" for each step and then "key".  See quorate.key_path(). */
+void
+shard_read_key_path(KeyPath *path, const char *text)
+{
+	char	   *rest;
+
+	path->steps = 0;
+	path->columns[0] = strtol(text, &rest, 10);
+	while (*rest != '\0')
+	{
+		if (path->steps == MAX_KEY_STEPS)
+			elog(ERROR, "\"%s\" leads to no key", text);
+		path->parents[path->steps] = strtoul(rest, &rest, 10);
+		path->referenced[path->steps] = strtol(rest, &rest, 10);
+		path->columns[++path->steps] = strtol(rest, &rest, 10);
+	}
+}
+
+/*
+ * Finding rows
+ */
+
+static Form_pg_attribute
+column_of(Relation table, AttrNumber number)
+{
+	if (number < 1 || number > RelationGetNumberOfAttributes(table))
+		elog(ERROR, "\"%s\" has no column %d", RelationGetRelationName(table), number);
+	return TupleDescAttr(RelationGetDescr(table), number - 1);
+}
+
+/* Gives the unique index of that column, and its condition.  A column that follows may have another size of integer. */
+static Oid
+index_for(Relation table, AttrNumber column, Datum value, Oid type, ScanKey condition)
+{
+	type = getBaseType(type) == VARCHAROID ? TEXTOID : getBaseType(type);
+	foreach_oid(id, RelationGetIndexList(table))
+	{
+		Relation	index = index_open(id, AccessShareLock);
+		Oid			operator = InvalidOid;
+
+		if (index->rd_rel->relam == BTREE_AM_OID && index->rd_index->indisunique && index->rd_index->indisvalid &&
+			index->rd_index->indnkeyatts == 1 && index->rd_index->indkey.values[0] == column &&
+			heap_attisnull(index->rd_indextuple, Anum_pg_index_indpred, NULL))
+			operator = get_opfamily_member(index->rd_opfamily[0], index->rd_opcintype[0], type, BTEqualStrategyNumber);
+		if (OidIsValid(operator))
+			ScanKeyEntryInitialize(condition, 0, column, BTEqualStrategyNumber, type, index->rd_indcollation[0],
+								   get_opcode(operator), value);
+		index_close(index, NoLock);
+		if (OidIsValid(operator))
+			return id;
+	}
+	ereport(ERROR,
+			(errcode(ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE),
+			 errmsg("a table follows \"%s\" by its column \"%s\", which has no unique index",
+					RelationGetRelationName(table), NameStr(column_of(table, column)->attname)),
+			 errhint("Add the foreign key of that table again.")));
+}
+
+static bool
+is_replaced_by_us(SysScanDesc scan, HeapTuple row)
+{
+	Buffer		buffer = ((BufferHeapTupleTableSlot *) scan->slot)->buffer;
+	bool		result;
+
+	LockBuffer(buffer, BUFFER_LOCK_SHARE);
+	result = (row->t_data->t_infomask & HEAP_XMAX_INVALID) == 0 && !HEAP_XMAX_IS_LOCKED_ONLY(row->t_data->t_infomask) &&
+		TransactionIdIsCurrentTransactionId(HeapTupleHeaderGetUpdateXid(row->t_data));
+	LockBuffer(buffer, BUFFER_LOCK_UNLOCK);
+	return result;
+}
+
+/* Copies of the rows with that value.  "former": the versions that this transaction has deleted or updated, instead. */
+static List *
+rows_with(Relation table, AttrNumber column, Datum value, Oid type, bool former)
+{
+	ScanKeyData condition;
+	Oid			index = index_for(table, column, value, type, &condition);
+	Snapshot	snapshot = former ? SnapshotAny : RegisterSnapshot(GetLatestSnapshot());
+	SysScanDesc scan = systable_beginscan(table, index, true, snapshot, 1, &condition);
+	List	   *rows = NIL;
+	HeapTuple	row;
+
+	while ((row = systable_getnext(scan)) != NULL)
+	{
+		if (!former || is_replaced_by_us(scan, row))
+			rows = lappend(rows, heap_copytuple(row));
+	}
+	systable_endscan(scan);
+	if (!former)
+		UnregisterSnapshot(snapshot);
+	return rows;
+}
+
+/* "value": of the column with which that step begins. */
+static int64
+hash_from(const KeyPath *path, int step, Datum value, Oid type)
+{
+	for (; step < path->steps; step++)
+	{
+		Relation	parent = table_open(path->parents[step], AccessShareLock);
+		List	   *rows = rows_with(parent, path->referenced[step], value, type, false);
+		bool		is_null = rows == NIL;
+
+		type = column_of(parent, path->columns[step + 1])->atttypid;
+		if (rows != NIL)
+			value = heap_getattr((HeapTuple) linitial(rows), path->columns[step + 1], RelationGetDescr(parent), &is_null);
+		table_close(parent, NoLock);
+		if (is_null)
+			return NO_PARENT;
+	}
+	return shard_hash_of_key(value, type);
+}
+
+/* The hash of the key of a row that has this value in the path's first column, or NO_PARENT */
+int64
+shard_hash_by_path(const KeyPath *path, Datum value, Oid type)
+{
+	return hash_from(path, 0, value, type);
+}
+
+/* The same for a row of a sharded table, by the present map */
+int64
+shard_hash_of_row(Relation table, TupleTableSlot *row)
+{
+	KeyPath		path = {0};
+	Rows		rows = shard_rows_of(RelationGetRelid(table));
+	bool		is_null;
+	Datum		value;
+
+	for (; rows.follows != InvalidAttrNumber && path.steps < MAX_KEY_STEPS; rows = shard_rows_of(rows.parent))
+	{
+		path.columns[path.steps] = rows.follows;
+		path.parents[path.steps] = rows.parent;
+		path.referenced[path.steps++] = rows.referenced;
+	}
+	path.columns[path.steps] = rows.key;
+	value = slot_getattr(row, column_of(table, path.columns[0])->attnum, &is_null);
+	return is_null ? NO_PARENT : hash_from(&path, 0, value, column_of(table, path.columns[0])->atttypid);
+}
+
+static bool has_led_elsewhere(const KeyPath *path, int step, Datum value, Oid type, int64 hash);
+
+/* Of rows of the table in which that step begins */
+static bool
+any_has_other_key(const KeyPath *path, int step, Relation table, List *rows, int64 hash)
+{
+	foreach_ptr(HeapTupleData, row, rows)
+	{
+		Oid			type = column_of(table, path->columns[step])->atttypid;
+		bool		is_null;
+		Datum		value = heap_getattr(row, path->columns[step], RelationGetDescr(table), &is_null);
+
+		if (!is_null && has_led_elsewhere(path, step, value, type, hash))
+			return true;
+	}
+	return false;
+}
+
+/* Whether the value leads to another key, or has done so at some time in this transaction */
+static bool
+has_led_elsewhere(const KeyPath *path, int step, Datum value, Oid type, int64 hash)
+{
+	Relation	parent;
+	List	   *rows;
+	bool		result;
+
+	if (step == path->steps)
+		return shard_hash_of_key(value, type) != hash;
+	parent = table_open(path->parents[step], AccessShareLock);
+	rows = list_concat(rows_with(parent, path->referenced[step], value, type, false),
+					   rows_with(parent, path->referenced[step], value, type, true));
+	result = any_has_other_key(path, step + 1, parent, rows, hash);
+	table_close(parent, NoLock);
+	return result;
+}
+
+/*
+ * Triggers
+ */
+
+static char *
+text_of(Datum value, Oid type)
+{
+	Oid			output;
+	bool		is_varlena;
+
+	getTypeOutputInfo(type, &output, &is_varlena);
+	return OidOutputFunctionCall(output, value);
+}
+
+/* PostgreSQL's own error, which it raises if the parent is on another shard. */
+static void
+refuse_parent(TriggerData *trigger, const KeyPath *path, Datum value)
+{
+	Relation	table = trigger->tg_relation;
+	Form_pg_attribute column = column_of(table, path->columns[0]);
+	char	   *name = get_constraint_name(trigger->tg_trigger->tgconstraint);
+	bool		may_see = check_enable_rls(RelationGetRelid(table), InvalidOid, true) != RLS_ENABLED &&
+		pg_class_aclcheck(RelationGetRelid(table), GetUserId(), ACL_SELECT) == ACLCHECK_OK;
+
+	ereport(ERROR,
+			(errcode(ERRCODE_FOREIGN_KEY_VIOLATION),
+			 errmsg("insert or update on table \"%s\" violates foreign key constraint \"%s\"", RelationGetRelationName(table), name),
+			 errdetail("Key%s is not present in table \"%s\".",
+					   may_see ? psprintf(" (%s)=(%s)", NameStr(column->attname), text_of(value, column->atttypid)) : "",
+					   get_rel_name(path->parents[0])),
+			 errhint("In a sharded database, a row that follows another is inserted after it, and can't get a parent with another key."),
+			 errtableconstraint(table, name)));
+}
+
+static TupleTableSlot *
+new_row_of(TriggerData *trigger)
+{
+	return TRIGGER_FIRED_BY_UPDATE(trigger->tg_event) ? trigger->tg_newslot : trigger->tg_trigslot;
+}
+
+/* After an insert, and after an update that changes the column that follows */
+Datum
+quorate_sql_check_follower(PG_FUNCTION_ARGS)
+{
+	TriggerData *trigger = shard_link_trigger(fcinfo);
+	KeyPath		path;
+	Datum		value;
+	Oid			type;
+	bool		is_null;
+	int64		hash;
+
+	shard_read_key_path(&path, trigger->tg_trigger->tgargs[LINK_CHILD_KEY]);
+	type = column_of(trigger->tg_relation, path.columns[0])->atttypid;
+	value = slot_getattr(new_row_of(trigger), path.columns[0], &is_null);
+	if (is_null)
+		return PointerGetDatum(NULL);
+	CommandCounterIncrement();
+	hash = hash_from(&path, 0, value, type);
+	/* The statement may have removed the row again, with its parent. */
+	if (hash == NO_PARENT ?
+		table_tuple_satisfies_snapshot(trigger->tg_relation, new_row_of(trigger), SnapshotSelf) :
+		TRIGGER_FIRED_BY_UPDATE(trigger->tg_event) &&
+		has_led_elsewhere(&path, 0, slot_getattr(trigger->tg_trigslot, path.columns[0], &is_null), type, hash))
+		refuse_parent(trigger, &path, value);
+	return PointerGetDatum(NULL);
+}
+
+/* On a parent, after a row has got a value in the column that others follow.  Its first key is that column. */
+Datum
+quorate_sql_check_followed(PG_FUNCTION_ARGS)
+{
+	TriggerData *trigger = shard_link_trigger(fcinfo);
+	Relation	table = trigger->tg_relation;
+	Form_pg_attribute column = column_of(table, pg_strtoint16(trigger->tg_trigger->tgargs[LINK_CHILD_KEY]));
+	bool		is_null;
+	Datum		value = slot_getattr(new_row_of(trigger), column->attnum, &is_null);
+	List	   *former = is_null ? NIL : rows_with(table, column->attnum, value, column->atttypid, true);
+	KeyPath		path;
+	Datum		first;
+	int64		hash;
+
+	if (former == NIL)
+		return PointerGetDatum(NULL);
+	shard_read_key_path(&path, trigger->tg_trigger->tgargs[LINK_PARENT_KEY]);
+	CommandCounterIncrement();
+	first = slot_getattr(new_row_of(trigger), column_of(table, path.columns[0])->attnum, &is_null);
+	hash = is_null ? NO_PARENT : hash_from(&path, 0, first, column_of(table, path.columns[0])->atttypid);
+	if (any_has_other_key(&path, 0, table, former, hash))
+	{
+		Oid			types[] = {OIDOID, INT2OID, TEXTOID};
+		Datum		values[] = {ObjectIdGetDatum(RelationGetRelid(table)), Int16GetDatum(column->attnum),
+		CStringGetTextDatum(text_of(value, column->atttypid))};
+
+		shard_run_own("SELECT quorate.check_not_followed($1, $2, $3)", lengthof(types), types, values, NULL);
+	}
+	return PointerGetDatum(NULL);
+}
+
+/*
+ * For gateways
+ */
+
+static Relation
+open_briefly(Oid relation)
+{
+	int			timeout = LockTimeout;
+
+	LockTimeout = timeout == 0 ? LOOKUP_LOCK_TIMEOUT_MS : timeout;
+	PG_TRY();
+	{
+		LockRelationOid(relation, AccessShareLock);
+	}
+	PG_FINALLY();
+	{
+		LockTimeout = timeout;
+	}
+	PG_END_TRY();
+	return table_open(relation, NoLock);
+}
+
+/*
+ * (table, values): for each value "1" if this shard has the row that it would
+ * follow, else "0".  For whoever may insert it, as the foreign key would tell
+ * them.  The answer only chooses a shard, and the insert compares the maps.
+ */
+Datum
+quorate_sql_find_parents(PG_FUNCTION_ARGS)
+{
+	Oid			child = PG_GETARG_OID(0);
+	Rows		rows = shard_rows_of(child);
+	ArrayIterator values = array_create_iterator(PG_GETARG_ARRAYTYPE_P(1), 0, NULL);
+	MemoryContext memory = AllocSetContextCreate(CurrentMemoryContext, "quorate parents", ALLOCSET_DEFAULT_SIZES);
+	StringInfoData answer;
+	Relation	parent;
+	Oid			type;
+	Oid			input;
+	Oid			parameter;
+	FmgrInfo	reader;
+	Datum		value;
+	bool		is_null;
+
+	if (rows.follows == InvalidAttrNumber)
+		PG_RETURN_NULL();
+	if (pg_class_aclcheck(child, GetUserId(), ACL_INSERT) != ACLCHECK_OK &&
+		pg_attribute_aclcheck(child, rows.follows, GetUserId(), ACL_INSERT) != ACLCHECK_OK)
+		aclcheck_error(ACLCHECK_NO_PRIV, OBJECT_TABLE, get_rel_name(child));
+	parent = open_briefly(rows.parent);
+	type = getBaseType(column_of(parent, rows.referenced)->atttypid);
+	getTypeInputInfo(type, &input, &parameter);
+	fmgr_info(input, &reader);
+	initStringInfo(&answer);
+	while (array_iterate(values, &value, &is_null))
+	{
+		MemoryContext old = MemoryContextSwitchTo(memory);
+		ErrorSaveContext errors = {T_ErrorSaveContext};
+		bool		is_here = !is_null &&
+			InputFunctionCallSafe(&reader, TextDatumGetCString(value), parameter, -1, (Node *) &errors, &value) &&
+			rows_with(parent, rows.referenced, value, type, false) != NIL;
+
+		MemoryContextSwitchTo(old);
+		MemoryContextReset(memory);
+		appendStringInfoChar(&answer, is_here ? '1' : '0');
+		CHECK_FOR_INTERRUPTS();
+	}
+	table_close(parent, NoLock);
+	PG_RETURN_TEXT_P(cstring_to_text(answer.data));
+}

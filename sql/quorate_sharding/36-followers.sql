@@ -1,0 +1,324 @@
+/*
+ * A sharded table without a key follows a parent: each row is on the shard of the
+ * row that its foreign key names.  Whoever gives it its place names only a column,
+ * and its foreign keys decide whether that is a key.  See also
+ * extension/src/sharding/guards/followers.c.
+ */
+
+CREATE FUNCTION quorate.find_parents("table" regclass, "values" text[]) RETURNS text
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_find_parents';
+
+CREATE FUNCTION quorate.check_follower() RETURNS trigger
+LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_check_follower';
+
+CREATE FUNCTION quorate.check_followed() RETURNS trigger
+LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_check_followed';
+
+CREATE FUNCTION quorate.postpone_foreign_keys() RETURNS void
+LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_postpone_foreign_keys';
+
+-- Of a Place: its key, or the column that follows.
+CREATE FUNCTION quorate.placing_column(place jsonb) RETURNS name
+LANGUAGE SQL IMMUTABLE
+RETURN coalesce(place->>'key', place #>> '{follows,column}');
+
+CREATE FUNCTION quorate.parent_in(place jsonb) RETURNS regclass
+LANGUAGE SQL STABLE
+RETURN to_regclass(quote_ident(place #>> '{follows,schema}') || '.' || quote_ident(place #>> '{follows,table}'));
+
+CREATE FUNCTION quorate.column_number(target oid, name name) RETURNS smallint
+LANGUAGE SQL STABLE
+RETURN (SELECT a.attnum FROM pg_attribute a WHERE a.attrelid = target AND a.attname = name AND a.attnum > 0);
+
+-- The way from a row to its key: "column parent referenced" for each step, and then the key.  Null: there is none.
+-- With a side, the places of "tables" (MovedTable[]) count, or else those of a move that has begun.
+CREATE FUNCTION quorate.key_path(target oid, side text DEFAULT NULL, tables jsonb DEFAULT '[]') RETURNS text
+LANGUAGE plpgsql STABLE
+AS $$
+DECLARE
+	path text := '';
+	place jsonb;
+BEGIN
+	-- MAX_KEY_STEPS in extension/src/sharding/guards/guards.h
+	FOR step IN 0..16 LOOP
+		place := coalesce(
+			(SELECT t->side FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace, jsonb_array_elements(tables) t
+				WHERE c.oid = target AND (t->>'schema', t->>'name') = (n.nspname::text, c.relname::text)),
+			(SELECT h.places->side FROM quorate.held h WHERE h.relation = target),
+			quorate.place_of(target));
+		path := path || quorate.column_number(target, quorate.placing_column(place));
+		IF path IS NULL OR place ? 'key' THEN
+			RETURN path;
+		END IF;
+		target := quorate.parent_in(place);
+		path := path || ' ' || target || ' ' || quorate.column_number(target, (place #>> '{follows,references}')::name) || ' ';
+	END LOOP;
+	RETURN NULL;
+END
+$$;
+
+-- Whether a path begins with this foreign key.
+CREATE FUNCTION quorate.is_first_step(c pg_constraint, path text) RETURNS boolean
+LANGUAGE SQL IMMUTABLE
+RETURN cardinality(c.conkey) = 1 AND starts_with(path, c.conkey[1]::text || ' ' || c.confrelid::text || ' ' || c.confkey[1]::text || ' ');
+
+-- The enforced foreign keys from one column to sharded tables.  Those that PostgreSQL derives for a parent's partitions are left out.
+CREATE FUNCTION quorate.parents_by(target oid, number smallint)
+RETURNS TABLE (name name, parent regclass, referenced smallint, is_key boolean, is_whole boolean, is_valid boolean, key_type text)
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	SELECT c.conname, p.relation, r.number, r.number IS NOT DISTINCT FROM p.key, cardinality(c.conkey) = 1, c.convalidated, p.key_type
+	FROM pg_constraint c JOIN quorate.tables p ON p.relation = c.confrelid AND p.kind = 'sharded',
+		LATERAL (SELECT c.confkey[array_position(c.conkey, parents_by.number)]) r (number)
+	WHERE c.conrelid = target AND c.contype = 'f' AND r.number IS NOT NULL AND NOT to_jsonb(c) @> '{"conenforced": false}'
+		AND c.confrelid <> coalesce(pg_partition_root(target)::oid, target)
+		AND NOT EXISTS (SELECT FROM pg_constraint d WHERE d.oid = c.conparentid AND d.conrelid = target);
+END;
+
+-- A column that refers to a sharded table, but to no key, follows.  Only the map changes.  True: it has.
+CREATE FUNCTION quorate.place_by_parent(target regclass, must_be_empty boolean) RETURNS boolean
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	was quorate.tables := (SELECT t FROM quorate.tables t WHERE t.relation = target);
+	now quorate.tables := was;
+	number smallint := coalesce(was.key, was.follows);
+	p record;
+BEGIN
+	SELECT * INTO p FROM quorate.parents_by(target, number) b WHERE b.is_key OR b.is_whole
+	ORDER BY b.is_key DESC, b.parent IS DISTINCT FROM was.parent, b.name LIMIT 1;
+	IF NOT p.is_key THEN
+		SELECT NULL, number, p.parent, p.referenced, p.key_type INTO now.key, now.follows, now.parent, now.referenced, now.key_type;
+	ELSIF was.follows IS NULL THEN
+		RETURN false;
+	ELSIF p.is_key THEN
+		SELECT number, NULL, NULL, NULL, p.key_type INTO now.key, now.follows, now.parent, now.referenced, now.key_type;
+	ELSIF NOT EXISTS (SELECT FROM quorate.tables t JOIN pg_class c ON c.oid = t.relation WHERE t.relation = was.parent AND t.kind = 'sharded') THEN
+		now := NULL;
+	END IF;
+	IF now IS NOT DISTINCT FROM was THEN
+		RETURN false;
+	END IF;
+	IF must_be_empty AND now IS NULL AND NOT quorate.claim_table(target) THEN
+		RAISE dependent_objects_still_exist USING MESSAGE = format('%s follows this table, and has rows', target),
+			HINT = 'Drop or empty it first. Or give it another place with "quorate move".';
+	ELSIF must_be_empty THEN
+		PERFORM quorate.require_empty(target);
+	END IF;
+	DELETE FROM quorate.tables t WHERE t.relation = target;
+	INSERT INTO quorate.tables SELECT now.* WHERE now.relation IS NOT NULL;
+	RETURN true;
+END
+$$;
+
+-- For a single table that refers to sharded ones: a column that refers to a key, or else one that has the name of a
+-- parent's key, or else one that can follow.  Null: there is none.
+CREATE FUNCTION quorate.column_to_place_by(target oid) RETURNS name
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	WITH RECURSIVE above (relation, key, parent) AS (
+		SELECT p.relation, p.key, p.parent FROM pg_constraint c JOIN quorate.tables p ON p.relation = c.confrelid WHERE c.conrelid = target
+		UNION
+		SELECT p.relation, p.key, p.parent FROM above b JOIN quorate.tables p ON p.relation = b.parent),
+	-- Each table has an "id" of its own.
+	keys (name, type) AS (
+		SELECT k.attname, quorate.key_type(k.atttypid, k.attcollation)
+		FROM above b JOIN pg_attribute k ON k.attrelid = b.relation AND k.attnum = b.key
+		WHERE NOT EXISTS (SELECT FROM pg_constraint u WHERE u.conrelid = b.relation AND u.contype IN ('p', 'u') AND u.conkey = ARRAY[b.key])
+			AND lower(k.attname) <> 'id')
+	SELECT a.attname FROM pg_attribute a, quorate.key_type(a.atttypid, a.attcollation) own_type, LATERAL (
+		SELECT CASE
+			WHEN EXISTS (SELECT FROM quorate.parents_by(target, a.attnum) b WHERE b.is_key) THEN 1
+			WHEN (a.attname, own_type) IN (SELECT * FROM keys) THEN 2
+			WHEN own_type IN ('integer', 'text', 'uuid') AND EXISTS (
+				SELECT FROM quorate.parents_by(target, a.attnum) b JOIN pg_class c ON c.oid = b.parent WHERE b.is_whole AND c.relkind = 'r') THEN 3 END
+		OFFSET 0) r (rank)
+	WHERE a.attrelid = target AND a.attnum > 0 AND a.attnotnull AND NOT a.attisdropped AND a.attgenerated = '' AND r.rank IS NOT NULL
+	ORDER BY r.rank, NOT EXISTS (SELECT FROM pg_constraint c WHERE c.conrelid = target AND c.conkey = ARRAY[a.attnum] AND c.confdeltype = 'c'), a.attnum
+	LIMIT 1;
+END;
+
+-- A transaction may drop the foreign key of a following table, and add it again.
+CREATE FUNCTION quorate.without_parent(scope oid[]) RETURNS SETOF quorate.tables
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	SELECT t.* FROM quorate.tables t
+	WHERE t.relation = ANY (scope) AND t.follows IS NOT NULL AND NOT EXISTS (
+		SELECT FROM quorate.parents_by(t.relation, t.follows) b WHERE b.is_whole AND (b.parent, b.referenced) = (t.parent, t.referenced));
+END;
+
+-- After each definition.  An empty table that refers to a sharded one is placed beside it.  True: a later statement of
+-- the transaction may still mend a foreign key, so those are checked when it ends.
+CREATE FUNCTION quorate.update_followers(scope oid[]) RETURNS boolean
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	r record;
+	has_changed boolean;
+	is_unplaced boolean;
+BEGIN
+	-- Only tables that refer to each other in a circle would go on for ever.
+	FOR round IN 1..40 LOOP
+		has_changed := false;
+		is_unplaced := false;
+		FOR r IN
+			SELECT s.id, t.kind, t.follows FROM (SELECT DISTINCT unnest(scope)) s (id) LEFT JOIN quorate.tables t ON t.relation = s.id
+			WHERE t.follows IS NOT NULL OR t.kind IS DISTINCT FROM 'reference' AND EXISTS (
+				SELECT FROM pg_constraint c JOIN quorate.tables p ON p.relation = c.confrelid AND p.kind = 'sharded'
+				WHERE c.conrelid = s.id AND (t.key IS NULL OR c.conkey = ARRAY[t.key] AND c.confkey[1] IS DISTINCT FROM p.key))
+			ORDER BY s.id::regclass::text
+		LOOP
+			IF r.kind = 'sharded' THEN
+				has_changed := quorate.place_by_parent(r.id, true) OR has_changed;
+			ELSIF EXISTS (SELECT FROM pg_inherits i WHERE i.inhrelid = r.id)
+				OR NOT EXISTS (SELECT FROM quorate.user_relation(r.id) u WHERE u.schema NOT IN (SELECT s.schema FROM quorate.schemas s)) THEN
+				CONTINUE;
+			ELSIF quorate.column_to_place_by(r.id) IS NULL THEN
+				is_unplaced := is_unplaced OR quorate.claim_table(r.id);
+			ELSIF quorate.claim_table(r.id) THEN
+				PERFORM quorate.set_kind(r.id, 'sharded', quorate.column_to_place_by(r.id));
+				has_changed := true;
+			ELSE
+				-- Now, because the shards that lack its rows would place it.
+				PERFORM quorate.check_foreign_keys(ARRAY[r.id]);
+			END IF;
+		END LOOP;
+		EXIT WHEN NOT has_changed;
+		PERFORM quorate.update_guards(scope);
+	END LOOP;
+	RETURN is_unplaced OR EXISTS (SELECT FROM quorate.without_parent(scope));
+END
+$$;
+
+-- These tables, those that follow them, and those that refer to a follower.  The ways to their keys may have changed.
+CREATE FUNCTION quorate.with_followers(scope oid[]) RETURNS oid[]
+LANGUAGE SQL STABLE
+RETURN scope || ARRAY(
+	WITH RECURSIVE followers (id) AS (
+		SELECT t.relation::oid FROM quorate.tables t WHERE t.parent = ANY (scope)
+		UNION
+		SELECT t.relation::oid FROM quorate.tables t WHERE t.relation = ANY (scope) AND t.follows IS NOT NULL
+		UNION
+		SELECT t.relation::oid FROM followers f, LATERAL (SELECT t.relation FROM quorate.tables t WHERE t.parent = f.id OFFSET 0) t)
+	SELECT f.id FROM followers f
+	UNION
+	SELECT c.conrelid FROM followers f, LATERAL (
+		SELECT c.conrelid FROM pg_depend d JOIN pg_constraint c ON c.oid = d.objid
+		WHERE (d.refclassid, d.refobjid, d.classid) = ('pg_class'::regclass, f.id, 'pg_constraint'::regclass) AND c.confrelid = f.id OFFSET 0) c);
+
+CREATE FUNCTION quorate.follower_obstacles(scope oid[]) RETURNS SETOF quorate.obstacle
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	SELECT '42P16', format(w.message, t.relation, t.parent), NULL, w.hint
+	FROM quorate.tables t JOIN pg_attribute a ON a.attrelid = t.relation AND a.attnum = t.follows
+	JOIN pg_attribute r ON r.attrelid = t.parent AND r.attnum = t.referenced, LATERAL (
+		SELECT 'the sharded table %s would have no valid key',
+			'It follows a parent. The column for that is NOT NULL and not generated. Like the one that it refers to, it has an integer type, uuid, '
+				'or text or varchar with a deterministic collation.'
+		WHERE (a.attnotnull AND NOT a.attisdropped AND a.attgenerated = '' AND r.attgenerated = ''
+			AND quorate.key_type(a.atttypid, a.attcollation) = quorate.key_type(r.atttypid, r.attcollation)
+			AND quorate.key_type(a.atttypid, a.attcollation) IN ('integer', 'text', 'uuid')) IS NOT TRUE
+		UNION ALL
+		SELECT '%s cannot follow the partitioned table %s', 'Give it a column with the key of that table.'
+		FROM pg_class c WHERE c.oid = t.parent AND c.relkind <> 'r'
+		UNION ALL
+		SELECT '%s follows %s, and its parents lead to no key', 'One of the first 16 must be sharded by a column that follows no other table.'
+		WHERE NOT a.attisdropped AND NOT r.attisdropped AND quorate.key_path(t.relation) IS NULL) w (message, hint)
+	WHERE t.relation = ANY (scope);
+END;
+
+-- A row with another key has taken the place of a parent.
+CREATE FUNCTION quorate.check_not_followed(target oid, number smallint, value text) RETURNS void
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	r record;
+	is_followed boolean;
+BEGIN
+	FOR r IN
+		SELECT c.conname, c.conrelid::regclass AS child, f.relname AS child_name, f.relkind, f.relnamespace::regnamespace AS schema,
+			p.relname AS parent_name, a.attname, quorate.key_type(a.atttypid, a.attcollation) AS type
+		FROM pg_constraint c JOIN pg_class f ON f.oid = c.conrelid JOIN pg_class p ON p.oid = target
+		JOIN pg_attribute a ON a.attrelid = c.conrelid AND a.attnum = c.conkey[1]
+		WHERE c.confrelid = target AND c.confkey = ARRAY[number] AND f.relkind = 'r'
+			AND EXISTS (SELECT FROM quorate.keys_of(c.conrelid) k WHERE quorate.is_first_step(c, k.path))
+	LOOP
+		EXECUTE format('SELECT EXISTS (SELECT FROM ONLY %s WHERE %I = %L::%s)', r.child, r.attname, value, replace(r.type, 'integer', 'int8'))
+		INTO is_followed;
+		IF is_followed THEN
+			RAISE foreign_key_violation
+			USING MESSAGE = format('update or delete on table "%s" violates foreign key constraint "%s" on table "%s"', r.parent_name, r.conname, r.child_name),
+				DETAIL = format('Key is still referenced from table "%s".', r.child_name),
+				HINT = 'In a sharded database, no row with another key can take the place of a row that others follow.',
+				SCHEMA = r.schema, TABLE = r.child_name, CONSTRAINT = r.conname;
+		END IF;
+	END LOOP;
+END
+$$;
+
+/*
+ * Moves
+ */
+
+-- "tables": MovedTable[], whose new places have keys.  It finds those that follow instead, and adds the tables that follow
+-- them now: those go where their parents go.  A table whose rows stay where they are is left out.  It changes nothing.
+CREATE FUNCTION quorate.plan_followers(tables jsonb) RETURNS jsonb
+LANGUAGE plpgsql SET jit = off
+AS $$
+DECLARE
+	ids oid[] := ARRAY(SELECT format('%I.%I', t->>'schema', t->>'name')::regclass::oid FROM jsonb_array_elements(tables) t);
+	r record;
+	done integer := 0;
+BEGIN
+	WHILE done < cardinality(ids) LOOP
+		FOR r IN
+			SELECT u.oid, u.nspname, u.relname, u.relkind, quorate.place_of(u.oid) AS place
+			FROM quorate.tables t, quorate.user_relation(t.relation) u WHERE t.parent = ids[done + 1] AND t.relation <> ALL (ids) ORDER BY 2, 3
+		LOOP
+			ids := ids || r.oid;
+			tables := tables || jsonb_build_object('schema', r.nspname, 'name', r.relname, 'isLeaf', r.relkind = 'r', 'old', r.place, 'new',
+				CASE WHEN tables->done->'new' ? 'key'
+					THEN quorate.wished_place(r.oid, jsonb_build_object('key', quorate.placing_column(r.place))) ELSE tables->done->'new' END);
+		END LOOP;
+		done := done + 1;
+	END LOOP;
+	PERFORM quorate.set_table_place(id, tables->(n::integer - 1)->'new') FROM unnest(ids) WITH ORDINALITY u (id, n);
+	FOR round IN 1..40 LOOP
+		EXIT WHEN (SELECT bool_or(quorate.place_by_parent(t.relation, false)) FROM quorate.tables t WHERE t.relation = ANY (ids) AND t.kind = 'sharded') IS NOT TRUE;
+	END LOOP;
+	WITH RECURSIVE planned AS MATERIALIZED (
+		SELECT u.n, u.id, CASE WHEN p ? 'follows' THEN t || jsonb_build_object('new', p) ELSE t END AS moved, quorate.parent_in(p)::oid AS parent
+		FROM unnest(ids) WITH ORDINALITY u (id, n), quorate.place_of(u.id) p, LATERAL (SELECT tables->(u.n::integer - 1)) e (t)),
+	changed (id) AS (
+		SELECT p.id FROM planned p WHERE p.moved->'old' <> p.moved->'new'
+		UNION
+		SELECT p.id FROM changed c JOIN planned p ON p.parent = c.id)
+	SELECT coalesce(jsonb_agg(p.moved ORDER BY p.n), '[]') INTO tables FROM planned p WHERE p.id IN (SELECT c.id FROM changed c);
+	RAISE assert_failure;
+EXCEPTION WHEN assert_failure THEN
+	RETURN tables;
+END
+$$;
+
+-- "tables": MovedTable[].  A stream reads a follower's parent, and keeps the rows whose parent it has brought to the target.
+CREATE FUNCTION quorate.following_obstacles(tables jsonb) RETURNS SETOF quorate.obstacle
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	WITH moved AS MATERIALIZED (SELECT format('%I.%I', t->>'schema', t->>'name')::regclass AS id, t AS places FROM jsonb_array_elements(tables) t)
+	SELECT DISTINCT '55000', format('cannot move %s, which follows %s', m.id, s.parent), w.why, w.hint
+	FROM moved m CROSS JOIN LATERAL (
+		SELECT v.side, v.other, quorate.parent_in(m.places->v.side) FROM (VALUES ('old', 'new'), ('new', 'old')) v (side, other)
+		WHERE m.places->v.side ? 'follows') s (side, other, parent)
+	LEFT JOIN moved p ON p.id = s.parent, LATERAL (
+		SELECT 'They have different owners.', 'Give them one owner until the workflow has ended.'
+		FROM pg_class c, pg_class d WHERE (c.oid, d.oid) = (m.id, p.id) AND c.relowner <> d.relowner
+		UNION ALL
+		SELECT 'On one side that is a reference table, which is read at home, and this table has rows elsewhere.', 'Move this table home first.'
+		FROM quorate.shard h
+		WHERE p.places->s.other->>'kind' = 'reference' AND m.places->s.other->>'kind' <> 'reference' AND m.places->s.other->>'shard' IS DISTINCT FROM h.home
+		UNION ALL
+		SELECT 'Its foreign key is not valid, so a row may have no parent.', format('Run ALTER TABLE %s VALIDATE CONSTRAINT %I.', m.id, min(c.conname::text))
+		FROM pg_constraint c
+		WHERE (c.conrelid, c.confrelid) = (m.id, s.parent) AND c.conkey = ARRAY[quorate.column_number(m.id, quorate.placing_column(m.places->s.side))]
+		HAVING NOT bool_or(c.convalidated)) w (why, hint);
+END;
