@@ -20,7 +20,6 @@ class Order < ActiveRecord::Base
   belongs_to :tier
   has_many :items, dependent: :destroy
   has_many :remarks
-  has_and_belongs_to_many :coupons
   accepts_nested_attributes_for :items
 end
 
@@ -145,12 +144,13 @@ once(:add_join_table) do
     create_table(:coupons) { |t| t.references(:shop, null: false, foreign_key: true) && t.string(:code) }
     create_join_table(:coupons, :orders, column_options: { foreign_key: true })
   end
+  Order.has_and_belongs_to_many :coupons
   first_orders.map { |order| (order.coupons << Coupon.create!(shop_id: order.shop_id, code: order.number)).reload.map(&:code) }
 end
 
 once(:add_unique_index_concurrently) do
   ActiveRecord::Base.connection.add_index :coupons, :code, unique: true, algorithm: :concurrently
-  first_orders.map { |order| outcome { Coupon.create!(shop_id: order.shop_id, code: "a1").code } }
+  first_orders.map { |order| outcome { Coupon.create!(shop_id: order.shop_id, code: "twice").code } }
 end
 
 once(:schema) { ActiveRecord::SchemaDumper.dump(ActiveRecord::Base.connection, StringIO.new).string.lines.grep_v(/enable_extension/) }

@@ -41,7 +41,7 @@ def migrate(*operations, runs=True):
     migration = migrations.Migration("next", "shop")
     migration.operations = list(operations)
     if runs:
-        with connection.schema_editor() as editor:
+        with transaction.atomic(), connection.schema_editor(atomic=False) as editor:
             state = migration.apply(state.clone(), editor)
     else:
         state = migration.mutate_state(state)

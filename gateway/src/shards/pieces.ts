@@ -98,7 +98,7 @@ export const misunderstood = failure({
   hint: "Repeat it. If it fails again, see that all shards have the same version of Quorate and the same settings.",
 });
 
-type Listener = Pick<Reply, "context" | "hear"> & Partial<Pick<Reply, "rowsFrom">>;
+type Listener = Pick<Reply, "context" | "hear"> & Partial<Pick<Reply, "hasRowsFrom">>;
 
 export class Round {
   readonly #reply: Listener;
@@ -116,7 +116,7 @@ export class Round {
   ) {
     reply.context.checkCancel();
     this.#reply = reply;
-    reply.rowsFrom = shardSessions[0]?.shard;
+    reply.hasRowsFrom?.(shardSessions[0]?.shard);
     this.#streams = shardSessions.map((shardSession) => ({
       shardSession,
       request: requestFor(shardSession),
@@ -159,7 +159,7 @@ export class Round {
       stream.outcome = { kind: kind as Outcome["kind"], shape, rounds: Number(rounds) };
     } else {
       if (stream !== this.#streams[0]) {
-        this.#reply.rowsFrom = stream.shardSession.shard;
+        this.#reply.hasRowsFrom?.(stream.shardSession.shard);
       }
       stream.rows.push(message);
       stream.bytes += message.length;

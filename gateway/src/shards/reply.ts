@@ -35,8 +35,7 @@ async function requestInParts(
 export class Reply {
   readonly context: Context;
   readonly work: Work;
-  /** Of a statement in pieces: the last shard that has sent rows, or else the gatherer. */
-  rowsFrom: ShardName | undefined;
+  #rowsFrom: ShardName | undefined;
   #owesBind: boolean;
   #owesDescription: boolean;
   #rows = 0;
@@ -46,6 +45,15 @@ export class Reply {
     this.work = work;
     this.#owesBind = work.binding?.binds ?? false;
     this.#owesDescription = work.binding?.describes ?? true;
+  }
+
+  /** Of a statement in pieces: the last shard that has sent rows, or else the gatherer. */
+  get rowsFrom(): ShardName | undefined {
+    return this.#rowsFrom;
+  }
+
+  hasRowsFrom(shard: ShardName | undefined): void {
+    this.#rowsFrom = shard;
   }
 
   /** `own`: as the client's own portal, which may be read in parts. Else it runs to its end. */

@@ -48,7 +48,6 @@ export class RoundTrip implements Taker {
   #sought: Sought | undefined;
   /** The answer so far, while it is unknown whether the row is there. */
   #withheld: Buffer[] | undefined;
-  #hasMissed = false;
 
   constructor(
     owner: RoundTripOwner,
@@ -85,8 +84,9 @@ export class RoundTrip implements Taker {
     return this.#sought;
   }
 
+  /** Once it is done. */
   get hasMissed(): boolean {
-    return this.#hasMissed;
+    return this.#withheld !== undefined;
   }
 
   /** The answer is the client's after all. */
@@ -113,12 +113,10 @@ export class RoundTrip implements Taker {
       if (next > end) {
         break;
       }
-      if (this.#withheld !== undefined && (type === be.dataRow || type === be.commandComplete)) {
-        this.#hasMissed = isMiss(bytes, at, next);
-        if (!this.#hasMissed) {
-          catalog.rowShards.set((this.#sought as Sought).row, shardSession.shard);
-          this.#release();
-        }
+      const isResult = type === be.dataRow || type === be.commandComplete;
+      if (this.#withheld !== undefined && isResult && !isMiss(bytes, at, next)) {
+        catalog.rowShards.set((this.#sought as Sought).row, shardSession.shard);
+        this.#release();
       }
       if (type === be.commandComplete && (purpose === "join" || purpose === "commit")) {
         this.#committed = bytes[at + 5] === 0x43;
