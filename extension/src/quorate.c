@@ -29,6 +29,7 @@
 #include "clients/clients.h"
 #include "logins/logins.h"
 #include "quorum/quorum.h"
+#include "sharding/ddl/ddl.h"
 #include "sharding/executor/executor.h"
 #include "sharding/guards/guards.h"
 #include "sharding/planner/planner.h"
@@ -188,6 +189,9 @@ _PG_init(void)
 	shard_install_staging();
 	shard_install_functions();
 	shard_install_probes();
+	shard_install_blocks();
+	shard_install_relays();
+	shard_install_changes();
 	quorate_install_act_as();
 	quorum_routine = &routine;
 

@@ -28,7 +28,7 @@ test("a dry run lists all obstacles at once", async (t) => {
     create table users (id int primary key); create table log (what text); create unlogged table drafts (org int not null);
     create table docs (id int primary key, org int not null, slug text unique, exclude (slug with =), author int references users);
     create table tags (org int); create table keyless (id int);
-    ${trigger("logged", "docs", "insert into log values (new.slug)")}; ${trigger("told", "docs", "notify docs")}`);
+    ${trigger("logged", "docs", "insert into log values (new.slug) on conflict do nothing")}; ${trigger("told", "docs", "perform pg_advisory_xact_lock(1)")}`);
   await shards.onEach("select quorate.unguarded('create publication feed for table public.docs')");
   const byOrg = { key: "org" };
   const found = await dryRun({ docs: byOrg, drafts: byOrg, tags: byOrg, keyless: byOrg });
@@ -41,7 +41,7 @@ test("a dry run lists all obstacles at once", async (t) => {
     /docs_slug_excl .* must contain its key/,
     /foreign key "docs_author_fkey"/,
     /trigger "logged" on public.docs would use public.log, which is only on shard s1/,
-    /trigger "told" on public.docs would call pg_notify away from home/,
+    /trigger "told" on public.docs would call pg_advisory_xact_lock away from home/,
   ]);
   await shards.onEach("select quorate.unguarded('drop publication feed')");
 });
@@ -68,10 +68,10 @@ test("it refuses a trigger exactly if the shards would", async (t) => {
     "perform helper()",
     "IF NOT EXISTS (TABLE Settings) THEN NULL; END IF",
     "update settings set n = 1",
+    "insert into settings values (1) returning n into new.settings",
     "update totals set totals = totals + 1 where k = new.k",
     "perform from totals",
     "perform pg_advisory_xact_lock(1)",
-    "perform pg_catalog.pg_notify('a', 'b')",
     "execute 'truncate ' || 'settings'",
   ];
   for (const [at, body] of bodies.entries()) {
@@ -94,6 +94,8 @@ test("it knows the other refusals of a trigger", async (t) => {
     ${trigger("probe", "items", "null")}; create trigger probe before insert on placed for each row execute function probe()`);
   const passing = [
     "perform from rates for share",
+    "insert into settings values (new.k)",
+    "perform pg_catalog.pg_notify('a', 'b'); notify a",
     "create temp table if not exists scratch (n int) on commit drop",
     "if new.k = 0 then new.settings := new.k; end if",
   ];
@@ -445,7 +447,7 @@ test("a reshard is checked, too", async (t) => {
   t.match(await check(null), { length: 2, 0: /publication "feed"/ });
   await home.query("rollback");
 
-  await app.query(trigger("audited", "totals", "insert into log values ('x')"));
+  await app.query(trigger("audited", "totals", "delete from log"));
   t.same(await check(null), [], "what fails already is no obstacle");
   await home.query("begin; update quorate.shards set low = null where name = 's2'");
   t.same([await check("s1"), await check(null, ["audited"])], [[], []]);

@@ -18,7 +18,7 @@ const schema = `
     'begin return (select count(*) from orders); exception when others then return 0; end';
   create function folded() returns bigint immutable language plpgsql as 'begin return report(); end';
   create function note() returns trigger language plpgsql as
-    $$ begin ${ignoring("insert into log values (tg_op)")}; return null; end $$;
+    $$ begin ${ignoring("update log set what = tg_op")}; return null; end $$;
   create trigger note after insert on orders for each row when (new.note = 'now') execute function note();
   create constraint trigger later after insert on orders initially deferred
     for each row when (new.note = 'later') execute function note();
@@ -45,7 +45,7 @@ test("functions and blocks on a shard", async (t) => {
       [`set local debug_parallel_query = on; ${block(ignoring("perform total()"))}`, "QR012"],
       [block(ignoring("delete from countries")), "0A000"],
       [block(ignoring("create table t ()")), "0A000"],
-      [block(ignoring("notify a")), "QR011"],
+      [block(ignoring("listen a")), "QR011"],
       [block(ignoring(insert(keyOn.s1))), "23514"],
       [forAll(block(ignoring("alter table orders add exclude (note with =)"))), "42P16"],
       [block(ignoring("set local quorate.map = '1.1'; perform from countries")), "42501"],

@@ -84,7 +84,7 @@ export type ShardMap = {
   readonly schemas: ReadonlyMap<string, Schema>;
 };
 
-/** Writers of reference tables take turns by this lock, and so does whoever adds a shard. Its number is "quor" in ASCII. */
+/** Writers of reference tables share this lock. Whoever adds a shard takes it alone. Its number is "quor" in ASCII. */
 export const referenceLockSql = "SELECT pg_catalog.pg_advisory_xact_lock(1903521650, 1)";
 
 /** For a new group: the same share for each shard. */

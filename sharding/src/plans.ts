@@ -32,6 +32,8 @@ export type FixedPlan =
       readonly changes: "definitions" | "rows";
       /** A function writes them, which is declared to do the same on all shards. */
       readonly calls?: true;
+      /** A DO block that only home can run. `works`: it may write rows. `namesCopies`: also those of reference tables. */
+      readonly block?: { readonly works: boolean; readonly namesCopies: boolean };
     }
   /** On one shard after the other, because it refuses transactions. */
   | { readonly kind: "steps" }
@@ -51,11 +53,12 @@ export type FixedPlan =
 
 /**
  * INSERT in two steps. "values": the first one computes the keys of VALUES. "query": it computes whole rows.
+ * "changes": one shard runs an UPDATE or DELETE of a reference table, and the others get its rows.
  * `refusal`: what to say if a default can't be computed first.
  */
 export type Computed = {
   readonly kind: "computed";
-  readonly form: "values" | "query";
+  readonly form: "values" | "query" | "changes";
   readonly refusal: Refusal;
 };
 
@@ -144,8 +147,9 @@ export function describePlan({ byId, ...plan }: ShardPlan): string {
   switch (plan.kind) {
     case "place":
       return `at ${plan.at}`;
-    case "any":
     case "everywhere":
+      return plan.block === undefined ? plan.kind : "everywhere, led by home";
+    case "any":
     case "steps":
     case "session":
       return plan.kind;
@@ -157,7 +161,7 @@ export function describePlan({ byId, ...plan }: ShardPlan): string {
       return `lines${byParent ?? ""}${filled.length > 0 ? ` filled with ${filled.join(", ")}` : ""}`;
     }
     case "computed":
-      return `${plan.form === "values" ? "keys" : "rows"} from (${describePlan(plan.source)})`;
+      return `${{ values: "keys", query: "rows", changes: "changes" }[plan.form]} from (${describePlan(plan.source)})`;
     case "filled":
       return `${plan.defines ? "everywhere, " : ""}filled from (${describePlan(plan.source)})`;
     case "all lines":

@@ -44,6 +44,10 @@ LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_setval';
 CREATE FUNCTION quorate.checked_setval(regclass, bigint, boolean) RETURNS bigint
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_setval';
 
+-- In the place of a function's pg_notify().
+CREATE FUNCTION quorate.notify_listeners(channel text, payload text) RETURNS void
+LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_notify';
+
 CREATE FUNCTION quorate.wanted_blocks(OUT sequence text, OUT count integer) RETURNS SETOF record
 LANGUAGE C STRICT ROWS 10 AS 'MODULE_PATHNAME', 'quorate_sql_wanted_blocks';
 

@@ -133,6 +133,7 @@ $$;
 --   draw       the same for nextval
 --   temporary  it makes a temporary table or view that outlasts the transaction
 --   alone      it uses "detail", which a function can't that runs on all shards
+--   awaits     it inserts into "name", and needs an answer
 --   role       it sets the role
 --   assign     it gives the column "name" of NEW a value
 --   type       it may cast a value to "name", or declare a variable of that type
@@ -153,6 +154,9 @@ BEGIN ATOMIC
 	FROM lines l, regexp_matches(l.bare, ' create (?:or replace |global |local )*temp(?:orary)? (?:recursive )?(?:table|view)( [^;]*)', 'g') m
 	UNION ALL
 	SELECT 'alone', NULL, upper(m[1]) FROM lines l, regexp_matches(l.bare, l.start || '(commit|rollback) (?=;|and )', 'g') m
+	UNION ALL
+	SELECT 'awaits', m[1], NULL
+	FROM lines l, regexp_matches(l.bare, replace(' insert into (ID(?:[.]ID)*) [^;]*(?:returning|on conflict) ', 'ID', l.id), 'g') m
 	UNION ALL
 	SELECT 'role', NULL, NULL FROM lines l
 	WHERE l.bare ~ (l.start || 'set (local |session )?(role|session authorization) ') OR l.whole ~ $r$set_config \( '?role\M$r$
@@ -380,7 +384,10 @@ LANGUAGE SQL STABLE SET jit = off
 BEGIN ATOMIC
 	WITH RECURSIVE entries AS MATERIALIZED (
 		SELECT row_number() OVER () AS id, e.*, EXISTS (SELECT FROM quorate.functions f WHERE f.function = e.function) AS is_declared,
-			CASE e.kind WHEN 'sharded' THEN keys_at ELSE e.place END AS runs_at
+			CASE e.kind WHEN 'sharded' THEN keys_at ELSE e.place END AS runs_at,
+			-- Its notifications and its inserts into single tables reach their shard.
+			(e.role = 'trigger' OR (e.role = 'function' AND e.kind <> 'reference'))
+				AND NOT EXISTS (SELECT FROM pg_trigger g WHERE g.tgrelid = e.owner AND g.tgfoid = e.function AND g.tgdeferrable) AS relays
 		FROM quorate.code_entries() e),
 	-- A view uses what its query does, and so does the refresh of a materialized one.
 	uses AS MATERIALIZED (
@@ -437,6 +444,8 @@ BEGIN ATOMIC
 				AND e.key_type = t.key_type AND strpos(' ' || r.name || ' ', ' ' || t.key_name || ' ') = 0 THEN
 				CASE WHEN r.holder IN (SELECT f.function FROM quorate.functions f) THEN 'no key' ELSE 'no key in helper' END END
 			WHEN r.act = 'unknown' THEN CASE WHEN e.role = 'trigger' AND e.runs_at IS DISTINCT FROM h.home THEN 'unknown' END
+			WHEN e.relays AND ((r.act, r.name) = ('home', 'pg_notify') OR (r.act, t.kind) = ('insert', 'single')) THEN NULL
+			WHEN r.act = 'awaits' AND t.kind <> 'single' THEN NULL
 			WHEN r.act = 'home' THEN CASE WHEN e.runs_at IS DISTINCT FROM h.home AND (e.kind <> 'reference' OR r.name !~ 'advisory') THEN 'home' END
 			WHEN r.act = 'varies' THEN CASE WHEN e.kind = 'reference' AND e.role <> 'event' THEN 'varies' END
 			WHEN r.act = 'set' THEN CASE WHEN keys_at IS NULL AND r.name IN (t.key_name, format('"%s"', t.key_name)) THEN 'set' END

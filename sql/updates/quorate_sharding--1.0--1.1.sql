@@ -180,6 +180,9 @@ RETURN (
 		'schemas', (SELECT jsonb_agg(nspname ORDER BY nspname) FROM pg_namespace WHERE nspname !~ '^pg_(toast|temp)'))
 	FROM quorate.shard s);
 
+CREATE FUNCTION quorate.notify_listeners(channel text, payload text) RETURNS void
+LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_notify';
+
 -- A trigger takes the place of the constraint of a sharded table.
 CREATE VIEW quorate.wanted_guards AS
 	SELECT t.relation::oid, t.key FROM quorate.tables t
@@ -777,7 +780,7 @@ DECLARE
 		'check_hidden_queries', 'check_resharded_tables', 'definitions_of', 'other_definitions', 'users_of',
 		'change_number', 'describe_relations', 'reset_described', 'check_changes', 'check_definitions',
 		'wanted_guards', 'refuse_row', 'guards', 'guard_constraints', 'copied_guards', 'hide_trigger', 'drop_guards', 'update_guards',
-		'changed_defaults', 'convert_table', 'unconverted_tables',
+		'notify_listeners', 'changed_defaults', 'convert_table', 'unconverted_tables',
 		'check_changed_foreign_keys', 'quick_digest', 'map_since', 'check_places'];
 	r record;
 BEGIN
@@ -796,7 +799,7 @@ BEGIN
 END
 $$;
 
-GRANT EXECUTE ON FUNCTION quorate.quick_digest, quorate.map_since TO PUBLIC;
+GRANT EXECUTE ON FUNCTION quorate.quick_digest, quorate.map_since, quorate.notify_listeners TO PUBLIC;
 
 -- All obstacles of a move at once, declarations that can be taken back, and transactions that change their shard.
 
@@ -1964,6 +1967,9 @@ BEGIN ATOMIC
 	UNION ALL
 	SELECT 'alone', NULL, upper(m[1]) FROM lines l, regexp_matches(l.bare, l.start || '(commit|rollback) (?=;|and )', 'g') m
 	UNION ALL
+	SELECT 'awaits', m[1], NULL
+	FROM lines l, regexp_matches(l.bare, replace(' insert into (ID(?:[.]ID)*) [^;]*(?:returning|on conflict) ', 'ID', l.id), 'g') m
+	UNION ALL
 	SELECT 'role', NULL, NULL FROM lines l
 	WHERE l.bare ~ (l.start || 'set (local |session )?(role|session authorization) ') OR l.whole ~ $r$set_config \( '?role\M$r$
 	UNION ALL
@@ -2174,7 +2180,10 @@ LANGUAGE SQL STABLE SET jit = off
 BEGIN ATOMIC
 	WITH RECURSIVE entries AS MATERIALIZED (
 		SELECT row_number() OVER () AS id, e.*, EXISTS (SELECT FROM quorate.functions f WHERE f.function = e.function) AS is_declared,
-			CASE e.kind WHEN 'sharded' THEN keys_at ELSE e.place END AS runs_at
+			CASE e.kind WHEN 'sharded' THEN keys_at ELSE e.place END AS runs_at,
+			-- Its notifications and its inserts into single tables reach their shard.
+			(e.role = 'trigger' OR (e.role = 'function' AND e.kind <> 'reference'))
+				AND NOT EXISTS (SELECT FROM pg_trigger g WHERE g.tgrelid = e.owner AND g.tgfoid = e.function AND g.tgdeferrable) AS relays
 		FROM quorate.code_entries() e),
 	-- A view uses what its query does, and so does the refresh of a materialized one.
 	uses AS MATERIALIZED (
@@ -2231,6 +2240,8 @@ BEGIN ATOMIC
 				AND e.key_type = t.key_type AND strpos(' ' || r.name || ' ', ' ' || t.key_name || ' ') = 0 THEN
 				CASE WHEN r.holder IN (SELECT f.function FROM quorate.functions f) THEN 'no key' ELSE 'no key in helper' END END
 			WHEN r.act = 'unknown' THEN CASE WHEN e.role = 'trigger' AND e.runs_at IS DISTINCT FROM h.home THEN 'unknown' END
+			WHEN e.relays AND ((r.act, r.name) = ('home', 'pg_notify') OR (r.act, t.kind) = ('insert', 'single')) THEN NULL
+			WHEN r.act = 'awaits' AND t.kind <> 'single' THEN NULL
 			WHEN r.act = 'home' THEN CASE WHEN e.runs_at IS DISTINCT FROM h.home AND (e.kind <> 'reference' OR r.name !~ 'advisory') THEN 'home' END
 			WHEN r.act = 'varies' THEN CASE WHEN e.kind = 'reference' AND e.role <> 'event' THEN 'varies' END
 			WHEN r.act = 'set' THEN CASE WHEN keys_at IS NULL AND r.name IN (t.key_name, format('"%s"', t.key_name)) THEN 'set' END

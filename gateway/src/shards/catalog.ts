@@ -26,6 +26,8 @@ type Reading = { readonly now: Promise<void>; next?: Promise<void> };
 
 export class Catalog {
   readonly rowShards = new RowShards();
+  /** Subjects of statements that have needed a transaction with this map, see relays.ts. */
+  readonly relaying = new Set<string>();
   readonly #transport: Transport;
   #map: LoadedMap | undefined;
   #oid: string | undefined;
@@ -82,6 +84,10 @@ export class Catalog {
     }
   }
 
+  noteRelaying(subject: string): void {
+    void (subject !== "" && this.relaying.size < maxScopes && this.relaying.add(subject));
+  }
+
   /** Nobody waits for it. While home is away, the map stays. */
   poll(pool: Pool): void {
     if (this.#transport.nowMs() - this.#askedAtMs > askEveryMs && !this.#readings.has(pool)) {
@@ -118,6 +124,7 @@ export class Catalog {
     if (!same) {
       this.#map = map;
       this.#oid = oid;
+      this.relaying.clear();
       this.#scopes = new Map();
     }
     this.#taken = number;

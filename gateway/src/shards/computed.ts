@@ -33,7 +33,8 @@ import { findParents } from "./parents.ts";
 import type { Reply } from "./reply.ts";
 import { homeHasDrawn, shardsDrawFrom } from "./rising-ids.ts";
 import type { Row, ShardSession } from "./shard-session.ts";
-import { draw, lockReferences, type Routed, runEverywhere, runPieces } from "./spread.ts";
+import { lockReferences, writeReferences } from "./references.ts";
+import { draw, type Routed, runPieces } from "./spread.ts";
 import { as, planned } from "./statements.ts";
 import { guardsFor } from "./transactions.ts";
 
@@ -252,6 +253,6 @@ async function runDeal(reply: Reply, deal: Deal, onAll: boolean, routed: Routed)
     request(text, parameters, routed.values?.results ?? [], describes),
   );
   return onAll
-    ? runEverywhere(reply, "rows", routed, { request: requests[0] })
+    ? writeReferences(reply, routed, { request: requests[0] })
     : runPieces(reply, deal, requests, routed);
 }

@@ -7,16 +7,20 @@ import type { ShardName } from "@quorate/sharding";
 import type { Context } from "./context.ts";
 import { inOrder } from "./copy.ts";
 import { failure } from "./messages.ts";
+import { relay } from "./relays.ts";
 import type { Transaction } from "./transaction.ts";
 import { guardsFor } from "./transactions.ts";
 
 /** After a statement of the client, before it hears that the statement is done. */
-export async function runErrands({ transactions, names }: Context): Promise<void> {
+export async function runErrands(context: Context): Promise<void> {
+  const { transactions, names } = context;
   const transaction = transactions.current;
   if (transaction?.phase !== "open") {
     return;
   }
-  for (const { kind, from, sql } of transaction.reports.takeErrands()) {
+  const { errands, relays } = transaction.reports.takeErrands();
+  await relay(context, relays);
+  for (const { kind, from, sql } of errands) {
     if (kind === "set") {
       for (const shardSession of [...transaction.members.keys()].filter(({ shard }) => shard !== from)) {
         await shardSession.ask(sql);

@@ -22,7 +22,8 @@ import { CopyDealer, dataFailure, earliest, partsFor, tableOf } from "./copy-dea
 import { copyDone, Failure, failure } from "./messages.ts";
 import type { Reply } from "./reply.ts";
 import { homeHasDrawn } from "./rising-ids.ts";
-import { draw, lockReferences, type Routed } from "./spread.ts";
+import { lockReferences } from "./references.ts";
+import { draw, type Routed } from "./spread.ts";
 import { everywhere } from "./transactions.ts";
 
 type Filled = Extract<Route, { kind: "filled lines" }>;

@@ -20,7 +20,7 @@ export async function runFilled(
   const atHome = async (): Promise<Instead | undefined> =>
     gathering && { text: await stageFor(reply, gathering, shardSessions.home, text, routed) };
   const end = defines
-    ? await runEverywhere(reply, "definitions", routed, { atHome })
+    ? await runEverywhere(reply, routed, atHome)
     : await reply.run(home, reply.request(false, await atHome()));
   if (!defines && planned(statement, routed.scope).runsCode) {
     transaction.ranCode(home);

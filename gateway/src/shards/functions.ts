@@ -7,6 +7,7 @@ import type { Parameter } from "@quorate/sharding";
 import { int32Bytes, syncBytes } from "@quorate/wire/build.ts";
 import { txIdle } from "@quorate/wire/codec.ts";
 import { settingsOf } from "../session/settings.ts";
+import { answerBlock } from "./blocks.ts";
 import type { Context } from "./context.ts";
 import { inOrder } from "./copy.ts";
 import { asFailure, cancelled, failure, unsupported } from "./messages.ts";
@@ -157,7 +158,10 @@ export async function answerFunction(
       bytes: value === "null" ? null : Buffer.from(value, "hex"),
     };
   });
-  const answer = await answerTo(context, asker, words, parameters, failed).catch(asAnswer);
+  const answer = await (words[0] === "block"
+    ? answerBlock(context, parameters.map(({ bytes }) => bytes?.toString() ?? ""), failed)
+    : answerTo(context, asker, words, parameters, failed)
+  ).catch(asAnswer);
   try {
     const { spec } = context.shardSessions;
     const guards = { ...guardsFor(context.names.map.version), ...onLeader, statement_timeout: "0" };

@@ -4,6 +4,8 @@ import { failure } from "./messages.ts";
 
 export type Errand = { readonly kind: "set" | "lock"; readonly from: ShardName; readonly sql: string };
 
+export type Relay = { readonly from: ShardName; readonly to: ShardName; readonly parcels: string };
+
 /** Of the errands of one statement. */
 const maxCharacters = 32 * 1024 * 1024;
 
@@ -13,12 +15,24 @@ const locksTooMuch = failure({
   hint: "Lock the whole table with LOCK TABLE.",
 });
 
+const relaysTooMuch = failure({
+  code: "54000",
+  message: "the triggers and functions of a statement can send at most 32 MB to other shards",
+  hint: "Write the rows in several statements.",
+});
+
 export class Reports {
+  /** After the present statement: a digest of all that each shard has changed in reference tables. */
+  readonly changes = new Map<ShardName, string>();
+  /** The rows of the last statement that each shard was forwarded, see blocks.ts. */
+  readonly counts = new Map<ShardName, string>();
   /** For each reference table that a shard has changed: a digest, and its name. An older release tells none. */
   readonly copies = new Map<ShardName, string[]>();
   /** Those whose probes wait until the other members are free, see probes.ts. */
   readonly postponed = new Set<ShardName>();
   #errands: Errand[] = [];
+  #relays: Relay[] = [];
+  #worded: string | undefined;
   #characters = 0;
   readonly #triggers = new Set<string>();
   #repeatedTrigger: string | undefined;
@@ -29,6 +43,15 @@ export class Reports {
     if (kind === "set" || kind === "lock") {
       this.#characters += rest.length;
       void (this.#characters <= maxCharacters && this.#errands.push({ kind, from, sql: rest }));
+    } else if (kind === "relay") {
+      const [to = ""] = rest.split(" ", 1);
+      const parcels = this.#characters <= maxCharacters ? rest.slice(to.length + 1) : "";
+      this.#characters += rest.length;
+      this.#relays.push({ from, to, parcels });
+    } else if (kind === "changes" || kind === "count") {
+      (kind === "changes" ? this.changes : this.counts).set(from, rest);
+    } else if (kind === "rows") {
+      this.#worded = rest;
     } else if (kind === "copies") {
       this.copies.set(from, rest === "" ? [] : rest.split("\n"));
     } else if (kind === "trigger") {
@@ -41,17 +64,29 @@ export class Reports {
     return this.#characters > 0;
   }
 
-  takeErrands(): Errand[] {
-    const [errands, characters] = [this.#errands, this.#characters];
+  get hasRelays(): boolean {
+    return this.#relays.length > 0;
+  }
+
+  takeErrands(): { readonly errands: Errand[]; readonly relays: Relay[] } {
+    const [errands, relays, characters] = [this.#errands, this.#relays, this.#characters];
     this.dropErrands();
     if (characters > maxCharacters) {
-      throw locksTooMuch;
+      throw relays.length > 0 ? relaysTooMuch : locksTooMuch;
     }
-    return errands;
+    return { errands, relays };
+  }
+
+  /** The statement that gives the other shards the rows of the one that has led a write. */
+  takeWorded(): string | undefined {
+    const worded = this.#worded;
+    this.#worded = undefined;
+    return worded;
   }
 
   dropErrands(): void {
     this.#errands = [];
+    this.#relays = [];
     this.#characters = 0;
   }
 
@@ -60,7 +95,11 @@ export class Reports {
     return this.#repeatedTrigger;
   }
 
+  /** Also if it is tried again. */
   statementBegins(): void {
+    this.dropErrands();
+    this.changes.clear();
+    this.#worded = undefined;
     this.#triggers.clear();
     this.#repeatedTrigger = undefined;
   }

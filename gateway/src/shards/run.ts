@@ -55,7 +55,10 @@ import { probePostponed } from "./probes.ts";
 import { Reply } from "./reply.ts";
 import { runOne, withHold } from "./run-one.ts";
 import { signalledShard } from "./signals.ts";
-import { OtherShardsNow, type Routed, runEach, runEverywhere, runRows, runSteps } from "./spread.ts";
+import { runBlock } from "./blocks.ts";
+import { OtherShardsNow, writeComputed, writeReferences } from "./references.ts";
+import { wantsTransaction, subjectOf } from "./relays.ts";
+import { type Routed, runEach, runEverywhere, runRows, runSteps } from "./spread.ts";
 import { as, type Description, executedBy, kindOf, type Planned } from "./statements.ts";
 import { everywhere, guardsFor } from "./transactions.ts";
 
@@ -78,16 +81,24 @@ export async function runStatement(context: Context, work: Work): Promise<void> 
   const sinceMs = pool.host.nowMs();
   let end: End;
   let wasLost = false;
+  let relays = catalog.relaying.size > 0 && catalog.relaying.has(subjectOf(work.statement.node));
   for (let tries = 0; ; tries++) {
     const [mark, before, { map }] = [client.mark, transactions.current, catalog];
     before?.touched.clear();
     before?.reports.statementBegins();
     try {
       context.checkCancel();
+      await (relays && transactions.ensure());
       end = await attempt(new Reply(context, work)).finally(() => context.transactions.nextKey.clear());
       await (transactions.current?.reports.postponed.size && probePostponed(context));
       break;
     } catch (error) {
+      if (!relays && before === undefined && wantsTransaction(error) && client.takeBack(mark)) {
+        relays = true;
+        await transactions.end();
+        catalog.noteRelaying(subjectOf(work.statement.node));
+        continue;
+      }
       if (error instanceof Refusal && tries === 0 && pool.endpoint !== undefined) {
         await catalog.refresh(pool).catch(() => {});
         if (catalog.map !== map) {
@@ -122,6 +133,7 @@ export async function runStatement(context: Context, work: Work): Promise<void> 
   }
   checkTriggers(transactions.current);
   if (work.last && transactions.current?.explicit === false) {
+    await (transactions.current.reports.hasRelays && runErrands(context));
     await commit(context);
   } else if (transactions.current?.reports.hasErrands === true) {
     await runErrands(context);
@@ -385,13 +397,16 @@ async function runWide(reply: Reply, way: Route, routed: Routed): Promise<End> {
     case "rows":
       return transactions.inParts(() => runRows(reply, way.shards, routed));
     case "computed":
-      return runComputed(reply, way, routed);
+      return (way.form === "changes" ? writeComputed : runComputed)(reply, way, routed);
     case "filled":
       return runFilled(reply, way, routed);
     case "filled lines":
       return transactions.inParts(() => copyFilled(reply, way, routed));
     case "everywhere":
-      return runEverywhere(reply, way.changes, routed);
+      if (way.block !== undefined) {
+        return runBlock(reply, way.block, routed);
+      }
+      return (way.changes === "rows" ? writeReferences : runEverywhere)(reply, routed);
     case "steps":
       return runSteps(reply, routed);
     case "lines":

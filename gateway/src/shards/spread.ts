@@ -13,20 +13,17 @@ import {
   prepareInsert,
   type RefusedPlan,
   type Route,
-  referenceLockSql,
   type ShardName,
   withVerifier,
 } from "@quorate/sharding";
-import { query } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
-import { readRow } from "@quorate/wire/data-row.ts";
 import { scramVerifier } from "@quorate/wire/scram.ts";
 import { askPlanner } from "./aside.ts";
-import type { End } from "./context.ts";
-import { copyIn, inOrder, totalOf } from "./copy.ts";
+import type { Context, End } from "./context.ts";
+import { inOrder, totalOf } from "./copy.ts";
 import { existingIndex, takeFinishSql } from "./indexes.ts";
 import { aboutOf, isPlannedAside } from "./large.ts";
-import { Failure, failure, tagOf, typesOf, valuesOf, withoutPosition } from "./messages.ts";
+import { Failure, failure, typesOf, valuesOf, withoutPosition } from "./messages.ts";
 import type { Instead, Reply } from "./reply.ts";
 import type { Row, ShardSession } from "./shard-session.ts";
 import type { Guards } from "./shard-sessions.ts";
@@ -40,19 +37,6 @@ export type Routed = {
   /** Undefined: the statement has no parameters. */
   readonly values: { readonly parameters: Parameter[]; readonly results: number[] } | undefined;
 };
-
-/**
- * Writers of reference tables take turns, because a write may read rows that it doesn't lock. The lock is taken on each
- * shard: home's is free while the others are still prepared.
- */
-const referenceLock = query(`${referenceLockSql}; SELECT quorate.map_version()`);
-
-/** Shards have come or gone while a statement waited for that lock. It has done nothing else yet. */
-export class OtherShardsNow extends Failure {
-  constructor() {
-    super(failure({ code: "QR010", message: "the map of the shards has changed" }).bytes);
-  }
-}
 
 /**
  * Definitions take turns, and a lease counts only if it is read in its turn. In a read-only transaction the definition
@@ -206,34 +190,20 @@ export async function draw({ context }: Reply, sql: string, { scope, guards }: R
   return (await transactions.enter(shardSessions.home, guards)).ask(sql);
 }
 
-export async function lockReferences(reply: Reply, { scope, guards }: Routed): Promise<void> {
-  await reply.context.transactions.awaitLeaders(inOrder(scope.map));
-  for (const shard of inOrder(scope.map)) {
-    const shardSession = await reply.context.transactions.enter(shard, { ...guards, ...everywhere });
-    reply.context.transactions.current?.marks.add("copies");
-    let version = "";
-    await reply.run(shardSession, referenceLock, (message) => {
-      version = message[0] === be.dataRow ? (readRow(message, 0)[0] ?? "") : version;
-    });
-    if (shard === scope.map.home && Number.parseInt(version, 10) !== Number.parseInt(scope.map.version, 10)) {
-      throw new OtherShardsNow();
-    }
-  }
+/** Each server connection remembers the ids of types that it has rolled back. A lease is above all of them. */
+export async function leaseIds({ transactions, shardSessions }: Context, guards: Guards): Promise<Guards> {
+  const [[oid] = []] = await (await transactions.enter(shardSessions.home, guards, true)).ask(leaseSql);
+  return { ...guards, "quorate.next_oid": oid ?? "" };
 }
 
-type Otherwise = {
-  /** In the place of the client's own, from a caller that has locked the reference tables. */
-  readonly request?: Buffer | undefined;
-  /** What home gets. It is called when the definition has its turn. */
-  readonly atHome?: () => Promise<Instead | undefined>;
-};
-
-/** Home comes first: its locks put such statements in order. Only home answers the client. */
+/**
+ * A definition. Home comes first: its locks put such statements in order. Only home answers the client. `atHome`: what
+ * home gets. It is called when the definition has its turn.
+ */
 export async function runEverywhere(
   reply: Reply,
-  changes: "definitions" | "rows",
   routed: Routed,
-  { request, atHome }: Otherwise = {},
+  atHome?: () => Promise<Instead | undefined>,
 ): Promise<End> {
   const { transactions, names, shardSessions } = reply.context;
   const { statement } = reply.work;
@@ -243,19 +213,9 @@ export async function runEverywhere(
   const used = /^(AlterTable|Index|Truncate|Drop)Stmt$/.test(kindOf(statement.node))
     ? transaction.workers.map(({ shard }) => shard)
     : [];
-  let guards = { ...routed.guards, ...everywhere };
-  await (changes === "rows" && request === undefined && lockReferences(reply, routed));
-  if (kindOf(statement.node) === "CopyStmt") {
-    return copyIn(reply, shards, guards);
-  }
-  const defines =
-    changes === "definitions" &&
-    !/^(Lock|Truncate|Vacuum|Reindex|Cluster|CheckPoint)/.test(kindOf(statement.node));
-  // Each server connection remembers the ids of types that it has rolled back. A lease is above all of them.
-  if (defines) {
-    const [[oid] = []] = await (await transactions.enter(shardSessions.home, guards, true)).ask(leaseSql);
-    guards = { ...guards, "quorate.next_oid": oid ?? "" };
-  }
+  const defines = !/^(Lock|Truncate|Vacuum|Reindex|Cluster|CheckPoint)/.test(kindOf(statement.node));
+  const usual = { ...routed.guards, ...everywhere };
+  const guards = defines ? await leaseIds(reply.context, usual) : usual;
   await existingIndex(reply); // in a transaction it can only refuse
   // With a salt for each shard, the keys of a login at home wouldn't fit the others.
   const password = passwordOf(statement);
@@ -264,11 +224,11 @@ export async function runEverywhere(
   const first = (await atHome?.()) ?? instead;
   let end: End;
   for (const shard of shards) {
-    const shardSession = await transactions.enter(shard, guards, changes === "definitions");
+    const shardSession = await transactions.enter(shard, guards, true);
     const own = await reply
       .run(
         shardSession,
-        request ?? reply.request(false, shard === shardSessions.home ? first : instead),
+        reply.request(false, shard === shardSessions.home ? first : instead),
         end && unheard,
       )
       .catch(async (error: unknown) => {
@@ -276,13 +236,6 @@ export async function runEverywhere(
         throw (await inUseOn(reply, later, guards, error)) ?? error;
       });
     end ??= own;
-    if (changes === "rows" && tagOf(own) !== tagOf(end)) {
-      throw failure({
-        code: "XX001",
-        message: `the copies of a reference table differ: "${tagOf(end)}" at home, "${tagOf(own)}" on shard ${shard}`,
-        hint: "See which with quorate shard compare. Then truncate the table, and fill it again.",
-      });
-    }
   }
   if (defines) {
     names.changed(transaction, "defines");
@@ -322,7 +275,7 @@ async function inUseOn(
 export async function runSteps(reply: Reply, routed: Routed): Promise<End> {
   const { transactions } = reply.context;
   if (transactions.current !== undefined) {
-    return runEverywhere(reply, "definitions", routed);
+    return runEverywhere(reply, routed);
   }
   const instead = await existingIndex(reply);
   const done: ShardName[] = [];

@@ -41,6 +41,8 @@ export type Mark =
   | "notifies"
   /** It has written a reference table. */
   | "copies"
+  /** It has kept all other writers of reference tables out. */
+  | "only writer"
   /** A function or trigger has changed settings. */
   | "sets"
   /** A function has made a temporary table away from home, which ends with the transaction. */
@@ -278,9 +280,10 @@ export class Transaction {
     this.forgetGuards();
   }
 
-  forgetGuards(): void {
-    for (const member of this.members.values()) {
-      member.guards = {};
+  /** Without `shards`: on all. */
+  forgetGuards(shards?: readonly ShardName[]): void {
+    for (const [{ shard }, member] of this.members) {
+      member.guards = shards?.includes(shard) === false ? member.guards : {};
     }
   }
 }

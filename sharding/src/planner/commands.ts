@@ -3,7 +3,7 @@ import type { CopyStmt, Node, RangeVar, ViewStmt } from "libpg-query";
 import { placingColumn, type TableColumn } from "../map.ts";
 import type { ShardPlan } from "../plans.ts";
 import { refused } from "../refusals.ts";
-import { onlyDefines } from "./blocks.ts";
+import { planBlock } from "./blocks.ts";
 import { readExpressions } from "./expressions.ts";
 import { Needs, type Setting } from "./needs.ts";
 import { readQuery } from "./queries.ts";
@@ -15,7 +15,7 @@ const statements = (names: string): ReadonlySet<string> =>
 const ofSession = statements(
   "Transaction VariableSet VariableShow Discard ConstraintsSet Prepare Execute Deallocate Fetch ClosePortal Load",
 );
-const atHome = statements("Listen Unlisten Notify Do");
+const atHome = statements("Listen Unlisten Notify");
 const inSteps = statements("Createdb Dropdb Vacuum Reindex Cluster CheckPoint");
 const definitions = statements(
   "Comment CompositeType Define Grant GrantRole ImportForeignSchema Index Lock ReassignOwned Rename Rule SecLabel Truncate View",
@@ -216,8 +216,8 @@ export function planCommand(node: Node, setting: Setting): ShardPlan {
     return { kind: "session" };
   }
   const block = as(node, "DoStmt");
-  if (block !== undefined && onlyDefines(block, setting)) {
-    return { kind: "everywhere", changes: "definitions" };
+  if (block !== undefined) {
+    return planBlock(block, setting);
   }
   if (atHome.has(tag) || isAboutLargeObjects(node)) {
     return { kind: "place", at: setting.map.home };

@@ -81,7 +81,22 @@ function planWith(needs: Needs, node: Node): ShardPlan {
 function planMain(statement: Node, setting: Setting): ShardPlan {
   const needs = new Needs(setting);
   needs.main = as(statement, "SelectStmt") ?? as(statement, "UpdateStmt") ?? as(statement, "DeleteStmt");
-  return withById(planWith(needs, statement), needs);
+  return orFromOne(withById(planWith(needs, statement), needs), statement, setting);
+}
+
+/** If each copy of a reference table would get other rows from an UPDATE or DELETE, one shard may compute them for all. */
+function orFromOne(first: ShardPlan, node: Node, setting: Setting): ShardPlan {
+  if (first.kind !== "refused" || first.refusal.id !== "reference_differs" || !/^(Update|Delete)Stmt$/.test(tagOf(node))) {
+    return first;
+  }
+  const needs = new Needs(setting);
+  readWrite(needs, node, { items: [], searchPath: setting.searchPath }, true);
+  const source = needs.written.splice(0).length === 1 ? planOf(needs) : first;
+  if (!/^(any|place|one)$/.test(source.kind)) {
+    return first;
+  }
+  const alone = source.kind === "one" ? { ...source, otherwise: first } : source;
+  return { kind: "computed", form: "changes", source: alone, refusal: first.refusal };
 }
 
 /** S5: a plan gives the answer of one PostgreSQL that has all rows, or it is a refusal. */

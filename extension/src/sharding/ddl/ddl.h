@@ -7,6 +7,7 @@
  *	definitions.c	Keep the definitions of all shards the same.
  *	touched.c		What a definition may have changed, so that only this is checked.
  *	nested.c		Definitions that a DO block or a function makes.
+ *	blocks.c		A DO block that changes definitions, and also uses rows.
  *	filled.c		Tables and materialized views that a query fills.
  *	types.c			Give new types the same ids on all shards.
  *
@@ -18,6 +19,7 @@
 #include "quorate.h"
 
 #include "catalog/objectaccess.h"
+#include "executor/execdesc.h"
 #include "parser/parse_node.h"
 #include "tcop/utility.h"
 
@@ -55,6 +57,15 @@ extern void shard_check_foreign_keys(void);
 /* nested.c */
 extern void shard_note_nested_definition(Node *statement, const char *text);
 extern PlannedStmt *shard_with_common_salt(PlannedStmt *pstmt);
+
+/* blocks.c */
+extern void shard_install_blocks(void);
+extern void shard_lead_next_block(void);
+extern bool shard_leads_block(void);
+extern void shard_run_block(void (*run) (void *), void *argument);
+extern char *shard_text_of_statement(const char *text, int location, int length);
+extern void shard_run_and_forward(void (*run) (void *), void *argument, const char *text);
+extern bool shard_forwards_write(QueryDesc *query, int eflags);
 
 /* filled.c */
 extern bool shard_is_filling(Node *statement);

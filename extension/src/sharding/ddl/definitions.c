@@ -112,7 +112,7 @@ run(Utility *u)
 }
 
 static void
-run_copy(void *utility)
+run_given(void *utility)
 {
 	run(utility);
 }
@@ -463,7 +463,7 @@ run_other(Utility *u)
 		if (((CopyStmt *) node)->is_from && !this_shard.is_home)
 			filled = table;
 	}
-	else if (IsA(node, NotifyStmt) || IsA(node, ListenStmt))
+	else if ((IsA(node, NotifyStmt) && u->context == PROCESS_UTILITY_TOPLEVEL) || IsA(node, ListenStmt))
 		shard_check_notify();
 	else if (IsA(node, RefreshMatViewStmt))
 		shard_check_refresh((RefreshMatViewStmt *) node);
@@ -498,7 +498,11 @@ run_other(Utility *u)
 	PG_TRY();
 	{
 		if (OidIsValid(filled))
-			shard_copy_with_blocks(filled, run_copy, u);
+			shard_copy_with_blocks(filled, run_given, u);
+		else if (IsA(node, DoStmt) && u->context == PROCESS_UTILITY_TOPLEVEL)
+			shard_run_block(run_given, u);
+		else if (IsA(node, NotifyStmt) && u->context != PROCESS_UTILITY_TOPLEVEL)
+			shard_notify(((NotifyStmt *) node)->conditionname, ((NotifyStmt *) node)->payload);
 		else
 			run(u);
 	}
@@ -530,6 +534,35 @@ run_other(Utility *u)
 		shard_compare_map();
 }
 
+static void
+run_again(void *utility)
+{
+	Utility    *u = utility;
+
+	shard_run_utility(u->next, u->pstmt, u->text, u->readOnlyTree, u->context, u->params, u->queryEnv, u->dest, u->qc);
+}
+
+/* In a block that only home runs.  All shards get the statement's own text, which is a part of their digests. */
+static bool
+is_forwarded(Utility *u)
+{
+	Node	   *node = u->pstmt->utilityStmt;
+	PlannedStmt *alone;
+
+	if (!shard_leads_block() || shard_in_own_code || u->context == PROCESS_UTILITY_SUBCOMMAND ||
+		!(IsA(node, LockStmt) || IsA(node, ConstraintsSetStmt) ||
+		  (shard_changes_definitions(node) && !shard_is_about_temporary(node, u->text))))
+		return false;
+	u->text = shard_text_of_statement(u->text, u->pstmt->stmt_location, u->pstmt->stmt_len);
+	if (u->text == NULL)
+		refuse("changing definitions in this function", "Send the statement by itself.");
+	alone = copyObject(u->pstmt);
+	alone->stmt_location = alone->stmt_len = 0;
+	u->pstmt = alone;
+	shard_run_and_forward(run_again, u, u->text);
+	return true;
+}
+
 void
 shard_run_utility(ProcessUtility_hook_type next, PlannedStmt *pstmt, const char *text,
 				  bool readOnlyTree, ProcessUtilityContext context, ParamListInfo params,
@@ -538,6 +571,8 @@ shard_run_utility(ProcessUtility_hook_type next, PlannedStmt *pstmt, const char 
 	Utility		u = {next, pstmt, text, readOnlyTree, context, params, queryEnv, dest, qc};
 	Node	   *node = pstmt->utilityStmt;
 
+	if (is_forwarded(&u))
+		return;
 	if (shard_in_own_code || (context == PROCESS_UTILITY_SUBCOMMAND && definition == NULL))
 		run(&u);
 	else if (context == PROCESS_UTILITY_SUBCOMMAND)
@@ -547,8 +582,8 @@ shard_run_utility(ProcessUtility_hook_type next, PlannedStmt *pstmt, const char 
 	else
 	{
 		shard_require_everywhere(psprintf("run %s", CreateCommandName(node)));
-		/* A gateway sends a DO block to all shards if it only defines. */
-		if (context != PROCESS_UTILITY_TOPLEVEL && definition == NULL &&
+		/* All shards run a DO block that defines, or get its definitions (blocks.c). */
+		if (context != PROCESS_UTILITY_TOPLEVEL && definition == NULL && !shard_runs_parcel() &&
 			(ActivePortal == NULL || ActivePortal->commandTag != CMDTAG_DO))
 			refuse("changing definitions in a function", "Send the statement by itself.");
 		if (context != PROCESS_UTILITY_TOPLEVEL && !creating_extension)

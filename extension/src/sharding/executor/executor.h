@@ -72,6 +72,7 @@ extern void shard_read_row(RowCoder *coder, StringInfo from, Datum *values, bool
 /* functions.c */
 extern bool shard_gathers_in_functions;
 extern void shard_install_functions(void);
+extern int64 shard_forward(const char *request, const char *text, const char *more);
 extern int	shard_take_settings(Datum settings, Keeping *keeping);
 
 /* sequences.c */

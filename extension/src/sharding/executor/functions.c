@@ -51,6 +51,7 @@
 
 #include "clients/clients.h"
 #include "sharding/catalog/catalog.h"
+#include "sharding/ddl/ddl.h"
 #include "sharding/executor/executor.h"
 #include "sharding/guards/guards.h"
 #include "sharding/planner/planner.h"
@@ -101,8 +102,8 @@ is_functions_query(const char *text)
 static bool
 may_ask(void)
 {
-	return shard_gathers_in_functions && shard_needs_all_rows() && !shard_everywhere && !is_being_asked() &&
-		!shard_is_after_writes && standard_conforming_strings;
+	return shard_gathers_in_functions && shard_needs_all_rows() && (!shard_everywhere || shard_leads_block()) &&
+		!is_being_asked() && !shard_is_after_writes && standard_conforming_strings;
 }
 
 static void
@@ -394,6 +395,27 @@ raise_other_error(StringInfo answer)
 			(errcode(MAKE_SQLSTATE(code[0], code[1], code[2], code[3], code[4])),
 			 errmsg_internal("%s", fields[0]), fields[1][0] != '\0' ? errhint("%s", fields[1]) : 0,
 			 shard_note_refusal()));
+}
+
+/* A request of ddl/blocks.c.  Its answer is R and a number. */
+int64
+shard_forward(const char *request, const char *text, const char *more)
+{
+	const char *texts[ARGUMENT_COUNT] = {request, text, more};
+	Question	question = {.params = makeParamList(ARGUMENT_COUNT),.keeping = KEEP_NOT};
+	StringInfoData answer;
+	int64		count;
+
+	for (int i = 0; i < ARGUMENT_COUNT; i++)
+		set_parameter(&question.params->params[i], TEXTOID, texts[i] != NULL ? CStringGetTextDatum(texts[i]) : (Datum) 0, texts[i] == NULL);
+	open_question(&question);
+	ask_gateway("block", &question);
+	answer = await_answer(&question);
+	if (pq_getmsgbyte(&answer) == 'E')
+		raise_other_error(&answer);
+	count = pq_getmsgint64(&answer);
+	dsm_detach(question.segment);
+	return count;
 }
 
 /* As in gateway/src/shards/snapshots.ts: it needn't be right.  "least": what a shard or the gateway has named. */

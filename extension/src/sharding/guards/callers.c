@@ -9,6 +9,8 @@
  * fails for the keys of other shards.  So it is refused here, too.  Otherwise a
  * test with one tenant would pass, and a reshard would break the application.
  *
+ * Notifications and plain inserts are relayed instead (session/relays.c).
+ *
  * Other code runs at a fixed place, and could insert only the rows of that
  * place.  Neither rule applies while one shard has all keys.
  *
@@ -111,6 +113,18 @@ bool
 shard_trigger_has_key(void)
 {
 	return fired_on == ROWS_SHARDED;
+}
+
+bool
+shard_is_in_sharded_trigger(void)
+{
+	return in_sharded_trigger;
+}
+
+bool
+shard_is_in_reference_trigger(void)
+{
+	return fired_on == ROWS_REFERENCE;
 }
 
 /* With SET quorate.shard the client has chosen the shard. */

@@ -169,6 +169,13 @@ check_use_in_same_call(Oid relation, RowsKind kind)
 		shard_refuse_in_same_call(psprintf("use \"%s\"", get_rel_name(relation)));
 }
 
+/* The client's statement writes a reference table. */
+bool
+shard_writes_copies(void)
+{
+	return writes_copies_at == GetCurrentStatementStartTimestamp();
+}
+
 /* A function may run on only some shards, for instance as a trigger of their rows. */
 static void
 require_same_on_all(const char *verb, Oid relation, bool nested)
@@ -418,6 +425,7 @@ shard_check_plan(QueryDesc *query, int eflags)
 	bool		only_inserts = plan->commandType == CMD_INSERT && !plan->hasModifyingCTE;
 	Use			use;
 	List	   *told = NIL;
+	RTEPermissionInfo *relayed;
 
 	if (shard_in_own_code || plan->permInfos == NIL)
 		return;
@@ -425,9 +433,15 @@ shard_check_plan(QueryDesc *query, int eflags)
 	if (is_for_foreign_key(query, eflags) &&
 		(plan->commandType == CMD_SELECT || list_length(plan->permInfos) == 1))
 		return;
-	use.nested = !shard_is_clients_text(query->sourceText) || has_temporary_query(plan);
+	use.nested = !(shard_is_clients_text(query->sourceText) || shard_forwards_write(query, eflags)) || has_temporary_query(plan);
+	relayed = shard_relayed_target(query);
 	foreach_node(RTEPermissionInfo, table, plan->permInfos)
 	{
+		if (table == relayed)
+		{
+			shard_compare_map_for(table->relid);
+			continue;
+		}
 		/* ON CONFLICT meets only rows with the same key.  FOR UPDATE sets no column. */
 		use.reads = !only_inserts || (table->requiredPerms & ACL_INSERT) == 0;
 		use.writes = (eflags & EXEC_FLAG_EXPLAIN_ONLY) == 0 &&
@@ -616,7 +630,7 @@ depends_on_order(Oid function)
 static void
 check_same_for_copies(Oid function)
 {
-	if (!shard_everywhere || writes_copies_at != GetCurrentStatementStartTimestamp())
+	if (!shard_everywhere || !shard_writes_copies() || shard_leads_write() || shard_is_starting_relay())
 		return;
 	if (depends_on_order(function))
 		ereport(ERROR,

@@ -33,6 +33,7 @@
 #include "utils/syscache.h"
 
 #include "sharding/catalog/catalog.h"
+#include "sharding/guards/guards.h"
 #include "sharding/planner/planner.h"
 #include "sharding/unique/unique.h"
 
@@ -162,6 +163,27 @@ note_draws_of(Query *query)
 		entry->values_lists = (List *) note_draws((Node *) entry->values_lists, NULL);
 }
 
+/* A function's pg_notify() works on any shard, see session/relays.c.  "ours": InvalidOid until it is needed. */
+static bool
+redirect_notify(Node *node, Oid *ours)
+{
+	if (node == NULL)
+		return false;
+	if (IsA(node, Query))
+		return query_tree_walker((Query *) node, redirect_notify, ours, 0);
+	if (IsA(node, FuncExpr) && ((FuncExpr *) node)->funcid == F_PG_NOTIFY)
+	{
+		if (!OidIsValid(*ours))
+			*ours = GetSysCacheOid3(PROCNAMEARGSNSP, Anum_pg_proc_oid, CStringGetDatum("notify_listeners"),
+									PointerGetDatum(buildoidvector((Oid[]) {TEXTOID, TEXTOID}, 2)),
+									ObjectIdGetDatum(this_shard.schema));
+		/* Version 1.0 of the extension's SQL lacks it. */
+		if (OidIsValid(*ours))
+			((FuncExpr *) node)->funcid = *ours;
+	}
+	return expression_tree_walker(node, redirect_notify, ours);
+}
+
 static PlannedStmt *
 plan_with_blocks(Query *query, const char *text, int options, ParamListInfo params)
 {
@@ -169,6 +191,8 @@ plan_with_blocks(Query *query, const char *text, int options, ParamListInfo para
 		query = (Query *) redirect((Node *) query, NULL);
 	if (is_shard())
 		note_draws_of(query);
+	if (is_shard() && !shard_is_clients_text(text))
+		(void) redirect_notify((Node *) query, &(Oid) {InvalidOid});
 	return (next_planner ? next_planner : standard_planner) (query, text, options, params);
 }
 

@@ -39,6 +39,7 @@
 #include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
+#include "sharding/transaction/transaction.h"
 
 /* Conditions are joined up to this length, with one of the last few errands. */
 #define ERRAND_BYTES		16384
@@ -160,8 +161,13 @@ shard_add_constraints_errand(ConstraintsSetStmt *statement)
 void
 shard_send_errands(const char *text)
 {
-	if (likely(errands == NIL) || !shard_is_clients_text(text))
+	bool		has_written = shard_everywhere && shard_writes_copies();
+
+	if (likely(errands == NIL && !has_written && !shard_has_relays()) || !shard_is_clients_text(text))
 		return;
+	if (has_written)
+		shard_tell_changes();
+	shard_send_relays();
 	foreach_ptr(Errand, errand, errands)
 	{
 		char	   *message = psprintf("%s %s %s", errand->head, errand->conditions.data, errand->tail);

@@ -6,6 +6,8 @@
  *	settings.c	What a gateway tells a shard.
  *	session.c	Help a gateway to keep one session on all shards.
  *	errands.c	Tell a gateway what only a shard can see of a statement.
+ *	relays.c	Let code on any shard notify, and insert into a single table.
+ *	parcels.c	Work that one shard describes, and another one does.
  *
  *-------------------------------------------------------------------------
  */
@@ -14,10 +16,19 @@
 
 #include "quorate.h"
 
+#include "executor/execdesc.h"
+#include "lib/stringinfo.h"
 #include "nodes/parsenodes.h"
 
 /* See ask() in gateway/src/shards/shard-session.ts */
 #define OWN_QUESTION		"/* gateway */"
+
+/* Of one statement.  See gateway/src/shards/reports.ts. */
+#define MOST_ERRAND_BYTES	(32 * 1024 * 1024)
+
+#define PARCEL_NOTIFY		'N'
+#define PARCEL_INSERT		'I'
+#define PARCEL_STATEMENT	'S'
 
 /* "quorate.nested": who may read sharded tables */
 typedef enum Nested
@@ -71,5 +82,24 @@ extern void shard_add_lock_errand(const char *table, const char *condition, cons
 extern void shard_add_constraints_errand(ConstraintsSetStmt *statement);
 extern void shard_send_errands(const char *text);
 extern void shard_report_triggers(Oid relation, int events, List **told);
+
+/* relays.c */
+extern void shard_install_relays(void);
+extern void shard_notify(const char *channel, const char *payload);
+extern RTEPermissionInfo *shard_relayed_target(QueryDesc *query);
+extern bool shard_is_starting_relay(void);
+extern bool shard_has_relays(void);
+extern void shard_send_relays(void);
+extern void shard_confirm_relays(int64 count);
+
+/* parcels.c */
+extern char *shard_exact_text(Datum value, Oid type);
+extern char *shard_literal(Datum value, bool is_null, Oid type, bool with_type);
+extern void shard_begin_parcel(StringInfo parcel, char kind);
+extern void shard_add_field(StringInfo parcel, const char *text);
+extern void shard_end_list(StringInfo parcel);
+extern void shard_end_parcel(StringInfo parcel);
+extern void shard_open_parcels(const char *parcels);
+extern bool shard_runs_parcel(void);
 
 #endif							/* QUORATE_SHARDING_SESSION_H */

@@ -42,6 +42,7 @@
 #include "utils/snapmgr.h"
 
 #include "sharding/catalog/catalog.h"
+#include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
 #include "sharding/transaction/transaction.h"
 
@@ -110,20 +111,27 @@ add_value(uint64 hash, Form_pg_attribute column, Datum value, bool is_null)
 	return hash_bytes_extended((unsigned char *) text, strlen(text), hash + is_null + 1);
 }
 
-static uint64
-hash_of_row(HeapTuple row, TupleDesc columns)
+uint64
+shard_hash_of_values(TupleDesc columns, const Datum *values, const bool *nulls)
 {
-	Datum	   *values = palloc_array(Datum, columns->natts);
-	bool	   *nulls = palloc_array(bool, columns->natts);
 	uint64		hash = 1;
 
-	heap_deform_tuple(row, columns, values, nulls);
 	for (int i = 0; i < columns->natts; i++)
 	{
 		if (!TupleDescAttr(columns, i)->attisdropped)
 			hash = add_value(hash, TupleDescAttr(columns, i), values[i], nulls[i]);
 	}
 	return hash;
+}
+
+static uint64
+hash_of_row(HeapTuple row, TupleDesc columns)
+{
+	Datum	   *values = palloc_array(Datum, columns->natts);
+	bool	   *nulls = palloc_array(bool, columns->natts);
+
+	heap_deform_tuple(row, columns, values, nulls);
+	return shard_hash_of_values(columns, values, nulls);
 }
 
 /* Copies of the rows that the transaction has made, and of those that it has deleted.  Not what an UPDATE has replaced: it may be a repair. */
@@ -349,6 +357,8 @@ shard_watch_copies(QueryDesc *query)
 		return;
 	foreach_ptr(ResultRelInfo, target, state->es_opened_result_relations)
 		shard_note_copy(RelationGetRelid(target->ri_RelationDesc));
+	if (shard_everywhere && shard_writes_copies())
+		shard_watch_changes(query);
 	for (int i = 0; state->es_rowmarks != NULL && i < state->es_range_table_size; i++)
 	{
 		if (state->es_rowmarks[i] != NULL && locks_copy(state->es_rowmarks[i]) && shard_takes_errands())

@@ -26,6 +26,8 @@
  *	fire 0		run the deferred triggers now, as the commit would; tell the copies' digests
  *	decide B	this commit draws a stamp above B
  *
+ * Others are those of session/relays.c, changes.c and ddl/blocks.c.
+ *
  * The name in COMMIT PREPARED ends with ":at:" and the stamp, or with ":by:" and
  * a value that the stamp doesn't exceed.  The answers are messages as in
  * session/session.c: "clock N" or "late N".
@@ -59,6 +61,7 @@
 #include "utils/snapmgr.h"
 
 #include "sharding/catalog/catalog.h"
+#include "sharding/ddl/ddl.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
 #include "sharding/transaction/stamps.h"
@@ -589,8 +592,14 @@ static void
 obey(const char *order)
 {
 	const char *space = strchr(order, ' ');
-	int64		stamp = parse_stamp(space != NULL ? space + 1 : "");
+	int64		stamp;
 
+	if (strncmp(order, "relay ", 6) == 0)
+	{
+		shard_open_parcels(space + 1);
+		return;
+	}
+	stamp = parse_stamp(space != NULL ? space + 1 : "");
 	own.in_use = true;
 	if (strncmp(order, "hold ", 5) == 0 || strncmp(order, "copy ", 5) == 0)
 		hold_as_of(stamp, order[0] == 'c');
@@ -598,6 +607,12 @@ obey(const char *order)
 		open_as_of(stamp);
 	else if (strncmp(order, "fire ", 5) == 0)
 		fire_deferred();
+	else if (strncmp(order, "relayed ", 8) == 0)
+		shard_confirm_relays(stamp);
+	else if (strncmp(order, "lead ", 5) == 0)
+		shard_lead_next_write();
+	else if (strncmp(order, "block ", 6) == 0)
+		shard_lead_next_block();
 	else if (strncmp(order, "decide ", 7) == 0)
 	{
 		own.decides = true;

@@ -7,6 +7,7 @@
  *	clock.c			The clock that gives distributed transactions their stamps.
  *	kept.c			One snapshot for a statement and its STABLE functions.
  *	copies.c		Make the copies of a reference table behave like one table.
+ *	changes.c		What a statement does to this shard's copies of reference tables.
  *	gate.c			Let the transactions of gateways end before rows change their place.
  *	snapshots.c		The reader's side of stamps: make a snapshot as of a stamp.
  *
@@ -73,6 +74,14 @@ pg_noreturn extern void shard_refuse_overtaken(void);
 extern void shard_note_copy(Oid relation);
 extern void shard_watch_copies(QueryDesc *query);
 extern void shard_tell_copies(void);
+extern uint64 shard_hash_of_values(TupleDesc columns, const Datum *values, const bool *nulls);
+
+/* changes.c */
+extern void shard_install_changes(void);
+extern void shard_watch_changes(QueryDesc *query);
+extern void shard_lead_next_write(void);
+extern bool shard_leads_write(void);
+extern void shard_tell_changes(void);
 
 /* gate.c */
 extern void shard_enter(void);

@@ -15,6 +15,7 @@ import type { Context } from "../context.ts";
 import { type Watch, watchForDeadlock } from "../deadlocks.ts";
 import { likeliestShard } from "../likeliest.ts";
 import { bindComplete, cancelled, type Failure, noData } from "../messages.ts";
+import { wantsTransaction } from "../relays.ts";
 import { rollBack } from "../roll-back.ts";
 import type { ShardSession } from "../shard-session.ts";
 import type { Guards } from "../shard-sessions.ts";
@@ -180,6 +181,10 @@ export class FastPath implements RoundTripOwner {
     const { client, shardSessions, transactions, prepared, portals } = this.context;
     const { fastPlan, parsed, end } = reading;
     const transaction = transactions.current;
+    const { relaying } = this.context.catalog;
+    if (transaction === undefined && relaying.size > 0 && relaying.has(fastPlan.subject)) {
+      return false;
+    }
     const joins = transaction?.members.size === 0;
     const { byId } = fastPlan.plan;
     const shard = byId ? likeliestShard(this.context, byId.group, reading.row, reading.shard) : reading.shard;
@@ -350,6 +355,11 @@ export class FastPath implements RoundTripOwner {
     }
     if (purpose === "commit") {
       await transactions.end();
+    } else if (kept !== undefined && transactions.current === undefined && wantsTransaction(error)) {
+      if (!this.#cancelled && client.takeBack(mark)) {
+        this.#handOver(kept.copy.bytes.subarray(0, kept.length));
+        return;
+      }
     } else if (kept !== undefined && error.code === "QR010" && error.field("D") !== "committed") {
       transactions.current?.touched.clear();
       transactions.current?.touched.set(shardSession, purpose === "more");

@@ -17,6 +17,7 @@ import { longestHarmless } from "../../facts/parser.ts";
 import type { Prepared } from "../context.ts";
 import { isFastKind } from "../duties.ts";
 import { noTypes, oidsOf, parse } from "../messages.ts";
+import { subjectOf } from "../relays.ts";
 import type { Guards } from "../shard-sessions.ts";
 import { as, type Description, kindOf, type Parsed, planned, type Scope, type Texts } from "../statements.ts";
 import type { Entry } from "../transaction.ts";
@@ -33,6 +34,8 @@ export type StatementFastPlan = {
   readonly usual: boolean;
   readonly runsCode: boolean;
   readonly hasRivals: boolean;
+  /** See relays.ts. */
+  readonly subject: string;
   readonly description: Description | undefined;
   readonly parameters: number;
   /** Of its rows; 0 in a simple query. */
@@ -102,6 +105,7 @@ function fastPlanOf({ template, types }: KnownText, statement: Parsed, scope: Sc
     usual: JSON.stringify(guards) === JSON.stringify(guardsFor(scope.map.version)),
     runsCode,
     hasRivals: rivals.length > 0,
+    subject: subjectOf(statement.node),
     description,
     parameters: oids?.length ?? 0,
     shape: description === undefined ? 0 : rowShape(description.rows, 0, description.rows.length),

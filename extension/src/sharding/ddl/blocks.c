@@ -1,0 +1,365 @@
+/*-------------------------------------------------------------------------
+ *
+ * blocks.c
+ *	  A DO block that changes definitions, and also uses rows.
+ *
+ * No shard could run it by itself: each would see other rows.  So only home runs
+ * it, after the order "block".  Its queries ask the other shards as those of any
+ * function do.  Each of its definitions, and each write of a sharded or reference
+ * table, is then forwarded to them, and the block waits for that.  The gateway
+ * (gateway/src/shards/blocks.ts) gets these requests:
+ *
+ *	"check"		may each shard run this write for its own rows?
+ *	"write"		run it; the answer is the number of rows that only they have
+ *	"define"	run this definition, LOCK or SET CONSTRAINTS
+ *	"save"		make a savepoint, because an EXCEPTION block has begun
+ *	"back"		go back to it
+ *
+ * A write that can't be forwarded is left to the guards, which refuse it.
+ *
+ * Runs in client backends of home.  No locks.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/xact.h"
+#include "catalog/namespace.h"
+#include "common/keywords.h"
+#include "executor/executor.h"
+#include "nodes/makefuncs.h"
+#include "nodes/nodeFuncs.h"
+#include "optimizer/planner.h"
+#include "parser/parsetree.h"
+#include "parser/scanner.h"
+#include "utils/lsyscache.h"
+#include "utils/memutils.h"
+#include "utils/plancache.h"
+
+#include "sharding/catalog/catalog.h"
+#include "sharding/ddl/ddl.h"
+#include "sharding/executor/executor.h"
+#include "sharding/guards/guards.h"
+#include "sharding/planner/planner.h"
+#include "sharding/session/session.h"
+
+/* The entry that has a write's text, at the end of its plan's range table */
+#define TEXT_ENTRY		"quorate: to forward"
+
+typedef struct Block
+{
+	MemoryContext memory;
+	SubTransactionId begun_in;
+	List	   *savepoints;		/* of subtransactions, rising */
+	SubTransactionId back_to;	/* a savepoint that the others must still go back to */
+	bool		is_busy;		/* a statement runs that the others will run, too */
+} Block;
+
+static bool is_ordered = false;
+static Block *block = NULL;
+
+static ExecProcNodeMtd modify_table = NULL;
+
+static planner_hook_type next_planner = NULL;
+static ExecutorStart_hook_type next_ExecutorStart = NULL;
+
+/* The order "block" */
+void
+shard_lead_next_block(void)
+{
+	is_ordered = true;
+}
+
+/* The running code is such a block's, and no other shard runs it. */
+bool
+shard_leads_block(void)
+{
+	return block != NULL && !block->is_busy && !shard_is_in_sharded_trigger() && !shard_is_in_reference_trigger();
+}
+
+static void
+catch_up(void)
+{
+	SubTransactionId savepoint = block->back_to;
+
+	block->back_to = InvalidSubTransactionId;
+	if (savepoint != InvalidSubTransactionId)
+		(void) shard_forward("back", psprintf("%u", savepoint), NULL);
+}
+
+static int64
+forward(const char *request, const char *text)
+{
+	SubTransactionId current = GetCurrentSubTransactionId();
+	StringInfoData parcel;
+
+	catch_up();
+	if (current != block->begun_in && (block->savepoints == NIL || llast_xid(block->savepoints) < current))
+	{
+		MemoryContext old = MemoryContextSwitchTo(block->memory);
+
+		block->savepoints = lappend_xid(block->savepoints, current);
+		MemoryContextSwitchTo(old);
+		(void) shard_forward("save", psprintf("%u", current), NULL);
+	}
+	shard_begin_parcel(&parcel, PARCEL_STATEMENT);
+	shard_add_field(&parcel, text);
+	return shard_forward(request, text, parcel.data);
+}
+
+static void
+watch_transaction(XactEvent event, void *arg)
+{
+	is_ordered = false;
+}
+
+static void
+watch_subtransaction(SubXactEvent event, SubTransactionId ending, SubTransactionId parent, void *arg)
+{
+	if (event != SUBXACT_EVENT_ABORT_SUB)
+		return;
+	is_ordered = false;
+	while (block != NULL && block->savepoints != NIL && llast_xid(block->savepoints) >= ending)
+	{
+		block->back_to = llast_xid(block->savepoints);
+		block->savepoints = list_delete_last(block->savepoints);
+	}
+}
+
+/* Runs the client's DO.  With custom plans, the planner sees the values of variables. */
+void
+shard_run_block(void (*run) (void *), void *argument)
+{
+	Block		own = {CurrentMemoryContext, GetCurrentSubTransactionId()};
+	int			mode = plan_cache_mode;
+
+	if (!is_ordered)
+	{
+		run(argument);
+		return;
+	}
+	is_ordered = false;
+	block = &own;
+	plan_cache_mode = PLAN_CACHE_MODE_FORCE_CUSTOM_PLAN;
+	PG_TRY();
+	{
+		run(argument);
+		catch_up();
+	}
+	PG_FINALLY();
+	{
+		block = NULL;
+		if (plan_cache_mode == PLAN_CACHE_MODE_FORCE_CUSTOM_PLAN)
+			plan_cache_mode = mode;
+	}
+	PG_END_TRY();
+}
+
+/* Its own part of a text that may have several.  NULL: a function's body that is stored as a tree. */
+char *
+shard_text_of_statement(const char *text, int location, int length)
+{
+	if (text == NULL || location < 0 || strlen(text) < location + Max(length, 1))
+		return NULL;
+	return length > 0 ? pnstrdup(text + location, length) : pstrdup(text + location);
+}
+
+/* A statement of the block that is no query: here, and then on the other shards. */
+void
+shard_run_and_forward(void (*run) (void *), void *argument, const char *text)
+{
+	block->is_busy = true;
+	PG_TRY();
+	{
+		run(argument);
+	}
+	PG_FINALLY();
+	{
+		block->is_busy = false;
+	}
+	PG_END_TRY();
+	(void) forward("define", text);
+}
+
+/*
+ * Writes
+ */
+
+/* True: one of them isn't a plain name in the text. */
+static bool
+find_variables(Node *node, List **found)
+{
+	if (node == NULL)
+		return false;
+	if (IsA(node, FieldSelect) && IsA(((FieldSelect *) node)->arg, Param))
+		return true;
+	if (IsA(node, Param) && ((Param *) node)->paramkind == PARAM_EXTERN)
+		*found = lappend(*found, node);
+	if (IsA(node, Query))
+		return query_tree_walker((Query *) node, find_variables, found, 0);
+	return expression_tree_walker(node, find_variables, found);
+}
+
+static int
+compare_locations(const ListCell *one, const ListCell *other)
+{
+	return lfirst_node(Param, one)->location - lfirst_node(Param, other)->location;
+}
+
+/* Of $1, a name, or names with dots: up to the token that follows */
+static int
+length_of_variable(const char *text)
+{
+	core_yy_extra_type extra;
+	core_yyscan_t scanner = scanner_init(text, &extra, &ScanKeywords, ScanKeywordTokens);
+	core_YYSTYPE value;
+	YYLTYPE		end = 0;
+	int			token;
+
+	do
+	{
+		(void) core_yylex(&value, &end, scanner);
+		token = core_yylex(&value, &end, scanner);
+	} while (token == '.');
+	scanner_finish(scanner);
+	return token == 0 ? strlen(text) : end;
+}
+
+/* The statement, with values in the place of its variables.  NULL: it has no such text. */
+static char *
+text_to_forward(Query *query, const char *source, ParamListInfo params)
+{
+	char	   *own = shard_text_of_statement(source, query->stmt_location, query->stmt_len);
+	List	   *variables = NIL;
+	StringInfoData text;
+	int			done = 0;
+	int			last = -1;
+
+	if (own == NULL || find_variables((Node *) query, &variables) || (variables != NIL && params == NULL))
+		return NULL;
+	list_sort(variables, compare_locations);
+	initStringInfo(&text);
+	foreach_node(Param, variable, variables)
+	{
+		int			at = variable->location - query->stmt_location;
+		ParamExternData space;
+		ParamExternData *value;
+
+		if (at >= 0 && at == last)
+			continue;
+		if (at < done || at >= strlen(own) || variable->paramid > params->numParams)
+			return NULL;
+		value = params->paramFetch != NULL ? params->paramFetch(params, variable->paramid, false, &space) :
+			&params->params[variable->paramid - 1];
+		if (value->ptype != variable->paramtype)
+			return NULL;
+		appendBinaryStringInfo(&text, own + done, at - done);
+		appendStringInfo(&text, "(%s) ", shard_literal(value->value, value->isnull, value->ptype, true));
+		last = at;
+		done = at + length_of_variable(own + at);
+	}
+	appendStringInfoString(&text, own + done);
+	return text.data;
+}
+
+static bool
+writes_other_shards(Query *query)
+{
+	RowsKind	kind = query->resultRelation > 0 ? shard_rows_of(rt_fetch(query->resultRelation, query->rtable)->relid).kind : ROWS_NONE;
+
+	return (kind == ROWS_SHARDED || kind == ROWS_REFERENCE) && query->querySource == QSRC_ORIGINAL &&
+		query->returningList == NIL && !query->hasModifyingCTE;
+}
+
+static PlannedStmt *
+plan_with_text(Query *query, const char *source, int options, ParamListInfo params)
+{
+	char	   *text = unlikely(shard_leads_block()) && !shard_in_own_code && writes_other_shards(query) ?
+		text_to_forward(query, source, params) : NULL;
+	PlannedStmt *plan = (next_planner ? next_planner : standard_planner) (query, source, options, params);
+
+	if (text != NULL)
+	{
+		RangeTblEntry *entry = shard_unused_entry();
+
+		entry->eref = makeAlias(TEXT_ENTRY, NIL);
+		entry->enrname = text;
+		plan->rtable = lappend(plan->rtable, entry);
+	}
+	return plan;
+}
+
+static const char *
+text_in(PlannedStmt *plan)
+{
+	RangeTblEntry *entry = plan->rtable != NIL ? llast(plan->rtable) : NULL;
+
+	return entry != NULL && entry->rtekind == RTE_RESULT && strcmp(entry->eref->aliasname, TEXT_ENTRY) == 0 ?
+		entry->enrname : NULL;
+}
+
+/* Each shard cascades by itself, in queries that fire no triggers. */
+bool
+shard_forwards_write(QueryDesc *query, int eflags)
+{
+	return shard_leads_block() && (eflags & (EXEC_FLAG_SKIP_TRIGGERS | EXEC_FLAG_EXPLAIN_ONLY)) == 0 &&
+		text_in(query->plannedstmt) != NULL;
+}
+
+static void
+check_write(const char *text)
+{
+	List	   *path = fetch_search_path(false);
+	StringInfoData schemas;
+
+	initStringInfo(&schemas);
+	foreach_oid(schema, path)
+		appendStringInfo(&schemas, "%s%s", schemas.len > 0 ? "\n" : "", get_namespace_name(schema));
+	(void) shard_forward("check", text, schemas.data);
+}
+
+/* In the place of ExecModifyTable().  Without RETURNING it is called once. */
+static TupleTableSlot *
+write_everywhere(PlanState *node)
+{
+	const char *text = text_in(node->state->es_plannedstmt);
+
+	check_write(text);
+	block->is_busy = true;
+	PG_TRY();
+	{
+		(void) modify_table(node);
+	}
+	PG_FINALLY();
+	{
+		block->is_busy = false;
+	}
+	PG_END_TRY();
+	node->state->es_processed += forward("write", text);
+	return NULL;
+}
+
+static void
+start_query(QueryDesc *query, int eflags)
+{
+	if (unlikely(shard_leads_block()) && !shard_in_own_code)
+		catch_up();
+	(next_ExecutorStart ? next_ExecutorStart : standard_ExecutorStart) (query, eflags);
+	if (unlikely(shard_forwards_write(query, eflags)))
+	{
+		modify_table = query->planstate->ExecProcNodeReal;
+		ExecSetExecProcNode(query->planstate, write_everywhere);
+	}
+}
+
+/* After shard_install_functions(): the other shards must have caught up when a query asks them. */
+void
+shard_install_blocks(void)
+{
+	next_planner = planner_hook;
+	planner_hook = plan_with_text;
+	next_ExecutorStart = ExecutorStart_hook;
+	ExecutorStart_hook = start_query;
+	RegisterXactCallback(watch_transaction, NULL);
+	RegisterSubXactCallback(watch_subtransaction, NULL);
+}

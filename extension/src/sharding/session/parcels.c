@@ -1,0 +1,276 @@
+/*-------------------------------------------------------------------------
+ *
+ * parcels.c
+ *	  Work that one shard describes, and another one does.
+ *
+ * A gateway carries a parcel without reading it (relays.c, ddl/blocks.c).  It has
+ *
+ *	its kind, the role, the names and values of settings ";"
+ *	PARCEL_NOTIFY		channel, payload
+ *	PARCEL_INSERT		schema, table, columns ";", for each row its values ";", "."
+ *	PARCEL_STATEMENT	text
+ *
+ * A field is its length, ":" and its bytes, or "-" for null.
+ *
+ * An audit trigger is often SECURITY DEFINER, so a parcel may name a role that
+ * the session can't take.  Then it may only insert values into a single table,
+ * and the session must have shown the gateways' key.
+ *
+ * Runs in client backends of a shard.  Locks: those of the statement.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/xact.h"
+#include "catalog/namespace.h"
+#include "commands/async.h"
+#include "executor/spi.h"
+#include "miscadmin.h"
+#include "nodes/makefuncs.h"
+#include "utils/acl.h"
+#include "utils/builtins.h"
+#include "utils/guc_tables.h"
+#include "utils/lsyscache.h"
+#include "utils/memutils.h"
+#include "utils/snapmgr.h"
+
+#include "clients/clients.h"
+#include "sharding/catalog/catalog.h"
+#include "sharding/guards/guards.h"
+#include "sharding/session/session.h"
+
+static bool is_in_statement = false;
+
+/* A text that is read back as this value, whatever the session's styles */
+char *
+shard_exact_text(Datum value, Oid type)
+{
+	int			level = NewGUCNestLevel();
+	Oid			output;
+	bool		is_varlena;
+	char	   *text;
+
+	(void) set_config_option("extra_float_digits", "3", PGC_USERSET, PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false);
+	if (DateStyle != USE_ISO_DATES)
+		(void) set_config_option("datestyle", "ISO", PGC_USERSET, PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false);
+	getTypeOutputInfo(type, &output, &is_varlena);
+	text = OidOutputFunctionCall(output, value);
+	AtEOXact_GUC(true, level);
+	return text;
+}
+
+char *
+shard_literal(Datum value, bool is_null, Oid type, bool with_type)
+{
+	char	   *text = is_null ? "NULL" : quote_literal_cstr(shard_exact_text(value, type));
+
+	return !with_type ? text :
+		psprintf("%s::%s", text, format_type_extended(type, -1, FORMAT_TYPE_TYPEMOD_GIVEN | FORMAT_TYPE_FORCE_QUALIFY));
+}
+
+void
+shard_add_field(StringInfo parcel, const char *text)
+{
+	if (text == NULL)
+		appendStringInfoChar(parcel, '-');
+	else
+		appendStringInfo(parcel, "%d:%s", (int) strlen(text), text);
+}
+
+void
+shard_end_list(StringInfo parcel)
+{
+	appendStringInfoChar(parcel, ';');
+}
+
+void
+shard_end_parcel(StringInfo parcel)
+{
+	appendStringInfoChar(parcel, '.');
+}
+
+/* What earlier transactions have set, all shards of a session have. */
+static bool
+travels(struct config_generic *setting)
+{
+	const char *name = setting->name;
+
+	return setting->stack != NULL && setting->context >= PGC_SUSET && strncmp(name, "quorate.", 8) != 0 &&
+		strncmp(name, "transaction_", 12) != 0 && strcmp(name, "seed") != 0 && strcmp(name, "role") != 0 &&
+		strcmp(name, "session_authorization") != 0;
+}
+
+void
+shard_begin_parcel(StringInfo parcel, char kind)
+{
+	initStringInfo(parcel);
+	appendStringInfoChar(parcel, kind);
+	shard_add_field(parcel, GetUserNameFromId(GetUserId(), false));
+	foreach_ptr(struct config_generic, setting, kind != PARCEL_NOTIFY ? quorate_visible_settings() : NIL)
+	{
+		if (!travels(setting))
+			continue;
+		shard_add_field(parcel, setting->name);
+		shard_add_field(parcel, ShowGUCOption(setting, false));
+	}
+	shard_end_list(parcel);
+}
+
+static bool
+takes(const char **at, char mark)
+{
+	if (**at != mark)
+		return false;
+	(*at)++;
+	return true;
+}
+
+static char *
+take_field(const char **at)
+{
+	char	   *colon;
+	long		length = strtol(*at, &colon, 10);
+
+	if (*colon != ':' || length < 0 || strnlen(colon + 1, length) != (size_t) length)
+		elog(ERROR, "a gateway has sent a damaged parcel");
+	*at = colon + 1 + length;
+	return pnstrdup(colon + 1, length);
+}
+
+static void
+take_settings(const char **at)
+{
+	while (!takes(at, ';'))
+	{
+		char	   *name = take_field(at);
+		char	   *value = take_field(at);
+		const char *present = GetConfigOption(name, true, false);
+
+		if (present == NULL || strcmp(present, value) != 0)
+			(void) set_config_option(name, value, superuser() ? PGC_SUSET : PGC_USERSET, PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false);
+	}
+}
+
+/* Gives the number of its rows. */
+static uint64
+execute(const char *sql)
+{
+	uint64		count;
+
+	PushActiveSnapshot(GetTransactionSnapshot());
+	SPI_connect();
+	if (SPI_execute(sql, false, 0) < 0)
+		elog(ERROR, "could not run \"%s\"", sql);
+	count = SPI_processed;
+	SPI_finish();
+	PopActiveSnapshot();
+	return count;
+}
+
+static void
+insert_rows(const char **at)
+{
+	char	   *schema = take_field(at);
+	char	   *name = take_field(at);
+	StringInfoData sql;
+	int			columns = 0;
+	int			rows = 0;
+
+	if (shard_rows_of(RangeVarGetRelid(makeRangeVar(schema, name, -1), RowExclusiveLock, false)).kind != ROWS_SINGLE)
+		ereport(ERROR,
+				(errcode(ERRCODE_T_R_SERIALIZATION_FAILURE),
+				 errmsg("\"%s\" is no longer a single table", name),
+				 errhint("Repeat the transaction.")));
+	initStringInfo(&sql);
+	appendStringInfo(&sql, "INSERT INTO %s", quote_qualified_identifier(schema, name));
+	while (!takes(at, ';'))
+		appendStringInfo(&sql, "%s%s", columns++ == 0 ? " (" : ",", quote_identifier(take_field(at)));
+	appendStringInfoString(&sql, columns > 0 ? ") OVERRIDING SYSTEM VALUE VALUES " : " VALUES ");
+	while (!takes(at, '.'))
+	{
+		appendStringInfoString(&sql, rows++ == 0 ? "(" : ",(");
+		for (int i = 0; !takes(at, ';'); i++)
+			appendStringInfo(&sql, "%s%s", i == 0 ? "" : ",", takes(at, '-') ? "NULL" : quote_literal_cstr(take_field(at)));
+		appendStringInfoString(&sql, columns > 0 ? ")" : "DEFAULT)");
+	}
+	(void) execute(sql.data);
+}
+
+/* It counts as the client's own. */
+static void
+run_statement(const char *sql)
+{
+	shard_executed_text = sql;
+	is_in_statement = true;
+	PG_TRY();
+	{
+		shard_report(psprintf("count " UINT64_FORMAT, execute(sql)));
+	}
+	PG_FINALLY();
+	{
+		shard_executed_text = NULL;
+		is_in_statement = false;
+	}
+	PG_END_TRY();
+	shard_raise_caught_refusal();
+}
+
+bool
+shard_runs_parcel(void)
+{
+	return is_in_statement;
+}
+
+/* An abort restores user and settings. */
+static void
+open_parcel(const char **at)
+{
+	char		kind = *(*at)++;
+	Oid			role = get_role_oid(take_field(at), false);
+	int			level = NewGUCNestLevel();
+	Oid			user;
+	int			security;
+
+	GetUserIdAndSecContext(&user, &security);
+	if (kind != PARCEL_NOTIFY && role != user)
+	{
+		if (!member_can_set_role(GetSessionUserId(), role) && (kind != PARCEL_INSERT || !shard_has_shown_key))
+			ereport(ERROR,
+					(errcode(ERRCODE_INSUFFICIENT_PRIVILEGE),
+					 errmsg("a function cannot do this on other shards as role \"%s\"", GetUserNameFromId(role, false))));
+		SetUserIdAndSecContext(role, security | SECURITY_LOCAL_USERID_CHANGE);
+	}
+	take_settings(at);
+	if (kind == PARCEL_INSERT)
+		insert_rows(at);
+	else if (kind == PARCEL_STATEMENT)
+		run_statement(take_field(at));
+	else
+	{
+		char	   *channel = take_field(at);
+
+		(void) GetTopTransactionId();	/* see shard_notify() */
+		Async_Notify(channel, take_field(at));
+	}
+	AtEOXact_GUC(true, level);
+	SetUserIdAndSecContext(user, security);
+}
+
+/* The order "relay" */
+void
+shard_open_parcels(const char *parcels)
+{
+	MemoryContext memory = AllocSetContextCreate(CurrentMemoryContext, "quorate parcel", ALLOCSET_DEFAULT_SIZES);
+	const char *at = pstrdup(parcels);
+	MemoryContext old = MemoryContextSwitchTo(memory);
+
+	while (*at != '\0')
+	{
+		open_parcel(&at);
+		MemoryContextSwitchTo(memory);
+		MemoryContextReset(memory);
+	}
+	MemoryContextSwitchTo(old);
+	MemoryContextDelete(memory);
+}

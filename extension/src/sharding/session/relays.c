@@ -1,0 +1,429 @@
+/*-------------------------------------------------------------------------
+ *
+ * relays.c
+ *	  Let code on any shard notify, and insert into a single table.
+ *
+ * Triggers do both, and need no answer.  So the shard computes the values, and
+ * when the client's statement ends it sends them to the gateway.  That gives them
+ * to the shard of the table or of the listeners, in the same transaction:
+ *
+ *	here	"relay" shard parcels			a message as in errands.c
+ *	there	SET LOCAL quorate.stamp = 'relay parcels'		see parcels.c
+ *	here	SET LOCAL quorate.stamp = 'relayed count'
+ *
+ * Without the last step the transaction can't commit, so nothing is lost through
+ * an older gateway.  A statement outside of a transaction block fails with
+ * NEEDS_BLOCK, and the gateway repeats it in one.
+ *
+ * The trigger of a reference table fires on all shards.  It has its effect only
+ * on that one shard.
+ *
+ * Runs in client backends of a shard.  No locks.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/parallel.h"
+#include "access/xact.h"
+#include "access/xlog.h"
+#include "commands/async.h"
+#include "executor/executor.h"
+#include "miscadmin.h"
+#include "nodes/makefuncs.h"
+#include "nodes/nodeFuncs.h"
+#include "parser/parse_relation.h"
+#include "parser/parsetree.h"
+#include "tcop/pquery.h"
+#include "utils/builtins.h"
+#include "utils/lsyscache.h"
+#include "utils/memutils.h"
+#include "utils/rel.h"
+
+#include "clients/clients.h"
+#include "sharding/catalog/catalog.h"
+#include "sharding/guards/guards.h"
+#include "sharding/session/session.h"
+
+PG_FUNCTION_INFO_V1(quorate_sql_notify);
+
+/* See gateway/src/shards/relays.ts */
+#define NEEDS_BLOCK		"That takes a transaction block, and a gateway that relays it."
+
+/* Parcels are joined up to this length. */
+#define MESSAGE_BYTES	65536
+
+typedef enum Way
+{
+	WAY_NONE,					/* the guards decide */
+	WAY_DIRECT,					/* this is the shard */
+	WAY_RELAYED,
+	WAY_LEFT,					/* that shard runs the same code */
+} Way;
+
+typedef struct Relay
+{
+	SubTransactionId made_in;
+	NameData	place;
+	char	   *parcel;
+} Relay;
+
+static MemoryContext memory = NULL;
+static List *waiting = NIL;
+static Size waiting_bytes = 0;
+
+/* Messages that the gateway has yet to confirm */
+static int64 owed = 0;
+static SubTransactionId owed_in = InvalidSubTransactionId;
+
+static bool is_starting = false;
+
+static ExecutorStart_hook_type next_ExecutorStart = NULL;
+
+/* A deferred trigger runs in COMMIT or in a gateway's order, after which nothing is relayed. */
+static Way
+way_to(Name place)
+{
+	bool		is_here = namestrcmp(place, NameStr(this_shard.name)) == 0;
+
+	if (shard_gateway_map[0] == '\0' || shard_in_own_code || IsParallelWorker() || RecoveryInProgress())
+		return WAY_NONE;
+	if (shard_everywhere && !shard_is_in_sharded_trigger())
+		return !shard_is_in_reference_trigger() ? WAY_NONE : is_here ? WAY_DIRECT : WAY_LEFT;
+	if (ActivePortal == NULL || ActivePortal->commandTag == CMDTAG_SET || ActivePortal->commandTag == CMDTAG_COMMIT)
+		return WAY_NONE;
+	return is_here ? WAY_DIRECT : WAY_RELAYED;
+}
+
+static void
+refuse_without_block(void)
+{
+	ereport(ERROR,
+			(errcode(ERRCODE_QUORATE_NOT_HERE),
+			 errmsg("a trigger or function on shard \"%s\" notifies, or inserts into a table of another shard",
+					NameStr(this_shard.name)),
+			 quorate_request_has_committed() ? 0 : errdetail_internal(NEEDS_BLOCK),
+			 shard_note_refusal()));
+}
+
+static void
+forget_waiting(void)
+{
+	waiting = NIL;
+	waiting_bytes = 0;
+	MemoryContextReset(memory);
+}
+
+static void
+watch_transaction(XactEvent event, void *arg)
+{
+	if (waiting == NIL && owed == 0)
+		return;
+	if (event == XACT_EVENT_PRE_COMMIT || event == XACT_EVENT_PRE_PREPARE)
+		refuse_without_block();
+	forget_waiting();
+	owed = 0;
+}
+
+static void
+watch_subtransaction(SubXactEvent event, SubTransactionId ending, SubTransactionId parent, void *arg)
+{
+	if (event != SUBXACT_EVENT_ABORT_SUB)
+		return;
+	while (waiting != NIL && ((Relay *) llast(waiting))->made_in >= ending)
+	{
+		waiting_bytes -= strlen(((Relay *) llast(waiting))->parcel);
+		waiting = list_delete_last(waiting);
+	}
+	if (owed_in >= ending)
+		owed = 0;
+}
+
+static void
+check_size(Size bytes)
+{
+	if (waiting_bytes + bytes > MOST_ERRAND_BYTES)
+		ereport(ERROR,
+				(errcode(ERRCODE_PROGRAM_LIMIT_EXCEEDED),
+				 errmsg("the triggers and functions of a statement can send at most 32 MB to other shards"),
+				 errhint("Write the rows in several statements."),
+				 shard_note_refusal()));
+}
+
+static void
+add_relay(Name place, StringInfo parcel)
+{
+	MemoryContext old;
+	Relay	   *relay;
+
+	if (!IsTransactionBlock())
+		refuse_without_block();
+	check_size(parcel->len);
+	old = MemoryContextSwitchTo(memory);
+	relay = palloc_object(Relay);
+	*relay = (Relay) {GetCurrentSubTransactionId(), *place, pstrdup(parcel->data)};
+	waiting = lappend(waiting, relay);
+	waiting_bytes += parcel->len;
+	MemoryContextSwitchTo(old);
+	pfree(parcel->data);
+}
+
+bool
+shard_has_relays(void)
+{
+	return waiting != NIL;
+}
+
+/* The client's statement ends. */
+void
+shard_send_relays(void)
+{
+	StringInfoData text;
+
+	if (waiting == NIL)
+		return;
+	initStringInfo(&text);
+	for (int i = 0; i < list_length(waiting); i++)
+	{
+		Relay	   *relay = list_nth(waiting, i);
+		Relay	   *next = i + 1 < list_length(waiting) ? list_nth(waiting, i + 1) : NULL;
+
+		if (text.len == 0)
+			appendStringInfo(&text, "relay %s ", NameStr(relay->place));
+		appendStringInfoString(&text, relay->parcel);
+		if (next != NULL && text.len < MESSAGE_BYTES && namestrcmp(&next->place, NameStr(relay->place)) == 0)
+			continue;
+		if (owed++ == 0)
+			owed_in = GetCurrentSubTransactionId();
+		shard_report(text.data);
+		resetStringInfo(&text);
+	}
+	forget_waiting();
+}
+
+/* The order "relayed" */
+void
+shard_confirm_relays(int64 count)
+{
+	if (count != owed)
+		elog(ERROR, "the gateway has relayed " INT64_FORMAT " of " INT64_FORMAT " messages", count, owed);
+	owed = 0;
+}
+
+/*
+ * Notifications
+ */
+
+/* Of a function or trigger.  A transaction that has notified can't be prepared, so it gets an ID, which makes home decide. */
+void
+shard_notify(const char *channel, const char *payload)
+{
+	Way			way = way_to(&this_shard.home);
+	StringInfoData parcel;
+
+	if (way == WAY_NONE)
+		shard_check_notify();
+	if (way == WAY_DIRECT && IsTransactionBlock())
+		(void) GetTopTransactionId();
+	if (way == WAY_NONE || way == WAY_DIRECT)
+	{
+		PreventCommandDuringRecovery("NOTIFY");
+		Async_Notify(channel, payload);
+	}
+	else if (way == WAY_RELAYED)
+	{
+		shard_begin_parcel(&parcel, PARCEL_NOTIFY);
+		shard_add_field(&parcel, channel);
+		shard_add_field(&parcel, payload != NULL ? payload : "");
+		add_relay(&this_shard.home, &parcel);
+	}
+}
+
+/* The planner puts it in the place of a function's pg_notify(). */
+Datum
+quorate_sql_notify(PG_FUNCTION_ARGS)
+{
+	if (!is_shard())
+		return pg_notify(fcinfo);
+	shard_notify(PG_ARGISNULL(0) ? "" : text_to_cstring(PG_GETARG_TEXT_PP(0)),
+				 PG_ARGISNULL(1) ? "" : text_to_cstring(PG_GETARG_TEXT_PP(1)));
+	PG_RETURN_VOID();
+}
+
+/*
+ * Inserts
+ */
+
+static RTEPermissionInfo *
+target_of(PlannedStmt *plan)
+{
+	ModifyTable *insert = (ModifyTable *) plan->planTree;
+
+	return getRTEPermissionInfo(plan->permInfos, rt_fetch(linitial_int(insert->resultRelations), plan->rtable));
+}
+
+/* Rules would apply twice, and a view's rights and checks not at all. */
+static bool
+is_plain_table(RTEPermissionInfo *target, ModifyTable *insert)
+{
+	Relation	table = RelationIdGetRelation(target->relid);
+	bool		is_plain;
+
+	if (!RelationIsValid(table))
+		return false;
+	is_plain = (table->rd_rel->relkind == RELKIND_RELATION || table->rd_rel->relkind == RELKIND_PARTITIONED_TABLE) &&
+		table->rd_rules == NULL && !OidIsValid(target->checkAsUser) &&
+		(insert->withCheckOptionLists == NIL || table->rd_rel->relrowsecurity);
+	RelationClose(table);
+	return is_plain;
+}
+
+/* With RETURNING or ON CONFLICT, the code would need an answer. */
+static Way
+way_of_insert(QueryDesc *query)
+{
+	PlannedStmt *plan = query->plannedstmt;
+	RTEPermissionInfo *target;
+	Rows		rows;
+	Way			way;
+
+	if (plan->commandType != CMD_INSERT || plan->hasReturning || plan->hasModifyingCTE || !IsA(plan->planTree, ModifyTable) ||
+		((ModifyTable *) plan->planTree)->onConflictAction != ONCONFLICT_NONE)
+		return WAY_NONE;
+	target = target_of(plan);
+	rows = shard_rows_of(target->relid);
+	if (rows.kind != ROWS_SINGLE || shard_is_clients_text(query->sourceText) ||
+		!is_plain_table(target, (ModifyTable *) plan->planTree))
+		return WAY_NONE;
+	way = way_to(&rows.place);
+	foreach_node(RTEPermissionInfo, table, shard_everywhere && !shard_is_in_sharded_trigger() ? plan->permInfos : NIL)
+	{
+		if (shard_rows_of(table->relid).kind == ROWS_SHARDED)
+			return WAY_NONE;
+	}
+	return way;
+}
+
+/* The single table that this query may insert into from any shard, or NULL */
+RTEPermissionInfo *
+shard_relayed_target(QueryDesc *query)
+{
+	return way_of_insert(query) != WAY_NONE ? target_of(query->plannedstmt) : NULL;
+}
+
+/* Such a query is being started.  What it computes reaches no reference table. */
+bool
+shard_is_starting_relay(void)
+{
+	return is_starting;
+}
+
+/* The table's own shard computes the defaults: its sequences count there. */
+static bool
+is_given(RTEPermissionInfo *target, int number)
+{
+	return bms_is_member(number - FirstLowInvalidHeapAttributeNumber, target->insertedCols) &&
+		get_attgenerated(target->relid, number) == '\0';
+}
+
+static PlannedStmt *
+without_defaults(PlannedStmt *plan)
+{
+	plan = copyObject(plan);
+	foreach_node(TargetEntry, entry, outerPlan(plan->planTree)->targetlist)
+	{
+		Node	   *value = (Node *) entry->expr;
+
+		if (!entry->resjunk && !is_given(target_of(plan), entry->resno))
+			entry->expr = (Expr *) makeNullConst(exprType(value), exprTypmod(value), exprCollation(value));
+	}
+	return plan;
+}
+
+/* In the place of ExecModifyTable(), like the next one */
+static TupleTableSlot *
+count_rows(PlanState *node)
+{
+	for (TupleTableSlot *row = ExecProcNode(outerPlanState(node)); !TupIsNull(row); row = ExecProcNode(outerPlanState(node)))
+		node->state->es_processed++;
+	return NULL;
+}
+
+static TupleTableSlot *
+relay_rows(PlanState *node)
+{
+	RTEPermissionInfo *target = target_of(node->state->es_plannedstmt);
+	Relation	table = ((ModifyTableState *) node)->resultRelInfo->ri_RelationDesc;
+	Rows		rows = shard_rows_of(target->relid);
+	List	   *given = NIL;
+	StringInfoData parcel;
+
+	for (int number = 1; number <= RelationGetNumberOfAttributes(table); number++)
+		given = is_given(target, number) ? lappend_int(given, number) : given;
+	shard_begin_parcel(&parcel, PARCEL_INSERT);
+	shard_add_field(&parcel, get_namespace_name(RelationGetNamespace(table)));
+	shard_add_field(&parcel, RelationGetRelationName(table));
+	foreach_int(number, given)
+		shard_add_field(&parcel, get_attname(target->relid, number, false));
+	shard_end_list(&parcel);
+	for (TupleTableSlot *row = ExecProcNode(outerPlanState(node)); !TupIsNull(row); row = ExecProcNode(outerPlanState(node)))
+	{
+		MemoryContext old = MemoryContextSwitchTo(GetPerTupleMemoryContext(node->state));
+
+		slot_getallattrs(row);
+		foreach_int(number, given)
+			shard_add_field(&parcel, row->tts_isnull[number - 1] ? NULL :
+							shard_exact_text(row->tts_values[number - 1], TupleDescAttr(RelationGetDescr(table), number - 1)->atttypid));
+		shard_end_list(&parcel);
+		MemoryContextSwitchTo(old);
+		ResetPerTupleExprContext(node->state);
+		check_size(parcel.len);
+		node->state->es_processed++;
+	}
+	shard_end_parcel(&parcel);
+	if (node->state->es_processed > 0)
+		add_relay(&rows.place, &parcel);
+	return NULL;
+}
+
+static void
+start_query(QueryDesc *query, int eflags)
+{
+	ExecutorStart_hook_type next = next_ExecutorStart ? next_ExecutorStart : standard_ExecutorStart;
+	Way			way = unlikely(shard_known) ? way_of_insert(query) : WAY_NONE;
+
+	if (likely(way == WAY_NONE))
+	{
+		next(query, eflags);
+		return;
+	}
+	if (way != WAY_DIRECT)
+		query->plannedstmt = without_defaults(query->plannedstmt);
+	is_starting = true;
+	PG_TRY();
+	{
+		next(query, eflags);
+	}
+	PG_FINALLY();
+	{
+		is_starting = false;
+	}
+	PG_END_TRY();
+	if (way_of_insert(query) != way)
+		ereport(ERROR,
+				(errcode(ERRCODE_QUORATE_OTHER_MAP),
+				 errmsg("shard \"%s\" has got another map", NameStr(this_shard.name)),
+				 shard_note_refusal()));
+	if (way != WAY_DIRECT)
+		ExecSetExecProcNode(query->planstate, way == WAY_RELAYED ? relay_rows : count_rows);
+}
+
+void
+shard_install_relays(void)
+{
+	memory = AllocSetContextCreate(TopMemoryContext, "quorate relays", ALLOCSET_SMALL_SIZES);
+	next_ExecutorStart = ExecutorStart_hook;
+	ExecutorStart_hook = start_query;
+	RegisterXactCallback(watch_transaction, NULL);
+	RegisterSubXactCallback(watch_subtransaction, NULL);
+}

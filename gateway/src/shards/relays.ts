@@ -1,0 +1,44 @@
+/**
+ * Notifications and inserts into single tables, which code on one shard leaves to another one: see
+ * extension/src/sharding/session/relays.c.
+ */
+import type { ShardName } from "@quorate/sharding";
+import type { Node, RangeVar } from "libpg-query";
+import { literal } from "../session/settings.ts";
+import type { Context } from "./context.ts";
+import { Failure } from "./messages.ts";
+import type { Relay } from "./reports.ts";
+import type { ShardSession } from "./shard-session.ts";
+import { callsIn, kindOf } from "./statements.ts";
+import { guardsFor } from "./transactions.ts";
+
+/** The statement has done nothing, and would work in a transaction. */
+export const wantsTransaction = (error: unknown): boolean =>
+  error instanceof Failure &&
+  error.code === "QR011" &&
+  error.field("D") === "That takes a transaction block, and a gateway that relays it.";
+
+/** What statements have in common that probably need one, too. Empty: nothing. A procedure may want to commit next time. */
+export function subjectOf(node: Node): string {
+  const { relation } = Object.values(node)[0] as { relation?: RangeVar };
+  if (relation !== undefined) {
+    return `${kindOf(node)} ${relation.relname}`;
+  }
+  return kindOf(node) === "SelectStmt" ? callsIn(node).map(({ name }) => name).join() : "";
+}
+
+/** The setting would show the values to the client. */
+export const openParcels = (shardSession: ShardSession, parcels: string) =>
+  shardSession.ask(`SET LOCAL quorate.stamp = ${literal(`relay ${parcels}`)}; SET LOCAL quorate.stamp = ''`);
+
+/** An insert needs no snapshot, so this works at any level of isolation. */
+export async function relay({ transactions, names }: Context, relays: readonly Relay[]): Promise<void> {
+  const counts = new Map<ShardName, number>();
+  for (const { from, to, parcels } of relays) {
+    await openParcels(await transactions.enter(to, guardsFor(names.map.version), true), parcels);
+    counts.set(from, (counts.get(from) ?? 0) + 1);
+  }
+  for (const [from, count] of counts) {
+    await transactions.current?.memberAt(from)?.ask(`SET LOCAL quorate.stamp = 'relayed ${count}'`);
+  }
+}
