@@ -152,8 +152,9 @@ test("a trigger audits and notifies for every tenant, in its transaction", async
   t.equal(await value(a, "select doc->>'id' from audit where what = 'all2'"), "2");
   t.equal(await audited(), "all1 all2");
 
-  await a.query(`${trigger("copied", "users", "insert into audit (what) values (new.email); notify shops, 'user'")};
-    select quorate.shard_function('copied()', null); update users set email = 'new' where id = 1`);
+  const copied = trigger("copied", "users", "insert into audit (what) values (new.email); notify shops, 'user'");
+  await a.query(copied.replace("create trigger", "select quorate.shard_function('copied()', null); create trigger"));
+  await a.query("update users set email = 'new' where id = 1");
   t.equal(await audited(), "new", "once for a reference table");
 
   for (const server of servers) {
