@@ -220,4 +220,5 @@ test("a DO block checks rows before a definition, and fills them after it", asyn
     t.match(await block(`alter table shops add lost int; ${body}`), wanted, body);
   }
   t.equal(await inCopies(columns), "checked size kept");
+  t.equal(await block("update shops set kept = id; alter table shops add unique (kept)"), "ok", "control");
 });

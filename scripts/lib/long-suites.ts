@@ -273,7 +273,7 @@ export const longSuites: readonly FileSuite[] = [
     name: "orms",
     what: "Django and Active Record on two shards, and on one server",
     needs: clusters,
-    files: ["tests/orms/compare.ts"],
+    files: ["tests/orms/compare.ts", "gateway/test/shard-schema-tools.ts"],
     timeoutMinutes: 30,
   },
   {

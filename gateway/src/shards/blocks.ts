@@ -32,6 +32,9 @@ type Running = Block & {
 
 const running = new WeakMap<Transaction, Running>();
 
+export const runsBlock = ({ transactions: { current } }: Context): boolean =>
+  current !== undefined && running.has(current);
+
 const notForEach = unsupported(
   "this write in a DO block",
   "A block can update or delete rows if each shard needs only its own rows and reference tables. Send other writes by themselves.",

@@ -11,6 +11,7 @@ import {
   verdictOfProbe,
 } from "@quorate/sharding";
 import { txOpen } from "@quorate/wire/codec.ts";
+import { runsBlock } from "./blocks.ts";
 import type { Context } from "./context.ts";
 import { inOrder } from "./copy.ts";
 import { isVictim } from "./deadlocks.ts";
@@ -60,8 +61,10 @@ async function answerOf(context: Context, shard: ShardName, values: string): Pro
   }
 }
 
-function shardsFor({ names: { map } }: Context, asker: ShardSession, purpose: Purpose): ShardName[] {
-  const all = inOrder(map);
+function shardsFor(context: Context, asker: ShardSession, purpose: Purpose): ShardName[] {
+  const { map } = context.names;
+  // While home runs a block, it checks a new index last.
+  const all = runsBlock(context) ? [...inOrder(map).slice(1), map.home] : inOrder(map);
   return purpose === "built"
     ? all.slice(0, all.indexOf(asker.shard))
     : map.keyShards.filter((shard) => shard !== asker.shard);
@@ -89,7 +92,7 @@ async function verdictFor(
   { purpose, span, values, waiter }: Question,
   failed: Promise<void>,
 ): Promise<string> {
-  if (mustPostpone(context, asker, purpose)) {
+  if (!(purpose === "built" && runsBlock(context)) && mustPostpone(context, asker, purpose)) {
     context.transactions.current?.reports.postponed.add(asker.shard);
     return "later";
   }

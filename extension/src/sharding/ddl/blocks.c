@@ -42,6 +42,7 @@
 #include "sharding/guards/guards.h"
 #include "sharding/planner/planner.h"
 #include "sharding/session/session.h"
+#include "sharding/unique/unique.h"
 
 /* The entry that has a write's text, at the end of its plan's range table */
 #define TEXT_ENTRY		"quorate: to forward"
@@ -53,6 +54,7 @@ typedef struct Block
 	List	   *savepoints;		/* of subtransactions, rising */
 	SubTransactionId back_to;	/* a savepoint that the others must still go back to */
 	bool		is_busy;		/* a statement runs that the others will run, too */
+	List	   *built;			/* the relations that it has made */
 } Block;
 
 static bool is_ordered = false;
@@ -168,7 +170,10 @@ shard_text_of_statement(const char *text, int location, int length)
 void
 shard_run_and_forward(void (*run) (void *), void *argument, const char *text)
 {
+	List	   *built;
+
 	block->is_busy = true;
+	block->built = NIL;
 	PG_TRY();
 	{
 		run(argument);
@@ -178,7 +183,24 @@ shard_run_and_forward(void (*run) (void *), void *argument, const char *text)
 		block->is_busy = false;
 	}
 	PG_END_TRY();
+	built = block->built;
 	(void) forward("define", text);
+	foreach_oid(relation, built)
+		shard_check_built(relation);
+}
+
+/* At home.  It can't answer probes while it runs a block.  So it checks a new index last, against all other shards. */
+bool
+shard_checks_built_now(Oid relation)
+{
+	MemoryContext old;
+
+	if (block == NULL || !block->is_busy)
+		return block != NULL;
+	old = MemoryContextSwitchTo(block->memory);
+	block->built = lappend_oid(block->built, relation);
+	MemoryContextSwitchTo(old);
+	return false;
 }
 
 /*

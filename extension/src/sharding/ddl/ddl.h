@@ -65,6 +65,7 @@ extern bool shard_leads_block(void);
 extern void shard_run_block(void (*run) (void *), void *argument);
 extern char *shard_text_of_statement(const char *text, int location, int length);
 extern void shard_run_and_forward(void (*run) (void *), void *argument, const char *text);
+extern bool shard_checks_built_now(Oid relation);
 extern bool shard_forwards_write(QueryDesc *query, int eflags);
 
 /* filled.c */

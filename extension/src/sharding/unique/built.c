@@ -39,6 +39,7 @@
 #include "utils/snapmgr.h"
 
 #include "sharding/catalog/catalog.h"
+#include "sharding/ddl/ddl.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
 #include "sharding/unique/unique.h"
@@ -137,7 +138,7 @@ check_rows(UniqueIndex *index)
 void
 shard_check_built(Oid relation)
 {
-	UniqueIndex *index = this_shard.is_home ? NULL : probed_index(relation);
+	UniqueIndex *index = this_shard.is_home && !shard_checks_built_now(relation) ? NULL : probed_index(relation);
 
 	if (index != NULL && index->is_valid)
 		check_rows(index);
