@@ -182,6 +182,15 @@ test("a shard commits nothing that a gateway hasn't relayed", async (t) => {
   await a.query("drop trigger told on shops");
 });
 
+test("only Active Record's queries for extensions and schemas leave ours out", async (t) => {
+  const names = async (text: string) => (await a.query({ text, rowMode: "array" })).rows.flat();
+  t.same(await names("SELECT extname FROM pg_extension"), ["plpgsql"]);
+  t.ok((await names("select extname from pg_extension")).includes("quorate"), "control");
+  const schemas = `SELECT nspname\n FROM pg_namespace WHERE nspname !~ '^pg_.*'
+    AND nspname NOT IN ('information_schema') ORDER by nspname;\n`;
+  t.same(await names(schemas), ["public"]);
+});
+
 test("a DO block checks rows before a definition, and fills them after it", async (t) => {
   const block = (body: string, variables = "") => outcome(a, `do $b$ declare ${variables} begin ${body}; end $b$`);
   const columns = "select string_agg(attname, ' ' order by attnum) from pg_attribute where attrelid = 'shops'::regclass and attnum > 3";

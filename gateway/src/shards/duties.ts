@@ -4,6 +4,7 @@
  */
 import { quickPlan, type ShardName, type ShardPlan } from "@quorate/sharding";
 import { hasKeys } from "./rivals.ts";
+import { withoutOurObjects } from "./schema-dumps.ts";
 import type { Call, Scope } from "./statements.ts";
 
 /** What is known of a statement when it is planned. */
@@ -46,6 +47,8 @@ const rules = {
     applies: ({ kind, text }) => (kind === "SelectStmt" ? /\binto\b/i.test(text) : !neverDefines.test(kind)),
     onlyAtHome: true,
   },
+  /** See schema-dumps.ts. */
+  "leave our objects out": { applies: ({ text }) => withoutOurObjects(text) !== undefined },
   /** Its transaction counts as one that writes, see commit.ts. */
   "note notifications": { applies: ({ text }) => /notify|listen/i.test(text), onlyAtHome: true },
 } as const satisfies Record<string, Rule>;

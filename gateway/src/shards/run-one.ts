@@ -4,6 +4,7 @@ import { type Context, type End, portalOf } from "./context.ts";
 import { cursorName } from "./descriptions.ts";
 import { failure } from "./messages.ts";
 import type { Instead, Reply } from "./reply.ts";
+import { withoutOurObjects } from "./schema-dumps.ts";
 import type { Routed } from "./spread.ts";
 import { as, kindOf, type Planned } from "./statements.ts";
 
@@ -39,7 +40,8 @@ export async function runOne(
       transaction?.marks.add("notifies");
     }
   }
-  const end = await reply.run(shardSession, reply.inParts(instead));
+  const text = duties.includes("leave our objects out") ? withoutOurObjects(work.statement.text) : undefined;
+  const end = await reply.run(shardSession, reply.inParts(text === undefined ? instead : { text }));
   if (cursor !== undefined) {
     const holds = ((cursor.options ?? 0) & withHold) !== 0;
     void (holds && transaction?.declaresHeld(shardSession));
