@@ -46,7 +46,11 @@ test("writers of different rows of reference tables don't wait for each other", 
   ]) {
     t.equal(await outcome(b, text), "ok", text);
   }
-  t.match(await outcome(b, "delete from users where id = 2"), /^23503/, "a row of another shard refers to it");
+  t.match(
+    await outcome(b, "delete from users where id = 2"),
+    /^23503/,
+    "a row of another shard refers to it",
+  );
   await b.query("set lock_timeout = '20ms'");
   t.match(await outcome(b, "update users set n = 3 where id = 1"), /^55P03/, "control: the same row");
   t.match(await outcome(b, "insert into users (email) values ('d')"), /^55P03/, "and the same value");
@@ -105,7 +109,10 @@ test("one shard computes what each would compute otherwise", async (t) => {
   const tags: unknown[] = [];
   for (const [text, values] of [
     ["update users set token = gen_random_uuid()", []],
-    ["update users u set email = v.email from (values (1, $1), (2, null)) v (id, email) where v.id = u.id", ["ä'\\"]],
+    [
+      "update users u set email = v.email from (values (1, $1), (2, null)) v (id, email) where v.id = u.id",
+      ["ä'\\"],
+    ],
     ["update users u set n = length(s.name) from shops s where s.id = $1 and u.id = s.owner", [2]],
     ["update users u set n = 9 from shops s where s.id = $1 and u.id = s.owner", [1]],
     ["delete from teams where random() > 2", []],
@@ -117,7 +124,11 @@ test("one shard computes what each would compute otherwise", async (t) => {
   t.equal(await inCopies("select string_agg(concat(email, n), ' ' order by id) from users"), "ä'\\9 3 c0");
   t.match(await inCopies("select string_agg(distinct token::text, ' ') from users"), /^\S+ \S+ \S+$/);
   t.equal(await inCopies("select count(*)::int from teams"), 0);
-  t.match(await outcome(a, "update users u set n = 1 from shops s where u.id = s.owner"), /^0A000/, "all keys");
+  t.match(
+    await outcome(a, "update users u set n = 1 from shops s where u.id = s.owner"),
+    /^0A000/,
+    "all keys",
+  );
   await a.query("create table keyless (n float); select quorate.reference_table('keyless')");
   t.match(await outcome(a, "update keyless set n = random()"), /^0A000/, "no primary key");
 });
@@ -129,7 +140,8 @@ test("a trigger audits and notifies for every tenant, in its transaction", async
   const audits = "insert into audit (what, doc) values (new.name, to_jsonb(new))";
   await a.query(`${trigger("audits", "shops", audits)}; alter table audit add check (what <> 'bad');
     ${trigger("tells", "shops", "perform pg_notify('shops', new.name); notify shops, 'any'")}`);
-  const audited = () => value(a, "with d as (delete from audit returning *) select string_agg(what, ' ' order by id) from d");
+  const audited = () =>
+    value(a, "with d as (delete from audit returning *) select string_agg(what, ' ' order by id) from d");
   const rename = (key: number, name: string): string => `update shops set name = '${name}' where id = ${key}`;
   for (const key of [1, 2]) {
     heard.length = 0;
@@ -139,7 +151,14 @@ test("a trigger audits and notifies for every tenant, in its transaction", async
     await a.query("update shops set name = $1 where id = $2", ["ä'\\", key]);
     await a.query(`begin; ${rename(key, "lost")}; rollback`);
     await a.query("begin isolation level repeatable read");
-    for (const text of [rename(key, "d"), "savepoint s", rename(key, "lost"), "rollback to s", rename(key, "e"), "commit"]) {
+    for (const text of [
+      rename(key, "d"),
+      "savepoint s",
+      rename(key, "lost"),
+      "rollback to s",
+      rename(key, "e"),
+      "commit",
+    ]) {
       await a.query(text);
     }
     t.match(await outcome(a, rename(key, "bad")), /^23514/);
@@ -152,21 +171,31 @@ test("a trigger audits and notifies for every tenant, in its transaction", async
   t.equal(await value(a, "select doc->>'id' from audit where what = 'all2'"), "2");
   t.equal(await audited(), "all1 all2");
 
-  const copied = trigger("copied", "users", "insert into audit (what) values (new.email); notify shops, 'user'");
-  await a.query(copied.replace("create trigger", "select quorate.shard_function('copied()', null); create trigger"));
+  const copied = trigger(
+    "copied",
+    "users",
+    "insert into audit (what) values (new.email); notify shops, 'user'",
+  );
+  await a.query(
+    copied.replace("create trigger", "select quorate.shard_function('copied()', null); create trigger"),
+  );
   await a.query("update users set email = 'new' where id = 1");
   t.equal(await audited(), "new", "once for a reference table");
 
   for (const server of servers) {
     await server.sql("create role auditor; grant auditor to app with inherit false");
   }
-  await onEach("select quorate.unguarded('alter function public.audits() security definer; alter function public.audits() owner to auditor')");
+  await onEach(
+    "select quorate.unguarded('alter function public.audits() security definer; alter function public.audits() owner to auditor')",
+  );
   await a.query("grant insert on audit to auditor; grant usage on audit_id_seq to auditor");
   await a.query(rename(2, "f"));
   t.equal(await value(a, "select who from audit"), "auditor");
   await servers[0]?.sql("revoke auditor from app");
   t.match(await outcome(a, rename(2, "g")), /^42501/, "without the gateways' key");
-  await a.query("drop trigger audits on shops; drop trigger tells on shops; drop trigger copied on users; truncate audit");
+  await a.query(
+    "drop trigger audits on shops; drop trigger tells on shops; drop trigger copied on users; truncate audit",
+  );
 });
 
 test("a shard commits nothing that a gateway hasn't relayed", async (t) => {
@@ -178,7 +207,11 @@ test("a shard commits nothing that a gateway hasn't relayed", async (t) => {
   t.match(await outcome(s2, write), /^QR011/);
   t.match(await outcome(s2, `begin; ${write}; commit`), /^QR011/);
   await s2.query("rollback");
-  t.equal(await outcome(s2, `begin; ${write}; set local quorate.stamp = 'relayed 1'; commit`), "ok", "control");
+  t.equal(
+    await outcome(s2, `begin; ${write}; set local quorate.stamp = 'relayed 1'; commit`),
+    "ok",
+    "control",
+  );
   await a.query("drop trigger told on shops");
 });
 
@@ -192,8 +225,10 @@ test("only Active Record's queries for extensions and schemas leave ours out", a
 });
 
 test("a DO block checks rows before a definition, and fills them after it", async (t) => {
-  const block = (body: string, variables = "") => outcome(a, `do $b$ declare ${variables} begin ${body}; end $b$`);
-  const columns = "select string_agg(attname, ' ' order by attnum) from pg_attribute where attrelid = 'shops'::regclass and attnum > 3";
+  const block = (body: string, variables = "") =>
+    outcome(a, `do $b$ declare ${variables} begin ${body}; end $b$`);
+  const columns =
+    "select string_agg(attname, ' ' order by attnum) from pg_attribute where attrelid = 'shops'::regclass and attnum > 3";
   await a.query("update shops set name = 'same'; insert into audit (what) values ('x')");
   const unique = `if exists (select from shops group by name having count(*) > 1) then raise 'twice'; end if;
     alter table shops add checked bool`;
@@ -225,6 +260,8 @@ test("a DO block checks rows before a definition, and fills them after it", asyn
     ["update shops set size = (select max(size) from shops)", /^0A000/],
     ["insert into shops (id, size) values (1000, 0)", /^0A000/],
     ["update shops set size = null where id = 2", /^23502/],
+    ["update shops set lost = 1; create unique index on shops (lost)", /^23505/],
+    ["create unique index on shops (lost); update shops set lost = 1", /^23505/],
   ] as const) {
     t.match(await block(`alter table shops add lost int; ${body}`), wanted, body);
   }

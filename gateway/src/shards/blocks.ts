@@ -70,7 +70,14 @@ export async function runBlock(reply: Reply, block: Block, routed: Routed): Prom
   }
   await home.ask("SET LOCAL quorate.stamp = 'block 0'");
   const { scope } = routed;
-  running.set(transaction, { ...block, scope, guards, others: shards.slice(1), map: undefined, addsUp: false });
+  running.set(transaction, {
+    ...block,
+    scope,
+    guards,
+    others: shards.slice(1),
+    map: undefined,
+    addsUp: false,
+  });
   const end = await reply.run(home, reply.request(false)).finally(() => running.delete(transaction));
   for (const other of others) {
     await other.ask("RELEASE quorate_block");
@@ -113,7 +120,10 @@ export async function answerBlock(
     other?.turn(() => other?.cancel(() => {}));
   });
   for (const shard of request === "check" ? block.others.slice(0, 1) : block.others) {
-    const member = await transactions.join(transaction, shard, { ...transaction.spreadGuards, ...block.guards });
+    const member = await transactions.join(transaction, shard, {
+      ...transaction.spreadGuards,
+      ...block.guards,
+    });
     if (hasFailed) {
       throw cancelled;
     }

@@ -30,10 +30,10 @@ import {
   withoutPosition,
 } from "./messages.ts";
 import { findParents } from "./parents.ts";
+import { lockReferences, writeReferences } from "./references.ts";
 import type { Reply } from "./reply.ts";
 import { homeHasDrawn, shardsDrawFrom } from "./rising-ids.ts";
 import type { Row, ShardSession } from "./shard-session.ts";
-import { lockReferences, writeReferences } from "./references.ts";
 import { draw, type Routed, runPieces } from "./spread.ts";
 import { as, planned } from "./statements.ts";
 import { guardsFor } from "./transactions.ts";

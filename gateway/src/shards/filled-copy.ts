@@ -20,9 +20,9 @@ import type { End } from "./context.ts";
 import { countOf, inOrder, isOutOfPlace, totalOf } from "./copy.ts";
 import { CopyDealer, dataFailure, earliest, partsFor, tableOf } from "./copy-dealer.ts";
 import { copyDone, Failure, failure } from "./messages.ts";
+import { lockReferences } from "./references.ts";
 import type { Reply } from "./reply.ts";
 import { homeHasDrawn } from "./rising-ids.ts";
-import { lockReferences } from "./references.ts";
 import { draw, type Routed } from "./spread.ts";
 import { everywhere } from "./transactions.ts";
 

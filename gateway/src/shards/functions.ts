@@ -159,7 +159,11 @@ export async function answerFunction(
     };
   });
   const answer = await (words[0] === "block"
-    ? answerBlock(context, parameters.map(({ bytes }) => bytes?.toString() ?? ""), failed)
+    ? answerBlock(
+        context,
+        parameters.map(({ bytes }) => bytes?.toString() ?? ""),
+        failed,
+      )
     : answerTo(context, asker, words, parameters, failed)
   ).catch(asAnswer);
   try {

@@ -35,7 +35,9 @@ const undoSql = `ROLLBACK TO quorate_copies; ${releaseSql}`;
 
 /** It is taken on each shard: home's is free while the others are still prepared. */
 const locks = {
-  shared: query(`SAVEPOINT quorate_copies; ${referenceLockSql.replace("lock(", "lock_shared(")}; ${stateSql}`),
+  shared: query(
+    `SAVEPOINT quorate_copies; ${referenceLockSql.replace("lock(", "lock_shared(")}; ${stateSql}`,
+  ),
   alone: query(`${referenceLockSql}; ${stateSql}`),
 };
 
@@ -177,10 +179,12 @@ async function runBesideOthers(
     void (bytes <= mostHeldBytes && held.push(message));
   };
   const pass = () => held.forEach((message) => void reply.hear(message));
-  const done = await runOnAll(reply, routed, { request, lead, isShared: true, hear }).catch((error: unknown) => {
-    pass();
-    throw error;
-  });
+  const done = await runOnAll(reply, routed, { request, lead, isShared: true, hear }).catch(
+    (error: unknown) => {
+      pass();
+      throw error;
+    },
+  );
   if (done === undefined || bytes > mostHeldBytes) {
     await undo(reply, shardSessions);
     return undefined;
@@ -194,7 +198,10 @@ async function runBesideOthers(
 export async function writeReferences(
   reply: Reply,
   routed: Routed,
-  { request = reply.request(false), lead }: { readonly request?: Buffer | undefined; readonly lead?: Lead } = {},
+  {
+    request = reply.request(false),
+    lead,
+  }: { readonly request?: Buffer | undefined; readonly lead?: Lead } = {},
 ): Promise<End> {
   const { marks } = await reply.context.transactions.ensure();
   if (kindOf(reply.work.statement.node) === "CopyStmt") {

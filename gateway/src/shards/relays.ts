@@ -24,7 +24,11 @@ export function subjectOf(node: Node): string {
   if (relation !== undefined) {
     return `${kindOf(node)} ${relation.relname}`;
   }
-  return kindOf(node) === "SelectStmt" ? callsIn(node).map(({ name }) => name).join() : "";
+  return kindOf(node) === "SelectStmt"
+    ? callsIn(node)
+        .map(({ name }) => name)
+        .join()
+    : "";
 }
 
 /** The setting would show the values to the client. */

@@ -17,6 +17,7 @@ import {
 import { commandComplete, dataRow, rowDescription } from "@quorate/wire/build.ts";
 import { rowShape } from "@quorate/wire/row-shape.ts";
 import type { Node, WithClause } from "libpg-query";
+import { runBlock } from "./blocks.ts";
 import { runById } from "./by-id.ts";
 import {
   endsTransaction,
@@ -52,12 +53,11 @@ import {
 import { isGatewaysCall } from "./pieces.ts";
 import { workToExecute } from "./prepared.ts";
 import { probePostponed } from "./probes.ts";
+import { OtherShardsNow, writeComputed, writeReferences } from "./references.ts";
+import { subjectOf, wantsTransaction } from "./relays.ts";
 import { Reply } from "./reply.ts";
 import { runOne, withHold } from "./run-one.ts";
 import { signalledShard } from "./signals.ts";
-import { runBlock } from "./blocks.ts";
-import { OtherShardsNow, writeComputed, writeReferences } from "./references.ts";
-import { wantsTransaction, subjectOf } from "./relays.ts";
 import { type Routed, runEach, runEverywhere, runRows, runSteps } from "./spread.ts";
 import { as, type Description, executedBy, kindOf, type Planned } from "./statements.ts";
 import { everywhere, guardsFor } from "./transactions.ts";

@@ -226,11 +226,7 @@ export async function runEverywhere(
   for (const shard of shards) {
     const shardSession = await transactions.enter(shard, guards, true);
     const own = await reply
-      .run(
-        shardSession,
-        reply.request(false, shard === shardSessions.home ? first : instead),
-        end && unheard,
-      )
+      .run(shardSession, reply.request(false, shard === shardSessions.home ? first : instead), end && unheard)
       .catch(async (error: unknown) => {
         const later = used.filter((each) => shards.indexOf(each) > shards.indexOf(shard));
         throw (await inUseOn(reply, later, guards, error)) ?? error;

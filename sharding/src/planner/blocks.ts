@@ -18,7 +18,9 @@ const calledNames = /(\w+)\s*\(/g;
 function mayReadRows(body: string, { map }: Setting): boolean {
   const own = [...map.schemas].filter(([name]) => name !== "pg_catalog" && name !== "quorate");
   const namesBy = (pattern: RegExp): string[] =>
-    [...body.matchAll(pattern)].map(([, name = ""]) => (name[0] === '"' ? name.slice(1, -1) : name.toLowerCase()));
+    [...body.matchAll(pattern)].map(([, name = ""]) =>
+      name[0] === '"' ? name.slice(1, -1) : name.toLowerCase(),
+    );
   const isPlaced = (name: string): boolean =>
     own.some(([, { relations }]) => (relations.get(name)?.kind ?? "reference") !== "reference");
   return (
@@ -61,5 +63,9 @@ export function planBlock({ args = [] }: DoStmt, setting: Setting): ShardPlan {
   }
   const works = has(working);
   const block = { works, namesCopies: works && namesCopies(body, setting) };
-  return { kind: "everywhere", changes: "definitions", ...((works || mayReadRows(body, setting)) && { block }) };
+  return {
+    kind: "everywhere",
+    changes: "definitions",
+    ...((works || mayReadRows(body, setting)) && { block }),
+  };
 }

@@ -86,7 +86,11 @@ function planMain(statement: Node, setting: Setting): ShardPlan {
 
 /** If each copy of a reference table would get other rows from an UPDATE or DELETE, one shard may compute them for all. */
 function orFromOne(first: ShardPlan, node: Node, setting: Setting): ShardPlan {
-  if (first.kind !== "refused" || first.refusal.id !== "reference_differs" || !/^(Update|Delete)Stmt$/.test(tagOf(node))) {
+  if (
+    first.kind !== "refused" ||
+    first.refusal.id !== "reference_differs" ||
+    !/^(Update|Delete)Stmt$/.test(tagOf(node))
+  ) {
     return first;
   }
   const needs = new Needs(setting);
