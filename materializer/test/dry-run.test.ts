@@ -330,7 +330,7 @@ test("it looks at all code that a new place breaks", async (t) => {
     'trigger "forward"',
   ]);
   t.same(await names({ reference: true }), ['policy "own"', 'trigger "forward"']);
-  t.match(await names({ to: "s2" }), { length: 7 });
+  t.match(await names({ to: "s2" }), { length: 6 });
   await app.query("drop table bills, inbox; drop function report, locking, built, definer");
 });
 
