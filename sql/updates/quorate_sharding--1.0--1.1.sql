@@ -1228,7 +1228,10 @@ BEGIN
 	IF now IS NOT DISTINCT FROM was THEN
 		RETURN false;
 	END IF;
-	IF must_be_empty AND now IS NULL AND NOT quorate.claim_table(target) THEN
+	IF must_be_empty AND was.follows IS NULL AND NOT quorate.claim_table(target) THEN
+		-- It keeps its key, so its foreign key will be refused.
+		RETURN false;
+	ELSIF must_be_empty AND now IS NULL AND NOT quorate.claim_table(target) THEN
 		RAISE dependent_objects_still_exist USING MESSAGE = format('%s follows this table, and has rows', target),
 			HINT = 'Drop or empty it first. Or give it another place with "quorate move".';
 	ELSIF must_be_empty THEN
