@@ -1,14 +1,17 @@
 /** quorate shard add | remove. Each step looks at what is there, so the same command finishes an interrupted one. */
 import { isNumbered } from "@quorate/config/topology.ts";
+import { z } from "zod";
 import { type Deployment, filesOf, type Shard } from "../deployment/deployment.ts";
 import { askLeader } from "../deployment/observe.ts";
 import type { ShardFactory } from "../deployment/provider.ts";
 import { joinedShards, needJoined } from "../deployment/shard-set.ts";
 import { bad } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
+import { recall, remember } from "../jobs/steps.ts";
 import { say } from "../report.ts";
 import { type Added, addOnMachines, addRestored } from "./add-machines.ts";
 import { becomeHome, type Consent, needOwnGateways } from "./first-shard.ts";
+import { joinListed } from "./join.ts";
 import { checkNewName, namesOf } from "./layout.ts";
 import { dismiss, untilUnused } from "./members.ts";
 import { leaderOf } from "./points.ts";
@@ -30,7 +33,14 @@ function checkFirst(home: Deployment, factory: ShardFactory | undefined, wanted:
 export async function add(home: Deployment, wanted: string | undefined, consent: Consent): Promise<Added> {
   const { restore, topology } = await askLeader(home, "record", {});
   if (restore !== undefined && topology !== undefined) {
+    await remember("restored shards", restore.shards);
     return addRestored(home, restore, topology, wanted);
+  }
+  // The record forgets the restore before its last step, which gives all shards the same passwords.
+  const restored = recall("restored shards", z.array(z.string()));
+  if (restored !== undefined) {
+    await joinListed(home, restored);
+    return { shard: wanted ?? restored[0] ?? "", joined: true };
   }
   const factory = await home.provider.shardFactory?.(home);
   if (home.file.shards === undefined) {
