@@ -15,6 +15,7 @@ import { planNode } from "../src/providers/local/membership.ts";
 import { allPorts, contradiction, parseShardCount, planCluster } from "../src/providers/local/plan.ts";
 import { planShards } from "../src/providers/local/plan-shards.ts";
 import { introduce, writeShards } from "../src/providers/local/shard-files.ts";
+import { unfinishedJoin } from "../src/providers/local/supply.ts";
 import { dropDatabases } from "../src/shards/copy-accounts.ts";
 import { hasMissedBackups } from "../src/shards/join.ts";
 import { formatShards, shardsStatus } from "../src/shards/view.ts";
@@ -54,6 +55,18 @@ test("the files of three shards, and which of them a command is for", async (t) 
     t.equal(new Set(values).size, 1, secret);
   }
   const s2 = asLocal(await findCluster({ dir, shard: "s2" }));
+  const resumed = {
+    isResumed: true,
+    check: () => undefined,
+    commit: async () => undefined,
+    recall: () => "s2n2",
+  };
+  t.equal(unfinishedJoin(s2), undefined);
+  t.equal(
+    withSteps(resumed, () => unfinishedJoin(s2))?.id,
+    "s2n2",
+    "a job's next runner adds no second node",
+  );
   t.match(loadSidecarConfig(paths.sidecarConfig(s2.dir, "s2n1")), {
     cluster: "s2",
     gateway: {},

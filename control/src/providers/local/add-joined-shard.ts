@@ -91,7 +91,7 @@ export async function addJoined(
   if (supervisorPid(added.dir) === undefined) {
     await startSupervisor(added.dir, false);
   }
-  await joinLocally(added);
+  await joinLocally(added, added.file.nodes);
   await givePolicy(home, { ...added, provider });
   await joinListed({ ...home, provider }, [name]);
   return name;

@@ -2,11 +2,13 @@
 import { existsSync } from "node:fs";
 import { poll } from "@quorate/common";
 import { isNodeId } from "@quorate/consensus/types.ts";
+import { z } from "zod";
 import type { ClusterNode, LocalShard } from "../../deployment/deployment.ts";
 import { askLeader } from "../../deployment/observe.ts";
 import { nodeSpecOf } from "../../deployment/places.ts";
 import type { NodeSpec, NodeSupply } from "../../deployment/provider.ts";
 import { betweenSteps } from "../../interrupt.ts";
+import { recall, remember } from "../../jobs/steps.ts";
 import { say } from "../../report.ts";
 import { joinLocally, nextPorts } from "../machines/local.ts";
 import { checkPolicy, invite, markLeaving } from "../machines/supply.ts";
@@ -114,18 +116,24 @@ export function localSupply(opened: LocalShard): NodeSupply {
   };
 }
 
-/** A node without files is from an interrupted command, and joins first. */
+/** The node of the job's earlier runner, or one that an interrupted command has left without files. */
+export function unfinishedJoin({ dir, file }: LocalShard): ClusterNode | undefined {
+  const chosen = recall("new node", z.string());
+  return file.nodes.find(({ id }) => id === chosen || !existsSync(paths.sidecarConfig(dir, id)));
+}
+
 async function joinHere(shard: LocalShard, spec: NodeSpec): Promise<undefined> {
   const { dir, file } = shard;
-  if (file.nodes.every(({ id }) => existsSync(paths.sidecarConfig(dir, id)))) {
-    const { formerIds } = await askLeader(shard, "record", {});
-    const ports = nextPorts(shard, homeDirOf(shard) === dir);
-    writeClusterFile(dir, {
-      ...file,
-      nodes: [...file.nodes, { ...planNode(shard, spec, formerIds), ports }],
-    });
+  const begun = unfinishedJoin(shard);
+  const node = begun ?? {
+    ...planNode(shard, spec, (await askLeader(shard, "record", {})).formerIds),
+    ports: nextPorts(shard, homeDirOf(shard) === dir),
+  };
+  await remember("new node", node.id);
+  if (begun === undefined) {
+    writeClusterFile(dir, { ...file, nodes: [...file.nodes, node] });
   }
-  await joinLocally(openCluster(dir));
+  await joinLocally(openCluster(dir), [node]);
   say("It has copied the data, and streams.");
   return undefined;
 }

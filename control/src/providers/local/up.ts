@@ -231,7 +231,11 @@ async function bringUpMachines(cluster: LocalShard): Promise<BroughtUp> {
   const { dir, file } = cluster;
   const isNew = file.nodes.some(({ id }) => !existsSync(paths.sidecarConfig(dir, id)));
   const leader = await joinLocally(cluster);
-  await Promise.all(shardsOf(cluster).slice(1).map(joinLocally));
+  await Promise.all(
+    shardsOf(cluster)
+      .slice(1)
+      .map((shard) => joinLocally(shard)),
+  );
   if (isNew && file.policy !== defaultPolicy) {
     await changePolicy(deployLocally(cluster), file.policy, {});
   }

@@ -71,8 +71,11 @@ export async function initLocally(
   return openCluster(dir);
 }
 
-/** Nodes of cluster.json that have no files yet join. Returns the leader, when the new ones stream and count. */
-export async function joinLocally(cluster: LocalShard): Promise<string> {
+/**
+ * Nodes of cluster.json that have no files yet join. Returns the leader, when they stream and count. `begun`: nodes that
+ * an interrupted command may have given their files, which are waited for, too.
+ */
+export async function joinLocally(cluster: LocalShard, begun: readonly ClusterNode[] = []): Promise<string> {
   const { dir, file } = cluster;
   say("waiting for a leader");
   const founded = (): boolean =>
@@ -94,7 +97,7 @@ export async function joinLocally(cluster: LocalShard): Promise<string> {
       observer === true
         ? picture.nodes.some((each) => each.id === id && each.streaming)
         : picture.ruleset?.cohort.includes(id) === true;
-    return fresh.every(isThere) && picture.leader;
+    return [...fresh, ...begun].every(isThere) && picture.leader;
   };
   const what = 'the new nodes to copy the data: see "quorate status"';
   return withProgressOf(cluster, (progress) => poll(complete, { what, progress, ...limits }));
