@@ -217,8 +217,13 @@ AS $$
 BEGIN
 	UPDATE quorate.held h SET places = jsonb_build_object('old', (h.places->'old') - '{key,follows}'::text[], 'new', (h.places->'new') - '{key,follows}'::text[])
 	WHERE h.move = id AND coalesce(quorate.placing_column(h.places->'old'), quorate.placing_column(h.places->'new')) IS NOT NULL;
-	PERFORM quorate.unguarded('ALTER TABLE ' || target || ' REPLICA IDENTITY ' || h.identity) FROM quorate.held h WHERE (h.relation, h.move) = (target, id);
-	UPDATE quorate.held h SET identity = NULL WHERE (h.relation, h.move) = (target, id);
+	-- Without any identity it couldn't be updated while it is published, so such a table is left to quorate.end_move().
+	PERFORM quorate.unguarded('ALTER TABLE ' || target || ' REPLICA IDENTITY ' || h.identity) FROM quorate.held h
+	WHERE (h.relation, h.move) = (target, id) AND (h.identity LIKE 'USING %'
+		OR h.identity = 'DEFAULT' AND EXISTS (SELECT FROM pg_index i WHERE i.indrelid = target AND i.indisprimary AND i.indimmediate));
+	IF FOUND THEN
+		UPDATE quorate.held h SET identity = NULL WHERE (h.relation, h.move) = (target, id);
+	END IF;
 	PERFORM quorate.update_links(ARRAY[target::oid]);
 END
 $$;

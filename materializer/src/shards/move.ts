@@ -74,7 +74,7 @@ function shareOf(move: Move, table: MovedTable, side: Side, shard: ShardName): S
     return "none";
   }
   if (place.kind !== "sharded") {
-    return place.kind === "reference" || place.shard === shard ? "all" : "none";
+    return place.kind === "reference" || place.shard === shard || shard === noShard ? "all" : "none";
   }
   const span = spanOf(move.ranges[side], shard);
   if (span === undefined) {
