@@ -44,7 +44,7 @@ export const standalone = (advice = "it needs a cluster outside a fleet", instea
   ...(instead !== undefined && { instead }),
 });
 
-const noShards = (): Error => bad('this cluster has no shards: add one with "quorate shard add"');
+export const noShards = (): Error => bad('this cluster has no shards: add one with "quorate shard add"');
 export const shards: Requirement = { capability: "shards", refusal: noShards };
 
 /** On Kubernetes the operator does it, when the resource changes. */

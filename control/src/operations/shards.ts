@@ -60,7 +60,8 @@ export const rows = {
   "shard remove": row({
     scope: "all",
     input: { name },
-    requires: [...requires, bySpec],
+    // The body refuses: a first shard may have only tokens, and a job may have removed the last one.
+    requires: [standalone(), { capability: "shards" }, bySpec],
     job: { isDone: (code, { file }, input) => code === "bad_option" && !file.shards?.includes(input.name) },
     async run(home, { name }) {
       await (await grow()).removeShard(home, name);

@@ -7,7 +7,8 @@ import type { ShardFactory } from "../deployment/provider.ts";
 import { joinedShards, needJoined } from "../deployment/shard-set.ts";
 import { bad } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
-import { recall, remember } from "../jobs/steps.ts";
+import { isResumed, recall, remember } from "../jobs/steps.ts";
+import { noShards } from "../operations/capabilities.ts";
 import { say } from "../report.ts";
 import { type Added, addOnMachines, addRestored } from "./add-machines.ts";
 import { becomeHome, type Consent, needOwnGateways } from "./first-shard.ts";
@@ -78,9 +79,14 @@ export async function removeShard(cluster: Deployment, name: string): Promise<vo
       `The restore still needs ${name}. Stop its machines, and run "quorate shard add" for new tokens`,
     );
   }
-  const isAlone = cluster.file.shards === undefined;
-  if (name !== namesOf(cluster)[0] && (isAlone || (await isBeforeFirstJoin(cluster)))) {
-    await dropFromTopology(cluster, name); // it may have tokens, and no machine yet
+  if (cluster.file.shards === undefined) {
+    const hadTokens = name !== cluster.file.cluster && (await dropFromTopology(cluster, name));
+    if (!hadTokens && !isResumed()) {
+      throw noShards();
+    }
+    return say(`${name} has been removed`);
+  }
+  if (name !== namesOf(cluster)[0] && (await isBeforeFirstJoin(cluster))) {
     return say(`${name} is not a member`);
   }
   await using sessions = new Sessions();
