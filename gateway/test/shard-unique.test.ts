@@ -315,6 +315,22 @@ test("unique values on three shards", async (t) => {
     t.equal(await outcome(app, "select from users where id >= 200"), "40");
   });
 
+  await t.test("neither a dump's wording nor a circle of foreign keys spares a probe", async (t) => {
+    await make(
+      `create table rings (id int primary key references rings, org int not null, state varchar(9), name text);
+      create unique index open_rings on rings (name) where state in ('a', 'b')`,
+      "rings",
+    );
+    await onEach(`select quorate.unguarded('drop index public.open_rings; ' || pg_get_indexdef('open_rings'::regclass))
+      from quorate.shard where name = 's3'`);
+    const rows = [`1, ${away}, 'a', 'x'`, `1, ${far}`, `2, ${far}, 'a', 'x'`];
+    await same(
+      t,
+      rows.map((row) => `insert into rings values (${row})`),
+      2,
+    );
+  });
+
   await t.test("who can't probe is refused", async (t) => {
     const direct = await servers[1]?.connect("", "app");
     t.teardown(() => direct?.end());

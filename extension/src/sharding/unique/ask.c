@@ -174,6 +174,7 @@ write_question(StringInfo into, Batch *batch, Purpose purpose)
 		exists[i] = SearchSysCacheExists1(RELOID, ObjectIdGetDatum(index->oid));
 		send_name(into, exists[i] ? get_namespace_name(get_rel_namespace(index->table)) : "");
 		send_name(into, exists[i] ? get_rel_name(index->table) : "");
+		send_name(into, exists[i] ? get_rel_name(index->oid) : "");
 		pq_sendint64(into, index->definition);
 		/* Others come and go CONCURRENTLY, one shard after the other. */
 		pq_sendbyte(into, index->has_constraint || purpose == PROBE_BUILT);

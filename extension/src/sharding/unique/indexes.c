@@ -8,6 +8,7 @@
  *
  * Shards know an index by a hash of its definition.  Its names may differ: after
  * a concurrent build has failed, PostgreSQL chooses the next free one.
+ * But a dump may reword an expression, so the name counts if no hash fits.
  *
  * Runs in client backends of a shard.  Locks: AccessShareLock on indexes, a
  * moment each.  The caller has locked the table.
@@ -28,6 +29,7 @@
 #include "catalog/pg_constraint.h"
 #include "catalog/pg_opfamily.h"
 #include "catalog/pg_sequence.h"
+#include "commands/trigger.h"
 #include "common/hashfn.h"
 #include "executor/executor.h"
 #include "mb/pg_wchar.h"
@@ -109,9 +111,56 @@ compares_exactly(Relation index, AttrNumber column)
 	return false;
 }
 
+/* The parent's index may rely on a foreign key, too.  In a circle nobody would probe. */
+static bool
+refers_further(ForeignKeyCacheInfo *key)
+{
+	Relation	catalog = table_open(ConstraintRelationId, AccessShareLock);
+	bool		refers = false;
+	ScanKeyData parent;
+	SysScanDesc scan;
+	HeapTuple	row;
+
+	ScanKeyInit(&parent, Anum_pg_constraint_conrelid, BTEqualStrategyNumber, F_OIDEQ, ObjectIdGetDatum(key->confrelid));
+	scan = systable_beginscan(catalog, ConstraintRelidTypidNameIndexId, true, NULL, 1, &parent);
+	while (!refers && (row = systable_getnext(scan)) != NULL)
+	{
+		AttrNumber	columns[INDEX_MAX_KEYS];
+		AttrNumber	referenced[INDEX_MAX_KEYS];
+		int			count;
+		int			found = 0;
+
+		if (((Form_pg_constraint) GETSTRUCT(row))->contype != CONSTRAINT_FOREIGN)
+			continue;
+		DeconstructFkConstraintRow(row, &count, columns, referenced, NULL, NULL, NULL, NULL, NULL);
+		for (int i = 0; i < count * key->nkeys; i++)
+			found += columns[i % count] == key->confkey[i / count];
+		refers = found >= count;
+	}
+	systable_endscan(scan);
+	table_close(catalog, AccessShareLock);
+	return refers;
+}
+
+static bool
+is_switched_off(Relation table, Oid constraint)
+{
+	for (int i = 0; table->trigdesc != NULL && i < table->trigdesc->numtriggers; i++)
+	{
+		Trigger    *trigger = &table->trigdesc->triggers[i];
+
+		if (trigger->tgconstraint == constraint &&
+			(trigger->tgenabled == TRIGGER_DISABLED || trigger->tgenabled == TRIGGER_FIRES_ON_REPLICA))
+			return true;
+	}
+	return false;
+}
+
 static bool
 has_foreign_key(Relation table, Relation index)
 {
+	bool		found = false;
+
 	foreach_node(ForeignKeyCacheInfo, key, copyObject(RelationGetFKeyList(table)))
 	{
 		HeapTuple	row = SearchSysCacheCopy1(CONSTROID, ObjectIdGetDatum(key->conoid));
@@ -120,10 +169,11 @@ has_foreign_key(Relation table, Relation index)
 
 		for (int i = 0; has && i < key->nkeys; i++)
 			has = compares_exactly(index, key->conkey[i]);
-		if (has)
-			return true;
+		if (has && (refers_further(key) || is_switched_off(table, key->conoid)))
+			return false;
+		found |= has;
 	}
-	return false;
+	return found;
 }
 
 /* As it is stored.  The relation cache would run its functions. */
@@ -145,11 +195,13 @@ append_identity(StringInfo text, Oid catalog, Oid object)
 		appendStringInfo(text, " %s", getObjectIdentity(&(ObjectAddress) {catalog, object, 0}, false));
 }
 
+/* The upper half leaves out the expressions and the predicate. */
 static uint64
 hash_definition(Relation table, Relation index, const UniqueIndex *unique, List *trees)
 {
 	int			level = shard_use_plain_settings();
 	StringInfoData text;
+	uint64		of_columns;
 
 	initStringInfo(&text);
 	appendStringInfo(&text, "%d %d", unique->is_deferrable, unique->nulls_are_equal);
@@ -159,10 +211,11 @@ hash_definition(Relation table, Relation index, const UniqueIndex *unique, List 
 		append_identity(&text, OperatorFamilyRelationId, index->rd_opfamily[i]);
 		append_identity(&text, CollationRelationId, index->rd_indcollation[i]);
 	}
+	of_columns = hash_bytes((unsigned char *) text.data, text.len);
 	foreach_ptr(Node, tree, trees)
 		appendStringInfo(&text, "; %s", deparse_expression(tree, deparse_context_for("t", RelationGetRelid(table)), false, false));
 	AtEOXact_GUC(true, level);
-	return hash_bytes_extended((unsigned char *) text.data, text.len, 0);
+	return (of_columns << 32) | hash_bytes((unsigned char *) text.data, text.len);
 }
 
 /* The column's default is nothing but the next value of this sequence. */
@@ -258,9 +311,8 @@ read_indexes(Relation table)
 	return found;
 }
 
-/* Of UniqueIndex, in the caller's memory */
-List *
-shard_unique_indexes(Relation table)
+static List *
+cached_indexes(Relation table)
 {
 	Oid			oid = RelationGetRelid(table);
 	KnownTable *known;
@@ -296,6 +348,17 @@ shard_unique_indexes(Relation table)
 	known = hash_search(known_tables, &oid, HASH_ENTER, NULL);
 	*known = (KnownTable) {oid, list_length(found), copies};
 	return found;
+}
+
+/* Of UniqueIndex, in the caller's memory.  A replica's session checks no foreign keys. */
+List *
+shard_unique_indexes(Relation table)
+{
+	List	   *indexes = cached_indexes(table);
+
+	foreach_ptr(UniqueIndex, index, indexes)
+		index->is_probed |= SessionReplicationRole == SESSION_REPLICATION_ROLE_REPLICA;
+	return indexes;
 }
 
 /*

@@ -14,7 +14,8 @@
  *
  * Marks are only in shared memory, so a new leader begins with none.  A mark
  * belongs to the files of its index and its sequence, the column's default,
- * and the version of the map.  So TRUNCATE, RESTART and moves end it, too.
+ * and the versions of the map.  So TRUNCATE, moves and definitions end it, too:
+ * a foreign key may have spared the probes for a while.
  *
  * A random uuid needs no mark: nobody can give it before it is drawn.
  *
@@ -299,7 +300,7 @@ shard_needs_probe(IndexReader *reader, uint64 *unknown_mark)
 {
 	const UniqueIndex *index = &reader->index;
 	MarkName	name = {MyDatabaseId, index->table, index->columns[0], index->file, index->sequence_file,
-	index->column_default, this_shard.version};
+	index->column_default, this_shard.version + this_shard.schema_version};
 	int			number = bucket_of(index);
 	Draw	   *draw;
 	Mark	   *mark;

@@ -196,9 +196,11 @@ open_target(Target *target, StringInfo question, int64 schema_version)
 {
 	const char *schema = pq_getmsgrawstring(question);
 	const char *name = pq_getmsgrawstring(question);
+	const char *index_name = pq_getmsgrawstring(question);
 	uint64		definition = pq_getmsgint64(question);
 	bool		must_exist = pq_getmsgbyte(question);
 	Oid			table = get_relname_relid(name, get_namespace_oid(schema, true));
+	List	   *namesakes = NIL;
 
 	if (name[0] == '\0')
 		return NULL;
@@ -220,11 +222,18 @@ open_target(Target *target, StringInfo question, int64 schema_version)
 	foreach_ptr(UniqueIndex, index, shard_unique_indexes(target->table))
 	{
 		if (index->definition != definition)
+		{
+			if (index->definition >> 32 == definition >> 32 &&
+				index->oid == get_relname_relid(index_name, RelationGetNamespace(target->table)))
+				namesakes = list_make1(index);
 			continue;
+		}
 		target->indexes = index->is_valid ? list_make1(index) : lappend(target->indexes, index);
 		if (index->is_valid)
 			break;
 	}
+	if (target->indexes == NIL)
+		target->indexes = namesakes;
 	if (target->indexes != NIL)
 		target->coder = shard_row_coder(shard_index_columns(linitial(target->indexes)), false);
 	else if (must_exist)
