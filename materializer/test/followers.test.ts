@@ -256,6 +256,10 @@ test("new tables are placed by their foreign keys", async (t) => {
   for (const [sql = "", code] of [
     ["alter table a drop constraint own", "42P16"],
     ["alter table a alter line drop not null", "42P16"],
+    [
+      "alter table a drop constraint own; alter table a add foreign key (line) references lines not valid",
+      "42P16",
+    ],
     ["drop table a cascade", "2BP01"],
     ["create table e (line bigint references lines)", "42P16"],
     [

@@ -171,7 +171,13 @@ BEGIN
 				WHERE c.conrelid = s.id AND (t.key IS NULL OR c.conkey = ARRAY[t.key] AND c.confkey[1] IS DISTINCT FROM p.key))
 			ORDER BY s.id::regclass::text
 		LOOP
-			IF r.kind = 'sharded' THEN
+			-- Without its triggers it had no foreign key a moment ago, and its rows may have got parents on other shards.
+			IF (SELECT NOT bool_or(b.is_valid) FROM quorate.parents_by(r.id, r.follows) b)
+				AND NOT EXISTS (SELECT FROM quorate.link_triggers(r.id) g WHERE g.arguments[1] = 'follower')
+				AND (SELECT c.relkind = 'r' AND NOT quorate.claim_table(r.id) FROM pg_class c WHERE c.oid = r.id) THEN
+				RAISE invalid_table_definition USING MESSAGE = format('%s follows a parent, and needs a valid foreign key to it', r.id::regclass),
+					HINT = 'Leave out NOT VALID. Or add the new foreign key before you drop the old one.';
+			ELSIF r.kind = 'sharded' THEN
 				has_changed := quorate.place_by_parent(r.id, true) OR has_changed;
 			ELSIF EXISTS (SELECT FROM pg_inherits i WHERE i.inhrelid = r.id)
 				OR NOT EXISTS (SELECT FROM quorate.user_relation(r.id) u WHERE u.schema NOT IN (SELECT s.schema FROM quorate.schemas s)) THEN
