@@ -102,3 +102,9 @@ export const counted = (count: number, noun: string): string =>
 export function shellWord(text: string): string {
   return /^[\p{L}\p{N}_@%+=:,./-]+$/u.test(text) ? text : shellQuote(text);
 }
+
+/** The end of a dry run. Returns its plan. */
+export function showSteps(steps: string[]): { steps: string[] } {
+  say(`${steps.map((step, at) => `${at + 1}. ${step}`).join("\n")}\nNothing has been changed.`);
+  return { steps };
+}

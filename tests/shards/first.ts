@@ -84,6 +84,7 @@ test("a cluster gets its first shard", async (t) => {
     code: 1,
     stderr: /major version.*restore points.*--accept-limits/s,
   });
+  t.match(JSON.parse(await done(on, "shard", "add", "--dry-run", "--json")), { steps: { length: 4 } });
   t.match(await on.quorate("shard", "add", "east", "--accept-limits"), { code: 1, stderr: /s and a number/ });
   t.equal(await asSuperuser(on, "show max_prepared_transactions"), "0", "a refusal changes nothing");
   // Each attempt gets further, because what has been done has no steps.

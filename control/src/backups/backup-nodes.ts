@@ -34,7 +34,7 @@ export function backupNodes(
   if (backup === null) {
     throw cliErrors.error(
       "no_backups",
-      "this cluster makes no backups: add a backup section to each node's sidecar.json (docs/backup.md)",
+      'this cluster makes no backups: add them with "quorate backup set PLACE"',
     );
   }
   const damaged = new Set([

@@ -13,7 +13,7 @@ import { coveredShards } from "../deployment/shard-set.ts";
 import { bad, cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
 import { rollingRestart } from "../nodes/rolling.ts";
-import { say, warn } from "../report.ts";
+import { say, showSteps, warn } from "../report.ts";
 import { makeBackup } from "./backup.ts";
 import { type BackupChange, type BackupPlan, planBackups } from "./backup-change.ts";
 import { archiveNow } from "./restore.ts";
@@ -213,8 +213,7 @@ export async function setBackups(home: Shard, change: BackupChange, options: Set
   const plans = await checkBackups(home, change, options);
   if (options.dryRun === true) {
     const steps = plans.flatMap(stepsOf);
-    say(`${steps.map((step, at) => `${at + 1}. ${step}`).join("\n")}\nNothing has been changed.`);
-    return { steps };
+    return showSteps(steps);
   }
   for (const { shard } of plans.filter(({ kind }) => kind === "move")) {
     await archiveNow(shard); // so the former repository reaches as far as it can

@@ -59,7 +59,9 @@ export async function cancelJobs(cluster: Deployment, target: Target) {
         return runningJob(reply.jobs)?.id !== job.id;
       };
       await poll(isOver, { what: `"${job.command}" to stop`, timeoutMs: endTimeoutMs, intervalMs: 300 });
-      say(`"${job.command}" ${job.isAbandoned ? "is dismissed" : "has stopped. What it has done stays"}`);
+      const stopped =
+        'has stopped. What it has done stays: see "quorate status", or run it again to finish it';
+      say(`"${job.command}" ${job.isAbandoned ? "is dismissed" : stopped}`);
       cancelled.push(job.id);
     }
   }

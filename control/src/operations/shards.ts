@@ -35,10 +35,13 @@ export const rows = {
   }),
   "shard add": row({
     scope: "all",
-    input: { name: text, acceptLimits: flag },
+    input: { name: text, acceptLimits: flag, dryRun: flag },
     requires: [standalone(), bySpec],
     job: true,
-    run: async (home, { name, ...consent }) => done(await (await grow()).add(home, name, consent)),
+    async run(home, { name, dryRun, ...consent }) {
+      const { add, planAdd } = await grow();
+      return dryRun === true ? planAdd(home, name) : done(await add(home, name, consent));
+    },
   }),
   "shard join": row({
     scope: "all",
@@ -70,10 +73,14 @@ export const rows = {
   }),
   "database shard": row({
     scope: "all",
-    input: { name, acceptLimits: flag },
+    input: { name, acceptLimits: flag, dryRun: flag },
     requires: [standalone(), { capability: "shardable", instead: "with shards" }],
-    async run(home, { name, ...consent }) {
-      await (await import("../shards/spread.ts")).shardDatabase(home, name, consent);
+    async run(home, { name, dryRun, ...consent }) {
+      const { planShardDatabase, shardDatabase } = await import("../shards/spread.ts");
+      if (dryRun === true) {
+        return planShardDatabase(home, name);
+      }
+      await shardDatabase(home, name, consent);
       return done();
     },
   }),

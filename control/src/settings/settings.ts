@@ -20,7 +20,7 @@ import { checkJob, commitStep, finalError, isResumed, recall, remember } from ".
 import { leaderAmong } from "../nodes/bring-up-step.ts";
 import { type ChangeOptions, withSession } from "../nodes/cohort.ts";
 import { restartAll, startAgain, whole } from "../nodes/rolling.ts";
-import { say } from "../report.ts";
+import { say, showSteps } from "../report.ts";
 import { formatTable } from "../status/cluster-status.ts";
 import { lowerLimits } from "./lower-limits.ts";
 
@@ -144,8 +144,7 @@ async function change(
       ...names.map((name) => (name in to ? `set ${name} = ${to[name]}` : `unset ${name}`)),
       "reload each node; restart those that need it, the leader last and after it has handed over",
     ];
-    say(`${steps.map((step, at) => `${at + 1}. ${step}`).join("\n")}\nNothing has been changed.`);
-    return { steps };
+    return showSteps(steps);
   }
   const rollout = { session, cluster, names };
   const failureKey = `why the settings of ${cluster.file.cluster} go back`;

@@ -135,6 +135,18 @@ export function needOwnGateways(home: Shard): void {
   }
 }
 
+/** For a dry run: it refuses and warns as `becomeHome` would. Returns the steps. */
+export async function planHome(home: Deployment, growth: Growth): Promise<string[]> {
+  await checkNodes(home);
+  warn(limitsOf(growth));
+  return [
+    ...(growth === "several"
+      ? ["raise max_prepared_transactions if it is too low, with a restart of each node"]
+      : []),
+    `make ${home.file.cluster} the home of shards; its gateways keep their clients`,
+  ];
+}
+
 export async function becomeHome(home: Deployment, growth: Growth, consent: Consent): Promise<void> {
   const record = await askLeader(home, "record", {});
   if (record.restore !== undefined) {

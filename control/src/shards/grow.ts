@@ -9,9 +9,9 @@ import { bad } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
 import { isResumed, recall, remember } from "../jobs/steps.ts";
 import { noShards } from "../operations/capabilities.ts";
-import { say } from "../report.ts";
+import { say, showSteps } from "../report.ts";
 import { type Added, addOnMachines, addRestored } from "./add-machines.ts";
-import { becomeHome, type Consent, needOwnGateways } from "./first-shard.ts";
+import { becomeHome, type Consent, needOwnGateways, planHome } from "./first-shard.ts";
 import { joinListed } from "./join.ts";
 import { checkNewName, namesOf } from "./layout.ts";
 import { dismiss, untilUnused } from "./members.ts";
@@ -19,15 +19,36 @@ import { leaderOf } from "./points.ts";
 import { databasesOf, Sessions } from "./sessions.ts";
 import { takeTurn } from "./turn.ts";
 
-/** Before the cluster is changed. */
-function checkFirst(home: Deployment, factory: ShardFactory | undefined, wanted: string | undefined): void {
-  needOwnGateways(home);
-  filesOf(home)?.needSupervisor();
+function checkName(home: Deployment, factory: ShardFactory | undefined, wanted: string | undefined): void {
   if (factory !== undefined) {
     factory.checkName(wanted);
   } else if (wanted !== undefined) {
     checkNewName(namesOf(home), wanted);
   }
+}
+
+/** Before the cluster is changed. */
+function checkFirst(home: Deployment, factory: ShardFactory | undefined, wanted: string | undefined): void {
+  needOwnGateways(home);
+  filesOf(home)?.needSupervisor();
+  checkName(home, factory, wanted);
+}
+
+/** quorate shard add --dry-run */
+export async function planAdd(home: Deployment, wanted: string | undefined): Promise<{ steps: string[] }> {
+  const factory = await home.provider.shardFactory?.(home);
+  const isFirst = home.file.shards === undefined;
+  if (isFirst) {
+    checkFirst(home, factory, wanted);
+  } else if (wanted !== undefined && !namesOf(home).includes(wanted)) {
+    checkName(home, factory, wanted);
+  }
+  const shard = wanted ?? "the shard";
+  return showSteps([
+    ...(isFirst ? await planHome(home, "several") : []),
+    factory === undefined ? `print a token for each machine of ${shard}` : `start the nodes of ${shard}`,
+    `give ${shard} the roles, and the definitions of each sharded database; no key moves to it`,
+  ]);
 }
 
 /** quorate shard add */

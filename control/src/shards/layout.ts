@@ -103,7 +103,11 @@ export async function listShards(home: Shard) {
           : `unfinished: repeat "shard ${addVerb(home)}" or "shard remove"`,
     ]),
   );
-  say(formatTable([["DATABASE", "SHARD", "RANGE", "NOTE"], ...rows]).join("\n"));
+  say(
+    rows.length > 0
+      ? formatTable([["DATABASE", "SHARD", "RANGE", "NOTE"], ...rows]).join("\n")
+      : `shards: ${names.join(", ")}. No database uses them yet: run "quorate database shard ${home.file.app.database}"`,
+  );
   if (unjoined.length > 0) {
     say(`not joined: ${unjoined.join(", ")}`);
   }

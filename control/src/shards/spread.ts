@@ -10,8 +10,8 @@ import type { Deployment } from "../deployment/deployment.ts";
 import { needJoined } from "../deployment/shard-set.ts";
 import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
-import { say } from "../report.ts";
-import { becomeHome, type Consent, needOwnGateways } from "./first-shard.ts";
+import { say, showSteps } from "../report.ts";
+import { becomeHome, type Consent, needOwnGateways, planHome } from "./first-shard.ts";
 import { enlist, type Members, shareRanges } from "./members.ts";
 import { recreateExtensionSql } from "./own-extension.ts";
 import { leaderOf } from "./points.ts";
@@ -85,6 +85,20 @@ async function checkDatabase(home: Deployment, database: string): Promise<void> 
   if ((await column(inside, `${hasShadowsSql} except all ${isShardedSql}`)).length > 0) {
     throw refused(`a workflow changes columns in ${database}: complete or cancel it first`);
   }
+}
+
+/** quorate database shard --dry-run */
+export async function planShardDatabase(cluster: Deployment, database: string): Promise<{ steps: string[] }> {
+  const isAlone = cluster.file.shards === undefined;
+  await checkDatabase(cluster, database);
+  if (isAlone) {
+    needOwnGateways(cluster);
+  }
+  return showSteps([
+    ...(isAlone ? await planHome(cluster, "one") : []),
+    `make ${database} a sharded database, which can't be undone; its sessions end once`,
+    ...(isAlone ? [] : ["copy its definitions to the other shards; its rows stay at home"]),
+  ]);
 }
 
 /** In a cluster without shards, home stays the only one. */

@@ -1,5 +1,5 @@
 /** quorate workflow. The leader does the work: these verbs ask for it, and watch. They can be interrupted at any time. */
-import { codeOf, sleep } from "@quorate/common";
+import { codeOf, messageOf, sleep } from "@quorate/common";
 import type { OrderKind } from "@quorate/sharding/workflow.ts";
 import type { Shard } from "../deployment/deployment.ts";
 import { cliErrors } from "../error-codes.ts";
@@ -134,6 +134,18 @@ export type OrderOptions = {
   readonly force?: boolean;
 };
 
+/** Waiting doesn't help a workflow that has a problem. */
+async function withProblem(cluster: Shard, name: string, error: unknown): Promise<never> {
+  const refusal = /^(.*): wait until it follows$/s.exec(messageOf(error))?.[1];
+  const problem = refusal === undefined ? null : (await lookAt(cluster, name)).workflow.problem;
+  throw problem === null
+    ? error
+    : cliErrors.error(
+        "refused",
+        `${refusal}, and has a problem: ${problem}. To start anew, first run "quorate workflow cancel ${name}"`,
+      );
+}
+
 /** Gives the order, and waits for its answer. */
 export async function carryOut(
   cluster: Shard,
@@ -143,7 +155,9 @@ export async function carryOut(
 ): Promise<Answered> {
   const options = JSON.stringify({ mostPauseMs: mostPause, cancelAfterMs: cancelAfter, uncompared, force });
   const sql = "select quorate.order_workflow($1, $2, $3) as number";
-  const [{ number = 0 } = {}] = await askLeader<{ number?: number }>(cluster, sql, name, kind, options);
+  const [{ number = 0 } = {}] = await askLeader<{ number?: number }>(cluster, sql, name, kind, options).catch(
+    (error: unknown) => withProblem(cluster, name, error),
+  );
   const seen = await watch(
     cluster,
     name,

@@ -16,6 +16,7 @@ import {
 } from "@quorate/common";
 import { generationOf } from "@quorate/config/cluster-record.ts";
 import { readSecret } from "@quorate/config/config-file.ts";
+import { runningJob } from "@quorate/config/jobs.ts";
 import { keyOf, newToken, tokenLifeMs } from "@quorate/config/joining.ts";
 import { hasAsciiCtypeSql } from "@quorate/config/locale.ts";
 import { authorityOf, portableBackup, renewCertificates, sharedOf } from "@quorate/config/machine-files.ts";
@@ -160,7 +161,8 @@ function describer({
         ...(node.lackOfRoom === undefined ? [] : [node.lackOfRoom]),
         ...(keeper.record.nodes.length > 1 && wouldFoundAgain() ? [foundsAgain] : []),
         ...(failure === undefined ? [] : [`Postgres can't start with the new settings: ${failure}`]),
-        ...(waiting === ""
+        // A job that changes settings restarts the node by itself.
+        ...(waiting === "" || runningJob(jobs.describe()?.jobs ?? []) !== undefined
           ? []
           : [`${waiting} takes effect after "quorate cluster restart ${node.status().node}"`]),
       ],

@@ -11,7 +11,7 @@ import { formatAddress, nodeSpecOf } from "../../deployment/places.ts";
 import type { Invitation, MemberChange, NodeSupply } from "../../deployment/provider.ts";
 import { bad, cliErrors } from "../../error-codes.ts";
 import { control } from "../../nodes/control-request.ts";
-import { addToResult, say } from "../../report.ts";
+import { addToResult, say, showSteps } from "../../report.ts";
 
 /** Prints a token. A dry run returns its steps. */
 export async function invite(
@@ -31,8 +31,7 @@ export async function invite(
       "make a token for the new machine",
       "when that has joined: copy the data, then change the ruleset",
     ];
-    say(`${steps.map((step, at) => `${at + 1}. ${step}`).join("\n")}\nNothing has been changed.`);
-    return { steps };
+    return showSteps(steps);
   }
   const token = await manage(grpcAddress(leader), "invite", { wish, replaces });
   say("Within an hour, run this on the new machine (with --systemd if it has the package):");

@@ -1,7 +1,8 @@
 /** The verbs of a fleet. */
 
+import { codeOf, messageOf } from "@quorate/common";
 import { defaultMajor } from "@quorate/config/majors.ts";
-import { bad } from "@quorate/control/error-codes.ts";
+import { bad, cliErrors } from "@quorate/control/error-codes.ts";
 import type { Input, Name, Result } from "@quorate/fleet/operations.ts";
 import { type Command, InvalidArgumentError } from "commander";
 import type { Terminal } from "../format/terminal.ts";
@@ -205,6 +206,11 @@ function addBranch(program: Command): void {
       }
       await (database === undefined
         ? runOnCluster("branch --into", { ...common, into, basePort, cert, at: from, moment: at })
-        : run("branch", { ...common, from: database, name, idle, set, at }));
+        : run("branch", { ...common, from: database, name, idle, set, at }).catch((error: unknown) => {
+            const advice = "To copy a cluster outside a fleet, write --into DIR in place of the name";
+            throw codeOf(error) === "no_cluster"
+              ? cliErrors.error("no_cluster", `${messageOf(error)}. ${advice}`)
+              : error;
+          }));
     });
 }

@@ -99,6 +99,7 @@ function addMembers(program: Command, exit: (code: number) => void): void {
   )
     .argument("[name]", "s and a number (default: an unfinished shard, or the next free name)")
     .option(...acceptLimits)
+    .option("--dry-run", "only check it and show the steps, and change nothing")
     .addOption(jsonOption())
     .action(runs("shard add", "name"));
   wholeVerb(shard, "join", "with a shardsFile: make running shards members", "quorate shard join s3")
@@ -113,6 +114,7 @@ function addMembers(program: Command, exit: (code: number) => void): void {
   )
     .argument("<name>", "the database")
     .option(...acceptLimits)
+    .option("--dry-run", "only check it and show the steps, and change nothing")
     .addOption(jsonOption())
     .action(runs("database shard", "name"));
   wholeVerb(shard, "remove", "remove a shard that has no range and no schema", "quorate shard remove s3")
