@@ -101,6 +101,10 @@ test("tables with ids", async (t) => {
       t.match(await explained("explain (shards) select from notes where project = 2"), "likeliest");
       await app.query("alter table notes drop project");
     }
+    for (const table of ["projects", "notes"]) {
+      const rekeying = `alter table ${table} alter org type int using case org when 2 then ${beside} else org end`;
+      await t.rejects(app.query(rekeying), { code: "23503" }, rekeying);
+    }
     await t.rejects(app.query("alter table notes add foreign key (org) references projects"), {
       code: "42P16",
     });
