@@ -277,6 +277,48 @@ test("new tables are placed by their foreign keys", async (t) => {
   t.equal(new Set(await shards.onEach("select quorate.definitions_digest()")).size, 1);
 });
 
+test("an order that is made again for a shop of another shard keeps its lines", { skip }, async (t) => {
+  const [[here], [there]] = (await shards.onEach("select array_agg(shop) from users")) as [
+    [number],
+    [number],
+  ];
+  const make = (shop: number) =>
+    `insert into orders values (500, ${shop}); insert into lines values (500, 500); insert into notes values (500)`;
+  await app.query(`${make(here)}; insert into orders values (501, ${here})`);
+  const name = await start("balance_shards('app', '{s2}')");
+  const target = await shards.direct("s2");
+  const shadow = await firstValue(
+    target,
+    "select shadow::text from quorate.held where relation = 'orders'::regclass",
+  );
+  // The stream of the old shard waits, so that of the new one comes first.
+  await target.query(`begin; select quorate.unguarded('select from ${shadow} where id = 501 for update')`);
+  await app.query("delete from orders where id = 501");
+  const isTrue = (sql: string) => async () => (await shards.onEach(sql))[1] === true;
+  await poll(isTrue("select count(*) > 0 from pg_locks where not granted"), {
+    what: "a wait",
+    timeoutMs: 60_000,
+  });
+  await app.query(`delete from notes where line = 500; delete from orders where id = 500; ${make(there)}`);
+  const hasNew = isTrue(`select count(*) = 1 from ${shadow} where (id, shop) = (500, ${there})`);
+  await poll(async () => (await bench.show(name))["problem"] !== null || hasNew(), {
+    what: "the new order",
+    timeoutMs: 60_000,
+  });
+  await target.query("rollback");
+  await poll(() => bench.order(name, "switch", { mostPauseMs: 9_000 }).catch(() => false), {
+    what: "the switch",
+    timeoutMs: 120_000,
+  });
+  t.equal(
+    await firstValue(app, "select count(*)::int from lines l join notes n on n.line = l.id where l.id = 500"),
+    1,
+  );
+  await bench.order(name, "reverse", { mostPauseMs: 9_000 });
+  await bench.order(name, "cancel");
+  await app.query("delete from notes where line = 500; delete from orders where id = 500");
+});
+
 test("they are resharded, and go home with their parents", { skip }, async (t) => {
   await whileWriting(t, async () => {
     const name = await start("balance_shards('app', '{s2}')");

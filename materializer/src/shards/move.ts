@@ -171,6 +171,31 @@ export function rowsBetween(
   return typeof share === "string" ? {} : { filter: filterOf(share) };
 }
 
+/** See `ParentFilter`. The keys that the rows have on the side that serves tell their source. */
+function ofOtherSource(
+  move: PlannedMove,
+  follows: Follows | undefined,
+  lane: { readonly from: Side; readonly source: ShardName; readonly target: ShardName },
+): ((value: string) => string) | undefined {
+  const { from, source, target } = lane;
+  const parent = parentIn(move, follows);
+  const shadow = parent && shadowOf(move, parent, otherSide(from), target);
+  if (follows === undefined || parent === undefined || shadow === undefined) {
+    return undefined;
+  }
+  const alias = `p${move.tables.indexOf(parent)}`;
+  const own = (column: string): string => `${alias}.${pg.escapeIdentifier(column)}`;
+  const next = followsOf(parent[from]);
+  const condition =
+    "key" in parent[from]
+      ? `not (${rowsOf(move, parent, from, source)})`
+      : next && ofOtherSource(move, next, lane)?.(own(next.column));
+  return condition === undefined
+    ? undefined
+    : (value) =>
+        `exists (select from only ${sqlName(shadow)} ${alias} where ${own(follows.references)} operator(pg_catalog.=) ${value} and ${condition})`;
+}
+
 /** Which rows go from `source` to `target`, and how. Undefined: none. */
 function filterFor(
   move: PlannedMove,
@@ -207,6 +232,7 @@ function filterFor(
           target: shadow,
           column: references,
           depth: 1 + (above.filter?.parent?.depth ?? 0),
+          ofOtherSource: ofOtherSource(move, follows, { from, source, target }),
         },
       },
     }

@@ -17,6 +17,31 @@ export const depthOf = ({ filter }: Table): number => filter?.parent?.depth ?? 0
 export const hasParentSql = ({ target, column }: ParentFilter, value: string): string =>
   `exists (select from only ${sqlName(target)} p where p.${pg.escapeIdentifier(column)} operator(pg_catalog.=) ${value})`;
 
+/** These values of the column that follows, as an expression for the relation of `given`. */
+function parentsIn(given: Given<Value>, { target, filter }: Table): string {
+  const { column } = filter as RowFilter;
+  const type = target.columns.find(({ name }) => name === column)?.type;
+  return `${carried(
+    target,
+    column,
+    given.column((each) => each),
+  )}::${type}`;
+}
+
+/**
+ * A row may be deleted on one source, and made again with its id on another. Their streams run in any order, and nothing
+ * tells the followers of the two apart. This finds a row if the changes with these parents may meet those of another source.
+ */
+export function findSharedParent(table: Table, parents: readonly Value[]): Statement | undefined {
+  const ofOtherSource = table.filter?.parent?.ofOtherSource;
+  if (ofOtherSource === undefined || parents.length === 0) {
+    return undefined;
+  }
+  const given = new Given(parents);
+  const condition = ofOtherSource(parentsIn(given, table));
+  return given.lookUp((u) => `select from ${u} where ${condition} limit 1`);
+}
+
 /**
  * In the middle of a source's transaction a parent may be yet to come. So the lane takes all new rows, and removes those
  * without a parent before it commits. This remembers their parents.
@@ -46,12 +71,7 @@ export class Unsure {
       return { text: sql, values: [] };
     }
     const given = new Given([...this.#parents.values()]);
-    const value = carried(
-      target,
-      column,
-      given.column((each) => each),
-    );
-    const type = target.columns.find(({ name }) => name === column)?.type;
-    return given.lookUp((u) => `${sql} and ${own} in (select ${value}::${type} from ${u})`);
+    const value = parentsIn(given, this.table);
+    return given.lookUp((u) => `${sql} and ${own} in (select ${value} from ${u})`);
   }
 }

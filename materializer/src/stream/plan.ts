@@ -27,6 +27,8 @@ export type ParentFilter = Pick<TablePlan, "source" | "target"> & {
   readonly depth: number;
   /** For one lane: the rows that have no parent. None takes them, so they are missing. */
   readonly orphansSql?: string;
+  /** If the target has several sources: the condition that another one has brought a parent with this value. */
+  readonly ofOtherSource?: ((value: string) => string) | undefined;
 };
 
 /** Tables with storage, so partitions count one by one. Columns are matched by name. */

@@ -7,7 +7,7 @@ import { connect, type Server } from "../server.ts";
 import { Deltas } from "./deltas.ts";
 import type { Derivation } from "./derivation.ts";
 import type { NetEffect } from "./fold.ts";
-import { depthOf, hasParentSql, Unsure } from "./followers.ts";
+import { depthOf, findSharedParent, hasParentSql, Unsure } from "./followers.ts";
 import { applyingSql } from "./plan.ts";
 import { lost, type Receiver } from "./receiver.ts";
 import type { Statement } from "./statements.ts";
@@ -178,9 +178,30 @@ export class Writer {
     if (net.updated.length > 0) {
       await this.#update(receiver, net);
     }
+    // Afterwards for the old rows, and before for the new ones: the other source may commit at any time.
+    await this.#checkParents(receiver, net);
     if (net.inserted.length > 0) {
       const admits = parent && isSure ? (value: string) => hasParentSql(parent, value) : undefined;
       await this.#run(table, statements.insert(net.inserted, admits), net.inserted.length);
+    }
+  }
+
+  async #checkParents(
+    { table, statements }: Receiver,
+    { deleted, updated, inserted }: NetEffect,
+  ): Promise<void> {
+    if (table.filter?.parent === undefined) {
+      return;
+    }
+    const at = statements.filtered;
+    const rows = [...deleted, ...updated.flatMap(({ old, row }) => [old, row]), ...inserted];
+    const search = findSharedParent(
+      table,
+      rows.map((row) => row[at]),
+    );
+    await this.actAs(table.target.owner);
+    if (search !== undefined && (await this.client.query(search)).rowCount !== 0) {
+      throw lost(table, "follows a row that was deleted on one shard, and made again on another");
     }
   }
 
