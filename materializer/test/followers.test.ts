@@ -224,6 +224,12 @@ test("what would work for only some keys is refused for all", async (t) => {
         "23505",
       [`insert into lines values (${20 + own}, ${20 + other})`]: "23505",
       [`update orders set shop = ${other} where id = ${20 + own}`]: "0A000",
+      [`alter table likes alter order_id type int using case order_id when ${20 + own} then ${20 + other} else order_id end`]:
+        "23503",
+      [`alter table orders alter id type int using case id when ${20 + own} then ${20 + other} when ${20 + other} then ${20 + own} else id end`]:
+        "23503",
+      [`alter table likes drop constraint likes_order_id_fkey; update likes set order_id = ${20 + other} where order_id = ${20 + own};
+        alter table likes add foreign key (order_id) references orders`]: "23503",
       [`with l as (insert into lines values (400, ${20 + other}) returning id) select * from l`]: "0A000",
     };
     for (const [sql, code] of Object.entries(refused)) {
@@ -236,6 +242,7 @@ test("what would work for only some keys is refused for all", async (t) => {
     `delete from lines where id = ${20 + own}; insert into lines values (${20 + own}, ${30 + own})`,
     `insert into lines values (${20 + own}, ${30 + own}) on conflict (id) do update set body = ''`,
     `update lines set id = 400 where id = ${20 + own}`,
+    "alter table likes alter order_id type bigint using order_id::bigint",
   ]) {
     t.equal(await outcome(`begin; ${sql}; set constraints all immediate; rollback`), "ok", `control: ${sql}`);
   }

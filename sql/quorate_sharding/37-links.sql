@@ -145,6 +145,26 @@ BEGIN
 END
 $$;
 
+-- This column has values that no trigger has seen.  If the way to a key leads through it, rows may have other keys now.
+-- See extension/src/sharding/guards/new_keys.c.
+CREATE FUNCTION quorate.check_new_keys(target oid, number smallint) RETURNS void
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	column_name name := (SELECT a.attname FROM pg_attribute a WHERE a.attrelid = target AND a.attnum = number);
+	changed oid[] := ARRAY(
+		WITH RECURSIVE family (id) AS (SELECT target UNION SELECT i.inhrelid FROM pg_inherits i JOIN family f ON i.inhparent = f.id)
+		SELECT f.id FROM family f WHERE quorate.placing_column(quorate.place_of(f.id)) = column_name
+		UNION
+		SELECT t.relation::oid FROM family f JOIN quorate.tables t ON t.parent = f.id WHERE t.referenced = quorate.column_number(f.id, column_name));
+BEGIN
+	changed := quorate.with_followers(changed);
+	PERFORM quorate.check_linked_rows(g.foreign_key, g.arguments[2], g.arguments[3])
+	FROM unnest(quorate.with_referrers(changed)) s (id), quorate.link_triggers(s.id) g JOIN pg_constraint c ON c.oid = g.foreign_key
+	WHERE g.arguments[1] = 'child' AND starts_with(g.arguments[4], 'INSERT') AND g.arguments[5] = 'checked' AND ARRAY[c.conrelid, c.confrelid] && changed;
+END
+$$;
+
 -- These tables, and the parents of their links with the partitions of those.
 CREATE FUNCTION quorate.with_parents(scope oid[]) RETURNS oid[]
 LANGUAGE SQL STABLE

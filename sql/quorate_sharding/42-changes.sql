@@ -123,16 +123,6 @@ BEGIN
 	PERFORM quorate.check_premises();
 	PERFORM quorate.update_links(quorate.with_parents(quorate.with_followers(scope)));
 	PERFORM quorate.check_links(quorate.with_followers(scope));
-	-- ALTER TYPE ... USING can give rows other keys, and leaves their foreign keys alone.  So a key column that this transaction has changed counts.
-	pending := ARRAY(
-		SELECT t.relation::oid FROM quorate.tables t
-		WHERE t.relation = ANY (scope) AND EXISTS (SELECT FROM quorate.link_triggers(t.relation))
-			AND (SELECT age(a.xmin) <= 0 FROM pg_attribute a WHERE a.attrelid = t.relation AND a.attnum = t.key));
-	IF pending <> '{}' THEN
-		PERFORM quorate.check_linked_rows(g.foreign_key, g.arguments[2], g.arguments[3])
-		FROM unnest(quorate.with_referrers(pending)) s, quorate.link_triggers(s) g
-		WHERE starts_with(g.arguments[4], 'INSERT') AND (SELECT c.convalidated FROM pg_constraint c WHERE c.oid = g.foreign_key);
-	END IF;
 	IF must_wait THEN
 		PERFORM quorate.postpone_foreign_keys();
 	ELSIF with_foreign_keys THEN

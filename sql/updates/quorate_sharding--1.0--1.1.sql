@@ -605,16 +605,6 @@ BEGIN
 	PERFORM quorate.check_premises();
 	PERFORM quorate.update_links(quorate.with_parents(quorate.with_followers(scope)));
 	PERFORM quorate.check_links(quorate.with_followers(scope));
-	-- ALTER TYPE ... USING can give rows other keys, and leaves their foreign keys alone.  So a key column that this transaction has changed counts.
-	pending := ARRAY(
-		SELECT t.relation::oid FROM quorate.tables t
-		WHERE t.relation = ANY (scope) AND EXISTS (SELECT FROM quorate.link_triggers(t.relation))
-			AND (SELECT age(a.xmin) <= 0 FROM pg_attribute a WHERE a.attrelid = t.relation AND a.attnum = t.key));
-	IF pending <> '{}' THEN
-		PERFORM quorate.check_linked_rows(g.foreign_key, g.arguments[2], g.arguments[3])
-		FROM unnest(quorate.with_referrers(pending)) s, quorate.link_triggers(s) g
-		WHERE starts_with(g.arguments[4], 'INSERT') AND (SELECT c.convalidated FROM pg_constraint c WHERE c.oid = g.foreign_key);
-	END IF;
 	IF must_wait THEN
 		PERFORM quorate.postpone_foreign_keys();
 	ELSIF with_foreign_keys THEN
@@ -1591,6 +1581,24 @@ BEGIN
 END
 $$;
 
+CREATE FUNCTION quorate.check_new_keys(target oid, number smallint) RETURNS void
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	column_name name := (SELECT a.attname FROM pg_attribute a WHERE a.attrelid = target AND a.attnum = number);
+	changed oid[] := ARRAY(
+		WITH RECURSIVE family (id) AS (SELECT target UNION SELECT i.inhrelid FROM pg_inherits i JOIN family f ON i.inhparent = f.id)
+		SELECT f.id FROM family f WHERE quorate.placing_column(quorate.place_of(f.id)) = column_name
+		UNION
+		SELECT t.relation::oid FROM family f JOIN quorate.tables t ON t.parent = f.id WHERE t.referenced = quorate.column_number(f.id, column_name));
+BEGIN
+	changed := quorate.with_followers(changed);
+	PERFORM quorate.check_linked_rows(g.foreign_key, g.arguments[2], g.arguments[3])
+	FROM unnest(quorate.with_referrers(changed)) s (id), quorate.link_triggers(s.id) g JOIN pg_constraint c ON c.oid = g.foreign_key
+	WHERE g.arguments[1] = 'child' AND starts_with(g.arguments[4], 'INSERT') AND g.arguments[5] = 'checked' AND ARRAY[c.conrelid, c.confrelid] && changed;
+END
+$$;
+
 CREATE FUNCTION quorate.with_parents(scope oid[]) RETURNS oid[]
 LANGUAGE SQL STABLE
 RETURN scope || ARRAY(
@@ -1845,6 +1853,7 @@ BEGIN
 		WHERE p.pronamespace = 'quorate'::regnamespace AND a.grantee <> a.grantor AND p.proname IN (
 			'is_link', 'has_heirs', 'valid_links', 'global_uniques', 'describe_ids', 'check_link', 'keep_key', 'add_link_trigger',
 			'check_linked_rows', 'keys_of', 'wanted_link_triggers', 'link_triggers', 'update_links', 'check_links', 'with_parents',
+			'check_new_keys',
 			'with_referrers', 'tables_around', 'index_has_keys', 'watch_table', 'release_table', 'crossing_obstacles',
 			'identity_obstacles', 'add_shadow',
 			'find_parents', 'check_follower', 'check_followed', 'postpone_foreign_keys', 'placing_column', 'parent_in',

@@ -338,6 +338,7 @@ run_definition(Utility *u)
 	Definition	own = {definition, CurrentMemoryContext, NIL, InvalidOid, shard_is_filling(node)};
 	AlterTableStmt *alter = NULL;
 	List	   *unguarded = NIL;
+	List	   *unwatched = NIL;
 	bool		was_everywhere = shard_everywhere;
 	bool		was_after_writes = shard_is_after_writes;
 	Oid			unused_before = shard_unused_type_id;
@@ -361,6 +362,7 @@ run_definition(Utility *u)
 		shard_check_not_held(own.altered);
 		shard_note_copy(own.altered);
 		u->pstmt = shard_spare_own_triggers(u->pstmt);
+		unwatched = shard_unwatched_columns(alter, own.altered);
 		unguarded = shard_lift_guards(alter);
 	}
 
@@ -404,6 +406,7 @@ run_definition(Utility *u)
 		check_definitions(own.created);
 		foreach_oid(index, unfinished)
 			shard_check_built(index);
+		shard_check_new_keys(own.altered, unwatched);
 		shard_check_temporary_names();
 		shard_check_temporary_uses();
 		return;

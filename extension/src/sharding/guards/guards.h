@@ -10,6 +10,7 @@
  *	ids.c			Let no column of type oid stand for a table, a function or the like.
  *	links.c			Keep a row on the shard of the row that it refers to.
  *	followers.c		Keep a row that has no key with the row that it follows.
+ *	new_keys.c		Check links again where rows may have got other keys without a trigger.
  *	direct.c		Let nobody take one shard's rows for the whole table.
  *	replication.c	The guards of logical replication, which runs no plans.
  *	own_locks.c		Keep users from holding locks on our tables.
@@ -98,6 +99,10 @@ extern struct TriggerData *shard_link_trigger(FunctionCallInfo fcinfo);
 extern void shard_read_key_path(KeyPath *path, const char *text);
 extern int64 shard_hash_by_path(const KeyPath *path, Datum value, Oid type);
 extern int64 shard_hash_of_row(Relation table, TupleTableSlot *row);
+
+/* new_keys.c */
+extern List *shard_unwatched_columns(AlterTableStmt *alter, Oid table);
+extern void shard_check_new_keys(Oid table, List *columns);
 
 /* direct.c */
 extern void shard_define_one_shard(void);
