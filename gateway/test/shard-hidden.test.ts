@@ -146,6 +146,11 @@ test("what a gateway doesn't see", async (t) => {
       t.same([answer, locked], ["42501", "ok"], text);
       await who.query("rollback");
     }
+    const analyzed = [await outcome(a, "analyze"), await outcome(a, "begin; analyze")];
+    const locked = await outcome(point, "lock quorate.decisions in share mode nowait; select");
+    await a.query("commit");
+    t.same([...analyzed, locked], ["ok", "ok", "ok"], "the database's owner analyzes all tables");
+    t.same(await onEach("select count(*)::int > 0 from pg_stats where tablename = 't'"), [true, true, true]);
   });
 
   await t.test("hundreds of sequences get a block each", async (t) => {

@@ -576,6 +576,8 @@ shard_run_utility(ProcessUtility_hook_type next, PlannedStmt *pstmt, const char 
 
 	if (is_forwarded(&u))
 		return;
+	if (IsA(node, VacuumStmt))
+		u.pstmt = shard_analyze_without_own(pstmt, context == PROCESS_UTILITY_TOPLEVEL);
 	if (shard_in_own_code || (context == PROCESS_UTILITY_SUBCOMMAND && definition == NULL))
 		run(&u);
 	else if (context == PROCESS_UTILITY_SUBCOMMAND)

@@ -117,6 +117,7 @@ extern void shard_check_subscription(Node *statement);
 
 /* own_locks.c */
 extern void shard_check_lock(LockStmt *statement);
+extern PlannedStmt *shard_analyze_without_own(PlannedStmt *pstmt, bool is_top_level);
 extern void shard_check_own_locks(Node *statement);
 extern void shard_install_own_locks(void);
 

@@ -14,9 +14,14 @@
  */
 #include "quorate.h"
 
+#include "access/heapam.h"
+#include "access/tableam.h"
 #include "access/xact.h"
 #include "catalog/namespace.h"
+#include "catalog/pg_class.h"
+#include "commands/vacuum.h"
 #include "miscadmin.h"
+#include "nodes/makefuncs.h"
 #include "parser/analyze.h"
 #include "storage/lmgr.h"
 #include "utils/guc.h"
@@ -72,6 +77,40 @@ shard_check_lock(LockStmt *statement)
 			!shard_is_shadow(table))
 			refuse(name->relname);
 	}
+}
+
+/*
+ * The owner of a database may analyze all its tables, and in a transaction
+ * keeps their locks.  So such an ANALYZE gets a list of all tables but ours.
+ */
+PlannedStmt *
+shard_analyze_without_own(PlannedStmt *pstmt, bool is_top_level)
+{
+	VacuumStmt *statement = castNode(VacuumStmt, pstmt->utilityStmt);
+	Relation	classes;
+	TableScanDesc scan;
+	HeapTuple	row;
+
+	if (statement->is_vacuumcmd || statement->rels != NIL || !is_user() || !IsInTransactionBlock(is_top_level))
+		return pstmt;
+	pstmt = copyObject(pstmt);
+	statement = castNode(VacuumStmt, pstmt->utilityStmt);
+	classes = table_open(RelationRelationId, AccessShareLock);
+	scan = table_beginscan_catalog(classes, 0, NULL);
+	while ((row = heap_getnext(scan, ForwardScanDirection)) != NULL)
+	{
+		Form_pg_class class = (Form_pg_class) GETSTRUCT(row);
+
+		/* Merely opening another session's temporary table keeps the transaction from being prepared. */
+		if (class->relnamespace != this_shard.schema && !isOtherTempNamespace(class->relnamespace) &&
+			(class->relkind == RELKIND_RELATION || class->relkind == RELKIND_MATVIEW ||
+			 class->relkind == RELKIND_PARTITIONED_TABLE) &&
+			vacuum_is_permitted_for_relation(class->oid, class, VACOPT_ANALYZE))
+			statement->rels = lappend(statement->rels, makeVacuumRelation(NULL, class->oid, NIL));
+	}
+	table_endscan(scan);
+	table_close(classes, AccessShareLock);
+	return pstmt;
 }
 
 /* A rule or the body of a function has been parsed.  A write to a view is turned into one to its table later. */
