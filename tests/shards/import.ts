@@ -47,8 +47,12 @@ test("an imported database is spread over two shards", async (t) => {
   });
   await cluster.run("workflow", "complete");
 
-  const alter = ["alter", "customers", "ALTER name TYPE varchar(200)", "--database", "shop", "--one-way"];
-  t.match(await cluster.try(...alter), { code: 1, stderr: /run "quorate database shard shop"/ });
+  const alter = ["alter", "settings", "ALTER name TYPE varchar(200)", "--one-way", "--dry-run"];
+  t.match(await cluster.try(...alter, "--database", "shop"), { code: 0 }, "alter needs no shards");
+  t.match(await cluster.try("move", "customers=id", "--database", "shop"), {
+    code: 1,
+    stderr: /"quorate database shard shop"/,
+  });
 
   const onS2 = (database: string, sql: string) =>
     cluster.run("psql", "--superuser", "--shard", "s2", "--", "-d", database, "-Atc", sql);

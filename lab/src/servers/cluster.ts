@@ -36,6 +36,8 @@ export type ClusterOptions = {
   readonly variant?: Variant;
   /** Another installation than that of the variant. */
   readonly bin?: string;
+  /** Clusters with different origins have different system identifiers. */
+  readonly origin?: string;
   /** Each data directory on a file system of its own, whose power can be cut. Needs root. */
   readonly disks?: boolean;
   /** Also needed for `holdFlushes()`. */
@@ -333,7 +335,7 @@ export async function makeCluster(options: ClusterOptions) {
     await runAsPostgres("mkdir", ["-m", "700", path.join(dir, id)]);
     const disk = options.disks === true ? await makeDisk(dir, id) : undefined;
     const server = makeServer(bin, dir, id, environment, disk);
-    await makeDataDirectory(bin, server.data);
+    await makeDataDirectory(bin, server.data, options.origin);
     await server.configure(configuration(dir, id, options.settings ?? []));
     await disk?.sync();
     servers.push(server);

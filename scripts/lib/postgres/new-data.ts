@@ -20,8 +20,8 @@ export async function shareTemplates(): Promise<string> {
   return directory;
 }
 
-async function ensureTemplate(bin: string): Promise<string> {
-  const template = path.join(await shareTemplates(), hash("sha1", bin));
+async function ensureTemplate(bin: string, key: string): Promise<string> {
+  const template = path.join(await shareTemplates(), hash("sha1", key));
   if (!existsSync(template)) {
     const own = `${template}.${process.pid}`;
     const options = ["-U", "postgres", "-A", "trust", "-E", "UTF8", "--locale=C", "--no-sync"];
@@ -36,9 +36,10 @@ async function ensureTemplate(bin: string): Promise<string> {
   return template;
 }
 
-/** UTF-8, locale C, and the superuser postgres, who needs no password. All have the same system identifier. */
-export async function makeDataDirectory(bin: string, data: string): Promise<void> {
-  const template = templates.get(bin) ?? ensureTemplate(bin);
-  templates.set(bin, template);
+/** UTF-8, locale C, and the superuser postgres, who needs no password. Those of one `origin` have one system identifier. */
+export async function makeDataDirectory(bin: string, data: string, origin = ""): Promise<void> {
+  const key = `${origin}:${bin}`;
+  const template = templates.get(key) ?? ensureTemplate(bin, key);
+  templates.set(key, template);
   await runAsPostgres("cp", ["-a", await template, data]);
 }

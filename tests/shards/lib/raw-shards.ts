@@ -42,8 +42,9 @@ const blocksEveryMs = 250;
 
 type Raw = { readonly cluster: Cluster; readonly server: Server; admin: pg.Client };
 
-async function startServer(bin: string, role: string): Promise<Raw> {
-  const cluster = await makeCluster({ nodes: 1, settings, bin });
+async function startServer(name: string, bin: string, role: string): Promise<Raw> {
+  // A copy of home's files can't join.
+  const cluster = await makeCluster({ nodes: 1, settings, bin, origin: name === "s1" ? "home" : "" });
   const server = cluster.node("n1");
   await server.start();
   await cluster.lead("n1", 2, "n1");
@@ -80,7 +81,7 @@ export async function startRawShards(count: number, role = "", workers = 1): Pro
   const names = Array.from({ length: count }, (_, at) => `s${at + 1}`);
   const bin = await binDirectory();
   const all = new Map(
-    await Promise.all(names.map(async (name) => [name, await startServer(bin, role)] as const)),
+    await Promise.all(names.map(async (name) => [name, await startServer(name, bin, role)] as const)),
   );
   const onEach = (text: string) => Promise.all([...all.values()].map(({ server }) => server.value(text)));
   const identifiers = await onEach("select system_identifier from pg_control_system()");
@@ -134,7 +135,7 @@ export async function startRawShards(count: number, role = "", workers = 1): Pro
       return [results].flat().at(-1)?.rows ?? [];
     },
     async start(name) {
-      all.set(name, await startServer(bin, role));
+      all.set(name, await startServer(name, bin, role));
       await reload();
     },
     async drop(name) {
