@@ -273,7 +273,7 @@ export const longSuites: readonly FileSuite[] = [
     name: "orms",
     what: "Django and Active Record on two shards, and on one server",
     needs: clusters,
-    files: ["tests/orms/compare.ts", "gateway/test/shard-schema-tools.ts"],
+    files: ["tests/orms/compare.ts", "gateway/test/schema-tools.ts"],
     timeoutMinutes: 30,
   },
   {
@@ -298,6 +298,13 @@ export const longSuites: readonly FileSuite[] = [
     files: ["tests/shards/kills.ts"],
     env: { QUORATE_KILLS: "10000", QUORATE_NODES: "3", QUORATE_LANES: "6" },
     timeoutMinutes: day,
+  },
+  {
+    name: "shards-unique",
+    what: "writers race for unique values, under kills and a reshard",
+    needs: clusters,
+    files: ["tests/shards/unique.ts"],
+    timeoutMinutes: 30,
   },
   {
     name: "shards-unattended",

@@ -40,7 +40,10 @@ export const ciSuites: readonly FileSuite[] = [
     name: "shards",
     what: "several real shards",
     needs: clusters,
-    files: ["tests/shards/!(first|first-machines|machines|unattended).ts", "gateway/test/shard-!(*.test).ts"],
+    files: [
+      "tests/shards/!(first|first-machines|machines|unattended|unique).ts",
+      "gateway/test/shard-!(*.test).ts",
+    ],
     short: ["tests/shards/move.ts"],
   },
   {
