@@ -33,7 +33,8 @@ await sampler.connect();
 t.teardown(() => sampler.end());
 
 const budget = 20;
-const unleased = 3;
+/** A gateway may use these before its first lease comes. Of this budget, the sidecar keeps two for that. */
+const unleased = 2;
 const clientsEach = 30;
 const leaseMs = 4_000;
 
