@@ -65,8 +65,9 @@ test("the judge of suites tells wrong answers from refusals and ties", (t) =>
         [`SELECT k * ${sign} FROM t`, "wrong"],
         [`SELECT k * ${sign} FROM t ORDER BY 1 LIMIT 1`, "wrong"],
         [`SELECT 1 / (${sign} - 1)`, "other error"],
-        ["CREATE UNIQUE INDEX i ON t ((k + n))", "refused"],
-        ["DROP INDEX i", "follows from a refusal"],
+        ["CREATE UNIQUE INDEX i ON t ((k + n))", "identical"],
+        ["ALTER TABLE t ADD CONSTRAINT x EXCLUDE ((k + n) WITH =)", "refused"],
+        ["ALTER TABLE t DROP CONSTRAINT x", "follows from a refusal"],
       ] as const) {
         await trio.judge(1, sql);
         t.equal(trio.judged.at(-1)?.outcome, outcome, sql);
