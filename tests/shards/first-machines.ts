@@ -106,7 +106,7 @@ test("machines get their first shard", async (t) => {
 
   await spreadOrders(t, on, orders);
   t.equal((await done(on, "psql", "--", "-Atc", "select min(total) from orders where id < 20")).trim(), "2");
-  await done(on, "tracing", "on", "--endpoint", `http://127.0.0.1:${machines.port(10)}`, "--ratio", "0");
+  await done(on, "tracing", "on", `http://127.0.0.1:${machines.port(10)}`, "--ratio", "0");
 
   await t.test("every machine of the shard is replaced", async (t) => {
     for (const old of [4, 5, 6]) {
