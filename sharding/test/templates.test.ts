@@ -10,6 +10,7 @@ import {
   quickPlan,
   quickRoute,
   route,
+  rowOf,
   Spans,
   templateOf,
 } from "../src/index.ts";
@@ -20,8 +21,16 @@ const map = mapOf(readFileSync(path.join(directory, "shop.map"), "utf8"));
 const setting = { map, searchPath: ["public"] };
 const values = new Spans();
 
+/** By an id, a statement leads to a row, and only perhaps to a shard. */
+const sought = (row: number, likely: string | undefined): string => `row ${row}, likely on ${likely}`;
+
 function planned(text: string): string | undefined | false {
-  const way = route(planStatement(parse(text), setting), []);
+  const plan = planStatement(parse(text), setting);
+  if ("byId" in plan && plan.byId !== undefined) {
+    const found = rowOf(plan.byId, []);
+    return found !== undefined && sought(found.row, found.likely);
+  }
+  const way = route(plan, []);
   return way.kind === "place" ? way.at : way.kind === "any" ? undefined : false;
 }
 
@@ -31,12 +40,12 @@ function quickly(sample: string): (text: string) => string | undefined | false {
   const plan = template && quickPlan(planStatement(template.node, setting), undefined);
   return (text) => {
     const bytes = Buffer.from(`'${text}1'`);
-    return (
+    const shard =
       !!template &&
       !!plan &&
       fills(template, bytes, 1, bytes.length - 2, values) &&
-      quickRoute(plan, bytes, values)
-    );
+      quickRoute(plan, bytes, values);
+    return shard === false || plan?.byId === undefined ? shard : sought(values.row, shard);
   };
 }
 
