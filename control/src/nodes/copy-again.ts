@@ -7,7 +7,7 @@ import type { ClusterNode, Shard } from "../deployment/deployment.ts";
 import { grpcAddress, leaderNode, takeLivePicture } from "../deployment/observe.ts";
 import { cliErrors } from "../error-codes.ts";
 import { checkJob, once } from "../jobs/steps.ts";
-import { say } from "../report.ts";
+import { say, showSteps } from "../report.ts";
 import { whyKeepAside } from "../status/advice.ts";
 import { type ChangeOptions, withSession } from "./cohort.ts";
 import { control } from "./control-request.ts";
@@ -66,9 +66,7 @@ export async function copyAgain(
   const { id } = node;
   if (options.dryRun === true) {
     await release(shard, node, options);
-    const steps = [`stop ${id}, put its data aside, and copy it again`];
-    say(`1. ${steps[0]}\nNothing has been changed.`);
-    return { steps };
+    return showSteps([`stop ${id}, put its data aside, and copy it again`]);
   }
   await once(`putting the data of ${id} aside`, async () => {
     await release(shard, node, options);
