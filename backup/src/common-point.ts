@@ -1,6 +1,7 @@
 /**
  * A common restore point: one on each shard, all written while no shard can decide a transaction. So whatever is decided
- * before it has been prepared everywhere before it, and nothing else has been committed anywhere (S3).
+ * before it has been prepared everywhere before it, and nothing else has been committed anywhere (S3). Probes for unique
+ * values wait, too. A restore to a moment cuts the logs between two points (sharding/src/cut.ts).
  *
  * Home's leader makes them by itself, and the command line on request. They differ only in how they reach the shards.
  */
@@ -38,7 +39,12 @@ type Shard = ShardLeader & {
   readonly sessions: readonly Session[];
 };
 type Session = { readonly database: string; readonly client: pg.Client };
-type Written = { readonly shard: Shard; readonly lsn: string; readonly segment: string };
+type Written = {
+  readonly shard: Shard;
+  readonly lsn: string;
+  readonly segment: string;
+  readonly log: NonNullable<Point["logs"]>[string];
+};
 
 /**
  * Commits on several shards wait while the locks are held, and are aborted after 2 s. Each server gives its locks up
@@ -50,6 +56,14 @@ const answerTimeoutMs = 10_000;
 const pauseMs = 500;
 
 export const snapshotSql = "select pg_current_snapshot()::text as snapshot";
+const pointSql = `select lsn::text, pg_walfile_name(lsn) as segment, system_identifier::text as identifier,
+    (extract(epoch from clock_timestamp()) * 1000)::float8 as "shownMs"
+  from pg_create_restore_point($1) as lsn, pg_control_system()`;
+const decisionsFileSql = `select oid || '/' || pg_relation_filenode('quorate.decisions') as name
+  from pg_database where datname = current_database()`;
+const membersSql = "select name from quorate.shards";
+const ownersSql = `select name from quorate.shards where low is not null
+  union select place from quorate.tables where place is not null union select place from quorate.schemas`;
 const preparedSql = `select gid from pg_prepared_xacts where gid like 'quorate:%' and database = current_database()`;
 const decisionsSql = `select gid, quorate.decision(split_part(gid, ':', 2), split_part(gid, ':', 3)::bigint, '') as outcome
   from unnest($1::text[]) as gid where split_part(gid, ':', 4) = (select system_identifier::text from pg_control_system())`;
@@ -152,10 +166,8 @@ async function enter(
   return { ...leader, name, control, snapshot, sessions };
 }
 
-async function namesIn(sessions: readonly Session[]): Promise<Set<string>> {
-  const maps = await Promise.all(
-    sessions.map(({ client }) => client.query("select name from quorate.shards")),
-  );
+async function namesIn(sessions: readonly Session[], sql = membersSql): Promise<Set<string>> {
+  const maps = await Promise.all(sessions.map(({ client }) => client.query(sql)));
   return new Set(maps.flatMap(({ rows }) => rows.map(({ name }) => String(name))));
 }
 
@@ -173,6 +185,13 @@ async function decidedAmongPrepared(sessions: readonly Session[]): Promise<strin
   return rows.filter(({ outcome }) => outcome === "committed").map(({ gid }) => gid);
 }
 
+/**
+ * By how much a shard's clock is ahead at least, or behind if negative. It showed `shownMs` between two readings of
+ * ours. A clock that may be right counts as right. Pure.
+ */
+export const aheadMsOf = (shownMs: number, askedMs: number, answeredMs: number): number =>
+  shownMs > answeredMs ? shownMs - answeredMs : Math.min(0, shownMs - askedMs);
+
 /** Home comes first in what it returns. */
 async function writePoint(
   home: Shard,
@@ -187,12 +206,15 @@ async function writePoint(
     throw refuse("a shard has been added or removed meanwhile, so no restore point was made: try again");
   }
   const decided = await decidedAmongPrepared(sessions);
+  const owners = (await namesIn(home.sessions, ownersSql)).add(home.name);
   const write = async (shard: Shard): Promise<Written> => {
-    const { rows } = await (shard.sessions[0]?.client ?? shard.control).query(
-      "select lsn::text, pg_walfile_name(lsn) as segment from pg_create_restore_point($1) as lsn",
-      [name],
-    );
-    return { shard, ...rows[0] };
+    const decisions = [...(await namesIn(shard.sessions, decisionsFileSql))];
+    const askedMs = Date.now();
+    const { rows } = await (shard.sessions[0]?.client ?? shard.control).query(pointSql, [name]);
+    const [{ lsn, segment, identifier, shownMs }] = rows;
+    // Date.now() leaves out the fraction of a millisecond.
+    const aheadMs = aheadMsOf(shownMs, askedMs, Date.now() + 1);
+    return { shard, lsn, segment, log: { identifier, aheadMs, decisions, isEmpty: !owners.has(shard.name) } };
   };
   const written = await Promise.all(others.map(write));
   const last = await write(home); // so that its sequences are beyond all values that the others have used
@@ -263,7 +285,7 @@ async function tryPoint(options: PointOptions): Promise<Point> {
     connections.close(client);
   }
   await Promise.all(written.map((each) => archive(each, options)));
-  const byShard = (value: (each: Written) => string): Record<string, string> =>
+  const byShard = <Value>(value: (each: Written) => Value): Record<string, Value> =>
     Object.fromEntries(written.map((each) => [each.shard.name, value(each)]));
   return {
     name,
@@ -273,6 +295,7 @@ async function tryPoint(options: PointOptions): Promise<Point> {
     lsns: byShard(({ lsn }) => lsn),
     segments: byShard(({ segment }) => segment),
     snapshots: byShard(({ shard }) => shard.snapshot),
+    logs: byShard(({ log }) => log),
   };
 }
 

@@ -101,10 +101,9 @@ export function pointsFor(query: PointQuery, points: readonly Point[]): Point[] 
   if ("name" in query) {
     return all.filter(({ name }) => name === query.name);
   }
-  return all
-    .filter(({ at }) => Date.parse(at) <= (query.untilMs ?? Number.POSITIVE_INFINITY))
-    .sort((a, b) => Date.parse(a.at) - Date.parse(b.at))
-    .slice(-query.count);
+  const { untilMs = Number.POSITIVE_INFINITY, count, later = 0 } = query;
+  const end = all.filter(({ at }) => Date.parse(at) <= untilMs).length;
+  return all.sort((a, b) => Date.parse(a.at) - Date.parse(b.at)).slice(Math.max(0, end - count), end + later);
 }
 
 /**
@@ -121,16 +120,25 @@ export async function findPoints(
   if (untilMs === undefined || info.kind !== "ok" || info.archiveId === null) {
     return [];
   }
+  const isLater = ({ at }: Point): boolean => !("name" in query) && Date.parse(at) > untilMs;
+  const countFound = (points: readonly Point[]): number => points.filter((each) => !isLater(each)).length;
   const search = async (paths: readonly string[]): Promise<Point[]> => {
     const fitting = paths.filter((path) => beginOf(path) <= untilMs).sort((a, b) => beginOf(b) - beginOf(a));
     const points: Point[] = [];
     for (const [at, path] of fitting.entries()) {
       points.push(...(await read(repository, path)));
-      const found = pointsFor(query, points).length;
+      const found = countFound(pointsFor(query, points));
       // Points that are made at the same time may be listed in either order, so a name may be in an earlier list.
       if ("name" in query ? found > 0 || at >= 2 : found >= query.count) {
         break;
       }
+    }
+    const following = paths.filter((path) => beginOf(path) > untilMs).sort((a, b) => beginOf(a) - beginOf(b));
+    for (const path of following) {
+      if ("name" in query || points.filter(isLater).length >= (query.later ?? 0)) {
+        break;
+      }
+      points.push(...(await read(repository, path)));
     }
     return pointsFor(query, points);
   };
@@ -141,7 +149,7 @@ export async function findPoints(
     recent.push(...(await list(repository, directory, [filter])));
   }
   const found = await search(recent);
-  const suffices = found.length >= ("name" in query ? 1 : query.count);
+  const suffices = countFound(found) >= ("name" in query ? 1 : query.count);
   return suffices || onlyRecent || directories.length <= recentDirectories
     ? found
     : search(await list(repository, root, ["--recurse", filter]));

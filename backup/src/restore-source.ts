@@ -39,7 +39,7 @@ function within(directories: readonly string[], { first, last }: WalSpan): strin
 }
 
 /** Of the newest timeline with a segment. A push that failed may have left an empty directory. */
-async function newestHistory(pgbackrest: Pgbackrest, archiveId: string): Promise<Timeline[]> {
+export async function newestHistory(pgbackrest: Pgbackrest, archiveId: string): Promise<Timeline[]> {
   for (let count = 1; ; count *= 8) {
     let total = 0;
     const listing = await pgbackrest.listArchive(archiveId, (directories) => {

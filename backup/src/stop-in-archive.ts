@@ -9,6 +9,7 @@ import {
   defaultSegmentBytes,
   historyFileName,
   lsnOf,
+  lsnText,
   parseHistory,
   segmentInHistory,
   segmentNumber,
@@ -21,9 +22,6 @@ export type ArchiveStop = {
   /** The last segment that is replayed whole. Undefined: the backup isn't consistent by its end. */
   readonly segmentBefore: string | undefined;
 };
-
-const lsnText = (lsn: bigint): string =>
-  `${(lsn >> 32n).toString(16)}/${(lsn & 0xffff_ffffn).toString(16)}`.toUpperCase();
 
 export async function stopInArchive(
   { pgbackrest, source, data, signal }: Pick<RestoreDataOptions, "pgbackrest" | "source" | "data" | "signal">,

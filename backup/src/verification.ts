@@ -4,16 +4,15 @@
  * A scheduled run reads what is new, and the backup that a restore would use now. Every 30 days it reads everything.
  * pgBackRest verifies one backup or the whole repository, but no range of WAL, so new segments are checked here.
  */
-import { promisify } from "node:util";
-import { gunzip, zstdDecompress } from "node:zlib";
 import { messageOf } from "@quorate/common";
 import { directoryOf, segmentFilePattern } from "./archive-listing.ts";
 import { noteOptions, type Verified } from "./backup-notes.ts";
 import type { BackupWork } from "./backup-work.ts";
-import { BackupError, backgroundNiceness, logToStderr } from "./pgbackrest.ts";
+import { BackupError, backgroundNiceness } from "./pgbackrest.ts";
 import { inParallel, processesFor } from "./processes.ts";
 import { allBackups, type Backup, type RepositoryInfo } from "./repository-info.ts";
 import { isSound } from "./retention.ts";
+import { readSegmentFile } from "./segment-file.ts";
 import { parseVerify, type VerifyReport } from "./verify-report.ts";
 import { defaultSegmentBytes, segmentName, segmentNumber, timelineOf } from "./wal-archive.ts";
 
@@ -22,12 +21,6 @@ const wholeIntervalMs = 30 * 86_400_000;
 const silenceMs = 12 * 3_600_000;
 const maxBadSegments = 100;
 const what = "verifying the repository";
-
-const decompressors: Readonly<Record<string, (bytes: Buffer) => Promise<Buffer>>> = {
-  "": async (bytes) => bytes,
-  ".zst": promisify(zstdDecompress),
-  ".gz": promisify(gunzip),
-};
 
 /** What one run has found. */
 class Findings {
@@ -64,39 +57,12 @@ export function judgeVerify(output: string): string {
 
 /** Undefined: it has gone since it was listed. */
 async function isIntact(work: BackupWork, archiveId: string, file: string): Promise<boolean | undefined> {
-  const [, name = "", checksum, extension = ""] = segmentFilePattern.exec(file) ?? [];
-  const decompress = decompressors[extension];
-  if (decompress === undefined) {
-    throw verifyFailed(`${file} is compressed in an unknown way`);
+  const options = { signal: work.signal, niceness: backgroundNiceness };
+  const contents = await readSegmentFile({ ...work, archiveId }, file, what, options);
+  if (contents === "compressed in an unknown way") {
+    throw verifyFailed(`${file} is ${contents}`);
   }
-  const chunks: Buffer[] = [];
-  try {
-    await work.pgbackrest.command(
-      what,
-      ["repo-get", ...logToStderr, `archive/${work.stanza}/${archiveId}/${directoryOf(name)}/${file}`],
-      {
-        signal: work.signal,
-        niceness: backgroundNiceness,
-        onStdout: (chunk) => chunks.push(chunk),
-      },
-    );
-  } catch (error) {
-    if (/info file/.test(messageOf(error))) {
-      throw error;
-    }
-    if (/missing file/.test(messageOf(error))) {
-      return undefined;
-    }
-    // The key has opened the list of backups, so it is this file that can't be decrypted.
-    if (/unable to flush|cipher header/.test(messageOf(error))) {
-      return false;
-    }
-    throw error;
-  }
-  // Both run outside of the main thread.
-  const contents = await decompress(Buffer.concat(chunks)).catch(() => Buffer.alloc(0));
-  const digest = await crypto.subtle.digest("SHA-1", contents as Uint8Array<ArrayBuffer>);
-  return Buffer.from(digest).toString("hex") === checksum;
+  return contents === "gone" ? undefined : contents !== "damaged";
 }
 
 async function checkSegments(

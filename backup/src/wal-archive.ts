@@ -42,6 +42,9 @@ export function lsnOf(text: string): bigint {
   return (BigInt(`0x${match[1]}`) << 32n) | BigInt(`0x${match[2]}`);
 }
 
+export const lsnText = (lsn: bigint): string =>
+  `${(lsn >> 32n).toString(16)}/${(lsn & 0xffff_ffffn).toString(16)}`.toUpperCase();
+
 /** Oldest first, the timeline itself last. */
 export function parseHistory(timeline: number, text: string): Timeline[] {
   const parents = text.split("\n").flatMap((line): Timeline[] => {

@@ -8,9 +8,9 @@
 /** `lsn`: where the record begins. `micros`: since 1970. `ends`: it ends a transaction, so it can end a replay. */
 export type TimedRecord = { readonly lsn: bigint; readonly micros: bigint; readonly ends: boolean };
 
-const pageBytes = 8_192;
-const pageFlags = { continuesRecord: 1, longHeader: 2 };
-const recordHeaderBytes = 24;
+export const pageBytes = 8_192;
+export const pageFlags = { continuesRecord: 1, longHeader: 2 };
+export const recordHeaderBytes = 24;
 /** Enough for the headers of a record without blocks, and the time in its data. */
 const headBytes = 64;
 const transactionManager = 1;
@@ -32,10 +32,10 @@ const headerBytes = new Map([
   [255, 2], // data, short
 ]);
 const firstDataId = 254;
-const microsUntil2000 = 946_684_800_000_000n;
+export const microsUntil2000 = 946_684_800_000_000n;
 
-const aligned = (bytes: number): number => Math.ceil(bytes / 8) * 8;
-const bodyOf = (wal: Buffer, page: number): number =>
+export const aligned = (bytes: number): number => Math.ceil(bytes / 8) * 8;
+export const bodyOf = (wal: Buffer, page: number): number =>
   page + (wal.readUInt16LE(page + 2) & pageFlags.longHeader ? 40 : 24);
 
 /** Undefined: it has none, or `head` ends too early. */

@@ -7,7 +7,7 @@ import { makeCluster } from "@quorate/lab/servers/cluster.ts";
 import pg from "pg";
 import { test } from "tap";
 import { ensurePostgres } from "../../scripts/build-postgres.ts";
-import { makeCommonPoint } from "../src/common-point.ts";
+import { aheadMsOf, makeCommonPoint } from "../src/common-point.ts";
 
 test("a restore point", async (t) => {
   const cluster = await makeCluster({ nodes: 1 });
@@ -26,6 +26,18 @@ test("a restore point", async (t) => {
     backup: "F",
   });
   const point = () => makeCommonPoint({ home: "s1", leaderOf, maxTries: 1, archiveWaitMs: 60_000 });
+
+  await t.test("says what a cut behind it must know", async (t) => {
+    const [[identifier] = []] = await server.sql("select system_identifier from pg_control_system()");
+    const { rows } = await app.query("select pg_relation_filepath('quorate.decisions') as path");
+    const decisions = [rows[0].path.replace("base/", "")];
+    t.same((await point()).logs, { s1: { identifier, aheadMs: 0, decisions, isEmpty: false } });
+    t.same(
+      [95, 100, 107, 110, 130].map((shownMs) => aheadMsOf(shownMs, 100, 110)),
+      [-5, 0, 0, 0, 20],
+      "a clock that may be right is not corrected",
+    );
+  });
 
   await t.test("doesn't wait until autovacuum is done with the decisions", async (t) => {
     await app.query(`set local quorate.everywhere = on;

@@ -62,6 +62,11 @@ t.test("an old point costs one walk, and one read", async (t) => {
   t.same(await findPoints(repository, { untilMs: Date.parse(old.at) + 59_999, count: 1 }), [old]);
   t.same(calls.slice(4), ["walk", "repo-get"]);
   t.same(await findPoints(repository, { name: old.name }), [old]);
+  t.same(
+    await findPoints(repository, { untilMs: Date.parse(pointAt(58).at), count: 1, later: 2 }),
+    [58, 59, 60].map(pointAt),
+    "the later ones may be in the next list",
+  );
   t.same(await findPoints(repository, { name: old.name.replace(/0000$/, "ffff") }), []);
   t.same(await findPoints(repository, { untilMs: beginMs - 1, count: 1 }), []);
   t.same(await findPoints(repository, { name: "../other" }), []);

@@ -10,6 +10,8 @@ import type { ReplayClient } from "../src/archive-replay.ts";
 import { replayFromArchive, restoreData, restoreFiles } from "../src/restore-data.ts";
 import { findStop } from "../src/stop-position.ts";
 import { defaultSegmentBytes, lsnOf, segmentName, segmentNumber } from "../src/wal-archive.ts";
+import { EventReader, type WalEvent } from "../src/wal-events.ts";
+import { WalReader } from "../src/wal-records.ts";
 import { timedRecords } from "../src/wal-times.ts";
 
 const server = await startPostgres({ wal_keep_size: "1GB", autovacuum: "off" });
@@ -145,6 +147,23 @@ t.test("the times are those that pg_waldump shows, and the search finds each", a
   const all = [...segments].flatMap(
     ([number, segment]) => timedRecords(segment, number << 24n, segments.get(number + 1n)).records,
   );
+  const major = Math.floor(Number(await server.sql("show server_version_num")) / 10_000);
+  const events: WalEvent[] = [];
+  const eventReader = new EventReader({ major, decisions: new Set() }, (event) => events.push(event));
+  const reader = new WalReader((record) => eventReader.read(record));
+  for (const [number, segment] of segments) {
+    reader.read(segment, number << 24n);
+  }
+  t.equal(
+    events.flatMap((each) => ("micros" in each ? `${each.lsn} ${each.micros}` : [])).join(),
+    all.map(({ lsn, micros }) => `${lsn} ${micros}`).join(),
+    "the reader of whole records finds the same",
+  );
+  t.same(
+    events.flatMap((each) => ("name" in each ? `${each.kind} ${each.name}` : [])),
+    ["prepare open", "commit prepared open"],
+  );
+  t.equal(events.findLast((each) => each.kind === "sequence")?.value, 1n);
   const range = [segmentName(1, first, defaultSegmentBytes), lastSegment];
   const { stdout } = await runAsPostgres(
     path.join(bin, "pg_waldump"),

@@ -5,9 +5,16 @@
 import { z } from "zod";
 import type { PendingRestore } from "./cluster-record.ts";
 import { sharedSchema } from "./machine-files.ts";
+import { shardCutSchema } from "./restore-points.ts";
 import { openWith, sealWith } from "./sealing.ts";
 
-export const shardOriginSchema = z.object({ origin: sharedSchema, point: z.string(), backupSet: z.string() });
+/** `cut`: if `point` is a moment between two restore points. */
+export const shardOriginSchema = z.object({
+  origin: sharedSchema,
+  point: z.string(),
+  backupSet: z.string(),
+  cut: shardCutSchema.optional(),
+});
 export type ShardOrigin = z.infer<typeof shardOriginSchema>;
 
 const purpose = "restore";

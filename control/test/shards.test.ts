@@ -125,7 +125,8 @@ test("the page of all shards names what is wrong", async (t) => {
     );
   };
   const idle = pageWith("2026-12-26T05:59:30.000Z", 30, null);
-  t.match(idle, "newest restore point: shards-1, 60 min ago; it has all commits until 30 s ago");
+  t.match(idle, "restorable: all shards together, until 2026-12-26 05:59:30 UTC (30 s ago)");
+  t.match(idle, "newest restore point: shards-1, 60 min ago");
   t.notMatch(idle, "restore_point_old");
   t.match(pageWith(at, 3_600, "s2 has no leader"), /waits: s2 has no leader\nALARM restore_point_old/);
 });

@@ -331,6 +331,23 @@ test("unique values on three shards", async (t) => {
     );
   });
 
+  await t.test("a restored copy can't have a value twice", async (t) => {
+    const [point, asker] = await Promise.all([0, 1].map((at) => servers[at]?.connect("", "app")));
+    t.teardown(() => Promise.all([point?.end(), asker?.end()]));
+    await asker?.query("select pg_switch_wal()");
+    const start = (await asker?.query("select pg_current_wal_insert_lsn() as lsn"))?.rows[0].lsn;
+    await point?.query("begin; lock quorate.decisions in share mode");
+    const written = outcome(one, `insert into users (id, org) values (9070, ${away})`);
+    await t.resolves(waiter(), "a probe waits for a common restore point");
+    await point?.query("commit");
+    t.equal(await written, "1");
+    // The end of a page may cut one of the two records.
+    t.equal(await outcome(one, `insert into users (id, org) values (9071, ${away})`), "1");
+    const needsSql = `select from pg_walfile_name_offset($1), pg_read_binary_file('pg_wal/' || file_name, file_offset, 1000000) as wal
+      where encode(wal, 'escape') ~ 'quorate needs [0-9]+:[0-9A-F]+,[0-9]+:[0-9A-F]+'`;
+    t.equal((await asker?.query(needsSql, [start]))?.rowCount, 1, "and logs what it relies on");
+  });
+
   await t.test("who can't probe is refused", async (t) => {
     const direct = await servers[1]?.connect("", "app");
     t.teardown(() => direct?.end());

@@ -16,6 +16,7 @@ import { emptyRecord } from "@quorate/config/cluster-record.ts";
 import type { Welcome } from "@quorate/config/joining.ts";
 import { machineFiles, type Shared, secretFiles } from "@quorate/config/machine-files.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
+import { momentInName } from "@quorate/config/restore-points.ts";
 import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
 import { backupOption } from "@quorate/control/backups/backup-option.ts";
 import { type InitRequest, writeFirstNode } from "@quorate/control/providers/machines/init.ts";
@@ -97,9 +98,12 @@ function welcomeOf(plan: PodPlan): Welcome {
   };
 }
 
-/** Each shard finds the restore point in home's repository. The secret may be older than a shard. */
-function ofShards(count = 0, home = "s1"): Pick<InitRequest, "fromBackup" | "ofShards"> {
-  const names = Array.from({ length: count }, (_, at) => (at === 0 ? home : `s${at + 1}`));
+/**
+ * Each shard finds the restore point in home's repository, and a moment between two points in all of them. The secret
+ * may be older than a shard. `given`: the names, if they aren't home, s2 and so on.
+ */
+function ofShards(count = 0, home = "s1", given?: string[]): Pick<InitRequest, "fromBackup" | "ofShards"> {
+  const names = given ?? Array.from({ length: count }, (_, at) => (at === 0 ? home : `s${at + 1}`));
   const fileOf = (shard: string): string => path.join(mounts.restore, backupKey(shard));
   const known = names.filter((name) => existsSync(fileOf(name)));
   const shards = Object.fromEntries(known.map((name) => [name, readShardsSecret(fileOf(name))]));
@@ -128,11 +132,13 @@ async function makeNode(machine: Machine, welcome: Welcome, plan: PodPlan): Prom
   checkEmpty(dir);
   await writeDurable(attempt, "");
   const { settings, restore } = founding;
+  const names = restore?.backupSets && Object.keys(restore.backupSets);
+  const searches = names === undefined || momentInName(restore?.toName ?? "") !== undefined;
   const source = restore && {
     ...restore,
     backupSet: shard && restore.backupSets?.[shard],
     fromBackup: path.join(mounts.restore, backupKey(shard)),
-    ...(shard && restore.backupSets === undefined && ofShards(founding.shards, restore.home)),
+    ...(shard && searches && ofShards(founding.shards, restore.home, names)),
   };
   await writeFirstNode(
     { ...(source as object), machine, wish: {}, shared: welcome.shared, settings, tokens: [] },

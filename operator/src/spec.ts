@@ -167,9 +167,7 @@ export const clusterSpecSchema = z
       .min(2)
       .max(64)
       .optional()
-      .describe(
-        "Can be set later, but never removed. With shards there is no major upgrade, and a restore goes only to restore points, about a minute apart.",
-      ),
+      .describe("Can be set later, but never removed. With shards there is no major upgrade."),
     zones: z
       .array(
         z

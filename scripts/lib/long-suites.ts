@@ -307,6 +307,13 @@ export const longSuites: readonly FileSuite[] = [
     timeoutMinutes: 15,
   },
   {
+    name: "shards-moments",
+    what: "a bank under failovers, reshards and wrong clocks, restored to random moments",
+    needs: clusters,
+    files: ["tests/long/shard-moments.ts"],
+    timeoutMinutes: 60,
+  },
+  {
     name: "shards-workflows",
     what: "move, alter, materialize and reshard across leader changes, with a user's slot and restores",
     needs: clusters,

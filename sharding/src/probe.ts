@@ -18,7 +18,8 @@ export type Finding =
   /** The shards differ in their definitions or ranges, as they do while a change commits. */
   | { readonly kind: "stale" };
 
-export type ProbeAnswer = { readonly span: HashSpan; readonly finding: Finding };
+/** `lsn`: in hex. A "free" relies on the commits before it. */
+export type ProbeAnswer = { readonly span: HashSpan; readonly finding: Finding; readonly lsn?: string };
 
 const allHashes = 2 ** 32;
 
@@ -68,7 +69,11 @@ export function readProbeAnswer(text: string): ProbeAnswer {
   const pairAt = (at: number): Bounds => ({ min: BigInt(rest[at] ?? ""), max: BigInt(rest[at + 1] ?? "") });
   switch (kind) {
     case "free":
-      return { span, finding: { kind, bounds: rest.length === 4 ? [pairAt(0), pairAt(2)] : undefined } };
+      return {
+        span,
+        lsn: rest[0] ?? "0",
+        finding: { kind, bounds: rest.length === 5 ? [pairAt(1), pairAt(3)] : undefined },
+      };
     case "taken":
       return { span, finding: { kind, entry: Number(rest[0]) } };
     case "open":
@@ -79,11 +84,18 @@ export function readProbeAnswer(text: string): ProbeAnswer {
   }
 }
 
-/** As extension/src/sharding/unique/ask.c reads it. */
-export function textOfFinding(finding: Finding): string {
+/** `identifier`: the system identifier of the shard that has answered. */
+export type Relied = { readonly identifier: string; readonly lsn: string };
+
+/** As extension/src/sharding/unique/ask.c reads it. The asker logs what a "free" relies on, for restores (cut.ts). */
+export function textOfFinding(finding: Finding, relied: readonly Relied[]): string {
   switch (finding.kind) {
     case "free":
-      return ["free", ...(finding.bounds ?? []).flatMap(({ min, max }) => [min, max])].join(" ");
+      return [
+        "free",
+        `@${relied.map(({ identifier, lsn }) => `${identifier}:${lsn}`)}`,
+        ...(finding.bounds ?? []).flatMap(({ min, max }) => [min, max]),
+      ].join(" ");
     case "taken":
       return `taken ${finding.entry}`;
     case "open":

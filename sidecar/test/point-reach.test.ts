@@ -1,9 +1,10 @@
 /** A common restore point counts only if the faked archive of each shard reaches it. */
 import type { ArchiveListing } from "@quorate/backup/archive-listing.ts";
+import { backupErrors } from "@quorate/backup/error-codes.ts";
 import { defaultSegmentBytes, segmentName } from "@quorate/backup/wal-archive.ts";
 import type { Point } from "@quorate/config/restore-points.ts";
 import t from "tap";
-import { PointKeeper } from "../src/shards/point-keeper.ts";
+import { type Lack, PointKeeper, type PointShards } from "../src/shards/point-keeper.ts";
 import { missingBefore } from "../src/shards/point-reach.ts";
 import { ShardLeaders } from "../src/shards/shard-leaders.ts";
 
@@ -143,6 +144,34 @@ t.test("a point counts when a segment that was left out has arrived", async (t) 
   await keeper.keep(point);
   t.same([points.length, keeper.state.newest?.name], [1, point.name]);
 });
+
+t.test(
+  "when WAL before the newest point is lost, the shards are no longer called restorable until then",
+  async (t) => {
+    let lack: Lack | undefined;
+    const shards: PointShards = {
+      leaderOf: () => Promise.reject(backupErrors.error("archive_gap", "the archive of s2 lacks WAL")),
+      placeOf: () => Promise.reject(new Error("it can't tell")),
+      lackOf: async () => lack,
+      list: async () => undefined,
+    };
+    const [lister, { signal }] = [{ list: shards.list } as never, new AbortController()];
+    const keeper = new PointKeeper({
+      home: "s1",
+      shards,
+      lister,
+      isAlone: () => false,
+      intervalMs: 0,
+      signal,
+    });
+    await keeper.keep(point);
+    await t.rejects(keeper.turn());
+    t.equal(keeper.state.newest?.name, point.name, "control: a gap behind it");
+    lack = { problem: "", lasts: true };
+    await t.rejects(keeper.turn());
+    t.has(keeper.state, { newest: null, completeUntil: null });
+  },
+);
 
 t.test("a shard of an earlier release can't tell, and its point counts", async (t) => {
   const { keeper, points } = keeperWith(() => {

@@ -40,8 +40,14 @@ async function startGateway(t: Test, machines: LoopbackMachines, url: string): P
 }
 
 /** Onto one machine for each shard. */
-async function restore(t: Test, file: string, wanted: unknown[]): Promise<void> {
-  const machines = await LoopbackMachines.start(t, 1, true, undefined, ` --from-backup ${file}`);
+async function restore(t: Test, file: string, moment: string, wanted: unknown[]): Promise<void> {
+  const machines = await LoopbackMachines.start(
+    t,
+    1,
+    true,
+    undefined,
+    ` --from-backup ${file} --to-time ${moment}`,
+  );
   const at = commandsAt(machines);
   const before: Growing = { url: "", quorate: at };
   const add = async () => JSON.parse(await done(before, "shard", "add", "--json"));
@@ -148,8 +154,10 @@ test("shards on machines are restored by commands", async (t) => {
   await orders.stop();
   const sums = await valuesAt(standalone, sumsSql);
   t.same(await valuesAt(on.url, sumsSql), sums);
+  const moment = new Date().toISOString();
+  await valuesAt(on.url, "update orders set total = 0");
   await machines.until("a restore point", async () => (await on.quorate("restore")).code === 0);
   t.ok(readBackupCopy(machines.file(2)), "the shard follows the record's backup settings");
   await Promise.all([1, 2].map((machine) => machines.powerOff(machine)));
-  await t.test("onto other machines", (t) => restore(t, secretFile, sums));
+  await t.test("onto other machines", (t) => restore(t, secretFile, moment, sums));
 });

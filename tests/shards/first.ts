@@ -82,7 +82,7 @@ test("a cluster gets its first shard", async (t) => {
 
   t.match(await on.quorate("shard", "add"), {
     code: 1,
-    stderr: /major version.*restore points.*--accept-limits/s,
+    stderr: /major version.*--accept-limits/s,
   });
   t.match(JSON.parse(await done(on, "shard", "add", "--dry-run", "--json")), { steps: { length: 4 } });
   t.match(await on.quorate("shard", "add", "east", "--accept-limits"), { code: 1, stderr: /s and a number/ });

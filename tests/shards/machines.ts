@@ -79,7 +79,8 @@ test("shards on machines", async (t) => {
       await site.query("s1", `${decided.decide}; commit`);
       return await site.json("restore");
     });
-    t.same(await site.json("restore", "--to-time", new Date(Date.parse(point.at) + 1).toISOString()), point);
+    const moment = new Date(Date.parse(point.at) + 1).toISOString();
+    t.match(await site.json("restore", "--to-time", moment), { name: /-\d{6}-\d{6}$/, at: moment });
     await sql("insert into marks values (3)");
     const hasFollowed = async () => (await site.json("status")).restorePoint.newest.at > point.at;
     await poll(hasFollowed, { what: "home's leader to make a point", ...limits });

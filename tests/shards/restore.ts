@@ -69,7 +69,18 @@ test("a backup of all shards", async (t) => {
   });
   await gateway.query("commit").finally(() => gateway.end());
   const { name } = JSON.parse(await made);
+  const late = await stepsOf(cluster, "s2", "s1", 5);
+  await cluster.query("s2", late.prepare);
+  await cluster.query("s1", `${late.decide.replace("begin", "begin; savepoint s")}; commit`);
+  const [{ moment = "" } = {}] = await cluster.query<{ moment: string }>(
+    "s1",
+    "select (clock_timestamp() at time zone 'UTC') || '+00' as moment",
+  );
   await cluster.query("s1", `${undecided?.decide}; commit`);
+  const [{ drawn = 0 } = {}] = await cluster.query<{ drawn: number }>(
+    "s1",
+    "select max(nextval('orders_id_seq'))::int as drawn from generate_series(1, 100)",
+  );
   t.same(await shardsWithMark(cluster, 1), ["s1"], "control: the original had only half of it");
   await blind.end();
   await untilResolved(cluster);
@@ -90,14 +101,15 @@ test("a backup of all shards", async (t) => {
     await copy.run("down", "--purge");
     t.notOk(existsSync(copy.dir));
   }
-  t.match(await quorate("restore", "--to-name", name, "--from-backup", secret, "--nodes", "1", ...place), {
-    stdout: "All 2 shards are restored",
+  t.match(await quorate("restore", "--to-time", moment, "--from-backup", secret, "--nodes", "1", ...place), {
+    stdout: "All 2 shards are restored to the moment",
   });
   await copy.up();
   t.same(await copy.prepared(), []);
-  t.same(await Promise.all([1, 2, 3].map((id) => shardsWithMark(copy, id))), [
+  t.same(await Promise.all([1, 2, 3, 5].map((id) => shardsWithMark(copy, id))), [
     ["s1", "s2"],
     [],
+    ["s1", "s2"],
     ["s1", "s2"],
   ]);
   await orderIn(copy);
@@ -105,6 +117,7 @@ test("a backup of all shards", async (t) => {
     await Promise.all(copy.names.map((shard) => copy.query(shard, "select id from orders")))
   ).flat();
   t.equal(new Set(ids.map(({ id }) => id)).size, 4, "the copies commit together, and give no value twice");
+  t.equal(ids.filter(({ id }) => Number(id) > drawn).length, 2, "nor one that a client may have fetched");
   await t.resolves(copy.sql("alter table notes add note text"), "the original's move holds no table here");
   t.match(await copy.run("move", "notes", "--key", "id"), "compared 20 rows", "and its name is free");
   await copy.query("s2", (await stepsOf(copy, "s2", "s1", 4)).prepare);

@@ -15,6 +15,7 @@ import { messageOf, run, syncDirectory } from "@quorate/common";
 import { clusterRecordSchema, emptyRecord, recordTable } from "@quorate/config/cluster-record.ts";
 import { readSecret } from "@quorate/config/config-file.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
+import type { ShardCut } from "@quorate/config/restore-points.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { scramVerifier } from "@quorate/wire/scram.ts";
 import pg from "pg";
@@ -35,6 +36,8 @@ export type FirstNodeRestore = {
   readonly say: (line: string) => void;
   readonly room?: RestoreDataOptions["room"];
   readonly warn?: (line: string) => void;
+  /** `found` leads to its target. */
+  readonly cut?: ShardCut | undefined;
   /** If all shards are restored: what its system identifier is made of, and what makes it one of the new shards. */
   readonly shard?: {
     readonly born: { readonly nowMs: number; readonly random: number };
@@ -81,6 +84,7 @@ export async function restoreFirstNode({
   check,
   say,
   shard,
+  cut,
   prepare,
   warn: warnOfReplay = warn,
   room = { what: "the restore" },
@@ -127,20 +131,21 @@ export async function restoreFirstNode({
     work: async (client) => {
       const [row] = await client.query("select pg_last_xact_replay_timestamp() as at");
       lastCommit = row?.["at"] instanceof Date ? row["at"].toISOString() : lastCommit;
-      for (const { what } of found.plan.target.kind === "time" ? await client.query(halfDroppedSql) : []) {
+      const { target } = found.plan;
+      for (const { what } of target.kind === "time" || cut?.target.kind === "lsn"
+        ? await client.query(halfDroppedSql)
+        : []) {
         warnOfReplay(
           `The ${what} can't be used: its DROP had begun at that moment. To get it back, restore to a moment before that statement began.`,
         );
       }
+      await (cut && (await import("../shards/cut-copy.ts")).fitCopy(client.query, cut));
       await shard?.join(client);
       await endPlainAlters(client.query);
       onlyShard = await asOnlyShard(client, into.cluster, shard?.born);
       if (onlyShard === undefined && into.machine !== undefined && into.cluster === config.cluster) {
         const { closeRestored } = await import("../shards/copies.ts");
-        await closeRestored(
-          client.query,
-          found.plan.target.kind === "name" ? found.plan.target.name : undefined,
-        );
+        await closeRestored(client.query, cut?.mark ?? (target.kind === "name" ? target.name : undefined));
       }
       await prepare?.(client);
       settings = await leaveOriginal(client, into);

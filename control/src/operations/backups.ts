@@ -79,7 +79,7 @@ export const rows = {
   restore: row({
     scope: "either",
     input: restore,
-    requires: [byBranch, { capability: "unsharded", instead: "to a point" }],
+    requires: [byBranch],
     async run(cluster, { word, ...input }, target) {
       if (!isForAllShards(cluster, target)) {
         return isLocal(cluster)

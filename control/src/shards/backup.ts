@@ -7,6 +7,7 @@ import { backupsAt } from "../deployment/backups.ts";
 import { isLocal, type Shard } from "../deployment/deployment.ts";
 import { memberShards } from "../deployment/shard-set.ts";
 import { say, warn } from "../report.ts";
+import { describeGoal, type Goal } from "./point-choice.ts";
 import { restorablePoints } from "./point-list.ts";
 import { makePoint } from "./points.ts";
 
@@ -17,11 +18,13 @@ export type ShownPoint = Pick<Point, "name" | "at" | "backups">;
 
 export const shown = ({ name, at, backups }: Point): ShownPoint => ({ name, at, backups });
 
-export function howToRestore({ name, at, backups }: Point): string {
+export function howToRestore(goal: Goal): string {
+  const { name, backups, window } = goal;
+  const isLatest = window?.kind === "alone" && window.target.kind === "latest";
   const others = Object.keys(backups).slice(1);
   return [
-    `To restore all shards to ${at}, give a new machine the output of "quorate secret backup", and run there:`,
-    `  quorate node init --address ADDRESS --backup NEW_PLACE --from-backup backup.json --to-name ${name}`,
+    `To restore all shards to ${describeGoal(goal)}, give a new machine the output of "quorate secret backup", and run there:`,
+    `  quorate node init --address ADDRESS --backup NEW_PLACE --from-backup backup.json${isLatest ? "" : ` --to-name ${name}`}`,
     others.length > 0
       ? `That is home. "quorate shard add" then prints tokens for the machines of ${others.join(", ")}.`
       : "No other shard had data then.",

@@ -1,5 +1,5 @@
 /**
- * Copies of all shards at one restore point become a cluster. A local restore does that before they start. On machines
+ * Copies of all shards at one point or moment become a cluster. A local restore does that before they start. On machines
  * each is restored by itself, and stays closed until "quorate shard join".
  */
 import { type Ask, shardedDatabases } from "@quorate/backup/common-point.ts";
@@ -82,7 +82,7 @@ export async function closeRestored(ask: Ask, point: string | undefined): Promis
   if (!point?.startsWith("shards-")) {
     throw cliErrors.error(
       "wrong_shard",
-      'a shard needs --to-name with a restore point from "quorate backup list". For only its rows of any moment, choose another --cluster',
+      'a shard needs the output of "quorate secret backup" for all shards, or --to-name with a restore point from "quorate backup list". For only its rows, choose another --cluster',
     );
   }
   await ask(`create schema if not exists quorate_cluster; drop table if exists ${pointsTable};

@@ -34,7 +34,6 @@ export function limitsOf(growth: Growth): string {
     ...(growth === "one"
       ? []
       : [
-          "is restored only to common restore points, not to any moment. They are about a minute apart",
           "needs --shard in commands for one shard, such as switchover. status --json gets an entry for each",
           "needs max_prepared_transactions. If that is too low, the nodes restart now, one after the other",
         ]),

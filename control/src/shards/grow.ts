@@ -15,7 +15,7 @@ import { becomeHome, type Consent, needOwnGateways, planHome } from "./first-sha
 import { joinListed } from "./join.ts";
 import { checkNewName, namesOf } from "./layout.ts";
 import { dismiss, untilUnused } from "./members.ts";
-import { leaderOf } from "./points.ts";
+import { keepMomentsRestorable, leaderOf } from "./points.ts";
 import { databasesOf, Sessions } from "./sessions.ts";
 import { takeTurn } from "./turn.ts";
 
@@ -130,6 +130,7 @@ export async function removeShard(cluster: Deployment, name: string): Promise<vo
   if (problem !== false) {
     throw bad(problem);
   }
+  await keepMomentsRestorable(home);
   await dismiss(members, name);
   await untilUnused(members, name);
   if (isRecorded) {

@@ -12,7 +12,7 @@ import { joinRestored } from "./copies.ts";
 import { becomeHome, untilGatewaysServe } from "./first-shard.ts";
 import { checkNoneMoves, layoutsAt, namesOf } from "./layout.ts";
 import { enlist } from "./members.ts";
-import { leaderOf } from "./points.ts";
+import { keepMomentsRestorable, leaderOf } from "./points.ts";
 import { column, databasesOf, Sessions } from "./sessions.ts";
 import { lockMembers, takeTurn, withPrograms } from "./turn.ts";
 
@@ -108,6 +108,7 @@ async function add(home: Deployment, name: string): Promise<void> {
   }
   await enlist(members, name, !joined.adding.includes(name));
   await change({ ...joined, adding: joined.adding.filter((each) => each !== name) });
+  await keepMomentsRestorable(home);
   say(`${name} is a shard now`);
 }
 

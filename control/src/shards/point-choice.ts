@@ -1,26 +1,57 @@
-/** Which common restore point a restore of all shards uses. */
+/** What a restore of all shards goes to: a common restore point, or a moment between two of them. */
 import type { ReplayTarget } from "@quorate/backup/archive-replay.ts";
+import { timeOfPoint } from "@quorate/backup/common-point.ts";
 import { backupErrors } from "@quorate/backup/error-codes.ts";
-import { parseTime } from "@quorate/backup/restore-plan.ts";
-import type { Point, PointQuery } from "@quorate/config/restore-points.ts";
+import { lsnOf } from "@quorate/backup/wal-archive.ts";
+import { formatMoment, parseMoment } from "@quorate/common";
+import {
+  momentInName,
+  nameOfMoment,
+  type Point,
+  type PointQuery,
+  type ShardCut,
+} from "@quorate/config/restore-points.ts";
+import { isNumbered } from "@quorate/config/topology.ts";
+import { type ShardAtPoint, shardsBetween } from "@quorate/sharding/cut.ts";
 import { cliErrors } from "../error-codes.ts";
 import { warn } from "../report.ts";
 import { restorablePoints, type ShardBackups } from "./point-list.ts";
 
+export type Between = { readonly micros: bigint; readonly before: Point; readonly after: Point };
+
+type Window =
+  | ({ readonly kind: "between" } & Between)
+  | { readonly kind: "alone"; readonly target: ShardCut["target"] };
+
+/** With `window` it is no point. The name of a moment says when, so each machine of a restore finds the same. */
+export type Goal = Point & { readonly window?: Window };
+
 /** The very newest may have a shard whose backups are gone. */
 const candidates = 10;
+/** Commands make points in a row. */
+const laterCandidates = 5;
+/** pgBackRest cuts the end of a backup to whole seconds. */
+const backupEndMs = 1_000;
+
+/** Undefined: the target is no moment. */
+export function microsOf(target: ReplayTarget): bigint | undefined {
+  return target.kind === "name"
+    ? momentInName(target.name)
+    : target.kind === "time"
+      ? parseMoment(target.time)
+      : undefined;
+}
 
 export function queryFor(target: ReplayTarget): PointQuery | undefined {
-  switch (target.kind) {
-    case "name":
-      return { name: target.name };
-    case "time":
-      return { untilMs: parseTime(target.time) ?? 0, count: candidates };
-    case "lsn":
-      return undefined;
-    default:
-      return { count: candidates };
+  const micros = microsOf(target);
+  if (micros !== undefined) {
+    return { untilMs: Number(micros) / 1_000, count: candidates, later: laterCandidates };
   }
+  return target.kind === "name"
+    ? { name: target.name }
+    : target.kind === "lsn"
+      ? undefined
+      : { count: candidates };
 }
 
 async function shardWithoutWal(from: ShardBackups, point: Point): Promise<string | undefined> {
@@ -48,32 +79,145 @@ async function newestWithWal(from: ShardBackups, points: readonly Point[]): Prom
   return undefined;
 }
 
-/** The named one, or the newest one up to the target. */
-export async function choosePoint(from: ShardBackups, target: ReplayTarget): Promise<Point> {
-  const query = queryFor(target);
-  const points = query === undefined ? [] : await restorablePoints(from, query);
-  const point = target.kind === "name" ? points.at(-1) : await newestWithWal(from, points);
-  if (point !== undefined) {
-    if (target.kind !== "name") {
-      const which = target.kind === "time" ? `up to ${target.time}` : "of all shards";
-      warn(`The newest restore point ${which} is ${point.name}. Commits after ${point.at} are not in it.`);
+/** Undefined: an earlier release has made it. */
+function shardsAt({ logs, lsns }: Point): Record<string, ShardAtPoint> | undefined {
+  const shards = Object.entries(logs ?? {}).map(([name, log]) => [
+    name,
+    { ...log, lsn: lsnOf(lsns?.[name] ?? "") },
+  ]);
+  return logs && Object.fromEntries(shards);
+}
+
+const momentAt = (micros: bigint): Omit<Point, "backups"> => ({
+  name: nameOfMoment(micros),
+  at: new Date(Number(micros / 1_000n)).toISOString(),
+  decided: [],
+});
+
+/** A point lacks what is committed while it is written. So one that was begun after the moment is better. Pure. */
+function between(before: Point, later: readonly Point[], micros: bigint): Goal | undefined {
+  const best = later.findIndex(({ name }) => (timeOfPoint(name) ?? 0) > Number(micros) / 1_000);
+  for (const after of later.slice(0, best < 0 ? undefined : best + 1).toReversed()) {
+    const [first, last] = [shardsAt(before), shardsAt(after)];
+    const shards = first && last && shardsBetween(first, last);
+    if (shards !== undefined) {
+      const backups = Object.entries(before.backups).filter(([shard]) => shards.includes(shard));
+      const window = { kind: "between", micros, before, after } as const;
+      return { ...momentAt(micros), backups: Object.fromEntries(backups), places: before.places, window };
     }
-    return point;
   }
+  return undefined;
+}
+
+const hasOnlyHome = ({ backups }: Point): boolean => Object.keys(backups).length === 1;
+
+/**
+ * Before the first point and after the last one, home may have been the only shard. Then it is restored like one cluster.
+ * The copy's own map shows whether home really had all rows (cut-copy.ts). Without `micros`: all of its archive.
+ */
+async function homeAlone(from: ShardBackups, nearest: Point, micros?: bigint): Promise<Goal | undefined> {
+  const [home = ""] = Object.keys(nearest.backups);
+  const untilMs = micros === undefined ? Number.POSITIVE_INFINITY : Number(micros) / 1_000;
+  const backup = (await from.backupsOf(home, nearest))?.findLast(
+    ({ damaged, stoppedAtMs }) => !damaged && stoppedAtMs + backupEndMs <= untilMs,
+  );
+  const target =
+    micros === undefined
+      ? ({ kind: "latest" } as const)
+      : ({ kind: "time", time: formatMoment(micros) } as const);
+  return (
+    backup && {
+      ...(micros === undefined ? nearest : momentAt(micros)),
+      backups: { [home]: backup.label },
+      window: { kind: "alone", target },
+    }
+  );
+}
+
+/** A cluster that began with shards has numbered them all. */
+function mayHaveGrown({ backups, logs }: Point): boolean {
+  const [home = "", ...others] = Object.keys(backups);
+  return !isNumbered(home) || others.every((shard) => logs?.[shard]?.isEmpty);
+}
+
+async function noGoal(from: ShardBackups, target: ReplayTarget, micros: bigint | undefined): Promise<Error> {
   const newest =
     target.kind === "latest" ? undefined : (await restorablePoints(from, { count: candidates })).at(-1);
   const problem =
     newest === undefined
       ? "the backups have no restore point of all shards"
-      : target.kind === "time"
-        ? `no restore point of all shards is as old as ${target.time}`
+      : micros !== undefined
+        ? `no restore point of all shards is as old as ${formatMoment(micros)}`
         : "that is not a restore point of all shards, or its backups have expired";
   const instead =
     newest === undefined
       ? 'While all shards run, "quorate backup now" makes one'
-      : `Use one from "quorate backup list". The newest is --to-name ${newest.name}`;
-  throw cliErrors.error(
+      : `Use one from "quorate backup list", or a later moment. The newest is --to-name ${newest.name}`;
+  return cliErrors.error(
     "wrong_shard",
     `${problem}, and any other copy could have half of a transaction. ${instead}. With --shard you get one shard's rows of any moment`,
   );
+}
+
+async function goalAt(
+  from: ShardBackups,
+  points: readonly Point[],
+  micros: bigint,
+): Promise<Goal | undefined> {
+  const earlier = points.filter(({ at }) => Date.parse(at) <= Number(micros) / 1_000);
+  const later = points.slice(earlier.length);
+  const before = await newestWithWal(from, earlier);
+  if (before === undefined) {
+    return later[0] && mayHaveGrown(later[0]) ? homeAlone(from, later[0], micros) : undefined;
+  }
+  const goal =
+    later.length === 0 && hasOnlyHome(before)
+      ? await homeAlone(from, before, micros)
+      : before === earlier.at(-1)
+        ? between(before, later, micros)
+        : undefined;
+  if (goal === undefined) {
+    const why =
+      later.length === 0
+        ? "No later restore point of all shards is in the backups"
+        : "The shards can't be cut together between their restore points around that moment";
+    warn(`${why}, so this goes to ${before.name}. Commits after ${before.at} are not in it.`);
+  }
+  return goal ?? before;
+}
+
+async function latestGoal(from: ShardBackups, points: readonly Point[]): Promise<Goal | undefined> {
+  const point = await newestWithWal(from, points);
+  const alone =
+    point === points.at(-1) && point && hasOnlyHome(point) ? await homeAlone(from, point) : undefined;
+  if (point !== undefined && alone === undefined) {
+    warn(`The newest restore point of all shards is ${point.name}. Commits after ${point.at} are not in it.`);
+  }
+  return alone ?? point;
+}
+
+/** The named point, the newest one, or the moment. If the moment can't be reached, it warns and takes the point before. */
+export async function choosePoint(from: ShardBackups, target: ReplayTarget): Promise<Goal> {
+  const [query, micros] = [queryFor(target), microsOf(target)];
+  const points = query === undefined ? [] : await restorablePoints(from, query);
+  const goal =
+    micros !== undefined
+      ? await goalAt(from, points, micros)
+      : target.kind === "name"
+        ? points.at(-1)
+        : await latestGoal(from, points);
+  if (goal === undefined) {
+    throw await noGoal(from, target, micros);
+  }
+  return goal;
+}
+
+/** After "to". */
+export function describeGoal({ name, at, window }: Goal): string {
+  if (window === undefined) {
+    return `the restore point ${name} of ${at}`;
+  }
+  return window.kind === "alone" && window.target.kind === "latest"
+    ? "the end of the archive"
+    : `the moment ${at}`;
 }

@@ -37,11 +37,13 @@ export async function archiveReaches(pgbackrest: Pgbackrest, shard: string, poin
 export const maxRequested = 1_000;
 export const pointsTable = "quorate_cluster.restore_points";
 
-/** Those for which all their shards still have a backup. The newest comes last. */
+/** Those for which all their shards still have a backup, and the `later` ones as they are. The newest comes last. */
 export async function restorablePoints(from: ShardBackups, query: PointQuery): Promise<Point[]> {
   const [requested, listed] = await Promise.all([from.requested(), from.points(query)]);
   const all = "name" in query ? query : { ...query, count: query.count + requested.length };
-  const points = pointsFor(all, [...requested, ...listed]);
+  const found = pointsFor(all, [...requested, ...listed]);
+  const untilMs = ("name" in query ? undefined : query.untilMs) ?? Number.POSITIVE_INFINITY;
+  const points = found.filter(({ at }) => Date.parse(at) <= untilMs);
   const shards = new Map(
     points.flatMap((point) => Object.keys(point.backups).map((shard) => [shard, point])),
   );
@@ -49,5 +51,6 @@ export async function restorablePoints(from: ShardBackups, query: PointQuery): P
     async ([shard, point]) => [shard, await from.backupsOf(shard, point)] as const,
   );
   const kept = new Map(await Promise.all(asked));
-  return points.flatMap((point) => withKeptBackups(point, (shard) => kept.get(shard)) ?? []);
+  const usable = points.flatMap((point) => withKeptBackups(point, (shard) => kept.get(shard)) ?? []);
+  return [...usable, ...found.slice(points.length)];
 }

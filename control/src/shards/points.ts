@@ -1,21 +1,24 @@
 /** A common restore point on request. backup/src/common-point.ts makes it. */
+import { once } from "node:events";
 import { makeCommonPoint, type ShardLeader } from "@quorate/backup/common-point.ts";
 import type { LocalServer } from "@quorate/backup/local-sql.ts";
-import { codeOf, poll } from "@quorate/common";
+import { codeOf, messageOf, poll } from "@quorate/common";
 import type { Point } from "@quorate/config/restore-points.ts";
 import { backupsOf } from "../backups/backup.ts";
 import { backupsAt } from "../deployment/backups.ts";
 import type { Shard } from "../deployment/deployment.ts";
-import { askLeader, leaderNode } from "../deployment/observe.ts";
-import { needJoined, openShards } from "../deployment/shard-set.ts";
+import { askLeader, leaderNode, takePicture } from "../deployment/observe.ts";
+import { needJoined, openShard, openShards } from "../deployment/shard-set.ts";
 import { lastingSocketIn } from "../deployment/superuser.ts";
 import { cliErrors } from "../error-codes.ts";
-import { warn } from "../report.ts";
+import { say, warn } from "../report.ts";
+import { databasesOf } from "./sessions.ts";
 
 const maxTries = 10;
 const archiveWaitMs = 60_000;
 /** A new leader first has to find out that it leads home. */
 const keeperWaitMs = 10_000;
+const firstBackupWaitMs = 120_000;
 
 export async function leaderOf(shard: Shard): Promise<[string, LocalServer]> {
   return [shard.file.cluster, await lastingSocketIn(shard, await leaderNode(shard))];
@@ -52,6 +55,43 @@ export async function makeUnrequestedPoint(home: Shard, signal?: AbortSignal): P
   const point = await makeCommonPoint({ home: home.file.cluster, leaderOf, maxTries, archiveWaitMs, signal });
   await listInRepository(home, point);
   return point;
+}
+
+/** It waits for the first backup of a new shard, and gives up in time whatever hangs. */
+export async function makePointWithin(home: Shard, timeoutMs: number): Promise<Point> {
+  const signal = AbortSignal.timeout(timeoutMs);
+  let waitsFor = "a shard or a repository doesn't answer in time";
+  const attempt = () =>
+    makeUnrequestedPoint(home, signal).catch((error: unknown) => {
+      waitsFor = messageOf(error);
+      return codeOf(error) === "no_backups" ? undefined : Promise.reject(error);
+    });
+  const made = poll(attempt, { what: "backups", timeoutMs, intervalMs: 1_000, signal });
+  const late = once(signal, "abort").then(() => Promise.reject(signal.reason));
+  return await Promise.race([made, late]).catch((error: unknown) =>
+    Promise.reject(signal.aborted ? new Error(waitsFor) : error),
+  );
+}
+
+/**
+ * For the time in which a shard that comes or goes is a member without rows. With a point from then, every moment around
+ * it can be restored (`shardsBetween`). It never throws.
+ */
+export async function keepMomentsRestorable(cluster: Shard): Promise<void> {
+  try {
+    const home = await openShard(cluster, cluster.file.cluster);
+    if (
+      (await takePicture(home)).backup !== null &&
+      (await databasesOf((await leaderOf(home))[1])).length > 0
+    ) {
+      say("making a restore point, when each shard has a backup");
+      await makePointWithin(home, firstBackupWaitMs);
+    }
+  } catch (error) {
+    warn(
+      `Warning: no restore point was made, so a restore may not reach the moments around this one: ${messageOf(error)}`,
+    );
+  }
 }
 
 export async function makePoint(home: Shard): Promise<Point> {

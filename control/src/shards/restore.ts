@@ -1,6 +1,8 @@
-/** quorate restore for all shards together: the restore point, and the commands for new machines. */
+/** quorate restore for all shards together: its point or moment, and the commands for new machines. */
 
 import type { ReplayTarget } from "@quorate/backup/archive-replay.ts";
+import { timeOfPoint } from "@quorate/backup/common-point.ts";
+import { messageOf } from "@quorate/common";
 import type { Point } from "@quorate/config/restore-points.ts";
 import { type RestoreRequest, targetOf } from "../backups/restore.ts";
 import { backupsAt } from "../deployment/backups.ts";
@@ -10,9 +12,9 @@ import { joinedShards, openShards } from "../deployment/shard-set.ts";
 import { bad, cliErrors } from "../error-codes.ts";
 import { note, warn } from "../report.ts";
 import { howToRestore, type ShownPoint, shown } from "./backup.ts";
-import { choosePoint } from "./point-choice.ts";
+import { choosePoint, describeGoal, type Goal, microsOf } from "./point-choice.ts";
 import type { ShardBackups } from "./point-list.ts";
-import { makePoint } from "./points.ts";
+import { makePoint, makeUnrequestedPoint } from "./points.ts";
 
 export function checkRequest({ name, backupSet }: RestoreRequest): void {
   if ((name ?? backupSet) !== undefined) {
@@ -33,8 +35,28 @@ async function allLead(home: Shard): Promise<boolean> {
   return !(await Promise.all(shards.map(leads))).includes(false);
 }
 
+/** A moment needs a later point. */
+async function needsNewPoint(home: Shard, target: ReplayTarget): Promise<boolean> {
+  const micros = microsOf(target);
+  if (micros === undefined) {
+    return target.kind === "latest" && allLead(home);
+  }
+  const [newest] = await backupsAt(home).points({ count: 1 });
+  return (timeOfPoint(newest?.name ?? "") ?? 0) <= Number(micros) / 1_000 && allLead(home);
+}
+
+/** If the cluster runs, its backups reach the moment afterwards. */
+export async function archiveMoment(home: Shard, target: ReplayTarget): Promise<void> {
+  if (microsOf(target) !== undefined && (await needsNewPoint(home, target))) {
+    await makeUnrequestedPoint(home).catch((error: unknown) =>
+      warn(`No new restore point was made (${messageOf(error)}), so the newest commits may be missing.`),
+    );
+  }
+}
+
 /** Undefined: the present. */
-export async function pointOf(home: Shard, target: ReplayTarget): Promise<Point | undefined> {
+export async function pointOf(home: Shard, target: ReplayTarget): Promise<Goal | undefined> {
+  await archiveMoment(home, target);
   return target.kind === "latest" && (await allLead(home)) ? undefined : choosePoint(backupsAt(home), target);
 }
 
@@ -42,7 +64,7 @@ export async function pointOf(home: Shard, target: ReplayTarget): Promise<Point 
 export async function showPoint(from: ShardBackups, target: ReplayTarget): Promise<ShownPoint> {
   const point = await choosePoint(from, target);
   const lines = Object.entries(point.backups).map(([shard, label]) => `${shard}: backup ${label}`);
-  note([...lines, `to the restore point ${point.name} of ${point.at}`].join("\n"));
+  note([...lines, `to ${describeGoal(point)}`].join("\n"));
   return shown(point);
 }
 
@@ -67,7 +89,7 @@ export function tellMachines(point: Point): ShownPoint {
 export async function planRestoreOfShards(home: Shard, word: string | undefined, request: RestoreRequest) {
   checkRequest(request);
   const target = targetOf(word, request);
-  if (target.kind === "latest" && (await allLead(home))) {
+  if (await needsNewPoint(home, target)) {
     warn("All shards have a leader, so the restore itself would make a new point first.");
   }
   return showPoint(backupsAt(home), target);

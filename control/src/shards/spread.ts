@@ -14,7 +14,7 @@ import { say, showSteps } from "../report.ts";
 import { becomeHome, type Consent, needOwnGateways, planHome } from "./first-shard.ts";
 import { enlist, type Members, shareRanges } from "./members.ts";
 import { recreateExtensionSql } from "./own-extension.ts";
-import { leaderOf } from "./points.ts";
+import { keepMomentsRestorable, leaderOf } from "./points.ts";
 import { column, databasesOf, identifierOf, Sessions } from "./sessions.ts";
 import { takeTurn, withPrograms } from "./turn.ts";
 
@@ -130,6 +130,7 @@ export async function shardDatabase(
     betweenSteps();
     await enlist(members, shard, true);
   }
+  await keepMomentsRestorable(current);
   await shareRanges(members, database, [home, ...others]);
   say(
     `${database} is sharded. Its tables stay at home until "quorate move --database ${database}" gives them a key`,

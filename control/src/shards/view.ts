@@ -68,13 +68,12 @@ function pointLines(home: ShardPicture | undefined, nowMs: number): string[] {
     return home?.picture.backup ? ["newest restore point: unknown until home's leader has looked", ""] : [];
   }
   const { newest, completeUntil, ageSeconds, problem } = home.restorePoint;
-  const idle =
-    newest !== null && completeUntil !== null && completeUntil > newest.at
-      ? `; it has all commits until ${ago(completeUntil, nowMs)}`
-      : "";
   const lost = newest === null ? "only separate copies of the shards" : "no later commit";
+  const until =
+    completeUntil && `${completeUntil.slice(0, 19).replace("T", " ")} UTC (${ago(completeUntil, nowMs)})`;
   return [
-    `newest restore point: ${newest === null ? "none yet" : `${newest.name}, ${ago(newest.at, nowMs)}${idle}`}`,
+    ...(until === null ? [] : [`restorable: all shards together, until ${until}`]),
+    `newest restore point: ${newest === null ? "none yet" : `${newest.name}, ${ago(newest.at, nowMs)}`}`,
     ...(problem === null ? [] : [`  the next one waits: ${problem}`]),
     ...(ageSeconds > oldPointSeconds
       ? [`ALARM restore_point_old: if the cluster is lost now, ${lost} can be restored`]

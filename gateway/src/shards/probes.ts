@@ -97,6 +97,9 @@ async function verdictFor(
     return "later";
   }
   const shards = shardsFor(context, asker, purpose);
+  const identifiers = shards.map(
+    (shard) => context.names.map.shards.find(({ name }) => name === shard)?.identifier,
+  );
   const pending = shards.map((shard) => answerOf(context, shard, values));
   const ofMembers = pending.filter((_, at) => memberAt(context, shards[at] as ShardName));
   // A member must be free again before the asker goes on.
@@ -112,7 +115,10 @@ async function verdictFor(
   } else if (waiter !== "" && "holder" in verdict && (await isVictim(context, waiter, asker.shard))) {
     return "error 40P01 deadlock detected";
   }
-  return textOfFinding(verdict);
+  return textOfFinding(
+    verdict,
+    answers.map(({ lsn = "0" }, at) => ({ identifier: identifiers[at] ?? "0", lsn })),
+  );
 }
 
 function asVerdict(error: unknown): string {

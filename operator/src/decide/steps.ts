@@ -68,7 +68,7 @@ function* ofShard(facts: Facts, shard: Shard): Steps {
   yield* seating(facts, shard, leader);
 }
 
-const shardLimits = "With shards there is no major upgrade, and a restore goes only to restore points";
+const shardLimits = "With shards there is no major upgrade";
 
 /** For its first other shard, home's pods need the list of shards, and its Postgres needs prepared transactions. */
 function isHomeReady(facts: Facts): boolean {

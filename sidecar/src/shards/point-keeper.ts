@@ -8,12 +8,12 @@ import {
 } from "@quorate/backup/common-point.ts";
 import { backupErrors } from "@quorate/backup/error-codes.ts";
 import { findPoints } from "@quorate/backup/point-files.ts";
-import { messageOf, sleep } from "@quorate/common";
+import { codeOf, messageOf, sleep } from "@quorate/common";
 import { repositoryPlace } from "@quorate/config/cluster-backup.ts";
 import type { Point, PointState } from "@quorate/config/restore-points.ts";
 import type { PointLister } from "./point-lister.ts";
 
-/** `lasts`: the shard's leader has given the WAL up. */
+/** `lasts`: the shard's leader has given the WAL up, or it has no sound backup. */
 export type Lack = { readonly problem: string; readonly lasts: boolean };
 
 export interface PointShards {
@@ -50,6 +50,8 @@ const maxTries = 2;
 /** A new leader archives what the last one has left out after 10 s. */
 const repairWaitMs = 15_000;
 const repairLookMs = 1_000;
+/** The points among which one before a gap is looked for. */
+const maxEarlier = 1_000;
 const idleLookMs = 1_000;
 
 export class PointKeeper {
@@ -109,6 +111,9 @@ export class PointKeeper {
       this.#problem = null;
     } catch (error) {
       this.#problem = messageOf(error);
+      if (codeOf(error) === "archive_gap" || codeOf(error) === "nothing_to_restore") {
+        await this.#forgetLost().catch(() => undefined); // the next turn tries again
+      }
       throw error;
     }
     return Math.min(intervalMs, Math.max(intervalMs / 4, startedMs + intervalMs - Date.now()));
@@ -149,6 +154,31 @@ export class PointKeeper {
     if (point !== undefined && point.at >= (this.#newest?.at ?? "")) {
       this.#newest = point;
       this.#completeUntilMs = Math.max(this.#completeUntilMs, timeOfPoint(point.name) ?? 0);
+    }
+  }
+
+  /** A shard has lost WAL or its backups, perhaps from before the newest point. Then an earlier one is the newest. */
+  async #forgetLost(): Promise<void> {
+    const { shards, lister } = this.#options;
+    const isLost = async (point: Point): Promise<boolean> => {
+      const lacks = await Promise.all(Object.keys(point.backups).map((shard) => shards.lackOf(shard, point)));
+      return lacks.some((lack) => lack?.lasts === true);
+    };
+    const lost = this.#newest;
+    if (lost === undefined || !(await isLost(lost))) {
+      return;
+    }
+    const untilMs = Date.parse(lost.at) - 1;
+    const earlier = await findPoints(lister.repository, { untilMs, count: maxEarlier }, true).catch(() => []);
+    let [whole, broken] = [-1, earlier.length];
+    while (broken - whole > 1) {
+      const middle = (whole + broken) >> 1;
+      [whole, broken] = (await isLost(earlier[middle] as Point)) ? [whole, middle] : [middle, broken];
+    }
+    if (this.#newest === lost) {
+      this.#newest = undefined;
+      this.#completeUntilMs = 0;
+      this.#note(earlier[whole]);
     }
   }
 

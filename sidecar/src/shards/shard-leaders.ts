@@ -3,6 +3,7 @@ import { mkdirSync } from "node:fs";
 import path from "node:path";
 import type { BackupReport } from "@quorate/backup/backup-report.ts";
 import type { ShardLeader } from "@quorate/backup/common-point.ts";
+import { backupErrors } from "@quorate/backup/error-codes.ts";
 import type { LocalServer } from "@quorate/backup/local-sql.ts";
 import { messageOf, readTlsFiles } from "@quorate/common";
 import { machineFiles, portableBackup } from "@quorate/config/machine-files.ts";
@@ -51,10 +52,13 @@ export class ShardLeaders implements PointShards {
     const { node, newest, gap, place } = await this.#ask(shard);
     const see = `see "quorate status --shard ${shard}"`;
     if (newest === "") {
-      throw new Error(`${shard} ${place === "" ? "makes no backups" : "has no backup yet"}: ${see}`);
+      throw backupErrors.error(
+        "nothing_to_restore",
+        `${shard} ${place === "" ? "makes no backups" : "has no backup yet"}: ${see}`,
+      );
     }
     if (gap !== "") {
-      throw new Error(`the archive of ${shard} lacks ${gap}: ${see}`);
+      throw backupErrors.error("archive_gap", `the archive of ${shard} lacks ${gap}: ${see}`);
     }
     return { server: await this.#serverOf(shard, node), backup: newest };
   }
@@ -65,9 +69,9 @@ export class ShardLeaders implements PointShards {
 
   async lackOf(shard: string, point: Point): Promise<Lack | undefined> {
     try {
-      const { missing, gap } = await this.#ask(shard, JSON.stringify(point), reachTimeoutMs);
+      const { missing, gap, newest } = await this.#ask(shard, JSON.stringify(point), reachTimeoutMs);
       const problem = `the archive of ${shard} lacks ${missing}: see "quorate status --shard ${shard}"`;
-      return missing === "" ? undefined : { problem, lasts: gap !== "" };
+      return missing === "" ? undefined : { problem, lasts: gap !== "" || newest === "" };
     } catch (error) {
       const problem = `the archive of ${shard} can't be checked: ${messageOf(error)}`;
       return isUnknownCall(error) ? undefined : { problem, lasts: false };

@@ -12,6 +12,7 @@ import { isLocal, type LocalShard, type Shard } from "../../deployment/deploymen
 import { leaderNode } from "../../deployment/observe.ts";
 import { cliErrors } from "../../error-codes.ts";
 import { makePoint } from "../../shards/points.ts";
+import { archiveMoment } from "../../shards/restore.ts";
 import { parseShardsSecret, secretOfShard, secretOfShards } from "../../shards/secret.ts";
 import { paths } from "./files.ts";
 import { basePortOf, defaultBasePort, defaultPolicy } from "./plan.ts";
@@ -54,6 +55,8 @@ async function fromRepository(home: Shard, toTime: string | undefined): Promise<
   }
   if (!hasShards) {
     await archiveNow(home);
+  } else if (toTime !== undefined) {
+    await archiveMoment(home, { kind: "time", time: toTime });
   }
   const toName = hasShards && toTime === undefined ? (await makePoint(home)).name : undefined;
   const word = (toTime ?? toName) === undefined ? "latest" : undefined;

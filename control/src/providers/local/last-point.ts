@@ -1,8 +1,7 @@
 /** The restore point of a local cluster that stops. Home stops before the other shards, and its gateway before its nodes. */
-import { once } from "node:events";
-import { codeOf, type Logger, messageOf, poll } from "@quorate/common";
+import { type Logger, messageOf } from "@quorate/common";
 import type { LocalShard } from "../../deployment/deployment.ts";
-import { makeUnrequestedPoint } from "../../shards/points.ts";
+import { makePointWithin } from "../../shards/points.ts";
 import { backupConfigOf } from "./backups.ts";
 
 const timeoutMs = 30_000;
@@ -21,21 +20,11 @@ export async function makeLastPoint(home: LocalShard, log: Logger): Promise<void
   if (!makesBackups(home)) {
     return;
   }
-  const signal = AbortSignal.timeout(timeoutMs);
-  let waitsFor = "a shard or a repository doesn't answer in time";
-  // A new shard is still making its first backup.
-  const attempt = () =>
-    makeUnrequestedPoint(home, signal).catch((error: unknown) => {
-      waitsFor = messageOf(error);
-      return codeOf(error) === "no_backups" ? undefined : Promise.reject(error);
-    });
-  const late = once(signal, "abort").then(() => Promise.reject(new Error(waitsFor)));
   try {
-    const made = poll(attempt, { what: "backups", timeoutMs, intervalMs: 1_000, signal });
-    const { name } = await Promise.race([made, late]);
+    const { name } = await makePointWithin(home, timeoutMs);
     log.info({ name }, "made a restore point of all shards");
   } catch (error) {
-    log.warn({ problem: signal.aborted ? waitsFor : messageOf(error) }, failure);
+    log.warn({ problem: messageOf(error) }, failure);
   }
 }
 

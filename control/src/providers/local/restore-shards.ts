@@ -8,7 +8,7 @@ import { findPoints } from "@quorate/backup/point-files.ts";
 import { lookForRestore } from "@quorate/backup/restore-data.ts";
 import type { ClusterFile } from "@quorate/config/cluster-file.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
-import type { Point } from "@quorate/config/restore-points.ts";
+import type { ShardCut } from "@quorate/config/restore-points.ts";
 import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { withOrigin } from "../../backups/backup-origin.ts";
 import { localBackup } from "../../backups/backup-section.ts";
@@ -20,8 +20,9 @@ import { bad } from "../../error-codes.ts";
 import { betweenSteps } from "../../interrupt.ts";
 import { say, shellWord } from "../../report.ts";
 import { shown } from "../../shards/backup.ts";
-import { finishPrepared, leaveOriginal } from "../../shards/copies.ts";
-import { choosePoint, queryFor } from "../../shards/point-choice.ts";
+import { leaveOriginal } from "../../shards/copies.ts";
+import { searchCuts } from "../../shards/cut-search.ts";
+import { choosePoint, describeGoal, type Goal, queryFor } from "../../shards/point-choice.ts";
 import { makePoint } from "../../shards/points.ts";
 import { checkRequest, pointOf, showPoint, targetOnMachines, tellMachines } from "../../shards/restore.ts";
 import { backupsInSecret, originOfShard, readShardsSecret, type ShardsSecret } from "../../shards/secret.ts";
@@ -48,11 +49,12 @@ function sizeOf(model: ClusterFile, names: readonly string[]): ShardsOptions {
   return { names, nodes: nodes.length, zones, policy, basePort: basePortOf(model) };
 }
 
-async function restoreAll(original: Original, point: Point, request: RestoreRequest) {
+async function restoreAll(original: Original, point: Goal, request: RestoreRequest) {
   const { model, settings, pgbackrest } = original;
   const names = Object.keys(point.backups);
   const size = sizeOf(model, names);
   const dir = await checkInto(request, planShards(size, model.binDir));
+  const cuts = await searchCuts(point, original.withSource);
   const nowMs = Date.now();
   const identifiers = new Map(names.map((name, at) => [name, String(newSystemIdentifier(nowMs, at))]));
   await fillDirectory(dir, async () => {
@@ -63,25 +65,20 @@ async function restoreAll(original: Original, point: Point, request: RestoreRequ
         cluster,
         nodes: [first],
       } = copy.file;
+      const cut = cuts[cluster] as ShardCut;
       await original.withSource(cluster, async (source) => {
         const into = loadSidecarConfig(paths.sidecarConfig(copy.dir, first?.id ?? ""));
         const origin: Origin = {
           kind: "backup",
           isBranch: request.isBranch,
           source,
-          found: await lookForRestore(
-            source.pgbackrest,
-            { kind: "name", name: point.name },
-            point.backups[cluster],
-          ),
+          found: await lookForRestore(source.pgbackrest, cut.target, point.backups[cluster]),
+          cut,
           check: request.check === true,
           say: (line) => say(`${cluster}: ${line}`),
           shard: {
             born: { nowMs, random: at },
-            join: ({ query }) =>
-              finishPrepared(query, (gid) => point.decided.includes(gid)).then(() =>
-                leaveOriginal(query, identifiers),
-              ),
+            join: ({ query }) => leaveOriginal(query, identifiers),
           },
         };
         const { settings, isOnlyShard } = await fillFirstNode(origin, into);
@@ -95,7 +92,7 @@ async function restoreAll(original: Original, point: Point, request: RestoreRequ
   const all =
     names.length > 1 ? `All ${names.length} shards are` : "No other shard had data then. Home's nodes are";
   const start = request.isBranch === true ? "" : ` Start them with\n  quorate up --dir ${shellWord(dir)}`;
-  say(`\n${all} restored to ${point.at}.${start}`);
+  say(`\n${all} restored to ${describeGoal(point)}.${start}`);
   return { dir, ...shown(point) };
 }
 
@@ -150,14 +147,16 @@ export async function isHomeOfShards(secret: ShardsSecret, target: ReplayTarget)
   if (secret.shards !== undefined || query === undefined) {
     return secret.shards !== undefined;
   }
-  const newest = await withOrigin(secret, anyNodeConfig(), async (source) =>
+  const points = await withOrigin(secret, anyNodeConfig(), async (source) =>
     // Without recent points it has no shards, and its whole archive needn't be walked.
     (await findPoints(source, { count: 1 }, true)).length === 0
-      ? undefined
-      : (await findPoints(source, query)).at(-1),
+      ? []
+      : findPoints(source, "name" in query ? query : { ...query, count: 1 }),
   );
-  const [home, ...others] = Object.keys(newest?.backups ?? {});
-  return home === secret.cluster && others.length > 0;
+  return points.some(({ backups }) => {
+    const [home, ...others] = Object.keys(backups);
+    return home === secret.cluster && others.length > 0;
+  });
 }
 
 async function planLike(

@@ -7,7 +7,7 @@ import { bringUp } from "../../nodes/bring-up.ts";
 import { counted, say } from "../../report.ts";
 import { checkNoneMoves, chooseName, layoutsAt, namesOf } from "../../shards/layout.ts";
 import { enlist } from "../../shards/members.ts";
-import { leaderOf } from "../../shards/points.ts";
+import { keepMomentsRestorable, leaderOf } from "../../shards/points.ts";
 import { Sessions } from "../../shards/sessions.ts";
 import { takeTurn } from "../../shards/turn.ts";
 import { addJoined } from "./add-joined-shard.ts";
@@ -53,6 +53,7 @@ async function addWithSharedFiles(cluster: Home, wanted: string | undefined): Pr
   await tellGateways(home, name, "1");
   await enlist({ ...members, home: (await leaderOf(home))[1] }, name);
   rmSync(paths.adding(added.dir), { force: true });
+  await keepMomentsRestorable(home);
   say(`${name} is a shard now`);
   return name;
 }
@@ -68,9 +69,7 @@ async function stopShard(home: LocalShard, name: string): Promise<void> {
     home,
     namesOf(home).filter((each) => each !== name),
   );
-  say(
-    `${name} has been removed. Delete ${gone.dir} when you no longer need the restore points that include it`,
-  );
+  say(`${name} has been removed. Delete ${gone.dir} when you no longer need to restore its time`);
 }
 
 function factoryOf(home: Home, add: (home: Home, name: string | undefined) => Promise<string>): ShardFactory {

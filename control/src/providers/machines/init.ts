@@ -43,6 +43,7 @@ import {
   shardSettings,
   whyNotForAll,
 } from "@quorate/config/postgres-settings.ts";
+import { momentInName } from "@quorate/config/restore-points.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { firstTopology, withShard } from "@quorate/config/topology.ts";
 import { withRepository } from "../../backups/backup-source.ts";
@@ -255,10 +256,11 @@ async function restoreFrom(
   const secret = request.ofShards?.secret ?? readShardsSecret(request.fromBackup ?? "");
   // `planFirstNode` has found a restore point of several shards.
   const isHome = request.cluster === undefined && config.cluster === secret.cluster;
-  const from: NodeOrigin =
-    secret.shards === undefined && !isHome
-      ? { origin: originOf(request) ?? secret, ...asked }
-      : await originOfNode(secret, config, asked, request.ofShards?.names);
+  const isOfShards =
+    secret.shards !== undefined || isHome || momentInName(request.toName ?? "") !== undefined;
+  const from: NodeOrigin = !isOfShards
+    ? { origin: originOf(request) ?? secret, ...asked }
+    : await originOfNode(secret, config, asked, request.ofShards?.names);
   const restored = await restoreMachine(from, config, withMajor);
   const settings = { ...restored.settings, ...request.settings };
   const topology = firstTopology(config.cluster, record.nodes);
@@ -269,7 +271,7 @@ async function restoreFrom(
   if (from.point === undefined || request.ofShards !== undefined || config.cluster !== secret.cluster) {
     return { ...record, settings };
   }
-  const restore = restoreOfOthers(secret, from.point, shared.secrets.replication ?? "");
+  const restore = restoreOfOthers(secret, from.point, shared.secrets.replication ?? "", from.cuts);
   if (restore.shards.length === 0) {
     return { ...record, settings };
   }

@@ -196,9 +196,9 @@ export async function joinNode(options: JoinOptions): Promise<Welcome> {
     const welcome = await ask({ ...options, machine }, { claim, dryRun: false });
     await writeNode(machine, welcome, async (config, withMajor) => {
       if (welcome.restores !== undefined) {
-        const { origin, point: name, backupSet } = welcome.restores;
+        const { origin, point: name, backupSet, cut } = welcome.restores;
         const { restoreMachine } = await import("./restore-data.ts");
-        await restoreMachine({ origin, target: { kind: "name", name }, backupSet }, config, withMajor);
+        await restoreMachine({ origin, target: { kind: "name", name }, backupSet, cut }, config, withMajor);
       }
       if (welcome.founds !== undefined) {
         await writeCheckedJson(nodePaths(machine.dir).founding, welcome.founds);

@@ -10,19 +10,19 @@ import type { NodeOrigin } from "../../shards/node-origin.ts";
 import type { WithMajor } from "./node-files.ts";
 
 export function restoreMachine(
-  { origin, target, backupSet }: NodeOrigin,
+  { origin, target, backupSet, cut }: NodeOrigin,
   config: SidecarConfig,
   withMajor: WithMajor,
 ): Promise<Filled> {
   mkdirSync(nodePaths(config.dir).log, { recursive: true });
   return withOrigin(origin, config, async (source) => {
-    const found = await lookForRestore(source.pgbackrest, target, backupSet);
+    const found = await lookForRestore(source.pgbackrest, cut?.target ?? target, backupSet);
     const { backup: used, segments, archivedUntilMs } = found.plan;
     say(
       `restoring backup ${used.label} and up to ${segments} segments of WAL; the archive reaches ${new Date(archivedUntilMs).toISOString()}`,
     );
     // After an upgrade in place, the repository has backups of two versions.
     const into = await withMajor(used.major);
-    return fillFirstNode({ kind: "backup", source, found, check: false, say }, into);
+    return fillFirstNode({ kind: "backup", source, found, check: false, say, cut }, into);
   });
 }

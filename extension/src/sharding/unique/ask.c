@@ -23,6 +23,9 @@
 #include "quorate.h"
 
 #include "access/xact.h"
+#include "access/xlog.h"
+#include "access/xloginsert.h"
+#include "catalog/pg_control.h"
 #include "catalog/pg_type.h"
 #include "common/pg_prng.h"
 #include "funcapi.h"
@@ -52,7 +55,8 @@
 #include "sharding/session/session.h"
 #include "sharding/unique/unique.h"
 
-#define ANSWER_BYTES		400
+/* "free" has up to 38 bytes for each of 63 other shards, and four bounds. */
+#define ANSWER_BYTES		2560
 #define LONGEST_PAUSE_MS	64
 
 /* A change of the map commits on all shards within this time. */
@@ -226,7 +230,7 @@ await_answer(char *answer)
 	for (;;)
 	{
 		SpinLockAcquire(&own_seat->mutex);
-		memcpy(answer, own_seat->answer, ANSWER_BYTES);
+		strlcpy(answer, own_seat->answer, ANSWER_BYTES);
 		SpinLockRelease(&own_seat->mutex);
 		if (answer[0] != '\0')
 			return;
@@ -444,6 +448,31 @@ raise_trouble(int code, const char *message)
 			 shard_note_refusal()));
 }
 
+/*
+ * Logs what a "free" relies on: "@identifier:lsn,...".  A restore to a moment
+ * then keeps nothing behind this record without those commits of the other
+ * shards (sharding/src/cut.ts).  That includes the rows for which a mark spares
+ * the probe later, so the record can't wait for our commit.  It needs no flush,
+ * and replay and decoding skip it.  Gives the rest of the answer.
+ */
+static const char *
+log_needs(const char *text)
+{
+	size_t		length = strcspn(text, " ");
+
+	if (text[0] != '@')
+		elog(ERROR, "unexpected answer to a probe: \"free %s\"", text);
+	if (length > 1 && !RecoveryInProgress())
+	{
+		char	   *record = psprintf("quorate needs %.*s", (int) length - 1, text + 1);
+
+		XLogBeginInsert();
+		XLogRegisterData(record, strlen(record));
+		(void) XLogInsert(RM_XLOG_ID, XLOG_NOOP);
+	}
+	return text + length + (text[length] == ' ');
+}
+
 static void
 complete_mark(Batch *batch, const char *text)
 {
@@ -507,7 +536,7 @@ probe(Batch *batch, Purpose purpose)
 				elog(ERROR, "unexpected answer to a probe: \"%s\"", answer);
 			if (was_published)
 				continue;
-			complete_mark(batch, rest);
+			complete_mark(batch, log_needs(rest));
 			return ALL_FREE;
 		}
 

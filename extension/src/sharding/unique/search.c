@@ -9,9 +9,10 @@
  *
  * An answer is this shard's range of hashes, and one of
  *
- *	free [bounds]	with two pairs of bounds of an index, for a new mark (marks.c)
+ *	free lsn [bounds]	the commit LSN; two pairs of bounds of an index, for a new mark (marks.c)
  *	taken entry
- *	open holder		an open transaction writes or deletes one of the values
+ *	open holder		an open transaction writes or deletes one of the values, or a
+ *					common restore point is being written
  *	locked holder	the table is locked
  *	stale			the asker has other definitions
  *
@@ -19,7 +20,8 @@
  * So a later leader's writes come after the asker's, and their probes see it.
  *
  * Runs in client backends of a shard.  Locks: AccessShareLock on the tables,
- * which keeps the range as it is.
+ * which keeps the range as it is; for a moment, a writer's lock on
+ * quorate.decisions.
  *
  *-------------------------------------------------------------------------
  */
@@ -289,6 +291,26 @@ search_entries(Target *targets, int count, StringInfo question)
 	return taken >= 0 ? psprintf("taken %d", taken) : holder_pid >= 0 ? psprintf("open %s", name_of(holder_pid)) : NULL;
 }
 
+/*
+ * A value may be free because a commit here has deleted it.  A restored copy
+ * that has the asker's row must have that commit, too.  So the asker logs how
+ * far this log was committed, and no value is free while a common restore point
+ * is being written.
+ */
+static char *
+answer_free(const char *bounds)
+{
+	Oid			decisions = get_relname_relid("decisions", this_shard.schema);
+	QuorumInfo	info = {0};
+
+	if (QuorumEnabled())
+		QuorumGetInfo(&info);
+	if (!ConditionalLockRelationOid(decisions, RowExclusiveLock))
+		return psprintf("open %s", name_of(0));
+	UnlockRelationOid(decisions, RowExclusiveLock);
+	return psprintf("free %X%08X%s", LSN_FORMAT_ARGS(info.commitLsn), bounds);
+}
+
 /* The question is as ask.c writes it. */
 static char *
 answer_to(StringInfo question)
@@ -299,6 +321,7 @@ answer_to(StringInfo question)
 	int			count = pq_getmsgint(question, 4);
 	Target	   *targets = palloc0_array(Target, count);
 	char	   *finding = NULL;
+	const char *bounds = "";
 	int			level = 0;
 
 	for (int i = 0; finding == NULL && i < count; i++)
@@ -316,11 +339,14 @@ answer_to(StringInfo question)
 		UniqueIndex *index = linitial(targets[bounded].indexes);
 
 		if (index->is_valid)
-			finding = psprintf("free %s %s", bounds_of(targets[bounded].table, index, BTLessEqualStrategyNumber, drawn),
-							   bounds_of(targets[bounded].table, index, BTGreaterStrategyNumber, drawn));
+			bounds = psprintf(" %s %s", bounds_of(targets[bounded].table, index, BTLessEqualStrategyNumber, drawn),
+							  bounds_of(targets[bounded].table, index, BTGreaterStrategyNumber, drawn));
 	}
 	shard_require_shard();
-	finding = psprintf(INT64_FORMAT " " INT64_FORMAT " %s", this_shard.low, this_shard.high, finding != NULL ? finding : "free");
+	if (finding == NULL)
+		finding = answer_free(bounds);
+	shard_require_shard();		/* its lock may have brought invalidations */
+	finding = psprintf(INT64_FORMAT " " INT64_FORMAT " %s", this_shard.low, this_shard.high, finding);
 	for (int i = 0; i < count; i++)
 	{
 		if (targets[i].table != NULL)
