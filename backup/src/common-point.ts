@@ -15,6 +15,7 @@ import { isShardedSql } from "@quorate/config/sharding-extension.ts";
 import pg from "pg";
 import { backupErrors } from "./error-codes.ts";
 import { type LocalServer, ownSession } from "./local-sql.ts";
+import { readSwitches } from "./upgrade-copies.ts";
 
 export type Ask = (sql: string, database?: string) => Promise<Record<string, unknown>[]>;
 
@@ -264,6 +265,7 @@ async function tryPoint(options: PointOptions): Promise<Point> {
     );
   };
   const home = await reach(options.home);
+  const switches = await readSwitches(home.sessions);
   const names = [...(await namesIn(home.sessions))].filter((name) => name !== home.name);
   const others = await Promise.all(
     names.sort((a, b) => a.localeCompare(b, "en", { numeric: true })).map(reach),
@@ -281,6 +283,7 @@ async function tryPoint(options: PointOptions): Promise<Point> {
     );
   });
   const at = new Date().toISOString(); // no later commit is in it
+  await readSwitches(home.sessions);
   for (const { client } of [home, ...others].flatMap(({ sessions }) => sessions)) {
     connections.close(client);
   }
@@ -296,6 +299,7 @@ async function tryPoint(options: PointOptions): Promise<Point> {
     segments: byShard(({ segment }) => segment),
     snapshots: byShard(({ shard }) => shard.snapshot),
     logs: byShard(({ log }) => log),
+    ...(switches !== "" && { switches }),
   };
 }
 

@@ -87,7 +87,13 @@ export const gatewayConfigSchema = z.strictObject({
   /** … or the sidecars of a cluster, which tell who leads. */
   sidecars,
   /** During a major upgrade: the new cluster. Its sidecars are at those ports or, plus the offset, beside them. */
-  upgrade: z.strictObject({ portOffset: z.int(), systemIdentifier: z.string() }).optional(),
+  upgrade: z
+    .strictObject({
+      portOffset: z.int(),
+      systemIdentifier: z.string(),
+      shards: z.record(z.string(), z.string()).optional(),
+    })
+    .optional(),
   /** The other shards of sharded databases. `server` or `sidecars` above name their home. Empty: it is the only one. */
   shards: z
     .array(shard)

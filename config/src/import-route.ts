@@ -23,6 +23,8 @@ export const oldServerSchema = z.object({
   database: z.string(),
   /** In a major upgrade: they say which node is the old server, instead of `host` and `port`. */
   sidecars: z.array(z.object({ host: z.string(), grpcPort: z.int() })).optional(),
+  /** The same for the other shards of a sharded database. */
+  shards: z.record(z.string(), z.array(z.object({ host: z.string(), grpcPort: z.int() }))).optional(),
   tls: z
     .object({
       /** What is checked of its certificate. "name" includes the authority. */

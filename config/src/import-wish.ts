@@ -12,6 +12,8 @@ const patterns = z
   .array(z.string().regex(/^[^\0]{1,200}$/, "a name to exclude has 1 to 200 characters"))
   .default([]);
 
+const oldNodes = z.array(z.object({ host: z.string(), port: z.int(), grpcPort: z.int() }));
+
 export const importWishSchema = z.object({
   /** Certificates are given as text, because any node may lead. */
   source: z.object({
@@ -40,7 +42,12 @@ export const importWishSchema = z.object({
   /** The database is of a fleet, whose hosts it shares with strangers. */
   inFleet: z.literal(true).optional(),
   /** For a major upgrade: the old server is the leader of these nodes. The roles and the empty database are here already. */
-  upgradeOf: z.array(z.object({ host: z.string(), port: z.int(), grpcPort: z.int() })).optional(),
+  upgradeOf: oldNodes.optional(),
+  /** The database is sharded: the same for each of its shards, home first. */
+  shards: z
+    .array(z.object({ name: z.string(), nodes: oldNodes }))
+    .min(1)
+    .optional(),
 });
 
 export type ImportWish = z.output<typeof importWishSchema>;

@@ -30,6 +30,8 @@ export const pointSchema = z.object({
   /** By shard: a snapshot from just before it. While that stays the same, nothing has been committed. */
   snapshots: byShard.optional(),
   logs: z.record(z.string(), logSchema).optional(),
+  /** No moment is restored between two points that differ in it (backup/src/upgrade-copies.ts). */
+  switches: z.string().optional(),
   /** By shard: its `backup` section without secrets. So a secret from before `shard add` finds the new shard, too. */
   places: z.record(z.string(), z.record(z.string(), z.unknown())).optional(),
 });

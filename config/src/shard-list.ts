@@ -9,6 +9,7 @@ import { labelSchema, parseConfigFile } from "./config-file.ts";
 import { nodePaths } from "./node-paths.ts";
 import { loadSidecarConfig, type SidecarConfig } from "./sidecar-config.ts";
 import { shardSidecarSchema, type Topology, topologySchema } from "./topology.ts";
+import { nodeDirOf, twinPlaces, twinStateSchema } from "./twin.ts";
 
 export type ShardPlace = NonNullable<SidecarConfig["shards"]>[number];
 
@@ -52,7 +53,8 @@ export class ShardList {
     this.#isRecord = config.machine !== undefined && (config.shards ?? config.shardsFile) === undefined;
     this.#file = config.shardsFile ?? (this.#isRecord ? nodePaths(config.dir).record : file);
     this.#config = config;
-    this.#places = config.shards ?? [];
+    // A twin must never take the old shards for its own.
+    this.#places = config.isTwin === true ? [] : (config.shards ?? []);
   }
 
   /** No file of a person or a provider takes the record's place. */
@@ -63,10 +65,12 @@ export class ShardList {
   /** The same array until the list changes. With a `problem`, the one that was read last. */
   read(): { readonly places: readonly ShardPlace[]; readonly problem?: string } {
     try {
-      const { ino, ctimeMs, size } = statSync(this.#file);
-      const version = `${ino} ${ctimeMs} ${size}`;
+      const upgrade = statSync(this.#twinFile, { throwIfNoEntry: false });
+      const version = [statSync(this.#file), upgrade]
+        .map((each) => `${each?.ino} ${each?.ctimeMs} ${each?.size}`)
+        .join();
       if (version !== this.#version) {
-        const places = this.#load();
+        const places = (upgrade && this.#ofNewCluster()) ?? this.#load();
         // The record changes for many other reasons.
         this.#places = JSON.stringify(places) === JSON.stringify(this.#places) ? this.#places : places;
         this.#version = version;
@@ -75,6 +79,21 @@ export class ShardList {
     } catch (error) {
       return { places: this.#places, problem: `the list of shards can't be read: ${messageOf(error)}` };
     }
+  }
+
+  get #twinFile(): string {
+    return nodePaths(nodeDirOf(this.#config)).twin;
+  }
+
+  /** In a major upgrade: for a twin, and for a node whose place its twin has taken. */
+  #ofNewCluster(): readonly ShardPlace[] | undefined {
+    const read = parseCheckedJson(readFileSync(this.#twinFile, "utf8"));
+    if (read.kind !== "ok") {
+      throw new Error(`${this.#twinFile} is damaged`);
+    }
+    const state = twinStateSchema.parse(read.value);
+    const isNew = this.#config.isTwin === true || state.stage.name === "moved";
+    return isNew ? twinPlaces(state, this.#config.shards) : undefined;
   }
 
   #load(): readonly ShardPlace[] {

@@ -57,3 +57,6 @@ begin
     end;
   end if;
 end $$`;
+
+/** Options of a superuser's login, see extension/src/sharding/ddl/twin.c. */
+export const asPlainOption = "-c quorate_sharding.as_plain=on -c quorate_sharding.one_shard=on";

@@ -2,21 +2,28 @@
 import path from "node:path";
 import { z } from "zod";
 import { clusterRecordSchema } from "./cluster-record.ts";
+import { nodePaths } from "./node-paths.ts";
 import type { SidecarConfig } from "./sidecar-config.ts";
 
-/** The same on all nodes. */
-export const twinPlanSchema = z.object({
-  /** Of this attempt, like "pg18-20261227T040000". */
-  id: z.string().regex(/^[\w-]+$/),
-  major: z.int(),
-  /** From a node's ports to its twin's. */
-  portOffset: z.int(),
+const ofShard = {
   /** Its twin makes the first data. */
   founder: z.string(),
   /** The old cluster's, with all nodes. */
   record: clusterRecordSchema,
   /** For the twins' orchestrators. */
   policies: z.array(z.string()),
+};
+
+/** The same on all nodes of a shard. */
+export const twinPlanSchema = z.object({
+  /** Of this attempt, like "pg18-20261227T040000". */
+  id: z.string().regex(/^[\w-]+$/),
+  major: z.int(),
+  /** From a node's ports to its twin's. */
+  portOffset: z.int(),
+  ...ofShard,
+  /** The same for all shards, home first. So any node can tell of the whole upgrade. */
+  shards: z.array(z.object({ name: z.string(), ...ofShard })).optional(),
   /** Of the role with which the new cluster reaches the old one. */
   password: z.string(),
 });
@@ -25,7 +32,12 @@ export const twinStageSchema = z.union([
   /** The gateway belongs to the old cluster. */
   z.object({ name: z.literal("beside") }),
   /** It belongs to the new one, which has this identifier. "retired": the old node has stopped for good. */
-  z.object({ name: z.enum(["in front", "retired"]), systemIdentifier: z.string() }),
+  z.object({
+    name: z.enum(["in front", "retired"]),
+    systemIdentifier: z.string(),
+    /** For home's gateways: those of the other new shards. */
+    shards: z.record(z.string(), z.string()).optional(),
+  }),
   /** The twin's files become the node's. */
   z.object({ name: z.enum(["moving", "moved"]) }),
 ]);
@@ -49,6 +61,36 @@ export function mayFollow(now: TwinStage["name"], next: TwinStage["name"]): bool
 }
 
 export const twinDir = (nodeDir: string): string => path.join(nodeDir, "twin");
+
+/** It has the secrets and certificates, also of a twin. */
+export const nodeDirOf = ({ dir, isTwin }: Pick<SidecarConfig, "dir" | "isTwin">): string =>
+  isTwin === true ? path.dirname(dir) : dir;
+
+type Places = NonNullable<SidecarConfig["shards"]>;
+
+/**
+ * Pure. Where the shards of the new cluster are. Until the old cluster has stopped, it has the usual addresses. After that
+ * a node may be at either. `configured`: has the sockets of a local cluster.
+ */
+export function twinPlaces({ plan, stage }: TwinState, configured: Places = []): Places | undefined {
+  const mayHaveMoved = stage.name !== "beside" && stage.name !== "in front";
+  return plan.shards?.map(({ name, record }) => ({
+    name,
+    sidecars: record.nodes.flatMap(({ id, host, ports }) => {
+      const postgres = configured
+        .find((each) => each.name === name)
+        ?.sidecars.find((each) => each.id === id)?.postgres;
+      const ofTwin = postgres && {
+        socketDirectory: nodePaths(twinDir(path.dirname(postgres.socketDirectory))).run,
+        port: postgres.port + plan.portOffset,
+      };
+      return [
+        { id, host, grpcPort: ports.grpc + plan.portOffset, ...(ofTwin && { postgres: ofTwin }) },
+        ...(mayHaveMoved ? [{ id, host, grpcPort: ports.grpc, ...(postgres && { postgres }) }] : []),
+      ];
+    }),
+  }));
+}
 
 /** A twin has no gateway. */
 export function twinOf<Node extends Pick<SidecarConfig, "ports">>(

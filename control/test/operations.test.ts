@@ -46,16 +46,17 @@ t.test("a row is refused for the deployment that lacks what it requires", async 
     /is for shards on machines/,
   );
   await t.rejects(
-    perform("cluster upgrade --major", targetOf({ shards }), { major: 18, step: "copy" }, silent),
-    /with shards can't change its major version/,
+    perform("cluster upgrade --in-place", { ...targetOf({ shards }), shard: "s1" }, { major: 18 }, silent),
+    /is for all shards/,
   );
   await t.rejects(
-    perform("cluster upgrade --in-place", targetOf({ shards }), { major: 18 }, silent),
-    /can't be upgraded in place/,
-  );
-  await t.rejects(
-    perform("cluster upgrade --major", targetOf({ shards }), { major: 18, step: "copy" }, silent),
-    /with shards can't change its major version/,
+    perform(
+      "cluster upgrade --major",
+      { ...targetOf({ shards }), shard: "s1" },
+      { major: 18, step: "copy" },
+      silent,
+    ),
+    /is for all shards/,
   );
   await t.rejects(perform("switchover", targetOf({ shards }), {}, silent), { code: "wrong_shard" });
 });

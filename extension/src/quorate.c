@@ -63,6 +63,7 @@ request_shmem(void)
 	RequestAddinShmemSpace(shard_branches_size());
 	RequestAddinShmemSpace(shard_blocks_size());
 	RequestAddinShmemSpace(shard_gates_size());
+	RequestAddinShmemSpace(shard_samples_size());
 	RequestAddinShmemSpace(shard_marks_size());
 	RequestAddinShmemSpace(shard_seats_size());
 	RequestAddinShmemSpace(quorate_timing_size());
@@ -98,6 +99,7 @@ start_shmem(void)
 	shard_attach_branches();
 	shard_attach_blocks();
 	shard_attach_gates();
+	shard_attach_samples();
 	shard_attach_marks();
 	shard_attach_seats();
 	shard_attach_stamps();
@@ -149,6 +151,7 @@ _PG_init(void)
 	shard_define_settings();
 	shard_define_one_shard();
 	shard_define_probes();
+	shard_define_twin();
 	quorate_define_act_as();
 	quorate_define_sql_version();
 	quorate_claim_rmgr_id();
@@ -183,6 +186,7 @@ _PG_init(void)
 	shard_install_stamps();
 	shard_install_guards();
 	shard_install_refusals();
+	shard_install_samples();
 	shard_install_replication();
 	shard_install_own_locks();
 	shard_install_planner();
@@ -192,6 +196,7 @@ _PG_init(void)
 	shard_install_blocks();
 	shard_install_relays();
 	shard_install_changes();
+	shard_install_twin();
 	quorate_install_act_as();
 	quorum_routine = &routine;
 

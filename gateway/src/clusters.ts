@@ -115,7 +115,12 @@ export class OtherShards {
       const known = before.find(({ name }) => name === shard.name);
       known?.reconfigure(config);
       known?.leaders.follow?.(shard.sidecars);
-      return known ?? this.#open(config, shard.name, leadersOf(config, shard));
+      // Without its identifier no node counts, because one of the old shard might answer.
+      const upgrade = config.upgrade && {
+        ...config.upgrade,
+        systemIdentifier: config.upgrade.shards?.[shard.name] ?? "",
+      };
+      return known ?? this.#open(config, shard.name, leadersOf(config, { ...shard, upgrade }));
     });
     for (const gone of before.filter((each) => !this.#all.includes(each))) {
       void gone.close();

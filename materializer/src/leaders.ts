@@ -69,10 +69,11 @@ export function leaderAmong(shard: string, nodes: readonly LocalServer[]): Promi
   });
 }
 
-/** The old cluster of a major upgrade, over the network. `nodes`: the superuser's way to each, and its sidecar's address. */
+/** The old cluster of a major upgrade, over the network. `nodes`: the superuser's way to each, and its sidecar's address. `shard`: empty without shards. */
 export function formerLeader(
   name: string,
   nodes: readonly { config: pg.ClientConfig; sidecar: string }[],
+  shard = "",
 ): Server {
   const leads = async (config: pg.ClientConfig): Promise<pg.ClientConfig> => {
     const proving = {
@@ -85,7 +86,9 @@ export function formerLeader(
       AbortSignal.timeout(askTimeoutMs),
       (session) => session.query("select from quorate.status() where state = 'leader'"),
     );
-    return rowCount === 1 ? { ...config, options } : Promise.reject(new Error("it doesn't lead"));
+    return rowCount === 1
+      ? { ...config, options: `${options} ${config.options ?? ""}`.trim() }
+      : Promise.reject(new Error("it doesn't lead"));
   };
   const find = (): Promise<pg.ClientConfig> =>
     Promise.any(nodes.map(({ config }) => leads(config))).catch(({ errors }: AggregateError) => {
@@ -99,7 +102,7 @@ export function formerLeader(
     name,
     isOurs: true,
     isFormer: true,
-    followerLacks: (slot) => followerLacks("", slot, sidecars),
+    followerLacks: (slot) => followerLacks(shard, slot, sidecars),
     async address() {
       leader ??= await find();
       return leader;

@@ -1,5 +1,7 @@
 /** The kinds of workflows. */
+import { importWishSchema } from "@quorate/config/import-wish.ts";
 import { importMover } from "./import/mover.ts";
+import { shardsMover } from "./import/shards.ts";
 import { materializeMover } from "./materialize/mover.ts";
 import type { Mover, Surroundings } from "./mover.ts";
 import { reshardMover } from "./shards/reshard.ts";
@@ -8,7 +10,10 @@ import { alterMover, moveMover } from "./shards/tables.ts";
 /** Each checks its wish. */
 const movers: Readonly<Record<string, (wish: unknown, surroundings: Surroundings) => Mover>> = {
   alter: alterMover,
-  import: importMover,
+  import(wish, surroundings) {
+    const parsed = importWishSchema.parse(wish);
+    return parsed.shards === undefined ? importMover(wish, surroundings) : shardsMover(parsed, surroundings);
+  },
   materialize: materializeMover,
   move: moveMover,
   reshard: reshardMover,

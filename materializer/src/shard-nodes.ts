@@ -7,6 +7,7 @@ import { machineFiles } from "@quorate/config/machine-files.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { ShardList, type ShardPlace, sidecarAddress } from "@quorate/config/shard-list.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { nodeDirOf } from "@quorate/config/twin.ts";
 
 type Sidecars = ShardPlace["sidecars"];
 
@@ -41,7 +42,7 @@ export async function shardNodes(
 
 async function tunnelsOf(config: SidecarConfig, logger: Logger, expired: () => void) {
   const { Tunnels } = await import("@quorate/proto/tunnels.ts");
-  const pem = path.join(config.dir, machineFiles.operator);
+  const pem = path.join(nodeDirOf(config), machineFiles.operator);
   const operator = readTlsFiles({ ca: pem, cert: pem, key: pem });
   const untilMs = new X509Certificate(operator.cert).validToDate.getTime();
   const failed = ({ message }: Error) => logger.debug({ problem: message }, "a tunnel has failed");

@@ -103,3 +103,32 @@ test("home gives up its range, and gets one again", async (t) => {
   await checkPlaces(t, [true, true, true]);
   await bank.close();
 });
+
+test("one key gets a shard of its own, keeps it through a merge of others, and goes back", async (t) => {
+  await start("balance_shards('app', '{s1,s2}')");
+  await carryOut(t, ["switch", "complete"]);
+  await bank.close();
+  await client.query(`create table people (key int, email text unique); select quorate.shard_table('people', 'key');
+    insert into people select n, n from generate_series(1, 20) n`);
+  await bank.audit();
+  const onEach = () => shards.onEach("select count(*)::int from people");
+  await start("isolate_key('app', '7', 's3', 'integer')");
+  await carryOut(t, ["switch", "reverse", "switch", "complete"]);
+  t.equal((await shards.onEach("select array(select key from people)::text"))[2], "{7}");
+  await start("merge_shards('app', '{s1,s2}', 's1')");
+  await carryOut(t, ["switch", "complete"]);
+  t.same(await onEach(), [19, 0, 1]);
+  for (const row of ["(7, '8')", "(8, '7')"]) {
+    t.equal(
+      await outcomeOf(`insert into people values ${row}`),
+      "23505",
+      `${row} is probed on the other shard`,
+    );
+  }
+  t.same(await shards.onEach("select quorate.is_here(7)"), [false, false, true]);
+  await start("merge_shards('app', '{s3}', 's1')");
+  await carryOut(t, ["switch", "complete"]);
+  t.same(await onEach(), [20, 0, 0]);
+  await checkPlaces(t, [true, false, false]);
+  await bank.close();
+});

@@ -162,12 +162,7 @@ export const clusterSpecSchema = z
       .max(9)
       .optional()
       .describe("More copies, for reads. They never lead, and no commit waits for them."),
-    shards: z
-      .int()
-      .min(2)
-      .max(64)
-      .optional()
-      .describe("Can be set later, but never removed. With shards there is no major upgrade."),
+    shards: z.int().min(2).max(64).optional().describe("Can be set later, but never removed."),
     zones: z
       .array(
         z

@@ -161,6 +161,13 @@ export const longSuites: readonly FileSuite[] = [
     timeoutMinutes: 60,
   },
   {
+    name: "major-shards",
+    what: "major upgrades of shards, in place and beside, with kills",
+    needs: bothMajors,
+    files: ["tests/major/shards.ts"],
+    timeoutMinutes: 120,
+  },
+  {
     name: "in-place-interrupted",
     what: "the same with a kill at each step",
     needs: bothMajors,

@@ -42,6 +42,7 @@ export {
   type HashSpan,
   type ProbeAnswer,
   readProbeAnswer,
+  readSpan,
   textOfFinding,
   verdictOfProbe,
 } from "./probe.ts";

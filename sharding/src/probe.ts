@@ -3,8 +3,15 @@
  * written values of a unique index asks whether any other shard has one of them, committed or not.
  */
 
-/** The hashes that a shard has: `low <= hash < high`. */
-export type HashSpan = { readonly low: number; readonly high: number };
+/** The hashes that a shard has: `low <= hash < high`, and those of its further ranges. */
+export type HashSpan = { readonly low: number; readonly high: number; readonly more?: readonly HashSpan[] };
+
+/** As shard_ranges_text() of extension/src/sharding/catalog/keys.c writes them. */
+export function readSpan(lows = "", highs = ""): HashSpan {
+  const ends = highs.split(",");
+  const [first, ...more] = lows.split(",").map((low, at) => ({ low: Number(low), high: Number(ends[at]) }));
+  return { ...(first as HashSpan), ...(more.length > 0 && { more }) };
+}
 
 /** Of the first column of an index, on one side of a drawn value. Without entries `min` is above `max`. */
 export type Bounds = { readonly min: bigint; readonly max: bigint };
@@ -25,7 +32,10 @@ const allHashes = 2 ** 32;
 
 /** Each shard answers at another moment. If rows have moved in between, some keys are in no answer. */
 export function coversAllKeys(spans: readonly HashSpan[]): boolean {
-  const sorted = spans.filter(({ low, high }) => low < high).sort((one, other) => one.low - other.low);
+  const sorted = spans
+    .flatMap((span) => [span, ...(span.more ?? [])])
+    .filter(({ low, high }) => low < high)
+    .sort((one, other) => one.low - other.low);
   return (
     sorted.every(({ low }, at) => low === (sorted[at - 1]?.high ?? 0)) && sorted.at(-1)?.high === allHashes
   );
@@ -65,7 +75,7 @@ export function verdictOfProbe(own: HashSpan | undefined, answers: readonly Prob
 /** As extension/src/sharding/unique/search.c writes it. */
 export function readProbeAnswer(text: string): ProbeAnswer {
   const [low, high, kind, ...rest] = text.split(" ");
-  const span = { low: Number(low), high: Number(high) };
+  const span = readSpan(low, high);
   const pairAt = (at: number): Bounds => ({ min: BigInt(rest[at] ?? ""), max: BigInt(rest[at + 1] ?? "") });
   switch (kind) {
     case "free":

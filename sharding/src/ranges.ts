@@ -1,12 +1,34 @@
-/** Which ranges the shards get in a split, a merge or a rebalancing (docs/resharding.md). A shard has one range, or none. */
+/**
+ * Which ranges the shards get in a reshard (docs/resharding.md). A shard has one range, or none, or only isolated keys.
+ * Each of those is a range of one hash, cut out of another shard's.
+ */
+import { type KeyHash, type KeyType, keyTypes } from "./key-hash.ts";
+import { hashOfText } from "./key-values.ts";
 import { evenRanges, type KeyRange, type ShardName } from "./map.ts";
 
 export type Reshard =
   /** Into equal parts, in this order. */
   | { readonly action: "split"; readonly shard: ShardName; readonly into: readonly ShardName[] }
   | { readonly action: "merge"; readonly shards: readonly ShardName[]; readonly into: ShardName }
-  /** Without `into`: over all shards. */
-  | { readonly action: "balance"; readonly into?: readonly ShardName[] | undefined };
+  /** Without `into`: over all shards but those of isolated keys. */
+  | { readonly action: "balance"; readonly into?: readonly ShardName[] | undefined }
+  /** Into the shard whose range it lies in: it is no longer isolated. */
+  | {
+      readonly action: "isolate";
+      readonly key: string;
+      readonly keyType?: string | undefined;
+      readonly into: ShardName;
+    };
+
+/** Gives `KeyRange`s. Version 1.0 of the extension lacks the column "more". */
+export const rangesSql = `select l::float8 as low, name as shard from quorate.shards s,
+  unnest(low || array(select (m #>> '{}')::bigint from jsonb_path_query(to_jsonb(s), '$.more[*]') m)) l
+  where l is not null order by 1`;
+
+export const keyTypesSql = "select distinct key_type from quorate.tables where kind = 'sharded' order by 1";
+
+/** A shard then has one range more, as many as quorate.set_ranges() takes. */
+const mostIsolated = 100;
 
 /** `problem` says what to do instead. */
 export type Chosen = { readonly ranges: readonly KeyRange[] } | { readonly problem: string };
@@ -21,6 +43,43 @@ const spansOf = (ranges: readonly KeyRange[]): (Span & KeyRange)[] =>
 
 export const spanOf = (ranges: readonly KeyRange[], name: ShardName): Span | undefined =>
   spansOf(ranges).find(({ shard }) => shard === name);
+
+export const spansOfShard = (ranges: readonly KeyRange[], name: ShardName): Span[] =>
+  spansOf(ranges).flatMap(({ low, high, shard }) => (shard === name ? { low, high } : []));
+
+const joined = (ranges: readonly KeyRange[]): KeyRange[] =>
+  ranges.filter(({ shard }, at) => shard !== ranges[at - 1]?.shard);
+
+/** `isolated`: the shard of each such hash. `base`: the ranges without them. */
+type Layers = { readonly base: readonly KeyRange[]; readonly isolated: ReadonlyMap<KeyHash, ShardName> };
+
+function layersOf(ranges: readonly KeyRange[]): Layers {
+  const spans = spansOf(ranges);
+  // Two isolated keys of one shard may have neighbouring hashes.
+  const wide = new Set(spans.filter(({ low, high }) => high - low > mostIsolated).map(({ shard }) => shard));
+  const isolated = spans
+    .filter(({ shard }) => !wide.has(shard))
+    .flatMap(({ low, high, shard }) =>
+      Array.from({ length: high - low }, (_, at) => [low + at, shard] as const),
+    );
+  const base = joined(ranges.filter(({ shard }) => wide.has(shard)));
+  return {
+    base: base.map(({ low, shard }, at) => ({ low: at === 0 ? 0 : low, shard })),
+    isolated: new Map(isolated),
+  };
+}
+
+const ownerOf = (ranges: readonly KeyRange[], hash: KeyHash): ShardName =>
+  (ranges.findLast(({ low }) => low <= hash) as KeyRange).shard;
+
+function flattened({ base, isolated }: Layers): KeyRange[] {
+  const borders = [
+    ...base.map(({ low }) => low),
+    ...[...isolated.keys()].flatMap((hash) => [hash, hash + 1]),
+  ];
+  const lows = [...new Set(borders)].filter((low) => low < hashes).sort((one, other) => one - other);
+  return joined(lows.map((low) => ({ low, shard: isolated.get(low) ?? ownerOf(base, low) })));
+}
 
 const overlap = (one: Span, other: Span): number =>
   Math.max(0, Math.min(one.high, other.high) - Math.max(one.low, other.low));
@@ -44,7 +103,7 @@ function divide(ranges: readonly KeyRange[], from: readonly ShardName[], into: r
   }
   const { low } = ranges[first] as KeyRange;
   const width = (ranges[first + from.length]?.low ?? hashes) - low;
-  if (width < into.length) {
+  if (width < into.length * (mostIsolated + 1)) {
     return { problem: `that range has too few hashes for ${into.length} parts: choose fewer` };
   }
   const parts = into.map((shard, at) => ({ low: low + Math.floor((at * width) / into.length), shard }));
@@ -87,26 +146,120 @@ function sidesOf(wish: Reshard, shards: readonly ShardName[]): [readonly ShardNa
       return [wish.shards, [wish.into]];
     case "balance":
       return [shards, wish.into ?? shards];
+    case "isolate":
+      return [shards, [wish.into]];
     default:
       return wish satisfies never;
   }
 }
 
-/** `shards`: all of the database, also those without a range. */
+type Isolate = Extract<Reshard, { action: "isolate" }>;
+
+/** `types`: of the sharded tables' keys. */
+function hashOfKey(
+  { key, keyType }: Isolate,
+  types: readonly KeyType[],
+): KeyHash | { readonly problem: string } {
+  const candidates = keyType === undefined ? types : keyTypes.filter((type) => type === keyType);
+  if (candidates.length === 0) {
+    const wanted = `name the key's type with --key-type: ${keyTypes.join(", ")}`;
+    return {
+      problem:
+        keyType === undefined
+          ? `no table is sharded yet, so ${wanted}`
+          : `"${keyType}" is no type of a key, so ${wanted}`,
+    };
+  }
+  const fitting = candidates.filter((type) => hashOfText(type, key) !== undefined);
+  const [type, other] = fitting;
+  if (type === undefined) {
+    return {
+      problem: `"${key}" is no key of the type ${candidates.join(" or ")}: write it as "quorate shard list" does`,
+    };
+  }
+  return other === undefined
+    ? (hashOfText(type, key) as KeyHash)
+    : { problem: `"${key}" could be a key of the type ${fitting.join(" or ")}: choose one with --key-type` };
+}
+
+function isolate({ base, isolated }: Layers, wish: Isolate, types: readonly KeyType[]): Chosen {
+  const hash = hashOfKey(wish, types);
+  if (typeof hash !== "number") {
+    return hash;
+  }
+  const rest = new Map([...isolated].filter(([each]) => each !== hash));
+  if (wish.into === ownerOf(base, hash)) {
+    return { ranges: flattened({ base, isolated: rest }) };
+  }
+  if (spanOf(base, wish.into) !== undefined) {
+    return { problem: `${wish.into} has a range: choose a new shard, or one that has only isolated keys` };
+  }
+  return rest.size < mostIsolated
+    ? { ranges: flattened({ base, isolated: rest.set(hash, wish.into) }) }
+    : { problem: `a database has at most ${mostIsolated} isolated keys: merge one back first` };
+}
+
+/** Isolated keys stay where they are, unless a merge names their shard. */
+function redivide(
+  { base, isolated }: Layers,
+  wish: Exclude<Reshard, Isolate>,
+  [from, into]: ReturnType<typeof sidesOf>,
+): Chosen {
+  const isDedicated = (name: ShardName): boolean => [...isolated.values()].includes(name);
+  const [target = ""] = into;
+  const [givers, owners] = [from.filter(isDedicated), from.filter((name) => !isDedicated(name))];
+  if (wish.action === "merge" && owners.length === 0 && spanOf(base, target) === undefined) {
+    const moved = [...isolated].map(
+      ([hash, shard]) => [hash, givers.includes(shard) ? target : shard] as const,
+    );
+    return { ranges: flattened({ base, isolated: new Map(moved) }) };
+  }
+  const takers = wish.action === "balance" && wish.into === undefined ? owners : into;
+  const dedicated = [...(wish.action === "split" ? from : []), ...takers].find(isDedicated);
+  if (dedicated !== undefined) {
+    return {
+      problem: `${dedicated} has isolated keys, so it has no range and gets none: merge it back first`,
+    };
+  }
+  const chosen =
+    wish.action === "balance"
+      ? { ranges: balance(base, takers) }
+      : owners.length === 0
+        ? { ranges: base }
+        : divide(base, owners, takers);
+  if ("problem" in chosen) {
+    return chosen;
+  }
+  const returning =
+    wish.action === "merge" ? [...isolated].filter(([, shard]) => givers.includes(shard)) : [];
+  const stray = returning.find(([hash]) => ownerOf(chosen.ranges, hash) !== target);
+  if (stray !== undefined) {
+    const [shard, owner] = [stray[1], ownerOf(chosen.ranges, stray[0])];
+    return {
+      problem: `a key of ${shard} lies in the range of ${owner}: merge it into that shard, or give each key back with "quorate reshard isolate KEY --into ${owner}"`,
+    };
+  }
+  const staying = [...isolated].filter(([hash]) => !returning.some(([each]) => each === hash));
+  return { ranges: flattened({ base: chosen.ranges, isolated: new Map(staying) }) };
+}
+
+/** `shards`: all of the database, also those without a range. `types`: of the keys of its sharded tables. */
 export function chooseRanges(
   ranges: readonly KeyRange[],
   shards: readonly ShardName[],
   wish: Reshard,
+  types: readonly KeyType[] = [],
 ): Chosen {
-  const [from, into] = sidesOf(wish, shards);
-  const unknown = [...from, ...into].find((name) => !shards.includes(name));
+  const sides = sidesOf(wish, shards);
+  const unknown = sides.flat().find((name) => !shards.includes(name));
   if (unknown !== undefined) {
     return { problem: `there is no shard "${unknown}": the shards are ${shards.join(", ")}` };
   }
-  if ([from, into].some((names) => names.length === 0 || new Set(names).size < names.length)) {
+  if (sides.some((names) => names.length === 0 || new Set(names).size < names.length)) {
     return { problem: "a list of shards is empty, or has a shard twice: name each shard once" };
   }
-  const chosen = wish.action === "balance" ? { ranges: balance(ranges, into) } : divide(ranges, from, into);
+  const layers = layersOf(ranges);
+  const chosen = wish.action === "isolate" ? isolate(layers, wish, types) : redivide(layers, wish, sides);
   return "ranges" in chosen && movesBetween(ranges, chosen.ranges).length === 0
     ? { problem: "the shards have these ranges already, so there is nothing to do" }
     : chosen;
@@ -115,8 +268,9 @@ export function chooseRanges(
 /** `share`: of all hashes. */
 export type Move = { readonly from: ShardName; readonly to: ShardName; readonly share: number };
 
+/** One for each pair of shards. */
 export function movesBetween(before: readonly KeyRange[], after: readonly KeyRange[]): Move[] {
-  return spansOf(before)
+  const parts = spansOf(before)
     .flatMap((one) =>
       spansOf(after).map((other) => ({
         from: one.shard,
@@ -125,17 +279,32 @@ export function movesBetween(before: readonly KeyRange[], after: readonly KeyRan
       })),
     )
     .filter(({ from, to, share }) => from !== to && share > 0);
+  return [...Map.groupBy(parts, ({ from, to }) => `${from} ${to}`).values()].map((same) => ({
+    ...(same[0] as Move),
+    share: same.reduce((sum, { share }) => sum + share, 0),
+  }));
 }
+
+const keysText = (count: number): string => `${count} isolated ${count === 1 ? "key" : "keys"}`;
+
+/** For people: "25 % of the keys", or "1 isolated key". */
+export const describeShare = (share: number): string =>
+  share * hashes <= mostIsolated ? keysText(Math.round(share * hashes)) : `${percent(share)} of the keys`;
 
 export const percent = (share: number): string => `${Number((100 * share).toFixed(1))} %`;
 
-/** For people: "40000000-7fffffff (25 %)", or "none". */
+/** For people: "40000000-7fffffff (25 %)", "1 isolated key", or "none". */
 export function describeRange(ranges: readonly KeyRange[], shard: ShardName): string {
-  const span = spanOf(ranges, shard);
+  const { base, isolated } = layersOf(ranges);
+  const span = spanOf(base, shard);
+  if (span === undefined) {
+    const count = [...isolated.values()].filter((each) => each === shard).length;
+    return count === 0 ? "none" : keysText(count);
+  }
   const hex = (hash: number): string => hash.toString(16).padStart(8, "0");
-  return span === undefined
-    ? "none"
-    : `${hex(span.low)}-${hex(span.high - 1)} (${percent((span.high - span.low) / hashes)})`;
+  const lacking = [...isolated.keys()].filter((hash) => span.low <= hash && hash < span.high).length;
+  const but = lacking === 0 ? "" : ` without ${keysText(lacking)}`;
+  return `${hex(span.low)}-${hex(span.high - 1)} (${percent((span.high - span.low) / hashes)})${but}`;
 }
 
 /** The one shard that has all keys, as quorate.check_reshard() takes it. */

@@ -1,7 +1,9 @@
 import { Random } from "@quorate/lab/random.ts";
 import { test } from "tap";
-import { evenRanges, type KeyRange } from "../src/map.ts";
-import { chooseRanges, describeRange, movesBetween, type Reshard } from "../src/ranges.ts";
+import { hashInteger } from "../src/key-hash.ts";
+import { evenRanges, type KeyRange, shardOf } from "../src/map.ts";
+import { coversAllKeys, readSpan } from "../src/probe.ts";
+import { chooseRanges, describeRange, movesBetween, type Reshard, spansOfShard } from "../src/ranges.ts";
 
 const all = ["s1", "s2", "s3", "s4", "s5"];
 const three: KeyRange[] = [
@@ -33,7 +35,7 @@ test("what can't be done says why", async (t) => {
   t.match(outcome({ action: "merge", shards: ["s1", "s2"], into: "s1" }), /in the order s1, s3, s2/);
   t.match(outcome({ action: "balance", into: [] }), /empty/);
   t.match(outcome({ action: "balance" }, evenRanges(all)), /nothing to do/);
-  const narrow = [three[0] as KeyRange, { low: 1, shard: "s2" }];
+  const narrow = [three[0] as KeyRange, { low: 150, shard: "s2" }];
   t.match(outcome({ action: "split", shard: "s1", into: ["s1", "s3"] }, narrow), /too few hashes/);
 });
 
@@ -78,4 +80,73 @@ test("no other place for the new shards would move fewer hashes", async (t) => {
     const least = Math.min(...[...interleavings(owners, newcomers)].map((order) => moved(evenRanges(order))));
     t.equal("ranges" in chosen && moved(chosen.ranges), least);
   }
+});
+
+const ownerOf = (ranges: readonly KeyRange[], key: number): string =>
+  shardOf({ name: "", type: "integer", ranges }, hashInteger(BigInt(key)));
+
+function after(ranges: readonly KeyRange[], wish: Reshard): readonly KeyRange[] {
+  const chosen = chooseRanges(ranges, all, wish, ["integer"]);
+  if ("problem" in chosen) {
+    throw new Error(chosen.problem);
+  }
+  return chosen.ranges;
+}
+
+test("an isolated key keeps its shard through other reshards, and goes back", async (t) => {
+  const two = evenRanges(["s1", "s2"]);
+  const keys = Array.from({ length: 200 }, (_, key) => key);
+  for (const key of keys.slice(0, 20)) {
+    const owner = ownerOf(two, key);
+    const isolated = after(two, { action: "isolate", key: `${key}`, into: "s5" });
+    t.same(
+      keys.filter((each) => ownerOf(isolated, each) !== ownerOf(two, each)),
+      [key],
+    );
+    t.same(movesBetween(two, isolated), [{ from: owner, to: "s5", share: 2 ** -32 }]);
+    t.same(after(isolated, { action: "merge", shards: ["s5"], into: owner }), two);
+    t.same(after(isolated, { action: "merge", shards: [owner, "s5"], into: owner }), two);
+    t.same(after(isolated, { action: "isolate", key: `${key}`, into: owner }), two);
+    const balanced = after(isolated, { action: "balance" });
+    const split = after(isolated, { action: "split", shard: owner, into: [owner, "s3"] });
+    for (const ranges of [
+      balanced,
+      split,
+      after(isolated, { action: "merge", shards: ["s1", "s2"], into: "s1" }),
+    ]) {
+      t.same(
+        keys.filter((each) => ownerOf(ranges, each) === "s5"),
+        [key],
+      );
+    }
+    t.equal(ownerOf(after(isolated, { action: "merge", shards: ["s5"], into: "s4" }), key), "s4");
+  }
+});
+
+test("what can't be isolated or merged back says why", async (t) => {
+  const two = evenRanges(["s1", "s2"]);
+  const [owner, other] = ownerOf(two, 7) === "s1" ? ["s1", "s2"] : ["s2", "s1"];
+  const seven = { action: "isolate", key: "7", into: "s5" } as const;
+  const isolated = after(two, seven);
+  t.equal(describeRange(isolated, "s5"), "1 isolated key");
+  t.match(describeRange(isolated, owner), /\(50 %\) without 1 isolated key$/);
+  t.throws(() => after(two, { ...seven, into: other }), /has a range/);
+  t.throws(() => after(two, { ...seven, key: "seven" }), /no key of the type integer/);
+  t.throws(() => after(two, { ...seven, keyType: "money" }), /no type of a key/);
+  t.throws(() => after(isolated, seven), /nothing to do/);
+  t.throws(() => after(isolated, { action: "merge", shards: ["s5"], into: other }), /lies in the range of/);
+  t.throws(() => after(isolated, { action: "split", shard: "s5", into: ["s3", "s4"] }), /has isolated keys/);
+  t.throws(() => after(isolated, { action: "balance", into: ["s1", "s5"] }), /has isolated keys/);
+  t.match(chooseRanges(two, all, seven, ["integer", "text"]), { problem: /--key-type/ });
+  let full: readonly KeyRange[] = evenRanges(["s1"]);
+  for (let key = 0; key < 100; key++) {
+    full = after(full, { ...seven, key: `${key}` });
+  }
+  t.equal(spansOfShard(full, "s1").length, 101);
+  t.throws(() => after(full, { ...seven, key: "100" }), /at most 100/);
+});
+
+test("a probe without the answer of an isolated key's shard is incomplete", async (t) => {
+  const [around, own] = [readSpan("0,8", `7,${2 ** 32}`), readSpan("7", "8")];
+  t.same([coversAllKeys([around, own]), coversAllKeys([around])], [true, false]);
 });

@@ -8,7 +8,14 @@ import { nodeId, noLsn, term } from "@quorate/consensus";
 import type { InPlacePhase } from "@quorate/proto/in-place.ts";
 import { type Test, test } from "tap";
 import { settleUpgrade, store } from "../src/in-place/files.ts";
-import { mostSilenceMs, ownStep, whatHasChanged } from "../src/in-place/rules.ts";
+import {
+  decides,
+  isAboutOwnColumns,
+  mostSilenceMs,
+  ownStep,
+  whatHasChanged,
+  withoutOwnColumns,
+} from "../src/in-place/rules.ts";
 import { pack, unpack } from "../src/in-place/transfer.ts";
 
 const plan = {
@@ -117,4 +124,31 @@ test("a transfer is complete, or fails", async (t) => {
   await t.rejects(copy(1), /tar has failed/);
   await copy(10);
   t.ok(readFileSync(join(dir, "to/file")).equals(bytes));
+});
+
+test("on shards only home's source decides, and only the map's own columns are forgiven", async (t) => {
+  const source = { id: "n1", address: "" };
+  const shards = { home: "s1", identifiers: {}, peers: {} };
+  t.same(
+    [
+      decides({ source }, "s2", "n1"),
+      decides({ source, shards }, "s1", "n1"),
+      decides({ source, shards }, "s2", "n1"),
+    ],
+    [true, true, false],
+  );
+  const ours = "In database: app\n  quorate.functions.function\n  quorate.schemas.schema\n";
+  const said = (report: string, ...more: string[]) =>
+    [
+      "pg_upgrade says:",
+      "fatal",
+      "    /a/tables_using_reg.txt",
+      "tables_using_reg.txt:",
+      ...withoutOwnColumns(report),
+      ...more,
+    ].join("\n");
+  t.ok(isAboutOwnColumns(said(ours.repeat(40))));
+  t.notOk(isAboutOwnColumns(said(`${ours}  public.t.f\n${ours.repeat(40)}`)));
+  t.notOk(isAboutOwnColumns(said(ours, "tables_using_composite.txt:")));
+  t.notOk(isAboutOwnColumns("pg_upgrade says:\nThe source cluster contains prepared transactions"));
 });

@@ -2,8 +2,9 @@
 -- restored dump is a database without shards.  extension/src/sharding/catalog/map.c reads
 -- "shard", "tables", "functions", "held", "decisions_kept" and "blocks" by column numbers.
 
--- One row.  This shard has the keys with low <= hash < high.  Without a range both are 0.
+-- One row.  This shard has the keys with low <= hash < high.  Without a range both are 0.  "more": such pairs for its further ranges.
 -- The versions from "alike_from" to "alike_to" differ only in shards that have no rows of their own.
+-- "switched": the version with which this side of a major upgrade last began to serve.
 CREATE TABLE quorate.shard (
 	name name PRIMARY KEY,
 	home name NOT NULL,
@@ -13,13 +14,16 @@ CREATE TABLE quorate.shard (
 	schema_version bigint NOT NULL,
 	next_type_id oid NOT NULL DEFAULT 1000000000,
 	alike_from bigint NOT NULL DEFAULT 0,
-	alike_to bigint NOT NULL DEFAULT 0);
+	alike_to bigint NOT NULL DEFAULT 0,
+	more bigint[],
+	switched bigint);
 
--- A range ends where the next one begins.  Null: the shard has none.
+-- A range ends where the next one begins.  Null: the shard has none.  "more": where its further ranges begin.
 CREATE TABLE quorate.shards (
 	name name PRIMARY KEY,
 	identifier text NOT NULL,
-	low bigint UNIQUE);
+	low bigint UNIQUE,
+	more bigint[]);
 
 -- A table without a row is a single table at home.  Each partition has a row.
 -- "moved_by": the switch that has put its rows here.  Such a table no longer follows the place of its schema.

@@ -108,9 +108,10 @@ BEGIN ATOMIC
 	SELECT m[1]::oid FROM regexp_matches(tree COLLATE "C", ':' || field || ' ([0-9]+)', 'g') m;
 END;
 
+-- In a major upgrade each shard has the schema of an import.
 CREATE VIEW quorate.user_schemas AS
 	SELECT oid, nspname FROM pg_namespace
-	WHERE nspname !~ '^pg_' AND nspname NOT IN ('information_schema', 'quorate');
+	WHERE nspname !~ '^(pg_|quorate_import_[0-9a-f]{12}$)' AND nspname NOT IN ('information_schema', 'quorate');
 
 CREATE VIEW quorate.user_relations AS
 	SELECT c.oid, n.oid AS schema, n.nspname, c.relname, c.relkind,
@@ -240,7 +241,7 @@ RETURN (
 				SELECT coalesce(jsonb_agg(jsonb_build_object('id', t.oid::bigint, 'base',
 					(SELECT CASE b.modifier WHEN -1 THEN b.type::bigint ELSE 0 END FROM quorate.base_of(t.oid) b)) ORDER BY t.oid), '[]')
 				FROM domains t WHERE quorate.key_type(t.oid, 0) = g.type), 'ranges',
-				(SELECT jsonb_agg(jsonb_build_object('low', low, 'shard', name) ORDER BY low) FROM quorate.shards WHERE low IS NOT NULL)))
+				(SELECT jsonb_agg(jsonb_build_object('low', l, 'shard', name) ORDER BY l) FROM quorate.shards, unnest(low || more) l WHERE l IS NOT NULL)))
 			FROM unnest(ARRAY['integer', 'text', 'uuid', 'date', 'timestamp', 'timestamptz']) g (type)),
 		'routines', quorate.describe_routines(),
 		'defers', EXISTS (SELECT FROM pg_trigger WHERE tgdeferrable),

@@ -3,23 +3,30 @@
  * shards, home first, in one distributed transaction (docs/resharding.md).
  */
 
--- Each shard has the hashes from its "low" up to the next one.  The caller has locked the sharded tables, and puts their rows in place.
+-- Each range has the hashes from its "low" up to the next one.  The caller has locked the sharded tables, and puts their rows in place.
 CREATE FUNCTION quorate.set_ranges(names text[], lows bigint[]) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
 AS $$
 BEGIN
 	UPDATE quorate.shard SET version = version + 1;
 	IF (lows[1] = 0 AND lows = ARRAY(SELECT DISTINCT l FROM unnest(lows) l WHERE l < 4294967296 ORDER BY l)
-			AND cardinality(names) = cardinality(lows)
-			AND cardinality(names) = (SELECT count(*) FROM quorate.shards s WHERE s.name = ANY (names))) IS NOT TRUE THEN
+			AND cardinality(names) = cardinality(lows) AND names <@ ARRAY(SELECT s.name::text COLLATE "default" FROM quorate.shards s)
+			AND NOT EXISTS (SELECT FROM generate_subscripts(names, 1) i WHERE names[i] = names[i + 1])) IS NOT TRUE THEN
 		RAISE invalid_parameter_value
-		USING MESSAGE = 'ranges must begin at 0, rise, stay below 2^32, and belong to different shards of this database';
+		USING MESSAGE = 'ranges must begin at 0, rise, and stay below 2^32, and neighbours must belong to different shards of this database';
 	END IF;
-	UPDATE quorate.shards SET low = NULL;
-	UPDATE quorate.shards s SET low = lows[array_position(names, s.name::text)];
-	UPDATE quorate.shard h
-	SET low = coalesce(s.low, 0), high = CASE WHEN s.low IS NULL THEN 0 ELSE coalesce((SELECT min(l) FROM unnest(lows) l WHERE l > s.low), 4294967296) END
-	FROM quorate.shards s WHERE s.name = h.name;
+	-- MOST_RANGES of extension/src/sharding/catalog/catalog.h
+	IF EXISTS (SELECT FROM unnest(names) n GROUP BY n HAVING count(*) > 101) THEN
+		RAISE program_limit_exceeded USING MESSAGE = 'a shard can have at most 101 ranges';
+	END IF;
+	UPDATE quorate.shards SET low = NULL, more = NULL;
+	UPDATE quorate.shards s SET low = r.starts[1], more = nullif(r.starts[2:], '{}')
+	FROM (SELECT u.n, array_agg(u.l ORDER BY u.l) AS starts FROM unnest(names, lows) u (n, l) GROUP BY u.n) r WHERE r.n = s.name;
+	UPDATE quorate.shard h SET (low, high, more) = (
+		SELECT coalesce(b.bounds[1], 0), coalesce(b.bounds[2], 0), nullif(b.bounds[3:], '{}') FROM (
+			SELECT array_agg(bound ORDER BY bound) AS bounds
+			FROM generate_subscripts(names, 1) i, unnest(ARRAY[lows[i], coalesce(lows[i + 1], 4294967296)]) bound
+			WHERE names[i] = h.name) b);
 	PERFORM quorate.announce_map();
 END
 $$;

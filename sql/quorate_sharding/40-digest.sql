@@ -27,6 +27,7 @@ LANGUAGE SQL STABLE
 BEGIN ATOMIC
 	SELECT (version, schema_version, next_type_id, home, quorate.nested_definitions())::text FROM quorate.shard
 	UNION ALL SELECT (name, identifier, low)::text FROM quorate.shards
+	UNION ALL SELECT (name, more)::text FROM quorate.shards WHERE more IS NOT NULL
 	UNION ALL SELECT nspname::text FROM quorate.user_schemas
 	UNION ALL SELECT (schema, place)::text FROM quorate.schemas
 	UNION ALL SELECT (function, position, key_type)::text FROM quorate.functions

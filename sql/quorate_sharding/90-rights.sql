@@ -29,7 +29,7 @@ GRANT EXECUTE ON FUNCTION
 	quorate.has_blocks, quorate.drop_blocks, quorate.find_parents,
 	quorate.drawn_uuid, quorate.probe, quorate.answer_probes, quorate.probe_postponed, quorate.finish_index,
 	quorate.is_here, quorate.refuse_inexact, quorate.pieces, quorate.stage, quorate.deliver,
-	quorate.quick_digest, quorate.map_since, quorate.notify_listeners,
+	quorate.quick_digest, quorate.map_since, quorate.notify_listeners, quorate.size_over_shards, quorate.sizes,
 	quorate.definitions_digest, quorate.lease_oids, quorate.transaction_settings, quorate.as_parameter,
 	quorate.confirm, quorate.read_clock, quorate.decide, quorate.decision, quorate.settle, quorate.waits
 TO PUBLIC;

@@ -70,6 +70,40 @@ ALTER TABLE quorate.tables ADD COLUMN follows smallint, ADD COLUMN parent regcla
 	DROP CONSTRAINT tables_check1, ADD CONSTRAINT tables_check1 CHECK (num_nonnulls(key, follows) = (kind = 'sharded')::integer);
 CREATE INDEX tables_by_parent ON quorate.tables (parent) WHERE parent IS NOT NULL;
 
+ALTER TABLE quorate.shard ADD COLUMN more bigint[], ADD COLUMN switched bigint;
+ALTER TABLE quorate.shards ADD COLUMN more bigint[];
+
+CREATE OR REPLACE VIEW quorate.user_schemas AS
+	SELECT oid, nspname FROM pg_namespace
+	WHERE nspname !~ '^(pg_|quorate_import_[0-9a-f]{12}$)' AND nspname NOT IN ('information_schema', 'quorate');
+
+CREATE OR REPLACE FUNCTION quorate.set_ranges(names text[], lows bigint[]) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
+AS $$
+BEGIN
+	UPDATE quorate.shard SET version = version + 1;
+	IF (lows[1] = 0 AND lows = ARRAY(SELECT DISTINCT l FROM unnest(lows) l WHERE l < 4294967296 ORDER BY l)
+			AND cardinality(names) = cardinality(lows) AND names <@ ARRAY(SELECT s.name::text COLLATE "default" FROM quorate.shards s)
+			AND NOT EXISTS (SELECT FROM generate_subscripts(names, 1) i WHERE names[i] = names[i + 1])) IS NOT TRUE THEN
+		RAISE invalid_parameter_value
+		USING MESSAGE = 'ranges must begin at 0, rise, and stay below 2^32, and neighbours must belong to different shards of this database';
+	END IF;
+	-- MOST_RANGES of extension/src/sharding/catalog/catalog.h
+	IF EXISTS (SELECT FROM unnest(names) n GROUP BY n HAVING count(*) > 101) THEN
+		RAISE program_limit_exceeded USING MESSAGE = 'a shard can have at most 101 ranges';
+	END IF;
+	UPDATE quorate.shards SET low = NULL, more = NULL;
+	UPDATE quorate.shards s SET low = r.starts[1], more = nullif(r.starts[2:], '{}')
+	FROM (SELECT u.n, array_agg(u.l ORDER BY u.l) AS starts FROM unnest(names, lows) u (n, l) GROUP BY u.n) r WHERE r.n = s.name;
+	UPDATE quorate.shard h SET (low, high, more) = (
+		SELECT coalesce(b.bounds[1], 0), coalesce(b.bounds[2], 0), nullif(b.bounds[3:], '{}') FROM (
+			SELECT array_agg(bound ORDER BY bound) AS bounds
+			FROM generate_subscripts(names, 1) i, unnest(ARRAY[lows[i], coalesce(lows[i + 1], 4294967296)]) bound
+			WHERE names[i] = h.name) b);
+	PERFORM quorate.announce_map();
+END
+$$;
+
 CREATE TABLE quorate.described (
 	relation oid PRIMARY KEY,
 	written_in bigint NOT NULL,
@@ -173,7 +207,7 @@ RETURN (
 				SELECT coalesce(jsonb_agg(jsonb_build_object('id', t.oid::bigint, 'base',
 					(SELECT CASE b.modifier WHEN -1 THEN b.type::bigint ELSE 0 END FROM quorate.base_of(t.oid) b)) ORDER BY t.oid), '[]')
 				FROM domains t WHERE quorate.key_type(t.oid, 0) = g.type), 'ranges',
-				(SELECT jsonb_agg(jsonb_build_object('low', low, 'shard', name) ORDER BY low) FROM quorate.shards WHERE low IS NOT NULL)))
+				(SELECT jsonb_agg(jsonb_build_object('low', l, 'shard', name) ORDER BY l) FROM quorate.shards, unnest(low || more) l WHERE l IS NOT NULL)))
 			FROM unnest(ARRAY['integer', 'text', 'uuid', 'date', 'timestamp', 'timestamptz']) g (type)),
 		'routines', quorate.describe_routines(),
 		'defers', EXISTS (SELECT FROM pg_trigger WHERE tgdeferrable),
@@ -479,6 +513,7 @@ LANGUAGE SQL STABLE
 BEGIN ATOMIC
 	SELECT (version, schema_version, next_type_id, home, quorate.nested_definitions())::text FROM quorate.shard
 	UNION ALL SELECT (name, identifier, low)::text FROM quorate.shards
+	UNION ALL SELECT (name, more)::text FROM quorate.shards WHERE more IS NOT NULL
 	UNION ALL SELECT nspname::text FROM quorate.user_schemas
 	UNION ALL SELECT (schema, place)::text FROM quorate.schemas
 	UNION ALL SELECT (function, position, key_type)::text FROM quorate.functions
@@ -773,9 +808,23 @@ END
 $$;
 
 -- Default privileges of the database must not add any rights.
+-- In the place of pg_table_size() and its kin.  "fork" counts only for pg_relation_size().
+CREATE FUNCTION quorate.size_over_shards(function oid, subject "any", fork text) RETURNS bigint
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_size_over_shards';
+
+-- Only for gateways.
+CREATE FUNCTION quorate.sizes(questions text[]) RETURNS text
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_sizes';
+
+-- Watches this server's statements on sharded tables for that time.  Each row stands for "weight" of them.
+CREATE FUNCTION quorate.sample_keys(milliseconds integer, OUT database oid, OUT hash bigint, OUT key text, OUT microseconds bigint, OUT weight float8)
+RETURNS SETOF record
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_sample_keys';
+
 DO $$
 DECLARE
-	names text[] := ARRAY['described', 'described_sums', 'map_entries', 'user_relation', 'all_relations', 'describe_database',
+	names text[] := ARRAY['size_over_shards', 'sizes', 'sample_keys',
+		'described', 'described_sums', 'map_entries', 'user_relation', 'all_relations', 'describe_database',
 		'update_defaults', 'update_map', 'update_views', 'check_keys', 'check_guards', 'check_foreign_keys',
 		'check_hidden_queries', 'check_resharded_tables', 'definitions_of', 'other_definitions', 'users_of',
 		'change_number', 'describe_relations', 'reset_described', 'check_changes', 'check_definitions',
@@ -799,7 +848,7 @@ BEGIN
 END
 $$;
 
-GRANT EXECUTE ON FUNCTION quorate.quick_digest, quorate.map_since, quorate.notify_listeners TO PUBLIC;
+GRANT EXECUTE ON FUNCTION quorate.quick_digest, quorate.map_since, quorate.notify_listeners, quorate.size_over_shards, quorate.sizes TO PUBLIC;
 
 -- All obstacles of a move at once, declarations that can be taken back, and transactions that change their shard.
 

@@ -11,7 +11,7 @@ import { mistakesIn, openBooks, readBooks } from "./lib/books.ts";
 const everyStep = process.env["QUORATE_EVERY_STEP"] !== undefined;
 
 test("2 shards become more, and 2 again", async (t) => {
-  const cluster = await ShardedCluster.start(t, { most: 4 });
+  const cluster = await ShardedCluster.start(t, { most: 5 });
   await cluster.run("node", "add", "--shard", "s2");
   await openBooks(cluster, accounts);
   const bank = new Bank(cluster.url, new Random(20));
@@ -72,8 +72,21 @@ test("2 shards become more, and 2 again", async (t) => {
     await merge("s1", "s4");
   }
   await merge("s2", "s3");
+
+  await cluster.run("reshard", "isolate", "7", "--into", "s5");
+  await thereAndBack();
+  t.same(await cluster.query("s5", "select id from accounts"), [{ id: 7 }]);
+  t.match(await cluster.run("shard", "list"), /s5 +1 isolated key.*heaviest keys.*\napp +s5 [^\n]* 7\n?/s);
+  const [owner] = await cluster.query<{ name: string }>(
+    "s1",
+    "select name from quorate.shards where more is not null",
+  );
+  await cluster.run("reshard", "merge", "s5", "--into", owner?.name ?? "");
+  await order("switch");
+  await order("complete");
+  await cluster.run("shard", "remove", "s5");
   t.match(
-    await cluster.run("shard", "list"),
+    await cluster.run("shard", "list", "--seconds", "0"),
     /s1 +00000000-7fffffff .*\s+app +s2 +80000000-ffffffff \(50 %\)\s*$/,
   );
 

@@ -14,6 +14,8 @@ export type Shard = {
   readonly places?: readonly ShardPlace[];
   /** The new cluster of a major upgrade. */
   readonly isTwin?: true;
+  /** With shards: all of that cluster, home first. */
+  readonly twins?: readonly Shard[];
   readonly file: ClusterFile;
 };
 

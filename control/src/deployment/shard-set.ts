@@ -49,7 +49,10 @@ export async function openShard<Of extends Shard>(known: Of, name: string): Prom
 }
 
 async function findShard(cluster: Shard, name: string): Promise<Shard> {
-  const { places, file } = cluster;
+  const { places, file, twins } = cluster;
+  if (twins !== undefined) {
+    return twins.find((each) => each.file.cluster === name) ?? Promise.reject(notListed(file.cluster, name));
+  }
   if (isLocal(cluster)) {
     return openCluster(shardDir(homeDirOf(cluster), file.shards ?? [file.cluster], name));
   }
@@ -91,6 +94,9 @@ export const listedShards = <Of extends Shard>(home: Of): Promise<Of[]> =>
 export async function joinedShards(home: Shard): Promise<JoinedShards | undefined> {
   if (home.file.shards === undefined) {
     return undefined;
+  }
+  if (home.twins !== undefined) {
+    return { names: home.twins.map(({ file }) => file.cluster), adding: [] };
   }
   if (!isLocal(home) || home.file.joined === true) {
     return (await askLeader(home, "record", {})).shards;

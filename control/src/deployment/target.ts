@@ -237,7 +237,10 @@ export async function findShardOrHome(target: Target): Promise<Deployment> {
   const cluster = await findNamed(target);
   if (target.twin === true) {
     const twin = await (await import("../upgrades/major/clusters.ts")).twinCluster(cluster);
-    return { ...twin, provider: machinesProvider };
+    const home = { ...twin, provider: machinesProvider };
+    return target.shard === undefined || target.shard === twin.file.cluster
+      ? home
+      : openShard(home, target.shard);
   }
   const { shards } = cluster.file;
   const { shard = shards?.[0] } = target;

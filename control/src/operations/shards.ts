@@ -17,9 +17,9 @@ const ranges = () => import("../shards/reshard.ts");
 export const rows = {
   "shard list": row({
     scope: "all",
-    input: {},
+    input: { seconds: z.int().min(0).max(600).exactOptional() },
     requires,
-    run: async (home) => (await import("../shards/layout.ts")).listShards(home),
+    run: async (home, { seconds }) => (await import("../shards/layout.ts")).listShards(home, seconds),
   }),
   "shard plan": row({
     scope: "none",
@@ -97,6 +97,13 @@ export const rows = {
     requires,
     run: async (home, { from, into, ...input }) =>
       (await ranges()).reshard(home, { action: "merge", shards: from, into }, input),
+  }),
+  "reshard isolate": row({
+    scope: "all",
+    input: { ...start, key: z.string(), keyType: text, into: name },
+    requires,
+    run: async (home, { key, keyType, into, ...input }) =>
+      (await ranges()).reshard(home, { action: "isolate", key, keyType, into }, input),
   }),
   "reshard balance": row({
     scope: "all",

@@ -1,7 +1,6 @@
 /** Upgrades: to the installed release, or to another major version of PostgreSQL in one of two ways. */
 import path from "node:path";
 import { z } from "zod";
-import { bad, cliErrors } from "../error-codes.ts";
 import { bySpec, notOnKubernetes, standalone } from "./capabilities.ts";
 import { optional, planOrDone, row } from "./row.ts";
 
@@ -32,7 +31,7 @@ export const rows = {
     },
   }),
   "cluster upgrade --major": row({
-    scope: "either",
+    scope: "all",
     input: {
       ...common,
       major: z.int(),
@@ -44,35 +43,14 @@ export const rows = {
       uncompared: flag,
       force: flag,
     },
-    requires: [
-      standalone(advice),
-      {
-        capability: "unsharded",
-        refusal: () =>
-          cliErrors.error(
-            "refused",
-            "a cluster with shards can't change its major version yet. Nothing was changed",
-          ),
-      },
-      notOnKubernetes,
-    ],
+    requires: [standalone(advice), notOnKubernetes],
     run: async (cluster, { step, ...input }) =>
       planOrDone(input, (await import("../upgrades/major/beside.ts")).upgradeBeside(cluster, step, input)),
   }),
   "cluster upgrade --in-place": row({
-    scope: "either",
+    scope: "all",
     input: { ...common, major: z.int(), withoutBackup: flag },
-    requires: [
-      standalone(advice, "`fleet upgrade`"),
-      {
-        capability: "unsharded",
-        refusal: () =>
-          bad(
-            "a cluster with shards can't be upgraded in place, because pg_upgrade changes the identifiers by which shards know each other",
-          ),
-      },
-      bySpec,
-    ],
+    requires: [standalone(advice, "`fleet upgrade`"), bySpec],
     run: async (cluster, input) =>
       planOrDone(input, (await import("../upgrades/major/in-place.ts")).upgradeInPlace(cluster, input)),
   }),

@@ -2,7 +2,7 @@
 import type { LocalServer } from "@quorate/backup/local-sql.ts";
 import { isNumbered, maxShards, nextShardName } from "@quorate/config/topology.ts";
 import type { KeyRange } from "@quorate/sharding/map.ts";
-import { describeRange } from "@quorate/sharding/ranges.ts";
+import { describeRange, rangesSql } from "@quorate/sharding/ranges.ts";
 import { z } from "zod";
 import { isLocal, type Shard } from "../deployment/deployment.ts";
 import { joinedShards } from "../deployment/shard-set.ts";
@@ -10,6 +10,8 @@ import { bad, cliErrors } from "../error-codes.ts";
 import { decided } from "../jobs/steps.ts";
 import { say } from "../report.ts";
 import { formatTable } from "../status/cluster-status.ts";
+import { measureShards } from "./load.ts";
+import { loadLines } from "./load-view.ts";
 import { leaderOf } from "./points.ts";
 import { column, databasesOf, Sessions } from "./sessions.ts";
 
@@ -55,9 +57,7 @@ export async function layoutsAt(home: LocalServer): Promise<Layout[]> {
   for (const database of (await databasesOf(home)).sort()) {
     const client = await sessions.open(home, database);
     const shards = await column(client, "select name from quorate.shards order by length(name), name");
-    const { rows: ranges } = await client.query<KeyRange>(
-      "select low::float8, name as shard from quorate.shards where low is not null order by 1",
-    );
+    const { rows: ranges } = await client.query<KeyRange>(rangesSql);
     const isMoving = (await column(client, "select id from quorate.moves")).length > 0;
     const materialized = await column(
       client,
@@ -86,7 +86,8 @@ export function checkNoneMoves(layouts: readonly Layout[]): void {
   }
 }
 
-export async function listShards(home: Shard) {
+/** `seconds`: for so long the load is watched. 0: only the ranges are read. */
+export async function listShards(home: Shard, seconds = 1) {
   const listed = namesOf(home);
   const { names = [], adding = [] } = (await joinedShards(home)) ?? {};
   const unjoined = listed.filter((name) => !names.includes(name) || adding.includes(name));
@@ -111,5 +112,7 @@ export async function listShards(home: Shard) {
   if (unjoined.length > 0) {
     say(`not joined: ${unjoined.join(", ")}`);
   }
-  return { shards: names, unjoined, databases: layouts };
+  const load = seconds === 0 ? [] : await measureShards(home, layouts, seconds);
+  loadLines(load, seconds).forEach(say);
+  return { shards: names, unjoined, databases: layouts, load };
 }

@@ -100,7 +100,7 @@ function between(before: Point, later: readonly Point[], micros: bigint): Goal |
   for (const after of later.slice(0, best < 0 ? undefined : best + 1).toReversed()) {
     const [first, last] = [shardsAt(before), shardsAt(after)];
     const shards = first && last && shardsBetween(first, last);
-    if (shards !== undefined) {
+    if (shards !== undefined && before.switches === after.switches) {
       const backups = Object.entries(before.backups).filter(([shard]) => shards.includes(shard));
       const window = { kind: "between", micros, before, after } as const;
       return { ...momentAt(micros), backups: Object.fromEntries(backups), places: before.places, window };

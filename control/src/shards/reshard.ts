@@ -1,10 +1,12 @@
-/** quorate reshard split | merge | balance: adds the shards that are missing, and starts the workflow. */
+/** quorate reshard split | merge | balance | isolate: adds the shards that are missing, and starts the workflow. */
+import type { KeyType } from "@quorate/sharding/key-hash.ts";
 import type { KeyRange } from "@quorate/sharding/map.ts";
 import {
   chooseRanges,
   describeRange,
+  describeShare,
+  keyTypesSql,
   movesBetween,
-  percent,
   type Reshard,
   soleShard,
 } from "@quorate/sharding/ranges.ts";
@@ -12,6 +14,7 @@ import type { Deployment, Shard } from "../deployment/deployment.ts";
 import { bad, cliErrors } from "../error-codes.ts";
 import { say } from "../report.ts";
 import { formatTable } from "../status/cluster-status.ts";
+import { checkNoUpgrade } from "../upgrades/major/clusters.ts";
 import { tellOfUncheckedCode } from "../workflows/code-check.ts";
 import {
   allWorkflows,
@@ -65,6 +68,7 @@ async function checkObstacles(
 
 /** Says what will happen. Refuses before anything has changed. */
 async function plan(home: Deployment, database: string, change: Change, isDryRun: boolean) {
+  await checkNoUpgrade(home);
   const [, leader] = await leaderOf(home);
   const layouts = await layoutsAt(leader);
   const layout = layouts.find((each) => each.database === database);
@@ -86,7 +90,10 @@ async function plan(home: Deployment, database: string, change: Change, isDryRun
     factory?.checkName(name);
   }
   checkNoneMoves(adds.length > 0 ? layouts : [layout]);
-  const chosen = chooseRanges(layout.ranges, [...layout.shards, ...adds], change);
+  const types = (await askHome<{ key_type: KeyType }>(home, database, keyTypesSql)).map(
+    (row) => row.key_type,
+  );
+  const chosen = chooseRanges(layout.ranges, [...layout.shards, ...adds], change, types);
   if ("problem" in chosen) {
     throw bad(chosen.problem);
   }
@@ -103,7 +110,9 @@ async function plan(home: Deployment, database: string, change: Change, isDryRun
   const moves = movesBetween(layout.ranges, ranges);
   formatTable([["SHARD", "NOW", "AFTER THE SWITCH"], ...rows]).forEach(say);
   for (const { from, to, share } of moves) {
-    say(`${percent(share)} of the keys of ${database} go from ${from} to ${to}`);
+    say(
+      `${describeShare(share)} of ${database} ${share * 2 ** 32 === 1 ? "goes" : "go"} from ${from} to ${to}`,
+    );
   }
   const pause = await predictPause(leader, database);
   pauseLines(pause).forEach(say);

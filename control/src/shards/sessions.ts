@@ -31,7 +31,7 @@ const locking = "-c lock_timeout=500ms -c deadlock_timeout=50ms -c idle_in_trans
 export class Sessions implements AsyncDisposable {
   readonly #clients: pg.Client[] = [];
 
-  async open({ socketDirectory: host, port }: LocalServer, database: string): Promise<pg.Client> {
+  async open({ socketDirectory: host, port }: LocalServer, database: string, more = ""): Promise<pg.Client> {
     const client = new pg.Client({
       host,
       port,
@@ -39,7 +39,7 @@ export class Sessions implements AsyncDisposable {
       user: "postgres",
       application_name: "quorate shard",
       connectionTimeoutMillis: 10_000,
-      options: `${plainSession} ${locking}`,
+      options: `${plainSession} ${locking} ${more}`,
     });
     client.on("error", () => undefined);
     await client.connect();

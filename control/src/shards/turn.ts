@@ -5,6 +5,7 @@ import { openShard } from "../deployment/shard-set.ts";
 import { cliErrors } from "../error-codes.ts";
 import { say } from "../report.ts";
 import { postgresPrograms } from "../upgrades/installation.ts";
+import { checkNoUpgrade } from "../upgrades/major/clusters.ts";
 import type { Members } from "./members.ts";
 import { leaderOf } from "./points.ts";
 import { column, Sessions } from "./sessions.ts";
@@ -37,6 +38,7 @@ export async function takeTurn<Of extends Deployment>(
   sessions: Sessions,
 ): Promise<[Of, Members]> {
   filesOf(cluster)?.needSupervisor();
+  await checkNoUpgrade(cluster);
   const home = await lockMembers(cluster, sessions, "change");
   const [closed] = await column(await sessions.open(home, "postgres"), closedSql);
   if (closed !== undefined) {

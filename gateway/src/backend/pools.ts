@@ -56,11 +56,15 @@ export class Pools implements PoolHost {
   readonly #home: Pools | undefined;
   readonly #ownPasswords = new WeakMap<Pool, string | undefined>();
 
-  /** `home`: its pools, if these are for another shard. */
-  constructor(shared: Shared, clients: () => Clients, home?: Pools) {
+  /** These and the other shards' pools. Home has no name. */
+  readonly #family: Map<Pools, { readonly shard: string | undefined; readonly clients: () => Clients }>;
+
+  /** `home`: its pools, if these are for another `shard`. */
+  constructor(shared: Shared, clients: () => Clients, home?: Pools, shard?: string) {
     const { options } = shared;
     this.#shared = shared;
     this.#home = home;
+    this.#family = (home === undefined ? new Map() : home.#family).set(this, { shard, clients });
     this.queries = home?.queries ?? new Queries();
     this.isTenant = options.tenant !== undefined;
     this.statements = new Statements(this.isTenant ? tenantStatementBytes : undefined);
@@ -71,17 +75,22 @@ export class Pools implements PoolHost {
       () => clients().tunnels.size,
       () => this.nowMs(),
     );
-    this.imports = new Imports({
-      isUpgrade: shared.config.upgrade !== undefined,
-      view: () => options.leaders.view,
-      pools: (database) =>
-        [...this.#all].flatMap(([name, pool]) =>
-          guideOf(name, pool, this.imports) === database ? [pool] : [],
-        ),
-      oldCluster: (sidecars, changed) => new OldCluster(shared, sidecars, changed),
-      sessions: () => clients().values(),
-      watchPool: (database) => this.#own(`${ownPrefix}\0${database}`, meetingDatabase, undefined),
-    });
+    this.imports =
+      home?.imports ??
+      new Imports({
+        isUpgrade: shared.config.upgrade !== undefined,
+        view: ({ host }) => (host as Pools).#shared.options.leaders.view,
+        shardOf: ({ host }) => this.#family.get(host as Pools)?.shard,
+        pools: (database) =>
+          [...this.#family.keys()].flatMap((pools) =>
+            [...pools.#all].flatMap(([name, pool]) =>
+              guideOf(name, pool, this.imports) === database ? [pool] : [],
+            ),
+          ),
+        oldCluster: (sidecars, changed) => new OldCluster(shared, sidecars, changed),
+        sessions: () => [...this.#family.values()].flatMap((each) => [...each.clients().values()]),
+        watchPool: (database) => this.#own(`${ownPrefix}\0${database}`, meetingDatabase, undefined),
+      });
     this.#nextServer = (options.workerId << numberBits) + 1;
   }
 
@@ -306,7 +315,9 @@ export class Pools implements PoolHost {
       }
     }
     this.#drain(this.#shared.options.leaders.view);
-    this.imports.sweep(this.nowMs());
+    if (this.#home === undefined) {
+      this.imports.sweep(this.nowMs());
+    }
     this.room.sweep();
   }
 
@@ -331,7 +342,11 @@ export class Pools implements PoolHost {
   }
 
   close(reason: string): void {
-    this.imports.close();
+    if (this.#home === undefined) {
+      this.imports.close();
+    } else {
+      this.#family.delete(this);
+    }
     for (const pool of this.#all.values()) {
       pool.close(reason);
     }

@@ -200,9 +200,11 @@ export function poolStartup(
   const { user } = account;
   const foreign = endpoint?.foreign;
   const database = foreign?.database ?? account.database;
-  const key = foreign === undefined ? host.gatewayKey() : undefined;
+  // The old cluster of a major upgrade is ours, too.
+  const isQuorate = foreign?.database === undefined;
+  const key = isQuorate ? host.gatewayKey() : undefined;
   const timed = host.traces ? " -c quorate_trace.commits=on" : "";
-  const probes = foreign === undefined ? " -c quorate_sharding.probes=on" : "";
+  const probes = isQuorate ? " -c quorate_sharding.probes=on" : "";
   const options = `-c quorate.report_settings=on${timed}${probes}${key === undefined ? "" : ` -c quorate.gateway_key=${key}`}`;
   return startup(new Map(Object.entries({ user, database, options })));
 }

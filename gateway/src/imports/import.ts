@@ -16,8 +16,11 @@ import { Watch, type Watcher } from "./watch.ts";
 /** What an import needs of its worker. */
 export type ImportHost = {
   readonly isUpgrade: boolean;
-  view(): View;
-  /** Those of clients, and the one that looks up their logins in a major upgrade. */
+  /** Of the pool's shard in our cluster. */
+  view(pool: Pool): View;
+  /** Undefined: home. */
+  shardOf(pool: Pool): string | undefined;
+  /** Those of clients on all shards, and the one that looks up their logins in a major upgrade. */
   pools(database: string): readonly Pool[];
   sessions(): Iterable<Session>;
   oldCluster(sidecars: NonNullable<OldServer["sidecars"]>, changed: () => void): OldCluster;
@@ -40,7 +43,8 @@ export class Import implements Watcher {
   /** Undefined: the import has ended. */
   #watch: Watch | undefined;
   #old: Endpoint | undefined;
-  #oldCluster: OldCluster | undefined;
+  /** In a major upgrade, by shard. One route leads the pools of all, so they change sides together. */
+  readonly #oldClusters = new Map<string | undefined, OldCluster>();
   #side: "old" | "new" | "unknown" = "unknown";
   #isHeld = false;
 
@@ -64,7 +68,14 @@ export class Import implements Watcher {
 
   close(): void {
     this.#watch?.close();
-    this.#oldCluster?.close();
+    this.#leaveOld();
+  }
+
+  #leaveOld(): void {
+    for (const each of this.#oldClusters.values()) {
+      each.close();
+    }
+    this.#oldClusters.clear();
   }
 
   /** Our followers may be given reads. */
@@ -79,21 +90,27 @@ export class Import implements Watcher {
     if (this.#isHeld && pool.node === undefined) {
       gate.awaitImport();
     }
-    pool.follow(this.#view);
+    pool.follow(this.#viewFor(pool));
     if (opens) {
       gate.awaitImportNoMore();
       pool.serve();
     }
   }
 
-  get #view(): View {
+  #viewFor(pool: Pool): View {
     if (this.#side === "new") {
-      return this.#host.view();
+      return this.#host.view(pool);
     }
     if (this.#side === "unknown" || this.#old === undefined) {
       return nowhere;
     }
-    return this.#oldCluster?.viewAs(this.#old) ?? { ...nowhere, leader: this.#old };
+    const shard = this.#host.shardOf(pool);
+    return (
+      this.#oldClusters.get(shard)?.viewAs(this.#old) ?? {
+        ...nowhere,
+        leader: shard === undefined ? this.#old : undefined,
+      }
+    );
   }
 
   #leadAll(): void {
@@ -130,8 +147,15 @@ export class Import implements Watcher {
     return this.#host.pools(this.database).flatMap(({ servers }) => [...servers]);
   }
 
-  learn({ host, port, database, tls, types, sidecars }: OldServer): void {
-    this.#oldCluster ??= sidecars && this.#host.oldCluster(sidecars, () => this.#leadAll());
+  learn({ host, port, database, tls, types, sidecars, shards = {} }: OldServer): void {
+    for (const [shard, nodes] of [[undefined, sidecars] as const, ...Object.entries(shards)]) {
+      if (nodes !== undefined && !this.#oldClusters.has(shard)) {
+        this.#oldClusters.set(
+          shard,
+          this.#host.oldCluster(nodes, () => this.#leadAll()),
+        );
+      }
+    }
     const context = tls && createSecureContext({ ...(tls.ca && { ca: tls.ca }), minVersion: "TLSv1.2" });
     const foreign = {
       database: sidecars === undefined ? database : undefined,
@@ -162,8 +186,7 @@ export class Import implements Watcher {
 
   ended(): void {
     this.#watch = undefined;
-    this.#oldCluster?.close();
-    this.#oldCluster = undefined;
+    this.#leaveOld();
     this.serve("new");
   }
 

@@ -161,7 +161,9 @@ export class Clients implements SessionHost {
   unload({ fds, clients }: Parcel, shards?: Pick<Shards, "adopt">): boolean[] {
     const cluster = this.shared.config.upgrade?.systemIdentifier;
     const moved = (deserialize(clients) as (MovedClient | MovedWhole)[]).map((each) =>
-      "prepared" in each ? each : arrivingIn(cluster, each),
+      "prepared" in each
+        ? { ...each, identity: each.cluster === cluster ? each.identity : undefined }
+        : arrivingIn(cluster, each),
     );
     return fds.map((fd, at) => this.#adopt(fd, moved[at] as MovedClient | MovedWhole, shards));
   }

@@ -200,6 +200,7 @@ function packUp({ context, spec, told }: Traveller, clients: Clients, peer: stri
     readsOwn: told.readLevel.kind === "session",
     unfinished: shardSessions.unfinished.all,
     kept: client.unread,
+    cluster: clients.shared.config.upgrade?.systemIdentifier,
   };
 }
 

@@ -43,7 +43,8 @@ export async function findParents(
   const turnOf = (shard: ShardName): number =>
     shard === likeliest ? 0 : transactions.current?.memberAt(shard) === undefined ? 2 : 1;
   let left = values;
-  for (const { shard, low } of group.ranges.toSorted(
+  const oneEach = new Map(group.ranges.map((range) => [range.shard, range]));
+  for (const { shard, low } of [...oneEach.values()].toSorted(
     (one, other) => turnOf(one.shard) - turnOf(other.shard),
   )) {
     for (let from = 0; from < left.length; from += maxValuesAtOnce) {

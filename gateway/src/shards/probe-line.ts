@@ -5,6 +5,7 @@
  */
 import type { WireError } from "@quorate/wire/errors.ts";
 import type { Connection } from "../backend/connection.ts";
+import { sameEndpoint } from "../backend/endpoint.ts";
 import type { InternalResult } from "../backend/holder.ts";
 import { OwnWaiter } from "../backend/own-waiter.ts";
 import type { Pool } from "../backend/pool.ts";
@@ -13,9 +14,9 @@ import type { Transport } from "../transport/transport.ts";
 import { failure } from "./messages.ts";
 
 /** In this order, because a probe waits for its quorum. */
-const routines = ["answer_probes", "probe"] as const;
+const routines = ["answer_probes", "probe", "sizes"] as const;
 
-type Routine = (typeof routines)[number];
+export type Routine = (typeof routines)[number];
 
 type Call = {
   readonly routine: Routine;
@@ -102,7 +103,7 @@ export class ProbeLine extends OwnWaiter {
       void (server && this.granted(server));
     } else if (state.kind === "idle") {
       const { server, sinceMs } = state;
-      const isSound = server.phase !== "closed" && server.endpoint.term === pool.endpoint?.term;
+      const isSound = server.phase !== "closed" && sameEndpoint(server.endpoint, pool.endpoint);
       if (isSound && pool.host.nowMs() - sinceMs < longestKeptMs) {
         this.#send(server);
       } else {

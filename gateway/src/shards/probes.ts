@@ -4,8 +4,10 @@
  */
 import { sleep } from "@quorate/common";
 import {
+  type HashSpan,
   type ProbeAnswer,
   readProbeAnswer,
+  readSpan,
   type ShardName,
   textOfFinding,
   verdictOfProbe,
@@ -16,7 +18,7 @@ import type { Context } from "./context.ts";
 import { inOrder } from "./copy.ts";
 import { isVictim } from "./deadlocks.ts";
 import { asFailure, Failure } from "./messages.ts";
-import { callSql } from "./probe-line.ts";
+import { callSql, type Routine } from "./probe-line.ts";
 import type { ShardSession } from "./shard-session.ts";
 
 /** As `Purpose` in extension/src/sharding/unique/unique.h. */
@@ -24,7 +26,7 @@ type Purpose = "written" | "after-all" | "now" | "unwritten" | "built";
 
 type Question = {
   readonly purpose: Purpose;
-  readonly span: { readonly low: number; readonly high: number };
+  readonly span: HashSpan;
   readonly values: string;
   /** It has waited for a while, under this name. */
   readonly waiter: string;
@@ -45,14 +47,23 @@ function memberAt({ transactions }: Context, shard: ShardName): ShardSession | u
 }
 
 async function answerOf(context: Context, shard: ShardName, values: string): Promise<ProbeAnswer> {
-  const member = memberAt(context, shard);
+  return readProbeAnswer(await callAt(context, shard, memberAt(context, shard), "probe", values));
+}
+
+async function callAt(
+  context: Context,
+  shard: ShardName,
+  member: ShardSession | undefined,
+  routine: Routine,
+  values: string,
+): Promise<string> {
   if (member !== undefined) {
-    return readProbeAnswer((await member.ask(callSql("probe", [values]), true))[0]?.[0] ?? "");
+    return (await member.ask(callSql(routine, [values]), true))[0]?.[0] ?? "";
   }
   const { host, limits } = context.pool;
   for (const sinceMs = host.nowMs(); ; await sleep(retryMs)) {
     try {
-      return readProbeAnswer(await context.probeLine(shard).call("probe", values));
+      return await context.probeLine(shard).call(routine, values);
     } catch (error) {
       if (!mayPass(error) || host.nowMs() - sinceMs > limits.waitMs) {
         throw error;
@@ -121,6 +132,26 @@ async function verdictFor(
   );
 }
 
+/**
+ * See extension/src/sharding/executor/sizes.c. A member is asked only if the relation is locked there, perhaps by this
+ * transaction. A shard with version 1.0 of the extension can't answer.
+ */
+async function sizeFor(context: Context, asker: ShardSession, question: string): Promise<string> {
+  const sizeAt = async (shard: ShardName): Promise<string> => {
+    const size = await callAt(context, shard, undefined, "sizes", question);
+    const member = size === "locked" ? memberAt(context, shard) : undefined;
+    return member === undefined || member.isBusy ? size : callAt(context, shard, member, "sizes", question);
+  };
+  const others = inOrder(context.names.map).filter((shard) => shard !== asker.shard);
+  const asked = others.map((shard) =>
+    sizeAt(shard).catch((error: unknown) =>
+      asFailure(error).code === "42883" ? "0" : Promise.reject(error),
+    ),
+  );
+  const sizes = await Promise.all(asked).finally(() => Promise.allSettled(asked));
+  return sizes.includes("locked") ? "locked" : `size ${sizes.reduce((sum, size) => sum + BigInt(size), 0n)}`;
+}
+
 function asVerdict(error: unknown): string {
   const found = asFailure(error);
   return `error ${found.code === "QR010" ? "40001" : found.code} ${found.field("M")?.replace(/[^ -~]/g, "?")}`;
@@ -137,16 +168,19 @@ export async function answerProbe(
   failed: Promise<void>,
 ): Promise<void> {
   const [, purpose, seat, low, high, values = "", ...name] = question.split(" ");
-  const span = { low: Number(low), high: Number(high) };
+  const span = readSpan(low, high);
   let hasFailed = false;
   void failed.then(() => {
     hasFailed = true;
   });
-  const verdict = await verdictFor(
-    context,
-    asker,
-    { purpose: purpose as Purpose, span, values, waiter: name.join(" ") },
-    failed,
+  const verdict = await (purpose === "size"
+    ? sizeFor(context, asker, values)
+    : verdictFor(
+        context,
+        asker,
+        { purpose: purpose as Purpose, span, values, waiter: name.join(" ") },
+        failed,
+      )
   ).catch(asVerdict);
   const deliver = async () => context.probeLine(asker.shard).call("answer_probes", `${seat} ${verdict}`);
   const delivered =

@@ -51,7 +51,7 @@ export class Shards {
   #open({ name, ...own }: ShardOptions): OtherCluster {
     const { options, config, tally } = this.home.shared;
     const shared = new Shared({ ...options, ...own, config }, tally);
-    const pools = new Pools(shared, () => clients, this.home.pools);
+    const pools = new Pools(shared, () => clients, this.home.pools, name);
     const clients: Clients = new Clients(shared, pools);
     const unsubscribe = own.leaders.subscribe((view) => options.transport.turn(() => pools.follow(view)));
     return { name, shared, pools, clients, unsubscribe };

@@ -24,6 +24,8 @@ export type ShardedClusterOptions = {
   readonly backup?: boolean;
   /** How many shards it gets ports for, if some are added later. */
   readonly most?: number;
+  /** Of PostgreSQL. 0: the default one. */
+  readonly major?: number;
 };
 
 const namesUpTo = (count: number): string[] => Array.from({ length: count }, (_, at) => `s${at + 1}`);
@@ -54,11 +56,17 @@ export class ShardedCluster {
   /** An empty directory and free ports; nothing runs yet. */
   static async prepare(
     test: Teardown,
-    { shards = 2, nodes = 1, backup = false, most = shards }: ShardedClusterOptions = {},
+    { shards = 2, nodes = 1, backup = false, most = shards, major = 0 }: ShardedClusterOptions = {},
   ): Promise<ShardedCluster> {
     const dir = mkdtempSync(path.join(tmpdir(), "quorate-"));
     chmodSync(dir, 0o755);
-    const cluster = new ShardedCluster(dir, await freePortRange(most), { shards, nodes, backup, most });
+    const cluster = new ShardedCluster(dir, await freePortRange(most), {
+      shards,
+      nodes,
+      backup,
+      most,
+      major,
+    });
     test.teardown(async () => {
       await tellIfFailed(test, () => cluster.shard("s1").story());
       await cluster.#clean();
@@ -82,9 +90,15 @@ export class ShardedCluster {
   }
 
   up(): Promise<string> {
-    const { shards, nodes, backup } = this.#options;
+    const { shards, nodes, backup, major } = this.#options;
     const size = ["--shards", shards, "--nodes", nodes, "--base-port", this.basePort].map(String);
-    return this.run("up", ...size, "--detach", ...(backup ? [] : ["--no-backup"]));
+    return this.run(
+      "up",
+      ...size,
+      ...(major === 0 ? [] : [`--major=${major}`]),
+      "--detach",
+      ...(backup ? [] : ["--no-backup"]),
+    );
   }
 
   shard(name: string): TestCluster {

@@ -35,7 +35,7 @@ import {
 /** While indexes are made, the old server keeps WAL for us. */
 const catchUpEveryMs = 5_000;
 
-class ImportMover implements Mover {
+export class ImportMover implements Mover {
   #it: Import;
   /** Of the last switch. */
   #hold: Hold | undefined;
@@ -259,37 +259,52 @@ class ImportMover implements Mover {
     await this.#sequences?.stop();
   }
 
-  /** The sessions of the pause are made before it. They end with the turn. */
   async fence(from: Side, options: SwitchOptions, turn: Turn): Promise<Fence> {
+    const sessions = await this.sessionsOfPause(turn);
+    await this.hold(sessions, from, options, turn);
+    await this.#it[from].gate.close(sessions[from], turn, options);
+    return {
+      decide: async () => {
+        await this.handOver(sessions, from, options, turn);
+        await this.record(sessions, otherSide(from), turn);
+      },
+    };
+  }
+
+  /** They are made before it, and end with the turn. */
+  async sessionsOfPause(turn: Turn): Promise<Sessions> {
     const it = this.#it;
     const [there, here] = await Promise.all([
       connect(it.old.server, turn.signal),
       connect(it.new.server, turn.signal),
     ]);
-    const sessions = { old: there, new: here };
     await it.new.gate.inTurn(here, turn); // a late turn must not make anybody wait
+    return { old: there, new: here };
+  }
+
+  /** Gateways wait until a side is opened. */
+  async hold(sessions: Sessions, from: Side, options: SwitchOptions, turn: Turn): Promise<void> {
     this.#hold?.end();
     this.#hold = new Hold();
-    await this.#hold.begin(it, sessions[from], turn, options);
-    await it.new.gate.inTurn(here, turn, closingSql);
-    await it[from].gate.close(sessions[from], turn, options);
-    return { decide: () => this.#decide(sessions, from, options, turn) };
+    await this.#hold.begin(this.#it, sessions[from], turn, options);
+    await this.#it.new.gate.inTurn(sessions.new, turn, closingSql);
   }
 
   /** No rollback undoes setval(). So it comes behind the claim, or a late turn would set back the sequences that serve. */
-  async #decide(sessions: Sessions, from: Side, options: SwitchOptions, turn: Turn): Promise<void> {
+  async handOver(sessions: Sessions, from: Side, options: SwitchOptions, turn: Turn): Promise<void> {
     const it = this.#it;
-    const to = otherSide(from);
     await (options.uncompared === true || checkRefreshes(it, sessions, from));
     await (options.uncompared === true || from === "old" || checkUndrawn(it, sessions.old));
     await checkBehindGate(it, sessions, { from, agreed: this.#agreed }, turn);
     await copyUnlogged(it, sessions, { from, uncompared: options.uncompared === true }, turn);
     await handOverSequences(it, sessions, from, turn);
-    await it.new.gate.inTurn(
-      sessions.new,
-      turn,
-      `${changeRecordSql(it, { serving: { side: to, since: turn.number } })}; ${routeSql(it, to)}`,
-    );
+  }
+
+  /** This commit is the switch. */
+  record(sessions: Sessions, to: Side, turn: Turn): Promise<void> {
+    const it = this.#it;
+    const sql = `${changeRecordSql(it, { serving: { side: to, since: turn.number } })}; ${routeSql(it, to)}`;
+    return it.new.gate.inTurn(sessions.new, turn, sql);
   }
 
   /** Slots are made only after `prepare`, and a cancellation may have dropped our database. */

@@ -15,6 +15,7 @@ import { publish } from "./publication.ts";
 import { createRecordSql, readRecord, runSteps } from "./record.ts";
 import { beginRoute } from "./route.ts";
 import { createSideSql, type Import } from "./sides.ts";
+import { chooseTypeIdsSql, keepTypeIdsSql } from "./type-ids.ts";
 import { readRefreshes } from "./unstreamed.ts";
 
 async function checkAndMakeAccounts(it: Import, session: pg.Client, turn: Turn): Promise<void> {
@@ -45,11 +46,11 @@ async function readSchemaSql(it: Import, here: pg.Client, signal: AbortSignal): 
     } as const;
     const rights = await readBuilderRights(it, session, here);
     const steps = await dump.steps(session);
-    return createRecordSql(
-      it,
-      record,
-      steps.map((step) => ({ ...step, sql: buildSql(it, rights, step.sql) })),
-    );
+    const [first, beforeEach] = it.part
+      ? [await keepTypeIdsSql(it, session), chooseTypeIdsSql(it)]
+      : ["", ""];
+    const built = steps.map((step) => ({ ...step, sql: beforeEach + buildSql(it, rights, step.sql) }));
+    return first + createRecordSql(it, record, built);
   });
 }
 
@@ -83,6 +84,8 @@ export function prepare(it: Import, turn: Turn): Promise<void> {
       await makeSchema(it, there, createSideSql(it, "old"));
     }
     await publish(there, it.schema, (await readRecord(it, here, "tables")).tables, turn);
-    await beginRoute(it, here, there, turn);
+    if (it.part?.isHome !== false) {
+      await beginRoute(it, here, there, turn);
+    }
   });
 }

@@ -65,6 +65,8 @@ export async function beginRoute(it: Import, here: pg.Client, there: pg.Client, 
     tls,
     types,
     sidecars: it.wish.upgradeOf,
+    shards:
+      it.wish.shards && Object.fromEntries(it.wish.shards.slice(1).map(({ name, nodes }) => [name, nodes])),
   } satisfies OldServer);
   const [identifier] = await column(here, "select system_identifier::text from pg_control_system()");
   const sets = [

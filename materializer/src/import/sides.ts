@@ -9,8 +9,10 @@ import { ownPrefix } from "./catalog.ts";
 import { Gate } from "./gate.ts";
 import { oldServer } from "./source.ts";
 
-/** An import knows no shards. */
-export type ImportSurroundings = Omit<Surroundings, "shard">;
+/** An import knows no shards. `part`: it is one of those that upgrade a sharded database together (shards.ts). */
+export type ImportSurroundings = Omit<Surroundings, "shard"> & {
+  readonly part?: { readonly shard: string; readonly isHome: boolean };
+};
 
 export type Import = ImportSurroundings &
   Readonly<Record<Side, { readonly server: Server; readonly gate: Gate }>> & {
@@ -23,7 +25,7 @@ export type Sessions = Readonly<Record<Side, pg.Client>>;
 
 export function importOf(wish: ImportWish, surroundings: ImportSurroundings): Import {
   const schema = `${ownPrefix}${surroundings.id}`;
-  const server = oldServer(wish);
+  const server = oldServer(wish, surroundings.part?.shard);
   const here = wish.address === undefined ? `, as ${wish.database}` : ` at ${wish.address}/${wish.database}`;
   const moved = wish.upgradeOf
     ? "this database has been upgraded, and takes no writes here: connect to a gateway"

@@ -31,7 +31,8 @@ export function wishAt(wish: ImportWish, { host, port }: { host: string; port: n
   return { ...wish, source: { ...wish.source, host, port } };
 }
 
-export function oldServer(wish: ImportWish): Server {
+/** `shard`: whose nodes the wish names. */
+export function oldServer(wish: ImportWish, shard?: string): Server {
   const { host, port, database, sslmode } = wish.source;
   const name = `${host}:${port}/${database}`;
   const triesTls = sslmode !== "disable" && sslmode !== "allow";
@@ -40,7 +41,7 @@ export function oldServer(wish: ImportWish): Server {
       config: loginConfig(wishAt(wish, node), triesTls),
       sidecar: `${node.host}:${node.grpcPort}`,
     }));
-    return formerLeader(`the old cluster's ${database}`, nodes);
+    return formerLeader(`the old ${shard ?? "cluster"}'s ${database}`, nodes, shard);
   }
   let usesTls = sslmode === "prefer" || sslmode === "allow" ? undefined : triesTls;
   return {

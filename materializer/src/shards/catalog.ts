@@ -1,6 +1,8 @@
 /** What home says about a sharded database. */
 import { isShardedSql } from "@quorate/config/sharding-extension.ts";
+import type { KeyType } from "@quorate/sharding/key-hash.ts";
 import type { KeyRange, ShardName } from "@quorate/sharding/map.ts";
+import { keyTypesSql, rangesSql } from "@quorate/sharding/ranges.ts";
 import type pg from "pg";
 import type { TableName } from "../stream/plan.ts";
 import type { Place } from "./move.ts";
@@ -15,8 +17,11 @@ export async function tablesOf(home: pg.Client): Promise<PlacedTable[]> {
 }
 
 export async function rangesOf(home: pg.Client): Promise<KeyRange[]> {
-  const sql = "select low::float8, name as shard from quorate.shards where low is not null order by 1";
-  return (await home.query<KeyRange>(sql)).rows;
+  return (await home.query<KeyRange>(rangesSql)).rows;
+}
+
+export async function keyTypesOf(home: pg.Client): Promise<KeyType[]> {
+  return (await home.query<{ key_type: KeyType }>(keyTypesSql)).rows.map(({ key_type }) => key_type);
 }
 
 /** Home comes first. */

@@ -2,7 +2,7 @@
 import { hashSql, type KeyType } from "@quorate/sharding/key-hash.ts";
 import { hashOfText } from "@quorate/sharding/key-values.ts";
 import type { KeyRange, ShardName } from "@quorate/sharding/map.ts";
-import { type Span, spanOf } from "@quorate/sharding/ranges.ts";
+import { type Span, spansOfShard } from "@quorate/sharding/ranges.ts";
 import { otherSide, type Side } from "@quorate/sharding/workflow.ts";
 import pg from "pg";
 import type { Conversion } from "../stream/conversion.ts";
@@ -58,7 +58,12 @@ export const isPlain = ({ shards }: PlannedMove): boolean => shards[0] === noSha
 export const sides: readonly Side[] = ["old", "new"];
 
 /** `key`: all that leads from a row to its key. `sql`: the condition for its rows. */
-type Part = Span & { readonly key: string; readonly type: KeyType; readonly sql: string };
+type Part = {
+  readonly spans: readonly Span[];
+  readonly key: string;
+  readonly type: KeyType;
+  readonly sql: string;
+};
 
 /** The rows of a table that one shard has. */
 type Share = "none" | "all" | Part;
@@ -68,6 +73,13 @@ const followsOf = (place: Place): Follows | undefined => ("follows" in place ? p
 const parentIn = ({ tables }: Move, follows: Follows | undefined): MovedTable | undefined =>
   follows && tables.find(({ schema, name }) => schema === follows.schema && name === follows.table);
 
+function withinSql(hash: string, spans: readonly Span[]): string {
+  const [first, second] = spans as [Span, Span?];
+  return second === undefined
+    ? `${hash} between ${first.low} and ${first.high - 1}`
+    : `${hash} <@ '{${spans.map(({ low, high }) => `[${low},${high})`)}}'::pg_catalog.int8multirange`;
+}
+
 function shareOf(move: Move, table: MovedTable, side: Side, shard: ShardName): Share {
   const place = table[side];
   if (!table.isLeaf) {
@@ -76,14 +88,17 @@ function shareOf(move: Move, table: MovedTable, side: Side, shard: ShardName): S
   if (place.kind !== "sharded") {
     return place.kind === "reference" || place.shard === shard || shard === noShard ? "all" : "none";
   }
-  const span = spanOf(move.ranges[side], shard);
-  if (span === undefined) {
+  const spans = spansOfShard(move.ranges[side], shard);
+  if (spans.length === 0) {
     return "none";
   }
-  const own = { type: place.type, low: span.low, high: span.high };
+  const own = { type: place.type, spans };
   if ("key" in place) {
-    const sql = `${hashSql(place.type, pg.escapeIdentifier(place.key))} between ${own.low} and ${own.high - 1}`;
-    return { ...own, key: place.key, sql };
+    return {
+      ...own,
+      key: place.key,
+      sql: withinSql(hashSql(place.type, pg.escapeIdentifier(place.key)), spans),
+    };
   }
   const { column, schema, table: name, references } = place.follows;
   const parent = parentIn(move, place.follows);
@@ -114,7 +129,7 @@ function filterOf(share: Part): RowFilter {
     if (hash === undefined) {
       throw new Error(`"${value}" is no key of the type ${share.type}`);
     }
-    return share.low <= hash && hash < share.high;
+    return share.spans.some(({ low, high }) => low <= hash && hash < high);
   };
   return { column: share.key, sql: conditionOf(share), has };
 }
@@ -122,7 +137,8 @@ function filterOf(share: Part): RowFilter {
 const mayOverlap = (one: Share, other: Share): boolean =>
   typeof one === "string" || typeof other === "string"
     ? one !== "none" && other !== "none"
-    : one.key !== other.key || (one.low < other.high && other.low < one.high);
+    : one.key !== other.key ||
+      one.spans.some(({ low, high }) => other.spans.some((each) => low < each.high && each.low < high));
 
 /**
  * The table that has that side's rows while the other side serves. Undefined: the shard has the same rows on both sides.

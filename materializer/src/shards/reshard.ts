@@ -3,7 +3,7 @@ import { chooseRanges, soleShard } from "@quorate/sharding/ranges.ts";
 import { z } from "zod";
 import { materializerErrors } from "../error-codes.ts";
 import type { Mover, Surroundings } from "../mover.ts";
-import { rangesOf, shardsOf, tablesOf } from "./catalog.ts";
+import { keyTypesOf, rangesOf, shardsOf, tablesOf } from "./catalog.ts";
 import { shardMover } from "./mover.ts";
 
 const names = z.array(z.string());
@@ -17,6 +17,13 @@ const wishSchema = z.strictObject({
     z.strictObject({ action: z.literal("split"), shard: z.string(), into: names, despite }),
     z.strictObject({ action: z.literal("merge"), shards: names, into: z.string(), despite }),
     z.strictObject({ action: z.literal("balance"), into: names.optional(), despite }),
+    z.strictObject({
+      action: z.literal("isolate"),
+      key: z.string(),
+      keyType: z.string().optional(),
+      into: z.string(),
+      despite,
+    }),
   ]),
 });
 
@@ -24,7 +31,7 @@ export function reshardMover(wish: unknown, surroundings: Surroundings): Mover {
   const { database, change } = wishSchema.parse(wish);
   return shardMover(surroundings, database, async (home) => {
     const before = await rangesOf(home);
-    const chosen = chooseRanges(before, await shardsOf(home), change);
+    const chosen = chooseRanges(before, await shardsOf(home), change, await keyTypesOf(home));
     if ("problem" in chosen) {
       throw materializerErrors.error("move_refused", `${chosen.problem}. Cancel this workflow first.`);
     }

@@ -57,6 +57,18 @@ async function checkFollowing(session: pg.Client, table: MovedTable, shard: Shar
   }
 }
 
+/** Version 1.0 of the extension gives a shard only one range. */
+async function checkRanges(session: pg.Client, { ranges }: PlannedMove, shard: ShardName): Promise<void> {
+  const hasSeveral = new Set(ranges.new.map((each) => each.shard)).size < ranges.new.length;
+  const sql = "select from quorate.shard s where not to_jsonb(s) ? 'more'";
+  if (hasSeveral && (await session.query(sql)).rowCount === 1) {
+    throw materializerErrors.error(
+      "move_refused",
+      `shard ${shard} knows no isolated keys. Cancel this workflow, and upgrade that shard first.`,
+    );
+  }
+}
+
 /** In a transaction of `beginSql`. It does nothing if that has been done. */
 export async function makeShadows(
   session: pg.Client,
@@ -72,6 +84,7 @@ export async function makeShadows(
   if (rowCount === 0) {
     return;
   }
+  await checkRanges(session, move, shard);
   const sourcesOf = (from: Side) =>
     new Set(lanesOf(move, from, shard).flatMap(({ tables }) => tables.map(({ source }) => sqlName(source))));
   const sources = { old: sourcesOf("old"), new: sourcesOf("new") };

@@ -147,8 +147,8 @@ function whyNotAfter(spec: ClusterSpec, before: Roster): string | undefined {
   if (major < before.major) {
     return `postgres.major: the data is of PostgreSQL ${before.major}`;
   }
-  return major > before.major && (spec.backup === undefined || spec.shards !== undefined)
-    ? "postgres.major: an upgrade needs backups, and works only without shards"
+  return major > before.major && spec.backup === undefined
+    ? "postgres.major: an upgrade needs backups"
     : undefined;
 }
 

@@ -68,8 +68,6 @@ function* ofShard(facts: Facts, shard: Shard): Steps {
   yield* seating(facts, shard, leader);
 }
 
-const shardLimits = "With shards there is no major upgrade";
-
 /** For its first other shard, home's pods need the list of shards, and its Postgres needs prepared transactions. */
 function isHomeReady(facts: Facts): boolean {
   const [home, ...others] = facts.roster.shards.filter(({ stage }) => stage === "joined");
@@ -93,11 +91,10 @@ function* shardCount(facts: Facts, shards: readonly Shard[]): Steps {
     const restored = home === undefined ? restoredNumbers(spec).find((each) => each > lastShard) : undefined;
     const number = restored ?? lastShard + 1;
     const name = home ?? `s${number}`;
-    const isFirst = shards.length === 1 && facts.roster.isOpen;
     const shard: Shard = { name, stage: "founding", lastNumber: 0, nodes: [] };
     yield {
       reason: "Founding",
-      text: `Making ${name}${isFirst ? `. ${shardLimits}` : ""}`,
+      text: `Making ${name}`,
       note: (roster) => ({ ...roster, lastShard: number, shards: [...roster.shards, shard] }),
     };
   } else if (shards.length > (spec.shards ?? 1)) {

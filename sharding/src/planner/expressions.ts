@@ -20,7 +20,7 @@ const homeOnly =
 const usesObjectIds =
   /^(pg_backend_pid|pg_get_.*|pg_.*_is_visible|pg_(identify|describe)_object.*|has_.*_privilege|pg_has_role|.*_description|(to_)?reg(class|proc|procedure|namespace|role|oper|operator|collation))$/;
 
-/** Home answers for them, as it does for the views of statistics. */
+/** Home answers for them, as it does for the views of statistics. It asks the other shards for sizes. */
 const describesServer =
   /^pg_((total_)?relation_size|(table|indexes|database|tablespace)_size|relation_file(node|path)|stat_get_.*)$/;
 

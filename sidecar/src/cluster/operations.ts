@@ -288,10 +288,10 @@ async function putAside({ config, node }: OperationParts): Promise<void> {
 const underWay = ({ plan: { major } }: TwinState): string =>
   `an upgrade is under way. "quorate cluster upgrade --major ${major}" says which side serves, and --twin lets a command go to the new cluster`;
 
-/** Also if it is the only one: its databases know it by its system identifier, which a major upgrade changes. */
-function checkNoShard({ shards }: OperationParts): void {
-  if (shards.isShard) {
-    throw refuse("a cluster with shards can't change its major version yet. Nothing was changed");
+/** Also if it is the only one: the twin's databases must get their maps. */
+function checkPlansShards({ shards }: OperationParts, { plan }: Pick<TwinState, "plan">): void {
+  if (shards.isShard && plan.shards === undefined) {
+    throw refuse("this command can't upgrade a cluster with shards: use that of this node's release");
   }
 }
 
@@ -397,7 +397,6 @@ function allHandlers(parts: OperationParts): Omit<OperationHandlers, "provisions
 
     ...parts.inPlace.handlers,
     async inPlaceCheck(request, signal) {
-      checkNoShard(parts);
       checkRewritable(file, config.node.id);
       return parts.inPlace.handlers.inPlaceCheck(request, signal);
     },
@@ -414,7 +413,7 @@ function allHandlers(parts: OperationParts): Omit<OperationHandlers, "provisions
 
     twin: async () => ({ state: twin.state ?? null, gateways: parts.gateways() }),
     async beginTwin(request) {
-      checkNoShard(parts);
+      checkPlansShards(parts, request);
       checkRewritable(file, config.node.id);
       return twin.begin(request).then(done);
     },

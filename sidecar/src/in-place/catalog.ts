@@ -2,18 +2,22 @@
 
 import { type LocalServer, localQuery, ownSession } from "@quorate/backup/local-sql.ts";
 import { computedIndexesSql } from "@quorate/config/locale.ts";
+import { dropMapSql, loadMapSql, mapObstaclesSql, saveMapSql } from "@quorate/config/shard-map-copy.ts";
+import { isShardedSql } from "@quorate/config/sharding-extension.ts";
 import { unfinishedWorkflowsSql } from "@quorate/config/workflow-records.ts";
 
 export const longTimeoutMs = 24 * 3_600_000;
 
-const ofClusterSql = `
+/** `isRunning`: distributed transactions come and go, and the drain waits for them. */
+const ofClusterSql = (isRunning: boolean): string => `
   select format('The tablespace %I is outside the data directory. Move its contents to pg_default, and drop it.', spcname) as text
   from pg_tablespace where spcname not in ('pg_default', 'pg_global')
   union all
   select format('The logical slot %s would be lost. Let its consumer catch up, and drop it.', slot_name)
   from pg_replication_slots where slot_type = 'logical' and not temporary
   union all
-  select format('The transaction %L is prepared. Commit it, or roll it back.', gid) from pg_prepared_xacts`;
+  select format('The transaction %L is prepared. Commit it, or roll it back.', gid) from pg_prepared_xacts
+  where not (${isRunning} and gid like 'quorate:%' and prepared > now() - interval '10 s')`;
 
 const workflowsSql = unfinishedWorkflowsSql(
   "format('The workflow %s is not finished. Complete it, or cancel it.', name) as text",
@@ -96,23 +100,74 @@ async function ask(server: LocalServer, sql: string, database = "postgres"): Pro
   return rows.map(({ text }) => String(text));
 }
 
+const openSql =
+  "select datname as text from pg_database where datallowconn and datconnlimit <> -2 order by 1";
+
 async function askEach(server: LocalServer, sql: string): Promise<string[]> {
-  const open = "select datname as text from pg_database where datallowconn and datconnlimit <> -2";
   const texts: string[] = [];
-  for (const database of await ask(server, open)) {
+  for (const database of await ask(server, openSql)) {
     texts.push(...(await ask(server, sql, database)));
   }
   return texts;
 }
 
-export async function obstaclesIn(server: LocalServer, keepsVersions: boolean): Promise<string[]> {
+export function shardedIn(server: LocalServer): Promise<string[]> {
+  return askEach(server, `select current_database() as text where exists (${isShardedSql})`);
+}
+
+export type Situation = {
+  readonly keepsVersions: boolean;
+  readonly isRunning: boolean;
+  /** Those that take part. */
+  readonly shards: readonly string[];
+};
+
+export async function obstaclesIn(
+  server: LocalServer,
+  { keepsVersions, isRunning, shards }: Situation,
+): Promise<string[]> {
   const workflows = await ask(server, "select from pg_extension where extname = 'quorate_workflows'");
+  const ofMaps: string[] = [];
+  for (const database of await shardedIn(server)) {
+    ofMaps.push(...(await ask(server, mapObstaclesSql(shards), database)));
+  }
   return [
     ...(workflows.length > 0 ? await ask(server, workflowsSql) : []),
-    ...(await ask(server, ofClusterSql)),
+    ...(await ask(server, ofClusterSql(isRunning))),
     ...(await askEach(server, ofDatabaseSql)),
     ...(keepsVersions ? [] : await askEach(server, stampedSql)),
+    ...ofMaps,
   ];
+}
+
+/** By database. */
+export type Maps = ReadonlyMap<string, string>;
+
+/** Only ever in a copy, which has no shard afterwards. */
+export async function takeMaps(copy: LocalServer): Promise<Maps> {
+  const maps = new Map<string, string>();
+  for (const database of await shardedIn(copy)) {
+    maps.set(database, (await ask(copy, saveMapSql, database)).join());
+    await ask(copy, dropMapSql, database);
+  }
+  return maps;
+}
+
+/** Returns the digest of each database's definitions. */
+export async function putMaps(
+  upgraded: LocalServer,
+  maps: Maps,
+  identifiers: Readonly<Record<string, string>>,
+): Promise<Record<string, string>> {
+  const digests: [string, string][] = [];
+  for (const [database, saved] of maps) {
+    await ask(upgraded, loadMapSql(saved, identifiers), database);
+    digests.push([
+      database,
+      (await ask(upgraded, "select quorate.definitions_digest() as text", database)).join(),
+    ]);
+  }
+  return Object.fromEntries(digests);
 }
 
 export async function hasComputedIndexes(server: LocalServer): Promise<boolean> {

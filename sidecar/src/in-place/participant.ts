@@ -4,13 +4,15 @@ import { majorOfNode } from "@quorate/config/majors.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { term } from "@quorate/consensus";
+import { useClientAccess } from "@quorate/proto";
 import type { InPlacePhase, InPlacePlan, InPlaceStep, inPlaceOperations } from "@quorate/proto/in-place.ts";
 import { manage, type OperationHandlers } from "@quorate/proto/management.ts";
 import { refuse } from "../cluster/record-keeper.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
+import { Drain } from "./drain.ts";
 import { makeWork, removeWork, type Stored, store, upgradePaths } from "./files.ts";
 import { limitLingering, mustBeArchived } from "./last-wal.ts";
-import { holds, ownStep, whatHasChanged } from "./rules.ts";
+import { decides, holds, ownStep, whatHasChanged } from "./rules.ts";
 import { pack, unpack } from "./transfer.ts";
 import { Workshop } from "./workshop.ts";
 
@@ -36,6 +38,8 @@ class Attempt {
   #progress: "running" | "stopped" | "hasData" | "restarting" = "running";
   #heardAtMs = performance.now();
   #last: Promise<unknown> = Promise.resolve();
+  #digests: Record<string, string> = {};
+  readonly #drain = new Drain();
   readonly #abort = new AbortController();
   readonly #readers = new Map<string, ReturnType<typeof pack>>();
 
@@ -50,6 +54,15 @@ class Attempt {
 
   get #isSource(): boolean {
     return this.#stored.source.id === this.#parts.config.node.id;
+  }
+
+  get #decides(): boolean {
+    const { cluster, node } = this.#parts.config;
+    return decides(this.#stored, cluster, node.id);
+  }
+
+  get digests(): Record<string, string> {
+    return this.#digests;
   }
 
   /** For the command. */
@@ -86,7 +99,8 @@ class Attempt {
       this.#abort.abort(refuse(`${this.#parts.config.node.id} has given the upgrade up`));
     }
     const actions = {
-      stop: () => this.#stop(),
+      drain: () => this.#drainShard(),
+      stop: () => this.#stop().finally(() => this.#drain.end()),
       makeData: () => this.#makeData(),
       ready: () => this.#vote("ready"),
       decide: () => this.#vote("decided"),
@@ -102,6 +116,16 @@ class Attempt {
     });
     this.#last = done.catch(() => undefined);
     return done;
+  }
+
+  #drainShard(): Promise<void> {
+    const { dir, ports } = this.#parts.config;
+    this.#need(this.#isSource && this.#progress === "running", "end its transactions");
+    return this.#drain.run(
+      { socketDirectory: nodePaths(dir).run, port: ports.postgres },
+      drainMs,
+      this.#abort.signal,
+    );
   }
 
   async #stop(): Promise<void> {
@@ -133,25 +157,27 @@ class Attempt {
 
   async #makeData(): Promise<void> {
     const { config, node, owner } = this.#parts;
-    const { id, binDir, source } = this.#stored;
+    const { id, binDir, source, shards } = this.#stored;
     const { signal } = this.#abort;
     this.#need(this.#progress === "stopped", "make its new data");
     await makeWork(config.dir, owner);
     const workshop = new Workshop(node.config, binDir, owner, signal);
     const next = () => manage(source.address, "inPlaceRead", { id, reader: config.node.id });
-    await (this.#isSource
-      ? workshop.upgrade()
-      : unpack(upgradePaths(config.dir).upgraded, owner, signal, next));
+    if (this.#isSource) {
+      this.#digests = await workshop.upgrade(shards?.identifiers);
+    } else {
+      await unpack(upgradePaths(config.dir).upgraded, owner, signal, next);
+    }
     await workshop.finish();
     this.#progress = "hasData";
   }
 
-  /** The source's vote is the last one, and is the decision. */
+  /** The vote of the source, with shards of home's, is the last one, and is the decision. */
   async #vote(phase: "ready" | "decided"): Promise<void> {
     this.#abort.signal.throwIfAborted();
-    this.#need(this.#progress === "hasData" && this.#isSource === (phase === "decided"), "agree");
+    this.#need(this.#progress === "hasData" && this.#decides === (phase === "decided"), "agree");
     mustBeUnchanged(this.#stored, this.#parts.node);
-    if (this.#isSource && (await this.#askPeers()).some((each) => each !== "ready")) {
+    if (this.#decides && (await this.#askPeers()).some((each) => each !== "ready")) {
       throw refuse("not every node says that it is ready");
     }
     await this.#enter(phase).catch((error: unknown) => {
@@ -169,6 +195,7 @@ class Attempt {
   /** The new data goes first, because it may have filled the disk. */
   async #giveUp(): Promise<void> {
     const { config, node } = this.#parts;
+    this.#drain.end();
     await removeWork(config.dir);
     await this.#enter("givenUp");
     if (!node.memory.current.operatorStopped) {
@@ -182,9 +209,15 @@ class Attempt {
   }
 
   #askPeers(): Promise<(InPlacePhase | null)[]> {
-    const { id, peers } = this.#stored;
+    const { id, peers, shards } = this.#stored;
+    const ofOthers = Object.entries(shards?.peers ?? {}).flatMap(([cluster, addresses]) => {
+      useClientAccess({ ...this.#parts.config, cluster }, addresses);
+      return addresses;
+    });
     return Promise.all(
-      peers.map((peer) => manage(peer, "inPlacePhase", { id }, askTimeoutMs).catch(() => null)),
+      [...peers, ...ofOthers].map((peer) =>
+        manage(peer, "inPlacePhase", { id }, askTimeoutMs).catch(() => null),
+      ),
     );
   }
 
@@ -238,7 +271,8 @@ export class Participant {
     if (stored === undefined || !holds(stored.phase)) {
       return undefined;
     }
-    const waits = stored.phase === "ready" ? `, and waits for the decision of ${stored.source.id}` : "";
+    const decider = stored.shards === undefined ? stored.source.id : `the leader of ${stored.shards.home}`;
+    const waits = stored.phase === "ready" ? `, and waits for the decision of ${decider}` : "";
     return `it is being upgraded to PostgreSQL ${stored.major}${waits} (docs/upgrade-in-place.md)`;
   }
 
@@ -246,17 +280,18 @@ export class Participant {
     const { config, node, owner } = this.#parts;
     return {
       inPlaceState: async () => ({ isUnderWay: this.hold !== undefined, major: majorOfNode(config.dir) }),
-      inPlaceCheck: ({ binDir }, signal) =>
+      inPlaceCheck: ({ binDir, shards = [] }, signal) =>
         this.#alone(() =>
           new Workshop(node.config, binDir, owner, signal)
-            .check(node.status().state === "leader")
+            .check(node.status().state === "leader", shards)
             .finally(() => removeWork(config.dir)),
         ),
       inPlaceHold: (plan) => this.#alone(() => this.#begin(plan)).then(() => ({})),
-      inPlaceStep: async ({ id, step }) =>
-        this.#named(id)
-          .step(step)
-          .then(() => ({})),
+      inPlaceStep: async ({ id, step }) => {
+        const attempt = this.#named(id);
+        await attempt.step(step);
+        return step === "makeData" ? { digests: attempt.digests } : {};
+      },
       inPlacePhase: async ({ id }) => (this.#attempt?.stored.id === id ? this.#attempt.stored.phase : null),
       inPlaceRead: async ({ id, reader }) => this.#named(id).read(reader),
     };

@@ -42,3 +42,30 @@ export function whatHasChanged(
     ? `the rules are changing on ${node}`
     : undefined;
 }
+
+/** The lines of a report of pg_upgrade. A database that has only the columns of its map is left out. */
+export function withoutOwnColumns(report: string): string[] {
+  const isHead = (line = "In database: "): boolean => line.startsWith("In database: ");
+  return report
+    .trim()
+    .split("\n")
+    .filter((line) => !/^ *quorate\.(functions\.function|schemas\.schema)$/.test(line))
+    .filter((line, at, lines) => !isHead(line) || !isHead(lines[at + 1]));
+}
+
+/** `said`: by pg_upgrade, followed by each report's name and those lines. */
+export function isAboutOwnColumns(said: string): boolean {
+  const lines = said.split("\n");
+  return (
+    lines.slice(lines.findIndex((line) => /^\w+\.(txt|log):$/.test(line))).join() === "tables_using_reg.txt:"
+  );
+}
+
+export const isAboutPrepared = (said: string): boolean => said.includes("contains prepared transactions");
+
+/** The one node whose vote is the decision. */
+export const decides = (
+  { source, shards }: Pick<InPlacePlan, "source" | "shards">,
+  shard: string,
+  node: string,
+): boolean => source.id === node && (shards === undefined || shards.home === shard);

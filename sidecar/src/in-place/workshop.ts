@@ -4,10 +4,10 @@
  */
 import { once } from "node:events";
 import { existsSync, globSync, lstatSync, readdirSync, readFileSync, statSync } from "node:fs";
-import { rm } from "node:fs/promises";
+import { readFile, rm, writeFile } from "node:fs/promises";
 import { basename, join } from "node:path";
 import { modestMemory } from "@quorate/backup/archive-replay.ts";
-import { limitsIn } from "@quorate/backup/control-file.ts";
+import { limitsIn, withSystemIdentifier } from "@quorate/backup/control-file.ts";
 import { type LocalServer, ownSession } from "@quorate/backup/local-sql.ts";
 import {
   lackOfRoom,
@@ -32,14 +32,20 @@ import {
   longTimeoutMs,
   obstaclesIn,
   prepareCatalogs,
+  putMaps,
   rebuildComputedIndexes,
+  shardedIn,
+  takeMaps,
 } from "./catalog.ts";
 import { makeWork, upgradePaths } from "./files.ts";
+import { isAboutOwnColumns, isAboutPrepared, withoutOwnColumns } from "./rules.ts";
 
 /** It only names a socket, whose path must be short. */
 const port = 1;
 /** For the new catalogs and their WAL. */
 const spareBytes = 256 * 2 ** 20;
+/** On a busy shard, pg_upgrade --check often meets a distributed transaction that is just committing. */
+const mostChecks = 5;
 
 /** These servers belong to no quorum, can't be reached, and do nothing by themselves. */
 const apart = {
@@ -78,8 +84,8 @@ export class Workshop {
     this.#paths = { ...nodePaths(config.dir), ...upgradePaths(config.dir) };
   }
 
-  /** While Postgres runs. Returns what blocks the upgrade. */
-  async check(leads: boolean): Promise<string[]> {
+  /** While Postgres runs. Returns what blocks the upgrade. `shards`: those that take part. */
+  async check(leads: boolean, shards: readonly string[]): Promise<string[]> {
     const { data, root, run: socketDirectory } = this.#paths;
     const { id } = this.#config.node;
     await makeWork(root, this.#owner);
@@ -92,16 +98,37 @@ export class Workshop {
     const note = (error: unknown) => found.push(messageOf(error));
     await this.#readSettings(data, "port").catch(note);
     const running = { socketDirectory, port: this.#config.ports.postgres };
-    found.push(...(leads ? await obstaclesIn(running, await this.#keepsColumnVersions()) : []));
+    if (leads) {
+      const keepsVersions = await this.#keepsColumnVersions();
+      found.push(...(await obstaclesIn(running, { keepsVersions, isRunning: true, shards })));
+    }
     if (leads && found.length === 0) {
       await this.#initdb(await this.#controlData());
-      await this.#pgUpgrade(data, ["--check", `--old-port=${running.port}`]).catch(note);
+      await this.#checkWithPgUpgrade(running).catch(note);
     }
     return found;
   }
 
-  /** On the source, after its Postgres has stopped. */
-  async upgrade(): Promise<void> {
+  /** The copy that is upgraded has neither a map nor a distributed transaction. */
+  async #checkWithPgUpgrade(running: LocalServer): Promise<void> {
+    const isShard = (await shardedIn(running)).length > 0;
+    for (let checks = 1; checks <= mostChecks; checks++) {
+      try {
+        return await this.#pgUpgrade(this.#paths.data, ["--check", `--old-port=${running.port}`]);
+      } catch (error) {
+        if (isShard && isAboutOwnColumns(messageOf(error))) {
+          return;
+        }
+        if (!isShard || !isAboutPrepared(messageOf(error))) {
+          throw error;
+        }
+        await rm(join(this.#paths.upgraded, "pg_upgrade_output.d"), { recursive: true, force: true });
+      }
+    }
+  }
+
+  /** On the source, after its Postgres has stopped. `identifiers`: the new one of each shard. Returns as putMaps(). */
+  async upgrade(identifiers: Readonly<Record<string, string>> = {}): Promise<Record<string, string>> {
     const { data, oldCopy, upgraded } = this.#paths;
     const control = await this.#controlData();
     // I2: only a leader ends like this, and only after the quorum has confirmed its last checkpoint.
@@ -114,22 +141,34 @@ export class Workshop {
     }
     await this.#copyOld(control);
     const keepsVersions = await this.#keepsColumnVersions();
-    const mustRebuild = await this.#withServer(this.#config.postgres.binDir, oldCopy, async (copy) => {
-      const obstacles = await obstaclesIn(copy, keepsVersions);
-      if (obstacles.length > 0) {
-        throw refuse(obstacles.join("\n"));
-      }
-      await prepareCatalogs(copy, keepsVersions);
-      return hasComputedIndexes(copy);
-    });
-    await this.#initdb(control);
+    const { maps, mustRebuild } = await this.#withServer(
+      this.#config.postgres.binDir,
+      oldCopy,
+      async (copy) => {
+        const obstacles = await obstaclesIn(copy, {
+          keepsVersions,
+          isRunning: false,
+          shards: Object.keys(identifiers),
+        });
+        if (obstacles.length > 0) {
+          throw refuse(obstacles.join("\n"));
+        }
+        const taken = await takeMaps(copy);
+        await prepareCatalogs(copy, keepsVersions);
+        return { maps: taken, mustRebuild: await hasComputedIndexes(copy) };
+      },
+    );
+    await this.#initdb(control, identifiers[this.#config.cluster]);
     await this.#pgUpgrade(oldCopy, ["--link", "--no-sync", `--old-port=${port}`]);
     await rm(oldCopy, { recursive: true });
-    if (mustRebuild) {
-      await this.#withServer(this.#binDir, upgraded, rebuildComputedIndexes);
-    }
+    const mend = async (server: LocalServer): Promise<Record<string, string>> => {
+      await (mustRebuild && rebuildComputedIndexes(server));
+      return putMaps(server, maps, identifiers);
+    };
+    const digests = mustRebuild || maps.size > 0 ? await this.#withServer(this.#binDir, upgraded, mend) : {};
     await this.#run("cp", ["-a", join(data, "quorate"), upgraded]);
     await this.#write(join(upgraded, upgradedFromFile), field(control, "Database system identifier"));
+    return digests;
   }
 
   /** On every node: the upgraded data gets this node's life and settings, is checked, and becomes durable. */
@@ -197,8 +236,8 @@ export class Workshop {
     await this.#configure(oldCopy, control);
   }
 
-  /** pg_upgrade takes encodings and locales from the old data. */
-  async #initdb(control: string): Promise<void> {
+  /** pg_upgrade takes encodings and locales from the old data. The other shards know `identifier` already. */
+  async #initdb(control: string, identifier?: string): Promise<void> {
     const { upgraded } = this.#paths;
     const args = [
       "--username=postgres",
@@ -209,6 +248,12 @@ export class Workshop {
       "--no-sync",
     ];
     await this.#run(join(this.#binDir, "initdb"), ["-D", upgraded, ...args]);
+    if (identifier !== undefined) {
+      const file = join(upgraded, "global/pg_control");
+      await writeFile(file, withSystemIdentifier(await readFile(file), BigInt(identifier)));
+      // The log carries the identifier, too.
+      await this.#run(join(this.#binDir, "pg_resetwal"), ["-D", upgraded]);
+    }
     const id = resourceManagerIn(this.#paths.data);
     if (id !== undefined) {
       await this.#write(join(upgraded, resourceManagerFile), `${id}\n`);
@@ -246,7 +291,7 @@ export class Workshop {
       .filter((file) => stdout.includes(file))
       .flatMap((file) => [
         `${basename(file)}:`,
-        ...readFileSync(join(upgraded, file), "utf8").trim().split("\n").slice(-30),
+        ...withoutOwnColumns(readFileSync(join(upgraded, file), "utf8")).slice(-30),
       ]);
     const said = `${stdout}${stderr}`.split("\n");
     const lines = [...said.slice(said.findLastIndex((line) => line.endsWith(" ok")) + 1), ...details];

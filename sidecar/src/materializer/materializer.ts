@@ -164,6 +164,9 @@ export class Materializer {
   async #isLacking({ cluster, slot, sidecars }: SlotQuestion): Promise<boolean> {
     const ask = (address: string) =>
       manage(address, "lacksSlot", { name: slot }, askTimeoutMs).catch(() => false);
+    if (sidecars !== undefined && cluster !== "") {
+      useClientAccess({ ...loadSidecarConfig(this.#options.file), cluster }, sidecars);
+    }
     const addresses = sidecars ?? this.#sidecarsOf(cluster) ?? this.#options.peers();
     return (await Promise.all(addresses.map(ask))).includes(true);
   }

@@ -149,7 +149,11 @@ export class Pooler {
     }
     const isInFront = plan !== undefined && stage !== undefined && "systemIdentifier" in stage;
     this.#upgrade = isInFront
-      ? { portOffset: plan.portOffset, systemIdentifier: stage.systemIdentifier }
+      ? {
+          portOffset: plan.portOffset,
+          systemIdentifier: stage.systemIdentifier,
+          ...(stage.shards && { shards: stage.shards }),
+        }
       : undefined;
     const recorded = isInFront ? plan.record.nodes : this.#options.recorded();
     if (ruleset !== undefined || recorded.length > 0) {

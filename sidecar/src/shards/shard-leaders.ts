@@ -11,6 +11,7 @@ import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { Point } from "@quorate/config/restore-points.ts";
 import { sidecarAddress } from "@quorate/config/shard-list.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { nodeDirOf } from "@quorate/config/twin.ts";
 import type { ShardReply } from "@quorate/proto/shards.ts";
 import { Tunnels } from "@quorate/proto/tunnels.ts";
 import { isUnknownCall, type Shards } from "./other-shards.ts";
@@ -109,7 +110,7 @@ export class ShardLeaders implements PointShards {
   /** The certificate is renewed while this process runs. */
   #presentTunnels(): Tunnels {
     const { dir } = this.#config;
-    const pem = path.join(dir, machineFiles.operator);
+    const pem = path.join(nodeDirOf(this.#config), machineFiles.operator);
     const operator = readTlsFiles({ ca: pem, cert: pem, key: pem });
     const cert = String(operator.cert);
     if (this.#tunnels?.cert !== cert) {

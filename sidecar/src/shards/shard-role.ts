@@ -52,7 +52,9 @@ export class ShardRole {
     const { keeper } = this.#options;
     this.#service = new ShardService({ ...this.#options, topology: () => keeper.record.topology });
     this.#service.noticed();
-    this.#topology = this.#list.isRecord ? new TopologyKeeper(this.#options) : undefined;
+    // The record of a twin still has the addresses of the old shards.
+    const keepsTopology = this.#list.isRecord && this.#options.config.isTwin !== true;
+    this.#topology = keepsTopology ? new TopologyKeeper(this.#options) : undefined;
     this.#topology?.start();
   }
 

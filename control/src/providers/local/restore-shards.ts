@@ -26,7 +26,7 @@ import { choosePoint, describeGoal, type Goal, queryFor } from "../../shards/poi
 import { makePoint } from "../../shards/points.ts";
 import { checkRequest, pointOf, showPoint, targetOnMachines, tellMachines } from "../../shards/restore.ts";
 import { backupsInSecret, originOfShard, readShardsSecret, type ShardsSecret } from "../../shards/secret.ts";
-import { pgbackrestProgram, postgresPrograms } from "../../upgrades/installation.ts";
+import { pgbackrestProgram, postgresPrograms, programsForBackup } from "../../upgrades/installation.ts";
 import { backupConfigOf, withBackupSource } from "./backups.ts";
 import { openCluster, paths, shardsOf, writeJson } from "./files.ts";
 import { basePortOf, planCluster, sidecarConfigFor } from "./plan.ts";
@@ -53,12 +53,23 @@ async function restoreAll(original: Original, point: Goal, request: RestoreReque
   const { model, settings, pgbackrest } = original;
   const names = Object.keys(point.backups);
   const size = sizeOf(model, names);
-  const dir = await checkInto(request, planShards(size, model.binDir));
+  const [home = ""] = names;
+  // The point may be from before a major upgrade.
+  let { binDir } = model;
+  await original.withSource(home, async ({ pgbackrest }) => {
+    const { plan } = await lookForRestore(
+      pgbackrest,
+      { kind: "name", name: point.name },
+      point.backups[home],
+    );
+    binDir = await programsForBackup(binDir, plan.backup.major);
+  });
+  const dir = await checkInto(request, planShards(size, binDir));
   const cuts = await searchCuts(point, original.withSource);
   const nowMs = Date.now();
   const identifiers = new Map(names.map((name, at) => [name, String(newSystemIdentifier(nowMs, at))]));
   await fillDirectory(dir, async () => {
-    const copies = shardsOf(writeShards({ ...size, dir, settings }, model.binDir, localBackup(pgbackrest)));
+    const copies = shardsOf(writeShards({ ...size, dir, settings }, binDir, localBackup(pgbackrest)));
     for (const [at, copy] of copies.entries()) {
       betweenSteps();
       const {

@@ -2,13 +2,14 @@
 import { randomBytes } from "node:crypto";
 import type { TwinPlan } from "@quorate/config/twin.ts";
 import { manage } from "@quorate/proto/management.ts";
-import { findNode, type Shard } from "../../deployment/deployment.ts";
+import { type Deployment, findNode, type Shard } from "../../deployment/deployment.ts";
 import {
   askLeader as askSidecar,
   grpcAddress,
   leaderNode,
   takeAwakePicture,
 } from "../../deployment/observe.ts";
+import { listedShards } from "../../deployment/shard-set.ts";
 import { betweenSteps } from "../../interrupt.ts";
 import { withSession } from "../../nodes/cohort.ts";
 import { counted, say } from "../../report.ts";
@@ -16,10 +17,12 @@ import { isWhole } from "../../status/cluster-status.ts";
 import { askLeader } from "../../workflows/records.ts";
 import { postgresPrograms } from "../installation.ts";
 import { checkMajor, findPrograms, heed, type MajorOptions } from "./check.ts";
-import { persist, refusal, type Upgrade } from "./clusters.ts";
+import { type Part, persist, refusal } from "./clusters.ts";
 import { wishFor } from "./contents.ts";
+import { checkAllJoined, labelOf, shardedNames } from "./members.ts";
 import { findLosses, findShortages, isOwnDatabase } from "./obstacles.ts";
 import { settleRules } from "./rules.ts";
+import { freePortOffset } from "./steps.ts";
 
 export type BeginOptions = MajorOptions & { readonly portOffset?: number };
 
@@ -28,7 +31,7 @@ const foundTimeoutMs = 180_000;
 const sizeSql = `select pg_size_pretty(sum(pg_database_size(oid))) as size,
   (sum(pg_database_size(oid)) + pg_size_bytes(current_setting('max_wal_size')))::float8 as bytes from pg_database`;
 
-async function planOf(cluster: Shard, { major, portOffset = 100 }: BeginOptions): Promise<TwinPlan> {
+async function ownPlanOf(cluster: Shard): Promise<Pick<TwinPlan, "founder" | "record" | "policies">> {
   const { nodes, joined, policy } = cluster.file;
   const record = await askSidecar(cluster, "record", {});
   const isChanging =
@@ -39,56 +42,86 @@ async function planOf(cluster: Shard, { major, portOffset = 100 }: BeginOptions)
     throw refusal('a change of the settings or the nodes is unfinished: see "quorate status"');
   }
   return {
-    id: `pg${major}-${new Date().toISOString().replace(/[-:]|\..*/g, "")}`,
-    major,
-    portOffset,
     founder: (await leaderNode(cluster)).id,
     record:
       joined === true ? record : { ...record, nodes: nodes.map((node) => ({ ...node, machine: node.id })) },
     policies: joined === true ? [] : [policy],
-    password: randomBytes(24).toString("base64url"),
   };
 }
 
-/** Everything that can be refused is refused here. It changes nothing. */
-export async function planUpgrade(cluster: Shard, options: BeginOptions): Promise<TwinPlan> {
-  if (!isWhole(await takeAwakePicture(cluster))) {
-    throw refusal('an upgrade needs a complete cluster: see "quorate status"');
+/** `shards`: home first. */
+async function planOf(
+  shards: readonly Shard[],
+  hasShards: boolean,
+  { major, portOffset }: BeginOptions,
+): Promise<TwinPlan> {
+  const own = await Promise.all(shards.map(ownPlanOf));
+  return {
+    id: `pg${major}-${new Date().toISOString().replace(/[-:]|\..*/g, "")}`,
+    major,
+    portOffset: portOffset ?? freePortOffset(shards.flatMap(({ file }) => file.nodes)),
+    ...(own[0] as (typeof own)[number]),
+    password: randomBytes(24).toString("base64url"),
+    ...(hasShards && { shards: own.map((each, at) => ({ name: shards[at]?.file.cluster ?? "", ...each })) }),
+  };
+}
+
+/** Returns what the last check needs. */
+async function checkShard(shard: Shard, plan: TwinPlan, sharded: readonly string[], options: BeginOptions) {
+  const isHome = (plan.shards?.[0]?.name ?? shard.file.cluster) === shard.file.cluster;
+  const { from, databases, programs, findings } = await checkMajor(shard, options);
+  const copied = databases.filter((name) => (isHome ? !isOwnDatabase(name) : sharded.includes(name)));
+  const [{ size = "", bytes = 0 } = {}] = await askLeader<{ size?: string; bytes?: number }>(shard, sizeSql);
+  say(
+    `${labelOf(shard)}PostgreSQL ${from} to ${programs.get(plan.founder)?.version}: ${counted(programs.size, "node")}, ${counted(copied.length, "database")}, ${size}`,
+  );
+  findings.push(
+    ...(await findLosses(shard, databases, plan)),
+    ...(await findShortages(shard, copied.length)),
+  );
+  for (const database of copied) {
+    const wish = await wishFor(shard, plan, database);
+    const report = await manage(grpcAddress(await leaderNode(shard)), "checkImport", wish, checkTimeoutMs);
+    findings.push(...report.findings.map((each) => ({ ...each, text: `${database}: ${each.text}` })));
   }
-  if (
-    cluster.file.gateways.length === 0 &&
-    cluster.file.nodes.every(({ ports }) => ports.pooler === undefined)
-  ) {
+  return { shard, plan, programs, bytes, findings };
+}
+
+/** Everything that can be refused is refused here. It changes nothing. */
+export async function planUpgrade(home: Deployment, options: BeginOptions): Promise<TwinPlan> {
+  const shards = await listedShards(home);
+  for (const shard of shards) {
+    if (!isWhole(await takeAwakePicture(shard))) {
+      throw refusal(`${labelOf(shard)}an upgrade needs a complete cluster: see "quorate status"`);
+    }
+  }
+  if (home.file.gateways.length === 0 && home.file.nodes.every(({ ports }) => ports.pooler === undefined)) {
     throw refusal(
       "this cluster has no gateway that could lead its clients to the new one: upgrade with --in-place",
     );
   }
-  const { from, databases, programs, findings } = await checkMajor(cluster, options);
-  await postgresPrograms(options.major); // its pg_dumpall copies the roles
-  const plan = await planOf(cluster, options);
-  const copied = databases.filter((name) => !isOwnDatabase(name));
-  const [{ size = "", bytes = 0 } = {}] = await askLeader<{ size?: string; bytes?: number }>(
-    cluster,
-    sizeSql,
-  );
-  say(
-    `PostgreSQL ${from} to ${programs.get(plan.founder)?.version}: ${counted(programs.size, "node")}, ${counted(copied.length, "database")}, ${size}`,
-  );
-  findings.push(...(await findLosses(cluster, databases)), ...(await findShortages(cluster, copied.length)));
-  for (const database of copied) {
-    const wish = await wishFor(cluster, plan, database);
-    const report = await manage(grpcAddress(await leaderNode(cluster)), "checkImport", wish, checkTimeoutMs);
-    findings.push(...report.findings.map((each) => ({ ...each, text: `${database}: ${each.text}` })));
+  await checkAllJoined(home);
+  const sharded = await shardedNames(home);
+  const hasShards =
+    shards.length > 1 || sharded.length > 0 || (await askSidecar(home, "record", {})).topology !== undefined;
+  const plan = await planOf(shards, hasShards, options);
+  const checked: Awaited<ReturnType<typeof checkShard>>[] = [];
+  for (const [at, shard] of shards.entries()) {
+    const { name: _, ...own } = plan.shards?.[at] ?? { name: "" };
+    checked.push(await checkShard(shard, { ...plan, ...own }, sharded, options));
   }
-  heed(findings);
-  for (const [id, { binDir }] of programs) {
-    await manage(grpcAddress(findNode(cluster, id)), "beginTwin", { plan, binDir, bytes, dryRun: true });
+  await postgresPrograms(options.major); // its pg_dumpall copies the roles
+  heed([...new Map(checked.flatMap(({ findings }) => findings).map((each) => [each.text, each])).values()]);
+  for (const { shard, plan: own, programs, bytes } of checked) {
+    for (const [id, { binDir }] of programs) {
+      await manage(grpcAddress(findNode(shard, id)), "beginTwin", { plan: own, binDir, bytes, dryRun: true });
+    }
   }
   return plan;
 }
 
 /** The first twin founds the cluster, and takes the others in. */
-export async function startTwins({ plan, old, next, states }: Upgrade, options: BeginOptions): Promise<void> {
+export async function startTwins({ plan, old, next, states }: Part, options: BeginOptions): Promise<void> {
   const lacking = old.file.nodes.filter(({ id }) => states.get(id) === null);
   const programs = lacking.length === 0 ? undefined : await findPrograms(old, options);
   const start = async (id: string): Promise<void> => {

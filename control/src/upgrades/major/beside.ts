@@ -1,10 +1,11 @@
 /** quorate cluster upgrade --major: a new cluster beside the old one (docs/decisions/0022). Every step can be repeated. */
 import { messageOf } from "@quorate/common";
 import type { OrderKind } from "@quorate/sharding/workflow.ts";
-import type { Deployment } from "../../deployment/deployment.ts";
+import type { Deployment, Shard } from "../../deployment/deployment.ts";
 import { askLeader as askSidecar } from "../../deployment/observe.ts";
 import { betweenSteps } from "../../interrupt.ts";
 import { addToResult, say } from "../../report.ts";
+import { keepMomentsRestorable } from "../../shards/points.ts";
 import { askLeader, hasEnded, type StartOptions, type Workflow } from "../../workflows/records.ts";
 import { carryOut, type OrderOptions } from "../../workflows/verbs.ts";
 import { comparisonLines, progressLine } from "../../workflows/view.ts";
@@ -13,6 +14,9 @@ import { heed } from "./check.ts";
 import {
   commandOf,
   findUpgrade,
+  homeLast,
+  type Part,
+  partsOf,
   persist,
   presentNodes,
   refusal,
@@ -36,6 +40,31 @@ const shortPatienceMs = 10_000;
 
 const isInFront = ({ states }: Upgrade): boolean =>
   [...states.values()].some((state) => state?.stage.name === "in front");
+
+/** Home first. */
+async function onParts<T>(upgrade: Upgrade, work: (part: Part) => Promise<T>): Promise<T[]> {
+  const results: T[] = [];
+  for (const part of partsOf(upgrade)) {
+    results.push(await work(part));
+  }
+  return results;
+}
+
+/** Another shard lacks a database that CREATE DATABASE has made. */
+const presentIn = async (shard: Shard, databases: readonly string[]): Promise<string[]> =>
+  (await databasesOf(shard)).filter((name) => databases.includes(name));
+
+const copyRolesOn = (upgrade: Upgrade): Promise<unknown> =>
+  onParts(upgrade, ({ plan, old, next }) =>
+    persist("the roles to be copied", () => copyAccounts(plan, [old, next])),
+  );
+
+/** Only the cluster that serves all sharded databases can make one. */
+async function makePointOn({ others }: Upgrade, serving: Shard, isDue: boolean): Promise<void> {
+  if (isDue && others.length > 0) {
+    await keepMomentsRestorable(serving);
+  }
+}
 
 async function orderAll(
   { next, plan }: Upgrade,
@@ -69,7 +98,8 @@ async function advise(upgrade: Upgrade): Promise<void> {
 }
 
 /** Something may have been made since the first check. */
-async function checkNothingStays({ old, plan }: Upgrade, imports: readonly Workflow[]): Promise<void> {
+async function checkNothingStays(upgrade: Upgrade, imports: readonly Workflow[]): Promise<void> {
+  const { old, plan } = upgrade;
   const databases = await databasesOf(old);
   const lacking = lackingImports(databases, imports);
   if (lacking.length > 0) {
@@ -78,33 +108,33 @@ async function checkNothingStays({ old, plan }: Upgrade, imports: readonly Workf
     );
   }
   const waiting = imports.filter(({ state }) => state === "following").map(({ summary }) => summary);
-  heed([...(await findLosses(old, databases)), ...(await findLateTables(old, waiting))]);
+  const find = async ({ old: shard }: Part) => [
+    ...(await findLosses(shard, await databasesOf(shard), plan)),
+    ...(await findLateTables(shard, await presentIn(shard, waiting))),
+  ];
+  heed((await onParts(upgrade, find)).flat());
 }
 
 /** Roles are copied before the first database switches. */
-async function checkRoles(
-  { old, next }: Upgrade,
-  imports: readonly Workflow[],
-  to: "old" | "new",
-): Promise<void> {
+async function checkRoles(upgrade: Upgrade, imports: readonly Workflow[], to: "old" | "new"): Promise<void> {
   if (imports.every(({ serving }) => serving !== to)) {
-    const [serving, spare] = to === "new" ? [old, next] : [next, old];
-    heed(await persist("the leaders of both clusters", () => findDroppedRoles(serving, spare, to)));
+    await onParts(upgrade, async ({ old, next }) => {
+      const [serving, spare] = to === "new" ? [old, next] : [next, old];
+      heed(await persist("the leaders of both clusters", () => findDroppedRoles(serving, spare, to)));
+    });
   }
 }
 
 const work: Readonly<Record<Step, Work>> = {
   async copy(upgrade, imports, options) {
     if (imports.length === 0) {
-      await startTwins(upgrade, options);
+      await onParts(upgrade, (part) => startTwins(part, options));
     }
     if (imports.every(({ serving }) => serving === "old")) {
       await fill(upgrade, options);
       if (isInFront(upgrade)) {
         // Gateways check logins there.
-        await persist("the roles to be copied", () =>
-          copyAccounts(upgrade.plan, [upgrade.old, upgrade.next]),
-        );
+        await copyRolesOn(upgrade);
       }
     }
     const now = await importsOf(upgrade);
@@ -122,14 +152,16 @@ const work: Readonly<Record<Step, Work>> = {
   },
   compare: (upgrade, imports, options) => orderAll(upgrade, imports, "compare", options),
   async switch(upgrade, imports, options) {
-    const { plan, old, next } = upgrade;
+    const { next } = upgrade;
     const waiting = imports.filter(({ serving }) => serving === "old");
-    await awaitWorking(next, presentNodes(upgrade));
+    await onParts(upgrade, (part) => awaitWorking(part.next, presentNodes(part)));
     if (waiting.length === imports.length) {
-      await persist("the roles to be copied", () => copyAccounts(plan, [old, next]));
+      await copyRolesOn(upgrade);
     }
     await moveGateways(upgrade, "new");
+    await makePointOn(upgrade, upgrade.old, waiting.length === imports.length);
     await orderAll(upgrade, waiting, "switch", options);
+    await makePointOn(upgrade, next, waiting.length > 0);
     if (await askSidecar(next, "secret", { name: "backup" }).catch(() => false)) {
       say(
         'The new cluster has its own backups. Keep the output of "quorate secret backup --twin" in a safe place.',
@@ -139,18 +171,20 @@ const work: Readonly<Record<Step, Work>> = {
   async reverse(upgrade, imports, options) {
     const waiting = imports.filter(({ serving }) => serving === "new");
     if (waiting.length === imports.length) {
-      await copyAccounts(upgrade.plan, [upgrade.next, upgrade.old]).catch((error: unknown) =>
-        say(
-          `warns   Changes of roles since the switch may be missing in the old cluster: ${messageOf(error)}`,
-        ),
+      await onParts(upgrade, ({ plan, old, next }) => copyAccounts(plan, [next, old])).catch(
+        (error: unknown) =>
+          say(
+            `warns   Changes of roles since the switch may be missing in the old cluster: ${messageOf(error)}`,
+          ),
       );
     }
     await orderAll(upgrade, waiting, "reverse", options);
+    await makePointOn(upgrade, upgrade.old, waiting.length > 0);
   },
   async complete(upgrade, imports, options) {
     const { plan, isEnding } = upgrade;
     if (!isEnding) {
-      await awaitWorking(upgrade.next, presentNodes(upgrade, options.force));
+      await onParts(upgrade, (part) => awaitWorking(part.next, presentNodes(part, options.force)));
       await orderAll(upgrade, imports, "complete", options);
     }
     await takePlaces(upgrade, options.force === true);
@@ -166,10 +200,12 @@ const work: Readonly<Record<Step, Work>> = {
     await moveGateways(upgrade, "old", force);
     // They take their triggers off one table at a time, and refuse if a switch has come in between.
     await orderAll(upgrade, isInFront(upgrade) && force ? [] : imports, "cancel", options);
-    await sweepOld(upgrade);
+    for (const part of homeLast(upgrade)) {
+      await sweepOld(part);
+    }
     // A new cluster that can't be asked may have served: an interrupted --force leaves no sign of that.
     const keep = force || imports.length === 0;
-    await endTwins(presentNodes(upgrade, force), keep);
+    await endTwins(upgrade, { keep, force });
     say(
       `The upgrade is cancelled.${keep ? ` The new data stays in twin-${upgrade.plan.id} in each node's directory.` : ""}`,
     );
@@ -178,7 +214,8 @@ const work: Readonly<Record<Step, Work>> = {
 
 /** A new cluster that has never had the gateways has never served, so a step may do without it. */
 function importsFor(upgrade: Upgrade, step: Step, { force }: BesideOptions): Promise<Workflow[]> {
-  if (upgrade.isEnding || (!isInFront(upgrade) && [...upgrade.states.values()].includes(null))) {
+  const lacksTwins = partsOf(upgrade).some(({ states }) => [...states.values()].includes(null));
+  if (upgrade.isEnding || (!isInFront(upgrade) && lacksTwins)) {
     return Promise.resolve([]);
   }
   const isSpare = isInFront(upgrade)
@@ -200,7 +237,7 @@ async function checkStep(
     throw refusal(why);
   }
   if (step === "switch" || step === "complete" || step === "cancel") {
-    presentNodes(upgrade, force);
+    partsOf(upgrade).forEach((part) => void presentNodes(part, force));
   }
   if ((step === "complete" || step === "reverse") && !isEnding && !isInFront(upgrade)) {
     throw refusal("the old cluster serves: run --switch first");
@@ -217,11 +254,13 @@ async function checkStep(
   }
   const isEnd = step === "complete" || step === "cancel";
   if (isEnd && force !== true && isInFront(upgrade) && begunEnd(imports, isEnding) === undefined) {
-    const [spare, side] = step === "complete" ? [upgrade.old, "old"] : [upgrade.next, "new"];
     const isWhole = (name: string): boolean =>
       imports.some(({ summary, state }) => summary === name && /^(following|switched)$/.test(state));
-    const databases = (await databasesOf(spare)).filter((name) => isOwnDatabase(name) || isWhole(name));
-    heed(await findStrays(spare, side, databases));
+    await onParts(upgrade, async ({ old, next }) => {
+      const [spare, side] = step === "complete" ? [old, "old"] : [next, "new"];
+      const databases = (await databasesOf(spare)).filter((name) => isOwnDatabase(name) || isWhole(name));
+      heed(await findStrays(spare, side, databases));
+    });
   }
 }
 

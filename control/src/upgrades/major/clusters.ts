@@ -7,9 +7,11 @@ import { useClientAccess } from "@quorate/proto";
 import { manage } from "@quorate/proto/management.ts";
 import { accessOf, type Deployment, type Shard } from "../../deployment/deployment.ts";
 import { grpcAddress } from "../../deployment/observe.ts";
+import { openShards } from "../../deployment/shard-set.ts";
 import { cliErrors } from "../../error-codes.ts";
 
-export type Upgrade = {
+/** Of one shard, or of a cluster without shards. */
+export type Part = {
   readonly plan: TwinPlan;
   /** At the nodes' own ports. */
   readonly old: Deployment;
@@ -20,6 +22,12 @@ export type Upgrade = {
   /** The old cluster has begun to stop for good. */
   readonly isEnding: boolean;
 };
+
+/** Home has the imports and the gateways. Its twins begin first and end last, so its nodes tell of any upgrade. */
+export type Upgrade = Part & { readonly others: readonly Part[] };
+
+export const partsOf = (upgrade: Upgrade): Part[] => [upgrade, ...upgrade.others];
+export const homeLast = (upgrade: Upgrade): Part[] => [...upgrade.others, upgrade];
 
 const askTimeoutMs = 10_000;
 
@@ -33,7 +41,7 @@ export function withNodes<Of extends Shard>(cluster: Of, recorded: readonly Reco
   return { ...cluster, file: { ...cluster.file, nodes } };
 }
 
-async function statesOf({ file }: Shard): Promise<Upgrade["states"]> {
+async function statesOf({ file }: Shard): Promise<Part["states"]> {
   const asked = file.nodes.map((node) =>
     manage(grpcAddress(node), "twin", {}, askTimeoutMs).then(
       ({ state }) => [[node.id, state] as const],
@@ -43,30 +51,40 @@ async function statesOf({ file }: Shard): Promise<Upgrade["states"]> {
   return new Map((await Promise.all(asked)).flat());
 }
 
-export async function upgradeOf(cluster: Deployment, plan: TwinPlan): Promise<Upgrade> {
-  const old = withNodes(cluster, plan.record.nodes);
-  const states = await statesOf(old);
-  const isEnding = [...states.values()].some((state) => /retired|moving|moved/.test(state?.stage.name ?? ""));
+function nextOf(old: Shard, plan: TwinPlan, states: Part["states"], isEnding: boolean): Shard {
   const nodes = plan.record.nodes.map((node) =>
     isEnding && hasMoved(states, node.id) ? node : twinOf(node, plan),
   );
-  const { file } = withNodes(cluster, nodes);
+  const { file } = withNodes(old, nodes);
   // It has no directory, so its paths must not be relative to one.
-  const { tls, tokenFile } = accessOf(cluster);
-  return {
-    plan,
-    old,
-    next: {
-      isTwin: true,
-      file: { ...file, tls, tokenFile, joined: true, orchestrators: [], gateways: [] },
-    },
-    states,
+  const { tls, tokenFile } = accessOf(old);
+  return { isTwin: true, file: { ...file, tls, tokenFile, joined: true, orchestrators: [], gateways: [] } };
+}
+
+/** `cluster` and `given`: of any shard. */
+export async function upgradeOf(cluster: Deployment, given: TwinPlan): Promise<Upgrade> {
+  const plans = given.shards?.map(({ name: _, ...own }) => ({ ...given, ...own })) ?? [given];
+  const shards = await openShards(cluster, given.shards?.map(({ name }) => name) ?? [cluster.file.cluster]);
+  const found = await Promise.all(
+    plans.map(async (plan, at) => {
+      const old = withNodes(shards[at] as Deployment, plan.record.nodes);
+      return { plan, old, states: await statesOf(old) };
+    }),
+  );
+  const isEnding = found.some(({ states }) =>
+    [...states.values()].some((state) => /retired|moving|moved/.test(state?.stage.name ?? "")),
+  );
+  const twins = found.map(({ old, plan, states }) => nextOf(old, plan, states, isEnding));
+  const [home, ...others] = found.map((part, at) => ({
+    ...part,
     isEnding,
-  };
+    next: { ...(twins[at] as Shard), ...(twins.length > 1 && { twins }) },
+  }));
+  return { ...(home as Part), others };
 }
 
 /** While an upgrade ends. */
-export const hasMoved = (states: Upgrade["states"], id: string): boolean =>
+export const hasMoved = (states: Part["states"], id: string): boolean =>
   states.get(id) === null || states.get(id)?.stage.name === "moved";
 
 export async function findUpgrade(cluster: Deployment): Promise<Upgrade | undefined> {
@@ -84,7 +102,7 @@ export async function twinCluster(cluster: Deployment): Promise<Shard> {
 }
 
 /** The nodes that answer. Without `force`, all must. */
-export function presentNodes({ plan, states }: Upgrade, force = false): RecordedNode[] {
+export function presentNodes({ plan, states }: Part, force = false): RecordedNode[] {
   const silent = plan.record.nodes.filter(({ id }) => !states.has(id)).map(({ id }) => id);
   if (silent.length > 0 && !force) {
     throw refusal(
@@ -110,4 +128,11 @@ export async function persist<T>(
       },
     );
   return (await poll(attempt, { what, ...limits, intervalMs: 250, seen: () => problem })).result;
+}
+
+/** For a change of the map, which the other cluster of an upgrade wouldn't get. */
+export async function checkNoUpgrade(home: Shard): Promise<void> {
+  if (home.isTwin === true || [...(await statesOf(home)).values()].some((state) => state !== null)) {
+    throw refusal("a major upgrade is under way: complete or cancel it first (docs/upgrade.md)");
+  }
 }

@@ -1,9 +1,10 @@
 /** What the new cluster gets: the roles and settings as they are, and one import for each database. */
 import { createHash } from "node:crypto";
 import { type ImportWish, importWishSchema } from "@quorate/config/import-wish.ts";
+import { asPlainOption } from "@quorate/config/sharding-extension.ts";
 import type { TwinPlan } from "@quorate/config/twin.ts";
 import { scramVerifier } from "@quorate/wire/scram.ts";
-import type { Shard } from "../../deployment/deployment.ts";
+import type { ClusterNode, Shard } from "../../deployment/deployment.ts";
 import { askLeader as askSidecar, leaderNode } from "../../deployment/observe.ts";
 import { withSocketOf } from "../../deployment/superuser.ts";
 import { betweenSteps } from "../../interrupt.ts";
@@ -27,7 +28,8 @@ import {
 import { watch } from "../../workflows/verbs.ts";
 import { postgresPrograms } from "../installation.ts";
 import { copyDatabaseRights, copySystemRights } from "./carry.ts";
-import { persist, type Upgrade } from "./clusters.ts";
+import { type Part, partsOf, persist, type Upgrade } from "./clusters.ts";
+import { shardedNames } from "./members.ts";
 import { isOwnDatabase } from "./obstacles.ts";
 
 /** A superuser that may log in over the network, for as long as the upgrade lasts. */
@@ -56,12 +58,21 @@ export async function databasesOf(cluster: Shard): Promise<string[]> {
 export const lackingImports = (databases: readonly string[], imports: readonly Workflow[]): string[] =>
   databases.filter((name) => !isOwnDatabase(name) && !imports.some(({ summary }) => summary === name));
 
-export async function wishFor(old: Shard, { password }: TwinPlan, database: string): Promise<ImportWish> {
-  const upgradeOf = old.file.nodes.map(({ host, ports }) => ({
-    host,
-    port: ports.postgres,
-    grpcPort: ports.grpc,
-  }));
+const addressesOf = (nodes: readonly Pick<ClusterNode, "host" | "ports">[]) =>
+  nodes.map(({ host, ports }) => ({ host, port: ports.postgres, grpcPort: ports.grpc }));
+
+/** `isSharded`: it is for all shards of the database. */
+export async function wishFor(
+  old: Shard,
+  plan: TwinPlan,
+  database: string,
+  isSharded = false,
+): Promise<ImportWish> {
+  const { password } = plan;
+  const upgradeOf = addressesOf(old.file.nodes);
+  const shards = isSharded
+    ? plan.shards?.map(({ name, record }) => ({ name, nodes: addressesOf(record.nodes) }))
+    : undefined;
   const rootCert = old.file.tls && (await askSidecar(old, "secret", { name: "authority" }));
   const source = {
     ...upgradeOf[0],
@@ -70,7 +81,7 @@ export async function wishFor(old: Shard, { password }: TwinPlan, database: stri
     rootCert,
     sslmode: rootCert ? "verify-full" : "disable",
   };
-  return importWishSchema.parse({ source, secret: { password }, database, upgradeOf });
+  return importWishSchema.parse({ source, secret: { password }, database, upgradeOf, shards });
 }
 
 /** Roles with their passwords, settings, and the rights that no import brings. `between` makes databases. */
@@ -94,7 +105,10 @@ export async function copyAccounts(
       for (const database of await column(both.added, databasesSql)) {
         if ((await column(both.home, databasesSql)).includes(database)) {
           await using inside = new Sessions();
-          const pair = { home: await inside.open(from, database), added: await inside.open(to, database) };
+          const pair = {
+            home: await inside.open(from, database, asPlainOption),
+            added: await inside.open(to, database, asPlainOption),
+          };
           await (between && copyExtensions(pair, database));
           for (const sql of await copySystemRights(pair, isOwnDatabase(database))) {
             say(`warns   ${database}: the other cluster lacks the object of: ${sql}`);
@@ -118,11 +132,10 @@ async function copyExtensions({ home, added }: Both, database: string): Promise<
 }
 
 async function prepare(
-  upgrade: Upgrade,
+  { plan, old, next }: Part,
   databases: readonly string[],
   imports: readonly Workflow[],
 ): Promise<void> {
-  const { plan, old, next } = upgrade;
   if (
     (await askLeader(old, "select from pg_roles where rolname = $1 and rolsuper", upgradeRole)).length === 0
   ) {
@@ -148,14 +161,17 @@ export async function fill(upgrade: Upgrade, options: StartOptions): Promise<voi
   const [databases, imports] = [await databasesOf(old), await importsOf(upgrade)];
   if (imports.length === 0 || lackingImports(databases, imports).length > 0) {
     say("copying the roles and settings");
-    await persist("the roles to be copied", () => prepare(upgrade, databases, imports));
+    for (const part of partsOf(upgrade)) {
+      await persist("the roles to be copied", () => prepare(part, databases, imports));
+    }
   }
+  const sharded = await persist("a leader", () => shardedNames(old));
   for (const database of databases.filter((each) => !isOwnDatabase(each))) {
     const name = workflowName(database);
     await persist(`the copy of ${database} to begin`, async () => {
       if (lackingImports([database], await importsOf(upgrade)).length > 0) {
         say(`copying the database ${database}`);
-        const wish = JSON.stringify(await wishFor(old, plan, database));
+        const wish = JSON.stringify(await wishFor(old, plan, database, sharded.includes(database)));
         await beginWorkflow(
           next,
           options,

@@ -2,6 +2,7 @@
 
 import type { RecordedNode } from "@quorate/config/cluster-record.ts";
 import { raiseSequences } from "@quorate/config/raise-sequences.ts";
+import { asPlainOption } from "@quorate/config/sharding-extension.ts";
 import { twinOf } from "@quorate/config/twin.ts";
 import { manage } from "@quorate/proto/management.ts";
 import { type Deployment, filesOf, type Shard } from "../../deployment/deployment.ts";
@@ -13,10 +14,11 @@ import { withSession } from "../../nodes/cohort.ts";
 import { leave } from "../../nodes/rolling.ts";
 import { say } from "../../report.ts";
 import { column, Sessions } from "../../shards/sessions.ts";
-import { askHome, askLeader } from "../../workflows/records.ts";
-import { hasMoved, persist, presentNodes, type Upgrade, withNodes } from "./clusters.ts";
+import { askLeader } from "../../workflows/records.ts";
+import { hasMoved, homeLast, type Part, persist, presentNodes, type Upgrade, withNodes } from "./clusters.ts";
 import { databasesOf, upgradeRole } from "./contents.ts";
 import { identifierOf } from "./gateways.ts";
+import { labelOf } from "./members.ts";
 import { settleRules } from "./rules.ts";
 
 const moveTimeoutMs = 180_000;
@@ -29,12 +31,18 @@ async function restartOrchestrators(old: Deployment): Promise<void> {
   await (runAgain && persist("the orchestrators to restart", async () => runAgain()));
 }
 
-async function retireOld({ old, next, states }: Upgrade, nodes: readonly RecordedNode[]): Promise<void> {
-  const serving = nodes.filter(({ id }) => states.get(id)?.stage.name === "in front");
+async function retireOld(part: Part, force: boolean): Promise<void> {
+  const { old, next, states } = part;
+  const serving = presentNodes(part, force).flatMap((node) => {
+    const stage = states.get(node.id)?.stage;
+    return stage?.name === "in front" ? { node, stage } : [];
+  });
   if (serving.length > 0) {
-    say("stopping the old cluster");
-    const stage = { name: "retired", systemIdentifier: await identifierOf(next) } as const;
-    await Promise.all(serving.map((node) => manage(grpcAddress(node), "stageTwin", stage)));
+    say(`${labelOf(old)}stopping the old cluster`);
+    const retired = { name: "retired", systemIdentifier: await identifierOf(next) } as const;
+    await Promise.all(
+      serving.map(({ node, stage }) => manage(grpcAddress(node), "stageTwin", { ...stage, ...retired })),
+    );
     betweenSteps();
   }
   await restartOrchestrators(old);
@@ -53,13 +61,12 @@ export function awaitWorking(cluster: Shard, nodes: readonly RecordedNode[]): Pr
 }
 
 /** Like a rolling restart. The record names a node's next address before it moves, so that orchestrators find it. */
-export async function takePlaces(upgrade: Upgrade, force: boolean): Promise<void> {
-  const { plan, old, states } = upgrade;
-  const nodes = presentNodes(upgrade, force);
-  await retireOld(upgrade, nodes);
+async function moveNodes(part: Part, force: boolean): Promise<void> {
+  const { plan, old, states } = part;
+  const nodes = presentNodes(part, force);
   const moved = new Set(nodes.map(({ id }) => id).filter((id) => hasMoved(states, id)));
   const places = () => plan.record.nodes.map((node) => (moved.has(node.id) ? node : twinOf(node, plan)));
-  let { next } = upgrade;
+  let { next } = part;
   await awaitWorking(next, nodes);
   await settleRules(next);
   const leader = await persist("a leader", () => leaderNode(next));
@@ -84,11 +91,27 @@ export async function takePlaces(upgrade: Upgrade, force: boolean): Promise<void
     files?.adoptBinDir(binDir);
   }
   files?.tellGatewaysOfUpgrade(undefined);
-  await endTwins(nodes, false);
 }
 
-export async function endTwins(nodes: readonly RecordedNode[], keep: boolean): Promise<void> {
-  await Promise.all(nodes.map((node) => manage(grpcAddress(node), "endTwin", { keep }, endTimeoutMs)));
+/** All old shards stop before a node moves. Until the last one has, the new shards look for each other at both addresses. */
+export async function takePlaces(upgrade: Upgrade, force: boolean): Promise<void> {
+  for (const step of [retireOld, moveNodes]) {
+    for (const part of homeLast(upgrade)) {
+      await step(part, force);
+    }
+  }
+  await endTwins(upgrade, { keep: false, force });
+}
+
+export async function endTwins(
+  upgrade: Upgrade,
+  { keep, force }: Record<"keep" | "force", boolean>,
+): Promise<void> {
+  for (const part of homeLast(upgrade)) {
+    await Promise.all(
+      presentNodes(part, force).map((node) => manage(grpcAddress(node), "endTwin", { keep }, endTimeoutMs)),
+    );
+  }
 }
 
 /** Each import has a schema that the role owns, and slots with the same id. */
@@ -100,10 +123,10 @@ const sweepSql = `do $$ begin
 end $$`;
 
 /** Behind a closed gate the database has got the new cluster's rows, but not its sequences. */
-async function mendSequences(old: Shard, database: string): Promise<void> {
+async function sweepDatabase(old: Shard, database: string): Promise<void> {
   await withSocketOf(await leaderNode(old), async (server) => {
     await using sessions = new Sessions();
-    const session = await sessions.open(server, database);
+    const session = await sessions.open(server, database, asPlainOption);
     const gateSql =
       "select oid::regclass::text from pg_class where relname = 'gate' and relowner = $1::regrole";
     const [gate] = await column(session, gateSql, [upgradeRole]);
@@ -114,11 +137,12 @@ async function mendSequences(old: Shard, database: string): Promise<void> {
           `Raise all others with setval()${failed.map((each) => `, and ${each}`).join("")}.`,
       );
     }
+    await session.query(sweepSql);
   });
 }
 
 /** Removes all that the upgrade has made in the old cluster. It doesn't need the new one. */
-export function sweepOld({ old }: Upgrade): Promise<void> {
+export function sweepOld({ old }: Part): Promise<void> {
   return persist("the old cluster to be cleaned", async () => {
     if ((await askLeader(old, "select from pg_roles where rolname = $1", upgradeRole)).length > 0) {
       await askLeader(old, `alter role ${upgradeRole} nologin`);
@@ -128,8 +152,7 @@ export function sweepOld({ old }: Upgrade): Promise<void> {
         upgradeRole,
       );
       for (const database of await databasesOf(old)) {
-        await mendSequences(old, database);
-        await askHome(old, database, sweepSql);
+        await sweepDatabase(old, database);
       }
       await askLeader(old, `drop role ${upgradeRole}`);
     }

@@ -1,12 +1,13 @@
 /** Gateways change their cluster by a takeover. The old cluster serves before and after it, so clients move one by one. */
 
+import type { TwinStage } from "@quorate/config/twin.ts";
 import { manage } from "@quorate/proto/management.ts";
 import { filesOf, type Shard } from "../../deployment/deployment.ts";
 import { grpcAddress } from "../../deployment/observe.ts";
 import { betweenSteps } from "../../interrupt.ts";
 import { say } from "../../report.ts";
 import { askLeader } from "../../workflows/records.ts";
-import { persist, presentNodes, refusal, type Upgrade } from "./clusters.ts";
+import { type Part, persist, presentNodes, refusal, type Upgrade } from "./clusters.ts";
 
 const turnMs = 10_000;
 
@@ -32,17 +33,40 @@ export async function identifierOf(cluster: Shard): Promise<string> {
   return persist("a leader", async () => (await askLeader<{ id: string }>(cluster, sql))[0]?.id ?? false);
 }
 
+const lagging = (part: Part, { name }: TwinStage, force: boolean) =>
+  presentNodes(part, force).filter(({ id }) => (part.states.get(id)?.stage.name ?? name) !== name);
+
+/** They run no gateways, but their stage says that their twins may have served. Returns the identifiers of those. */
+async function stageOthers(
+  { others }: Upgrade,
+  to: "old" | "new",
+  force: boolean,
+): Promise<Record<string, string>> {
+  const identifiers: Record<string, string> = {};
+  for (const part of others) {
+    let stage: TwinStage = { name: "beside" };
+    if (to === "new") {
+      stage = { name: "in front", systemIdentifier: await identifierOf(part.next) };
+      identifiers[part.old.file.cluster] = stage.systemIdentifier;
+    }
+    await Promise.all(
+      lagging(part, stage, force).map((node) => manage(grpcAddress(node), "stageTwin", stage)),
+    );
+  }
+  return identifiers;
+}
+
 export async function moveGateways(upgrade: Upgrade, to: "old" | "new", force = false): Promise<void> {
-  const { plan, old, next, states } = upgrade;
+  const { plan, old, next, others } = upgrade;
   const left = to === "new" ? old : next;
-  const setting =
-    to === "new" ? { portOffset: plan.portOffset, systemIdentifier: await identifierOf(next) } : undefined;
-  const stage = setting
-    ? ({ name: "in front", systemIdentifier: setting.systemIdentifier } as const)
-    : ({ name: "beside" } as const);
-  const nodes = presentNodes(upgrade, force).filter(
-    ({ id }) => (states.get(id)?.stage.name ?? stage.name) !== stage.name,
-  );
+  const shards = await stageOthers(upgrade, to, force);
+  const known =
+    to === "new"
+      ? { systemIdentifier: await identifierOf(next), ...(others.length > 0 && { shards }) }
+      : undefined;
+  const setting = known && { portOffset: plan.portOffset, ...known };
+  const stage: TwinStage = known ? { name: "in front", ...known } : { name: "beside" };
+  const nodes = lagging(upgrade, stage, force);
   if (nodes.length === 0 && (await gatewaysOf(left)).length === 0) {
     return;
   }

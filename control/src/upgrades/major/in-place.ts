@@ -8,6 +8,7 @@ import { manage } from "@quorate/proto/management.ts";
 import { backupsOf, makeBackup } from "../../backups/backup.ts";
 import { type Deployment, filesOf, findNode, type Shard } from "../../deployment/deployment.ts";
 import { grpcAddress, takePicture } from "../../deployment/observe.ts";
+import { listedShards } from "../../deployment/shard-set.ts";
 import { withSocketOf } from "../../deployment/superuser.ts";
 import { bad, cliErrors } from "../../error-codes.ts";
 import { betweenSteps } from "../../interrupt.ts";
@@ -15,24 +16,29 @@ import { leaderAmong } from "../../nodes/bring-up-step.ts";
 import { withSession } from "../../nodes/cohort.ts";
 import { whole } from "../../nodes/rolling.ts";
 import { addToResult, say } from "../../report.ts";
+import { keepMomentsRestorable, makePoint } from "../../shards/points.ts";
 import { checkMajor, heed, type MajorOptions } from "./check.ts";
-import { reachDecision, workTimeoutMs } from "./in-place-steps.ts";
+import { type Part, reachDecision, workTimeoutMs } from "./in-place-steps.ts";
+import { checkAllJoined, labelOf, shardedNames } from "./members.ts";
 
 type InPlaceOptions = MajorOptions & { readonly withoutBackup?: boolean };
 
 const settleTimeoutMs = 120_000;
 
 /** The oldest major version that a node has, when no upgrade is under way. `restarting`: silence is expected. */
-async function settledMajor({ file }: Shard, restarting: boolean): Promise<number> {
+async function settledMajor(shards: readonly Shard[], restarting: boolean): Promise<number> {
+  const nodes = shards.flatMap((shard) =>
+    shard.file.nodes.map((node) => ({ ...node, id: labelOf(shard) + node.id })),
+  );
   let seen = "";
   let waits = restarting;
   const look = async (): Promise<number | undefined> => {
     const asked = await Promise.allSettled(
-      file.nodes.map((node) => manage(grpcAddress(node), "inPlaceState", {})),
+      nodes.map((node) => manage(grpcAddress(node), "inPlaceState", {})),
     );
     const states = asked.flatMap((each) => (each.status === "fulfilled" ? [each.value] : []));
     const problems = asked.flatMap((each, at) =>
-      each.status === "rejected" ? [`${file.nodes[at]?.id}: ${messageOf(each.reason)}`] : [],
+      each.status === "rejected" ? [`${nodes[at]?.id}: ${messageOf(each.reason)}`] : [],
     );
     const isUnderWay = states.some((each) => each.isUnderWay);
     if (isUnderWay && !waits) {
@@ -71,7 +77,7 @@ function survey(cluster: Shard): Promise<{ leader: NodeStatus; obstacles: string
         ? [`${id} has data that was put aside. Remove it with "quorate node clear ${id}".`]
         : [];
     });
-    return { leader, obstacles };
+    return { leader, obstacles: obstacles.map((text) => labelOf(cluster) + text) };
   });
 }
 
@@ -81,7 +87,7 @@ function blocking(obstacle: string): Finding {
 }
 
 /** All that can be refused is refused here. */
-async function check(cluster: Shard, options: InPlaceOptions) {
+async function check(cluster: Shard, options: InPlaceOptions, shards: string[]) {
   const { leader, obstacles } = await survey(cluster);
   if (leader.backup === undefined && options.withoutBackup !== true) {
     obstacles.push(
@@ -91,30 +97,37 @@ async function check(cluster: Shard, options: InPlaceOptions) {
   heed(obstacles.map(blocking));
   const { from, programs, findings } = await checkMajor(cluster, options);
   say(
-    `${[...programs.keys()].join(", ")}: PostgreSQL ${from} to ${programs.get(leader.node)?.version}, in place`,
+    `${labelOf(cluster)}${[...programs.keys()].join(", ")}: PostgreSQL ${from} to ${programs.get(leader.node)?.version}, in place`,
   );
   heed(findings);
   const asked = [...programs].map(async ([id, { binDir }]) => {
     const address = grpcAddress(findNode(cluster, id));
     await manage(address, "restartSidecar", { dryRun: true });
-    return manage(address, "inPlaceCheck", { major: options.major, binDir }, workTimeoutMs);
+    return manage(address, "inPlaceCheck", { major: options.major, binDir, shards }, workTimeoutMs);
   });
   heed((await Promise.all(asked)).flat().map(blocking));
   say("Extensions, settings and free space are in order, and pg_upgrade --check has passed.");
   return { programs, findings };
 }
 
-async function backUpBefore(cluster: Shard): Promise<void> {
-  say("making a backup");
+async function backUpBefore(cluster: Shard): Promise<string | undefined> {
+  say(`${labelOf(cluster)}making a backup`);
   await makeBackup(cluster, "incr", workTimeoutMs);
   const label = (await backupsOf(cluster)).at(-1)?.label;
-  say(`The backup from before the upgrade is ${label}.`);
-  addToResult({ backupBefore: label });
+  say(`${labelOf(cluster)}The backup from before the upgrade is ${label}.`);
+  return label;
+}
+
+/** Nothing commits through a gateway after it. */
+async function makeLastPoint(home: Shard): Promise<void> {
+  const { name } = await makePoint(home);
+  say(`The restore point from before the upgrade is ${name}.`);
+  addToResult({ pointBefore: name });
 }
 
 /** The nodes make it by themselves, as they make the first backup of a new cluster. */
-async function awaitBackup(cluster: Shard, major: number): Promise<void> {
-  say(`waiting for the first backup of PostgreSQL ${major}`);
+async function awaitBackup(cluster: Shard, major: number): Promise<string> {
+  say(`${labelOf(cluster)}waiting for the first backup of PostgreSQL ${major}`);
   let activeAtMs = performance.now();
   const look = async () => {
     const made = (await backupsOf(cluster)).find((each) => each.major === major);
@@ -134,15 +147,16 @@ async function awaitBackup(cluster: Shard, major: number): Promise<void> {
     timeoutMs: workTimeoutMs,
     intervalMs: 1_000,
   });
-  say(`The first backup after the upgrade is ${label}.`);
-  addToResult({ backupAfter: label });
+  say(`${labelOf(cluster)}The first backup after the upgrade is ${label}.`);
+  return label;
 }
 
 /** It can be repeated. pg_upgrade keeps neither extended statistics nor the counters that autovacuum uses. */
-async function finish(cluster: Deployment, leader: NodeStatus, major: number): Promise<void> {
+async function finishShard(cluster: Deployment, major: number): Promise<string | undefined> {
+  const { leader } = await survey(cluster);
   const files = filesOf(cluster);
   files?.adoptBinDir(files.binDirOf(leader.node));
-  say("collecting statistics");
+  say(`${labelOf(cluster)}collecting statistics`);
   await withSocketOf(findNode(cluster, leader.node), async (server) => {
     const session = { options: ownSession, applicationName: "quorate upgrade", statementTimeoutMs: 0 };
     for (const { datname } of await localQuery(
@@ -153,15 +167,38 @@ async function finish(cluster: Deployment, leader: NodeStatus, major: number): P
       await localQuery(server, "analyze", { ...session, database: String(datname) });
     }
   });
-  if (leader.backup !== undefined) {
-    await awaitBackup(cluster, major);
-  }
-  say(`The cluster runs PostgreSQL ${major}. "quorate node clear ID" removes the old data of a node.`);
+  return leader.backup === undefined ? undefined : awaitBackup(cluster, major);
 }
 
-export async function upgradeInPlace(cluster: Deployment, options: InPlaceOptions) {
+async function finish(shards: readonly Deployment[], major: number): Promise<void> {
+  const [backupAfter] = await Promise.all(shards.map((shard) => finishShard(shard, major)));
+  if (backupAfter !== undefined) {
+    addToResult({ backupAfter });
+  }
+  if (backupAfter !== undefined && shards.length > 1) {
+    await keepMomentsRestorable(shards[0] as Shard);
+  }
+  const clear = shards.length > 1 ? "quorate node clear ID --shard NAME" : "quorate node clear ID";
+  say(`The cluster runs PostgreSQL ${major}. "${clear}" removes the old data of a node.`);
+}
+
+async function recordUpgrade(shard: Shard, reason: string, startedMs: number): Promise<void> {
+  const { leader } = await survey(shard);
+  const durationMs = Math.round(performance.now() - startedMs);
+  const outcome = `${leader.node} leads term ${leader.term}`;
+  say(
+    `${labelOf(shard)}${outcome}. The cluster is complete again after ${(durationMs / 1_000).toFixed(1)} s.`,
+  );
+  await withSession(shard, (session) =>
+    session.record({ kind: "planned", row: "upgrade", reason, outcome, ok: true, durationMs }),
+  );
+}
+
+export async function upgradeInPlace(home: Deployment, options: InPlaceOptions) {
   const { major, dryRun = false } = options;
-  const has = await settledMajor(cluster, false);
+  // It needs no leader: an earlier run may have left none yet.
+  const shards = await listedShards(home);
+  const has = await settledMajor(shards, false);
   if (has > major) {
     throw bad(
       `the cluster has PostgreSQL ${has}, and pg_upgrade can't go back: restore a backup of ${major} (docs/upgrade-in-place.md)`,
@@ -172,37 +209,36 @@ export async function upgradeInPlace(cluster: Deployment, options: InPlaceOption
     if (dryRun) {
       return { from: has, to: major, findings: [] };
     }
-    await finish(cluster, (await survey(cluster)).leader, major);
+    await finish(shards, major);
     return undefined;
   }
-  const { programs, findings } = await check(cluster, options);
+  const names = shards.map(({ file }) => file.cluster);
+  const checked: (Omit<Part, "leader"> & { readonly findings: Finding[] })[] = [];
+  for (const shard of shards) {
+    checked.push({ shard, ...(await check(shard, options, names)) });
+    await (shard === home && checkAllJoined(home));
+  }
   if (dryRun) {
     say(
       "The cluster would stop while the leader upgrades a copy of its data, and the others fetch it. Nothing has been changed.",
     );
-    return { from: has, to: major, findings };
+    const findings = new Map(checked.flatMap((each) => each.findings).map((each) => [each.text, each]));
+    return { from: has, to: major, findings: [...findings.values()] };
   }
-  if (options.withoutBackup !== true) {
-    await backUpBefore(cluster);
+  const needsArchive = options.withoutBackup !== true;
+  if (needsArchive) {
+    addToResult({ backupBefore: (await Promise.all(shards.map(backUpBefore)))[0] });
   }
-  const before = await survey(cluster);
-  heed(before.obstacles.map(blocking));
+  const parts = await Promise.all(checked.map(async (each) => ({ ...each, ...(await survey(each.shard)) })));
+  heed(parts.flatMap(({ obstacles }) => obstacles).map(blocking));
+  const hasShards = shards.length > 1 || (await shardedNames(home)).length > 0;
+  const whenDrained = needsArchive && shards.length > 1 ? () => makeLastPoint(home) : undefined;
   const startedMs = performance.now();
-  await reachDecision(
-    cluster,
-    before.leader,
-    { major, needsArchive: options.withoutBackup !== true },
-    programs,
-  );
-  await settledMajor(cluster, true);
-  const { leader } = await survey(cluster);
-  const durationMs = Math.round(performance.now() - startedMs);
-  const outcome = `${leader.node} leads term ${leader.term}`;
-  say(`${outcome}. The cluster is complete again after ${(durationMs / 1_000).toFixed(1)} s.`);
-  const reason = `PostgreSQL ${has} to ${major}, in place`;
-  await withSession(cluster, (session) =>
-    session.record({ kind: "planned", row: "upgrade", reason, outcome, ok: true, durationMs }),
+  await reachDecision(parts, { major, needsArchive, hasShards, whenDrained });
+  await settledMajor(shards, true);
+  await Promise.all(
+    shards.map((shard) => recordUpgrade(shard, `PostgreSQL ${has} to ${major}, in place`, startedMs)),
   );
   betweenSteps();
-  await finish(cluster, leader, major);
+  await finish(shards, major);
 }

@@ -1,7 +1,10 @@
 /** What a copy through the Materializer would lose, or can't do. It only reads the old cluster. */
 import type { Finding } from "@quorate/config/import-wish.ts";
+import { mapObstaclesSql } from "@quorate/config/shard-map-copy.ts";
+import type { TwinPlan } from "@quorate/config/twin.ts";
 import type { Shard } from "../../deployment/deployment.ts";
 import { allWorkflows, askHome, askLeader, hasEnded } from "../../workflows/records.ts";
+import { labelOf, shardedNames } from "./members.ts";
 
 /** `sql` gives names. */
 type Question = { readonly sql: string; readonly text: string; readonly mend: string };
@@ -73,6 +76,12 @@ const ofOwnDatabase: Question = {
   mend: "Move them into another database, or upgrade with --in-place.",
 };
 
+const ofShardedDatabase: Question = {
+  sql: "select oid::regclass::text from pg_class where relkind = 'm' and relispopulated",
+  text: "No shard can fill these materialized views by itself",
+  mend: "Run REFRESH MATERIALIZED VIEW … WITH NO DATA, and refresh them after the upgrade. Or upgrade with --in-place.",
+};
+
 const tablesWithout = (sign: string): string => `select c.oid::regclass::text from pg_class c
   where relkind = 'r' and relpersistence = 'p' and c.oid >= 16384 and relnamespace::regnamespace::text !~ '^quorate(_import_|$)'
     and not exists (${sign})
@@ -106,7 +115,9 @@ async function ask(
 ): Promise<Finding[]> {
   const sql = questions.map(({ sql }, at) => `array(${sql} limit 8)::text[] as "${at}"`).join();
   const [row] = await askHome<Record<number, string[]>>(cluster, database, `select ${sql}`);
-  return questions.flatMap(({ text, mend }, at) => blocks(row?.[at] ?? [], prefix + text, mend));
+  return questions.flatMap(({ text, mend }, at) =>
+    blocks(row?.[at] ?? [], labelOf(cluster) + prefix + text, mend),
+  );
 }
 
 /** What only the cluster has that an end gives up. Its gates are closed. */
@@ -160,20 +171,31 @@ export async function findDroppedRoles(
 }
 
 /** Asked again before a switch. */
-export async function findLosses(cluster: Shard, databases: readonly string[]): Promise<Finding[]> {
+export async function findLosses(
+  cluster: Shard,
+  databases: readonly string[],
+  { shards }: TwinPlan,
+): Promise<Finding[]> {
+  const names = shards?.map(({ name }) => name) ?? [cluster.file.cluster];
+  const sharded = shards === undefined ? [] : await shardedNames(cluster);
   const running = (await allWorkflows(cluster)).filter((each) => !hasEnded(each)).map(({ name }) => name);
   const findings = [
     ...blocks(running, "Workflows are under way", "Complete or cancel them."),
     ...(await ask(cluster, "postgres", ofCluster, "")),
   ];
   for (const database of databases) {
+    const isSharded = sharded.includes(database);
+    // Of a database without shards, only home's is copied.
+    const isCopied = isSharded || (!isOwnDatabase(database) && names[0] === cluster.file.cluster);
+    const questions = [
+      ...ofEveryDatabase,
+      ...(isCopied ? [] : [ofOwnDatabase]),
+      ...(isSharded ? [ofShardedDatabase] : []),
+    ];
+    const ofMap = isSharded ? await askHome<{ text: string }>(cluster, database, mapObstaclesSql(names)) : [];
     findings.push(
-      ...(await ask(
-        cluster,
-        database,
-        [...ofEveryDatabase, ...(isOwnDatabase(database) ? [ofOwnDatabase] : [])],
-        `${database}: `,
-      )),
+      ...(await ask(cluster, database, questions, `${database}: `)),
+      ...ofMap.map(({ text }): Finding => ({ level: "blocks", topic: "upgrade", text, mend: [] })),
     );
   }
   return findings;

@@ -87,3 +87,19 @@ export function whyNot(step: Step, imports: readonly Standing[], isEnding: boole
       return undefined;
   }
 }
+
+type Placed = { readonly host: string; readonly ports: Readonly<Record<string, number | undefined>> };
+
+/** The first hundred at which no twin would get a node's port. The shards of a local cluster share a machine. */
+export function freePortOffset(nodes: readonly Placed[]): number {
+  const portsAt = (offset: number): string[] =>
+    nodes.flatMap(({ host, ports }) =>
+      Object.values(ports).flatMap((port) => (port === undefined ? [] : `${host} ${port + offset}`)),
+    );
+  const taken = new Set(portsAt(0));
+  let offset = 100;
+  while (portsAt(offset).some((port) => taken.has(port))) {
+    offset += 100;
+  }
+  return offset;
+}

@@ -63,7 +63,7 @@ spec:
                   minimum: 0
                   maximum: 9
                 shards:
-                  description: Can be set later, but never removed. With shards there is no major upgrade.
+                  description: Can be set later, but never removed.
                   type: integer
                   minimum: 2
                   maximum: 64

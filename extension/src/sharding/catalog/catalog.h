@@ -27,6 +27,9 @@
 
 #define MAP_VERSION_LEN		48
 
+/* Of one shard, as in quorate.set_ranges() */
+#define MOST_RANGES			101
+
 /* The row of quorate.shard */
 typedef struct Shard
 {
@@ -35,6 +38,9 @@ typedef struct Shard
 	bool		is_home;
 	int64		low;			/* of the hashes that are here */
 	int64		high;			/* the first that is not */
+	int			nmore;
+	int64		more[2 * MOST_RANGES];	/* such pairs for its further ranges */
+	uint64		more_hash;
 	int64		version;
 	int64		schema_version;
 	Oid			next_type_id;	/* see sharding/ddl/types.c */
@@ -89,6 +95,7 @@ extern Shard this_shard;		/* valid after is_shard() has said yes */
 extern bool shard_known;		/* what is_shard() said last */
 extern bool shard_possible;		/* false: known to be no shard */
 extern bool shard_has_no_row;	/* the extension is there, but the database is no shard */
+extern bool shard_as_plain;		/* see sharding/ddl/twin.c */
 extern bool shard_refresh(void);
 extern void shard_require_shard(void);
 extern uint64 shard_map_invalidations(void);
@@ -109,6 +116,7 @@ extern Datum shard_column(HeapTuple row, TupleDesc columns, int number);
 /* keys.c */
 extern int64 shard_hash_of_key(Datum key, Oid type);
 extern bool shard_key_is_here(Datum key, Oid type);
+extern char *shard_ranges_text(void);
 
 /* id_columns.c */
 extern List *shard_id_columns(Oid relation);

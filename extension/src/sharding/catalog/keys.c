@@ -3,8 +3,8 @@
  * keys.c
  *	  The hash of a key, and whether it belongs to this shard.
  *
- * A shard has one range of hashes (map.c).  The guard of each sharded
- * table compares the hash of a row's key with that range.
+ * A shard has one range of hashes (map.c), or several if keys are isolated.  The
+ * guard of each sharded table compares the hash of a row's key with them.
  *
  * Runs in all backends of a database.  No locks but those of map.c.
  *
@@ -17,6 +17,7 @@
 #include "utils/lsyscache.h"
 
 #include "sharding/catalog/catalog.h"
+#include "sharding/executor/executor.h"
 #include "sharding/guards/guards.h"
 
 /* See sharding/src/key-hash.ts */
@@ -67,7 +68,30 @@ shard_key_is_here(Datum key, Oid type)
 {
 	int64		hash = shard_hash_of_key(key, type);
 
-	return hash >= this_shard.low && hash < this_shard.high;
+	if (hash < this_shard.high)
+		return hash >= this_shard.low;
+	for (int i = 0; i < this_shard.nmore; i += 2)
+	{
+		if (hash < this_shard.more[i + 1])
+			return hash >= this_shard.more[i];
+	}
+	return false;
+}
+
+/* As sharding/src/probe.ts reads it: "low,low high,high" */
+char *
+shard_ranges_text(void)
+{
+	StringInfoData text;
+
+	initStringInfo(&text);
+	for (int side = 0; side < 2; side++)
+	{
+		appendStringInfo(&text, "%s" INT64_FORMAT, side == 0 ? "" : " ", side == 0 ? this_shard.low : this_shard.high);
+		for (int i = side; i < this_shard.nmore; i += 2)
+			appendStringInfo(&text, "," INT64_FORMAT, this_shard.more[i]);
+	}
+	return text.data;
 }
 
 /*
@@ -79,12 +103,13 @@ Datum
 quorate_sql_here(PG_FUNCTION_ARGS)
 {
 	Oid			table = PG_GETARG_OID(0);
-	int64		hash;
+	Oid			type = get_fn_expr_argtype(fcinfo->flinfo, 1);
 
 	if (!is_shard() || (OidIsValid(table) && shard_rows_of(table).kind != ROWS_SHARDED))
 		PG_RETURN_BOOL(true);
-	hash = shard_hash_of_key(PG_GETARG_DATUM(1), get_fn_expr_argtype(fcinfo->flinfo, 1));
-	if (hash >= this_shard.low && hash < this_shard.high)
+	if (unlikely(shard_sample != NULL))
+		shard_note_key(PG_GETARG_DATUM(1), type);
+	if (shard_key_is_here(PG_GETARG_DATUM(1), type))
 		PG_RETURN_BOOL(true);
 	shard_note_misplaced_row();
 	PG_RETURN_BOOL(false);

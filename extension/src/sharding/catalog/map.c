@@ -38,10 +38,12 @@
 #include "catalog/pg_proc.h"
 #include "catalog/pg_rewrite.h"
 #include "commands/extension.h"
+#include "common/hashfn.h"
 #include "miscadmin.h"
 #include "storage/latch.h"
 #include "storage/proc.h"
 #include "storage/procarray.h"
+#include "utils/array.h"
 #include "utils/builtins.h"
 #include "utils/fmgroids.h"
 #include "utils/inval.h"
@@ -68,7 +70,7 @@
 enum
 {
 	SHARD_NAME = 1, SHARD_HOME, SHARD_LOW, SHARD_HIGH, SHARD_VERSION, SHARD_SCHEMA_VERSION,
-	SHARD_NEXT_TYPE_ID, SHARD_ALIKE_FROM, SHARD_ALIKE_TO
+	SHARD_NEXT_TYPE_ID, SHARD_ALIKE_FROM, SHARD_ALIKE_TO, SHARD_MORE
 };
 enum
 {
@@ -127,6 +129,7 @@ static struct
 	int64		version;
 	int64		low;
 	int64		high;
+	uint64		more_hash;
 	int			nchanged;
 	Oid			changed[MAX_CHANGED];
 }			passed;
@@ -216,6 +219,24 @@ empty_cache(HTAB *old, Size entry_size)
 	return fresh;
 }
 
+/* Version 1.0 of the table lacks the column.  So few values always stay in the row. */
+static void
+read_more_ranges(HeapTuple row, TupleDesc columns)
+{
+	this_shard.nmore = 0;
+	if (columns->natts >= SHARD_MORE && !heap_attisnull(row, SHARD_MORE, columns))
+	{
+		ArrayType  *more = DatumGetArrayTypeP(shard_column(row, columns, SHARD_MORE));
+		int			count = ArrayGetNItems(ARR_NDIM(more), ARR_DIMS(more));
+
+		if (count > lengthof(this_shard.more) || count % 2 != 0 || array_contains_nulls(more))
+			elog(ERROR, "quorate.shard has invalid ranges");
+		memcpy(this_shard.more, ARR_DATA_PTR(more), count * sizeof(int64));
+		this_shard.nmore = count;
+	}
+	this_shard.more_hash = hash_bytes_extended((unsigned char *) this_shard.more, this_shard.nmore * sizeof(int64), 0);
+}
+
 static bool
 read_shard(void)
 {
@@ -225,7 +246,7 @@ read_shard(void)
 	HeapTuple	row;
 
 	shard_has_no_row = false;
-	if (!OidIsValid(extension))
+	if (!OidIsValid(extension) || shard_as_plain)
 		return false;
 	quorate_check_sql_version(extension);
 	this_shard.schema = get_extension_schema(extension);
@@ -247,6 +268,7 @@ read_shard(void)
 	this_shard.is_home = namestrcmp(&this_shard.name, NameStr(this_shard.home)) == 0;
 	this_shard.low = DatumGetInt64(shard_column(row, columns, SHARD_LOW));
 	this_shard.high = DatumGetInt64(shard_column(row, columns, SHARD_HIGH));
+	read_more_ranges(row, columns);
 	this_shard.version = DatumGetInt64(shard_column(row, columns, SHARD_VERSION));
 	this_shard.schema_version = DatumGetInt64(shard_column(row, columns, SHARD_SCHEMA_VERSION));
 	this_shard.next_type_id = DatumGetObjectId(shard_column(row, columns, SHARD_NEXT_TYPE_ID));
@@ -574,6 +596,7 @@ shard_compare_map(void)
 		passed.version = this_shard.version;
 		passed.low = this_shard.low;
 		passed.high = this_shard.high;
+		passed.more_hash = this_shard.more_hash;
 		passed.nchanged = 0;
 	}
 }
@@ -582,7 +605,7 @@ shard_compare_map(void)
 static bool
 has_other_keys(Oid relation)
 {
-	return (passed.low != this_shard.low || passed.high != this_shard.high) &&
+	return (passed.low != this_shard.low || passed.high != this_shard.high || passed.more_hash != this_shard.more_hash) &&
 		shard_rows_of(relation).kind == ROWS_SHARDED;
 }
 

@@ -10,6 +10,7 @@
  *	blocks.c		A DO block that changes definitions, and also uses rows.
  *	filled.c		Tables and materialized views that a query fills.
  *	types.c			Give new types the same ids on all shards.
+ *	twin.c			Let a major upgrade copy each shard as if it were a plain database.
  *
  *-------------------------------------------------------------------------
  */
@@ -78,6 +79,10 @@ extern void shard_end_as_owner(void);
 
 /* types.c */
 extern Oid	shard_unused_type_id;
-extern void shard_renumber_types(Node *statement, List *created);
+extern void shard_renumber_types(Node *statement, List *created, Oid chooser);
+
+/* twin.c */
+extern void shard_define_twin(void);
+extern void shard_install_twin(void);
 
 #endif							/* QUORATE_SHARDING_DDL_H */

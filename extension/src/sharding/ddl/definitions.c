@@ -393,7 +393,7 @@ run_definition(Utility *u)
 	shard_restore_guards(unguarded);
 	if (OidIsValid(own.altered))
 		check_new_identities(alter, own.altered);
-	shard_renumber_types(node, own.created);
+	shard_renumber_types(node, own.created, InvalidOid);
 	if (own.outer == NULL)
 	{
 		if (shard_unused_type_id != unused_before)

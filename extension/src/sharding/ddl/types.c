@@ -280,7 +280,7 @@ change_dependencies(List *changes)
 }
 
 static List *
-choose_ids(List *created)
+choose_ids(List *created, Oid chooser)
 {
 	List	   *changes = NIL;
 	Oid			next = Max(Max(this_shard.next_type_id, (Oid) shard_next_oid), shard_unused_type_id);
@@ -293,12 +293,19 @@ choose_ids(List *created)
 			!SearchSysCacheExists1(TYPEOID, ObjectIdGetDatum(object->objectId)))
 			continue;
 		check_dependents(object->objectId, created);
+		change = palloc_object(Change);
+		change->from = object->objectId;
+		if (OidIsValid(chooser))
+		{
+			change->to = DatumGetObjectId(OidFunctionCall1(chooser, ObjectIdGetDatum(change->from)));
+			if (OidIsValid(change->to))
+				changes = lappend(changes, change);
+			continue;
+		}
 		while (SearchSysCacheExists1(TYPEOID, ObjectIdGetDatum(next)))
 			next++;
 		if (list_length(changes) % IDS_PER_LEASE == 0)
 			(void) nextval_internal(get_relname_relid("oid_leases", this_shard.schema), false);
-		change = palloc_object(Change);
-		change->from = object->objectId;
 		change->to = next++;
 		shard_unused_type_id = next;
 		changes = lappend(changes, change);
@@ -327,9 +334,9 @@ with_filled_shells(List *created, List *changes)
 	return all;
 }
 
-/* "created": the addresses of what this statement has created, each once. */
+/* "created": the addresses of what this statement has created, each once.  "chooser": see twin.c. */
 void
-shard_renumber_types(Node *statement, List *created)
+shard_renumber_types(Node *statement, List *created, Oid chooser)
 {
 	bool		has_types = false;
 	List	   *changes;
@@ -339,7 +346,7 @@ shard_renumber_types(Node *statement, List *created)
 	if (!has_types)
 		return;
 	CommandCounterIncrement();
-	changes = choose_ids(created);
+	changes = choose_ids(created, chooser);
 	created = with_filled_shells(created, changes);
 
 	/* PostgreSQL notes by an enum's id that its labels may be used at once. */

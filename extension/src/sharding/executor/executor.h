@@ -8,6 +8,8 @@
  *	rows.c			Rows on their way from one shard to another.
  *	functions.c		A function's SELECT that needs the rows of all shards.
  *	sequences.c		Values of home's sequences on the other shards.
+ *	sizes.c			The size of a table or a database on all shards.
+ *	load.c			Which keys keep this shard busy.
  *
  *-------------------------------------------------------------------------
  */
@@ -78,5 +80,15 @@ extern int	shard_take_settings(Datum settings, Keeping *keeping);
 /* sequences.c */
 extern Size shard_blocks_size(void);
 extern void shard_attach_blocks(void);
+
+/* sizes.c */
+extern void shard_redirect_sizes(Query *query);
+
+/* load.c */
+extern struct Sample *shard_sample;	/* of the running statement, while somebody watches */
+extern void shard_note_key(Datum key, Oid type);
+extern Size shard_samples_size(void);
+extern void shard_attach_samples(void);
+extern void shard_install_samples(void);
 
 #endif							/* QUORATE_SHARDING_EXECUTOR_H */

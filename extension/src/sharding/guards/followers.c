@@ -283,6 +283,8 @@ quorate_sql_check_follower(PG_FUNCTION_ARGS)
 	bool		is_null;
 	int64		hash;
 
+	if (shard_as_plain)
+		return PointerGetDatum(NULL);
 	shard_read_key_path(&path, trigger->tg_trigger->tgargs[LINK_CHILD_KEY]);
 	type = column_of(trigger->tg_relation, path.columns[0])->atttypid;
 	value = slot_getattr(new_row_of(trigger), path.columns[0], &is_null);
@@ -308,7 +310,7 @@ quorate_sql_check_followed(PG_FUNCTION_ARGS)
 	Form_pg_attribute column = column_of(table, pg_strtoint16(trigger->tg_trigger->tgargs[LINK_CHILD_KEY]));
 	bool		is_null;
 	Datum		value = slot_getattr(new_row_of(trigger), column->attnum, &is_null);
-	List	   *former = is_null ? NIL : rows_with(table, column->attnum, value, column->atttypid, true);
+	List	   *former = is_null || shard_as_plain ? NIL : rows_with(table, column->attnum, value, column->atttypid, true);
 	KeyPath		path;
 	Datum		first;
 	int64		hash;

@@ -412,6 +412,8 @@ quorate_sql_check_link(PG_FUNCTION_ARGS)
 	Link		link;
 	Fired		fired = {is_child ? &link.child : &link.parent};
 
+	if (shard_as_plain)
+		return PointerGetDatum(NULL);
 	open_link(&link, trigger->tg_trigger->tgconstraint, arguments[LINK_CHILD_KEY], arguments[LINK_PARENT_KEY]);
 	if (RelationGetRelid(fired.end->table) != RelationGetRelid(trigger->tg_relation))
 		elog(ERROR, "trigger \"%s\" is not on the table of its foreign key", trigger->tg_trigger->tgname);

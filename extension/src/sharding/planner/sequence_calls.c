@@ -33,6 +33,7 @@
 #include "utils/syscache.h"
 
 #include "sharding/catalog/catalog.h"
+#include "sharding/executor/executor.h"
 #include "sharding/guards/guards.h"
 #include "sharding/planner/planner.h"
 #include "sharding/unique/unique.h"
@@ -190,7 +191,10 @@ plan_with_blocks(Query *query, const char *text, int options, ParamListInfo para
 	if (is_shard() && must_be_redirected((Node *) query, NULL))
 		query = (Query *) redirect((Node *) query, NULL);
 	if (is_shard())
+	{
 		note_draws_of(query);
+		shard_redirect_sizes(query);
+	}
 	if (is_shard() && !shard_is_clients_text(text))
 		(void) redirect_notify((Node *) query, &(Oid) {InvalidOid});
 	return (next_planner ? next_planner : standard_planner) (query, text, options, params);

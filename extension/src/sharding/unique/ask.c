@@ -198,16 +198,12 @@ write_question(StringInfo into, Batch *batch, Purpose purpose)
 
 /* A gateway believes only this routine, see gateway/src/shards/shard-session.ts.  "name": it is to look for a deadlock. */
 static void
-ask_probe(Batch *batch, Purpose purpose, const char *name)
+ask_probe(StringInfo question, const char *purpose, const char *name)
 {
 	uint64		number = pg_prng_uint64(&pg_global_prng_state);
-	StringInfoData question;
-	char	   *hex;
+	char	   *hex = palloc0(2 * question->len + 1);
 
-	initStringInfo(&question);
-	write_question(&question, batch, purpose);
-	hex = palloc0(2 * question.len + 1);
-	hex_encode(question.data, question.len, hex);
+	hex_encode(question->data, question->len, hex);
 
 	SpinLockAcquire(&own_seat->mutex);
 	own_seat->pid = MyProcPid;
@@ -217,8 +213,8 @@ ask_probe(Batch *batch, Purpose purpose, const char *name)
 	SpinLockRelease(&own_seat->mutex);
 	ereport(INFO,
 			(errcode(ERRCODE_QUORATE_CODE_HAS_RUN),
-			 errmsg_internal("probe %s %d:" UINT64_FORMAT " " INT64_FORMAT " " INT64_FORMAT " %s %s", purposes[purpose],
-							 MyProcNumber, number, this_shard.low, this_shard.high, hex, name),
+			 errmsg_internal("probe %s %d:" UINT64_FORMAT " %s %s %s", purpose,
+							 MyProcNumber, number, shard_ranges_text(), hex, name),
 			 errhidecontext(true), errhidestmt(true)));
 	pq_flush();
 }
@@ -510,11 +506,14 @@ probe(Batch *batch, Purpose purpose)
 	{
 		bool		looks = since != 0 && TimestampDifferenceExceeds(Max(since, looked_at), GetCurrentTimestamp(), DeadlockTimeout);
 		char		answer[ANSWER_BYTES];
+		StringInfoData question;
 		const char *rest;
 		bool		is_stale;
 
 		MemoryContextReset(CurrentMemoryContext);
-		ask_probe(batch, purpose, looks ? shard_branch_of(MyProcPid) : "");
+		initStringInfo(&question);
+		write_question(&question, batch, purpose);
+		ask_probe(&question, purposes[purpose], looks ? shard_branch_of(MyProcPid) : "");
 		await_answer(answer);
 		looked_at = looks ? GetCurrentTimestamp() : looked_at;
 		if ((rest = after(answer, "error")) != NULL && strlen(rest) > 6)
@@ -589,6 +588,22 @@ shard_probe(Batch *batch, Purpose purpose)
 	MemoryContextSwitchTo(old);
 	MemoryContextDelete(memory);
 	return result;
+}
+
+/* For a question about something else than unique values.  Gives the gateway's answer. */
+char *
+shard_ask_others(const char *purpose, StringInfo question)
+{
+	char	   *answer = palloc(ANSWER_BYTES);
+
+	PG_ENSURE_ERROR_CLEANUP(leave_seat, (Datum) 0);
+	{
+		ask_probe(question, purpose, "");
+		await_answer(answer);
+	}
+	PG_END_ENSURE_ERROR_CLEANUP(leave_seat, (Datum) 0);
+	leave_seat(0, (Datum) 0);
+	return answer;
 }
 
 Size

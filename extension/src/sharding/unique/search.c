@@ -346,7 +346,7 @@ answer_to(StringInfo question)
 	if (finding == NULL)
 		finding = answer_free(bounds);
 	shard_require_shard();		/* its lock may have brought invalidations */
-	finding = psprintf(INT64_FORMAT " " INT64_FORMAT " %s", this_shard.low, this_shard.high, finding);
+	finding = psprintf("%s %s", shard_ranges_text(), finding);
 	for (int i = 0; i < count; i++)
 	{
 		if (targets[i].table != NULL)

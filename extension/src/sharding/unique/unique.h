@@ -150,6 +150,7 @@ extern bool shard_can_probe(void);
 extern void shard_require_probes(Oid table);
 extern void shard_require_gateways_call(void);
 extern int	shard_probe(Batch *batch, Purpose purpose);
+extern char *shard_ask_others(const char *purpose, StringInfo question);
 extern bool shard_is_waiters_row(int pid, const UniqueIndex *index, ItemPointer row);
 extern char *shard_name_of_waiter(int pid);
 

@@ -8,7 +8,7 @@ const names = (text: string): string[] => text.split(",").map((name) => name.tri
 
 function rowCount(text: string): number {
   if (!/^\d{1,9}$/.test(text)) {
-    throw new InvalidArgumentError("Use a whole number, like 100000.");
+    throw new InvalidArgumentError("Use a whole number.");
   }
   return Number(text);
 }
@@ -46,10 +46,15 @@ function addResharding(program: Command): void {
     .argument("<shard>", "the shard")
     .requiredOption("--into <shards>", "one for each part; those that don't exist are added", names)
     .action(runs("reshard split", "from"));
-  change("merge", "give the ranges of neighbours to one shard", "s2,s5 --into s2")
+  change("merge", "give the ranges of neighbours, or isolated keys, to one shard", "s2,s5 --into s2")
     .argument("<shards>", "separated by commas", names)
     .requiredOption("--into <shard>", "one of them, or a shard without a range")
     .action(runs("reshard merge", "from"));
+  change("isolate", "give one key a shard of its own", "4711 --into s5")
+    .argument("<key>", "its value")
+    .requiredOption("--into <shard>", "a new shard, one with only such keys, or the one that it came from")
+    .option("--key-type <type>", "if the tables have several, such as integer and text")
+    .action(runs("reshard isolate", "key"));
   change("balance", "give all shards equal ranges", "--into s1,s2,s3,s4")
     .option("--into <shards>", "only these; those that don't exist are added", names)
     .action(runs("reshard balance"));
@@ -79,7 +84,17 @@ function addMembers(program: Command, exit: (code: number) => void): void {
       process.title = "quorate shard plan"; // as in bin/quorate.js, which may be another process
     })
     .action(runs("shard plan", "url"));
-  wholeVerb(shard, "list", "list the shards and their ranges of keys", "quorate shard list --json")
+  wholeVerb(
+    shard,
+    "list",
+    "list the shards' ranges, sizes, load and heaviest keys",
+    "quorate shard list --json",
+  )
+    .option(
+      "--seconds <number>",
+      "watch the load for so long; 0 shows only the ranges (default: 1)",
+      rowCount,
+    )
     .addOption(jsonOption())
     .action(runs("shard list"));
   wholeVerb(

@@ -1,0 +1,122 @@
+/*-------------------------------------------------------------------------
+ *
+ * twin.c
+ *	  Let a major upgrade copy each shard as if it were a plain database.
+ *
+ * For a superuser's session with "quorate_sharding.as_plain", the database is no
+ * shard.  It has no guards, and sees only these rows.
+ *
+ * The twins of all shards must give each type the same id.  While
+ * "quorate_sharding.type_ids" has the id of a function, that chooses one for each
+ * type that a statement has created, and types.c puts it in place.
+ *
+ * Runs in client backends.  Locks: those of types.c.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "catalog/objectaccess.h"
+#include "catalog/objectaddress.h"
+#include "catalog/pg_type.h"
+#include "tcop/utility.h"
+#include "utils/guc.h"
+#include "utils/memutils.h"
+#include "utils/syscache.h"
+
+#include "sharding/catalog/catalog.h"
+#include "sharding/ddl/ddl.h"
+
+bool		shard_as_plain = false;
+
+static char *type_ids = NULL;
+
+/* Of the innermost statement */
+typedef struct Made
+{
+	MemoryContext memory;
+	List	   *objects;
+} Made;
+
+static Made *made = NULL;
+
+static object_access_hook_type next_access = NULL;
+static ProcessUtility_hook_type next_utility = NULL;
+
+static void
+note_object(ObjectAccessType access, Oid catalog, Oid object, int part, void *argument)
+{
+	ObjectAddress *address;
+	MemoryContext old;
+
+	if (next_access)
+		next_access(access, catalog, object, part, argument);
+	/* A new row isn't visible yet.  A visible one is a shell that has its id. */
+	if (likely(made == NULL) || access != OAT_POST_CREATE || part != 0 ||
+		(catalog == TypeRelationId && SearchSysCacheExists1(TYPEOID, ObjectIdGetDatum(object))))
+		return;
+	foreach_ptr(ObjectAddress, each, made->objects)
+	{
+		if (each->classId == catalog && each->objectId == object)
+			return;
+	}
+	old = MemoryContextSwitchTo(made->memory);
+	address = palloc_object(ObjectAddress);
+	ObjectAddressSet(*address, catalog, object);
+	made->objects = lappend(made->objects, address);
+	MemoryContextSwitchTo(old);
+}
+
+static void
+run_utility(PlannedStmt *planned, const char *text, bool is_read_only, ProcessUtilityContext context,
+			ParamListInfo parameters, QueryEnvironment *environment, DestReceiver *receiver, QueryCompletion *completion)
+{
+	Made	   *outer = made;
+	Made	   *own;
+
+	if (likely(!shard_as_plain) || type_ids[0] == '\0' || context == PROCESS_UTILITY_SUBCOMMAND ||
+		IsA(planned->utilityStmt, TransactionStmt))
+	{
+		next_utility(planned, text, is_read_only, context, parameters, environment, receiver, completion);
+		return;
+	}
+	made = own = palloc0_object(Made);
+	own->memory = CurrentMemoryContext;
+	PG_TRY();
+	{
+		next_utility(planned, text, is_read_only, context, parameters, environment, receiver, completion);
+	}
+	PG_FINALLY();
+	{
+		made = outer;
+	}
+	PG_END_TRY();
+	shard_renumber_types(planned->utilityStmt, own->objects, atooid(type_ids));
+}
+
+/* Outside the prefix "quorate", because a server of release 0.1 refuses a login with an unknown name in it. */
+void
+shard_define_twin(void)
+{
+	DefineCustomBoolVariable("quorate_sharding.as_plain",
+							 "For this session of a major upgrade, the database is no shard.",
+							 NULL,
+							 &shard_as_plain, false,
+							 PGC_SU_BACKEND, GUC_NO_SHOW_ALL | GUC_NOT_IN_SAMPLE | GUC_DISALLOW_IN_FILE,
+							 NULL, NULL, NULL);
+	DefineCustomStringVariable("quorate_sharding.type_ids",
+							   "The function that chooses the ids of new types in such a session.",
+							   NULL,
+							   &type_ids, "",
+							   PGC_SUSET, GUC_NO_SHOW_ALL | GUC_NOT_IN_SAMPLE | GUC_DISALLOW_IN_FILE,
+							   NULL, NULL, NULL);
+}
+
+void
+shard_install_twin(void)
+{
+	next_access = object_access_hook;
+	object_access_hook = note_object;
+	next_utility = ProcessUtility_hook ? ProcessUtility_hook : standard_ProcessUtility;
+	ProcessUtility_hook = run_utility;
+}
