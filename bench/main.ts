@@ -17,7 +17,7 @@ const benchmarks = new Map([
   ["many-tables", "a definition among 20 and among 2,000 sharded tables"],
   ["materializer", "an import, beside pg_dump and a subscription"],
   ["rest", "REST, beside a server written for the purpose"],
-  ["shards", "what shards cost"],
+  ["shards", "what shards cost, and what capacity they add"],
   ["size", "an operator's work on a database of N and of 10 N megabytes"],
   ["tracing", "what traces cost"],
   ["unique", "an INSERT with a unique value over all shards, beside one without"],

@@ -22,6 +22,24 @@ export const scripts = {
   batch: `${draw}\\startpipeline\n${select.repeat(10)}\\endpipeline\n`,
 } as const;
 
+/** The lower id comes first, so transfers can't deadlock. */
+const transfer = `\\set id random(1, ${accounts - 1})
+\\set other random(:id + 1, ${accounts})
+BEGIN;
+UPDATE accounts SET balance = balance - 1 WHERE id = :id;
+UPDATE accounts SET balance = balance + 1 WHERE id = :other;
+COMMIT;
+`;
+
+/** Scripts with their weights. The 16 warehouses of the load like TPC-C wouldn't be spread evenly. */
+export const capacityLoads = {
+  "one key": [[scripts.transaction, 1]],
+  "5 % transfers": [
+    [scripts.transaction, 95],
+    [transfer, 5],
+  ],
+} as const;
+
 const few = "SELECT sum(balance) FROM accounts WHERE id BETWEEN :id AND :id + 20;\n";
 
 /** Small, so that the snapshot is as large a share of them as it can be. */

@@ -3,12 +3,14 @@
  * knows only the first. The database "shards_N" spans the first N cohorts, and "plain" is an unsharded one on the first.
  */
 import { type ChildProcess, spawn } from "node:child_process";
+import { once } from "node:events";
 import { readFileSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { createInterface } from "node:readline";
 import { fileURLToPath } from "node:url";
 import { descendants, run } from "@quorate/common";
 import { type Cluster, makeCluster, type Server } from "@quorate/lab/servers/cluster.ts";
+import type { SlowFlush } from "@quorate/lab/servers/slow-flush.ts";
 import { cpuMicroseconds } from "./gateway-measure.ts";
 
 type GatewayProcess = { readonly pid: number; readonly port: number };
@@ -52,21 +54,32 @@ function serverMicroseconds(server: Server): number {
   return sum;
 }
 
+type SiteOptions = {
+  readonly flush?: SlowFlush | undefined;
+  /** Each gateway leaves a profile in this directory when it is stopped. */
+  readonly profile?: string | undefined;
+};
+
 export class Site {
+  readonly #options: SiteOptions;
   readonly #cohorts: Cluster[] = [];
   readonly #children: ChildProcess[] = [];
   readonly #gateways = new Map<"plain" | "sharded", GatewayProcess>();
+
+  constructor(options: SiteOptions = {}) {
+    this.#options = options;
+  }
 
   /** `spans`: the numbers of shards that databases are made for. */
   async start(spans: readonly number[], nodes: number): Promise<void> {
     const settings = [
       "shared_buffers = 128MB",
-      "max_prepared_transactions = 50",
+      "max_prepared_transactions = 100",
       "autovacuum = off",
       "quorate_sharding.one_shard = on",
     ];
     while (this.#cohorts.length < Math.max(...spans)) {
-      this.#cohorts.push(await makeCluster({ nodes, settings }));
+      this.#cohorts.push(await makeCluster({ nodes, settings, flush: this.#options.flush }));
     }
     await Promise.all(this.#cohorts.map(lead));
     await this.#makeDatabase("plain", 1);
@@ -96,7 +109,9 @@ export class Site {
   async #startGateway(name: "plain" | "sharded", config: Record<string, unknown>): Promise<void> {
     const file = path.join(this.#cohorts[0]?.dir ?? "", `${name}.json`);
     writeFileSync(file, JSON.stringify(config));
-    const child = spawn(process.execPath, [gatewayMain, "--config", file], {
+    const { profile } = this.#options;
+    const flags = profile === undefined ? [] : ["--cpu-prof", `--cpu-prof-dir=${profile}`, `--cpu-prof-name=${name}.cpuprofile`];
+    const child = spawn(process.execPath, [...flags, gatewayMain, "--config", file], {
       stdio: ["ignore", "pipe", "pipe"],
     });
     this.#children.push(child);
@@ -143,6 +158,9 @@ export class Site {
 
   async stop(): Promise<void> {
     for (const child of this.#children) {
+      if (this.#options.profile !== undefined && child.exitCode === null && child.kill("SIGTERM")) {
+        await once(child, "exit", { signal: AbortSignal.timeout(60_000) }).catch(() => {});
+      }
       child.kill("SIGKILL");
     }
     for (const cohort of this.#cohorts) {
@@ -166,25 +184,24 @@ export async function psql(side: Side, script: string): Promise<void> {
   await program(side, "psql", ["-X", "-q", "-v", "ON_ERROR_STOP=1"], script);
 }
 
-/** `args`: those of pgbench, but for the numbers of clients and transactions. */
+/** `args`: those of pgbench, but for the number of clients and the `length`, in transactions or seconds. */
 export async function pgbench(
   side: Side,
   args: readonly string[],
-  transactions: number,
+  length: number | { readonly seconds: number },
   clients = 8,
 ): Promise<Cost> {
-  const each = Math.ceil(transactions / clients);
+  const limit = typeof length === "number" ? ["-t", `${Math.ceil(length / clients)}`] : ["-T", `${length.seconds}`];
   const servers = side.cohorts.flatMap((cohort) => cohort.servers);
   const used = (): [number, number] => [
     cpuMicroseconds(side.gateway.pid),
     servers.reduce((sum, server) => sum + serverMicroseconds(server), 0),
   ];
   const before = used();
-  const { stdout } = await program(side, "pgbench", ["-n", ...args, "-c", `${clients}`, "-t", `${each}`]);
-  const [gateway = 0, others = 0] = used().map(
-    (now, at) => (now - (before[at] as number)) / (each * clients),
-  );
-  if (!stdout.includes(`actually processed: ${each * clients}/`)) {
+  const { stdout } = await program(side, "pgbench", ["-n", ...args, "-c", `${clients}`, ...limit]);
+  const [, count, wanted = count] = /actually processed: (\d+)(?:\/(\d+))?/.exec(stdout) ?? [];
+  const [gateway = 0, others = 0] = used().map((now, at) => (now - (before[at] as number)) / Number(count));
+  if (!(Number(count) > 0) || count !== wanted || /failed transactions: [1-9]/.test(stdout)) {
     throw new Error(`transactions have failed: ${stdout}`);
   }
   return { gateway, all: gateway + others, tps: Number(/tps = ([\d.]+)/.exec(stdout)?.[1]) };

@@ -7,27 +7,53 @@ import { loadavg, tmpdir } from "node:os";
 import path from "node:path";
 import { messageOf, run } from "@quorate/common";
 import { tpccScripts, tpccSql } from "@quorate/lab/load/tpcc.ts";
+import { parseFlush } from "@quorate/lab/servers/slow-flush.ts";
 import { formatRatio, median } from "@quorate/lab/statistics.ts";
 import { Command } from "commander";
 import pg from "pg";
 import { repoRoot } from "../scripts/lib/repo.ts";
-import { accountsSql, reads, reports, salesSql, scripts } from "./shards-loads.ts";
+import { accountsSql, capacityLoads, reads, reports, salesSql, scripts } from "./shards-loads.ts";
+import { Quotas } from "./shards-quotas.ts";
 import { type Cost, pgbench, psql, type Side, Site } from "./shards-site.ts";
 
-const given = new Command("bench:shards")
-  .description("processor time on one shard and on several, distributed commits, reads over shards")
-  .option("--parts <list>", "what to measure", "one,unsharded,statement,commit,tpcc,snapshot,aggregate")
+const command = new Command("bench:shards")
+  .description("processor time on one shard and on several, distributed commits, reads over shards, capacity")
+  .option(
+    "--parts <list>",
+    'what to measure; "capacity" needs the right to make cgroups',
+    "one,unsharded,statement,commit,tpcc,snapshot,aggregate",
+  )
   .option("--rounds <count>", "rounds in turn", "7")
-  .option("--size <factor>", "of the number of transactions in a round", "1")
+  .option("--size <factor>", "of the length of a round", "1")
   .option("--nodes <count>", "of each shard: 1 or 3", "3")
-  .option("--shards <list>", "numbers of shards under the load like TPC-C, and for the aggregates", "1,2,4")
+  .option("--shards <list>", "numbers of shards for tpcc, aggregate and capacity", "1,2,4")
   .option("--only <pattern>", "only the cases whose titles match", "")
-  .parse()
-  .opts<Record<string, string>>();
+  .option("--flush <time>", "every flush of WAL, on all servers, is a wait of this length, for example 4ms")
+  .option("--quota <cores>", "for capacity: what all nodes of a shard may use together", "0.25")
+  .option("--clients <count>", "for capacity", "64")
+  .option("--cgroup <directory>", "for capacity: where cgroups are made (default: in that of this process)")
+  .option("--profile <directory>", "each gateway leaves a profile of its processor time there")
+  .option("--short", "changes the defaults to --parts one,commit,tpcc --rounds 3 --size 0.3 --shards 1,4")
+  .parse();
 
+const short = { parts: "one,commit,tpcc", rounds: "3", size: "0.3", shards: "1,4" };
+const given = command.opts<Record<string, string>>();
+for (const [name, value] of "short" in given ? Object.entries(short) : []) {
+  given[name] = command.getOptionValueSource(name) === "default" ? value : (given[name] as string);
+}
+
+function flushOf(text: string | undefined) {
+  try {
+    return text === undefined ? undefined : { ...parseFlush(text), pretended: true };
+  } catch (error) {
+    return command.error(messageOf(error));
+  }
+}
+
+const flush = flushOf(given["flush"]);
 const parts = (given["parts"] ?? "").split(",");
 const rounds = Number(given["rounds"]);
-const spans = /tpcc|aggregate/.test(parts.join()) ? (given["shards"] ?? "").split(",").map(Number) : [];
+const spans = /tpcc|aggregate|capacity/.test(parts.join()) ? (given["shards"] ?? "").split(",").map(Number) : [];
 const sized = (count: number): number => Math.ceil(count * Number(given["size"]));
 const wanted = (title: string): boolean => new RegExp(given["only"] ?? "").test(title);
 
@@ -63,7 +89,9 @@ function heading(text: string, ...columns: string[]): void {
   row("", ...columns.map((each) => each.padEnd(36)));
 }
 
-const costColumns = ["gateway, µs", "gateway and all servers, µs"];
+const costColumns = ["gateway, µs", "all processes, µs"];
+const aiming = (...aims: (number | undefined)[]): string[] =>
+  costColumns.map((title, at) => (aims[at] === undefined ? title : `${title} (aim: ${aims[at]})`));
 const costs = (own: readonly Cost[] = [], base: readonly Cost[] = []): string[] => [
   compared(own, base, ({ gateway }) => gateway),
   compared(own, base, ({ all }) => all),
@@ -89,8 +117,8 @@ async function compareCases(sides: readonly Side[], cases: readonly Case[]): Pro
 
 async function oneShard(site: Site): Promise<void> {
   heading(
-    "Processor time per transaction: one shard ÷ unsharded behind a plain gateway (aim: 1.05)",
-    ...costColumns,
+    "Processor time per transaction: one shard ÷ unsharded behind a plain gateway",
+    ...aiming(1.2, 1.05),
   );
   await compareCases(
     [site.side(1), site.side(0)],
@@ -162,7 +190,7 @@ async function transfers({ gateway, database }: Side): Promise<{ commit: number;
 async function commit(site: Site): Promise<void> {
   heading(
     "Time by the clock, p50, one client: two shards ÷ unsharded",
-    "COMMIT, µs (aim: 3.2)",
+    "COMMIT, µs (aim: 3.2 at --flush 4ms)",
     "BEGIN to COMMIT, µs",
   );
   const [own = [], base = []] = await inTurns([site.side(2), site.side(0)], transfers);
@@ -176,7 +204,7 @@ async function commit(site: Site): Promise<void> {
 async function tpcc(site: Site): Promise<void> {
   heading(
     "Like TPC-C, prepared: processor time per transaction ÷ unsharded",
-    ...costColumns,
+    ...aiming(undefined, 1.3),
     "transactions/s by the clock",
   );
   const args = ["-M", "prepared", "--random-seed", "1"];
@@ -204,7 +232,6 @@ async function snapshot(site: Site): Promise<void> {
     "time by the clock, µs",
   );
   const side = site.side(4);
-  await psql(side, accountsSql(true));
   const sides = [side, { ...side, options: "-cquorate.snapshot=local" }];
   for (const [title, script] of Object.entries(reads).filter(([name]) => wanted(name))) {
     const args = ["-f", await fileOf("read", script), "-M", "prepared"];
@@ -244,28 +271,67 @@ async function aggregate(site: Site): Promise<void> {
   }
 }
 
+/** It comes last, because the shards keep their quotas. */
+async function capacity(site: Site): Promise<void> {
+  const quota = Number(given["quota"]);
+  for (const [number, cohort] of site.side(Math.max(...spans)).cohorts.entries()) {
+    for (const server of cohort.servers) {
+      quotas?.put(number, server.pid());
+    }
+  }
+  heading(
+    `Capacity with ${quota} cores for each shard, ${given["clients"]} clients: ÷ ${spans[0]} shard (aim: 3.2 on four)`,
+    "transactions/s",
+    "share of the quotas that was used",
+    "gateway, cores",
+  );
+  for (const [title, load] of Object.entries(capacityLoads).filter(([name]) => wanted(name))) {
+    const args = ["-M", "prepared"];
+    for (const [at, [script, weight]] of load.entries()) {
+      args.push("-f", `${await fileOf(`capacity-${at}`, script)}@${weight}`);
+    }
+    const results = await inTurns(spans, (count) =>
+      pgbench(site.side(count), args, { seconds: sized(6) }, Number(given["clients"])),
+    );
+    for (const [at, own] of results.entries()) {
+      const count = spans[at] as number;
+      const cores = (pick: (cost: Cost) => number) => median(own.map((each) => (pick(each) * each.tps) / 1e6));
+      row(
+        `${title}, ${count} shard${count === 1 ? "" : "s"}`,
+        compared(own, results[0] ?? [], ({ tps }) => tps),
+        (cores(({ all, gateway }) => all - gateway) / (quota * count)).toFixed(2).padEnd(36),
+        cores(({ gateway }) => gateway).toFixed(2),
+      );
+    }
+  }
+}
+
 for (const signal of ["SIGINT", "SIGTERM"] as const) {
   process.once(signal, () => void end().finally(() => process.exit(1)));
 }
 
 const directory = await mkdtemp(path.join(tmpdir(), "bench-shards-"));
-const site = new Site();
+const site = new Site({ flush, profile: given["profile"] && path.resolve(given["profile"]) });
+const quotas = parts.includes("capacity") ? new Quotas(given["cgroup"]) : undefined;
 
 async function end(): Promise<void> {
+  quotas?.lift();
   await site.stop();
+  await quotas?.remove();
   await rm(directory, { recursive: true, force: true });
 }
 
 try {
-  await site.start(
-    [...new Set([1, 2, ...spans, ...(parts.includes("snapshot") ? [4] : [])])],
-    Number(given["nodes"]),
-  );
-  for (const count of [0, 1, 2]) {
+  for (let count = 0; count < Math.max(0, ...spans); count++) {
+    quotas?.add(Number(given["quota"]));
+  }
+  const counts = [...new Set([1, 2, ...spans, ...(parts.includes("snapshot") ? [4] : [])])];
+  await site.start(counts, Number(given["nodes"]));
+  for (const count of [0, ...counts]) {
     await psql(site.side(count), accountsSql(count > 0));
   }
   console.log(
-    `nodes per shard: ${given["nodes"]}, rounds: ${rounds}, load average before: ${loadavg()[0]?.toFixed(1)}`,
+    `nodes per shard: ${given["nodes"]}, flush: ${given["flush"] ?? "the disk's"}, rounds: ${rounds}, load average before: ${loadavg()[0]?.toFixed(1)}`,
   );
   for (const [name, part] of Object.entries({
     one: oneShard,
@@ -275,6 +341,7 @@ try {
     tpcc,
     snapshot,
     aggregate,
+    capacity,
   })) {
     await (parts.includes(name) && part(site));
   }
