@@ -4,6 +4,7 @@ import { message } from "@quorate/wire/build.ts";
 import { fe } from "@quorate/wire/codec.ts";
 import type pg from "pg";
 import { test } from "tap";
+import { Connection } from "../src/backend/connection.ts";
 import { ProbeLine } from "../src/shards/probe-line.ts";
 import { handOutBlocks } from "./lib/blocks.ts";
 import { startTestGateway } from "./lib/gateway.ts";
@@ -348,6 +349,17 @@ test("unique values on three shards", async (t) => {
     t.equal((await asker?.query(needsSql, [start]))?.rowCount, 1, "and logs what it relies on");
   });
 
+  await t.test("probes and their verdicts go without SQL, once their connections are known", async (t) => {
+    const queries = t.capture(Connection.prototype, "internal", Connection.prototype.internal);
+    const withSql = async (id: number) => {
+      t.equal(await outcome(one, `insert into users (id, org) values (${id}, ${away})`), "1");
+      return queries().filter(({ args }) => args[0].includes("probe")).length;
+    };
+    let id = 9100;
+    await poll(async () => (await withSql(id++)) === 0, { what: "an insert without SQL", timeoutMs: 60_000 });
+    t.equal(await outcome(one, `insert into users (id, org) values (9100, ${far})`), "23505");
+  });
+
   await t.test("who can't probe is refused", async (t) => {
     const direct = await servers[1]?.connect("", "app");
     t.teardown(() => direct?.end());
@@ -356,6 +368,10 @@ test("unique values on three shards", async (t) => {
     });
     t.equal((await direct?.query("update users set tags = tags where id = 1"))?.rowCount, 1);
     t.match(await errorsOf("select quorate.probe('{}')"), /42501/);
+    t.match(await errorsOf("select quorate.open_line()"), /42501/);
+    for (const key of ["", "0".repeat(32)]) {
+      t.match(await errorsOf(`select quorate.call_on_line('${key}', 'answer_probes', '')`), /42501/);
+    }
     t.match(await errorsOf("alter table users add exclude (id with =)"), /42P16/);
   });
 });

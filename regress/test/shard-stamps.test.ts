@@ -56,6 +56,16 @@ test("snapshots as of a stamp", async (t) => {
     t.equal((await writer.tell("select quorate.confirm()")).clock, stamp + 90n, "a stamp raises the clock");
   });
 
+  await t.test("a commit tells its stamp in the packet of its answer", async (t) => {
+    let packets = 0;
+    const count = () => packets++;
+    writer.client.connection.stream.on("data", count);
+    const stamp = await writer.decide(await writer.prepare("a", put("a")), put("b"));
+    writer.client.connection.stream.off("data", count);
+    t.equal(packets, 2);
+    await commit("a", `:at:${stamp}`);
+  });
+
   await t.test("a reader whose clock is behind doesn't pass a part that a gateway has left", async (t) => {
     const stamp = await soon();
     await other.openAt(stamp);

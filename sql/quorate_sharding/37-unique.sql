@@ -18,12 +18,18 @@ LANGUAGE C ROWS 10 AS 'MODULE_PATHNAME', 'quorate_sql_probe_waits';
 CREATE FUNCTION quorate.probe_postponed() RETURNS void
 LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_probe_postponed';
 
--- These three are only for gateways.
+-- These five are only for gateways.
 CREATE FUNCTION quorate.probe(questions text[]) RETURNS text
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_probe';
 
 CREATE FUNCTION quorate.answer_probes(answers text[]) RETURNS text
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_answer_probes';
+
+CREATE FUNCTION quorate.open_line() RETURNS text
+LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_open_line';
+
+CREATE FUNCTION quorate.call_on_line(key text, routine text, texts text) RETURNS text
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_call_on_line';
 
 CREATE FUNCTION quorate.finish_index(index oid) RETURNS void
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_finish_index';

@@ -37,6 +37,10 @@ BEGIN
 END
 $$;
 
+-- The planner puts it in the place of quorate.decide(), which the previous release needs as it is.  Keep them alike.
+CREATE FUNCTION quorate.record_decision(id text, begun_ms bigint, participants text[], proof text DEFAULT NULL) RETURNS void
+LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_record_decision';
+
 -- 'committed', 'aborted', 'unknown', or null if there is no decision yet.
 CREATE FUNCTION quorate.decision(id text, begun_ms bigint, asker text) RETURNS text
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp

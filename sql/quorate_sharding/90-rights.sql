@@ -28,6 +28,7 @@ GRANT EXECUTE ON FUNCTION
 	quorate.checked_currval, quorate.checked_setval(regclass, bigint), quorate.checked_setval(regclass, bigint, boolean),
 	quorate.has_blocks, quorate.drop_blocks, quorate.find_parents,
 	quorate.drawn_uuid, quorate.probe, quorate.answer_probes, quorate.probe_postponed, quorate.finish_index,
+	quorate.open_line, quorate.call_on_line, quorate.record_decision,
 	quorate.is_here, quorate.refuse_inexact, quorate.pieces, quorate.stage, quorate.deliver,
 	quorate.quick_digest, quorate.map_since, quorate.notify_listeners, quorate.size_over_shards, quorate.sizes,
 	quorate.definitions_digest, quorate.lease_oids, quorate.transaction_settings, quorate.as_parameter,

@@ -932,12 +932,21 @@ LANGUAGE C ROWS 10 AS 'MODULE_PATHNAME', 'quorate_sql_probe_waits';
 CREATE FUNCTION quorate.probe_postponed() RETURNS void
 LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_probe_postponed';
 
--- These three are only for gateways.
+CREATE FUNCTION quorate.record_decision(id text, begun_ms bigint, participants text[], proof text DEFAULT NULL) RETURNS void
+LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_record_decision';
+
+-- These five are only for gateways.
 CREATE FUNCTION quorate.probe(questions text[]) RETURNS text
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_probe';
 
 CREATE FUNCTION quorate.answer_probes(answers text[]) RETURNS text
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_answer_probes';
+
+CREATE FUNCTION quorate.open_line() RETURNS text
+LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_open_line';
+
+CREATE FUNCTION quorate.call_on_line(key text, routine text, texts text) RETURNS text
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_call_on_line';
 
 CREATE FUNCTION quorate.finish_index(index oid) RETURNS void
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_finish_index';
@@ -1011,6 +1020,7 @@ BEGIN
 		FROM pg_proc p, aclexplode(coalesce(p.proacl, acldefault('f', p.proowner))) a
 		WHERE p.pronamespace = 'quorate'::regnamespace AND a.grantee <> a.grantor AND p.proname IN (
 			'collect_values', 'add_probe_trigger', 'drawn_uuid', 'probe_waits', 'probe_postponed', 'probe',
+			'open_line', 'call_on_line', 'record_decision',
 			'answer_probes', 'finish_index', 'lacks_key', 'add_probes', 'update_probes', 'refuse_unfinished')
 	LOOP
 		EXECUTE format('REVOKE ALL ON FUNCTION %s FROM %s', r.function, r.grantee);
@@ -1019,6 +1029,7 @@ END
 $$;
 
 GRANT EXECUTE ON FUNCTION quorate.drawn_uuid, quorate.probe, quorate.answer_probes, quorate.probe_postponed, quorate.finish_index TO PUBLIC;
+GRANT EXECUTE ON FUNCTION quorate.open_line, quorate.call_on_line, quorate.record_decision TO PUBLIC;
 
 CREATE OR REPLACE FUNCTION quorate.waits()
 RETURNS TABLE (waiter_pid integer, waiter text, holder_pid integer, holder text, since timestamptz)

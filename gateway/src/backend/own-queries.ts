@@ -1,6 +1,6 @@
 /** The gateway's own queries on a server connection. Their callers get the answers, never the client. */
 
-import { be } from "@quorate/wire/codec.ts";
+import { be, int32 } from "@quorate/wire/codec.ts";
 import { readRow } from "@quorate/wire/data-row.ts";
 import { readError, type WireError } from "@quorate/wire/errors.ts";
 import type { InternalResult } from "./holder.ts";
@@ -23,6 +23,8 @@ class OwnQuery {
   message(type: number, bytes: Buffer, start: number, end: number): void {
     if (type === be.dataRow) {
       this.#rows.push(readRow(bytes, start));
+    } else if (type === be.functionResult) {
+      this.#rows.push([int32(bytes, start + 5) < 0 ? null : bytes.utf8Slice(start + 9, end)]);
     } else if (type === be.error) {
       this.#error = readError(bytes, start, end);
     }

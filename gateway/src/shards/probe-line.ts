@@ -3,6 +3,8 @@
  * all other connections of the pool, so this one is beyond its size, and is kept while probes keep coming. No call on it waits for a lock. Those
  * that come meanwhile go together, and share one proof of the leader.
  */
+import { int32Bytes, message } from "@quorate/wire/build.ts";
+import { fe } from "@quorate/wire/codec.ts";
 import type { WireError } from "@quorate/wire/errors.ts";
 import type { Connection } from "../backend/connection.ts";
 import { sameEndpoint } from "../backend/endpoint.ts";
@@ -38,6 +40,26 @@ export const asGateway = (sql: string): string => `SET LOCAL quorate.deciding = 
 /** It gives a line for each text. */
 export const callSql = (routine: Routine, texts: readonly string[]): string =>
   asGateway(`SELECT quorate.${routine}(ARRAY[${texts.map(literal)}])`);
+
+/** What `quorate.open_line()` has said on a connection, see extension/src/sharding/unique/line.c. */
+type LineKey = { readonly oid: number; readonly key: string };
+
+const keys = new WeakMap<Connection, LineKey>();
+
+type Group = readonly [Routine, readonly Call[]];
+
+/** An insert waits for these, so a server is spared the parser and the planner. */
+const takesKey = ([routine]: Group): boolean => routine === "probe" || routine === "answer_probes";
+
+function functionCall({ oid, key }: LineKey, [routine, calls]: Group): Buffer {
+  const texts = [key, routine, calls.map(({ text }) => text).join("\n")];
+  const values = texts.flatMap((text) => [int32Bytes(Buffer.byteLength(text)), text]);
+  // No formats, so all is text. Then the number of arguments, and after them the format of the result.
+  return message(fe.functionCall, int32Bytes(oid), int32Bytes(texts.length), ...values, Buffer.alloc(2));
+}
+
+/** The server or its leadership is at fault, and no call. */
+const isOfServer = (error: WireError | undefined): boolean => /^(08|57|QR)/.test(error?.code ?? "");
 
 const lines = new WeakMap<Pool, ProbeLine>();
 
@@ -144,18 +166,43 @@ export class ProbeLine extends OwnWaiter {
     const groups = [...Map.groupBy(calls, ({ routine }) => routine)].sort(
       ([one], [other]) => routines.indexOf(one) - routines.indexOf(other),
     );
+    const key = keys.get(server);
+    if (key !== undefined && groups.every(takesKey)) {
+      for (const group of groups) {
+        server.internalMessages(functionCall(key, group), (result) => {
+          this.#transport.began();
+          if (result.error === undefined || isOfServer(result.error)) {
+            this.#settle(group[1], result);
+          } else {
+            keys.delete(server); // the extension may have been made again
+            this.#calls.unshift(...group[1]);
+          }
+          if (group === groups.at(-1)) {
+            this.#state = state;
+            this.#goOn();
+          }
+        });
+      }
+      return;
+    }
+    const opens = key === undefined && groups.some(takesKey);
     const sql = groups.map(([routine, own]) =>
       callSql(
         routine,
         own.map(({ text }) => text),
       ),
     );
-    server.internal(sql.join("; "), (result) => {
+    const opening = opens ? `; ${asGateway("SELECT quorate.open_line()")}` : "";
+    server.internal(sql.join("; ") + opening, ({ rows, error }) => {
       this.#state = state;
       this.#transport.began();
+      const [oid, given] = rows[groups.length]?.[0]?.split(" ") ?? [];
+      if (given !== undefined) {
+        keys.set(server, { oid: Number(oid), key: given });
+      }
       this.#settle(
         groups.flatMap(([, own]) => own),
-        result,
+        { rows: rows.slice(0, groups.length), error },
       );
       this.#goOn();
     });
@@ -165,7 +212,7 @@ export class ProbeLine extends OwnWaiter {
     const answers = rows.flatMap(([text]) => (text ?? "").split("\n"));
     const open = calls.slice(answers.length);
     answers.forEach((answer, at) => void calls[at]?.resolve(answer));
-    if (open.length > 1 && !/^(08|57|QR)/.test(error?.code ?? "")) {
+    if (open.length > 1 && !isOfServer(error)) {
       this.#calls.unshift(...open.map((call) => ({ ...call, isAlone: true })));
       return;
     }

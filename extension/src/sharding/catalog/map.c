@@ -683,8 +683,8 @@ quorate_sql_announce_map(PG_FUNCTION_ARGS)
 }
 
 /* The newest value, also in a transaction with an older snapshot. */
-Datum
-quorate_sql_kept_since(PG_FUNCTION_ARGS)
+int64
+shard_kept_since(void)
 {
 	TupleDesc	columns;
 	HeapTuple	row = is_shard() ? read_row("decisions_kept", InvalidOid, &columns) : NULL;
@@ -693,5 +693,11 @@ quorate_sql_kept_since(PG_FUNCTION_ARGS)
 		ereport(ERROR,
 				(errcode(ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE),
 				 errmsg("this database is not a shard")));
-	return shard_column(row, columns, 1);
+	return DatumGetInt64(shard_column(row, columns, 1));
+}
+
+Datum
+quorate_sql_kept_since(PG_FUNCTION_ARGS)
+{
+	PG_RETURN_INT64(shard_kept_since());
 }

@@ -36,6 +36,7 @@
 #include "sharding/executor/executor.h"
 #include "sharding/guards/guards.h"
 #include "sharding/planner/planner.h"
+#include "sharding/transaction/transaction.h"
 #include "sharding/unique/unique.h"
 
 /* A running COPY.  Both lists have a text for each default of its table. */
@@ -194,6 +195,7 @@ plan_with_blocks(Query *query, const char *text, int options, ParamListInfo para
 	{
 		note_draws_of(query);
 		shard_redirect_sizes(query);
+		shard_redirect_decision(query);
 	}
 	if (is_shard() && !shard_is_clients_text(text))
 		(void) redirect_notify((Node *) query, &(Oid) {InvalidOid});

@@ -63,6 +63,7 @@ extern bool shard_has_shown_key;
 extern void shard_define_settings(void);
 extern bool shard_is_gateways_session(void);
 extern bool shard_is_spread(void);
+extern bool shard_superuser_asks(void);
 extern void shard_set_branch(const char *name);
 extern char *shard_branch_of(int pid);
 extern void shard_set_now(int64 unix_us);

@@ -124,10 +124,16 @@ shard_is_spread(void)
 }
 
 /* Streams, ANALYZE and autovacuum run the functions of a table's owner in a superuser's session. */
+bool
+shard_superuser_asks(void)
+{
+	return superuser_arg(GetSessionUserId()) && !InSecurityRestrictedOperation();
+}
+
 Datum
 quorate_sql_superuser_asks(PG_FUNCTION_ARGS)
 {
-	PG_RETURN_BOOL(superuser_arg(GetSessionUserId()) && !InSecurityRestrictedOperation());
+	PG_RETURN_BOOL(shard_superuser_asks());
 }
 
 /*

@@ -50,10 +50,13 @@
 #include "catalog/pg_class.h"
 #include "commands/trigger.h"
 #include "executor/executor.h"
+#include "libpq/pqformat.h"
+#include "libpq/protocol.h"
 #include "miscadmin.h"
 #include "storage/lmgr.h"
 #include "storage/procarray.h"
 #include "storage/shmem.h"
+#include "tcop/tcopprot.h"
 #include "utils/builtins.h"
 #include "utils/fmgroids.h"
 #include "utils/rel.h"
@@ -179,6 +182,31 @@ static void
 tell_stamps(const char *what, int64 clock)
 {
 	ereport(INFO, (errcode(ERRCODE_QUORATE_CODE_HAS_RUN), errmsg_internal("%s " INT64_FORMAT, what, clock)));
+}
+
+static void
+send_field(StringInfo message, char field, const char *text)
+{
+	pq_sendbyte(message, field);
+	pq_send_ascii_string(message, text);
+}
+
+/* The same notice, but it goes out with the commit's answer.  ereport() would wake the gateway before the flush of WAL. */
+static void
+tell_clock_with_answer(int64 clock)
+{
+	StringInfoData message;
+
+	if (whereToSendOutput != DestRemote)
+		return;
+	pq_beginmessage(&message, PqMsg_NoticeResponse);
+	send_field(&message, PG_DIAG_SEVERITY, "INFO");
+	send_field(&message, PG_DIAG_SEVERITY_NONLOCALIZED, "INFO");
+	send_field(&message, PG_DIAG_SQLSTATE, unpack_sql_state(ERRCODE_QUORATE_CODE_HAS_RUN));
+	send_field(&message, PG_DIAG_MESSAGE_PRIMARY, psprintf("clock " INT64_FORMAT, clock));
+	send_field(&message, PG_DIAG_SOURCE_FUNCTION, "tell_stamps");
+	pq_sendbyte(&message, '\0');
+	pq_endmessage(&message);
 }
 
 /* For a member that has only read.  The stamp must be above those of all that it has seen. */
@@ -332,7 +360,7 @@ take_off(bool decides)
 	add_flight(stamp, decides ? "" : own.gid);
 	own.flying = xid;
 	LWLockRelease(stamps->lock);
-	tell_stamps("clock", stamp.low);
+	tell_clock_with_answer(stamp.low);
 }
 
 static void

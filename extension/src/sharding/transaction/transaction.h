@@ -5,6 +5,7 @@
  *
  *	stamps.c		One snapshot over all shards (S4).
  *	clock.c			The clock that gives distributed transactions their stamps.
+ *	decisions.c		Record the decision of a distributed transaction, without SQL.
  *	kept.c			One snapshot for a statement and its STABLE functions.
  *	copies.c		Make the copies of a reference table behave like one table.
  *	changes.c		What a statement does to this shard's copies of reference tables.
@@ -61,6 +62,9 @@ extern void shard_install_stamps(void);
 
 /* clock.c */
 extern int64 shard_ceiling_for(int64 wanted);
+
+/* decisions.c */
+extern void shard_redirect_decision(Query *query);
 
 /* kept.c */
 extern bool shard_keeps_snapshots(void);

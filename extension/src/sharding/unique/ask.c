@@ -127,15 +127,11 @@ shard_require_probes(Oid table)
 				 shard_note_refusal()));
 }
 
-/* A client can't make this setting.  It counts for one call, because a client's transaction may go on. */
-void
-shard_require_gateways_call(void)
+/* False: the library wasn't preloaded. */
+bool
+shard_has_seats(void)
 {
-	if (!is_shard() || seats == NULL || strcmp(GetConfigOption("quorate.deciding", false, false), "probe") != 0)
-		ereport(ERROR,
-				(errcode(ERRCODE_INSUFFICIENT_PRIVILEGE),
-				 errmsg("only a gateway can call this function")));
-	(void) set_config_option("quorate.deciding", "", PGC_USERSET, PGC_S_SESSION, GUC_ACTION_LOCAL, true, 0, false);
+	return seats != NULL;
 }
 
 /*

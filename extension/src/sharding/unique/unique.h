@@ -11,6 +11,7 @@
  *	marks.c		Spare the probe for a value that the statement has drawn itself.
  *	ask.c		Probe a batch of values, and wait for rivals.
  *	search.c	Answer the probes of other shards.
+ *	line.c		Take probes and their verdicts without parsing or planning.
  *	conflicts.c	ON CONFLICT, if the other row may be on any shard.
  *	built.c		Check the rows of a new index.
  *
@@ -148,7 +149,8 @@ extern Size shard_seats_size(void);
 extern void shard_attach_seats(void);
 extern bool shard_can_probe(void);
 extern void shard_require_probes(Oid table);
-extern void shard_require_gateways_call(void);
+extern bool shard_has_seats(void);
+extern PGDLLEXPORT Datum quorate_sql_answer_probes(PG_FUNCTION_ARGS);
 extern int	shard_probe(Batch *batch, Purpose purpose);
 extern char *shard_ask_others(const char *purpose, StringInfo question);
 extern bool shard_is_waiters_row(int pid, const UniqueIndex *index, ItemPointer row);
@@ -157,6 +159,10 @@ extern char *shard_name_of_waiter(int pid);
 /* search.c */
 extern Presence shard_find_value(Relation table, const UniqueIndex *index, Datum *values, bool *nulls,
 								 TupleTableSlot *found, TransactionId *holder);
+extern PGDLLEXPORT Datum quorate_sql_probe(PG_FUNCTION_ARGS);
+
+/* line.c */
+extern void shard_require_gateways_call(void);
 
 /* conflicts.c */
 extern void shard_watch_conflicts(QueryDesc *query);
