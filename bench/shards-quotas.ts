@@ -42,7 +42,8 @@ export class Quotas {
       this.#groups.push(group);
       this.#limit(group, Math.round(cores * periodUs));
     } catch (error) {
-      const advice = "Run as root, or give --cgroup a directory that is delegated to you and has no processes.";
+      const advice =
+        "Run as root, or give --cgroup a directory that is delegated to you and has no processes.";
       throw new Error(`no quota can be set in ${this.#parent}: ${messageOf(error)}. ${advice}`);
     }
     return this.#groups.length - 1;
@@ -59,7 +60,8 @@ export class Quotas {
 
   /** Moves a process there, with all that it has started or will start. */
   put(number: number, pid: number): void {
-    const move = (each: number) => writeFileSync(path.join(this.#groups[number] as string, "cgroup.procs"), `${each}`);
+    const move = (each: number) =>
+      writeFileSync(path.join(this.#groups[number] as string, "cgroup.procs"), `${each}`);
     move(pid);
     for (const child of descendants(pid)) {
       try {

@@ -110,7 +110,10 @@ export class Site {
     const file = path.join(this.#cohorts[0]?.dir ?? "", `${name}.json`);
     writeFileSync(file, JSON.stringify(config));
     const { profile } = this.#options;
-    const flags = profile === undefined ? [] : ["--cpu-prof", `--cpu-prof-dir=${profile}`, `--cpu-prof-name=${name}.cpuprofile`];
+    const flags =
+      profile === undefined
+        ? []
+        : ["--cpu-prof", `--cpu-prof-dir=${profile}`, `--cpu-prof-name=${name}.cpuprofile`];
     const child = spawn(process.execPath, [...flags, gatewayMain, "--config", file], {
       stdio: ["ignore", "pipe", "pipe"],
     });
@@ -191,7 +194,8 @@ export async function pgbench(
   length: number | { readonly seconds: number },
   clients = 8,
 ): Promise<Cost> {
-  const limit = typeof length === "number" ? ["-t", `${Math.ceil(length / clients)}`] : ["-T", `${length.seconds}`];
+  const limit =
+    typeof length === "number" ? ["-t", `${Math.ceil(length / clients)}`] : ["-T", `${length.seconds}`];
   const servers = side.cohorts.flatMap((cohort) => cohort.servers);
   const used = (): [number, number] => [
     cpuMicroseconds(side.gateway.pid),

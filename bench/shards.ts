@@ -53,7 +53,9 @@ function flushOf(text: string | undefined) {
 const flush = flushOf(given["flush"]);
 const parts = (given["parts"] ?? "").split(",");
 const rounds = Number(given["rounds"]);
-const spans = /tpcc|aggregate|capacity/.test(parts.join()) ? (given["shards"] ?? "").split(",").map(Number) : [];
+const spans = /tpcc|aggregate|capacity/.test(parts.join())
+  ? (given["shards"] ?? "").split(",").map(Number)
+  : [];
 const sized = (count: number): number => Math.ceil(count * Number(given["size"]));
 const wanted = (title: string): boolean => new RegExp(given["only"] ?? "").test(title);
 
@@ -295,7 +297,8 @@ async function capacity(site: Site): Promise<void> {
     );
     for (const [at, own] of results.entries()) {
       const count = spans[at] as number;
-      const cores = (pick: (cost: Cost) => number) => median(own.map((each) => (pick(each) * each.tps) / 1e6));
+      const cores = (pick: (cost: Cost) => number) =>
+        median(own.map((each) => (pick(each) * each.tps) / 1e6));
       row(
         `${title}, ${count} shard${count === 1 ? "" : "s"}`,
         compared(own, results[0] ?? [], ({ tps }) => tps),

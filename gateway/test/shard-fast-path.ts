@@ -88,6 +88,10 @@ const mixed: Record<string, readonly Step[]> = {
     get(2),
     "select 1 / (n - n) from t where id = 2",
   ],
+  "an error in the statement that BEGIN goes with": [
+    ...["begin", add(2, -1000), get(2), "commit"],
+    ...["begin", batch(run(add("$2", "$1"), "x", "2")), "commit", get(2)],
+  ],
   "an error in a batch": [
     batch(run(add("$1"), "2"), run(add("$2", "$1"), "-1000", "2"), run(get("$1"), "2")),
     batch(named("", "1", "2")),
@@ -281,6 +285,42 @@ test("the fast path", async (t) => {
       "both were the fast path's",
     );
     await Promise.all([answer(sharded, "rollback"), answer(other, "rollback")]);
+  });
+
+  await t.test("BEGIN goes with the first statement", async (t) => {
+    const passes = t.capture(ShardSession.prototype, "pass", ShardSession.prototype.pass);
+    const steps = ["begin", add(2), "commit"];
+    await warm(sharded, ...steps);
+    await warm(plain, ...steps);
+    passes();
+    t.same(await differences(steps), []);
+    t.equal(passes().length, 2, "requests to the shard");
+
+    const holder = await client();
+    t.teardown(() => holder.end());
+    await holder.query(`begin; ${add(2)}`);
+    await answer(sharded, "begin");
+    const waiting = answer(sharded, add(2));
+    const ends = "select count(pg_terminate_backend(pid))::int from pg_locks where not granted";
+    await poll(async () => (await onEach(ends))[1] === 1, { what: "a wait for the row", timeoutMs: 20_000 });
+    t.match(await waiting, [/C40001/, "Z E"], "what an administrator has ended isn't repeated");
+    await Promise.all([answer(sharded, "rollback"), holder.query("rollback")]);
+    t.same(await differences([get(2)]), []);
+  });
+
+  await t.test("a default that makes transactions share a snapshot holds at once", async (t) => {
+    const steps = ["begin read only", get(2), get(1), "commit"];
+    const isolate = async (level: string) => {
+      for (const server of servers) {
+        await server.sql(`alter system set default_transaction_isolation = '${level}'`);
+        await server.sql("select pg_reload_conf()");
+        await server.untilValue("show default_transaction_isolation", level);
+      }
+    };
+    await warm(sharded, ...steps);
+    await isolate("repeatable read");
+    t.teardown(() => isolate("read committed"));
+    t.same(await differences([...steps, ...steps]), []);
   });
 
   await t.test("a commit that fails", async (t) => {

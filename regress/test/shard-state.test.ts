@@ -227,7 +227,8 @@ test("the state of a shard", async (t) => {
   });
 
   await t.test("a gateway's decision runs no SQL, and does what the function in PL/pgSQL does", async (t) => {
-    const callsSql = "select coalesce(sum(calls), 0) from pg_stat_xact_user_functions where funcname = 'decide'";
+    const callsSql =
+      "select coalesce(sum(calls), 0) from pg_stat_xact_user_functions where funcname = 'decide'";
     for (const [from, calls] of [
       ["", "0"],
       [" from (values (1)) v", "1"],
@@ -247,7 +248,8 @@ test("the state of a shard", async (t) => {
           current_setting('idle_in_transaction_session_timeout') from quorate.decisions where id = '${id}'`),
         [["300", "committed", "{s2,s3}", "on", "10s"]],
       );
-      const lockSql = "select count(*) from pg_locks where relation = 'quorate.decisions'::regclass and mode = 'RowExclusiveLock'";
+      const lockSql =
+        "select count(*) from pg_locks where relation = 'quorate.decisions'::regclass and mode = 'RowExclusiveLock'";
       t.equal(await home.value(lockSql), "1", "a common restore point waits for it");
       await home.run("rollback");
     }

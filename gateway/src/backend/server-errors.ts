@@ -1,5 +1,5 @@
 /** A server's errors: which are the client's, which are answered otherwise, and what has come to nothing with them. */
-import { message } from "@quorate/wire/build.ts";
+import { message, syncBytes } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
 import { errorBytes, readError, readErrorFields, severityAt, wireError } from "@quorate/wire/errors.ts";
 import type { Connection } from "./connection.ts";
@@ -40,7 +40,7 @@ export function handleError(connection: Connection, bytes: Buffer, start: number
     : code === closedSide && holder?.takesCareOf({ kind: "closed side" });
   if (goesElsewhere) {
     if (head !== owed.query) {
-      skipToSync(connection);
+      skipToSync(connection, true);
     }
     return false;
   }
@@ -53,7 +53,7 @@ export function handleError(connection: Connection, bytes: Buffer, start: number
   if (reason !== undefined && code === "57014") {
     if (cancels.takesBack && holder?.takesCareOf({ kind: "taken back" })) {
       if (head !== owed.query) {
-        skipToSync(connection);
+        skipToSync(connection, true);
       }
       return false;
     }
@@ -125,9 +125,19 @@ function isForClient(connection: Connection, bytes: Buffer, start: number, end: 
   return false;
 }
 
-/** After an error in the extended protocol everything up to Sync has been ignored: as if it had never been noted. */
-export function skipToSync(connection: Connection): void {
+/**
+ * After an error in the extended protocol everything up to Sync has been ignored: as if it had never been noted.
+ * `isHidden`: the client doesn't hear of the error.
+ */
+export function skipToSync(connection: Connection, isHidden = false): void {
   const { ledger, holder, answers, statements } = connection;
+  // The request ends with a query. Neither such a client nor a sharded session sends the Sync that it now needs.
+  const needsSync =
+    ledger.find(owed.sync) < 0 && ledger.count(owed.query) > 0 && connection.phase !== "closed";
+  if (needsSync && (isHidden || holder?.link.whole !== undefined)) {
+    ledger.synced();
+    connection.link.send(syncBytes, 0, syncBytes.length);
+  }
   const sync = ledger.find(owed.sync);
   const skipped = sync < 0 ? ledger.length : sync;
   let unnamed: { readonly was: Statement | undefined } | undefined;

@@ -94,6 +94,9 @@ export function isText(
 }
 const maxCompared = 512;
 
+const placeOf = (bytes: Buffer, start: number, end: number): number =>
+  (end - start + 31 * (bytes[(start + end) >> 1] ?? 0) + 7 * (bytes[start] ?? 0)) & 255;
+
 /** Clients can't reach statements of these names by chance: they are the pool's. */
 export const serverNamePrefix = "__quorate_";
 
@@ -104,6 +107,8 @@ const usualBytes = 64 * 1024 * 1024;
 export class Statements {
   #known = new Map<string, Statement>();
   #older = new Map<string, Statement>();
+  /** Some of `#known`, by a few bytes of their texts. To find one here takes no string. */
+  readonly #recent: (Statement | undefined)[] = new Array(256).fill(undefined);
   #bytes = 0;
   #nextId = 1;
   #epoch = 0;
@@ -130,6 +135,12 @@ export class Statements {
     parseKey: string,
     facts: (body: Buffer) => StatementFacts,
   ): Statement {
+    const place = placeOf(bytes, start, end);
+    const recent = this.#recent[place];
+    if (recent !== undefined && isText(recent, parseKey, bytes, start, end)) {
+      recent.parsed();
+      return recent;
+    }
     const key =
       end - start > longestShared
         ? `\0\0${this.#nextId}`
@@ -145,6 +156,7 @@ export class Statements {
       }
       this.#remember(statement);
     }
+    this.#recent[place] = end - start <= maxCompared ? statement : recent;
     statement.parsed();
     return statement;
   }
@@ -181,6 +193,7 @@ export class Statements {
       if (this.#known.size >= maxStatements / 2 || this.#bytes > this.#maxBytes / 2) {
         this.#older = this.#known;
         this.#known = new Map();
+        this.#recent.fill(undefined);
         this.#bytes = key.length;
       }
     }

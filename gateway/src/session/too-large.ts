@@ -42,7 +42,10 @@ function mayCut({ session }: Branch, { ledger, status }: Connection): boolean {
     return false;
   }
   const worst = session.request?.nature ?? nature.commits;
-  return status === txIdle ? worst === nature.reads : worst !== nature.commits && ledger.countReady() <= 1;
+  // A sharded session sends BEGIN with the first statement.
+  const isInBlock =
+    status !== txIdle || (session.link.whole !== undefined && session.request?.begins === true);
+  return isInBlock ? worst !== nature.commits && ledger.countReady() <= 1 : worst === nature.reads;
 }
 
 function errorOf(limit: keyof ResultLimits, most: number): WireError {

@@ -23,7 +23,8 @@ export function handleSkipping(
     session.link.close();
     return ended;
   }
-  if (type === fe.sync) {
+  // A sharded session may end a request with a query, and then awaits ReadyForQuery.
+  if (type === fe.sync || (type === fe.query && session.link.whole !== undefined)) {
     if (next > end) {
       return incomplete;
     }

@@ -1,5 +1,5 @@
 /** Commits a sharded session's transaction. With several members it carries out what sharding/src/commit.ts orders. */
-import { createHash, randomBytes } from "node:crypto";
+import { hash, randomUUID } from "node:crypto";
 import { sleep } from "@quorate/common";
 import {
   beginCommit,
@@ -13,7 +13,7 @@ import {
   stepCommit,
 } from "@quorate/sharding";
 import { query } from "@quorate/wire/build.ts";
-import { be } from "@quorate/wire/codec.ts";
+import { be, txIdle } from "@quorate/wire/codec.ts";
 import { quoteName } from "../session/settings.ts";
 import type { Context } from "./context.ts";
 import { checkCopies } from "./errands.ts";
@@ -65,7 +65,9 @@ export async function commit(context: Context): Promise<void> {
   }
   transaction.to("ending");
   try {
-    await transactions.thinOut(transaction);
+    if (!transaction.isEven) {
+      await transactions.thinOut(transaction);
+    }
     const [only, second] = transaction.members.keys();
     if (second !== undefined) {
       await new DistributedCommit(context, transaction).run();
@@ -117,8 +119,8 @@ class DistributedCommit {
   readonly #transaction: Transaction;
   readonly #map: LoadedMap;
   /** Everybody can read the id. Only who knows this can decide. */
-  readonly #proof = randomBytes(16).toString("hex");
-  readonly #id = createHash("sha256").update(this.#proof).digest("hex").slice(0, 32);
+  readonly #proof = randomUUID().replaceAll("-", "");
+  readonly #id = hash("sha256", this.#proof).slice(0, 32);
   readonly #begunMs = Date.now();
   #step: CommitStep | undefined;
   #error: Failure | undefined;
@@ -136,7 +138,10 @@ class DistributedCommit {
   async run(): Promise<void> {
     const { shardSessions } = this.#context;
     const members = [...this.#transaction.members.keys()];
-    this.#step = beginCommit(await this.#askMembers(members), shardSessions.home);
+    const states = this.#needsNoQuestion(members)
+      ? members.map(({ shard }) => ({ shard, hasId: true }))
+      : await this.#askMembers(members);
+    this.#step = beginCommit(states, shardSessions.home);
     const { decider, participants } = this.#step.state;
     let outcome: "committed" | "rolled back" | "unknown" | undefined;
     while (outcome === undefined) {
@@ -149,7 +154,9 @@ class DistributedCommit {
         }
       }
       // Only the last answer of a phase has effects.
-      for (const event of await Promise.all(events)) {
+      const [first, second] = events;
+      const answers = second === undefined ? first && [await first] : await Promise.all(events);
+      for (const event of answers ?? []) {
         this.#step = stepCommit(this.#step.state, event);
       }
     }
@@ -162,6 +169,18 @@ class DistributedCommit {
       await shardSessions.disregard(shardSession);
     }
     throw outcome === "unknown" ? unknown : (this.#error ?? rolledBack("a shard was lost during its commit"));
+  }
+
+  /** As in most transactions, `#askMembers` would send nothing, and find only writers. */
+  #needsNoQuestion(members: readonly ShardSession[]): boolean {
+    const transaction = this.#transaction;
+    const reports = transaction.mayHaveReports ? transaction.reports : undefined;
+    return (
+      !this.#map.defers &&
+      transaction.marks.size === 0 &&
+      (reports === undefined || reports.postponed.size + reports.copies.size === 0) &&
+      members.every((shardSession) => shardSession.wrote && transaction.isReadyOn(shardSession))
+    );
   }
 
   /** Who has written is what the servers say, or have said. NOTIFY takes no ID before the commit, so it is given one. */
@@ -265,7 +284,9 @@ class DistributedCommit {
     }
     const finishes = order.endsWith(" prepared");
     if (finishes) {
-      await rollBack(shardSession); // if its PREPARE has failed
+      if (shardSession.status !== txIdle) {
+        await rollBack(shardSession); // its PREPARE has failed
+      }
       this.#context.shardSessions.roleChanged(shardSession);
     }
     const sql = this.#sqlOf(order, shard);

@@ -135,7 +135,7 @@ export async function runStatement(context: Context, work: Work): Promise<void> 
   if (work.last && transactions.current?.explicit === false) {
     await (transactions.current.reports.hasRelays && runErrands(context));
     await commit(context);
-  } else if (transactions.current?.reports.hasErrands === true) {
+  } else if (transactions.current?.hasErrands === true) {
     await runErrands(context);
   }
   if (end !== undefined) {

@@ -227,7 +227,7 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
         throw malformed;
       }
       await handler(this.#context, bytes, request);
-      if (transactions.current?.reports.hasErrands === true) {
+      if (transactions.current?.hasErrands === true) {
         await runErrands(this.#context);
       }
       if (ends && transactions.current?.explicit === false) {

@@ -6,7 +6,7 @@
 
 import type { ShardName } from "@quorate/sharding";
 import { query } from "@quorate/wire/build.ts";
-import { be, fe, txIdle } from "@quorate/wire/codec.ts";
+import { be, fe, txIdle, txOpen } from "@quorate/wire/codec.ts";
 import { readRow } from "@quorate/wire/data-row.ts";
 import { readErrorFields, severityAt, type WireError } from "@quorate/wire/errors.ts";
 import type { Clients, SessionSpec } from "../session/clients.ts";
@@ -161,6 +161,11 @@ export class ShardSession implements Link {
     this.#transaction.wrote ||= changesRows(bytes, start, end);
   }
 
+  /** A BEGIN in front of its request has been answered. */
+  hasBegun(): void {
+    this.#status = txOpen;
+  }
+
   #ready(status: number): void {
     this.#status = status;
     if (status === txIdle) {
@@ -208,10 +213,12 @@ export class ShardSession implements Link {
 
   /**
    * The same for a shard session that is open and has no request, within a turn. The session may write into the bytes.
+   * `before`: messages of the gateway's own.
    */
-  pass(bytes: Buffer, start: number, end: number, taker: Taker): void {
+  pass(bytes: Buffer, start: number, end: number, taker: Taker, before?: Buffer): void {
     this.#pending = { taker, firm: taker.firm };
     this.session.drained();
+    void (before && this.session.data(before, 0, before.length));
     this.session.data(bytes, start, end);
   }
 

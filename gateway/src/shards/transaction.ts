@@ -68,10 +68,10 @@ const maxEntries = 10_000;
 
 export class Transaction {
   readonly members = new Map<ShardSession, Member>();
-  /** The members that the present statement has worked on, and whether they had worked before it. */
-  readonly touched = new Map<ShardSession, boolean>();
   readonly marks = new Set<Mark>();
-  readonly reports = new Reports();
+  /** Most transactions of the fast path need neither. */
+  #touched: Map<ShardSession, boolean> | undefined;
+  #reports: Reports | undefined;
   /** What it keeps to, if it can't reach a second shard. See one-key.ts. */
   #key: SoleKey;
   /** PostgreSQL would have taken a snapshot, for something that the gateway has answered without its members. */
@@ -88,6 +88,26 @@ export class Transaction {
   constructor(modes?: readonly Entry[]) {
     this.#explicit = modes !== undefined;
     this.#log = [...(modes ?? [{ kind: "mode", sql: "BEGIN" }])];
+  }
+
+  /** The members that the present statement has worked on, and whether they had worked before it. */
+  get touched(): Map<ShardSession, boolean> {
+    this.#touched ??= new Map();
+    return this.#touched;
+  }
+
+  get reports(): Reports {
+    this.#reports ??= new Reports();
+    return this.#reports;
+  }
+
+  /** Its `reports` have been looked at, or written. */
+  get mayHaveReports(): boolean {
+    return this.#reports !== undefined;
+  }
+
+  get hasErrands(): boolean {
+    return this.#reports?.hasErrands === true;
   }
 
   get explicit(): boolean {
@@ -197,13 +217,29 @@ export class Transaction {
     if (spread === undefined) {
       return this.members.size === 1;
     }
-    for (const { worked, guards } of this.members.values()) {
-      if (!worked || guards["quorate.branch"] === undefined) {
+    for (const [each, { worked, guards }] of this.members) {
+      if ((!worked && each !== shardSession) || guards["quorate.branch"] === undefined) {
         return false;
       }
     }
     const shares = this.members.get(shardSession)?.snapshot === "shared";
     return (!spread.oneSnapshot || shares) && (this.#setter ?? shardSession) === shardSession;
+  }
+
+  /** All members have worked, and have the same settings. */
+  get isEven(): boolean {
+    for (const { worked } of this.members.values()) {
+      if (!worked) {
+        return false;
+      }
+    }
+    return this.#setter === undefined;
+  }
+
+  /** It has members, and nothing needs to be shared or checked before another one joins. */
+  get mayWiden(): boolean {
+    const [first] = this.members.keys();
+    return first?.hasOneSnapshot === false && this.#spread?.oneSnapshot !== true && this.isEven;
   }
 
   /** The member whose settings this shard may lack; without a shard, any other. The caller shares them. */
@@ -221,7 +257,24 @@ export class Transaction {
   }
 
   memberAt(shard: ShardName): ShardSession | undefined {
-    return [...this.members.keys()].find((shardSession) => shardSession.shard === shard);
+    for (const shardSession of this.members.keys()) {
+      if (shardSession.shard === shard) {
+        return shardSession;
+      }
+    }
+    return undefined;
+  }
+
+  /** The worker at home, or else the first worker, or else the first member. */
+  memberAtHand(home: ShardName): ShardSession | undefined {
+    let first: ShardSession | undefined;
+    for (const [shardSession, { worked }] of this.members) {
+      if (worked && shardSession.shard === home) {
+        return shardSession;
+      }
+      first ??= worked ? shardSession : undefined;
+    }
+    return first ?? this.members.keys().next().value;
   }
 
   /** BEGIN has come while it was implicit. */

@@ -1,31 +1,16 @@
 /** Gives a session's statements their shard sessions: by themselves, or as members of its transaction. */
-import { randomBytes } from "node:crypto";
 import type { LoadedMap, ShardName } from "@quorate/sharding";
-import { txOpen } from "@quorate/wire/codec.ts";
+import { txIdle, txOpen } from "@quorate/wire/codec.ts";
 import { literal, quoteName } from "../session/settings.ts";
 import { unsupported } from "./messages.ts";
 import { checkOneKey, checkSnapshotOn, NextKey } from "./one-key.ts";
 import { copiesHaveChanged, copiesReadOn, type ReadCopies, requireSameCopies } from "./resettle.ts";
 import { rollBack } from "./roll-back.ts";
+import { spreadOf } from "./second-shard.ts";
 import type { ShardSession } from "./shard-session.ts";
 import { type Guards, isGuard, type ShardSessions } from "./shard-sessions.ts";
 import { allOf, shareSnapshot } from "./snapshots.ts";
-import { type Entry, idleTimeout, type Member, type Spread, Transaction } from "./transaction.ts";
-
-/**
- * For deadlocks that deadlocks.ts can't see: those through a prepared transaction, or through a question of the gateway.
- * Up to half of it is added at random, so that only one gives up.
- */
-const lockTimeoutMs = 30_000;
-
-const spreadSql =
-  "SELECT pg_catalog.current_setting('transaction_isolation'), pg_catalog.current_setting('lock_timeout'), " +
-  "EXTRACT(epoch FROM pg_catalog.now()), pg_catalog.current_setting('transaction_read_only'), " +
-  "pg_catalog.current_setting('quorate.snapshot'), " +
-  `pg_catalog.current_setting('${idleTimeout}')`;
-
-/** As SHOW writes them. */
-const unitsMs: Readonly<Record<string, number>> = { ms: 1, s: 1e3, min: 6e4, h: 36e5, d: 864e5 };
+import { type Entry, type Member, type Spread, Transaction } from "./transaction.ts";
 
 export const confirmSql = "SELECT quorate.confirm()";
 
@@ -125,9 +110,7 @@ export class Transactions {
     if (transaction === undefined) {
       return this.#unlessRemoved(this.#shardSessions.atHand);
     }
-    const { workers, members } = transaction;
-    const [first] = [...workers, ...members.keys()];
-    const member = workers.find(({ shard }) => shard === this.#shardSessions.home) ?? first;
+    const member = transaction.memberAtHand(this.#shardSessions.home);
     return member?.shard ?? this.#unlessRemoved(this.#shardSessions.last.shard);
   }
 
@@ -231,12 +214,30 @@ export class Transactions {
     return shardSessions;
   }
 
+  /** For the fast path, if the transaction `mayWiden`: that shard joins, while the workers get their guards. */
+  async widen(transaction: Transaction, shard: ShardName, guards: Guards): Promise<void> {
+    const { workers } = transaction;
+    if (transaction.spread === undefined) {
+      this.#noteSpread(transaction, await spreadOf(workers[0] as ShardSession));
+    }
+    if (transaction.mayWiden) {
+      const { spreadGuards } = transaction;
+      await allOf([
+        ...workers.map((worker) => this.join(transaction, worker.shard, spreadGuards)),
+        this.#joinLate(transaction, shard, { ...spreadGuards, ...guards }),
+      ]);
+    }
+  }
+
+  #noteSpread(transaction: Transaction, spread: Spread): void {
+    transaction.spreads(spread);
+    this.#spreads(spread);
+  }
+
   /** It is about to use another shard than that of this worker. */
   async #spread(transaction: Transaction, first: ShardSession): Promise<void> {
     if (transaction.spread === undefined) {
-      const spread = await spreadOf(first);
-      transaction.spreads(spread);
-      this.#spreads(spread);
+      this.#noteSpread(transaction, await spreadOf(first));
     }
     for (const worker of transaction.workers) {
       await this.join(transaction, worker.shard, transaction.spreadGuards); // others may wait for it under its name
@@ -351,7 +352,7 @@ export class Transactions {
     return shardSession;
   }
 
-  /** Nothing follows BEGIN before its answer: if it failed, a statement behind it would commit by itself. */
+  /** Nothing follows this BEGIN before its answer: if it failed, a statement behind it would commit by itself. */
   async #joinLate(transaction: Transaction, shard: ShardName, guards: Guards): Promise<ShardSession> {
     if (transaction.marks.has("overflows")) {
       throw unsupported("another shard after so many SET commands", "Use fewer of them in one transaction.");
@@ -392,7 +393,10 @@ export class Transactions {
     for (const shardSession of shardSessions) {
       transaction.members.delete(shardSession);
     }
-    await Promise.all(shardSessions.map(rollBack));
+    const open = shardSessions.filter(({ status }) => status !== txIdle);
+    if (open.length > 0) {
+      await Promise.all(open.map(rollBack));
+    }
   }
 
   /** Before the commit: members that haven't worked leave, unless none would be left to keep the settings. */
@@ -465,23 +469,4 @@ export async function repeatCall(
   if (error !== undefined) {
     throw error;
   }
-}
-
-async function spreadOf(first: ShardSession): Promise<Spread> {
-  const [[isolation, timeout, epoch, onlyReads, snapshot, idle] = []] = await first.ask(spreadSql);
-  const [, count = "0", unit = ""] = /^(\d+)([a-z]+)$/.exec(idle ?? "") ?? [];
-  const idleMs = Number(count) * (unitsMs[unit] ?? 0);
-  const timeoutMs = Math.round(lockTimeoutMs * (1 + Math.random() / 2));
-  return {
-    oneSnapshot:
-      /^(repeatable read|serializable)$/.test(isolation ?? "") &&
-      !(onlyReads === "on" && snapshot === "local"),
-    idleMs,
-    guards: {
-      "quorate.branch": `${epoch} ${randomBytes(8).toString("hex")}`,
-      "quorate.now": (epoch ?? "").replace(".", ""), // it has six decimals
-      ...(timeout === "0" && { lock_timeout: String(timeoutMs) }),
-      ...(idleMs > 0 && { [idleTimeout]: "0" }),
-    },
-  };
 }

@@ -1,16 +1,16 @@
 /**
  * The fast path, for requests whose statements are known and go to one shard, and for BEGIN and COMMIT
- * around them. It leaves the session and its shard sessions as the slow path would, but waits for no promise and passes
- * answers on where they lie. The slow path gets all other requests, and finishes those that meet an error.
+ * around them. It leaves the session and its shard sessions as the slow path would, but passes answers on where they
+ * lie. It waits for promises only where a transaction reaches a further shard, or commits on several. The slow path
+ * gets all other requests, and finishes those that meet an error.
  */
 
-import type { ShardName } from "@quorate/sharding";
 import { commandComplete, parseCompleteBytes, query, readyForQuery, syncBytes } from "@quorate/wire/build.ts";
 import { txIdle, txOpen } from "@quorate/wire/codec.ts";
 import { RequestCopy } from "../../session/request-copy.ts";
 import type { Reported } from "../../session/settings.ts";
 import type { Transport } from "../../transport/transport.ts";
-import { rolledBack } from "../commit.ts";
+import { commit, rolledBack } from "../commit.ts";
 import type { Context } from "../context.ts";
 import { type Watch, watchForDeadlock } from "../deadlocks.ts";
 import { likeliestShard } from "../likeliest.ts";
@@ -18,9 +18,10 @@ import { bindComplete, cancelled, type Failure, noData } from "../messages.ts";
 import { wantsTransaction } from "../relays.ts";
 import { rollBack } from "../roll-back.ts";
 import type { ShardSession } from "../shard-session.ts";
-import type { Guards } from "../shard-sessions.ts";
 import type { Scope } from "../statements.ts";
-import type { Entry, Transaction } from "../transaction.ts";
+import type { Transaction } from "../transaction.ts";
+import { hasGuards, mayJoinLate, newMember, readyMember } from "./members.ts";
+import { beginOf, Opening } from "./opening.ts";
 import type { FastPlanCache } from "./plan-cache.ts";
 import {
   type Control,
@@ -35,7 +36,6 @@ const readyIdle = readyForQuery(txIdle);
 const readyOpen = readyForQuery(txOpen);
 const commitQuery = query("COMMIT");
 const commitTag = commandComplete("COMMIT");
-const beginQueries = new WeakMap<Entry, Buffer>();
 
 /** A request that may have to be read again. */
 type Kept = { readonly copy: RequestCopy; readonly length: number };
@@ -50,7 +50,7 @@ export class FastPath implements RoundTripOwner {
   /** A shard session has begun the transaction. The kept request follows when its session is ready for it. */
   #joined: ShardSession | undefined;
   #watch: Watch | undefined;
-  #failure: Failure | undefined;
+  #failure: unknown;
   /** What has become of the client's next request, if it has been read already. */
   #verdict: "no" | "incomplete" | undefined;
   #cancelled = false;
@@ -126,27 +126,15 @@ export class FastPath implements RoundTripOwner {
     return simple ? names.usualScope : undefined;
   }
 
-  /** The member on that shard, if it can take a request at once. Undefined: any shard. */
-  #memberOf(transaction: Transaction, shard: ShardName | undefined): ShardSession | undefined {
-    const { shardSessions, transactions } = this.context;
-    const wanted = shard ?? (transaction.members.size === 1 ? shardSessions.last.shard : transactions.atHand);
-    const shardSession =
-      wanted === shardSessions.last.shard ? shardSessions.last : transaction.memberAt(wanted);
-    const sound =
-      shardSession?.state === "open" &&
-      shardSession.status === txOpen &&
-      shardSession.session.phase.kind === "open";
-    return sound && transaction.members.has(shardSession) && transaction.isReadyOn(shardSession)
-      ? shardSession
-      : undefined;
-  }
-
   #control({ fastPlan, bound, synced }: Control): boolean {
     const { client, transactions, prepared, portals } = this.context;
     const transaction = transactions.current;
-    const shardSession = transaction?.members.size === 1 ? this.#memberOf(transaction, undefined) : undefined;
-    const hasCursors = portals.size > (portals.has("") ? 1 : 0);
-    if (fastPlan.kind === "begin" ? transaction !== undefined : shardSession === undefined || hasCursors) {
+    const members = transaction?.members.size ?? 0;
+    const shardSession =
+      transaction && members === 1 ? readyMember(this.context, transaction, undefined) : undefined;
+    const mayCommit =
+      (shardSession !== undefined || members > 1) && portals.size <= (portals.has("") ? 1 : 0);
+    if (fastPlan.kind === "begin" ? transaction !== undefined : !mayCommit) {
       return false;
     }
     portals.delete("");
@@ -163,9 +151,13 @@ export class FastPath implements RoundTripOwner {
       }
     }
     if (fastPlan.kind === "commit") {
-      transaction?.to("ending");
       client.lend();
-      shardSession?.pass(commitQuery, 0, commitQuery.length, new RoundTrip(this, shardSession, "commit"));
+      if (shardSession === undefined) {
+        this.#await(commit(this.context), () => this.#committed());
+      } else {
+        transaction?.to("ending");
+        shardSession.pass(commitQuery, 0, commitQuery.length, new RoundTrip(this, shardSession, "commit"));
+      }
       return true;
     }
     transactions.beginSettled(fastPlan.modes);
@@ -174,6 +166,39 @@ export class FastPath implements RoundTripOwner {
     if (synced) {
       client.pass(readyOpen, 0, readyOpen.length);
     }
+    return true;
+  }
+
+  #committed(): void {
+    this.context.client.send(commitTag);
+    this.#handOver(syncBytes); // any member may have changed what the client is told
+  }
+
+  /** For what takes several shards. The client is lent meanwhile. */
+  #await(work: Promise<void>, then: () => void): void {
+    this.#transport.began();
+    work
+      .then(() => this.#transport.turn(then))
+      .catch((error: unknown) => {
+        this.#takeKept();
+        this.#fail(error);
+      });
+  }
+
+  /** The transaction reaches a further shard. The request is read again once that has joined. */
+  #widen(
+    transaction: Transaction,
+    { shard, fastPlan, end }: Statements,
+    bytes: Buffer,
+    start: number,
+  ): boolean {
+    const { client, transactions } = this.context;
+    if (shard === undefined || !mayJoinLate(this.context, transaction, shard, fastPlan)) {
+      return false;
+    }
+    this.#keep(bytes, start, end);
+    client.lend();
+    this.#await(transactions.widen(transaction, shard, fastPlan.ofMember), () => this.#takeKeptAgain());
     return true;
   }
 
@@ -191,26 +216,22 @@ export class FastPath implements RoundTripOwner {
     const shardSession =
       transaction === undefined || joins
         ? shardSessions.readyNow(shard ?? transactions.atHand, fastPlan.guards)
-        : this.#memberOf(transaction, shard);
-    if (
-      shardSession === undefined ||
-      shardSession.session.settings.told !== this.#plainTold ||
-      shardSession.misreading !== undefined
-    ) {
+        : readyMember(this.context, transaction, shard);
+    if (shardSession === undefined) {
+      return transaction !== undefined && this.#widen(transaction, reading, bytes, start);
+    }
+    if (shardSession.session.settings.told !== this.#plainTold || shardSession.misreading !== undefined) {
       return false;
     }
     if (this.context.fetchedIds.isOwedBy(shardSession.shard)) {
       return false;
     }
-    const member = transaction?.members.get(shardSession);
-    const [mode, more] = joins ? transaction.log : noEntries;
-    if (
-      joins &&
-      (mode?.kind !== "mode" || more !== undefined || !fastPlan.usual || transaction.spread !== undefined)
-    ) {
+    let member = transaction?.members.get(shardSession);
+    const mode = joins && transaction.log.length === 1 ? transaction.log[0] : undefined;
+    if (joins && (mode?.kind !== "mode" || !fastPlan.usual || transaction.spread !== undefined)) {
       return false;
     }
-    if (member !== undefined && !has(member.guards, fastPlan.ofMember)) {
+    if (member !== undefined && !hasGuards(member, fastPlan.ofMember)) {
       return false;
     }
     if (member !== undefined && member.snapshot === undefined && shardSession.sharing === "at once") {
@@ -224,16 +245,24 @@ export class FastPath implements RoundTripOwner {
     }
     this.#keep(bytes, start, end);
     client.lend();
-    if (mode?.kind === "mode") {
-      const begin = beginQueries.get(mode) ?? query(mode.sql);
-      beginQueries.set(mode, begin);
-      shardSession.pass(
-        begin,
-        0,
-        begin.length,
-        new RoundTrip(this, shardSession, "join", undefined, fastPlan.ofMember),
-      );
-      return true;
+    const begin = mode?.kind === "mode" ? beginOf(mode) : undefined;
+    let opening: Opening | undefined;
+    if (transaction !== undefined && begin !== undefined) {
+      const { session } = shardSession;
+      const { key } = reading;
+      // Else the answer to BEGIN may decide how the statement runs, or BEGIN may go to a follower.
+      if (
+        byId !== undefined ||
+        key === false ||
+        session.routes ||
+        !begin.plainWith.has(shardSessions.settings)
+      ) {
+        const trip = new RoundTrip(this, shardSession, "join", undefined, fastPlan.ofMember);
+        shardSession.pass(begin.query, 0, begin.query.length, trip);
+        return true;
+      }
+      member = newMember(fastPlan.ofMember);
+      opening = new Opening(shardSession, { transaction, member, key });
     }
     if (parsed.length === 0) {
       prepared.delete("");
@@ -243,7 +272,8 @@ export class FastPath implements RoundTripOwner {
     } else {
       portals.set("", { kind: "bound", shardSession, transaction });
     }
-    const trip = new RoundTrip(this, shardSession, member?.worked === true ? "more" : "first", parsed);
+    const purpose = member?.worked === true ? "more" : "first";
+    const trip = new RoundTrip(this, shardSession, purpose, parsed, undefined, opening);
     if (byId !== undefined) {
       trip.looksFor(reading.row, fastPlan.ofMember["quorate.map"] as string, byId.group.ranges.length > 1);
     }
@@ -263,9 +293,9 @@ export class FastPath implements RoundTripOwner {
     }
     shardSessions.passed(shardSession);
     if (reading.length === 0) {
-      shardSession.pass(bytes, start, end, trip);
+      shardSession.pass(bytes, start, end, trip, begin?.messages);
     } else {
-      shardSession.pass(rewritten, 0, reading.length, trip);
+      shardSession.pass(rewritten, 0, reading.length, trip, begin?.messages);
     }
     return true;
   }
@@ -284,7 +314,9 @@ export class FastPath implements RoundTripOwner {
 
   // --- for its round trips
 
-  arrived(trip: RoundTrip, error: Failure | undefined): void {
+  arrived(trip: RoundTrip, given: Failure | undefined): void {
+    const ending = trip.opening?.ends(given);
+    const error = ending === undefined ? given : ending.error;
     this.#watch?.();
     this.#watch = undefined;
     const { client, shardSessions, names, transactions } = this.context;
@@ -295,11 +327,16 @@ export class FastPath implements RoundTripOwner {
     }
     if (error !== undefined || (purpose === "commit" && !trip.committed)) {
       this.#transport.began();
-      void this.#recover(trip, error ?? rolledBack(`it had failed on shard ${shardSession.shard}`));
+      void this.#recover(
+        trip,
+        error ?? rolledBack(`it had failed on shard ${shardSession.shard}`),
+        ending?.repeats,
+      );
       return;
     }
     if (purpose === "join") {
-      transaction?.members.set(shardSession, { worked: false, guards: trip.guards });
+      transaction?.members.set(shardSession, newMember(trip.guards));
+      this.#learn(shardSession.sharing !== "at once");
       shardSessions.passed(shardSession);
       this.#joined = shardSession;
       return;
@@ -315,7 +352,7 @@ export class FastPath implements RoundTripOwner {
       client.send(commitTag);
     }
     this.#takeKept()?.copy.giveBack();
-    const hasErrands = transactions.current?.reports.hasErrands === true;
+    const hasErrands = transactions.current?.hasErrands === true;
     if (shardSession.session.settings.told === this.#plainTold && !trip.heardStatus && !hasErrands) {
       client.pass(transactions.current === undefined ? readyIdle : readyOpen, 0, readyIdle.length);
       client.giveBack();
@@ -325,17 +362,28 @@ export class FastPath implements RoundTripOwner {
     }
   }
 
+  /** Whether the BEGIN of this transaction can go with its first statement next time. */
+  #learn(isPlain: boolean): void {
+    const { shardSessions, transactions } = this.context;
+    const mode = transactions.current?.log[0];
+    if (mode?.kind === "mode") {
+      beginOf(mode).plainWith[isPlain ? "add" : "delete"](shardSessions.settings);
+    }
+  }
+
   /** A shard session can take its next request. */
   answered(): void {
-    if (this.#joined === undefined) {
-      return;
+    if (this.#joined !== undefined) {
+      this.#joined = undefined;
+      this.#takeKeptAgain();
     }
-    this.#joined = undefined;
+  }
+
+  #takeKeptAgain(): void {
     const { copy, length } = this.#takeKept() as Kept;
     const { bytes } = copy;
     if (this.#cancelled) {
-      this.#failure = cancelled;
-      this.#handOver(syncBytes);
+      this.#fail(cancelled);
     } else if (this.#takeOne(bytes, 0, length) === 0) {
       this.#handOver(bytes.subarray(0, length));
     } else {
@@ -343,13 +391,19 @@ export class FastPath implements RoundTripOwner {
     }
   }
 
-  /** A shard that has another map has done nothing. The request is then made again, if its client can't notice that. */
-  async #recover({ shardSession, purpose, mark }: RoundTrip, error: Failure): Promise<void> {
+  /**
+   * A shard that has another map has done nothing. The request is then made again, if its client can't notice that.
+   * `repeats`: the same, for a reason that opening.ts has found.
+   */
+  async #recover({ shardSession, purpose, mark }: RoundTrip, error: Failure, repeats = false): Promise<void> {
     const { client, shardSessions, transactions, catalog, pool } = this.context;
     const kept = this.#takeKept();
     await undefined; // the shard session is in the middle of its answer
-    if (purpose === "join") {
-      await rollBack(shardSession);
+    if (repeats) {
+      this.#learn(false);
+    }
+    if (transactions.current?.members.size === 0) {
+      await rollBack(shardSession); // its BEGIN has failed
     } else {
       shardSessions.used(shardSession);
     }
@@ -360,18 +414,25 @@ export class FastPath implements RoundTripOwner {
         this.#handOver(kept.copy.bytes.subarray(0, kept.length));
         return;
       }
-    } else if (kept !== undefined && error.code === "QR010" && error.field("D") !== "committed") {
+    } else if (
+      kept !== undefined &&
+      (repeats || (error.code === "QR010" && error.field("D") !== "committed"))
+    ) {
       transactions.current?.touched.clear();
       transactions.current?.touched.set(shardSession, purpose === "more");
       if (purpose !== "more" && client.takeBack(mark) && (await transactions.undoStatement())) {
-        await catalog.refresh(pool).catch(() => {});
+        await (repeats || catalog.refresh(pool).catch(() => {}));
         if (!this.#cancelled) {
           this.#handOver(kept.copy.bytes.subarray(0, kept.length));
           return;
         }
       }
     }
-    this.#failure = this.#cancelled && error.code === "QR010" ? cancelled : error;
+    this.#fail(this.#cancelled && (repeats || error.code === "QR010") ? cancelled : error);
+  }
+
+  #fail(error: unknown): void {
+    this.#failure = error;
     this.#handOver(syncBytes);
   }
 
@@ -415,15 +476,4 @@ export class FastPath implements RoundTripOwner {
   cancel(): void {
     this.#cancelled = true;
   }
-}
-
-const noEntries: readonly Entry[] = [];
-
-function has(given: Guards, wanted: Guards): boolean {
-  for (const name in wanted) {
-    if (given[name] !== wanted[name]) {
-      return false;
-    }
-  }
-  return true;
 }

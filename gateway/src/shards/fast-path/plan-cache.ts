@@ -21,7 +21,7 @@ import { subjectOf } from "../relays.ts";
 import type { Guards } from "../shard-sessions.ts";
 import { as, type Description, kindOf, type Parsed, planned, type Scope, type Texts } from "../statements.ts";
 import type { Entry } from "../transaction.ts";
-import { guardsFor, notEverywhere } from "../transactions.ts";
+import { guardsFor, notEverywhere, type Readers } from "../transactions.ts";
 
 export type StatementFastPlan = {
   readonly kind: "statement";
@@ -78,6 +78,23 @@ function controlOf({ node, text }: Parsed): FastPlan {
   return kind === "TRANS_STMT_COMMIT" && chain !== true ? { kind: "commit" } : none;
 }
 
+type PlanGuards = Pick<StatementFastPlan, "guards" | "ofMember" | "usual">;
+
+/** Plans with equal guards have the same ones, which are compared quickest. */
+const guardsOfMaps = new WeakMap<Scope["map"], Map<Readers, PlanGuards>>();
+
+function planGuards({ map }: Scope, readers: Readers): PlanGuards {
+  const known = guardsOfMaps.get(map) ?? new Map<Readers, PlanGuards>();
+  const guards = guardsFor(map.version, readers);
+  const found = known.get(readers) ?? {
+    guards: JSON.stringify(guards),
+    ofMember: { ...guards, ...notEverywhere },
+    usual: JSON.stringify(guards) === JSON.stringify(guardsFor(map.version)),
+  };
+  guardsOfMaps.set(map, known.set(readers, found));
+  return found;
+}
+
 /** Its plan, for these types of parameters. Undefined: no server has described it yet. */
 function fastPlanOf({ template, types }: KnownText, statement: Parsed, scope: Scope): FastPlan | undefined {
   if (isControl(statement)) {
@@ -96,13 +113,10 @@ function fastPlanOf({ template, types }: KnownText, statement: Parsed, scope: Sc
   if (quick === undefined) {
     return none;
   }
-  const guards = guardsFor(scope.map.version, readers);
   return {
     kind: "statement",
     plan: quick,
-    guards: JSON.stringify(guards),
-    ofMember: { ...guards, ...notEverywhere },
-    usual: JSON.stringify(guards) === JSON.stringify(guardsFor(scope.map.version)),
+    ...planGuards(scope, readers),
     runsCode,
     hasRivals: rivals.length > 0,
     subject: subjectOf(statement.node),

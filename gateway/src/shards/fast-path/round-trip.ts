@@ -10,6 +10,7 @@ import type { Context, Prepared } from "../context.ts";
 import { type Failure, forgetTables } from "../messages.ts";
 import type { ShardSession, Taker } from "../shard-session.ts";
 import type { Guards } from "../shard-sessions.ts";
+import type { Opening } from "./opening.ts";
 import { noRows } from "./request-matcher.ts";
 
 export interface RoundTripOwner {
@@ -37,6 +38,8 @@ export class RoundTrip implements Taker {
   readonly mark: number;
   /** That the shard session joins with. */
   readonly guards: Guards;
+  /** BEGIN is in front of the request. */
+  readonly opening: Opening | undefined;
   readonly #owner: RoundTripOwner;
   /** For each statement what its Parse makes; undefined: the client has sent none. */
   readonly #parsed: readonly (Prepared | undefined)[];
@@ -55,12 +58,14 @@ export class RoundTrip implements Taker {
     purpose: Purpose,
     parsed: readonly (Prepared | undefined)[] = noneParsed,
     guards = noGuards,
+    opening: Opening | undefined = undefined,
   ) {
     this.shardSession = shardSession;
     this.purpose = purpose;
     this.firm = purpose === "commit";
     this.mark = owner.context.client.mark;
     this.guards = guards;
+    this.opening = opening;
     this.#owner = owner;
     this.#parsed = parsed;
   }
@@ -103,10 +108,13 @@ export class RoundTrip implements Taker {
   }
 
   skim(bytes: Buffer, start: number, end: number): number {
-    const { shardSession, purpose } = this;
+    const { shardSession, purpose, opening } = this;
     const { client, shardSessions, prepared, catalog } = this.#owner.context;
-    let run = start;
-    let at = start;
+    let at = opening === undefined ? start : opening.skim(bytes, start, end);
+    if (opening?.isOpen === false) {
+      return at;
+    }
+    let run = at;
     while (end - at >= 5) {
       const type = bytes[at];
       const next = at + int32(bytes, at + 1) + 1;
@@ -177,7 +185,7 @@ export class RoundTrip implements Taker {
     const { client } = this.#owner.context;
     if (message[0] === be.parameterStatus) {
       this.#heardStatus = true;
-    } else if (this.purpose !== "join") {
+    } else if (this.purpose !== "join" && this.opening?.isOpen !== false) {
       client.send(message);
       client.flush();
     }

@@ -1,0 +1,114 @@
+/**
+ * BEGIN, sent together with the first statement of its transaction. It goes in the extended protocol, without a Sync. If
+ * it fails, the server ignores all up to the next Sync, so the statement can't commit by itself.
+ */
+import type { SoleKey } from "@quorate/sharding";
+import { query } from "@quorate/wire/build.ts";
+import { be, int32 } from "@quorate/wire/codec.ts";
+import type { Settings } from "../../session/settings.ts";
+import { rolledBack } from "../commit.ts";
+import { bind, execute, type Failure, noTypes, parse } from "../messages.ts";
+import type { ShardSession } from "../shard-session.ts";
+import type { Entry, Member, Transaction } from "../transaction.ts";
+
+/** What the statement makes of its transaction, once BEGIN is answered. */
+export type FirstWork = {
+  readonly transaction: Transaction;
+  readonly member: Member;
+  readonly key: SoleKey;
+};
+
+export class Opening {
+  readonly #shardSession: ShardSession;
+  readonly #work: FirstWork;
+  /** "void": the server's defaults have changed, and the transaction needed a snapshot on all shards first. */
+  #state: "sent" | "open" | "void" = "sent";
+
+  constructor(shardSession: ShardSession, work: FirstWork) {
+    this.#shardSession = shardSession;
+    this.#work = work;
+  }
+
+  /** What comes now is the statement's answer, and the client's. */
+  get isOpen(): boolean {
+    return this.#state === "open";
+  }
+
+  /** Takes the answers that aren't the client's. Gives where it has stopped. */
+  skim(bytes: Buffer, start: number, end: number): number {
+    let at = start;
+    while (this.#state !== "open" && end - at >= 5) {
+      const type = bytes[at];
+      const next = at + int32(bytes, at + 1) + 1;
+      if (next > end || !answers.has(type)) {
+        break;
+      }
+      if (type === be.commandComplete && this.#state === "sent") {
+        this.#begun();
+      }
+      at = next;
+    }
+    return at;
+  }
+
+  /** Until now the session wasn't in a transaction there, so a pause or a handover has held it like any new one. */
+  #begun(): void {
+    const shardSession = this.#shardSession;
+    const { transaction, member, key } = this.#work;
+    shardSession.hasBegun();
+    transaction.members.set(shardSession, member);
+    this.#state = shardSession.sharing === "at once" ? "void" : "open";
+    if (this.#state === "open" && shardSession.hasOneSnapshot) {
+      transaction.takesKey(key);
+    }
+  }
+
+  /**
+   * The request is over. `repeats`: after a BEGIN by itself the client would have had its answer. The shard session takes
+   * a lost request for one whose outcome is unknown, but nothing of it can have been committed.
+   */
+  ends(error: Failure | undefined): Ending {
+    const state = this.#state;
+    // Only a server names its routine. The gateway's 40001 has taken the request back from a leader that hands over.
+    const own = error?.field("R") === undefined ? error?.code : undefined;
+    const repeats = state === "void" || own === "40001" || (own === "08007" && state === "sent");
+    if (own === "08007") {
+      return { repeats, error: rolledBack(`the connection to shard ${this.#shardSession.shard} was lost`) };
+    }
+    return { repeats, error: state === "void" ? rolledBack("its isolation level has changed") : error };
+  }
+}
+
+type Ending = { readonly repeats: boolean; readonly error: Failure | undefined };
+
+type Mode = Extract<Entry, { kind: "mode" }>;
+
+type Begin = {
+  readonly query: Buffer;
+  readonly messages: Buffer;
+  /** With these, a shard has answered it and hasn't wanted a snapshot on all shards at once. */
+  readonly plainWith: WeakSet<Settings>;
+};
+
+const begins = new WeakMap<Mode, Begin>();
+
+/** Its two forms. */
+export function beginOf(mode: Mode): Begin {
+  let begin = begins.get(mode);
+  if (begin === undefined) {
+    const messages = Buffer.concat([parse(mode.sql, noTypes), bind("", Buffer.alloc(6)), execute("", 0)]);
+    begin = { query: query(mode.sql), messages, plainWith: new WeakSet() };
+    begins.set(mode, begin);
+  }
+  return begin;
+}
+
+const answers: ReadonlySet<number | undefined> = new Set([
+  be.parseComplete,
+  be.bindComplete,
+  be.commandComplete,
+  be.rowDescription,
+  be.noData,
+  be.dataRow,
+  be.portalSuspended,
+]);
