@@ -57,7 +57,7 @@ Version: ${debianVersion(facts.version)}
 Architecture: ${facts.architecture}
 Maintainer: The Quorate authors
 Installed-Size: ${facts.sizeKiB}
-Depends: ${facts.libraries}, ca-certificates, locales-all, openssl, passwd, util-linux
+Depends: ${facts.libraries}, ca-certificates, libldap-common, locales-all, openssl, passwd, util-linux
 Section: database
 Priority: optional
 Description: PostgreSQL that keeps every acknowledged transaction

@@ -82,7 +82,7 @@ export async function installSystemPackages({ forTests = false, sudo = false }) 
   const needed = missingOf([...lists.system, ...(forTests && isRoot ? lists.tests : [])]);
   if (needed === undefined) {
     say("This is not a Debian-like system. Install these yourself: a C compiler, make, bison, flex, perl,");
-    say("and the headers of readline, zlib, OpenSSL, ICU, lz4 and zstd.");
+    say("and the headers of readline, zlib, OpenSSL, ICU, lz4, zstd, OpenLDAP, Kerberos and PAM.");
     return;
   }
   if (needed.length === 0) {

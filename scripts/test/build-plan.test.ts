@@ -76,6 +76,7 @@ test("the extension's key follows its sources, not what a build leaves among the
 test("options follow what is installed", async (t) => {
   const all = configureOptions("release", () => true);
   t.ok(all.includes("--with-ssl=openssl") && all.includes("--with-lz4") && all.includes("--with-zstd"));
+  t.ok(all.includes("--with-ldap") && all.includes("--with-gssapi") && all.includes("--with-pam"));
   t.notOk(all.some((option) => option.startsWith("--without")));
   const none = configureOptions("assert", () => false);
   t.ok(none.includes("--without-icu") && none.includes("--enable-cassert"));

@@ -97,6 +97,9 @@ const optional: readonly { readonly probe: string; readonly option: string }[] =
   { probe: "zstd.h", option: "--with-zstd" },
   { probe: "libxml2/libxml/parser.h", option: "--with-libxml" },
   { probe: "uuid/uuid.h", option: "--with-uuid=e2fs" },
+  { probe: "ldap.h", option: "--with-ldap" },
+  { probe: "gssapi/gssapi_ext.h", option: "--with-gssapi" },
+  { probe: "security/pam_appl.h", option: "--with-pam" },
 ];
 
 /** Options of Postgres that are on unless their library is missing. */
