@@ -5,6 +5,7 @@
 import { z } from "zod";
 import { hostSchema, labelSchema, nodeIdSchema, portsSchema } from "./config-file.ts";
 import { jobSchema } from "./jobs.ts";
+import { loginSettingsSchema } from "./logins-config.ts";
 import { topologySchema } from "./topology.ts";
 
 export const settingsSchema = z.record(
@@ -122,6 +123,14 @@ export const clusterRecordSchema = z.looseObject({
   rest: z.looseObject({ settings: restSettingsSchema, sealed: z.string().optional() }).optional(),
   /** The same for traces. */
   tracing: restSettingsSchema.optional(),
+  /** Company logins. The password for LDAP and the lines for pg_hba.conf are sealed. */
+  logins: z
+    .looseObject({
+      settings: loginSettingsSchema,
+      bindPassword: z.string().optional(),
+      lines: z.string().optional(),
+    })
+    .optional(),
 });
 
 export type RecordedNode = z.infer<typeof recordedNodeSchema>;

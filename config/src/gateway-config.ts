@@ -2,6 +2,7 @@
 import { isIP } from "node:net";
 import { z } from "zod";
 import { tenantLimits } from "./fleet-map.ts";
+import { loginsConfigSchema } from "./logins-config.ts";
 import { restConfigSchema } from "./rest-config.ts";
 
 const port = z.int().min(0).max(65_535);
@@ -152,6 +153,8 @@ export const gatewayConfigSchema = z.strictObject({
     })
     .refine(({ method, pgHba }) => method === "scram" || !pgHba, "pgHba needs the method scram")
     .prefault({}),
+  /** Other ways to log in, for roles that opt in. */
+  logins: loginsConfigSchema.optional(),
   tls: z
     .strictObject({ certFile: z.string(), keyFile: z.string(), required: z.boolean().default(false) })
     .optional(),

@@ -1,7 +1,7 @@
 /** The section `rest` of gateway.json (docs/rest.md explains it). */
 import { createPublicKey, generateKeyPairSync, hash, type webcrypto } from "node:crypto";
 import { z } from "zod";
-import { isLoopback } from "./config-file.ts";
+import { isProviderUrl } from "./logins-config.ts";
 
 const name = z.string().regex(/^[^\0]{1,63}$/, "must be a name of 1 to 63 characters");
 const bytes = z
@@ -91,12 +91,10 @@ export function jwksUrlOf(text: string): URL | undefined {
   if (address === undefined) {
     return undefined;
   }
-  const url = typeof address === "string" && !/\s/.test(address) ? URL.parse(address) : null;
-  const isLocal = url?.protocol === "http:" && isLoopback(url.hostname.replace(/^\[|\]$/g, ""));
-  if (url === null || !(url.protocol === "https:" || isLocal) || url.username + url.password !== "") {
+  if (typeof address !== "string" || !isProviderUrl(address)) {
     throw new Error("a URL is no secret: give only the https:// URL of a JWK set, without a password");
   }
-  return url;
+  return new URL(address);
 }
 
 /** Gateways of 0.1 would take a bare URL for a secret. This way they find a key with which nobody can sign. */

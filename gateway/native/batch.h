@@ -166,7 +166,8 @@ extern void socket_peer(int fd, char *text, size_t size);
 /* tls.c */
 extern bool tls_possible(void);
 extern int32_t tls_context(const char *certificates, size_t certificates_size,
-						   const char *key, size_t key_size, const char **error);
+						   const char *key, size_t key_size,
+						   const char *clients, size_t clients_size, const char **error);
 extern bool tls_begin(Conn *c, int32_t context, Records *records, const void *early, size_t early_size);
 extern void tls_say_end(Tls *tls);
 extern void tls_free(Tls *tls);
@@ -174,6 +175,8 @@ extern bool tls_handshaking(const Tls *tls);
 /* 1: done, 0: wants more, -1: failed */
 extern int	tls_handshake(Tls *tls);
 extern const char *tls_server_name(const Tls *tls);
+extern size_t tls_peer_certificate(const Tls *tls, unsigned char *to);
+extern const char *tls_peer_problem(const Tls *tls);
 extern bool tls_alpn(const Tls *tls);
 /* Records that have come.  They must stay where they are until they are read. */
 extern void tls_feed(Tls *tls, const char *bytes, size_t size);

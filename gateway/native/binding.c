@@ -293,6 +293,31 @@ js_server_name(napi_env env, napi_callback_info info)
 	return result;
 }
 
+/* peerCertificate(id) -> {der, problem}, or undefined */
+static napi_value
+js_peer_certificate(napi_env env, napi_callback_info info)
+{
+	napi_value	args[1],
+				result,
+				value;
+	Batch	   *b = arguments(env, info, 1, args);
+	const Tls  *tls = b->conns[integer(env, args[0])].tls;
+	size_t		size = tls_peer_certificate(tls, NULL);
+	const char *problem;
+	void	   *der;
+
+	if (size == 0 || napi_create_buffer(env, size, &der, &value) != 0)
+		return NULL;
+	tls_peer_certificate(tls, der);
+	napi_create_object(env, &result);
+	napi_set_named_property(env, result, "der", value);
+	if ((problem = tls_peer_problem(tls)) != NULL &&
+		(napi_create_string_utf8(env, problem, strlen(problem), &value) != 0 ||
+		 napi_set_named_property(env, result, "problem", value) != 0))
+		return NULL;
+	return result;
+}
+
 /* The loop stays alive, and is ours, as long as this is on. */
 static napi_value
 js_hold(napi_env env, napi_callback_info info)
@@ -304,24 +329,27 @@ js_hold(napi_env env, napi_callback_info info)
 	return NULL;
 }
 
-/* tlsContext(certificates, key) -> number, or -1 where this Node has no OpenSSL to offer */
+/* tlsContext(certificates, key, authorities of clients) -> number, or -1 where this Node has no OpenSSL to offer */
 static napi_value
 js_tls_context(napi_env env, napi_callback_info info)
 {
-	napi_value	args[2];
+	napi_value	args[3];
 	void	   *certificates,
-			   *key;
+			   *key,
+			   *clients;
 	size_t		certificates_size,
-				key_size;
+				key_size,
+				clients_size;
 	const char *error = NULL;
 	int32_t		context;
 
 	if (!tls_possible())
 		return number(env, -1);
-	arguments(env, info, 2, args);
+	arguments(env, info, 3, args);
 	napi_get_buffer_info(env, args[0], &certificates, &certificates_size);
 	napi_get_buffer_info(env, args[1], &key, &key_size);
-	context = tls_context(certificates, certificates_size, key, key_size, &error);
+	napi_get_buffer_info(env, args[2], &clients, &clients_size);
+	context = tls_context(certificates, certificates_size, key, key_size, clients, clients_size, &error);
 	if (context < 0)
 		return fail(env, "certificate or key", error != NULL ? error : "not in PEM");
 	return number(env, context);
@@ -377,7 +405,7 @@ functions_of(napi_env env, Batch *b)
 	static const Function functions[] = {
 		{"send", js_send}, {"listen", js_listen}, {"port", js_port}, {"connect", js_connect},
 		{"pause", js_pause}, {"close", js_close}, {"release", js_release}, {"peer", js_peer},
-		{"serverName", js_server_name},
+		{"serverName", js_server_name}, {"peerCertificate", js_peer_certificate},
 		{"hold", js_hold}, {"tlsContext", js_tls_context}, {"tls", js_tls},
 		{"streams", js_streams}, {"adopt", js_adopt}, {"descriptor", js_descriptor},
 	};

@@ -45,6 +45,7 @@ extern napi_status napi_fatal_exception(napi_env, napi_value);
 extern napi_status napi_throw_error(napi_env, const char *, const char *);
 extern napi_status napi_get_uv_event_loop(napi_env, void **);
 extern napi_status napi_add_env_cleanup_hook(napi_env, void (*) (void *), void *);
+extern napi_status napi_create_buffer(napi_env, size_t, void **, napi_value *);
 extern napi_status napi_get_buffer_info(napi_env, napi_value, void **, size_t *);
 
 /* libuv 1.x */

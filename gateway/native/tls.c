@@ -48,7 +48,7 @@ bool
 tls_possible(void)
 {
 	return SSL_CTX_new != NULL && SSL_new != NULL && BIO_meth_new != NULL && PEM_read_bio_X509 != NULL &&
-		SSL_has_pending != NULL && SSL_CTX_set_num_tickets != NULL;
+		SSL_has_pending != NULL && SSL_CTX_set_num_tickets != NULL && SSL_get0_peer_certificate != NULL;
 }
 
 static int
@@ -152,10 +152,39 @@ load_certificates(SSL_CTX *context, BIO *pem)
 	return ok;
 }
 
+/* The handshake goes on, and OpenSSL keeps the error: the login decides whether it needs a good certificate. */
+static int
+verify_later(int is_good, X509_STORE_CTX *store)
+{
+	(void) is_good;
+	(void) store;
+	return 1;
+}
+
+/* `clients` has authorities and revocation lists.  Each reader skips what is of the other kind. */
+static bool
+ask_for_certificates(SSL_CTX *context, const char *clients, size_t size)
+{
+	X509_STORE *store = SSL_CTX_get_cert_store(context);
+	BIO		   *authorities = BIO_new_mem_buf(clients, (int) size);
+	BIO		   *lists = BIO_new_mem_buf(clients, (int) size);
+	bool		ok = authorities != NULL && lists != NULL;
+
+	for (X509 *each; ok && (each = PEM_read_bio_X509(authorities, NULL, NULL, NULL)) != NULL; X509_free(each))
+		ok = X509_STORE_add_cert(store, each) == 1 && SSL_CTX_add_client_CA(context, each) == 1;
+	for (X509_CRL *each; ok && (each = PEM_read_bio_X509_CRL(lists, NULL, NULL, NULL)) != NULL; X509_CRL_free(each))
+		ok = X509_STORE_add_crl(store, each) == 1 &&
+			X509_STORE_set_flags(store, X509_V_FLAG_CRL_CHECK | X509_V_FLAG_CRL_CHECK_ALL) == 1;
+	SSL_CTX_set_verify(context, SSL_VERIFY_PEER, verify_later);
+	BIO_free(authorities);
+	BIO_free(lists);
+	return ok;
+}
+
 /* The number of a new context, or -1. */
 int32_t
 tls_context(const char *certificates, size_t certificates_size, const char *key, size_t key_size,
-			const char **error)
+			const char *clients, size_t clients_size, const char **error)
 {
 	SSL_CTX    *context = SSL_CTX_new(TLS_server_method());
 	BIO		   *certificates_pem = BIO_new_mem_buf(certificates, (int) certificates_size);
@@ -165,7 +194,8 @@ tls_context(const char *certificates, size_t certificates_size, const char *key,
 
 	ERR_clear_error();
 	if (private_key != NULL && load_certificates(context, certificates_pem) &&
-		SSL_CTX_use_PrivateKey(context, private_key) == 1 && SSL_CTX_check_private_key(context) == 1)
+		SSL_CTX_use_PrivateKey(context, private_key) == 1 && SSL_CTX_check_private_key(context) == 1 &&
+		(clients_size == 0 || ask_for_certificates(context, clients, clients_size)))
 	{
 		SSL_CTX_ctrl(context, SSL_CTRL_SET_MIN_PROTO_VERSION, TLS1_2_VERSION, NULL);
 		SSL_CTX_ctrl(context, SSL_CTRL_MODE, SSL_MODE_AUTO_RETRY | SSL_MODE_RELEASE_BUFFERS, NULL);
@@ -270,6 +300,25 @@ tls_server_name(const Tls *tls)
 	const char *name = tls == NULL ? NULL : SSL_get_servername(tls->ssl, 0);
 
 	return name == NULL ? "" : name;
+}
+
+/* The size of the client's certificate as DER, or 0.  With `to`, it is written there. */
+size_t
+tls_peer_certificate(const Tls *tls, unsigned char *to)
+{
+	X509	   *certificate = tls == NULL || tls->handshaking ? NULL : SSL_get0_peer_certificate(tls->ssl);
+	int			size = certificate == NULL ? 0 : i2d_X509(certificate, to == NULL ? NULL : &to);
+
+	return size < 0 ? 0 : (size_t) size;
+}
+
+/* Why that certificate isn't good, or NULL. */
+const char *
+tls_peer_problem(const Tls *tls)
+{
+	long		result = SSL_get_verify_result(tls->ssl);
+
+	return result == 0 ? NULL : X509_verify_cert_error_string(result);
 }
 
 void

@@ -4,7 +4,9 @@
  */
 import { readFileSync } from "node:fs";
 import type { SecureContext } from "node:tls";
-import { messageOf, readTextFile } from "@quorate/common";
+import { isDeepStrictEqual } from "node:util";
+import { messageOf, readPasswordFile, readTextFile } from "@quorate/common";
+import { authoritiesIn } from "@quorate/config/logins-config.ts";
 import { jwtKeysOf } from "@quorate/config/rest-config.ts";
 import { clientContext, endPointHash, pemOf, serverContext } from "@quorate/wire/secure-context.ts";
 import { type Config, ConfigError } from "./config.ts";
@@ -13,6 +15,10 @@ import type { Tls } from "./session/login.ts";
 export type ConfigFiles = {
   /** What clients see. */
   readonly tls: { readonly cert: string; readonly key: string } | undefined;
+  /** What clients' certificates are checked by. */
+  readonly clientCa?: string | undefined;
+  /** Of `logins.ldap.bindDn`. */
+  readonly bindPassword?: string | undefined;
   /** What servers' certificates are checked by. */
   readonly serverCa: string | undefined;
   /** Password of the gateway's own account. */
@@ -28,12 +34,17 @@ export function readFiles({
   tls,
   rest,
   fleet,
+  logins,
   sidecarTls,
   sidecarTokenFile,
   authentication: { passwordFile },
 }: Config): ConfigFiles {
   const files: ConfigFiles = {
     tls: tls && { cert: read("tls.certFile", tls.certFile), key: read("tls.keyFile", tls.keyFile) },
+    clientCa: logins?.certificate?.ca,
+    bindPassword:
+      logins?.ldap?.passwordFile &&
+      read("logins.ldap.passwordFile", logins.ldap.passwordFile, readPasswordFile),
     serverCa: sidecarTls && read("sidecarTls.ca", sidecarTls.ca),
     password:
       passwordFile === undefined ? undefined : read("authentication.passwordFile", passwordFile).trim(),
@@ -60,16 +71,17 @@ export function readFiles({
 }
 
 /** What is unchanged stays the same object: transports keep what they make of each for good. */
-export function tlsOf({ tls }: ConfigFiles, before?: Tls): Tls | undefined {
+export function tlsOf({ tls, clientCa }: ConfigFiles, before?: Tls): Tls | undefined {
   if (tls === undefined) {
     return undefined;
   }
   const [cert, key] = [Buffer.from(tls.cert), Buffer.from(tls.key)];
   const pem = before && pemOf(before.context);
-  if (pem?.certificates.equals(cert) && pem.key.equals(key)) {
+  const clients = clientCa === undefined ? undefined : authoritiesIn(clientCa);
+  if (pem?.certificates.equals(cert) && pem.key.equals(key) && isDeepStrictEqual(pem.clients, clients)) {
     return before;
   }
-  return { context: serverContext(cert, key), endPointHash: endPointHash(cert) };
+  return { context: serverContext(cert, key, clients), endPointHash: endPointHash(cert) };
 }
 
 /** In a cluster with certificates Postgres, too, shows one of its authority, and wants TLS. */

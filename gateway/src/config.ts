@@ -43,6 +43,13 @@ export function parseConfig(value: unknown, base = "."): Config {
   if (fleet !== undefined && config.authentication.method !== "scram") {
     throw new ConfigError("fleet needs the authentication method scram");
   }
+  const { logins } = config;
+  if (logins !== undefined && (fleet !== undefined || config.authentication.method !== "scram")) {
+    throw new ConfigError("logins needs the authentication method scram, and can't be combined with fleet");
+  }
+  if ((logins?.ldap?.bindDn === undefined) !== (logins?.ldap?.passwordFile === undefined)) {
+    throw new ConfigError("logins.ldap needs both bindDn and passwordFile, or neither");
+  }
   const at = (name: string): string => path.resolve(base, name);
   const { sidecarTls, sidecarTokenFile, tls, authentication, rest } = config;
   const leases = config.budget.lease && config.sidecars.length > 0;
@@ -61,6 +68,9 @@ export function parseConfig(value: unknown, base = "."): Config {
         ...(rest.passwordFile !== undefined && { passwordFile: at(rest.passwordFile) }),
         ...(rest.jwtSecretFile !== undefined && { jwtSecretFile: at(rest.jwtSecretFile) }),
       },
+    }),
+    ...(logins?.ldap?.passwordFile !== undefined && {
+      logins: { ...logins, ldap: { ...logins.ldap, passwordFile: at(logins.ldap.passwordFile) } },
     }),
     ...(tls && { tls: { ...tls, certFile: at(tls.certFile), keyFile: at(tls.keyFile) } }),
     ...(authentication.passwordFile !== undefined && {
@@ -114,6 +124,9 @@ const canFollow = (now: Shards, fresh: Shards): boolean =>
 export function whileRunning(now: Config, fresh: Config): { config: Config; waiting: readonly string[] } {
   if (now.fleet !== undefined && fresh.authentication.method !== "scram") {
     throw new ConfigError("a fleet's gateway needs the authentication method scram until it is restarted");
+  }
+  if (now.fleet !== undefined && fresh.logins !== undefined) {
+    throw new ConfigError("a fleet's gateway can't have logins until it is restarted");
   }
   const { keepMs } = now.authentication;
   const kept = Object.fromEntries(untilRestart.map((name) => [name, now[name]]));

@@ -38,7 +38,7 @@ export type MadeWorker = {
 };
 
 export async function makeWorker(parts: WorkerParts): Promise<MadeWorker> {
-  let { password } = parts.files;
+  let { password, bindPassword } = parts.files;
   let tls = tlsOf(parts.files);
   let serverTls = serverTlsOf(parts.files);
   const tracing = new Tracing();
@@ -52,12 +52,14 @@ export async function makeWorker(parts: WorkerParts): Promise<MadeWorker> {
     tls: () => tls,
     serverTls: () => serverTls,
     ownPassword: () => password,
+    bindPassword: () => bindPassword,
   });
   await tracing.follow(worker);
   return {
     worker,
     reconfigure(config, files) {
       [tls, serverTls, password] = [tlsOf(files, tls), serverTlsOf(files), files.password];
+      bindPassword = files.bindPassword;
       transport.allowSilence(config.limits.silentPeerMs);
       worker.reconfigure(config);
       tracing.follow(worker).catch((error) => parts.log.error({ error }, "traces can't be switched on"));

@@ -45,6 +45,8 @@ export type WorkerOptions = RoomOptions & {
   readonly serverTls: () => SecureContext | undefined;
   /** Password of the gateway's own account, if the server asks for one. */
   readonly ownPassword: () => string | undefined;
+  /** With which it searches the LDAP directory. */
+  readonly bindPassword?: () => string | undefined;
   /** See mockSecretOf. */
   readonly mockSecret: Buffer;
   /** A cancel request for a client of another worker. */

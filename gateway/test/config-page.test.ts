@@ -38,7 +38,7 @@ function valueAt(value: unknown, name: string): unknown {
 /** Old files may have it. */
 const withoutEffect = "limits.waiting";
 const settings = settingsOf(z.toJSONSchema(gatewayConfigSchema, { io: "input" }) as Node).filter(
-  ([name]) => name !== withoutEffect && !/^(rest|fleet)\./.test(name),
+  ([name]) => name !== withoutEffect && !/^(rest|fleet|logins)\./.test(name),
 );
 
 test("the example has every setting, with its default", async (t) => {
@@ -60,12 +60,13 @@ test("the table explains every setting, and no other", async (t) => {
   const ofTls = ["certFile", "keyFile", "required"];
   t.same(
     named.filter((name) => !ofTls.includes(name ?? "")).sort(),
-    ["rest", "fleet", ...settings.map(([name]) => name)].sort(),
+    ["rest", "fleet", "logins", ...settings.map(([name]) => name)].sort(),
   );
 });
 
 for (const [file, schema] of [
   ["docs/rest.md", restConfigSchema],
+  ["docs/logins.md", gatewayConfigSchema.shape.logins.unwrap()],
   ["docs/fleet-gateway.md", gatewayConfigSchema.shape.fleet.unwrap()],
 ] as const) {
   test(`${file} has each of its settings, with the default`, async (t) => {
@@ -73,7 +74,7 @@ for (const [file, schema] of [
       "## Settings",
     );
     t.same(
-      [...table.matchAll(/^\| `(\w+)` \| (?:`(.+?)` )?\|/gm)].map(([, name, value]) => `${name} ${value}`),
+      [...table.matchAll(/^\| `([\w.]+)` \| (?:`(.+?)` )?\|/gm)].map(([, name, value]) => `${name} ${value}`),
       settingsOf(z.toJSONSchema(schema, { io: "input" }) as Node).map(([name, value]) => `${name} ${value}`),
     );
   });

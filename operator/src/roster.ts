@@ -82,6 +82,11 @@ export const withDone = (roster: Roster, what: string, print: string): Roster =>
   done: { ...roster.done, [what]: print },
 });
 
+export const withoutDone = (roster: Roster, ...what: string[]): Roster => ({
+  ...roster,
+  done: Object.fromEntries(Object.entries(roster.done).filter(([key]) => !what.includes(key))),
+});
+
 /** Of all that the secret NAME-backup depends on. */
 export function backupPrint({ spec, bucketPrint, major, shards }: Roster): string {
   const joined = shards.filter(({ stage }) => stage === "joined").map(({ name }) => name);

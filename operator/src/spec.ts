@@ -1,5 +1,6 @@
 /** What users write: Cluster, Backup and Restore. The definitions for the API server are made from these schemas. */
 import { localeSchema } from "@quorate/config/locale.ts";
+import { loginMethods } from "@quorate/config/login-roles.ts";
 import { majors } from "@quorate/config/majors.ts";
 import { z } from "zod";
 
@@ -147,6 +148,29 @@ const role = z.object({
   passwordSecret: objectName.optional().describe("With the key password. Default: a random password."),
 });
 
+const logins = z.object({
+  ldap: anything.optional().describe("urls, and userDn or searchBase …, as in docs/logins.md."),
+  ldapPasswordSecret: objectName.optional().describe("With the key password, for ldap.bindDn."),
+  oauth: anything.optional().describe("issuer, audience …"),
+  certificate: anything.optional().describe("ca: the authorities of clients, as PEM."),
+  roles: named(
+    z.object({
+      name: z
+        .string()
+        .min(1)
+        .max(63)
+        .meta(
+          rules(["!self.matches('^(app$|postgres$|quorate_|pg_)')", "the cluster uses this name itself"]),
+        ),
+      method: z.enum(loginMethods),
+    }),
+  )
+    .default([])
+    .describe("Missing ones are made."),
+  hba: z.string().max(65_536).optional().describe("More lines for pg_hba.conf."),
+  ident: z.string().max(65_536).optional().describe("Lines for pg_ident.conf."),
+});
+
 const database = z
   .object({ name: sqlName, owner: sqlName.default("app"), locale: locale.optional() })
   .meta(
@@ -201,6 +225,7 @@ export const clusterSpecSchema = z
     databases: named(database).default([]),
     gateways: gateways.prefault({}),
     rest: rest.optional().describe("The gateways also serve a database over HTTP, on port 3000."),
+    logins: logins.optional().describe("Roles that log in by LDAP, OAuth or certificate."),
     tls: tls.prefault({}),
     image: z.string().min(1).optional().describe("Default: the operator's."),
     imagePullSecrets: z.array(z.object({ name: objectName })).optional(),

@@ -190,6 +190,7 @@ export class World {
       passwords,
       hasBackupSecret: this.#hasBackupSecret,
       restPrint: JSON.stringify(this.roster.spec.rest),
+      loginsPrint: JSON.stringify({ ...this.roster.spec.logins, roles: undefined }),
     };
   }
 

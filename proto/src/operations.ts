@@ -14,6 +14,7 @@ import { labelSchema, portsSchema, sqlNameSchema } from "@quorate/config/config-
 import { importReportSchema, importWishSchema } from "@quorate/config/import-wish.ts";
 import { jobChangeSchema, jobOutputSchema, jobsViewSchema } from "@quorate/config/jobs.ts";
 import { nodeWishSchema, welcomeSchema } from "@quorate/config/joining.ts";
+import { accessLinesSchema, loginsChangeSchema, openLoginsSchema } from "@quorate/config/logins-config.ts";
 import { restSecretsSchema } from "@quorate/config/rest-config.ts";
 import { pointQuerySchema, pointSchema, pointStateSchema } from "@quorate/config/restore-points.ts";
 import { rotatable, secretStateSchema, secretStatesSchema } from "@quorate/config/secret-rotation.ts";
@@ -135,6 +136,11 @@ export const operations = {
     z.object({ settings: restSettingsSchema.optional() }),
     z.object({ settings: restSettingsSchema }),
   ],
+  /** On the leader. */
+  logins: [nothing, openLoginsSchema],
+  putLogins: [loginsChangeSchema, z.object({ version: z.number() })],
+  /** Refuses if this node's Postgres couldn't use these lines, or knows no company logins. */
+  checkLogins: [accessLinesSchema, nothing],
   /** What a new session sees, after the node has loaded the record of this version. */
   showSettings: [
     z.object({ version: z.number(), names: texts }),

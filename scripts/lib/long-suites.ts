@@ -70,6 +70,13 @@ export const longSuites: readonly FileSuite[] = [
     timeoutMinutes: 20,
   },
   {
+    name: "logins",
+    what: "LDAP, OAuth, certificates and lines for pg_hba.conf; fetches Debian's slapd",
+    needs: clusters,
+    files: ["tests/long/logins.ts"],
+    timeoutMinutes: 20,
+  },
+  {
     name: "operators-acts",
     what: "what superusers, guides and tools do to PostgreSQL is harmless, refused or named",
     needs: clusters,

@@ -37,8 +37,7 @@ import { mapTablespaces } from "./clone-tablespaces.ts";
 import { formatConninfo, type Peer, tlsFields } from "./conninfo.ts";
 import { builtInRoles } from "./extensions/built-in-roles.ts";
 import type { LifeStore } from "./life-store.ts";
-import { ownHba } from "./logins/login-files.ts";
-import { putPrivateFile } from "./private-file.ts";
+import { writeOwnHba } from "./logins/login-files.ts";
 import { pgHba, quorateConf, type Tuned, withInclude } from "./settings.ts";
 
 export type CloneProgress = { readonly doneBytes: number; readonly totalBytes: number };
@@ -110,7 +109,7 @@ export class DataDirectory {
     await this.writeSettings(directory);
     await this.#put(join(directory, "pg_hba.conf"), pgHba(this.#config));
     if (existsSync(this.#paths.own)) {
-      putPrivateFile(join(this.#paths.own, "hba.conf"), ownHba(this.#config), this.#owner);
+      writeOwnHba(this.#config, this.#paths, this.#owner);
     }
     // A node never continues its own timeline: it comes up as a fenced follower, whatever it was before.
     await this.#put(join(directory, "standby.signal"), "");

@@ -209,6 +209,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
           recorded: () => keeper.record.nodes,
           rest: () => keeper.record.rest,
           tracing: () => keeper.record.tracing,
+          logins: () => keeper.record.logins,
           shards: () => shards.othersForGateway(),
           twin: () => twin.state,
           wrote,

@@ -24,6 +24,7 @@ import { DataWatch } from "./data-watch.ts";
 import { DiskCheck } from "./disk-check.ts";
 import { EventLog } from "./event-log.ts";
 import type { LifeStore } from "./life-store.ts";
+import { AccessLineFiles } from "./logins/access-lines.ts";
 import type { MemoryStore } from "./node-memory.ts";
 import { loadStores, type NodeStores } from "./node-stores.ts";
 import { pageWatchOf } from "./pages/node-pages.ts";
@@ -61,6 +62,7 @@ export class SidecarNode {
   #markBegun: () => void = () => {};
   readonly tuning: NodeTuning;
   readonly data: DataDirectory;
+  readonly accessLines: AccessLineFiles;
   readonly #copy: DataCopy;
   readonly dataWatch: DataWatch;
   readonly pages: PageWatch;
@@ -106,6 +108,7 @@ export class SidecarNode {
     });
     this.tuning = tuning;
     this.data = new DataDirectory(config, paths, owner, stores.lives, fresh, () => tuning.tuned());
+    this.accessLines = new AccessLineFiles(options, fresh);
     const hasData = (): boolean => this.data.exists();
     this.watchers = new Watchers(() => this.status());
     this.sleep = new NodeSleep(this, {
@@ -377,6 +380,7 @@ export class SidecarNode {
     }
     this.#options.settings?.beforeStart(this.supervisor.lastExit);
     await this.tuning.beforeStart(this.supervisor.lastExit);
+    await this.accessLines.write();
     await this.data.configure();
   }
 
@@ -384,6 +388,7 @@ export class SidecarNode {
   loadSettings(): Promise<void> {
     return this.supervisor.exclusively(async () => {
       if (this.supervisor.phase === "running") {
+        await this.accessLines.write();
         await this.data.writeSettings();
         this.supervisor.reload();
       }

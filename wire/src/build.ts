@@ -33,6 +33,9 @@ export const flushBytes = serialize.flush();
 export const terminateBytes = serialize.end();
 export const authenticationOk = message(be.authentication, int32Bytes(0));
 
+/** Asks for the password as it is. */
+export const passwordRequest = message(be.authentication, int32Bytes(3));
+
 export function readyForQuery(status: number): Buffer {
   return message(be.readyForQuery, Uint8Array.of(status));
 }

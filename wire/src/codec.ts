@@ -67,6 +67,8 @@ export const maxSmallMessageBytes = 10_000;
 export const maxStartupBytes = 10_000;
 /** Of a message in a SASL dialogue: PostgreSQL's PG_MAX_SASL_MESSAGE_LENGTH. */
 export const maxSaslMessageBytes = 1_024;
+/** A token may list many groups. */
+export const maxTokenMessageBytes = 16_384;
 /** How much input is buffered before the client has logged in. */
 export const maxBeforeLoginBytes = maxStartupBytes + 16_384;
 

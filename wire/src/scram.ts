@@ -19,8 +19,8 @@ export type ScramKeys = {
   readonly verifier: Verifier;
 };
 
-/** Only the gateway's own account has a password; its users have keys. */
-export type Secret = ScramKeys | { readonly password: string };
+/** Only the gateway itself has a password; its users have keys. `delegated`: it logs in for a user who has none. */
+export type Secret = ScramKeys | { readonly password: string; readonly delegated?: true };
 
 /** By a key object: with bytes as the key this takes fifteen times as long. */
 const hmac = (key: Buffer, text: string) => createHmac("sha256", createSecretKey(key)).update(text).digest();

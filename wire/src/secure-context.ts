@@ -2,14 +2,23 @@
 import { createHash, X509Certificate } from "node:crypto";
 import { createSecureContext, type SecureContext } from "node:tls";
 
-type Pem = { readonly certificates: Buffer; readonly key: Buffer };
+/** Who signs the certificates of clients, and their revocation lists. Each is one block of PEM. */
+export type ClientAuthorities = { readonly ca: string[]; readonly crl: string[] };
+
+type Pem = {
+  readonly certificates: Buffer;
+  readonly key: Buffer;
+  readonly clients?: ClientAuthorities | undefined;
+};
 
 const made = new WeakMap<SecureContext, Pem>();
 
-/** `certificates`: the server's own first, then its chain. */
-export function serverContext(certificates: Buffer, key: Buffer): SecureContext {
-  const context = createSecureContext({ cert: certificates, key, minVersion: "TLSv1.2" });
-  made.set(context, { certificates, key });
+/** `certificates`: the server's own first, then its chain. With `clients`, each client is asked for a certificate. */
+export function serverContext(certificates: Buffer, key: Buffer, clients?: ClientAuthorities): SecureContext {
+  // Without an id, OpenSSL fails a client that was asked for a certificate and resumes its session.
+  const more = clients && { ...clients, sessionIdContext: "quorate" };
+  const context = createSecureContext({ cert: certificates, key, minVersion: "TLSv1.2", ...more });
+  made.set(context, { certificates, key, clients });
   return context;
 }
 

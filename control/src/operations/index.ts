@@ -18,6 +18,7 @@ const families = [
   () => import("./shards.ts"),
   () => import("./workflows.ts"),
   () => import("./jobs.ts"),
+  () => import("./logins.ts"),
 ] as const;
 
 type Family = Awaited<ReturnType<(typeof families)[number]>>["rows"];

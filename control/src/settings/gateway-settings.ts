@@ -1,7 +1,8 @@
-/** Where the settings of REST are kept: in a gateway's files, or in the record for the gateways of all nodes. */
+/** Where the settings of REST and of logins are kept: in a gateway's files, or in the record for the gateways of all nodes. */
 import { chownSync, existsSync, renameSync, rmSync, statSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { findOsUser, formats, livePid, readTextFile, readToEdit, sendSignal } from "@quorate/common";
+import { bindPasswordFile, gatewayLogins, type OpenLogins } from "@quorate/config/logins-config.ts";
 import { type RestSecrets, restFiles } from "@quorate/config/rest-config.ts";
 import { type Deployment, filesOf } from "../deployment/deployment.ts";
 import { askLeader } from "../deployment/observe.ts";
@@ -40,41 +41,55 @@ type GatewayFile = {
   readonly tls?: object;
 };
 
-export function inFile(file: string): Place {
+/** A gateway's configuration, and the secrets beside it. */
+function openFile(file: string) {
   if (!existsSync(file)) {
     throw bad(`${file} does not exist: name the configuration of a gateway`);
   }
   const config = readToEdit<GatewayFile>(formats.gatewayConfig, file);
   const beside = (name: string) => path.resolve(path.dirname(file), name);
-  const { passwordFile, jwtSecretFile } = { ...restFiles, ...config.rest };
   const read = (name: string) => (existsSync(beside(name)) ? readTextFile(beside(name)).trim() : undefined);
   const owner = statSync(file);
   const reader =
     process.getuid?.() === 0 && config.runAs !== undefined ? findOsUser(config.runAs) : undefined;
   const guarded = { uid: owner.uid, gid: reader?.gid ?? owner.gid, mode: reader ? 0o640 : 0o600 };
+  /** False: no running gateway was found. */
+  const write = (sections: object, secrets: Readonly<Record<string, string | undefined>>): boolean => {
+    for (const [name, text] of Object.entries(secrets)) {
+      if (text !== undefined && text !== read(name)) {
+        replace(beside(name), `${text}\n`, guarded);
+      }
+    }
+    replace(file, `${JSON.stringify({ ...config, ...sections }, undefined, 2)}\n`, owner);
+    const pid = livePid(beside("gateway.pid"), path.basename(file));
+    if (pid !== undefined) {
+      sendSignal(pid, "SIGHUP");
+    }
+    return pid !== undefined;
+  };
+  return { config, read, write };
+}
+
+export function inFile(file: string): Place {
+  const { config, read, write } = openFile(file);
+  const { passwordFile, jwtSecretFile } = { ...restFiles, ...config.rest };
   return {
     settings: config.rest ?? null,
     secrets: { password: read(passwordFile), jwtSecret: read(jwtSecretFile) },
     hosts: [config.listen?.host ?? "127.0.0.1"],
     hasTls: config.tls !== undefined,
-    async put(settings, secrets) {
-      for (const [name, text] of [
-        [passwordFile, secrets?.password],
-        [jwtSecretFile, secrets?.jwtSecret],
-      ] as const) {
-        if (text !== undefined && text !== read(name)) {
-          replace(beside(name), `${text}\n`, guarded);
-        }
-      }
-      const rest = settings === null ? undefined : { ...restFiles, ...settings };
-      replace(file, `${JSON.stringify({ ...config, rest }, undefined, 2)}\n`, owner);
-      const pid = livePid(beside("gateway.pid"), path.basename(file));
-      if (pid !== undefined) {
-        sendSignal(pid, "SIGHUP");
-      }
-      return pid !== undefined;
-    },
+    put: async (settings, secrets) =>
+      write(
+        { rest: settings === null ? undefined : { ...restFiles, ...settings } },
+        { [passwordFile]: secrets?.password, [jwtSecretFile]: secrets?.jwtSecret },
+      ),
   };
+}
+
+/** False: no running gateway was found. */
+export function putLoginsInFile(file: string, { settings, bindPassword }: OpenLogins): boolean {
+  const logins = gatewayLogins(settings, bindPassword === undefined ? undefined : bindPasswordFile);
+  return openFile(file).write({ logins }, { [bindPasswordFile]: bindPassword });
 }
 
 export const withoutGateways =

@@ -7,6 +7,7 @@ import { shardedDatabases } from "@quorate/backup/common-point.ts";
 import { localQuery, ownSession } from "@quorate/backup/local-sql.ts";
 import { isShardedSql } from "@quorate/config/sharding-extension.ts";
 import pg from "pg";
+import { shareLogins } from "../access/spread-logins.ts";
 import { shareSecrets } from "../access/spread-secret.ts";
 import type { Deployment, Shard } from "../deployment/deployment.ts";
 import { leaderNode } from "../deployment/observe.ts";
@@ -150,7 +151,9 @@ export async function joinShards(home: Deployment): Promise<void> {
       }
     }
   }
-  await shareSecrets(home, (await memberShards(home)).slice(1));
+  const others = (await memberShards(home)).slice(1);
+  await shareSecrets(home, others);
+  await shareLogins(home, others);
   // The first database may have been dropped or renamed since.
   if ((await isUnfinished(leaders, database)) && !(await ownersOf(leaders, database)).includes(undefined)) {
     await finishDatabase(leaders, database, identifiers);

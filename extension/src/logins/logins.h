@@ -3,6 +3,7 @@
  * logins.h
  *	  The cluster's own roles and logins, and revoked certificates.
  *
+ *	delegation.c	Logins of a gateway for clients that it has checked by other means.
  *	own_logins.c	Logins of the cluster's own programs, whatever SQL has changed.
  *	own_roles.c		Keeps SQL from taking away what the cluster's own logins need.
  *	revoked.c		Refuse logins that show a revoked certificate.
@@ -20,6 +21,8 @@
 #define OWN_DATABASE	"postgres"
 #define FORMER_PREFIX	"quorate_former_"
 #define ROTATING_PREFIX "quorate_rotating_"
+#define LOGIN_GROUP_PREFIX "quorate_login_"
+#define DELEGATE_USER	"quorate_gateway_for_a_company_login____________________________"
 
 typedef struct OwnRole
 {
@@ -28,6 +31,11 @@ typedef struct OwnRole
 	bool		is_users;		/* of applications or monitoring: only its password is in the nodes' files */
 	List	   *verifiers;		/* NIL: the catalog's counts */
 } OwnRole;
+
+/* delegation.c */
+struct Port;
+extern void quorate_delegate(struct Port *port);
+extern void quorate_refuse_password(struct Port *port);
 
 /* own_logins.c */
 extern char *quorate_own_directory;

@@ -6,11 +6,13 @@
  * An election needs a replication login, and a change of the catalog needs an
  * election.  So the passwords of the replication role and of the gateways are
  * not taken from pg_authid.  The sidecar names a directory in
- * "quorate_own.directory", and keeps three files in it:
+ * "quorate_own.directory", and keeps these files in it:
  *
  *	  hba.conf		replaces "hba_file", and includes pg_hba.conf at its end
  *	  roles			lines of "kind name verifier..."; read at each such login
+ *	  delegate		the verifiers of DELEGATE_USER (delegation.c)
  *	  rights.sql	see own_roles.c
+ *	  trial-*.conf	lines of an operator, before the cluster stores them
  *
  * A hook runs only after PostgreSQL's own check, so the lines that are meant
  * for it say "trust", and the hook does the SCRAM exchange.  Only this library
@@ -391,15 +393,47 @@ is_own_program(Port *port)
 		(port->cmdline_options != NULL && strstr(port->cmdline_options, "quorate_own.session=on") != NULL);
 }
 
+/* It always has a verifier, so that none of the catalog counts. */
+static void
+check_delegate(Port *port)
+{
+	OwnRole		delegate = {0};
+	char	   *words;
+
+	for (char *word = strtok_r(quorate_own_file("delegate"), " \n", &words); word != NULL; word = strtok_r(NULL, " \n", &words))
+		delegate.verifiers = lappend(delegate.verifiers, word);
+	if (delegate.verifiers == NIL)
+		ereport(FATAL,
+				(errcode(ERRCODE_INVALID_AUTHORIZATION_SPECIFICATION),
+				 errmsg("this node has no account for gateways")));
+	check_password(port, &delegate);
+	quorate_delegate(port);
+	MyClientConnectionInfo.authn_id = "quorate_gateway";
+}
+
+/* In this session, pg_hba_file_rules and pg_ident_file_mappings show files that no login uses. */
+static void
+use_trial_files(void)
+{
+	SetConfigOption("hba_file", psprintf("%s/trial-hba.conf", quorate_own_directory), PGC_POSTMASTER, PGC_S_OVERRIDE);
+	SetConfigOption("ident_file", psprintf("%s/trial-ident.conf", quorate_own_directory), PGC_POSTMASTER, PGC_S_OVERRIDE);
+}
+
 static void
 authenticate(Port *port, int status)
 {
 	OwnRole    *role = NULL;
 
-	if (status == STATUS_OK && awaits_password(port))
+	if (status == STATUS_OK && awaits_password(port) && strcmp(port->user_name, DELEGATE_USER) == 0)
+		check_delegate(port);
+	else if (status == STATUS_OK)
 	{
-		role = quorate_own_role(port->user_name);
-		check_password(port, role);
+		if (awaits_password(port))
+		{
+			role = quorate_own_role(port->user_name);
+			check_password(port, role);
+		}
+		quorate_refuse_password(port);
 	}
 	if (next_authentication)
 		next_authentication(port, status);
@@ -413,6 +447,8 @@ authenticate(Port *port, int status)
 	{
 		allow_login(OWN_SUPERUSER, false);
 		is_own = is_own_program(port);
+		if (port->cmdline_options != NULL && strstr(port->cmdline_options, "quorate_own.trial=on") != NULL)
+			use_trial_files();
 	}
 	if (!is_own)
 		return;

@@ -248,6 +248,7 @@ check_new_name(const char *name)
 		return;
 	if (strncmp(name, FORMER_PREFIX, strlen(FORMER_PREFIX)) == 0 ||
 		strncmp(name, ROTATING_PREFIX, strlen(ROTATING_PREFIX)) == 0 ||
+		strncmp(name, LOGIN_GROUP_PREFIX, strlen(LOGIN_GROUP_PREFIX)) == 0 || strcmp(name, DELEGATE_USER) == 0 ||
 		strcmp(name, "quorate_gateway") == 0 || strcmp(name, "quorate_monitor") == 0)
 		ereport(ERROR,
 				(errcode(ERRCODE_RESERVED_NAME),

@@ -218,7 +218,7 @@ export class Connection implements LinkOwner {
   }
 
   connected(): void {
-    const bytes = this.owner.startup();
+    const bytes = this.owner.startup(this);
     this.#link.send(bytes, 0, bytes.length);
   }
 

@@ -74,7 +74,7 @@ export type InternalResult = {
 export type ConnectionOwner = {
   readonly limits: ResultLimits;
   /** The startup packet. */
-  startup(): Buffer;
+  startup(server: Connection): Buffer;
   /** Logged in: `settings` and `reported` are set. */
   serverReady(server: Connection): void;
   serverFailed(server: Connection, error: WireError, raw: Buffer | undefined): void;

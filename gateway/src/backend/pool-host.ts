@@ -52,6 +52,8 @@ export type PoolHost = {
   readonly readWaitMs: number;
   /** Connections to the present leader, by the process ids of their servers. */
   readonly processes: Map<number, Connection>;
+  /** Of the gateway's own account. */
+  ownPassword(): string | undefined;
   /** For a server that is a shard. */
   gatewayKey(): string | undefined;
   nowMs(): number;

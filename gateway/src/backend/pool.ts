@@ -8,6 +8,7 @@ import type { View } from "../route/leader-source.ts";
 import { Account, replaced } from "./account.ts";
 import { Asker } from "./asker.ts";
 import { Connection } from "./connection.ts";
+import { secretFor } from "./delegation.ts";
 import { type Endpoint, sameEndpoint } from "./endpoint.ts";
 import { Gate } from "./gate.ts";
 import { Handover } from "./handover.ts";
@@ -232,8 +233,9 @@ export class Pool implements ConnectionOwner {
       (this.#room > 0 || (this.#connections.connecting === 0 && this.#queues.overdue(host.nowMs()))) &&
       host.mayConnect(this, endpoint.node)
     ) {
-      const writer = endpoint.term > 0 ? "leader" : "any";
-      const login = new ServerLogin(this.account.keys, this.node === undefined ? writer : "follower");
+      const { keys } = this.account;
+      const role = this.node !== undefined ? "follower" : endpoint.term > 0 ? "leader" : "any";
+      const login = new ServerLogin(keys, role, secretFor(keys, host, endpoint));
       const server = new Connection(host.nextServerId(), this, login, endpoint, host.nowMs());
       this.#connections.add(server);
       server.begins(host.connect(server));
@@ -296,8 +298,8 @@ export class Pool implements ConnectionOwner {
 
   // --- for its connections
 
-  startup(): Buffer {
-    return poolStartup(this.host, this.account, this.endpoint);
+  startup({ login }: Connection): Buffer {
+    return poolStartup(this.host, this.account, this.endpoint, login.keys);
   }
 
   clientOf(processId: number): number {
@@ -337,7 +339,7 @@ export class Pool implements ConnectionOwner {
     this.#connections.connected();
     this.#connections.remove(server);
     if (hopelessLogin.test(error.code)) {
-      const old = server.endpoint.foreign && refusedByOld(error, server.endpoint, this.account.user);
+      const old = server.endpoint.foreign && refusedByOld(error, server, this.account.user);
       const isPassword = error.code === "28P01" && this.node === undefined;
       if (isPassword) {
         this.#target.refuses(server.login.keys, old ?? error, this.host.nowMs());

@@ -358,6 +358,10 @@ export class Pools implements PoolHost {
     return this.#shared.config.reads.waitMs;
   }
 
+  ownPassword(): string | undefined {
+    return this.#shared.options.ownPassword();
+  }
+
   gatewayKey(): string | undefined {
     const { config, options } = this.#shared;
     const password = servesShards(config) ? options.ownPassword() : undefined;

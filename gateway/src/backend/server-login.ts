@@ -1,11 +1,13 @@
 /** Logging in to a server: its messages in, ours out. Pure but for the nonce. */
 
+import { delegateParameter, delegateUser } from "@quorate/config/login-roles.ts";
 import { saslInitialResponse, saslResponse, startup } from "@quorate/wire/build.ts";
 import { be, int32 } from "@quorate/wire/codec.ts";
 import { readError, type WireError, wireError } from "@quorate/wire/errors.ts";
 import { ScramClient, type Secret } from "@quorate/wire/scram.ts";
 import { nothingReported, type Reported } from "../session/settings.ts";
 import type { Account } from "./account.ts";
+import { isDelegated } from "./delegation.ts";
 import type { Endpoint } from "./endpoint.ts";
 import type { PoolHost } from "./pool-host.ts";
 
@@ -38,12 +40,15 @@ export class ServerLogin {
   /** What the server said meanwhile, as messages. */
   readonly notices: Buffer[] = [];
   readonly #keys: Secret | undefined;
+  readonly #secret: Secret | undefined;
   readonly #role: ServerRole;
   #scram: ScramClient | undefined;
   #verified = false;
   #outdated = false;
 
-  constructor(keys: Secret | undefined, role: ServerRole = "any") {
+  /** `secret`: what the keys stand for now, if they are delegated. */
+  constructor(keys: Secret | undefined, role: ServerRole = "any", secret?: Secret) {
+    this.#secret = isDelegated(keys) ? secret : keys;
     this.#keys = keys;
     this.#role = role;
   }
@@ -155,12 +160,12 @@ export class ServerLogin {
         if (!text.split("\0").includes("SCRAM-SHA-256")) {
           return failed("08P01", "the server doesn't offer SCRAM-SHA-256");
         }
-        if (this.#keys === undefined) {
+        if (this.#secret === undefined) {
           return failed("28000", "the server asks for a password, and the gateway has no key for this user", {
             hint: "Let the gateway authenticate clients with SCRAM-SHA-256, or let the server accept the gateway without a password.",
           });
         }
-        this.#scram = new ScramClient(this.#keys);
+        this.#scram = new ScramClient(this.#secret);
         return { kind: "send", bytes: saslInitialResponse("SCRAM-SHA-256", this.#scram.first()) };
       }
       case 11: {
@@ -196,6 +201,7 @@ export function poolStartup(
   host: Pick<PoolHost, "gatewayKey" | "traces">,
   account: Account,
   endpoint: Endpoint | undefined,
+  keys?: Secret,
 ): Buffer {
   const { user } = account;
   const foreign = endpoint?.foreign;
@@ -206,7 +212,8 @@ export function poolStartup(
   const timed = host.traces ? " -c quorate_trace.commits=on" : "";
   const probes = isQuorate ? " -c quorate_sharding.probes=on" : "";
   const options = `-c quorate.report_settings=on${timed}${probes}${key === undefined ? "" : ` -c quorate.gateway_key=${key}`}`;
-  return startup(new Map(Object.entries({ user, database, options })));
+  const who = isDelegated(keys) ? { user: delegateUser, [delegateParameter]: user } : { user };
+  return startup(new Map(Object.entries({ ...who, database, options })));
 }
 
 function failed(code: string, text: string, more: { hint?: string } = {}): LoginStep {

@@ -36,7 +36,13 @@ export class UpgradeLogins {
   }
 
   /** `ours`: what the new cluster knows. */
-  correct(ours: UserEntry | undefined, user: string, database: string, done: Answer<UserEntry>): void {
+  correct(
+    ours: UserEntry | undefined,
+    user: string,
+    database: string,
+    done: Answer<UserEntry>,
+    withMethod = false,
+  ): void {
     const known = ours?.database === undefined ? "" : database;
     this.#imports.find(known, servingSql(known), (imported, error) => {
       if (imported === undefined) {
@@ -49,7 +55,12 @@ export class UpgradeLogins {
         this.#directories.get(imported) ??
         new Directory(() => this.#pools().ofGatewayBeside(imported), this.#keepMs);
       this.#directories.set(imported, directory);
-      directory.find(user, database, (old, failure) => done(ours && old && withIdsOf(ours, old), failure));
+      directory.find(
+        user,
+        database,
+        (old, failure) => done(ours && old && withIdsOf(ours, old), failure),
+        withMethod,
+      );
     });
   }
 }

@@ -1,6 +1,9 @@
-/** The public keys of an identity provider, fetched from its JWK set when requests need them. */
+/** The public keys of an identity provider, fetched from its JWK set when requests or logins need them. */
+import * as http from "node:http";
+import * as https from "node:https";
+import { authoritiesIn, isProviderUrl } from "@quorate/config/logins-config.ts";
 import type { JwtKey } from "@quorate/config/rest-config.ts";
-import { createRemoteJWKSet, customFetch } from "jose";
+import { createLocalJWKSet } from "jose";
 import { Refused } from "./refusals.ts";
 import type { Warn } from "./setup.ts";
 
@@ -8,27 +11,65 @@ import type { Warn } from "./setup.ts";
 const [freshMs, keptMs] = [5 * 60_000, 24 * 3_600_000];
 /** Anybody can send tokens with unknown key ids. */
 const pauseMs = 10_000;
+const timeoutMs = 5_000;
 const maxBytes = 1024 * 1024;
 
-async function fetchBounded(url: string, options: RequestInit): Promise<Response> {
-  const { status, body } = await fetch(url, options);
-  const chunks: Uint8Array[] = [];
+/** The URL of the set, or the issuer whose discovery document names it. `ca`: instead of the usual authorities. */
+export type KeySource = ({ readonly url: URL } | { readonly issuer: string }) & {
+  readonly ca?: string | undefined;
+};
+
+/** Not by fetch(), which can't be given an authority. It follows no redirection. */
+async function download(url: string, ca: string | undefined, signal: AbortSignal): Promise<Buffer> {
+  const options = {
+    signal,
+    headers: { accept: "application/json", "user-agent": "quorate" },
+    ...(ca && authoritiesIn(ca)),
+  };
+  const response = await new Promise<http.IncomingMessage>((resolve, reject) => {
+    (new URL(url).protocol === "https:" ? https : http).get(url, options, resolve).on("error", reject);
+  });
+  const chunks: Buffer[] = [];
   let bytes = 0;
-  for await (const chunk of body ?? []) {
+  for await (const chunk of response) {
     bytes += chunk.length;
     if (bytes > maxBytes) {
-      throw new Error(`the JWK set has more than ${maxBytes} bytes`);
+      throw new Error(`${url} has more than ${maxBytes} bytes`);
     }
     chunks.push(chunk);
   }
-  if (status !== 200) {
-    throw new Error(`the provider answers with status ${status}`);
+  if (response.statusCode !== 200) {
+    throw new Error(`${url} answers with status ${response.statusCode}`);
   }
-  return new Response(Buffer.concat(chunks));
+  return Buffer.concat(chunks);
+}
+
+async function discover(issuer: string, ca: string | undefined, signal: AbortSignal): Promise<string> {
+  const url = `${issuer.replace(/\/$/, "")}/.well-known/openid-configuration`;
+  const { issuer: named, jwks_uri: found } = JSON.parse(String(await download(url, ca, signal)));
+  if (named !== issuer) {
+    throw new Error(`${url} is that of the issuer ${JSON.stringify(named)}: name it exactly so`);
+  }
+  if (typeof found !== "string" || !isProviderUrl(found)) {
+    throw new Error(`${url} names no https:// URL of a JWK set`);
+  }
+  return found;
+}
+
+async function fetchKeys(source: KeySource): Promise<JwtKey[]> {
+  const signal = AbortSignal.timeout(timeoutMs);
+  try {
+    const url = "url" in source ? source.url.href : await discover(source.issuer, source.ca, signal);
+    const { keys } = createLocalJWKSet(JSON.parse(String(await download(url, source.ca, signal)))).jwks();
+    // With a secret that is published, everybody could sign.
+    return (keys as JwtKey[]).filter(({ kty, d }) => kty !== "oct" && d === undefined);
+  } catch (error) {
+    throw signal.aborted ? new Error(`the provider gives no answer within ${timeoutMs} ms`) : error;
+  }
 }
 
 export class ProviderKeys {
-  readonly #set: ReturnType<typeof createRemoteJWKSet>;
+  readonly #source: KeySource;
   readonly #warn: Warn;
   #keys: readonly JwtKey[] = [];
   #fetchedAtMs = Number.NEGATIVE_INFINITY;
@@ -36,8 +77,8 @@ export class ProviderKeys {
   #hasFailed = false;
   #fetching: Promise<void> | undefined;
 
-  constructor(url: URL, warn: Warn) {
-    this.#set = createRemoteJWKSet(url, { timeoutDuration: 5_000, [customFetch]: fetchBounded });
+  constructor(source: KeySource, warn: Warn) {
+    this.#source = source;
     this.#warn = warn;
   }
 
@@ -61,16 +102,12 @@ export class ProviderKeys {
   async #fetch(nowMs: number): Promise<void> {
     this.#triedAtMs = nowMs;
     try {
-      await this.#set.reload();
-      // With a secret that is published, everybody could sign.
-      this.#keys = ((this.#set.jwks()?.keys ?? []) as JwtKey[]).filter(
-        ({ kty, d }) => kty !== "oct" && d === undefined,
-      );
+      this.#keys = await fetchKeys(this.#source);
       this.#fetchedAtMs = nowMs;
       this.#hasFailed = false;
     } catch (error) {
       this.#hasFailed = true;
-      this.#warn("REST can't fetch the keys for JWTs", error);
+      this.#warn("the keys for JWTs can't be fetched", error);
     }
     this.#fetching = undefined;
   }

@@ -59,53 +59,37 @@ function keyIdOf(token: string): string | undefined {
   }
 }
 
-export class Tokens {
-  readonly #rules: Rules;
+/** `path`: the names of the objects that lead to it. */
+export const claimAt = (claims: Claims, path: readonly string[]): unknown =>
+  path.reduce<unknown>(
+    (at, key) => (typeof at === "object" ? (at as Claims | null)?.[key] : undefined),
+    claims,
+  );
+
+/** Which tokens are genuine, for REST and for logins. */
+export class Signatures {
   readonly #provider: ProviderKeys | undefined;
   #keys: readonly JwtKey[];
   /** Only the signature's check is saved. Times are checked for each request. */
   readonly #cache = new Map<string, Verified>();
 
-  constructor(rules: Rules, secret: string | undefined, warn: Warn = () => {}) {
-    const url = secret === undefined ? undefined : jwksUrlOf(secret);
-    this.#provider = url && new ProviderKeys(url, warn);
-    this.#rules = rules;
-    this.#keys = secret === undefined ? [] : jwtKeysOf(secret);
+  constructor(keys: ProviderKeys | readonly JwtKey[]) {
+    this.#provider = keys instanceof ProviderKeys ? keys : undefined;
+    this.#keys = keys instanceof ProviderKeys ? [] : keys;
   }
 
-  async callerOf(authorization: string | undefined, nowMs: number): Promise<Caller> {
-    const { anonRole, jwtAudience, jwtRoleClaim } = this.#rules;
-    const token = /^bearer( |$)/i.test(authorization ?? "") ? authorization?.slice(6).trim() : undefined;
-    if (token !== undefined && this.#provider !== undefined) {
+  /** Also checks its times and its audience. */
+  async verify(token: string, audience: string | undefined, nowMs: number): Promise<Verified> {
+    if (this.#provider !== undefined) {
       const keys = await this.#provider.for(keyIdOf(token), nowMs);
       if (keys !== this.#keys) {
         this.#keys = keys;
         this.#cache.clear();
       }
     }
-    const { claims, text } =
-      token === undefined ? nobody : (this.#cache.get(token) ?? (await this.#verify(token)));
-    if (token !== undefined) {
-      checkClaims(claims, jwtAudience, nowMs / 1_000);
-    }
-    const claimed = jwtRoleClaim.reduce<unknown>(
-      (at, key) => (typeof at === "object" ? (at as Claims | null)?.[key] : undefined),
-      claims,
-    );
-    const role = claimed ?? anonRole;
-    if (role === undefined) {
-      throw new Refused(401, "PGRST302", "Anonymous access is disabled");
-    }
-    // For PostgreSQL "none" is the authenticator itself, and a longer name is its first 63 bytes.
-    if (typeof role !== "string" || /^(none)?$|\0/.test(role) || Buffer.byteLength(role) > 63) {
-      throw badClaims("The JWT's role is not the name of a role");
-    }
-    const comma = Object.keys(claims).length === 0 ? "" : ",";
-    return {
-      role,
-      claims: claims["role"] === role ? text : `${text.slice(0, -1)}${comma}"role":${JSON.stringify(role)}}`,
-      authenticated: role !== anonRole,
-    };
+    const verified = this.#cache.get(token) ?? (await this.#verify(token));
+    checkClaims(verified.claims, audience, nowMs / 1_000);
+    return verified;
   }
 
   async #verify(token: string): Promise<Verified> {
@@ -128,5 +112,38 @@ export class Tokens {
       }
     }
     throw badToken("No suitable key or wrong key type");
+  }
+}
+
+export class Tokens {
+  readonly #rules: Rules;
+  readonly #signatures: Signatures;
+
+  constructor(rules: Rules, secret: string | undefined, warn: Warn = () => {}) {
+    const url = secret === undefined ? undefined : jwksUrlOf(secret);
+    const keys = secret === undefined ? [] : jwtKeysOf(secret);
+    this.#rules = rules;
+    this.#signatures = new Signatures(url === undefined ? keys : new ProviderKeys({ url }, warn));
+  }
+
+  async callerOf(authorization: string | undefined, nowMs: number): Promise<Caller> {
+    const { anonRole, jwtAudience, jwtRoleClaim } = this.#rules;
+    const token = /^bearer( |$)/i.test(authorization ?? "") ? authorization?.slice(6).trim() : undefined;
+    const { claims, text } =
+      token === undefined ? nobody : await this.#signatures.verify(token, jwtAudience, nowMs);
+    const role = claimAt(claims, jwtRoleClaim) ?? anonRole;
+    if (role === undefined) {
+      throw new Refused(401, "PGRST302", "Anonymous access is disabled");
+    }
+    // For PostgreSQL "none" is the authenticator itself, and a longer name is its first 63 bytes.
+    if (typeof role !== "string" || /^(none)?$|\0/.test(role) || Buffer.byteLength(role) > 63) {
+      throw badClaims("The JWT's role is not the name of a role");
+    }
+    const comma = Object.keys(claims).length === 0 ? "" : ",";
+    return {
+      role,
+      claims: claims["role"] === role ? text : `${text.slice(0, -1)}${comma}"role":${JSON.stringify(role)}}`,
+      authenticated: role !== anonRole,
+    };
   }
 }

@@ -1,4 +1,5 @@
 /** Whether an authenticated user may connect to a database: PostgreSQL's rules, with its messages. Pure. */
+import type { LoginMethod } from "@quorate/config/login-roles.ts";
 import { type WireError, wireError } from "@quorate/wire/errors.ts";
 
 /** What the server knows about a user, and about the requested database. */
@@ -7,6 +8,8 @@ export type UserEntry = {
   readonly verifier: string | null;
   /** Of the password before, while "quorate secret rotate" lets both count. */
   readonly formerVerifier?: string | undefined;
+  /** The role has opted in to it, and isn't privileged. Undefined: it logs in with its password. */
+  readonly method?: LoginMethod | undefined;
   readonly mayLogin: boolean;
   /** VALID UNTIL is over. */
   readonly expired: boolean;

@@ -78,7 +78,9 @@ export class Clients implements SessionHost {
     const pool = this.#pools.of(database, user, undefined, undefined, proof && identityOf(proof.entry));
     if (proof !== undefined) {
       // The keys of a password that is about to end must not replace those of the new one.
-      const isFormer = proof.entry.formerVerifier?.includes(proof.keys.verifier.storedKey.toString("base64"));
+      const isFormer =
+        "verifier" in proof.keys &&
+        proof.entry.formerVerifier?.includes(proof.keys.verifier.storedKey.toString("base64"));
       pool.account.useKeys(proof.keys, isFormer ? Number.NEGATIVE_INFINITY : proof.entry.readAtMs);
       pool.account.noteSuperuser(proof.entry.superuser);
     }

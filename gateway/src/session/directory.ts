@@ -1,5 +1,6 @@
 /** What the server knows about roles that log in. The gateway asks with its own account. */
 import { formerRoleOf } from "@quorate/config/former-role.ts";
+import { loginMethodSql, loginMethods } from "@quorate/config/login-roles.ts";
 import { type Answer, Lookups, quoted } from "../backend/lookups.ts";
 import type { Pool } from "../backend/pool.ts";
 import type { UserEntry } from "./access.ts";
@@ -16,8 +17,9 @@ export class Directory {
     });
   }
 
-  find(user: string, database: string, done: Answer<UserEntry>): void {
-    this.#lookups.find(`${user}\0${database}`, lookupSql(user, database), done);
+  /** `withMethod`: the gateway has company logins. Otherwise the server is spared that question. */
+  find(user: string, database: string, done: Answer<UserEntry>, withMethod = false): void {
+    this.#lookups.find(`${user}\0${database}\0${withMethod}`, lookupSql(user, database, withMethod), done);
   }
 }
 
@@ -27,6 +29,7 @@ function readEntry(row: readonly (string | null)[]): UserEntry {
   return {
     verifier: verifier ?? null,
     formerVerifier: row.at(-1) ?? undefined,
+    method: loginMethods.find((each) => each === row.at(-2)),
     mayLogin: mayLogin === "t",
     expired: expired === "t",
     oid: oid ?? "",
@@ -46,11 +49,12 @@ function readEntry(row: readonly (string | null)[]): UserEntry {
 }
 
 /** The gateway's account may read four columns of pg_authid. Everybody may read the rest. */
-function lookupSql(user: string, database: string): string {
+function lookupSql(user: string, database: string, withMethod: boolean): string {
   return (
     "SELECT a.rolpassword, a.rolcanlogin, " +
     "COALESCE(a.rolvaliduntil OPERATOR(pg_catalog.<) pg_catalog.now(), false), r.oid, r.rolsuper, r.rolconnlimit, " +
     "d.oid, d.datallowconn, pg_catalog.has_database_privilege(r.oid, d.oid, 'CONNECT'), d.datconnlimit " +
+    `, ${withMethod ? loginMethodSql("r.oid") : "NULL"}` +
     ", (SELECT f.rolpassword FROM pg_catalog.pg_authid f JOIN pg_catalog.pg_roles s ON s.rolname OPERATOR(pg_catalog.=) f.rolname " +
     `WHERE f.rolname OPERATOR(pg_catalog.=) ${quoted(formerRoleOf(user))} AND s.rolsuper) ` +
     "FROM pg_catalog.pg_authid a JOIN pg_catalog.pg_roles r ON r.rolname OPERATOR(pg_catalog.=) a.rolname " +

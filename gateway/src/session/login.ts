@@ -4,31 +4,22 @@
  */
 import { createHmac, randomBytes } from "node:crypto";
 import type { SecureContext } from "node:tls";
-import {
-  authenticationOk,
-  negotiateVersion,
-  saslContinue,
-  saslFinal,
-  saslMechanisms,
-} from "@quorate/wire/build.ts";
-import { fe, int32, maxBeforeLoginBytes, maxSaslMessageBytes } from "@quorate/wire/codec.ts";
+import { authenticationOk, negotiateVersion } from "@quorate/wire/build.ts";
+import { fe, int32, maxBeforeLoginBytes } from "@quorate/wire/codec.ts";
 import { errorBytes, type WireError, wireError } from "@quorate/wire/errors.ts";
-import {
-  mockVerifier,
-  readVerifier,
-  type ScramKeys,
-  ScramServer,
-  type ScramServerResult,
-} from "@quorate/wire/scram.ts";
+import type { Secret } from "@quorate/wire/scram.ts";
 import type { Refusal } from "../entry/access-rules.ts";
 import { peerBehind } from "../entry/address.ts";
 import { looksLikeHeader, readProxyHeader } from "../entry/proxy-header.ts";
+import type { CompanyLogins } from "../logins/company-logins.ts";
+import type { Dialogue, Step } from "../logins/dialogue.ts";
+import { ScramDialogue } from "../logins/scram-dialogue.ts";
 import type { LinkOwner, ServerSideLink } from "../transport/transport.ts";
 import type { UserEntry } from "./access.ts";
 import { type Packet, Startup, type Startups } from "./startup.ts";
 
 /** The user that has logged in. */
-export type Proof = { readonly keys: ScramKeys; readonly entry: UserEntry };
+export type Proof = { readonly keys: Secret; readonly entry: UserEntry };
 
 export type Tls = {
   readonly context: SecureContext;
@@ -65,6 +56,7 @@ export type LoginHost = {
   readonly authentication: "scram" | "trust";
   readonly tlsRequired: boolean;
   readonly mockSecret: Buffer;
+  readonly companyLogins?: CompanyLogins;
   /** An error is a refusal, too. */
   findUser(
     request: Startup,
@@ -89,14 +81,11 @@ export type LoginHost = {
 
 const nothing: Buffer = Buffer.alloc(0);
 
-type Phase = "arriving" | "startup" | "tls" | "sasl-initial" | "sasl-response" | "waiting" | "ended";
+type Phase = "arriving" | "startup" | "tls" | "asked" | "waiting" | "ended";
 
-const loginMessages = {
-  wrong: (user: string) => wireError("FATAL", "28P01", `password authentication failed for user "${user}"`),
-  tls: wireError("FATAL", "28000", "this gateway accepts only TLS connections", {
-    hint: "Connect with sslmode=require.",
-  }),
-};
+const needsTls = wireError("FATAL", "28000", "this gateway accepts only TLS connections", {
+  hint: "Connect with sslmode=require.",
+});
 
 const strangeProxy =
   "unexpected header of the PROXY protocol: its sender isn't in proxyFrom, or has sent two";
@@ -110,7 +99,7 @@ export class Login implements LinkOwner {
   #direct = false;
   #buffer: Buffer = nothing;
   #request: Startup | undefined;
-  #scram: ScramServer | undefined;
+  #dialogue: Dialogue | undefined;
   #entry: UserEntry | undefined;
   readonly startedAtMs: number;
   readonly #startups: Startups;
@@ -178,8 +167,8 @@ export class Login implements LinkOwner {
       const before = this.#buffer.length;
       if (this.#phase === "startup") {
         this.#startup();
-      } else if (this.#phase === "sasl-initial" || this.#phase === "sasl-response") {
-        this.#sasl();
+      } else if (this.#phase === "asked" && this.#dialogue !== undefined) {
+        this.#readAnswer(this.#dialogue);
       } else {
         return;
       }
@@ -262,7 +251,7 @@ export class Login implements LinkOwner {
 
   #begin({ request, minor, unknownOptions }: Extract<Packet, { kind: "startup" }>): void {
     if (this.#host.tlsRequired && !this.#secure) {
-      this.#fail(loginMessages.tls);
+      this.#fail(needsTls);
       return;
     }
     if (minor > 2 || unknownOptions.length > 0) {
@@ -314,96 +303,65 @@ export class Login implements LinkOwner {
       if (error !== undefined) {
         this.#fail({ ...error, severity: "FATAL" });
       } else {
-        this.#offerScram(request.user, found);
+        this.#beginDialogue(request, found);
       }
     });
   }
 
-  #offerScram(user: string, entry: UserEntry | undefined): void {
+  #beginDialogue(request: Startup, entry: UserEntry | undefined): void {
+    const host = this.#host;
+    const endPointHash = this.#secure ? host.tls()?.endPointHash : undefined;
     this.#entry = entry;
-    this.#phase = "sasl-initial";
-    const plus = this.#secure && this.#host.tls() !== undefined;
-    this.#send(saslMechanisms(plus ? ["SCRAM-SHA-256-PLUS", "SCRAM-SHA-256"] : ["SCRAM-SHA-256"]));
-    this.#scramUser = user;
-    this.#advance();
+    this.#dialogue =
+      (entry?.method && host.companyLogins?.dialogue(entry.method, request, this.#link)) ??
+      new ScramDialogue(request.user, entry, host.mockSecret, endPointHash);
+    this.#dialogue.begin((step) => this.#take(step));
   }
-  #scramUser = "";
 
-  #sasl(): void {
+  #readAnswer(dialogue: Dialogue): void {
     const buffer = this.#buffer;
     if (buffer.length < 5) {
       return;
     }
     const length = int32(buffer, 1);
-    if (buffer[0] !== fe.password || length < 4 || length > maxSaslMessageBytes) {
-      this.#fail(wireError("FATAL", "08P01", "expected a SASL response"));
+    if (buffer[0] !== fe.password || length < 4 || length > dialogue.maxBytes) {
+      const text = `expected a SASL response or a password, of at most ${dialogue.maxBytes} bytes`;
+      this.#fail(wireError("FATAL", "08P01", text));
       return;
     }
     if (buffer.length < length + 1) {
       return;
     }
-    const body = buffer.subarray(5, length + 1);
     this.#buffer = buffer.subarray(length + 1);
-    if (this.#phase === "sasl-initial") {
-      this.#saslInitial(body);
-    } else if (this.#scram !== undefined) {
-      this.#saslResult(this.#scram.final(body.toString("utf8")));
-    }
+    this.#phase = "waiting";
+    dialogue.answer(buffer.subarray(5, length + 1), (step) => this.#take(step));
   }
 
-  #saslInitial(body: Buffer): void {
-    const zero = body.indexOf(0);
-    const mechanism = zero < 0 ? "" : body.toString("latin1", 0, zero);
-    const length = zero >= 0 && body.length >= zero + 5 ? body.readInt32BE(zero + 1) : -1;
-    const tls = this.#host.tls();
-    const plus = this.#secure && tls !== undefined;
-    if (mechanism !== "SCRAM-SHA-256" && !(plus && mechanism === "SCRAM-SHA-256-PLUS")) {
-      this.#fail(wireError("FATAL", "08P01", "client selected an invalid SASL authentication mechanism"));
+  #take(step: Step): void {
+    if (this.#phase === "ended") {
       return;
     }
-    if (length < 0 || zero + 5 + length !== body.length) {
-      this.#fail(wireError("FATAL", "08P01", "malformed SASL initial response"));
+    if (step.kind === "refused") {
+      this.#fail(step.error);
       return;
     }
-    const verifier = this.#entry?.verifier == null ? undefined : readVerifier(this.#entry.verifier);
-    const binding = mechanism === "SCRAM-SHA-256-PLUS" ? tls?.endPointHash : undefined;
-    this.#scram = new ScramServer(
-      verifier ?? mockVerifier(this.#host.mockSecret, this.#scramUser),
-      binding,
-      plus,
-      readVerifier(this.#entry?.formerVerifier ?? ""),
-    );
-    this.#phase = "sasl-response";
-    this.#saslResult(this.#scram.first(body.toString("utf8", zero + 5)));
-  }
-
-  #saslResult(result: ScramServerResult): void {
-    switch (result.kind) {
-      case "continue":
-        this.#send(saslContinue(result.text));
-        return;
-      case "malformed":
-        this.#fail(wireError("FATAL", "08P01", result.reason));
-        return;
-      case "wrong":
-        this.#fail(loginMessages.wrong(this.#scramUser));
-        return;
-      case "ok": {
-        const entry = this.#entry;
-        if (entry === undefined || entry.expired) {
-          this.#fail(loginMessages.wrong(this.#scramUser));
-          return;
-        }
-        const refusal = this.#host.refusal(this.#request as Startup, entry);
-        if (refusal !== undefined) {
-          this.#fail(refusal);
-          return;
-        }
-        this.#send(saslFinal(result.text));
-        this.#succeed({ keys: result.keys, entry });
-        return;
-      }
+    if (step.kind === "ask") {
+      this.#phase = "asked";
+      this.#send(step.bytes);
+      this.#advance();
+      return;
     }
+    // No dialogue succeeds for a role that doesn't exist.
+    const entry = this.#entry as UserEntry;
+    const refusal = this.#host.refusal(this.#request as Startup, entry);
+    if (refusal !== undefined) {
+      this.#fail(refusal);
+      return;
+    }
+    if (step.bytes !== undefined) {
+      this.#send(step.bytes);
+    }
+    this.#succeed({ keys: step.keys, entry });
   }
 
   #succeed(proof: Proof | undefined): void {

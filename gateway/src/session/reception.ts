@@ -9,6 +9,7 @@ import type { Visitor } from "../entry/lines.ts";
 import { ServerRules } from "../entry/server-rules.ts";
 import { UpgradeLogins } from "../imports/upgrade-logins.ts";
 import { limitsFor } from "../limits-for.ts";
+import { CompanyLogins } from "../logins/company-logins.ts";
 import type { LinkOwner, ServerSideLink } from "../transport/transport.ts";
 import type { Worker } from "../worker.ts";
 import type { Counted } from "../workers/counters.ts";
@@ -31,6 +32,7 @@ type Checks = {
 export class Reception implements LoginHost {
   readonly startups = new Startups(false);
   readonly readOnlyStartups = new Startups(true);
+  readonly companyLogins: CompanyLogins;
   readonly #worker: Worker;
   readonly #directory: Directory;
   readonly #upgradeLogins: UpgradeLogins;
@@ -46,6 +48,7 @@ export class Reception implements LoginHost {
 
   constructor(worker: Worker) {
     this.#worker = worker;
+    this.companyLogins = new CompanyLogins(worker.shared);
     this.#ownNetworks = ownNetworks(() => worker.nowMs());
     this.#hostNames = new HostNames(worker.options.transport);
     const { keepMs } = worker.config.authentication;
@@ -55,6 +58,7 @@ export class Reception implements LoginHost {
   }
 
   reconfigure(): void {
+    this.companyLogins.reconfigure();
     this.#checks.clear();
     this.#checksOf(undefined);
     this.#proxies = this.#worker.config.proxyFrom.map(readNetwork);
@@ -192,13 +196,14 @@ export class Reception implements LoginHost {
 
   #findUser({ directory, serverRules }: Checks, request: Startup, from: From, done: Told<UserEntry>): void {
     const { user, database } = request;
-    const { upgrade, admin } = this.#worker.config;
+    const { upgrade, admin, logins } = this.#worker.config;
+    const withMethod = logins !== undefined;
     // The console must open without the old cluster, too.
     const found: Told<UserEntry> = (entry, error) =>
       upgrade === undefined || error !== undefined || database === admin.database
         ? done(entry, error)
-        : this.#upgradeLogins.correct(entry, user, database, done);
-    const find = () => directory.find(user, database, found);
+        : this.#upgradeLogins.correct(entry, user, database, done, withMethod);
+    const find = () => directory.find(user, database, found, withMethod);
     if (!this.#worker.config.authentication.pgHba) {
       find();
       return;

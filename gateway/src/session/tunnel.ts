@@ -6,7 +6,7 @@
 import { parameterStatus, readyForQuery } from "@quorate/wire/build.ts";
 import { int32, txIdle } from "@quorate/wire/codec.ts";
 import { errorBytes, type WireError, wireError } from "@quorate/wire/errors.ts";
-import type { ScramKeys } from "@quorate/wire/scram.ts";
+import type { Secret } from "@quorate/wire/scram.ts";
 import { type Endpoint, sameEndpoint } from "../backend/endpoint.ts";
 import { type LoginStep, ServerLogin } from "../backend/server-login.ts";
 import { type Link, type LinkOwner, queueHighBytes } from "../transport/transport.ts";
@@ -27,7 +27,7 @@ export class Tunnel implements LinkOwner {
   #cancelKey: Buffer | undefined;
   #over = false;
 
-  constructor(host: Clients, link: Link, request: Startup, keys: ScramKeys | undefined) {
+  constructor(host: Clients, link: Link, request: Startup, keys: Secret | undefined) {
     this.#host = host;
     this.#client = link;
     this.request = request;

@@ -2,7 +2,7 @@
 import type { SecureContext } from "node:tls";
 import type { NativeTransport } from "./native-transport.ts";
 import type { NetLink } from "./net-transport.ts";
-import type { LinkOwner, ServerSideLink } from "./transport.ts";
+import type { LinkOwner, PeerCertificate, ServerSideLink } from "./transport.ts";
 
 /** How long what is queued for a peer may take to go out after `close`. */
 const lingerMs = 5_000;
@@ -198,6 +198,12 @@ export class NativeLink implements ServerSideLink {
     return this.#id < 0 || this.#moved !== undefined
       ? this.#moved?.serverName
       : this.#transport.serverName(this.#id);
+  }
+
+  peerCertificate(): PeerCertificate | undefined {
+    return this.#over || this.#id < 0 || this.#moved !== undefined
+      ? this.#moved?.peerCertificate()
+      : this.#transport.peerCertificate(this.#id);
   }
 
   get alpn(): string | false | null {

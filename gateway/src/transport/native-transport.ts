@@ -21,6 +21,7 @@ import type {
   LinkOwner,
   Listener,
   ListenOptions,
+  PeerCertificate,
   ServerSideLink,
   Transport,
 } from "./transport.ts";
@@ -54,7 +55,9 @@ type Instance = {
   serverName(id: number): string;
   hold(on: number): void;
   streams(): number;
-  tlsContext(certificates: Buffer, key: Buffer): number;
+  /** `clients`: their authorities and revocation lists. Empty: no client is asked for a certificate. */
+  tlsContext(certificates: Buffer, key: Buffer, clients: Buffer): number;
+  peerCertificate(id: number): PeerCertificate | undefined;
   tls(id: number, context: number, early: Buffer): number;
 };
 
@@ -382,12 +385,17 @@ export class NativeTransport implements Transport {
     return this.#addon.serverName(id) || undefined;
   }
 
+  peerCertificate(id: number): PeerCertificate | undefined {
+    return this.#addon.peerCertificate(id);
+  }
+
   /** TLS on this connection; false: the addon can't, Node's own sockets must. */
   startTls(id: number, context: SecureContext, already: Buffer | undefined): boolean {
     let number = this.#contexts.get(context);
     if (number === undefined) {
       const pem = pemOf(context);
-      number = pem === undefined ? -1 : this.#addon.tlsContext(pem.certificates, pem.key);
+      const clients = Buffer.from([pem?.clients?.ca, pem?.clients?.crl].flat().join(""));
+      number = pem === undefined ? -1 : this.#addon.tlsContext(pem.certificates, pem.key, clients);
       this.#contexts.set(context, number);
     }
     if (number < 0) {

@@ -5,6 +5,7 @@
 import * as net from "node:net";
 import * as tls from "node:tls";
 import { sslRequestCode } from "@quorate/wire/codec.ts";
+import { pemOf } from "@quorate/wire/secure-context.ts";
 import { Descriptors } from "./descriptors.ts";
 import { Outbox, type Writable } from "./outbox.ts";
 import { descriptorOf, PeerWatch, type Watched } from "./peer-watch.ts";
@@ -13,6 +14,7 @@ import type {
   LinkOwner,
   Listener,
   ListenOptions,
+  PeerCertificate,
   ServerSideLink,
   Transport,
 } from "./transport.ts";
@@ -268,6 +270,9 @@ export class NetLink implements ServerSideLink, Writable, Watched {
       isServer: true,
       secureContext: context,
       ALPNProtocols: ["postgresql"],
+      // The login decides whether it needs a good one.
+      requestCert: pemOf(context)?.clients !== undefined,
+      rejectUnauthorized: false,
     } as tls.TLSSocketOptions);
     this.#attach(secured);
     secured.once("secure", () => this.#transport.turn(() => secure(this)));
@@ -289,6 +294,15 @@ export class NetLink implements ServerSideLink, Writable, Watched {
 
   get serverName(): string | undefined {
     return (this.#socket instanceof tls.TLSSocket && this.#socket.servername) || undefined;
+  }
+
+  peerCertificate(): PeerCertificate | undefined {
+    const socket = this.#socket instanceof tls.TLSSocket ? this.#socket : undefined;
+    const der = socket?.getPeerX509Certificate()?.raw;
+    // Only a tls.Server sets `authorized`, and this is what it asks.
+    const handle = (socket as { ssl?: { verifyError?(): Error | null } } | undefined)?.ssl;
+    const problem = handle?.verifyError ? handle.verifyError()?.message : "this Node can't check it";
+    return der && { der, problem };
   }
 
   /** ALPN as negotiated; false without. */

@@ -64,6 +64,9 @@ export interface LinkOwner {
   closed(reason: string): void;
 }
 
+/** What a client has shown in the handshake. `problem`: why the authorities of the context don't vouch for it. */
+export type PeerCertificate = { readonly der: Buffer; readonly problem: string | undefined };
+
 /** A link whose owner can change (login, then session), and which can begin to speak TLS. */
 export interface ServerSideLink extends Link {
   giveTo(owner: LinkOwner): void;
@@ -75,6 +78,8 @@ export interface ServerSideLink extends Link {
   readonly alpn: string | false | null;
   /** The host that the client has asked for by SNI. */
   readonly serverName?: string | undefined;
+  /** Undefined: it has shown none, or wasn't asked for one. */
+  peerCertificate?(): PeerCertificate | undefined;
 }
 
 export type ListenOptions = {

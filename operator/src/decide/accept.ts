@@ -9,6 +9,7 @@ import { isNumbered } from "@quorate/config/topology.ts";
 import type { CohortNode } from "@quorate/consensus";
 import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import { z } from "zod";
+import { whyNotLogins } from "../logins.ts";
 import { backupKey } from "../names.ts";
 import { whyNotRest } from "../rest.ts";
 import { type Roster, recorded } from "../roster.ts";
@@ -172,6 +173,7 @@ export function whyRefused(
   return (
     whyNotPolicy(spec.policy, cohort) ??
     whyNotRest(spec) ??
+    whyNotLogins(spec) ??
     (before && whyNotAfter(spec, before)) ??
     (before?.isOpen ? undefined : whyNotRestore(spec))
   );

@@ -56,6 +56,8 @@ export type Facts = {
   readonly hasBackupSecret: boolean;
   /** Of `spec.rest` and its secrets, once the gateways' secret has those. */
   readonly restPrint?: string | undefined;
+  /** The same of `spec.logins`, without its roles. */
+  readonly loginsPrint?: string | undefined;
 };
 
 export type Action =
@@ -66,6 +68,7 @@ export type Action =
   | { readonly kind: "role"; readonly name: string }
   | { readonly kind: "database"; readonly name: string; readonly owner: string; readonly locale?: string }
   | { readonly kind: "rest" }
+  | { readonly kind: "logins" }
   | { readonly kind: "saveBackupAccess" };
 
 /** First the action, then the note in the roster. With neither, it only says what the operator waits for. */

@@ -4,7 +4,7 @@
  */
 import { isDeepStrictEqual } from "node:util";
 import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
-import { backupPrint, hasGrown, runs, type Shard, withDone, withShard } from "../roster.ts";
+import { backupPrint, hasGrown, runs, type Shard, withDone, withoutDone, withShard } from "../roster.ts";
 import { restoredNumbers, settingsOf, whyNotPolicy } from "./accept.ts";
 import {
   cohortOf,
@@ -156,6 +156,51 @@ function* rest({ roster: { spec, done }, restPrint }: Facts): Steps {
   }
 }
 
+/** The settings come first, so that no role opts in to a method that doesn't work. */
+function* logins({ roster: { spec, done }, loginsPrint }: Facts): Steps {
+  const wanted = spec.logins === undefined ? "" : loginsPrint;
+  if (wanted === undefined) {
+    return;
+  }
+  if (wanted !== (done["logins"] ?? "")) {
+    yield {
+      reason: "Logins",
+      text: wanted === "" ? "Switching company logins off" : "Storing the settings of company logins",
+      action: { kind: "logins" },
+      note: (roster) =>
+        withDone(
+          spec.logins?.ldapPasswordSecret === undefined ? roster : withDone(roster, "ldap password", "given"),
+          "logins",
+          wanted,
+        ),
+    };
+    return;
+  }
+  const methods = new Map(spec.logins?.roles.map(({ name, method }) => [name, method]));
+  const earlier = Object.keys(done).flatMap((key) =>
+    key.startsWith("login ") ? key.slice("login ".length) : [],
+  );
+  for (const name of new Set([...earlier, ...methods.keys()])) {
+    const [key, method] = [`login ${name}`, methods.get(name)];
+    if (method === undefined) {
+      yield {
+        reason: "Logins",
+        text: `Revoking the company login of ${name}`,
+        action: { kind: "operation", name: "login revoke", input: { name } },
+        // That removes its password, so `roles` must set one again.
+        note: (roster) => withoutDone(roster, key, `role ${name}`),
+      };
+    } else if (method !== done[key]) {
+      yield {
+        reason: "Logins",
+        text: `Letting ${name} log in by ${method}`,
+        action: { kind: "operation", name: "login allow", input: { name, method } },
+        note: (roster) => withDone(roster, key, method),
+      };
+    }
+  }
+}
+
 function* settings(facts: Facts, shards: readonly Shard[]): Steps {
   const wanted = settingsOf(facts.roster.spec);
   const settingNames = Object.keys(wanted).sort();
@@ -236,6 +281,9 @@ export function* nextSteps(facts: Facts): Steps {
   // Pods first: a setting may need their new memory, or a library of their new image.
   yield* rolling(facts);
   const areCurrent = [...nodes.values()].every(({ pod }) => pod?.isOutdated !== true);
+  if (areLed && areCurrent) {
+    yield* logins(facts);
+  }
   if (areLed && areCurrent && !facts.hasBackupSecret && roster.done["backup"] === backupPrint(roster)) {
     yield backupAccess(backupPrint(roster));
   }

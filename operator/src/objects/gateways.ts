@@ -8,6 +8,7 @@ import type {
   V1Service,
   V2HorizontalPodAutoscaler,
 } from "@kubernetes/client-node";
+import { loginsSection } from "../logins.ts";
 import { annotations, labels, mounts, ports, printOf, suffixes } from "../names.ts";
 import { restSection } from "../rest.ts";
 import { hasPod, type Roster, runs } from "../roster.ts";
@@ -60,6 +61,7 @@ export function addressFiles(owner: Owner, roster: Roster): V1ConfigMap {
     sidecarTokenFile: `${mounts.keys}/monitoring`,
     sidecars: home?.sidecars,
     rest: restSection(roster),
+    logins: loginsSection(roster),
     ...(spec.shards !== undefined && { shards: others }),
   };
   return {

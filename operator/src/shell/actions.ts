@@ -1,10 +1,12 @@
 /** Carries out the action of a step. Each one may be repeated. */
 import { repositoryPlace } from "@quorate/config/cluster-backup.ts";
+import { replacing } from "@quorate/config/logins-config.ts";
 import { restConfigSchema } from "@quorate/config/rest-config.ts";
 import type { Call } from "@quorate/control/operations/index.ts";
 import { outcomeIn, resultOf } from "@quorate/control/worker.ts";
 import { inOldPod } from "../compat/old-pod.ts";
 import type { Action } from "../decide/facts.ts";
+import { recordedLogins } from "../logins.ts";
 import { backupKey, suffixes } from "../names.ts";
 import { kept } from "../objects/common.ts";
 import { restSettings } from "../rest.ts";
@@ -12,7 +14,7 @@ import { hasGrown, recorded } from "../roster.ts";
 import { type Database, failInOneLine } from "./database.ts";
 import { type Estate, secretOf, textsOf } from "./estate.ts";
 import type { Look } from "./look.ts";
-import { restSecretsOf } from "./secrets.ts";
+import { bindPasswordOf, restSecretsOf } from "./secrets.ts";
 
 /** No repair waits longer behind an operation. Only those that restart nodes or join shards may take longer. */
 const timeoutMs = 300_000;
@@ -61,6 +63,18 @@ async function applyRest({ facts: { roster } }: Look, estate: Estate, database: 
     { stdin: secrets.password, timeoutMs },
   );
   return database.askLeader(home, "putRest", { settings, secrets });
+}
+
+/** A shard that joins later gets them from home. */
+async function applyLogins({ facts: { roster } }: Look, estate: Estate, database: Database): Promise<void> {
+  const logins = recordedLogins(roster.spec.logins, bindPasswordOf(estate));
+  const shards = roster.shards.filter(({ stage }) => stage === "joined");
+  for (const { name } of shards) {
+    await database.askLeader(name, "checkLogins", logins.lines);
+  }
+  for (const { name } of shards.toReversed()) {
+    await database.askLeader(name, "putLogins", replacing(logins));
+  }
 }
 
 /** Undefined: the text is not what `quorate secret backup` prints. */
@@ -126,6 +140,8 @@ export async function perform(
       );
     case "rest":
       return applyRest(look, estate, database);
+    case "logins":
+      return applyLogins(look, estate, database);
     case "saveBackupAccess": {
       const { shards, spec } = look.facts.roster;
       const metadata = kept(estate.owner, suffixes.backup);

@@ -2,12 +2,13 @@
 import type { V1Pod } from "@kubernetes/client-node";
 import type { Facts, NodeFacts } from "../decide/facts.ts";
 import { claimFacts, fullDisk, nodeState, podFacts } from "../decide/sights.ts";
+import { recordedLogins } from "../logins.ts";
 import { suffixes } from "../names.ts";
 import { nodePod } from "../objects/nodes.ts";
 import type { Roster } from "../roster.ts";
 import type { Database, ShardSight } from "./database.ts";
 import type { Estate, Texts } from "./estate.ts";
-import { authorityIn, passwordPrint, restSecretsOf } from "./secrets.ts";
+import { authorityIn, bindPasswordOf, passwordPrint, restSecretsOf } from "./secrets.ts";
 
 export type Look = {
   readonly facts: Facts;
@@ -64,8 +65,21 @@ export async function takeLook(
   const hasBackupSecret = estate.cached("Secret", suffixes.backup) !== undefined;
   const rest = restSecretsOf(estate);
   const restPrint = keys && rest && passwordPrint(keys, "rest", JSON.stringify([roster.spec.rest, rest]));
+  const logins = recordedLogins(roster.spec.logins, bindPasswordOf(estate));
+  const hasPassword =
+    roster.spec.logins?.ldapPasswordSecret === undefined || logins.bindPassword !== undefined;
+  const loginsPrint = keys && hasPassword ? passwordPrint(keys, "logins", JSON.stringify(logins)) : undefined;
   return {
-    facts: { name: owner.name, roster, nodes, leaders, passwords: prints, hasBackupSecret, restPrint },
+    facts: {
+      name: owner.name,
+      roster,
+      nodes,
+      leaders,
+      passwords: prints,
+      hasBackupSecret,
+      restPrint,
+      loginsPrint,
+    },
     sights,
     pods,
     nodePods,

@@ -1,6 +1,7 @@
 /** The secrets that gateways and applications use. */
 import { randomBytes, X509Certificate } from "node:crypto";
 import { type Authority, certify, newKey } from "@quorate/common";
+import { bindPasswordFile } from "@quorate/config/logins-config.ts";
 import { isCertificateGood } from "@quorate/config/machine-files.ts";
 import { jwtKeysOf, type RestSecrets, restFiles } from "@quorate/config/rest-config.ts";
 import { labels, ports, printOf, suffixes } from "../names.ts";
@@ -56,8 +57,25 @@ export function restSecretsOf(estate: Estate): RestSecrets | undefined {
   return password && jwtSecret ? { password, jwtSecret } : undefined;
 }
 
-/** Gateways face the clients, so they don't get the authority's key. */
-export async function keepGatewaySecret(estate: Estate, spec: ClusterSpec, keys: Texts): Promise<Texts> {
+export async function givenBindPassword(estate: Estate, secret: string): Promise<string> {
+  const password = (await estate.given(secret))["password"]?.replace(/\r?\n$/, "");
+  if (!password) {
+    throw new Error(`the secret ${secret} has no key password`);
+  }
+  return password;
+}
+
+/** As the gateways have it. */
+export const bindPasswordOf = (estate: Estate): string | undefined =>
+  textsOf(estate.cached("Secret", suffixes.gateway))?.[bindPasswordFile];
+
+/** Gateways face the clients, so they don't get the authority's key. Without `bindPassword`, the last one stays. */
+export async function keepGatewaySecret(
+  estate: Estate,
+  spec: ClusterSpec,
+  keys: Texts,
+  bindPassword?: string,
+): Promise<Texts> {
   const metadata = owned(estate.owner, suffixes.gateway);
   const authority = authorityIn(keys);
   const present = textsOf(await estate.find("Secret", metadata)) ?? {};
@@ -72,7 +90,9 @@ export async function keepGatewaySecret(estate: Estate, spec: ClusterSpec, keys:
     before !== undefined &&
     isCertificateGood(before, hosts, Date.now()) &&
     new X509Certificate(before).verify(new X509Certificate(authority.cert).publicKey);
+  const forLdap = bindPassword ?? present[bindPasswordFile];
   const texts = {
+    ...(forLdap && { [bindPasswordFile]: forLdap }),
     "ca.crt": authority.cert,
     "tls.crt": isGood
       ? before

@@ -1,5 +1,6 @@
 /** Makes a cluster's objects match its roster. This goes on while a step is under way. One failure stops nothing else. */
 import { messageOf } from "@quorate/common";
+import { bindPasswordFile } from "@quorate/config/logins-config.ts";
 import { restFiles } from "@quorate/config/rest-config.ts";
 import { cohortOf, factsOf } from "../decide/facts.ts";
 import { bytesOf, quantityOf, volumeBytes } from "../decide/volumes.ts";
@@ -13,6 +14,7 @@ import type { Look } from "./look.ts";
 import {
   askCertManager,
   authoritiesOf,
+  givenBindPassword,
   givenCertificate,
   keepAccount,
   keepGatewaySecret,
@@ -77,8 +79,12 @@ export class Upkeep {
     if (rest !== undefined) {
       await this.#try("write the secret of REST", () => keepRestSecret(estate, rest));
     }
+    const ldapSecret = spec.logins?.ldapPasswordSecret;
+    const bindPassword =
+      ldapSecret &&
+      (await this.#try("read the password for LDAP", () => givenBindPassword(estate, ldapSecret)));
     const made = await this.#try("make the gateways' certificate", () =>
-      keepGatewaySecret(estate, spec, keys),
+      keepGatewaySecret(estate, spec, keys, bindPassword),
     );
     const shown =
       ownTls === undefined
@@ -86,7 +92,9 @@ export class Upkeep {
         : await this.#try("use the certificate", () => givenCertificate(estate, ownTls));
     this.#hasCertificate = shown !== undefined;
     this.#files.push(made?.["password"], made?.["monitoring"], made?.["tls.crt"], shown?.["tls.crt"]);
-    this.#files.push(...Object.values(restFiles).flatMap((name) => made?.[name] ?? []));
+    this.#files.push(
+      ...[...Object.values(restFiles), bindPasswordFile].flatMap((name) => made?.[name] ?? []),
+    );
     const authority = authoritiesOf(estate, spec, shown);
     const passwords = new Map<string, string>();
     for (const role of [{ name: "app" }, ...spec.roles]) {

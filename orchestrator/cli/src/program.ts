@@ -17,6 +17,7 @@ import { addFleet } from "./commands/fleet.ts";
 import { addRest, addTracing } from "./commands/gateways.ts";
 import { groupByJob } from "./commands/help.ts";
 import { addJobs } from "./commands/jobs.ts";
+import { addLogins } from "./commands/logins.ts";
 import { addMachines } from "./commands/machines.ts";
 import { addOperations } from "./commands/operations.ts";
 import {
@@ -72,6 +73,7 @@ export function buildProgram(exit: Exit): Command {
   addExplaining(program);
   addOperations(program);
   addBackups(program);
+  addLogins(program);
   addRest(program);
   addTracing(program);
   addShards(program, exit);

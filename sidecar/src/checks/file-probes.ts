@@ -40,7 +40,7 @@ export async function accessRules(facts: Facts): Promise<Failure | null> {
     return null;
   }
   const rejected = await whyAppIsRejected(facts);
-  const mend = `Run "quorate node restart ${status.node}", which writes pg_hba.conf again. Rules for clients belong to the gateway.`;
+  const mend = `Run "quorate node restart ${status.node}", which writes pg_hba.conf again. Keep your own lines with "quorate login rules".`;
   return rejected === null
     ? { reason: "pg_hba.conf was edited, and the next start undoes that", mend, stops: [] }
     : { reason: `pg_hba.conf was edited: ${rejected}`, mend };

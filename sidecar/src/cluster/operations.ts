@@ -31,6 +31,7 @@ import { handOverPreparer } from "../hand-over-facts.ts";
 import type { Participant } from "../in-place/participant.ts";
 import type { JobKeeper } from "../jobs/job-keeper.ts";
 import type { NodeSecrets } from "../logins/node-secrets.ts";
+import { loginHandlers } from "../logins/recorded-logins.ts";
 import type { Materializer } from "../materializer/materializer.ts";
 import type { Pooler } from "../pooler/pooler.ts";
 import { seal, unseal } from "../pooler/sealed.ts";
@@ -154,6 +155,7 @@ function describer({
       warnings: [
         ...membership.warnings,
         ...suspender.warnings,
+        ...node.accessLines.warnings,
         ...warnings,
         ...asShard.warnings,
         ...(twin.state?.plan.founder === config.node.id ? [underWay(twin.state)] : []),
@@ -300,6 +302,7 @@ const notWithTwin = [
   "checkSettings",
   "putSettings",
   "putRest",
+  "putLogins",
   "checkBackups",
   "putBackups",
   "noteSecret",
@@ -337,6 +340,8 @@ function allHandlers(parts: OperationParts): Omit<OperationHandlers, "provisions
     ...parts.suspender.handlers,
     ...settingHandlers(parts),
     ...parts.secrets.handlers,
+    ...loginHandlers(config, keeper),
+    checkLogins: (lines) => node.accessLines.check(lines).then(done),
     ...parts.jobs.handlers,
     describe: describer(parts),
     // A new leader may have a newer one in its database.

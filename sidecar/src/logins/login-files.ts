@@ -3,10 +3,12 @@
  * (extension/src/logins/own_logins.c).
  */
 
+import { existsSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import type { PostgresOwner } from "@quorate/common";
 import { readSecret } from "@quorate/config/config-file.ts";
 import { rotatingGroupOf } from "@quorate/config/former-role.ts";
+import { delegatePassword, delegateUser } from "@quorate/config/login-roles.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import { acceptedOf, readSecretState } from "@quorate/config/secret-rotation.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
@@ -17,28 +19,48 @@ import { controlUser, pgHba } from "../settings.ts";
 
 const usersOf = ({ app, monitor }: SidecarConfig): string[] => [app.user, ...(monitor ? [monitor.user] : [])];
 
-/** The network's lines of pg_hba.conf once more, for those whose password the extension checks. Pure. */
-export function ownHba(config: SidecarConfig): string {
+/** The operator's lines for pg_hba.conf. They are kept apart, because hba.conf is written before the record is read. */
+export const linesFileOf = ({ own }: NodePaths): string => join(own, "hba-lines.conf");
+
+/**
+ * The network's lines of pg_hba.conf once more, for those whose password the extension checks. All logins of the
+ * cluster's own roles are decided before the operator's `lines`. Pure.
+ */
+export function ownHba(config: SidecarConfig, lines = ""): string {
   const { gateway } = config;
-  const checked = [
-    ...(gateway ? [gateway.user] : []),
-    ...usersOf(config).map((user) => `+${rotatingGroupOf(user)}`),
-  ];
-  const lines = pgHba(config)
+  const gateways = gateway ? [gateway.user, delegateUser] : [];
+  // A group's members would get past the operator's lines.
+  const users =
+    lines === ""
+      ? usersOf(config).map((user) => `+${rotatingGroupOf(user)}`)
+      : [...usersOf(config).map((user) => `"${user}"`), "/^quorate_"];
+  const checked = [...gateways, ...users].join();
+  const own = pgHba(config)
     .split("\n")
     .filter((line) => line.startsWith("host"))
     .map((line) => {
       const [type, database, user, address, method, ...options] = line.split(/ +/);
-      const [who, how] =
-        method === "reject" ? [user, method] : [user === "all" ? checked.join() : user, "trust"];
+      const [who, how] = method === "reject" ? [user, method] : [user === "all" ? checked : user, "trust"];
       return [type, database, who, address, how, ...options].join(" ");
     });
   return [
     '# Written by the sidecar. For each "trust" here, the extension demands a password by SCRAM.',
-    ...lines,
+    ...own,
+    ...(lines === "" ? [] : [`host all ${checked} all reject`, '# From "quorate login rules":', lines]),
     "include ../../data/pg_hba.conf",
     "",
   ].join("\n");
+}
+
+export function writeOwnHba(config: SidecarConfig, paths: NodePaths, owner: PostgresOwner): void {
+  const file = linesFileOf(paths);
+  const lines = existsSync(file) ? readFileSync(file, "utf8").trim() : "";
+  putPrivateFile(join(paths.own, "hba.conf"), ownHba(config, lines), owner);
+}
+
+function delegateText({ cluster, gateway }: SidecarConfig): string {
+  const accepted = gateway ? acceptedOf(readSecretState(gateway.passwordFile, "gateway.passwordFile")) : [];
+  return accepted.map((each) => `${ownVerifier(cluster, delegateUser, delegatePassword(each))}\n`).join("");
 }
 
 function rolesText(config: SidecarConfig): string {
@@ -62,6 +84,7 @@ export function writeLoginFiles(config: SidecarConfig, paths: NodePaths, owner: 
   const password = readSecret(passwordFile, "replication.passwordFile");
   putPrivateFile(join(paths.own, "roles"), rolesText(config), owner);
   putPrivateFile(paths.passFile, passFileText(user, password), owner);
-  putPrivateFile(join(paths.own, "hba.conf"), ownHba(config), owner);
+  putPrivateFile(join(paths.own, "delegate"), delegateText(config), owner);
+  writeOwnHba(config, paths, owner);
   putPrivateFile(join(paths.own, "rights.sql"), asScript(builtInRights(config)), owner);
 }

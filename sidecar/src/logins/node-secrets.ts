@@ -25,6 +25,7 @@ import { asScript, builtInRoles } from "../extensions/built-in-roles.ts";
 import { seal, unseal } from "../pooler/sealed.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
 import { writeLoginFiles } from "./login-files.ts";
+import { resealedLogins } from "./recorded-logins.ts";
 
 export type NodeSecretsOptions = {
   readonly config: SidecarConfig;
@@ -157,7 +158,7 @@ export class NodeSecrets {
     return done;
   }
 
-  /** REST's secrets are sealed with the gateways' password, and those of backups with that of replication. */
+  /** The secrets of REST and of logins are sealed with the gateways' password, and those of backups with that of replication. */
   #note({ name, from, state: { version, value, next, former } }: RequestOf<"noteSecret">): Promise<unknown> {
     const { config, keeper } = this.#options;
     return keeper.change(({ record, invitations }) => {
@@ -170,7 +171,9 @@ export class NodeSecrets {
       const rest = record.rest && open && { rest: { ...record.rest, sealed: seal(config, open, value) } };
       const backup = name === "replication" &&
         record.backup && { backup: resealed(config, record.backup, value) };
-      return { invitations, record: { ...record, ...rest, ...backup, secrets } };
+      const logins = name === "gateway" &&
+        record.logins && { logins: resealedLogins(config, record.logins, value) };
+      return { invitations, record: { ...record, ...rest, ...backup, ...logins, secrets } };
     });
   }
 }

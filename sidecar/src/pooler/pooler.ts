@@ -13,12 +13,14 @@ import { fileURLToPath } from "node:url";
 import { killLeftover, type Logger, Supervised, watchTlsFiles } from "@quorate/common";
 import type { ClusterRecord, RecordedNode } from "@quorate/config/cluster-record.ts";
 import { tracingSchema } from "@quorate/config/gateway-config.ts";
+import { bindPasswordFile, gatewayLogins } from "@quorate/config/logins-config.ts";
 import { jwksUrlOf, type RestSecrets, restConfigSchema, restFiles } from "@quorate/config/rest-config.ts";
 import type { ShardPlace } from "@quorate/config/shard-list.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { TwinState } from "@quorate/config/twin.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { type FromGateway, fromGatewaySchema, type ToGateway } from "@quorate/proto/gateway-parent.ts";
+import { bindPasswordOf } from "../logins/recorded-logins.ts";
 import {
   type GatewayConfigInput,
   gatewayShardsOf,
@@ -44,6 +46,7 @@ export type PoolerOptions = {
   readonly recorded: () => readonly RecordedNode[];
   readonly rest: () => ClusterRecord["rest"];
   readonly tracing: () => ClusterRecord["tracing"];
+  readonly logins?: () => ClusterRecord["logins"];
   /** The other ones. Undefined: it serves no sharded databases. */
   readonly shards: () => readonly ShardPlace[] | undefined;
   readonly twin: () => TwinState | undefined;
@@ -73,6 +76,7 @@ export class Pooler {
   #upgrade: GatewayConfigInput["upgrade"];
   #pidWithShards: number | undefined;
   #restIsUnusable = false;
+  #logins: { recorded: object; file: string | undefined; section: object | undefined } | undefined;
   #nextId = 0;
   #listening: { readonly pid: number | undefined; readonly release: string | undefined } | undefined;
 
@@ -161,6 +165,7 @@ export class Pooler {
     }
     const { rest, hasNewSecrets } = this.#writeRest();
     const tracing = tracingSchema.strip().safeParse(this.#options.tracing()).data;
+    const { logins, hasNewPassword } = this.#writeLogins();
     const others = this.#options.shards();
     const wanted = {
       ...(this.workers > 1 && { workers: this.workers }),
@@ -169,10 +174,26 @@ export class Pooler {
       shards: others && gatewayShardsOf(others),
       rest,
       tracing,
+      logins,
     };
     const text = `${JSON.stringify(wanted, undefined, 2)}\n`;
     const copied = this.#copySecrets();
-    return this.#files.write(poolerFiles.config, text) || copied || hasNewSecrets;
+    return this.#files.write(poolerFiles.config, text) || copied || hasNewSecrets || hasNewPassword;
+  }
+
+  #writeLogins(): { logins?: object | undefined; hasNewPassword: boolean } {
+    const recorded = this.#options.logins?.();
+    if (recorded === undefined) {
+      return { hasNewPassword: false };
+    }
+    const password = bindPasswordOf(this.#options.config, recorded);
+    const file = password === undefined ? undefined : bindPasswordFile;
+    // Checking certificates takes too long for each look.
+    if (this.#logins?.recorded !== recorded || this.#logins.file !== file) {
+      this.#logins = { recorded, file, section: gatewayLogins(recorded.settings, file) };
+    }
+    const hasNewPassword = password !== undefined && this.#files.write(bindPasswordFile, password);
+    return { logins: this.#logins.section, hasNewPassword };
   }
 
   #writeRest(): { rest?: object; hasNewSecrets: boolean } {

@@ -4,7 +4,7 @@ import { type RestSecrets, restSecretsSchema } from "@quorate/config/rest-config
 import { openWith, sealWith } from "@quorate/config/sealing.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 
-function passwordOf({ gateway }: SidecarConfig): SecretFile {
+export function passwordOf({ gateway }: SidecarConfig): SecretFile {
   if (gateway === undefined) {
     throw new Error("this node has no account for gateways");
   }

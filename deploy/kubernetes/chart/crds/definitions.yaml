@@ -306,6 +306,63 @@ spec:
                       description: database, schemas, anonRole …, as in docs/rest.md.
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
+                logins:
+                  description: Roles that log in by LDAP, OAuth or certificate.
+                  type: object
+                  properties:
+                    ldap:
+                      description: urls, and userDn or searchBase …, as in docs/logins.md.
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                    ldapPasswordSecret:
+                      description: With the key password, for ldap.bindDn.
+                      type: string
+                      maxLength: 253
+                      pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
+                    oauth:
+                      description: issuer, audience …
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                    certificate:
+                      description: "ca: the authorities of clients, as PEM."
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                    roles:
+                      default: []
+                      description: Missing ones are made.
+                      maxItems: 200
+                      type: array
+                      items:
+                        type: object
+                        properties:
+                          name:
+                            type: string
+                            minLength: 1
+                            maxLength: 63
+                            x-kubernetes-validations:
+                              - rule: "!self.matches('^(app$|postgres$|quorate_|pg_)')"
+                                message: the cluster uses this name itself
+                          method:
+                            type: string
+                            enum:
+                              - certificate
+                              - ldap
+                              - oauth
+                              - token
+                        required:
+                          - name
+                          - method
+                      x-kubernetes-list-type: map
+                      x-kubernetes-list-map-keys:
+                        - name
+                    hba:
+                      description: More lines for pg_hba.conf.
+                      type: string
+                      maxLength: 65536
+                    ident:
+                      description: Lines for pg_ident.conf.
+                      type: string
+                      maxLength: 65536
                 tls:
                   default: {}
                   type: object

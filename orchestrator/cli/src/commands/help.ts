@@ -3,7 +3,7 @@ import type { Command } from "commander";
 
 const jobs: Readonly<Record<string, readonly string[]>> = {
   "Start and stop:": ["up", "down", "prepare"],
-  "Connect:": ["url", "psql", "database", "role", "rest", "context"],
+  "Connect:": ["url", "psql", "database", "role", "login", "rest", "context"],
   "Watch:": ["status", "web", "logs", "events", "explain", "tracing"],
   "Change the cluster:": [
     "switchover",

@@ -1,0 +1,141 @@
+/** One worker's logins of roles that have opted in to a company's means (docs/logins.md). */
+import { isDeepStrictEqual } from "node:util";
+import { messageOf } from "@quorate/common";
+import { isLoopback } from "@quorate/config/config-file.ts";
+import type { LoginMethod } from "@quorate/config/login-roles.ts";
+import { wireError } from "@quorate/wire/errors.ts";
+import { delegatedKeys } from "../backend/delegation.ts";
+import { hostOf } from "../entry/address.ts";
+import type { Startup } from "../session/startup.ts";
+import type { Shared } from "../shared.ts";
+import type { ServerSideLink } from "../transport/transport.ts";
+import {
+  bearerDialogue,
+  type Checker,
+  decided,
+  type Judge,
+  judgeCertificate,
+  passwordDialogue,
+  type Verdict,
+  wrong,
+} from "./company-dialogues.ts";
+import { type Dialogue, refused, type Step } from "./dialogue.ts";
+
+/** A reload keeps a checker whose settings are the same, and so the keys that it has fetched. */
+type Kept = { readonly settings: unknown; readonly checker: Promise<Checker> };
+
+const failed: Readonly<Record<LoginMethod, readonly [code: string, what: string]>> = {
+  certificate: ["28000", "certificate"],
+  ldap: ["28P01", "LDAP"],
+  oauth: ["28000", "OAuth bearer"],
+  token: ["28P01", "token"],
+};
+
+const seeLog = "The gateway's log says why.";
+
+function keep<Settings>(
+  before: Kept | undefined,
+  settings: Settings | undefined,
+  make: (settings: Settings) => Promise<Checker>,
+): Kept | undefined {
+  if (settings === undefined) {
+    return undefined;
+  }
+  if (isDeepStrictEqual(before?.settings, settings)) {
+    return before;
+  }
+  const checker = make(settings);
+  checker.catch(() => undefined); // each login reports it
+  return { settings, checker };
+}
+
+export class CompanyLogins {
+  readonly #shared: Shared;
+  #ldap: Kept | undefined;
+  #oauth: Kept | undefined;
+
+  constructor(shared: Shared) {
+    this.#shared = shared;
+  }
+
+  /** The libraries are loaded only by gateways that need them. */
+  reconfigure(): void {
+    const { config, options } = this.#shared;
+    const { ldap, oauth } = config.logins ?? {};
+    this.#ldap = keep(
+      this.#ldap,
+      ldap && { ldap, password: options.bindPassword?.() },
+      async (given) => new (await import("./ldap.ts")).LdapChecker(given.ldap, given.password),
+    );
+    const warn = (text: string, error: unknown): void => options.log.warn({ reason: messageOf(error) }, text);
+    this.#oauth = keep(
+      this.#oauth,
+      oauth,
+      async (given) => new (await import("./oauth.ts")).TokenChecker(given, warn),
+    );
+  }
+
+  dialogue(method: LoginMethod, { user, replication }: Startup, link: ServerSideLink): Dialogue {
+    const { config, options } = this.#shared;
+    const refuse = (text: string, hint: string): Dialogue =>
+      decided(refused(wireError("FATAL", "28000", `role "${user}" logs in by ${method}, ${text}`, { hint })));
+    const { peer } = link;
+    const hasTls = options.tls() !== undefined;
+    // Passwords and tokens travel as they are.
+    if (link.alpn === null && (hasTls || method === "certificate" || !isLoopback(hostOf(peer)))) {
+      return refuse(
+        "which needs TLS",
+        hasTls ? "Connect with sslmode=verify-full." : "Give the gateway a certificate.",
+      );
+    }
+    if (replication !== undefined) {
+      return refuse("which is not for replication", "Use a role with a password.");
+    }
+    const last = (verdict: Verdict): Step => this.#last(method, user, peer, verdict);
+    const { certificate, oauth } = config.logins ?? {};
+    const kept = { certificate: undefined, ldap: this.#ldap, oauth: this.#oauth, token: this.#oauth }[method];
+    if (method === "certificate" && certificate !== undefined) {
+      return decided(last(judgeCertificate(user, link.peerCertificate?.())));
+    }
+    if (kept === undefined) {
+      return refuse("for which this gateway has no settings", 'See "quorate login show".');
+    }
+    const judge: Judge = (secret, next) => {
+      // To a directory, a name without a password is an anonymous login, which succeeds.
+      if (secret === "") {
+        next(last(wrong("the client has sent nothing to check")));
+        return;
+      }
+      options.transport.began();
+      void kept.checker
+        .then((checker) => checker.check(user, secret))
+        .catch((error: unknown): Verdict => ({ kind: "unavailable", reason: messageOf(error) }))
+        .then((verdict) => options.transport.turn(() => next(last(verdict))));
+    };
+    return method === "oauth" && oauth !== undefined
+      ? bearerDialogue(judge, oauth.issuer, oauth.scope)
+      : passwordDialogue(judge);
+  }
+
+  #last(method: LoginMethod, user: string, peer: string, verdict: Verdict): Step {
+    if (verdict.kind === "good") {
+      // The server sees only the role.
+      this.#shared.log("info", "a company login was proved", {
+        user,
+        method,
+        identity: verdict.identity,
+        peer,
+      });
+      return { kind: "proved", keys: delegatedKeys() };
+    }
+    const [code, what] = failed[method];
+    const silent = method === "ldap" ? "the LDAP directory" : "the issuer of tokens";
+    const error =
+      verdict.kind === "wrong"
+        ? wireError("FATAL", code, `${what} authentication failed for user "${user}"`, { hint: seeLog })
+        : wireError("FATAL", "57P03", `the gateway can't ask ${silent} about user "${user}"`, {
+            hint: seeLog,
+          });
+    return refused({ ...error, reason: `${error.message}: ${verdict.reason}` });
+  }
+}
