@@ -420,6 +420,13 @@ function beforeLeaderGoes(situation: Situation, target: Ruleset, intent: Intent)
       `no node may lead both under ruleset ${current.version} and under the new one`,
     );
   }
+  // While a bridge is in force, every election needs both sides.
+  const isClose = (id: NodeId): boolean =>
+    (missingBytes(situation, id) ?? noLsn) <= BigInt(situation.options.catchUpBytes);
+  const close = new Set([leader.id, ...[...members(situation)].filter(isClose)]);
+  if (![...target.leaders].some(([id, rule]) => close.has(id) && canFulfil(rule, close))) {
+    return wait(`too few of ${[...target.leaders.keys()].join(", ")} follow ${leader.id} closely to take over`);
+  }
   return writeRuleset(situation, bridge, "a bridge, so that a node may lead before and after");
 }
 

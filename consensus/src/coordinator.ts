@@ -21,6 +21,7 @@ import {
 } from "./coordinator-types.ts";
 import { describe } from "./coordinator-words.ts";
 import { Work } from "./coordinator-work.ts";
+import { withinEra } from "./era.ts";
 import { backlogOf } from "./fitness.ts";
 import { leaseWaitMs } from "./lease.ts";
 import { hasBadPages } from "./node-status.ts";
@@ -185,7 +186,8 @@ function onRecruitReply(work: Work, node: NodeId, result: CallResult): void {
       endLease(work);
       return;
     }
-    work.change({ reports: new Map(work.attempt.reports).set(node, result.report) });
+    const report = withinEra(result.report, work.attempt.request.era);
+    work.change({ reports: new Map(work.attempt.reports).set(node, report) });
     recruit(work, furtherNodes(work.attempt.reports, work.attempt.asked));
   }
   if (work.attempt.phase.kind === "recruiting") {

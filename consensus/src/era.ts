@@ -1,11 +1,12 @@
 /**
- * Going on without a quorum (docs/decisions/0033). An operator declares nodes lost, and the others begin a new era: a
- * ruleset of their own, and an ordinary election that ignores all older rulesets. I1 to I9 hold within an era. Across
- * eras, I2 is given up for what only the lost nodes had.
+ * Going on without a quorum (docs/decisions/0033). An operator gives up some nodes, and the others, the founders, begin
+ * a new era: a ruleset of their own, and an ordinary election that ignores all older rulesets. I1 to I9 hold within an
+ * era. Across eras, I2 is given up for what no founder had. era-plan.ts decides who the founders are.
  */
+import type { NodeRequest, NodeState } from "./node-types.ts";
 import type { Report } from "./recruitment.ts";
-import { canBlock, canFulfil } from "./rule.ts";
-import { countsUnder, type Ruleset } from "./ruleset.ts";
+import { all, node } from "./rule.ts";
+import { cohortIds, countsUnder, memberOf, type Ruleset, sameRuleset } from "./ruleset.ts";
 import type { NodeId } from "./types.ts";
 
 /** Terms and versions jump to a multiple of this, so that lost nodes which go on by themselves never catch up. */
@@ -15,94 +16,129 @@ export const nextEra = (highest: number): number => Math.ceil(highest / eraStep 
 
 export const eraOf = (term: number): number => Math.floor(term / eraStep);
 
-/** True if `term` is so far above `own` that an era lies between them. */
-export const isOfLaterEra = (term: number, own: number): boolean => term >= nextEra(own);
+/** True if `term` is so far above `own` that an era lies between them. An era jumps at least twice as far. */
+export const isOfLaterEra = (term: number, own: number): boolean => term - own >= eraStep / 4;
 
-/** The report as if the era's first ruleset had replaced all older ones. */
+/** Each of `count` regions has its own numbers, so two that begin eras without hearing each other share no term. */
+export function nextEraOf(highest: number, place: number, count: number): number {
+  const next = nextEra(highest);
+  return next + ((place + count - ((next / eraStep - 1) % count)) % count) * eraStep;
+}
+
+/** `chosen`: all founders have stored it. `done`: its leader has committed that. */
+const stages = ["proposed", "chosen", "done"] as const;
+
+export type Era = {
+  /** Its terms are above this. */
+  readonly term: number;
+  /** Its cohort are the founders. */
+  readonly first: Ruleset;
+  readonly stage: (typeof stages)[number];
+  /** The lives that counted before, and are no founders. */
+  readonly givenUp: readonly string[];
+};
+
+export const isSameEra = (a: Era, b: Era | undefined): boolean =>
+  a.term === b?.term && sameRuleset(a.first, b.first);
+
+/** Whether a node that has `own` takes `other`. Of two proposals with one number, it keeps the first. */
+export function outranks(other: Era, own: Era | undefined): boolean {
+  if (other.term !== own?.term) {
+    return other.term > (own?.term ?? 0);
+  }
+  return stages.indexOf(other.stage) > stages.indexOf(own.stage);
+}
+
+/** The founders of two promotions of one region share a node, so only one of them is chosen. */
+export const isChosen = (era: Era, storedBy: (id: NodeId) => Era | undefined): boolean =>
+  cohortIds(era.first).every((id) => isSameEra(era, storedBy(id)));
+
+/** A node with data. */
+export type Holder = {
+  readonly id: NodeId;
+  readonly incarnation: string | null;
+  readonly promisedTerm: number;
+};
+
+export const isFounder = ({ first }: Era, { id, incarnation }: Omit<Holder, "promisedTerm">): boolean =>
+  memberOf(first, id) !== undefined && countsUnder(first, id, incarnation);
+
+/** Only founders and nodes without data promise a term of the era. But an old volume may be mounted afterwards. */
+const hasEntered = (era: Era, { incarnation, promisedTerm }: Holder): boolean =>
+  promisedTerm > era.term && !era.givenUp.includes(incarnation ?? "");
+
+/** Its data is from before the era, and the era may lack something that it has applied. */
+export const isBehind = (era: Era, holder: Holder): boolean =>
+  !isFounder(era, holder) && !hasEntered(era, holder);
+
+/** Undefined: it has no data, or has never taken part. A copy under way counts as data of the promised term. */
+function holderOf({ id, postgres, promise, incarnation, operations }: NodeState): Holder | undefined {
+  const promisedTerm = promise?.term ?? 0;
+  const isEmpty = postgres === "absent" && [...operations.values()].every(({ stage }) => stage !== "preparing");
+  const isCopying = postgres === "absent" || postgres === "cloning";
+  return isEmpty || promisedTerm === 0
+    ? undefined
+    : { id, promisedTerm, incarnation: isCopying ? null : incarnation };
+}
+
+export function isLeftBehind(state: NodeState): boolean {
+  const holder = holderOf(state);
+  return state.era !== undefined && holder !== undefined && isBehind(state.era, holder);
+}
+
+/** A node that knows of an era takes no further part in older terms. 0: it has nothing to leave. */
+export function eraFence(state: NodeState): number {
+  const holder = holderOf(state);
+  return state.era === undefined || holder === undefined || hasEntered(state.era, holder) ? 0 : state.era.term;
+}
+
+/**
+ * Why the node refuses this term. A high term alone would not do: old coordinators take the highest term plus one, and
+ * would elect a leader of the old history with it.
+ */
+export function eraProblem(state: NodeState, asked: number): string | null {
+  const { id, era } = state;
+  const holder = holderOf(state);
+  if (holder === undefined) {
+    return null;
+  }
+  if (isOfLaterEra(asked, Math.max(holder.promisedTerm, era?.term ?? 0))) {
+    return `term ${asked} is of a recovery that ${id} doesn't know. If this lasts, run "quorate node replace ${id}"`;
+  }
+  if (era === undefined || hasEntered(era, holder)) {
+    return null;
+  }
+  if (!isFounder(era, holder)) {
+    return `the data of ${id} is from before a recovery or a promotion`;
+  }
+  return era.stage !== "proposed" && asked > era.term ? null : `${id} waits for the first election of an era`;
+}
+
+/** Old data stays until the era has a leader from which the node can be copied. */
+export function putsDataAside(state: NodeState, request: NodeRequest): boolean {
+  const { era, postgres } = state;
+  const isInvited = request.kind === "follow" && era?.stage === "done" && request.term > era.term;
+  return isInvited && postgres !== "absent" && postgres !== "cloning" && isLeftBehind(state);
+}
+
+/**
+ * The report as if a ruleset that needs every founder had replaced all older ones, and the era's first one came next. So
+ * the era begins with the newest log of all founders, and each of them has its first records.
+ */
 export function withinEra(report: Report, first: Ruleset | undefined): Report {
   if (first === undefined) {
     return report;
   }
   const belongs = ({ version }: Ruleset): boolean => version >= first.version;
+  if (report.ruleset !== null && belongs(report.ruleset)) {
+    return report;
+  }
+  const everyFounder = all(cohortIds(first).map(node));
+  const leaders = new Map([...first.leaders.keys()].map((id) => [id, everyFounder]));
+  const tail = report.tailRulesets.filter(belongs);
   return {
     ...report,
-    ruleset: report.ruleset !== null && belongs(report.ruleset) ? report.ruleset : first,
-    tailRulesets: report.tailRulesets.filter(belongs),
+    ruleset: first.cohort.length === 1 ? first : { ...first, version: first.version - 1, leaders },
+    tailRulesets: tail.length > 0 ? tail : [first],
   };
-}
-
-/** A node as one of the remaining nodes sees it. */
-export type Remnant = { readonly id: NodeId } & (
-  | { readonly kind: "silent" }
-  /** Its sidecar doesn't answer, but one of its ports takes connections. */
-  | { readonly kind: "alive"; readonly address: string }
-  | {
-      /** `down`: it has data, but its Postgres can't report it. */
-      readonly kind: "ready" | "down" | "empty";
-      readonly incarnation: string | null;
-      /** The lives of the data that it has put aside. */
-      readonly aside: readonly (string | null)[];
-      readonly commits: boolean;
-    }
-);
-
-export type EraPlan =
-  | { readonly kind: "refused"; readonly reason: string }
-  | {
-      readonly kind: "possible";
-      readonly survivors: readonly NodeId[];
-      /** They stay, and are copied. */
-      readonly empty: readonly NodeId[];
-      readonly lost: readonly NodeId[];
-      /** No leader could commit without a survivor, so together they have everything. */
-      readonly isLossless: boolean;
-    };
-
-const revokes = ({ leaders }: Ruleset, nodes: ReadonlySet<NodeId>): boolean =>
-  [...leaders].every(([id, rule]) => nodes.has(id) || canBlock(rule, nodes));
-
-const elects = (ruleset: Ruleset, nodes: ReadonlySet<NodeId>): boolean =>
-  revokes(ruleset, nodes) &&
-  [...ruleset.leaders].some(([id, rule]) => nodes.has(id) && canFulfil(rule, nodes));
-
-/** Refused as long as there may be a way that loses nothing. `rulesets`: the one in force, and one that is pending. */
-export function planEra(rulesets: readonly Ruleset[], nodes: readonly Remnant[]): EraPlan {
-  const refused = (reason: string): EraPlan => ({ kind: "refused", reason });
-  const ids = (kind: Remnant["kind"]): NodeId[] =>
-    nodes.flatMap((node) => (node.kind === kind ? node.id : []));
-  const heard = nodes.flatMap((node) => ("commits" in node ? node : []));
-  const counting = (ruleset: Ruleset, withAside: boolean): Set<NodeId> =>
-    new Set(
-      heard.flatMap(({ id, kind, incarnation, aside }) => {
-        const lives = [...(kind === "empty" ? [] : [incarnation]), ...(withAside ? aside : [])];
-        return lives.some((life) => countsUnder(ruleset, id, life)) ? id : [];
-      }),
-    );
-  const leader = heard.find(({ commits }) => commits);
-  if (leader !== undefined) {
-    return refused(`${leader.id} leads and can commit. For a lost machine, use "quorate node replace"`);
-  }
-  if (rulesets.length > 0 && rulesets.every((each) => elects(each, counting(each, false)))) {
-    return refused('the nodes that answer are a quorum. "quorate status" says what they wait for');
-  }
-  if (rulesets.length > 0 && rulesets.every((each) => elects(each, counting(each, true)))) {
-    return refused('with data that was put aside, there is a quorum. "quorate node lives" shows the way');
-  }
-  const alive = nodes.find((node) => node.kind === "alive");
-  if (alive !== undefined) {
-    return refused(
-      `${alive.id} isn't gone: ${alive.address} takes connections. Bring its service back, or switch its machine off`,
-    );
-  }
-  const [down] = ids("down");
-  if (down !== undefined) {
-    return refused(
-      `${down} has data, but its Postgres isn't ready. "quorate logs ${down}" says why, and "quorate node start ${down}" starts it. To go on without that data, switch its machine off`,
-    );
-  }
-  if (ids("ready").length === 0 || rulesets.length === 0) {
-    return refused("no node that answers has the cluster's data. Restore a backup (docs/recover.md)");
-  }
-  const isLossless = rulesets.every((each) => revokes(each, counting(each, false)));
-  return { kind: "possible", survivors: ids("ready"), empty: ids("empty"), lost: ids("silent"), isLossless };
 }

@@ -4,7 +4,9 @@
  */
 
 import { type Checked, whyUnable } from "./checks.ts";
+import { revokes } from "./era-plan.ts";
 import { changeProblem } from "./observation.ts";
+import { regionsOf, standbyOf } from "./regions.ts";
 import { canFulfil, formatRule, type Rule, ruleNodes } from "./rule.ts";
 import { cohortIds, eligibleLeaders, type Ruleset } from "./ruleset.ts";
 import { compareIds, type NodeId } from "./types.ts";
@@ -36,12 +38,20 @@ export type ZoneExplanation = {
   readonly failoverProblem: string | null;
 };
 
+export type RegionExplanation = Omit<ZoneExplanation, "zone"> & {
+  readonly region: string;
+  /** The other regions have every acknowledged transaction. */
+  readonly isLossless: boolean;
+};
+
 export type RulesetExplanation = {
   readonly ruleset: Ruleset;
   readonly leaders: readonly LeaderExplanation[];
   /** Nodes, the old leader among them, that may be lost while a new leader can still be appointed. */
   readonly failover: Tolerance;
   readonly zones: readonly ZoneExplanation[];
+  /** Empty if there is only one. */
+  readonly regions: readonly RegionExplanation[];
   readonly warnings: readonly string[];
 };
 
@@ -137,7 +147,9 @@ export function explainRuleset(ruleset: Ruleset): RulesetExplanation {
   const failover = tolerance(ids, (lost) => changeProblem([ruleset], without(ids, lost)) !== null);
   const zoneNames = [...new Set(ruleset.cohort.map((member) => member.zone))].sort(compareIds);
   const zones = zoneNames.map((zone) => explainZone(ruleset, ids, zone));
-  return { ruleset, leaders, failover, zones, warnings: warningsFor(ruleset, leaders, failover, zones) };
+  const regions = explainRegions(ruleset, ids);
+  const warnings = [...warningsFor(ruleset, leaders, failover, zones), ...regionWarnings(ruleset, regions)];
+  return { ruleset, leaders, failover, zones, regions, warnings };
 }
 
 /** One of these nodes is fit to lead, and enough of the others could follow it. */
@@ -181,12 +193,39 @@ export function marginOf(
 
 function explainZone(ruleset: Ruleset, ids: readonly NodeId[], zone: string): ZoneExplanation {
   const nodes = ruleset.cohort.filter((member) => member.zone === zone).map((member) => member.id);
+  return { zone, ...explainLoss(ruleset, ids, nodes) };
+}
+
+function explainRegions(ruleset: Ruleset, ids: readonly NodeId[]): RegionExplanation[] {
+  const regions = [...regionsOf(ruleset.cohort)];
+  return (regions.length === 1 ? [] : regions).map(([region, nodes]) => ({
+    region,
+    ...explainLoss(ruleset, ids, nodes),
+    isLossless: revokes(ruleset, without(ids, new Set(nodes))),
+  }));
+}
+
+/** Under standby-region an operator expects to promote. */
+function regionWarnings(ruleset: Ruleset, regions: readonly RegionExplanation[]): string[] {
+  if (standbyOf(ruleset) !== undefined) {
+    return regions.length === 0 ? ["there is no standby: all nodes are in one region"] : [];
+  }
+  return regions.flatMap(({ region, writers, failoverProblem }) =>
+    writers.length === 0 || failoverProblem !== null ? `the loss of region ${region} can stop all writes` : [],
+  );
+}
+
+function explainLoss(
+  ruleset: Ruleset,
+  ids: readonly NodeId[],
+  nodes: readonly NodeId[],
+): Omit<ZoneExplanation, "zone"> {
   const left = without(ids, new Set(nodes));
   const writers = eligibleLeaders(ruleset).filter((leader) => {
     const rule = ruleset.leaders.get(leader);
     return left.has(leader) && rule !== undefined && canFulfil(rule, left);
   });
-  return { zone, nodes, writers, failoverProblem: changeProblem([ruleset], left) };
+  return { nodes, writers, failoverProblem: changeProblem([ruleset], left) };
 }
 
 function warningsFor(
@@ -225,9 +264,16 @@ function formatTolerance({ any, exact, smallest }: Tolerance): string {
   return sets === "" ? enough : `${enough}; too much: ${sets}`;
 }
 
+function formatLoss({ writers, failoverProblem }: Omit<ZoneExplanation, "zone">): string {
+  const write = writers.length === 0 ? "no node could write" : `${writers.join(", ")} could write`;
+  const change =
+    failoverProblem === null ? "a leader can be elected" : `no leader can be elected (${failoverProblem})`;
+  return `${write}; ${change}`;
+}
+
 /** `quorate policy explain`: lines of plain text. */
 export function formatExplanation(explanation: RulesetExplanation): string[] {
-  const { ruleset, leaders, failover, zones, warnings } = explanation;
+  const { ruleset, leaders, failover, zones, regions, warnings } = explanation;
   const lines = [`policy ${ruleset.name}, ${ruleset.cohort.length} nodes: ${cohortIds(ruleset).join(", ")}`];
   for (const { leader, rule, copies, writes } of leaders) {
     lines.push(
@@ -236,11 +282,15 @@ export function formatExplanation(explanation: RulesetExplanation): string[] {
     lines.push(`  writes survive ${formatTolerance(writes)}`);
   }
   lines.push(`leader changes survive ${formatTolerance(failover)}`);
-  for (const { zone, writers, failoverProblem } of zones) {
-    const write = writers.length === 0 ? "no node could write" : `${writers.join(", ")} could write`;
-    const change =
-      failoverProblem === null ? "a leader can be elected" : `no leader can be elected (${failoverProblem})`;
-    lines.push(`without zone ${zone}: ${write}; ${change}`);
+  lines.push(...zones.map((each) => `without zone ${each.zone}: ${formatLoss(each)}`));
+  for (const each of regions) {
+    lines.push(`without region ${each.region}: ${formatLoss(each)}`);
+    if (each.failoverProblem !== null) {
+      const other = regions.find(({ region }) => region !== each.region)?.region;
+      const command = standbyOf(ruleset) === undefined ? "cluster recover" : `region promote ${other}`;
+      const loss = each.isLossless ? "loses nothing" : "may lose the newest commits";
+      lines.push(`  "quorate ${command}" goes on, and ${loss}`);
+    }
   }
   return [...lines, ...warnings.map((warning) => `WARNING ${warning}`)];
 }

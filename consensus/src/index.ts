@@ -41,7 +41,18 @@ export {
   initialDetector,
   type RowName,
 } from "./detector-types.ts";
-export { type EraPlan, eraOf, isOfLaterEra, nextEra, planEra, type Remnant, withinEra } from "./era.ts";
+export {
+  type Era,
+  eraOf,
+  isChosen,
+  isLeftBehind,
+  isOfLaterEra,
+  isSameEra,
+  nextEra,
+  outranks,
+  withinEra,
+} from "./era.ts";
+export { type EraPlan, planEra, proposeEra, type Remnant } from "./era-plan.ts";
 export { explainRuleset, formatExplanation, marginOf } from "./explain.ts";
 export { failureTable } from "./failure-rows.ts";
 export { backlogOf } from "./fitness.ts";
@@ -117,6 +128,7 @@ export {
 export { progressOf } from "./progress.ts";
 export { rankOf } from "./rank.ts";
 export { explainShortage, judge, type RecordedRuleset, type Report, reportFrom } from "./recruitment.ts";
+export { formatStandby, regionsOf, type Standby, standbyIn, standbyOf, standbyPolicy } from "./regions.ts";
 export {
   atLeast,
   canBlock,

@@ -49,7 +49,8 @@ export function leaseWaitMs(plan: Pick<Plan, "rulesets" | "target">, attempt: At
   // Another machine of that name may answer, while the one that leads is out of reach.
   const hasLeft = (id: NodeId): boolean =>
     left.has(id) && plan.rulesets.every((ruleset) => countsUnder(ruleset, id, left.get(id)));
-  if (holders.every(hasLeft)) {
+  // The rulesets of an era don't name the leader before it.
+  if (holders.every(hasLeft) && attempt.request.era === undefined) {
     return 0;
   }
   const reported = Math.max(0, ...[...reports.values()].map(({ leaseMs = 0 }) => leaseMs));

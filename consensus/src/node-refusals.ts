@@ -1,4 +1,5 @@
 /** Which requests a node refuses, and how a coordinator hears that. */
+import { eraProblem } from "./era.ts";
 import { samePromise } from "./node-rewrite.ts";
 import type { NodeRefusal, NodeRefusalCode, NodeRequest, NodeState } from "./node-types.ts";
 import { assertNever, type CoordinatorId, noTerm, type Term } from "./types.ts";
@@ -18,6 +19,10 @@ export function refusalFor(state: NodeState, request: NodeRequest): NodeRefusal 
       "stale_term",
       `term ${request.term} is below term ${promise.term}, which ${state.id} obeys`,
     );
+  }
+  const ofEra = eraProblem(state, request.term);
+  if (ofEra !== null) {
+    return refuse("other_era", ofEra);
   }
   const sameTerm = promise !== null && request.term === promise.term;
   switch (request.kind) {

@@ -1,5 +1,6 @@
 /** The words of the node: what it is asked, what it asks of the disk and of Postgres, what it remembers. */
 
+import type { Era } from "./era.ts";
 import type { ExtensionState, PostgresState } from "./node-status.ts";
 import type { Ruleset } from "./ruleset.ts";
 import type { CoordinatorId, Lsn, NodeId, Position, Term } from "./types.ts";
@@ -101,6 +102,7 @@ export type ControlResult =
 
 export type NodeRefusalCode =
   | "stale_term"
+  | "other_era"
   | "promised_to_another"
   | "not_recruited"
   | "already_elected"
@@ -157,6 +159,8 @@ export type NodeEvent =
       readonly state: ExtensionState;
       readonly term: Term;
     }
+  /** It is on disk. */
+  | { readonly kind: "era"; readonly era: Era }
   | { readonly kind: "postgres"; readonly state: PostgresState };
 
 export type NodeEffect =
@@ -169,6 +173,8 @@ export type NodeEffect =
   | { readonly kind: "clone"; readonly requestId: string; readonly from: NodeId }
   /** Make it durable that this life counts, then 'admitted'. */
   | { readonly kind: "admit"; readonly incarnation: string }
+  /** Stop Postgres and keep its data elsewhere, if the node is still left behind by this era then. */
+  | { readonly kind: "putAside"; readonly era: number }
   | { readonly kind: "reply"; readonly requestId: string; readonly answer: NodeAnswer };
 
 /** `rechecking`: an ex-leader was restarted to lead, and is asked again what it holds. */
@@ -212,6 +218,8 @@ export type NodeState = {
    * harm.
    */
   readonly following: Following | null;
+  /** The last one that an operator has begun, as far as this node knows. On disk. */
+  readonly era?: Era;
   /** How many requests it has made of itself. */
   readonly ownRequests: number;
   readonly operations: ReadonlyMap<string, Operation>;

@@ -5,6 +5,7 @@
  * I1 to I9 are the invariants of ARCHITECTURE.md, named where they are kept.
  */
 
+import { type Era, eraFence, outranks, putsDataAside } from "./era.ts";
 import { refusalFor } from "./node-refusals.ts";
 import { onRewrite, onRewritten, rewriteRequestId, samePromise } from "./node-rewrite.ts";
 import type { ExtensionState, PostgresState } from "./node-status.ts";
@@ -25,7 +26,7 @@ import type {
   Stage,
 } from "./node-types.ts";
 import { countsUnder, memberOf, type Ruleset } from "./ruleset.ts";
-import { assert, assertNever, comparePositions, type NodeId, noTerm } from "./types.ts";
+import { assert, assertNever, comparePositions, type NodeId, noTerm, term } from "./types.ts";
 
 /** What the disk holds when the sidecar starts. */
 export type Stored = {
@@ -34,10 +35,11 @@ export type Stored = {
   /** Absent: this life has always counted. */
   readonly admitted?: boolean;
   readonly following?: Following | null;
+  readonly era?: Era | undefined;
 };
 
 export function initialNode(id: NodeId, stored: Stored, postgres: PostgresState): NodeState {
-  const { promise, incarnation = null, admitted = true, following = null } = stored;
+  const { promise, incarnation = null, admitted = true, following = null, era } = stored;
   return {
     id,
     promise,
@@ -49,6 +51,7 @@ export function initialNode(id: NodeId, stored: Stored, postgres: PostgresState)
     incarnation,
     admitted,
     following,
+    ...(era && { era }),
     rewriting: false,
     ownRequests: 0,
     operations: new Map(),
@@ -87,11 +90,27 @@ export function stepNode(state: NodeState, event: NodeEvent): NodeStep {
       return onAdmitted(state, event.incarnation);
     case "attached":
       return onAttached(state, event);
+    case "era":
+      return onEra(state, event.era);
     case "postgres":
       return onPostgres(state, event.state);
     default:
       return assertNever(event);
   }
+}
+
+/** A Postgres that doesn't run yet is fenced when it is attached. */
+function onEra(before: NodeState, era: Era): NodeStep {
+  if (!outranks(era, before.era)) {
+    return { state: before, effects: [] };
+  }
+  const state = { ...before, era };
+  const runs = state.postgres === "running" || state.postgres === "starting";
+  return { state, effects: runs && eraFence(state) > 0 ? [ownFence(eraFence(state))] : [] };
+}
+
+function ownFence(below: number): NodeEffect {
+  return { kind: "control", requestId: attachRequestId, command: { cmd: "fence", term: term(below) } };
 }
 
 /** If Postgres has restarted since the log was read, the node reports it again before anything depends on it. */
@@ -104,7 +123,9 @@ function onRequest(state: NodeState, requestId: string, request: NodeRequest): N
   assert(!state.operations.has(requestId), "request ids are unique while under way");
   const refusal = refusalFor(state, request);
   if (refusal !== null) {
-    return { state, effects: [{ kind: "reply", requestId, answer: { kind: "refused", refusal } }] };
+    const reply: NodeEffect = { kind: "reply", requestId, answer: { kind: "refused", refusal } };
+    const aside: NodeEffect = { kind: "putAside", era: state.era?.term ?? 0 };
+    return { state, effects: putsDataAside(state, request) ? [reply, aside] : [reply] };
   }
   if (request.kind === "recruit" || request.kind === "follow") {
     const sameTerm = state.promise !== null && state.promise.term === request.term;
@@ -385,11 +406,8 @@ const followingStates: ReadonlySet<ExtensionState> = new Set(["starting", "fence
 function onAttached(state: NodeState, attached: NodeEvent & { kind: "attached" }): NodeStep {
   const leadsTerm = leadingStates.has(attached.state) ? attached.term : noTerm;
   const known = leadsTerm > state.electedTerm ? { ...state, electedTerm: leadsTerm } : state;
-  const { durable } = state;
-  const fences: NodeEffect[] =
-    durable === null || attached.fenceTerm >= durable.term
-      ? []
-      : [{ kind: "control", requestId: attachRequestId, command: { cmd: "fence", term: durable.term } }];
+  const least = Math.max(state.durable?.term ?? noTerm, eraFence(state));
+  const fences = attached.fenceTerm >= least ? [] : [ownFence(least)];
   const asked = [...state.operations.values()].some(({ request }) => request.kind === "follow");
   const follows = followingStates.has(attached.state) && !asked;
   const next = follows ? followAgain(known) : { state: known, effects: [] };

@@ -3,6 +3,7 @@
  * pure functions of the nodes. Loading a user's module is a shell's work; everything else about it is here.
  */
 
+import { regionsOf, standbyPolicy } from "./regions.ts";
 import { all, any, atLeast, maxRuleDepth, maxRuleSize, node, parseRule, type Rule } from "./rule.ts";
 import { type CohortNode, checkRuleset, formatRuleset, type Json, type Ruleset } from "./ruleset.ts";
 import { compareIds, type NodeId } from "./types.ts";
@@ -67,11 +68,14 @@ function perLeader(leaders: readonly CohortNode[], rule: (leader: CohortNode) =>
   return Object.fromEntries(leaders.map((leader) => [leader.id, rule(leader)]));
 }
 
+const majorityOf = (members: readonly NodeId[]): Rule =>
+  simplify(atLeast(Math.floor(members.length / 2) + 1, members.map(node)));
+
 const majority: Policy = {
   name: "majority",
   summary: "more than half of the nodes hold every acknowledged transaction",
   compile(nodes, options) {
-    const rule = simplify(atLeast(Math.floor(nodes.length / 2) + 1, ids(nodes).map(node)));
+    const rule = majorityOf(ids(nodes));
     return { leaders: perLeader(mayLead(nodes, options), () => rule) };
   },
 };
@@ -135,6 +139,31 @@ const twoZones: Policy = {
   },
 };
 
+const standbyRegion: Policy = {
+  name: standbyPolicy,
+  summary:
+    "a majority of the region primary=NAME holds every acknowledged transaction; with sync, of each other region, too",
+  compile(nodes, options) {
+    const { primary, sync = false, ...others } = options;
+    // A mistyped "sync" must not give the asynchronous mode.
+    const [unknown] = Object.keys(others);
+    if (unknown !== undefined || !["true", "false"].includes(String(sync))) {
+      throw new PolicyError(`write ${standbyPolicy}:primary=NAME, or ${standbyPolicy}:primary=NAME,sync`);
+    }
+    const regions = regionsOf(nodes);
+    const leaders = regions.get(String(primary));
+    if (leaders === undefined) {
+      throw new PolicyError(`option "primary" must name the region of a node: ${[...regions.keys()].join(", ")}`);
+    }
+    const isSync = String(sync) === "true";
+    if (isSync && regions.size === 1) {
+      throw new PolicyError(`sync needs nodes outside region ${primary}`);
+    }
+    const rule = isSync ? all([...regions.values()].map(majorityOf)) : majorityOf(leaders);
+    return { leaders: Object.fromEntries(leaders.map((id) => [id, rule])) };
+  },
+};
+
 const explicit: Policy = {
   name: "explicit",
   summary: 'option leaders gives the rule of each node that may lead: {"n1": "2(n2,n3)"}',
@@ -158,6 +187,7 @@ export const builtInPolicies: readonly Policy[] = [
   crossing("cross-zone", "zone"),
   twoZones,
   crossing("cross-region", "region"),
+  standbyRegion,
   explicit,
 ];
 

@@ -1,9 +1,11 @@
 /**
  * Which orchestrator acts first. They don't talk to each other, so the order follows from what all of them see:
- * the zones of the cohort by name, the leader's zone last (it may be the one that is in trouble).
+ * the zones of the cohort by name, the leader's zone last (it may be the one that is in trouble). Those of a standby
+ * region come after all others, because they are far away.
  */
 
 import type { Observed } from "./observation.ts";
+import { standbyOf } from "./regions.ts";
 import type { Ruleset } from "./ruleset.ts";
 import { compareIds, type NodeId } from "./types.ts";
 
@@ -22,7 +24,12 @@ function zoneOf(rulesets: readonly Ruleset[], id: NodeId): string | undefined {
 export function rankOf(zone: string, rulesets: readonly Ruleset[], nodes: readonly Observed[]): number {
   const zones = new Set(rulesets.flatMap((ruleset) => ruleset.cohort.map((member) => member.zone)));
   const last = leaderZone(rulesets, nodes);
-  const order = [...zones].sort((a, b) => Number(a === last) - Number(b === last) || compareIds(a, b));
+  const near = rulesets.flatMap((ruleset) => {
+    const primary = standbyOf(ruleset)?.primary;
+    return ruleset.cohort.flatMap(({ zone, region }) => (region === (primary ?? region) ? zone : []));
+  });
+  const turn = (each: string): number => (near.includes(each) ? Number(each === last) : 2);
+  const order = [...zones].sort((a, b) => turn(a) - turn(b) || compareIds(a, b));
   const rank = order.indexOf(zone);
   return rank === -1 ? order.length : rank;
 }

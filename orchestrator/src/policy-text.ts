@@ -44,7 +44,7 @@ function parseOptions(text: string): PolicyOptions {
   }
   const options: Record<string, unknown> = {};
   for (const part of text.split(",")) {
-    const [key, value] = part.split("=");
+    const [key, value] = part === "sync" ? [part, "true"] : part.split("=");
     if (key === undefined || key === "" || value === undefined || value === "") {
       throw orchestratorErrors.error(
         "bad_option",

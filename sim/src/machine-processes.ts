@@ -3,6 +3,7 @@
 import {
   term as asTerm,
   type ControlResult,
+  type Era,
   type Following,
   initialNode,
   type NodeAnswer,
@@ -81,6 +82,8 @@ export abstract class MachineProcesses {
   /** The same file: whether this life counts. */
   protected admitted = true;
   protected forged = "";
+  /** state/record.json */
+  era: Era | undefined;
   /** state/node.json */
   protected following: Following | null = null;
   protected mark: SleepMark | null = null;
@@ -238,10 +241,10 @@ export abstract class MachineProcesses {
     this.host.checker.promiseRead(this.witnessed, this.promisedTerm);
     this.mark = this.keptMark;
     const running = this.postgres !== null;
-    const { promise, incarnation, admitted, following } = this;
+    const { promise, incarnation, admitted, following, era } = this;
     this.core = initialNode(
       this.id,
-      { promise, incarnation, admitted, following },
+      { promise, incarnation, admitted, following, era },
       running ? "starting" : this.disk === null ? "absent" : "stopped",
     );
     this.toldFresh = false;

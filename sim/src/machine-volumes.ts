@@ -171,11 +171,15 @@ export abstract class MachineVolumes extends MachineProcesses {
     }
     this.host.trace(`${this.id} puts its data aside: ${action}`);
     this.host.putsAside(this, leader);
+    this.putAside();
+    return true;
+  }
+
+  protected putAside(): void {
     this.crashPostgres();
     const { promise, following } = this;
     this.putIn({ disk: null, promise, incarnation: null, following });
     this.feed({ kind: "postgres", state: "absent" });
     this.pushStatus();
-    return true;
   }
 }

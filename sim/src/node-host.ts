@@ -5,12 +5,15 @@ import {
   attachRequestId,
   type ControlCommand,
   type ControlResult,
+  type Era,
+  isLeftBehind,
   type NodeAnswer,
   type NodeEffect,
   type NodeEvent,
   type NodeId,
   type NodeRequest,
   noTerm,
+  outranks,
   type Promised,
   type SleepMark,
   stepNode,
@@ -53,6 +56,15 @@ export class Machine extends MachineVolumes {
       this.paths.set(requestId, reply);
       this.feed({ kind: "request", requestId, request });
     });
+  }
+
+  /** What the sidecar does with a record that it is given, or has made. */
+  takeEra(era: Era): void {
+    if (this.core !== null && outranks(era, this.era)) {
+      this.host.trace(`${this.id} stores era ${era.term}, ${era.stage}`);
+      this.era = era;
+      this.feed({ kind: "era", era });
+    }
   }
 
   // ---- scale to zero
@@ -129,6 +141,13 @@ export class Machine extends MachineVolumes {
         return;
       case "admit":
         this.admit(effect.incarnation);
+        return;
+      case "putAside":
+        this.afterSidecar(this.random.between(1, 30), () => {
+          if (this.core !== null && this.disk !== null && isLeftBehind(this.core)) {
+            this.putAside();
+          }
+        });
         return;
       case "reply":
         this.reply(effect.requestId, effect.answer);

@@ -35,8 +35,15 @@ export type NumberedPolicy = {
   readonly options: { readonly [key: string]: Json };
 };
 
+/** standby-region with the primary "a". */
+export const standbyRules = { async: 900, sync: 901 };
+
 /** Below `randomRules`. */
 export function policyOf(policy: number, nodes: readonly CohortNode[]): NumberedPolicy | null {
+  const standby = findPolicy("standby-region");
+  if (policy >= standbyRules.async && standby !== undefined) {
+    return { policy: standby, options: { primary: "a", sync: policy === standbyRules.sync } };
+  }
   const names = ["majority", "any-n", "cross-zone", "two-zones", "majority", "explicit", "explicit"];
   const kind = policy % names.length;
   const found = findPolicy(names[kind] ?? "majority");

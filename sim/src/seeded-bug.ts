@@ -1,11 +1,11 @@
 /** Loads the sources with one seeded bug in them. To be called before anything else of the simulator is imported. */
 
 import { registerHooks } from "node:module";
-import { applyEdits } from "./mutation.ts";
-import { mutations } from "./mutations.ts";
+import { applyEdits, type Mutation } from "./mutation.ts";
+import { mutations as usual } from "./mutations.ts";
 
 /** Returns how many files were edited so far. */
-export function seedBug(name: string): () => number {
+export function seedBug(name: string, mutations: readonly Mutation[] = usual): () => number {
   const mutation = mutations.find((each) => each.name === name);
   if (mutation === undefined) {
     throw new Error(

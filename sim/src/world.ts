@@ -13,7 +13,7 @@ import {
   type Ruleset,
 } from "@quorate/consensus";
 import { Random } from "@quorate/lab/random.ts";
-import { Checker, InvariantViolation } from "./checker.ts";
+import { Checker, type Disks, InvariantViolation } from "./checker.ts";
 import { Clients } from "./clients.ts";
 import { Clock } from "./clock.ts";
 import { describeMachines, hasConverged } from "./convergence.ts";
@@ -74,14 +74,14 @@ export class World {
   readonly #backups: Random;
   #keepTrace: boolean;
 
-  constructor(plan: WorldPlan, keepTrace = false) {
+  constructor(plan: WorldPlan, keepTrace = false, witness = (disks: Disks) => new Checker(disks)) {
     this.plan = plan;
     this.#keepTrace = keepTrace;
     this.#backups = Random.stream(plan.seed, "backups");
     this.network = new Network(this.queue, plan.seed, this.networkOptions());
     this.clients = new Clients(this);
     this.#faults = new Faults(this);
-    this.checker = new Checker({ holders: (record) => this.#holders(record) });
+    this.checker = witness({ holders: (record) => this.#holders(record) });
     this.#build();
   }
 
@@ -379,7 +379,7 @@ export class World {
       this.#runUntil(this.plan.safetyMs);
       this.#heal();
       this.#converge();
-      this.history.check(this.checker.committed);
+      this.checkHistory();
     } catch (error) {
       const atMs = this.queue.nowMs;
       if (error instanceof InvariantViolation) {
@@ -403,6 +403,10 @@ export class World {
       traceHash: this.#hash >>> 0,
       trace: this.trace,
     };
+  }
+
+  protected checkHistory(): void {
+    this.history.check(this.checker.committed);
   }
 
   #start(): void {

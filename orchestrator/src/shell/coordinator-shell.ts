@@ -23,7 +23,6 @@ import {
   reportFrom,
   stepCoordinator,
   type Term,
-  withinEra,
 } from "@quorate/consensus";
 import type { NodeStatus, Recruited, Refusal, Reply, RulesetText, SidecarClient } from "@quorate/proto";
 
@@ -197,7 +196,7 @@ export class CoordinatorShell {
           await client.recruit({ term, coordinator, reason: call.reason }, limits),
           (reply) => ({
             kind: "recruited",
-            report: withinEra(reportOf(call.node, reply), this.#state.attempt?.request.era),
+            report: reportOf(call.node, reply),
           }),
         );
       case "fetch": {

@@ -1,0 +1,223 @@
+/**
+ * Who may begin an era (era.ts), and what may be lost by it. `cluster recover` goes on with all nodes that answer.
+ * `region promote` also needs a majority of the region, and lets only that region lead.
+ */
+import { type Era, isBehind, isFounder, isSameEra, nextEraOf, outranks } from "./era.ts";
+import { compilePolicy, findPolicy } from "./policy.ts";
+import { regionsOf, standbyOf, standbyPolicy } from "./regions.ts";
+import { canBlock, canFulfil } from "./rule.ts";
+import { type CohortNode, cohortIds, countsUnder, type Ruleset } from "./ruleset.ts";
+import { assert, type NodeId } from "./types.ts";
+
+type Heard = {
+  readonly id: NodeId;
+  /** `down`: it has data, but its Postgres can't report it. */
+  readonly kind: "ready" | "down" | "empty";
+  readonly incarnation: string | null;
+  /** The lives of the data that it has put aside. */
+  readonly aside: readonly (string | null)[];
+  readonly commits: boolean;
+  readonly promisedTerm: number;
+  /** The leader from which it streams now. */
+  readonly hears?: NodeId | undefined;
+  /** By an operator. */
+  readonly isStopped?: boolean;
+  /** As it has stored it. To be asked after all else, so that it explains every term that was seen. */
+  readonly era?: Era | undefined;
+};
+
+/** A node as one of the remaining nodes sees it. */
+export type Remnant =
+  | { readonly id: NodeId; readonly kind: "silent" }
+  /** Its sidecar doesn't answer, but one of its ports takes connections. */
+  | { readonly id: NodeId; readonly kind: "alive"; readonly address: string }
+  | Heard;
+
+export type EraPlan =
+  /** `whole`: no era is needed. */
+  | { readonly kind: "refused" | "whole"; readonly reason: string }
+  | { readonly kind: "begun"; readonly era: Era }
+  | {
+      readonly kind: "possible";
+      readonly survivors: readonly NodeId[];
+      /** They stay, and are copied. */
+      readonly empty: readonly NodeId[];
+      readonly lost: readonly NodeId[];
+      /** No leader could commit without a survivor, so together they have everything. */
+      readonly isLossless: boolean;
+    };
+
+/** No leader of the ruleset can commit without one of these nodes. */
+export const revokes = ({ leaders }: Ruleset, nodes: ReadonlySet<NodeId>): boolean =>
+  [...leaders].every(([id, rule]) => nodes.has(id) || canBlock(rule, nodes));
+
+const elects = (ruleset: Ruleset, nodes: ReadonlySet<NodeId>): boolean =>
+  revokes(ruleset, nodes) &&
+  [...ruleset.leaders].some(([id, rule]) => nodes.has(id) && canFulfil(rule, nodes));
+
+const heardOf = (nodes: readonly Remnant[]): Heard[] => nodes.filter((node) => "commits" in node);
+
+const latestEra = (heard: readonly Heard[]): Era | undefined =>
+  heard.reduce<Era | undefined>((most, { era }) => (era && outranks(era, most) ? era : most), undefined);
+
+/** One that its founders will finish. Proposals that have split the founders need a higher number instead. */
+function eraUnderWay(heard: readonly Heard[]): Era | undefined {
+  const latest = latestEra(heard);
+  const canEnd = (era: Era): boolean =>
+    cohortIds(era.first).every((id) => {
+      const node = heard.find((each) => each.id === id);
+      const agrees = isSameEra(era, node?.era) || outranks(era, node?.era);
+      return node !== undefined && node.kind !== "empty" && isFounder(era, node) && agrees;
+    });
+  return heard
+    .flatMap(({ era }) => era ?? [])
+    .find((era) => era.stage !== "done" && latest !== undefined && !outranks(latest, era) && canEnd(era));
+}
+
+/** Logs of two eras can't be compared. So data from before an era counts only if no other is left. */
+function ofOneHistory(nodes: readonly Remnant[], era: Era | undefined): readonly Remnant[] {
+  const isOld = (node: Heard): boolean => era !== undefined && isBehind(era, node);
+  if (heardOf(nodes).every((node) => node.kind === "empty" || node.isStopped === true || isOld(node))) {
+    return nodes;
+  }
+  return nodes.map((node) =>
+    "commits" in node && isOld(node) ? { ...node, kind: "empty", incarnation: null, aside: [] } : node,
+  );
+}
+
+const counting = (nodes: readonly Heard[], ruleset: Ruleset, withAside = false): Set<NodeId> =>
+  new Set(
+    nodes.flatMap(({ id, kind, incarnation, aside }) => {
+      const lives = [...(kind === "empty" ? [] : [incarnation]), ...(withAside ? aside : [])];
+      return lives.some((life) => countsUnder(ruleset, id, life)) ? id : [];
+    }),
+  );
+
+/** As long as there may be a way that loses nothing. */
+function whyNoNeed(rulesets: readonly Ruleset[], heard: readonly Heard[], isFenced: boolean): EraPlan | null {
+  const leader = heard.find(({ commits }) => commits);
+  if (leader !== undefined) {
+    return { kind: "whole", reason: `${leader.id} leads and can commit` };
+  }
+  const follower = heard.find(({ hears }) => hears !== undefined && !heard.some(({ id }) => id === hears));
+  if (follower !== undefined) {
+    const reason = `${follower.hears} isn't gone: ${follower.id} still streams from it. Bring its service back, or switch its machine off`;
+    return { kind: "refused", reason };
+  }
+  const haveQuorum = (withAside: boolean): boolean =>
+    !isFenced && rulesets.length > 0 && rulesets.every((each) => elects(each, counting(heard, each, withAside)));
+  if (haveQuorum(false)) {
+    return { kind: "whole", reason: 'the nodes that answer are a quorum. "quorate status" says what they wait for' };
+  }
+  return haveQuorum(true)
+    ? { kind: "refused", reason: 'with data that was put aside, there is a quorum. "quorate node lives" shows the way' }
+    : null;
+}
+
+/** `cared`: the nodes that must be either gone or ready. */
+function whyNotYet(cared: readonly Remnant[]): string | null {
+  const alive = cared.find((node) => node.kind === "alive");
+  if (alive !== undefined) {
+    return `${alive.id} isn't gone: ${alive.address} takes connections. Bring its service back, or switch its machine off`;
+  }
+  const down = cared.find(({ kind }) => kind === "down")?.id;
+  return down === undefined
+    ? null
+    : `${down} has data, but its Postgres isn't ready. "quorate logs ${down}" says why, and "quorate node start ${down}" starts it. To go on without that data, switch its machine off`;
+}
+
+function whyNotRegion(rulesets: readonly Ruleset[], region: string, ready: readonly NodeId[]): string | null {
+  const inForce = rulesets[0];
+  if (inForce === undefined || rulesets.every((each) => standbyOf(each) === undefined)) {
+    return `only the policy ${standbyPolicy} has a region to promote. Use "quorate cluster recover"`;
+  }
+  const members = regionsOf(inForce.cohort).get(region) ?? [];
+  const there = members.filter((id) => ready.includes(id));
+  if (members.length === 0) {
+    return `no node of the cohort is in region ${region}`;
+  }
+  return 2 * there.length > members.length
+    ? null
+    : `region ${region} needs a majority of ${members.join(", ")}, but has ${there.join(", ") || "none of them"}. If the others are gone for good, use "quorate cluster recover"`;
+}
+
+/** `rulesets`: the newest one that a node has applied, and one that is pending after it. */
+export function planEra(rulesets: readonly Ruleset[], seen: readonly Remnant[], region?: string): EraPlan {
+  const underWay = eraUnderWay(heardOf(seen));
+  if (underWay !== undefined) {
+    return { kind: "begun", era: underWay };
+  }
+  const era = latestEra(heardOf(seen));
+  // Its holders refuse all older terms, and nobody knows whether it has had a leader.
+  const unsettled = era !== undefined && (rulesets[0]?.version ?? 0) < era.first.version ? [era.first] : [];
+  const members = rulesets.flatMap(({ cohort }) => cohort);
+  const isCared = ({ id }: Remnant): boolean =>
+    region === undefined || members.some((each) => each.id === id && each.region === region);
+  // For a promotion, an operator's stop is as good as a machine that is off.
+  const nodes = ofOneHistory(seen, era).map(
+    (node): Remnant => ("commits" in node && node.isStopped && !isCared(node) ? { id: node.id, kind: "silent" } : node),
+  );
+  const noNeed = whyNoNeed(rulesets, heardOf(nodes), unsettled.length > 0);
+  if (noNeed !== null) {
+    return noNeed;
+  }
+  const founders = heardOf(nodes).filter(
+    ({ id, kind }) => kind === "ready" && (region === undefined || members.some((each) => each.id === id)),
+  );
+  const survivors = founders.map(({ id }) => id);
+  const reason =
+    whyNotYet(nodes.filter(isCared)) ??
+    (survivors.length === 0 || rulesets.length === 0
+      ? "no node that answers has the cluster's data. Restore a backup (docs/recover.md)"
+      : null) ??
+    (region === undefined ? null : whyNotRegion(rulesets, region, survivors));
+  if (reason !== null) {
+    return { kind: "refused", reason };
+  }
+  const others = nodes.filter(({ id }) => !survivors.includes(id));
+  const isThere = ({ kind }: Remnant): boolean => kind === "empty" || kind === "ready";
+  return {
+    kind: "possible",
+    survivors,
+    empty: others.filter(isThere).map(({ id }) => id),
+    lost: others.filter((node) => !isThere(node)).map(({ id }) => id),
+    isLossless: [...rulesets, ...unsettled].every((each) => revokes(each, counting(founders, each))),
+  };
+}
+
+export type Proposal = {
+  /** As for planEra. */
+  readonly rulesets: readonly Ruleset[];
+  readonly nodes: readonly Remnant[];
+  readonly region?: string | undefined;
+  /** The plan's survivors, with their lives. */
+  readonly founders: readonly CohortNode[];
+  /** The highest term that is known otherwise, as from the archive. */
+  readonly highestTerm?: number;
+};
+
+/** Two that see the same founders propose the same era. */
+export function proposeEra({ rulesets, nodes, region, founders, highestTerm = 0 }: Proposal): Era {
+  const heard = heardOf(nodes);
+  const before = latestEra(heard);
+  const members = rulesets.flatMap(({ cohort }) => cohort);
+  const highest = Math.max(
+    highestTerm,
+    before?.term ?? 0,
+    ...heard.map(({ promisedTerm }) => promisedTerm),
+    ...rulesets.map(({ version }) => version),
+  );
+  const regions = [...regionsOf(members).keys()];
+  const place = Math.max(0, regions.indexOf(region ?? founders[0]?.region ?? ""));
+  const term = nextEraOf(highest, place, regions.length);
+  const policy = findPolicy(region === undefined ? "majority" : standbyPolicy);
+  assert(policy !== undefined, "both policies are built in");
+  const options = region === undefined ? {} : { primary: region };
+  const compiled = compilePolicy({ policy, nodes: founders, options, version: term });
+  assert(compiled.ok, "the founders of a plan fit its policy");
+  const lives = [...members, ...(before?.first.cohort ?? [])].flatMap(({ incarnation }) => incarnation ?? []);
+  const givenUp = [...new Set([...lives, ...(before?.givenUp ?? [])])].filter(
+    (life) => !founders.some(({ incarnation }) => incarnation === life),
+  );
+  return { term, first: compiled.ruleset, stage: "proposed", givenUp };
+}

@@ -1,0 +1,86 @@
+/** Seeded bugs of eras and regions. Each takes one guard out of the real sources. */
+import { type Mutation, one } from "../mutation.ts";
+
+const era = "consensus/src/era.ts";
+const plan = "consensus/src/era-plan.ts";
+const node = "consensus/src/node.ts";
+
+export const regionBugs: readonly Mutation[] = [
+  one(
+    "high-term-is-enough",
+    "a node of the old region takes a term of an era that it doesn't know",
+    era,
+    "if (isOfLaterEra(asked, Math.max(holder.promisedTerm, era?.term ?? 0))) {",
+    "if (asked < 0) {",
+  ),
+  one(
+    "absent-node-keeps-its-data",
+    "a node that was ahead and absent follows the new leader",
+    era,
+    "if (!isFounder(era, holder)) {",
+    "if (asked < 0) {",
+  ),
+  one(
+    "old-region-not-fenced",
+    "a leader that learns of an era goes on",
+    node,
+    "runs && eraFence(state) > 0 ?",
+    "runs && eraFence(state) < 0 ?",
+  ),
+  one(
+    "chosen-without-all-founders",
+    "two promotions at once are both chosen",
+    era,
+    "cohortIds(era.first).every((id) => isSameEra(era, storedBy(id)))",
+    "cohortIds(era.first).some((id) => isSameEra(era, storedBy(id)))",
+  ),
+  one(
+    "proposal-is-enough",
+    "a founder of a proposal that has lost takes part in the other one",
+    era,
+    'era.stage !== "proposed" && asked > era.term',
+    "asked > era.term",
+  ),
+  one(
+    "majority-of-founders",
+    "an era begins without the founder that has applied most",
+    era,
+    "ruleset: first.cohort.length === 1 ? first",
+    "ruleset: first.cohort.length > 0 ? first",
+  ),
+  one(
+    "regions-share-numbers",
+    "two regions that are promoted at once use the same terms",
+    plan,
+    "nextEraOf(highest, place, regions.length)",
+    "nextEraOf(highest, 0, 1)",
+  ),
+  one(
+    "minority-of-the-region",
+    "one node is enough to promote its region",
+    plan,
+    "2 * there.length > members.length",
+    "there.length > 0",
+  ),
+  one(
+    "histories-mixed",
+    "data from before an era helps to found the next one",
+    plan,
+    "const nodes = ofOneHistory(seen, era)",
+    "const nodes = ofOneHistory(seen, undefined)",
+  ),
+  one(
+    "loss-not-told",
+    "the asynchronous mode is said to lose nothing",
+    plan,
+    "[...rulesets, ...unsettled].every(",
+    "[...unsettled].every(",
+  ),
+  one(
+    "never-copied",
+    "the old region keeps its data, and never comes back",
+    node,
+    "putsDataAside(state, request) ? [reply, aside] : [reply]",
+    "[reply]",
+  ),
+];

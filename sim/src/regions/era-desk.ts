@@ -1,0 +1,185 @@
+/**
+ * What sidecar/src/recovery/ does around the decisions of era.ts and era-plan.ts, over the simulated network: it surveys
+ * the nodes, passes the record on, and holds the election.
+ */
+import {
+  canFulfil,
+  cohortIds,
+  type Era,
+  type EraPlan,
+  isChosen,
+  type NodeId,
+  type NodeView,
+  planEra,
+  proposeEra,
+  type Remnant,
+  term,
+  withLife,
+} from "@quorate/consensus";
+import { Random } from "@quorate/lab/random.ts";
+import type { Machine } from "../node-host.ts";
+import type { World } from "../world.ts";
+
+const askMs = 120;
+const hearsMs = 300;
+
+function commits(id: NodeId, { state, ruleset, followers }: NodeView): boolean {
+  const rule = ruleset?.leaders.get(id);
+  const heard = followers.flatMap(({ node, member, replyAgeMs }) => (member && replyAgeMs < hearsMs ? node : []));
+  return state === "leader" && rule !== undefined && canFulfil(rule, new Set([id, ...heard]));
+}
+
+function remnantOf(id: NodeId, view: NodeView, era: Era | undefined): Remnant {
+  const { postgres, receiver, leader, promisedTerm, incarnation = null } = view;
+  const kind = postgres === "absent" || postgres === "cloning" ? "empty" : postgres === "running" ? "ready" : "down";
+  const streams = receiver?.state === "streaming" && receiver.lastMessageAgeMs < hearsMs;
+  const hears = (streams && leader) || undefined;
+  return { id, kind, incarnation, aside: [], commits: commits(id, view), promisedTerm, hears, era };
+}
+
+export class EraDesk {
+  readonly #world: World;
+  readonly #random: Random;
+  /** What operators have agreed to. */
+  readonly begun: (EraPlan & { kind: "possible"; region: string | undefined; term: number })[] = [];
+  /** When each machine has stored each era. */
+  readonly storedAtMs = new Map<string, number>();
+  /** After a machine has stored something: the moments at which a kill matters most. */
+  onStored: (machine: Machine) => void = () => undefined;
+
+  constructor(world: World) {
+    this.#world = world;
+    this.#random = Random.stream(world.plan.seed, "eras");
+    for (const machine of world.machines.values()) {
+      this.#tick(machine);
+    }
+  }
+
+  /** All nodes at once. `use` gets the answers that have come in time, unless the asker has died. */
+  #ask<T>(from: Machine, read: (to: Machine) => T, use: (answers: Map<NodeId, T>) => void): void {
+    const { network, machines, queue } = this.#world;
+    const answers = new Map([[from.id, read(from)]]);
+    for (const to of machines.values()) {
+      const answer = (): void => {
+        if (to !== from && to.sidecarUp) {
+          const value = read(to);
+          network.datagram(to.id, from.id, () => answers.set(to.id, value), false);
+        }
+      };
+      network.datagram(from.id, to.id, answer, false);
+    }
+    queue.after(this.#random.between(15, askMs), () => from.sidecarUp && use(new Map(answers)));
+  }
+
+  #store(machine: Machine, era: Era | undefined): void {
+    const before = machine.era;
+    if (era !== undefined) {
+      machine.takeEra(era);
+    }
+    if (machine.era !== before) {
+      if (machine.era?.term !== before?.term) {
+        this.storedAtMs.set(machine.id, this.#world.queue.nowMs);
+      }
+      this.onStored(machine);
+    }
+  }
+
+  /** `region promote`, or without a region `cluster recover`. */
+  command(at: Machine, region: string | undefined): void {
+    if (at.sidecarUp) {
+      const withEras = (views: Map<NodeId, NodeView>): void =>
+        this.#ask(at, ({ era }) => era, (eras) => this.#decide(at, region, views, eras));
+      this.#ask(at, (each) => each.view(), withEras);
+    }
+  }
+
+  #decide(
+    at: Machine,
+    region: string | undefined,
+    views: ReadonlyMap<NodeId, NodeView>,
+    eras: ReadonlyMap<NodeId, Era | undefined>,
+  ): void {
+    const { plan } = this.#world;
+    const nodes = plan.nodes.map(({ id }): Remnant => {
+      const view = views.get(id);
+      return view !== undefined && eras.has(id) ? remnantOf(id, view, eras.get(id)) : { id, kind: "silent" };
+    });
+    const [ahead] = [...views]
+      .flatMap(([id, view]) => (eras.has(id) ? view : []))
+      .sort((a, b) => (b.ruleset?.version ?? 0) - (a.ruleset?.version ?? 0));
+    const rulesets = [ahead?.ruleset ?? [], ahead?.pending ?? []].flat();
+    const verdict = planEra(rulesets, nodes, region);
+    this.#world.note(`${at.id} plans for ${region}: ${"reason" in verdict ? verdict.reason : verdict.kind}`);
+    if (verdict.kind === "possible") {
+      const founders = plan.nodes
+        .filter(({ id }) => verdict.survivors.includes(id))
+        .map((member) => withLife(member, null, views.get(member.id)?.incarnation));
+      const era = proposeEra({ rulesets, nodes, region, founders });
+      this.#world.note(`${at.id} proposes era ${era.term} of ${verdict.survivors}`);
+      this.begun.push({ ...verdict, region, term: era.term });
+      this.#store(at, era);
+    }
+  }
+
+  #tick(machine: Machine): void {
+    this.#world.queue.after(this.#random.between(40, 160), () => this.#tick(machine));
+    const { era } = machine;
+    if (!machine.sidecarUp) {
+      return;
+    }
+    if (era?.stage === "proposed") {
+      this.#offer(machine, era);
+    } else if (this.#random.chance(0.15)) {
+      const take = (eras: Map<NodeId, Era | undefined>): void => {
+        for (const each of eras.values()) {
+          this.#store(machine, each);
+        }
+      };
+      this.#ask(machine, (each) => each.era, take);
+    }
+    if (era?.stage === "chosen") {
+      this.#finish(machine, era);
+    }
+  }
+
+  #offer(machine: Machine, era: Era): void {
+    const offer = (to: Machine): Era | undefined => {
+      this.#store(to, cohortIds(era.first).includes(to.id) ? era : undefined);
+      return to.era;
+    };
+    this.#ask(machine, offer, (stored) => {
+      for (const each of stored.values()) {
+        this.#store(machine, each);
+      }
+      if (isChosen(era, (id) => stored.get(id))) {
+        this.#store(machine, { ...era, stage: "chosen" });
+      }
+    });
+  }
+
+  #finish(machine: Machine, era: Era): void {
+    const { machines, orchestrators, plan } = this.#world;
+    const view = machine.view();
+    const isInEra = ({ ruleset }: NodeView): boolean => (ruleset?.version ?? 0) >= era.first.version;
+    if (isInEra(view) && commits(machine.id, view)) {
+      this.#store(machine, { ...era, stage: "done" });
+      return;
+    }
+    const founders = cohortIds(era.first).flatMap((id) => machines.get(id) ?? []);
+    if (machine !== founders[0]) {
+      return;
+    }
+    const region = plan.nodes.find(({ id }) => id === machine.id)?.region;
+    const offer = (to: Machine): NodeView => {
+      this.#store(to, founders.includes(to) ? era : undefined);
+      return to.view();
+    };
+    this.#ask(machine, offer, (views) => {
+      if (founders.every(({ id }) => views.has(id)) && !founders.some(({ id }) => isInEra(views.get(id) ?? view))) {
+        const highestTerm = term(Math.max(era.term, ...founders.map(({ id }) => views.get(id)?.promisedTerm ?? 0)));
+        const request = { era: era.first, rulesets: [era.first], highestTerm };
+        orchestrators[region === "a" ? 0 : 1]?.begin("an era begins", request);
+      }
+    });
+  }
+}
