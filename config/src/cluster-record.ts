@@ -55,7 +55,7 @@ export type SleepWish = z.infer<typeof sleepWishSchema>;
 
 /** The last time that an operator went on without a quorum (docs/decisions/0033). */
 export const recoverySchema = z.looseObject({
-  /** The node that holds the election. */
+  /** The node that has proposed it. */
   by: z.string(),
   /** The terms of the new era are above it. */
   term: z.int(),
@@ -65,6 +65,14 @@ export const recoverySchema = z.looseObject({
   lost: z.array(z.string()),
   /** Until then. */
   policy: z.string(),
+  /** Of a promotion. Then the lost nodes may come back. */
+  region: z.string().optional(),
+  /** Commits may be lost that the consumers of logical slots have read. */
+  dropsSlots: z.boolean().optional(),
+  /** The lives that counted before, and are no founders. */
+  givenUp: z.array(z.string()).optional(),
+  /** All founders have stored it. */
+  isChosen: z.boolean().optional(),
   /** A leader of the era has committed this record. */
   isDone: z.boolean(),
 });

@@ -8,7 +8,7 @@ import { nodeId } from "@quorate/consensus/types.ts";
 import { machineOfPod } from "@quorate/control/providers/machines/provider.ts";
 import { z } from "zod";
 import { nodePorts, printOf } from "./names.ts";
-import { clusterSpecSchema } from "./spec.ts";
+import { type ClusterSpec, clusterSpecSchema } from "./spec.ts";
 
 const nodeSchema = z.object({
   id: z.string().regex(/^(s\d+)?n\d+$/),
@@ -16,6 +16,7 @@ const nodeSchema = z.object({
   seat: z.int(),
   observer: z.literal(true).optional(),
   zone: z.string().optional(),
+  region: z.string().optional(),
   className: z.string().optional(),
   /** The address of its Service. */
   host: z.string().optional(),
@@ -93,17 +94,27 @@ export function backupPrint({ spec, bucketPrint, major, shards }: Roster): strin
   return printOf([spec.backup, bucketPrint, major, joined]);
 }
 
+/** The regions take turns, so each gets its share of the nodes. Undefined: the spec names none. */
+export function zonesIn({ zones, regions }: ClusterSpec): string[] | undefined {
+  const placed = Object.values(regions ?? {}).flatMap((each) => each.map((zone, at) => ({ zone, at })));
+  return regions === undefined ? zones : placed.sort((a, b) => a.at - b.at).map(({ zone }) => zone);
+}
+
+export const regionOf = ({ regions = {} }: ClusterSpec, zone = ""): string | undefined =>
+  Object.keys(regions).find((name) => regions[name]?.includes(zone));
+
 /** As the cluster's record has it. */
 export function recorded({
   id,
   zone = id,
+  region = "local",
   host = "",
   observer,
-}: Pick<RosterNode, "id" | "zone" | "host" | "observer">): RecordedNode {
+}: Pick<RosterNode, "id" | "zone" | "region" | "host" | "observer">): RecordedNode {
   return {
     id: nodeId(id),
     zone,
-    region: "local",
+    region,
     host,
     ports: nodePorts,
     machine: machineOfPod(id),

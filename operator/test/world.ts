@@ -13,7 +13,7 @@ import {
   type Step,
 } from "../src/decide/facts.ts";
 import { nextSteps } from "../src/decide/steps.ts";
-import { hasPod, type Roster, type RosterNode, runs, type Shard, withNode } from "../src/roster.ts";
+import { hasPod, type Roster, type RosterNode, runs, type Shard, withNode, zonesIn } from "../src/roster.ts";
 import { clusterSpecSchema } from "../src/spec.ts";
 
 const pod = { state: "ready", isOutdated: false, isCordoned: false, awayMs: 0 } as const;
@@ -61,10 +61,10 @@ type Cohort = {
   settings: Record<string, string>;
 };
 
-const rules = (policy: string, nodes: readonly Pick<RosterNode, "id" | "zone">[]): Ruleset =>
+const rules = (policy: string, nodes: readonly Pick<RosterNode, "id" | "zone" | "region">[]): Ruleset =>
   rulesetFor(
     policy,
-    nodes.map(({ id, zone = id }) => ({ id: nodeId(id), zone, region: "local" })),
+    nodes.map(({ id, zone = id, region = "local" }) => ({ id: nodeId(id), zone, region })),
     1,
   );
 
@@ -101,7 +101,7 @@ export class World {
     const usable = usablePart(given, before, unable.sort());
     [this.#given, this.#waits] = [usable.waits.length > 0 ? given : undefined, usable.waits];
     const spec = clusterSpecSchema.parse(usable.spec);
-    const { zones = this.roster.zones } = spec;
+    const zones = zonesIn(spec) ?? this.roster.zones;
     const why = whyRefused(spec, zones, before);
     this.roster = why === undefined ? { ...this.roster, spec, zones } : this.roster;
     return why;

@@ -109,8 +109,8 @@ export const operations = {
   /** `recheck`: a person looks, so the node makes its checks again soon. */
   describe: [z.object({ recheck: z.boolean().optional() }), description],
   record: [nothing, clusterRecordSchema],
-  /** The node asks the others for a newer record. */
-  refreshRecord: [nothing, clusterRecordSchema],
+  /** The node asks the others for a newer record. `from`: only the sidecar at this address, if it knows that one. */
+  refreshRecord: [z.object({ from: z.string().optional() }), clusterRecordSchema],
 
   /** On the leader. The reply shows whether the change was made. */
   job: [

@@ -15,7 +15,9 @@ const trust = z.object({
 
 const recoveryPlan = z.object({
   /** `begun`: the decision is on disk, and the nodes carry it out by themselves. */
-  stage: z.enum(["possible", "begun", "done"]),
+  stage: z.enum(["needless", "possible", "begun", "done"]),
+  /** Why it is needless. */
+  reason: z.string().optional(),
   survivors: texts,
   empty: texts,
   lost: texts,
@@ -50,8 +52,8 @@ export const trustOperations = {
   /** On the leader. */
   revokeCertificates: [z.object({ revoked: z.array(revocationSchema) }), nothing],
 
-  /** It only looks. Refused while a quorum can be had. */
-  planRecovery: [nothing, recoveryPlan],
-  /** Refused unless these are still the nodes that don't answer. */
-  beginRecovery: [z.object({ lost: texts }), recoveryPlan],
+  /** It only looks. With `region`: a promotion. */
+  planRecovery: [z.object({ region: z.string().optional() }), recoveryPlan],
+  /** With `lost`: refused unless these are still the nodes that don't answer. */
+  beginRecovery: [z.object({ region: z.string().optional(), lost: texts.optional() }), recoveryPlan],
 } as const;

@@ -106,6 +106,7 @@ export const programSuites: readonly ProgramSuite[] = [
   program("regress", "regress/run.ts", "the extension's SQL tests by pg_regress"),
   program("sim", "sim/bin/sim.ts", "the simulator"),
   program("sim-mutations", "sim/bin/mutations.ts", "the simulator must find seeded bugs"),
+  program("sim-regions", "sim/bin/regions.ts", "two regions in the simulator, and its seeded bugs"),
   program("torture", "torture/bin/torture.ts", "random faults on a real cluster; needs root"),
 ];
 

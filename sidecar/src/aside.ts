@@ -1,9 +1,9 @@
 /**
  * Data directories that a repair or an operator has put aside. Such data may be the last copy. So it stays until an
  * operator removes it, or until a later life of this node has counted and is put aside itself: a life that counts has
- * everything that was committed.
+ * everything that was committed. That is not so across eras, so only an operator removes the data from before one.
  */
-import { existsSync } from "node:fs";
+import { existsSync, readdirSync } from "node:fs";
 import { lstat, opendir, rename } from "node:fs/promises";
 import { basename, dirname, join } from "node:path";
 import { codeOf, syncDirectory } from "@quorate/common";
@@ -16,6 +16,26 @@ const most = 9;
 /** data.lost, data.lost.2, …: only those that are there. */
 export function asideDirectories(data: string): string[] {
   return namesFor(data).filter((directory) => existsSync(directory));
+}
+
+/** data.before-100000, …: the newest first. */
+export function formerDirectories(data: string): string[] {
+  const root = dirname(data);
+  return (existsSync(root) ? readdirSync(root) : [])
+    .filter((name) => name.startsWith(`${basename(data)}.before-`))
+    .sort((a, b) => b.localeCompare(a, "en", { numeric: true }))
+    .map((name) => join(root, name));
+}
+
+/** Returns where it is now. */
+export async function keepBefore(data: string, era: number): Promise<string> {
+  let free = `${data}.before-${era}`;
+  for (let number = 2; existsSync(free); number++) {
+    free = `${data}.before-${era}.${number}`;
+  }
+  await rename(data, free);
+  await syncDirectory(dirname(data));
+  return free;
 }
 
 function namesFor(data: string): string[] {

@@ -53,7 +53,7 @@ export class CommandSender {
     return this.#scanned?.run === this.#options.supervisor.run ? this.#scanned.report : undefined;
   }
 
-  /** The first command on a new connection. */
+  /** The core's own: the first command on a new connection, or when it learns of an era. */
   async fenceAtAttach(connection: ControlConnection, command: CoreCommand): Promise<CoreResult> {
     assert(command.cmd === "fence", "only a fence is sent while attaching");
     const limits = { timeoutMs: attachFenceTimeoutMs };

@@ -8,6 +8,7 @@ import {
   type ControlCommand as CoreCommand,
   type ControlResult as CoreResult,
   coordinatorId,
+  type Era,
   isOwnRequest,
   type NodeAnswer,
   type NodeEffect,
@@ -36,6 +37,7 @@ type Parts = NodeStores &
     readonly shutdown: AbortSignal;
     /** Makes this node's data as a copy of the leader's. */
     readonly copy: (leader: NodeId, peer: Peer) => Promise<void>;
+    readonly putAside: (era: number) => Promise<void>;
     /** A new promise is durable. */
     readonly promised: () => void;
   };
@@ -126,6 +128,12 @@ export class CoreRunner {
     this.#attaching = null;
   }
 
+  takeEra(era: Era | undefined): void {
+    if (era !== undefined) {
+      this.step({ kind: "era", era });
+    }
+  }
+
   #perform(effect: NodeEffect): void {
     switch (effect.kind) {
       case "persist":
@@ -142,6 +150,9 @@ export class CoreRunner {
         break;
       case "admit":
         this.#admit(effect.incarnation);
+        break;
+      case "putAside":
+        void this.#parts.putAside(effect.era);
         break;
       case "reply":
         this.#reply(effect.requestId, effect.answer);
@@ -277,16 +288,22 @@ export class CoreRunner {
   }
 
   #command(requestId: string, command: CoreCommand): void {
-    const work =
-      requestId === attachRequestId && this.#attaching !== null
-        ? this.#parts.commands.fenceAtAttach(this.#attaching, command)
-        : this.#commandFor(requestId, command);
+    const work = requestId === attachRequestId ? this.#ownFence(command) : this.#commandFor(requestId, command);
     void work
       .catch((error: unknown): CoreResult => {
         this.#parts.logger.error({ err: error }, `the control command ${command.cmd} failed`);
         return { ok: false, code: "internal", message: messageOf(error) };
       })
       .then((result) => this.step({ kind: "controlled", requestId, result }));
+  }
+
+  /** While attaching, it is sent before this returns. */
+  async #ownFence(command: CoreCommand): Promise<CoreResult> {
+    const { supervisor, commands, shutdown } = this.#parts;
+    const connection = this.#attaching ?? (await supervisor.whenAttached(shutdown));
+    return connection === null
+      ? { ok: false, code: "timeout", message: "the sidecar ends" }
+      : commands.fenceAtAttach(connection, command);
   }
 
   async #commandFor(requestId: string, command: CoreCommand): Promise<CoreResult> {

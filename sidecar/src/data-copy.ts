@@ -18,6 +18,8 @@ type DataCopyOptions = {
   readonly directory: string;
   readonly supervisor: Supervisor;
   readonly backup: BackupService | undefined;
+  /** Whether the archive has the history that this node is to follow. */
+  readonly hasArchive: (systemIdentifier: string | null) => Promise<boolean>;
   readonly shutdown: AbortSignal;
   /** New data is there, with a new life. */
   readonly made: () => Promise<void>;
@@ -93,14 +95,14 @@ export class DataCopy {
    * the leader; if there is none, from the other node.
    */
   async #copy(from: NodeId, peer: Peer, signal: AbortSignal): Promise<void> {
-    const { backup, data, changed } = this.#options;
+    const { backup, data, hasArchive, changed } = this.#options;
     const show = (source: NodeId, progress: { doneBytes: number; totalBytes: number }): void => {
       this.#clone = { from: source, ...progress };
       changed();
     };
-    if (backup !== undefined) {
+    const cluster = (await backup?.nodeData.clusterIdentifier(peer)) ?? null;
+    if (backup !== undefined && (await hasArchive(cluster))) {
       const { nodeData } = backup;
-      const cluster = await nodeData.clusterIdentifier(peer);
       const tell: CloneProgressHandler = (source, progress) => {
         this.#lack = undefined;
         show(nodeId(source), progress);

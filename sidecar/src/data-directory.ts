@@ -30,7 +30,7 @@ import { isShard } from "@quorate/config/shard-list.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { scramVerifier } from "@quorate/wire/scram.ts";
 import { z } from "zod";
-import { asideDirectories, freeAside, putAside } from "./aside.ts";
+import { asideDirectories, formerDirectories, freeAside, keepBefore, putAside } from "./aside.ts";
 import { type OutdatedData, parseControlData } from "./backup/archive-catch-up.ts";
 import { removeData } from "./backup/tablespaces.ts";
 import { mapTablespaces } from "./clone-tablespaces.ts";
@@ -322,6 +322,10 @@ export class DataDirectory {
     await this.#putAside(this.#paths.data);
   }
 
+  keepBefore(era: number): Promise<string> {
+    return keepBefore(this.#paths.data, era);
+  }
+
   async #putAside(directory: string): Promise<void> {
     await putAside(directory, this.#paths.data, this.#lives);
   }
@@ -329,7 +333,7 @@ export class DataDirectory {
   /** All that was put aside and is kept, the first first. */
   aside(): string[] {
     const { data, dataOutdated } = this.#paths;
-    return [...asideDirectories(data), ...(existsSync(dataOutdated) ? [dataOutdated] : [])];
+    return [...asideDirectories(data), ...[dataOutdated].filter(existsSync), ...formerDirectories(data)];
   }
 
   /** What was put aside first is the node's data again, and what it has now is put aside. */

@@ -114,7 +114,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
     postgres,
     status,
     changed: () => {
-      membership.orchestrate();
+      membership.noticed();
       jobs?.noticed();
       shards?.look().catch((error: unknown) => logger.error({ err: error }, "can't serve as a shard"));
     },
@@ -165,6 +165,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
       if (event.kind === "follows") {
         return walHold.follows(event.leader);
       }
+      standing.noticed(event);
       metrics?.record(event);
       checks?.noticed();
       slots?.noticed();

@@ -31,6 +31,9 @@ import { pageWatchOf } from "./pages/node-pages.ts";
 import type { PageWatch } from "./pages/page-watch.ts";
 import { keepTlsFresh } from "./postgres-tls.ts";
 import type { PromiseStore } from "./promise-store.ts";
+import { archiveReaches } from "./recovery/archive-end.ts";
+import { keepFormerData } from "./recovery/former-data.ts";
+import { eraIn } from "./recovery/recorded-era.ts";
 import { hasSuccessor } from "./restart-planner.ts";
 import { postgresArguments } from "./settings.ts";
 import { freshConfig, type SidecarNodeOptions, type SubmitOptions } from "./sidecar-node-types.ts";
@@ -158,6 +161,7 @@ export class SidecarNode {
         await this.#copy.make(leader, peer);
         await this.readSystemIdentifier();
       },
+      putAside: (era) => keepFormerData(this, era),
       promised: () => {
         this.sleep.promised();
         this.watchers.publish();
@@ -170,6 +174,7 @@ export class SidecarNode {
       directory: paths.dataNew,
       supervisor,
       backup: options.backup,
+      hasArchive: (cluster) => archiveReaches(config, cluster, this.promise?.term ?? 0),
       shutdown,
       made: () => this.takeLife(),
       changed: () => this.watchers.publish(),
@@ -191,6 +196,7 @@ export class SidecarNode {
   static async load(options: SidecarNodeOptions): Promise<SidecarNode> {
     const { stores, stored } = await loadStores(options);
     const node = new SidecarNode(options, stores, stored);
+    node.takeEra();
     await node.pages.load();
     return node;
   }
@@ -317,6 +323,11 @@ export class SidecarNode {
 
   get core(): NodeState {
     return this.#runner.state;
+  }
+
+  /** The one in the cluster's record. */
+  takeEra(): void {
+    this.#runner.takeEra(eraIn(this.#options.settings?.record));
   }
 
   submit(request: NodeRequest, options: SubmitOptions): Promise<NodeAnswer> {

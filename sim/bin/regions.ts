@@ -9,8 +9,9 @@ const usage = `Usage: npm test -- --suite sim-regions [options]
 
 Switches, disasters and promotions of two regions, in the simulator.
 
-  --seeds N    so many worlds (default 3000)
+  --seeds N    so many seeds (default 3000)
   --from N     the first seed (default 1)
+  --story NAME only the seeds of this story, like "promote twice"
   --trace      print what happens in the world that fails
   --bug NAME   with this seeded bug
   --bugs       each seeded bug in turn: all must be found
@@ -21,6 +22,7 @@ const { values } = parseArgs({
     seeds: { type: "string", default: "3000" },
     from: { type: "string" },
     trace: { type: "boolean", default: false },
+    story: { type: "string" },
     bug: { type: "string" },
     bugs: { type: "boolean", default: false },
     help: { type: "boolean", short: "h", default: false },
@@ -42,10 +44,14 @@ async function runWorlds(): Promise<boolean> {
   if (values.bug !== undefined) {
     seedBug(values.bug, regionBugs);
   }
-  const { runRegions } = await import("../src/regions/region-world.ts");
+  const { runRegions, storyOf } = await import("../src/regions/region-world.ts");
   const from = Number(values.from ?? regionBugs.find(({ name }) => name === values.bug)?.fromSeed ?? 1);
-  let [eras, losses] = [0, 0];
+  let [worlds, eras, losses] = [0, 0, 0];
   for (let seed = from; seed < from + Number(values.seeds); seed++) {
+    if (storyOf(seed) !== (values.story ?? storyOf(seed))) {
+      continue;
+    }
+    worlds += 1;
     const { failure, story, trace, isInEra, lostWrites } = runRegions(seed, values.trace);
     if (failure !== null) {
       process.stdout.write([...trace, `FAILED seed ${seed} (${story}): ${failure.message}\n`].join("\n"));
@@ -54,7 +60,7 @@ async function runWorlds(): Promise<boolean> {
     eras += Number(isInEra);
     losses += Number(lostWrites > 0);
   }
-  process.stdout.write(`${values.seeds} worlds: ${eras} ended in a new era, ${losses} with an accepted loss\n`);
+  process.stdout.write(`${worlds} worlds: ${eras} ended in a new era, ${losses} with an accepted loss\n`);
   return true;
 }
 

@@ -76,6 +76,7 @@ export interface ShardFactory {
 export type NodeSpec = {
   readonly id?: string | undefined;
   readonly zone?: string | undefined;
+  readonly region?: string | undefined;
   readonly observer?: boolean | undefined;
 };
 

@@ -23,6 +23,7 @@ export function begunNode(
     (node) =>
       (wish.id === undefined || wish.id === node.id) &&
       (wish.zone === undefined || wish.zone === node.zone) &&
+      (wish.region === undefined || wish.region === node.region) &&
       (wish.observer === true) === (node.observer === true),
   );
   return fits.find((node) => node.adding === true) ?? fits.find((node) => isOutside(node, seen));

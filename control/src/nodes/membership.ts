@@ -29,6 +29,7 @@ import {
 } from "./cohort.ts";
 import { copyAgain } from "./copy-again.ts";
 import { memberGoal } from "./member-goal.ts";
+import { checkStandbyPolicy } from "./region-checks.ts";
 
 export type MemberOptions = ChangeOptions & {
   readonly purge?: boolean;
@@ -236,10 +237,11 @@ export function replaceNode(
   });
 }
 
-export function changePolicy(
+export async function changePolicy(
   deployment: Deployment,
   policy: string,
   options: ChangeOptions,
 ): Promise<CohortPlan | undefined> {
+  await checkStandbyPolicy(deployment, policy);
   return deployment.provider.changeNodes(deployment, (supply) => changeMembers(supply, { policy }, options));
 }

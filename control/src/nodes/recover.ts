@@ -1,10 +1,12 @@
-/** quorate cluster recover: shows what may be lost without the missing machines, asks, and waits for the sidecars. */
+/**
+ * quorate cluster recover: shows what may be lost without the missing machines, asks, and waits for the sidecars.
+ * region.ts does the same for a promotion.
+ */
 
 import { poll } from "@quorate/common";
 import { connectSidecar } from "@quorate/proto";
 import { manage, type ReplyOf } from "@quorate/proto/management.ts";
 import {
-  type ClusterNode,
   type Deployment,
   findNode,
   isLocal,
@@ -19,7 +21,7 @@ import { reporter, say } from "../report.ts";
 import { changeMembers } from "./membership.ts";
 
 export type RecoverOptions = { readonly acceptLoss?: boolean; readonly dryRun?: boolean };
-type Plan = ReplyOf<"planRecovery">;
+export type Plan = ReplyOf<"planRecovery">;
 
 /** A survivor may have much to replay. */
 const leadTimeoutMs = 3_600_000;
@@ -27,7 +29,7 @@ const wakeTimeoutMs = 60_000;
 
 const moment = (iso: string): string => `${iso.slice(0, 19).replace("T", " ")} UTC`;
 
-function lossLines({ survivors, loss }: Plan): string[] {
+export function lossLines({ survivors, loss }: Plan): string[] {
   if (loss === undefined) {
     return [];
   }
@@ -81,7 +83,7 @@ export function planLines(plan: Plan, isShard: boolean): string[] {
   ];
 }
 
-async function confirm(cluster: string): Promise<void> {
+export async function confirm(cluster: string): Promise<void> {
   const { ask } = reporter();
   if (ask === undefined) {
     throw cliErrors.error(
@@ -115,8 +117,9 @@ async function wake(cluster: Shard): Promise<void> {
   }
 }
 
-/** The node with the newest rules. A leader comes first, because it takes no record from others. */
-async function coordinatorOf(cluster: Shard): Promise<ClusterNode> {
+/** The address of the node that plans. A member, because the others take its record; with the newest log. */
+export async function coordinatorOf(cluster: Shard): Promise<string> {
+  await wake(cluster);
   const heard = (await takeSightings(cluster)).flatMap(({ status }) => status ?? []);
   // Such a node could win the election. It would never finish the recovery, nor shut the lost machines out.
   const old = heard.filter(({ sidecarVersion }) => sidecarVersion.startsWith("0.1."));
@@ -127,8 +130,10 @@ async function coordinatorOf(cluster: Shard): Promise<ClusterNode> {
         "Install this release there, restart the service, and run the command again. Nothing was changed",
     );
   }
+  const isMember = (id: string): boolean => findNode(cluster, id).observer !== true;
   const [best] = heard.toSorted(
     (a, b) =>
+      Number(isMember(b.node)) - Number(isMember(a.node)) ||
       (b.ruleset?.version ?? 0) - (a.ruleset?.version ?? 0) ||
       Number(b.state === "leader") - Number(a.state === "leader") ||
       b.term - a.term ||
@@ -137,10 +142,10 @@ async function coordinatorOf(cluster: Shard): Promise<ClusterNode> {
   if (best === undefined) {
     throw cliErrors.error("node_unreachable", 'no node answers: see "quorate status"');
   }
-  return findNode(cluster, best.node);
+  return grpcAddress(findNode(cluster, best.node));
 }
 
-async function awaitLeader(address: string, progress: () => number): Promise<void> {
+export async function awaitLeader(address: string, progress: () => number): Promise<void> {
   const said = new Set<string>();
   const isDone = async (): Promise<boolean> => {
     const described = await manage(address, "describe", {}).catch(() => undefined);
@@ -179,6 +184,14 @@ function nextSteps({ survivors, empty, lost, policy }: Plan, isRemote: boolean):
   ];
 }
 
+function needed(plan: Plan): Plan {
+  if (plan.stage === "needless") {
+    const advice = 'For a lost machine, use "quorate node replace". Nothing was changed';
+    throw cliErrors.error("refused", `${plan.reason}. ${advice}`);
+  }
+  return plan;
+}
+
 export function recover(deployment: Deployment, options: RecoverOptions) {
   return deployment.provider.changeNodes(deployment, (supply) => recoverWith(supply, options));
 }
@@ -186,9 +199,8 @@ export function recover(deployment: Deployment, options: RecoverOptions) {
 async function recoverWith(supply: NodeSupply, options: RecoverOptions) {
   const cluster = supply.shard();
   const { file } = cluster;
-  await wake(cluster);
-  const address = grpcAddress(await coordinatorOf(cluster));
-  const plan = await manage(address, "planRecovery", {});
+  const address = await coordinatorOf(cluster);
+  const plan = needed(await manage(address, "planRecovery", {}));
   if (plan.stage === "possible") {
     for (const line of planLines(plan, file.shards !== undefined)) {
       say(line);
@@ -206,7 +218,7 @@ async function recoverWith(supply: NodeSupply, options: RecoverOptions) {
     if (options.acceptLoss !== true) {
       await confirm(file.cluster);
     }
-    await manage(address, "beginRecovery", { lost: plan.lost });
+    needed(await manage(address, "beginRecovery", { lost: plan.lost }));
     say("It has begun, and continues without this command.");
     betweenSteps();
   }

@@ -20,6 +20,7 @@ export const rows = {
       nodes: count,
       shards: count,
       zones: texts,
+      regions: texts,
       policy: text,
       basePort: count,
       set: settings,

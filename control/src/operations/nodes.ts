@@ -21,6 +21,7 @@ const leader = () => import("../leader/change-leader.ts");
 const shards = () => import("../deployment/each-shard.ts");
 const lives = () => import("../nodes/lives.ts");
 const members = () => import("../nodes/membership.ts");
+const regions = () => import("../nodes/region.ts");
 const sleep = () => import("../nodes/suspend.ts");
 
 const control = (action: OperatorAction) =>
@@ -59,7 +60,7 @@ export const rows = {
   "node kill": control("kill"),
   "node add": row({
     scope: "shard",
-    input: { id: text, zone: text, observer: flag, dryRun },
+    input: { id: text, zone: text, region: text, observer: flag, dryRun },
     requires: ownNodes,
     // For a machine it only makes a token.
     job: { when: ({ provider }) => provider.kind === "local" || provider.kind === "fleet" },
@@ -117,6 +118,20 @@ export const rows = {
     input: { acceptLoss: flag, dryRun },
     requires: [standalone(undefined, "`fleet tend`")],
     run: async (cluster, input) => (await import("../nodes/recover.ts")).recover(cluster, input),
+  }),
+  "region switch": row({
+    scope: "all",
+    input: { region: z.string(), dryRun },
+    requires: [standalone(), bySpec],
+    job: true,
+    run: async (cluster, input, target) =>
+      planOrDone(input, (await regions()).switchRegion(cluster, target, input.region, input)),
+  }),
+  "region promote": row({
+    scope: "all",
+    input: { region: z.string(), acceptLoss: flag, dryRun },
+    requires: [standalone()],
+    run: async (cluster, input) => (await regions()).promote(cluster, input.region, input),
   }),
   "cluster suspend": row({
     scope: "shard",

@@ -17,6 +17,7 @@ import { checkNewName, namesOf } from "./layout.ts";
 import { dismiss, untilUnused } from "./members.ts";
 import { keepMomentsRestorable, leaderOf } from "./points.ts";
 import { databasesOf, Sessions } from "./sessions.ts";
+import { needSyncInForce } from "../nodes/region-checks.ts";
 import { takeTurn } from "./turn.ts";
 
 function checkName(home: Deployment, factory: ShardFactory | undefined, wanted: string | undefined): void {
@@ -64,6 +65,7 @@ export async function add(home: Deployment, wanted: string | undefined, consent:
     await joinListed(home, restored);
     return { shard: wanted ?? restored[0] ?? "", joined: true };
   }
+  await needSyncInForce(home);
   const factory = await home.provider.shardFactory?.(home);
   if (home.file.shards === undefined) {
     checkFirst(home, factory, wanted);

@@ -7,6 +7,7 @@ import type { ClusterPicture, NodePicture } from "./cluster-status.ts";
 import { contenders } from "./no-leader.ts";
 import { badPages } from "./page-advice.ts";
 import { slotAlarms } from "./slot-advice.ts";
+import { promotionAdvice, standbyAlarms } from "./standby.ts";
 
 /** Its leader counts nothing that comes from there; of an old machine beside the right one that isn't said. */
 function isDoubted({ ignored }: NodePicture): boolean {
@@ -134,6 +135,7 @@ function missingNodes(picture: ClusterPicture): string[] {
   return [
     `NO WRITE IS POSSIBLE: ${who} needs ${sayRule(first.rule)}. Missing: ${missing.map(({ id }) => id).join(", ")}.`,
     ...missing.map((node) => howToBringBack(node, picture.remote === true)),
+    ...promotionAdvice(picture),
     ...(missing.some(({ problem }) => problem !== null)
       ? [
           'If machines are lost for good: "quorate cluster recover". See "Too many machines are gone" in docs/recover.md.',
@@ -203,7 +205,7 @@ export function isLeaderUnknown(picture: ClusterPicture): boolean {
 
 /** They are shown first. */
 export function alarmsOn(picture: ClusterPicture, goesOn = canGoOn(picture)): string[] {
-  return [...hindrancesOf(picture, goesOn), ...slotAlarms(picture)];
+  return [...hindrancesOf(picture, goesOn), ...slotAlarms(picture), ...standbyAlarms(picture)];
 }
 
 /** What stops the cluster or a node, and the way out. */

@@ -13,6 +13,7 @@ import type { Aside, NodeStatus } from "@quorate/proto";
 import { adviceOn, alarmsOn, isLeaderUnknown, isSuspended } from "./advice.ts";
 import { checkNote } from "./check-advice.ts";
 import { slotTable } from "./slot-advice.ts";
+import { type StandbyPicture, standbyLines, standbyPicture } from "./standby.ts";
 
 /** A node as the files know it, with what its sidecar answered (undefined: it didn't). */
 export type Sighting = {
@@ -93,6 +94,8 @@ export type ClusterPicture = {
     readonly leaders: Readonly<Record<string, string>>;
   } | null;
   readonly nodes: readonly NodePicture[];
+  /** Only under the policy standby-region. */
+  readonly standby?: StandbyPicture;
   /** Null: the cluster makes no backups, or no node answers. */
   readonly backup: BackupPicture | null;
   /** It was found at an address, so "quorate up" can't start its nodes. */
@@ -111,6 +114,8 @@ export function pictureOf(cluster: string, sightings: readonly Sighting[], remot
   const ruleset = newest === null ? null : readRuleset(newest);
   const commits = heard.flatMap(({ commitLsn }) => (commitLsn === null ? [] : [commitLsn]));
   const commitLsn = leader?.commitLsn ?? commits.reduce<bigint | null>(max, null);
+  const nodes = sightings.map((sighting) => pictureOfNode(sighting, leader, ruleset));
+  const standby = standbyPicture(newest?.text, leader, nodes);
   return {
     cluster,
     ...(remote && { remote }),
@@ -118,7 +123,8 @@ export function pictureOf(cluster: string, sightings: readonly Sighting[], remot
     term: leader?.term ?? heard.reduce((term, status) => Math.max(term, status.term), 0),
     commitLsn: lsn(commitLsn as NodeStatus["commitLsn"]),
     ruleset,
-    nodes: sightings.map((sighting) => pictureOfNode(sighting, leader, ruleset)),
+    nodes,
+    ...(standby && { standby }),
     backup: backupPicture(heard.map(({ node, backup }) => ({ node, report: readReport(backup) }))),
   };
 }
@@ -286,14 +292,19 @@ const poolerColumn: Column = ["GATEWAY", (node) => String(node.poolerPort ?? "-"
 /** Only if it isn't this machine. */
 const addressColumn: Column = ["ADDRESS", (node) => node.host];
 
+/** Only if there are several. */
+const regionColumn: Column = ["REGION", (node) => node.region ?? "-"];
+
 const columnsOf = (nodes: readonly NodePicture[]): readonly Column[] =>
   allColumns
     .filter((column) => column !== poolerColumn || nodes.some(({ poolerPort }) => poolerPort !== null))
+    .filter((column) => column !== regionColumn || new Set(nodes.flatMap(({ region }) => region ?? [])).size > 1)
     .filter((column) => column !== addressColumn || nodes.some(({ host }) => host !== "127.0.0.1"));
 
 const allColumns: readonly Column[] = [
   ["NODE", (node) => node.id],
   addressColumn,
+  regionColumn,
   ["ZONE", (node) => node.zone],
   ["ROLE", (node) => node.role],
   ["TERM", (node) => String(node.term ?? "-")],
@@ -380,6 +391,7 @@ export function formatPicture(picture: ClusterPicture): string {
         `commit LSN ${commitLsn ?? "-"}, ${rules}`,
     "",
     ...formatTable(rows),
+    ...standbyLines(picture),
     ...(slots.length === 0 ? [] : ["", ...slots]),
     ...adviceOn(picture),
     ...(picture.backup === null ? [] : ["", ...formatBackupPicture(picture.backup, Date.now())]),

@@ -171,7 +171,7 @@ export async function policyExplain(policy: string | undefined, options: PolicyE
   const ruleset = policy === undefined ? await rulesetInForce(options) : await rulesetOf(policy, options);
   const explanation = explainRuleset(ruleset);
   note(formatExplanation(explanation).join("\n"));
-  const { leaders, failover, zones, warnings } = explanation;
+  const { leaders, failover, zones, regions, warnings } = explanation;
   const { name, cohort, options: given = {} } = ruleset;
   return {
     policy: name,
@@ -180,6 +180,7 @@ export async function policyExplain(policy: string | undefined, options: PolicyE
     leaders,
     failover,
     zones,
+    regions,
     warnings,
   };
 }

@@ -6,13 +6,13 @@ import { settingsSchema } from "@quorate/config/cluster-record.ts";
 import { poolerSettingsSchema } from "@quorate/config/pooler-settings.ts";
 import { protectedSettings, shardSettings } from "@quorate/config/postgres-settings.ts";
 import { isNumbered } from "@quorate/config/topology.ts";
-import type { CohortNode } from "@quorate/consensus";
+import { type CohortNode, standbyOf } from "@quorate/consensus";
 import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import { z } from "zod";
 import { whyNotLogins } from "../logins.ts";
 import { backupKey } from "../names.ts";
 import { whyNotRest } from "../rest.ts";
-import { type Roster, recorded } from "../roster.ts";
+import { type Roster, recorded, regionOf } from "../roster.ts";
 import type { ClusterSpec } from "../spec.ts";
 
 /** The roster holds it, and all clusters share the operator's time and memory. */
@@ -153,6 +153,15 @@ function whyNotAfter(spec: ClusterSpec, before: Roster): string | undefined {
     : undefined;
 }
 
+function whyNotRegions(spec: ClusterSpec, zones: readonly string[], cohort: readonly CohortNode[]): string | undefined {
+  if (spec.regions !== undefined && (spec.zones !== undefined || zones.length === 0 || new Set(zones).size < zones.length)) {
+    return "regions: name each zone in one region, and leave out zones";
+  }
+  return spec.shards !== undefined && standbyOf(rulesetFor(spec.policy, cohort, 1))?.sync === false
+    ? `policy: shards need a synchronous standby region. Write ${spec.policy},sync`
+    : undefined;
+}
+
 export function whyRefused(
   spec: ClusterSpec,
   zones: readonly string[],
@@ -167,11 +176,12 @@ export function whyRefused(
     return `postgres.settings.${unsafe}: the cluster's safety depends on it. Remove it`;
   }
   const nodes = Array.from({ length: spec.nodes }, (_, at) =>
-    recorded({ id: `n${at + 1}`, zone: zones[at % zones.length] }),
+    recorded({ id: `n${at + 1}`, zone: zones[at % zones.length], region: regionOf(spec, zones[at % zones.length]) }),
   );
   const cohort = nodes.map(({ id, zone, region }) => ({ id, zone, region }));
   return (
     whyNotPolicy(spec.policy, cohort) ??
+    whyNotRegions(spec, zones, cohort) ??
     whyNotRest(spec) ??
     whyNotLogins(spec) ??
     (before && whyNotAfter(spec, before)) ??

@@ -1,7 +1,7 @@
 /** Which nodes a shard has. A new node counts before the old one leaves, and a volume is deleted last. */
 import { nodePrefixOf } from "@quorate/config/topology.ts";
 import { annotations, mounts, printOf } from "../names.ts";
-import { type RosterNode, type Shard, withNode, withShard } from "../roster.ts";
+import { type RosterNode, regionOf, type Shard, withNode, withShard } from "../roster.ts";
 import {
   cohortOf,
   type Facts,
@@ -30,8 +30,18 @@ function holders({ roster }: Facts, shard: Shard): RosterNode[] {
   return [...newest.values()].filter(({ seat }) => seat <= roster.spec.nodes);
 }
 
-function isAway(facts: Facts, { id }: RosterNode): boolean {
+/** No new node could start there either. After a promotion, its volumes have the only copy of the lost commits. */
+const isRegionAway = (facts: Facts, region: string | undefined): boolean =>
+  region !== undefined &&
+  facts.roster.shards
+    .flatMap(({ nodes }) => nodes.filter((node) => node.region === region && node.stage === "member"))
+    .every(({ id }, _, all) => all.length > 1 && factsOf(facts, id).state === "silent");
+
+function isAway(facts: Facts, { id, region, stage }: RosterNode): boolean {
   const { pod, state } = factsOf(facts, id);
+  if (stage === "member" && isRegionAway(facts, region)) {
+    return false;
+  }
   return state === "silent" && (pod?.awayMs ?? 0) >= facts.roster.spec.replaceAfterSeconds * 1_000;
 }
 
@@ -72,6 +82,9 @@ function whyUnfit(facts: Facts, shard: Shard, node: RosterNode): string | undefi
   if (zones.length > 0 && (!zones.includes(node.zone ?? "") || isCrowded)) {
     return "it is needed in another zone";
   }
+  if (node.region !== regionOf(spec, node.zone)) {
+    return "the region of its zone has changed";
+  }
   // If its pod goes, too, it gets an empty volume.
   return claim?.isDeleted && (pod?.state ?? "ending") === "ending" && !pod?.awayMs ? undefined : claim?.doom;
 }
@@ -93,7 +106,9 @@ function add(facts: Facts, shard: Shard, seat: number, why = ""): Step {
   const zone = zoneFor(facts, shard, seat);
   const origin = shard.stage === "founding" ? originOf(facts) : undefined;
   const role = seat >= firstObserverSeat && ({ observer: true } as const);
-  const node: RosterNode = { id, seat, zone, origin, className: storage.className, stage: "new", ...role };
+  const region = regionOf(facts.roster.spec, zone);
+  const place = { zone, ...(region && { region }) };
+  const node: RosterNode = { id, seat, ...place, origin, className: storage.className, stage: "new", ...role };
   return {
     reason: "AddingNode",
     text: `Adding ${id}${zone === undefined ? "" : ` in zone ${zone}`}${why}`,

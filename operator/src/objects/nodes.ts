@@ -35,7 +35,7 @@ export type PodPlan = {
   readonly shard: string | undefined;
   /** In the place of `shard`: it is home, and keeps the cluster's name and stanza. An older pod ignores it. */
   readonly isHome?: true;
-  readonly node: Pick<RosterNode, "id" | "zone" | "host">;
+  readonly node: Pick<RosterNode, "id" | "zone" | "region" | "host">;
   readonly major: number;
   readonly backup: ClusterSpec["backup"];
   readonly founding?: {
@@ -159,14 +159,14 @@ function budgetVariables({ limits, requests }: V1ResourceRequirements): V1EnvVar
 /** While its shard is being founded: the pod that prepares the volume, and ends. */
 export function nodePod(owner: Owner, roster: Roster, shard: Shard, node: RosterNode): V1Pod {
   const { spec, major, isOpen, bucketPrint } = roster;
-  const { id, zone, host, seat } = node;
+  const { id, zone, region, host, seat } = node;
   const founds = shard.stage === "founding";
   const isHome = hasGrown(roster) && shard.name === owner.name && shard.name === roster.shards[0]?.name;
   const plan: PodPlan = {
     cluster: owner.name,
     shard: spec.shards === undefined || isHome ? undefined : shard.name,
     ...(isHome && { isHome }),
-    node: { id, zone, host },
+    node: { id, zone, ...(region && { region }), host },
     major,
     backup: spec.backup,
     // A shard that is added later begins empty.

@@ -17,7 +17,7 @@ import { printOf, suffixes } from "../names.ts";
 import { kept, nameOf } from "../objects/common.ts";
 import { gatewayDeployment } from "../objects/gateways.ts";
 import { nodePod } from "../objects/nodes.ts";
-import { type Roster, rosterSchema, type Shard } from "../roster.ts";
+import { type Roster, rosterSchema, type Shard, zonesIn } from "../roster.ts";
 import { type ClusterSpec, clusterSpecSchema } from "../spec.ts";
 import { type Objects, unless } from "./api.ts";
 import { bucketAccess } from "./bucket-trial.ts";
@@ -168,7 +168,7 @@ export class Papers {
     const base = before ?? (await this.#first(spec));
     const isFresh = base.shards.every(({ stage }) => stage === "founding");
     const zones =
-      spec.zones ?? (isFresh ? zonesOf(this.#estate.api.allCached("Node"), spec.pods) : base.zones);
+      zonesIn(spec) ?? (isFresh ? zonesOf(this.#estate.api.allCached("Node"), spec.pods) : base.zones);
     const bucket =
       spec.backup?.secret === undefined ? undefined : await this.#estate.given(spec.backup.secret);
     refuse(bucket && whyNotBucket(bucket));

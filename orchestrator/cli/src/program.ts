@@ -8,6 +8,7 @@ import {
   defaultPolicy,
   parseBasePort,
   parseNodeCount,
+  parseRegions,
   parseShardCount,
   parseZones,
 } from "@quorate/control/providers/local/plan.ts";
@@ -33,6 +34,7 @@ import {
   waitOption,
   withAddress,
 } from "./commands/parts.ts";
+import { addRegions } from "./commands/regions.ts";
 import { run, runs } from "./commands/run.ts";
 import { addShards } from "./commands/shards.ts";
 import { addWeb } from "./commands/web.ts";
@@ -72,6 +74,7 @@ export function buildProgram(exit: Exit): Command {
   addNodes(program);
   addExplaining(program);
   addOperations(program);
+  addRegions(program);
   addBackups(program);
   addLogins(program);
   addRest(program);
@@ -115,6 +118,7 @@ function addRunning(program: Command): void {
         parseZones,
       ),
     )
+    .option("--regions <names>", "share the nodes among these regions (default: three in each)", parseRegions)
     .addOption(
       new Option(
         "--policy <policy>",

@@ -189,18 +189,20 @@ export function markNode(
 }
 
 /**
- * Three nodes, spread over the zones. A larger cluster has more, so that one is left as long as a majority is.
+ * In each region three nodes, spread over the zones. A larger one has more, so that one is left as long as a majority is.
  * `turn`: how many of them are before it in its zone.
  */
 export function orchestrating(
   nodes: readonly RecordedNode[],
 ): { readonly id: string; readonly turn: number }[] {
   const voters = nodes.filter(({ observer }) => observer !== true);
-  return voters
-    .map(({ id, zone }, at) => ({
-      id,
-      turn: voters.slice(0, at).filter((each) => each.zone === zone).length,
-    }))
-    .sort((a, b) => a.turn - b.turn)
-    .slice(0, Math.max(3, Math.ceil(voters.length / 2)));
+  return [...Map.groupBy(voters, ({ region }) => region).values()].flatMap((near) =>
+    near
+      .map(({ id, zone }, at) => ({
+        id,
+        turn: near.slice(0, at).filter((each) => each.zone === zone).length,
+      }))
+      .sort((a, b) => a.turn - b.turn)
+      .slice(0, Math.max(3, Math.ceil(near.length / 2))),
+  );
 }

@@ -10,7 +10,7 @@ import { tokenLifeMs } from "@quorate/config/joining.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { ShardPlace } from "@quorate/config/shard-list.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
-import { memberOf, type Policy } from "@quorate/consensus";
+import { isLeftBehind, memberOf, type Policy } from "@quorate/consensus";
 import { orchestratorConfigSchema } from "@quorate/orchestrator/orchestrator-config.ts";
 import { knownPolicies } from "@quorate/orchestrator/policy-text.ts";
 import { makeOrchestrator } from "@quorate/orchestrator/run.ts";
@@ -158,6 +158,15 @@ export class Membership {
     return this.#nodes.find(({ machine }) => machine === this.#options.config.machine?.id);
   }
 
+  /** The record has changed. */
+  noticed(): void {
+    this.#options.node.takeEra();
+    this.orchestrate();
+    if (!this.#ended) {
+      this.recovery.look();
+    }
+  }
+
   /** Whatever coordinates begins again when the machines change, so that it forgets the addresses of former ones. */
   orchestrate(): void {
     const { config, keeper, loggerOf, node } = this.#options;
@@ -166,7 +175,7 @@ export class Membership {
     // A machine that never completes its join must not take the place of one that works.
     const members = nodes.filter(({ id }) => ruleset === undefined || memberOf(ruleset, id) !== undefined);
     const place =
-      this.#ended || this.#founding || this.#options.standing.hold !== undefined
+      this.#ended || this.#founding || this.#options.standing.hold !== undefined || isLeftBehind(node.core)
         ? undefined
         : orchestrating(members).find(({ id }) => id === this.#own?.id);
     const plan = JSON.stringify([place, keeper.peers]);

@@ -346,7 +346,7 @@ function allHandlers(parts: OperationParts): Omit<OperationHandlers, "provisions
     describe: describer(parts),
     // A new leader may have a newer one in its database.
     record: async () => (node.status().state === "leader" ? keeper.refresh() : keeper.record),
-    refreshRecord: () => keeper.refresh(),
+    refreshRecord: ({ from }) => (from === undefined ? keeper.refresh() : keeper.takeFrom(from)),
 
     async rest() {
       const { settings = null, sealed } = (await keeper.refresh()).rest ?? {};

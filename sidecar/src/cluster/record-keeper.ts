@@ -17,6 +17,7 @@ import { manage } from "@quorate/proto/management.ts";
 import { z } from "zod";
 import { peerAddresses } from "../backup/peers.ts";
 import { withRevocationsOf } from "../recovery/given-up.ts";
+import { isNewer } from "../recovery/recorded-era.ts";
 import { leadsWithQuorum } from "../roles.ts";
 
 /** Invitations stay in the database and on the leader. */
@@ -33,6 +34,8 @@ export type RecordKeeperOptions = {
 };
 
 const askTimeoutMs = 2_000;
+/** The other node asks back meanwhile. */
+const exchangeTimeoutMs = 8_000;
 const ask = (address: string) => manage(address, "record", {}, askTimeoutMs).catch(() => undefined);
 
 /**
@@ -85,9 +88,11 @@ export class RecordKeeper {
   /** Of the other sidecars. */
   get peers(): string[] {
     const { ruleset, host, grpcPort } = this.#options.status();
+    const { recovery } = this.#record;
     const all = new Set([
       ...this.#record.nodes.map((node) => `${node.host}:${node.ports.grpc}`),
       ...peerAddresses(ruleset?.text).map(({ grpc }) => grpc),
+      ...peerAddresses(recovery?.isDone === false ? recovery.ruleset : undefined).map(({ grpc }) => grpc),
     ]);
     all.delete(`${host}:${grpcPort}`);
     return [...all];
@@ -114,8 +119,26 @@ export class RecordKeeper {
 
   /** Takes the newest record of the other nodes, even if this one believes that it leads. */
   async askPeers(): Promise<void> {
-    for (const record of await Promise.all(this.peers.map(ask))) {
-      await this.#copy(record ?? emptyRecord);
+    await Promise.all(this.peers.map((address) => this.takeFrom(address)));
+  }
+
+  /** Any part of the cluster may ask for this, so only nodes are believed. */
+  async takeFrom(address: string): Promise<ClusterRecord> {
+    await this.#copy((this.peers.includes(address) ? await ask(address) : undefined) ?? emptyRecord);
+    return this.#record;
+  }
+
+  /** Each of the two takes the other's record, if that is newer. Returns the other's. Undefined: no answer. */
+  async exchange(address: string): Promise<ClusterRecord | undefined> {
+    const { host, grpcPort } = this.#options.status();
+    const from = `${host}:${grpcPort}`;
+    try {
+      const record = await manage(address, "refreshRecord", { from }, exchangeTimeoutMs);
+      await this.#copy(record);
+      return record;
+    } catch (error) {
+      this.#options.logger.debug({ err: error, address }, "can't exchange the cluster's record");
+      return undefined;
     }
   }
 
@@ -149,6 +172,10 @@ export class RecordKeeper {
 
   async #change(edit: (stored: Stored) => Stored): Promise<ClusterRecord> {
     const before = await this.#select();
+    const { node, term } = this.#options.status();
+    if (term <= (before.record.recovery?.term ?? -1)) {
+      throw refuse(`the cluster has gone on without ${node}: see "quorate status"`);
+    }
     const edited = edit(before);
     const record = stamped(formats.record, { ...edited.record, version: before.record.version + 1 });
     await this.#sql(createSql);
@@ -176,7 +203,7 @@ export class RecordKeeper {
     checkFormat(formats.record, row?.["record"], recordTable);
     const found = storedSchema.parse(row ?? { record: emptyRecord, invitations: [] });
     const own = this.#record;
-    if (found.record.version >= own.version) {
+    if (!isNewer(own, found.record)) {
       return found;
     }
     // The first record of a new, restored or recovered cluster is only in the file.
@@ -193,7 +220,7 @@ export class RecordKeeper {
 
   #copy(record: ClusterRecord): Promise<void> {
     const done = this.#copies.then(async () => {
-      if (record.version > this.#record.version) {
+      if (isNewer(record, this.#record)) {
         checkFormat(formats.record, record, "the cluster's record");
         await writeCheckedJson(this.#options.file, record);
         if (!isDeepStrictEqual(besidesJobs(record), besidesJobs(this.#record))) {

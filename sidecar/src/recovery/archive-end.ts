@@ -5,17 +5,18 @@ import { backupPaths } from "@quorate/backup/pgbackrest-conf.ts";
 import { timelineOf } from "@quorate/backup/wal-archive.ts";
 import { postgresUser } from "@quorate/common";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { eraOf, isOfLaterEra } from "@quorate/consensus";
 
 /** `term`: the highest that has got its quorum; 0 in an empty archive. */
 export type ArchiveEnd = { readonly term: number; readonly last: ArchivedSegment | undefined };
 
-const timeoutMs = 20_000;
 const empty: ArchiveEnd = { term: 0, last: undefined };
 
 /** "none": the cluster has no archive. "unknown": it can't be read. */
 export async function archiveEnd(
   config: SidecarConfig,
   systemIdentifier: string | null,
+  timeoutMs = 20_000,
 ): Promise<ArchiveEnd | "none" | "unknown"> {
   const { backup, host, dir } = config;
   if (backup === undefined) {
@@ -51,4 +52,17 @@ export async function archiveEnd(
   } catch {
     return "unknown";
   }
+}
+
+/** Until an era has archived a segment, the archive leads along the history before it, perhaps beyond the fork. */
+export async function archiveReaches(
+  config: SidecarConfig,
+  systemIdentifier: string | null,
+  term: number,
+): Promise<boolean> {
+  if (eraOf(term) === 0) {
+    return true;
+  }
+  const end = await archiveEnd(config, systemIdentifier);
+  return typeof end === "object" && !isOfLaterEra(term, timelineOf(end.last?.name ?? "0"));
 }

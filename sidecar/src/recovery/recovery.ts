@@ -1,66 +1,26 @@
 /**
- * Going on without a quorum (docs/decisions/0033). The decision is one write of the node's record: the lost machines
- * are gone from it, their certificates are revoked, and it names the new era. From then on the sidecar holds the
- * election by itself, also after a restart, until a leader has committed that record.
+ * Going on without a quorum, for `cluster recover` and `region promote` (docs/decisions/0033). The operator's decision is
+ * one write of this node's record, which names the new era. From then on the sidecars go on by themselves, also after a
+ * restart: all founders store it, the first of them holds the election, and the new leader commits that record.
  */
-import { formats, messageOf, sleep, stamped } from "@quorate/common";
-import type { ClusterRecord, RecordedRecovery } from "@quorate/config/cluster-record.ts";
-import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
-import {
-  cohortIds,
-  formatRuleset,
-  nextEra,
-  parseRuleset,
-  planEra,
-  type Ruleset,
-  term,
-  withLife,
-} from "@quorate/consensus";
-import { addressesOf, addressProperties } from "@quorate/orchestrator/addresses.ts";
-import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
-import type { NodeStatus } from "@quorate/proto";
-import { manage, type OperationHandlers, type ReplyOf } from "@quorate/proto/management.ts";
+import { messageOf, sleep } from "@quorate/common";
+import type { RecordedRecovery } from "@quorate/config/cluster-record.ts";
+import { cohortIds, type Era, isChosen, isLeftBehind, isOfWorkflow, isSameEra, term } from "@quorate/consensus";
+import { addressesOf } from "@quorate/orchestrator/addresses.ts";
+import type { OperationHandlers, RequestOf } from "@quorate/proto/management.ts";
+import { askPostgres } from "../cluster/cluster-settings.ts";
 import { openSession } from "../cluster/errands.ts";
-import { type RecordKeeper, refuse } from "../cluster/record-keeper.ts";
+import { refuse } from "../cluster/record-keeper.ts";
 import { leadsWithQuorum } from "../roles.ts";
-import type { SidecarNode } from "../sidecar-node.ts";
-import { archiveEnd } from "./archive-end.ts";
-import { withGivenUp } from "./given-up.ts";
-import { hasNoTail, lossOf, placesOf, sight, sightedBy, tailOf } from "./survey.ts";
+import { eraIn } from "./recorded-era.ts";
+import { type Plan, type Planner, planRecovery } from "./recovery-plan.ts";
 
-export type RecoveryOptions = {
-  readonly config: SidecarConfig;
-  readonly node: SidecarNode;
-  readonly keeper: RecordKeeper;
+export type RecoveryOptions = Planner & {
   /** The node refuses the certificates that its record revokes. */
   readonly shutOut: () => Promise<void>;
 };
 
-type Plan = ReplyOf<"planRecovery">;
-/** `decision`: the record that begins it. */
-type Planned = { readonly plan: Plan; readonly decision?: ClusterRecord };
-
 const hearTimeoutMs = 20_000;
-const tellTimeoutMs = 8_000;
-
-function rulesetsIn(...texts: readonly (string | undefined)[]): Ruleset[] {
-  return texts.map((text) => parseRuleset(text ?? "")).flatMap((each) => (each.ok ? each.ruleset : []));
-}
-
-function planOf(stage: Plan["stage"], { ruleset, empty, lost, policy }: RecordedRecovery): Plan {
-  return { stage, survivors: rulesetsIn(ruleset).flatMap(cohortIds), empty, lost, policy };
-}
-
-/** Pure. Its version outranks all that the lost machines may still write. */
-export function recordAfter(record: ClusterRecord, recovery: RecordedRecovery): ClusterRecord {
-  const members: readonly string[] = rulesetsIn(recovery.ruleset).flatMap(cohortIds);
-  const nodes = record.nodes.map((node) => {
-    const { observer: _, leaving: __, ...member } = node;
-    return members.includes(node.id) ? member : node;
-  });
-  const left = nodes.length > 0 ? withGivenUp({ ...record, nodes }, recovery.lost) : record;
-  return stamped(formats.record, { ...left, version: nextEra(record.version), recovery });
-}
 
 export class Recovery {
   readonly #options: RecoveryOptions;
@@ -73,164 +33,126 @@ export class Recovery {
   }
 
   get warnings(): string[] {
-    const isOpen = this.#options.keeper.record.recovery?.isDone === false;
-    return isOpen && this.#problem !== undefined ? [`the recovery is tried again: ${this.#problem}`] : [];
+    const { keeper, node } = this.#options;
+    const isOpen = keeper.record.recovery?.isDone === false;
+    const behind = "it is fenced, because the cluster has gone on without it. Its data will be put aside, and copied again";
+    return [
+      ...(isOpen && this.#problem !== undefined ? [`the recovery is tried again: ${this.#problem}`] : []),
+      ...(isLeftBehind(node.core) ? [behind] : []),
+    ];
   }
 
-  async #plan(): Promise<Planned> {
-    const { config, node, keeper } = this.#options;
-    if (node.hold !== undefined) {
-      throw refuse(node.hold);
-    }
-    await keeper.askPeers();
-    const own = node.status();
-    const { record } = keeper;
-    const [first] = rulesetsIn(record.recovery?.ruleset);
-    const isInEra = first === undefined || (own.ruleset?.version ?? 0) >= first.version;
-    const tail = tailOf(own, node.commands.scanned);
-    // As in an election: a ruleset is durable if the log goes on to another one.
-    const known = isInEra ? rulesetsIn(own.ruleset?.text, ...(tail ?? [])).slice(-2) : [first];
-    const sighted = await Promise.all(
-      placesOf(record, known).map((place) => (place.id === own.node ? sightedBy(own) : sight(place))),
-    );
-    const statuses = sighted.flatMap(({ status }) => status ?? []);
-    // Another survivor may have applied more.
-    const ahead = statuses.reduce(
-      (most, each) => ((each.ruleset?.version ?? 0) > (most.ruleset?.version ?? 0) ? each : most),
-      own,
-    );
-    if (isInEra && ahead !== own) {
-      throw refuse(`${ahead.node} knows newer rules than ${own.node}: run the command again`);
-    }
-    const verdict = planEra(
-      known,
-      sighted.map(({ remnant }) => remnant),
-    );
-    const hasAll = (ids: readonly string[]): boolean =>
-      ids.every((id) => statuses.some((each) => each.node === id));
-    if (record.recovery !== undefined && first !== undefined && hasAll(cohortIds(first))) {
-      if (!record.recovery.isDone) {
-        return { plan: planOf("begun", record.recovery) };
-      }
-      if (own.ruleset?.version === first.version && statuses.some(leadsWithQuorum)) {
-        return { plan: planOf("done", record.recovery) };
-      }
-    }
-    if (verdict.kind === "refused") {
-      throw refuse(`${verdict.reason}. Nothing was changed`);
-    }
-    if (!verdict.survivors.includes(own.node)) {
-      throw refuse(`${own.node} has no data: run the command again`);
-    }
-    const survivors = statuses.filter((each) => verdict.survivors.includes(each.node));
-    const archive = await archiveEnd(config, own.systemIdentifier);
-    const members = survivors.map(({ node: id, zone, region, host, pgPort, grpcPort, incarnation }) =>
-      withLife(
-        { id, zone, region, properties: addressProperties(host, pgPort, grpcPort) },
-        null,
-        incarnation,
-      ),
-    );
-    const terms = [record.recovery?.term ?? 0, typeof archive === "object" ? archive.term : 0];
-    const recovery: RecordedRecovery = {
-      by: own.node,
-      term: nextEra(Math.max(...terms, ...statuses.map(({ promisedTerm }) => promisedTerm))),
-      ruleset: formatRuleset(
-        rulesetFor("majority", members, nextEra(Math.max(...known.map(({ version }) => version)))),
-      ),
-      empty: [...verdict.empty],
-      lost: [...verdict.lost],
-      policy: known[0]?.name ?? "majority",
-      isDone: false,
-    };
-    const knowsRules =
-      tail !== undefined && survivors.every((each) => hasNoTail(each) || each.flushedLsn === own.flushedLsn);
-    // Before an era has had a leader, its rules prove nothing about the commits before it.
-    const byRules =
-      !verdict.isLossless || !isInEra ? "some" : knowsRules ? "none" : "none unless they have changed";
-    const loss = await lossOf(config, survivors, archive, byRules);
-    return {
-      plan: { ...planOf("possible", recovery), loss },
-      decision: recordAfter(keeper.record, recovery),
-    };
-  }
-
-  async #begin(lost: readonly string[]): Promise<Plan> {
+  async #begin({ lost, region }: RequestOf<"beginRecovery">): Promise<Plan> {
     const { node, keeper } = this.#options;
-    const { plan, decision } = await this.#plan();
+    const { plan, decision } = await planRecovery(this.#options, region);
     if (decision === undefined) {
       return plan;
     }
-    if (plan.lost.toSorted().join() !== lost.toSorted().join()) {
+    if (lost !== undefined && plan.lost.toSorted().join() !== lost.toSorted().join()) {
       throw refuse("other nodes answer now than a moment ago: run the command again. Nothing was changed");
     }
     await keeper.adopt(decision);
-    node.logger.warn({ lost, loss: plan.loss }, "an operator has given up the quorum: a new era begins");
-    this.look();
+    const era = eraIn(decision);
+    if (era === undefined || !isSameEra(era, eraIn(keeper.record))) {
+      throw refuse("another command has begun meanwhile: run this one again. Nothing was changed");
+    }
+    const { loss } = plan;
+    node.logger.warn({ lost: plan.lost, region, loss }, "an operator has given up the quorum: a new era begins");
+    // A node that can be told, but whose answers don't arrive, is fenced by this.
+    for (const address of keeper.peers) {
+      void keeper.exchange(address);
+    }
     return { ...plan, stage: "begun" };
   }
 
-  /** Every second. */
+  /** Every second, and when the record has changed. */
   look(): void {
-    const { recovery } = this.#options.keeper.record;
-    if (recovery === undefined || recovery.isDone || this.#isWorking) {
+    const { keeper, node } = this.#options;
+    const { recovery } = keeper.record;
+    const era = recovery?.isDone === false ? eraIn({ recovery }) : undefined;
+    if (recovery === undefined || era === undefined || this.#isWorking || node.hold !== undefined) {
       return;
     }
     this.#isWorking = true;
-    void this.#step(recovery)
-      .catch((error: unknown) => {
-        this.#problem = messageOf(error);
-        this.#options.node.logger.warn(`the recovery is tried again: ${this.#problem}`);
-      })
-      .finally(() => {
+    void this.#step(recovery, era)
+      .then(
+        () => undefined,
+        (error: unknown) => messageOf(error),
+      )
+      .then((problem) => {
+        if (problem !== undefined && problem !== this.#problem) {
+          node.logger.warn(`the recovery is tried again: ${problem}`);
+        }
+        this.#problem = problem;
         this.#isWorking = false;
+        if (keeper.record.recovery !== recovery) {
+          this.look();
+        }
       });
   }
 
-  async #step(recovery: RecordedRecovery): Promise<void> {
-    const { node, keeper, shutOut } = this.#options;
-    const [first] = rulesetsIn(recovery.ruleset);
-    const status = node.status();
-    if (first === undefined || node.hold !== undefined) {
-      return;
-    }
-    if ((status.ruleset?.version ?? 0) < first.version) {
-      const hasWon = status.term > recovery.term && status.state === "leader";
-      if (recovery.by === status.node && status.postgres === "running" && !hasWon) {
-        await shutOut();
-        await this.#elect(recovery, first, status);
-      }
-    } else if (leadsWithQuorum(status)) {
-      await keeper.change((stored) => ({
-        ...stored,
-        record: { ...stored.record, recovery: { ...recovery, isDone: true } },
-      }));
+  async #step(recovery: RecordedRecovery, era: Era): Promise<void> {
+    const status = this.#options.node.status();
+    if (era.stage === "proposed") {
+      await this.#choose(era);
+    } else if ((status.ruleset?.version ?? 0) >= era.first.version) {
+      await (leadsWithQuorum(status) ? this.#finish(recovery, era) : undefined);
+    } else if (cohortIds(era.first)[0] === status.node && status.postgres === "running") {
+      await this.#elect(recovery, era);
     }
   }
 
-  async #elect(recovery: RecordedRecovery, first: Ruleset, own: NodeStatus): Promise<void> {
-    const { node, keeper } = this.#options;
-    const others = (places: readonly { id: string; grpc: string }[]): string[] =>
-      places.flatMap(({ id, grpc }) => (id === own.node ? [] : grpc));
-    // They shut the lost machines out, too.
-    await Promise.allSettled(
-      others(placesOf(keeper.record, [first])).map((address) =>
-        manage(address, "refreshRecord", {}, tellTimeoutMs),
-      ),
-    );
-    const session = openSession(own, others(addressesOf([first])), node.logger);
+  /** Tells the other founders. Returns the era that each founder has then. */
+  async #tell({ first }: Era): Promise<Map<string, Era | undefined>> {
+    const { config, keeper } = this.#options;
+    const asked = addressesOf([first]).map(async ({ id, grpc }) => {
+      const record = id === config.node.id ? keeper.record : await keeper.exchange(grpc);
+      return [id, eraIn(record)] as const;
+    });
+    return new Map(await Promise.all(asked));
+  }
+
+  async #choose(era: Era): Promise<void> {
+    const { keeper } = this.#options;
+    const stored = await this.#tell(era);
+    const { record } = keeper;
+    if (record.recovery === undefined || !isSameEra(era, eraIn(record)) || eraIn(record)?.stage !== "proposed") {
+      return;
+    }
+    if (!isChosen(era, (id) => stored.get(id))) {
+      const lacking = cohortIds(era.first).filter((id) => !isSameEra(era, stored.get(id)));
+      throw new Error(
+        `no agreement from ${lacking.join(", ")}. If one is gone, or two commands have met, run the command again`,
+      );
+    }
+    await keeper.adopt({ ...record, version: record.version + 1, recovery: { ...record.recovery, isChosen: true } });
+  }
+
+  async #elect(recovery: RecordedRecovery, era: Era): Promise<void> {
+    const { node, shutOut } = this.#options;
+    const { first } = era;
+    const own = node.status();
+    await Promise.all([shutOut(), this.#tell(era)]);
+    const others = addressesOf([first]).flatMap(({ id, grpc }) => (id === own.node ? [] : grpc));
+    const session = openSession(own, others, node.logger);
     try {
       const isHeard = () => cohortIds(first).every((id) => session.status(id) !== undefined) || undefined;
       await session.require(`${cohortIds(first).join(", ")} to answer`, isHeard, hearTimeoutMs);
-      const reason = `an operator has given up ${[...recovery.lost, ...recovery.empty].join(", ")}`;
+      const isInForce = () => session.statuses().some(({ ruleset }) => (ruleset?.version ?? 0) >= first.version);
+      if (isInForce()) {
+        return;
+      }
+      const { region, lost, empty } = recovery;
+      const reason =
+        region === undefined
+          ? `an operator has given up ${[...lost, ...empty].join(", ")}`
+          : `an operator has promoted region ${region}`;
       const startedMs = performance.now();
       const outcome = await session.shell.change({
         reason,
         era: first,
         rulesets: [first],
-        highestTerm: term(
-          Math.max(recovery.term, ...session.statuses().map(({ promisedTerm }) => promisedTerm)),
-        ),
+        highestTerm: term(Math.max(era.term, ...session.statuses().map(({ promisedTerm }) => promisedTerm))),
         jitter: Math.random(),
       });
       if (outcome.kind === "failed") {
@@ -238,17 +160,45 @@ export class Recovery {
         throw new Error(outcome.reason);
       }
       const durationMs = Math.round(performance.now() - startedMs);
+      // The leader writes the ruleset after it has begun to lead.
+      await session.waitFor(() => isInForce() || undefined, hearTimeoutMs);
       const led = `${outcome.leader} leads term ${outcome.term}`;
-      await session.record({ kind: "planned", row: "recover", reason, outcome: led, ok: true, durationMs });
+      const row = region === undefined ? "recover" : "promote";
+      await session.record({ kind: "planned", row, reason, outcome: led, ok: true, durationMs });
     } finally {
       session.close();
     }
   }
 
+  /** On the era's leader. */
+  async #finish(recovery: RecordedRecovery, era: Era): Promise<void> {
+    if (recovery.dropsSlots === true) {
+      await this.#dropSlots();
+    }
+    await this.#options.keeper.change((stored) => {
+      if (!isSameEra(era, eraIn(stored.record))) {
+        throw refuse("a later era has begun");
+      }
+      return { ...stored, record: { ...stored.record, recovery: { ...recovery, isDone: true } } };
+    });
+  }
+
+  /** A consumer may have read commits that are lost. It would ask for what follows them, and skip new ones silently. */
+  async #dropSlots(): Promise<void> {
+    const { config, node } = this.#options;
+    const slots = await askPostgres(config, "select slot_name::text from pg_replication_slots where slot_type = 'logical'");
+    const ofSlot = "from pg_replication_slots where slot_name = $1";
+    for (const slot of slots.map((row) => String(row["slot_name"])).filter((name) => !isOfWorkflow(name))) {
+      await askPostgres(config, `select pg_terminate_backend(active_pid, 1000) ${ofSlot} and active`, slot);
+      await askPostgres(config, `select pg_drop_replication_slot(slot_name) ${ofSlot}`, slot);
+      node.logger.warn({ slot }, "dropped a logical slot, because the promotion may have lost commits");
+    }
+  }
+
   readonly handlers: Pick<OperationHandlers, "planRecovery" | "beginRecovery"> = {
-    planRecovery: async () => (await this.#plan()).plan,
-    beginRecovery: ({ lost }) => {
-      const begun = this.#beginning.then(() => this.#begin(lost));
+    planRecovery: async ({ region }) => (await planRecovery(this.#options, region)).plan,
+    beginRecovery: (request) => {
+      const begun = this.#beginning.then(() => this.#begin(request));
       this.#beginning = begun.catch(() => undefined);
       return begun;
     },

@@ -1,7 +1,8 @@
 /**
  * Does this machine still belong to its cluster? Machines that were given up may come back together, and be a quorum of
  * the rules that they know. So a node that misses another one asks it, and looks into the archive. If the cluster has
- * gone on without this node, it stops its Postgres and its orchestrator for good, and keeps its data.
+ * gone on without this node, it stops its Postgres and its orchestrator for good, and keeps its data. After a
+ * promotion it still belongs to the cluster: it gets the record, whose era fences it.
  */
 import {
   formats,
@@ -23,6 +24,7 @@ import { z } from "zod";
 import type { RecordKeeper } from "../cluster/record-keeper.ts";
 import { followsLeader, workingNodes } from "../roles.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
+import type { SidecarEvent } from "../sidecar-node-types.ts";
 import { archiveEnd } from "./archive-end.ts";
 
 /** `term`: only the archive says so. A node of that term which accepts this one proves it wrong. */
@@ -55,6 +57,7 @@ export class Standing {
   readonly #options: StandingOptions;
   #removal: Removal | undefined;
   #isAsking = false;
+  #isFetching = false;
   /** The situations in which the nodes and the archive were last asked. */
   #asked = "";
   #listed = "";
@@ -65,10 +68,24 @@ export class Standing {
 
   /** Why the node takes no part. */
   get hold(): string | undefined {
-    return (
-      this.#removal &&
-      `this machine was removed from its cluster, or replaced: stop its service. ${this.#removal.reason}`
-    );
+    const advice =
+      this.#removal?.term === undefined
+        ? "this machine was removed from its cluster, or replaced: stop its service"
+        : "this machine waits until the other nodes accept it. If it was removed, stop its service";
+    return this.#removal && `${advice}. ${this.#removal.reason}`;
+  }
+
+  /** Somebody has asked for a term of an era. This node's record may be too old to know that. */
+  noticed(event: SidecarEvent): void {
+    if (event.kind === "answered" && event.code === "other_era" && !this.#isFetching) {
+      this.#isFetching = true;
+      void this.#options.keeper
+        .askPeers()
+        .catch((error: unknown) => this.#options.node().logger.warn({ err: error }, "can't store the record"))
+        .finally(() => {
+          this.#isFetching = false;
+        });
+    }
   }
 
   get #file(): string {
@@ -121,7 +138,7 @@ export class Standing {
     const node = this.#options.node();
     const hear = async (other: RecordedNode): Promise<boolean> => {
       try {
-        await manage(addressOf(other), "record", {}, askTimeoutMs);
+        await this.#options.keeper.adopt(await manage(addressOf(other), "record", {}, askTimeoutMs));
         return true;
       } catch (error) {
         if (saysRevoked(messageOf(error))) {

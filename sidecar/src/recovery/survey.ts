@@ -16,7 +16,7 @@ import { addressesOf, type NodeAddress } from "@quorate/orchestrator/addresses.t
 import { connectSidecar, type NodeStatus } from "@quorate/proto";
 import type { ReplyOf } from "@quorate/proto/management.ts";
 import { askPostgres } from "../cluster/cluster-settings.ts";
-import { leadsWithQuorum } from "../roles.ts";
+import { followsLeader, leadsWithQuorum } from "../roles.ts";
 import type { ArchiveEnd } from "./archive-end.ts";
 
 export type Sighted = { readonly remnant: Remnant; readonly status?: NodeStatus };
@@ -37,9 +37,9 @@ export function placesOf(record: ClusterRecord, rulesets: readonly Ruleset[]): N
   return [...byId.values()];
 }
 
-async function takesConnections(host: string, port: number): Promise<boolean> {
+async function takesConnections(host: string, port: number, timeoutMs: number): Promise<boolean> {
   const socket = connect(port, host);
-  const takes = await once(socket, "connect", { signal: AbortSignal.timeout(askTimeoutMs) }).then(
+  const takes = await once(socket, "connect", { signal: AbortSignal.timeout(timeoutMs) }).then(
     () => true,
     () => false,
   );
@@ -48,19 +48,21 @@ async function takesConnections(host: string, port: number): Promise<boolean> {
 }
 
 export function sightedBy(status: NodeStatus): Sighted {
-  const { node: id, postgres, consistent, state, incarnation, aside } = status;
+  const { node: id, postgres, consistent, state, incarnation, aside, promisedTerm } = status;
   const isReady = postgres === "running" && (consistent || state === "leader");
   const kind = postgres === "absent" || postgres === "cloning" ? "empty" : isReady ? "ready" : "down";
   const lives = aside.map((each) => each.incarnation);
-  return { status, remnant: { id, kind, incarnation, aside: lives, commits: leadsWithQuorum(status) } };
+  const hears = (followsLeader(status) && status.leader) || undefined;
+  const role = { commits: leadsWithQuorum(status), hears, isStopped: status.operatorStopped };
+  return { status, remnant: { id, kind, incarnation, aside: lives, promisedTerm, ...role } };
 }
 
-export async function sight({ id, host, port, grpc }: NodeAddress): Promise<Sighted> {
+export async function sight({ id, host, port, grpc }: NodeAddress, timeoutMs = askTimeoutMs): Promise<Sighted> {
   const client = connectSidecar(grpc);
   const ports = [port, Number(grpc.slice(grpc.lastIndexOf(":") + 1))];
   const [status, ...open] = await Promise.all([
-    client.getStatus({ deadlineMs: askTimeoutMs }).catch(() => undefined),
-    ...ports.map((each) => takesConnections(host, each)),
+    client.getStatus({ deadlineMs: timeoutMs }).catch(() => undefined),
+    ...ports.map((each) => takesConnections(host, each, timeoutMs)),
   ]);
   client.close();
   if (status?.node === id) {

@@ -17,7 +17,7 @@ import { type RunResult, World } from "../world.ts";
 import { EraChecker } from "./era-checker.ts";
 import { EraDesk } from "./era-desk.ts";
 
-export const stories = ["switch", "promote", "promote twice", "promote both", "die in a switch", "recover"] as const;
+const stories = ["switch", "promote", "promote twice", "promote both", "die in a switch", "recover", "recover twice"] as const;
 type Story = (typeof stories)[number];
 
 export type RegionResult = RunResult & {
@@ -32,6 +32,8 @@ export type RegionResult = RunResult & {
 /** From the record on disk to the fence in Postgres. */
 const fenceMs = 250;
 
+export const storyOf = (seed: number): Story => stories[seed % stories.length] ?? "switch";
+
 function planOf(seed: number, random: Random): WorldPlan {
   const nodes = Array.from({ length: 6 }, (_, at) => ({
     id: nodeId(`n${at + 1}`),
@@ -40,7 +42,7 @@ function planOf(seed: number, random: Random): WorldPlan {
   }));
   return {
     ...{ seed, nodes, founders: nodes.map(({ id }) => id), steps: [] },
-    policy: random.chance(0.4) ? standbyRules.sync : standbyRules.async,
+    policy: random.chance(0.4) || storyOf(seed) === "promote both" ? standbyRules.sync : standbyRules.async,
     ...{ orchestrators: 3, automatic: true, pace: "calm", clockRates: {}, heartbeatMs: 100, leaseMs: 0 },
     ...{ clients: 2, thinkMs: 60, reads: 0, safetyMs: random.between(3_000, 5_000) },
     ...{ loss: random.pick([0, 0, 0.02]), duplicate: 0.05, stall: random.pick([0, 0.02]), stallMs: 100 },
@@ -60,7 +62,7 @@ class RegionWorld extends World {
     const random = Random.stream(seed, "regions");
     super(planOf(seed, random), keepTrace, (disks) => new EraChecker(disks));
     this.#random = random;
-    this.story = stories[seed % stories.length] ?? "switch";
+    this.story = storyOf(seed);
     this.#witness.onCommit = (node, term) => {
       const sinceMs = this.queue.nowMs - (this.desk.storedAtMs.get(node) ?? 0);
       const machine = this.machines.get(node);
@@ -112,7 +114,7 @@ class RegionWorld extends World {
       [...names(b), "o2", "o3"],
     ];
     const disasterMs = random.between(900, 1_500);
-    const backMs = disasterMs + random.between(400, 4_000);
+    const backMs = disasterMs + random.between(story === "recover twice" ? 2_500 : 400, 4_000);
     if (story === "switch" || story === "die in a switch") {
       const goal = this.#goal("b", this.plan.nodes, this.plan.policy === standbyRules.sync);
       const pursue = () => this.orchestrators[2]?.desk.pursue(goal, 2_000, () => undefined);
@@ -124,10 +126,15 @@ class RegionWorld extends World {
     }
     // One node of b gets more than the others, and is away when they are asked.
     const ahead = random.pick(b);
-    if (story === "recover" || random.chance(0.5)) {
+    const commandMs = disasterMs + random.between(350, 600);
+    const againMs = commandMs + random.between(400, 900);
+    this.#at(disasterMs, () => this.network.slow("o2", ahead.id, random.pick([0, 60])));
+    if (story === "recover twice" || random.chance(0.7)) {
       const others = b.filter((each) => each !== ahead);
       this.#cut(names(a), names(others), disasterMs - random.between(50, 400), disasterMs + 50);
-      if (story !== "promote twice" && random.chance(0.6)) {
+      if (story === "recover twice") {
+        this.#switchOff(ahead, disasterMs, againMs);
+      } else if (story !== "promote twice" && random.chance(0.5)) {
         this.#switchOff(ahead, disasterMs, disasterMs + random.between(500, 3_000));
       }
     }
@@ -138,15 +145,20 @@ class RegionWorld extends World {
         this.#switchOff(machine, disasterMs + random.between(0, 30), backMs + random.between(0, 600));
       }
     }
-    const commandMs = disasterMs + random.between(300, 600);
-    const [first, second] = random.shuffle(b) as [Machine, Machine];
-    this.#at(commandMs, () => this.desk.command(first, story === "recover" ? undefined : "b"));
+    const [first, third] = random.shuffle(b.filter((each) => each !== ahead)) as [Machine, Machine];
+    const second = random.chance(0.8) ? ahead : third;
+    this.#at(commandMs, () => this.desk.command(first, story.startsWith("recover") ? undefined : "b"));
     if (story === "promote twice") {
       // Each misses the other, so they have different founders.
-      this.#cut([first.id], [second.id], commandMs - 10, commandMs + random.between(100, 2_000));
-      this.#at(commandMs + random.between(0, random.pick([30, 600])), () => this.desk.command(second, "b"));
+      const missed = random.chance(0.25) ? names(b).filter((id) => id !== second.id) : [first.id];
+      this.#cut(missed, [second.id], commandMs - 10, commandMs + random.between(100, 2_000));
+      this.#at(commandMs + random.between(0, random.pick([10, 10, 600])), () => this.desk.command(second, "b"));
     } else if (story === "promote both") {
       this.#at(commandMs + random.between(-100, 100), () => this.desk.command(random.pick(a), "a"));
+    } else if (story === "recover twice") {
+      // A founder dies just when the node that was ahead comes back.
+      this.#switchOff(first, againMs, againMs + 1_500);
+      this.#at(againMs + 450, () => this.desk.command(third, undefined));
     }
     const killChance = random.pick([0, 0.1, 0.3]);
     this.desk.onStored = () => {

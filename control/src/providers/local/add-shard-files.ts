@@ -47,6 +47,8 @@ export function checkName(home: LocalShard, name: string): void {
   }
 }
 
+const placeOf = ({ zone, region }: ClusterFile["nodes"][number]) => ({ zone, region });
+
 /** With the first ports that no shard has, and no other program. */
 async function planAdded(home: LocalShard, name: string): Promise<ClusterFile> {
   const { policy, binDir, app } = home.file;
@@ -58,7 +60,7 @@ async function planAdded(home: LocalShard, name: string): Promise<ClusterFile> {
     const plan = planShard(size, binDir, [...namesOf(home), name], name, place);
     const free = allPorts(plan).map(({ port }) => !taken.has(port) && isPortFree(plan.host, port));
     if (!(await Promise.all(free)).includes(false)) {
-      return { ...plan, app };
+      return { ...plan, app, nodes: plan.nodes.map((node, at) => ({ ...node, ...placeOf(voters[at] ?? node) })) };
     }
   }
 }

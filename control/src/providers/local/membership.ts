@@ -10,6 +10,7 @@ import { nodePrefixOf } from "@quorate/config/topology.ts";
 import { isNodeId, nodeId } from "@quorate/consensus/types.ts";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 import type { ClusterNode, LocalShard } from "../../deployment/deployment.ts";
+import { nodeSpecOf } from "../../deployment/places.ts";
 import type { NodeSpec, Replacement } from "../../deployment/provider.ts";
 import { cliErrors } from "../../error-codes.ts";
 import {
@@ -69,10 +70,12 @@ export function planNode(
     taken.add(above);
     return above;
   };
+  const { region = first.region } = nodeSpecOf({ region: wish.region });
+  const near = file.nodes.filter((node) => node.region === region);
   return {
     id: nodeId(wish.id ?? `${prefix}${number}`),
-    zone: wish.zone ?? emptiestZone(file.nodes),
-    region: first.region,
+    zone: wish.zone ?? (near.length === 0 ? `${region}-a` : emptiestZone(near)),
+    region,
     host: first.host,
     ports: {
       postgres: portNear(first.ports.postgres),

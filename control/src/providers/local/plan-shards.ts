@@ -3,8 +3,7 @@ import type { ClusterFile } from "@quorate/config/cluster-file.ts";
 import { isNumbered } from "@quorate/config/topology.ts";
 import { nodeId } from "@quorate/consensus/types.ts";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
-import { defaultNodes } from "../../deployment/places.ts";
-import { defaultBasePort, planCluster, shardStride, type UpOptions } from "./plan.ts";
+import { defaultBasePort, nodeCountOf, planCluster, shardStride, type UpOptions } from "./plan.ts";
 
 /**
  * Home has the place 0, and the only gateway. A place has its own ports. One orchestrator per shard is enough, because
@@ -17,8 +16,8 @@ export function planShard(
   cluster: string,
   place: number,
 ): ClusterFile {
-  const { nodes = defaultNodes, basePort = defaultBasePort } = options;
-  const stride = shardStride(nodes);
+  const { basePort = defaultBasePort } = options;
+  const stride = shardStride(nodeCountOf(options));
   const count = Math.max(shards.length, place + 1);
   if (basePort + count * stride > 65_536) {
     throw orchestratorErrors.error(
@@ -34,7 +33,7 @@ export function planShard(
     ...plan,
     ...(shards.length > 1 && { shards: [...shards] }),
     nodes: plan.nodes.map(named),
-    orchestrators: plan.orchestrators.slice(0, 1).map(named),
+    orchestrators: plan.orchestrators.slice(0, options.regions?.length ?? 1).map(named),
     gateways: place === 0 ? planCluster(input).gateways : [],
   };
 }

@@ -11,6 +11,8 @@ export type UpOptions = {
   readonly nodes?: number;
   readonly shards?: number;
   readonly zones?: readonly string[];
+  /** Each gets an equal share of the nodes, in this order. */
+  readonly regions?: readonly string[];
   readonly policy?: string;
   readonly basePort?: number;
   /** False: without a gateway. */
@@ -51,20 +53,23 @@ export function parseShardCount(text: string): number {
   return count;
 }
 
-export function parseZones(text: string): string[] {
+export const parseZones = (text: string): string[] => parsePlaces("zone", text);
+export const parseRegions = (text: string): string[] => parsePlaces("region", text);
+
+function parsePlaces(kind: "zone" | "region", text: string): string[] {
   const zones = text.split(",").map((zone) => zone.trim());
   const bad = zones.find((zone) => !zonePattern.test(zone));
   if (bad !== undefined) {
     throw orchestratorErrors.error(
       "bad_option",
-      `--zones ${text}: ${bad === "" ? "an empty name" : `"${bad}"`} is not a zone name; ` +
-        "use names of letters, digits, _, . and -, separated by commas, like --zones a,b,c",
+      `--${kind}s ${text}: ${bad === "" ? "an empty name" : `"${bad}"`} is not a ${kind} name; ` +
+        `use names of letters, digits, _, . and -, separated by commas, like --${kind}s a,b,c`,
     );
   }
   if (new Set(zones).size !== zones.length) {
     throw orchestratorErrors.error(
       "bad_option",
-      `--zones ${text}: a zone is listed twice; list each zone once`,
+      `--${kind}s ${text}: a ${kind} is listed twice; list each ${kind} once`,
     );
   }
   return zones;
@@ -107,13 +112,31 @@ export function basePortOf({ joined, nodes: [first] }: ClusterFile): number {
   return (joined && first?.ports.pooler) ?? (first?.ports.postgres ?? 1) - 1;
 }
 
+export const nodeCountOf = ({ nodes, regions }: UpOptions): number => nodes ?? defaultNodes * (regions?.length ?? 1);
+
+/** With regions, each has the zones under its own name, like eu-a. */
+function placesOf(options: UpOptions): { zone: string; region: string }[] {
+  const { regions, zones = defaultZones } = options;
+  const count = nodeCountOf(options);
+  if (regions !== undefined && (count < regions.length || count > maxNodes)) {
+    throw orchestratorErrors.error("bad_option", `each region needs a node, and a cluster has at most ${maxNodes}: change --nodes`);
+  }
+  const names = Array.from({ length: count }, (_, at) => regions?.[Math.floor((at * regions.length) / count)]);
+  return names.map((region, at) => {
+    const zone = zoneOfNode(at - names.indexOf(region) + 1, zones);
+    return region === undefined ? { zone, region: "local" } : { zone: `${region}-${zone}`, region };
+  });
+}
+
 function planParts(input: PlanInput): ClusterFile {
-  const count = input.nodes ?? defaultNodes;
-  const zones = input.zones ?? defaultZones;
+  const places = placesOf(input);
+  const count = places.length;
   const base = input.basePort ?? defaultBasePort;
   const stride = portStride(count);
   const numbers = Array.from({ length: count }, (_, i) => i + 1);
-  const used = zones.slice(0, count);
+  // With regions, one orchestrator in each is enough: all nodes are on this machine.
+  const groups = Map.groupBy(places, ({ zone, region }) => (input.regions === undefined ? zone : region));
+  const used = [...groups.values()].map(([first]) => first?.zone ?? "a");
   return {
     version: 1,
     cluster: input.cluster,
@@ -124,8 +147,8 @@ function planParts(input: PlanInput): ClusterFile {
     tokenFile: "secrets/api.token",
     nodes: numbers.map((i) => ({
       id: nodeId(`n${i}`),
-      zone: zoneOfNode(i, zones),
-      region: "local",
+      zone: places[i - 1]?.zone ?? "a",
+      region: places[i - 1]?.region ?? "local",
       host,
       ports: {
         postgres: base + i,
@@ -148,7 +171,7 @@ function planParts(input: PlanInput): ClusterFile {
         : [
             {
               id: nodeId("g1"),
-              zone: zoneOfNode(1, zones),
+              zone: used[0] ?? "a",
               host,
               ports: { any: base, read: base + stride, http: base + 2 * stride },
             },
@@ -214,7 +237,11 @@ export function contradiction(existing: ClusterFile, options: UpOptions): string
     return `it has ${nodes.length} nodes, but --nodes says ${options.nodes}`;
   }
   const zones = [...new Set(nodes.map(({ zone }) => zone))];
-  const asked = options.zones?.slice(0, nodes.length);
+  const regions = [...new Set(nodes.map(({ region }) => region))];
+  if (options.regions !== undefined && options.regions.join(",") !== regions.join(",")) {
+    return `its regions are ${regions.join(",")}, but --regions says ${options.regions.join(",")}`;
+  }
+  const asked = options.zones && [...new Set(placesOf({ ...options, nodes: nodes.length }).map(({ zone }) => zone))];
   if (asked !== undefined && asked.join(",") !== zones.join(",")) {
     return `its zones are ${zones.join(",")}, but --zones says ${options.zones?.join(",")}`;
   }

@@ -31,7 +31,7 @@ import { backupConfigOf, withBackupSource } from "./backups.ts";
 import { openCluster, paths, shardsOf, writeJson } from "./files.ts";
 import { basePortOf, planCluster, sidecarConfigFor } from "./plan.ts";
 import { planShards, type ShardsOptions } from "./plan-shards.ts";
-import { checkInto, fillDirectory, newPlan, restoreInto, writeRecords } from "./restore.ts";
+import { checkInto, fillDirectory, newPlan, policyOfCopy, restoreInto, writeRecords } from "./restore.ts";
 import { dirOf, introduce, writeShards } from "./shard-files.ts";
 
 /** What the new cluster is made from. */
@@ -44,9 +44,9 @@ type Original = {
 };
 
 function sizeOf(model: ClusterFile, names: readonly string[]): ShardsOptions {
-  const { policy, nodes } = model;
+  const { nodes } = model;
   const zones = [...new Set(nodes.map(({ zone }) => zone))];
-  return { names, nodes: nodes.length, zones, policy, basePort: basePortOf(model) };
+  return { names, nodes: nodes.length, zones, policy: policyOfCopy(model), basePort: basePortOf(model) };
 }
 
 async function restoreAll(original: Original, point: Goal, request: RestoreRequest) {

@@ -84,6 +84,10 @@ export async function checkInto(request: RestoreRequest, plans: readonly Cluster
   return dir;
 }
 
+/** A copy has all its nodes in one region. */
+export const policyOfCopy = ({ policy }: ClusterFile): string =>
+  /^(standby|cross)-region\b/.test(policy) ? "majority" : policy;
+
 export function newPlan(original: Shard, request: RestoreRequest): ClusterFile {
   const { file } = original;
   const oldBase = basePortOf(file);
@@ -92,7 +96,7 @@ export function newPlan(original: Shard, request: RestoreRequest): ClusterFile {
     binDir: file.binDir,
     nodes: request.nodes ?? file.nodes.length,
     zones: [...new Set(file.nodes.map(({ zone }) => zone))],
-    policy: file.policy,
+    policy: policyOfCopy(file),
     basePort:
       request.basePort ??
       oldBase + portDistance + (file.shards?.length ?? 0) * shardStride(file.nodes.length),

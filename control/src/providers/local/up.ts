@@ -19,12 +19,14 @@ import { checkNodeFormats } from "@quorate/config/node-formats.ts";
 import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
 import { budgetIn } from "@quorate/config/sizing.ts";
 import { twinDir } from "@quorate/config/twin.ts";
+import { standbyOf } from "@quorate/consensus";
+import { needSync } from "../../nodes/region-checks.ts";
 import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import { localLink } from "../../access/web-logins.ts";
 import { backupSection, hasOwnKey, isUsual } from "../../backups/backup-section.ts";
 import { accessOf, findNode, type LocalShard } from "../../deployment/deployment.ts";
 import { describeAll, takeSightings } from "../../deployment/observe.ts";
-import { cliErrors } from "../../error-codes.ts";
+import { bad, cliErrors } from "../../error-codes.ts";
 import { type BroughtUp, bringUp, cohortNodes } from "../../nodes/bring-up.ts";
 import { changePolicy } from "../../nodes/membership.ts";
 import { counted, reporter, say, shellWord } from "../../report.ts";
@@ -125,7 +127,11 @@ async function checkRequest(request: UpRequest): Promise<void> {
     backupSection(file, "/");
   }
   const planned = planCluster({ ...request, cluster: clusterName, binDir: "/" });
-  rulesetFor(request.policy ?? defaultPolicy, cohortNodes(planned), 1);
+  const standby = standbyOf(rulesetFor(request.policy ?? defaultPolicy, cohortNodes(planned), 1));
+  needSync(request.shards === undefined ? undefined : standby);
+  if (standby !== undefined && standby.primary !== planned.nodes[0]?.region) {
+    throw bad(`a new cluster begins in its first region: put ${standby.primary} first in --regions`);
+  }
   checkReachable(dir);
   const plans = request.shards === undefined ? [planned] : (await withShards()).planShards(request, "/");
   for (const { port, purpose } of plans.flatMap(allPorts)) {

@@ -12,6 +12,7 @@ const jobs: Readonly<Record<string, readonly string[]>> = {
     "node",
     "cluster",
     "policy",
+    "region",
     "job",
     "certs",
     "secret",

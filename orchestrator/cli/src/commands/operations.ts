@@ -108,6 +108,7 @@ function addNodeOperations(node: Command): void {
   )
     .option("--id <id>", "its name (default: the next free one)")
     .option("--zone <zone>", "its zone (local default: the one with the fewest nodes)")
+    .option("--region <region>", "its region (default: that of the first node)")
     .option("--observer", "it streams and answers reads, but never counts for commits")
     .action(runs("node add"));
   planned(
