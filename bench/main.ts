@@ -16,6 +16,7 @@ const benchmarks = new Map([
   ["large-texts", "large statements, and another client's wait beside them"],
   ["many-tables", "a definition among 20 and among 2,000 sharded tables"],
   ["materializer", "an import, beside pg_dump and a subscription"],
+  ["regions", "a standby region 40 ms away: commits, a switch, a promotion"],
   ["rest", "REST, beside a server written for the purpose"],
   ["shards", "what shards cost, and what capacity they add"],
   ["size", "an operator's work on a database of N and of 10 N megabytes"],

@@ -425,7 +425,9 @@ function beforeLeaderGoes(situation: Situation, target: Ruleset, intent: Intent)
     (missingBytes(situation, id) ?? noLsn) <= BigInt(situation.options.catchUpBytes);
   const close = new Set([leader.id, ...[...members(situation)].filter(isClose)]);
   if (![...target.leaders].some(([id, rule]) => close.has(id) && canFulfil(rule, close))) {
-    return wait(`too few of ${[...target.leaders.keys()].join(", ")} follow ${leader.id} closely to take over`);
+    return wait(
+      `too few of ${[...target.leaders.keys()].join(", ")} follow ${leader.id} closely to take over`,
+    );
   }
   return writeRuleset(situation, bridge, "a bridge, so that a node may lead before and after");
 }

@@ -105,12 +105,20 @@ function whyNoNeed(rulesets: readonly Ruleset[], heard: readonly Heard[], isFenc
     return { kind: "refused", reason };
   }
   const haveQuorum = (withAside: boolean): boolean =>
-    !isFenced && rulesets.length > 0 && rulesets.every((each) => elects(each, counting(heard, each, withAside)));
+    !isFenced &&
+    rulesets.length > 0 &&
+    rulesets.every((each) => elects(each, counting(heard, each, withAside)));
   if (haveQuorum(false)) {
-    return { kind: "whole", reason: 'the nodes that answer are a quorum. "quorate status" says what they wait for' };
+    return {
+      kind: "whole",
+      reason: 'the nodes that answer are a quorum. "quorate status" says what they wait for',
+    };
   }
   return haveQuorum(true)
-    ? { kind: "refused", reason: 'with data that was put aside, there is a quorum. "quorate node lives" shows the way' }
+    ? {
+        kind: "refused",
+        reason: 'with data that was put aside, there is a quorum. "quorate node lives" shows the way',
+      }
     : null;
 }
 
@@ -155,7 +163,8 @@ export function planEra(rulesets: readonly Ruleset[], seen: readonly Remnant[], 
     region === undefined || members.some((each) => each.id === id && each.region === region);
   // For a promotion, an operator's stop is as good as a machine that is off.
   const nodes = ofOneHistory(seen, era).map(
-    (node): Remnant => ("commits" in node && node.isStopped && !isCared(node) ? { id: node.id, kind: "silent" } : node),
+    (node): Remnant =>
+      "commits" in node && node.isStopped && !isCared(node) ? { id: node.id, kind: "silent" } : node,
   );
   const noNeed = whyNoNeed(rulesets, heardOf(nodes), unsettled.length > 0);
   if (noNeed !== null) {

@@ -74,7 +74,8 @@ export const isBehind = (era: Era, holder: Holder): boolean =>
 /** Undefined: it has no data, or has never taken part. A copy under way counts as data of the promised term. */
 function holderOf({ id, postgres, promise, incarnation, operations }: NodeState): Holder | undefined {
   const promisedTerm = promise?.term ?? 0;
-  const isEmpty = postgres === "absent" && [...operations.values()].every(({ stage }) => stage !== "preparing");
+  const isEmpty =
+    postgres === "absent" && [...operations.values()].every(({ stage }) => stage !== "preparing");
   const isCopying = postgres === "absent" || postgres === "cloning";
   return isEmpty || promisedTerm === 0
     ? undefined
@@ -89,7 +90,9 @@ export function isLeftBehind(state: NodeState): boolean {
 /** A node that knows of an era takes no further part in older terms. 0: it has nothing to leave. */
 export function eraFence(state: NodeState): number {
   const holder = holderOf(state);
-  return state.era === undefined || holder === undefined || hasEntered(state.era, holder) ? 0 : state.era.term;
+  return state.era === undefined || holder === undefined || hasEntered(state.era, holder)
+    ? 0
+    : state.era.term;
 }
 
 /**

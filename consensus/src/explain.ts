@@ -211,7 +211,9 @@ function regionWarnings(ruleset: Ruleset, regions: readonly RegionExplanation[])
     return regions.length === 0 ? ["there is no standby: all nodes are in one region"] : [];
   }
   return regions.flatMap(({ region, writers, failoverProblem }) =>
-    writers.length === 0 || failoverProblem !== null ? `the loss of region ${region} can stop all writes` : [],
+    writers.length === 0 || failoverProblem !== null
+      ? `the loss of region ${region} can stop all writes`
+      : [],
   );
 }
 

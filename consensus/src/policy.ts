@@ -153,7 +153,9 @@ const standbyRegion: Policy = {
     const regions = regionsOf(nodes);
     const leaders = regions.get(String(primary));
     if (leaders === undefined) {
-      throw new PolicyError(`option "primary" must name the region of a node: ${[...regions.keys()].join(", ")}`);
+      throw new PolicyError(
+        `option "primary" must name the region of a node: ${[...regions.keys()].join(", ")}`,
+      );
     }
     const isSync = String(sync) === "true";
     if (isSync && regions.size === 1) {

@@ -14,7 +14,10 @@ export function regionsOf(nodes: readonly Pick<CohortNode, "id" | "region">[]): 
 }
 
 /** Undefined: it is another policy. */
-export function standbyIn(policy: string, options: Readonly<Record<string, unknown>> = {}): Standby | undefined {
+export function standbyIn(
+  policy: string,
+  options: Readonly<Record<string, unknown>> = {},
+): Standby | undefined {
   return policy === standbyPolicy
     ? { primary: String(options["primary"]), sync: String(options["sync"]) === "true" }
     : undefined;

@@ -26,7 +26,7 @@ function majority(version: number, count: number): Ruleset {
   return parsed.ruleset;
 }
 
-const well = { incarnation: "life", aside: [], commits: false };
+const well = { incarnation: "life", aside: [], commits: false, promisedTerm: 7 };
 const kinds = {
   ready: { ...well, kind: "ready" },
   leader: { ...well, kind: "ready", commits: true },

@@ -88,13 +88,16 @@ export function drainSupply(
 async function seatFor(
   register: Register,
   { seats }: Seated,
-  { id, zone, observer }: NodeSpec,
+  { id, zone, region, observer }: NodeSpec,
   unfit: readonly string[],
 ): Promise<Seat> {
   const { hosts, draining } = openFleet(register.fleet);
   const has = seats.map(({ host }) => host);
   if (observer === true) {
     throw bad("a fleet's database has no observers: leave out --observer");
+  }
+  if (region !== undefined) {
+    throw bad("a fleet has one region: leave out --region");
   }
   if (id !== undefined && has.some((host) => host === id)) {
     throw bad(`there is already a node on ${id}: choose another host`);

@@ -201,8 +201,19 @@ export const clusterSpecSchema = z
       .describe("Values of topology.kubernetes.io/zone. Default: those of the machines at the start."),
     regions: z
       .record(
-        z.string().regex(/^[A-Za-z][A-Za-z0-9-]*$/).max(63),
-        z.array(z.string().regex(/^[A-Za-z0-9][A-Za-z0-9_.-]*$/).max(63)).min(1).max(9),
+        z
+          .string()
+          .regex(/^[A-Za-z][A-Za-z0-9-]*$/)
+          .max(63),
+        z
+          .array(
+            z
+              .string()
+              .regex(/^[A-Za-z0-9][A-Za-z0-9_.-]*$/)
+              .max(63),
+          )
+          .min(1)
+          .max(9),
       )
       .optional()
       .describe("For a Kubernetes that spans regions: the zones of each, instead of zones."),
@@ -211,7 +222,9 @@ export const clusterSpecSchema = z
       .string()
       .regex(/^[a-z-]+(:[a-zA-Z0-9=,-]+)?$/)
       .default("majority")
-      .describe("The durability policy: majority, two-zones, cross-zone, any-n:n=2, standby-region:primary=eu."),
+      .describe(
+        "The durability policy: majority, two-zones, cross-zone, any-n:n=2, standby-region:primary=eu.",
+      ),
     storage,
     backup: backup.optional(),
     postgres: z

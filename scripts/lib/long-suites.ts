@@ -56,6 +56,13 @@ export const longSuites: readonly FileSuite[] = [
     timeoutMinutes: 20,
   },
   {
+    name: "regions",
+    what: "a standby region: switches, promotions and the way back, on machines, locally and with shards",
+    needs: clusters,
+    files: ["tests/long/regions.ts"],
+    timeoutMinutes: 30,
+  },
+  {
     name: "old-archive",
     what: "restore, new nodes and expiry with 500,000 archived segments; a check that fails",
     needs: clusters,

@@ -288,7 +288,8 @@ export class CoreRunner {
   }
 
   #command(requestId: string, command: CoreCommand): void {
-    const work = requestId === attachRequestId ? this.#ownFence(command) : this.#commandFor(requestId, command);
+    const work =
+      requestId === attachRequestId ? this.#ownFence(command) : this.#commandFor(requestId, command);
     void work
       .catch((error: unknown): CoreResult => {
         this.#parts.logger.error({ err: error }, `the control command ${command.cmd} failed`);

@@ -6,12 +6,7 @@
 import { poll } from "@quorate/common";
 import { connectSidecar } from "@quorate/proto";
 import { manage, type ReplyOf } from "@quorate/proto/management.ts";
-import {
-  type Deployment,
-  findNode,
-  isLocal,
-  type Shard,
-} from "../deployment/deployment.ts";
+import { type Deployment, findNode, isLocal, type Shard } from "../deployment/deployment.ts";
 import { grpcAddress, needsWake, takeLivePicture, takeSightings } from "../deployment/observe.ts";
 import { withProgressOf } from "../deployment/progress.ts";
 import type { NodeSupply } from "../deployment/provider.ts";

@@ -14,7 +14,9 @@ export function standbyInText(text: string): Standby | undefined {
 /** Shards lag differently, so a promotion with a loss would tear their common transactions. */
 export function needSync(standby: Standby | undefined): void {
   if (standby?.sync === false) {
-    throw bad(`shards need a synchronous standby region: use the policy ${formatStandby({ ...standby, sync: true })}`);
+    throw bad(
+      `shards need a synchronous standby region: use the policy ${formatStandby({ ...standby, sync: true })}`,
+    );
   }
 }
 

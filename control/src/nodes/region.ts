@@ -26,20 +26,29 @@ async function standbyInForce(shard: Shard): Promise<Standby> {
   }
   const standby = standbyOf(parsed.ruleset);
   if (standby === undefined) {
-    throw bad(`${shard.file.cluster} has no standby region: run "quorate policy set ${standbyPolicy}:primary=NAME" first`);
+    throw bad(
+      `${shard.file.cluster} has no standby region: run "quorate policy set ${standbyPolicy}:primary=NAME" first`,
+    );
   }
   return standby;
 }
 
 /** An ordinary change of the policy, through a bridge and a planned change of the leader. */
-export async function switchRegion(home: Deployment, target: Target, region: string, { dryRun = false }: ChangeOptions) {
+export async function switchRegion(
+  home: Deployment,
+  target: Target,
+  region: string,
+  { dryRun = false }: ChangeOptions,
+) {
   const change = async (shard: Deployment, options: ChangeOptions) => {
     const standby = { ...(await standbyInForce(shard)), primary: region };
     checkShardsAreSync(shard, standby);
     return changePolicy(shard, formatStandby(standby), options);
   };
   if (!dryRun && !isResumed()) {
-    const plan = await reportingTo({ event: () => undefined }, () => onEachShard(home, target, { dryRun: true }, change));
+    const plan = await reportingTo({ event: () => undefined }, () =>
+      onEachShard(home, target, { dryRun: true }, change),
+    );
     if (plan !== undefined && plan.end.kind !== "done") {
       throw refused(`region ${region} can't take over now: ${plan.end.reason}`);
     }
@@ -55,7 +64,9 @@ async function partOf(shard: Deployment, region: string): Promise<Part> {
   const near = { ...shard, file: { ...shard.file, nodes: nodes.filter((node) => node.region === region) } };
   if (near.file.nodes.length === 0) {
     const known = [...new Set(nodes.map((node) => node.region))].join(", ");
-    throw known === "?" ? notRunning(shard) : bad(`${cluster} has no node in region ${region}: its regions are ${known}`);
+    throw known === "?"
+      ? notRunning(shard)
+      : bad(`${cluster} has no node in region ${region}: its regions are ${known}`);
   }
   return { shard, near, address: await coordinatorOf(near) };
 }
@@ -88,7 +99,9 @@ export function checkPlans(plans: readonly (readonly [shard: string, plan: Plan]
   if (first !== undefined && plans.every(([, { stage }]) => stage === "needless")) {
     throw refused(`${first[1].reason}. To move the leader, use "quorate region switch ${region}"`);
   }
-  const lossy = plans.find(([, { loss }]) => loss !== undefined && !loss.isNone && loss.dependsOnRules !== true);
+  const lossy = plans.find(
+    ([, { loss }]) => loss !== undefined && !loss.isNone && loss.dependsOnRules !== true,
+  );
   if (plans.length > 1 && lossy !== undefined) {
     throw refused(
       `${lossy[0]} may lose commits, so transactions over several shards could be torn. Restore a backup, or accept that with "quorate cluster recover --shard ${lossy[0]}"`,
@@ -110,18 +123,29 @@ function nextSteps(plans: readonly Plan[], region: string, hasRecord: boolean): 
   ];
 }
 
-export async function promote(home: Deployment, region: string, { acceptLoss = false, dryRun = false }: RecoverOptions) {
+export async function promote(
+  home: Deployment,
+  region: string,
+  { acceptLoss = false, dryRun = false }: RecoverOptions,
+) {
   const parts = await Promise.all((await listedShards(home)).map((shard) => partOf(shard, region)));
   const hasShards = parts.length > 1;
   const ask = async (call: (part: Part, at: number) => Promise<Plan>): Promise<Plan[]> => {
     const plans = await Promise.all(parts.map(call));
-    checkPlans(plans.map((plan, at) => [parts[at]?.shard.file.cluster ?? "", plan]), region);
+    checkPlans(
+      plans.map((plan, at) => [parts[at]?.shard.file.cluster ?? "", plan]),
+      region,
+    );
     return plans;
   };
   const show = (plans: readonly Plan[]): void => {
     for (const [at, plan] of plans.entries()) {
       const prefix = hasShards ? `${parts[at]?.shard.file.cluster}: ` : "";
-      say(promotionLines(plan, region).map((line) => prefix + line).join("\n"));
+      say(
+        promotionLines(plan, region)
+          .map((line) => prefix + line)
+          .join("\n"),
+      );
     }
   };
   const resultOf = (plans: readonly Plan[], isDone: boolean) => ({
@@ -134,7 +158,9 @@ export async function promote(home: Deployment, region: string, { acceptLoss = f
   });
   // Each plan waits for the silent nodes. Without a question, and without other shards, one is enough.
   const isAtOnce = acceptLoss && !dryRun && !hasShards;
-  const planned = isAtOnce ? undefined : await ask(({ address }) => manage(address, "planRecovery", { region }));
+  const planned = isAtOnce
+    ? undefined
+    : await ask(({ address }) => manage(address, "planRecovery", { region }));
   show(planned ?? []);
   if (dryRun) {
     say("Nothing has been changed.");

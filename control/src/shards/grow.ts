@@ -8,6 +8,7 @@ import { joinedShards, needJoined } from "../deployment/shard-set.ts";
 import { bad } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
 import { isResumed, recall, remember } from "../jobs/steps.ts";
+import { needSyncInForce } from "../nodes/region-checks.ts";
 import { noShards } from "../operations/capabilities.ts";
 import { say, showSteps } from "../report.ts";
 import { type Added, addOnMachines, addRestored } from "./add-machines.ts";
@@ -17,7 +18,6 @@ import { checkNewName, namesOf } from "./layout.ts";
 import { dismiss, untilUnused } from "./members.ts";
 import { keepMomentsRestorable, leaderOf } from "./points.ts";
 import { databasesOf, Sessions } from "./sessions.ts";
-import { needSyncInForce } from "../nodes/region-checks.ts";
 import { takeTurn } from "./turn.ts";
 
 function checkName(home: Deployment, factory: ShardFactory | undefined, wanted: string | undefined): void {

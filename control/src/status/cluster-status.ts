@@ -298,7 +298,9 @@ const regionColumn: Column = ["REGION", (node) => node.region ?? "-"];
 const columnsOf = (nodes: readonly NodePicture[]): readonly Column[] =>
   allColumns
     .filter((column) => column !== poolerColumn || nodes.some(({ poolerPort }) => poolerPort !== null))
-    .filter((column) => column !== regionColumn || new Set(nodes.flatMap(({ region }) => region ?? [])).size > 1)
+    .filter(
+      (column) => column !== regionColumn || new Set(nodes.flatMap(({ region }) => region ?? [])).size > 1,
+    )
     .filter((column) => column !== addressColumn || nodes.some(({ host }) => host !== "127.0.0.1"));
 
 const allColumns: readonly Column[] = [

@@ -32,8 +32,11 @@ export function standbyPicture(
   const lagOf = (id: string): number | undefined => {
     const node = nodes.find((each) => each.id === id);
     const follower = leader?.followers.find((each) => each.node === id && each.replyAgeMs < silentMs);
-    const has = id === leader?.node ? committed : follower && (follower.flushedLsn ?? parseLsn(node?.flushedLsn ?? ""));
-    return has === undefined || has === null || node?.counts === false ? undefined : Math.max(0, Number(committed - has));
+    const has =
+      id === leader?.node ? committed : follower && (follower.flushedLsn ?? parseLsn(node?.flushedLsn ?? ""));
+    return has === undefined || has === null || node?.counts === false
+      ? undefined
+      : Math.max(0, Number(committed - has));
   };
   const others = [...regionsOf(parsed.ruleset.cohort)].filter(([region]) => region !== standby.primary);
   const regions = others.map(([region, ids]) => {
@@ -61,11 +64,17 @@ export function standbyAlarms({ standby, leader, nodes, ruleset }: ClusterPictur
   }
   if (standby.regions.length > 0) {
     return standby.regions.flatMap(({ region, lagBytes }) =>
-      lagBytes === null ? `NO STANDBY: no majority of region ${region} streams, so it falls further behind.` : [],
+      lagBytes === null
+        ? `NO STANDBY: no majority of region ${region} streams, so it falls further behind.`
+        : [],
     );
   }
-  const areBack = nodes.some(({ id, region, streaming }) => streaming && region !== standby.primary && !ruleset?.cohort.includes(id));
-  const advice = areBack ? ` If the others stay observers, run "quorate policy set ${formatStandby(standby)}".` : "";
+  const areBack = nodes.some(
+    ({ id, region, streaming }) => streaming && region !== standby.primary && !ruleset?.cohort.includes(id),
+  );
+  const advice = areBack
+    ? ` If the others stay observers, run "quorate policy set ${formatStandby(standby)}".`
+    : "";
   return [`NO STANDBY: all nodes of the cohort are in region ${standby.primary}.${advice}`];
 }
 

@@ -59,6 +59,9 @@ const shutdownScript =
 export type LabOptions = {
   readonly nodes?: number;
   readonly zones?: readonly string[];
+  readonly regions?: readonly string[];
+  /** So many of the nodes, the last ones. Only with `asMachines`. */
+  readonly observers?: number;
   readonly policy?: string;
   /** Off by default: every fault is to be met without regard to those before. */
   readonly damping?: boolean;
@@ -99,12 +102,14 @@ export class LabCluster {
       binDir: (await ensurePostgres()).bin,
       nodes,
       zones,
+      ...(options.regions && { regions: options.regions }),
       policy,
       basePort: 5500,
       gateway: false, // no test would use it
       asMachines,
     });
-    const zoneNumber = (zone: string): number => zones.indexOf(zone) + 1;
+    const zoneNumber = (zone: string): number =>
+      [...new Set(plan.nodes.map((node) => node.zone))].indexOf(zone) + 1;
     const machines = [...plan.nodes, ...plan.orchestrators].map(({ id, zone }) => ({
       name: id,
       zone: zoneNumber(zone),
@@ -112,8 +117,9 @@ export class LabCluster {
     const net = await NetLab.create(test, machines);
     const file = {
       ...plan,
-      nodes: plan.nodes.map((node) => ({
+      nodes: plan.nodes.map((node, at) => ({
         ...node,
+        ...(at >= nodes - (options.observers ?? 0) && { observer: true as const }),
         host: net.address(node.id),
         ...(asMachines && { ports: portsFrom(defaultPort) }),
       })),
@@ -130,7 +136,7 @@ export class LabCluster {
     await (asMachines ? cluster.#join(options) : cluster.#bringUp(options)).catch(async (error: unknown) => {
       throw new Error(`the lab's cluster did not come up: ${String(error)}\n${await cluster.story()}`);
     });
-    await cluster.waitUntilWhole();
+    await (options.observers === undefined ? cluster.waitUntilWhole() : undefined);
     return cluster;
   }
 
@@ -165,7 +171,12 @@ export class LabCluster {
       this.startSidecar(id);
     };
     await initAndJoin(this.open, this.net, { settings: labSettings, backup, start });
-    const allCount = async () => (await this.picture()).ruleset?.cohort.length === this.ids.length;
+    const allCount = async (): Promise<boolean> => {
+      const { ruleset, nodes } = await this.picture();
+      return file.nodes.every(({ id, observer }, at) =>
+        observer ? nodes[at]?.streaming : ruleset?.cohort.includes(id),
+      );
+    };
     await poll(allCount, { what: "all nodes to count", timeoutMs: 300_000 });
   }
 

@@ -47,9 +47,10 @@ export async function initAndJoin(cluster: LocalShard, net: NetLab, options: Mac
       timeoutMs,
     });
   const [first] = file.nodes;
-  for (const [at, { id, zone, host, ports }] of file.nodes.entries()) {
+  for (const [at, { id, zone, region, observer, host, ports }] of file.nodes.entries()) {
     const verb = at === 0 ? init : ["join", `${first?.host}:${ports.pooler}`, "--token", await invite()];
     const place = ["--id", id, "--zone", zone, "--address", host, "--port", String(ports.pooler)];
+    place.push("--region", region, ...(observer === true ? ["--observer"] : []));
     const [enter = "", ...inside] = net.on(id);
     const command = [quorateBin, "node", ...verb, ...place, "--dir", paths.node(dir, id), "--no-start"];
     await run(enter, [...inside, process.execPath, ...command], { env, timeoutMs });

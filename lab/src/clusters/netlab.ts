@@ -117,6 +117,22 @@ export class NetLab {
     };
   }
 
+  /** Packets between the two groups take a turn through this tun device of the machine "router". */
+  async routeThrough(device: string, these: readonly string[], those: readonly string[]): Promise<void> {
+    // They come back from a device that has no route to their source.
+    const anySource = `for each in all ${device}; do echo 0 > /proc/sys/net/ipv4/conf/$each/rp_filter; done`;
+    await runFile("ip", ["netns", "exec", this.#router, "sh", "-c", anySource]);
+    const rule = (from: string, to: string): string =>
+      `rule add iif ${this.#id}p${from} to ${this.address(to)}/32 table 100`;
+    const rules = these.flatMap((one) => those.flatMap((other) => [rule(one, other), rule(other, one)]));
+    const lines = [
+      `link set ${device} txqueuelen 10000 up`,
+      `route add default dev ${device} table 100`,
+      ...rules,
+    ];
+    await ip(lines.map((line) => `-n ${this.#router} ${line}`));
+  }
+
   /** Everything flows again. */
   async heal(): Promise<void> {
     this.#blocks.clear();

@@ -153,8 +153,15 @@ function whyNotAfter(spec: ClusterSpec, before: Roster): string | undefined {
     : undefined;
 }
 
-function whyNotRegions(spec: ClusterSpec, zones: readonly string[], cohort: readonly CohortNode[]): string | undefined {
-  if (spec.regions !== undefined && (spec.zones !== undefined || zones.length === 0 || new Set(zones).size < zones.length)) {
+function whyNotRegions(
+  spec: ClusterSpec,
+  zones: readonly string[],
+  cohort: readonly CohortNode[],
+): string | undefined {
+  if (
+    spec.regions !== undefined &&
+    (spec.zones !== undefined || zones.length === 0 || new Set(zones).size < zones.length)
+  ) {
     return "regions: name each zone in one region, and leave out zones";
   }
   return spec.shards !== undefined && standbyOf(rulesetFor(spec.policy, cohort, 1))?.sync === false
@@ -176,7 +183,11 @@ export function whyRefused(
     return `postgres.settings.${unsafe}: the cluster's safety depends on it. Remove it`;
   }
   const nodes = Array.from({ length: spec.nodes }, (_, at) =>
-    recorded({ id: `n${at + 1}`, zone: zones[at % zones.length], region: regionOf(spec, zones[at % zones.length]) }),
+    recorded({
+      id: `n${at + 1}`,
+      zone: zones[at % zones.length],
+      region: regionOf(spec, zones[at % zones.length]),
+    }),
   );
   const cohort = nodes.map(({ id, zone, region }) => ({ id, zone, region }));
   return (

@@ -108,7 +108,15 @@ function add(facts: Facts, shard: Shard, seat: number, why = ""): Step {
   const role = seat >= firstObserverSeat && ({ observer: true } as const);
   const region = regionOf(facts.roster.spec, zone);
   const place = { zone, ...(region && { region }) };
-  const node: RosterNode = { id, seat, ...place, origin, className: storage.className, stage: "new", ...role };
+  const node: RosterNode = {
+    id,
+    seat,
+    ...place,
+    origin,
+    className: storage.className,
+    stage: "new",
+    ...role,
+  };
   return {
     reason: "AddingNode",
     text: `Adding ${id}${zone === undefined ? "" : ` in zone ${zone}`}${why}`,

@@ -8,7 +8,10 @@ export async function keepFormerData(node: SidecarNode, era: number): Promise<vo
   try {
     await node.supervisor.changeData(allowed, "immediate", async () => {
       const directory = await node.data.keepBefore(era);
-      node.logger.warn({ directory }, "the cluster has gone on without this node: its data is put aside, and it is copied again");
+      node.logger.warn(
+        { directory },
+        "the cluster has gone on without this node: its data is put aside, and it is copied again",
+      );
     });
     node.dataWatch.lookAside();
   } catch (error) {

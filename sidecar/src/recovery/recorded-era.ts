@@ -1,7 +1,15 @@
 /** An era as the cluster's record has it. Pure. */
 import { formats, stamped } from "@quorate/common";
 import type { ClusterRecord, RecordedRecovery } from "@quorate/config/cluster-record.ts";
-import { cohortIds, type Era, isSameEra, nextEra, outranks, parseRuleset, type Ruleset } from "@quorate/consensus";
+import {
+  cohortIds,
+  type Era,
+  isSameEra,
+  nextEra,
+  outranks,
+  parseRuleset,
+  type Ruleset,
+} from "@quorate/consensus";
 import { withGivenUp } from "./given-up.ts";
 
 export function rulesetsIn(...texts: readonly (string | undefined)[]): Ruleset[] {

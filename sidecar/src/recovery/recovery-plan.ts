@@ -61,7 +61,9 @@ async function sightAll({ node, keeper }: Planner, region: string | undefined): 
     if (places.length === 0) {
       return sighted;
     }
-    sighted.push(...(await Promise.all(places.map((each) => sight(each, isNear(each.id) ? undefined : farTimeoutMs)))));
+    sighted.push(
+      ...(await Promise.all(places.map((each) => sight(each, isNear(each.id) ? undefined : farTimeoutMs)))),
+    );
   }
 }
 
@@ -75,7 +77,9 @@ async function survey(planner: Planner, region: string | undefined) {
   ]);
   const others = await Promise.all(
     sighted.map(({ status }) =>
-      status === undefined || status.node === self ? undefined : keeper.exchange(`${status.host}:${status.grpcPort}`),
+      status === undefined || status.node === self
+        ? undefined
+        : keeper.exchange(`${status.host}:${status.grpcPort}`),
     ),
   );
   const nodes = sighted.map((each, at): Surveyed => {
@@ -83,14 +87,19 @@ async function survey(planner: Planner, region: string | undefined) {
     if (each.status !== undefined && record === undefined) {
       throw refuse(`${each.remnant.id} has stopped answering: run the command again. Nothing was changed`);
     }
-    const remnant: Remnant = "commits" in each.remnant ? { ...each.remnant, era: eraIn(record) } : each.remnant;
+    const remnant: Remnant =
+      "commits" in each.remnant ? { ...each.remnant, era: eraIn(record) } : each.remnant;
     return { ...each, remnant, record };
   });
   return { nodes, archive };
 }
 
 /** A repeated command finds its work done. */
-function isDone({ recovery }: ClusterRecord, leader: NodeStatus | undefined, region: string | undefined): boolean {
+function isDone(
+  { recovery }: ClusterRecord,
+  leader: NodeStatus | undefined,
+  region: string | undefined,
+): boolean {
   const [inForce] = rulesetsIn(leader?.ruleset?.text);
   if (recovery?.isDone !== true || recovery.region !== region || inForce === undefined) {
     return false;
@@ -155,9 +164,9 @@ export async function planRecovery(planner: Planner, region: string | undefined)
     ruleset: formatRuleset(era.first),
     empty: [...verdict.empty],
     // Those of an unfinished recovery before this one were not asked again.
-    lost: [...new Set([...verdict.lost, ...(record.recovery?.isDone === false ? record.recovery.lost : [])])].filter(
-      (id) => !statuses.some((each) => each.node === id) || verdict.lost.some((each) => each === id),
-    ),
+    lost: [
+      ...new Set([...verdict.lost, ...(record.recovery?.isDone === false ? record.recovery.lost : [])]),
+    ].filter((id) => !statuses.some((each) => each.node === id) || verdict.lost.some((each) => each === id)),
     policy: standby === undefined ? (rulesets[0]?.name ?? "majority") : formatStandby(standby),
     isDone: false,
     givenUp: [...era.givenUp],

@@ -5,7 +5,15 @@
  */
 import { messageOf, sleep } from "@quorate/common";
 import type { RecordedRecovery } from "@quorate/config/cluster-record.ts";
-import { cohortIds, type Era, isChosen, isLeftBehind, isOfWorkflow, isSameEra, term } from "@quorate/consensus";
+import {
+  cohortIds,
+  type Era,
+  isChosen,
+  isLeftBehind,
+  isOfWorkflow,
+  isSameEra,
+  term,
+} from "@quorate/consensus";
 import { addressesOf } from "@quorate/orchestrator/addresses.ts";
 import type { OperationHandlers, RequestOf } from "@quorate/proto/management.ts";
 import { askPostgres } from "../cluster/cluster-settings.ts";
@@ -35,7 +43,8 @@ export class Recovery {
   get warnings(): string[] {
     const { keeper, node } = this.#options;
     const isOpen = keeper.record.recovery?.isDone === false;
-    const behind = "it is fenced, because the cluster has gone on without it. Its data will be put aside, and copied again";
+    const behind =
+      "it is fenced, because the cluster has gone on without it. Its data will be put aside, and copied again";
     return [
       ...(isOpen && this.#problem !== undefined ? [`the recovery is tried again: ${this.#problem}`] : []),
       ...(isLeftBehind(node.core) ? [behind] : []),
@@ -57,7 +66,10 @@ export class Recovery {
       throw refuse("another command has begun meanwhile: run this one again. Nothing was changed");
     }
     const { loss } = plan;
-    node.logger.warn({ lost: plan.lost, region, loss }, "an operator has given up the quorum: a new era begins");
+    node.logger.warn(
+      { lost: plan.lost, region, loss },
+      "an operator has given up the quorum: a new era begins",
+    );
     // A node that can be told, but whose answers don't arrive, is fenced by this.
     for (const address of keeper.peers) {
       void keeper.exchange(address);
@@ -116,7 +128,11 @@ export class Recovery {
     const { keeper } = this.#options;
     const stored = await this.#tell(era);
     const { record } = keeper;
-    if (record.recovery === undefined || !isSameEra(era, eraIn(record)) || eraIn(record)?.stage !== "proposed") {
+    if (
+      record.recovery === undefined ||
+      !isSameEra(era, eraIn(record)) ||
+      eraIn(record)?.stage !== "proposed"
+    ) {
       return;
     }
     if (!isChosen(era, (id) => stored.get(id))) {
@@ -125,7 +141,11 @@ export class Recovery {
         `no agreement from ${lacking.join(", ")}. If one is gone, or two commands have met, run the command again`,
       );
     }
-    await keeper.adopt({ ...record, version: record.version + 1, recovery: { ...record.recovery, isChosen: true } });
+    await keeper.adopt({
+      ...record,
+      version: record.version + 1,
+      recovery: { ...record.recovery, isChosen: true },
+    });
   }
 
   async #elect(recovery: RecordedRecovery, era: Era): Promise<void> {
@@ -138,7 +158,8 @@ export class Recovery {
     try {
       const isHeard = () => cohortIds(first).every((id) => session.status(id) !== undefined) || undefined;
       await session.require(`${cohortIds(first).join(", ")} to answer`, isHeard, hearTimeoutMs);
-      const isInForce = () => session.statuses().some(({ ruleset }) => (ruleset?.version ?? 0) >= first.version);
+      const isInForce = () =>
+        session.statuses().some(({ ruleset }) => (ruleset?.version ?? 0) >= first.version);
       if (isInForce()) {
         return;
       }
@@ -186,7 +207,10 @@ export class Recovery {
   /** A consumer may have read commits that are lost. It would ask for what follows them, and skip new ones silently. */
   async #dropSlots(): Promise<void> {
     const { config, node } = this.#options;
-    const slots = await askPostgres(config, "select slot_name::text from pg_replication_slots where slot_type = 'logical'");
+    const slots = await askPostgres(
+      config,
+      "select slot_name::text from pg_replication_slots where slot_type = 'logical'",
+    );
     const ofSlot = "from pg_replication_slots where slot_name = $1";
     for (const slot of slots.map((row) => String(row["slot_name"])).filter((name) => !isOfWorkflow(name))) {
       await askPostgres(config, `select pg_terminate_backend(active_pid, 1000) ${ofSlot} and active`, slot);

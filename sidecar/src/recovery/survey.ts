@@ -57,7 +57,10 @@ export function sightedBy(status: NodeStatus): Sighted {
   return { status, remnant: { id, kind, incarnation, aside: lives, promisedTerm, ...role } };
 }
 
-export async function sight({ id, host, port, grpc }: NodeAddress, timeoutMs = askTimeoutMs): Promise<Sighted> {
+export async function sight(
+  { id, host, port, grpc }: NodeAddress,
+  timeoutMs = askTimeoutMs,
+): Promise<Sighted> {
   const client = connectSidecar(grpc);
   const ports = [port, Number(grpc.slice(grpc.lastIndexOf(":") + 1))];
   const [status, ...open] = await Promise.all([

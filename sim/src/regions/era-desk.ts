@@ -25,13 +25,16 @@ const hearsMs = 300;
 
 function commits(id: NodeId, { state, ruleset, followers }: NodeView): boolean {
   const rule = ruleset?.leaders.get(id);
-  const heard = followers.flatMap(({ node, member, replyAgeMs }) => (member && replyAgeMs < hearsMs ? node : []));
+  const heard = followers.flatMap(({ node, member, replyAgeMs }) =>
+    member && replyAgeMs < hearsMs ? node : [],
+  );
   return state === "leader" && rule !== undefined && canFulfil(rule, new Set([id, ...heard]));
 }
 
 function remnantOf(id: NodeId, view: NodeView, era: Era | undefined): Remnant {
   const { postgres, receiver, leader, promisedTerm, incarnation = null } = view;
-  const kind = postgres === "absent" || postgres === "cloning" ? "empty" : postgres === "running" ? "ready" : "down";
+  const kind =
+    postgres === "absent" || postgres === "cloning" ? "empty" : postgres === "running" ? "ready" : "down";
   const streams = receiver?.state === "streaming" && receiver.lastMessageAgeMs < hearsMs;
   const hears = (streams && leader) || undefined;
   return { id, kind, incarnation, aside: [], commits: commits(id, view), promisedTerm, hears, era };
@@ -88,7 +91,11 @@ export class EraDesk {
   command(at: Machine, region: string | undefined): void {
     if (at.sidecarUp) {
       const withEras = (views: Map<NodeId, NodeView>): void =>
-        this.#ask(at, ({ era }) => era, (eras) => this.#decide(at, region, views, eras));
+        this.#ask(
+          at,
+          ({ era }) => era,
+          (eras) => this.#decide(at, region, views, eras),
+        );
       this.#ask(at, (each) => each.view(), withEras);
     }
   }
@@ -99,7 +106,7 @@ export class EraDesk {
     views: ReadonlyMap<NodeId, NodeView>,
     eras: ReadonlyMap<NodeId, Era | undefined>,
   ): void {
-    const { plan } = this.#world;
+    const { plan, machines } = this.#world;
     const nodes = plan.nodes.map(({ id }): Remnant => {
       const view = views.get(id);
       return view !== undefined && eras.has(id) ? remnantOf(id, view, eras.get(id)) : { id, kind: "silent" };
@@ -110,7 +117,10 @@ export class EraDesk {
     const rulesets = [ahead?.ruleset ?? [], ahead?.pending ?? []].flat();
     const verdict = planEra(rulesets, nodes, region);
     this.#world.note(`${at.id} plans for ${region}: ${"reason" in verdict ? verdict.reason : verdict.kind}`);
-    if (verdict.kind === "possible") {
+    // Nothing keeps two recoveries of one region apart, so the operator makes sure that its other machines are off.
+    const isOff = (id: NodeId): boolean =>
+      !machines.get(id)?.up || plan.nodes.some((each) => each.id === id && each.region === "a");
+    if (verdict.kind === "possible" && (region !== undefined || verdict.lost.every(isOff))) {
       const founders = plan.nodes
         .filter(({ id }) => verdict.survivors.includes(id))
         .map((member) => withLife(member, null, views.get(member.id)?.incarnation));
@@ -175,8 +185,13 @@ export class EraDesk {
       return to.view();
     };
     this.#ask(machine, offer, (views) => {
-      if (founders.every(({ id }) => views.has(id)) && !founders.some(({ id }) => isInEra(views.get(id) ?? view))) {
-        const highestTerm = term(Math.max(era.term, ...founders.map(({ id }) => views.get(id)?.promisedTerm ?? 0)));
+      if (
+        founders.every(({ id }) => views.has(id)) &&
+        !founders.some(({ id }) => isInEra(views.get(id) ?? view))
+      ) {
+        const highestTerm = term(
+          Math.max(era.term, ...founders.map(({ id }) => views.get(id)?.promisedTerm ?? 0)),
+        );
         const request = { era: era.first, rulesets: [era.first], highestTerm };
         orchestrators[region === "a" ? 0 : 1]?.begin("an era begins", request);
       }

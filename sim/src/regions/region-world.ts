@@ -17,7 +17,15 @@ import { type RunResult, World } from "../world.ts";
 import { EraChecker } from "./era-checker.ts";
 import { EraDesk } from "./era-desk.ts";
 
-const stories = ["switch", "promote", "promote twice", "promote both", "die in a switch", "recover", "recover twice"] as const;
+const stories = [
+  "switch",
+  "promote",
+  "promote twice",
+  "promote both",
+  "die in a switch",
+  "recover",
+  "recover twice",
+] as const;
 type Story = (typeof stories)[number];
 
 export type RegionResult = RunResult & {
@@ -67,7 +75,10 @@ class RegionWorld extends World {
       const sinceMs = this.queue.nowMs - (this.desk.storedAtMs.get(node) ?? 0);
       const machine = this.machines.get(node);
       if (machine?.sidecarUp && term < (machine.era?.term ?? 0) && sinceMs > fenceMs) {
-        this.checker.fail("R4", `${node} commits in term ${term}, although it knows era ${machine.era?.term}`);
+        this.checker.fail(
+          "R4",
+          `${node} commits in term ${term}, although it knows era ${machine.era?.term}`,
+        );
       }
     };
     this.#tell();
@@ -152,7 +163,9 @@ class RegionWorld extends World {
       // Each misses the other, so they have different founders.
       const missed = random.chance(0.25) ? names(b).filter((id) => id !== second.id) : [first.id];
       this.#cut(missed, [second.id], commandMs - 10, commandMs + random.between(100, 2_000));
-      this.#at(commandMs + random.between(0, random.pick([10, 10, 600])), () => this.desk.command(second, "b"));
+      this.#at(commandMs + random.between(0, random.pick([10, 10, 600])), () =>
+        this.desk.command(second, "b"),
+      );
     } else if (story === "promote both") {
       this.#at(commandMs + random.between(-100, 100), () => this.desk.command(random.pick(a), "a"));
     } else if (story === "recover twice") {
@@ -185,9 +198,15 @@ class RegionWorld extends World {
     const ruleset = leader?.postgres?.appliedRuleset;
     const desk = this.orchestrators[2]?.desk;
     const primary = ruleset ? standbyOf(ruleset)?.primary : undefined;
-    if (leader?.era?.stage === "done" && primary !== undefined && ruleset?.cohort.length !== 6 && !desk?.atWork) {
+    if (
+      leader?.era?.stage === "done" &&
+      primary !== undefined &&
+      ruleset?.cohort.length !== 6 &&
+      !desk?.atWork
+    ) {
       const streaming = leader.view().followers.map(({ node }) => node);
-      const isThere = (id: NodeId): boolean => streaming.includes(id) || ruleset?.cohort.some((each) => each.id === id) === true;
+      const isThere = (id: NodeId): boolean =>
+        streaming.includes(id) || ruleset?.cohort.some((each) => each.id === id) === true;
       const nodes = this.plan.nodes.filter(({ id }) => isThere(id));
       desk?.pursue(this.#goal(primary, nodes, false), 300, () => undefined);
     }
@@ -199,7 +218,9 @@ class RegionWorld extends World {
     const { begun } = this.desk;
     const isOneRegion = begun.every(({ region }) => region === begun[0]?.region);
     const kept = new Set(writesIn(committed));
-    const lost = this.history.writes.flatMap(({ answeredMs }, at) => (answeredMs === null || kept.has(at) ? [] : at));
+    const lost = this.history.writes.flatMap(({ answeredMs }, at) =>
+      answeredMs === null || kept.has(at) ? [] : at,
+    );
     this.lostWrites = lost.length;
     if (isOneRegion && begun.every(({ isLossless }) => isLossless)) {
       if (lost.length > 0) {

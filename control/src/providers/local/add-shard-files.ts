@@ -60,7 +60,11 @@ async function planAdded(home: LocalShard, name: string): Promise<ClusterFile> {
     const plan = planShard(size, binDir, [...namesOf(home), name], name, place);
     const free = allPorts(plan).map(({ port }) => !taken.has(port) && isPortFree(plan.host, port));
     if (!(await Promise.all(free)).includes(false)) {
-      return { ...plan, app, nodes: plan.nodes.map((node, at) => ({ ...node, ...placeOf(voters[at] ?? node) })) };
+      return {
+        ...plan,
+        app,
+        nodes: plan.nodes.map((node, at) => ({ ...node, ...placeOf(voters[at] ?? node) })),
+      };
     }
   }
 }

@@ -112,16 +112,23 @@ export function basePortOf({ joined, nodes: [first] }: ClusterFile): number {
   return (joined && first?.ports.pooler) ?? (first?.ports.postgres ?? 1) - 1;
 }
 
-export const nodeCountOf = ({ nodes, regions }: UpOptions): number => nodes ?? defaultNodes * (regions?.length ?? 1);
+export const nodeCountOf = ({ nodes, regions }: UpOptions): number =>
+  nodes ?? defaultNodes * (regions?.length ?? 1);
 
 /** With regions, each has the zones under its own name, like eu-a. */
 function placesOf(options: UpOptions): { zone: string; region: string }[] {
   const { regions, zones = defaultZones } = options;
   const count = nodeCountOf(options);
   if (regions !== undefined && (count < regions.length || count > maxNodes)) {
-    throw orchestratorErrors.error("bad_option", `each region needs a node, and a cluster has at most ${maxNodes}: change --nodes`);
+    throw orchestratorErrors.error(
+      "bad_option",
+      `each region needs a node, and a cluster has at most ${maxNodes}: change --nodes`,
+    );
   }
-  const names = Array.from({ length: count }, (_, at) => regions?.[Math.floor((at * regions.length) / count)]);
+  const names = Array.from(
+    { length: count },
+    (_, at) => regions?.[Math.floor((at * regions.length) / count)],
+  );
   return names.map((region, at) => {
     const zone = zoneOfNode(at - names.indexOf(region) + 1, zones);
     return region === undefined ? { zone, region: "local" } : { zone: `${region}-${zone}`, region };
@@ -241,7 +248,9 @@ export function contradiction(existing: ClusterFile, options: UpOptions): string
   if (options.regions !== undefined && options.regions.join(",") !== regions.join(",")) {
     return `its regions are ${regions.join(",")}, but --regions says ${options.regions.join(",")}`;
   }
-  const asked = options.zones && [...new Set(placesOf({ ...options, nodes: nodes.length }).map(({ zone }) => zone))];
+  const asked = options.zones && [
+    ...new Set(placesOf({ ...options, nodes: nodes.length }).map(({ zone }) => zone)),
+  ];
   if (asked !== undefined && asked.join(",") !== zones.join(",")) {
     return `its zones are ${zones.join(",")}, but --zones says ${options.zones?.join(",")}`;
   }

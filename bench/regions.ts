@@ -1,0 +1,181 @@
+/**
+ * npm run bench -- regions — two regions of network namespaces: what an asynchronous standby costs, what clients notice
+ * of a switch, and how soon a promoted region takes a write. It needs root. The clients are near both regions.
+ */
+import { spawn } from "node:child_process";
+import { once } from "node:events";
+import path from "node:path";
+import { poll, run } from "@quorate/common";
+import { findNode } from "@quorate/control/deployment/deployment.ts";
+import { withClient } from "@quorate/lab/checkers/contents.ts";
+import { quorate } from "@quorate/lab/clusters/cluster.ts";
+import { LabCluster } from "@quorate/lab/clusters/lab-cluster.ts";
+import { whyNoLab } from "@quorate/lab/clusters/netlab.ts";
+import { AppendClient } from "@quorate/lab/load/append-client.ts";
+import { formatRatio, median } from "@quorate/lab/statistics.ts";
+import type { Teardown } from "@quorate/lab/told.ts";
+import { Command } from "commander";
+
+const given = new Command("bench:regions")
+  .description("a standby region: commits, a planned switch, and a promotion")
+  .option("--round-trip <ms>", "between the regions", "40")
+  .option("--rounds <count>", "rounds in turn", "7")
+  .option("--seconds <count>", "of a round", "5")
+  .option("--clients <count>", "of pgbench", "4")
+  .parse()
+  .opts<{ roundTrip: string; rounds: string; seconds: string; clients: string }>();
+
+const [eu, us] = [
+  ["n1", "n2", "n3"],
+  ["n4", "n5", "n6"],
+];
+const limits = { timeoutMs: 300_000 };
+const ends: (() => Promise<void> | void)[] = [];
+const cleaning: Teardown = { teardown: (end) => ends.unshift(end) };
+
+async function command(cluster: LabCluster, at: string, line: string): Promise<string> {
+  const access = ["--at", cluster.net.address(at), "--cert", path.join(cluster.open.dir, "tls/operator.pem")];
+  const { code, stdout, stderr } = await quorate(...line.split(" "), ...access);
+  if (code !== 0) {
+    throw new Error(`quorate ${line}\n${stdout}${stderr}`);
+  }
+  return stdout;
+}
+
+function gatewayOf(cluster: LabCluster, id: string): string {
+  const url = new URL(cluster.url(id));
+  url.port = String(findNode(cluster.open, id).ports.pooler);
+  return url.href;
+}
+
+async function separate({ net, open }: LabCluster): Promise<void> {
+  const program = path.join(open.dir, "delay-tun");
+  await run("cc", ["-O2", "-o", program, path.join(import.meta.dirname, "lib/delay-tun.c")]);
+  const [enter = "", ...router] = net.on("router");
+  const child = spawn(enter, [...router, program, "far", String(Number(given.roundTrip) * 500)], {
+    stdio: ["ignore", "pipe", "inherit"],
+  });
+  cleaning.teardown(() => void child.kill());
+  await once(child.stdout, "data", { signal: AbortSignal.timeout(10_000) });
+  await net.routeThrough("far", eu, us);
+}
+
+/** On the leader itself, so that no gateway's place matters. */
+async function pgbench(cluster: LabCluster, ...args: string[]): Promise<number> {
+  const { leader } = JSON.parse(await command(cluster, "n1", "status --json"));
+  const program = path.join(cluster.open.file.binDir, "pgbench");
+  const { stdout } = await run(program, [...args, cluster.url(leader)], limits);
+  return Number(/^tps = ([\d.]+)/m.exec(stdout)?.[1]);
+}
+
+const commits = (cluster: LabCluster): Promise<number> =>
+  pgbench(cluster, "-n", "-N", "-M", "prepared", "-c", given.clients, "-T", given.seconds);
+
+async function compare(title: string, own: LabCluster, base: LabCluster): Promise<void> {
+  const rates = new Map<LabCluster, number[]>([own, base].map((each) => [each, []]));
+  for (let round = 0; round <= Number(given.rounds); round++) {
+    for (const cluster of round % 2 === 0 ? [own, base] : [base, own]) {
+      rates.get(cluster)?.push(await commits(cluster));
+    }
+  }
+  // The first round only warms up.
+  const [ours = [], theirs = []] = [...rates.values()].map((each) => each.slice(1));
+  const ratio = formatRatio(ours.map((rate, at) => rate / (theirs[at] ?? Number.NaN)));
+  console.log(
+    `${title}: ${ratio} = ${median(ours).toFixed(0)} ÷ ${median(theirs).toFixed(0)} commits per second`,
+  );
+}
+
+async function appending(cluster: LabCluster, id: string, table: string): Promise<AppendClient> {
+  const url = gatewayOf(cluster, id);
+  await withClient(url, (client) => client.query(`create table ${table} (id int primary key)`));
+  const client = new AppendClient(() => [url], { table, pauseMs: 10 });
+  cleaning.teardown(() => client.stop());
+  client.start();
+  await nextAck(client);
+  return client;
+}
+
+/** Of a write that is sent from now on. */
+async function nextAck(client: AppendClient): Promise<void> {
+  const before = client.acks.length;
+  await poll(() => client.acks.length > before + 1, { what: "a write", ...limits });
+}
+
+async function lostOf(
+  cluster: LabCluster,
+  id: string,
+  table: string,
+  { acks }: AppendClient,
+): Promise<number> {
+  const { rows } = await withClient(gatewayOf(cluster, id), (client) =>
+    client.query(`select id from ${table}`),
+  );
+  const found = new Set(rows.map((row) => row.id));
+  return acks.filter((ack) => !found.has(ack.id)).length;
+}
+
+async function switchTo(cluster: LabCluster, region: string): Promise<void> {
+  const tableOf = (id: string): string => `to_${region}_${id}`;
+  const gateways = ["n1", "n4"];
+  const clients = await Promise.all(gateways.map((id) => appending(cluster, id, tableOf(id))));
+  const startedMs = performance.now();
+  await command(cluster, "n1", `region switch ${region}`);
+  for (const [at, client] of clients.entries()) {
+    await nextAck(client);
+    await client.stop();
+    const id = gateways[at] ?? "";
+    const errors = [...client.errors.values()].reduce((sum, count) => sum + count, 0);
+    const lost = await lostOf(cluster, id, tableOf(id), client);
+    const pauseMs = client.longestGapSince(startedMs).gapMs.toFixed(0);
+    console.log(
+      `switch to ${region}, client at ${id}: ${errors} errors, ${lost} lost (aim: none), longest pause ${pauseMs} ms`,
+    );
+  }
+}
+
+async function promote(cluster: LabCluster): Promise<void> {
+  const client = await appending(cluster, "n4", "promoted");
+  await Promise.all(eu.map((id) => cluster.powerOff(id)));
+  const isPossible = () => command(cluster, "n4", "region promote us --dry-run").catch(() => undefined);
+  await poll(isPossible, { what: "us to miss its leader", ...limits });
+  const startedMs = performance.now();
+  await command(cluster, "n4", "region promote us --accept-loss");
+  await nextAck(client);
+  await client.stop();
+  const firstMs = (client.acks.find(({ atMs }) => atMs > startedMs)?.atMs ?? Number.NaN) - startedMs;
+  const lost = await lostOf(cluster, "n4", "promoted", client);
+  console.log(
+    `from promote to the first write: ${firstMs.toFixed(0)} ms (aim: at most 5,000); ${lost} commits lost`,
+  );
+}
+
+async function measure(): Promise<void> {
+  const size = { nodes: 6, asMachines: true };
+  const local = await LabCluster.start(cleaning, { ...size, observers: 3 });
+  const far = await LabCluster.start(cleaning, { ...size, regions: ["eu", "us"] });
+  await command(far, "n1", "policy set standby-region:primary=eu");
+  await separate(far);
+  await Promise.all([local, far].map((cluster) => pgbench(cluster, "-i", "-q", "-s", "2")));
+  console.log(`${given.roundTrip} ms between the regions`);
+  await compare("standby region ÷ three local observers (aim: at least 0.95)", far, local);
+  for (const id of us) {
+    await command(local, "n1", `node stop ${id}`);
+  }
+  await compare("standby region ÷ no other nodes", far, local);
+  await switchTo(far, "us");
+  await switchTo(far, "eu");
+  await promote(far);
+}
+
+const why = await whyNoLab();
+if (why !== undefined) {
+  throw new Error(why);
+}
+try {
+  await measure();
+} finally {
+  for (const end of ends) {
+    await end();
+  }
+}

@@ -1,0 +1,33 @@
+/** Two regions in random worlds. `npm test -- --suite sim-regions` runs more, and with `--bugs` the seeded bugs. */
+import { readFileSync } from "node:fs";
+import t from "tap";
+import { applyEdits } from "../src/mutation.ts";
+import { regionBugs } from "../src/regions/bugs.ts";
+import { runRegions } from "../src/regions/region-world.ts";
+
+t.test("switches, disasters and promotions keep the invariants, and all nodes come back", async (test) => {
+  const results = Array.from({ length: 70 }, (_, at) => runRegions(at + 1));
+  test.same(
+    results.flatMap(({ seed, story, failure }) =>
+      failure === null ? [] : `seed ${seed} (${story}): ${failure.message}`,
+    ),
+    [],
+  );
+  const count = (is: (result: (typeof results)[number]) => boolean): number => results.filter(is).length;
+  test.equal(
+    count(({ story, isInEra }) => story === "switch" && isInEra),
+    0,
+    "no era begins by itself",
+  );
+  test.ok(count(({ isInEra, lostWrites }) => isInEra && lostWrites === 0) > 5, "promotions without a loss");
+  test.ok(count(({ lostWrites, putAside }) => lostWrites > 0 && putAside > 0) > 5, "and with one");
+  test.ok(count(({ proposals }) => proposals > 1) > 5, "several proposals");
+});
+
+t.test("every seeded bug still fits the sources", async (test) => {
+  for (const bug of regionBugs) {
+    const file = new URL(`../../${bug.edits[0]?.file}`, import.meta.url);
+    const source = readFileSync(file, "utf8");
+    test.not(applyEdits(bug, file.pathname, source), source, bug.name);
+  }
+});
