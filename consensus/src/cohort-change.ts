@@ -422,6 +422,7 @@ function beforeLeaderGoes(situation: Situation, target: Ruleset, intent: Intent)
   }
   // While a bridge is in force, every election needs both sides.
   const isClose = (id: NodeId): boolean =>
+    toBeFollowing(situation, id, true) === null &&
     (missingBytes(situation, id) ?? noLsn) <= BigInt(situation.options.catchUpBytes);
   const close = new Set([leader.id, ...[...members(situation)].filter(isClose)]);
   if (![...target.leaders].some(([id, rule]) => close.has(id) && canFulfil(rule, close))) {

@@ -3,7 +3,7 @@
  * a new era: a ruleset of their own, and an ordinary election that ignores all older rulesets. I1 to I9 hold within an
  * era. Across eras, I2 is given up for what no founder had. era-plan.ts decides who the founders are.
  */
-import type { NodeRequest, NodeState } from "./node-types.ts";
+import type { FenceReport, NodeRequest, NodeState } from "./node-types.ts";
 import type { Report } from "./recruitment.ts";
 import { all, node } from "./rule.ts";
 import { cohortIds, countsUnder, memberOf, type Ruleset, sameRuleset } from "./ruleset.ts";
@@ -122,6 +122,25 @@ export function putsDataAside(state: NodeState, request: NodeRequest): boolean {
   const { era, postgres } = state;
   const isInvited = request.kind === "follow" && era?.stage === "done" && request.term > era.term;
   return isInvited && postgres !== "absent" && postgres !== "cloning" && isLeftBehind(state);
+}
+
+/**
+ * Once an era is done, its first ruleset is durable and in each founder's log. A founder may not have replayed it, or may
+ * have forgotten in a crash that it is committed. It says so all the same, or elections would need the lost nodes.
+ */
+export function settledRuleset(state: NodeState): Ruleset | undefined {
+  const { era } = state;
+  const holder = holderOf(state);
+  return era?.stage === "done" && holder !== undefined && isFounder(era, holder) ? era.first : undefined;
+}
+
+export function withSettledRuleset(state: NodeState, report: FenceReport): FenceReport {
+  const least = settledRuleset(state)?.version ?? 0;
+  const at = report.tailRulesets.findIndex(({ version }) => version === least);
+  const ruleset = report.tailRulesets[at];
+  return ruleset === undefined || (report.ruleset?.version ?? 0) >= least
+    ? report
+    : { ...report, ruleset, tailRulesets: report.tailRulesets.slice(at + 1) };
 }
 
 /**

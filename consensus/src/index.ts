@@ -50,6 +50,7 @@ export {
   isSameEra,
   nextEra,
   outranks,
+  settledRuleset,
   withinEra,
 } from "./era.ts";
 export { type EraPlan, planEra, proposeEra, type Remnant } from "./era-plan.ts";

@@ -5,7 +5,7 @@
  * I1 to I9 are the invariants of ARCHITECTURE.md, named where they are kept.
  */
 
-import { type Era, eraFence, outranks, putsDataAside } from "./era.ts";
+import { type Era, eraFence, outranks, putsDataAside, withSettledRuleset } from "./era.ts";
 import { refusalFor } from "./node-refusals.ts";
 import { onRewrite, onRewritten, rewriteRequestId, samePromise } from "./node-rewrite.ts";
 import type { ExtensionState, PostgresState } from "./node-status.ts";
@@ -295,7 +295,7 @@ function onControlled(state: NodeState, requestId: string, result: ControlResult
       assert(samePromise(state.durable, request), "I4: nothing is reported before the promise is durable");
       return finish({ ...state, recruitedTerm: request.term, reported: result.report.position }, requestId, {
         kind: "recruited",
-        report: signed(state, result.report),
+        report: signed(state, withSettledRuleset(state, result.report)),
       });
     case "fetch":
     case "elect":

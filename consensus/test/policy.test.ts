@@ -190,6 +190,10 @@ t.test("explain: what an operator buys", (t) => {
     "without zone a: n2, n3 could write; a leader can be elected",
     "without zone b: n1, n3 could write; a leader can be elected",
     "without zone c: n1, n2 could write; a leader can be elected",
+    /^without region x: no node could write; no leader can be elected/,
+    '  "quorate cluster recover" goes on, and may lose the newest commits',
+    "without region y: n1, n2 could write; a leader can be elected",
+    "WARNING the loss of region x can stop all writes",
   ]);
   const local = explain("explicit", "aab", { leaders: { n1: "2(n1,n2)", n3: "n3" } });
   t.ok(

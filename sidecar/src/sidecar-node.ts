@@ -12,6 +12,7 @@ import {
   type Promised,
   parseRuleset,
   type Stored,
+  settledRuleset,
 } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
 import { CommandSender } from "./command-sender.ts";
@@ -286,6 +287,7 @@ export class SidecarNode {
       ledTerm: current.ledTerm,
       sleep: this.sleep.phase,
       keptRuleset: this.sleep.phase === undefined ? null : (current.sleep?.ruleset ?? null),
+      settled: settledRuleset(this.#runner.state),
       control: this.#control,
       controlAgeMs: Math.round(performance.now() - this.#controlAtMs),
       diskStuckMs,

@@ -1,7 +1,7 @@
 /** What a coordinator gets to see of this node, from what the sidecar knows. Pure. */
 import type { BackupReport } from "@quorate/backup/backup-report.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
-import { type Delays, type Promised, type Term, term } from "@quorate/consensus";
+import { type Delays, formatRuleset, type Promised, type Ruleset, type Term, term } from "@quorate/consensus";
 import type { Aside, Clone, NodeStatus, PostgresState } from "@quorate/proto";
 import type { ControlStatus } from "./control-protocol.ts";
 
@@ -20,6 +20,8 @@ export type StatusParts = {
   readonly sleep?: NodeStatus["sleep"];
   /** From before a suspension. */
   readonly keptRuleset?: NodeStatus["ruleset"];
+  /** See settledRuleset(). */
+  readonly settled?: Ruleset | undefined;
   /** The last that was heard from Postgres, in this or an earlier run. */
   readonly control: ControlStatus | null;
   readonly controlAgeMs: number | null;
@@ -45,6 +47,14 @@ function answers(phase: PostgresState): boolean {
 /** The term that it takes part in; without a grant (freshly started, down) the newest that it took part in. */
 function termOf({ control, ledTerm }: StatusParts): Term {
   return term(Math.max(control?.term ?? 0, control?.position?.term ?? 0, ledTerm));
+}
+
+/** A ruleset that was in force stays known while Postgres is down. */
+function rulesetOf({ control, keptRuleset, settled }: StatusParts): NodeStatus["ruleset"] {
+  const applied = control?.ruleset ?? keptRuleset ?? null;
+  return applied !== null && settled !== undefined && applied.version < settled.version
+    ? { version: settled.version, text: formatRuleset(settled) }
+    : applied;
 }
 
 export function nodeStatus(parts: StatusParts): NodeStatus {
@@ -79,8 +89,7 @@ export function nodeStatus(parts: StatusParts): NodeStatus {
     appliedLsn: control?.appliedLsn ?? null,
     rule: control?.rule ?? null,
     joint: control?.joint ?? [],
-    // A ruleset that was in force stays known while Postgres is down.
-    ruleset: parts.control?.ruleset ?? parts.keptRuleset ?? null,
+    ruleset: rulesetOf(parts),
     pending: control?.pending ?? null,
     leader: control?.leader ?? null,
     receiver: control?.receiver ?? null,

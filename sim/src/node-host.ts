@@ -16,6 +16,7 @@ import {
   outranks,
   type Promised,
   type SleepMark,
+  settledRuleset,
   stepNode,
   suspendProblem,
   woken,
@@ -313,7 +314,8 @@ export class Machine extends MachineVolumes {
     } else if (postgres?.receiver) {
       this.ledTerm = noTerm;
     }
-    return statusOf({
+    const settled = this.core === null ? undefined : settledRuleset(this.core);
+    const status = statusOf({
       postgres,
       attached: this.attached,
       disk,
@@ -325,5 +327,7 @@ export class Machine extends MachineVolumes {
       cloning: this.cloning,
       ledTerm: this.ledTerm,
     });
+    const isOlder = settled !== undefined && (status.view.ruleset?.version ?? Infinity) < settled.version;
+    return isOlder ? { ...status, view: { ...status.view, ruleset: settled } } : status;
   }
 }

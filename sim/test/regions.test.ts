@@ -5,8 +5,10 @@ import { applyEdits } from "../src/mutation.ts";
 import { regionBugs } from "../src/regions/bugs.ts";
 import { runRegions } from "../src/regions/region-world.ts";
 
+const failedOnce = [230];
+
 t.test("switches, disasters and promotions keep the invariants, and all nodes come back", async (test) => {
-  const results = Array.from({ length: 70 }, (_, at) => runRegions(at + 1));
+  const results = [...Array.from({ length: 70 }, (_, at) => at + 1), ...failedOnce].map((seed) => runRegions(seed));
   test.same(
     results.flatMap(({ seed, story, failure }) =>
       failure === null ? [] : `seed ${seed} (${story}): ${failure.message}`,

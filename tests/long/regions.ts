@@ -82,6 +82,11 @@ t.test("machines: a disaster, two promotions at once, and the way back", async (
   await on.until("the first backup", () => archive().some((name) => name.endsWith("F/backup.manifest")));
   await Promise.all([2, 3].map((machine) => on.until(`n${machine} to have it`, has(machine, "before"))));
 
+  for (const machine of [2, 3]) {
+    const slots = () => on.sql(machine, "select slot_name::text from pg_replication_slots");
+    await on.until(`n${machine} to have the slot`, async () => (await slots()).includes("reader"));
+  }
+
   // n4 gets a commit that n2 and n3 lack, and so does the archive.
   await Promise.all([on.powerOff(2), on.powerOff(3)]);
   await on.sql(1, "insert into kept values ('only in the old history')");

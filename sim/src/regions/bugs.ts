@@ -76,6 +76,16 @@ export const regionBugs: readonly Mutation[] = [
     "[...rulesets, ...unsettled].every(",
     "[...unsettled].every(",
   ),
+  {
+    ...one(
+      "first-ruleset-forgotten",
+      "after a crash, a founder asks for the quorum from before its era",
+      node,
+      "withSettledRuleset(state, result.report)",
+      "result.report",
+    ),
+    fromSeed: 230,
+  },
   one(
     "never-copied",
     "the old region keeps its data, and never comes back",

@@ -77,9 +77,20 @@ spec:
                     maxLength: 63
                     pattern: ^[A-Za-z0-9][A-Za-z0-9_.-]*$
                   x-kubernetes-list-type: set
+                regions:
+                  description: "For a Kubernetes that spans regions: the zones of each, instead of zones."
+                  type: object
+                  additionalProperties:
+                    minItems: 1
+                    maxItems: 9
+                    type: array
+                    items:
+                      type: string
+                      maxLength: 63
+                      pattern: ^[A-Za-z0-9][A-Za-z0-9_.-]*$
                 policy:
                   default: majority
-                  description: "The durability policy: majority, two-zones, cross-zone, any-n:n=2."
+                  description: "The durability policy: majority, two-zones, cross-zone, any-n:n=2, standby-region:primary=eu."
                   type: string
                   pattern: ^[a-z-]+(:[a-zA-Z0-9=,-]+)?$
                 storage:
