@@ -6,6 +6,7 @@
 import {
   term as asTerm,
   type ControlCommand,
+  isOfLaterEra,
   leaseLeftMs,
   lsn,
   type NodeId,
@@ -241,6 +242,11 @@ export class Postgres extends PostgresReads {
     }
     if (leading === null || leading.term !== command.term || !leading.admits || leading.pending !== null) {
       this.refuse(requestId, "wrong_state");
+      return;
+    }
+    // The real one refuses every version that doesn't rise. Within an era, the protocol must do without that.
+    if (isOfLaterEra(this.appliedRuleset?.version ?? 0, ruleset.ruleset.version)) {
+      this.refuse(requestId, "bad_request");
       return;
     }
     const record = this.append(leading.term, { kind: "ruleset", ruleset: ruleset.ruleset });

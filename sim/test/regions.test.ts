@@ -8,7 +8,9 @@ import { runRegions } from "../src/regions/region-world.ts";
 const failedOnce = [230];
 
 t.test("switches, disasters and promotions keep the invariants, and all nodes come back", async (test) => {
-  const results = [...Array.from({ length: 70 }, (_, at) => at + 1), ...failedOnce].map((seed) => runRegions(seed));
+  const results = [...Array.from({ length: 70 }, (_, at) => at + 1), ...failedOnce].map((seed) =>
+    runRegions(seed),
+  );
   test.same(
     results.flatMap(({ seed, story, failure }) =>
       failure === null ? [] : `seed ${seed} (${story}): ${failure.message}`,
