@@ -16,12 +16,12 @@ const files = execFileSync(
 const read = (file: string): string => readFileSync(path.join(repoRoot, file), "utf8");
 const metricFiles = files.filter((file) => /metrics\.ts$/.test(file));
 /** The gateway's are made with their prefix where they are written. */
-const prefixed = "gateway/src/admin/metrics.ts";
+const prefixed = ["gateway/src/admin/metrics.ts", "gateway/src/feed/feed-metrics.ts"];
 
 function namesIn(file: string): string[] {
   const text = read(file);
   const whole = [...text.matchAll(/"(quorate_[a-z_]+[a-z])"/g)].map(([, name = ""]) => name);
-  const parts = file === prefixed ? [...text.matchAll(/(?:add\(|\[)\s*"([a-z_]+)",\s*"/g)] : [];
+  const parts = prefixed.includes(file) ? [...text.matchAll(/(?:add\(|\[)\s*"([a-z_]+)",\s*"/g)] : [];
   return [...whole, ...parts.map(([, name]) => `quorate_gateway_${name}`)];
 }
 

@@ -70,6 +70,7 @@ test("a duty keeps a statement off it", async (t) => {
     ["select from twice", "confirm names"],
     ["select nextval('s')", "note fetched ids"],
     ["select pg_cancel_backend($1)", "route signal"],
+    ["select pg_drop_replication_slot($1)", "keep feeds"],
     ["select * into temp copied from at_home", "note definitions"],
     ["select pg_notify('a', 'b')", "note notifications"],
     ["select from listeners where id = $1", "note notifications"],

@@ -30,6 +30,7 @@ test("a dry run lists all obstacles at once", async (t) => {
     create table tags (org int); create table keyless (id int);
     ${trigger("logged", "docs", "insert into log values (new.slug) on conflict do nothing")}; ${trigger("told", "docs", "perform pg_advisory_xact_lock(1)")}`);
   await shards.onEach("select quorate.unguarded('create publication feed for table public.docs')");
+  await home.query("select pg_create_logical_replication_slot('alone', 'pgoutput')");
   const byOrg = { key: "org" };
   const found = await dryRun({ docs: byOrg, drafts: byOrg, tags: byOrg, keyless: byOrg });
   t.equal(found.length, 8);
@@ -43,6 +44,7 @@ test("a dry run lists all obstacles at once", async (t) => {
     /trigger "logged" on public.docs would use public.log, which is only on shard s1/,
     /trigger "told" on public.docs would call pg_advisory_xact_lock away from home/,
   ]);
+  await home.query("select pg_drop_replication_slot('alone')");
   await shards.onEach("select quorate.unguarded('drop publication feed')");
 });
 
@@ -441,11 +443,14 @@ test("a reshard is checked, too", async (t) => {
   const check = (at: string | null, despite: string[] = []) =>
     obstaclesOf("check_reshard($1, $2)", at, despite);
   t.same(await check(null), []);
-  await home.query(
-    `begin; select quorate.unguarded('create publication feed for table public.posts, public.comments')`,
-  );
-  t.match(await check(null), { length: 2, 0: /publication "feed"/ });
+  const publish = `begin; select quorate.unguarded('create publication feed for table public.posts, public.comments')`;
+  await home.query(publish);
+  t.same(await check(null), [], "a change feed follows the rows");
   await home.query("rollback");
+  await home.query("select pg_create_logical_replication_slot('alone', 'pgoutput')");
+  await home.query(publish);
+  t.match(await check(null), { length: 2, 0: /publication "feed", and the slot "alone"/ });
+  await home.query("rollback; select pg_drop_replication_slot('alone')");
 
   await app.query(trigger("audited", "totals", "delete from log"));
   t.same(await check(null), [], "what fails already is no obstacle");

@@ -82,7 +82,7 @@ test("names and values keep their meaning while a table is held", async (t) => {
   }
 });
 
-test("logical replication doesn't follow a table", async (t) => {
+test("logical replication on one shard doesn't follow a table", async (t) => {
   await app.query("create table fed (id int primary key)");
   const subscribe = `create subscription feed connection 'dbname=nowhere' publication feed with (connect = false, slot_name = none);
     insert into pg_subscription_rel select oid, 'fed'::regclass, 'r' from pg_subscription`;
@@ -98,11 +98,14 @@ test("logical replication doesn't follow a table", async (t) => {
   await home.query("drop subscription feed");
   await move.begin();
   await app.query("create publication news for table fed");
-  await t.rejects(move.switch(), /cannot move public.fed.*"news"/);
+  await home.query("select pg_create_logical_replication_slot('alone', 'pgoutput')");
+  await t.rejects(move.switch(), /cannot move public.fed.*"news".*"alone"/);
   await move.begin();
-  await app.query("drop publication news");
+  await home.query("select pg_drop_replication_slot('alone')");
   await move.switch();
   await move.end();
+  await t.rejects(widening("fed").start(), /publication "news"/);
+  await app.query("drop publication news");
 });
 
 test("row security hides the statistics of a shadow, too", async (t) => {

@@ -298,6 +298,20 @@ export const longSuites: readonly FileSuite[] = [
     timeoutMinutes: 30,
   },
   {
+    name: "feed",
+    what: "change feeds over shards across failovers, a dead gateway and reshards",
+    needs: clusters,
+    files: ["tests/feed/failovers.ts"],
+    timeoutMinutes: 40,
+  },
+  {
+    name: "feed-debezium",
+    what: "Debezium's embedded engine reads a change feed; needs Java 17 and Maven",
+    needs: clusters,
+    files: ["tests/feed/debezium.ts"],
+    timeoutMinutes: 40,
+  },
+  {
     name: "shards-first",
     what: "a local cluster and machines get their first shard under load",
     needs: clusters,

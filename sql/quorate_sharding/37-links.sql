@@ -291,5 +291,18 @@ BEGIN ATOMIC
 	SELECT '55000', format('cannot move %s', target), 'It has a virtual column, and its replica identity lacks the key.',
 		'Create a unique index on its primary key and the key, and use ALTER TABLE ... REPLICA IDENTITY USING INDEX.'
 	WHERE EXISTS (SELECT FROM pg_attribute a WHERE a.attrelid = target AND a.attgenerated = 'v')
-		AND NOT quorate.index_has_keys(pg_get_replica_identity_index(target), places);
+		AND NOT quorate.index_has_keys(pg_get_replica_identity_index(target), places)
+	UNION ALL
+	-- It gets REPLICA IDENTITY FULL, and PostgreSQL would then refuse to update it.
+	SELECT '55000', format('cannot move %s', target), format('The publication "%s" leaves out some of its columns, and its replica identity lacks the key.', p.pubname),
+		'Publish all columns. Or create a unique index on its primary key and the key, and use ALTER TABLE ... REPLICA IDENTITY USING INDEX.'
+	FROM pg_publication p
+	WHERE (p.pubupdate OR p.pubdelete) AND p.pubname !~ '^quorate_' AND CASE
+		WHEN quorate.index_has_keys(pg_get_replica_identity_index(target), places) THEN false
+		WHEN EXISTS (
+			SELECT FROM pg_publication_rel r WHERE r.prpubid = p.oid AND r.prattrs IS NOT NULL
+				AND (r.prrelid = target OR r.prrelid IN (SELECT a.relid FROM pg_partition_ancestors(target) a))) THEN true
+		WHEN to_jsonb(p)->>'pubgencols' = 'n' AND EXISTS (SELECT FROM pg_attribute a WHERE a.attrelid = target AND a.attgenerated = 's') THEN EXISTS (
+			SELECT FROM pg_get_publication_tables(p.pubname) t
+			WHERE t.relid = target OR t.relid IN (SELECT a.relid FROM pg_partition_ancestors(target) a)) END;
 END;

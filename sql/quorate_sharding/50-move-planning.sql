@@ -34,17 +34,21 @@ BEGIN ATOMIC
 	SELECT quorate.check_hidden_queries();
 END;
 
--- Logical replication stays with this shard's files.  The message says why, because a switch that fails shows no detail.
-CREATE FUNCTION quorate.replication_obstacles(targets regclass[]) RETURNS SETOF quorate.obstacle
+-- Logical replication stays with this shard's files.  Only a change feed follows rows, if the move "keeps_values".
+-- The message says why, because a switch that fails shows no detail.
+CREATE FUNCTION quorate.replication_obstacles(targets regclass[], keeps_values boolean DEFAULT false) RETURNS SETOF quorate.obstacle
 LANGUAGE SQL STABLE
 BEGIN ATOMIC
-	SELECT '55000', format('cannot move %s while it is in %s, which would not follow its rows', r.target, r.what), NULL, 'Take it out of there.'
+	SELECT '55000', format('cannot move %s while it is in %s would not follow its rows', r.target, r.what), NULL, r.hint
 	FROM (
-		SELECT t.relid::regclass AS target, format('the publication "%s"', p.pubname) AS what
-		FROM pg_publication p, pg_get_publication_tables(p.pubname) t
-		WHERE t.relid = ANY (targets) AND NOT EXISTS (SELECT FROM quorate.moves m WHERE starts_with(p.pubname, 'quorate_' || m.id))
+		SELECT t.relid::regclass AS target,
+			format('the publication "%s", ', p.pubname) || CASE WHEN keeps_values THEN format('and the slot "%s" of one shard', l.slot) ELSE 'which' END AS what,
+			CASE WHEN keeps_values THEN 'Drop that slot, and make it through a gateway: it then covers all shards.' ELSE 'Take it out of there.' END AS hint
+		FROM (SELECT min(s.slot_name::text) FROM quorate.lone_slots s) l (slot), pg_publication p, pg_get_publication_tables(p.pubname) t
+		WHERE t.relid = ANY (targets) AND (l.slot IS NOT NULL OR NOT keeps_values)
+			AND NOT EXISTS (SELECT FROM quorate.moves m WHERE starts_with(p.pubname, 'quorate_' || m.id))
 		UNION ALL
-		SELECT t.srrelid, format('the subscription "%s"', s.subname)
+		SELECT t.srrelid, format('the subscription "%s", which', s.subname), 'Take it out of there.'
 		FROM pg_subscription_rel t JOIN pg_subscription s ON s.oid = t.srsubid WHERE t.srrelid = ANY (targets)) r;
 END;
 
@@ -335,7 +339,7 @@ BEGIN
 		SELECT ROW('55000', 'ranges can''t change while another workflow moves rows', NULL, 'Complete or cancel the reshard first.')::quorate.obstacle
 		FROM quorate.moves m WHERE m.plan->'ranges'->'old' <> m.plan->'ranges'->'new'
 		UNION ALL SELECT x FROM unnest(targets) t, quorate.table_obstacles(t) x
-		UNION ALL SELECT x FROM quorate.replication_obstacles(targets) x
+		UNION ALL SELECT x FROM quorate.replication_obstacles(targets, true) x
 		UNION ALL SELECT x FROM quorate.following_obstacles(tables) x
 		UNION ALL SELECT x FROM jsonb_array_elements(tables) t, quorate.identity_obstacles(format('%I.%I', t->>'schema', t->>'name')::regclass, t) x
 		UNION ALL SELECT x FROM unnest(quorate.place_obstacles(tables, 'new')) x WHERE x.message <> ALL (nullable)
@@ -357,7 +361,8 @@ BEGIN
 			ARRAY(SELECT f FROM unnest(despite) name, quorate.function_named(name) f WHERE f IS NOT NULL)::oid[]) o);
 	END IF;
 	PERFORM quorate.refuse(ARRAY(
-		SELECT o FROM unnest(targets) t, quorate.table_obstacles(t) o UNION ALL SELECT o FROM quorate.replication_obstacles(targets) o
+		SELECT o FROM unnest(targets) t, quorate.table_obstacles(t) o UNION ALL SELECT o FROM quorate.replication_obstacles(targets, true) o
+		UNION ALL SELECT o FROM unnest(targets) t, quorate.place_of(t) p, quorate.identity_obstacles(t, jsonb_build_object('old', p, 'new', p)) o
 		UNION ALL SELECT o FROM quorate.following_obstacles((
 			SELECT jsonb_agg(jsonb_build_object('schema', u.nspname, 'name', u.relname, 'old', p, 'new', p))
 			FROM unnest(targets) t, quorate.user_relation(t) u, quorate.place_of(t) p)) o)

@@ -48,6 +48,13 @@ BEGIN
 	WHERE i.indrelid = target AND (with_all_indexes OR i.indexrelid = identifying
 		OR i.indkey[0] = quorate.column_number(target, (places #>> '{new,follows,column}')::name)
 		OR (i.indisprimary AND (identifying IS NULL OR NOT quorate.index_has_keys(identifying, places))));
+	-- A publication FOR ALL TABLES covers it, and then its rows can be changed only with a replica identity.
+	IF NOT with_all_indexes THEN
+		UPDATE pg_index SET indisreplident = true WHERE indexrelid = (
+			SELECT min(i.indexrelid) FROM pg_index i WHERE i.indrelid = shadow AND i.indisunique AND i.indpred IS NULL AND i.indexprs IS NULL
+				AND NOT EXISTS (SELECT FROM pg_attribute a WHERE a.attrelid = target AND a.attnum = ANY (i.indkey) AND (NOT a.attnotnull OR a.attgenerated <> '')));
+		UPDATE pg_class SET relreplident = CASE WHEN FOUND THEN 'i' ELSE 'f' END::"char" WHERE oid = shadow;
+	END IF;
 	RETURN shadow;
 END
 $$;
@@ -68,7 +75,9 @@ DECLARE
 BEGIN
 	-- An index may be being built CONCURRENTLY.
 	EXECUTE format('LOCK ONLY %s IN SHARE UPDATE EXCLUSIVE MODE', target);
-	PERFORM quorate.check_movable(target);
+	PERFORM quorate.refuse(ARRAY(
+		SELECT o FROM quorate.table_obstacles(target) o
+		UNION ALL SELECT o FROM quorate.replication_obstacles(ARRAY[target], (places->'new' ? 'alter') IS NOT TRUE) o));
 	PERFORM quorate.refuse(ARRAY(SELECT o FROM quorate.identity_obstacles(target, places) o));
 	IF shadow_name IS NOT NULL THEN
 		shadow := quorate.add_shadow(target, shadow_name, spare_name IS NOT NULL, places);
@@ -155,7 +164,8 @@ DECLARE
 	-- Writing to the catalogs removes this row.
 	sums quorate.described_sums := (SELECT s FROM quorate.described_sums s);
 BEGIN
-	PERFORM quorate.check_not_replicated(ARRAY(SELECT h.relation FROM quorate.held h WHERE h.move = id));
+	PERFORM quorate.refuse(ARRAY(SELECT o FROM quorate.replication_obstacles(ARRAY(SELECT h.relation FROM quorate.held h WHERE h.move = id),
+		NOT EXISTS (SELECT FROM quorate.held h WHERE h.move = id AND h.places->'new' ? 'alter')) o));
 	PERFORM quorate.drop_guards(changed);
 	PERFORM quorate.alter_tables(id, side);
 	UPDATE quorate.tables t SET moved_by = pg_current_xact_id() FROM quorate.held h WHERE h.move = id AND h.relation = t.relation;

@@ -774,7 +774,8 @@ DECLARE
 	-- Writing to the catalogs removes this row.
 	sums quorate.described_sums := (SELECT s FROM quorate.described_sums s);
 BEGIN
-	PERFORM quorate.check_not_replicated(ARRAY(SELECT h.relation FROM quorate.held h WHERE h.move = id));
+	PERFORM quorate.refuse(ARRAY(SELECT o FROM quorate.replication_obstacles(ARRAY(SELECT h.relation FROM quorate.held h WHERE h.move = id),
+		NOT EXISTS (SELECT FROM quorate.held h WHERE h.move = id AND h.places->'new' ? 'alter')) o));
 	PERFORM quorate.drop_guards(changed);
 	PERFORM quorate.alter_tables(id, side);
 	UPDATE quorate.tables t SET moved_by = pg_current_xact_id() FROM quorate.held h WHERE h.move = id AND h.relation = t.relation;
@@ -1772,7 +1773,20 @@ BEGIN ATOMIC
 	SELECT '55000', format('cannot move %s', target), 'It has a virtual column, and its replica identity lacks the key.',
 		'Create a unique index on its primary key and the key, and use ALTER TABLE ... REPLICA IDENTITY USING INDEX.'
 	WHERE EXISTS (SELECT FROM pg_attribute a WHERE a.attrelid = target AND a.attgenerated = 'v')
-		AND NOT quorate.index_has_keys(pg_get_replica_identity_index(target), places);
+		AND NOT quorate.index_has_keys(pg_get_replica_identity_index(target), places)
+	UNION ALL
+	-- It gets REPLICA IDENTITY FULL, and PostgreSQL would then refuse to update it.
+	SELECT '55000', format('cannot move %s', target), format('The publication "%s" leaves out some of its columns, and its replica identity lacks the key.', p.pubname),
+		'Publish all columns. Or create a unique index on its primary key and the key, and use ALTER TABLE ... REPLICA IDENTITY USING INDEX.'
+	FROM pg_publication p
+	WHERE (p.pubupdate OR p.pubdelete) AND p.pubname !~ '^quorate_' AND CASE
+		WHEN quorate.index_has_keys(pg_get_replica_identity_index(target), places) THEN false
+		WHEN EXISTS (
+			SELECT FROM pg_publication_rel r WHERE r.prpubid = p.oid AND r.prattrs IS NOT NULL
+				AND (r.prrelid = target OR r.prrelid IN (SELECT a.relid FROM pg_partition_ancestors(target) a))) THEN true
+		WHEN to_jsonb(p)->>'pubgencols' = 'n' AND EXISTS (SELECT FROM pg_attribute a WHERE a.attrelid = target AND a.attgenerated = 's') THEN EXISTS (
+			SELECT FROM pg_get_publication_tables(p.pubname) t
+			WHERE t.relid = target OR t.relid IN (SELECT a.relid FROM pg_partition_ancestors(target) a)) END;
 END;
 
 CREATE OR REPLACE FUNCTION quorate.end_move(id text) RETURNS void
@@ -1817,6 +1831,13 @@ BEGIN
 	WHERE i.indrelid = target AND (with_all_indexes OR i.indexrelid = identifying
 		OR i.indkey[0] = quorate.column_number(target, (places #>> '{new,follows,column}')::name)
 		OR (i.indisprimary AND (identifying IS NULL OR NOT quorate.index_has_keys(identifying, places))));
+	-- A publication FOR ALL TABLES covers it, and then its rows can be changed only with a replica identity.
+	IF NOT with_all_indexes THEN
+		UPDATE pg_index SET indisreplident = true WHERE indexrelid = (
+			SELECT min(i.indexrelid) FROM pg_index i WHERE i.indrelid = shadow AND i.indisunique AND i.indpred IS NULL AND i.indexprs IS NULL
+				AND NOT EXISTS (SELECT FROM pg_attribute a WHERE a.attrelid = target AND a.attnum = ANY (i.indkey) AND (NOT a.attnotnull OR a.attgenerated <> '')));
+		UPDATE pg_class SET relreplident = CASE WHEN FOUND THEN 'i' ELSE 'f' END::"char" WHERE oid = shadow;
+	END IF;
 	RETURN shadow;
 END
 $$;
@@ -1831,7 +1852,9 @@ DECLARE
 BEGIN
 	-- An index may be being built CONCURRENTLY.
 	EXECUTE format('LOCK ONLY %s IN SHARE UPDATE EXCLUSIVE MODE', target);
-	PERFORM quorate.check_movable(target);
+	PERFORM quorate.refuse(ARRAY(
+		SELECT o FROM quorate.table_obstacles(target) o
+		UNION ALL SELECT o FROM quorate.replication_obstacles(ARRAY[target], (places->'new' ? 'alter') IS NOT TRUE) o));
 	PERFORM quorate.refuse(ARRAY(SELECT o FROM quorate.identity_obstacles(target, places) o));
 	IF shadow_name IS NOT NULL THEN
 		shadow := quorate.add_shadow(target, shadow_name, spare_name IS NOT NULL, places);
@@ -2420,16 +2443,205 @@ BEGIN ATOMIC
 	ORDER BY 2;
 END;
 
-CREATE FUNCTION quorate.replication_obstacles(targets regclass[]) RETURNS SETOF quorate.obstacle
+CREATE TABLE quorate.feeds (
+	part name PRIMARY KEY,
+	name name NOT NULL UNIQUE,
+	confirmed pg_lsn,
+	reached pg_lsn,
+	checkpoint jsonb);
+
+CREATE TABLE quorate.feed_state (
+	secret uuid NOT NULL,
+	base bigint NOT NULL DEFAULT 0,
+	left_at bigint NOT NULL DEFAULT 0,
+	is_only boolean PRIMARY KEY DEFAULT true);
+
+CREATE TABLE quorate.marks (number bigint PRIMARY KEY);
+CREATE SEQUENCE quorate.mark_numbers;
+
+CREATE VIEW quorate.live_feeds AS
+	SELECT f.part, f.name, f.confirmed, f.checkpoint, s.temporary
+	FROM quorate.feeds f JOIN pg_replication_slots s ON s.slot_name = f.name AND s.database = current_database();
+
+CREATE VIEW quorate.lone_slots AS
+	SELECT s.slot_name FROM pg_replication_slots s
+	WHERE s.database = current_database() AND s.plugin = 'pgoutput' AND s.confirmed_flush_lsn IS NOT NULL
+		AND s.slot_name !~ '^(quorate_|pg_[0-9]+_sync_)' AND s.slot_name NOT IN (SELECT f.name FROM quorate.feeds f);
+
+CREATE FUNCTION quorate.check_replicator() RETURNS void
+LANGUAGE plpgsql
+AS $$
+BEGIN
+	IF NOT EXISTS (SELECT FROM pg_roles r WHERE r.rolname = session_user AND (r.rolreplication OR r.rolsuper)) THEN
+		RAISE insufficient_privilege USING MESSAGE = 'permission denied to use change feeds',
+			HINT = 'The role needs the attribute REPLICATION on all shards.';
+	END IF;
+END
+$$;
+
+CREATE FUNCTION quorate.lock_marks() RETURNS quorate.feed_state
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	state quorate.feed_state;
+BEGIN
+	SELECT * INTO state FROM quorate.feed_state FOR UPDATE;
+	IF NOT FOUND THEN
+		INSERT INTO quorate.feed_state (secret) VALUES (gen_random_uuid()) ON CONFLICT DO NOTHING;
+		SELECT * INTO STRICT state FROM quorate.feed_state FOR UPDATE;
+	END IF;
+	RETURN state;
+END
+$$;
+
+CREATE FUNCTION quorate.mark(wanted bigint, is_barrier boolean, spreads boolean DEFAULT false) RETURNS jsonb
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off
+AS $$
+DECLARE
+	was_read_only boolean;
+	state quorate.feed_state;
+	own quorate.shard;
+	newest bigint;
+	content jsonb;
+BEGIN
+	-- Any role's definition is a barrier, but only a gateway can make this setting.
+	IF current_setting('quorate.deciding') <> 'mark' THEN
+		PERFORM quorate.check_replicator();
+	END IF;
+	IF spreads THEN
+		PERFORM pg_log_standby_snapshot();
+	END IF;
+	was_read_only := quorate.write_again();
+	state := quorate.lock_marks();
+	SELECT * INTO STRICT own FROM quorate.shard;
+	IF wanted IS NULL THEN
+		wanted := nextval('quorate.mark_numbers');
+	END IF;
+	newest := coalesce((SELECT max(m.number) FROM quorate.marks m), 0);
+	IF wanted <= newest AND is_barrier THEN
+		RAISE serialization_failure USING MESSAGE = format('shard "%s" has a later mark of change feeds than home', own.name),
+			HINT = 'Repeat the transaction.';
+	ELSIF wanted <= newest THEN
+		RETURN NULL;
+	END IF;
+	INSERT INTO quorate.marks VALUES (wanted);
+	IF NOT is_barrier THEN
+		-- While an old snapshot keeps the deleted ones, a search from 0 is slow.
+		DELETE FROM quorate.marks m WHERE m.number BETWEEN CASE wanted % 1024 WHEN 0 THEN 0 ELSE newest END AND newest;
+	END IF;
+
+	content := jsonb_build_object('number', wanted, 'xid', xid(pg_current_xact_id())::text::bigint, 'isBarrier', is_barrier);
+	IF own.name <> own.home THEN
+		content := content || (
+			SELECT jsonb_build_object(
+				'tables', jsonb_build_object(
+					'version', own.version + own.schema_version,
+					'copies', coalesce(jsonb_agg(t.relation::oid::bigint) FILTER (WHERE t.kind = 'reference'), '[]'),
+					'hasOwn', coalesce(bool_or(t.place = own.name), false)),
+				'placed', coalesce(jsonb_agg(t.relation::oid::bigint) FILTER (WHERE is_barrier AND t.kind <> 'reference' AND age(t.xmin) <= 0), '[]'))
+			FROM quorate.tables t);
+	ELSIF NOT is_barrier THEN
+		content := content || jsonb_build_object('layout', jsonb_build_object('base', state.base::text,
+			'shards', (SELECT jsonb_agg(s.name ORDER BY s.name <> own.home, s.name) FROM quorate.shards s)));
+	END IF;
+	-- The first is decoded at once, and so before this transaction's BEGIN.  Without the second, pgoutput may send no BEGIN.
+	PERFORM pg_logical_emit_message(false, 'quorate ' || state.secret, content::text);
+	PERFORM pg_logical_emit_message(true, 'quorate ' || state.secret, ''::text);
+	IF was_read_only THEN
+		PERFORM set_config('transaction_read_only', 'on', true);
+	END IF;
+	RETURN content;
+END
+$$;
+
+CREATE FUNCTION quorate.mark_prefix() RETURNS text
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+AS $$
+BEGIN
+	PERFORM quorate.check_replicator();
+	RETURN (SELECT 'quorate ' || s.secret FROM quorate.feed_state s);
+END
+$$;
+
+CREATE FUNCTION quorate.add_feed(slot name) RETURNS name
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+AS $$
+DECLARE
+	new_part name := format('quorate_feed_%s_%s', left(slot, 37), right(gen_random_uuid()::text, 12));
+BEGIN
+	PERFORM quorate.check_replicator();
+	DELETE FROM quorate.feeds f WHERE f.name = slot OR f.part NOT IN (SELECT l.part FROM quorate.live_feeds l);
+	INSERT INTO quorate.feeds (part, name) VALUES (new_part, slot);
+	RETURN new_part;
+END
+$$;
+
+CREATE FUNCTION quorate.save_feed(its_part name, new_confirmed pg_lsn, new_reached pg_lsn, new_checkpoint jsonb) RETURNS boolean
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+AS $$
+BEGIN
+	PERFORM quorate.check_replicator();
+	UPDATE quorate.feeds f
+	SET confirmed = greatest(f.confirmed, new_confirmed), reached = greatest(f.reached, new_reached),
+		checkpoint = CASE WHEN f.reached >= new_reached THEN f.checkpoint ELSE new_checkpoint END
+	WHERE f.part = its_part;
+	RETURN FOUND;
+END
+$$;
+
+CREATE FUNCTION quorate.feed_slots() RETURNS jsonb
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+AS $$
+DECLARE
+	in_use name[] := ARRAY(SELECT s.slot_name FROM pg_replication_slots s WHERE s.active AND NOT s.temporary);
+BEGIN
+	PERFORM quorate.check_replicator();
+	RETURN jsonb_build_object(
+		'feeds', ARRAY(
+			SELECT jsonb_build_object('name', f.name, 'part', f.part, 'confirmed', f.confirmed, 'checkpoint', f.checkpoint::text,
+				'isTemporary', f.temporary, 'isInUse', f.name = ANY (in_use))
+			FROM quorate.live_feeds f),
+		'lone', ARRAY(SELECT l.slot_name FROM quorate.lone_slots l ORDER BY 1));
+END
+$$;
+
+DO $$
+DECLARE
+	r record;
+BEGIN
+	FOR r IN
+		SELECT DISTINCT o.object, CASE a.grantee WHEN 0 THEN 'PUBLIC' ELSE a.grantee::regrole::text END AS grantee
+		FROM (
+			SELECT 'FUNCTION ' || p.oid::regprocedure, coalesce(p.proacl, acldefault('f', p.proowner)) FROM pg_proc p
+			WHERE p.pronamespace = 'quorate'::regnamespace
+				AND p.proname IN ('check_replicator', 'lock_marks', 'mark', 'mark_prefix', 'add_feed', 'save_feed', 'feed_slots')
+			UNION ALL
+			SELECT 'TABLE ' || c.oid::regclass, c.relacl FROM pg_class c
+			WHERE c.relnamespace = 'quorate'::regnamespace
+				AND c.relname IN ('feeds', 'feed_state', 'marks', 'mark_numbers', 'live_feeds', 'lone_slots')) o (object, acl),
+			aclexplode(o.acl) a
+		WHERE a.grantee <> a.grantor
+	LOOP
+		EXECUTE format('REVOKE ALL ON %s FROM %s', r.object, r.grantee);
+	END LOOP;
+END
+$$;
+
+GRANT EXECUTE ON FUNCTION quorate.mark, quorate.mark_prefix, quorate.add_feed, quorate.save_feed, quorate.feed_slots TO PUBLIC;
+
+CREATE FUNCTION quorate.replication_obstacles(targets regclass[], keeps_values boolean DEFAULT false) RETURNS SETOF quorate.obstacle
 LANGUAGE SQL STABLE
 BEGIN ATOMIC
-	SELECT '55000', format('cannot move %s while it is in %s, which would not follow its rows', r.target, r.what), NULL, 'Take it out of there.'
+	SELECT '55000', format('cannot move %s while it is in %s would not follow its rows', r.target, r.what), NULL, r.hint
 	FROM (
-		SELECT t.relid::regclass AS target, format('the publication "%s"', p.pubname) AS what
-		FROM pg_publication p, pg_get_publication_tables(p.pubname) t
-		WHERE t.relid = ANY (targets) AND NOT EXISTS (SELECT FROM quorate.moves m WHERE starts_with(p.pubname, 'quorate_' || m.id))
+		SELECT t.relid::regclass AS target,
+			format('the publication "%s", ', p.pubname) || CASE WHEN keeps_values THEN format('and the slot "%s" of one shard', l.slot) ELSE 'which' END AS what,
+			CASE WHEN keeps_values THEN 'Drop that slot, and make it through a gateway: it then covers all shards.' ELSE 'Take it out of there.' END AS hint
+		FROM (SELECT min(s.slot_name::text) FROM quorate.lone_slots s) l (slot), pg_publication p, pg_get_publication_tables(p.pubname) t
+		WHERE t.relid = ANY (targets) AND (l.slot IS NOT NULL OR NOT keeps_values)
+			AND NOT EXISTS (SELECT FROM quorate.moves m WHERE starts_with(p.pubname, 'quorate_' || m.id))
 		UNION ALL
-		SELECT t.srrelid, format('the subscription "%s"', s.subname)
+		SELECT t.srrelid, format('the subscription "%s", which', s.subname), 'Take it out of there.'
 		FROM pg_subscription_rel t JOIN pg_subscription s ON s.oid = t.srsubid WHERE t.srrelid = ANY (targets)) r;
 END;
 
@@ -2683,7 +2895,7 @@ BEGIN
 		SELECT ROW('55000', 'ranges can''t change while another workflow moves rows', NULL, 'Complete or cancel the reshard first.')::quorate.obstacle
 		FROM quorate.moves m WHERE m.plan->'ranges'->'old' <> m.plan->'ranges'->'new'
 		UNION ALL SELECT x FROM unnest(targets) t, quorate.table_obstacles(t) x
-		UNION ALL SELECT x FROM quorate.replication_obstacles(targets) x
+		UNION ALL SELECT x FROM quorate.replication_obstacles(targets, true) x
 		UNION ALL SELECT x FROM quorate.following_obstacles(tables) x
 		UNION ALL SELECT x FROM jsonb_array_elements(tables) t, quorate.identity_obstacles(format('%I.%I', t->>'schema', t->>'name')::regclass, t) x
 		UNION ALL SELECT x FROM unnest(quorate.place_obstacles(tables, 'new')) x WHERE x.message <> ALL (nullable)
@@ -2704,7 +2916,8 @@ BEGIN
 			ARRAY(SELECT f FROM unnest(despite) name, quorate.function_named(name) f WHERE f IS NOT NULL)::oid[]) o);
 	END IF;
 	PERFORM quorate.refuse(ARRAY(
-		SELECT o FROM unnest(targets) t, quorate.table_obstacles(t) o UNION ALL SELECT o FROM quorate.replication_obstacles(targets) o
+		SELECT o FROM unnest(targets) t, quorate.table_obstacles(t) o UNION ALL SELECT o FROM quorate.replication_obstacles(targets, true) o
+		UNION ALL SELECT o FROM unnest(targets) t, quorate.place_of(t) p, quorate.identity_obstacles(t, jsonb_build_object('old', p, 'new', p)) o
 		UNION ALL SELECT o FROM quorate.following_obstacles((
 			SELECT jsonb_agg(jsonb_build_object('schema', u.nspname, 'name', u.relname, 'old', p, 'new', p))
 			FROM unnest(targets) t, quorate.user_relation(t) u, quorate.place_of(t) p)) o)

@@ -10,6 +10,7 @@ import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
 import { copyRoles, copySettings, createDatabases, dropDatabases } from "./copy-accounts.ts";
 import { copyDatabase } from "./copy-database.ts";
+import { joinFeeds, leaveFeeds, untilFeedsHavePassed } from "./feeds.ts";
 import { layoutsAt } from "./layout.ts";
 import { column, commitTogether, databasesOf, identifierOf, Sessions } from "./sessions.ts";
 
@@ -172,7 +173,9 @@ export async function enlist(members: Members, shard: string, isInUse = false): 
       await copyDatabase(way, database, shard, { home, added });
       await checkSame(home, added, database);
       betweenSteps();
-      await commitTogether(home, await onOthers(members, sessions, held, addSql));
+      const others = await onOthers(members, sessions, held, addSql);
+      await joinFeeds(home, added);
+      await commitTogether(home, others);
       members.say(`${shard} has the definitions and the reference tables of the database ${database}`);
     }
   });
@@ -208,7 +211,9 @@ export async function dismiss(members: Members, shard: string): Promise<void> {
     }
     for (const held of having) {
       await held.home.query(referenceLockSql);
-      await commitTogether(held.home, await onOthers(members, sessions, held, removeSql));
+      const others = await onOthers(members, sessions, held, removeSql);
+      await leaveFeeds(held.home, await sessions.open(await members.leaderOf(shard), held.database));
+      await commitTogether(held.home, others);
       members.say(`the database ${held.database} no longer uses ${shard}`);
     }
   });
@@ -217,9 +222,10 @@ export async function dismiss(members: Members, shard: string): Promise<void> {
 const openSql = `select pid from pg_stat_activity
   where backend_type = 'client backend' and xact_start is not null and usename <> 'postgres'`;
 
-/** After `dismiss`: until no transaction needs one of its decisions, and none is open there. It may have stopped. */
+/** After `dismiss`: until no transaction needs one of its decisions, no change feed its log, and none is open there. It may have stopped. */
 export async function untilUnused(members: Members, shard: string): Promise<void> {
   await untilResolved(members, shard);
+  await untilFeedsHavePassed(members.home, shard, leaveWaitMs);
   const leader = await members.leaderOf(shard).catch(() => undefined);
   if (leader !== undefined) {
     const what = `the open transactions on ${shard} to end: end them, and run the command again`;

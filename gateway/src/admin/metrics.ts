@@ -74,6 +74,7 @@ export function metricsText(worker: Worker): string {
       "Attempts at one snapshot over several shards that came too late.",
       [{ labels: {}, value: tally.lateSnapshots }],
     );
+    tally.feeds.report(add);
   }
   add(
     "pool_clients",

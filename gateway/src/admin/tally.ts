@@ -1,4 +1,5 @@
 /** What a worker counts, for the console and /metrics. */
+import { FeedTally } from "../feed/feed-metrics.ts";
 import { Histogram } from "./histogram.ts";
 
 type Outcome = "committed" | "rolled back" | "unknown";
@@ -6,6 +7,7 @@ type Outcome = "committed" | "rolled back" | "unknown";
 export class Tally {
   /** From a request's arrival to its last byte. */
   readonly latency = new Histogram();
+  readonly feeds = new FeedTally();
   #connections = 0;
   #loginsFailed = 0;
   #followerReads = 0;

@@ -34,6 +34,8 @@ export type SessionSpec = Pick<
   Startup,
   "database" | "user" | "settings" | "readOnly" | "own" | "minorVersion"
 > & {
+  /** The login, if it is one for logical replication, and may read change feeds over shards. */
+  readonly replicates?: Startup | undefined;
   /**
    * Only for the shard sessions of a sharded session that another process has begun: what its client was told there.
    */

@@ -7,6 +7,7 @@ import { hostOf, isIn, type Network, readAddress, readNetwork } from "../entry/a
 import { HostNames } from "../entry/host-names.ts";
 import type { Visitor } from "../entry/lines.ts";
 import { ServerRules } from "../entry/server-rules.ts";
+import { feedSpecOf } from "../feed/login.ts";
 import { UpgradeLogins } from "../imports/upgrade-logins.ts";
 import { limitsFor } from "../limits-for.ts";
 import { CompanyLogins } from "../logins/company-logins.ts";
@@ -314,7 +315,10 @@ export class Reception implements LoginHost {
       return session;
     }
     if (request.replication !== undefined) {
-      return clients.beginTunnel(link, request, proof);
+      const spec = shards && feedSpecOf(request);
+      return spec === undefined
+        ? clients.beginTunnel(link, request, proof)
+        : (shards ?? clients).begin(link, spec, proof);
     }
     return (shards ?? clients).begin(link, request, proof);
   }

@@ -3,6 +3,7 @@ import type { ShardName } from "@quorate/sharding";
 import { commandComplete, dataRow, rowDescription } from "@quorate/wire/build.ts";
 import { errorBytes, wireError } from "@quorate/wire/errors.ts";
 import type { Node, TransactionStmt, VariableSetStmt } from "libpg-query";
+import { importSnapshot } from "../feed/snapshot.ts";
 import { commit } from "./commit.ts";
 import { type Context, type End, portalOf } from "./context.ts";
 import { aimSetting, cursorName } from "./descriptions.ts";
@@ -237,7 +238,9 @@ async function runSet(
     throw guardRefused(name);
   }
   if (name === "transaction snapshot") {
-    throw unsupported("SET TRANSACTION SNAPSHOT", "Read in one transaction. Run pg_dump without --jobs.");
+    await importSnapshot(reply.context, as(args?.[0], "A_Const")?.sval?.sval ?? "");
+    reply.opens();
+    return commandComplete("SET");
   }
   noteSet(reply.context, name, local);
   const isMode = /^transaction($|_(isolation|read_only|deferrable)$)/.test(name ?? "");

@@ -14,6 +14,7 @@ import {
 } from "@quorate/sharding";
 import { query } from "@quorate/wire/build.ts";
 import { be, txIdle } from "@quorate/wire/codec.ts";
+import { markBarrier } from "../feed/barrier.ts";
 import { quoteName } from "../session/settings.ts";
 import type { Context } from "./context.ts";
 import { checkCopies } from "./errands.ts";
@@ -217,6 +218,12 @@ class DistributedCommit {
         members,
         states.every((each) => each.isQuick),
       );
+    }
+    if (
+      (marks.has("defines") || marks.has("truncates")) &&
+      (await markBarrier(members, shardSessions.home))
+    ) {
+      return states.map((state) => ({ ...state, hasId: true }));
     }
     return states;
   }

@@ -2,6 +2,7 @@
 import type { ShardName } from "@quorate/sharding";
 import type { Tally } from "../admin/tally.ts";
 import type { Pool } from "../backend/pool.ts";
+import type { WalSenders } from "../feed/wal-senders.ts";
 import type { Missed } from "./by-id.ts";
 import type { Catalog } from "./catalog.ts";
 import type { Client } from "./client.ts";
@@ -25,6 +26,7 @@ export type Context = {
   readonly tally: Tally;
   readonly fetchedIds: FetchedIds;
   readonly missed: Missed;
+  readonly walSenders: WalSenders;
   /** The session's own, at home. */
   readonly pool: Pool;
   readonly prepared: Map<string, Prepared>;

@@ -47,6 +47,14 @@ const rules = {
     applies: ({ kind, text }) => (kind === "SelectStmt" ? /\binto\b/i.test(text) : !neverDefines.test(kind)),
     onlyAtHome: true,
   },
+  /** See feed/slot-calls.ts. */
+  "keep feeds": {
+    applies: ({ calls }) =>
+      calls.some(({ name }) =>
+        /^pg_(create_logical_replication_slot|drop_replication_slot|replication_slot_advance)$/.test(name),
+      ),
+    onlyAtHome: true,
+  },
   /** See schema-dumps.ts. */
   "leave our objects out": { applies: ({ text }) => withoutOurObjects(text) !== undefined },
   /** Its transaction counts as one that writes, see commit.ts. */

@@ -44,11 +44,16 @@ type Ticket = {
 type Leaving = { readonly session: Traveller; readonly fd: number; readonly moved: MovedWhole };
 
 /** During a PAUSE the next process could not ask for the map. */
-function isFree({ rests: isAtRest, context: { client, shardSessions, portals, pool } }: Traveller): boolean {
+function isFree({
+  rests: isAtRest,
+  spec,
+  context: { client, shardSessions, portals, pool },
+}: Traveller): boolean {
   const isLoose = ({ session }: (typeof shardSessions.all)[number]): boolean =>
     session.phase.kind === "looking" || rests(session);
   return (
     isAtRest &&
+    spec.replicates === undefined &&
     !client.gone &&
     !pool.gate.paused &&
     portals.size === 0 &&

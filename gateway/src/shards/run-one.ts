@@ -1,5 +1,6 @@
 /** Runs a statement that needs one shard, and notes what it leaves there. */
 import type { ShardName } from "@quorate/sharding";
+import { withFeeds } from "../feed/slot-calls.ts";
 import { type Context, type End, portalOf } from "./context.ts";
 import { cursorName } from "./descriptions.ts";
 import { failure } from "./messages.ts";
@@ -13,7 +14,7 @@ export async function runOne(
   reply: Reply,
   { duties }: Planned,
   shard: ShardName,
-  { guards }: Routed,
+  { guards, values }: Routed,
   instead?: Instead,
   isAnywhere = false,
 ): Promise<End> {
@@ -41,7 +42,10 @@ export async function runOne(
     }
   }
   const text = duties.includes("leave our objects out") ? withoutOurObjects(work.statement.text) : undefined;
-  const end = await reply.run(shardSession, reply.inParts(text === undefined ? instead : { text }));
+  const run = (): Promise<End> =>
+    reply.run(shardSession, reply.inParts(text === undefined ? instead : { text }));
+  const keepsFeeds = duties.includes("keep feeds") && shard === shardSessions.home;
+  const end = await (keepsFeeds ? withFeeds(reply, values?.parameters ?? [], run) : run());
   if (cursor !== undefined) {
     const holds = ((cursor.options ?? 0) & withHold) !== 0;
     void (holds && transaction?.declaresHeld(shardSession));

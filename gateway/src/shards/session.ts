@@ -9,6 +9,8 @@ import { parameterStatus, readyForQuery } from "@quorate/wire/build.ts";
 import { fe, txFailed, txIdle, txOpen } from "@quorate/wire/codec.ts";
 import { messageAt } from "@quorate/wire/frontend.ts";
 import type { Pool } from "../backend/pool.ts";
+import { replicationHandler } from "../feed/commands.ts";
+import { WalSenders } from "../feed/wal-senders.ts";
 import type { SessionSpec } from "../session/clients.ts";
 import { leftoversStatus, takeLeftovers } from "../session/leftovers.ts";
 import { nothingReported, type Reported, settingsOf } from "../session/settings.ts";
@@ -112,6 +114,9 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
       tally: shared.tally,
       fetchedIds: new FetchedIds(),
       missed: new Missed(),
+      walSenders: new WalSenders(spec, pool, shardSessions, (shard) =>
+        shard === map.home ? clients : shards.reach(shard, pool).clients,
+      ),
       pool,
       prepared: new Map(),
       portals: new Map(),
@@ -155,6 +160,7 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
     }
     this.#ended = true;
     clearTimeout(this.#idleTimer);
+    this.#context.walSenders.close();
     shardSessions.close();
   }
 
@@ -197,8 +203,9 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
     }
   }
 
+  /** The fast path knows no replication commands. */
   get #between(): boolean {
-    return this.#request === "none" && !this.#ended;
+    return this.#request === "none" && !this.#ended && this.spec.replicates === undefined;
   }
 
   /** What this throws ends the session. */
@@ -226,7 +233,11 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
       if (!request.isReadable) {
         throw malformed;
       }
-      await handler(this.#context, bytes, request);
+      await (this.spec.replicates === undefined ? handler : replicationHandler(handler))(
+        this.#context,
+        bytes,
+        request,
+      );
       if (transactions.current?.hasErrands === true) {
         await runErrands(this.#context);
       }
@@ -275,7 +286,8 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
 
   #ready(): void {
     const { client, shardSessions, transactions, portals, missed } = this.#context;
-    const transaction = transactions.current;
+    const transaction =
+      transactions.current?.marks.has("exports") === true ? undefined : transactions.current;
     missed.take();
     for (const { session } of shardSessions.all) {
       if (takeLeftovers(session)) {
@@ -373,6 +385,7 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
       this.#request = "cancelled";
     }
     this.#fastPath.cancel();
+    this.#context.walSenders.cancel();
     let left = shardSessions.all.length + 1;
     const one = (): void => void (--left === 0 && done());
     for (const shardSession of shardSessions.all) {

@@ -81,8 +81,12 @@ export class Shards {
     const { clients, shared } = this.home;
     const { transport } = shared.options;
     const catalog = this.#catalogs.get(spec.database) ?? new Catalog(transport);
+    const unsharded = (): LinkOwner =>
+      spec.replicates === undefined
+        ? clients.begin(link, spec, proof)
+        : clients.beginTunnel(link, spec.replicates, proof);
     if (catalog.staysUnsharded && moved === undefined) {
-      return clients.begin(link, spec, proof);
+      return unsharded();
     }
     const pool = clients.poolOf(spec, proof);
     this.#catalogs.set(spec.database, catalog);
@@ -93,7 +97,7 @@ export class Shards {
         : arrival.becomes(() => {
             const { map } = catalog;
             return map === undefined
-              ? clients.begin(link, spec, proof)
+              ? unsharded()
               : new ShardedSession({ shards: this, catalog, map, pool, link, spec, moved });
           });
     // That a database is not sharded counts only if home has just said so.

@@ -235,6 +235,8 @@ export async function runEverywhere(
   }
   if (defines) {
     names.changed(transaction, "defines");
+  } else if (kindOf(statement.node) === "TruncateStmt") {
+    transaction.marks.add("truncates");
   }
   return end;
 }

@@ -38,6 +38,9 @@ export type Mark =
   | "defines"
   /** It has changed the search path or the role. */
   | "names"
+  | "truncates"
+  /** The client doesn't know of it: it keeps the snapshot of a new change feed until the next command. */
+  | "exports"
   | "notifies"
   /** It has written a reference table. */
   | "copies"

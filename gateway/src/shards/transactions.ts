@@ -234,6 +234,15 @@ export class Transactions {
     this.#spreads(spread);
   }
 
+  /** These members have imported one snapshot, and have done nothing else. */
+  async shareImported(transaction: Transaction, members: readonly ShardSession[]): Promise<void> {
+    await (members.length > 1 && this.#spread(transaction, members[0] as ShardSession));
+    for (const { shard } of members) {
+      const member = transaction.members.get(await this.#work(transaction, shard, {})) as Member;
+      member.snapshot = members.length > 1 ? "shared" : "own";
+    }
+  }
+
   /** It is about to use another shard than that of this worker. */
   async #spread(transaction: Transaction, first: ShardSession): Promise<void> {
     if (transaction.spread === undefined) {

@@ -10,7 +10,7 @@ import { fixedServer } from "../../src/route/leader-source.ts";
 import { Worker } from "../../src/worker.ts";
 import { Counters } from "../../src/workers/counters.ts";
 import { FakeServer, type Interference } from "./fake-server.ts";
-import { MemoryTransport } from "./memory-transport.ts";
+import { type MemoryLink, MemoryTransport, type Peer } from "./memory-transport.ts";
 import { type Received, readable } from "./raw-client.ts";
 
 const columns = [{ name: "id", type: "integer" }, { name: "n" }];
@@ -62,7 +62,10 @@ function clusterAt(port: number) {
   return { leaders: fixedServer("127.0.0.1", port), limits, counters, wantMore() {} };
 }
 
-export async function startFakeShards(): Promise<FakeShards> {
+/** `intercept`: for each connection, who may answer in the server's place. */
+export async function startFakeShards(
+  intercept?: (shard: string, link: () => MemoryLink) => Peer,
+): Promise<FakeShards> {
   const transport = new MemoryTransport((port, link) => {
     const shard = `s${port}`;
     let loss: Interference;
@@ -75,8 +78,9 @@ export async function startFakeShards(): Promise<FakeShards> {
         return loss === undefined ? found : undefined;
       },
     });
+    const first = intercept?.(shard, link);
     return (bytes) => {
-      const answer = server.hear(bytes);
+      const answer = first?.(bytes) ?? server.hear(bytes);
       if (loss === undefined) {
         return answer;
       }

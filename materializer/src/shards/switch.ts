@@ -3,6 +3,7 @@
  * is cut off, the shards' resolvers or the next turn finish it.
  */
 import { isDeepStrictEqual } from "node:util";
+import { barrierSql, markBarrierSql } from "@quorate/sharding/feed.ts";
 import { parseName, stampSuffix } from "@quorate/sharding/resolve.ts";
 import type { Serving, Side } from "@quorate/sharding/workflow.ts";
 import type pg from "pg";
@@ -71,6 +72,20 @@ async function switchOn(session: pg.Client, move: PlannedMove, to: Side): Promis
   }
 }
 
+/** A change feed gives all changes from before the switch first, on whichever shard they were. */
+async function markBarrier(all: readonly pg.Client[]): Promise<void> {
+  const [home, ...others] = all as [pg.Client, ...pg.Client[]];
+  const stateOf = async (session: pg.Client) => (await session.query(barrierSql)).rows[0];
+  if (
+    (await stateOf(home)).mayHaveFeeds &&
+    (await Promise.all(all.map(stateOf))).every(({ hasMarks }) => hasMarks)
+  ) {
+    await Promise.all(all.map((session) => session.query("set local lock_timeout = '1s'")));
+    const { number } = (await home.query(markBarrierSql())).rows[0].mark;
+    await Promise.all(others.map((session) => session.query(markBarrierSql(number))));
+  }
+}
+
 /** In the sessions of `lockTables`. The shadows have all rows of that side. */
 export async function decideSwitch(
   sessions: readonly pg.Client[],
@@ -96,6 +111,7 @@ export async function decideSwitch(
   const transaction = { id: transactionOf(move.id, turn.number), shards: move.shards };
   // Each definition has been checked against the places that a reshard keeps.
   const changesPlaces = move.tables.some((table) => !isDeepStrictEqual(table.old, table.new));
+  await markBarrier(sessions);
   await commitOverShards(sessions, transaction, async (session) => {
     await switchOn(session, move, to);
     if (session === home && changesPlaces) {

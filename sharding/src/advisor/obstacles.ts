@@ -54,8 +54,8 @@ const hindrances = {
   unlogged: ["is unlogged, so its changes can't be followed", "Use ALTER TABLE ... SET LOGGED."],
   "invalid index": ["has an invalid index", "Drop that index, or build it again."],
   replicated: [
-    "is in a publication or a subscription, which wouldn't follow its rows",
-    "Take it out of there.",
+    "is in a subscription, or in a publication with a slot, which wouldn't follow its rows",
+    "Take it out of there. Or shard the database first, and make the slot again through a gateway.",
   ],
 } as const;
 

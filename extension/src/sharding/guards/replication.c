@@ -104,7 +104,7 @@ check_decoded_tables(LogicalDecodingContext *context)
 					 errmsg("replication slot \"%s\" would give only one shard's changes of \"%s\"",
 							NameStr(context->slot->data.name), get_rel_name(table)),
 					 errdetail("It is on shard \"%s\", and other shards have rows of that table.", NameStr(this_shard.name)),
-					 errhint("Read a slot on each shard, with the address from \"quorate url --shard\". It sets \"quorate_sharding.one_shard\" to on.")));
+					 errhint("Make a pgoutput slot through a gateway, and stream it: it covers all shards. Or read a slot on each shard, with the address from \"quorate url --shard\". It sets \"quorate_sharding.one_shard\" to on.")));
 	}
 }
 

@@ -1,0 +1,63 @@
+/** Change feeds go on when a shard comes or goes (docs/decisions/0040-one-change-feed.md). */
+import type { LocalServer } from "@quorate/backup/local-sql.ts";
+import { poll } from "@quorate/common";
+import type pg from "pg";
+import { column, databasesOf, Sessions } from "./sessions.ts";
+
+/** Version 1.0 of the extension has none, and no feed is made while any shard has that. */
+const hasMarks = async (client: pg.Client): Promise<boolean> =>
+  (await column(client, "select 'yes' where to_regproc('quorate.mark') is not null")).length > 0;
+
+/** No feed passes a mark until home's transaction ends. */
+async function drawMark(home: pg.Client): Promise<string> {
+  await home.query("select quorate.lock_marks()");
+  return (await column(home, "select nextval('quorate.mark_numbers')::text")).join();
+}
+
+/** `home`: its transaction has added the shard, and is about to commit. `added` is in none. */
+export async function joinFeeds(home: pg.Client, added: pg.Client): Promise<void> {
+  if (!(await hasMarks(home))) {
+    return;
+  }
+  const number = await drawMark(home);
+  for (const part of await column(home, "select part from quorate.live_feeds where not temporary")) {
+    await added.query("select pg_create_logical_replication_slot($1, 'pgoutput', failover => true)", [part]);
+  }
+  await added.query("select quorate.mark($1, false)", [number]);
+  await home.query("select quorate.mark($1, false)", [number]);
+}
+
+/** `home`: its transaction has removed the shard, and is about to commit. `leaving` is in none. */
+export async function leaveFeeds(home: pg.Client, leaving: pg.Client): Promise<void> {
+  if (!(await hasMarks(home)) || !(await hasMarks(leaving))) {
+    return;
+  }
+  const number = await drawMark(home);
+  await leaving.query("select quorate.mark($1, false)", [number]);
+  const [end] = await column(leaving, "select (pg_current_wal_insert_lsn() - '0/0')::text");
+  await home.query("update quorate.feed_state set base = base + $1::bigint, left_at = $2", [end, number]);
+  await home.query("select quorate.mark($1, false)", [number]);
+}
+
+/** One that is being made may have begun before the removal. */
+const behindSql = `select f.name from quorate.live_feeds f, quorate.feed_state s
+  where coalesce((f.checkpoint->>'mark')::bigint, 0) < s.left_at order by 1`;
+
+/** Until no feed would read that shard's log again. */
+export async function untilFeedsHavePassed(
+  home: LocalServer,
+  shard: string,
+  timeoutMs: number,
+): Promise<void> {
+  for (const database of await databasesOf(home)) {
+    await using sessions = new Sessions();
+    const client = await sessions.open(home, database);
+    let behind: string[] = [];
+    const havePassed = async (): Promise<boolean> => {
+      behind = (await hasMarks(client)) ? await column(client, behindSql) : [];
+      return behind.length === 0;
+    };
+    const what = `the change feeds of ${database} to confirm all of ${shard}: let their consumers read on or drop their slots, and run the command again`;
+    await poll(havePassed, { what, timeoutMs, seen: () => behind.join(", ") });
+  }
+}

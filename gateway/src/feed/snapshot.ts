@@ -1,0 +1,105 @@
+/** The snapshot of a new feed: one over all shards, which sessions of any gateway can import by its name. */
+import type { ShardName } from "@quorate/sharding";
+import type { FirstCopy } from "@quorate/sharding/feed.ts";
+import { literal } from "../session/settings.ts";
+import type { Context } from "../shards/context.ts";
+import { failure, unsupported } from "../shards/messages.ts";
+import { allOf } from "../shards/snapshots.ts";
+import { guardsFor } from "../shards/transactions.ts";
+
+export const shardsHaveChanged = failure({
+  code: "40001",
+  message: "a shard was added or removed meanwhile",
+  hint: "Create the slot again.",
+});
+
+/** `name`: each shard with its own name of the snapshot. */
+export type Taken = { readonly snapshots: FirstCopy["snapshots"]; readonly name: string | null };
+
+/** Before the slot is made: it takes the snapshot of the client's transaction, or of one of its own. */
+export function checkTransaction(
+  { transactions: { current } }: Context,
+  snapshot: "use" | "export" | "nothing",
+): void {
+  const command = `CREATE_REPLICATION_SLOT ... (SNAPSHOT '${snapshot}')`;
+  if (snapshot === "use" && (current?.explicit !== true || current.hasRead || current.hasQueried)) {
+    throw failure({
+      code: "25001",
+      message: `${command} must be called inside a transaction, before any query`,
+    });
+  }
+  if (snapshot !== "use" && current !== undefined) {
+    throw failure({ code: "25001", message: `${command} must not be called inside a transaction` });
+  }
+}
+
+const stateSql =
+  "SELECT pg_catalog.pg_current_snapshot(), pg_catalog.current_setting('transaction_isolation'), pg_catalog.pg_is_in_recovery()";
+
+/** For the session's transaction. To export it, the session begins one. */
+export async function takeSnapshot(
+  context: Context,
+  shards: readonly ShardName[],
+  exports: boolean,
+): Promise<Taken> {
+  const { transactions, names } = context;
+  if (exports) {
+    const sql = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY";
+    (await transactions.begin([{ kind: "mode", sql }])).marks.add("exports");
+  }
+  const members = await transactions.enterAll(shards, guardsFor(names.map.version));
+  const rows = await allOf(
+    members.map((member) => member.ask(`${stateSql}${exports ? ", pg_catalog.pg_export_snapshot()" : ""}`)),
+  );
+  if (rows.some(([row = []]) => row[1] !== "repeatable read" || row[2] !== "f")) {
+    throw failure({
+      code: "25001",
+      message: "a slot's snapshot needs a REPEATABLE READ transaction on the leaders",
+    });
+  }
+  return {
+    snapshots: shards.map((shard, at) => [shard, rows[at]?.[0]?.[0] as string]),
+    name: exports ? shards.map((shard, at) => `${shard}:${rows[at]?.[0]?.[3]}`).join(",") : null,
+  };
+}
+
+/** No shard has had a query of the transaction yet, or it refuses. */
+export async function importOn(context: Context, snapshots: ReadonlyMap<ShardName, string>): Promise<void> {
+  const { transactions } = context;
+  const transaction = transactions.current;
+  if (transaction?.explicit !== true) {
+    throw failure({
+      code: "25P01",
+      message: "SET TRANSACTION SNAPSHOT can only be used in transaction blocks",
+    });
+  }
+  const members = [];
+  for (const [shard, name] of snapshots) {
+    const member = await transactions.join(transaction, shard);
+    await member.ask(`SET TRANSACTION SNAPSHOT ${literal(name)}`);
+    members.push(member);
+  }
+  await transactions.shareImported(transaction, members);
+}
+
+/** SET TRANSACTION SNAPSHOT */
+export async function importSnapshot(context: Context, name: string): Promise<void> {
+  if (!name.includes(":")) {
+    throw unsupported(
+      "SET TRANSACTION SNAPSHOT",
+      "Only the snapshot of a new change feed can be imported. Read in one transaction. Run pg_dump without --jobs.",
+    );
+  }
+  const snapshots = new Map(name.split(",").map((each) => each.split(":", 2) as [ShardName, string]));
+  const fits = (): boolean => {
+    const { shards } = context.names.map;
+    return (
+      shards.length === snapshots.size && shards.every((shard) => snapshots.get(shard.name) !== undefined)
+    );
+  };
+  await (fits() || context.catalog.refresh(context.pool));
+  if (!fits()) {
+    throw shardsHaveChanged;
+  }
+  await importOn(context, snapshots);
+}

@@ -1,0 +1,255 @@
+/** Change feeds through a gateway, on raw shards, also across moves. Each case has a slot of its own, and can run alone. */
+import path from "node:path";
+import { codeOf, messageOf, poll, run } from "@quorate/common";
+import { withClient } from "@quorate/lab/checkers/contents.ts";
+import { FeedConsumer, forReplication } from "@quorate/lab/load/feed-consumer.ts";
+import { binDirectory } from "@quorate/lab/servers/cluster.ts";
+import { startPostgres } from "@quorate/lab/servers/plain.ts";
+import tap, { type Test, test } from "tap";
+import { workflowByHand } from "./lib/by-hand.ts";
+import { firstValue, startShards } from "./lib/shards.ts";
+
+const shards = await startShards(tap, 2);
+const [app, home, other] = [await shards.client(), await shards.direct("s1"), await shards.direct("s2")];
+const config = { host: "127.0.0.1", port: shards.port, user: "app", database: "app" };
+const conninfo = `host=127.0.0.1 port=${shards.port} user=app dbname=app`;
+const patience = { timeoutMs: 120_000 };
+
+await Promise.all(
+  shards.servers.map((each) => each.sql("alter role app replication; create role plain login")),
+);
+await app.query(`
+  create table accounts (id int primary key, n int not null default 0);
+  create table countries (id int primary key, name text); create table notes (id int primary key, n int not null default 0);
+  select quorate.shard_table('accounts', 'id'), quorate.reference_table('countries')`);
+await shards.onEach("select quorate.unguarded('create publication everything for all tables')");
+const keys = { accounts: ["id"], countries: ["id"], notes: ["id"] };
+
+const partsSql = "select count(*)::int from pg_replication_slots where slot_type = 'logical'";
+const replicate = (command: string, as = config) =>
+  withClient(forReplication(as), (client) => client.query(command));
+const outcome = (work: Promise<unknown>): Promise<string> =>
+  work.then(
+    () => "done",
+    (error) => `${codeOf(error)} ${messageOf(error)}`,
+  );
+const startOf = (slot: string, more = "") =>
+  `START_REPLICATION SLOT ${slot} LOGICAL 0/0 (proto_version '3', publication_names 'everything'${more})`;
+const bump = () => app.query("update accounts set n = n + 1; update notes set n = n + 1");
+
+async function fill(): Promise<void> {
+  await app.query("truncate accounts, countries, notes");
+  await app.query("insert into accounts (id) values (1), (2), (3), (4), (5), (6), (7), (8)");
+  await app.query("insert into countries values (1, 'de'); insert into notes (id) values (1), (2), (3), (4)");
+}
+
+/** Each update counts up, so a row that goes back was changed out of order. */
+function consumerOf(t: Test, slot: string): FeedConsumer {
+  const last = new Map<string, number>();
+  const check = (consumer: FeedConsumer): string[] => {
+    void (consumer.transactions.at(-1)?.includes("truncate accounts") === true && last.clear());
+    return ["accounts", "notes"].flatMap((table) =>
+      consumer.rows(table).flatMap(({ id, n }) => {
+        const before = last.get(`${table} ${id}`) ?? 0;
+        last.set(`${table} ${id}`, Number(n));
+        return Number(n) < before ? [`${table} ${id} went from ${before} to ${n}`] : [];
+      }),
+    );
+  };
+  const consumer = new FeedConsumer({ config, slot, publication: "everything", keys, check });
+  t.teardown(async () => {
+    await consumer.stop();
+    await outcome(replicate(`DROP_REPLICATION_SLOT ${slot} WAIT`));
+  });
+  return consumer;
+}
+
+async function whileWriting<T>(work: () => Promise<T>): Promise<T> {
+  let isOver = false;
+  const writing = withClient(config, async (client) => {
+    while (!isOver) {
+      await client.query("update accounts set n = n + 1");
+    }
+  });
+  return work().finally(() => {
+    isOver = true;
+    return writing;
+  });
+}
+
+test("a first copy, and then each change once", async (t) => {
+  await fill();
+  const consumer = consumerOf(t, "first");
+  await whileWriting(() => consumer.create(() => app.query("insert into countries values (2, 'jp')")));
+  t.equal(new Set(consumer.rows("accounts").map(({ n }) => n)).size, 1, "the copy has whole transactions");
+  t.equal(consumer.rows("countries").length, 1, "and none that came after the slot");
+  consumer.start();
+  await consumer.untilEqual();
+
+  const since = async (sql: string): Promise<string[][]> => {
+    const before = consumer.transactions.length;
+    await app.query(sql);
+    await consumer.untilEqual();
+    return consumer.transactions.slice(before);
+  };
+  t.same(
+    await since("update countries set name = 'fr' where id = 1"),
+    [["update countries"]],
+    "one copy of a reference table",
+  );
+  t.equal((await since("update accounts set n = n + 1")).length, 2, "a transaction for each shard");
+  const [joint, ...more] = await since(`begin; update accounts set n = n + 1; truncate accounts;
+    insert into accounts (id) values (1), (2), (3), (4); commit`);
+  t.same(more, [], "but only one with TRUNCATE");
+  t.same([...new Set(joint)], ["update accounts", "truncate accounts", "insert accounts"]);
+  t.equal(joint?.length, 8 + 1 + 4);
+  const forged = `select pg_logical_emit_message(true, 'quorate 1', '{"number": 99999}'); delete from notes where id = 1`;
+  t.same(
+    (await since(forged)).flat().sort(),
+    ["delete notes", "message quorate 1"],
+    "a user's message is no mark",
+  );
+
+  await other.query("select pg_terminate_backend(active_pid) from pg_replication_slots where active");
+  await since("update accounts set n = n + 1");
+  t.match(await outcome(replicate(startOf("first"))), /^55006/, "one consumer at a time");
+
+  const savedSql = `select confirmed >= '${consumer.position}' from quorate.feeds where name = 'first'`;
+  await poll(async () => (await firstValue(home, savedSql)) === true, {
+    what: "the confirmation",
+    ...patience,
+  });
+  await consumer.stop();
+  await bump();
+  consumer.start({ remembers: false });
+  await consumer.untilEqual();
+  t.same(
+    [consumer.mistakes, consumer.errors],
+    [[], []],
+    "a lost shard costs no error, and nothing confirmed comes again",
+  );
+});
+
+test("rows move while the consumer is away", async (t) => {
+  await fill();
+  const consumer = consumerOf(t, "moves");
+  await consumer.create();
+  for (const [kind, wish] of [
+    ["reshard", { change: { action: "merge", shards: ["s1", "s2"], into: "s1" } }],
+    ["reshard", { change: { action: "balance", into: ["s1", "s2"] } }],
+    ["move", { tables: { notes: { reference: true } } }],
+    ["move", { tables: { notes: { to: "s2" } } }],
+    ["move", { tables: { notes: { to: "s1" } } }],
+  ] as const) {
+    await bump();
+    const move = workflowByHand(shards, kind, { database: "app", ...wish });
+    await move.start();
+    const shadow = await firstValue(home, "select max(shadow::text) from quorate.held");
+    await (typeof shadow === "string" && home.query(`delete from ${shadow} where false`)); // it needs a replica identity
+    await move.switch();
+    await move.end();
+  }
+  await bump();
+  consumer.start();
+  await consumer.untilEqual();
+  t.same([consumer.mistakes, consumer.errors], [[], []]);
+  t.equal(consumer.transactions.flat().length, 6 * (8 + 4), "only the application's changes");
+});
+
+test("PostgreSQL's subscriber, with changes of definitions", async (t) => {
+  await fill();
+  const subscriber = await startPostgres({ wal_retrieve_retry_interval: "200ms" });
+  t.teardown(() => subscriber.stop());
+  await subscriber.sql(`create table accounts (id int primary key, n int, more text);
+    create table countries (id int primary key, name text); create table notes (id int primary key, n int)`);
+  const contentsSql = `select concat_ws(' ', (select string_agg(a::text, '' order by id) from accounts a),
+    (select string_agg(c::text, '' order by id) from countries c), (select string_agg(x::text, '' order by id) from notes x))`;
+  let seen = "";
+  const until = (sql: string, wanted: unknown) =>
+    poll(
+      async () => {
+        seen = await subscriber.sql(sql);
+        return seen === wanted;
+      },
+      { what: `${wanted} from ${sql}`, ...patience, seen: () => seen },
+    );
+  await whileWriting(async () => {
+    await subscriber.sql(`create subscription copied connection '${conninfo}' publication everything`);
+    await until("select count(*) from pg_subscription_rel where srsubstate = 'r'", "3");
+  });
+  await app.query("alter table accounts add more text");
+  await app.query("update accounts set more = 'x'; insert into countries values (2, 'jp')");
+  await until(contentsSql, await firstValue(app, contentsSql));
+  t.equal(
+    await subscriber.sql("select apply_error_count + sync_error_count from pg_stat_subscription_stats"),
+    "0",
+  );
+  await subscriber.sql("drop subscription copied");
+  await app.query("alter table accounts drop more");
+  t.same(await shards.onEach(partsSql), [0, 0], "no slot is left");
+});
+
+test("pg_recvlogical, and slots that SQL makes", async (t) => {
+  await fill();
+  const receive = async (...words: string[]) =>
+    run(
+      path.join(await binDirectory(), "pg_recvlogical"),
+      ["-d", conninfo, "--slot=tool", ...words],
+      patience,
+    );
+  await app.query("select pg_create_logical_replication_slot($1, 'pgoutput')", ["tool"]);
+  t.same(await shards.onEach(`${partsSql} and failover`), [1, 1]);
+  await app.query("select pg_drop_replication_slot('tool')");
+  t.same(await shards.onEach(partsSql), [0, 0]);
+
+  await receive("--create-slot", "--plugin=pgoutput");
+  await app.query("update accounts set n = 888888");
+  await app.query("comment on table notes is 'a barrier, behind which all positions are later'");
+  const later = await replicate(
+    "CREATE_REPLICATION_SLOT last TEMPORARY LOGICAL pgoutput (SNAPSHOT 'nothing')",
+  );
+  const options = [
+    "-oproto_version=1",
+    "-opublication_names=everything",
+    `--endpos=${later.rows[0].consistent_point}`,
+  ];
+  const { stdout } = await receive("--start", "--no-loop", "-f-", ...options);
+  t.equal(stdout.match(/888888/g)?.length, 8);
+  await receive("--drop-slot");
+  await poll(async () => String(await shards.onEach(partsSql)) === "0,0", {
+    what: "no slot to be left",
+    ...patience,
+  });
+});
+
+test("what a feed can't do is an error", async (t) => {
+  await fill();
+  await consumerOf(t, "refused").create();
+  t.match(await outcome(replicate(startOf("refused", ", two_phase 'on'"))), /^0A000 decoding prepared/);
+  t.match(await outcome(replicate(startOf("refused", ", nonsense 'on'"))), /unrecognized pgoutput option/);
+  t.match(await outcome(replicate(startOf("refused"), { ...config, user: "plain" })), /^42501/);
+  t.match(await outcome(replicate("CREATE_REPLICATION_SLOT refused LOGICAL pgoutput")), /^42710/);
+  t.match(await outcome(replicate("select pg_replication_slot_advance('refused', 'F/0')")), /^0A000/);
+  const asPlain = withClient({ ...config, user: "plain" }, (client) =>
+    client.query("select quorate.mark(9999, false)"),
+  );
+  t.match(await outcome(asPlain), /^42501/);
+
+  await bump();
+  await home.query("select pg_replication_slot_advance('refused', pg_current_wal_flush_lsn())");
+  t.match(await outcome(replicate(startOf("refused"))), /^55000 .* would miss changes/);
+  await consumerOf(t, "lost").create();
+  await other.query(
+    "select pg_drop_replication_slot(slot_name) from pg_replication_slots where slot_name ~ '_lost_'",
+  );
+  t.match(await outcome(replicate(startOf("lost"))), /^55000 .* has no slot on shard s2/);
+
+  await home.query("select pg_create_logical_replication_slot('alone', 'pgoutput')");
+  t.teardown(async () => void (await home.query("select pg_drop_replication_slot('alone')")));
+  t.match(
+    await outcome(replicate("CREATE_REPLICATION_SLOT pg_1_sync_2_3 LOGICAL pgoutput")),
+    /^0A000 .*"alone"/,
+  );
+  const move = workflowByHand(shards, "move", { database: "app", tables: { notes: { to: "s2" } } });
+  t.match(await outcome(move.start()), /^move_refused .*the slot "alone" of one shard/);
+});
