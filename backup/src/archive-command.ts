@@ -30,7 +30,7 @@ const stopSeconds = 3;
  * Beyond the limit the queue is cut to half of it. Each drop ends the pushes under way, so a queue that stayed at the
  * limit would never shrink.
  */
-function limitLines({ archive }: BackupConfig): string[] {
+export function limitLines({ archive }: BackupConfig): string[] {
   const maxSegments = Math.floor(archive.limitBytes / defaultSegmentBytes);
   return [
     "is_over_limit() {",
@@ -109,8 +109,31 @@ function backlogLines(config: BackupConfig): string[] {
   ];
 }
 
-/** Until the repository has a place for us, a failure is no news: Postgres comes back. */
-export function pushScript(config: BackupConfig, stanza: string, paths: BackupPaths): string {
+export const viewLines: readonly string[] = [
+  "# An asynchronous push reads ahead beside its segment. Only in this directory is all of that committed and sound.",
+  "view=pg_wal/archive_status/checked",
+  'checked="$view/${wal##*/}"',
+];
+
+export const unlistLines: readonly string[] = [
+  "# Postgres may overwrite a segment that we are done with, so no push must find it any more.",
+  'unlist() { rm -f "$view/archive_status/${wal##*/}.ready" "$checked"; }',
+];
+
+/** The script that has called this one keeps the limit, and knows when all are done with the segment. */
+const calledLines: readonly string[] = ["way=$2", "unlist() { true; }", "is_over_limit() { false; }"];
+
+/**
+ * Until the repository has a place for us, a failure is no news: Postgres comes back.
+ * `isCalled`: by the script of shared-archive.ts. Then "end" as the second argument only ends the pushes under way, and
+ * with "alone" nothing is read ahead.
+ */
+export function pushScript(
+  config: BackupConfig,
+  stanza: string,
+  paths: BackupPaths,
+  isCalled = false,
+): string {
   const options = `--config=${shellQuote(paths.conf)} --stanza=${shellQuote(stanza)}`;
   const values = {
     mark: `QUORATE_ARCHIVE_PUSH=${paths.root}`,
@@ -127,18 +150,14 @@ export function pushScript(config: BackupConfig, stanza: string, paths: BackupPa
     "wal=$1",
     ...Object.entries(values).map(([name, value]) => `${name}=${shellQuote(value)}`),
     "ticks=0",
-    "# An asynchronous push reads ahead beside its segment. Only in this directory is all of that committed and sound.",
-    "view=pg_wal/archive_status/checked",
-    'checked="$view/${wal##*/}"',
-    "# Postgres may overwrite a segment that we are done with, so no push must find it any more.",
-    'unlist() { rm -f "$view/archive_status/${wal##*/}.ready" "$checked"; }',
+    ...viewLines,
     "postmaster=",
     "[ ! -e postmaster.pid ] || read -r postmaster < postmaster.pid",
-    ...limitLines(config),
+    ...(isCalled ? calledLines : [...unlistLines, ...limitLines(config)]),
     ...processLines,
     ...waitLines,
     "trap 'end_pushes; exit 126' INT QUIT TERM",
-    "! is_over_limit || drop",
+    isCalled ? '[ "$way" != end ] || { end_pushes; exit 0; }' : "! is_over_limit || drop",
     "while killed_push_hangs; do pause; done",
     "# A full disk must not keep WAL from being archived.",
     'rm -f "$said"',
@@ -147,12 +166,15 @@ export function pushScript(config: BackupConfig, stanza: string, paths: BackupPa
     ...backlogLines(config),
     "# stanza-create may hold the lock of an asynchronous push, which would then wait a minute for nothing.",
     '[ -e "$ready" ] || backlog=--no-archive-async',
+    ...(isCalled ? ['[ "$way" != alone ] || backlog=--no-archive-async'] : []),
     'if [ -e "$checked" ]; then set -- $backlog "$checked"; else set -- --no-archive-async "$wal"; fi',
     `env "$mark" ${shellQuote(config.pgbackrest)} ${options} archive-push "$@" > "$said" 2>&1 &`,
     "push=$!",
     "while kill -0 $push 2>/dev/null; do pause; done",
     "wait $push",
     "code=$?",
+    // Postgres is done with the segment if another repository takes it.
+    ...(isCalled ? ["[ $code -eq 0 ] || end_pushes"] : []),
     '[ $code -eq 0 ] || [ -e "$ready" ] || exit 1',
     '[ ! -s "$said" ] || cat "$said" >&2',
     "if [ $code -eq 0 ]; then",

@@ -8,11 +8,12 @@ import {
   existsSync,
   mkdirSync,
   readFileSync,
+  renameSync,
   statSync,
   writeFileSync,
 } from "node:fs";
 import { hasText, messageOf, type PostgresOwner, pgbackrestRange } from "@quorate/common";
-import { type BackupConfig, remoteRepository } from "@quorate/config/backup-config.ts";
+import { type BackupConfig, checkedGoogleKey, remoteRepository } from "@quorate/config/backup-config.ts";
 import { ConfigError, readSecret } from "@quorate/config/config-file.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { pushScript } from "./archive-command.ts";
@@ -25,6 +26,7 @@ import {
   servedConf,
 } from "./pgbackrest-conf.ts";
 import { repositoryAccess } from "./repository-access.ts";
+import { sharedPushScript } from "./shared-archive.ts";
 
 export type PrepareOptions = {
   readonly config: Pick<SidecarConfig, "host" | "listen"> & { readonly backup: BackupConfig };
@@ -34,6 +36,8 @@ export type PrepareOptions = {
   readonly owner: PostgresOwner;
   /** `owner` may have written the configuration, so root makes no directory that it names. */
   readonly isOwnersConfig?: boolean;
+  /** The caller writes the scripts of all repositories, with `writePushScripts`. */
+  readonly isOneOfSeveral?: boolean;
 };
 
 /** A node that reaches the repository through another one needs none: that one encrypts. */
@@ -49,7 +53,18 @@ export function readBackupSecrets(config: BackupConfig, host: string): BackupSec
     cipherKey: secret(cipherKeyFile, "cipherKeyFile"),
     s3Key: secret(s3?.keyFile, "repository.keyFile"),
     s3KeySecret: secret(s3?.keySecretFile, "repository.keySecretFile"),
+    ...(repository.type === "azure" && { storageKey: secret(repository.keyFile, "repository.keyFile") }),
+    ...(repository.type === "gcs" &&
+      repository.keyFile !== undefined && { storageKey: readGoogleKey(repository.keyFile) }),
   };
+}
+
+function readGoogleKey(file: string): string {
+  try {
+    return checkedGoogleKey(readFileSync(file, "utf8"));
+  } catch (error) {
+    throw new ConfigError(`${file} (backup.repository.keyFile): ${messageOf(error)}`);
+  }
 }
 
 /** Throws ConfigError. The repository may be out of reach or hang, so its directories are made at its first use. */
@@ -65,12 +80,17 @@ export function prepareBackup(options: PrepareOptions): void {
   }
   const secrets = readBackupSecrets(backup, config.host);
   try {
-    for (const directory of [paths.root, paths.log, paths.spool, paths.localLock]) {
+    for (const directory of [paths.root, paths.log, paths.spool, paths.localLock, paths.queue]) {
       makeDirectory(directory, owner);
     }
     copyCertificates(backup, paths, owner);
     writeOwned(paths.conf, confText(options, secrets), 0o600, owner);
-    writeOwned(paths.pushScript, pushScript(backup, stanza, paths), 0o700, owner);
+    if (backup.repository.type === "gcs" && secrets.storageKey) {
+      writeOwned(paths.storageKey, secrets.storageKey, 0o600, owner);
+    }
+    if (options.isOneOfSeveral !== true) {
+      writePushScripts([{ config: backup, stanza, paths }], owner);
+    }
   } catch (error) {
     throw new ConfigError(`can't prepare ${paths.root}: ${messageOf(error)}`);
   }
@@ -80,6 +100,23 @@ export function prepareBackup(options: PrepareOptions): void {
     const maker = options.isOwnersConfig === true ? owner : undefined;
     repositoryAccess(paths.root).prepare(makeMissing, [chownArgument(owner), ...directories], "", maker);
   }
+}
+
+export type Archive = { readonly config: BackupConfig; readonly stanza: string; readonly paths: BackupPaths };
+
+/** archive_command, for a Postgres that may be running. The first repository comes first. */
+export function writePushScripts(
+  [first, ...others]: readonly [Archive, ...Archive[]],
+  owner: PostgresOwner,
+): void {
+  for (const { config, stanza, paths } of others.length === 0 ? [] : [first, ...others]) {
+    writeOwned(paths.ownPushScript, pushScript(config, stanza, paths, true), 0o700, owner);
+  }
+  const text =
+    others.length === 0
+      ? pushScript(first.config, first.stanza, first.paths)
+      : sharedPushScript(first.config, [first.paths, ...others.map(({ paths }) => paths)]);
+  writeOwned(first.paths.pushScript, text, 0o700, owner);
 }
 
 const chownArgument = (owner: PostgresOwner): string =>
@@ -99,7 +136,7 @@ cat > "$2.new" && { [ -z "$1" ] || chown -- "$1" "$2.new"; } && mv -- "$2.new" "
 
 function confText({ config, paths, stanza, postgres }: PrepareOptions, secrets: BackupSecrets): string {
   const { backup, host, listen } = config;
-  return pgbackrestConf({ config: backup, stanza, paths, postgres, secrets, host, listen });
+  return pgbackrestConf({ config: backup, stanza, paths, postgres, secrets, host, listen, env: process.env });
 }
 
 /** On the node that has the repository, for those that reach it over TLS. Only its sidecar does this. */
@@ -153,12 +190,17 @@ function makeDirectory(directory: string, owner: PostgresOwner): void {
   }
 }
 
+/** A shell reads its script while it runs, so a file is replaced, and not written over. */
 function writeOwned(file: string, content: string, mode: number, owner: PostgresOwner): void {
-  if (!hasText(file, content)) {
-    writeFileSync(file, content, { mode });
+  const written = hasText(file, content) ? file : `${file}.new`;
+  if (written !== file) {
+    writeFileSync(written, content, { mode });
   }
-  chmodSync(file, mode);
+  chmodSync(written, mode);
   if (owner !== undefined) {
-    chownSync(file, owner.uid, owner.gid);
+    chownSync(written, owner.uid, owner.gid);
+  }
+  if (written !== file) {
+    renameSync(written, file);
   }
 }

@@ -1,5 +1,6 @@
 /** What a failure of pgBackRest means and what to do about it: by its exit code and its words. Pure. */
 import type { BackupErrorCode } from "./error-codes.ts";
+import { storageFailure } from "./storage-failures.ts";
 
 export type BackupFailure = {
   readonly code: BackupErrorCode;
@@ -18,7 +19,8 @@ type Pattern = {
 const patterns: readonly Pattern[] = [
   {
     code: "repository_full",
-    match: /No space left on device|Disk quota exceeded|ENOSPC|EntityTooLarge|QuotaExceeded/i,
+    match:
+      /No space left on device|Disk quota exceeded|ENOSPC|EntityTooLarge|QuotaExceeded|XMinioStorageFull/i,
     says: "the repository is full",
     todo: 'free some space there, or lower backup.retention with "quorate backup set"; archiving then continues by itself',
   },
@@ -31,9 +33,9 @@ const patterns: readonly Pattern[] = [
   {
     code: "wrong_repository_key",
     match:
-      /key\/value found outside of section|unable to (?:decrypt|flush)|CryptoError|cipher (?:header|type)|invalid checksum, actual .* but expected|SignatureDoesNotMatch|InvalidAccessKeyId|AccessDenied|403 \(Forbidden\)/i,
+      /key\/value found outside of section|unable to (?:decrypt|flush)|CryptoError|cipher (?:header|type)|invalid checksum, actual .* but expected/i,
     says: "the repository can't be read with this key",
-    todo: "put the key that the repository was made with into backup.cipherKeyFile (or the access key into keyFile and keySecretFile)",
+    todo: "put the key that the repository was made with into backup.cipherKeyFile",
   },
   {
     code: "version_mismatch",
@@ -107,6 +109,10 @@ export function explainFailure(
   const full =
     freeBytes !== null && freeBytes < 32 * 1024 ** 2 && /unable to (?:write|create|move|sync)/.test(output);
   const detail = errorLines(output);
+  const ofStorage = storageFailure(output, detail);
+  if (ofStorage !== undefined) {
+    return ofStorage;
+  }
   const found =
     (full ? patterns.find(({ code }) => code === "repository_full") : undefined) ??
     patterns.find(({ match }) => match.test(output)) ??

@@ -1,6 +1,8 @@
 /** What a node tells about backups in its status (NodeStatus.backup), as JSON; and the picture that all of them make. */
 import { formatBytes } from "@quorate/common";
+import type { RepositoryChoice } from "@quorate/config/backup-config.ts";
 import { z } from "zod";
+import type { RepositoryRole } from "./pgbackrest-conf.ts";
 import type { Backup } from "./repository-info.ts";
 
 const problemSchema = z.object({ code: z.string(), message: z.string(), todo: z.string() });
@@ -23,7 +25,8 @@ const backupSchema = z.object({
 /** The repository can restore every commit up to `lsn`, and every commit that was acknowledged before `at`. */
 const restorableSchema = z.object({ lsn: z.string(), at: z.string() });
 
-export const backupReportSchema = z.object({
+/** Of one repository. */
+const repositoryReportSchema = z.object({
   /** Where other nodes' backups find this Postgres. */
   place: z.object({
     dataDirectory: z.string(),
@@ -72,8 +75,17 @@ export const backupReportSchema = z.object({
     .nullable(),
   restoreTest: runSchema.nullable(),
   verify: runSchema.nullable(),
-  alarms: z.array(problemSchema.extend({ since: z.string() })),
+  /** `repository`: "second" or "former", if it isn't about the first. */
+  alarms: z.array(problemSchema.extend({ since: z.string(), repository: z.string().optional() })),
 });
+
+/** Of the first repository, except that `alarms` has those of all: no reader can overlook one. */
+export const backupReportSchema = repositoryReportSchema.extend({
+  second: repositoryReportSchema.optional(),
+  former: repositoryReportSchema.optional(),
+});
+
+export const otherRoles = ["second", "former"] as const;
 
 export type BackupReport = z.infer<typeof backupReportSchema>;
 export type RestorableCommit = z.infer<typeof restorableSchema>;
@@ -102,6 +114,52 @@ export function readReport(text: string | undefined): BackupReport | null {
   }
 }
 
+/** Of that repository alone. */
+export function reportOf(role: RepositoryRole, report: BackupReport | null | undefined): BackupReport | null {
+  if (!report) {
+    return null;
+  }
+  if (role !== "first") {
+    return report[role] ?? null;
+  }
+  const { second: _second, former: _former, alarms, ...first } = report;
+  return { ...first, alarms: alarms.filter(({ repository }) => repository === undefined) };
+}
+
+/** With one of these, the repository still takes WAL and can be read. */
+const minorAlarms: ReadonlySet<string> = new Set([
+  "backup_damaged",
+  "backup_failed",
+  "backup_too_old",
+  "expiry_failed",
+  "pgbackrest_version",
+  "restore_test_failed",
+  "verify_failed",
+]);
+
+/** Where a node looks when it needs one repository: in the first, unless only the second one works. */
+export function servingChoice(report: BackupReport | undefined): RepositoryChoice {
+  const works = (role: RepositoryChoice): boolean => {
+    const own = reportOf(role, report);
+    return (
+      own !== null && own.repository?.count !== 0 && own.alarms.every(({ code }) => minorAlarms.has(code))
+    );
+  };
+  return !works("first") && works("second") ? "second" : "first";
+}
+
+/** The status of a node, as if that repository were its only one. */
+export function statusFor<T extends { readonly backup?: string | undefined }>(
+  role: RepositoryRole,
+  status: T,
+): T {
+  if (role === "first") {
+    return status;
+  }
+  const report = reportOf(role, readReport(status.backup));
+  return { ...status, backup: report === null ? "" : JSON.stringify(report) };
+}
+
 export type BackupPicture = {
   readonly last: NonNullable<BackupReport["repository"]>["newest"];
   readonly count: number;
@@ -117,7 +175,11 @@ export type BackupPicture = {
   } | null;
   readonly restoreTest: BackupReport["restoreTest"];
   readonly verify: BackupReport["verify"];
+  /** Of all repositories. */
   readonly alarms: readonly (Alarm & { readonly node: string })[];
+  readonly second?: BackupPicture;
+  /** While backups move, until the new repository has one. */
+  readonly former?: BackupPicture;
 };
 
 type Reported = { readonly node: string; readonly report: BackupReport | null };
@@ -147,6 +209,10 @@ export function backupPicture(reported: readonly Reported[]): BackupPicture | nu
   const { at: to = null, lsn = null } = archive?.restorable ?? {};
   const tests = heard.flatMap(({ report }) => (report.restoreTest === null ? [] : [report.restoreTest]));
   const verifications = heard.flatMap(({ report }) => (report.verify === null ? [] : [report.verify]));
+  const others = otherRoles.flatMap((role) => {
+    const picture = backupPicture(all.map(({ node, report }) => ({ node, report: reportOf(role, report) })));
+    return picture === null || model?.report[role] === undefined ? [] : [[role, picture] as const];
+  });
   return {
     last: repository?.newest ?? null,
     count: repository?.count ?? 0,
@@ -160,6 +226,7 @@ export function backupPicture(reported: readonly Reported[]): BackupPicture | nu
     restoreTest: newest(tests, ({ at }) => at),
     verify: newest(verifications, ({ at }) => at),
     alarms: all.flatMap(({ node, report }) => report.alarms.map((alarm) => ({ ...alarm, node }))),
+    ...Object.fromEntries(others),
   };
 }
 
@@ -225,6 +292,11 @@ export function formatBackupPicture(picture: BackupPicture, nowMs: number): stri
     if (run !== null) {
       lines.push(`${name}: ${run.ok ? "ok" : "FAILED"}, ${ago(run.at, nowMs)}: ${run.message}`);
     }
+  }
+  for (const role of otherRoles) {
+    const other = picture[role];
+    const own = other === undefined ? [] : formatBackupPicture({ ...other, alarms: [] }, nowMs);
+    lines.push(...own.map((line) => `${role} repository, ${line}`));
   }
   for (const alarm of alarms) {
     lines.push(

@@ -40,6 +40,10 @@ export const backupErrors = defineErrors({
     means: "A certificate was refused when pgBackRest connected to another node or to the storage.",
     todo: "Give both sides certificates of the same authority, and add the client's name to backup.tls.clients.",
   },
+  no_cloud_identity: {
+    means: "The repository has no key, and the cloud gives this pod or machine no credentials.",
+    todo: "Give the pods a service account with a role, or the machine a role. Or give the repository a key.",
+  },
   no_restore_point: {
     means: "A common restore point of all shards could not be made, or none could be found.",
     todo: '"quorate status" shows the newest point, and what is in the way of the next one.',
@@ -61,6 +65,10 @@ export const backupErrors = defineErrors({
     means: "A restored backup could not replay the archive to the target.",
     todo: "Read the message, which comes from Postgres. Usually the target is beyond the end of the archive.",
   },
+  repository_forbidden: {
+    means: "The storage knows the key or identity, but denies it a right.",
+    todo: "Let it list the bucket, and read, write and delete below the repository's path.",
+  },
   repository_full: {
     means: "The disk or storage of the backup repository is full.",
     todo: "Free some space, or keep fewer backups (backup.retention). Archiving then continues by itself.",
@@ -80,6 +88,10 @@ export const backupErrors = defineErrors({
   version_mismatch: {
     means: "The repository belongs to another cluster, or to another version of PostgreSQL or pgBackRest.",
     todo: "Give the cluster its own repository path or stanza.",
+  },
+  wrong_region: {
+    means: "The bucket is in another region than the repository's settings say.",
+    todo: "The message names it. Add ?region=… to the place.",
   },
   wrong_repository_key: {
     means: "The repository was made with another encryption key, or the access key is refused.",

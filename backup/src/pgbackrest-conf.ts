@@ -1,17 +1,26 @@
 /** What pgBackRest reads: its configuration file and the scripts that Postgres calls. Pure; secrets come as values. */
 import { libpqHost } from "@quorate/common";
-import { type BackupConfig, remoteRepository } from "@quorate/config/backup-config.ts";
+import { type BackupConfig, type RepositoryChoice, remoteRepository } from "@quorate/config/backup-config.ts";
 import { shellQuote } from "./archive-command.ts";
+import { type BucketKeys, bucketLines, type Lines, type Variables } from "./bucket-conf.ts";
 import { type Machine, processesFor } from "./processes.ts";
 
 export { pushScript, shellQuote } from "./archive-command.ts";
 
+/** `former`: the one that the backups have left. It gets WAL until the new one has a backup. */
+export type RepositoryRole = RepositoryChoice | "former";
+
 export type BackupPaths = {
-  /** nodes/<id>/backup: everything below belongs to Postgres's owner. */
+  /** nodes/<id>/backup, or for another than the first repository a directory in it: everything below belongs to Postgres's owner. */
   readonly root: string;
   readonly conf: string;
   /** archive_command. Its name must contain "pgbackrest", or pgBackRest refuses to make a backup. */
   readonly pushScript: string;
+  /** With several repositories: what archive_command runs for this one. */
+  readonly ownPushScript: string;
+  /** With several repositories: copies of the WAL that another one has taken, and this one hasn't. */
+  readonly queue: string;
+  readonly storageKey: string;
   /** The repository has a place for this cluster; without it nothing is pushed. */
   readonly readyFile: string;
   /** Which repository this node has seen this cluster's backups in. */
@@ -39,9 +48,17 @@ export type CertificatePaths = {
   readonly ca: string;
 };
 
+export const backupRoot = (nodeRoot: string, role: RepositoryRole): string =>
+  role === "first" ? `${nodeRoot}/backup` : `${nodeRoot}/backup/${role}`;
+
 /** `host`: of this node. */
-export function backupPaths(nodeRoot: string, config: BackupConfig, host: string): BackupPaths {
-  const root = `${nodeRoot}/backup`;
+export function backupPaths(
+  nodeRoot: string,
+  config: BackupConfig,
+  host: string,
+  role: RepositoryRole = "first",
+): BackupPaths {
+  const root = backupRoot(nodeRoot, role);
   const { repository } = config;
   const local = repository.type === "posix" && remoteRepository(config, host) === null;
   const tls = `${root}/tls`;
@@ -49,6 +66,9 @@ export function backupPaths(nodeRoot: string, config: BackupConfig, host: string
     root,
     conf: `${root}/pgbackrest.conf`,
     pushScript: `${root}/pgbackrest-archive-push`,
+    ownPushScript: `${root}/push-here`,
+    queue: `${root}/queue`,
+    storageKey: `${root}/storage.key`,
     readyFile: `${root}/stanza.ready`,
     seenFile: `${root}/repository.seen`,
     errorFile: `${root}/push.error`,
@@ -59,7 +79,7 @@ export function backupPaths(nodeRoot: string, config: BackupConfig, host: string
     lock: local ? `${repository.path}/lock` : `${root}/lock`,
     localLock: `${root}/lock`,
     tls: { directory: tls, cert: `${tls}/cert.pem`, key: `${tls}/key.pem`, ca: `${tls}/ca.pem` },
-    scratch: `${root}/restore-test`,
+    scratch: `${backupRoot(nodeRoot, "first")}/restore-test`,
   };
 }
 
@@ -69,11 +89,7 @@ export type LocalPostgres = {
   readonly port: number;
 };
 
-export type BackupSecrets = {
-  readonly cipherKey: string | null;
-  readonly s3Key: string | null;
-  readonly s3KeySecret: string | null;
-};
+export type BackupSecrets = BucketKeys & { readonly cipherKey: string | null };
 
 /** The repository's own directory. The lock is beside it. */
 export function repositoryPath(config: BackupConfig): string {
@@ -90,8 +106,6 @@ export function servedConf(config: BackupConfig): string | null {
     ? `${repository.path}/served.conf`
     : null;
 }
-
-type Lines = readonly (readonly [string, string | number])[];
 
 function hostLines(
   prefix: string,
@@ -110,31 +124,15 @@ function hostLines(
   ] as const;
 }
 
-function repositoryLines({ config, secrets, host, paths }: ConfInput): Lines {
+function repositoryLines({ config, secrets, host, paths, env = {} }: ConfInput): Lines {
   const { repository } = config;
   const remote = remoteRepository(config, host);
   const conf = servedConf(config);
   if (remote !== null && conf !== null) {
     return hostLines("repo1", remote, conf, paths.tls);
   }
-  if (repository.type === "s3") {
-    return [
-      ["repo1-type", "s3"],
-      ["repo1-path", repository.path],
-      ["repo1-s3-bucket", repository.bucket],
-      ["repo1-s3-endpoint", repository.endpoint],
-      ["repo1-s3-region", repository.region],
-      ["repo1-s3-uri-style", repository.uriStyle],
-      ...(secrets.s3Key === null || secrets.s3KeySecret === null
-        ? ([["repo1-s3-key-type", "auto"]] as const)
-        : ([
-            ["repo1-s3-key", secrets.s3Key],
-            ["repo1-s3-key-secret", secrets.s3KeySecret],
-          ] as const)),
-      ...(repository.port === undefined ? [] : ([["repo1-storage-port", repository.port]] as const)),
-      ...(repository.caFile === undefined ? [] : ([["repo1-storage-ca-file", repository.caFile]] as const)),
-      ...(repository.verifyTls ? [] : ([["repo1-storage-verify-tls", "n"]] as const)),
-    ];
+  if (repository.type !== "posix") {
+    return bucketLines(repository, { keys: secrets, keyFile: paths.storageKey, env });
   }
   return [["repo1-path", repositoryPath(config)]];
 }
@@ -170,12 +168,14 @@ export type ConfInput = {
   readonly listen?: string | undefined;
   /** Default: this one. */
   readonly machine?: Machine;
+  /** They tell which identity this pod or machine has. */
+  readonly env?: Variables;
 };
 
 export function pgbackrestConf(input: ConfInput): string {
   const { config, stanza, paths, postgres, secrets, host } = input;
   const here = remoteRepository(config, host) === null;
-  const archiveAsync = config.archive.async ?? config.repository.type === "s3";
+  const archiveAsync = config.archive.async ?? config.repository.type !== "posix";
   const processes = processesFor(config, input.machine);
   const cipher: Lines =
     secrets.cipherKey === null || !here

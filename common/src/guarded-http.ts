@@ -6,6 +6,7 @@ import type { IncomingMessage, RequestListener, ServerResponse } from "node:http
 import * as https from "node:https";
 import type { AddressInfo, Socket } from "node:net";
 import { TLSSocket } from "node:tls";
+import { hostPort } from "./addresses.ts";
 import { messageOf } from "./errors.ts";
 import { hasToken } from "./secret-file.ts";
 import { readTlsFiles, type TlsFiles, type TlsTexts, watchTlsFiles } from "./tls-files.ts";
@@ -284,7 +285,7 @@ export async function guardedGet(
   const headers = token === undefined ? {} : { authorization: `Bearer ${token}` };
   const signal = AbortSignal.timeout(timeoutMs);
   if (tls === undefined) {
-    const response = await fetch(`http://${host}:${port}${path}`, { headers, signal });
+    const response = await fetch(`http://${hostPort(host, port)}${path}`, { headers, signal });
     return { code: response.status, body: await response.text() };
   }
   const identity = { ...readTlsFiles(tls), ...(serverName === undefined ? {} : { servername: serverName }) };

@@ -1,6 +1,7 @@
 /** What other packages may use of the shared library. */
 export { type AddonBuild, buildAddon } from "./addon.ts";
 
+export * from "./addresses.ts";
 export * from "./as-user.ts";
 export { assert, assertNever } from "./assert.ts";
 export { cacheRoot } from "./cache-root.ts";

@@ -62,3 +62,15 @@ export function measureMachine(root = "/"): MachineSize {
     cores: Math.ceil(Math.min(...cores.map(limitOf))),
   };
 }
+
+/**
+ * The limit at which the kernel kills all processes of our cgroup, and not only the largest. Kubernetes sets that for
+ * each container. Undefined: there is none.
+ */
+export function groupKillBytes(root = "/"): number | undefined {
+  const groups = cgroupsOf(root, "");
+  const bytes = Math.min(...groups.map((group) => limitOf(Number(textOf(group, "memory.max")))));
+  return Number.isFinite(bytes) && groups.some((group) => textOf(group, "memory.oom.group") === "1")
+    ? bytes
+    : undefined;
+}

@@ -33,21 +33,66 @@ const posixSchema = z.strictObject({
   port: portSchema.optional(),
 });
 
-const s3Schema = z.strictObject({
-  type: z.literal("s3"),
+const bucketFields = {
   path: z.string().startsWith("/").default("/quorate"),
-  bucket: z.string().min(1),
-  endpoint: z.string().min(1),
-  region: z.string().min(1).default("us-east-1"),
-  uriStyle: z.enum(["host", "path"]).default("host"),
-  /** Files with one line each; without them the machine's role is used. */
-  keyFile: pathSchema.optional(),
-  keySecretFile: pathSchema.optional(),
   /** Port, if it isn't 443. */
   port: portSchema.optional(),
   /** Certificates of a private authority. */
   caFile: pathSchema.optional(),
   verifyTls: z.boolean().default(true),
+};
+
+const s3Schema = z.strictObject({
+  type: z.literal("s3"),
+  path: bucketFields.path,
+  bucket: z.string().min(1),
+  endpoint: z.string().min(1),
+  region: z.string().min(1).default("us-east-1"),
+  uriStyle: z.enum(["host", "path"]).default("host"),
+  /** Files with one line each; without them the identity of the pod or the machine is used. */
+  keyFile: pathSchema.optional(),
+  keySecretFile: pathSchema.optional(),
+  port: bucketFields.port,
+  caFile: bucketFields.caFile,
+  verifyTls: bucketFields.verifyTls,
+});
+
+const gcsSchema = z.strictObject({
+  type: z.literal("gcs"),
+  bucket: z.string().min(1),
+  endpoint: z.string().min(1).default("storage.googleapis.com"),
+  /** The JSON key of a service account; without it the identity of the pod or the machine is used. */
+  keyFile: pathSchema.optional(),
+  ...bucketFields,
+});
+
+const azureSchema = z.strictObject({
+  type: z.literal("azure"),
+  account: z.string().min(1),
+  container: z.string().min(1),
+  endpoint: z.string().min(1).default("blob.core.windows.net"),
+  uriStyle: z.enum(["host", "path"]).default("host"),
+  /** One line; without it the machine's managed identity is used. */
+  keyFile: pathSchema.optional(),
+  /** The account's key, or a shared access signature. */
+  keyType: z.enum(["shared", "sas"]).default("shared"),
+  ...bucketFields,
+});
+
+const repositorySchema = z
+  .discriminatedUnion("type", [posixSchema, s3Schema, gcsSchema, azureSchema])
+  // pgBackRest's configuration has a line for each value.
+  .refine(
+    (repository) => !Object.values(repository).some((value) => /\p{Cc}/u.test(String(value))),
+    "has a control character in it",
+  );
+
+const retentionSchema = z.strictObject({
+  /** Full backups that are kept, with all that depends on them and the WAL since the oldest. */
+  full: z.number().int().min(1).max(9_999_999).default(2),
+  /** Keep full backups for so many days instead (at least one older than that remains). */
+  days: z.number().int().min(1).max(9_999_999).optional(),
+  diff: z.number().int().min(1).max(9_999_999).optional(),
 });
 
 const sectionSchema = z.strictObject({
@@ -55,7 +100,9 @@ const sectionSchema = z.strictObject({
   pgbackrest: pathSchema,
   /** Name of this cluster's part of the repository; by default the cluster's name. */
   stanza: nameSchema.optional(),
-  repository: z.discriminatedUnion("type", [posixSchema, s3Schema]),
+  repository: repositorySchema,
+  /** Another repository, with the same key and schedule, and by default the same retention. */
+  second: z.strictObject({ repository: repositorySchema, retention: retentionSchema.optional() }).nullish(),
   /** The key that encrypts the repository, one line; null: not encrypted. */
   cipherKeyFile: pathSchema.nullable(),
   /** When backups are made, in UTC; null: never. */
@@ -66,15 +113,7 @@ const sectionSchema = z.strictObject({
       incr: cronSchema.nullable().default(null),
     })
     .prefault({}),
-  retention: z
-    .strictObject({
-      /** Full backups that are kept, with all that depends on them and the WAL since the oldest. */
-      full: z.number().int().min(1).max(9_999_999).default(2),
-      /** Keep full backups for so many days instead (at least one older than that remains). */
-      days: z.number().int().min(1).max(9_999_999).optional(),
-      diff: z.number().int().min(1).max(9_999_999).optional(),
-    })
-    .prefault({}),
+  retention: retentionSchema.prefault({}),
   archive: z
     .strictObject({
       /**
@@ -93,7 +132,7 @@ const sectionSchema = z.strictObject({
         .int()
         .min(64 * 1024 ** 2)
         .default(4 * 1024 ** 3),
-      /** Push several segments at once, in the background. Default: always to S3, otherwise when several wait. */
+      /** Push several segments at once, in the background. Default: always to a bucket, otherwise when several wait. */
       async: z.boolean().optional(),
     })
     .prefault({}),
@@ -117,17 +156,77 @@ const sectionSchema = z.strictObject({
     .optional(),
 });
 
-export const backupConfigSchema = sectionSchema.refine(
-  ({ repository, tls }) => repository.type !== "posix" || repository.host === undefined || tls !== undefined,
-  {
-    path: ["tls"],
-    message: 'a repository on another node is reached over TLS: see "quorate certs init" (docs/backup.md)',
-  },
-);
+export const backupConfigSchema = sectionSchema
+  .refine(
+    ({ repository, tls }) =>
+      repository.type !== "posix" || repository.host === undefined || tls !== undefined,
+    {
+      path: ["tls"],
+      message: 'a repository on another node is reached over TLS: see "quorate certs init" (docs/backup.md)',
+    },
+  )
+  .refine(({ second }) => second?.repository.type !== "posix" || second.repository.host === undefined, {
+    path: ["second"],
+    message: "all nodes must reach the second repository: leave out host",
+  })
+  .refine(
+    ({ repository, second }) => !second || String(placeOf(repository)) !== String(placeOf(second.repository)),
+    {
+      path: ["second"],
+      message: "both repositories are in the same place: choose another one, or remove the second one first",
+    },
+  );
 
 export type BackupConfig = z.infer<typeof backupConfigSchema>;
 export type BackupConfigInput = z.input<typeof backupConfigSchema>;
+export type Repository = z.infer<typeof repositorySchema>;
+export type Bucket = Exclude<Repository, { type: "posix" }>;
+export type RepositoryInput = z.input<typeof repositorySchema>;
 export type BackupType = "full" | "diff" | "incr";
+
+export const repositoryChoices = ["first", "second"] as const;
+export type RepositoryChoice = (typeof repositoryChoices)[number];
+
+/** The same for two that lead to the same files, whatever their keys. */
+export function placeOf(repository: RepositoryInput): (string | undefined)[] {
+  const { type } = repository;
+  if (repository.type === "posix") {
+    return [type, repository.host, repository.path];
+  }
+  const { path, endpoint } = {
+    ...repository,
+    ...(repositorySchema.safeParse(repository).data as Bucket | undefined),
+  };
+  const bucket =
+    repository.type === "azure" ? [repository.account, repository.container] : [repository.bucket];
+  return [type, endpoint, ...bucket, path];
+}
+
+/** The second repository's settings, as if it were the only one. Undefined: there is none. */
+export function secondOf({ second, ...config }: BackupConfig): BackupConfig | undefined {
+  return second
+    ? { ...config, repository: second.repository, retention: second.retention ?? config.retention }
+    : undefined;
+}
+
+export type FileField = "keyFile" | "keySecretFile" | "caFile";
+
+/** The keys and certificates that a repository names. */
+export function filesOfRepository(repository: RepositoryInput | undefined): [FileField, string][] {
+  const named = (repository ?? {}) as { readonly [field in FileField]?: unknown };
+  return (["keyFile", "keySecretFile", "caFile"] as const).flatMap((field): [FileField, string][] => {
+    const file = named[field];
+    return typeof file === "string" ? [[field, file]] : [];
+  });
+}
+
+export function withFiles(
+  repository: Repository,
+  name: (file: string, field: FileField) => string,
+): Repository {
+  const files = filesOfRepository(repository).map(([field, file]) => [field, name(file, field)]);
+  return { ...repository, ...Object.fromEntries(files) };
+}
 
 /** Whether the repository is out of this node's own reach: pgBackRest makes backups only where it is. */
 export function remoteRepository(
@@ -145,27 +244,38 @@ export const defaultTlsPort = 8432;
 
 /** All paths absolute. */
 export function absoluteBackupConfig(config: BackupConfig, at: (path: string) => string): BackupConfig {
-  const { repository, cipherKeyFile, tls } = config;
+  const { repository, second, cipherKeyFile, tls } = config;
+  const absolute = (each: Repository): Repository =>
+    each.type === "posix" ? { ...each, path: at(each.path) } : withFiles(each, (file) => at(file));
   return {
     ...config,
     pgbackrest: at(config.pgbackrest),
     ...(config.restoreTestDirectory !== undefined && {
       restoreTestDirectory: at(config.restoreTestDirectory),
     }),
-    repository:
-      repository.type === "s3"
-        ? {
-            ...repository,
-            ...(repository.keyFile === undefined ? {} : { keyFile: at(repository.keyFile) }),
-            ...(repository.keySecretFile === undefined
-              ? {}
-              : { keySecretFile: at(repository.keySecretFile) }),
-            ...(repository.caFile === undefined ? {} : { caFile: at(repository.caFile) }),
-          }
-        : { ...repository, path: at(repository.path) },
+    repository: absolute(repository),
+    ...(second && { second: { ...second, repository: absolute(second.repository) } }),
     cipherKeyFile: cipherKeyFile === null ? null : at(cipherKeyFile),
     ...(tls === undefined
       ? {}
       : { tls: { ...tls, certFile: at(tls.certFile), keyFile: at(tls.keyFile), caFile: at(tls.caFile) } }),
   };
+}
+
+const googleKeySchema = z.object({
+  client_email: z.string(),
+  private_key: z.string(),
+  token_uri: z.string(),
+});
+
+/** pgBackRest knows no other kind of Google's credentials. The error never quotes the text. */
+export function checkedGoogleKey(text: string): string {
+  try {
+    googleKeySchema.parse(JSON.parse(text));
+    return text;
+  } catch {
+    throw new Error(
+      "it must be the JSON key of a service account. Without a key, the identity of the pod or the machine is used",
+    );
+  }
 }

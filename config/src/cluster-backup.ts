@@ -7,7 +7,13 @@ import path from "node:path";
 import { isDeepStrictEqual } from "node:util";
 import { formats, readJsonFile } from "@quorate/common";
 import { z } from "zod";
-import { absoluteBackupConfig, type BackupConfig, backupConfigSchema } from "./backup-config.ts";
+import {
+  absoluteBackupConfig,
+  type BackupConfig,
+  backupConfigSchema,
+  placeOf,
+  type RepositoryChoice,
+} from "./backup-config.ts";
 import type { RecordedBackup } from "./cluster-record.ts";
 import { parseConfigFile } from "./config-file.ts";
 import { secretFiles } from "./machine-files.ts";
@@ -100,8 +106,15 @@ export function loadNodeConfig(file: string): SidecarConfig {
 /** The same for two sections that lead to the same backups, whatever their keys and schedules. Pure. */
 export function repositoryPlace(settings: BackupSection, cluster: string): string {
   const { repository, stanza = cluster } = settings as Partial<BackupConfig>;
-  const server = repository?.type === "s3" ? [repository.endpoint, repository.bucket] : [repository?.host];
-  return JSON.stringify([stanza, repository?.type, ...server, repository?.path]);
+  return JSON.stringify([stanza, ...(repository === undefined ? [] : placeOf(repository))]);
+}
+
+/** The settings of one repository, as if it were the only one. Undefined: there is no such one. Pure. */
+export function sectionOf(
+  { second, ...first }: BackupSection,
+  choice: RepositoryChoice,
+): BackupSection | undefined {
+  return choice === "first" ? first : second ? { ...first, ...(second as BackupSection) } : undefined;
 }
 
 /** Home's settings, for a new shard. Their secrets open with the password that all shards share. Pure. */
@@ -113,9 +126,12 @@ export const backupOfShard = (
 /** For people. Pure. */
 export function repositoryName(settings: BackupSection): string {
   const { repository } = settings as Partial<BackupConfig>;
-  return repository?.type === "s3"
-    ? `s3://${repository.bucket}${repository.path}`
-    : [repository?.host, repository?.path].filter(Boolean).join(":");
+  if (repository === undefined || repository.type === "posix") {
+    return [repository?.host, repository?.path].filter(Boolean).join(":");
+  }
+  const bucket =
+    repository.type === "azure" ? `${repository.account}/${repository.container}` : repository.bucket;
+  return `${repository.type === "gcs" ? "gs" : repository.type}://${bucket}${repository.path ?? ""}`;
 }
 
 /** Those of `secrets` whose files the settings name. Pure. */

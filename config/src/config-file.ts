@@ -1,4 +1,6 @@
 /** What the configuration files have in common: the forms of names, ports and paths, how they are read, how they fail. */
+
+import { isIPv6 } from "node:net";
 import {
   codeOf,
   type Format,
@@ -20,7 +22,10 @@ export const nodeIdSchema = z
 export const labelSchema = z.string().regex(/^[A-Za-z0-9][A-Za-z0-9_.-]{0,62}$/, "must be a short name");
 export const hostSchema = z
   .string()
-  .regex(/^[a-z\d][a-z\d._-]{0,252}$/i, "must be a host name or an IPv4 address");
+  .refine(
+    (text) => /^[a-z\d][a-z\d._-]{0,252}$/i.test(text) || (isIPv6(text) && !text.includes("%")),
+    "must be a host name or an IP address",
+  );
 export const portSchema = z.number().int().min(1).max(65535);
 export const portsSchema = z.strictObject({
   postgres: portSchema,

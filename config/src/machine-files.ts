@@ -18,11 +18,18 @@ import {
   parseTrust,
   settled,
   signerOf,
+  usualHost,
   validGeneration,
   writeDurable,
 } from "@quorate/common";
 import { z } from "zod";
-import type { BackupConfig } from "./backup-config.ts";
+import {
+  type BackupConfig,
+  type FileField,
+  type Repository,
+  type RepositoryChoice,
+  withFiles,
+} from "./backup-config.ts";
 import type { ClusterRecord } from "./cluster-record.ts";
 import { labelSchema, readSecret, sqlNameSchema } from "./config-file.ts";
 import { localeSchema } from "./locale.ts";
@@ -39,7 +46,7 @@ export const machineFiles = {
   backupCert: "tls/backup.pem",
 } as const;
 
-/** `ca.pem` and `s3-ca.pem` are no secrets; programs of other users read them. */
+/** The files `…ca.pem` are no secrets; programs of other users read them. */
 export const secretFiles = {
   authority: machineFiles.tls.ca,
   authorityKey: "secrets/ca.key",
@@ -51,8 +58,31 @@ export const secretFiles = {
   cipherKey: "secrets/repository.key",
   s3Key: "secrets/s3.key",
   s3KeySecret: "secrets/s3.secret",
+  /** Also of other clouds' storage. */
   s3Authority: "s3-ca.pem",
+  /** Of GCS or Azure. */
+  storageKey: "secrets/storage.key",
+  secondKey: "secrets/second.key",
+  secondKeySecret: "secrets/second.secret",
+  secondAuthority: "second-ca.pem",
 } as const;
+
+/** The name of the secret that a repository has in this field. */
+export function secretNameOf(
+  choice: RepositoryChoice,
+  type: Repository["type"],
+  field: FileField,
+): keyof Secrets {
+  const names = {
+    first: {
+      keyFile: type === "s3" ? "s3Key" : "storageKey",
+      keySecretFile: "s3KeySecret",
+      caFile: "s3Authority",
+    },
+    second: { keyFile: "secondKey", keySecretFile: "secondKeySecret", caFile: "secondAuthority" },
+  } as const;
+  return names[choice][field];
+}
 
 export type Secrets = { -readonly [name in keyof typeof secretFiles]?: string };
 
@@ -92,25 +122,20 @@ export function machineBackupTls(port: number, at = (name: string): string => na
 
 /** The section without what differs between machines, and with the contents of the files that it names. */
 export function portableBackup(config: BackupConfig): Pick<Shared, "backup" | "secrets"> {
-  const { pgbackrest: _program, tls: _tls, repository, cipherKeyFile, ...rest } = config;
+  const { pgbackrest: _program, tls: _tls, repository, second, cipherKeyFile, ...rest } = config;
   const secrets: Secrets = {};
-  const take = (name: keyof Secrets, file: string | null | undefined): string | undefined => {
-    if (typeof file !== "string") {
-      return undefined;
-    }
+  const take = (name: keyof Secrets, file: string): string => {
     secrets[name] = readFileSync(file, "utf8");
     return secretFiles[name];
   };
-  const files = repository.type === "s3" && {
-    keyFile: take("s3Key", repository.keyFile),
-    keySecretFile: take("s3KeySecret", repository.keySecretFile),
-    caFile: take("s3Authority", repository.caFile),
-  };
+  const portable = (choice: RepositoryChoice, each: Repository): Repository =>
+    withFiles(each, (file, field) => take(secretNameOf(choice, each.type, field), file));
   return {
     backup: {
       ...rest,
-      repository: { ...repository, ...files },
-      cipherKeyFile: take("cipherKey", cipherKeyFile) ?? null,
+      repository: portable("first", repository),
+      ...(second && { second: { ...second, repository: portable("second", second.repository) } }),
+      cipherKeyFile: cipherKeyFile === null ? null : take("cipherKey", cipherKeyFile),
     },
     secrets,
   };
@@ -151,10 +176,10 @@ const renewBeforeMs = 120 * 86_400_000;
 /** It has these names, and needn't be renewed yet. */
 export function isCertificateGood(pem: string | Buffer, hosts: readonly string[], nowMs: number): boolean {
   const { validFromDate, validToDate, subjectAltName = "" } = new X509Certificate(pem);
-  const named = subjectAltName.split(", ").map((each) => each.slice(each.indexOf(":") + 1));
+  const named = subjectAltName.split(", ").map((each) => usualHost(each.slice(each.indexOf(":") + 1)));
   // One that isn't valid yet was made while the clock was ahead.
   const isValid = validFromDate.getTime() <= nowMs && validToDate.getTime() - nowMs > renewBeforeMs;
-  return isValid && hosts.every((host) => named.includes(host));
+  return isValid && hosts.every((host) => named.includes(usualHost(host)));
 }
 
 /** Only a machine that the record lists moves on to a new generation of its name. */

@@ -33,7 +33,7 @@ function checkReachable(directory: string, user: OsUser): void {
 async function giveAway(file: string): Promise<OsUser> {
   const { messageOf, postgresUser } = await import("@quorate/common");
   const { ConfigError } = await import("./config-file.ts");
-  const { remoteRepository } = await import("./backup-config.ts");
+  const { remoteRepository, secondOf } = await import("./backup-config.ts");
   const { loadSidecarConfig, secretsOf } = await import("./sidecar-config.ts");
   const { checkNodeFormats } = await import("./node-formats.ts");
   const config = loadSidecarConfig(file);
@@ -48,8 +48,10 @@ async function giveAway(file: string): Promise<OsUser> {
       );
     }
     const { backup, host, dir } = config;
-    if (backup?.repository.type === "posix" && remoteRepository(backup, host) === null) {
-      await makeRepository([backup.repository.path, path.join(backup.repository.path, "repository")], user);
+    for (const each of [backup, backup && secondOf(backup)]) {
+      if (each?.repository.type === "posix" && remoteRepository(each, host) === null) {
+        await makeRepository([each.repository.path, path.join(each.repository.path, "repository")], user);
+      }
     }
     mkdirSync(dir, { recursive: true });
     checkReachable(path.dirname(dir), user);

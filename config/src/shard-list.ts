@@ -3,7 +3,7 @@
  * of sidecar.json, or by the file that its `shardsFile` names (docs/data-root.md).
  */
 import { readFileSync, statSync } from "node:fs";
-import { formats, messageOf, parseCheckedJson } from "@quorate/common";
+import { formats, hostPort, messageOf, parseCheckedJson } from "@quorate/common";
 import { z } from "zod";
 import { labelSchema, parseConfigFile } from "./config-file.ts";
 import { nodePaths } from "./node-paths.ts";
@@ -38,7 +38,7 @@ export const placesIn = ({ shards }: Topology): ShardPlace[] =>
   shards.filter(({ sidecars }) => sidecars.length > 0).map(({ name, sidecars }) => ({ name, sidecars }));
 
 export const sidecarAddress = ({ host, grpcPort }: ShardPlace["sidecars"][number]): string =>
-  `${host}:${grpcPort}`;
+  hostPort(host, grpcPort);
 
 /** Shards and their nodes come and go while a process runs. */
 export class ShardList {

@@ -3,7 +3,7 @@
 import { dirname, resolve } from "node:path";
 import { closedTo, foreignOwner, formats, isHostName } from "@quorate/common";
 import { z } from "zod";
-import { absoluteBackupConfig, backupConfigSchema } from "./backup-config.ts";
+import { absoluteBackupConfig, backupConfigSchema, filesOfRepository } from "./backup-config.ts";
 import { settingsSchema } from "./cluster-record.ts";
 import {
   ConfigError,
@@ -33,7 +33,7 @@ export const sidecarConfigSchema = z.strictObject({
   dir: pathSchema.default("."),
   /** Where other nodes, coordinators and clients reach this node. */
   host: z.string().min(1).default("127.0.0.1"),
-  /** Where all its parts listen, if that isn't `host`: 0.0.0.0 for all addresses of the machine. */
+  /** Where all its parts listen, if that isn't `host`: 0.0.0.0 for all IPv4 addresses of the machine, :: for all. */
   listen: z.string().min(1).optional(),
   /** Of a node that `node init` or `node join` has made. `names`: more names for its certificate. */
   machine: z
@@ -162,12 +162,11 @@ export function loadSidecarConfig(file: string): SidecarConfig {
 /** The files besides sidecar.json that a sidecar reads. */
 export function secretsOf(config: SidecarConfig): string[] {
   const { tokenFile, shardsFile, replication, app, monitor, gateway, tls, backup } = config;
-  const s3 = backup?.repository.type === "s3" ? backup.repository : undefined;
   return [
     ...[tokenFile, shardsFile, tls?.ca, tls?.cert, tls?.key],
     ...[replication, app, monitor, gateway].map((each) => each?.passwordFile),
     ...[backup?.cipherKeyFile, backup?.tls?.caFile, backup?.tls?.certFile, backup?.tls?.keyFile],
-    ...[s3?.keyFile, s3?.keySecretFile, s3?.caFile],
+    ...[backup?.repository, backup?.second?.repository].flatMap(filesOfRepository).map(([, file]) => file),
   ].filter((name) => typeof name === "string");
 }
 

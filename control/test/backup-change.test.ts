@@ -2,7 +2,14 @@
 import path from "node:path";
 import type { ClusterBackups } from "@quorate/config/cluster-backup.ts";
 import t from "tap";
-import { noChange, planBackups, readChange } from "../src/backups/backup-change.ts";
+import {
+  concerned,
+  noChange,
+  planBackups,
+  readChange,
+  readSecondChange,
+} from "../src/backups/backup-change.ts";
+import { newestFirst } from "../src/providers/local/backups.ts";
 
 const none: ClusterBackups = { revision: null, present: null, former: [], firstKey: "first" };
 const keys = { AWS_ACCESS_KEY_ID: "id", AWS_SECRET_ACCESS_KEY: "secret" };
@@ -60,4 +67,59 @@ t.test("bad input", async (t) => {
   t.throws(() => inFile("typo.json"), /retension/);
   t.throws(() => readChange("relative", {}), /absolute path/);
   t.throws(() => planBackups("main", running, readChange("/mnt/a\nrepo1-path=/b", {})), /control character/);
+});
+
+t.test("places in each cloud", async (t) => {
+  const placeOf = (text: string, env = {}) => readChange(text, env).settings["repository"];
+  t.match(placeOf("s3://b.c/p?region=cn-north-1", { AWS_REGION: "x" }), {
+    region: "cn-north-1",
+    endpoint: /^s3\.cn-north-1\.amazonaws\.com\.cn$/,
+    uriStyle: "path",
+  });
+  t.strictSame(placeOf("gs://b_1"), { type: "gcs", bucket: "b_1", path: "/quorate" });
+  t.throws(
+    () => placeOf("gs://b", { GOOGLE_APPLICATION_CREDENTIALS: path.join(dir, "typo.json") }),
+    /JSON key of a service account/,
+  );
+  t.match(readChange("azure://a/c/p/q", { AZURE_STORAGE_SAS_TOKEN: "?sig=x" }), {
+    settings: { repository: { account: "a", container: "c", path: "/p/q", keyType: "sas" } },
+    secrets: { storageKey: /^sig=x$/ },
+  });
+  const at = (AZURE_STORAGE_SERVICE_ENDPOINT: string) =>
+    placeOf("azure://a/c", { AZURE_STORAGE_SERVICE_ENDPOINT });
+  t.match(at("https://a.blob.example.cn"), { endpoint: /^blob\.example\.cn$/, uriStyle: undefined });
+  t.match(at("https://127.0.0.1:10000/a"), { endpoint: "127.0.0.1", port: 10_000, uriStyle: "path" });
+  t.throws(() => placeOf("azure://a"), /names no container/);
+  t.throws(() => placeOf("azure://a/c?sig=x"), { message: /^(?!.*sig=x).*come from variables/ });
+});
+
+t.test("a second repository has its own keys, and a change of one leaves the other alone", async (t) => {
+  const change = readSecondChange("s3://far/path", { ...keys, AWS_ACCESS_KEY_ID: "far" });
+  const both = planBackups("main", running, change);
+  t.match(both, { kind: "keep", second: "add", access: { secrets: { s3Key: "id", secondKey: "far" } } });
+  t.same(concerned(change, added.access, both.access), ["second"]);
+  t.same(concerned(noChange, both.access, both.access), ["first", "second"]);
+  const withBoth = { ...running, present: both.access };
+  const move = readChange("/mnt/new", {});
+  const moved = planBackups("main", withBoth, move);
+  t.match(moved, {
+    kind: "move",
+    second: "keep",
+    access: { secrets: { s3Key: undefined, secondKey: "far" } },
+  });
+  t.same(concerned(move, both.access, moved.access), ["first"]);
+  t.throws(() => planBackups("main", withBoth, readChange("s3://far/path", keys)), /same place/);
+  const none = readSecondChange("none", {});
+  t.strictSame(planBackups("main", withBoth, none), { kind: "keep", second: "remove", access: added.access });
+  t.same(concerned(none, both.access, added.access), []);
+});
+
+t.test("a local command doesn't take the settings of a node that has missed a move", async (t) => {
+  const missed = { id: "n1", version: 3, recorded: "old", used: "old" };
+  const knows = { id: "n2", version: 5, recorded: "new", used: "old" };
+  const moved = { id: "n3", version: 4, recorded: "new", used: "new" };
+  t.same(
+    newestFirst([missed, knows, moved]).map(({ id }) => id),
+    ["n3", "n2", "n1"],
+  );
 });

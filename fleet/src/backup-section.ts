@@ -1,6 +1,6 @@
 /** From the `backup` section of a fleet to that of one of its clusters. Pure. */
 import path from "node:path";
-import { type BackupConfig, backupConfigSchema } from "@quorate/config/backup-config.ts";
+import { type BackupConfig, backupConfigSchema, type Repository } from "@quorate/config/backup-config.ts";
 import type { BackupSection } from "@quorate/config/cluster-backup.ts";
 
 /** Each cluster has its own repository and key, and its own minute, so that not all backups begin at once. */
@@ -18,8 +18,11 @@ export function clusterSection(
     verify: at(3, "*"),
   };
   const section = backupConfigSchema.parse({ ...times, processes: 1, ...backup, ...own });
+  const { repository, second } = section;
+  const below = (each: Repository): Repository => ({ ...each, path: path.join(each.path, cluster) });
   return {
     ...section,
-    repository: { ...section.repository, path: path.join(section.repository.path, cluster) },
+    repository: below(repository),
+    ...(second && { second: { ...second, repository: below(second.repository) } }),
   };
 }

@@ -5,8 +5,8 @@
 import path from "node:path";
 import { isDeepStrictEqual } from "node:util";
 import { messageOf, runningRelease } from "@quorate/common";
-import { absoluteBackupConfig } from "@quorate/config/backup-config.ts";
-import { repositoryName } from "@quorate/config/cluster-backup.ts";
+import { absoluteBackupConfig, repositoryChoices } from "@quorate/config/backup-config.ts";
+import { repositoryName, sectionOf } from "@quorate/config/cluster-backup.ts";
 import { isLoopback } from "@quorate/config/config-file.ts";
 import { keeperCluster } from "@quorate/config/host-config.ts";
 import { secretFiles } from "@quorate/config/machine-files.ts";
@@ -17,6 +17,7 @@ import { bad, cliErrors } from "@quorate/control/error-codes.ts";
 import { makeRepositoryAt } from "@quorate/control/providers/local/files.ts";
 import { done, say } from "@quorate/control/report.ts";
 import { manage } from "@quorate/proto/management.ts";
+import { atPresentPlace, changed } from "./backup-places.ts";
 import { clusterSection } from "./backup-section.ts";
 import { Chores, titleOf } from "./chores.ts";
 import { wake, whileAwake } from "./clusters.ts";
@@ -30,7 +31,7 @@ import {
   type Seated,
   secretsOf,
 } from "./fleet-file.ts";
-import { backupsIn, configureHosts } from "./hosts.ts";
+import { configureHosts } from "./hosts.ts";
 import { callHosts, order } from "./orders.ts";
 import { withRegister } from "./register.ts";
 
@@ -45,7 +46,7 @@ export function changeFor(fleet: Fleet, cluster: string): BackupChange {
   const inHost = (name: string): string => (path.isAbsolute(name) ? name : path.join("../../..", name));
   const { pgbackrest: _, ...settings } = absoluteBackupConfig(section, inHost);
   return {
-    settings: { ...settings, cipherKeyFile: secretFiles.cipherKey },
+    settings: { ...settings, second: settings.second ?? null, cipherKeyFile: secretFiles.cipherKey },
     secrets: { cipherKey: secretsOf(fleet, cluster).cipherKey },
   };
 }
@@ -115,17 +116,17 @@ async function tryOnHosts(next: Fleet): Promise<void> {
   }
 }
 
-async function beginMove(fleet: Fleet, place: string): Promise<Fleet> {
+async function beginMove(fleet: Fleet, place: string, isSecond: boolean): Promise<Fleet> {
   const moves = fleet.formerBackups?.length ?? 0;
-  const same = backupsIn(place, moves);
-  if (isDeepStrictEqual(same.backup, fleet.backup)) {
+  const same = atPresentPlace(fleet, place, isSecond);
+  if (same !== undefined) {
     if (!isDeepStrictEqual({ ...fleet.files, ...same.files }, fleet.files)) {
       throw bad('the fleet has these backups already. To change their keys, use "quorate fleet up --backup"');
     }
     return fleet;
   }
   // A fleet without backups has an empty former section, so that each change has its number.
-  const { backup, files } = backupsIn(place, moves + 1);
+  const { backup, files } = changed(fleet, place, isSecond, moves + 1);
   const change = {
     backup,
     files: { ...fleet.files, ...files },
@@ -139,21 +140,25 @@ async function beginMove(fleet: Fleet, place: string): Promise<Fleet> {
   await configureHosts(fleet); // refuses an old copy of fleet.json
   await tryOnHosts(next);
   await checkBackups(clusterIn(next, keeperOf(next)), changeFor(next, keeperCluster));
-  const changed = await changeFleet(fleet, () => change);
+  const stored = await changeFleet(fleet, () => change);
   say("fleet.json has the new place of the backups: renew your safe copy.");
-  return changed;
+  return stored;
 }
 
-export function setFleetBackups(place: string, options: FleetOption) {
+export function setFleetBackups(place: string, options: FleetOption & { readonly second?: boolean }) {
   return alone(options, async (before) => {
-    const fleet = await beginMove(before, place);
+    const fleet = await beginMove(before, place, options.second === true);
     const chores = new Chores();
     chores.noteHosts(fleet, await configureHosts(fleet));
     chores.finish();
     await finishBackupMove(fleet, chores);
     chores.finish();
-    say(`All databases have their backups in ${repositoryName(fleet.backup ?? {})}.`);
-    if (fleet.formerBackups?.some((each) => "repository" in each)) {
+    const places = repositoryChoices
+      .map((choice) => sectionOf(fleet.backup ?? {}, choice))
+      .filter((section) => section !== undefined)
+      .map(repositoryName);
+    say(`All databases have their backups in ${places.join(" and ")}.`);
+    if (fleet.formerBackups?.some((each) => "repository" in each && repositoryName(each) !== places[0])) {
       say(
         "Nothing expires in a former place. Restores to earlier moments, and of dropped databases, still read it.",
       );

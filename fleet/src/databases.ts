@@ -1,7 +1,7 @@
 /** The verbs about a fleet's databases. Each may be interrupted, and run again. */
 
 import { isDeepStrictEqual } from "node:util";
-import { messageOf, parseMoment } from "@quorate/common";
+import { hostPort, messageOf, parseMoment } from "@quorate/common";
 import { tenantLimits } from "@quorate/config/fleet-map.ts";
 import { hostPorts, keeperCluster } from "@quorate/config/host-config.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
@@ -70,7 +70,7 @@ function describe(fleet: Fleet, entry: Entry, all = false, password = secretsOf(
   const name = all ? undefined : fleet.names.find((each) => !each.startsWith("*"));
   const gateways = fleet.hosts
     .filter(({ id }) => !fleet.draining.includes(id))
-    .map((host) => `${name ?? host.address}:${hostPorts(host).clients}`);
+    .map((host) => hostPort(name ?? host.address, hostPorts(host).clients));
   const url = `postgresql://${login}@${all ? gateways.join(",") : gateways[0]}/${entry.name}?${query}${all ? "&connect_timeout=10" : ""}`;
   return { ...entry, url, sidecars: clusterIn(fleet, entry).file.nodes.map(grpcAddress) };
 }

@@ -2,7 +2,9 @@
 import { existsSync, readFileSync } from "node:fs";
 import { rm } from "node:fs/promises";
 import path from "node:path";
+import { isDeepStrictEqual } from "node:util";
 import { makeDirectoryDurable, writeDurable } from "@quorate/common";
+import { secondOf } from "@quorate/config/backup-config.ts";
 import { hostPaths, keeperCluster, loadHostConfig } from "@quorate/config/host-config.ts";
 import { secretFiles } from "@quorate/config/machine-files.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
@@ -34,8 +36,19 @@ async function tryKeys(host: Host, { files, cipherKey, backup: next }: Order<"bu
     const node = { cluster: keeperCluster, slot: 0, settings: {}, repository: config.keeperRepository };
     await writeDurable(file, JSON.stringify(configOf({ ...host, dir }, node)));
     const { backup, ...rest } = loadSidecarConfig(file);
-    if (backup !== undefined && (backup.repository.type === "s3" || next !== undefined)) {
-      await withRepository({ ...rest, backup }, ({ pgbackrest }) => pgbackrest.info());
+    const present = loadHostConfig(host.dir).backup ?? {};
+    for (const [field, section] of [
+      ["repository", backup],
+      ["second", backup && secondOf(backup)],
+    ] as const) {
+      // One that stays as it is may be down.
+      const isTried =
+        next === undefined
+          ? section?.repository.type !== "posix"
+          : !isDeepStrictEqual(next[field], present[field]);
+      if (section !== undefined && isTried) {
+        await withRepository({ ...rest, backup: section }, ({ pgbackrest }) => pgbackrest.info());
+      }
     }
   } finally {
     await rm(dir, { recursive: true, force: true });

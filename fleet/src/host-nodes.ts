@@ -7,6 +7,7 @@ import {
   codeOf,
   livePid,
   makeDirectoryDurable,
+  messageOf,
   parseCheckedJson,
   poll,
   removeDurable,
@@ -18,7 +19,7 @@ import {
 } from "@quorate/common";
 import { absoluteBackupConfig, type BackupConfig } from "@quorate/config/backup-config.ts";
 import { cachedBuild, findInstalledBuild } from "@quorate/config/builds.ts";
-import { type BackupSection, repositoryName } from "@quorate/config/cluster-backup.ts";
+import { type BackupSection, repositoryName, sectionOf } from "@quorate/config/cluster-backup.ts";
 import { emptyRecord } from "@quorate/config/cluster-record.ts";
 import { hostNamed, hostPaths, loadHostConfig, slotAt, slotPorts } from "@quorate/config/host-config.ts";
 import { secretFiles } from "@quorate/config/machine-files.ts";
@@ -216,9 +217,21 @@ async function fromBackup(
     }
     throw error;
   };
+  const lookInSecond = async (error: unknown) => {
+    const section = sectionOf(present, "second");
+    const second = section && (await look(section).catch(() => undefined));
+    if (second === undefined) {
+      throw error;
+    }
+    const until = new Date(second.found.plan.archivedUntilMs).toISOString();
+    say(
+      `The first repository can't be used (${messageOf(error)}). This is from the second one, which reaches ${until}.`,
+    );
+    return second;
+  };
   await writeDurable(keyFile, cipherKey);
   try {
-    const { section, found } = await look(present).catch(lookInFormer);
+    const { section, found } = await look(present).catch(lookInSecond).catch(lookInFormer);
     if (found.plan.lastSegment < segment) {
       throw new Error(`a restore would end with the segment ${found.plan.lastSegment}, before ${segment}`);
     }

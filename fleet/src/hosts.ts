@@ -9,6 +9,7 @@ import {
   asOwnerOf,
   certify,
   codeOf,
+  hostPort,
   livePid,
   makeDirectoryDurable,
   messageOf,
@@ -16,6 +17,7 @@ import {
   newKey,
   operatorCredential,
   poll,
+  usualHost,
   writeAsOwnerOf,
   writeDurable,
 } from "@quorate/common";
@@ -30,8 +32,6 @@ import {
   loadHostConfig,
   slotPorts,
 } from "@quorate/config/host-config.ts";
-import { secretFiles } from "@quorate/config/machine-files.ts";
-import { backupOption } from "@quorate/control/backups/backup-option.ts";
 import { bad, cliErrors } from "@quorate/control/error-codes.ts";
 import { betweenSteps } from "@quorate/control/interrupt.ts";
 import { checkReachable } from "@quorate/control/providers/local/files.ts";
@@ -43,6 +43,7 @@ import {
   pgbackrestProgram,
   postgresPrograms,
 } from "@quorate/control/upgrades/installation.ts";
+import { type Backups, backupsIn, withNewKeys } from "./backup-places.ts";
 import { Chores } from "./chores.ts";
 import { found, wake } from "./clusters.ts";
 import {
@@ -101,7 +102,8 @@ export function withHosts(
   const { basePort, slots } = { ...defaults, ...options };
   const hosts = [...known];
   for (const text of texts) {
-    const [, id, address, zone] = /^(.+)=(.+)\/(.+)$/.exec(text) ?? [];
+    const [, id, given = "", zone] = /^(.+)=(.+)\/(.+)$/.exec(text) ?? [];
+    const address = usualHost(given);
     const before = hosts.findLast((each) => each.address === address);
     const port = before === undefined ? basePort : endPort(before);
     const host = fleetHostSchema.safeParse({ id, zone, address, port, slots }).data;
@@ -119,23 +121,6 @@ export function withHosts(
     throw bad("other machines can't reach a loopback address: give each host its address in the network");
   }
   return hosts;
-}
-
-type Backups = Pick<Fleet, "backup" | "files">;
-
-/** `moves`: how often the fleet's backups have changed. The keys of each place have their own directory on a host. */
-export function backupsIn(where: string | false, moves = 0): Backups {
-  const { backup, secrets } = where === false ? { secrets: {} } : backupOption(where, process.env);
-  const named = Object.entries(secrets).map(
-    ([name, text]) => [secretFiles[name as keyof typeof secretFiles], text] as const,
-  );
-  const at = (file: string): string => (moves === 0 ? file : `backups-${moves}/${file}`);
-  const renamed = (_: string, value: unknown): unknown =>
-    named.some(([file]) => file === value) ? at(String(value)) : value;
-  return {
-    backup: backup && JSON.parse(JSON.stringify(backup, renamed)),
-    files: Object.fromEntries(named.map(([file, text]) => [at(file), text])),
-  };
 }
 
 const differs = (given: unknown, kept: unknown): boolean => JSON.stringify(given) !== JSON.stringify(kept);
@@ -247,8 +232,7 @@ export async function prepare(options: InitOptions): Promise<Fleet> {
   const unlock = await lockFleetFile(dir);
   try {
     const known = planned === undefined || existsSync(fleetFile(dir)) ? openFleet(options) : planned;
-    const given =
-      options.backup === undefined ? known : backupsIn(options.backup, known.formerBackups?.length);
+    const given = options.backup === undefined ? known : withNewKeys(known, options.backup);
     const { backup } = given;
     const files = known.formerBackups === undefined ? given.files : { ...known.files, ...given.files };
     if (!mayBecome(known, { backup, files }) || differs(options.names ?? known.names, known.names)) {
@@ -391,7 +375,7 @@ export async function giveBucket(fleet: Fleet, hindrances: readonly Hindrance[])
   for (const { id } of hosts.filter((each) => backup !== undefined && !away.includes(each.id))) {
     await order(fleet, id, "bucket", { files, cipherKey, isFounded }).catch((error: unknown) => {
       throw bad(
-        `${messageOf(error).split(/:?; /)[0]}. Check the bucket, the variables AWS_…, and that no other fleet uses this path. Then run "quorate fleet up --backup s3://…"`,
+        `${messageOf(error).split(/:?; /)[0]}. Check the bucket, its variables, and that no other fleet uses this path. Then run "quorate fleet up --backup PLACE"`,
       );
     });
   }
@@ -467,7 +451,7 @@ export async function listHosts(options: FleetOption) {
   const rows = hosts.map((host) => [
     host.id,
     host.zone,
-    `${host.address}:${host.port}`,
+    hostPort(host.address, host.port),
     `${host.nodes ?? "?"}${host.draining ? ", draining" : ` of ${host.slots}`}`,
     host.answers ? "yes" : "no",
     host.running ?? "?",

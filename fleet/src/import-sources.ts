@@ -3,6 +3,7 @@
  * server's definitions there. So the operator lists those servers beforehand. Pure.
  */
 import { BlockList, isIP } from "node:net";
+import { hostPort } from "@quorate/common";
 import { isLoopback } from "@quorate/config/config-file.ts";
 import { type FleetHost, slotPorts } from "@quorate/config/host-config.ts";
 import { bad } from "@quorate/control/error-codes.ts";
@@ -52,7 +53,7 @@ export function checkImportSource(
     source.port < slotPorts(each, each.slots).postgres;
   if (fleet.hosts.some(isOfFleet)) {
     throw bad(
-      `${host}:${source.port} is a port of the fleet itself: copy its databases with "quorate branch"`,
+      `${hostPort(host, source.port)} is a port of the fleet itself: copy its databases with "quorate branch"`,
     );
   }
   const { importFrom = [] } = fleet;

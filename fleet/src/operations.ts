@@ -39,7 +39,7 @@ export const rows = {
     (await import("./drain.ts")).remove(options.host, options),
   ),
   "fleet tend": ofFleet({}, async (options) => (await import("./tend.ts")).tend(options)),
-  "fleet backup": ofFleet({ place: name }, async (options) =>
+  "fleet backup": ofFleet({ place: name, second: flag }, async (options) =>
     (await import("./backups.ts")).setFleetBackups(options.place, options),
   ),
   "fleet upgrade": ofFleet({ dryRun: flag }, async (options) =>

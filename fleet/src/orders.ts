@@ -6,7 +6,7 @@ import type { IncomingMessage } from "node:http";
 import { request } from "node:https";
 import path from "node:path";
 import { text } from "node:stream/consumers";
-import { codeOf, messageOf, readTlsFiles } from "@quorate/common";
+import { codeOf, hostPort, messageOf, readTlsFiles } from "@quorate/common";
 import { settingsSchema } from "@quorate/config/cluster-record.ts";
 import { tenantNameSchema } from "@quorate/config/fleet-map.ts";
 import { hostNamed, hostPaths, hostPorts, sentHostConfigSchema } from "@quorate/config/host-config.ts";
@@ -153,7 +153,7 @@ export async function order<Name extends keyof typeof orders>(
   body: Order<Name>,
 ): Promise<string> {
   const host = hostNamed(fleet.hosts, id);
-  const url = `https://${host.address}:${hostPorts(host).agent}/${name}`;
+  const url = `https://${hostPort(host.address, hostPorts(host).agent)}/${name}`;
   const signal = AbortSignal.timeout(timeoutsMs[name]);
   const sent = request(url, { method: "POST", agent: false, signal, ...readTlsFiles(operatorTls(fleet)) });
   sent.setSocketKeepAlive(true, 10_000);

@@ -1,8 +1,9 @@
 /** What a fleet reaches outside: the servers that it imports from, and the places of its backups. Nothing connects. */
 import t from "tap";
+import { backupsIn } from "../src/backup-places.ts";
 import { changeFor } from "../src/backups.ts";
 import type { Fleet } from "../src/fleet-file.ts";
-import { backupsIn, withHosts } from "../src/hosts.ts";
+import { withHosts } from "../src/hosts.ts";
 import { checkImportSource, parseImportSources } from "../src/import-sources.ts";
 
 const hosts = withHosts([], ["h1=192.0.2.1/a"], {});

@@ -2,7 +2,15 @@
 import { watchFile } from "node:fs";
 import { flushCompileCache } from "node:module";
 import path from "node:path";
-import { createLogger, formats, keepHeapSmall, type Logger, messageOf, readToEdit } from "@quorate/common";
+import {
+  createLogger,
+  formats,
+  keepHeapSmall,
+  type Logger,
+  messageOf,
+  readToEdit,
+  splitHostPort,
+} from "@quorate/common";
 import { Command } from "commander";
 import { type Config, ConfigError, parseConfig } from "./config.ts";
 import { readFiles } from "./config-files.ts";
@@ -50,8 +58,7 @@ function readConfig(): Config {
   // biome-ignore lint/suspicious/noExplicitAny: parseConfig checks what comes out
   const raw: any = given.config === undefined ? {} : readConfigFile(given.config);
   if (given.server !== undefined) {
-    const colon = given.server.lastIndexOf(":");
-    raw.server = { host: given.server.slice(0, colon), port: Number(given.server.slice(colon + 1)) };
+    raw.server = splitHostPort(given.server);
   }
   if (given.port !== undefined) {
     raw.listen = { ...raw.listen, port: Number(given.port) };

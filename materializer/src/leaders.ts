@@ -2,7 +2,7 @@
 
 import { on } from "node:events";
 import { type LocalServer, localQuery, ownSession } from "@quorate/backup/local-sql.ts";
-import { messageOf } from "@quorate/common";
+import { hostPort, messageOf } from "@quorate/common";
 import type { DiskAnswer, DiskQuestion, SlotAnswer, SlotQuestion } from "@quorate/config/workflow-records.ts";
 import type pg from "pg";
 import { type Server, withSession } from "./server.ts";
@@ -82,7 +82,11 @@ export function formerLeader(
       options: `${options} -c quorate.read_proof=heartbeat`,
     };
     const { rowCount } = await withSession(
-      { name: `${config.host}:${config.port}`, isOurs: true, address: async () => proving },
+      {
+        name: hostPort(String(config.host), String(config.port)),
+        isOurs: true,
+        address: async () => proving,
+      },
       AbortSignal.timeout(askTimeoutMs),
       (session) => session.query("select from quorate.status() where state = 'leader'"),
     );

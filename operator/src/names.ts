@@ -47,6 +47,7 @@ export const mounts = {
   authority: "/etc/quorate/authority",
   addresses: "/etc/quorate/addresses",
   bucket: "/etc/quorate/bucket",
+  secondBucket: "/etc/quorate/second-bucket",
   restore: "/etc/quorate/restore",
   restoreTest: "/var/backups/restore-test",
   tls: "/etc/quorate/tls",

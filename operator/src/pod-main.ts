@@ -18,7 +18,7 @@ import { machineFiles, type Shared, secretFiles } from "@quorate/config/machine-
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { momentInName } from "@quorate/config/restore-points.ts";
 import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
-import { backupOption } from "@quorate/control/backups/backup-option.ts";
+import { withChoice } from "@quorate/control/backups/chosen-repository.ts";
 import { type InitRequest, writeFirstNode } from "@quorate/control/providers/machines/init.ts";
 import {
   checkEmpty,
@@ -30,6 +30,7 @@ import {
 import { runInForeground } from "@quorate/control/providers/machines/service.ts";
 import { linesTo, reportByDefault } from "@quorate/control/report.ts";
 import { readShardsSecret } from "@quorate/control/shards/secret.ts";
+import { bucketPart, isBucketKey, secondPart } from "./buckets.ts";
 import { fullWords } from "./decide/sights.ts";
 import { backupKey, mounts, ports } from "./names.ts";
 import type { PodPlan } from "./objects/nodes.ts";
@@ -40,6 +41,16 @@ reportByDefault(linesTo(console));
 const dir = path.join(mounts.data, "node");
 const configFile = path.join(dir, machineFiles.config);
 const shardsFile = path.join(mounts.addresses, "shards.json");
+
+const bucketSecretNames = [
+  "s3Key",
+  "s3KeySecret",
+  "s3Authority",
+  "storageKey",
+  "secondKey",
+  "secondKeySecret",
+  "secondAuthority",
+] as const;
 
 /** For the files that a sidecar writes at its start. */
 const leastBytes = 2 ** 20;
@@ -54,10 +65,16 @@ const newAuthority = existsSync(newAuthorityFile) && {
 };
 const own = (name: keyof typeof secretFiles): string => path.join(dir, secretFiles[name]);
 
-const bucketVariables = (existsSync(mounts.bucket) ? readdirSync(mounts.bucket) : []).filter((name) =>
-  name.startsWith("AWS_"),
-);
-const lacksBucket = existsSync(mounts.bucket) && bucketVariables.length === 0;
+/** Undefined: the secret is mounted, but missing. */
+function secretIn(mount: string): Record<string, string> | undefined {
+  const names = existsSync(mount) ? readdirSync(mount).filter(isBucketKey) : undefined;
+  return names?.length === 0
+    ? undefined
+    : Object.fromEntries((names ?? []).map((name) => [name, readFileSync(path.join(mount, name), "utf8")]));
+}
+
+const [firstSecret, secondSecret] = [secretIn(mounts.bucket), secretIn(mounts.secondBucket)];
+const lacksBucket = firstSecret === undefined || secondSecret === undefined;
 
 const shardOf = ({ shard, isHome, cluster }: PodPlan): string | undefined => (isHome ? cluster : shard);
 
@@ -65,14 +82,22 @@ function backupOf({ backup, cluster, shard }: PodPlan): Pick<Shared, "backup" | 
   if (backup === undefined) {
     return { secrets: {} };
   }
-  const variables = bucketVariables.map((name) => [name, textOf(path.join(mounts.bucket, name))?.trim()]);
-  const part = backupOption(backup.url ?? path.join(mounts.claim(backup.claim ?? ""), cluster), {
-    ...Object.fromEntries(variables),
-    AWS_CA_BUNDLE: [path.join(mounts.bucket, "ca.crt")].find(existsSync),
-  });
+  const first =
+    backup.url === undefined
+      ? {
+          repository: { type: "posix", path: path.join(mounts.claim(backup.claim ?? ""), cluster) },
+          secrets: {},
+        }
+      : bucketPart(backup.url, firstSecret ?? {});
+  const { second, secrets } =
+    backup.second === undefined ? {} : secondPart(backup.second, secondSecret ?? {});
+  const place = { repository: first.repository, cipherKeyFile: secretFiles.cipherKey, second };
   const stanza = shard === undefined ? cluster : `${cluster}-${shard}`;
   const test = backup.restoreTestSize === undefined ? {} : { restoreTestDirectory: mounts.restoreTest };
-  return { ...part, backup: { ...backup.settings, ...test, ...part.backup, stanza } };
+  return {
+    backup: { ...backup.settings, ...test, ...place, stanza },
+    secrets: { ...first.secrets, ...secrets },
+  };
 }
 
 function welcomeOf(plan: PodPlan): Welcome {
@@ -98,13 +123,19 @@ function welcomeOf(plan: PodPlan): Welcome {
   };
 }
 
+/** A secret from before the first shard has home under the name of the whole cluster. */
+function restoreFile(shard: string | undefined, home: string | undefined): string {
+  const file = path.join(mounts.restore, backupKey(shard));
+  return shard === home && !existsSync(file) ? path.join(mounts.restore, backupKey(undefined)) : file;
+}
+
 /**
  * Each shard finds the restore point in home's repository, and a moment between two points in all of them. The secret
  * may be older than a shard. `given`: the names, if they aren't home, s2 and so on.
  */
 function ofShards(count = 0, home = "s1", given?: string[]): Pick<InitRequest, "fromBackup" | "ofShards"> {
   const names = given ?? Array.from({ length: count }, (_, at) => (at === 0 ? home : `s${at + 1}`));
-  const fileOf = (shard: string): string => path.join(mounts.restore, backupKey(shard));
+  const fileOf = (shard: string): string => restoreFile(shard, home);
   const known = names.filter((name) => existsSync(fileOf(name)));
   const shards = Object.fromEntries(known.map((name) => [name, readShardsSecret(fileOf(name))]));
   return {
@@ -137,12 +168,14 @@ async function makeNode(machine: Machine, welcome: Welcome, plan: PodPlan): Prom
   const source = restore && {
     ...restore,
     backupSet: shard && restore.backupSets?.[shard],
-    fromBackup: path.join(mounts.restore, backupKey(shard)),
+    fromBackup: restoreFile(shard, restore.home),
     ...(shard && searches && ofShards(founding.shards, restore.home, names)),
   };
-  await writeFirstNode(
-    { ...(source as object), machine, wish: {}, shared: welcome.shared, settings, tokens: [] },
-    { ...welcome, record: { ...emptyRecord, version: 1, settings, nodes: [welcome.node] } },
+  await withChoice(restore?.repository, () =>
+    writeFirstNode(
+      { ...(source as object), machine, wish: {}, shared: welcome.shared, settings, tokens: [] },
+      { ...welcome, record: { ...emptyRecord, version: 1, settings, nodes: [welcome.node] } },
+    ),
   );
   await removeDurable(attempt);
 }
@@ -169,7 +202,8 @@ async function refresh(machine: Machine, welcome: Welcome, plan: PodPlan): Promi
     ...(shardOf(plan) && { shardsFile }),
   };
   const files = [
-    ...(["s3Key", "s3KeySecret", "s3Authority"] as const).map((name) => [own(name), secrets[name]] as const),
+    // The section that stays must keep its keys.
+    ...(lacksBucket ? [] : bucketSecretNames).map((name) => [own(name), secrets[name]] as const),
     [configFile, `${JSON.stringify(config, undefined, 2)}\n`] as const,
   ];
   for (const [file, text] of files) {

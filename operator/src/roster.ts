@@ -43,6 +43,8 @@ export const rosterSchema = z.object({
   spec: clusterSpecSchema,
   /** Of the bucket's keys. Nodes restart when it changes. */
   bucketPrint: z.string().optional(),
+  /** The same for the second repository. */
+  secondPrint: z.string().optional(),
   zones: z.array(z.string()),
   major: z.int(),
   lastShard: z.int(),
@@ -89,9 +91,9 @@ export const withoutDone = (roster: Roster, ...what: string[]): Roster => ({
 });
 
 /** Of all that the secret NAME-backup depends on. */
-export function backupPrint({ spec, bucketPrint, major, shards }: Roster): string {
+export function backupPrint({ spec, bucketPrint, secondPrint, major, shards }: Roster): string {
   const joined = shards.filter(({ stage }) => stage === "joined").map(({ name }) => name);
-  return printOf([spec.backup, bucketPrint, major, joined]);
+  return printOf([spec.backup, bucketPrint, major, joined, ...(secondPrint ? [secondPrint] : [])]);
 }
 
 /** The regions take turns, so each gets its share of the nodes. Undefined: the spec names none. */

@@ -39,6 +39,14 @@ const pods = z.object({
   nodeSelector: texts.optional(),
   tolerations: z.array(anything).optional(),
   priorityClassName: objectName.optional(),
+  serviceAccountName: objectName
+    .optional()
+    .describe("For an identity in the cloud. Its token for the API server isn't mounted."),
+  env: z
+    .array(anything)
+    .max(100)
+    .optional()
+    .describe("More variables, as in a container: name, and value or valueFrom."),
   annotations: texts.optional(),
   labels: texts.optional(),
 });
@@ -56,18 +64,24 @@ const storage = z
     ]),
   );
 
+const bucketUrl = z
+  .string()
+  .regex(/^(s3|gs|azure):\/\/[a-z0-9][a-z0-9._-]*([/?]\S*)?$/)
+  .describe("s3://bucket/path?region=eu-west-1, gs://bucket/path or azure://account/container/path");
+const bucketSecret = objectName
+  .optional()
+  .describe(
+    "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, gcs.json, or AZURE_STORAGE_KEY; if needed AWS_REGION, AWS_ENDPOINT_URL, ca.crt. Default: the pod's identity.",
+  );
+
 const backup = z
   .object({
-    url: z
-      .string()
-      .regex(/^s3:\/\/[a-z0-9][a-z0-9.-]*(\/\S*)?$/)
+    url: bucketUrl.optional(),
+    secret: bucketSecret,
+    second: z
+      .object({ url: bucketUrl, secret: bucketSecret, retention: anything.optional() })
       .optional()
-      .describe("s3://bucket/path"),
-    secret: objectName
-      .optional()
-      .describe(
-        "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; if needed AWS_REGION, AWS_ENDPOINT_URL, ca.crt.",
-      ),
+      .describe("Another bucket, which gets all WAL and backups of its own."),
     claim: objectName.optional().describe("Instead of a bucket: a ReadWriteMany volume."),
     restoreTestSize: size
       .optional()
@@ -131,6 +145,7 @@ const rest = z.object({
 });
 
 const moment = {
+  repository: z.enum(["first", "second"]).optional().describe("Which one is read. Default: first."),
   toTime: z.string().max(64).optional().describe("Like 2026-11-21T13:05:31Z. Default: all of the archive."),
   toName: z.string().max(64).optional().describe("A restore point."),
 };

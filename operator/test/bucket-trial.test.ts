@@ -1,6 +1,7 @@
 import { QuorateError } from "@quorate/common";
 import t from "tap";
-import { BucketTrial, bucketAccess } from "../src/shell/bucket-trial.ts";
+import { bucketAccess } from "../src/buckets.ts";
+import { BucketTrial } from "../src/shell/bucket-trial.ts";
 
 const accessWith = (key: string, more = {}) =>
   bucketAccess(

@@ -2,6 +2,8 @@
  * Pure: where the nodes of a ruleset are reached. The addresses travel in the ruleset as static properties, so that a
  * coordinator that knows one node finds them all.
  */
+
+import { hostPort, splitHostPort } from "@quorate/common";
 import type { CohortNode, NodeId, Ruleset } from "@quorate/consensus";
 
 export type NodeAddress = {
@@ -13,7 +15,7 @@ export type NodeAddress = {
 };
 
 export function addressProperties(host: string, postgres: number, grpc: number): Record<string, string> {
-  return { grpc: `${host}:${grpc}`, postgres: `${host}:${postgres}` };
+  return { grpc: hostPort(host, grpc), postgres: hostPort(host, postgres) };
 }
 
 export function addressOf(member: CohortNode): NodeAddress | undefined {
@@ -22,12 +24,11 @@ export function addressOf(member: CohortNode): NodeAddress | undefined {
   if (typeof grpc !== "string" || typeof postgres !== "string") {
     return undefined;
   }
-  const colon = postgres.lastIndexOf(":");
-  const port = Number(postgres.slice(colon + 1));
-  if (colon < 1 || !Number.isInteger(port)) {
+  const { host, port } = splitHostPort(postgres);
+  if (host === "" || !Number.isInteger(port)) {
     return undefined;
   }
-  return { id: member.id, grpc, host: postgres.slice(0, colon), port };
+  return { id: member.id, grpc, host, port };
 }
 
 export function addressesOf(rulesets: readonly Ruleset[]): NodeAddress[] {

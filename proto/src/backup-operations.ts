@@ -1,8 +1,13 @@
 /** The rows of operations.ts for "quorate backup set". */
+
+import { repositoryChoices } from "@quorate/config/backup-config.ts";
 import { backupAccessSchema, clusterBackupsSchema } from "@quorate/config/cluster-backup.ts";
 import { z } from "zod";
 
 const text = z.string();
+
+/** Default: the first. */
+export const inRepository = z.object({ repository: z.enum(repositoryChoices).optional() });
 
 export const backupOperations = {
   /** On the leader. `needsKey`: it stores a key for a first repository, unless it has one. */
@@ -12,7 +17,7 @@ export const backupOperations = {
    * `create` makes the cluster's place in it, and `find` needs the place that another node has made.
    */
   checkBackups: [
-    backupAccessSchema.extend({ step: z.enum(["keep", "read", "create", "find"]) }),
+    backupAccessSchema.extend({ step: z.enum(["keep", "read", "create", "find"]), ...inRepository.shape }),
     /** `canCreate`: it has data, and reaches the repository itself. `overrides`: fields that its file decides. */
     z.object({ canCreate: z.boolean(), overrides: z.array(text) }),
   ],

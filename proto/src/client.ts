@@ -9,7 +9,7 @@ import {
   type ServiceError,
   status,
 } from "@grpc/grpc-js";
-import { QuorateError } from "@quorate/common";
+import { QuorateError, splitHostPort } from "@quorate/common";
 import { ZodError } from "zod";
 import type { errorTable } from "./error-codes.ts";
 import { Line, type Use } from "./line.ts";
@@ -162,7 +162,7 @@ export function dial(
     options.credentials === undefined
       ? accessTo(address)
       : { credentials: options.credentials, token: options.token, cluster: options.cluster };
-  const host = address.slice(0, address.lastIndexOf(":")).replace(/^\[|\]$/g, "");
+  const { host } = splitHostPort(address);
   const stub = new Service(address, credentials, {
     ...channelOptions,
     ...(options.reconnectMs !== undefined && {

@@ -21,7 +21,7 @@ import { rotatable, secretStateSchema, secretStatesSchema } from "@quorate/confi
 import { shardListSchema } from "@quorate/config/shard-list.ts";
 import { twinPlanSchema, twinStageSchema, twinStateSchema } from "@quorate/config/twin.ts";
 import { z } from "zod";
-import { backupOperations } from "./backup-operations.ts";
+import { backupOperations, inRepository } from "./backup-operations.ts";
 import { inPlaceOperations } from "./in-place.ts";
 import { shardOperations } from "./shard-operations.ts";
 import { trustOperations } from "./trust-operations.ts";
@@ -251,10 +251,10 @@ export const operations = {
   ...trustOperations,
   ...backupOperations,
 
-  listBackups: [nothing, z.array(backup)],
+  listBackups: [inRepository, z.array(backup)],
   /** `from`: the node whose files are copied, by default this one. `fromLeader`: although a follower takes part. */
   backUp: [
-    z.object({
+    inRepository.extend({
       type: z.enum(["full", "diff", "incr"]),
       other: otherPostgres.nullable(),
       from: text.optional(),
@@ -262,13 +262,13 @@ export const operations = {
     }),
     outcome,
   ],
-  verifyBackups: [nothing, outcome],
+  verifyBackups: [inRepository, outcome],
   /** On home's leader: it lists a common restore point in the repositories. */
   keepPoint: [pointSchema, nothing],
   /** On a node of home. The newest comes last. */
-  findPoints: [pointQuerySchema, z.array(pointSchema)],
+  findPoints: [pointQuerySchema.and(inRepository), z.array(pointSchema)],
   planRestore: [
-    z.object({ target: restoreTarget, set: text.optional() }),
+    inRepository.extend({ target: restoreTarget, set: text.optional() }),
     z.object({ backup: text, segments: z.number(), archivedUntilMs: z.number() }),
   ],
 

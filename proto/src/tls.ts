@@ -29,11 +29,12 @@ export function serverCredentials(files: TlsFiles | undefined): ServerCredential
 const addressEnd = ".address";
 
 export function serverNameFor(host: string): string {
-  return isIP(host) === 0 ? host : `${host}${addressEnd}`;
+  // A name has no colon. "_" stands for it, and no address has one.
+  return isIP(host) === 0 ? host : `${host.replaceAll(":", "_")}${addressEnd}`;
 }
 
-function checkServer(name: string, certificate: PeerCertificate): Error | undefined {
-  const host = name.endsWith(addressEnd) ? name.slice(0, -addressEnd.length) : name;
+export function checkServer(name: string, certificate: PeerCertificate): Error | undefined {
+  const host = name.endsWith(addressEnd) ? name.slice(0, -addressEnd.length).replaceAll("_", ":") : name;
   return checkServerIdentity(isIP(host) === 0 ? name : host, certificate);
 }
 

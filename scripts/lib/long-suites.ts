@@ -269,6 +269,13 @@ export const longSuites: readonly FileSuite[] = [
     timeoutMinutes: 45,
   },
   {
+    name: "clouds",
+    what: "backups in emulators of GCS and Azure, identities of pods, a second repository, and IPv6",
+    needs: clusters,
+    files: ["tests/clouds/{identities,buckets,second,ipv6}.ts"],
+    timeoutMinutes: 60,
+  },
+  {
     name: "fleet-changes",
     what: "a fleet's backups move; a database is imported, and another gets a new major version",
     needs: bothMajors,

@@ -3,7 +3,7 @@ import { rm } from "node:fs/promises";
 import { codeOf, commonErrors, judgeRoom, type Logger, messageOf, roomAt, withinRoom } from "@quorate/common";
 import { type NodeId, nodeId } from "@quorate/consensus";
 import type { Clone } from "@quorate/proto";
-import type { BackupService } from "./backup/backup-service.ts";
+import type { NodeBackups } from "./backup/node-backups.ts";
 import type { CloneProgressHandler } from "./backup/node-restore.ts";
 import type { Peer } from "./conninfo.ts";
 import type { CloneProgress, DataDirectory } from "./data-directory.ts";
@@ -17,7 +17,7 @@ type DataCopyOptions = {
   /** Where the copy is made. */
   readonly directory: string;
   readonly supervisor: Supervisor;
-  readonly backup: BackupService | undefined;
+  readonly backup: NodeBackups | undefined;
   /** Whether the archive has the history that this node is to follow. */
   readonly hasArchive: (systemIdentifier: string | null) => Promise<boolean>;
   readonly shutdown: AbortSignal;

@@ -35,6 +35,7 @@ import {
 } from "@quorate/common";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import { endHangingPrograms, isPostgres } from "./postgres-programs.ts";
+import { limitedCommand } from "./process-limit.ts";
 
 export type StartOptions = {
   readonly binDir: string;
@@ -88,8 +89,7 @@ export class PostgresProcess {
     let child: ChildProcess;
     try {
       child = spawn(
-        join(options.binDir, "postgres"),
-        options.arguments,
+        ...limitedCommand(join(options.binDir, "postgres"), options.arguments),
         asPostgres(
           {
             cwd: paths.data,

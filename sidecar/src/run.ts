@@ -2,7 +2,7 @@
 
 import { connect } from "node:net";
 import { parseArgs } from "node:util";
-import { codeOf, messageOf, runningRelease, SecretFile } from "@quorate/common";
+import { codeOf, hostPort, messageOf, runningRelease, SecretFile } from "@quorate/common";
 import { loadNodeConfig } from "@quorate/config/cluster-backup.ts";
 import { ConfigError } from "@quorate/config/config-file.ts";
 import { renewCertificates } from "@quorate/config/machine-files.ts";
@@ -318,7 +318,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
   };
   const listen = config.listen ?? config.host;
   freeGrpcPort();
-  const grpc = await listening(`${listen}:${config.ports.grpc} (ports.grpc)`, () =>
+  const grpc = await listening(`${hostPort(listen, config.ports.grpc)} (ports.grpc)`, () =>
     startSidecarServer(
       {
         host: listen,
@@ -350,7 +350,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
   home.atEnd(grpc.stop);
   const httpHost = httpHostOf(config);
   freeHttpPort();
-  const http = await listening(`${httpHost}:${config.ports.http} (ports.http)`, () =>
+  const http = await listening(`${hostPort(httpHost, config.ports.http)} (ports.http)`, () =>
     startHttp({
       host: httpHost,
       port: config.ports.http,

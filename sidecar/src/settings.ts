@@ -18,7 +18,8 @@ export const controlUser = "quorate_control";
 /** The cluster's safety depends on these. They are on the command line, where ALTER SYSTEM can't change them. */
 export function safetySettings(config: SidecarConfig, paths: NodePaths): Settings {
   return {
-    listen_addresses: config.listen ?? config.host,
+    // For all other parts, "::" includes IPv4.
+    listen_addresses: config.listen === "::" ? "*" : (config.listen ?? config.host),
     port: config.ports.postgres,
     unix_socket_directories: socketDirectorySetting(paths.run),
     wal_level: "logical",

@@ -5,7 +5,7 @@ import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { Check, NodeAnswer, NodeRequest, SlotReport } from "@quorate/consensus";
-import type { BackupService } from "./backup/backup-service.ts";
+import type { NodeBackups } from "./backup/node-backups.ts";
 import type { SettingsOnTrial } from "./cluster/cluster-settings.ts";
 import type { Sending } from "./command-sender.ts";
 import type { Peer } from "./conninfo.ts";
@@ -22,7 +22,7 @@ export type SidecarNodeOptions = {
   readonly settings?: SettingsOnTrial;
   readonly logger: Logger;
   /** Backups of this node; absent: there are none. */
-  readonly backup?: BackupService;
+  readonly backup?: NodeBackups;
   /** See NodeStatus. */
   readonly slots?: () => readonly string[] | undefined;
   readonly allSlots?: () => readonly SlotReport[] | undefined;

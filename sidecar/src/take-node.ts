@@ -1,7 +1,7 @@
 /** Before a sidecar writes anything: it can read all files of its node, and it has the node's ports and its lock. */
 import { mkdirSync } from "node:fs";
 import { createServer } from "node:net";
-import { livePid, messageOf, takePidFile } from "@quorate/common";
+import { hostPort, livePid, messageOf, takePidFile } from "@quorate/common";
 import { ConfigError } from "@quorate/config/config-file.ts";
 import { checkNodeFormats } from "@quorate/config/node-formats.ts";
 import { type NodePaths, nodePaths } from "@quorate/config/node-paths.ts";
@@ -66,7 +66,7 @@ export async function takeNode(config: SidecarConfig, home: Home): Promise<Taken
   };
   const take = async (host: string, name: "grpc" | "http"): Promise<() => void> => {
     const port = config.ports[name];
-    const free = await listening(`${host}:${port} (ports.${name})`, () => hold(host, port));
+    const free = await listening(`${hostPort(host, port)} (ports.${name})`, () => hold(host, port));
     held.push(free);
     return free;
   };

@@ -10,6 +10,7 @@ import {
   asOwnerOf,
   type ChildSpec,
   createLogger,
+  hostPort,
   keepLogsBounded,
   killLeftover,
   type Logger,
@@ -40,7 +41,7 @@ const handoverTimeoutMs = 2_000;
 async function leaderOf(cluster: LocalShard): Promise<string | undefined> {
   const answers = await Promise.all(
     cluster.file.nodes.map(async (node) => {
-      const client = connectSidecar(`${node.host}:${node.ports.grpc}`);
+      const client = connectSidecar(hostPort(node.host, node.ports.grpc));
       try {
         return await client.getStatus({ deadlineMs: 1_000 });
       } catch {

@@ -34,6 +34,10 @@ await t.test("both places restore, and a wrong one restarts nothing", async (tes
   const secrets = await shop.field("secrets", ".items[*].metadata.name");
   await fromFormer.apply("Cluster", { ...small, restore: { secret: /late-backup-\w+/.exec(secrets)?.[0] } });
   await fromFormer.ready();
-  test.equal(await fromFormer.value(notesSql), "first");
+  test.match(
+    await fromFormer.value(notesSql),
+    /^first( second)?$/,
+    "it got WAL until the new one had a backup",
+  );
   await Promise.all([shop.remove(), fromFormer.remove()]);
 });

@@ -3,7 +3,16 @@ import { spawn } from "node:child_process";
 import { chmodSync, existsSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
-import { dropSharedMemory, freePortRange, isAlive, killTree, livePid, poll, run } from "@quorate/common";
+import {
+  dropSharedMemory,
+  freePortRange,
+  hostPort,
+  isAlive,
+  killTree,
+  livePid,
+  poll,
+  run,
+} from "@quorate/common";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { quorate, quorateBin, type Run } from "@quorate/lab/clusters/cluster.ts";
 import type { BuiltRelease } from "@quorate/lab/machines/releases.ts";
@@ -18,7 +27,10 @@ export class LoopbackMachines {
   readonly #basePort: number;
   readonly #services = new Map<number, number>();
 
-  private constructor(basePort: number) {
+  readonly #host: string;
+
+  private constructor(basePort: number, host: string) {
+    this.#host = host;
     this.#basePort = basePort;
     chmodSync(this.root, 0o755);
     process.env["XDG_CONFIG_HOME"] = path.join(this.root, "config");
@@ -31,8 +43,9 @@ export class LoopbackMachines {
     withBackups: boolean,
     release?: BuiltRelease,
     moreOfInit = "",
+    host = "127.0.0.1",
   ): Promise<LoopbackMachines> {
-    const on = new LoopbackMachines(await freePortRange(2)); // eleven machines
+    const on = new LoopbackMachines(await freePortRange(2), host); // eleven machines
     on.release = release;
     test.teardown(async () => {
       for (const machine of [...on.#services.keys()]) {
@@ -56,7 +69,7 @@ export class LoopbackMachines {
   }
 
   #place(machine: number): string {
-    return `--address 127.0.0.1 --port ${this.port(machine)} --no-start`;
+    return `--address ${this.#host} --port ${this.port(machine)} --no-start`;
   }
 
   /** The first of its six. */
@@ -101,7 +114,7 @@ export class LoopbackMachines {
   async join(machine: number, through: number, token: string): Promise<void> {
     await this.done(
       machine,
-      `node join 127.0.0.1:${this.port(through)} --token ${token} ${this.#place(machine)}`,
+      `node join ${hostPort(this.#host, this.port(through))} --token ${token} ${this.#place(machine)}`,
     );
     this.boot(machine);
   }

@@ -1,5 +1,6 @@
 /** What the nodes don't tell by themselves: sessions, workflows, warnings, and what the orchestrators think. */
 import { ownSession, readsWithoutProof } from "@quorate/backup/local-sql.ts";
+import { hostPort } from "@quorate/common";
 import { findNode, type Shard } from "@quorate/control/deployment/deployment.ts";
 import { describeAll } from "@quorate/control/deployment/observe.ts";
 import { lastingSocketOf } from "@quorate/control/deployment/superuser.ts";
@@ -32,7 +33,7 @@ const pools = new Map<string, pg.Pool>();
 async function query<Row>(cluster: Shard, id: string, sql: string, values: unknown[] = []): Promise<Row[]> {
   const { socketDirectory: host, port } = await lastingSocketOf(cluster.file.cluster, findNode(cluster, id));
   const pool =
-    pools.get(`${host}:${port}`) ??
+    pools.get(hostPort(host, port)) ??
     new pg.Pool({
       host,
       port,
@@ -46,7 +47,7 @@ async function query<Row>(cluster: Shard, id: string, sql: string, values: unkno
       connectionTimeoutMillis: askTimeoutMs,
       query_timeout: askTimeoutMs,
     }).on("error", () => undefined);
-  pools.set(`${host}:${port}`, pool);
+  pools.set(hostPort(host, port), pool);
   return (await pool.query(sql, values)).rows;
 }
 

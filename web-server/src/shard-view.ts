@@ -1,5 +1,6 @@
 /** Pure: the picture of `quorate status`, as the page gets it. */
 import { type BackupPicture, formatBackupPicture } from "@quorate/backup/backup-report.ts";
+import { hostPort } from "@quorate/common";
 import {
   canFulfil,
   changeProblem,
@@ -158,7 +159,7 @@ export function shardView(seen: Seen, writes: Writes, margin: Margin | null, now
         role,
         works,
         failedChecks: failedChecks(node).map(({ name }) => name),
-        address: `${node.host}:${node.poolerPort ?? node.port}`,
+        address: hostPort(node.host, node.poolerPort ?? node.port),
         mayLead: ruleset?.leaders[id] !== undefined,
         stopped: node.operatorStopped,
         lagBytes: end === null || applied === null ? null : Math.max(0, Number(end - applied)),

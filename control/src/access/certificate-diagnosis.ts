@@ -3,7 +3,7 @@ import { X509Certificate } from "node:crypto";
 import { once } from "node:events";
 import { readFileSync } from "node:fs";
 import { connect } from "node:tls";
-import { certificatesIn, codeOf, holderOf, saysRevoked } from "@quorate/common";
+import { certificatesIn, codeOf, holderOf, saysRevoked, splitHostPort } from "@quorate/common";
 
 const probeTimeoutMs = 3_000;
 const getAnother =
@@ -26,9 +26,12 @@ export function whyOutOfDate(
 
 /** A server shows its own certificate before it asks for ours. Nothing is sent. */
 async function whyForeign(address: string, own: X509Certificate, ca: string[]): Promise<string | undefined> {
-  const colon = address.lastIndexOf(":");
-  const place = { host: address.slice(0, colon), port: Number(address.slice(colon + 1)) };
-  const socket = connect({ ...place, ca, ALPNProtocols: ["h2"], checkServerIdentity: () => undefined });
+  const socket = connect({
+    ...splitHostPort(address),
+    ca,
+    ALPNProtocols: ["h2"],
+    checkServerIdentity: () => undefined,
+  });
   try {
     await once(socket, "secureConnect", { signal: AbortSignal.timeout(probeTimeoutMs) });
     const theirs = holderOf(socket.getPeerX509Certificate()?.issuer ?? "").generation;

@@ -4,7 +4,7 @@ import { spawn } from "node:child_process";
 import { hash } from "node:crypto";
 import { existsSync, mkdirSync } from "node:fs";
 import path from "node:path";
-import { libpqHost, writeDurable } from "@quorate/common";
+import { hostPort, libpqHost, writeDurable } from "@quorate/common";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 import { manage } from "@quorate/proto/management.ts";
 import {
@@ -74,8 +74,8 @@ function urlOfAll(cluster: Shard, files: ClusterFiles): string {
   if (first === undefined) {
     throw cliErrors.error("no_cluster", "the cluster has no nodes");
   }
-  const hosts = cluster.file.nodes.map((node) => `${node.host}:${node.ports.postgres}`).join(",");
-  const single = `${first.host}:${first.ports.postgres}`;
+  const hosts = cluster.file.nodes.map((node) => hostPort(node.host, node.ports.postgres)).join(",");
+  const single = hostPort(first.host, first.ports.postgres);
   const one = files.nodeUrl(first).replace(`@${single}/`, `@${hosts}/`);
   return `${one}${one.includes("?") ? "&" : "?"}target_session_attrs=read-write`;
 }
@@ -100,7 +100,7 @@ async function loginOf(cluster: Deployment): Promise<{ password: string; ca: str
 /** Of machines that have none of their own. */
 function namedGateway({ file }: Shard): string {
   const address = process.env["QUORATE_GATEWAY"] ?? "";
-  if (!/^[\w.-]+:\d+$/.test(address)) {
+  if (!/^([\w.-]+|\[[\da-f:.]+\]):\d+$/i.test(address)) {
     const direct =
       file.shards === undefined ? "--role leader" : `--shard with one of ${file.shards.join(", ")}`;
     throw orchestratorErrors.error(
@@ -121,7 +121,8 @@ async function urlOfMachines(
   const isNamed = shards !== undefined && process.env["QUORATE_GATEWAY"];
   const own = isNamed ? undefined : clientAddresses(cluster);
   const node = direct ? await chooseNode(cluster, options) : undefined;
-  const hosts = node === undefined ? (own ?? namedGateway(cluster)) : `${node.host}:${node.ports.postgres}`;
+  const hosts =
+    node === undefined ? (own ?? namedGateway(cluster)) : hostPort(node.host, node.ports.postgres);
   const { password, ca = "" } = await loginOf(cluster);
   const query = `sslmode=verify-full&sslrootcert=${encodeURIComponent(ca).replaceAll("%2F", "/")}&connect_timeout=5`;
   return `postgresql://${app.user}:${encodeURIComponent(password)}@${hosts}/${app.database}?${query}`;
@@ -130,9 +131,9 @@ async function urlOfMachines(
 /** Those of the gateways, as in a URL. */
 export function clientAddresses({ file }: Shard): string | undefined {
   const ofNodes = file.nodes.flatMap(({ host, ports }) =>
-    ports.pooler === undefined ? [] : `${host}:${ports.pooler}`,
+    ports.pooler === undefined ? [] : hostPort(host, ports.pooler),
   );
-  const own = file.gateways.map(({ host, ports }) => `${host}:${ports.any}`);
+  const own = file.gateways.map(({ host, ports }) => hostPort(host, ports.any));
   return (own.length > 0 ? own : ofNodes).join(",") || undefined;
 }
 

@@ -1,5 +1,5 @@
 /** quorate web login | revoke, and what the nodes know about logins. */
-import { messageOf } from "@quorate/common";
+import { hostPort, messageOf } from "@quorate/common";
 import { generationOf, type Revocation } from "@quorate/config/cluster-record.ts";
 import { isLoopback } from "@quorate/config/config-file.ts";
 import { manage } from "@quorate/proto/management.ts";
@@ -59,7 +59,7 @@ export function placesOf(shards: readonly Shard[]): Place[] {
       .filter(({ httpPort }) => httpPort !== 0)
       .map(({ id, host, httpPort }) => ({
         id: shards.length > 1 ? `${file.cluster}/${id}` : id,
-        url: `${isLoopback(host) ? "http" : "https"}://${host}:${httpPort}/`,
+        url: `${isLoopback(host) ? "http" : "https"}://${hostPort(host, httpPort)}/`,
       })),
   );
 }

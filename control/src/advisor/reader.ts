@@ -1,6 +1,6 @@
 /** A session that can't harm a busy database: it only reads, holds no lock between statements, and gives up soon. */
 import { loginConfig, wantsOtherKind } from "@quorate/backup/source-login.ts";
-import { messageOf } from "@quorate/common";
+import { hostPort, messageOf } from "@quorate/common";
 import pg from "pg";
 import { cliErrors } from "../error-codes.ts";
 import { parseSources } from "../import/url.ts";
@@ -65,7 +65,7 @@ export class Reader implements AsyncDisposable {
             : Promise.reject(error),
         );
       } catch (error) {
-        problems.push(`can't connect to ${host}:${port}/${database}: ${messageOf(error)}`);
+        problems.push(`can't connect to ${hostPort(host, port)}/${database}: ${messageOf(error)}`);
       }
     }
     throw cliErrors.error("refused", problems.join("\n  "));

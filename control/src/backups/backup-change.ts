@@ -1,15 +1,23 @@
 /** What `quorate backup set` is asked for, and the settings that follow from it. */
+
+import { isDeepStrictEqual } from "node:util";
 import { readJsonFile } from "@quorate/common";
-import { backupConfigSchema } from "@quorate/config/backup-config.ts";
+import {
+  backupConfigSchema,
+  type RepositoryChoice,
+  repositoryChoices,
+} from "@quorate/config/backup-config.ts";
 import {
   type BackupAccess,
   type ClusterBackups,
   namedSecrets,
   repositoryPlace,
+  sectionOf,
 } from "@quorate/config/cluster-backup.ts";
 import { secretFiles } from "@quorate/config/machine-files.ts";
 import { bad } from "../error-codes.ts";
-import { backupOption } from "./backup-option.ts";
+import { backupOption, secondOption } from "./backup-option.ts";
+import { bucketUrl } from "./bucket-option.ts";
 
 /** Only the fields that change, and the contents of the files that they name. */
 export type BackupChange = BackupAccess;
@@ -19,19 +27,28 @@ export const noChange: BackupChange = { settings: {}, secrets: {} };
 /** `text`: as for `--backup`. The files that it names are read on this machine. */
 export function readChange(text: string, env: NodeJS.ProcessEnv): BackupChange {
   const { backup = {}, secrets } = backupOption(text, env, "/");
-  const isFile = URL.parse(text)?.protocol !== "s3:" && text.endsWith(".json");
+  const isFile = bucketUrl(text) === undefined && text.endsWith(".json");
   const names = isFile ? Object.keys(readJsonFile<object>(text)) : ["repository"];
   const ofMachine = names.find((name) => name === "pgbackrest" || name === "tls");
   if (ofMachine !== undefined) {
     throw bad(`${text}: ${ofMachine} differs between machines, so it belongs into each node's sidecar.json`);
   }
-  const settings = Object.fromEntries(names.map((name) => [name, backup[name]]));
+  const settings = Object.fromEntries(
+    names.map((name) => [name, name === "second" ? (backup[name] ?? null) : backup[name]]),
+  );
   return JSON.parse(JSON.stringify({ settings, secrets: namedSecrets(settings, { ...secrets }) }));
+}
+
+export function readSecondChange(text: string, env: NodeJS.ProcessEnv): BackupChange {
+  const { second, secrets } = secondOption(text, env);
+  return JSON.parse(JSON.stringify({ settings: { second }, secrets }));
 }
 
 export type BackupPlan = {
   readonly access: BackupAccess;
   readonly kind: "add" | "move" | "keep";
+  /** Absent: there is no second repository, before or after. */
+  readonly second?: "add" | "keep" | "remove";
 };
 
 /** A new repository gets the present key, and one that the cluster has used before its own. Pure. */
@@ -58,15 +75,43 @@ export function planBackups(
   if (!parsed.success) {
     throw bad(parsed.error.issues.map(({ path, message }) => `${path.join(".")}: ${message}`).join("; "));
   }
-  const { pgbackrest: _program, tls: _tls, ...settings } = parsed.data;
-  // pgBackRest's configuration has a line for each value.
-  if (Object.values(settings.repository).some((value) => /\p{Cc}/u.test(String(value)))) {
-    throw bad("the place of the backups has a control character in it");
-  }
+  const { pgbackrest: _program, tls: _tls, second, ...first } = parsed.data;
+  const [before, after] = [present?.settings ?? {}, parsed.data]
+    .map((each) => sectionOf(each, "second"))
+    .map((each) => each && repositoryPlace(each, cluster));
+  // New keys for the same place leave its retention as it is.
+  const kept = before === after && (present?.settings["second"] as object | undefined);
+  const settings = { ...first, ...(second && { second: { ...kept, ...second } }) };
   const cipherKey = keyed === null ? firstKey : keyed.secrets["cipherKey"];
+  if (before !== undefined && before === after && cipherKey !== present?.secrets["cipherKey"]) {
+    throw bad("that place has another key than the second repository: remove the second one first");
+  }
   const known = { ...present?.secrets, ...(cipherKey !== undefined && { cipherKey }), ...change.secrets };
   return {
     access: JSON.parse(JSON.stringify({ settings, secrets: namedSecrets(settings, known) })),
     kind: present === null ? "add" : isThere(present) ? "keep" : "move",
+    ...((before ?? after) !== undefined && {
+      second: after === undefined ? "remove" : before === after ? "keep" : "add",
+    }),
   };
+}
+
+/** The repositories that a change tries and waits for. One that it leaves as it is may be down. Pure. */
+export function concerned(
+  change: BackupChange,
+  before: BackupAccess | null,
+  after: BackupAccess,
+): RepositoryChoice[] {
+  const wayTo = (choice: RepositoryChoice, access: BackupAccess | null): unknown => {
+    const { repository, stanza, cipherKeyFile } = sectionOf(access?.settings ?? {}, choice) ?? {};
+    const way = { repository, stanza, cipherKeyFile };
+    return { ...way, secrets: namedSecrets(way, access?.secrets ?? {}) };
+  };
+  const all = repositoryChoices.filter((choice) => sectionOf(after.settings, choice) !== undefined);
+  const changed = all.filter((choice) => !isDeepStrictEqual(wayTo(choice, before), wayTo(choice, after)));
+  const names = Object.keys(change.settings).join();
+  if (changed.length > 0 || names === "") {
+    return changed.length > 0 ? changed : all;
+  }
+  return all.filter((choice) => choice === (names === "second" ? "second" : "first"));
 }

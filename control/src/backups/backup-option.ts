@@ -1,47 +1,32 @@
 /** `--backup`: a bucket, a directory that all machines share, or a file with the whole section. */
 import { readFileSync } from "node:fs";
 import path from "node:path";
+import { messageOf } from "@quorate/common";
 import { backupConfigSchema } from "@quorate/config/backup-config.ts";
-import { portableBackup, type Shared, secretFiles } from "@quorate/config/machine-files.ts";
+import { portableBackup, type Secrets, type Shared, secretFiles } from "@quorate/config/machine-files.ts";
 import { bad } from "../error-codes.ts";
 import { backupSection, hasOwnKey, isUsual } from "./backup-section.ts";
+import { asSecond, type BucketPart, bucketForms, bucketOption, bucketUrl } from "./bucket-option.ts";
 
 type BackupPart = Pick<Shared, "backup" | "secrets">;
 
 const encrypted = { cipherKeyFile: secretFiles.cipherKey };
 
-/** With the variables of AWS's own programs. Without keys, the machine's role is used. */
-function inBucket({ hostname: bucket, pathname }: URL, env: NodeJS.ProcessEnv): BackupPart {
-  const {
-    AWS_ACCESS_KEY_ID: s3Key,
-    AWS_SECRET_ACCESS_KEY: s3KeySecret,
-    AWS_CA_BUNDLE: ca,
-    AWS_ENDPOINT_URL: own,
-  } = env;
-  const region = env["AWS_REGION"] || env["AWS_DEFAULT_REGION"] || "us-east-1";
-  const endpoint = URL.parse(own || `https://s3.${region}.amazonaws.com`);
-  if (endpoint?.protocol !== "https:") {
-    throw bad(`AWS_ENDPOINT_URL=${own}: write it like https://s3.example.com:9000`);
-  }
-  if (!s3Key !== !s3KeySecret || (s3Key && env["AWS_SESSION_TOKEN"])) {
-    throw bad(
-      "backups need both AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY of a key that doesn't expire, or neither",
-    );
-  }
-  const repository = {
-    type: "s3",
-    bucket,
-    path: pathname.replace(/\/$/, "") || "/quorate",
-    endpoint: endpoint.hostname,
-    region,
-    ...(own && { uriStyle: "path", port: Number(endpoint.port || 443) }),
-    ...(s3Key && { keyFile: secretFiles.s3Key, keySecretFile: secretFiles.s3KeySecret }),
-    ...(ca && { caFile: secretFiles.s3Authority }),
+function inBucket(url: URL, env: NodeJS.ProcessEnv): BackupPart {
+  const textOf = (variable: string): string | undefined => {
+    const file = env[variable];
+    try {
+      return file ? readFileSync(file, "utf8") : undefined;
+    } catch (error) {
+      throw bad(`${variable}: ${messageOf(error)}`);
+    }
   };
-  const secrets = {
-    ...(s3Key && s3KeySecret && { s3Key, s3KeySecret }),
-    ...(ca && { s3Authority: readFileSync(ca, "utf8") }),
-  };
+  const { repository, secrets } = bucketOption(url, {
+    env,
+    authority: (scheme) =>
+      textOf("STORAGE_CA_BUNDLE") ?? (scheme === "s3:" ? textOf("AWS_CA_BUNDLE") : undefined),
+    googleKey: () => textOf("GOOGLE_APPLICATION_CREDENTIALS"),
+  });
   return { backup: { repository, ...encrypted }, secrets };
 }
 
@@ -62,8 +47,8 @@ function inFile(file: string, directory: string | undefined): BackupPart {
 
 /** `directory`: the repository if a file names none. */
 export function backupOption(text: string, env: NodeJS.ProcessEnv, directory?: string): BackupPart {
-  const url = URL.parse(text);
-  if (url?.protocol === "s3:" && url.hostname !== "") {
+  const url = bucketUrl(text);
+  if (url !== undefined) {
     return inBucket(url, env);
   }
   if (text.endsWith(".json")) {
@@ -71,8 +56,27 @@ export function backupOption(text: string, env: NodeJS.ProcessEnv, directory?: s
   }
   if (!path.isAbsolute(text)) {
     throw bad(
-      `--backup ${text}: write s3://bucket/path, the absolute path of a directory that all machines share, or a .json file`,
+      `--backup ${text}: write ${bucketForms}, the absolute path of a directory that all machines share, or a .json file`,
     );
   }
   return { backup: { repository: { type: "posix", path: path.resolve(text) }, ...encrypted }, secrets: {} };
+}
+
+/** `--second`: a bucket, a directory, or "none". Null: none. */
+export function secondOption(
+  text: string,
+  env: NodeJS.ProcessEnv,
+): { second: object | null; secrets: Secrets } {
+  if (text === "none") {
+    return { second: null, secrets: {} };
+  }
+  if (bucketUrl(text) === undefined && text.endsWith(".json")) {
+    throw bad(`${text}: a file names the second repository in its field "second": leave out --second`);
+  }
+  const first = backupOption(text, env);
+  const { repository, secrets } = asSecond({
+    ...first,
+    repository: first.backup?.["repository"] as BucketPart["repository"],
+  });
+  return { second: { repository }, secrets };
 }

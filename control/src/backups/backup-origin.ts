@@ -8,6 +8,7 @@ import { writeSecrets } from "@quorate/config/machine-files.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { pgbackrestProgram } from "../upgrades/installation.ts";
 import { type BackupSource, withRepository } from "./backup-source.ts";
+import { chosenIn } from "./chosen-repository.ts";
 
 /** `config`: of the node that is made. The secrets are in a temporary directory while `work` runs. */
 export async function withOrigin<T>(
@@ -20,7 +21,9 @@ export async function withOrigin<T>(
     chmodSync(scratch, 0o755);
     await writeSecrets(scratch, origin.secrets);
     const section = backupConfigSchema.parse({ ...origin.backup, pgbackrest: await pgbackrestProgram() });
-    const backup = absoluteBackupConfig(section, (file) => path.resolve(scratch, file));
+    const backup = absoluteBackupConfig(chosenIn(section, origin.cluster), (file) =>
+      path.resolve(scratch, file),
+    );
     return await withRepository({ ...config, cluster: origin.cluster, backup }, work);
   } finally {
     rmSync(scratch, { recursive: true, force: true });

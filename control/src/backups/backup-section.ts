@@ -1,7 +1,11 @@
 /** The backup section of a new cluster's sidecar.json: the local default, or what a file of the operator's says. */
 import path from "node:path";
 import { messageOf, readJsonFile } from "@quorate/common";
-import { type BackupConfigInput, backupConfigSchema } from "@quorate/config/backup-config.ts";
+import {
+  type BackupConfigInput,
+  backupConfigSchema,
+  filesOfRepository,
+} from "@quorate/config/backup-config.ts";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 
 /** The default: a directory of the cluster, encrypted. Relative to a node's directory, like all in sidecar.json. */
@@ -41,14 +45,14 @@ export function backupSection(file: string | undefined, pgbackrest: string): Bac
 function pathsOf({
   pgbackrest,
   repository,
+  second,
   cipherKeyFile,
   tls,
   restoreTestDirectory,
 }: Partial<BackupConfigInput>): string[] {
-  const files =
-    repository?.type === "s3"
-      ? [repository.keyFile, repository.keySecretFile, repository.caFile]
-      : [repository?.path];
+  const files = [repository, second?.repository].flatMap((each) =>
+    each?.type === "posix" ? [each.path] : filesOfRepository(each).map(([, file]) => file),
+  );
   return [
     pgbackrest,
     cipherKeyFile,

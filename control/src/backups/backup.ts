@@ -1,6 +1,6 @@
 /** quorate backup list | now | verify */
 
-import { readReport } from "@quorate/backup/backup-report.ts";
+import { readReport, statusFor } from "@quorate/backup/backup-report.ts";
 import { nameTimeline } from "@quorate/backup/local-sql.ts";
 import type { RemotePostgres } from "@quorate/backup/pgbackrest-conf.ts";
 import { placeOf } from "@quorate/backup/place.ts";
@@ -16,6 +16,7 @@ import { cliErrors } from "../error-codes.ts";
 import { warn } from "../report.ts";
 import { recordEvent } from "../status/events.ts";
 import { type BackupAccess, type BackupNodes, backupNodes, workTimeoutMs } from "./backup-nodes.ts";
+import { choiceInRequest, chosenRepository } from "./chosen-repository.ts";
 
 type Outcome = ReplyOf<"backUp">;
 
@@ -40,7 +41,7 @@ async function tell(
     by: "operator",
     kind: "backup",
     row,
-    reason: "requested by an operator",
+    reason: `requested by an operator${chosenRepository() === "second" ? ", in the second repository" : ""}`,
     outcome: run.message,
     ok: run.ok,
     durationMs: Math.round(performance.now() - startedMs),
@@ -112,7 +113,13 @@ async function makeBackupWith(
         "and has no backup.tls (docs/backup.md)",
     );
   }
-  const request = { type, other: place, from, fromLeader: maker !== leader && from === leader };
+  const request = {
+    ...choiceInRequest(),
+    type,
+    other: place,
+    from,
+    fromLeader: maker !== leader && from === leader,
+  };
   warn(`${maker} makes the backup`);
   const make = () =>
     manage(grpcAddress(findNode(cluster, maker)), "backUp", request, workTimeoutMs).catch(
@@ -123,7 +130,9 @@ async function makeBackupWith(
 }
 
 const statusesOf = async (cluster: Shard): Promise<NodeStatus[]> =>
-  (await takeSightings(cluster)).flatMap(({ status }) => status ?? []);
+  (await takeSightings(cluster)).flatMap(({ status }) =>
+    status ? statusFor(chosenRepository(), status) : [],
+  );
 
 function placeIn(statuses: readonly NodeStatus[], reader: string, owner: string): RemotePostgres | null {
   const [own, other] = [reader, owner].map((id) => statuses.find(({ node }) => node === id));

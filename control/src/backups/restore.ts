@@ -14,6 +14,7 @@ import { anyNode, grpcAddress, needsWake, takeAwakePicture, takePicture } from "
 import { withSocketIn } from "../deployment/superuser.ts";
 import { bad } from "../error-codes.ts";
 import { note, warn } from "../report.ts";
+import { choiceAsOption, choiceInRequest } from "./chosen-repository.ts";
 
 export type RestoreRequest = {
   readonly into?: string;
@@ -96,6 +97,7 @@ export async function restoreOnMachines(original: Shard, word: string | undefine
   const plan = await manage(grpcAddress(await anyNode(original)), "planRestore", {
     target,
     set: request.backupSet,
+    ...choiceInRequest(),
   });
   const flags = {
     "to-time": request.toTime,
@@ -108,7 +110,7 @@ export async function restoreOnMachines(original: Shard, word: string | undefine
     value === undefined ? [] : [`--${name} ${shellQuote(value)}`],
   );
   const command = [
-    "quorate node init --address ADDRESS --backup PLACE --from-backup backup.json",
+    `quorate node init --address ADDRESS --backup PLACE --from-backup backup.json${choiceAsOption()}`,
     ...given,
   ].join(" ");
   note(

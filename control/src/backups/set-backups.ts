@@ -5,7 +5,13 @@
  */
 import { isDeepStrictEqual } from "node:util";
 import { codeOf, messageOf, poll } from "@quorate/common";
-import { type ClusterBackups, repositoryName } from "@quorate/config/cluster-backup.ts";
+import type { RepositoryChoice } from "@quorate/config/backup-config.ts";
+import {
+  type BackupAccess,
+  type ClusterBackups,
+  repositoryName,
+  sectionOf,
+} from "@quorate/config/cluster-backup.ts";
 import { manage, type ReplyOf, type RequestOf } from "@quorate/proto/management.ts";
 import type { ClusterNode, Shard } from "../deployment/deployment.ts";
 import { askLeader, grpcAddress, takeAwakePicture } from "../deployment/observe.ts";
@@ -15,7 +21,8 @@ import { betweenSteps } from "../interrupt.ts";
 import { rollingRestart } from "../nodes/rolling.ts";
 import { say, showSteps, warn } from "../report.ts";
 import { makeBackup } from "./backup.ts";
-import { type BackupChange, type BackupPlan, planBackups } from "./backup-change.ts";
+import { type BackupChange, type BackupPlan, concerned, planBackups } from "./backup-change.ts";
+import { withChoice } from "./chosen-repository.ts";
 import { archiveNow } from "./restore.ts";
 
 /** Restarts the Postgres of these nodes, one after the other. */
@@ -88,19 +95,26 @@ async function planShard(shard: Shard, change: BackupChange, isDry: boolean): Pr
   return { ...plan, shard, before, nodes };
 }
 
+const nameOf = ({ settings }: BackupAccess, choice: RepositoryChoice): string =>
+  repositoryName(sectionOf(settings, choice) ?? {});
+
 /** One node makes the cluster's place in a new repository. The others must find it there. */
-async function check({ access, kind, nodes }: ShardPlan, isDry: boolean): Promise<void> {
+async function check(plan: ShardPlan, repository: RepositoryChoice, isDry: boolean): Promise<void> {
+  const { access, nodes } = plan;
+  const kind = repository === "first" ? plan.kind : plan.second;
+  const place = nameOf(access, repository);
   const ask = (node: ClusterNode, step: RequestOf<"checkBackups">["step"]) =>
-    manage(grpcAddress(node), "checkBackups", { ...access, step }, checkTimeoutMs).catch((error: unknown) => {
-      // What follows the semicolon is advice for a repository in use.
-      const why = messageOf(error).replace(/; Quorate keeps trying$/, "");
-      const place = repositoryName(access.settings);
-      // A sidecar has no rights beyond those of Postgres's user.
-      const advice = why.includes("it is missing")
-        ? ` Mount or make ${place}, with Postgres's user as its owner.`
-        : "";
-      throw bad(`${node.id} can't use ${place}: ${why}.${advice} The backups stay as they are`);
-    });
+    manage(grpcAddress(node), "checkBackups", { ...access, step, repository }, checkTimeoutMs).catch(
+      (error: unknown) => {
+        // What follows the semicolon is advice for a repository in use.
+        const why = messageOf(error).replace(/; Quorate keeps trying$/, "");
+        // A sidecar has no rights beyond those of Postgres's user.
+        const advice = why.includes("it is missing")
+          ? ` Mount or make ${place}, with Postgres's user as its owner.`
+          : "";
+        throw bad(`${node.id} can't use ${place}: ${why}.${advice} The backups stay as they are`);
+      },
+    );
   const writers: ClusterNode[] = [];
   for (const node of nodes) {
     const { canCreate, overrides } = await ask(node, kind === "keep" ? "keep" : "read");
@@ -111,9 +125,7 @@ async function check({ access, kind, nodes }: ShardPlan, isDry: boolean): Promis
   }
   const [first] = writers;
   if (first === undefined) {
-    throw bad(
-      `no node that answers reaches ${repositoryName(access.settings)}. The backups stay as they are`,
-    );
+    throw bad(`no node that answers reaches ${place}. The backups stay as they are`);
   }
   if (kind !== "keep" && !isDry) {
     await ask(first, "create");
@@ -126,7 +138,7 @@ async function check({ access, kind, nodes }: ShardPlan, isDry: boolean): Promis
 const differs = ({ before, access }: ShardPlan): boolean => !isDeepStrictEqual(before.present, access);
 
 function stepsOf(plan: ShardPlan): string[] {
-  const { shard, kind, before, access } = plan;
+  const { shard, kind, second, before, access } = plan;
   const [name, place] = [shard.file.cluster, repositoryName(access.settings)];
   if (!differs(plan)) {
     return [`${name} has these settings already, with backups in ${place}`];
@@ -137,9 +149,13 @@ function stepsOf(plan: ShardPlan): string[] {
     ...(kind === "keep" ? [] : ["make a full backup"]),
     ...(kind === "move"
       ? [
-          `${repositoryName(before.present?.settings ?? {})} stays as it is, and restores up to the move. Later commits can be restored when that backup has ended`,
+          `${repositoryName(before.present?.settings ?? {})} gets all WAL until that backup has ended, and then stays as it is`,
         ]
       : []),
+    ...(second === "add"
+      ? [`archive to ${nameOf(access, "second")}, too, and make a full backup there`]
+      : []),
+    ...(second === "remove" ? ["the second repository gets nothing more, and stays as it is"] : []),
   ];
 }
 
@@ -164,11 +180,12 @@ async function awaitSidecars({ nodes }: ShardPlan, revision: string | null): Pro
 }
 
 /** Until the leader has seen a backup and its WAL in the repository. The nodes begin that backup by themselves. */
-async function awaitRestorable(shard: Shard): Promise<void> {
+async function awaitRestorable(shard: Shard, choice: RepositoryChoice): Promise<void> {
   const { cluster } = shard.file;
   let [looks, idleSinceMs, said] = [0, performance.now(), ""];
   const isRestorable = async (): Promise<boolean> => {
-    const { backup } = await takeAwakePicture(shard);
+    const { backup: first } = await takeAwakePicture(shard);
+    const backup = choice === "first" ? first : first?.second;
     const { running = null, count = 0 } = backup ?? {};
     if (typeof backup?.restorable?.lsn === "string" && backup.archive?.gap === null) {
       return true;
@@ -181,7 +198,7 @@ async function awaitRestorable(shard: Shard): Promise<void> {
       }
       said = line;
     } else if (count === 0 && performance.now() - idleSinceMs > ownAttemptAfterMs) {
-      say((await makeBackup(shard, "full")).message);
+      say((await withChoice(choice, () => makeBackup(shard, "full"))).message);
       [looks, idleSinceMs] = [looks + 1, performance.now()];
     }
     return false;
@@ -203,7 +220,9 @@ export async function checkBackups(
   const plans: ShardPlan[] = [];
   for (const shard of await coveredShards(home)) {
     const plan = await planShard(shard, change, dryRun);
-    await check(plan, dryRun);
+    for (const choice of concerned(change, plan.before.present, plan.access)) {
+      await check(plan, choice, dryRun);
+    }
     plans.push(plan);
   }
   return plans;
@@ -234,9 +253,13 @@ export async function setBackups(home: Shard, change: BackupChange, options: Set
       await (options.restart?.(plan.shard, stale) ?? rollingRestart(plan.shard, stale, {}));
     }
   }
-  for (const { shard } of plans) {
-    await awaitRestorable(shard);
-    say(`${shard.file.cluster} can be restored from its repository`);
+  for (const plan of plans) {
+    for (const choice of concerned(change, plan.before.present, plan.access)) {
+      await awaitRestorable(plan.shard, choice);
+      say(
+        `${plan.shard.file.cluster} can be restored from its ${choice === "first" ? "" : "second "}repository`,
+      );
+    }
   }
   return undefined;
 }

@@ -1,6 +1,6 @@
 /** Asks every sidecar of the cluster once, all at the same time. */
 
-import { fullDirectory, messageOf } from "@quorate/common";
+import { fullDirectory, hostPort, messageOf } from "@quorate/common";
 import type { NodeStatus } from "@quorate/proto";
 import {
   type Description,
@@ -20,7 +20,7 @@ const askTimeoutMs = 3_000;
 const slowTries = 4;
 
 export function grpcAddress(node: Pick<ClusterNode, "host" | "ports">): string {
-  return `${node.host}:${node.ports.grpc}`;
+  return hostPort(node.host, node.ports.grpc);
 }
 
 export function sightingOf(node: ClusterNode, status: NodeStatus | undefined, problem?: string): Sighting {

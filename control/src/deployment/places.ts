@@ -2,6 +2,7 @@
 
 import { homedir } from "node:os";
 import path from "node:path";
+import { hostPort, usualHost } from "@quorate/common";
 import { hostSchema } from "@quorate/config/config-file.ts";
 import { type NodeWish, nodeWishSchema } from "@quorate/config/joining.ts";
 import { bad } from "../error-codes.ts";
@@ -37,18 +38,17 @@ export function parsePort(text: string): number {
 }
 
 export function parseHost(text: string): string {
-  if (!hostSchema.safeParse(text).success || text === "0.0.0.0") {
-    throw bad(
-      `"${text}" is no address of a machine: write it like 10.0.1.1 or db1.example.com (for IPv6, use a name)`,
-    );
+  const host = usualHost(text);
+  if (!hostSchema.safeParse(host).success || host === "0.0.0.0" || host === "::") {
+    throw bad(`"${text}" is no address of a machine: write it like 10.0.1.1, fd00::1 or db1.example.com`);
   }
-  return text;
+  return host;
 }
 
-/** "10.0.1.1,db2:6432": the port is the node's first one. */
+/** "10.0.1.1,db2:6432,fd00::3,[fd00::4]:6432": the port is the node's first one. */
 export function parseAddresses(text: string) {
   return text.split(",").map((each) => {
-    const [, host = each, port = String(defaultPort)] = /^([^:]*):(\d+)$/.exec(each) ?? [];
+    const [, host = each, port = String(defaultPort)] = /^([^:]*|\[[^\]]*\]):(\d+)$/.exec(each) ?? [];
     return { host: parseHost(host), ports: portsFrom(parsePort(port)) };
   });
 }
@@ -61,7 +61,7 @@ export function formatAddress({
   ports: { grpc: number; pooler?: number | undefined };
 }): string {
   const first = ports.pooler ?? ports.grpc - portsFrom(0).grpc;
-  return first === defaultPort ? host : `${host}:${first}`;
+  return first === defaultPort ? host : hostPort(host, first);
 }
 
 export function nodeSpecOf(options: object): NodeWish {

@@ -5,6 +5,7 @@ import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import path from "node:path";
 import type { LocalServer } from "@quorate/backup/local-sql.ts";
+import { hostPort } from "@quorate/common";
 import { tunnel } from "@quorate/proto/management.ts";
 import { Tunnels } from "@quorate/proto/tunnels.ts";
 import { localServer } from "../providers/local/files.ts";
@@ -21,7 +22,7 @@ export async function withSocketOf<T>(
   const port = node.ports.postgres;
   const server = createServer((socket) => {
     socket.on("error", (error) => warn(`quorate: ${error.message}`));
-    tunnel(`${node.host}:${node.ports.grpc}`, socket);
+    tunnel(hostPort(node.host, node.ports.grpc), socket);
   });
   try {
     await once(server.listen(path.join(socketDirectory, `.s.PGSQL.${port}`)), "listening");

@@ -1,4 +1,6 @@
 /** quorate import check. The leader does the checking, because it is the one that must reach the old server. */
+
+import { hostPort } from "@quorate/common";
 import { type ImportReport, type ImportWish, importWishSchema } from "@quorate/config/import-wish.ts";
 import { manage } from "@quorate/proto/management.ts";
 import { z } from "zod";
@@ -97,7 +99,7 @@ export async function examine(cluster: Deployment, url: string, options: SourceO
   const { host, port, database } = wish.source;
   if (report.source !== null) {
     const { version, tables, size } = report.source;
-    say(`${host}:${port}/${database}: PostgreSQL ${version}, ${counted(tables, "table")}, ${size}`);
+    say(`${hostPort(host, port)}/${database}: PostgreSQL ${version}, ${counted(tables, "table")}, ${size}`);
   }
   for (const { level, text, mend } of report.findings) {
     say(`${level.padEnd(7)} ${text}`);

@@ -1,5 +1,6 @@
 /** quorate import */
 
+import { hostPort } from "@quorate/common";
 import type { Deployment } from "../deployment/deployment.ts";
 import { cliErrors } from "../error-codes.ts";
 import { say } from "../report.ts";
@@ -28,7 +29,7 @@ export async function startImport(cluster: Deployment, url: string, options: Imp
     [`${name} would:`, ...steps.map((step, at) => `  ${at + 1}. ${step}`)].forEach(say);
     return { steps, ...report };
   }
-  const summary = `${source.host}:${source.port}/${source.database} into ${database}${wish.oneWay ? ", one way" : ""}`;
+  const summary = `${hostPort(source.host, source.port)}/${source.database} into ${database}${wish.oneWay ? ", one way" : ""}`;
   const call = "quorate.start_workflow($1, 'import', $2, $3)";
   await beginWorkflow(cluster, options, call, name, summary, JSON.stringify(wish));
   return await watchUntilFollowing(cluster, name, options);

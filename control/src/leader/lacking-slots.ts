@@ -1,5 +1,5 @@
 /** Before an operator's leader change: names the slots that the next leader lacks, and waits a little for copies. */
-import { sleep } from "@quorate/common";
+import { hostPort, sleep } from "@quorate/common";
 import {
   describeSlotLoss,
   lostSlots,
@@ -76,7 +76,7 @@ export async function waitForSlots(session: CohortSession, leader: NodeStatus, t
   const untilMs = performance.now() + waitMs;
   for (let loss = awaited(); loss && next && performance.now() < untilMs; loss = awaited()) {
     // The question wakes PostgreSQL's copier, which may sleep for 30 s.
-    const asked = manage(`${next.host}:${next.grpcPort}`, "lacksSlot", { name: loss.name }, againMs);
+    const asked = manage(hostPort(next.host, next.grpcPort), "lacksSlot", { name: loss.name }, againMs);
     await asked.catch(() => undefined);
     await sleep(againMs);
   }

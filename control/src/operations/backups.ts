@@ -1,7 +1,10 @@
 /** Operations on backups: of one shard, or of all with a common restore point. */
+
+import { type RepositoryChoice, repositoryChoices } from "@quorate/config/backup-config.ts";
 import { z } from "zod";
+import { noSecondRepository, withChoice } from "../backups/chosen-repository.ts";
 import type { Restart } from "../backups/set-backups.ts";
-import { filesOf, isLocal } from "../deployment/deployment.ts";
+import { type Deployment, filesOf, isLocal } from "../deployment/deployment.ts";
 import { isForAllShards } from "../deployment/target.ts";
 import { bad } from "../error-codes.ts";
 import { reporter } from "../report.ts";
@@ -11,8 +14,26 @@ import { optional, performRow, planOrDone, row } from "./row.ts";
 const { flag, text, count } = optional;
 const byBranch = standalone('use "quorate branch --at", or "quorate fleet restore"', "`branch`");
 
+const repository = z.enum(repositoryChoices).exactOptional();
+
+/** A node of an earlier release would answer for its only repository. */
+async function inRepository<T>(
+  cluster: Deployment,
+  choice: RepositoryChoice | undefined,
+  work: () => Promise<T>,
+): Promise<T> {
+  if (choice === "second" && !isLocal(cluster)) {
+    const { takePicture } = await import("../deployment/observe.ts");
+    if ((await takePicture(cluster)).backup?.second === undefined) {
+      throw noSecondRepository(cluster.file.cluster);
+    }
+  }
+  return withChoice(choice, work);
+}
+
 /** `word`: "latest". */
 const restore = {
+  repository,
   word: text,
   into: text,
   toTime: text,
@@ -33,39 +54,50 @@ const ofAll = () => import("../shards/backup.ts");
 export const rows = {
   "backup list": row({
     scope: "either",
-    input: {},
+    input: { repository },
     requires: [],
-    run: async (cluster, _, target) =>
-      isForAllShards(cluster, target)
-        ? (await ofAll()).listPoints(cluster)
-        : (await ofOne()).backupsOf(cluster),
+    run: (cluster, input, target) =>
+      inRepository(cluster, input.repository, async () =>
+        isForAllShards(cluster, target)
+          ? (await ofAll()).listPoints(cluster)
+          : (await ofOne()).backupsOf(cluster),
+      ),
   }),
   "backup now": row({
     scope: "either",
-    input: { type: z.enum(["full", "diff", "incr"]).exactOptional() },
+    input: { type: z.enum(["full", "diff", "incr"]).exactOptional(), repository },
     requires: [],
-    run: async (cluster, { type }, target) =>
-      isForAllShards(cluster, target)
-        ? (await ofAll()).backUpShards(cluster, type)
-        : (await ofOne()).makeBackup(cluster, type),
+    run: (cluster, { type, repository }, target) =>
+      inRepository(cluster, repository, async () =>
+        isForAllShards(cluster, target)
+          ? (await ofAll()).backUpShards(cluster, type)
+          : (await ofOne()).makeBackup(cluster, type),
+      ),
   }),
   "backup verify": row({
     scope: "shard",
-    input: {},
+    input: { repository },
     requires: [],
-    run: async (cluster) => (await ofOne()).verifyBackups(cluster),
+    run: (cluster, { repository }) =>
+      inRepository(cluster, repository, async () => (await ofOne()).verifyBackups(cluster)),
   }),
   "backup set": row({
     scope: "all",
-    input: { place: text, dryRun: flag },
+    input: { place: text, second: flag, dryRun: flag },
     requires: [
       standalone('use "quorate fleet backup"', "`fleet backup`"),
       { ...bySpec, refusal: () => bad("on Kubernetes, change spec.backup") },
     ],
-    async run(cluster, { place, ...input }, target) {
-      const { noChange, readChange } = await import("../backups/backup-change.ts");
+    async run(cluster, { place, second, ...input }, target) {
+      const { noChange, readChange, readSecondChange } = await import("../backups/backup-change.ts");
       const { setAndAdvise } = await import("../backups/set-backups.ts");
-      const change = place === undefined ? noChange : readChange(place, process.env);
+      if (second === true && place === undefined) {
+        throw bad('--second needs a place, or the word "none"');
+      }
+      const change =
+        place === undefined
+          ? noChange
+          : (second === true ? readSecondChange : readChange)(place, process.env);
       filesOf(cluster)?.makeRepository(change.settings);
       // The change has secrets, so it is no job itself. The nodes do all but this part by themselves.
       const restart: Restart = async ({ file }, ids) => {
@@ -80,20 +112,21 @@ export const rows = {
     scope: "either",
     input: restore,
     requires: [byBranch],
-    async run(cluster, { word, ...input }, target) {
-      if (!isForAllShards(cluster, target)) {
+    run: (cluster, { word, repository, ...input }, target) =>
+      inRepository(cluster, repository, async () => {
+        if (!isForAllShards(cluster, target)) {
+          return isLocal(cluster)
+            ? (await import("../providers/local/restore.ts")).restore(cluster, word, input)
+            : (await import("../backups/restore.ts")).restoreOnMachines(cluster, word, input);
+        }
+        const { planRestoreOfShards, restoreShardsOnMachines } = await import("../shards/restore.ts");
+        if (input.dryRun === true) {
+          return planRestoreOfShards(cluster, word, input);
+        }
         return isLocal(cluster)
-          ? (await import("../providers/local/restore.ts")).restore(cluster, word, input)
-          : (await import("../backups/restore.ts")).restoreOnMachines(cluster, word, input);
-      }
-      const { planRestoreOfShards, restoreShardsOnMachines } = await import("../shards/restore.ts");
-      if (input.dryRun === true) {
-        return planRestoreOfShards(cluster, word, input);
-      }
-      return isLocal(cluster)
-        ? (await intoDirectory()).restoreShards(cluster, word, input)
-        : restoreShardsOnMachines(cluster, word, input);
-    },
+          ? (await intoDirectory()).restoreShards(cluster, word, input)
+          : restoreShardsOnMachines(cluster, word, input);
+      }),
   }),
   "branch --into": row({
     scope: "all",
@@ -108,10 +141,12 @@ export const rows = {
     scope: "none",
     input: { ...restore, fromBackup: z.string() },
     requires: [byBranch],
-    run: async (target, input) =>
-      (await intoDirectory()).restoreShardsFrom(input.fromBackup, input.word, {
-        ...target,
-        ...input,
-      }),
+    run: (target, { repository, ...input }) =>
+      withChoice(repository, async () =>
+        (await intoDirectory()).restoreShardsFrom(input.fromBackup, input.word, {
+          ...target,
+          ...input,
+        }),
+      ),
   }),
 };

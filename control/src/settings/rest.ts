@@ -2,8 +2,7 @@
 import { randomBytes } from "node:crypto";
 import * as http from "node:http";
 import * as https from "node:https";
-import { isIPv6 } from "node:net";
-import { isPassword, messageOf, passwordRule, poll, readPasswordFile } from "@quorate/common";
+import { hostPort, isPassword, messageOf, passwordRule, poll, readPasswordFile } from "@quorate/common";
 import {
   jwtKeysOf,
   type RestConfig,
@@ -69,8 +68,7 @@ function settingsOf(before: Settings, { set = [], unset = [] }: Wishes): Setting
 
 const urlsOf = ({ hosts, hasTls }: Place, { host, port, plainHttp, pathPrefix = "" }: RestConfig): string[] =>
   (host === undefined || hosts.length > 1 ? hosts : [host]).map(
-    (each) =>
-      `${hasTls && !plainHttp ? "https" : "http"}://${isIPv6(each) ? `[${each}]` : each}:${port}${pathPrefix}`,
+    (each) => `${hasTls && !plainHttp ? "https" : "http"}://${hostPort(each, port)}${pathPrefix}`,
   );
 
 /** It sends no secret, so it needn't check the certificate. */

@@ -4,7 +4,7 @@
  */
 
 import { isDeepStrictEqual } from "node:util";
-import { messageOf } from "@quorate/common";
+import { hostPort, messageOf } from "@quorate/common";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import type { NodeId } from "@quorate/consensus";
 import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
@@ -28,7 +28,7 @@ export type SettingsChange = { readonly value: Settings; readonly unset: readonl
 
 type Rollout = { readonly session: CohortSession; readonly cluster: Shard; readonly names: string[] };
 
-const addressOf = ({ host, grpcPort }: NodeStatus): string => `${host}:${grpcPort}`;
+const addressOf = ({ host, grpcPort }: NodeStatus): string => hostPort(host, grpcPort);
 
 /** It has data, should run, and can't. */
 const isDown = ({ operatorStopped, postgres }: NodeStatus): boolean =>

@@ -3,6 +3,7 @@
 import type { BackupType } from "@quorate/config/backup-config.ts";
 import type { Point } from "@quorate/config/restore-points.ts";
 import { makeBackup } from "../backups/backup.ts";
+import { choiceAsOption } from "../backups/chosen-repository.ts";
 import { backupsAt } from "../deployment/backups.ts";
 import { isLocal, type Shard } from "../deployment/deployment.ts";
 import { memberShards } from "../deployment/shard-set.ts";
@@ -24,7 +25,7 @@ export function howToRestore(goal: Goal): string {
   const others = Object.keys(backups).slice(1);
   return [
     `To restore all shards to ${describeGoal(goal)}, give a new machine the output of "quorate secret backup", and run there:`,
-    `  quorate node init --address ADDRESS --backup NEW_PLACE --from-backup backup.json${isLatest ? "" : ` --to-name ${name}`}`,
+    `  quorate node init --address ADDRESS --backup NEW_PLACE --from-backup backup.json${choiceAsOption()}${isLatest ? "" : ` --to-name ${name}`}`,
     others.length > 0
       ? `That is home. "quorate shard add" then prints tokens for the machines of ${others.join(", ")}.`
       : "No other shard had data then.",

@@ -1,11 +1,13 @@
 /** quorate node init --from-backup for one of several shards: all of them must get the same point or moment. */
 import type { ReplayTarget } from "@quorate/backup/archive-replay.ts";
+import { sectionOf } from "@quorate/config/cluster-backup.ts";
 import type { PendingRestore } from "@quorate/config/cluster-record.ts";
 import type { Shared } from "@quorate/config/machine-files.ts";
 import type { Point, ShardCut } from "@quorate/config/restore-points.ts";
 import { pendingRestore } from "@quorate/config/shard-origins.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { withOrigin } from "../backups/backup-origin.ts";
+import { chosenRepository, noSecondRepository } from "../backups/chosen-repository.ts";
 import { bad } from "../error-codes.ts";
 import { type Cuts, searchCuts } from "./cut-search.ts";
 import { choosePoint, microsOf } from "./point-choice.ts";
@@ -22,6 +24,15 @@ export type NodeOrigin = {
   readonly cuts?: Cuts | undefined;
 };
 
+/** The machines of the other shards get no option, so they are told only of the repository that home came from. */
+function inChosen(origin: Shared): Shared {
+  const backup = sectionOf(origin.backup ?? {}, chosenRepository());
+  if (backup === undefined) {
+    throw noSecondRepository(origin.cluster);
+  }
+  return chosenRepository() === "first" ? origin : { ...origin, backup };
+}
+
 /** For the record of the restored home. `password`: its new one for replication. */
 export function restoreOfOthers(
   secret: ShardsSecret,
@@ -33,7 +44,12 @@ export function restoreOfOthers(
     .filter(([shard]) => shard !== secret.cluster)
     .map(([shard, backupSet]) => [
       shard,
-      { origin: originOfShard(secret, shard, point), point: point.name, backupSet, cut: cuts?.[shard] },
+      {
+        origin: inChosen(originOfShard(secret, shard, point)),
+        point: point.name,
+        backupSet,
+        cut: cuts?.[shard],
+      },
     ]);
   return pendingRestore(point.name, Object.fromEntries(origins), password);
 }

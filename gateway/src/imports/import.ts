@@ -1,6 +1,7 @@
 /** A database that is being imported: where the pools of its clients lead, and whether they wait. */
 
 import { createSecureContext } from "node:tls";
+import { hostPort } from "@quorate/common";
 import type { OldServer } from "@quorate/config/import-route.ts";
 import type { Connection } from "../backend/connection.ts";
 import type { Endpoint } from "../backend/endpoint.ts";
@@ -162,7 +163,7 @@ export class Import implements Watcher {
       tls: tls && context && { context, checks: tls.checks },
       ourTypeIds: new Map(types),
     };
-    this.#old = { node: `${host}:${port}/${database}`, term: 0, host, port, foreign };
+    this.#old = { node: `${hostPort(host, port)}/${database}`, term: 0, host, port, foreign };
   }
 
   hold(): void {

@@ -1,5 +1,6 @@
 /** The leader as the sidecars' status streams tell it; streams that end are opened again, with a pause in between. */
 
+import { hostPort } from "@quorate/common";
 import { type Announcement, announcementSchema } from "@quorate/config/topology.ts";
 import { connectSidecar, type NodeStatus, type SidecarClient } from "@quorate/proto";
 import type { Config } from "../config.ts";
@@ -73,13 +74,13 @@ export class SidecarWatch implements LeaderSource {
     this.#configured = addresses;
     const offsets = [0, this.#upgrade?.portOffset ?? 0];
     const wanted = new Set(
-      addresses.flatMap(({ host, grpcPort }) => offsets.map((by) => `${host}:${grpcPort + by}`)),
+      addresses.flatMap(({ host, grpcPort }) => offsets.map((by) => hostPort(host, grpcPort + by))),
     );
     // The configuration may have another name for an announced node's address.
     const known = [...wanted].map((address) => this.#watched.get(address)?.answers);
     for (const { id, host, grpcPort } of this.#announced?.home ?? []) {
       if (!known.includes(id)) {
-        wanted.add(`${host}:${grpcPort}`);
+        wanted.add(hostPort(host, grpcPort));
       }
     }
     for (const [address, watched] of this.#watched) {
@@ -207,7 +208,7 @@ export class SidecarWatch implements LeaderSource {
 
   /** Whether the leader's sidecar is at this address, and answers. */
   hearsLeaderAt({ host, grpcPort }: SidecarAddress): boolean {
-    const node = this.#watched.get(`${host}:${grpcPort}`)?.node ?? "";
+    const node = this.#watched.get(hostPort(host, grpcPort))?.node ?? "";
     return node === this.#view.leader?.node && this.#table.entries.get(node)?.lost === false;
   }
 

@@ -4,6 +4,7 @@ import { writeFile } from "node:fs/promises";
 import path from "node:path";
 import { rootCertificates } from "node:tls";
 import { loginConfig, wantsOtherKind } from "@quorate/backup/source-login.ts";
+import { hostPort } from "@quorate/common";
 import type { ImportWish } from "@quorate/config/import-wish.ts";
 import pg from "pg";
 import { formerLeader } from "../leaders.ts";
@@ -34,12 +35,12 @@ export function wishAt(wish: ImportWish, { host, port }: { host: string; port: n
 /** `shard`: whose nodes the wish names. */
 export function oldServer(wish: ImportWish, shard?: string): Server {
   const { host, port, database, sslmode } = wish.source;
-  const name = `${host}:${port}/${database}`;
+  const name = `${hostPort(host, port)}/${database}`;
   const triesTls = sslmode !== "disable" && sslmode !== "allow";
   if (wish.upgradeOf !== undefined) {
     const nodes = wish.upgradeOf.map((node) => ({
       config: loginConfig(wishAt(wish, node), triesTls),
-      sidecar: `${node.host}:${node.grpcPort}`,
+      sidecar: hostPort(node.host, node.grpcPort),
     }));
     return formerLeader(`the old ${shard ?? "cluster"}'s ${database}`, nodes, shard);
   }

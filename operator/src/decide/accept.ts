@@ -25,6 +25,7 @@ const sections = z.object({
   backup: z
     .object({
       settings: z.strictObject({ schedule, retention, archive, restoreTest, verify, processes }).optional(),
+      second: z.object({ retention: retention.optional() }).optional(),
     })
     .optional(),
 });
@@ -78,15 +79,25 @@ export function whyNotRestoreSecret(
   ).map(backupKey);
   const hasGrown = shards !== undefined && restore?.home === undefined && has.includes(backupKey("s2"));
   const advice = hasGrown && !has.includes(backupKey("s1")) ? ". Name the first shard in restore.home" : "";
-  return needs.every((key) => has.includes(key))
+  // A copy from before the first shard has home under the name of the whole cluster.
+  const isHome = (key: string): boolean => restore?.home !== undefined && key === backupKey(restore.home);
+  return needs.every((key) => has.includes(key) || (isHome(key) && has.includes(backupKey(undefined))))
     ? undefined
     : `restore.secret: it must have ${needs.join(", ")}, but has ${has.toSorted().join(", ")}${advice}`;
 }
 
-export const whyNotBucket = (secret: Record<string, string>): string | undefined =>
-  secret["AWS_ACCESS_KEY_ID"] || secret["AWS_REGION"]
-    ? undefined
-    : "backup.secret: it needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
+/** The operator's own. */
+const ownVariables = /^(QUORATE_(POD|GATEWAY|DIR|AUTHORITY_COPY|SUPERVISED)|NODE_COMPILE_CACHE|PATH)$/;
+
+function whyNotVariables({ pods, gateways }: ClusterSpec): string | undefined {
+  const names = [...(pods?.env ?? []), ...(gateways.pods?.env ?? [])].map(({ name }) => name);
+  const own = names.find((name) => typeof name !== "string" || ownVariables.test(name));
+  return names.includes(undefined)
+    ? "env: each variable needs a name"
+    : own === undefined
+      ? undefined
+      : `env: ${own} can't be set. Remove it`;
+}
 
 export const whyNotBackupClaim = (name: string, accessModes: readonly string[] = []): string | undefined =>
   accessModes.includes("ReadWriteMany")
@@ -195,6 +206,7 @@ export function whyRefused(
     whyNotRegions(spec, zones, cohort) ??
     whyNotRest(spec) ??
     whyNotLogins(spec) ??
+    whyNotVariables(spec) ??
     (before && whyNotAfter(spec, before)) ??
     (before?.isOpen ? undefined : whyNotRestore(spec))
   );

@@ -33,6 +33,9 @@ export function problemOf(pod: V1Pod): string | undefined {
   }
   const container = pod.status?.containerStatuses?.find(({ state }) => state?.running === undefined);
   const ended = container?.state?.terminated ?? container?.lastState?.terminated;
+  if (ended?.reason === "OOMKilled") {
+    return "its container was killed for lack of memory: raise pods.resources.limits.memory, or lower work_mem or the pools";
+  }
   const words = ended?.exitCode ? (ended.message?.trim().split("\n").at(-1) ?? ended.reason) : undefined;
   return (words ?? container?.state?.waiting?.message)?.slice(0, 500);
 }

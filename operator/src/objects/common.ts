@@ -1,5 +1,5 @@
 /** What all objects of a cluster have in common. */
-import type { V1Container, V1ObjectMeta, V1PodSpec, V1Volume } from "@kubernetes/client-node";
+import type { V1Container, V1EnvVar, V1ObjectMeta, V1PodSpec, V1Volume } from "@kubernetes/client-node";
 import { group, labels, version } from "../names.ts";
 import type { ClusterSpec, PodOptions } from "../spec.ts";
 
@@ -49,7 +49,7 @@ const uid = 999;
 export function podSpec(
   owner: Owner,
   { image = owner.image, imagePullSecrets = [] }: ClusterSpec,
-  { resources, nodeSelector = {}, tolerations = [], priorityClassName }: PodOptions,
+  { resources, nodeSelector = {}, tolerations = [], priorityClassName, serviceAccountName, env }: PodOptions,
   { volumes, ...container }: V1Container & { readonly volumes: Volumes },
 ): V1PodSpec {
   const all = Object.entries({ "/tmp": { emptyDir: {} }, ...volumes });
@@ -61,6 +61,7 @@ export function podSpec(
     nodeSelector,
     tolerations,
     ...(priorityClassName && { priorityClassName }),
+    ...(serviceAccountName && { serviceAccountName }),
     securityContext: {
       runAsNonRoot: true,
       runAsUser: uid,
@@ -73,6 +74,12 @@ export function podSpec(
       {
         ...container,
         ...(resources && { resources }),
+        ...(env && {
+          env: [
+            ...(container.env ?? []).filter(({ name }) => !env.some((each) => each["name"] === name)),
+            ...(env as unknown as V1EnvVar[]),
+          ],
+        }),
         image,
         terminationMessagePolicy: "FallbackToLogsOnError",
         securityContext: {

@@ -1,5 +1,5 @@
 /** The gateways of a cluster, and the files from which gateways and nodes learn the addresses of nodes. */
-import { isIPv4 } from "node:net";
+import { isIPv4, isIPv6 } from "node:net";
 import type {
   V1ConfigMap,
   V1Deployment,
@@ -36,6 +36,10 @@ export function clientNames(owner: Owner, { tls }: ClusterSpec): string[] {
 export const ownTlsSecret = (owner: Owner, { tls }: ClusterSpec): string | undefined =>
   tls.secret ?? (tls.issuerRef && nameOf(owner, suffixes.tls));
 
+/** The nodes' Services have the family of a pod's first address, at which the kubelet asks. */
+const usesIPv6 = ({ shards }: Roster): boolean =>
+  shards.some(({ nodes }) => nodes.some(({ host = "" }) => isIPv6(host)));
+
 export function addressFiles(owner: Owner, roster: Roster): V1ConfigMap {
   const { shards, spec } = roster;
   const listed = shards.filter(runs).map(({ name, nodes }) => ({
@@ -46,11 +50,13 @@ export function addressFiles(owner: Owner, roster: Roster): V1ConfigMap {
     name,
     sidecars: sidecars.map(({ host, grpcPort }) => ({ host, grpcPort })),
   }));
+  // "::" includes IPv4.
+  const host = usesIPv6(roster) ? "::" : "0.0.0.0";
   const gateway = {
     admin: { users: [], viewers: ["app"] },
     ...spec.gateways.settings,
-    listen: { host: "0.0.0.0", port: ports.clients, readPort: ports.reads },
-    metrics: { host: "0.0.0.0", port: ports.http },
+    listen: { host, port: ports.clients, readPort: ports.reads },
+    metrics: { host, port: ports.http },
     authentication: { user: "quorate_gateway", passwordFile: `${mounts.keys}/password` },
     tls: { certFile: `${mounts.tls}/tls.crt`, keyFile: `${mounts.tls}/tls.key`, required: spec.tls.required },
     sidecarTls: {
@@ -110,7 +116,12 @@ export function gatewayDeployment(
     },
   });
   // All else is read again while the gateway runs.
-  const print = printOf([major, settings["workers"], settings["transport"]]);
+  const print = printOf([
+    major,
+    settings["workers"],
+    settings["transport"],
+    ...(usesIPv6(roster) ? ["::"] : []),
+  ]);
   return {
     metadata: owned(owner, suffixes.gateway, part),
     spec: {

@@ -1,5 +1,5 @@
 /** The objects of a node: a Service for its address, a claim for its data, and a pod. */
-import { isIPv4 } from "node:net";
+import { isIP } from "node:net";
 import type {
   V1Affinity,
   V1EnvVar,
@@ -9,6 +9,7 @@ import type {
   V1ResourceRequirements,
   V1Service,
 } from "@kubernetes/client-node";
+import { usualHost } from "@quorate/common";
 import type { Ruleset } from "@quorate/consensus";
 import { findsPoint, settingsOf } from "../decide/accept.ts";
 import { spareNodes } from "../decide/pods.ts";
@@ -57,7 +58,7 @@ export function nodeService(owner: Owner, { id, host = "" }: RosterNode): V1Serv
   return {
     metadata: kept(owner, id, { [labels.node]: id }),
     spec: {
-      ...(isIPv4(host) && { clusterIP: host }),
+      ...(isIP(host) !== 0 && { clusterIP: host }),
       selector: selecting(owner, { [labels.node]: id, [labels.part]: "node" }),
       publishNotReadyAddresses: true,
       ports: nodePortList,
@@ -65,10 +66,9 @@ export function nodeService(owner: Owner, { id, host = "" }: RosterNode): V1Serv
   };
 }
 
-/** Nodes know IPv6 only by name. */
 export function hostOf({ metadata, spec }: V1Service): string {
   const address = spec?.clusterIP ?? "";
-  return isIPv4(address) ? address : `${metadata?.name}.${metadata?.namespace}.svc`;
+  return isIP(address) !== 0 ? usualHost(address) : `${metadata?.name}.${metadata?.namespace}.svc`;
 }
 
 export function nodeClaim(
@@ -131,6 +131,7 @@ function volumesOf(
     [mounts.authority]: secretVolume(nameOf(owner, suffixes.authority), true),
     [mounts.addresses]: { configMap: { name: nameOf(owner, suffixes.addresses) } },
     ...(backup?.secret && { [mounts.bucket]: secretVolume(backup.secret, true) }),
+    ...(backup?.second?.secret && { [mounts.secondBucket]: secretVolume(backup.second.secret, true) }),
     ...(backup?.restoreTestSize && {
       [mounts.restoreTest]: scratchVolume(backup.restoreTestSize, className),
     }),
@@ -156,9 +157,18 @@ function budgetVariables({ limits, requests }: V1ResourceRequirements): V1EnvVar
   ];
 }
 
+/**
+ * The cluster autoscaler keeps every machine with a pod whose controller it doesn't know. A node may go: the budget
+ * limits that. A restore would begin again.
+ */
+const eviction = (founds: boolean): Record<string, string> => ({
+  "cluster-autoscaler.kubernetes.io/safe-to-evict": String(!founds),
+  ...(founds && { "karpenter.sh/do-not-disrupt": "true" }),
+});
+
 /** While its shard is being founded: the pod that prepares the volume, and ends. */
 export function nodePod(owner: Owner, roster: Roster, shard: Shard, node: RosterNode): V1Pod {
-  const { spec, major, isOpen, bucketPrint } = roster;
+  const { spec, major, isOpen, bucketPrint, secondPrint } = roster;
   const { id, zone, region, host, seat } = node;
   const founds = shard.stage === "founding";
   const isHome = hasGrown(roster) && shard.name === owner.name && shard.name === roster.shards[0]?.name;
@@ -219,11 +229,11 @@ export function nodePod(owner: Owner, roster: Roster, shard: Shard, node: Roster
     [labels.node]: id,
     [labels.seat]: String(seat),
   });
-  const print = printOf([made, pods, bucketPrint]);
+  const print = printOf([made, pods, bucketPrint, ...(secondPrint ? [secondPrint] : [])]);
   return {
     metadata: {
       ...metadata,
-      annotations: { ...scratch(made), ...pods.annotations, [annotations.print]: print },
+      annotations: { ...scratch(made), ...eviction(founds), ...pods.annotations, [annotations.print]: print },
     },
     spec: made,
   };

@@ -6,6 +6,7 @@ import {
   type Authority,
   compareAuthorities,
   coversRevoked,
+  hostPort,
   messageOf,
   operatorCredential,
   parseTrust,
@@ -158,7 +159,7 @@ export class Database {
           last = now;
         },
       });
-      watcher.add(`${host}:${ports.grpc}`);
+      watcher.add(hostPort(host, ports.grpc));
       this.#watchers.set(host, watcher);
     }
   }
@@ -222,10 +223,10 @@ export class Database {
     });
     const wanted = this.#records.get(host ?? "")?.secrets;
     const versions = JSON.stringify(wanted);
-    if (wanted === undefined || versions === this.#rotated?.versions) {
+    if (host === undefined || wanted === undefined || versions === this.#rotated?.versions) {
       return;
     }
-    const reply = await manage(`${host}:${ports.grpc}`, "secrets", {}, describeMs, this.#access).catch(
+    const reply = await manage(hostPort(host, ports.grpc), "secrets", {}, describeMs, this.#access).catch(
       () => undefined,
     );
     const values = Object.entries(wanted).flatMap(([name, { version }]) => {
@@ -245,7 +246,7 @@ export class Database {
       version > ours.version || !coversRevoked(ours.revoked, revoked);
     for (const [host, record] of this.#records) {
       const found = isNews(record.authorityVersion, record.revokedCertificates)
-        ? await manage(`${host}:${ports.grpc}`, "authority", {}, describeMs, this.#access).catch(
+        ? await manage(hostPort(host, ports.grpc), "authority", {}, describeMs, this.#access).catch(
             () => undefined,
           )
         : undefined;
@@ -266,7 +267,7 @@ export class Database {
     const asked = nodes
       .filter(({ host }) => this.#status(host) !== undefined)
       .map(({ host }) =>
-        manage(`${host}:${ports.grpc}`, "describe", {}, describeMs, this.#access).catch(() => []),
+        manage(hostPort(host, ports.grpc), "describe", {}, describeMs, this.#access).catch(() => []),
       );
     const descriptions = new Map((await Promise.all(asked)).flat().map((each) => [each.node, each]));
     const sightings = nodes.map(({ id, zone, host }) => ({
@@ -311,7 +312,7 @@ export class Database {
     name: Name,
     request: RequestOf<Name>,
   ): Promise<ReplyOf<Name>> {
-    return manage(`${this.#leaderOf(shard)}:${ports.grpc}`, name, request, undefined, this.#access);
+    return manage(hostPort(this.#leaderOf(shard), ports.grpc), name, request, undefined, this.#access);
   }
 
   /** In a confined worker. Each operation can be interrupted, and run again. */

@@ -92,9 +92,15 @@ async function makeCopy(job: Job, { api, namespace, database }: Context): Promis
       message: `The secret ${secret} may name an earlier place, until all nodes of ${cluster} work with its present spec. To use it as it is, apply a new Cluster with spec.restore`,
     };
   }
-  const { toTime, toName } = moment;
-  const input =
-    toTime || toName ? { ...(toTime && { toTime }), ...(toName && { toName }) } : { word: "latest" };
+  const { toTime, toName, repository } = moment;
+  const second = repository === "second" ? spec.backup.second : undefined;
+  if (repository === "second" && second === undefined) {
+    return failed(`${cluster} has no second repository`);
+  }
+  const input = {
+    ...(toTime || toName ? { ...(toTime && { toTime }), ...(toName && { toName }) } : { word: "latest" }),
+    ...(repository && { repository }),
+  };
   const line = database(cluster);
   let point: Point | undefined;
   try {
@@ -123,6 +129,16 @@ async function makeCopy(job: Job, { api, namespace, database }: Context): Promis
     },
     spec: {
       ...spec,
+      // The first repository may be lost, and a new cluster needs all that it names.
+      ...(second && {
+        backup: {
+          ...spec.backup,
+          url: second.url,
+          secret: second.secret,
+          claim: undefined,
+          second: undefined,
+        },
+      }),
       ...(point && { shards: count > 1 ? count : undefined }),
       ...(nodes !== undefined && nodes !== spec.nodes && { nodes, policy: "majority" }),
       storage: {
@@ -139,7 +155,8 @@ async function makeCopy(job: Job, { api, namespace, database }: Context): Promis
       paused: false,
       restore: {
         secret,
-        claim: spec.backup.claim,
+        claim: second ? undefined : spec.backup.claim,
+        ...(repository && { repository }),
         ...(point === undefined && hasGrown(roster) && { home: roster.shards[0]?.name }),
         ...(point === undefined ? moment : asRestore(point)),
       },

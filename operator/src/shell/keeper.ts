@@ -126,8 +126,8 @@ export class Keeper {
     const { problems } = upkeep;
     const before = await this.#roster(cluster);
     // Without a leader the change may be the repair, and there is no archive to lose.
-    const whyNotAccess = (access: BackupAccess) =>
-      this.database.isLeaderless ? undefined : this.#bucketTrial.whyNot(access);
+    const whyNotAccess = (access: BackupAccess, choice: string) =>
+      this.database.isLeaderless ? undefined : this.#bucketTrial.whyNot(access, performance.now(), choice);
     const given = cluster.spec as Record<string, unknown>;
     const { spec, waits } = usablePart(given, before, this.database.unableToBeHome(before));
     const accepted = await this.#papers.accept(spec, before, whyNotAccess).catch((error: unknown) => {

@@ -1,17 +1,17 @@
 /** What can't be made again: a cluster's roster and its keys. If somebody deletes them, they come back from memory. */
 import { isDeepStrictEqual } from "node:util";
 import { type Authority, messageOf } from "@quorate/common";
+import {
+  placeOf,
+  type RepositoryChoice,
+  type RepositoryInput,
+  repositoryChoices,
+} from "@quorate/config/backup-config.ts";
 import type { BackupAccess } from "@quorate/config/cluster-backup.ts";
 import { defaultMajor } from "@quorate/config/majors.ts";
-import { backupOption } from "@quorate/control/backups/backup-option.ts";
 import { newSecrets } from "@quorate/control/providers/machines/init.ts";
-import {
-  whyNotBackupClaim,
-  whyNotBucket,
-  whyNotRestoreSecret,
-  whyRefused,
-  whyTooLarge,
-} from "../decide/accept.ts";
+import { bucketAccess, bucketPart, whyNotBucket } from "../buckets.ts";
+import { whyNotBackupClaim, whyNotRestoreSecret, whyRefused, whyTooLarge } from "../decide/accept.ts";
 import { zonesOf } from "../decide/sights.ts";
 import { printOf, suffixes } from "../names.ts";
 import { kept, nameOf } from "../objects/common.ts";
@@ -20,7 +20,6 @@ import { nodePod } from "../objects/nodes.ts";
 import { type Roster, rosterSchema, type Shard, zonesIn } from "../roster.ts";
 import { type ClusterSpec, clusterSpecSchema } from "../spec.ts";
 import { type Objects, unless } from "./api.ts";
-import { bucketAccess } from "./bucket-trial.ts";
 import { type Estate, secretOf, type Texts, textsOf } from "./estate.ts";
 import { authorityIn } from "./secrets.ts";
 
@@ -157,11 +156,37 @@ export class Papers {
     }
   }
 
+  /** With their secrets. Throws what a pod would. */
+  async #buckets({ backup }: ClusterSpec) {
+    const read = async (
+      field: string,
+      { url, secret: name }: { url?: string | undefined; secret?: string | undefined } = {},
+    ) => {
+      if (url === undefined) {
+        return undefined;
+      }
+      const secret = name === undefined ? undefined : await this.#estate.given(name);
+      refuse(secret && whyNotBucket(field, url, secret));
+      return {
+        url,
+        secret,
+        place: String(placeOf(bucketPart(url, secret ?? {}).repository as RepositoryInput)),
+      };
+    };
+    const [first, second] = [await read("backup", backup), await read("backup.second", backup?.second)];
+    refuse(
+      second !== undefined && second.place === first?.place
+        ? "backup.second: it is in the same place as backup.url"
+        : undefined,
+    );
+    return { first, second };
+  }
+
   /** Throws why it is refused. `whyNotAccess`: about a bucket, or keys of it, that the running nodes don't have. */
   async accept(
     given: unknown,
     before: Roster | undefined,
-    whyNotAccess: (access: BackupAccess) => string | undefined = () => undefined,
+    whyNotAccess: (access: BackupAccess, choice: RepositoryChoice) => string | undefined = () => undefined,
   ): Promise<Roster> {
     refuse(whyTooLarge(given));
     const spec = clusterSpecSchema.parse(given);
@@ -169,27 +194,46 @@ export class Papers {
     const isFresh = base.shards.every(({ stage }) => stage === "founding");
     const zones =
       zonesIn(spec) ?? (isFresh ? zonesOf(this.#estate.api.allCached("Node"), spec.pods) : base.zones);
-    const bucket =
-      spec.backup?.secret === undefined ? undefined : await this.#estate.given(spec.backup.secret);
-    refuse(bucket && whyNotBucket(bucket));
-    if (spec.backup?.url !== undefined) {
-      backupOption(spec.backup.url, { ...bucket, AWS_CA_BUNDLE: undefined }); // throws what a pod would
-    }
+    const buckets = await this.#buckets(spec);
+    const [bucket, second] = [buckets.first?.secret, buckets.second?.secret];
     const major = isFresh ? (spec.postgres.major ?? defaultMajor) : base.major;
-    const roster = { ...base, spec, zones, major, bucketPrint: bucket && printOf(bucket) };
+    const roster = {
+      ...base,
+      spec,
+      zones,
+      major,
+      bucketPrint: bucket && printOf(bucket),
+      secondPrint: second && printOf(second),
+    };
     if (!isDeepStrictEqual(spec, before?.spec)) {
       refuse(whyRefused(spec, zones, before));
       await this.#tryOut(roster);
     }
-    const url = spec.backup?.url;
-    const isNew = url !== before?.spec.backup?.url || roster.bucketPrint !== before?.bucketPrint;
-    const cipherKey = url !== undefined && isNew && base.isOpen && (await this.keys(base))?.["cipherKey"];
-    if (url !== undefined && cipherKey) {
-      const { name } = this.#estate.owner;
-      const home = base.shards[0]?.name ?? name;
-      refuse(
-        whyNotAccess(bucketAccess(url, bucket ?? {}, home === name ? name : `${name}-${home}`, cipherKey)),
-      );
+    const olds = {
+      first: [before?.spec.backup?.url, before?.bucketPrint, roster.bucketPrint],
+      second: [before?.spec.backup?.second?.url, before?.secondPrint, roster.secondPrint],
+    };
+    // The running leader doesn't have the identity that the new pods will have.
+    const identityOf = (each?: ClusterSpec): unknown[] => [each?.pods?.serviceAccountName, each?.pods?.env];
+    const isSameIdentity = isDeepStrictEqual(identityOf(spec), identityOf(before?.spec));
+    for (const choice of base.isOpen ? repositoryChoices : []) {
+      const [given, [url, oldPrint, print]] = [buckets[choice], olds[choice]];
+      const cipherKey =
+        given !== undefined &&
+        (given.url !== url || print !== oldPrint) &&
+        (await this.keys(base))?.["cipherKey"];
+      if (given !== undefined && cipherKey) {
+        const { name } = this.#estate.owner;
+        const home = base.shards[0]?.name ?? name;
+        const access = bucketAccess(
+          given.url,
+          given.secret ?? {},
+          home === name ? name : `${name}-${home}`,
+          cipherKey,
+        );
+        const hasKey = "keyFile" in (access.settings["repository"] as object);
+        refuse(hasKey || isSameIdentity ? whyNotAccess(access, choice) : undefined);
+      }
     }
     return this.write(roster);
   }

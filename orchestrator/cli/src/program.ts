@@ -137,8 +137,8 @@ function addRunning(program: Command): void {
       ).argParser(setting),
     )
     .option(
-      "--backup <file>",
-      "backup settings from a JSON file: another repository, schedule … (new cluster)",
+      "--backup <place>",
+      "s3://…, gs://…, azure://…, or a .json file with backup settings (new cluster)",
     )
     .option(
       "--major <version>",
@@ -308,6 +308,9 @@ function addNodes(program: Command): void {
   }
 }
 
+const repositoryOption = (): Option =>
+  new Option("--repository <which>", "default: first").choices(["first", "second"]);
+
 function addBackups(program: Command): void {
   verb(
     program,
@@ -341,6 +344,7 @@ function addBackups(program: Command): void {
       "--from-backup <file>",
       'restore a lost cluster, or a former repository, by its "quorate secret backup"',
     )
+    .addOption(repositoryOption())
     .option("--check", "check the result with amcheck")
     .option("--dry-run", "only show which backup and which WAL would be used")
     .option("--json", "for programs: one JSON object")
@@ -352,12 +356,14 @@ function addBackups(program: Command): void {
     .description("list, make, verify, add or move backups; scheduled ones need no command")
     .addHelpText("after", "\nExample:\n  $ quorate backup list");
   verb(backup, "list", "list the backups in the repository", "quorate backup list --json")
+    .addOption(repositoryOption())
     .option("--json", "for programs: a JSON array")
     .action(async (options) => {
       await run("backup list", options, (await import("./format/backups.ts")).printList);
     });
   verb(backup, "now", "make a backup now, from a follower", "quorate backup now --type full")
     .addOption(new Option("--type <type>", "default: incr").choices(["full", "diff", "incr"]))
+    .addOption(repositoryOption())
     .option("--json", "for programs: one JSON object")
     .action(async (options) => {
       await run("backup now", options, (made) => ("message" in made ? console.log(made.message) : undefined));
@@ -370,14 +376,16 @@ function addBackups(program: Command): void {
   )
     .argument(
       "[place]",
-      "s3://bucket/path, a directory that all machines share, or a .json file with the fields to change (default: finish an interrupted change)",
+      "s3://…, gs://…, azure://…, a directory that all machines share, or a .json file with the fields to change (default: finish an interrupted change)",
     )
+    .option("--second", 'the place is for a second repository; "none" removes that')
     .option("--dry-run", "only try to read the repository, and show the steps")
     .option("--json", "for programs: one JSON object")
     .action(async (place: string | undefined, options) => {
       await run("backup set", { ...options, place });
     });
   verb(backup, "verify", "check all checksums in the repository", "quorate backup verify")
+    .addOption(repositoryOption())
     .option("--json", "for programs: one JSON object")
     .action(async (options) => {
       await run("backup verify", options, ({ message }) => console.log(message));

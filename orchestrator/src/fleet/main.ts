@@ -1,7 +1,7 @@
 /** The orchestrators of a fleet's machine in one process: node orchestrator/src/fleet/main.ts DIRECTORY */
 import { X509Certificate } from "node:crypto";
 import { readFileSync, statSync } from "node:fs";
-import { createLogger, guardedGet, takePidFile } from "@quorate/common";
+import { createLogger, guardedGet, hostPort, takePidFile } from "@quorate/common";
 import { MapFollower } from "@quorate/config/fleet-follower.ts";
 import { monitoringToken } from "@quorate/config/fleet-map.ts";
 import {
@@ -40,7 +40,7 @@ process.on("uncaughtException", (error) => {
   }
 });
 
-const keepers = nodesAt(hosts, keeper).map(({ host, ports }) => `${host}:${ports.grpc}`);
+const keepers = nodesAt(hosts, keeper).map(({ host, ports }) => hostPort(host, ports.grpc));
 const watcher = new CohortWatcher({
   watcher: id,
   idleMs: 3_000,

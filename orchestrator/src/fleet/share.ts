@@ -1,7 +1,7 @@
 /** One process's share of a fleet: an ordinary orchestrator for each cluster that rendezvous hashing gives it. */
 import { AsyncLocalStorage } from "node:async_hooks";
 import { randomBytes } from "node:crypto";
-import { type Logger, sleep } from "@quorate/common";
+import { hostPort, type Logger, sleep } from "@quorate/common";
 import type { FleetMap } from "@quorate/config/fleet-map.ts";
 import { coordinatorId, defaultDetectorOptions } from "@quorate/consensus";
 import type { SidecarClient } from "@quorate/proto";
@@ -40,7 +40,7 @@ export class Share {
   /** These tenants are new, different or gone. Thousands of handshakes at once would all time out, so it pauses. */
   async follow(map: FleetMap, names: readonly string[]): Promise<void> {
     for (const name of names) {
-      const addresses = map.tenants.get(name)?.nodes.map(({ host, grpcPort }) => `${host}:${grpcPort}`);
+      const addresses = map.tenants.get(name)?.nodes.map(({ host, grpcPort }) => hostPort(host, grpcPort));
       if (addresses === undefined) {
         this.remove(name);
       } else {

@@ -1,5 +1,5 @@
 /** The shell of the core's hand-over-readiness.ts: all that comes before a planned change. */
-import { codeOf, messageOf, sleep } from "@quorate/common";
+import { codeOf, hostPort, messageOf, sleep } from "@quorate/common";
 import {
   afterFailedDrain,
   backlogOf,
@@ -24,7 +24,7 @@ export function askLeader(
   checkpoint: boolean,
   timeoutMs = askTimeoutMs,
 ): Promise<HandOverFacts | null> {
-  return manage(`${host}:${grpcPort}`, "prepareHandOver", { checkpoint }, timeoutMs).catch(() => null);
+  return manage(hostPort(host, grpcPort), "prepareHandOver", { checkpoint }, timeoutMs).catch(() => null);
 }
 
 /** Undefined: the leader holds new transactions, and the running ones are done. Otherwise why not; it continues. */

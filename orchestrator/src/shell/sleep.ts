@@ -1,4 +1,6 @@
 /** Suspends and wakes a cluster for an operator. Both need a running orchestrator. */
+
+import { hostPort } from "@quorate/common";
 import type { NodeStatus } from "@quorate/proto";
 import { manage } from "@quorate/proto/management.ts";
 import type { CohortSession } from "./cohort-session.ts";
@@ -40,7 +42,7 @@ export async function wakeCluster(session: CohortSession, withinMs = timeoutMs):
   const streams = (each: NodeStatus): boolean =>
     each.node === node || each.operatorStopped || each.receiver?.state === "streaming";
   await session.waitFor(() => !wasAsleep || session.statuses().every(streams) || undefined, othersMs);
-  return `${host}:${grpcPort}`;
+  return hostPort(host, grpcPort);
 }
 
 /** For an errand that needs a leader. A cluster that can't elect one is left to the errand, which may be its repair. */
@@ -57,7 +59,7 @@ export async function suspendCluster(session: CohortSession, force: boolean): Pr
     () => leaderIn(session) ?? session.statuses().find(({ sleep }) => sleep === "suspended"),
     timeoutMs,
   );
-  await manage(`${first.host}:${first.grpcPort}`, "suspend", { force }, timeoutMs);
+  await manage(hostPort(first.host, first.grpcPort), "suspend", { force }, timeoutMs);
   const outcome = (): boolean | undefined => {
     const nodes = session.statuses().filter(({ operatorStopped }) => !operatorStopped);
     if (nodes.some(({ promisedTerm }) => promisedTerm > first.promisedTerm)) {

@@ -38,6 +38,7 @@ import {
 import { notWoken, wakeStep } from "./archiver-wake.ts";
 import { lacksUpgrade } from "./repository-view.ts";
 import { Restorable } from "./restorable.ts";
+import type { WalQueue } from "./wal-queue.ts";
 
 export type ArchiveKeeperOptions = {
   readonly config: BackupConfig;
@@ -52,6 +53,10 @@ export type ArchiveKeeperOptions = {
   readonly isLate?: boolean;
   /** The other nodes, for copies of damaged segments. */
   readonly walSources: () => Promise<WalSource[]>;
+  /** With several repositories. */
+  readonly queue?: Pick<WalQueue, "names" | "seenThrough"> | undefined;
+  /** The keeper of the first repository, if this is another: it mends damaged segments for all. */
+  readonly first?: ArchiveKeeper | undefined;
   readonly alarms: Alarms;
   readonly logger: Logger;
   readonly signal: AbortSignal;
@@ -97,22 +102,25 @@ export class ArchiveKeeper {
   constructor(options: ArchiveKeeperOptions) {
     this.#options = options;
     const { postgres, owner, logger, walSources } = options;
-    this.#damage = new DamagedSegments({
-      dataDirectory: postgres.dataDirectory,
-      logger,
-      surroundings: async () => {
-        const [row] = await localQuery(postgres, "select pg_current_wal_flush_lsn()::text as lsn");
-        const history = await localHistory(postgres.dataDirectory, this.#ledTerm);
-        return { sources: await walSources(), history, endLsn: lsnOf(String(row?.["lsn"])) };
-      },
-      offer: async (segment) => {
-        await markReady(postgres.dataDirectory, owner, segment);
-        await this.#wakeArchiver();
-      },
-      changed: () => {
-        this.#plan = { ...this.#plan, atMs: 0 };
-      },
-    });
+    this.#damage =
+      options.first !== undefined
+        ? options.first.#damage
+        : new DamagedSegments({
+            dataDirectory: postgres.dataDirectory,
+            logger,
+            surroundings: async () => {
+              const [row] = await localQuery(postgres, "select pg_current_wal_flush_lsn()::text as lsn");
+              const history = await localHistory(postgres.dataDirectory, this.#ledTerm);
+              return { sources: await walSources(), history, endLsn: lsnOf(String(row?.["lsn"])) };
+            },
+            offer: async (segment) => {
+              await markReady(postgres.dataDirectory, owner, segment);
+              await this.#wakeArchiver();
+            },
+            changed: () => {
+              this.#plan = { ...this.#plan, atMs: 0 };
+            },
+          });
   }
 
   get gap(): Gap | null {
@@ -170,9 +178,12 @@ export class ArchiveKeeper {
       this.#restorable = new Restorable(config.archive.timeoutSeconds * 1000);
       this.#plan = { ...noPlan, atMs: nowMs + settleMs };
     }
-    const state = await readArchiveState(postgres, paths, () => pgbackrest.freeBytes());
+    const ofPostgres = await readArchiveState(postgres, paths, () => pgbackrest.freeBytes());
+    const state = (await this.#options.queue?.seenThrough(ofPostgres)) ?? ofPostgres;
     this.#state = state;
-    void this.#damage.tend(nowMs);
+    if (this.#options.first === undefined) {
+      void this.#damage.tend(nowMs);
+    }
     if (state.commits?.term === status.term) {
       this.#restorable?.sampled(state.commits);
       if (!status.quiesced && state.commits.atMs >= (this.#restorable?.closeAtMs ?? Infinity)) {
@@ -302,6 +313,8 @@ export class ArchiveKeeper {
   async #repair(status: NodeStatus, info: RepositoryInfo, nowMs: number): Promise<void> {
     const { pgbackrest, postgres, owner, config, alarms, logger } = this.#options;
     const history = await localHistory(postgres.dataDirectory, status.term);
+    // Before the listing: a segment that leaves the queue meanwhile is in neither.
+    const queued = new Set(await this.#options.queue?.names());
     const found = await this.#survey
       .check(pgbackrest, info, history, status.commitLsn)
       .catch((error: unknown) => {
@@ -324,7 +337,9 @@ export class ArchiveKeeper {
     this.#restorableFrom = oldestWhole === undefined ? null : new Date(oldestWhole.stoppedAtMs).toISOString();
     const room = roomForRepair(config.archive.limitBytes, this.#state?.waitingSegments ?? 0);
     // pgBackRest wouldn't take a segment again that it has already, however bad its copy is.
-    const pushable = absent.filter((name) => !bad.has(name) && this.#damage.stateOf(name) === undefined);
+    const pushable = absent.filter(
+      (name) => !bad.has(name) && !queued.has(name) && this.#damage.stateOf(name) === undefined,
+    );
     const {
       marked,
       waiting,

@@ -39,6 +39,8 @@ type Options = {
   readonly alarms: Alarms;
   readonly runner: BackupRunner;
   readonly startedAtMs: number;
+  /** False: a restore test of another repository has this node's room for it. */
+  readonly mayTest?: (() => boolean) | undefined;
 };
 
 type Task = "restoreTest" | "verify";
@@ -71,6 +73,11 @@ export class BackupDuties {
   async askPeers(own: NodeStatus): Promise<readonly NodeStatus[]> {
     this.#seen = await this.#options.peers.ask(own);
     return this.#seen;
+  }
+
+  /** The node whose turn it is can't begin now. That is no reason for the next one, or the leader, to take over. */
+  restartTurns(): void {
+    this.#firstSeen.atMs("backup", null, 0);
   }
 
   isDue(nowMs: number): boolean {
@@ -195,6 +202,9 @@ export class BackupDuties {
     ] as const) {
       const [cron, last] = [this.#backup[task], this.#lastMs(task)];
       if (cron === null || !isTaskDue(cron, last, startedAtMs, nowMs)) {
+        continue;
+      }
+      if (task === "restoreTest" && this.#options.mayTest?.() === false) {
         continue;
       }
       const sinceMs = nextRunMs(cron, last ?? startedAtMs) ?? nowMs;

@@ -2,6 +2,8 @@
  * Backups in the audit trail (`quorate events`): what was made, tested and verified, what failed, which alarm began
  * and ended. Kept by this node, and by every other one in reach, so that it is there when this node is lost.
  */
+
+import type { RepositoryRole } from "@quorate/backup/pgbackrest-conf.ts";
 import type { Logger } from "@quorate/common";
 import type { NodeStatus } from "@quorate/proto";
 import type { AlarmChange } from "./alarms.ts";
@@ -69,13 +71,18 @@ export function alarmEvent({ kind, alarm }: AlarmChange, nowMs: number): BackupE
   };
 }
 
+export const about = (role: RepositoryRole, words: string): string =>
+  role === "first" ? words : `${role} repository: ${words}`;
+
 export class BackupTrail {
   readonly #peers: Pick<Peers, "tell">;
   readonly #logger: Logger;
   readonly #startedAtMs = Date.now();
+  readonly #role: RepositoryRole;
   #count = 0;
 
-  constructor(peers: Pick<Peers, "tell">, logger: Logger) {
+  constructor(peers: Pick<Peers, "tell">, logger: Logger, role: RepositoryRole = "first") {
+    this.#role = role;
     this.#peers = peers;
     this.#logger = logger;
   }
@@ -83,8 +90,9 @@ export class BackupTrail {
   /** Stores it here and on every node that can be reached. Never throws, because a backup is no worse without it. */
   async tell(host: BackupHost, event: BackupEvent): Promise<void> {
     const status = host.status();
-    const id = `${status.node}-backup-${this.#startedAtMs.toString(36)}-${++this.#count}`;
-    const rounded = { ...event, durationMs: Math.round(event.durationMs) };
+    const role = this.#role;
+    const id = `${status.node}-${role === "first" ? "backup" : role}-${this.#startedAtMs.toString(36)}-${++this.#count}`;
+    const rounded = { ...event, reason: about(role, event.reason), durationMs: Math.round(event.durationMs) };
     const line = eventLine(rounded, { id, node: status.node, term: status.term, atMs: Date.now() });
     const kept = host
       .record(line)

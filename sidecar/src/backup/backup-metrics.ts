@@ -33,7 +33,7 @@ export function registerBackupMetrics(registry: Registry, report: () => BackupRe
     [
       "quorate_backup_running",
       "1 while this node makes or tests a backup",
-      (r) => Number(r.running !== null),
+      (r) => Number(Boolean(r.running ?? r.second?.running)),
     ],
     [
       "quorate_backup_last_attempt_ok",
@@ -71,7 +71,24 @@ export function registerBackupMetrics(registry: Registry, report: () => BackupRe
       (r) => Number(lsnOf(r.archive?.restorable?.lsn ?? "0/0")),
     ],
   ];
-  const gauges = values.map(([name, help, value]) => ({
+  const ofSecond: typeof values = [
+    [
+      "quorate_second_backup_newest_timestamp_seconds",
+      "When the newest sound backup in the second repository ended; 0: there is none",
+      (r) => seconds(r.second?.repository?.newest?.stoppedAt),
+    ],
+    [
+      "quorate_second_archive_waiting_bytes",
+      "WAL that waits for the second repository, on the leader",
+      (r) => r.second?.archive?.waitingBytes ?? 0,
+    ],
+    [
+      "quorate_second_restorable_timestamp_seconds",
+      "Every commit that was acknowledged before this moment can be restored from the second repository, on the leader; 0: unknown",
+      (r) => seconds(r.second?.archive?.restorable?.at),
+    ],
+  ];
+  const gauges = [...values, ...ofSecond].map(([name, help, value]) => ({
     gauge: new Gauge({ name, help, registers }),
     value,
   }));

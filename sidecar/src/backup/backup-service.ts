@@ -1,15 +1,26 @@
 /**
- * Backups of one node: prepares pgBackRest, watches the archive while this node leads, makes backups, restore tests
+ * Backups of one node in one repository: prepares pgBackRest, watches the archive while this node leads, makes backups, restore tests
  * and verifications when it is its turn, restores a new node from a backup, and reports all of it.
  *
  * One look at everything every `tickMs`; backup-duties.ts begins what is due, and backup-runner.ts runs it.
  */
 
 import { once } from "node:events";
-import { copyCertificates, prepareBackup, serveRepository } from "@quorate/backup/backup-environment.ts";
-import type { BackupReport } from "@quorate/backup/backup-report.ts";
+import {
+  type Archive,
+  copyCertificates,
+  prepareBackup,
+  serveRepository,
+} from "@quorate/backup/backup-environment.ts";
+import { type BackupReport, statusFor } from "@quorate/backup/backup-report.ts";
 import { BackupError, Pgbackrest } from "@quorate/backup/pgbackrest.ts";
-import { type BackupPaths, backupPaths, type LocalPostgres } from "@quorate/backup/pgbackrest-conf.ts";
+import {
+  type BackupPaths,
+  backupPaths,
+  type LocalPostgres,
+  type RepositoryRole,
+} from "@quorate/backup/pgbackrest-conf.ts";
+import { processesFor } from "@quorate/backup/processes.ts";
 import { removeScratch, scratchOf } from "@quorate/backup/restore-test.ts";
 import { type Logger, libpqHost, messageOf, type PostgresOwner } from "@quorate/common";
 import { type BackupConfig, remoteRepository } from "@quorate/config/backup-config.ts";
@@ -29,8 +40,9 @@ import { NodeData } from "./node-data.ts";
 import { Peers } from "./peers.ts";
 import { lacksUpgrade, RepositoryView } from "./repository-view.ts";
 import { Rest } from "./rest.ts";
-import { asSeenFrom } from "./seen-nodes.ts";
+import { asSeenFrom, backsUpElsewhere } from "./seen-nodes.ts";
 import { TlsServer } from "./tls-server.ts";
+import { WalQueue } from "./wal-queue.ts";
 
 export type BackupServiceOptions = {
   readonly config: SidecarConfig & { readonly backup: BackupConfig };
@@ -41,11 +53,20 @@ export type BackupServiceOptions = {
   readonly repositoryId?: string | undefined;
   /** Whether the running Postgres archives. Default: it does. */
   readonly archives?: () => boolean;
+  /** Default: the first. A former one only gets WAL. */
+  readonly role?: RepositoryRole;
+  /** The node has others (node-backups.ts). */
+  readonly isOneOfSeveral?: boolean;
+  /** The service of the first repository, if this is another. */
+  readonly first?: BackupService;
+  readonly mayTest?: () => boolean;
   /** For tests of schedules. */
   readonly clock?: () => number;
 };
 
 const tickMs = 2_000;
+/** Two that look at the same moment would both close the segment. The first may show that the former one isn't needed. */
+const firstTickMs: Readonly<Record<RepositoryRole, number>> = { first: 0, second: tickMs / 2, former: 5_500 };
 /** In a row, before an alarm: a look also fails when Postgres has just stopped. */
 const toleratedFailures = 5;
 
@@ -67,6 +88,10 @@ export class BackupService {
   readonly #runner: BackupRunner;
   readonly #duties: BackupDuties;
   readonly #damage: DamageWatch;
+  readonly #role: RepositoryRole;
+  readonly #queue: WalQueue;
+  /** Apart from the looks, which may wait long for the repository. */
+  readonly #drainer: Ticker;
   #host: BackupHost | null = null;
   #ticker: Ticker | undefined;
   #failedLooks = 0;
@@ -78,7 +103,8 @@ export class BackupService {
     const { config, paths, owner, logger } = options;
     this.#backup = config.backup;
     this.#stanza = config.backup.stanza ?? config.cluster;
-    this.#paths = backupPaths(paths.root, config.backup, config.host);
+    this.#role = options.role ?? "first";
+    this.#paths = backupPaths(paths.root, config.backup, config.host, this.#role);
     this.#pgbackrest = new Pgbackrest({
       config: config.backup,
       stanza: this.#stanza,
@@ -89,6 +115,13 @@ export class BackupService {
     });
     this.#peers = options.peers ?? new Peers();
     this.#clock = options.clock ?? Date.now;
+    this.#queue = new WalQueue({
+      paths: this.#paths,
+      pgbackrest: this.#pgbackrest,
+      processes: processesFor(config.backup).archive,
+      clock: this.#clock,
+    });
+    this.#drainer = new Ticker(tickMs, () => this.#drain());
     this.#repository = new RepositoryView({
       pgbackrest: this.#pgbackrest,
       stanza: this.#stanza,
@@ -96,7 +129,7 @@ export class BackupService {
       seenFile: this.#paths.seenFile,
       clock: this.#clock,
     });
-    this.#trail = new BackupTrail(this.#peers, logger);
+    this.#trail = new BackupTrail(this.#peers, logger, this.#role);
     this.#alarms = new Alarms((change) => {
       const { code, message, todo } = change.alarm;
       if (change.kind === "raised") {
@@ -119,6 +152,8 @@ export class BackupService {
         const own = this.#host?.status();
         return own === undefined ? [] : walSources(config, own, await this.#peers.ask(own));
       },
+      queue: this.#queue,
+      first: options.first === undefined ? undefined : options.first.#archive,
       alarms: this.#alarms,
       logger,
       signal: this.#shutdown.signal,
@@ -140,14 +175,23 @@ export class BackupService {
       config,
       postgres: this.#local(),
       peers: {
-        ask: async (own) =>
-          (await this.#peers.ask(own)).map((each) => asSeenFrom(options.repositoryId, each)),
+        ask: async (own) => {
+          const seen = await this.#peers.ask(own);
+          if (
+            options.isOneOfSeveral === true &&
+            backsUpElsewhere(this.#role, [this.#host?.status() ?? own, ...seen])
+          ) {
+            this.#duties.restartTurns();
+          }
+          return seen.map((each) => asSeenFrom(options.repositoryId, statusFor(this.#role, each)));
+        },
       },
       repository: this.#repository,
       archive: this.#archive,
       alarms: this.#alarms,
       runner: this.#runner,
       startedAtMs: this.#clock(),
+      mayTest: options.mayTest,
     });
     this.#damage = new DamageWatch({
       self: config.node.id,
@@ -155,7 +199,7 @@ export class BackupService {
       found: (damage) => this.#host?.foundDamage?.(damage),
     });
     this.#server =
-      config.backup.tls === undefined
+      config.backup.tls === undefined || this.#role !== "first"
         ? null
         : new TlsServer({
             command: config.backup.pgbackrest,
@@ -170,17 +214,26 @@ export class BackupService {
   prepare(): void {
     const { config, owner } = this.#options;
     const all = { config, paths: this.#paths, stanza: this.#stanza, postgres: this.#local(), owner };
-    prepareBackup(all);
+    prepareBackup({ ...all, isOneOfSeveral: this.#options.isOneOfSeveral ?? false });
     serveRepository(all);
+  }
+
+  get archive(): Archive {
+    return { config: this.#backup, stanza: this.#stanza, paths: this.#paths };
   }
 
   start(host: BackupHost): void {
     this.#host = host;
-    // A restore test that was killed has left its copy.
-    const scratch = scratchOf({ config: this.#options.config, paths: this.#paths, stanza: this.#stanza });
-    removeScratch(scratch).catch((error: unknown) => this.#trouble(error));
-    this.#ticker = new Ticker(tickMs, () => this.#tick(host.status()).catch((error) => this.#trouble(error)));
-    this.#ticker.start(0);
+    if (this.#role === "first") {
+      // A restore test that was killed has left its copy.
+      const scratch = scratchOf({ config: this.#options.config, paths: this.#paths, stanza: this.#stanza });
+      removeScratch(scratch).catch((error: unknown) => this.#trouble(error));
+    }
+    this.#ticker = new Ticker(tickMs, () =>
+      this.#tick(statusFor(this.#role, host.status())).catch((error) => this.#trouble(error)),
+    );
+    this.#ticker.start(firstTickMs[this.#role]);
+    this.#drainer.start(0);
     this.#checkVersion();
     this.#server?.start();
   }
@@ -192,20 +245,27 @@ export class BackupService {
         this.#archive.forget();
         this.#peers.close();
       });
+      void this.#drainer.stop();
       void this.#server?.end();
     } else if (!this.#shutdown.signal.aborted) {
       this.#ticker?.start();
+      this.#drainer.start();
       this.#server?.start();
     }
   }
 
   get isBusy(): boolean {
-    return this.#runner.running !== null || this.#duties.keepsAwake(this.#host?.status(), this.#clock());
+    const own = this.#host?.status();
+    return (
+      this.#runner.running !== null ||
+      !this.#queue.isEmpty ||
+      (this.#role !== "former" && this.#duties.keepsAwake(own && statusFor(this.#role, own), this.#clock()))
+    );
   }
 
   async end(): Promise<void> {
     this.#shutdown.abort();
-    await this.#ticker?.stop();
+    await Promise.all([this.#ticker?.stop(), this.#drainer.stop()]);
     await this.#runner.end();
     this.#peers.close();
     await this.#server?.end();
@@ -259,7 +319,15 @@ export class BackupService {
 
   get #holdsRepository(): boolean {
     const { config } = this.#options;
-    return remoteRepository(config.backup, config.host) === null;
+    return this.#role !== "former" && remoteRepository(config.backup, config.host) === null;
+  }
+
+  /** An only repository gets nothing into its queue, but may have a rest from the time when there were several. */
+  async #drain(): Promise<void> {
+    await this.#queue.drain();
+    if (this.#options.isOneOfSeveral !== true && this.#queue.isEmpty) {
+      void this.#drainer.stop();
+    }
   }
 
   #local(): LocalPostgres {
@@ -278,7 +346,7 @@ export class BackupService {
       return;
     }
     const nowMs = this.#clock();
-    const hasWork = this.#duties.isDue(nowMs) || this.#archive.waits;
+    const hasWork = (this.#role !== "former" && this.#duties.isDue(nowMs)) || this.#archive.waits;
     if (!running || !this.#rest.wakes(status, this.report(), hasWork, nowMs)) {
       return;
     }
@@ -291,6 +359,9 @@ export class BackupService {
     }
     if (lacksUpgrade(this.#repository.info, this.#options.paths.data)) {
       return this.#repository.outdate();
+    }
+    if (this.#role === "former") {
+      return;
     }
     this.#duties.judge(nowMs);
     if (this.#runner.isFree(nowMs)) {

@@ -1,11 +1,11 @@
 /** What a node does in its repository for an operator. */
 import { type BackupWork, runBackup, runVerify } from "@quorate/backup/backup-work.ts";
-import { Pgbackrest } from "@quorate/backup/pgbackrest.ts";
-import { backupPaths } from "@quorate/backup/pgbackrest-conf.ts";
+import { nodeRepository } from "@quorate/backup/node-repositories.ts";
 import { findPoints } from "@quorate/backup/point-files.ts";
 import { allBackups } from "@quorate/backup/repository-info.ts";
 import { lookForRestore } from "@quorate/backup/restore-data.ts";
 import { formats, postgresUser, stamped } from "@quorate/common";
+import type { RepositoryChoice } from "@quorate/config/backup-config.ts";
 import type { Shared } from "@quorate/config/machine-files.ts";
 import { majorOfNode } from "@quorate/config/majors.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
@@ -28,24 +28,25 @@ export function backupSecret(config: SidecarConfig, access: Pick<Shared, "backup
   return JSON.stringify(stamped(formats.backupSecrets, shared), undefined, 2);
 }
 
-function backupWork(config: SidecarConfig, signal: AbortSignal): BackupWork {
-  const { backup, host, dir } = config;
-  if (backup === undefined) {
-    throw refuse(`${config.node.id} makes no backups: add them with "quorate backup set PLACE"`);
+function backupWork(
+  config: SidecarConfig,
+  signal: AbortSignal,
+  choice: RepositoryChoice = "first",
+): BackupWork {
+  const found = nodeRepository(config, choice, signal);
+  if (found === undefined) {
+    throw refuse(
+      choice === "first"
+        ? `${config.node.id} makes no backups: add them with "quorate backup set PLACE"`
+        : `${config.node.id} has no second repository`,
+    );
   }
-  const owner = postgresUser(config.postgres.osUser);
-  const place = {
-    stanza: backup.stanza ?? config.cluster,
-    paths: backupPaths(dir, backup, host),
-    owner,
-    signal,
-  };
-  const pgbackrest = new Pgbackrest({ ...place, config: backup, host });
   return {
-    ...place,
-    pgbackrest,
-    config: { ...config, backup },
-    nodePaths: nodePaths(dir),
+    ...found,
+    config: { ...config, backup: found.config },
+    owner: postgresUser(config.postgres.osUser),
+    signal,
+    nodePaths: nodePaths(config.dir),
     onPercent: () => undefined,
   };
 }
@@ -57,20 +58,21 @@ type Handlers = Pick<
 
 export function backupHandlers(config: SidecarConfig): Handlers {
   return {
-    async listBackups(_, signal) {
-      const info = await backupWork(config, signal).pgbackrest.info();
+    async listBackups({ repository }, signal) {
+      const info = await backupWork(config, signal, repository).pgbackrest.info();
       return allBackups(info);
     },
-    backUp: async ({ type, other, from = config.node.id, fromLeader = false }, signal) =>
+    backUp: async ({ type, other, from = config.node.id, fromLeader = false, repository }, signal) =>
       runBackup(
-        backupWork(config, signal),
+        backupWork(config, signal, repository),
         { type, from, fromLeader, reason: `requested by an operator, taken from ${from}` },
         other ?? "self",
       ),
-    verifyBackups: async (_, signal) => runVerify(backupWork(config, signal)),
-    findPoints: async (query, signal) => findPoints(backupWork(config, signal), query),
-    async planRestore({ target, set }, signal) {
-      const { plan } = await lookForRestore(backupWork(config, signal).pgbackrest, target, set);
+    verifyBackups: async ({ repository }, signal) => runVerify(backupWork(config, signal, repository)),
+    findPoints: async ({ repository, ...query }, signal) =>
+      findPoints(backupWork(config, signal, repository), query),
+    async planRestore({ target, set, repository }, signal) {
+      const { plan } = await lookForRestore(backupWork(config, signal, repository).pgbackrest, target, set);
       return { backup: plan.backup.label, segments: plan.segments, archivedUntilMs: plan.archivedUntilMs };
     },
   };

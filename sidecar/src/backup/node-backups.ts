@@ -1,10 +1,28 @@
-/** The backup service of a node that a sidecar runs. */
+/**
+ * The backups of a node that a sidecar runs: one service for each repository. They share only archive_command, so one
+ * that fails or hangs holds up no other.
+ */
 import { hash } from "node:crypto";
 import { readFileSync } from "node:fs";
+import { rm } from "node:fs/promises";
 import path from "node:path";
+import { writePushScripts } from "@quorate/backup/backup-environment.ts";
+import { type BackupReport, otherRoles } from "@quorate/backup/backup-report.ts";
+import { localQuery } from "@quorate/backup/local-sql.ts";
+import { backupRoot } from "@quorate/backup/pgbackrest-conf.ts";
+import { messageOf } from "@quorate/common";
+import { type BackupConfig, secondOf } from "@quorate/config/backup-config.ts";
 import { readBackupCopy, repositoryPlace } from "@quorate/config/cluster-backup.ts";
+import { ConfigError } from "@quorate/config/config-file.ts";
+import { isShard } from "@quorate/config/shard-list.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { about, type BackupHost } from "./backup-events.ts";
 import { BackupService, type BackupServiceOptions } from "./backup-service.ts";
+import { type Former, keepLast, prepareFormer } from "./last-repository.ts";
+import type { NodeData } from "./node-data.ts";
+
+type Options = Pick<BackupServiceOptions, "config" | "paths" | "owner" | "logger">;
+type OtherRole = (typeof otherRoles)[number];
 
 /** Postgres notes its command line at each start. Without the note, pgBackRest's own check has to do. */
 function startedWithArchive(data: string): boolean {
@@ -15,22 +33,189 @@ function startedWithArchive(data: string): boolean {
   }
 }
 
+const idOf = (backup: BackupConfig, cluster: string): string =>
+  hash("sha256", repositoryPlace(backup, cluster)).slice(0, 16);
+
+/** Pure. */
+export function combinedReport(
+  first: BackupReport,
+  others: readonly (readonly [OtherRole, BackupReport])[],
+): BackupReport {
+  const alarms = others.flatMap(([repository, report]) =>
+    report.alarms.map((alarm) => ({ ...alarm, repository, message: about(repository, alarm.message) })),
+  );
+  return { ...first, ...Object.fromEntries(others), alarms: [...first.alarms, ...alarms] };
+}
+
+export class NodeBackups {
+  readonly #options: Options;
+  readonly #first: BackupService;
+  readonly #others = new Map<OtherRole, BackupService>();
+  #former: Former | undefined;
+  /** The newest backups that were acted on. */
+  readonly #noted: { first?: string; second?: string } = {};
+  #chores: Promise<void> = Promise.resolve();
+
+  /** Throws ConfigError. */
+  constructor(options: Options) {
+    this.#options = options;
+    const { config, paths, logger } = options;
+    const { backup, dir, cluster } = config;
+    try {
+      this.#former = prepareFormer(config);
+    } catch (error) {
+      logger.warn({ err: error }, "backups: the former repository gets no more WAL");
+    }
+    const sections = { second: secondOf(backup), former: this.#former?.backup };
+    const shared = {
+      ...options,
+      isOneOfSeveral: (sections.second ?? sections.former) !== undefined,
+      archives: () => startedWithArchive(paths.data),
+      mayTest: () => this.#all.every((each) => each.report().running?.what !== "restore test"),
+    };
+    // Machines may mount one repository at different paths. Pods don't, and they move when their spec changes.
+    const repositoryId =
+      process.env["QUORATE_POD"] === undefined ? readBackupCopy(dir)?.repositoryId : idOf(backup, cluster);
+    this.#first = new BackupService({ ...shared, repositoryId });
+    this.#first.prepare();
+    for (const role of otherRoles) {
+      const section = sections[role];
+      if (section === undefined) {
+        this.#later(() => this.#removeFiles(role));
+        continue;
+      }
+      const own = { config: { ...config, backup: section }, logger: logger.child({ repository: role }) };
+      const service = new BackupService({
+        ...shared,
+        ...own,
+        role,
+        first: this.#first,
+        repositoryId: idOf(section, cluster),
+      });
+      service.prepare();
+      this.#others.set(role, service);
+    }
+    try {
+      this.#writeScripts();
+    } catch (error) {
+      throw new ConfigError(`can't prepare ${backupRoot(dir, "first")}: ${messageOf(error)}`);
+    }
+  }
+
+  get #all(): BackupService[] {
+    return [this.#first, ...this.#others.values()];
+  }
+
+  #writeScripts(): void {
+    const others = [...this.#others.values()].map(({ archive }) => archive);
+    writePushScripts([this.#first.archive, ...others], this.#options.owner);
+  }
+
+  #removeFiles(role: OtherRole): Promise<void> {
+    return rm(backupRoot(this.#options.paths.root, role), { recursive: true, force: true, maxRetries: 3 });
+  }
+
+  #later(work: () => Promise<unknown>): void {
+    this.#chores = this.#chores.then(work).then(
+      () => undefined,
+      (error: unknown) =>
+        this.#options.logger.warn({ err: error }, "backups: could not note a change of a repository"),
+    );
+  }
+
+  start(host: BackupHost): void {
+    const changed = (): void => {
+      this.#noteFirst();
+      this.#noteSecond(host);
+      host.changed();
+    };
+    for (const service of this.#all) {
+      service.start({ ...host, changed });
+    }
+  }
+
+  /** A repository that was used before has backups from then. They don't reach the present. */
+  #noteFirst(): void {
+    const newest = this.#first.report().repository?.newest;
+    if (!newest || newest.label === this.#noted.first || newest.stoppedAt < (this.#former?.backupAt ?? "")) {
+      return;
+    }
+    this.#noted.first = newest.label;
+    const former = this.#others.get("former");
+    this.#others.delete("former");
+    this.#former = undefined;
+    this.#later(async () => {
+      if (former !== undefined) {
+        this.#writeScripts();
+        await former.end();
+        await this.#removeFiles("former");
+        this.#options.logger.info(
+          "backups: the new repository has a backup, so the former one gets no more WAL",
+        );
+      }
+      await keepLast(this.#options.config, newest.stoppedAt);
+    });
+  }
+
+  /** Idle shards get a restore point only for a new backup in the first repository. A transaction asks for one, too. */
+  #noteSecond(host: BackupHost): void {
+    const { config, paths } = this.#options;
+    const report = this.#others.get("second")?.report();
+    const label = report?.repository?.newest?.label;
+    if (
+      label === undefined ||
+      label === this.#noted.second ||
+      !isShard(config) ||
+      host.status().state !== "leader"
+    ) {
+      return;
+    }
+    this.#noted.second = label;
+    const postgres = { socketDirectory: paths.run, port: config.ports.postgres };
+    void localQuery(postgres, "select pg_current_xact_id()").catch(() => delete this.#noted.second);
+  }
+
+  suspend(isSuspended: boolean): void {
+    for (const service of this.#all) {
+      service.suspend(isSuspended);
+    }
+  }
+
+  get isBusy(): boolean {
+    return this.#all.some(({ isBusy }) => isBusy);
+  }
+
+  async end(): Promise<void> {
+    await Promise.all(this.#all.map((service) => service.end()));
+    await this.#chores;
+  }
+
+  async dataMade(): Promise<void> {
+    await Promise.all(this.#all.map((service) => service.dataMade()));
+  }
+
+  madeElsewhere(): void {
+    for (const service of this.#all) {
+      service.madeElsewhere();
+    }
+  }
+
+  report(): BackupReport {
+    const others = [...this.#others].map(([role, service]) => [role, service.report()] as const);
+    return combinedReport(this.#first.report(), others);
+  }
+
+  /** If the first repository can't be used, a node copies the leader. */
+  get nodeData(): NodeData {
+    return this.#first.nodeData;
+  }
+}
+
 /** Undefined: it makes no backups. Throws ConfigError. */
 export function prepareBackups(
   config: SidecarConfig,
-  options: Pick<BackupServiceOptions, "paths" | "owner" | "logger">,
-): BackupService | undefined {
-  const { backup, dir, cluster } = config;
-  if (backup === undefined) {
-    return undefined;
-  }
-  // Machines may mount one repository at different paths. Pods don't, and they move when their spec changes.
-  const repositoryId =
-    process.env["QUORATE_POD"] === undefined
-      ? readBackupCopy(dir)?.repositoryId
-      : hash("sha256", repositoryPlace(backup, cluster)).slice(0, 16);
-  const archives = (): boolean => startedWithArchive(options.paths.data);
-  const service = new BackupService({ ...options, config: { ...config, backup }, repositoryId, archives });
-  service.prepare();
-  return service;
+  options: Omit<Options, "config">,
+): NodeBackups | undefined {
+  const { backup } = config;
+  return backup && new NodeBackups({ ...options, config: { ...config, backup } });
 }

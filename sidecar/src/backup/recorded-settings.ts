@@ -10,6 +10,7 @@ import {
   machineFields,
   namedSecrets,
   repositoryPlace,
+  sectionOf,
 } from "@quorate/config/cluster-backup.ts";
 import type { RecordedBackup } from "@quorate/config/cluster-record.ts";
 import { portableBackup } from "@quorate/config/machine-files.ts";
@@ -87,10 +88,17 @@ export function withSettings(
   const isElsewhere = (access: BackupAccess): boolean =>
     repositoryPlace(access.settings, node.cluster) !== repositoryPlace(settings, node.cluster);
   const left = present !== null && isElsewhere(present) ? [{ ...present, until: at }] : [];
+  const [before, now] = [present?.settings ?? {}, settings].map((each) => sectionOf(each, "second"));
+  const isKept =
+    before === undefined ||
+    (now !== undefined && repositoryPlace(before, node.cluster) === repositoryPlace(now, node.cluster));
+  const second = isKept
+    ? []
+    : [{ settings: before, secrets: namedSecrets(before, present?.secrets ?? {}), until: at }];
   const sealed: Sealed = {
     ...openSecrets(node, recorded),
     secrets: namedSecrets(settings, secrets),
-    former: [...left, ...former.filter(isElsewhere)],
+    former: [...left, ...second, ...former.filter(isElsewhere)],
   };
   return {
     ...recorded,

@@ -5,7 +5,7 @@ import { Pgbackrest } from "@quorate/backup/pgbackrest.ts";
 import { backupPaths } from "@quorate/backup/pgbackrest-conf.ts";
 import type { RepositoryInfo } from "@quorate/backup/repository-info.ts";
 import { postgresUser } from "@quorate/common";
-import { remoteRepository } from "@quorate/config/backup-config.ts";
+import { remoteRepository, secondOf } from "@quorate/config/backup-config.ts";
 import {
   backupCopyDir,
   combinedBackup,
@@ -21,7 +21,6 @@ import { planCopy, writeSecretFiles } from "./settings-copy.ts";
 type Request = RequestOf<"checkBackups">;
 
 const createTimeoutMs = 60_000;
-const placeFields: readonly string[] = ["repository", "cipherKeyFile"];
 
 /** `own`: the system identifier of this node's data, if it has any. Pure. */
 export function whyNotUsable(
@@ -41,7 +40,7 @@ export function whyNotUsable(
 export async function checkRepository(
   file: string,
   systemIdentifier: string | null,
-  { step, ...access }: Request,
+  { step, repository, ...access }: Request,
   signal: AbortSignal,
 ): Promise<ReplyOf<"checkBackups">> {
   const config = loadSidecarConfig(file);
@@ -49,7 +48,9 @@ export async function checkRepository(
   const written = writtenSection(file);
   const copy = await planCopy(file, access.settings, "");
   const overrides = overriddenFields(written, copy);
-  const stays = overrides.find((name) => placeFields.includes(name));
+  const stays = overrides.find(
+    (name) => name === "cipherKeyFile" || name === (repository === "second" ? "second" : "repository"),
+  );
   if (step !== "keep" && stays !== undefined) {
     throw refuse(`${file} overrides backup.${stays}, so this node wouldn't move: remove its backup section`);
   }
@@ -57,7 +58,8 @@ export async function checkRepository(
   const scratch = await mkdtemp(`${backupCopyDir(dir)}.check-`);
   try {
     await writeSecretFiles(scratch, access);
-    const backup = combinedBackup({ loaded: config.backup, written }, copy, scratch);
+    const combined = combinedBackup({ loaded: config.backup, written }, copy, scratch);
+    const backup = (repository === "second" && secondOf(combined)) || combined;
     if (remoteRepository(backup, host) !== null) {
       return { canCreate: false, overrides };
     }

@@ -1,5 +1,6 @@
 /** What one node knows of the others, for whose turn it is and for how a backup reaches them. Pure. */
-import { type BackupReport, readReport } from "@quorate/backup/backup-report.ts";
+import { type BackupReport, readReport, reportOf } from "@quorate/backup/backup-report.ts";
+import type { RepositoryRole } from "@quorate/backup/pgbackrest-conf.ts";
 import { placeOf } from "@quorate/backup/place.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { type Gap, reportedGap } from "./archive-gap.ts";
@@ -64,6 +65,12 @@ export function asSeenFrom(repositoryId: string | undefined, status: NodeStatus)
   return report === null || (report.repositoryId === repositoryId && report.archives !== false)
     ? status
     : without;
+}
+
+/** A backup into another repository holds pgBackRest's lock on the leader. */
+export function backsUpElsewhere(role: RepositoryRole, nodes: readonly NodeStatus[]): boolean {
+  const other = role === "first" ? "second" : "first";
+  return nodes.some(({ backup }) => reportOf(other, readReport(backup))?.running?.what.endsWith(" backup"));
 }
 
 /** A damaged backup is in the repository, where it tells whose files it has, and when to try again. */

@@ -9,8 +9,8 @@ import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { NodeStatus } from "@quorate/proto";
 import type { OperationHandlers, RequestOf } from "@quorate/proto/management.ts";
 import { type RecordKeeper, refuse } from "../cluster/record-keeper.ts";
-import type { BackupService } from "./backup-service.ts";
 import { backupSecret } from "./handlers.ts";
+import type { NodeBackups } from "./node-backups.ts";
 import { peerAddresses } from "./peers.ts";
 import { clusterBackups, withFirstKey, withSettings } from "./recorded-settings.ts";
 import { checkRepository } from "./repository-check.ts";
@@ -21,7 +21,7 @@ export type SettingsFollowerOptions = {
   readonly file: string;
   readonly config: SidecarConfig;
   readonly keeper: RecordKeeper;
-  readonly backup: BackupService | undefined;
+  readonly backup: NodeBackups | undefined;
   readonly status: () => NodeStatus;
   readonly restart: () => void;
 };
@@ -59,7 +59,9 @@ export class SettingsFollower {
   get warnings(): string[] {
     const { keeper, backup, status } = this.#options;
     const { movedAt, repositoryId } = keeper.record.backup ?? {};
-    const isEmpty = repositoryId === this.#used.repositoryId && backup?.report().repository?.count === 0;
+    const report = backup?.report();
+    const isEmpty =
+      repositoryId === this.#used.repositoryId && report?.repository?.count === 0 && !report.former;
     return movedAt !== undefined && isEmpty && status().state === "leader"
       ? [
           `the new repository has no backup yet, so commits since ${movedAt} can't be restored. For earlier ones, use "quorate secret backup --former"`,

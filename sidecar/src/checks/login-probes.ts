@@ -1,6 +1,6 @@
 /** Fresh logins of the cluster's own roles. Connections that exist hide a broken login until the next leader change. */
 import { readsWithoutProof } from "@quorate/backup/local-sql.ts";
-import { codeOf, messageOf, readTlsFiles } from "@quorate/common";
+import { codeOf, hostPort, messageOf, readTlsFiles } from "@quorate/common";
 import { readSecret } from "@quorate/config/config-file.ts";
 import pg from "pg";
 import type { Peer } from "../conninfo.ts";
@@ -124,7 +124,7 @@ async function bothLogins(
     }
     return {
       reason: `it streams from ${name}, but a new connection fails: ${messageOf(error)}`,
-      mend: `Let ${status.node} reach ${leader.host}:${leader.port}: check the firewall and the name.`,
+      mend: `Let ${status.node} reach ${hostPort(leader.host, leader.port)}: check the firewall and the name.`,
     };
   }
 }

@@ -1,6 +1,6 @@
 /** What a sidecar does as a coordinator: it founds a cluster, and as the leader it brings new nodes into the cohort. */
 import { isDeepStrictEqual } from "node:util";
-import { type Logger, messageOf } from "@quorate/common";
+import { hostPort, type Logger, messageOf } from "@quorate/common";
 import type { RecordedNode } from "@quorate/config/cluster-record.ts";
 import {
   type CohortNode,
@@ -22,7 +22,7 @@ const foundTimeoutMs = 120_000;
 
 /** This node, and those others. */
 export function openSession(own: NodeStatus, peers: readonly string[], log: Logger): CohortSession {
-  return new CohortSession({ addresses: [`${own.host}:${own.grpcPort}`, ...peers], log, by: own.node });
+  return new CohortSession({ addresses: [hostPort(own.host, own.grpcPort), ...peers], log, by: own.node });
 }
 
 function cohortNodeOf({ id, zone, region, host, ports }: RecordedNode): CohortNode {
@@ -86,7 +86,7 @@ export async function enrol(
   if (status === undefined) {
     return `the leader can't reach it at ${address}`;
   }
-  if (`${status.host}:${status.grpcPort}` !== address) {
+  if (hostPort(status.host, status.grpcPort) !== address) {
     return `its former machine ${status.host} still answers: switch that one off`;
   }
   const ruleset = observation.rulesets.at(-1);

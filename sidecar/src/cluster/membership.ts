@@ -4,7 +4,14 @@
  */
 
 import { existsSync } from "node:fs";
-import { type Logger, messageOf, readCheckedJson, removeDurable, watchTlsFiles } from "@quorate/common";
+import {
+  hostPort,
+  type Logger,
+  messageOf,
+  readCheckedJson,
+  removeDurable,
+  watchTlsFiles,
+} from "@quorate/common";
 import type { RecordedNode } from "@quorate/config/cluster-record.ts";
 import { tokenLifeMs } from "@quorate/config/joining.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
@@ -195,7 +202,7 @@ export class Membership {
       id: config.node.id,
       zone: config.node.zone,
       httpPort: config.ports.http,
-      nodes: nodes.map(({ host, ports }) => `${host}:${ports.grpc}`),
+      nodes: nodes.map(({ host, ports }) => hostPort(host, ports.grpc)),
     });
     this.#running = makeOrchestrator(own, loggerOf("orchestrator"), place.turn);
     this.#running.orchestrator.start();

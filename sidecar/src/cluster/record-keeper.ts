@@ -4,7 +4,15 @@
  */
 import { isDeepStrictEqual } from "node:util";
 import { type LocalServer, localQuery, ownSession } from "@quorate/backup/local-sql.ts";
-import { checkFormat, formats, type Logger, readStored, stamped, writeCheckedJson } from "@quorate/common";
+import {
+  checkFormat,
+  formats,
+  hostPort,
+  type Logger,
+  readStored,
+  stamped,
+  writeCheckedJson,
+} from "@quorate/common";
 import {
   type ClusterRecord,
   clusterRecordSchema,
@@ -90,11 +98,11 @@ export class RecordKeeper {
     const { ruleset, host, grpcPort } = this.#options.status();
     const { recovery } = this.#record;
     const all = new Set([
-      ...this.#record.nodes.map((node) => `${node.host}:${node.ports.grpc}`),
+      ...this.#record.nodes.map((node) => hostPort(node.host, node.ports.grpc)),
       ...peerAddresses(ruleset?.text).map(({ grpc }) => grpc),
       ...peerAddresses(recovery?.isDone === false ? recovery.ruleset : undefined).map(({ grpc }) => grpc),
     ]);
-    all.delete(`${host}:${grpcPort}`);
+    all.delete(hostPort(host, grpcPort));
     return [...all];
   }
 
@@ -131,7 +139,7 @@ export class RecordKeeper {
   /** Each of the two takes the other's record, if that is newer. Returns the other's. Undefined: no answer. */
   async exchange(address: string): Promise<ClusterRecord | undefined> {
     const { host, grpcPort } = this.#options.status();
-    const from = `${host}:${grpcPort}`;
+    const from = hostPort(host, grpcPort);
     try {
       const record = await manage(address, "refreshRecord", { from }, exchangeTimeoutMs);
       await this.#copy(record);

@@ -1,6 +1,6 @@
 /** Keeps the extensions and built-in roles of a cluster up to date, while this node leads it (docs/upgrade.md). */
 import type { LocalServer } from "@quorate/backup/local-sql.ts";
-import { type Logger, messageOf } from "@quorate/common";
+import { hostPort, type Logger, messageOf } from "@quorate/common";
 import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { manage } from "@quorate/proto/management.ts";
@@ -36,7 +36,7 @@ const hurryAfterMs = 5_000;
 async function peerLibraries(options: UpdaterOptions): Promise<PeerLibrary[]> {
   const { node, ruleset } = options.node.status();
   const addresses = new Map([
-    ...options.keeper.record.nodes.map(({ id, host, ports }) => [id, `${host}:${ports.grpc}`] as const),
+    ...options.keeper.record.nodes.map(({ id, host, ports }) => [id, hostPort(host, ports.grpc)] as const),
     ...peerAddresses(ruleset?.text).map(({ id, grpc }) => [id, grpc] as const),
   ]);
   addresses.delete(node);

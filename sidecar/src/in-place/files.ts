@@ -2,6 +2,7 @@
 import { existsSync, readdirSync, realpathSync } from "node:fs";
 import { chown, mkdir, readlink, rename, rm, stat } from "node:fs/promises";
 import { join } from "node:path";
+import { otherRoles } from "@quorate/backup/backup-report.ts";
 import { backupPaths } from "@quorate/backup/pgbackrest-conf.ts";
 import {
   commandLine,
@@ -114,7 +115,12 @@ async function exchange(
   const text = JSON.stringify({ ...written, postgres: { ...written.postgres, binDir } }, undefined, 2);
   await writeDurable(file, `${text}\n`, { mode: (await stat(file)).mode & 0o777 });
   if (backup !== undefined) {
-    await rm(backupPaths(dir, backup, host).readyFile, { force: true });
+    for (const role of ["first", ...otherRoles] as const) {
+      const { readyFile, queue } = backupPaths(dir, backup, host, role);
+      await rm(readyFile, { force: true });
+      // pgBackRest takes no WAL of the former version any more.
+      await rm(queue, { recursive: true, force: true });
+    }
   }
 }
 

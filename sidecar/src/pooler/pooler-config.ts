@@ -1,4 +1,6 @@
 /** The configuration of a node's own gateway. Pure. */
+
+import { splitHostPort } from "@quorate/common";
 import type { RecordedNode } from "@quorate/config/cluster-record.ts";
 import { isLoopback } from "@quorate/config/config-file.ts";
 import type { gatewayConfigSchema } from "@quorate/config/gateway-config.ts";
@@ -40,8 +42,8 @@ export const gatewayShardsOf = (others: readonly ShardPlace[]): GatewayConfigInp
     }));
 
 function addressOf(text: string): SidecarAddress {
-  const colon = text.lastIndexOf(":");
-  return { host: text.slice(0, colon).replace(/^\[|\]$/g, ""), grpcPort: Number(text.slice(colon + 1)) };
+  const { host, port } = splitHostPort(text);
+  return { host, grpcPort: port };
 }
 
 /** Clients of other machines need TLS where Postgres would want it of them. */

@@ -1,35 +1,43 @@
 /** How far the archive reaches. It is the only witness of what nodes did that can't be asked. */
 import type { ArchivedSegment } from "@quorate/backup/archive-listing.ts";
-import { Pgbackrest } from "@quorate/backup/pgbackrest.ts";
-import { backupPaths } from "@quorate/backup/pgbackrest-conf.ts";
+import { nodeRepository } from "@quorate/backup/node-repositories.ts";
+import type { Pgbackrest } from "@quorate/backup/pgbackrest.ts";
 import { timelineOf } from "@quorate/backup/wal-archive.ts";
-import { postgresUser } from "@quorate/common";
+import { repositoryChoices } from "@quorate/config/backup-config.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { eraOf, isOfLaterEra } from "@quorate/consensus";
 
 /** `term`: the highest that has got its quorum; 0 in an empty archive. */
 export type ArchiveEnd = { readonly term: number; readonly last: ArchivedSegment | undefined };
 
+const usualTimeoutMs = 20_000;
 const empty: ArchiveEnd = { term: 0, last: undefined };
 
-/** "none": the cluster has no archive. "unknown": it can't be read. */
+/** "none": the cluster has no archive. "unknown": it can't be read. Of two, the one that answers and reaches further. */
 export async function archiveEnd(
   config: SidecarConfig,
   systemIdentifier: string | null,
-  timeoutMs = 20_000,
+  timeoutMs = usualTimeoutMs,
 ): Promise<ArchiveEnd | "none" | "unknown"> {
-  const { backup, host, dir } = config;
-  if (backup === undefined) {
-    return "none";
-  }
-  const pgbackrest = new Pgbackrest({
-    stanza: backup.stanza ?? config.cluster,
-    paths: backupPaths(dir, backup, host),
-    owner: postgresUser(config.postgres.osUser),
-    signal: AbortSignal.timeout(timeoutMs),
-    config: backup,
-    host,
-  });
+  const signal = AbortSignal.timeout(timeoutMs);
+  const all = repositoryChoices.flatMap((choice) => nodeRepository(config, choice, signal) ?? []);
+  const ends = await Promise.all(all.map(({ pgbackrest }) => endIn(pgbackrest, systemIdentifier)));
+  const nameOf = ({ last }: ArchiveEnd): string => last?.name ?? "";
+  const known = ends
+    .filter((end) => end !== "unknown")
+    .sort((a, b) => b.term - a.term || nameOf(b).localeCompare(nameOf(a)));
+  // An empty one may be new, and says nothing about the other.
+  return all.length === 0
+    ? "none"
+    : known[0]?.term === 0 && known.length < all.length
+      ? "unknown"
+      : (known[0] ?? "unknown");
+}
+
+async function endIn(
+  pgbackrest: Pgbackrest,
+  systemIdentifier: string | null,
+): Promise<ArchiveEnd | "unknown"> {
   try {
     const info = await pgbackrest.info();
     if (info.kind !== "ok") {
@@ -63,6 +71,8 @@ export async function archiveReaches(
   if (eraOf(term) === 0) {
     return true;
   }
-  const end = await archiveEnd(config, systemIdentifier);
+  // Nodes are made from the first repository.
+  const first = nodeRepository(config, "first", AbortSignal.timeout(usualTimeoutMs));
+  const end = first && (await endIn(first.pgbackrest, systemIdentifier));
   return typeof end === "object" && !isOfLaterEra(term, timelineOf(end.last?.name ?? "0"));
 }

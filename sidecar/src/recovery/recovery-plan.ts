@@ -1,4 +1,6 @@
 /** What `cluster recover` or `region promote` would do now, as this node sees it. It decides nothing. */
+
+import { hostPort } from "@quorate/common";
 import type { ClusterRecord, RecordedRecovery } from "@quorate/config/cluster-record.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import {
@@ -79,7 +81,7 @@ async function survey(planner: Planner, region: string | undefined) {
     sighted.map(({ status }) =>
       status === undefined || status.node === self
         ? undefined
-        : keeper.exchange(`${status.host}:${status.grpcPort}`),
+        : keeper.exchange(hostPort(status.host, status.grpcPort)),
     ),
   );
   const nodes = sighted.map((each, at): Surveyed => {

@@ -6,6 +6,7 @@
  */
 import {
   formats,
+  hostPort,
   livePid,
   messageOf,
   readStored,
@@ -44,7 +45,7 @@ const startMs = 3_000;
 const askEveryMs = 10_000;
 const archiveEveryMs = 300_000;
 
-const addressOf = ({ host, ports }: RecordedNode): string => `${host}:${ports.grpc}`;
+const addressOf = ({ host, ports }: RecordedNode): string => hostPort(host, ports.grpc);
 
 async function promisedTermOf(node: RecordedNode): Promise<number> {
   const client = connectSidecar(addressOf(node));

@@ -2,6 +2,7 @@
 import { once } from "node:events";
 import { connect } from "node:net";
 import { defaultSegmentBytes, segmentNumber, timelineOf } from "@quorate/backup/wal-archive.ts";
+import { hostPort } from "@quorate/common";
 import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import {
@@ -29,7 +30,7 @@ export function placesOf(record: ClusterRecord, rulesets: readonly Ruleset[]): N
     id,
     host,
     port: ports.postgres,
-    grpc: `${host}:${ports.grpc}`,
+    grpc: hostPort(host, ports.grpc),
   }));
   const byId = new Map<NodeId, NodeAddress>(
     [...addressesOf(rulesets), ...recorded].map((each) => [each.id, each]),
@@ -74,7 +75,7 @@ export async function sight(
   const taken = ports.find((_, at) => open[at]);
   return {
     remnant:
-      taken === undefined ? { id, kind: "silent" } : { id, kind: "alive", address: `${host}:${taken}` },
+      taken === undefined ? { id, kind: "silent" } : { id, kind: "alive", address: hostPort(host, taken) },
   };
 }
 

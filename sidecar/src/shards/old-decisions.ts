@@ -22,13 +22,14 @@ const mostBatches = 1_000;
 export function neededSinceMs(
   nowMs: number,
   oldestBegunMs: number,
-  backups: Pick<BackupReport, "repository"> | undefined,
+  backups: Pick<BackupReport, "repository" | "second"> | undefined,
 ): number {
   if (backups?.repository === null) {
     return 0; // it can't be seen now
   }
   const oldest = backups?.repository.oldest;
-  return Math.min(nowMs, oldestBegunMs, oldest ? Date.parse(oldest.stoppedAt) : Infinity);
+  const bySecond = backups?.second ? neededSinceMs(nowMs, oldestBegunMs, backups.second) : Infinity;
+  return Math.min(nowMs, oldestBegunMs, oldest ? Date.parse(oldest.stoppedAt) : Infinity, bySecond);
 }
 
 async function isMember(sql: Sql, shard: string): Promise<boolean> {

@@ -1,5 +1,5 @@
 /** The way to the leaders of the other shards. All nodes of a shard are asked at once, and only its leader answers. */
-import { messageOf } from "@quorate/common";
+import { hostPort, messageOf } from "@quorate/common";
 import { ShardList, type ShardPlace } from "@quorate/config/shard-list.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { useClientAccess } from "@quorate/proto";
@@ -62,7 +62,7 @@ export class OtherShards implements Shards {
       .filter(({ name }) => shards.includes(name))
       .flatMap(({ name: shard, sidecars }) =>
         sidecars.map(async ({ host, grpcPort }) => {
-          const reply = await this.#client(shard, `${host}:${grpcPort}`).call(call, request, timeoutMs);
+          const reply = await this.#client(shard, hostPort(host, grpcPort)).call(call, request, timeoutMs);
           return { ...reply, shard };
         }),
       );

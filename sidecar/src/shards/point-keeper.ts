@@ -11,7 +11,7 @@ import { findPoints } from "@quorate/backup/point-files.ts";
 import { codeOf, messageOf, sleep } from "@quorate/common";
 import { repositoryPlace } from "@quorate/config/cluster-backup.ts";
 import type { Point, PointState } from "@quorate/config/restore-points.ts";
-import type { PointLister } from "./point-lister.ts";
+import type { Lister } from "./point-lister.ts";
 
 /** `lasts`: the shard's leader has given the WAL up, or it has no sound backup. */
 export type Lack = { readonly problem: string; readonly lasts: boolean };
@@ -29,7 +29,7 @@ export interface PointShards {
 export type PointKeeperOptions = {
   readonly home: string;
   readonly shards: PointShards;
-  readonly lister: PointLister;
+  readonly lister: Lister;
   /** No other shard is listed. */
   readonly isAlone: () => boolean;
   readonly intervalMs: number;

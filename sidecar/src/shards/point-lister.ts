@@ -1,5 +1,6 @@
 /** While this node leads a shard: lists common restore points in the shard's archive, one after the other. */
 import { type PointFile, type PointRepository, pushPoints, withPoint } from "@quorate/backup/point-files.ts";
+import type { RepositoryChoice } from "@quorate/config/backup-config.ts";
 import type { Point } from "@quorate/config/restore-points.ts";
 
 export class PointLister {
@@ -24,4 +25,33 @@ export class PointLister {
     this.#pushing = pushed.catch(() => undefined);
     return pushed;
   }
+}
+
+export type Lister = Pick<PointLister, "repository" | "list">;
+
+/** Pushes that may wait for a repository that nobody waits for. */
+const maxPending = 3;
+
+/** Lists in both repositories, but waits only for the one that serves. */
+export function listerOfTwo(
+  listers: Readonly<Record<RepositoryChoice, Lister>>,
+  serving: () => RepositoryChoice,
+): Lister {
+  let pending = 0;
+  return {
+    get repository(): PointRepository {
+      return listers[serving()].repository;
+    },
+    list(point: Point): Promise<void> {
+      const choice = serving();
+      if (pending < maxPending) {
+        pending++;
+        // Its failures have an alarm: archiving fails, too.
+        void Promise.allSettled([listers[choice === "first" ? "second" : "first"].list(point)]).then(
+          () => pending--,
+        );
+      }
+      return listers[choice].list(point);
+    },
+  };
 }

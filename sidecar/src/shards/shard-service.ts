@@ -1,8 +1,8 @@
 /** What a sidecar does because its cluster is a shard. Only the leader has work. */
-import type { BackupReport } from "@quorate/backup/backup-report.ts";
-import { Pgbackrest } from "@quorate/backup/pgbackrest.ts";
-import { backupPaths } from "@quorate/backup/pgbackrest-conf.ts";
+import { type BackupReport, reportOf, servingChoice } from "@quorate/backup/backup-report.ts";
+import { nodeRepository } from "@quorate/backup/node-repositories.ts";
 import { type Logger, messageOf, type PostgresOwner, sleep } from "@quorate/common";
+import { repositoryChoices } from "@quorate/config/backup-config.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import { pointSchema } from "@quorate/config/restore-points.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
@@ -17,7 +17,7 @@ import { Blocks } from "./blocks.ts";
 import { forgetOldDecisions, neededSinceMs } from "./old-decisions.ts";
 import { OtherShards } from "./other-shards.ts";
 import { PointKeeper } from "./point-keeper.ts";
-import { PointLister } from "./point-lister.ts";
+import { type Lister, listerOfTwo, PointLister } from "./point-lister.ts";
 import { missingBefore } from "./point-reach.ts";
 import { Resolver } from "./resolver.ts";
 import { databasesKept, isHome, Sessions } from "./sessions.ts";
@@ -45,7 +45,7 @@ type Leadership = {
   /** Separate, so that a sequence that is locked delays no decision. */
   readonly sessions: { readonly decisions: Sessions; readonly blocks: Sessions };
   readonly over: AbortController;
-  readonly lister: PointLister | undefined;
+  readonly lister: Lister | undefined;
   /** Undefined unless this is home, and makes backups. */
   readonly points: () => PointKeeper | undefined;
 };
@@ -136,7 +136,8 @@ export class ShardService {
   async #backups(point: string): Promise<ShardReply<"backups">> {
     const { lister } = this.#leadingWithQuorum();
     const { config, paths, status, backups } = this.#options;
-    const report = backups();
+    const all = backups();
+    const report = reportOf(servingChoice(all), all) ?? undefined;
     if (point === "" || lister === undefined) {
       return answerBackups(config, report);
     }
@@ -207,19 +208,16 @@ export class ShardService {
     return { situation, identifier, resolver, sessions, over, lister, points };
   }
 
-  #lister(signal: AbortSignal): PointLister | undefined {
-    const { config, paths, owner } = this.#options;
-    const { backup, cluster, host } = config;
-    if (backup === undefined) {
-      return undefined;
-    }
-    const stanza = backup.stanza ?? cluster;
-    const files = backupPaths(paths.root, backup, host);
-    const pgbackrest = new Pgbackrest({ config: backup, stanza, paths: files, host, owner, signal });
-    return new PointLister(cluster, { pgbackrest, stanza }, `${files.root}/points`);
+  #lister(signal: AbortSignal): Lister | undefined {
+    const { config, backups } = this.#options;
+    const [first, second] = repositoryChoices.map((choice) => {
+      const found = nodeRepository(config, choice, signal);
+      return found && new PointLister(config.cluster, found, `${found.paths.root}/points`);
+    });
+    return first && second ? listerOfTwo({ first, second }, () => servingChoice(backups())) : first;
   }
 
-  #makePoints({ sql }: Sessions, lister: PointLister, signal: AbortSignal): Leadership["points"] {
+  #makePoints({ sql }: Sessions, lister: Lister, signal: AbortSignal): Leadership["points"] {
     const { cluster: home, backup } = this.#options.config;
     const timeoutMs = (backup?.archive.timeoutSeconds ?? 0) * 1_000;
     const intervalMs = Math.min(maxPointMs, Math.max(minPointMs, timeoutMs));

@@ -1,18 +1,20 @@
 /** The backups of a local cluster, as its files name them. A file lists the restore points that commands have made. */
-import { existsSync } from "node:fs";
+import { existsSync, readFileSync } from "node:fs";
 import path from "node:path";
 import { type BackupWork, runBackup, runVerify } from "@quorate/backup/backup-work.ts";
 import { findPoints } from "@quorate/backup/point-files.ts";
 import { allBackups } from "@quorate/backup/repository-info.ts";
-import { formats, poll, stamped, takePidFile } from "@quorate/common";
+import { formats, parseCheckedJson, poll, stamped, takePidFile } from "@quorate/common";
 import { remoteRepository } from "@quorate/config/backup-config.ts";
-import { loadNodeConfig } from "@quorate/config/cluster-backup.ts";
+import { loadNodeConfig, readBackupCopy } from "@quorate/config/cluster-backup.ts";
+import { type ClusterRecord, clusterRecordSchema } from "@quorate/config/cluster-record.ts";
 import { parseConfigFile } from "@quorate/config/config-file.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { type Point, pointSchema } from "@quorate/config/restore-points.ts";
 import type { RequestOf } from "@quorate/proto/management.ts";
 import { z } from "zod";
 import { type BackupSource, withRepository } from "../../backups/backup-source.ts";
+import { chosenIn } from "../../backups/chosen-repository.ts";
 import type { Backups } from "../../deployment/backups.ts";
 import { findNode, type LocalShard } from "../../deployment/deployment.ts";
 import { cliErrors } from "../../error-codes.ts";
@@ -23,12 +25,39 @@ import { dirOf } from "./shard-files.ts";
 
 const listWaitMs = 60_000;
 
-/** The first node that has backups configured and the repository in its reach, as its files say. */
+function recordIn(dir: string): ClusterRecord | undefined {
+  const file = nodePaths(dir).record;
+  const read = existsSync(file) ? parseCheckedJson(readFileSync(file, "utf8")) : undefined;
+  return read?.kind === "ok" ? clusterRecordSchema.safeParse(read.value).data : undefined;
+}
+
+export type NodeSettings = {
+  /** Of the node's record, and the backup settings that it names. */
+  readonly version: number;
+  readonly recorded: string | undefined;
+  /** Those that the node has taken. */
+  readonly used: string | undefined;
+};
+
+/** A sidecar that was away has missed a move. Those with the settings of the newest record come first. Pure. */
+export function newestFirst<T extends NodeSettings>(nodes: readonly T[]): T[] {
+  const sorted = nodes.toSorted((a, b) => b.version - a.version);
+  const isBehind = ({ used }: T): number => Number(used !== sorted[0]?.recorded);
+  return sorted.toSorted((a, b) => isBehind(a) - isBehind(b));
+}
+
+/** A node that has the newest backup settings and the repository in its reach, as its files say. */
 export function backupConfigOf(cluster: LocalShard): BackupSource["config"] {
-  const all = cluster.file.nodes.flatMap(({ id }) => {
-    const config = loadNodeConfig(paths.sidecarConfig(cluster.dir, id));
-    return config.backup === undefined ? [] : [{ ...config, backup: config.backup }];
-  });
+  const nodes = newestFirst(
+    cluster.file.nodes.map(({ id }) => {
+      const config = loadNodeConfig(paths.sidecarConfig(cluster.dir, id));
+      const { version = 0, backup } = recordIn(config.dir) ?? {};
+      return { config, version, recorded: backup?.revision, used: readBackupCopy(config.dir)?.revision };
+    }),
+  );
+  const all = nodes.flatMap(({ config, used }) =>
+    config.backup === undefined || used !== nodes[0]?.used ? [] : [{ ...config, backup: config.backup }],
+  );
   const found = all.find(({ backup, host }) => remoteRepository(backup, host) === null) ?? all[0];
   if (found !== undefined) {
     return found;
@@ -44,9 +73,13 @@ export async function withBackupSource<T>(
   work: (source: BackupSource) => Promise<T>,
 ): Promise<T> {
   const config = backupConfigOf(cluster);
-  return withRepository({ ...config, backup: await withInstalledPgbackrest(config.backup) }, work, {
-    isOwnersConfig: true,
-  });
+  return withRepository(
+    { ...config, backup: await withInstalledPgbackrest(chosenIn(config.backup, config.cluster)) },
+    work,
+    {
+      isOwnersConfig: true,
+    },
+  );
 }
 
 function workOf(source: BackupSource): BackupWork {

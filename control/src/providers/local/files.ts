@@ -8,6 +8,7 @@ import type { LocalServer } from "@quorate/backup/local-sql.ts";
 import {
   findOsUser,
   formats,
+  hostPort,
   type OsUser,
   readJsonFile,
   readPasswordFile,
@@ -124,7 +125,7 @@ export function openWhole(dir: string): LocalShard {
 
 /** This process may talk to the cluster's nodes. */
 function known(cluster: LocalShard): LocalShard {
-  const addresses = cluster.file.nodes.map(({ host, ports }) => `${host}:${ports.grpc}`);
+  const addresses = cluster.file.nodes.map(({ host, ports }) => hostPort(host, ports.grpc));
   useClientAccess(accessOf(cluster), addresses);
   return cluster;
 }
@@ -203,7 +204,7 @@ export function writeOrchestratorConfigs(dir: string, file: ClusterFile): void {
       host,
       httpPort,
       ...(file.tokenFile === undefined ? {} : { tokenFile: `../../${file.tokenFile}` }),
-      nodes: file.nodes.map((node) => `${node.host}:${node.ports.grpc}`),
+      nodes: file.nodes.map((node) => hostPort(node.host, node.ports.grpc)),
       policies: [file.policy],
     };
     writeJson(name, config);
@@ -256,13 +257,11 @@ function makeRepository(directory: string): void {
 
 /** For a section that names a new directory of this machine. Its parent may be a mount, so that is never made. */
 export function makeRepositoryAt(section: Readonly<Record<string, unknown>>): void {
-  const { repository } = section as Partial<BackupConfigInput>;
-  if (
-    repository?.type === "posix" &&
-    !existsSync(repository.path) &&
-    existsSync(path.dirname(repository.path))
-  ) {
-    makeRepository(repository.path);
+  const { repository, second } = section as Partial<BackupConfigInput>;
+  for (const each of [repository, second?.repository]) {
+    if (each?.type === "posix" && !existsSync(each.path) && existsSync(path.dirname(each.path))) {
+      makeRepository(each.path);
+    }
   }
 }
 
@@ -358,7 +357,7 @@ export function gatewayUrl(cluster: LocalShard, port: "any" | "read" = "any"): s
 function appUrlAt(cluster: LocalShard, host: string, port: number): string {
   const { user, database, passwordFile } = cluster.file.app;
   const password = readPasswordFile(path.resolve(cluster.dir, passwordFile));
-  return `postgresql://${user}:${encodeURIComponent(password)}@${host}:${port}/${database}`;
+  return `postgresql://${user}:${encodeURIComponent(password)}@${hostPort(host, port)}/${database}`;
 }
 
 export function localServer(cluster: LocalShard, id: string): LocalServer {

@@ -6,14 +6,17 @@ import {
   checkFileFormat,
   formats,
   guardedGet,
+  hostPort,
   isAlive,
   poll,
   readToEdit,
   runningRelease,
   sendSignal,
 } from "@quorate/common";
-import type { BackupConfigInput } from "@quorate/config/backup-config.ts";
+import { type BackupConfigInput, backupConfigSchema, withFiles } from "@quorate/config/backup-config.ts";
+import { repositoryName } from "@quorate/config/cluster-backup.ts";
 import { checkLocale } from "@quorate/config/locale.ts";
+import { type Secrets, writeSecrets } from "@quorate/config/machine-files.ts";
 import { majorOfNode } from "@quorate/config/majors.ts";
 import { checkNodeFormats } from "@quorate/config/node-formats.ts";
 import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
@@ -22,7 +25,9 @@ import { twinDir } from "@quorate/config/twin.ts";
 import { standbyOf } from "@quorate/consensus";
 import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import { localLink } from "../../access/web-logins.ts";
-import { backupSection, hasOwnKey, isUsual } from "../../backups/backup-section.ts";
+import { backupOption } from "../../backups/backup-option.ts";
+import { backupSection, hasOwnKey, isUsual, localBackup } from "../../backups/backup-section.ts";
+import { bucketUrl } from "../../backups/bucket-option.ts";
 import { accessOf, findNode, type LocalShard } from "../../deployment/deployment.ts";
 import { describeAll, takeSightings } from "../../deployment/observe.ts";
 import { bad, cliErrors } from "../../error-codes.ts";
@@ -122,10 +127,7 @@ async function checkRequest(request: UpRequest): Promise<void> {
       `${dir} is not empty, but has no cluster: choose an empty or new directory with --dir`,
     );
   }
-  const file = backupFile(request);
-  if (file !== undefined) {
-    backupSection(file, "/");
-  }
+  backupsOf(request, "/");
   const planned = planCluster({ ...request, cluster: clusterName, binDir: "/" });
   const standby = standbyOf(rulesetFor(request.policy ?? defaultPolicy, cohortNodes(planned), 1));
   needSync(request.shards === undefined ? undefined : standby);
@@ -149,19 +151,31 @@ async function checkRequest(request: UpRequest): Promise<void> {
 function showRepositoryKey(cluster: LocalShard, backup: BackupConfigInput): void {
   const { dir } = cluster;
   const file = paths.repositoryKey(dir);
-  const { repository } = backup;
-  const where = repository.type === "s3" ? `bucket ${repository.bucket}` : repository.path;
   const place = isUsual(backup)
     ? shardsOf(cluster)
         .map((each) => paths.repository(each.dir))
         .join(", ")
-    : where;
+    : repositoryName(backup);
   progress(`Backups go to ${place}, encrypted. Keep a copy of the key (${file}) elsewhere:`);
   progress(`  ${readFileSync(file, "utf8").trim()}`);
 }
 
-function backupFile({ backup }: UpRequest): string | undefined {
-  return typeof backup === "string" ? path.resolve(backup) : undefined;
+/** The keys of a bucket go into the cluster's directory. */
+function backupsOf(
+  { backup, dir }: UpRequest,
+  pgbackrest: string,
+): { section: BackupConfigInput; secrets: Secrets } {
+  const text = typeof backup === "string" ? backup : undefined;
+  if (text === undefined || bucketUrl(text) === undefined) {
+    return { section: backupSection(text && path.resolve(text), pgbackrest), secrets: {} };
+  }
+  const { backup: given, secrets } = backupOption(text, process.env);
+  const { repository } = backupConfigSchema.parse({ ...given, pgbackrest });
+  const section = {
+    ...localBackup(pgbackrest),
+    repository: withFiles(repository, (file) => path.resolve(dir, file)),
+  };
+  return { section, secrets };
 }
 
 /** Before any file is changed. A sidecar would refuse, too, but only its log would say why. */
@@ -211,12 +225,13 @@ async function prepareFiles(request: UpRequest): Promise<LocalShard> {
       throw error;
     });
   }
-  const backup =
-    request.backup === false ? undefined : backupSection(backupFile(request), await pgbackrestProgram());
+  const { section: backup, secrets = {} } =
+    request.backup === false ? {} : backupsOf(request, await pgbackrestProgram());
   const cluster =
     request.shards === undefined
       ? writeCluster(dir, plan, settings, backup)
       : (await withShards()).writeShards(request, binDir, backup);
+  await writeSecrets(dir, secrets);
   chooseForGood(cluster, request);
   openDirToPostgres(dir);
   if (backup !== undefined && hasOwnKey(backup)) {
@@ -370,7 +385,7 @@ async function gatewayListens(cluster: LocalShard): Promise<void> {
 function announce(cluster: LocalShard, leader: string, page: string): void {
   const { shards } = cluster.file;
   const poolers = cluster.file.nodes.flatMap(({ id, host, ports }) =>
-    ports.pooler === undefined ? [] : [`${id} ${host}:${ports.pooler}`],
+    ports.pooler === undefined ? [] : [`${id} ${hostPort(host, ports.pooler)}`],
   );
   progress("");
   if (shards !== undefined) {

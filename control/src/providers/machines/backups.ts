@@ -3,6 +3,7 @@ import { codeOf, formats, parseStored, stamped } from "@quorate/common";
 import { type Point, pointSchema } from "@quorate/config/restore-points.ts";
 import { manage } from "@quorate/proto/management.ts";
 import { workTimeoutMs } from "../../backups/backup-nodes.ts";
+import { choiceInRequest } from "../../backups/chosen-repository.ts";
 import type { Backups } from "../../deployment/backups.ts";
 import type { Shard } from "../../deployment/deployment.ts";
 import { anyNode, grpcAddress, takePicture } from "../../deployment/observe.ts";
@@ -37,17 +38,22 @@ async function keepRequested(home: Shard, point: Point): Promise<void> {
   await askLeader(home, `insert into ${pointsTable} values ($1, $2)`, point.at, stored);
 }
 
-const listOf = async (shard: Shard) => manage(grpcAddress(await anyNode(shard)), "listBackups", {});
+const listOf = async (shard: Shard) =>
+  manage(grpcAddress(await anyNode(shard)), "listBackups", choiceInRequest());
 
 export const backupsOnNodes = (shard: Shard): Backups => ({
   list: () => listOf(shard),
-  verify: async () => manage(grpcAddress(await anyNode(shard)), "verifyBackups", {}, workTimeoutMs),
+  verify: async () =>
+    manage(grpcAddress(await anyNode(shard)), "verifyBackups", choiceInRequest(), workTimeoutMs),
   requested: () => requestedOf(shard),
   keepRequested: (point) => keepRequested(shard, point),
   points: async (query) =>
-    manage(grpcAddress(await anyNode(shard)), "findPoints", query, findTimeoutMs).catch((error: unknown) =>
-      codeOf(error) === "rpc_protocol" ? [] : Promise.reject(error),
-    ),
+    manage(
+      grpcAddress(await anyNode(shard)),
+      "findPoints",
+      { ...query, ...choiceInRequest() },
+      findTimeoutMs,
+    ).catch((error: unknown) => (codeOf(error) === "rpc_protocol" ? [] : Promise.reject(error))),
   // A shard that has been removed or doesn't answer can't be asked, so its points stay.
   async backupsOf(name) {
     const [other] = shard.file.shards?.includes(name) === true ? await openShards(shard, [name]) : [];

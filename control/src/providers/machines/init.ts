@@ -18,6 +18,7 @@ import {
   run,
   writeCheckedJson,
 } from "@quorate/common";
+import { secondOf } from "@quorate/config/backup-config.ts";
 import {
   type ClusterRecord,
   emptyRecord,
@@ -50,9 +51,10 @@ import { withRepository } from "../../backups/backup-source.ts";
 import { type RestoreRequest, targetOf } from "../../backups/restore.ts";
 import { parseAddresses, portsFrom } from "../../deployment/places.ts";
 import { bad } from "../../error-codes.ts";
-import { say } from "../../report.ts";
+import { say, warn } from "../../report.ts";
 import { type NodeOrigin, originOfNode, restoreOfOthers } from "../../shards/node-origin.ts";
-import { readShardsSecret, type ShardsSecret } from "../../shards/secret.ts";
+import { choosePoint } from "../../shards/point-choice.ts";
+import { backupsInSecret, readShardsSecret, type ShardsSecret } from "../../shards/secret.ts";
 import { postgresPrograms } from "../../upgrades/installation.ts";
 import {
   checkMachine,
@@ -228,21 +230,53 @@ async function awaitOthers(
 
 /** A wrong key or bucket shows now, and not as an alarm tonight. */
 async function checkRepository({ backup, ...config }: SidecarConfig): Promise<void> {
-  if (backup === undefined) {
+  for (const section of [backup, backup && secondOf(backup)].filter((each) => each !== undefined)) {
+    const what = section === backup ? "--backup" : "--backup, second repository";
+    const info = await withRepository({ ...config, backup: section }, ({ pgbackrest }) =>
+      pgbackrest.info(),
+    ).catch((error: unknown) => {
+      // Another cluster's files can't be read with our key.
+      const advice = /can't be read with this key|belongs to another cluster/.test(messageOf(error))
+        ? `. If another cluster named ${config.cluster} uses this place, choose another place or --cluster`
+        : "";
+      throw bad(`${what}: ${messageOf(error).replace(/; Quorate keeps trying$/, "")}${advice}`);
+    });
+    if (info.kind !== "absent") {
+      throw bad(
+        `${what}: another cluster named ${config.cluster} uses this place: choose another place or --cluster`,
+      );
+    }
+  }
+}
+
+/** A secret from before the first shard leads to home only. By then, other shards may have had most rows. */
+async function checkNotHome(
+  { cluster }: InitRequest,
+  secret: ShardsSecret,
+  target: ReplayTarget,
+  config: SidecarConfig,
+): Promise<void> {
+  const isPod = process.env["QUORATE_POD"] !== undefined;
+  const { isHomeOfShards } = await import("../local/restore-shards.ts");
+  // Without --cluster, `planFirstNode` has asked.
+  if ((cluster === undefined && !isPod) || !(await isHomeOfShards(secret, target))) {
     return;
   }
-  const info = await withRepository({ ...config, backup }, ({ pgbackrest }) => pgbackrest.info()).catch(
-    (error: unknown) => {
-      throw bad(
-        `--backup: ${messageOf(error)}. If another cluster named ${config.cluster} uses this place, choose another place or --cluster`,
-      );
-    },
+  // Who names the cluster on a machine may want home's rows just because the others can't be restored.
+  const point = await choosePoint(backupsInSecret(secret, config), target).catch((error: unknown) =>
+    isPod ? Promise.reject(error) : undefined,
   );
-  if (info.kind !== "absent") {
+  const count = point && Object.keys(point.backups).length;
+  if (count === 1) {
+    return;
+  }
+  const why = `${secret.cluster} had ${count ?? "other"} shards at that time, and this restores only the rows of its first one`;
+  if (isPod) {
     throw bad(
-      `--backup: another cluster named ${config.cluster} uses this place: choose another place or --cluster`,
+      `${why}. Restore under another name, with "shards: ${count}", and "home: ${secret.cluster}" in restore`,
     );
   }
+  warn(`Warning: ${why}. Without --cluster, all shards are restored.`);
 }
 
 /** Returns the node's first record. It has the settings that the cluster had at that moment. */
@@ -258,6 +292,9 @@ async function restoreFrom(
   const isHome = request.cluster === undefined && config.cluster === secret.cluster;
   const isOfShards =
     secret.shards !== undefined || isHome || momentInName(request.toName ?? "") !== undefined;
+  if (!isOfShards) {
+    await checkNotHome(request, secret, asked.target, config);
+  }
   const from: NodeOrigin = !isOfShards
     ? { origin: originOf(request) ?? secret, ...asked }
     : await originOfNode(secret, config, asked, request.ofShards?.names);

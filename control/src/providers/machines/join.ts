@@ -6,6 +6,7 @@ import type { IncomingMessage } from "node:http";
 import { type RequestOptions, request } from "node:https";
 import path from "node:path";
 import {
+  hostPort,
   messageOf,
   postgresUser,
   QuorateError,
@@ -135,7 +136,7 @@ async function ask(options: JoinOptions, own: Pick<JoinRequest, "claim" | "dryRu
         if (error instanceof QuorateError) {
           throw error;
         }
-        const line = `waiting for ${host}:${ports.http}: ${messageOf(error)}`;
+        const line = `waiting for ${hostPort(host, ports.http)}: ${messageOf(error)}`;
         if (!said.has(line)) {
           warn(printable(line));
         }

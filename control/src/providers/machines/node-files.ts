@@ -1,11 +1,13 @@
 /** What `node init` and `node join` have in common: the checks of the machine, and the node's files. */
 
+import { lookup } from "node:dns/promises";
 import { once } from "node:events";
 import { chmodSync, chownSync, existsSync, lstatSync, readdirSync } from "node:fs";
 import { rename } from "node:fs/promises";
-import { connect, createServer } from "node:net";
+import { connect, createServer, isIP, isIPv6 } from "node:net";
 import path from "node:path";
 import {
+  hostPort,
   makeDirectoryDurable,
   messageOf,
   removeDurable,
@@ -58,7 +60,8 @@ const harmless = new Set([
   "log",
   "sidecar.pid",
   "ca.pem",
-  "s3-ca.pem",
+  secretFiles.s3Authority,
+  secretFiles.secondAuthority,
   "data.new",
   "data.new.replay",
   "tablespaces",
@@ -66,7 +69,14 @@ const harmless = new Set([
 ]);
 
 export const listenOf = ({ address, listen }: Machine): string =>
-  listen ?? (isLoopback(address) ? address : "0.0.0.0");
+  listen ?? (isLoopback(address) ? address : isIPv6(address) ? "::" : "0.0.0.0");
+
+/** For a name that has only IPv6 addresses. `checkMachine` reports one that has none. */
+export async function listenForName(address: string | undefined): Promise<string | undefined> {
+  const isName = address !== undefined && isIP(address) === 0 && !isLoopback(address);
+  const found = isName ? await lookup(address, { all: true }).catch(() => []) : [];
+  return found.length > 0 && found.every(({ family }) => family === 6) ? "::" : undefined;
+}
 
 export function checkEmpty(dir: string): void {
   if (existsSync(path.join(dir, machineFiles.config))) {
@@ -95,7 +105,7 @@ async function checkAddress(machine: Machine): Promise<void> {
     await Promise.all([once(server, "connection", { signal }), once(socket, "connect", { signal })]);
   } catch (error) {
     throw bad(
-      `${machine.address}:${port} doesn't lead to this machine (${messageOf(error)}): a node needs an address of its own machine`,
+      `${hostPort(machine.address, port)} doesn't lead to this machine (${messageOf(error)}): a node needs an address of its own machine`,
     );
   } finally {
     socket.on("error", () => undefined).destroy();
@@ -113,7 +123,7 @@ export async function checkMachine(machine: Machine): Promise<void> {
     if (!(await isPortFree(listen, port))) {
       throw cliErrors.error(
         "port_taken",
-        `can't listen on ${listen}:${port}. A node needs the ports ${machine.port} to ${last}: stop the program that has it, or use --port or --listen`,
+        `can't listen on ${hostPort(listen, port)}. A node needs the ports ${machine.port} to ${last}: stop the program that has it, or use --port or --listen`,
       );
     }
   }

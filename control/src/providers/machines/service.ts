@@ -23,8 +23,14 @@ const startTimeoutMs = 120_000;
 /** Never returns. Root's node runs as another user, with all its parts. */
 export async function runInForeground(dir: string): Promise<void> {
   const file = path.resolve(dir, machineFiles.config);
-  delete process.env["AWS_ACCESS_KEY_ID"];
-  delete process.env["AWS_SECRET_ACCESS_KEY"];
+  for (const name of [
+    "AWS_ACCESS_KEY_ID",
+    "AWS_SECRET_ACCESS_KEY",
+    "AZURE_STORAGE_KEY",
+    "AZURE_STORAGE_SAS_TOKEN",
+  ]) {
+    delete process.env[name];
+  }
   const keep = path.join(path.dirname(sidecarMain), "keep.sh");
   const command = ["/bin/sh", keep, process.execPath, sidecarMain, "--config", file];
   await reporter().flush?.();

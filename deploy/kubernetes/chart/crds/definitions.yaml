@@ -120,14 +120,32 @@ spec:
                   type: object
                   properties:
                     url:
-                      description: s3://bucket/path
                       type: string
-                      pattern: ^s3:\/\/[a-z0-9][a-z0-9.-]*(\/\S*)?$
+                      pattern: ^(s3|gs|azure):\/\/[a-z0-9][a-z0-9._-]*([/?]\S*)?$
+                      description: s3://bucket/path?region=eu-west-1, gs://bucket/path or azure://account/container/path
                     secret:
-                      description: AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; if needed AWS_REGION, AWS_ENDPOINT_URL, ca.crt.
+                      description: "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, gcs.json, or AZURE_STORAGE_KEY; if needed AWS_REGION, AWS_ENDPOINT_URL, ca.crt. Default: the pod's identity."
                       type: string
                       maxLength: 253
                       pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
+                    second:
+                      description: Another bucket, which gets all WAL and backups of its own.
+                      type: object
+                      properties:
+                        url:
+                          type: string
+                          pattern: ^(s3|gs|azure):\/\/[a-z0-9][a-z0-9._-]*([/?]\S*)?$
+                          description: s3://bucket/path?region=eu-west-1, gs://bucket/path or azure://account/container/path
+                        secret:
+                          description: "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, gcs.json, or AZURE_STORAGE_KEY; if needed AWS_REGION, AWS_ENDPOINT_URL, ca.crt. Default: the pod's identity."
+                          type: string
+                          maxLength: 253
+                          pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
+                        retention:
+                          type: object
+                          x-kubernetes-preserve-unknown-fields: true
+                      required:
+                        - url
                     claim:
                       description: "Instead of a bucket: a ReadWriteMany volume."
                       type: string
@@ -284,6 +302,18 @@ spec:
                           type: string
                           maxLength: 253
                           pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
+                        serviceAccountName:
+                          description: For an identity in the cloud. Its token for the API server isn't mounted.
+                          type: string
+                          maxLength: 253
+                          pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
+                        env:
+                          description: "More variables, as in a container: name, and value or valueFrom."
+                          maxItems: 100
+                          type: array
+                          items:
+                            type: object
+                            x-kubernetes-preserve-unknown-fields: true
                         annotations:
                           type: object
                           additionalProperties:
@@ -447,6 +477,18 @@ spec:
                       type: string
                       maxLength: 253
                       pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
+                    serviceAccountName:
+                      description: For an identity in the cloud. Its token for the API server isn't mounted.
+                      type: string
+                      maxLength: 253
+                      pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
+                    env:
+                      description: "More variables, as in a container: name, and value or valueFrom."
+                      maxItems: 100
+                      type: array
+                      items:
+                        type: object
+                        x-kubernetes-preserve-unknown-fields: true
                     annotations:
                       type: object
                       additionalProperties:
@@ -479,6 +521,12 @@ spec:
                       type: string
                       maxLength: 253
                       pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
+                    repository:
+                      description: "Which one is read. Default: first."
+                      type: string
+                      enum:
+                        - first
+                        - second
                     toTime:
                       description: "Like 2026-11-21T13:05:31Z. Default: all of the archive."
                       type: string
@@ -640,6 +688,12 @@ spec:
                   type: integer
                   minimum: 1
                   maximum: 9
+                repository:
+                  description: "Which one is read. Default: first."
+                  type: string
+                  enum:
+                    - first
+                    - second
                 toTime:
                   description: "Like 2026-11-21T13:05:31Z. Default: all of the archive."
                   type: string

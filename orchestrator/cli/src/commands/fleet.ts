@@ -51,7 +51,10 @@ const withPlan = (command: Command): Command =>
     .option("--base-port <port>", "the first port of a new host (default: 7000)", positiveInteger)
     .option("--slots <count>", "how many nodes a new host takes (default: 300)", positiveInteger)
     .option("--names <names>", "by which clients reach the gateways; *.DOMAIN switches SNI on", hostNames)
-    .option("--backup <place>", "s3://bucket/path, a directory that all machines share, or a .json file")
+    .option(
+      "--backup <place>",
+      "s3://…, gs://…, azure://…, a directory that all machines share, or a .json file",
+    )
     .option("--no-backup", "make no backups")
     .option("--import-from <servers>", "all that databases may be imported from: names, *.DOMAIN, networks");
 
@@ -99,7 +102,8 @@ export function addFleet(program: Command, exit: (code: number) => void): void {
     runs("fleet tend"),
   );
   verb("backup", "add backups to all databases, or move them", " s3://bucket/path")
-    .argument("<place>", "s3://bucket/path, a directory that all machines share, or a .json file")
+    .argument("<place>", "s3://…, gs://…, azure://…, a directory that all machines share, or a .json file")
+    .option("--second", 'the place is for a second repository; "none" removes that')
     .action(runs("fleet backup", "place"));
   verb("upgrade", "start the installed release, host by host and database by database")
     .argument("[database...]", 'with --major: those that get it; "fleet": its own cluster')

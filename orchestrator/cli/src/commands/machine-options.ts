@@ -2,12 +2,14 @@
 
 import { existsSync } from "node:fs";
 import path from "node:path";
-import { formats, messageOf, stamped, writeCheckedJson } from "@quorate/common";
+import { formats, messageOf, stamped, usualHost, writeCheckedJson } from "@quorate/common";
+import type { RepositoryChoice } from "@quorate/config/backup-config.ts";
 import { newToken, type Welcome } from "@quorate/config/joining.ts";
 import { machineFiles } from "@quorate/config/machine-files.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { backupOption } from "@quorate/control/backups/backup-option.ts";
+import { withChoice } from "@quorate/control/backups/chosen-repository.ts";
 import { findNode } from "@quorate/control/deployment/deployment.ts";
 import { anyNode, grpcAddress } from "@quorate/control/deployment/observe.ts";
 import {
@@ -27,6 +29,7 @@ import {
   checkMachine,
   configText,
   inNewDirectory,
+  listenForName,
   writeNode,
 } from "@quorate/control/providers/machines/node-files.ts";
 import {
@@ -45,6 +48,7 @@ type Texts = { readonly [name in (typeof variables)[number]]?: string | undefine
 export type MachineOptions = Texts & {
   readonly dir?: string;
   readonly single?: boolean;
+  readonly repository?: RepositoryChoice;
   readonly observer?: boolean;
   readonly set?: Readonly<Record<string, string>>;
   readonly printConfig?: boolean;
@@ -101,10 +105,11 @@ async function machineFor({ dir, address, listen, port, names, systemd }: Machin
   if (systemd === true) {
     await checkSystemd(nodeDir(dir));
   }
+  const host = address === undefined ? undefined : parseHost(address);
   return {
     dir: nodeDir(dir),
-    address: address === undefined ? undefined : parseHost(address),
-    listen,
+    address: host,
+    listen: listen === undefined ? await listenForName(host) : usualHost(listen),
     port: port === undefined ? defaultPort : parsePort(port),
     names: names === undefined ? [] : parseOption("--names", names, hostNames),
   };
@@ -162,10 +167,12 @@ export async function init(given: MachineOptions): Promise<void> {
     tokens: options.tokens?.split(",") ?? printed,
   };
   if (options.printConfig === true) {
-    process.stdout.write(await configText(request.machine, await planFirstNode(request)));
+    process.stdout.write(
+      await configText(request.machine, await withChoice(options.repository, () => planFirstNode(request))),
+    );
     return;
   }
-  const welcome = await initNode(request);
+  const welcome = await withChoice(options.repository, () => initNode(request));
   say(
     `This machine is node ${welcome.node.id} of the new cluster ${welcome.shared.cluster}. "quorate url" prints its connection string.`,
   );

@@ -63,13 +63,22 @@ export function addMachines(node: Command): void {
     .option("--major <version>", `the major version of PostgreSQL (default: ${defaultMajor})`)
     .addOption(resourceManagerOption())
     .addOption(localeOption("default: C.UTF-8"))
-    .option("--backup <place>", "s3://bucket/path, a directory that all machines share, or a .json file")
+    .option(
+      "--backup <place>",
+      "s3://…, gs://…, azure://…, a directory that all machines share, or a .json file",
+    )
     .addOption(
       new Option("--set <name=value>", "a Postgres setting for every node, repeatable").argParser(setting),
     )
     .option(
       "--from-backup <file>",
       'restore another cluster from its backups; <file> is the output of "quorate secret backup" there',
+    )
+    .addOption(
+      new Option("--repository <which>", "restore from this one (default: first)").choices([
+        "first",
+        "second",
+      ]),
     )
     .option("--to-time <time>", "restore to this moment (default: everything in the archive)")
     .option("--to-lsn <lsn>", "restore up to this position of the log")
