@@ -2,9 +2,11 @@
  * The cluster's record: what operators have decided for all nodes. It is a row in the database, and each node keeps a
  * copy (docs/decisions/0015). Fields of a newer release are kept.
  */
+
 import { z } from "zod";
 import { hostSchema, labelSchema, nodeIdSchema, portsSchema } from "./config-file.ts";
 import { jobSchema } from "./jobs.ts";
+import { leadershipSchema, replayDelaysSchema } from "./leadership.ts";
 import { loginSettingsSchema } from "./logins-config.ts";
 import { topologySchema } from "./topology.ts";
 
@@ -139,6 +141,8 @@ export const clusterRecordSchema = z.looseObject({
       lines: z.string().optional(),
     })
     .optional(),
+  leadership: leadershipSchema.optional(),
+  replayDelays: replayDelaysSchema.optional(),
 });
 
 export type RecordedNode = z.infer<typeof recordedNodeSchema>;

@@ -2,10 +2,12 @@
  * How a machine joins (docs/decisions/0016). It knows only a token. The leader proves with the token's key which
  * authority is the cluster's. Only then, over a connection that this authority vouches for, the machine shows the token.
  */
+
 import { createHash, createHmac, randomBytes } from "node:crypto";
 import { z } from "zod";
 import { clusterRecordSchema, recordedNodeSchema } from "./cluster-record.ts";
 import { hostSchema, labelSchema, nodeIdSchema, portSchema, portsSchema } from "./config-file.ts";
+import { delaySecondsSchema } from "./leadership.ts";
 import { sharedSchema } from "./machine-files.ts";
 import { shardOriginSchema } from "./shard-origins.ts";
 
@@ -30,6 +32,8 @@ export const nodeWishSchema = z.object({
   zone: labelSchema.optional(),
   region: labelSchema.optional(),
   observer: z.boolean().optional(),
+  /** Of an observer's replay, in seconds. Only that of the invitation counts. */
+  delay: delaySecondsSchema.optional(),
 });
 
 export const invitationSchema = z.looseObject({

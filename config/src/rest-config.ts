@@ -34,8 +34,8 @@ export const restConfigSchema = z.strictObject({
   read: z
     .string()
     .regex(
-      /^(leader|eventual|bounded\([1-9]\d{0,5}m?s\))$/,
-      "must be leader, eventual or like bounded(500ms)",
+      /^(leader|current|eventual|bounded\([1-9]\d{0,5}m?s\))$/,
+      "must be leader, current, eventual or like bounded(500ms)",
     )
     .default("leader"),
   channel: name.optional(),

@@ -41,6 +41,8 @@ export type ChangeRequest = {
   readonly candidate?: NodeId;
   /** Tie-break among equally advanced candidates. */
   readonly preferZone?: string;
+  /** The next tie-break, by node. They replace those of the ruleset. */
+  readonly priorities?: Readonly<Record<string, number>>;
   /** Coordinator method of a rules change: the establishment carries this ruleset. Also the first ruleset of a new cluster. */
   readonly newRuleset?: Ruleset;
   /** First leader of a new cluster: a node without any ruleset is acceptable, `newRuleset` alone counts. */

@@ -205,7 +205,8 @@ function verdictOf({ attempt, state }: Work): Verdict {
   const { request, reports } = attempt;
   const wish = {
     ...(request.candidate === undefined ? {} : { only: request.candidate }),
-    ...(request.preferZone === undefined ? {} : { zone: request.preferZone }),
+    zone: request.preferZone,
+    priorities: request.priorities,
   };
   const failures = failuresOfCandidates(state, attempt);
   const { replaySlackBytes } = state.options;

@@ -247,6 +247,7 @@ export type RowName =
   | "leader_revoked"
   | "dead_promise"
   | "change_impossible"
+  | "failover_paused"
   | "leader_lacks_members"
   | "leader_well"
   | "ruleset_pending"

@@ -29,6 +29,7 @@ import {
   type Observed,
 } from "./observation.ts";
 import { pagesUnchecked } from "./page-rows.ts";
+import { underPause } from "./pause-row.ts";
 import { aboutSleep, whileWaking } from "./sleep-rows.ts";
 import { rulesetsOver } from "./spare.ts";
 import { patienceFor } from "./strain.ts";
@@ -219,13 +220,13 @@ function aboutLeader(facts: Facts, damping: number, usual: DetectorOptions): Dec
 function change(facts: Facts, row: RowName, { candidate, drains, reason }: Finding): Decision {
   const hurdle = changeImpossible.look(facts);
   return hurdle === null
-    ? {
+    ? underPause(facts, {
         kind: "changeLeader",
         row,
         reason,
         ...(candidate === undefined ? {} : { candidate }),
         ...(drains && { drains }),
-      }
+      })
     : {
         kind: "waitUntil",
         row: changeImpossible.name,

@@ -3,6 +3,7 @@
 import type { Row } from "./detector-types.ts";
 import { changeImpossible, leaderRows, rulesetRows } from "./leader-rows.ts";
 import { nodeRows, outOfReach } from "./node-rows.ts";
+import { failoverPaused } from "./pause-row.ts";
 import { sleepRows } from "./sleep-rows.ts";
 
 export type TableRow = Pick<Row, "name" | "situation" | "decision" | "patience">;
@@ -10,6 +11,7 @@ export type TableRow = Pick<Row, "name" | "situation" | "decision" | "patience">
 const all: readonly TableRow[] = [
   ...leaderRows,
   changeImpossible,
+  failoverPaused,
   ...rulesetRows,
   outOfReach,
   ...nodeRows,

@@ -68,6 +68,15 @@ export {
   type ReadinessOptions,
   stepReadiness,
 } from "./hand-over-readiness.ts";
+export { initialReturn, preferredTo, type ReturnState, settledAfterMs, stepReturn } from "./leader-return.ts";
+export {
+  type Leadership,
+  newestLeadership,
+  type Pause,
+  pauseLeftMs,
+  type ReplayDelays,
+  replayDelayOf,
+} from "./leadership.ts";
 export { leaseLeftMs } from "./lease.ts";
 export { whyNoLeader } from "./no-leader.ts";
 export {
@@ -102,6 +111,7 @@ export {
   type NodeView,
   type Observation,
   type Observed,
+  preferenceIn,
   rulesetsInForce,
   seenBefore,
   successors,

@@ -347,11 +347,12 @@ const rowsAboutStreaming: readonly RepairRow<NodeFacts>[] = [
   nodeCheckFailed,
   {
     name: "node_lagging",
-    situation: "a node or observer streams, but has more than lagBytes to receive and replay",
+    situation:
+      "a node or observer streams, but has more than lagBytes to receive and replay. For a delayed observer only the first counts",
     decision: "nothing",
     patience: "",
     look: (facts) => {
-      const unreplayed = unreplayedBytes(facts);
+      const unreplayed = facts.view.replayDelaySeconds ? 0n : unreplayedBytes(facts);
       const behind = missingBytes(facts) + unreplayed;
       const inReplay =
         unreplayed === 0n ? "" : `; it has received ${unreplayed} of them, but not replayed them`;
@@ -368,7 +369,7 @@ const rowsAboutStreaming: readonly RepairRow<NodeFacts>[] = [
     look: ({ leader, node, view }) => ({
       reason:
         view.state === "follower"
-          ? `${node.id} streams from ${leader.id}`
+          ? `${node.id} streams from ${leader.id}${view.replayDelaySeconds ? `, and replays ${view.replayDelaySeconds} s later` : ""}`
           : `${node.id} is ${view.state || "busy"}`,
     }),
   },

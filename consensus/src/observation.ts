@@ -1,6 +1,7 @@
 /** What an orchestrator sees of the nodes, and the facts that follow from it. Ages and times are data. */
 
 import { isUnable, lowest, negligibleBytes, soonestReady } from "./fitness.ts";
+import { byPreference, type Leadership, newestLeadership, type Preference, type Told } from "./leadership.ts";
 import type {
   Delays,
   ExtensionState,
@@ -12,6 +13,7 @@ import type {
 } from "./node-status.ts";
 import { canBlock, canFulfil, type NodeSet, type Rule } from "./rule.ts";
 import { cohortIds, countsUnder, distinctRulesets, memberOf, type Ruleset } from "./ruleset.ts";
+import type { SlotReport } from "./slot-loss.ts";
 import { type SlotHolder, withMostSlots } from "./slot-preference.ts";
 import { compareIds, type Lsn, type NodeId, noTerm, type Term, term } from "./types.ts";
 
@@ -51,6 +53,13 @@ export type NodeView = SlotHolder & {
   readonly sleep?: SleepPhase | undefined;
   /** Its Postgres fails at every start, and its sidecar has seen that the data is the reason: what is wrong with it. */
   readonly damage?: string | null;
+  /** Another one after each start of Postgres. */
+  readonly pid?: number | null;
+  readonly allSlots?: readonly SlotReport[] | undefined;
+  /** Absent: its release knows no such thing. */
+  readonly leadership?: Leadership | undefined;
+  /** It is an observer that replays so much later on purpose. */
+  readonly replayDelaySeconds?: number | undefined;
 };
 
 /** The orchestrator's connection to the sidecar. `reset`: broken by the other side; `silent`: open, but nothing arrives. */
@@ -277,15 +286,37 @@ export function rulesetsInForce(seen: readonly Ruleset[]): Ruleset[] {
   return distinctRulesets(seen.filter((ruleset) => ruleset.version === version));
 }
 
+/** Also the last word of a node that is out of reach. */
+export function toldIn({ nodes, nowMs }: Observation): Told[] {
+  return [...nodes.values()].map(({ view, viewAtMs, heardAtMs = viewAtMs }) => ({
+    leadership: view?.leadership,
+    ageMs: nowMs - heardAtMs,
+  }));
+}
+
+/** As a leader change takes it. */
+export function preferenceIn(observation: Observation): {
+  readonly preferZone?: string;
+  readonly priorities?: NonNullable<Preference["priorities"]>;
+} {
+  const { zone, priorities } = newestLeadership(toldIn(observation)) ?? {};
+  return { ...(zone !== undefined && { preferZone: zone }), ...(priorities !== undefined && { priorities }) };
+}
+
 /** What every leader change must know about earlier observations. */
 export function seenBefore(observation: Observation): {
   readonly rulesets: readonly Ruleset[];
   readonly highestTerm: Term;
   readonly leader?: LeaderClaim;
-} {
+} & ReturnType<typeof preferenceIn> {
   const leader = claimOf(observation);
   const { rulesets } = observation;
-  return { rulesets, highestTerm: highestTerm(observation), ...(leader === null ? {} : { leader }) };
+  return {
+    rulesets,
+    highestTerm: highestTerm(observation),
+    ...(leader === null ? {} : { leader }),
+    ...preferenceIn(observation),
+  };
 }
 
 /**
@@ -293,10 +324,12 @@ export function seenBefore(observation: Observation): {
  * choose them (fitness.ts, slot-preference.ts). Those that stream come first.
  */
 export function successors(
-  { nodes, rulesets }: Observation,
+  observation: Observation,
   leader: NodeId | undefined,
   flushed: ReadonlyMap<NodeId, bigint>,
 ): NodeId[] {
+  const { nodes, rulesets } = observation;
+  const preference = newestLeadership(toldIn(observation)) ?? {};
   const may = (id: NodeId): boolean => rulesets.every((ruleset) => ruleset.leaders.has(id));
   const able = [...nodes.values()].filter(
     (each) => each.id !== leader && may(each.id) && canBeRecruited(each),
@@ -312,10 +345,10 @@ export function successors(
       const [own, applied] = [flushed.get(id) ?? 0n, view?.appliedLsn ?? null];
       const isCurrent = streams && applied !== null && applied <= own && end - applied <= negligibleBytes;
       const has = isCurrent ? end : own;
-      const priority = rulesets.map((ruleset) => memberOf(ruleset, id)?.priority).at(-1) ?? 0;
-      return { ...view, id, streams, has, priority };
+      const { zone = "", priority = 0 } = rulesets.map((ruleset) => memberOf(ruleset, id)).at(-1) ?? {};
+      return { ...view, id, streams, has, zone, priority };
     })
-    .sort((a, b) => Number(b.has - a.has) || b.priority - a.priority || compareIds(a.id, b.id));
+    .sort((a, b) => Number(b.has - a.has) || byPreference(preference, a, b) || compareIds(a.id, b.id));
   const order: NodeId[] = [];
   for (;;) {
     const [first, ...others] = lowest(left, (each) => 2 * Number(!each.streams) + Number(isUnable(each)));

@@ -4,6 +4,7 @@
  */
 
 import { isUnable, lowest, soonestReady } from "./fitness.ts";
+import { byPreference, type Preference } from "./leadership.ts";
 import type { FenceReport, RulesetText } from "./node-types.ts";
 import { canBlock, canFulfil, formatRule, type Rule, ruleNodes } from "./rule.ts";
 import {
@@ -52,11 +53,10 @@ export type RecordedRuleset = Ruleset & { readonly recordedAt?: Position };
 
 export type Reports = ReadonlyMap<NodeId, Report>;
 
-export type CandidateWish = {
+/** The preference only breaks a tie. */
+export type CandidateWish = Preference & {
   /** The operator's choice: this node or none. */
   readonly only?: NodeId;
-  /** Tie-break: a node in this zone is preferred. */
-  readonly zone?: string;
 };
 
 export type Shortage =
@@ -382,9 +382,7 @@ export function rankCandidates(
   const ready = (report: Report) => (report.inRecovery === false ? 0 : 1);
   const steadies = steadyOnes(reports);
   const steady = (report: Report) => (steadies.has(report) ? 1 : 0);
-  const near = (report: Report) =>
-    wish.zone !== undefined && places.get(report.node)?.zone === wish.zone ? 1 : 0;
-  const priority = (report: Report) => places.get(report.node)?.priority ?? 0;
+  const place = ({ node: id }: Report) => places.get(id) ?? { id, zone: "" };
   return [...reports.values()]
     .filter((report) => wish.only === undefined || report.node === wish.only)
     .filter((report) => candidacyProblem(report.node, rulesets, reports) === null)
@@ -394,8 +392,7 @@ export function rankCandidates(
         (steadyFirst ? steady(b) - steady(a) : 0) ||
         comparePositions(b.position, a.position) ||
         steady(b) - steady(a) ||
-        near(b) - near(a) ||
-        priority(b) - priority(a) ||
+        byPreference(wish, place(a), place(b)) ||
         compareIds(a.node, b.node),
     );
 }

@@ -14,6 +14,7 @@ import {
 } from "../src/index.ts";
 import { isMember } from "../src/observation.ts";
 import { whyNotStopped } from "../src/spare.ts";
+import { leadershipCases } from "./leadership-cases.ts";
 import {
   brief,
   broken,
@@ -474,6 +475,7 @@ t.test("a leader change that fetches a long log is left alone as long as the log
 
 t.test("bad pages", pageCases);
 t.test("suspended nodes", sleepCases);
+t.test("preferred leaders, paused failover and delayed observers", leadershipCases);
 t.test("a new orchestrator waits for a leader that its followers hear", unheardLeader);
 
 t.test("every row was seen, and every decision has its row", (t) => {

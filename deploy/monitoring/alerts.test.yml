@@ -113,6 +113,8 @@ tests:
     input_series:
       - { series: 'quorate_commit_lsn_bytes{cluster="well",instance="well"}', values: 3000000000x60 }
       - { series: 'quorate_applied_lsn_bytes{cluster="well",instance="well"}', values: 2900000000x60 }
+      - { series: 'quorate_applied_lsn_bytes{cluster="well",instance="delayed"}', values: 1x60 }
+      - { series: 'quorate_replay_delay_seconds{cluster="well",instance="delayed"}', values: 3600x60 }
       - { series: 'quorate_commit_lsn_bytes{cluster="ill",instance="ill"}', values: 3000000000x60 }
       - { series: 'quorate_applied_lsn_bytes{cluster="ill",instance="ill"}', values: 1x60 }
     promql_expr_test:
@@ -164,6 +166,15 @@ tests:
       - { series: 'quorate_orchestrator_verdict{cluster="ill",instance="ill",row="leader_without_quorum"}', values: 1x60 }
     promql_expr_test:
       - expr: count by (cluster) (ALERTS{alertname="QuorateLeaderInTrouble",alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]
+
+  - interval: 30s
+    input_series:
+      - { series: 'quorate_failover_paused_seconds{cluster="well",instance="well"}', values: 0x60 }
+      - { series: 'quorate_failover_paused_seconds{cluster="ill",instance="ill"}', values: 3600-30x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="QuorateFailoverPaused",alertstate="firing"})
         eval_time: 20m
         exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]
 

@@ -99,7 +99,7 @@ groups:
           action: Run "quorate explain". Check the network between that node and the leader.
 
       - alert: QuorateFollowerLags
-        expr: max by (cluster) (quorate_commit_lsn_bytes) - on (cluster) group_right () (quorate_applied_lsn_bytes > 0) > 2^30
+        expr: max by (cluster) (quorate_commit_lsn_bytes) - on (cluster) group_right () (quorate_applied_lsn_bytes > 0 unless quorate_replay_delay_seconds > 0) > 2^30
         for: 10m
         labels:
           severity: warning
@@ -149,6 +149,14 @@ groups:
         annotations:
           summary: "An orchestrator of {{ $labels.cluster }} reports {{ $labels.row }}."
           action: Run "quorate explain". It says what is wrong, and why the leader stays.
+
+      - alert: QuorateFailoverPaused
+        expr: max by (cluster) (quorate_failover_paused_seconds) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "Automatic failover of {{ $labels.cluster }} is paused."
+          action: When the work is done, run "quorate leader resume-failover". Until then nothing replaces a failed leader.
 
       - alert: QuorateHostTooBusy
         expr: quorate_strain_seconds >= 1

@@ -51,6 +51,15 @@ tests:
 
   - interval: 30s
     input_series:
+      - { series: 'quorate_fleet_trouble{kind="failover_paused",cluster="well",instance="well"}', values: 1 stale }
+      - { series: 'quorate_fleet_trouble{kind="failover_paused",cluster="ill",instance="ill"}', values: 1x300 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="QuorateFleetFailoverPaused",alertstate="firing"})
+        eval_time: 140m
+        exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]
+
+  - interval: 30s
+    input_series:
       - { series: 'quorate_fleet_trouble{kind="backup_alarm",cluster="well",instance="well"}', values: 1 stale }
       - { series: 'quorate_fleet_trouble{kind="backup_alarm",cluster="ill",instance="ill"}', values: 1x300 }
     promql_expr_test:

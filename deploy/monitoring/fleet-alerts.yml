@@ -45,6 +45,15 @@ groups:
           summary: "A node of {{ $labels.database }} fails a check."
           action: Run "quorate status --tenant {{ $labels.database }}". It says what mends it.
 
+      - alert: QuorateFleetFailoverPaused
+        expr: max by (cluster, database) (quorate_fleet_trouble{kind="failover_paused"})
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Automatic failover of {{ $labels.database }} is paused."
+          action: When the work is done, run "quorate leader resume-failover --tenant {{ $labels.database }}".
+
       - alert: QuorateFleetBackupAlarm
         expr: max by (cluster, database) (quorate_fleet_trouble{kind="backup_alarm"})
         for: 5m

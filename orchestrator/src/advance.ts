@@ -1,5 +1,5 @@
 /** Pure: does a node copy, recover, catch up or stop? A command that waits for the cluster doesn't give up meanwhile. */
-import { harmlessWalBytes, megabytes, type NodeId } from "@quorate/consensus";
+import { harmlessWalBytes, megabytes, type NodeId, replayDelayOf } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
 
 /** A copy or a stop that begins again and again doesn't advance. */
@@ -36,7 +36,8 @@ export class Advance {
         postgres === "cloning" ? `${node} is being copied${done}` : `Postgres of ${node} is stopping`;
       return beginnings <= mostBeginnings ? what : undefined;
     }
-    if (!rose || before.highest === 0n || state === "leader") {
+    const isDelayed = replayDelayOf(status) > 0 && status.consistent;
+    if (!rose || before.highest === 0n || state === "leader" || isDelayed) {
       return undefined;
     }
     const left = (leadersEnd ?? flushedLsn ?? appliedLsn) - appliedLsn;

@@ -10,6 +10,7 @@ import {
   parseRuleset,
   type Ruleset,
   rankOf,
+  replayDelayOf,
   rulesetsInForce,
   type Term,
 } from "@quorate/consensus";
@@ -81,6 +82,10 @@ export function viewOf(status: NodeStatus, ruleset: Ruleset | null, pending: Rul
     pages: status.pages,
     checks: status.checks,
     incarnation: status.incarnation,
+    pid: status.pid,
+    allSlots: status.allSlots,
+    leadership: status.leadership,
+    replayDelaySeconds: replayDelayOf(status),
   };
 }
 

@@ -299,10 +299,11 @@ export class Orchestrator {
         } else if (decision.row === "leader_well") {
           this.#told.delete("leader_lacks_members");
           this.#told.delete("change_impossible");
+          this.#told.delete("failover_paused");
         }
         return neverMs;
       case "waitUntil":
-        if (decision.row === "change_impossible") {
+        if (decision.row === "change_impossible" || decision.row === "failover_paused") {
           this.#tell(decision.row, decision.reason, decision.reason);
         }
         return decision.atMs;

@@ -23,6 +23,7 @@ import { twinPlanSchema, twinStageSchema, twinStateSchema } from "@quorate/confi
 import { z } from "zod";
 import { backupOperations, inRepository } from "./backup-operations.ts";
 import { inPlaceOperations } from "./in-place.ts";
+import { leadershipOperations } from "./leadership-operations.ts";
 import { shardOperations } from "./shard-operations.ts";
 import { trustOperations } from "./trust-operations.ts";
 
@@ -250,6 +251,7 @@ export const operations = {
   ...inPlaceOperations,
   ...trustOperations,
   ...backupOperations,
+  ...leadershipOperations,
 
   listBackups: [inRepository, z.array(backup)],
   /** `from`: the node whose files are copied, by default this one. `fromLeader`: although a follower takes part. */
@@ -317,6 +319,7 @@ export const openOperations: ReadonlySet<Operation> = new Set([
   "use",
   "shedWal",
   "usedBackups",
+  "pauseLeft",
   // These need the secret id that an operator has given to the nodes.
   "inPlacePhase",
   "inPlaceRead",

@@ -4,6 +4,7 @@
  */
 
 import type { Check } from "@quorate/consensus/checks.ts";
+import type { Leadership, ReplayDelays } from "@quorate/consensus/leadership.ts";
 import type { Delays, Pages, SleepPhase } from "@quorate/consensus/node-status.ts";
 import {
   type Follower as CoreFollower,
@@ -279,6 +280,10 @@ export type NodeStatus = {
   readonly pages?: Pages;
   /** Absent from sidecars of older releases. */
   readonly checks?: readonly Check[];
+  /** Absent from sidecars of older releases. */
+  readonly leadership?: Leadership;
+  /** Absent: no node is delayed. */
+  readonly replayDelays?: ReplayDelays;
   /** Nodes that asked for log which this one has removed. */
   readonly refused: readonly RefusedNode[];
   readonly aside: readonly Aside[];

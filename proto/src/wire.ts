@@ -5,6 +5,7 @@
 
 import type { ServiceClientConstructor } from "@grpc/grpc-js";
 import { abilities, checkStates } from "@quorate/consensus/checks.ts";
+import type { Leadership } from "@quorate/consensus/leadership.ts";
 import { sleepPhases } from "@quorate/consensus/node-status.ts";
 import {
   coordinatorId,
@@ -115,6 +116,25 @@ const check = z.object({
   mend: text,
 });
 
+const leadership = z
+  .object({
+    version: uint53,
+    zone: text,
+    priorities: z.record(text, z.int()),
+    returnAfterMs: uint32,
+    pauseId: text,
+    pauseLeftMs: uint32,
+  })
+  .transform(
+    ({ version, zone, priorities, returnAfterMs, pauseId: id, pauseLeftMs: leftMs }): Leadership => ({
+      version,
+      ...(zone !== "" && { zone }),
+      ...(Object.keys(priorities).length > 0 && { priorities }),
+      ...(returnAfterMs > 0 && { returnAfterMs }),
+      ...(id !== "" && { pause: { id, leftMs } }),
+    }),
+  );
+
 const nodeStatusFields = z.object({
   node: nodeId,
   zone: text,
@@ -169,6 +189,8 @@ const nodeStatusFields = z.object({
   damage: optionalText,
   pages: pages.nullish(),
   checks: z.object({ list: z.array(check) }).nullish(),
+  leadership: leadership.nullish(),
+  replayDelays: z.record(text, uint32).default({}),
   refused: z.array(z.object({ node: nodeId, ageMs: uint32 })),
   aside: z.array(z.object({ directory: text, incarnation: optionalText, bytes: uint53 })),
   backup: z.string(),
@@ -186,6 +208,8 @@ const nodeStatus = nodeStatusFields.transform(
     allSlots,
     pages,
     checks,
+    leadership,
+    replayDelays,
     ...fields
   }): t.NodeStatus => ({
     ...fields,
@@ -196,6 +220,8 @@ const nodeStatus = nodeStatusFields.transform(
     ...(sleep ? { sleep } : {}),
     ...(pages ? { pages } : {}),
     ...(checks ? { checks: checks.list } : {}),
+    ...(leadership ? { leadership } : {}),
+    ...(Object.keys(replayDelays).length === 0 ? {} : { replayDelays }),
     ...(restsMs === 0 ? {} : { restsMs }),
     ...(slots ? { slots: slots.names } : {}),
     ...(allSlots ? { allSlots: allSlots.list } : {}),
@@ -244,6 +270,10 @@ function putStatus(status: t.NodeStatus): Wire {
     damage: s.damage ?? "",
     pages: s.pages === undefined ? null : putPages(s.pages),
     checks: s.checks === undefined ? null : { list: s.checks },
+    leadership:
+      s.leadership === undefined
+        ? null
+        : { ...s.leadership, pauseId: s.leadership.pause?.id, pauseLeftMs: s.leadership.pause?.leftMs },
     diskFull: s.diskFull ?? "",
     aside: s.aside.map((each) => ({ ...each, incarnation: each.incarnation ?? "" })),
     ruleset: s.ruleset === null ? null : putRuleset(s.ruleset),

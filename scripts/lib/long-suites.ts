@@ -34,6 +34,13 @@ export const longSuites: readonly FileSuite[] = [
     timeoutMinutes: 40,
   },
   {
+    name: "near",
+    what: "preferred leaders, a paused failover, a delayed observer, current reads and shared listeners",
+    needs: clusters,
+    files: ["tests/long/{leadership,near-gateway}.ts"],
+    timeoutMinutes: 25,
+  },
+  {
     name: "followers",
     what: "tables that follow a parent are moved back and resharded under writes",
     needs: servers,

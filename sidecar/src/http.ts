@@ -8,7 +8,7 @@ import {
   jsonAnswer,
   startGuardedHttp,
 } from "@quorate/common";
-import { formatLsn, whyUnable } from "@quorate/consensus";
+import { formatLsn, replayDelayOf, whyUnable } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
 import type { Registry } from "prom-client";
 import { followsLeader, leadsWithQuorum } from "./roles.ts";
@@ -39,7 +39,8 @@ export function startHttp({
       return jsonAnswer(`${JSON.stringify({ ok })}\n`, ok ? 200 : 503);
     },
   });
-  const givesReads = (now: NodeStatus): boolean => followsLeader(now) && whyUnable(now, "read") === undefined;
+  const follows = (now: NodeStatus): boolean => followsLeader(now) && whyUnable(now, "read") === undefined;
+  const givesReads = (now: NodeStatus): boolean => follows(now) && replayDelayOf(now) === 0;
   const admits = (now: NodeStatus): boolean => serves() && whyUnable(now, "login") === undefined;
   return startGuardedHttp({
     ...options,
@@ -59,7 +60,7 @@ export function startHttp({
       "/ready": check(
         (now) =>
           admits(now) &&
-          (now.sleep !== undefined || leadsWithQuorum(now) || givesReads(now) || hasRetired?.() === true),
+          (now.sleep !== undefined || leadsWithQuorum(now) || follows(now) || hasRetired?.() === true),
       ),
       "/gateway": check(admits),
       ...options.routes,

@@ -1,5 +1,5 @@
 /** What /metrics shows; the names are documented in docs/sidecar.md and don't change without a word there. */
-import { strainOf } from "@quorate/consensus";
+import { pauseLeftMs, replayDelayOf, strainOf } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
 import { Counter, collectDefaultMetrics, Gauge, Histogram, Registry } from "prom-client";
 import { registerCheckMetrics } from "./checks/check-metrics.ts";
@@ -73,6 +73,14 @@ export class SidecarMetrics {
       gauge("quorate_followers", "Nodes that stream from this one", (s) => s.followers.length),
       gauge("quorate_waiting_backends", "Backends that wait for the quorum", (s) => s.waiting),
       gauge("quorate_in_doubt_seconds", "Age of the oldest transaction in doubt", () => inDoubtMs() / 1_000),
+      gauge(
+        "quorate_failover_paused_seconds",
+        "What is left of a pause of automatic failover",
+        (s) => pauseLeftMs([s]) / 1_000,
+      ),
+      gauge("quorate_replay_delay_seconds", "How much later this observer replays on purpose", (s) =>
+        replayDelayOf(s),
+      ),
     ];
     registerPageMetrics(registry, () => status().pages);
     registerCheckMetrics(registry, () => status().checks);

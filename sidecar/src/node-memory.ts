@@ -1,7 +1,7 @@
 /** What a sidecar likes to remember over a restart and may lose: state/node.json. Nothing here is safety. */
 
 import { formats, messageOf, readStored, stamped, writeCheckedJson } from "@quorate/common";
-import { type NodeId, nodeId, type Term, term } from "@quorate/consensus";
+import { type NodeId, nodeId, type Pause, type Term, term } from "@quorate/consensus";
 import { z } from "zod";
 
 export type FollowTarget = {
@@ -32,6 +32,8 @@ export type Memory = {
   /** The last term that this node led; 0: none. */
   readonly ledTerm: Term;
   readonly sleep?: KeptSleep | undefined;
+  /** What was left of a pause of automatic failover. */
+  readonly pause?: Pause | undefined;
 };
 
 const memorySchema = z.object({
@@ -46,6 +48,7 @@ const memorySchema = z.object({
     .nullable(),
   operatorStopped: z.boolean(),
   sleep: keptSleepSchema.optional(),
+  pause: z.object({ id: z.string(), leftMs: z.number() }).optional(),
   ledTerm: z.number().int().min(0).max(0xffffffff).transform(term),
 });
 

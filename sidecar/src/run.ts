@@ -115,6 +115,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
     status,
     changed: () => {
       membership.noticed();
+      node.watchers.publish();
       jobs?.noticed();
       shards?.look().catch((error: unknown) => logger.error({ err: error }, "can't serve as a shard"));
     },
@@ -227,6 +228,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
     backupSettings,
     standing,
     otherShards: () => shards.others(),
+    busy: () => jobs?.busy,
     loggerOf,
   });
   materializer = new Materializer({ file, postgres, status, peers: () => keeper.peers, wrote, logger });

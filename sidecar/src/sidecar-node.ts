@@ -1,6 +1,6 @@
 /** One node as its sidecar runs it: Postgres, its data and the node core, and the status that results from them. */
 
-import { keepLogsBounded, type Logger, ProcessorWait, RecentPeak } from "@quorate/common";
+import { type Logger, ProcessorWait, RecentPeak } from "@quorate/common";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import {
   initialNode,
@@ -24,13 +24,14 @@ import { DataDirectory } from "./data-directory.ts";
 import { DataWatch } from "./data-watch.ts";
 import { DiskCheck } from "./disk-check.ts";
 import { EventLog } from "./event-log.ts";
+import { keepFiles } from "./kept-files.ts";
+import { ToldDecisions } from "./leadership/told.ts";
 import type { LifeStore } from "./life-store.ts";
 import { AccessLineFiles } from "./logins/access-lines.ts";
 import type { MemoryStore } from "./node-memory.ts";
 import { loadStores, type NodeStores } from "./node-stores.ts";
 import { pageWatchOf } from "./pages/node-pages.ts";
 import type { PageWatch } from "./pages/page-watch.ts";
-import { keepTlsFresh } from "./postgres-tls.ts";
 import type { PromiseStore } from "./promise-store.ts";
 import { archiveReaches } from "./recovery/archive-end.ts";
 import { keepFormerData } from "./recovery/former-data.ts";
@@ -58,6 +59,7 @@ export class SidecarNode {
   readonly #promises: PromiseStore;
   readonly #lives: LifeStore;
   readonly memory: MemoryStore;
+  readonly decisions: ToldDecisions;
   readonly #disk: DiskCheck;
   /** The audit trail, as coordinators told it. */
   readonly events: EventLog;
@@ -97,6 +99,7 @@ export class SidecarNode {
     this.#promises = stores.promises;
     this.#lives = stores.lives;
     this.memory = stores.memory;
+    this.decisions = new ToldDecisions(() => options.settings?.record, stores.memory);
     this.events = new EventLog(paths.events);
     this.#disk = new DiskCheck({
       paths,
@@ -104,7 +107,12 @@ export class SidecarNode {
       changed: () => this.watchers.publish(),
       logger,
     });
-    const fresh = (): SidecarConfig => freshConfig(options, this.sleep.settings);
+    // A copy is brought up to date from the archive without the delay.
+    const delay = () =>
+      this.supervisor.phase === "cloning"
+        ? {}
+        : this.decisions.settingsOf(config.node.id, this.#control?.ruleset?.text);
+    const fresh = (): SidecarConfig => freshConfig(options, { ...this.sleep.settings, ...delay() });
     const tuning = new NodeTuning({
       config: () => this.config,
       record: () => options.settings?.record,
@@ -210,7 +218,7 @@ export class SidecarNode {
     this.sleep.subscribe((isSuspended) => (isSuspended ? this.#disk.stop() : this.#disk.start()));
     this.sleep.subscribe((isSuspended) => (isSuspended ? this.pages.stop() : this.pages.start()));
     this.dataWatch.start();
-    this.#keepFiles();
+    this.#ends.push(...keepFiles(this.#options, this.supervisor, this.sleep));
     try {
       await this.#adoptOrStart();
       if (this.sleep.isSuspended) {
@@ -219,23 +227,6 @@ export class SidecarNode {
     } finally {
       this.#markBegun();
     }
-  }
-
-  /** Certificates that are renewed, a log that grows. */
-  #keepFiles(): void {
-    const { config, paths, owner, logger } = this.#options;
-    const { tls } = config;
-    const reload = (): void => this.supervisor.reload();
-    if (tls !== undefined) {
-      this.#ends.push(keepTlsFresh({ files: tls, paths, owner, logger, reload }));
-    }
-    const failed = (error: unknown): void => logger.warn({ err: error }, "postgres.log can't be rotated");
-    let endRotation: (() => void) | undefined;
-    this.sleep.subscribe((isSuspended) => {
-      endRotation?.();
-      endRotation = isSuspended ? undefined : keepLogsBounded(() => [paths.postgresLog], failed);
-    });
-    this.#ends.push(() => endRotation?.());
   }
 
   /** Fulfilled when this node knows how its Postgres is. */
@@ -274,7 +265,7 @@ export class SidecarNode {
     const { current } = this.memory;
     const { sidecar, postgres, disk } = this.#delays;
     const diskStuckMs = Math.max(this.#disk.stuckMs, this.#walWriteMs());
-    return nodeStatus({
+    const status = nodeStatus({
       config: this.#options.config,
       sidecarVersion: this.#options.sidecarVersion,
       seq: ++this.#seq,
@@ -307,6 +298,7 @@ export class SidecarNode {
       slots: this.#options.slots?.(),
       allSlots: this.#options.allSlots?.(),
     });
+    return this.decisions.addTo(status);
   }
 
   get hold(): string | undefined {

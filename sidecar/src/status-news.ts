@@ -1,5 +1,5 @@
 /** Which statuses can wait for the next heartbeat. Pure. */
-import { whyUnable } from "@quorate/consensus";
+import { replayDelayOf, whyUnable } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
 
 /** Postgres reports every 250 ms, and a leader sends a heartbeat every 125 ms. */
@@ -21,7 +21,7 @@ export function isCalm({ controlAgeMs, diskStuckMs, followers, receiver, state }
 /** What decides where a gateway sends clients: its `SeenStatus`, without positions and without what never changes. */
 export function routeOf(status: NodeStatus): string {
   const { postgres, state, term, fenceTerm, promisedTerm, consistent, leader, quiesced, sleep } = status;
-  const isStale = whyUnable(status, "read") !== undefined;
+  const isStale = whyUnable(status, "read") !== undefined || replayDelayOf(status) > 0;
   return [
     postgres,
     state,
@@ -37,7 +37,15 @@ export function routeOf(status: NodeStatus): string {
 }
 
 /** They differ from one status to the next. */
-const restless = new Set(["seq", "controlAgeMs", "diskStuckMs", "lastMessageAgeMs", "replyAgeMs", "ageMs"]);
+const restless = new Set([
+  "seq",
+  "controlAgeMs",
+  "diskStuckMs",
+  "lastMessageAgeMs",
+  "replyAgeMs",
+  "ageMs",
+  "leftMs",
+]);
 
 /** Has anything changed but ages? */
 export function isNews(before: unknown, now: unknown): boolean {

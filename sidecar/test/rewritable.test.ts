@@ -14,7 +14,7 @@ test("a major upgrade is refused before it begins", async (t) => {
         file,
         config: { dir, node: { id: "n1" }, ports: {} },
         node: {},
-        membership: { trust: { handlers: {} }, recovery: { handlers: {} } },
+        membership: { trust: { handlers: {} }, recovery: { handlers: {} }, leadership: { handlers: {} } },
         inPlace: { handlers: { inPlaceCheck: async () => ({}) } },
         twin: { begin: async () => undefined },
       }),

@@ -63,6 +63,10 @@ export class OperatorDesk {
     return this.#planned !== null;
   }
 
+  get observation(): Observation {
+    return this.#host.observation();
+  }
+
   /** A change of the cohort is under way here. */
   get atWork(): boolean {
     return this.#atWork;

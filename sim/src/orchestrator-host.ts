@@ -29,6 +29,7 @@ import {
   type Observation,
   type Observed,
   type Outcome,
+  preferenceIn,
   progressOf,
   type Ruleset,
   rankOf,
@@ -327,7 +328,10 @@ export class Orchestrator {
           this.#lookAt(this.#notBeforeMs + 0.01);
           return;
         }
-        this.begin(decision.reason);
+        this.begin(
+          decision.reason,
+          decision.candidate === undefined ? {} : { candidate: decision.candidate },
+        );
         return;
       case "repair":
         this.#repair(decision);
@@ -426,6 +430,7 @@ export class Orchestrator {
       highestTerm: highestTerm(observation),
       jitter: this.#random.fraction(),
       ...(claim === null ? {} : { leader: claim }),
+      ...preferenceIn(observation),
       ...more,
     };
     this.#feed({ kind: "begin", request });

@@ -98,6 +98,19 @@ export type Step = {
   readonly action: Action;
 };
 
+export type LeadershipPlan = {
+  readonly zone?: string;
+  readonly priorities?: Readonly<Record<string, number>>;
+  readonly returnAfterMs: number;
+  /** Of automatic failover. `lateMs`: how much later each node learns of it. */
+  readonly pause?: {
+    readonly atMs: number;
+    readonly ms: number;
+    readonly lateMs?: Readonly<Record<string, number>>;
+  };
+  readonly job?: { readonly fromMs: number; readonly toMs: number };
+};
+
 export type WorldPlan = {
   readonly seed: number;
   readonly nodes: readonly CohortNode[];
@@ -124,6 +137,7 @@ export type WorldPlan = {
   readonly duplicate: number;
   readonly stall: number;
   readonly stallMs: number;
+  readonly leadership?: LeadershipPlan;
   readonly steps: readonly Step[];
 };
 

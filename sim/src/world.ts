@@ -19,6 +19,7 @@ import { Clock } from "./clock.ts";
 import { describeMachines, hasConverged } from "./convergence.ts";
 import { Faults } from "./faults.ts";
 import { History } from "./history.ts";
+import { LeadershipDesk } from "./leadership.ts";
 import { countUpTo, forkOf, historyOf, type LogRecord } from "./log.ts";
 import type { MachineHost, MachineProcesses, Volume } from "./machine-processes.ts";
 import type { Status } from "./machine-status.ts";
@@ -58,6 +59,7 @@ export class World {
   readonly network: Network;
   readonly checker: Checker;
   readonly history = new History();
+  readonly leadership: LeadershipDesk = new LeadershipDesk(this);
   readonly machines = new Map<string, Machine>();
   /** Machines that run beside the ones that orchestrators know under the same name, by their addresses. */
   readonly twins = new Map<string, Machine>();
@@ -176,7 +178,7 @@ export class World {
         return `${from}#${this.#connections}`;
       },
       sendStream: (from, to, message) => this.#sendStream(from, to, message),
-      status: (from, status) => this.#sendStatus(from, status),
+      status: (from, status) => this.#sendStatus(from, this.leadership.told(from, status)),
       reset: (from) => {
         const id = this.machines.get(from)?.id;
         for (const orchestrator of id === undefined ? [] : this.orchestrators) {
@@ -420,6 +422,7 @@ export class World {
       this.queue.at(120, () => this.orchestrators[0]?.begin("first leader"));
     }
     this.clients.start();
+    this.leadership.look();
     if (this.plan.keepRecords !== undefined) {
       this.#removeLog(this.plan.keepRecords);
     }

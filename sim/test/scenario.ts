@@ -208,7 +208,7 @@ export class ScenarioRun {
     ];
   }
 
-  /** change c6 reach=n3,n4,n5 [seen=5] [knows=1] [candidate=n4] [new=2] [dies=elect] [slack=2] */
+  /** change c6 reach=n3,n4,n5 [seen=5] [knows=1] [candidate=n4] [new=2] [dies=elect] [slack=2] [prefer=n3] */
   #change([name = "", ...options]: readonly string[]): string[] {
     const option = (key: string): string | undefined =>
       options.find((each) => each.startsWith(`${key}=`))?.slice(key.length + 1);
@@ -216,6 +216,7 @@ export class ScenarioRun {
     const fresh = option("new");
     const knows = (option("knows") ?? "1").split(",").map((version) => this.lab.ruleset(Number(version)));
     const slack = option("slack");
+    const preferred = option("prefer");
     if (slack !== undefined) {
       const coordinator = this.lab.coordinator(name);
       const options = { ...coordinator.state.options, replaySlackBytes: BigInt(slack) };
@@ -226,6 +227,7 @@ export class ScenarioRun {
       rulesets: knows,
       highestTerm: term(Number(option("seen") ?? "0")),
       jitter: 0.5,
+      ...(preferred === undefined ? {} : { priorities: { [preferred]: 1 } }),
       ...(candidate === undefined ? {} : { candidate: nodeId(candidate) }),
       ...(fresh === undefined ? {} : { newRuleset: this.lab.ruleset(Number(fresh)) }),
     });

@@ -1,4 +1,5 @@
 /** Pure: the picture of `quorate status`, as the page gets it. */
+
 import { type BackupPicture, formatBackupPicture } from "@quorate/backup/backup-report.ts";
 import { hostPort } from "@quorate/common";
 import {
@@ -19,6 +20,7 @@ import {
   isSuspended,
 } from "@quorate/control/status/advice.ts";
 import { type ClusterPicture, noteOf } from "@quorate/control/status/cluster-status.ts";
+import { pauseAlarms } from "@quorate/control/status/leadership-advice.ts";
 import { slotAlarms } from "@quorate/control/status/slot-advice.ts";
 import type { NodeStatus } from "@quorate/proto";
 import type { Margin, ShardView, Writes } from "@quorate/web/api.ts";
@@ -145,12 +147,14 @@ export function shardView(seen: Seen, writes: Writes, margin: Margin | null, now
     policy: ruleset?.policy ?? null,
     alarms: [
       ...(writes === "no" && alarms.length === 0 ? [seen.hold ?? unexplained] : alarms),
+      ...pauseAlarms(picture),
       ...slotAlarms(picture),
     ],
     advice: adviceOn(picture).filter((line) => line !== ""),
     nodes: picture.nodes.map((node) => {
       const { id, zone, role } = node;
-      const applied = node.streaming ? parseLsn(node.appliedLsn ?? "") : null;
+      const reached = node.replayDelaySeconds === undefined ? node.appliedLsn : node.flushedLsn;
+      const applied = node.streaming ? parseLsn(reached ?? "") : null;
       const works = working.has(nodeId(id)) && !node.frozen;
       const note = node.problem === null ? noteOf(node) : "its sidecar doesn't answer";
       return {

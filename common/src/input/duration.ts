@@ -35,3 +35,14 @@ export function parseDuration(text: string): number | undefined {
   const isWhole = rest !== "" && parts.map(([read]) => read).join("") === rest;
   return isWhole && ms <= Number.MAX_SAFE_INTEGER ? ms : undefined;
 }
+
+/** In whole seconds, as `parseDuration` reads it: 45s, 1h30m, 2d. */
+export function formatDuration(ms: number): string {
+  let rest = Math.round(ms / second) * second;
+  const parts = Object.entries({ d: day, h: hour, m: minute, s: second }).map(([unit, unitMs]) => {
+    const count = Math.floor(rest / unitMs);
+    rest -= count * unitMs;
+    return count === 0 ? "" : `${count}${unit}`;
+  });
+  return parts.join("") || "0s";
+}

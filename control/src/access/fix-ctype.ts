@@ -43,7 +43,11 @@ const storedSql = `select format('%s.%I', attrelid::regclass, attname) as text
 async function fixShard(shard: Shard, leader: ClusterNode, name: string): Promise<void> {
   await ask(leader, changeSql, [name]);
   const [lsn = ""] = await ask(leader, "select pg_current_wal_lsn() as text");
-  const running = (await describeAll(shard)).filter(({ versions }) => versions.postgres !== null);
+  // A delayed observer has no clients, and replays the change in its own time.
+  const running = (await describeAll(shard)).filter(
+    ({ node, record, versions }) =>
+      versions.postgres !== null && !Object.hasOwn(record.replayDelays ?? {}, node),
+  );
   for (const node of shard.file.nodes.filter(({ id }) => running.some((each) => each.node === id))) {
     const replayedSql = "select where not pg_is_in_recovery() or pg_last_wal_replay_lsn() >= $1";
     await poll(async () => (await ask(node, replayedSql, [lsn])).length > 0, {

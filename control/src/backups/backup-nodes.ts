@@ -42,7 +42,9 @@ export function backupNodes(
     ...nodes.filter(({ pages }) => (pages?.bad.length ?? 0) > 0).map(({ id }) => id),
   ]);
   const isSound = (id: string): boolean => !damaged.has(id);
-  const followers = nodes.filter(({ id, streaming }) => id !== leader && streaming).map(({ id }) => id);
+  const followers = nodes
+    .filter(({ id, streaming, replayDelaySeconds }) => id !== leader && streaming && !replayDelaySeconds)
+    .map(({ id }) => id);
   const best = (ids: readonly string[]): string | undefined =>
     ids.find(isSound) ?? (isSound(leader) ? undefined : ids[0]);
   if (holders === undefined) {

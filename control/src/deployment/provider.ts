@@ -78,6 +78,8 @@ export type NodeSpec = {
   readonly zone?: string | undefined;
   readonly region?: string | undefined;
   readonly observer?: boolean | undefined;
+  /** Of an observer's replay, in seconds. */
+  readonly delay?: number | undefined;
 };
 
 /** All of it becomes one ruleset. */

@@ -8,7 +8,9 @@ import {
   defaultPlannedChangeOptions,
   defaultReadinessOptions,
   type NodeId,
+  newestLeadership,
   noLsn,
+  preferredTo,
 } from "@quorate/consensus";
 import { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
 import { askLeader, changeAsPlanned } from "@quorate/orchestrator/shell/hand-over.ts";
@@ -91,6 +93,11 @@ async function regroup({ session, to, startedMs }: Situation) {
   const late = waiting();
   if (late.length > 0) {
     say(`${late.join(", ")} did not follow yet; the orchestrators take care of that`);
+  }
+  const { returnAfterMs = 0, ...preference } = newestLeadership(session.statuses()) ?? {};
+  const [preferred] = session.observation().rulesets.flatMap((each) => preferredTo(preference, each, to));
+  if (returnAfterMs > 0 && preferred !== undefined) {
+    say(`${preferred} is preferred, so the leadership will return there: see "quorate leader prefer"`);
   }
   return { leader: to, term: term ?? null, durationMs: tookMs, late };
 }

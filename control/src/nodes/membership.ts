@@ -2,6 +2,7 @@
  * quorate node add | remove | replace, quorate policy set, for every provider. They may end at any moment: the next
  * run continues, and the orchestrators finish what is half done.
  */
+
 import { cohortIds, dryRunCohortChange, type NodeId, nodeId, type Observation } from "@quorate/consensus";
 import { knownPolicies, parsePolicy } from "@quorate/orchestrator/policy-text.ts";
 import { z } from "zod";
@@ -28,6 +29,7 @@ import {
   withSession,
 } from "./cohort.ts";
 import { copyAgain } from "./copy-again.ts";
+import { checkNewDelay, noteNewDelay } from "./delay.ts";
 import { memberGoal } from "./member-goal.ts";
 import { checkStandbyPolicy } from "./region-checks.ts";
 
@@ -131,6 +133,7 @@ export function addNode(
 ): Promise<MemberPlan | undefined> {
   return deployment.provider.changeNodes(deployment, async (supply) => {
     const { source } = supply;
+    await checkNewDelay(supply.shard(), spec);
     if ("invite" in source) {
       return source.invite({ spec }, dryRun);
     }
@@ -141,6 +144,9 @@ export function addNode(
     const begun = file.nodes.find(({ id }) => id === chosen) ?? begunNode(file, spec, seen);
     const node = begun ?? (await source.plan(spec));
     await remember("new node", node.id);
+    if (!dryRun && (begun === undefined || (begun.observer === true && spec.delay !== undefined))) {
+      await noteNewDelay(supply.shard(), node.id, spec.delay ?? 0);
+    }
     const plan = await join(supply, node, begun !== undefined, { dryRun });
     if (begun?.adding === true && !dryRun) {
       say("this finished an interrupted command. To add another node, run the command again");

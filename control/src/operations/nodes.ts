@@ -1,5 +1,13 @@
 /** Operations on the nodes of one shard: who leads, who belongs to it, and who runs. */
+
+import {
+  delaySecondsSchema,
+  pauseSecondsSchema,
+  prioritiesSchema,
+  returnAfterSchema,
+} from "@quorate/config/leadership.ts";
 import { z } from "zod";
+import { isForAllShards } from "../deployment/target.ts";
 import { bad } from "../error-codes.ts";
 import type { OperatorAction } from "../nodes/node-control.ts";
 import { bySpec, notOnKubernetes, type Requirement, standalone } from "./capabilities.ts";
@@ -18,6 +26,7 @@ const ownNodes: Requirement[] = [
 ];
 
 const leader = () => import("../leader/change-leader.ts");
+const leadership = () => import("../leader/leadership.ts");
 const shards = () => import("../deployment/each-shard.ts");
 const lives = () => import("../nodes/lives.ts");
 const members = () => import("../nodes/membership.ts");
@@ -54,13 +63,53 @@ export const rows = {
     requires: [],
     run: async (cluster, input) => (await leader()).failover(cluster, input),
   }),
+  "leader prefer": row({
+    scope: "either",
+    input: {
+      zone: text,
+      priority: prioritiesSchema.exactOptional(),
+      returnAfter: returnAfterSchema.exactOptional(),
+      reset: flag,
+    },
+    requires: [],
+    run: async (cluster, input, target) =>
+      (await leadership()).prefer(cluster, isForAllShards(cluster, target), input),
+  }),
+  "leader pause-failover": row({
+    scope: "either",
+    input: { seconds: pauseSecondsSchema },
+    requires: [],
+    run: async (cluster, { seconds }, target) =>
+      (await leadership()).pauseFailover(cluster, isForAllShards(cluster, target), seconds),
+  }),
+  "leader resume-failover": row({
+    scope: "either",
+    input: {},
+    requires: [],
+    run: async (cluster, _, target) =>
+      (await leadership()).resumeFailover(cluster, isForAllShards(cluster, target)),
+  }),
+  "node delay": row({
+    scope: "shard",
+    input: { id, seconds: delaySecondsSchema },
+    requires: [standalone()],
+    run: async (cluster, input) =>
+      (await import("../nodes/delay.ts")).setDelay(cluster, input.id, input.seconds),
+  }),
   "node stop": control("stop"),
   "node start": control("start"),
   "node restart": control("restart"),
   "node kill": control("kill"),
   "node add": row({
     scope: "shard",
-    input: { id: text, zone: text, region: text, observer: flag, dryRun },
+    input: {
+      id: text,
+      zone: text,
+      region: text,
+      observer: flag,
+      delay: delaySecondsSchema.exactOptional(),
+      dryRun,
+    },
     requires: ownNodes,
     // For a machine it only makes a token.
     job: { when: ({ provider }) => provider.kind === "local" || provider.kind === "fleet" },

@@ -1,4 +1,5 @@
 /** quorate shard join: running shards become members. Each step looks at what is there, so the command can be repeated. */
+
 import { isDeepStrictEqual } from "node:util";
 import type { ClusterRecord, JoinedShards } from "@quorate/config/cluster-record.ts";
 import type { Deployment, Shard } from "../deployment/deployment.ts";
@@ -6,6 +7,7 @@ import { askLeader } from "../deployment/observe.ts";
 import { joinedShards, needJoined, notListed, openShard, openShards } from "../deployment/shard-set.ts";
 import { bad, cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
+import { inheritPreference } from "../leader/leadership.ts";
 import { say, warn } from "../report.ts";
 import { joinShards, waitsForShards } from "./accounts.ts";
 import { joinRestored } from "./copies.ts";
@@ -109,6 +111,7 @@ async function add(home: Deployment, name: string): Promise<void> {
   await enlist(members, name, !joined.adding.includes(name));
   await change({ ...joined, adding: joined.adding.filter((each) => each !== name) });
   await keepMomentsRestorable(home);
+  await inheritPreference(home, name);
   say(`${name} is a shard now`);
 }
 

@@ -1,9 +1,11 @@
 /** Pure: what an operator must know when the cluster can't go on, and what he should not do. */
+
 import { formatBytes } from "@quorate/backup/backup-report.ts";
 import { canFulfil, parseRule, type Rule, ruleNodes, sayRule, strainOf } from "@quorate/consensus";
 import { type NodeId, nodeId, parseLsn } from "@quorate/consensus/types.ts";
 import { failedCheckLines, unknownCheckLines } from "./check-advice.ts";
 import type { ClusterPicture, NodePicture } from "./cluster-status.ts";
+import { pauseAlarms } from "./leadership-advice.ts";
 import { contenders } from "./no-leader.ts";
 import { badPages } from "./page-advice.ts";
 import { slotAlarms } from "./slot-advice.ts";
@@ -205,7 +207,12 @@ export function isLeaderUnknown(picture: ClusterPicture): boolean {
 
 /** They are shown first. */
 export function alarmsOn(picture: ClusterPicture, goesOn = canGoOn(picture)): string[] {
-  return [...hindrancesOf(picture, goesOn), ...slotAlarms(picture), ...standbyAlarms(picture)];
+  return [
+    ...hindrancesOf(picture, goesOn),
+    ...pauseAlarms(picture),
+    ...slotAlarms(picture),
+    ...standbyAlarms(picture),
+  ];
 }
 
 /** What stops the cluster or a node, and the way out. */

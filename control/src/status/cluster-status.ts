@@ -7,11 +7,14 @@ import {
   formatBytes,
   readReport,
 } from "@quorate/backup/backup-report.ts";
+import { formatDuration } from "@quorate/common";
 import type { Check, Delays } from "@quorate/consensus";
+import { replayDelayOf } from "@quorate/consensus/leadership.ts";
 import { formatLsn } from "@quorate/consensus/types.ts";
 import type { Aside, NodeStatus } from "@quorate/proto";
 import { adviceOn, alarmsOn, isLeaderUnknown, isSuspended } from "./advice.ts";
 import { checkNote } from "./check-advice.ts";
+import { type LeadershipPicture, leadershipPicture, sayPreference } from "./leadership-advice.ts";
 import { slotTable } from "./slot-advice.ts";
 import { type StandbyPicture, standbyLines, standbyPicture } from "./standby.ts";
 
@@ -70,6 +73,8 @@ export type NodePicture = {
   readonly checks?: readonly Check[];
   /** Its replication slots; absent: not known. */
   readonly slots?: NonNullable<NodeStatus["allSlots"]>;
+  /** It replays so much later on purpose. Absent: it doesn't. */
+  readonly replayDelaySeconds?: number;
   /** Its Postgres runs, but has not answered its sidecar for seconds. */
   readonly frozen: boolean;
   /** Its longest recent waits for a processor and for its disk. */
@@ -80,7 +85,7 @@ export type NodePicture = {
   readonly problem: string | null;
 };
 
-export type ClusterPicture = {
+export type ClusterPicture = LeadershipPicture & {
   readonly cluster: string;
   readonly leader: string | null;
   readonly term: number;
@@ -126,6 +131,7 @@ export function pictureOf(cluster: string, sightings: readonly Sighting[], remot
     nodes,
     ...(standby && { standby }),
     backup: backupPicture(heard.map(({ node, backup }) => ({ node, report: readReport(backup) }))),
+    ...leadershipPicture(heard),
   };
 }
 
@@ -170,6 +176,8 @@ function pictureOfNode(
 ): NodePicture {
   const { id, zone, host, port, status } = sighting;
   const named = ruleset?.incarnations[id];
+  const teller = leader ?? status;
+  const replayDelaySeconds = teller === undefined ? 0 : replayDelayOf(teller, id);
   return {
     id,
     zone,
@@ -201,6 +209,7 @@ function pictureOfNode(
     ...(status?.pages && { pages: status.pages }),
     ...(status?.checks && { checks: status.checks }),
     ...(status?.allSlots && { slots: status.allSlots }),
+    ...(replayDelaySeconds > 0 && { replayDelaySeconds }),
     frozen: status?.postgres === "running" && (status.controlAgeMs ?? 0) >= frozenAfterMs,
     delays: status?.delays ?? null,
     clone: status?.clone ?? null,
@@ -321,7 +330,9 @@ const allColumns: readonly Column[] = [
 ];
 
 export function noteOf(node: NodePicture): string {
-  return [stateNote(node), checkNote(node)].filter((note) => note !== "").join(", ");
+  const { replayDelaySeconds: seconds } = node;
+  const delay = seconds === undefined ? "" : `delayed by ${formatDuration(seconds * 1_000)}`;
+  return [stateNote(node), delay, checkNote(node)].filter((note) => note !== "").join(", ");
 }
 
 function stateNote(node: NodePicture): string {
@@ -383,6 +394,7 @@ export function formatPicture(picture: ClusterPicture): string {
   ];
   const alarms = alarmsOn(picture);
   const slots = formatTable(slotTable(picture));
+  const preference = picture.preference && sayPreference(picture.preference);
   const none = isSuspended(picture) ? "suspended" : isLeaderUnknown(picture) ? "LEADER UNKNOWN" : "NO LEADER";
   const rules = ruleset === null ? "no ruleset" : `ruleset ${ruleset.version} (${ruleset.policy})`;
   return [
@@ -395,6 +407,7 @@ export function formatPicture(picture: ClusterPicture): string {
     ...formatTable(rows),
     ...standbyLines(picture),
     ...(slots.length === 0 ? [] : ["", ...slots]),
+    ...(preference === undefined ? [] : ["", preference]),
     ...adviceOn(picture),
     ...(picture.backup === null ? [] : ["", ...formatBackupPicture(picture.backup, Date.now())]),
   ].join("\n");

@@ -39,6 +39,7 @@
 #include "libpq/libpq.h"
 #include "libpq/pqformat.h"
 #include "libpq/protocol.h"
+#include "miscadmin.h"
 #include "nodes/parsenodes.h"
 #include "storage/ipc.h"
 #include "tcop/tcopprot.h"
@@ -64,6 +65,7 @@ static bool report_read_lsn = false;
 static bool report_settings = false;
 static char *last_commit_lsn = NULL;
 static char *last_read_lsn = NULL;
+static char *leader_lsn = NULL;
 static int	settings_changes = 0;
 static char *read_level = NULL;
 static int	pool_mode = 0;
@@ -139,6 +141,24 @@ quorate_visible_here(void)
 		return GetXLogReplayRecPtr(NULL);
 	QuorumGetInfo(&info);
 	return Max(info.termStart, info.committedRecord);
+}
+
+/*
+ * For current reads on followers.  It is a setting, so that it needs no SQL of
+ * the extension.  Only a SELECT has the proof of leadership that makes it
+ * cover all that was acknowledged before; SHOW has none.
+ */
+static const char *
+show_leader_lsn(void)
+{
+	static char text[MAXFNAMELEN];
+	XLogRecPtr	visible;
+
+	if (!IsUnderPostmaster || !QuorumEnabled() || RecoveryInProgress())
+		return "";
+	visible = quorate_visible_here();
+	snprintf(text, sizeof(text), "%X/%X", LSN_FORMAT_ARGS(visible));
+	return text;
 }
 
 static void
@@ -372,7 +392,7 @@ quorate_sql_session_settings(PG_FUNCTION_ARGS)
 	return (Datum) 0;
 }
 
-/* leader, session, eventual, bounded(<time>) */
+/* leader, current, session, eventual, bounded(<time>) */
 static bool
 check_read_level(char **newval, void **extra, GucSource source)
 {
@@ -383,7 +403,7 @@ check_read_level(char **newval, void **extra, GucSource source)
 	int			ms;
 
 	if (strcmp(*newval, "leader") == 0 || strcmp(*newval, "session") == 0 ||
-		strcmp(*newval, "eventual") == 0)
+		strcmp(*newval, "current") == 0 || strcmp(*newval, "eventual") == 0)
 		return true;
 	if (strncmp(*newval, prefix, strlen(prefix)) == 0 && (*newval)[len - 1] == ')' &&
 		len - strlen(prefix) <= sizeof(time))
@@ -392,7 +412,7 @@ check_read_level(char **newval, void **extra, GucSource source)
 		if (parse_int(time, &ms, GUC_UNIT_MS, &hint) && ms >= 1 && ms <= 86400000)
 			return true;
 	}
-	GUC_check_errdetail("Levels are \"leader\", \"session\", \"bounded(TIME)\" with a time from 1 ms to 1 day, and \"eventual\".");
+	GUC_check_errdetail("Levels are \"leader\", \"current\", \"session\", \"bounded(TIME)\" with a time from 1 ms to 1 day, and \"eventual\".");
 	return false;
 }
 
@@ -411,6 +431,12 @@ quorate_install_report(void)
 							   &last_commit_lsn, "",
 							   PGC_INTERNAL, GUC_REPORT | GUC_NOT_IN_SAMPLE | GUC_DISALLOW_IN_FILE,
 							   NULL, NULL, NULL);
+	DefineCustomStringVariable("quorate.leader_lsn",
+							   "On a leader, how far a follower must replay to show every commit.",
+							   "Empty on other servers.",
+							   &leader_lsn, "",
+							   PGC_INTERNAL, GUC_NO_SHOW_ALL | GUC_NOT_IN_SAMPLE | GUC_DISALLOW_IN_FILE,
+							   NULL, NULL, show_leader_lsn);
 	DefineCustomBoolVariable("quorate.report_read_lsn",
 							 "Reports to the client how much of the log a transaction without writes saw.",
 							 "As parameter \"quorate.last_read_lsn\", before the server is ready for the next query.",
@@ -443,7 +469,7 @@ quorate_install_report(void)
 							 NULL, NULL, NULL);
 	DefineCustomStringVariable("quorate.read",
 							   "Where reads of this session may be answered.",
-							   "For gateways: \"leader\"; \"session\" (where everything is visible that the session has seen and written); \"bounded(TIME)\" (not older than that); \"eventual\".",
+							   "For gateways: \"leader\"; \"current\" (where every acknowledged commit is visible); \"session\" (where everything is visible that the session has seen and written); \"bounded(TIME)\" (not older than that); \"eventual\".",
 							   &read_level, "leader",
 							   PGC_USERSET, GUC_REPORT,
 							   check_read_level, NULL, NULL);

@@ -1,7 +1,7 @@
 /** The gateway itself, where it waits for a connection like a client. It has no session, so most news mean nothing to it. */
 
 import type { WireError } from "@quorate/wire/errors.ts";
-import { noSettings, nothingReported } from "../session/settings.ts";
+import { noSettings, nothingReported, type Settings } from "../session/settings.ts";
 import { deadLink, type Link } from "../transport/transport.ts";
 import type { Connection } from "./connection.ts";
 import type { Waiter } from "./waiters.ts";
@@ -10,7 +10,7 @@ export abstract class OwnWaiter implements Waiter {
   readonly link: Link = deadLink;
   readonly gone = false;
   readonly processId = 0;
-  readonly settings = noSettings;
+  readonly settings: Settings = noSettings;
   readonly reported = nothingReported;
   readonly own = false;
 
@@ -40,7 +40,7 @@ export abstract class OwnWaiter implements Waiter {
     return false;
   }
   takeBack(): void {}
-  serverLost(): void {}
+  serverLost(_reason?: string): void {}
   yieldServer(): boolean {
     return false;
   }

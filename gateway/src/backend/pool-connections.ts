@@ -8,14 +8,14 @@ export class PoolConnections {
   readonly #idle: Connection[] = [];
   #connecting = 0;
   #shed = 0;
-  #beyondSize = 0;
+  readonly #widenedFor = new Set<string>();
 
   get beyondSize(): number {
-    return this.#beyondSize;
+    return this.#widenedFor.size;
   }
 
-  widen(isWide: boolean): void {
-    this.#beyondSize = Number(isWide);
+  widen(isWide: boolean, purpose: string): void {
+    this.#widenedFor[isWide ? "add" : "delete"](purpose);
   }
 
   get all(): ReadonlySet<Connection> {

@@ -50,6 +50,8 @@ export type PoolHost = {
   readonly imports: Imports;
   /** How long a read may wait on a follower for what its session has seen. */
   readonly readWaitMs: number;
+  /** Sessions of the port for reads that have chosen no level get current reads. */
+  readonly isReadPortCurrent?: boolean;
   /** Connections to the present leader, by the process ids of their servers. */
   readonly processes: Map<number, Connection>;
   /** Of the gateway's own account. */

@@ -92,8 +92,8 @@ export class Pool implements ConnectionOwner {
   }
 
   /** While the gateway keeps a connection for itself, the pool may have one more. */
-  widen(isWide: boolean): void {
-    this.#connections.widen(isWide);
+  widen(isWide: boolean, purpose: "probes" | "listeners" = "probes"): void {
+    this.#connections.widen(isWide, purpose);
   }
 
   get #room(): number {

@@ -362,6 +362,10 @@ export class Pools implements PoolHost {
     return this.#shared.options.ownPassword();
   }
 
+  get isReadPortCurrent(): boolean {
+    return this.#shared.config.reads.portLevel === "current";
+  }
+
   gatewayKey(): string | undefined {
     const { config, options } = this.#shared;
     const password = servesShards(config) ? options.ownPassword() : undefined;

@@ -3,6 +3,7 @@
 import { be, int32 } from "@quorate/wire/codec.ts";
 import { readErrorFields, severityAt } from "@quorate/wire/errors.ts";
 import { rowShape } from "@quorate/wire/row-shape.ts";
+import { takers } from "../listen/notification.ts";
 import { parseLsn } from "../session/position.ts";
 import type { Connection } from "./connection.ts";
 import { isHidden } from "./cut-result.ts";
@@ -179,18 +180,23 @@ function describedHidden({ ledger, answers, statements }: Connection, shape: num
 
 /** Replaces the server's process id in a notification by the one that the sending client was told. */
 export function handleNotification(
-  { owner, answers }: Connection,
+  { owner, answers, holder }: Connection,
   bytes: Buffer,
   start: number,
   end: number,
 ): boolean {
   const told = owner.clientOf(int32(bytes, start + 5));
-  if (told === 0) {
+  const take = holder && takers.get(holder);
+  if (told === 0 && take === undefined) {
     return true;
   }
   const renamed = Buffer.from(bytes.subarray(start, end));
-  renamed.writeInt32BE(told, 5);
-  answers.replace(renamed);
+  renamed.writeInt32BE(told || int32(bytes, start + 5), 5);
+  if (take === undefined) {
+    answers.replace(renamed);
+  } else {
+    take(renamed);
+  }
   return false;
 }
 

@@ -3,6 +3,8 @@ import type { FollowerEndpoint } from "./leader-source.ts";
 
 export type ReadLevel =
   | { readonly kind: "leader" }
+  /** Every commit that was acknowledged before the request is seen. */
+  | { readonly kind: "current" }
   /** What the session wrote or read before is seen. */
   | { readonly kind: "session" }
   /** No older than so many milliseconds; the server sees to it. */
@@ -22,7 +24,7 @@ const unitsMs: Readonly<Record<string, number>> = {
 
 /** The value of `quorate.read`; what isn't understood means the leader. */
 export function parseReadLevel(text: string | undefined): ReadLevel {
-  if (text === "session" || text === "eventual") {
+  if (text === "current" || text === "session" || text === "eventual") {
     return { kind: text };
   }
   const found = /^bounded\(\s*(\d+(?:\.\d+)?)\s*(?:(us|ms|s|min|h|d)\s*)?\)$/.exec(text ?? "");

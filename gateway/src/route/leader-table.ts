@@ -3,9 +3,11 @@
  * only in the highest known term in which any node has led, and only while it doesn't obey a higher term itself.
  *
  * A leader whose sidecar has died keeps serving, and its connections show whether it lives. It stays the leader until
- * another node leads in a higher term. A follower that can't be asked gets no reads.
+ * another node leads in a higher term. A follower that can't be asked gets no reads, and a delayed one not even logins.
  */
+
 import type { Check } from "@quorate/consensus";
+import { type ReplayDelays, replayDelayOf } from "@quorate/consensus/leadership.ts";
 import type { FollowerEndpoint, View } from "./leader-source.ts";
 
 /** The part of a sidecar's status that routing looks at. */
@@ -26,6 +28,7 @@ export type SeenStatus = {
   readonly quiesced: boolean;
   readonly sleep?: string;
   readonly checks?: readonly Check[];
+  readonly replayDelays?: ReplayDelays;
 };
 
 type Entry = { readonly status: SeenStatus; readonly seenAtMs: number; readonly lost: boolean };
@@ -85,6 +88,7 @@ function follows(table: LeaderTable, { status, lost }: Entry): boolean {
     status.state === "follower" &&
     status.postgres === "running" &&
     status.consistent &&
+    replayDelayOf(status) === 0 &&
     status.term === table.highestTerm
   );
 }

@@ -11,11 +11,11 @@ import type { Statement } from "../backend/statements.ts";
 import type { Waiter } from "../backend/waiters.ts";
 import { type Effect, pins } from "../facts/statement-facts.ts";
 import type { Link } from "../transport/transport.ts";
+import { mustCatchUp, mustCatchUpAgain } from "./catch-up.ts";
 import { dropUnfinished, hasTempBuffers, leave } from "./leaving.ts";
 import { serverLost } from "./loss.ts";
 import { withOwnSequences } from "./own-sequences.ts";
-import { catchingUp, draining, leaving, open, waiting } from "./phase.ts";
-import { waitForLsnSql } from "./position.ts";
+import { draining, leaving, open, waiting } from "./phase.ts";
 import { ran } from "./ran.ts";
 import { afterReady, awaitsReady, beforeReady } from "./ready.ts";
 import { losesServerBefore, takeBack, takesCareOf } from "./repeats.ts";
@@ -114,6 +114,9 @@ export class Branch implements Waiter {
         session.to(draining);
         return undefined;
       }
+      if (held.reader && mustCatchUpAgain(this, held)) {
+        return undefined;
+      }
       if (held.ledger.length === 0 && !session.unsynced) {
         activity.requestBegins(host.nowMs(), held.status !== txIdle);
       }
@@ -124,54 +127,26 @@ export class Branch implements Waiter {
       return undefined;
     }
     activity.asks(host.nowMs());
-    const pool = reads && this.#positionKnown ? (host.reader(this) ?? this.pool) : this.pool;
+    const pool =
+      reads && this.#positionKnown && !host.listeners.isParked(this)
+        ? (host.reader(this) ?? this.pool)
+        : this.pool;
     const server = this.#ask(pool);
     if (server === undefined) {
       session.to(waiting);
       return undefined;
     }
     this.#server = server;
-    return server.reader && this.#mustCatchUp(server, pool) ? undefined : withOwnSequences(this, server);
+    return this.#mustWait(server) ? undefined : withOwnSequences(this, server);
   }
 
-  /** What the session has seen must be on the follower first; if it takes too long, the leader is asked. */
-  #mustCatchUp(server: Connection, pool: Pool): boolean {
-    this.#lastReader = pool.node;
-    const lsn = this.#seenLsn;
-    if (this.session.settings.level.kind !== "session" || lsn <= pool.target.appliedLsn) {
-      return false;
+  /** It has just got this connection. True: something must happen there before its request. */
+  #mustWait(server: Connection): boolean {
+    if (!server.reader) {
+      return this.session.host.listeners.comesBack(this, server);
     }
-    this.session.to(catchingUp);
-    // Only the extension's own function is called, because this runs with the client's rights.
-    const { hasExtension } = pool.known.surroundings;
-    server.internal(hasExtension ? waitForLsnSql(lsn, pool.host.readWaitMs) : "", (result) => {
-      if (server.phase === "closed") {
-        return;
-      }
-      if (hasExtension && result.error === undefined) {
-        pool.target.hasApplied(lsn);
-        this.goOn();
-      } else {
-        this.#askLeader();
-      }
-    });
-    return true;
-  }
-
-  /** Nothing of the request is on the follower: the leader gets it. */
-  #askLeader(): void {
-    if (this.#server?.cancels.pending) {
-      this.swap("a request is being cancelled on it");
-    }
-    const server = this.takeServer();
-    if (server !== undefined) {
-      server.owner.release(server);
-    }
-    if (this.gone) {
-      this.session.host.clientGone(this.session);
-    } else {
-      this.acquire(this.pool);
-    }
+    this.#lastReader = this.#from.node;
+    return mustCatchUp(this, server);
   }
 
   granted(server: Connection): void {
@@ -180,7 +155,7 @@ export class Branch implements Waiter {
       leave(this);
     } else if (this.session.phase.kind === "greeting") {
       this.#greetedBy(server);
-    } else if (!server.reader || !this.#mustCatchUp(server, this.#from)) {
+    } else if (!this.#mustWait(server)) {
       this.goOn();
     }
   }

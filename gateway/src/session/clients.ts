@@ -1,6 +1,6 @@
 /** All who have logged in to a worker: sessions, and replication connections that are passed through. */
-import { randomInt } from "node:crypto";
 
+import { randomInt } from "node:crypto";
 import { closeSync } from "node:fs";
 import { deserialize } from "node:v8";
 import { cancelRequest } from "@quorate/wire/build.ts";
@@ -9,6 +9,7 @@ import type { Connection } from "../backend/connection.ts";
 import type { Endpoint } from "../backend/endpoint.ts";
 import type { Pool } from "../backend/pool.ts";
 import type { Pools } from "../backend/pools.ts";
+import { Listeners } from "../listen/listeners.ts";
 import type { View } from "../route/leader-source.ts";
 import type { MovedWhole } from "../shards/moving.ts";
 import type { Shards } from "../shards/shards.ts";
@@ -47,6 +48,7 @@ export type SessionSpec = Pick<
 export class Clients implements SessionHost {
   readonly shared: Shared;
   readonly tunnels = new Set<Tunnel>();
+  readonly listeners = new Listeners();
   readonly #pools: Pools;
   readonly #sessions = new Map<number, Session>();
   readonly #cancelKeys = new CancelKeys();
@@ -363,6 +365,7 @@ export class Clients implements SessionHost {
     session.requestOver();
     this.#count();
     this.#cancelKeys.forget(id);
+    this.listeners.forget(branch);
     this.#pools.turns.leave(branch);
     branch.pool.account.clientLeaves();
     this.#pools.countClients(branch.pool);
@@ -383,6 +386,7 @@ export class Clients implements SessionHost {
 
   sweep(): void {
     this.#sweep.run(this.nowMs());
+    this.listeners.sweep(this.nowMs());
   }
 
   close(reason: string): void {

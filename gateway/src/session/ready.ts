@@ -4,6 +4,7 @@ import { txIdle, txOpen } from "@quorate/wire/codec.ts";
 import type { Connection } from "../backend/connection.ts";
 import { pins, probedPins } from "../facts/statement-facts.ts";
 import type { Branch } from "./branch.ts";
+import { needsAnotherTurn, readsCurrent } from "./catch-up.ts";
 import { dropUnfinished, leave } from "./leaving.ts";
 import { isOfRest, tellOfLeftovers } from "./leftovers.ts";
 import { look } from "./look.ts";
@@ -12,9 +13,10 @@ import { leaveFailing, makeAgain, repeat } from "./repeats.ts";
 import { restoreAll, restoreInTransaction } from "./restore.ts";
 import { failTransaction } from "./too-large.ts";
 
-/** The next request waits for the answers to those in front of it: they reset the session, or it may need the leader. */
+/** The next request waits for the answers to those in front of it: they reset the session, it may need the leader, or its follower must become current again. */
 export function awaitsReady({ session }: Branch, { ledger, reader }: Connection, reads: boolean): boolean {
-  const needsLeader = reader && !reads && !session.readOnly && ledger.countReady() > 0;
+  const needsLeader =
+    reader && ((!reads && !session.readOnly) || readsCurrent(session)) && ledger.countReady() > 0;
   return (needsLeader || ledger.setsBack) && !session.unsynced;
 }
 
@@ -22,6 +24,9 @@ export function awaitsReady({ session }: Branch, { ledger, reader }: Connection,
 export function beforeReady(branch: Branch, server: Connection, status: number): boolean {
   const { session, ties, pool } = branch;
   const { request, settings } = session;
+  if (server.reader) {
+    needsAnotherTurn(branch);
+  }
   if (request?.redo === "elsewhere") {
     request.hasSeen(server.answers.seen);
     return true;
@@ -182,6 +187,8 @@ function restOrLook(branch: Branch, server: Connection): void {
     });
   } else if (ties.none && !server.cancels.pending) {
     branch.letGo();
+  } else if (ties.pins === pins.listen) {
+    session.host.listeners.rests(branch);
   }
 }
 

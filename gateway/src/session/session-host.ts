@@ -2,6 +2,7 @@
 
 import type { Connection } from "../backend/connection.ts";
 import type { Pool } from "../backend/pool.ts";
+import type { Listeners } from "../listen/listeners.ts";
 import type { Tracer } from "../tracing/tracer.ts";
 import type { Branch } from "./branch.ts";
 import type { Session } from "./session.ts";
@@ -9,6 +10,7 @@ import type { Session } from "./session.ts";
 /** What a session needs of its worker. */
 export type SessionHost = {
   readonly tracer?: Tracer | undefined;
+  readonly listeners: Listeners;
   nowMs(): number;
   clientGone(session: Session): void;
   /** Its machine is lost. Its request has kept its locks for long enough. */

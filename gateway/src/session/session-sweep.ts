@@ -58,7 +58,8 @@ export class SessionSweep {
       }
       return;
     }
-    if (draining && server === undefined && !session.phase.keeps && session.link.whole?.rests !== false) {
+    const isFree = server === undefined && !this.#clients.listeners.isParked(branch);
+    if (draining && isFree && !session.phase.keeps && session.link.whole?.rests !== false) {
       session.fatal(wireError("FATAL", "57P01", "the gateway is shutting down"));
       return;
     }

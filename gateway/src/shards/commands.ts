@@ -333,9 +333,11 @@ async function runOnEach(reply: Reply, shards: readonly ShardName[]): Promise<En
   return end;
 }
 
-/** Those that have a server connection: the others have nothing of the session. */
+/** Those that have a server connection, or listen without one: the others have nothing of the session. */
 const holders = ({ shardSessions }: Context): ShardName[] =>
-  shardSessions.all.filter(({ session }) => session.branch.server !== undefined).map(({ shard }) => shard);
+  shardSessions.all
+    .filter(({ session: { branch } }) => branch.server !== undefined || !branch.ties.none)
+    .map(({ shard }) => shard);
 
 async function runDiscard(reply: Reply, all: boolean): Promise<End> {
   const { context } = reply;

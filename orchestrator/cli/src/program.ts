@@ -18,6 +18,7 @@ import { addFleet } from "./commands/fleet.ts";
 import { addRest, addTracing } from "./commands/gateways.ts";
 import { groupByJob } from "./commands/help.ts";
 import { addJobs } from "./commands/jobs.ts";
+import { addLeadership } from "./commands/leadership.ts";
 import { addLogins } from "./commands/logins.ts";
 import { addMachines } from "./commands/machines.ts";
 import { addOperations } from "./commands/operations.ts";
@@ -253,10 +254,11 @@ function addConnecting(program: Command, exit: Exit): void {
 function addLeading(program: Command): void {
   const leader = program
     .command("leader")
-    .description("change the leader: the same as switchover and failover")
+    .description("change the leader, say where it should be, or pause automatic failover")
     .addHelpText("after", "\nExample:\n  $ quorate leader switchover --to n2");
   addLeaderVerbs(program, "quorate");
   addLeaderVerbs(leader, "quorate leader");
+  addLeadership(leader);
 }
 
 function addLeaderVerbs(parent: Command, words: string): void {

@@ -30,7 +30,7 @@ const notPassed: Readonly<Record<string, readonly string[]>> = {
 
 function commandsOf(parent: Command, before = ""): [string, Command][] {
   return parent.commands.flatMap((command) => {
-    const words = `${before}${command.name()}`.replace(/^leader /, "");
+    const words = `${before}${command.name()}`.replace(/^leader (?=switchover|failover)/, "");
     const isGroup = command.commands.length > 0 && command.registeredArguments.length === 0;
     return [...(isGroup ? [] : [[words, command] as [string, Command]]), ...commandsOf(command, `${words} `)];
   });

@@ -1,6 +1,6 @@
 /** What a person must know about one cluster of a fleet, awake or not. Pure. */
 import { backupPicture, readReport } from "@quorate/backup/backup-report.ts";
-import { changeProblem, failedChecks, hasBadPages, parseRuleset } from "@quorate/consensus";
+import { changeProblem, failedChecks, hasBadPages, parseRuleset, pauseLeftMs } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
 
 export type Trouble =
@@ -9,6 +9,7 @@ export type Trouble =
   | "disk_full"
   | "bad_pages"
   | "check_failed"
+  | "failover_paused"
   | "backup_alarm"
   | "no_backup"
   | "not_restorable";
@@ -45,6 +46,7 @@ export function troublesOf({ nodes, statuses, isHealthy }: Seen, nowMs: number):
     disk_full: statuses.some(({ diskFull }) => diskFull !== null),
     bad_pages: statuses.some(hasBadPages),
     check_failed: statuses.some((status) => failedChecks(status).length > 0),
+    failover_paused: pauseLeftMs(statuses) > 0,
     backup_alarm: (backups?.alarms.length ?? 0) > 0,
     no_backup: leader !== undefined && backups?.count === 0,
     // A leader that has never reached the repository knows no restorable commit.

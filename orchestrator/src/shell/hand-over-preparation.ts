@@ -27,11 +27,16 @@ export function askLeader(
   return manage(hostPort(host, grpcPort), "prepareHandOver", { checkpoint }, timeoutMs).catch(() => null);
 }
 
+export type Preparation = ReadinessOptions & {
+  /** Asked just before clients are held: why the handover is no longer wanted. */
+  readonly obstacle?: () => Promise<string | undefined>;
+};
+
 /** Undefined: the leader holds new transactions, and the running ones are done. Otherwise why not; it continues. */
 export async function prepareHandOver(
   session: CohortSession,
   { leader, term, to }: PlannedChangeRequest,
-  options: ReadinessOptions,
+  options: Preparation,
   say: (line: string) => void,
 ): Promise<string | undefined> {
   let state = initialReadiness;
@@ -64,6 +69,10 @@ export async function prepareHandOver(
       return step.reason;
     }
     if (step.kind === "drain") {
+      const obstacle = await options.obstacle?.();
+      if (obstacle !== undefined) {
+        return obstacle;
+      }
       try {
         const reply = await client.quiesce({ term, on: true, timeoutMs: step.timeoutMs });
         if (reply.ok) {

@@ -7,11 +7,10 @@ import {
   type PlannedChangeEvent,
   type PlannedChangeRequest,
   type PlannedChangeState,
-  type ReadinessOptions,
   stepPlannedChange,
 } from "@quorate/consensus";
 import type { CohortSession } from "./cohort-session.ts";
-import { prepareHandOver } from "./hand-over-preparation.ts";
+import { type Preparation, prepareHandOver } from "./hand-over-preparation.ts";
 
 export { askLeader } from "./hand-over-preparation.ts";
 
@@ -26,7 +25,7 @@ export async function changeAsPlanned(
   session: CohortSession,
   request: PlannedChangeRequest,
   say: (line: string) => void,
-  readiness?: ReadinessOptions,
+  readiness?: Preparation,
 ): Promise<string | undefined> {
   const { to, reason } = request;
   const startedMs = performance.now();

@@ -2,6 +2,7 @@
 import { type BackupReport, readReport, reportOf } from "@quorate/backup/backup-report.ts";
 import type { RepositoryRole } from "@quorate/backup/pgbackrest-conf.ts";
 import { placeOf } from "@quorate/backup/place.ts";
+import { replayDelayOf } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
 import { type Gap, reportedGap } from "./archive-gap.ts";
 import type { SeenNode } from "./backup-turn.ts";
@@ -55,7 +56,10 @@ export function seenNodes(
         failedAtMs: null,
       }),
     );
-  return [...known, ...strangers];
+  // A backup from a delayed node would wait for the delay.
+  return [...known, ...strangers].map((each) =>
+    replayDelayOf(own, each.id) > 0 ? { ...each, healthy: false } : each,
+  );
 }
 
 /** While backups are added or move: a node that archives elsewhere, or not yet, takes no part in this node's backups. */

@@ -3,7 +3,7 @@ import { readFile } from "node:fs/promises";
 import { join } from "node:path";
 import { type Limits, limitNames, limitsOf } from "@quorate/backup/control-file.ts";
 import { readLog } from "@quorate/common";
-import { formatLsn, noLsn } from "@quorate/consensus";
+import { formatLsn, noLsn, replayDelayOf } from "@quorate/consensus";
 import type { Facts, Failure } from "./probe.ts";
 import { stallMs } from "./stall.ts";
 
@@ -68,7 +68,7 @@ export async function limits({ once, status }: Facts): Promise<Failure | null> {
 
 export async function replayDelay({ once, status }: Facts): Promise<Failure | null> {
   const { delayMs } = await once(readRecovery);
-  return !status.inRecovery || delayMs < stallMs
+  return !status.inRecovery || delayMs < stallMs || replayDelayOf(status) > 0
     ? null
     : {
         reason: `recovery_min_apply_delay keeps its data ${Math.round(delayMs / 1_000)} s behind`,

@@ -1,4 +1,5 @@
 /** Who may join, under which name, and which nodes run an orchestrator. Pure. */
+
 import { withRevoked } from "@quorate/common";
 import type { ClusterRecord, RecordedNode } from "@quorate/config/cluster-record.ts";
 import {
@@ -8,6 +9,7 @@ import {
   machineOf,
   type NodeWish,
 } from "@quorate/config/joining.ts";
+import { withReplayDelay } from "@quorate/config/leadership.ts";
 import { nodePrefixOf } from "@quorate/config/topology.ts";
 import { nodeId } from "@quorate/consensus";
 import { refuse, type Stored } from "./record-keeper.ts";
@@ -160,7 +162,7 @@ export function admit(
     known === undefined && invitation.replaces !== undefined && request.hasGenerations === true;
   return {
     record: {
-      ...record,
+      ...(invitation.wish.delay ? withReplayDelay(record, node.id, invitation.wish.delay) : record),
       nodes,
       ...(replaces && { revokedCertificates: withRevoked(record.revokedCertificates, node.id) }),
     },
@@ -177,7 +179,7 @@ export function markNode(
     const formerIds = [...new Set([...record.formerIds, id])];
     const revokedCertificates = withRevoked(record.revokedCertificates, id);
     return {
-      ...record,
+      ...withReplayDelay(record, id, 0),
       formerIds,
       revokedCertificates,
       nodes: record.nodes.filter((node) => node.id !== id),

@@ -17,7 +17,7 @@ import { tokenLifeMs } from "@quorate/config/joining.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { ShardPlace } from "@quorate/config/shard-list.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
-import { isLeftBehind, memberOf, type Policy } from "@quorate/consensus";
+import { isLeftBehind, memberOf, type Policy, replayDelayOf } from "@quorate/consensus";
 import { orchestratorConfigSchema } from "@quorate/orchestrator/orchestrator-config.ts";
 import { knownPolicies } from "@quorate/orchestrator/policy-text.ts";
 import { makeOrchestrator } from "@quorate/orchestrator/run.ts";
@@ -25,6 +25,7 @@ import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.t
 import type { NodeStatus } from "@quorate/proto";
 import { z } from "zod";
 import type { SettingsFollower } from "../backup/settings-follower.ts";
+import { LeadershipKeeper } from "../leadership/leadership-keeper.ts";
 import type { NodeSecrets } from "../logins/node-secrets.ts";
 import { Recovery } from "../recovery/recovery.ts";
 import type { Standing } from "../recovery/standing.ts";
@@ -47,6 +48,8 @@ export type MembershipOptions = {
   readonly otherShards: () => readonly ShardPlace[];
   readonly secrets: NodeSecrets;
   readonly backupSettings?: SettingsFollower;
+  /** What no leader change should disturb. */
+  readonly busy?: () => string | undefined;
   readonly loggerOf: (component: string) => Logger;
 };
 
@@ -61,6 +64,7 @@ export class Membership {
   readonly policies: readonly Policy[];
   readonly trust: TrustKeeper;
   readonly recovery: Recovery;
+  readonly leadership: LeadershipKeeper;
   /** How often the certificates have changed. */
   #renewals = 0;
   #unwatch: (() => void) | undefined;
@@ -83,6 +87,7 @@ export class Membership {
     this.trust = new TrustKeeper(options.config, options.keeper);
     const shutOut = async () => (this.#hasAuthority ? this.trust.update() : undefined);
     this.recovery = new Recovery({ ...options, shutOut });
+    this.leadership = new LeadershipKeeper(options);
   }
 
   /** A twin uses the files of its node. */
@@ -109,6 +114,7 @@ export class Membership {
     return [
       ...this.#joining,
       ...this.recovery.warnings,
+      ...this.leadership.warnings,
       ...this.#failures.values(),
       ...this.#options.secrets.warnings,
       ...(this.#options.backupSettings?.warnings ?? []),
@@ -148,6 +154,7 @@ export class Membership {
   end(): void {
     this.#ended = true;
     this.#limits.end();
+    this.leadership.end();
     this.#unwatch?.();
     this.orchestrate();
   }
@@ -243,6 +250,7 @@ export class Membership {
     const every = (ms: number): number => Math.floor(performance.now() / ms);
     this.#options.standing.look();
     this.recovery.look();
+    this.leadership.look();
     await this.#duty("found the cluster", [], () => this.#found());
     await this.#duty(
       "read the cluster's record",
@@ -254,7 +262,9 @@ export class Membership {
     const { version, missed } = keeper.record;
     const { revision } = keeper;
     if ((revision > 0 || every(resizeMs) > 0) && status.consistent) {
-      await this.#duty("load the settings", [revision, pid, every(resizeMs)], () => node.loadSettings());
+      await this.#duty("load the settings", [revision, pid, replayDelayOf(status), every(resizeMs)], () =>
+        node.loadSettings(),
+      );
     }
     if (missed.includes(status.node) && followsLeader(status)) {
       await this.#duty("restart with the settings that it missed", [revision], () => this.#restartIfNeeded());

@@ -307,6 +307,8 @@ const notWithTwin = [
   "putBackups",
   "noteSecret",
   "tracing",
+  "putPreference",
+  "putReplayDelay",
   "invite",
   "markNode",
   "usePostgres",
@@ -343,6 +345,7 @@ function allHandlers(parts: OperationParts): Omit<OperationHandlers, "provisions
     ...loginHandlers(config, keeper),
     checkLogins: (lines) => node.accessLines.check(lines).then(done),
     ...parts.jobs.handlers,
+    ...parts.membership.leadership.handlers,
     describe: describer(parts),
     // A new leader may have a newer one in its database.
     record: async () => (node.status().state === "leader" ? keeper.refresh() : keeper.record),

@@ -73,6 +73,12 @@ export class JobKeeper {
     return this.#options.isHeld() ? undefined : this.#view();
   }
 
+  /** Why the leadership should stay where it is. */
+  get busy(): string | undefined {
+    const job = runningJob(this.#jobsIn(this.#options.keeper.record));
+    return this.#options.isHeld() ? "a major upgrade is under way" : job && `"${job.command}" runs`;
+  }
+
   /** On the leader: jobs that a person must look at, and one that nobody runs. */
   #stopped(): number {
     const { jobs, isLeader, isSilent } = this.#view();

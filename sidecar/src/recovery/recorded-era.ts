@@ -1,6 +1,8 @@
 /** An era as the cluster's record has it. Pure. */
+
 import { formats, stamped } from "@quorate/common";
 import type { ClusterRecord, RecordedRecovery } from "@quorate/config/cluster-record.ts";
+import { withReplayDelay } from "@quorate/config/leadership.ts";
 import {
   cohortIds,
   type Era,
@@ -43,5 +45,14 @@ export function recordAfter(record: ClusterRecord, recovery: RecordedRecovery): 
   });
   const removes = nodes.length > 0 && recovery.region === undefined;
   const left = removes ? withGivenUp({ ...record, nodes }, recovery.lost) : { ...record, nodes };
-  return stamped(formats.record, { ...left, version: nextEra(record.version), recovery });
+  const version = nextEra(record.version);
+  // A pause and a delay were meant for the nodes as they were.
+  const undelayed = members.reduce<ClusterRecord>((each, id) => withReplayDelay(each, id, 0), left);
+  const { pause: _, ...leadership } = { ...record.leadership, version };
+  return stamped(formats.record, {
+    ...undelayed,
+    ...(record.leadership && { leadership }),
+    version,
+    recovery,
+  });
 }

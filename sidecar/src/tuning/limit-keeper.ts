@@ -2,11 +2,13 @@
  * Restarts a follower whose limits no longer fit its leader's. PostgreSQL stops replay at a record with higher ones, and
  * notes them in pg_control. Lower ones are taken, too: otherwise this node would raise them again when it leads.
  */
+
 import { localQuery, ownSession } from "@quorate/backup/local-sql.ts";
 import { lsnOf } from "@quorate/backup/wal-archive.ts";
 import { messageOf, poll } from "@quorate/common";
 import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
+import { replayDelayOf } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
 import { manage } from "@quorate/proto/management.ts";
 import { peerAddresses } from "../backup/peers.ts";
@@ -83,7 +85,7 @@ export class LimitKeeper {
     const knowsLeaders = streams(status) && ruleset?.recordedAt?.term === term && previousSettings === null;
     if (stands) {
       this.#work(this.#raise());
-    } else if (knowsLeaders && situation !== this.#lowered) {
+    } else if (knowsLeaders && situation !== this.#lowered && replayDelayOf(status) === 0) {
       this.#lowered = situation;
       this.#work(this.#lower());
     }

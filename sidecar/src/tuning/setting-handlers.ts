@@ -1,10 +1,12 @@
 /** What a node does for the rows of proto/src/operations.ts that are about settings and locales. */
+
 import { isDeepStrictEqual } from "node:util";
 import { limitNames } from "@quorate/backup/control-file.ts";
 import { poll } from "@quorate/common";
 import { checkLocale } from "@quorate/config/locale.ts";
 import { defaultSettings, type Settings } from "@quorate/config/postgres-settings.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { replayDelayOf } from "@quorate/consensus";
 import type { OperationHandlers, ReplyOf } from "@quorate/proto/management.ts";
 import { askPostgres, checkSettings, showSettings } from "../cluster/cluster-settings.ts";
 import type { OperationParts } from "../cluster/operations.ts";
@@ -83,7 +85,9 @@ export function settingHandlers(parts: OperationParts) {
         throw refuse(`Postgres of ${config.node.id} can't start: ${settings.failure}`);
       }
       await node.loadSettings();
-      return showSettings(loadSidecarConfig(file), names, await node.tuning.adopted());
+      const shown = await showSettings(loadSidecarConfig(file), names, await node.tuning.adopted());
+      // It needs the high limits for the old log that it replays. It never leads, so they raise no other node's.
+      return replayDelayOf(node.status()) === 0 ? shown : shown.map((each) => ({ ...each, isHigh: false }));
     },
     settingSources: () => sourcesOf(parts),
     checkpoint: () => checkpoint(node),

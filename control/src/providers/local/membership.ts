@@ -97,11 +97,17 @@ function emptiestZone(nodes: readonly ClusterNode[]): string {
   return zone;
 }
 
-/** A node asks for the record only when it has data. Until then it would use the repository that its file names. */
-function inheritBackups(model: string, node: string): void {
+/**
+ * A node asks for the record only when it has data. Until then it would use the repository that its file names, and
+ * wouldn't know of its delay.
+ */
+function inheritRecord(model: string, node: string): void {
   const [from, to] = [nodePaths(model), nodePaths(node)];
-  if (existsSync(from.backupSettings) && existsSync(from.record)) {
-    const record = asOwnerOf(model, () => readJsonFile(from.record));
+  const record = existsSync(from.record) ? asOwnerOf(model, () => readJsonFile(from.record)) : undefined;
+  if (
+    record !== undefined &&
+    (existsSync(from.backupSettings) || JSON.stringify(record).includes('"replayDelays"'))
+  ) {
     mkdirSync(to.state, { recursive: true, mode: 0o700 });
     writeJson(to.record, record);
   }
@@ -123,7 +129,7 @@ export function addNodeFiles(cluster: LocalShard, node: ClusterNode): LocalShard
     host,
     ports: knownPorts(ports),
   });
-  inheritBackups(paths.node(dir, model.id), paths.node(dir, id));
+  inheritRecord(paths.node(dir, model.id), paths.node(dir, id));
   handOverLike(paths.node(dir, model.id), dir, [id]);
   return rewrite(cluster, [...file.nodes, { ...node, adding: true }]);
 }

@@ -1,8 +1,10 @@
 /** Makes and stops the shards of a local cluster. Each step looks at what is there, so it can be repeated. */
+
 import { existsSync, rmSync } from "node:fs";
 import type { Deployment, LocalShard } from "../../deployment/deployment.ts";
 import type { ShardFactory } from "../../deployment/provider.ts";
 import { betweenSteps } from "../../interrupt.ts";
+import { inheritPreference } from "../../leader/leadership.ts";
 import { bringUp } from "../../nodes/bring-up.ts";
 import { counted, say } from "../../report.ts";
 import { checkNoneMoves, chooseName, layoutsAt, namesOf } from "../../shards/layout.ts";
@@ -54,6 +56,7 @@ async function addWithSharedFiles(cluster: Home, wanted: string | undefined): Pr
   await enlist({ ...members, home: (await leaderOf(home))[1] }, name);
   rmSync(paths.adding(added.dir), { force: true });
   await keepMomentsRestorable(home);
+  await inheritPreference(home, name);
   say(`${name} is a shard now`);
   return name;
 }

@@ -1,7 +1,9 @@
 /** The verbs that change a running cluster: nodes that come and go, its policy, its settings, its restarts. */
+
 import { absolutePolicy } from "@quorate/orchestrator/policy-module.ts";
 import { Argument, type Command, Option } from "commander";
 import { addSleep, addUpgrade } from "./cluster.ts";
+import { seconds } from "./leadership.ts";
 import { addAccess, addTrust } from "./machines.ts";
 import {
   group,
@@ -110,7 +112,22 @@ function addNodeOperations(node: Command): void {
     .option("--zone <zone>", "its zone (local default: the one with the fewest nodes)")
     .option("--region <region>", "its region (default: that of the first node)")
     .option("--observer", "it streams and answers reads, but never counts for commits")
+    .option(
+      "--delay <time>",
+      "for an observer: it replays so much later, like 1h, and gets no reads",
+      seconds,
+    )
     .action(runs("node add"));
+  verb(
+    node,
+    "delay",
+    "change how much later an observer replays; 0 ends the delay",
+    "quorate node delay n4 1h",
+  )
+    .addArgument(new Argument("<id>", "the observer"))
+    .argument("<time>", "like 20m or 1h, at most 24d", seconds)
+    .addOption(jsonOption())
+    .action(runs("node delay", "id", "seconds"));
   planned(
     verb(
       node,

@@ -1,0 +1,128 @@
+/** Current reads on followers, and listeners that share connections, on three nodes. Each case can run alone. */
+import { poll, sleep } from "@quorate/common";
+import { gatewayUrl } from "@quorate/control/providers/local/files.ts";
+import { withClient } from "@quorate/lab/checkers/contents.ts";
+import { done, TestCluster } from "@quorate/lab/clusters/cluster.ts";
+import pg from "pg";
+import t, { type Test } from "tap";
+
+const cluster = await TestCluster.start(t, { gateway: true });
+await cluster.waitUntilWhole();
+const patiently = { timeoutMs: 60_000, intervalMs: 100 };
+
+async function connect(t: Test, options = "", port?: "read"): Promise<pg.Client> {
+  const client = new pg.Client({ connectionString: gatewayUrl(cluster.open, port) ?? "", options });
+  client.on("error", () => undefined);
+  await client.connect();
+  t.teardown(() => client.end().catch(() => undefined));
+  return client;
+}
+
+const asSuperuser = (id: string, sql: string) =>
+  withClient(cluster.superuser(id), (client) => client.query(sql));
+const current = "-c quorate.read=current";
+const writer = await connect(t);
+await writer.query("create table counter as select 0 as n");
+const step = async (): Promise<number> =>
+  (await writer.query("update counter set n = n + 1 returning n")).rows[0].n;
+const look = async (client: pg.Client): Promise<{ n: number; follows: boolean }> =>
+  (await client.query("select n, pg_is_in_recovery() as follows from counter")).rows[0];
+
+t.test("current: another client's commits are seen, also across leader changes", async (t) => {
+  const readers = [await connect(t, current), await connect(t, current, "read")];
+  const stale: string[] = [];
+  let [reads, onFollowers, isChanging] = [0, 0, true];
+  const changes = (async () => {
+    for (const verb of ["switchover", "failover"]) {
+      await sleep(2_000);
+      await done(t, cluster, verb);
+      await cluster.waitUntilWhole();
+    }
+    await sleep(2_000);
+  })().finally(() => {
+    isChanging = false;
+  });
+  while (isChanging) {
+    // A write that a failover cuts short wasn't acknowledged.
+    const n = await step().catch(() => 0);
+    for (const got of await Promise.all(readers.map(look))) {
+      reads++;
+      onFollowers += Number(got.follows);
+      stale.push(...(got.n < n ? [`${got.n} after ${n}`] : []));
+    }
+  }
+  await changes;
+  t.same(stale, []);
+  t.ok(onFollowers > reads / 2, `${onFollowers} of ${reads} reads on followers`);
+});
+
+t.test("current: if the followers stand still, the leader answers", async (t) => {
+  const { leader } = await cluster.waitUntilWhole();
+  const [reader, control] = [await connect(t, current), await connect(t, "-c quorate.read=eventual")];
+  const onFollowers = (call: string) =>
+    Promise.all(cluster.ids.filter((id) => id !== leader).map((id) => asSuperuser(id, `select ${call}()`)));
+  await poll(async () => (await look(reader)).follows, { what: "a follower to answer", ...patiently });
+  await onFollowers("pg_wal_replay_pause");
+  t.teardown(() => onFollowers("pg_wal_replay_resume"));
+  await sleep(500);
+  const n = await step();
+  t.ok((await look(control)).n < n, "the control is stale");
+  t.same(await look(reader), { n, follows: false });
+});
+
+t.test(
+  "sixty listeners hear everything once and in order, while they come and go from the hub",
+  async (t) => {
+    const { leader } = await cluster.waitUntilWhole();
+    const listeners: { client: pg.Client; heard: string[]; errors: string[] }[] = [];
+    for (let at = 0; at < 60; at++) {
+      const each = { client: await connect(t), heard: [] as string[], errors: [] as string[] };
+      each.client.on("notification", ({ channel, payload }) => each.heard.push(`${channel} ${payload}`));
+      each.client.on("error", ({ message }) => each.errors.push(message));
+      await each.client.query(`listen "Shop ${at % 3}"`);
+      listeners.push(each);
+    }
+    const busy =
+      "select from pg_stat_activity where query ilike 'listen \"Shop%' and application_name <> 'quorate listeners'";
+    const hubs = "select from pg_stat_activity where application_name = 'quorate listeners'";
+    await poll(async () => (await asSuperuser(leader ?? "", busy)).rowCount === 0, {
+      what: "all to be parked",
+      ...patiently,
+    });
+    t.ok((await asSuperuser(leader ?? "", hubs)).rowCount, "a hub listens");
+
+    const rounds = 600;
+    const pings: Promise<pg.QueryResult>[] = [];
+    for (let round = 0; round < rounds; round++) {
+      await writer.query("select pg_notify($1, $2)", [`Shop ${round % 3}`, String(round)]);
+      const pinging = round % 5 === 0 ? listeners[(round / 5) % listeners.length] : undefined;
+      pings.push(
+        ...(pinging === undefined ? [] : [pinging.client.query("select pg_listening_channels() as name")]),
+      );
+      await sleep(10);
+    }
+    t.same(
+      (await Promise.all(pings)).filter(({ rows }) => rows.length !== 1 || !rows[0].name.startsWith("Shop")),
+      [],
+    );
+    await poll(() => listeners.every(({ heard }) => heard.length >= rounds / 3), {
+      what: "all notifications",
+      ...patiently,
+    });
+    for (const [at, { heard }] of listeners.entries()) {
+      t.same(
+        heard,
+        Array.from({ length: rounds / 3 }, (_, n) => `Shop ${at % 3} ${3 * n + (at % 3)}`),
+        `listener ${at}`,
+      );
+    }
+
+    await sleep(3_000);
+    await done(t, cluster, "switchover");
+    await poll(() => listeners.every(({ errors }) => errors.length > 0), {
+      what: "all to be told",
+      ...patiently,
+    });
+    t.match(listeners[0]?.errors[0], /notifications may have been lost/);
+  },
+);
