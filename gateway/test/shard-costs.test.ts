@@ -72,7 +72,13 @@ for (const [name, messagesOf] of Object.entries(protocols)) {
     await warm(...single);
     const { asynchronous } = shards.transport.counts;
     const commits = t.capture(Transaction.prototype, "to", Transaction.prototype.to);
+    const lookUps = t.capture(Map.prototype, "get", Map.prototype.get);
     t.equal(await run(...single), "BEGIN T UPDATE T SELECT T SELECT T COMMIT I");
+    lookUps.restore();
+    t.notOk(
+      lookUps().some(({ args }) => args[0] === "client_encoding"),
+      "settings aren't checked again",
+    );
     t.same(trips(), ["s2: BEGIN; UPDATE", "s2: SELECT", "s2: SELECT", "s2: COMMIT"]);
     t.equal(shards.transport.counts.asynchronous, asynchronous, "no turn waits for promises");
     t.match(commits(), [{ receiver: { mayHaveReports: false } }], "nothing is allocated for reports");

@@ -10,11 +10,21 @@ export const otherEncoding = unsupported(
 );
 export const backslash = unsupported("a backslash with standard_conforming_strings off", "Set it to on.");
 
+/** Each statement asks, and a transaction has other values before and after it has got its server. */
+const harmless = new WeakSet<ReadonlyMap<string, string>>();
+
 /** What a text with a backslash gets, if anything. The values may be written as in SET. */
 export function misreading(values: ReadonlyMap<string, string>): Failure | undefined {
+  if (harmless.has(values)) {
+    return undefined;
+  }
   if (!/^(on|t|y|1)/i.test(values.get("standard_conforming_strings") ?? "on")) {
     return backslash;
   }
   const encoding = values.get("client_encoding")?.replace(/[^a-z\d]/gi, "") ?? "UTF8";
-  return /^(UTF8|UNICODE|SQLASCII)$/i.test(encoding) ? undefined : otherEncoding;
+  if (!/^(UTF8|UNICODE|SQLASCII)$/i.test(encoding)) {
+    return otherEncoding;
+  }
+  harmless.add(values);
+  return undefined;
 }

@@ -101,8 +101,6 @@ export class ShardSession implements Link {
   #asking: { readonly kept: Buffer[]; bytes: number; readonly fail: () => void } | undefined;
   #transaction = nothingYet();
   #whenRoom: (() => void) | undefined;
-  /** Settings with which its shard reads texts as the gateway does. */
-  #plain: ReadonlyMap<string, string> | undefined;
 
   constructor(shard: ShardName, whole: ShardSessionOwner, clients: Clients) {
     this.shard = shard;
@@ -150,10 +148,7 @@ export class ShardSession implements Link {
   /** What the client was told may be of another shard session, or older than what a trigger has set. */
   get misreading(): Failure | undefined {
     const { branch, settings } = this.session;
-    const { values } = branch.server?.state.reported ?? settings.now;
-    const found = values === this.#plain ? undefined : misreading(values);
-    this.#plain = found === undefined ? values : undefined;
-    return found;
+    return misreading((branch.server?.state.reported ?? settings.now).values);
   }
 
   /** CommandComplete in [start, end) has come. */
