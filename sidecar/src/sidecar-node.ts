@@ -210,10 +210,7 @@ export class SidecarNode {
     return node;
   }
 
-  /**
-   * Adopts a running Postgres or starts it, unless there is no data or an operator stopped it. No request is answered
-   * before that: a leader that continues must not look like one that is down.
-   */
+  /** Adopts or starts Postgres. Requests wait for that: a leader that continues must not look like one that is down. */
   async begin(): Promise<void> {
     this.sleep.subscribe((isSuspended) => (isSuspended ? this.#disk.stop() : this.#disk.start()));
     this.sleep.subscribe((isSuspended) => (isSuspended ? this.pages.stop() : this.pages.start()));
@@ -319,7 +316,6 @@ export class SidecarNode {
     return this.#runner.state;
   }
 
-  /** The one in the cluster's record. */
   takeEra(): void {
     this.#runner.takeEra(eraIn(this.#options.settings?.record));
   }
