@@ -150,6 +150,83 @@ test("unique values on three shards", async (t) => {
     }
   });
 
+  await t.test("DO NOTHING keeps the first of two new rows, whichever shard comes first", async (t) => {
+    const [rows, given] = ["delete from users where id > 59 returning id, org", "id, org, email"];
+    const left = `with gone as (${rows}) select * from gone order by 1`;
+    for (const [first, second] of [
+      [far, home],
+      [home, far],
+      [far, away],
+    ]) {
+      const values = `(60, ${first}, 'x'), (60, ${second}, 'y'), (61, ${second}, 'y'), (62, ${first}, 'y')`;
+      const ends = "on conflict do nothing returning id, org";
+      await same(t, [
+        ...[`insert into users (${given}) values ${values} ${ends}`, left],
+        ...[`insert into users (${given}) select * from (values ${values}) v ${ends}`, left],
+        bound(
+          `insert into users (id, org) values ($1, $2 + 0), ($1, $3 + 0), (61, $3 + 0) ${ends}`,
+          "60",
+          `${first}`,
+          `${second}`,
+        ),
+        left,
+        `with made as (insert into users (id, org) select 60, unnest('{${first}, ${second}}'::int[])
+          on conflict (id) do nothing returning org) select * from made`,
+        left,
+      ]);
+    }
+  });
+
+  await t.test("a duplicate in a unique foreign key is one, also on another shard", async (t) => {
+    await make(
+      `create table cards (org int not null, owner int unique references users,
+        heir int unique references users deferrable initially deferred)`,
+      "cards",
+    );
+    await same(t, [`insert into cards values (${away}, 1, 1)`]);
+    for (const org of others) {
+      await same(
+        t,
+        [
+          `insert into cards values (${org}, 1)`,
+          `insert into cards values (${org}, 1) on conflict do nothing`,
+          `insert into cards values (${org}, 99)`,
+          `begin; insert into cards values (${org}, null, 98), (${org}, null, 1)`,
+          "rollback",
+        ],
+        3,
+      );
+      t.match(await errorsOf(copy("cards (org, owner)", `${org},1\n`)), /23505.*cards_owner_key/);
+      const moved = `update parts set org = ${org}, day = 3 where (id, day) = (1, 1)`;
+      t.match(await errorsOf(moved), /0A000.*cannot change the key/, "with its partition");
+    }
+    await same(t, ["update parts set day = 3 where (id, day) = (1, 1)", "drop table cards"]);
+  });
+
+  await t.test("a bare unique index is an id while it is valid; a long check shows progress", async (t) => {
+    await make("create table keys (org int not null, token text, pad text) with (fillfactor = 10)", "keys");
+    const isId = async () =>
+      /likeliest/.test(
+        JSON.stringify((await app.query("explain (shards) select from keys where token = 'a'")).rows),
+      );
+    await app.query(`insert into keys select ${far}, n, repeat('x', 700) from generate_series(1, 1100) n`);
+    const notices: string[] = [];
+    app.on("notice", ({ message = "" }) => notices.push(message));
+    for (const how of ["", "concurrently"]) {
+      await app.query(`create unique index ${how} tokens on keys (token)`);
+      t.match(notices.splice(0)[0], /^checking index "tokens" of shard "s3" against the other shards: 0%/);
+      t.ok(await isId(), `create ${how}`);
+      await app.query(`drop index ${how} tokens`);
+      t.notOk(await isId(), `drop ${how}`);
+    }
+    await app.query(`insert into keys values (${home}, '1')`);
+    t.equal(await outcome(app, "select from keys where token = '1'"), "2");
+    t.equal(await outcome(app, "create unique index concurrently tokens on keys (token)"), "23505");
+    t.notOk(await isId(), "one that has failed");
+    t.equal(new Set(await onEach("select quorate.definitions_digest()")).size, 1);
+    await app.query("drop table keys");
+  });
+
   await t.test("deferrable constraints, and equal nulls", async (t) => {
     await make(
       `create table seats (org int not null, no int unique deferrable, code int unique deferrable initially deferred,

@@ -198,6 +198,33 @@ test("a trigger audits and notifies for every tenant, in its transaction", async
   );
 });
 
+test("a trigger's insert may have ON CONFLICT, if it needs no answer", async (t) => {
+  await a.query(`create table tally (name varchar(5) primary key, n int default 1, last jsonb, at timestamptz);
+    create table seen (name text, gone bool); create unique index on seen (lower(name)) where gone is null`);
+  const counts = `insert into tally as c (name) values (new.name) on conflict (name)
+    do update set n = c.n + excluded.n * new.id, last = to_jsonb(new), at = now() where c.n < 4`;
+  const notes = `insert into seen values (new.name) on conflict (lower(name)) where gone is null do nothing;
+    insert into seen values ('not found') on conflict do nothing`;
+  await a.query(`${trigger("counts", "shops", counts)}; ${trigger("notes", "shops", notes)}`);
+  for (const key of [2, 2, 1, 2]) {
+    await a.query("update shops set name = $1 where id = $2", ["ä'", key]);
+  }
+  t.equal(await value(a, "select concat(name, n, last->>'id') from tally"), "ä'41");
+  t.equal(await value(a, "select count(*)::int from seen"), 2);
+  await a.query("drop trigger counts on shops; drop trigger notes on shops");
+  for (const body of [
+    `${notes}; if found then null; end if`,
+    "insert into tally values ('a') on conflict (name) do update set n = (select count(*) from users)",
+    "insert into tally values ('a') returning name into new.name",
+  ]) {
+    await a.query(trigger("asks", "shops", body));
+    for (const key of [1, 2]) {
+      t.match(await outcome(a, `update shops set name = 'a' where id = ${key}`), /^QR011/, body);
+    }
+    await a.query("drop function asks cascade");
+  }
+});
+
 test("a shard commits nothing that a gateway hasn't relayed", async (t) => {
   await a.query(trigger("told", "shops", "notify shops"));
   const s2 = await (servers[1] as (typeof servers)[0]).connect("", "app");

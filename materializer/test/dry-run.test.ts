@@ -28,7 +28,7 @@ test("a dry run lists all obstacles at once", async (t) => {
     create table users (id int primary key); create table log (what text); create unlogged table drafts (org int not null);
     create table docs (id int primary key, org int not null, slug text unique, exclude (slug with =), author int references users);
     create table tags (org int); create table keyless (id int);
-    ${trigger("logged", "docs", "insert into log values (new.slug) on conflict do nothing")}; ${trigger("told", "docs", "perform pg_advisory_xact_lock(1)")}`);
+    ${trigger("logged", "docs", "insert into log values (new.slug) returning what into new.slug")}; ${trigger("told", "docs", "perform pg_advisory_xact_lock(1)")}`);
   await shards.onEach("select quorate.unguarded('create publication feed for table public.docs')");
   await home.query("select pg_create_logical_replication_slot('alone', 'pgoutput')");
   const byOrg = { key: "org" };

@@ -36,11 +36,17 @@ await app.query(`
   create table lines (id bigint primary key, order_id bigint not null references orders on delete cascade on update cascade, body text);
   create table notes (line bigint not null references lines on update cascade deferrable initially deferred, seen int default 0);
   create table likes (order_id int not null references orders on delete cascade, user_id int references users, unique (order_id, user_id));
+  create table logs (id int primary key, order_id int references orders on delete set null, seen int default 0);
   insert into orders select n, n % 10 from generate_series(1, 40) n; insert into users select n, n % 10 from generate_series(0, 9) n;
-  insert into lines select id, id from orders; insert into notes select id from lines; insert into likes select id, shop from orders`);
+  insert into lines select id, id from orders; insert into notes select id from lines; insert into likes select id, shop from orders;
+  insert into logs select id, nullif(id, id / 3 * 3) from orders`);
 
 /** For each line its order, and what its one note has seen. */
 const expected = new Map(Array.from({ length: 40 }, (_, at) => [at + 1, { order: at + 1, seen: 0 }]));
+/** For each log its order. All writes count in those without one. */
+const logs = new Map(
+  Array.from({ length: 40 }, (_, at) => [at + 1, { order: (at + 1) % 3 === 0 ? null : at + 1, seen: 0 }]),
+);
 const faults: string[] = [];
 let [nextId, writes, isWriting] = [1_000, 0, false];
 
@@ -58,7 +64,14 @@ async function write(random: Random): Promise<void> {
     await writer.query(`update lines set order_id = id where id = ${(own % 10) + 10} and order_id = ${own};
       delete from orders where id = ${own}; delete from notes where line = ${own}`);
   }
+  await writer.query(`insert into logs values (${id}, ${id}), (${-id}, null); update logs set order_id = null where id = ${old};
+    update logs set seen = seen + 1 where order_id is null`);
   await writer.query("commit");
+  logs.set(id, { order: id, seen: 0 }).set(-id, { order: null, seen: 0 });
+  for (const [number, log] of logs) {
+    log.order = number === old || (number === own && own % 3 === 0) ? null : log.order;
+    log.seen += Number(log.order === null);
+  }
   expected.set(id, { order: id, seen: 0 }).set((id % 10) + 10, { ...lineOf((id % 10) + 10), order: id });
   lineOf(old).seen++;
   if (own !== undefined && own % 3 === 0) {
@@ -91,6 +104,10 @@ async function whileWriting(t: Test, work: () => Promise<void>): Promise<void> {
     rows,
     [...expected].map(([id, line]) => ({ id, ...line })),
   );
+  t.same(
+    (await app.query("select id, order_id as order, seen from logs order by 1")).rows,
+    [...logs].sort(([one], [other]) => one - other).map(([id, log]) => ({ id, ...log })),
+  );
   t.equal(await firstValue(app, "select count(*)::int from notes"), expected.size);
   t.equal(await firstValue(app, "select count(*)::int from likes k join users u on u.id = k.user_id"), 40);
 }
@@ -110,7 +127,14 @@ async function carryOut(name: string, ...orders: Parameters<Workbench["order"]>[
   for (const order of orders) {
     const before = writes;
     await poll(async () => writes > before + 1 || faults.length > 0, { what: "writes", timeoutMs: 60_000 });
-    const { compared } = await bench.order(name, order, { mostPauseMs: 9_000 });
+    // For the rows without a parent, a reverse or a merge is followed by a new copy.
+    const ordered = () =>
+      bench
+        .order(name, order, { mostPauseMs: 9_000 })
+        .catch((error: unknown) =>
+          /copying|indexing|until it follows/.test(messageOf(error)) ? false : Promise.reject(error),
+        );
+    const { compared } = await poll(ordered, { what: order, timeoutMs: 120_000 });
     void (compared === "different" && faults.push(`the sides differ at ${order}`));
   }
 }
@@ -122,11 +146,15 @@ const wish = {
   lines: { key: "order_id" },
   notes: { key: "line" },
   likes: { key: "order_id" },
+  logs: { key: "order_id" },
 };
 
 test("a dry run refuses what can't follow", async (t) => {
   t.equal(await obstaclesOf(wish), "");
-  t.match(await obstaclesOf({ ...wish, likes: { key: "user_id" } }), /"user_id" of public.likes may be null/);
+  t.match(
+    await obstaclesOf({ ...wish, likes: { key: "user_id" } }),
+    /likes follows by "user_id", which may be null, so it cannot have the foreign key "likes_order_id_fkey"/,
+  );
   t.match(
     await obstaclesOf({ ...wish, notes: undefined }),
     /"notes_line_fkey" .* could refer to a row on another shard/,
@@ -154,7 +182,7 @@ test("they move while they are written", async (t) => {
   });
   t.equal(
     await firstValue(app, placesSql),
-    "likes >order_id, lines >order_id, notes >line, orders shop, users shop",
+    "likes >order_id, lines >order_id, logs >order_id, notes >line, orders shop, users shop",
   );
   t.same(await shards.onEach("select count(*) > 10 from notes"), [true, true]);
 });
@@ -205,7 +233,25 @@ test("new rows find their parents", async (t) => {
     code: "22P02",
     where: /line 3/,
   });
-  await app.query("delete from lines where id between 200 and 299");
+  const inWith = (rows: string) =>
+    `with made as (insert into lines ${rows} returning id) select * from made order by 1`;
+  t.same(
+    await ids(inWith("select n + 70, n - 190 from unnest($1::int[]) n"), all),
+    all.map((id) => id + 70),
+  );
+  await t.rejects(app.query(inWith("values (280, 1), (281, 999)")), { code: "23503" });
+  await app.query(`with o as (insert into orders select n, n from generate_series(311, 320) n returning id)
+    insert into lines select id - 31, id from o`);
+  t.equal(await firstValue(app, joined), 71);
+  t.same(
+    await ids(
+      "with made as (insert into logs values (90, null), (91, 1), (92, 2) returning id) select * from made order by 1",
+    ),
+    [90, 91, 92],
+  );
+  await app.query(
+    "delete from lines where id between 200 and 299; delete from logs where id between 90 and 92",
+  );
 });
 
 test("what would work for only some keys is refused for all", async (t) => {
@@ -230,7 +276,7 @@ test("what would work for only some keys is refused for all", async (t) => {
         "23503",
       [`alter table likes drop constraint likes_order_id_fkey; update likes set order_id = ${20 + other} where order_id = ${20 + own};
         alter table likes add foreign key (order_id) references orders`]: "23503",
-      [`with l as (insert into lines values (400, ${20 + other}) returning id) select * from l`]: "0A000",
+      [`insert into logs values (90); update logs set order_id = ${20 + other} where id = 90`]: "23503",
     };
     for (const [sql, code] of Object.entries(refused)) {
       t.equal(await outcome(sql), code, sql);
@@ -268,7 +314,12 @@ test("new tables are placed by their foreign keys", async (t) => {
       "42P16",
     ],
     ["drop table a cascade", "2BP01"],
-    ["create table e (line bigint references lines)", "42P16"],
+    ["create table e (line bigint references lines, other int references users)", "42P16"],
+    ["create table e (log int not null references logs)", "42P16"],
+    [
+      "create table e (line bigint references lines); insert into e values (1), (2), (null); drop table e",
+      "ok",
+    ],
     [
       "create table e (line bigint not null); insert into e values (1); alter table e add foreign key (line) references lines",
       "42P16",
@@ -282,6 +333,23 @@ test("new tables are placed by their foreign keys", async (t) => {
     t.equal(await outcome(sql), code, sql);
   }
   t.equal(new Set(await shards.onEach("select quorate.definitions_digest()")).size, 1);
+});
+
+test("a change of partition gives no row a parent with another key", async (t) => {
+  const [own = 0, ...others] = await threeShops();
+  await app.query(`create table days (day int, order_id int references orders) partition by list (day);
+    create table day1 partition of days for values in (1); create table day2 (order_id int, day int);
+    alter table days attach partition day2 default; insert into days values (1, ${20 + own}), (1, null)`);
+  const moving = (to: number, from: string) =>
+    outcome(`update days set day = 2, order_id = ${to} where order_id ${from}`);
+  for (const other of others) {
+    t.same(
+      [await moving(20 + other, "is not null"), await moving(20 + other, "is null")],
+      ["23503", "23503"],
+    );
+  }
+  t.equal(await moving(30 + own, "is not null"), "ok", "control");
+  await app.query("drop table days");
 });
 
 test("an order that is made again for a shop of another shard keeps its lines", { skip }, async (t) => {
@@ -321,7 +389,10 @@ test("an order that is made again for a shop of another shard keeps its lines", 
     await firstValue(app, "select count(*)::int from lines l join notes n on n.line = l.id where l.id = 500"),
     1,
   );
-  await bench.order(name, "reverse", { mostPauseMs: 9_000 });
+  await poll(() => bench.order(name, "reverse", { mostPauseMs: 9_000 }).catch(() => false), {
+    what: "the reverse",
+    timeoutMs: 120_000,
+  });
   await bench.order(name, "cancel");
   await app.query("delete from notes where line = 500; delete from orders where id = 500");
 });

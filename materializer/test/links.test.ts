@@ -83,6 +83,10 @@ test("the tables are moved, resharded and altered, and each way leads back", asy
       detail: /could be equal on two shards/,
     },
   );
+  await t.resolves(
+    home.query("select quorate.plan_alter('projects', '{alter code type varchar(99)}', '{}', false)"),
+    "values that come back exactly stay distinct",
+  );
   await start(
     "alter_table('app', 'projects', '{alter id type bigint, alter org type bigint}', 'wider')",
     "wider",

@@ -326,6 +326,13 @@ export const longSuites: readonly FileSuite[] = [
     timeoutMinutes: 40,
   },
   {
+    name: "trial",
+    what: "a real application through import, plan, move and its next release",
+    needs: clusters,
+    files: ["tests/orms/trial.ts"],
+    timeoutMinutes: 40,
+  },
+  {
     name: "shards-first",
     what: "a local cluster and machines get their first shard under load",
     needs: clusters,

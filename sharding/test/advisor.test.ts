@@ -1,7 +1,8 @@
 /**
  * The advisor's scenarios in testdata/advice.scenarios. A table is "NAME [SIZE] [WRITES/s]: COLUMNS". Behind a column,
  * "+" makes it a serial primary key, "!" unique, "?" nullable, ">TABLE" a foreign key, and ">>TABLE" one that cascades.
- * "(a b)" is a unique index. `REWRITE=1` writes the advice that is given now; read the difference before you keep it.
+ * ">~TABLE" can be deferred. "(a b)" is a unique index, and "sharded TABLE by COLUMN" a present place. Code may be
+ * "definer" or "deferred". `REWRITE=1` writes the advice that is given now; read the difference before you keep it.
  */
 import { readFileSync, writeFileSync } from "node:fs";
 import path from "node:path";
@@ -21,7 +22,7 @@ function tableOf([name = "", size = "0MB", rate = "0", list = ""]: string[]): [
   ForeignKeyFacts[],
 ] {
   const bytes = Number.parseInt(size, 10) * (size.endsWith("GB") ? 2 ** 30 : 2 ** 20);
-  const own = matches(list, /(?:^|, )(\w+)([+!?]?)(?:(>+)(\w+))?/g);
+  const own = matches(list, /(?:^|, )(\w+)([+!?]?)(?:(>[>~]?)(\w+))?/g);
   const uniques = [
     ...own.filter(([, mark]) => mark === "+" || mark === "!").map(([column = ""]) => [column]),
     ...matches(list, /\((.*)\)/g).map(([columns = ""]) => columns.split(" ")),
@@ -59,26 +60,40 @@ function tableOf([name = "", size = "0MB", rate = "0", list = ""]: string[]): [
       columns: [column],
       references: ["id"],
     };
-    return parent === undefined ? [] : [{ ...key, parent, isValid: true, cascades: arrow === ">>" }];
+    return parent === undefined
+      ? []
+      : [{ ...key, parent, isValid: true, cascades: arrow === ">>", isDeferrable: arrow === ">~" }];
   });
   return [table, keys];
 }
 
 function factsOf(text: string): Facts {
   const tables = matches(text, /^(\w+)(?: (\d+[MG]B))?(?: (\d+)\/s)?: (.*)/gm).map(tableOf);
-  const code = matches(text, /^(?:trigger|function) (\w+)(?: on (\w+))?: (.*)/gm);
+  const code = matches(text, /^(?:trigger|function) (\w+)(?: on (\w+))?(?: (definer|deferred))?: (.*)/gm);
+  const keys = new Map(matches(text, /^sharded (\w+) by (\w+)/gm) as [string, string][]);
   return {
     seconds,
-    tables: tables.map(([table]) => table),
+    isSerializable: false,
+    tables: tables.map(([table]) => {
+      const key = keys.get(table.name);
+      return { ...table, place: key === undefined ? null : { key } };
+    }),
     foreignKeys: tables.flatMap(([, keys]) => keys),
     functions: code.map(
-      ([relname = "", table, source = ""]): FunctionFacts => ({
+      ([relname = "", table, mark, source = ""]): FunctionFacts => ({
         ...{ name: `${relname}()`, schema: "public", relname, source },
-        ...{ volatility: "volatile", isTrigger: table !== undefined, isDeclared: false },
+        ...{
+          volatility: "volatile",
+          isTrigger: table !== undefined,
+          isDeclared: false,
+          changesRole: mark === "definer",
+        },
       }),
     ),
-    triggers: code.flatMap(([name = "", table]) =>
-      table ? [{ name, table, function: `${name}()`, isForRows: true }] : [],
+    triggers: code.flatMap(([name = "", table, mark]) =>
+      table
+        ? [{ name, table, function: `${name}()`, isForRows: true, isDeferrable: mark === "deferred" }]
+        : [],
     ),
     hiddenQueries: [],
     views: [],

@@ -25,7 +25,7 @@ BEGIN ATOMIC
 		AND NOT quorate.has_heirs((k.c).confrelid);
 END;
 
--- Its unique constraints without the key.  A bare index comes and goes CONCURRENTLY, without a new map.
+-- Its unique constraints without the key.  Bare indexes come and go CONCURRENTLY, so no trigger depends on them.
 CREATE FUNCTION quorate.global_uniques(target oid) RETURNS TABLE (columns smallint[], is_certain boolean)
 LANGUAGE SQL STABLE
 BEGIN ATOMIC
@@ -36,19 +36,26 @@ BEGIN ATOMIC
 END;
 
 -- A sharded table's part of the map.  "ids": the columns whose value belongs to one row of a table, and so to one key.
--- Each has the name of that table, and the number of its column.  extension/src/sharding/catalog/id_columns.c finds the same.
+-- Each has the name of that table, and the number of its column.  extension/src/sharding/catalog/id_columns.c finds the same,
+-- but for bare indexes.  Only home's count here: see extension/src/sharding/unique/built.c.
 CREATE FUNCTION quorate.describe_ids(target oid) RETURNS jsonb
 LANGUAGE plpgsql STABLE
 AS $$
 DECLARE
 	ids jsonb;
+	keeps_key boolean := EXISTS (SELECT FROM quorate.global_uniques(target) UNION ALL SELECT FROM quorate.valid_links(target));
+	indexed smallint[] := ARRAY(
+		SELECT i.indkey[0] FROM pg_index i
+		WHERE i.indrelid = target AND i.indisunique AND i.indisvalid AND i.indimmediate AND i.indnkeyatts = 1 AND i.indpred IS NULL
+			AND i.indkey[0] NOT IN (0, (SELECT coalesce(t.key, 0) FROM quorate.tables t WHERE t.relation = target)));
 BEGIN
-	IF quorate.has_heirs(target) OR NOT EXISTS (SELECT FROM quorate.global_uniques(target) UNION ALL SELECT FROM quorate.valid_links(target)) THEN
+	IF quorate.has_heirs(target) OR NOT (keeps_key OR indexed <> '{}') THEN
 		RETURN '{}';
 	END IF;
 	WITH RECURSIVE chain (start, relation, number, depth) AS (
 		SELECT s.columns[1], target, s.columns[1], 0 FROM (
 			SELECT u.columns FROM quorate.global_uniques(target) u WHERE u.is_certain
+			UNION SELECT ARRAY[unnest(indexed)]
 			UNION SELECT l.conkey FROM quorate.valid_links(target) l) s
 		WHERE cardinality(s.columns) = 1
 		UNION ALL
@@ -58,7 +65,7 @@ BEGIN
 	SELECT jsonb_object_agg(
 		(SELECT a.attname FROM pg_attribute a WHERE a.attrelid = target AND a.attnum = e.start), format('%s.%s', e.relation::regclass, e.number))
 	INTO ids FROM (SELECT DISTINCT ON (c.start) * FROM chain c ORDER BY c.start, c.depth DESC) e;
-	RETURN jsonb_strip_nulls(jsonb_build_object('ids', ids, 'keepsKey', true, 'statementTriggers', nullif(EXISTS (
+	RETURN jsonb_strip_nulls(jsonb_build_object('ids', ids, 'keepsKey', nullif(keeps_key, false), 'statementTriggers', nullif(EXISTS (
 		SELECT FROM pg_trigger g WHERE g.tgrelid = target AND NOT g.tgisinternal AND g.tgtype & 1 = 0 AND g.tgtype & 24 <> 0), false)));
 END
 $$;

@@ -38,7 +38,8 @@ BEGIN
 	DELETE FROM quorate.tables t WHERE t.relation = target;
 	INSERT INTO quorate.tables VALUES (target, new_kind, NULL, k.attnum, quorate.key_type(k.atttypid, k.attcollation));
 
-	IF NOT k.attnotnull THEN
+	-- A column that follows may be null.
+	IF NOT k.attnotnull AND (SELECT bool_or(b.is_whole) AND NOT bool_or(b.is_key) FROM quorate.parents_by(target, k.attnum) b) IS NOT TRUE THEN
 		PERFORM quorate.run_as_owner(target, format('ALTER TABLE %s ALTER %I SET NOT NULL', target, key_name));
 	END IF;
 	PERFORM quorate.convert_table(target);

@@ -110,6 +110,13 @@ BEGIN
 	SELECT '42P16', format('%s follows %s, and needs its foreign key to that table', t.relation, t.parent), NULL::text,
 		'Add it again in the transaction that drops it. Or give the table another place first, with "quorate move".'
 	FROM quorate.without_parent(scope) t;
+
+	RETURN QUERY
+	SELECT '42P16', format('%s follows by "%s", which may be null, so it cannot have the foreign key "%s" to or from a sharded table',
+			o.relation, o.column_name, o.foreign_key),
+		'A row without a parent has no key, and may be on any shard.',
+		format('Run ALTER TABLE %s ALTER %I SET NOT NULL, or drop that foreign key.', o.relation, o.column_name)
+	FROM quorate.nullable_obstacles(scope) o;
 END
 $$;
 

@@ -8,6 +8,16 @@
 CREATE FUNCTION quorate.find_parents("table" regclass, "values" text[]) RETURNS text
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_find_parents';
 
+-- These three are for extension/src/sharding/planner/rounds.c.
+CREATE FUNCTION quorate.find_parent("table" regclass, value anyelement) RETURNS text
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_find_parent';
+
+CREATE FUNCTION quorate.takes_follower(value anyelement, parents text[]) RETURNS boolean
+LANGUAGE C STABLE AS 'MODULE_PATHNAME', 'quorate_sql_takes_follower';
+
+CREATE FUNCTION quorate.is_first(VARIADIC "any") RETURNS boolean
+LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_is_first';
+
 CREATE FUNCTION quorate.check_follower() RETURNS trigger
 LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_check_follower';
 
@@ -29,6 +39,11 @@ RETURN to_regclass(quote_ident(place #>> '{follows,schema}') || '.' || quote_ide
 CREATE FUNCTION quorate.column_number(target oid, name name) RETURNS smallint
 LANGUAGE SQL STABLE
 RETURN (SELECT a.attnum FROM pg_attribute a WHERE a.attrelid = target AND a.attname = name AND a.attnum > 0);
+
+CREATE FUNCTION quorate.is_never_null(target oid, number smallint) RETURNS boolean
+LANGUAGE SQL STABLE
+RETURN (SELECT a.attnotnull FROM pg_attribute a WHERE a.attrelid = target AND a.attnum = number)
+	AND NOT EXISTS (SELECT FROM pg_constraint c WHERE c.conrelid = target AND c.contype = 'n' AND c.conkey[1] = number AND NOT c.convalidated);
 
 -- The way from a row to its key: "column parent referenced" for each step, and then the key.  Null: there is none.
 -- With a side, the places of "tables" (MovedTable[]) count, or else those of a move that has begun.
@@ -75,6 +90,30 @@ BEGIN ATOMIC
 		AND NOT EXISTS (SELECT FROM pg_constraint d WHERE d.oid = c.conparentid AND d.conrelid = target);
 END;
 
+-- If this column followed, the other foreign keys between the table and sharded ones.  A row without a parent has no
+-- key, so they could not keep it with other rows.
+CREATE FUNCTION quorate.other_links(target oid, number smallint) RETURNS SETOF name
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	SELECT c.conname FROM pg_constraint c JOIN quorate.tables p ON p.relation = c.confrelid AND p.kind = 'sharded'
+	WHERE c.conrelid = target AND NOT EXISTS (SELECT FROM pg_constraint d WHERE d.oid = c.conparentid AND d.conrelid = target)
+		AND NOT (c.conkey = ARRAY[number] AND (SELECT count(DISTINCT (b.parent, b.referenced)) = 1 FROM quorate.parents_by(target, number) b))
+	UNION
+	SELECT c.conname FROM pg_depend d JOIN pg_constraint c ON c.oid = d.objid
+	WHERE (d.refclassid, d.refobjid, d.classid) = ('pg_class'::regclass, target, 'pg_constraint'::regclass) AND c.confrelid = target;
+END;
+
+-- Of these tables and their parents: those that follow by a column that may be null, and have such a foreign key.
+CREATE FUNCTION quorate.nullable_obstacles(scope oid[]) RETURNS TABLE (relation regclass, column_name name, foreign_key name)
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	SELECT n.relation, n.attname, l FROM (
+		SELECT t.relation, t.follows, a.attname
+		FROM (SELECT unnest(scope) UNION SELECT c.confrelid FROM pg_constraint c WHERE c.conrelid = ANY (scope)) s (id)
+		JOIN quorate.tables t ON t.relation = s.id JOIN pg_attribute a ON a.attrelid = t.relation AND a.attnum = t.follows
+		WHERE NOT a.attisdropped AND NOT quorate.is_never_null(a.attrelid, a.attnum) OFFSET 0) n, quorate.other_links(n.relation, n.follows) l;
+END;
+
 -- A column that refers to a sharded table, but to no key, follows.  Only the map changes.  True: it has.
 CREATE FUNCTION quorate.place_by_parent(target regclass, must_be_empty boolean) RETURNS boolean
 LANGUAGE plpgsql
@@ -115,7 +154,7 @@ END
 $$;
 
 -- For a single table that refers to sharded ones: a column that refers to a key, or else one that has the name of a
--- parent's key, or else one that can follow.  Null: there is none.
+-- parent's key, or else one that can follow, at last one that may be null.  Null: there is none.
 CREATE FUNCTION quorate.column_to_place_by(target oid) RETURNS name
 LANGUAGE SQL STABLE
 BEGIN ATOMIC
@@ -131,12 +170,13 @@ BEGIN ATOMIC
 			AND lower(k.attname) <> 'id')
 	SELECT a.attname FROM pg_attribute a, quorate.key_type(a.atttypid, a.attcollation) own_type, LATERAL (
 		SELECT CASE
-			WHEN EXISTS (SELECT FROM quorate.parents_by(target, a.attnum) b WHERE b.is_key) THEN 1
-			WHEN (a.attname, own_type) IN (SELECT * FROM keys) THEN 2
+			WHEN EXISTS (SELECT FROM quorate.parents_by(target, a.attnum) b WHERE b.is_key) THEN CASE WHEN a.attnotnull THEN 1 END
+			WHEN a.attnotnull AND (a.attname, own_type) IN (SELECT * FROM keys) THEN 2
 			WHEN own_type IN ('integer', 'text', 'uuid') AND EXISTS (
-				SELECT FROM quorate.parents_by(target, a.attnum) b JOIN pg_class c ON c.oid = b.parent WHERE b.is_whole AND c.relkind = 'r') THEN 3 END
+				SELECT FROM quorate.parents_by(target, a.attnum) b JOIN pg_class c ON c.oid = b.parent WHERE b.is_whole AND c.relkind = 'r')
+				THEN CASE WHEN a.attnotnull THEN 3 WHEN NOT EXISTS (SELECT FROM quorate.other_links(target, a.attnum)) THEN 4 END END
 		OFFSET 0) r (rank)
-	WHERE a.attrelid = target AND a.attnum > 0 AND a.attnotnull AND NOT a.attisdropped AND a.attgenerated = '' AND r.rank IS NOT NULL
+	WHERE a.attrelid = target AND a.attnum > 0 AND NOT a.attisdropped AND a.attgenerated = '' AND r.rank IS NOT NULL
 	ORDER BY r.rank, NOT EXISTS (SELECT FROM pg_constraint c WHERE c.conrelid = target AND c.conkey = ARRAY[a.attnum] AND c.confdeltype = 'c'), a.attnum
 	LIMIT 1;
 END;
@@ -177,6 +217,11 @@ BEGIN
 				AND (SELECT c.relkind = 'r' AND NOT quorate.claim_table(r.id) FROM pg_class c WHERE c.oid = r.id) THEN
 				RAISE invalid_table_definition USING MESSAGE = format('%s follows a parent, and needs a valid foreign key to it', r.id::regclass),
 					HINT = 'Leave out NOT VALID. Or add the new foreign key before you drop the old one.';
+			-- Migrations add foreign keys one by one, and the first may have been one that may be null.
+			ELSIF EXISTS (SELECT FROM quorate.nullable_obstacles(ARRAY[r.id]) o WHERE o.relation = r.id)
+				AND NOT EXISTS (SELECT FROM pg_inherits i WHERE i.inhrelid = r.id) AND quorate.column_to_place_by(r.id) IS NOT NULL THEN
+				PERFORM quorate.set_kind(r.id, 'sharded', quorate.column_to_place_by(r.id));
+				has_changed := true;
 			ELSIF r.kind = 'sharded' THEN
 				has_changed := quorate.place_by_parent(r.id, true) OR has_changed;
 			ELSIF EXISTS (SELECT FROM pg_inherits i WHERE i.inhrelid = r.id)
@@ -195,7 +240,7 @@ BEGIN
 		EXIT WHEN NOT has_changed;
 		PERFORM quorate.update_guards(scope);
 	END LOOP;
-	RETURN is_unplaced OR EXISTS (SELECT FROM quorate.without_parent(scope));
+	RETURN is_unplaced OR EXISTS (SELECT FROM quorate.without_parent(scope)) OR EXISTS (SELECT FROM quorate.nullable_obstacles(scope));
 END
 $$;
 
@@ -222,9 +267,9 @@ BEGIN ATOMIC
 	FROM quorate.tables t JOIN pg_attribute a ON a.attrelid = t.relation AND a.attnum = t.follows
 	JOIN pg_attribute r ON r.attrelid = t.parent AND r.attnum = t.referenced, LATERAL (
 		SELECT 'the sharded table %s would have no valid key',
-			'It follows a parent. The column for that is NOT NULL and not generated. Like the one that it refers to, it has an integer type, uuid, '
+			'It follows a parent. The column for that is not generated. Like the one that it refers to, it has an integer type, uuid, '
 				'or text or varchar with a deterministic collation.'
-		WHERE (a.attnotnull AND NOT a.attisdropped AND a.attgenerated = '' AND r.attgenerated = ''
+		WHERE (NOT a.attisdropped AND a.attgenerated = '' AND r.attgenerated = ''
 			AND quorate.key_type(a.atttypid, a.attcollation) = quorate.key_type(r.atttypid, r.attcollation)
 			AND quorate.key_type(a.atttypid, a.attcollation) IN ('integer', 'text', 'uuid')) IS NOT TRUE
 		UNION ALL

@@ -49,6 +49,8 @@ BEGIN ATOMIC
 			CASE WHEN g.is_child THEN c.conkey ELSE c.confkey END AS columns
 		FROM own g JOIN pg_constraint c ON c.oid = g.tgconstraint, quorate.keys_of(c.conrelid) f, quorate.keys_of(c.confrelid) t
 		WHERE f.key_type = t.key_type AND quorate.is_link(c, f.key, t.key) AND (f.move <> t.move OR f.side = t.side) IS NOT FALSE),
+	-- See extension/src/sharding/guards/moved_rows.c.
+	events (event, of_partition) AS (SELECT unnest('{INSERT,UPDATE,DELETE}'::text[]), c.relispartition FROM pg_class c WHERE c.oid = target),
 	-- Beside each trigger of PostgreSQL after which a row may still refer to a parent.  A change of partition deletes the row.
 	wanted (role, event, columns, child_key, parent_key, foreign_key, is_deferrable, is_deferred, is_valid) AS (
 		SELECT CASE WHEN e.is_child THEN 'child' ELSE 'parent' END, m.event, e.columns, e.child_key, e.parent_key,
@@ -63,11 +65,12 @@ BEGIN ATOMIC
 		-- See extension/src/sharding/guards/followers.c.  One pair on a parent serves all that follow one column.
 		SELECT CASE WHEN e.is_child THEN 'follower' ELSE 'followed' END, m.event, e.columns,
 			CASE WHEN e.is_child THEN e.child_key ELSE e.columns[1]::text END, e.parent_key, CASE WHEN e.is_child THEN e.oid ELSE 0::oid END, false, false, false
-		FROM ends e, (VALUES ('INSERT'), ('UPDATE')) m (event) WHERE e.is_followed
+		FROM ends e, events m WHERE e.is_followed AND (m.event <> 'DELETE' OR e.is_child AND m.of_partition)
 		UNION
-		SELECT 'key', 'UPDATE', ARRAY[k.key], k.key::text, k.key::text, 0::oid, false, false, false FROM (
+		SELECT 'key', m.event, ARRAY[k.key], k.key::text, k.key::text, 0::oid, false, false, false FROM events m, (
 			SELECT e.own_key FROM ends e WHERE e.own_key <> 0
-			UNION SELECT t.key FROM quorate.tables t, quorate.global_uniques(target) WHERE t.relation = target AND t.key IS NOT NULL) k (key))
+			UNION SELECT t.key FROM quorate.tables t, quorate.global_uniques(target) WHERE t.relation = target AND t.key IS NOT NULL) k (key)
+		WHERE m.event = 'UPDATE' OR m.of_partition)
 	SELECT ARRAY[w.role, w.child_key, w.parent_key,
 			concat_ws(' ', w.event, w.foreign_key, w.is_deferrable, w.is_deferred, w.columns, a.types)],
 		w.event,

@@ -34,6 +34,13 @@ LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_call_on_line';
 CREATE FUNCTION quorate.finish_index(index oid) RETURNS void
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_finish_index';
 
+-- A gateway calls these on all shards, after and before a concurrent statement.
+CREATE FUNCTION quorate.note_indexes("table" regclass) RETURNS void
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_note_indexes';
+
+CREATE FUNCTION quorate.retire_index(index regclass) RETURNS void
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_retire_index';
+
 -- A unique or exclusion index of a sharded table, whose rows can conflict although their keys differ.
 CREATE FUNCTION quorate.lacks_key(index oid) RETURNS boolean
 LANGUAGE plpgsql STABLE

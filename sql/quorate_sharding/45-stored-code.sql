@@ -133,7 +133,7 @@ $$;
 --   draw       the same for nextval
 --   temporary  it makes a temporary table or view that outlasts the transaction
 --   alone      it uses "detail", which a function can't that runs on all shards
---   awaits     it inserts into "name", and needs an answer
+--   awaits     it inserts into "name", and needs an answer.  With a "detail" that depends on the function: see uses_of()
 --   role       it sets the role
 --   assign     it gives the column "name" of NEW a value
 --   type       it may cast a value to "name", or declare a variable of that type
@@ -155,8 +155,9 @@ BEGIN ATOMIC
 	UNION ALL
 	SELECT 'alone', NULL, upper(m[1]) FROM lines l, regexp_matches(l.bare, l.start || '(commit|rollback) (?=;|and )', 'g') m
 	UNION ALL
-	SELECT 'awaits', m[1], NULL
-	FROM lines l, regexp_matches(l.bare, replace(' insert into (ID(?:[.]ID)*) [^;]*(?:returning|on conflict) ', 'ID', l.id), 'g') m
+	SELECT 'awaits', m[1], CASE WHEN m[2] !~ ' returning | do update .* select ' AND l.bare !~ ' (found|row_count|execute) ' THEN
+		CASE WHEN m[2] ~ ' do update ' THEN 'conflict update' ELSE 'conflict' END END
+	FROM lines l, regexp_matches(l.bare, replace(' insert into (ID(?:[.]ID)*)( [^;]*(?:returning|on conflict) [^;]*)', 'ID', l.id), 'g') m
 	UNION ALL
 	SELECT 'role', NULL, NULL FROM lines l
 	WHERE l.bare ~ (l.start || 'set (local |session )?(role|session authorization) ') OR l.whole ~ $r$set_config \( '?role\M$r$
@@ -271,7 +272,9 @@ BEGIN ATOMIC
 	SELECT u.* FROM pg_proc p JOIN pg_language l ON l.oid = p.prolang,
 		quorate.uses_in(coalesce(pg_get_function_sqlbody(p.oid), p.prosrc), l.lanname IN ('sql', 'plpgsql'),
 			quorate.words_of((SELECT substr(c, 13) FROM unnest(p.proconfig) c WHERE starts_with(c, 'search_path='))), p.pronamespace) u
-	WHERE p.oid = function
+	-- See extension/src/sharding/session/relayed_conflicts.c.
+	WHERE p.oid = function AND (u.act = 'awaits' AND (u.name = 'conflict' OR u.name = 'conflict update' AND NOT p.prosecdef)
+		AND (p.prorettype = 'trigger'::regtype OR EXISTS (SELECT FROM quorate.functions f WHERE f.function = p.oid))) IS NOT TRUE
 	UNION ALL
 	SELECT 'call', NULL, t, NULL FROM pg_proc p, unnest(coalesce(p.proallargtypes, p.proargtypes::oid[]) || p.prorettype) t
 	WHERE p.oid = function AND t >= 16384

@@ -8,7 +8,8 @@ CREATE FUNCTION quorate.place_of(target regclass) RETURNS jsonb
 LANGUAGE SQL STABLE
 RETURN (
 	SELECT jsonb_strip_nulls(jsonb_build_object('kind', u.kind, 'shard', u.place, 'key', u.key_name, 'type', u.key_type, 'follows', (
-		SELECT jsonb_build_object('column', a.attname, 'schema', n.nspname, 'table', p.relname, 'references', r.attname)
+		SELECT jsonb_build_object('column', a.attname, 'schema', n.nspname, 'table', p.relname, 'references', r.attname,
+			'mayBeNull', nullif(NOT quorate.is_never_null(target, a.attnum), false))
 		FROM quorate.tables t JOIN pg_attribute a ON a.attrelid = t.relation AND a.attnum = t.follows
 		JOIN pg_class p ON p.oid = t.parent JOIN pg_namespace n ON n.oid = p.relnamespace
 		JOIN pg_attribute r ON r.attrelid = t.parent AND r.attnum = t.referenced
@@ -327,7 +328,7 @@ BEGIN
 	FOR r IN
 		SELECT a.attrelid::regclass AS relation, a.attname
 		FROM jsonb_array_elements(tables) t
-		JOIN pg_attribute a ON a.attrelid = format('%I.%I', t->>'schema', t->>'name')::regclass AND a.attname = quorate.placing_column(t->'new')
+		JOIN pg_attribute a ON a.attrelid = format('%I.%I', t->>'schema', t->>'name')::regclass AND a.attname = t->'new'->>'key'
 		WHERE NOT a.attnotnull OR EXISTS (
 			SELECT FROM pg_constraint c WHERE c.conrelid = a.attrelid AND c.contype = 'n' AND c.conkey[1] = a.attnum AND NOT c.convalidated)
 	LOOP

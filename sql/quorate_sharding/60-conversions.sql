@@ -5,8 +5,9 @@ RETURN (
 	SELECT format_type(t.oid, modifier) || coalesce(' COLLATE ' || nullif("collation", t.typcollation)::regcollation::text, '')
 	FROM pg_type t WHERE t.oid = type);
 
--- What a shadow cannot check for converted values, and what a stream cannot do with them.
-CREATE FUNCTION quorate.check_convertible(target regclass, name text, new_type oid, stays_integer boolean) RETURNS void
+-- What a shadow cannot check for converted values, and what a stream cannot do with them.  "stays_distinct": values that
+-- differ on one side differ on the other.
+CREATE FUNCTION quorate.check_convertible(target regclass, name text, new_type oid, stays_integer boolean, stays_distinct boolean) RETURNS void
 LANGUAGE plpgsql
 AS $$
 DECLARE
@@ -26,9 +27,14 @@ BEGIN
 		WHERE (d.refclassid, d.refobjid, d.refobjsubid) = ('pg_class'::regclass, target, a.attnum) AND NOT stays_integer
 			AND (c.contype IN ('f', 'x') OR to_jsonb(c) @> '{"conperiod": true}' OR c.condeferrable AND c.contype <> 't')
 		UNION ALL
-		SELECT format('New values could be equal on two shards, and the unique index %s lacks the key.', i.indexrelid::regclass), 'Use ALTER TABLE.'
+		SELECT format('New values could be equal on two shards, and the unique index %s lacks the key.', i.indexrelid::regclass),
+			'Leave out --back and --one-way, and convert between integers, text, uuid, dates and timestamps. Or use ALTER TABLE.'
 		FROM pg_index i, quorate.place_of(target) place
 		WHERE i.indrelid = target AND i.indisunique AND place->>'kind' = 'sharded' AND NOT stays_integer
+			AND NOT (stays_distinct AND i.indexprs IS NULL AND i.indpred IS NULL AND NOT EXISTS (
+				SELECT FROM generate_series(0, i.indnkeyatts - 1) n JOIN pg_opclass o ON o.oid = i.indclass[n]
+				WHERE i.indkey[n] = a.attnum AND (o.opcnamespace <> 'pg_catalog'::regnamespace OR o.opcintype = 'bpchar'::regtype
+					OR quorate.key_type('text'::regtype, i.indcollation[n]) IS NULL)))
 			AND (NOT place ? 'key' OR NOT quorate.index_has_keys(i.indexrelid, jsonb_build_object('old', place)))
 			AND (a.attnum = ANY (i.indkey) OR EXISTS (
 				SELECT FROM pg_depend d WHERE (d.classid, d.objid, d.refobjid, d.refobjsubid) = ('pg_class'::regclass, i.indexrelid, target, a.attnum)))
@@ -118,6 +124,8 @@ BEGIN
 		SELECT c.name, c.type, c.value, b.value AS given_back, c.types, c.names, coalesce(b.types, '{}') AS back_types, coalesce(b.names, '{}') AS back_names,
 			quorate.declared(a.atttypid, a.atttypmod, a.attcollation) AS old_type, quorate.declared(c.type, c.modifier, c.collation) AS new_type,
 			c.is_cast AND b.is_cast IS NOT false AND ARRAY[a.atttypid, c.type]::regtype[] <@ integers AS stays_integer,
+			-- Equal values of these types have equal texts, which are what the way back is checked by.
+			quorate.key_type(a.atttypid, a.attcollation) IS NOT NULL AND quorate.key_type(c.type, c.collation) IS NOT NULL AS has_plain_types,
 			d.sets_default, d.value AS new_default, (SELECT pg_get_expr(e.adbin, target) FROM pg_attrdef e WHERE (e.adrelid, e.adnum) = (target, a.attnum)) AS old_default
 		FROM quorate.read_changes(target, changes, '{}') c
 		JOIN pg_attribute a ON a.attrelid = target AND a.attname = c.name
@@ -126,9 +134,9 @@ BEGIN
 			FROM quorate.read_changes(target, changes, '{}') e WHERE e.name = c.name AND e.type IS NULL) d
 		WHERE c.type IS NOT NULL ORDER BY a.attnum
 	LOOP
-		PERFORM quorate.check_convertible(f.member, r.name, r.type, r.stays_integer) FROM quorate.family_of(target) f;
-		way_back := CASE WHEN NOT one_way THEN coalesce(r.given_back, quorate.cast_back(target, r.name, r.old_type, changes)) END;
 		is_checked := NOT one_way AND r.given_back IS NULL AND NOT r.stays_integer;
+		PERFORM quorate.check_convertible(f.member, r.name, r.type, r.stays_integer, is_checked AND r.has_plain_types) FROM quorate.family_of(target) f;
+		way_back := CASE WHEN NOT one_way THEN coalesce(r.given_back, quorate.cast_back(target, r.name, r.old_type, changes)) END;
 		old := jsonb_set(old, ARRAY['conversions', r.name], quorate.conversion(r.name, r.new_type, r.old_type, way_back, CASE WHEN is_checked THEN r.value END))
 			|| jsonb_build_object('types', old->'types' || to_jsonb(r.back_types), 'names', old->'names' || to_jsonb(r.back_names),
 				'alter', concat_ws(', ', old->>'alter', quorate.retyping(r.name, r.old_type, r.sets_default, r.old_default)));

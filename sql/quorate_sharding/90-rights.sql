@@ -27,6 +27,7 @@ GRANT EXECUTE ON FUNCTION
 	quorate.here, quorate.next_id, quorate.next_identity, quorate.next_key, quorate.next_value,
 	quorate.checked_currval, quorate.checked_setval(regclass, bigint), quorate.checked_setval(regclass, bigint, boolean),
 	quorate.has_blocks, quorate.drop_blocks, quorate.find_parents,
+	quorate.find_parent, quorate.takes_follower, quorate.is_first, quorate.note_indexes, quorate.retire_index,
 	quorate.drawn_uuid, quorate.probe, quorate.answer_probes, quorate.probe_postponed, quorate.finish_index,
 	quorate.open_line, quorate.call_on_line, quorate.record_decision,
 	quorate.is_here, quorate.refuse_inexact, quorate.pieces, quorate.stage, quorate.deliver,

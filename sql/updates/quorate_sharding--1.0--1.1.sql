@@ -147,13 +147,19 @@ LANGUAGE plpgsql STABLE
 AS $$
 DECLARE
 	ids jsonb;
+	keeps_key boolean := EXISTS (SELECT FROM quorate.global_uniques(target) UNION ALL SELECT FROM quorate.valid_links(target));
+	indexed smallint[] := ARRAY(
+		SELECT i.indkey[0] FROM pg_index i
+		WHERE i.indrelid = target AND i.indisunique AND i.indisvalid AND i.indimmediate AND i.indnkeyatts = 1 AND i.indpred IS NULL
+			AND i.indkey[0] NOT IN (0, (SELECT coalesce(t.key, 0) FROM quorate.tables t WHERE t.relation = target)));
 BEGIN
-	IF quorate.has_heirs(target) OR NOT EXISTS (SELECT FROM quorate.global_uniques(target) UNION ALL SELECT FROM quorate.valid_links(target)) THEN
+	IF quorate.has_heirs(target) OR NOT (keeps_key OR indexed <> '{}') THEN
 		RETURN '{}';
 	END IF;
 	WITH RECURSIVE chain (start, relation, number, depth) AS (
 		SELECT s.columns[1], target, s.columns[1], 0 FROM (
 			SELECT u.columns FROM quorate.global_uniques(target) u WHERE u.is_certain
+			UNION SELECT ARRAY[unnest(indexed)]
 			UNION SELECT l.conkey FROM quorate.valid_links(target) l) s
 		WHERE cardinality(s.columns) = 1
 		UNION ALL
@@ -163,7 +169,7 @@ BEGIN
 	SELECT jsonb_object_agg(
 		(SELECT a.attname FROM pg_attribute a WHERE a.attrelid = target AND a.attnum = e.start), format('%s.%s', e.relation::regclass, e.number))
 	INTO ids FROM (SELECT DISTINCT ON (c.start) * FROM chain c ORDER BY c.start, c.depth DESC) e;
-	RETURN jsonb_strip_nulls(jsonb_build_object('ids', ids, 'keepsKey', true, 'statementTriggers', nullif(EXISTS (
+	RETURN jsonb_strip_nulls(jsonb_build_object('ids', ids, 'keepsKey', nullif(keeps_key, false), 'statementTriggers', nullif(EXISTS (
 		SELECT FROM pg_trigger g WHERE g.tgrelid = target AND NOT g.tgisinternal AND g.tgtype & 1 = 0 AND g.tgtype & 24 <> 0), false)));
 END
 $$;
@@ -738,7 +744,8 @@ BEGIN
 	DELETE FROM quorate.tables t WHERE t.relation = target;
 	INSERT INTO quorate.tables VALUES (target, new_kind, NULL, k.attnum, quorate.key_type(k.atttypid, k.attcollation));
 
-	IF NOT k.attnotnull THEN
+	-- A column that follows may be null.
+	IF NOT k.attnotnull AND (SELECT bool_or(b.is_whole) AND NOT bool_or(b.is_key) FROM quorate.parents_by(target, k.attnum) b) IS NOT TRUE THEN
 		PERFORM quorate.run_as_owner(target, format('ALTER TABLE %s ALTER %I SET NOT NULL', target, key_name));
 	END IF;
 	PERFORM quorate.convert_table(target);
@@ -1132,6 +1139,13 @@ BEGIN
 	SELECT '42P16', format('%s follows %s, and needs its foreign key to that table', t.relation, t.parent), NULL::text,
 		'Add it again in the transaction that drops it. Or give the table another place first, with "quorate move".'
 	FROM quorate.without_parent(scope) t;
+
+	RETURN QUERY
+	SELECT '42P16', format('%s follows by "%s", which may be null, so it cannot have the foreign key "%s" to or from a sharded table',
+			o.relation, o.column_name, o.foreign_key),
+		'A row without a parent has no key, and may be on any shard.',
+		format('Run ALTER TABLE %s ALTER %I SET NOT NULL, or drop that foreign key.', o.relation, o.column_name)
+	FROM quorate.nullable_obstacles(scope) o;
 END
 $$;
 
@@ -1180,6 +1194,21 @@ $$;
 
 -- Foreign keys without the key.
 
+CREATE FUNCTION quorate.find_parent("table" regclass, value anyelement) RETURNS text
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_find_parent';
+
+CREATE FUNCTION quorate.takes_follower(value anyelement, parents text[]) RETURNS boolean
+LANGUAGE C STABLE AS 'MODULE_PATHNAME', 'quorate_sql_takes_follower';
+
+CREATE FUNCTION quorate.is_first(VARIADIC "any") RETURNS boolean
+LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_is_first';
+
+CREATE FUNCTION quorate.note_indexes("table" regclass) RETURNS void
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_note_indexes';
+
+CREATE FUNCTION quorate.retire_index(index regclass) RETURNS void
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_retire_index';
+
 CREATE FUNCTION quorate.find_parents("table" regclass, "values" text[]) RETURNS text
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_find_parents';
 
@@ -1204,11 +1233,17 @@ CREATE FUNCTION quorate.column_number(target oid, name name) RETURNS smallint
 LANGUAGE SQL STABLE
 RETURN (SELECT a.attnum FROM pg_attribute a WHERE a.attrelid = target AND a.attname = name AND a.attnum > 0);
 
+CREATE FUNCTION quorate.is_never_null(target oid, number smallint) RETURNS boolean
+LANGUAGE SQL STABLE
+RETURN (SELECT a.attnotnull FROM pg_attribute a WHERE a.attrelid = target AND a.attnum = number)
+	AND NOT EXISTS (SELECT FROM pg_constraint c WHERE c.conrelid = target AND c.contype = 'n' AND c.conkey[1] = number AND NOT c.convalidated);
+
 CREATE OR REPLACE FUNCTION quorate.place_of(target regclass) RETURNS jsonb
 LANGUAGE SQL STABLE
 RETURN (
 	SELECT jsonb_strip_nulls(jsonb_build_object('kind', u.kind, 'shard', u.place, 'key', u.key_name, 'type', u.key_type, 'follows', (
-		SELECT jsonb_build_object('column', a.attname, 'schema', n.nspname, 'table', p.relname, 'references', r.attname)
+		SELECT jsonb_build_object('column', a.attname, 'schema', n.nspname, 'table', p.relname, 'references', r.attname,
+			'mayBeNull', nullif(NOT quorate.is_never_null(target, a.attnum), false))
 		FROM quorate.tables t JOIN pg_attribute a ON a.attrelid = t.relation AND a.attnum = t.follows
 		JOIN pg_class p ON p.oid = t.parent JOIN pg_namespace n ON n.oid = p.relnamespace
 		JOIN pg_attribute r ON r.attrelid = t.parent AND r.attnum = t.referenced
@@ -1266,6 +1301,27 @@ BEGIN ATOMIC
 		AND NOT EXISTS (SELECT FROM pg_constraint d WHERE d.oid = c.conparentid AND d.conrelid = target);
 END;
 
+CREATE FUNCTION quorate.other_links(target oid, number smallint) RETURNS SETOF name
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	SELECT c.conname FROM pg_constraint c JOIN quorate.tables p ON p.relation = c.confrelid AND p.kind = 'sharded'
+	WHERE c.conrelid = target AND NOT EXISTS (SELECT FROM pg_constraint d WHERE d.oid = c.conparentid AND d.conrelid = target)
+		AND NOT (c.conkey = ARRAY[number] AND (SELECT count(DISTINCT (b.parent, b.referenced)) = 1 FROM quorate.parents_by(target, number) b))
+	UNION
+	SELECT c.conname FROM pg_depend d JOIN pg_constraint c ON c.oid = d.objid
+	WHERE (d.refclassid, d.refobjid, d.classid) = ('pg_class'::regclass, target, 'pg_constraint'::regclass) AND c.confrelid = target;
+END;
+
+CREATE FUNCTION quorate.nullable_obstacles(scope oid[]) RETURNS TABLE (relation regclass, column_name name, foreign_key name)
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	SELECT n.relation, n.attname, l FROM (
+		SELECT t.relation, t.follows, a.attname
+		FROM (SELECT unnest(scope) UNION SELECT c.confrelid FROM pg_constraint c WHERE c.conrelid = ANY (scope)) s (id)
+		JOIN quorate.tables t ON t.relation = s.id JOIN pg_attribute a ON a.attrelid = t.relation AND a.attnum = t.follows
+		WHERE NOT a.attisdropped AND NOT quorate.is_never_null(a.attrelid, a.attnum) OFFSET 0) n, quorate.other_links(n.relation, n.follows) l;
+END;
+
 CREATE FUNCTION quorate.place_by_parent(target regclass, must_be_empty boolean) RETURNS boolean
 LANGUAGE plpgsql
 AS $$
@@ -1319,12 +1375,13 @@ BEGIN ATOMIC
 			AND lower(k.attname) <> 'id')
 	SELECT a.attname FROM pg_attribute a, quorate.key_type(a.atttypid, a.attcollation) own_type, LATERAL (
 		SELECT CASE
-			WHEN EXISTS (SELECT FROM quorate.parents_by(target, a.attnum) b WHERE b.is_key) THEN 1
-			WHEN (a.attname, own_type) IN (SELECT * FROM keys) THEN 2
+			WHEN EXISTS (SELECT FROM quorate.parents_by(target, a.attnum) b WHERE b.is_key) THEN CASE WHEN a.attnotnull THEN 1 END
+			WHEN a.attnotnull AND (a.attname, own_type) IN (SELECT * FROM keys) THEN 2
 			WHEN own_type IN ('integer', 'text', 'uuid') AND EXISTS (
-				SELECT FROM quorate.parents_by(target, a.attnum) b JOIN pg_class c ON c.oid = b.parent WHERE b.is_whole AND c.relkind = 'r') THEN 3 END
+				SELECT FROM quorate.parents_by(target, a.attnum) b JOIN pg_class c ON c.oid = b.parent WHERE b.is_whole AND c.relkind = 'r')
+				THEN CASE WHEN a.attnotnull THEN 3 WHEN NOT EXISTS (SELECT FROM quorate.other_links(target, a.attnum)) THEN 4 END END
 		OFFSET 0) r (rank)
-	WHERE a.attrelid = target AND a.attnum > 0 AND a.attnotnull AND NOT a.attisdropped AND a.attgenerated = '' AND r.rank IS NOT NULL
+	WHERE a.attrelid = target AND a.attnum > 0 AND NOT a.attisdropped AND a.attgenerated = '' AND r.rank IS NOT NULL
 	ORDER BY r.rank, NOT EXISTS (SELECT FROM pg_constraint c WHERE c.conrelid = target AND c.conkey = ARRAY[a.attnum] AND c.confdeltype = 'c'), a.attnum
 	LIMIT 1;
 END;
@@ -1362,6 +1419,11 @@ BEGIN
 				AND (SELECT c.relkind = 'r' AND NOT quorate.claim_table(r.id) FROM pg_class c WHERE c.oid = r.id) THEN
 				RAISE invalid_table_definition USING MESSAGE = format('%s follows a parent, and needs a valid foreign key to it', r.id::regclass),
 					HINT = 'Leave out NOT VALID. Or add the new foreign key before you drop the old one.';
+			-- Migrations add foreign keys one by one, and the first may have been one that may be null.
+			ELSIF EXISTS (SELECT FROM quorate.nullable_obstacles(ARRAY[r.id]) o WHERE o.relation = r.id)
+				AND NOT EXISTS (SELECT FROM pg_inherits i WHERE i.inhrelid = r.id) AND quorate.column_to_place_by(r.id) IS NOT NULL THEN
+				PERFORM quorate.set_kind(r.id, 'sharded', quorate.column_to_place_by(r.id));
+				has_changed := true;
 			ELSIF r.kind = 'sharded' THEN
 				has_changed := quorate.place_by_parent(r.id, true) OR has_changed;
 			ELSIF EXISTS (SELECT FROM pg_inherits i WHERE i.inhrelid = r.id)
@@ -1380,7 +1442,7 @@ BEGIN
 		EXIT WHEN NOT has_changed;
 		PERFORM quorate.update_guards(scope);
 	END LOOP;
-	RETURN is_unplaced OR EXISTS (SELECT FROM quorate.without_parent(scope));
+	RETURN is_unplaced OR EXISTS (SELECT FROM quorate.without_parent(scope)) OR EXISTS (SELECT FROM quorate.nullable_obstacles(scope));
 END
 $$;
 
@@ -1406,9 +1468,9 @@ BEGIN ATOMIC
 	FROM quorate.tables t JOIN pg_attribute a ON a.attrelid = t.relation AND a.attnum = t.follows
 	JOIN pg_attribute r ON r.attrelid = t.parent AND r.attnum = t.referenced, LATERAL (
 		SELECT 'the sharded table %s would have no valid key',
-			'It follows a parent. The column for that is NOT NULL and not generated. Like the one that it refers to, it has an integer type, uuid, '
+			'It follows a parent. The column for that is not generated. Like the one that it refers to, it has an integer type, uuid, '
 				'or text or varchar with a deterministic collation.'
-		WHERE (a.attnotnull AND NOT a.attisdropped AND a.attgenerated = '' AND r.attgenerated = ''
+		WHERE (NOT a.attisdropped AND a.attgenerated = '' AND r.attgenerated = ''
 			AND quorate.key_type(a.atttypid, a.attcollation) = quorate.key_type(r.atttypid, r.attcollation)
 			AND quorate.key_type(a.atttypid, a.attcollation) IN ('integer', 'text', 'uuid')) IS NOT TRUE
 		UNION ALL
@@ -1550,6 +1612,8 @@ BEGIN ATOMIC
 			CASE WHEN g.is_child THEN c.conkey ELSE c.confkey END AS columns
 		FROM own g JOIN pg_constraint c ON c.oid = g.tgconstraint, quorate.keys_of(c.conrelid) f, quorate.keys_of(c.confrelid) t
 		WHERE f.key_type = t.key_type AND quorate.is_link(c, f.key, t.key) AND (f.move <> t.move OR f.side = t.side) IS NOT FALSE),
+	-- See extension/src/sharding/guards/moved_rows.c.
+	events (event, of_partition) AS (SELECT unnest('{INSERT,UPDATE,DELETE}'::text[]), c.relispartition FROM pg_class c WHERE c.oid = target),
 	-- Beside each trigger of PostgreSQL after which a row may still refer to a parent.  A change of partition deletes the row.
 	wanted (role, event, columns, child_key, parent_key, foreign_key, is_deferrable, is_deferred, is_valid) AS (
 		SELECT CASE WHEN e.is_child THEN 'child' ELSE 'parent' END, m.event, e.columns, e.child_key, e.parent_key,
@@ -1564,11 +1628,12 @@ BEGIN ATOMIC
 		-- See extension/src/sharding/guards/followers.c.  One pair on a parent serves all that follow one column.
 		SELECT CASE WHEN e.is_child THEN 'follower' ELSE 'followed' END, m.event, e.columns,
 			CASE WHEN e.is_child THEN e.child_key ELSE e.columns[1]::text END, e.parent_key, CASE WHEN e.is_child THEN e.oid ELSE 0::oid END, false, false, false
-		FROM ends e, (VALUES ('INSERT'), ('UPDATE')) m (event) WHERE e.is_followed
+		FROM ends e, events m WHERE e.is_followed AND (m.event <> 'DELETE' OR e.is_child AND m.of_partition)
 		UNION
-		SELECT 'key', 'UPDATE', ARRAY[k.key], k.key::text, k.key::text, 0::oid, false, false, false FROM (
+		SELECT 'key', m.event, ARRAY[k.key], k.key::text, k.key::text, 0::oid, false, false, false FROM events m, (
 			SELECT e.own_key FROM ends e WHERE e.own_key <> 0
-			UNION SELECT t.key FROM quorate.tables t, quorate.global_uniques(target) WHERE t.relation = target AND t.key IS NOT NULL) k (key))
+			UNION SELECT t.key FROM quorate.tables t, quorate.global_uniques(target) WHERE t.relation = target AND t.key IS NOT NULL) k (key)
+		WHERE m.event = 'UPDATE' OR m.of_partition)
 	SELECT ARRAY[w.role, w.child_key, w.parent_key,
 			concat_ws(' ', w.event, w.foreign_key, w.is_deferrable, w.is_deferred, w.columns, a.types)],
 		w.event,
@@ -1887,7 +1952,9 @@ BEGIN
 END
 $$;
 
-CREATE OR REPLACE FUNCTION quorate.check_convertible(target regclass, name text, new_type oid, stays_integer boolean) RETURNS void
+DROP FUNCTION quorate.check_convertible;
+
+CREATE FUNCTION quorate.check_convertible(target regclass, name text, new_type oid, stays_integer boolean, stays_distinct boolean) RETURNS void
 LANGUAGE plpgsql
 AS $$
 DECLARE
@@ -1907,9 +1974,14 @@ BEGIN
 		WHERE (d.refclassid, d.refobjid, d.refobjsubid) = ('pg_class'::regclass, target, a.attnum) AND NOT stays_integer
 			AND (c.contype IN ('f', 'x') OR to_jsonb(c) @> '{"conperiod": true}' OR c.condeferrable AND c.contype <> 't')
 		UNION ALL
-		SELECT format('New values could be equal on two shards, and the unique index %s lacks the key.', i.indexrelid::regclass), 'Use ALTER TABLE.'
+		SELECT format('New values could be equal on two shards, and the unique index %s lacks the key.', i.indexrelid::regclass),
+			'Leave out --back and --one-way, and convert between integers, text, uuid, dates and timestamps. Or use ALTER TABLE.'
 		FROM pg_index i, quorate.place_of(target) place
 		WHERE i.indrelid = target AND i.indisunique AND place->>'kind' = 'sharded' AND NOT stays_integer
+			AND NOT (stays_distinct AND i.indexprs IS NULL AND i.indpred IS NULL AND NOT EXISTS (
+				SELECT FROM generate_series(0, i.indnkeyatts - 1) n JOIN pg_opclass o ON o.oid = i.indclass[n]
+				WHERE i.indkey[n] = a.attnum AND (o.opcnamespace <> 'pg_catalog'::regnamespace OR o.opcintype = 'bpchar'::regtype
+					OR quorate.key_type('text'::regtype, i.indcollation[n]) IS NULL)))
 			AND (NOT place ? 'key' OR NOT quorate.index_has_keys(i.indexrelid, jsonb_build_object('old', place)))
 			AND (a.attnum = ANY (i.indkey) OR EXISTS (
 				SELECT FROM pg_depend d WHERE (d.classid, d.objid, d.refobjid, d.refobjsubid) = ('pg_class'::regclass, i.indexrelid, target, a.attnum)))
@@ -1922,6 +1994,58 @@ BEGIN
 	LOOP
 		RAISE feature_not_supported USING MESSAGE = format('a workflow cannot convert the column "%s" of %s', name, target),
 			DETAIL = r.why, HINT = r.hint;
+	END LOOP;
+END
+$$;
+
+CREATE OR REPLACE FUNCTION quorate.column_sides(target regclass, changes text[], back text[], one_way boolean, OUT old jsonb, OUT new jsonb)
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	integers regtype[] := '{smallint, integer, bigint}';
+	changed text[] := ARRAY(SELECT c.name FROM quorate.read_changes(target, changes, '{}') c WHERE c.type IS NOT NULL);
+	r record;
+	way_back text;
+	is_checked boolean;
+BEGIN
+	IF changed = '{}' OR EXISTS (
+		SELECT FROM quorate.read_changes(target, changes, '{}') c GROUP BY c.name HAVING count(c.type) <> 1 OR count(c.value) > 2) THEN
+		RAISE invalid_parameter_value USING MESSAGE = 'each column that a workflow changes needs one new type, and at most one new default',
+			HINT = 'Write for instance "ALTER COLUMN id TYPE bigint". ALTER TABLE changes a default alone at once.';
+	END IF;
+	IF EXISTS (
+		SELECT FROM quorate.read_changes(target, back, changes) b JOIN pg_attribute a ON a.attrelid = target AND a.attname = b.name
+		GROUP BY b.name
+		HAVING one_way OR b.name <> ALL (changed) OR count(*) > 1
+			OR bool_or((b.type, b.modifier, b.collation) IS DISTINCT FROM (a.atttypid, a.atttypmod, a.attcollation))) THEN
+		RAISE invalid_parameter_value USING MESSAGE = 'the way back does not fit the change',
+			HINT = 'It can name each changed column once, with the type and the collation that it has now. With --one-way there is none.';
+	END IF;
+	old := jsonb_build_object('conversions', '{}'::jsonb, 'types', '[]'::jsonb, 'names', '[]'::jsonb, 'filling', CASE WHEN one_way THEN 'never' WHEN back <> '{}' THEN 'anew' END);
+	new := jsonb_build_object('conversions', '{}'::jsonb, 'types', '[]'::jsonb, 'names', '[]'::jsonb, 'filling', CASE WHEN back <> '{}' THEN 'anew' END);
+	FOR r IN
+		SELECT c.name, c.type, c.value, b.value AS given_back, c.types, c.names, coalesce(b.types, '{}') AS back_types, coalesce(b.names, '{}') AS back_names,
+			quorate.declared(a.atttypid, a.atttypmod, a.attcollation) AS old_type, quorate.declared(c.type, c.modifier, c.collation) AS new_type,
+			c.is_cast AND b.is_cast IS NOT false AND ARRAY[a.atttypid, c.type]::regtype[] <@ integers AS stays_integer,
+			-- Equal values of these types have equal texts, which are what the way back is checked by.
+			quorate.key_type(a.atttypid, a.attcollation) IS NOT NULL AND quorate.key_type(c.type, c.collation) IS NOT NULL AS has_plain_types,
+			d.sets_default, d.value AS new_default, (SELECT pg_get_expr(e.adbin, target) FROM pg_attrdef e WHERE (e.adrelid, e.adnum) = (target, a.attnum)) AS old_default
+		FROM quorate.read_changes(target, changes, '{}') c
+		JOIN pg_attribute a ON a.attrelid = target AND a.attname = c.name
+		LEFT JOIN quorate.read_changes(target, back, changes) b ON b.name = c.name,
+		LATERAL (SELECT count(*) > 0 AS sets_default, max(e.value) AS value
+			FROM quorate.read_changes(target, changes, '{}') e WHERE e.name = c.name AND e.type IS NULL) d
+		WHERE c.type IS NOT NULL ORDER BY a.attnum
+	LOOP
+		is_checked := NOT one_way AND r.given_back IS NULL AND NOT r.stays_integer;
+		PERFORM quorate.check_convertible(f.member, r.name, r.type, r.stays_integer, is_checked AND r.has_plain_types) FROM quorate.family_of(target) f;
+		way_back := CASE WHEN NOT one_way THEN coalesce(r.given_back, quorate.cast_back(target, r.name, r.old_type, changes)) END;
+		old := jsonb_set(old, ARRAY['conversions', r.name], quorate.conversion(r.name, r.new_type, r.old_type, way_back, CASE WHEN is_checked THEN r.value END))
+			|| jsonb_build_object('types', old->'types' || to_jsonb(r.back_types), 'names', old->'names' || to_jsonb(r.back_names),
+				'alter', concat_ws(', ', old->>'alter', quorate.retyping(r.name, r.old_type, r.sets_default, r.old_default)));
+		new := jsonb_set(new, ARRAY['conversions', r.name], quorate.conversion(r.name, r.old_type, r.new_type, r.value, CASE WHEN is_checked THEN way_back END))
+			|| jsonb_build_object('types', new->'types' || to_jsonb(r.types), 'names', new->'names' || to_jsonb(r.names),
+				'alter', concat_ws(', ', new->>'alter', quorate.retyping(r.name, r.new_type, r.sets_default, r.new_default)));
 	END LOOP;
 END
 $$;
@@ -1942,7 +2066,8 @@ BEGIN
 			'find_parents', 'check_follower', 'check_followed', 'postpone_foreign_keys', 'placing_column', 'parent_in',
 			'column_number', 'key_path', 'is_first_step', 'parents_by', 'place_by_parent', 'column_to_place_by', 'without_parent',
 			'update_followers', 'with_followers', 'follower_obstacles', 'check_not_followed', 'plan_followers',
-			'following_obstacles')
+			'following_obstacles', 'find_parent', 'takes_follower', 'is_first', 'note_indexes', 'retire_index', 'is_never_null',
+			'other_links', 'nullable_obstacles', 'check_convertible')
 	LOOP
 		EXECUTE format('REVOKE ALL ON FUNCTION %s FROM %s', r.function, r.grantee);
 	END LOOP;
@@ -2083,8 +2208,9 @@ BEGIN ATOMIC
 	UNION ALL
 	SELECT 'alone', NULL, upper(m[1]) FROM lines l, regexp_matches(l.bare, l.start || '(commit|rollback) (?=;|and )', 'g') m
 	UNION ALL
-	SELECT 'awaits', m[1], NULL
-	FROM lines l, regexp_matches(l.bare, replace(' insert into (ID(?:[.]ID)*) [^;]*(?:returning|on conflict) ', 'ID', l.id), 'g') m
+	SELECT 'awaits', m[1], CASE WHEN m[2] !~ ' returning | do update .* select ' AND l.bare !~ ' (found|row_count|execute) ' THEN
+		CASE WHEN m[2] ~ ' do update ' THEN 'conflict update' ELSE 'conflict' END END
+	FROM lines l, regexp_matches(l.bare, replace(' insert into (ID(?:[.]ID)*)( [^;]*(?:returning|on conflict) [^;]*)', 'ID', l.id), 'g') m
 	UNION ALL
 	SELECT 'role', NULL, NULL FROM lines l
 	WHERE l.bare ~ (l.start || 'set (local |session )?(role|session authorization) ') OR l.whole ~ $r$set_config \( '?role\M$r$
@@ -2192,7 +2318,9 @@ BEGIN ATOMIC
 	SELECT u.* FROM pg_proc p JOIN pg_language l ON l.oid = p.prolang,
 		quorate.uses_in(coalesce(pg_get_function_sqlbody(p.oid), p.prosrc), l.lanname IN ('sql', 'plpgsql'),
 			quorate.words_of((SELECT substr(c, 13) FROM unnest(p.proconfig) c WHERE starts_with(c, 'search_path='))), p.pronamespace) u
-	WHERE p.oid = function
+	-- See extension/src/sharding/session/relayed_conflicts.c.
+	WHERE p.oid = function AND (u.act = 'awaits' AND (u.name = 'conflict' OR u.name = 'conflict update' AND NOT p.prosecdef)
+		AND (p.prorettype = 'trigger'::regtype OR EXISTS (SELECT FROM quorate.functions f WHERE f.function = p.oid))) IS NOT TRUE
 	UNION ALL
 	SELECT 'call', NULL, t, NULL FROM pg_proc p, unnest(coalesce(p.proallargtypes, p.proargtypes::oid[]) || p.prorettype) t
 	WHERE p.oid = function AND t >= 16384
@@ -2883,7 +3011,7 @@ BEGIN
 	FOR r IN
 		SELECT a.attrelid::regclass AS relation, a.attname
 		FROM jsonb_array_elements(tables) t
-		JOIN pg_attribute a ON a.attrelid = format('%I.%I', t->>'schema', t->>'name')::regclass AND a.attname = quorate.placing_column(t->'new')
+		JOIN pg_attribute a ON a.attrelid = format('%I.%I', t->>'schema', t->>'name')::regclass AND a.attname = t->'new'->>'key'
 		WHERE NOT a.attnotnull OR EXISTS (
 			SELECT FROM pg_constraint c WHERE c.conrelid = a.attrelid AND c.contype = 'n' AND c.conkey[1] = a.attnum AND NOT c.convalidated)
 	LOOP
@@ -2946,7 +3074,9 @@ END
 $$;
 
 GRANT EXECUTE ON FUNCTION quorate.unshard_function, quorate.read_copies, quorate.digest_copies, quorate.exact_text TO PUBLIC;
-GRANT EXECUTE ON FUNCTION quorate.find_parents TO PUBLIC;
+GRANT EXECUTE ON FUNCTION
+	quorate.find_parents, quorate.find_parent, quorate.takes_follower, quorate.is_first, quorate.note_indexes, quorate.retire_index
+TO PUBLIC;
 
 -- Last, because clients queue behind these locks.  The sidecar converts the tables that are in use or too many, one at a time.
 DO $$

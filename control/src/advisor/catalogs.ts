@@ -87,7 +87,7 @@ const membersSql = `${family},
 const foreignKeysSql = `${family}
   select k.conname as name, f.name as table, p.name as parent, case when f.id <> f.root then ${relationName("f.id")} end as partition,
     ${columnNames("k.conrelid", "k.conkey")} as columns, ${columnNames("k.confrelid", "k.confkey")} as references,
-    k.convalidated as "isValid", k.confdeltype = 'c' as cascades
+    k.convalidated as "isValid", k.confdeltype = 'c' as cascades, k.condeferrable as "isDeferrable"
   from pg_constraint k join family f on f.id = k.conrelid join family p on p.id = k.confrelid
   where k.contype = 'f' and k.conparentid = 0 order by f.name, k.conkey, k.conname`;
 
@@ -95,6 +95,7 @@ const functionsSql = (isSharded: boolean, version: number): string => `
   select ${shortName("p.oid::regprocedure")} as name, n.nspname as schema, p.proname as relname, p.prorettype = 'trigger'::regtype as "isTrigger",
     case when l.lanname in ('sql', 'plpgsql') then ${version >= 140_000 ? "coalesce(pg_get_function_sqlbody(p.oid), p.prosrc)" : "p.prosrc"} end as source,
     case p.provolatile when 'i' then 'immutable' when 's' then 'stable' else 'volatile' end as volatility,
+    p.prosecdef or exists (select from unnest(p.proconfig) c where c like 'role=%') as "changesRole",
     ${isSharded ? "p.oid in (select function from quorate.functions)" : "false"} as "isDeclared"
   from pg_proc p join pg_namespace n on n.oid = p.pronamespace join pg_language l on l.oid = p.prolang
   where p.prokind in ('f', 'p') and p.prorettype <> 'event_trigger'::regtype and (${isOwn("pg_proc", "p.oid")}
@@ -102,7 +103,8 @@ const functionsSql = (isSharded: boolean, version: number): string => `
   order by 1`;
 
 const triggersSql = `${family}
-  select distinct g.tgname as name, f.name as table, ${shortName("g.tgfoid::regprocedure")} as function, g.tgtype & 1 = 1 as "isForRows"
+  select distinct g.tgname as name, f.name as table, ${shortName("g.tgfoid::regprocedure")} as function, g.tgtype & 1 = 1 as "isForRows",
+    g.tgdeferrable as "isDeferrable"
   from pg_trigger g join family f on f.id = g.tgrelid where not g.tgisinternal and g.tgenabled in ('O', 'A') order by 2, 1`;
 
 const hiddenQueriesSql = `${family}
@@ -121,6 +123,9 @@ const viewsSql = `
 /** Without a reset, counters are at least as old as the server. So a rate may be too high, but not too low. */
 const serverSql = `select current_setting('server_version_num')::int as version, pg_is_in_recovery() as "isStandby",
   extract(epoch from now() - coalesce((select stats_reset from pg_stat_database where datname = current_database()), pg_postmaster_start_time()))::float8 as seconds,
+  exists (select from pg_settings where name = 'default_transaction_isolation' and reset_val = 'serializable') or exists (
+    select from pg_db_role_setting s left join pg_database d on d.oid = s.setdatabase
+    where coalesce(d.datname = current_database(), true) and lower(s.setconfig::text) ~ 'default_transaction_isolation=serializable') as "isSerializable",
   exists (select from pg_class c join pg_namespace n on n.oid = c.relnamespace
     where (n.nspname, c.relname) = ('quorate', 'tables') and has_table_privilege(c.oid, 'select')) as "isSharded"`;
 
@@ -132,7 +137,13 @@ const placesSql = `select ${shortName("t.relation")} as name, case t.kind
 
 type Table = Facts["tables"][number];
 type Member = Omit<Table, "partitions" | "place">;
-type Server = { version: number; isStandby: boolean; seconds: number; isSharded: boolean };
+type Server = {
+  version: number;
+  isStandby: boolean;
+  seconds: number;
+  isSerializable: boolean;
+  isSharded: boolean;
+};
 
 function tableOf(members: readonly Member[], place: Table["place"]): Table {
   const [{ name, schema, relname, isPartitioned, columns }, ...rest] = members as [Member, ...Member[]];
@@ -148,7 +159,9 @@ function tableOf(members: readonly Member[], place: Table["place"]): Table {
 }
 
 export async function readFacts(reader: Reader): Promise<Facts> {
-  const [{ version, isStandby, seconds, isSharded }] = (await reader.ask<Server>(serverSql)) as [Server];
+  const [{ version, isStandby, seconds, isSerializable, isSharded }] = (await reader.ask<Server>(
+    serverSql,
+  )) as [Server];
   if (version < oldestVersion) {
     throw cliErrors.error("refused", "this command needs PostgreSQL 12 or later: restore a dump into one");
   }
@@ -167,6 +180,7 @@ export async function readFacts(reader: Reader): Promise<Facts> {
   });
   return {
     seconds,
+    isSerializable,
     tables: [...members].map(([name, own]) => tableOf(own, places.get(name) ?? null)),
     foreignKeys: await reader.ask(foreignKeysSql),
     functions: await reader.ask(functionsSql(isSharded, version)),

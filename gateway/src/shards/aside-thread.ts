@@ -93,15 +93,21 @@ const steps = {
   insert(about: About) {
     const { statement, scope } = open(about);
     const insert = prepareInsert(statement, scope);
-    return insert.kind === "refused" ? insert : { kind: insert.kind, draw: insert.draw };
+    return insert.kind === "refused"
+      ? insert
+      : { kind: insert.kind, draw: insert.draw, runsSql: insert.runsSql };
   },
-  deal({ keys, ...about }: About & { readonly keys: readonly (string | null)[] }) {
+  deal({
+    keys,
+    inRuns,
+    ...about
+  }: About & { readonly keys: readonly (string | null)[]; readonly inRuns: boolean }) {
     const { statement, scope, values, way } = open(about);
     const [insert, rows] = [prepareInsert(statement, scope), way()];
     if (insert.kind === "refused" || rows.kind !== "rows") {
       throw new Error("this statement has no rows to deal out");
     }
-    const { pieces, order, key } = dealRows(insert, rows.shards, keys, values?.parameters);
+    const { pieces, order, key } = dealRows(insert, rows.shards, keys, values?.parameters, inRuns);
     return {
       order,
       key,

@@ -34,7 +34,7 @@ import { lockReferences, writeReferences } from "./references.ts";
 import type { Reply } from "./reply.ts";
 import { homeHasDrawn, shardsDrawFrom } from "./rising-ids.ts";
 import type { Row, ShardSession } from "./shard-session.ts";
-import { draw, type Routed, runPieces } from "./spread.ts";
+import { draw, needsRuns, type Routed, runPieces } from "./spread.ts";
 import { as, planned } from "./statements.ts";
 import { guardsFor } from "./transactions.ts";
 
@@ -238,6 +238,7 @@ export async function runComputed(reply: Reply, way: Computed, routed: Routed): 
       count,
       shardSessions.home,
       routed.values?.parameters ?? [],
+      count > 1 && (await needsRuns(reply, insert.runsSql)),
     );
     const run = () => runDeal(reply, deal, insert.table.kind === "reference", routed);
     return await (deal.pieces.length > 1 ? transactions.inParts(run) : run());

@@ -2,6 +2,7 @@
  * Concurrent builds, which each shard commits by itself. After one that has stopped half way, IF NOT EXISTS takes the index
  * that exists, as on one server, and not what the statement says. Else the shards that lack it could build another one.
  */
+import { be } from "@quorate/wire/codec.ts";
 import { literal } from "../session/settings.ts";
 import type { Context } from "./context.ts";
 import { inOrder } from "./copy.ts";
@@ -67,3 +68,10 @@ export function takeFinishSql(context: Context): string | undefined {
   unfinished.delete(context);
   return id && asGateway(`SELECT quorate.finish_index(${id})`);
 }
+
+/** For the shards after home, of whose answers the client gets nothing else. */
+export const onlyProgress =
+  (reply: Reply) =>
+  (message: Buffer): void => {
+    void (message[0] === be.notice && message.includes("\0Rtell_checked_rows\0") && reply.hear(message));
+  };

@@ -22,7 +22,7 @@ import { callSql, type Routine } from "./probe-line.ts";
 import type { ShardSession } from "./shard-session.ts";
 
 /** As `Purpose` in extension/src/sharding/unique/unique.h. */
-type Purpose = "written" | "after-all" | "now" | "unwritten" | "built";
+type Purpose = "written" | "after-all" | "now" | "unwritten" | "built" | "stray";
 
 type Question = {
   readonly purpose: Purpose;
@@ -46,8 +46,13 @@ function memberAt({ transactions }: Context, shard: ShardName): ShardSession | u
     : undefined;
 }
 
-async function answerOf(context: Context, shard: ShardName, values: string): Promise<ProbeAnswer> {
-  return readProbeAnswer(await callAt(context, shard, memberAt(context, shard), "probe", values));
+async function answerOf(
+  context: Context,
+  shard: ShardName,
+  values: string,
+  member: ShardSession | undefined,
+): Promise<ProbeAnswer> {
+  return readProbeAnswer(await callAt(context, shard, member, "probe", values));
 }
 
 async function callAt(
@@ -103,7 +108,9 @@ async function verdictFor(
   { purpose, span, values, waiter }: Question,
   failed: Promise<void>,
 ): Promise<string> {
-  if (!(purpose === "built" && runsBlock(context)) && mustPostpone(context, asker, purpose)) {
+  const isBusy = !(purpose === "built" && runsBlock(context)) && mustPostpone(context, asker, purpose);
+  // A stray's probe only chooses its error. If the members are busy, it does without their rows.
+  if (isBusy && purpose !== "stray") {
     context.transactions.current?.reports.postponed.add(asker.shard);
     return "later";
   }
@@ -111,8 +118,9 @@ async function verdictFor(
   const identifiers = shards.map(
     (shard) => context.names.map.shards.find(({ name }) => name === shard)?.identifier,
   );
-  const pending = shards.map((shard) => answerOf(context, shard, values));
-  const ofMembers = pending.filter((_, at) => memberAt(context, shards[at] as ShardName));
+  const members = shards.map((shard) => (isBusy ? undefined : memberAt(context, shard)));
+  const pending = shards.map((shard, at) => answerOf(context, shard, values, members[at]));
+  const ofMembers = pending.filter((_, at) => members[at]);
   // A member must be free again before the asker goes on.
   const answers = await Promise.race([Promise.all(pending), failed]).finally(() =>
     Promise.allSettled(ofMembers),
@@ -121,6 +129,9 @@ async function verdictFor(
     return "stale";
   }
   const verdict = verdictOfProbe(purpose === "built" ? undefined : span, answers);
+  if (purpose === "stray" && verdict.kind !== "taken") {
+    return "later";
+  }
   if (verdict.kind === "stale") {
     await Promise.race([context.catalog.refresh(context.pool).catch(() => {}), failed]);
   } else if (waiter !== "" && "holder" in verdict && (await isVictim(context, waiter, asker.shard))) {

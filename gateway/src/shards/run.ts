@@ -37,6 +37,7 @@ import { mayDraw } from "./fetched-ids.ts";
 import { runFilled } from "./filled.ts";
 import { copyFilled } from "./filled-copy.ts";
 import { gather, onlyExplains, writeGathered } from "./gather.ts";
+import { runStepsWithIds } from "./id-indexes.ts";
 import { plannedSoon, routeOf } from "./large.ts";
 import { LostRead } from "./lost-reads.ts";
 import {
@@ -58,7 +59,7 @@ import { subjectOf, wantsTransaction } from "./relays.ts";
 import { Reply } from "./reply.ts";
 import { runOne, withHold } from "./run-one.ts";
 import { signalledShard } from "./signals.ts";
-import { type Routed, runEach, runEverywhere, runRows, runSteps } from "./spread.ts";
+import { type Routed, runEach, runEverywhere, runRows } from "./spread.ts";
 import { as, type Description, executedBy, kindOf, type Planned } from "./statements.ts";
 import { everywhere, guardsFor } from "./transactions.ts";
 
@@ -408,7 +409,7 @@ async function runWide(reply: Reply, way: Route, routed: Routed): Promise<End> {
       }
       return (way.changes === "rows" ? writeReferences : runEverywhere)(reply, routed);
     case "steps":
-      return runSteps(reply, routed);
+      return runStepsWithIds(reply, routed);
     case "lines":
     case "all lines":
       return transactions.inParts(() => copyLines(reply, way, routed));

@@ -21,7 +21,7 @@ import { scramVerifier } from "@quorate/wire/scram.ts";
 import { askPlanner } from "./aside.ts";
 import type { Context, End } from "./context.ts";
 import { inOrder, totalOf } from "./copy.ts";
-import { existingIndex, takeFinishSql } from "./indexes.ts";
+import { existingIndex, onlyProgress, takeFinishSql } from "./indexes.ts";
 import { aboutOf, isPlannedAside } from "./large.ts";
 import { Failure, failure, typesOf, valuesOf, withoutPosition } from "./messages.ts";
 import type { Instead, Reply } from "./reply.ts";
@@ -82,11 +82,17 @@ async function keysFor(
     : (await draw(reply, insert.draw.sql, routed)).map(([key]) => key ?? null);
 }
 
+/** `sql`: see sharding/src/texts/runs.ts. Home has all definitions of the transaction, and needn't join it. */
+export const needsRuns = async ({ context }: Reply, sql: string | undefined): Promise<boolean> =>
+  sql !== undefined &&
+  (await (await context.transactions.visit(context.shardSessions.home)).ask(sql)).length > 0;
+
 async function dealHere(reply: Reply, shards: RowShards, routed: Routed): Promise<Dealt> {
   const { scope, values } = routed;
   const insert = prepareInsert(reply.work.statement, scope);
   const keys = await keysFor(reply, insert, routed);
-  const deal = dealRows(insert as Insert, shards, keys, values?.parameters);
+  const inRuns = await needsRuns(reply, (insert as Insert).runsSql);
+  const deal = dealRows(insert as Insert, shards, keys, values?.parameters, inRuns);
   const insteads = deal.pieces.map(({ text, parameters }) => ({
     text,
     types: typesOf(parameters),
@@ -98,13 +104,16 @@ async function dealHere(reply: Reply, shards: RowShards, routed: Routed): Promis
 async function dealAside(reply: Reply, routed: Routed): Promise<Dealt> {
   const { statement, binding } = reply.work;
   const { scope, values } = routed;
-  const keys = await keysFor(reply, await askPlanner("insert", aboutOf(statement, scope)), routed);
+  const insert = await askPlanner("insert", aboutOf(statement, scope));
+  const keys = await keysFor(reply, insert, routed);
+  const inRuns = await needsRuns(reply, insert.kind === "insert" ? insert.runsSql : undefined);
   const about = aboutOf(statement, scope, values && binding?.values, values?.parameters);
-  const { pieces, order, key } = await askPlanner("deal", { ...about, keys });
+  const { pieces, order, key } = await askPlanner("deal", { ...about, keys, inRuns });
   return {
     deal: {
       order,
       key,
+      inRuns,
       pieces: pieces.map(({ shard, text, rows }) => ({ shard, text, rows, parameters: [] })),
     },
     insteads: pieces.map((each) => ({
@@ -147,9 +156,12 @@ export async function runPieces(
   const ends: End[] = [];
   let bytes = 0;
   reply.context.transactions.nextKey.add(() => deal.key);
-  await reply.context.transactions.awaitLeaders(shards);
-  for (const shard of inOrder(scope.map, shards)) {
-    const at = shards.indexOf(shard);
+  await reply.context.transactions.awaitLeaders([...new Set(shards)]);
+  const turns = deal.inRuns
+    ? shards.keys()
+    : inOrder(scope.map, shards).map((shard) => shards.indexOf(shard));
+  for (const at of turns) {
+    const shard = shards[at] as ShardName;
     const hear = (message: Buffer): void => {
       if (message[0] !== be.dataRow || shards.length === 1) {
         reply.hear(message);
@@ -226,7 +238,11 @@ export async function runEverywhere(
   for (const shard of shards) {
     const shardSession = await transactions.enter(shard, guards, true);
     const own = await reply
-      .run(shardSession, reply.request(false, shard === shardSessions.home ? first : instead), end && unheard)
+      .run(
+        shardSession,
+        reply.request(false, shard === shardSessions.home ? first : instead),
+        end && onlyProgress(reply),
+      )
       .catch(async (error: unknown) => {
         const later = used.filter((each) => shards.indexOf(each) > shards.indexOf(shard));
         throw (await inUseOn(reply, later, guards, error)) ?? error;
@@ -292,7 +308,7 @@ export async function runSteps(reply: Reply, routed: Routed): Promise<End> {
   };
   for (const shard of inOrder(routed.scope.map)) {
     await step(shard, async (shardSession) => {
-      end = await reply.run(shardSession, reply.request(false, instead), end && unheard);
+      end = await reply.run(shardSession, reply.request(false, instead), end && onlyProgress(reply));
     });
   }
   await (finishSql && step(routed.scope.map.home, (home) => home.ask(finishSql as string)));

@@ -18,6 +18,7 @@ type Follows = {
   readonly schema: string;
   readonly table: string;
   readonly references: string;
+  readonly mayBeNull?: true;
 };
 
 export type Place =
@@ -255,6 +256,45 @@ function filterFor(
   );
 }
 
+/**
+ * A row without a parent may be on any shard. All such rows of a source go to one target, its heir: to itself, if it keeps
+ * any rows. Undefined: the table has none on that side.
+ */
+function heirOf(move: PlannedMove, table: MovedTable, from: Side, source: ShardName): ShardName | undefined {
+  return followsOf(table[otherSide(from)])?.mayBeNull
+    ? [source, ...move.shards].find((target) => filterFor(move, table, from, source, target) !== undefined)
+    : undefined;
+}
+
+/** With IN, the planner could read all parents for each row. */
+function withNulls(plan: TablePlan, move: PlannedMove, place: Place, to: Side, target: ShardName): TablePlan {
+  const { filter, source } = plan;
+  const parent = parentIn(move, followsOf(place));
+  if (filter?.parent === undefined || parent === undefined) {
+    return plan;
+  }
+  const own = `${sqlName(source)}.${pg.escapeIdentifier(filter.column)}`;
+  const sql = `(${own} is null or exists (select from only ${sqlName(parent)}
+    where ${pg.escapeIdentifier(filter.parent.column)} operator(pg_catalog.=) ${own} and ${rowsOf(move, parent, to, target)}))`;
+  return { ...plan, filter: { ...filter, sql, takesNull: true } };
+}
+
+/** See `StreamPlan`. After a merge, nothing says on which of the old shards a row without a parent has been. */
+export function fillsAnew(move: PlannedMove, from: Side): boolean {
+  const to = otherSide(from);
+  const comesBack = (table: MovedTable, shard: ShardName): boolean => {
+    const heir = heirOf(move, table, to, shard);
+    // Without one, that side has all rows in one place, and sends those without a parent to one shard.
+    return heir === undefined
+      ? move.shards.every((source) => (heirOf(move, table, from, source) ?? shard) === shard)
+      : heirOf(move, table, from, heir) === shard;
+  };
+  const losesTrack = (table: MovedTable): boolean =>
+    followsOf(table[to])?.mayBeNull === true &&
+    move.shards.some((shard) => shareOf(move, table, to, shard) !== "none" && !comesBack(table, shard));
+  return move.tables.some((table) => table[to].filling === "anew" || losesTrack(table));
+}
+
 function withOrphans(plan: TablePlan): TablePlan {
   const { filter, source } = plan;
   if (filter?.parent === undefined) {
@@ -262,7 +302,7 @@ function withOrphans(plan: TablePlan): TablePlan {
   }
   const { parent } = filter;
   const own = `${sqlName(source)}.${pg.escapeIdentifier(filter.column)}`;
-  const orphansSql = `not ${hasParentSql({ ...parent, target: parent.source }, own)}`;
+  const orphansSql = `${own} is not null and not ${hasParentSql({ ...parent, target: parent.source }, own)}`;
   return { ...plan, filter: { ...filter, parent: { ...parent, orphansSql } } };
 }
 
@@ -277,13 +317,15 @@ export function lanesOf(move: PlannedMove, from: Side, source: ShardName): Lane[
       return [];
     }
     const place = table[from];
-    const plan = {
+    const own = {
       source: { schema: table.schema, name: table.name },
       target: shadow,
       ...rows,
       ...(place.kind === "sharded" && { sourceKey: "key" in place ? place.key : place.follows.column }),
       ...(conversions && { conversions: new Map(Object.entries(conversions)) }),
     };
+    const isHeir = heirOf(move, table, from, source) === target;
+    const plan = isHeir ? withNulls(own, move, table[to], to, target) : own;
     const isFirst = !sent.has(table);
     sent.add(table);
     return [isFirst ? withOrphans(plan) : plan];

@@ -12,6 +12,7 @@ import type { StreamPlan } from "../stream/plan.ts";
 import { isSharded, shardsOf } from "./catalog.ts";
 import {
   changesRanges,
+  fillsAnew,
   isPlain,
   lanesOf,
   ledgerOf,
@@ -235,7 +236,7 @@ class ShardMover implements Mover {
       .map((source) => ({
         source: this.#server(source),
         publication: publicationOf(move.id, from),
-        fillsAnew: move.tables.some((table) => table[otherSide(from)].filling === "anew"),
+        fillsAnew: fillsAnew(move, from),
         lanes: lanesOf(move, from, source).map(({ target, tables }) => ({
           target: this.#server(target),
           ledger,

@@ -17,6 +17,10 @@ export const depthOf = ({ filter }: Table): number => filter?.parent?.depth ?? 0
 export const hasParentSql = ({ target, column }: ParentFilter, value: string): string =>
   `exists (select from only ${sqlName(target)} p where p.${pg.escapeIdentifier(column)} operator(pg_catalog.=) ${value})`;
 
+/** For a new row that the lane has let pass. */
+export const admitsSql = (parent: ParentFilter, value: string): string =>
+  `(${value} is null or ${hasParentSql(parent, value)})`;
+
 /** These values of the column that follows, as an expression for the relation of `given`. */
 function parentsIn(given: Given<Value>, { target, filter }: Table): string {
   const { column } = filter as RowFilter;
@@ -66,7 +70,7 @@ export class Unsure {
     const { target, filter } = this.table;
     const { column, parent } = filter as Required<RowFilter>;
     const own = `t.${pg.escapeIdentifier(column)}`;
-    const sql = `delete from only ${target.name} t where age(t.xmin) <= 0 and not ${hasParentSql(parent, own)}`;
+    const sql = `delete from only ${target.name} t where age(t.xmin) <= 0 and ${own} is not null and not ${hasParentSql(parent, own)}`;
     if (this.#parents === undefined) {
       return { text: sql, values: [] };
     }

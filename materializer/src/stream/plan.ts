@@ -9,11 +9,12 @@ export type TableName = { readonly schema: string; readonly name: string };
 export const sqlName = ({ schema, name }: TableName): string =>
   `${pg.escapeIdentifier(schema)}.${pg.escapeIdentifier(name)}`;
 
-/** The same condition twice: for the source, and for changes. Its column is in the replica identity, which may be FULL. NULL never passes. */
+/** The same condition twice: for the source, and for changes. Its column is in the replica identity, which may be FULL. NULL passes only with `takesNull`. */
 export type RowFilter = {
   readonly column: string;
   readonly sql: string;
   readonly has: (value: string) => boolean;
+  readonly takesNull?: boolean;
   readonly parent?: ParentFilter;
 };
 
@@ -25,7 +26,7 @@ export type ParentFilter = Pick<TablePlan, "source" | "target"> & {
   readonly column: string;
   /** How many parents are above the table. */
   readonly depth: number;
-  /** For one lane: the rows that have no parent. None takes them, so they are missing. */
+  /** For one lane: the rows whose parent is missing. None takes them, so they are missing. */
   readonly orphansSql?: string;
   /** If the target has several sources: the condition that another one has brought a parent with this value. */
   readonly ofOtherSource?: ((value: string) => string) | undefined;

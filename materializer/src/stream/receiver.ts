@@ -24,7 +24,9 @@ export function laneTest(table: Table, relation: Relation, bound: Bound | undefi
   const { filter } = table;
   if (filter !== undefined) {
     const at = identifying(table, relation, filter.column);
-    tests.push((row) => row[at] !== null && filter.has(readable(row[at] as string | Buffer)));
+    tests.push((row) =>
+      row[at] === null ? filter.takesNull === true : filter.has(readable(row[at] as string | Buffer)),
+    );
   }
   if (bound !== undefined) {
     const at = identifying(table, relation, bound.column);
@@ -78,11 +80,17 @@ export class Receiver {
         : sent.map((value, at) => (value === undefined && columns[at]?.identifies ? sentOld[at] : value));
     const old = sentOld ?? row;
     const [had, has] = [this.#has(old), this.#has(row)];
-    if (had && has) {
+    // While it had a parent, it may have been another lane's.
+    const at = this.statements.filtered;
+    const losesParent = this.table.filter?.parent !== undefined && row[at] === null && old[at] !== null;
+    if (had && has && !losesParent) {
       this.#fold.update(old, row);
-    } else if (had) {
+      return;
+    }
+    if (had) {
       this.#fold.delete(old);
-    } else if (has && row.includes(undefined)) {
+    }
+    if (has && row.includes(undefined)) {
       throw lost(
         this.table,
         "changed the key of a row, and didn't send its large values: give it REPLICA IDENTITY FULL",

@@ -84,7 +84,7 @@ export class Streams {
     }
     const why = (await Promise.all(this.#streams.map(whyLost))).find((each) => each !== undefined);
     return why !== undefined && since > 0 && this.#streams.some(({ plan }) => plan.fillsAnew)
-      ? "with --back, all rows are converted again after each switch, and if a slot is lost"
+      ? "with --back, or with rows that follow no parent, all rows are copied again after a switch, and if a slot is lost"
       : why;
   }
 

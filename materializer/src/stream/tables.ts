@@ -192,7 +192,7 @@ function withKey(source: Described, name: string | undefined): Described {
   const { key } = source;
   return name === undefined || key.length === 0 || key.some((column) => column.name === name)
     ? source
-    : { ...source, key: [...key, { name, equals: "operator(pg_catalog.=)", cast: "" }] };
+    : { ...source, key: [...key, { name, equals: "is not distinct from", cast: "" }] };
 }
 
 export async function describeTables(

@@ -7,7 +7,7 @@ import { connect, type Server } from "../server.ts";
 import { Deltas } from "./deltas.ts";
 import type { Derivation } from "./derivation.ts";
 import type { NetEffect } from "./fold.ts";
-import { depthOf, findSharedParent, hasParentSql, Unsure } from "./followers.ts";
+import { admitsSql, depthOf, findSharedParent, hasParentSql, Unsure } from "./followers.ts";
 import { applyingSql } from "./plan.ts";
 import { lost, type Receiver } from "./receiver.ts";
 import type { Statement } from "./statements.ts";
@@ -181,7 +181,8 @@ export class Writer {
     // Afterwards for the old rows, and before for the new ones: the other source may commit at any time.
     await this.#checkParents(receiver, net);
     if (net.inserted.length > 0) {
-      const admits = parent && isSure ? (value: string) => hasParentSql(parent, value) : undefined;
+      const admitsOf = table.filter?.takesNull === true ? admitsSql : hasParentSql;
+      const admits = parent && isSure ? (value: string) => admitsOf(parent, value) : undefined;
       await this.#run(table, statements.insert(net.inserted, admits), net.inserted.length);
     }
   }
@@ -229,9 +230,17 @@ export class Writer {
   }
 
   /** A statement that misses a row would leave the sides different, and nobody would know. A follower's may be for other lanes. */
-  async #run({ target, filter }: Table, statement: Statement, rows: number): Promise<void> {
+  async #run(table: Table, statement: Statement, rows: number): Promise<void> {
+    const { target, filter } = table;
     await this.actAs(target.owner);
     const { rowCount, command } = await this.client.query(statement);
+    // Nothing tells the sources of such rows apart.
+    if (filter?.takesNull === true && (rowCount ?? 0) > rows) {
+      throw lost(
+        table,
+        "has a row without a parent that was deleted on one shard, and made again on another",
+      );
+    }
     if (rowCount !== rows && filter?.parent === undefined) {
       throw changedByOthers(`${command} found ${rowCount} of ${rows} rows`);
     }

@@ -1,8 +1,9 @@
 /** The advisor's answer: a plan for `quorate move`, and whether to shard at all. */
 import type { Parser } from "../map-json.ts";
-import { type Counted, type Prediction, predict } from "./calls.ts";
+import { type Counted, judge, type Prediction, predict } from "./calls.ts";
 import { percent, shareOf, sizeText, someOf, sumOf, type TableFacts, type Wish } from "./facts.ts";
-import { type Obstacle, obstaclesOf } from "./obstacles.ts";
+import type { Obstacle } from "./obstacle.ts";
+import { obstaclesOf } from "./obstacles.ts";
 import {
   type Candidate,
   type Catalog,
@@ -141,9 +142,10 @@ export function adviceOf(
   const { places, tenant, tenantTables } = placement;
   const { seconds } = catalog.facts;
   const tables = catalog.facts.tables.toSorted((one, other) => other.bytes - one.bytes);
-  const { obstacles, sameEverywhere } = obstaclesOf(catalog, placement, answers);
+  const judged = "problem" in statements ? [] : judge(catalog, placement, statements, parse);
+  const { obstacles, sameEverywhere } = obstaclesOf(catalog, placement, answers, judged);
   const largestTenant = largestTenantOf(answers);
-  const predicted = "problem" in statements ? statements : predict(catalog, placement, statements, parse);
+  const predicted = "problem" in statements ? statements : predict(judged);
   const isIdle = "calls" in predicted && predicted.calls === 0;
   const calls = isIdle
     ? { problem: "pg_stat_statements has counted no statement on these tables" }

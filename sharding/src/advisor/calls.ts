@@ -25,6 +25,18 @@ export type Prediction = {
   readonly statements: readonly (Counted & { readonly way: Way; readonly why?: string })[];
 };
 
+/** Without a way it uses no table of the application. */
+export type Judged = Counted & {
+  readonly way?: Way;
+  readonly why?: string;
+  readonly skipsLocked?: boolean;
+  readonly isSerializable?: boolean;
+  /** Of ON CONFLICT DO UPDATE. */
+  readonly upsert?:
+    | { readonly table: string; readonly columns: readonly string[]; readonly constraint: string | undefined }
+    | undefined;
+};
+
 const mostShown = 10;
 const longestShown = 300;
 
@@ -152,12 +164,27 @@ function statementOf(text: string, parse: Parser): Node | undefined {
   }
 }
 
-export function predict(
+function upsertOf({ facts }: Catalog, node: Node): Judged["upsert"] {
+  const { relation, onConflictClause } = as(node, "InsertStmt") ?? {};
+  const { indexElems = [], conname } = onConflictClause?.infer ?? {};
+  const table = facts.tables.find(
+    ({ schema, relname }) => relname === relation?.relname && schema === (relation.schemaname ?? schema),
+  );
+  return table && onConflictClause?.action === "ONCONFLICT_UPDATE"
+    ? {
+        table: table.name,
+        columns: indexElems.flatMap((each) => as(each, "IndexElem")?.name ?? []),
+        constraint: conname,
+      }
+    : undefined;
+}
+
+export function judge(
   catalog: Catalog,
   placement: Placement,
   statements: readonly Counted[],
   parse: Parser,
-): Prediction {
+): Judged[] {
   const map = mapAfter(catalog, placement, parse);
   const searchPath = [...new Set(["public", ...map.schemas.keys()])].filter((name) => name !== "pg_catalog");
   const setting = { map, searchPath };
@@ -165,10 +192,14 @@ export function predict(
     (schemaname === undefined ? searchPath : [schemaname])
       .map((schema) => map.schemas.get(schema)?.relations.get(relname))
       .find((relation) => relation !== undefined);
-  const judged = statements.flatMap((counted): Prediction["statements"] => {
-    const node = statementOf(counted.text, parse);
+  return statements.flatMap(({ text, calls }): Judged[] => {
+    const counted = { calls, text: text.replace(/[\s\p{Cc}]+/gu, " ").slice(0, longestShown) };
+    if (/^\s*(begin|start|set)\b.*\bserializable\b/is.test(text)) {
+      return [{ ...counted, isSerializable: true }];
+    }
+    const node = statementOf(text, parse);
     if (node === undefined) {
-      const isAboutRows = /^[\s(]*(select|insert|update|delete|merge|with|<insuff|\/\*)/i.test(counted.text);
+      const isAboutRows = /^[\s(]*(select|insert|update|delete|merge|with|<insuff|\/\*)/i.test(text);
       return isAboutRows ? [{ ...counted, way: "unread" }] : [];
     }
     let usesTable = false;
@@ -178,7 +209,7 @@ export function predict(
     });
     if (
       !usesTable ||
-      counted.text.includes(sampleName) ||
+      text.includes(sampleName) ||
       !/^(Select|Insert|Update|Delete|Merge)/.test(tagOf(node))
     ) {
       return [];
@@ -186,8 +217,21 @@ export function predict(
     const plan = planStatement(node, setting);
     const target = find(as(node, "InsertStmt")?.relation ?? {});
     const way = wayOf(plan, target?.kind === "sharded" && target.follows !== undefined);
-    return [{ ...counted, way, ...(plan.kind === "refused" && { why: errorOf(plan.refusal).message }) }];
+    const [skipsLocked, upsert] = [/\bskip\s+locked\b/i.test(text), upsertOf(catalog, node)];
+    return [
+      {
+        ...counted,
+        way,
+        skipsLocked,
+        upsert,
+        ...(plan.kind === "refused" && { why: errorOf(plan.refusal).message }),
+      },
+    ];
   });
+}
+
+export function predict(all: readonly Judged[]): Prediction {
+  const judged = all.filter(({ way }) => way !== undefined);
   const callsOf = (way?: Way): number =>
     sumOf(judged, (each) => (each.way === (way ?? each.way) ? each.calls : 0));
   const shares = Object.fromEntries(ways.map((way) => [way, shareOf(callsOf(way), callsOf())]));
@@ -196,7 +240,7 @@ export function predict(
       .filter((each) => each.way === way)
       .sort((one, other) => other.calls - one.calls)
       .slice(0, mostShown)
-      .map((each) => ({ ...each, text: each.text.replace(/[\s\p{Cc}]+/gu, " ").slice(0, longestShown) }));
+      .map(({ text, calls, why }) => ({ text, calls, way, ...(why !== undefined && { why }) }));
   return {
     calls: callsOf(),
     shares: shares as Prediction["shares"],

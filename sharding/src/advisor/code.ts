@@ -14,7 +14,24 @@ export type Uses = {
   readonly varies: boolean;
   /** It makes statements while it runs, or has another language. */
   readonly isOpaque: boolean;
+  readonly notifies: boolean;
+  readonly changesRole: boolean;
+  /** The tables of statements that write or lock, and so can't ask other shards. */
+  readonly local: ReadonlySet<string>;
+  readonly locked: ReadonlySet<string>;
+  /** It inserts into these, and needs an answer. */
+  readonly awaited: ReadonlySet<string>;
+  /** "table.column", of what it updates. */
+  readonly set: ReadonlySet<string>;
+  /** What it uses that only home has, in words. */
+  readonly atHome: ReadonlySet<string>;
+  /** The columns of NEW that it gives a value, and those of NEW and OLD that it names. */
+  readonly assigned: ReadonlySet<string>;
+  readonly ofRow: ReadonlySet<string>;
+  readonly callees: ReadonlySet<string>;
 };
+
+const onlyAtHome = /^(pg_(try_)?advisory_.*lock.*|lo_\w+|loread|lowrite|currval|setval|lastval)$/;
 
 const varying =
   /^(random\w*|clock_timestamp|timeofday|nextval|gen_random_\w+|uuid_generate_\w+|uuidv\d|txid_\w+|pg_current_\w+)$/;
@@ -51,7 +68,8 @@ function actOf(before: string | undefined, last: string | undefined): Act | unde
   if (last === "into") {
     return before === "insert" ? "insert" : before === "merge" ? "change" : undefined;
   }
-  if ((last === "from" && before === "delete") || last === "update" || last === "truncate") {
+  const updates = last === "update" && before !== "for" && before !== "key";
+  if ((last === "from" && before === "delete") || updates || last === "truncate") {
     return "change";
   }
   return /^(from|join|using|table)$/.test(last ?? "") && before !== "distinct" ? "read" : undefined;
@@ -64,6 +82,65 @@ function byName<Item extends RelationName>(items: readonly Item[]): ReadonlyMap<
   ]);
 }
 
+/** Of a statement that begins with a write, or locks rows. */
+const isLocal = (words: readonly string[]): boolean =>
+  words.some((word, at) =>
+    word === "for"
+      ? /^(update|share|no|key)$/.test(words[at + 1] ?? "")
+      : /^(insert|change)$/.test(actOf(words[at - 1], word) ?? ""),
+  );
+
+function statementsOf(words: readonly string[]): string[][] {
+  const statements: string[][] = [[]];
+  for (const word of words) {
+    void (word === ";" ? statements.push([]) : statements.at(-1)?.push(word));
+  }
+  return statements;
+}
+
+/** The columns that SET gives a value, other than their own or that of the row in conflict. */
+function setIn(words: readonly string[]): string[] {
+  const from = words.indexOf("set");
+  const to = words.findIndex((word, at) => at > from && /^(where|returning)$/.test(word));
+  const list = from < 0 ? [] : words.slice(from, to < 0 ? undefined : to);
+  return list.filter(
+    (word, at) =>
+      /^(set|,)$/.test(list[at - 1] ?? "") &&
+      list[at + 1] === "=" &&
+      ![word, `excluded ${word}`].includes(list[at + 2] ?? ""),
+  );
+}
+
+type Open<Value> =
+  Value extends ReadonlyMap<string, Act>
+    ? Map<string, Act>
+    : Value extends ReadonlySet<string>
+      ? Set<string>
+      : Value;
+type Found = { -readonly [Field in keyof Uses]: Open<Uses[Field]> };
+
+/** What needs no table to be found. */
+function notePhrases(found: Found, words: readonly string[]): void {
+  const line = ` ${words.join(" ")} `;
+  found.notifies ||= /(^| begin| then| else| loop) notify |[ ]pg_notify \( /.test(line);
+  found.changesRole ||= / set (local |session )?(role|session authorization) /.test(line);
+  if (/ create (or replace |global |local )*temp(orary)? /.test(line) && !line.includes(" on commit drop ")) {
+    found.atHome.add("a temporary table");
+  }
+  for (const [at, word] of words.entries()) {
+    const name = word.split(" ").at(-1) ?? "";
+    if (words[at + 1] === "(" && onlyAtHome.test(name)) {
+      found.atHome.add(`${name}()`);
+    }
+    const isTarget =
+      /^(begin|then|else|loop)$/.test(words[at - 1] ?? "begin") && /^[:=]/.test(words[at + 1] ?? "");
+    if (word.startsWith("new ") && (isTarget || /^(into|strict)$/.test(words[at - 1] ?? ""))) {
+      found.assigned.add(name);
+    }
+    void (/^(new|old) /.test(word) && found.ofRow.add(name));
+  }
+}
+
 /** Gives what a function uses, with the functions that it calls and the views that it reads. */
 export function codeReader(facts: Facts): (own: FunctionFacts) => Uses {
   const tables = byName(
@@ -72,31 +149,59 @@ export function codeReader(facts: Facts): (own: FunctionFacts) => Uses {
   const [functions, views] = [byName(facts.functions), byName(facts.views)];
   const texts = new Map<string, string[]>();
   return (own) => {
-    const found = new Map<string, Act>();
-    let [varies, isOpaque] = [false, false];
+    const found: Found = {
+      ...{ tables: new Map(), varies: false, isOpaque: false, notifies: false, changesRole: own.changesRole },
+      ...{ local: new Set(), locked: new Set(), awaited: new Set(), set: new Set(), callees: new Set() },
+      ...{ atHome: new Set(), assigned: new Set(), ofRow: new Set() },
+    };
     const sources = new Set([own.source]);
+    /** `relays`: see extension/src/sharding/session/relayed_conflicts.c. */
+    const noteTable = (table: string, act: Act, words: readonly string[], relays: boolean): void => {
+      const [earlier, line] = [found.tables.get(table) ?? act, ` ${words.join(" ")} `];
+      const updates = line.includes(" do update ");
+      const conflictAwaits = !relays || (updates && (own.changesRole || / do update .* select /.test(line)));
+      found.tables.set(table, strength.indexOf(act) > strength.indexOf(earlier) ? act : earlier);
+      void (isLocal(words) && found.local.add(table));
+      void (/ for (no key )?update /.test(line) && found.locked.add(table));
+      if (
+        act === "insert" &&
+        (line.includes(" returning ") || (line.includes(" on conflict ") && conflictAwaits))
+      ) {
+        found.awaited.add(table);
+      }
+      for (const column of act === "read" ? [] : setIn(words)) {
+        found.set.add(`${table}.${column}`);
+      }
+    };
     for (const source of sources) {
-      const words = source === null ? [] : (texts.get(source) ?? wordsOf(source));
-      texts.set(source ?? "", words);
-      isOpaque ||= source === null || words.includes("execute");
-      for (const each of source !== null && words.includes("execute") ? stringsOf(source) : []) {
+      const all = source === null ? [] : (texts.get(source) ?? wordsOf(source));
+      texts.set(source ?? "", all);
+      found.isOpaque ||= source === null || all.includes("execute");
+      for (const each of source !== null && all.includes("execute") ? stringsOf(source) : []) {
         sources.add(each);
       }
-      for (const [at, word] of words.entries()) {
-        const act = actOf(words[at - 2], words[at - 1]);
-        const named = act === undefined ? [] : (tables.get(word) ?? []);
-        const table = named.find(({ schema }) => schema === own.schema) ?? named[0];
-        if (act !== undefined && table !== undefined) {
-          const earlier = found.get(table.name) ?? act;
-          found.set(table.name, strength.indexOf(act) > strength.indexOf(earlier) ? act : earlier);
-        } else if (words[at + 1] === "(") {
-          varies ||= varying.test(word.split(" ").at(-1) ?? "");
-          functions.get(word)?.forEach((callee) => void sources.add(callee.source));
-        } else if (act !== undefined) {
-          views.get(word)?.forEach(({ definition }) => void sources.add(definition ?? ""));
+      const relays = source === own.source && !all.some((word) => /^(found|row_count|execute)$/.test(word));
+      for (const words of statementsOf(all)) {
+        notePhrases(found, words);
+        for (const [at, word] of words.entries()) {
+          const act = actOf(words[at - 2], words[at - 1]);
+          const named = act === undefined ? [] : (tables.get(word) ?? []);
+          const table = named.find(({ schema }) => schema === own.schema) ?? named[0];
+          if (act !== undefined && table !== undefined) {
+            noteTable(table.name, act, words, relays);
+          } else if (words[at + 1] === "(") {
+            found.varies ||= varying.test(word.split(" ").at(-1) ?? "");
+            for (const callee of functions.get(word) ?? []) {
+              sources.add(callee.source);
+              found.callees.add(callee.name);
+              found.changesRole ||= callee.changesRole;
+            }
+          } else if (act !== undefined) {
+            views.get(word)?.forEach(({ definition }) => void sources.add(definition ?? ""));
+          }
         }
       }
     }
-    return { tables: found, varies, isOpaque };
+    return found;
   };
 }

@@ -54,6 +54,7 @@ export type ForeignKeyFacts = {
   readonly references: readonly string[];
   readonly isValid: boolean;
   readonly cascades: boolean;
+  readonly isDeferrable: boolean;
 };
 
 export type FunctionFacts = RelationName & {
@@ -64,6 +65,8 @@ export type FunctionFacts = RelationName & {
   readonly volatility: "immutable" | "stable" | "volatile";
   readonly isTrigger: boolean;
   readonly isDeclared: boolean;
+  /** It is SECURITY DEFINER, or has a role among its settings. */
+  readonly changesRole: boolean;
 };
 
 export type TriggerFacts = {
@@ -71,6 +74,7 @@ export type TriggerFacts = {
   readonly table: string;
   readonly function: string;
   readonly isForRows: boolean;
+  readonly isDeferrable: boolean;
 };
 
 /** A policy or a rule. `uses`: the tables that it names, also its own. */
@@ -90,6 +94,8 @@ export type ViewFacts = RelationName & {
 export type Facts = {
   /** For how long the server has counted writes. */
   readonly seconds: number;
+  /** A setting makes it the default of some sessions. */
+  readonly isSerializable: boolean;
   readonly tables: readonly TableFacts[];
   readonly foreignKeys: readonly ForeignKeyFacts[];
   readonly functions: readonly FunctionFacts[];

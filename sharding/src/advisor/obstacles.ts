@@ -1,54 +1,10 @@
 /** All that stands in the way of a placement, or makes it costly. */
-import { codeReader, type Uses } from "./code.ts";
-import {
-  columnOf,
-  type FunctionFacts,
-  rateText,
-  sizeText,
-  someOf,
-  type TableFacts,
-  type TriggerFacts,
-  type UniqueFacts,
-} from "./facts.ts";
+import type { Judged } from "./calls.ts";
+import { type Code, ofCode } from "./code-obstacles.ts";
+import { columnOf, rateText, sizeText, someOf, type TableFacts, type UniqueFacts } from "./facts.ts";
+import { blocks, costs, type Found, note, type Obstacle, type Setting } from "./obstacle.ts";
 import { type Catalog, isSharded, type Placement, tenantColumns } from "./placement.ts";
 import type { Answer } from "./samples.ts";
-
-export type Obstacle = {
-  /** "blocks": a move is refused until it is mended. "costs": it works, at a price. */
-  readonly level: "blocks" | "costs" | "note";
-  readonly topic:
-    | "crossing_rows"
-    | "unsampled"
-    | "foreign_key"
-    | "held_back"
-    | "nullable_key"
-    | "polymorphic"
-    | "exclusion"
-    | "probed_index"
-    | "reference_table"
-    | "unmovable"
-    | "trigger"
-    | "function"
-    | "policy"
-    | "rule";
-  readonly table: string | null;
-  readonly text: string;
-  readonly mend: string;
-};
-
-type Found = Iterable<Obstacle>;
-type Setting = { readonly catalog: Catalog; readonly placement: Placement };
-
-const obstacle =
-  (level: Obstacle["level"]) =>
-  (topic: Obstacle["topic"], table: string | null, text: string, mend: string): Obstacle => ({
-    level,
-    topic,
-    table,
-    text,
-    mend,
-  });
-const [blocks, costs, note] = [obstacle("blocks"), obstacle("costs"), obstacle("note")];
 
 const hindrances = {
   unlogged: ["is unlogged, so its changes can't be followed", "Use ALTER TABLE ... SET LOGGED."],
@@ -129,6 +85,14 @@ function* ofTable(setting: Setting, table: TableFacts): Found {
     const [text, mend] = hindrances[hindrance];
     yield blocks("unmovable", name, `${name} ${text}`, mend);
   }
+  if (place?.kind === "follower" && place.mayBeNull) {
+    yield costs(
+      "nullable_parent",
+      name,
+      `${name} follows by ${place.key}, which may be null: a row without a parent can't get one later`,
+      "See that the application gives the parent when it inserts the row. Otherwise drop that foreign key.",
+    );
+  }
   if (isSharded(place)) {
     const key = place.kind === "keyed" ? place.key : undefined;
     for (const index of table.uniques.filter(({ columns }) => !columns.includes(key ?? ""))) {
@@ -140,7 +104,7 @@ function* ofTable(setting: Setting, table: TableFacts): Found {
           "probed_index",
           name,
           `each new value of "${index.name}" is looked for on all shards; rows inserted into ${name}: ${rateText(table.inserts, catalog.facts)}`,
-          "That suits sign-ups, but no busy table. If values need be unique only for one tenant, add the key to the index.",
+          "That suits sign-ups, but no busy table, and needs a gateway. If values need be unique only for one tenant, add the key to the index.",
         );
       }
     }
@@ -168,6 +132,63 @@ function* ofTable(setting: Setting, table: TableFacts): Found {
   }
 }
 
+/** What stays refused, as far as the schema and the counted statements show it. */
+function* ofRefusals(setting: Setting, statements: readonly Judged[]): Found {
+  const { catalog, placement } = setting;
+  const deferred = [...placement.places].filter(
+    ([, place]) => place.kind === "follower" && place.by.isDeferrable,
+  );
+  if (deferred.length > 0) {
+    const text = `rows of ${someOf(deferred.map(([name]) => name))} can't be inserted before their parents, although their foreign keys can be deferred`;
+    yield note("deferred_parent", null, text, "Insert parents first, also in fixtures and restores.");
+  }
+  const found = (what: string, mend: string, some: readonly Judged[]): Obstacle[] =>
+    some.length === 0
+      ? []
+      : [
+          costs(
+            "statement",
+            null,
+            `${what}: ${some[0]?.text}${some.length > 1 ? `, and ${some.length - 1} more` : ""}`,
+            mend,
+          ),
+        ];
+  const mayMeetOthers = ({ upsert }: Judged): boolean => {
+    const [table, place] = [
+      catalog.tables.get(upsert?.table ?? ""),
+      placement.places.get(upsert?.table ?? ""),
+    ];
+    const index = table?.uniques.find(
+      ({ name, columns }) =>
+        name === upsert?.constraint || String(columns.toSorted()) === String(upsert?.columns.toSorted()),
+    );
+    return (
+      table !== undefined &&
+      index !== undefined &&
+      isSharded(place) &&
+      !index.columns.includes(place.key) &&
+      !isLocal(setting, table, {
+        ...index,
+        columns: index.columns.filter((name) => columnOf(table, name)?.default !== "drawn"),
+      })
+    );
+  };
+  yield* found(
+    "ON CONFLICT DO UPDATE fails with 23505 if it meets another tenant's row",
+    "See that the value belongs to the tenant of the new row.",
+    statements.filter(mayMeetOthers),
+  );
+  yield* found(
+    "SKIP LOCKED over several shards is refused",
+    "Let each worker name a tenant, or leave the queue single.",
+    statements.filter(({ way, skipsLocked }) => skipsLocked && (way === "allShards" || way === "refused")),
+  );
+  if (catalog.facts.isSerializable || statements.some(({ isSerializable }) => isSerializable)) {
+    const text = "the application uses SERIALIZABLE, and such a transaction can use only one shard";
+    yield costs("statement", null, text, "Keep each to one tenant's rows, or use REPEATABLE READ.");
+  }
+}
+
 function* ofHiddenQueries({ catalog, placement: { places } }: Setting): Found {
   for (const { kind, name, table, uses } of catalog.facts.hiddenQueries) {
     const isSingle = (each: string): boolean => places.get(each)?.kind === "single";
@@ -185,93 +206,13 @@ function* ofHiddenQueries({ catalog, placement: { places } }: Setting): Found {
   }
 }
 
-const declaring = ({ name }: FunctionFacts, argument = "null"): string =>
-  `add ${JSON.stringify(name)}: ${argument} to "declare" in the plan`;
-
-/** `sameEverywhere`: the functions that the plan declares. */
-type Code = { readonly obstacles: readonly Obstacle[]; readonly sameEverywhere: readonly string[] };
-
-function* ofTrigger(
-  { places }: Placement,
-  { name, table, isForRows }: TriggerFacts,
-  own: FunctionFacts,
-  { tables, varies, isOpaque }: Uses,
-): Found {
-  const place = places.get(table);
-  const named = (test: (kind: string, act: string) => boolean): string =>
-    someOf(
-      [...tables].filter(([each, act]) => test(places.get(each)?.kind ?? "", act)).map(([each]) => each),
-    );
-  const found = (text: string, mend: string): Obstacle =>
-    blocks("trigger", table, `the trigger "${name}" of ${table} ${text}`, mend);
-  const byApplication = "Let the application do that.";
-  const sharded = named((kind) => kind === "keyed" || kind === "follower");
-  const copies = named((kind, act) => kind === "reference" && act !== "read");
-  const single = named((kind, act) => kind === "single" && (act !== "insert" || !isSharded(place)));
-  if (copies !== "") {
-    yield found(`writes the reference table ${copies}`, byApplication);
-  }
-  if (sharded !== "" && !isSharded(place)) {
-    yield found(`has no key, but uses the sharded table ${sharded}`, byApplication);
-  }
-  if (place?.kind === "single") {
-    return;
-  }
-  if (single !== "") {
-    yield found(`uses ${single}, which only home has`, "Make that a reference table, if it is only read.");
-  }
-  if (isOpaque) {
-    const mend = `If it uses only reference tables and rows of its own tenant, add ${JSON.stringify(own.name)} to "despite" in the plan.`;
-    yield found("runs statements that can't be checked", mend);
-  }
-  if (place?.kind === "reference" && varies) {
-    yield found("would give each copy another value", "Use now(), or compute the value first.");
-  } else if (isSharded(place) && !own.isDeclared && (sharded !== "" || !isForRows)) {
-    const text = isForRows ? `uses ${sharded}` : "would fire once on each shard that a statement writes";
-    yield found(text, `If it needs only the rows of one tenant at a time, ${declaring(own)}.`);
-  }
-}
-
-function ofCode({ catalog: { facts }, placement }: Setting): Code {
-  const usesOf = codeReader(facts);
-  const functions = new Map(facts.functions.map((each) => [each.name, each]));
-  const obstacles: Obstacle[] = [];
-  const [harmless, doubtful] = [new Set<string>(), new Set<string>()];
-  for (const trigger of facts.triggers) {
-    const own = functions.get(trigger.function);
-    const found = own === undefined ? [] : [...ofTrigger(placement, trigger, own, usesOf(own))];
-    obstacles.push(...found);
-    if (found.length > 0) {
-      doubtful.add(trigger.function);
-    } else if (placement.places.get(trigger.table)?.kind === "reference" && own?.isDeclared === false) {
-      harmless.add(own.name);
-    }
-  }
-  for (const own of facts.functions.filter(({ isTrigger, isDeclared }) => !isTrigger && !isDeclared)) {
-    const used = [...usesOf(own).tables].map(([name, act]) => ({
-      name,
-      act,
-      place: placement.places.get(name),
-    }));
-    const written = used.filter(({ act, place }) => act !== "read" && place?.kind !== "single");
-    const read = used.filter(({ place }) => isSharded(place));
-    if (written.length > 0) {
-      const text = `the function ${own.name} writes ${someOf(written.map(({ name }) => name))}`;
-      const mend = written.some(({ place }) => isSharded(place))
-        ? `If one of its arguments names the tenant, ${declaring(own, '"ARGUMENT"')}. Otherwise let the application run its statements.`
-        : `If it uses only reference tables, and does the same on all shards, ${declaring(own)}.`;
-      obstacles.push(blocks("function", null, text, mend));
-    } else if (read.length > 0) {
-      const text = `the function ${own.name} asks all shards for ${someOf(read.map(({ name }) => name))}`;
-      const mend = `If one of its arguments names the tenant, ${declaring(own, '"ARGUMENT"')}.`;
-      obstacles.push(costs("function", null, text, mend));
-    }
-  }
-  return { obstacles, sameEverywhere: [...harmless].filter((name) => !doubtful.has(name)) };
-}
-
 /** What blocks comes first, and then the largest tables. */
-export function obstaclesOf(catalog: Catalog, placement: Placement, answers: readonly Answer[]): Code {
+export function obstaclesOf(
+  catalog: Catalog,
+  placement: Placement,
+  answers: readonly Answer[],
+  statements: readonly Judged[],
+): Code {
   const setting = { catalog, placement };
   const code = ofCode(setting);
   const tables = catalog.facts.tables.toSorted((one, other) => other.bytes - one.bytes);
@@ -279,6 +220,7 @@ export function obstaclesOf(catalog: Catalog, placement: Placement, answers: rea
     ...ofSamples(answers),
     ...ofForeignKeys(setting),
     ...tables.flatMap((table) => [...ofTable(setting, table)]),
+    ...ofRefusals(setting, statements),
     ...ofHiddenQueries(setting),
     ...code.obstacles,
   ];

@@ -16,7 +16,12 @@ export type Tenant = {
 
 export type Sharded =
   | { readonly kind: "keyed"; readonly key: string }
-  | { readonly kind: "follower"; readonly key: string; readonly by: ForeignKeyFacts };
+  | {
+      readonly kind: "follower";
+      readonly key: string;
+      readonly by: ForeignKeyFacts;
+      readonly mayBeNull?: true;
+    };
 
 export type Place = Sharded | { readonly kind: "reference" | "single"; readonly why: string };
 
@@ -157,18 +162,38 @@ function canFollow(
   catalog: Catalog,
   { table, columns, parent, partition, isValid }: ForeignKeyFacts,
 ): boolean {
-  const type = columnOf(catalog.tables.get(table), columns[0])?.type ?? "";
+  const column = columnOf(catalog.tables.get(table), columns[0]);
   return (
     columns.length === 1 &&
-    catalog.canBeKey(table, columns[0]) &&
-    /^(integer|text|uuid)$/.test(type) &&
+    column?.default !== "generated" &&
+    /^(integer|text|uuid)$/.test(column?.type ?? "") &&
     isValid &&
     partition === null &&
     catalog.tables.get(parent)?.isPartitioned === false
   );
 }
 
-/** Level by level, so that each follower has the shortest chain. It prefers a parent with which it is deleted. */
+/** The column that places a table now, in a sharded database. */
+function presentColumn({ tables }: Catalog, table: string): string | undefined {
+  const place = tables.get(table)?.place;
+  return place && "key" in place ? place.key : undefined;
+}
+
+/** The same, unless the table follows by it. */
+function presentKey(catalog: Catalog, table: string): string | undefined {
+  const column = presentColumn(catalog, table);
+  const parents = catalog
+    .keysOf(table)
+    .filter(
+      ({ columns, parent }) =>
+        String(columns) === column && parent !== table && presentColumn(catalog, parent),
+    );
+  const isKey = ({ parent, references }: ForeignKeyFacts) =>
+    String(references) === presentColumn(catalog, parent);
+  return parents.length === 0 || parents.some(isKey) ? column : undefined;
+}
+
+/** Level by level, so that each follower has the shortest chain. It prefers its present parent, and then one with which it is deleted. */
 function shardedTables(catalog: Catalog, tenant: Tenant, without: ReadonlySet<string>): Map<string, Sharded> {
   const sharded = new Map<string, Sharded>();
   for (const table of catalog.facts.tables.filter(({ name }) => !without.has(name))) {
@@ -177,15 +202,18 @@ function shardedTables(catalog: Catalog, tenant: Tenant, without: ReadonlySet<st
       sharded.set(table.name, { kind: "keyed", key });
     }
   }
+  const liking = ({ table, columns, cascades }: ForeignKeyFacts): number =>
+    2 * Number(String(columns) === presentColumn(catalog, table)) + Number(cascades);
   for (let level = [...sharded.keys()]; level.length > 0; ) {
     const keys = level.flatMap((name) => catalog.keysTo(name));
     level = [];
-    for (const by of keys.sort((one, other) => Number(other.cascades) - Number(one.cascades))) {
+    for (const by of keys.sort((one, other) => liking(other) - liking(one))) {
       const parent = sharded.get(by.parent);
       const key = parent?.kind === "keyed" ? by.columns[by.references.indexOf(parent.key)] : undefined;
       const place: Sharded | false = catalog.canBeKey(by.table, key)
         ? { kind: "keyed", key }
-        : canFollow(catalog, by) && { kind: "follower", key: by.columns[0] as string, by };
+        : catalog.canBeKey(by.table, by.columns[0]) &&
+          canFollow(catalog, by) && { kind: "follower", key: by.columns[0] as string, by };
       if (place && !sharded.has(by.table) && !without.has(by.table)) {
         sharded.set(by.table, place);
         level.push(by.table);
@@ -200,7 +228,32 @@ type Choice = Pick<Placement, "heldBack" | "blocking"> & { readonly sharded: Rea
 const leadingIn = (catalog: Catalog, sharded: ReadonlyMap<string, Sharded>): ForeignKeyFacts[] =>
   catalog.facts.foreignKeys.filter(({ table, parent }) => !sharded.has(table) && sharded.has(parent));
 
-/** No other table may refer to a sharded one. So its parent is held back, with all that this entails, if that is little. */
+/** A table may follow by a column that may be null, if no other foreign key links it to sharded tables. */
+function withNullable(
+  catalog: Catalog,
+  sharded: ReadonlyMap<string, Sharded>,
+  left: readonly string[],
+): Map<string, Sharded> {
+  const all = new Map(sharded);
+  for (const [table, [by, other]] of Map.groupBy(leadingIn(catalog, sharded), (each) => each.table)) {
+    const parent = by && sharded.get(by.parent);
+    const isAlone = other === undefined && catalog.keysTo(table).length === 0 && !left.includes(table);
+    if (
+      by &&
+      isAlone &&
+      canFollow(catalog, by) &&
+      !(parent?.kind === "keyed" && String(by.references) === parent.key)
+    ) {
+      all.set(table, { kind: "follower", key: by.columns[0] as string, by, mayBeNull: true });
+    }
+  }
+  return all;
+}
+
+/**
+ * No other table may refer to a sharded one. So its parent is held back, with all that this entails, if that is little and
+ * not sharded yet. That asks less of the application than to follow by a column that may be null.
+ */
 function choose(catalog: Catalog, tenant: Tenant, left: readonly string[]): Choice {
   let heldBack = new Map<string, ForeignKeyFacts>();
   const shardedWithout = (held: ReadonlyMap<string, unknown>) =>
@@ -222,10 +275,14 @@ function choose(catalog: Catalog, tenant: Tenant, left: readonly string[]): Choi
       }
       keys = leadingIn(catalog, rest).filter((each) => !known.has(each));
     }
-    if (catalog.weightOf(rest.keys()) >= (1 - smallWeight) * whole) {
+    if (
+      catalog.weightOf(rest.keys()) >= (1 - smallWeight) * whole &&
+      presentColumn(catalog, parent) === undefined
+    ) {
       [heldBack, sharded] = [held, rest];
     }
   }
+  sharded = withNullable(catalog, sharded, left);
   return { sharded, heldBack, blocking: leadingIn(catalog, sharded) };
 }
 
@@ -236,6 +293,9 @@ function chooseWithTenants(catalog: Catalog, tenant: Tenant): Choice {
     return withTenants;
   }
   const copied = choose(catalog, tenant, [tenant.table]);
+  if (withTenants.heldBack.has(tenant.table)) {
+    return copied;
+  }
   const own = catalog.tables.get(tenant.table) as TableFacts;
   const isLarge =
     catalog.weightOf([own.name]) > smallWeight &&
@@ -243,6 +303,9 @@ function chooseWithTenants(catalog: Catalog, tenant: Tenant): Choice {
   const gain = ({ sharded }: Choice): number =>
     catalog.weightOf([...sharded.keys()].filter((name) => isLarge || name !== own.name));
   const fewer = copied.blocking.length - withTenants.blocking.length;
+  if (fewer === 0 && own.place !== null && !("to" in own.place)) {
+    return "key" in own.place ? withTenants : copied;
+  }
   return fewer > 0 || (fewer === 0 && gain(withTenants) > gain(copied) + 1e-9) ? withTenants : copied;
 }
 
@@ -275,7 +338,7 @@ export function placementFor(catalog: Catalog, tenant: Tenant): Placement {
 export type Candidate = Tenant & { readonly tables: number; readonly weight: number };
 
 /**
- * The best comes first. Rows that name their tenant themselves count fully, and followers half. A table that has few rows
+ * The best comes first: the one that most tables are sharded by already. Otherwise rows that name their tenant themselves count fully, and followers half. A table that has few rows
  * and belongs to no tenant, like a list of countries, reaches much and spreads nothing.
  */
 export function candidatesOf(catalog: Catalog): Candidate[] {
@@ -287,9 +350,14 @@ export function candidatesOf(catalog: Catalog): Candidate[] {
   const referred = tables
     .filter(({ name }) => catalog.keysTo(name).length > 0)
     .sort((one, other) => catalog.keysTo(other.name).length - catalog.keysTo(one.name).length);
+  const present = new Set(tables.flatMap(({ name }) => presentKey(catalog, name) ?? []));
   const all = [
     ...referred.slice(0, mostCandidates).map((table) => tenantsIn(catalog, table)),
     ...frequent.slice(0, mostCandidates).map(([name]) => tenantsBy(catalog, name)),
+    ...[...present].filter((name) => plain(name) !== "id").map((name) => tenantsBy(catalog, name)),
+    ...tables
+      .filter(({ name }) => plain(presentKey(catalog, name) ?? "") === "id")
+      .map((table) => tenantsIn(catalog, table)),
   ].filter((tenant) => tenant !== undefined);
   return [...Map.groupBy(all, ({ table, column }) => table ?? ` ${column}`).values()]
     .map(([first]) => {
@@ -302,9 +370,12 @@ export function candidatesOf(catalog: Catalog): Candidate[] {
         ([name, { kind }]) => catalog.weightOf([name]) * (kind === "keyed" ? 1 : 0.5) * (isList ? 0.5 : 1),
       );
       const weight = catalog.weightOf(sharded.map(([name]) => name));
-      return { candidate: { ...tenant, tables: sharded.length, weight }, score };
+      const inUse = sharded.filter(
+        ([name, { kind, key }]) => kind === "keyed" && key === presentKey(catalog, name),
+      ).length;
+      return { candidate: { ...tenant, tables: sharded.length, weight }, score, inUse };
     })
-    .filter(({ score }) => score > 0)
-    .sort((one, other) => other.score - one.score)
+    .filter(({ score, inUse }) => score > 0 || inUse > 0)
+    .sort((one, other) => other.inUse - one.inUse || other.score - one.score)
     .map(({ candidate }) => candidate);
 }

@@ -31,9 +31,13 @@ export type Flow = { readonly into: Column; readonly from: readonly Source[] };
 
 export const nullConstant: Constant = { kind: "literal", text: null, type: null, list: false };
 
-export function hashesOfLiteral({ text, list }: Constant & { kind: "literal" }, type: KeyType): Hashes {
+/** In the place of the key of a new row that follows no parent. It may be on any shard that has keys, and gets the first hash. */
+export const noParent: Constant = { ...nullConstant };
+
+export function hashesOfLiteral(constant: Constant & { kind: "literal" }, type: KeyType): Hashes {
+  const { text, list } = constant;
   if (text === null) {
-    return [];
+    return constant === noParent ? [0] : [];
   }
   if (list) {
     return hashesOfArrayText(type, text);

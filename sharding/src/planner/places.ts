@@ -148,17 +148,21 @@ function gatherPlan(needs: Needs, spread: Write["spread"], limits: Limits): Shar
   const runsCode = traits.has("own code") || traits.has("object ids");
   const [at = runsCode || places.has(home) ? home : places.keys().next().value] = bound;
   const isPlain = written.length + bound.length === 0 && !traits.has("own code");
+  // Any shard may have the parent of a new row, and one of them takes the rows without a parent.
+  const findsParents =
+    inWith && written.some(({ relation }) => relation?.kind === "sharded" && relation.follows !== undefined);
+  const known: Limits = findsParents ? new Map() : limits;
   const effect = traits.has("locks") || inWith ? "locks" : isPlain ? "reads" : "any";
   return {
     kind: "gather",
     effect,
     ...((effect !== "reads" || traits.has("of branch")) && { mayBeRefused: true }),
     temporary: traits.has("reads temporary"),
-    reads: reachOf(inWith ? needs.keys : readKeys(needs), limits),
+    reads: reachOf(inWith ? needs.keys : readKeys(needs), known),
     // Subqueries that all shards need run on the first one.
     places: [...new Set([...places.keys(), ...(onEach && runsCode ? [home] : [])])],
     at: onEach ? undefined : at,
-    ...(onEach && writers && { writes: reachOf(writers, limits) }),
+    ...(onEach && writers && { writes: reachOf(writers, known) }),
     ...(spread?.by === "query" &&
       !inWith && { otherwise: { kind: "refused", refusal: refusalOf(needs, limits) } }),
   };

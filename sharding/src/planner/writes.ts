@@ -10,7 +10,7 @@ import type {
 } from "libpg-query";
 import { placingColumn, type Relation, type ShardedTable } from "../map.ts";
 import { readCondition, readExpressions, type Span } from "./expressions.ts";
-import { type Column, nullConstant, type Source } from "./flows.ts";
+import { type Column, noParent, nullConstant, type Source } from "./flows.ts";
 import { readFrom, readItem, readRelation } from "./from.ts";
 import { type Item, itemOf, type Scope, type Shape, unknownShape, within } from "./names.ts";
 import { Needs, Refused } from "./needs.ts";
@@ -135,17 +135,20 @@ function readAssignments(
 const columnsOf = ({ relation }: Target, listed: readonly Node[] | undefined): (string | undefined)[] =>
   listed?.map((node) => as(node, "ResTarget")?.name) ?? relation?.columns.map(({ name }) => name) ?? [];
 
-/** A key without a default is NULL, which every shard refuses. */
+/** A key without a default is NULL, which every shard refuses. A column that follows may be NULL. */
 function defaultKey(table: ShardedTable): RowKey {
   const { columns, follows } = table;
   const hasDefault = columns.some((each) => each.name === placingColumn(table) && each.default !== undefined);
-  return !hasDefault ? nullConstant : follows === undefined ? "default" : undefined;
+  return !hasDefault ? keyFor(table, nullConstant) : follows === undefined ? "default" : undefined;
 }
 
 /** Of a new row with this value in its placing column. One that follows has the key of the row that the value is from. */
 function keyFor(table: ShardedTable | undefined, value: Source | undefined): Source | undefined {
-  if (table?.follows === undefined || value === nullConstant) {
+  if (table?.follows === undefined) {
     return value;
+  }
+  if (value === nullConstant) {
+    return noParent;
   }
   const owner = value?.kind === "column" ? value.owner : undefined;
   return owner?.id === table.ids?.get(table.follows) ? owner?.key : undefined;

@@ -9,8 +9,9 @@ import { Needs, type Setting } from "../planner/needs.ts";
 import { as, isStar, walk } from "../planner/tree.ts";
 import { isDefault, rowsOf } from "../planner/writes.ts";
 import { keyIn, type SoleKey, withKey } from "../sole-key.ts";
-import type { Deal } from "./deal.ts";
+import type { Deal, Piece } from "./deal.ts";
 import { defaultSql, layoutOf, rowStarts, sqlTypes } from "./insert.ts";
+import { runsSql, sharesOf } from "./runs.ts";
 import type { Statement } from "./statements.ts";
 import { behind, quotedName, quotedText, type Token, tokensOf } from "./tokens.ts";
 
@@ -70,6 +71,20 @@ const arrayOf = (values: readonly (string | null | undefined)[]): Parameter => {
 
 /** `isExact`: the session's own settings write values so that they are read back as they were. */
 const shown = (sql: string, isExact: boolean): string => (isExact ? sql : `quorate.exact_text(${sql})`);
+
+/** Otherwise each of a thousand runs would carry the values of all. */
+function withOwnParameters({ text, parameters: all }: Pick<Piece, "text" | "parameters">) {
+  const parameters: Parameter[] = [];
+  let [own, from] = ["", 0];
+  const numbers = new Map<number, number>();
+  for (const { start, end } of tokensOf(text).filter(({ kind }) => kind === "parameter")) {
+    const number = Number(text.slice(start + 1, end));
+    numbers.set(number, numbers.get(number) ?? parameters.push(all[number - 1] as Parameter));
+    own += `${text.slice(from, start)}$${numbers.get(number)}`;
+    from = end;
+  }
+  return { text: own + text.slice(from), parameters };
+}
 
 export class ComputedInsert {
   readonly table: Relation;
@@ -262,7 +277,7 @@ export class ComputedInsert {
       if (table.kind !== "sharded") {
         return table.kind === "single" ? table.place : home;
       }
-      // Every shard refuses a NULL, and a row without its parent.
+      // Any shard may take or refuse a NULL, and every shard refuses a row whose parent is missing.
       const value = key?.kind === "computed" ? key.values[row] : undefined;
       if (typeof value !== "string") {
         return shardOf(table.group, 0);
@@ -274,21 +289,28 @@ export class ComputedInsert {
   }
 
   /** A reference table has one piece, which is for all shards. Without rows one shard still runs the statement. */
-  deal(cells: readonly Cells[], count: number, home: ShardName, parameters: readonly Parameter[]): Deal {
+  deal(
+    cells: readonly Cells[],
+    count: number,
+    home: ShardName,
+    parameters: readonly Parameter[],
+    inRuns = false,
+  ): Deal {
     const shardFor = this.placer(cells, home);
-    const dealt = new Map<ShardName, number[]>(count === 0 ? [[shardFor(0), []]] : []);
-    const shards = Array.from({ length: count }, (_, row) => {
-      const shard = shardFor(row);
-      (dealt.get(shard) ?? dealt.set(shard, []).get(shard))?.push(row);
-      return shard;
+    const { shares, order } = sharesOf(
+      Array.from({ length: count }, (_, row) => shardFor(row)),
+      inRuns,
+    );
+    const pieces = (count === 0 ? [{ shard: shardFor(0), rows: [] }] : shares).map(({ shard, rows }) => {
+      const piece = this.#piece(cells, rows, parameters);
+      return { shard, rows: rows.length, ...(inRuns ? withOwnParameters(piece) : piece) };
     });
-    const pieces = [...dealt].map(([shard, rows]) => ({
-      shard,
-      rows: rows.length,
-      ...this.#piece(cells, rows, parameters),
-    }));
-    const names = [...dealt.keys()];
-    return { pieces, order: shards.map((shard) => names.indexOf(shard)), key: this.#soleKey(cells) };
+    return { pieces, order, key: this.#soleKey(cells), inRuns };
+  }
+
+  /** See runs.ts. */
+  get runsSql(): string | undefined {
+    return runsSql(this.#insert, this.table);
   }
 
   #soleKey(cells: readonly Cells[]): SoleKey {

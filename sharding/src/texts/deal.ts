@@ -3,6 +3,7 @@ import { hashOfText, type Parameter } from "../key-values.ts";
 import { type ShardName, shardOf } from "../map.ts";
 import { keyIn, type SoleKey, withKey } from "../sole-key.ts";
 import { type Insert, type Part, sqlTypes } from "./insert.ts";
+import { sharesOf } from "./runs.ts";
 import { quotedText } from "./tokens.ts";
 
 export type Piece = {
@@ -19,6 +20,8 @@ export type Deal = {
   readonly order: readonly number[];
   /** Of the keys that were drawn or computed. */
   readonly key?: SoleKey;
+  /** Its pieces must run in their order, and a shard may have several. */
+  readonly inRuns?: boolean;
 };
 
 type Row = { readonly parts: readonly Part[]; readonly key: string | null };
@@ -67,6 +70,7 @@ export function dealRows(
   shards: readonly (ShardName | { readonly draw: true })[],
   drawn: readonly (string | null)[],
   parameters: readonly Parameter[] | undefined,
+  inRuns = false,
 ): Deal {
   const { group } = insert;
   if (insert.rows.length === 0) {
@@ -80,23 +84,29 @@ export function dealRows(
   ) {
     throw new RangeError("the route or the drawn keys don't belong to this INSERT");
   }
-  const dealt = new Map<ShardName, { readonly at: number; readonly rows: Row[] }>();
   let used = 0;
   let sole: SoleKey;
-  const order = insert.rows.map((parts, row) => {
+  const rows = insert.rows.map((parts, row) => {
     const given = shards[row];
     const key = typeof given === "string" ? null : (drawn[used++] ?? null);
     // Every shard refuses a NULL.
     const hash = key === null ? 0 : (hashOfText(group.type, key) ?? 0);
-    const shard = typeof given === "string" ? given : shardOf(group, hash);
     sole = withKey(sole, key === null ? undefined : keyIn(group, hash));
-    const own = dealt.get(shard) ?? { at: dealt.size, rows: [] };
-    dealt.set(shard, own);
-    own.rows.push({ parts, key });
-    return own.at;
+    return { parts, key, shard: typeof given === "string" ? given : shardOf(group, hash) };
   });
-  const pieces = [...dealt].map(([shard, { rows }]) => pieceOf(insert, shard, rows, parameters));
-  return { pieces, order, key: sole };
+  const { shares, order } = sharesOf(
+    rows.map(({ shard }) => shard),
+    inRuns,
+  );
+  const pieces = shares.map((share) =>
+    pieceOf(
+      insert,
+      share.shard,
+      share.rows.map((row) => rows[row] as Row),
+      parameters,
+    ),
+  );
+  return { pieces, order, key: sole, inRuns };
 }
 
 /**

@@ -6,6 +6,7 @@ import { Needs, type Setting } from "../planner/needs.ts";
 import { as, itemsOf } from "../planner/tree.ts";
 import { isDefault } from "../planner/writes.ts";
 import { type RefusedPlan, refused } from "../refusals.ts";
+import { runsSql } from "./runs.ts";
 import type { Statement } from "./statements.ts";
 import { behind, quotedName, quotedText, type Token, tokensOf } from "./tokens.ts";
 
@@ -17,6 +18,8 @@ export type Insert = {
   readonly group: Group;
   /** It gives `count` rows of one text: the keys of the rows that have none, in their order. */
   readonly draw: { readonly count: number; readonly sql: string } | undefined;
+  /** See runs.ts. */
+  readonly runsSql?: string | undefined;
   readonly head: readonly Part[];
   /** Empty if PostgreSQL will refuse the statement, but might take its pieces. Then the head is all of it. */
   readonly rows: readonly (readonly Part[])[];
@@ -178,6 +181,7 @@ export function prepareInsert({ text, node }: Statement, setting: Setting): Inse
     kind: "insert",
     group,
     draw: sql === undefined || count === 0 ? undefined : { count, sql },
+    runsSql: runsSql(insert, table),
     head: [...parts(0, layout.table), " ", ...columns, " ", ...override, " ", ...opening, " "],
     rows: first === undefined ? [["(", drawn, ")"]] : rows,
     tail: [" ", ...parts(end, tokens.length)],

@@ -37,10 +37,12 @@
 #include "commands/tablecmds.h"
 #include "miscadmin.h"
 #include "nodes/makefuncs.h"
+#include "storage/lmgr.h"
 #include "tcop/pquery.h"
 #include "utils/acl.h"
 #include "utils/builtins.h"
 #include "utils/fmgroids.h"
+#include "utils/inval.h"
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
 #include "utils/rel.h"
@@ -62,6 +64,8 @@ PG_FUNCTION_INFO_V1(quorate_sql_reference_table);
 PG_FUNCTION_INFO_V1(quorate_sql_shard_function);
 PG_FUNCTION_INFO_V1(quorate_sql_unshard_function);
 PG_FUNCTION_INFO_V1(quorate_sql_place_schema);
+PG_FUNCTION_INFO_V1(quorate_sql_note_indexes);
+PG_FUNCTION_INFO_V1(quorate_sql_retire_index);
 PG_FUNCTION_INFO_V1(quorate_sql_postpone_foreign_keys);
 
 /* The arguments of ProcessUtility(), and whom to pass them to */
@@ -598,12 +602,15 @@ shard_run_utility(ProcessUtility_hook_type next, PlannedStmt *pstmt, const char 
 			run_definition(&u);
 		else
 		{
-			/* The map has no indexes, so its version stays. */
+			/* The map's version stays.  A gateway changes it before or afterwards, see unique/built.c. */
 			shard_compare_map();
 			if (IsA(node, IndexStmt))
 				build_concurrently(&u, (IndexStmt *) node);
 			else
+			{
+				shard_check_concurrent_drop((DropStmt *) node);
 				run(&u);
+			}
 		}
 	}
 	shard_check_own_locks(node);
@@ -701,6 +708,35 @@ quorate_sql_unshard_function(PG_FUNCTION_ARGS)
 {
 	return declare("DELETE FROM quorate.functions WHERE function = $1",
 				   ProcedureRelationId, PG_GETARG_OID(0), NULL);
+}
+
+/* (table): the map learns of an index that was built concurrently. */
+Datum
+quorate_sql_note_indexes(PG_FUNCTION_ARGS)
+{
+	return declare("SELECT", RelationRelationId, PG_GETARG_OID(0), NULL);
+}
+
+/* (index): the first step of DROP INDEX CONCURRENTLY, with a new map.  The index still refuses duplicates. */
+Datum
+quorate_sql_retire_index(PG_FUNCTION_ARGS)
+{
+	Oid			index = PG_GETARG_OID(0);
+	Oid			table = IndexGetRelation(index, true);
+
+	shard_require_shard();
+	shard_require_everywhere("change the map");
+	shard_raise_schema_version();
+	if (!OidIsValid(table) || !object_ownercheck(RelationRelationId, table, GetUserId()))
+		PG_RETURN_VOID();
+	LockRelationOid(table, ShareUpdateExclusiveLock);
+	if (shard_is_id_index(index))
+	{
+		index_set_state_flags(index, INDEX_DROP_CLEAR_VALID);
+		CacheInvalidateRelcacheByRelid(table);
+		CommandCounterIncrement();
+	}
+	return declare("SELECT", RelationRelationId, table, NULL);
 }
 
 Datum

@@ -4,6 +4,7 @@
  *	  Run the pieces of a statement, and the rest over their rows.
  *
  *	pieces.c		Run a statement's pieces for a gateway.
+ *	new_rows.c		Which of the rows that all shards have got for an INSERT this one takes.
  *	staged.c		Keep the rows of pieces, and run the rest of a statement over them.
  *	rows.c			Rows on their way from one shard to another.
  *	functions.c		A function's SELECT that needs the rows of all shards.

@@ -12,9 +12,13 @@
  *	- A row can't get a parent with another key.
  *	- No row with another key can take the place of a parent.
  *
- * So the key of a row never changes, which streams rely on.  Keys are compared
- * by their hashes: those alone decide where rows are.  Parents are read past
- * rights and policies, as a foreign key does it.
+ * A row with a null in that column has no key, and may be on any shard that has
+ * keys.  It can't get a parent later.  Nothing links it to other rows: see
+ * quorate.nullable_obstacles().
+ *
+ * So no row gets another key, which streams rely on.  Keys are compared by
+ * their hashes: those alone decide where rows are.  Parents are read past rights
+ * and policies, as a foreign key does it.
  * sql/quorate_sharding/37-links.sql says which triggers a table has.
  *
  * Runs in all backends of a shard.  Locks: AccessShareLock on the parents.
@@ -55,6 +59,7 @@
 PG_FUNCTION_INFO_V1(quorate_sql_check_follower);
 PG_FUNCTION_INFO_V1(quorate_sql_check_followed);
 PG_FUNCTION_INFO_V1(quorate_sql_find_parents);
+PG_FUNCTION_INFO_V1(quorate_sql_find_parent);
 
 /* "key", or "column parent referenced" for each step and then "key".  See quorate.key_path(). */
 void
@@ -262,7 +267,7 @@ refuse_parent(TriggerData *trigger, const KeyPath *path, Datum value)
 			 errdetail("Key%s is not present in table \"%s\".",
 					   may_see ? psprintf(" (%s)=(%s)", NameStr(column->attname), text_of(value, column->atttypid)) : "",
 					   get_rel_name(path->parents[0])),
-			 errhint("In a sharded database, a row that follows another is inserted after it, and can't get a parent with another key."),
+			 errhint("In a sharded database, a row that follows another is inserted after it, and can't get a parent with another key, or after having none."),
 			 errtableconstraint(table, name)));
 }
 
@@ -272,31 +277,51 @@ new_row_of(TriggerData *trigger)
 	return TRIGGER_FIRED_BY_UPDATE(trigger->tg_event) ? trigger->tg_newslot : trigger->tg_trigslot;
 }
 
-/* After an insert, and after an update that changes the column that follows */
+/* No gateway would look for the row here.  While a move is to make its table follow, it stays where it is. */
+static void
+check_place_without_parent(Relation table)
+{
+	if (is_shard() && shard_rows_of(RelationGetRelid(table)).follows != InvalidAttrNumber && this_shard.low >= this_shard.high)
+		ereport(ERROR,
+				(errcode(ERRCODE_CHECK_VIOLATION),
+				 errmsg("shard \"%s\" has no keys, and takes no rows of \"%s\"", NameStr(this_shard.name), RelationGetRelationName(table)),
+				 errhint("Insert the row in a statement of its own, through a gateway."),
+				 shard_note_refusal()));
+}
+
+/* After an insert, after an update that changes the column that follows, and after a delete from a partition */
 Datum
 quorate_sql_check_follower(PG_FUNCTION_ARGS)
 {
 	TriggerData *trigger = shard_link_trigger(fcinfo);
 	KeyPath		path;
 	Datum		value;
+	Datum		old;
 	Oid			type;
 	bool		is_null;
+	bool		was_null;
+	bool		has_changed;
 	int64		hash;
 
 	if (shard_as_plain)
 		return PointerGetDatum(NULL);
 	shard_read_key_path(&path, trigger->tg_trigger->tgargs[LINK_CHILD_KEY]);
 	type = column_of(trigger->tg_relation, path.columns[0])->atttypid;
+	has_changed = shard_has_changed(trigger, path.columns[0], &old, &was_null);
+	if (TRIGGER_FIRED_BY_DELETE(trigger->tg_event))
+		return PointerGetDatum(NULL);
 	value = slot_getattr(new_row_of(trigger), path.columns[0], &is_null);
 	if (is_null)
+	{
+		check_place_without_parent(trigger->tg_relation);
 		return PointerGetDatum(NULL);
+	}
 	CommandCounterIncrement();
 	hash = hash_from(&path, 0, value, type);
 	/* The statement may have removed the row again, with its parent. */
 	if (hash == NO_PARENT ?
 		table_tuple_satisfies_snapshot(trigger->tg_relation, new_row_of(trigger), SnapshotSelf) :
-		TRIGGER_FIRED_BY_UPDATE(trigger->tg_event) &&
-		has_led_elsewhere(&path, 0, slot_getattr(trigger->tg_trigslot, path.columns[0], &is_null), type, hash))
+		has_changed && (was_null || has_led_elsewhere(&path, 0, old, type, hash)))
 		refuse_parent(trigger, &path, value);
 	return PointerGetDatum(NULL);
 }
@@ -354,6 +379,36 @@ open_briefly(Oid relation)
 	return table_open(relation, NoLock);
 }
 
+static void
+require_insert(Oid child, AttrNumber column)
+{
+	if (pg_class_aclcheck(child, GetUserId(), ACL_INSERT) != ACLCHECK_OK &&
+		pg_attribute_aclcheck(child, column, GetUserId(), ACL_INSERT) != ACLCHECK_OK)
+		aclcheck_error(ACLCHECK_NO_PRIV, OBJECT_TABLE, get_rel_name(child));
+}
+
+/* (table, value): if this shard has that parent, its first hash and the value.  See executor/new_rows.c. */
+Datum
+quorate_sql_find_parent(PG_FUNCTION_ARGS)
+{
+	Rows		rows = shard_rows_of(PG_GETARG_OID(0));
+	Oid			type = get_fn_expr_argtype(fcinfo->flinfo, 1);
+	Relation	parent;
+	bool		is_here;
+
+	if (rows.follows == InvalidAttrNumber || type != get_atttype(PG_GETARG_OID(0), rows.follows))
+		PG_RETURN_NULL();
+	require_insert(PG_GETARG_OID(0), rows.follows);
+	/* The statement may have inserted it. */
+	CommandCounterIncrement();
+	parent = table_open(rows.parent, AccessShareLock);
+	is_here = rows_with(parent, rows.referenced, PG_GETARG_DATUM(1), type, false) != NIL;
+	table_close(parent, NoLock);
+	if (!is_here)
+		PG_RETURN_NULL();
+	PG_RETURN_TEXT_P(cstring_to_text(psprintf(INT64_FORMAT " %s", this_shard.low, text_of(PG_GETARG_DATUM(1), type))));
+}
+
 /*
  * (table, values): for each value "1" if this shard has the row that it would
  * follow, else "0".  For whoever may insert it, as the foreign key would tell
@@ -377,9 +432,7 @@ quorate_sql_find_parents(PG_FUNCTION_ARGS)
 
 	if (rows.follows == InvalidAttrNumber)
 		PG_RETURN_NULL();
-	if (pg_class_aclcheck(child, GetUserId(), ACL_INSERT) != ACLCHECK_OK &&
-		pg_attribute_aclcheck(child, rows.follows, GetUserId(), ACL_INSERT) != ACLCHECK_OK)
-		aclcheck_error(ACLCHECK_NO_PRIV, OBJECT_TABLE, get_rel_name(child));
+	require_insert(child, rows.follows);
 	parent = open_briefly(rows.parent);
 	type = getBaseType(column_of(parent, rows.referenced)->atttypid);
 	getTypeInputInfo(type, &input, &parameter);

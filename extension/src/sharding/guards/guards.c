@@ -418,6 +418,16 @@ check_row_locks(PlannedStmt *plan)
 	}
 }
 
+/* Of an INSERT with ON CONFLICT DO UPDATE, or NULL */
+static RTEPermissionInfo *
+excluded_of(PlannedStmt *plan)
+{
+	Index		number = castNode(ModifyTable, plan->planTree)->exclRelRTI;
+	Index		rights = number != 0 ? rt_fetch(number, plan->rtable)->perminfoindex : 0;
+
+	return rights != 0 ? list_nth(plan->permInfos, rights - 1) : NULL;
+}
+
 void
 shard_check_plan(QueryDesc *query, int eflags)
 {
@@ -437,7 +447,7 @@ shard_check_plan(QueryDesc *query, int eflags)
 	relayed = shard_relayed_target(query);
 	foreach_node(RTEPermissionInfo, table, plan->permInfos)
 	{
-		if (table == relayed)
+		if (table == relayed || (relayed != NULL && table == excluded_of(plan)))
 		{
 			shard_compare_map_for(table->relid);
 			continue;
@@ -756,6 +766,13 @@ needs_watching(Oid function)
 		(shard_in_own_code || is_helper || is_unseen(function) || shard_use_of(function).declared || get_func_retset(function)))
 		return true;
 	return next_needs_fmgr != NULL && next_needs_fmgr(function);
+}
+
+/* The innermost running one of those that needs_watching() has chosen, or InvalidOid */
+Oid
+shard_watched_function(void)
+{
+	return watched != NIL ? llast_oid(watched) : InvalidOid;
 }
 
 /* A gateway has sent no call behind an operator or a cast to the shard of its key. */

@@ -10,6 +10,7 @@
  *	ids.c			Let no column of type oid stand for a table, a function or the like.
  *	links.c			Keep a row on the shard of the row that it refers to.
  *	followers.c		Keep a row that has no key with the row that it follows.
+ *	moved_rows.c	The old value of an updated row, also if it has changed its partition.
  *	new_keys.c		Check links again where rows may have got other keys without a trigger.
  *	direct.c		Let nobody take one shard's rows for the whole table.
  *	replication.c	The guards of logical replication, which runs no plans.
@@ -56,6 +57,7 @@ extern bool shard_writes_copies(void);
 extern bool shard_is_in_keyed_function(void);
 extern bool shard_is_in_helper(void);
 extern bool shard_reads_by_promise(QueryDesc *query, int eflags);
+extern Oid	shard_watched_function(void);
 extern void shard_check_plan(QueryDesc *query, int eflags);
 extern Oid	shard_check_copy(CopyStmt *copy, const char *text);
 extern void shard_check_notify(void);
@@ -94,11 +96,15 @@ extern void shard_check_ids(Query *query);
 
 /* links.c */
 extern struct TriggerData *shard_link_trigger(FunctionCallInfo fcinfo);
+extern bool shard_lacks_parent(Relation table, Oid constraint, TupleTableSlot *row);
 
 /* followers.c */
 extern void shard_read_key_path(KeyPath *path, const char *text);
 extern int64 shard_hash_by_path(const KeyPath *path, Datum value, Oid type);
 extern int64 shard_hash_of_row(Relation table, TupleTableSlot *row);
+
+/* moved_rows.c */
+extern bool shard_has_changed(struct TriggerData *trigger, AttrNumber number, Datum *old, bool *was_null);
 
 /* new_keys.c */
 extern List *shard_unwatched_columns(AlterTableStmt *alter, Oid table);

@@ -78,7 +78,7 @@ typedef struct Fired
 typedef struct KnownPlan
 {
 	Oid			trigger;
-	SPIPlanPtr	plan;
+	SPIPlanPtr	plans[2];		/* the second one locks */
 } KnownPlan;
 
 static HTAB *plans = NULL;
@@ -219,15 +219,13 @@ become(Oid user, Oid *old_user, int *old_security)
 	SetUserIdAndSecContext(user, *old_security | SECURITY_LOCAL_USERID_CHANGE | SECURITY_NOFORCE_RLS | SECURITY_RESTRICTED_OPERATION);
 }
 
-/* Whether a row with the fired row's values is in the parent table, and may have another key.  It stays until the transaction ends. */
-static bool
-has_other_parent(Link *link, Fired *fired, Oid trigger)
+/* The parent with the fired row's values, or NULL.  Its column says whether its key differs, or leads to its key. */
+static HeapTuple
+find_parent(Link *link, Fired *fired, Oid trigger, bool locks)
 {
 	KnownPlan  *known;
 	HeapTuple	row;
-	Datum		value;
 	bool		found;
-	bool		is_null;
 	Oid			user;
 	int			security;
 
@@ -236,16 +234,16 @@ has_other_parent(Link *link, Fired *fired, Oid trigger)
 							HASH_ELEM | HASH_BLOBS);
 	known = hash_search(plans, &trigger, HASH_ENTER, &found);
 	if (!found)
-		known->plan = NULL;
+		known->plans[0] = known->plans[1] = NULL;
 
 	become(link->parent.table->rd_rel->relowner, &user, &security);
 	/* Its text may have old names. */
-	if (known->plan == NULL || !SPI_plan_is_valid(known->plan))
+	if (known->plans[locks] == NULL || !SPI_plan_is_valid(known->plans[locks]))
 	{
-		SPIPlanPtr	plan = known->plan;
+		SPIPlanPtr	plan = known->plans[locks];
 		StringInfoData sql;
 
-		known->plan = NULL;
+		known->plans[locks] = NULL;
 		if (plan != NULL)
 			SPI_freeplan(plan);
 		initStringInfo(&sql);
@@ -255,13 +253,24 @@ has_other_parent(Link *link, Fired *fired, Oid trigger)
 			appendStringInfo(&sql, "SELECT %s OPERATOR(pg_catalog.<>) $%d", key_sql(&link->parent, &link->parent.path, 0), link->count + 1);
 		appendStringInfo(&sql, " FROM %s WHERE true", table_sql(&link->parent));
 		append_match(&sql, link, fired);
-		appendStringInfoString(&sql, " FOR KEY SHARE OF p");
+		appendStringInfoString(&sql, locks ? " FOR KEY SHARE OF p" : "");
 		plan = prepare(&sql, link, fired);
 		SPI_keepplan(plan);
-		known->plan = plan;
+		known->plans[locks] = plan;
 	}
-	row = first_row(known->plan, fired, InvalidSnapshot);
+	row = first_row(known->plans[locks], fired, InvalidSnapshot);
 	SetUserIdAndSecContext(user, security);
+	return row;
+}
+
+/* Whether a row with the fired row's values is in the parent table, and may have another key.  It stays until the transaction ends. */
+static bool
+has_other_parent(Link *link, Fired *fired, Oid trigger)
+{
+	HeapTuple	row = find_parent(link, fired, trigger, true);
+	Datum		value;
+	bool		is_null;
+
 	if (row == NULL)
 		return false;
 	value = SPI_getbinval(row, SPI_tuptable->tupdesc, 1, &is_null);
@@ -428,13 +437,45 @@ quorate_sql_check_link(PG_FUNCTION_ARGS)
 	return PointerGetDatum(NULL);
 }
 
-/* It fires only if the key has changed. */
+/* The row refers by this link to one that this shard doesn't have.  It takes no lock, because the foreign key may be deferred. */
+bool
+shard_lacks_parent(Relation table, Oid constraint, TupleTableSlot *row)
+{
+	for (int i = 0; table->trigdesc != NULL && i < table->trigdesc->numtriggers; i++)
+	{
+		Trigger    *trigger = &table->trigdesc->triggers[i];
+		Oid			id = trigger->tgoid;
+		Link		link;
+		Fired		fired = {&link.child};
+		bool		lacks = false;
+
+		if (trigger->tgconstraint != constraint || !trigger->tgisinternal || trigger->tgnargs != LINK_ARGUMENTS ||
+			strcmp(trigger->tgargs[LINK_ROLE], "child") != 0)
+			continue;
+		open_link(&link, constraint, pstrdup(trigger->tgargs[LINK_CHILD_KEY]), pstrdup(trigger->tgargs[LINK_PARENT_KEY]));
+		if (read_fired(&fired, &link, row))
+		{
+			SPI_connect();
+			lacks = find_parent(&link, &fired, id, false) == NULL;
+			SPI_finish();
+		}
+		close_link(&link);
+		return lacks;
+	}
+	return false;
+}
+
+/* After an update that changes the key.  A partition also has it for inserts and deletes. */
 Datum
 quorate_sql_keep_key(PG_FUNCTION_ARGS)
 {
 	TriggerData *trigger = shard_link_trigger(fcinfo);
 	AttrNumber	key = pg_strtoint16(trigger->tg_trigger->tgargs[LINK_CHILD_KEY]);
+	Datum		old;
+	bool		was_null;
 
+	if (!shard_has_changed(trigger, key, &old, &was_null))
+		return PointerGetDatum(NULL);
 	ereport(ERROR,
 			(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 			 errmsg("cannot change the key \"%s\" of a row of \"%s\"",

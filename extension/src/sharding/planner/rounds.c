@@ -20,6 +20,7 @@
  */
 #include "quorate.h"
 
+#include "access/relation.h"
 #include "catalog/pg_proc.h"
 #include "catalog/pg_type.h"
 #include "nodes/makefuncs.h"
@@ -29,11 +30,14 @@
 #include "parser/parsetree.h"
 #include "rewrite/rewriteManip.h"
 #include "utils/builtins.h"
+#include "utils/lsyscache.h"
+#include "utils/rel.h"
 #include "utils/syscache.h"
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/executor/executor.h"
 #include "sharding/planner/planner.h"
+#include "sharding/unique/unique.h"
 
 static bool share_values(Node *node, Splitter *splitter);
 
@@ -325,14 +329,91 @@ shard_written_rows(Query *query)
 	return shard_rows_of(query->resultRelation == 0 ? InvalidOid : rt_fetch(query->resultRelation, query->rtable)->relid);
 }
 
+/* "types": as the function declares them */
+static Node *
+own_call(const char *name, const Oid *types, int count, Oid result, List *arguments)
+{
+	Oid			function = GetSysCacheOid3(PROCNAMEARGSNSP, Anum_pg_proc_oid, CStringGetDatum(name),
+										   PointerGetDatum(buildoidvector(types, count)), ObjectIdGetDatum(this_shard.schema));
+
+	return (Node *) makeFuncExpr(function, result, copyObject(arguments), get_typcollation(result), InvalidOid, COERCE_EXPLICIT_CALL);
+}
+
 static Node *
 is_here(Expr *key)
 {
-	Oid			function = GetSysCacheOid3(PROCNAMEARGSNSP, Anum_pg_proc_oid, CStringGetDatum("is_here"),
-										   PointerGetDatum(buildoidvector((Oid[]) {ANYELEMENTOID}, 1)),
-										   ObjectIdGetDatum(this_shard.schema));
+	return own_call("is_here", (Oid[]) {ANYELEMENTOID}, 1, BOOLOID, list_make1(key));
+}
 
-	return (Node *) makeFuncExpr(function, BOOLOID, list_make1(copyObject(key)), InvalidOid, InvalidOid, COERCE_EXPLICIT_CALL);
+static Query *
+query_over(RangeTblEntry *staged, List *targets)
+{
+	Query	   *query = makeNode(Query);
+
+	*query = (Query) {.type = T_Query, .commandType = CMD_SELECT, .canSetTag = true, .jointree = shard_from_one(1),
+	.rtable = list_make1(copyObject(staged)), .targetList = targets};
+	return query;
+}
+
+/* In one more round each shard tells all which parents it has.  See executor/new_rows.c. */
+static Node *
+has_parent_here(Splitter *splitter, Query *insert, RangeTblEntry *source, AttrNumber follows)
+{
+	TargetEntry *given = get_tle_by_resno(insert->targetList, follows);
+	Oid			table = rt_fetch(insert->resultRelation, insert->rtable)->relid;
+	Node	   *value = given != NULL ? (Node *) given->expr : (Node *) makeNullConst(get_atttype(table, follows), -1, InvalidOid);
+	Node	   *own = copyObject(value);
+	Node	   *name = (Node *) makeConst(REGCLASSOID, -1, InvalidOid, sizeof(Oid), ObjectIdGetDatum(table), false, true);
+	SubLink    *parents = makeNode(SubLink);
+	List	   *targets;
+	Piece	   *piece;
+
+	if (IsA(own, Var))
+		((Var *) own)->varno = ((Var *) own)->varnosyn = 1;
+	targets = list_make1(makeTargetEntry((Expr *) own_call("find_parent", (Oid[]) {REGCLASSOID, ANYELEMENTOID}, 2, TEXTOID,
+														   list_make2(name, own)), 1, "parent", false));
+	piece = shard_add_piece(splitter, query_over(source, targets));
+	targets = deliver(piece, targets);
+	*parents = (SubLink) {.xpr.type = T_SubLink, .subLinkType = ARRAY_SUBLINK, .subselect = (Node *) query_over(piece->staged, targets), .location = -1};
+	insert->hasSubLinks = true;
+	return own_call("takes_follower", (Oid[]) {ANYELEMENTOID, TEXTARRAYOID}, 2, BOOLOID, list_make2(value, parents));
+}
+
+/*
+ * Of new rows with one value, DO NOTHING keeps the first.  But shards write one
+ * after the other, so the later rows are left out.  That is the same only with
+ * one arbiter, and with no trigger that may change or skip a row.
+ */
+static Node *
+if_first(Query *insert, Node *condition)
+{
+	OnConflictExpr *conflict = insert->onConflict;
+	Relation	table;
+	bool		has_triggers;
+	List	   *values = NIL;
+	CaseExpr   *choice = makeNode(CaseExpr);
+	CaseWhen   *first = makeNode(CaseWhen);
+
+	if (conflict == NULL || conflict->action != ONCONFLICT_NOTHING || conflict->arbiterElems == NIL || conflict->arbiterWhere != NULL ||
+		!shard_has_probes())
+		return condition;
+	table = relation_open(rt_fetch(insert->resultRelation, insert->rtable)->relid, NoLock);
+	has_triggers = table->trigdesc != NULL && table->trigdesc->trig_insert_before_row;
+	relation_close(table, NoLock);
+	foreach_node(InferenceElem, element, conflict->arbiterElems)
+	{
+		TargetEntry *given = IsA(element->expr, Var) ? get_tle_by_resno(insert->targetList, ((Var *) element->expr)->varattno) : NULL;
+
+		if (given == NULL || has_triggers || given->resno == shard_written_rows(insert).key)
+			return condition;
+		values = lappend(values, given->expr);
+	}
+	first->expr = (Expr *) own_call("is_first", (Oid[]) {ANYOID}, 1, BOOLOID, values);
+	first->result = (Expr *) condition;
+	choice->casetype = BOOLOID;
+	choice->args = list_make1(first);
+	choice->defresult = (Expr *) makeBoolConst(false, false);
+	return (Node *) choice;
 }
 
 /* Every shard has the whole source.  Only that of a row's key can tell that it has no match. */
@@ -371,9 +452,9 @@ inserts_in_place(Query *insert)
 	return place.share == SHARE_PART && !is_cut && shard_key_in(&outer, place.keys, (Node *) key->expr) != NULL;
 }
 
-/* The gatherer computes whole rows, with their defaults.  Each shard takes those that belong to it. */
-static void
-share_new_rows(Splitter *splitter, Query *insert, Rows rows)
+/* The gatherer computes whole rows, with their defaults.  Gives them as they are staged. */
+static RangeTblEntry *
+share_new_rows(Splitter *splitter, Query *insert)
 {
 	Query	   *source = makeNode(Query);
 	Bitmapset  *relations = get_relids_in_jointree((Node *) insert->jointree, true, true);
@@ -405,9 +486,20 @@ share_new_rows(Splitter *splitter, Query *insert, Rows rows)
 	{
 		target->expr = list_nth_node(TargetEntry, source->targetList, foreach_current_index(target))->expr;
 		((Var *) target->expr)->varno = ((Var *) target->expr)->varnosyn = list_length(insert->rtable);
-		if (rows.kind == ROWS_SHARDED && target->resno == rows.key)
-			insert->jointree->quals = is_here(target->expr);
 	}
+	return piece->staged;
+}
+
+/* Each shard takes those that belong to it.  Without a key, all refuse them. */
+static void
+take_own_rows(Splitter *splitter, Query *insert, RangeTblEntry *source, Rows rows)
+{
+	TargetEntry *key = get_tle_by_resno(insert->targetList, rows.key);
+
+	if (rows.follows != InvalidAttrNumber)
+		insert->jointree->quals = if_first(insert, has_parent_here(splitter, insert, source, rows.follows));
+	else if (key != NULL)
+		insert->jointree->quals = if_first(insert, is_here(key->expr));
 }
 
 /* It will run on each shard of its table. */
@@ -416,16 +508,13 @@ split_write(Splitter *splitter, Query *write, bool is_in_place)
 {
 	Rows		rows = shard_written_rows(write);
 	int			flags = is_in_place ? QTW_IGNORE_RT_SUBQUERIES : 0;
+	RangeTblEntry *source = NULL;
 
 	if (rows.kind != ROWS_SHARDED && rows.kind != ROWS_SINGLE)
 		shard_cannot_split("writing a reference table, a view or a temporary table together with a sharded table",
 						   "Write each in a statement of its own.");
-	/* No shard could tell that a row has no parent on any. */
-	if (write->commandType == CMD_INSERT && !is_in_place && rows.follows != InvalidAttrNumber)
-		shard_cannot_split("an INSERT into a table that follows another, in a statement with WITH and other writes",
-						   "Send that INSERT by itself. Or take its parents from rows of one key.");
 	if (write->commandType == CMD_INSERT && !is_in_place)
-		share_new_rows(splitter, write, rows);
+		source = share_new_rows(splitter, write);
 	foreach_node(MergeAction, action, write->mergeActionList)
 	{
 		if (rows.kind == ROWS_SHARDED && action->commandType == CMD_INSERT)
@@ -441,10 +530,12 @@ split_write(Splitter *splitter, Query *write, bool is_in_place)
 		(void) share_values((Node *) write, splitter);
 		shard_split_query(splitter, write, false);
 	}
-	splitter->on_each = false;
 	if (query_tree_walker(write, has_varying_source, NULL, is_in_place ? flags : QTW_EXAMINE_RTES_BEFORE))
 		shard_cannot_split("a write whose source could give each shard other rows",
 						   "Put that source into a subquery that doesn't depend on the written row.");
+	if (source != NULL && rows.kind == ROWS_SHARDED)
+		take_own_rows(splitter, write, source, rows);
+	splitter->on_each = false;
 }
 
 static bool

@@ -7,7 +7,7 @@
  *
  *	its kind, the role, the names and values of settings ";"
  *	PARCEL_NOTIFY		channel, payload
- *	PARCEL_INSERT		schema, table, columns ";", for each row its values ";", "."
+ *	PARCEL_INSERT		schema, table, columns ";", for each row its values ";", ".", arbiter, update
  *	PARCEL_STATEMENT	text
  *
  * A field is its length, ":" and its bytes, or "-" for null.
@@ -168,22 +168,37 @@ execute(const char *sql)
 	return count;
 }
 
+/* See relayed_conflicts.c */
+static void
+take_conflicts(const char **at, StringInfo sql, Oid table)
+{
+	char	   *arbiter = takes(at, '-') ? NULL : take_field(at);
+	char	   *update = takes(at, '-') ? NULL : take_field(at);
+
+	if (update != NULL)
+		check_can_set_role(GetSessionUserId(), GetUserId());
+	if (arbiter != NULL)
+		appendStringInfo(sql, " ON CONFLICT %s DO %s %s", arbiter[0] != '\0' ? shard_conflict_target(table, arbiter) : "",
+						 update != NULL ? "UPDATE" : "NOTHING", update != NULL ? update : "");
+}
+
 static void
 insert_rows(const char **at)
 {
 	char	   *schema = take_field(at);
 	char	   *name = take_field(at);
+	Oid			table = RangeVarGetRelid(makeRangeVar(schema, name, -1), RowExclusiveLock, false);
 	StringInfoData sql;
 	int			columns = 0;
 	int			rows = 0;
 
-	if (shard_rows_of(RangeVarGetRelid(makeRangeVar(schema, name, -1), RowExclusiveLock, false)).kind != ROWS_SINGLE)
+	if (shard_rows_of(table).kind != ROWS_SINGLE)
 		ereport(ERROR,
 				(errcode(ERRCODE_T_R_SERIALIZATION_FAILURE),
 				 errmsg("\"%s\" is no longer a single table", name),
 				 errhint("Repeat the transaction.")));
 	initStringInfo(&sql);
-	appendStringInfo(&sql, "INSERT INTO %s", quote_qualified_identifier(schema, name));
+	appendStringInfo(&sql, "INSERT INTO %s AS t", quote_qualified_identifier(schema, name));
 	while (!takes(at, ';'))
 		appendStringInfo(&sql, "%s%s", columns++ == 0 ? " (" : ",", quote_identifier(take_field(at)));
 	appendStringInfoString(&sql, columns > 0 ? ") OVERRIDING SYSTEM VALUE VALUES " : " VALUES ");
@@ -194,6 +209,7 @@ insert_rows(const char **at)
 			appendStringInfo(&sql, "%s%s", i == 0 ? "" : ",", takes(at, '-') ? "NULL" : quote_literal_cstr(take_field(at)));
 		appendStringInfoString(&sql, columns > 0 ? ")" : "DEFAULT)");
 	}
+	take_conflicts(at, &sql, table);
 	(void) execute(sql.data);
 }
 

@@ -278,7 +278,7 @@ is_plain_table(RTEPermissionInfo *target, ModifyTable *insert)
 	return is_plain;
 }
 
-/* With RETURNING or ON CONFLICT, the code would need an answer. */
+/* With RETURNING, the code would need an answer. */
 static Way
 way_of_insert(QueryDesc *query)
 {
@@ -287,13 +287,12 @@ way_of_insert(QueryDesc *query)
 	Rows		rows;
 	Way			way;
 
-	if (plan->commandType != CMD_INSERT || plan->hasReturning || plan->hasModifyingCTE || !IsA(plan->planTree, ModifyTable) ||
-		((ModifyTable *) plan->planTree)->onConflictAction != ONCONFLICT_NONE)
+	if (plan->commandType != CMD_INSERT || plan->hasReturning || plan->hasModifyingCTE || !IsA(plan->planTree, ModifyTable))
 		return WAY_NONE;
 	target = target_of(plan);
 	rows = shard_rows_of(target->relid);
 	if (rows.kind != ROWS_SINGLE || shard_is_clients_text(query->sourceText) ||
-		!is_plain_table(target, (ModifyTable *) plan->planTree))
+		!is_plain_table(target, (ModifyTable *) plan->planTree) || !shard_can_relay_conflicts(query))
 		return WAY_NONE;
 	way = way_to(&rows.place);
 	foreach_node(RTEPermissionInfo, table, shard_everywhere && !shard_is_in_sharded_trigger() ? plan->permInfos : NIL)
@@ -381,6 +380,7 @@ relay_rows(PlanState *node)
 		node->state->es_processed++;
 	}
 	shard_end_parcel(&parcel);
+	shard_add_conflicts(&parcel, node->state->es_plannedstmt, node->state->es_param_list_info, target->relid);
 	if (node->state->es_processed > 0)
 		add_relay(&rows.place, &parcel);
 	return NULL;

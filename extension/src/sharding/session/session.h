@@ -7,6 +7,7 @@
  *	session.c	Help a gateway to keep one session on all shards.
  *	errands.c	Tell a gateway what only a shard can see of a statement.
  *	relays.c	Let code on any shard notify, and insert into a single table.
+ *	relayed_conflicts.c	The ON CONFLICT clause of an insert that is relayed.
  *	parcels.c	Work that one shard describes, and another one does.
  *
  *-------------------------------------------------------------------------
@@ -92,6 +93,11 @@ extern bool shard_is_starting_relay(void);
 extern bool shard_has_relays(void);
 extern void shard_send_relays(void);
 extern void shard_confirm_relays(int64 count);
+
+/* relayed_conflicts.c */
+extern bool shard_can_relay_conflicts(QueryDesc *query);
+extern void shard_add_conflicts(StringInfo parcel, PlannedStmt *plan, ParamListInfo params, Oid table);
+extern char *shard_conflict_target(Oid table, const char *name);
 
 /* parcels.c */
 extern char *shard_exact_text(Datum value, Oid type);

@@ -92,7 +92,7 @@ typedef struct WaitersRows
 	WaitersRow	all[FLEXIBLE_ARRAY_MEMBER];
 } WaitersRows;
 
-static const char *const purposes[] = {"written", "after-all", "now", "unwritten", "built"};
+static const char *const purposes[] = {"written", "after-all", "now", "unwritten", "built", "stray"};
 
 static Seat *seats = NULL;		/* by proc number */
 static bool gateway_answers = false;
@@ -525,7 +525,7 @@ probe(Batch *batch, Purpose purpose)
 				return atoi(rest);
 			if (after(answer, "later") != NULL && purpose < PROBE_NOW)
 				return POSTPONED;
-			if (after(answer, "later") != NULL && purpose == PROBE_UNWRITTEN)
+			if (after(answer, "later") != NULL && (purpose == PROBE_UNWRITTEN || purpose == PROBE_STRAY))
 				return ALL_FREE;
 			if ((rest = after(answer, "free")) == NULL)
 				elog(ERROR, "unexpected answer to a probe: \"%s\"", answer);

@@ -12,6 +12,10 @@
  * on one server, a build that fails leaves an invalid index that clients see.
  * REINDEX would make that valid without a check, so it is refused.
  *
+ * A valid index of one column is an id in the map (quorate.describe_ids()).  So
+ * a gateway makes it invalid on all shards, with a new map, before it drops it
+ * CONCURRENTLY.
+ *
  * Runs in client backends of a shard.  Locks: those of the build.
  *
  *-------------------------------------------------------------------------
@@ -23,13 +27,17 @@
 #include "access/table.h"
 #include "access/tableam.h"
 #include "access/xact.h"
+#include "catalog/dependency.h"
 #include "catalog/index.h"
 #include "catalog/namespace.h"
+#include "catalog/pg_depend.h"
 #include "catalog/pg_type.h"
 #include "commands/defrem.h"
 #include "executor/executor.h"
 #include "miscadmin.h"
+#include "storage/bufmgr.h"
 #include "storage/lmgr.h"
+#include "utils/acl.h"
 #include "utils/fmgroids.h"
 #include "utils/guc.h"
 #include "utils/inval.h"
@@ -37,12 +45,17 @@
 #include "utils/memutils.h"
 #include "utils/rel.h"
 #include "utils/snapmgr.h"
+#include "utils/syscache.h"
+#include "utils/timestamp.h"
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/ddl/ddl.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
 #include "sharding/unique/unique.h"
+
+#define LEAST_TOLD_PAGES	1024
+#define TELL_EVERY_MS		5000
 
 PG_FUNCTION_INFO_V1(quorate_sql_finish_index);
 
@@ -89,13 +102,29 @@ check_batch(Relation table, Batch *batch)
 	shard_empty_batch(batch);
 }
 
+/* A gateway passes on the notices of this routine from all shards, see gateway/src/shards/indexes.ts. */
+static void
+tell_checked_rows(Oid index, int64 rows, double share, TimestampTz *told_at)
+{
+	if (*told_at != 0 && !TimestampDifferenceExceeds(*told_at, GetCurrentTimestamp(), TELL_EVERY_MS))
+		return;
+	*told_at = GetCurrentTimestamp();
+	ereport(NOTICE,
+			(errmsg("checking index \"%s\" of shard \"%s\" against the other shards: %d%%, %lld rows",
+					get_rel_name(index), NameStr(this_shard.name), (int) Min(100 * share, 99), (long long) rows),
+			 errhidecontext(true)));
+}
+
 /* As a build does, it runs the index's functions as the table's owner. */
 static void
 check_rows(UniqueIndex *index)
 {
 	Relation	table = table_open(index->table, AccessShareLock);
 	Snapshot	snapshot = RegisterSnapshot(GetLatestSnapshot());
-	TableScanDesc scan = table_beginscan(table, snapshot, 0, NULL);
+	TableScanDesc scan = table_beginscan_strat(table, snapshot, 0, NULL, true, false);
+	BlockNumber pages = RelationGetNumberOfBlocks(table);
+	TimestampTz told_at = 0;
+	int64		rows = 0;
 	TupleTableSlot *row = table_slot_create(table, NULL);
 	MemoryContext memory = AllocSetContextCreate(CurrentMemoryContext, "quorate built rows", ALLOCSET_DEFAULT_SIZES);
 	Batch	   *batch = shard_new_batch();
@@ -114,6 +143,8 @@ check_rows(UniqueIndex *index)
 		MemoryContext old = MemoryContextSwitchTo(memory);
 
 		CHECK_FOR_INTERRUPTS();
+		if (rows++ % 1024 == 0 && pages >= LEAST_TOLD_PAGES)
+			tell_checked_rows(index->oid, rows - 1, (double) ItemPointerGetBlockNumber(&row->tts_tid) / pages, &told_at);
 		if (shard_read_index_values(reader, row))
 			(void) shard_add_to_batch(batch, reader, &row->tts_tid);
 		if (is_full_batch(batch))
@@ -247,6 +278,46 @@ shard_after_concurrent_build(Oid oid, List *before)
 			shard_report(psprintf("index %u", index));
 		}
 	}
+}
+
+/* It may be an id in the map, and nothing keeps DROP INDEX from dropping it. */
+bool
+shard_is_id_index(Oid oid)
+{
+	HeapTuple	row = SearchSysCacheCopy1(INDEXRELID, ObjectIdGetDatum(oid));
+	Form_pg_index index = row != NULL ? (Form_pg_index) GETSTRUCT(row) : NULL;
+	Relation	catalog;
+	ScanKeyData keys[2];
+	SysScanDesc scan;
+	bool		is_used;
+
+	if (index == NULL || !index->indisunique || !index->indisvalid || index->indnkeyatts != 1 || index->indkey.values[0] <= 0 ||
+		!heap_attisnull(row, Anum_pg_index_indpred, NULL) || shard_rows_of(index->indrelid).kind != ROWS_SHARDED ||
+		shard_rows_of(index->indrelid).key == index->indkey.values[0] || get_rel_relkind(oid) != RELKIND_INDEX ||
+		get_rel_relispartition(oid) || OidIsValid(get_index_constraint(oid)) || !shard_has_probes())
+		return false;
+	catalog = table_open(DependRelationId, AccessShareLock);
+	ScanKeyInit(&keys[0], Anum_pg_depend_refclassid, BTEqualStrategyNumber, F_OIDEQ, ObjectIdGetDatum(RelationRelationId));
+	ScanKeyInit(&keys[1], Anum_pg_depend_refobjid, BTEqualStrategyNumber, F_OIDEQ, ObjectIdGetDatum(oid));
+	scan = systable_beginscan(catalog, DependReferenceIndexId, true, NULL, 2, keys);
+	is_used = systable_getnext(scan) != NULL;
+	systable_endscan(scan);
+	table_close(catalog, AccessShareLock);
+	return !is_used;
+}
+
+/* Home is the first to drop it.  PostgreSQL refuses the other forms of the statement itself. */
+void
+shard_check_concurrent_drop(DropStmt *statement)
+{
+	Oid			index = RangeVarGetRelid(makeRangeVarFromNameList(linitial(statement->objects)), NoLock, true);
+
+	if (this_shard.is_home && list_length(statement->objects) == 1 && statement->behavior != DROP_CASCADE && !IsTransactionBlock() &&
+		shard_is_id_index(index) && object_ownercheck(RelationRelationId, index, GetUserId()))
+		ereport(ERROR,
+				(errcode(ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE),
+				 errmsg("gateways still rely on the unique index \"%s\"", get_rel_name(index)),
+				 errhint("Repeat the statement through a gateway of this release, or leave out CONCURRENTLY.")));
 }
 
 /* (index), at home */

@@ -9,6 +9,10 @@
  * on one server.  A deferrable constraint has a trigger of its own, which
  * SET CONSTRAINTS takes for one of the constraint's.
  *
+ * A row whose parent isn't on this shard is a stray, and its foreign key will
+ * fail.  But one server would first find that it is a duplicate.  So its value is
+ * probed even if that foreign key spares the probe otherwise.
+ *
  * While the transaction is busy on other shards, its gateway postpones the
  * probe.  The batch then goes into a temporary file, and the gateway calls
  * quorate.probe_postponed() before it answers its client.  No transaction
@@ -56,6 +60,7 @@ typedef struct Firing
 	EState	   *state;
 	MemoryContext memory;
 	Batch	   *batch;
+	Batch	   *strays;
 } Firing;
 
 typedef struct Postponed
@@ -147,6 +152,8 @@ check_last_batch(Firing ended, Purpose purpose)
 {
 	if (likely(ended.batch == NULL))
 		return;
+	if (ended.strays != NULL)
+		check_batch(ended.strays, PROBE_STRAY);
 	check_batch(ended.batch, purpose);
 	MemoryContextDelete(ended.memory);
 }
@@ -196,7 +203,7 @@ readers_for(TriggerData *event)
 
 	foreach_ptr(UniqueIndex, index, shard_unique_indexes(event->tg_relation))
 	{
-		bool		is_wanted = index->is_probed &&
+		bool		is_wanted = (index->is_probed || OidIsValid(index->link)) &&
 			(OidIsValid(event->tg_trigger->tgconstraint) ? get_constraint_index(event->tg_trigger->tgconstraint) == index->oid :
 			 !index->is_deferrable);
 
@@ -238,6 +245,44 @@ keeps_values(IndexReader *reader, TupleTableSlot *old)
 }
 
 static void
+begin_batch(void)
+{
+	MemoryContext old;
+
+	if (firing.batch != NULL)
+		return;
+	firing.memory = AllocSetContextCreate(CurTransactionContext, "quorate probe", ALLOCSET_DEFAULT_SIZES);
+	old = MemoryContextSwitchTo(firing.memory);
+	firing.batch = shard_new_batch();
+	MemoryContextSwitchTo(old);
+}
+
+bool
+shard_is_stray(Relation table, IndexReader *reader, TupleTableSlot *row)
+{
+	return OidIsValid(reader->index.link) && shard_can_probe() && shard_lacks_parent(table, reader->index.link, row);
+}
+
+/* The foreign key's trigger comes next.  If a statement gets to a second stray, that is deferred, and we can collect. */
+static void
+collect_stray(IndexReader *reader, TupleTableSlot *row)
+{
+	bool		is_first = firing.strays == NULL;
+
+	begin_batch();
+	if (is_first)
+	{
+		MemoryContext old = MemoryContextSwitchTo(firing.memory);
+
+		firing.strays = shard_new_batch();
+		MemoryContextSwitchTo(old);
+	}
+	(void) shard_add_to_batch(firing.strays, reader, &row->tts_tid);
+	if (is_first || is_full_batch(firing.strays))
+		check_batch(firing.strays, PROBE_STRAY);
+}
+
+static void
 collect(IndexReader *reader, TupleTableSlot *row)
 {
 	uint64		unknown_mark;
@@ -246,15 +291,7 @@ collect(IndexReader *reader, TupleTableSlot *row)
 	if (!shard_needs_probe(reader, &unknown_mark))
 		return;
 	shard_require_probes(reader->index.table);
-	if (firing.batch == NULL)
-	{
-		MemoryContext old;
-
-		firing.memory = AllocSetContextCreate(CurTransactionContext, "quorate probe", ALLOCSET_DEFAULT_SIZES);
-		old = MemoryContextSwitchTo(firing.memory);
-		firing.batch = shard_new_batch();
-		MemoryContextSwitchTo(old);
-	}
+	begin_batch();
 	group = shard_add_to_batch(firing.batch, reader, &row->tts_tid);
 	group->skips_conflicts = firing.state != NULL && shard_skips_conflicts(firing.state, &reader->index);
 	if (unknown_mark != 0)
@@ -293,8 +330,12 @@ quorate_sql_collect_values(PG_FUNCTION_ARGS)
 	{
 		if (reader->state != NULL)
 			ResetPerTupleExprContext(reader->state);
-		if (shard_read_index_values(reader, row) && !(is_update && keeps_values(reader, event->tg_trigslot)))
+		if (!shard_read_index_values(reader, row) || (is_update && keeps_values(reader, event->tg_trigslot)))
+			continue;
+		if (reader->index.is_probed)
 			collect(reader, row);
+		else if (shard_is_stray(event->tg_relation, reader, row))
+			collect_stray(reader, row);
 	}
 	return PointerGetDatum(NULL);
 }

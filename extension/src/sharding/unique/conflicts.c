@@ -77,14 +77,18 @@ static bool
 is_taken_elsewhere(Target *target)
 {
 	Batch	   *batch = shard_new_batch();
+	Batch	   *strays = shard_new_batch();
 	uint64		unknown_mark;
 
 	foreach_ptr(IndexReader, reader, target->readers)
 	{
-		if (shard_read_index_values(reader, target->row) && shard_needs_probe(reader, &unknown_mark))
-			(void) shard_add_to_batch(batch, reader, &target->row->tts_tid);
+		if (!shard_read_index_values(reader, target->row))
+			continue;
+		if (reader->index.is_probed ? shard_needs_probe(reader, &unknown_mark) :
+			shard_is_stray(target->table->ri_RelationDesc, reader, target->row))
+			(void) shard_add_to_batch(reader->index.is_probed ? batch : strays, reader, &target->row->tts_tid);
 	}
-	return shard_probe(batch, PROBE_UNWRITTEN) != ALL_FREE;
+	return shard_probe(batch, PROBE_UNWRITTEN) != ALL_FREE || shard_probe(strays, PROBE_STRAY) != ALL_FREE;
 }
 
 static bool
@@ -97,15 +101,16 @@ meets_other_key(Target *target, IndexReader *reader)
 	Presence	presence;
 	bool		is_null;
 
-	if (key <= 0 || !shard_read_index_values(reader, target->row) || slot_attisnull(target->row, key))
+	if (key <= 0 || !shard_read_index_values(reader, target->row) || (key == rows.key && slot_attisnull(target->row, key)))
 		return false;
 	while ((presence = shard_find_value(table, &reader->index, reader->values, reader->nulls, target->other, &holder)) == VALUE_OPEN)
 	{
 		ExecClearTuple(target->other);
 		XactLockTableWait(holder, table, NULL, XLTW_None);
 	}
+	/* Two rows without a parent may be on different shards. */
 	if (presence == VALUE_TAKEN && rows.follows != InvalidAttrNumber)
-		return shard_hash_of_row(table, target->row) != shard_hash_of_row(table, target->other);
+		return slot_attisnull(target->row, key) || shard_hash_of_row(table, target->row) != shard_hash_of_row(table, target->other);
 	return presence == VALUE_TAKEN &&
 		!datum_image_eq(slot_getattr(target->row, key, &is_null), slot_getattr(target->other, key, &is_null),
 						TupleDescAttr(table->rd_att, key - 1)->attbyval, TupleDescAttr(table->rd_att, key - 1)->attlen);
@@ -151,7 +156,7 @@ add_trigger(ModifyTableState *insert, ResultRelInfo *table)
 
 	foreach_ptr(UniqueIndex, index, indexes)
 	{
-		if ((index->is_probed || !skips(insert)) && !index->is_deferrable && (arbiters == NIL || list_member_oid(arbiters, index->oid)))
+		if ((index->is_probed || OidIsValid(index->link) || !skips(insert)) && !index->is_deferrable && (arbiters == NIL || list_member_oid(arbiters, index->oid)))
 			target->readers = lappend(target->readers, shard_index_reader(index));
 	}
 	if (target->readers != NIL)

@@ -156,8 +156,20 @@ is_switched_off(Relation table, Oid constraint)
 	return false;
 }
 
+/* Of those that PostgreSQL derives for a parent's partitions, none has. */
 static bool
-has_foreign_key(Relation table, Relation index)
+has_trigger(Relation table, Oid constraint)
+{
+	for (int i = 0; table->trigdesc != NULL && i < table->trigdesc->numtriggers; i++)
+	{
+		if (table->trigdesc->triggers[i].tgconstraint == constraint && RI_FKey_trigger_type(table->trigdesc->triggers[i].tgfoid) == RI_TRIGGER_FK)
+			return true;
+	}
+	return false;
+}
+
+static bool
+has_foreign_key(Relation table, Relation index, Oid *link)
 {
 	bool		found = false;
 
@@ -172,7 +184,11 @@ has_foreign_key(Relation table, Relation index)
 		if (has && (refers_further(key) || is_switched_off(table, key->conoid)))
 			return false;
 		found |= has;
+		if (has && has_trigger(table, key->conoid))
+			*link = key->conoid;
 	}
+	if (compares_exactly(index, shard_rows_of(RelationGetRelid(table)).follows))
+		*link = InvalidOid;
 	return found;
 }
 
@@ -260,12 +276,15 @@ describe_index(Relation table, Relation index, UniqueIndex *unique)
 	List	   *trees = (List *) stored_tree(index, Anum_pg_index_indexprs);
 	Node	   *predicate = stored_tree(index, Anum_pg_index_indpred);
 	int			expressions = 0;
+	Oid			link = InvalidOid;
+	bool		is_probed = index->rd_index->indnullsnotdistinct || !has_foreign_key(table, index, &link);
 
 	*unique = (UniqueIndex) {
 		.table = RelationGetRelid(table),
 		.oid = RelationGetRelid(index),
 		.file = index->rd_locator.relNumber,
-		.is_probed = index->rd_index->indnullsnotdistinct || !has_foreign_key(table, index),
+		.is_probed = is_probed,
+		.link = link,
 		.is_valid = index->rd_index->indisvalid,
 		.is_deferrable = !index->rd_index->indimmediate,
 		.has_constraint = OidIsValid(get_index_constraint(RelationGetRelid(index))),

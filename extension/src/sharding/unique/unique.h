@@ -35,6 +35,7 @@ typedef struct UniqueIndex
 	RelFileNumber file;
 	uint64		definition;		/* the same on all shards, whatever its name is */
 	bool		is_probed;		/* else a foreign key keeps equal values together */
+	Oid			link;			/* that one, unless it also chooses the row's shard */
 	bool		is_valid;
 	bool		is_deferrable;
 	bool		has_constraint;
@@ -102,6 +103,7 @@ typedef enum Purpose
 	PROBE_NOW,					/* it can't be postponed */
 	PROBE_UNWRITTEN,			/* for ON CONFLICT DO NOTHING */
 	PROBE_BUILT,				/* only on shards that have built the index */
+	PROBE_STRAY,				/* the parent isn't here: it only chooses the error, and never waits */
 } Purpose;
 
 /* Else a probe gives the number of an entry whose value is taken. */
@@ -130,6 +132,7 @@ pg_noreturn extern void shard_raise_duplicate(const UniqueIndex *index, Datum *v
 
 /* collect.c */
 extern void shard_install_probes(void);
+extern bool shard_is_stray(Relation table, IndexReader *reader, TupleTableSlot *row);
 
 /* marks.c */
 extern Size shard_marks_size(void);
@@ -171,6 +174,8 @@ extern bool shard_skips_conflicts(EState *state, const UniqueIndex *index);
 /* built.c */
 extern void shard_check_built(Oid index);
 extern List *shard_unfinished_indexes(void);
+extern bool shard_is_id_index(Oid index);
+extern void shard_check_concurrent_drop(DropStmt *statement);
 extern void shard_check_reindex(ReindexStmt *statement);
 extern List *shard_before_concurrent_build(Oid table, Oid existing);
 extern void shard_after_concurrent_build(Oid table, List *before);

@@ -1,0 +1,150 @@
+/** What shards would refuse in triggers and functions. The rules are those of quorate.code_obstacles(), for fewer cases. */
+import { codeReader, type Uses } from "./code.ts";
+import { type FunctionFacts, someOf, type TriggerFacts } from "./facts.ts";
+import { blocks, costs, type Found, type Obstacle, type Setting } from "./obstacle.ts";
+import { isSharded, type Placement } from "./placement.ts";
+
+const declaring = ({ name }: FunctionFacts, argument = "null"): string =>
+  `add ${JSON.stringify(name)}: ${argument} to "declare" in the plan`;
+
+/** `sameEverywhere`: the functions that the plan declares. */
+export type Code = { readonly obstacles: readonly Obstacle[]; readonly sameEverywhere: readonly string[] };
+
+/** The sharded tables whose key it updates. */
+const rekeyed = ({ places }: Placement, { tables, set }: Uses): string[] =>
+  [...tables.keys()].filter((table) => {
+    const place = places.get(table);
+    return place?.kind === "keyed" && set.has(`${table}.${place.key}`);
+  });
+
+function* ofTrigger(
+  placement: Placement,
+  { name, table, isForRows, isDeferrable }: TriggerFacts,
+  own: FunctionFacts,
+  uses: Uses,
+): Found {
+  const { places } = placement;
+  const { tables, varies, isOpaque, awaited, locked } = uses;
+  const place = places.get(table);
+  const named = (test: (kind: string, act: string, each: string) => boolean): string =>
+    someOf(
+      [...tables]
+        .filter(([each, act]) => test(places.get(each)?.kind ?? "", act, each))
+        .map(([each]) => each),
+    );
+  const found = (text: string, mend: string): Obstacle =>
+    blocks("trigger", table, `the trigger "${name}" of ${table} ${text}`, mend);
+  const byApplication = "Let the application do that.";
+  const sharded = named((kind) => kind === "keyed" || kind === "follower");
+  const copies = named((kind, act) => kind === "reference" && act !== "read");
+  // Notifications and inserts that need no answer are taken to home when the statement ends.
+  const single = named(
+    (kind, act, each) => kind === "single" && (act !== "insert" || isDeferrable || awaited.has(each)),
+  );
+  const atHome = [...uses.atHome, ...(uses.notifies && isDeferrable ? ["NOTIFY"] : [])].filter(
+    (each) => place?.kind !== "reference" || !each.includes("advisory"),
+  );
+  const locks = named((kind, _, each) => kind === "reference" && locked.has(each));
+  const key = isSharded(place) ? place.key : "";
+  const onlyInserts =
+    uses.ofRow.has(key) &&
+    place?.kind === "keyed" &&
+    named((kind, act) => (kind === "keyed" || kind === "follower") && act !== "insert") === "";
+  if (copies !== "") {
+    yield found(`writes the reference table ${copies}`, byApplication);
+  }
+  if (sharded !== "" && !isSharded(place)) {
+    yield found(`has no key, but uses the sharded table ${sharded}`, byApplication);
+  }
+  if (place?.kind === "single") {
+    return;
+  }
+  if (single !== "") {
+    yield found(
+      `uses ${single}, which only home has`,
+      "A trigger that isn't deferrable may insert into it, without RETURNING. If it is only read, make it a reference table.",
+    );
+  }
+  if (atHome.length > 0) {
+    yield found(`uses ${someOf(atHome)}, which only home can`, byApplication);
+  }
+  if (locks !== "" && isSharded(place)) {
+    yield found(
+      `locks rows of the reference table ${locks}`,
+      "Use FOR SHARE, or lock them in a statement of its own.",
+    );
+  }
+  if (place?.kind === "keyed" && uses.assigned.has(key)) {
+    yield found(
+      `sets the key ${key} after the row's shard is chosen`,
+      "Let the application or a default give the key.",
+    );
+  }
+  if (rekeyed(placement, uses).length > 0) {
+    yield found(
+      `gives rows of ${someOf(rekeyed(placement, uses))} another tenant`,
+      "Delete the row, and insert it with the new key.",
+    );
+  }
+  if (isOpaque) {
+    const mend = `If it uses only reference tables and rows of its own tenant, add ${JSON.stringify(own.name)} to "despite" in the plan.`;
+    yield found("runs statements that can't be checked", mend);
+  }
+  if (place?.kind === "reference" && varies) {
+    yield found("would give each copy another value", "Use now(), or compute the value first.");
+  } else if (isSharded(place) && !own.isDeclared && ((sharded !== "" && !onlyInserts) || !isForRows)) {
+    const text = isForRows ? `uses ${sharded}` : "would fire once on each shard that a statement writes";
+    yield found(text, `If it needs only the rows of one tenant at a time, ${declaring(own)}.`);
+  }
+}
+
+export function ofCode({ catalog: { facts }, placement }: Setting): Code {
+  const usesOf = codeReader(facts);
+  const functions = new Map(facts.functions.map((each) => [each.name, each]));
+  const obstacles: Obstacle[] = [];
+  const [harmless, doubtful] = [new Set<string>(), new Set<string>()];
+  for (const trigger of facts.triggers) {
+    const own = functions.get(trigger.function);
+    const found = own === undefined ? [] : [...ofTrigger(placement, trigger, own, usesOf(own))];
+    obstacles.push(...found);
+    if (found.length > 0) {
+      doubtful.add(trigger.function);
+    } else if (placement.places.get(trigger.table)?.kind === "reference" && own?.isDeclared === false) {
+      harmless.add(own.name);
+    }
+  }
+  // A function that only helps others runs where they do.
+  const all = facts.functions.map((own) => ({ own, uses: usesOf(own) }));
+  const helpers = new Set(
+    all.flatMap(({ own, uses }) => [...uses.callees].filter((name) => name !== own.name)),
+  );
+  for (const { own, uses } of all.filter(
+    (each) => !each.own.isTrigger && !each.own.isDeclared && !helpers.has(each.own.name),
+  )) {
+    const used = [...uses.tables].map(([name, act]) => ({
+      name,
+      act,
+      place: placement.places.get(name),
+    }));
+    const written = used.filter(({ act, place }) => act !== "read" && place?.kind !== "single");
+    const read = used.filter(({ place }) => isSharded(place));
+    const local = read.filter(({ name }) => uses.changesRole || uses.local.has(name));
+    if (written.length > 0) {
+      const text = `the function ${own.name} writes ${someOf(written.map(({ name }) => name))}`;
+      const mend = written.some(({ place }) => isSharded(place))
+        ? `If one of its arguments names the tenant, ${declaring(own, '"ARGUMENT"')}. Otherwise let the application run its statements.`
+        : `If it uses only reference tables, and does the same on all shards, ${declaring(own)}.`;
+      obstacles.push(blocks("function", null, text, mend));
+    } else if (local.length > 0) {
+      const how = uses.changesRole ? "as another role" : "in a statement that writes or locks";
+      const text = `the function ${own.name} reads ${someOf(local.map(({ name }) => name))} ${how}, and so can't ask other shards`;
+      const mend = `If one of its arguments names the tenant, ${declaring(own, '"ARGUMENT"')}. If it isn't used, add it to "despite".`;
+      obstacles.push(blocks("function", null, text, mend));
+    } else if (read.length > 0) {
+      const text = `the function ${own.name} asks all shards for ${someOf(read.map(({ name }) => name))}`;
+      const mend = `If one of its arguments names the tenant, ${declaring(own, '"ARGUMENT"')}.`;
+      obstacles.push(costs("function", null, text, mend));
+    }
+  }
+  return { obstacles, sameEverywhere: [...harmless].filter((name) => !doubtful.has(name)) };
+}
