@@ -2,9 +2,12 @@
  * The cluster's record: what operators have decided for all nodes. It is a row in the database, and each node keeps a
  * copy (docs/decisions/0015). Fields of a newer release are kept.
  */
+
 import { z } from "zod";
 import { hostSchema, labelSchema, nodeIdSchema, portsSchema } from "./config-file.ts";
 import { jobSchema } from "./jobs.ts";
+import { leadershipSchema, replayDelaysSchema } from "./leadership.ts";
+import { loginSettingsSchema } from "./logins-config.ts";
 import { topologySchema } from "./topology.ts";
 
 export const settingsSchema = z.record(
@@ -54,7 +57,7 @@ export type SleepWish = z.infer<typeof sleepWishSchema>;
 
 /** The last time that an operator went on without a quorum (docs/decisions/0033). */
 export const recoverySchema = z.looseObject({
-  /** The node that holds the election. */
+  /** The node that has proposed it. */
   by: z.string(),
   /** The terms of the new era are above it. */
   term: z.int(),
@@ -64,6 +67,14 @@ export const recoverySchema = z.looseObject({
   lost: z.array(z.string()),
   /** Until then. */
   policy: z.string(),
+  /** Of a promotion. Then the lost nodes may come back. */
+  region: z.string().optional(),
+  /** Commits may be lost that the consumers of logical slots have read. */
+  dropsSlots: z.boolean().optional(),
+  /** The lives that counted before, and are no founders. */
+  givenUp: z.array(z.string()).optional(),
+  /** All founders have stored it. */
+  isChosen: z.boolean().optional(),
   /** A leader of the era has committed this record. */
   isDone: z.boolean(),
 });
@@ -122,6 +133,16 @@ export const clusterRecordSchema = z.looseObject({
   rest: z.looseObject({ settings: restSettingsSchema, sealed: z.string().optional() }).optional(),
   /** The same for traces. */
   tracing: restSettingsSchema.optional(),
+  /** Company logins. The password for LDAP and the lines for pg_hba.conf are sealed. */
+  logins: z
+    .looseObject({
+      settings: loginSettingsSchema,
+      bindPassword: z.string().optional(),
+      lines: z.string().optional(),
+    })
+    .optional(),
+  leadership: leadershipSchema.optional(),
+  replayDelays: replayDelaysSchema.optional(),
 });
 
 export type RecordedNode = z.infer<typeof recordedNodeSchema>;

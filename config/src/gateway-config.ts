@@ -2,6 +2,7 @@
 import { isIP } from "node:net";
 import { z } from "zod";
 import { tenantLimits } from "./fleet-map.ts";
+import { loginsConfigSchema } from "./logins-config.ts";
 import { restConfigSchema } from "./rest-config.ts";
 
 const port = z.int().min(0).max(65_535);
@@ -87,7 +88,13 @@ export const gatewayConfigSchema = z.strictObject({
   /** … or the sidecars of a cluster, which tell who leads. */
   sidecars,
   /** During a major upgrade: the new cluster. Its sidecars are at those ports or, plus the offset, beside them. */
-  upgrade: z.strictObject({ portOffset: z.int(), systemIdentifier: z.string() }).optional(),
+  upgrade: z
+    .strictObject({
+      portOffset: z.int(),
+      systemIdentifier: z.string(),
+      shards: z.record(z.string(), z.string()).optional(),
+    })
+    .optional(),
   /** The other shards of sharded databases. `server` or `sidecars` above name their home. Empty: it is the only one. */
   shards: z
     .array(shard)
@@ -146,6 +153,8 @@ export const gatewayConfigSchema = z.strictObject({
     })
     .refine(({ method, pgHba }) => method === "scram" || !pgHba, "pgHba needs the method scram")
     .prefault({}),
+  /** Other ways to log in, for roles that opt in. */
+  logins: loginsConfigSchema.optional(),
   tls: z
     .strictObject({ certFile: z.string(), keyFile: z.string(), required: z.boolean().default(false) })
     .optional(),
@@ -177,6 +186,8 @@ export const gatewayConfigSchema = z.strictObject({
     .strictObject({
       /** How long a read waits for a follower: for a connection, and for what the session has seen. */
       waitMs: ms.default(300),
+      /** For sessions on listen.readPort that have chosen no level. */
+      portLevel: z.enum(["eventual", "current"]).default("eventual"),
       /** Followers that lag by more are not read. */
       mostLagBytes: z
         .int()

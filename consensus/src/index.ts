@@ -41,7 +41,19 @@ export {
   initialDetector,
   type RowName,
 } from "./detector-types.ts";
-export { type EraPlan, eraOf, isOfLaterEra, nextEra, planEra, type Remnant, withinEra } from "./era.ts";
+export {
+  type Era,
+  eraOf,
+  isChosen,
+  isLeftBehind,
+  isOfLaterEra,
+  isSameEra,
+  nextEra,
+  outranks,
+  settledRuleset,
+  withinEra,
+} from "./era.ts";
+export { type EraPlan, planEra, proposeEra, type Remnant } from "./era-plan.ts";
 export { explainRuleset, formatExplanation, marginOf } from "./explain.ts";
 export { failureTable } from "./failure-rows.ts";
 export { backlogOf } from "./fitness.ts";
@@ -56,6 +68,15 @@ export {
   type ReadinessOptions,
   stepReadiness,
 } from "./hand-over-readiness.ts";
+export { initialReturn, preferredTo, type ReturnState, settledAfterMs, stepReturn } from "./leader-return.ts";
+export {
+  type Leadership,
+  newestLeadership,
+  type Pause,
+  pauseLeftMs,
+  type ReplayDelays,
+  replayDelayOf,
+} from "./leadership.ts";
 export { leaseLeftMs } from "./lease.ts";
 export { whyNoLeader } from "./no-leader.ts";
 export {
@@ -90,6 +111,7 @@ export {
   type NodeView,
   type Observation,
   type Observed,
+  preferenceIn,
   rulesetsInForce,
   seenBefore,
   successors,
@@ -117,6 +139,7 @@ export {
 export { progressOf } from "./progress.ts";
 export { rankOf } from "./rank.ts";
 export { explainShortage, judge, type RecordedRuleset, type Report, reportFrom } from "./recruitment.ts";
+export { formatStandby, regionsOf, type Standby, standbyIn, standbyOf, standbyPolicy } from "./regions.ts";
 export {
   atLeast,
   canBlock,

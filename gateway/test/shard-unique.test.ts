@@ -4,6 +4,7 @@ import { message } from "@quorate/wire/build.ts";
 import { fe } from "@quorate/wire/codec.ts";
 import type pg from "pg";
 import { test } from "tap";
+import { Connection } from "../src/backend/connection.ts";
 import { ProbeLine } from "../src/shards/probe-line.ts";
 import { handOutBlocks } from "./lib/blocks.ts";
 import { startTestGateway } from "./lib/gateway.ts";
@@ -147,6 +148,83 @@ test("unique values on three shards", async (t) => {
       const upsert = `insert into users (id, org) values (1, ${org}) on conflict (id) do update set email = 'c'`;
       t.match(await errorsOf(upsert), /23505.*users_pkey/, "another tenant's row isn't updated");
     }
+  });
+
+  await t.test("DO NOTHING keeps the first of two new rows, whichever shard comes first", async (t) => {
+    const [rows, given] = ["delete from users where id > 59 returning id, org", "id, org, email"];
+    const left = `with gone as (${rows}) select * from gone order by 1`;
+    for (const [first, second] of [
+      [far, home],
+      [home, far],
+      [far, away],
+    ]) {
+      const values = `(60, ${first}, 'x'), (60, ${second}, 'y'), (61, ${second}, 'y'), (62, ${first}, 'y')`;
+      const ends = "on conflict do nothing returning id, org";
+      await same(t, [
+        ...[`insert into users (${given}) values ${values} ${ends}`, left],
+        ...[`insert into users (${given}) select * from (values ${values}) v ${ends}`, left],
+        bound(
+          `insert into users (id, org) values ($1, $2 + 0), ($1, $3 + 0), (61, $3 + 0) ${ends}`,
+          "60",
+          `${first}`,
+          `${second}`,
+        ),
+        left,
+        `with made as (insert into users (id, org) select 60, unnest('{${first}, ${second}}'::int[])
+          on conflict (id) do nothing returning org) select * from made`,
+        left,
+      ]);
+    }
+  });
+
+  await t.test("a duplicate in a unique foreign key is one, also on another shard", async (t) => {
+    await make(
+      `create table cards (org int not null, owner int unique references users,
+        heir int unique references users deferrable initially deferred)`,
+      "cards",
+    );
+    await same(t, [`insert into cards values (${away}, 1, 1)`]);
+    for (const org of others) {
+      await same(
+        t,
+        [
+          `insert into cards values (${org}, 1)`,
+          `insert into cards values (${org}, 1) on conflict do nothing`,
+          `insert into cards values (${org}, 99)`,
+          `begin; insert into cards values (${org}, null, 98), (${org}, null, 1)`,
+          "rollback",
+        ],
+        3,
+      );
+      t.match(await errorsOf(copy("cards (org, owner)", `${org},1\n`)), /23505.*cards_owner_key/);
+      const moved = `update parts set org = ${org}, day = 3 where (id, day) = (1, 1)`;
+      t.match(await errorsOf(moved), /0A000.*cannot change the key/, "with its partition");
+    }
+    await same(t, ["update parts set day = 3 where (id, day) = (1, 1)", "drop table cards"]);
+  });
+
+  await t.test("a bare unique index is an id while it is valid; a long check shows progress", async (t) => {
+    await make("create table keys (org int not null, token text, pad text) with (fillfactor = 10)", "keys");
+    const isId = async () =>
+      /likeliest/.test(
+        JSON.stringify((await app.query("explain (shards) select from keys where token = 'a'")).rows),
+      );
+    await app.query(`insert into keys select ${far}, n, repeat('x', 700) from generate_series(1, 1100) n`);
+    const notices: string[] = [];
+    app.on("notice", ({ message = "" }) => notices.push(message));
+    for (const how of ["", "concurrently"]) {
+      await app.query(`create unique index ${how} tokens on keys (token)`);
+      t.match(notices.splice(0)[0], /^checking index "tokens" of shard "s3" against the other shards: 0%/);
+      t.ok(await isId(), `create ${how}`);
+      await app.query(`drop index ${how} tokens`);
+      t.notOk(await isId(), `drop ${how}`);
+    }
+    await app.query(`insert into keys values (${home}, '1')`);
+    t.equal(await outcome(app, "select from keys where token = '1'"), "2");
+    t.equal(await outcome(app, "create unique index concurrently tokens on keys (token)"), "23505");
+    t.notOk(await isId(), "one that has failed");
+    t.equal(new Set(await onEach("select quorate.definitions_digest()")).size, 1);
+    await app.query("drop table keys");
   });
 
   await t.test("deferrable constraints, and equal nulls", async (t) => {
@@ -331,6 +409,34 @@ test("unique values on three shards", async (t) => {
     );
   });
 
+  await t.test("a restored copy can't have a value twice", async (t) => {
+    const [point, asker] = await Promise.all([0, 1].map((at) => servers[at]?.connect("", "app")));
+    t.teardown(() => Promise.all([point?.end(), asker?.end()]));
+    await asker?.query("select pg_switch_wal()");
+    const start = (await asker?.query("select pg_current_wal_insert_lsn() as lsn"))?.rows[0].lsn;
+    await point?.query("begin; lock quorate.decisions in share mode");
+    const written = outcome(one, `insert into users (id, org) values (9070, ${away})`);
+    await t.resolves(waiter(), "a probe waits for a common restore point");
+    await point?.query("commit");
+    t.equal(await written, "1");
+    // The end of a page may cut one of the two records.
+    t.equal(await outcome(one, `insert into users (id, org) values (9071, ${away})`), "1");
+    const needsSql = `select from pg_walfile_name_offset($1), pg_read_binary_file('pg_wal/' || file_name, file_offset, 1000000) as wal
+      where encode(wal, 'escape') ~ 'quorate needs [0-9]+:[0-9A-F]+,[0-9]+:[0-9A-F]+'`;
+    t.equal((await asker?.query(needsSql, [start]))?.rowCount, 1, "and logs what it relies on");
+  });
+
+  await t.test("probes and their verdicts go without SQL, once their connections are known", async (t) => {
+    const queries = t.capture(Connection.prototype, "internal", Connection.prototype.internal);
+    const withSql = async (id: number) => {
+      t.equal(await outcome(one, `insert into users (id, org) values (${id}, ${away})`), "1");
+      return queries().filter(({ args }) => args[0].includes("probe")).length;
+    };
+    let id = 9100;
+    await poll(async () => (await withSql(id++)) === 0, { what: "an insert without SQL", timeoutMs: 60_000 });
+    t.equal(await outcome(one, `insert into users (id, org) values (9100, ${far})`), "23505");
+  });
+
   await t.test("who can't probe is refused", async (t) => {
     const direct = await servers[1]?.connect("", "app");
     t.teardown(() => direct?.end());
@@ -339,6 +445,10 @@ test("unique values on three shards", async (t) => {
     });
     t.equal((await direct?.query("update users set tags = tags where id = 1"))?.rowCount, 1);
     t.match(await errorsOf("select quorate.probe('{}')"), /42501/);
+    t.match(await errorsOf("select quorate.open_line()"), /42501/);
+    for (const key of ["", "0".repeat(32)]) {
+      t.match(await errorsOf(`select quorate.call_on_line('${key}', 'answer_probes', '')`), /42501/);
+    }
     t.match(await errorsOf("alter table users add exclude (id with =)"), /42P16/);
   });
 });

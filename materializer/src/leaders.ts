@@ -2,7 +2,7 @@
 
 import { on } from "node:events";
 import { type LocalServer, localQuery, ownSession } from "@quorate/backup/local-sql.ts";
-import { messageOf } from "@quorate/common";
+import { hostPort, messageOf } from "@quorate/common";
 import type { DiskAnswer, DiskQuestion, SlotAnswer, SlotQuestion } from "@quorate/config/workflow-records.ts";
 import type pg from "pg";
 import { type Server, withSession } from "./server.ts";
@@ -69,10 +69,11 @@ export function leaderAmong(shard: string, nodes: readonly LocalServer[]): Promi
   });
 }
 
-/** The old cluster of a major upgrade, over the network. `nodes`: the superuser's way to each, and its sidecar's address. */
+/** The old cluster of a major upgrade, over the network. `nodes`: the superuser's way to each, and its sidecar's address. `shard`: empty without shards. */
 export function formerLeader(
   name: string,
   nodes: readonly { config: pg.ClientConfig; sidecar: string }[],
+  shard = "",
 ): Server {
   const leads = async (config: pg.ClientConfig): Promise<pg.ClientConfig> => {
     const proving = {
@@ -81,11 +82,17 @@ export function formerLeader(
       options: `${options} -c quorate.read_proof=heartbeat`,
     };
     const { rowCount } = await withSession(
-      { name: `${config.host}:${config.port}`, isOurs: true, address: async () => proving },
+      {
+        name: hostPort(String(config.host), String(config.port)),
+        isOurs: true,
+        address: async () => proving,
+      },
       AbortSignal.timeout(askTimeoutMs),
       (session) => session.query("select from quorate.status() where state = 'leader'"),
     );
-    return rowCount === 1 ? { ...config, options } : Promise.reject(new Error("it doesn't lead"));
+    return rowCount === 1
+      ? { ...config, options: `${options} ${config.options ?? ""}`.trim() }
+      : Promise.reject(new Error("it doesn't lead"));
   };
   const find = (): Promise<pg.ClientConfig> =>
     Promise.any(nodes.map(({ config }) => leads(config))).catch(({ errors }: AggregateError) => {
@@ -99,7 +106,7 @@ export function formerLeader(
     name,
     isOurs: true,
     isFormer: true,
-    followerLacks: (slot) => followerLacks("", slot, sidecars),
+    followerLacks: (slot) => followerLacks(shard, slot, sidecars),
     async address() {
       leader ??= await find();
       return leader;

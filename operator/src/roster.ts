@@ -8,7 +8,7 @@ import { nodeId } from "@quorate/consensus/types.ts";
 import { machineOfPod } from "@quorate/control/providers/machines/provider.ts";
 import { z } from "zod";
 import { nodePorts, printOf } from "./names.ts";
-import { clusterSpecSchema } from "./spec.ts";
+import { type ClusterSpec, clusterSpecSchema } from "./spec.ts";
 
 const nodeSchema = z.object({
   id: z.string().regex(/^(s\d+)?n\d+$/),
@@ -16,6 +16,7 @@ const nodeSchema = z.object({
   seat: z.int(),
   observer: z.literal(true).optional(),
   zone: z.string().optional(),
+  region: z.string().optional(),
   className: z.string().optional(),
   /** The address of its Service. */
   host: z.string().optional(),
@@ -42,6 +43,8 @@ export const rosterSchema = z.object({
   spec: clusterSpecSchema,
   /** Of the bucket's keys. Nodes restart when it changes. */
   bucketPrint: z.string().optional(),
+  /** The same for the second repository. */
+  secondPrint: z.string().optional(),
   zones: z.array(z.string()),
   major: z.int(),
   lastShard: z.int(),
@@ -82,23 +85,38 @@ export const withDone = (roster: Roster, what: string, print: string): Roster =>
   done: { ...roster.done, [what]: print },
 });
 
+export const withoutDone = (roster: Roster, ...what: string[]): Roster => ({
+  ...roster,
+  done: Object.fromEntries(Object.entries(roster.done).filter(([key]) => !what.includes(key))),
+});
+
 /** Of all that the secret NAME-backup depends on. */
-export function backupPrint({ spec, bucketPrint, major, shards }: Roster): string {
+export function backupPrint({ spec, bucketPrint, secondPrint, major, shards }: Roster): string {
   const joined = shards.filter(({ stage }) => stage === "joined").map(({ name }) => name);
-  return printOf([spec.backup, bucketPrint, major, joined]);
+  return printOf([spec.backup, bucketPrint, major, joined, ...(secondPrint ? [secondPrint] : [])]);
 }
+
+/** The regions take turns, so each gets its share of the nodes. Undefined: the spec names none. */
+export function zonesIn({ zones, regions }: ClusterSpec): string[] | undefined {
+  const placed = Object.values(regions ?? {}).flatMap((each) => each.map((zone, at) => ({ zone, at })));
+  return regions === undefined ? zones : placed.sort((a, b) => a.at - b.at).map(({ zone }) => zone);
+}
+
+export const regionOf = ({ regions = {} }: ClusterSpec, zone = ""): string | undefined =>
+  Object.keys(regions).find((name) => regions[name]?.includes(zone));
 
 /** As the cluster's record has it. */
 export function recorded({
   id,
   zone = id,
+  region = "local",
   host = "",
   observer,
-}: Pick<RosterNode, "id" | "zone" | "host" | "observer">): RecordedNode {
+}: Pick<RosterNode, "id" | "zone" | "region" | "host" | "observer">): RecordedNode {
   return {
     id: nodeId(id),
     zone,
-    region: "local",
+    region,
     host,
     ports: nodePorts,
     machine: machineOfPod(id),

@@ -1,5 +1,6 @@
 /** What users write: Cluster, Backup and Restore. The definitions for the API server are made from these schemas. */
 import { localeSchema } from "@quorate/config/locale.ts";
+import { loginMethods } from "@quorate/config/login-roles.ts";
 import { majors } from "@quorate/config/majors.ts";
 import { z } from "zod";
 
@@ -38,6 +39,14 @@ const pods = z.object({
   nodeSelector: texts.optional(),
   tolerations: z.array(anything).optional(),
   priorityClassName: objectName.optional(),
+  serviceAccountName: objectName
+    .optional()
+    .describe("For an identity in the cloud. Its token for the API server isn't mounted."),
+  env: z
+    .array(anything)
+    .max(100)
+    .optional()
+    .describe("More variables, as in a container: name, and value or valueFrom."),
   annotations: texts.optional(),
   labels: texts.optional(),
 });
@@ -55,18 +64,24 @@ const storage = z
     ]),
   );
 
+const bucketUrl = z
+  .string()
+  .regex(/^(s3|gs|azure):\/\/[a-z0-9][a-z0-9._-]*([/?]\S*)?$/)
+  .describe("s3://bucket/path?region=eu-west-1, gs://bucket/path or azure://account/container/path");
+const bucketSecret = objectName
+  .optional()
+  .describe(
+    "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, gcs.json, or AZURE_STORAGE_KEY; if needed AWS_REGION, AWS_ENDPOINT_URL, ca.crt. Default: the pod's identity.",
+  );
+
 const backup = z
   .object({
-    url: z
-      .string()
-      .regex(/^s3:\/\/[a-z0-9][a-z0-9.-]*(\/\S*)?$/)
+    url: bucketUrl.optional(),
+    secret: bucketSecret,
+    second: z
+      .object({ url: bucketUrl, secret: bucketSecret, retention: anything.optional() })
       .optional()
-      .describe("s3://bucket/path"),
-    secret: objectName
-      .optional()
-      .describe(
-        "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; if needed AWS_REGION, AWS_ENDPOINT_URL, ca.crt.",
-      ),
+      .describe("Another bucket, which gets all WAL and backups of its own."),
     claim: objectName.optional().describe("Instead of a bucket: a ReadWriteMany volume."),
     restoreTestSize: size
       .optional()
@@ -130,6 +145,7 @@ const rest = z.object({
 });
 
 const moment = {
+  repository: z.enum(["first", "second"]).optional().describe("Which one is read. Default: first."),
   toTime: z.string().max(64).optional().describe("Like 2026-11-21T13:05:31Z. Default: all of the archive."),
   toName: z.string().max(64).optional().describe("A restore point."),
 };
@@ -147,6 +163,29 @@ const role = z.object({
   passwordSecret: objectName.optional().describe("With the key password. Default: a random password."),
 });
 
+const logins = z.object({
+  ldap: anything.optional().describe("urls, and userDn or searchBase …, as in docs/logins.md."),
+  ldapPasswordSecret: objectName.optional().describe("With the key password, for ldap.bindDn."),
+  oauth: anything.optional().describe("issuer, audience …"),
+  certificate: anything.optional().describe("ca: the authorities of clients, as PEM."),
+  roles: named(
+    z.object({
+      name: z
+        .string()
+        .min(1)
+        .max(63)
+        .meta(
+          rules(["!self.matches('^(app$|postgres$|quorate_|pg_)')", "the cluster uses this name itself"]),
+        ),
+      method: z.enum(loginMethods),
+    }),
+  )
+    .default([])
+    .describe("Missing ones are made."),
+  hba: z.string().max(65_536).optional().describe("More lines for pg_hba.conf."),
+  ident: z.string().max(65_536).optional().describe("Lines for pg_ident.conf."),
+});
+
 const database = z
   .object({ name: sqlName, owner: sqlName.default("app"), locale: locale.optional() })
   .meta(
@@ -162,14 +201,7 @@ export const clusterSpecSchema = z
       .max(9)
       .optional()
       .describe("More copies, for reads. They never lead, and no commit waits for them."),
-    shards: z
-      .int()
-      .min(2)
-      .max(64)
-      .optional()
-      .describe(
-        "Can be set later, but never removed. With shards there is no major upgrade, and a restore goes only to restore points, about a minute apart.",
-      ),
+    shards: z.int().min(2).max(64).optional().describe("Can be set later, but never removed."),
     zones: z
       .array(
         z
@@ -182,12 +214,32 @@ export const clusterSpecSchema = z
       .meta({ "x-kubernetes-list-type": "set" })
       .optional()
       .describe("Values of topology.kubernetes.io/zone. Default: those of the machines at the start."),
+    regions: z
+      .record(
+        z
+          .string()
+          .regex(/^[A-Za-z][A-Za-z0-9-]*$/)
+          .max(63),
+        z
+          .array(
+            z
+              .string()
+              .regex(/^[A-Za-z0-9][A-Za-z0-9_.-]*$/)
+              .max(63),
+          )
+          .min(1)
+          .max(9),
+      )
+      .optional()
+      .describe("For a Kubernetes that spans regions: the zones of each, instead of zones."),
     // No path: the operator must not load a user's module.
     policy: z
       .string()
       .regex(/^[a-z-]+(:[a-zA-Z0-9=,-]+)?$/)
       .default("majority")
-      .describe("The durability policy: majority, two-zones, cross-zone, any-n:n=2."),
+      .describe(
+        "The durability policy: majority, two-zones, cross-zone, any-n:n=2, standby-region:primary=eu.",
+      ),
     storage,
     backup: backup.optional(),
     postgres: z
@@ -208,6 +260,7 @@ export const clusterSpecSchema = z
     databases: named(database).default([]),
     gateways: gateways.prefault({}),
     rest: rest.optional().describe("The gateways also serve a database over HTTP, on port 3000."),
+    logins: logins.optional().describe("Roles that log in by LDAP, OAuth or certificate."),
     tls: tls.prefault({}),
     image: z.string().min(1).optional().describe("Default: the operator's."),
     imagePullSecrets: z.array(z.object({ name: objectName })).optional(),

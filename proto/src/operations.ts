@@ -14,14 +14,16 @@ import { labelSchema, portsSchema, sqlNameSchema } from "@quorate/config/config-
 import { importReportSchema, importWishSchema } from "@quorate/config/import-wish.ts";
 import { jobChangeSchema, jobOutputSchema, jobsViewSchema } from "@quorate/config/jobs.ts";
 import { nodeWishSchema, welcomeSchema } from "@quorate/config/joining.ts";
+import { accessLinesSchema, loginsChangeSchema, openLoginsSchema } from "@quorate/config/logins-config.ts";
 import { restSecretsSchema } from "@quorate/config/rest-config.ts";
 import { pointQuerySchema, pointSchema, pointStateSchema } from "@quorate/config/restore-points.ts";
 import { rotatable, secretStateSchema, secretStatesSchema } from "@quorate/config/secret-rotation.ts";
 import { shardListSchema } from "@quorate/config/shard-list.ts";
 import { twinPlanSchema, twinStageSchema, twinStateSchema } from "@quorate/config/twin.ts";
 import { z } from "zod";
-import { backupOperations } from "./backup-operations.ts";
+import { backupOperations, inRepository } from "./backup-operations.ts";
 import { inPlaceOperations } from "./in-place.ts";
+import { leadershipOperations } from "./leadership-operations.ts";
 import { shardOperations } from "./shard-operations.ts";
 import { trustOperations } from "./trust-operations.ts";
 
@@ -108,8 +110,8 @@ export const operations = {
   /** `recheck`: a person looks, so the node makes its checks again soon. */
   describe: [z.object({ recheck: z.boolean().optional() }), description],
   record: [nothing, clusterRecordSchema],
-  /** The node asks the others for a newer record. */
-  refreshRecord: [nothing, clusterRecordSchema],
+  /** The node asks the others for a newer record. `from`: only the sidecar at this address, if it knows that one. */
+  refreshRecord: [z.object({ from: z.string().optional() }), clusterRecordSchema],
 
   /** On the leader. The reply shows whether the change was made. */
   job: [
@@ -135,6 +137,11 @@ export const operations = {
     z.object({ settings: restSettingsSchema.optional() }),
     z.object({ settings: restSettingsSchema }),
   ],
+  /** On the leader. */
+  logins: [nothing, openLoginsSchema],
+  putLogins: [loginsChangeSchema, z.object({ version: z.number() })],
+  /** Refuses if this node's Postgres couldn't use these lines, or knows no company logins. */
+  checkLogins: [accessLinesSchema, nothing],
   /** What a new session sees, after the node has loaded the record of this version. */
   showSettings: [
     z.object({ version: z.number(), names: texts }),
@@ -244,11 +251,12 @@ export const operations = {
   ...inPlaceOperations,
   ...trustOperations,
   ...backupOperations,
+  ...leadershipOperations,
 
-  listBackups: [nothing, z.array(backup)],
+  listBackups: [inRepository, z.array(backup)],
   /** `from`: the node whose files are copied, by default this one. `fromLeader`: although a follower takes part. */
   backUp: [
-    z.object({
+    inRepository.extend({
       type: z.enum(["full", "diff", "incr"]),
       other: otherPostgres.nullable(),
       from: text.optional(),
@@ -256,13 +264,13 @@ export const operations = {
     }),
     outcome,
   ],
-  verifyBackups: [nothing, outcome],
+  verifyBackups: [inRepository, outcome],
   /** On home's leader: it lists a common restore point in the repositories. */
   keepPoint: [pointSchema, nothing],
   /** On a node of home. The newest comes last. */
-  findPoints: [pointQuerySchema, z.array(pointSchema)],
+  findPoints: [pointQuerySchema.and(inRepository), z.array(pointSchema)],
   planRestore: [
-    z.object({ target: restoreTarget, set: text.optional() }),
+    inRepository.extend({ target: restoreTarget, set: text.optional() }),
     z.object({ backup: text, segments: z.number(), archivedUntilMs: z.number() }),
   ],
 
@@ -311,6 +319,7 @@ export const openOperations: ReadonlySet<Operation> = new Set([
   "use",
   "shedWal",
   "usedBackups",
+  "pauseLeft",
   // These need the secret id that an operator has given to the nodes.
   "inPlacePhase",
   "inPlaceRead",

@@ -34,6 +34,13 @@ export const longSuites: readonly FileSuite[] = [
     timeoutMinutes: 40,
   },
   {
+    name: "near",
+    what: "preferred leaders, a paused failover, a delayed observer, current reads and shared listeners",
+    needs: clusters,
+    files: ["tests/long/{leadership,near-gateway}.ts"],
+    timeoutMinutes: 25,
+  },
+  {
     name: "followers",
     what: "tables that follow a parent are moved back and resharded under writes",
     needs: servers,
@@ -56,6 +63,13 @@ export const longSuites: readonly FileSuite[] = [
     timeoutMinutes: 20,
   },
   {
+    name: "regions",
+    what: "a standby region: switches, promotions and the way back, on machines, locally and with shards",
+    needs: clusters,
+    files: ["tests/long/regions.ts"],
+    timeoutMinutes: 30,
+  },
+  {
     name: "old-archive",
     what: "restore, new nodes and expiry with 500,000 archived segments; a check that fails",
     needs: clusters,
@@ -67,6 +81,13 @@ export const longSuites: readonly FileSuite[] = [
     what: "a superuser's acts and the rotation of secrets, across leader changes",
     needs: clusters,
     files: ["tests/long/{superuser,secrets}.ts"],
+    timeoutMinutes: 20,
+  },
+  {
+    name: "logins",
+    what: "LDAP, OAuth, certificates and lines for pg_hba.conf; fetches Debian's slapd",
+    needs: clusters,
+    files: ["tests/long/logins.ts"],
     timeoutMinutes: 20,
   },
   {
@@ -161,6 +182,13 @@ export const longSuites: readonly FileSuite[] = [
     timeoutMinutes: 60,
   },
   {
+    name: "major-shards",
+    what: "major upgrades of shards, in place and beside, with kills",
+    needs: bothMajors,
+    files: ["tests/major/shards.ts"],
+    timeoutMinutes: 120,
+  },
+  {
     name: "in-place-interrupted",
     what: "the same with a kill at each step",
     needs: bothMajors,
@@ -248,6 +276,13 @@ export const longSuites: readonly FileSuite[] = [
     timeoutMinutes: 45,
   },
   {
+    name: "clouds",
+    what: "backups in emulators of GCS and Azure, identities of pods, a second repository, and IPv6",
+    needs: clusters,
+    files: ["tests/clouds/{identities,buckets,second,ipv6}.ts"],
+    timeoutMinutes: 60,
+  },
+  {
     name: "fleet-changes",
     what: "a fleet's backups move; a database is imported, and another gets a new major version",
     needs: bothMajors,
@@ -275,6 +310,27 @@ export const longSuites: readonly FileSuite[] = [
     needs: clusters,
     files: ["tests/orms/compare.ts", "gateway/test/schema-tools.ts"],
     timeoutMinutes: 30,
+  },
+  {
+    name: "feed",
+    what: "change feeds over shards across failovers, a dead gateway and reshards",
+    needs: clusters,
+    files: ["tests/feed/failovers.ts"],
+    timeoutMinutes: 40,
+  },
+  {
+    name: "feed-debezium",
+    what: "Debezium's embedded engine reads a change feed; needs Java 17 and Maven",
+    needs: clusters,
+    files: ["tests/feed/debezium.ts"],
+    timeoutMinutes: 40,
+  },
+  {
+    name: "trial",
+    what: "a real application through import, plan, move and its next release",
+    needs: clusters,
+    files: ["tests/orms/trial.ts"],
+    timeoutMinutes: 40,
   },
   {
     name: "shards-first",
@@ -312,6 +368,13 @@ export const longSuites: readonly FileSuite[] = [
     needs: clusters,
     files: ["tests/shards/unattended.ts"],
     timeoutMinutes: 15,
+  },
+  {
+    name: "shards-moments",
+    what: "a bank under failovers, reshards and wrong clocks, restored to random moments",
+    needs: clusters,
+    files: ["tests/long/shard-moments.ts"],
+    timeoutMinutes: 60,
   },
   {
     name: "shards-workflows",

@@ -3,8 +3,15 @@
  * written values of a unique index asks whether any other shard has one of them, committed or not.
  */
 
-/** The hashes that a shard has: `low <= hash < high`. */
-export type HashSpan = { readonly low: number; readonly high: number };
+/** The hashes that a shard has: `low <= hash < high`, and those of its further ranges. */
+export type HashSpan = { readonly low: number; readonly high: number; readonly more?: readonly HashSpan[] };
+
+/** As shard_ranges_text() of extension/src/sharding/catalog/keys.c writes them. */
+export function readSpan(lows = "", highs = ""): HashSpan {
+  const ends = highs.split(",");
+  const [first, ...more] = lows.split(",").map((low, at) => ({ low: Number(low), high: Number(ends[at]) }));
+  return { ...(first as HashSpan), ...(more.length > 0 && { more }) };
+}
 
 /** Of the first column of an index, on one side of a drawn value. Without entries `min` is above `max`. */
 export type Bounds = { readonly min: bigint; readonly max: bigint };
@@ -18,13 +25,17 @@ export type Finding =
   /** The shards differ in their definitions or ranges, as they do while a change commits. */
   | { readonly kind: "stale" };
 
-export type ProbeAnswer = { readonly span: HashSpan; readonly finding: Finding };
+/** `lsn`: in hex. A "free" relies on the commits before it. */
+export type ProbeAnswer = { readonly span: HashSpan; readonly finding: Finding; readonly lsn?: string };
 
 const allHashes = 2 ** 32;
 
 /** Each shard answers at another moment. If rows have moved in between, some keys are in no answer. */
 export function coversAllKeys(spans: readonly HashSpan[]): boolean {
-  const sorted = spans.filter(({ low, high }) => low < high).sort((one, other) => one.low - other.low);
+  const sorted = spans
+    .flatMap((span) => [span, ...(span.more ?? [])])
+    .filter(({ low, high }) => low < high)
+    .sort((one, other) => one.low - other.low);
   return (
     sorted.every(({ low }, at) => low === (sorted[at - 1]?.high ?? 0)) && sorted.at(-1)?.high === allHashes
   );
@@ -64,11 +75,15 @@ export function verdictOfProbe(own: HashSpan | undefined, answers: readonly Prob
 /** As extension/src/sharding/unique/search.c writes it. */
 export function readProbeAnswer(text: string): ProbeAnswer {
   const [low, high, kind, ...rest] = text.split(" ");
-  const span = { low: Number(low), high: Number(high) };
+  const span = readSpan(low, high);
   const pairAt = (at: number): Bounds => ({ min: BigInt(rest[at] ?? ""), max: BigInt(rest[at + 1] ?? "") });
   switch (kind) {
     case "free":
-      return { span, finding: { kind, bounds: rest.length === 4 ? [pairAt(0), pairAt(2)] : undefined } };
+      return {
+        span,
+        lsn: rest[0] ?? "0",
+        finding: { kind, bounds: rest.length === 5 ? [pairAt(1), pairAt(3)] : undefined },
+      };
     case "taken":
       return { span, finding: { kind, entry: Number(rest[0]) } };
     case "open":
@@ -79,11 +94,18 @@ export function readProbeAnswer(text: string): ProbeAnswer {
   }
 }
 
-/** As extension/src/sharding/unique/ask.c reads it. */
-export function textOfFinding(finding: Finding): string {
+/** `identifier`: the system identifier of the shard that has answered. */
+export type Relied = { readonly identifier: string; readonly lsn: string };
+
+/** As extension/src/sharding/unique/ask.c reads it. The asker logs what a "free" relies on, for restores (cut.ts). */
+export function textOfFinding(finding: Finding, relied: readonly Relied[]): string {
   switch (finding.kind) {
     case "free":
-      return ["free", ...(finding.bounds ?? []).flatMap(({ min, max }) => [min, max])].join(" ");
+      return [
+        "free",
+        `@${relied.map(({ identifier, lsn }) => `${identifier}:${lsn}`)}`,
+        ...(finding.bounds ?? []).flatMap(({ min, max }) => [min, max]),
+      ].join(" ");
     case "taken":
       return `taken ${finding.entry}`;
     case "open":

@@ -30,15 +30,14 @@ import { isShard } from "@quorate/config/shard-list.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { scramVerifier } from "@quorate/wire/scram.ts";
 import { z } from "zod";
-import { asideDirectories, freeAside, putAside } from "./aside.ts";
+import { asideDirectories, formerDirectories, freeAside, keepBefore, putAside } from "./aside.ts";
 import { type OutdatedData, parseControlData } from "./backup/archive-catch-up.ts";
 import { removeData } from "./backup/tablespaces.ts";
 import { mapTablespaces } from "./clone-tablespaces.ts";
 import { formatConninfo, type Peer, tlsFields } from "./conninfo.ts";
 import { builtInRoles } from "./extensions/built-in-roles.ts";
 import type { LifeStore } from "./life-store.ts";
-import { ownHba } from "./logins/login-files.ts";
-import { putPrivateFile } from "./private-file.ts";
+import { writeOwnHba } from "./logins/login-files.ts";
 import { pgHba, quorateConf, type Tuned, withInclude } from "./settings.ts";
 
 export type CloneProgress = { readonly doneBytes: number; readonly totalBytes: number };
@@ -110,7 +109,7 @@ export class DataDirectory {
     await this.writeSettings(directory);
     await this.#put(join(directory, "pg_hba.conf"), pgHba(this.#config));
     if (existsSync(this.#paths.own)) {
-      putPrivateFile(join(this.#paths.own, "hba.conf"), ownHba(this.#config), this.#owner);
+      writeOwnHba(this.#config, this.#paths, this.#owner);
     }
     // A node never continues its own timeline: it comes up as a fenced follower, whatever it was before.
     await this.#put(join(directory, "standby.signal"), "");
@@ -323,6 +322,10 @@ export class DataDirectory {
     await this.#putAside(this.#paths.data);
   }
 
+  keepBefore(era: number): Promise<string> {
+    return keepBefore(this.#paths.data, era);
+  }
+
   async #putAside(directory: string): Promise<void> {
     await putAside(directory, this.#paths.data, this.#lives);
   }
@@ -330,7 +333,7 @@ export class DataDirectory {
   /** All that was put aside and is kept, the first first. */
   aside(): string[] {
     const { data, dataOutdated } = this.#paths;
-    return [...asideDirectories(data), ...(existsSync(dataOutdated) ? [dataOutdated] : [])];
+    return [...asideDirectories(data), ...[dataOutdated].filter(existsSync), ...formerDirectories(data)];
   }
 
   /** What was put aside first is the node's data again, and what it has now is put aside. */

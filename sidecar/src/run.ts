@@ -2,7 +2,7 @@
 
 import { connect } from "node:net";
 import { parseArgs } from "node:util";
-import { codeOf, messageOf, runningRelease, SecretFile } from "@quorate/common";
+import { codeOf, hostPort, messageOf, runningRelease, SecretFile } from "@quorate/common";
 import { loadNodeConfig } from "@quorate/config/cluster-backup.ts";
 import { ConfigError } from "@quorate/config/config-file.ts";
 import { renewCertificates } from "@quorate/config/machine-files.ts";
@@ -114,7 +114,8 @@ export async function serveNode(file: string, home: Home): Promise<void> {
     postgres,
     status,
     changed: () => {
-      membership.orchestrate();
+      membership.noticed();
+      node.watchers.publish();
       jobs?.noticed();
       shards?.look().catch((error: unknown) => logger.error({ err: error }, "can't serve as a shard"));
     },
@@ -165,6 +166,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
       if (event.kind === "follows") {
         return walHold.follows(event.leader);
       }
+      standing.noticed(event);
       metrics?.record(event);
       checks?.noticed();
       slots?.noticed();
@@ -209,6 +211,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
           recorded: () => keeper.record.nodes,
           rest: () => keeper.record.rest,
           tracing: () => keeper.record.tracing,
+          logins: () => keeper.record.logins,
           shards: () => shards.othersForGateway(),
           twin: () => twin.state,
           wrote,
@@ -225,6 +228,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
     backupSettings,
     standing,
     otherShards: () => shards.others(),
+    busy: () => jobs?.busy,
     loggerOf,
   });
   materializer = new Materializer({ file, postgres, status, peers: () => keeper.peers, wrote, logger });
@@ -316,7 +320,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
   };
   const listen = config.listen ?? config.host;
   freeGrpcPort();
-  const grpc = await listening(`${listen}:${config.ports.grpc} (ports.grpc)`, () =>
+  const grpc = await listening(`${hostPort(listen, config.ports.grpc)} (ports.grpc)`, () =>
     startSidecarServer(
       {
         host: listen,
@@ -348,7 +352,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
   home.atEnd(grpc.stop);
   const httpHost = httpHostOf(config);
   freeHttpPort();
-  const http = await listening(`${httpHost}:${config.ports.http} (ports.http)`, () =>
+  const http = await listening(`${hostPort(httpHost, config.ports.http)} (ports.http)`, () =>
     startHttp({
       host: httpHost,
       port: config.ports.http,

@@ -1,6 +1,6 @@
 /** One node as its sidecar runs it: Postgres, its data and the node core, and the status that results from them. */
 
-import { keepLogsBounded, type Logger, ProcessorWait, RecentPeak } from "@quorate/common";
+import { type Logger, ProcessorWait, RecentPeak } from "@quorate/common";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import {
   initialNode,
@@ -12,6 +12,7 @@ import {
   type Promised,
   parseRuleset,
   type Stored,
+  settledRuleset,
 } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
 import { CommandSender } from "./command-sender.ts";
@@ -23,13 +24,18 @@ import { DataDirectory } from "./data-directory.ts";
 import { DataWatch } from "./data-watch.ts";
 import { DiskCheck } from "./disk-check.ts";
 import { EventLog } from "./event-log.ts";
+import { keepFiles } from "./kept-files.ts";
+import { ToldDecisions } from "./leadership/told.ts";
 import type { LifeStore } from "./life-store.ts";
+import { AccessLineFiles } from "./logins/access-lines.ts";
 import type { MemoryStore } from "./node-memory.ts";
 import { loadStores, type NodeStores } from "./node-stores.ts";
 import { pageWatchOf } from "./pages/node-pages.ts";
 import type { PageWatch } from "./pages/page-watch.ts";
-import { keepTlsFresh } from "./postgres-tls.ts";
 import type { PromiseStore } from "./promise-store.ts";
+import { archiveReaches } from "./recovery/archive-end.ts";
+import { keepFormerData } from "./recovery/former-data.ts";
+import { eraIn } from "./recovery/recorded-era.ts";
 import { hasSuccessor } from "./restart-planner.ts";
 import { postgresArguments } from "./settings.ts";
 import { freshConfig, type SidecarNodeOptions, type SubmitOptions } from "./sidecar-node-types.ts";
@@ -53,6 +59,7 @@ export class SidecarNode {
   readonly #promises: PromiseStore;
   readonly #lives: LifeStore;
   readonly memory: MemoryStore;
+  readonly decisions: ToldDecisions;
   readonly #disk: DiskCheck;
   /** The audit trail, as coordinators told it. */
   readonly events: EventLog;
@@ -61,6 +68,7 @@ export class SidecarNode {
   #markBegun: () => void = () => {};
   readonly tuning: NodeTuning;
   readonly data: DataDirectory;
+  readonly accessLines: AccessLineFiles;
   readonly #copy: DataCopy;
   readonly dataWatch: DataWatch;
   readonly pages: PageWatch;
@@ -91,6 +99,7 @@ export class SidecarNode {
     this.#promises = stores.promises;
     this.#lives = stores.lives;
     this.memory = stores.memory;
+    this.decisions = new ToldDecisions(() => options.settings?.record, stores.memory);
     this.events = new EventLog(paths.events);
     this.#disk = new DiskCheck({
       paths,
@@ -98,7 +107,12 @@ export class SidecarNode {
       changed: () => this.watchers.publish(),
       logger,
     });
-    const fresh = (): SidecarConfig => freshConfig(options, this.sleep.settings);
+    // A copy is brought up to date from the archive without the delay.
+    const delay = () =>
+      this.supervisor.phase === "cloning"
+        ? {}
+        : this.decisions.settingsOf(config.node.id, this.#control?.ruleset?.text);
+    const fresh = (): SidecarConfig => freshConfig(options, { ...this.sleep.settings, ...delay() });
     const tuning = new NodeTuning({
       config: () => this.config,
       record: () => options.settings?.record,
@@ -106,6 +120,7 @@ export class SidecarNode {
     });
     this.tuning = tuning;
     this.data = new DataDirectory(config, paths, owner, stores.lives, fresh, () => tuning.tuned());
+    this.accessLines = new AccessLineFiles(options, fresh);
     const hasData = (): boolean => this.data.exists();
     this.watchers = new Watchers(() => this.status());
     this.sleep = new NodeSleep(this, {
@@ -155,6 +170,7 @@ export class SidecarNode {
         await this.#copy.make(leader, peer);
         await this.readSystemIdentifier();
       },
+      putAside: (era) => keepFormerData(this, era),
       promised: () => {
         this.sleep.promised();
         this.watchers.publish();
@@ -167,6 +183,7 @@ export class SidecarNode {
       directory: paths.dataNew,
       supervisor,
       backup: options.backup,
+      hasArchive: (cluster) => archiveReaches(config, cluster, this.promise?.term ?? 0),
       shutdown,
       made: () => this.takeLife(),
       changed: () => this.watchers.publish(),
@@ -188,19 +205,17 @@ export class SidecarNode {
   static async load(options: SidecarNodeOptions): Promise<SidecarNode> {
     const { stores, stored } = await loadStores(options);
     const node = new SidecarNode(options, stores, stored);
+    node.takeEra();
     await node.pages.load();
     return node;
   }
 
-  /**
-   * Adopts a running Postgres or starts it, unless there is no data or an operator stopped it. No request is answered
-   * before that: a leader that continues must not look like one that is down.
-   */
+  /** Adopts or starts Postgres. Requests wait for that: a leader that continues must not look like one that is down. */
   async begin(): Promise<void> {
     this.sleep.subscribe((isSuspended) => (isSuspended ? this.#disk.stop() : this.#disk.start()));
     this.sleep.subscribe((isSuspended) => (isSuspended ? this.pages.stop() : this.pages.start()));
     this.dataWatch.start();
-    this.#keepFiles();
+    this.#ends.push(...keepFiles(this.#options, this.supervisor, this.sleep));
     try {
       await this.#adoptOrStart();
       if (this.sleep.isSuspended) {
@@ -209,23 +224,6 @@ export class SidecarNode {
     } finally {
       this.#markBegun();
     }
-  }
-
-  /** Certificates that are renewed, a log that grows. */
-  #keepFiles(): void {
-    const { config, paths, owner, logger } = this.#options;
-    const { tls } = config;
-    const reload = (): void => this.supervisor.reload();
-    if (tls !== undefined) {
-      this.#ends.push(keepTlsFresh({ files: tls, paths, owner, logger, reload }));
-    }
-    const failed = (error: unknown): void => logger.warn({ err: error }, "postgres.log can't be rotated");
-    let endRotation: (() => void) | undefined;
-    this.sleep.subscribe((isSuspended) => {
-      endRotation?.();
-      endRotation = isSuspended ? undefined : keepLogsBounded(() => [paths.postgresLog], failed);
-    });
-    this.#ends.push(() => endRotation?.());
   }
 
   /** Fulfilled when this node knows how its Postgres is. */
@@ -264,7 +262,7 @@ export class SidecarNode {
     const { current } = this.memory;
     const { sidecar, postgres, disk } = this.#delays;
     const diskStuckMs = Math.max(this.#disk.stuckMs, this.#walWriteMs());
-    return nodeStatus({
+    const status = nodeStatus({
       config: this.#options.config,
       sidecarVersion: this.#options.sidecarVersion,
       seq: ++this.#seq,
@@ -277,6 +275,7 @@ export class SidecarNode {
       ledTerm: current.ledTerm,
       sleep: this.sleep.phase,
       keptRuleset: this.sleep.phase === undefined ? null : (current.sleep?.ruleset ?? null),
+      settled: settledRuleset(this.#runner.state),
       control: this.#control,
       controlAgeMs: Math.round(performance.now() - this.#controlAtMs),
       diskStuckMs,
@@ -296,6 +295,7 @@ export class SidecarNode {
       slots: this.#options.slots?.(),
       allSlots: this.#options.allSlots?.(),
     });
+    return this.decisions.addTo(status);
   }
 
   get hold(): string | undefined {
@@ -314,6 +314,10 @@ export class SidecarNode {
 
   get core(): NodeState {
     return this.#runner.state;
+  }
+
+  takeEra(): void {
+    this.#runner.takeEra(eraIn(this.#options.settings?.record));
   }
 
   submit(request: NodeRequest, options: SubmitOptions): Promise<NodeAnswer> {
@@ -377,6 +381,7 @@ export class SidecarNode {
     }
     this.#options.settings?.beforeStart(this.supervisor.lastExit);
     await this.tuning.beforeStart(this.supervisor.lastExit);
+    await this.accessLines.write();
     await this.data.configure();
   }
 
@@ -384,6 +389,7 @@ export class SidecarNode {
   loadSettings(): Promise<void> {
     return this.supervisor.exclusively(async () => {
       if (this.supervisor.phase === "running") {
+        await this.accessLines.write();
         await this.data.writeSettings();
         this.supervisor.reload();
       }

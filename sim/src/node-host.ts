@@ -5,14 +5,18 @@ import {
   attachRequestId,
   type ControlCommand,
   type ControlResult,
+  type Era,
+  isLeftBehind,
   type NodeAnswer,
   type NodeEffect,
   type NodeEvent,
   type NodeId,
   type NodeRequest,
   noTerm,
+  outranks,
   type Promised,
   type SleepMark,
+  settledRuleset,
   stepNode,
   suspendProblem,
   woken,
@@ -53,6 +57,15 @@ export class Machine extends MachineVolumes {
       this.paths.set(requestId, reply);
       this.feed({ kind: "request", requestId, request });
     });
+  }
+
+  /** What the sidecar does with a record that it is given, or has made. */
+  takeEra(era: Era): void {
+    if (this.core !== null && outranks(era, this.era)) {
+      this.host.trace(`${this.id} stores era ${era.term}, ${era.stage}`);
+      this.era = era;
+      this.feed({ kind: "era", era });
+    }
   }
 
   // ---- scale to zero
@@ -129,6 +142,13 @@ export class Machine extends MachineVolumes {
         return;
       case "admit":
         this.admit(effect.incarnation);
+        return;
+      case "putAside":
+        this.afterSidecar(this.random.between(1, 30), () => {
+          if (this.core !== null && this.disk !== null && isLeftBehind(this.core)) {
+            this.putAside();
+          }
+        });
         return;
       case "reply":
         this.reply(effect.requestId, effect.answer);
@@ -294,7 +314,8 @@ export class Machine extends MachineVolumes {
     } else if (postgres?.receiver) {
       this.ledTerm = noTerm;
     }
-    return statusOf({
+    const settled = this.core === null ? undefined : settledRuleset(this.core);
+    const status = statusOf({
       postgres,
       attached: this.attached,
       disk,
@@ -306,5 +327,7 @@ export class Machine extends MachineVolumes {
       cloning: this.cloning,
       ledTerm: this.ledTerm,
     });
+    const isOlder = settled !== undefined && (status.view.ruleset?.version ?? Infinity) < settled.version;
+    return isOlder ? { ...status, view: { ...status.view, ruleset: settled } } : status;
   }
 }

@@ -13,12 +13,13 @@ import {
   type Ruleset,
 } from "@quorate/consensus";
 import { Random } from "@quorate/lab/random.ts";
-import { Checker, InvariantViolation } from "./checker.ts";
+import { Checker, type Disks, InvariantViolation } from "./checker.ts";
 import { Clients } from "./clients.ts";
 import { Clock } from "./clock.ts";
 import { describeMachines, hasConverged } from "./convergence.ts";
 import { Faults } from "./faults.ts";
 import { History } from "./history.ts";
+import { LeadershipDesk } from "./leadership.ts";
 import { countUpTo, forkOf, historyOf, type LogRecord } from "./log.ts";
 import type { MachineHost, MachineProcesses, Volume } from "./machine-processes.ts";
 import type { Status } from "./machine-status.ts";
@@ -58,6 +59,7 @@ export class World {
   readonly network: Network;
   readonly checker: Checker;
   readonly history = new History();
+  readonly leadership: LeadershipDesk = new LeadershipDesk(this);
   readonly machines = new Map<string, Machine>();
   /** Machines that run beside the ones that orchestrators know under the same name, by their addresses. */
   readonly twins = new Map<string, Machine>();
@@ -74,14 +76,14 @@ export class World {
   readonly #backups: Random;
   #keepTrace: boolean;
 
-  constructor(plan: WorldPlan, keepTrace = false) {
+  constructor(plan: WorldPlan, keepTrace = false, witness = (disks: Disks) => new Checker(disks)) {
     this.plan = plan;
     this.#keepTrace = keepTrace;
     this.#backups = Random.stream(plan.seed, "backups");
     this.network = new Network(this.queue, plan.seed, this.networkOptions());
     this.clients = new Clients(this);
     this.#faults = new Faults(this);
-    this.checker = new Checker({ holders: (record) => this.#holders(record) });
+    this.checker = witness({ holders: (record) => this.#holders(record) });
     this.#build();
   }
 
@@ -176,7 +178,7 @@ export class World {
         return `${from}#${this.#connections}`;
       },
       sendStream: (from, to, message) => this.#sendStream(from, to, message),
-      status: (from, status) => this.#sendStatus(from, status),
+      status: (from, status) => this.#sendStatus(from, this.leadership.told(from, status)),
       reset: (from) => {
         const id = this.machines.get(from)?.id;
         for (const orchestrator of id === undefined ? [] : this.orchestrators) {
@@ -379,7 +381,7 @@ export class World {
       this.#runUntil(this.plan.safetyMs);
       this.#heal();
       this.#converge();
-      this.history.check(this.checker.committed);
+      this.checkHistory();
     } catch (error) {
       const atMs = this.queue.nowMs;
       if (error instanceof InvariantViolation) {
@@ -405,6 +407,10 @@ export class World {
     };
   }
 
+  protected checkHistory(): void {
+    this.history.check(this.checker.committed);
+  }
+
   #start(): void {
     for (const machine of this.machines.values()) {
       machine.boot();
@@ -416,6 +422,7 @@ export class World {
       this.queue.at(120, () => this.orchestrators[0]?.begin("first leader"));
     }
     this.clients.start();
+    this.leadership.look();
     if (this.plan.keepRecords !== undefined) {
       this.#removeLog(this.plan.keepRecords);
     }

@@ -70,6 +70,40 @@ ALTER TABLE quorate.tables ADD COLUMN follows smallint, ADD COLUMN parent regcla
 	DROP CONSTRAINT tables_check1, ADD CONSTRAINT tables_check1 CHECK (num_nonnulls(key, follows) = (kind = 'sharded')::integer);
 CREATE INDEX tables_by_parent ON quorate.tables (parent) WHERE parent IS NOT NULL;
 
+ALTER TABLE quorate.shard ADD COLUMN more bigint[], ADD COLUMN switched bigint;
+ALTER TABLE quorate.shards ADD COLUMN more bigint[];
+
+CREATE OR REPLACE VIEW quorate.user_schemas AS
+	SELECT oid, nspname FROM pg_namespace
+	WHERE nspname !~ '^(pg_|quorate_import_[0-9a-f]{12}$)' AND nspname NOT IN ('information_schema', 'quorate');
+
+CREATE OR REPLACE FUNCTION quorate.set_ranges(names text[], lows bigint[]) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
+AS $$
+BEGIN
+	UPDATE quorate.shard SET version = version + 1;
+	IF (lows[1] = 0 AND lows = ARRAY(SELECT DISTINCT l FROM unnest(lows) l WHERE l < 4294967296 ORDER BY l)
+			AND cardinality(names) = cardinality(lows) AND names <@ ARRAY(SELECT s.name::text COLLATE "default" FROM quorate.shards s)
+			AND NOT EXISTS (SELECT FROM generate_subscripts(names, 1) i WHERE names[i] = names[i + 1])) IS NOT TRUE THEN
+		RAISE invalid_parameter_value
+		USING MESSAGE = 'ranges must begin at 0, rise, and stay below 2^32, and neighbours must belong to different shards of this database';
+	END IF;
+	-- MOST_RANGES of extension/src/sharding/catalog/catalog.h
+	IF EXISTS (SELECT FROM unnest(names) n GROUP BY n HAVING count(*) > 101) THEN
+		RAISE program_limit_exceeded USING MESSAGE = 'a shard can have at most 101 ranges';
+	END IF;
+	UPDATE quorate.shards SET low = NULL, more = NULL;
+	UPDATE quorate.shards s SET low = r.starts[1], more = nullif(r.starts[2:], '{}')
+	FROM (SELECT u.n, array_agg(u.l ORDER BY u.l) AS starts FROM unnest(names, lows) u (n, l) GROUP BY u.n) r WHERE r.n = s.name;
+	UPDATE quorate.shard h SET (low, high, more) = (
+		SELECT coalesce(b.bounds[1], 0), coalesce(b.bounds[2], 0), nullif(b.bounds[3:], '{}') FROM (
+			SELECT array_agg(bound ORDER BY bound) AS bounds
+			FROM generate_subscripts(names, 1) i, unnest(ARRAY[lows[i], coalesce(lows[i + 1], 4294967296)]) bound
+			WHERE names[i] = h.name) b);
+	PERFORM quorate.announce_map();
+END
+$$;
+
 CREATE TABLE quorate.described (
 	relation oid PRIMARY KEY,
 	written_in bigint NOT NULL,
@@ -113,13 +147,19 @@ LANGUAGE plpgsql STABLE
 AS $$
 DECLARE
 	ids jsonb;
+	keeps_key boolean := EXISTS (SELECT FROM quorate.global_uniques(target) UNION ALL SELECT FROM quorate.valid_links(target));
+	indexed smallint[] := ARRAY(
+		SELECT i.indkey[0] FROM pg_index i
+		WHERE i.indrelid = target AND i.indisunique AND i.indisvalid AND i.indimmediate AND i.indnkeyatts = 1 AND i.indpred IS NULL
+			AND i.indkey[0] NOT IN (0, (SELECT coalesce(t.key, 0) FROM quorate.tables t WHERE t.relation = target)));
 BEGIN
-	IF quorate.has_heirs(target) OR NOT EXISTS (SELECT FROM quorate.global_uniques(target) UNION ALL SELECT FROM quorate.valid_links(target)) THEN
+	IF quorate.has_heirs(target) OR NOT (keeps_key OR indexed <> '{}') THEN
 		RETURN '{}';
 	END IF;
 	WITH RECURSIVE chain (start, relation, number, depth) AS (
 		SELECT s.columns[1], target, s.columns[1], 0 FROM (
 			SELECT u.columns FROM quorate.global_uniques(target) u WHERE u.is_certain
+			UNION SELECT ARRAY[unnest(indexed)]
 			UNION SELECT l.conkey FROM quorate.valid_links(target) l) s
 		WHERE cardinality(s.columns) = 1
 		UNION ALL
@@ -129,7 +169,7 @@ BEGIN
 	SELECT jsonb_object_agg(
 		(SELECT a.attname FROM pg_attribute a WHERE a.attrelid = target AND a.attnum = e.start), format('%s.%s', e.relation::regclass, e.number))
 	INTO ids FROM (SELECT DISTINCT ON (c.start) * FROM chain c ORDER BY c.start, c.depth DESC) e;
-	RETURN jsonb_strip_nulls(jsonb_build_object('ids', ids, 'keepsKey', true, 'statementTriggers', nullif(EXISTS (
+	RETURN jsonb_strip_nulls(jsonb_build_object('ids', ids, 'keepsKey', nullif(keeps_key, false), 'statementTriggers', nullif(EXISTS (
 		SELECT FROM pg_trigger g WHERE g.tgrelid = target AND NOT g.tgisinternal AND g.tgtype & 1 = 0 AND g.tgtype & 24 <> 0), false)));
 END
 $$;
@@ -173,7 +213,7 @@ RETURN (
 				SELECT coalesce(jsonb_agg(jsonb_build_object('id', t.oid::bigint, 'base',
 					(SELECT CASE b.modifier WHEN -1 THEN b.type::bigint ELSE 0 END FROM quorate.base_of(t.oid) b)) ORDER BY t.oid), '[]')
 				FROM domains t WHERE quorate.key_type(t.oid, 0) = g.type), 'ranges',
-				(SELECT jsonb_agg(jsonb_build_object('low', low, 'shard', name) ORDER BY low) FROM quorate.shards WHERE low IS NOT NULL)))
+				(SELECT jsonb_agg(jsonb_build_object('low', l, 'shard', name) ORDER BY l) FROM quorate.shards, unnest(low || more) l WHERE l IS NOT NULL)))
 			FROM unnest(ARRAY['integer', 'text', 'uuid', 'date', 'timestamp', 'timestamptz']) g (type)),
 		'routines', quorate.describe_routines(),
 		'defers', EXISTS (SELECT FROM pg_trigger WHERE tgdeferrable),
@@ -479,6 +519,7 @@ LANGUAGE SQL STABLE
 BEGIN ATOMIC
 	SELECT (version, schema_version, next_type_id, home, quorate.nested_definitions())::text FROM quorate.shard
 	UNION ALL SELECT (name, identifier, low)::text FROM quorate.shards
+	UNION ALL SELECT (name, more)::text FROM quorate.shards WHERE more IS NOT NULL
 	UNION ALL SELECT nspname::text FROM quorate.user_schemas
 	UNION ALL SELECT (schema, place)::text FROM quorate.schemas
 	UNION ALL SELECT (function, position, key_type)::text FROM quorate.functions
@@ -703,7 +744,8 @@ BEGIN
 	DELETE FROM quorate.tables t WHERE t.relation = target;
 	INSERT INTO quorate.tables VALUES (target, new_kind, NULL, k.attnum, quorate.key_type(k.atttypid, k.attcollation));
 
-	IF NOT k.attnotnull THEN
+	-- A column that follows may be null.
+	IF NOT k.attnotnull AND (SELECT bool_or(b.is_whole) AND NOT bool_or(b.is_key) FROM quorate.parents_by(target, k.attnum) b) IS NOT TRUE THEN
 		PERFORM quorate.run_as_owner(target, format('ALTER TABLE %s ALTER %I SET NOT NULL', target, key_name));
 	END IF;
 	PERFORM quorate.convert_table(target);
@@ -739,7 +781,8 @@ DECLARE
 	-- Writing to the catalogs removes this row.
 	sums quorate.described_sums := (SELECT s FROM quorate.described_sums s);
 BEGIN
-	PERFORM quorate.check_not_replicated(ARRAY(SELECT h.relation FROM quorate.held h WHERE h.move = id));
+	PERFORM quorate.refuse(ARRAY(SELECT o FROM quorate.replication_obstacles(ARRAY(SELECT h.relation FROM quorate.held h WHERE h.move = id),
+		NOT EXISTS (SELECT FROM quorate.held h WHERE h.move = id AND h.places->'new' ? 'alter')) o));
 	PERFORM quorate.drop_guards(changed);
 	PERFORM quorate.alter_tables(id, side);
 	UPDATE quorate.tables t SET moved_by = pg_current_xact_id() FROM quorate.held h WHERE h.move = id AND h.relation = t.relation;
@@ -773,9 +816,23 @@ END
 $$;
 
 -- Default privileges of the database must not add any rights.
+-- In the place of pg_table_size() and its kin.  "fork" counts only for pg_relation_size().
+CREATE FUNCTION quorate.size_over_shards(function oid, subject "any", fork text) RETURNS bigint
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_size_over_shards';
+
+-- Only for gateways.
+CREATE FUNCTION quorate.sizes(questions text[]) RETURNS text
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_sizes';
+
+-- Watches this server's statements on sharded tables for that time.  Each row stands for "weight" of them.
+CREATE FUNCTION quorate.sample_keys(milliseconds integer, OUT database oid, OUT hash bigint, OUT key text, OUT microseconds bigint, OUT weight float8)
+RETURNS SETOF record
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_sample_keys';
+
 DO $$
 DECLARE
-	names text[] := ARRAY['described', 'described_sums', 'map_entries', 'user_relation', 'all_relations', 'describe_database',
+	names text[] := ARRAY['size_over_shards', 'sizes', 'sample_keys',
+		'described', 'described_sums', 'map_entries', 'user_relation', 'all_relations', 'describe_database',
 		'update_defaults', 'update_map', 'update_views', 'check_keys', 'check_guards', 'check_foreign_keys',
 		'check_hidden_queries', 'check_resharded_tables', 'definitions_of', 'other_definitions', 'users_of',
 		'change_number', 'describe_relations', 'reset_described', 'check_changes', 'check_definitions',
@@ -799,7 +856,7 @@ BEGIN
 END
 $$;
 
-GRANT EXECUTE ON FUNCTION quorate.quick_digest, quorate.map_since, quorate.notify_listeners TO PUBLIC;
+GRANT EXECUTE ON FUNCTION quorate.quick_digest, quorate.map_since, quorate.notify_listeners, quorate.size_over_shards, quorate.sizes TO PUBLIC;
 
 -- All obstacles of a move at once, declarations that can be taken back, and transactions that change their shard.
 
@@ -883,12 +940,21 @@ LANGUAGE C ROWS 10 AS 'MODULE_PATHNAME', 'quorate_sql_probe_waits';
 CREATE FUNCTION quorate.probe_postponed() RETURNS void
 LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_probe_postponed';
 
--- These three are only for gateways.
+CREATE FUNCTION quorate.record_decision(id text, begun_ms bigint, participants text[], proof text DEFAULT NULL) RETURNS void
+LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_record_decision';
+
+-- These five are only for gateways.
 CREATE FUNCTION quorate.probe(questions text[]) RETURNS text
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_probe';
 
 CREATE FUNCTION quorate.answer_probes(answers text[]) RETURNS text
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_answer_probes';
+
+CREATE FUNCTION quorate.open_line() RETURNS text
+LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_open_line';
+
+CREATE FUNCTION quorate.call_on_line(key text, routine text, texts text) RETURNS text
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_call_on_line';
 
 CREATE FUNCTION quorate.finish_index(index oid) RETURNS void
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_finish_index';
@@ -962,6 +1028,7 @@ BEGIN
 		FROM pg_proc p, aclexplode(coalesce(p.proacl, acldefault('f', p.proowner))) a
 		WHERE p.pronamespace = 'quorate'::regnamespace AND a.grantee <> a.grantor AND p.proname IN (
 			'collect_values', 'add_probe_trigger', 'drawn_uuid', 'probe_waits', 'probe_postponed', 'probe',
+			'open_line', 'call_on_line', 'record_decision',
 			'answer_probes', 'finish_index', 'lacks_key', 'add_probes', 'update_probes', 'refuse_unfinished')
 	LOOP
 		EXECUTE format('REVOKE ALL ON FUNCTION %s FROM %s', r.function, r.grantee);
@@ -970,6 +1037,7 @@ END
 $$;
 
 GRANT EXECUTE ON FUNCTION quorate.drawn_uuid, quorate.probe, quorate.answer_probes, quorate.probe_postponed, quorate.finish_index TO PUBLIC;
+GRANT EXECUTE ON FUNCTION quorate.open_line, quorate.call_on_line, quorate.record_decision TO PUBLIC;
 
 CREATE OR REPLACE FUNCTION quorate.waits()
 RETURNS TABLE (waiter_pid integer, waiter text, holder_pid integer, holder text, since timestamptz)
@@ -1071,6 +1139,13 @@ BEGIN
 	SELECT '42P16', format('%s follows %s, and needs its foreign key to that table', t.relation, t.parent), NULL::text,
 		'Add it again in the transaction that drops it. Or give the table another place first, with "quorate move".'
 	FROM quorate.without_parent(scope) t;
+
+	RETURN QUERY
+	SELECT '42P16', format('%s follows by "%s", which may be null, so it cannot have the foreign key "%s" to or from a sharded table',
+			o.relation, o.column_name, o.foreign_key),
+		'A row without a parent has no key, and may be on any shard.',
+		format('Run ALTER TABLE %s ALTER %I SET NOT NULL, or drop that foreign key.', o.relation, o.column_name)
+	FROM quorate.nullable_obstacles(scope) o;
 END
 $$;
 
@@ -1119,6 +1194,21 @@ $$;
 
 -- Foreign keys without the key.
 
+CREATE FUNCTION quorate.find_parent("table" regclass, value anyelement) RETURNS text
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_find_parent';
+
+CREATE FUNCTION quorate.takes_follower(value anyelement, parents text[]) RETURNS boolean
+LANGUAGE C STABLE AS 'MODULE_PATHNAME', 'quorate_sql_takes_follower';
+
+CREATE FUNCTION quorate.is_first(VARIADIC "any") RETURNS boolean
+LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_is_first';
+
+CREATE FUNCTION quorate.note_indexes("table" regclass) RETURNS void
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_note_indexes';
+
+CREATE FUNCTION quorate.retire_index(index regclass) RETURNS void
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_retire_index';
+
 CREATE FUNCTION quorate.find_parents("table" regclass, "values" text[]) RETURNS text
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_find_parents';
 
@@ -1143,11 +1233,17 @@ CREATE FUNCTION quorate.column_number(target oid, name name) RETURNS smallint
 LANGUAGE SQL STABLE
 RETURN (SELECT a.attnum FROM pg_attribute a WHERE a.attrelid = target AND a.attname = name AND a.attnum > 0);
 
+CREATE FUNCTION quorate.is_never_null(target oid, number smallint) RETURNS boolean
+LANGUAGE SQL STABLE
+RETURN (SELECT a.attnotnull FROM pg_attribute a WHERE a.attrelid = target AND a.attnum = number)
+	AND NOT EXISTS (SELECT FROM pg_constraint c WHERE c.conrelid = target AND c.contype = 'n' AND c.conkey[1] = number AND NOT c.convalidated);
+
 CREATE OR REPLACE FUNCTION quorate.place_of(target regclass) RETURNS jsonb
 LANGUAGE SQL STABLE
 RETURN (
 	SELECT jsonb_strip_nulls(jsonb_build_object('kind', u.kind, 'shard', u.place, 'key', u.key_name, 'type', u.key_type, 'follows', (
-		SELECT jsonb_build_object('column', a.attname, 'schema', n.nspname, 'table', p.relname, 'references', r.attname)
+		SELECT jsonb_build_object('column', a.attname, 'schema', n.nspname, 'table', p.relname, 'references', r.attname,
+			'mayBeNull', nullif(NOT quorate.is_never_null(target, a.attnum), false))
 		FROM quorate.tables t JOIN pg_attribute a ON a.attrelid = t.relation AND a.attnum = t.follows
 		JOIN pg_class p ON p.oid = t.parent JOIN pg_namespace n ON n.oid = p.relnamespace
 		JOIN pg_attribute r ON r.attrelid = t.parent AND r.attnum = t.referenced
@@ -1205,6 +1301,27 @@ BEGIN ATOMIC
 		AND NOT EXISTS (SELECT FROM pg_constraint d WHERE d.oid = c.conparentid AND d.conrelid = target);
 END;
 
+CREATE FUNCTION quorate.other_links(target oid, number smallint) RETURNS SETOF name
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	SELECT c.conname FROM pg_constraint c JOIN quorate.tables p ON p.relation = c.confrelid AND p.kind = 'sharded'
+	WHERE c.conrelid = target AND NOT EXISTS (SELECT FROM pg_constraint d WHERE d.oid = c.conparentid AND d.conrelid = target)
+		AND NOT (c.conkey = ARRAY[number] AND (SELECT count(DISTINCT (b.parent, b.referenced)) = 1 FROM quorate.parents_by(target, number) b))
+	UNION
+	SELECT c.conname FROM pg_depend d JOIN pg_constraint c ON c.oid = d.objid
+	WHERE (d.refclassid, d.refobjid, d.classid) = ('pg_class'::regclass, target, 'pg_constraint'::regclass) AND c.confrelid = target;
+END;
+
+CREATE FUNCTION quorate.nullable_obstacles(scope oid[]) RETURNS TABLE (relation regclass, column_name name, foreign_key name)
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	SELECT n.relation, n.attname, l FROM (
+		SELECT t.relation, t.follows, a.attname
+		FROM (SELECT unnest(scope) UNION SELECT c.confrelid FROM pg_constraint c WHERE c.conrelid = ANY (scope)) s (id)
+		JOIN quorate.tables t ON t.relation = s.id JOIN pg_attribute a ON a.attrelid = t.relation AND a.attnum = t.follows
+		WHERE NOT a.attisdropped AND NOT quorate.is_never_null(a.attrelid, a.attnum) OFFSET 0) n, quorate.other_links(n.relation, n.follows) l;
+END;
+
 CREATE FUNCTION quorate.place_by_parent(target regclass, must_be_empty boolean) RETURNS boolean
 LANGUAGE plpgsql
 AS $$
@@ -1258,12 +1375,13 @@ BEGIN ATOMIC
 			AND lower(k.attname) <> 'id')
 	SELECT a.attname FROM pg_attribute a, quorate.key_type(a.atttypid, a.attcollation) own_type, LATERAL (
 		SELECT CASE
-			WHEN EXISTS (SELECT FROM quorate.parents_by(target, a.attnum) b WHERE b.is_key) THEN 1
-			WHEN (a.attname, own_type) IN (SELECT * FROM keys) THEN 2
+			WHEN EXISTS (SELECT FROM quorate.parents_by(target, a.attnum) b WHERE b.is_key) THEN CASE WHEN a.attnotnull THEN 1 END
+			WHEN a.attnotnull AND (a.attname, own_type) IN (SELECT * FROM keys) THEN 2
 			WHEN own_type IN ('integer', 'text', 'uuid') AND EXISTS (
-				SELECT FROM quorate.parents_by(target, a.attnum) b JOIN pg_class c ON c.oid = b.parent WHERE b.is_whole AND c.relkind = 'r') THEN 3 END
+				SELECT FROM quorate.parents_by(target, a.attnum) b JOIN pg_class c ON c.oid = b.parent WHERE b.is_whole AND c.relkind = 'r')
+				THEN CASE WHEN a.attnotnull THEN 3 WHEN NOT EXISTS (SELECT FROM quorate.other_links(target, a.attnum)) THEN 4 END END
 		OFFSET 0) r (rank)
-	WHERE a.attrelid = target AND a.attnum > 0 AND a.attnotnull AND NOT a.attisdropped AND a.attgenerated = '' AND r.rank IS NOT NULL
+	WHERE a.attrelid = target AND a.attnum > 0 AND NOT a.attisdropped AND a.attgenerated = '' AND r.rank IS NOT NULL
 	ORDER BY r.rank, NOT EXISTS (SELECT FROM pg_constraint c WHERE c.conrelid = target AND c.conkey = ARRAY[a.attnum] AND c.confdeltype = 'c'), a.attnum
 	LIMIT 1;
 END;
@@ -1301,6 +1419,11 @@ BEGIN
 				AND (SELECT c.relkind = 'r' AND NOT quorate.claim_table(r.id) FROM pg_class c WHERE c.oid = r.id) THEN
 				RAISE invalid_table_definition USING MESSAGE = format('%s follows a parent, and needs a valid foreign key to it', r.id::regclass),
 					HINT = 'Leave out NOT VALID. Or add the new foreign key before you drop the old one.';
+			-- Migrations add foreign keys one by one, and the first may have been one that may be null.
+			ELSIF EXISTS (SELECT FROM quorate.nullable_obstacles(ARRAY[r.id]) o WHERE o.relation = r.id)
+				AND NOT EXISTS (SELECT FROM pg_inherits i WHERE i.inhrelid = r.id) AND quorate.column_to_place_by(r.id) IS NOT NULL THEN
+				PERFORM quorate.set_kind(r.id, 'sharded', quorate.column_to_place_by(r.id));
+				has_changed := true;
 			ELSIF r.kind = 'sharded' THEN
 				has_changed := quorate.place_by_parent(r.id, true) OR has_changed;
 			ELSIF EXISTS (SELECT FROM pg_inherits i WHERE i.inhrelid = r.id)
@@ -1319,7 +1442,7 @@ BEGIN
 		EXIT WHEN NOT has_changed;
 		PERFORM quorate.update_guards(scope);
 	END LOOP;
-	RETURN is_unplaced OR EXISTS (SELECT FROM quorate.without_parent(scope));
+	RETURN is_unplaced OR EXISTS (SELECT FROM quorate.without_parent(scope)) OR EXISTS (SELECT FROM quorate.nullable_obstacles(scope));
 END
 $$;
 
@@ -1345,9 +1468,9 @@ BEGIN ATOMIC
 	FROM quorate.tables t JOIN pg_attribute a ON a.attrelid = t.relation AND a.attnum = t.follows
 	JOIN pg_attribute r ON r.attrelid = t.parent AND r.attnum = t.referenced, LATERAL (
 		SELECT 'the sharded table %s would have no valid key',
-			'It follows a parent. The column for that is NOT NULL and not generated. Like the one that it refers to, it has an integer type, uuid, '
+			'It follows a parent. The column for that is not generated. Like the one that it refers to, it has an integer type, uuid, '
 				'or text or varchar with a deterministic collation.'
-		WHERE (a.attnotnull AND NOT a.attisdropped AND a.attgenerated = '' AND r.attgenerated = ''
+		WHERE (NOT a.attisdropped AND a.attgenerated = '' AND r.attgenerated = ''
 			AND quorate.key_type(a.atttypid, a.attcollation) = quorate.key_type(r.atttypid, r.attcollation)
 			AND quorate.key_type(a.atttypid, a.attcollation) IN ('integer', 'text', 'uuid')) IS NOT TRUE
 		UNION ALL
@@ -1489,6 +1612,8 @@ BEGIN ATOMIC
 			CASE WHEN g.is_child THEN c.conkey ELSE c.confkey END AS columns
 		FROM own g JOIN pg_constraint c ON c.oid = g.tgconstraint, quorate.keys_of(c.conrelid) f, quorate.keys_of(c.confrelid) t
 		WHERE f.key_type = t.key_type AND quorate.is_link(c, f.key, t.key) AND (f.move <> t.move OR f.side = t.side) IS NOT FALSE),
+	-- See extension/src/sharding/guards/moved_rows.c.
+	events (event, of_partition) AS (SELECT unnest('{INSERT,UPDATE,DELETE}'::text[]), c.relispartition FROM pg_class c WHERE c.oid = target),
 	-- Beside each trigger of PostgreSQL after which a row may still refer to a parent.  A change of partition deletes the row.
 	wanted (role, event, columns, child_key, parent_key, foreign_key, is_deferrable, is_deferred, is_valid) AS (
 		SELECT CASE WHEN e.is_child THEN 'child' ELSE 'parent' END, m.event, e.columns, e.child_key, e.parent_key,
@@ -1503,11 +1628,12 @@ BEGIN ATOMIC
 		-- See extension/src/sharding/guards/followers.c.  One pair on a parent serves all that follow one column.
 		SELECT CASE WHEN e.is_child THEN 'follower' ELSE 'followed' END, m.event, e.columns,
 			CASE WHEN e.is_child THEN e.child_key ELSE e.columns[1]::text END, e.parent_key, CASE WHEN e.is_child THEN e.oid ELSE 0::oid END, false, false, false
-		FROM ends e, (VALUES ('INSERT'), ('UPDATE')) m (event) WHERE e.is_followed
+		FROM ends e, events m WHERE e.is_followed AND (m.event <> 'DELETE' OR e.is_child AND m.of_partition)
 		UNION
-		SELECT 'key', 'UPDATE', ARRAY[k.key], k.key::text, k.key::text, 0::oid, false, false, false FROM (
+		SELECT 'key', m.event, ARRAY[k.key], k.key::text, k.key::text, 0::oid, false, false, false FROM events m, (
 			SELECT e.own_key FROM ends e WHERE e.own_key <> 0
-			UNION SELECT t.key FROM quorate.tables t, quorate.global_uniques(target) WHERE t.relation = target AND t.key IS NOT NULL) k (key))
+			UNION SELECT t.key FROM quorate.tables t, quorate.global_uniques(target) WHERE t.relation = target AND t.key IS NOT NULL) k (key)
+		WHERE m.event = 'UPDATE' OR m.of_partition)
 	SELECT ARRAY[w.role, w.child_key, w.parent_key,
 			concat_ws(' ', w.event, w.foreign_key, w.is_deferrable, w.is_deferred, w.columns, a.types)],
 		w.event,
@@ -1712,7 +1838,20 @@ BEGIN ATOMIC
 	SELECT '55000', format('cannot move %s', target), 'It has a virtual column, and its replica identity lacks the key.',
 		'Create a unique index on its primary key and the key, and use ALTER TABLE ... REPLICA IDENTITY USING INDEX.'
 	WHERE EXISTS (SELECT FROM pg_attribute a WHERE a.attrelid = target AND a.attgenerated = 'v')
-		AND NOT quorate.index_has_keys(pg_get_replica_identity_index(target), places);
+		AND NOT quorate.index_has_keys(pg_get_replica_identity_index(target), places)
+	UNION ALL
+	-- It gets REPLICA IDENTITY FULL, and PostgreSQL would then refuse to update it.
+	SELECT '55000', format('cannot move %s', target), format('The publication "%s" leaves out some of its columns, and its replica identity lacks the key.', p.pubname),
+		'Publish all columns. Or create a unique index on its primary key and the key, and use ALTER TABLE ... REPLICA IDENTITY USING INDEX.'
+	FROM pg_publication p
+	WHERE (p.pubupdate OR p.pubdelete) AND p.pubname !~ '^quorate_' AND CASE
+		WHEN quorate.index_has_keys(pg_get_replica_identity_index(target), places) THEN false
+		WHEN EXISTS (
+			SELECT FROM pg_publication_rel r WHERE r.prpubid = p.oid AND r.prattrs IS NOT NULL
+				AND (r.prrelid = target OR r.prrelid IN (SELECT a.relid FROM pg_partition_ancestors(target) a))) THEN true
+		WHEN to_jsonb(p)->>'pubgencols' = 'n' AND EXISTS (SELECT FROM pg_attribute a WHERE a.attrelid = target AND a.attgenerated = 's') THEN EXISTS (
+			SELECT FROM pg_get_publication_tables(p.pubname) t
+			WHERE t.relid = target OR t.relid IN (SELECT a.relid FROM pg_partition_ancestors(target) a)) END;
 END;
 
 CREATE OR REPLACE FUNCTION quorate.end_move(id text) RETURNS void
@@ -1757,6 +1896,13 @@ BEGIN
 	WHERE i.indrelid = target AND (with_all_indexes OR i.indexrelid = identifying
 		OR i.indkey[0] = quorate.column_number(target, (places #>> '{new,follows,column}')::name)
 		OR (i.indisprimary AND (identifying IS NULL OR NOT quorate.index_has_keys(identifying, places))));
+	-- A publication FOR ALL TABLES covers it, and then its rows can be changed only with a replica identity.
+	IF NOT with_all_indexes THEN
+		UPDATE pg_index SET indisreplident = true WHERE indexrelid = (
+			SELECT min(i.indexrelid) FROM pg_index i WHERE i.indrelid = shadow AND i.indisunique AND i.indpred IS NULL AND i.indexprs IS NULL
+				AND NOT EXISTS (SELECT FROM pg_attribute a WHERE a.attrelid = target AND a.attnum = ANY (i.indkey) AND (NOT a.attnotnull OR a.attgenerated <> '')));
+		UPDATE pg_class SET relreplident = CASE WHEN FOUND THEN 'i' ELSE 'f' END::"char" WHERE oid = shadow;
+	END IF;
 	RETURN shadow;
 END
 $$;
@@ -1771,7 +1917,9 @@ DECLARE
 BEGIN
 	-- An index may be being built CONCURRENTLY.
 	EXECUTE format('LOCK ONLY %s IN SHARE UPDATE EXCLUSIVE MODE', target);
-	PERFORM quorate.check_movable(target);
+	PERFORM quorate.refuse(ARRAY(
+		SELECT o FROM quorate.table_obstacles(target) o
+		UNION ALL SELECT o FROM quorate.replication_obstacles(ARRAY[target], (places->'new' ? 'alter') IS NOT TRUE) o));
 	PERFORM quorate.refuse(ARRAY(SELECT o FROM quorate.identity_obstacles(target, places) o));
 	IF shadow_name IS NOT NULL THEN
 		shadow := quorate.add_shadow(target, shadow_name, spare_name IS NOT NULL, places);
@@ -1804,7 +1952,9 @@ BEGIN
 END
 $$;
 
-CREATE OR REPLACE FUNCTION quorate.check_convertible(target regclass, name text, new_type oid, stays_integer boolean) RETURNS void
+DROP FUNCTION quorate.check_convertible;
+
+CREATE FUNCTION quorate.check_convertible(target regclass, name text, new_type oid, stays_integer boolean, stays_distinct boolean) RETURNS void
 LANGUAGE plpgsql
 AS $$
 DECLARE
@@ -1824,9 +1974,14 @@ BEGIN
 		WHERE (d.refclassid, d.refobjid, d.refobjsubid) = ('pg_class'::regclass, target, a.attnum) AND NOT stays_integer
 			AND (c.contype IN ('f', 'x') OR to_jsonb(c) @> '{"conperiod": true}' OR c.condeferrable AND c.contype <> 't')
 		UNION ALL
-		SELECT format('New values could be equal on two shards, and the unique index %s lacks the key.', i.indexrelid::regclass), 'Use ALTER TABLE.'
+		SELECT format('New values could be equal on two shards, and the unique index %s lacks the key.', i.indexrelid::regclass),
+			'Leave out --back and --one-way, and convert between integers, text, uuid, dates and timestamps. Or use ALTER TABLE.'
 		FROM pg_index i, quorate.place_of(target) place
 		WHERE i.indrelid = target AND i.indisunique AND place->>'kind' = 'sharded' AND NOT stays_integer
+			AND NOT (stays_distinct AND i.indexprs IS NULL AND i.indpred IS NULL AND NOT EXISTS (
+				SELECT FROM generate_series(0, i.indnkeyatts - 1) n JOIN pg_opclass o ON o.oid = i.indclass[n]
+				WHERE i.indkey[n] = a.attnum AND (o.opcnamespace <> 'pg_catalog'::regnamespace OR o.opcintype = 'bpchar'::regtype
+					OR quorate.key_type('text'::regtype, i.indcollation[n]) IS NULL)))
 			AND (NOT place ? 'key' OR NOT quorate.index_has_keys(i.indexrelid, jsonb_build_object('old', place)))
 			AND (a.attnum = ANY (i.indkey) OR EXISTS (
 				SELECT FROM pg_depend d WHERE (d.classid, d.objid, d.refobjid, d.refobjsubid) = ('pg_class'::regclass, i.indexrelid, target, a.attnum)))
@@ -1839,6 +1994,58 @@ BEGIN
 	LOOP
 		RAISE feature_not_supported USING MESSAGE = format('a workflow cannot convert the column "%s" of %s', name, target),
 			DETAIL = r.why, HINT = r.hint;
+	END LOOP;
+END
+$$;
+
+CREATE OR REPLACE FUNCTION quorate.column_sides(target regclass, changes text[], back text[], one_way boolean, OUT old jsonb, OUT new jsonb)
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	integers regtype[] := '{smallint, integer, bigint}';
+	changed text[] := ARRAY(SELECT c.name FROM quorate.read_changes(target, changes, '{}') c WHERE c.type IS NOT NULL);
+	r record;
+	way_back text;
+	is_checked boolean;
+BEGIN
+	IF changed = '{}' OR EXISTS (
+		SELECT FROM quorate.read_changes(target, changes, '{}') c GROUP BY c.name HAVING count(c.type) <> 1 OR count(c.value) > 2) THEN
+		RAISE invalid_parameter_value USING MESSAGE = 'each column that a workflow changes needs one new type, and at most one new default',
+			HINT = 'Write for instance "ALTER COLUMN id TYPE bigint". ALTER TABLE changes a default alone at once.';
+	END IF;
+	IF EXISTS (
+		SELECT FROM quorate.read_changes(target, back, changes) b JOIN pg_attribute a ON a.attrelid = target AND a.attname = b.name
+		GROUP BY b.name
+		HAVING one_way OR b.name <> ALL (changed) OR count(*) > 1
+			OR bool_or((b.type, b.modifier, b.collation) IS DISTINCT FROM (a.atttypid, a.atttypmod, a.attcollation))) THEN
+		RAISE invalid_parameter_value USING MESSAGE = 'the way back does not fit the change',
+			HINT = 'It can name each changed column once, with the type and the collation that it has now. With --one-way there is none.';
+	END IF;
+	old := jsonb_build_object('conversions', '{}'::jsonb, 'types', '[]'::jsonb, 'names', '[]'::jsonb, 'filling', CASE WHEN one_way THEN 'never' WHEN back <> '{}' THEN 'anew' END);
+	new := jsonb_build_object('conversions', '{}'::jsonb, 'types', '[]'::jsonb, 'names', '[]'::jsonb, 'filling', CASE WHEN back <> '{}' THEN 'anew' END);
+	FOR r IN
+		SELECT c.name, c.type, c.value, b.value AS given_back, c.types, c.names, coalesce(b.types, '{}') AS back_types, coalesce(b.names, '{}') AS back_names,
+			quorate.declared(a.atttypid, a.atttypmod, a.attcollation) AS old_type, quorate.declared(c.type, c.modifier, c.collation) AS new_type,
+			c.is_cast AND b.is_cast IS NOT false AND ARRAY[a.atttypid, c.type]::regtype[] <@ integers AS stays_integer,
+			-- Equal values of these types have equal texts, which are what the way back is checked by.
+			quorate.key_type(a.atttypid, a.attcollation) IS NOT NULL AND quorate.key_type(c.type, c.collation) IS NOT NULL AS has_plain_types,
+			d.sets_default, d.value AS new_default, (SELECT pg_get_expr(e.adbin, target) FROM pg_attrdef e WHERE (e.adrelid, e.adnum) = (target, a.attnum)) AS old_default
+		FROM quorate.read_changes(target, changes, '{}') c
+		JOIN pg_attribute a ON a.attrelid = target AND a.attname = c.name
+		LEFT JOIN quorate.read_changes(target, back, changes) b ON b.name = c.name,
+		LATERAL (SELECT count(*) > 0 AS sets_default, max(e.value) AS value
+			FROM quorate.read_changes(target, changes, '{}') e WHERE e.name = c.name AND e.type IS NULL) d
+		WHERE c.type IS NOT NULL ORDER BY a.attnum
+	LOOP
+		is_checked := NOT one_way AND r.given_back IS NULL AND NOT r.stays_integer;
+		PERFORM quorate.check_convertible(f.member, r.name, r.type, r.stays_integer, is_checked AND r.has_plain_types) FROM quorate.family_of(target) f;
+		way_back := CASE WHEN NOT one_way THEN coalesce(r.given_back, quorate.cast_back(target, r.name, r.old_type, changes)) END;
+		old := jsonb_set(old, ARRAY['conversions', r.name], quorate.conversion(r.name, r.new_type, r.old_type, way_back, CASE WHEN is_checked THEN r.value END))
+			|| jsonb_build_object('types', old->'types' || to_jsonb(r.back_types), 'names', old->'names' || to_jsonb(r.back_names),
+				'alter', concat_ws(', ', old->>'alter', quorate.retyping(r.name, r.old_type, r.sets_default, r.old_default)));
+		new := jsonb_set(new, ARRAY['conversions', r.name], quorate.conversion(r.name, r.old_type, r.new_type, r.value, CASE WHEN is_checked THEN way_back END))
+			|| jsonb_build_object('types', new->'types' || to_jsonb(r.types), 'names', new->'names' || to_jsonb(r.names),
+				'alter', concat_ws(', ', new->>'alter', quorate.retyping(r.name, r.new_type, r.sets_default, r.new_default)));
 	END LOOP;
 END
 $$;
@@ -1859,7 +2066,8 @@ BEGIN
 			'find_parents', 'check_follower', 'check_followed', 'postpone_foreign_keys', 'placing_column', 'parent_in',
 			'column_number', 'key_path', 'is_first_step', 'parents_by', 'place_by_parent', 'column_to_place_by', 'without_parent',
 			'update_followers', 'with_followers', 'follower_obstacles', 'check_not_followed', 'plan_followers',
-			'following_obstacles')
+			'following_obstacles', 'find_parent', 'takes_follower', 'is_first', 'note_indexes', 'retire_index', 'is_never_null',
+			'other_links', 'nullable_obstacles', 'check_convertible')
 	LOOP
 		EXECUTE format('REVOKE ALL ON FUNCTION %s FROM %s', r.function, r.grantee);
 	END LOOP;
@@ -2000,8 +2208,9 @@ BEGIN ATOMIC
 	UNION ALL
 	SELECT 'alone', NULL, upper(m[1]) FROM lines l, regexp_matches(l.bare, l.start || '(commit|rollback) (?=;|and )', 'g') m
 	UNION ALL
-	SELECT 'awaits', m[1], NULL
-	FROM lines l, regexp_matches(l.bare, replace(' insert into (ID(?:[.]ID)*) [^;]*(?:returning|on conflict) ', 'ID', l.id), 'g') m
+	SELECT 'awaits', m[1], CASE WHEN m[2] !~ ' returning | do update .* select ' AND l.bare !~ ' (found|row_count|execute) ' THEN
+		CASE WHEN m[2] ~ ' do update ' THEN 'conflict update' ELSE 'conflict' END END
+	FROM lines l, regexp_matches(l.bare, replace(' insert into (ID(?:[.]ID)*)( [^;]*(?:returning|on conflict) [^;]*)', 'ID', l.id), 'g') m
 	UNION ALL
 	SELECT 'role', NULL, NULL FROM lines l
 	WHERE l.bare ~ (l.start || 'set (local |session )?(role|session authorization) ') OR l.whole ~ $r$set_config \( '?role\M$r$
@@ -2109,7 +2318,9 @@ BEGIN ATOMIC
 	SELECT u.* FROM pg_proc p JOIN pg_language l ON l.oid = p.prolang,
 		quorate.uses_in(coalesce(pg_get_function_sqlbody(p.oid), p.prosrc), l.lanname IN ('sql', 'plpgsql'),
 			quorate.words_of((SELECT substr(c, 13) FROM unnest(p.proconfig) c WHERE starts_with(c, 'search_path='))), p.pronamespace) u
-	WHERE p.oid = function
+	-- See extension/src/sharding/session/relayed_conflicts.c.
+	WHERE p.oid = function AND (u.act = 'awaits' AND (u.name = 'conflict' OR u.name = 'conflict update' AND NOT p.prosecdef)
+		AND (p.prorettype = 'trigger'::regtype OR EXISTS (SELECT FROM quorate.functions f WHERE f.function = p.oid))) IS NOT TRUE
 	UNION ALL
 	SELECT 'call', NULL, t, NULL FROM pg_proc p, unnest(coalesce(p.proallargtypes, p.proargtypes::oid[]) || p.prorettype) t
 	WHERE p.oid = function AND t >= 16384
@@ -2360,16 +2571,205 @@ BEGIN ATOMIC
 	ORDER BY 2;
 END;
 
-CREATE FUNCTION quorate.replication_obstacles(targets regclass[]) RETURNS SETOF quorate.obstacle
+CREATE TABLE quorate.feeds (
+	part name PRIMARY KEY,
+	name name NOT NULL UNIQUE,
+	confirmed pg_lsn,
+	reached pg_lsn,
+	checkpoint jsonb);
+
+CREATE TABLE quorate.feed_state (
+	secret uuid NOT NULL,
+	base bigint NOT NULL DEFAULT 0,
+	left_at bigint NOT NULL DEFAULT 0,
+	is_only boolean PRIMARY KEY DEFAULT true);
+
+CREATE TABLE quorate.marks (number bigint PRIMARY KEY);
+CREATE SEQUENCE quorate.mark_numbers;
+
+CREATE VIEW quorate.live_feeds AS
+	SELECT f.part, f.name, f.confirmed, f.checkpoint, s.temporary
+	FROM quorate.feeds f JOIN pg_replication_slots s ON s.slot_name = f.name AND s.database = current_database();
+
+CREATE VIEW quorate.lone_slots AS
+	SELECT s.slot_name FROM pg_replication_slots s
+	WHERE s.database = current_database() AND s.plugin = 'pgoutput' AND s.confirmed_flush_lsn IS NOT NULL
+		AND s.slot_name !~ '^(quorate_|pg_[0-9]+_sync_)' AND s.slot_name NOT IN (SELECT f.name FROM quorate.feeds f);
+
+CREATE FUNCTION quorate.check_replicator() RETURNS void
+LANGUAGE plpgsql
+AS $$
+BEGIN
+	IF NOT EXISTS (SELECT FROM pg_roles r WHERE r.rolname = session_user AND (r.rolreplication OR r.rolsuper)) THEN
+		RAISE insufficient_privilege USING MESSAGE = 'permission denied to use change feeds',
+			HINT = 'The role needs the attribute REPLICATION on all shards.';
+	END IF;
+END
+$$;
+
+CREATE FUNCTION quorate.lock_marks() RETURNS quorate.feed_state
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	state quorate.feed_state;
+BEGIN
+	SELECT * INTO state FROM quorate.feed_state FOR UPDATE;
+	IF NOT FOUND THEN
+		INSERT INTO quorate.feed_state (secret) VALUES (gen_random_uuid()) ON CONFLICT DO NOTHING;
+		SELECT * INTO STRICT state FROM quorate.feed_state FOR UPDATE;
+	END IF;
+	RETURN state;
+END
+$$;
+
+CREATE FUNCTION quorate.mark(wanted bigint, is_barrier boolean, spreads boolean DEFAULT false) RETURNS jsonb
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off
+AS $$
+DECLARE
+	was_read_only boolean;
+	state quorate.feed_state;
+	own quorate.shard;
+	newest bigint;
+	content jsonb;
+BEGIN
+	-- Any role's definition is a barrier, but only a gateway can make this setting.
+	IF current_setting('quorate.deciding') <> 'mark' THEN
+		PERFORM quorate.check_replicator();
+	END IF;
+	IF spreads THEN
+		PERFORM pg_log_standby_snapshot();
+	END IF;
+	was_read_only := quorate.write_again();
+	state := quorate.lock_marks();
+	SELECT * INTO STRICT own FROM quorate.shard;
+	IF wanted IS NULL THEN
+		wanted := nextval('quorate.mark_numbers');
+	END IF;
+	newest := coalesce((SELECT max(m.number) FROM quorate.marks m), 0);
+	IF wanted <= newest AND is_barrier THEN
+		RAISE serialization_failure USING MESSAGE = format('shard "%s" has a later mark of change feeds than home', own.name),
+			HINT = 'Repeat the transaction.';
+	ELSIF wanted <= newest THEN
+		RETURN NULL;
+	END IF;
+	INSERT INTO quorate.marks VALUES (wanted);
+	IF NOT is_barrier THEN
+		-- While an old snapshot keeps the deleted ones, a search from 0 is slow.
+		DELETE FROM quorate.marks m WHERE m.number BETWEEN CASE wanted % 1024 WHEN 0 THEN 0 ELSE newest END AND newest;
+	END IF;
+
+	content := jsonb_build_object('number', wanted, 'xid', xid(pg_current_xact_id())::text::bigint, 'isBarrier', is_barrier);
+	IF own.name <> own.home THEN
+		content := content || (
+			SELECT jsonb_build_object(
+				'tables', jsonb_build_object(
+					'version', own.version + own.schema_version,
+					'copies', coalesce(jsonb_agg(t.relation::oid::bigint) FILTER (WHERE t.kind = 'reference'), '[]'),
+					'hasOwn', coalesce(bool_or(t.place = own.name), false)),
+				'placed', coalesce(jsonb_agg(t.relation::oid::bigint) FILTER (WHERE is_barrier AND t.kind <> 'reference' AND age(t.xmin) <= 0), '[]'))
+			FROM quorate.tables t);
+	ELSIF NOT is_barrier THEN
+		content := content || jsonb_build_object('layout', jsonb_build_object('base', state.base::text,
+			'shards', (SELECT jsonb_agg(s.name ORDER BY s.name <> own.home, s.name) FROM quorate.shards s)));
+	END IF;
+	-- The first is decoded at once, and so before this transaction's BEGIN.  Without the second, pgoutput may send no BEGIN.
+	PERFORM pg_logical_emit_message(false, 'quorate ' || state.secret, content::text);
+	PERFORM pg_logical_emit_message(true, 'quorate ' || state.secret, ''::text);
+	IF was_read_only THEN
+		PERFORM set_config('transaction_read_only', 'on', true);
+	END IF;
+	RETURN content;
+END
+$$;
+
+CREATE FUNCTION quorate.mark_prefix() RETURNS text
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+AS $$
+BEGIN
+	PERFORM quorate.check_replicator();
+	RETURN (SELECT 'quorate ' || s.secret FROM quorate.feed_state s);
+END
+$$;
+
+CREATE FUNCTION quorate.add_feed(slot name) RETURNS name
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+AS $$
+DECLARE
+	new_part name := format('quorate_feed_%s_%s', left(slot, 37), right(gen_random_uuid()::text, 12));
+BEGIN
+	PERFORM quorate.check_replicator();
+	DELETE FROM quorate.feeds f WHERE f.name = slot OR f.part NOT IN (SELECT l.part FROM quorate.live_feeds l);
+	INSERT INTO quorate.feeds (part, name) VALUES (new_part, slot);
+	RETURN new_part;
+END
+$$;
+
+CREATE FUNCTION quorate.save_feed(its_part name, new_confirmed pg_lsn, new_reached pg_lsn, new_checkpoint jsonb) RETURNS boolean
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+AS $$
+BEGIN
+	PERFORM quorate.check_replicator();
+	UPDATE quorate.feeds f
+	SET confirmed = greatest(f.confirmed, new_confirmed), reached = greatest(f.reached, new_reached),
+		checkpoint = CASE WHEN f.reached >= new_reached THEN f.checkpoint ELSE new_checkpoint END
+	WHERE f.part = its_part;
+	RETURN FOUND;
+END
+$$;
+
+CREATE FUNCTION quorate.feed_slots() RETURNS jsonb
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+AS $$
+DECLARE
+	in_use name[] := ARRAY(SELECT s.slot_name FROM pg_replication_slots s WHERE s.active AND NOT s.temporary);
+BEGIN
+	PERFORM quorate.check_replicator();
+	RETURN jsonb_build_object(
+		'feeds', ARRAY(
+			SELECT jsonb_build_object('name', f.name, 'part', f.part, 'confirmed', f.confirmed, 'checkpoint', f.checkpoint::text,
+				'isTemporary', f.temporary, 'isInUse', f.name = ANY (in_use))
+			FROM quorate.live_feeds f),
+		'lone', ARRAY(SELECT l.slot_name FROM quorate.lone_slots l ORDER BY 1));
+END
+$$;
+
+DO $$
+DECLARE
+	r record;
+BEGIN
+	FOR r IN
+		SELECT DISTINCT o.object, CASE a.grantee WHEN 0 THEN 'PUBLIC' ELSE a.grantee::regrole::text END AS grantee
+		FROM (
+			SELECT 'FUNCTION ' || p.oid::regprocedure, coalesce(p.proacl, acldefault('f', p.proowner)) FROM pg_proc p
+			WHERE p.pronamespace = 'quorate'::regnamespace
+				AND p.proname IN ('check_replicator', 'lock_marks', 'mark', 'mark_prefix', 'add_feed', 'save_feed', 'feed_slots')
+			UNION ALL
+			SELECT 'TABLE ' || c.oid::regclass, c.relacl FROM pg_class c
+			WHERE c.relnamespace = 'quorate'::regnamespace
+				AND c.relname IN ('feeds', 'feed_state', 'marks', 'mark_numbers', 'live_feeds', 'lone_slots')) o (object, acl),
+			aclexplode(o.acl) a
+		WHERE a.grantee <> a.grantor
+	LOOP
+		EXECUTE format('REVOKE ALL ON %s FROM %s', r.object, r.grantee);
+	END LOOP;
+END
+$$;
+
+GRANT EXECUTE ON FUNCTION quorate.mark, quorate.mark_prefix, quorate.add_feed, quorate.save_feed, quorate.feed_slots TO PUBLIC;
+
+CREATE FUNCTION quorate.replication_obstacles(targets regclass[], keeps_values boolean DEFAULT false) RETURNS SETOF quorate.obstacle
 LANGUAGE SQL STABLE
 BEGIN ATOMIC
-	SELECT '55000', format('cannot move %s while it is in %s, which would not follow its rows', r.target, r.what), NULL, 'Take it out of there.'
+	SELECT '55000', format('cannot move %s while it is in %s would not follow its rows', r.target, r.what), NULL, r.hint
 	FROM (
-		SELECT t.relid::regclass AS target, format('the publication "%s"', p.pubname) AS what
-		FROM pg_publication p, pg_get_publication_tables(p.pubname) t
-		WHERE t.relid = ANY (targets) AND NOT EXISTS (SELECT FROM quorate.moves m WHERE starts_with(p.pubname, 'quorate_' || m.id))
+		SELECT t.relid::regclass AS target,
+			format('the publication "%s", ', p.pubname) || CASE WHEN keeps_values THEN format('and the slot "%s" of one shard', l.slot) ELSE 'which' END AS what,
+			CASE WHEN keeps_values THEN 'Drop that slot, and make it through a gateway: it then covers all shards.' ELSE 'Take it out of there.' END AS hint
+		FROM (SELECT min(s.slot_name::text) FROM quorate.lone_slots s) l (slot), pg_publication p, pg_get_publication_tables(p.pubname) t
+		WHERE t.relid = ANY (targets) AND (l.slot IS NOT NULL OR NOT keeps_values)
+			AND NOT EXISTS (SELECT FROM quorate.moves m WHERE starts_with(p.pubname, 'quorate_' || m.id))
 		UNION ALL
-		SELECT t.srrelid, format('the subscription "%s"', s.subname)
+		SELECT t.srrelid, format('the subscription "%s", which', s.subname), 'Take it out of there.'
 		FROM pg_subscription_rel t JOIN pg_subscription s ON s.oid = t.srsubid WHERE t.srrelid = ANY (targets)) r;
 END;
 
@@ -2611,7 +3011,7 @@ BEGIN
 	FOR r IN
 		SELECT a.attrelid::regclass AS relation, a.attname
 		FROM jsonb_array_elements(tables) t
-		JOIN pg_attribute a ON a.attrelid = format('%I.%I', t->>'schema', t->>'name')::regclass AND a.attname = quorate.placing_column(t->'new')
+		JOIN pg_attribute a ON a.attrelid = format('%I.%I', t->>'schema', t->>'name')::regclass AND a.attname = t->'new'->>'key'
 		WHERE NOT a.attnotnull OR EXISTS (
 			SELECT FROM pg_constraint c WHERE c.conrelid = a.attrelid AND c.contype = 'n' AND c.conkey[1] = a.attnum AND NOT c.convalidated)
 	LOOP
@@ -2623,7 +3023,7 @@ BEGIN
 		SELECT ROW('55000', 'ranges can''t change while another workflow moves rows', NULL, 'Complete or cancel the reshard first.')::quorate.obstacle
 		FROM quorate.moves m WHERE m.plan->'ranges'->'old' <> m.plan->'ranges'->'new'
 		UNION ALL SELECT x FROM unnest(targets) t, quorate.table_obstacles(t) x
-		UNION ALL SELECT x FROM quorate.replication_obstacles(targets) x
+		UNION ALL SELECT x FROM quorate.replication_obstacles(targets, true) x
 		UNION ALL SELECT x FROM quorate.following_obstacles(tables) x
 		UNION ALL SELECT x FROM jsonb_array_elements(tables) t, quorate.identity_obstacles(format('%I.%I', t->>'schema', t->>'name')::regclass, t) x
 		UNION ALL SELECT x FROM unnest(quorate.place_obstacles(tables, 'new')) x WHERE x.message <> ALL (nullable)
@@ -2644,7 +3044,8 @@ BEGIN
 			ARRAY(SELECT f FROM unnest(despite) name, quorate.function_named(name) f WHERE f IS NOT NULL)::oid[]) o);
 	END IF;
 	PERFORM quorate.refuse(ARRAY(
-		SELECT o FROM unnest(targets) t, quorate.table_obstacles(t) o UNION ALL SELECT o FROM quorate.replication_obstacles(targets) o
+		SELECT o FROM unnest(targets) t, quorate.table_obstacles(t) o UNION ALL SELECT o FROM quorate.replication_obstacles(targets, true) o
+		UNION ALL SELECT o FROM unnest(targets) t, quorate.place_of(t) p, quorate.identity_obstacles(t, jsonb_build_object('old', p, 'new', p)) o
 		UNION ALL SELECT o FROM quorate.following_obstacles((
 			SELECT jsonb_agg(jsonb_build_object('schema', u.nspname, 'name', u.relname, 'old', p, 'new', p))
 			FROM unnest(targets) t, quorate.user_relation(t) u, quorate.place_of(t) p)) o)
@@ -2673,7 +3074,9 @@ END
 $$;
 
 GRANT EXECUTE ON FUNCTION quorate.unshard_function, quorate.read_copies, quorate.digest_copies, quorate.exact_text TO PUBLIC;
-GRANT EXECUTE ON FUNCTION quorate.find_parents TO PUBLIC;
+GRANT EXECUTE ON FUNCTION
+	quorate.find_parents, quorate.find_parent, quorate.takes_follower, quorate.is_first, quorate.note_indexes, quorate.retire_index
+TO PUBLIC;
 
 -- Last, because clients queue behind these locks.  The sidecar converts the tables that are in use or too many, one at a time.
 DO $$

@@ -76,7 +76,10 @@ export interface ShardFactory {
 export type NodeSpec = {
   readonly id?: string | undefined;
   readonly zone?: string | undefined;
+  readonly region?: string | undefined;
   readonly observer?: boolean | undefined;
+  /** Of an observer's replay, in seconds. */
+  readonly delay?: number | undefined;
 };
 
 /** All of it becomes one ruleset. */

@@ -8,6 +8,7 @@ import { joinedShards, needJoined } from "../deployment/shard-set.ts";
 import { bad } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
 import { isResumed, recall, remember } from "../jobs/steps.ts";
+import { needSyncInForce } from "../nodes/region-checks.ts";
 import { noShards } from "../operations/capabilities.ts";
 import { say, showSteps } from "../report.ts";
 import { type Added, addOnMachines, addRestored } from "./add-machines.ts";
@@ -15,7 +16,7 @@ import { becomeHome, type Consent, needOwnGateways, planHome } from "./first-sha
 import { joinListed } from "./join.ts";
 import { checkNewName, namesOf } from "./layout.ts";
 import { dismiss, untilUnused } from "./members.ts";
-import { leaderOf } from "./points.ts";
+import { keepMomentsRestorable, leaderOf } from "./points.ts";
 import { databasesOf, Sessions } from "./sessions.ts";
 import { takeTurn } from "./turn.ts";
 
@@ -64,6 +65,7 @@ export async function add(home: Deployment, wanted: string | undefined, consent:
     await joinListed(home, restored);
     return { shard: wanted ?? restored[0] ?? "", joined: true };
   }
+  await needSyncInForce(home);
   const factory = await home.provider.shardFactory?.(home);
   if (home.file.shards === undefined) {
     checkFirst(home, factory, wanted);
@@ -130,6 +132,7 @@ export async function removeShard(cluster: Deployment, name: string): Promise<vo
   if (problem !== false) {
     throw bad(problem);
   }
+  await keepMomentsRestorable(home);
   await dismiss(members, name);
   await untilUnused(members, name);
   if (isRecorded) {

@@ -1,4 +1,5 @@
 /** quorate shard join: running shards become members. Each step looks at what is there, so the command can be repeated. */
+
 import { isDeepStrictEqual } from "node:util";
 import type { ClusterRecord, JoinedShards } from "@quorate/config/cluster-record.ts";
 import type { Deployment, Shard } from "../deployment/deployment.ts";
@@ -6,13 +7,14 @@ import { askLeader } from "../deployment/observe.ts";
 import { joinedShards, needJoined, notListed, openShard, openShards } from "../deployment/shard-set.ts";
 import { bad, cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
+import { inheritPreference } from "../leader/leadership.ts";
 import { say, warn } from "../report.ts";
 import { joinShards, waitsForShards } from "./accounts.ts";
 import { joinRestored } from "./copies.ts";
 import { becomeHome, untilGatewaysServe } from "./first-shard.ts";
 import { checkNoneMoves, layoutsAt, namesOf } from "./layout.ts";
 import { enlist } from "./members.ts";
-import { leaderOf } from "./points.ts";
+import { keepMomentsRestorable, leaderOf } from "./points.ts";
 import { column, databasesOf, Sessions } from "./sessions.ts";
 import { lockMembers, takeTurn, withPrograms } from "./turn.ts";
 
@@ -108,6 +110,8 @@ async function add(home: Deployment, name: string): Promise<void> {
   }
   await enlist(members, name, !joined.adding.includes(name));
   await change({ ...joined, adding: joined.adding.filter((each) => each !== name) });
+  await keepMomentsRestorable(home);
+  await inheritPreference(home, name);
   say(`${name} is a shard now`);
 }
 

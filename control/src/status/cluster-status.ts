@@ -7,12 +7,16 @@ import {
   formatBytes,
   readReport,
 } from "@quorate/backup/backup-report.ts";
+import { formatDuration } from "@quorate/common";
 import type { Check, Delays } from "@quorate/consensus";
+import { replayDelayOf } from "@quorate/consensus/leadership.ts";
 import { formatLsn } from "@quorate/consensus/types.ts";
 import type { Aside, NodeStatus } from "@quorate/proto";
 import { adviceOn, alarmsOn, isLeaderUnknown, isSuspended } from "./advice.ts";
 import { checkNote } from "./check-advice.ts";
+import { type LeadershipPicture, leadershipPicture, sayPreference } from "./leadership-advice.ts";
 import { slotTable } from "./slot-advice.ts";
+import { type StandbyPicture, standbyLines, standbyPicture } from "./standby.ts";
 
 /** A node as the files know it, with what its sidecar answered (undefined: it didn't). */
 export type Sighting = {
@@ -69,6 +73,8 @@ export type NodePicture = {
   readonly checks?: readonly Check[];
   /** Its replication slots; absent: not known. */
   readonly slots?: NonNullable<NodeStatus["allSlots"]>;
+  /** It replays so much later on purpose. Absent: it doesn't. */
+  readonly replayDelaySeconds?: number;
   /** Its Postgres runs, but has not answered its sidecar for seconds. */
   readonly frozen: boolean;
   /** Its longest recent waits for a processor and for its disk. */
@@ -79,7 +85,7 @@ export type NodePicture = {
   readonly problem: string | null;
 };
 
-export type ClusterPicture = {
+export type ClusterPicture = LeadershipPicture & {
   readonly cluster: string;
   readonly leader: string | null;
   readonly term: number;
@@ -93,6 +99,8 @@ export type ClusterPicture = {
     readonly leaders: Readonly<Record<string, string>>;
   } | null;
   readonly nodes: readonly NodePicture[];
+  /** Only under the policy standby-region. */
+  readonly standby?: StandbyPicture;
   /** Null: the cluster makes no backups, or no node answers. */
   readonly backup: BackupPicture | null;
   /** It was found at an address, so "quorate up" can't start its nodes. */
@@ -111,6 +119,8 @@ export function pictureOf(cluster: string, sightings: readonly Sighting[], remot
   const ruleset = newest === null ? null : readRuleset(newest);
   const commits = heard.flatMap(({ commitLsn }) => (commitLsn === null ? [] : [commitLsn]));
   const commitLsn = leader?.commitLsn ?? commits.reduce<bigint | null>(max, null);
+  const nodes = sightings.map((sighting) => pictureOfNode(sighting, leader, ruleset));
+  const standby = standbyPicture(newest?.text, leader, nodes);
   return {
     cluster,
     ...(remote && { remote }),
@@ -118,8 +128,10 @@ export function pictureOf(cluster: string, sightings: readonly Sighting[], remot
     term: leader?.term ?? heard.reduce((term, status) => Math.max(term, status.term), 0),
     commitLsn: lsn(commitLsn as NodeStatus["commitLsn"]),
     ruleset,
-    nodes: sightings.map((sighting) => pictureOfNode(sighting, leader, ruleset)),
+    nodes,
+    ...(standby && { standby }),
     backup: backupPicture(heard.map(({ node, backup }) => ({ node, report: readReport(backup) }))),
+    ...leadershipPicture(heard),
   };
 }
 
@@ -164,6 +176,8 @@ function pictureOfNode(
 ): NodePicture {
   const { id, zone, host, port, status } = sighting;
   const named = ruleset?.incarnations[id];
+  const teller = leader ?? status;
+  const replayDelaySeconds = teller === undefined ? 0 : replayDelayOf(teller, id);
   return {
     id,
     zone,
@@ -195,6 +209,7 @@ function pictureOfNode(
     ...(status?.pages && { pages: status.pages }),
     ...(status?.checks && { checks: status.checks }),
     ...(status?.allSlots && { slots: status.allSlots }),
+    ...(replayDelaySeconds > 0 && { replayDelaySeconds }),
     frozen: status?.postgres === "running" && (status.controlAgeMs ?? 0) >= frozenAfterMs,
     delays: status?.delays ?? null,
     clone: status?.clone ?? null,
@@ -286,14 +301,21 @@ const poolerColumn: Column = ["GATEWAY", (node) => String(node.poolerPort ?? "-"
 /** Only if it isn't this machine. */
 const addressColumn: Column = ["ADDRESS", (node) => node.host];
 
+/** Only if there are several. */
+const regionColumn: Column = ["REGION", (node) => node.region ?? "-"];
+
 const columnsOf = (nodes: readonly NodePicture[]): readonly Column[] =>
   allColumns
     .filter((column) => column !== poolerColumn || nodes.some(({ poolerPort }) => poolerPort !== null))
+    .filter(
+      (column) => column !== regionColumn || new Set(nodes.flatMap(({ region }) => region ?? [])).size > 1,
+    )
     .filter((column) => column !== addressColumn || nodes.some(({ host }) => host !== "127.0.0.1"));
 
 const allColumns: readonly Column[] = [
   ["NODE", (node) => node.id],
   addressColumn,
+  regionColumn,
   ["ZONE", (node) => node.zone],
   ["ROLE", (node) => node.role],
   ["TERM", (node) => String(node.term ?? "-")],
@@ -308,7 +330,9 @@ const allColumns: readonly Column[] = [
 ];
 
 export function noteOf(node: NodePicture): string {
-  return [stateNote(node), checkNote(node)].filter((note) => note !== "").join(", ");
+  const { replayDelaySeconds: seconds } = node;
+  const delay = seconds === undefined ? "" : `delayed by ${formatDuration(seconds * 1_000)}`;
+  return [stateNote(node), delay, checkNote(node)].filter((note) => note !== "").join(", ");
 }
 
 function stateNote(node: NodePicture): string {
@@ -370,6 +394,7 @@ export function formatPicture(picture: ClusterPicture): string {
   ];
   const alarms = alarmsOn(picture);
   const slots = formatTable(slotTable(picture));
+  const preference = picture.preference && sayPreference(picture.preference);
   const none = isSuspended(picture) ? "suspended" : isLeaderUnknown(picture) ? "LEADER UNKNOWN" : "NO LEADER";
   const rules = ruleset === null ? "no ruleset" : `ruleset ${ruleset.version} (${ruleset.policy})`;
   return [
@@ -380,7 +405,9 @@ export function formatPicture(picture: ClusterPicture): string {
         `commit LSN ${commitLsn ?? "-"}, ${rules}`,
     "",
     ...formatTable(rows),
+    ...standbyLines(picture),
     ...(slots.length === 0 ? [] : ["", ...slots]),
+    ...(preference === undefined ? [] : ["", preference]),
     ...adviceOn(picture),
     ...(picture.backup === null ? [] : ["", ...formatBackupPicture(picture.backup, Date.now())]),
   ].join("\n");

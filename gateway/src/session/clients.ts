@@ -1,6 +1,6 @@
 /** All who have logged in to a worker: sessions, and replication connections that are passed through. */
-import { randomInt } from "node:crypto";
 
+import { randomInt } from "node:crypto";
 import { closeSync } from "node:fs";
 import { deserialize } from "node:v8";
 import { cancelRequest } from "@quorate/wire/build.ts";
@@ -9,6 +9,7 @@ import type { Connection } from "../backend/connection.ts";
 import type { Endpoint } from "../backend/endpoint.ts";
 import type { Pool } from "../backend/pool.ts";
 import type { Pools } from "../backend/pools.ts";
+import { Listeners } from "../listen/listeners.ts";
 import type { View } from "../route/leader-source.ts";
 import type { MovedWhole } from "../shards/moving.ts";
 import type { Shards } from "../shards/shards.ts";
@@ -34,6 +35,8 @@ export type SessionSpec = Pick<
   Startup,
   "database" | "user" | "settings" | "readOnly" | "own" | "minorVersion"
 > & {
+  /** The login, if it is one for logical replication, and may read change feeds over shards. */
+  readonly replicates?: Startup | undefined;
   /**
    * Only for the shard sessions of a sharded session that another process has begun: what its client was told there.
    */
@@ -45,6 +48,7 @@ export type SessionSpec = Pick<
 export class Clients implements SessionHost {
   readonly shared: Shared;
   readonly tunnels = new Set<Tunnel>();
+  readonly listeners = new Listeners();
   readonly #pools: Pools;
   readonly #sessions = new Map<number, Session>();
   readonly #cancelKeys = new CancelKeys();
@@ -78,7 +82,9 @@ export class Clients implements SessionHost {
     const pool = this.#pools.of(database, user, undefined, undefined, proof && identityOf(proof.entry));
     if (proof !== undefined) {
       // The keys of a password that is about to end must not replace those of the new one.
-      const isFormer = proof.entry.formerVerifier?.includes(proof.keys.verifier.storedKey.toString("base64"));
+      const isFormer =
+        "verifier" in proof.keys &&
+        proof.entry.formerVerifier?.includes(proof.keys.verifier.storedKey.toString("base64"));
       pool.account.useKeys(proof.keys, isFormer ? Number.NEGATIVE_INFINITY : proof.entry.readAtMs);
       pool.account.noteSuperuser(proof.entry.superuser);
     }
@@ -161,7 +167,9 @@ export class Clients implements SessionHost {
   unload({ fds, clients }: Parcel, shards?: Pick<Shards, "adopt">): boolean[] {
     const cluster = this.shared.config.upgrade?.systemIdentifier;
     const moved = (deserialize(clients) as (MovedClient | MovedWhole)[]).map((each) =>
-      "prepared" in each ? each : arrivingIn(cluster, each),
+      "prepared" in each
+        ? { ...each, identity: each.cluster === cluster ? each.identity : undefined }
+        : arrivingIn(cluster, each),
     );
     return fds.map((fd, at) => this.#adopt(fd, moved[at] as MovedClient | MovedWhole, shards));
   }
@@ -357,6 +365,7 @@ export class Clients implements SessionHost {
     session.requestOver();
     this.#count();
     this.#cancelKeys.forget(id);
+    this.listeners.forget(branch);
     this.#pools.turns.leave(branch);
     branch.pool.account.clientLeaves();
     this.#pools.countClients(branch.pool);
@@ -377,6 +386,7 @@ export class Clients implements SessionHost {
 
   sweep(): void {
     this.#sweep.run(this.nowMs());
+    this.listeners.sweep(this.nowMs());
   }
 
   close(reason: string): void {

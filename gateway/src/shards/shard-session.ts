@@ -6,7 +6,7 @@
 
 import type { ShardName } from "@quorate/sharding";
 import { query } from "@quorate/wire/build.ts";
-import { be, fe, txIdle } from "@quorate/wire/codec.ts";
+import { be, fe, txIdle, txOpen } from "@quorate/wire/codec.ts";
 import { readRow } from "@quorate/wire/data-row.ts";
 import { readErrorFields, severityAt, type WireError } from "@quorate/wire/errors.ts";
 import type { Clients, SessionSpec } from "../session/clients.ts";
@@ -101,8 +101,6 @@ export class ShardSession implements Link {
   #asking: { readonly kept: Buffer[]; bytes: number; readonly fail: () => void } | undefined;
   #transaction = nothingYet();
   #whenRoom: (() => void) | undefined;
-  /** Settings with which its shard reads texts as the gateway does. */
-  #plain: ReadonlyMap<string, string> | undefined;
 
   constructor(shard: ShardName, whole: ShardSessionOwner, clients: Clients) {
     this.shard = shard;
@@ -150,15 +148,17 @@ export class ShardSession implements Link {
   /** What the client was told may be of another shard session, or older than what a trigger has set. */
   get misreading(): Failure | undefined {
     const { branch, settings } = this.session;
-    const { values } = branch.server?.state.reported ?? settings.now;
-    const found = values === this.#plain ? undefined : misreading(values);
-    this.#plain = found === undefined ? values : undefined;
-    return found;
+    return misreading((branch.server?.state.reported ?? settings.now).values);
   }
 
   /** CommandComplete in [start, end) has come. */
   completed(bytes: Buffer, start: number, end: number): void {
     this.#transaction.wrote ||= changesRows(bytes, start, end);
+  }
+
+  /** A BEGIN in front of its request has been answered. */
+  hasBegun(): void {
+    this.#status = txOpen;
   }
 
   #ready(status: number): void {
@@ -208,10 +208,12 @@ export class ShardSession implements Link {
 
   /**
    * The same for a shard session that is open and has no request, within a turn. The session may write into the bytes.
+   * `before`: messages of the gateway's own.
    */
-  pass(bytes: Buffer, start: number, end: number, taker: Taker): void {
+  pass(bytes: Buffer, start: number, end: number, taker: Taker, before?: Buffer): void {
     this.#pending = { taker, firm: taker.firm };
     this.session.drained();
+    void (before && this.session.data(before, 0, before.length));
     this.session.data(bytes, start, end);
   }
 

@@ -2,7 +2,7 @@
 import { hashSql, type KeyType } from "@quorate/sharding/key-hash.ts";
 import { hashOfText } from "@quorate/sharding/key-values.ts";
 import type { KeyRange, ShardName } from "@quorate/sharding/map.ts";
-import { type Span, spanOf } from "@quorate/sharding/ranges.ts";
+import { type Span, spansOfShard } from "@quorate/sharding/ranges.ts";
 import { otherSide, type Side } from "@quorate/sharding/workflow.ts";
 import pg from "pg";
 import type { Conversion } from "../stream/conversion.ts";
@@ -18,6 +18,7 @@ type Follows = {
   readonly schema: string;
   readonly table: string;
   readonly references: string;
+  readonly mayBeNull?: true;
 };
 
 export type Place =
@@ -58,7 +59,12 @@ export const isPlain = ({ shards }: PlannedMove): boolean => shards[0] === noSha
 export const sides: readonly Side[] = ["old", "new"];
 
 /** `key`: all that leads from a row to its key. `sql`: the condition for its rows. */
-type Part = Span & { readonly key: string; readonly type: KeyType; readonly sql: string };
+type Part = {
+  readonly spans: readonly Span[];
+  readonly key: string;
+  readonly type: KeyType;
+  readonly sql: string;
+};
 
 /** The rows of a table that one shard has. */
 type Share = "none" | "all" | Part;
@@ -68,6 +74,13 @@ const followsOf = (place: Place): Follows | undefined => ("follows" in place ? p
 const parentIn = ({ tables }: Move, follows: Follows | undefined): MovedTable | undefined =>
   follows && tables.find(({ schema, name }) => schema === follows.schema && name === follows.table);
 
+function withinSql(hash: string, spans: readonly Span[]): string {
+  const [first, second] = spans as [Span, Span?];
+  return second === undefined
+    ? `${hash} between ${first.low} and ${first.high - 1}`
+    : `${hash} <@ '{${spans.map(({ low, high }) => `[${low},${high})`)}}'::pg_catalog.int8multirange`;
+}
+
 function shareOf(move: Move, table: MovedTable, side: Side, shard: ShardName): Share {
   const place = table[side];
   if (!table.isLeaf) {
@@ -76,14 +89,17 @@ function shareOf(move: Move, table: MovedTable, side: Side, shard: ShardName): S
   if (place.kind !== "sharded") {
     return place.kind === "reference" || place.shard === shard || shard === noShard ? "all" : "none";
   }
-  const span = spanOf(move.ranges[side], shard);
-  if (span === undefined) {
+  const spans = spansOfShard(move.ranges[side], shard);
+  if (spans.length === 0) {
     return "none";
   }
-  const own = { type: place.type, low: span.low, high: span.high };
+  const own = { type: place.type, spans };
   if ("key" in place) {
-    const sql = `${hashSql(place.type, pg.escapeIdentifier(place.key))} between ${own.low} and ${own.high - 1}`;
-    return { ...own, key: place.key, sql };
+    return {
+      ...own,
+      key: place.key,
+      sql: withinSql(hashSql(place.type, pg.escapeIdentifier(place.key)), spans),
+    };
   }
   const { column, schema, table: name, references } = place.follows;
   const parent = parentIn(move, place.follows);
@@ -114,7 +130,7 @@ function filterOf(share: Part): RowFilter {
     if (hash === undefined) {
       throw new Error(`"${value}" is no key of the type ${share.type}`);
     }
-    return share.low <= hash && hash < share.high;
+    return share.spans.some(({ low, high }) => low <= hash && hash < high);
   };
   return { column: share.key, sql: conditionOf(share), has };
 }
@@ -122,7 +138,8 @@ function filterOf(share: Part): RowFilter {
 const mayOverlap = (one: Share, other: Share): boolean =>
   typeof one === "string" || typeof other === "string"
     ? one !== "none" && other !== "none"
-    : one.key !== other.key || (one.low < other.high && other.low < one.high);
+    : one.key !== other.key ||
+      one.spans.some(({ low, high }) => other.spans.some((each) => low < each.high && each.low < high));
 
 /**
  * The table that has that side's rows while the other side serves. Undefined: the shard has the same rows on both sides.
@@ -239,6 +256,45 @@ function filterFor(
   );
 }
 
+/**
+ * A row without a parent may be on any shard. All such rows of a source go to one target, its heir: to itself, if it keeps
+ * any rows. Undefined: the table has none on that side.
+ */
+function heirOf(move: PlannedMove, table: MovedTable, from: Side, source: ShardName): ShardName | undefined {
+  return followsOf(table[otherSide(from)])?.mayBeNull
+    ? [source, ...move.shards].find((target) => filterFor(move, table, from, source, target) !== undefined)
+    : undefined;
+}
+
+/** With IN, the planner could read all parents for each row. */
+function withNulls(plan: TablePlan, move: PlannedMove, place: Place, to: Side, target: ShardName): TablePlan {
+  const { filter, source } = plan;
+  const parent = parentIn(move, followsOf(place));
+  if (filter?.parent === undefined || parent === undefined) {
+    return plan;
+  }
+  const own = `${sqlName(source)}.${pg.escapeIdentifier(filter.column)}`;
+  const sql = `(${own} is null or exists (select from only ${sqlName(parent)}
+    where ${pg.escapeIdentifier(filter.parent.column)} operator(pg_catalog.=) ${own} and ${rowsOf(move, parent, to, target)}))`;
+  return { ...plan, filter: { ...filter, sql, takesNull: true } };
+}
+
+/** See `StreamPlan`. After a merge, nothing says on which of the old shards a row without a parent has been. */
+export function fillsAnew(move: PlannedMove, from: Side): boolean {
+  const to = otherSide(from);
+  const comesBack = (table: MovedTable, shard: ShardName): boolean => {
+    const heir = heirOf(move, table, to, shard);
+    // Without one, that side has all rows in one place, and sends those without a parent to one shard.
+    return heir === undefined
+      ? move.shards.every((source) => (heirOf(move, table, from, source) ?? shard) === shard)
+      : heirOf(move, table, from, heir) === shard;
+  };
+  const losesTrack = (table: MovedTable): boolean =>
+    followsOf(table[to])?.mayBeNull === true &&
+    move.shards.some((shard) => shareOf(move, table, to, shard) !== "none" && !comesBack(table, shard));
+  return move.tables.some((table) => table[to].filling === "anew" || losesTrack(table));
+}
+
 function withOrphans(plan: TablePlan): TablePlan {
   const { filter, source } = plan;
   if (filter?.parent === undefined) {
@@ -246,7 +302,7 @@ function withOrphans(plan: TablePlan): TablePlan {
   }
   const { parent } = filter;
   const own = `${sqlName(source)}.${pg.escapeIdentifier(filter.column)}`;
-  const orphansSql = `not ${hasParentSql({ ...parent, target: parent.source }, own)}`;
+  const orphansSql = `${own} is not null and not ${hasParentSql({ ...parent, target: parent.source }, own)}`;
   return { ...plan, filter: { ...filter, parent: { ...parent, orphansSql } } };
 }
 
@@ -261,13 +317,15 @@ export function lanesOf(move: PlannedMove, from: Side, source: ShardName): Lane[
       return [];
     }
     const place = table[from];
-    const plan = {
+    const own = {
       source: { schema: table.schema, name: table.name },
       target: shadow,
       ...rows,
       ...(place.kind === "sharded" && { sourceKey: "key" in place ? place.key : place.follows.column }),
       ...(conversions && { conversions: new Map(Object.entries(conversions)) }),
     };
+    const isHeir = heirOf(move, table, from, source) === target;
+    const plan = isHeir ? withNulls(own, move, table[to], to, target) : own;
     const isFirst = !sent.has(table);
     sent.add(table);
     return [isFirst ? withOrphans(plan) : plan];

@@ -6,12 +6,13 @@ import { settingsSchema } from "@quorate/config/cluster-record.ts";
 import { poolerSettingsSchema } from "@quorate/config/pooler-settings.ts";
 import { protectedSettings, shardSettings } from "@quorate/config/postgres-settings.ts";
 import { isNumbered } from "@quorate/config/topology.ts";
-import type { CohortNode } from "@quorate/consensus";
+import { type CohortNode, standbyOf } from "@quorate/consensus";
 import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import { z } from "zod";
+import { whyNotLogins } from "../logins.ts";
 import { backupKey } from "../names.ts";
 import { whyNotRest } from "../rest.ts";
-import { type Roster, recorded } from "../roster.ts";
+import { type Roster, recorded, regionOf } from "../roster.ts";
 import type { ClusterSpec } from "../spec.ts";
 
 /** The roster holds it, and all clusters share the operator's time and memory. */
@@ -24,6 +25,7 @@ const sections = z.object({
   backup: z
     .object({
       settings: z.strictObject({ schedule, retention, archive, restoreTest, verify, processes }).optional(),
+      second: z.object({ retention: retention.optional() }).optional(),
     })
     .optional(),
 });
@@ -77,15 +79,25 @@ export function whyNotRestoreSecret(
   ).map(backupKey);
   const hasGrown = shards !== undefined && restore?.home === undefined && has.includes(backupKey("s2"));
   const advice = hasGrown && !has.includes(backupKey("s1")) ? ". Name the first shard in restore.home" : "";
-  return needs.every((key) => has.includes(key))
+  // A copy from before the first shard has home under the name of the whole cluster.
+  const isHome = (key: string): boolean => restore?.home !== undefined && key === backupKey(restore.home);
+  return needs.every((key) => has.includes(key) || (isHome(key) && has.includes(backupKey(undefined))))
     ? undefined
     : `restore.secret: it must have ${needs.join(", ")}, but has ${has.toSorted().join(", ")}${advice}`;
 }
 
-export const whyNotBucket = (secret: Record<string, string>): string | undefined =>
-  secret["AWS_ACCESS_KEY_ID"] || secret["AWS_REGION"]
-    ? undefined
-    : "backup.secret: it needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
+/** The operator's own. */
+const ownVariables = /^(QUORATE_(POD|GATEWAY|DIR|AUTHORITY_COPY|SUPERVISED)|NODE_COMPILE_CACHE|PATH)$/;
+
+function whyNotVariables({ pods, gateways }: ClusterSpec): string | undefined {
+  const names = [...(pods?.env ?? []), ...(gateways.pods?.env ?? [])].map(({ name }) => name);
+  const own = names.find((name) => typeof name !== "string" || ownVariables.test(name));
+  return names.includes(undefined)
+    ? "env: each variable needs a name"
+    : own === undefined
+      ? undefined
+      : `env: ${own} can't be set. Remove it`;
+}
 
 export const whyNotBackupClaim = (name: string, accessModes: readonly string[] = []): string | undefined =>
   accessModes.includes("ReadWriteMany")
@@ -147,8 +159,24 @@ function whyNotAfter(spec: ClusterSpec, before: Roster): string | undefined {
   if (major < before.major) {
     return `postgres.major: the data is of PostgreSQL ${before.major}`;
   }
-  return major > before.major && (spec.backup === undefined || spec.shards !== undefined)
-    ? "postgres.major: an upgrade needs backups, and works only without shards"
+  return major > before.major && spec.backup === undefined
+    ? "postgres.major: an upgrade needs backups"
+    : undefined;
+}
+
+function whyNotRegions(
+  spec: ClusterSpec,
+  zones: readonly string[],
+  cohort: readonly CohortNode[],
+): string | undefined {
+  if (
+    spec.regions !== undefined &&
+    (spec.zones !== undefined || zones.length === 0 || new Set(zones).size < zones.length)
+  ) {
+    return "regions: name each zone in one region, and leave out zones";
+  }
+  return spec.shards !== undefined && standbyOf(rulesetFor(spec.policy, cohort, 1))?.sync === false
+    ? `policy: shards need a synchronous standby region. Write ${spec.policy},sync`
     : undefined;
 }
 
@@ -166,12 +194,19 @@ export function whyRefused(
     return `postgres.settings.${unsafe}: the cluster's safety depends on it. Remove it`;
   }
   const nodes = Array.from({ length: spec.nodes }, (_, at) =>
-    recorded({ id: `n${at + 1}`, zone: zones[at % zones.length] }),
+    recorded({
+      id: `n${at + 1}`,
+      zone: zones[at % zones.length],
+      region: regionOf(spec, zones[at % zones.length]),
+    }),
   );
   const cohort = nodes.map(({ id, zone, region }) => ({ id, zone, region }));
   return (
     whyNotPolicy(spec.policy, cohort) ??
+    whyNotRegions(spec, zones, cohort) ??
     whyNotRest(spec) ??
+    whyNotLogins(spec) ??
+    whyNotVariables(spec) ??
     (before && whyNotAfter(spec, before)) ??
     (before?.isOpen ? undefined : whyNotRestore(spec))
   );

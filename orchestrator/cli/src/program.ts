@@ -8,6 +8,7 @@ import {
   defaultPolicy,
   parseBasePort,
   parseNodeCount,
+  parseRegions,
   parseShardCount,
   parseZones,
 } from "@quorate/control/providers/local/plan.ts";
@@ -17,6 +18,8 @@ import { addFleet } from "./commands/fleet.ts";
 import { addRest, addTracing } from "./commands/gateways.ts";
 import { groupByJob } from "./commands/help.ts";
 import { addJobs } from "./commands/jobs.ts";
+import { addLeadership } from "./commands/leadership.ts";
+import { addLogins } from "./commands/logins.ts";
 import { addMachines } from "./commands/machines.ts";
 import { addOperations } from "./commands/operations.ts";
 import {
@@ -32,6 +35,7 @@ import {
   waitOption,
   withAddress,
 } from "./commands/parts.ts";
+import { addRegions } from "./commands/regions.ts";
 import { run, runs } from "./commands/run.ts";
 import { addShards } from "./commands/shards.ts";
 import { addWeb } from "./commands/web.ts";
@@ -71,7 +75,9 @@ export function buildProgram(exit: Exit): Command {
   addNodes(program);
   addExplaining(program);
   addOperations(program);
+  addRegions(program);
   addBackups(program);
+  addLogins(program);
   addRest(program);
   addTracing(program);
   addShards(program, exit);
@@ -113,6 +119,7 @@ function addRunning(program: Command): void {
         parseZones,
       ),
     )
+    .option("--regions <names>", "share the nodes among these regions (default: three in each)", parseRegions)
     .addOption(
       new Option(
         "--policy <policy>",
@@ -131,8 +138,8 @@ function addRunning(program: Command): void {
       ).argParser(setting),
     )
     .option(
-      "--backup <file>",
-      "backup settings from a JSON file: another repository, schedule … (new cluster)",
+      "--backup <place>",
+      "s3://…, gs://…, azure://…, or a .json file with backup settings (new cluster)",
     )
     .option(
       "--major <version>",
@@ -247,10 +254,11 @@ function addConnecting(program: Command, exit: Exit): void {
 function addLeading(program: Command): void {
   const leader = program
     .command("leader")
-    .description("change the leader: the same as switchover and failover")
+    .description("change the leader, say where it should be, or pause automatic failover")
     .addHelpText("after", "\nExample:\n  $ quorate leader switchover --to n2");
   addLeaderVerbs(program, "quorate");
   addLeaderVerbs(leader, "quorate leader");
+  addLeadership(leader);
 }
 
 function addLeaderVerbs(parent: Command, words: string): void {
@@ -302,6 +310,9 @@ function addNodes(program: Command): void {
   }
 }
 
+const repositoryOption = (): Option =>
+  new Option("--repository <which>", "default: first").choices(["first", "second"]);
+
 function addBackups(program: Command): void {
   verb(
     program,
@@ -335,6 +346,7 @@ function addBackups(program: Command): void {
       "--from-backup <file>",
       'restore a lost cluster, or a former repository, by its "quorate secret backup"',
     )
+    .addOption(repositoryOption())
     .option("--check", "check the result with amcheck")
     .option("--dry-run", "only show which backup and which WAL would be used")
     .option("--json", "for programs: one JSON object")
@@ -346,12 +358,14 @@ function addBackups(program: Command): void {
     .description("list, make, verify, add or move backups; scheduled ones need no command")
     .addHelpText("after", "\nExample:\n  $ quorate backup list");
   verb(backup, "list", "list the backups in the repository", "quorate backup list --json")
+    .addOption(repositoryOption())
     .option("--json", "for programs: a JSON array")
     .action(async (options) => {
       await run("backup list", options, (await import("./format/backups.ts")).printList);
     });
   verb(backup, "now", "make a backup now, from a follower", "quorate backup now --type full")
     .addOption(new Option("--type <type>", "default: incr").choices(["full", "diff", "incr"]))
+    .addOption(repositoryOption())
     .option("--json", "for programs: one JSON object")
     .action(async (options) => {
       await run("backup now", options, (made) => ("message" in made ? console.log(made.message) : undefined));
@@ -364,14 +378,16 @@ function addBackups(program: Command): void {
   )
     .argument(
       "[place]",
-      "s3://bucket/path, a directory that all machines share, or a .json file with the fields to change (default: finish an interrupted change)",
+      "s3://…, gs://…, azure://…, a directory that all machines share, or a .json file with the fields to change (default: finish an interrupted change)",
     )
+    .option("--second", 'the place is for a second repository; "none" removes that')
     .option("--dry-run", "only try to read the repository, and show the steps")
     .option("--json", "for programs: one JSON object")
     .action(async (place: string | undefined, options) => {
       await run("backup set", { ...options, place });
     });
   verb(backup, "verify", "check all checksums in the repository", "quorate backup verify")
+    .addOption(repositoryOption())
     .option("--json", "for programs: one JSON object")
     .action(async (options) => {
       await run("backup verify", options, ({ message }) => console.log(message));

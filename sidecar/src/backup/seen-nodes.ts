@@ -1,6 +1,8 @@
 /** What one node knows of the others, for whose turn it is and for how a backup reaches them. Pure. */
-import { type BackupReport, readReport } from "@quorate/backup/backup-report.ts";
+import { type BackupReport, readReport, reportOf } from "@quorate/backup/backup-report.ts";
+import type { RepositoryRole } from "@quorate/backup/pgbackrest-conf.ts";
 import { placeOf } from "@quorate/backup/place.ts";
+import { replayDelayOf } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
 import { type Gap, reportedGap } from "./archive-gap.ts";
 import type { SeenNode } from "./backup-turn.ts";
@@ -54,7 +56,10 @@ export function seenNodes(
         failedAtMs: null,
       }),
     );
-  return [...known, ...strangers];
+  // A backup from a delayed node would wait for the delay.
+  return [...known, ...strangers].map((each) =>
+    replayDelayOf(own, each.id) > 0 ? { ...each, healthy: false } : each,
+  );
 }
 
 /** While backups are added or move: a node that archives elsewhere, or not yet, takes no part in this node's backups. */
@@ -64,6 +69,12 @@ export function asSeenFrom(repositoryId: string | undefined, status: NodeStatus)
   return report === null || (report.repositoryId === repositoryId && report.archives !== false)
     ? status
     : without;
+}
+
+/** A backup into another repository holds pgBackRest's lock on the leader. */
+export function backsUpElsewhere(role: RepositoryRole, nodes: readonly NodeStatus[]): boolean {
+  const other = role === "first" ? "second" : "first";
+  return nodes.some(({ backup }) => reportOf(other, readReport(backup))?.running?.what.endsWith(" backup"));
 }
 
 /** A damaged backup is in the repository, where it tells whose files it has, and when to try again. */

@@ -1,4 +1,5 @@
 /** Who may join, under which name, and which nodes run an orchestrator. Pure. */
+
 import { withRevoked } from "@quorate/common";
 import type { ClusterRecord, RecordedNode } from "@quorate/config/cluster-record.ts";
 import {
@@ -8,6 +9,7 @@ import {
   machineOf,
   type NodeWish,
 } from "@quorate/config/joining.ts";
+import { withReplayDelay } from "@quorate/config/leadership.ts";
 import { nodePrefixOf } from "@quorate/config/topology.ts";
 import { nodeId } from "@quorate/consensus";
 import { refuse, type Stored } from "./record-keeper.ts";
@@ -160,7 +162,7 @@ export function admit(
     known === undefined && invitation.replaces !== undefined && request.hasGenerations === true;
   return {
     record: {
-      ...record,
+      ...(invitation.wish.delay ? withReplayDelay(record, node.id, invitation.wish.delay) : record),
       nodes,
       ...(replaces && { revokedCertificates: withRevoked(record.revokedCertificates, node.id) }),
     },
@@ -177,7 +179,7 @@ export function markNode(
     const formerIds = [...new Set([...record.formerIds, id])];
     const revokedCertificates = withRevoked(record.revokedCertificates, id);
     return {
-      ...record,
+      ...withReplayDelay(record, id, 0),
       formerIds,
       revokedCertificates,
       nodes: record.nodes.filter((node) => node.id !== id),
@@ -189,18 +191,20 @@ export function markNode(
 }
 
 /**
- * Three nodes, spread over the zones. A larger cluster has more, so that one is left as long as a majority is.
+ * In each region three nodes, spread over the zones. A larger one has more, so that one is left as long as a majority is.
  * `turn`: how many of them are before it in its zone.
  */
 export function orchestrating(
   nodes: readonly RecordedNode[],
 ): { readonly id: string; readonly turn: number }[] {
   const voters = nodes.filter(({ observer }) => observer !== true);
-  return voters
-    .map(({ id, zone }, at) => ({
-      id,
-      turn: voters.slice(0, at).filter((each) => each.zone === zone).length,
-    }))
-    .sort((a, b) => a.turn - b.turn)
-    .slice(0, Math.max(3, Math.ceil(voters.length / 2)));
+  return [...Map.groupBy(voters, ({ region }) => region).values()].flatMap((near) =>
+    near
+      .map(({ id, zone }, at) => ({
+        id,
+        turn: near.slice(0, at).filter((each) => each.zone === zone).length,
+      }))
+      .sort((a, b) => a.turn - b.turn)
+      .slice(0, Math.max(3, Math.ceil(near.length / 2))),
+  );
 }

@@ -31,6 +31,7 @@ import { handOverPreparer } from "../hand-over-facts.ts";
 import type { Participant } from "../in-place/participant.ts";
 import type { JobKeeper } from "../jobs/job-keeper.ts";
 import type { NodeSecrets } from "../logins/node-secrets.ts";
+import { loginHandlers } from "../logins/recorded-logins.ts";
 import type { Materializer } from "../materializer/materializer.ts";
 import type { Pooler } from "../pooler/pooler.ts";
 import { seal, unseal } from "../pooler/sealed.ts";
@@ -154,6 +155,7 @@ function describer({
       warnings: [
         ...membership.warnings,
         ...suspender.warnings,
+        ...node.accessLines.warnings,
         ...warnings,
         ...asShard.warnings,
         ...(twin.state?.plan.founder === config.node.id ? [underWay(twin.state)] : []),
@@ -288,10 +290,10 @@ async function putAside({ config, node }: OperationParts): Promise<void> {
 const underWay = ({ plan: { major } }: TwinState): string =>
   `an upgrade is under way. "quorate cluster upgrade --major ${major}" says which side serves, and --twin lets a command go to the new cluster`;
 
-/** Also if it is the only one: its databases know it by its system identifier, which a major upgrade changes. */
-function checkNoShard({ shards }: OperationParts): void {
-  if (shards.isShard) {
-    throw refuse("a cluster with shards can't change its major version yet. Nothing was changed");
+/** Also if it is the only one: the twin's databases must get their maps. */
+function checkPlansShards({ shards }: OperationParts, { plan }: Pick<TwinState, "plan">): void {
+  if (shards.isShard && plan.shards === undefined) {
+    throw refuse("this command can't upgrade a cluster with shards: use that of this node's release");
   }
 }
 
@@ -300,10 +302,13 @@ const notWithTwin = [
   "checkSettings",
   "putSettings",
   "putRest",
+  "putLogins",
   "checkBackups",
   "putBackups",
   "noteSecret",
   "tracing",
+  "putPreference",
+  "putReplayDelay",
   "invite",
   "markNode",
   "usePostgres",
@@ -337,11 +342,14 @@ function allHandlers(parts: OperationParts): Omit<OperationHandlers, "provisions
     ...parts.suspender.handlers,
     ...settingHandlers(parts),
     ...parts.secrets.handlers,
+    ...loginHandlers(config, keeper),
+    checkLogins: (lines) => node.accessLines.check(lines).then(done),
     ...parts.jobs.handlers,
+    ...parts.membership.leadership.handlers,
     describe: describer(parts),
     // A new leader may have a newer one in its database.
     record: async () => (node.status().state === "leader" ? keeper.refresh() : keeper.record),
-    refreshRecord: () => keeper.refresh(),
+    refreshRecord: ({ from }) => (from === undefined ? keeper.refresh() : keeper.takeFrom(from)),
 
     async rest() {
       const { settings = null, sealed } = (await keeper.refresh()).rest ?? {};
@@ -397,7 +405,6 @@ function allHandlers(parts: OperationParts): Omit<OperationHandlers, "provisions
 
     ...parts.inPlace.handlers,
     async inPlaceCheck(request, signal) {
-      checkNoShard(parts);
       checkRewritable(file, config.node.id);
       return parts.inPlace.handlers.inPlaceCheck(request, signal);
     },
@@ -414,7 +421,7 @@ function allHandlers(parts: OperationParts): Omit<OperationHandlers, "provisions
 
     twin: async () => ({ state: twin.state ?? null, gateways: parts.gateways() }),
     async beginTwin(request) {
-      checkNoShard(parts);
+      checkPlansShards(parts, request);
       checkRewritable(file, config.node.id);
       return twin.begin(request).then(done);
     },

@@ -3,6 +3,7 @@ import { mkdirSync } from "node:fs";
 import path from "node:path";
 import type { BackupReport } from "@quorate/backup/backup-report.ts";
 import type { ShardLeader } from "@quorate/backup/common-point.ts";
+import { backupErrors } from "@quorate/backup/error-codes.ts";
 import type { LocalServer } from "@quorate/backup/local-sql.ts";
 import { messageOf, readTlsFiles } from "@quorate/common";
 import { machineFiles, portableBackup } from "@quorate/config/machine-files.ts";
@@ -10,6 +11,7 @@ import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { Point } from "@quorate/config/restore-points.ts";
 import { sidecarAddress } from "@quorate/config/shard-list.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { nodeDirOf } from "@quorate/config/twin.ts";
 import type { ShardReply } from "@quorate/proto/shards.ts";
 import { Tunnels } from "@quorate/proto/tunnels.ts";
 import { isUnknownCall, type Shards } from "./other-shards.ts";
@@ -51,10 +53,13 @@ export class ShardLeaders implements PointShards {
     const { node, newest, gap, place } = await this.#ask(shard);
     const see = `see "quorate status --shard ${shard}"`;
     if (newest === "") {
-      throw new Error(`${shard} ${place === "" ? "makes no backups" : "has no backup yet"}: ${see}`);
+      throw backupErrors.error(
+        "nothing_to_restore",
+        `${shard} ${place === "" ? "makes no backups" : "has no backup yet"}: ${see}`,
+      );
     }
     if (gap !== "") {
-      throw new Error(`the archive of ${shard} lacks ${gap}: ${see}`);
+      throw backupErrors.error("archive_gap", `the archive of ${shard} lacks ${gap}: ${see}`);
     }
     return { server: await this.#serverOf(shard, node), backup: newest };
   }
@@ -65,9 +70,9 @@ export class ShardLeaders implements PointShards {
 
   async lackOf(shard: string, point: Point): Promise<Lack | undefined> {
     try {
-      const { missing, gap } = await this.#ask(shard, JSON.stringify(point), reachTimeoutMs);
+      const { missing, gap, newest } = await this.#ask(shard, JSON.stringify(point), reachTimeoutMs);
       const problem = `the archive of ${shard} lacks ${missing}: see "quorate status --shard ${shard}"`;
-      return missing === "" ? undefined : { problem, lasts: gap !== "" };
+      return missing === "" ? undefined : { problem, lasts: gap !== "" || newest === "" };
     } catch (error) {
       const problem = `the archive of ${shard} can't be checked: ${messageOf(error)}`;
       return isUnknownCall(error) ? undefined : { problem, lasts: false };
@@ -105,7 +110,7 @@ export class ShardLeaders implements PointShards {
   /** The certificate is renewed while this process runs. */
   #presentTunnels(): Tunnels {
     const { dir } = this.#config;
-    const pem = path.join(dir, machineFiles.operator);
+    const pem = path.join(nodeDirOf(this.#config), machineFiles.operator);
     const operator = readTlsFiles({ ca: pem, cert: pem, key: pem });
     const cert = String(operator.cert);
     if (this.#tunnels?.cert !== cert) {

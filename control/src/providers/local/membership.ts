@@ -10,6 +10,7 @@ import { nodePrefixOf } from "@quorate/config/topology.ts";
 import { isNodeId, nodeId } from "@quorate/consensus/types.ts";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 import type { ClusterNode, LocalShard } from "../../deployment/deployment.ts";
+import { nodeSpecOf } from "../../deployment/places.ts";
 import type { NodeSpec, Replacement } from "../../deployment/provider.ts";
 import { cliErrors } from "../../error-codes.ts";
 import {
@@ -69,10 +70,12 @@ export function planNode(
     taken.add(above);
     return above;
   };
+  const { region = first.region } = nodeSpecOf({ region: wish.region });
+  const near = file.nodes.filter((node) => node.region === region);
   return {
     id: nodeId(wish.id ?? `${prefix}${number}`),
-    zone: wish.zone ?? emptiestZone(file.nodes),
-    region: first.region,
+    zone: wish.zone ?? (near.length === 0 ? `${region}-a` : emptiestZone(near)),
+    region,
     host: first.host,
     ports: {
       postgres: portNear(first.ports.postgres),
@@ -94,11 +97,17 @@ function emptiestZone(nodes: readonly ClusterNode[]): string {
   return zone;
 }
 
-/** A node asks for the record only when it has data. Until then it would use the repository that its file names. */
-function inheritBackups(model: string, node: string): void {
+/**
+ * A node asks for the record only when it has data. Until then it would use the repository that its file names, and
+ * wouldn't know of its delay.
+ */
+function inheritRecord(model: string, node: string): void {
   const [from, to] = [nodePaths(model), nodePaths(node)];
-  if (existsSync(from.backupSettings) && existsSync(from.record)) {
-    const record = asOwnerOf(model, () => readJsonFile(from.record));
+  const record = existsSync(from.record) ? asOwnerOf(model, () => readJsonFile(from.record)) : undefined;
+  if (
+    record !== undefined &&
+    (existsSync(from.backupSettings) || JSON.stringify(record).includes('"replayDelays"'))
+  ) {
     mkdirSync(to.state, { recursive: true, mode: 0o700 });
     writeJson(to.record, record);
   }
@@ -120,7 +129,7 @@ export function addNodeFiles(cluster: LocalShard, node: ClusterNode): LocalShard
     host,
     ports: knownPorts(ports),
   });
-  inheritBackups(paths.node(dir, model.id), paths.node(dir, id));
+  inheritRecord(paths.node(dir, model.id), paths.node(dir, id));
   handOverLike(paths.node(dir, model.id), dir, [id]);
   return rewrite(cluster, [...file.nodes, { ...node, adding: true }]);
 }

@@ -8,7 +8,7 @@ import { findPoints } from "@quorate/backup/point-files.ts";
 import { lookForRestore } from "@quorate/backup/restore-data.ts";
 import type { ClusterFile } from "@quorate/config/cluster-file.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
-import type { Point } from "@quorate/config/restore-points.ts";
+import type { ShardCut } from "@quorate/config/restore-points.ts";
 import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { withOrigin } from "../../backups/backup-origin.ts";
 import { localBackup } from "../../backups/backup-section.ts";
@@ -20,17 +20,18 @@ import { bad } from "../../error-codes.ts";
 import { betweenSteps } from "../../interrupt.ts";
 import { say, shellWord } from "../../report.ts";
 import { shown } from "../../shards/backup.ts";
-import { finishPrepared, leaveOriginal } from "../../shards/copies.ts";
-import { choosePoint, queryFor } from "../../shards/point-choice.ts";
+import { leaveOriginal } from "../../shards/copies.ts";
+import { searchCuts } from "../../shards/cut-search.ts";
+import { choosePoint, describeGoal, type Goal, queryFor } from "../../shards/point-choice.ts";
 import { makePoint } from "../../shards/points.ts";
 import { checkRequest, pointOf, showPoint, targetOnMachines, tellMachines } from "../../shards/restore.ts";
 import { backupsInSecret, originOfShard, readShardsSecret, type ShardsSecret } from "../../shards/secret.ts";
-import { pgbackrestProgram, postgresPrograms } from "../../upgrades/installation.ts";
+import { pgbackrestProgram, postgresPrograms, programsForBackup } from "../../upgrades/installation.ts";
 import { backupConfigOf, withBackupSource } from "./backups.ts";
 import { openCluster, paths, shardsOf, writeJson } from "./files.ts";
 import { basePortOf, planCluster, sidecarConfigFor } from "./plan.ts";
 import { planShards, type ShardsOptions } from "./plan-shards.ts";
-import { checkInto, fillDirectory, newPlan, restoreInto, writeRecords } from "./restore.ts";
+import { checkInto, fillDirectory, newPlan, policyOfCopy, restoreInto, writeRecords } from "./restore.ts";
 import { dirOf, introduce, writeShards } from "./shard-files.ts";
 
 /** What the new cluster is made from. */
@@ -43,45 +44,52 @@ type Original = {
 };
 
 function sizeOf(model: ClusterFile, names: readonly string[]): ShardsOptions {
-  const { policy, nodes } = model;
+  const { nodes } = model;
   const zones = [...new Set(nodes.map(({ zone }) => zone))];
-  return { names, nodes: nodes.length, zones, policy, basePort: basePortOf(model) };
+  return { names, nodes: nodes.length, zones, policy: policyOfCopy(model), basePort: basePortOf(model) };
 }
 
-async function restoreAll(original: Original, point: Point, request: RestoreRequest) {
+async function restoreAll(original: Original, point: Goal, request: RestoreRequest) {
   const { model, settings, pgbackrest } = original;
   const names = Object.keys(point.backups);
   const size = sizeOf(model, names);
-  const dir = await checkInto(request, planShards(size, model.binDir));
+  const [home = ""] = names;
+  // The point may be from before a major upgrade.
+  let { binDir } = model;
+  await original.withSource(home, async ({ pgbackrest }) => {
+    const { plan } = await lookForRestore(
+      pgbackrest,
+      { kind: "name", name: point.name },
+      point.backups[home],
+    );
+    binDir = await programsForBackup(binDir, plan.backup.major);
+  });
+  const dir = await checkInto(request, planShards(size, binDir));
+  const cuts = await searchCuts(point, original.withSource);
   const nowMs = Date.now();
   const identifiers = new Map(names.map((name, at) => [name, String(newSystemIdentifier(nowMs, at))]));
   await fillDirectory(dir, async () => {
-    const copies = shardsOf(writeShards({ ...size, dir, settings }, model.binDir, localBackup(pgbackrest)));
+    const copies = shardsOf(writeShards({ ...size, dir, settings }, binDir, localBackup(pgbackrest)));
     for (const [at, copy] of copies.entries()) {
       betweenSteps();
       const {
         cluster,
         nodes: [first],
       } = copy.file;
+      const cut = cuts[cluster] as ShardCut;
       await original.withSource(cluster, async (source) => {
         const into = loadSidecarConfig(paths.sidecarConfig(copy.dir, first?.id ?? ""));
         const origin: Origin = {
           kind: "backup",
           isBranch: request.isBranch,
           source,
-          found: await lookForRestore(
-            source.pgbackrest,
-            { kind: "name", name: point.name },
-            point.backups[cluster],
-          ),
+          found: await lookForRestore(source.pgbackrest, cut.target, point.backups[cluster]),
+          cut,
           check: request.check === true,
           say: (line) => say(`${cluster}: ${line}`),
           shard: {
             born: { nowMs, random: at },
-            join: ({ query }) =>
-              finishPrepared(query, (gid) => point.decided.includes(gid)).then(() =>
-                leaveOriginal(query, identifiers),
-              ),
+            join: ({ query }) => leaveOriginal(query, identifiers),
           },
         };
         const { settings, isOnlyShard } = await fillFirstNode(origin, into);
@@ -95,7 +103,7 @@ async function restoreAll(original: Original, point: Point, request: RestoreRequ
   const all =
     names.length > 1 ? `All ${names.length} shards are` : "No other shard had data then. Home's nodes are";
   const start = request.isBranch === true ? "" : ` Start them with\n  quorate up --dir ${shellWord(dir)}`;
-  say(`\n${all} restored to ${point.at}.${start}`);
+  say(`\n${all} restored to ${describeGoal(point)}.${start}`);
   return { dir, ...shown(point) };
 }
 
@@ -150,14 +158,16 @@ export async function isHomeOfShards(secret: ShardsSecret, target: ReplayTarget)
   if (secret.shards !== undefined || query === undefined) {
     return secret.shards !== undefined;
   }
-  const newest = await withOrigin(secret, anyNodeConfig(), async (source) =>
+  const points = await withOrigin(secret, anyNodeConfig(), async (source) =>
     // Without recent points it has no shards, and its whole archive needn't be walked.
     (await findPoints(source, { count: 1 }, true)).length === 0
-      ? undefined
-      : (await findPoints(source, query)).at(-1),
+      ? []
+      : findPoints(source, "name" in query ? query : { ...query, count: 1 }),
   );
-  const [home, ...others] = Object.keys(newest?.backups ?? {});
-  return home === secret.cluster && others.length > 0;
+  return points.some(({ backups }) => {
+    const [home, ...others] = Object.keys(backups);
+    return home === secret.cluster && others.length > 0;
+  });
 }
 
 async function planLike(

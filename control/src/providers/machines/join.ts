@@ -6,6 +6,7 @@ import type { IncomingMessage } from "node:http";
 import { type RequestOptions, request } from "node:https";
 import path from "node:path";
 import {
+  hostPort,
   messageOf,
   postgresUser,
   QuorateError,
@@ -135,7 +136,7 @@ async function ask(options: JoinOptions, own: Pick<JoinRequest, "claim" | "dryRu
         if (error instanceof QuorateError) {
           throw error;
         }
-        const line = `waiting for ${host}:${ports.http}: ${messageOf(error)}`;
+        const line = `waiting for ${hostPort(host, ports.http)}: ${messageOf(error)}`;
         if (!said.has(line)) {
           warn(printable(line));
         }
@@ -196,9 +197,9 @@ export async function joinNode(options: JoinOptions): Promise<Welcome> {
     const welcome = await ask({ ...options, machine }, { claim, dryRun: false });
     await writeNode(machine, welcome, async (config, withMajor) => {
       if (welcome.restores !== undefined) {
-        const { origin, point: name, backupSet } = welcome.restores;
+        const { origin, point: name, backupSet, cut } = welcome.restores;
         const { restoreMachine } = await import("./restore-data.ts");
-        await restoreMachine({ origin, target: { kind: "name", name }, backupSet }, config, withMajor);
+        await restoreMachine({ origin, target: { kind: "name", name }, backupSet, cut }, config, withMajor);
       }
       if (welcome.founds !== undefined) {
         await writeCheckedJson(nodePaths(machine.dir).founding, welcome.founds);

@@ -63,7 +63,7 @@ spec:
                   minimum: 0
                   maximum: 9
                 shards:
-                  description: Can be set later, but never removed. With shards there is no major upgrade, and a restore goes only to restore points, about a minute apart.
+                  description: Can be set later, but never removed.
                   type: integer
                   minimum: 2
                   maximum: 64
@@ -77,9 +77,20 @@ spec:
                     maxLength: 63
                     pattern: ^[A-Za-z0-9][A-Za-z0-9_.-]*$
                   x-kubernetes-list-type: set
+                regions:
+                  description: "For a Kubernetes that spans regions: the zones of each, instead of zones."
+                  type: object
+                  additionalProperties:
+                    minItems: 1
+                    maxItems: 9
+                    type: array
+                    items:
+                      type: string
+                      maxLength: 63
+                      pattern: ^[A-Za-z0-9][A-Za-z0-9_.-]*$
                 policy:
                   default: majority
-                  description: "The durability policy: majority, two-zones, cross-zone, any-n:n=2."
+                  description: "The durability policy: majority, two-zones, cross-zone, any-n:n=2, standby-region:primary=eu."
                   type: string
                   pattern: ^[a-z-]+(:[a-zA-Z0-9=,-]+)?$
                 storage:
@@ -109,14 +120,32 @@ spec:
                   type: object
                   properties:
                     url:
-                      description: s3://bucket/path
                       type: string
-                      pattern: ^s3:\/\/[a-z0-9][a-z0-9.-]*(\/\S*)?$
+                      pattern: ^(s3|gs|azure):\/\/[a-z0-9][a-z0-9._-]*([/?]\S*)?$
+                      description: s3://bucket/path?region=eu-west-1, gs://bucket/path or azure://account/container/path
                     secret:
-                      description: AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; if needed AWS_REGION, AWS_ENDPOINT_URL, ca.crt.
+                      description: "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, gcs.json, or AZURE_STORAGE_KEY; if needed AWS_REGION, AWS_ENDPOINT_URL, ca.crt. Default: the pod's identity."
                       type: string
                       maxLength: 253
                       pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
+                    second:
+                      description: Another bucket, which gets all WAL and backups of its own.
+                      type: object
+                      properties:
+                        url:
+                          type: string
+                          pattern: ^(s3|gs|azure):\/\/[a-z0-9][a-z0-9._-]*([/?]\S*)?$
+                          description: s3://bucket/path?region=eu-west-1, gs://bucket/path or azure://account/container/path
+                        secret:
+                          description: "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, gcs.json, or AZURE_STORAGE_KEY; if needed AWS_REGION, AWS_ENDPOINT_URL, ca.crt. Default: the pod's identity."
+                          type: string
+                          maxLength: 253
+                          pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
+                        retention:
+                          type: object
+                          x-kubernetes-preserve-unknown-fields: true
+                      required:
+                        - url
                     claim:
                       description: "Instead of a bucket: a ReadWriteMany volume."
                       type: string
@@ -273,6 +302,18 @@ spec:
                           type: string
                           maxLength: 253
                           pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
+                        serviceAccountName:
+                          description: For an identity in the cloud. Its token for the API server isn't mounted.
+                          type: string
+                          maxLength: 253
+                          pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
+                        env:
+                          description: "More variables, as in a container: name, and value or valueFrom."
+                          maxItems: 100
+                          type: array
+                          items:
+                            type: object
+                            x-kubernetes-preserve-unknown-fields: true
                         annotations:
                           type: object
                           additionalProperties:
@@ -306,6 +347,63 @@ spec:
                       description: database, schemas, anonRole …, as in docs/rest.md.
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
+                logins:
+                  description: Roles that log in by LDAP, OAuth or certificate.
+                  type: object
+                  properties:
+                    ldap:
+                      description: urls, and userDn or searchBase …, as in docs/logins.md.
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                    ldapPasswordSecret:
+                      description: With the key password, for ldap.bindDn.
+                      type: string
+                      maxLength: 253
+                      pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
+                    oauth:
+                      description: issuer, audience …
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                    certificate:
+                      description: "ca: the authorities of clients, as PEM."
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                    roles:
+                      default: []
+                      description: Missing ones are made.
+                      maxItems: 200
+                      type: array
+                      items:
+                        type: object
+                        properties:
+                          name:
+                            type: string
+                            minLength: 1
+                            maxLength: 63
+                            x-kubernetes-validations:
+                              - rule: "!self.matches('^(app$|postgres$|quorate_|pg_)')"
+                                message: the cluster uses this name itself
+                          method:
+                            type: string
+                            enum:
+                              - certificate
+                              - ldap
+                              - oauth
+                              - token
+                        required:
+                          - name
+                          - method
+                      x-kubernetes-list-type: map
+                      x-kubernetes-list-map-keys:
+                        - name
+                    hba:
+                      description: More lines for pg_hba.conf.
+                      type: string
+                      maxLength: 65536
+                    ident:
+                      description: Lines for pg_ident.conf.
+                      type: string
+                      maxLength: 65536
                 tls:
                   default: {}
                   type: object
@@ -379,6 +477,18 @@ spec:
                       type: string
                       maxLength: 253
                       pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
+                    serviceAccountName:
+                      description: For an identity in the cloud. Its token for the API server isn't mounted.
+                      type: string
+                      maxLength: 253
+                      pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
+                    env:
+                      description: "More variables, as in a container: name, and value or valueFrom."
+                      maxItems: 100
+                      type: array
+                      items:
+                        type: object
+                        x-kubernetes-preserve-unknown-fields: true
                     annotations:
                       type: object
                       additionalProperties:
@@ -411,6 +521,12 @@ spec:
                       type: string
                       maxLength: 253
                       pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
+                    repository:
+                      description: "Which one is read. Default: first."
+                      type: string
+                      enum:
+                        - first
+                        - second
                     toTime:
                       description: "Like 2026-11-21T13:05:31Z. Default: all of the archive."
                       type: string
@@ -572,6 +688,12 @@ spec:
                   type: integer
                   minimum: 1
                   maximum: 9
+                repository:
+                  description: "Which one is read. Default: first."
+                  type: string
+                  enum:
+                    - first
+                    - second
                 toTime:
                   description: "Like 2026-11-21T13:05:31Z. Default: all of the archive."
                   type: string

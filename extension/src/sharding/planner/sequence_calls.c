@@ -33,8 +33,10 @@
 #include "utils/syscache.h"
 
 #include "sharding/catalog/catalog.h"
+#include "sharding/executor/executor.h"
 #include "sharding/guards/guards.h"
 #include "sharding/planner/planner.h"
+#include "sharding/transaction/transaction.h"
 #include "sharding/unique/unique.h"
 
 /* A running COPY.  Both lists have a text for each default of its table. */
@@ -190,7 +192,11 @@ plan_with_blocks(Query *query, const char *text, int options, ParamListInfo para
 	if (is_shard() && must_be_redirected((Node *) query, NULL))
 		query = (Query *) redirect((Node *) query, NULL);
 	if (is_shard())
+	{
 		note_draws_of(query);
+		shard_redirect_sizes(query);
+		shard_redirect_decision(query);
+	}
 	if (is_shard() && !shard_is_clients_text(text))
 		(void) redirect_notify((Node *) query, &(Oid) {InvalidOid});
 	return (next_planner ? next_planner : standard_planner) (query, text, options, params);

@@ -23,6 +23,9 @@
 #include "quorate.h"
 
 #include "access/xact.h"
+#include "access/xlog.h"
+#include "access/xloginsert.h"
+#include "catalog/pg_control.h"
 #include "catalog/pg_type.h"
 #include "common/pg_prng.h"
 #include "funcapi.h"
@@ -52,7 +55,8 @@
 #include "sharding/session/session.h"
 #include "sharding/unique/unique.h"
 
-#define ANSWER_BYTES		400
+/* "free" has up to 38 bytes for each of 63 other shards, and four bounds. */
+#define ANSWER_BYTES		2560
 #define LONGEST_PAUSE_MS	64
 
 /* A change of the map commits on all shards within this time. */
@@ -88,7 +92,7 @@ typedef struct WaitersRows
 	WaitersRow	all[FLEXIBLE_ARRAY_MEMBER];
 } WaitersRows;
 
-static const char *const purposes[] = {"written", "after-all", "now", "unwritten", "built"};
+static const char *const purposes[] = {"written", "after-all", "now", "unwritten", "built", "stray"};
 
 static Seat *seats = NULL;		/* by proc number */
 static bool gateway_answers = false;
@@ -123,15 +127,11 @@ shard_require_probes(Oid table)
 				 shard_note_refusal()));
 }
 
-/* A client can't make this setting.  It counts for one call, because a client's transaction may go on. */
-void
-shard_require_gateways_call(void)
+/* False: the library wasn't preloaded. */
+bool
+shard_has_seats(void)
 {
-	if (!is_shard() || seats == NULL || strcmp(GetConfigOption("quorate.deciding", false, false), "probe") != 0)
-		ereport(ERROR,
-				(errcode(ERRCODE_INSUFFICIENT_PRIVILEGE),
-				 errmsg("only a gateway can call this function")));
-	(void) set_config_option("quorate.deciding", "", PGC_USERSET, PGC_S_SESSION, GUC_ACTION_LOCAL, true, 0, false);
+	return seats != NULL;
 }
 
 /*
@@ -194,16 +194,12 @@ write_question(StringInfo into, Batch *batch, Purpose purpose)
 
 /* A gateway believes only this routine, see gateway/src/shards/shard-session.ts.  "name": it is to look for a deadlock. */
 static void
-ask_probe(Batch *batch, Purpose purpose, const char *name)
+ask_probe(StringInfo question, const char *purpose, const char *name)
 {
 	uint64		number = pg_prng_uint64(&pg_global_prng_state);
-	StringInfoData question;
-	char	   *hex;
+	char	   *hex = palloc0(2 * question->len + 1);
 
-	initStringInfo(&question);
-	write_question(&question, batch, purpose);
-	hex = palloc0(2 * question.len + 1);
-	hex_encode(question.data, question.len, hex);
+	hex_encode(question->data, question->len, hex);
 
 	SpinLockAcquire(&own_seat->mutex);
 	own_seat->pid = MyProcPid;
@@ -213,8 +209,8 @@ ask_probe(Batch *batch, Purpose purpose, const char *name)
 	SpinLockRelease(&own_seat->mutex);
 	ereport(INFO,
 			(errcode(ERRCODE_QUORATE_CODE_HAS_RUN),
-			 errmsg_internal("probe %s %d:" UINT64_FORMAT " " INT64_FORMAT " " INT64_FORMAT " %s %s", purposes[purpose],
-							 MyProcNumber, number, this_shard.low, this_shard.high, hex, name),
+			 errmsg_internal("probe %s %d:" UINT64_FORMAT " %s %s %s", purpose,
+							 MyProcNumber, number, shard_ranges_text(), hex, name),
 			 errhidecontext(true), errhidestmt(true)));
 	pq_flush();
 }
@@ -226,7 +222,7 @@ await_answer(char *answer)
 	for (;;)
 	{
 		SpinLockAcquire(&own_seat->mutex);
-		memcpy(answer, own_seat->answer, ANSWER_BYTES);
+		strlcpy(answer, own_seat->answer, ANSWER_BYTES);
 		SpinLockRelease(&own_seat->mutex);
 		if (answer[0] != '\0')
 			return;
@@ -444,6 +440,31 @@ raise_trouble(int code, const char *message)
 			 shard_note_refusal()));
 }
 
+/*
+ * Logs what a "free" relies on: "@identifier:lsn,...".  A restore to a moment
+ * then keeps nothing behind this record without those commits of the other
+ * shards (sharding/src/cut.ts).  That includes the rows for which a mark spares
+ * the probe later, so the record can't wait for our commit.  It needs no flush,
+ * and replay and decoding skip it.  Gives the rest of the answer.
+ */
+static const char *
+log_needs(const char *text)
+{
+	size_t		length = strcspn(text, " ");
+
+	if (text[0] != '@')
+		elog(ERROR, "unexpected answer to a probe: \"free %s\"", text);
+	if (length > 1 && !RecoveryInProgress())
+	{
+		char	   *record = psprintf("quorate needs %.*s", (int) length - 1, text + 1);
+
+		XLogBeginInsert();
+		XLogRegisterData(record, strlen(record));
+		(void) XLogInsert(RM_XLOG_ID, XLOG_NOOP);
+	}
+	return text + length + (text[length] == ' ');
+}
+
 static void
 complete_mark(Batch *batch, const char *text)
 {
@@ -481,11 +502,14 @@ probe(Batch *batch, Purpose purpose)
 	{
 		bool		looks = since != 0 && TimestampDifferenceExceeds(Max(since, looked_at), GetCurrentTimestamp(), DeadlockTimeout);
 		char		answer[ANSWER_BYTES];
+		StringInfoData question;
 		const char *rest;
 		bool		is_stale;
 
 		MemoryContextReset(CurrentMemoryContext);
-		ask_probe(batch, purpose, looks ? shard_branch_of(MyProcPid) : "");
+		initStringInfo(&question);
+		write_question(&question, batch, purpose);
+		ask_probe(&question, purposes[purpose], looks ? shard_branch_of(MyProcPid) : "");
 		await_answer(answer);
 		looked_at = looks ? GetCurrentTimestamp() : looked_at;
 		if ((rest = after(answer, "error")) != NULL && strlen(rest) > 6)
@@ -501,13 +525,13 @@ probe(Batch *batch, Purpose purpose)
 				return atoi(rest);
 			if (after(answer, "later") != NULL && purpose < PROBE_NOW)
 				return POSTPONED;
-			if (after(answer, "later") != NULL && purpose == PROBE_UNWRITTEN)
+			if (after(answer, "later") != NULL && (purpose == PROBE_UNWRITTEN || purpose == PROBE_STRAY))
 				return ALL_FREE;
 			if ((rest = after(answer, "free")) == NULL)
 				elog(ERROR, "unexpected answer to a probe: \"%s\"", answer);
 			if (was_published)
 				continue;
-			complete_mark(batch, rest);
+			complete_mark(batch, log_needs(rest));
 			return ALL_FREE;
 		}
 
@@ -560,6 +584,22 @@ shard_probe(Batch *batch, Purpose purpose)
 	MemoryContextSwitchTo(old);
 	MemoryContextDelete(memory);
 	return result;
+}
+
+/* For a question about something else than unique values.  Gives the gateway's answer. */
+char *
+shard_ask_others(const char *purpose, StringInfo question)
+{
+	char	   *answer = palloc(ANSWER_BYTES);
+
+	PG_ENSURE_ERROR_CLEANUP(leave_seat, (Datum) 0);
+	{
+		ask_probe(question, purpose, "");
+		await_answer(answer);
+	}
+	PG_END_ENSURE_ERROR_CLEANUP(leave_seat, (Datum) 0);
+	leave_seat(0, (Datum) 0);
+	return answer;
 }
 
 Size

@@ -11,6 +11,7 @@
  *	marks.c		Spare the probe for a value that the statement has drawn itself.
  *	ask.c		Probe a batch of values, and wait for rivals.
  *	search.c	Answer the probes of other shards.
+ *	line.c		Take probes and their verdicts without parsing or planning.
  *	conflicts.c	ON CONFLICT, if the other row may be on any shard.
  *	built.c		Check the rows of a new index.
  *
@@ -34,6 +35,7 @@ typedef struct UniqueIndex
 	RelFileNumber file;
 	uint64		definition;		/* the same on all shards, whatever its name is */
 	bool		is_probed;		/* else a foreign key keeps equal values together */
+	Oid			link;			/* that one, unless it also chooses the row's shard */
 	bool		is_valid;
 	bool		is_deferrable;
 	bool		has_constraint;
@@ -101,6 +103,7 @@ typedef enum Purpose
 	PROBE_NOW,					/* it can't be postponed */
 	PROBE_UNWRITTEN,			/* for ON CONFLICT DO NOTHING */
 	PROBE_BUILT,				/* only on shards that have built the index */
+	PROBE_STRAY,				/* the parent isn't here: it only chooses the error, and never waits */
 } Purpose;
 
 /* Else a probe gives the number of an entry whose value is taken. */
@@ -129,6 +132,7 @@ pg_noreturn extern void shard_raise_duplicate(const UniqueIndex *index, Datum *v
 
 /* collect.c */
 extern void shard_install_probes(void);
+extern bool shard_is_stray(Relation table, IndexReader *reader, TupleTableSlot *row);
 
 /* marks.c */
 extern Size shard_marks_size(void);
@@ -148,14 +152,20 @@ extern Size shard_seats_size(void);
 extern void shard_attach_seats(void);
 extern bool shard_can_probe(void);
 extern void shard_require_probes(Oid table);
-extern void shard_require_gateways_call(void);
+extern bool shard_has_seats(void);
+extern PGDLLEXPORT Datum quorate_sql_answer_probes(PG_FUNCTION_ARGS);
 extern int	shard_probe(Batch *batch, Purpose purpose);
+extern char *shard_ask_others(const char *purpose, StringInfo question);
 extern bool shard_is_waiters_row(int pid, const UniqueIndex *index, ItemPointer row);
 extern char *shard_name_of_waiter(int pid);
 
 /* search.c */
 extern Presence shard_find_value(Relation table, const UniqueIndex *index, Datum *values, bool *nulls,
 								 TupleTableSlot *found, TransactionId *holder);
+extern PGDLLEXPORT Datum quorate_sql_probe(PG_FUNCTION_ARGS);
+
+/* line.c */
+extern void shard_require_gateways_call(void);
 
 /* conflicts.c */
 extern void shard_watch_conflicts(QueryDesc *query);
@@ -164,6 +174,8 @@ extern bool shard_skips_conflicts(EState *state, const UniqueIndex *index);
 /* built.c */
 extern void shard_check_built(Oid index);
 extern List *shard_unfinished_indexes(void);
+extern bool shard_is_id_index(Oid index);
+extern void shard_check_concurrent_drop(DropStmt *statement);
 extern void shard_check_reindex(ReindexStmt *statement);
 extern List *shard_before_concurrent_build(Oid table, Oid existing);
 extern void shard_after_concurrent_build(Oid table, List *before);
