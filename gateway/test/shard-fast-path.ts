@@ -264,8 +264,9 @@ test("the fast path", async (t) => {
   await t.test("a transaction on two shards, and a deadlock in it", async (t) => {
     const other = await raw();
     t.teardown(() => other.close());
-    await warm(other, add(1), add(2));
-    await warm(sharded, add(1), add(2));
+    for (const to of [other, sharded, plain, plain]) {
+      await warm(to, add(1), add(2));
+    }
     for (const [to, id] of [
       [sharded, 1],
       [other, 2],
