@@ -10,7 +10,7 @@ import path from "node:path";
 import { run } from "@quorate/common";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
-import t from "tap";
+import t, { type Test } from "tap";
 
 /** Between them lie new tables, foreign keys and unique constraints, and migrations that fill and change rows. */
 const [earlier, later] = ["2.1.3", "2.6.2"];
@@ -47,7 +47,7 @@ const url = Object.assign(new URL(cluster.url), {
 
 let rounds = 0;
 /** Gives how many migrations have run so far. */
-async function compare(title: string, version: string, own: string): Promise<number> {
+async function compare(t: Test, title: string, version: string, own: string): Promise<number> {
   const round = ++rounds;
   const [found, wanted] = await Promise.all([play(version, own, round), play(version, urlOf(plain), round)]);
   await t.test(title, async (t) => {
@@ -83,22 +83,24 @@ const eventsOn = async (shard: string, table: string): Promise<number> =>
     ),
   );
 
-const before = await compare("on its old server", earlier, urlOf(old));
-await cluster.run("import", `postgresql://postgres@127.0.0.1:${old.port}/bugs`);
-await finishWorkflow();
+await t.test("import, plan, move and the next release", async (t) => {
+  const before = await compare(t, "on its old server", earlier, urlOf(old));
+  await cluster.run("import", `postgresql://postgres@127.0.0.1:${old.port}/bugs`);
+  await finishWorkflow();
 
-const plan = await planOf();
-t.match(plan, { verdict: "shard", tenant: { table: "projects_project" } });
-t.match(plan.tables, { events_event: { key: "project_id" }, issues_issue: { key: "project_id" } });
-await writeFile(path.join(dir, "plan.json"), JSON.stringify(plan));
-await cluster.run("database", "shard", "bugs");
-await cluster.run("move", "--plan", path.join(dir, "plan.json"));
-await compare("while its tables move", earlier, url);
-await finishWorkflow();
-await compare("on two shards", earlier, url);
+  const plan = await planOf();
+  t.match(plan, { verdict: "shard", tenant: { table: "projects_project" } });
+  t.match(plan.tables, { events_event: { key: "project_id" }, issues_issue: { key: "project_id" } });
+  await writeFile(path.join(dir, "plan.json"), JSON.stringify(plan));
+  await cluster.run("database", "shard", "bugs");
+  await cluster.run("move", "--plan", path.join(dir, "plan.json"));
+  await compare(t, "while its tables move", earlier, url);
+  await finishWorkflow();
+  await compare(t, "on two shards", earlier, url);
 
-t.ok((await compare("its next release", later, url)) > before + 10, "that has migrated");
-for (const table of ["events_event", "events_issueeventcountsperhour"]) {
-  t.ok((await eventsOn("s1", table)) > 0 && (await eventsOn("s2", table)) > 0, `both shards have ${table}`);
-}
-t.match((await planOf()).tenant, { table: "projects_project" }, "the tenants stay");
+  t.ok((await compare(t, "its next release", later, url)) > before + 10, "that has migrated");
+  for (const table of ["events_event", "events_issueeventcountsperhour"]) {
+    t.ok((await eventsOn("s1", table)) > 0 && (await eventsOn("s2", table)) > 0, `both shards have ${table}`);
+  }
+  t.match((await planOf()).tenant, { table: "projects_project" }, "the tenants stay");
+});
