@@ -2,7 +2,7 @@
  * Backups end to end: made without a command, restored over several terms, without what the quorum never had; and a
  * node that lost its disk.
  */
-import { readdirSync, readFileSync, rmSync } from "node:fs";
+import { readdirSync, readFileSync, rmSync, statSync } from "node:fs";
 import path from "node:path";
 import { freePortRange, poll } from "@quorate/common";
 import { paths } from "@quorate/control/providers/local/files.ts";
@@ -128,7 +128,12 @@ async function story(t: Test, cluster: TestCluster): Promise<void> {
   await atLsn.clean();
 
   t.same(spy.end(), [], "no secret was on a command line or in a program's environment");
-  t.same(filesWith(cluster.dir, key), ["backup/pgbackrest.conf", "secrets/repository.key"], "nor in a log");
+  const withKey = ["backup/last-repository.json", "backup/pgbackrest.conf", "secrets/repository.key"];
+  t.same(
+    filesWith(cluster.dir, key),
+    withKey.map((name) => `${name} 600`),
+    "nor in a log",
+  );
 
   const refused = await quorate("restore", "latest", "--dir", cluster.dir, "--into", cluster.dir);
   t.match(refused, { code: 1, stderr: /not empty/ });
@@ -209,12 +214,13 @@ function spyForSecrets(secrets: readonly string[]): { end: () => string[] } {
   };
 }
 
-/** Logs, states, scripts, configurations: everything but the data itself. Nodes' names are left out. */
+/** Logs, states, scripts, configurations: everything but the data itself. With modes, without nodes' names. */
 function filesWith(directory: string, secret: string): string[] {
   const files = readdirSync(directory, { recursive: true, withFileTypes: true })
     .filter((entry) => entry.isFile())
     .map((entry) => path.relative(directory, path.join(entry.parentPath, entry.name)))
     .filter((name) => !/^(backup|nodes\/[^/]+\/(data|tablespaces))\//.test(name));
   const having = files.filter((name) => readFileSync(path.join(directory, name)).includes(secret));
-  return [...new Set(having.map((name) => name.replace(/^nodes\/[^/]+\//, "")))].sort();
+  const modeOf = (name: string): string => (statSync(path.join(directory, name)).mode & 0o777).toString(8);
+  return [...new Set(having.map((name) => `${name.replace(/^nodes\/[^/]+\//, "")} ${modeOf(name)}`))].sort();
 }
