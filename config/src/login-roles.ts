@@ -8,6 +8,10 @@ import { createHmac } from "node:crypto";
 export const loginMethods = ["certificate", "ldap", "oauth", "token"] as const;
 export type LoginMethod = (typeof loginMethods)[number];
 
+/** The settings that a method needs, and the command that gives them. */
+export const sectionOf = (method: LoginMethod): Exclude<LoginMethod, "token"> =>
+  method === "token" ? "oauth" : method;
+
 const groupPrefix = "quorate_login_";
 
 /** A role opts in when a superuser makes it a direct member of this group, without ADMIN. */

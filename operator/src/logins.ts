@@ -1,5 +1,6 @@
 /** `spec.logins`: what the gateways and the cluster's record get of it. Pure. */
 import { linesOfFile, whyNotLines } from "@quorate/config/access-lines.ts";
+import { sectionOf } from "@quorate/config/login-roles.ts";
 import {
   bindPasswordFile,
   gatewayLogins,
@@ -36,7 +37,7 @@ export function whyNotLogins({ logins, roles }: ClusterSpec): string | undefined
     return "logins: ldap.bindDn and ldapPasswordSecret go together, without ldap.passwordFile";
   }
   for (const { name, method } of logins.roles) {
-    const section = method === "token" ? "oauth" : method;
+    const section = sectionOf(method);
     if (logins[section] === undefined) {
       return `logins.roles: ${name} logs in by ${method}, so add logins.${section}`;
     }

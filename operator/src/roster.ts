@@ -12,9 +12,11 @@ import { type ClusterSpec, clusterSpecSchema } from "./spec.ts";
 
 const nodeSchema = z.object({
   id: z.string().regex(/^(s\d+)?n\d+$/),
-  /** From 1 to `nodes`; those of observers begin at 101. A node shares it only with its replacement. */
+  /** From 1 to `nodes`; those of observers begin at 101, of delayed ones at 201. A node shares it only with its replacement. */
   seat: z.int(),
   observer: z.literal(true).optional(),
+  /** The last one that came from a spec. "quorate node delay" may have set another one since. */
+  delaySeconds: z.int().optional(),
   zone: z.string().optional(),
   region: z.string().optional(),
   className: z.string().optional(),

@@ -1,4 +1,5 @@
 /** What users write: Cluster, Backup and Restore. The definitions for the API server are made from these schemas. */
+import { delaySecondsSchema, prioritiesSchema, returnAfterSchema } from "@quorate/config/leadership.ts";
 import { localeSchema } from "@quorate/config/locale.ts";
 import { loginMethods } from "@quorate/config/login-roles.ts";
 import { majors } from "@quorate/config/majors.ts";
@@ -186,6 +187,21 @@ const logins = z.object({
   ident: z.string().max(65_536).optional().describe("Lines for pg_ident.conf."),
 });
 
+const leader = z.object({
+  zone: z.string().min(1).max(63).optional().describe("Its nodes come first."),
+  priorities: prioritiesSchema
+    .optional()
+    .describe("Then the highest one, by zone or by node, like {b: 10, n4: 5}. Default: 0."),
+  returnAfterSeconds: returnAfterSchema
+    .optional()
+    .describe("A preferred node that has been sound for so long gets the leadership. 0: never. Default: 60."),
+});
+
+const delayedObservers = z.object({
+  count: z.int().min(0).max(9).default(1),
+  delaySeconds: delaySecondsSchema.min(1).describe("They replay each commit so long after it was made."),
+});
+
 const database = z
   .object({ name: sqlName, owner: sqlName.default("app"), locale: locale.optional() })
   .meta(
@@ -201,6 +217,10 @@ export const clusterSpecSchema = z
       .max(9)
       .optional()
       .describe("More copies, for reads. They never lead, and no commit waits for them."),
+    delayedObservers: delayedObservers
+      .optional()
+      .describe("More copies, to get data back after a mistake. They get no reads."),
+    leader: leader.optional().describe("Which nodes should lead. A failover never waits for them."),
     shards: z.int().min(2).max(64).optional().describe("Can be set later, but never removed."),
     zones: z
       .array(

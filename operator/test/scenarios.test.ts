@@ -30,6 +30,8 @@ for (const name of readdirSync(directory)) {
 const change = fc.oneof(
   fc.record({ nodes: fc.integer({ min: 1, max: 5 }) }),
   fc.record({ observers: fc.nat(2) }),
+  fc.record({ delayedObservers: fc.record({ count: fc.nat(2), delaySeconds: fc.constantFrom(60, 3_600) }) }),
+  fc.record({ leader: fc.record({ priorities: fc.constantFrom({}, { a: 1 }, { b: 2, n1: -1 }) }) }),
   fc.record({ image: fc.constantFrom("one", "two", "broken") }),
   fc.record({ zones: fc.shuffledSubarray(["a", "b", "c", "d"], { minLength: 1 }) }),
   fc.record({ storage: fc.record({ size: fc.constant("1Gi"), className: fc.constantFrom("fast", "slow") }) }),
@@ -67,7 +69,14 @@ t.test(
         nodes().filter(({ className }) => className === spec.storage.className).length,
         spec.nodes,
       );
-      assert.equal(all().length - nodes().length, spec.observers ?? 0);
+      assert.equal(
+        all().length - nodes().length,
+        (spec.observers ?? 0) + (spec.delayedObservers?.count ?? 0),
+      );
+      assert.deepEqual(
+        all().flatMap(({ delaySeconds }) => delaySeconds ?? []),
+        Array.from({ length: spec.delayedObservers?.count ?? 0 }, () => spec.delayedObservers?.delaySeconds),
+      );
       const counts = zones.map((zone) => nodes().filter((node) => node.zone === zone).length);
       assert.equal(
         counts.reduce((sum, each) => sum + each),

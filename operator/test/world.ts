@@ -1,6 +1,7 @@
 /** A cluster and its Kubernetes as a model. It does what the steps ask for, and throws if one of them does harm. */
 import assert from "node:assert";
-import { changeProblem, nodeId, type Ruleset } from "@quorate/consensus";
+import type { RecordedPreference } from "@quorate/config/leadership.ts";
+import { changeProblem, nodeId, preferredTo, type Ruleset } from "@quorate/consensus";
 import type { JobStatus } from "@quorate/control/jobs/view.ts";
 import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import { settingsOf, usablePart, whyRefused } from "../src/decide/accept.ts";
@@ -59,6 +60,7 @@ type Cohort = {
   policy: string;
   recordedIds: string[];
   settings: Record<string, string>;
+  preference: RecordedPreference;
 };
 
 const rules = (policy: string, nodes: readonly Pick<RosterNode, "id" | "zone" | "region">[]): Ruleset =>
@@ -128,11 +130,11 @@ export class World {
   #works = (ruleset: Ruleset, without?: string): boolean =>
     changeProblem([ruleset], new Set(this.#working(ruleset, without))) === null;
 
-  /** What the cluster does by itself: it elects, and admits recorded nodes. */
+  /** What the cluster does by itself: it elects, admits recorded nodes, and returns to a preferred one. */
   #leader({ name, nodes }: Shard): LeaderFacts | undefined {
     const first = nodes.filter(hasPod).slice(0, 1);
-    const cohort = this.cohorts.get(name) ?? {
-      ...{ leader: "", policy: "majority", ruleset: rules("majority", first) },
+    const cohort: Cohort = this.cohorts.get(name) ?? {
+      ...{ leader: "", policy: "majority", ruleset: rules("majority", first), preference: {} },
       ...{ recordedIds: first.map(({ id }) => id), settings: settingsOf(this.roster.spec) },
     };
     this.cohorts.set(name, cohort);
@@ -151,6 +153,9 @@ export class World {
     cohort.ruleset = rules(cohort.policy, members);
     const working = this.#working(cohort.ruleset);
     cohort.leader = working.find((id) => id === cohort.leader) ?? working[0] ?? "";
+    const better = preferredTo(cohort.preference, cohort.ruleset, nodeId(cohort.leader));
+    const next = better.find((id) => working.includes(id) && cohort.preference.returnAfterSeconds !== 0);
+    cohort.leader = next ?? cohort.leader;
     return {
       ...cohort,
       id: cohort.leader,
@@ -209,6 +214,9 @@ export class World {
       }
       cohort.ruleset = next;
       cohort.recordedIds = cohort.recordedIds.filter((id) => id !== input.id);
+    } else if (name === "node delay") {
+      assert(cohort.recordedIds.includes(input.id), "an unknown node is delayed");
+      assert(!cohort.ruleset.cohort.some(({ id }) => id === input.id), "a member is delayed");
     } else if (name === "cluster set") {
       const all = Object.entries({ ...cohort.settings, ...input.value });
       cohort.settings = Object.fromEntries(all.filter(([setting]) => !input.unset?.includes(setting)));
@@ -218,6 +226,10 @@ export class World {
   #act(action: Action | undefined): void {
     if (action?.kind === "record") {
       this.cohorts.get(action.shard)?.recordedIds.push(action.node.id);
+    } else if (action?.kind === "prefer") {
+      // As it comes back from the record.
+      const preference = JSON.parse(JSON.stringify(action.preference));
+      Object.assign(this.cohorts.get(action.shard) ?? {}, { preference });
     } else if (action?.kind === "evict" || action?.kind === "delete") {
       assert(!this.cohorts.size || !this.#node(action.node).claim?.isDeleted, "the volume goes with the pod");
       for (const { ruleset } of this.cohorts.values()) {

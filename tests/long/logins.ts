@@ -84,6 +84,9 @@ await t.test("one node: LDAP, and what the server enforces", async (test) => {
   const [port, direct] = [portOf(gatewayUrl(cluster.open)), cluster.node("n1").ports.postgres];
   const enter = (user: string, password: string) => ask({ port, user, password });
 
+  await sql("create role ada login password 'old'");
+  await login("allow", "ada", "ldap");
+  test.match(await enter("ada", "old"), /^28P01/, "a gateway without settings takes no old password");
   await login("ldap", directory.ldaps, ...simpleBind);
   for (const role of ["ada", "a,b (c)", "twin", "ad*"]) {
     await login("allow", role, "ldap");
@@ -143,7 +146,21 @@ await t.test("one node: LDAP, and what the server enforces", async (test) => {
     /could become one/,
   );
 
-  await sql("alter role ada password 'kept'");
+  await login("rules", "--hba", fileWith("hba", "host all bob all reject"));
+  await test.test("a branch says what it lacks, and its advice works", async (test) => {
+    const copy = await TestCluster.prepare(test);
+    const place = ["--into", copy.dir, "--base-port", String(copy.basePort)];
+    const { stderr } = await quorate("branch", ...place, "--dir", cluster.dir);
+    test.match(stderr, /run "quorate login ldap" for it. Until then 4 roles can't log in: .*ada/);
+    test.match(stderr, /lacks your lines for pg_hba.conf/);
+    test.match(await done(test, copy, "login", "show"), /role ada: ldap, but it can't log in until/);
+    await done(test, copy, "login", "ldap", directory.ldaps, ...simpleBind);
+    const ada = { port: portOf(gatewayUrl(copy.open)), user: "ada", password: "of ada" };
+    await becomes(test, () => ask(ada), /^ada$/, "in the branch");
+  });
+
+  const kept = ["--password-file", fileWith("kept", "kept"), "--dir", cluster.dir];
+  test.match((await quorate("role", "password", "ada", ...kept)).stderr, /this password doesn't count/);
   test.match(await ask({ port: direct, user: "ada", password: "kept" }), /^28000 .*password does not count/);
   await login("revoke", "ada");
   test.match(await ask({ port: direct, user: "ada", password: "kept" }), /^28P01/);

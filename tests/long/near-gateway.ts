@@ -62,12 +62,22 @@ t.test("current: if the followers stand still, the leader answers", async (t) =>
   const onFollowers = (call: string) =>
     Promise.all(cluster.ids.filter((id) => id !== leader).map((id) => asSuperuser(id, `select ${call}()`)));
   await poll(async () => (await look(reader)).follows, { what: "a follower to answer", ...patiently });
+  const tied = await connect(t, `${current} -c quorate.pool=session`, "read");
+  /** As pgjdbc does, when it has evicted a statement. */
+  const afterClose = () => {
+    const { connection } = tied as unknown as { connection: pg.Connection };
+    connection.close({ type: "S", name: "evicted" }, true);
+    return tied.query("select n, pg_is_in_recovery() as follows from counter where $1", [true]);
+  };
+  t.match((await afterClose()).rows, [{ follows: true }]);
   await onFollowers("pg_wal_replay_pause");
   t.teardown(() => onFollowers("pg_wal_replay_resume"));
   await sleep(500);
   const n = await step();
   t.ok((await look(control)).n < n, "the control is stale");
   t.same(await look(reader), { n, follows: false });
+  await t.rejects(look(tied), { code: "57P03" }, "a session that can't leave its follower gets an error");
+  await t.rejects(afterClose(), { code: "57P03" }, "also if its batch begins with Close");
 });
 
 t.test(

@@ -5,6 +5,7 @@ import { existsSync, writeFileSync } from "node:fs";
 import { localQuery, ownSession } from "@quorate/backup/local-sql.ts";
 import { isPassword, passwordRule, readPasswordFile } from "@quorate/common";
 import { checkLocaleName, createDatabaseLocale } from "@quorate/config/locale.ts";
+import { loginMethodSql } from "@quorate/config/login-roles.ts";
 import { manage, type RequestOf } from "@quorate/proto/management.ts";
 import { scramVerifier } from "@quorate/wire/scram.ts";
 import pg from "pg";
@@ -14,7 +15,7 @@ import { formatAddress } from "../deployment/places.ts";
 import { everyShard, listedShards } from "../deployment/shard-set.ts";
 import { withSocketOf } from "../deployment/superuser.ts";
 import { bad, cliErrors } from "../error-codes.ts";
-import { reporter, say, shellWord } from "../report.ts";
+import { reporter, say, shellWord, warn } from "../report.ts";
 
 const withShards = () => import("../shards/accounts.ts");
 
@@ -94,10 +95,9 @@ async function setPassword(
   const verifier = scramVerifier(password);
   const role = quoted(name);
   const shards = await everyShard(cluster);
-  const existsSql = `select from pg_catalog.pg_roles where rolname = ${pg.escapeLiteral(name)}`;
-  const exists = await Promise.all(
-    shards.map(async (shard) => (await onLeader(shard, existsSql, "postgres", ownSession)).length > 0),
-  );
+  const findSql = `select ${loginMethodSql("r.oid")} as method from pg_catalog.pg_roles r where rolname = ${pg.escapeLiteral(name)}`;
+  const found = await Promise.all(shards.map((shard) => onLeader(shard, findSql, "postgres", ownSession)));
+  const exists = found.map((rows) => rows.length > 0);
   if (exists[0] === (how === "create")) {
     const problem =
       how === "create" ? "already exists: choose another name" : 'does not exist: use "quorate role create"';
@@ -107,6 +107,12 @@ async function setPassword(
   for (const [at, shard] of [...shards.entries()].reverse()) {
     const change = exists[at] === true ? `alter role ${role}` : `create role ${role} login`;
     await onLeader(shard, `${change} password '${verifier}'`, "postgres", ownSession);
+  }
+  const method = found[0]?.[0]?.["method"];
+  if (method) {
+    warn(
+      `${name} logs in by ${method}, so this password doesn't count. To use one, run "quorate login revoke" first.`,
+    );
   }
   return password;
 }

@@ -6,6 +6,7 @@ import {
   loginGroupOf,
   loginMethods,
   optInSql,
+  sectionOf,
 } from "@quorate/config/login-roles.ts";
 import pg from "pg";
 import type { Shard } from "../deployment/deployment.ts";
@@ -18,7 +19,7 @@ import { onLeader, quoted } from "./accounts.ts";
 
 const run = (shard: Shard, sql: string) => onLeader(shard, sql, "postgres", ownSession);
 
-type OptedIn = { readonly name: string; readonly method: string; readonly isPrivileged: boolean };
+type OptedIn = { readonly name: string; readonly method: LoginMethod; readonly isPrivileged: boolean };
 
 export async function optedInRoles(shard: Shard): Promise<OptedIn[]> {
   const rows = await run(
@@ -66,6 +67,8 @@ export async function allow(home: Shard, name: string, method: LoginMethod) {
     const steps = [
       `if to_regrole('${group}') is null then create role ${group}; end if;`,
       ...(facts[at] === undefined ? [`create role ${role} login;`] : leaveGroups(role)),
+      // A gateway without the settings would still take it.
+      `alter role ${role} password null;`,
       `grant ${group} to ${role} with admin false, inherit false, set false;`,
     ];
     await run(shard, atOnce(steps));
@@ -73,7 +76,7 @@ export async function allow(home: Shard, name: string, method: LoginMethod) {
   }
   const isNew = facts[0] === undefined;
   say(`${isNew ? `Made the role ${name}. It` : name} logs in by ${method}, and not with a password.`);
-  const section = method === "token" ? "oauth" : method;
+  const section = sectionOf(method);
   if (logins?.settings[section] === undefined) {
     warn(`It can't log in until you run "quorate login ${section}".`);
   }

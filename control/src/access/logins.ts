@@ -1,6 +1,7 @@
 /** quorate login: how a company's people prove who they are, and an operator's lines for pg_hba.conf. */
 import { readPasswordFile, readTextFile } from "@quorate/common";
 import { linesOfFile, mayStopGateways, shownLine, whyNotLines } from "@quorate/config/access-lines.ts";
+import { type LoginMethod, sectionOf } from "@quorate/config/login-roles.ts";
 import { type LoginSection, type OpenLogins, whyNotSettings } from "@quorate/config/logins-config.ts";
 import { type Deployment, filesOf } from "../deployment/deployment.ts";
 import { askLeader } from "../deployment/observe.ts";
@@ -111,6 +112,10 @@ export async function copyToGateway(home: Deployment, config: string) {
 export async function show(home: Deployment) {
   const logins = shown(await askLeader(home, "logins", {}));
   const roles = await optedInRoles(home);
+  const lack = (method: LoginMethod): string =>
+    logins.settings[sectionOf(method)] === undefined
+      ? `, but it can't log in until you run "quorate login ${sectionOf(method)}"`
+      : "";
   const lines = [
     ...Object.entries(logins.settings).flatMap(([section, settings]) =>
       Object.entries(settings).map(
@@ -119,7 +124,7 @@ export async function show(home: Deployment) {
     ),
     ...roles.map(
       ({ name, method, isPrivileged }) =>
-        `role ${name}: ${method}${isPrivileged ? ", which doesn't count: it is a superuser, or could become one" : ""}`,
+        `role ${name}: ${method}${isPrivileged ? ", which doesn't count: it is a superuser, or could become one" : lack(method)}`,
     ),
     ...logins.hba.map((line) => `pg_hba.conf: ${line}`),
     ...logins.ident.map((line) => `pg_ident.conf: ${line}`),

@@ -19,6 +19,7 @@ import type { ShardCut } from "@quorate/config/restore-points.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { scramVerifier } from "@quorate/wire/scram.ts";
 import pg from "pg";
+import { warnOfLostLogins } from "../access/copied-logins.ts";
 import { dropFormerSql } from "../access/former-roles.ts";
 import { warn } from "../report.ts";
 import { endPlainAlters } from "../workflows/copied-alters.ts";
@@ -228,7 +229,7 @@ function withoutJobs(settings: Settings, { postgres }: SidecarConfig): Settings 
 /** The new cluster's passwords, and none of the old one's nodes. */
 async function becomeOther(
   client: ReplayClient,
-  { app, replication, monitor, gateway }: SidecarConfig,
+  { cluster, app, replication, monitor, gateway }: SidecarConfig,
 ): Promise<Settings> {
   const roles = (await client.query("select rolname from pg_roles")).map(({ rolname }) => rolname);
   const logins = [app, replication, monitor, gateway].filter((each) => each !== undefined);
@@ -245,7 +246,8 @@ async function becomeOther(
     return {};
   }
   // The settings stay, for backups of the new cluster. Its first record has a higher version than this one.
-  const { settings } = clusterRecordSchema.parse(row["record"]);
+  const { settings, logins: company } = clusterRecordSchema.parse(row["record"]);
+  await warnOfLostLogins(client, cluster, company);
   const record = pg.escapeLiteral(JSON.stringify({ ...emptyRecord, settings }));
   await client.query(`update ${recordTable} set record = ${record}, invitations = '[]'`);
   return settings;

@@ -71,7 +71,7 @@ export const rows = {
       returnAfter: returnAfterSchema.exactOptional(),
       reset: flag,
     },
-    requires: [],
+    requires: [bySpec],
     run: async (cluster, input, target) =>
       (await leadership()).prefer(cluster, isForAllShards(cluster, target), input),
   }),

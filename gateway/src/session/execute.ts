@@ -9,6 +9,7 @@ import type { Statement } from "../backend/statements.ts";
 import { unparsed } from "../facts/statement-facts.ts";
 import { doubt, mustDrain, note, noteOther } from "./admission.ts";
 import { aimParameters, aimStatement } from "./aim.ts";
+import { readsCurrent } from "./catch-up.ts";
 import { asTold } from "./descriptions.ts";
 import { blocked, done, incomplete, malformed, type Outcome, sendBeginning } from "./outcome.ts";
 import { nameOnServer, scratch, unknownStatement } from "./prepare.ts";
@@ -185,6 +186,10 @@ export function handleClose(session: Session, bytes: Buffer, message: FrontendMe
   const { server, ties } = session.branch;
   if (server?.skipping) {
     return done;
+  }
+  // It may begin a batch, and a follower can become current only between batches.
+  if (server?.reader && readsCurrent(session) && session.branch.need(true) === undefined) {
+    return blocked;
   }
   const name = message.statement(bytes);
   if (message.target === target.statement) {

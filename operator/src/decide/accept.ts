@@ -14,6 +14,7 @@ import { backupKey } from "../names.ts";
 import { whyNotRest } from "../rest.ts";
 import { type Roster, recorded, regionOf } from "../roster.ts";
 import type { ClusterSpec } from "../spec.ts";
+import { whyNotLeader } from "./preference.ts";
 
 /** The roster holds it, and all clusters share the operator's time and memory. */
 const mostSpecLength = 65_536;
@@ -204,6 +205,7 @@ export function whyRefused(
   return (
     whyNotPolicy(spec.policy, cohort) ??
     whyNotRegions(spec, zones, cohort) ??
+    whyNotLeader(spec, zones) ??
     whyNotRest(spec) ??
     whyNotLogins(spec) ??
     whyNotVariables(spec) ??

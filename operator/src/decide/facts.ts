@@ -1,5 +1,6 @@
 /** What the operator knows at one look, and what it can decide to do. */
 
+import type { RecordedPreference } from "@quorate/config/leadership.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import type { Ruleset } from "@quorate/consensus";
 import type { JobStatus } from "@quorate/control/jobs/view.ts";
@@ -41,6 +42,7 @@ export type LeaderFacts = {
   readonly recordedIds: readonly string[];
   readonly formerIds: readonly string[];
   readonly settings: Settings;
+  readonly preference: RecordedPreference;
   readonly isSettingUnfinished: boolean;
   readonly jobs: readonly JobStatus[];
 };
@@ -63,6 +65,7 @@ export type Facts = {
 export type Action =
   | ({ readonly kind: "operation"; readonly shard?: string } & Call)
   | { readonly kind: "record"; readonly shard: string; readonly node: RosterNode }
+  | { readonly kind: "prefer"; readonly shard: string; readonly preference: RecordedPreference }
   /** An eviction respects the budget, so it can't meet a drain. */
   | { readonly kind: "evict" | "delete"; readonly node: string }
   | { readonly kind: "role"; readonly name: string }

@@ -1,4 +1,5 @@
 /** Which nodes a shard has. A new node counts before the old one leaves, and a volume is deleted last. */
+import { formatDuration } from "@quorate/common";
 import { nodePrefixOf } from "@quorate/config/topology.ts";
 import { annotations, mounts, printOf } from "../names.ts";
 import { type RosterNode, regionOf, type Shard, withNode, withShard } from "../roster.ts";
@@ -19,6 +20,7 @@ const mostFalseStarts = 2;
 
 /** Above every seat of the cohort. */
 const firstObserverSeat = 101;
+const firstDelayedSeat = 201;
 
 const active = ({ nodes }: Shard): RosterNode[] =>
   nodes.filter(({ stage }) => stage === "new" || stage === "member");
@@ -89,13 +91,14 @@ function whyUnfit(facts: Facts, shard: Shard, node: RosterNode): string | undefi
   return claim?.isDeleted && (pod?.state ?? "ending") === "ending" && !pod?.awayMs ? undefined : claim?.doom;
 }
 
-/** The emptiest one. Each shard begins with another zone, so that the first leaders are spread. */
+/** The emptiest one. Each shard begins with the preferred zone, or else with another one, so that the leaders are spread. */
 function zoneFor(facts: Facts, shard: Shard, seat: number): string | undefined {
-  const { zones, shards } = facts.roster;
+  const { zones, shards, spec } = facts.roster;
   const peers = seat < firstObserverSeat ? holders(facts, shard) : active(shard);
   const others = peers.filter((node) => node.seat !== seat);
   const count = (zone: string): number => others.filter((node) => node.zone === zone).length;
-  const first = shards.indexOf(shard) % zones.length;
+  const preferred = zones.indexOf(spec.leader?.zone ?? "");
+  const first = preferred >= 0 ? preferred : shards.indexOf(shard) % zones.length;
   return [...zones.slice(first), ...zones.slice(0, first)].sort((a, b) => count(a) - count(b))[0];
 }
 
@@ -216,19 +219,38 @@ function* ofSeat(facts: Facts, shard: Shard, seat: number): Steps {
 
 /** No commit needs an observer, so an unfit one goes before its successor comes. The cohort is completed first. */
 function* observing(facts: Facts, shard: Shard): Steps {
-  const { observers: wanted = 0, nodes } = facts.roster.spec;
+  const { observers = 0, delayedObservers, nodes } = facts.roster.spec;
+  const seats = (first: number, length: number): number[] => Array.from({ length }, (_, at) => first + at);
+  const wanted = [
+    ...seats(firstObserverSeat, observers),
+    ...seats(firstDelayedSeat, delayedObservers?.count ?? 0),
+  ];
   for (const node of active(shard).filter(({ observer }) => observer === true)) {
-    const why =
-      node.seat < firstObserverSeat + wanted ? whyUnfit(facts, shard, node) : "fewer observers are wanted";
+    const why = wanted.includes(node.seat) ? whyUnfit(facts, shard, node) : "fewer observers are wanted";
     if (why !== undefined) {
       yield retire(facts, shard, node, why);
     }
   }
   const isFree = (seat: number): boolean =>
     shard.nodes.every((node) => node.seat !== seat || node.stage === "gone");
-  const free = Array.from({ length: wanted }, (_, at) => firstObserverSeat + at).find(isFree);
+  const free = wanted.find(isFree);
   if (free !== undefined && isWhole(facts, shard) && cohortOf(facts, shard).length >= nodes) {
-    yield add(facts, shard, free, ", an observer");
+    yield add(facts, shard, free, free < firstDelayedSeat ? ", an observer" : ", a delayed observer");
+  }
+}
+
+/** Once for each change of the spec. So the operator never lowers a delay by which somebody holds replay. */
+function* delaying({ roster }: Facts, shard: Shard): Steps {
+  const seconds = roster.spec.delayedObservers?.delaySeconds;
+  for (const { id, seat, stage, delaySeconds } of shard.nodes) {
+    if (seconds !== undefined && seat >= firstDelayedSeat && stage === "member" && delaySeconds !== seconds) {
+      yield {
+        reason: "Delaying",
+        text: `Delaying the replay of ${id} by ${formatDuration(seconds * 1_000)}`,
+        action: { kind: "operation", name: "node delay", input: { id, seconds }, shard: shard.name },
+        note: (each) => withNode(each, id, { delaySeconds: seconds }),
+      };
+    }
   }
 }
 
@@ -238,6 +260,7 @@ export function* seating(facts: Facts, shard: Shard, leader: LeaderFacts): Steps
   for (let seat = 1; seat <= last; seat++) {
     yield* ofSeat(facts, shard, seat);
   }
+  yield* delaying(facts, shard);
   yield* observing(facts, shard);
   yield* lastTries(facts, shard);
   if (

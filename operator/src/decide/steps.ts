@@ -18,6 +18,7 @@ import {
   wait,
 } from "./facts.ts";
 import { beforeDrain, deadPods, rolling } from "./pods.ts";
+import { preferring } from "./preference.ts";
 import { founding, seating } from "./seats.ts";
 
 function policyState({ roster }: Facts, { ruleset }: LeaderFacts): "in force" | "possible" | "impossible" {
@@ -58,6 +59,9 @@ function* ofShard(facts: Facts, shard: Shard): Steps {
       text: `The data is of PostgreSQL ${major}`,
       note: (roster) => ({ ...roster, major }),
     };
+  }
+  if (shard.stage === "joined") {
+    yield* preferring(facts, shard, leader);
   }
   yield* beforeDrain(facts, shard, leader.id);
   const { policy, nodes } = facts.roster.spec;

@@ -110,6 +110,11 @@ export async function perform(
         isKnown || database.askLeader(action.shard, "putNodes", { nodes: [...nodes, recorded(action.node)] })
       );
     }
+    case "prefer": {
+      const { shard, preference } = action;
+      const { leadership } = await database.askLeader(shard, "record", {});
+      return database.askLeader(shard, "putPreference", { from: leadership?.version ?? 0, preference });
+    }
     case "evict":
     case "delete": {
       const pod = look.nodePods.get(action.node);

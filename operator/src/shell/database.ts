@@ -78,7 +78,7 @@ function leaderFacts(
   if (!parsed.ok || parsed.ruleset.cohort.length > mostNodes || !own?.versions.postgres || isFounding) {
     return undefined;
   }
-  const { nodes, formerIds, settings, previousSettings } = own.record;
+  const { nodes, formerIds, settings, previousSettings, leadership } = own.record;
   return {
     id: own.node,
     major: Number.parseInt(own.versions.postgres, 10),
@@ -86,6 +86,7 @@ function leaderFacts(
     recordedIds: nodes.map(({ id }) => id),
     formerIds,
     settings,
+    preference: leadership ?? {},
     isSettingUnfinished: previousSettings !== null,
     jobs: jobStatuses(presentJobs([own])),
   };

@@ -1,6 +1,7 @@
 /** Makes and stops the shards of a local cluster. Each step looks at what is there, so it can be repeated. */
 
 import { existsSync, rmSync } from "node:fs";
+import { shareLogins } from "../../access/spread-logins.ts";
 import type { Deployment, LocalShard } from "../../deployment/deployment.ts";
 import type { ShardFactory } from "../../deployment/provider.ts";
 import { betweenSteps } from "../../interrupt.ts";
@@ -52,6 +53,7 @@ async function addWithSharedFiles(cluster: Home, wanted: string | undefined): Pr
   }
   await bringUp(added, (line) => say(`${name} ${line}`));
   betweenSteps();
+  await shareLogins(home, [added]);
   await tellGateways(home, name, "1");
   await enlist({ ...members, home: (await leaderOf(home))[1] }, name);
   rmSync(paths.adding(added.dir), { force: true });

@@ -62,6 +62,43 @@ spec:
                   type: integer
                   minimum: 0
                   maximum: 9
+                delayedObservers:
+                  description: More copies, to get data back after a mistake. They get no reads.
+                  type: object
+                  properties:
+                    count:
+                      default: 1
+                      type: integer
+                      minimum: 0
+                      maximum: 9
+                    delaySeconds:
+                      type: integer
+                      minimum: 1
+                      maximum: 2073600
+                      description: They replay each commit so long after it was made.
+                  required:
+                    - delaySeconds
+                leader:
+                  description: Which nodes should lead. A failover never waits for them.
+                  type: object
+                  properties:
+                    zone:
+                      description: Its nodes come first.
+                      type: string
+                      minLength: 1
+                      maxLength: 63
+                    priorities:
+                      description: "Then the highest one, by zone or by node, like {b: 10, n4: 5}. Default: 0."
+                      type: object
+                      additionalProperties:
+                        type: integer
+                        minimum: -1000000
+                        maximum: 1000000
+                    returnAfterSeconds:
+                      description: "A preferred node that has been sound for so long gets the leadership. 0: never. Default: 60."
+                      type: integer
+                      minimum: 0
+                      maximum: 86400
                 shards:
                   description: Can be set later, but never removed.
                   type: integer
