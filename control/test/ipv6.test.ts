@@ -4,6 +4,7 @@ import { certify, hostPort, newAuthority, newKey, splitHostPort } from "@quorate
 import { isCertificateGood } from "@quorate/config/machine-files.ts";
 import { nodeId } from "@quorate/consensus";
 import { addressOf, addressProperties } from "@quorate/orchestrator/addresses.ts";
+import { orchestratorConfigSchema } from "@quorate/orchestrator/orchestrator-config.ts";
 import { checkServer, serverNameFor } from "@quorate/proto/tls.ts";
 import { test } from "tap";
 import { formatAddress, parseAddresses } from "../src/deployment/places.ts";
@@ -18,6 +19,7 @@ test("addresses have one form, and brackets only before a port", async (t) => {
   );
   for (const { host } of all) {
     t.same(splitHostPort(hostPort(host, 7)), { host, port: 7 });
+    t.ok(orchestratorConfigSchema.shape.nodes.safeParse([hostPort(host, 7)]).success, host);
     const member = { id: nodeId("n1"), zone: "a", region: "r", properties: addressProperties(host, 1, 2) };
     t.match(addressOf(member), { host, port: 1, grpc: hostPort(host, 2) });
   }
