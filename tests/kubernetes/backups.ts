@@ -13,8 +13,19 @@ await t.test("both places restore, and a wrong one restarts nothing", async (tes
   const shop = new Shop(lab, "late");
   const [fromNew, fromFormer] = [new Shop(lab, "from-new"), new Shop(lab, "from-former")];
   const notesSql = "select string_agg(note, ' ' order by note) from notes";
-  await shop.apply("Cluster", small);
-  await shop.ready();
+  await shop.kubectl("create serviceaccount identity");
+  const own = {
+    serviceAccountName: "identity",
+    env: [{ name: "ACCOUNT", valueFrom: { fieldRef: { fieldPath: "spec.serviceAccountName" } } }],
+    annotations: { team: "shop" },
+  };
+  await shop.apply("Cluster", { ...small, pods: own });
+  const { pod } = await shop.leader();
+  test.equal((await shop.kubectl(`exec ${pod} -- printenv ACCOUNT`)).trim(), "identity");
+  test.match(JSON.parse(await shop.field(`pod ${pod}`, ".metadata.annotations")), {
+    team: "shop",
+    "cluster-autoscaler.kubernetes.io/safe-to-evict": "true",
+  });
   await shop.value("create table notes as select 'first' as note");
   await shop.change({ backup: { url: "s3://backups/late", secret: "bucket" } });
   await shop.finish("Backup", {}, "added");
