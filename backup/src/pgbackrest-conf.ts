@@ -51,6 +51,9 @@ export type CertificatePaths = {
 export const backupRoot = (nodeRoot: string, role: RepositoryRole): string =>
   role === "first" ? `${nodeRoot}/backup` : `${nodeRoot}/backup/${role}`;
 
+export const queueOf = (nodeRoot: string, role: RepositoryRole): string =>
+  `${backupRoot(nodeRoot, role)}/queue`;
+
 /** `host`: of this node. */
 export function backupPaths(
   nodeRoot: string,
@@ -67,7 +70,7 @@ export function backupPaths(
     conf: `${root}/pgbackrest.conf`,
     pushScript: `${root}/pgbackrest-archive-push`,
     ownPushScript: `${root}/push-here`,
-    queue: `${root}/queue`,
+    queue: queueOf(nodeRoot, role),
     storageKey: `${root}/storage.key`,
     readyFile: `${root}/stanza.ready`,
     seenFile: `${root}/repository.seen`,

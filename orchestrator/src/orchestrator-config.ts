@@ -6,7 +6,9 @@ import { defaultDetectorOptions } from "@quorate/consensus";
 import { z } from "zod";
 import { orchestratorErrors } from "./error-codes.ts";
 
-const addressSchema = z.string().regex(/^([^\s:]+|\[[\da-fA-F:.]+\]):\d{1,5}$/, "must be host:port of a sidecar's gRPC service");
+const addressSchema = z
+  .string()
+  .regex(/^([^\s:]+|\[[\da-fA-F:.]+\]):\d{1,5}$/, "must be host:port of a sidecar's gRPC service");
 
 export const usualSilentMs = 600;
 

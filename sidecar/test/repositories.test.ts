@@ -1,5 +1,5 @@
 /** A node with several repositories: the queue of each, and the one that the backups have left. No server runs. */
-import { existsSync, mkdirSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
+import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { explainFailure } from "@quorate/backup/backup-failures.ts";
 import { BackupError } from "@quorate/backup/pgbackrest.ts";
@@ -13,6 +13,7 @@ import { test } from "tap";
 import { keepLast, prepareFormer } from "../src/backup/last-repository.ts";
 import { combinedReport, NodeBackups } from "../src/backup/node-backups.ts";
 import { WalQueue } from "../src/backup/wal-queue.ts";
+import { queuesMustBeEmpty } from "../src/in-place/last-wal.ts";
 import { neededSinceMs } from "../src/shards/old-decisions.ts";
 
 test("a queue shows what its repository lacks, until that has taken all", async (t) => {
@@ -44,6 +45,7 @@ test("a queue shows what its repository lacks, until that has taken all", async 
     waitingSegments: 2,
     failure: { code: "repository_unreachable" },
   });
+  t.same(await queue.lastDrain(), ["01", "02"]);
   [isDown, nowMs] = [false, 60_000];
   await queue.drain();
   t.same([pushed, readdirSync(paths.queue), queue.isEmpty], [["01", "02"], [".new"], true]);
@@ -112,6 +114,12 @@ test("after a move, the former repository keeps getting WAL, with its own keys",
     /container=old\n.*azure-key=b2xk\n.*cipher-pass=cipher\n/s,
   );
   t.same([readdirSync(at("backup/former/queue")), readdirSync(at("backup/queue"))], [["01"], []]);
+  t.same(await prepare(configWith("old")), [], "a move back");
+  t.same(readdirSync(at("backup/queue")), ["01"], "what waited for it still does");
+  await t.rejects(queuesMustBeEmpty(dir, "n1", 0), { message: /first repository .* from 01 on/ });
+  rmSync(at("backup/queue/01"));
+  await t.resolves(queuesMustBeEmpty(dir, "n1", 0), "a major upgrade in place needs empty queues");
+  t.same(await prepare(configWith("new", { second })), ["second", "former"]);
   await keepLast(configWith("new"), "2026-01-02T00:00:00.000Z");
   t.same(await prepare(configWith("new")), []);
   t.same([existsSync(at("backup/former")), existsSync(at("backup/second"))], [false, false]);

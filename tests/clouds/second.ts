@@ -1,13 +1,17 @@
 /** Two repositories, of which one is away; and a move that leaves no gap. They are directories. */
-import { readdirSync, renameSync, writeFileSync } from "node:fs";
+import { chmodSync, readdirSync, statSync, writeFileSync } from "node:fs";
+import { queueOf } from "@quorate/backup/pgbackrest-conf.ts";
 import { freePortRange, poll } from "@quorate/common";
+import type { RepositoryChoice } from "@quorate/config/backup-config.ts";
+import { withChoice } from "@quorate/control/backups/chosen-repository.ts";
+import { archiveNow } from "@quorate/control/backups/restore.ts";
 import { paths } from "@quorate/control/providers/local/files.ts";
 import type { ClusterPicture } from "@quorate/control/status/cluster-status.ts";
 import { quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
 import pg from "pg";
 import { test } from "tap";
-import { marksSql, must, placesFor, valuesAt } from "../backup-set/lib.ts";
+import { must, placesFor, valuesAt } from "../backup-set/lib.ts";
 
 type Backups = NonNullable<ClusterPicture["backup"]>;
 
@@ -34,66 +38,71 @@ async function marksIn(dir: string, ...how: string[]): Promise<unknown[]> {
 
 test("one shard", async (t) => {
   const place = placesFor(t);
-  const cluster = await TestCluster.start(t, { gateway: true });
+  const cluster = await TestCluster.start(t, { backup: true });
   const run = (...words: string[]) => must(...words, "--dir", cluster.dir);
-  const url = (await run("url")).trim();
-  const mark = (what: string) => valuesAt(url, `insert into marks values ('${what}')`);
+  const sql = async (text: string) => valuesAt(cluster.url(await cluster.leader()), text);
+  const marks: string[] = [];
+  const mark = (what: string) => {
+    marks.push(`${marks.length} ${what}`);
+    return sql(`insert into marks values ('${marks.at(-1)}')`);
+  };
+  const archived = (choice: RepositoryChoice) => withChoice(choice, () => archiveNow(cluster.open));
   const until = async (what: string, holds: (backups: Backups) => boolean): Promise<void> => {
     let last: Backups | null = null;
     const look = async (): Promise<boolean> => {
       last = (await cluster.picture()).backup;
       return last !== null && holds(last);
     };
-    await poll(look, { what, timeoutMs: 300_000, intervalMs: 500, seen: () => JSON.stringify(last) });
-    t.pass(what);
+    const seen = (): string => JSON.stringify(last);
+    await t.resolves(poll(look, { what, timeoutMs: 150_000, intervalMs: 1_000, seen }), what);
   };
-  const isWell = ({ alarms, restorable, second, archive }: Backups): boolean =>
-    alarms.length === 0 &&
-    Boolean(restorable?.lsn && second?.restorable?.lsn) &&
-    archive?.waitingSegments === 0 &&
-    second?.archive?.waitingSegments === 0;
-  await valuesAt(url, "create table marks (what text primary key)");
-  await run("backup", "set", place("first"));
+  /** With one backup each: a gap would have caused another. */
+  const isWell = (first: Backups): boolean =>
+    first.alarms.length === 0 &&
+    [first, first.second].every(
+      (each) => each?.count === 1 && each.restorable?.lsn && each.archive?.waitingSegments === 0,
+    );
+  await sql("create table marks (what text primary key)");
   await run("backup", "set", "--second", place("second"));
   await until("both can be restored", isWell);
   t.match(await run("status"), /second repository, newest restorable commit: LSN/);
 
-  const marks: string[] = [];
-  for (const [away, other] of [
-    ["first", "second"],
-    ["second", "first"],
+  for (const [away, other, directory] of [
+    ["second", "first", place("second")],
+    ["first", "second", paths.repository(cluster.dir)],
   ] as const) {
-    renameSync(place(away), place(`${away}.away`));
-    marks.push(`${marks.length} without ${away}`);
-    await mark(marks.at(-1) ?? "");
-    await run("backup", "now", "--repository", other);
+    const { mode } = statSync(directory);
+    chmodSync(directory, 0);
+    await mark(`without ${away}`);
+    t.ok(await archived(other), `${other} takes the last WAL`);
+    const inAway = archived(away);
     await until(
       `only ${away} has alarms`,
       ({ alarms }) => alarms.length > 0 && alarms.every(({ repository = "first" }) => repository === away),
     );
-    const before = await cluster.leader();
+    t.equal(await inAway, undefined, `a restore from ${away} is told that it lacks the last WAL`);
+    const queue = queueOf(paths.node(cluster.dir, await cluster.leader()), away);
     await run("switchover");
-    marks.push(`${marks.length} after a switchover`);
-    await mark(marks.at(-1) ?? "");
-    t.same(await marksIn(place(`from-${other}`), "--repository", other, "--dir", cluster.dir), marks);
-    const queue = `${paths.node(cluster.dir, before)}/backup/${away === "first" ? "" : "second/"}queue`;
+    await mark("after a switchover");
+    if (other === "second") {
+      const restored = await marksIn(place("copy"), "--repository", other, "--dir", cluster.dir);
+      t.same(restored, marks, "the second one has all, also from the time when it was away");
+    }
     t.not(readdirSync(queue).length, 0, "the former leader keeps what the repository lacks");
-    renameSync(place(`${away}.away`), place(away));
+    chmodSync(directory, mode);
     await until(`${away} has caught up`, (backups) => isWell(backups) && readdirSync(queue).length === 0);
-    t.same(await marksIn(place(`again-${away}`), "--repository", away, "--dir", cluster.dir), marks);
   }
 
   // Another backup holds pgBackRest's lock on the leader, so the new repository gets none for now.
-  await run("backup", "set", "--second", "none");
   const lock = new pg.Client(cluster.superuser(await cluster.leader(), "postgres"));
   await lock.connect();
   await lock.query("select pg_advisory_lock(12340078987004321)");
   const moving = quorate("backup", "set", place("third"), "--dir", cluster.dir);
   try {
     await until("the backups have moved", ({ count, former }) => count === 0 && Boolean(former?.archive));
-    marks.push(`${marks.length} during the move`);
-    await mark(marks.at(-1) ?? "");
+    await mark("during the move");
     const atMs = Date.now();
+    await archived("first");
     await until(
       "the former repository has a commit from after the move",
       ({ former }) => Date.parse(former?.restorable?.to ?? "") >= atMs,
@@ -104,23 +113,37 @@ test("one shard", async (t) => {
   }
   await moving;
   await run("backup", "set");
-  await until(
-    "it gets no more WAL",
-    ({ former, second, alarms }) => !former && !second && alarms.length === 0,
-  );
+  await until("it gets no more WAL", (backups) => !backups.former && isWell(backups));
   t.same(await marksIn(place("from-former"), "--from-backup", place("former.json")), marks);
-  t.same(await valuesAt(url, marksSql), [marks.join(" ")]);
 });
 
 test("shards", async (t) => {
   const place = placesFor(t);
-  const cluster = await ShardedCluster.start(t, { most: 2 });
+  const cluster = await ShardedCluster.start(t, { backup: true });
   await cluster.sql("create table marks (what text primary key)");
   await cluster.sql("select quorate.shard_table('marks', 'what')");
-  await cluster.run("backup", "set", place("first"));
+  const moved = await cluster.try("backup", "set", place("first"));
+  t.match(moved, { code: 0, stderr: /all together can be restored only up to \d{4}-/ });
   await cluster.run("backup", "set", "--second", place("second"));
-  writeFileSync(place("backup.json"), await cluster.run("secret", "backup"));
-  renameSync(place("first"), place("first.away"));
+  const secret = JSON.parse(await cluster.run("secret", "backup"));
+  writeFileSync(place("backup.json"), JSON.stringify(secret));
+
+  await t.test("a secret from before the first shard doesn't restore home alone unnoticed", async (t) => {
+    writeFileSync(place("home.json"), JSON.stringify({ ...secret, shards: undefined }));
+    await cluster.run("backup", "now");
+    process.env["XDG_CONFIG_HOME"] = place("config");
+    const words = `node init --single --no-start --cluster other --address 127.0.0.1 --port ${await freePortRange()}`;
+    const init = (dir: string) =>
+      quorate(...words.split(" "), "--dir", dir, "--from-backup", place("home.json"));
+    process.env["QUORATE_POD"] = "{}";
+    const onPod = await init(place("pod"));
+    delete process.env["QUORATE_POD"];
+    t.match(onPod.stderr, /s1 had 2 shards at that time.*"shards: 2", and "home: s1"/);
+    t.not(onPod.code, 0);
+    t.match(await init(place("machine")), { code: 0, stderr: /Warning: s1 had 2 shards at that time/ });
+  });
+
+  chmodSync(place("first"), 0);
   await cluster.sql("insert into marks values ('a'), ('b'), ('c'), ('d')");
   const atMs = Date.now();
   const hasPoint = async (): Promise<boolean> =>
@@ -129,13 +152,15 @@ test("shards", async (t) => {
     );
   await poll(hasPoint, {
     what: "a restore point without the first repository",
-    timeoutMs: 400_000,
-    intervalMs: 3_000,
+    timeoutMs: 300_000,
+    intervalMs: 15_000,
   });
-  t.same(await marksIn(place("copy"), "--from-backup", place("backup.json"), "--repository", "second"), [
-    "a",
-    "b",
-    "c",
-    "d",
-  ]);
+  const restored = await marksIn(
+    place("copy"),
+    "--from-backup",
+    place("backup.json"),
+    "--repository",
+    "second",
+  );
+  t.same(restored, ["a", "b", "c", "d"]);
 });

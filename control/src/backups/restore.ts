@@ -1,9 +1,10 @@
 /** quorate restore: its target, the original's last WAL, and the plan. providers/local/ makes a new local cluster. */
 
+import path from "node:path";
 import type { ReplayTarget } from "@quorate/backup/archive-replay.ts";
 import { formatBytes } from "@quorate/backup/backup-report.ts";
-import { localQuery } from "@quorate/backup/local-sql.ts";
-import { shellQuote } from "@quorate/backup/pgbackrest-conf.ts";
+import { type LocalServer, localQuery } from "@quorate/backup/local-sql.ts";
+import { queueOf, shellQuote } from "@quorate/backup/pgbackrest-conf.ts";
 import type { RestoreSource } from "@quorate/backup/restore-data.ts";
 import type { RunningCluster } from "@quorate/backup/restore-plan.ts";
 import { defaultSegmentBytes, lsnOf, segmentNumber } from "@quorate/backup/wal-archive.ts";
@@ -14,7 +15,7 @@ import { anyNode, grpcAddress, needsWake, takeAwakePicture, takePicture } from "
 import { withSocketIn } from "../deployment/superuser.ts";
 import { bad } from "../error-codes.ts";
 import { note, warn } from "../report.ts";
-import { choiceAsOption, choiceInRequest } from "./chosen-repository.ts";
+import { choiceAsOption, choiceInRequest, chosenRepository } from "./chosen-repository.ts";
 
 export type RestoreRequest = {
   readonly into?: string;
@@ -140,6 +141,24 @@ export const endsBefore = (lastSegment: string, closed: string | undefined): boo
   closed !== undefined &&
   segmentNumber(lastSegment, defaultSegmentBytes) < segmentNumber(closed, defaultSegmentBytes);
 
+/** Postgres calls a segment archived when any repository has it. The chosen one may still have it in its queue. */
+async function awaitQueue(postgres: LocalServer, file: string): Promise<void> {
+  const [row] = await localQuery(postgres, "show data_directory");
+  const queue = queueOf(path.dirname(String(row?.["data_directory"])), chosenRepository());
+  const sql = `select from pg_ls_dir($1, true, false) as name where name !~ '^[.]' and name collate "C" <= $2`;
+  let waiting = Number.POSITIVE_INFINITY;
+  const isPushed = async (): Promise<boolean> => {
+    waiting = (await localQuery(postgres, sql, { values: [queue, file] })).length;
+    return waiting === 0;
+  };
+  await poll(isPushed, {
+    what: `the ${chosenRepository()} repository to take ${file}`,
+    timeoutMs: archiveWaitMs,
+    progress: () => -waiting,
+    intervalMs: 200,
+  });
+}
+
 /** If the original runs, its last WAL is archived first, so that "latest" is what it says. Returns that segment. */
 export async function archiveNow(original: Shard): Promise<string | undefined> {
   const picture = await pictureAfterWake(original);
@@ -168,6 +187,7 @@ export async function archiveNow(original: Shard): Promise<string | undefined> {
       },
       { what: `${file} to be archived`, timeoutMs: archiveWaitMs, progress: () => archived, intervalMs: 200 },
     );
+    await awaitQueue(postgres, file);
     return file;
   }).catch((error: unknown) => {
     warn(

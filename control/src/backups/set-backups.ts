@@ -20,6 +20,7 @@ import { bad, cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
 import { rollingRestart } from "../nodes/rolling.ts";
 import { say, showSteps, warn } from "../report.ts";
+import { makePointWithin } from "../shards/points.ts";
 import { makeBackup } from "./backup.ts";
 import { type BackupChange, type BackupPlan, concerned, planBackups } from "./backup-change.ts";
 import { withChoice } from "./chosen-repository.ts";
@@ -43,7 +44,8 @@ type ShardPlan = BackupPlan & {
   readonly nodes: readonly ClusterNode[];
 };
 
-const askTimeoutMs = 5_000;
+const askTimeoutMs = 15_000;
+const pointTimeoutMs = 60_000;
 const checkTimeoutMs = 240_000;
 /** Of time in which nothing advances. */
 const stallTimeoutMs = 120_000;
@@ -228,6 +230,15 @@ export async function checkBackups(
   return plans;
 }
 
+/** Shards are restored up to a common point, and the next one needs a backup of each in the new repository. */
+async function makeLastPoint(home: Shard): Promise<void> {
+  const last = await makePointWithin(home, pointTimeoutMs).then(
+    ({ at }) => at,
+    (error: unknown) => `their newest restore point (no new one was made: ${messageOf(error)})`,
+  );
+  warn(`Until each shard has a backup in the new place, all together can be restored only up to ${last}.`);
+}
+
 export async function setBackups(home: Shard, change: BackupChange, options: SetOptions = {}) {
   const plans = await checkBackups(home, change, options);
   if (options.dryRun === true) {
@@ -236,6 +247,9 @@ export async function setBackups(home: Shard, change: BackupChange, options: Set
   }
   for (const { shard } of plans.filter(({ kind }) => kind === "move")) {
     await archiveNow(shard); // so the former repository reaches as far as it can
+  }
+  if (plans.length > 1 && plans.some(({ kind }) => kind === "move")) {
+    await makeLastPoint(home);
   }
   // All shards at once: a common restore point needs a backup of each in its present repository.
   const revisions = new Map<ShardPlan, string | null>();

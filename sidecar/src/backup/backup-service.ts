@@ -271,6 +271,22 @@ export class BackupService {
     await this.#server?.end();
   }
 
+  /** Before a former repository is left. False: this was ended meanwhile. */
+  async pushRest(): Promise<boolean> {
+    await this.#drainer.stop();
+    const [first] = await this.#queue.lastDrain();
+    if (this.#shutdown.signal.aborted) {
+      return false;
+    }
+    if (first !== undefined) {
+      const reason = `it has not taken the WAL from ${first} on, so the moments from there to the first backup in the new repository can't be restored`;
+      const outcome = "nothing to do: all later moments can be restored";
+      this.#options.logger.error({ code: "archive_gap" }, `backups: ${reason}`);
+      this.#tell({ row: "backup_alarm", reason, outcome, ok: false, durationMs: 0, code: "archive_gap" });
+    }
+    return true;
+  }
+
   /** Right after initdb, so that the first full segment can be archived. The start doesn't depend on it. */
   async dataMade(): Promise<void> {
     if (this.#holdsRepository) {

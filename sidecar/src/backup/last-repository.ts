@@ -3,15 +3,16 @@
  * one, the backups have moved. The former one then gets all WAL until the new one has a backup, so that no commit is
  * without one. This holds however the settings were changed: by a command, a spec, or by hand.
  */
-import { existsSync, mkdirSync, readFileSync, renameSync, writeFileSync } from "node:fs";
+import { existsSync, mkdirSync, readdirSync, readFileSync, renameSync, writeFileSync } from "node:fs";
 import path from "node:path";
-import { backupPaths, backupRoot } from "@quorate/backup/pgbackrest-conf.ts";
+import { backupRoot, queueOf } from "@quorate/backup/pgbackrest-conf.ts";
 import { formats, hasText, parseStored, stamped, writeDurable } from "@quorate/common";
 import {
   absoluteBackupConfig,
   type BackupConfig,
   backupConfigSchema,
   remoteRepository,
+  repositoryChoices,
   secondOf,
 } from "@quorate/config/backup-config.ts";
 import { backupAccessSchema, repositoryPlace } from "@quorate/config/cluster-backup.ts";
@@ -49,12 +50,25 @@ function readLast(node: Node): Last | undefined {
     : undefined;
 }
 
+function moveQueue(from: string, to: string): void {
+  for (const name of existsSync(from) ? readdirSync(from) : []) {
+    mkdirSync(to, { recursive: true, mode: 0o700 });
+    renameSync(path.join(from, name), path.join(to, name));
+  }
+}
+
 /** Undefined: the backups haven't moved. Writes its keys, and gives it the WAL that still waits for it. */
 export function prepareFormer(node: Node): Former | undefined {
-  const { backup, cluster, dir, host } = node;
+  const { backup, cluster, dir } = node;
   const last = readLast(node);
   const present = [backup, secondOf(backup)].map((each) => each && repositoryPlace(each, cluster));
-  if (last === undefined || present.includes(repositoryPlace(last.settings, cluster))) {
+  if (last === undefined) {
+    return undefined;
+  }
+  const role = repositoryChoices[present.indexOf(repositoryPlace(last.settings, cluster))];
+  if (role !== undefined) {
+    // The backups may have come back to it.
+    moveQueue(queueOf(dir, "former"), queueOf(dir, role));
     return undefined;
   }
   // A copy of a cluster's directory must not archive into the original's repository, nor a new major version into the
@@ -80,7 +94,7 @@ export function prepareFormer(node: Node): Former | undefined {
       writeFileSync(path.join(root, file), text, { mode: 0o600 });
     }
   }
-  const [from, to] = [backupPaths(dir, backup, host).queue, backupPaths(dir, former, host, "former").queue];
+  const [from, to] = [queueOf(dir, "first"), queueOf(dir, "former")];
   if (existsSync(from) && !existsSync(to)) {
     renameSync(from, to);
   }

@@ -141,11 +141,15 @@ export class NodeBackups {
       return;
     }
     this.#noted.first = newest.label;
-    const former = this.#others.get("former");
-    this.#others.delete("former");
     this.#former = undefined;
     this.#later(async () => {
+      const former = this.#others.get("former");
       if (former !== undefined) {
+        // WAL from before that backup is of use only in the former repository.
+        if (!(await former.pushRest())) {
+          return;
+        }
+        this.#others.delete("former");
         this.#writeScripts();
         await former.end();
         await this.#removeFiles("former");

@@ -23,6 +23,14 @@ const retryMs = 10_000;
 
 const exists = (file: string): Promise<boolean> => stat(file).then(Boolean, () => false);
 
+/** The oldest comes first. */
+export async function queuedIn(queue: string): Promise<string[]> {
+  const all = await readdir(queue).catch((error: unknown) =>
+    codeOf(error) === "ENOENT" ? [] : Promise.reject(error),
+  );
+  return all.filter((name) => !name.startsWith(".")).sort();
+}
+
 export class WalQueue {
   readonly #options: Options;
   #count = 0;
@@ -40,10 +48,7 @@ export class WalQueue {
 
   /** The oldest comes first. */
   async names(): Promise<string[]> {
-    const all = await readdir(this.#options.paths.queue).catch((error: unknown) =>
-      codeOf(error) === "ENOENT" ? [] : Promise.reject(error),
-    );
-    const names = all.filter((name) => !name.startsWith(".")).sort();
+    const names = await queuedIn(this.#options.paths.queue);
     this.#count = names.length;
     return names;
   }
@@ -91,6 +96,13 @@ export class WalQueue {
           : { code: "archive_failed", message: messageOf(error), todo: `check ${this.#options.paths.queue}` };
       this.#failed = { failure, atMs: clock() };
     }
+  }
+
+  /** Tries once more, also right after a failure. Returns what is left. */
+  async lastDrain(): Promise<string[]> {
+    this.#failed = null;
+    await this.drain();
+    return this.names();
   }
 
   async #push(name: string): Promise<void> {

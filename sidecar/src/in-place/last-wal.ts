@@ -1,8 +1,12 @@
 /** The leader archives its last WAL while it stops. Clients wait meanwhile, and the new version can't do it later. */
 import { readFile } from "node:fs/promises";
 import { join } from "node:path";
+import { otherRoles } from "@quorate/backup/backup-report.ts";
 import { isShutDown } from "@quorate/backup/control-file.ts";
+import { queueOf } from "@quorate/backup/pgbackrest-conf.ts";
+import { poll } from "@quorate/common";
 import { justDamagedIn, waitingSegmentsIn } from "../backup/archive-watch.ts";
+import { queuedIn } from "../backup/wal-queue.ts";
 import { refuse } from "../cluster/record-keeper.ts";
 
 const lookMs = 500;
@@ -34,4 +38,26 @@ export async function mustBeArchived(data: string, node: string): Promise<void> 
         'Mend the repository ("quorate status"), or use --without-backup',
     );
   }
+}
+
+/** After the stop, on each node: a former leader may have a queue, too. The new version can't push it. */
+export async function queuesMustBeEmpty(dir: string, node: string, timeoutMs = patienceMs): Promise<void> {
+  const lacks = async (): Promise<string | undefined> => {
+    for (const role of ["first", ...otherRoles] as const) {
+      const [first] = await queuedIn(queueOf(dir, role));
+      if (first !== undefined) {
+        return `the ${role} repository hasn't taken the WAL of ${node} from ${first} on`;
+      }
+    }
+    return undefined;
+  };
+  await poll(async () => (await lacks()) === undefined, { what: "the queues", timeoutMs }).catch(async () => {
+    const lack = await lacks();
+    if (lack !== undefined) {
+      throw refuse(
+        `${lack}, so its restore of the old version would lack commits. ` +
+          'Mend the repository ("quorate status"), or use --without-backup',
+      );
+    }
+  });
 }

@@ -11,7 +11,7 @@ import { refuse } from "../cluster/record-keeper.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
 import { Drain } from "./drain.ts";
 import { makeWork, removeWork, type Stored, store, upgradePaths } from "./files.ts";
-import { limitLingering, mustBeArchived } from "./last-wal.ts";
+import { limitLingering, mustBeArchived, queuesMustBeEmpty } from "./last-wal.ts";
 import { decides, holds, ownStep, whatHasChanged } from "./rules.ts";
 import { pack, unpack } from "./transfer.ts";
 import { Workshop } from "./workshop.ts";
@@ -149,8 +149,11 @@ class Attempt {
       .finally(limitLingering(data, hurry))
       .finally(() => this.#abort.signal.removeEventListener("abort", hurry));
     mustBeUnchanged(this.#stored, node);
-    if (this.#isSource && this.#stored.needsArchive === true) {
-      await mustBeArchived(data, config.node.id);
+    if (this.#stored.needsArchive === true) {
+      if (this.#isSource) {
+        await mustBeArchived(data, config.node.id);
+      }
+      await queuesMustBeEmpty(config.dir, config.node.id);
     }
     this.#progress = "stopped";
   }
