@@ -3,21 +3,14 @@
  * a new era: a ruleset of their own, and an ordinary election that ignores all older rulesets. I1 to I9 hold within an
  * era. Across eras, I2 is given up for what no founder had. era-plan.ts decides who the founders are.
  */
+import { eraStep, isOfLaterEra } from "./era-terms.ts";
 import type { FenceReport, NodeRequest, NodeState } from "./node-types.ts";
 import type { Report } from "./recruitment.ts";
 import { all, node } from "./rule.ts";
 import { cohortIds, countsUnder, memberOf, type Ruleset, sameRuleset } from "./ruleset.ts";
 import type { NodeId } from "./types.ts";
 
-/** Terms and versions jump to a multiple of this, so that lost nodes which go on by themselves never catch up. */
-const eraStep = 100_000;
-
 export const nextEra = (highest: number): number => Math.ceil(highest / eraStep + 0.5) * eraStep;
-
-export const eraOf = (term: number): number => Math.floor(term / eraStep);
-
-/** True if `term` is so far above `own` that an era lies between them. An era jumps at least twice as far. */
-export const isOfLaterEra = (term: number, own: number): boolean => term - own >= eraStep / 4;
 
 /** Each of `count` regions has its own numbers, so two that begin eras without hearing each other share no term. */
 export function nextEraOf(highest: number, place: number, count: number): number {

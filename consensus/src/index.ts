@@ -43,10 +43,8 @@ export {
 } from "./detector-types.ts";
 export {
   type Era,
-  eraOf,
   isChosen,
   isLeftBehind,
-  isOfLaterEra,
   isSameEra,
   nextEra,
   outranks,
@@ -54,6 +52,7 @@ export {
   withinEra,
 } from "./era.ts";
 export { type EraPlan, planEra, proposeEra, type Remnant } from "./era-plan.ts";
+export { eraOf, isOfLaterEra } from "./era-terms.ts";
 export { explainRuleset, formatExplanation, marginOf } from "./explain.ts";
 export { failureTable } from "./failure-rows.ts";
 export { backlogOf } from "./fitness.ts";

@@ -31,6 +31,7 @@
 #define VISIBILITY_COLUMNS			Anum_pg_class_relallvisible, Anum_pg_class_relallfrozen
 #define allow_overlaps(index)		((index)->iswithoutoverlaps = false)
 #define report_search_path()		((void) 0)
+#define acquire_slot(name)			ReplicationSlotAcquire(name, true, false)
 #define is_valid_not_null(columns, i)	(TupleDescCompactAttr(columns, i)->attnullability == ATTNULLABLE_VALID)
 
 #else							/* 17 */
@@ -55,6 +56,7 @@
 
 #define VISIBILITY_COLUMNS			Anum_pg_class_relallvisible
 #define allow_overlaps(index)		((void) 0)
+#define acquire_slot(name)			ReplicationSlotAcquire(name, true)
 #define is_valid_not_null(columns, i)	(TupleDescAttr(columns, i)->attnotnull)
 
 /* A gateway must know the path to tell which table a name means. */

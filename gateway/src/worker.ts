@@ -51,8 +51,8 @@ export class Worker {
     this.#relays = new Relays(options.transport);
     this.#unsubscribe = options.leaders.subscribe((view) => {
       options.transport.turn(() => {
-        this.pools.follow(view);
         this.clients.follow(view);
+        this.pools.follow(view);
       });
     });
   }

@@ -173,6 +173,19 @@ t.test("the leader is the one of the highest term, and never again one of a lowe
   t.same(viewOf(streamLost(table, "n2")).followers, [], "a follower that can't be asked is not read");
   t.equal(viewOf(table).followers[0]?.lagBytes, 4);
   t.equal(viewOf(nodeForgotten(table, "n1")).leader, undefined);
+  const promised = (term: number) =>
+    viewOf(statusSeen(table, status("n2", "fenced", 3, { promisedTerm: term })));
+  t.same(
+    [promised(4).leader?.node, promised(100_001).leader],
+    ["n1", undefined],
+    "an era ends older leaders",
+  );
+  const ahead = statusSeen(table, status("n1", "leader", 3, { commitLsn: 900n }));
+  const led = statusSeen(
+    statusSeen(ahead, status("n3", "leader", 100_001)),
+    status("n2", "follower", 100_001),
+  );
+  t.equal(viewOf(led).followers[0]?.lagBytes, 4, "lost commits are no lag");
   const elected = statusSeen(table, status("n2", "elected", 5));
   t.equal(viewOf(elected).leader, undefined, "a higher term begins: the old leader counts no more");
   const newer = statusSeen(elected, status("n2", "leader", 5));

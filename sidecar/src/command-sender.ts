@@ -1,5 +1,6 @@
 /** Sends the core's commands to Postgres over the control socket, again if Postgres died over one that may be repeated. */
 import { assert, type Logger } from "@quorate/common";
+import type { RecordedRecovery } from "@quorate/config/cluster-record.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type {
@@ -11,6 +12,7 @@ import { type Peer, replicationConninfo } from "./conninfo.ts";
 import type { ControlConnection, RequestLimits } from "./control-client.ts";
 import { sendCommand } from "./control-commands.ts";
 import type { ControlStatus } from "./control-protocol.ts";
+import { dropSlots, mustDropSlots } from "./recovery/former-slots.ts";
 import type { Supervisor } from "./supervisor.ts";
 
 type CommandSenderOptions = {
@@ -22,6 +24,8 @@ type CommandSenderOptions = {
   /** The end of the sidecar. */
   readonly shutdown: AbortSignal;
   readonly onStatus: (status: ControlStatus) => void;
+  /** The last one that the node's record has. */
+  readonly recovery: () => RecordedRecovery | undefined;
   readonly logger: Logger;
 };
 
@@ -66,7 +70,7 @@ export class CommandSender {
 
   async send(command: CoreCommand, sending: Sending): Promise<CoreResult> {
     const { peer, timeoutMs } = sending;
-    const { supervisor, shutdown } = this.#options;
+    const { config, supervisor, shutdown, recovery } = this.#options;
     const signal = AbortSignal.any([sending.signal, shutdown, AbortSignal.timeout(timeoutMs)]);
     const limits = { timeoutMs, signal };
     let result: CoreResult;
@@ -77,6 +81,9 @@ export class CommandSender {
       }
       sending.sentInRun = supervisor.run;
       result = await this.#send(connection, command, peer, limits);
+      if (result.ok && command.cmd === "fence" && mustDropSlots(recovery(), command.term, result.report)) {
+        result = (await dropSlots(connection, config, command.term, limits)) ?? result;
+      }
       // Postgres died over it: the next one is asked the same, if that can't do more than was asked for.
     } while (!result.ok && result.code === "disconnected" && repeatable.has(command.cmd));
     return result;

@@ -213,4 +213,5 @@ export type ControlCommand =
       readonly text: string;
       readonly timeoutMs: number;
     }
+  | { readonly cmd: "dropSlots"; readonly term: Term; readonly timeoutMs: number }
   | { readonly cmd: "quiesce"; readonly on: boolean; readonly timeoutMs: number };

@@ -158,7 +158,8 @@ export class SidecarNode {
     const shutdown = this.#shutdown.signal;
     const onStatus = (status: ControlStatus): void => this.#onStatus(status);
     const life = (): string | null => this.#runner.state.incarnation;
-    const commands = new CommandSender({ config, paths, supervisor, life, shutdown, onStatus, logger });
+    const recovery = () => options.settings?.record?.recovery;
+    const commands = new CommandSender({ ...options, supervisor, life, shutdown, onStatus, recovery });
     this.commands = commands;
     const state = initialNode(nodeId(config.node.id), stored, hasData() ? "stopped" : "absent");
     this.#runner = new CoreRunner(state, {

@@ -5,6 +5,7 @@ import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
 import { AppendClient } from "@quorate/lab/load/append-client.ts";
+import pg from "pg";
 import t, { type Test } from "tap";
 import { LoopbackMachines, limits } from "../lib/loopback-machines.ts";
 import { nextAck } from "../lib/scenario.ts";
@@ -23,6 +24,9 @@ async function twoRegions(test: Test, inUs: number, withBackups: boolean): Promi
 
 const statusOn = async (on: LoopbackMachines, machine: number) =>
   JSON.parse((await on.run(machine, "status --json")).stdout);
+
+const gatewayOf = async (on: LoopbackMachines, machine: number): Promise<string> =>
+  (await on.done(machine, "url")).trim().replace(/@[^/]+\//, `@127.0.0.1:${on.port(machine)}/`);
 
 const keptAside = (on: LoopbackMachines, machine: number): string[] =>
   readdirSync(on.file(machine)).filter((name) => name.startsWith("data.before-"));
@@ -45,7 +49,7 @@ t.test("machines: a planned switch loses nothing, and gives no error", async (te
   });
   test.match(await on.run(1, "region switch asia"), { code: 1, stderr: /region of a node: eu, us/ });
 
-  const url = (await on.done(1, "url")).trim().replace(/@[^/]+\//, `@127.0.0.1:${on.port(1)}/`);
+  const url = await gatewayOf(on, 1);
   await withClient(url, (client) => client.query("create table append_log (id int primary key)"));
   const client = new AppendClient(() => [url], { pauseMs: 20 });
   test.teardown(() => client.stop());
@@ -83,7 +87,8 @@ t.test("machines: a disaster, two promotions at once, and the way back", async (
   await Promise.all([2, 3].map((machine) => on.until(`n${machine} to have it`, has(machine, "before"))));
 
   for (const machine of [2, 3]) {
-    const slots = () => on.sql(machine, "select slot_name::text from pg_replication_slots");
+    const slots = () =>
+      on.sql(machine, "select slot_name::text from pg_replication_slots where not temporary");
     await on.until(`n${machine} to have the slot`, async () => (await slots()).includes("reader"));
   }
 
@@ -120,9 +125,15 @@ t.test("machines: a disaster, two promotions at once, and the way back", async (
   );
   const leader = Number((await statusOn(on, 2)).leader.slice(1));
   await on.sql(leader, "insert into kept values ('after')");
-  test.same(
-    await on.sql(leader, "select slot_name from pg_replication_slots where slot_type = 'logical'"),
-    [],
+  for (const machine of [2, 3]) {
+    const slots = "select slot_name from pg_replication_slots where slot_type = 'logical'";
+    test.same(await on.sql(machine, slots), [], `n${machine} has no slot`);
+  }
+  test.ok(
+    /dropped logical replication slot "reader"[\s\S]*begins term \d{6}/.test(
+      on.text(leader, "log/postgres.log"),
+    ),
+    "the slot was gone before the election",
   );
   test.match((await statusOn(on, 2)).alarms.join(), /NO STANDBY/);
 
@@ -148,9 +159,20 @@ t.test("machines: a disaster, two promotions at once, and the way back", async (
 t.test("machines: the old region has gone on by itself, and is fenced", async (test) => {
   const on = await twoRegions(test, 1, false);
   await on.until("n2 to have it", async () => (await on.sql(2, "select what from kept")).length === 1);
+  const url = await gatewayOf(on, 2);
+  const earlier = new pg.Client(url);
+  let endedBy: unknown;
+  earlier.on("error", (error) => {
+    endedBy ??= error;
+  });
+  await earlier.connect();
+  await earlier.query("select 1");
   await on.powerOff(1);
   await on.until("a plan", async () => (await on.run(2, "region promote us --dry-run")).code === 0);
   await on.done(2, "region promote us --accept-loss");
+  await withClient(url, (client) => client.query("select 1"));
+  await on.until("the earlier session to end", () => endedBy !== undefined);
+  test.match(endedBy, { code: "57P01", detail: /may be lost/ });
   await on.sql(2, "insert into kept values ('after')");
   await on.powerOff(2);
   on.boot(1);

@@ -55,6 +55,9 @@ export function lossLines({ survivors, loss }: Plan): string[] {
         ]
       : []),
     archive[loss.archive],
+    ...(loss.dependsOnRules === true
+      ? []
+      : ["Logical slots are dropped, so workflows copy again. Sequences may give out lost values again."]),
   ];
 }
 

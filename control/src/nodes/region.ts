@@ -89,7 +89,6 @@ export function promotionLines(plan: Plan, region: string): string[] {
     ...(lost.length === 0 ? [] : [`Given up for now: ${lost.join(", ")}.${off}`]),
     ...(empty.length === 0 ? [] : [`Copied again: ${empty.join(", ")}.`]),
     ...lossLines(plan),
-    ...(mayLose ? ["Logical slots are dropped. Sequences may give out lost values again."] : []),
   ];
 }
 

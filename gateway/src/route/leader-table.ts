@@ -7,6 +7,7 @@
  */
 
 import type { Check } from "@quorate/consensus";
+import { eraOf, eraStep, isOfLaterEra } from "@quorate/consensus/era-terms.ts";
 import { type ReplayDelays, replayDelayOf } from "@quorate/consensus/leadership.ts";
 import type { FollowerEndpoint, View } from "./leader-source.ts";
 
@@ -45,7 +46,9 @@ export function statusSeen(table: LeaderTable, status: SeenStatus, nowMs = 0): L
   const entries = new Map(table.entries);
   entries.set(status.node, { status, seenAtMs: nowMs, lost: false });
   const leads = status.state === "leader" || status.state === "elected";
-  return { entries, highestTerm: Math.max(table.highestTerm, leads ? status.term : 0) };
+  // An era needs no promise of the old leader, who may go on committing. So one promise in it ends that leader here.
+  const least = leads ? status.term : eraOf(status.promisedTerm) * eraStep;
+  return { entries, highestTerm: Math.max(table.highestTerm, least) };
 }
 
 /** The sidecar doesn't answer any more: what it said last counts only if its node led. */
@@ -103,7 +106,7 @@ export function viewOf(table: LeaderTable): View {
   );
   const leader = all.find(({ status, lost }) => leads(table, status) && !(lost && isOver))?.status;
   const known = all.reduce((most, { status }) => {
-    const lsn = status.commitLsn ?? 0n;
+    const lsn = isOfLaterEra(table.highestTerm, status.term) ? 0n : (status.commitLsn ?? 0n);
     return lsn > most ? lsn : most;
   }, 0n);
   const followers: FollowerEndpoint[] = all

@@ -3,6 +3,7 @@
 import { randomInt } from "node:crypto";
 import { closeSync } from "node:fs";
 import { deserialize } from "node:v8";
+import { isOfLaterEra } from "@quorate/consensus/era-terms.ts";
 import { cancelRequest } from "@quorate/wire/build.ts";
 import { errorBytes, wireError } from "@quorate/wire/errors.ts";
 import type { Connection } from "../backend/connection.ts";
@@ -45,6 +46,14 @@ export type SessionSpec = Pick<
     | undefined;
 };
 
+const newEra = wireError("FATAL", "57P01", "the cluster was recovered, or its standby region was promoted", {
+  detail: "Commits that this session has made or seen may be lost.",
+  hint: "Connect again.",
+});
+
+/** 0: no node serves. */
+const termOf = ({ leader, followers }: View): number => leader?.term ?? followers[0]?.term ?? 0;
+
 export class Clients implements SessionHost {
   readonly shared: Shared;
   readonly tunnels = new Set<Tunnel>();
@@ -55,11 +64,13 @@ export class Clients implements SessionHost {
   readonly #sweep: SessionSweep;
   #last: number;
   #expected = 0;
+  #term: number;
   #departures: Departures | undefined;
 
   constructor(shared: Shared, pools: Pools) {
     this.shared = shared;
     this.#pools = pools;
+    this.#term = termOf(shared.options.leaders.view);
     this.#sweep = new SessionSweep(this, pools);
     // If all tenants used the same numbers, one guessed cancel key would be tried on a client of each.
     const first = shared.options.tenant === undefined ? 1 : randomInt(1 << (numberBits - 2));
@@ -69,6 +80,15 @@ export class Clients implements SessionHost {
 
   get size(): number {
     return this.#sessions.size;
+  }
+
+  /** The last in which a node has served them. */
+  get term(): number {
+    return this.#term;
+  }
+
+  #hasNewEraSince(term = 0): boolean {
+    return term > 0 && isOfLaterEra(this.#term, term);
   }
 
   values(): IterableIterator<Session> {
@@ -177,7 +197,14 @@ export class Clients implements SessionHost {
   #adopt(fd: number, moved: MovedClient | MovedWhole, shards: Pick<Shards, "adopt"> | undefined): boolean {
     const { database, user, identity, startup, readOnly } = moved;
     const before = this.#pools.get(`${database}\0${user}`);
-    if (before?.belongsTo(identity) === false || ("prepared" in moved && shards === undefined)) {
+    // The other process ends such a client as soon as it hears of the era.
+    const isOfFormerEra =
+      moved.cluster === this.shared.config.upgrade?.systemIdentifier && this.#hasNewEraSince(moved.term);
+    if (
+      isOfFormerEra ||
+      before?.belongsTo(identity) === false ||
+      ("prepared" in moved && shards === undefined)
+    ) {
       closeSync(fd);
       return false;
     }
@@ -220,7 +247,7 @@ export class Clients implements SessionHost {
   /** What goes with a client to another process. */
   packUp(session: Session, peer: string): MovedClient {
     const cluster = this.shared.config.upgrade?.systemIdentifier;
-    return { ...packUp(session, this.#cancelKeys.of(session.id), peer), cluster };
+    return { ...packUp(session, this.#cancelKeys.of(session.id), peer), cluster, term: this.#term };
   }
 
   hasCancelKey(key: string): boolean {
@@ -378,7 +405,16 @@ export class Clients implements SessionHost {
 
   // --- upkeep
 
+  /** Before the pools get the view: no session goes on in an era that may lack what it has seen. */
   follow(view: View): void {
+    const before = this.#term;
+    this.#term = termOf(view) || before;
+    for (const session of this.#hasNewEraSince(before) ? [...this.#sessions.values()] : []) {
+      if (session.phase.kind !== "greeting") {
+        session.fatal(newEra);
+        session.closed(); // its link says so only later, and a request that waits must not run meanwhile
+      }
+    }
     for (const tunnel of [...this.tunnels]) {
       tunnel.endpointChanged(view.leader);
     }

@@ -193,6 +193,7 @@ function packUp({ context, spec, told }: Traveller, clients: Clients, peer: stri
     peer,
     keys,
     identity,
+    term: clients.term,
     readOnly: spec.readOnly,
     processId: home.processId,
     cancelKey: clients.cancelKeyOf(home),

@@ -53,7 +53,12 @@ export class Shards {
     const shared = new Shared({ ...options, ...own, config }, tally);
     const pools = new Pools(shared, () => clients, this.home.pools, name);
     const clients: Clients = new Clients(shared, pools);
-    const unsubscribe = own.leaders.subscribe((view) => options.transport.turn(() => pools.follow(view)));
+    const unsubscribe = own.leaders.subscribe((view) =>
+      options.transport.turn(() => {
+        clients.follow(view);
+        pools.follow(view);
+      }),
+    );
     return { name, shared, pools, clients, unsubscribe };
   }
 

@@ -172,7 +172,8 @@ export async function planRecovery(planner: Planner, region: string | undefined)
     policy: standby === undefined ? (rulesets[0]?.name ?? "majority") : formatStandby(standby),
     isDone: false,
     givenUp: [...era.givenUp],
-    ...(region !== undefined && { region, dropsSlots: !verdict.isLossless }),
+    dropsSlots: !verdict.isLossless,
+    ...(region !== undefined && { region }),
   };
   const knowsRules =
     tail !== undefined && survivors.every((each) => hasNoTail(each) || each.flushedLsn === ahead.flushedLsn);

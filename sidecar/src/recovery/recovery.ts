@@ -5,18 +5,9 @@
  */
 import { messageOf, sleep } from "@quorate/common";
 import type { RecordedRecovery } from "@quorate/config/cluster-record.ts";
-import {
-  cohortIds,
-  type Era,
-  isChosen,
-  isLeftBehind,
-  isOfWorkflow,
-  isSameEra,
-  term,
-} from "@quorate/consensus";
+import { cohortIds, type Era, isChosen, isLeftBehind, isSameEra, term } from "@quorate/consensus";
 import { addressesOf } from "@quorate/orchestrator/addresses.ts";
 import type { OperationHandlers, RequestOf } from "@quorate/proto/management.ts";
-import { askPostgres } from "../cluster/cluster-settings.ts";
 import { openSession } from "../cluster/errands.ts";
 import { refuse } from "../cluster/record-keeper.ts";
 import { leadsWithQuorum } from "../roles.ts";
@@ -193,30 +184,12 @@ export class Recovery {
 
   /** On the era's leader. */
   async #finish(recovery: RecordedRecovery, era: Era): Promise<void> {
-    if (recovery.dropsSlots === true) {
-      await this.#dropSlots();
-    }
     await this.#options.keeper.change((stored) => {
       if (!isSameEra(era, eraIn(stored.record))) {
         throw refuse("a later era has begun");
       }
       return { ...stored, record: { ...stored.record, recovery: { ...recovery, isDone: true } } };
     });
-  }
-
-  /** A consumer may have read commits that are lost. It would ask for what follows them, and skip new ones silently. */
-  async #dropSlots(): Promise<void> {
-    const { config, node } = this.#options;
-    const slots = await askPostgres(
-      config,
-      "select slot_name::text from pg_replication_slots where slot_type = 'logical'",
-    );
-    const ofSlot = "from pg_replication_slots where slot_name = $1";
-    for (const slot of slots.map((row) => String(row["slot_name"])).filter((name) => !isOfWorkflow(name))) {
-      await askPostgres(config, `select pg_terminate_backend(active_pid, 1000) ${ofSlot} and active`, slot);
-      await askPostgres(config, `select pg_drop_replication_slot(slot_name) ${ofSlot}`, slot);
-      node.logger.warn({ slot }, "dropped a logical slot, because the promotion may have lost commits");
-    }
   }
 
   readonly handlers: Pick<OperationHandlers, "planRecovery" | "beginRecovery"> = {

@@ -57,6 +57,10 @@ command_step(Operation *op)
 			if (step_quiesce(op, &info))
 				return true;
 			break;
+		case OP_DROP_SLOTS:
+			if (step_drop_slots(op))
+				return true;
+			break;
 	}
 	if (op->deadline != 0 && GetCurrentTimestamp() >= op->deadline)
 	{
@@ -139,6 +143,7 @@ static const struct
 	{"elect", execute_elect},
 	{"ruleset", execute_ruleset},
 	{"quiesce", execute_quiesce},
+	{"dropSlots", execute_drop_slots},
 };
 
 /* The id of a request as JSON text, "null" if there's none that can be read. */

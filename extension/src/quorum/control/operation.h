@@ -19,6 +19,7 @@ typedef enum OpKind
 	OP_ELECT,
 	OP_RULESET,
 	OP_QUIESCE,
+	OP_DROP_SLOTS,
 } OpKind;
 
 typedef struct Operation
@@ -62,5 +63,9 @@ extern bool step_ruleset(Operation *op, const QuorumInfo *info);
 extern void execute_ruleset(Request *request);
 extern bool step_quiesce(Operation *op, const QuorumInfo *info);
 extern void execute_quiesce(Request *request);
+
+/* command_slots.c */
+extern bool step_drop_slots(Operation *op);
+extern void execute_drop_slots(Request *request);
 
 #endif							/* QUORATE_OPERATION_H */
