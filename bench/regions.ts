@@ -20,7 +20,7 @@ const given = new Command("bench:regions")
   .description("a standby region: commits, a planned switch, and a promotion")
   .option("--round-trip <ms>", "between the regions", "40")
   .option("--rounds <count>", "rounds in turn", "7")
-  .option("--seconds <count>", "of a round", "5")
+  .option("--seconds <count>", "of a round", "3")
   .option("--clients <count>", "of pgbench", "4")
   .parse()
   .opts<{ roundTrip: string; rounds: string; seconds: string; clients: string }>();
@@ -29,6 +29,8 @@ const [eu, us] = [
   ["n1", "n2", "n3"],
   ["n4", "n5", "n6"],
 ];
+/** Asked once, because that waits for machines that are off. After a change pgbench fails. */
+const leaders = new Map<LabCluster, string>();
 const limits = { timeoutMs: 300_000 };
 const ends: (() => Promise<void> | void)[] = [];
 const cleaning: Teardown = { teardown: (end) => ends.unshift(end) };
@@ -60,9 +62,19 @@ async function separate({ net, open }: LabCluster): Promise<void> {
   await net.routeThrough("far", eu, us);
 }
 
+/** From eu to us: it shows that the delay is in the way. */
+async function connectMs(cluster: LabCluster): Promise<string> {
+  const [enter = "", ...inside] = cluster.net.on("n1");
+  const script = `const from = performance.now();
+    net.connect(+process.argv[1], process.argv[2], () => { console.log((performance.now() - from).toFixed(0)); process.exit(); });`;
+  const place = [String(cluster.postgresPort("n4")), cluster.net.address("n4")];
+  return (await run(enter, [...inside, process.execPath, "-e", script, ...place])).stdout.trim();
+}
+
 /** On the leader itself, so that no gateway's place matters. */
 async function pgbench(cluster: LabCluster, ...args: string[]): Promise<number> {
-  const { leader } = JSON.parse(await command(cluster, "n1", "status --json"));
+  const leader = leaders.get(cluster) ?? (await cluster.leader());
+  leaders.set(cluster, leader);
   const program = path.join(cluster.open.file.binDir, "pgbench");
   const { stdout } = await run(program, [...args, cluster.url(leader)], limits);
   return Number(/^tps = ([\d.]+)/m.exec(stdout)?.[1]);
@@ -152,15 +164,16 @@ async function promote(cluster: LabCluster): Promise<void> {
 
 async function measure(): Promise<void> {
   const size = { nodes: 6, asMachines: true };
+  console.error("starting two clusters of six machines");
   const local = await LabCluster.start(cleaning, { ...size, observers: 3 });
   const far = await LabCluster.start(cleaning, { ...size, regions: ["eu", "us"] });
   await command(far, "n1", "policy set standby-region:primary=eu");
   await separate(far);
   await Promise.all([local, far].map((cluster) => pgbench(cluster, "-i", "-q", "-s", "2")));
-  console.log(`${given.roundTrip} ms between the regions`);
+  console.log(`${given.roundTrip} ms between the regions; a connection took ${await connectMs(far)} ms`);
   await compare("standby region ÷ three local observers (aim: at least 0.95)", far, local);
   for (const id of us) {
-    await command(local, "n1", `node stop ${id}`);
+    await local.powerOff(id);
   }
   await compare("standby region ÷ no other nodes", far, local);
   await switchTo(far, "us");

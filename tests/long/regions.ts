@@ -15,8 +15,8 @@ async function twoRegions(test: Test, inUs: number, withBackups: boolean): Promi
   const on = await LoopbackMachines.start(test, 1, withBackups, undefined, " --region eu");
   for (let machine = 2; machine <= inUs + 1; machine++) {
     await on.join(machine, 1, JSON.parse(await on.done(1, "node add --region us --json")).token);
+    await on.cohortIs(1, machine);
   }
-  await on.cohortIs(1, inUs + 1);
   await on.done(1, "policy set standby-region:primary=eu");
   await on.sql(1, "create table kept as select 'before' as what");
   return on;
