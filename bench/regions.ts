@@ -165,8 +165,11 @@ async function promote(cluster: LabCluster): Promise<void> {
 async function measure(): Promise<void> {
   const size = { nodes: 6, asMachines: true };
   console.error("starting two clusters of six machines");
-  const local = await LabCluster.start(cleaning, { ...size, observers: 3 });
-  const far = await LabCluster.start(cleaning, { ...size, regions: ["eu", "us"] });
+  const starts = [{ observers: 3 }, { regions: ["eu", "us"] }].map((more) =>
+    LabCluster.start(cleaning, { ...size, ...more }),
+  );
+  await Promise.allSettled(starts); // before anything is removed
+  const [local, far] = (await Promise.all(starts)) as [LabCluster, LabCluster];
   await command(far, "n1", "policy set standby-region:primary=eu");
   await separate(far);
   await Promise.all([local, far].map((cluster) => pgbench(cluster, "-i", "-q", "-s", "2")));
@@ -185,8 +188,13 @@ const why = await whyNoLab();
 if (why !== undefined) {
   throw new Error(why);
 }
+const stopped = new Promise((_, reject) => {
+  for (const signal of ["SIGINT", "SIGTERM"]) {
+    process.on(signal, () => reject(new Error(`stopped by ${signal}`)));
+  }
+});
 try {
-  await measure();
+  await Promise.race([measure(), stopped]);
 } finally {
   for (const end of ends) {
     await end();

@@ -161,6 +161,27 @@ export class LoopbackMachines {
     );
   }
 
+  /** Makes the failover slot "reader", and reads on until these followers have copied it. */
+  async makeSlot(leader: number, ...followers: number[]): Promise<void> {
+    await this.sql(
+      leader,
+      "select pg_create_logical_replication_slot('reader', 'pgoutput', false, false, true)",
+    );
+    await this.until("the copies of the slot", async () => {
+      await this.sql(leader, "select pg_log_standby_snapshot()");
+      await this.sql(leader, "select pg_replication_slot_advance('reader', pg_current_wal_flush_lsn())");
+      const copies = await Promise.all(followers.map((machine) => this.logicalSlots(machine)));
+      return copies.every((names) => names.includes("reader"));
+    });
+  }
+
+  logicalSlots(machine: number): Promise<unknown[]> {
+    return this.sql(
+      machine,
+      "select slot_name::text from pg_replication_slots where plugin is not null and not temporary",
+    );
+  }
+
   /** As the leader has applied it. */
   cohortIs(leader: number, count: number): Promise<unknown> {
     const members = (): number => this.text(leader, "data/quorate/ruleset").split('"zone"').length - 1;

@@ -18,10 +18,7 @@ t.test("recovery from one machine", async (test) => {
   await on.until("the first backup", () => fullBackups() === 1);
   await on.sql(1, "create table kept as select 'before' as what");
   await on.until("n3 to have it", async () => (await on.sql(3, "select what from kept")).length === 1);
-  const slots = () =>
-    on.sql(3, "select slot_name::text from pg_replication_slots where synced and not temporary");
-  await on.sql(1, "select pg_create_logical_replication_slot('reader', 'pgoutput', false, false, true)");
-  await on.until("n3 to have the slot", async () => (await slots()).includes("reader"));
+  await on.makeSlot(1, 3);
   test.match(await refusal("cluster recover --accept-loss"), /n1 leads and can commit/);
 
   await on.powerOff(3);
@@ -53,7 +50,7 @@ t.test("recovery from one machine", async (test) => {
     "after a power cut",
   );
   test.match(await on.done(3, "cluster recover"), /is done[\s\S]*quorate node add/, "it can be repeated");
-  test.same(await slots(), [], "its consumer may have read the lost commit");
+  test.same(await on.logicalSlots(3), [], "its consumer may have read the lost commit");
   await on.sql(3, "insert into kept values ('after')");
   await on.until("a backup of the new history", () => fullBackups() === 2);
 

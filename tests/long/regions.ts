@@ -82,15 +82,9 @@ t.test("machines: a disaster, two promotions at once, and the way back", async (
   const archive = () => readdirSync(`${on.root}/backups`, { recursive: true }).map(String);
   const has = (machine: number, what: string) => async () =>
     (await on.sql(machine, "select what from kept")).includes(what);
-  await on.sql(1, "select pg_create_logical_replication_slot('reader', 'pgoutput', false, false, true)");
   await on.until("the first backup", () => archive().some((name) => name.endsWith("F/backup.manifest")));
   await Promise.all([2, 3].map((machine) => on.until(`n${machine} to have it`, has(machine, "before"))));
-
-  for (const machine of [2, 3]) {
-    const slots = () =>
-      on.sql(machine, "select slot_name::text from pg_replication_slots where not temporary");
-    await on.until(`n${machine} to have the slot`, async () => (await slots()).includes("reader"));
-  }
+  await on.makeSlot(1, 2, 3);
 
   // n4 gets a commit that n2 and n3 lack, and so does the archive.
   await Promise.all([on.powerOff(2), on.powerOff(3)]);
@@ -126,8 +120,7 @@ t.test("machines: a disaster, two promotions at once, and the way back", async (
   const leader = Number((await statusOn(on, 2)).leader.slice(1));
   await on.sql(leader, "insert into kept values ('after')");
   for (const machine of [2, 3]) {
-    const slots = "select slot_name from pg_replication_slots where slot_type = 'logical'";
-    test.same(await on.sql(machine, slots), [], `n${machine} has no slot`);
+    test.same(await on.logicalSlots(machine), [], `n${machine} has no slot`);
   }
   test.ok(
     /dropped logical replication slot "reader"[\s\S]*begins term \d{6}/.test(

@@ -231,6 +231,9 @@ export class NetLab {
 }
 
 /** Touches neither another lab nor a network of this machine. */
+/** Two labs may be made at the same time. */
+const chosenNets = new Set<number>();
+
 async function freeNet(): Promise<number> {
   const { stdout } = await runFile("ip", ["-4", "addr", "show"]);
   const { stdout: routes } = await runFile("ip", ["-4", "route", "show"]);
@@ -238,7 +241,9 @@ async function freeNet(): Promise<number> {
   for (let i = 0; i < 190; i++) {
     const net = 64 + ((start - 64 + i) % 190);
     const taken = `${stdout}${routes}`.includes(` 10.${net}.`) || `${routes}`.includes(`10.${net}.`);
-    if (!taken && !existsSync(`/run/netns/q${net}-router`)) {
+    if (!taken && !existsSync(`/run/netns/q${net}-router`) && !chosenNets.has(net)) {
+      chosenNets.add(net);
+      setTimeout(() => chosenNets.delete(net), 60_000).unref();
       return net;
     }
   }
