@@ -4,7 +4,7 @@ import { backupErrors } from "@quorate/backup/error-codes.ts";
 import { defaultSegmentBytes, segmentName } from "@quorate/backup/wal-archive.ts";
 import type { Point } from "@quorate/config/restore-points.ts";
 import t from "tap";
-import { type Lack, PointKeeper, type PointShards } from "../src/shards/point-keeper.ts";
+import { type Lack, nextPoint, PointKeeper, type PointShards } from "../src/shards/point-keeper.ts";
 import { missingBefore } from "../src/shards/point-reach.ts";
 import { ShardLeaders } from "../src/shards/shard-leaders.ts";
 
@@ -117,6 +117,24 @@ t.test("an only shard makes points if a restore would otherwise go to an old one
     /no answer/,
     "it asks again",
   );
+});
+
+t.test("a point doesn't wait for the interval if the archives have a later moment", async (t) => {
+  const both = (value: string) => ({ s1: value, s2: value });
+  const newest = { ...point, backups: both("F"), snapshots: both("5:5:"), lsns: both("0/3000100") };
+  const [idle, slow, busy] = [
+    { snapshot: "5:5:", lsn: "0/4000060" },
+    { snapshot: "6:6:", lsn: "0/4FFFFF0" },
+    { snapshot: "9:9:", lsn: "0/5000000" },
+  ] as const;
+  const answersTo = (...all: { snapshot: string; lsn: string }[]): string => {
+    const seen = all.map((each, at) => ({ ...each, shard: `s${at + 1}`, backup: "F" }));
+    return [false, true].map((isIntervalOver) => nextPoint(newest, seen, isIntervalOver)).join();
+  };
+  t.equal(answersTo(busy, busy), "now,now");
+  t.equal(answersTo(idle, busy), "now,now");
+  t.equal(answersTo(busy, slow), "later,now");
+  t.equal(answersTo(idle, idle), "needless,needless");
 });
 
 t.test("a point that a shard's archive doesn't reach is neither listed nor shown", async (t) => {

@@ -1,12 +1,15 @@
 /**
  * A bank works through failovers, an added shard, two reshards and a removed shard, with wrong clocks. Then all is lost,
- * and it is restored to random moments (S7). The control cuts each shard by its own clock.
- * QUORATE_MOMENTS: for each phase, default 2. QUORATE_SEED repeats the choices.
+ * and it is restored to random moments (S7). One moment is chosen: a clock has jumped while a unique value and a transfer
+ * went from shard to shard. The control cuts each shard there by its own clock.
+ * QUORATE_MOMENTS: for each phase, default 2. QUORATE_SEED repeats the choices. QUORATE_BACKUPS: a directory that keeps
+ * the backups and their moments. If it has them, only the restores are repeated.
  */
-import { chmodSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { chmodSync, existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { codeOf, poll } from "@quorate/common";
+import type { PointState } from "@quorate/config/restore-points.ts";
 import { paths } from "@quorate/control/providers/local/files.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
@@ -15,7 +18,7 @@ import { rest } from "@quorate/lab/load/pace.ts";
 import { Random } from "@quorate/lab/random.ts";
 import { oneShard } from "@quorate/lab/servers/shards.ts";
 import { setClock, wrongClocksEnvironment } from "@quorate/lab/servers/wrong-clocks.ts";
-import { type Test, test } from "tap";
+import tap, { type Test, test } from "tap";
 import { accounts, Bank } from "../shards/lib/bank.ts";
 import { type Known, mistakesIn, openBooks, readBooks } from "../shards/lib/books.ts";
 
@@ -24,7 +27,17 @@ const seed = setting("SEED", Date.now() % 1_000_000);
 const maxSkewMs = 1_500;
 /** A clock may have gone from one extreme to the other between two points. */
 const errorMs = 2 * maxSkewMs + 100;
-const limits = { timeoutMs: 240_000, intervalMs: 500 };
+const jumpMs = 2 * maxSkewMs;
+/** Of points, while the shards end no segments. */
+const pointIntervalMs = 60_000;
+const limits = { timeoutMs: 240_000, intervalMs: 2_000 };
+
+type Moment = { readonly phase: string; readonly moment: string; readonly known: [string, Known][] };
+
+const kept = process.env["QUORATE_BACKUPS"];
+const safe = kept ?? mkdtempSync(path.join(tmpdir(), "quorate-"));
+tap.teardown(() => void (kept ?? rmSync(safe, { recursive: true, force: true })));
+const [secret, momentsFile] = [path.join(safe, "secret.json"), path.join(safe, "moments.json")];
 
 /** When the bank was seen to have begun so many transfers, and which ones to have committed. */
 class Diary {
@@ -82,11 +95,33 @@ async function passToken(url: string, random: Random, signal: AbortSignal): Prom
   return passes;
 }
 
+/** Home's clock is ahead meanwhile. Returns a moment after it, and before all that home has committed by that clock. */
+async function passDuringJump(cluster: ShardedCluster, setJump: (ms: number) => void): Promise<number> {
+  const [{ id: from = 0 } = {}] = await cluster.query<{ id: number }>("s1", "select id from accounts");
+  const [{ id: to = 0 } = {}] = await cluster.query<{ id: number }>("s2", "select id from accounts");
+  const attempt = () =>
+    withClient(cluster.url, async (client) => {
+      await client.query("delete from tokens");
+      await client.query("insert into tokens values ($1, 'the one')", [from]);
+      const beganMs = Date.now();
+      setJump(jumpMs);
+      await client.query("delete from tokens where account = $1", [from]);
+      await client.query("insert into tokens values ($1, 'the one')", [to]);
+      await client.query("insert into halves values ($1), ($2)", [from, to]);
+      setJump(0);
+      const momentMs = Date.now() + 50;
+      await poll(() => Date.now() > beganMs + 2 * jumpMs, { what: "the clock to catch up", ...limits });
+      return momentMs < beganMs + jumpMs && momentMs;
+    });
+  return poll(attempt, { what: "three quick commits", ...limits });
+}
+
 async function checkCopy(t: Test, copy: ShardedCluster, known: ReadonlyMap<string, Known>): Promise<void> {
   const onAll = async <Row>(sql: string) =>
     (await Promise.all(copy.names.map((shard) => copy.query<Row>(shard, sql)))).flat();
   t.same(await copy.prepared(), []);
   t.same(mistakesIn(await readBooks(copy), accounts, known), [], "whole transfers, of that moment");
+  t.equal((await onAll("table halves")).length % 2, 0);
   const tokens = await onAll("table tokens");
   t.ok(tokens.length <= 1, `the unique value is there at most once: ${JSON.stringify(tokens)}`);
   const rows = Array.from({ length: accounts }, (_, at) => `(${at + 1}, 'new', 0)`);
@@ -95,7 +130,7 @@ async function checkCopy(t: Test, copy: ShardedCluster, known: ReadonlyMap<strin
       () => true,
       (error: unknown) => (codeOf(error) === "QR013" ? false : Promise.reject(error)),
     );
-  await poll(insert, { what: "blocks of values", ...limits });
+  await poll(insert, { what: "blocks of values", timeoutMs: limits.timeoutMs });
   const ids = await onAll<{ id: number; transfer: string }>("select id::float8, transfer from entries");
   const highest = ids.reduce((most, { id, transfer }) => (transfer === "new" ? most : Math.max(most, id)), 0);
   t.same(
@@ -106,40 +141,41 @@ async function checkCopy(t: Test, copy: ShardedCluster, known: ReadonlyMap<strin
   await t.resolves(copy.sql("alter table entries add note text"), "the copies have one map");
 }
 
-/** The transfers of which these copies have one entry, even if all that is prepared is finished in the right way. */
-async function halvesByClocks(t: Test, cluster: ShardedCluster, moment: string): Promise<number> {
-  const transfers: string[] = [];
-  let prepared = 0;
+/** The rows of separate copies of both shards. */
+async function cutByClocks(t: Test, cluster: ShardedCluster, moment: string) {
+  const found = { tokens: 0, halves: 0, pg_prepared_xacts: 0 };
   for (const shard of ["s1", "s2"]) {
     const copy = await TestCluster.prepare(t, { nodes: 1 });
     const place = ["--into", copy.dir, "--base-port", String(copy.basePort), "--nodes", "1"];
     await cluster.run("restore", "--shard", shard, "--to-time", moment, ...place);
     t.has(await quorate("up", "--detach", "--dir", copy.dir), { code: 0 });
     await withClient({ ...copy.superuser(await copy.leader()), options: oneShard }, async (client) => {
-      transfers.push(...(await client.query("select transfer from entries")).rows.map((row) => row.transfer));
-      prepared += (await client.query("table pg_prepared_xacts")).rows.length;
+      for (const table of ["tokens", "halves", "pg_prepared_xacts"] as const) {
+        found[table] += (await client.query(`table ${table}`)).rows.length;
+      }
     });
     await quorate("down", "--dir", copy.dir);
   }
-  return [...Map.groupBy(transfers, String).values()].filter(({ length }) => length === 1).length - prepared;
+  return found;
 }
 
-test(`a bank is restored to random moments (seed ${seed})`, async (t) => {
+test(`a bank works, and is lost (seed ${seed})`, { skip: existsSync(momentsFile) }, async (t) => {
   const random = new Random(seed);
   const cluster = await ShardedCluster.prepare(t, { nodes: 3, most: 3 });
-  const safe = mkdtempSync(path.join(tmpdir(), "quorate-"));
-  t.teardown(() => rmSync(safe, { recursive: true, force: true }));
   chmodSync(safe, 0o777);
-  const [settings, secret] = [path.join(safe, "backup.json"), path.join(safe, "secret.json")];
+  const settings = path.join(safe, "backup.json");
   const repository = { type: "posix", path: path.join(safe, "repository") };
-  writeFileSync(settings, JSON.stringify({ repository, archive: { timeoutSeconds: 8 } }));
+  writeFileSync(settings, JSON.stringify({ repository }));
   Object.assign(process.env, await wrongClocksEnvironment(safe));
   const size = ["--shards", "2", "--nodes", "3", "--base-port", String(cluster.basePort)];
   await cluster.run("up", ...size, "--backup", settings, "--detach");
   writeFileSync(secret, await cluster.run("secret", "backup")); // it is older than s3
   await openBooks(cluster, accounts);
   await cluster.sql("create table tokens (account int not null, token text unique)");
-  await cluster.sql("select quorate.shard_table('tokens', 'account')");
+  await cluster.sql("create table halves (account int not null)");
+  await cluster.sql(
+    "select quorate.shard_table('tokens', 'account'), quorate.shard_table('halves', 'account')",
+  );
 
   const setClocks = (aheadMs: (shard: string) => number): void => {
     for (const name of cluster.names) {
@@ -149,33 +185,40 @@ test(`a bank is restored to random moments (seed ${seed})`, async (t) => {
       }
     }
   };
-  const untilRestorable = (momentMs: number) =>
+  const pointState = async (): Promise<PointState | null> =>
+    JSON.parse(await cluster.run("status", "--json")).restorePoint;
+  const pointAfter = (momentMs: number): Promise<number> =>
     poll(
       async () => {
-        const { restorePoint } = JSON.parse(await cluster.run("status", "--json"));
-        return Date.parse(restorePoint?.completeUntil ?? "") > momentMs;
+        const atMs = Date.parse((await pointState())?.newest?.at ?? "");
+        return atMs > momentMs && atMs;
       },
-      { what: "status to call that moment restorable", ...limits },
+      { what: "a restore point", ...limits },
     );
-  setClocks((shard) => (shard === "s1" ? maxSkewMs : -maxSkewMs));
-  const [{ ahead = 0 } = {}] = await cluster.query<{ ahead: number }>(
-    "s2",
-    `select (extract(epoch from now()) * 1000 - ${Date.now()})::float8 as ahead`,
-  );
-  t.comment(`s2's clock is ${Math.round(ahead)} ms ahead`);
+  setClocks(() => 0);
+  await pointAfter(0);
+  const jumpedMs = await passDuringJump(cluster, (ms) => setClocks((shard) => (shard === "s1" ? ms : 0)));
+  setClocks((shard) => (shard === "s1" ? 0 : maxSkewMs));
   const bank = new Bank(cluster.url, random);
   const diary = new Diary(bank);
+  const moments = [{ phase: "the jump", atMs: jumpedMs }];
   const over = new AbortController();
   const passing = passToken(cluster.url, random, over.signal);
   const stop = async (): Promise<void> => {
     over.abort();
     await Promise.all([bank.stop(), passing]);
     diary.stop();
+    const listed = moments.map(
+      ({ phase, atMs }): Moment => ({
+        phase,
+        moment: new Date(atMs).toISOString(),
+        known: [...diary.knownAt(atMs)],
+      }),
+    );
+    writeFileSync(momentsFile, JSON.stringify(listed));
   };
   t.teardown(stop);
-  await untilRestorable(Date.now() + errorMs);
 
-  const moments: { readonly phase: string; readonly atMs: number }[] = [];
   const phase = async (name: string, work: () => Promise<unknown>): Promise<void> => {
     const beganMs = Date.now();
     await work();
@@ -183,6 +226,7 @@ test(`a bank is restored to random moments (seed ${seed})`, async (t) => {
     for (let left = setting("MOMENTS", 2); left > 0; left--) {
       moments.push({ phase: name, atMs: random.whole(beganMs, Date.now()) });
     }
+    t.pass(`${name}: ${Math.round((Date.now() - beganMs) / 1_000)} s`);
     setClocks(() => random.between(-maxSkewMs, maxSkewMs));
   };
   const failOver = async (name: string): Promise<void> => {
@@ -192,30 +236,44 @@ test(`a bank is restored to random moments (seed ${seed})`, async (t) => {
     const hasNewTerm = async () => (await shard.waitUntilWhole(limits.timeoutMs)).term > term;
     await poll(hasNewTerm, { what: `a new leader of ${name}`, ...limits });
   };
-  const reshard = async (...words: string[]): Promise<void> => {
-    await cluster.run("reshard", ...words);
-    await cluster.run("workflow", "switch", "--most-pause", "9s");
-    await bank.progress();
+  const reshard = async (kind: string, ...words: string[]): Promise<void> => {
+    await phase(`the copy for a ${kind}`, () => cluster.run("reshard", kind, ...words));
+    await phase(`the switch of a ${kind}`, () => cluster.run("workflow", "switch", "--most-pause", "9s"));
     await cluster.run("workflow", "complete");
   };
+  const pointAfterSegments = async (): Promise<number> => {
+    const nowMs = Date.now();
+    await bank.progress();
+    await Promise.all(cluster.names.map((shard) => cluster.query(shard, "select pg_switch_wal()")));
+    return pointAfter(nowMs);
+  };
+  await phase("steadily wrong clocks", async () => {
+    const firstMs = await pointAfterSegments();
+    const gapMs = (await pointAfterSegments()) - firstMs;
+    t.ok(gapMs < pointIntervalMs - 5_000, `points follow the archives, here after ${gapMs} ms`);
+  });
   const steadyMs = Date.now();
-  await phase("steadily wrong clocks", () => untilRestorable(steadyMs + errorMs));
   await phase("a failover of s2", () => failOver("s2"));
   await phase("a failover of home", () => failOver("s1"));
   await phase("shard add", () => cluster.run("shard", "add", "s3"));
-  await phase("a split", () => reshard("split", "s2", "--into", "s2,s3"));
+  await reshard("split", "s2", "--into", "s2,s3");
   await phase("a failover of s3", () => failOver("s3"));
-  await phase("a merge", () => reshard("merge", "s2,s3", "--into", "s2"));
+  await reshard("merge", "s2,s3", "--into", "s2");
   await phase("shard remove", () => cluster.run("shard", "remove", "s3"));
-  await untilRestorable(Date.now() + errorMs);
+  await pointAfterSegments();
   await stop();
   t.comment(
     `${bank.committed} transfers, ${await passing} passes; errors ${JSON.stringify([...bank.errors])}`,
   );
 
-  await t.test("control: cut by their clocks alone, the shards have halves of transfers", async (t) => {
-    const halves = await halvesByClocks(t, cluster, new Date(steadyMs).toISOString());
-    t.ok(halves > 0, `${halves} halves`);
+  await t.test("control: cut by their clocks alone", async (t) => {
+    const { tokens, halves, pg_prepared_xacts } = await cutByClocks(
+      t,
+      cluster,
+      new Date(jumpedMs).toISOString(),
+    );
+    t.same([halves % 2, pg_prepared_xacts], [1, 0], "half of a transaction, and nothing to finish");
+    t.equal(tokens, 2, "a unique value twice");
   });
   await t.test("a branch of a moment", async (t) => {
     const copy = await ShardedCluster.prepare(t);
@@ -225,8 +283,12 @@ test(`a bank is restored to random moments (seed ${seed})`, async (t) => {
   });
 
   await cluster.run("down", "--purge");
-  for (const { phase, atMs } of moments) {
-    const moment = new Date(atMs).toISOString();
+});
+
+test("it is restored to random moments", async (t) => {
+  const moments: Moment[] = JSON.parse(readFileSync(momentsFile, "utf8"));
+  let movedBack = 0;
+  for (const { phase, moment, known } of moments) {
     await t.test(`${moment}, in ${phase}`, async (t) => {
       const copy = await ShardedCluster.prepare(t, { most: 3 });
       const place = ["--into", copy.dir, "--base-port", String(copy.basePort), "--nodes", "1"];
@@ -243,7 +305,9 @@ test(`a bank is restored to random moments (seed ${seed})`, async (t) => {
       t.equal(restored.code, 0);
       t.equal(JSON.parse(restored.stdout).at, moment, "it is the moment, and no point before it");
       await copy.run("up", "--detach");
-      await checkCopy(t, copy, diary.knownAt(atMs));
+      await checkCopy(t, copy, new Map(known));
+      movedBack += Number(restored.stderr.includes("ends a little before"));
     });
   }
+  t.comment(`${moments.length} moments; in ${movedBack} a cut has moved back`);
 });

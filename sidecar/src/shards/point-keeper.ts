@@ -8,6 +8,7 @@ import {
 } from "@quorate/backup/common-point.ts";
 import { backupErrors } from "@quorate/backup/error-codes.ts";
 import { findPoints } from "@quorate/backup/point-files.ts";
+import { defaultSegmentBytes, lsnOf } from "@quorate/backup/wal-archive.ts";
 import { codeOf, messageOf, sleep } from "@quorate/common";
 import { repositoryPlace } from "@quorate/config/cluster-backup.ts";
 import type { Point, PointState } from "@quorate/config/restore-points.ts";
@@ -36,13 +37,39 @@ export type PointKeeperOptions = {
   readonly signal: AbortSignal;
 };
 
-export type SeenShard = { readonly shard: string; readonly snapshot: string; readonly backup: string };
+/** `lsn`: how far its WAL is written. */
+export type SeenShard = {
+  readonly shard: string;
+  readonly snapshot: string;
+  readonly backup: string;
+  readonly lsn: string;
+};
 
 /** A new backup needs a point, too. Otherwise the last point of an idle cluster would expire with its backups. Pure. */
-export const isOutdated = ({ snapshots, backups }: Point, seen: readonly SeenShard[]): boolean =>
-  seen.some(
-    ({ shard, snapshot, backup }) => snapshot !== snapshots?.[shard] || backup > (backups[shard] ?? ""),
-  );
+const hasChanged = ({ snapshots, backups }: Point, { shard, snapshot, backup }: SeenShard): boolean =>
+  snapshot !== snapshots?.[shard] || backup > (backups[shard] ?? "");
+
+/** The point has ended its own segment. So this is about the one after that. */
+function hasEndedSegment({ lsns }: Point, { shard, lsn }: SeenShard): boolean {
+  const numberOf = (text: string): bigint => lsnOf(text) / BigInt(defaultSegmentBytes);
+  return numberOf(lsn) >= numberOf(lsns?.[shard] ?? lsn) + 2n;
+}
+
+/**
+ * No restore of all shards goes beyond the newest point. So the next one doesn't wait for the interval once the archives
+ * have a later moment: when each shard that has changed has ended a segment. Pure.
+ */
+export function nextPoint(
+  newest: Point,
+  seen: readonly SeenShard[],
+  isIntervalOver: boolean,
+): "now" | "later" | "needless" {
+  const changed = seen.filter((each) => hasChanged(newest, each));
+  if (changed.length === 0) {
+    return "needless";
+  }
+  return isIntervalOver || changed.every((each) => hasEndedSegment(newest, each)) ? "now" : "later";
+}
 
 /** An archive that lags still gets points, though fewer. */
 const archiveWaitMs = 600_000;
@@ -53,11 +80,14 @@ const repairLookMs = 1_000;
 /** The points among which one before a gap is looked for. */
 const maxEarlier = 1_000;
 const idleLookMs = 1_000;
+const segmentLookMs = 10_000;
 
 export class PointKeeper {
   readonly #options: PointKeeperOptions;
   #beganMs = Date.now();
   #hasRead = false;
+  /** By `performance.now()`. */
+  #intervalEndMs = 0;
   #newest: Point | undefined;
   #completeUntilMs = 0;
   #problem: string | null = null;
@@ -102,11 +132,18 @@ export class PointKeeper {
         [this.#beganMs, this.#completeUntilMs, this.#problem] = [startedMs, 0, null];
         return idleLookMs;
       }
-      if (await this.#isDue()) {
+      const isIntervalOver = performance.now() >= this.#intervalEndMs;
+      const next = await this.#nextPoint(isIntervalOver);
+      if (next === "now") {
+        this.#intervalEndMs = 0;
         const leaderOf = (shard: string) => shards.leaderOf(shard);
         await this.keep(await makeCommonPoint({ home, leaderOf, maxTries, archiveWaitMs, signal }));
-      } else {
+      } else if (next === "needless") {
         this.#completeUntilMs = Math.max(this.#completeUntilMs, startedMs);
+      }
+      if (isIntervalOver || next === "now") {
+        const leftMs = Math.min(intervalMs, Math.max(intervalMs / 4, startedMs + intervalMs - Date.now()));
+        this.#intervalEndMs = performance.now() + leftMs;
       }
       this.#problem = null;
     } catch (error) {
@@ -116,7 +153,8 @@ export class PointKeeper {
       }
       throw error;
     }
-    return Math.min(intervalMs, Math.max(intervalMs / 4, startedMs + intervalMs - Date.now()));
+    // A timer may fire a millisecond early.
+    return Math.min(segmentLookMs, Math.max(0, this.#intervalEndMs - performance.now()) + 2);
   }
 
   /** Also for points that a command has made. Home's list comes first, so no shard lets a backup go that it needs. */
@@ -194,19 +232,29 @@ export class PointKeeper {
   }
 
   /** Home is asked first: a shard that comes or goes is a write there. */
-  async #isDue(): Promise<boolean> {
+  async #nextPoint(isIntervalOver: boolean): Promise<ReturnType<typeof nextPoint>> {
     const { home, shards } = this.#options;
     const newest = this.#newest;
     using connections = new Connections();
     const look = async (shard: string): Promise<SeenShard> => {
       const { server, backup } = await shards.leaderOf(shard);
-      const { rows } = await (await connections.open(server, "postgres")).query(snapshotSql);
-      return { shard, backup, snapshot: rows[0].snapshot };
+      const { rows } = await (await connections.open(server, "postgres")).query(
+        `${snapshotSql}, pg_current_wal_lsn()::text as lsn`,
+      );
+      return { shard, backup, ...rows[0] };
     };
-    if (newest === undefined || isOutdated(newest, [await look(home)])) {
-      return true;
+    if (newest === undefined) {
+      return "now";
+    }
+    const own = await look(home);
+    const byHome = nextPoint(newest, [own], isIntervalOver);
+    if (byHome === "later" || (byHome === "now" && isIntervalOver)) {
+      return byHome;
     }
     const others = Object.keys(newest.backups).filter((shard) => shard !== home);
-    return isOutdated(newest, await Promise.all(others.map(look)));
+    const seen = await Promise.all(others.map(look)).catch((error: unknown) =>
+      byHome === "now" ? [] : Promise.reject(error),
+    );
+    return nextPoint(newest, [own, ...seen], isIntervalOver);
   }
 }
