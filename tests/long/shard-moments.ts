@@ -171,8 +171,8 @@ test(`a bank works, and is lost (seed ${seed})`, { skip: existsSync(momentsFile)
   await cluster.run("up", ...size, "--backup", settings, "--detach");
   writeFileSync(secret, await cluster.run("secret", "backup")); // it is older than s3
   await openBooks(cluster, accounts);
-  await cluster.sql("create table tokens (account int not null, token text unique)");
-  await cluster.sql("create table halves (account int not null)");
+  await cluster.sql("create table tokens (account int primary key, token text unique)");
+  await cluster.sql("create table halves (account int, id uuid default gen_random_uuid(), primary key (account, id))");
   await cluster.sql(
     "select quorate.shard_table('tokens', 'account'), quorate.shard_table('halves', 'account')",
   );
@@ -288,8 +288,9 @@ test(`a bank works, and is lost (seed ${seed})`, { skip: existsSync(momentsFile)
 test("it is restored to random moments", async (t) => {
   const moments: Moment[] = JSON.parse(readFileSync(momentsFile, "utf8"));
   let movedBack = 0;
-  for (const { phase, moment, known } of moments) {
-    await t.test(`${moment}, in ${phase}`, async (t) => {
+  t.jobs = 2;
+  const restores = moments.map(({ phase, moment, known }) =>
+    t.test(`${moment}, in ${phase}`, async (t) => {
       const copy = await ShardedCluster.prepare(t, { most: 3 });
       const place = ["--into", copy.dir, "--base-port", String(copy.basePort), "--nodes", "1"];
       const restored = await quorate(
@@ -307,7 +308,8 @@ test("it is restored to random moments", async (t) => {
       await copy.run("up", "--detach");
       await checkCopy(t, copy, new Map(known));
       movedBack += Number(restored.stderr.includes("ends a little before"));
-    });
-  }
+    }),
+  );
+  await Promise.all(restores);
   t.comment(`${moments.length} moments; in ${movedBack} a cut has moved back`);
 });
