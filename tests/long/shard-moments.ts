@@ -172,7 +172,9 @@ test(`a bank works, and is lost (seed ${seed})`, { skip: existsSync(momentsFile)
   writeFileSync(secret, await cluster.run("secret", "backup")); // it is older than s3
   await openBooks(cluster, accounts);
   await cluster.sql("create table tokens (account int primary key, token text unique)");
-  await cluster.sql("create table halves (account int, id uuid default gen_random_uuid(), primary key (account, id))");
+  await cluster.sql(
+    "create table halves (account int, id uuid default gen_random_uuid(), primary key (account, id))",
+  );
   await cluster.sql(
     "select quorate.shard_table('tokens', 'account'), quorate.shard_table('halves', 'account')",
   );

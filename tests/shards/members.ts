@@ -208,7 +208,14 @@ test("shards that come and go", async (t) => {
   });
 
   await t.test("a database that is spread keeps what an earlier transaction defines", async (t) => {
-    await shards.query("s1", "create database shop", "postgres");
+    for (const shard of ["s1", "s2"]) {
+      await shards.query(shard, "create database shop", "postgres");
+    }
+    await shards.query("s2", `begin; prepare transaction 'quorate:${"0".repeat(32)}:1:1:2'`, "shop"); // of an earlier attempt
+    const [{ lsn } = {}] = await shards.query(
+      "s2",
+      "select pg_switch_wal(), pg_current_wal_insert_lsn() as lsn",
+    );
     const { socketDirectory: host } = members.home;
     await withClient({ host, user: "postgres", database: "shop" }, async (earlier) => {
       await earlier.query("begin; create table late (id int)");
@@ -231,5 +238,9 @@ test("shards that come and go", async (t) => {
     });
     const digest = (shard: string) => shards.query(shard, "select quorate.definitions_digest()", "shop");
     t.same(await digest("s2"), await digest("s1"));
+    const branchSql = `select from pg_ls_waldir(), pg_read_binary_file('pg_wal/' || name) as wal
+      where name between pg_walfile_name('${lsn}') and pg_walfile_name(pg_current_wal_lsn())
+        and position((select ':' || system_identifier from pg_control_system())::bytea || '\\x00' in wal) > 0`;
+    t.not((await shards.query("s2", branchSql)).length, 0, "a branch there ties home's commit to the copy");
   });
 });

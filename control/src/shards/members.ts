@@ -131,6 +131,15 @@ async function untilEarlierWritersEnd({ home }: Members): Promise<void> {
 const lockTablesSql = `select format('lock only %s in share update exclusive mode', oid::regclass)
   from quorate.user_relations where relkind in ('r', 'p')`;
 
+/** An attempt that was interrupted may have left its branch in a copy that home doesn't name. That would keep DROP DATABASE out. */
+async function rollBackLeft(sessions: Sessions, server: LocalServer, database: string): Promise<void> {
+  const sql = "select gid from pg_prepared_xacts where gid like 'quorate:%' and database = $1";
+  for (const gid of await column(await sessions.open(server, "postgres"), sql, [database])) {
+    const client = await sessions.open(server, database);
+    await client.query(`rollback prepared ${pg.escapeLiteral(gid)}`).catch(() => undefined); // its resolver may be first
+  }
+}
+
 /** `isInUse`: it has databases that stay. */
 export async function enlist(members: Members, shard: string, isInUse = false): Promise<void> {
   const way = { binDir: members.binDir, from: members.home, to: await members.leaderOf(shard) };
@@ -159,6 +168,9 @@ export async function enlist(members: Members, shard: string, isInUse = false): 
       await home.query([addSql, ...(await column(home, lockTablesSql))].join(";"));
     }
     await both.added.query("set lock_timeout = 0");
+    for (const { database } of isInUse ? lacking : []) {
+      await rollBackLeft(sessions, way.to, database);
+    }
     await dropDatabases(
       both.added,
       (name) =>
@@ -175,7 +187,9 @@ export async function enlist(members: Members, shard: string, isInUse = false): 
       betweenSteps();
       const others = await onOthers(members, sessions, held, addSql);
       await joinFeeds(home, added);
-      await commitTogether(home, others);
+      // A restore keeps a shard that is in use. With this empty branch it has home's commit only with the whole copy.
+      await (isInUse && added.query("begin"));
+      await commitTogether(home, isInUse ? [...others, added] : others);
       members.say(`${shard} has the definitions and the reference tables of the database ${database}`);
     }
   });
