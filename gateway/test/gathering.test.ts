@@ -166,6 +166,42 @@ const reads: Record<string, readonly Step[]> = {
     "prepare top (int) as select id from orders order by id limit $1; execute top (2); deallocate top",
     "copy (select part, count(*) from orders group by 1 order by 1) to stdout",
   ],
+  "cursors and portals that are open on each shard": [
+    ...["begin", "declare a no scroll cursor for select 1 from orders", "fetch 0 a", "fetch absolute 0 a"],
+    ...[
+      "delete from orders",
+      "fetch a",
+      "move 0 a",
+      "fetch 25 a",
+      "move 3 a",
+      "fetch relative 9 a",
+      "savepoint s",
+    ],
+    ...["prior", "0", "absolute 38", "first", "last", "relative -1", "backward all"].flatMap((each) => [
+      ...["declare b no scroll cursor for select 1 from customers", "move 4 b"],
+      ...[`fetch ${each} b`, "rollback to s"],
+    ]),
+    ...["declare a cursor for select 2", "rollback to s", "move absolute 41 a", run("fetch backward -2 a")],
+    ...[
+      [describe("P", "a"), execute("a", 4), sync()],
+      "fetch all a",
+      "move 0 a",
+      "fetch 0 a",
+      "fetch relative 2 a",
+    ],
+    ...["close a", "declare a no scroll cursor for select 1 from orders", "move all a", "rollback"],
+    "begin",
+    [parse("", "select 1 from orders where id > $1"), bind("p", "", ["10"]), describe("P", "p"), sync()],
+    [execute("p", 49), execute("p", 1), execute("p", 1), execute("p", 0), wire.closePortal("p"), sync()],
+    [bind("p", "", ["59"]), execute("p", 2), sync()],
+    [bind("p", "", ["0"]), execute("p", 2), sync()],
+    "rollback",
+    ...["csv, header", "binary"].map(
+      (format) => `copy (select 1 from orders where id > 3) to stdout (format ${format})`,
+    ),
+    "copy (select 1 from orders where false) to stdout (format csv, header)",
+    [parse("", "copy (select 1 from orders) to stdout"), bind("", ""), sync()],
+  ],
   "its own transaction's rows": [
     ...["begin", "insert into customers values (20), (21), (22)", "select count(*), max(id) from customers"],
     ...["select id from customers where id > 19", "rollback"],
@@ -368,6 +404,31 @@ test("statements over several shards", async (t) => {
       hint: /staged_limit/,
     });
     t.equal((await app.query(wide)).rowCount, 6000);
+    await answer(sharded, "set quorate.staged_limit = '1MB'");
+    const endsOf = async (...steps: Step[]): Promise<string[]> => {
+      const all: string[] = [];
+      for (const step of ["begin", ...steps, "rollback"]) {
+        all.push(...(await answer(sharded, step)).filter((each) => /^(E|C (COPY|SELECT|MOVE))/.test(each)));
+      }
+      return all;
+    };
+    t.same(await endsOf(`copy (${wide}) to stdout`), ["C COPY 6000"]);
+    t.same(await endsOf([parse("", wide), bind("p", ""), execute("p", 5990), execute("p", 99), sync()]), [
+      "C SELECT 10",
+    ]);
+    t.same(await endsOf(`declare c no scroll cursor for ${wide}; move all c`), ["C MOVE 6000"]);
+    t.same(
+      await endsOf(
+        `set transaction isolation level repeatable read; declare c cursor for ${wide}; move all c`,
+      ),
+      ["C MOVE 6000"],
+    );
+    t.match(await endsOf(`declare c scroll cursor for ${wide}`), [/C53400/], "control");
+    const inFunction = "do $$ declare c refcursor := 'c'; begin move c; end $$";
+    t.match(await endsOf(`declare c no scroll cursor for ${wide}`, inFunction), [/C0A000/]);
+    t.same(await endsOf("declare c cursor for table orders", inFunction), [], "control");
+    t.match(await endsOf("declare c cursor for table orders\n/* quorate: may stay whole */"), [/C0A000/]);
+    await answer(sharded, "reset quorate.staged_limit");
     await app.query("reset quorate.staged_limit; set work_mem = '64kB'");
     t.equal((await app.query(`${wide} order by n`)).rowCount, 6000, "control");
     await app.query("reset work_mem");

@@ -315,7 +315,7 @@ export const longSuites: readonly FileSuite[] = [
     name: "feed",
     what: "change feeds over shards across failovers, a dead gateway and reshards",
     needs: clusters,
-    files: ["tests/feed/failovers.ts"],
+    files: ["materializer/test/feed-corners.ts", "tests/feed/failovers.ts"],
     timeoutMinutes: 40,
   },
   {

@@ -397,9 +397,16 @@ async function runCursor(reply: Reply, name: string | undefined): Promise<End> {
       "Open the cursor with DECLARE.",
     );
   }
-  const end = await runOnEach(reply, [
-    (cursor?.kind === "bound" ? cursor.shardSession : shardSessions.last).shard,
-  ]);
+  const bound = cursor?.kind === "bound" ? cursor : undefined;
+  const fetch = as(reply.work.statement.node, "FetchStmt");
+  if (bound?.spread !== undefined && fetch !== undefined) {
+    return bound.spread.fetch(reply, fetch, (shard) => enter(context, shard));
+  }
+  const open = bound?.spread?.shardSessions ?? [bound?.shardSession ?? shardSessions.last];
+  const end = await runOnEach(
+    reply,
+    open.map(({ shard }) => shard),
+  );
   if (kindOf(reply.work.statement.node) === "ClosePortalStmt") {
     portals.delete(cursorName(name));
   }

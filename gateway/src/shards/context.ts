@@ -12,6 +12,7 @@ import type { Names } from "./names.ts";
 import type { ProbeLine } from "./probe-line.ts";
 import type { Row, ShardSession } from "./shard-session.ts";
 import type { ShardSessions } from "./shard-sessions.ts";
+import type { SpreadPortal } from "./spread-portals.ts";
 import type { Description, Parsed, Texts } from "./statements.ts";
 import type { Transaction } from "./transaction.ts";
 import type { Transactions } from "./transactions.ts";
@@ -78,6 +79,8 @@ export type Portal =
   | {
       readonly kind: "bound";
       readonly shardSession: ShardSession;
+      /** It is open on other shards, too. */
+      readonly spread?: SpreadPortal;
       readonly transaction: Transaction | undefined;
     }
   /** No shard has heard of it: it concerns several, or the session. */

@@ -56,14 +56,19 @@ export function copyLines(reply: Reply, way: Lines, { scope, guards }: Routed): 
   );
 }
 
-export async function copyOut(
+export async function copyOut(reply: Reply, shards: readonly ShardName[], guards: Guards): Promise<End> {
+  await (shards.length > 1 && holdSnapshot(reply.context, shards, guards, "copy"));
+  return joinCopies(reply, shards, guards, reply.work.text);
+}
+
+/** COPY TO on one shard after the other. They have its snapshot. */
+export async function joinCopies(
   reply: Reply,
   shards: readonly ShardName[],
   guards: Guards,
-  text = reply.work.text,
+  text: string,
 ): Promise<End> {
   const { transactions, client } = reply.context;
-  await (shards.length > 1 && holdSnapshot(reply.context, shards, guards, "copy"));
   const joiner = shards.length > 1 ? new CopyJoiner(reply.work.statement) : undefined;
   const send = (body: Uint8Array | undefined) => body && client.send(message(be.copyData, body));
   const ends: End[] = [];

@@ -10,7 +10,17 @@ import type { Node } from "libpg-query";
 import type { End } from "./context.ts";
 import { inOrder, totalOf } from "./copy.ts";
 import { orLostRead } from "./lost-reads.ts";
-import { bind, describe, execute, Failure, failure, noTypes, parse, valuesOf } from "./messages.ts";
+import {
+  bind,
+  describe,
+  execute,
+  Failure,
+  failure,
+  noTypes,
+  parse,
+  unsupported,
+  valuesOf,
+} from "./messages.ts";
 import { call, kindAt, type Outcome, piecesCall, type Question, Round, stageCall } from "./pieces.ts";
 import type { Reply } from "./reply.ts";
 import { rollBack } from "./roll-back.ts";
@@ -18,6 +28,7 @@ import type { ShardSession } from "./shard-session.ts";
 import type { Guards } from "./shard-sessions.ts";
 import { allOf, holdSnapshot, mostTries, nextStamp, tooLate } from "./snapshots.ts";
 import type { Routed } from "./spread.ts";
+import { maySpread } from "./spread-portals.ts";
 import { as, kindOf, type Planned } from "./statements.ts";
 
 const batchBytes = 512 * 1024;
@@ -242,22 +253,27 @@ type Asked = {
   /** Those that run the rest, if not the gatherer. */
   readonly writers?: readonly ShardName[];
   readonly formats?: number[];
+  /** Each shard may run the statement itself, if no rest needs the rows of all. */
+  readonly mayStayWhole?: boolean;
 };
+
+/** WHOLE_MARK in extension/src/sharding/executor/pieces.c. */
+const wholeMark = "\n/* quorate: may stay whole */";
 
 export type Gathered =
   /** Without an end: it is an INSERT that each shard can't do by itself. */
   | { readonly kind: "answered"; readonly end: End }
   /** The rows are staged. The shards that run the rest await this text. */
-  | { readonly kind: "staged"; readonly shard: ShardName; readonly text: string };
+  | { readonly kind: "staged"; readonly shard: ShardName; readonly text: string }
+  /** Each of them awaits this text, and has its own rows of the answer. */
+  | { readonly kind: "whole"; readonly shardSessions: readonly ShardSession[]; readonly text: string };
 
 /** In the session's transaction. */
-async function runRounds(
-  reply: Reply,
-  { effect, temporary: usesTemporary }: Gathering,
-  { guards, values }: Routed,
-  { text, shards, writers, formats }: Asked,
-): Promise<Gathered> {
+async function runRounds(reply: Reply, way: Gathering, routed: Routed, asked: Asked): Promise<Gathered> {
   const { context } = reply;
+  const [{ effect, temporary: usesTemporary }, { guards, values }] = [way, routed];
+  const { shards, writers, formats, mayStayWhole = false } = asked;
+  const text = mayStayWhole ? `${asked.text}${wholeMark}` : asked.text;
   const transaction = await context.transactions.ensure();
   await context.transactions.awaitLeaders(shards);
   const shardSessions = await holdSnapshot(context, shards, guards);
@@ -277,6 +293,13 @@ async function runRounds(
     const round = new Round(reply, shardSessions, () => ask, effect === "locks");
     try {
       const outcome = await round.outcome();
+      if (mayStayWhole && !round.agrees) {
+        await round.end(() => true);
+        return await runRounds(reply, way, routed, { ...asked, mayStayWhole: false });
+      }
+      if (outcome.kind === "whole" && !mayStayWhole) {
+        throw unsupported("this comment", "Remove the statement's last line. Only a gateway writes it.");
+      }
       if (outcome.kind === "final") {
         return { kind: "answered", end: await passOn(reply, round) };
       }
@@ -285,6 +308,9 @@ async function runRounds(
       bytes += await stageAll(reply, isLast ? runners : shardSessions, [shared]);
       if (outcome.kind === "apart") {
         return { kind: "answered", end: undefined };
+      }
+      if (outcome.kind === "whole") {
+        return { kind: "whole", shardSessions, text: restOf(text, outcome, 0) };
       }
       if (isLast) {
         return { kind: "staged", shard: gatherer.shard, text: restOf(text, outcome, bytes) };
@@ -332,7 +358,7 @@ export async function gather(reply: Reply, way: Gathering, routed: Routed, plan:
   return runRounds(reply, way, routed, {
     text,
     shards,
-    ...(isWhole && { formats: routed.values?.results ?? [] }),
+    ...(isWhole ? { formats: routed.values?.results ?? [] } : { mayStayWhole: maySpread(reply, way) }),
   });
 }
 
@@ -343,7 +369,7 @@ export async function writeGathered(reply: Reply, way: Gathering, routed: Routed
   const shards = inOrder(routed.scope.map, way.shards).slice(0, explains ? 1 : undefined);
   const writers = explains ? shards : inOrder(routed.scope.map, way.rest);
   const found = await runRounds(reply, way, routed, { text: work.text, shards, writers });
-  if (found.kind === "answered") {
+  if (found.kind !== "staged") {
     return undefined;
   }
   const ends: End[] = [];

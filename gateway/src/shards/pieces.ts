@@ -71,7 +71,7 @@ export const deliverCall = (handle: string, secret: Buffer, answer: Buffer): Buf
   call(deliverSql, [given(oids.int8, handle), given(oids.bytea, secret), given(oids.bytea, answer)]);
 
 export type Outcome = {
-  readonly kind: "late" | "transaction" | "staged" | "final" | "apart";
+  readonly kind: "late" | "transaction" | "staged" | "final" | "whole" | "apart";
   readonly shape: string;
   readonly rounds: number;
 };
@@ -190,6 +190,11 @@ export class Round {
       () => late() !== undefined || this.#streams.every(({ started, outcome }) => !started || outcome),
     );
     return (late() ?? this.#streams[0])?.outcome as Outcome;
+  }
+
+  /** After `outcome`. Shards of different releases may not. */
+  get agrees(): boolean {
+    return new Set(this.#streams.map(({ outcome }) => outcome?.kind)).size === 1;
   }
 
   /**

@@ -2,7 +2,7 @@
 import { setImmediate as nextTurn } from "node:timers/promises";
 import type { ShardName } from "@quorate/sharding";
 import { query, syncBytes } from "@quorate/wire/build.ts";
-import { be } from "@quorate/wire/codec.ts";
+import { be, fe } from "@quorate/wire/codec.ts";
 import type { Context, End, Work } from "./context.ts";
 import { bind, bindComplete, describe, execute, noData, parse, unsupported } from "./messages.ts";
 import type { Answer, Hear, ShardSession } from "./shard-session.ts";
@@ -30,6 +30,23 @@ async function requestInParts(
     }
   }
   return answer;
+}
+
+/** The client's own message, for one shard. The client gets all but the end of the answer. */
+export async function passOn(context: Context, shardSession: ShardSession, bytes: Buffer): Promise<End> {
+  const { client, shardSessions } = context;
+  context.checkCancel();
+  const hear = (each: Buffer) => void (each[0] !== be.parameterStatus && client.send(each));
+  const { end, error } = await shardSession.request(
+    bytes[0] === fe.functionCall ? bytes : Buffer.concat([bytes, syncBytes]),
+    { hear },
+  );
+  shardSessions.used(shardSession);
+  context.transactions.current?.ranOn(shardSession);
+  if (error !== undefined) {
+    throw error;
+  }
+  return end;
 }
 
 export class Reply {

@@ -29,6 +29,7 @@ import {
   withFormats,
 } from "./messages.ts";
 import { backslash, otherEncoding } from "./reading.ts";
+import { passOn } from "./reply.ts";
 import { aborted, runStatement } from "./run.ts";
 import type { ShardSession } from "./shard-session.ts";
 import { as, type Description, kindOf, type Parsed } from "./statements.ts";
@@ -251,22 +252,10 @@ function existing(context: Context, name: string): Portal {
   return portal;
 }
 
-/** The client's own message, for one shard. */
-async function passOn(context: Context, shardSession: ShardSession, bytes: Buffer): Promise<void> {
-  const { client, shardSessions } = context;
-  context.checkCancel();
-  const hear = (each: Buffer) => void (each[0] !== be.parameterStatus && client.send(each));
-  const { end, error } = await shardSession.request(
-    bytes[0] === fe.functionCall ? bytes : Buffer.concat([bytes, syncBytes]),
-    { hear },
-  );
-  shardSessions.used(shardSession);
-  context.transactions.current?.ranOn(shardSession);
-  if (error !== undefined) {
-    throw error;
-  }
+async function answerBy(context: Context, shardSession: ShardSession, bytes: Buffer): Promise<void> {
+  const end = await passOn(context, shardSession, bytes);
   if (end !== undefined) {
-    client.send(end);
+    context.client.send(end);
   }
 }
 
@@ -285,8 +274,11 @@ async function shardSessionOf(
 async function handleExecute(context: Context, bytes: Buffer, request: FrontendMessage): Promise<void> {
   const [name, limit] = [request.portal(bytes), present(request.maxRows(bytes))];
   const portal = existing(context, name);
-  if (portal.kind === "bound") {
-    await passOn(context, await shardSessionOf(context, portal), bytes);
+  if (portal.kind === "bound" && portal.spread !== undefined) {
+    refuseIfFailed(context, undefined);
+    context.client.send(await portal.spread.execute(context, limit));
+  } else if (portal.kind === "bound") {
+    await answerBy(context, await shardSessionOf(context, portal), bytes);
   } else if (portal.kind === "kept") {
     await runBinding(context, { ...portal.binding, binds: false, describes: false, limit });
   } else if (as(portal.binding.prepared.statement?.node, "SelectStmt") !== undefined) {
@@ -331,7 +323,7 @@ async function handleDescribe(context: Context, bytes: Buffer, request: Frontend
   }
   const portal = existing(context, name);
   if (portal.kind === "bound") {
-    await passOn(context, await shardSessionOf(context, portal), bytes);
+    await answerBy(context, await shardSessionOf(context, portal), bytes);
     return;
   }
   const { prepared, values } = portal.binding;
@@ -344,9 +336,11 @@ async function handleClose(context: Context, bytes: Buffer, request: FrontendMes
   const portal = ofStatement ? undefined : portalOf(context, name);
   (ofStatement ? context.prepared : context.portals).delete(name);
   if (portal?.kind === "bound" && name !== "") {
-    const { error } = await portal.shardSession.request(Buffer.concat([bytes, syncBytes]), { firm: true });
-    if (error !== undefined) {
-      throw error;
+    for (const shardSession of portal.spread?.shardSessions ?? [portal.shardSession]) {
+      const { error } = await shardSession.request(Buffer.concat([bytes, syncBytes]), { firm: true });
+      if (error !== undefined) {
+        throw error;
+      }
     }
   }
   context.client.send(closeCompleteBytes);
@@ -357,5 +351,5 @@ async function handleFunctionCall(context: Context, bytes: Buffer): Promise<void
   const { transactions, shardSessions, names } = context;
   refuseIfFailed(context, undefined);
   const guards = guardsFor(names.map.version, names.aim === undefined ? "refuse" : "allow");
-  await passOn(context, await transactions.enter(names.aim ?? shardSessions.home, guards), bytes);
+  await answerBy(context, await transactions.enter(names.aim ?? shardSessions.home, guards), bytes);
 }

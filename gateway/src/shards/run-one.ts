@@ -62,7 +62,7 @@ export async function runOne(
 }
 
 /** Each shard knows only its own cursors. One that the gateway remembers may have ended with a savepoint. */
-async function refuseIfOpen(context: Context, name: string, shard: ShardName): Promise<void> {
+export async function refuseIfOpen(context: Context, name: string, shard: ShardName): Promise<void> {
   const portal = portalOf(context, name);
   if (portal?.kind !== "bound" || portal.shardSession.shard === shard) {
     return;

@@ -30,7 +30,7 @@ import {
 import { commit } from "./commit.ts";
 import { runComputed } from "./computed.ts";
 import type { Binding, Context, End, Work } from "./context.ts";
-import { copyIn, copyLines, copyOut } from "./copy.ts";
+import { copyIn, copyLines, copyOut, joinCopies } from "./copy.ts";
 import { describeAny, describeQuery, isQuery } from "./descriptions.ts";
 import { checkTriggers, runErrands } from "./errands.ts";
 import { mayDraw } from "./fetched-ids.ts";
@@ -60,6 +60,7 @@ import { Reply } from "./reply.ts";
 import { runOne, withHold } from "./run-one.ts";
 import { signalledShard } from "./signals.ts";
 import { type Routed, runEach, runEverywhere, runRows } from "./spread.ts";
+import { openSpread } from "./spread-portals.ts";
 import { as, type Description, executedBy, kindOf, type Planned } from "./statements.ts";
 import { everywhere, guardsFor } from "./transactions.ts";
 
@@ -226,7 +227,7 @@ async function attempt(reply: Reply): Promise<End> {
     await beginUnlessLast(reply);
     return runById(reply, plan, byId, routed, () => runUnnamed(reply, way, routed, plan));
   }
-  if (!explains && way.kind === "gather" && !way.onEach && (executes || !writesInWith(node))) {
+  if (!explains && way.kind === "gather" && !way.onEach && (executes || mayBeBound(node))) {
     await beginUnlessLast(reply);
     return runGathered(reply, way, routed, plan);
   }
@@ -342,10 +343,11 @@ function refuseWrapped(node: Node): void {
   }
 }
 
-/** Such a write is a piece, which must not run for a Bind alone. */
-function writesInWith(node: Node): boolean {
+/** COPY must not run for a Bind alone, nor a write in WITH, which is a piece. */
+function mayBeBound(node: Node): boolean {
   const { withClause } = Object.values(node)[0] as { withClause?: WithClause };
-  return withClause?.ctes?.some((each) => !as(as(each, "CommonTableExpr")?.ctequery, "SelectStmt")) === true;
+  const writes = withClause?.ctes?.some((each) => !as(as(each, "CommonTableExpr")?.ctequery, "SelectStmt"));
+  return writes !== true && kindOf(node) !== "CopyStmt";
 }
 
 /** Its rest is a statement for one shard, so it can be a cursor or a portal like any other. */
@@ -356,9 +358,15 @@ async function runGathered(reply: Reply, way: Gathering, routed: Routed, plan: P
   if (found.kind === "answered") {
     return finished(reply, found.end);
   }
-  const end = await (kindOf(node) === "CopyStmt"
-    ? copyOut(reply, [found.shard], routed.guards, found.text)
-    : runOne(reply, plan, found.shard, routed, { text: found.text }));
+  const shards = found.kind === "whole" ? found.shardSessions.map(({ shard }) => shard) : [found.shard];
+  let end: End;
+  if (kindOf(node) === "CopyStmt") {
+    end = await joinCopies(reply, shards, routed.guards, found.text);
+  } else if (found.kind === "whole") {
+    end = await openSpread(reply, found.shardSessions, found.text);
+  } else {
+    end = await runOne(reply, plan, found.shard, routed, { text: found.text });
+  }
   if (plan.runsCode) {
     context.transactions.current?.ranCode(context.shardSessions.last);
   }

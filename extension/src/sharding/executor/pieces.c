@@ -10,7 +10,9 @@
  *	H	"<outcome> <clock> <shape> <rounds>".  The outcome is the SplitKind:
  *		"staged", "final" or "apart".  Or nothing has run: "late" if the snapshot
  *		can't be had, "transaction" if it has several rounds, may write, or
- *		must keep its snapshot for a function.
+ *		must keep its snapshot for a function.  "whole": it would be "final",
+ *		and its text ends with WHOLE_MARK.  Each shard then awaits the statement
+ *		itself as its rest, which is how a portal or COPY needs no staged rows.
  *	T	"final": the client's RowDescription
  *	F	"final": a count of 32 bits, and so many of the client's DataRows
  *	S	"staged": rows for quorate.stage() on the gatherer, which keeps its own
@@ -36,6 +38,7 @@
 #include "catalog/pg_proc.h"
 #include "catalog/pg_type.h"
 #include "commands/explain.h"
+#include "common/string.h"
 #include "executor/executor.h"
 #include "libpq/libpq.h"
 #include "libpq/pqformat.h"
@@ -73,6 +76,9 @@ PG_FUNCTION_INFO_V1(quorate_sql_pieces);
 PG_FUNCTION_INFO_V1(quorate_sql_stage);
 
 #define CHUNK_BYTES		(32 * 1024)
+
+/* See gateway/src/shards/gather.ts.  It is no Argument, because a shard of an older release must overlook it. */
+#define WHOLE_MARK		"\n/* quorate: may stay whole */"
 
 const Oid	shard_argument_types[] = {TEXTOID, TEXTOID, INT8OID, INT8OID, BYTEAOID, TEXTARRAYOID, INT8OID, TEXTARRAYOID};
 
@@ -626,6 +632,8 @@ run_request(Request *request)
 	bool		in_function = !request->arguments[ARGUMENT_SETTINGS].isnull;
 	bool		is_alone = !request->arguments[ARGUMENT_STAMP].isnull && !in_function;
 	bool		may_write = is_alone && calls((Node *) query, &(check_function_callback) {is_volatile_code});
+	bool		has_formats = !request->arguments[ARGUMENT_FORMATS].isnull;
+	bool		may_stay_whole = !has_formats && !in_function && pg_str_endswith(request->text, WHOLE_MARK);
 	List	   *plans;
 
 	if (!in_function && shard_keeps_snapshots() && shard_gathers_in_functions && !RecoveryInProgress() &&
@@ -633,7 +641,7 @@ run_request(Request *request)
 		request->keeping = KEEP_FIRST;
 	shard_inline_ctes(query);
 	(void) check_rights((Node *) query, NULL);
-	*split = shard_split(query, request->gatherer, !request->arguments[ARGUMENT_FORMATS].isnull, request->is_statement, in_function);
+	*split = shard_split(query, request->gatherer, has_formats || may_stay_whole, request->is_statement, in_function);
 	if (is_alone && (split->rounds > 1 || may_write || request->keeping != KEEP_NOT))
 	{
 		tell_outcome(request, "transaction");
@@ -645,6 +653,14 @@ run_request(Request *request)
 	if (request->round == 0 && (request->snapshot = take_snapshot(request)) == NULL)
 	{
 		tell_outcome(request, "late");
+		return;
+	}
+	if (split->kind == SPLIT_FINAL && may_stay_whole)
+	{
+		tell_outcome(request, "whole");
+		split->pieces = NIL;
+		shard_begin_staging(request->text, request->gatherer, *split, request->snapshot);
+		UnregisterSnapshot(request->snapshot);
 		return;
 	}
 	tell_outcome(request, split->kind == SPLIT_FINAL ? "final" : split->kind == SPLIT_APART ? "apart" : "staged");

@@ -10,7 +10,8 @@
  * taking the plan for the statement without it.
  *
  * A Staging belongs to the executor that runs the rest, and ends with it.  That
- * executor gets the snapshot of the pieces.
+ * executor gets the snapshot of the pieces.  A statement that stays whole has a
+ * Staging without rows on each shard, only for that snapshot.
  *
  * Runs in client backends of a shard.  No locks.
  *
@@ -69,6 +70,7 @@ typedef struct Staging
 	const char *text;			/* of the rest, up to the shape in its comment */
 	const char *gatherer;
 	const char *shape;
+	SplitKind	kind;			/* SPLIT_FINAL: the statement stays whole */
 	bool		one_round;
 	bool		has_writes;		/* among its pieces */
 	bool		is_suspended;	/* it will be waiting again */
@@ -198,7 +200,7 @@ shard_begin_staging(const char *text, const char *gatherer, Split split, Snapsho
 		.memory = memory, .row_memory = AllocSetContextCreate(memory, "quorate staged row", ALLOCSET_DEFAULT_SIZES),
 		.number = count, .subtransaction = GetCurrentSubTransactionId(),
 		.text = shard_text_of_rest(text, split), .gatherer = pstrdup(gatherer), .shape = pstrdup(split.shape),
-		.one_round = split.one_round,
+		.kind = split.kind, .one_round = split.one_round,
 		.by_name = create_queryEnv(), .owner = ResourceOwnerCreate(TopTransactionResourceOwner, "quorate staged rows")
 	};
 	INSTR_TIME_SET_CURRENT(waiting->pieces_time);
@@ -265,7 +267,7 @@ refuse_more(void)
 			 errdetail("The most came from \"%s\": " INT64_FORMAT " rows so far.",
 					   largest->table, tuplestore_tuple_count(largest->relation.reldata)),
 			 errhint("Filter that table, read fewer of its columns, or join and group it on its key. "
-					 "A cursor, a fetch size and COPY (SELECT ...) stage their whole result. "
+					 "Declare a cursor NO SCROLL, without HOLD and ORDER BY. "
 					 "EXPLAIN shows what each shard sends. Or raise \"quorate.staged_limit\".")));
 }
 
@@ -422,8 +424,8 @@ plan_rest(Query *query, const char *text, int options, ParamListInfo params)
 		if (!is_awaited(text))
 			refuse_mark();
 		shard_inline_ctes(query);
-		split = shard_split(query, waiting->gatherer, false, true, waiting->one_round);
-		if (split.kind != SPLIT_STAGED || strcmp(split.shape, waiting->shape) != 0)
+		split = shard_split(query, waiting->gatherer, waiting->kind == SPLIT_FINAL, true, waiting->one_round);
+		if (split.kind != waiting->kind || strcmp(split.shape, waiting->shape) != 0)
 			refuse_other_shape();
 		(void) shard_staged_for(query);
 	}
@@ -475,15 +477,29 @@ start_rest(QueryDesc *query, int eflags)
 	staging->rest = query;
 }
 
-static bool
-follows_writes(QueryDesc *query)
+static Staging *
+staging_of(QueryDesc *query)
 {
 	foreach_ptr(Staging, staging, stagings)
 	{
 		if (staging->rest == query)
-			return staging->has_writes;
+			return staging;
 	}
-	return false;
+	return NULL;
+}
+
+/* A function would get only this shard's rows.  The texts are those of gateway/src/shards/spread-portals.ts. */
+static void
+check_reader(Staging *staging)
+{
+	const char *text = debug_query_string != NULL ? debug_query_string : "";
+
+	if (strncmp(text, staging->text, strlen(staging->text)) != 0 &&
+		strncmp(text, "FETCH FORWARD ", 14) != 0 && strncmp(text, "MOVE FORWARD ", 13) != 0)
+		ereport(ERROR,
+				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+				 errmsg("a function cannot read a cursor that is open on several shards"),
+				 errhint("Declare the cursor with SCROLL.")));
 }
 
 /* Stable functions and parallel workers take the active snapshot. */
@@ -492,10 +508,13 @@ run_rest(RUN_PARAMETERS)
 {
 	ExecutorRun_hook_type next = next_ExecutorRun ? next_ExecutorRun : standard_ExecutorRun;
 	bool		pushes = unlikely(stagings != NIL) && query->snapshot != GetActiveSnapshot();
+	Staging    *staging = staging_of(query);
 
+	if (unlikely(staging != NULL) && staging->kind == SPLIT_FINAL)
+		check_reader(staging);
 	if (pushes)
 		PushActiveSnapshot(query->snapshot);
-	if (likely(!follows_writes(query)) || shard_is_after_writes)
+	if (likely(staging == NULL) || !staging->has_writes || shard_is_after_writes)
 		next(RUN_ARGUMENTS);
 	else
 	{
