@@ -127,10 +127,10 @@ test("a feed is made, read and resumed", async (t) => {
     /feed_reconnects_total\S* 1\n.*feed_shard_connected\S*shard="s2"\S* 1/s,
   );
 
-  const begun = feeds.other.slots.get("quorate_feed_main") as Lsn;
+  const begun = feeds.other.slots.get("quorate_feed_main_0123456789ab") as Lsn;
   const hasMoved = (): boolean => {
     consumer.link.receive(statusBytes(consumer.told, consumer.told));
-    return (feeds.other.slots.get("quorate_feed_main") as Lsn) > begun;
+    return (feeds.other.slots.get("quorate_feed_main_0123456789ab") as Lsn) > begun;
   };
   await consumer.until(hasMoved);
   t.same(await consumer.stop(), ["c", "C COPY 0", "C START_REPLICATION", "Z I"]);
@@ -164,6 +164,6 @@ test("a table synchronization can't stop before its copy is whole", async (t) =>
   await worker.ask("DROP_REPLICATION_SLOT pg_1_sync_2_3 WAIT");
   t.notOk([...feeds.home.slots.keys(), ...feeds.other.slots.keys()].some((name) => name.includes("sync")));
 
-  feeds.other.slots.delete("quorate_feed_subscription");
+  feeds.other.slots.delete("quorate_feed_subscription_0123456789ab");
   t.match(await worker.start("subscription"), /55000.*has no slot on shard s2/);
 });

@@ -410,7 +410,7 @@ test("statements over several shards", async (t) => {
       for (const step of ["begin", ...steps, "rollback"]) {
         all.push(...(await answer(sharded, step)).filter((each) => /^(E|C (COPY|SELECT|MOVE))/.test(each)));
       }
-      return all;
+      return all.map((each) => each.replace("\0", ""));
     };
     t.same(await endsOf(`copy (${wide}) to stdout`), ["C COPY 6000"]);
     t.same(await endsOf([parse("", wide), bind("p", ""), execute("p", 5990), execute("p", 99), sync()]), [

@@ -53,7 +53,11 @@ test("a subscriber of all kinds of tables", async (t) => {
     await app.query(sql);
   }
   const bump = (client: pg.Client) =>
-    client.query(Object.keys(published).map((table) => `update ${table} set n = n + 1 where id < 7`).join(";"));
+    client.query(
+      Object.keys(published)
+        .map((table) => `update ${table} set n = n + 1 where id < 7`)
+        .join(";"),
+    );
 
   const subscriber = await startPostgres({ wal_retrieve_retry_interval: "200ms" });
   t.teardown(() => subscriber.stop());
@@ -63,7 +67,9 @@ test("a subscriber of all kinds of tables", async (t) => {
   await sub.connect();
   t.teardown(() => sub.end());
   const complaints = async (): Promise<string[]> =>
-    (await readFile(path.join(subscriber.socket, "log"), "utf8")).split("\n").filter((line) => /ERROR|conflict/.test(line));
+    (await readFile(path.join(subscriber.socket, "log"), "utf8"))
+      .split("\n")
+      .filter((line) => /ERROR|conflict/.test(line));
 
   /** It goes on after a failure, so that one run shows all. */
   const after = async (what: string, work: () => Promise<unknown>): Promise<void> => {
@@ -83,7 +89,12 @@ test("a subscriber of all kinds of tables", async (t) => {
       for (const [table, query] of Object.entries(published)) {
         wanted.set(table, await firstValue(app, digestOf(query)));
       }
-      await poll(() => isEqual(wanted), { what, timeoutMs: 45_000, intervalMs: 300, seen: () => differing.join("; ") });
+      await poll(() => isEqual(wanted), {
+        what,
+        timeoutMs: 45_000,
+        intervalMs: 300,
+        seen: () => differing.join("; "),
+      });
       t.pass(what);
     } catch (error) {
       t.fail(`${what}: ${messageOf(error)}`, { complaints: (await complaints()).slice(-3) });
@@ -92,12 +103,16 @@ test("a subscriber of all kinds of tables", async (t) => {
   };
   const copiedUnderWrites = async (sql: string): Promise<void> => {
     let isOver = false;
-    const writing = withClient({ host: "127.0.0.1", port: shards.port, user: "app", database: "app" }, async (client) => {
-      for (; !isOver; await sleep(50)) {
-        await bump(client);
-      }
-    });
-    const isReady = async () => (await firstValue(sub, "select bool_and(srsubstate = 'r') from pg_subscription_rel")) === true;
+    const writing = withClient(
+      { host: "127.0.0.1", port: shards.port, user: "app", database: "app" },
+      async (client) => {
+        for (; !isOver; await sleep(50)) {
+          await bump(client);
+        }
+      },
+    );
+    const isReady = async () =>
+      (await firstValue(sub, "select bool_and(srsubstate = 'r') from pg_subscription_rel")) === true;
     await sub
       .query(sql)
       .then(() => poll(isReady, { what: "the first copies", timeoutMs: 120_000, intervalMs: 300 }))
@@ -109,11 +124,17 @@ test("a subscriber of all kinds of tables", async (t) => {
 
   const conninfo = `host=127.0.0.1 port=${shards.port} user=app dbname=app options=-cquorate.staged_limit=64kB`;
   await after("first copies beyond quorate.staged_limit", () =>
-    copiedUnderWrites(`create subscription kinds connection '${conninfo}' publication kinds with (binary, failover, origin = none)`),
+    copiedUnderWrites(
+      `create subscription kinds connection '${conninfo}' publication kinds with (binary, failover, origin = none)`,
+    ),
   );
   await after("a transaction that the gateway can't hold, with savepoints", async () => {
-    await app.query("begin; update filtered set pad = repeat(md5(id::text), 50); update parted set pad = repeat(md5(id::text), 60)");
-    await app.query("savepoint s; delete from listed; rollback to s; update parted set month = 3 - month; commit");
+    await app.query(
+      "begin; update filtered set pad = repeat(md5(id::text), 50); update parted set pad = repeat(md5(id::text), 60)",
+    );
+    await app.query(
+      "savepoint s; delete from listed; rollback to s; update parted set month = 3 - month; commit",
+    );
   });
   await after("a transaction that is rolled back", () => app.query("begin; delete from filtered; rollback"));
   await after("a table that is added to the publication", async () => {
@@ -131,15 +152,19 @@ test("a subscriber of all kinds of tables", async (t) => {
     await bump(app);
     await sub.query("alter subscription kinds enable");
   });
+  let nextId = 100;
   for (const [what, kind, wish] of [
     ["a merge", "reshard", { change: { action: "merge", shards: ["s1", "s2"], into: "s1" } }],
     ["a split", "reshard", { change: { action: "balance", into: ["s1", "s2"] } }],
     ["a single table that gets a key", "move", { tables: { later: { key: "id" } } }],
+    ["a sharded table that becomes a reference table", "move", { tables: { later: { reference: true } } }],
+    ["and back", "move", { tables: { later: { key: "id" } } }],
   ] as const) {
     await after(what, async () => {
       const move = workflowByHand(shards, kind, { database: "app", ...wish });
       await move.start();
       await move.switch();
+      await app.query(`insert into later values ${[1, 2, 3, 4].map(() => `(${nextId++})`)}`);
       await bump(app);
       await move.end();
     });
@@ -156,6 +181,21 @@ test("a subscriber of all kinds of tables", async (t) => {
     delete published["later"];
     published["latest"] = "table latest";
     await app.query("insert into latest select generate_series(1, 6)");
+  });
+  await after("an id that goes to other shards, with the key in its identity", async () => {
+    const sql = "create table tickets (id int not null, account int not null, n int not null default 0";
+    await sub.query(`${sql}, primary key (id, account))`);
+    await app.query(`${sql}, primary key (id)); select quorate.shard_table('tickets', 'account')`);
+    await app.query("create unique index whole on tickets (id, account)");
+    await app.query(
+      "alter table tickets replica identity using index whole; alter publication kinds add table tickets",
+    );
+    published["tickets"] = "table tickets";
+    await app.query("insert into tickets values (1, 1)");
+    await copiedUnderWrites("alter subscription kinds refresh publication");
+    for (let account = 2; account < 12; account++) {
+      await app.query(`delete from tickets where id = 1; insert into tickets values (1, ${account})`);
+    }
   });
   t.same(await complaints(), [], "the subscriber has met no error");
 

@@ -43,16 +43,18 @@ async function fill(): Promise<void> {
   await app.query("insert into countries values (1, 'de'); insert into notes (id) values (1), (2), (3), (4)");
 }
 
-/** Each update counts up, so a row that goes back was changed out of order. */
+/** Each update counts up, so a row that goes back or leaps was changed out of order, or has missed a change. */
 function consumerOf(t: Test, slot: string): FeedConsumer {
   const last = new Map<string, number>();
   const check = (consumer: FeedConsumer): string[] => {
     void (consumer.transactions.at(-1)?.includes("truncate accounts") === true && last.clear());
     return ["accounts", "notes"].flatMap((table) =>
       consumer.rows(table).flatMap(({ id, n }) => {
-        const before = last.get(`${table} ${id}`) ?? 0;
+        const before = last.get(`${table} ${id}`) ?? Number(n);
         last.set(`${table} ${id}`, Number(n));
-        return Number(n) < before ? [`${table} ${id} went from ${before} to ${n}`] : [];
+        return Number(n) < before || Number(n) > before + 1
+          ? [`${table} ${id} went from ${before} to ${n}`]
+          : [];
       }),
     );
   };
@@ -132,7 +134,7 @@ test("a first copy, and then each change once", async (t) => {
 
 test("rows move while the consumer is away", async (t) => {
   await fill();
-  const consumer = consumerOf(t, "moves");
+  const consumer = consumerOf(t, "quorate_moves"); // only Quorate's own slots get no barriers
   await consumer.create();
   for (const [kind, wish] of [
     ["reshard", { change: { action: "merge", shards: ["s1", "s2"], into: "s1" } }],
@@ -203,6 +205,9 @@ test("pg_recvlogical, and slots that SQL makes", async (t) => {
   t.same(await shards.onEach(partsSql), [0, 0]);
 
   await receive("--create-slot", "--plugin=pgoutput");
+  await app.query(`create table tickets (id int primary key, account int not null); create table plain (id int primary key);
+    select quorate.shard_table('tickets', 'account')`);
+  t.teardown(async () => void (await app.query("drop table tickets, plain")));
   await app.query("update accounts set n = 888888");
   await app.query("comment on table notes is 'a barrier, behind which all positions are later'");
   const later = await replicate(
@@ -213,8 +218,9 @@ test("pg_recvlogical, and slots that SQL makes", async (t) => {
     "-opublication_names=everything",
     `--endpos=${later.rows[0].consistent_point}`,
   ];
-  const { stdout } = await receive("--start", "--no-loop", "-f-", ...options);
+  const { stdout, stderr } = await receive("--start", "--no-loop", "-f-", ...options);
   t.equal(stdout.match(/888888/g)?.length, 8);
+  t.match(stderr, /WARNING: .*wrong order\nDETAIL: .* in: public.tickets\.$/m);
   await receive("--drop-slot");
   await poll(async () => String(await shards.onEach(partsSql)) === "0,0", {
     what: "no slot to be left",

@@ -30,7 +30,8 @@ CREATE VIEW quorate.live_feeds AS
 CREATE VIEW quorate.lone_slots AS
 	SELECT s.slot_name FROM pg_replication_slots s
 	WHERE s.database = current_database() AND s.plugin = 'pgoutput' AND s.confirmed_flush_lsn IS NOT NULL
-		AND s.slot_name !~ '^(quorate_|pg_[0-9]+_sync_)' AND s.slot_name NOT IN (SELECT f.name FROM quorate.feeds f);
+		AND s.slot_name !~ '^(quorate_((feed_.*|snapshot)_[0-9a-f]{12}$|[0-9a-f]{12}_)|pg_[0-9]+_sync_)'
+		AND s.slot_name NOT IN (SELECT f.name FROM quorate.feeds f);
 
 CREATE FUNCTION quorate.check_replicator() RETURNS void
 LANGUAGE plpgsql
@@ -128,6 +129,23 @@ AS $$
 BEGIN
 	PERFORM quorate.check_replicator();
 	RETURN (SELECT 'quorate ' || s.secret FROM quorate.feed_state s);
+END
+$$;
+
+-- Published sharded tables whose replica identity lacks the key.  One identity may leave a shard and come to another.
+CREATE FUNCTION quorate.unordered_tables(publications name[]) RETURNS SETOF text
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+AS $$
+BEGIN
+	PERFORM quorate.check_replicator();
+	RETURN QUERY
+	SELECT DISTINCT t.relation::text
+	FROM pg_publication p, pg_get_publication_tables(p.pubname) l
+	JOIN quorate.tables t ON t.relation = l.relid AND t.kind = 'sharded'
+	JOIN pg_index i ON i.indexrelid = pg_get_replica_identity_index(t.relation)
+	WHERE p.pubname = ANY (publications) AND p.pubdelete
+		AND coalesce(t.key, t.follows) <> ALL ((i.indkey::smallint[])[0:i.indnkeyatts - 1])
+	ORDER BY 1;
 END
 $$;
 

@@ -2594,7 +2594,8 @@ CREATE VIEW quorate.live_feeds AS
 CREATE VIEW quorate.lone_slots AS
 	SELECT s.slot_name FROM pg_replication_slots s
 	WHERE s.database = current_database() AND s.plugin = 'pgoutput' AND s.confirmed_flush_lsn IS NOT NULL
-		AND s.slot_name !~ '^(quorate_|pg_[0-9]+_sync_)' AND s.slot_name NOT IN (SELECT f.name FROM quorate.feeds f);
+		AND s.slot_name !~ '^(quorate_((feed_.*|snapshot)_[0-9a-f]{12}$|[0-9a-f]{12}_)|pg_[0-9]+_sync_)'
+		AND s.slot_name NOT IN (SELECT f.name FROM quorate.feeds f);
 
 CREATE FUNCTION quorate.check_replicator() RETURNS void
 LANGUAGE plpgsql
@@ -2691,6 +2692,23 @@ BEGIN
 END
 $$;
 
+-- Published sharded tables whose replica identity lacks the key.  One identity may leave a shard and come to another.
+CREATE FUNCTION quorate.unordered_tables(publications name[]) RETURNS SETOF text
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+AS $$
+BEGIN
+	PERFORM quorate.check_replicator();
+	RETURN QUERY
+	SELECT DISTINCT t.relation::text
+	FROM pg_publication p, pg_get_publication_tables(p.pubname) l
+	JOIN quorate.tables t ON t.relation = l.relid AND t.kind = 'sharded'
+	JOIN pg_index i ON i.indexrelid = pg_get_replica_identity_index(t.relation)
+	WHERE p.pubname = ANY (publications) AND p.pubdelete
+		AND coalesce(t.key, t.follows) <> ALL ((i.indkey::smallint[])[0:i.indnkeyatts - 1])
+	ORDER BY 1;
+END
+$$;
+
 CREATE FUNCTION quorate.add_feed(slot name) RETURNS name
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 AS $$
@@ -2742,7 +2760,7 @@ BEGIN
 		FROM (
 			SELECT 'FUNCTION ' || p.oid::regprocedure, coalesce(p.proacl, acldefault('f', p.proowner)) FROM pg_proc p
 			WHERE p.pronamespace = 'quorate'::regnamespace
-				AND p.proname IN ('check_replicator', 'lock_marks', 'mark', 'mark_prefix', 'add_feed', 'save_feed', 'feed_slots')
+				AND p.proname IN ('check_replicator', 'lock_marks', 'mark', 'mark_prefix', 'add_feed', 'save_feed', 'feed_slots', 'unordered_tables')
 			UNION ALL
 			SELECT 'TABLE ' || c.oid::regclass, c.relacl FROM pg_class c
 			WHERE c.relnamespace = 'quorate'::regnamespace
@@ -2755,7 +2773,7 @@ BEGIN
 END
 $$;
 
-GRANT EXECUTE ON FUNCTION quorate.mark, quorate.mark_prefix, quorate.add_feed, quorate.save_feed, quorate.feed_slots TO PUBLIC;
+GRANT EXECUTE ON FUNCTION quorate.mark, quorate.mark_prefix, quorate.add_feed, quorate.save_feed, quorate.feed_slots, quorate.unordered_tables TO PUBLIC;
 
 CREATE FUNCTION quorate.replication_obstacles(targets regclass[], keeps_values boolean DEFAULT false) RETURNS SETOF quorate.obstacle
 LANGUAGE SQL STABLE

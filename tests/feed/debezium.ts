@@ -1,15 +1,16 @@
 /** npm test -- --suite feed-debezium: Debezium's embedded engine follows a bank. It needs java 17, mvn and Maven Central. */
 import { spawn } from "node:child_process";
 import { once } from "node:events";
+import { appendFileSync } from "node:fs"; // DEBUG
 import { cp, mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { createInterface } from "node:readline";
-import { poll, run } from "@quorate/common";
+import { poll, run, sendSignal } from "@quorate/common";
 import { test } from "tap";
 import { accounts } from "../shards/lib/bank.ts";
 import { readBooks } from "../shards/lib/books.ts";
-import { patience, reshard, startBank, untilSlotsAreCopied } from "./published-bank.ts";
+import { patience, reshard, startBank } from "./published-bank.ts";
 
 type Event = {
   readonly op?: "r" | "c" | "u";
@@ -39,6 +40,10 @@ function propertiesFor(url: string, directory: string): string[] {
     "schema.exclude.list": "quorate.*",
     "snapshot.isolation.mode": "repeatable_read",
     "heartbeat.interval.ms": 1_000,
+    "retriable.restart.connector.wait.ms": 1_000,
+    // So the bank's tables are large ones.
+    "database.options": "-c quorate.staged_limit=1kB",
+    "snapshot.fetch.size": 7,
   }).map(([name, value]) => `${name}=${value}`);
 }
 
@@ -47,17 +52,22 @@ test("Debezium gets a first copy and every change", async (t) => {
   await cp(path.join(import.meta.dirname, "debezium"), cwd, { recursive: true });
   const copyLibraries = "org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy-dependencies";
   await run("mvn", ["-B", "-q", copyLibraries, "-DoutputDirectory=lib"], { cwd, timeoutMs: 900_000 });
-  const { cluster, bank } = await startBank(t, { nodes: 3, most: 3 });
+  const { cluster, bank } = await startBank(t, { most: 3 });
 
   const events: Event[] = [];
   let said = "";
   const startEngine = (): (() => Promise<unknown>) => {
-    const engine = spawn("java", ["-cp", "lib/*", "Engine.java", ...propertiesFor(cluster.url, cwd)], {
-      cwd,
-    });
+    const engine = spawn(
+      "java",
+      ["-XX:TieredStopAtLevel=1", "-cp", "lib/*", "Engine.java", ...propertiesFor(cluster.url, cwd)],
+      {
+        cwd,
+      },
+    );
     const closed = once(engine, "close");
     engine.stderr.on("data", (text) => {
       said = `${said}${text}`.slice(-8_000);
+      appendFileSync("/tmp/feed-dbz.log", text); // DEBUG
     });
     // A kill may cut the last line.
     createInterface(engine.stdout).on(
@@ -84,6 +94,7 @@ test("Debezium gets a first copy and every change", async (t) => {
   const goesOn = async (after: string): Promise<void> => {
     await bank.progress();
     await until(bank.committed * 2, `the entries after ${after}`);
+    t.pass(`it goes on after ${after}`);
   };
 
   await poll(() => events.some(({ op }) => op === "c"), {
@@ -97,9 +108,9 @@ test("Debezium gets a first copy and every change", async (t) => {
     accounts * 1_000,
     "whole transfers",
   );
-  await untilSlotsAreCopied(cluster, "s2", 1);
-  await cluster.run("switchover", "--shard", "s2");
-  await goesOn("a switchover");
+  cluster.shard("s2").killPostgres(await cluster.shard("s2").leader());
+  await goesOn("a shard's crash");
+  await cluster.waitUntilWhole(patience.timeoutMs);
   await reshard(cluster, bank, "split", "s2", "--into", "s2,s3");
   await goesOn("a split");
   t.equal(of("entries").length, entries().size, "nothing has come twice");
@@ -114,7 +125,22 @@ test("Debezium gets a first copy and every change", async (t) => {
   await bank.progress();
   stopEngine = startEngine();
   await goesOn("the engine's death");
+  sendSignal(await cluster.gatewayPid(), "SIGKILL");
+  await goesOn("the gateway's death");
+  const copies = events.filter(({ op }) => op === "r").map(({ after }) => JSON.stringify(after));
+  t.equal(copies.length, new Set(copies).size, "it has copied only once");
+
+  // Debezium then takes a snapshot of its own, and begins at home's position.
+  await stopEngine();
+  await rm(path.join(cwd, "offsets"));
+  await bank.progress();
+  events.length = 0;
+  stopEngine = startEngine();
+  await goesOn("a new copy with the old slot");
+  await goesOn("more transfers");
+
   await bank.stop();
+  await poll(async () => (await cluster.prepared()).length === 0, { what: "the last commits", ...patience });
   const books = await readBooks(cluster);
   await until(books.entries.length, "the last entries");
   const balances = (): Map<unknown, unknown> =>
@@ -124,10 +150,5 @@ test("Debezium gets a first copy and every change", async (t) => {
     ...patience,
   });
   t.same([...entries()].length, books.entries.length);
-  t.equal(
-    events.filter(({ op }) => op === "r").length,
-    new Set(events.filter(({ op }) => op === "r").map(({ after }) => JSON.stringify(after))).size,
-    "it has copied only once",
-  );
   t.same([...new Set(events.map(({ source }) => source.table))].sort(), ["accounts", "entries"]);
 });

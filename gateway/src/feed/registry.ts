@@ -52,6 +52,13 @@ export async function readSlots(context: Context): Promise<Slots | undefined> {
     : undefined;
 }
 
+/** Some names, see `quorate.unordered_tables()`. Null: there is none. */
+export const unorderedTables = (context: Context, publications: readonly string[]): Promise<string | null> =>
+  atHome(
+    context,
+    `pg_catalog.string_agg(t, ', ') FROM (SELECT quorate.unordered_tables(ARRAY[${publications.map(literal)}]::pg_catalog.name[]) LIMIT 20) l (t)`,
+  );
+
 /** Gives the name of its parts. */
 export const addFeed = async (context: Context, name: string): Promise<string> =>
   (await atHome(context, `quorate.add_feed(${literal(name)})`)) as string;

@@ -1,6 +1,6 @@
 /** Slots that SQL makes or drops. The statement runs at home, and the other shards follow before it ends. */
 import type { Parameter } from "@quorate/sharding";
-import { parseLsn } from "@quorate/sharding/feed.ts";
+import { isOwnSlot, parseLsn } from "@quorate/sharding/feed.ts";
 import type { Context, End } from "../shards/context.ts";
 import { asFailure, unsupported } from "../shards/messages.ts";
 import type { Reply } from "../shards/reply.ts";
@@ -27,7 +27,9 @@ async function create(context: Context, isNamed: IsNamed, run: () => Promise<End
   const before = new Set((await context.askShard(home, slotsSql)).map(([name]) => name));
   const end = await run();
   const after = (await context.askShard(home, slotsSql)) as [string, string][];
-  for (const [slot, start] of after.filter(([name]) => !before.has(name) && isNamed(name))) {
+  for (const [slot, start] of after.filter(
+    ([name]) => !before.has(name) && isNamed(name) && !isOwnSlot(name),
+  )) {
     const senders = await reachAll(context).catch(async (error: unknown) => {
       await context
         .askShard(home, `SELECT pg_catalog.pg_drop_replication_slot('${slot}')\n/* gateway */`)

@@ -1,6 +1,13 @@
 /** Makes and removes the slots of feeds. Home's comes first and goes first: a part without it is left over. */
 import type { ShardName } from "@quorate/sharding";
-import { type CreateSlot, firstCheckpoint, type Lsn, parseLsn, positionOf } from "@quorate/sharding/feed.ts";
+import {
+  type CreateSlot,
+  firstCheckpoint,
+  isOwnSlot,
+  type Lsn,
+  parseLsn,
+  positionOf,
+} from "@quorate/sharding/feed.ts";
 import { errorBytes, wireError } from "@quorate/wire/errors.ts";
 import { quoteName } from "../session/settings.ts";
 import type { Context } from "../shards/context.ts";
@@ -114,7 +121,7 @@ async function dropLeftPartsOn(context: Context, shard: ShardName): Promise<void
   const sender = await context.walSenders.of(shard, () => {
     throw failure({ code: "57P03", message: "it has no leader" });
   });
-  const parts = (await sender.ask(partsSql)).map(([name]) => name as string);
+  const parts = (await sender.ask(partsSql)).map(([name]) => name as string).filter(isOwnSlot);
   const slots = parts.length === 0 ? undefined : await readSlots(context);
   for (const part of parts.filter((each) => slots?.feeds.every((feed) => feed.part !== each) === true)) {
     await sender.ask(`DROP_REPLICATION_SLOT ${quoteName(part)} WAIT`).catch((error: unknown) => {

@@ -130,6 +130,7 @@ export class FakeFeeds {
           ],
         ],
       ],
+      [/unordered_tables/, () => [[null]]],
       [/add_feed/, () => [[this.#add(first)]]],
       [
         /save_feed/,
@@ -158,7 +159,7 @@ export class FakeFeeds {
   }
 
   #add(name: string): string {
-    const part = `quorate_feed_${name}`;
+    const part = `quorate_feed_${name}_0123456789ab`;
     this.saved.push({ name, part, confirmed: null, checkpoint: null });
     return part;
   }

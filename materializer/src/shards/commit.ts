@@ -42,11 +42,15 @@ async function onAll(
   await Promise.all([all, ...sessions.map(keep)]);
 }
 
-/** `sessions`: one for each shard, home first, with an open transaction. `last` is what each has yet to do in it. */
+/**
+ * `sessions`: one for each shard, home first, with an open transaction. `last` is what each has yet to do in it. `close`
+ * runs when all have done that.
+ */
 export async function commitOverShards(
   sessions: readonly pg.Client[],
   { id, shards }: { readonly id: string; readonly shards: readonly ShardName[] },
   last?: (session: pg.Client) => Promise<unknown>,
+  close?: () => Promise<unknown>,
 ): Promise<void> {
   const [home, ...others] = sessions as [pg.Client, ...pg.Client[]];
   const { rows } = await home.query<{ identifier: string }>(
@@ -56,6 +60,7 @@ export async function commitOverShards(
   const [decider = "", ...identifiers] = rows.map(({ identifier }) => identifier);
   // A resolver aborts a prepared transaction that waits long for its decision.
   await (last && onAll(sessions, last));
+  await close?.();
   const doubt = { id, begunMs: Date.now(), decider };
   const names = identifiers.map((participant) => nameOf({ ...doubt, participant }));
 

@@ -72,7 +72,7 @@ async function switchOn(session: pg.Client, move: PlannedMove, to: Side): Promis
   }
 }
 
-/** A change feed gives all changes from before the switch first, on whichever shard they were. */
+/** A change feed gives all changes from before the switch first, on whichever shard they were. The mark must name the new places. */
 async function markBarrier(all: readonly pg.Client[]): Promise<void> {
   const [home, ...others] = all as [pg.Client, ...pg.Client[]];
   const stateOf = async (session: pg.Client) => (await session.query(barrierSql)).rows[0];
@@ -111,13 +111,13 @@ export async function decideSwitch(
   const transaction = { id: transactionOf(move.id, turn.number), shards: move.shards };
   // Each definition has been checked against the places that a reshard keeps.
   const changesPlaces = move.tables.some((table) => !isDeepStrictEqual(table.old, table.new));
-  await markBarrier(sessions);
-  await commitOverShards(sessions, transaction, async (session) => {
+  const last = async (session: pg.Client): Promise<void> => {
     await switchOn(session, move, to);
     if (session === home && changesPlaces) {
       await home.query("select quorate.check_places()");
     }
-  });
+  };
+  await commitOverShards(sessions, transaction, last, () => markBarrier(sessions));
 }
 
 /** Ends the sessions in which earlier turns have locked the tables. */

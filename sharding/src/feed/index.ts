@@ -1,5 +1,5 @@
 /** One change feed over all shards: its order, its positions, and the commands of its consumers. */
-export { barrierSql, markBarrierSql } from "./barrier.ts";
+export { barrierSql, isOwnSlot, markBarrierSql, ownSlotsPattern } from "./barrier.ts";
 export {
   type CreateSlot,
   isOfTableSync,

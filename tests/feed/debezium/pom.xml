@@ -5,6 +5,7 @@
   <version>1</version>
   <properties>
     <debezium>3.7.1.Final</debezium>
+    <slf4j>2.0.17</slf4j>
   </properties>
   <dependencies>
     <dependency>
@@ -21,6 +22,16 @@
       <groupId>io.debezium</groupId>
       <artifactId>debezium-connector-postgres</artifactId>
       <version>${debezium}</version>
+    </dependency>
+    <dependency>
+      <groupId>org.slf4j</groupId>
+      <artifactId>slf4j-api</artifactId>
+      <version>${slf4j}</version>
+    </dependency>
+    <dependency>
+      <groupId>org.slf4j</groupId>
+      <artifactId>slf4j-simple</artifactId>
+      <version>${slf4j}</version>
     </dependency>
   </dependencies>
 </project>

@@ -2,6 +2,7 @@
 import type { Finding } from "@quorate/config/import-wish.ts";
 import { mapObstaclesSql } from "@quorate/config/shard-map-copy.ts";
 import type { TwinPlan } from "@quorate/config/twin.ts";
+import { ownSlotsPattern } from "@quorate/sharding/feed.ts";
 import type { Shard } from "../../deployment/deployment.ts";
 import { allWorkflows, askHome, askLeader, hasEnded } from "../../workflows/records.ts";
 import { labelOf, shardedNames } from "./members.ts";
@@ -19,7 +20,7 @@ const ofCluster: readonly Question[] = [
     mend: "Drop them, or run ALTER DATABASE … ALLOW_CONNECTIONS true.",
   },
   {
-    sql: "select slot_name from pg_replication_slots where slot_type = 'logical' and slot_name !~ '^quorate_'",
+    sql: `select slot_name from pg_replication_slots where slot_type = 'logical' and slot_name !~ '${ownSlotsPattern}'`,
     text: "Logical slots aren't copied",
     mend: "Stop their readers, and drop them with pg_drop_replication_slot().",
   },
