@@ -1,7 +1,6 @@
 /** npm test -- --suite feed-debezium: Debezium's embedded engine follows a bank. It needs java 17, mvn and Maven Central. */
 import { spawn } from "node:child_process";
 import { once } from "node:events";
-import { appendFileSync } from "node:fs"; // DEBUG
 import { cp, mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import path from "node:path";
@@ -67,7 +66,6 @@ test("Debezium gets a first copy and every change", async (t) => {
     const closed = once(engine, "close");
     engine.stderr.on("data", (text) => {
       said = `${said}${text}`.slice(-8_000);
-      appendFileSync("/tmp/feed-dbz.log", text); // DEBUG
     });
     // A kill may cut the last line.
     createInterface(engine.stdout).on(
