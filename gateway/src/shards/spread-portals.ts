@@ -95,9 +95,9 @@ export class SpreadPortal {
   }
 
   /** How many rows it skips, and how many it then takes. As DoPortalRunFetch does it for NO SCROLL. */
-  #stepsOf({ direction = "FETCH_FORWARD", howMany = 0 }: FetchStmt): [skips: number, takes: number] {
+  #stepsOf({ direction = "FETCH_FORWARD", howMany = 0n }: FetchStmt): [skips: number, takes: number] {
     const position = this.#passed + Number(this.#isAtEnd);
-    const count = direction === "FETCH_BACKWARD" ? -howMany : howMany;
+    const count = Number(direction === "FETCH_BACKWARD" ? -howMany : howMany);
     const ahead = direction === "FETCH_ABSOLUTE" ? count - position : count;
     const staysOnRow = ahead === 0 && (direction === "FETCH_ABSOLUTE" ? position > 0 : this.#isOnRow);
     if (ahead < 0 || staysOnRow) {
@@ -116,8 +116,8 @@ export class SpreadPortal {
     statement: FetchStmt,
     enter: (shard: ShardName) => Promise<ShardSession>,
   ): Promise<End> {
-    const { ismove = false, howMany = 0, direction, portalname = "" } = statement;
-    if (ismove && howMany === 0 && direction !== "FETCH_ABSOLUTE") {
+    const { ismove = false, howMany = 0n, direction, portalname = "" } = statement;
+    if (ismove && Number(howMany) === 0 && direction !== "FETCH_ABSOLUTE") {
       reply.opens();
       return commandComplete(`MOVE ${Number(this.#isOnRow)}`);
     }
