@@ -11,6 +11,7 @@ import { fileURLToPath } from "node:url";
 import { descendants, run } from "@quorate/common";
 import { type Cluster, makeCluster, type Server } from "@quorate/lab/servers/cluster.ts";
 import type { SlowFlush } from "@quorate/lab/servers/slow-flush.ts";
+import pg from "pg";
 import { cpuMicroseconds } from "./gateway-measure.ts";
 
 type GatewayProcess = { readonly pid: number; readonly port: number };
@@ -63,6 +64,7 @@ type SiteOptions = {
 export class Site {
   readonly #options: SiteOptions;
   readonly #cohorts: Cluster[] = [];
+  readonly #residents: pg.Client[] = [];
   readonly #children: ChildProcess[] = [];
   readonly #gateways = new Map<"plain" | "sharded", GatewayProcess>();
 
@@ -159,7 +161,15 @@ export class Site {
     };
   }
 
+  /** A pool without clients closes its connections, and each round would begin with cold server processes. */
+  async keepOpen(side: Side): Promise<void> {
+    const client = await connect(side);
+    this.#residents.push(client.on("error", () => {}));
+    await client.query("SELECT count(*) FROM accounts");
+  }
+
   async stop(): Promise<void> {
+    await Promise.allSettled(this.#residents.splice(0).map((client) => client.end()));
     for (const child of this.#children) {
       if (this.#options.profile !== undefined && child.exitCode === null && child.kill("SIGTERM")) {
         await once(child, "exit", { signal: AbortSignal.timeout(60_000) }).catch(() => {});
@@ -170,6 +180,12 @@ export class Site {
       await cohort.dispose();
     }
   }
+}
+
+export async function connect({ gateway, database }: Side): Promise<pg.Client> {
+  const client = new pg.Client({ host: "127.0.0.1", port: gateway.port, user: "app", database });
+  await client.connect();
+  return client;
 }
 
 function program(

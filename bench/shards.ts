@@ -10,11 +10,10 @@ import { tpccScripts, tpccSql } from "@quorate/lab/load/tpcc.ts";
 import { parseFlush } from "@quorate/lab/servers/slow-flush.ts";
 import { formatRatio, median } from "@quorate/lab/statistics.ts";
 import { Command } from "commander";
-import pg from "pg";
 import { repoRoot } from "../scripts/lib/repo.ts";
 import { accountsSql, capacityLoads, reads, reports, salesSql, scripts } from "./shards-loads.ts";
 import { Quotas } from "./shards-quotas.ts";
-import { type Cost, pgbench, psql, type Side, Site } from "./shards-site.ts";
+import { type Cost, connect, pgbench, psql, type Side, Site } from "./shards-site.ts";
 
 const command = new Command("bench:shards")
   .description("processor time on one shard and on several, distributed commits, reads over shards, capacity")
@@ -171,9 +170,8 @@ async function statement(site: Site): Promise<void> {
 }
 
 /** Medians, in µs. The accounts 1 and 2 are on different shards. */
-async function transfers({ gateway, database }: Side): Promise<{ commit: number; whole: number }> {
-  const client = new pg.Client({ host: "127.0.0.1", port: gateway.port, user: "app", database });
-  await client.connect();
+async function transfers(side: Side): Promise<{ commit: number; whole: number }> {
+  const client = await connect(side);
   const [commits, wholes]: [number[], number[]] = [[], []];
   for (let count = 0; count < sized(150); count++) {
     const begunMs = performance.now();
@@ -192,7 +190,7 @@ async function transfers({ gateway, database }: Side): Promise<{ commit: number;
 async function commit(site: Site): Promise<void> {
   heading(
     "Time by the clock, p50, one client: two shards ÷ unsharded",
-    "COMMIT, µs (aim: 3.2 at --flush 4ms)",
+    "COMMIT, µs (aim: 3.2 with 4 ms)",
     "BEGIN to COMMIT, µs",
   );
   const [own = [], base = []] = await inTurns([site.side(2), site.side(0)], transfers);
@@ -332,7 +330,9 @@ try {
   await site.start(counts, Number(given["nodes"]));
   for (const count of [0, ...counts]) {
     await psql(site.side(count), accountsSql(count > 0));
+    await site.keepOpen(site.side(count));
   }
+  await (parts.includes("unsharded") && site.keepOpen(site.side(0, "sharded")));
   console.log(
     `nodes per shard: ${given["nodes"]}, flush: ${given["flush"] ?? "the disk's"}, rounds: ${rounds}, load average before: ${loadavg()[0]?.toFixed(1)}`,
   );

@@ -5,6 +5,7 @@
 import { promiseHooks } from "node:v8";
 import { poll } from "@quorate/common";
 import { type Test, test } from "tap";
+import { Prepared } from "../src/backend/prepared.ts";
 import { Statements } from "../src/backend/statements.ts";
 import { plainRead } from "../src/facts/statement-facts.ts";
 import { lineOf } from "../src/shards/probe-line.ts";
@@ -199,6 +200,32 @@ for (const [name, messagesOf] of Object.entries(protocols)) {
     t.equal(await after("SELECT quorate.decide", "23505"), "UPDATE T 40001 I");
   });
 }
+
+test("a statement is prepared again when definitions have changed, and not each second", async (t) => {
+  const { shards, ask } = await start(t, protocols["simple"] as (sql: string) => Buffer[]);
+  const made = t.capture(Prepared.prototype, "add", Prepared.prototype.add);
+  const preparationsIn = async (seconds: number, to = ask): Promise<number> => {
+    for (let count = 0; count < seconds; count++) {
+      shards.transport.advance(1_001);
+      await to(
+        wire.parse("", "SELECT n FROM t WHERE id = $1"),
+        wire.bind("", "", ["2"]),
+        wire.execute(""),
+        wire.sync(),
+      );
+    }
+    return made().filter(({ args }) => args[0].infersTypes).length;
+  };
+  await preparationsIn(8);
+  t.equal(await preparationsIn(10), 0);
+  shards.map.schemaVersion++;
+  t.ok((await preparationsIn(8)) > 0);
+  t.equal(await preparationsIn(10), 0);
+  t.equal(await preparationsIn(60), 1, "a change past the map is noticed, too");
+  const plain = await shards.login("plain");
+  await preparationsIn(2, plain);
+  t.equal(await preparationsIn(10, plain), 10, "control: nothing tells of changes in an unsharded database");
+});
 
 test("probes go without SQL, once their connection is known", async (t) => {
   const { shards, trips, once } = await start(t, protocols["simple"] as (sql: string) => Buffer[]);

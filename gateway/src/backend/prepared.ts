@@ -8,10 +8,14 @@ const maxStatements = 500;
  * Nothing tells us of such a change if it is made elsewhere. So a client's Parse relies on ours only for this long.
  */
 const typesGoodForMs = 1_000;
+/** In a sharded database the map tells of it. To prepare again costs six plans on each connection of each shard. */
+const typesOfMapGoodForMs = 60_000;
 
 type Entry = {
   readonly statement: Statement;
   readonly preparedAtMs: number;
+  /** See `SessionStatements.definitions`. */
+  readonly definitions: object | undefined;
   /** The shape of its rows here, if it was described. */
   readonly rows: number | undefined;
   /** The types of its parameters here, likewise: what stands in ParameterDescription. */
@@ -54,8 +58,8 @@ export class Prepared {
     return this.#find(statement) !== undefined;
   }
 
-  add(statement: Statement, nowMs: number): void {
-    this.#keep({ statement, preparedAtMs: nowMs, rows: undefined, types: undefined });
+  add(statement: Statement, nowMs: number, definitions?: object): void {
+    this.#keep({ statement, preparedAtMs: nowMs, definitions, rows: undefined, types: undefined });
   }
 
   #keep(entry: Entry): void {
@@ -71,8 +75,10 @@ export class Prepared {
   }
 
   /** A client parses it: it is prepared again if its parameters might get other types now. */
-  dropIfOld(statement: Statement, nowMs: number): void {
-    if (statement.infersTypes && nowMs - (this.#find(statement)?.preparedAtMs ?? nowMs) > typesGoodForMs) {
+  dropIfOld(statement: Statement, nowMs: number, definitions?: object): void {
+    const entry = statement.infersTypes ? this.#find(statement) : undefined;
+    const areSame = definitions !== undefined && entry?.definitions === definitions;
+    if (nowMs - (entry?.preparedAtMs ?? nowMs) > (areSame ? typesOfMapGoodForMs : typesGoodForMs)) {
       this.drop(statement);
     }
   }

@@ -80,7 +80,7 @@ export function handleParse(session: Session, bytes: Buffer, parse: FrontendMess
     if ((ties.pins & pins.temp) !== 0) {
       server.statements.drop(statement); // a function may have made a temporary table that hides one of its tables
     } else {
-      server.statements.dropIfOld(statement, pool.host.nowMs());
+      server.statements.dropIfOld(statement, pool.host.nowMs(), session.statements.definitions);
     }
   }
   const isThere = !ties.verbatim || ties.notMade?.get(name) === previous;
@@ -140,7 +140,7 @@ function tryParse(server: Connection, { body }: Statement, note: () => void): vo
 }
 const tried = `${serverNamePrefix}tried`;
 
-export function sendParse({ host }: Session, server: Connection, statement: Statement): void {
+export function sendParse({ host, statements }: Session, server: Connection, statement: Statement): void {
   const { serverName, body } = statement;
   const evicted = server.statements.evict();
   if (evicted !== undefined) {
@@ -159,7 +159,7 @@ export function sendParse({ host }: Session, server: Connection, statement: Stat
   scratch[5 + serverName.length] = 0;
   server.link.send(scratch, 0, 6 + serverName.length);
   server.link.send(body, 0, body.length);
-  server.statements.add(statement, host.nowMs());
+  server.statements.add(statement, host.nowMs(), statements.definitions);
 }
 
 export const nameless: Buffer = Buffer.alloc(0);

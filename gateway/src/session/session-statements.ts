@@ -7,6 +7,8 @@ import type { TypeIds } from "../imports/crossing.ts";
 const maxTold = 2_000;
 
 export class SessionStatements {
+  /** Stands for the definitions that the present request is parsed with, if a shard refuses it under other ones. */
+  definitions: object | undefined;
   #named: Map<string, Statement> | undefined;
   #unnamed: Statement | undefined;
   #told: Told | undefined;

@@ -23,7 +23,7 @@ import { bindComplete, noData } from "../../src/shards/messages.ts";
 export type Interference = string | Buffer | undefined;
 
 export type FakeShard = {
-  readonly map: object;
+  readonly map: { readonly schemaVersion: number };
   /** The statements that came together. Each has "!" in front if it ran outside of a transaction block. */
   heard(statements: readonly string[]): void;
   interfere(sql: string): Interference;
@@ -144,7 +144,7 @@ export class FakeServer {
       [/DISTINCT proname/, ["now"], ["current_setting"]],
       [/dathasloginevt/, ["t", "false", "10 20", null]],
       [/^SELECT d\.oid/, ...(this.#database === "sharded" ? [["20"]] : [])],
-      [/map_version/, ["1.1"]],
+      [/map_version/, [`1.${this.#shard.map.schemaVersion}`]],
       [/extversion/, ["f"]],
       [/quorate\.map\(/, [Buffer.from(JSON.stringify(this.#shard.map)).toString("base64")]],
       [/current_schemas/, ["public"]],

@@ -17,7 +17,7 @@ const columns = [{ name: "id", type: "integer" }, { name: "n" }];
 const names = ["s1", "s2"];
 
 /** Key 1 is on s1, and key 2 on s2. */
-const map = {
+const firstMap = {
   version: 1,
   schemaVersion: 1,
   home: "s1",
@@ -36,6 +36,7 @@ export type FakeClient = (...messages: readonly Buffer[]) => Promise<Buffer>;
 export type FakeShards = {
   readonly transport: MemoryTransport;
   readonly worker: Worker;
+  readonly map: { schemaVersion: number };
   /** For each time that a shard was woken: its name, and the statements that it has run. */
   readonly trips: string[];
   /** "lost": the connection ends in the place of all answers. "ended": it ends after that of BEGIN. */
@@ -66,6 +67,7 @@ function clusterAt(port: number) {
 export async function startFakeShards(
   intercept?: (shard: string, link: () => MemoryLink) => Peer,
 ): Promise<FakeShards> {
+  const map = { ...firstMap };
   const transport = new MemoryTransport((port, link) => {
     const shard = `s${port}`;
     let loss: Interference;
@@ -136,6 +138,7 @@ export async function startFakeShards(
   const shards: FakeShards = {
     transport,
     worker,
+    map,
     trips: [],
     interfere: () => undefined,
     login,

@@ -72,6 +72,7 @@ export class MemoryTransport implements Transport {
   readonly #ends: number[] = [];
   #accept: ((link: ServerSideLink) => LinkOwner) | undefined;
   #plain = true;
+  #nowMs = 1_000_000;
 
   /** `serve` gives the server of a new connection. */
   constructor(serve: (port: number, link: () => MemoryLink) => Peer) {
@@ -158,9 +159,13 @@ export class MemoryTransport implements Transport {
     this.#plain = false;
   }
 
-  /** It stands still, so the gateway does nothing by the clock. */
+  /** It stands still until a test moves it, so the gateway does nothing by the clock. */
   nowMs(): number {
-    return 1_000_000;
+    return this.#nowMs;
+  }
+
+  advance(ms: number): void {
+    this.#nowMs += ms;
   }
 
   turn(action: () => void): void {
