@@ -91,7 +91,7 @@ export function formatShards(shards: readonly ShardPicture[], nowMs = Date.now()
   const led = shards.filter(({ picture }) => picture.leader !== null).length;
   return [
     ...named(({ picture }) => alarmsOn(picture)),
-    `${shards.length} shards (preview): ${led === shards.length ? "each has a leader" : `${shards.length - led} WITHOUT A KNOWN LEADER`}`,
+    `${shards.length} shards: ${led === shards.length ? "each has a leader" : `${shards.length - led} WITHOUT A KNOWN LEADER`}`,
     "",
     ...formatTable([
       ["SHARD", "LEADER", "TERM", "NODES", "COMMIT LSN", "IN DOUBT", "NOTE"],

@@ -110,7 +110,7 @@ function addRunning(program: Command): void {
       new Option("--nodes <count>", `number of nodes (default: ${defaultNodes})`).argParser(parseNodeCount),
     )
     .addOption(
-      new Option("--shards <count>", "preview: this many shards, each with --nodes nodes (new cluster)")
+      new Option("--shards <count>", "this many shards, each with --nodes nodes (new cluster)")
         .argParser(parseShardCount)
         .conflicts(["gateway", "asMachines"]),
     )

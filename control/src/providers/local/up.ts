@@ -388,9 +388,7 @@ function announce(cluster: LocalShard, leader: string, page: string): void {
     ports.pooler === undefined ? [] : [`${id} ${hostPort(host, ports.pooler)}`],
   );
   progress("");
-  if (shards !== undefined) {
-    progress("Shards are a preview: docs/scale-out.md says what works.");
-  } else if (poolers.length > 0) {
+  if (shards === undefined && poolers.length > 0) {
     progress(`Each node also has its own gateway: ${poolers.join(", ")}`);
   }
   progress(

@@ -30,7 +30,7 @@ function addResharding(program: Command): void {
   const reshard = group(
     program,
     "reshard",
-    "preview: give the shards other ranges of keys, while they are used",
+    "give the shards other ranges of keys, while they are used",
     "quorate reshard balance --dry-run",
   );
   const change = (name: string, summary: string, example: string): Command =>
@@ -64,7 +64,7 @@ function addMembers(program: Command, exit: (code: number) => void): void {
   const shard = group(
     program,
     "shard",
-    "preview: plan, list, compare, add or remove shards",
+    "plan, list, compare, add or remove shards",
     "quorate shard list",
   );
   wholeVerb(
@@ -124,7 +124,7 @@ function addMembers(program: Command, exit: (code: number) => void): void {
   wholeVerb(
     group(program, "database", "list and make databases", "quorate database list"),
     "shard",
-    "preview: make a sharded database of one that only home has; its tables stay single",
+    "make a sharded database of one that only home has; its tables stay single",
     "quorate database shard shop",
   )
     .argument("<name>", "the database")
