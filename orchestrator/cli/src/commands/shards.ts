@@ -61,12 +61,7 @@ function addResharding(program: Command): void {
 }
 
 function addMembers(program: Command, exit: (code: number) => void): void {
-  const shard = group(
-    program,
-    "shard",
-    "plan, list, compare, add or remove shards",
-    "quorate shard list",
-  );
+  const shard = group(program, "shard", "plan, list, compare, add or remove shards", "quorate shard list");
   wholeVerb(
     shard,
     "plan",
