@@ -101,7 +101,6 @@ test("home gives up its range, and gets one again", async (t) => {
   await start("balance_shards('app')");
   await carryOut(t, ["switch", "complete"]);
   await checkPlaces(t, [true, true, true]);
-  await bank.close();
 });
 
 test("one key gets a shard of its own, keeps it through a merge of others, and goes back", async (t) => {

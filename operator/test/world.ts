@@ -61,6 +61,7 @@ type Cohort = {
   recordedIds: string[];
   settings: Record<string, string>;
   preference: RecordedPreference;
+  major: number;
 };
 
 const rules = (policy: string, nodes: readonly Pick<RosterNode, "id" | "zone" | "region">[]): Ruleset =>
@@ -105,7 +106,8 @@ export class World {
     const spec = clusterSpecSchema.parse(usable.spec);
     const zones = zonesIn(spec) ?? this.roster.zones;
     const why = whyRefused(spec, zones, before);
-    this.roster = why === undefined ? { ...this.roster, spec, zones } : this.roster;
+    const major = before?.major ?? spec.postgres.major ?? this.roster.major;
+    this.roster = why === undefined ? { ...this.roster, spec, zones, major } : this.roster;
     return why;
   }
 
@@ -136,6 +138,7 @@ export class World {
     const cohort: Cohort = this.cohorts.get(name) ?? {
       ...{ leader: "", policy: "majority", ruleset: rules("majority", first), preference: {} },
       ...{ recordedIds: first.map(({ id }) => id), settings: settingsOf(this.roster.spec) },
+      major: this.roster.major,
     };
     this.cohorts.set(name, cohort);
     const counts = (id: string): boolean => cohort.ruleset.cohort.some((each) => each.id === id);
@@ -159,7 +162,6 @@ export class World {
     return {
       ...cohort,
       id: cohort.leader,
-      major: 18,
       formerIds: [],
       isSettingUnfinished: false,
       jobs: this.jobs,
@@ -217,6 +219,12 @@ export class World {
     } else if (name === "node delay") {
       assert(cohort.recordedIds.includes(input.id), "an unknown node is delayed");
       assert(!cohort.ruleset.cohort.some(({ id }) => id === input.id), "a member is delayed");
+    } else if (name === "cluster upgrade --in-place") {
+      assert(
+        this.roster.shards.every(({ stage }) => stage === "joined" || stage === "gone"),
+        "a shard that hasn't joined keeps its major version",
+      );
+      cohort.major = input.major;
     } else if (name === "cluster set") {
       const all = Object.entries({ ...cohort.settings, ...input.value });
       cohort.settings = Object.fromEntries(all.filter(([setting]) => !input.unset?.includes(setting)));

@@ -10,9 +10,15 @@ import { type Test, test } from "tap";
 import { command, inPlace, killNodes, runCommand, steps } from "../lib/in-place.ts";
 import { accounts, Bank } from "../shards/lib/bank.ts";
 import { mistakesIn, openBooks, readBooks } from "../shards/lib/books.ts";
+import { asPods, awaitBackups, onMachines, type Site } from "./sites.ts";
 
 const beside = ["cluster", "upgrade", "--major", "18"];
 const patient = "--most-pause=20s";
+const thereAndBack = [
+  ["--switch", 18],
+  ["--reverse", 17],
+  ["--switch", 18],
+] as const;
 
 /** Something of each kind that the map, an internal trigger or an id must bring along. */
 const schemaSql = [
@@ -32,8 +38,8 @@ const schemaSql = [
 const factsSql = `select 'mood'::regtype::oid::text as mood, (select count(*)::int from people where 'glad' = any (moods)) as glad,
   (select count(*)::int from away.notes) as notes`;
 
-async function open(t: Test, options: Parameters<typeof ShardedCluster.start>[1] = {}) {
-  const cluster = await ShardedCluster.start(t, { major: 17, ...options });
+/** Fills it, and begins the transfers. */
+async function use(t: Test, cluster: Site) {
   await openBooks(cluster, accounts);
   for (const sql of schemaSql) {
     await cluster.sql(sql);
@@ -79,7 +85,29 @@ async function open(t: Test, options: Parameters<typeof ShardedCluster.start>[1]
       t.same(await cluster.query(shard, guardsSql), [], `${shard} has its guards`);
     }
   };
-  return { cluster, bank, serves, judge };
+  return { bank, serves, judge };
+}
+
+async function open(t: Test, options: Parameters<typeof ShardedCluster.start>[1] = {}) {
+  const cluster = await ShardedCluster.start(t, { major: 17, ...options });
+  return { cluster, ...(await use(t, cluster)) };
+}
+
+/** Restores the point, which must have this major version, and whole transfers. */
+async function restore(t: Test, cluster: ShardedCluster, major: number, ...point: string[]): Promise<void> {
+  const copy = await ShardedCluster.prepare(t);
+  await cluster.run("restore", ...point, "--into", copy.dir, "--nodes=1", `--base-port=${copy.basePort}`);
+  await copy.run("up", "--detach");
+  t.match(await copy.query("s2", "show server_version"), [{ server_version: new RegExp(`^${major}`) }]);
+  const { entries } = await readBooks(copy);
+  t.ok(entries.length > 0);
+  t.equal(
+    entries.reduce((sum, { amount }) => sum + amount, 0),
+    0,
+    "no transfer is half there",
+  );
+  await copy.sql("alter table people add note text");
+  await copy.run("down");
 }
 
 test("in place, with a way back by the last restore point", async (t) => {
@@ -93,18 +121,21 @@ test("in place, with a way back by the last restore point", async (t) => {
   const said = await cluster.run(...inPlace);
   await serves(18, "afterwards");
   await judge();
-  const copy = await ShardedCluster.prepare(t, { nodes: 2 });
   const point = /restore point from before the upgrade is (\S+)\./.exec(said)?.[1] ?? said;
-  await cluster.run("restore", "--to-name", point, "--into", copy.dir, "--base-port", `${copy.basePort}`);
-  await copy.run("up", "--detach");
-  t.match(await copy.query("s2", "show server_version"), [{ server_version: /^17/ }]);
-  const entries = (await readBooks(copy)).entries;
-  t.ok(entries.length > 0);
-  t.equal(
-    entries.reduce((sum, { amount }) => sum + amount, 0),
-    0,
-    "no transfer is half there",
-  );
+  await restore(t, cluster, 17, "--to-name", point);
+  await restore(t, cluster, 18, "latest");
+});
+
+test("in place, as the operator does it to pods", async (t) => {
+  const { site, pods, upgrade } = await asPods(t);
+  const { serves, judge } = await use(t, site);
+  await awaitBackups(site);
+  await upgrade();
+  await serves(18, "afterwards");
+  await judge();
+  pods.list("s1", "s2", "s3");
+  await pods.found("s3");
+  t.match(await site.try("shard", "join"), { code: 1, stderr: /one major version .* s3 has 17/ });
 });
 
 test("in place, when the command dies at each step, and all nodes at the decision", async (t) => {
@@ -127,11 +158,15 @@ test("in place, when the command dies at each step, and all nodes at the decisio
 });
 
 async function begin(cluster: ShardedCluster): Promise<void> {
-  await cluster.run(...beside, `--port-offset=${(await freePortRange(2)) - cluster.basePort}`);
+  await cluster.run(...beside, `--port-offset=${(await freePortRange(3)) - cluster.basePort}`);
 }
 
 test("beside: there, back, and there for good, without an error", async (t) => {
-  const { cluster, bank, serves, judge } = await open(t);
+  const { cluster, bank, serves, judge } = await open(t, { most: 3 });
+  await cluster.run("reshard", "isolate", "7", "--into", "s3");
+  await cluster.run("workflow", "switch", patient);
+  await cluster.run("workflow", "complete");
+  t.match(await cluster.run("shard", "list"), /s3 +1 isolated key.*heaviest keys.*\napp +s3 [^\n]* 7\b/s);
   await cluster.sql("create materialized view totals as select count(*) from people");
   t.match(await cluster.try(...beside, "--dry-run"), {
     code: 1,
@@ -143,12 +178,8 @@ test("beside: there, back, and there for good, without an error", async (t) => {
   t.match(await cluster.try("reshard", "merge", "s1,s2", "--into", "s1"), {
     stderr: /major upgrade is under way/,
   });
-  t.match(await cluster.run("status", "--twin"), /2 shards/);
-  for (const [step, major] of [
-    ["--switch", 18],
-    ["--reverse", 17],
-    ["--switch", 18],
-  ] as const) {
+  t.match(await cluster.run("status", "--twin"), /3 shards/);
+  for (const [step, major] of thereAndBack) {
     t.comment(await cluster.run(...beside, step, patient));
     await serves(major, step);
   }
@@ -156,6 +187,25 @@ test("beside: there, back, and there for good, without an error", async (t) => {
   await cluster.run(...beside, "--complete");
   await serves(18, "complete");
   await judge();
+  t.same(await cluster.query("s3", "select id from accounts"), [{ id: 7 }], "the key is still isolated");
+});
+
+test("beside, on machines with backups", async (t) => {
+  const { site, portOffset } = await onMachines(t);
+  const { bank, serves, judge } = await use(t, site);
+  await site.run(...beside, `--port-offset=${portOffset}`);
+  for (const [step, major] of thereAndBack) {
+    const { code, stdout, stderr } = await site.try(...beside, step, patient);
+    t.same({ code, stderr }, { code: 0, stderr: "" }, step);
+    t.comment(stdout);
+    await serves(major, step);
+  }
+  t.same([...bank.errors], [], `no error in ${bank.committed} transfers`);
+  await site.run(...beside, "--complete");
+  await serves(18, "complete");
+  await judge();
+  await awaitBackups(site);
+  t.match(JSON.parse(await site.run("restore", "--json")), { backups: { main: /F/, s2: /F/ } });
 });
 
 test("beside: all nodes of a shard die during a switch, and then it is cancelled", async (t) => {
@@ -186,6 +236,7 @@ for (const way of [command, beside]) {
       "--no-backup",
       "--detach",
       "--major=17",
+      ...(way === command ? ["--as-machines"] : []),
     );
     await cluster.sql("create type mood as enum ('sad'); create table old (key int primary key, mood mood)");
     await cluster.run("database", "shard", "app", "--accept-limits");

@@ -31,6 +31,11 @@ async function checkListed(home: Shard, names: readonly string[]): Promise<void>
   const leaders = await Promise.all(
     (await openShards(home, names)).map((shard) => askLeader(shard, "describe", {})),
   );
+  const majors = leaders.flatMap(({ versions }) => Number.parseInt(versions.postgres, 10) || []);
+  if (new Set(majors).size > 1) {
+    const each = leaders.map(({ cluster, versions }) => `${cluster} has ${versions.postgres}`);
+    throw bad(`all shards need one major version of PostgreSQL, but ${each.join(", ")}: make the new one again`);
+  }
   for (const { node, cluster, record, shards = [] } of leaders) {
     const missing = names.find((name) => !shards.some((each) => each.name === name));
     if (missing !== undefined) {

@@ -241,7 +241,8 @@ function* afterRolling({ roster }: Facts): Steps {
     yield backupAccess(backupPrint(roster));
   }
   const { major: wanted = major } = spec.postgres;
-  if (wanted > major) {
+  // A shard that is still being made would stay behind.
+  if (wanted > major && roster.shards.every(({ stage }) => stage === "joined" || stage === "gone")) {
     yield {
       reason: "Upgrading",
       text: `Upgrading to PostgreSQL ${wanted}`,

@@ -35,15 +35,19 @@ export class ShardMachines {
   readonly #port: number;
   readonly #nodes = new Map<string, ChildProcess>();
   readonly #gateways = new GatewayProcesses();
+  readonly #major: number | undefined;
   #secrets: Secrets = {};
+  /** Of the gateway, once there is one. */
+  url = "";
 
-  private constructor(port: number) {
+  private constructor(port: number, major: number | undefined) {
     this.#port = port;
+    this.#major = major;
     chmodSync(this.dir, 0o755);
   }
 
-  static async prepare(test: Teardown): Promise<ShardMachines> {
-    const site = new ShardMachines(await freePortRange());
+  static async prepare(test: Teardown, major?: number): Promise<ShardMachines> {
+    const site = new ShardMachines(await freePortRange(), major);
     test.teardown(async () => {
       await tellIfFailed(test, async () => (await site.try("logs", "--postgres")).stdout);
       await site.#gateways.end();
@@ -71,7 +75,7 @@ export class ShardMachines {
       machine: { dir, address: hostOf(name), port: this.#port },
       wish: { id: `${name}n1` as InitRequest["wish"]["id"] },
       cluster: name,
-      shared: { secrets: this.#secrets, ...(more.fromBackup === undefined && { backup }) },
+      shared: { secrets: this.#secrets, major: this.#major, ...(more.fromBackup === undefined && { backup }) },
       settings: shardSettings({}),
       tokens: [],
       ...more,
@@ -111,8 +115,8 @@ export class ShardMachines {
     });
     const { port } = await this.#gateways.start();
     Object.assign(process.env, { QUORATE_GATEWAY: `127.0.0.1:${port}`, XDG_CONFIG_HOME: this.dir });
-    const url = `postgresql://app:${this.#secrets.app}@127.0.0.1:${port}/app`;
-    return async (sql) => (await withClient(url, (client) => client.query(sql))).rows;
+    this.url = `postgresql://app:${this.#secrets.app}@127.0.0.1:${port}/app`;
+    return async (sql) => (await withClient(this.url, (client) => client.query(sql))).rows;
   }
 
   /** Not home's address: any node will do. */
