@@ -28,8 +28,8 @@ const drawingSql = `
 const raiseSql = `select setval($1::regclass, $2::bigint) where case when $2::bigint is not null
   then $3::int * ($2::bigint::numeric - coalesce(pg_sequence_last_value($1::regclass), nextval($1::regclass))) >= 0 end`;
 
-/** Puts sequences behind the integer columns that draw from them. No transaction may be open. */
-export async function raiseSequences(session: Session): Promise<RaisedSequences> {
+/** Puts sequences behind the integer columns that draw from them. No transaction may be open. `home`: a shard's. */
+export async function raiseSequences(session: Session, home = session): Promise<RaisedSequences> {
   type Drawing = { sequence: string; direction: number; sql: string | null };
   const drawings = (await session.query(drawingSql)).rows as Drawing[];
   const raised = new Set(drawings.map(({ sequence }) => sequence));
@@ -41,7 +41,7 @@ export async function raiseSequences(session: Session): Promise<RaisedSequences>
     }
     try {
       const last = [await session.query(sql)].flat().at(-1)?.rows[0]?.["last"];
-      await session.query(raiseSql, [sequence, last, direction]);
+      await home.query(raiseSql, [sequence, last, direction]);
     } catch (error) {
       raised.delete(sequence);
       failed.push(`${sequence} (${messageOf(error)})`);

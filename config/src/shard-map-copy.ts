@@ -115,3 +115,20 @@ begin
   perform quorate.unguarded(command) from jsonb_array_elements_text(saved->'rights') command;
   perform quorate.announce_shard();
 end $$`;
+
+/** As text. */
+export type MapVersion = { readonly version: string; readonly schema_version: string };
+
+export const mapVersionSql = "select version, schema_version from quorate.shard";
+
+/**
+ * For each shard of the side that is about to serve. `passed`: the other side's version. So no transaction can have
+ * branches on both sides, and gateways read the identifiers of the shards again. This side's marks of unique values end
+ * with that, and its blocks of ids are too old.
+ */
+export function beginServingSql(passed: MapVersion): string {
+  const next = BigInt(passed.version) + 1n;
+  return `update quorate.shard set version = ${next}, switched = ${next}, schema_version = ${BigInt(passed.schema_version)}, alike_from = 0, alike_to = 0;
+    select quorate.announce_shard();
+    select count(quorate.drop_blocks(s.seqrelid)) from pg_sequence s join pg_class c on c.oid = s.seqrelid where c.relpersistence <> 't'`;
+}

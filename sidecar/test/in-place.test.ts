@@ -137,7 +137,8 @@ test("on shards only home's source decides, and only the map's own columns are f
     ],
     [true, true, false],
   );
-  const ours = "In database: app\n  quorate.functions.function\n  quorate.schemas.schema\n";
+  const ours =
+    "In database: app\n  quorate.functions.function\n  quorate.functions_pkey.function\n  quorate.schemas_pkey.schema\n  quorate.schemas.schema\n";
   const said = (report: string, ...more: string[]) =>
     [
       "pg_upgrade says:",

@@ -2,6 +2,27 @@
  * Blocks of sequence values, see extension/src/sharding/executor/sequences.c
  */
 
+-- In a major upgrade: does the other cluster serve?  Until the transaction ends, it cannot begin to (materializer/src/import/gate.ts).
+CREATE FUNCTION quorate.is_spare() RETURNS boolean
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
+AS $$
+DECLARE
+	gate regclass;
+	refusal text;
+BEGIN
+	FOR gate IN
+		SELECT c.oid FROM pg_namespace n JOIN pg_class c ON c.relnamespace = n.oid JOIN pg_roles r ON r.oid = c.relowner
+		WHERE n.nspname ^@ 'quorate_import_' AND c.relname = 'refusal' AND r.rolsuper
+	LOOP
+		EXECUTE format('SELECT message FROM %s', gate) INTO refusal;
+		IF refusal IS NOT NULL THEN
+			RETURN true;
+		END IF;
+	END LOOP;
+	RETURN false;
+END
+$$;
+
 -- Other sessions may draw in between.  Then the block is the longest run, and the rest is a gap.
 CREATE FUNCTION quorate.take_block(sequence text, count bigint, OUT low bigint, OUT high bigint)
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET lock_timeout = '1s'
@@ -12,6 +33,9 @@ DECLARE
 BEGIN
 	IF (SELECT h.name = h.home FROM quorate.shard h) IS NOT TRUE THEN
 		RAISE SQLSTATE 'QR011' USING MESSAGE = 'blocks are taken only at home';
+	END IF;
+	IF quorate.is_spare() THEN
+		RAISE SQLSTATE 'QR020' USING MESSAGE = 'the other cluster of a major upgrade serves, and gives out the same values';
 	END IF;
 	PERFORM quorate.hold_sequence(sequence::regclass);
 	SELECT * INTO STRICT s FROM pg_sequence WHERE seqrelid = sequence::regclass;

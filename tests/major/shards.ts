@@ -2,7 +2,12 @@
  * Shards go from PostgreSQL 17 to 18 under transfers: in place, and beside with a way back. Commands and nodes die on the
  * way. Each case runs alone with TAP_GREP.
  */
-import { freePortRange } from "@quorate/common";
+import { rmSync } from "node:fs";
+import path from "node:path";
+import { freePortRange, killTree, livePid, poll } from "@quorate/common";
+import { asPlainOption } from "@quorate/config/sharding-extension.ts";
+import { twinDir } from "@quorate/config/twin.ts";
+import { paths } from "@quorate/control/providers/local/files.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
 import { Random } from "@quorate/lab/random.ts";
@@ -46,7 +51,7 @@ async function use(t: Test, cluster: Site) {
   }
   const ask = (sql: string) => withClient(cluster.url, async (client) => (await client.query(sql)).rows);
   const before = await ask(factsSql);
-  const bank = new Bank(cluster.url, new Random(49));
+  const bank = new Bank(cluster.url, new Random(49), { restMs: 100 });
   t.teardown(() => bank.stop());
   let people = 100;
   const serves = async (major: number, what: string): Promise<void> => {
@@ -208,13 +213,50 @@ test("beside, on machines with backups", async (t) => {
   t.match(JSON.parse(await site.run("restore", "--json")), { backups: { main: /F/, s2: /F/ } });
 });
 
+/** The pause of a switch has begun: this old shard takes no writes. */
+async function untilClosed(cluster: ShardedCluster, name: string): Promise<void> {
+  const shard = cluster.shard(name);
+  await withClient({ ...shard.superuser(await shard.leader(), "app"), options: asPlainOption }, (client) => {
+    const isClosed = async () => (await client.query("select where quorate.is_spare()")).rowCount === 1;
+    return poll(isClosed, { what: "the pause", timeoutMs: 240_000, intervalMs: 20 });
+  });
+}
+
+test("beside: the new cluster is lost", async (t) => {
+  const { cluster, bank, serves } = await open(t);
+  await begin(cluster);
+  await cluster.run(...beside, "--switch", patient);
+  await serves(18, "switched");
+  await bank.stop();
+  // On s2, as if the new cluster had drawn its id in its last second.
+  await cluster.sql("insert into entries values (39, 1000000, '', 0)");
+  await cluster.run(...beside, "--compare"); // it waits until the old cluster has all rows
+  for (const name of cluster.names) {
+    const data = path.join(twinDir(paths.node(cluster.shard(name).dir, `${name}n1`)), "data");
+    killTree(livePid(path.join(data, "postmaster.pid")) ?? Number.NaN);
+    rmSync(path.join(data, "global"), { recursive: true });
+  }
+  const highest = async (name: string) =>
+    Number((await cluster.query(name, "select max(id) from entries"))[0]?.["max"]);
+  t.ok((await highest("s2")) > (await highest("s1")), "control: home doesn't have the highest id");
+  t.match(await cluster.run(...beside, "--cancel", "--force"), /on only some of their shards/);
+  const [next] = await cluster.query("s1", "select nextval('entries_id_seq')");
+  t.ok(Number(next?.["nextval"]) > (await highest("s2")), "ids continue behind those of all shards");
+  t.same(mistakesIn(await readBooks(cluster), accounts, bank.told), []);
+  await cluster.sql("alter table people add note text");
+  await cluster.sql("insert into people (key, email) select n, 'late' || n from generate_series(1, 9) n");
+});
+
 test("beside: all nodes of a shard die during a switch, and then it is cancelled", async (t) => {
   const { cluster, serves, judge } = await open(t);
   await begin(cluster);
   for (const name of cluster.names) {
     const words = [...beside, "--switch", patient];
-    const kill = (text: string) => /switch|pause/i.test(text) && killNodes(cluster.shard(name));
-    await runCommand(cluster.shard("s1"), undefined, kill, words);
+    const switching = cluster.try(...words);
+    await untilClosed(cluster, name);
+    killNodes(cluster.shard(name));
+    const { stdout, stderr } = await switching;
+    t.comment(stdout + stderr);
     await cluster.waitUntilWhole();
     await cluster.run(...words);
     await serves(18, `${name} has died`);

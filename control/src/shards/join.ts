@@ -34,7 +34,9 @@ async function checkListed(home: Shard, names: readonly string[]): Promise<void>
   const majors = leaders.flatMap(({ versions }) => Number.parseInt(versions.postgres, 10) || []);
   if (new Set(majors).size > 1) {
     const each = leaders.map(({ cluster, versions }) => `${cluster} has ${versions.postgres}`);
-    throw bad(`all shards need one major version of PostgreSQL, but ${each.join(", ")}: make the new one again`);
+    throw bad(
+      `all shards need one major version of PostgreSQL, but ${each.join(", ")}: make the new one again`,
+    );
   }
   for (const { node, cluster, record, shards = [] } of leaders) {
     const missing = names.find((name) => !shards.some((each) => each.name === name));

@@ -1,18 +1,22 @@
 /** The maps of a sharded database on both sides of a major upgrade. `parts`: an import for each shard, home first. */
-import { loadMapSql, saveMapSql } from "@quorate/config/shard-map-copy.ts";
+import {
+  beginServingSql,
+  loadMapSql,
+  type MapVersion,
+  mapVersionSql,
+  saveMapSql,
+} from "@quorate/config/shard-map-copy.ts";
 import { hasShadowsSql } from "@quorate/config/sharding-extension.ts";
 import { otherSide, type Side } from "@quorate/sharding/workflow.ts";
 import type pg from "pg";
 import { materializerErrors } from "../error-codes.ts";
 import type { Turn } from "../mover.ts";
 import { withSession } from "../server.ts";
-import { column, listed, namesWhere, onlyRow, relations } from "./catalog.ts";
+import { column, listed, namesWhere, onlyRow } from "./catalog.ts";
 import type { Import } from "./sides.ts";
 import { skipTypeIdsSql } from "./type-ids.ts";
 
 export type Parts = readonly [Import, ...Import[]];
-
-export type MapVersion = { readonly version: string; readonly schema_version: string };
 
 const refusal = (text: string): Error => materializerErrors.error("sides_disagree", text);
 
@@ -79,22 +83,11 @@ export async function checkMaps(parts: Parts, from: Side, turn: Turn): Promise<v
   }
 }
 
-export const readMapVersion = (session: pg.Client): Promise<MapVersion> =>
-  onlyRow(session, "select version, schema_version from quorate.shard");
+export const readMapVersion = (session: pg.Client): Promise<MapVersion> => onlyRow(session, mapVersionSql);
 
-/**
- * The side that is about to serve gets the next version. So no transaction can have branches on both sides, and gateways
- * read the identifiers of the shards again. Its marks of unique values end with that, and its blocks of ids are too old.
- */
-export async function raiseMaps(
-  parts: Parts,
-  to: Side,
-  { version, schema_version }: MapVersion,
-  turn: Turn,
-): Promise<void> {
-  const next = BigInt(version) + 1n;
-  const sql = `update quorate.shard set version = ${next}, switched = ${next}, schema_version = ${BigInt(schema_version)}, alike_from = 0, alike_to = 0;
-    select quorate.announce_shard(); select count(quorate.drop_blocks(c.oid)) from ${relations} c where relkind = 'S'`;
+/** The side that is about to serve gets the next version. */
+export async function raiseMaps(parts: Parts, to: Side, passed: MapVersion, turn: Turn): Promise<void> {
+  const sql = beginServingSql(passed);
   await Promise.all(
     parts.map((it) =>
       withSession(it[to].server, turn.signal, (session) => it[to].gate.inTurn(session, turn, sql)),

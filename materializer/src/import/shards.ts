@@ -6,6 +6,7 @@
 import { isDeepStrictEqual } from "node:util";
 import { codeOf, messageOf, sleep } from "@quorate/common";
 import type { ImportWish } from "@quorate/config/import-wish.ts";
+import type { MapVersion } from "@quorate/config/shard-map-copy.ts";
 import { asPlainOption } from "@quorate/config/sharding-extension.ts";
 import { otherSide, type Side } from "@quorate/sharding/workflow.ts";
 import { materializerErrors } from "../error-codes.ts";
@@ -15,7 +16,7 @@ import { pauseGateways } from "../shards/pause.ts";
 import type { StreamPlan } from "../stream/plan.ts";
 import { column } from "./catalog.ts";
 import { ImportMover } from "./mover.ts";
-import { checkMaps, loadMaps, type MapVersion, type Parts, raiseMaps, readMapVersion } from "./shard-maps.ts";
+import { checkMaps, loadMaps, type Parts, raiseMaps, readMapVersion } from "./shard-maps.ts";
 import { type Import, importOf } from "./sides.ts";
 import { oldServer, wishAt } from "./source.ts";
 

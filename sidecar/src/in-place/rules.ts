@@ -49,7 +49,7 @@ export function withoutOwnColumns(report: string): string[] {
   return report
     .trim()
     .split("\n")
-    .filter((line) => !/^ *quorate\.(functions\.function|schemas\.schema)$/.test(line))
+    .filter((line) => !/^ *quorate\.(functions(_pkey)?\.function|schemas(_pkey)?\.schema)$/.test(line))
     .filter((line, at, lines) => !isHead(line) || !isHead(lines[at + 1]));
 }
 

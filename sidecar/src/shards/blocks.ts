@@ -1,4 +1,5 @@
 /** Fetches values of sequences from home, before this shard's sessions run out of them. */
+import { codeOf } from "@quorate/common";
 import type { Asker } from "@quorate/proto/shards.ts";
 import type { Shards } from "./other-shards.ts";
 import { isGone, type Sql, shardedDatabases } from "./sessions.ts";
@@ -51,14 +52,25 @@ export class Blocks {
     const away = [...this.#homes].filter(([, home]) => home.name !== this.#self.shard);
     for (const [database, home] of away) {
       const wanted = await this.#sql<Wanted>(database, wantedSql).catch(note);
+      if (wanted.length === 0 || (await this.#isSpare(database).catch(note)) !== false) {
+        continue;
+      }
       // Restored shards get their identifiers while they run.
-      const [now = home] = wanted.length > 0 ? await this.#sql<Home>(database, homeSql).catch(note) : [];
+      const [now = home] = await this.#sql<Home>(database, homeSql).catch(note);
       await Promise.all(wanted.map((each) => this.#fetch(database, now, each).catch(note)));
     }
     if (failures.length > 0) {
       throw failures[0];
     }
     return away.length;
+  }
+
+  /** In a major upgrade, home would refuse until this cluster serves. Version 1.0 of the extension is in none. */
+  #isSpare(database: string): Promise<boolean> {
+    return this.#sql(database, "select where quorate.is_spare()").then(
+      (rows) => rows.length > 0,
+      (error: unknown) => (codeOf(error) === "42883" ? false : Promise.reject(error)),
+    );
   }
 
   async #list(): Promise<void> {

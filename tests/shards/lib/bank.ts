@@ -7,8 +7,6 @@ import { type Known, type Told, toldBy } from "./books.ts";
 
 export const accounts = 40;
 const clients = 4;
-/** After each statement, so that whatever happens meets open transactions. */
-const restMs = 25;
 
 export class Bank {
   readonly told = new Map<string, Known>();
@@ -18,8 +16,11 @@ export class Bank {
   readonly #running: Promise<void>[];
   /** The clients don't rest while somebody waits for them. */
   #waiting: number;
+  readonly #restMs: number;
 
-  constructor(url: string, random: Random, { fullLoad = false } = {}) {
+  /** `restMs`: after each statement, so that whatever happens meets open transactions. */
+  constructor(url: string, random: Random, { fullLoad = false, restMs = 25 } = {}) {
+    this.#restMs = restMs;
     this.#waiting = fullLoad ? 1 : 0;
     this.#running = Array.from({ length: clients }, () => this.#client(url, random));
   }
@@ -29,7 +30,7 @@ export class Bank {
       await withClient(url, async (client) => {
         const query = async (sql: string, values?: unknown[]) => {
           const result = await client.query(sql, values);
-          await (this.#waiting === 0 && rest(restMs));
+          await (this.#waiting === 0 && rest(this.#restMs));
           return result;
         };
         while (!this.#ended.signal.aborted) {

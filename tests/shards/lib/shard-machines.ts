@@ -75,7 +75,11 @@ export class ShardMachines {
       machine: { dir, address: hostOf(name), port: this.#port },
       wish: { id: `${name}n1` as InitRequest["wish"]["id"] },
       cluster: name,
-      shared: { secrets: this.#secrets, major: this.#major, ...(more.fromBackup === undefined && { backup }) },
+      shared: {
+        secrets: this.#secrets,
+        major: this.#major,
+        ...(more.fromBackup === undefined && { backup }),
+      },
       settings: shardSettings({}),
       tokens: [],
       ...more,

@@ -14,7 +14,6 @@ import { heed } from "./check.ts";
 import {
   commandOf,
   findUpgrade,
-  homeLast,
   type Part,
   partsOf,
   persist,
@@ -24,10 +23,11 @@ import {
   upgradeOf,
 } from "./clusters.ts";
 import { copyAccounts, databasesOf, fill, importsOf, lackingImports } from "./contents.ts";
-import { awaitWorking, endTwins, sweepOld, takePlaces } from "./ending.ts";
+import { awaitWorking, endTwins, takePlaces } from "./ending.ts";
 import { moveGateways } from "./gateways.ts";
 import { findDroppedRoles, findLateTables, findLosses, findStrays, isOwnDatabase } from "./obstacles.ts";
 import { begunEnd, type Step, stepLines, switchedLine, whyNot } from "./steps.ts";
+import { sweepOld } from "./sweep.ts";
 
 export type BesideOptions = BeginOptions & StartOptions & OrderOptions;
 
@@ -200,9 +200,7 @@ const work: Readonly<Record<Step, Work>> = {
     await moveGateways(upgrade, "old", force);
     // They take their triggers off one table at a time, and refuse if a switch has come in between.
     await orderAll(upgrade, isInFront(upgrade) && force ? [] : imports, "cancel", options);
-    for (const part of homeLast(upgrade)) {
-      await sweepOld(part);
-    }
+    await sweepOld(upgrade);
     // A new cluster that can't be asked may have served: an interrupted --force leaves no sign of that.
     const keep = force || imports.length === 0;
     await endTwins(upgrade, { keep, force });

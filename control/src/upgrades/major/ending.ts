@@ -1,22 +1,18 @@
 /** The two ends of a major upgrade: the twins take the places of their nodes, or they go. */
 
 import type { RecordedNode } from "@quorate/config/cluster-record.ts";
-import { raiseSequences } from "@quorate/config/raise-sequences.ts";
-import { asPlainOption } from "@quorate/config/sharding-extension.ts";
 import { twinOf } from "@quorate/config/twin.ts";
 import { manage } from "@quorate/proto/management.ts";
 import { type Deployment, filesOf, type Shard } from "../../deployment/deployment.ts";
 import { askLeader as askSidecar, grpcAddress, leaderNode, takePicture } from "../../deployment/observe.ts";
 import { withProgressOf } from "../../deployment/progress.ts";
-import { withSocketOf } from "../../deployment/superuser.ts";
 import { betweenSteps } from "../../interrupt.ts";
 import { withSession } from "../../nodes/cohort.ts";
 import { leave } from "../../nodes/rolling.ts";
 import { say } from "../../report.ts";
-import { column, Sessions } from "../../shards/sessions.ts";
 import { askLeader } from "../../workflows/records.ts";
 import { hasMoved, homeLast, type Part, persist, presentNodes, type Upgrade, withNodes } from "./clusters.ts";
-import { databasesOf, upgradeRole } from "./contents.ts";
+import { upgradeRole } from "./contents.ts";
 import { identifierOf } from "./gateways.ts";
 import { labelOf } from "./members.ts";
 import { settleRules } from "./rules.ts";
@@ -112,49 +108,4 @@ export async function endTwins(
       presentNodes(part, force).map((node) => manage(grpcAddress(node), "endTwin", { keep }, endTimeoutMs)),
     );
   }
-}
-
-/** Each import has a schema that the role owns, and slots with the same id. */
-const sweepSql = `do $$ begin
-  perform pg_drop_replication_slot(slot_name) from pg_replication_slots, pg_namespace
-  where nspowner = '${upgradeRole}'::regrole and slot_name ^@ (replace(nspname, '_import', '') || '_');
-  set local lock_timeout = 100;
-  drop owned by ${upgradeRole} cascade;
-end $$`;
-
-/** Behind a closed gate the database has got the new cluster's rows, but not its sequences. */
-async function sweepDatabase(old: Shard, database: string): Promise<void> {
-  await withSocketOf(await leaderNode(old), async (server) => {
-    await using sessions = new Sessions();
-    const session = await sessions.open(server, database, asPlainOption);
-    const gateSql =
-      "select oid::regclass::text from pg_class where relname = 'gate' and relowner = $1::regrole";
-    const [gate] = await column(session, gateSql, [upgradeRole]);
-    if (gate !== undefined && (await column(session, `select from ${gate} where not is_open`)).length > 0) {
-      const { failed } = await raiseSequences(session);
-      say(
-        `warns   ${database}: the new cluster's last transactions may be missing. Sequences now continue behind their integer columns. ` +
-          `Raise all others with setval()${failed.map((each) => `, and ${each}`).join("")}.`,
-      );
-    }
-    await session.query(sweepSql);
-  });
-}
-
-/** Removes all that the upgrade has made in the old cluster. It doesn't need the new one. */
-export function sweepOld({ old }: Part): Promise<void> {
-  return persist("the old cluster to be cleaned", async () => {
-    if ((await askLeader(old, "select from pg_roles where rolname = $1", upgradeRole)).length > 0) {
-      await askLeader(old, `alter role ${upgradeRole} nologin`);
-      await askLeader(
-        old,
-        "select pg_terminate_backend(pid, 1000) from pg_stat_activity where usename = $1",
-        upgradeRole,
-      );
-      for (const database of await databasesOf(old)) {
-        await sweepDatabase(old, database);
-      }
-      await askLeader(old, `drop role ${upgradeRole}`);
-    }
-  });
 }

@@ -86,8 +86,8 @@ function blocking(obstacle: string): Finding {
   return { level: "blocks", topic: "in place", text, mend };
 }
 
-/** All that can be refused is refused here. */
-async function check(cluster: Shard, options: InPlaceOptions, shards: string[]) {
+/** All that can be refused is refused here. `told`: of earlier shards. */
+async function check(cluster: Shard, options: InPlaceOptions, shards: string[], told: readonly Finding[]) {
   const { leader, obstacles } = await survey(cluster);
   if (leader.backup === undefined && options.withoutBackup !== true) {
     obstacles.push(
@@ -95,7 +95,8 @@ async function check(cluster: Shard, options: InPlaceOptions, shards: string[]) 
     );
   }
   heed(obstacles.map(blocking));
-  const { from, programs, findings } = await checkMajor(cluster, options);
+  const { from, programs, findings: all } = await checkMajor(cluster, options);
+  const findings = all.filter(({ text }) => !told.some((each) => each.text === text));
   say(
     `${labelOf(cluster)}${[...programs.keys()].join(", ")}: PostgreSQL ${from} to ${programs.get(leader.node)?.version}, in place`,
   );
@@ -215,15 +216,15 @@ export async function upgradeInPlace(home: Deployment, options: InPlaceOptions) 
   const names = shards.map(({ file }) => file.cluster);
   const checked: (Omit<Part, "leader"> & { readonly findings: Finding[] })[] = [];
   for (const shard of shards) {
-    checked.push({ shard, ...(await check(shard, options, names)) });
+    const told = checked.flatMap(({ findings }) => findings);
+    checked.push({ shard, ...(await check(shard, options, names, told)) });
     await (shard === home && checkAllJoined(home));
   }
   if (dryRun) {
     say(
       "The cluster would stop while the leader upgrades a copy of its data, and the others fetch it. Nothing has been changed.",
     );
-    const findings = new Map(checked.flatMap((each) => each.findings).map((each) => [each.text, each]));
-    return { from: has, to: major, findings: [...findings.values()] };
+    return { from: has, to: major, findings: checked.flatMap(({ findings }) => findings) };
   }
   const needsArchive = options.withoutBackup !== true;
   if (needsArchive) {
