@@ -155,7 +155,7 @@ function openImpatient(fd: number): number | undefined {
     return openSync(`/proc/self/fd/${fd}`, O_WRONLY | O_APPEND | O_NONBLOCK | O_NOCTTY);
   } catch {
     // A socket, as from systemd, or another user's pipe. Node makes it non-blocking when it makes this object.
-    if (fd === 1) {
+    if (fd === 1 && process.stdout.listenerCount("error") === 0) {
       process.stdout.on("error", () => undefined);
     }
     return undefined;

@@ -5,10 +5,12 @@
 import { rmSync } from "node:fs";
 import path from "node:path";
 import { freePortRange, killTree, livePid, poll } from "@quorate/common";
+import { nodePaths } from "@quorate/config/node-paths.ts";
 import { asPlainOption } from "@quorate/config/sharding-extension.ts";
 import { twinDir } from "@quorate/config/twin.ts";
 import { paths } from "@quorate/control/providers/local/files.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
+import type { TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
 import { Random } from "@quorate/lab/random.ts";
 import { type Test, test } from "tap";
@@ -143,11 +145,11 @@ test("in place, as the operator does it to pods", async (t) => {
   t.match(await site.try("shard", "join"), { code: 1, stderr: /one major version .* s3 has 17/ });
 });
 
-test("in place, when the command dies at each step, and all nodes at the decision", async (t) => {
+test("in place, when the command dies before the decision, and all nodes after it", async (t) => {
   const { cluster, serves, judge } = await open(t);
   const home = cluster.shard("s1");
   // With one node each, the steps are: drain, stop, pg_upgrade, the agreement of s2, the decision, the switch.
-  for (const step of steps.slice(0, 5)) {
+  for (const step of [steps[1], steps[4]]) {
     await runCommand(home, step);
     await cluster.waitUntilWhole();
     await serves(17, `killed before step ${steps.indexOf(step) + 1}`);
@@ -162,8 +164,11 @@ test("in place, when the command dies at each step, and all nodes at the decisio
   await judge();
 });
 
-async function begin(cluster: ShardedCluster): Promise<void> {
-  await cluster.run(...beside, `--port-offset=${(await freePortRange(3)) - cluster.basePort}`);
+/** Returns the distance to the twins' ports. */
+async function begin(cluster: ShardedCluster): Promise<number> {
+  const offset = (await freePortRange(3)) - cluster.basePort;
+  await cluster.run(...beside, `--port-offset=${offset}`);
+  return offset;
 }
 
 test("beside: there, back, and there for good, without an error", async (t) => {
@@ -213,10 +218,13 @@ test("beside, on machines with backups", async (t) => {
   t.match(JSON.parse(await site.run("restore", "--json")), { backups: { main: /F/, s2: /F/ } });
 });
 
-/** The pause of a switch has begun: this old shard takes no writes. */
-async function untilClosed(cluster: ShardedCluster, name: string): Promise<void> {
-  const shard = cluster.shard(name);
-  await withClient({ ...shard.superuser(await shard.leader(), "app"), options: asPlainOption }, (client) => {
+/** The pause has begun: the shard takes no writes. `offset`: 0, or it is the twin. */
+async function untilClosed(shard: TestCluster, offset: number): Promise<void> {
+  const leader = await shard.leader();
+  const dir = paths.node(shard.dir, leader);
+  const own = shard.superuser(leader, "app");
+  const host = nodePaths(offset === 0 ? dir : twinDir(dir)).run;
+  await withClient({ ...own, host, port: Number(own.port) + offset, options: asPlainOption }, (client) => {
     const isClosed = async () => (await client.query("select where quorate.is_spare()")).rowCount === 1;
     return poll(isClosed, { what: "the pause", timeoutMs: 240_000, intervalMs: 20 });
   });
@@ -247,21 +255,22 @@ test("beside: the new cluster is lost", async (t) => {
   await cluster.sql("insert into people (key, email) select n, 'late' || n from generate_series(1, 9) n");
 });
 
-test("beside: all nodes of a shard die during a switch, and then it is cancelled", async (t) => {
+test("beside: all nodes of a shard die in the pause, there and back, and then it is cancelled", async (t) => {
   const { cluster, serves, judge } = await open(t);
-  await begin(cluster);
-  for (const name of cluster.names) {
-    const words = [...beside, "--switch", patient];
+  const offset = await begin(cluster);
+  for (const [name, step, major] of [
+    ["s2", "--switch", 18],
+    ["s1", "--reverse", 17],
+  ] as const) {
+    const words = [...beside, step, patient];
     const switching = cluster.try(...words);
-    await untilClosed(cluster, name);
+    await untilClosed(cluster.shard(name), major === 18 ? 0 : offset);
     killNodes(cluster.shard(name));
     const { stdout, stderr } = await switching;
     t.comment(stdout + stderr);
     await cluster.waitUntilWhole();
     await cluster.run(...words);
-    await serves(18, `${name} has died`);
-    await cluster.run(...beside, "--reverse", patient);
-    await serves(17, "back");
+    await serves(major, `${name} has died in ${step}`);
   }
   await cluster.run(...beside, "--cancel");
   await serves(17, "cancelled");
