@@ -54,15 +54,16 @@ test("a map is carried by names", async (t) => {
 
   await t.test("a home that doesn't serve gives out no ids", async (t) => {
     await client.query("create sequence numbers");
-    const admin = await shards.direct("s1");
-    const take = () => admin.query("select low::int from quorate.take_block('public.numbers', 1)");
+    const admin = await shards.servers[0]?.connect("", "app");
+    t.teardown(() => admin?.end());
+    const take = async () => admin?.query("select low::int from quorate.take_block('public.numbers', 1)");
     const gate = (refusal: string) =>
       home?.query(`create schema if not exists quorate_import_0123456789ab;
         create or replace view quorate_import_0123456789ab.refusal as select ${refusal}::text as message`);
     await gate("'closed'");
     await t.rejects(take(), { code: "QR020" });
     await gate("null");
-    t.same((await take()).rows, [{ low: 1 }], "none was drawn");
+    t.same((await take())?.rows, [{ low: 1 }], "none was drawn");
   });
 
   await t.test("a plain session can choose the ids of new types", async (t) => {

@@ -84,6 +84,20 @@ longTest(
   },
 );
 
+longTest("a reverse that fails at its last commit leaves no sequence looking drawn", async (t) => {
+  const { there, here, order } = await importing(t, "undone", schema);
+  await order("switch");
+  await next(here);
+  const [{ record }] = (
+    await here.query("select oid::regclass::text as record from pg_class where relname = 'import'")
+  ).rows;
+  await here.query(`alter table ${record} add constraint stays check (serving->>'side' = 'new')`);
+  await t.rejects(order("reverse"), /"stays"/);
+  await here.query(`alter table ${record} drop constraint stays`);
+  await order("reverse");
+  t.same(await next(there), ["(102,102,L102,-102)"]);
+});
+
 longTest("an old server that refuses our login isn't lost", async (t) => {
   const { there, here, bench } = await importing(t, "refusing", schema);
   const force = () => bench.order("refusing", "switch", { force: true });

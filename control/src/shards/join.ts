@@ -31,7 +31,7 @@ async function checkListed(home: Shard, names: readonly string[]): Promise<void>
   const leaders = await Promise.all(
     (await openShards(home, names)).map((shard) => askLeader(shard, "describe", {})),
   );
-  const majors = leaders.flatMap(({ versions }) => Number.parseInt(versions.postgres, 10) || []);
+  const majors = leaders.flatMap(({ versions }) => Number.parseInt(versions.postgres ?? "", 10) || []);
   if (new Set(majors).size > 1) {
     const each = leaders.map(({ cluster, versions }) => `${cluster} has ${versions.postgres}`);
     throw bad(

@@ -191,6 +191,10 @@ export async function handOverSequences(
   const to = otherSide(from);
   const values = await readSequences(it[from].server, sessions[from]);
   const drawn = to === "old" ? await readDrawn(it, sessions.old) : [];
+  if (to === "old" && values.length > 0 && (await hasAtSwitch(it, sessions.old))) {
+    // The pause may still be undone. Then the exact values must not look as if they had been drawn.
+    await it.old.gate.inTurn(sessions.old, turn, `${uncallSql(it)}; ${noteAtSwitchSql(it, values)}`);
+  }
   await it[to].gate.inTurn(sessions[to], turn, setSequencesSql(values, drawn));
   if (from === "old" && values.length > 0) {
     await it.old.gate.inTurn(sessions.old, turn, noteAtSwitchSql(it, values));
