@@ -65,8 +65,12 @@ async function separate({ net, open }: LabCluster): Promise<void> {
 /** From eu to us: it shows that the delay is in the way. */
 async function connectMs(cluster: LabCluster): Promise<string> {
   const [enter = "", ...inside] = cluster.net.on("n1");
-  const script = `const from = performance.now();
-    net.connect(+process.argv[1], process.argv[2], () => { console.log((performance.now() - from).toFixed(0)); process.exit(); });`;
+  const script = `const times = [];
+    const next = (from = performance.now()) => net.connect(+process.argv[1], process.argv[2], function () {
+      this.destroy();
+      times.push(performance.now() - from) < 9 ? next() : console.log(Math.min(...times).toFixed(0));
+    });
+    next();`;
   const place = [String(cluster.postgresPort("n4")), cluster.net.address("n4")];
   return (await run(enter, [...inside, process.execPath, "-e", script, ...place])).stdout.trim();
 }
@@ -173,7 +177,9 @@ async function measure(): Promise<void> {
   await command(far, "n1", "policy set standby-region:primary=eu");
   await separate(far);
   await Promise.all([local, far].map((cluster) => pgbench(cluster, "-i", "-q", "-s", "2")));
-  console.log(`${given.roundTrip} ms between the regions; a connection took ${await connectMs(far)} ms`);
+  console.log(
+    `${given.roundTrip} ms between the regions; the fastest connection took ${await connectMs(far)} ms`,
+  );
   await compare("standby region ÷ three local observers (aim: at least 0.95)", far, local);
   for (const id of us) {
     await local.powerOff(id);

@@ -71,6 +71,8 @@ export const recoverySchema = z.looseObject({
   region: z.string().optional(),
   /** Commits may be lost that the consumers of logical slots have read. */
   dropsSlots: z.boolean().optional(),
+  /** The newest ruleset by which that was judged. A founder's log may have a later one. */
+  judgedVersion: z.int().optional(),
   /** The lives that counted before, and are no founders. */
   givenUp: z.array(z.string()).optional(),
   /** All founders have stored it. */

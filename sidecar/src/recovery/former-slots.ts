@@ -13,12 +13,16 @@ import type { ControlConnection, RequestLimits } from "../control-client.ts";
 export function mustDropSlots(
   recovery: RecordedRecovery | undefined,
   term: number,
-  report: Pick<FenceReport, "ruleset"> | undefined,
+  report: Pick<FenceReport, "ruleset" | "tailRulesets"> | undefined,
 ): boolean {
-  if (recovery?.dropsSlots !== true || recovery.isDone) {
+  const applied = report?.ruleset?.version ?? 0;
+  if (recovery === undefined || recovery.isDone || term <= recovery.term || applied >= recovery.term) {
     return false;
   }
-  return term > recovery.term && (report?.ruleset?.version ?? 0) < recovery.term;
+  const versions = [applied, ...(report?.tailRulesets ?? []).map(({ version }) => version)];
+  const wasNotJudged = (version: number): boolean =>
+    version > (recovery.judgedVersion ?? recovery.term) && version < recovery.term;
+  return recovery.dropsSlots === true || versions.some(wasNotJudged);
 }
 
 /** Gives the failure, if there is one. */

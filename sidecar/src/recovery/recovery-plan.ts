@@ -173,6 +173,7 @@ export async function planRecovery(planner: Planner, region: string | undefined)
     isDone: false,
     givenUp: [...era.givenUp],
     dropsSlots: !verdict.isLossless,
+    judgedVersion: rulesets.at(-1)?.version ?? 0,
     ...(region !== undefined && { region }),
   };
   const knowsRules =
