@@ -6,7 +6,7 @@ import { allRows, perform } from "../src/operations/index.ts";
 import { performRow, row } from "../src/operations/row.ts";
 import { planCluster } from "../src/providers/local/plan.ts";
 import { deployLocally } from "../src/providers/local/provider.ts";
-import { machinesProvider } from "../src/providers/machines/provider.ts";
+import { kubernetesProvider, machinesProvider } from "../src/providers/machines/provider.ts";
 import { addToResult, done, type Event, type Reporter, say } from "../src/report.ts";
 
 const silent: Reporter = { event: () => undefined };
@@ -103,4 +103,10 @@ t.test("operations that run at the same time keep their events and steps apart",
     { kind: "progress", text: "  b begins" },
     { kind: "progress", text: "b ends" },
   ]);
+});
+
+t.test("on Kubernetes a preference belongs in the spec, or the operator would undo it", async (t) => {
+  const file = planCluster({ cluster: "shop", binDir: "/" });
+  const target = { open: async () => ({ file, provider: kubernetesProvider }) };
+  await t.rejects(perform("leader prefer", target, { reset: true }, silent), /change spec.leader/);
 });

@@ -3,6 +3,7 @@ import { poll, sleep } from "@quorate/common";
 import { gatewayUrl } from "@quorate/control/providers/local/files.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { done, TestCluster } from "@quorate/lab/clusters/cluster.ts";
+import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
 import pg from "pg";
 import t, { type Test } from "tap";
 
@@ -136,3 +137,48 @@ t.test(
     t.match(listeners[0]?.errors[0], /notifications may have been lost/);
   },
 );
+
+t.test("shards: current reads, and a parked listener", async (t) => {
+  await done(t, cluster, "down");
+  const shards = await ShardedCluster.start(t, { shards: 2, nodes: 2 });
+  await shards.waitUntilWhole();
+  const open = async (options = ""): Promise<pg.Client> => {
+    const client = new pg.Client({ connectionString: shards.url, options }).on("error", () => undefined);
+    await client.connect();
+    t.teardown(() => client.end().catch(() => undefined));
+    return client;
+  };
+  await shards.sql("create table marks (id int, n int); select quorate.shard_table('marks', 'id')");
+  await shards.sql("insert into marks values (1, 0), (2, 0), (3, 0), (4, 0), (5, 0), (6, 0), (7, 0), (8, 0)");
+  const [writer, reader, listener] = [await open(), await open(current), await open()];
+  const sum = async (client: pg.Client) => (await client.query("select sum(n)::int from marks")).rows[0].sum;
+  const stale: string[] = [];
+  let onFollowers = 0;
+  for (let n = 1; n <= 40; n++) {
+    await writer.query("update marks set n = $1", [n]);
+    const one = "select n, pg_is_in_recovery() as follows from marks where id = $1";
+    const [[row], all] = [(await reader.query(one, [1 + (n % 8)])).rows, await sum(reader)];
+    onFollowers += Number(row.follows);
+    stale.push(...(row.n === n && all === 8 * n ? [] : [`${row.n} and ${all} after ${n}`]));
+  }
+  t.same(stale, []);
+  t.ok(onFollowers > 0, `${onFollowers} reads on followers`);
+
+  const heard: unknown[] = [];
+  listener.on("notification", ({ payload }) => heard.push(payload));
+  await listener.query("listen news");
+  // The only listener would keep its connection.
+  await (await open()).query("listen news");
+  const parked = `select from pg_stat_activity where application_name = 'quorate listeners'
+    and not exists (select from pg_stat_activity where query ilike 'listen%news%' and application_name <> 'quorate listeners')`;
+  for (const round of ["1", "2"]) {
+    await poll(async () => (await shards.query("s1", parked)).length > 0, { what: "parking", ...patiently });
+    await writer.query(`notify news, '${round}'`);
+    await poll(() => heard.includes(round), { what: "the notification", ...patiently });
+    t.equal(await sum(listener), 320, "it reads all shards");
+    await sleep(2_000);
+  }
+  await listener.query("begin; update marks set n = 0; notify news, '3'; commit");
+  await poll(() => heard.includes("3"), { what: "its own notification", ...patiently });
+  t.same(heard, ["1", "2", "3"]);
+});
