@@ -279,7 +279,7 @@ export const longSuites: readonly FileSuite[] = [
     name: "clouds",
     what: "backups in emulators of GCS and Azure, identities and memory limits of pods, a second repository, and IPv6",
     needs: clusters,
-    files: ["tests/clouds/{identities,buckets,second,ipv6,memory}.ts"],
+    files: ["tests/clouds/{identities,buckets,second,ipv6,memory,fleet}.ts"],
     timeoutMinutes: 60,
   },
   {

@@ -1,5 +1,5 @@
 /** Two repositories, of which one is away; and a move that leaves no gap. They are directories. */
-import { chmodSync, readdirSync, statSync, writeFileSync } from "node:fs";
+import { chmodSync, existsSync, readdirSync, statSync, writeFileSync } from "node:fs";
 import { queueOf } from "@quorate/backup/pgbackrest-conf.ts";
 import { freePortRange, poll } from "@quorate/common";
 import type { RepositoryChoice } from "@quorate/config/backup-config.ts";
@@ -9,7 +9,6 @@ import { paths } from "@quorate/control/providers/local/files.ts";
 import type { ClusterPicture } from "@quorate/control/status/cluster-status.ts";
 import { quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
-import pg from "pg";
 import { test } from "tap";
 import { must, placesFor, valuesAt } from "../backup-set/lib.ts";
 
@@ -93,24 +92,21 @@ test("one shard", async (t) => {
     await until(`${away} has caught up`, (backups) => isWell(backups) && readdirSync(queue).length === 0);
   }
 
-  // Another backup holds pgBackRest's lock on the leader, so the new repository gets none for now.
-  const lock = new pg.Client(cluster.superuser(await cluster.leader(), "postgres"));
-  await lock.connect();
-  await lock.query("select pg_advisory_lock(12340078987004321)");
   const moving = quorate("backup", "set", place("third"), "--dir", cluster.dir);
-  try {
-    await until("the backups have moved", ({ count, former }) => count === 0 && Boolean(former?.archive));
-    await mark("during the move");
-    const atMs = Date.now();
-    await archived("first");
-    await until(
-      "the former repository has a commit from after the move",
-      ({ former }) => Date.parse(former?.restorable?.to ?? "") >= atMs,
-    );
-    writeFileSync(place("former.json"), await run("secret", "backup", "--former"));
-  } finally {
-    await lock.end();
-  }
+  // The place is made some seconds before the sidecars restart. It takes WAL, but no backup for now.
+  const backups = `${place("third")}/repository/backup/main`;
+  await poll(() => existsSync(`${backups}/backup.info.copy`), { what: "the new place", timeoutMs: 150_000 });
+  chmodSync(backups, 0o500);
+  await until("the backups have moved", ({ count, former }) => count === 0 && Boolean(former?.archive));
+  await mark("during the move");
+  const atMs = Date.now();
+  await archived("first");
+  await until(
+    "the former repository has a commit from after the move",
+    ({ former }) => Date.parse(former?.restorable?.to ?? "") >= atMs,
+  );
+  writeFileSync(place("former.json"), await run("secret", "backup", "--former"));
+  chmodSync(backups, 0o700);
   await moving;
   await run("backup", "set");
   await until("it gets no more WAL", (backups) => !backups.former && isWell(backups));

@@ -71,7 +71,7 @@ export function asSeenFrom(repositoryId: string | undefined, status: NodeStatus)
     : without;
 }
 
-/** A backup into another repository holds pgBackRest's lock on the leader. */
+/** With an older pgBackRest, a backup into another repository holds a lock on the leader. */
 export function backsUpElsewhere(role: RepositoryRole, nodes: readonly NodeStatus[]): boolean {
   const other = role === "first" ? "second" : "first";
   return nodes.some(({ backup }) => reportOf(other, readReport(backup))?.running?.what.endsWith(" backup"));
