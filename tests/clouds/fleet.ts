@@ -18,6 +18,9 @@ await t.test("a fleet's second repository", async (test) => {
   await query(shop, "insert into marks values ('b')");
   test.same(await query(await run("branch shop copy --nodes 1 --at now"), "table marks"), ["a", "b"]);
   await run("fleet drop copy --yes");
+  await test.rejects(run("fleet backup none --second"), /backups of shop: .*can't be reached/);
+  test.ok(await secondOf("shop"), "the only repository that works stays");
+  chmodSync(`${dir}/first/${shop.cluster}`, 0o700);
   await run("fleet backup none --second");
-  test.equal(await secondOf("shop"), undefined, "it is removed, also while the first one is away");
+  test.equal(await secondOf("shop"), undefined);
 });
