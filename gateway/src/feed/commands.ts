@@ -93,9 +93,10 @@ async function run(context: Context, command: ReplicationCommand, bytes: Buffer)
 
 /** Few consumers show warnings, so the log has it, too. */
 async function warnOfOrder(context: Context, { slot, options }: StartSlot): Promise<void> {
-  const publications = (options.get("publication_names")?.match(/"(?:[^"]|"")*"|[^\s,]+/g) ?? []).map(
-    (name) => (name.startsWith('"') ? name.slice(1, -1).replaceAll('""', '"') : name.toLowerCase()),
-  );
+  const publications = (options.get("publication_names") ?? "")
+    .split(",")
+    .map((name) => name.trim())
+    .map((name) => (name.startsWith('"') ? name.slice(1, -1).replaceAll('""', '"') : name.toLowerCase()));
   const tables = await unorderedTables(context, publications);
   if (tables !== null) {
     const text =
