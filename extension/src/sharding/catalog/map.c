@@ -121,6 +121,9 @@ typedef struct KnownFunction
 static HTAB *relations = NULL;
 static HTAB *functions = NULL;
 
+/* An entry of "relations".  The guards of one statement ask for the same table several times. */
+static KnownRelation *last_relation = NULL;
+
 /* The last transaction whose map was ours, and what has changed since. */
 static struct
 {
@@ -154,6 +157,7 @@ forget_relation(Datum arg, Oid relation)
 		shard_possible = true;
 		invalidations++;
 	}
+	last_relation = NULL;
 	if (relations != NULL)
 		(void) hash_search(relations, &relation, HASH_REMOVE, NULL);
 	if (!shard_known)
@@ -257,6 +261,7 @@ read_shard(void)
 		CacheRegisterSyscacheCallback(PROCOID, forget_names, (Datum) 0);
 		CacheRegisterSyscacheCallback(NAMESPACEOID, forget_names, (Datum) 0);
 	}
+	last_relation = NULL;
 	relations = empty_cache(relations, sizeof(KnownRelation));
 	functions = empty_cache(functions, sizeof(KnownFunction));
 	shard_has_no_row = row == NULL;
@@ -367,11 +372,13 @@ read_rows_of(Oid relation)
 static Rows
 known_rows_of(Oid relation)
 {
-	KnownRelation *known = hash_search(relations, &relation, HASH_FIND, NULL);
+	KnownRelation *known;
 	Rows		rows;
 
-	if (known != NULL)
-		return known->rows;
+	if (last_relation == NULL || last_relation->relation != relation)
+		last_relation = hash_search(relations, &relation, HASH_FIND, NULL);
+	if (last_relation != NULL)
+		return last_relation->rows;
 
 	/* If the map changes meanwhile, the next is_shard() empties the cache. */
 	rows = read_rows_of(relation);
