@@ -7,12 +7,20 @@ import type { TypeIds } from "../imports/crossing.ts";
 const maxTold = 2_000;
 
 export class SessionStatements {
-  /** Stands for the definitions that the present request is parsed with, if a shard refuses it under other ones. */
-  definitions: object | undefined;
   #named: Map<string, Statement> | undefined;
   #unnamed: Statement | undefined;
   #told: Told | undefined;
   #typeIds: TypeIds | undefined;
+  #definitions: object | undefined;
+
+  /** Stands for the definitions that the present request is parsed with, if a shard refuses it under other ones. */
+  get definitions(): object | undefined {
+    return this.#definitions;
+  }
+
+  areParsedWith(definitions: object | undefined): void {
+    this.#definitions = definitions;
+  }
 
   get(name: string): Statement | undefined {
     return name === "" ? this.#unnamed : this.#named?.get(name);

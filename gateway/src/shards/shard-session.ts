@@ -200,7 +200,7 @@ export class ShardSession implements Link {
     }
     // The session may write into what it is given.
     const pending = this.#begin(options, () => {
-      this.session.statements.definitions = undefined;
+      this.session.statements.areParsedWith(undefined);
       this.session.drained();
       this.session.data(Buffer.from(bytes), 0, bytes.length);
     });

@@ -292,7 +292,7 @@ export class FastPath implements RoundTripOwner {
       this.#watch = watchForDeadlock(this.context, shardSession);
     }
     shardSessions.passed(shardSession);
-    shardSession.session.statements.definitions = this.context.catalog.steadyDefinitions;
+    shardSession.session.statements.areParsedWith(this.context.catalog.steadyDefinitions);
     if (reading.length === 0) {
       shardSession.pass(bytes, start, end, trip, begin?.messages);
     } else {
