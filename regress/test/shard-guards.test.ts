@@ -275,7 +275,9 @@ test("guards of a shard", async (t) => {
       ["alter table orders add foreign key (id) references customers not valid", "42P16"],
       ["alter table orders add foreign key (customer) references customers", "ok"],
       ["alter table settings add c int references customers; commit", "42P16"],
-      ["alter table orders add s text references settings", "42P16"],
+      // This shard has none of its rows, so here it becomes a reference table.
+      ["alter table orders add s text references settings", "ok"],
+      ["alter table settings set unlogged; alter table orders add s text references settings", "42P16"],
       ["alter table orders alter customer type bigint", "ok"],
       [
         "truncate orders; alter table orders drop constraint orders_customer_fkey, alter customer type text",

@@ -103,7 +103,8 @@ BEGIN
 		RETURN NEXT ROW('42P16', format('foreign key "%s" of %s could refer to a row on another shard', r.conname, r.source),
 			format('%s is a %s table, and %s is a %s table.', r.source, r.source_kind, r.target, r.target_kind),
 			format('If %1$s is small and seldom written, make it a reference table first: "quorate move %1$s --reference". '
-				'Otherwise shard both tables together, by keys that are equal in a row and its parent, or let one follow the other.', r.target))::quorate.obstacle;
+				'Otherwise shard both tables together, by keys that are equal in a row and its parent, or let one follow the other. '
+				'A migration that makes a table should add the foreign keys before the rows.', r.target))::quorate.obstacle;
 	END LOOP;
 
 	RETURN QUERY

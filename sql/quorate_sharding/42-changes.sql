@@ -84,15 +84,18 @@ BEGIN ATOMIC
 END;
 
 -- After each statement that changes definitions.  "created": its new relations.  "touched": all relations that it may have
--- changed, or null for all.  "catalogs", "objects": the other objects that it has made or altered.
+-- changed, or null for all.  "catalogs", "objects": the other objects that it has made or altered.  "may_place": it
+-- is no call that gives a table its place.
 -- Plans are kept, and were perhaps made when the tables were small.  So they may only look rows up.
-CREATE FUNCTION quorate.check_changes(created oid[], touched oid[], catalogs oid[], objects oid[], with_foreign_keys boolean) RETURNS void
+CREATE FUNCTION quorate.check_changes(created oid[], touched oid[], catalogs oid[], objects oid[], with_foreign_keys boolean,
+	may_place boolean) RETURNS void
 LANGUAGE plpgsql SET jit = off SET plan_cache_mode = force_generic_plan
 SET enable_seqscan = off SET enable_hashjoin = off SET enable_mergejoin = off SET enable_material = off
 AS $$
 DECLARE
 	scope oid[] := '{}';
 	pending oid[];
+	placed oid[];
 	must_wait boolean := false;
 	r record;
 BEGIN
@@ -104,7 +107,15 @@ BEGIN
 	END IF;
 	LOOP
 		PERFORM quorate.update_map(created, pending);
-		must_wait := quorate.update_followers(pending) OR must_wait;
+		-- Only tables that refer to each other in a circle would go on for ever.
+		FOR round IN 1..40 LOOP
+			must_wait := quorate.update_followers(pending) OR must_wait;
+			EXIT WHEN NOT may_place;
+			placed := quorate.place_new_tables(created, pending, with_foreign_keys);
+			EXIT WHEN placed = '{}';
+			created := '{}';
+			pending := ARRAY(SELECT DISTINCT unnest(pending || placed));
+		END LOOP;
 		PERFORM quorate.update_views(pending);
 		r := quorate.describe_relations(pending);
 		scope := scope || pending;
@@ -135,7 +146,7 @@ $$;
 CREATE FUNCTION quorate.check_definitions(created oid[]) RETURNS void
 LANGUAGE SQL
 BEGIN ATOMIC
-	SELECT quorate.check_changes(created, NULL, NULL, NULL, false);
+	SELECT quorate.check_changes(created, NULL, NULL, NULL, false, false);
 END;
 
 -- At the end of a transaction that has left out the foreign keys.

@@ -69,6 +69,7 @@ DROP FUNCTION quorate.check_definitions, quorate.check_places, quorate.update_de
 ALTER TABLE quorate.tables ADD COLUMN follows smallint, ADD COLUMN parent regclass, ADD COLUMN referenced smallint,
 	DROP CONSTRAINT tables_check1, ADD CONSTRAINT tables_check1 CHECK (num_nonnulls(key, follows) = (kind = 'sharded')::integer);
 CREATE INDEX tables_by_parent ON quorate.tables (parent) WHERE parent IS NOT NULL;
+CREATE INDEX reference_tables ON quorate.tables (relation) WHERE kind = 'reference';
 
 ALTER TABLE quorate.shard ADD COLUMN more bigint[], ADD COLUMN switched bigint;
 ALTER TABLE quorate.shards ADD COLUMN more bigint[];
@@ -609,13 +610,15 @@ BEGIN ATOMIC
 	INSERT INTO quorate.described_sums VALUES (0, 0::bit(256));
 END;
 
-CREATE FUNCTION quorate.check_changes(created oid[], touched oid[], catalogs oid[], objects oid[], with_foreign_keys boolean) RETURNS void
+CREATE FUNCTION quorate.check_changes(created oid[], touched oid[], catalogs oid[], objects oid[], with_foreign_keys boolean,
+	may_place boolean) RETURNS void
 LANGUAGE plpgsql SET jit = off SET plan_cache_mode = force_generic_plan
 SET enable_seqscan = off SET enable_hashjoin = off SET enable_mergejoin = off SET enable_material = off
 AS $$
 DECLARE
 	scope oid[] := '{}';
 	pending oid[];
+	placed oid[];
 	must_wait boolean := false;
 	r record;
 BEGIN
@@ -627,7 +630,15 @@ BEGIN
 	END IF;
 	LOOP
 		PERFORM quorate.update_map(created, pending);
-		must_wait := quorate.update_followers(pending) OR must_wait;
+		-- Only tables that refer to each other in a circle would go on for ever.
+		FOR round IN 1..40 LOOP
+			must_wait := quorate.update_followers(pending) OR must_wait;
+			EXIT WHEN NOT may_place;
+			placed := quorate.place_new_tables(created, pending, with_foreign_keys);
+			EXIT WHEN placed = '{}';
+			created := '{}';
+			pending := ARRAY(SELECT DISTINCT unnest(pending || placed));
+		END LOOP;
 		PERFORM quorate.update_views(pending);
 		r := quorate.describe_relations(pending);
 		scope := scope || pending;
@@ -657,7 +668,7 @@ $$;
 CREATE FUNCTION quorate.check_definitions(created oid[]) RETURNS void
 LANGUAGE SQL
 BEGIN ATOMIC
-	SELECT quorate.check_changes(created, NULL, NULL, NULL, false);
+	SELECT quorate.check_changes(created, NULL, NULL, NULL, false, false);
 END;
 
 CREATE FUNCTION quorate.check_changed_foreign_keys() RETURNS void
@@ -1181,7 +1192,8 @@ BEGIN
 		RETURN NEXT ROW('42P16', format('foreign key "%s" of %s could refer to a row on another shard', r.conname, r.source),
 			format('%s is a %s table, and %s is a %s table.', r.source, r.source_kind, r.target, r.target_kind),
 			format('If %1$s is small and seldom written, make it a reference table first: "quorate move %1$s --reference". '
-				'Otherwise shard both tables together, by keys that are equal in a row and its parent, or let one follow the other.', r.target))::quorate.obstacle;
+				'Otherwise shard both tables together, by keys that are equal in a row and its parent, or let one follow the other. '
+				'A migration that makes a table should add the foreign keys before the rows.', r.target))::quorate.obstacle;
 	END LOOP;
 
 	RETURN QUERY
@@ -2099,6 +2111,101 @@ BEGIN
 END
 $$;
 
+CREATE FUNCTION quorate.is_new(regclass) RETURNS boolean
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_is_new';
+
+CREATE FUNCTION quorate.tenant_column(target oid) RETURNS name
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	WITH keys AS MATERIALIZED (
+		SELECT DISTINCT c.confrelid, c.confkey, k.attname, t.key_type
+		FROM quorate.tables p, LATERAL (
+			SELECT c.* FROM pg_depend d JOIN pg_constraint c ON c.oid = d.objid
+			WHERE (d.refclassid, d.refobjid, d.classid) = ('pg_class'::regclass, p.relation, 'pg_constraint'::regclass)
+				AND c.confrelid = p.relation AND c.conrelid <> target OFFSET 0) c
+		JOIN quorate.tables t ON t.relation = c.conrelid AND c.conkey = ARRAY[t.key]
+		JOIN pg_attribute k ON k.attrelid = t.relation AND k.attnum = t.key
+		WHERE p.kind = 'reference' AND lower(k.attname) <> 'id'
+			AND EXISTS (SELECT FROM pg_index i WHERE i.indrelid = t.relation AND quorate.lacks_key(i.indexrelid)))
+	SELECT a.attname FROM pg_attribute a JOIN keys k ON k.key_type = quorate.key_type(a.atttypid, a.attcollation), LATERAL (
+		SELECT EXISTS (
+			SELECT FROM pg_constraint c
+			WHERE (c.conrelid, c.conkey, c.confrelid, c.confkey) = (target, ARRAY[a.attnum], k.confrelid, k.confkey))) f (refers)
+	WHERE a.attrelid = target AND a.attnum > 0 AND NOT a.attisdropped AND a.attnotnull AND a.attgenerated = ''
+		AND (f.refers OR a.attname = k.attname)
+	ORDER BY NOT f.refers, a.attname <> k.attname, a.attnum
+	LIMIT 1;
+END;
+
+CREATE FUNCTION quorate.kinds_above(target oid) RETURNS text[]
+LANGUAGE SQL STABLE
+RETURN ARRAY(
+	SELECT u.kind FROM pg_constraint c, quorate.user_relation(c.confrelid) u WHERE c.conrelid = target AND c.confrelid <> target);
+
+CREATE FUNCTION quorate.may_be_placed(target oid) RETURNS boolean
+LANGUAGE SQL STABLE
+RETURN EXISTS (
+	SELECT FROM quorate.user_relation(target) u JOIN pg_class c ON c.oid = u.oid
+	WHERE c.relkind = 'r' AND c.relpersistence = 'p' AND NOT c.relhassubclass AND NOT c.relhasrules
+		AND NOT EXISTS (SELECT FROM quorate.tables t WHERE t.relation = target)
+		AND NOT EXISTS (SELECT FROM quorate.schemas s WHERE s.schema = u.schema)
+		AND NOT EXISTS (SELECT FROM pg_inherits i WHERE i.inhrelid = target)
+		AND NOT EXISTS (SELECT FROM pg_index i WHERE i.indrelid = target AND i.indisexclusion)
+		AND NOT EXISTS (SELECT FROM pg_trigger g WHERE g.tgrelid = target AND NOT g.tgisinternal)
+		AND NOT EXISTS (SELECT FROM pg_depend d WHERE (d.classid, d.objid, d.deptype) = ('pg_class'::regclass, target, 'e'))
+		AND 'sharded' <> ALL (quorate.kinds_above(target)));
+
+CREATE FUNCTION quorate.is_placed_early(target oid, parent oid) RETURNS boolean
+LANGUAGE SQL
+BEGIN ATOMIC
+	SELECT u.relkind = 'r' AND quorate.is_new(target) AND CASE u.kind
+		WHEN 'reference' THEN p.kind = 'sharded'
+		ELSE p.kind = 'single' AND NOT quorate.is_new(parent) AND quorate.shard_by() IS NULL
+			AND u.key_name IS NOT DISTINCT FROM quorate.tenant_column(target) AND NOT EXISTS (SELECT FROM quorate.other_links(target, 0::smallint)) END
+	FROM quorate.user_relation(target) u, quorate.user_relation(parent) p;
+END;
+
+CREATE FUNCTION quorate.place_new_tables(created oid[], scope oid[], may_undo boolean) RETURNS oid[]
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	placed oid[] := '{}';
+	key name;
+	r record;
+BEGIN
+	FOR r IN SELECT id FROM unnest(created) id WHERE quorate.may_be_placed(id) AND 'single' <> ALL (quorate.kinds_above(id)) LOOP
+		key := quorate.tenant_column(r.id);
+		CONTINUE WHEN key IS NULL OR quorate.shard_by() IS NOT NULL;
+		PERFORM quorate.set_kind(r.id, 'sharded', key);
+		placed := placed || r.id;
+	END LOOP;
+
+	FOR r IN
+		SELECT c.conrelid AS child, c.confrelid AS parent, t.kind
+		FROM pg_constraint c JOIN quorate.tables t ON t.relation = c.conrelid, quorate.user_relation(c.confrelid) p
+		WHERE c.conrelid = ANY (scope) AND (t.kind, p.kind) IN (('sharded', 'single'), ('reference', 'single'), ('reference', 'sharded'))
+		ORDER BY c.conrelid::regclass::text COLLATE "C", c.conname
+	LOOP
+		IF may_undo AND quorate.is_placed_early(r.child, r.parent) THEN
+			IF NOT quorate.claim_table(r.child) THEN
+				PERFORM quorate.check_foreign_keys(ARRAY[r.child]);
+			END IF;
+			DELETE FROM quorate.tables t WHERE t.relation = r.child;
+			PERFORM quorate.update_guards(ARRAY[r.child]);
+			RETURN placed || r.child;
+		ELSIF quorate.may_be_placed(r.parent) AND (SELECT count(DISTINCT c.relowner) = 1 FROM pg_class c WHERE c.oid IN (r.child, r.parent)) THEN
+			IF NOT quorate.claim_table(r.parent) THEN
+				PERFORM quorate.check_foreign_keys(ARRAY[r.child]);
+			END IF;
+			key := CASE r.kind WHEN 'sharded' THEN quorate.tenant_column(r.parent) END;
+			PERFORM quorate.set_kind(r.parent, CASE WHEN key IS NULL THEN 'reference' ELSE 'sharded' END, key);
+			placed := placed || r.parent;
+		END IF;
+	END LOOP;
+	RETURN placed;
+END
+$$;
+
 DO $$
 DECLARE
 	r record;
@@ -2116,7 +2223,8 @@ BEGIN
 			'column_number', 'key_path', 'is_first_step', 'parents_by', 'place_by_parent', 'column_to_place_by', 'without_parent',
 			'update_followers', 'with_followers', 'follower_obstacles', 'check_not_followed', 'plan_followers',
 			'following_obstacles', 'find_parent', 'takes_follower', 'is_first', 'note_indexes', 'retire_index', 'is_never_null',
-			'other_links', 'nullable_obstacles', 'check_convertible')
+			'other_links', 'nullable_obstacles', 'check_convertible', 'is_new', 'tenant_column', 'kinds_above',
+			'may_be_placed', 'is_placed_early', 'place_new_tables')
 	LOOP
 		EXECUTE format('REVOKE ALL ON FUNCTION %s FROM %s', r.function, r.grantee);
 	END LOOP;

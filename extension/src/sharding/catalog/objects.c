@@ -33,6 +33,7 @@
 #include "workflows/workflows.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_claim_table);
+PG_FUNCTION_INFO_V1(quorate_sql_is_new);
 
 /* A short column of an object's row, or 0.  The row may be newer than this command. */
 static Datum
@@ -163,4 +164,14 @@ quorate_sql_claim_table(PG_FUNCTION_ARGS)
 	LockRelationOid(relation, AccessExclusiveLock);
 	CacheInvalidateRelcacheByRelid(relation);
 	PG_RETURN_BOOL(!has_own_rows(relation));
+}
+
+Datum
+quorate_sql_is_new(PG_FUNCTION_ARGS)
+{
+	Relation	table = table_open(PG_GETARG_OID(0), AccessShareLock);
+	bool		is_new = table->rd_createSubid != InvalidSubTransactionId;
+
+	table_close(table, NoLock);
+	PG_RETURN_BOOL(is_new);
 }

@@ -52,7 +52,7 @@ extern void shard_begin_touching(void);
 extern void shard_touch_object(Oid catalog, Oid object);
 extern void shard_note_touched(ObjectAccessType access, Oid catalog, Oid object);
 extern void shard_note_written(Oid table);
-extern void shard_check_touched(List *created, bool with_foreign_keys);
+extern void shard_check_touched(List *created, bool with_foreign_keys, bool may_place);
 extern void shard_check_foreign_keys(void);
 
 /* nested.c */

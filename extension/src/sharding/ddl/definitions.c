@@ -318,7 +318,7 @@ shard_note_created(Oid catalog, Oid object)
 }
 
 static void
-check_definitions(List *created)
+check_definitions(List *created, bool may_place)
 {
 	List	   *relations = NIL;
 
@@ -330,7 +330,7 @@ check_definitions(List *created)
 		if (object->classId == RelationRelationId)
 			relations = lappend_oid(relations, object->objectId);
 	}
-	shard_check_touched(relations, !keys_unchecked);
+	shard_check_touched(relations, !keys_unchecked, may_place);
 	foreach_oid(relation, relations)
 		shard_check_built(relation);
 }
@@ -407,7 +407,7 @@ run_definition(Utility *u)
 
 			shard_run_own("UPDATE quorate.shard SET next_type_id = $1", 1, &type, &value, NULL);
 		}
-		check_definitions(own.created);
+		check_definitions(own.created, true);
 		foreach_oid(index, unfinished)
 			shard_check_built(index);
 		shard_check_new_keys(own.altered, unwatched);
@@ -678,7 +678,7 @@ declare(const char *sql, Oid catalog, Oid object, NullableDatum *argument)
 		shard_begin_touching();
 	shard_touch_object(catalog, object);
 	shard_run_own(sql, 2, types, values, argument && !argument->isnull ? "  " : " n");
-	check_definitions(NIL);
+	check_definitions(NIL, false);
 	PG_RETURN_VOID();
 }
 

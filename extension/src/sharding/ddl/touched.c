@@ -142,14 +142,14 @@ append(ArrayBuildState *array, Oid value)
 
 /* Updates the map, and refuses what one shard can't enforce.  "created": the new relations. */
 void
-shard_check_touched(List *created, bool with_foreign_keys)
+shard_check_touched(List *created, bool with_foreign_keys, bool may_place)
 {
 	enum
 	{
 		CREATED, RELATIONS, CATALOGS, OBJECTS, LISTS
 	};
 	ArrayBuildState *lists[LISTS];
-	Oid			types[] = {OIDARRAYOID, OIDARRAYOID, OIDARRAYOID, OIDARRAYOID, BOOLOID};
+	Oid			types[] = {OIDARRAYOID, OIDARRAYOID, OIDARRAYOID, OIDARRAYOID, BOOLOID, BOOLOID};
 	Datum		values[lengthof(types)];
 	bool		is_scoped = has_descriptions();
 
@@ -173,9 +173,10 @@ shard_check_touched(List *created, bool with_foreign_keys)
 	for (int i = 0; i < LISTS; i++)
 		values[i] = makeArrayResult(lists[i], CurrentMemoryContext);
 	values[LISTS] = BoolGetDatum(with_foreign_keys);
+	values[LISTS + 1] = BoolGetDatum(may_place);
 
-	shard_run_own(is_scoped ? "SELECT quorate.check_changes($1, $2, $3, $4, $5)" : "SELECT quorate.check_definitions($1)",
-				  lengthof(types), types, values, touched != NULL ? "     " : " n   ");
+	shard_run_own(is_scoped ? "SELECT quorate.check_changes($1, $2, $3, $4, $5, $6)" : "SELECT quorate.check_definitions($1)",
+				  lengthof(types), types, values, touched != NULL ? "      " : " n    ");
 	shard_announce_change();
 	if (with_foreign_keys && !is_scoped)
 		shard_check_foreign_keys();

@@ -219,8 +219,9 @@ digest_of(const Written *changed)
 {
 	uint64		digest = 0;
 
-	/* It may have been dropped, or the change rolled back. */
-	if (!CheckRelationOidLockedByMe(changed->relation, RowExclusiveLock, true) || get_rel_relkind(changed->relation) == '\0')
+	/* It may have been dropped or got another place, or the change was rolled back. */
+	if (!CheckRelationOidLockedByMe(changed->relation, RowExclusiveLock, true) || get_rel_relkind(changed->relation) == '\0' ||
+		shard_rows_of(changed->relation).kind != ROWS_REFERENCE)
 		return 0;
 	foreach_oid(member, find_all_inheritors(changed->relation, NoLock, NULL))
 	{

@@ -1,0 +1,68 @@
+/** The tables of a later migration get the places that their foreign keys call for. */
+import { test } from "tap";
+import { startTwins } from "./lib/twins.ts";
+
+const placesSql = `select string_agg(c.relname || ' ' || coalesce(quorate.placing_column(quorate.place_of(c.oid)), t.kind), ', '
+  order by c.relname) from quorate.tables t join pg_class c on c.oid = t.relation`;
+
+test("migrations of an application whose tenants are a reference table", async (t) => {
+  const { same, errorsOf, onEach } = await startTwins(t);
+  const places = async (): Promise<string> => [...new Set(await onEach(placesSql))].join(" | ");
+  await same(t, [
+    `create table orgs (id int primary key); create table features (id int primary key);
+    create table projects (id int primary key, org_id int not null references orgs)`,
+  ]);
+  t.equal(
+    await errorsOf("select quorate.reference_table('orgs'), quorate.shard_table('projects', 'org_id')"),
+    "",
+  );
+  await same(t, [
+    `insert into orgs select generate_series(1, 9); insert into features values (1);
+    insert into projects select n, n from generate_series(1, 9) n`,
+  ]);
+
+  const migrations = {
+    "teams org_id": `create table teams (id int primary key, org_id int not null);
+      insert into teams select id + 10, id from orgs; alter table teams add foreign key (org_id) references orgs;
+      alter table projects add team int references teams; update projects set team = org_id + 10`,
+    "invites inviter": "create table invites (id int primary key, inviter int not null references orgs)",
+    "colors reference, .* palettes reference": `create table palettes (id int primary key);
+      create table colors (id int primary key, palette int references palettes);
+      alter table projects add color int references colors;
+      insert into palettes values (1); insert into colors values (1, 1); update projects set color = 1`,
+    "lands reference":
+      "create table lands (id int primary key); alter table orgs add land int references lands",
+    "boards project": `create table boards (id int primary key, project int not null);
+      alter table teams add board int references boards; alter table boards add foreign key (project) references projects;
+      insert into boards select id + 20, id from projects; update teams set board = org_id + 20`,
+    "shapes reference, stickers project": `create table shapes (id int primary key);
+      create table stickers (shape int references shapes, project int not null references projects)`,
+  };
+  for (const [place, sql] of Object.entries(migrations)) {
+    await same(t, [sql]);
+    t.match(await places(), new RegExp(`^[^|]*${place}[^|]*$`), place);
+  }
+
+  const before = await places();
+  await same(
+    t,
+    [
+      "create table flags (org_id int not null references orgs, feature int references features)",
+      `create table grants (org_id int not null, feature int); alter table grants add foreign key (feature) references features;
+      insert into grants select id, 1 from orgs; select count(*) from grants`,
+      "create table notes (id int primary key, org_id int references orgs); insert into notes values (1, null)",
+      "begin; set local quorate.shard_by = ''; create table outbox (org_id int not null references orgs); commit",
+      "select p.id, t.id, b.id from projects p join teams t on t.id = p.team join boards b on b.id = t.board order by 1",
+      "update projects set color = 2 where id = 5",
+      "insert into teams values (11, 2)",
+    ],
+    2,
+  );
+  t.match(
+    await errorsOf("alter table projects add feature int references features"),
+    "42P16",
+    "a parent with rows",
+  );
+  t.equal(await places(), before, "these stay single");
+  t.equal(new Set(await onEach("select quorate.definitions_digest()")).size, 1);
+});
