@@ -19,6 +19,7 @@ import { Random } from "@quorate/lab/random.ts";
 import { oneShard } from "@quorate/lab/servers/shards.ts";
 import { setClock, wrongClocksEnvironment } from "@quorate/lab/servers/wrong-clocks.ts";
 import tap, { type Test, test } from "tap";
+import { LoopbackMachines } from "../lib/loopback-machines.ts";
 import { accounts, Bank } from "../shards/lib/bank.ts";
 import { type Known, mistakesIn, openBooks, readBooks } from "../shards/lib/books.ts";
 
@@ -287,8 +288,10 @@ test(`a bank works, and is lost (seed ${seed})`, { skip: existsSync(momentsFile)
   await cluster.run("down", "--purge");
 });
 
+const readMoments = (): Moment[] => JSON.parse(readFileSync(momentsFile, "utf8"));
+
 test("it is restored to random moments", async (t) => {
-  const moments: Moment[] = JSON.parse(readFileSync(momentsFile, "utf8"));
+  const moments = readMoments();
   let movedBack = 0;
   t.jobs = 2;
   const restores = moments.map(({ phase, moment, known }) =>
@@ -314,4 +317,21 @@ test("it is restored to random moments", async (t) => {
   );
   await Promise.all(restores);
   t.comment(`${moments.length} moments; in ${movedBack} a cut has moved back`);
+});
+
+test("it is restored onto machines", async (t) => {
+  const { moment, known } = readMoments().find(({ phase }) => phase === "a failover of home") as Moment;
+  const more = ` --from-backup ${secret} --to-time ${moment}`;
+  const machines = await LoopbackMachines.start(t, 1, true, undefined, more);
+  const add = async () => JSON.parse(await machines.done(1, "shard add --json"));
+  await machines.until("home", async () => /closed until s2/.test((await machines.run(1, "status")).stdout));
+  await machines.join(2, 1, (await add()).tokens[0]);
+  t.match(await add(), { shard: "s2", joined: true });
+  // node-postgres takes one host.
+  const url = (await machines.done(1, "url")).trim().replace(/(@[^,/]+)[^/]*/, "$1");
+  const query = async (_: string, sql: string) => (await withClient(url, (client) => client.query(sql))).rows;
+  const books = await readBooks({ names: ["all"], query });
+  t.same(mistakesIn(books, accounts, new Map(known)), [], `whole transfers, in ${books.entries.length} entries`);
+  t.ok((await query("all", "table tokens")).length <= 1);
+  await t.resolves(query("all", "alter table entries add note text"), "the copies have one map");
 });
