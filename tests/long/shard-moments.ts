@@ -331,7 +331,11 @@ test("it is restored onto machines", async (t) => {
   const url = (await machines.done(1, "url")).trim().replace(/(@[^,/]+)[^/]*/, "$1");
   const query = async (_: string, sql: string) => (await withClient(url, (client) => client.query(sql))).rows;
   const books = await readBooks({ names: ["all"], query });
-  t.same(mistakesIn(books, accounts, new Map(known)), [], `whole transfers, in ${books.entries.length} entries`);
+  t.same(
+    mistakesIn(books, accounts, new Map(known)),
+    [],
+    `whole transfers, in ${books.entries.length} entries`,
+  );
   t.ok((await query("all", "table tokens")).length <= 1);
   await t.resolves(query("all", "alter table entries add note text"), "the copies have one map");
 });
