@@ -188,6 +188,40 @@ test("tables with ids", async (t) => {
     t.same(joined.match(/Staged as \w+/g), ["Staged as piece1"], "each shard joins its own rows");
   });
 
+  await t.test("one row of a partial or expression index is locked, and so is the next job", async (t) => {
+    await same(t, [
+      `create table keys (id int primary key, org int not null, token varchar(9), handle varchar(9), revoked bool, gone date);
+       create unique index on keys (token) where not revoked; create unique index on keys (lower(handle)) where gone is null`,
+    ]);
+    t.equal(await errorsOf("select quorate.shard_table('keys', 'org')"), "");
+    const next = "select id from tasks where project = $1 order by id limit 1 for update skip locked";
+    await same(t, [
+      "insert into keys select n, n, 't' || n / 2, 'H' || n, n % 2 = 0 from generate_series(1, 12) n",
+      "select id from keys where revoked = false and token = 't2' order by id limit 1 for update",
+      bound("select id from keys where id = $1 + null::int limit 1 for update", "1"),
+      ...[1, 2, 3, 4, 5, 99].flatMap((n) => [
+        bound("select id from keys where token = $1 and not revoked limit 1 for update", `t${n}`),
+        bound(
+          "select id from keys where lower(handle) = lower($1) and gone is null limit 1 for update",
+          `H${n}`,
+        ),
+        bound(`update tasks set hits = 7 where id = (${next}) returning id`, `${n}`),
+        bound(
+          `with j as (${next}) update tasks t set hits = 8 from j where t.id = j.id returning t.id`,
+          `${n}`,
+        ),
+      ]),
+    ]);
+    for (const condition of [
+      "token = 't1'",
+      "lower(handle) = 'h1'",
+      "upper(handle) = 'H1' and gone is null",
+    ]) {
+      t.match(await errorsOf(`select from keys where ${condition} limit 1 for update`), /0A000/, condition);
+    }
+    await same(t, ["drop table keys"]);
+  });
+
   await t.test("a row that is known is asked for on one shard", async (t) => {
     const shardsAsked = async (sql: string): Promise<number> => {
       await app.query("begin");

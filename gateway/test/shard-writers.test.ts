@@ -295,3 +295,23 @@ test("a DO block checks rows before a definition, and fills them after it", asyn
   t.equal(await inCopies(columns), "checked size kept");
   t.equal(await block("update shops set kept = id; alter table shops add unique (kept)"), "ok", "control");
 });
+
+test("a DO block migrates rows without a definition, and catches errors that rows cause", async (t) => {
+  const block = (body: string) => outcome(a, `do $b$ begin ${body}; end $b$`);
+  t.equal(await block("update shops set size = 7; update users set size = 1"), "ok");
+  t.equal(await block("insert into teams values (9, 1, 0); delete from public.teams where id = 1"), "ok");
+  t.same(await onEach("select size from shops"), [7, 7]);
+  t.equal(await inCopies("select count(*)::int from teams where id = 9"), 1);
+  await a.query("insert into shops (id, size, name) select n, n, 'n' || n from generate_series(11, 20) n");
+  const [home = [], other = []] = (await onEach("select array_agg(id) from shops")) as number[][];
+  const caught = (definition: string) =>
+    block(`${definition}; raise 'no error'; exception when unique_violation or check_violation then null`);
+  for (const ids of [home.slice(0, 2), other.slice(0, 2), [home[0], other[0]]]) {
+    const twice = `create unique index twice on shops ((case when id in (${ids}) then 0 else id end))`;
+    t.equal(await caught(twice), "ok", twice);
+    t.equal(await caught(`alter table shops add constraint twice check (id <> ${ids[1]})`), "ok");
+  }
+  t.equal(await inCopies("select to_regclass('twice')::text"), null);
+  t.equal(await block("create unique index once on shops (name); exception when others then null"), "ok");
+  t.equal(await inCopies("select to_regclass('once')::text"), "once", "control");
+});

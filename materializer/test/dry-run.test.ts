@@ -312,6 +312,20 @@ test("it names the statements without a key that declared code reaches", async (
   await app.query("drop routine purge, total_all, total_of; drop table sales cascade");
 });
 
+test("a declared trigger may reach rows by foreign keys", async (t) => {
+  await app.query(`create table boards (id int primary key, org int not null, n int);
+    create table cards (board int not null references boards); ${trigger("counted", "cards", "null")}`);
+  const check = async (condition: string): Promise<string[]> => {
+    await app.query(
+      `create or replace function counted() ${code(`update boards set n = 1 where ${condition}`)}`,
+    );
+    return dryRun({ boards: { key: "org", declare: { counted: null } }, cards: { key: "board" } });
+  };
+  t.same(await check("id = new.board"), []);
+  t.match(await check("n = new.board"), [/names no key/], "control");
+  await app.query("drop table cards, boards; drop function counted");
+});
+
 test("it looks at all code that a new place breaks", async (t) => {
   await app.query(`
     create table bills (k int not null, n int default helper()); create table inbox (k int);

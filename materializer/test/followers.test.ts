@@ -294,6 +294,39 @@ test("what would work for only some keys is refused for all", async (t) => {
   }
 });
 
+test("the error names the foreign key that one server would name", async (t) => {
+  await app.query(
+    `create table tags (user_id bigint references users, order_id int not null references orders)`,
+  );
+  t.match(await firstValue(app, placesSql), "tags >order_id");
+  const blamed = (sql: string) =>
+    app.query(sql).then(
+      () => "ok",
+      ({ constraint, hint }: pg.DatabaseError) => `${constraint}${hint === undefined ? "" : " with a hint"}`,
+    );
+  for (const shop of await threeShops()) {
+    t.equal(await blamed(`insert into tags values (${shop}, 999)`), "tags_order_id_fkey");
+    t.equal(await blamed(`insert into tags values (999, ${20 + shop})`), "tags_user_id_fkey");
+    t.equal(
+      await blamed(`insert into logs values (90); update logs set order_id = ${20 + shop} where id = 90`),
+      "logs_order_id_fkey with a hint",
+    );
+  }
+  t.equal(await blamed("insert into tags values (999, 999)"), "tags_user_id_fkey");
+  await app.query("drop table tags");
+});
+
+test("foreign keys fire in the same order on all shards, whatever their ids are", async (t) => {
+  await app.query(`create table roots (id int primary key); select quorate.reference_table('roots');
+    create table z (root int references roots); create table y (root int references roots)`);
+  const sql = `select string_agg(tgconstrrelid::regclass::text, ' ' order by tgname) from pg_trigger
+    where tgrelid = 'roots'::regclass and tgtype & 8 = 8 and tgname ~ '_n0+[0-9]$'`;
+  t.same(await shards.onEach(sql), ["z y", "z y"]);
+  await app.query("alter table roots alter id type bigint");
+  t.same(await shards.onEach(sql), ["z y", "z y"]);
+  await app.query("drop table z, y, roots");
+});
+
 test("new tables are placed by their foreign keys", async (t) => {
   await app.query(`begin;
     create table a (id int primary key, line bigint not null, other int); create table b (a int not null, user_id int not null);

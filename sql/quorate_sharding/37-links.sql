@@ -112,11 +112,12 @@ BEGIN
 			SELECT NULL, NULL, NULL, NULL, NULL, NULL, NULL, g.name FROM quorate.link_triggers(target) g
 			WHERE g.arguments[:4] NOT IN (SELECT w.arguments FROM wanted w)
 		LOOP
-			-- Triggers fire in the order of their names: the key's is the first, and a link's follows those of its foreign key.
+			-- Triggers fire in the order of their names: the key's is the first.  Those of foreign keys follow a follower's, and precede a link's.
 			PERFORM quorate.unguarded(CASE WHEN r.name IS NOT NULL THEN format('DROP TRIGGER %I ON %s', r.name, target) ELSE
 				format('SELECT quorate.add_link_trigger(%L, %s, %L, %L)',
 					format('CREATE TRIGGER %I AFTER %s ON %s FOR EACH ROW %s EXECUTE FUNCTION quorate.%s(%s, %L)',
-						CASE r.arguments[1] WHEN 'key' THEN 'Quorate_A_ConstraintTrigger_key' ELSE 'quorate_ConstraintTrigger_link' END,
+						CASE r.arguments[1] WHEN 'key' THEN 'Quorate_A_ConstraintTrigger_key'
+							WHEN 'follower' THEN 'Quorate_Follower_ConstraintTrigger' ELSE 'quorate_ConstraintTrigger_link' END,
 						r.event, target, 'WHEN (' || r.condition || ')',
 						CASE WHEN r.arguments[1] = 'key' THEN 'keep_key' WHEN r.arguments[1] LIKE 'follow%' THEN 'check_' || r.arguments[1] ELSE 'check_link' END,
 						(SELECT string_agg(quote_literal(a), ', ' ORDER BY n) FROM unnest(r.arguments) WITH ORDINALITY u (a, n)),

@@ -444,8 +444,15 @@ BEGIN ATOMIC
 	verdicts AS (
 		SELECT e.what, e.function, coalesce(r.holder::regprocedure::text COLLATE "C", r.name) AS name, t.oid::regclass AS relation, t.place, CASE
 			WHEN r.act = 'scan' THEN CASE WHEN e.is_declared AND (e.kind, t.kind) = ('sharded', 'sharded') AND keys_at IS NULL
-				AND e.key_type = t.key_type AND strpos(' ' || r.name || ' ', ' ' || t.key_name || ' ') = 0 THEN
-				CASE WHEN r.holder IN (SELECT f.function FROM quorate.functions f) THEN 'no key' ELSE 'no key in helper' END END
+				AND e.key_type = t.key_type AND strpos(' ' || r.name || ' ', ' ' || t.key_name || ' ') = 0 THEN CASE
+					WHEN r.holder IS NULL OR r.holder NOT IN (SELECT f.function FROM quorate.functions f) THEN 'no key in helper'
+					-- A trigger gets from its row to others by foreign keys, whose ends have equal keys.
+					WHEN e.role <> 'trigger' OR NOT EXISTS (
+						SELECT FROM pg_constraint c JOIN quorate.tables x ON x.relation = c.conrelid JOIN quorate.tables y ON y.relation = c.confrelid,
+							LATERAL (VALUES (c.conrelid, c.conkey), (c.confrelid, c.confkey)) s (relation, columns)
+						WHERE (x.kind, y.kind) = ('sharded', 'sharded') AND s.relation = t.oid AND s.columns <@ ARRAY(
+							SELECT a.attnum FROM pg_attribute a WHERE a.attrelid = t.oid AND a.attname::text = ANY (string_to_array(r.name, ' '))))
+					THEN 'no key' END END
 			WHEN r.act = 'unknown' THEN CASE WHEN e.role = 'trigger' AND e.runs_at IS DISTINCT FROM h.home THEN 'unknown' END
 			WHEN e.relays AND ((r.act, r.name) = ('home', 'pg_notify') OR (r.act, t.kind) = ('insert', 'single')) THEN NULL
 			WHEN r.act = 'awaits' AND t.kind <> 'single' THEN NULL

@@ -30,6 +30,7 @@ const schema = [
   "create table events1 partition of events for values in (1); create table events2 partition of events default",
   "create table marks (tenant int, event bigint); select quorate.shard_table('events', 'tenant'), quorate.shard_table('marks', 'tenant')",
   "alter table marks add foreign key (tenant, event) references events",
+  "create table alerts (code text references rates)",
   "alter table events detach partition events1; drop table events1",
   "alter table marks enable row level security; create policy own on marks using (tenant > 0); grant select on marks to clerk",
   "create view moody as select code, moods from rates; create materialized view counted as select count(*) from rates",
@@ -93,6 +94,8 @@ test("shards that come and go", async (t) => {
     );
     for (const sql of [
       "select quorate.definitions_digest(), quorate.map()",
+      `select tgrelid::regclass, conname, tgtype from pg_trigger join pg_constraint c on c.oid = tgconstraint
+        where tgname ^@ 'RI_' order by tgrelid::regclass::text, tgname`,
       "select count(*), sum(n) from ticks",
       "select md5(r::text) from rates r order by 1",
       "select rolname, rolpassword, rolcanlogin, pg_has_role(oid, 'clerk', 'member') from pg_authid order by 1",

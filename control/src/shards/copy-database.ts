@@ -88,10 +88,27 @@ async function nameDerivedKeys({ home, added }: Both): Promise<void> {
   );
 }
 
+/** They fire in the order of their names, which end with their ids. A dump makes them in the order of the alphabet. */
+const keyTriggersSql = `select g.oid, tgrelid, tgfoid, tgtype, conrelid, conname, row_number() over (order by tgname) as place
+  from pg_trigger g join pg_constraint c on c.oid = tgconstraint where starts_with(tgname, 'RI_ConstraintTrigger_') and tgisinternal`;
+
+/** Later ones come behind these: see extension/src/sharding/ddl/trigger_order.c. */
+async function orderKeyTriggers({ home, added }: Both): Promise<void> {
+  const [all] = await column(home, `select coalesce(json_agg(k), '[]')::text from (${keyTriggersSql}) k`);
+  await added.query(
+    `update pg_trigger g set tgname = rtrim(g.tgname, '0123456789') || lpad(h.place::text, 10, '0') from (${keyTriggersSql}) k
+      join json_to_recordset($1) h (tgrelid oid, tgfoid oid, tgtype int2, conrelid oid, conname name, place int)
+        using (tgrelid, tgfoid, tgtype, conrelid, conname)
+      where k.oid = g.oid`,
+    [all],
+  );
+}
+
 async function becomeShard(both: Both, shard: string): Promise<void> {
   const [state] = await column(both.home, "select to_json(s)::text from quorate.shard s");
   await both.added.query("begin");
   await nameDerivedKeys(both);
+  await orderKeyTriggers(both);
   for (const table of ["shards", "tables", "functions", "schemas", "copied_guards"]) {
     await copyRows(both, `quorate.${table}`);
   }

@@ -1,5 +1,5 @@
 /**
- * A DO block that changes definitions, and also uses rows. Home runs it, and has the gateway repeat on the other shards
+ * A DO block that writes rows of other shards, or whose definitions depend on rows. Home runs it, and has the gateway repeat on the other shards
  * what they must do, too: see extension/src/sharding/ddl/blocks.c.
  */
 import { type LoadedMap, planStatement, type Route, type ShardName, type ShardPlan } from "@quorate/sharding";
@@ -41,7 +41,7 @@ const notForEach = unsupported(
 );
 
 const tooOld = unsupported(
-  "a DO block that changes definitions and rows, while a shard runs the previous release,",
+  "a DO block that changes rows, while a shard runs the previous release,",
   "Send its statements by themselves.",
 );
 

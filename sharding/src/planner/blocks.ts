@@ -14,13 +14,13 @@ const working = /^(insert|update|delete|merge|with|copy|truncate|call|perform|no
 const readNames = /\b(?:from|join)\s+(?:only\s+)?(?:[\w"]+\.)?("[^"]+"|\w+|[%'])/gi;
 const calledNames = /(\w+)\s*\(/g;
 
+const unquoted = (name: string): string => (name[0] === '"' ? name.slice(1, -1) : name.toLowerCase());
+
 /** Unless it is a reference table, each shard would find other rows. */
 function mayReadRows(body: string, { map }: Setting): boolean {
   const own = [...map.schemas].filter(([name]) => name !== "pg_catalog" && name !== "quorate");
   const namesBy = (pattern: RegExp): string[] =>
-    [...body.matchAll(pattern)].map(([, name = ""]) =>
-      name[0] === '"' ? name.slice(1, -1) : name.toLowerCase(),
-    );
+    [...body.matchAll(pattern)].map(([, name = ""]) => unquoted(name));
   const isPlaced = (name: string): boolean =>
     own.some(([, { relations }]) => (relations.get(name)?.kind ?? "reference") !== "reference");
   return (
@@ -36,8 +36,38 @@ function namesCopies(body: string, { map }: Setting): boolean {
   );
 }
 
+const writtenNames =
+  /\b(insert\s+into|update|delete\s+from|merge\s+into)\s+(?:only\s+)?(?:[\w"]+\.)?("[^"]+"|\w+)/gi;
+
+/** It has a write that home can't make alone, and that the others can repeat. */
+function writesOtherShards(body: string, { map }: Setting): boolean {
+  return [...body.matchAll(writtenNames)].some(([, verb = "", name = ""]) =>
+    [...map.schemas.values()].some(({ relations }) => {
+      const relation = relations.get(unquoted(name));
+      return relation?.kind === "sharded"
+        ? !/^insert/i.test(verb) && relation.group.ranges.some(({ shard }) => shard !== map.home)
+        : relation?.kind === "reference";
+    }),
+  );
+}
+
+/** All shards have the same objects, so all of them get these errors, or none. */
+const aboutObjects = /^(duplicate_|undefined_|invalid_table_definition$|or$)/;
+
+/** Rows decide whether a definition fails, so only some shards might come to the handler. */
+function catchesErrorsOfRows(words: readonly string[]): boolean {
+  const first = words.findIndex((word, at) => word === "exception" && words[at + 1] === "when");
+  return words.some(
+    (word, at) =>
+      first >= 0 &&
+      at > first &&
+      word === "when" &&
+      !words.slice(at + 1, words.indexOf("then", at)).every((each) => aboutObjects.test(each)),
+  );
+}
+
 /**
- * A block that only defines runs on all shards. If it also uses rows, home runs it for all. A wrong guess gives an error:
+ * A block that only defines runs on all shards. If it uses their rows, home runs it for all. A wrong guess gives an error:
  * a shard refuses a definition that only it gets, and the commit fails if the shards have made different ones.
  */
 export function planBlock({ args = [] }: DoStmt, setting: Setting): ShardPlan {
@@ -58,14 +88,16 @@ export function planBlock({ args = [] }: DoStmt, setting: Setting): ShardPlan {
   const isTemporary = tokens.some(
     ({ value }) => /^(temp|temporary|pg_temp)$/.test(value) || setting.temporary?.has(value),
   );
-  if (isTemporary || !has(defining) || has(/^(commit|rollback)$/)) {
+  const works = has(working);
+  const needsAll = has(defining) || (works && writesOtherShards(body, setting));
+  if (isTemporary || !needsAll || has(/^(commit|rollback)$/)) {
     return { kind: "place", at: setting.map.home };
   }
-  const works = has(working);
+  const isLed = works || mayReadRows(body, setting) || catchesErrorsOfRows(tokens.map(({ value }) => value));
   const block = { works, namesCopies: works && namesCopies(body, setting) };
   return {
     kind: "everywhere",
     changes: "definitions",
-    ...((works || mayReadRows(body, setting)) && { block }),
+    ...(isLed && { block }),
   };
 }

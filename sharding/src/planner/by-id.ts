@@ -29,7 +29,9 @@ export function withById(plan: ShardPlan, needs: Needs): ShardPlan {
     return plan;
   }
   const { group } = first;
-  for (const { into, from } of named) {
+  // A write finds no row where the subquery that chooses its rows finds none.
+  const chooses = write !== undefined && needs.main !== undefined;
+  for (const { into, from } of chooses ? [...named, ...needs.namedInside] : named) {
     const [value, other] = from;
     const { type, owner } = into;
     if (

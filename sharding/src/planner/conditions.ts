@@ -24,7 +24,20 @@ function plainParts(node: Node | undefined): (Node | undefined)[] {
   return parts.some(isStar) ? [] : parts;
 }
 
-function ofComparison({ kind, name, lexpr, rexpr }: A_Expr, scope: Scope): Flow[] {
+/** Nothing flows back into such a subquery: without some of its rows it might not fail for having several. */
+function ofScalar(
+  value: Node | undefined,
+  query: Node | undefined,
+  scope: Scope,
+  subqueries: Subqueries,
+): Flow[] {
+  const link = as(query, "SubLink");
+  const { fields, open } = (link?.subLinkType === "EXPR_SUBLINK" && subqueries.get(link)) || unknownShape;
+  const column = open ? undefined : fields[0]?.column;
+  return oneOf(sourceOf(value, scope), column && [column]);
+}
+
+function ofComparison({ kind, name, lexpr, rexpr }: A_Expr, scope: Scope, subqueries: Subqueries): Flow[] {
   if (builtIn(name, scope) !== "=") {
     return [];
   }
@@ -36,7 +49,11 @@ function ofComparison({ kind, name, lexpr, rexpr }: A_Expr, scope: Scope): Flow[
       : undefined;
   switch (kind) {
     case "AEXPR_OP":
-      return left.flatMap((value, at) => equal(value, sourceOf(partAt(rexpr, at), scope)));
+      return [
+        ...left.flatMap((value, at) => equal(value, sourceOf(partAt(rexpr, at), scope))),
+        ...ofScalar(lexpr, rexpr, scope, subqueries),
+        ...ofScalar(rexpr, lexpr, scope, subqueries),
+      ];
     case "AEXPR_IN":
       return left.flatMap((value, at) =>
         oneOf(
@@ -92,5 +109,5 @@ export function flowsOf(node: Node | undefined, scope: Scope, subqueries: Subque
       : plainParts(link.testexpr).flatMap((part, at) => equal(sourceOf(part, scope), fields[at]?.column));
   }
   const comparison = as(node, "A_Expr");
-  return comparison === undefined ? [] : ofComparison(comparison, scope);
+  return comparison === undefined ? [] : ofComparison(comparison, scope, subqueries);
 }

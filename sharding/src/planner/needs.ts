@@ -74,6 +74,8 @@ export class Needs {
   main: unknown;
   /** What the WHERE of `main` demands. Empty if it can give a row although none passes, as an aggregate does. */
   named: readonly Flow[] = [];
+  /** What the WHERE of each other query demands. */
+  readonly namedInside: Flow[] = [];
   /** What UPDATE sets the key to, where the shard refuses a change. */
   assignedKey: Source | undefined;
   /** How many calls have been read that may be aggregates. */

@@ -265,6 +265,8 @@ function readLevel(needs: Needs, query: SelectStmt, outer: Scope, locked: boolea
     (havingClause !== undefined || needs.aggregates > aggregates);
   if (query === needs.main && !isOneGroup) {
     needs.named = named;
+  } else if (query !== needs.main) {
+    needs.namedInside.push(...named);
   }
   const outputs = outputsOf(needs, targetList, scope);
   return shapeOf(

@@ -39,7 +39,7 @@ export function runsSql(
         WHERE a.attrelid = i.indrelid AND a.attnum = ANY (k.columns) AND a.attname IN (${harmless.map(quotedText)})
         UNION ALL
         SELECT FROM pg_catalog.pg_trigger g JOIN pg_catalog.pg_constraint c ON c.oid = g.tgconstraint AND c.conrelid = g.tgrelid
-        WHERE g.tgrelid = i.indrelid AND pg_catalog.starts_with(g.tgname, 'quorate_') AND c.convalidated AND c.conkey <@ k.columns))
+        WHERE g.tgrelid = i.indrelid AND g.tgname ~ '^(quorate|Quorate_Follower)_' AND c.convalidated AND c.conkey <@ k.columns))
     LIMIT 1`;
 }
 

@@ -10,6 +10,7 @@
  *	blocks.c		A DO block that changes definitions, and also uses rows.
  *	filled.c		Tables and materialized views that a query fills.
  *	types.c			Give new types the same ids on all shards.
+ *	trigger_order.c	Let the triggers of foreign keys fire in the same order on all shards.
  *	twin.c			Let a major upgrade copy each shard as if it were a plain database.
  *
  *-------------------------------------------------------------------------
@@ -80,6 +81,10 @@ extern void shard_end_as_owner(void);
 /* types.c */
 extern Oid	shard_unused_type_id;
 extern void shard_renumber_types(Node *statement, List *created, Oid chooser);
+
+/* trigger_order.c */
+extern void shard_note_new_trigger(Oid trigger);
+extern void shard_number_triggers(Node *statement);
 
 /* twin.c */
 extern void shard_define_twin(void);

@@ -394,6 +394,7 @@ run_definition(Utility *u)
 	}
 	PG_END_TRY();
 
+	shard_number_triggers(node);
 	shard_restore_guards(unguarded);
 	if (OidIsValid(own.altered))
 		check_new_identities(alter, own.altered);
@@ -615,6 +616,8 @@ shard_run_utility(ProcessUtility_hook_type next, PlannedStmt *pstmt, const char 
 			}
 		}
 	}
+	if (shard_in_own_code)
+		shard_number_triggers(node);
 	shard_check_own_locks(node);
 	if (context == PROCESS_UTILITY_TOPLEVEL)
 	{

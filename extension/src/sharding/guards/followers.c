@@ -44,6 +44,7 @@
 #include "utils/acl.h"
 #include "utils/array.h"
 #include "utils/builtins.h"
+#include "utils/fmgroids.h"
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
 #include "utils/rel.h"
@@ -52,6 +53,7 @@
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
+#include "sharding/unique/unique.h"
 
 /* A gateway may ask outside of its transaction, where nobody would find a deadlock. */
 #define LOOKUP_LOCK_TIMEOUT_MS	30000
@@ -277,6 +279,88 @@ new_row_of(TriggerData *trigger)
 	return TRIGGER_FIRED_BY_UPDATE(trigger->tg_event) ? trigger->tg_newslot : trigger->tg_trigslot;
 }
 
+/* False only if it is known that no other shard has the row that this foreign key names. */
+static bool
+may_be_elsewhere(Relation table, ForeignKeyCacheInfo *key, Oid index_id, TupleTableSlot *row)
+{
+	Relation	parent = table_open(key->confrelid, AccessShareLock);
+	IndexReader *reader = NULL;
+	Batch	   *batch = shard_new_batch();
+
+	foreach_ptr(UniqueIndex, index, shard_unique_indexes(parent))
+		reader = index->oid == index_id ? shard_index_reader(index) : reader;
+	table_close(parent, NoLock);
+	if (reader == NULL || !shard_can_probe())
+		return true;
+	for (int i = 0; i < key->nkeys * key->nkeys; i++)
+	{
+		int			at = i / key->nkeys;
+		AttrNumber	own = key->conkey[i % key->nkeys];
+		Oid			type = getBaseType(column_of(table, own)->atttypid);
+		Oid			wanted = reader->index.types[at];
+
+		if (reader->index.columns[at] != key->confkey[i % key->nkeys])
+			continue;
+		reader->values[at] = slot_getattr(row, own, &reader->nulls[at]);
+		if (shard_is_integer(type) && shard_is_integer(wanted))
+			reader->values[at] = Int64GetDatum(shard_integer_of(reader->values[at], type));
+		else if ((type == VARCHAROID ? TEXTOID : type) != (wanted == VARCHAROID ? TEXTOID : wanted))
+			return true;
+	}
+	(void) shard_add_to_batch(batch, reader, &row->tts_tid);
+	return shard_probe(batch, PROBE_STRAY) >= 0;
+}
+
+/* A new row without its parent is on any shard, and its other parents may be on another. */
+static bool
+fails_only_here(Relation table, Trigger *check, TupleTableSlot *row)
+{
+	if (shard_rows_of(check->tgconstrrelid).kind != ROWS_SHARDED || !shard_lacks_parent(table, check->tgconstraint, row))
+		return false;
+	foreach_node(ForeignKeyCacheInfo, key, copyObject(RelationGetFKeyList(table)))
+	{
+		if (key->conoid == check->tgconstraint)
+			return may_be_elsewhere(table, key, check->tgconstrindid, row);
+	}
+	return true;
+}
+
+/*
+ * Fires PostgreSQL's own checks of the row ahead of their time, so that the error
+ * names the foreign key that one server would name.  "has_parent": the row that it
+ * follows is here.  Its check then locks that row.
+ */
+static void
+check_foreign_keys(TriggerData *trigger, bool has_parent)
+{
+	Relation	table = trigger->tg_relation;
+	TriggerDesc *all = CopyTriggerDesc(table->trigdesc);
+	bool		is_update = TRIGGER_FIRED_BY_UPDATE(trigger->tg_event);
+
+	for (int i = 0; i < all->numtriggers && SessionReplicationRole != SESSION_REPLICATION_ROLE_REPLICA; i++)
+	{
+		Trigger    *check = &all->triggers[i];
+		bool		is_own = check->tgconstraint == trigger->tg_trigger->tgconstraint;
+		TriggerData data = *trigger;
+
+		LOCAL_FCINFO(call, 0);
+
+		if (check->tgfoid != (is_update ? F_RI_FKEY_CHECK_UPD : F_RI_FKEY_CHECK_INS) ||
+			check->tginitdeferred || (has_parent && (check->tgdeferrable || check->tgconstrrelid == RelationGetRelid(table))) ||
+			check->tgenabled == TRIGGER_DISABLED || check->tgenabled == TRIGGER_FIRES_ON_REPLICA)
+			continue;
+		/* Another shard may have that parent, and then our hint is needed. */
+		if (is_own && is_update && !has_parent)
+			return;
+		if (is_update ? !RI_FKey_fk_upd_check_required(check, table, trigger->tg_trigslot, trigger->tg_newslot) :
+			!is_own && !has_parent && fails_only_here(table, check, trigger->tg_trigslot))
+			continue;
+		data.tg_trigger = check;
+		InitFunctionCallInfoData(*call, NULL, 0, InvalidOid, (Node *) &data, NULL);
+		(void) (is_update ? RI_FKey_check_upd : RI_FKey_check_ins) (call);
+	}
+}
+
 /* No gateway would look for the row here.  While a move is to make its table follow, it stays where it is. */
 static void
 check_place_without_parent(Relation table)
@@ -289,7 +373,7 @@ check_place_without_parent(Relation table)
 				 shard_note_refusal()));
 }
 
-/* After an insert, after an update that changes the column that follows, and after a delete from a partition */
+/* After an insert, after an update that changes the column that follows, and after a delete from a partition.  Before the foreign keys. */
 Datum
 quorate_sql_check_follower(PG_FUNCTION_ARGS)
 {
@@ -318,11 +402,21 @@ quorate_sql_check_follower(PG_FUNCTION_ARGS)
 	}
 	CommandCounterIncrement();
 	hash = hash_from(&path, 0, value, type);
+	if (hash != NO_PARENT && has_changed)
+	{
+		check_foreign_keys(trigger, true);
+		hash = hash_from(&path, 0, value, type);
+		if (was_null || has_led_elsewhere(&path, 0, old, type, hash))
+			refuse_parent(trigger, &path, value);
+	}
 	/* The statement may have removed the row again, with its parent. */
-	if (hash == NO_PARENT ?
-		table_tuple_satisfies_snapshot(trigger->tg_relation, new_row_of(trigger), SnapshotSelf) :
-		has_changed && (was_null || has_led_elsewhere(&path, 0, old, type, hash)))
+	else if (hash == NO_PARENT && table_tuple_satisfies_snapshot(trigger->tg_relation, new_row_of(trigger), SnapshotSelf))
+	{
+		/* A change of partition is an update, though it fires the triggers of an insert. */
+		if (!has_changed || TRIGGER_FIRED_BY_UPDATE(trigger->tg_event))
+			check_foreign_keys(trigger, false);
 		refuse_parent(trigger, &path, value);
+	}
 	return PointerGetDatum(NULL);
 }
 

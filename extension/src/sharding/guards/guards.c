@@ -725,6 +725,8 @@ void
 shard_note_access(ObjectAccessType access, Oid catalog, Oid object, int part, void *arg)
 {
 	shard_note_touched(access, catalog, object);
+	if (access == OAT_POST_CREATE && catalog == TriggerRelationId && is_shard())
+		shard_note_new_trigger(object);
 	if (!shard_in_own_code && shard_is_defining_temporary())
 		shard_check_temporary_change(access, catalog, object, arg);
 	if (!shard_in_own_code && access != OAT_FUNCTION_EXECUTE && access != OAT_NAMESPACE_SEARCH)

@@ -39,6 +39,7 @@
 #include "optimizer/clauses.h"
 #include "optimizer/optimizer.h"
 #include "parser/parsetree.h"
+#include "rewrite/rewriteManip.h"
 #include "utils/fmgroids.h"
 #include "utils/lsyscache.h"
 #include "utils/rel.h"
@@ -215,9 +216,9 @@ shard_is_only_key(Node *condition, int relation, AttrNumber key, Node *value)
 	return false;
 }
 
-/* This column of the index equals a constant in each row that passes the conditions. */
+/* This column of the index equals one value in each row that passes the conditions.  "expression": what it holds, or NULL. */
 static bool
-is_given(Relation index, int at, int relation, List *conditions)
+is_given(Relation index, int at, Node *expression, int relation, List *conditions)
 {
 	foreach_ptr(Node, condition, conditions)
 	{
@@ -227,13 +228,46 @@ is_given(Relation index, int at, int relation, List *conditions)
 		{
 			Var		   *var = (Var *) shard_without_casts(list_nth(equality->args, side));
 			Node	   *value = shard_without_casts(list_nth(equality->args, 1 - side));
+			bool		is_column = expression != NULL ? equal(var, shard_without_casts(expression)) :
+				IsA(var, Var) && var->varlevelsup == 0 && var->varno == relation && var->varattno == index->rd_index->indkey.values[at];
 
-			if (IsA(var, Var) && var->varlevelsup == 0 && var->varno == relation && var->varattno == index->rd_index->indkey.values[at] &&
-				(IsA(value, Const) || IsA(value, Param)) && op_in_opfamily(equality->opno, index->rd_opfamily[at]))
+			if (is_column && !contain_var_clause(value) && !contain_volatile_functions(value) &&
+				op_in_opfamily(equality->opno, index->rd_opfamily[at]))
 				return true;
 		}
 	}
 	return false;
+}
+
+/* The conditions give all columns of the index, and imply its predicate. */
+static bool
+is_one_entry(Relation index, int relation, List *conditions)
+{
+	List	   *expressions = RelationGetIndexExpressions(index);
+	List	   *predicate = RelationGetIndexPredicate(index);
+	int			next = 0;
+
+	ChangeVarNodes((Node *) list_make2(expressions, predicate), 1, relation, 0);
+	for (int at = 0; at < index->rd_index->indnkeyatts; at++)
+	{
+		if (!is_given(index, at, index->rd_index->indkey.values[at] == 0 ? list_nth(expressions, next++) : NULL, relation, conditions))
+			return false;
+	}
+	return predicate_implied_by(predicate, conditions, false);
+}
+
+/* As an index's expressions are simplified.  Those with subqueries are left out. */
+static List *
+simple_conditions(Query *query)
+{
+	List	   *conditions = NIL;
+
+	foreach_ptr(Node, condition, shard_conjuncts(query->jointree->quals))
+	{
+		if (!checkExprHasSubLink(condition))
+			conditions = list_concat(conditions, make_ands_implicit((Expr *) eval_const_expressions(NULL, copyObject(condition))));
+	}
+	return conditions;
 }
 
 /* WHERE names one row of a sharded table, by all columns of a unique index.  An index that only some shards have may make them disagree. */
@@ -241,22 +275,23 @@ bool
 shard_names_one_row(Query *query, int relation)
 {
 	RangeTblEntry *entry = rt_fetch(relation, query->rtable);
-	List	   *conditions = shard_conjuncts(query->jointree->quals);
+	List	   *conditions;
 	Relation	table;
 	bool		found = false;
 
 	if (entry->rtekind != RTE_RELATION || shard_rows_of(entry->relid).kind != ROWS_SHARDED || shard_has_heirs(entry->relid))
 		return false;
+	/* Simplifying turns "id = NULL" into a constant. */
+	conditions = simple_conditions(query);
+	foreach_ptr(Node, condition, conditions)
+		found |= IsA(condition, Const) && (((Const *) condition)->constisnull || !DatumGetBool(((Const *) condition)->constvalue));
 	table = relation_open(entry->relid, NoLock);
 	foreach_oid(id, RelationGetIndexList(table))
 	{
 		Relation	index = index_open(id, AccessShareLock);
-		bool		fits = index->rd_index->indisunique && index->rd_index->indimmediate && index->rd_index->indisvalid &&
-			heap_attisnull(index->rd_indextuple, Anum_pg_index_indpred, NULL);
 
-		for (int at = 0; fits && at < index->rd_index->indnkeyatts; at++)
-			fits = index->rd_index->indkey.values[at] > 0 && is_given(index, at, relation, conditions);
-		found |= fits;
+		found |= index->rd_index->indisunique && index->rd_index->indimmediate && index->rd_index->indisvalid &&
+			is_one_entry(index, relation, conditions);
 		index_close(index, AccessShareLock);
 	}
 	relation_close(table, NoLock);
