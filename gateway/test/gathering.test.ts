@@ -167,7 +167,8 @@ const reads: Record<string, readonly Step[]> = {
     "copy (select part, count(*) from orders group by 1 order by 1) to stdout",
   ],
   "cursors and portals that are open on each shard": [
-    ...["begin", "declare a no scroll cursor for select 1 from orders", "fetch 0 a", "fetch absolute 0 a"],
+    "begin; set local quorate.push_down = on; set local quorate.staged_limit = '1kB'; update customers set name = repeat('n', 200)",
+    ...["declare a no scroll cursor for select 0 * id from orders", "fetch 0 a", "fetch absolute 0 a"],
     ...[
       "delete from orders",
       "fetch a",
@@ -178,7 +179,7 @@ const reads: Record<string, readonly Step[]> = {
       "savepoint s",
     ],
     ...["prior", "0", "absolute 38", "first", "last", "relative -1", "backward all"].flatMap((each) => [
-      ...["declare b no scroll cursor for select 1 from customers", "move 4 b"],
+      ...["declare b no scroll cursor for select name from customers", "move 4 b"],
       ...[`fetch ${each} b`, "rollback to s"],
     ]),
     ...["declare a cursor for select 2", "rollback to s", "move absolute 41 a", run("fetch backward -2 a")],
@@ -189,9 +190,9 @@ const reads: Record<string, readonly Step[]> = {
       "fetch 0 a",
       "fetch relative 2 a",
     ],
-    ...["close a", "declare a no scroll cursor for select 1 from orders", "move all a", "rollback"],
-    "begin",
-    [parse("", "select 1 from orders where id > $1"), bind("p", "", ["10"]), describe("P", "p"), sync()],
+    ...["close a", "declare a no scroll cursor for select 0 * id from orders", "move all a", "rollback"],
+    "begin; set local quorate.push_down = on; set local quorate.staged_limit = '1kB'",
+    [parse("", "select 0 * id from orders where id > $1"), bind("p", "", ["10"]), describe("P", "p"), sync()],
     [execute("p", 49), execute("p", 1), execute("p", 1), execute("p", 0), wire.closePortal("p"), sync()],
     [bind("p", "", ["59"]), execute("p", 2), sync()],
     [bind("p", "", ["0"]), execute("p", 2), sync()],
@@ -426,7 +427,18 @@ test("statements over several shards", async (t) => {
     t.match(await endsOf(`declare c scroll cursor for ${wide}`), [/C53400/], "control");
     const inFunction = "do $$ declare c refcursor := 'c'; begin move c; end $$";
     t.match(await endsOf(`declare c no scroll cursor for ${wide}`, inFunction), [/C0A000/]);
-    t.same(await endsOf("declare c cursor for table orders", inFunction), [], "control");
+    for (const opening of [
+      "declare c cursor for table orders",
+      "declare c no scroll cursor for table orders",
+      "set transaction isolation level repeatable read; declare c cursor for table orders",
+      [parse("", "table orders"), bind("c", ""), execute("c", 1), sync()],
+    ]) {
+      t.same(await endsOf(opening, inFunction), [], "a function reads one that fits");
+    }
+    t.same(await endsOf("savepoint s", `declare c cursor for ${wide}; move all c`, "release s"), [
+      "C MOVE 6000",
+    ]);
+    t.match(await endsOf(`declare c cursor for ${wide} order by n`), [/C53400/]);
     t.match(await endsOf("declare c cursor for table orders\n/* quorate: may stay whole */"), [/C0A000/]);
     await answer(sharded, "reset quorate.staged_limit");
     await app.query("reset quorate.staged_limit; set work_mem = '64kB'");

@@ -80,6 +80,7 @@ export async function importOn(context: Context, snapshots: ReadonlyMap<ShardNam
     members.push(member);
   }
   await transactions.shareImported(transaction, members);
+  transaction.marks.add("imports");
 }
 
 /** SET TRANSACTION SNAPSHOT */

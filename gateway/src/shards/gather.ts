@@ -28,7 +28,7 @@ import type { ShardSession } from "./shard-session.ts";
 import type { Guards } from "./shard-sessions.ts";
 import { allOf, holdSnapshot, mostTries, nextStamp, tooLate } from "./snapshots.ts";
 import type { Routed } from "./spread.ts";
-import { maySpread } from "./spread-portals.ts";
+import { whenToSpread } from "./spread-portals.ts";
 import { as, kindOf, type Planned } from "./statements.ts";
 
 const batchBytes = 512 * 1024;
@@ -324,6 +324,28 @@ async function runRounds(reply: Reply, way: Gathering, routed: Routed, asked: As
   }
 }
 
+/** Staged rows outlast the savepoint. After any other error the client's own rollback ends it. */
+async function stageOrSpread(reply: Reply, way: Gathering, routed: Routed, asked: Asked): Promise<Gathered> {
+  const { transactions } = reply.context;
+  const transaction = await transactions.ensure();
+  await transactions.awaitLeaders(asked.shards);
+  const members = await transactions.enterAll(asked.shards, routed.guards);
+  const onAll = (sql: string) => allOf(members.map((member) => member.ask(sql, true)));
+  await onAll("SAVEPOINT quorate_staging");
+  try {
+    const found = await runRounds(reply, way, routed, asked);
+    await onAll("RELEASE quorate_staging");
+    return found;
+  } catch (error) {
+    if (!(error instanceof Failure && error.code === "53400")) {
+      throw error;
+    }
+  }
+  await onAll("ROLLBACK TO quorate_staging; RELEASE quorate_staging");
+  transaction.forgetGuards(asked.shards);
+  return runRounds(reply, way, routed, { ...asked, mayStayWhole: true });
+}
+
 /** For a query of the gateway's own, with the client's parameters. Gives the text that the gatherer is to get. */
 export async function stageFor(
   reply: Reply,
@@ -355,11 +377,13 @@ export async function gather(reply: Reply, way: Gathering, routed: Routed, plan:
     return { kind: "answered", end };
   }
   const shards = onlyExplains(statement.node) ? [shard] : gathererFirst(shard, way, routed);
-  return runRounds(reply, way, routed, {
-    text,
-    shards,
-    ...(isWhole ? { formats: routed.values?.results ?? [] } : { mayStayWhole: maySpread(reply, way) }),
-  });
+  if (isWhole) {
+    return runRounds(reply, way, routed, { text, shards, formats: routed.values?.results ?? [] });
+  }
+  const when = whenToSpread(reply, way);
+  return when === "if too large"
+    ? stageOrSpread(reply, way, routed, { text, shards })
+    : runRounds(reply, way, routed, { text, shards, mayStayWhole: when === "at once" });
 }
 
 /** Each shard of a sharded table gets all rows, and writes its own. Undefined: it is an INSERT that can't be done so. */

@@ -17,14 +17,11 @@ import type { Hear, ShardSession } from "./shard-session.ts";
 import { allOf } from "./snapshots.ts";
 import { as, kindOf } from "./statements.ts";
 
-/** CURSOR_OPT_* in PostgreSQL's source. */
-const [scroll, noScroll] = [0x2, 0x4];
+/** CURSOR_OPT_SCROLL in PostgreSQL's source. */
+const scroll = 0x2;
 
-/**
- * A function can read only a cursor that is staged. So in READ COMMITTED one stays that, unless it says NO SCROLL. Locks
- * are taken at once, or two statements could take them in different orders.
- */
-export function maySpread({ context, work }: Reply, { effect, temporary }: Gathering): boolean {
+/** Locks are taken at once, or two statements could take them in different orders. */
+function maySpread({ work }: Reply, { effect, temporary }: Gathering): boolean {
   const { node } = work.statement;
   const cursor = as(node, "DeclareCursorStmt");
   if (effect === "locks" || temporary) {
@@ -37,12 +34,25 @@ export function maySpread({ context, work }: Reply, { effect, temporary }: Gathe
       (kindOf(node) === "CopyStmt" || effect === "reads" || !/\binto\b/i.test(work.text))
     );
   }
-  const { options = 0 } = cursor;
-  const hasOneSnapshot = [...(context.transactions.current?.members.keys() ?? [])].some(
-    (member) => member.hasOneSnapshot,
-  );
   const executes = work.binding === undefined || work.binding.limit !== undefined;
-  return executes && (options & (scroll | withHold)) === 0 && ((options & noScroll) !== 0 || hasOneSnapshot);
+  return executes && ((cursor.options ?? 0) & (scroll | withHold)) === 0;
+}
+
+/**
+ * A function can read a cursor or a named portal only if it is staged. So those are staged while they fit, except in a
+ * change feed's first copy. Only a query that changes nothing can be begun twice.
+ */
+export function whenToSpread(reply: Reply, way: Gathering): "at once" | "if too large" | "never" {
+  const { statement, binding } = reply.work;
+  const kind = kindOf(statement.node);
+  const hasName = kind === "DeclareCursorStmt" || (kind !== "CopyStmt" && (binding?.portal ?? "") !== "");
+  if (!maySpread(reply, way)) {
+    return "never";
+  }
+  if (!hasName || reply.context.transactions.current?.marks.has("imports") === true) {
+    return "at once";
+  }
+  return way.effect === "reads" ? "if too large" : "never";
 }
 
 const onlyForward = failure({

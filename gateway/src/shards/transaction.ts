@@ -41,6 +41,8 @@ export type Mark =
   | "truncates"
   /** The client doesn't know of it: it keeps the snapshot of a new change feed until the next command. */
   | "exports"
+  /** It has the snapshot of a new change feed. */
+  | "imports"
   | "notifies"
   /** It has written a reference table. */
   | "copies"
