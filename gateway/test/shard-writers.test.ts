@@ -308,9 +308,8 @@ test("a DO block migrates rows without a definition, and catches errors that row
     block(`${definition}; raise 'no error'; exception when unique_violation or check_violation then null`);
   for (const ids of [home.slice(0, 2), other.slice(0, 2), [home[0], other[0]]]) {
     const twice = `create unique index twice on shops ((case when id in (${ids}) then 0 else id end))`;
-    t.match(await caught(twice), ids[0] === other[0] ? /^23505/ : /^ok$/, twice);
-    const check = `alter table shops add constraint twice check (id <> ${ids[1]})`;
-    t.match(await caught(check), ids[1] === home[1] ? /^ok$/ : /^23514/);
+    t.equal(await caught(twice), "ok", twice);
+    t.equal(await caught(`alter table shops add constraint twice check (id <> ${ids[1]})`), "ok");
   }
   t.equal(await inCopies("select to_regclass('twice')::text"), null);
   t.equal(await block("create unique index once on shops (name); exception when others then null"), "ok");

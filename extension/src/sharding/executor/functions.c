@@ -378,11 +378,15 @@ await_answer(Question *question)
 	return answer;
 }
 
-/* No EXCEPTION block may hide it: the transaction has failed on that shard. */
+/*
+ * No EXCEPTION block may hide it: the transaction has failed on that shard.  But
+ * if its rows fail a definition, it can go back to the block's savepoint.
+ */
 pg_noreturn static void
-raise_other_error(StringInfo answer)
+raise_other_error(StringInfo answer, bool is_of_definition)
 {
 	const char *code = pq_getmsgbytes(answer, 5);
+	bool		may_be_caught = is_of_definition && code[0] == '2' && (code[1] == '2' || code[1] == '3');
 	char	  **fields = palloc_array(char *, 2);
 
 	for (int i = 0; i < 2; i++)
@@ -394,7 +398,7 @@ raise_other_error(StringInfo answer)
 	ereport(ERROR,
 			(errcode(MAKE_SQLSTATE(code[0], code[1], code[2], code[3], code[4])),
 			 errmsg_internal("%s", fields[0]), fields[1][0] != '\0' ? errhint("%s", fields[1]) : 0,
-			 shard_note_refusal()));
+			 may_be_caught ? 0 : shard_note_refusal()));
 }
 
 /* A request of ddl/blocks.c.  Its answer is R and a number. */
@@ -412,7 +416,7 @@ shard_forward(const char *request, const char *text, const char *more)
 	ask_gateway("block", &question);
 	answer = await_answer(&question);
 	if (pq_getmsgbyte(&answer) == 'E')
-		raise_other_error(&answer);
+		raise_other_error(&answer, strcmp(request, "define") == 0);
 	count = pq_getmsgint64(&answer);
 	dsm_detach(question.segment);
 	return count;
@@ -453,7 +457,7 @@ stage_all(ParamListInfo params, Keeping keeping, int64 kept_stamp)
 
 			kind = pq_getmsgbyte(&answer);
 			if (kind == 'E')
-				raise_other_error(&answer);
+				raise_other_error(&answer, false);
 			if (kind == 'L')
 				least = pq_getmsgint64(&answer);
 			else
