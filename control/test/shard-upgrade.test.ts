@@ -1,9 +1,15 @@
-/** The pure parts of a major upgrade with shards, and of "quorate shard list". */
+/** The pure parts of a major upgrade with shards, and of "quorate shard list" and "shard remove". */
 import { type TwinPlan, twinPlaces } from "@quorate/config/twin.ts";
 import { nodeId } from "@quorate/consensus";
+import { evenRanges } from "@quorate/sharding/map.ts";
 import { test } from "tap";
+import { withSteps } from "../src/jobs/steps.ts";
+import { linesTo, reportByDefault } from "../src/report.ts";
+import { waitForSlots } from "../src/shards/feeds.ts";
+import { giveBackLines } from "../src/shards/layout.ts";
 import { heaviestKeys, loadLines } from "../src/shards/load-view.ts";
 import { differingDatabases, type Part, seatsOf } from "../src/upgrades/major/in-place-steps.ts";
+import { mergeFindings } from "../src/upgrades/major/members.ts";
 import { freePortOffset } from "../src/upgrades/major/steps.ts";
 
 const nodesOf = (shard: string, port: number) =>
@@ -92,4 +98,44 @@ test("the largest and the busiest keys are shown, as text", async (t) => {
   const text = loadLines([{ ...shard, keys }], 2).join("\n");
   t.match(text, /app +s1 +\? +11 +0\.50.*75 % +"\\u001b\[2J"/s);
   t.same(loadLines([], 0), []);
+});
+
+test("what blocks an upgrade on several shards is said once", async (t) => {
+  const texts = ["old", "s1: slot f", "s1: app: p", "old", "s2: app: p", "s2: app: q"];
+  const findings = texts.map((text) => ({ level: "blocks" as const, topic: "upgrade", text, mend: [] }));
+  t.same(
+    mergeFindings(findings, ["s1", "s2"]).map(({ text }) => text),
+    ["old", "s1: slot f", "s1, s2: app: p", "s2: app: q"],
+  );
+});
+
+test("the list says how isolated keys go back", async (t) => {
+  const two = evenRanges(["s1", "s2"]);
+  const cut = (low: number, shard: string) => [
+    { low, shard: "s3" },
+    { low: low + 1, shard },
+  ];
+  const lines = (...cuts: typeof two) =>
+    giveBackLines({ database: "app", ranges: [...two, ...cuts].sort((a, b) => a.low - b.low) });
+  t.same(lines(), []);
+  t.match(lines(...cut(5_000, "s1")), [/reshard merge s3 --into s1 --database app$/]);
+  t.match(lines(...cut(5_000, "s1"), ...cut(0x9000_0000, "s2")), [/isolate KEY .* s1 or s2/]);
+});
+
+test("a removal names the slots that it waits for, in its output and in its job", async (t) => {
+  const said: string[] = [];
+  const steps: unknown[] = [];
+  reportByDefault(linesTo({ log: (line) => said.push(line), error: () => undefined }));
+  const commit = async (step: unknown) => void steps.push(step);
+  const wait = (timeoutMs: number, ...answers: string[][]) =>
+    withSteps({ isResumed: false, check: () => undefined, recall: () => undefined, commit }, () =>
+      waitForSlots(async () => answers.shift() ?? [], { database: "app", shard: "s3", timeoutMs }),
+    );
+  await wait(60_000);
+  t.same([said, steps], [[], []]);
+  await wait(60_000, ["a", "rl"], ["rl"], ["rl"]);
+  t.match(said, [/s3: a, rl\. /, /s3: rl\. .*start it.*pg_drop_replication_slot/]);
+  t.same(steps, [...said, "removing s3"]);
+  t.equal(said.length, 2);
+  await t.rejects(wait(0, ["rl"]), { code: "timed_out", message: /seen last: rl/ });
 });

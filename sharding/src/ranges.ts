@@ -307,6 +307,17 @@ export function describeRange(ranges: readonly KeyRange[], shard: ShardName): st
   return `${hex(span.low)}-${hex(span.high - 1)} (${percent((span.high - span.low) / hashes)})${but}`;
 }
 
+/** For each shard of isolated keys: the shards in whose ranges those lie. */
+export function originsOfIsolated(ranges: readonly KeyRange[]): Map<ShardName, ShardName[]> {
+  const { base, isolated } = layersOf(ranges);
+  return new Map(
+    [...Map.groupBy(isolated, ([, shard]) => shard)].map(([shard, keys]) => [
+      shard,
+      [...new Set(keys.map(([hash]) => ownerOf(base, hash)))],
+    ]),
+  );
+}
+
 /** The one shard that has all keys, as quorate.check_reshard() takes it. */
 export const soleShard = ([first, second]: readonly KeyRange[]): ShardName | undefined =>
   second === undefined ? first?.shard : undefined;

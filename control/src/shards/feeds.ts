@@ -2,6 +2,8 @@
 import type { LocalServer } from "@quorate/backup/local-sql.ts";
 import { poll } from "@quorate/common";
 import type pg from "pg";
+import { commitStep } from "../jobs/steps.ts";
+import { say } from "../report.ts";
 import { column, databasesOf, Sessions } from "./sessions.ts";
 
 /** Version 1.0 of the extension has none, and no feed is made while any shard has that. */
@@ -43,6 +45,29 @@ export async function leaveFeeds(home: pg.Client, leaving: pg.Client): Promise<v
 const behindSql = `select f.name from quorate.live_feeds f, quorate.feed_state s
   where coalesce((f.checkpoint->>'mark')::bigint, 0) < s.left_at order by 1`;
 
+/** `slotsBehind`: of the feeds that still need the shard. The output and the job's step name them. */
+export async function waitForSlots(
+  slotsBehind: () => Promise<string[]>,
+  { database, shard, timeoutMs }: { database: string; shard: string; timeoutMs: number },
+): Promise<void> {
+  let named = "";
+  const havePassed = async (): Promise<boolean> => {
+    const behind = (await slotsBehind()).join(", ");
+    if (behind !== "" && behind !== named) {
+      named = behind;
+      const line = `waiting for change feeds of ${database} to confirm all of ${shard}: ${behind}. If a consumer is stopped, start it, or drop its slot through a gateway with pg_drop_replication_slot()`;
+      say(line);
+      await commitStep(line);
+    }
+    return behind === "";
+  };
+  const what = `the change feeds of ${database} to confirm all of ${shard}: let their consumers read on or drop their slots, and run the command again`;
+  await poll(havePassed, { what, timeoutMs, seen: () => named });
+  if (named !== "") {
+    await commitStep(`removing ${shard}`);
+  }
+}
+
 /** Until no feed would read that shard's log again. */
 export async function untilFeedsHavePassed(
   home: LocalServer,
@@ -52,12 +77,8 @@ export async function untilFeedsHavePassed(
   for (const database of await databasesOf(home)) {
     await using sessions = new Sessions();
     const client = await sessions.open(home, database);
-    let behind: string[] = [];
-    const havePassed = async (): Promise<boolean> => {
-      behind = (await hasMarks(client)) ? await column(client, behindSql) : [];
-      return behind.length === 0;
-    };
-    const what = `the change feeds of ${database} to confirm all of ${shard}: let their consumers read on or drop their slots, and run the command again`;
-    await poll(havePassed, { what, timeoutMs, seen: () => behind.join(", ") });
+    const slotsBehind = async (): Promise<string[]> =>
+      (await hasMarks(client)) ? column(client, behindSql) : [];
+    await waitForSlots(slotsBehind, { database, shard, timeoutMs });
   }
 }

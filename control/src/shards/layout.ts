@@ -2,13 +2,13 @@
 import type { LocalServer } from "@quorate/backup/local-sql.ts";
 import { isNumbered, maxShards, nextShardName } from "@quorate/config/topology.ts";
 import type { KeyRange } from "@quorate/sharding/map.ts";
-import { describeRange, rangesSql } from "@quorate/sharding/ranges.ts";
+import { describeRange, originsOfIsolated, rangesSql } from "@quorate/sharding/ranges.ts";
 import { z } from "zod";
 import { isLocal, type Shard } from "../deployment/deployment.ts";
 import { joinedShards } from "../deployment/shard-set.ts";
 import { bad, cliErrors } from "../error-codes.ts";
 import { decided } from "../jobs/steps.ts";
-import { say } from "../report.ts";
+import { say, shellWord } from "../report.ts";
 import { formatTable } from "../status/cluster-status.ts";
 import { measureShards } from "./load.ts";
 import { loadLines } from "./load-view.ts";
@@ -86,6 +86,16 @@ export function checkNoneMoves(layouts: readonly Layout[]): void {
   }
 }
 
+/** Pure. The map has only the hashes of isolated keys, so it can't name them. */
+export function giveBackLines({ database, ranges }: Pick<Layout, "database" | "ranges">): string[] {
+  const where = `--database ${shellWord(database)}`;
+  return [...originsOfIsolated(ranges)].map(([shard, origins]) =>
+    origins.length === 1
+      ? `to give back the isolated keys of ${shard}: quorate reshard merge ${shard} --into ${origins[0]} ${where}`
+      : `to give back an isolated key of ${shard}: quorate reshard isolate KEY --into SHARD ${where}. SHARD had it before: ${origins.join(" or ")}. The rows in "quorate psql --shard ${shard}" show the keys`,
+  );
+}
+
 /** `seconds`: for so long the load is watched. 0: only the ranges are read. */
 export async function listShards(home: Shard, seconds = 1) {
   const listed = namesOf(home);
@@ -109,6 +119,7 @@ export async function listShards(home: Shard, seconds = 1) {
       ? formatTable([["DATABASE", "SHARD", "RANGE", "NOTE"], ...rows]).join("\n")
       : `shards: ${names.join(", ")}. No database uses them yet: run "quorate database shard ${home.file.app.database}"`,
   );
+  layouts.flatMap(giveBackLines).forEach(say);
   if (unjoined.length > 0) {
     say(`not joined: ${unjoined.join(", ")}`);
   }

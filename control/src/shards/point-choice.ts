@@ -178,9 +178,11 @@ async function goalAt(
         : undefined;
   if (goal === undefined) {
     const why =
-      later.length === 0
-        ? "No later restore point of all shards is in the backups"
-        : "The shards can't be cut together between their restore points around that moment";
+      later.length > 0
+        ? "The shards can't be cut together between their restore points around that moment"
+        : Number(micros) / 1_000 > Date.now()
+          ? `Warning: ${formatMoment(micros)} is in the future (check its date and time zone)`
+          : "No later restore point of all shards is in the backups";
     warn(`${why}, so this goes to ${before.name}. Commits after ${before.at} are not in it.`);
   }
   return goal ?? before;
@@ -198,6 +200,12 @@ async function latestGoal(from: ShardBackups, points: readonly Point[]): Promise
 
 /** The named point, the newest one, or the moment. If the moment can't be reached, it warns and takes the point before. */
 export async function choosePoint(from: ShardBackups, target: ReplayTarget): Promise<Goal> {
+  if (target.kind === "lsn") {
+    throw cliErrors.error(
+      "wrong_shard",
+      "--to-lsn needs --shard, because each shard has its own WAL. For all shards together use --to-time or --to-name",
+    );
+  }
   const [query, micros] = [queryFor(target), microsOf(target)];
   const points = query === undefined ? [] : await restorablePoints(from, query);
   const goal =

@@ -19,7 +19,7 @@ import { postgresPrograms } from "../installation.ts";
 import { checkMajor, findPrograms, heed, type MajorOptions } from "./check.ts";
 import { type Part, persist, refusal } from "./clusters.ts";
 import { wishFor } from "./contents.ts";
-import { checkAllJoined, labelOf, shardedNames } from "./members.ts";
+import { checkAllJoined, labelOf, mergeFindings, shardedNames } from "./members.ts";
 import { findLosses, findShortages, isOwnDatabase } from "./obstacles.ts";
 import { settleRules } from "./rules.ts";
 import { freePortOffset } from "./steps.ts";
@@ -111,7 +111,8 @@ export async function planUpgrade(home: Deployment, options: BeginOptions): Prom
     checked.push(await checkShard(shard, { ...plan, ...own }, sharded, options));
   }
   await postgresPrograms(options.major); // its pg_dumpall copies the roles
-  heed([...new Map(checked.flatMap(({ findings }) => findings).map((each) => [each.text, each])).values()]);
+  const found = checked.flatMap(({ findings }) => findings);
+  heed(mergeFindings(found, plan.shards?.map(({ name }) => name) ?? []));
   for (const { shard, plan: own, programs, bytes } of checked) {
     for (const [id, { binDir }] of programs) {
       await manage(grpcAddress(findNode(shard, id)), "beginTwin", { plan: own, binDir, bytes, dryRun: true });

@@ -25,6 +25,7 @@ import {
 import { copyAccounts, databasesOf, fill, importsOf, lackingImports } from "./contents.ts";
 import { awaitWorking, endTwins, takePlaces } from "./ending.ts";
 import { moveGateways } from "./gateways.ts";
+import { mergeFindings } from "./members.ts";
 import { findDroppedRoles, findLateTables, findLosses, findStrays, isOwnDatabase } from "./obstacles.ts";
 import { begunEnd, type Step, stepLines, switchedLine, whyNot } from "./steps.ts";
 import { sweepOld } from "./sweep.ts";
@@ -112,7 +113,7 @@ async function checkNothingStays(upgrade: Upgrade, imports: readonly Workflow[])
     ...(await findLosses(shard, await databasesOf(shard), plan)),
     ...(await findLateTables(shard, await presentIn(shard, waiting))),
   ];
-  heed((await onParts(upgrade, find)).flat());
+  heed(mergeFindings((await onParts(upgrade, find)).flat(), plan.shards?.map(({ name }) => name) ?? []));
 }
 
 /** Roles are copied before the first database switches. */

@@ -1,4 +1,5 @@
 /** The shards of a major upgrade. They change their version together. */
+import type { Finding } from "@quorate/config/import-wish.ts";
 import type { Deployment, Shard } from "../../deployment/deployment.ts";
 import { joinedShards } from "../../deployment/shard-set.ts";
 import { cliErrors } from "../../error-codes.ts";
@@ -25,3 +26,16 @@ export async function shardedNames(home: Shard): Promise<string[]> {
 /** Begins a line about one of several shards. */
 export const labelOf = ({ file }: Shard): string =>
   (file.shards?.length ?? 0) > 1 ? `${file.cluster}: ` : "";
+
+/** Pure. What several shards have found is said once, after all their names. */
+export function mergeFindings(findings: readonly Finding[], shards: readonly string[]): Finding[] {
+  const parts = findings.map((finding) => {
+    const shard = shards.find((name) => finding.text.startsWith(`${name}: `));
+    return { finding, shard, rest: finding.text.slice(shard === undefined ? 0 : `${shard}: `.length) };
+  });
+  return [...Map.groupBy(parts, ({ rest }) => rest)].flatMap(([rest, same]) => {
+    const names = [...new Set(same.flatMap(({ shard }) => shard ?? []))];
+    const text = names.length === 0 ? rest : `${names.join(", ")}: ${rest}`;
+    return same.slice(-1).map(({ finding }) => ({ ...finding, text }));
+  });
+}

@@ -22,7 +22,7 @@ const ofCluster: readonly Question[] = [
   {
     sql: `select slot_name from pg_replication_slots where slot_type = 'logical' and slot_name !~ '${ownSlotsPattern}'`,
     text: "Logical slots aren't copied",
-    mend: "Stop their readers, and drop them with pg_drop_replication_slot().",
+    mend: "Stop their readers, and drop them with pg_drop_replication_slot(). An upgrade with --in-place needs that, too.",
   },
   {
     sql: "select name from pg_file_settings where sourcefile like '%.auto.conf' and name !~ '^primary_'",
@@ -43,7 +43,7 @@ export const ofEveryDatabase: readonly Question[] = [
   {
     sql: "select pubname from pg_publication where pubname !~ '^quorate_'",
     text: "Publications aren't copied",
-    mend: again,
+    mend: "Drop them, and make them again after the upgrade. --in-place keeps publications, but no logical slots.",
   },
   {
     sql: "select subname from pg_subscription join pg_database d on d.oid = subdbid where datname = current_database()",
