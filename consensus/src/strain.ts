@@ -2,6 +2,11 @@
  * Patience follows what is measured. On hosts that are short of processors or disk, silence proves little, and a leader
  * change is slow and cures nothing. So what is concluded from silence waits longer, and coordinators give each other and
  * the nodes more time. What a node reports, such as a crash, is still acted on at once.
+ *
+ * Silence is judged by the most strained of the leader and the followers that it needs. A leader change is timed by the
+ * most strained of the nodes that it needs: they and other coordinators get four times the strain more, and the next
+ * orchestrator waits a quarter of it longer. The orchestrator's own strain always counts, with the round trips of its
+ * recent leader changes. A follower that has stood still gets time to hear the leader again before its silence counts.
  */
 
 import type { DetectorOptions } from "./detector-types.ts";

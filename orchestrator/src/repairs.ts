@@ -1,6 +1,11 @@
 /**
  * Repairs of one node, and of a change of the cohort that stands still. Each call does one step. The next observation
  * decides the next step, here or in another orchestrator.
+ *
+ * A node that has promised a higher term than the leader's may have newer data, so nothing is done to its data until a
+ * leader of a still higher term exists. Each request names the leader's term and the node's incarnation, and the node
+ * refuses it if either has changed. Followers that stream without progress are restarted one after the other, and a node
+ * that doesn't follow is told to, more and more rarely if that doesn't help.
  */
 import { assertNever } from "@quorate/common";
 import {

@@ -1,6 +1,7 @@
 /**
  * Keeps the record's decisions about leaders: it stores them, ends a pause whose time is over, and on the leader it hands
  * over to a preferred node (consensus/src/leader-return.ts). Unless one is preferred to the leader, it watches nobody.
+ * A pause uses no time of day: each node counts it down while it runs, and the lowest count wins.
  */
 import { randomUUID } from "node:crypto";
 import { readReport } from "@quorate/backup/backup-report.ts";

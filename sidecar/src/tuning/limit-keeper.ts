@@ -1,6 +1,7 @@
 /**
  * Restarts a follower whose limits no longer fit its leader's. PostgreSQL stops replay at a record with higher ones, and
  * notes them in pg_control. Lower ones are taken, too: otherwise this node would raise them again when it leads.
+ * To lower them, one follower restarts with the lower value, which is written into its pg_control, and takes over.
  */
 
 import { localQuery, ownSession } from "@quorate/backup/local-sql.ts";
