@@ -13,6 +13,7 @@ type Parameter = { readonly name: string; readonly form: string; readonly text: 
 const keyOf = ({ form, text }: Parameter): string => `${form} ${text}`;
 const code = (text: string): string => `\`${text}\``;
 const escaped = (text: string): string => text.replace(/[<*\\]/g, "\\$&");
+const withoutEmptyDefault = (text: string): string => text.replace(/ \(default: (\{\}|\[\])\)$/, "");
 
 function verbsOf(command: Command): Command[] {
   const acts = command.commands.length === 0 || command.registeredArguments.length > 0;
@@ -26,16 +27,20 @@ function wordsOf(command: Command): string[] {
 function argumentsOf(command: Command): Parameter[] {
   return command.registeredArguments.map((argument) => {
     const name = `${argument.name().toUpperCase()}${argument.variadic ? "…" : ""}`;
-    const text = command.createHelp().argumentDescription(argument);
+    const text = withoutEmptyDefault(command.createHelp().argumentDescription(argument));
     return { name: argument.required ? name : `[${name}]`, form: name, text };
   });
 }
 
+/** The help texts say this in several ways. */
+const plainDryRun = /^only (check( it)?,? and )?show (the steps|what would change)(, and change nothing)?$/;
+
 function parameterOf(command: Command, option: Option): Parameter {
+  const text = withoutEmptyDefault(command.createHelp().optionDescription(option));
   return {
     name: option.long ?? option.flags,
     form: option.flags.replace(/ <(.+)>/, (_, value: string) => `=${value.toUpperCase()}`),
-    text: command.createHelp().optionDescription(option),
+    text: plainDryRun.test(text) ? "only check and show the steps; change nothing" : text,
   };
 }
 
@@ -47,9 +52,15 @@ function optionsOf(command: Command): Parameter[] {
     .map((option) => parameterOf(command, option));
 }
 
-/** For each name, the commonest meaning that several of these commands give it. */
-function sharedBy(verbs: readonly Command[]): Parameter[] {
-  const alike = Map.groupBy(verbs.flatMap(optionsOf), keyOf);
+const isAmong = (list: readonly Parameter[], each: Parameter): boolean =>
+  list.some((other) => keyOf(other) === keyOf(each));
+
+/** For each name, the commonest meaning that it has in several of these lists. */
+function sharedBy(lists: readonly (readonly Parameter[])[]): Parameter[] {
+  const alike = Map.groupBy(
+    lists.flatMap((list) => [...new Map(list.map((each) => [keyOf(each), each])).values()]),
+    keyOf,
+  );
   const byName = new Map<string, Parameter>();
   for (const [first, second] of [...alike.values()].sort((a, b) => b.length - a.length)) {
     if (first !== undefined && second !== undefined && !byName.has(first.name)) {
@@ -59,18 +70,40 @@ function sharedBy(verbs: readonly Command[]): Parameter[] {
   return [...byName.values()];
 }
 
+/** Says once which of the shared options all commands of a family take, such as those of `login`. */
+function familyOf(verb: Command, isShared: (each: Parameter) => boolean): Parameter[] {
+  const family = wordsOf(verb).length > 1 && verb.parent !== null ? verbsOf(verb.parent) : [];
+  return family.length < 3
+    ? []
+    : optionsOf(verb).filter((each) => isShared(each) && family.every((v) => isAmong(optionsOf(v), each)));
+}
+
+const signatureOf = (verb: Command): string =>
+  [verb.name(), verb.description(), ...[...argumentsOf(verb), ...optionsOf(verb)].map(keyOf)].join("\n");
+const namesOf = (list: readonly Parameter[]): string => code(list.map(({ name }) => name).join(" "));
+
 function renderJob(heading: string, verbs: readonly Command[], common: readonly Parameter[]): string[] {
-  const isAmong = (list: readonly Parameter[], each: Parameter): boolean =>
-    list.some((other) => keyOf(other) === keyOf(each));
-  const shared = sharedBy(verbs).filter((each) => !isAmong(common, each));
-  const isShared = (each: Parameter): boolean => isAmong([...common, ...shared], each);
+  const shared = sharedBy(verbs.map(optionsOf)).filter((each) => !isAmong(common, each));
+  // A name has one meaning in a group: its own comes before the common one.
+  const known = [...shared, ...common.filter(({ name }) => !shared.some((each) => each.name === name))];
+  const isShared = (each: Parameter): boolean => isAmong(known, each);
   const explained = new Set<string>();
-  const lines = [`### ${heading.replace(/:$/, "")}`, ""];
+  const families = new Set<string>();
+  const lines: string[] = [];
   for (const verb of verbs) {
-    const options = optionsOf(verb);
-    const named = options.filter(isShared).map(({ name }) => name);
     const usage = [...wordsOf(verb), ...argumentsOf(verb).map(({ name }) => name)].join(" ");
-    const also = named.length === 0 ? "" : ` ${code(named.join(" "))}`;
+    const original = verbs.find((other) => signatureOf(other) === signatureOf(verb)) ?? verb;
+    if (original !== verb) {
+      lines.push(`- **${code(usage)}**: the same as ${code(wordsOf(original).join(" "))}`);
+      continue;
+    }
+    const ofFamily = familyOf(verb, isShared);
+    if (ofFamily.length > 0) {
+      families.add(`All ${code(wordsOf(verb)[0] ?? "")} commands take ${namesOf(ofFamily)}.`);
+    }
+    const options = optionsOf(verb).filter((each) => !isAmong(ofFamily, each));
+    const named = options.filter(isShared);
+    const also = named.length === 0 ? "" : ` ${namesOf(named)}`;
     const none = verb.options.some(({ long = "" }) => whichCluster.includes(long))
       ? ""
       : " (none of the six)";
@@ -84,11 +117,21 @@ function renderJob(heading: string, verbs: readonly Command[], common: readonly 
     }
     lines.push(...options.filter((each) => !isShared(each)).map((each) => `  - ${renderParameter(each)}`));
   }
-  const list = shared.map((each) => `- ${renderParameter(each)}`);
-  return [...lines, "", ...(list.length === 0 ? [] : ["Shared options:", "", ...list, ""])];
+  return [
+    `### ${heading.replace(/:$/, "")}`,
+    "",
+    ...(families.size === 0 ? [] : [[...families].join(" "), ""]),
+    ...lines,
+    "",
+    ...(shared.length === 0 ? [] : ["Shared options:", "", ...renderList(shared)]),
+  ];
 }
 
 const renderParameter = ({ form, text }: Parameter): string => `${code(form)}: ${escaped(text)}`;
+const renderList = (list: readonly Parameter[]): string[] => [
+  ...list.map((each) => `- ${renderParameter(each)}`),
+  "",
+];
 
 function renderCommands(program: Command): string {
   const jobs = Map.groupBy(program.commands, (command) => command.helpGroup());
@@ -96,10 +139,16 @@ function renderCommands(program: Command): string {
     .flatMap(verbsOf)
     .flatMap((verb) => verb.options.map((each) => parameterOf(verb, each)));
   const parameters = whichCluster.flatMap((wanted) => all.find(({ name }) => name === wanted) ?? []);
+  const groups = [...jobs].map(([heading, commands]) => ({ heading, verbs: commands.flatMap(verbsOf) }));
+  const common = sharedBy(groups.map(({ verbs }) => verbs.flatMap(optionsOf))).filter(
+    ({ name }) => !whichCluster.includes(name),
+  );
   return [
-    ...parameters.map((each) => `- ${renderParameter(each)}`),
+    ...renderList(parameters),
+    "Commands of several groups share these:",
     "",
-    ...[...jobs].flatMap(([heading, commands]) => renderJob(heading, commands.flatMap(verbsOf), parameters)),
+    ...renderList(common),
+    ...groups.flatMap(({ heading, verbs }) => renderJob(heading, verbs, [...parameters, ...common])),
   ].join("\n");
 }
 
