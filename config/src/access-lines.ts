@@ -78,10 +78,14 @@ function whyNotText(line: string): string | undefined {
 }
 
 function whyNotHba(line: string, appUser: string): string | undefined {
-  const [type, database, user] = fieldsOf(line) ?? [];
+  const [type, database, user, address, mask] = fieldsOf(line) ?? [];
   const method = methodOf(line);
   if (!types.includes(type?.words.join() ?? "")) {
     return `its type must be one of ${types.join(", ")}`;
+  }
+  const host = address?.words[0] ?? "";
+  if (isIP(host) !== 0 && isIP(mask?.words[0] ?? "") === 0) {
+    return `its address lacks a mask: for this one host, write ${host}/${isIP(host) === 4 ? 32 : 128}`;
   }
   if (method === undefined) {
     return "write TYPE DATABASE USER ADDRESS METHOD";

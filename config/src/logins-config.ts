@@ -34,11 +34,27 @@ function areAuthorities(pem: string): boolean {
   }
 }
 
+const isSelfSigned = ({ subject, issuer }: X509Certificate): boolean => subject === issuer;
+
+/** What can't be read has its own message. */
+const hasOne = (fits: (certificate: X509Certificate) => boolean) => (pem: string) =>
+  !areAuthorities(pem) || authoritiesIn(pem).ca.some((each) => fits(new X509Certificate(each)));
+
 const authorities = z
   .string()
   .max(256 * 1024)
   .refine((pem) => !pem.includes("PRIVATE KEY"), "must not have a private key")
-  .refine(areAuthorities, "must be the certificates of authorities, as PEM");
+  .refine(areAuthorities, "must be the certificates of authorities, as PEM")
+  // One that has signed itself can be trusted as it is.
+  .refine(
+    hasOne((each) => each.ca || isSelfSigned(each)),
+    "is a client's or a server's certificate (CA:FALSE): give that of the authority that has signed it",
+  );
+
+const clientAuthorities = authorities.refine(
+  hasOne(isSelfSigned),
+  "has only intermediate authorities: add the certificate of their root",
+);
 
 const line = z
   .string()
@@ -118,7 +134,7 @@ const oauthSchema = z.strictObject({
 });
 
 export const loginsConfigSchema = z.strictObject({
-  certificate: z.strictObject({ ca: authorities }).optional(),
+  certificate: z.strictObject({ ca: clientAuthorities }).optional(),
   ldap: ldapSchema.optional(),
   oauth: oauthSchema.optional(),
 });

@@ -94,3 +94,6 @@ export function nodePaths(root: string): NodePaths {
     postgresLog: join(log, "postgres.log"),
   };
 }
+
+/** By a directory's name: it has the history from before a promotion or a recovery. */
+export const isFormerData = (name: string): boolean => name.startsWith("data.before-");

@@ -128,3 +128,13 @@ t.test("machines that don't answer may be gone for good", async (test) => {
   test.match(shown, /"Too many machines are gone" in docs\/recover\.md/);
   test.match(shown, /No connection established$/m);
 });
+
+t.test("a history that was given up is put back only if no other is left", async (test) => {
+  const former = [{ directory: "data.before-100000", incarnation: "older", bytes: 1 }];
+  const empty = { ...absentStatus("n3"), aside: former };
+  const seen = picture(n1, n2, empty);
+  test.match(whyNotPutBack(seen.made, seen.n3), /has given up/);
+  test.match(seen.advice, /only copy of lost commits: "quorate node clear n3"$/);
+  const last = picture(absentStatus("n1"), absentStatus("n2"), empty);
+  test.equal(whyNotPutBack(last.made, last.n3), null);
+});

@@ -6,6 +6,7 @@ import type { NodeStatus } from "@quorate/proto";
 import t from "tap";
 import { sightingOf } from "../src/deployment/observe.ts";
 import { cohortNodes } from "../src/nodes/bring-up.ts";
+import { effectLines } from "../src/nodes/era-effects.ts";
 import type { Plan } from "../src/nodes/recover.ts";
 import { checkPlans, promotionLines } from "../src/nodes/region.ts";
 import { contradiction, planCluster } from "../src/providers/local/plan.ts";
@@ -95,4 +96,20 @@ t.test("shards are promoted only if none loses a commit", async (test) => {
     promotionLines(lossy as Plan, "us").join("\n"),
     /only cut off[\s\S]*MAY BE LOST: every commit after 0\/10/,
   );
+});
+
+t.test("the preview names a pause that ends, and an observer that has more", async (test) => {
+  const loss = { isNone: false, endLsn: "0/10", hasLed: false, lastCommitAt: null, archivedAt: null };
+  const nodes = { survivors: ["n4"], empty: [], lost: ["n1"], policy: "" };
+  const plan: Plan = { ...nodes, stage: "possible", loss: { ...loss, archive: "none" } };
+  const said = (observer: Partial<NodeStatus>): string =>
+    effectLines(plan, [
+      statusOf("n4", { term: term(3), flushedLsn: lsn(16) }),
+      statusOf("n7", { term: term(3), flushedLsn: lsn(16), ...observer }),
+    ]).join("\n");
+  test.equal(said({}), "n7 puts its data aside, and is copied again.");
+  test.match(said({ flushedLsn: lsn(32) }), /^n7 HAS MORE: its log ends at 0\/20[\s\S]*data\.before-N on n7/);
+  test.notMatch(said({ term: term(2), flushedLsn: lsn(32) }), /HAS MORE/, "the tail of a dead term");
+  test.match(said({ leadership: { version: 1, pause: { id: "p", leftMs: 9 } } }), /pause .* ends/);
+  test.notMatch(said({ leadership: { version: 1, pause: { id: "p", leftMs: 0 } } }), /pause/);
 });

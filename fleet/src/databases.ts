@@ -6,6 +6,7 @@ import { tenantLimits } from "@quorate/config/fleet-map.ts";
 import { hostPorts, keeperCluster } from "@quorate/config/host-config.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import { momentOf } from "@quorate/control/backups/moment.ts";
+import { endingWithDoubts } from "@quorate/control/backups/newest-commits.ts";
 import { grpcAddress, takePicture } from "@quorate/control/deployment/observe.ts";
 import { bad, cliErrors } from "@quorate/control/error-codes.ts";
 import { counted, note, say, warn } from "@quorate/control/report.ts";
@@ -155,7 +156,9 @@ export function branch(original: string, name: string | undefined, options: Crea
   if (options.at !== undefined) {
     momentOf(options.at, Date.now());
   }
-  return create(name ?? `${original}-branch`, { nodes: 1, ...options, template: original }, true);
+  return endingWithDoubts(() =>
+    create(name ?? `${original}-branch`, { nodes: 1, ...options, template: original }, true),
+  );
 }
 
 const noBackups = (): Error =>

@@ -1,8 +1,8 @@
 /** What is asked of a node outside of terms: its making, and the control of its Postgres and of its data. */
 import { existsSync } from "node:fs";
-import { join } from "node:path";
+import { basename, join } from "node:path";
 import { assertNever, messageOf } from "@quorate/common";
-import { retiredControlFile } from "@quorate/config/node-paths.ts";
+import { isFormerData, retiredControlFile } from "@quorate/config/node-paths.ts";
 import { controlProblem, formatLsn, isIncarnation } from "@quorate/consensus";
 import type { ControlRequest } from "@quorate/proto";
 import type { SidecarNode } from "./sidecar-node.ts";
@@ -191,6 +191,12 @@ async function putBack(node: SidecarNode, request: ControlRequest): Promise<Cont
     return {
       code: "wrong_state",
       message: `${aside} is from before a major upgrade, and can't be put back: move it out of the node's directory`,
+    };
+  }
+  if (isFormerData(basename(aside)) && node.data.exists()) {
+    return {
+      code: "wrong_state",
+      message: `${aside} has a history that the cluster has given up, and can't replace the present data`,
     };
   }
   const why = "an operator puts back the data that was put aside";

@@ -1,6 +1,7 @@
 import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
+import { certify, newAuthority, newKey } from "@quorate/common";
 import { linesOfFile, shownLine, whyNotLines } from "@quorate/config/access-lines.ts";
 import { type ClusterRecord, emptyRecord } from "@quorate/config/cluster-record.ts";
 import { delegateUser } from "@quorate/config/login-roles.ts";
@@ -49,6 +50,8 @@ t.test("which lines a cluster takes", async (t) => {
     ["host all all 10.0.0.0 255.0.0.0 trust", /method must be/],
     ["host all all all radius radiusservers=a", /method must be/],
     ["host all all all", /write TYPE/],
+    ["host all report 127.0.0.1 reject", /lacks a mask.* 127\.0\.0\.1\/32$/],
+    ["host all report ::1 ldap ldapserver=a", /lacks a mask.* ::1\/128$/],
     ["host replication all all scram-sha-256", /only for the cluster's nodes/],
     ['host all ada,"quorate_gateway" all reject', /own roles/],
     ["host all app all reject", /own roles/],
@@ -149,6 +152,15 @@ t.test("settings that would let anybody in, or keep a gateway from starting", as
   t.match(whyNotSettings({ oauth: { issuer: "http://id.example.test", audience: "a" } }), /https/);
   t.match(whyNotSettings({ oauth: { issuer: "https://id.example.test" } }), /audience/);
   t.match(whyNotSettings({ certificate: { ca: "none" } }), /as PEM/);
+  const root = await newAuthority("root");
+  const issued = (unit: "authority" | "operator", by?: typeof root) =>
+    certify({ name: "ada", unit, hosts: [], days: 1 }, newKey(), by);
+  const why = (ca: string) => whyNotSettings({ certificate: { ca } });
+  const between = await issued("authority", root);
+  t.match(why(await issued("operator", root)), /CA:FALSE/);
+  t.match(why(between), /their root/);
+  t.equal(why(between + root.cert), undefined);
+  t.equal(why(await issued("operator")), undefined, "it has signed itself");
   t.same(gatewayLogins({ ldap, later: {} }, undefined), { ldap });
   t.equal(gatewayLogins({ ldap: { ...ldap, bindDn: "cn=a" } }, undefined), undefined);
 });

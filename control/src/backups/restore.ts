@@ -10,12 +10,13 @@ import type { RunningCluster } from "@quorate/backup/restore-plan.ts";
 import { defaultSegmentBytes, lsnOf, segmentNumber } from "@quorate/backup/wal-archive.ts";
 import { formatMoment, messageOf, momentExamples, parseMoment, poll } from "@quorate/common";
 import { manage } from "@quorate/proto/management.ts";
-import type { Shard } from "../deployment/deployment.ts";
-import { anyNode, grpcAddress, needsWake, takeAwakePicture, takePicture } from "../deployment/observe.ts";
+import { findNode, type Shard } from "../deployment/deployment.ts";
+import { anyNode, grpcAddress } from "../deployment/observe.ts";
 import { withSocketIn } from "../deployment/superuser.ts";
 import { bad } from "../error-codes.ts";
-import { note, warn } from "../report.ts";
+import { note } from "../report.ts";
 import { choiceAsOption, choiceInRequest, chosenRepository } from "./chosen-repository.ts";
+import { acrossLeaderChanges, leadingIn, mayLackCommits, pictureAfterWake } from "./newest-commits.ts";
 
 export type RestoreRequest = {
   readonly into?: string;
@@ -94,7 +95,7 @@ export async function restoreOnMachines(original: Shard, word: string | undefine
   if ((request.into ?? request.nodes ?? request.basePort ?? request.check) !== undefined) {
     throw bad("--into, --nodes, --base-port and --check are for local clusters: leave them out");
   }
-  await archiveNow(original);
+  await archiveNow(original, target);
   const plan = await manage(grpcAddress(await anyNode(original)), "planRestore", {
     target,
     set: request.backupSet,
@@ -125,12 +126,6 @@ export async function restoreOnMachines(original: Shard, word: string | undefine
   return { ...plan, command };
 }
 
-/** The archive of a suspended cluster ends before its sleep. Only a leader can show that nothing has happened since. */
-async function pictureAfterWake(original: Shard): ReturnType<typeof takePicture> {
-  const picture = await takePicture(original);
-  return needsWake(picture) ? takeAwakePicture(original).catch(() => picture) : picture;
-}
-
 export async function runningCluster(original: Shard): Promise<RunningCluster | undefined> {
   const { leader, commitLsn } = await pictureAfterWake(original);
   return leader === null || commitLsn === null ? undefined : { nowMs: Date.now(), lsn: commitLsn };
@@ -140,6 +135,12 @@ export async function runningCluster(original: Shard): Promise<RunningCluster | 
 export const endsBefore = (lastSegment: string, closed: string | undefined): boolean =>
   closed !== undefined &&
   segmentNumber(lastSegment, defaultSegmentBytes) < segmentNumber(closed, defaultSegmentBytes);
+
+export function checkEnd(target: ReplayTarget, lastSegment: string, closed: string | undefined): void {
+  if (target.kind === "latest" && endsBefore(lastSegment, closed)) {
+    mayLackCommits(`The archive ends before the cluster's last WAL (${closed}; see "quorate status")`);
+  }
+}
 
 /** Postgres calls a segment archived when any repository has it. The chosen one may still have it in its queue. */
 async function awaitQueue(postgres: LocalServer, file: string): Promise<void> {
@@ -159,15 +160,8 @@ async function awaitQueue(postgres: LocalServer, file: string): Promise<void> {
   });
 }
 
-/** If the original runs, its last WAL is archived first, so that "latest" is what it says. Returns that segment. */
-export async function archiveNow(original: Shard): Promise<string | undefined> {
-  const picture = await pictureAfterWake(original);
-  const leader = original.file.nodes.find(({ id }) => id === picture.leader);
-  if (leader === undefined) {
-    warn("The cluster has no leader that could archive its last WAL, so the newest commits may be missing.");
-    return undefined;
-  }
-  return await withSocketIn(original, leader, async (postgres) => {
+function archiveOn(original: Shard, leader: string): Promise<string> {
+  return withSocketIn(original, findNode(original, leader), async (postgres) => {
     const [row] = await localQuery(
       postgres,
       // A switch right behind another one does nothing and names a segment that is never complete.
@@ -189,12 +183,25 @@ export async function archiveNow(original: Shard): Promise<string | undefined> {
     );
     await awaitQueue(postgres, file);
     return file;
-  }).catch((error: unknown) => {
-    warn(
-      `The cluster could not archive its last WAL (${messageOf(error)}), so the newest commits may be missing.`,
-    );
-    return undefined;
   });
+}
+
+/** If the original runs, its last WAL is archived first, so that "latest" is what it says. Returns that segment. */
+export function archiveNow(
+  original: Shard,
+  target?: Pick<ReplayTarget, "kind">,
+): Promise<string | undefined> {
+  const doubt = (why: string): undefined => {
+    mayLackCommits(why, target === undefined || target.kind === "latest");
+    return undefined;
+  };
+  return acrossLeaderChanges(
+    () => leadingIn(original),
+    async (leader) =>
+      leader === undefined
+        ? doubt("The cluster has no leader that could archive its last WAL")
+        : archiveOn(original, leader.id),
+  ).catch((error: unknown) => doubt(`The cluster could not archive its last WAL (${messageOf(error)})`));
 }
 
 export function showPlan({ plan }: RestoreSource, request: RestoreRequest) {

@@ -4,7 +4,7 @@
  */
 
 import { poll } from "@quorate/common";
-import { connectSidecar } from "@quorate/proto";
+import { connectSidecar, type NodeStatus } from "@quorate/proto";
 import { manage, type ReplyOf } from "@quorate/proto/management.ts";
 import { type Deployment, findNode, isLocal, type Shard } from "../deployment/deployment.ts";
 import { grpcAddress, needsWake, takeLivePicture, takeSightings } from "../deployment/observe.ts";
@@ -13,6 +13,7 @@ import type { NodeSupply } from "../deployment/provider.ts";
 import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
 import { reporter, say } from "../report.ts";
+import { effectLines } from "./era-effects.ts";
 import { changeMembers } from "./membership.ts";
 
 export type RecoverOptions = { readonly acceptLoss?: boolean; readonly dryRun?: boolean };
@@ -115,10 +116,13 @@ async function wake(cluster: Shard): Promise<void> {
   }
 }
 
+export const statusesIn = async (cluster: Shard): Promise<NodeStatus[]> =>
+  (await takeSightings(cluster)).flatMap(({ status }) => status ?? []);
+
 /** The address of the node that plans. A member, because the others take its record; with the newest log. */
 export async function coordinatorOf(cluster: Shard): Promise<string> {
   await wake(cluster);
-  const heard = (await takeSightings(cluster)).flatMap(({ status }) => status ?? []);
+  const heard = await statusesIn(cluster);
   // Such a node could win the election. It would never finish the recovery, nor shut the lost machines out.
   const old = heard.filter(({ sidecarVersion }) => sidecarVersion.startsWith("0.1."));
   if (old.length > 0) {
@@ -198,9 +202,10 @@ async function recoverWith(supply: NodeSupply, options: RecoverOptions) {
   const cluster = supply.shard();
   const { file } = cluster;
   const address = await coordinatorOf(cluster);
-  const plan = needed(await manage(address, "planRecovery", {}));
+  const [planned, heard] = await Promise.all([manage(address, "planRecovery", {}), statusesIn(cluster)]);
+  const plan = needed(planned);
   if (plan.stage === "possible") {
-    for (const line of planLines(plan, file.shards !== undefined)) {
+    for (const line of [...planLines(plan, file.shards !== undefined), ...effectLines(plan, heard)]) {
       say(line);
     }
   } else {

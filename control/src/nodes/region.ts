@@ -1,5 +1,6 @@
 /** quorate region switch and promote (docs/regions.md). Both cover all shards. */
 import { formatStandby, parseRuleset, type Standby, standbyOf, standbyPolicy } from "@quorate/consensus";
+import type { NodeStatus } from "@quorate/proto";
 import { manage } from "@quorate/proto/management.ts";
 import { type Deployment, isLocal, type Shard } from "../deployment/deployment.ts";
 import { onEachShard } from "../deployment/each-shard.ts";
@@ -12,8 +13,17 @@ import { betweenSteps } from "../interrupt.ts";
 import { isResumed } from "../jobs/steps.ts";
 import { reportingTo, say } from "../report.ts";
 import type { ChangeOptions } from "./cohort.ts";
+import { effectLines } from "./era-effects.ts";
 import { changePolicy } from "./membership.ts";
-import { awaitLeader, confirm, coordinatorOf, lossLines, type Plan, type RecoverOptions } from "./recover.ts";
+import {
+  awaitLeader,
+  confirm,
+  coordinatorOf,
+  lossLines,
+  type Plan,
+  type RecoverOptions,
+  statusesIn,
+} from "./recover.ts";
 import { checkShardsAreSync } from "./region-checks.ts";
 
 const refused = (why: string): Error => cliErrors.error("refused", `${why}. Nothing was changed`);
@@ -57,7 +67,12 @@ export async function switchRegion(
 }
 
 /** `near`: only the region's nodes are asked, because silent ones would take seconds. */
-type Part = { readonly shard: Deployment; readonly near: Shard; readonly address: string };
+type Part = {
+  readonly shard: Deployment;
+  readonly near: Shard;
+  readonly address: string;
+  readonly heard: readonly NodeStatus[];
+};
 
 async function partOf(shard: Deployment, region: string): Promise<Part> {
   const { cluster, nodes } = shard.file;
@@ -68,7 +83,14 @@ async function partOf(shard: Deployment, region: string): Promise<Part> {
       ? notRunning(shard)
       : bad(`${cluster} has no node in region ${region}: its regions are ${known}`);
   }
-  return { shard, near, address: await coordinatorOf(near) };
+  const [address, heard] = await Promise.all([coordinatorOf(near), statusesIn(near)]);
+  return { shard, near, address, heard };
+}
+
+/** Of the region's nodes, and of those elsewhere that have answered the planner. */
+async function heardIn({ shard, near, heard }: Part, { empty }: Plan): Promise<NodeStatus[]> {
+  const nodes = shard.file.nodes.filter((node) => empty.includes(node.id) && !near.file.nodes.includes(node));
+  return [...heard, ...(await statusesIn({ ...shard, file: { ...shard.file, nodes } }))];
 }
 
 /** Pure. */
@@ -137,11 +159,12 @@ export async function promote(
     );
     return plans;
   };
-  const show = (plans: readonly Plan[]): void => {
+  const show = async (plans: readonly Plan[]): Promise<void> => {
     for (const [at, plan] of plans.entries()) {
       const prefix = hasShards ? `${parts[at]?.shard.file.cluster}: ` : "";
+      const heard = await heardIn(parts[at] as Part, plan);
       say(
-        promotionLines(plan, region)
+        [...promotionLines(plan, region), ...effectLines(plan, heard)]
           .map((line) => prefix + line)
           .join("\n"),
       );
@@ -160,7 +183,7 @@ export async function promote(
   const planned = isAtOnce
     ? undefined
     : await ask(({ address }) => manage(address, "planRecovery", { region }));
-  show(planned ?? []);
+  await show(planned ?? []);
   if (dryRun) {
     say("Nothing has been changed.");
     return resultOf(planned ?? [], false);
@@ -179,7 +202,7 @@ export async function promote(
     }
     throw error;
   });
-  show(isAtOnce ? plans : []);
+  await show(isAtOnce ? plans : []);
   if (plans.some(({ stage }) => stage === "begun")) {
     say("It has begun, and continues without this command.");
   }

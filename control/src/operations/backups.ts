@@ -3,6 +3,7 @@
 import { type RepositoryChoice, repositoryChoices } from "@quorate/config/backup-config.ts";
 import { z } from "zod";
 import { noSecondRepository, withChoice } from "../backups/chosen-repository.ts";
+import { endingWithDoubts } from "../backups/newest-commits.ts";
 import type { Restart } from "../backups/set-backups.ts";
 import { type Deployment, filesOf, isLocal } from "../deployment/deployment.ts";
 import { isForAllShards } from "../deployment/target.ts";
@@ -113,20 +114,22 @@ export const rows = {
     input: restore,
     requires: [byBranch],
     run: (cluster, { word, repository, ...input }, target) =>
-      inRepository(cluster, repository, async () => {
-        if (!isForAllShards(cluster, target)) {
+      endingWithDoubts(() =>
+        inRepository(cluster, repository, async () => {
+          if (!isForAllShards(cluster, target)) {
+            return isLocal(cluster)
+              ? (await import("../providers/local/restore.ts")).restore(cluster, word, input)
+              : (await import("../backups/restore.ts")).restoreOnMachines(cluster, word, input);
+          }
+          const { planRestoreOfShards, restoreShardsOnMachines } = await import("../shards/restore.ts");
+          if (input.dryRun === true) {
+            return planRestoreOfShards(cluster, word, input);
+          }
           return isLocal(cluster)
-            ? (await import("../providers/local/restore.ts")).restore(cluster, word, input)
-            : (await import("../backups/restore.ts")).restoreOnMachines(cluster, word, input);
-        }
-        const { planRestoreOfShards, restoreShardsOnMachines } = await import("../shards/restore.ts");
-        if (input.dryRun === true) {
-          return planRestoreOfShards(cluster, word, input);
-        }
-        return isLocal(cluster)
-          ? (await intoDirectory()).restoreShards(cluster, word, input)
-          : restoreShardsOnMachines(cluster, word, input);
-      }),
+            ? (await intoDirectory()).restoreShards(cluster, word, input)
+            : restoreShardsOnMachines(cluster, word, input);
+        }),
+      ),
   }),
   "branch --into": row({
     scope: "all",
@@ -135,7 +138,8 @@ export const rows = {
       standalone("name the database, and leave out --into", "`branch`"),
       { capability: "unmanaged", instead: "a Restore" },
     ],
-    run: async (cluster, input) => (await import("../providers/local/branch.ts")).branch(cluster, input),
+    run: (cluster, input) =>
+      endingWithDoubts(async () => (await import("../providers/local/branch.ts")).branch(cluster, input)),
   }),
   "restore --from-backup": row({
     scope: "none",

@@ -4,10 +4,10 @@ import type { ReplayTarget } from "@quorate/backup/archive-replay.ts";
 import { timeOfPoint } from "@quorate/backup/common-point.ts";
 import { messageOf } from "@quorate/common";
 import type { Point } from "@quorate/config/restore-points.ts";
+import { acrossLeaderChanges, type Leading, leadingIn, mayLackCommits } from "../backups/newest-commits.ts";
 import { type RestoreRequest, targetOf } from "../backups/restore.ts";
 import { backupsAt } from "../deployment/backups.ts";
 import type { Shard } from "../deployment/deployment.ts";
-import { takePicture } from "../deployment/observe.ts";
 import { joinedShards, openShards } from "../deployment/shard-set.ts";
 import { bad, cliErrors } from "../error-codes.ts";
 import { note, warn } from "../report.ts";
@@ -25,15 +25,23 @@ export function checkRequest({ name, backupSet }: RestoreRequest): void {
   }
 }
 
-/** Only then can a point be made now. */
-async function allLead(home: Shard): Promise<boolean> {
-  const leads = async (shard: Shard): Promise<boolean> => (await takePicture(shard)).leader !== null;
-  if (!(await leads(home))) {
-    return false;
+/** Undefined: some shard has none, so no point can be made now. */
+async function leadersOf(home: Shard): Promise<Leading[] | undefined> {
+  if ((await leadingIn(home)) === undefined) {
+    return undefined;
   }
   const shards = await openShards(home, (await joinedShards(home))?.names ?? []);
-  return !(await Promise.all(shards.map(leads))).includes(false);
+  const leaders = await Promise.all((shards.length === 0 ? [home] : shards).map(leadingIn));
+  return leaders.every((each) => each !== undefined) ? leaders : undefined;
 }
+
+const allLead = async (home: Shard): Promise<boolean> => (await leadersOf(home)) !== undefined;
+
+export const pointOfPresent = (home: Shard, make = makePoint): Promise<Point> =>
+  acrossLeaderChanges(
+    () => leadersOf(home),
+    () => make(home),
+  );
 
 /** A moment needs a later point. */
 async function needsNewPoint(home: Shard, target: ReplayTarget): Promise<boolean> {
@@ -48,8 +56,8 @@ async function needsNewPoint(home: Shard, target: ReplayTarget): Promise<boolean
 /** If the cluster runs, its backups reach the moment afterwards. */
 export async function archiveMoment(home: Shard, target: ReplayTarget): Promise<void> {
   if (microsOf(target) !== undefined && (await needsNewPoint(home, target))) {
-    await makeUnrequestedPoint(home).catch((error: unknown) =>
-      warn(`No new restore point was made (${messageOf(error)}), so the newest commits may be missing.`),
+    await pointOfPresent(home, makeUnrequestedPoint).catch((error: unknown) =>
+      mayLackCommits(`No new restore point was made (${messageOf(error)})`, false),
     );
   }
 }
@@ -57,7 +65,13 @@ export async function archiveMoment(home: Shard, target: ReplayTarget): Promise<
 /** Undefined: the present. */
 export async function pointOf(home: Shard, target: ReplayTarget): Promise<Goal | undefined> {
   await archiveMoment(home, target);
-  return target.kind === "latest" && (await allLead(home)) ? undefined : choosePoint(backupsAt(home), target);
+  if (target.kind === "latest") {
+    if (await allLead(home)) {
+      return undefined;
+    }
+    mayLackCommits("Not every shard has a leader, and only leaders can make a new restore point");
+  }
+  return choosePoint(backupsAt(home), target);
 }
 
 /** A dry run makes no point, so it shows the newest one that is there. */
@@ -104,5 +118,5 @@ export async function restoreShardsOnMachines(
   const why =
     "--into, --nodes, --base-port, --check and --to-lsn are not for all shards on machines: leave them out";
   const point = await pointOf(home, targetOnMachines(word, request, why));
-  return tellMachines(point ?? (await makePoint(home)));
+  return tellMachines(point ?? (await pointOfPresent(home)));
 }

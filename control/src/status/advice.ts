@@ -1,6 +1,7 @@
 /** Pure: what an operator must know when the cluster can't go on, and what he should not do. */
 
 import { formatBytes } from "@quorate/backup/backup-report.ts";
+import { isFormerData } from "@quorate/config/node-paths.ts";
 import { canFulfil, parseRule, type Rule, ruleNodes, sayRule, strainOf } from "@quorate/consensus";
 import { type NodeId, nodeId, parseLsn } from "@quorate/consensus/types.ts";
 import { failedCheckLines, unknownCheckLines } from "./check-advice.ts";
@@ -72,13 +73,19 @@ export function whyKeepAside(picture: ClusterPicture): string | null {
 
 /** Null: what was put aside may be worth more than what the node has. */
 export function whyNotPutBack(
-  { ruleset }: ClusterPicture,
-  { id, incarnation, counts }: NodePicture,
+  { ruleset, nodes }: ClusterPicture,
+  { id, incarnation, counts, aside: [first] }: NodePicture,
 ): string | null {
+  // It is the last resort if the new history has been lost everywhere.
+  if (first !== undefined && isFormerData(first.directory) && !nodes.every(isEmptyOrSilent)) {
+    return `${first.directory} of ${id} has a history that the cluster has given up, and can't follow the present one (docs/regions.md)`;
+  }
   return incarnation !== null && counts && ruleset?.cohort.includes(id) === true
     ? `${id} already has the data that counts; the data that was put aside is older`
     : null;
 }
+
+const isEmptyOrSilent = (node: NodePicture): boolean => node.problem !== null || isEmpty(node);
 
 /** How much this node lacks of what was acknowledged, as the leader knows it. */
 export function lacksBytes({ leader, commitLsn }: ClusterPicture, { flushedLsn }: NodePicture): number {
@@ -264,11 +271,14 @@ export function adviceOn(picture: ClusterPicture): string[] {
   const needed = whyKeepAside(picture) !== null;
   const kept = picture.nodes.flatMap((node) => {
     const back = whyNotPutBack(picture, node) === null ? [`"quorate node put-back ${node.id}"`] : [];
-    const verbs = [...back, ...(needed ? [] : [`"quorate node clear ${node.id}"`])].join(" or ");
-    return node.aside.map(
-      ({ directory, bytes }) =>
-        `${node.id} keeps ${directory} (${formatBytes(bytes)}), which was put aside${verbs === "" ? "" : `: ${verbs}`}`,
-    );
+    const clear = needed ? [] : [`"quorate node clear ${node.id}"`];
+    return node.aside.map(({ directory, bytes }, at) => {
+      const verbs = [...(at === 0 ? back : []), ...clear].join(" or ");
+      const what = isFormerData(directory)
+        ? "is from before a promotion or a recovery, and may have the only copy of lost commits"
+        : "was put aside";
+      return `${node.id} keeps ${directory} (${formatBytes(bytes)}), which ${what}${verbs === "" ? "" : `: ${verbs}`}`;
+    });
   });
   const notes = [...unknownCheckLines(picture), ...kept];
   return [...contenders(picture), ...busyHosts(picture), ...(notes.length === 0 ? [] : ["", ...notes])];

@@ -7,12 +7,12 @@ import path from "node:path";
 import { codeOf } from "@quorate/common";
 import { loadNodeConfig } from "@quorate/config/cluster-backup.ts";
 import { momentOf } from "../../backups/moment.ts";
+import { leadingIn } from "../../backups/newest-commits.ts";
 import { archiveNow, type RestoreRequest } from "../../backups/restore.ts";
 import { isLocal, type LocalShard, type Shard } from "../../deployment/deployment.ts";
 import { leaderNode } from "../../deployment/observe.ts";
 import { cliErrors } from "../../error-codes.ts";
-import { makePoint } from "../../shards/points.ts";
-import { archiveMoment } from "../../shards/restore.ts";
+import { archiveMoment, pointOfPresent } from "../../shards/restore.ts";
 import { parseShardsSecret, secretOfShard, secretOfShards } from "../../shards/secret.ts";
 import { paths } from "./files.ts";
 import { basePortOf, defaultBasePort, defaultPolicy } from "./plan.ts";
@@ -36,7 +36,8 @@ function fromLeader(original: LocalShard): Copy {
   return async (request) => {
     const plan = newPlan(original, request);
     const dir = await checkInto(request, [plan]);
-    const from = loadNodeConfig(paths.sidecarConfig(original.dir, (await leaderNode(original)).id));
+    const leader = (await leadingIn(original)) ?? (await leaderNode(original));
+    const from = loadNodeConfig(paths.sidecarConfig(original.dir, leader.id));
     const like = { settings: from.postgres.settings, pgbackrest: from.backup?.pgbackrest };
     return makeLocalCopy(dir, plan, like, { kind: "leader", from });
   };
@@ -54,11 +55,11 @@ async function fromRepository(home: Shard, toTime: string | undefined): Promise<
     );
   }
   if (!hasShards) {
-    await archiveNow(home);
+    await archiveNow(home, { kind: toTime === undefined ? "latest" : "time" });
   } else if (toTime !== undefined) {
     await archiveMoment(home, { kind: "time", time: toTime });
   }
-  const toName = hasShards && toTime === undefined ? (await makePoint(home)).name : undefined;
+  const toName = hasShards && toTime === undefined ? (await pointOfPresent(home)).name : undefined;
   const word = (toTime ?? toName) === undefined ? "latest" : undefined;
   // An only shard may have restore points from the time when it had others.
   const restoreFrom = hasShards ? restoreFromSecret : restoreUnsharded;

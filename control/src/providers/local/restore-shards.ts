@@ -23,8 +23,14 @@ import { shown } from "../../shards/backup.ts";
 import { leaveOriginal } from "../../shards/copies.ts";
 import { searchCuts } from "../../shards/cut-search.ts";
 import { choosePoint, describeGoal, type Goal, queryFor } from "../../shards/point-choice.ts";
-import { makePoint } from "../../shards/points.ts";
-import { checkRequest, pointOf, showPoint, targetOnMachines, tellMachines } from "../../shards/restore.ts";
+import {
+  checkRequest,
+  pointOf,
+  pointOfPresent,
+  showPoint,
+  targetOnMachines,
+  tellMachines,
+} from "../../shards/restore.ts";
 import { backupsInSecret, originOfShard, readShardsSecret, type ShardsSecret } from "../../shards/secret.ts";
 import { pgbackrestProgram, postgresPrograms, programsForBackup } from "../../upgrades/installation.ts";
 import { backupConfigOf, withBackupSource } from "./backups.ts";
@@ -113,7 +119,7 @@ export async function restoreShards(home: LocalShard, word: string | undefined, 
   let point = await pointOf(home, targetOf(word, request));
   if (point === undefined) {
     await checkInto(request, planShards(sizeOf(model, home.file.shards ?? []), model.binDir));
-    point = await makePoint(home);
+    point = await pointOfPresent(home);
   }
   const { postgres, backup } = backupConfigOf(home);
   const withSource: Original["withSource"] = (shard, work) =>

@@ -13,7 +13,7 @@ import type { BackupSource } from "../../backups/backup-source.ts";
 import { type Filled, fillFirstNode, type Origin } from "../../backups/origin.ts";
 import {
   archiveNow,
-  endsBefore,
+  checkEnd,
   type RestoreRequest,
   runningCluster,
   showPlan,
@@ -22,7 +22,7 @@ import {
 import type { LocalShard, Shard } from "../../deployment/deployment.ts";
 import { bad, cliErrors } from "../../error-codes.ts";
 import { betweenSteps } from "../../interrupt.ts";
-import { note, shellWord, warn } from "../../report.ts";
+import { note, shellWord } from "../../report.ts";
 import { programsForBackup } from "../../upgrades/installation.ts";
 import { withBackupSource } from "./backups.ts";
 import { checkReachable, openDirToPostgres, paths, writeCluster } from "./files.ts";
@@ -38,14 +38,10 @@ export async function restore(original: LocalShard, word: string | undefined, re
     await checkInto(request, [newPlan(original, request)]);
   }
   return withBackupSource(original, async (source) => {
-    const closed = request.dryRun === true ? undefined : await archiveNow(original);
+    const closed = request.dryRun === true ? undefined : await archiveNow(original, target);
     const running = request.dryRun === true ? await runningCluster(original) : undefined;
     const found = await lookForRestore(source.pgbackrest, target, request.backupSet, running);
-    if (target.kind === "latest" && endsBefore(found.plan.lastSegment, closed)) {
-      warn(
-        `The archive ends before the cluster's last WAL (${closed}), so the newest commits may be missing: see "quorate status".`,
-      );
-    }
+    checkEnd(target, found.plan.lastSegment, closed);
     const plan = showPlan(found, request);
     if (request.dryRun === true) {
       if (running !== undefined) {

@@ -7,8 +7,10 @@ import type { ClusterNode, LocalShard } from "../../deployment/deployment.ts";
 import { askLeader } from "../../deployment/observe.ts";
 import { nodeSpecOf } from "../../deployment/places.ts";
 import type { NodeSpec, NodeSupply } from "../../deployment/provider.ts";
+import { bad } from "../../error-codes.ts";
 import { betweenSteps } from "../../interrupt.ts";
 import { recall, remember } from "../../jobs/steps.ts";
+import { noteNewDelay } from "../../nodes/delay.ts";
 import { say } from "../../report.ts";
 import { joinLocally, nextPorts } from "../machines/local.ts";
 import { checkPolicy, invite, markLeaving } from "../machines/supply.ts";
@@ -125,11 +127,21 @@ export function unfinishedJoin({ dir, file }: LocalShard): ClusterNode | undefin
 async function joinHere(shard: LocalShard, spec: NodeSpec): Promise<undefined> {
   const { dir, file } = shard;
   const begun = unfinishedJoin(shard);
+  const differs = (name: "id" | "zone" | "region" | "observer"): boolean =>
+    Boolean(spec[name]) && spec[name] !== begun?.[name];
+  if (begun !== undefined && (["id", "zone", "region", "observer"] as const).some(differs)) {
+    throw bad(
+      `an interrupted command has begun to add ${begun.id} with other options: finish that first, with a plain "quorate node add"`,
+    );
+  }
   const node = begun ?? {
     ...planNode(shard, spec, (await askLeader(shard, "record", {})).formerIds),
     ports: nextPorts(shard, homeDirOf(shard) === dir),
   };
   await remember("new node", node.id);
+  if (begun === undefined || spec.delay !== undefined) {
+    await noteNewDelay(shard, node.id, spec.delay ?? 0);
+  }
   if (begun === undefined) {
     writeClusterFile(dir, { ...file, nodes: [...file.nodes, node] });
   }
