@@ -1,6 +1,7 @@
 /** A copy of the present needs the original's leader: the wait for one, and what the command says if that fails. */
 import { AsyncLocalStorage } from "node:async_hooks";
-import { codeOf, poll, sleep } from "@quorate/common";
+import { timelineOf } from "@quorate/backup/wal-archive.ts";
+import { codeOf, messageOf, poll, sleep } from "@quorate/common";
 import type { Shard } from "../deployment/deployment.ts";
 import { needsWake, takeAwakePicture, takePicture } from "../deployment/observe.ts";
 import { note, warn } from "../report.ts";
@@ -9,6 +10,7 @@ export type Leading = { readonly id: string; readonly term: number };
 
 const electionWaitMs = 20_000;
 const maxLeaders = 4;
+const repairWaitMs = 30_000;
 /** A sidecar may call itself the leader for a moment after its Postgres has ended our session. */
 const settleMs = 1_000;
 
@@ -58,6 +60,26 @@ export async function acrossLeaderChanges<Leaders, T>(
       }
       note("the leader has changed: asking the new one");
       leaders = next;
+    }
+  }
+}
+
+/** A new leader archives what the one before has left out, but only some seconds after its own segment `closed`. */
+export async function afterArchiveRepair<T>(closed: string | undefined, work: () => Promise<T>): Promise<T> {
+  const deadlineMs = performance.now() + repairWaitMs;
+  for (let tries = 1; ; tries++) {
+    try {
+      return await work();
+    } catch (error) {
+      const [missing] = (codeOf(error) === "archive_gap" && /[0-9A-F]{24}/.exec(messageOf(error))) || [];
+      const isLeftOut = missing && closed && timelineOf(missing) < timelineOf(closed);
+      if (!isLeftOut || performance.now() > deadlineMs) {
+        throw error;
+      }
+      if (tries === 1) {
+        note(`waiting for the leader to archive ${missing}, which an earlier one has left out`);
+      }
+      await sleep(settleMs);
     }
   }
 }

@@ -16,7 +16,13 @@ import { withSocketIn } from "../deployment/superuser.ts";
 import { bad } from "../error-codes.ts";
 import { note } from "../report.ts";
 import { choiceAsOption, choiceInRequest, chosenRepository } from "./chosen-repository.ts";
-import { acrossLeaderChanges, leadingIn, mayLackCommits, pictureAfterWake } from "./newest-commits.ts";
+import {
+  acrossLeaderChanges,
+  afterArchiveRepair,
+  leadingIn,
+  mayLackCommits,
+  pictureAfterWake,
+} from "./newest-commits.ts";
 
 export type RestoreRequest = {
   readonly into?: string;
@@ -95,12 +101,11 @@ export async function restoreOnMachines(original: Shard, word: string | undefine
   if ((request.into ?? request.nodes ?? request.basePort ?? request.check) !== undefined) {
     throw bad("--into, --nodes, --base-port and --check are for local clusters: leave them out");
   }
-  await archiveNow(original, target);
-  const plan = await manage(grpcAddress(await anyNode(original)), "planRestore", {
-    target,
-    set: request.backupSet,
-    ...choiceInRequest(),
-  });
+  const closed = await archiveNow(original, target);
+  const address = grpcAddress(await anyNode(original));
+  const plan = await afterArchiveRepair(closed, () =>
+    manage(address, "planRestore", { target, set: request.backupSet, ...choiceInRequest() }),
+  );
   const flags = {
     "to-time": request.toTime,
     "to-lsn": request.toLsn,

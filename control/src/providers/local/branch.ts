@@ -7,7 +7,7 @@ import path from "node:path";
 import { codeOf } from "@quorate/common";
 import { loadNodeConfig } from "@quorate/config/cluster-backup.ts";
 import { momentOf } from "../../backups/moment.ts";
-import { leadingIn } from "../../backups/newest-commits.ts";
+import { afterArchiveRepair, leadingIn } from "../../backups/newest-commits.ts";
 import { archiveNow, type RestoreRequest } from "../../backups/restore.ts";
 import { isLocal, type LocalShard, type Shard } from "../../deployment/deployment.ts";
 import { leaderNode } from "../../deployment/observe.ts";
@@ -54,8 +54,9 @@ async function fromRepository(home: Shard, toTime: string | undefined): Promise<
       `a branch is made from the backups, but this machine has no ${repository.path}: mount it here`,
     );
   }
+  let closed: string | undefined;
   if (!hasShards) {
-    await archiveNow(home, { kind: toTime === undefined ? "latest" : "time" });
+    closed = await archiveNow(home, { kind: toTime === undefined ? "latest" : "time" });
   } else if (toTime !== undefined) {
     await archiveMoment(home, { kind: "time", time: toTime });
   }
@@ -63,7 +64,8 @@ async function fromRepository(home: Shard, toTime: string | undefined): Promise<
   const word = (toTime ?? toName) === undefined ? "latest" : undefined;
   // An only shard may have restore points from the time when it had others.
   const restoreFrom = hasShards ? restoreFromSecret : restoreUnsharded;
-  return (request) => restoreFrom(secret, word, { ...request, toTime, toName });
+  return (request) =>
+    afterArchiveRepair(closed, () => restoreFrom(secret, word, { ...request, toTime, toName }));
 }
 
 async function copyOf(home: Shard, moment: string | undefined): Promise<Copy> {

@@ -10,6 +10,7 @@ import type { Settings } from "@quorate/config/postgres-settings.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { localBackup } from "../../backups/backup-section.ts";
 import type { BackupSource } from "../../backups/backup-source.ts";
+import { afterArchiveRepair } from "../../backups/newest-commits.ts";
 import { type Filled, fillFirstNode, type Origin } from "../../backups/origin.ts";
 import {
   archiveNow,
@@ -40,7 +41,9 @@ export async function restore(original: LocalShard, word: string | undefined, re
   return withBackupSource(original, async (source) => {
     const closed = request.dryRun === true ? undefined : await archiveNow(original, target);
     const running = request.dryRun === true ? await runningCluster(original) : undefined;
-    const found = await lookForRestore(source.pgbackrest, target, request.backupSet, running);
+    const found = await afterArchiveRepair(closed, () =>
+      lookForRestore(source.pgbackrest, target, request.backupSet, running),
+    );
     checkEnd(target, found.plan.lastSegment, closed);
     const plan = showPlan(found, request);
     if (request.dryRun === true) {
