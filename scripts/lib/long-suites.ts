@@ -207,7 +207,7 @@ export const longSuites: readonly FileSuite[] = [
     name: "kubernetes",
     what: "the operator on a real Kubernetes; needs root",
     needs: [...bothMajors, "earlier-release"],
-    files: ["tests/kubernetes/{suite,first-shard,backups,major-shards}.ts"],
+    files: ["tests/kubernetes/{suite,first-shard,backups,leadership,major-shards}.ts"],
     timeoutMinutes: 180,
   },
   {

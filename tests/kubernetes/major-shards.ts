@@ -12,7 +12,7 @@ await addBucket(lab);
 const mostErrors = 200;
 const countSql = "select count(*) from orders";
 
-await t.test("all shards are upgraded under load, and are restored", async (test) => {
+await t.test("all shards are upgraded under load, and are restored to a moment", async (test) => {
   const [shop, copy] = [new Shop(lab, "aged"), new Shop(lab, "aged-copy")];
   const onShards = (sql: string): Promise<string[]> =>
     Promise.all(
@@ -36,7 +36,9 @@ await t.test("all shards are upgraded under load, and are restored", async (test
   await shop.value("update orders set note = 'new'"); // a commit on both
 
   await shop.finish("Backup");
-  await shop.finish("Restore", { into: copy.name });
+  const toTime = await shop.value("select clock_timestamp()::text");
+  await shop.value("update orders set note = 'a mistake'");
+  await shop.finish("Restore", { into: copy.name, toTime });
   test.equal(await copy.value(`${countSql} where note = 'new'`), await shop.value(countSql));
   test.equal(await copy.value(majorSql), 18);
   await Promise.all([shop.remove(), copy.remove()]);
