@@ -50,8 +50,8 @@ export const cliErrors = defineErrors({
     todo: 'Mend what the message says, or run "quorate workflow cancel".',
   },
   no_backups: {
-    means: "The cluster has no backups, because its sidecar.json files have no backup section.",
-    todo: "Add the section as described in docs/backup.md, then restart the sidecars.",
+    means: "The cluster makes no backups, or has none yet.",
+    todo: 'Give it a repository with "quorate backup set", or run "quorate backup now".',
   },
   no_cluster: {
     means: "There is no cluster.json in the directory.",

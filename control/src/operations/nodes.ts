@@ -165,7 +165,7 @@ export const rows = {
   "cluster recover": row({
     scope: "shard",
     input: { acceptLoss: flag, dryRun },
-    requires: [standalone(undefined, "`fleet tend`")],
+    requires: [standalone()],
     run: async (cluster, input) => (await import("../nodes/recover.ts")).recover(cluster, input),
   }),
   "region switch": row({

@@ -44,7 +44,7 @@ export function warningsOf(
     joined &&
       size === 2 &&
       'TWO NODES: writes stop if either of them fails. "quorate node add" lets a third machine join.',
-    joined && backup === null && "NO BACKUPS: docs/production.md says how to add them.",
+    joined && backup === null && 'NO BACKUPS: add them with "quorate backup set".',
     record.previousSettings !== null &&
       !hasJob &&
       'New settings are being rolled out. If "quorate cluster set" was interrupted, run it again.',
