@@ -191,6 +191,88 @@ test("PostgreSQL's subscriber, with changes of definitions", async (t) => {
   t.same(await shards.onEach(partsSql), [0, 0], "no slot is left");
 });
 
+test("unique values that go from shard to shard", async (t) => {
+  const three = await startShards(t, 3);
+  const subscriber = await startPostgres({ wal_retrieve_retry_interval: "200ms" });
+  t.teardown(() => subscriber.stop());
+  await Promise.all(
+    three.servers.map((each) => each.sql("alter role app replication; create role plain login")),
+  );
+  const owner = await three.client();
+  const table = "create table tickets (id int primary key, account int not null, email text unique)";
+  await subscriber.sql(table);
+  await owner.query(`${table}; select quorate.shard_table('tickets', 'account')`);
+  await owner.query("grant all on tickets to plain; create publication tickets for table tickets");
+  await owner.query("insert into tickets select i, i from generate_series(1, 30) i");
+  const [a, b, c] = await three.onEach("select min(account) from tickets");
+  await owner.query("delete from tickets");
+  await owner.query(
+    `begin; insert into tickets values (1, ${c}); delete from tickets; insert into tickets values (1, ${b}); commit`,
+  );
+  await owner.query("delete from tickets");
+  t.same(await three.onEach("select count(*)::int from quorate.marks"), [0, 0, 0], "no feed, no marks");
+  await subscriber.sql(`create subscription moved connection 'host=127.0.0.1 port=${three.port} user=app dbname=app'
+    publication tickets with (enabled = false, copy_data = false, disable_on_error)`);
+
+  const add = (id: number, account: unknown) => `insert into tickets values (${id}, ${account})`;
+  const drop = (id: number) => `delete from tickets where id = ${id}`;
+  const mail = (id: number, email: string) => `update tickets set email = ${email} where id = ${id}`;
+  const write = (n: number) =>
+    withClient({ ...config, port: three.port, user: "plain" }, async (client) => {
+      const [x, y] = [n + 1, n + 2];
+      await client.query(add(x, c));
+      for (const account of [b, a, c]) {
+        await client.query(drop(x));
+        await three.onEach("vacuum tickets"); // no dead row tells of the value
+        await client.query(add(x, account));
+      }
+      for (const sql of [
+        ...[b, a, c].map((account) => `${drop(x)}; ${add(x, account)}`),
+        `with gone as (${drop(x)} returning id) insert into tickets select id, ${b} from gone`,
+        add(y, c),
+        `begin isolation level repeatable read; ${drop(x)}; ${drop(y)}; ${add(x, c)}; ${add(y, b)}; commit`,
+        `delete from tickets where id in (${x}, ${y}); insert into tickets values (${x}, ${b}), (${y}, ${c})`,
+        ...[mail(y, `'${n}'`), mail(y, "null"), mail(x, `'${n}'`), mail(y, `'${n} too'`)],
+        `${mail(x, "null")}; ${mail(y, `'${n}'`)}; ${mail(x, `'${n} too'`)}`,
+        ...[
+          "begin",
+          `delete from tickets where account = ${c} and id = ${y}`,
+          "savepoint s",
+          add(y, a),
+          "rollback to s",
+          add(y, b),
+          "commit",
+        ],
+        ...["begin", `delete from tickets where account = ${b} and id = ${y}`, add(y, c), "commit"],
+        ...["begin", `delete from tickets where account = ${c} and id = ${y}`, add(y, b), "commit"],
+        `${drop(y)}; ${add(y, c)}`,
+      ]) {
+        await client.query(sql);
+      }
+      t.match(
+        await outcome(client.query(`update tickets set id = ${x + y} - id where id in (${x}, ${y})`)),
+        /^(0A000 .*change feed|23505)/,
+        "no order can give a swap",
+      );
+    });
+  const contentsSql = "select string_agg(t::text, '' order by id) from tickets t";
+  const errorsSql = "select apply_error_count from pg_stat_subscription_stats";
+  const compare = async (what: string) => {
+    const wanted = await firstValue(owner, contentsSql);
+    const hasEnded = async () =>
+      (await subscriber.sql(contentsSql)) === wanted || (await subscriber.sql(errorsSql)) !== "0";
+    await poll(hasEnded, { what, ...patience, intervalMs: 200 });
+    t.same([await subscriber.sql(contentsSql), await subscriber.sql(errorsSql)], [wanted, "0"], what);
+  };
+  await write(0);
+  await subscriber.sql("alter subscription moved enable");
+  await compare("a subscriber that was away");
+  await Promise.all([write(10), write(20)]);
+  await owner.query(`${drop(1)}; ${add(1, a)}; truncate tickets; ${add(1, c)}; ${drop(1)}; ${add(1, b)}`);
+  await compare("and one that reads meanwhile");
+  await subscriber.sql("drop subscription moved");
+});
+
 test("pg_recvlogical, and slots that SQL makes", async (t) => {
   await fill();
   const receive = async (...words: string[]) =>
@@ -205,9 +287,6 @@ test("pg_recvlogical, and slots that SQL makes", async (t) => {
   t.same(await shards.onEach(partsSql), [0, 0]);
 
   await receive("--create-slot", "--plugin=pgoutput");
-  await app.query(`create table tickets (id int primary key, account int not null); create table plain (id int primary key);
-    select quorate.shard_table('tickets', 'account')`);
-  t.teardown(async () => void (await app.query("drop table tickets, plain")));
   await app.query("update accounts set n = 888888");
   await app.query("comment on table notes is 'a barrier, behind which all positions are later'");
   const later = await replicate(
@@ -218,9 +297,8 @@ test("pg_recvlogical, and slots that SQL makes", async (t) => {
     "-opublication_names=everything",
     `--endpos=${later.rows[0].consistent_point}`,
   ];
-  const { stdout, stderr } = await receive("--start", "--no-loop", "-f-", ...options);
+  const { stdout } = await receive("--start", "--no-loop", "-f-", ...options);
   t.equal(stdout.match(/888888/g)?.length, 8);
-  t.match(stderr, /WARNING: .*wrong order\nDETAIL: .* in: public.tickets\.$/m);
   await receive("--drop-slot");
   await poll(async () => String(await shards.onEach(partsSql)) === "0,0", {
     what: "no slot to be left",

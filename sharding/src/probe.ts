@@ -26,7 +26,13 @@ export type Finding =
   | { readonly kind: "stale" };
 
 /** `lsn`: in hex. A "free" relies on the commits before it. */
-export type ProbeAnswer = { readonly span: HashSpan; readonly finding: Finding; readonly lsn?: string };
+export type ProbeAnswer = {
+  readonly span: HashSpan;
+  readonly finding: Finding;
+  readonly lsn?: string;
+  /** Only while a change feed exists, see extension/src/sharding/unique/handovers.c. */
+  readonly forFeeds?: { readonly freedBefore: string | undefined; readonly hasUnprobed: boolean };
+};
 
 const allHashes = 2 ** 32;
 
@@ -78,12 +84,15 @@ export function readProbeAnswer(text: string): ProbeAnswer {
   const span = readSpan(low, high);
   const pairAt = (at: number): Bounds => ({ min: BigInt(rest[at] ?? ""), max: BigInt(rest[at + 1] ?? "") });
   switch (kind) {
-    case "free":
+    case "free": {
+      const [feeds, freedBefore, unprobed] = rest.includes("feeds") ? rest.splice(rest.indexOf("feeds")) : [];
       return {
         span,
         lsn: rest[0] ?? "0",
         finding: { kind, bounds: rest.length === 5 ? [pairAt(1), pairAt(3)] : undefined },
+        ...(feeds !== undefined && { forFeeds: { freedBefore, hasUnprobed: unprobed !== undefined } }),
       };
+    }
     case "taken":
       return { span, finding: { kind, entry: Number(rest[0]) } };
     case "open":

@@ -62,7 +62,7 @@ $$;
 
 -- Makes this transaction a mark, and gives that as a Mark of sharding/src/feed/positions.ts.  Home draws a number that is null.
 -- Null: a later mark has come first.  "spreads": followers copy a new slot only when it has passed a list of running transactions.
-CREATE FUNCTION quorate.mark(wanted bigint, is_barrier boolean, spreads boolean DEFAULT false) RETURNS jsonb
+CREATE FUNCTION quorate.mark(wanted bigint, is_barrier boolean, spreads boolean DEFAULT false, steps jsonb DEFAULT NULL) RETURNS jsonb
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off
 AS $$
 DECLARE
@@ -99,6 +99,9 @@ BEGIN
 	END IF;
 
 	content := jsonb_build_object('number', wanted, 'xid', xid(pg_current_xact_id())::text::bigint, 'isBarrier', is_barrier);
+	IF steps IS NOT NULL THEN
+		content := content || jsonb_build_object('steps', steps);
+	END IF;
 	IF own.name <> own.home THEN
 		content := content || (
 			SELECT jsonb_build_object(
@@ -129,23 +132,6 @@ AS $$
 BEGIN
 	PERFORM quorate.check_replicator();
 	RETURN (SELECT 'quorate ' || s.secret FROM quorate.feed_state s);
-END
-$$;
-
--- Published sharded tables whose replica identity lacks the key.  One identity may leave a shard and come to another.
-CREATE FUNCTION quorate.unordered_tables(publications name[]) RETURNS SETOF text
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
-AS $$
-BEGIN
-	PERFORM quorate.check_replicator();
-	RETURN QUERY
-	SELECT DISTINCT t.relation::text
-	FROM pg_publication p, pg_get_publication_tables(p.pubname) l
-	JOIN quorate.tables t ON t.relation = l.relid AND t.kind = 'sharded'
-	JOIN pg_index i ON i.indexrelid = pg_get_replica_identity_index(t.relation)
-	WHERE p.pubname = ANY (publications) AND p.pubdelete
-		AND coalesce(t.key, t.follows) <> ALL ((i.indkey::smallint[])[0:i.indnkeyatts - 1])
-	ORDER BY 1;
 END
 $$;
 

@@ -2788,7 +2788,7 @@ BEGIN
 END
 $$;
 
-CREATE FUNCTION quorate.mark(wanted bigint, is_barrier boolean, spreads boolean DEFAULT false) RETURNS jsonb
+CREATE FUNCTION quorate.mark(wanted bigint, is_barrier boolean, spreads boolean DEFAULT false, steps jsonb DEFAULT NULL) RETURNS jsonb
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off
 AS $$
 DECLARE
@@ -2825,6 +2825,9 @@ BEGIN
 	END IF;
 
 	content := jsonb_build_object('number', wanted, 'xid', xid(pg_current_xact_id())::text::bigint, 'isBarrier', is_barrier);
+	IF steps IS NOT NULL THEN
+		content := content || jsonb_build_object('steps', steps);
+	END IF;
 	IF own.name <> own.home THEN
 		content := content || (
 			SELECT jsonb_build_object(
@@ -2854,23 +2857,6 @@ AS $$
 BEGIN
 	PERFORM quorate.check_replicator();
 	RETURN (SELECT 'quorate ' || s.secret FROM quorate.feed_state s);
-END
-$$;
-
--- Published sharded tables whose replica identity lacks the key.  One identity may leave a shard and come to another.
-CREATE FUNCTION quorate.unordered_tables(publications name[]) RETURNS SETOF text
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
-AS $$
-BEGIN
-	PERFORM quorate.check_replicator();
-	RETURN QUERY
-	SELECT DISTINCT t.relation::text
-	FROM pg_publication p, pg_get_publication_tables(p.pubname) l
-	JOIN quorate.tables t ON t.relation = l.relid AND t.kind = 'sharded'
-	JOIN pg_index i ON i.indexrelid = pg_get_replica_identity_index(t.relation)
-	WHERE p.pubname = ANY (publications) AND p.pubdelete
-		AND coalesce(t.key, t.follows) <> ALL ((i.indkey::smallint[])[0:i.indnkeyatts - 1])
-	ORDER BY 1;
 END
 $$;
 
@@ -2925,7 +2911,7 @@ BEGIN
 		FROM (
 			SELECT 'FUNCTION ' || p.oid::regprocedure, coalesce(p.proacl, acldefault('f', p.proowner)) FROM pg_proc p
 			WHERE p.pronamespace = 'quorate'::regnamespace
-				AND p.proname IN ('check_replicator', 'lock_marks', 'mark', 'mark_prefix', 'add_feed', 'save_feed', 'feed_slots', 'unordered_tables')
+				AND p.proname IN ('check_replicator', 'lock_marks', 'mark', 'mark_prefix', 'add_feed', 'save_feed', 'feed_slots')
 			UNION ALL
 			SELECT 'TABLE ' || c.oid::regclass, c.relacl FROM pg_class c
 			WHERE c.relnamespace = 'quorate'::regnamespace
@@ -2938,7 +2924,7 @@ BEGIN
 END
 $$;
 
-GRANT EXECUTE ON FUNCTION quorate.mark, quorate.mark_prefix, quorate.add_feed, quorate.save_feed, quorate.feed_slots, quorate.unordered_tables TO PUBLIC;
+GRANT EXECUTE ON FUNCTION quorate.mark, quorate.mark_prefix, quorate.add_feed, quorate.save_feed, quorate.feed_slots TO PUBLIC;
 
 CREATE FUNCTION quorate.replication_obstacles(targets regclass[], keeps_values boolean DEFAULT false) RETURNS SETOF quorate.obstacle
 LANGUAGE SQL STABLE

@@ -8,11 +8,9 @@ import {
   isOwnSlot,
   type ReplicationCommand,
   replicationCommand,
-  type StartSlot,
 } from "@quorate/sharding/feed.ts";
 import { commandComplete, dataRow, rowDescription } from "@quorate/wire/build.ts";
 import { fe } from "@quorate/wire/codec.ts";
-import { errorBytes, wireError } from "@quorate/wire/errors.ts";
 import type { FrontendMessage } from "@quorate/wire/frontend.ts";
 import { quoteName } from "../session/settings.ts";
 import type { Context } from "../shards/context.ts";
@@ -21,7 +19,7 @@ import { aborted } from "../shards/run.ts";
 import type { Row } from "../shards/shard-session.ts";
 import { feedSetting } from "./login.ts";
 import { passOn } from "./pass-on.ts";
-import { type Feed, readSlots, unorderedTables } from "./registry.ts";
+import { type Feed, readSlots } from "./registry.ts";
 import { createFeed, dropLeftParts, reachAll } from "./slots.ts";
 import { checkTransaction, importOn } from "./snapshot.ts";
 import { Stream, twoPhaseRefused } from "./stream.ts";
@@ -87,26 +85,7 @@ async function run(context: Context, command: ReplicationCommand, bytes: Buffer)
   if (context.transactions.current !== undefined) {
     throw failure({ code: "25001", message: "START_REPLICATION cannot run inside a transaction block" });
   }
-  await (isOfTableSync(feed.name) || warnOfOrder(context, command));
   return new Stream(context, await whenFree(context, feed), command).run();
-}
-
-/** Few consumers show warnings, so the log has it, too. */
-async function warnOfOrder(context: Context, { slot, options }: StartSlot): Promise<void> {
-  const publications = (options.get("publication_names") ?? "")
-    .split(",")
-    .map((name) => name.trim())
-    .map((name) => (name.startsWith('"') ? name.slice(1, -1).replaceAll('""', '"') : name.toLowerCase()));
-  const tables = await unorderedTables(context, publications);
-  if (tables !== null) {
-    const text =
-      "a row that is deleted, and inserted with another shard key, may reach the consumer in the wrong order";
-    const detail = `The replica identity lacks the shard key in: ${tables}.`;
-    const hint =
-      "If you change keys so, put the key into the replica identity, and into the consumer's primary key.";
-    context.client.send(errorBytes(wireError("WARNING", "01000", text, { detail, hint })));
-    context.walSenders.shared.log("warn", text, { slot, tables });
-  }
 }
 
 async function whenFree(context: Context, found: Feed): Promise<Feed> {

@@ -31,11 +31,11 @@ export type Slots = { readonly feeds: readonly Feed[]; readonly lone: readonly s
 export const beginAgain = "Drop the slot, and let its consumer begin again with a new copy.";
 
 /** A pool's connection has the settings of its last client. By the comment the call passes the gate of a switch. */
-async function call(context: Context, shard: ShardName, sql: string): Promise<string | null> {
+async function call(context: Context, shard: ShardName, sql: string, before = ""): Promise<string | null> {
   const rows = await context.askShard(
     shard,
     "SET TRANSACTION ISOLATION LEVEL READ COMMITTED, READ WRITE; SET LOCAL statement_timeout = 0; " +
-      `SET LOCAL lock_timeout = '5s'; SELECT ${sql}\n/* gateway */`,
+      `SET LOCAL lock_timeout = '5s'; ${before}SELECT ${sql}\n/* gateway */`,
   );
   return rows[0]?.[0] ?? null;
 }
@@ -51,13 +51,6 @@ export async function readSlots(context: Context): Promise<Slots | undefined> {
     ? JSON.parse((await atHome(context, "quorate.feed_slots()")) as string)
     : undefined;
 }
-
-/** Some names, see `quorate.unordered_tables()`. Null: there is none. */
-export const unorderedTables = (context: Context, publications: readonly string[]): Promise<string | null> =>
-  atHome(
-    context,
-    `pg_catalog.string_agg(t, ', ') FROM (SELECT quorate.unordered_tables(ARRAY[${publications.map(literal)}]::pg_catalog.name[]) LIMIT 20) l (t)`,
-  );
 
 /** Gives the name of its parts. */
 export const addFeed = async (context: Context, name: string): Promise<string> =>
@@ -89,10 +82,22 @@ export async function idAtHome(context: Context, name: string): Promise<number |
 /** `isEverywhere`: on no shard has a later one come first. */
 export type Written = { readonly number: number; readonly layout: Layout; readonly isEverywhere: boolean };
 
-/** Home has committed it before any other shard hears of it. `spreads`: see `quorate.mark()`. */
-export async function writeMark(context: Context, spreads = false): Promise<Written> {
+/**
+ * Home has committed it before any other shard hears of it. `spreads`: see `quorate.mark()`. `only`: the shards that get it
+ * besides home, for a writer. Its role needn't have the right.
+ */
+export async function writeMark(
+  context: Context,
+  spreads = false,
+  only?: ReadonlySet<ShardName>,
+): Promise<Written> {
   const mark = (shard: ShardName, number: number | "NULL") =>
-    call(context, shard, `quorate.mark(${number}, false, ${spreads})`);
+    call(
+      context,
+      shard,
+      `quorate.mark(${number}, false, ${spreads})`,
+      only && "SET LOCAL quorate.deciding = 'mark'; ",
+    );
   const drawn = await mark(context.shardSessions.home, "NULL");
   if (drawn === null) {
     throw failure({
@@ -101,7 +106,8 @@ export async function writeMark(context: Context, spreads = false): Promise<Writ
     });
   }
   const { number, layout } = JSON.parse(drawn) as Mark & { readonly layout: Layout };
-  const others = await allOf(layout.shards.slice(1).map((shard) => mark(shard, number)));
+  const shards = layout.shards.slice(1).filter((shard) => only?.has(shard) ?? true);
+  const others = await allOf(shards.map((shard) => mark(shard, number)));
   context.tally.feeds.count("marks", 1);
   return { number, layout, isEverywhere: !others.includes(null) };
 }

@@ -185,7 +185,7 @@ class DistributedCommit {
   }
 
   /** Who has written is what the servers say, or have said. NOTIFY takes no ID before the commit, so it is given one. */
-  async #askMembers(members: readonly ShardSession[]): Promise<{ shard: ShardName; hasId: boolean }[]> {
+  async #askMembers(members: ShardSession[]): Promise<{ shard: ShardName; hasId: boolean }[]> {
     const { transactions, shardSessions } = this.#context;
     const { marks, spreadGuards } = this.#transaction;
     const isQuick = marks.has("defines") ? knowsChangesSql : "NULL";
@@ -219,9 +219,14 @@ class DistributedCommit {
         states.every((each) => each.isQuick),
       );
     }
+    const { home } = shardSessions;
+    if (marks.has("hands over") && this.#transaction.memberAt(home) === undefined) {
+      members.push(await transactions.join(this.#transaction, home, spreadGuards)); // it draws the mark
+      states.push({ shard: home, hasId: false, isQuick: false });
+    }
     if (
-      (marks.has("defines") || marks.has("truncates")) &&
-      (await markBarrier(members, shardSessions.home))
+      (marks.has("defines") || marks.has("truncates") || marks.has("hands over")) &&
+      (await markBarrier(members, home, this.#transaction.reports.steps))
     ) {
       return states.map((state) => ({ ...state, hasId: true }));
     }

@@ -13,6 +13,7 @@ import {
   verdictOfProbe,
 } from "@quorate/sharding";
 import { txOpen } from "@quorate/wire/codec.ts";
+import { markBeforeTaking, noteHandovers } from "../feed/handovers.ts";
 import { runsBlock } from "./blocks.ts";
 import type { Context } from "./context.ts";
 import { inOrder } from "./copy.ts";
@@ -65,10 +66,16 @@ async function callAt(
   if (member !== undefined) {
     return (await member.ask(callSql(routine, [values]), true))[0]?.[0] ?? "";
   }
-  const { host, limits } = context.pool;
+  return untilPassed(context, () => context.probeLine(shard).call(routine, values));
+}
+
+async function untilPassed<Value>(
+  { pool: { host, limits } }: Context,
+  work: () => Promise<Value>,
+): Promise<Value> {
   for (const sinceMs = host.nowMs(); ; await sleep(retryMs)) {
     try {
-      return await context.probeLine(shard).call(routine, values);
+      return await work();
     } catch (error) {
       if (!mayPass(error) || host.nowMs() - sinceMs > limits.waitMs) {
         throw error;
@@ -136,6 +143,11 @@ async function verdictFor(
     await Promise.race([context.catalog.refresh(context.pool).catch(() => {}), failed]);
   } else if (waiter !== "" && "holder" in verdict && (await isVictim(context, waiter, asker.shard))) {
     return "error 40P01 deadlock detected";
+  }
+  const takes = verdict.kind === "free" && purpose !== "unwritten" && purpose !== "built";
+  if (takes && answers.some(({ forFeeds }) => forFeeds !== undefined)) {
+    noteHandovers(context, asker.shard, shards, answers);
+    await Promise.race([untilPassed(context, () => markBeforeTaking(context, asker.shard)), failed]);
   }
   return textOfFinding(
     verdict,
@@ -212,5 +224,6 @@ export async function probePostponed({ transactions: { current } }: Context): Pr
   for (const shard of current?.reports.postponed ?? []) {
     current?.reports.postponed.delete(shard);
     await current?.memberAt(shard)?.ask("SELECT quorate.probe_postponed()");
+    current?.reports.steppedEarly.delete(shard);
   }
 }

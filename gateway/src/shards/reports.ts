@@ -1,5 +1,6 @@
 /** What the shards of a transaction have reported, until errands.ts acts on it. */
 import type { ShardName } from "@quorate/sharding";
+import type { BarrierStep } from "@quorate/sharding/feed.ts";
 import { failure } from "./messages.ts";
 
 export type Errand = { readonly kind: "set" | "lock"; readonly from: ShardName; readonly sql: string };
@@ -30,6 +31,10 @@ export class Reports {
   readonly copies = new Map<ShardName, string[]>();
   /** Those whose probes wait until the other members are free, see probes.ts. */
   readonly postponed = new Set<ShardName>();
+  /** See feed/handovers.ts. */
+  readonly steps: BarrierStep[] = [];
+  /** Those of `postponed` for which a step has passed rows that still await their probe. */
+  readonly steppedEarly = new Set<ShardName>();
   #errands: Errand[] = [];
   #relays: Relay[] = [];
   #worded: string | undefined;

@@ -39,6 +39,8 @@ export type Mark =
   /** It has changed the search path or the role. */
   | "names"
   | "truncates"
+  /** It has freed a unique value on one shard and taken it on another, and a change feed exists. */
+  | "hands over"
   /** The client doesn't know of it: it keeps the snapshot of a new change feed until the next command. */
   | "exports"
   /** It has the snapshot of a new change feed. */

@@ -130,7 +130,6 @@ export class FakeFeeds {
           ],
         ],
       ],
-      [/unordered_tables/, () => [[null]]],
       [/add_feed/, () => [[this.#add(first)]]],
       [
         /save_feed/,

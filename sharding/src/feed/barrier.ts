@@ -14,6 +14,6 @@ export const barrierSql =
   `AND s.database OPERATOR(pg_catalog.=) pg_catalog.current_database() AND s.slot_name OPERATOR(pg_catalog.!~) '${ownSlotsPattern}') ` +
   `AS "mayHaveFeeds", pg_catalog.to_regproc('quorate.mark') IS NOT NULL AS "hasMarks"`;
 
-/** Without a number home draws one. It gives the mark. */
-export const markBarrierSql = (number?: number): string =>
-  `SELECT quorate.mark(${number ?? "NULL"}, true) AS mark`;
+/** Without a number home draws one. It gives the mark. `steps`: an SQL literal. */
+export const markBarrierSql = (number?: number, steps?: string): string =>
+  `SELECT quorate.mark(${number ?? "NULL"}, true${steps === undefined ? "" : `, false, ${steps}`}) AS mark`;

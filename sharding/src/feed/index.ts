@@ -11,6 +11,7 @@ export {
 export { Merge } from "./merge.ts";
 export * as pgoutput from "./pgoutput.ts";
 export {
+  type BarrierStep,
   BrokenFeed,
   type Checkpoint,
   checkpointText,

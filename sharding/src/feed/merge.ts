@@ -10,6 +10,7 @@ import {
   type Lsn,
   type Mark,
   noTables,
+  parseLsn,
   positionOf,
   type Tables,
   visibilityIn,
@@ -43,6 +44,8 @@ type Part = { readonly member: Member; readonly offset: Lsn; readonly isMark: bo
 type Open = {
   readonly parts: Part[];
   readonly count: number;
+  /** Those that are left of its mark's, the next one last. */
+  readonly steps: { readonly part: Part; readonly lsn: Lsn }[];
   readonly before: Lsn;
   readonly isLeftOut: boolean;
 };
@@ -206,7 +209,7 @@ export class Merge {
   /** They stand at their commits. */
   #begin(members: readonly Member[]): void {
     const { log } = members[0] as Member;
-    const { xid, time, origin } = log.peek() as Opening;
+    const { xid, time, origin, mark } = log.peek() as Opening;
     const commit = this.#position + commitShift;
     const isLeftOut =
       this.#mark < this.#copy.first ||
@@ -221,13 +224,22 @@ export class Merge {
         isMark,
       };
     });
-    this.#open = { parts, count: parts.length, before: this.#position, isLeftOut };
+    const steps = ((!isLeftOut && mark?.steps) || []).flatMap(([shard, lsn]) =>
+      parts.filter(({ member }) => member.log.shard === shard).map((part) => ({ part, lsn: parseLsn(lsn) })),
+    );
+    this.#open = { parts, count: parts.length, steps: steps.reverse(), before: this.#position, isLeftOut };
     this.#output.begin({ commit, time, xid }, origin);
   }
 
-  /** Each part goes on to its commit, or to a TRUNCATE. */
+  /** After the steps, each part goes on to its commit. All wait for each other at a TRUNCATE. */
   #stepIn(open: Open): Step {
-    for (const part of open.parts) {
+    const next = open.steps.at(-1);
+    const head = next?.part.member.log.peek();
+    if (next !== undefined && head !== undefined && !("lsn" in head && head.lsn < next.lsn)) {
+      open.steps.pop();
+      return "goes on";
+    }
+    for (const part of next === undefined || head?.kind === "truncate" ? open.parts : [next.part]) {
       const { log } = part.member;
       const entry = log.peek();
       if (entry === undefined) {
@@ -235,6 +247,11 @@ export class Merge {
       }
       if (entry.kind === "truncate" && !open.isLeftOut) {
         continue;
+      }
+      if (entry.kind === "commit" && next !== undefined) {
+        throw new BrokenFeed(
+          `a function's TRUNCATE on shard ${next.part.member.log.shard} can't be ordered: its transaction also gives unique values to other shards`,
+        );
       }
       if (entry.kind === "change" && !open.isLeftOut) {
         const lacks = entry.table && this.#lacking(part, [entry.table]);

@@ -27,6 +27,9 @@ export const noTables: Tables = { version: 0, copies: [], hasOwn: false };
 /** Home comes first. `base`: a decimal number. */
 export type Layout = { readonly shards: readonly ShardName[]; readonly base: string };
 
+/** That shard's part of a barrier goes on up to this place in its log, while the other parts wait. */
+export type BarrierStep = readonly [shard: ShardName, lsn: string];
+
 /** As `quorate.mark()` writes it. */
 export type Mark = {
   readonly number: number;
@@ -38,6 +41,8 @@ export type Mark = {
   readonly tables?: Tables;
   /** Tables that a barrier has made sharded or single. */
   readonly placed?: readonly number[];
+  /** Only at home, in a barrier that has freed unique values on one shard and taken them on another. */
+  readonly steps?: readonly BarrierStep[];
 };
 
 export type Cursor = {

@@ -267,7 +267,7 @@ refuse_more(void)
 			 errdetail("The most came from \"%s\": " INT64_FORMAT " rows so far.",
 					   largest->table, tuplestore_tuple_count(largest->relation.reldata)),
 			 errhint("Filter that table, read fewer of its columns, or join and group it on its key. "
-					 "Declare a cursor NO SCROLL, without HOLD and ORDER BY. "
+					 "Declare a cursor without SCROLL, HOLD and ORDER BY. "
 					 "EXPLAIN shows what each shard sends. Or raise \"quorate.staged_limit\".")));
 }
 
@@ -499,7 +499,7 @@ check_reader(Staging *staging)
 		ereport(ERROR,
 				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 				 errmsg("a function cannot read a cursor that is open on several shards"),
-				 errhint("Declare the cursor with SCROLL.")));
+				 errhint("Declare the cursor with SCROLL, and raise \"quorate.staged_limit\".")));
 }
 
 /* Stable functions and parallel workers take the active snapshot. */

@@ -66,6 +66,7 @@ typedef struct Firing
 typedef struct Postponed
 {
 	SubTransactionId made_in;
+	WritePoint	made_at;
 	int			file;
 	off_t		offset;
 	int			lengths[3];
@@ -103,6 +104,7 @@ postpone(Batch *batch)
 			elog(ERROR, "could not seek in the file of postponed probes");
 	}
 	place->made_in = GetCurrentSubTransactionId();
+	place->made_at = shard_write_point();
 	BufFileTell(postponed_file, &place->file, &place->offset);
 	for (int i = 0; i < lengthof(parts); i++)
 	{
@@ -111,6 +113,12 @@ postpone(Batch *batch)
 	}
 	postponed = lappend(postponed, place);
 	MemoryContextSwitchTo(old);
+}
+
+const WritePoint *
+shard_first_postponed(void)
+{
+	return postponed != NIL ? &((Postponed *) linitial(postponed))->made_at : NULL;
 }
 
 pg_noreturn static void
@@ -314,6 +322,8 @@ quorate_sql_collect_values(PG_FUNCTION_ARGS)
 		elog(ERROR, "this function is only for internal triggers");
 	is_update = TRIGGER_FIRED_BY_UPDATE(event->tg_event);
 	row = is_update ? event->tg_newslot : event->tg_trigslot;
+	if (is_update)
+		shard_note_freeing();	/* also by ON CONFLICT */
 
 	/* To give keys to another shard, a switch must lock the table. */
 	if (!is_shard() || shard_has_all_keys() ||
@@ -396,6 +406,8 @@ finish_query(QueryDesc *query)
 		firing = outer;
 	}
 	PG_END_TRY();
+	if (query->operation != CMD_INSERT || query->plannedstmt->hasModifyingCTE)
+		shard_note_freeing();
 	check_last_batch(own, PROBE_WRITTEN);
 }
 

@@ -9,7 +9,8 @@
  *
  * An answer is this shard's range of hashes, and one of
  *
- *	free lsn [bounds]	the commit LSN; two pairs of bounds of an index, for a new mark (marks.c)
+ *	free lsn [bounds] [feeds]	the commit LSN; two pairs of bounds of an index, for a new mark
+ *					(marks.c); what change feeds need (handovers.c)
  *	taken entry
  *	open holder		an open transaction writes or deletes one of the values, or a
  *					common restore point is being written
@@ -138,6 +139,24 @@ shard_find_value(Relation table, const UniqueIndex *unique, Datum *values, bool 
 	return presence;
 }
 
+/* True: this transaction has taken the value out of the index. */
+static bool
+has_freed_value(Relation table, const UniqueIndex *unique, Datum *values, bool *nulls, TupleTableSlot *row)
+{
+	Relation	index = index_open(unique->oid, AccessShareLock);
+	IndexScanDesc scan = index_beginscan(table, index, SnapshotAny, NULL, unique->count, 0);
+	ScanKeyData keys[INDEX_MAX_KEYS];
+	bool		has_freed = false;
+
+	set_keys(index, keys, values, nulls);
+	index_rescan(scan, keys, unique->count, NULL, 0);
+	while (!has_freed && index_getnext_slot(scan, ForwardScanDirection, row))
+		has_freed = shard_has_ended_row(row);
+	index_endscan(scan);
+	index_close(index, AccessShareLock);
+	return has_freed;
+}
+
 /* Of the entries on one side of a value, also dead and uncommitted ones */
 static char *
 bounds_of(Relation table, const UniqueIndex *unique, StrategyNumber side, int64 drawn)
@@ -247,8 +266,9 @@ open_target(Target *target, StringInfo question, int64 schema_version)
 
 /* NULL: free.  A taken value counts more than an open one, so that nobody waits only to fail. */
 static char *
-search_entries(Target *targets, int count, StringInfo question)
+search_entries(Target *targets, int count, StringInfo question, bool *has_freed)
 {
+	bool		may_hand_over = TransactionIdIsValid(GetTopTransactionIdIfAny()) && shard_has_feeds();
 	MemoryContext memory = AllocSetContextCreate(CurrentMemoryContext, "quorate search", ALLOCSET_DEFAULT_SIZES);
 	MemoryContext old = MemoryContextSwitchTo(memory);
 	int			taken = -1;
@@ -282,6 +302,9 @@ search_entries(Target *targets, int count, StringInfo question)
 				taken = number;
 			else if (presence == VALUE_OPEN && holder_pid < 0)
 				holder_pid = pid_of(holder);
+			/* One server's changes keep no order for a deferrable index, either. */
+			else if (may_hand_over && !*has_freed && !index->is_deferrable)
+				*has_freed = has_freed_value(target->table, index, values, nulls, row);
 		}
 		ExecDropSingleTupleTableSlot(row);
 		MemoryContextReset(memory);
@@ -298,7 +321,7 @@ search_entries(Target *targets, int count, StringInfo question)
  * is being written.
  */
 static char *
-answer_free(const char *bounds)
+answer_free(const char *bounds, bool has_freed)
 {
 	Oid			decisions = get_relname_relid("decisions", this_shard.schema);
 	QuorumInfo	info = {0};
@@ -308,7 +331,7 @@ answer_free(const char *bounds)
 	if (!ConditionalLockRelationOid(decisions, RowExclusiveLock))
 		return psprintf("open %s", name_of(0));
 	UnlockRelationOid(decisions, RowExclusiveLock);
-	return psprintf("free %X%08X%s", LSN_FORMAT_ARGS(info.commitLsn), bounds);
+	return psprintf("free %X%08X%s%s", LSN_FORMAT_ARGS(info.commitLsn), bounds, shard_text_for_feeds(has_freed));
 }
 
 /* The question is as ask.c writes it. */
@@ -322,6 +345,7 @@ answer_to(StringInfo question)
 	Target	   *targets = palloc0_array(Target, count);
 	char	   *finding = NULL;
 	const char *bounds = "";
+	bool		has_freed = false;
 	int			level = 0;
 
 	for (int i = 0; finding == NULL && i < count; i++)
@@ -331,7 +355,7 @@ answer_to(StringInfo question)
 			level = shard_use_plain_settings();
 	}
 	if (finding == NULL)
-		finding = search_entries(targets, count, question);
+		finding = search_entries(targets, count, question, &has_freed);
 	if (level != 0)
 		AtEOXact_GUC(true, level);
 	if (finding == NULL && bounded >= 0 && bounded < count && targets[bounded].indexes != NIL)
@@ -344,7 +368,7 @@ answer_to(StringInfo question)
 	}
 	shard_require_shard();
 	if (finding == NULL)
-		finding = answer_free(bounds);
+		finding = answer_free(bounds, has_freed);
 	shard_require_shard();		/* its lock may have brought invalidations */
 	finding = psprintf("%s %s", shard_ranges_text(), finding);
 	for (int i = 0; i < count; i++)

@@ -11,6 +11,7 @@
  *	marks.c		Spare the probe for a value that the statement has drawn itself.
  *	ask.c		Probe a batch of values, and wait for rivals.
  *	search.c	Answer the probes of other shards.
+ *	handovers.c	Tell a gateway what change feeds must give before a probed value.
  *	line.c		Take probes and their verdicts without parsing or planning.
  *	conflicts.c	ON CONFLICT, if the other row may be on any shard.
  *	built.c		Check the rows of a new index.
@@ -22,6 +23,8 @@
 
 #include "quorate.h"
 
+#include "access/xlogdefs.h"
+#include "datatype/timestamp.h"
 #include "executor/execdesc.h"
 #include "nodes/execnodes.h"
 
@@ -117,6 +120,13 @@ typedef enum Presence
 	VALUE_OPEN,
 } Presence;
 
+/* How far a backend has written */
+typedef struct WritePoint
+{
+	XLogRecPtr	lsn;
+	TimestampTz statement;
+} WritePoint;
+
 /* indexes.c */
 extern bool shard_has_probes(void);
 extern List *shard_unique_indexes(Relation table);
@@ -132,6 +142,7 @@ pg_noreturn extern void shard_raise_duplicate(const UniqueIndex *index, Datum *v
 
 /* collect.c */
 extern void shard_install_probes(void);
+extern const WritePoint *shard_first_postponed(void);
 extern bool shard_is_stray(Relation table, IndexReader *reader, TupleTableSlot *row);
 
 /* marks.c */
@@ -163,6 +174,13 @@ extern char *shard_name_of_waiter(int pid);
 extern Presence shard_find_value(Relation table, const UniqueIndex *index, Datum *values, bool *nulls,
 								 TupleTableSlot *found, TransactionId *holder);
 extern PGDLLEXPORT Datum quorate_sql_probe(PG_FUNCTION_ARGS);
+
+/* handovers.c */
+extern WritePoint shard_write_point(void);
+extern void shard_note_freeing(void);
+extern bool shard_has_feeds(void);
+extern bool shard_has_ended_row(TupleTableSlot *row);
+extern const char *shard_text_for_feeds(bool has_freed);
 
 /* line.c */
 extern void shard_require_gateways_call(void);
