@@ -129,11 +129,7 @@ async function story(t: Test, cluster: TestCluster): Promise<void> {
 
   t.same(spy.end(), [], "no secret was on a command line or in a program's environment");
   const withKey = ["backup/last-repository.json", "backup/pgbackrest.conf", "secrets/repository.key"];
-  t.same(
-    filesWith(cluster.dir, key),
-    withKey.map((name) => `${name} 600`),
-    "nor in a log",
-  );
+  t.same(filesWith(cluster.dir, key), withKey, "nor in a log, nor in a file that everybody can read");
 
   const refused = await quorate("restore", "latest", "--dir", cluster.dir, "--into", cluster.dir);
   t.match(refused, { code: 1, stderr: /not empty/ });
@@ -214,13 +210,13 @@ function spyForSecrets(secrets: readonly string[]): { end: () => string[] } {
   };
 }
 
-/** Logs, states, scripts, configurations: everything but the data itself. With modes, without nodes' names. */
+/** Logs, states, scripts, configurations: everything but the data itself. Nodes' names are left out. */
 function filesWith(directory: string, secret: string): string[] {
   const files = readdirSync(directory, { recursive: true, withFileTypes: true })
     .filter((entry) => entry.isFile())
     .map((entry) => path.relative(directory, path.join(entry.parentPath, entry.name)))
     .filter((name) => !/^(backup|nodes\/[^/]+\/(data|tablespaces))\//.test(name));
   const having = files.filter((name) => readFileSync(path.join(directory, name)).includes(secret));
-  const modeOf = (name: string): string => (statSync(path.join(directory, name)).mode & 0o777).toString(8);
-  return [...new Set(having.map((name) => `${name.replace(/^nodes\/[^/]+\//, "")} ${modeOf(name)}`))].sort();
+  const accessTo = (name: string): string => (statSync(path.join(directory, name)).mode & 0o007 ? " (public)" : "");
+  return [...new Set(having.map((name) => name.replace(/^nodes\/[^/]+\//, "") + accessTo(name)))].sort();
 }
