@@ -81,7 +81,7 @@ const pairs: readonly Pair[] = [
   ["select own(2), total(1)", "QR012", "select own(2)"],
   ["select own(2), ## 1", "QR012", "select own(2), #= 1"],
   [
-    "do 'begin update t set n = 1; exception when others then null; end'",
+    "do 'declare old int; begin update t set n = 1 returning n into old; exception when others then null; end'",
     "QR012",
     "do 'begin perform 1 / 0; exception when others then null; end'",
   ],

@@ -8,8 +8,10 @@ import { Clients } from "../src/session/clients.ts";
 import { Startup, Startups } from "../src/session/startup.ts";
 import { Shared, type WorkerOptions } from "../src/shared.ts";
 
+const optionsOf = (workerId: number) =>
+  ({ workerId, leaders: { view: { followers: [] } } }) as unknown as WorkerOptions;
 const clientsOf = (workerId: number): number =>
-  new Clients(new Shared({ workerId } as WorkerOptions), {} as Pools).processId(2 ** 20 - 1);
+  new Clients(new Shared(optionsOf(workerId)), {} as Pools).processId(2 ** 20 - 1);
 const packet = (parameters: Record<string, string>): Buffer => startup(Object.entries(parameters));
 
 t.test("the same packet is read once, another one for itself", async (t) => {
@@ -79,8 +81,7 @@ t.test("many packets are not remembered for ever", async (t) => {
 
 t.test("what clients are told in the place of a process id is none", async (t) => {
   for (const workerId of [0, 1, 63]) {
-    const options = { workerId } as WorkerOptions;
-    const clients = new Clients(new Shared(options), {} as Pools);
+    const clients = new Clients(new Shared(optionsOf(workerId)), {} as Pools);
     const [first, last] = [1, 2 ** 20 - 1].map((id) => clients.processId(id)) as [number, number];
     t.ok(first > 4_194_304, "Linux gives no process a higher one than that");
     t.ok(last < 2 ** 31 && last > first);

@@ -109,8 +109,9 @@ t.test("a status that is asked for is of this moment", async (t) => {
     t.ok((flushedLsn ?? 0n) >= BigInt(String(row?.["written"])), `${flushedLsn}, ${row?.["written"]}`);
   }
   const pid = (await cluster.node("n1").client.getStatus()).pid ?? 0;
+  process.kill(pid, "SIGSTOP"); // first, so that a child that ends keeps its pid
   const children = await readFile(`/proc/${pid}/task/${pid}/children`, "utf8");
-  const frozen = [pid, ...children.trim().split(" ").map(Number)];
+  const frozen = [...children.trim().split(" ").map(Number), pid];
   for (const each of frozen) {
     process.kill(each, "SIGSTOP");
   }
