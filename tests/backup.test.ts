@@ -217,6 +217,7 @@ function filesWith(directory: string, secret: string): string[] {
     .map((entry) => path.relative(directory, path.join(entry.parentPath, entry.name)))
     .filter((name) => !/^(backup|nodes\/[^/]+\/(data|tablespaces))\//.test(name));
   const having = files.filter((name) => readFileSync(path.join(directory, name)).includes(secret));
-  const accessTo = (name: string): string => (statSync(path.join(directory, name)).mode & 0o007 ? " (public)" : "");
+  const accessTo = (name: string): string =>
+    statSync(path.join(directory, name)).mode & 0o007 ? " (public)" : "";
   return [...new Set(having.map((name) => name.replace(/^nodes\/[^/]+\//, "") + accessTo(name)))].sort();
 }
