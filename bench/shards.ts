@@ -286,7 +286,8 @@ async function capacity(site: Site): Promise<void> {
     "gateway, cores",
   );
   for (const [title, load] of Object.entries(capacityLoads).filter(([name]) => wanted(name))) {
-    const args = ["-M", "prepared"];
+    // A thread of pgbench stops while it prepares, and its other clients would keep the connections that it waits for.
+    const args = ["-M", "prepared", "-j", `${given["clients"]}`];
     for (const [at, [script, weight]] of load.entries()) {
       args.push("-f", `${await fileOf(`capacity-${at}`, script)}@${weight}`);
     }
