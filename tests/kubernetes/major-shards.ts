@@ -8,8 +8,8 @@ t.teardown(() => lab.stop());
 await install(lab);
 await addBucket(lab);
 
-/** The cluster is down for minutes. A gateway holds each request for some seconds before it gives an error. */
-const mostErrors = 200;
+/** The cluster is down meanwhile. A gateway holds each request for some seconds before it gives an error. */
+const mostErrors = 20;
 const countSql = "select count(*) from orders";
 
 await t.test("all shards are upgraded under load, and are restored to a moment", async (test) => {
