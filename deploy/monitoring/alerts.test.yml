@@ -15,6 +15,17 @@ tests:
 
   - interval: 30s
     input_series:
+      - { series: 'quorate_leader{cluster="well",instance="old"}', values: 1x30 0x30 }
+      - { series: 'quorate_leader{cluster="well",instance="new"}', values: 0x26 1x34 }
+      - { series: 'quorate_leader{cluster="ill",instance="s1"}', values: 1x60 }
+      - { series: 'quorate_leader{cluster="ill",instance="s2"}', values: 1x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="QuorateSeveralLeaders",alertstate="firing"})
+        eval_time: 15m
+        exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]
+
+  - interval: 30s
+    input_series:
       - { series: 'quorate_waiting_backends{cluster="well",instance="well"}', values: 3x60 }
       - { series: 'quorate_commit_lsn_bytes{cluster="well",instance="well"}', values: 1+9x60 }
       - { series: 'quorate_waiting_backends{cluster="ill",instance="ill"}', values: 3x60 }

@@ -11,6 +11,15 @@ groups:
           summary: "No node of {{ $labels.cluster }} that answers is the leader."
           action: Run "quorate explain". Start the nodes that it names as missing.
 
+      - alert: QuorateSeveralLeaders
+        expr: sum by (cluster) (quorate_leader) > 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Several nodes of {{ $labels.cluster }} lead. If they are of different shards, one hides the other's failures."
+          action: Give each shard its own label cluster in prometheus.yml. If it has one, run "quorate explain".
+
       - alert: QuorateNoQuorum
         expr: max by (cluster) (quorate_waiting_backends) > 0 and max by (cluster) (changes(quorate_commit_lsn_bytes[1m])) == 0
         for: 1m

@@ -19,6 +19,9 @@ scrape_configs:
         labels:
           # Alerts and dashboard need this label on every series. Give each cluster another name.
           cluster: main
+      # Each further shard is a group with its own name:
+      # - targets: ["10.0.2.1:5436", "10.0.2.2:5436", "10.0.2.3:5436"]
+      #   labels: { cluster: main-s2 }
     metric_relabel_configs:
       - action: labeldrop
         regex: exported_cluster
