@@ -15,7 +15,7 @@ import { runSuite } from "./postgres/suites.ts";
 import { repoRoot } from "./repo.ts";
 import { digestOf, type FileResult, runTestFiles, type TestFile } from "./test-files.ts";
 import { type Check, checks, planTests } from "./test-plan.ts";
-import { add, judged, nothing, type Outcome, plainTotals, type Totals } from "./totals.ts";
+import { add, judged, nothing, type Outcome, plainTotals, skipReasons, type Totals } from "./totals.ts";
 
 type Stage = { readonly what: string; readonly run: () => Promise<Totals> };
 
@@ -54,7 +54,8 @@ async function buildTapWithoutTypeScript(): Promise<number> {
   return outcome.code;
 }
 
-async function tap(files: readonly TestFile[], form: "pooled" | "long"): Promise<Totals> {
+/** `skipped` gets a reason for each test that didn't run. */
+async function tap(files: readonly TestFile[], form: "pooled" | "long", skipped: string[]): Promise<Totals> {
   if ((await buildTapWithoutTypeScript()) !== 0) {
     return { passed: 0, failed: 1 };
   }
@@ -65,6 +66,7 @@ async function tap(files: readonly TestFile[], form: "pooled" | "long"): Promise
   const ended = (result: FileResult) => {
     console.log(digestOf(form === "long" ? { ...result, output: "" } : result));
     appendFileSync(log, `# ${result.file}\n${result.output}`);
+    skipped.push(...skipReasons(result.output));
   };
   const live = { jobs: 1, spareJobs: 0, onOutput: (text: string) => process.stdout.write(text) };
   return runTestFiles(files, ended, form === "long" ? live : {});
@@ -72,7 +74,7 @@ async function tap(files: readonly TestFile[], form: "pooled" | "long"): Promise
 
 async function unitTestsInC(): Promise<Totals> {
   const outcome = await execute("make", ["--no-print-directory", "-C", "extension", "unit"]);
-  return judged(outcome, plainTotals(outcome.output) ?? { passed: 1, failed: 0 });
+  return judged(outcome, plainTotals(outcome.output));
 }
 
 async function coreSuite(): Promise<Totals> {
@@ -97,12 +99,13 @@ export async function runTests(argv: readonly string[]): Promise<number> {
   if (plan.kind === "program") {
     return runInForeground(plan.args);
   }
+  const skipped: string[] = [];
   const stages: Stage[] = plan.checks.map((name) => ({ what: checks[name], run: runners[name] }));
   if (plan.files.length > 0) {
-    stages.push({ what: "unit, scenario and cluster tests", run: () => tap(plan.files, "pooled") });
+    stages.push({ what: "unit, scenario and cluster tests", run: () => tap(plan.files, "pooled", skipped) });
   }
   if (plan.longFiles.length > 0) {
-    stages.push({ what: "long suites", run: () => tap(plan.longFiles, "long") });
+    stages.push({ what: "long suites", run: () => tap(plan.longFiles, "long", skipped) });
   }
 
   await buildNeeds(plan.needs);
@@ -118,6 +121,9 @@ export async function runTests(argv: readonly string[]): Promise<number> {
     const seconds = Math.round((performance.now() - startMs) / 1000);
     summary.push(`${stage.what}: ${result.passed} passed, ${result.failed} failed (${seconds} s)`);
     totals = add(totals, result);
+  }
+  for (const reason of new Set(skipped)) {
+    summary.push(`${skipped.filter((each) => each === reason).length} skipped: ${reason}`);
   }
   if (plan.leftOut > 0) {
     summary.push(`not run: ${plan.leftOut} more files (npm test -- --all)`);

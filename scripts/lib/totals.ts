@@ -21,6 +21,10 @@ export function nodeTapTotals(output: string): Totals | undefined {
   return { passed: count("pass"), failed: count("fail") + count("todo") };
 }
 
+/** One reason for each test that node-tap has skipped. */
+export const skipReasons = (output: string): string[] =>
+  [...output.matchAll(/^\s*ok \d+ .*? # SKIP ?(.*)$/gm)].map(([, reason]) => reason || "no reason given");
+
 /** pg_regress and pg_isolation_regress: `ok 1 - boolean 120 ms`, `# parallel group`, `not ok 3     + numeric 80 ms`. */
 export function pgRegressTotals(output: string): Totals {
   const passed = [...output.matchAll(/^ok \d+\s/gm)].length;

@@ -4,6 +4,7 @@ import { sleep } from "@quorate/common";
 import { test } from "tap";
 import { digestOf, runTestFiles, type TestFile } from "../lib/test-files.ts";
 import { planTests } from "../lib/test-plan.ts";
+import { skipReasons } from "../lib/totals.ts";
 
 const withTap = (source: string): string => `import t from "${import.meta.resolve("tap")}";\n${source}`;
 
@@ -34,6 +35,18 @@ test("files that pass, fail, break off, or check nothing", async (t) => {
   });
   t.notMatch(said["bad"], /ok 1 - fine/);
   t.same(totals, { passed: 3, failed: 5 }, "tap counts two failures in the unfinished file");
+});
+
+test("a file that passes tells what it has skipped", async (t) => {
+  const source = withTap(`t.test("runs", async (t) => {
+      t.pass("fine");
+      t.test("inner", { skip: "needs root" }, async () => {});
+    });
+    t.test("outer", { skip: true }, async () => {});`);
+  const file = path.join(t.testdir({ "partly.mjs": source }), "partly.mjs");
+  await runTestFiles([{ file }], ({ output }) =>
+    t.same(skipReasons(output), ["needs root", "no reason given"]),
+  );
 });
 
 test("a file that never ends", async (t) => {
