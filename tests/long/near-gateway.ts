@@ -10,6 +10,8 @@ import t, { type Test } from "tap";
 const cluster = await TestCluster.start(t, { gateway: true });
 await cluster.waitUntilWhole();
 const patiently = { timeoutMs: 60_000, intervalMs: 100 };
+/** A listener that has run a query is parked again after an idle second. Nothing shows that from outside. */
+const parkedAgainMs = 3_000;
 
 async function connect(t: Test, options = "", port?: "read"): Promise<pg.Client> {
   const client = new pg.Client({ connectionString: gatewayUrl(cluster.open, port) ?? "", options });
@@ -33,13 +35,14 @@ t.test("current: another client's commits are seen, also across leader changes",
   const readers = [await connect(t, current), await connect(t, current, "read")];
   const stale: string[] = [];
   let [reads, onFollowers, isChanging] = [0, 0, true];
+  const moreReads = (before = reads) => poll(() => reads >= before + 400, { what: "reads", ...patiently });
   const changes = (async () => {
     for (const verb of ["switchover", "failover"]) {
-      await sleep(2_000);
+      await moreReads();
       await done(t, cluster, verb);
       await cluster.waitUntilWhole();
     }
-    await sleep(2_000);
+    await moreReads();
   })().finally(() => {
     isChanging = false;
   });
@@ -61,7 +64,9 @@ t.test("current: if the followers stand still, the leader answers", async (t) =>
   const { leader } = await cluster.waitUntilWhole();
   const [reader, control] = [await connect(t, current), await connect(t, "-c quorate.read=eventual")];
   const onFollowers = (call: string) =>
-    Promise.all(cluster.ids.filter((id) => id !== leader).map((id) => asSuperuser(id, `select ${call}()`)));
+    Promise.all(
+      cluster.ids.filter((id) => id !== leader).map((id) => asSuperuser(id, `select ${call}() as it`)),
+    );
   await poll(async () => (await look(reader)).follows, { what: "a follower to answer", ...patiently });
   const tied = await connect(t, `${current} -c quorate.pool=session`, "read");
   /** As pgjdbc does, when it has evicted a statement. */
@@ -73,7 +78,11 @@ t.test("current: if the followers stand still, the leader answers", async (t) =>
   t.match((await afterClose()).rows, [{ follows: true }]);
   await onFollowers("pg_wal_replay_pause");
   t.teardown(() => onFollowers("pg_wal_replay_resume"));
-  await sleep(500);
+  await poll(
+    async () =>
+      (await onFollowers("pg_get_wal_replay_pause_state")).every(({ rows }) => rows[0].it === "paused"),
+    { what: "replay to pause", ...patiently },
+  );
   const n = await step();
   t.ok((await look(control)).n < n, "the control is stale");
   t.same(await look(reader), { n, follows: false });
@@ -128,7 +137,7 @@ t.test(
       );
     }
 
-    await sleep(3_000);
+    await sleep(parkedAgainMs);
     await done(t, cluster, "switchover");
     await poll(() => listeners.every(({ errors }) => errors.length > 0), {
       what: "all to be told",
@@ -176,7 +185,7 @@ t.test("shards: current reads, and a parked listener", async (t) => {
     await writer.query(`notify news, '${round}'`);
     await poll(() => heard.includes(round), { what: "the notification", ...patiently });
     t.equal(await sum(listener), 320, "it reads all shards");
-    await sleep(2_000);
+    await sleep(parkedAgainMs);
   }
   await listener.query("begin; update marks set n = 0; notify news, '3'; commit");
   await poll(() => heard.includes("3"), { what: "its own notification", ...patiently });
