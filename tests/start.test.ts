@@ -4,6 +4,7 @@
  */
 import { freePort, run } from "@quorate/common";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
+import { restored, waitForBackups } from "@quorate/lab/clusters/backup-cluster.ts";
 import { TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import { test } from "tap";
@@ -78,5 +79,13 @@ test("the first steps", async (t) => {
     t.match(await type(typed.join("\n")), /no differences/);
     const copy = cluster.superuser(await cluster.leader(), "shop");
     t.same((await withClient(copy, (client) => client.query("table orders"))).rows, [{ id: 7 }]);
+  });
+
+  await t.test("a restore has what was committed after the first backup", async (t) => {
+    await waitForBackups(cluster, "the first backup", ({ last }) => last ?? undefined);
+    await type("quorate psql -- -v ON_ERROR_STOP=1", "create table kept as select 42 as answer");
+    const copy = await restored(t, cluster, ["latest"]);
+    const { rows } = await withClient(copy.url(await copy.leader()), (client) => client.query("table kept"));
+    t.same(rows, [{ answer: 42 }]);
   });
 });

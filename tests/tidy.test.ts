@@ -7,7 +7,7 @@ import { run } from "@quorate/common";
 import { test } from "tap";
 import { longSuites } from "../scripts/lib/long-suites.ts";
 import { repoRoot } from "../scripts/lib/repo.ts";
-import { ciSuites, filesLike, filesOf, programSuites } from "../scripts/lib/suites.ts";
+import { ciSuites, filesLike, filesOf } from "../scripts/lib/suites.ts";
 import { isSlow, patternsIn } from "./lib/slow-patterns.ts";
 
 const files = execFileSync("git", ["ls-files", "-z"], { cwd: repoRoot, encoding: "utf8" })
@@ -98,7 +98,9 @@ test("every test file belongs to a suite", async (t) => {
     ["earlier-release", /\bensureRelease\(/],
   ] as const;
   for (const [need, sign] of signs) {
-    const lacking = ciSuites.filter(({ needs }) => !needs.includes(need)).flatMap(filesOf);
+    const lacking = [...ciSuites, ...longSuites]
+      .filter(({ needs }) => !needs.some((each) => each.startsWith(need)))
+      .flatMap(filesOf);
     t.same(
       lacking.filter((file) => sign.test(read(file))),
       [],
@@ -111,7 +113,7 @@ test("every test file belongs to a suite", async (t) => {
     return names?.split(",").map((name) => `${before}${name}${after}`) ?? [pattern];
   });
   t.same(
-    spelledOut.filter((pattern) => pattern !== "**" && filesLike([pattern]).length === 0),
+    spelledOut.filter((pattern) => filesLike([pattern]).length === 0),
     [],
     "the table names no file that is gone",
   );
@@ -251,27 +253,6 @@ test("what the gateway consists of stays small, and nothing changes another one'
   const flags = ["#a = false", "#b = true", "readonly c: boolean", "d = false"];
   const bad = `class Bad {\n${flags.map((each) => `  ${each};\n`).join("")}}\n`;
   t.same(troubles(bad), ["Bad has more than 3 booleans", "Bad: anybody may assign d = false;"], "control");
-});
-
-test("each program explains itself", async (t) => {
-  const scripts: Record<string, string> = JSON.parse(read("package.json")).scripts;
-  const fromScripts = Object.values(scripts).flatMap(
-    (command) => /^(?:nice )?node (\S+\.(?:ts|js))/.exec(command)?.[1] ?? [],
-  );
-  const programs = new Set([
-    ...fromScripts,
-    ...programSuites.map(({ program }) => program),
-    ...[...read("bench/main.ts").matchAll(/^ {2}\["([a-z-]+)",/gm)].map(([, name]) => `bench/${name}.ts`),
-    ...files.filter((file) => /^scripts\/[^/]+\.(ts|js)$|\/bin\/[^/]+\.js$/.test(file)),
-  ]);
-  for (const program of programs) {
-    const { stdout } = await run(process.execPath, [path.join(repoRoot, program), "--help"], {
-      timeoutMs: 60_000,
-    });
-    t.match(stdout, /^Usage: /m, program);
-  }
-  const { stdout } = await run(path.join(repoRoot, ".ci/run"), ["--help"]);
-  t.match(stdout, /^Usage: /m, ".ci/run");
 });
 
 test("the papers are there", async (t) => {

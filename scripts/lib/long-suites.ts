@@ -36,7 +36,7 @@ export const longSuites: readonly FileSuite[] = [
   {
     name: "near",
     what: "preferred leaders, a paused failover, a delayed observer, current reads and shared listeners",
-    needs: clusters,
+    needs: bothMajors,
     files: ["tests/long/{leadership,delayed-observer,near-gateway}.ts"],
     timeoutMinutes: 25,
   },

@@ -26,15 +26,15 @@ export const ciSuites: readonly FileSuite[] = [
     name: "repository",
     what: "the rules of this repository",
     needs: [],
-    files: ["tests/{docs,first-image,interfaces,rooms,tidy}.test.ts"],
-    short: ["**"],
+    files: ["tests/{docs,first-image,interfaces,programs,rooms,tidy}.test.ts"],
+    short: ["tests/!(programs).test.ts"],
   },
   {
     name: "clusters",
     what: "whole clusters, through the command line",
     needs: clusters,
     files: ["tests/*.test.ts"],
-    short: ["tests/{backup,fleet,gateway,leader-killed,rest-client,start,web}.test.ts"],
+    short: ["tests/{fleet,gateway,leader-killed,rest-client,start,web}.test.ts"],
   },
   {
     name: "shards",
@@ -51,7 +51,7 @@ export const ciSuites: readonly FileSuite[] = [
     what: "workflows on real servers",
     needs: servers,
     files: ["materializer/test/*.test.ts"],
-    short: ["materializer/test/{brake,fold,import-dump,import-workflow,materialize,throttle}.test.ts"],
+    short: ["materializer/test/{brake,fold,import-dump,materialize,throttle}.test.ts"],
   },
   {
     name: "extension",
@@ -75,7 +75,12 @@ export const ciSuites: readonly FileSuite[] = [
     what: "decisions, scenarios, the simulator, and single programs",
     needs: clusters,
     files: ["{*,orchestrator/cli}/test/*.test.ts"],
-    short: ["**"],
+    short: [
+      "!(backup|sidecar)/test/*.test.ts",
+      "orchestrator/cli/test/*.test.ts",
+      "backup/test/!(archive-replay).test.ts",
+      "sidecar/test/!(real-postgres|repairs).test.ts",
+    ],
   },
 ];
 
