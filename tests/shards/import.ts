@@ -57,9 +57,12 @@ test("an imported database is spread over two shards", async (t) => {
   const onS2 = (database: string, sql: string) =>
     cluster.run("psql", "--superuser", "--shard", "s2", "--", "-d", database, "-Atc", sql);
   await onS2("postgres", "create database shop");
-  await onS2("shop", "create table theirs ()");
-  t.match(await cluster.try("database", "shard", "shop"), { code: 1, stderr: /with the table theirs/ });
-  await onS2("shop", "drop table theirs");
+  await onS2("shop", "create extension quorate; create sequence theirs");
+  t.match(await cluster.try("database", "shard", "shop"), {
+    code: 1,
+    stderr: /with the sequence public\.theirs/,
+  });
+  await onS2("shop", "drop sequence theirs");
   await withClient(url, async (before) => {
     const ended = once(before, "error");
     await cluster.run("database", "shard", "shop");

@@ -11,6 +11,7 @@ import { inheritPreference } from "../leader/leadership.ts";
 import { say, warn } from "../report.ts";
 import { joinShards, waitsForShards } from "./accounts.ts";
 import { joinRestored } from "./copies.ts";
+import { someContentOf } from "./empty-database.ts";
 import { becomeHome, untilGatewaysServe } from "./first-shard.ts";
 import { checkNoneMoves, layoutsAt, namesOf } from "./layout.ts";
 import { enlist } from "./members.ts";
@@ -67,13 +68,11 @@ async function checkEmpty(shard: Shard): Promise<void> {
   const ownSql =
     "select datname from pg_database where datname not in ('postgres', 'template0', 'template1')";
   for (const database of await column(await sessions.open(leader, "postgres"), ownSql)) {
-    if (
-      (await column(await sessions.open(leader, database), "select from pg_stat_user_tables limit 1"))
-        .length > 0
-    ) {
+    const content = await someContentOf(leader, database);
+    if (content !== undefined) {
       throw cliErrors.error(
         "refused",
-        `${name} has tables in the database ${database}, but only an empty shard can join: make it again, or name the shards without it`,
+        `${name} has the ${content} in the database ${database}, but only an empty shard can join: make it again, or name the shards without it`,
       );
     }
   }

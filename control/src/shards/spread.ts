@@ -11,6 +11,7 @@ import { needJoined } from "../deployment/shard-set.ts";
 import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
 import { say, showSteps } from "../report.ts";
+import { someContentOf } from "./empty-database.ts";
 import { becomeHome, type Consent, needOwnGateways, planHome } from "./first-shard.ts";
 import { enlist, type Members, shareRanges } from "./members.ts";
 import { recreateExtensionSql } from "./own-extension.ts";
@@ -34,13 +35,10 @@ async function checkOthers(
   for (const shard of others) {
     const leader = await members.leaderOf(shard);
     if (await exists(await sessions.open(leader, "postgres"), database)) {
-      const [table] = await column(
-        await sessions.open(leader, database),
-        "select relname from pg_stat_user_tables",
-      );
-      if (table !== undefined) {
+      const content = await someContentOf(leader, database);
+      if (content !== undefined) {
         throw refused(
-          `${shard} has a database ${database} of its own, with the table ${table}: drop or rename it`,
+          `${shard} has a database ${database} of its own, with the ${content}: drop or rename it`,
         );
       }
     }
