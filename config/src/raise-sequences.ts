@@ -1,4 +1,4 @@
-/** For a copy whose source is lost: its sequences may be behind its rows. Imports and major upgrades both need this. */
+/** For a copy whose source is lost: its sequences may be behind its rows. Imports, major upgrades and recoveries need this. */
 import { messageOf } from "@quorate/common";
 
 /** A superuser's, on one of our databases. */
@@ -28,8 +28,28 @@ const drawingSql = `
 const raiseSql = `select setval($1::regclass, $2::bigint) where case when $2::bigint is not null
   then $3::int * ($2::bigint::numeric - coalesce(pg_sequence_last_value($1::regclass), nextval($1::regclass))) >= 0 end`;
 
+/** Only if it is behind. LOCK takes no sequence. */
+const lockSql = `select format('alter sequence %s owner to %s', oid::regclass, relowner::regrole) as sql from pg_class
+  where oid = $1::regclass and $2::bigint is not null and $3::int * ($2::bigint::numeric - pg_sequence_last_value(oid)) > 0 is not false`;
+
+/** A draw between the look at the sequence and setval() would be given out again. */
+async function raiseUnderLock(home: Session, values: unknown[]): Promise<void> {
+  for (const { sql } of (await home.query(lockSql, values)).rows) {
+    try {
+      await home.query(`begin; ${sql}`);
+      await home.query(raiseSql, values);
+    } finally {
+      await home.query("commit");
+    }
+  }
+}
+
 /** Puts sequences behind the integer columns that draw from them. No transaction may be open. `home`: a shard's. */
-export async function raiseSequences(session: Session, home = session): Promise<RaisedSequences> {
+export async function raiseSequences(
+  session: Session,
+  home = session,
+  database: "closed" | "in use" = "closed",
+): Promise<RaisedSequences> {
   type Drawing = { sequence: string; direction: number; sql: string | null };
   const drawings = (await session.query(drawingSql)).rows as Drawing[];
   const raised = new Set(drawings.map(({ sequence }) => sequence));
@@ -41,7 +61,8 @@ export async function raiseSequences(session: Session, home = session): Promise<
     }
     try {
       const last = [await session.query(sql)].flat().at(-1)?.rows[0]?.["last"];
-      await home.query(raiseSql, [sequence, last, direction]);
+      const values = [sequence, last, direction];
+      await (database === "closed" ? home.query(raiseSql, values) : raiseUnderLock(home, values));
     } catch (error) {
       raised.delete(sequence);
       failed.push(`${sequence} (${messageOf(error)})`);

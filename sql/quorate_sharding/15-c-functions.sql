@@ -60,6 +60,9 @@ LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_has_blocks';
 CREATE FUNCTION quorate.drop_blocks(regclass) RETURNS boolean
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_drop_blocks';
 
+CREATE FUNCTION quorate.forget_draws() RETURNS void
+LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_forget_draws';
+
 CREATE FUNCTION quorate.hold_sequence(regclass) RETURNS void
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_hold_sequence';
 

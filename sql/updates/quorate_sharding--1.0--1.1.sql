@@ -6,6 +6,9 @@ LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_has_blocks';
 CREATE FUNCTION quorate.drop_blocks(regclass) RETURNS boolean
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_drop_blocks';
 
+CREATE FUNCTION quorate.forget_draws() RETURNS void
+LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_forget_draws';
+
 -- Default privileges of the database must not add any rights.
 DO $$
 DECLARE
@@ -14,7 +17,8 @@ BEGIN
 	FOR r IN
 		SELECT DISTINCT p.oid::regprocedure AS function, CASE a.grantee WHEN 0 THEN 'PUBLIC' ELSE a.grantee::regrole::text END AS grantee
 		FROM pg_proc p, aclexplode(coalesce(p.proacl, acldefault('f', p.proowner))) a
-		WHERE p.oid IN ('quorate.has_blocks'::regproc, 'quorate.drop_blocks'::regproc) AND a.grantee <> a.grantor
+		WHERE p.oid IN ('quorate.has_blocks'::regproc, 'quorate.drop_blocks'::regproc, 'quorate.forget_draws'::regproc)
+			AND a.grantee <> a.grantor
 	LOOP
 		EXECUTE format('REVOKE ALL ON FUNCTION %s FROM %s', r.function, r.grantee);
 	END LOOP;

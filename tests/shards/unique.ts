@@ -1,14 +1,19 @@
 /**
  * Writers on different shards race for the same emails and ids, while leaders are killed and rows move (S6). The control
- * is a table without such an index, whose writers look before they insert.
+ * is a table without such an index, whose writers look before they insert. Then home loses commits.
  * QUORATE_KILLS: how often (default 2). QUORATE_NODES: of each shard, default 3. QUORATE_SEED repeats the choices.
  */
-import { poll, sendSignal, sleep } from "@quorate/common";
+import path from "node:path";
+import { dropSharedMemory, killTree, livePid, poll, sendSignal, sleep } from "@quorate/common";
+import { asPlainOption } from "@quorate/config/sharding-extension.ts";
+import { paths } from "@quorate/control/providers/local/files.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
 import { Random } from "@quorate/lab/random.ts";
+import { oneShard } from "@quorate/lab/servers/shards.ts";
 import pg from "pg";
 import { test } from "tap";
+import { endedAt } from "../lib/interrupted.ts";
 
 const setting = (name: string, usual: number): number => Number(process.env[`QUORATE_${name}`] ?? usual);
 const [kills, nodes, seed] = [
@@ -106,6 +111,14 @@ class Race {
   }
 }
 
+/** Not by GROUP BY: each shard would finish the groups of a unique column by itself. */
+async function duplicatesOf({ url }: ShardedCluster, column: string, table: string): Promise<string[]> {
+  const { rows } = await withClient(url, (client) => client.query(`select ${column} from ${table}`));
+  return [...Map.groupBy(rows, (row) => String(row[column]))].flatMap(([value, { length }]) =>
+    length > 1 ? value : [],
+  );
+}
+
 test(`no duplicate under races, ${kills} kills and a reshard (seed ${seed})`, async (t) => {
   const cluster = await ShardedCluster.start(t, { nodes, most: 3 });
   await cluster.sql(schemaSql);
@@ -140,8 +153,7 @@ test(`no duplicate under races, ${kills} kills and a reshard (seed ${seed})`, as
   );
 
   const rowsOf = (sql: string) => withClient(cluster.url, async (client) => (await client.query(sql)).rows);
-  const twice = (column: string, table: string) =>
-    rowsOf(`select ${column} from ${table} group by 1 having count(*) > 1`);
+  const twice = (column: string, table: string) => duplicatesOf(cluster, column, table);
   t.same(await twice("email", "users"), []);
   t.same(await twice("id", "users"), []);
   const stored = new Set((await rowsOf("select email from users")).map(({ email }) => email));
@@ -153,4 +165,83 @@ test(`no duplicate under races, ${kills} kills and a reshard (seed ${seed})`, as
   const doubled = await twice("email", "control");
   t.ok(doubled.length > 0, `the control has ${doubled.length} duplicates`);
   t.ok((await cluster.query("s3", "select from users")).length > 0, "the new shard has rows");
+});
+
+test("home loses the commit that gave a block of ids to another shard", async (t) => {
+  const limits = { timeoutMs: 120_000, intervalMs: 1_000 };
+  const cluster = await ShardedCluster.start(t);
+  await cluster.run("node", "add", "--shard", "s1");
+  await cluster.run("node", "add", "--shard", "s1");
+  const home = cluster.shard("s1");
+  await cluster.sql(`create table users (id bigserial primary key, org int not null);
+    select quorate.shard_table('users', 'org')`);
+  await cluster.sql("insert into users select -n, n from generate_series(1, 20) n");
+  const orgOn = async (shard: string) => (await cluster.query(shard, "select org from users"))[0]?.["org"];
+  const orgs = [await orgOn("s1"), await orgOn("s2")];
+  /** Ten rows for each key. Returns the codes of the errors. */
+  const draw = async (...keys: unknown[]): Promise<unknown[]> => {
+    const codes = new Set<unknown>();
+    for (const org of keys.flatMap((key) => Array(10).fill(key))) {
+      await cluster.sql(`insert into users (org) values (${org})`).catch(({ code }) => codes.add(code));
+    }
+    return [...codes];
+  };
+  const twice = () => duplicatesOf(cluster, "id", "users");
+
+  // These rows come back with the loss, and the mark of s2 doesn't know them.
+  await cluster.sql(`insert into users select generate_series(1001, 3000), ${orgs[0]}`);
+  const leader = await home.leader();
+  const survivor = home.ids.find((id) => id !== leader) as string;
+  const last = () =>
+    withClient({ ...home.superuser(survivor), options: oneShard }, (client) =>
+      client.query("select from users where id = 3000"),
+    );
+  await poll(async () => (await last()).rowCount === 1, { what: `${survivor} to have them`, ...limits });
+  await cluster.run("node", "stop", survivor, "--shard", "s1");
+  await cluster.sql("delete from users where id > 0");
+  await cluster.query("s1", "vacuum (index_cleanup on) users");
+  t.same(await draw(orgs[1]), []);
+
+  // It would start the lost nodes again.
+  const supervisor = livePid(paths.supervisorPid(cluster.dir)) as number;
+  sendSignal(supervisor, "SIGSTOP");
+  try {
+    for (const id of home.ids.filter((each) => each !== survivor)) {
+      const pids = [home.sidecarPid(id), home.postmasterPid(id)];
+      pids.forEach((pid) => void killTree(pid));
+      await dropSharedMemory(path.join(paths.node(home.dir, id), "data"));
+    }
+    await cluster.run("node", "start", survivor, "--shard", "s1");
+    const recover = ["cluster", "recover", "--shard", "s1", "--accept-loss"];
+    await poll(() => last().catch(() => undefined), { what: `${survivor} to run`, ...limits });
+
+    const open = (is: boolean) =>
+      cluster.query("s2", `alter database app allow_connections ${is}`, "postgres");
+    await open(false);
+    t.match(await cluster.try(...recover), {
+      code: 1,
+      stdout: /MAY BE LOST/,
+      stderr: /s2 may have ids.*Nothing was changed/,
+    });
+    await open(true);
+
+    t.equal(await endedAt(1, [...recover, "--dir", cluster.dir]), "SIGKILL");
+    await poll(() => twice().catch(() => undefined), { what: "home to serve", ...limits });
+    t.same(await draw(...orgs, ...orgs), ["23505"], "without the command, ids collide with an error");
+    t.same(await twice(), []);
+
+    t.match(await cluster.run(...recover), /Raising the sequences/);
+    t.same(await draw(...orgs), [], "and after it, not at all");
+    t.same(await twice(), []);
+
+    // The control: home's sequence goes back into the block of s2, which isn't told.
+    const [{ id } = {}] = await cluster.query("s2", "select max(id) as id from users");
+    await withClient({ ...home.superuser(survivor), options: asPlainOption }, (client) =>
+      client.query("select setval('users_id_seq', $1)", [id]),
+    );
+    t.same(await draw(...orgs), []);
+    t.equal((await twice()).length, 10, "the control has duplicates, and no error");
+  } finally {
+    sendSignal(supervisor, "SIGCONT");
+  }
 });

@@ -13,6 +13,7 @@ import type { NodeSupply } from "../deployment/provider.ts";
 import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
 import { reporter, say } from "../report.ts";
+import { afterLossAtHome, beforeLoss } from "../shards/lost-ids.ts";
 import { effectLines } from "./era-effects.ts";
 import { changeMembers } from "./membership.ts";
 
@@ -194,6 +195,15 @@ function needed(plan: Plan): Plan {
   return plan;
 }
 
+/** The other shards, unless nothing is lost. The record needs no leader. */
+async function affectedShards({ file }: Shard, address: string, { loss }: Plan): Promise<string[]> {
+  if (file.shards === undefined || loss?.isNone === true) {
+    return [];
+  }
+  const members = (await manage(address, "describe", {})).record.shards?.names ?? file.shards;
+  return members.filter((name) => name !== file.cluster);
+}
+
 export function recover(deployment: Deployment, options: RecoverOptions) {
   return deployment.provider.changeNodes(deployment, (supply) => recoverWith(supply, options));
 }
@@ -217,16 +227,23 @@ async function recoverWith(supply: NodeSupply, options: RecoverOptions) {
     say("Nothing has been changed.");
     return plan;
   }
+  const others = await affectedShards(cluster, address, plan);
+  const raises = others.length > 0 && file.shards?.[0] === file.cluster;
   if (plan.stage === "possible") {
     if (options.acceptLoss !== true) {
       await confirm(file.cluster);
     }
+    await beforeLoss(cluster, others);
     needed(await manage(address, "beginRecovery", { lost: plan.lost }));
-    say("It has begun, and continues without this command.");
+    const rest = raises ? " To raise the sequences, it needs the command." : "";
+    say(`It has begun, and continues without this command.${rest}`);
     betweenSteps();
   }
   await supply.abandon?.(plan.lost);
   await withProgressOf(supply.shard(), (progress) => awaitLeader(address, progress));
+  if (raises) {
+    await afterLossAtHome(supply.shard(), others);
+  }
   if (supply.declared !== undefined && plan.empty.length > 0) {
     await changeMembers(supply, { policy: "majority" }); // no record brings them back into the cohort
   }

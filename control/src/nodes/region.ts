@@ -12,6 +12,7 @@ import { bad, cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
 import { isResumed } from "../jobs/steps.ts";
 import { reportingTo, say } from "../report.ts";
+import { beforeLoss } from "../shards/lost-ids.ts";
 import type { ChangeOptions } from "./cohort.ts";
 import { effectLines } from "./era-effects.ts";
 import { changePolicy } from "./membership.ts";
@@ -190,6 +191,13 @@ export async function promote(
   }
   if (!acceptLoss && planned?.some(({ stage }) => stage === "possible")) {
     await confirm(home.file.cluster);
+  }
+  // A loss that depends on the rules is accepted. The shards that are promoted get new leaders anyway.
+  const leading = parts
+    .filter((_, at) => planned?.[at]?.stage === "needless")
+    .map(({ shard }) => shard.file.cluster);
+  for (const { shard } of parts.filter((_, at) => planned?.[at]?.loss?.isNone === false)) {
+    await beforeLoss(shard, leading);
   }
   const plans = await ask(async ({ address }, at) => {
     const before = planned?.[at];

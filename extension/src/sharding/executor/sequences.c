@@ -81,6 +81,7 @@ PG_FUNCTION_INFO_V1(quorate_sql_wanted_blocks);
 PG_FUNCTION_INFO_V1(quorate_sql_add_block);
 PG_FUNCTION_INFO_V1(quorate_sql_has_blocks);
 PG_FUNCTION_INFO_V1(quorate_sql_drop_blocks);
+PG_FUNCTION_INFO_V1(quorate_sql_forget_draws);
 
 typedef struct Block
 {
@@ -470,6 +471,27 @@ quorate_sql_drop_blocks(PG_FUNCTION_ARGS)
 	if (!may_draw(sequence))
 		aclcheck_error(ACLCHECK_NO_PRIV, OBJECT_SEQUENCE, get_rel_name(sequence));
 	PG_RETURN_BOOL(look_for_blocks(sequence, true));
+}
+
+/*
+ * Of all databases, for control/src/shards/lost-ids.ts.  It takes no lock that a
+ * transaction in doubt could hold.  The blocks go first, so that no value of
+ * theirs counts as drawn afterwards.
+ */
+Datum
+quorate_sql_forget_draws(PG_FUNCTION_ARGS)
+{
+	if (buckets == NULL)
+		PG_RETURN_VOID();
+	for (int i = 0; i < BUCKETS; i++)
+	{
+		SpinLockAcquire(&buckets[i].mutex);
+		for (int j = 0; j < SUPPLIES_PER_BUCKET; j++)
+			drop_blocks(&buckets[i].supplies[j]);
+		SpinLockRelease(&buckets[i].mutex);
+	}
+	shard_forget_marks();
+	PG_RETURN_VOID();
 }
 
 static bool

@@ -15,7 +15,8 @@
  * Marks are only in shared memory, so a new leader begins with none.  A mark
  * belongs to the files of its index and its sequence, the column's default,
  * and the versions of the map.  So TRUNCATE, moves and definitions end it, too:
- * a foreign key may have spared the probes for a while.
+ * a foreign key may have spared the probes for a while.  All marks end before
+ * another shard goes on without some of its commits (quorate.forget_draws()).
  *
  * A random uuid needs no mark: nobody can give it before it is drawn.
  *
@@ -373,6 +374,19 @@ shard_raise_marks(const UniqueIndex *index, Datum datum)
 			add_range(mark, (Range) {value, value});
 	}
 	SpinLockRelease(&shared->buckets[number].mutex);
+}
+
+/* What running statements have drawn counts as given, as after a setval(). */
+void
+shard_forget_marks(void)
+{
+	(void) shard_count_setvals(true);
+	for (int i = 0; i < BUCKETS; i++)
+	{
+		SpinLockAcquire(&shared->buckets[i].mutex);
+		shared->buckets[i].count = 0;
+		SpinLockRelease(&shared->buckets[i].mutex);
+	}
 }
 
 Size

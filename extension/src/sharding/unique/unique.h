@@ -149,6 +149,7 @@ extern bool shard_is_stray(Relation table, IndexReader *reader, TupleTableSlot *
 extern Size shard_marks_size(void);
 extern void shard_attach_marks(void);
 extern uint32 shard_count_setvals(bool adds);
+extern void shard_forget_marks(void);
 extern void shard_note_draw(Oid sequence, int64 value, uint32 setvals);
 extern bool shard_is_random_uuid(Oid function);
 extern bool shard_needs_probe(IndexReader *reader, uint64 *unknown_mark);
