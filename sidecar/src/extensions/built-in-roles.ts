@@ -122,6 +122,7 @@ export function builtInRoles(config: RolesConfig): RoleStep[] {
         `LOGIN CONNECTION LIMIT 10 PASSWORD '${scramVerifier(readSecret(passwordFile, "monitor.passwordFile"))}'`,
     ),
     member(user, "pg_monitor"),
+    mayConnect(user),
   ];
   return [
     alter("postgres", "rolcanlogin", "LOGIN"),
