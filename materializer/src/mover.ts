@@ -3,6 +3,7 @@ import type { Logger } from "@quorate/common";
 import type { Outcome, Serving, Side } from "@quorate/sharding/workflow.ts";
 import type { Server } from "./server.ts";
 import type { StreamPlan } from "./stream/plan.ts";
+import type { Accepting } from "./uncompared.ts";
 
 /** One try to get on with a workflow. A process that was replaced may still be at work, with a lower number. */
 export type Turn = {
@@ -13,11 +14,9 @@ export type Turn = {
   readonly doing: (text: string) => void;
 };
 
-export type SwitchOptions = {
+export type SwitchOptions = Accepting & {
   /** Transactions that are older when the pause begins are cancelled. Without it they only are named. */
   readonly cancelAfterMs?: number | undefined;
-  /** The user accepts that rows differ. */
-  readonly uncompared?: boolean | undefined;
 };
 
 /** The serving side takes no writes. */

@@ -132,7 +132,7 @@ class OneTurn {
       this.#signal.throwIfAborted();
       this.#doing = undefined;
       order = this.#order;
-      const { outcome, found = {} } = await steps.perform(step, order?.options ?? {});
+      const { outcome, found = {} } = await steps.perform(step, order?.options ?? {}, this.#record.compared);
       this.#signal.throwIfAborted();
       if (outcome.kind === "settled" && outcome.serving.isFinal === true) {
         await this.#stored.goOneWay();

@@ -1,14 +1,22 @@
 /** Carries out the steps of one turn (sharding/src/workflow.ts says which), with the workflow's mover and streams. */
 import { assert, type Logger } from "@quorate/common";
-import { type Outcome, otherSide, type Serving, type Side, type Step } from "@quorate/sharding/workflow.ts";
+import {
+  type Outcome,
+  otherSide,
+  type Serving,
+  type Side,
+  type Step,
+  type WorkflowRecord,
+} from "@quorate/sharding/workflow.ts";
 import { materializerErrors } from "./error-codes.ts";
-import type { Fence, Mover, Turn } from "./mover.ts";
+import type { Fence, Mover, SwitchOptions, Turn } from "./mover.ts";
 import type { CopiedAgain, RecordChanges, StandingOrder } from "./records.ts";
 import { withSession } from "./server.ts";
 import type { CopyLimits } from "./stream/copier.ts";
 import { dropSlots, outOfWal } from "./stream/slots.ts";
 import { Streams } from "./stream/streams.ts";
 import type { Throttle } from "./stream/throttle.ts";
+import { checkLoss, noteOf, refusalOf } from "./uncompared.ts";
 
 export type StepsOptions = {
   readonly id: string;
@@ -47,7 +55,7 @@ const mostOverruns = 3;
 /** From "ready" to "decide". */
 type Switch = {
   readonly next: Streams;
-  readonly options: StandingOrder["options"];
+  readonly options: StandingOrder["options"] & SwitchOptions;
   pause?: { readonly sinceMs: number; limit: NodeJS.Timeout; waitsFor: string; fence?: Fence };
 };
 
@@ -55,6 +63,8 @@ export class Steps {
   readonly #options: StepsOptions;
   #streams: Streams | undefined;
   #switch: Switch | undefined;
+  /** What --uncompared lets pass. A turn has one switch at most. */
+  readonly #accepted = new Set<string>();
   #comparedStamp: string | undefined;
   #copiedAgain: CopiedAgain | undefined;
 
@@ -69,7 +79,11 @@ export class Steps {
     return this.#streams;
   }
 
-  async perform(step: Step, options: StandingOrder["options"]): Promise<Performed> {
+  async perform(
+    step: Step,
+    options: StandingOrder["options"],
+    compared: WorkflowRecord["compared"],
+  ): Promise<Performed> {
     const { mover, turn } = this.#options;
     switch (step.kind) {
       case "prepare":
@@ -99,7 +113,11 @@ export class Steps {
         const comparison = {
           ...(await this.#opened().compare()),
           stamp: this.#comparedStamp,
-          obstacle: (await mover.obstacle?.(step.serving.side, turn)) ?? (await this.#opened().obstacle()),
+          obstacle:
+            (await mover.obstacle?.(step.serving.side, turn)) ??
+            (await this.#opened()
+              .obstacle()
+              .then((loss) => loss && refusalOf(loss))),
         };
         const again = this.#copiedAgain && { ...this.#copiedAgain, overruns: undefined };
         this.#copiedAgain = again;
@@ -112,17 +130,22 @@ export class Steps {
         await this.#opened().catchUp();
         await this.#options.untilWork(step.serving);
         return done;
-      case "ready":
-        await this.#ready(otherSide(step.serving.side), options);
-        return done;
+      case "ready": {
+        const accept = options.uncompared === true ? (note: string) => this.#accepted.add(note) : undefined;
+        await this.#ready(otherSide(step.serving.side), { ...options, accept }, compared);
+        // Now already, because this process may die right after the switch's commit.
+        return this.#accepted.size === 0 ? done : { ...done, found: { notes: [...this.#accepted] } };
+      }
       case "fence":
         await this.#fence(step.serving.side);
         return done;
       case "drain":
         await this.#drain();
         return done;
-      case "decide":
-        return { ...done, found: { pause_ms: await this.#decide() } };
+      case "decide": {
+        const pause_ms = await this.#decide();
+        return { ...done, found: { pause_ms, notes: [...this.#accepted] } };
+      }
       case "cleanUp":
         return {
           ...done,
@@ -199,21 +222,32 @@ export class Steps {
     return { times, keptBytes };
   }
 
-  async #ready(to: Side, options: Switch["options"]): Promise<void> {
+  /** Without the flag, only sides that were found equal get here. */
+  async #checkComparison({ accept }: SwitchOptions, compared: WorkflowRecord["compared"]): Promise<void> {
+    const { mover, turn } = this.#options;
+    const effect = "Rows may be missing or different";
+    const what = "a definition has changed or a server has failed over since the last comparison";
+    if (accept === undefined) {
+      if ((await mover.stamp?.(turn)) !== this.#comparedStamp) {
+        const text = `${what}. The sides are compared again now: then try again`;
+        throw materializerErrors.error("tables_differ", text);
+      }
+    } else if (compared !== "equal") {
+      const why =
+        compared === null ? "the sides haven't been compared" : "the last comparison found differences";
+      accept(noteOf({ what: why, effect }));
+    } else if ((await mover.stamp?.(turn).catch(() => "unknown")) !== this.#comparedStamp) {
+      accept(noteOf({ what, effect }));
+    }
+  }
+
+  async #ready(to: Side, options: Switch["options"], compared: WorkflowRecord["compared"]): Promise<void> {
     const { mover, turn } = this.#options;
     const streams = this.#opened();
     streams.follow();
-    const obstacle = options.uncompared === true ? undefined : await streams.obstacle();
-    if (obstacle !== undefined) {
-      throw materializerErrors.error("sides_disagree", obstacle);
-    }
+    await checkLoss(options, "xml values", () => streams.obstacle());
     await mover.ready(to, options, turn, () => streams.catchUp());
-    if (options.uncompared !== true && (await mover.stamp?.(turn)) !== this.#comparedStamp) {
-      throw materializerErrors.error(
-        "tables_differ",
-        "a definition has changed or a server has failed over since the last comparison. The sides are compared again now: then try again",
-      );
-    }
+    await this.#checkComparison(options, compared);
     const next = await this.#open({ side: to, since: turn.number });
     await next.prepareTakeOver();
     this.#switch = { next, options };

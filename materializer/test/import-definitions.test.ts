@@ -150,7 +150,8 @@ longTest("an extension that can be in only one database, like pg_cron, stops no 
     order("switch"),
     /can't make them \(only in database timed\): view public.failed\. .*--uncompared/,
   );
-  await bench.order("timed", "switch", { uncompared: true, mostPauseMs: 60_000 });
+  const { notes } = await bench.order("timed", "switch", { uncompared: true, mostPauseMs: 60_000 });
+  t.match(notes.join("\n"), /accepts that these definitions have other words .*: view public.failed\./);
   t.equal(await obstacle(), undefined, "it was accepted");
 });
 
@@ -210,8 +211,43 @@ longTest("an xml value loses its declaration only if that was accepted", async (
   const refusal = /xml values would lose .*: public.t."B", public.t.x\. /;
   t.match(await obstacle(), refusal);
   await t.rejects(order("switch"), refusal);
-  await bench.order("declared", "switch", { uncompared: true, mostPauseMs: 60_000 });
+  const { notes } = await bench.order("declared", "switch", { uncompared: true, mostPauseMs: 60_000 });
+  t.match(notes, [refusal]);
   t.same(await rowsOf(here, "(select x::text from t where k = 3)"), ["(<a/>)"]);
+});
+
+longTest("--uncompared says all that it leaves behind, not only what was refused", async (t) => {
+  const schema = `create table t (k int primary key); create materialized view m as table t;
+    create unlogged table big (b char(1000)); insert into big select '' from generate_series(1, 17000);
+    reset role; create extension seg; create table config (n int); grant select on config to importer;
+    alter extension seg add table config`;
+  const late = ["refresh materialized view m"];
+  const beforeStep = async ({ kind }: Step): Promise<void> => {
+    await (kind === "fence" && there.query(late.shift() ?? ""));
+  };
+  const { there, here, bench, order, own } = await importing(t, "behind", schema, { beforeStep });
+  const configure = (condition: string): string =>
+    `update pg_extension set extconfig = array['config'::regclass::oid], extcondition = '{"${condition}"}' where extname = 'seg'`;
+  await there.query(`${configure("")}; insert into config values (1)`);
+  await here.query(`alter table t disable trigger all; insert into t values (1);
+    alter table t enable always trigger ${own}`);
+  await t.rejects(order("compare"), /the sides differ/);
+  await t.rejects(order("switch"), /found differences: .*--uncompared/);
+  const options = { uncompared: true, mostPauseMs: 60_000 };
+  t.match((await bench.order("behind", "switch", options))["notes"], [
+    /^--uncompared accepts that unlogged tables .*: public.big\. All of them arrive empty/,
+    /tables of extensions .*: public.config\. Their rows stay on the old side/,
+    /the last comparison found differences/,
+    /refreshed during the switch: public.m\./,
+  ]);
+  t.same(await rowsOf(here, "big"), []);
+
+  await there.query(configure("where n / 0 = 1"));
+  const told: string[] = [];
+  bench.client.on("notice", ({ message = "" }) => told.push(message));
+  await bench.client.query("call quorate.reverse_workflow('behind', '1 min', uncompared => true)");
+  t.match(told.join("\n"), /tables of extensions can't be checked: division by zero/, "also in SQL");
+  t.notMatch(told.join("\n"), /unlogged/, "only of this switch");
 });
 
 longTest("rows that no stream carries come along, or stop the switch", async (t) => {

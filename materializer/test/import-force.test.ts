@@ -70,7 +70,8 @@ longTest(
     bench.restart();
     await drawBoth(103);
     await t.rejects(order("reverse"), /since the switch: public.down, public.invoice_no, public.unused\. /);
-    await bench.order("drawn", "reverse", { uncompared: true, mostPauseMs: 60_000 });
+    const { notes } = await bench.order("drawn", "reverse", { uncompared: true, mostPauseMs: 60_000 });
+    t.match(notes.join("\n"), /accepts that .* since the switch: public.down, /);
     t.same(await next(there), ["(104,104,L104,-107)"]);
     t.same(await rowsOf(there, "(select nextval('unused') a, nextval('ring'))"), ["(6,1)"]);
 

@@ -107,6 +107,9 @@ BEGIN
 		RAISE object_not_in_prerequisite_state USING MESSAGE = w.answer;
 	END IF;
 	RAISE NOTICE '%', w.answer;
+	FOREACH told IN ARRAY w.notes LOOP
+		RAISE NOTICE '%', told;
+	END LOOP;
 END
 $$;
 

@@ -13,6 +13,37 @@ AS $$
 	RETURNING r.order_number;
 $$;
 
+CREATE OR REPLACE PROCEDURE quorate.ask_workflow(name text, kind text, options jsonb)
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	number integer := quorate.order_workflow(name, kind, options);
+	w quorate.workflow_records;
+	told text;
+BEGIN
+	LOOP
+		COMMIT;
+		PERFORM pg_catalog.pg_sleep(0.1);
+		SELECT * INTO STRICT w FROM quorate.workflow_records r WHERE r.name = ask_workflow.name;
+		EXIT WHEN w.answer_number = number;
+		IF w.order_number > number THEN
+			RAISE query_canceled USING MESSAGE = pg_catalog.format('the workflow was asked to %s meanwhile', w.order_kind);
+		END IF;
+		IF w.problem IS DISTINCT FROM told AND w.problem IS NOT NULL THEN
+			RAISE WARNING '%', w.problem;
+		END IF;
+		told := w.problem;
+	END LOOP;
+	IF NOT w.answer_done THEN
+		RAISE object_not_in_prerequisite_state USING MESSAGE = w.answer;
+	END IF;
+	RAISE NOTICE '%', w.answer;
+	FOREACH told IN ARRAY w.notes LOOP
+		RAISE NOTICE '%', told;
+	END LOOP;
+END
+$$;
+
 DROP PROCEDURE quorate.switch_workflow;
 CREATE PROCEDURE quorate.switch_workflow(name text,
 	most_pause interval DEFAULT NULL, cancel_after interval DEFAULT NULL, uncompared boolean DEFAULT false, force boolean DEFAULT false)

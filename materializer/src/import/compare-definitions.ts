@@ -7,6 +7,7 @@ import { materializerErrors } from "../error-codes.ts";
 import type { Turn } from "../mover.ts";
 import { readOwnSettings, useOwnSettings } from "../own-settings.ts";
 import { withSession } from "../server.ts";
+import { type Accepting, refuseOrAccept } from "../uncompared.ts";
 import { changedAccounts, hashesOf, readAccounts } from "./account-changes.ts";
 import { localeSql } from "./accounts.ts";
 import { buildSql, readBuilderRights } from "./builder.ts";
@@ -120,13 +121,13 @@ async function ofAddedExtensions(
   return [...Object.keys(now.new).filter((name) => !(name in rest)), ...ofSchemas];
 }
 
-/** `uncompared` accepts definitions that both sides have, in other words, and that no trial restore can make. */
-export type Comparing = { readonly from: Side; readonly uncompared?: boolean };
+/** --uncompared accepts definitions that both sides have, in other words, and that no trial restore can make. */
+export type Comparing = Accepting & { readonly from: Side };
 
 export async function checkDefinitions(
   it: Import,
   sessions: Sessions,
-  { from, uncompared }: Comparing,
+  { from, accept }: Comparing,
   turn: Turn,
 ): Promise<void> {
   await using old = await dumpOf(it, sessions, "old", turn);
@@ -163,12 +164,13 @@ export async function checkDefinitions(
     if (left.length > 0) {
       throw refusal("definitions", left, now);
     }
-    if (untried.length > 0 && uncompared !== true) {
-      throw materializerErrors.error(
-        "sides_disagree",
-        `these definitions have other words on each side, and a trial restore can't make them (${[...failures.values()][0]}): ` +
-          `${listed(untried)}. Compare them yourself, and then add --uncompared`,
-      );
+    if (untried.length > 0) {
+      const loss = {
+        what: `these definitions have other words on each side, and a trial restore can't make them (${[...failures.values()][0]}): ${listed(untried)}`,
+        advice: "Compare them yourself, and then add --uncompared",
+        effect: "They count as equal from now on",
+      };
+      refuseOrAccept({ accept }, loss);
     }
   }
   await (isDeepStrictEqual(agreed, now) || rememberAgreed(it, sessions.new, "schema", now));

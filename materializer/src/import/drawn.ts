@@ -4,6 +4,7 @@
  * another value than at the switch, has been drawn from.
  */
 import pg from "pg";
+import type { Loss } from "../uncompared.ts";
 import { column, listed, relations } from "./catalog.ts";
 import type { Import } from "./sides.ts";
 
@@ -59,6 +60,14 @@ export async function readDrawn(it: Import, there: pg.Client): Promise<Drawn[]> 
   return rows;
 }
 
-export const describeDrawn = ({ old }: Import, drawn: readonly Drawn[]): string =>
-  `${old.server.name} has given out values of these sequences since the switch: ${listed(drawn.map(({ name }) => name))}. ` +
-  "This cluster may have given out the same ones. Look for clients that still call nextval() there";
+export function lossByDrawn({ old }: Import, drawn: readonly Drawn[]): Loss {
+  const what = `${old.server.name} has given out values of these sequences since the switch: ${listed(drawn.map(({ name }) => name))}`;
+  const effect =
+    "This cluster may have given out the same ones. Look for clients that still call nextval() there";
+  return { what, effect, advice: `${effect}. Then reverse with --uncompared` };
+}
+
+export function describeDrawn(it: Import, drawn: readonly Drawn[]): string {
+  const { what, effect } = lossByDrawn(it, drawn);
+  return `${what}. ${effect}`;
+}

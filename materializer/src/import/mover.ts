@@ -216,8 +216,8 @@ export class ImportMover implements Mover {
     return this.#on("new", turn, (here) =>
       this.#on("old", turn, async (there) => {
         await checkReadiness(this.#it, { old: there, new: here }, { from }, turn);
-        await checkUnstreamed(this.#it, { old: there, new: here }, from);
-        await (from === "new" && checkUndrawn(this.#it, there));
+        await checkUnstreamed(this.#it, { old: there, new: here }, from, {});
+        await (from === "new" && checkUndrawn(this.#it, there, {}));
       }),
     ).then(
       () => undefined,
@@ -241,8 +241,8 @@ export class ImportMover implements Mover {
       this.#on("old", turn, async (there) => {
         const sessions = { old: there, new: here };
         turn.doing("comparing the definitions");
-        await checkAgreement(it, sessions, { from, uncompared: options.uncompared === true }, turn);
-        await (options.uncompared === true || checkUnstreamed(it, sessions, from));
+        await checkAgreement(it, sessions, { from, accept: options.accept }, turn);
+        await checkUnstreamed(it, sessions, from, options);
         await repeatRefreshes(it, sessions, from, turn, catchUp);
         if (to === "new" && !it.wish.oneWay) {
           await publish(here, it.schema, (await readRecord(it, here, "tables")).tables, turn);
@@ -293,10 +293,10 @@ export class ImportMover implements Mover {
   /** No rollback undoes setval(). So it comes behind the claim, or a late turn would set back the sequences that serve. */
   async handOver(sessions: Sessions, from: Side, options: SwitchOptions, turn: Turn): Promise<void> {
     const it = this.#it;
-    await (options.uncompared === true || checkRefreshes(it, sessions, from));
-    await (options.uncompared === true || from === "old" || checkUndrawn(it, sessions.old));
+    await checkRefreshes(it, sessions, from, options);
+    await (from === "old" || checkUndrawn(it, sessions.old, options));
     await checkBehindGate(it, sessions, { from, agreed: this.#agreed }, turn);
-    await copyUnlogged(it, sessions, { from, uncompared: options.uncompared === true }, turn);
+    await copyUnlogged(it, sessions, { from, accept: options.accept }, turn);
     await handOverSequences(it, sessions, from, turn);
   }
 

@@ -3,16 +3,16 @@ import { codeOf, sleep } from "@quorate/common";
 import { raiseSequences } from "@quorate/config/raise-sequences.ts";
 import { otherSide, type Side } from "@quorate/sharding/workflow.ts";
 import pg from "pg";
-import { materializerErrors } from "../error-codes.ts";
 import type { Turn } from "../mover.ts";
 import { connect, majorOf, type Server, scoped } from "../server.ts";
+import { type Accepting, checkLoss } from "../uncompared.ts";
 import { column, listed, namesWhere, relations } from "./catalog.ts";
 import {
   type AtSwitch,
   type Drawn,
-  describeDrawn,
   followClosedSql,
   hasAtSwitch,
+  lossByDrawn,
   noteAtSwitchSql,
   readDrawn,
   uncallSql,
@@ -173,12 +173,11 @@ export class SequenceFollower {
 }
 
 /** Refuses a switch back to an old server that has been drawn from. */
-export async function checkUndrawn(it: Import, there: pg.Client): Promise<void> {
-  const drawn = await readDrawn(it, there);
-  if (drawn.length > 0) {
-    const text = `${describeDrawn(it, drawn)}. Then reverse with --uncompared`;
-    throw materializerErrors.error("sides_disagree", text);
-  }
+export function checkUndrawn(it: Import, there: pg.Client, options: Accepting): Promise<void> {
+  return checkLoss(options, "the old server's sequences", async () => {
+    const drawn = await readDrawn(it, there);
+    return drawn.length === 0 ? undefined : lossByDrawn(it, drawn);
+  });
 }
 
 /** In the pause, behind the closed gate. */

@@ -1,12 +1,12 @@
 /** Rows that no stream carries: of materialized views, of unlogged tables, and of the tables of extensions. */
 import { otherSide, type Side } from "@quorate/sharding/workflow.ts";
 import type pg from "pg";
-import { materializerErrors } from "../error-codes.ts";
 import type { Turn } from "../mover.ts";
 import { useOwnSettings } from "../own-settings.ts";
 import { scoped, withSession } from "../server.ts";
 import { actAs } from "../stream/tables.ts";
 import { Writer } from "../stream/writer.ts";
+import { type Accepting, checkLoss, type Loss, refuseOrAccept } from "../uncompared.ts";
 import { column, listed, namesWhere, relations } from "./catalog.ts";
 import type { Definitions } from "./definitions.ts";
 import { extensionTables } from "./facts.ts";
@@ -87,17 +87,24 @@ const isBeingRefreshed = `relkind = 'm' and c.oid in (select relation from pg_lo
     and database = (select oid from pg_database where datname = current_database()))`;
 
 /** Behind the closed gate, which stops no refresh. To repeat one might take longer than the pause may. */
-export async function checkRefreshes(it: Import, sessions: Sessions, from: Side): Promise<void> {
-  const running = await namesWhere(sessions[from], isBeingRefreshed);
-  const done = await refreshedAmong(it, sessions.new, from, await readViews(sessions[from]));
-  const names = [...new Set([...running, ...done.map(({ name }) => name)])];
-  if (names.length > 0) {
-    throw materializerErrors.error(
-      "sides_disagree",
-      `these materialized views were refreshed during the switch: ${listed(names)}. ` +
-        "Pause what refreshes them, and try again",
-    );
-  }
+export function checkRefreshes(
+  it: Import,
+  sessions: Sessions,
+  from: Side,
+  options: Accepting,
+): Promise<void> {
+  return checkLoss(options, "materialized views", async () => {
+    const running = await namesWhere(sessions[from], isBeingRefreshed);
+    const done = await refreshedAmong(it, sessions.new, from, await readViews(sessions[from]));
+    const names = [...new Set([...running, ...done.map(({ name }) => name)])];
+    return names.length === 0
+      ? undefined
+      : {
+          what: `these materialized views were refreshed during the switch: ${listed(names)}`,
+          advice: "Pause what refreshes them, and try again",
+          effect: "They arrive with older rows: refresh them again",
+        };
+  });
 }
 
 type Unlogged = {
@@ -120,29 +127,27 @@ async function readUnlogged(session: pg.Client): Promise<Unlogged[]> {
 const fit = (tables: readonly Unlogged[]): boolean =>
   tables.reduce((sum, { mb }) => sum + mb, 0) <= mostUnloggedMb;
 
-function checkUnlogged(tables: readonly Unlogged[]): void {
-  if (!fit(tables)) {
-    const largest = tables.toSorted((a, b) => b.mb - a.mb).map(({ name }) => name);
-    throw materializerErrors.error(
-      "sides_disagree",
-      `unlogged tables have more than the ${mostUnloggedMb} MB that a switch copies: ${listed(largest)}. ` +
-        "Truncate them, or add --uncompared: they then arrive empty",
-    );
-  }
+function lossOfUnlogged(tables: readonly Unlogged[], from: Side): Loss | undefined {
+  const largest = tables.toSorted((a, b) => b.mb - a.mb).map(({ name }) => name);
+  return fit(tables)
+    ? undefined
+    : {
+        what: `unlogged tables have more than the ${mostUnloggedMb} MB that a switch copies: ${listed(largest)}`,
+        advice: "Truncate them, or add --uncompared: they then arrive empty",
+        effect: `All of them arrive empty. Copy their rows from the ${from} side before you switch back, which empties them there`,
+      };
 }
 
 /** Behind the closed gate. The other side's have been emptied. */
 export async function copyUnlogged(
   it: Import,
   sessions: Sessions,
-  { from, uncompared }: { from: Side; uncompared: boolean },
+  { from, accept }: Accepting & { from: Side },
   turn: Turn,
 ): Promise<void> {
   const to = otherSide(from);
   const tables = await readUnlogged(sessions[from]);
-  if (!uncompared) {
-    checkUnlogged(tables);
-  }
+  refuseOrAccept({ accept }, lossOfUnlogged(tables, from));
   if (tables.length === 0 || !fit(tables)) {
     return;
   }
@@ -183,17 +188,27 @@ async function readExtensionRows(session: pg.Client): Promise<Map<string, string
 }
 
 /** Refuses a switch that would lose such rows. An upgrade looks for those of extensions itself. */
-export async function checkUnstreamed(it: Import, sessions: Sessions, from: Side): Promise<void> {
-  checkUnlogged(await readUnlogged(sessions[from]));
+export async function checkUnstreamed(
+  it: Import,
+  sessions: Sessions,
+  from: Side,
+  options: Accepting,
+): Promise<void> {
+  refuseOrAccept(options, lossOfUnlogged(await readUnlogged(sessions[from]), from));
   if (it.wish.upgradeOf === undefined) {
-    const [old, ours] = await Promise.all([readExtensionRows(sessions.old), readExtensionRows(sessions.new)]);
-    const differing = [...old.keys()].filter((name) => old.get(name) !== ours.get(name));
-    if (differing.length > 0) {
-      throw materializerErrors.error(
-        "sides_disagree",
-        `these tables of extensions have other rows on the old side, or can't be read there: ${listed(differing)}. ` +
-          "Copy them with pg_dump --data-only, or switch with --uncompared",
-      );
-    }
+    await checkLoss(options, "the tables of extensions", async () => {
+      const [old, ours] = await Promise.all([
+        readExtensionRows(sessions.old),
+        readExtensionRows(sessions.new),
+      ]);
+      const differing = [...old.keys()].filter((name) => old.get(name) !== ours.get(name));
+      return differing.length === 0
+        ? undefined
+        : {
+            what: `these tables of extensions have other rows on the old side, or can't be read there: ${listed(differing)}`,
+            advice: "Copy them with pg_dump --data-only, or switch with --uncompared",
+            effect: `Their rows stay on the ${from} side: copy them with pg_dump --data-only`,
+          };
+    });
   }
 }

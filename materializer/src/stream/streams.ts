@@ -3,6 +3,7 @@ import { codeOf, sleep } from "@quorate/common";
 import { materializerErrors } from "../error-codes.ts";
 import type { Turn } from "../mover.ts";
 import { scoped } from "../server.ts";
+import type { Loss } from "../uncompared.ts";
 import { type Comparison, compare, takePairings } from "./compare.ts";
 import { Copier, type CopyLimits } from "./copier.ts";
 import { Follower } from "./follower.ts";
@@ -239,7 +240,7 @@ export class Streams {
   }
 
   /** Why rows would change on their way, although a comparison calls them equal. */
-  obstacle(): Promise<string | undefined> {
+  obstacle(): Promise<Loss | undefined> {
     return whyXmlChanges(this.#streams, this.#options.turn.signal);
   }
 

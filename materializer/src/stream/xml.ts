@@ -3,6 +3,7 @@
  * a cast to text shows them. A comparison uses that function, too, so this looks for such values at the source.
  */
 import { withSession } from "../server.ts";
+import type { Loss } from "../uncompared.ts";
 import { sqlName } from "./plan.ts";
 import type { Stream } from "./stream.ts";
 import { actAs } from "./tables.ts";
@@ -46,11 +47,14 @@ async function columnsThatChange({ plan, source }: Stream, signal: AbortSignal):
 export async function whyXmlChanges(
   streams: readonly Stream[],
   signal: AbortSignal,
-): Promise<string | undefined> {
+): Promise<Loss | undefined> {
   const found = await Promise.all(streams.map((stream) => columnsThatChange(stream, signal)));
   const columns = [...new Set(found.flat())];
   return columns.length === 0
     ? undefined
-    : `xml values would lose their declaration or their first line break, which only a cast to text shows: ${columns.join(", ")}. ` +
-        "Accept that with --uncompared, or keep such values in a column of the type text";
+    : {
+        what: `xml values would lose their declaration or their first line break, which only a cast to text shows: ${columns.join(", ")}`,
+        advice: "Accept that with --uncompared, or keep such values in a column of the type text",
+        effect: "They arrive without it",
+      };
 }

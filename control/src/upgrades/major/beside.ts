@@ -82,7 +82,7 @@ async function orderAll(
       throw refusal(`${summary}: ${answer}\n${commandOf(plan)} shows which cluster serves each database`);
     }
     if (kind === "switch" || kind === "reverse") {
-      say(switchedLine(workflow));
+      [switchedLine(workflow), ...workflow.notes].forEach(say);
     }
     betweenSteps();
   }

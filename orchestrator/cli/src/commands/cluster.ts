@@ -86,7 +86,10 @@ export function addUpgrade(cluster: Command): void {
       "at a switch, cancel transactions that are older than this",
       milliseconds,
     )
-    .option("--uncompared", "switch or reverse although the clusters weren't found equal")
+    .option(
+      "--uncompared",
+      'switch or reverse although the clusters weren\'t found equal, and accept losses as "workflow switch" does',
+    )
     .option("--force", "complete or cancel although a machine or the other cluster is lost")
     .action(async (given) => {
       const step = stepOf(given);

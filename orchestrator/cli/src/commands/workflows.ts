@@ -121,7 +121,10 @@ export function addWorkflows(program: Command, exit: (code: number) => void): vo
     command
       .option("--most-pause <time>", "undo it if the pause gets longer (default: 2s)", milliseconds)
       .option("--cancel-after <time>", "cancel transactions that are older than this", milliseconds)
-      .option("--uncompared", "although the sides weren't found equal");
+      .option(
+        "--uncompared",
+        "although rows or definitions weren't found equal, and even if unlogged rows, rows of extensions, xml declarations or late refreshes stay behind, or the old server has used sequences; it says what it has accepted",
+      );
   }
   for (const command of [
     order("complete", "give up the way back, and clean up"),
