@@ -32,6 +32,7 @@ import { startHttp } from "./http.ts";
 import { settleUpgrade } from "./in-place/files.ts";
 import { Participant } from "./in-place/participant.ts";
 import { JobKeeper } from "./jobs/job-keeper.ts";
+import { DelayMarks } from "./leadership/delay-marks.ts";
 import { NodeSecrets } from "./logins/node-secrets.ts";
 import { Materializer } from "./materializer/materializer.ts";
 import { SidecarMetrics } from "./metrics.ts";
@@ -139,6 +140,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
   let shards: ShardRole | undefined;
   let materializer: Materializer | undefined;
   let jobs: JobKeeper | undefined;
+  let marks: DelayMarks | undefined;
   let extensions: ExtensionUpdater | undefined;
   const backup = prepareBackups(config, { paths, owner, logger });
   const node: SidecarNode = await SidecarNode.load({
@@ -168,13 +170,9 @@ export async function serveNode(file: string, home: Home): Promise<void> {
       }
       standing.noticed(event);
       metrics?.record(event);
-      checks?.noticed();
-      slots?.noticed();
-      shards?.service?.noticed();
-      materializer?.noticed();
-      extensions?.noticed();
-      jobs?.noticed();
-      suspender?.noticed();
+      for (const each of [marks, checks, slots, shards?.service, materializer, extensions, jobs, suspender]) {
+        each?.noticed();
+      }
     },
   });
   home.atEnd(() => node.abandon());
@@ -233,6 +231,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
   });
   materializer = new Materializer({ file, postgres, status, peers: () => keeper.peers, wrote, logger });
   extensions = new ExtensionUpdater({ config, postgres, node, keeper, logger });
+  marks = new DelayMarks({ keeper, status, postgres, logger });
   const isUpgrading = (): boolean =>
     twin.state !== undefined || config.isTwin === true || node.hold !== undefined;
   jobs = new JobKeeper({ config, keeper, status, isHeld: isUpgrading, registry, logger });

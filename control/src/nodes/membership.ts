@@ -181,7 +181,15 @@ export function removeNode(
   id: string,
   options: MemberOptions,
 ): Promise<CohortPlan | undefined> {
-  return deployment.provider.changeNodes(deployment, (supply) => remove(supply, id, options));
+  return deployment.provider.changeNodes(deployment, async (supply) => {
+    const isObserver = isListed(supply, id) && findNode(supply.shard(), id).observer === true;
+    const plan = await remove(supply, id, options);
+    // The leader would go on committing for its delay.
+    if (isObserver && options.dryRun !== true) {
+      await noteNewDelay(supply.shard(), id, 0);
+    }
+    return plan;
+  });
 }
 
 /** What the node was like is kept until it is back. */
