@@ -21,7 +21,11 @@ test("one shard", (t) =>
         await run("restore", "latest");
         writeFileSync(secret, await run("secret", "backup"));
         const place = `--address 127.0.0.1 --port ${on.port(4)} --no-start --single`;
-        await on.done(4, `node init ${place} --from-backup ${secret}`);
+        t.match(await on.run(4, `node init ${place} --from-backup ${secret}`), {
+          code: 0,
+          stdout: /the policy majority.*"quorate policy set"/,
+          stderr: /MAY LACK THE NEWEST COMMITS.*"quorate restore latest"/,
+        });
         on.boot(4);
         return eventually("the copy's URL", () => sqlAtUrl(commandsFor("--dir", on.file(4))));
       },
@@ -50,7 +54,15 @@ test("two shards", (t) =>
         const [secret, dir] = [path.join(on.root, "backup.json"), path.join(on.root, "copy")];
         writeFileSync(secret, await run("secret", "backup"));
         const place = ["--into", dir, "--nodes", "1", "--base-port", String(await freePortRange(2))];
-        await commandsFor()("restore", "latest", "--from-backup", secret, ...place);
+        const restored = await commandsFor()(
+          "restore",
+          "latest",
+          "--from-backup",
+          secret,
+          ...place,
+          "--json",
+        );
+        t.match(JSON.parse(restored), { mayLackCommits: /only the archive/ });
         const inCopy = commandsFor("--dir", dir);
         t.teardown(() => inCopy("down"));
         await inCopy("up", "--detach");

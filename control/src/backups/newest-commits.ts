@@ -1,5 +1,6 @@
 /** A copy of the present needs the original's leader: the wait for one, and what the command says if that fails. */
 import { AsyncLocalStorage } from "node:async_hooks";
+import type { ReplayTarget } from "@quorate/backup/archive-replay.ts";
 import { timelineOf } from "@quorate/backup/wal-archive.ts";
 import { codeOf, messageOf, poll, sleep } from "@quorate/common";
 import type { Shard } from "../deployment/deployment.ts";
@@ -91,6 +92,15 @@ export function mayLackCommits(why: string, isWanted = true): void {
   warn(`${why}, so the newest commits may be missing.`);
   if (isWanted) {
     doubts.getStore()?.push(why);
+  }
+}
+
+/** --from-backup never asks the original, which may be lost. An earlier target is reached, or refused. */
+export function onlyFromArchive({ kind }: Pick<ReplayTarget, "kind">): void {
+  if (kind === "latest") {
+    mayLackCommits(
+      '--from-backup reads only the archive (if the original still runs, "quorate restore latest" there archives the rest)',
+    );
   }
 }
 

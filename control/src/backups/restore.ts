@@ -231,3 +231,7 @@ export function showPlan({ plan }: RestoreSource, request: RestoreRequest) {
     into: request.into ?? null,
   };
 }
+
+/** After --from-backup. */
+export const policyAdvice =
+  'The restored cluster has the policy majority, whatever the original had. When it has all its nodes, "quorate policy set" chooses another one.';

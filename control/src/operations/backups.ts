@@ -146,11 +146,13 @@ export const rows = {
     input: { ...restore, fromBackup: z.string() },
     requires: [byBranch],
     run: (target, { repository, ...input }) =>
-      withChoice(repository, async () =>
-        (await intoDirectory()).restoreShardsFrom(input.fromBackup, input.word, {
-          ...target,
-          ...input,
-        }),
+      endingWithDoubts(() =>
+        withChoice(repository, async () =>
+          (await intoDirectory()).restoreShardsFrom(input.fromBackup, input.word, {
+            ...target,
+            ...input,
+          }),
+        ),
       ),
   }),
 };

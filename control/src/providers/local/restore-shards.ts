@@ -13,8 +13,9 @@ import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-c
 import { withOrigin } from "../../backups/backup-origin.ts";
 import { localBackup } from "../../backups/backup-section.ts";
 import type { BackupSource } from "../../backups/backup-source.ts";
+import { onlyFromArchive } from "../../backups/newest-commits.ts";
 import { fillFirstNode, type Origin } from "../../backups/origin.ts";
-import { type RestoreRequest, showPlan, targetOf } from "../../backups/restore.ts";
+import { policyAdvice, type RestoreRequest, showPlan, targetOf } from "../../backups/restore.ts";
 import type { LocalShard } from "../../deployment/deployment.ts";
 import { bad } from "../../error-codes.ts";
 import { betweenSteps } from "../../interrupt.ts";
@@ -155,7 +156,12 @@ export async function restoreShardsFrom(
       '--from-backup restores all shards: leave out --shard, or use "quorate node init --from-backup"',
     );
   }
-  return restoreFromSecret(readShardsSecret(file), word, request);
+  const restored = await restoreFromSecret(readShardsSecret(file), word, request);
+  if (request.into !== undefined && request.dryRun !== true) {
+    say(policyAdvice);
+    onlyFromArchive(targetOf(word, request));
+  }
+  return restored;
 }
 
 /** Also a secret that was printed before the first shard was added may be for all shards. */

@@ -48,6 +48,7 @@ import { momentInName } from "@quorate/config/restore-points.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { firstTopology, withShard } from "@quorate/config/topology.ts";
 import { withRepository } from "../../backups/backup-source.ts";
+import { onlyFromArchive } from "../../backups/newest-commits.ts";
 import { type RestoreRequest, targetOf } from "../../backups/restore.ts";
 import { parseAddresses, portsFrom } from "../../deployment/places.ts";
 import { bad } from "../../error-codes.ts";
@@ -299,6 +300,7 @@ async function restoreFrom(
     ? { origin: originOf(request) ?? secret, ...asked }
     : await originOfNode(secret, config, asked, request.ofShards?.names);
   const restored = await restoreMachine(from, config, withMajor);
+  onlyFromArchive(asked.target);
   const settings = { ...restored.settings, ...request.settings };
   const topology = firstTopology(config.cluster, record.nodes);
   if (restored.isOnlyShard) {

@@ -10,6 +10,8 @@ import { nodePaths } from "@quorate/config/node-paths.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { backupOption } from "@quorate/control/backups/backup-option.ts";
 import { withChoice } from "@quorate/control/backups/chosen-repository.ts";
+import { endingWithDoubts } from "@quorate/control/backups/newest-commits.ts";
+import { policyAdvice } from "@quorate/control/backups/restore.ts";
 import { findNode } from "@quorate/control/deployment/deployment.ts";
 import { anyNode, grpcAddress } from "@quorate/control/deployment/observe.ts";
 import {
@@ -116,7 +118,7 @@ async function machineFor({ dir, address, listen, port, names, systemd }: Machin
 }
 
 async function start(
-  { node, shared }: Welcome,
+  { node, shared, mayLackCommits }: Welcome & { readonly mayLackCommits?: string },
   options: MachineOptions,
   tokens: readonly string[],
 ): Promise<void> {
@@ -130,7 +132,14 @@ async function start(
   if (options.systemd === true) {
     await startBySystemd(dir, node.id);
   }
-  const result = { cluster: shared.cluster, node: node.id, address: formatAddress(node), dir, tokens };
+  const result = {
+    cluster: shared.cluster,
+    node: node.id,
+    address: formatAddress(node),
+    dir,
+    tokens,
+    ...(mayLackCommits && { mayLackCommits }),
+  };
   await reporter().event({ kind: "ready", result });
   if (options.start === false) {
     say(`Start it with: quorate node run --dir ${shellWord(dir)}`);
@@ -172,7 +181,7 @@ export async function init(given: MachineOptions): Promise<void> {
     );
     return;
   }
-  const welcome = await withChoice(options.repository, () => initNode(request));
+  const welcome = await endingWithDoubts(() => withChoice(options.repository, () => initNode(request)));
   say(
     `This machine is node ${welcome.node.id} of the new cluster ${welcome.shared.cluster}. "quorate url" prints its connection string.`,
   );
@@ -181,6 +190,9 @@ export async function init(given: MachineOptions): Promise<void> {
       ? "It makes NO BACKUPS, because --backup is missing."
       : 'Backups are encrypted. Keep the output of "quorate secret backup" in a safe place: no restore works without it.',
   );
+  if (options.fromBackup !== undefined) {
+    say(policyAdvice);
+  }
   say(
     printed.length === 0
       ? '"quorate node add" lets another machine join.'
