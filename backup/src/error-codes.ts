@@ -22,7 +22,7 @@ export const backupErrors = defineErrors({
   backup_damaged: {
     means:
       "A backup found pages with wrong checksums on a node. It doesn't count, and no sound backup is removed for it.",
-    todo: 'The message names node and table. Check that disk, and give the node new data with "quorate node replace".',
+    todo: 'The message names node and table. Check that disk. The node gets new data by itself, if the others suffice; "Bad pages" in docs/repairs.md says when it needs you.',
   },
   backup_failed: {
     means: "pgBackRest failed, and Quorate doesn't know the reason.",

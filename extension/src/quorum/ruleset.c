@@ -189,7 +189,7 @@ corrupt(const char *why)
 			(errcode(ERRCODE_DATA_CORRUPTED),
 			 errmsg("file \"%s\" is corrupt: %s", RULESET_FILE, why),
 			 errdetail("It has the durability rules that this server has applied."),
-			 errhint("Restore this server from another node or from a backup.")));
+			 errhint("Give this node new data with \"quorate node replace\".")));
 }
 
 /* Read the file when the server starts (postmaster or stand-alone process). */
