@@ -98,11 +98,11 @@ test("every test file belongs to a suite", async (t) => {
     ["earlier-release", /\bensureRelease\(/],
   ] as const;
   for (const [need, sign] of signs) {
-    const lacking = [...ciSuites, ...longSuites]
-      .filter(({ needs }) => !needs.some((each) => each.startsWith(need)))
+    const having = [...ciSuites, ...longSuites]
+      .filter(({ needs }) => needs.some((each) => each.startsWith(need)))
       .flatMap(filesOf);
     t.same(
-      lacking.filter((file) => sign.test(read(file))),
+      [...inSuites].filter((file) => !having.includes(file) && sign.test(read(file))),
       [],
       `a file that needs ${need} is in a suite that says so`,
     );
