@@ -200,8 +200,15 @@ async function awaitRestorable(shard: Shard, choice: RepositoryChoice): Promise<
       }
       said = line;
     } else if (count === 0 && performance.now() - idleSinceMs > ownAttemptAfterMs) {
-      say((await withChoice(choice, () => makeBackup(shard, "full"))).message);
-      [looks, idleSinceMs] = [looks + 1, performance.now()];
+      try {
+        say((await withChoice(choice, () => makeBackup(shard, "full"))).message);
+        [looks, idleSinceMs] = [looks + 1, performance.now()];
+      } catch (error) {
+        // The sidecars have just restarted. If no leader comes, the wait ends by its own deadline.
+        if (codeOf(error) !== "no_leader") {
+          throw error;
+        }
+      }
     }
     return false;
   };
