@@ -27,7 +27,7 @@ export async function leadingIn(shard: Shard): Promise<Leading | undefined> {
   const isSettled = (): boolean =>
     picture.leader !== null || picture.nodes.every(({ problem }) => problem !== null);
   if (!isSettled()) {
-    note(`waiting for a leader of ${shard.file.cluster}, which has the newest commits`);
+    note(`waiting for a leader of ${shard.file.cluster}`);
     const look = async (): Promise<boolean> => {
       picture = await takePicture(shard);
       return isSettled();

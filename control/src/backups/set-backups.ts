@@ -24,6 +24,7 @@ import { makePointWithin } from "../shards/points.ts";
 import { makeBackup } from "./backup.ts";
 import { type BackupChange, type BackupPlan, concerned, planBackups } from "./backup-change.ts";
 import { withChoice } from "./chosen-repository.ts";
+import { leadingIn } from "./newest-commits.ts";
 import { archiveNow } from "./restore.ts";
 
 /** Restarts the Postgres of these nodes, one after the other. */
@@ -71,6 +72,7 @@ async function answering({ file }: Shard): Promise<ClusterNode[]> {
 
 async function planShard(shard: Shard, change: BackupChange, isDry: boolean): Promise<ShardPlan> {
   const { cluster, shards } = shard.file;
+  await leadingIn(shard); // after an interrupted run the sidecars may still restart
   const nodes = await answering(shard);
   const needsKey = !isDry && "repository" in change.settings && !("cipherKeyFile" in change.settings);
   const before = await askLeader(shard, "backupSettings", { needsKey });
