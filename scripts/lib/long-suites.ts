@@ -15,7 +15,7 @@ export const longSuites: readonly FileSuite[] = [
   },
   {
     name: "full-load",
-    what: "tests of CI with clients that never rest, and with all their steps",
+    what: "changes under clients that never rest, with all their steps",
     needs: clusters,
     files: [
       "tests/{import-gateway,sidecar-killed,switchover}.test.ts",
@@ -109,7 +109,7 @@ export const longSuites: readonly FileSuite[] = [
     name: "import-leaders",
     what: "an import across leader changes, a user's slot, a restore and the loss of the old server",
     needs: clusters,
-    files: ["tests/long/import-leaders.ts"],
+    files: ["tests/long/{import,import-leaders}.ts"],
     timeoutMinutes: 20,
   },
   {
@@ -199,7 +199,7 @@ export const longSuites: readonly FileSuite[] = [
     name: "interrupted",
     what: "planned changes, interrupted at every step",
     needs: clusters,
-    files: ["tests/operations.test.ts", "tests/interrupted.test.ts"],
+    files: ["tests/long/operations.ts", "tests/interrupted.test.ts"],
     env: { QUORATE_EVERY_STEP: "1", QUORATE_FULL_LOAD: "1" },
     timeoutMinutes: 60,
   },

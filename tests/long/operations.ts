@@ -2,7 +2,7 @@
  * Planned changes of a running cluster, under load, through the CLI: nodes that come and go, other zones, another policy,
  * other settings, restarts, another release of Postgres. Nothing is lost, each is finished when the verb returns, and a
  * client of the gateway sees no error.
- * QUORATE_EVERY_STEP=1 (npm test -- --suite interrupted) moves every zone; without it one is moved.
+ * Without QUORATE_EVERY_STEP, which the suite "interrupted" sets, only one zone is moved.
  */
 import { execFile } from "node:child_process";
 import { mkdtempSync, readlinkSync, rmSync } from "node:fs";
@@ -16,7 +16,7 @@ import { done, quorate, type TestCluster } from "@quorate/lab/clusters/cluster.t
 import { AppendClient } from "@quorate/lab/load/append-client.ts";
 import { isFullLoad } from "@quorate/lab/load/pace.ts";
 import t, { type Test } from "tap";
-import { nextAck, type Scenario, scenario } from "./lib/scenario.ts";
+import { nextAck, type Scenario, scenario } from "../lib/scenario.ts";
 
 const runFile = promisify(execFile);
 const everyZone = process.env["QUORATE_EVERY_STEP"] !== undefined;
