@@ -7,7 +7,7 @@ import { run } from "@quorate/common";
 import { test } from "tap";
 import { longSuites } from "../scripts/lib/long-suites.ts";
 import { repoRoot } from "../scripts/lib/repo.ts";
-import { ciSuites, filesLike, filesOf } from "../scripts/lib/suites.ts";
+import { ciSuites, filesLike, filesOf, programSuites } from "../scripts/lib/suites.ts";
 import { isSlow, patternsIn } from "./lib/slow-patterns.ts";
 
 const files = execFileSync("git", ["ls-files", "-z"], { cwd: repoRoot, encoding: "utf8" })
