@@ -4,7 +4,9 @@ import { spawn } from "node:child_process";
 import { hash } from "node:crypto";
 import { existsSync, mkdirSync } from "node:fs";
 import path from "node:path";
-import { hostPort, libpqHost, writeDurable } from "@quorate/common";
+import { cacheRoot, hostPort, libpqHost, writeDurable } from "@quorate/common";
+import { findInstalledBuild } from "@quorate/config/builds.ts";
+import { defaultMajor } from "@quorate/config/majors.ts";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 import { manage } from "@quorate/proto/management.ts";
 import {
@@ -161,15 +163,30 @@ export async function url(cluster: Deployment, options: TargetOptions & { all?: 
   return { url: wanted };
 }
 
-function runPsql(
-  { file }: Shard,
+/** Only a local cluster's file names its programs. A clone and an npm package have theirs in the cache. */
+async function findPsql({ file }: Shard): Promise<string> {
+  const among = (...directories: (string | undefined)[]): string | undefined =>
+    directories.flatMap((each) => (each ? [path.resolve(each, "psql")] : [])).find(existsSync);
+  const onPath = process.env["PATH"]?.split(":") ?? [];
+  const program =
+    among(file.binDir, process.env["QUORATE_BIN_DIR"], packaged("postgres/bin"), ...onPath) ??
+    among(await findInstalledBuild({ cache: cacheRoot(), major: defaultMajor }));
+  if (program === undefined) {
+    throw cliErrors.error(
+      "refused",
+      'this machine has no psql: install it (Debian: postgresql-client), or run "quorate prepare"',
+    );
+  }
+  return program;
+}
+
+async function runPsql(
+  shard: Shard,
   args: readonly string[],
   variables: Record<string, string>,
 ): Promise<number> {
-  const directories = [file.binDir, process.env["QUORATE_BIN_DIR"], packaged("postgres/bin")];
-  const program = directories.flatMap((each) => (each ? [path.join(each, "psql")] : [])).find(existsSync);
-  const env = { ...process.env, PGDATABASE: file.app.database, ...variables };
-  const child = spawn(program ?? "psql", args, { stdio: "inherit", env });
+  const env = { ...process.env, PGDATABASE: shard.file.app.database, ...variables };
+  const child = spawn(await findPsql(shard), args, { stdio: "inherit", env });
   process.on("SIGINT", () => undefined); // psql's own business: it cancels the query
   return new Promise((resolve, reject) => {
     child.once("error", (error) => reject(new Error(`could not start psql: ${error.message}`)));
