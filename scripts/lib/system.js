@@ -78,8 +78,8 @@ function maySudo(why) {
 /** Without `sudo`, only root installs: others are told the command. */
 export async function installSystemPackages({ forTests = false, sudo = false }) {
   const lists = JSON.parse(readFileSync(path.join(root, "scripts", "system-packages.json"), "utf8"));
-  // The tests that need these need root, too.
-  const needed = missingOf([...lists.system, ...(forTests && isRoot ? lists.tests : [])]);
+  const ofTests = forTests ? [...lists.tests, ...(isRoot ? lists.testsAsRoot : [])] : [];
+  const needed = missingOf([...lists.system, ...ofTests]);
   if (needed === undefined) {
     say("This is not a Debian-like system. Install these yourself: a C compiler, make, bison, flex, perl,");
     say("and the headers of readline, zlib, OpenSSL, ICU, lz4, zstd, OpenLDAP, Kerberos and PAM.");
@@ -91,9 +91,9 @@ export async function installSystemPackages({ forTests = false, sudo = false }) 
   // They come with the others. For them alone nobody needs root or a network.
   const missing = [...needed, ...(lists.optional === undefined ? [] : missingOf(lists.optional))];
   const install = ["apt-get", "install", "--yes", "--no-install-recommends", ...missing];
-  if (!isRoot && !(sudo && maySudo(`Building PostgreSQL needs these packages: ${missing.join(" ")}`))) {
+  if (!isRoot && !(sudo && maySudo(`Quorate needs these packages: ${missing.join(" ")}`))) {
     throw new Error(
-      "building PostgreSQL needs system packages that only root can install. Run this, then try again:\n" +
+      "Quorate needs system packages that only root can install. Run this, then try again:\n" +
         `  sudo sh -c 'apt-get update && ${install.join(" ")}'`,
     );
   }
