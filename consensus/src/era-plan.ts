@@ -3,6 +3,7 @@
  * `region promote` also needs a majority of the region, and lets only that region lead.
  */
 import { type Era, isBehind, isFounder, isSameEra, nextEraOf, outranks } from "./era.ts";
+import { eraOf } from "./era-terms.ts";
 import { compilePolicy, findPolicy } from "./policy.ts";
 import { regionsOf, standbyOf, standbyPolicy } from "./regions.ts";
 import { canBlock, canFulfil } from "./rule.ts";
@@ -74,12 +75,26 @@ function eraUnderWay(heard: readonly Heard[]): Era | undefined {
     .find((era) => era.stage !== "done" && latest !== undefined && !outranks(latest, era) && canEnd(era));
 }
 
-/** Logs of two eras can't be compared. So data from before an era counts only if no other is left. */
-function ofOneHistory(nodes: readonly Remnant[], era: Era | undefined): readonly Remnant[] {
-  const isOld = (node: Heard): boolean => era !== undefined && isBehind(era, node);
-  if (heardOf(nodes).every((node) => node.kind === "empty" || node.isStopped === true || isOld(node))) {
+type History = {
+  readonly era: Era | undefined;
+  /** Of the newest ruleset that a node has applied. */
+  readonly version: number;
+  readonly mayFound: (node: Remnant) => boolean;
+};
+
+/**
+ * Logs of two eras can't be compared. So data from before an era counts only if no founder is left otherwise, and then
+ * only that of the last era which is known to have had a leader.
+ */
+function ofOneHistory(nodes: readonly Remnant[], { era, version, mayFound }: History): readonly Remnant[] {
+  if (era === undefined) {
     return nodes;
   }
+  const isLeft = heardOf(nodes).some(
+    (node) => node.kind !== "empty" && node.isStopped !== true && !isBehind(era, node) && mayFound(node),
+  );
+  const isOld = (node: Heard): boolean =>
+    isLeft ? isBehind(era, node) : eraOf(node.promisedTerm) < eraOf(version);
   return nodes.map((node) =>
     "commits" in node && isOld(node) ? { ...node, kind: "empty", incarnation: null, aside: [] } : node,
   );
@@ -142,7 +157,9 @@ function whyNotRegion(rulesets: readonly Ruleset[], region: string, ready: reado
   const members = regionsOf(inForce.cohort).get(region) ?? [];
   const there = members.filter((id) => ready.includes(id));
   if (members.length === 0) {
-    return `no node of the cohort is in region ${region}`;
+    const other = standbyOf(inForce)?.primary;
+    const advice = `. To go on with the data of region ${other}, run "quorate region promote ${other}"`;
+    return `no node of the cohort is in region ${region}${other === undefined ? "" : advice}`;
   }
   return 2 * there.length > members.length
     ? null
@@ -156,13 +173,16 @@ export function planEra(rulesets: readonly Ruleset[], seen: readonly Remnant[], 
     return { kind: "begun", era: underWay };
   }
   const era = latestEra(heardOf(seen));
+  const version = rulesets[0]?.version ?? 0;
   // Its holders refuse all older terms, and nobody knows whether it has had a leader.
-  const unsettled = era !== undefined && (rulesets[0]?.version ?? 0) < era.first.version ? [era.first] : [];
+  const unsettled = era !== undefined && version < era.first.version ? [era.first] : [];
   const members = rulesets.flatMap(({ cohort }) => cohort);
+  const mayFound = ({ id }: Remnant): boolean =>
+    region === undefined || members.some((each) => each.id === id);
   const isCared = ({ id }: Remnant): boolean =>
     region === undefined || members.some((each) => each.id === id && each.region === region);
   // For a promotion, an operator's stop is as good as a machine that is off.
-  const nodes = ofOneHistory(seen, era).map(
+  const nodes = ofOneHistory(seen, { era, version, mayFound }).map(
     (node): Remnant =>
       "commits" in node && node.isStopped && !isCared(node) ? { id: node.id, kind: "silent" } : node,
   );
@@ -170,9 +190,7 @@ export function planEra(rulesets: readonly Ruleset[], seen: readonly Remnant[], 
   if (noNeed !== null) {
     return noNeed;
   }
-  const founders = heardOf(nodes).filter(
-    ({ id, kind }) => kind === "ready" && (region === undefined || members.some((each) => each.id === id)),
-  );
+  const founders = heardOf(nodes).filter((node) => node.kind === "ready" && mayFound(node));
   const survivors = founders.map(({ id }) => id);
   const reason =
     whyNotYet(nodes.filter(isCared)) ??

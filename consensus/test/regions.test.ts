@@ -106,6 +106,27 @@ t.test("a promotion needs a majority of the region, and no way without it", asyn
   });
 });
 
+t.test(
+  "both regions were promoted, and the higher era has lost a founder before it had a leader",
+  async (test) => {
+    const propose = (region: string, founders: CohortNode[], highestTerm: number) =>
+      proposeEra({ rulesets: [sync], nodes: seen("rrrrrr"), region, founders, highestTerm });
+    const served = propose("us", nodes.slice(0, 3), 0);
+    const stuck = propose("eu", nodes.slice(4), served.term);
+    const after = (letters: string): Remnant[] =>
+      seen(letters).map((node, at) => {
+        const promisedTerm = at < 3 ? served.term + 1 : 7;
+        const data = at === 4 && { kind: "empty" as const, incarnation: null };
+        return "commits" in node ? { ...node, era: stuck, promisedTerm, ...data } : node;
+      });
+    const plan = (letters: string, region?: string) => planEra([served.first], after(letters), region);
+    test.match(plan("rrrrrr", "eu"), { reason: /run "quorate region promote us"/ });
+    test.hasStrict(plan("rrrrrr", "us"), { survivors: ["n1", "n2", "n3"], empty: ["n4", "n5", "n6"] });
+    test.hasStrict(plan("rrrrrr"), { survivors: ["n6"], isLossless: false });
+    test.hasStrict(plan("rrrrr-"), { empty: ["n4", "n5"] }, "the data of n4 is two eras old");
+  },
+);
+
 t.test("an era that can't get all its founders is replaced by a higher one", async (test) => {
   const propose = (those: Remnant[], region: string, founders: CohortNode[]) =>
     proposeEra({ rulesets: [sync], nodes: those, region, founders });

@@ -3,7 +3,7 @@
  * it, dropped, applied and acknowledged.
  */
 
-import { term as asTerm, lsn, type NodeId } from "@quorate/consensus";
+import { term as asTerm, isOfLaterEra, lsn, type NodeId } from "@quorate/consensus";
 import { countUpTo, historyOf, lastLsn, lastTerm } from "./log.ts";
 import type { StreamMessage } from "./messages.ts";
 import { PostgresQuorum } from "./postgres-quorum.ts";
@@ -141,6 +141,7 @@ export abstract class PostgresReceiver extends PostgresQuorum {
         return;
       case "welcome":
         receiver.streaming = true;
+        this.cutLimit(receiver.term, message.fork);
         this.truncate(message.fork);
         this.acknowledge(receiver);
         this.checkTarget(receiver);
@@ -183,6 +184,13 @@ export abstract class PostgresReceiver extends PostgresQuorum {
 
   /** The leader has answered a reader that waits here. */
   protected abstract told(ask: number, commit: number): void;
+
+  /** As QuorumCutReplayLimit. A founder may have heard of commits that no founder has received. */
+  protected cutLimit(term: number, fork: number): void {
+    if (isOfLaterEra(term, lastTerm(this.disk.records))) {
+      this.limitLsn = Math.min(this.limitLsn, fork);
+    }
+  }
 
   /** Drops what the sender's history contradicts. It was never applied, so nothing else is to be done. */
   protected truncate(fork: number): void {

@@ -206,6 +206,7 @@ export class Postgres extends PostgresReads {
     this.raiseFence(command.term);
     this.stopReceiver("superseded");
     this.host.checker.elected(this.host.id, command.term, records);
+    this.cutLimit(command.term, lastLsn(records));
     this.state = "candidate";
     const begin = this.append(command.term, { kind: "begin" });
     this.leading = {

@@ -5,7 +5,7 @@ import { applyEdits } from "../src/mutation.ts";
 import { regionBugs } from "../src/regions/bugs.ts";
 import { runRegions } from "../src/regions/region-world.ts";
 
-const failedOnce = [230];
+const failedOnce = [230, 626, 2057];
 
 t.test("switches, disasters and promotions keep the invariants, and all nodes come back", async (test) => {
   const results = [...Array.from({ length: 70 }, (_, at) => at + 1), ...failedOnce].map((seed) =>

@@ -96,6 +96,9 @@ export class Recovery {
 
   async #step(recovery: RecordedRecovery, era: Era): Promise<void> {
     const status = this.#options.node.status();
+    if (status.postgres === "absent" && cohortIds(era.first).includes(status.node)) {
+      throw new Error("it needs the data of this node, which is gone. Run the command again");
+    }
     if (era.stage === "proposed") {
       await this.#choose(era);
     } else if ((status.ruleset?.version ?? 0) >= era.first.version) {

@@ -66,8 +66,8 @@ export const regionBugs: readonly Mutation[] = [
     "histories-mixed",
     "data from before an era helps to found the next one",
     plan,
-    "const nodes = ofOneHistory(seen, era)",
-    "const nodes = ofOneHistory(seen, undefined)",
+    "ofOneHistory(seen, { era,",
+    "ofOneHistory(seen, { era: undefined,",
   ),
   one(
     "loss-not-told",

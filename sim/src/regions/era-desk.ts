@@ -117,6 +117,11 @@ export class EraDesk {
     const rulesets = [ahead?.ruleset ?? [], ahead?.pending ?? []].flat();
     const verdict = planEra(rulesets, nodes, region);
     this.#world.note(`${at.id} plans for ${region}: ${"reason" in verdict ? verdict.reason : verdict.kind}`);
+    const advised =
+      "reason" in verdict ? /"quorate region promote (\w+)"/.exec(verdict.reason)?.[1] : undefined;
+    if (advised !== undefined) {
+      this.command(at, advised);
+    }
     // Nothing keeps two recoveries of one region apart, so the operator makes sure that its other machines are off.
     const isOff = (id: NodeId): boolean =>
       !machines.get(id)?.up || plan.nodes.some((each) => each.id === id && each.region === "a");
