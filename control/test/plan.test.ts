@@ -1,9 +1,13 @@
+import { once } from "node:events";
 import { mkdirSync } from "node:fs";
+import { createServer } from "node:net";
 import path from "node:path";
-import { createLogger, poll, Supervised } from "@quorate/common";
+import { createLogger, freePortRange, poll, Supervised } from "@quorate/common";
+import { nodeId } from "@quorate/consensus";
 import t from "tap";
 import { begunNode } from "../src/nodes/begun-node.ts";
-import { planNode } from "../src/providers/local/membership.ts";
+import { withExit } from "../src/nodes/cohort.ts";
+import { planNode, planOnFreePorts } from "../src/providers/local/membership.ts";
 import {
   allPorts,
   contradiction,
@@ -114,11 +118,40 @@ t.test("a node that is added gets a free name, free ports and the emptiest zone"
   test.match(node, { id: "n5", zone: "b", ports: { postgres: 5505, grpc: 5515, http: 5525 } });
   const without = { file: { ...file, nodes: file.nodes.filter(({ id }) => id !== "n2") } };
   test.match(planNode(without, { zone: "z", observer: true }), { id: "n5", zone: "z", observer: true });
+  const moved = { file: { ...file, nodes: file.nodes.slice(2) } };
+  test.match(
+    planNode(moved, {}),
+    { id: "n5", ports: node.ports },
+    "ports don't drift as the first nodes leave",
+  );
   const ports = planNode(without, { id: "n2" }).ports;
   const taken = new Set(without.file.nodes.flatMap((each) => Object.values(each.ports)));
   test.notOk(Object.values(ports).some((port) => taken.has(port)));
   test.throws(() => planNode({ file }, { id: "n2" }), /already/);
   test.throws(() => planNode({ file }, { id: "N!" }), /not a node id/);
+});
+
+t.test("a new node gets no port of another program or shard", async (test) => {
+  const basePort = await freePortRange(2);
+  const file = planCluster({ cluster: "c", binDir: "/b", nodes: 3, basePort });
+  const usual = planNode({ file }, {});
+  const squatter = createServer().listen(usual.ports.postgres, usual.host);
+  test.teardown(() => squatter.close());
+  await once(squatter, "listening");
+  const sibling = {
+    file: { ...file, nodes: [{ ...usual, ports: { postgres: 1, http: 2, grpc: usual.ports.grpc } }] },
+  };
+  const { ports } = await planOnFreePorts([{ file }, sibling], { file }, {});
+  test.not(ports.postgres, usual.ports.postgres);
+  test.not(ports.grpc, usual.ports.grpc);
+  test.equal(ports.http, usual.ports.http);
+  test.equal(new Set(Object.values(ports)).size, 5);
+});
+
+t.test("a change that waits for a Postgres says why that doesn't start", async (test) => {
+  const statuses = [{ node: nodeId("n4"), lastExit: "could not create any TCP/IP sockets" }];
+  test.match(withExit("Postgres of n4 is failed", statuses), /failed \(could not create/);
+  test.equal(withExit("Postgres of n4 is starting", statuses), "Postgres of n4 is starting");
 });
 
 t.test(

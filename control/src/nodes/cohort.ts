@@ -10,6 +10,7 @@ import {
 } from "@quorate/consensus";
 import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
 import { describeStep, isAction, performStep } from "@quorate/orchestrator/shell/cohort-steps.ts";
+import type { NodeStatus } from "@quorate/proto";
 import { withCohortSession } from "../deployment/cohort-session.ts";
 import type { Shard } from "../deployment/deployment.ts";
 import { sidecarsOf } from "../deployment/observe.ts";
@@ -44,6 +45,13 @@ export async function withSession<T>(
 
 type GoalNow = (observation: Observation) => CohortGoal;
 
+/** The core knows that a Postgres doesn't start, and its sidecar knows why. */
+export function withExit(reason: string, statuses: readonly Pick<NodeStatus, "node" | "lastExit">[]): string {
+  const [, id] = /^Postgres of (\S+) is (?:crashed|failed)$/.exec(reason) ?? [];
+  const exit = statuses.find(({ node }) => node === id)?.lastExit;
+  return exit ? `${reason} (${exit})` : reason;
+}
+
 /** Performs step after step until the goal is reached. */
 export async function reach(session: CohortSession, goal: GoalNow, cluster: Shard): Promise<void> {
   const idleMs = session.watchAdvance((line) => say(`  ${line}`));
@@ -63,14 +71,15 @@ export async function reach(session: CohortSession, goal: GoalNow, cluster: Shar
     if (step.kind === "refused") {
       throw cliErrors.error("refused", step.reason);
     }
+    const reason = withExit(step.reason, session.statuses());
     if (idleMs() > reachTimeoutMs) {
       throw cliErrors.error(
         "refused",
-        `stopped after ${reachTimeoutMs / 1_000} s without progress: ${step.reason}; run the same command again to continue`,
+        `stopped after ${reachTimeoutMs / 1_000} s without progress: ${reason}; run the same command again to continue`,
       );
     }
     if (!isAction(step)) {
-      tell(`waiting: ${step.reason}`);
+      tell(`waiting: ${reason}`);
       await room.check(step.reason);
       await session.nextEvent(lookAgainMs);
       continue;

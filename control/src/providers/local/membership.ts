@@ -22,14 +22,17 @@ import {
   writeOrchestratorConfigs,
 } from "./files.ts";
 import { allPorts } from "./plan.ts";
-import { livePid } from "./processes.ts";
+import { isPortFree, livePid } from "./processes.ts";
 import { handOverLike } from "./root.ts";
+
+const portAttempts = 1_000;
 
 /** Pure: the node that would be added: the next free name, the zone with the fewest nodes, the next free ports. */
 export function planNode(
   { file }: Pick<LocalShard, "file">,
   wish: NodeSpec,
   formerIds: readonly string[] = [],
+  othersPorts: readonly number[] = [],
 ): ClusterNode {
   const ids = new Set<string>([...formerIds, ...file.nodes.map((node) => node.id)]);
   if (wish.id !== undefined && !isNodeId(wish.id)) {
@@ -58,8 +61,13 @@ export function planNode(
   }
   const taken = new Set(allPorts(file).map(({ port }) => port));
   let above = Math.max(...taken);
+  for (const port of othersPorts) {
+    taken.add(port);
+  }
+  // The nodes before it may have been removed.
+  const firstNumber = Number(new RegExp(`^${prefix}(\\d+)$`).exec(first.id)?.[1] ?? 1);
   const portNear = (base: number): number => {
-    const wanted = base + number - 1;
+    const wanted = base + number - Math.min(firstNumber, number);
     if (!taken.has(wanted)) {
       taken.add(wanted);
       return wanted;
@@ -86,6 +94,25 @@ export function planNode(
     },
     ...(wish.observer === true ? { observer: true } : {}),
   };
+}
+
+/** The same, with ports that no other shard has, and on which no program listens. */
+export async function planOnFreePorts(
+  shards: readonly Pick<LocalShard, "file">[],
+  shard: Pick<LocalShard, "file">,
+  wish: NodeSpec,
+): Promise<ClusterNode> {
+  const others = shards.flatMap(({ file }) => allPorts(file).map(({ port }) => port));
+  for (let attempt = 0; attempt < portAttempts; attempt++) {
+    const node = planNode(shard, wish, [], others);
+    const ports = Object.values(knownPorts(node.ports)).filter((port) => port !== undefined);
+    const areFree = await Promise.all(ports.map((port) => isPortFree(node.host, port)));
+    if (areFree.every(Boolean)) {
+      return node;
+    }
+    others.push(...ports.filter((_, at) => !areFree[at]));
+  }
+  throw cliErrors.error("port_taken", "there are no free ports for another node above those of the cluster");
 }
 
 function emptiestZone(nodes: readonly ClusterNode[]): string {

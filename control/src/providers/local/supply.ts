@@ -15,12 +15,13 @@ import { say } from "../../report.ts";
 import { joinLocally, nextPorts } from "../machines/local.ts";
 import { checkPolicy, invite, markLeaving } from "../machines/supply.ts";
 import { certsFor, hasCerts, revokeInFiles } from "./certs.ts";
-import { homeDirOf, openCluster, paths, writeClusterFile } from "./files.ts";
+import { homeDirOf, openCluster, paths, shardsOf, writeClusterFile } from "./files.ts";
 import {
   addNodeFiles,
   markAdded,
   needSupervisor,
   planNode,
+  planOnFreePorts,
   readReplacement,
   removeNodeData,
   removeNodeFiles,
@@ -89,7 +90,7 @@ export function localSupply(opened: LocalShard): NodeSupply {
     shard,
     declared: () => shard().file,
     source: {
-      plan: async (spec) => planNode(shard(), spec),
+      plan: (spec) => planOnFreePorts(shardsOf(shard()), shard(), spec),
       create: (node) => create(shard(), node),
       markAdded: async (id) => markAdded(shard(), id),
       replacements: {
