@@ -64,14 +64,20 @@ test("second copies without room", async (t) => {
   const [{ now }] = (await sql("select clock_timestamp()::text as now")).rows;
   await sql("drop database shop");
 
+  // A restore test that is under way gives its room back when it ends.
+  const alarm = async () => {
+    await leaveFree(100 * mb);
+    const { stdout } = await here("status");
+    return /ALARM restore_test_failed/.test(stdout) && stdout;
+  };
+  t.match(
+    await poll(alarm, { what: "an alarm", ...limits, intervalMs: 10_000 }),
+    /no room for the restore test.*restoreTestDirectory/,
+  );
   await leaveFree(100 * mb);
   const into = ["--into", path.join(disk.directory, "copy")];
   t.match(await here("restore", "latest", ...into), { code: 1, stderr: /no room for the restore: it needs/ });
   t.notOk(readdirSync(disk.directory).includes("copy"));
-  t.match(
-    await until(/ALARM restore_test_failed/, "status"),
-    /no room for the restore test.*restoreTestDirectory/,
-  );
 
   await leaveFree(55 * mb);
   t.match(await here("node", "add"), { code: 1, stderr: /n2 has no room for the node's data/ });
