@@ -52,4 +52,8 @@ test("what a dry run of a switch objects to", async (t) => {
   t.match(found({ compared: "different" }), /differences/);
   t.equal(found({ compared: "different" }, true), undefined);
   t.match(found({ comparison: { tables: 1, rows: 1, differences: [], obstacle: "t is new" } }), /t is new/);
+  const flagged = (obstacle: string) =>
+    found({ comparison: { tables: 1, rows: 1, differences: [], obstacle } }, true);
+  t.match(flagged("t is new"), /t is new/);
+  t.equal(flagged("t is unlogged. Truncate them, or add --uncompared"), undefined);
 });

@@ -247,6 +247,12 @@ async function recoverWith(supply: NodeSupply, options: RecoverOptions) {
   if (supply.declared !== undefined && plan.empty.length > 0) {
     await changeMembers(supply, { policy: "majority" }); // no record brings them back into the cohort
   }
+  if (others.length > 0) {
+    say(
+      'Other shards keep their parts of lost commits. "quorate shard compare" checks reference tables. ' +
+        "To check a unique index without the shard key, create a copy of it CONCURRENTLY.",
+    );
+  }
   for (const line of nextSteps(plan, !isLocal(cluster))) {
     say(line);
   }
