@@ -249,7 +249,7 @@ async function recoverWith(supply: NodeSupply, options: RecoverOptions) {
   }
   if (others.length > 0) {
     say(
-      'Other shards keep their parts of lost commits. "quorate shard compare" checks reference tables. ' +
+      '"quorate shard compare" checks reference tables. ' +
         "To check a unique index without the shard key, create a copy of it CONCURRENTLY.",
     );
   }
