@@ -115,8 +115,8 @@ export class PostgresProcess {
         child.removeListener("error", reject);
         child.once("exit", (code, signal) => {
           const how = signal === null ? `exit code ${code}` : `killed by ${signal}`;
-          // Nothing that it has logged explains a SIGKILL.
-          const why = signal === "SIGKILL" ? null : lastWords(paths.postgresLog, logStart);
+          // Nothing that it has logged explains a SIGKILL, or an orderly end.
+          const why = signal === "SIGKILL" || code === 0 ? null : lastWords(paths.postgresLog, logStart);
           postgres.#finish(why === null ? how : `${how}: ${why}`);
         });
         child.unref();
