@@ -44,7 +44,7 @@ t.test("an autoscaler that stays without metrics is a warning", async (t) => {
     passwords: new Map(),
     hasBackupSecret: true,
   };
-  const warnings = (status: string, afterMs: number) => {
+  const report = (status: string, afterMs: number, work: string[] = []) => {
     const autoscaler = {
       spec: { maxReplicas: 4, scaleTargetRef: { kind: "Deployment", name: "shop-gateway" } },
       status: {
@@ -60,8 +60,10 @@ t.test("an autoscaler that stays without metrics is a warning", async (t) => {
       gateways: undefined,
       gatewayProblem: undefined,
     };
-    return statusOf({ ...quiet, seen }, 1, undefined, new Date(afterMs).toISOString()).warnings;
+    return statusOf({ ...quiet, seen, work }, 1, undefined, new Date(afterMs).toISOString());
   };
+  const warnings = (status: string, afterMs: number) => report(status, afterMs).warnings;
+  t.match(report("False", 200_000, ["Waiting for n2: no image"]).message, /metrics-server.*n2: no image/);
   t.match(warnings("False", 200_000), [/metrics-server/]);
   t.same([warnings("False", 60_000), warnings("True", 200_000)], [[], []]);
 });

@@ -181,7 +181,9 @@ export function statusOf(
   const warnings = [...problems, ...(seen === undefined ? [] : warningsOf(seen, now))];
   const open = [...problems, ...work, ...(seen === undefined ? [] : gatewayWork(seen))];
   const weak = seen === undefined ? "" : weaknessesOf(seen).join(", and ");
-  const message = warnings[0] ?? open[0] ?? `All is well${weak && `, but ${weak}`}`;
+  // A warning may stand for months, and must not hide a change that is stuck.
+  const firsts = new Set([...warnings.slice(0, 1), ...open.slice(0, 1)]);
+  const message = [...firsts].join(" Also: ") || `All is well${weak && `, but ${weak}`}`;
   const condition = (type: string, holds: boolean | undefined): Condition => {
     const status = holds === undefined ? "Unknown" : (holds && "True") || "False";
     const { lastTransitionTime = now } =
