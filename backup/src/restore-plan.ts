@@ -120,7 +120,7 @@ function chooseBackup(wish: Wish): Backup {
   if (backup === undefined) {
     throw backupErrors.error(
       "nothing_to_restore",
-      `the oldest backup ends at ${when(oldest.stoppedAtMs)} (${oldest.lsnStop}), which is after the target: choose a later target`,
+      `the oldest backup ends at ${when(oldest.stoppedAtMs)} (${oldest.lsnStop}), which is after the target: choose a later target. If the backups have moved since, "quorate secret backup --former" prints the file for --from-backup`,
     );
   }
   return backup;

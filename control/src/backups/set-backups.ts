@@ -114,7 +114,7 @@ async function check(plan: ShardPlan, repository: RepositoryChoice, isDry: boole
         const why = messageOf(error).replace(/; Quorate keeps trying$/, "");
         // A sidecar has no rights beyond those of Postgres's user.
         const advice = why.includes("it is missing")
-          ? ` Mount or make ${place}, with Postgres's user as its owner.`
+          ? ` Mount or make ${place}. If it is there, make Postgres's user its owner.`
           : "";
         throw bad(`${node.id} can't use ${place}: ${why}.${advice} The backups stay as they are`);
       },

@@ -3,6 +3,7 @@
  * run continues, and the orchestrators finish what is half done.
  */
 
+import { hostPort } from "@quorate/common";
 import { cohortIds, dryRunCohortChange, type NodeId, nodeId, type Observation } from "@quorate/consensus";
 import { knownPolicies, parsePolicy } from "@quorate/orchestrator/policy-text.ts";
 import { z } from "zod";
@@ -182,8 +183,15 @@ export function removeNode(
   options: MemberOptions,
 ): Promise<CohortPlan | undefined> {
   return deployment.provider.changeNodes(deployment, async (supply) => {
-    const isObserver = isListed(supply, id) && findNode(supply.shard(), id).observer === true;
+    const node = isListed(supply, id) ? findNode(supply.shard(), id) : undefined;
+    const isObserver = node?.observer === true;
     const plan = await remove(supply, id, options);
+    if (node?.ports.pooler !== undefined && supply.shard().file.gateways.length === 0) {
+      const address = hostPort(node.host, node.ports.pooler);
+      note(
+        `Its gateway goes with it: take ${address} out of connection strings. "quorate url" prints a new one.`,
+      );
+    }
     // The leader would go on committing for its delay.
     if (isObserver && options.dryRun !== true) {
       await noteNewDelay(supply.shard(), id, 0);

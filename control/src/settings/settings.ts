@@ -131,7 +131,7 @@ async function change(
   );
   const files = filesOf(cluster);
   await check(session, to, files === undefined ? [] : [...unset]).catch((error: unknown) => {
-    throw bad(`${messageOf(error)}. Nothing was changed`);
+    throw bad(`${messageOf(error).replace(/\.$/, "")}. Nothing was changed`);
   });
   // An interrupted rollout is finished, too.
   const old = previousSettings ?? from;

@@ -6,6 +6,8 @@ import { z } from "zod";
 import type { Peer } from "../conninfo.ts";
 
 const askTimeoutMs = 2_000;
+/** Without that answer no backup is used, and a leader that is busy already has to send all the data. */
+const identifyTimeoutMs = 15_000;
 
 const rulesetSchema = z.object({
   cohort: z.array(
@@ -91,6 +93,7 @@ export function replicationClient(
   user: string,
   password: string,
   tls?: TlsFiles,
+  timeoutMs = askTimeoutMs,
 ): pg.Client {
   const client = new pg.Client({
     ...(tls === undefined ? {} : { ssl: readTlsFiles(tls) }),
@@ -100,7 +103,7 @@ export function replicationClient(
     password,
     // @ts-expect-error: pg passes it on in the startup packet; its types don't know it
     replication: "true",
-    connectionTimeoutMillis: askTimeoutMs,
+    connectionTimeoutMillis: timeoutMs,
     keepAlive: true,
     keepAliveInitialDelayMillis: 10_000,
   });
@@ -114,7 +117,7 @@ export async function remoteSystemIdentifier(
   password: string,
   tls?: TlsFiles,
 ): Promise<string | null> {
-  const client = replicationClient(peer, user, password, tls);
+  const client = replicationClient(peer, user, password, tls, identifyTimeoutMs);
   try {
     await client.connect();
     const { rows } = await client.query<{ systemid: string }>("IDENTIFY_SYSTEM");
