@@ -351,12 +351,13 @@ export class Orchestrator {
     return this.#drain.overAtMs;
   }
 
-  /** WARN, once per text. */
+  /** WARN, once per text. A duration that grows makes no new one. */
   #tell(topic: string, text: string, message: string): void {
-    if (this.#told.get(topic) === text) {
+    const news = text.replaceAll(/\d+ m?s\b/g, "");
+    if (this.#told.get(topic) === news) {
       return;
     }
-    this.#told.set(topic, text);
+    this.#told.set(topic, news);
     this.#options.log.warn({ topic }, message);
   }
 

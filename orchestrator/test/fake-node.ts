@@ -25,6 +25,7 @@ export const firstLsn = 0x1000;
 export const entryBytes = 16;
 
 export class FakeNode {
+  diskStuckMs = 0;
   readonly id: NodeId;
   readonly zone: string;
   readonly calls: string[] = [];
@@ -129,7 +130,7 @@ export class FakeNode {
       wasLeader: this.wasLeader,
       clone: null,
       controlAgeMs: 0,
-      diskStuckMs: 0,
+      diskStuckMs: this.diskStuckMs,
       diskFull: this.diskFull,
       damage: null,
       refused: [],

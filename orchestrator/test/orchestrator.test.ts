@@ -214,6 +214,25 @@ t.test(
   },
 );
 
+t.test("a disk that hangs without a successor is logged once, however long it takes", async (test) => {
+  const cluster = await threeNodes(test);
+  const orchestrator = orchestrate(test, cluster, "o1", "a");
+  await until("all to be well", () => wellRow(orchestrator));
+  const warned = test.capture(log, "warn");
+  cluster.crash("n2");
+  cluster.crash("n3");
+  cluster.node("n1").push();
+  await until("the loss", () => orchestrator.decisions[0]?.row === "leader_lacks_members");
+  for (const ms of [3_000, 4_000, 5_000]) {
+    cluster.node("n1").diskStuckMs = ms;
+    cluster.node("n1").push();
+    await until("the verdict", () =>
+      new RegExp(`change_impossible.* ${ms} ms`).test(JSON.stringify(orchestrator.decisions[0])),
+    );
+  }
+  test.equal(warned().filter(({ args }) => /accepted no write/.test(String(args[1]))).length, 1);
+});
+
 t.test(
   "a leader that is left alone: the verdict and the health say that no write is possible",
   async (test) => {
