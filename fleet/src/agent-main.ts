@@ -181,6 +181,9 @@ function greeting(): Greeting {
   };
 }
 
+/** Not without its native addon. Such a gateway would keep the ports from the next one. */
+const canBeTakenOver = (): boolean => existsSync(path.join(paths.gateway, "gateway.sock"));
+
 /** keep.sh starts the agent again. */
 const exitToRestart = 75;
 
@@ -194,7 +197,8 @@ async function restart({ dryRun }: Order<"restart">): Promise<void> {
     return;
   }
   await Promise.allSettled([...turns].flatMap(([about, done]) => (about === "" ? [] : done)));
-  void Promise.all([orchestrators.stop(5_000), sidecars.stop(30_000, "SIGHUP")]).then(() =>
+  const stopping = [orchestrators.stop(5_000), sidecars.stop(30_000, "SIGHUP")];
+  void Promise.all([...stopping, canBeTakenOver() || gateway.stop(5_000)]).then(() =>
     process.exit(exitToRestart),
   );
 }
@@ -219,6 +223,11 @@ mkdirSync(path.dirname(paths.log("agent")), { recursive: true });
 for (const name of ["sidecars", "orchestrators"] as const) {
   await killLeftover(paths.pidFile(name), "", (pid) =>
     log.warn({ leftover: pid }, `replacing the last agent's ${name}`),
+  );
+}
+if (!canBeTakenOver()) {
+  await killLeftover(path.join(paths.gateway, "gateway.pid"), "--take-over", (pid) =>
+    log.warn({ leftover: pid }, "replacing the last agent's gateway"),
   );
 }
 const keptOld = await givePrograms(host, log);

@@ -1,11 +1,15 @@
 /** What a sidecar asks its Postgres before a suspension. */
 import { type LocalServer, localQuery, ownSession } from "@quorate/backup/local-sql.ts";
 
-/** Not the sidecar's own sessions, and not the copier of slots, whose user is $1. */
+/**
+ * Not the sidecar's own sessions, and not the copier of slots, whose user is $1. Nor a gateway's own query that the leader
+ * holds: it would stay until the leader gives up, and the gateway asks again.
+ */
 const useSql = `with clients as (
   select * from pg_stat_activity
   where backend_type in ('client backend', 'walsender') and datname is not null and usename <> $1
-    and not (client_addr is null and application_name like 'quorate %'))
+    and not (client_addr is null and application_name like 'quorate %')
+    and (usename, wait_event) is distinct from ('quorate_gateway', 'QuorateQuiesce'))
 select array(select format('%s has a session in database %s (pid %s, %s)', usename, datname, pid, state)
              from clients limit 5) as sessions,
   (select 1000 * min(case state when 'idle' then extract(epoch from now() - state_change) else 0 end) from clients) as idle_ms,
