@@ -159,7 +159,7 @@ register_self(Uring *u)
 	if (syscall(SYS_URING_REGISTER, u->fd, REGISTER_RING_FDS, &self, 1) != 1)
 		return;
 	u->enter_fd = (int) self.offset;
-	u->enter_flags = ENTER_REGISTERED_RING;
+	u->enter_flags |= ENTER_REGISTERED_RING;
 }
 
 void
@@ -212,6 +212,8 @@ uring_start(Batch *b, size_t most_ranges)
 		uring_stop(b);
 		return false;
 	}
+	/* Or the host's monitoring would show an idle gateway as a processor that waits for a disk. */
+	u->enter_flags = (p.features & FEAT_NO_IOWAIT) != 0 ? ENTER_NO_IOWAIT : 0;
 	register_self(u);
 	b->in_size = u->area;
 	return true;

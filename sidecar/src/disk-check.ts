@@ -17,7 +17,8 @@ export type DiskCheckOptions = {
 
 export class DiskCheck {
   readonly #options: DiskCheckOptions;
-  #sinceMs: number | null = null;
+  /** The call that is under way has waited for `waitedMs` until `atMs`. */
+  #call: { readonly waitedMs: number; readonly atMs: number } | null = null;
   #timer: NodeJS.Timeout | undefined;
   #failing = false;
   #full: string | null = null;
@@ -36,9 +37,19 @@ export class DiskCheck {
     clearInterval(this.#timer);
   }
 
-  /** For how long the write that is under way has been waiting; 0 when none is. */
+  /**
+   * For how long the call that is under way has been waiting; 0 when none is. While this process doesn't run, it can't see
+   * an answer, so such a pause counts as one interval.
+   */
   get stuckMs(): number {
-    return this.#sinceMs === null ? 0 : Math.round(performance.now() - this.#sinceMs);
+    const { waitedMs = 0, atMs = performance.now() } = this.#call ?? {};
+    return Math.round(waitedMs + Math.min(performance.now() - atMs, this.#options.intervalMs));
+  }
+
+  /** Each call is timed by itself: on a busy host, the waits for a processor between them would add up. */
+  #timed<T>(call: Promise<T>): Promise<T> {
+    this.#call = { waitedMs: 0, atMs: performance.now() };
+    return call;
   }
 
   /** The directory whose disk is full. */
@@ -49,7 +60,10 @@ export class DiskCheck {
   async #lookForRoom(): Promise<void> {
     const { paths, logger, changed } = this.#options;
     // They may be on disks of their own.
-    const full = await fullDirectory([paths.data, join(paths.data, "pg_wal"), paths.state, paths.log]);
+    let full: string | null = null;
+    for (const directory of [paths.data, join(paths.data, "pg_wal"), paths.state, paths.log]) {
+      full ??= await this.#timed(fullDirectory([directory]));
+    }
     if (full === this.#full) {
       return;
     }
@@ -66,18 +80,18 @@ export class DiskCheck {
   }
 
   async #check(): Promise<void> {
-    if (this.#sinceMs !== null) {
+    if (this.#call !== null) {
+      this.#call = { waitedMs: this.stuckMs, atMs: performance.now() };
       return;
     }
-    this.#sinceMs = performance.now();
     try {
       await this.#lookForRoom();
-      const file = await open(this.#options.paths.diskCheck, "w", 0o600);
+      const file = await this.#timed(open(this.#options.paths.diskCheck, "w", 0o600));
       try {
-        await file.writeFile(`${Date.now()}\n`);
-        await file.datasync();
+        await this.#timed(file.write(`${Date.now()}\n`));
+        await this.#timed(file.datasync());
       } finally {
-        await file.close();
+        await this.#timed(file.close());
       }
       this.#failing = false;
     } catch (error) {
@@ -88,7 +102,7 @@ export class DiskCheck {
       }
       this.#failing = true;
     } finally {
-      this.#sinceMs = null;
+      this.#call = null;
     }
   }
 }
