@@ -31,17 +31,26 @@ async function wakes(cluster: TestCluster, count: number): Promise<number[]> {
   return timesMs.sort((a, b) => a - b);
 }
 
-/** The cluster skips to that term. Then the skipped terms become empty timelines in its newest history. */
-async function age(cluster: TestCluster, terms: number): Promise<void> {
+/** In steps: nodes refuse a jump that looks like a recovery's. */
+async function skipTo(cluster: TestCluster, wanted: number): Promise<void> {
   await cluster.waitUntilWhole();
+  const next = Math.min(wanted, ((await cluster.picture()).term ?? 0) + 24_000);
   const client = connectSidecar(grpcAddress(cluster.node(await cluster.leader())));
-  await client.recruit({ term: term(terms), coordinator: coordinatorId("forger"), reason: "to skip terms" });
+  await client.recruit({ term: term(next), coordinator: coordinatorId("forger"), reason: "to skip terms" });
   client.close();
   await cluster.waitForPicture(
     "a later term",
-    ({ nodes }) => nodes.every((node) => (node.promisedTerm ?? 0) > terms),
+    ({ nodes }) => nodes.every((node) => (node.promisedTerm ?? 0) > next),
     { timeoutMs: 60_000 },
   );
+  if (next < wanted) {
+    await skipTo(cluster, wanted);
+  }
+}
+
+/** The cluster skips to that term. Then the skipped terms become empty timelines in its newest history. */
+async function age(cluster: TestCluster, terms: number): Promise<void> {
+  await skipTo(cluster, terms);
   await wakes(cluster, 1);
   await suspendWhole(cluster);
   for (const wal of cluster.ids.map((id) => walOf(cluster, id))) {
