@@ -90,11 +90,11 @@ function ofOneHistory(nodes: readonly Remnant[], { era, version, mayFound }: His
   if (era === undefined) {
     return nodes;
   }
-  const isLeft = heardOf(nodes).some(
-    (node) => node.kind !== "empty" && node.isStopped !== true && !isBehind(era, node) && mayFound(node),
-  );
+  const holders = heardOf(nodes).filter(({ kind, isStopped }) => kind !== "empty" && isStopped !== true);
+  const isLeft = holders.some((node) => !isBehind(era, node) && (era.stage === "done" || mayFound(node)));
+  const isOlder = (node: Heard): boolean => eraOf(node.promisedTerm) < eraOf(version);
   const isOld = (node: Heard): boolean =>
-    isLeft ? isBehind(era, node) : eraOf(node.promisedTerm) < eraOf(version);
+    isLeft ? isBehind(era, node) : isOlder(node) && !holders.every(isOlder);
   return nodes.map((node) =>
     "commits" in node && isOld(node) ? { ...node, kind: "empty", incarnation: null, aside: [] } : node,
   );

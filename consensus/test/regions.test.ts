@@ -124,6 +124,9 @@ t.test(
     test.hasStrict(plan("rrrrrr", "us"), { survivors: ["n1", "n2", "n3"], empty: ["n4", "n5", "n6"] });
     test.hasStrict(plan("rrrrrr"), { survivors: ["n6"], isLossless: false });
     test.hasStrict(plan("rrrrr-"), { empty: ["n4", "n5"] }, "the data of n4 is two eras old");
+    test.hasStrict(plan("---rr-"), { survivors: ["n4"] }, "but counts if it is the last");
+    const done = after("rrrrrd").map((node) => ({ ...node, era: { ...stuck, stage: "done" as const } }));
+    test.match(planEra([served.first], done, "us"), { kind: "refused" }, "a finished era isn't given up");
   },
 );
 

@@ -225,11 +225,6 @@ for (const name of ["sidecars", "orchestrators"] as const) {
     log.warn({ leftover: pid }, `replacing the last agent's ${name}`),
   );
 }
-if (!canBeTakenOver()) {
-  await killLeftover(path.join(paths.gateway, "gateway.pid"), "--take-over", (pid) =>
-    log.warn({ leftover: pid }, "replacing the last agent's gateway"),
-  );
-}
 const keptOld = await givePrograms(host, log);
 keepHeapSmall();
 const server = await startGuardedHttp({
@@ -267,6 +262,11 @@ const server = await startGuardedHttp({
   },
   onError: (error) => log.warn({ err: error }, "an order failed"),
 });
+if (!canBeTakenOver()) {
+  await killLeftover(path.join(paths.gateway, "gateway.pid"), "--take-over", (pid) =>
+    log.warn({ leftover: pid }, "replacing the last agent's gateway"),
+  );
+}
 for (const child of [sidecars, orchestrators, gateway]) {
   child.start();
 }

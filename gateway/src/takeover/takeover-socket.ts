@@ -81,6 +81,9 @@ export class TakeoverSocket {
     const socket = descriptors?.connectTo(file);
     if (descriptors === undefined) {
       log.info("the native addon can't be built: a restart will cut the clients");
+      if (takeOver) {
+        rmSync(file, { force: true }); // or a fleet's agent would count on a takeover
+      }
       return undefined;
     }
     if (socket !== undefined && !takeOver) {

@@ -344,7 +344,6 @@ export async function up(request: UpRequest) {
     await interrupted.finally(() => clearInterval(awake));
   }
   await stopSupervisors(clusterExists(cluster.dir) ? shardsOf(openCluster(cluster.dir)) : shards); // some may be new
-  progress("The cluster has stopped. Its data stays.");
 }
 
 /** After an update of the installation, the processes are still those of before. */
