@@ -141,8 +141,8 @@ export abstract class PostgresReceiver extends PostgresQuorum {
         return;
       case "welcome":
         receiver.streaming = true;
-        this.cutLimit(receiver.term, message.fork);
         this.truncate(message.fork);
+        this.cutLimit(receiver.term, message.fork);
         this.acknowledge(receiver);
         this.checkTarget(receiver);
         this.host.changed();
