@@ -2,7 +2,7 @@
 import "../../scripts/lib/small-nodes.ts";
 import { execFile, execFileSync } from "node:child_process";
 import { randomInt } from "node:crypto";
-import { chmodSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { chmodSync, mkdtempSync, readFileSync, rmSync, statSync } from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { fileURLToPath } from "node:url";
@@ -53,8 +53,11 @@ export function testFleet(test: Test, kept?: string) {
       ),
     /** Each write of the host's agent fails until this is disposed of, as on a full disk. */
     withoutWrites: (host: string) => {
+      const pid = livePid(paths(host).pidFile("agent"));
+      // Even root may lack the right to limit another user's process.
+      const { uid, gid } = statSync(`/proc/${pid}`);
       const limit = (bytes: string) =>
-        void execFileSync("prlimit", [`--pid=${livePid(paths(host).pidFile("agent"))}`, `--fsize=${bytes}:`]);
+        void execFileSync("prlimit", [`--pid=${pid}`, `--fsize=${bytes}:`], { uid, gid });
       limit("0");
       return { [Symbol.dispose]: () => limit("unlimited") };
     },
