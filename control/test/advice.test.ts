@@ -106,6 +106,18 @@ t.test("a wrong setting is named, with the command that removes it", async (test
   test.equal(picture(n1, n2, { ...n3, lastExit }).advice, "", "it runs again");
 });
 
+t.test("nodes that try again after a failed start don't silence the alarm", async (test) => {
+  const starting = (lastExit: string | null) =>
+    picture(
+      ...[n1, n2, n3].map(
+        (node) => ({ ...node, postgres: "starting", state: null, receiver: null, lastExit }) as const,
+      ),
+    ).advice;
+  test.equal(starting(null), "", "a first start");
+  test.equal(starting("stopped: exit code 0"), "", "a restart");
+  test.match(starting("exit code 1: could not bind IPv4 address"), /^NO WRITE IS POSSIBLE: no node leads/);
+});
+
 t.test("nodes that are missing are named, with the way back", async (test) => {
   const stopped = { ...n2, postgres: "stopped", state: null, receiver: null, operatorStopped: true } as const;
   const lines = picture(n1, stopped, { ...n3, controlAgeMs: 60_000 }).advice.split("\n");

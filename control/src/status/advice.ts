@@ -127,6 +127,10 @@ function wayOut(picture: ClusterPicture): string[] {
   ];
 }
 
+/** A node that can't start is "starting" too, at each of its attempts. */
+const isComingUp = ({ postgres, lastExit }: NodePicture): boolean =>
+  postgres === "starting" && (lastExit === null || lastExit.startsWith("stopped"));
+
 /** The others have data, but they are down, frozen or cut off. */
 function missingNodes(picture: ClusterPicture): string[] {
   const { leader, nodes } = picture;
@@ -137,7 +141,7 @@ function missingNodes(picture: ClusterPicture): string[] {
   const able = ableNodes(picture);
   const wanted = new Set<string>(ruleNodes(first.rule).filter((id) => !able.has(id)));
   const missing = nodes.filter(({ id }) => wanted.has(id));
-  if (missing.length === 0 || (leader === null && missing.every(({ postgres }) => postgres === "starting"))) {
+  if (missing.length === 0 || (leader === null && missing.every(isComingUp))) {
     return [];
   }
   const who = leader === null ? "no node leads, and the next leader" : leader;
