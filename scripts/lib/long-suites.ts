@@ -9,7 +9,7 @@ export const longSuites: readonly FileSuite[] = [
     name: "busy-host",
     what: "ten minutes of stalled disks and oversubscribed processors",
     needs: clusters,
-    files: ["tests/busy-host.test.ts"],
+    files: ["tests/long/busy-host.ts"],
     env: { QUORATE_BUSY_SECONDS: "600" },
     timeoutMinutes: 30,
   },
@@ -18,10 +18,11 @@ export const longSuites: readonly FileSuite[] = [
     what: "changes under clients that never rest, with all their steps",
     needs: clusters,
     files: [
-      "tests/{import-gateway,sidecar-killed,switchover}.test.ts",
+      "tests/long/import-gateway.ts",
+      "tests/{sidecar-killed,switchover}.test.ts",
       "tests/shards/{add,move,reshard}.ts",
       "gateway/test/restart.test.ts",
-      "materializer/test/{moving,reshard}.test.ts",
+      "materializer/test/{moving,reshard}.ts",
     ],
     env: { QUORATE_FULL_LOAD: "1", QUORATE_EVERY_STEP: "1" },
     timeoutMinutes: 20,
@@ -78,9 +79,9 @@ export const longSuites: readonly FileSuite[] = [
   },
   {
     name: "own-roles",
-    what: "a superuser's acts and the rotation of secrets, across leader changes",
+    what: "a superuser's acts and the rotation of secrets and of the authority, across leader changes",
     needs: clusters,
-    files: ["tests/long/{superuser,secrets}.ts"],
+    files: ["tests/long/{superuser,secrets,authority}.ts"],
     timeoutMinutes: 20,
   },
   {
@@ -199,7 +200,7 @@ export const longSuites: readonly FileSuite[] = [
     name: "interrupted",
     what: "planned changes, interrupted at every step",
     needs: clusters,
-    files: ["tests/long/operations.ts", "tests/interrupted.test.ts"],
+    files: ["tests/long/{operations,interrupted}.ts"],
     env: { QUORATE_EVERY_STEP: "1", QUORATE_FULL_LOAD: "1" },
     timeoutMinutes: 60,
   },
@@ -235,9 +236,9 @@ export const longSuites: readonly FileSuite[] = [
   },
   {
     name: "npm",
-    what: "installs from git, globally, and for another user",
+    what: "installs from a tarball, from git, globally, and for another user",
     needs: clusters,
-    files: ["tests/package/ways.ts"],
+    files: ["tests/long/package.ts", "tests/package/ways.ts"],
     timeoutMinutes: 60,
   },
   {
@@ -256,9 +257,9 @@ export const longSuites: readonly FileSuite[] = [
   },
   {
     name: "rest-machines",
-    what: "REST on machines and on shards",
+    what: "REST across leader changes, on machines and on shards",
     needs: clusters,
-    files: ["tests/rest-machines.ts"],
+    files: ["tests/long/rest-cluster.ts", "tests/rest-machines.ts"],
     timeoutMinutes: 30,
   },
   {
@@ -274,6 +275,14 @@ export const longSuites: readonly FileSuite[] = [
     needs: clusters,
     files: ["tests/backup-set/{local,machines}.ts"],
     timeoutMinutes: 45,
+  },
+  {
+    name: "backup-faults",
+    what: "a repository that is away, hangs, is damaged or is on another host; bad WAL; nodes that were away for long",
+    needs: clusters,
+    files: [
+      "tests/long/{backup-trouble,sick-repository,backup-damage,backup-hosts,backup-takeover,damaged-wal,away}.ts",
+    ],
   },
   {
     name: "clouds",
@@ -348,6 +357,12 @@ export const longSuites: readonly FileSuite[] = [
     timeoutMinutes: 40,
   },
   {
+    name: "shards-faults",
+    what: "prepared transactions, a bank and materialized tables while leaders change; an import onto shards",
+    needs: clusters,
+    files: ["tests/shards/{resolver,bank,materialize,import}.ts"],
+  },
+  {
     name: "shards-kills",
     what: "10,000 kills during commits on several shards",
     needs: clusters,
@@ -403,6 +418,12 @@ export const longSuites: readonly FileSuite[] = [
     needs: clusters,
     files: ["tests/suspend/drivers.ts"],
     timeoutMinutes: 60,
+  },
+  {
+    name: "torture-control",
+    what: "a few faults of torture, and a control in which its checks must find lost rows; needs root",
+    needs: clusters,
+    files: ["tests/long/torture.ts"],
   },
   {
     name: "upgrade-long",

@@ -41,7 +41,7 @@ export const ciSuites: readonly FileSuite[] = [
     what: "several real shards",
     needs: clusters,
     files: [
-      "tests/shards/!(add|first|first-machines|machines|snapshots|unattended|unique|workflows).ts",
+      "tests/shards/!(add|bank|first|first-machines|import|machines|materialize|resolver|snapshots|unattended|unique|workflows).ts",
       "gateway/test/shard-!(*.test).ts",
     ],
     short: ["tests/shards/move.ts"],

@@ -1,6 +1,6 @@
 /**
  * A busy host isn't a dead leader (docs/operating.md, "Busy hosts"): the torture load, on disks that stall for seconds.
- * `npm run busy-host` is the long form, which also oversubscribes every processor tenfold.
+ * With QUORATE_BUSY_SECONDS it also oversubscribes every processor tenfold.
  */
 import { spawn } from "node:child_process";
 import { availableParallelism } from "node:os";
@@ -10,8 +10,8 @@ import { LabCluster } from "@quorate/lab/clusters/lab-cluster.ts";
 import { whyNoLab } from "@quorate/lab/clusters/netlab.ts";
 import { Random } from "@quorate/lab/random.ts";
 import t, { type Test } from "tap";
-import { isClean } from "../torture/src/report.ts";
-import { loggedClaims, TortureRun } from "../torture/src/run.ts";
+import { isClean } from "../../torture/src/report.ts";
+import { loggedClaims, TortureRun } from "../../torture/src/run.ts";
 
 const why = await whyNoLab();
 const longSeconds = Number(process.env["QUORATE_BUSY_SECONDS"] ?? 0);

@@ -1,4 +1,4 @@
-/** npm pack, npm install, quorate up, and a newer package under the running node. The suite "npm" has more ways in. */
+/** npm pack, npm install, quorate up, and a newer package under the running node. package/ways.ts has more ways in. */
 import * as fs from "node:fs";
 import { isBuiltin } from "node:module";
 import path from "node:path";
@@ -6,8 +6,8 @@ import { readJsonFile, run, runningRelease } from "@quorate/common";
 import { paths } from "@quorate/control/providers/local/files.ts";
 import { installPackage, packClone } from "@quorate/lab/machines/npm-package.ts";
 import { test } from "tap";
-import { ensurePostgres } from "../scripts/build-postgres.ts";
-import { makePlace, runsCluster } from "./package/lib.ts";
+import { ensurePostgres } from "../../scripts/build-postgres.ts";
+import { makePlace, runsCluster } from "../package/lib.ts";
 
 /** Of the programs: imports that the package doesn't declare, and paths of sources, which it doesn't run. */
 function strayNames(installed: string): string[] {

@@ -7,7 +7,7 @@ import { quorate } from "@quorate/lab/clusters/cluster.ts";
 import { clientCredentials, connectSidecar } from "@quorate/proto";
 import pg from "pg";
 import t from "tap";
-import { LoopbackMachines } from "./lib/loopback-machines.ts";
+import { LoopbackMachines } from "../lib/loopback-machines.ts";
 
 t.test("revoke and rotate", async (test) => {
   const on = await LoopbackMachines.start(test, 3, true);

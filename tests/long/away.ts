@@ -10,7 +10,7 @@ import { amcheck, contentsOf, withClient } from "@quorate/lab/checkers/contents.
 import { archiveNow, eventsOf, waitForBackups } from "@quorate/lab/clusters/backup-cluster.ts";
 import { done, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import t, { type Test } from "tap";
-import { dieWithTail } from "./lib/dead-tail.ts";
+import { dieWithTail } from "../lib/dead-tail.ts";
 
 const kept = { wal_keep_size: "32MB", max_wal_size: "64MB" };
 const observer = "watcher";

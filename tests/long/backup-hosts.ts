@@ -21,7 +21,7 @@ import {
 } from "@quorate/lab/clusters/backup-cluster.ts";
 import { quorate, type TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { type Test, test } from "tap";
-import { ensurePgbackrest } from "../scripts/pgbackrest.ts";
+import { ensurePgbackrest } from "../../scripts/pgbackrest.ts";
 
 const hosts = ["127.0.0.1", "127.0.0.2", "127.0.0.3"];
 const holder = "n2";

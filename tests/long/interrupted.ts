@@ -1,13 +1,10 @@
-/**
- * Planned changes that somebody interrupts, under load. `npm test` takes some of the steps, the suite
- * "interrupted" all of them.
- */
+/** Planned changes that somebody interrupts, under load. Without QUORATE_EVERY_STEP it takes some of the steps. */
 
 import { done, type TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import type { AppendClient } from "@quorate/lab/load/append-client.ts";
 import t, { type Test } from "tap";
-import { interruptEverywhere } from "./lib/interrupted.ts";
-import { type Scenario, scenario } from "./lib/scenario.ts";
+import { interruptEverywhere } from "../lib/interrupted.ts";
+import { type Scenario, scenario } from "../lib/scenario.ts";
 
 const all = process.env["QUORATE_EVERY_STEP"] !== undefined;
 const only = (...steps: number[]): { steps?: readonly number[] } => (all ? {} : { steps });
