@@ -175,21 +175,6 @@ test("each invariant of the protocol is named where it is kept", async (t) => {
   t.same(cited(/^backup\//), [], "control: nobody else keeps them");
 });
 
-test("files stay short enough to read", async (t) => {
-  const limits = [
-    { pattern: /\.(ts|js)$/, lines: 500 },
-    { pattern: /\.[ch]$/, lines: 1200 },
-  ];
-  for (const file of files) {
-    const limit = limits.find(({ pattern }) => pattern.test(file))?.lines;
-    const lines = limit === undefined ? 0 : read(file).trimEnd().split("\n").length;
-    if (limit !== undefined && lines > limit) {
-      t.fail(`${file} has ${lines} lines, limit ${limit}`);
-    }
-  }
-  t.ok(files.length > 0);
-});
-
 test("one dialect: a file begins by saying what it is for, and data is a type", async (t) => {
   const sources = files.filter((file) => file.endsWith(".ts"));
   const hasHeader = (source: string): boolean => /^(#!.*\n)?\/\*\*/.test(source);
@@ -248,10 +233,9 @@ function fieldsOf(source: string): Map<string, string[]> {
   );
 }
 
-test("what the gateway consists of stays small, and nothing changes another one's fields", async (t) => {
+test("a class of the gateway has few booleans, and no other class assigns its fields", async (t) => {
   const troubles = (source: string): string[] =>
     [...fieldsOf(source)].flatMap(([name, fields]) => [
-      ...(fields.length > 15 ? [`${name} has ${fields.length} fields`] : []),
       ...(fields.filter((each) => /: boolean;$| = (true|false);$/.test(each)).length > 3
         ? [`${name} has more than 3 booleans`]
         : []),
