@@ -16,7 +16,7 @@ const files = execFileSync(
 const read = (file: string): string => readFileSync(path.join(repoRoot, file), "utf8");
 const metricFiles = files.filter((file) => /metrics\.ts$/.test(file));
 /** The gateway's are made with their prefix where they are written. */
-const prefixed = ["gateway/src/admin/metrics.ts", "gateway/src/feed/feed-metrics.ts"];
+const prefixed = ["gateway/src/admin/metrics.ts", "gateway/src/stats/feed-metrics.ts"];
 
 function namesIn(file: string): string[] {
   const text = read(file);

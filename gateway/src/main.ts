@@ -13,8 +13,8 @@ import {
   usePeerAddresses,
 } from "@quorate/common";
 import { Command } from "commander";
-import { type Config, ConfigError, parseConfig } from "./config.ts";
-import { readFiles } from "./config-files.ts";
+import { type Config, ConfigError, parseConfig } from "./config/config.ts";
+import { readFiles } from "./config/config-files.ts";
 import { answerParent } from "./parent.ts";
 import { PidFile } from "./pid-file.ts";
 import { becomeUser, startFromReadableCopy } from "./run-as.ts";

@@ -8,7 +8,7 @@ import {
   SecretFile,
   startGuardedHttp,
 } from "@quorate/common";
-import type { Config } from "./config.ts";
+import type { Config } from "./config/config.ts";
 
 export type Monitored = {
   readonly metrics: () => Promise<string>;

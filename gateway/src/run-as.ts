@@ -6,7 +6,7 @@
 
 import { findOsUser, giveUpRoot } from "@quorate/common";
 import { exec, readableProgram } from "@quorate/common/drop-root.ts";
-import { ConfigError } from "./config.ts";
+import { ConfigError } from "./config/config.ts";
 
 /**
  * It opens files of its program later (threads, the parser). If the user can't read those, it starts again from a copy.

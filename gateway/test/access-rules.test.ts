@@ -1,8 +1,8 @@
 /** Which access rule counts for whom. Without servers. */
 import t from "tap";
-import { parseConfig } from "../src/config.ts";
+import { readNetwork } from "../src/config/address.ts";
+import { parseConfig } from "../src/config/config.ts";
 import { AccessRules, ownNetworks, type Refusal } from "../src/entry/access-rules.ts";
-import { readNetwork } from "../src/entry/address.ts";
 import type { FinderOptions } from "../src/entry/line-finder.ts";
 import type { Own, Visitor } from "../src/entry/lines.ts";
 

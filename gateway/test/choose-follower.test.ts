@@ -1,7 +1,7 @@
 import t from "tap";
+import { formatLsn, parseLsn } from "../src/backend/position.ts";
 import { chooseFollower, levelChanges, parseReadLevel, type Wish } from "../src/route/choose-follower.ts";
 import type { FollowerEndpoint } from "../src/route/leader-source.ts";
-import { formatLsn, parseLsn } from "../src/session/position.ts";
 
 const follower = (node: string, more: Partial<FollowerEndpoint> = {}): FollowerEndpoint => ({
   node,

@@ -4,7 +4,7 @@ import { gatewayConfigSchema } from "@quorate/config/gateway-config.ts";
 import { restConfigSchema } from "@quorate/config/rest-config.ts";
 import { test } from "tap";
 import { z } from "zod";
-import { parseConfig } from "../src/config.ts";
+import { parseConfig } from "../src/config/config.ts";
 
 type Node = {
   readonly properties?: Readonly<Record<string, Node>>;

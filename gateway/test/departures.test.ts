@@ -3,7 +3,7 @@ import { deserialize } from "node:v8";
 import { poll } from "@quorate/common";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import t from "tap";
-import type { Parcel } from "../src/session/departures.ts";
+import type { Parcel } from "../src/cluster/departures.ts";
 import type { MovedClient } from "../src/session/moving.ts";
 import { type RawClient, readable, wire } from "./lib/raw-client.ts";
 import { scene } from "./lib/scene.ts";

@@ -10,7 +10,7 @@ import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import { cancelRequest, startup } from "@quorate/wire/build.ts";
 import pg from "pg";
 import t from "tap";
-import { parseConfig } from "../src/config.ts";
+import { parseConfig } from "../src/config/config.ts";
 import { binaryHeader, startBalancer } from "./lib/balancer.ts";
 import { startTestGateway, type TestGateway } from "./lib/gateway.ts";
 import { RawClient, readable, wire } from "./lib/raw-client.ts";

@@ -3,11 +3,11 @@
 import { mapFromJson } from "@quorate/sharding";
 import { test } from "tap";
 import { loadParser, statementsOf } from "../src/facts/parser.ts";
-import type { Prepared } from "../src/shards/context.ts";
-import { FastPlanCache } from "../src/shards/fast-path/plan-cache.ts";
+import { noData } from "../src/shards/connections/messages.ts";
+import type { Prepared } from "../src/shards/execution/context.ts";
 import { RequestMatcher, rewritten } from "../src/shards/fast-path/request-matcher.ts";
-import { noData } from "../src/shards/messages.ts";
-import { type Parsed, planned, type Scope, Texts } from "../src/shards/statements.ts";
+import { FastPlanCache } from "../src/shards/routing/plan-cache.ts";
+import { type Parsed, planned, type Scope, Texts } from "../src/shards/routing/statements.ts";
 import { wire } from "./lib/raw-client.ts";
 
 await loadParser();

@@ -7,7 +7,7 @@ import { readRow } from "@quorate/wire/data-row.ts";
 import tap, { test } from "tap";
 import { metricsText } from "../src/admin/metrics.ts";
 import { keepalive, letterAt, payloadAt, positionIn, statusBytes } from "../src/feed/protocol.ts";
-import { MessageQueue } from "../src/shards/message-queue.ts";
+import { MessageQueue } from "../src/shards/connections/message-queue.ts";
 import { FakeFeeds } from "./lib/fake-feeds.ts";
 import { linesOf, startFakeShards } from "./lib/fake-shards.ts";
 

@@ -1,6 +1,6 @@
 /** Pieces have rows that views and policies hide. No client gets at them, and a failed statement leaves nothing behind. */
 import { test } from "tap";
-import { Clients } from "../src/session/clients.ts";
+import { Clients } from "../src/cluster/clients.ts";
 import { type RawClient, readable, wire } from "./lib/raw-client.ts";
 import { startShards } from "./lib/shards.ts";
 

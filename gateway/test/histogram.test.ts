@@ -1,5 +1,5 @@
 import t from "tap";
-import { Histogram } from "../src/admin/histogram.ts";
+import { Histogram } from "../src/stats/histogram.ts";
 
 t.test("a value counts in the lowest bucket whose edge is above it, or in the last one", async (t) => {
   const values = Array.from({ length: 500 }, (_, at) => 0.0003 * 1.06 ** at);

@@ -8,7 +8,7 @@ import { startPostgres, startWithWorkflows } from "@quorate/lab/servers/plain.ts
 import { scramVerifier } from "@quorate/wire/scram.ts";
 import pg from "pg";
 import t, { type Test } from "tap";
-import { parseConfig } from "../src/config.ts";
+import { parseConfig } from "../src/config/config.ts";
 import { SettableLeaderSource, type View } from "../src/route/leader-source.ts";
 import { startGateway } from "../src/start.ts";
 import { startTestGateway } from "./lib/gateway.ts";

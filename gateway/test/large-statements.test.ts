@@ -1,6 +1,6 @@
 /** With shards, large statements give the same results, and the worker's own thread doesn't parse them. */
 import t from "tap";
-import { read, Texts } from "../src/shards/statements.ts";
+import { read, Texts } from "../src/shards/routing/statements.ts";
 import { startShards } from "./lib/shards.ts";
 
 const shards = await startShards(t);

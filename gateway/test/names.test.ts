@@ -2,8 +2,8 @@
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import { startup } from "@quorate/wire/build.ts";
 import t from "tap";
-import { parseConfig } from "../src/config.ts";
-import { Startups } from "../src/session/startup.ts";
+import { parseConfig } from "../src/config/config.ts";
+import { Startups } from "../src/logins/startup.ts";
 import { scene, told } from "./lib/scene.ts";
 
 const postgres = await startPostgres();

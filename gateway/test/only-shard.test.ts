@@ -1,6 +1,6 @@
 import { nodeId } from "@quorate/consensus";
 import t from "tap";
-import { parseConfig, servesShards, whileRunning, withAnnounced } from "../src/config.ts";
+import { parseConfig, servesShards, whileRunning, withAnnounced } from "../src/config/config.ts";
 
 const sidecars = [{ host: "127.0.0.1", grpcPort: 1 }];
 const plain = parseConfig({ sidecars });

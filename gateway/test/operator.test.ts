@@ -3,7 +3,7 @@ import { createLoggerTo } from "@quorate/common";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import pg from "pg";
 import t from "tap";
-import { isOpenWithoutTls, parseConfig } from "../src/config.ts";
+import { isOpenWithoutTls, parseConfig } from "../src/config/config.ts";
 import { startGateway } from "../src/start.ts";
 
 const server = { host: "127.0.0.1", port: 5432 };

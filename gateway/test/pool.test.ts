@@ -1,14 +1,14 @@
 import { message } from "@quorate/wire/build.ts";
 import t from "tap";
 import type { Connection } from "../src/backend/connection.ts";
+import { limitsFor } from "../src/backend/limits-for.ts";
 import { Pool } from "../src/backend/pool.ts";
 import type { PoolHost } from "../src/backend/pool-host.ts";
+import { noSettings, nothingReported, settingsOf } from "../src/backend/settings.ts";
 import { Statements } from "../src/backend/statements.ts";
 import type { Waiter } from "../src/backend/waiters.ts";
-import { parseConfig } from "../src/config.ts";
+import { parseConfig } from "../src/config/config.ts";
 import { plainWrite } from "../src/facts/statement-facts.ts";
-import { limitsFor } from "../src/limits-for.ts";
-import { noSettings, nothingReported, settingsOf } from "../src/session/settings.ts";
 
 const bytesOf = (...parts: Buffer[]): Buffer => Buffer.concat(parts);
 const error = message(0x45, "SERROR\0VERROR\0C22023\0Mno\0\0");

@@ -2,8 +2,8 @@
 import { BlockList, SocketAddress } from "node:net";
 import { Random } from "@quorate/lab/random.ts";
 import t from "tap";
-import { parseConfig } from "../src/config.ts";
-import { hostOf, isIn, peerBehind, peerText, readAddress, readNetwork } from "../src/entry/address.ts";
+import { hostOf, isIn, peerBehind, peerText, readAddress, readNetwork } from "../src/config/address.ts";
+import { parseConfig } from "../src/config/config.ts";
 import { looksLikeHeader, readProxyHeader } from "../src/entry/proxy-header.ts";
 import { binaryHeader } from "./lib/balancer.ts";
 

@@ -2,9 +2,9 @@ import { Random } from "@quorate/lab/random.ts";
 import { fe } from "@quorate/wire/codec.ts";
 import fc from "fast-check";
 import t from "tap";
-import { Histogram } from "../src/admin/histogram.ts";
 import { Account } from "../src/backend/account.ts";
 import { Ledger, owed } from "../src/backend/ledger.ts";
+import { changeSettings, noSettings, settingsChangeSql, settingsOf } from "../src/backend/settings.ts";
 import {
   emptyTable,
   nodeForgotten,
@@ -16,7 +16,7 @@ import {
 import { PendingSettings } from "../src/session/pending-settings.ts";
 import { isExecuted, segmentReads } from "../src/session/segment.ts";
 import type { Session } from "../src/session/session.ts";
-import { changeSettings, noSettings, settingsChangeSql, settingsOf } from "../src/session/settings.ts";
+import { Histogram } from "../src/stats/histogram.ts";
 import { wire } from "./lib/raw-client.ts";
 
 t.test("settings of a transaction", async (t) => {

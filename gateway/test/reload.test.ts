@@ -7,7 +7,7 @@ import { fileURLToPath } from "node:url";
 import { createLogger } from "@quorate/common";
 import pg from "pg";
 import t from "tap";
-import { parseConfig } from "../src/config.ts";
+import { parseConfig } from "../src/config/config.ts";
 import { startGateway } from "../src/start.ts";
 
 const main = fileURLToPath(new URL("../src/main.ts", import.meta.url));

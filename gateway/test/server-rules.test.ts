@@ -6,7 +6,7 @@ import { Random } from "@quorate/lab/random.ts";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import pg from "pg";
 import t from "tap";
-import { readNetwork } from "../src/entry/address.ts";
+import { readNetwork } from "../src/config/address.ts";
 import { HostNames, isNamed, type Resolver } from "../src/entry/host-names.ts";
 import { findLine, type Own, type Visitor } from "../src/entry/lines.ts";
 import { readLine } from "../src/entry/server-lines.ts";

@@ -10,7 +10,7 @@ import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import { startup } from "@quorate/wire/build.ts";
 import type pg from "pg";
 import t from "tap";
-import { parseConfig } from "../src/config.ts";
+import { parseConfig } from "../src/config/config.ts";
 import { startGateway, startSingle } from "../src/start.ts";
 import { NetTransport } from "../src/transport/net-transport.ts";
 import { startTestGateway } from "./lib/gateway.ts";

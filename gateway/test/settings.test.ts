@@ -7,8 +7,8 @@ import { Random } from "@quorate/lab/random.ts";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import pg from "pg";
 import t, { type Test } from "tap";
+import { noSettings, settingsChangeSql, settingsOf } from "../src/backend/settings.ts";
 import { levelChanges } from "../src/route/choose-follower.ts";
-import { noSettings, settingsChangeSql, settingsOf } from "../src/session/settings.ts";
 import { startTestGateway } from "./lib/gateway.ts";
 
 const dateStyle = (value: string) => settingsOf(new Map([["datestyle", value]]));

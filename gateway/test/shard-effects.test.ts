@@ -2,7 +2,7 @@
 import { codeOf } from "@quorate/common";
 import type pg from "pg";
 import { test } from "tap";
-import { ShardSession } from "../src/shards/shard-session.ts";
+import { ShardSession } from "../src/shards/connections/shard-session.ts";
 import { startShards } from "./lib/shards.ts";
 
 const outcome = (client: pg.Client, text: string) => client.query(text).then(() => "ok", codeOf);

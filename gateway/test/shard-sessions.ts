@@ -7,7 +7,7 @@ import { txOpen } from "@quorate/wire/codec.ts";
 import pg from "pg";
 import { test } from "tap";
 import type { Connection } from "../src/backend/connection.ts";
-import { parseConfig } from "../src/config.ts";
+import { parseConfig } from "../src/config/config.ts";
 import { startGateway } from "../src/start.ts";
 import { startTestGateway } from "./lib/gateway.ts";
 import { readable, wire } from "./lib/raw-client.ts";

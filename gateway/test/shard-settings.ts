@@ -1,7 +1,7 @@
 /** Settings that change how shards read and answer. It is too slow for `npm test`; `npm test -- --suite shards` runs it. */
 import type pg from "pg";
 import { test } from "tap";
-import { Pools } from "../src/backend/pools.ts";
+import { Pools } from "../src/cluster/pools.ts";
 import type { SettableLeaderSource } from "../src/route/leader-source.ts";
 import { readable, wire } from "./lib/raw-client.ts";
 import { startShards } from "./lib/shards.ts";

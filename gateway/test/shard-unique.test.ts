@@ -5,7 +5,7 @@ import { fe } from "@quorate/wire/codec.ts";
 import type pg from "pg";
 import { test } from "tap";
 import { Connection } from "../src/backend/connection.ts";
-import { ProbeLine } from "../src/shards/probe-line.ts";
+import { ProbeLine } from "../src/shards/connections/probe-line.ts";
 import { handOutBlocks } from "./lib/blocks.ts";
 import { startTestGateway } from "./lib/gateway.ts";
 import { wire } from "./lib/raw-client.ts";

@@ -6,7 +6,7 @@ import { once } from "node:events";
 import { codeOf, poll } from "@quorate/common";
 import type pg from "pg";
 import { test } from "tap";
-import { ShardSession } from "../src/shards/shard-session.ts";
+import { ShardSession } from "../src/shards/connections/shard-session.ts";
 import { readable } from "./lib/raw-client.ts";
 import { startShards } from "./lib/shards.ts";
 

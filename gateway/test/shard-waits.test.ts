@@ -2,7 +2,7 @@
 import { codeOf } from "@quorate/common";
 import type pg from "pg";
 import { test } from "tap";
-import { Clients } from "../src/session/clients.ts";
+import { Clients } from "../src/cluster/clients.ts";
 import { startShards } from "./lib/shards.ts";
 
 /** Key 1 is on s1, and key 2 on s2. */

@@ -2,11 +2,11 @@
 
 import { startup } from "@quorate/wire/build.ts";
 import t from "tap";
-import type { Pools } from "../src/backend/pools.ts";
-import { CancelKeys } from "../src/session/cancel-keys.ts";
-import { Clients } from "../src/session/clients.ts";
-import { Startup, Startups } from "../src/session/startup.ts";
-import { Shared, type WorkerOptions } from "../src/shared.ts";
+import { CancelKeys } from "../src/cluster/cancel-keys.ts";
+import { Clients } from "../src/cluster/clients.ts";
+import type { Pools } from "../src/cluster/pools.ts";
+import { Shared, type WorkerOptions } from "../src/cluster/shared.ts";
+import { Startup, Startups } from "../src/logins/startup.ts";
 
 const optionsOf = (workerId: number) =>
   ({ workerId, leaders: { view: { followers: [] } } }) as unknown as WorkerOptions;

@@ -10,10 +10,10 @@ import { readStartupPacket, splitOptions } from "@quorate/wire/startup-packet.ts
 import t from "tap";
 import type { Connection } from "../src/backend/connection.ts";
 import type { Pool } from "../src/backend/pool.ts";
-import { CancelKeys } from "../src/session/cancel-keys.ts";
-import { Directory } from "../src/session/directory.ts";
-import { Login, type LoginHost, mockSecretOf } from "../src/session/login.ts";
-import { Startup, Startups } from "../src/session/startup.ts";
+import { CancelKeys } from "../src/cluster/cancel-keys.ts";
+import { Directory } from "../src/logins/directory.ts";
+import { Login, type LoginHost, mockSecretOf } from "../src/logins/login.ts";
+import { Startup, Startups } from "../src/logins/startup.ts";
 import type { ServerSideLink } from "../src/transport/transport.ts";
 import { binaryHeader } from "./lib/balancer.ts";
 import { startTestGateway } from "./lib/gateway.ts";

@@ -4,11 +4,11 @@ import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import { cancelRequest, startup } from "@quorate/wire/build.ts";
 import pg from "pg";
 import t from "tap";
-import { parseConfig } from "../src/config.ts";
-import { aboveProcessIds, numberBits } from "../src/shared.ts";
+import { mergeMetrics } from "../src/admin/merge.ts";
+import { Counters } from "../src/budget/counters.ts";
+import { aboveProcessIds, numberBits } from "../src/cluster/shared.ts";
+import { parseConfig } from "../src/config/config.ts";
 import { startGateway } from "../src/start.ts";
-import { Counters } from "../src/workers/counters.ts";
-import { mergeMetrics } from "../src/workers/merge.ts";
 import { RawClient, readable, wire } from "./lib/raw-client.ts";
 
 const postgres = await startPostgres();

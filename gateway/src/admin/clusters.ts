@@ -1,9 +1,9 @@
 /** The clusters behind a worker, as the console and the metrics name them. */
 import type { Session } from "../session/session.ts";
 import type { Cluster } from "../shards/shards.ts";
-import type { Worker } from "../worker.ts";
+import { show } from "../stats/table.ts";
+import type { Worker } from "../workers/worker.ts";
 import type { Cell, Table } from "./commands.ts";
-import { show } from "./table.ts";
 
 /** `name`: undefined in a gateway without shards. */
 export type NamedCluster = Cluster & { readonly name: string | undefined };

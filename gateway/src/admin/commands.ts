@@ -2,18 +2,18 @@
 
 import { runningRelease } from "@quorate/common";
 import { wireError } from "@quorate/wire/errors.ts";
+import { changeBans } from "../backend/bans.ts";
 import type { Pool } from "../backend/pool.ts";
+import { fingerprintName, readFingerprint } from "../backend/query.ts";
+import type { Clients } from "../cluster/clients.ts";
+import { stateOf } from "../cluster/session-sweep.ts";
 import { pinReasons } from "../facts/statement-facts.ts";
-import type { Clients } from "../session/clients.ts";
 import type { Session } from "../session/session.ts";
-import { stateOf } from "../session/session-sweep.ts";
-import type { Worker } from "../worker.ts";
-import { latencyRows } from "../workers/merge.ts";
-import { changeBans } from "./bans.ts";
+import { done, show } from "../stats/table.ts";
+import type { Worker } from "../workers/worker.ts";
 import { showEach } from "./clusters.ts";
-import { fingerprintName, readFingerprint } from "./query.ts";
+import { latencyRows } from "./merge.ts";
 import { killQuery, runningOf, showBans, showQueries } from "./query-commands.ts";
-import { done, show } from "./table.ts";
 
 export type Cell = string | number | null;
 export type Table = {

@@ -12,9 +12,9 @@ import {
 import { fe, txIdle } from "@quorate/wire/codec.ts";
 import { errorBytes, type WireError, wireError } from "@quorate/wire/errors.ts";
 import { isValidLength, messageAt } from "@quorate/wire/frontend.ts";
-import type { Startup } from "../session/startup.ts";
+import type { Startup } from "../logins/startup.ts";
 import { type Link, type LinkOwner, queueHighBytes, type ServerSideLink } from "../transport/transport.ts";
-import type { Worker } from "../worker.ts";
+import type { Worker } from "../workers/worker.ts";
 import type { Answered } from "./commands.ts";
 import { carryOut, type Operator } from "./operator.ts";
 

@@ -1,9 +1,9 @@
 /** The worker's counters in Prometheus's text format, made when they are asked for: nothing is paid on the hot path. */
 import type { Pool } from "../backend/pool.ts";
+import { fingerprintName, type Query } from "../backend/query.ts";
 import type { NodeUse } from "../budget/node-limits.ts";
-import type { Worker } from "../worker.ts";
+import type { Worker } from "../workers/worker.ts";
 import { clustersOf } from "./clusters.ts";
-import { fingerprintName, type Query } from "./query.ts";
 
 /** More would be too many series: SHOW QUERIES has them all. */
 const hottestShown = 20;

@@ -1,9 +1,10 @@
 /** What an operator orders on the console: checked, written into the log, and carried out everywhere. */
+
+import { completeBan } from "../backend/bans.ts";
 import { Job } from "../backend/job.ts";
-import type { Worker } from "../worker.ts";
-import { completeBan } from "./bans.ts";
+import { done } from "../stats/table.ts";
+import type { Worker } from "../workers/worker.ts";
 import type { Answered } from "./commands.ts";
-import { done } from "./table.ts";
 
 export type Operator = {
   readonly name: string;

@@ -1,12 +1,12 @@
 /** The console's commands about queries: which cost most, and how to stop one. */
 import { wireError } from "@quorate/wire/errors.ts";
+import { fingerprintName } from "../backend/query.ts";
 import type { Session } from "../session/session.ts";
-import type { Worker } from "../worker.ts";
-import { hottestFirst } from "../workers/merge.ts";
+import { show } from "../stats/table.ts";
+import type { Worker } from "../workers/worker.ts";
 import { everySession } from "./clusters.ts";
 import type { Cell, Table } from "./commands.ts";
-import { fingerprintName } from "./query.ts";
-import { show } from "./table.ts";
+import { hottestFirst } from "./merge.ts";
 
 /** What a server executes for this client now, and for how long. */
 export function runningOf(

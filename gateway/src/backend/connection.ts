@@ -12,10 +12,10 @@ import {
 } from "@quorate/wire/build.ts";
 import { be, txIdle } from "@quorate/wire/codec.ts";
 import type { WireError } from "@quorate/wire/errors.ts";
+import type { Endpoint } from "../route/endpoint.ts";
 import { deadLink, type Link, type LinkOwner, queueHighBytes } from "../transport/transport.ts";
 import { Answers } from "./answers.ts";
 import { Cancels } from "./cancels.ts";
-import type { Endpoint } from "./endpoint.ts";
 import { Frames } from "./frames.ts";
 import type { ConnectionOwner, Holder, InternalResult } from "./holder.ts";
 import { Ledger, owed } from "./ledger.ts";

@@ -4,7 +4,7 @@
  */
 import { delegatePassword } from "@quorate/config/login-roles.ts";
 import type { Secret } from "@quorate/wire/scram.ts";
-import type { Endpoint } from "./endpoint.ts";
+import type { Endpoint } from "../route/endpoint.ts";
 import type { PoolHost } from "./pool-host.ts";
 
 /** They hold no password, because sessions outlive its rotation. Each login gets new ones, as with SCRAM. */

@@ -1,5 +1,5 @@
 /** Whether a pool gives out connections at present. */
-import { type Endpoint, sameEndpoint } from "./endpoint.ts";
+import { type Endpoint, sameEndpoint } from "../route/endpoint.ts";
 
 export class Gate {
   readonly #closedBy = new Set<"pause" | "leader change" | "import" | "end">();

@@ -1,10 +1,10 @@
 /** Gives a free connection to a client that waits. First the connection gets the client's settings. */
 
 import type { WireError } from "@quorate/wire/errors.ts";
-import { noSettings, type Settings, settingsChangeSql } from "../session/settings.ts";
 import type { Connection } from "./connection.ts";
 import { secondLoss } from "./losses.ts";
 import type { Queues } from "./queues.ts";
+import { noSettings, type Settings, settingsChangeSql } from "./settings.ts";
 import type { Place, Waiter } from "./waiters.ts";
 
 export interface HandoverHost {

@@ -2,11 +2,11 @@
 
 import type { WireError } from "@quorate/wire/errors.ts";
 import type { Effect } from "../facts/statement-facts.ts";
-import type { Reported } from "../session/settings.ts";
-import type { SessionTrace } from "../tracing/session-trace.ts";
+import type { SessionTrace } from "../session/session-trace.ts";
 import type { Link } from "../transport/transport.ts";
 import type { Connection } from "./connection.ts";
 import type { Ended, Result, ResultLimits } from "./result.ts";
+import type { Reported } from "./settings.ts";
 import type { Statement } from "./statements.ts";
 
 /** Errors that may not be for the client, as its request can be made again. */

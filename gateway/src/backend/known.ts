@@ -1,6 +1,7 @@
 /** What a pool knows of its database, and what its clients have made up there. */
-import type { Reported } from "../session/settings.ts";
+
 import type { Surroundings } from "./look-around.ts";
+import type { Reported } from "./settings.ts";
 
 const maxCustomNames = 1000;
 /** Clients may put anything into application_name: a process id, a kilobyte. */

@@ -3,9 +3,10 @@
  * answer covers all that any leader had acknowledged before it was asked. A worker has one question under way: those who
  * come meanwhile share the next one.
  */
-import { parseLsn } from "../session/position.ts";
+
 import { Job } from "./job.ts";
 import type { Pool } from "./pool.ts";
+import { parseLsn } from "./position.ts";
 
 /** Undefined: no leader has told it. */
 type Told = (lsn: bigint | undefined) => void;

@@ -3,8 +3,8 @@
  * its settings. They count like those of the client's own request, because they may be what crashes the servers.
  */
 import { type WireError, wireError } from "@quorate/wire/errors.ts";
+import { type Endpoint, sameEndpoint } from "../route/endpoint.ts";
 import type { Connection } from "./connection.ts";
-import { type Endpoint, sameEndpoint } from "./endpoint.ts";
 import type { Place } from "./waiters.ts";
 
 export type FirstLoss = { readonly firstMs: number; readonly endpoint: Endpoint | undefined };

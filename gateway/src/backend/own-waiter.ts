@@ -1,9 +1,9 @@
 /** The gateway itself, where it waits for a connection like a client. It has no session, so most news mean nothing to it. */
 
 import type { WireError } from "@quorate/wire/errors.ts";
-import { noSettings, nothingReported, type Settings } from "../session/settings.ts";
 import { deadLink, type Link } from "../transport/transport.ts";
 import type { Connection } from "./connection.ts";
+import { noSettings, nothingReported, type Settings } from "./settings.ts";
 import type { Waiter } from "./waiters.ts";
 
 export abstract class OwnWaiter implements Waiter {

@@ -1,13 +1,13 @@
 /** What a pool needs of its worker. */
 
 import type { Secret } from "@quorate/wire/scram.ts";
-import type { Queries } from "../admin/queries.ts";
 import type { Facts } from "../facts/facts.ts";
 import type { Imports } from "../imports/imports.ts";
 import type { TimeLimits } from "../session/time-limits.ts";
 import type { Link } from "../transport/transport.ts";
 import type { Connection } from "./connection.ts";
 import type { Pool } from "./pool.ts";
+import type { Queries } from "./queries.ts";
 import type { ResultLimits } from "./result.ts";
 import type { Statements } from "./statements.ts";
 import type { Turns } from "./turns.ts";

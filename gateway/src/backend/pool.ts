@@ -4,12 +4,12 @@
  */
 import { type WireError, wireError } from "@quorate/wire/errors.ts";
 import { refusedByOld } from "../imports/old-logins.ts";
+import { type Endpoint, sameEndpoint } from "../route/endpoint.ts";
 import type { View } from "../route/leader-source.ts";
 import { Account, replaced } from "./account.ts";
 import { Asker } from "./asker.ts";
 import { Connection } from "./connection.ts";
 import { secretFor } from "./delegation.ts";
-import { type Endpoint, sameEndpoint } from "./endpoint.ts";
 import { Gate } from "./gate.ts";
 import { Handover } from "./handover.ts";
 import type { ConnectionOwner } from "./holder.ts";

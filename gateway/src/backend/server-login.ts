@@ -5,11 +5,11 @@ import { saslInitialResponse, saslResponse, startup } from "@quorate/wire/build.
 import { be, int32 } from "@quorate/wire/codec.ts";
 import { readError, type WireError, wireError } from "@quorate/wire/errors.ts";
 import { ScramClient, type Secret } from "@quorate/wire/scram.ts";
-import { nothingReported, type Reported } from "../session/settings.ts";
+import type { Endpoint } from "../route/endpoint.ts";
 import type { Account } from "./account.ts";
 import { isDelegated } from "./delegation.ts";
-import type { Endpoint } from "./endpoint.ts";
 import type { PoolHost } from "./pool-host.ts";
+import { nothingReported, type Reported } from "./settings.ts";
 
 export type LoginStep =
   | { readonly kind: "wait" }

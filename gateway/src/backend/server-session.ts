@@ -8,7 +8,7 @@ import {
   nothingReported,
   type Reported,
   type Settings,
-} from "../session/settings.ts";
+} from "./settings.ts";
 
 export class ServerSession {
   #status: number = txIdle;

@@ -1,7 +1,7 @@
 /** Where a pool's connections go, for as long as that is the same node in the same term, and what is known of it. */
 import type { WireError } from "@quorate/wire/errors.ts";
 import type { Secret } from "@quorate/wire/scram.ts";
-import type { Endpoint } from "./endpoint.ts";
+import type { Endpoint } from "../route/endpoint.ts";
 
 /** Refused keys may fit again: VALID UNTIL can be put off. */
 const tryKeysAgainMs = 5_000;

@@ -3,7 +3,7 @@
  * for their turn before they wait for a connection.
  */
 import { wireError } from "@quorate/wire/errors.ts";
-import type { Config } from "../config.ts";
+import type { Config } from "../config/config.ts";
 import type { Branch } from "../session/branch.ts";
 
 type Override = Config["overrides"][number];

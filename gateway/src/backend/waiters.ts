@@ -1,9 +1,9 @@
 /** Clients that wait for a connection, in the order in which they get one. */
 
 import type { WireError } from "@quorate/wire/errors.ts";
-import type { Settings } from "../session/settings.ts";
 import type { Connection } from "./connection.ts";
 import type { Holder } from "./holder.ts";
+import type { Settings } from "./settings.ts";
 
 /** A client that waits for a connection. */
 export interface Waiter extends Holder {

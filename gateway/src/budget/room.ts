@@ -3,7 +3,7 @@
  * Workers with idle connections make room for those whose clients wait.
  */
 import type { Pool } from "../backend/pool.ts";
-import type { Counters } from "../workers/counters.ts";
+import type { Counters } from "./counters.ts";
 import type { NodeLimits } from "./node-limits.ts";
 
 export type RoomOptions = {

@@ -1,6 +1,6 @@
 /** What `@quorate/gateway` exported in the first release. */
 export { gatewayConfigSchema as configSchema } from "@quorate/config/gateway-config.ts";
-export type { Endpoint } from "../backend/endpoint.ts";
+export type { Endpoint } from "../route/endpoint.ts";
 export {
   type FollowerEndpoint,
   fixedServer,

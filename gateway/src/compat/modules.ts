@@ -13,12 +13,12 @@ export {
 export { endPointHash, pemOf, serverContext } from "@quorate/wire/secure-context.ts";
 export { type Cell, runCommand, type Table } from "../admin/commands.ts";
 export { AdminSession } from "../admin/console.ts";
-export type { Latency } from "../admin/histogram.ts";
-export { type Config, ConfigError, parseConfig } from "../config.ts";
-export type { WorkerOptions } from "../shared.ts";
+export type { WorkerOptions } from "../cluster/shared.ts";
+export { type Config, ConfigError, parseConfig } from "../config/config.ts";
+export type { Latency } from "../stats/histogram.ts";
 export { NetLink, NetTransport } from "../transport/net-transport.ts";
-export { Worker } from "../worker.ts";
 export type { Answer, FromThread, ThreadData, ToThread } from "../workers/messages.ts";
+export { Worker } from "../workers/worker.ts";
 export { WorkerPool as Crew, type WorkerPoolOptions as CrewOptions } from "../workers/worker-pool.ts";
 
 export const answerParent = (gateway: RunningGateway, ended: () => void): void =>

@@ -3,7 +3,7 @@
 import { txIdle } from "@quorate/wire/codec.ts";
 import { messageAt } from "@quorate/wire/frontend.ts";
 import type { Connection } from "../backend/connection.ts";
-import { mockSecretOf } from "../session/login.ts";
+import { mockSecretOf } from "../logins/login.ts";
 import { serverLost } from "../session/loss.ts";
 import type { Outcome } from "../session/outcome.ts";
 import type { Lost } from "../session/phase.ts";
@@ -22,10 +22,11 @@ export {
   type Secret,
   type Verifier,
 } from "@quorate/wire/scram.ts";
-export type { UserEntry } from "../session/access.ts";
+export { SessionSweep as ClientSweep, stateOf } from "../cluster/session-sweep.ts";
+export type { UserEntry } from "../logins/access.ts";
+export { Login, type LoginHost, type Tls } from "../logins/login.ts";
 export { asTold } from "../session/descriptions.ts";
 export { keptBytes as keptWhileBlocked } from "../session/input.ts";
-export { Login, type LoginHost, type Tls } from "../session/login.ts";
 export { pinnedSessionLost } from "../session/loss.ts";
 export {
   blocked,
@@ -49,7 +50,6 @@ export {
   Session as Client,
 } from "../session/session.ts";
 export { nothing, type SessionHost as ClientHost } from "../session/session-host.ts";
-export { SessionSweep as ClientSweep, stateOf } from "../session/session-sweep.ts";
 export { handleSkipping } from "../session/without-server.ts";
 export { deadLink } from "../transport/transport.ts";
 

@@ -4,8 +4,8 @@
  */
 import { networkInterfaces } from "node:os";
 import { type WireError, wireError } from "@quorate/wire/errors.ts";
-import type { Config } from "../config.ts";
-import { readAddress, readNetwork } from "./address.ts";
+import { readAddress, readNetwork } from "../config/address.ts";
+import type { Config } from "../config/config.ts";
 import { type FinderOptions, LineFinder } from "./line-finder.ts";
 import { type Line, type Own, type Visitor, whoIs } from "./lines.ts";
 

@@ -4,8 +4,8 @@
  */
 import { lookup, lookupService } from "node:dns/promises";
 import { type WireError, wireError } from "@quorate/wire/errors.ts";
+import { isIn, readAddress, readNetwork } from "../config/address.ts";
 import type { Transport } from "../transport/transport.ts";
-import { isIn, readAddress, readNetwork } from "./address.ts";
 
 /** Both fail if there is nothing. */
 export type Resolver = {

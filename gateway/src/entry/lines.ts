@@ -1,5 +1,5 @@
 /** Lines as in pg_hba.conf, and which of them counts for whom: the first that fits. Pure. */
-import { type Address, isIn, type Network, readAddress } from "./address.ts";
+import { type Address, isIn, type Network, readAddress } from "../config/address.ts";
 import { isNamed } from "./host-names.ts";
 
 export type Visitor = {

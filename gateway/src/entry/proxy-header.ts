@@ -2,7 +2,7 @@
  * The PROXY protocol, versions 1 (text) and 2 (binary): what a load balancer says before the client's first byte, so
  * that the client's address isn't lost. Pure.
  */
-import { type Address, peerText, readAddress } from "./address.ts";
+import { type Address, peerText, readAddress } from "../config/address.ts";
 
 export type ProxyHeader =
   | { readonly kind: "incomplete" }

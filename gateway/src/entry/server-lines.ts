@@ -1,5 +1,5 @@
 /** Reads the lines of the server's pg_hba.conf, as the server lists them. */
-import { isIn, type Network, networkOf, readAddress, readNetwork } from "./address.ts";
+import { isIn, type Network, networkOf, readAddress, readNetwork } from "../config/address.ts";
 import type { Line, Own } from "./lines.ts";
 
 export type ServerLine = Line & {

@@ -5,8 +5,8 @@
 import { type WireError, wireError } from "@quorate/wire/errors.ts";
 import { Job } from "../backend/job.ts";
 import type { Pool } from "../backend/pool.ts";
+import { isIn, readAddress } from "../config/address.ts";
 import type { Refusal } from "./access-rules.ts";
-import { isIn, readAddress } from "./address.ts";
 import { type FinderOptions, LineFinder } from "./line-finder.ts";
 import { type Visitor, whoIs } from "./lines.ts";
 import {

@@ -1,5 +1,5 @@
 /** Text in, facts out: the lexer first, then a cache of what the parser said. One per worker. */
-import { withoutIds } from "../tracing/parent.ts";
+import { withoutIds } from "./trace-parent.ts";
 import "@quorate/wire/buffer.ts";
 import { customNamesIn, setsUnknownNames } from "../backend/probe.ts";
 import { analyse } from "./analyse.ts";

@@ -1,5 +1,5 @@
 /** Work of a stream that runs beside it, one at a time. A failure ends the stream only if it lasts. */
-import type { Context } from "../shards/context.ts";
+import type { Context } from "../shards/execution/context.ts";
 import { isPassing } from "./shard-reader.ts";
 
 /** Work that has failed is tried again each second, for as long as it is needed. */

@@ -14,11 +14,11 @@ import { commandComplete, dataRow, rowDescription } from "@quorate/wire/build.ts
 import { be, fe } from "@quorate/wire/codec.ts";
 import { readRow } from "@quorate/wire/data-row.ts";
 import type { FrontendMessage } from "@quorate/wire/frontend.ts";
-import { quoteName } from "../session/settings.ts";
-import type { Context } from "../shards/context.ts";
-import { failure, unsupported } from "../shards/messages.ts";
+import { quoteName } from "../backend/settings.ts";
+import { failure, unsupported } from "../shards/connections/messages.ts";
+import type { Row } from "../shards/connections/shard-session.ts";
+import type { Context } from "../shards/execution/context.ts";
 import { aborted } from "../shards/run.ts";
-import type { Row } from "../shards/shard-session.ts";
 import { feedSetting } from "./login.ts";
 import { passOn } from "./pass-on.ts";
 import { endOfLog, positionOfFeeds } from "./position.ts";

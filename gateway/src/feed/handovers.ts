@@ -4,8 +4,8 @@
  */
 import type { ProbeAnswer, ShardName } from "@quorate/sharding";
 import type { Pool } from "../backend/pool.ts";
-import type { Context } from "../shards/context.ts";
-import { failure } from "../shards/messages.ts";
+import { failure } from "../shards/connections/messages.ts";
+import type { Context } from "../shards/execution/context.ts";
 import { writeMark } from "./registry.ts";
 
 const noOrder = failure({

@@ -1,6 +1,6 @@
 /** Keeps what the consumer has confirmed: first at home, and then in the slots (F3). */
 import { type Lsn, type Merge, Progress, type Saved } from "@quorate/sharding/feed.ts";
-import type { Context } from "../shards/context.ts";
+import type { Context } from "../shards/execution/context.ts";
 import { Chore } from "./chore.ts";
 import { saveFeed } from "./registry.ts";
 import type { ShardReader } from "./shard-reader.ts";

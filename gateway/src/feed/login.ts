@@ -1,7 +1,8 @@
 /** Which replication connections become sharded sessions, and with which settings. */
-import type { SessionSpec } from "../session/clients.ts";
-import { type Settings, settingsOf } from "../session/settings.ts";
-import type { Startup } from "../session/startup.ts";
+
+import { type Settings, settingsOf } from "../backend/settings.ts";
+import type { SessionSpec } from "../cluster/clients.ts";
+import type { Startup } from "../logins/startup.ts";
 
 export const oneShardSetting = "quorate_sharding.one_shard";
 /** The client says that its table synchronization belongs to a feed. No server hears of it. */

@@ -1,7 +1,7 @@
 /** When a stream writes a mark. */
 import { sleep } from "@quorate/common";
 import type { Merge } from "@quorate/sharding/feed.ts";
-import type { Context } from "../shards/context.ts";
+import type { Context } from "../shards/execution/context.ts";
 import { Chore } from "./chore.ts";
 import { writeMark } from "./registry.ts";
 import type { ShardReader } from "./shard-reader.ts";

@@ -1,6 +1,6 @@
 /** A replication command that concerns no feed: a WAL sender at home answers it. */
 import { be, fe } from "@quorate/wire/codec.ts";
-import type { Context } from "../shards/context.ts";
+import type { Context } from "../shards/execution/context.ts";
 import { queueHighBytes } from "../transport/transport.ts";
 import type { WalSender } from "./wal-sender.ts";
 

@@ -1,9 +1,9 @@
 /** The current position of a database's change feeds, which consumers get from pg_current_wal_lsn() and IDENTIFY_SYSTEM. */
 import { type Lsn, parseLsn } from "@quorate/sharding/feed.ts";
-import type { Context } from "../shards/context.ts";
-import { asFailure } from "../shards/messages.ts";
-import type { ShardSession } from "../shards/shard-session.ts";
-import { allOf } from "../shards/snapshots.ts";
+import { asFailure } from "../shards/connections/messages.ts";
+import type { ShardSession } from "../shards/connections/shard-session.ts";
+import type { Context } from "../shards/execution/context.ts";
+import { allOf } from "../shards/transactions/snapshots.ts";
 import { writeMark } from "./registry.ts";
 
 async function valueAt(context: Context, shard: string, call: string): Promise<string> {

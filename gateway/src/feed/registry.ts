@@ -8,10 +8,10 @@ import {
   positionOf,
   type Saved,
 } from "@quorate/sharding/feed.ts";
-import { literal } from "../session/settings.ts";
-import type { Context } from "../shards/context.ts";
-import { failure } from "../shards/messages.ts";
-import { allOf } from "../shards/snapshots.ts";
+import { literal } from "../backend/settings.ts";
+import { failure } from "../shards/connections/messages.ts";
+import type { Context } from "../shards/execution/context.ts";
+import { allOf } from "../shards/transactions/snapshots.ts";
 
 export type Feed = {
   /** Of its slot at home. */

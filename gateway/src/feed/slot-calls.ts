@@ -4,11 +4,11 @@
  */
 import type { Parameter } from "@quorate/sharding";
 import { isOwnSlot, parseLsn } from "@quorate/sharding/feed.ts";
-import type { Context, End } from "../shards/context.ts";
-import { asFailure, unsupported } from "../shards/messages.ts";
-import type { Reply } from "../shards/reply.ts";
-import type { ShardSession } from "../shards/shard-session.ts";
-import { callsIn } from "../shards/statements.ts";
+import { asFailure, unsupported } from "../shards/connections/messages.ts";
+import type { ShardSession } from "../shards/connections/shard-session.ts";
+import type { Context, End } from "../shards/execution/context.ts";
+import type { Reply } from "../shards/execution/reply.ts";
+import { callsIn } from "../shards/routing/statements.ts";
 import { isSet, oneShardSetting } from "./login.ts";
 import { readSlots } from "./registry.ts";
 import { createFeed, dropLeftParts, type Made, reachAll } from "./slots.ts";

@@ -9,11 +9,11 @@ import {
   positionOf,
 } from "@quorate/sharding/feed.ts";
 import { errorBytes, wireError } from "@quorate/wire/errors.ts";
-import { quoteName } from "../session/settings.ts";
-import type { Context } from "../shards/context.ts";
-import { asFailure, failure } from "../shards/messages.ts";
-import { inOrder } from "../shards/shard-order.ts";
-import { allOf } from "../shards/snapshots.ts";
+import { quoteName } from "../backend/settings.ts";
+import { asFailure, failure } from "../shards/connections/messages.ts";
+import { inOrder } from "../shards/connections/shard-order.ts";
+import type { Context } from "../shards/execution/context.ts";
+import { allOf } from "../shards/transactions/snapshots.ts";
 import { addFeed, hasMarksSql, readSlots, saveFeed, type Written, writeMark } from "./registry.ts";
 import { shardsHaveChanged, takeSnapshot } from "./snapshot.ts";
 import type { WalSender } from "./wal-sender.ts";

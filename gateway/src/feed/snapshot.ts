@@ -1,13 +1,13 @@
 /** The snapshot of a new feed or of pg_export_snapshot(): one over all shards, which sessions of any gateway can import by its name. */
 import type { ShardName } from "@quorate/sharding";
 import type { FirstCopy } from "@quorate/sharding/feed.ts";
-import { literal } from "../session/settings.ts";
-import type { Context } from "../shards/context.ts";
-import { failure, unsupported } from "../shards/messages.ts";
-import { inOrder } from "../shards/shard-order.ts";
-import { allOf, holdSnapshot } from "../shards/snapshots.ts";
-import { callsIn, type Parsed } from "../shards/statements.ts";
-import { guardsFor } from "../shards/transactions.ts";
+import { literal } from "../backend/settings.ts";
+import { failure, unsupported } from "../shards/connections/messages.ts";
+import { inOrder } from "../shards/connections/shard-order.ts";
+import type { Context } from "../shards/execution/context.ts";
+import { callsIn, type Parsed } from "../shards/routing/statements.ts";
+import { allOf, holdSnapshot } from "../shards/transactions/snapshots.ts";
+import { guardsFor } from "../shards/transactions/transactions.ts";
 
 export const shardsHaveChanged = failure({
   code: "40001",

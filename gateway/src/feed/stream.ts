@@ -11,11 +11,11 @@ import {
 } from "@quorate/sharding/feed.ts";
 import { commandComplete, message } from "@quorate/wire/build.ts";
 import { be, fe } from "@quorate/wire/codec.ts";
-import { quoteName } from "../session/settings.ts";
-import type { Context } from "../shards/context.ts";
-import { failure, unsupported } from "../shards/messages.ts";
+import { quoteName } from "../backend/settings.ts";
+import { failure, unsupported } from "../shards/connections/messages.ts";
+import type { Context } from "../shards/execution/context.ts";
+import type { FeedState } from "../stats/feed-metrics.ts";
 import { queueHighBytes } from "../transport/transport.ts";
-import type { FeedState } from "./feed-metrics.ts";
 import { Keeper } from "./keeper.ts";
 import { Marker } from "./marker.ts";
 import { keepaliveBytes, nowUs, readStatus, xlogDataBytes } from "./protocol.ts";

@@ -5,12 +5,12 @@ import { be } from "@quorate/wire/codec.ts";
 import { readRow } from "@quorate/wire/data-row.ts";
 import { errorBytes } from "@quorate/wire/errors.ts";
 import type { Secret } from "@quorate/wire/scram.ts";
-import { type Endpoint, sameEndpoint } from "../backend/endpoint.ts";
 import { ServerLogin } from "../backend/server-login.ts";
-import type { Clients } from "../session/clients.ts";
-import { MessageQueue } from "../shards/message-queue.ts";
-import { Failure, failure } from "../shards/messages.ts";
-import type { Hear, Row } from "../shards/shard-session.ts";
+import type { Clients } from "../cluster/clients.ts";
+import { type Endpoint, sameEndpoint } from "../route/endpoint.ts";
+import { MessageQueue } from "../shards/connections/message-queue.ts";
+import { Failure, failure } from "../shards/connections/messages.ts";
+import type { Hear, Row } from "../shards/connections/shard-session.ts";
 import type { Link } from "../transport/transport.ts";
 
 export type Way = {

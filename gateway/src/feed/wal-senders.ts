@@ -2,10 +2,10 @@
 import { sleep } from "@quorate/common";
 import type { ShardName } from "@quorate/sharding";
 import type { Pool } from "../backend/pool.ts";
-import type { Clients, SessionSpec } from "../session/clients.ts";
-import { failure } from "../shards/messages.ts";
-import type { ShardSessions } from "../shards/shard-sessions.ts";
-import type { Shared } from "../shared.ts";
+import type { Clients, SessionSpec } from "../cluster/clients.ts";
+import type { Shared } from "../cluster/shared.ts";
+import { failure } from "../shards/connections/messages.ts";
+import type { ShardSessions } from "../shards/connections/shard-sessions.ts";
 import { feedSetting, isSet, oneShardSetting } from "./login.ts";
 import { WalSender } from "./wal-sender.ts";
 

@@ -2,7 +2,7 @@
  * Only a tenant's own cluster can check a password, so the gateway must watch and wake it before it knows who asks.
  * That is an advance. A successful login repays it; otherwise it counts for a minute. Pure.
  */
-import { hostOf, readAddress } from "../entry/address.ts";
+import { hostOf, readAddress } from "../config/address.ts";
 
 export const advanceMs = 60_000;
 const maxRegulars = 50_000;

@@ -1,7 +1,7 @@
 /** A tenant that keeps too much in the gateway's memory loses its heaviest connections. */
 import { wireError } from "@quorate/wire/errors.ts";
 import { Scale } from "../backend/scale.ts";
-import type { Worker } from "../worker.ts";
+import type { Worker } from "../workers/worker.ts";
 
 type Load = { readonly bytes: number; end(): void };
 

@@ -2,12 +2,12 @@
 import { isDeepStrictEqual } from "node:util";
 import { type Tenant, tenantSecret } from "@quorate/config/fleet-map.ts";
 import { type Access, connectSidecar } from "@quorate/proto";
-import { budgetOf } from "../clusters.ts";
-import type { Config, FleetConfig } from "../config.ts";
+import { Counters } from "../budget/counters.ts";
+import type { Config, FleetConfig } from "../config/config.ts";
+import { type Login, mockSecretOf } from "../logins/login.ts";
+import { budgetOf } from "../route/clusters.ts";
 import { SidecarWatch, usualManner } from "../route/sidecar-watch.ts";
-import { type Login, mockSecretOf } from "../session/login.ts";
-import { Worker } from "../worker.ts";
-import { Counters } from "../workers/counters.ts";
+import { Worker } from "../workers/worker.ts";
 import { advanceMs } from "./advances.ts";
 import { Attention } from "./attention.ts";
 import { hasPlace, isScarce, type Places } from "./destination.ts";

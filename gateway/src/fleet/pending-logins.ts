@@ -1,7 +1,7 @@
 /** Logins between their startup packet and their tenant. They may wait here for the map, and for an advance. */
 import type { Destination } from "@quorate/config/fleet-map.ts";
 import { type WireError, wireError } from "@quorate/wire/errors.ts";
-import type { Arrival } from "../session/login.ts";
+import type { Arrival } from "../logins/login.ts";
 import { Advances, originOf } from "./advances.ts";
 import { destinationOf, notFound, placeRefusal, tenantIn } from "./destination.ts";
 import type { Fleet } from "./fleet.ts";

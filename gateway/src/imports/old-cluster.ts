@@ -1,8 +1,9 @@
 /** In a major upgrade the old server of an import is a cluster. Its sidecars say who leads, and when that hands over. */
-import type { Endpoint } from "../backend/endpoint.ts";
+
+import type { Shared } from "../cluster/shared.ts";
+import type { Endpoint } from "../route/endpoint.ts";
 import type { LeaderSource, View } from "../route/leader-source.ts";
 import type { SidecarAddress } from "../route/sidecar-watch.ts";
-import type { Shared } from "../shared.ts";
 
 export class OldCluster {
   readonly #source: Promise<LeaderSource | undefined>;
@@ -14,7 +15,7 @@ export class OldCluster {
       shared.options.transport.turn(changed);
     };
     // A worker's thread needs gRPC for nothing else.
-    this.#source = import("../clusters.ts")
+    this.#source = import("../route/clusters.ts")
       .then(({ leadersOf }) => {
         const source = leadersOf(shared.config, { sidecars });
         source.subscribe(seen);

@@ -1,8 +1,8 @@
 /** In a major upgrade roles are changed in the cluster that serves. While that is the old one, it decides on logins. */
 import { type Answer, Lookups, quoted } from "../backend/lookups.ts";
-import type { Pools } from "../backend/pools.ts";
-import type { UserEntry } from "../session/access.ts";
-import { Directory } from "../session/directory.ts";
+import type { Pools } from "../cluster/pools.ts";
+import type { UserEntry } from "../logins/access.ts";
+import { Directory } from "../logins/directory.ts";
 import { upgradedSql } from "./guides.ts";
 
 /** A database that is no import, such as postgres, goes with the first one that is. */

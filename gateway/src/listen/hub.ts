@@ -4,7 +4,7 @@ import type { WireError } from "@quorate/wire/errors.ts";
 import type { Connection } from "../backend/connection.ts";
 import { OwnWaiter } from "../backend/own-waiter.ts";
 import type { Pool } from "../backend/pool.ts";
-import { settingsOf } from "../session/settings.ts";
+import { settingsOf } from "../backend/settings.ts";
 import { channelOf, listenSql, payloadOf, takers } from "./notification.ts";
 
 export interface Subscriber {

@@ -5,9 +5,8 @@ import { isLoopback } from "@quorate/config/config-file.ts";
 import type { LoginMethod } from "@quorate/config/login-roles.ts";
 import { wireError } from "@quorate/wire/errors.ts";
 import { delegatedKeys } from "../backend/delegation.ts";
-import { hostOf } from "../entry/address.ts";
-import type { Startup } from "../session/startup.ts";
-import type { Shared } from "../shared.ts";
+import type { Shared } from "../cluster/shared.ts";
+import { hostOf } from "../config/address.ts";
 import type { ServerSideLink } from "../transport/transport.ts";
 import { CheckerProcess, type CheckerSettings } from "./checker-process.ts";
 import {
@@ -20,6 +19,7 @@ import {
   wrong,
 } from "./company-dialogues.ts";
 import { type Dialogue, refused, type Step } from "./dialogue.ts";
+import type { Startup } from "./startup.ts";
 
 const failed: Readonly<Record<LoginMethod, readonly [code: string, what: string]>> = {
   certificate: ["28000", "certificate"],

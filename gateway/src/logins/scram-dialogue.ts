@@ -2,7 +2,7 @@
 import { saslContinue, saslFinal, saslMechanisms } from "@quorate/wire/build.ts";
 import { maxSaslMessageBytes } from "@quorate/wire/codec.ts";
 import { mockVerifier, readVerifier, ScramServer, type ScramServerResult } from "@quorate/wire/scram.ts";
-import type { UserEntry } from "../session/access.ts";
+import type { UserEntry } from "./access.ts";
 import {
   type Dialogue,
   malformed,

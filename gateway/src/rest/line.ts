@@ -4,7 +4,7 @@ import type { Rows, Statement } from "@quorate/rest";
 import { cancelRequest, int32Bytes, syncBytes } from "@quorate/wire/build.ts";
 import pg from "pg";
 import { serialize } from "pg-protocol";
-import { isIn, readAddress, readNetwork } from "../entry/address.ts";
+import { isIn, readAddress, readNetwork } from "../config/address.ts";
 import { leftoversName, restApplication } from "../session/leftovers.ts";
 import type { Patience } from "./patience.ts";
 import { refusals } from "./refusals.ts";

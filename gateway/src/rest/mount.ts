@@ -9,11 +9,11 @@ import { isDeepStrictEqual } from "node:util";
 import { Worker as Thread } from "node:worker_threads";
 import { type Logger, messageOf } from "@quorate/common";
 import { isLoopback } from "@quorate/config/config-file.ts";
-import type { Config } from "../config.ts";
-import type { ConfigFiles } from "../config-files.ts";
-import type { OpenPort } from "../takeover/ports.ts";
+import type { Config } from "../config/config.ts";
+import type { ConfigFiles } from "../config/config-files.ts";
 import { Descriptors } from "../transport/descriptors.ts";
 import { descriptorOf } from "../transport/peer-watch.ts";
+import type { OpenPort } from "../transport/ports.ts";
 import { Counts } from "./counts.ts";
 import type { FromThread, Setup, ThreadData } from "./setup.ts";
 

@@ -1,6 +1,6 @@
 /** What a REST thread is given, and what it says. */
 import type { RestConfig } from "@quorate/config/rest-config.ts";
-import type { ConfigFiles } from "../config-files.ts";
+import type { ConfigFiles } from "../config/config-files.ts";
 
 /** A thread keeps it for life: a new configuration gets new threads. */
 export type Setup = {

@@ -1,7 +1,7 @@
 /** Who leads, in which term; the gateway sends nothing to anyone else. */
 import type { Announcement } from "@quorate/config/topology.ts";
 import type { SidecarClient } from "@quorate/proto";
-import type { Endpoint } from "../backend/endpoint.ts";
+import type { Endpoint } from "./endpoint.ts";
 
 export type FollowerEndpoint = Endpoint & {
   readonly zone: string;

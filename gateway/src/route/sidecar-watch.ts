@@ -3,7 +3,7 @@
 import { hostPort, learnAddresses } from "@quorate/common";
 import { type Announcement, announcementSchema } from "@quorate/config/topology.ts";
 import { connectSidecar, type NodeStatus, type SidecarClient } from "@quorate/proto";
-import type { Config } from "../config.ts";
+import type { Config } from "../config/config.ts";
 import type { LeaderSource, View } from "./leader-source.ts";
 import { emptyTable, nodeForgotten, sameView, statusSeen, streamLost, viewOf } from "./leader-table.ts";
 

@@ -9,11 +9,11 @@ import { fe, int32, putInt32 } from "@quorate/wire/codec.ts";
 import { wireError } from "@quorate/wire/errors.ts";
 import { BindReader } from "@quorate/wire/frontend.ts";
 import type { Connection } from "../backend/connection.ts";
-import { sameEndpoint } from "../backend/endpoint.ts";
 import { owed } from "../backend/ledger.ts";
 import { type Statement, serverNamePrefix } from "../backend/statements.ts";
+import { aboveProcessIds } from "../cluster/shared.ts";
 import { processNumbersIn } from "../facts/process-numbers.ts";
-import { aboveProcessIds } from "../shared.ts";
+import { sameEndpoint } from "../route/endpoint.ts";
 import type { Branch } from "./branch.ts";
 import type { Session } from "./session.ts";
 

@@ -7,9 +7,9 @@ import { wireError } from "@quorate/wire/errors.ts";
 import type { Connection } from "../backend/connection.ts";
 import { askPosition } from "../backend/leader-position.ts";
 import type { Pool } from "../backend/pool.ts";
+import { waitForLsnSql } from "../backend/position.ts";
 import type { Branch } from "./branch.ts";
 import { catchingUp, open, preparing } from "./phase.ts";
-import { waitForLsnSql } from "./position.ts";
 import type { Session } from "./session.ts";
 
 export const readsCurrent = ({ settings: { level }, readOnly, branch }: Session): boolean =>

@@ -1,9 +1,9 @@
 /** Asks the server what a session has left behind there; nothing else can tell. */
 import type { Connection } from "../backend/connection.ts";
 import { customNamesIn, type ProbeResult, probeSql, readProbe } from "../backend/probe.ts";
+import { mayBeMisread, settingsOf } from "../backend/settings.ts";
 import { pins } from "../facts/statement-facts.ts";
 import type { Branch } from "./branch.ts";
-import { mayBeMisread, settingsOf } from "./settings.ts";
 
 /** `done` isn't called if the server is lost over it. */
 export function look(branch: Branch, server: Connection, done: () => void): void {

@@ -4,10 +4,10 @@
  */
 import type { Secret } from "@quorate/wire/scram.ts";
 import type { Pool } from "../backend/pool.ts";
+import { nothingReported, type Reported, settingsOf } from "../backend/settings.ts";
 import type { Statement } from "../backend/statements.ts";
 import { leaving, open } from "./phase.ts";
 import type { Session } from "./session.ts";
-import { nothingReported, type Reported, settingsOf } from "./settings.ts";
 
 /** Between versions whose clients look different, only the ports are handed over. */
 export const movingVersion = 1;

@@ -2,8 +2,9 @@
  * Settings changed inside a transaction hold for the session only if it commits; savepoints nest. This keeps the
  * changes of the open transaction by savepoint, each setting once: a transaction may set one a million times.
  */
+
+import type { Change } from "../backend/settings.ts";
 import type { Effect } from "../facts/statement-facts.ts";
-import type { Change } from "./settings.ts";
 
 /** What has changed since a savepoint, or since the transaction began; the last change is the last. */
 class Level {

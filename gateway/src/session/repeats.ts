@@ -3,12 +3,12 @@
 import { txIdle } from "@quorate/wire/codec.ts";
 import type { Seen } from "../backend/answers.ts";
 import type { Connection } from "../backend/connection.ts";
-import { type Endpoint, sameEndpoint } from "../backend/endpoint.ts";
 import type { Trouble } from "../backend/holder.ts";
 import { owed } from "../backend/ledger.ts";
 import { isAnotherServer } from "../backend/losses.ts";
 import type { Statement } from "../backend/statements.ts";
 import { nature } from "../facts/nature.ts";
+import { type Endpoint, sameEndpoint } from "../route/endpoint.ts";
 import { noSuchProcess } from "./aim.ts";
 import type { Branch } from "./branch.ts";
 import { afterEnd, type Cut, leftOf, mayRepeat } from "./cut-short.ts";

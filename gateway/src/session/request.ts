@@ -3,11 +3,11 @@
 import { fe } from "@quorate/wire/codec.ts";
 import { FrontendReader, target } from "@quorate/wire/frontend.ts";
 import { nothingSeen, type Seen } from "../backend/answers.ts";
-import type { Endpoint } from "../backend/endpoint.ts";
 import type { FirstLoss } from "../backend/losses.ts";
 import type { Statement } from "../backend/statements.ts";
 import { nature } from "../facts/nature.ts";
 import type { StatementFacts } from "../facts/statement-facts.ts";
+import type { Endpoint } from "../route/endpoint.ts";
 import { RequestCopy } from "./request-copy.ts";
 
 /** Largest request of extended-protocol messages that is kept for making it again. */

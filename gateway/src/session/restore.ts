@@ -3,9 +3,9 @@
 import { readyForQuery } from "@quorate/wire/build.ts";
 import { txIdle, txOpen } from "@quorate/wire/codec.ts";
 import type { Connection } from "../backend/connection.ts";
+import { settingsChangeSql, setWithoutQuerySql, takeRoleSql } from "../backend/settings.ts";
 import type { Branch } from "./branch.ts";
 import { open, restoring } from "./phase.ts";
-import { settingsChangeSql, setWithoutQuerySql, takeRoleSql } from "./settings.ts";
 
 /** What follows once the client has had its ReadyForQuery. */
 export type Resume = (branch: Branch) => void;

@@ -1,9 +1,7 @@
 /** The settings of a session: what its statements change, what RESET goes back to, what follows its read level. */
 
 import { parameterStatus } from "@quorate/wire/build.ts";
-import { leaderLevel, levelChanges, type ReadLevel, sameLevel } from "../route/choose-follower.ts";
-import type { Link } from "../transport/transport.ts";
-import type { Reported } from "./settings.ts";
+import type { Reported } from "../backend/settings.ts";
 import {
   type Change,
   changeSettings,
@@ -11,7 +9,9 @@ import {
   nothingReported,
   type Settings,
   setInParts,
-} from "./settings.ts";
+} from "../backend/settings.ts";
+import { leaderLevel, levelChanges, type ReadLevel, sameLevel } from "../route/choose-follower.ts";
+import type { Link } from "../transport/transport.ts";
 
 export const sameReads = (left: Settings, right: Settings): boolean =>
   left.values.get("quorate.read") === right.values.get("quorate.read");

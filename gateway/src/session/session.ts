@@ -3,7 +3,7 @@
 import { errorBytes, type WireError } from "@quorate/wire/errors.ts";
 import type { Pool } from "../backend/pool.ts";
 import type { Scale } from "../backend/scale.ts";
-import type { SessionTrace } from "../tracing/session-trace.ts";
+import type { Reported, Settings } from "../backend/settings.ts";
 import { hasVanished } from "../transport/peer-watch.ts";
 import { deadLink, type Link, type LinkOwner } from "../transport/transport.ts";
 import { Activity } from "./activity.ts";
@@ -15,7 +15,7 @@ import { Request } from "./request.ts";
 import type { SessionHost } from "./session-host.ts";
 import { SessionSettings } from "./session-settings.ts";
 import { SessionStatements } from "./session-statements.ts";
-import type { Reported, Settings } from "./settings.ts";
+import type { SessionTrace } from "./session-trace.ts";
 import { Transaction } from "./transaction.ts";
 
 export type SessionStart = {

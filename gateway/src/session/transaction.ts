@@ -1,9 +1,9 @@
 /** What is known of a client's transaction: from its first statement to the ReadyForQuery outside of it. */
 import type { Scale } from "../backend/scale.ts";
+import type { Change } from "../backend/settings.ts";
 import type { Statement } from "../backend/statements.ts";
 import type { Effect, StatementFacts } from "../facts/statement-facts.ts";
 import { PendingSettings } from "./pending-settings.ts";
-import type { Change } from "./settings.ts";
 
 /** What its statements do, as bits. */
 const does = {

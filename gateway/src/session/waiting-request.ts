@@ -1,6 +1,6 @@
 /** A request that has waited to be repeated, and gets its next server. */
 import { type WireError, wireError } from "@quorate/wire/errors.ts";
-import { sameEndpoint } from "../backend/endpoint.ts";
+import { sameEndpoint } from "../route/endpoint.ts";
 import type { Branch } from "./branch.ts";
 import { open } from "./phase.ts";
 import { afterReady, goOnAfter } from "./ready.ts";

@@ -1,6 +1,6 @@
 /** A client that has logged in, while home is asked whether its database is sharded. */
 import type { LinkOwner, ServerSideLink, Transport } from "../transport/transport.ts";
-import { asFailure } from "./messages.ts";
+import { asFailure } from "./connections/messages.ts";
 
 export class Arrival implements LinkOwner {
   readonly #link: ServerSideLink;

@@ -5,15 +5,15 @@
 import { closeSync } from "node:fs";
 import { serialize } from "node:v8";
 import type { ShardName } from "@quorate/sharding";
-import type { Clients, SessionSpec } from "../session/clients.ts";
-import { hasTls, maxAtOnce, maxBytesAtOnce, maxTries, type Pass } from "../session/departures.ts";
+import { type Reported, settingsOf } from "../backend/settings.ts";
+import type { Clients, SessionSpec } from "../cluster/clients.ts";
+import { hasTls, maxAtOnce, maxBytesAtOnce, maxTries, type Pass } from "../cluster/departures.ts";
 import { type MovedClient, reportedOf, rests } from "../session/moving.ts";
-import { type Reported, settingsOf } from "../session/settings.ts";
-import type { Relays } from "../takeover/relays.ts";
+import type { Relays } from "../transport/relays.ts";
 import { deadLink, type LinkOwner, type WholeSession } from "../transport/transport.ts";
-import type { Context, Prepared } from "./context.ts";
-import { failure } from "./messages.ts";
-import type { UnfinishedPart } from "./unfinished.ts";
+import { failure } from "./connections/messages.ts";
+import type { UnfinishedPart } from "./connections/unfinished.ts";
+import type { Context, Prepared } from "./execution/context.ts";
 
 export type MovedWhole = Omit<MovedClient, "statements" | "seenLsn" | "idleMs"> & {
   readonly prepared: readonly (Omit<Prepared, "statement" | "known"> & { readonly name: string })[];

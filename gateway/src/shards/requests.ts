@@ -14,9 +14,6 @@ import {
 import { be, fe } from "@quorate/wire/codec.ts";
 import { type FrontendMessage, FrontendReader, target } from "@quorate/wire/frontend.ts";
 import { rowShape } from "@quorate/wire/row-shape.ts";
-import { endsTransaction, isCommand } from "./commands.ts";
-import { type Binding, type Context, type Portal, type Prepared, portalOf } from "./context.ts";
-import { askDescription, describeAny } from "./descriptions.ts";
 import {
   bindComplete,
   emptyQuery,
@@ -27,13 +24,16 @@ import {
   readValues,
   truncated,
   withFormats,
-} from "./messages.ts";
-import { backslash, otherEncoding } from "./reading.ts";
-import { passOn } from "./reply.ts";
+} from "./connections/messages.ts";
+import { backslash, otherEncoding } from "./connections/reading.ts";
+import type { ShardSession } from "./connections/shard-session.ts";
+import { endsTransaction, isCommand } from "./execution/commands.ts";
+import { type Binding, type Context, type Portal, type Prepared, portalOf } from "./execution/context.ts";
+import { askDescription, describeAny } from "./execution/descriptions.ts";
+import { passOn } from "./execution/reply.ts";
+import { as, type Description, kindOf, type Parsed } from "./routing/statements.ts";
 import { aborted, runStatement } from "./run.ts";
-import type { ShardSession } from "./shard-session.ts";
-import { as, type Description, kindOf, type Parsed } from "./statements.ts";
-import { guardsFor } from "./transactions.ts";
+import { guardsFor } from "./transactions/transactions.ts";
 
 type Text = { readonly text: string; readonly statements: readonly Parsed[] };
 

@@ -17,29 +17,6 @@ import {
 import { commandComplete, dataRow, rowDescription } from "@quorate/wire/build.ts";
 import { rowShape } from "@quorate/wire/row-shape.ts";
 import type { Node, WithClause } from "libpg-query";
-import { runBlock } from "./blocks.ts";
-import { runById } from "./by-id.ts";
-import {
-  endsTransaction,
-  isCommand,
-  needsBlock,
-  runCommand,
-  runSetConfig,
-  warnWithoutBlock,
-} from "./commands.ts";
-import { commit } from "./commit.ts";
-import { runComputed } from "./computed.ts";
-import type { Binding, Context, End, Work } from "./context.ts";
-import { copyIn, copyLines, copyOut, joinCopies } from "./copy.ts";
-import { describeAny, describeQuery, isQuery } from "./descriptions.ts";
-import { checkTriggers, runErrands } from "./errands.ts";
-import { mayDraw } from "./fetched-ids.ts";
-import { runFilled } from "./filled.ts";
-import { copyFilled } from "./filled-copy.ts";
-import { gather, onlyExplains, writeGathered } from "./gather.ts";
-import { runStepsWithIds } from "./id-indexes.ts";
-import { plannedSoon, routeOf } from "./large.ts";
-import { LostRead } from "./lost-reads.ts";
 import {
   Failure,
   failure,
@@ -50,21 +27,44 @@ import {
   unsupported,
   withFormats,
   withoutPosition,
-} from "./messages.ts";
-import { checkLoadedLinks } from "./orphans.ts";
-import { isGatewaysCall } from "./pieces.ts";
-import { workToExecute } from "./prepared.ts";
-import { probePostponed } from "./probes.ts";
-import { OtherShardsNow, writeComputed, writeReferences } from "./references.ts";
-import { subjectOf, wantsTransaction } from "./relays.ts";
-import { Reply } from "./reply.ts";
-import { runOne, withHold } from "./run-one.ts";
-import { signalledShard } from "./signals.ts";
-import { type Routed, runEach, runEverywhere, runRows } from "./spread.ts";
-import { openSpread } from "./spread-portals.ts";
-import { as, type Description, executedBy, kindOf, type Planned } from "./statements.ts";
-import { everywhere, guardsFor } from "./transactions.ts";
-import { routeWithoutHome } from "./without-home.ts";
+} from "./connections/messages.ts";
+import { copyIn, copyLines, copyOut, joinCopies } from "./copy/copy.ts";
+import { copyFilled } from "./copy/filled-copy.ts";
+import { runBlock } from "./ddl/blocks.ts";
+import { runFilled } from "./ddl/filled.ts";
+import { runStepsWithIds } from "./ddl/id-indexes.ts";
+import { checkLoadedLinks } from "./ddl/orphans.ts";
+import { runById } from "./execution/by-id.ts";
+import {
+  endsTransaction,
+  isCommand,
+  needsBlock,
+  runCommand,
+  runSetConfig,
+  warnWithoutBlock,
+} from "./execution/commands.ts";
+import { runComputed } from "./execution/computed.ts";
+import type { Binding, Context, End, Work } from "./execution/context.ts";
+import { describeAny, describeQuery, isQuery } from "./execution/descriptions.ts";
+import { mayDraw } from "./execution/fetched-ids.ts";
+import { gather, onlyExplains, writeGathered } from "./execution/gather.ts";
+import { LostRead } from "./execution/lost-reads.ts";
+import { isGatewaysCall } from "./execution/pieces.ts";
+import { workToExecute } from "./execution/prepared.ts";
+import { OtherShardsNow, writeComputed, writeReferences } from "./execution/references.ts";
+import { Reply } from "./execution/reply.ts";
+import { runOne, withHold } from "./execution/run-one.ts";
+import { signalledShard } from "./execution/signals.ts";
+import { type Routed, runEach, runEverywhere, runRows } from "./execution/spread.ts";
+import { openSpread } from "./execution/spread-portals.ts";
+import { probePostponed } from "./questions/probes.ts";
+import { plannedSoon, routeOf } from "./routing/large.ts";
+import { as, type Description, executedBy, kindOf, type Planned } from "./routing/statements.ts";
+import { routeWithoutHome } from "./routing/without-home.ts";
+import { commit } from "./transactions/commit.ts";
+import { checkTriggers, runErrands } from "./transactions/errands.ts";
+import { subjectOf, wantsTransaction } from "./transactions/relays.ts";
+import { everywhere, guardsFor } from "./transactions/transactions.ts";
 
 export const aborted = failure({
   code: "25P02",

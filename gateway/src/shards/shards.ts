@@ -2,22 +2,22 @@
 import type { ShardName } from "@quorate/sharding";
 import { wireError } from "@quorate/wire/errors.ts";
 import type { Pool } from "../backend/pool.ts";
-import { Pools } from "../backend/pools.ts";
-import type { Config } from "../config.ts";
-import { Clients, type SessionSpec } from "../session/clients.ts";
-import type { Pass } from "../session/departures.ts";
-import type { Proof } from "../session/login.ts";
-import { type ShardOptions, Shared } from "../shared.ts";
-import type { Relays } from "../takeover/relays.ts";
+import { Clients, type SessionSpec } from "../cluster/clients.ts";
+import type { Pass } from "../cluster/departures.ts";
+import { Pools } from "../cluster/pools.ts";
+import { type ShardOptions, Shared } from "../cluster/shared.ts";
+import type { Config } from "../config/config.ts";
+import type { Proof } from "../logins/login.ts";
+import type { Relays } from "../transport/relays.ts";
 import type { LinkOwner, ServerSideLink } from "../transport/transport.ts";
 import { Arrival } from "./arrival.ts";
-import { Catalog } from "./catalog.ts";
-import { FastPlanCache } from "./fast-path/plan-cache.ts";
-import { failure } from "./messages.ts";
+import { failure } from "./connections/messages.ts";
+import { ShardSession } from "./connections/shard-session.ts";
 import { type MovedWhole, ShardedDepartures, specOf } from "./moving.ts";
+import { Catalog } from "./routing/catalog.ts";
+import { FastPlanCache } from "./routing/plan-cache.ts";
+import { Texts } from "./routing/statements.ts";
 import { ShardedSession } from "./session.ts";
-import { ShardSession } from "./shard-session.ts";
-import { Texts } from "./statements.ts";
 
 export type Cluster = { readonly shared: Shared; readonly pools: Pools; readonly clients: Clients };
 

@@ -1,8 +1,8 @@
 /** Questions and answers between two processes, both ways, over a Unix socket. */
 import type * as net from "node:net";
 import { deserialize, serialize } from "node:v8";
-import type { Orders } from "../admin/orders.ts";
-import type { Parcel } from "../session/departures.ts";
+import type { Parcel } from "../cluster/departures.ts";
+import type { Orders } from "../cluster/orders.ts";
 
 export type Question =
   /** To the old process: the new one serves the ports, and takes clients of this version (session/moving.ts). */

@@ -4,7 +4,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import type { SecureContext } from "node:tls";
 import type { Logger } from "@quorate/common";
 import { clientContext } from "@quorate/wire/secure-context.ts";
-import type { Config } from "../config.ts";
+import type { Config } from "../config/config.ts";
 import type { LeaderSource } from "../route/leader-source.ts";
 import { NetTransport } from "../transport/net-transport.ts";
 

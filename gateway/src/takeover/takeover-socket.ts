@@ -7,13 +7,13 @@ import * as net from "node:net";
 import { deserialize, serialize } from "node:v8";
 import type { Logger } from "@quorate/common";
 import type { Answered } from "../admin/commands.ts";
-import type { Orders } from "../admin/orders.ts";
-import type { Parcel, Pass } from "../session/departures.ts";
+import type { Parcel, Pass } from "../cluster/departures.ts";
+import type { Orders } from "../cluster/orders.ts";
 import { movingVersion } from "../session/moving.ts";
 import { Descriptors } from "../transport/descriptors.ts";
 import { descriptorOf } from "../transport/peer-watch.ts";
+import type { OpenPort } from "../transport/ports.ts";
 import { Channel, type Question } from "./channel.ts";
-import type { OpenPort } from "./ports.ts";
 import type { Address } from "./reach-leader.ts";
 import { SharedCommands } from "./shared-commands.ts";
 

@@ -1,7 +1,8 @@
 /** Asks leaders when each node flushed the commits of traces. Clients have their answers by then. */
-import { type Endpoint, sameEndpoint } from "../backend/endpoint.ts";
+
 import { Job } from "../backend/job.ts";
 import type { PoolHost } from "../backend/pool-host.ts";
+import { type Endpoint, sameEndpoint } from "../route/endpoint.ts";
 
 export type Commit = {
   readonly lsn: string;

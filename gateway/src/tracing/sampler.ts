@@ -1,5 +1,5 @@
 /** Which requests become traces. Pure: time and chance are given. */
-import type { Parent } from "./parent.ts";
+import type { Parent } from "../facts/trace-parent.ts";
 
 export class Sampler {
   readonly #ratio: number;

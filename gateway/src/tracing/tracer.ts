@@ -11,15 +11,15 @@ import {
   TracerProvider,
 } from "@opentelemetry/sdk-trace";
 import type { Logger } from "@quorate/common";
-import { shownBucketOf } from "../admin/histogram.ts";
 import type { Account } from "../backend/account.ts";
-import type { Config } from "../config.ts";
+import type { Shared } from "../cluster/shared.ts";
+import type { Config } from "../config/config.ts";
+import { type Notes, RequestTrace, withPipelinesJoined } from "../session/request-trace.ts";
 import type { Session } from "../session/session.ts";
-import type { Shared } from "../shared.ts";
+import { SessionTrace } from "../session/session-trace.ts";
+import { shownBucketOf } from "../stats/histogram.ts";
 import { type Commit, Flushes } from "./flushes.ts";
-import { type Notes, RequestTrace, withPipelinesJoined } from "./request-trace.ts";
 import { Sampler } from "./sampler.ts";
-import { SessionTrace } from "./session-trace.ts";
 
 const maxWaitingSpans = 4096;
 

@@ -2,8 +2,8 @@
 import { isDeepStrictEqual } from "node:util";
 import { tracingSchema } from "@quorate/config/gateway-config.ts";
 import { clustersOf } from "../admin/clusters.ts";
-import { type Config, ConfigError } from "../config.ts";
-import type { Worker } from "../worker.ts";
+import { type Config, ConfigError } from "../config/config.ts";
+import type { Worker } from "../workers/worker.ts";
 import type { Tracer } from "./tracer.ts";
 
 export function tracingOf({ tracing }: Pick<Config, "tracing">, env = process.env): Config["tracing"] {

@@ -1,6 +1,6 @@
 /** Whether this gateway has had to fall back to Node's own sockets, which take two to three times the processor time. */
 import { createRequire } from "node:module";
-import type { Config } from "../config.ts";
+import type { Config } from "../config/config.ts";
 import { buildNative } from "./native-build.ts";
 
 let known: { readonly reason: string | undefined } | undefined;

@@ -1,13 +1,13 @@
 /** What the main thread and the threads of the workers say to each other. */
 import type { Answered, Refused, Table } from "../admin/commands.ts";
-import type { Latency } from "../admin/histogram.ts";
-import type { Orders } from "../admin/orders.ts";
 import type { NodeSlots } from "../budget/node-limits.ts";
-import type { Config } from "../config.ts";
-import type { ConfigFiles } from "../config-files.ts";
+import type { Parcel } from "../cluster/departures.ts";
+import type { Orders } from "../cluster/orders.ts";
+import type { Config } from "../config/config.ts";
+import type { ConfigFiles } from "../config/config-files.ts";
 import type { View } from "../route/leader-source.ts";
-import type { Parcel } from "../session/departures.ts";
-import type { OpenPort } from "../takeover/ports.ts";
+import type { Latency } from "../stats/histogram.ts";
+import type { OpenPort } from "../transport/ports.ts";
 
 /** Of a shard other than home. */
 export type ShardData = Pick<ThreadData, "view" | "counters" | "limits" | "slots"> & {

@@ -4,11 +4,11 @@ import type { Logger } from "@quorate/common";
 import { isForeseen, keepHeapSmall, usePeerAddresses } from "@quorate/common";
 import { type Answered, answerCommand } from "../admin/commands.ts";
 import { metricsText } from "../admin/metrics.ts";
+import { Counters } from "../budget/counters.ts";
 import { NodeLimits } from "../budget/node-limits.ts";
-import { makeWorker, type WorkerParts } from "../make-worker.ts";
+import type { Pass } from "../cluster/departures.ts";
 import { SettableLeaderSource } from "../route/leader-source.ts";
-import type { Pass } from "../session/departures.ts";
-import { Counters } from "./counters.ts";
+import { makeWorker, type WorkerParts } from "./make-worker.ts";
 import type { Answer, FromThread, ShardData, ThreadData, ToThread } from "./messages.ts";
 
 const port = parentPort;

@@ -1,6 +1,6 @@
 /** A load balancer: it passes bytes, from an address of its own, and says first whom it speaks for (PROXY protocol). */
 import * as net from "node:net";
-import { readAddress } from "../../src/entry/address.ts";
+import { readAddress } from "../../src/config/address.ts";
 
 export type Balancer = { readonly port: number; close(): void };
 

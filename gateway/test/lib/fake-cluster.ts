@@ -18,12 +18,12 @@ import {
 } from "@quorate/wire/build.ts";
 import { be, fe, int32, txIdle } from "@quorate/wire/codec.ts";
 import { errorBytes } from "@quorate/wire/errors.ts";
+import { Counters } from "../../src/budget/counters.ts";
 import { NodeLimits } from "../../src/budget/node-limits.ts";
-import { parseConfig } from "../../src/config.ts";
+import { parseConfig } from "../../src/config/config.ts";
 import { Facts } from "../../src/facts/facts.ts";
 import { SettableLeaderSource } from "../../src/route/leader-source.ts";
-import { Worker } from "../../src/worker.ts";
-import { Counters } from "../../src/workers/counters.ts";
+import { Worker } from "../../src/workers/worker.ts";
 import { linesOf } from "./fake-shards.ts";
 import { type MemoryLink, MemoryTransport } from "./memory-transport.ts";
 import { wire } from "./raw-client.ts";

@@ -17,7 +17,7 @@ import {
 } from "@quorate/wire/build.ts";
 import { be, fe, int32, txFailed, txIdle, txOpen } from "@quorate/wire/codec.ts";
 import { errorBytes } from "@quorate/wire/errors.ts";
-import { bindComplete, noData } from "../../src/shards/messages.ts";
+import { bindComplete, noData } from "../../src/shards/connections/messages.ts";
 
 /** A code fails the statement with it. A notice comes before its answer. */
 export type Interference = string | Buffer | undefined;

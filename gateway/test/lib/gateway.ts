@@ -1,10 +1,10 @@
 /** A gateway in this process, in front of a test server. */
 import { createLogger } from "@quorate/common";
 import pg from "pg";
-import { parseConfig } from "../../src/config.ts";
+import { parseConfig } from "../../src/config/config.ts";
 import type { LeaderSource } from "../../src/route/leader-source.ts";
 import { type RunningGateway, startSingle } from "../../src/start.ts";
-import type { Worker } from "../../src/worker.ts";
+import type { Worker } from "../../src/workers/worker.ts";
 
 export type TestGateway = RunningGateway & {
   readonly worker: Worker;

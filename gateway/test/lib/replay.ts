@@ -6,7 +6,7 @@
 import { createLogger } from "@quorate/common";
 import { receivesInto } from "@quorate/wire/buffer.ts";
 import type { Connection } from "../../src/backend/connection.ts";
-import { parseConfig } from "../../src/config.ts";
+import { parseConfig } from "../../src/config/config.ts";
 import type { Session } from "../../src/session/session.ts";
 import type { ShardedSession } from "../../src/shards/session.ts";
 import { startSingle } from "../../src/start.ts";

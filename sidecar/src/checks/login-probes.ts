@@ -107,7 +107,7 @@ export function replicationLogin(facts: Facts): Promise<Failure | null> {
   return bothLogins(facts, facts.config.replication, { replication: "true" }, "SHOW port");
 }
 
-/** It needs the rights of the gateway's own question (gateway/src/session/directory.ts). */
+/** It needs the rights of the gateway's own question (gateway/src/logins/directory.ts). */
 const lookupSql = `select a.rolpassword is null, a.rolcanlogin, a.rolvaliduntil < pg_catalog.now(), r.rolsuper, d.datallowconn,
     pg_catalog.has_database_privilege(r.oid, d.oid, 'CONNECT')
   from pg_catalog.pg_authid a join pg_catalog.pg_roles r on r.rolname = a.rolname, pg_catalog.pg_database d

@@ -7,22 +7,22 @@
 
 import { commandComplete, parseCompleteBytes, query, readyForQuery, syncBytes } from "@quorate/wire/build.ts";
 import { txIdle, txOpen } from "@quorate/wire/codec.ts";
+import type { Reported } from "../../backend/settings.ts";
 import { RequestCopy } from "../../session/request-copy.ts";
-import type { Reported } from "../../session/settings.ts";
 import type { Transport } from "../../transport/transport.ts";
-import { commit, rolledBack } from "../commit.ts";
-import type { Context } from "../context.ts";
-import { type Watch, watchForDeadlock } from "../deadlocks.ts";
-import { likeliestShard } from "../likeliest.ts";
-import { bindComplete, cancelled, type Failure, noData } from "../messages.ts";
-import { wantsTransaction } from "../relays.ts";
-import { rollBack } from "../roll-back.ts";
-import type { ShardSession } from "../shard-session.ts";
-import type { Scope } from "../statements.ts";
-import type { Transaction } from "../transaction.ts";
+import { bindComplete, cancelled, type Failure, noData } from "../connections/messages.ts";
+import { rollBack } from "../connections/roll-back.ts";
+import type { ShardSession } from "../connections/shard-session.ts";
+import type { Context } from "../execution/context.ts";
+import { likeliestShard } from "../routing/likeliest.ts";
+import type { FastPlanCache } from "../routing/plan-cache.ts";
+import type { Scope } from "../routing/statements.ts";
+import { commit, rolledBack } from "../transactions/commit.ts";
+import { type Watch, watchForDeadlock } from "../transactions/deadlocks.ts";
+import { wantsTransaction } from "../transactions/relays.ts";
+import type { Transaction } from "../transactions/transaction.ts";
 import { hasGuards, mayJoinLate, newMember, readyMember } from "./members.ts";
 import { beginOf, Opening } from "./opening.ts";
-import type { FastPlanCache } from "./plan-cache.ts";
 import {
   type Control,
   longestRequest,

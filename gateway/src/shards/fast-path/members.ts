@@ -1,11 +1,11 @@
 /** Whether a shard of a transaction can take a request of the fast path at once, or can join for it. */
 import type { ShardName } from "@quorate/sharding";
 import { txOpen } from "@quorate/wire/codec.ts";
-import type { Context } from "../context.ts";
-import type { ShardSession } from "../shard-session.ts";
-import type { Guards } from "../shard-sessions.ts";
-import type { Member, Transaction } from "../transaction.ts";
-import type { StatementFastPlan } from "./plan-cache.ts";
+import type { ShardSession } from "../connections/shard-session.ts";
+import type { Guards } from "../connections/shard-sessions.ts";
+import type { Context } from "../execution/context.ts";
+import type { StatementFastPlan } from "../routing/plan-cache.ts";
+import type { Member, Transaction } from "../transactions/transaction.ts";
 
 export const newMember = (guards: Guards): Member => ({ worked: false, guards });
 

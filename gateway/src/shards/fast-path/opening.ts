@@ -5,11 +5,11 @@
 import type { SoleKey } from "@quorate/sharding";
 import { query } from "@quorate/wire/build.ts";
 import { be, int32 } from "@quorate/wire/codec.ts";
-import type { Settings } from "../../session/settings.ts";
-import { rolledBack } from "../commit.ts";
-import { bind, execute, type Failure, noTypes, parse } from "../messages.ts";
-import type { ShardSession } from "../shard-session.ts";
-import type { Entry, Member, Transaction } from "../transaction.ts";
+import type { Settings } from "../../backend/settings.ts";
+import { bind, execute, type Failure, noTypes, parse } from "../connections/messages.ts";
+import type { ShardSession } from "../connections/shard-session.ts";
+import { rolledBack } from "../transactions/commit.ts";
+import type { Entry, Member, Transaction } from "../transactions/transaction.ts";
 
 /** What the statement makes of its transaction, once BEGIN is answered. */
 export type FirstWork = {

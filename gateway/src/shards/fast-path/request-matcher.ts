@@ -4,10 +4,10 @@ import { quickRoute, type ShardName, type SoleKey, type Spans, withKey } from "@
 import { copyShort, longestShort, wordsOf } from "@quorate/wire/buffer.ts";
 import { fe, putInt32 } from "@quorate/wire/codec.ts";
 import { BindReader, FrontendReader, target } from "@quorate/wire/frontend.ts";
-import type { Prepared } from "../context.ts";
-import { noData, noTypes } from "../messages.ts";
-import type { Description, Scope } from "../statements.ts";
-import type { FastPlan, FastPlanCache, KnownText, StatementFastPlan } from "./plan-cache.ts";
+import { noData, noTypes } from "../connections/messages.ts";
+import type { Prepared } from "../execution/context.ts";
+import type { FastPlan, FastPlanCache, KnownText, StatementFastPlan } from "../routing/plan-cache.ts";
+import type { Description, Scope } from "../routing/statements.ts";
 
 /** BEGIN or COMMIT. */
 export type Control = {

@@ -4,11 +4,11 @@
 import { parseCompleteBytes } from "@quorate/wire/build.ts";
 import { be, int32 } from "@quorate/wire/codec.ts";
 import { rowShape } from "@quorate/wire/row-shape.ts";
-import { heldBytes } from "../client.ts";
-import type { Context, Prepared } from "../context.ts";
-import { type Failure, forgetTables } from "../messages.ts";
-import type { ShardSession, Taker } from "../shard-session.ts";
-import type { Guards } from "../shard-sessions.ts";
+import { heldBytes } from "../connections/client.ts";
+import { type Failure, forgetTables } from "../connections/messages.ts";
+import type { ShardSession, Taker } from "../connections/shard-session.ts";
+import type { Guards } from "../connections/shard-sessions.ts";
+import type { Context, Prepared } from "../execution/context.ts";
 import type { Opening } from "./opening.ts";
 import { noRows } from "./request-matcher.ts";
 

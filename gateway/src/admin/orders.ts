@@ -1,5 +1,0 @@
-/** What operators have ordered until they take it back: workers that start later need it, and so does the next process. */
-import type { Paused } from "../backend/pauses.ts";
-import type { Ban } from "./bans.ts";
-
-export type Orders = { readonly paused: Paused; readonly bans: readonly Ban[] };

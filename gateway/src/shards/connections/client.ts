@@ -1,0 +1,226 @@
+/** The client of a sharded session: its whole messages, and answers that can be taken back until they are sent. */
+
+import { fe } from "@quorate/wire/codec.ts";
+import { isValidLength } from "@quorate/wire/frontend.ts";
+import type { RequestTrace } from "../../session/request-trace.ts";
+import { deadLink, type Link, queueHighBytes, type Transport } from "../../transport/transport.ts";
+import { MessageQueue } from "./message-queue.ts";
+import type { Failure } from "./messages.ts";
+
+/** As PostgreSQL's own buffer. */
+export const heldBytes = 8192;
+/** What the session reads once the client has left. */
+const farewell = Buffer.of(fe.terminate, 0, 0, 0, 4);
+/** And instead of a message with an impossible length. */
+export const brokenLength = Buffer.of(0, 0, 0, 0, 4);
+
+export class Client {
+  readonly trace: () => RequestTrace | undefined;
+  readonly #transport: Transport;
+  #link: Link;
+  #input = new MessageQueue();
+  #wake: (() => void) | undefined;
+  #paused = false;
+  /** The fast path has its request: the session reads nothing meanwhile. */
+  #lent = false;
+  #held: Buffer[] = [];
+  #heldBytes = 0;
+  #sent = 0;
+  #waitsSinceMs: number | undefined;
+
+  constructor(link: Link, transport: Transport, trace: Client["trace"] = () => undefined) {
+    this.trace = trace;
+    this.#link = link;
+    this.#transport = transport;
+  }
+
+  get link(): Link {
+    return this.#link;
+  }
+
+  get gone(): boolean {
+    return this.#link === deadLink;
+  }
+
+  /** None while it moves; the same connection again if it could not go. */
+  has(link: Link): void {
+    this.#link = link;
+  }
+
+  // --- what it sends
+
+  get unread(): Buffer {
+    return this.#input.all;
+  }
+
+  data(bytes: Buffer, start: number, end: number): void {
+    this.#input.add(bytes, start, end);
+    if (this.#input.size > queueHighBytes && this.#input.peek() !== undefined) {
+      this.#paused = true;
+      this.#link.pause();
+    }
+    this.wake();
+  }
+
+  /** What it has sent before is still read. */
+  closed(): void {
+    this.trace()?.clientLeft();
+    this.#link = deadLink;
+    this.wake();
+  }
+
+  fatal(error: Failure): void {
+    this.send(error.asFatal);
+    this.close();
+  }
+
+  /** Nothing more is read, or sent. */
+  close(): void {
+    const link = this.#link;
+    this.flush();
+    this.#input = new MessageQueue();
+    this.closed();
+    this.#transport.turn(() => link.close());
+  }
+
+  /** The next message, if it is here. It stays the next one. */
+  get ready(): Buffer | undefined {
+    const { type, length } = this.#input;
+    if (length !== undefined && !isValidLength(type, length)) {
+      return brokenLength;
+    }
+    return this.#input.peek() ?? (this.gone ? farewell : undefined);
+  }
+
+  /** Until more has come, or somebody calls `wake`. */
+  more(): Promise<void> {
+    this.flush();
+    if (this.#paused) {
+      this.#paused = false;
+      this.#transport.turn(() => this.#link.resume());
+    }
+    return this.#woken();
+  }
+
+  #woken(): Promise<void> {
+    return new Promise((resolve) => {
+      this.#wake = resolve;
+    });
+  }
+
+  wake(): void {
+    this.#transport.began();
+    this.#wake?.();
+    this.#wake = undefined;
+  }
+
+  async peek(): Promise<Buffer> {
+    this.#waitsSinceMs = this.#transport.nowMs();
+    // Answers of the gateway's own must not pile up for a client that doesn't read.
+    while (this.#link.queued > queueHighBytes) {
+      await this.#woken();
+    }
+    while (this.#lent || this.ready === undefined) {
+      await (this.#lent ? this.#woken() : this.more());
+    }
+    this.#waitsSinceMs = undefined;
+    return this.ready;
+  }
+
+  /** Since when the session waits for its next message. Undefined: it is working. */
+  get waitsSinceMs(): number | undefined {
+    return this.#lent ? undefined : this.#waitsSinceMs;
+  }
+
+  /** The message that was looked at has been dealt with. */
+  drop(): void {
+    this.#input.take();
+  }
+
+  // --- for the fast path
+
+  get input(): MessageQueue {
+    return this.#input;
+  }
+
+  /** The session waits for a message, and nothing is in the way of the next one. */
+  get awaited(): boolean {
+    return this.waitsSinceMs !== undefined && this.#input.size === 0 && this.#link.queued <= queueHighBytes;
+  }
+
+  get lent(): boolean {
+    return this.#lent;
+  }
+
+  lend(): void {
+    this.#lent = true;
+  }
+
+  /** The session reads on, if there is something to read. */
+  giveBack(): void {
+    this.#lent = false;
+    this.active();
+    if (this.#input.size > 0 || this.#paused || this.gone) {
+      this.wake();
+    }
+  }
+
+  /** It has sent something that the session didn't read, and is idle from now on. */
+  active(): void {
+    this.#waitsSinceMs = this.#transport.nowMs();
+  }
+
+  /** Within a turn: sends what is held, and then these bytes. */
+  pass(bytes: Buffer, start: number, end: number): void {
+    this.#sendHeld();
+    this.#sent++;
+    this.trace()?.tells(bytes, start);
+    this.#link.send(bytes, start, end);
+  }
+
+  // --- what it gets
+
+  send(bytes: Buffer): void {
+    this.trace()?.tells(bytes);
+    this.#held.push(bytes);
+    this.#heldBytes += bytes.length;
+    if (this.#heldBytes > heldBytes) {
+      this.flush();
+    }
+  }
+
+  flush(): void {
+    if (this.#held.length > 0) {
+      this.#transport.turn(() => this.#sendHeld());
+    }
+  }
+
+  #sendHeld(): void {
+    const held = this.#held;
+    if (held.length === 0) {
+      return;
+    }
+    this.#sent += held.length;
+    this.#held = [];
+    this.#heldBytes = 0;
+    for (const bytes of held) {
+      this.#link.send(bytes, 0, bytes.length);
+    }
+  }
+
+  /** How many messages it was given. */
+  get mark(): number {
+    return this.#sent + this.#held.length;
+  }
+
+  /** Takes back what it was given since then. False: some of that has been sent. */
+  takeBack(mark: number): boolean {
+    if (mark < this.#sent) {
+      return false;
+    }
+    for (const bytes of this.#held.splice(mark - this.#sent)) {
+      this.#heldBytes -= bytes.length;
+    }
+    return true;
+  }
+}

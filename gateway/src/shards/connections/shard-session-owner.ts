@@ -1,0 +1,45 @@
+/** What a shard session needs of the sharded session that it belongs to, and tells it. */
+import type { ShardName } from "@quorate/sharding";
+import type { WholeSession } from "../../transport/transport.ts";
+import type { Client } from "./client.ts";
+import type { Answer, ShardSession } from "./shard-session.ts";
+
+export interface ShardSessionOwner extends WholeSession {
+  readonly client: Client;
+  readonly home: ShardName;
+  /** A shard session is over, with these words. */
+  shardSessionEnded(words: Buffer | undefined): void;
+  /** A shard says what a function or trigger has touched: "settings" or "temporary". */
+  codeHasRun(shardSession: ShardSession, touched: string): void;
+  /** A shard has sent one of the messages of extension/src/sharding/session/errands.c. */
+  reported(shardSession: ShardSession, text: string): void;
+  /** A function there needs rows of other shards. It never fails. */
+  answerFunction(shardSession: ShardSession, question: string, failed: Promise<void>): Promise<void>;
+  /** A snapshot over several shards has to be taken again. */
+  wasLate(): void;
+  /** The answer to a request that may be cancelled, unless that is in a deadlock over shards. */
+  unlessDeadlocked(shardSession: ShardSession, pending: Promise<Answer>): Promise<Answer>;
+  /** The shard that works for it now. */
+  readonly worksAt: ShardName | undefined;
+}
+
+/** For a shard session beside those of `whole`, which hears nothing of it. */
+export function detachedFrom(whole: ShardSessionOwner): ShardSessionOwner {
+  const nothing = (): void => {};
+  return {
+    client: whole.client,
+    home: whole.home,
+    holds: true,
+    rests: false,
+    idleSinceMs: whole.idleSinceMs,
+    worksAt: undefined,
+    cancel: (done) => done(),
+    answered: nothing,
+    shardSessionEnded: nothing,
+    codeHasRun: nothing,
+    reported: nothing,
+    wasLate: nothing,
+    answerFunction: async () => {},
+    unlessDeadlocked: (_, pending) => pending,
+  };
+}

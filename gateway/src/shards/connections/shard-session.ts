@@ -1,0 +1,487 @@
+/**
+ * The way of a sharded session to one shard: an ordinary session of that shard's pools, whose client is the gateway
+ * itself. So pooling, pins, shared statements, limits and changes of the leader are the same code as without shards.
+ * A shard session has one request at a time, and each ends with ReadyForQuery.
+ */
+
+import type { ShardName } from "@quorate/sharding";
+import { query } from "@quorate/wire/build.ts";
+import { be, fe, txIdle, txOpen } from "@quorate/wire/codec.ts";
+import { readRow } from "@quorate/wire/data-row.ts";
+import { readErrorFields, severityAt, type WireError } from "@quorate/wire/errors.ts";
+import type { Clients, SessionSpec } from "../../cluster/clients.ts";
+import type { Session } from "../../session/session.ts";
+import { type Link, queueHighBytes } from "../../transport/transport.ts";
+import { heardClock } from "../transactions/snapshots.ts";
+import { MessageQueue } from "./message-queue.ts";
+import { changesRows, Failure, failure, forgetTables } from "./messages.ts";
+import { misreading } from "./reading.ts";
+import { detachedFrom, type ShardSessionOwner } from "./shard-session-owner.ts";
+
+export type Hear = (message: Buffer) => void;
+
+export type Answer = {
+  /** The last CommandComplete, PortalSuspended or EmptyQueryResponse. */
+  readonly end: Buffer | undefined;
+  readonly error: Failure | undefined;
+  readonly told?: Told | undefined;
+};
+
+/** A shard's clock, or the bound or stamp that it has drawn. `late` and `repeats` are of a snapshot, see snapshots.ts. */
+type Told = { readonly clock: bigint; readonly late: boolean; readonly repeats: number };
+
+/**
+ * Whether a transaction wants one snapshot on all shards. In the order of `Wish` in
+ * extension/src/sharding/transaction/stamps.c.
+ */
+const sharings = ["never", "if needed", "at once"] as const;
+
+export type Row = readonly (string | null)[];
+
+/** Of a notice that is only for the gateway, see extension/src/sharding/session/session.c. */
+const codeHasRun = "QR014";
+
+/** Any function can raise such a notice, but not in the name of these routines. */
+const stampsRoutine = "tell_stamps";
+const questionRoutines: ReadonlySet<string | undefined> = new Set(["ask_gateway", "ask_probe"]);
+const reportRoutine = "shard_report";
+
+/** Instead of a function's question: its transaction has ended, so the other shards needn't keep its snapshots. */
+export const noMoreQuestions = "committed";
+
+/** Such a question leaves nothing on other shards, see probes.ts. */
+export const isProbe = (question: string): boolean => question.startsWith("probe ");
+
+type Options = {
+  readonly hear?: Hear | undefined;
+  /** The client can't cancel it. */
+  readonly firm?: boolean;
+  /** Who hears has no room for more, until `readOn`. */
+  readonly isFull?: () => boolean;
+};
+
+/** Takes the answer to a request as it comes, without copies or promises. */
+export interface Taker {
+  readonly firm: boolean;
+  /** Takes the whole messages at the start of the range that it knows. Gives where it has stopped. */
+  skim(bytes: Buffer, start: number, end: number): number;
+  /** A message that it has left. */
+  hear(message: Buffer): void;
+  /** The shard session is still in the middle of its answer: it takes no request now. */
+  done(error: Failure | undefined): void;
+}
+
+type Pending = Options & {
+  readonly taker?: Taker;
+  readonly resolve?: (answer: Answer) => void;
+  end?: Buffer;
+  error?: Failure;
+  told?: Told;
+};
+
+/**
+ * Of an open transaction. `wish`: a Wish in extension/src/sharding/transaction/stamps.c. `hasAsked`: a function has had
+ * a question.
+ */
+const nothingYet = () => ({ wrote: false, wish: 0, hasAsked: false, hasNoticed: false });
+
+export class ShardSession implements Link {
+  readonly shard: ShardName;
+  readonly whole: ShardSessionOwner;
+  readonly #clients: Clients;
+  readonly #queue = new MessageQueue();
+  #session: Session | undefined;
+  #pending: Pending | undefined;
+  #status: number = txIdle;
+  #state: "greeting" | "open" | "over" = "greeting";
+  /** A FATAL error. */
+  #words: Buffer | undefined;
+  #full = false;
+  /** While a function's question is being answered: the messages since the function has stopped waiting for that. */
+  #asking: { readonly kept: Buffer[]; bytes: number; readonly fail: () => void } | undefined;
+  #transaction = nothingYet();
+  #whenRoom: (() => void) | undefined;
+
+  constructor(shard: ShardName, whole: ShardSessionOwner, clients: Clients) {
+    this.shard = shard;
+    this.whole = whole;
+    this.#clients = clients;
+  }
+
+  get session(): Session {
+    return this.#session as Session;
+  }
+
+  get state(): "greeting" | "open" | "over" {
+    return this.#state;
+  }
+
+  /** It has a request that the client may cancel. */
+  get works(): boolean {
+    return this.#pending !== undefined && this.#pending.firm !== true;
+  }
+
+  get isBusy(): boolean {
+    return this.#pending !== undefined;
+  }
+
+  /** As in its last ReadyForQuery. */
+  get status(): number {
+    return this.#status;
+  }
+
+  /** A statement of its open transaction has changed rows, so that has an ID. False says nothing. */
+  get wrote(): boolean {
+    return this.#transaction.wrote;
+  }
+
+  /** Its client has got a notice from the present transaction, so that can't be begun again unseen. */
+  get hasNoticed(): boolean {
+    return this.#transaction.hasNoticed;
+  }
+
+  /** Of its open transaction. */
+  get sharing(): (typeof sharings)[number] {
+    return sharings[this.#transaction.wish] ?? "never";
+  }
+
+  /** Its open transaction reaches a second shard only with a shared snapshot. */
+  get hasOneSnapshot(): boolean {
+    return this.#transaction.wish !== 0;
+  }
+
+  /** What the client was told may be of another shard session, or older than what a trigger has set. */
+  get misreading(): Failure | undefined {
+    const { branch, settings } = this.session;
+    return misreading((branch.server?.state.reported ?? settings.now).values);
+  }
+
+  /** CommandComplete in [start, end) has come. */
+  completed(bytes: Buffer, start: number, end: number): void {
+    this.#transaction.wrote ||= changesRows(bytes, start, end);
+  }
+
+  /** A BEGIN in front of its request has been answered. */
+  hasBegun(): void {
+    this.#status = txOpen;
+  }
+
+  #ready(status: number): void {
+    this.#status = status;
+    if (status === txIdle) {
+      this.#transaction = nothingYet();
+    }
+  }
+
+  #begin(options: Options, action: () => void): Promise<Answer> {
+    if (this.#pending !== undefined) {
+      throw new Error(`a second request for shard ${this.shard}`);
+    }
+    return new Promise((resolve) => {
+      this.#pending = { ...options, resolve };
+      if (this.#state === "over") {
+        this.#lose();
+      } else {
+        this.turn(action);
+      }
+    });
+  }
+
+  turn(action: () => void): void {
+    this.#clients.shared.options.transport.turn(action);
+  }
+
+  /** `hear` gets what a client gets after its login. `processId`: the number that the client was told. */
+  open(spec: SessionSpec, hear?: Hear, processId?: number): Promise<Answer> {
+    return this.#begin({ hear, firm: true }, () => {
+      this.#session = this.#clients.begin(this, spec, undefined, processId);
+    });
+  }
+
+  request(bytes: Buffer, options: Options = {}): Promise<Answer> {
+    const error = bytes[0] === fe.query ? this.misreading : undefined;
+    if (error !== undefined && bytes.subarray(5, bytes.indexOf(0, 5)).includes("\\")) {
+      return Promise.resolve({ end: undefined, error });
+    }
+    // The session may write into what it is given.
+    const pending = this.#begin(options, () => {
+      this.session.statements.areParsedWith(undefined);
+      this.session.drained();
+      this.session.data(Buffer.from(bytes), 0, bytes.length);
+    });
+    return options.firm === true ? pending : this.whole.unlessDeadlocked(this, pending);
+  }
+
+  /**
+   * The same for a shard session that is open and has no request, within a turn. The session may write into the bytes.
+   * `before`: messages of the gateway's own.
+   */
+  pass(bytes: Buffer, start: number, end: number, taker: Taker, before?: Buffer): void {
+    this.#pending = { taker, firm: taker.firm };
+    this.session.drained();
+    void (before && this.session.data(before, 0, before.length));
+    this.session.data(bytes, start, end);
+  }
+
+  /**
+   * A query of the gateway's own. Throws its error. By its comment it passes extension/src/sharding/transaction/gate.c.
+   */
+  async ask(sql: string, firm = false): Promise<Row[]> {
+    const rows: Row[] = [];
+    const hear: Hear = (message) => void (message[0] === be.dataRow && rows.push(readRow(message, 0)));
+    const text = sql.startsWith("SELECT") ? `${sql}\n/* gateway */` : sql;
+    const { error } = await this.request(query(text), { hear, firm });
+    if (error !== undefined) {
+      throw error;
+    }
+    return rows;
+  }
+
+  /** More of a request that is under way: the data of COPY. Ends when the shard takes more. */
+  async feed(bytes: Buffer): Promise<void> {
+    if (this.#pending !== undefined) {
+      this.turn(() => this.session.data(bytes, 0, bytes.length));
+    }
+    if (this.#full && this.#pending !== undefined) {
+      await new Promise<void>((resolve) => {
+        this.#whenRoom = resolve;
+      });
+    }
+  }
+
+  /** Within a turn: there may be room for more of its answer. */
+  readOn(): void {
+    if (this.#pending?.isFull?.() !== true) {
+      this.session.drained();
+    }
+  }
+
+  cancel(done: () => void): void {
+    if (this.#pending === undefined || this.#pending.firm === true) {
+      done();
+    } else {
+      this.#clients.cancelSession(this.session, done);
+    }
+  }
+
+  /** Its request waits for an answer that won't come. Even a COMMIT has done nothing yet. */
+  abandon(): void {
+    void (this.#asking?.kept.length === 0 && this.#clients.cancelSession(this.session, () => {}));
+  }
+
+  /** Cancels its request, which then fails with this error. If that ends first, the next one waits for the cancel request. */
+  interrupt(reason: WireError): void {
+    const { branch } = this.session;
+    if (this.works && branch.server !== undefined && branch.server.ledger.length > 0) {
+      branch.server.cancels.because(reason);
+      this.cancel(() => {});
+    }
+  }
+
+  #finish(): void {
+    const pending = this.#pending;
+    this.#pending = undefined;
+    this.wake();
+    pending?.taker?.done(pending.error);
+    pending?.resolve?.({ end: pending.end, error: pending.error, told: pending.told });
+  }
+
+  /** Something that is awaited may go on after this turn. */
+  wake(): void {
+    this.#clients.shared.options.transport.began();
+    this.#whenRoom?.();
+    this.#whenRoom = undefined;
+  }
+
+  #lose(): void {
+    if (this.#pending !== undefined) {
+      this.#pending.error =
+        this.#words === undefined
+          ? failure({ code: "08006", message: `the session on shard ${this.shard} has ended` })
+          : this.#failure(this.#words).with({ S: "ERROR", V: "ERROR" });
+    }
+    this.#finish();
+  }
+
+  /** Its session doesn't know that its cluster is one of several. */
+  #failure(message: Buffer): Failure {
+    const found = new Failure(message);
+    const text = found.code === "57P03" ? found.field("M") : undefined;
+    return text === undefined ? found : found.with({ M: text.replace("the cluster", `shard ${this.shard}`) });
+  }
+
+  async #answer(question: string): Promise<void> {
+    const { promise: failed, resolve: fail } = Promise.withResolvers<void>();
+    const kept: Buffer[] = [];
+    const asking = { kept, bytes: 0, fail };
+    this.#asking = asking;
+    this.#transaction.hasAsked = isProbe(question)
+      ? this.#transaction.hasAsked
+      : question !== noMoreQuestions;
+    this.wake();
+    await Promise.resolve(); // not within this turn
+    await this.whole.answerFunction(this, question, failed);
+    this.#asking = undefined;
+    this.turn(() => {
+      kept.forEach((message) => void this.#hear(message));
+      void (asking.bytes > queueHighBytes && this.readOn());
+    });
+  }
+
+  /** On another connection to its shard, which belongs to no session. Throws the error. */
+  async askBeside(spec: SessionSpec, bytes: Buffer): Promise<void> {
+    const shardSession = new ShardSession(this.shard, detachedFrom(this.whole), this.#clients);
+    const error =
+      (await shardSession.open(spec)).error ?? (await shardSession.request(bytes, { firm: true })).error;
+    shardSession.turn(() => shardSession.close());
+    if (error !== undefined) {
+      throw error;
+    }
+  }
+
+  #note(text: string, routine: string | undefined): void {
+    const [word, number = "", repeats = "0"] = text.split(" ");
+    if (questionRoutines.has(routine) || text === noMoreQuestions) {
+      void this.#answer(text);
+    } else if (routine === reportRoutine) {
+      this.whole.reported(this, text);
+    } else if (routine !== stampsRoutine) {
+      this.whole.codeHasRun(this, text);
+    } else if (word === "wish") {
+      this.#transaction.wish = Number(number);
+    } else if (this.#pending !== undefined) {
+      this.#pending.told = { clock: BigInt(number), late: word === "late", repeats: Number(repeats) };
+      heardClock(this.#pending.told.clock);
+    }
+  }
+
+  #hear(message: Buffer): void {
+    const pending = this.#pending;
+    const type = message[0];
+    const notice = type === be.notice ? readErrorFields(message, 0, message.length) : undefined;
+    if (
+      type === be.readyForQuery &&
+      message[5] === txIdle &&
+      this.#transaction.hasAsked &&
+      this.#asking === undefined
+    ) {
+      void this.#answer(noMoreQuestions);
+    }
+    this.#transaction.hasNoticed ||= notice !== undefined && notice.get("C") !== codeHasRun;
+    // The function's own pieces may raise notices. If those had to wait, it would never take its answer.
+    const isAside =
+      notice !== undefined && !questionRoutines.has(notice.get("R")) && notice.get("M") !== noMoreQuestions;
+    if (this.#asking !== undefined && !(isAside && this.#asking.kept.length === 0)) {
+      this.#asking.kept.push(message);
+      this.#asking.bytes += message.length;
+      this.wake();
+      void (type === be.error && this.#asking.fail());
+      return;
+    }
+    if (type === be.error && /[FP]/.test(String.fromCharCode(severityAt(message, 0)))) {
+      this.#words = message;
+    } else if (notice?.get("C") === codeHasRun) {
+      this.#note(notice.get("M") ?? "", notice.get("R"));
+    } else if (type === be.notification) {
+      this.whole.client.send(message);
+      this.whole.client.flush();
+    } else if (pending === undefined) {
+      return;
+    } else if (type === be.readyForQuery) {
+      this.#ready(message[5] as number);
+      this.#state = "open";
+      this.#finish();
+    } else if (type === be.error) {
+      pending.error ??= this.#failure(message);
+    } else if (pending.taker !== undefined) {
+      if (pending.taker.skim(message, 0, message.length) === 0) {
+        pending.taker.hear(message);
+      }
+    } else if (type === be.commandComplete || type === be.portalSuspended || type === be.emptyQuery) {
+      pending.end = message;
+      this.completed(message, 0, message.length);
+    } else {
+      if (type === be.rowDescription && this.shard !== this.whole.home) {
+        forgetTables(message);
+      }
+      pending.hear?.(message);
+    }
+  }
+
+  // --- for its session, to which it is the client's connection
+
+  send(bytes: Uint8Array, start: number, end: number): void {
+    const pending = this.#pending;
+    let at = start;
+    if (pending?.taker !== undefined && this.#queue.size === 0 && this.#asking === undefined) {
+      at = pending.taker.skim(bytes as Buffer, start, end);
+      if (end - at === 6 && bytes[at] === be.readyForQuery && !this.#transaction.hasAsked) {
+        this.#ready(bytes[at + 5] as number);
+        this.#pending = undefined;
+        pending.taker.done(pending.error);
+        return;
+      }
+    }
+    this.#queue.add(bytes, at, end);
+    for (let next = this.#queue.take(); next !== undefined; next = this.#queue.take()) {
+      this.#hear(next);
+    }
+  }
+
+  /** A slow client stops only the shard that answers it, and never a commit. */
+  get queued(): number {
+    if (this.#asking !== undefined && this.#asking.bytes > queueHighBytes) {
+      return Number.POSITIVE_INFINITY;
+    }
+    const queued = this.#pending?.isFull?.() ? Number.POSITIVE_INFINITY : this.whole.client.link.queued;
+    return this.#pending?.firm === true ? Math.min(queued, queueHighBytes) : queued;
+  }
+
+  get peer(): string {
+    return this.whole.client.link.peer;
+  }
+
+  pause(): void {
+    this.#full = true;
+  }
+
+  resume(): void {
+    if (this.#full) {
+      this.#full = false;
+      this.wake();
+    }
+  }
+
+  close(): void {
+    const wasOpen = this.#state === "open";
+    if (this.#state !== "over") {
+      this.#end();
+    }
+    if (wasOpen) {
+      this.whole.shardSessionEnded(this.#words);
+    }
+  }
+
+  /** Its shard has been removed. The client's session needn't end if it has nothing there. */
+  leaveIfIdle(): void {
+    if (this.#state === "open" && this.#pending === undefined && this.session.branch.server === undefined) {
+      this.#end();
+    }
+  }
+
+  #end(): void {
+    this.#state = "over";
+    this.#status = txIdle;
+    this.#lose();
+    // Like a connection, it tells its owner later.
+    queueMicrotask(() => this.turn(() => this.#session?.closed()));
+  }
+
+  destroy(): void {
+    this.close();
+  }
+
+  detach(): undefined {
+    return undefined;
+  }
+}

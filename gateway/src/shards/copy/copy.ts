@@ -1,0 +1,240 @@
+/** COPY in a sharded session. Shards get it as a simple query, whichever way the client has sent it. */
+import { CopyJoiner, keyOfCopy, type Route, RowSplitter, type ShardName, shardsOf } from "@quorate/sharding";
+import { commandComplete, message, query } from "@quorate/wire/build.ts";
+import { be, fe } from "@quorate/wire/codec.ts";
+import type { Client } from "../connections/client.ts";
+import { copyDone, type Failure, failure, tagOf } from "../connections/messages.ts";
+import { inOrder } from "../connections/shard-order.ts";
+import type { Answer, Hear, ShardSession } from "../connections/shard-session.ts";
+import type { Guards } from "../connections/shard-sessions.ts";
+import type { End } from "../execution/context.ts";
+import type { Reply } from "../execution/reply.ts";
+import type { Routed } from "../execution/spread.ts";
+import { takeIdAtHome } from "../questions/numbers.ts";
+import { holdSnapshot } from "../transactions/snapshots.ts";
+import type { Transaction } from "../transactions/transaction.ts";
+import { CopyDealer, earliest, partsFor } from "./copy-dealer.ts";
+
+// Release 0.2 published this name here.
+export { inOrder };
+
+/** The tag of the first, with the counts of all. */
+export function totalOf(ends: readonly End[]): End {
+  const words = ends.map((end) => tagOf(end).split(" "));
+  const total = words.reduce((sum, each) => sum + Number(each.at(-1)), 0);
+  return commandComplete([...(words[0] ?? []).slice(0, -1), total].join(" "));
+}
+
+type Lines = Extract<Route, { kind: "lines" | "all lines" }>;
+
+export const countOf = (end: End): number => Number(tagOf(end).split(" ").at(-1));
+
+export function copyLines(reply: Reply, way: Lines, { scope, guards }: Routed): Promise<End> {
+  const shards = inOrder(scope.map, shardsOf(way.group));
+  if (way.kind === "all lines") {
+    return copyOut(reply, shards, guards);
+  }
+  const splitter = new RowSplitter(
+    reply.work.statement,
+    way,
+    reply.context.shardSessions.last.session.settings.told,
+  );
+  return copyIn(
+    reply,
+    shards,
+    guards,
+    new CopyDealer(reply, splitter, keyOfCopy(reply.work.statement.node, scope)),
+  );
+}
+
+export async function copyOut(reply: Reply, shards: readonly ShardName[], guards: Guards): Promise<End> {
+  await (shards.length > 1 && holdSnapshot(reply.context, shards, guards, "copy"));
+  return joinCopies(reply, shards, guards, reply.work.text);
+}
+
+/** COPY TO on one shard after the other. They have its snapshot. */
+export async function joinCopies(
+  reply: Reply,
+  shards: readonly ShardName[],
+  guards: Guards,
+  text: string,
+): Promise<End> {
+  const { transactions, client } = reply.context;
+  const joiner = shards.length > 1 ? new CopyJoiner(reply.work.statement) : undefined;
+  const send = (body: Uint8Array | undefined) => body && client.send(message(be.copyData, body));
+  const ends: End[] = [];
+  const hear = (each: Buffer): void => {
+    if (each[0] === be.copyData && joiner !== undefined) {
+      send(joiner.row(each.subarray(5)));
+    } else if (each[0] !== be.copyDone && (each[0] !== be.copyOut || ends.length === 0)) {
+      reply.hear(each);
+    }
+  };
+  reply.opens();
+  for (const shard of shards) {
+    ends.push(await reply.run(await transactions.enter(shard, guards), query(text), hear));
+    joiner?.nextShard();
+  }
+  send(joiner?.end());
+  client.send(copyDone);
+  return totalOf(ends);
+}
+
+/** COPY FROM on one shard. */
+type Stream = {
+  readonly shardSession: ShardSession;
+  readonly answer: Promise<Answer>;
+  /** CopyInResponse, unless it has failed first. */
+  readonly response: Buffer | undefined;
+  readonly over: () => boolean;
+};
+
+async function start(
+  reply: Reply,
+  shardSession: ShardSession,
+  text: string,
+  heard: Hear | undefined,
+): Promise<Stream> {
+  const { client, shardSessions } = reply.context;
+  const { promise, resolve } = Promise.withResolvers<Buffer | undefined>();
+  let over = false;
+  const hear = (each: Buffer): void => {
+    if (each[0] === be.copyIn) {
+      shardSession.wake();
+      resolve(each);
+    } else {
+      heard?.(each);
+    }
+  };
+  const answer = shardSession.request(query(text), { hear }).finally(() => {
+    over = true;
+    shardSessions.used(shardSession);
+    reply.context.transactions.current?.ranOn(shardSession);
+    resolve(undefined);
+    client.wake();
+  });
+  return { shardSession, answer, response: await promise, over: () => over };
+}
+
+/** Without a dealer each shard gets all lines. */
+export async function copyIn(
+  reply: Reply,
+  shards: readonly ShardName[],
+  guards: Guards,
+  dealer?: CopyDealer,
+): Promise<End> {
+  const { context } = reply;
+  const { transactions, client } = context;
+  await (shards.length > 1 && transactions.ensure());
+  transactions.current?.needs(shards);
+  const shardSessions: ShardSession[] = [];
+  for (const shard of shards) {
+    shardSessions.push(await transactions.enter(shard, guards));
+  }
+  // A default or a trigger may ask for the transaction's id, and home can't answer while it copies.
+  const home = shards.length > 1 ? transactions.current?.memberAt(context.shardSessions.home) : undefined;
+  await (home && takeIdAtHome(transactions.current as Transaction, home));
+  await dealer?.prepare(shardSessions[0] as ShardSession);
+  reply.opens();
+  const text = dealer?.textFor(reply.work.text) ?? reply.work.text;
+  const streams: Stream[] = [];
+  for (const shardSession of shardSessions) {
+    if (!streams.some(({ over }) => over())) {
+      const hear: Hear = (each) =>
+        dealer === undefined ? reply.hear(each) : dealer.hear(shardSession.shard, each);
+      streams.push(
+        await start(
+          reply,
+          shardSession,
+          text,
+          dealer !== undefined || streams.length === 0 ? hear : undefined,
+        ),
+      );
+    }
+  }
+  let ending: Buffer | Failure | undefined;
+  try {
+    const response = streams[0]?.response;
+    if (response !== undefined && !streams.some(({ over }) => over())) {
+      client.send(response);
+      client.flush(); // from here on the statement can't be made again
+      ending = await pump(reply, streams, dealer);
+    }
+  } finally {
+    // The error of a shard that has ended by itself is the reason for the others'.
+    streams.sort((left, right) => Number(right.over()) - Number(left.over()));
+    const last = ending instanceof Buffer ? ending : message(fe.copyFail, "it has failed on another shard\0");
+    await Promise.all(streams.map(({ shardSession, answer }) => shardSession.feed(last).then(() => answer)));
+  }
+  const answers = await Promise.all(streams.map(({ answer }) => answer));
+  const errors = streams.flatMap(({ shardSession }, at) => {
+    const error = answers[at]?.error;
+    return error === undefined ? [] : [dealer?.errorFrom(shardSession.shard, error) ?? error];
+  });
+  const error = earliest(ending instanceof Error ? [ending, ...errors] : errors);
+  if (error !== undefined) {
+    throw error;
+  }
+  if (dealer === undefined) {
+    return answers[0]?.end;
+  }
+  const end = totalOf(answers.map((each) => each.end));
+  if (shards.length > 1) {
+    dealer.checkLimit(countOf(end));
+  }
+  dealer.tellSkipped();
+  return end;
+}
+
+const duringCopy: ReadonlySet<number> = new Set([fe.copyData, fe.copyDone, fe.copyFail, fe.flush, fe.sync]);
+
+/** Such a message ends the session. */
+export function isOutOfPlace(client: Client, [type = 0]: Buffer): boolean {
+  if (duringCopy.has(type)) {
+    return false;
+  }
+  const hex = type.toString(16).toUpperCase().padStart(2, "0");
+  client.fatal(
+    failure({ code: "08P01", message: `unexpected message type 0x${hex} during COPY from stdin` }),
+  );
+  return true;
+}
+
+/** Gives CopyDone or CopyFail, or what is wrong with the data. Undefined: a shard has failed. */
+async function pump(
+  reply: Reply,
+  streams: readonly Stream[],
+  dealer: CopyDealer | undefined,
+): Promise<Buffer | Failure | undefined> {
+  const { client } = reply.context;
+  while (!streams.some(({ over }) => over())) {
+    const next = client.ready;
+    if (next === undefined) {
+      await client.more();
+      continue;
+    }
+    const [type = 0] = next;
+    if (isOutOfPlace(client, next)) {
+      return undefined;
+    }
+    client.drop();
+    const hasData = type === fe.copyData;
+    const dealt =
+      hasData || type === fe.copyDone
+        ? await dealer?.deal(hasData ? next.subarray(5) : undefined)
+        : undefined;
+    for (const { shardSession } of streams) {
+      for (const part of partsFor(shardSession.shard, dealt)) {
+        await shardSession.feed(message(fe.copyData, part));
+      }
+      await (dealer === undefined && hasData && shardSession.feed(next));
+    }
+    if (dealt?.error !== undefined) {
+      return dealt.error;
+    }
+    if (type === fe.copyDone || type === fe.copyFail) {
+      return next;
+    }
+  }
+  return undefined;
+}

@@ -1,0 +1,130 @@
+/**
+ * Statements that name a row by its id (sharding/src/planner/by-id.ts). Only the shard of that row finds anything, and the
+ * statement has no effect on the others. So the likeliest shard is tried first, and a row in its answer ends the search.
+ *
+ * After a miss, a read asks all shards in one snapshot: between two tries a transaction may delete the row, and insert it
+ * with another key. A write or a lock tries one shard after the other. On one server it would miss such a row, too.
+ */
+import { type ById, rowOf, type ShardName, shardsOf } from "@quorate/sharding";
+import { be } from "@quorate/wire/codec.ts";
+import { Failure } from "../connections/messages.ts";
+import { inOrder } from "../connections/shard-order.ts";
+import { likeliestShard } from "../routing/likeliest.ts";
+import type { Planned } from "../routing/statements.ts";
+import type { End } from "./context.ts";
+import type { Reply } from "./reply.ts";
+import { runOne } from "./run-one.ts";
+import type { Routed } from "./spread.ts";
+
+/** The message in [start, end) ends a statement that counts no row. */
+export const isMiss = (bytes: Buffer, start: number, end: number): boolean =>
+  bytes[start] === be.commandComplete && bytes[end - 2] === 0x30 && bytes[end - 3] === 0x20;
+
+/** What the tries of the present request have shown. */
+export class Missed {
+  /** The shard on which the fast path has run it, and found nothing. A trigger there must not fire twice. */
+  #at: { readonly shard: ShardName; readonly version: string } | undefined;
+  #wasSkipped = false;
+
+  tryBegins(): void {
+    this.#wasSkipped = false;
+  }
+
+  /** `report`: of a shard. A trigger that skips the row may have written others, as one does that only marks it as deleted. */
+  hear(report: string): void {
+    this.#wasSkipped ||= report === "skipped";
+  }
+
+  /** The message in [start, end) ends a try that has found no row, and so has had no effect. */
+  foundNothing(bytes: Buffer, start: number, end: number): boolean {
+    return !this.#wasSkipped && isMiss(bytes, start, end);
+  }
+
+  note(shard: ShardName, version: string): void {
+    this.#at = { shard, version };
+  }
+
+  /** Undefined also if the map has changed since. */
+  take(version?: string): ShardName | undefined {
+    const at = this.#at;
+    this.#at = undefined;
+    return at?.version === version ? at?.shard : undefined;
+  }
+}
+
+/** A miss would leave a named portal behind. */
+const canTry = ({ work: { binding } }: Reply): boolean =>
+  binding === undefined || (binding.portal === "" && binding.limit !== undefined);
+
+/** `everywhere`: runs the statement as if it named no row. */
+export async function runById(
+  reply: Reply,
+  plan: Planned,
+  byId: ById,
+  routed: Routed,
+  everywhere: () => Promise<End>,
+): Promise<End> {
+  const { context } = reply;
+  const { transactions, catalog } = context;
+  const { map } = routed.scope;
+  const missed = context.missed.take(map.version);
+  const found = canTry(reply) ? rowOf(byId, routed.values?.parameters ?? []) : undefined;
+  if (found === undefined) {
+    return everywhere();
+  }
+  const { group } = byId.value;
+  const shards = inOrder(map, shardsOf(group));
+  const transaction = transactions.current;
+  transaction?.needs(shards); // as without an id, REPEATABLE READ then begins on all of them
+  const bound = transaction?.workers.find((each) => each.hasOneSnapshot && !transaction.isShared);
+  const first = missed ?? likeliestShard(context, group, found.row, bound?.shard ?? found.likely);
+  const left = [first, ...shards.filter((shard) => shard !== first)].slice(missed === undefined ? 0 : 1);
+  let [last, keepsToOne]: [End, boolean] = [undefined, false];
+
+  /** False: it has found nothing there. */
+  const tryNext = async (): Promise<boolean> => {
+    const shard = left.shift() as ShardName;
+    context.missed.tryBegins();
+    last = await runOne(reply, plan, shard, routed);
+    if (last === undefined || !context.missed.foundNothing(last, 0, last.length)) {
+      catalog.rowShards.set(found.row, shard);
+      return true;
+    }
+    // It can't reach a second shard. But if this was its first query, it can begin again on another.
+    if (shards.length > 1 && transaction?.memberAt(shard)?.hasOneSnapshot === true && !transaction.isShared) {
+      keepsToOne = true;
+      void ((await transactions.undoStatement()) || left.splice(0));
+    }
+    return false;
+  };
+  const tryOthers = async (): Promise<boolean> => {
+    while (left.length > 0) {
+      if (await tryNext()) {
+        return true;
+      }
+    }
+    return false;
+  };
+
+  if ((missed === undefined && (await tryNext())) || ((!byId.isRead || keepsToOne) && (await tryOthers()))) {
+    return last;
+  }
+  if (last !== undefined && !keepsToOne && (!byId.isRead || shards.length === 1)) {
+    return last;
+  }
+  try {
+    const end = await everywhere();
+    if (end !== undefined && !isMiss(end, 0, end.length) && reply.rowsFrom !== undefined) {
+      catalog.rowShards.set(found.row, reply.rowsFrom);
+    }
+    return end;
+  } catch (error) {
+    // Followers and SERIALIZABLE have no snapshot over shards. Whether a row is found must not depend on the guess.
+    const isRefused =
+      error instanceof Failure && error.code === "0A000" && transactions.current === undefined;
+    if (isRefused && (await tryOthers())) {
+      return last;
+    }
+    throw error;
+  }
+}

@@ -1,0 +1,114 @@
+/** The parts of a sharded session, and a statement that it is to run. */
+import type { ShardName } from "@quorate/sharding";
+import type { Pool } from "../../backend/pool.ts";
+import type { WalSenders } from "../../feed/wal-senders.ts";
+import type { Tally } from "../../stats/tally.ts";
+import type { Client } from "../connections/client.ts";
+import type { ProbeLine } from "../connections/probe-line.ts";
+import type { Row, ShardSession } from "../connections/shard-session.ts";
+import type { ShardSessions } from "../connections/shard-sessions.ts";
+import type { Catalog } from "../routing/catalog.ts";
+import type { Names } from "../routing/names.ts";
+import type { KnownText } from "../routing/plan-cache.ts";
+import type { Description, Parsed, Texts } from "../routing/statements.ts";
+import type { Transaction } from "../transactions/transaction.ts";
+import type { Transactions } from "../transactions/transactions.ts";
+import type { Missed } from "./by-id.ts";
+import type { FetchedIds } from "./fetched-ids.ts";
+import type { SpreadPortal } from "./spread-portals.ts";
+
+export type Context = {
+  readonly client: Client;
+  readonly shardSessions: ShardSessions;
+  readonly transactions: Transactions;
+  readonly names: Names;
+  readonly catalog: Catalog;
+  readonly texts: Texts;
+  readonly tally: Tally;
+  readonly fetchedIds: FetchedIds;
+  readonly missed: Missed;
+  readonly walSenders: WalSenders;
+  /** The session's own, at home. */
+  readonly pool: Pool;
+  readonly prepared: Map<string, Prepared>;
+  /** Cursors share their names with portals. */
+  readonly portals: Map<string, Portal>;
+  /** Outside of the session, with its role. Fails if the shard has no leader. */
+  askShard(shard: ShardName, sql: string): Promise<readonly Row[]>;
+  /** The way of probes and their verdicts to that shard. */
+  probeLine(shard: ShardName): ProbeLine;
+  /** Where the client with this number has a statement running, if it is this worker's. */
+  shardWorkingFor(processId: number): ShardName | undefined;
+  /** Throws if the client has cancelled its request, or its session has ended. */
+  checkCancel(): void;
+};
+
+/** What Parse or PREPARE has made. */
+export type Prepared = {
+  readonly text: string;
+  /** Undefined: the text is empty. */
+  readonly statement: Parsed | undefined;
+  /** As in Parse, until the client is told what a server has made of them. */
+  types: Buffer;
+  /** Of the rows that the client was told of. */
+  shape: number | undefined;
+  /** When it was made. A failed transaction can't ask a shard. */
+  described?: Description;
+  /** PREPARE has made it. Its rows must keep their shape. */
+  readonly fixed?: boolean;
+  /** As the fast path has last found it. */
+  known?: KnownText | undefined;
+};
+
+/** What Bind has said, and the messages that follow it at once. */
+export type Binding = {
+  readonly prepared: Prepared;
+  readonly name: string;
+  readonly portal: string;
+  /** What follows the names in Bind. */
+  readonly values: Buffer;
+  /** The client still awaits BindComplete. */
+  readonly binds: boolean;
+  readonly describes: boolean;
+  /** Of Execute; undefined: none has come yet. */
+  readonly limit: number | undefined;
+};
+
+export type Portal =
+  /** On a shard. `transaction`: the one that it ends with; undefined: it is a cursor WITH HOLD. */
+  | {
+      readonly kind: "bound";
+      readonly shardSession: ShardSession;
+      /** It is open on other shards, too. */
+      readonly spread?: SpreadPortal;
+      readonly transaction: Transaction | undefined;
+    }
+  /** No shard has heard of it: it concerns several, or the session. */
+  | {
+      readonly kind: "kept" | "done";
+      readonly binding: Binding;
+      readonly transaction: Transaction | undefined;
+    };
+
+export type Work = {
+  readonly statement: Parsed;
+  readonly text: string;
+  /** Undefined: the simple protocol. */
+  readonly binding: Binding | undefined;
+  /** Nothing follows it in its request. */
+  readonly last: boolean;
+  /** It is one of several in a simple query, which PostgreSQL takes for a transaction block. */
+  readonly amongOthers?: boolean;
+  /** The binding is the gateway's: the client has sent EXECUTE as a simple query. */
+  readonly wasSimple?: boolean;
+};
+
+/** What ends a statement's answer. Undefined: it was only bound. */
+export type End = Buffer | undefined;
+
+/** Unless it has ended with its transaction. */
+export function portalOf({ portals, transactions }: Context, name: string): Portal | undefined {
+  const portal = portals.get(name);
+  const lives = portal?.transaction === undefined || portal.transaction === transactions.current;
+  return lives ? portal : undefined;
+}

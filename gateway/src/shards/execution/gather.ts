@@ -1,0 +1,423 @@
+/**
+ * Statements that need rows of several shards. Each shard cuts the client's text into the same pieces, and runs them in one
+ * snapshot (S4). Their rows go to the client, or are staged where the rest of the statement then runs. The gateway only
+ * passes chunks of rows on.
+ */
+import type { Gathering, ShardName } from "@quorate/sharding";
+import { commandComplete, syncBytes } from "@quorate/wire/build.ts";
+import { be } from "@quorate/wire/codec.ts";
+import type { Node } from "libpg-query";
+import {
+  bind,
+  describe,
+  execute,
+  Failure,
+  failure,
+  noTypes,
+  parse,
+  unsupported,
+  valuesOf,
+} from "../connections/messages.ts";
+import { rollBack } from "../connections/roll-back.ts";
+import { inOrder } from "../connections/shard-order.ts";
+import type { ShardSession } from "../connections/shard-session.ts";
+import type { Guards } from "../connections/shard-sessions.ts";
+import { totalOf } from "../copy/copy.ts";
+import { as, kindOf, type Planned } from "../routing/statements.ts";
+import { allOf, holdSnapshot, mostTries, nextStamp, Repeats, tooLate } from "../transactions/snapshots.ts";
+import type { End } from "./context.ts";
+import { orLostRead } from "./lost-reads.ts";
+import { call, kindAt, type Outcome, piecesCall, type Question, Round, stageCall } from "./pieces.ts";
+import type { Reply } from "./reply.ts";
+import type { Routed } from "./spread.ts";
+import { whenToSpread } from "./spread-portals.ts";
+
+const batchBytes = 512 * 1024;
+
+/** A shard can't take rows while it sends its own, so the gateway holds those that all shards get. */
+const maxHeldBytes = 32 * 1024 * 1024;
+
+const tooMuchToShare = failure({
+  code: "53400",
+  message:
+    "a write on several shards can give each of them at most 32 MB of the rows that it reads or returns",
+  hint: "Filter the tables that it reads, join them on their keys, or write in several statements.",
+});
+
+/** In the form that `stand_ins_for` in extension/src/sharding/executor/pieces.c reads. */
+const temporarySql =
+  "SELECT pg_catalog.array_agg(ARRAY[c.relname, a.attname, a.atttypid, a.atttypmod, " +
+  "a.attcollation::pg_catalog.regcollation]::pg_catalog.text[] ORDER BY c.oid, a.attnum) " +
+  "FROM pg_catalog.pg_class c JOIN pg_catalog.pg_attribute a ON a.attrelid OPERATOR(pg_catalog.=) c.oid " +
+  "WHERE c.relnamespace OPERATOR(pg_catalog.=) pg_catalog.pg_my_temp_schema() AND a.attnum OPERATOR(pg_catalog.>) 0 AND NOT a.attisdropped";
+
+const [begin, commit] = [call("BEGIN"), call("COMMIT")];
+const unheard = (): void => {};
+
+/** With any value of the option it may run. */
+export const onlyExplains = (node: Node): boolean =>
+  as(node, "ExplainStmt")?.options?.every((each) => as(each, "DefElem")?.defname !== "analyze") ??
+  kindOf(node) === "ExplainStmt";
+
+/** Always the same one, or rows without ORDER BY would come in another order each time. */
+export const gathererOf = ({ rest, shards }: Gathering, { scope }: Routed): ShardName =>
+  inOrder(scope.map, rest ?? shards)[0] as ShardName;
+
+const gathererFirst = (gatherer: ShardName, { shards }: Gathering, { scope }: Routed): ShardName[] => [
+  ...new Set([gatherer, ...inOrder(scope.map, shards)]),
+];
+
+/** A pool keeps a plan for each text. So the text says which pieces it has, and about how large they are. */
+const restOf = (text: string, { shape }: Outcome, bytes: number): string =>
+  `${text}\n/* quorate: the rest ${shape} ${(32 - Math.clz32(bytes)) >> 1} */`;
+
+/** Date.now() has only milliseconds, and the other clock doesn't follow when the time is set. */
+function nowUs(): bigint {
+  const [coarse, fine] = [Date.now(), performance.timeOrigin + performance.now()];
+  return BigInt(Math.round((Math.abs(fine - coarse) < 2 ? fine : coarse + 1) * 1000));
+}
+
+const stageOn = (
+  reply: Reply,
+  shardSessions: readonly ShardSession[],
+  rows: readonly Buffer[],
+): Promise<End[]> =>
+  allOf(
+    shardSessions.map((shardSession) =>
+      reply.run(shardSession, Buffer.concat([stageCall(rows), syncBytes]), unheard),
+    ),
+  );
+
+type Rows = AsyncIterable<readonly Buffer[]> | Iterable<readonly Buffer[]>;
+
+/** Gives the rows that are still to be staged. `bytes`: of all. */
+async function stageMost(
+  reply: Reply,
+  shardSessions: readonly ShardSession[],
+  all: Rows,
+): Promise<{ left: Buffer[]; bytes: number }> {
+  const left: Buffer[] = [];
+  let [bytes, staged] = [0, 0];
+  for await (const rows of all) {
+    for (const row of rows) {
+      left.push(row);
+      bytes += row.length;
+      if (bytes - staged >= batchBytes) {
+        await stageOn(reply, shardSessions, left.splice(0));
+        staged = bytes;
+      }
+    }
+  }
+  return { left, bytes };
+}
+
+const descriptionKind = "T".charCodeAt(0);
+
+async function passOn(reply: Reply, round: Round): Promise<End> {
+  let count = 0;
+  for await (const rows of round.rows()) {
+    for (const row of rows) {
+      if (row[kindAt] === descriptionKind) {
+        reply.opens(row.subarray(kindAt + 1));
+      } else {
+        count += row.readUInt32BE(kindAt + 1);
+        reply.context.client.send(row.subarray(kindAt + 5));
+      }
+    }
+  }
+  return commandComplete(`SELECT ${count}`);
+}
+
+/** The last rows, the rest and the COMMIT go in one request. */
+async function finishAlone(
+  reply: Reply,
+  shardSession: ShardSession,
+  left: readonly Buffer[],
+  text: string,
+): Promise<End> {
+  const { binding } = reply.work;
+  let count = left.length > 0 ? -1 : 0; // quorate.stage() has a row, too
+  const request = Buffer.concat([
+    ...(left.length > 0 ? [stageCall(left)] : []),
+    parse(text, binding?.prepared.types ?? noTypes),
+    bind("", binding?.values ?? valuesOf([], [])),
+    describe("P", ""),
+    execute("", 0),
+    commit,
+    syncBytes,
+  ]);
+  await reply.run(shardSession, request, (message) => {
+    if (count >= 0) {
+      reply.hear(message);
+    }
+    count += Number(message[0] === be.dataRow);
+  });
+  return commandComplete(`SELECT ${count}`);
+}
+
+/** Only leaders have stamps. */
+function onLeaders({ context: { shardSessions } }: Reply, guards: Guards): Guards {
+  const { values } = shardSessions.settings;
+  return values.has("quorate.read") && values.get("quorate.snapshot") !== "local"
+    ? { ...guards, "quorate.read": "leader" }
+    : guards;
+}
+
+/** The client has got nothing yet, so the statement can give up its locks and begin again. */
+function unlessDeadlock(error: unknown): undefined {
+  if (!(error instanceof Failure && error.code === "40P01")) {
+    throw error;
+  }
+}
+
+/** A SELECT that is its own transaction. Only the gatherer needs a block, and only if there is a rest. Undefined: it needs more. */
+async function readAlone(reply: Reply, way: Gathering, routed: Routed, plan: Planned): Promise<End> {
+  const { context, work } = reply;
+  const { parameters = [], results: formats = [] } = routed.values ?? {};
+  const guards = onLeaders(reply, routed.guards);
+  const shardSessions: ShardSession[] = [];
+  for (const shard of gathererFirst(gathererOf(way, routed), way, routed)) {
+    shardSessions.push(await context.transactions.outside(shard, guards));
+  }
+  const gatherer = shardSessions[0] as ShardSession;
+  const question = { text: work.text, parameters, formats, gatherer: gatherer.shard, temporary: undefined };
+  const [now, repeats] = [nowUs(), new Repeats(shardSessions.length, context)];
+  for (let tries = 0; tries < mostTries; tries++) {
+    const stamp = nextStamp(tries);
+    const ask = piecesCall({ ...question, alone: { stamp, nowUs: now } });
+    context.checkCancel();
+    // As quorate.pieces() names it. Transactions count seconds, so in a deadlock it seems the youngest.
+    context.transactions.readsAloneAs(`${now} ${stamp}`);
+    const opens = plan.outcome !== "final";
+    const round = new Round(
+      reply,
+      shardSessions,
+      (shardSession) => (opens && shardSession === gatherer ? Buffer.concat([begin, ask]) : ask),
+      false,
+    );
+    try {
+      const outcome = await round.outcome().catch(unlessDeadlock);
+      if (outcome === undefined) {
+        continue;
+      }
+      if (outcome.kind === "late") {
+        gatherer.whole.wasLate();
+        continue;
+      }
+      plan.outcome = outcome.kind;
+      if (outcome.kind === "transaction") {
+        return undefined;
+      }
+      if (repeats.needsAnother(round.repeats)) {
+        gatherer.whole.wasLate();
+        tries--; // it needs no margin
+        continue;
+      }
+      if (outcome.kind === "final") {
+        return await passOn(reply, round);
+      }
+      if (opens) {
+        const { left, bytes } = await stageMost(reply, [gatherer], round.rows());
+        return await finishAlone(reply, gatherer, left, restOf(work.text, outcome, bytes));
+      }
+    } finally {
+      context.transactions.readsAloneAs(undefined);
+      await round.end();
+      await rollBack(gatherer);
+    }
+  }
+  throw tooLate;
+}
+
+const sharedKind = "A".charCodeAt(0);
+
+/** Gives the gatherer's rows, and puts those for all shards aside. */
+async function* gathererRows(round: Round, shared: Buffer[]): AsyncGenerator<readonly Buffer[]> {
+  let bytes = 0;
+  for await (const rows of round.rows()) {
+    for (const row of rows.filter((each) => each[kindAt] === sharedKind)) {
+      bytes += row.length;
+      shared.push(row);
+    }
+    if (bytes > maxHeldBytes) {
+      throw tooMuchToShare;
+    }
+    yield rows.filter((each) => each[kindAt] !== sharedKind);
+  }
+}
+
+async function stageAll(reply: Reply, shardSessions: readonly ShardSession[], all: Rows): Promise<number> {
+  const { left, bytes } = await stageMost(reply, shardSessions, all);
+  await (left.length > 0 && stageOn(reply, shardSessions, left));
+  return bytes;
+}
+
+type Asked = {
+  readonly text: string;
+  /** The first one gathers. */
+  readonly shards: readonly ShardName[];
+  /** Those that run the rest, if not the gatherer. */
+  readonly writers?: readonly ShardName[];
+  readonly formats?: number[];
+  /** Each shard may run the statement itself, if no rest needs the rows of all. */
+  readonly mayStayWhole?: boolean;
+};
+
+/** WHOLE_MARK in extension/src/sharding/executor/pieces.c. */
+const wholeMark = "\n/* quorate: may stay whole */";
+
+export type Gathered =
+  /** Without an end: it is an INSERT that each shard can't do by itself. */
+  | { readonly kind: "answered"; readonly end: End }
+  /** The rows are staged. The shards that run the rest await this text. */
+  | { readonly kind: "staged"; readonly shard: ShardName; readonly text: string }
+  /** Each of them awaits this text, and has its own rows of the answer. */
+  | { readonly kind: "whole"; readonly shardSessions: readonly ShardSession[]; readonly text: string };
+
+/** In the session's transaction. */
+async function runRounds(reply: Reply, way: Gathering, routed: Routed, asked: Asked): Promise<Gathered> {
+  const { context } = reply;
+  const [{ effect, temporary: usesTemporary }, { guards, values }] = [way, routed];
+  const { shards, writers, formats, mayStayWhole = false } = asked;
+  const text = mayStayWhole ? `${asked.text}${wholeMark}` : asked.text;
+  const transaction = await context.transactions.ensure();
+  await context.transactions.awaitLeaders(shards);
+  const shardSessions = await holdSnapshot(context, shards, guards);
+  const gatherer = shardSessions[0] as ShardSession;
+  const runners = writers ? shardSessions.filter(({ shard }) => writers.includes(shard)) : [gatherer];
+  const temporary = (usesTemporary && (await gatherer.ask(temporarySql))[0]?.[0]) || undefined;
+  const question: Question = {
+    text,
+    parameters: values?.parameters ?? [],
+    gatherer: gatherer.shard,
+    formats,
+    temporary,
+  };
+  let bytes = 0;
+  for (let number = 0; ; number++) {
+    const ask = piecesCall(question, number);
+    const round = new Round(reply, shardSessions, () => ask, effect === "locks");
+    try {
+      const outcome = await round.outcome();
+      if (mayStayWhole && !round.agrees) {
+        await round.end(() => true);
+        return await runRounds(reply, way, routed, { ...asked, mayStayWhole: false });
+      }
+      // The other shards couldn't take this snapshot when the function asks them later.
+      const all = [...new Set([...shards, ...inOrder(routed.scope.map)])];
+      const onlyReads = effect !== "locks" && outcome.kind === "staged" && writers === undefined;
+      if (
+        outcome.isWide &&
+        onlyReads &&
+        all.length > shards.length &&
+        !onlyExplains(reply.work.statement.node)
+      ) {
+        await round.end(() => true);
+        return await runRounds(reply, way, routed, { ...asked, shards: all });
+      }
+      if (outcome.kind === "whole" && !mayStayWhole) {
+        throw unsupported("this comment", "Remove the statement's last line. Only a gateway writes it.");
+      }
+      if (outcome.kind === "final") {
+        return { kind: "answered", end: await passOn(reply, round) };
+      }
+      const [shared, isLast]: [Buffer[], boolean] = [[], number === outcome.rounds - 1];
+      bytes += await stageAll(reply, [gatherer], gathererRows(round, shared));
+      bytes += await stageAll(reply, isLast ? runners : shardSessions, [shared]);
+      if (outcome.kind === "apart") {
+        return { kind: "answered", end: undefined };
+      }
+      if (outcome.kind === "whole") {
+        return { kind: "whole", shardSessions, text: restOf(text, outcome, 0) };
+      }
+      if (isLast) {
+        return { kind: "staged", shard: gatherer.shard, text: restOf(text, outcome, bytes) };
+      }
+    } finally {
+      await round.end();
+      for (const shardSession of shardSessions) {
+        transaction.ranOn(shardSession);
+      }
+    }
+  }
+}
+
+/** Staged rows outlast the savepoint. After any other error the client's own rollback ends it. */
+async function stageOrSpread(reply: Reply, way: Gathering, routed: Routed, asked: Asked): Promise<Gathered> {
+  const { transactions } = reply.context;
+  const transaction = await transactions.ensure();
+  await transactions.awaitLeaders(asked.shards);
+  const members = await transactions.enterAll(asked.shards, routed.guards);
+  const onAll = (sql: string) => allOf(members.map((member) => member.ask(sql, true)));
+  await onAll("SAVEPOINT quorate_staging");
+  try {
+    const found = await runRounds(reply, way, routed, asked);
+    await onAll("RELEASE quorate_staging");
+    return found;
+  } catch (error) {
+    if (!(error instanceof Failure && error.code === "53400")) {
+      throw error;
+    }
+  }
+  await onAll("ROLLBACK TO quorate_staging; RELEASE quorate_staging");
+  transaction.forgetGuards(asked.shards);
+  return runRounds(reply, way, routed, { ...asked, mayStayWhole: true });
+}
+
+/** For a query of the gateway's own, with the client's parameters. Gives the text that the gatherer is to get. */
+export async function stageFor(
+  reply: Reply,
+  way: Gathering,
+  gatherer: ShardName,
+  text: string,
+  routed: Routed,
+): Promise<string> {
+  const found = await runRounds(reply, way, routed, { text, shards: gathererFirst(gatherer, way, routed) });
+  return (found as Extract<Gathered, { kind: "staged" }>).text;
+}
+
+/** For a statement whose rest runs on one shard. */
+export async function gather(reply: Reply, way: Gathering, routed: Routed, plan: Planned): Promise<Gathered> {
+  const { context, work } = reply;
+  const { text, statement, binding } = work;
+  const shard = gathererOf(way, routed);
+  // With INTO it has a table to fill.
+  const isWhole =
+    kindOf(statement.node) === "SelectStmt" &&
+    (binding === undefined || binding.limit === 0) &&
+    (way.effect === "reads" || !/\binto\b/i.test(text));
+  const isAlone = isWhole && way.effect === "reads" && context.transactions.current === undefined;
+  const end =
+    isAlone && plan.outcome !== "transaction"
+      ? await orLostRead(context, way.shards, () => readAlone(reply, way, routed, plan))
+      : undefined;
+  if (end !== undefined) {
+    return { kind: "answered", end };
+  }
+  const shards = onlyExplains(statement.node) ? [shard] : gathererFirst(shard, way, routed);
+  if (isWhole) {
+    return runRounds(reply, way, routed, { text, shards, formats: routed.values?.results ?? [] });
+  }
+  const when = whenToSpread(reply, way);
+  return when === "if too large"
+    ? stageOrSpread(reply, way, routed, { text, shards })
+    : runRounds(reply, way, routed, { text, shards, mayStayWhole: when === "at once" });
+}
+
+/** Each shard of a sharded table gets all rows, and writes its own. Undefined: it is an INSERT that can't be done so. */
+export async function writeGathered(reply: Reply, way: Gathering, routed: Routed): Promise<End> {
+  const { context, work } = reply;
+  const explains = onlyExplains(work.statement.node);
+  const shards = inOrder(routed.scope.map, way.shards).slice(0, explains ? 1 : undefined);
+  const writers = explains ? shards : inOrder(routed.scope.map, way.rest);
+  const found = await runRounds(reply, way, routed, { text: work.text, shards, writers });
+  if (found.kind !== "staged") {
+    return undefined;
+  }
+  const ends: End[] = [];
+  for (const shard of writers) {
+    const shardSession = await context.transactions.enter(shard, routed.guards);
+    ends.push(await reply.run(shardSession, reply.request(false, { text: found.text })));
+  }
+  return explains ? ends[0] : totalOf(ends);
+}

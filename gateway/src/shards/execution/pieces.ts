@@ -1,0 +1,277 @@
+/**
+ * One round of `quorate.pieces()` on several shards, see extension/src/sharding/executor/pieces.c. The shards work at
+ * the same time, but their answers are taken one after the other, so the same rows always come in the same order.
+ */
+import { setTimeout as sleep } from "node:timers/promises";
+import type { Parameter } from "@quorate/sharding";
+import { syncBytes } from "@quorate/wire/build.ts";
+import { be } from "@quorate/wire/codec.ts";
+import { bind, execute, type Failure, failure, parse, typesOf, valuesOf } from "../connections/messages.ts";
+import type { Answer, ShardSession } from "../connections/shard-session.ts";
+import { heardClock } from "../transactions/snapshots.ts";
+import type { Reply } from "./reply.ts";
+
+export const piecesSql = "SELECT quorate.pieces()";
+const [stageSql, deliverSql] = ["SELECT quorate.stage()", "SELECT quorate.deliver()"];
+
+/** A shard trusts these texts, so no client may send them. */
+export const isGatewaysCall = (text: string): boolean => [piecesSql, stageSql, deliverSql].includes(text);
+
+export type Question = {
+  readonly text: string;
+  readonly parameters: readonly Parameter[];
+  readonly gatherer: string;
+  /** Without a transaction of the session: what its shards would have agreed on. */
+  readonly alone?: { readonly stamp: bigint; readonly nowUs: bigint };
+  /** Of the client's rows, if it may get them from each shard as they are. */
+  readonly formats: readonly number[] | undefined;
+  /** The columns of its temporary tables, as an array of texts. */
+  readonly temporary: string | undefined;
+};
+
+const oids = { bytea: 17, int8: 20, text: 25, texts: 1009 } as const;
+
+const given = (typeOid: number, value: Buffer | string | bigint | undefined): Parameter => ({
+  typeOid,
+  binary: value instanceof Buffer,
+  bytes: value === undefined ? null : value instanceof Buffer ? value : Buffer.from(String(value)),
+});
+
+/** Without its Sync. */
+export const call = (sql: string, parameters: readonly Parameter[] = []): Buffer =>
+  Buffer.concat([parse(sql, typesOf(parameters)), bind("", valuesOf(parameters, [])), execute("", 0)]);
+
+export const piecesCall = (
+  { text, parameters, gatherer, alone, formats, temporary }: Question,
+  round = 0,
+): Buffer =>
+  call(piecesSql, [
+    ...parameters,
+    given(oids.text, text),
+    given(oids.text, gatherer),
+    given(oids.int8, alone?.stamp),
+    given(oids.int8, alone?.nowUs),
+    given(oids.bytea, formats && Buffer.from(formats)),
+    given(oids.texts, temporary),
+    given(oids.int8, String(round)),
+    given(oids.texts, undefined),
+  ]);
+
+/** A DataRow has its type, its length and a count before the length of its one value. */
+const lengthAt = 7;
+export const kindAt = 11;
+
+export const chunksOf = (rows: readonly Buffer[]): Buffer =>
+  Buffer.concat(rows.map((row) => row.subarray(lengthAt)));
+
+export const stageCall = (rows: readonly Buffer[]): Buffer =>
+  call(stageSql, [given(oids.bytea, chunksOf(rows))]);
+
+export const deliverCall = (handle: string, secret: Buffer, answer: Buffer): Buffer =>
+  call(deliverSql, [given(oids.int8, handle), given(oids.bytea, secret), given(oids.bytea, answer)]);
+
+export type Outcome = {
+  readonly kind: "late" | "transaction" | "staged" | "final" | "whole" | "apart";
+  readonly shape: string;
+  readonly rounds: number;
+  /** See `Repeats`. */
+  readonly repeats: number;
+  /** A STABLE function of the statement is expected to ask all shards. */
+  readonly isWide: boolean;
+};
+
+type Stream = {
+  readonly shardSession: ShardSession;
+  readonly request: Buffer;
+  started: boolean;
+  outcome?: Outcome;
+  rows: Buffer[];
+  bytes: number;
+  answer?: Answer;
+};
+
+/** Of one shard's answer, while it isn't that shard's turn. */
+const maxHeldBytes = 1024 * 1024;
+/** A cancel request takes a new process. Most answers are here sooner. */
+const cancelAfterMs = 50;
+const cancelTakesMs = 5_000;
+
+export const misunderstood = failure({
+  code: "40001",
+  message: "the shards have understood this statement in different ways",
+  hint: "Repeat it. If it fails again, see that all shards have the same version of Quorate and the same settings.",
+});
+
+type Listener = Pick<Reply, "context" | "hear"> & Partial<Pick<Reply, "hasRowsFrom">>;
+
+export class Round {
+  readonly #reply: Listener;
+  readonly #streams: readonly Stream[];
+  #isOver = false;
+  #error: Failure | undefined;
+  #wake: (() => void) | undefined;
+
+  /** `inTurn`: a shard begins when those before it have ended, so that two statements take their locks in the same order. */
+  constructor(
+    reply: Listener,
+    shardSessions: readonly ShardSession[],
+    requestFor: (shardSession: ShardSession) => Buffer,
+    inTurn: boolean,
+  ) {
+    reply.context.checkCancel();
+    this.#reply = reply;
+    reply.hasRowsFrom?.(shardSessions[0]?.shard);
+    this.#streams = shardSessions.map((shardSession) => ({
+      shardSession,
+      request: requestFor(shardSession),
+      started: false,
+      rows: [],
+      bytes: 0,
+    }));
+    for (const stream of this.#streams.slice(0, inTurn ? 1 : undefined)) {
+      this.#start(stream);
+    }
+  }
+
+  #start(stream: Stream): void {
+    stream.started = true;
+    const hear = (message: Buffer): void => this.#hear(stream, message);
+    const isFull = (): boolean => stream.bytes > maxHeldBytes;
+    void stream.shardSession
+      .request(Buffer.concat([stream.request, syncBytes]), { hear, isFull })
+      .then((answer) => {
+        stream.answer = answer;
+        this.#error ??= answer.error;
+        this.#wake?.();
+      });
+  }
+
+  /** The rest of the statement repeats the notices that come before the outcome. */
+  #hear(stream: Stream, message: Buffer): void {
+    if (this.#isOver) {
+      return;
+    }
+    if (message[0] === be.notice && stream.outcome !== undefined) {
+      this.#reply.hear(message);
+    }
+    if (message[0] !== be.dataRow || message.length <= kindAt) {
+      return;
+    }
+    if (stream.outcome === undefined) {
+      const [kind, clock = "", shape = "", rounds, repeats = "0", wide] = message
+        .toString("latin1", kindAt + 1)
+        .split(" ");
+      heardClock(BigInt(clock));
+      stream.outcome = {
+        kind: kind as Outcome["kind"],
+        shape,
+        rounds: Number(rounds),
+        repeats: Number(repeats),
+        isWide: wide === "1",
+      };
+    } else {
+      if (stream !== this.#streams[0]) {
+        this.#reply.hasRowsFrom?.(stream.shardSession.shard);
+      }
+      stream.rows.push(message);
+      stream.bytes += message.length;
+    }
+    stream.shardSession.wake();
+    this.#wake?.();
+  }
+
+  #changed(): Promise<void> {
+    return new Promise((resolve) => {
+      this.#wake = resolve;
+    });
+  }
+
+  async #until(holds: () => boolean): Promise<void> {
+    while (this.#error === undefined && !holds()) {
+      await this.#changed();
+    }
+    if (this.#error !== undefined) {
+      throw this.#error;
+    }
+  }
+
+  /** "late" as soon as one shard is. Else that of the first. */
+  async outcome(): Promise<Outcome> {
+    const late = () => this.#streams.find(({ outcome }) => outcome?.kind === "late");
+    await this.#until(
+      () => late() !== undefined || this.#streams.every(({ started, outcome }) => !started || outcome),
+    );
+    return (late() ?? this.#streams[0])?.outcome as Outcome;
+  }
+
+  /** After `outcome`: the highest of all shards. */
+  get repeats(): number {
+    return Math.max(...this.#streams.map(({ outcome }) => outcome?.repeats ?? 0));
+  }
+
+  /** After `outcome`. Shards of different releases may not. */
+  get agrees(): boolean {
+    return new Set(this.#streams.map(({ outcome }) => outcome?.kind)).size === 1;
+  }
+
+  /**
+   * The DataRows of one shard after the other. The first shard's shard session is free once another one's rows come.
+   */
+  async *rows(): AsyncGenerator<readonly Buffer[]> {
+    const first = this.#streams[0]?.outcome;
+    for (const stream of this.#streams) {
+      if (!stream.started) {
+        this.#reply.context.checkCancel();
+        this.#start(stream);
+      }
+      do {
+        await this.#until(() => stream.rows.length > 0 || stream.answer !== undefined);
+        if (stream.outcome?.kind !== first?.kind || stream.outcome?.shape !== first?.shape) {
+          throw misunderstood;
+        }
+        yield this.#take(stream);
+      } while (stream.rows.length > 0 || stream.answer === undefined);
+    }
+    await this.#until(() => true);
+  }
+
+  #take(stream: Stream): Buffer[] {
+    const { rows, bytes, shardSession } = stream;
+    stream.rows = [];
+    stream.bytes = 0;
+    if (bytes > maxHeldBytes) {
+      shardSession.turn(() => shardSession.readOn());
+    }
+    return rows;
+  }
+
+  /** Who waits for its outcome or its rows gets this error. */
+  giveUp(error: Failure): void {
+    this.#error ??= error;
+    this.#wake?.();
+  }
+
+  /** Afterwards no shard session has a request of this round. What still runs is cancelled, unless it `isSpared`. */
+  async end(isSpared: (shardSession: ShardSession) => boolean = () => false): Promise<void> {
+    const running = () => this.#streams.filter(({ started, answer }) => started && answer === undefined);
+    this.#isOver = true;
+    if (running().length === 0) {
+      return;
+    }
+    const cancels: Promise<void>[] = [];
+    const timer = setTimeout(() => {
+      for (const { shardSession } of running().filter((each) => !isSpared(each.shardSession))) {
+        cancels.push(new Promise((resolve) => shardSession.turn(() => shardSession.cancel(resolve))));
+      }
+    }, cancelAfterMs);
+    for (const stream of running()) {
+      this.#take(stream);
+    }
+    while (running().length > 0) {
+      await this.#changed();
+    }
+    clearTimeout(timer);
+    // One that is still on its way could hit the next request.
+    await Promise.race([Promise.all(cancels), sleep(cancelTakesMs, undefined, { ref: false })]);
+  }
+}

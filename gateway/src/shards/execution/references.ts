@@ -1,0 +1,240 @@
+/**
+ * Writes of reference tables. Each shard runs the statement on its own copy, home first, so rivals for a row queue there.
+ * Other writers go on meanwhile, and one of them may be committed on only some shards. So the shards tell what they have
+ * changed (extension/src/sharding/transaction/changes.c). If that differs, the statement is taken back and tried again,
+ * at last as the only writer.
+ */
+import { sleep } from "@quorate/common";
+import { errorOf, type Route, referenceLockSql, type ShardName } from "@quorate/sharding";
+import { query } from "@quorate/wire/build.ts";
+import { be } from "@quorate/wire/codec.ts";
+import { readRow } from "@quorate/wire/data-row.ts";
+import { Failure, failure, tagOf } from "../connections/messages.ts";
+import { inOrder } from "../connections/shard-order.ts";
+import type { Hear, ShardSession } from "../connections/shard-session.ts";
+import { copyIn } from "../copy/copy.ts";
+import { kindOf } from "../routing/statements.ts";
+import { allOf } from "../transactions/snapshots.ts";
+import { everywhere, guardsFor } from "../transactions/transactions.ts";
+import type { End } from "./context.ts";
+import type { Reply } from "./reply.ts";
+import type { Routed } from "./spread.ts";
+
+/** Shards have come or gone while a statement waited for the lock. It has done nothing else yet. */
+export class OtherShardsNow extends Failure {
+  constructor() {
+    super(failure({ code: "QR010", message: "the map of the shards has changed" }).bytes);
+  }
+}
+
+/** Null on a server of release 0.1, which tells no changes and knows no orders about them. */
+export const librarySql = "pg_catalog.current_setting('quorate.sql_version', true)";
+
+const stateSql = `SELECT quorate.map_version(), ${librarySql}`;
+const releaseSql = "RELEASE quorate_copies";
+const undoSql = `ROLLBACK TO quorate_copies; ${releaseSql}`;
+
+/** It is taken on each shard: home's is free while the others are still prepared. */
+const locks = {
+  shared: query(
+    `SAVEPOINT quorate_copies; ${referenceLockSql.replace("lock(", "lock_shared(")}; ${stateSql}`,
+  ),
+  alone: query(`${referenceLockSql}; ${stateSql}`),
+};
+
+/** Two transactions that have written before, and each wait to be the only writer, are in a deadlock. So they try longer. */
+const mostTries = { first: 4, later: 8 };
+
+/** The client gets home's answer only when it holds. */
+const mostHeldBytes = 32 * 1024 * 1024;
+
+type Locked = {
+  /** Home's is the first. "shared": each has a savepoint. */
+  readonly shardSessions: readonly ShardSession[];
+  readonly mode: keyof typeof locks;
+  readonly tellChanges: boolean;
+};
+
+/** `from`: the shard that runs the statement, and words its changes for the others. `refusal`: if it can't. */
+type Lead = { readonly from: ShardName; readonly refusal: Failure };
+
+const unheard = (): void => {};
+
+const tellAll = (shardSessions: readonly ShardSession[], sql: string) =>
+  allOf(shardSessions.map((shardSession) => shardSession.ask(sql, true)));
+
+async function lock(reply: Reply, routed: Routed, wanted: Locked["mode"]): Promise<Locked> {
+  const { transactions } = reply.context;
+  const { map } = routed.scope;
+  const { marks } = await transactions.ensure();
+  const mode = marks.has("only writer") ? "alone" : wanted;
+  const shardSessions: ShardSession[] = [];
+  let tellChanges = true;
+  await transactions.awaitLeaders(inOrder(map));
+  for (const shard of inOrder(map)) {
+    const shardSession = await transactions.enter(shard, { ...routed.guards, ...everywhere });
+    let state: readonly (string | null)[] = [];
+    marks.add("copies");
+    await reply.run(shardSession, locks[mode], (message) => {
+      state = message[0] === be.dataRow ? readRow(message, 0) : state;
+    });
+    shardSessions.push(shardSession);
+    tellChanges &&= state[1] !== null;
+    if (shard === map.home && Number.parseInt(state[0] ?? "", 10) !== Number.parseInt(map.version, 10)) {
+      await (mode === "shared" && tellAll(shardSessions, releaseSql));
+      throw new OtherShardsNow();
+    }
+  }
+  if (mode === "alone") {
+    marks.add("only writer");
+  } else if (!tellChanges) {
+    await undo(reply, shardSessions);
+    return lock(reply, routed, "alone");
+  }
+  return { shardSessions, mode, tellChanges };
+}
+
+async function undo({ context }: Reply, shardSessions: readonly ShardSession[]): Promise<void> {
+  await tellAll(shardSessions, undoSql);
+  context.transactions.current?.forgetGuards();
+  context.transactions.current?.reports.statementBegins();
+}
+
+/** Until the transaction ends no shard comes or goes. `alone`: nor does anybody else write a reference table. */
+export async function lockReferences(reply: Reply, routed: Routed, alone = false): Promise<void> {
+  const { mode, shardSessions } = await lock(reply, routed, alone ? "alone" : "shared");
+  await (mode === "shared" && tellAll(shardSessions, releaseSql));
+}
+
+const countsDiffer = (first: End, own: End, shard: ShardName): Failure =>
+  failure({
+    code: "XX001",
+    message: `the copies of a reference table differ: "${tagOf(first)}" at home, "${tagOf(own)}" on shard ${shard}`,
+    hint: "See which with quorate shard compare. Then truncate the table, and fill it again.",
+  });
+
+/** Of a shard after the first. It may have seen other rows, unless a sharded table's constraint has failed. */
+function mayBeRace(error: unknown, { scope }: Routed): boolean {
+  if (!(error instanceof Failure && /^(2[0-3]|P0)/.test(error.code))) {
+    return false;
+  }
+  const table = scope.map.schemas.get(error.field("s") ?? "")?.relations.get(error.field("t") ?? "");
+  return table?.kind !== "sharded";
+}
+
+type Attempt = {
+  readonly request: Buffer;
+  readonly lead: Lead | undefined;
+  readonly isShared: boolean;
+  readonly hear: Hear;
+};
+
+/** Undefined: the shards have not done the same. */
+async function runOnAll(
+  reply: Reply,
+  routed: Routed,
+  { request, lead, isShared, hear }: Attempt,
+): Promise<{ readonly end: End } | undefined> {
+  const { transactions } = reply.context;
+  const { reports } = await transactions.ensure();
+  const guards = { ...routed.guards, ...everywhere };
+  const from = lead?.from ?? routed.scope.map.home;
+  const first = await transactions.enter(from, guards);
+  await (lead && first.ask("SET LOCAL quorate.stamp = 'lead 0'"));
+  const end = await reply.run(first, request, hear);
+  const worded = reports.takeWorded();
+  if (lead !== undefined && worded === undefined) {
+    throw lead.refusal;
+  }
+  const others = worded === undefined ? request : query(worded);
+  for (const shard of inOrder(routed.scope.map).filter((each) => each !== from)) {
+    let own: End;
+    try {
+      own = await reply.run(await transactions.enter(shard, guards), others, unheard);
+    } catch (error) {
+      if (isShared && mayBeRace(error, routed)) {
+        return undefined;
+      }
+      throw error;
+    }
+    if (isShared && (tagOf(own) !== tagOf(end) || reports.changes.get(shard) !== reports.changes.get(from))) {
+      return undefined;
+    }
+    if (tagOf(own) !== tagOf(end)) {
+      throw countsDiffer(end, own, shard);
+    }
+  }
+  return { end };
+}
+
+async function runBesideOthers(
+  reply: Reply,
+  routed: Routed,
+  { shardSessions }: Locked,
+  { request, lead }: Pick<Attempt, "request" | "lead">,
+): Promise<{ readonly end: End } | undefined> {
+  const held: Buffer[] = [];
+  let bytes = 0;
+  const hear: Hear = (message) => {
+    bytes += message.length;
+    void (bytes <= mostHeldBytes && held.push(message));
+  };
+  const pass = () => held.forEach((message) => void reply.hear(message));
+  const done = await runOnAll(reply, routed, { request, lead, isShared: true, hear }).catch(
+    (error: unknown) => {
+      pass();
+      throw error;
+    },
+  );
+  if (done === undefined || bytes > mostHeldBytes) {
+    await undo(reply, shardSessions);
+    return undefined;
+  }
+  await tellAll(shardSessions, releaseSql);
+  pass();
+  return done;
+}
+
+/** `request`: in the place of the client's own. */
+export async function writeReferences(
+  reply: Reply,
+  routed: Routed,
+  {
+    request = reply.request(false),
+    lead,
+  }: { readonly request?: Buffer | undefined; readonly lead?: Lead } = {},
+): Promise<End> {
+  const { marks } = await reply.context.transactions.ensure();
+  if (kindOf(reply.work.statement.node) === "CopyStmt") {
+    await lockReferences(reply, routed);
+    return copyIn(reply, inOrder(routed.scope.map), { ...routed.guards, ...everywhere });
+  }
+  // If another shard came first, two writers of a row could each hold one copy of it.
+  const beginsAway = lead !== undefined && lead.from !== routed.scope.map.home;
+  const most = beginsAway ? 0 : mostTries[marks.has("copies") ? "later" : "first"];
+  for (let tries = 0; ; tries++) {
+    const locked = await lock(reply, routed, tries < most ? "shared" : "alone");
+    if (lead !== undefined && !locked.tellChanges) {
+      throw lead.refusal;
+    }
+    const done = await (locked.mode === "shared"
+      ? runBesideOthers(reply, routed, locked, { request, lead })
+      : runOnAll(reply, routed, { request, lead, isShared: false, hear: (message) => reply.hear(message) }));
+    if (done !== undefined) {
+      return done.end;
+    }
+    await sleep(2 ** (tries + 1));
+  }
+}
+
+/** An UPDATE or DELETE that only one shard can compute. */
+export function writeComputed(
+  reply: Reply,
+  { at, nested, refusal }: Extract<Route, { kind: "computed" }>,
+  routed: Routed,
+): Promise<End> {
+  const { home, version } = routed.scope.map;
+  const guards = guardsFor(version, nested ? "declared" : "refuse");
+  const lead = { from: at ?? home, refusal: failure(errorOf(refusal)) };
+  return writeReferences(reply, { ...routed, guards }, { lead });
+}

@@ -1,0 +1,340 @@
+/**
+ * Statements for several shards. They go to one after the other, in the order of the map, so that two of them can't wait
+ * for each other.
+ */
+import {
+  type Deal,
+  dealRows,
+  errorOf,
+  type Insert,
+  inOrderOfValues,
+  type Parameter,
+  passwordOf,
+  prepareInsert,
+  type RefusedPlan,
+  type Route,
+  type ShardName,
+  withVerifier,
+} from "@quorate/sharding";
+import { be } from "@quorate/wire/codec.ts";
+import { scramVerifier } from "@quorate/wire/scram.ts";
+import { Failure, failure, typesOf, valuesOf, withoutPosition } from "../connections/messages.ts";
+import { inOrder } from "../connections/shard-order.ts";
+import type { Row, ShardSession } from "../connections/shard-session.ts";
+import type { Guards } from "../connections/shard-sessions.ts";
+import { totalOf } from "../copy/copy.ts";
+import { existingIndex, onlyProgress, takeFinishSql } from "../ddl/indexes.ts";
+import { aboutOf, isPlannedAside } from "../routing/large.ts";
+import { askPlanner } from "../routing/planner-threads.ts";
+import { kindOf, planned, type Scope } from "../routing/statements.ts";
+import { runErrandsFor } from "../transactions/errands.ts";
+import { holdSnapshot } from "../transactions/snapshots.ts";
+import { confirmSql, everywhere } from "../transactions/transactions.ts";
+import type { Context, End } from "./context.ts";
+import type { Instead, Reply } from "./reply.ts";
+
+export type Routed = {
+  readonly scope: Scope;
+  readonly guards: Guards;
+  /** Undefined: the statement has no parameters. */
+  readonly values: { readonly parameters: Parameter[]; readonly results: number[] } | undefined;
+};
+
+/**
+ * Definitions take turns, and a lease counts only if it is read in its turn. In a read-only transaction the definition
+ * itself is to fail.
+ */
+const leaseSql =
+  "SELECT CASE WHEN pg_catalog.current_setting('transaction_read_only')::pg_catalog.bool THEN 0 ELSE " +
+  "(SELECT quorate.lease_oids() FROM pg_catalog.pg_advisory_xact_lock(1903521650, 2)) END";
+
+const unheard = (): void => {};
+
+export async function runEach(
+  reply: Reply,
+  shards: readonly ShardName[],
+  { scope, guards }: Routed,
+): Promise<End> {
+  const { transactions } = reply.context;
+  await transactions.ensure();
+  await transactions.awaitLeaders(shards);
+  await holdSnapshot(reply.context, inOrder(scope.map, shards), guards);
+  const ends: End[] = [];
+  for (const shard of inOrder(scope.map, shards)) {
+    ends.push(await reply.run(await transactions.enter(shard, guards), reply.request(false)));
+  }
+  return totalOf(ends);
+}
+
+type RowShards = Extract<Route, { kind: "rows" }>["shards"];
+
+type Dealt = { readonly deal: Deal; readonly insteads: readonly Instead[] };
+
+/** The keys of the rows that have none. */
+async function keysFor(
+  reply: Reply,
+  insert: RefusedPlan | Pick<Insert, "kind" | "draw">,
+  routed: Routed,
+): Promise<(string | null)[]> {
+  if (insert.kind === "refused") {
+    throw failure(errorOf(insert.refusal));
+  }
+  return insert.draw === undefined
+    ? []
+    : (await draw(reply, insert.draw.sql, routed)).map(([key]) => key ?? null);
+}
+
+/** `sql`: see sharding/src/texts/runs.ts. Home has all definitions of the transaction, and needn't join it. */
+export const needsRuns = async ({ context }: Reply, sql: string | undefined): Promise<boolean> =>
+  sql !== undefined &&
+  (await (await context.transactions.visit(context.shardSessions.home)).ask(sql)).length > 0;
+
+async function dealHere(reply: Reply, shards: RowShards, routed: Routed): Promise<Dealt> {
+  const { scope, values } = routed;
+  const insert = prepareInsert(reply.work.statement, scope);
+  const keys = await keysFor(reply, insert, routed);
+  const inRuns = await needsRuns(reply, (insert as Insert).runsSql);
+  const deal = dealRows(insert as Insert, shards, keys, values?.parameters, inRuns);
+  const insteads = deal.pieces.map(({ text, parameters }) => ({
+    text,
+    types: typesOf(parameters),
+    values: valuesOf(parameters, values?.results ?? []),
+  }));
+  return { deal, insteads };
+}
+
+async function dealAside(reply: Reply, routed: Routed): Promise<Dealt> {
+  const { statement, binding } = reply.work;
+  const { scope, values } = routed;
+  const insert = await askPlanner("insert", aboutOf(statement, scope));
+  const keys = await keysFor(reply, insert, routed);
+  const inRuns = await needsRuns(reply, insert.kind === "insert" ? insert.runsSql : undefined);
+  const about = aboutOf(statement, scope, values && binding?.values, values?.parameters);
+  const { pieces, order, key } = await askPlanner("deal", { ...about, keys, inRuns });
+  return {
+    deal: {
+      order,
+      key,
+      inRuns,
+      pieces: pieces.map(({ shard, text, rows }) => ({ shard, text, rows, parameters: [] })),
+    },
+    insteads: pieces.map((each) => ({
+      text: each.text,
+      types: Buffer.from(each.types),
+      values: Buffer.from(each.values),
+    })),
+  };
+}
+
+/** INSERT … VALUES. */
+export async function runRows(reply: Reply, shards: RowShards, routed: Routed): Promise<End> {
+  const { deal, insteads } = await (isPlannedAside(reply.work.statement)
+    ? dealAside(reply, routed)
+    : dealHere(reply, shards, routed));
+  // More rows than the limit fail the statement, so it must not have committed by then.
+  await ((deal.pieces.length > 1 || (reply.work.binding?.limit ?? 0) > 0) &&
+    reply.context.transactions.ensure());
+  const requests = insteads.map((instead) => reply.request(false, instead));
+  return runPieces(reply, deal, requests, routed).catch(withoutPosition);
+}
+
+const maxReturnedBytes = 32 * 1024 * 1024;
+
+const returnsTooMuch = failure({
+  code: "54000",
+  message: "an INSERT into several shards can return at most 32 MB",
+  hint: "Insert the rows in several statements, or return fewer columns.",
+});
+
+/** `requests`: one for each piece. The rows that several return are held, to give them the order of VALUES. */
+export async function runPieces(
+  reply: Reply,
+  deal: Deal,
+  requests: readonly Buffer[],
+  { scope, guards }: Routed,
+): Promise<End> {
+  const shards = deal.pieces.map(({ shard }) => shard);
+  const returned = shards.map((): Buffer[] => []);
+  const ends: End[] = [];
+  let bytes = 0;
+  reply.context.transactions.nextKey.add(() => deal.key);
+  await reply.context.transactions.awaitLeaders([...new Set(shards)]);
+  const turns = deal.inRuns
+    ? shards.keys()
+    : inOrder(scope.map, shards).map((shard) => shards.indexOf(shard));
+  for (const at of turns) {
+    const shard = shards[at] as ShardName;
+    const hear = (message: Buffer): void => {
+      if (message[0] !== be.dataRow || shards.length === 1) {
+        reply.hear(message);
+        return;
+      }
+      bytes += message.length;
+      void (bytes <= maxReturnedBytes && returned[at]?.push(message));
+    };
+    await (deal.inRuns && runErrandsFor(reply.context, shard));
+    const shardSession = await reply.context.transactions.enter(shard, guards);
+    ends.push(await reply.run(shardSession, requests[at] as Buffer, hear));
+    if (bytes > maxReturnedBytes) {
+      throw returnsTooMuch;
+    }
+  }
+  for (const row of bytes === 0 ? [] : inOrderOfValues(deal, returned)) {
+    reply.hear(row);
+  }
+  return totalOf(ends);
+}
+
+/** Keys come from home. A function of the user may write there, so it is a part of the transaction. So is a time. */
+export async function draw({ context }: Reply, sql: string, { scope, guards }: Routed): Promise<Row[]> {
+  const { transactions, texts, shardSessions } = context;
+  const [statement] = (await texts.statementsOf(sql)) ?? [];
+  const isTime = /::pg_catalog\.(date|timestamp)/.test(sql);
+  if (statement !== undefined && !isTime && !planned(statement, scope).runsCode) {
+    const home = await transactions.visit(shardSessions.home);
+    const rows = await home.ask(sql).catch((error: unknown) => {
+      const isReadOnly = error instanceof Failure && error.code === "25006";
+      throw isReadOnly ? error.with({ M: "cannot execute INSERT in a read-only transaction" }) : error;
+    });
+    // A member that hasn't worked may leave by a rollback, which waits for no WAL.
+    await (transactions.current?.members.get(home)?.worked === false && home.ask(confirmSql));
+    return rows;
+  }
+  (await transactions.ensure()).needs(inOrder(scope.map)); // its rows may belong anywhere
+  transactions.nextKey.add(() => "place");
+  return (await transactions.enter(shardSessions.home, guards)).ask(sql);
+}
+
+/** Each server connection remembers the ids of types that it has rolled back. A lease is above all of them. */
+export async function leaseIds({ transactions, shardSessions }: Context, guards: Guards): Promise<Guards> {
+  const [[oid] = []] = await (await transactions.enter(shardSessions.home, guards, true)).ask(leaseSql);
+  return { ...guards, "quorate.next_oid": oid ?? "" };
+}
+
+/**
+ * A definition. Home comes first: its locks put such statements in order. Only home answers the client. `atHome`: what
+ * home gets. It is called when the definition has its turn.
+ */
+export async function runEverywhere(
+  reply: Reply,
+  routed: Routed,
+  atHome?: () => Promise<Instead | undefined>,
+): Promise<End> {
+  const { transactions, names, shardSessions } = reply.context;
+  const { statement } = reply.work;
+  const transaction = await transactions.ensure();
+  const shards = inOrder(routed.scope.map);
+  await transactions.awaitLeaders(shards);
+  const used = /^(AlterTable|Index|Truncate|Drop)Stmt$/.test(kindOf(statement.node))
+    ? transaction.workers.map(({ shard }) => shard)
+    : [];
+  const defines = !/^(Lock|Truncate|Vacuum|Reindex|Cluster|CheckPoint)/.test(kindOf(statement.node));
+  const usual = { ...routed.guards, ...everywhere };
+  const guards = defines ? await leaseIds(reply.context, usual) : usual;
+  await existingIndex(reply); // in a transaction it can only refuse
+  // With a salt for each shard, the keys of a login at home wouldn't fit the others.
+  const password = passwordOf(statement);
+  const instead =
+    password === undefined ? undefined : { text: withVerifier(statement, scramVerifier(password)) };
+  const first = (await atHome?.()) ?? instead;
+  let end: End;
+  for (const shard of shards) {
+    const shardSession = await transactions.enter(shard, guards, true);
+    const own = await reply
+      .run(
+        shardSession,
+        reply.request(false, shard === shardSessions.home ? first : instead),
+        end && onlyProgress(reply),
+      )
+      .catch(async (error: unknown) => {
+        const later = used.filter((each) => shards.indexOf(each) > shards.indexOf(shard));
+        throw (await inUseOn(reply, later, guards, error)) ?? error;
+      });
+    end ??= own;
+  }
+  if (defines) {
+    names.changed(transaction, "defines");
+  } else if (kindOf(statement.node) === "TruncateStmt") {
+    transaction.marks.add("truncates");
+  }
+  return end;
+}
+
+/**
+ * PostgreSQL first checks that the transaction has no open cursor on a table, and no pending trigger. Only the shard that
+ * has one knows of it. So if a definition has another fault, the shards that have worked and come later are asked, too.
+ */
+async function inUseOn(
+  reply: Reply,
+  shards: readonly ShardName[],
+  guards: Guards,
+  found: unknown,
+): Promise<Failure | undefined> {
+  const { transactions } = reply.context;
+  const transaction = transactions.current;
+  if (transaction === undefined || !(found instanceof Failure && /^(2[23B]|42)/.test(found.code))) {
+    return undefined;
+  }
+  for (const shard of shards) {
+    // A wait would only delay the error. The rollback that follows takes all of this back.
+    const error = await transactions
+      .join(transaction, shard, { ...guards, lock_timeout: "1ms" })
+      .then((shardSession) => reply.run(shardSession, reply.request(false), unheard))
+      .catch((each: unknown) => each);
+    if (error instanceof Failure && error.code === "55006") {
+      return error;
+    }
+  }
+  return undefined;
+}
+
+/** What refuses transactions. Inside one, PostgreSQL says whether it does. */
+export async function runSteps(reply: Reply, routed: Routed): Promise<End> {
+  const { transactions } = reply.context;
+  if (transactions.current !== undefined) {
+    return runEverywhere(reply, routed);
+  }
+  const instead = await existingIndex(reply);
+  const done: ShardName[] = [];
+  let end: End;
+  let finishSql: string | undefined;
+  const step = async (shard: ShardName, run: (shardSession: ShardSession) => Promise<unknown>) => {
+    try {
+      await run(await transactions.outside(shard, { ...routed.guards, ...everywhere }));
+    } catch (error) {
+      const kind = finishSql === undefined ? kindOf(reply.work.statement.node) : "unfinished";
+      throw error instanceof Failure ? halfDone(error, kind, done, shard) : error;
+    } finally {
+      finishSql ??= takeFinishSql(reply.context);
+    }
+    done.push(shard);
+  };
+  for (const shard of inOrder(routed.scope.map)) {
+    await step(shard, async (shardSession) => {
+      end = await reply.run(shardSession, reply.request(false, instead), end && onlyProgress(reply));
+    });
+  }
+  await (finishSql && step(routed.scope.map.home, (home) => home.ask(finishSql as string)));
+  return end;
+}
+
+/** By the kind of statement: how it goes on where it has stopped. The shards' catalogs know what is done. */
+const waysOn: Readonly<Record<string, string>> = {
+  IndexStmt:
+    "Repeat it with IF NOT EXISTS and the index's name: that builds what is missing or invalid on any shard.",
+  unfinished: "Drop the invalid index with DROP INDEX CONCURRENTLY IF EXISTS. Then create it again.",
+  DropStmt: "Repeat it with IF EXISTS: that drops it on the other shards.",
+};
+
+function halfDone(error: Failure, kind: string, done: readonly ShardName[], shard: ShardName): Failure {
+  const wayOn = waysOn[kind];
+  if (done.length === 0) {
+    const wasDoneAtHome = wayOn !== undefined && error.code === (kind === "DropStmt" ? "42704" : "42P07");
+    return wasDoneAtHome ? error.with({ H: `Did an earlier attempt stop half way? ${wayOn}` }) : error;
+  }
+  return error.with({
+    C: error.code === "QR010" ? "55000" : error.code,
+    W: `on shard ${shard}, after it was done on ${done.join(", ")}`,
+    H: wayOn ?? (error.code === "23505" ? "Remove the duplicate, and run it again." : "Run it again."),
+  });
+}

@@ -1,0 +1,186 @@
+/**
+ * A function on one shard needs rows of the others, see extension/src/sharding/executor/functions.c. Its shard session
+ * is in the middle of a request, and keeps back whatever else it hears until this is over. So the session's other shard
+ * sessions are free.
+ */
+import type { Parameter } from "@quorate/sharding";
+import { int32Bytes, syncBytes } from "@quorate/wire/build.ts";
+import { txIdle } from "@quorate/wire/codec.ts";
+import { settingsOf } from "../../backend/settings.ts";
+import { asFailure, cancelled, failure, unsupported } from "../connections/messages.ts";
+import { inOrder } from "../connections/shard-order.ts";
+import { noMoreQuestions, type ShardSession } from "../connections/shard-session.ts";
+import { answerBlock } from "../ddl/blocks.ts";
+import type { Context } from "../execution/context.ts";
+import { call, chunksOf, deliverCall, misunderstood, piecesSql, Round } from "../execution/pieces.ts";
+import { nextStamp } from "../transactions/snapshots.ts";
+import type { Member } from "../transactions/transaction.ts";
+import { guardsFor, notEverywhere } from "../transactions/transactions.ts";
+
+const maxBytes = 32 * 1024 * 1024;
+
+const tooMuch = failure({
+  code: "53400",
+  message: "a query in a function can gather at most 32 MB from other shards",
+  hint: "Filter or aggregate its rows, or send the query by itself.",
+});
+
+const withoutSnapshot = unsupported(
+  "a function that reads a second shard in this REPEATABLE READ or SERIALIZABLE transaction",
+  "Use BEGIN and REPEATABLE READ, and make it READ ONLY or set quorate.snapshot to always before its first query.",
+);
+
+const inCommit = unsupported(
+  "a function that reads several shards in a commit",
+  "Close the cursor before COMMIT.",
+);
+
+const inWrite = failure({
+  code: "QR012",
+  message: "a function can't read several shards while its statement writes several",
+  hint: "Call it in a statement of its own, or write the rows of one key.",
+});
+
+const begin = call("BEGIN ISOLATION LEVEL READ COMMITTED");
+
+const onLeader = { "quorate.read": "leader" };
+
+/**
+ * The transaction's members have its own rows. Other shards needn't join, because the request has the settings. But if
+ * they are to keep their snapshots, they must outlast the transaction's next statement, which may come between two
+ * fetches of a cursor.
+ */
+async function otherShardSessions(
+  { transactions, shardSessions, names }: Context,
+  asker: ShardSession,
+  keeps: boolean,
+): Promise<ShardSession[]> {
+  const transaction = transactions.current;
+  const guards = guardsFor(names.map.version);
+  const forLeader = shardSessions.settings.values.has("quorate.read") ? { ...guards, ...onLeader } : guards;
+  const found: ShardSession[] = [];
+  for (const shard of inOrder(names.map).filter((each) => each !== asker.shard)) {
+    const isMember = transaction?.memberAt(shard) !== undefined;
+    if (transaction !== undefined && (isMember || keeps || transaction.marks.has("names"))) {
+      const wanted = { ...notEverywhere, ...(isMember ? guards : forLeader) };
+      const shardSession = await transactions.join(transaction, shard, wanted);
+      if (keeps) {
+        (transaction.members.get(shardSession) as Member).keeps = true;
+      }
+      found.push(shardSession);
+    } else {
+      found.push(shardSessions.kept.at(shard) ?? (await shardSessions.ready(shard, forLeader)));
+    }
+  }
+  return found;
+}
+
+async function answerTo(
+  context: Context,
+  asker: ShardSession,
+  [shape, snapshot]: readonly string[],
+  parameters: readonly Parameter[],
+  failed: Promise<void>,
+): Promise<Buffer> {
+  const transaction = context.transactions.current;
+  if (transaction !== undefined && transaction.phase !== "open") {
+    throw inCommit;
+  }
+  if (context.transactions.isHalfDone) {
+    throw inWrite;
+  }
+  if (snapshot === "transaction" && transaction?.isShared !== true && context.names.map.shards.length > 1) {
+    throw withoutSnapshot;
+  }
+  const shardSessions = await otherShardSessions(context, asker, snapshot === "kept");
+  const ask = call(piecesSql, parameters);
+  const { kept } = context.shardSessions;
+  const newcomers = snapshot === "kept" ? shardSessions.filter(({ status }) => status === txIdle) : [];
+  newcomers.forEach((shardSession) => void kept.add(shardSession));
+  const requestFor = (shardSession: ShardSession): Buffer =>
+    newcomers.includes(shardSession) ? Buffer.concat([begin, ask]) : ask;
+  const round = new Round({ context, hear() {} }, shardSessions, requestFor, false);
+  void failed.then(() => round.giveUp(cancelled));
+  const rows: Buffer[] = [];
+  let bytes = 0;
+  let isLate = false;
+  try {
+    const outcome = shardSessions.length > 0 ? await round.outcome() : undefined;
+    isLate = outcome?.kind === "late";
+    if (isLate) {
+      const late = Buffer.from("L________");
+      late.writeBigInt64BE(nextStamp(0), 1);
+      return late;
+    }
+    if (outcome !== undefined && outcome.shape !== shape) {
+      throw misunderstood;
+    }
+    for await (const more of round.rows()) {
+      rows.push(...more);
+      bytes = more.reduce((sum, { length }) => sum + length, bytes);
+      if (bytes > maxBytes) {
+        throw tooMuch;
+      }
+    }
+  } finally {
+    // A cancel request would fail the transaction, in which the function is about to ask again.
+    await round.end(
+      (shardSession) =>
+        isLate && (kept.has(shardSession) || transaction?.memberAt(shardSession.shard) !== undefined),
+    );
+  }
+  return Buffer.concat([Buffer.from("R"), chunksOf(rows)]);
+}
+
+/** The gateway would repeat a statement that gets QR010, also a procedure that has committed. */
+function asAnswer(error: unknown): Buffer {
+  const found = asFailure(error);
+  const texts = [found.field("M"), found.field("H")].map((text) => Buffer.from(text ?? ""));
+  const code = found.code === "QR010" ? "40001" : found.code;
+  return Buffer.concat([
+    Buffer.from(`E${code}`),
+    ...texts.flatMap((text) => [int32Bytes(text.length), text]),
+  ]);
+}
+
+/**
+ * `question`: as `ask_gateway` writes it. `failed`: the function waits no longer. This never fails: if the answer can't be
+ * delivered, the function is cancelled.
+ */
+export async function answerFunction(
+  context: Context,
+  asker: ShardSession,
+  question: string,
+  failed: Promise<void>,
+): Promise<void> {
+  if (question === noMoreQuestions) {
+    return context.shardSessions.kept.releaseAll();
+  }
+  const words = question.split(" ");
+  const [handle = "", secret = "", ...pairs] = words.slice(2);
+  const parameters = Array.from({ length: pairs.length / 2 }, (_, at) => {
+    const [type, value = ""] = pairs.slice(2 * at, 2 * at + 2);
+    return {
+      typeOid: Number(type),
+      binary: false,
+      bytes: value === "null" ? null : Buffer.from(value, "hex"),
+    };
+  });
+  const answer = await (words[0] === "block"
+    ? answerBlock(
+        context,
+        parameters.map(({ bytes }) => bytes?.toString() ?? ""),
+        failed,
+      )
+    : answerTo(context, asker, words, parameters, failed)
+  ).catch(asAnswer);
+  try {
+    const { spec } = context.shardSessions;
+    const guards = { ...guardsFor(context.names.map.version), ...onLeader, statement_timeout: "0" };
+    const settings = settingsOf(new Map([...spec.settings.values, ...Object.entries(guards)]));
+    const request = Buffer.concat([deliverCall(handle, Buffer.from(secret, "hex"), answer), syncBytes]);
+    await asker.askBeside({ ...spec, settings, own: false, moved: undefined }, request);
+  } catch {
+    asker.turn(() => asker.cancel(() => {}));
+  }
+}

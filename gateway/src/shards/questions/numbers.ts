@@ -1,0 +1,142 @@
+/**
+ * A shard needs a number that only home, or all shards together, can give: see extension/src/sharding/executor/numbers.c.
+ * Its shard session is in the middle of a request, as in probes.ts.
+ */
+
+import { literal } from "../../backend/settings.ts";
+import { currentPosition } from "../../feed/position.ts";
+import { followSlot } from "../../feed/slot-calls.ts";
+import { asFailure } from "../connections/messages.ts";
+import { callSql } from "../connections/probe-line.ts";
+import type { ShardSession } from "../connections/shard-session.ts";
+import type { Context } from "../execution/context.ts";
+import { idleTimeout, type Member, type Transaction } from "../transactions/transaction.ts";
+
+const assignedSql = "SELECT pg_catalog.pg_current_xact_id_if_assigned()";
+const idSql = "SELECT pg_catalog.pg_current_xact_id()";
+
+/** Home's id is the transaction's. So home must commit with the others, and its snapshots then hold for that id. */
+export async function takeIdAtHome(transaction: Transaction, home: ShardSession): Promise<string> {
+  const member = transaction.members.get(home) as Member;
+  member.worked = true;
+  member.id ??= (await home.ask(idSql))[0]?.[0] as string;
+  return member.id;
+}
+
+/** Undefined: home has no id in this transaction, and can't take one now. */
+async function idOf(context: Context, transaction: Transaction): Promise<string | undefined> {
+  const { home } = context.shardSessions;
+  const member = transaction.memberAt(home);
+  const known = member && transaction.members.get(member)?.id;
+  if (known !== undefined) {
+    return known;
+  }
+  if (transaction.phase === "open" && member?.isBusy !== true) {
+    // Home is idle for as long as the asker's statement runs.
+    const guards = member === undefined ? { [idleTimeout]: "0" } : {};
+    return takeIdAtHome(transaction, await context.transactions.join(transaction, home, guards));
+  }
+  const { name } = context.transactions;
+  const sql = `SELECT quorate.id_of_branch(${literal(name ?? "")})\n/* gateway */`;
+  return member === undefined || name === undefined
+    ? undefined
+    : ((await context.askShard(home, sql))[0]?.[0] ?? undefined);
+}
+
+/**
+ * Home can join only a transaction block, so a "repeatable" statement is run again in one. A "block" that belongs to no
+ * transaction of the client is that of a SELECT on several shards, which writes nothing.
+ */
+async function transactionId(context: Context, asker: ShardSession, where: string): Promise<string> {
+  if (where === "repeatable" && !asker.hasNoticed) {
+    return "repeat";
+  }
+  const transaction = context.transactions.current;
+  const id = transaction && (await idOf(context, transaction));
+  if (id !== undefined) {
+    return `id ${id}`;
+  }
+  const [[own] = []] = await context.askShard(context.shardSessions.home, `${idSql}\n/* gateway */`);
+  return `${transaction === undefined && where === "block" ? "id" : "detached"} ${own}`;
+}
+
+/**
+ * Values of an ordered sequence. Home draws them outside of the transaction, unless that has changed the sequence.
+ * Such a transaction has home as a member anyway.
+ */
+async function drawInOrder(context: Context, _: ShardSession, question: string): Promise<string> {
+  const { home } = context.shardSessions;
+  const hex = Buffer.from(question).toString("hex");
+  const transaction = context.transactions.current;
+  const mayHaveChanged = transaction?.marks.has("defines") || transaction?.marks.has("truncates");
+  const member = mayHaveChanged ? transaction?.memberAt(home) : undefined;
+  return member === undefined || member.isBusy
+    ? context.probeLine(home).call("draws", hex)
+    : ((await member.ask(callSql("draws", [hex]), true))[0]?.[0] as string);
+}
+
+/** Whether the transaction has written on another shard than the asker's. */
+async function hasWritten({ transactions }: Context, asker: ShardSession): Promise<string> {
+  for (const member of transactions.current?.workers.filter((each) => each !== asker) ?? []) {
+    if (member.wrote || (!member.isBusy && (await member.ask(assignedSql))[0]?.[0] !== null)) {
+      return "yes";
+    }
+  }
+  return "no";
+}
+
+/** The id that the client may have got from home in this transaction. Zero: there is none. */
+async function fetchedId(context: Context): Promise<string> {
+  const transaction = context.transactions.current;
+  const home = transaction?.memberAt(context.shardSessions.home);
+  if (transaction === undefined || home === undefined) {
+    return "0";
+  }
+  return (home.isBusy ? await idOf(context, transaction) : (await home.ask(assignedSql))[0]?.[0]) ?? "0";
+}
+
+const valueAtHome = async (context: Context, sql: string): Promise<string | undefined> =>
+  (await context.askShard(context.shardSessions.home, `${sql}\n/* gateway */`))[0]?.[0] ?? undefined;
+
+/** More don't fit into an answer. */
+const mostRunningIds = 100;
+
+/** If it is too long, it ends earlier. That only shows more transactions as not yet ended. */
+async function homesSnapshot(context: Context): Promise<string> {
+  const whole = (await valueAtHome(context, "SELECT pg_catalog.pg_current_snapshot()")) as string;
+  const [xmin, xmax, running = ""] = whole.split(":");
+  const ids = running.split(",");
+  return `${xmin}:${ids[mostRunningIds] ?? xmax}:${ids.slice(0, mostRunningIds)}`;
+}
+
+const homesStatus = async (context: Context, _: ShardSession, id: string): Promise<string> =>
+  (await valueAtHome(context, `SELECT pg_catalog.pg_xact_status(${literal(id)})`)) ?? "unknown";
+
+/** `question`: "new" if the transaction has written the row itself, or else "old", and the query for its xmin. */
+async function homesVersion(context: Context, _: ShardSession, question: string): Promise<string> {
+  const sql = question.slice("new ".length);
+  const member = context.transactions.current?.memberAt(context.shardSessions.home);
+  if (question.startsWith("new") && member?.isBusy === false) {
+    return (await member.ask(sql))[0]?.[0] ?? "own";
+  }
+  // The client may have its rights from SET ROLE, or from the owner of a function.
+  const version = await valueAtHome(context, sql).catch((error: unknown) =>
+    asFailure(error).code.startsWith("42") ? undefined : Promise.reject(error),
+  );
+  return version ?? "own";
+}
+
+type Answerer = (context: Context, asker: ShardSession, question: string) => Promise<string>;
+
+/** By the purpose that the shard names. */
+export const numberAnswerers: ReadonlyMap<string, Answerer> = new Map([
+  ["id", transactionId],
+  ["assigned", hasWritten],
+  ["fetched", fetchedId],
+  ["snapshot", homesSnapshot],
+  ["status", homesStatus],
+  ["version", homesVersion],
+  ["draw", drawInOrder],
+  ["position", currentPosition],
+  ["slot", followSlot],
+]);

@@ -1,0 +1,242 @@
+/**
+ * A shard has written values of a unique index, and asks whether another shard has one of them: see
+ * extension/src/sharding/unique/ask.c. Its shard session is in the middle of a request, as in functions.ts.
+ */
+import { sleep } from "@quorate/common";
+import {
+  type HashSpan,
+  type ProbeAnswer,
+  readProbeAnswer,
+  readSpan,
+  type ShardName,
+  textOfFinding,
+  verdictOfProbe,
+} from "@quorate/sharding";
+import { txOpen } from "@quorate/wire/codec.ts";
+import { markBeforeTaking, noteHandovers } from "../../feed/handovers.ts";
+import { asFailure, Failure } from "../connections/messages.ts";
+import { callSql, type Routine } from "../connections/probe-line.ts";
+import { inOrder } from "../connections/shard-order.ts";
+import type { ShardSession } from "../connections/shard-session.ts";
+import { runsBlock } from "../ddl/blocks.ts";
+import type { Context } from "../execution/context.ts";
+import { isVictim } from "../transactions/deadlocks.ts";
+import { numberAnswerers } from "./numbers.ts";
+
+/** As `Purpose` in extension/src/sharding/unique/unique.h. */
+type Purpose = "written" | "after-all" | "now" | "unwritten" | "built" | "stray";
+
+type Question = {
+  readonly purpose: Purpose;
+  readonly span: HashSpan;
+  readonly values: string;
+  /** It has waited for a while, under this name. */
+  readonly waiter: string;
+  /** A shard of an earlier release would misread a verdict that has a clock. */
+  readonly takesClock: boolean;
+};
+
+const retryMs = 50;
+
+/** The leader may have changed. A probe changes nothing, so it can be repeated. */
+const mayPass = (error: unknown): boolean =>
+  error instanceof Failure && /^(08|57P0[12]|QR003)/.test(error.code);
+
+/** The transaction's own rows, locks and definitions are on its members. */
+function memberAt({ transactions }: Context, shard: ShardName): ShardSession | undefined {
+  const member = transactions.current?.memberAt(shard);
+  return member?.status === txOpen && transactions.current?.members.get(member)?.worked === true
+    ? member
+    : undefined;
+}
+
+async function answerOf(
+  context: Context,
+  shard: ShardName,
+  values: string,
+  member: ShardSession | undefined,
+): Promise<ProbeAnswer> {
+  // The space asks for the shard's clock. Earlier releases skip it.
+  return readProbeAnswer(await callAt(context, shard, member, "probe", `${values} `));
+}
+
+async function callAt(
+  context: Context,
+  shard: ShardName,
+  member: ShardSession | undefined,
+  routine: Routine,
+  values: string,
+): Promise<string> {
+  if (member !== undefined) {
+    return (await member.ask(callSql(routine, [values]), true))[0]?.[0] ?? "";
+  }
+  return untilPassed(context, () => context.probeLine(shard).call(routine, values));
+}
+
+async function untilPassed<Value>(
+  { pool: { host, limits } }: Context,
+  work: () => Promise<Value>,
+  canBeRepeated = true,
+): Promise<Value> {
+  for (const sinceMs = host.nowMs(); ; await sleep(retryMs)) {
+    try {
+      return await work();
+    } catch (error) {
+      if (!canBeRepeated || !mayPass(error) || host.nowMs() - sinceMs > limits.waitMs) {
+        throw error;
+      }
+    }
+  }
+}
+
+function shardsFor(context: Context, asker: ShardSession, purpose: Purpose): ShardName[] {
+  const { map } = context.names;
+  // While home runs a block, it checks a new index last.
+  const all = runsBlock(context) ? [...inOrder(map).slice(1), map.home] : inOrder(map);
+  return purpose === "built"
+    ? all.slice(0, all.indexOf(asker.shard))
+    : map.keyShards.filter((shard) => shard !== asker.shard);
+}
+
+/** Other members have a request, or get one before the statement or the deferred triggers have ended. */
+function mustPostpone({ transactions }: Context, asker: ShardSession, purpose: Purpose): boolean {
+  const transaction = transactions.current;
+  const others = [...(transaction?.members.keys() ?? [])].filter((each) => each !== asker);
+  if (transaction === undefined || !transaction.members.has(asker)) {
+    return false;
+  }
+  const isEverywhere = transaction.members.get(asker)?.guards["quorate.everywhere"] === "on";
+  const isInCommit = transaction.phase === "ending" && others.length > 0;
+  return (
+    others.some(({ isBusy }) => isBusy) ||
+    (purpose === "after-all" && (transactions.isHalfDone || isEverywhere)) ||
+    (isInCommit && purpose !== "now")
+  );
+}
+
+async function verdictFor(
+  context: Context,
+  asker: ShardSession,
+  { purpose, span, values, waiter, takesClock }: Question,
+  failed: Promise<void>,
+): Promise<string> {
+  const isBusy = !(purpose === "built" && runsBlock(context)) && mustPostpone(context, asker, purpose);
+  // A stray's probe only chooses its error. If the members are busy, it does without their rows.
+  if (isBusy && purpose !== "stray") {
+    context.transactions.current?.reports.postponed.add(asker.shard);
+    return "later";
+  }
+  const shards = shardsFor(context, asker, purpose);
+  const identifiers = shards.map(
+    (shard) => context.names.map.shards.find(({ name }) => name === shard)?.identifier,
+  );
+  const members = shards.map((shard) => (isBusy ? undefined : memberAt(context, shard)));
+  const pending = shards.map((shard, at) => answerOf(context, shard, values, members[at]));
+  const ofMembers = pending.filter((_, at) => members[at]);
+  // A member must be free again before the asker goes on.
+  const answers = await Promise.race([Promise.all(pending), failed]).finally(() =>
+    Promise.allSettled(ofMembers),
+  );
+  if (answers === undefined) {
+    return "stale";
+  }
+  const verdict = verdictOfProbe(purpose === "built" ? undefined : span, answers);
+  if (purpose === "stray" && verdict.kind !== "taken") {
+    return "later";
+  }
+  if (verdict.kind === "stale") {
+    await Promise.race([context.catalog.refresh(context.pool).catch(() => {}), failed]);
+  } else if (waiter !== "" && "holder" in verdict && (await isVictim(context, waiter, asker.shard))) {
+    return "error 40P01 deadlock detected";
+  }
+  const takes = verdict.kind === "free" && purpose !== "unwritten" && purpose !== "built";
+  if (takes && answers.some(({ forFeeds }) => forFeeds !== undefined)) {
+    noteHandovers(context, asker.shard, shards, answers);
+    await Promise.race([untilPassed(context, () => markBeforeTaking(context, asker.shard)), failed]);
+  }
+  return textOfFinding(
+    verdict,
+    answers.map(({ lsn = "0" }, at) => ({ identifier: identifiers[at] ?? "0", lsn })),
+    takesClock
+      ? answers.reduce((highest, { clock = 0n }) => (clock > highest ? clock : highest), 0n)
+      : undefined,
+  );
+}
+
+/**
+ * See extension/src/sharding/executor/sizes.c. A member is asked only if the relation is locked there, perhaps by this
+ * transaction. A shard with version 1.0 of the extension can't answer.
+ */
+async function sizeFor(context: Context, asker: ShardSession, question: string): Promise<string> {
+  const sizeAt = async (shard: ShardName): Promise<string> => {
+    const size = await callAt(context, shard, undefined, "sizes", question);
+    const member = size === "locked" ? memberAt(context, shard) : undefined;
+    return member === undefined || member.isBusy ? size : callAt(context, shard, member, "sizes", question);
+  };
+  const others = inOrder(context.names.map).filter((shard) => shard !== asker.shard);
+  const asked = others.map((shard) =>
+    sizeAt(shard).catch((error: unknown) =>
+      asFailure(error).code === "42883" ? "0" : Promise.reject(error),
+    ),
+  );
+  const sizes = await Promise.all(asked).finally(() => Promise.allSettled(asked));
+  return sizes.includes("locked") ? "locked" : `size ${sizes.reduce((sum, size) => sum + BigInt(size), 0n)}`;
+}
+
+function asVerdict(error: unknown): string {
+  const found = asFailure(error);
+  return `error ${found.code === "QR010" ? "40001" : found.code} ${found.field("M")?.replace(/[^ -~]/g, "?")}`;
+}
+
+/**
+ * `question`: as `ask_probe` writes it. `failed`: the asker waits no longer. This never fails: if the verdict can't be
+ * delivered, the asker is cancelled.
+ */
+export async function answerProbe(
+  context: Context,
+  asker: ShardSession,
+  question: string,
+  failed: Promise<void>,
+): Promise<void> {
+  const [, purpose, seat = "", low, high, values = "", ...name] = question.split(" ");
+  const span = readSpan(low, high);
+  let hasFailed = false;
+  void failed.then(() => {
+    hasFailed = true;
+  });
+  const takesClock = seat.endsWith(":clock");
+  const answerer = numberAnswerers.get(purpose ?? "");
+  const text = (): string => Buffer.from(values, "hex").toString();
+  const verdict = await (answerer !== undefined
+    ? untilPassed(context, () => answerer(context, asker, text()), purpose === "draw")
+    : purpose === "size"
+      ? sizeFor(context, asker, values)
+      : verdictFor(
+          context,
+          asker,
+          { purpose: purpose as Purpose, span, values, waiter: name.join(" "), takesClock },
+          failed,
+        )
+  ).catch(asVerdict);
+  const deliver = async () => context.probeLine(asker.shard).call("answer_probes", `${seat} ${verdict}`);
+  const delivered =
+    hasFailed ||
+    (await Promise.race([
+      deliver()
+        .catch(deliver)
+        .catch(() => "f"),
+      failed,
+    ])) !== "f";
+  if (!delivered) {
+    asker.turn(() => asker.abandon());
+  }
+}
+
+/** After a statement, and after the deferred triggers of a commit: all members are free. */
+export async function probePostponed({ transactions: { current } }: Context): Promise<void> {
+  for (const shard of current?.reports.postponed ?? []) {
+    current?.reports.postponed.delete(shard);
+    await current?.memberAt(shard)?.ask("SELECT quorate.probe_postponed()");
+    current?.reports.steppedEarly.delete(shard);
+  }
+}

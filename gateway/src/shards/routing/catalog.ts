@@ -1,0 +1,159 @@
+/**
+ * The map of one database, as a worker knows it. It is read from home through the pool of the session that needs it.
+ * Shards refuse statements that were planned with another map, so asking now and then only spares such refusals.
+ */
+import { isShardedSql } from "@quorate/config/sharding-extension.ts";
+import type { LoadedMap } from "@quorate/sharding";
+import type { Pool } from "../../backend/pool.ts";
+import type { Transport } from "../../transport/transport.ts";
+import { ask } from "../connections/ask.ts";
+import { Unfinished } from "../connections/unfinished.ts";
+import { askMap } from "./map-reading.ts";
+import { RowShards } from "./row-shards.ts";
+import type { Scope } from "./statements.ts";
+
+const askEveryMs = 1_000;
+/** A database that isn't sharded after this time is no new one that is just being made a sharded one. */
+const settledMs = 2_000;
+const maxScopes = 1_000;
+
+/**
+ * Only a superuser can create the extension. A database that has been replaced has another oid. An update of the extension
+ * may add to the map without raising the map's version, so the extension's version is a part of the answer.
+ */
+const shardedSql =
+  "SELECT d.oid::pg_catalog.text OPERATOR(pg_catalog.||) (SELECT pg_catalog.concat(' ', extversion) " +
+  "FROM pg_catalog.pg_extension WHERE extname OPERATOR(pg_catalog.=) 'quorate_sharding') " +
+  `FROM pg_catalog.pg_database d WHERE EXISTS (${isShardedSql}) ` +
+  "AND d.datname OPERATOR(pg_catalog.=) pg_catalog.current_database()";
+
+type Reading = { readonly now: Promise<void>; next?: Promise<void> };
+
+export class Catalog {
+  readonly rowShards = new RowShards();
+  /** Subjects of statements that have needed a transaction with this map, see relays.ts. */
+  readonly relaying = new Set<string>();
+  readonly #transport: Transport;
+  #map: LoadedMap | undefined;
+  #oid: string | undefined;
+  #definitions: { readonly sinceMs: number } | undefined;
+  #scopes = new Map<string, Scope>();
+  readonly #readings = new Map<Pool, Reading>();
+  readonly #unfinished = new WeakMap<Pool, Unfinished>();
+  #askedAtMs = Number.NEGATIVE_INFINITY;
+  #confirmedAtMs = Number.NEGATIVE_INFINITY;
+  /** Readings are numbered, so that a slow one doesn't bring back an older map. */
+  #begun = 0;
+  #taken = 0;
+  /** When the first and the last reading began that found no map. */
+  #unsharded: { readonly sinceMs: number; readonly lastMs: number } | undefined;
+
+  constructor(transport: Transport) {
+    this.#transport = transport;
+  }
+
+  /** Undefined: the database isn't sharded. */
+  get map(): LoadedMap | undefined {
+    return this.#map;
+  }
+
+  /**
+   * Another object for each map. Undefined while that is so new that a shard may still have the former definitions, or
+   * hasn't been confirmed lately.
+   */
+  get steadyDefinitions(): object | undefined {
+    const definitions = this.#definitions;
+    const confirmedAtMs = this.#confirmedAtMs;
+    const isSteady = definitions !== undefined && confirmedAtMs - definitions.sinceMs > askEveryMs;
+    return isSteady && this.#transport.nowMs() - confirmedAtMs < 2 * askEveryMs ? definitions : undefined;
+  }
+
+  get askedAtMs(): number {
+    return this.#askedAtMs;
+  }
+
+  /**
+   * Home needn't be asked: it has said so for a while, and again a moment ago. If the database has been sharded since,
+   * its shards refuse the statements of a session that doesn't know it.
+   */
+  get staysUnsharded(): boolean {
+    const { sinceMs = 0, lastMs = 0 } = this.#unsharded ?? {};
+    return lastMs - sinceMs >= settledMs && this.#transport.nowMs() - lastMs < askEveryMs;
+  }
+
+  /** Of the sessions that have this pool at home. */
+  unfinishedOf(pool: Pool): Unfinished {
+    const unfinished = this.#unfinished.get(pool) ?? new Unfinished();
+    this.#unfinished.set(pool, unfinished);
+    return unfinished;
+  }
+
+  /** Of the present map. */
+  scope(key: string): Scope | undefined {
+    return this.#scopes.get(key);
+  }
+
+  keep(key: string, scope: Scope): void {
+    if (this.#scopes.size >= maxScopes) {
+      this.#scopes = new Map();
+    }
+    if (scope.map === this.#map) {
+      this.#scopes.set(key, scope);
+    }
+  }
+
+  noteRelaying(subject: string): void {
+    void (subject !== "" && this.relaying.size < maxScopes && this.relaying.add(subject));
+  }
+
+  /** Nobody waits for it. While home is away, the map stays. */
+  poll(pool: Pool): void {
+    if (this.#transport.nowMs() - this.#askedAtMs > askEveryMs && !this.#readings.has(pool)) {
+      this.refresh(pool).catch(() => {});
+    }
+  }
+
+  /** Ends when the map is at least as new as home's is now. */
+  refresh(pool: Pool): Promise<void> {
+    const reading = this.#readings.get(pool);
+    if (reading !== undefined) {
+      const again = () => this.refresh(pool);
+      reading.next ??= reading.now.then(again, again);
+      return reading.next;
+    }
+    const now = this.#read(pool).finally(() => this.#readings.delete(pool));
+    this.#readings.set(pool, { now });
+    return now;
+  }
+
+  async #read(pool: Pool): Promise<void> {
+    const number = ++this.#begun;
+    const nowMs = this.#transport.nowMs();
+    this.#askedAtMs = nowMs;
+    const oid = await this.#ask(pool, shardedSql);
+    const version = oid && (await this.#ask(pool, "SELECT quorate.map_version()"));
+    const same = oid === this.#oid && version === this.#map?.version;
+    const before = oid === this.#oid ? this.#map : undefined;
+    const map =
+      same || version === undefined ? undefined : await askMap((sql) => this.#ask(pool, sql), before);
+    if (number < this.#taken) {
+      return;
+    }
+    if (!same) {
+      this.#map = map;
+      this.#oid = oid;
+      this.#definitions = { sinceMs: this.#transport.nowMs() };
+      this.relaying.clear();
+      this.#scopes = new Map();
+    }
+    this.#taken = number;
+    this.#confirmedAtMs = nowMs;
+    this.#unsharded =
+      oid === undefined ? { sinceMs: this.#unsharded?.sinceMs ?? nowMs, lastMs: nowMs } : undefined;
+  }
+
+  async #ask(pool: Pool, sql: string): Promise<string | undefined> {
+    const rows = await ask(this.#transport, pool, sql);
+    return rows[0]?.[0] ?? undefined;
+  }
+}

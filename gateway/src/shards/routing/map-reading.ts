@@ -1,0 +1,69 @@
+/** Reads a database's map from home. Only the relations that have changed since an earlier map are sent and read. */
+import { type LoadedMap, mapFromJson } from "@quorate/sharding";
+import { statementsOf } from "../../facts/parser.ts";
+
+/** Returns the first value of the answer. */
+type Ask = (sql: string) => Promise<string | null | undefined>;
+
+/** What `quorate.map_since()` says of a relation. Null: it is gone. */
+type Change = { readonly id: number; readonly hash: number; readonly relation: object | null };
+
+/** `relations` is absent if home has sent the plain map. */
+type Source = { readonly json: object; readonly relations?: ReadonlyMap<number, Change>; text?: string };
+
+const sources = new WeakMap<LoadedMap, Source>();
+
+/** Version 1.0 of the extension has neither `quorate.map_since()` nor `quorate.quick_digest()`. */
+export const knowsChangesSql =
+  "EXISTS (SELECT FROM pg_catalog.pg_extension WHERE extname OPERATOR(pg_catalog.=) 'quorate_sharding' " +
+  "AND extversion OPERATOR(pg_catalog.<>) '1.0')";
+
+/** All roles share the map, and the one that reads it may have any client_encoding. */
+async function askJson(ask: Ask, call: string): Promise<{ hash?: number; changes?: readonly Change[] }> {
+  const answer = await ask(
+    `SELECT pg_catalog.encode(pg_catalog.convert_to(quorate.${call}::pg_catalog.text, 'UTF8'), 'base64')`,
+  );
+  return JSON.parse(Buffer.from(answer ?? "", "base64").toString());
+}
+
+function load(source: Source, before?: LoadedMap): LoadedMap {
+  const map = mapFromJson(source.json, statementsOf, before);
+  sources.set(map, source);
+  return map;
+}
+
+/** `before`: any map of this database. */
+export async function askMap(ask: Ask, before: LoadedMap | undefined): Promise<LoadedMap> {
+  const had = before && sources.get(before)?.relations;
+  if (had === undefined && (await ask(`SELECT ${knowsChangesSql}`)) !== "t") {
+    return load({ json: await askJson(ask, "map()") });
+  }
+  const [version = 0, schemaVersion = 0] = (had && before?.version.split(".").map(Number)) ?? [];
+  const { changes, hash, ...json } = await askJson(ask, `map_since(${version + schemaVersion})`);
+  if (changes === undefined) {
+    return load({ json });
+  }
+  const relations = new Map(had);
+  for (const change of changes) {
+    if (change.relation === null) {
+      relations.delete(change.id);
+    } else {
+      relations.set(change.id, change);
+    }
+  }
+  const all = [...relations.values()];
+  // Home forgets dropped relations after a while, and a restored one uses version numbers again.
+  if (all.reduce((sum, each) => sum ^ each.hash, 0) !== hash) {
+    return had === undefined ? load({ json: await askJson(ask, "map()") }) : askMap(ask, undefined);
+  }
+  return load({ json: { ...json, relations: all.map(({ relation }) => relation) }, relations }, before);
+}
+
+/** For another thread, which reads it with `mapOfText`. */
+export function textOfMap(map: LoadedMap): string {
+  const source = sources.get(map) ?? { json: {} };
+  source.text ??= JSON.stringify(source.json);
+  return source.text;
+}
+
+export const mapOfText = (text: string): LoadedMap => mapFromJson(JSON.parse(text), statementsOf);

@@ -1,0 +1,46 @@
+/**
+ * A statement that reads a snapshot, or xmin of a reference table, is planned to run at home, because that has those
+ * numbers. If it can't go there, it runs on its key's shard, which asks for them (numbers.ts).
+ */
+import type { Parameter, Route } from "@quorate/sharding";
+import type { Context, Work } from "../execution/context.ts";
+import { plannedSoon, routeOf } from "./large.ts";
+import type { KeyedRoute } from "./planner-thread.ts";
+import { callsIn, type Planned, type Scope } from "./statements.ts";
+
+/** Plans are cached by their scope. */
+const scopes = new WeakMap<Scope, Scope>();
+
+const judgesIds = /^(pg_current_snapshot|txid_current_snapshot|pg_xact_status|txid_status)$/;
+
+/** A transaction with one snapshot can't use both a key and home, unless it is open on all shards. */
+async function keepsToOneShard({ transactions, shardSessions }: Context): Promise<boolean> {
+  const transaction = transactions.current;
+  if (transaction === undefined || transaction.isShared) {
+    return false;
+  }
+  const member = transaction.workers[0] ?? (await transactions.join(transaction, shardSessions.home));
+  return member.hasOneSnapshot && (member.sharing !== "at once" || transaction.hasRead);
+}
+
+/** Undefined: the statement keeps the route that it has. */
+export async function routeWithoutHome(
+  context: Context,
+  { statement, binding }: Work,
+  scope: Scope,
+  usual: Route,
+  parameters: readonly Parameter[] | undefined,
+): Promise<{ readonly plan: Planned; readonly found: KeyedRoute } | undefined> {
+  // Only the shard of a row can compare its xmin with a snapshot.
+  const judgesRows =
+    /\bxmin\b/i.test(statement.text) && callsIn(statement.node).some(({ name }) => judgesIds.test(name));
+  if (usual.kind !== "refused" && !judgesRows && !(await keepsToOneShard(context))) {
+    return undefined;
+  }
+  const other = scopes.get(scope) ?? { ...scope, withoutHome: true };
+  scopes.set(scope, other);
+  const plan = await plannedSoon(statement, other);
+  const found = await routeOf(statement, other, plan, parameters && binding?.values, parameters ?? []);
+  const fits = found.kind === "place" || (found.kind === "any" && (await keepsToOneShard(context)));
+  return fits ? { plan, found } : undefined;
+}

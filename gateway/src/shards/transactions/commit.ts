@@ -1,0 +1,351 @@
+/** Commits a sharded session's transaction. With several members it carries out what sharding/src/commit.ts orders. */
+import { hash, randomUUID } from "node:crypto";
+import { sleep } from "@quorate/common";
+import {
+  beginCommit,
+  type CommitEvent,
+  type CommitStep,
+  type LoadedMap,
+  nameOf,
+  type Order,
+  type ShardName,
+  stampSuffix,
+  stepCommit,
+} from "@quorate/sharding";
+import { query } from "@quorate/wire/build.ts";
+import { be, txIdle } from "@quorate/wire/codec.ts";
+import { quoteName } from "../../backend/settings.ts";
+import { type Failure, failure, tagOf } from "../connections/messages.ts";
+import { rollBack } from "../connections/roll-back.ts";
+import type { Answer, ShardSession } from "../connections/shard-session.ts";
+import { isFinished, unfinishedMs, unfinishedWarning } from "../connections/unfinished.ts";
+import type { Context } from "../execution/context.ts";
+import { probePostponed } from "../questions/probes.ts";
+import { knowsChangesSql } from "../routing/map-reading.ts";
+import { checkCopies } from "./errands.ts";
+import { markBarrier } from "./feed-barrier.ts";
+import { allOf } from "./snapshots.ts";
+import type { Transaction } from "./transaction.ts";
+import { confirmSql, guardsFor } from "./transactions.ts";
+
+export const rolledBack = (message: string, detail?: string): Failure =>
+  failure({
+    code: "40001",
+    message: `the transaction was rolled back: ${message}`,
+    ...(detail !== undefined && { detail }),
+    hint: "Nothing was committed. You can repeat the transaction.",
+  });
+
+const unknown = failure({
+  code: "08007",
+  message: "outcome unknown: the shard that decides the transaction was lost during its commit",
+  hint: "The transaction is committed on all of its shards, or on none. Check before you repeat it.",
+});
+
+const givenUp = rolledBack("its commit took too long, and a shard has given it up");
+
+/**
+ * Deferred triggers run before any branch is prepared. Readers wait for such a branch, it is aborted after 2 s, and the
+ * search for deadlocks can't see it. As in a commit, savepoints end first, and there is no timeout.
+ */
+function fireSql({ log }: Transaction): string {
+  const names = log.flatMap((each) => (each.kind === "savepoint" ? [each.name] : []));
+  const releases = names.filter((name) => name === names[0]).map((name) => `RELEASE ${quoteName(name)}; `);
+  return `${releases.join("")}SET LOCAL statement_timeout = 0; SET LOCAL quorate.stamp = 'fire 0'`;
+}
+
+/** After these errors an order may have been carried out. */
+const isLoss = ({ code }: Failure): boolean => /^(08|57|58|XX|40003)/.test(code);
+
+/** The transaction is over afterwards, also if this throws. */
+export async function commit(context: Context): Promise<void> {
+  const { transactions, names, catalog, pool } = context;
+  const transaction = transactions.current;
+  if (transaction === undefined) {
+    return;
+  }
+  transaction.to("ending");
+  try {
+    if (!transaction.isEven) {
+      await transactions.thinOut(transaction);
+    }
+    const [only, second] = transaction.members.keys();
+    if (second !== undefined) {
+      await new DistributedCommit(context, transaction).run();
+    } else if (only !== undefined) {
+      const { end, error } = await send(context, only, "COMMIT");
+      context.shardSessions.used(only);
+      if (error !== undefined || tagOf(end) !== "COMMIT") {
+        throw error ?? rolledBack(`it had failed on shard ${only.shard}`);
+      }
+    }
+    names.committed(transaction);
+  } finally {
+    await transactions.end();
+  }
+  if (transaction.marks.has("defines")) {
+    await catalog.refresh(pool).catch(() => {}); // else a shard's refusal brings it
+  }
+}
+
+/** Deferred triggers may have notices. */
+const send = ({ client }: Context, shardSession: ShardSession, sql: string, firm = true): Promise<Answer> =>
+  shardSession.request(query(sql), {
+    firm,
+    hear: (each) => void (each[0] === be.notice && client.send(each)),
+  });
+
+/** The whole digest costs as much as the schema is large. It decides only if the quick ones aren't equal. */
+async function compareDefinitions(members: readonly ShardSession[], allHaveQuick: boolean): Promise<void> {
+  const digests = (name: string) =>
+    allOf(
+      members.map(async (shardSession) => (await shardSession.ask(`SELECT quorate.${name}()`, true))[0]?.[0]),
+    );
+  const quick = allHaveQuick ? await digests("quick_digest") : [];
+  if (typeof quick[0] === "string" && quick.every((digest) => digest === quick[0])) {
+    return;
+  }
+  const whole = await digests("definitions_digest");
+  const other = members.find((_, at) => whole[at] !== whole[0]);
+  if (other !== undefined) {
+    throw rolledBack(
+      `definitions would differ between shards ${members[0]?.shard} and ${other.shard}`,
+      "The next attempt takes other object ids. If that fails too, the shards differed before.",
+    );
+  }
+}
+
+class DistributedCommit {
+  readonly #context: Context;
+  readonly #transaction: Transaction;
+  readonly #map: LoadedMap;
+  /** Everybody can read the id. Only who knows this can decide. */
+  readonly #proof = randomUUID().replaceAll("-", "");
+  readonly #id = hash("sha256", this.#proof).slice(0, 32);
+  readonly #begunMs = Date.now();
+  #step: CommitStep | undefined;
+  #error: Failure | undefined;
+  /** The highest clock that a member has told before the decision. The stamp is above it. */
+  #bound = 0n;
+  /** What follows the name in COMMIT PREPARED: the stamp, or a value that it doesn't exceed. */
+  #stamp = "";
+
+  constructor(context: Context, transaction: Transaction) {
+    this.#context = context;
+    this.#transaction = transaction;
+    this.#map = context.names.map;
+  }
+
+  async run(): Promise<void> {
+    const { shardSessions } = this.#context;
+    const members = [...this.#transaction.members.keys()];
+    const states = this.#needsNoQuestion(members)
+      ? members.map(({ shard }) => ({ shard, hasId: true }))
+      : await this.#askMembers(members);
+    this.#step = beginCommit(states, shardSessions.home);
+    const { decider, participants } = this.#step.state;
+    let outcome: "committed" | "rolled back" | "unknown" | undefined;
+    while (outcome === undefined) {
+      const events: Promise<CommitEvent>[] = [];
+      for (const effect of this.#step.effects) {
+        if (effect.kind === "tell") {
+          outcome = effect.outcome;
+        } else {
+          events.push(this.#carryOut(effect.order, effect.shard));
+        }
+      }
+      // Only the last answer of a phase has effects.
+      const [first, second] = events;
+      const answers = second === undefined ? first && [await first] : await Promise.all(events);
+      for (const event of answers ?? []) {
+        this.#step = stepCommit(this.#step.state, event);
+      }
+    }
+    shardSessions.used(members.find(({ shard }) => shard === decider) ?? (members[0] as ShardSession));
+    this.#context.tally.shardCommitEnded(outcome);
+    if (outcome === "committed" && (decider !== undefined || this.#error === undefined)) {
+      return;
+    }
+    for (const shardSession of members.filter(({ shard }) => participants.includes(shard))) {
+      await shardSessions.disregard(shardSession);
+    }
+    throw outcome === "unknown" ? unknown : (this.#error ?? rolledBack("a shard was lost during its commit"));
+  }
+
+  /** As in most transactions, `#askMembers` would send nothing, and find only writers. */
+  #needsNoQuestion(members: readonly ShardSession[]): boolean {
+    const transaction = this.#transaction;
+    const reports = transaction.mayHaveReports ? transaction.reports : undefined;
+    return (
+      !this.#map.defers &&
+      transaction.marks.size === 0 &&
+      (reports === undefined || reports.postponed.size + reports.copies.size === 0) &&
+      members.every((shardSession) => shardSession.wrote && transaction.isReadyOn(shardSession))
+    );
+  }
+
+  /** Who has written is what the servers say, or have said. NOTIFY takes no ID before the commit, so it is given one. */
+  async #askMembers(members: ShardSession[]): Promise<{ shard: ShardName; hasId: boolean }[]> {
+    const { transactions, shardSessions } = this.#context;
+    const { marks, spreadGuards } = this.#transaction;
+    const isQuick = marks.has("defines") ? knowsChangesSql : "NULL";
+    const states = await allOf(
+      members.map(async (shardSession) => {
+        const { shard } = shardSession;
+        const id = marks.has("notifies") && shard === shardSessions.home ? "id" : "id_if_assigned";
+        await transactions.join(this.#transaction, shard, spreadGuards); // deferred triggers wait for locks, too
+        await ((this.#map.defers || marks.has("defines") || marks.has("copies")) &&
+          this.#fireDeferred(shardSession));
+        if (shardSession.wrote && !marks.has("defines")) {
+          return { shard, hasId: true, isQuick: false };
+        }
+        const [row = []] = await shardSession.ask(
+          `SELECT pg_catalog.pg_current_xact_${id}(), ${isQuick}`,
+          true,
+        );
+        return { shard, hasId: row[0] !== null, isQuick: row[1] === "t" };
+      }),
+    );
+    await probePostponed(this.#context);
+    checkCopies(this.#transaction);
+    // The query of a cursor WITH HOLD runs in the commit, and may fail. So it must not come after the decision.
+    const writes = states.some(({ hasId }) => hasId);
+    for (const state of states.filter(({ shard }) => writes && this.#transaction.holdsCursorOn(shard))) {
+      state.hasId = true;
+    }
+    if (marks.has("defines")) {
+      await compareDefinitions(
+        members,
+        states.every((each) => each.isQuick),
+      );
+    }
+    const { home } = shardSessions;
+    if (marks.has("hands over") && this.#transaction.memberAt(home) === undefined) {
+      members.push(await transactions.join(this.#transaction, home, spreadGuards)); // it draws the mark
+      states.push({ shard: home, hasId: false, isQuick: false });
+    }
+    if (
+      (marks.has("defines") || marks.has("truncates") || marks.has("hands over")) &&
+      (await markBarrier(members, home, this.#transaction.reports.steps))
+    ) {
+      return states.map((state) => ({ ...state, hasId: true }));
+    }
+    return states;
+  }
+
+  async #fireDeferred(shardSession: ShardSession): Promise<void> {
+    const { error } = await send(this.#context, shardSession, fireSql(this.#transaction), false);
+    if (error !== undefined) {
+      throw error;
+    }
+  }
+
+  #identifier(shard: ShardName | undefined): string {
+    return this.#map.shards.find(({ name }) => name === shard)?.identifier ?? "";
+  }
+
+  #sqlOf(order: Exclude<Order, "settle">, shard: ShardName): string {
+    const { decider, participants } = (this.#step as CommitStep).state;
+    const doubt = { id: this.#id, begunMs: this.#begunMs, decider: this.#identifier(decider) };
+    const name = nameOf({ ...doubt, participant: this.#identifier(shard) });
+    const stampSql = `SET LOCAL quorate.stamp = 'decide ${this.#bound}'; `;
+    switch (order) {
+      case "prepare":
+        return `${this.#ownerSql}PREPARE TRANSACTION '${name}'`;
+      case "confirm":
+        return confirmSql;
+      case "commit":
+        return `${stampSql}COMMIT`; // what it has written may follow from what it has read elsewhere
+      case "release":
+        return "COMMIT";
+      case "decide": {
+        const list = participants.map((each) => `"${each}"`).join(",");
+        return `${stampSql}${this.#decidingSql}SELECT quorate.decide('${this.#id}', ${this.#begunMs}, '{${list}}', '${this.#proof}'); COMMIT`;
+      }
+      case "commit prepared":
+        return `COMMIT PREPARED '${name}${this.#stamp}'`;
+      case "rollback prepared":
+        return `ROLLBACK PREPARED '${name}'`;
+      case "rollback":
+        return "ROLLBACK";
+      default:
+        return order satisfies never;
+    }
+  }
+
+  /** The client's role can read the proof in pg_stat_activity, but it can't make this setting. */
+  get #decidingSql(): string {
+    return `SET LOCAL quorate.deciding = '${this.#id}'; `;
+  }
+
+  /**
+   * Only the role that has prepared a transaction can finish it, so that must be one that the shard session has
+   * afterwards.
+   */
+  get #ownerSql(): string {
+    if (this.#context.shardSessions.identity !== undefined) {
+      return "SET ROLE NONE; ";
+    }
+    return this.#transaction.marks.has("names") ? "SET LOCAL role TO DEFAULT; " : "";
+  }
+
+  async #carryOut(order: Order, shard: ShardName): Promise<CommitEvent> {
+    const shardSession = this.#transaction.memberAt(shard) as ShardSession;
+    if (order === "settle") {
+      return this.#settle(shardSession).catch(() => ({ kind: "lost", shard }));
+    }
+    const finishes = order.endsWith(" prepared");
+    if (finishes) {
+      if (shardSession.status !== txIdle) {
+        await rollBack(shardSession); // its PREPARE has failed
+      }
+      this.#context.shardSessions.roleChanged(shardSession);
+    }
+    const sql = this.#sqlOf(order, shard);
+    let { end, error, told } = await send(this.#context, shardSession, sql);
+    if (finishes && error !== undefined && isLoss(error)) {
+      ({ end, error } = await send(this.#context, shardSession, sql)); // the next leader has it
+    }
+    if (order === "commit prepared" && !isFinished(error)) {
+      this.#context.shardSessions.unfinished.add({ shard, sql });
+      await sleep(unfinishedMs);
+      this.#context.client.send(unfinishedWarning(shard));
+    }
+    if (told !== undefined && order === "decide") {
+      this.#stamp = stampSuffix("at", told.clock);
+    } else if (told !== undefined && told.clock > this.#bound) {
+      this.#bound = told.clock;
+    }
+    if (error === undefined) {
+      return { kind: "tag", shard, tag: tagOf(end) };
+    }
+    // A shard session that has ended may have ended after its order, whatever its last words were.
+    if (shardSession.state === "over" || isLoss(error)) {
+      return { kind: "lost", shard };
+    }
+    const tooLate = order === "decide" && tagOf(end) === "SET" && /^(23505|40000)$/.test(error.code);
+    if (!finishes) {
+      this.#error ??= tooLate ? givenUp : error;
+    }
+    return { kind: "error", shard };
+  }
+
+  async #settle(lost: ShardSession): Promise<CommitEvent> {
+    const { shard } = lost;
+    await rollBack(lost);
+    const shardSession = await this.#context.shardSessions.ready(shard, {
+      ...guardsFor(this.#map.version),
+      default_transaction_isolation: "read committed",
+      default_transaction_read_only: "off",
+      "quorate.read": "leader",
+    });
+    const sql = `${this.#decidingSql}SELECT quorate.settle('${this.#id}', ${this.#begunMs}, '${this.#identifier(shard)}', '${this.#proof}'), quorate.read_clock()`;
+    const [[verdict, clock] = []] = await shardSession.ask(sql, true);
+    if (verdict === "committed") {
+      this.#stamp = stampSuffix("by", BigInt(clock as string));
+    }
+    return verdict === "committed" || verdict === "aborted"
+      ? { kind: "settled", shard, committed: verdict === "committed" }
+      : { kind: "lost", shard };
+  }
+}

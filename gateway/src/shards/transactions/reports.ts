@@ -1,0 +1,124 @@
+/** What the shards of a transaction have reported, until errands.ts acts on it. */
+import type { ShardName } from "@quorate/sharding";
+import type { BarrierStep } from "@quorate/sharding/feed.ts";
+import { failure } from "../connections/messages.ts";
+
+export type Errand = { readonly kind: "set" | "lock"; readonly from: ShardName; readonly sql: string };
+
+export type Relay = { readonly from: ShardName; readonly to: ShardName; readonly parcels: string };
+
+/** Of the errands of one statement. */
+const maxCharacters = 32 * 1024 * 1024;
+
+const locksTooMuch = failure({
+  code: "54000",
+  message: "this statement locks too many rows of a reference table",
+  hint: "Lock the whole table with LOCK TABLE.",
+});
+
+const relaysTooMuch = failure({
+  code: "54000",
+  message: "the triggers and functions of a statement can send at most 32 MB to other shards",
+  hint: "Write the rows in several statements.",
+});
+
+export class Reports {
+  /** After the present statement: a digest of all that each shard has changed in reference tables. */
+  readonly changes = new Map<ShardName, string>();
+  /** The rows of the last statement that each shard was forwarded, see blocks.ts. */
+  readonly counts = new Map<ShardName, string>();
+  /** For each reference table that a shard has changed: a digest, and its name. An older release tells none. */
+  readonly copies = new Map<ShardName, string[]>();
+  /** Those whose probes wait until the other members are free, see probes.ts. */
+  readonly postponed = new Set<ShardName>();
+  /** See feed/handovers.ts. */
+  readonly steps: BarrierStep[] = [];
+  /** Those of `postponed` for which a step has passed rows that still await their probe. */
+  readonly steppedEarly = new Set<ShardName>();
+  /** The foreign keys whose checks the present statement has switched on again, see orphans.ts. */
+  readonly loadedLinks: { readonly from: ShardName; readonly json: string }[] = [];
+  #errands: Errand[] = [];
+  #relays: Relay[] = [];
+  #worded: string | undefined;
+  #characters = 0;
+  /** The shards on which the present statement has fired each statement trigger, once for each time. */
+  readonly #firings = new Map<string, ShardName[]>();
+  /** Those that are right only if they fire once, see extension/src/sharding/guards/statement_triggers.c. */
+  readonly #onlyOnce = new Set<string>();
+
+  hear(from: ShardName, text: string): void {
+    const [kind] = text.split(/[ \n]/, 1);
+    const rest = text.slice((kind ?? "").length + 1);
+    if (kind === "set" || kind === "lock") {
+      this.#characters += rest.length;
+      void (this.#characters <= maxCharacters && this.#errands.push({ kind, from, sql: rest }));
+    } else if (kind === "relay") {
+      const [to = ""] = rest.split(" ", 1);
+      const parcels = this.#characters <= maxCharacters ? rest.slice(to.length + 1) : "";
+      this.#characters += rest.length;
+      this.#relays.push({ from, to, parcels });
+    } else if (kind === "changes" || kind === "count") {
+      (kind === "changes" ? this.changes : this.counts).set(from, rest);
+    } else if (kind === "link") {
+      this.loadedLinks.push({ from, json: rest });
+    } else if (kind === "rows") {
+      this.#worded = rest;
+    } else if (kind === "copies") {
+      this.copies.set(from, rest === "" ? [] : rest.split("\n"));
+    } else if (kind === "fires" || kind === "trigger") {
+      const shards = this.#firings.get(rest) ?? [];
+      // A shard of release 0.2 says only "trigger".
+      this.#firings.set(rest, kind === "fires" || !shards.includes(from) ? [...shards, from] : shards);
+      void (kind === "trigger" && this.#onlyOnce.add(rest));
+    }
+  }
+
+  get hasErrands(): boolean {
+    return this.#characters > 0;
+  }
+
+  get hasRelays(): boolean {
+    return this.#relays.length > 0;
+  }
+
+  hasRelaysTo(shard: ShardName): boolean {
+    return this.#relays.some(({ to }) => to === shard);
+  }
+
+  takeErrands(): { readonly errands: Errand[]; readonly relays: Relay[] } {
+    const [errands, relays, characters] = [this.#errands, this.#relays, this.#characters];
+    this.dropErrands();
+    if (characters > maxCharacters) {
+      throw relays.length > 0 ? relaysTooMuch : locksTooMuch;
+    }
+    return { errands, relays };
+  }
+
+  /** The statement that gives the other shards the rows of the one that has led a write. */
+  takeWorded(): string | undefined {
+    const worded = this.#worded;
+    this.#worded = undefined;
+    return worded;
+  }
+
+  dropErrands(): void {
+    this.#errands = [];
+    this.#relays = [];
+    this.#characters = 0;
+  }
+
+  /** One that the present statement has fired twice, although that changes its result. */
+  get repeatedTrigger(): string | undefined {
+    return [...this.#onlyOnce].find((name) => (this.#firings.get(name)?.length ?? 0) > 1);
+  }
+
+  /** Also if it is tried again. */
+  statementBegins(): void {
+    this.dropErrands();
+    this.changes.clear();
+    this.#worded = undefined;
+    this.loadedLinks.length = 0;
+    this.#firings.clear();
+    this.#onlyOnce.clear();
+  }
+}

@@ -1,0 +1,41 @@
+/**
+ * A transaction with one snapshot stays on its first shard. If it has only read reference tables there, no key has chosen
+ * that shard. It may then begin again on another one, if that shows the same rows in those tables.
+ */
+
+import { Failure, failure } from "../connections/messages.ts";
+import type { ShardSession } from "../connections/shard-session.ts";
+
+export type ReadCopies = { readonly rowTypes: string; readonly digest: string };
+
+export const copiesHaveChanged = failure({
+  code: "40001",
+  message: "could not serialize access: a reference table has changed since this transaction read it",
+  hint: "Repeat the transaction.",
+});
+
+/** Undefined: the transaction must stay on this shard. */
+export async function copiesReadOn(shardSession: ShardSession): Promise<ReadCopies | undefined> {
+  const [[rowTypes, digest] = []] = await shardSession
+    .ask("SELECT t, quorate.digest_copies(t) FROM quorate.read_copies() t")
+    .catch((error: unknown) => {
+      // Version 1.0 of the extension lacks these functions.
+      if (error instanceof Failure && error.code === "42883") {
+        return [];
+      }
+      throw error;
+    });
+  return typeof digest === "string" && /^\{[\d,]*\}$/.test(rowTypes ?? "")
+    ? { rowTypes: rowTypes as string, digest }
+    : undefined;
+}
+
+export async function requireSameCopies(
+  shardSession: ShardSession,
+  { rowTypes, digest }: ReadCopies,
+): Promise<void> {
+  const [[found] = []] = await shardSession.ask(`SELECT quorate.digest_copies('${rowTypes}')`);
+  if (found !== digest) {
+    throw copiesHaveChanged;
+  }
+}

@@ -1,0 +1,109 @@
+/**
+ * One snapshot over several shards (S4). The gateway names a stamp, and each shard shows the distributed transactions up to
+ * it. A shard that already shows a later one is late, and all are asked again. See
+ * extension/src/sharding/transaction/stamps.c.
+ */
+import type { ShardName } from "@quorate/sharding";
+import { query } from "@quorate/wire/build.ts";
+import { failure } from "../connections/messages.ts";
+import type { ShardSession } from "../connections/shard-session.ts";
+import type { Guards } from "../connections/shard-sessions.ts";
+import type { Context } from "../execution/context.ts";
+
+const monotonicUs = (): bigint => process.hrtime.bigint() / 1000n;
+
+/** It needn't be right. It only decides how often a read is late. */
+let offsetUs = BigInt(Date.now()) * 1000n - monotonicUs();
+
+export const mostTries = 30;
+const longestMarginMs = 1_000;
+
+/** `tries`: how often this read has been late. The first repetition has no margin, or gateways would leap over each other. */
+export function nextStamp(tries: number): bigint {
+  const marginMs = tries < 2 ? 0 : Math.min(2 ** (tries - 2), longestMarginMs);
+  return offsetUs + monotonicUs() + BigInt(marginMs * 1000);
+}
+
+/** Only from what no function of a user can forge: the next stamp raises the clocks of all shards. */
+export function heardClock(clock: bigint): void {
+  const least = clock - monotonicUs();
+  offsetUs = least > offsetUs ? least : offsetUs;
+}
+
+export const tooLate = failure({
+  code: "40001",
+  message: "could not take one snapshot on all shards: transactions on several shards kept overtaking it",
+  hint: "Repeat the transaction. To read each shard at its own moment, set quorate.snapshot to local.",
+});
+
+/**
+ * A read of only some shards may leave out a transaction that its client has already seen on another shard (S8). Each
+ * shard says how often the read must be repeated to get a stamp above the parts that it has left out. Parts that are
+ * prepared during those repetitions don't matter, because nobody had seen them when the read began.
+ */
+export class Repeats {
+  #left: number;
+
+  constructor(shards: number, { names }: Context) {
+    this.#left = shards < names.map.shards.length ? Infinity : 0;
+  }
+
+  /** After an attempt in which no shard was late. `wanted`: the highest number that one of them has named. */
+  needsAnother(wanted: number): boolean {
+    this.#left = Math.min(this.#left, wanted) - 1;
+    return this.#left >= 0;
+  }
+}
+
+/** Waits for all, so that no shard session has a request afterwards. Throws the first error. */
+export async function allOf<Value>(pending: readonly Promise<Value>[]): Promise<Value[]> {
+  return (await Promise.allSettled(pending)).map((each) => {
+    if (each.status === "rejected") {
+      throw each.reason;
+    }
+    return each.value;
+  });
+}
+
+/** Who gets the snapshot: a statement that asks for it, the next COPY TO, or the whole transaction. */
+type Taker = "hold" | "copy" | "open";
+
+/** Without `repeats`, these are all shards. */
+export async function shareSnapshot(
+  shardSessions: readonly ShardSession[],
+  taker: Taker,
+  repeats?: Repeats,
+): Promise<void> {
+  for (let tries = 0; tries < mostTries; ) {
+    const order = query(`SET LOCAL quorate.stamp = '${taker} ${nextStamp(tries)}'`);
+    const answers = await Promise.all(shardSessions.map((shardSession) => shardSession.request(order)));
+    const failed = answers.find(({ error }) => error !== undefined);
+    if (failed !== undefined) {
+      throw failed.error;
+    }
+    if (answers.some(({ told }) => told?.late !== false)) {
+      tries++;
+    } else if (!repeats?.needsAnother(Math.max(...answers.map(({ told }) => told?.repeats ?? 0)))) {
+      return;
+    }
+    shardSessions[0]?.whole.wasLate();
+  }
+  throw tooLate;
+}
+
+/**
+ * Makes these shards members of the transaction, and gives their shard sessions in the same order. In READ COMMITTED
+ * each holds the snapshot for the next statement that takes it. Above that level they have the transaction's snapshot.
+ */
+export async function holdSnapshot(
+  context: Context,
+  shards: readonly ShardName[],
+  guards: Guards,
+  taker: Exclude<Taker, "open"> = "hold",
+): Promise<ShardSession[]> {
+  const { transactions } = context;
+  const transaction = await transactions.ensure();
+  const shardSessions = await transactions.enterAll(shards, guards);
+  await (transaction.isShared || shareSnapshot(shardSessions, taker, new Repeats(shards.length, context)));
+  return shardSessions;
+}

@@ -1,0 +1,360 @@
+/**
+ * A transaction of a sharded session: the shard sessions that take part, and what one that joins late must do first.
+ */
+import { type ShardName, type SoleKey, withKey } from "@quorate/sharding";
+import type { ShardSession } from "../connections/shard-session.ts";
+import type { Guards } from "../connections/shard-sessions.ts";
+import { Reports } from "./reports.ts";
+
+export type Entry =
+  /** BEGIN, and SET TRANSACTION: they also count for a chained transaction, which has them `inherited`. */
+  | { readonly kind: "mode"; readonly sql: string; readonly inherited?: true }
+  | { readonly kind: "savepoint"; readonly sql: string; readonly name: string }
+  | { readonly kind: "set"; readonly sql: string }
+  /** The messages of a query that calls set_config with constants or parameters. */
+  | { readonly kind: "call"; readonly bytes: Buffer }
+  /** The entry before it has set a timeout after the transaction had spread. No guard overrides that. */
+  | { readonly kind: "timeout"; readonly name: string }
+  /** SET quorate.shard, which no server hears of. */
+  | { readonly kind: "aim"; readonly shard: ShardName | undefined; readonly local: boolean };
+
+export type Member = {
+  /** False: it has only done what the log says, so it can leave and join again. */
+  worked: boolean;
+  /** The client has seen rows there. "shared": by the snapshot that a REPEATABLE READ transaction has on all shards. */
+  snapshot?: "own" | "shared";
+  /** It has run a statement that not every shard could have answered, or that has left something behind. */
+  isBound?: true;
+  /** Its shard has said that a function or trigger changes settings. Each later statement there may do so, too. */
+  sets?: true;
+  /** Only at home: the id that it has taken for the other members, see numbers.ts. */
+  id?: string;
+  /** It keeps snapshots that the functions of a cursor may ask for again, so it stays even if it hasn't worked. */
+  keeps?: true;
+  /** It has declared a cursor WITH HOLD. */
+  holds?: true;
+  /** As far as they are known to be in effect. */
+  guards: Guards;
+};
+
+export type Mark =
+  /** It has changed definitions, so it has a map of its own. */
+  | "defines"
+  /** It has changed the search path or the role. */
+  | "names"
+  | "truncates"
+  /** It has freed a unique value on one shard and taken it on another, and a change feed exists. */
+  | "hands over"
+  /** The client doesn't know of it: it keeps the snapshot of a new change feed until the next command. */
+  | "exports"
+  /** It has the snapshot of a new change feed. */
+  | "imports"
+  | "notifies"
+  /** It has written a reference table. */
+  | "copies"
+  /** It has kept all other writers of reference tables out. */
+  | "only writer"
+  /** A function or trigger has changed settings. */
+  | "sets"
+  /** A function has made a temporary table away from home, which ends with the transaction. */
+  | "temporary away"
+  /** It has left the shard where it read reference tables, and no other one has shown the same rows. */
+  | "uncompared"
+  /** The log lacks entries. */
+  | "overflows";
+
+/** What holds once it uses a second shard. */
+export type Spread = {
+  /** REPEATABLE READ or SERIALIZABLE. */
+  readonly oneSnapshot: boolean;
+  /** The client's `idleTimeout`. The gateway watches it, because one shard is idle while another one works. */
+  readonly idleMs: number;
+  readonly guards: Guards;
+};
+
+export const idleTimeout = "idle_in_transaction_session_timeout";
+const timeouts = ["lock_timeout", idleTimeout];
+
+const maxEntries = 10_000;
+
+export class Transaction {
+  readonly members = new Map<ShardSession, Member>();
+  readonly marks = new Set<Mark>();
+  /** Most transactions of the fast path need neither. */
+  #touched: Map<ShardSession, boolean> | undefined;
+  #reports: Reports | undefined;
+  /** What it keeps to, if it can't reach a second shard. See one-key.ts. */
+  #key: SoleKey;
+  /** PostgreSQL would have taken a snapshot, for something that the gateway has answered without its members. */
+  #hasQueried = false;
+  #isWide = false;
+  #log: Entry[];
+  #explicit: boolean;
+  #phase: "open" | "failed" | "ending" = "open";
+  #spread: Spread | undefined;
+  /** The member that has run code of the user, until the others have what that has set. */
+  #setter: ShardSession | undefined;
+
+  /** Without `modes` it is implicit: it ends with its request. */
+  constructor(modes?: readonly Entry[]) {
+    this.#explicit = modes !== undefined;
+    this.#log = [...(modes ?? [{ kind: "mode", sql: "BEGIN" }])];
+  }
+
+  /** The members that the present statement has worked on, and whether they had worked before it. */
+  get touched(): Map<ShardSession, boolean> {
+    this.#touched ??= new Map();
+    return this.#touched;
+  }
+
+  get reports(): Reports {
+    this.#reports ??= new Reports();
+    return this.#reports;
+  }
+
+  /** Its `reports` have been looked at, or written. */
+  get mayHaveReports(): boolean {
+    return this.#reports !== undefined;
+  }
+
+  get hasErrands(): boolean {
+    return this.#reports?.hasErrands === true;
+  }
+
+  get explicit(): boolean {
+    return this.#explicit;
+  }
+
+  get hasQueried(): boolean {
+    return this.#hasQueried;
+  }
+
+  queried(): void {
+    this.#hasQueried = true;
+  }
+
+  /** A statement has said that it needs several shards. */
+  get isWide(): boolean {
+    return this.#isWide;
+  }
+
+  needs(shards: readonly ShardName[]): void {
+    this.#isWide ||= shards.length > 1;
+  }
+
+  get hasRead(): boolean {
+    return [...this.members.values()].some(({ snapshot }) => snapshot !== undefined);
+  }
+
+  get isShared(): boolean {
+    return [...this.members.values()].some(({ snapshot }) => snapshot === "shared");
+  }
+
+  /** False: it can't use this, too. */
+  takesKey(key: SoleKey): boolean {
+    const sole = this.isShared ? undefined : withKey(this.#key, key);
+    if (sole !== false) {
+      this.#key = sole;
+    }
+    return sole !== false;
+  }
+
+  get phase(): "open" | "failed" | "ending" {
+    return this.#phase;
+  }
+
+  to(phase: "open" | "failed" | "ending"): void {
+    this.#phase = phase;
+  }
+
+  get log(): readonly Entry[] {
+    return this.#log;
+  }
+
+  get spread(): Spread | undefined {
+    return this.#spread;
+  }
+
+  spreads(spread: Spread): void {
+    this.#spread = spread;
+  }
+
+  /** Those of `spread` that are in force. */
+  get spreadGuards(): Guards {
+    const guards = { ...this.#spread?.guards };
+    for (const entry of this.#log) {
+      if (entry.kind === "timeout") {
+        delete guards[entry.name];
+      }
+    }
+    return guards;
+  }
+
+  declaresHeld(shardSession: ShardSession): void {
+    const member = this.members.get(shardSession);
+    if (member !== undefined) {
+      member.holds = true;
+    }
+  }
+
+  holdsCursorOn(shard: ShardName): boolean {
+    return [...this.members].some(
+      ([shardSession, { holds }]) => shardSession.shard === shard && holds === true,
+    );
+  }
+
+  ranCode(shardSession: ShardSession): void {
+    this.#setter = shardSession;
+  }
+
+  setsInCode(shardSession: ShardSession): void {
+    const member = this.members.get(shardSession);
+    if (member !== undefined) {
+      member.sets = true;
+      this.marks.add("sets");
+    }
+  }
+
+  /** A statement of the client has run there. */
+  ranOn(shardSession: ShardSession): void {
+    if (this.members.get(shardSession)?.sets === true) {
+      this.ranCode(shardSession);
+    }
+  }
+
+  /** A statement can run on this member at once: no member must leave, or be told anything first. */
+  isReadyOn(shardSession: ShardSession): boolean {
+    const spread = this.#spread;
+    if (spread === undefined) {
+      return this.members.size === 1;
+    }
+    for (const [each, { worked, guards }] of this.members) {
+      if ((!worked && each !== shardSession) || guards["quorate.branch"] === undefined) {
+        return false;
+      }
+    }
+    const shares = this.members.get(shardSession)?.snapshot === "shared";
+    return (!spread.oneSnapshot || shares) && (this.#setter ?? shardSession) === shardSession;
+  }
+
+  /** All members have worked, and have the same settings. */
+  get isEven(): boolean {
+    for (const { worked } of this.members.values()) {
+      if (!worked) {
+        return false;
+      }
+    }
+    return this.#setter === undefined;
+  }
+
+  /** It has members, and nothing needs to be shared or checked before another one joins. */
+  get mayWiden(): boolean {
+    const [first] = this.members.keys();
+    return first?.hasOneSnapshot === false && this.#spread?.oneSnapshot !== true && this.isEven;
+  }
+
+  /** The member whose settings this shard may lack; without a shard, any other. The caller shares them. */
+  takeSetter(shard: ShardName | undefined): ShardSession | undefined {
+    const setter = this.#setter;
+    if (setter === undefined || setter.shard === shard || this.#phase === "failed") {
+      return undefined;
+    }
+    this.#setter = undefined;
+    return this.members.has(setter) ? setter : undefined;
+  }
+
+  get workers(): ShardSession[] {
+    return [...this.members].filter(([, { worked }]) => worked).map(([shardSession]) => shardSession);
+  }
+
+  /** It would lose nothing if this member left. */
+  canSpare(shardSession: ShardSession): boolean {
+    const member = this.members.get(shardSession);
+    return member?.worked !== true && member?.keeps !== true;
+  }
+
+  memberAt(shard: ShardName): ShardSession | undefined {
+    for (const shardSession of this.members.keys()) {
+      if (shardSession.shard === shard) {
+        return shardSession;
+      }
+    }
+    return undefined;
+  }
+
+  /** The worker at home, or else the first worker, or else the first member. */
+  memberAtHand(home: ShardName): ShardSession | undefined {
+    let first: ShardSession | undefined;
+    for (const [shardSession, { worked, id, snapshot }] of this.members) {
+      // If home has only given its id, a statement there would need a second snapshot.
+      if (worked && shardSession.shard === home && (id === undefined || snapshot !== undefined)) {
+        return shardSession;
+      }
+      first ??= worked ? shardSession : undefined;
+    }
+    return first ?? this.members.keys().next().value;
+  }
+
+  /** BEGIN has come while it was implicit. */
+  begins(sql: string): void {
+    this.#explicit = true;
+    this.#log[0] = { kind: "mode", sql };
+  }
+
+  add(entry: Entry): void {
+    if (this.#log.length >= maxEntries && (entry.kind === "set" || entry.kind === "call")) {
+      this.marks.add("overflows");
+    } else {
+      this.#log.push(entry);
+    }
+    if (this.#spread !== undefined && (entry.kind === "set" || entry.kind === "call")) {
+      const text = (entry.kind === "set" ? entry.sql : entry.bytes.toString("latin1")).toLowerCase();
+      const [guards, words] = [this.spreadGuards, text.split(/[^\w.]+/)];
+      for (const name of timeouts.filter((each) => each in guards && words.includes(each))) {
+        this.#log.push({ kind: "timeout", name });
+      }
+    }
+  }
+
+  /** -1: there is none. */
+  savepointAt(name?: string): number {
+    return this.#log.findLastIndex((each) => each.kind === "savepoint" && (name ?? each.name) === each.name);
+  }
+
+  /** What was set since then stays, except READ ONLY. */
+  release(at: number): void {
+    this.#log = this.#log.filter(
+      ({ kind }, index) => index < at || (kind !== "savepoint" && kind !== "mode"),
+    );
+  }
+
+  /** For AND CHAIN. A rollback takes back what was set in savepoints. An error outside of them takes back all. */
+  modesToChain(commits: boolean): Entry[] {
+    const first = commits ? -1 : this.#log.findIndex(({ kind }) => kind === "savepoint");
+    const kept = first >= 0 || this.#phase === "failed" ? first : this.#log.length;
+    const modes = this.#log.flatMap((each, index) =>
+      each.kind === "mode" && (index < kept || each.inherited) ? [{ ...each, inherited: true } as const] : [],
+    );
+    return modes.length > 0 ? modes : [{ kind: "mode", sql: "BEGIN" }];
+  }
+
+  rollBackTo(at: number): void {
+    this.#log.length = at + 1;
+    this.#phase = "open";
+    this.#setter = undefined; // settings are shared before each savepoint
+    this.reports.dropErrands();
+    for (const member of this.members.values()) {
+      if (member.worked) {
+        member.isBound = true; // its locks no longer tell what it has read
+      }
+    }
+    this.forgetGuards();
+  }
+
+  /** Without `shards`: on all. */
+  forgetGuards(shards?: readonly ShardName[]): void {
+    for (const [{ shard }, member] of this.members) {
+      member.guards = shards?.includes(shard) === false ? member.guards : {};
+    }
+  }
+}

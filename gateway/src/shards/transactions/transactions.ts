@@ -1,0 +1,483 @@
+/** Gives a session's statements their shard sessions: by themselves, or as members of its transaction. */
+import type { LoadedMap, ShardName } from "@quorate/sharding";
+import { txIdle, txOpen } from "@quorate/wire/codec.ts";
+import { literal, quoteName } from "../../backend/settings.ts";
+import { unsupported } from "../connections/messages.ts";
+import { rollBack } from "../connections/roll-back.ts";
+import type { ShardSession } from "../connections/shard-session.ts";
+import { type Guards, isGuard, type ShardSessions } from "../connections/shard-sessions.ts";
+import { checkOneKey, checkSnapshotOn, NextKey } from "./one-key.ts";
+import { copiesHaveChanged, copiesReadOn, type ReadCopies, requireSameCopies } from "./resettle.ts";
+import { spreadOf } from "./second-shard.ts";
+import { allOf, shareSnapshot } from "./snapshots.ts";
+import { type Entry, type Member, type Spread, Transaction } from "./transaction.ts";
+
+export const confirmSql = "SELECT quorate.confirm()";
+
+const settingsSql = "SELECT name, value, is_local FROM quorate.transaction_settings()";
+/** The seed of random() can't be read. */
+const neverShared = /^(transaction_(isolation|read_only|deferrable)|seed)$/;
+const readOnly = { kind: "mode", sql: "SET TRANSACTION READ ONLY" } as const;
+const identity = ["session_authorization", "role"];
+
+/** Who may read sharded tables: everybody, the statement and declared functions, the statement, or nobody. "same": see `calls` of a plan. */
+export type Readers = "allow" | "declared" | "refuse" | "none" | "same";
+
+/** `version`: of the map that a statement was planned with. */
+export const guardsFor = (version: string, readers: Readers = "refuse"): Guards => ({
+  "quorate.map": version,
+  "quorate.nested": readers,
+});
+
+export const everywhere: Guards = { "quorate.everywhere": "on" };
+export const notEverywhere: Guards = { "quorate.everywhere": "off" };
+
+const setLocal = (wanted: Guards, given: Guards): string[] =>
+  Object.entries(wanted)
+    .filter(([name, value]) => given[name] !== value)
+    .map(([name, value]) => `SET LOCAL ${name} = ${literal(value)}`);
+
+export class Transactions {
+  readonly nextKey = new NextKey();
+  readonly #shardSessions: ShardSessions;
+  readonly #map: () => LoadedMap;
+  readonly #spreads: (spread: Spread) => void;
+  #current: Transaction | undefined;
+  #isHalfDone = false;
+  #aloneName: string | undefined;
+
+  /** `map`: the newest that is known. `spreads`: hears of each transaction that reaches a second shard. */
+  constructor(shardSessions: ShardSessions, map: () => LoadedMap, spreads: (spread: Spread) => void) {
+    this.#shardSessions = shardSessions;
+    this.#spreads = spreads;
+    this.#map = map;
+  }
+
+  get current(): Transaction | undefined {
+    return this.#current;
+  }
+
+  /** What shards call the session's present work in `quorate.waits()`. Undefined: it is on one shard. */
+  get name(): string | undefined {
+    return this.#current?.spread?.guards["quorate.branch"] ?? this.#aloneName;
+  }
+
+  /** A SELECT on several shards is its own transaction. Undefined: it has ended. */
+  readsAloneAs(name: string | undefined): void {
+    this.#aloneName = name;
+  }
+
+  /** No shard hears of it before a statement needs that shard. */
+  async begin(modes?: readonly Entry[]): Promise<Transaction> {
+    await this.#shardSessions.settle();
+    return this.beginSettled(modes);
+  }
+
+  beginSettled(modes?: readonly Entry[]): Transaction {
+    this.#current = new Transaction(modes);
+    return this.#current;
+  }
+
+  /** No shard session is in it any more. */
+  over(): void {
+    this.#current = undefined;
+  }
+
+  noteQuery(): void {
+    this.#current?.queried();
+  }
+
+  /** A statement is writing on one shard after the other. A function that read them now would see a part of that. */
+  get isHalfDone(): boolean {
+    return this.#isHalfDone;
+  }
+
+  async inParts<Result>(write: () => Promise<Result>): Promise<Result> {
+    this.#isHalfDone = true;
+    return write().finally(() => {
+      this.#isHalfDone = false;
+    });
+  }
+
+  /** The open one, or a new implicit one. */
+  async ensure(): Promise<Transaction> {
+    return this.#current ?? this.begin();
+  }
+
+  /** For what any shard can answer. A transaction stays where it is. */
+  get atHand(): ShardName {
+    const transaction = this.#current;
+    if (transaction === undefined) {
+      return this.#unlessRemoved(this.#shardSessions.atHand);
+    }
+    const member = transaction.memberAtHand(this.#shardSessions.home);
+    return member?.shard ?? this.#unlessRemoved(this.#shardSessions.last.shard);
+  }
+
+  #unlessRemoved(shard: ShardName): ShardName {
+    const { home } = this.#shardSessions;
+    return shard === home || this.#map().shards.some(({ name }) => name === shard) ? shard : home;
+  }
+
+  /** A shard session that isn't in the transaction, if there is one. */
+  async outside(shard: ShardName, guards = guardsFor(this.#map().version)): Promise<ShardSession> {
+    if (this.#current === undefined) {
+      await this.#shardSessions.settle();
+    }
+    return this.#shardSessions.ready(shard, guards);
+  }
+
+  /** Before a statement locks anything on the first of these shards: else one shard's outage would block all. */
+  async awaitLeaders(shards: readonly ShardName[]): Promise<void> {
+    this.#current?.needs(shards);
+    for (const shard of shards.filter((each) => this.#current?.memberAt(each) === undefined)) {
+      const { session } = await this.#shardSessions.of(shard);
+      await (session.branch.pool.endpoint === undefined && (await this.outside(shard)).ask("SELECT"));
+    }
+  }
+
+  /**
+   * For a question of the gateway's own. The shard session joins the transaction only if the answer may depend on that.
+   */
+  async visit(shard: ShardName): Promise<ShardSession> {
+    const transaction = this.#current;
+    await (transaction && this.shareSettings(transaction, shard));
+    const matters = transaction?.log.some(({ kind }) => kind === "set" || kind === "call");
+    return transaction !== undefined && (matters || transaction.memberAt(shard) !== undefined)
+      ? this.join(transaction, shard)
+      : this.outside(shard);
+  }
+
+  /** For a statement of the client. `defines`: it needs no snapshot that holds on all shards. `binds`: see `Member`. */
+  async enter(shard: ShardName, guards: Guards, defines = false, binds = true): Promise<ShardSession> {
+    const transaction = this.#current;
+    if (transaction === undefined) {
+      return this.outside(shard, guards);
+    }
+    if (transaction.marks.has("uncompared")) {
+      throw copiesHaveChanged;
+    }
+    await this.#leave(
+      transaction,
+      (shardSession) => shardSession.shard !== shard && transaction.canSpare(shardSession),
+    );
+    await this.shareSettings(transaction, shard);
+    const first = transaction.workers.find((shardSession) => shardSession.shard !== shard);
+    await (first && this.#spread(transaction, first));
+    const copies = first && !defines ? await this.#leaveUnbound(transaction, first) : undefined;
+    const other = copies === undefined ? first : undefined;
+    const opens = ({ sharing }: ShardSession): boolean =>
+      (sharing === "at once" || (sharing === "if needed" && (transaction.isWide || other !== undefined))) &&
+      !defines &&
+      !transaction.hasRead;
+    if (other !== undefined && !defines && !opens(other)) {
+      checkSnapshotOn(transaction, shard);
+    }
+    const shardSession = await this.#work(transaction, shard, guards, binds);
+    const key = defines ? undefined : this.nextKey.take(shardSession);
+    if (key === false) {
+      transaction.needs(this.#map().shards.map(({ name }) => name));
+    }
+    await (opens(other ?? shardSession) && this.#open(transaction, shardSession));
+    if (copies !== undefined) {
+      transaction.touched.set(shardSession, true); // a second attempt wouldn't compare them
+      await requireSameCopies(shardSession, copies);
+      transaction.marks.delete("uncompared");
+    }
+    if (!defines) {
+      checkOneKey(transaction, key);
+      (transaction.members.get(shardSession) as Member).snapshot ??= "own";
+    }
+    if (!transaction.members.has(this.#shardSessions.last)) {
+      this.#shardSessions.passed(shardSession); // one that has left no longer has the transaction's settings
+    }
+    return shardSession;
+  }
+
+  /** The same for several shards at once, in the open transaction. */
+  async enterAll(shards: readonly ShardName[], guards: Guards): Promise<ShardSession[]> {
+    const transaction = this.#current as Transaction;
+    transaction.needs(shards);
+    const first = await this.enter(shards[0] as ShardName, guards);
+    if (shards.length === 1) {
+      return [first];
+    }
+    await this.shareSettings(transaction);
+    await this.#spread(transaction, first);
+    for (const shard of shards) {
+      checkSnapshotOn(transaction, shard);
+    }
+    const shardSessions = await allOf(shards.map((shard) => this.#work(transaction, shard, guards)));
+    for (const shardSession of shardSessions) {
+      (transaction.members.get(shardSession) as Member).snapshot ??= "own";
+    }
+    return shardSessions;
+  }
+
+  /** For the fast path, if the transaction `mayWiden`: that shard joins, while the workers get their guards. */
+  async widen(transaction: Transaction, shard: ShardName, guards: Guards): Promise<void> {
+    const { workers } = transaction;
+    if (transaction.spread === undefined) {
+      this.#noteSpread(transaction, await spreadOf(workers[0] as ShardSession));
+    }
+    if (transaction.mayWiden) {
+      const { spreadGuards } = transaction;
+      await allOf([
+        ...workers.map((worker) => this.join(transaction, worker.shard, spreadGuards)),
+        this.#joinLate(transaction, shard, { ...spreadGuards, ...guards }),
+      ]);
+    }
+  }
+
+  #noteSpread(transaction: Transaction, spread: Spread): void {
+    transaction.spreads(spread);
+    this.#spreads(spread);
+  }
+
+  /** These members have imported one snapshot, and have done nothing else. */
+  async shareImported(transaction: Transaction, members: readonly ShardSession[]): Promise<void> {
+    await (members.length > 1 && this.#spread(transaction, members[0] as ShardSession));
+    for (const { shard } of members) {
+      const member = transaction.members.get(await this.#work(transaction, shard, {})) as Member;
+      member.snapshot = members.length > 1 ? "shared" : "own";
+    }
+  }
+
+  /** It is about to use another shard than that of this worker. */
+  async #spread(transaction: Transaction, first: ShardSession): Promise<void> {
+    if (transaction.spread === undefined) {
+      // Home may have joined the first worker to give it an id.
+      this.#noteSpread(transaction, await spreadOf(transaction.workers[0] ?? first));
+    }
+    for (const worker of transaction.workers) {
+      await this.join(transaction, worker.shard, transaction.spreadGuards); // others may wait for it under its name
+    }
+  }
+
+  /** Gives what that worker has read, if it has left. */
+  async #leaveUnbound(transaction: Transaction, shardSession: ShardSession): Promise<ReadCopies | undefined> {
+    const { isBound, snapshot } = transaction.members.get(shardSession) as Member;
+    const mayLeave = transaction.spread?.oneSnapshot && snapshot === "own" && isBound === undefined;
+    const copies = mayLeave ? await copiesReadOn(shardSession) : undefined;
+    if (copies !== undefined) {
+      transaction.marks.add("uncompared");
+      await this.#leave(transaction, (each) => each === shardSession);
+    }
+    return copies;
+  }
+
+  async #work(
+    transaction: Transaction,
+    shard: ShardName,
+    guards: Guards,
+    binds = true,
+  ): Promise<ShardSession> {
+    const shardSession = await this.join(transaction, shard, {
+      ...notEverywhere,
+      ...transaction.spreadGuards,
+      ...guards,
+    });
+    const member = transaction.members.get(shardSession) as Member;
+    transaction.touched.set(shardSession, transaction.touched.get(shardSession) ?? member.worked);
+    member.worked = true;
+    if (binds) {
+      member.isBound = true;
+    }
+    return shardSession;
+  }
+
+  /** Gives a REPEATABLE READ transaction one snapshot on all shards. A shard can't take it later. */
+  async #open(transaction: Transaction, first: ShardSession): Promise<void> {
+    const others = this.#map().shards.filter(({ name }) => name !== first.shard);
+    if (others.length === 0) {
+      return;
+    }
+    await this.shareSettings(transaction);
+    await this.#spread(transaction, first);
+    const shardSessions = await allOf(others.map(({ name }) => this.#work(transaction, name, {})));
+    await shareSnapshot([first, ...shardSessions], "open");
+    for (const member of transaction.members.values()) {
+      member.snapshot = "shared";
+    }
+  }
+
+  /**
+   * What a function or trigger has set on one member holds on the others, too: policies of row security may depend on it.
+   * `shard`: the only one that needs it now.
+   */
+  async shareSettings(transaction: Transaction, shard?: ShardName): Promise<void> {
+    const setter = transaction.takeSetter(shard);
+    if (setter === undefined) {
+      return;
+    }
+    const all = (await setter.ask(settingsSql)).map(([name, value, local]) => ({
+      name: (name ?? "").toLowerCase(),
+      value: value ?? "",
+      local: local === "t",
+    }));
+    const tell = async (entry: Extract<Entry, { sql: string }>): Promise<void> => {
+      for (const shardSession of [...transaction.members.keys()].filter((each) => each !== setter)) {
+        await shardSession.ask(entry.sql);
+      }
+      transaction.add(entry);
+    };
+    const isReadOnly = all.some(({ name, value }) => name === "transaction_read_only" && value === "on");
+    await (isReadOnly && !transaction.log.includes(readOnly) && tell(readOnly));
+    const changed = all
+      .filter(({ name }) => !isGuard(name) && !neverShared.test(name))
+      .filter(({ name, value }) => value !== transaction.spread?.guards[name])
+      // The role comes last: it may not be allowed to set the others.
+      .sort((left, right) => identity.indexOf(left.name) - identity.indexOf(right.name));
+    if (changed.length === 0) {
+      return;
+    }
+    // Nor may it be allowed to set again what holds already.
+    const calls = changed.map(({ name, value, local }) => {
+      const call = `pg_catalog.set_config(${literal(name)},${literal(value)},${local})`;
+      const holds = `pg_catalog.current_setting(${literal(name)},true) OPERATOR(pg_catalog.=) ${literal(value)}`;
+      return local ? `CASE WHEN ${holds} THEN NULL ELSE ${call} END` : call;
+    });
+    const roles = changed.filter(({ name }) => identity.includes(name));
+    if (roles.length > 0) {
+      transaction.marks.add("names");
+    }
+    if (roles.some(({ local }) => !local)) {
+      this.#shardSessions.roleMayChange();
+    }
+    await tell({ kind: "set", sql: `SELECT ${calls.join(",")}` });
+  }
+
+  /** The member on that shard, with these guards. */
+  async join(transaction: Transaction, shard: ShardName, guards: Guards = {}): Promise<ShardSession> {
+    const shardSession = transaction.memberAt(shard);
+    const member = shardSession && transaction.members.get(shardSession);
+    if (shardSession === undefined || member === undefined) {
+      return this.#joinLate(transaction, shard, guards);
+    }
+    const sets = setLocal(guards, member.guards);
+    if (sets.length > 0) {
+      await shardSession.ask(sets.join(";"));
+      member.guards = { ...member.guards, ...guards };
+    }
+    return shardSession;
+  }
+
+  /** Nothing follows this BEGIN before its answer: if it failed, a statement behind it would commit by itself. */
+  async #joinLate(transaction: Transaction, shard: ShardName, guards: Guards): Promise<ShardSession> {
+    if (transaction.marks.has("overflows")) {
+      throw unsupported("another shard after so many SET commands", "Use fewer of them in one transaction.");
+    }
+    const read = guards["quorate.read"]; // it chooses the server, so it must be known before BEGIN
+    const usual = { ...guardsFor(this.#map().version), ...(read !== undefined && { "quorate.read": read }) };
+    const shardSession = await this.#shardSessions.ready(shard, usual);
+    const given = { ...usual, ...notEverywhere };
+    try {
+      let texts: string[] = [];
+      for (const entry of transaction.log) {
+        if (entry.kind === "call") {
+          await askAll(shardSession, texts);
+          texts = [];
+          await repeatCall(shardSession, entry);
+        } else if ("sql" in entry) {
+          // A query is read as a whole, and those before this one may change how.
+          if (/[\\\u0080-\uffff]/.test(entry.sql)) {
+            await askAll(shardSession, texts.splice(0));
+          }
+          texts.push(entry.sql);
+          // Startup parameters are put back at the end of a request. That must come before the next savepoint.
+          if (entry.kind === "set" && /reset|default/i.test(entry.sql)) {
+            await askAll(shardSession, texts.splice(0));
+          }
+        }
+      }
+      await askAll(shardSession, [...texts, ...setLocal(guards, given)]);
+    } catch (error) {
+      await rollBack(shardSession);
+      throw error;
+    }
+    transaction.members.set(shardSession, { worked: false, guards: { ...given, ...guards } });
+    return shardSession;
+  }
+
+  async #leave(transaction: Transaction, leaves: (shardSession: ShardSession) => boolean): Promise<void> {
+    const shardSessions = [...transaction.members.keys()].filter(leaves);
+    for (const shardSession of shardSessions) {
+      transaction.members.delete(shardSession);
+    }
+    const open = shardSessions.filter(({ status }) => status !== txIdle);
+    if (open.length > 0) {
+      await Promise.all(open.map(rollBack));
+    }
+  }
+
+  /** Before the commit: members that haven't worked leave, unless none would be left to keep the settings. */
+  async thinOut(transaction: Transaction): Promise<void> {
+    const [first] = transaction.members.keys();
+    const stay = transaction.workers.length > 0 ? transaction.workers : [first];
+    await this.#leave(transaction, (shardSession) => !stay.includes(shardSession));
+    await (stay.length > 1 && this.shareSettings(transaction));
+  }
+
+  /** Takes back the present statement. False: a shard session that it has used would lose earlier work. */
+  async undoStatement(): Promise<boolean> {
+    const transaction = this.#current;
+    if (transaction === undefined) {
+      return true;
+    }
+    if ([...transaction.touched.values()].includes(true)) {
+      return false;
+    }
+    await this.#leave(
+      transaction,
+      (shardSession) => transaction.touched.has(shardSession) || transaction.canSpare(shardSession),
+    );
+    return transaction.workers.every(({ status }) => status === txOpen);
+  }
+
+  /** A statement has failed. As in PostgreSQL, locks and settings since the last savepoint are given up at once. */
+  async fail(): Promise<void> {
+    const transaction = this.#current;
+    if (transaction?.explicit !== true) {
+      await this.end();
+      return;
+    }
+    transaction.to("failed");
+    const savepoint = transaction.log[transaction.savepointAt()];
+    if (savepoint?.kind !== "savepoint") {
+      await this.#leave(transaction, () => true);
+      return;
+    }
+    // A shard session that fails here says so again when the client rolls back.
+    const sound = [...transaction.members.keys()].filter(({ status }) => status === txOpen);
+    await Promise.allSettled(
+      sound.map((shardSession) => shardSession.ask(`ROLLBACK TO ${quoteName(savepoint.name)}`, true)),
+    );
+  }
+
+  /** What hasn't been committed is rolled back. */
+  async end(): Promise<void> {
+    const transaction = this.#current;
+    if (transaction !== undefined) {
+      transaction.to("ending");
+      await this.#leave(transaction, () => true);
+      this.#current = undefined;
+    }
+  }
+}
+
+/** A text may end in a comment. */
+async function askAll(shardSession: ShardSession, texts: readonly string[]): Promise<void> {
+  if (texts.length > 0) {
+    await shardSession.ask(texts.join("\n;"));
+  }
+}
+
+export async function repeatCall(
+  shardSession: ShardSession,
+  { bytes }: Extract<Entry, { kind: "call" }>,
+): Promise<void> {
+  const { error } = await shardSession.request(bytes);
+  if (error !== undefined) {
+    throw error;
+  }
+}

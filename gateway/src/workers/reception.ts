@@ -1,0 +1,359 @@
+/** Those who come to a worker, until it is known who they are: what logins need, and who gets in. */
+import { readFileSync } from "node:fs";
+import { type WireError, wireError } from "@quorate/wire/errors.ts";
+import { AdminSession } from "../admin/console.ts";
+import { limitsFor } from "../backend/limits-for.ts";
+import type { Counted } from "../budget/counters.ts";
+import { hostOf, isIn, type Network, readAddress, readNetwork } from "../config/address.ts";
+import { AccessRules, ownNetworks, type Refusal } from "../entry/access-rules.ts";
+import { HostNames } from "../entry/host-names.ts";
+import type { Visitor } from "../entry/lines.ts";
+import { ServerRules } from "../entry/server-rules.ts";
+import { feedSpecOf } from "../feed/login.ts";
+import { UpgradeLogins } from "../imports/upgrade-logins.ts";
+import { refusalOf, type UserEntry } from "../logins/access.ts";
+import { CompanyLogins } from "../logins/company-logins.ts";
+import { Directory } from "../logins/directory.ts";
+import { type Arrival, type From, Login, type LoginHost, type Proof, type Tls } from "../logins/login.ts";
+import { type Startup, Startups } from "../logins/startup.ts";
+import type { LinkOwner, ServerSideLink } from "../transport/transport.ts";
+import { askLeaderOrFollowers, type Told } from "./ask-followers.ts";
+import type { Worker } from "./worker.ts";
+
+/** So many clients there may be. */
+type Limit = { readonly of: Counted; readonly most: number };
+
+/** What decides about logins, with the knowledge of one server. */
+type Checks = {
+  readonly rules: AccessRules;
+  readonly serverRules: ServerRules;
+  readonly directory: Directory;
+};
+
+const consoleCheckMs = 2_000;
+
+export class Reception implements LoginHost {
+  readonly startups = new Startups(false);
+  readonly readOnlyStartups = new Startups(true);
+  readonly companyLogins: CompanyLogins;
+  readonly #worker: Worker;
+  readonly #directory: Directory;
+  readonly #upgradeLogins: UpgradeLogins;
+  readonly #logins = new Set<Login>();
+  readonly #consoles = new Set<AdminSession>();
+  readonly #ownNetworks: ReturnType<typeof ownNetworks>;
+  readonly #hostNames: HostNames;
+  /** The others are for clients and servers. */
+  readonly #descriptors = maxDescriptors() / 4;
+  /** By follower; undefined: the leader. */
+  readonly #checks = new Map<string | undefined, Checks>();
+  #proxies: readonly Network[] = [];
+
+  constructor(worker: Worker) {
+    this.#worker = worker;
+    this.companyLogins = new CompanyLogins(worker.shared);
+    this.#ownNetworks = ownNetworks(() => worker.nowMs());
+    this.#hostNames = new HostNames(worker.options.transport);
+    const { keepMs } = worker.config.authentication;
+    this.#directory = new Directory(() => worker.pools.ofGateway(), keepMs);
+    this.#upgradeLogins = new UpgradeLogins(() => worker.pools, keepMs);
+    this.reconfigure();
+  }
+
+  reconfigure(): void {
+    this.companyLogins.reconfigure();
+    this.#checks.clear();
+    this.#checksOf(undefined);
+    this.#proxies = this.#worker.config.proxyFrom.map(readNetwork);
+  }
+
+  #checksOf(follower: string | undefined): Checks {
+    const known = this.#checks.get(follower);
+    if (known !== undefined) {
+      return known;
+    }
+    const { access, authentication } = this.#worker.config;
+    const options = {
+      pool: () => this.#worker.pools.ofGateway(follower),
+      keepMs: authentication.keepMs,
+      own: this.#ownNetworks,
+      hostNames: this.#hostNames,
+    };
+    const checks = {
+      rules: new AccessRules(access, options),
+      serverRules: new ServerRules(options),
+      directory: follower === undefined ? this.#directory : new Directory(options.pool, options.keepMs),
+    };
+    this.#checks.set(follower, checks);
+    return checks;
+  }
+
+  /** Only for the console may a follower answer: it may not know of the last changes. */
+  #ask<Found>(
+    { database }: Startup,
+    ask: (checks: Checks, told: Told<Found>) => void,
+    done: Told<Found>,
+  ): void {
+    const { config, shared } = this.#worker;
+    if (database === config.admin.database) {
+      askLeaderOrFollowers(shared, (follower, told) => ask(this.#checksOf(follower), told), done);
+    } else {
+      ask(this.#checksOf(undefined), done);
+    }
+  }
+
+  /** `readOnly`: on the port for reads. */
+  accept(link: ServerSideLink, readOnly: boolean): Login {
+    this.#makeRoom();
+    const login = new Login(this, link, this.#worker.nowMs(), readOnly);
+    this.#logins.add(login);
+    return login;
+  }
+
+  /** No more are logging in than may be logged in. Who has taken longest has to go: clients are quick, strangers may not be. */
+  #makeRoom(): void {
+    const { limits, workers } = this.#worker.config;
+    const most = Math.min(limits.clients, this.#descriptors / workers);
+    for (const login of this.#logins) {
+      if (this.#logins.size < most) {
+        return;
+      }
+      login.timeOut();
+      this.#logins.delete(login);
+    }
+  }
+
+  /** Those who are logging in. */
+  get size(): number {
+    return [...this.#logins].filter(({ over }) => !over).length;
+  }
+
+  sweep(): void {
+    const { loginTimeoutMs } = this.#worker.config.limits;
+    for (const login of this.#logins) {
+      if (!login.over && this.#worker.nowMs() - login.startedAtMs > loginTimeoutMs) {
+        login.timeOut();
+      }
+      if (login.over) {
+        this.#logins.delete(login);
+      }
+    }
+    for (const session of this.#consoles) {
+      if (session.over) {
+        this.#consoles.delete(session);
+      }
+    }
+  }
+
+  /** Ends logins and consoles: a process that only relays can't serve them. */
+  close(reason: string): void {
+    for (const login of this.#logins) {
+      if (!login.over) {
+        login.timeOut();
+      }
+    }
+    for (const session of this.#consoles) {
+      session.end(reason);
+    }
+  }
+
+  refuseLogins(reason: string): void {
+    for (const login of this.#logins) {
+      login.refuse(reason);
+    }
+  }
+
+  // --- for each login
+
+  divert(arrival: Arrival): boolean {
+    return this.#worker.options.divert?.(arrival) ?? false;
+  }
+
+  isProxy(peer: string): boolean | undefined {
+    if (this.#proxies.length === 0) {
+      return false;
+    }
+    const address = readAddress(hostOf(peer));
+    return address && this.#proxies.some((network) => isIn(address, network));
+  }
+
+  get mockSecret(): Buffer {
+    return this.#worker.options.mockSecret;
+  }
+
+  tls(): Tls | undefined {
+    return this.#worker.options.tls();
+  }
+
+  get tlsRequired(): boolean {
+    return this.#worker.config.tls?.required ?? false;
+  }
+
+  get authentication(): "scram" | "trust" {
+    return this.#worker.config.authentication.method;
+  }
+
+  findUser(request: Startup, from: From, done: Told<UserEntry>): void {
+    this.#ask(request, (checks, told) => this.#findUser(checks, request, from, told), done);
+  }
+
+  #findUser({ directory, serverRules }: Checks, request: Startup, from: From, done: Told<UserEntry>): void {
+    const { user, database } = request;
+    const { upgrade, admin, logins } = this.#worker.config;
+    const withMethod = logins !== undefined;
+    // The console must open without the old cluster, too.
+    const found: Told<UserEntry> = (entry, error) =>
+      upgrade === undefined || error !== undefined || database === admin.database
+        ? done(entry, error)
+        : this.#upgradeLogins.correct(entry, user, database, done, withMethod);
+    const find = () => directory.find(user, database, found, withMethod);
+    if (!this.#worker.config.authentication.pgHba) {
+      find();
+      return;
+    }
+    serverRules.judge(this.#visitor(request, from), (refusal) => {
+      if (refusal === undefined) {
+        find();
+      } else {
+        done(undefined, refusal);
+      }
+    });
+  }
+
+  #visitor({ user, database, replication }: Startup, { peer, secure }: From): Visitor {
+    // Whoever names the console's database gets the console, whatever else he asks for.
+    const none = isPhysical(replication) && database !== this.#worker.config.admin.database;
+    return { user, database: none ? undefined : database, host: hostOf(peer), secure };
+  }
+
+  refusal({ user, database, replication }: Startup, entry: UserEntry): WireError | undefined {
+    const { admin } = this.#worker.config;
+    const wantsNone = database === admin.database || isPhysical(replication);
+    return refusalOf(entry, user, wantsNone ? undefined : database);
+  }
+
+  admit(request: Startup, from: From, done: (refusal: Refusal | undefined) => void): void {
+    this.#ask(
+      request,
+      ({ rules }, told) => rules.judge(this.#visitor(request, from), (refusal) => told(undefined, refusal)),
+      (_, refusal) => done(refusal ?? this.#roomFor(request)),
+    );
+  }
+
+  #roomFor(request: Startup): WireError | undefined {
+    const { config, options, shared } = this.#worker;
+    const { user } = request;
+    if (shared.draining) {
+      return wireError("FATAL", "57P03", "the gateway is shutting down");
+    }
+    if (config.authentication.refuse.includes(user)) {
+      const text = `role "${user}" is the cluster's own: it may not log in through the gateway`;
+      return wireError("FATAL", "28000", text);
+    }
+    const full = this.#limits(request).find(({ of, most }) => options.counters.total(of) >= most);
+    return full && this.#tooMany(full, request);
+  }
+
+  /** Many may have been admitted since a place was free: only who gets one is let in. */
+  takePlace(request: Startup): WireError | undefined {
+    if (request.replication !== undefined) {
+      return undefined; // the server counts these
+    }
+    const { counters } = this.#worker.options;
+    const taken: Counted[] = [];
+    for (const limit of this.#limits(request)) {
+      if (!counters.reserve(limit.of, counters.own(limit.of), limit.most)) {
+        for (const each of taken) {
+          counters.set(each, counters.own(each) - 1);
+        }
+        return this.#tooMany(limit, request);
+      }
+      taken.push(limit.of);
+    }
+    return undefined;
+  }
+
+  /** Those that count for this client. The console has none. */
+  #limits({ user, database }: Startup): Limit[] {
+    const { config } = this.#worker;
+    if (database === config.admin.database) {
+      return [];
+    }
+    const { clients, clientsOf } = limitsFor(config, database, user);
+    const all: Limit = { of: "clients", most: config.limits.clients };
+    return clientsOf < 0 ? [all] : [all, { of: clientsOf, most: clients }];
+  }
+
+  #tooMany({ of, most }: Limit, { user, database }: Startup): WireError {
+    if (typeof of !== "number") {
+      return wireError("FATAL", "53300", `the gateway already has ${most} clients`, {
+        hint: "Raise limits.clients, or connect to another gateway.",
+      });
+    }
+    const { database: ofDatabase, user: ofUser } = this.#worker.config.overrides[of] ?? {};
+    const whose = ofUser === undefined ? `database "${database}"` : `user "${user}"`;
+    const where = ofUser === undefined || ofDatabase === undefined ? "" : ` in database "${database}"`;
+    return wireError("FATAL", "53300", `${whose} already has ${most} clients${where}`, {
+      hint: "Raise clients in the gateway's overrides for this user or database.",
+    });
+  }
+
+  cancel(key: Uint8Array, done: () => void): void {
+    this.#worker.clients.cancel(key, done);
+  }
+
+  loginFailed(reason: string, peer: string): void {
+    const { shared } = this.#worker;
+    shared.tally.loginFailed();
+    shared.log("info", "a login failed", { peer, reason });
+  }
+
+  loggedIn(link: ServerSideLink, request: Startup, proof: Proof | undefined): LinkOwner {
+    const { shared, clients, config, shards } = this.#worker;
+    shared.tally.connected();
+    if (request.database === config.admin.database) {
+      const session = new AdminSession(this.#worker, link, request);
+      this.#consoles.add(session);
+      if (proof?.entry.method !== undefined) {
+        this.#watchConsole(session, request);
+      }
+      return session;
+    }
+    if (request.replication !== undefined) {
+      const spec = shards && feedSpecOf(request);
+      return spec === undefined
+        ? clients.beginTunnel(link, request, proof)
+        : (shards ?? clients).begin(link, spec, proof);
+    }
+    return (shards ?? clients).begin(link, request, proof);
+  }
+
+  /** The servers end a revoked role's sessions, but a console has no server. */
+  #watchConsole(session: AdminSession, request: Startup): void {
+    const { user, database } = request;
+    const judge: Told<UserEntry> = (entry, error) => {
+      if (error === undefined && entry?.method === undefined) {
+        session.end(`terminating connection because the company login of role "${user}" was revoked`);
+      } else {
+        this.#watchConsole(session, request);
+      }
+    };
+    this.#worker.shared.later(consoleCheckMs, () => {
+      if (!session.over) {
+        this.#ask(request, ({ directory }, told) => directory.find(user, database, told, true), judge);
+      }
+    });
+  }
+}
+
+/** As many descriptors as the process may have, with all its workers. */
+export function maxDescriptors(): number {
+  try {
+    const [, most] = /^Max open files +(\d+)/m.exec(readFileSync("/proc/self/limits", "utf8")) ?? [];
+    return Number(most ?? Number.POSITIVE_INFINITY);
+  } catch {
+    return Number.POSITIVE_INFINITY; // not Linux
+  }
+}
+
+const isPhysical = (replication: string | undefined): boolean => (replication ?? "database") !== "database";
