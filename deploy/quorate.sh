@@ -9,15 +9,15 @@ case "$*" in
   "node run") if [ -e "$first" ] && [ ! -e "$QUORATE_DIR/sidecar.json" ]; then set -- sidecar --config "$first"; fi ;;
 esac
 
-# The same programs as in orchestrator/cli/bin/quorate.js.
+# The same programs as in cli/bin/quorate.js.
 case "${1:-}" in
   gateway) main=gateway/src/main.ts; shift ;;
   operator) main=operator/src/main.ts; shift ;;
   pod) main=operator/src/pod-main.ts; shift ;;
   orchestrator) main=orchestrator/src/orchestrator-main.ts; shift ;;
   sidecar) main=sidecar/src/main.ts; shift ;;
-  worker) main=control/src/worker-main.ts; shift ;;
-  *) main=orchestrator/cli/src/main.ts ;;
+  worker) main=lib/control/src/worker-main.ts; shift ;;
+  *) main=cli/src/main.ts ;;
 esac
 
 # Node runs the code in this cache. So it must not be in another user's home, which HOME may name after su or sudo.

@@ -44,7 +44,7 @@ $(UPDATE_SCRIPTS): $(SQL_DIR)/%: ../sql/updates/prologue.sql ../sql/updates/%
 endif
 
 UNIT_CFLAGS = -std=gnu11 -O2 -g -Wall -Wextra -Werror
-VECTORS = ../consensus/testdata/rules.txt
+VECTORS = ../lib/consensus/testdata/rules.txt
 UNIT_DIR ?= ../build
 
 .PHONY: unit unit-sanitized

@@ -3,9 +3,9 @@
 // pinned Node, which runs the TypeScript sources as they are.
 import { spawnSync } from "node:child_process";
 import { createHash } from "node:crypto";
-import { existsSync, mkdirSync, readFileSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
+import { existsSync, readFileSync, writeFileSync } from "node:fs";
 import path from "node:path";
-import { giveUp, handOver, isClone, root } from "./lib/installation.js";
+import { giveUp, handOver, isClone, repairClone, root } from "./lib/installation.js";
 import { createPostgresUser, failWithLog, installSystemPackages, runLogged, step } from "./lib/system.js";
 
 const modules = path.join(root, "node_modules");
@@ -85,29 +85,15 @@ async function installNpmDependencies() {
   writeFileSync(marker, hash);
 }
 
-/** Our own packages: a clone that was brought up to date has some that are newer than its node_modules. */
-function linkOwnPackages() {
-  const { packages } = readJson(path.join(root, "package-lock.json"));
-  for (const [where, { link, resolved }] of Object.entries(packages)) {
-    const name = path.join(root, where);
-    if (link !== true || existsSync(name)) {
-      continue;
-    }
-    mkdirSync(path.dirname(name), { recursive: true });
-    rmSync(name, { force: true });
-    symlinkSync(path.relative(path.dirname(name), path.join(root, resolved)), name);
-  }
-}
-
 function start(args) {
   const asMachines = args.some((arg) => /^--(no-gateway|shards)\b/.test(arg)) ? [] : ["--as-machines"];
-  const launcher = path.join(root, "orchestrator/cli/bin/quorate.js");
+  const launcher = path.join(root, "cli/bin/quorate.js");
   handOver(isClone ? pinnedNode : process.execPath, [launcher, "up", ...asMachines, ...args], environment());
 }
 
 function environment() {
   return {
-    // As in orchestrator/cli/bin/quorate.js.
+    // As in cli/bin/quorate.js.
     ...(isClone && { NODE_COMPILE_CACHE: path.join(modules, ".cache", "quorate") }),
     ...process.env,
     PATH: [path.dirname(pinnedNode), path.join(modules, ".bin"), process.env.PATH].join(":"),
@@ -139,7 +125,7 @@ async function main() {
   await createPostgresUser();
   if (task !== "system" && isClone) {
     await installNpmDependencies();
-    linkOwnPackages();
+    repairClone();
   }
   if (task === "start") {
     start(args);

@@ -15,7 +15,7 @@ export async function loadTables(): Promise<PackageTable[]> {
   const { workspaces }: { workspaces: string[] } = JSON.parse(
     readFileSync(path.join(repoRoot, "package.json"), "utf8"),
   );
-  for (const workspace of workspaces.sort()) {
+  for (const workspace of workspaces) {
     const file = path.join(repoRoot, workspace, "src/error-codes.ts");
     if (!existsSync(file)) {
       continue;
@@ -24,9 +24,9 @@ export async function loadTables(): Promise<PackageTable[]> {
     if (module.errorTable === undefined) {
       throw new Error(`${workspace}/src/error-codes.ts exports no errorTable`);
     }
-    tables.push({ workspace, table: module.errorTable });
+    tables.push({ workspace: path.basename(workspace), table: module.errorTable });
   }
-  return tables;
+  return tables.sort((a, b) => (a.workspace < b.workspace ? -1 : 1));
 }
 
 export function renderErrorsPage(tables: readonly PackageTable[]): string {

@@ -4,6 +4,7 @@ import {
   chmodSync,
   existsSync,
   mkdtempSync,
+  readdirSync,
   readFileSync,
   realpathSync,
   renameSync,
@@ -15,14 +16,15 @@ import {
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { fileURLToPath } from "node:url";
+import { keepFormerPaths, keepFormerPathsInClone, protoFile } from "./lib/former-paths.js";
 import { giveUp, isClone, nodePackage, pinnedNode, root } from "./lib/installation.js";
 
 const help = `Usage: node scripts/pack.js [--from-git | --this-node | --clean]
 
-Writes dist/, the JavaScript that an npm package runs. npm pack calls it.
+Writes dist/, the JavaScript that an npm package runs, and the package's copy of quorate.proto. npm pack calls it.
   --from-git   only if npm has cloned this repository to install it
   --this-node  don't look for the pinned Node
-  --clean      remove dist/
+  --clean      remove both
 `;
 
 function runAgainWith(node) {
@@ -74,6 +76,15 @@ function repairGlobalPlace({ name, dependencies, optionalDependencies }) {
   return place;
 }
 
+function clean() {
+  rmSync(path.join(root, "dist"), { recursive: true, force: true });
+  const proto = path.join(root, "proto");
+  rmSync(path.join(proto, "quorate.proto"), { force: true });
+  if (existsSync(proto) && readdirSync(proto).length === 0) {
+    rmSync(proto, { recursive: true });
+  }
+}
+
 async function main(option) {
   if (option === "--help") {
     return process.stdout.write(help);
@@ -83,7 +94,7 @@ async function main(option) {
   if (option === "--from-git") {
     const isSecondNpm = process.env._PACOTE_NO_PREPARE_ !== undefined;
     if (isSecondNpm || !path.basename(root).startsWith("git-clone")) {
-      return;
+      return keepFormerPathsInClone(root);
     }
     const place = repairGlobalPlace(manifest);
     if (place !== undefined && existsSync(nodeIn(place))) {
@@ -91,13 +102,14 @@ async function main(option) {
     }
   }
   if (isClone) {
-    rmSync(path.join(root, "dist"), { recursive: true, force: true });
+    clean();
   }
   if (option === "--clean") {
     return;
   }
   if (option === "--this-node" || Number.parseInt(process.versions.node, 10) >= 24) {
     process.removeAllListeners("warning"); // Node calls the stripping of types experimental
+    keepFormerPaths(root, [protoFile]);
     return (await import("./lib/dist.js")).makeDist(root);
   }
   const node = pinnedNode();

@@ -32,7 +32,7 @@ function startsServers(file: string): boolean {
 }
 
 test("every invariant is in the list of harms", async (t) => {
-  const invariants = ["ARCHITECTURE.md", "sharding/README.md"].flatMap((page) =>
+  const invariants = ["ARCHITECTURE.md", "lib/sharding/README.md"].flatMap((page) =>
     [...read(page).matchAll(/^- \*\*([IS]\d+)\*\*/gm)].map(([, name = ""]) => name),
   );
   t.ok(invariants.includes("I9") && invariants.includes("S7"), "they are found");
@@ -49,7 +49,7 @@ test("every harm has checks in the gate, and they run real servers", async (t) =
     const unfit = files.filter((file) => !inGate.has(file) || inTurns.has(file) || !startsServers(file));
     t.same({ hasChecks: files.length > 0, unfit }, { hasChecks: true, unfit: [] }, harm);
   }
-  t.notOk(startsServers("consensus/test/lease.test.ts"), "control");
+  t.notOk(startsServers("lib/consensus/test/lease.test.ts"), "control");
 });
 
 test("a bound on time that isn't asserted beside other checks is asserted alone", async (t) => {

@@ -7,7 +7,7 @@ import { LiveLook } from "./interfaces/live.ts";
 import { missingFrom, readSnapshot, united } from "./interfaces/surface.ts";
 
 test("nothing has disappeared", async (t) => {
-  const programs = { root: repoRoot, node: process.execPath, launcher: "orchestrator/cli/bin/quorate.js" };
+  const programs = { root: repoRoot, node: process.execPath, launcher: "cli/bin/quorate.js" };
   const look = new LiveLook(programs, await TestCluster.prepare(t));
   // The first release lacks most of the commands that a live snapshot is made with.
   const withSnapshots = releases.filter((release) => release !== firstRelease);

@@ -104,7 +104,7 @@ test("Node finds each released module, and the forwarders load", async (t) => {
   }
 });
 
-// The files of earlier releases are in sidecar/test/fixtures/ and orchestrator/cli/test/fixtures/.
+// The files of earlier releases are in sidecar/test/fixtures/ and cli/test/fixtures/.
 for (const { commit } of releases.slice(releases.indexOf(release02))) {
   test(`the files that ${commit} has stored keep their meaning`, async (t) => {
     // A short path, because the node's sockets would lie below it.

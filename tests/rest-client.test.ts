@@ -7,7 +7,7 @@ import { serve } from "./rest/serve.ts";
 
 const postgres = await startPostgres();
 t.teardown(() => postgres.stop());
-await postgres.sql(readFileSync(new URL("../rest/testdata/shop.sql", import.meta.url), "utf8"));
+await postgres.sql(readFileSync(new URL("../lib/rest/testdata/shop.sql", import.meta.url), "utf8"));
 await postgres.sql(
   "create role anon; create role trusted login noinherit in role anon; grant all on all tables in schema public to anon",
 );

@@ -26,16 +26,17 @@ const sources = execFileSync("git", ["ls-files", "-z", "*.ts", "*.js"], { cwd: r
   .split("\0")
   .filter((file) => file.includes("/") && !file.startsWith(".") && existsSync(path.join(repoRoot, file)));
 
-/** The command line is a package inside of the orchestrator's. */
-const roomOf = (file: string): string =>
-  file.startsWith("orchestrator/cli/") ? "cli" : (file.split("/")[0] ?? "");
+/** These folders only group packages. */
+const withoutGroup = (file: string): string => file.replace(/^(lib|services|test-tools)\//, "");
+
+const roomOf = (file: string): string => withoutGroup(file).split("/")[0] ?? "";
 
 /** Tests beside a package, and programs that run them. */
-const isBeside = (file: string): boolean => /^[^/]+\/(cli\/)?(test|scripts)\//.test(file);
+const isBeside = (file: string): boolean => /^[^/]+\/(test|scripts)\//.test(withoutGroup(file));
 
 /** They lead the names of earlier releases to where these are now, in whichever package. */
 const isForwarder = (file: string): boolean =>
-  file.includes("/src/compat/") || /^orchestrator\/(bin\/quorate\.js|cli\/src\/(web|fleet)\/)/.test(file);
+  file.includes("/src/compat/") || /^(orchestrator\/(cli\/)?bin|cli\/src\/(web|fleet))\//.test(file);
 
 /** Every import, also a dynamic one, and every program that is looked up to be started. */
 const importPattern =
@@ -68,7 +69,7 @@ function rowsOf(architecture: string): ReadonlyMap<string, Row> {
         .map((item) => item.trim());
       const programs = items.flatMap((item) => /^(\S+) as a program$/.exec(item)?.[1] ?? []);
       const row = { imports: items.filter((item) => /^\S+$/.test(item)), programs };
-      return [...rooms.matchAll(/`(?:[a-z]+\/)?([a-z-]+)\/`/g)].map(([, room = ""]) => [room, row] as const);
+      return [...rooms.matchAll(/`(?:[a-z-]+\/)?([a-z-]+)\/`/g)].map(([, room = ""]) => [room, row] as const);
     }),
   );
 }
@@ -122,7 +123,7 @@ test("a package explains itself, and names what others import", async (t) => {
   const released = readSnapshot(lastRelease.commit, "static");
   for (const room of workspaces) {
     t.ok(existsSync(path.join(repoRoot, room, "README.md")), `${room}/README.md`);
-    if (room === "lab") {
+    if (room === "test-tools/lab") {
       continue; // all of it is for others
     }
     const { name, exports }: { name: string; exports: Exports } = JSON.parse(read(`${room}/package.json`));
@@ -144,7 +145,7 @@ test("a package explains itself, and names what others import", async (t) => {
       [],
       `${name} names what others import, above "${divider}" (docs/compatibility.md)`,
     );
-    const around = new RegExp(`from "(\\.\\./)+${room}/src/`);
+    const around = new RegExp(`from "(\\.\\./)+([a-z-]+/)?${path.basename(room)}/src/`);
     t.same(
       others.filter(({ file, text }) => !isForwarder(file) && around.test(text)).map(({ file }) => file),
       [],
@@ -158,9 +159,9 @@ const onThisMachine = ["operations/backups.ts", "operations/machine.ts"];
 
 test("an operation knows its provider only by the interface", async (t) => {
   const importsProvider = (file: string): boolean => /"(\.\.\/)+providers\//.test(read(file));
-  const operations = sources.filter((file) => /^control\/src\/(?!providers\/|deployment\/)/.test(file));
+  const operations = sources.filter((file) => /^lib\/control\/src\/(?!providers\/|deployment\/)/.test(file));
   t.same(
-    operations.filter(importsProvider).map((file) => path.relative("control/src", file)),
+    operations.filter(importsProvider).map((file) => path.relative("lib/control/src", file)),
     onThisMachine,
   );
 });

@@ -16,7 +16,7 @@ import { livePid } from "@quorate/control/providers/local/processes.ts";
 import { writeFakePrograms } from "@quorate/lab/sidecars/harness.ts";
 import t from "tap";
 
-const bin = fileURLToPath(new URL("../orchestrator/cli/bin/quorate.js", import.meta.url));
+const bin = fileURLToPath(new URL("../cli/bin/quorate.js", import.meta.url));
 const dir = mkdtempSync(path.join(tmpdir(), "qsup-"));
 chmodSync(dir, 0o755);
 writeFakePrograms(path.join(dir, "bin"));

@@ -81,7 +81,7 @@ test("every test file belongs to a suite", async (t) => {
     checks.filter(({ tier }) => ["quick", "gate", "rotation"].includes(tier)).map(({ file }) => file),
   );
   const named = files.filter((file) => /\.test\.[cm]?[jt]sx?$/.test(file));
-  const forgotten = "sim/src/forgotten.test.ts";
+  const forgotten = "test-tools/sim/src/forgotten.test.ts";
   t.same(
     [...named, forgotten].filter((file) => !inCi.has(file)),
     [forgotten],
@@ -170,9 +170,9 @@ test("each invariant of the protocol is named where it is kept", async (t) => {
     return numbers.filter((number) => new RegExp(`\\b${number}\\b`).test(text));
   };
   t.same(cited(/^extension\/(core|src)\/.*\.c$/), numbers, "in the server");
-  t.same(cited(/^consensus\/src\//), numbers, "in the core");
-  t.same(cited(/^sim\/src\//), numbers, "in the simulator");
-  t.same(cited(/^backup\//), [], "control: nobody else keeps them");
+  t.same(cited(/^lib\/consensus\/src\//), numbers, "in the core");
+  t.same(cited(/^test-tools\/sim\/src\//), numbers, "in the simulator");
+  t.same(cited(/^lib\/backup\//), [], "control: nobody else keeps them");
 });
 
 test("one dialect: a file begins by saying what it is for, and data is a type", async (t) => {
@@ -195,7 +195,7 @@ test("one dialect: a file begins by saying what it is for, and data is a type", 
 });
 
 test("no regular expression takes long, whatever strangers send", async (t) => {
-  const reached = /^(wire|gateway|sidecar|proto|common|config)\/src\/.*\.ts$/;
+  const reached = /^(gateway|sidecar|lib\/(wire|proto|common|config))\/src\/.*\.ts$/;
   const patterns = files
     .filter((file) => reached.test(file))
     .flatMap((file) => patternsIn(read(file)).map((pattern) => ({ file, ...pattern })));
@@ -258,7 +258,7 @@ test("the papers are there", async (t) => {
   t.match(read("LICENSE"), /Apache License\s+Version 2\.0/);
   t.match(read("extension/patches/LICENSE"), /PostgreSQL Licence/);
   t.equal(read("extension/core/LICENSE"), read("extension/patches/LICENSE"));
-  for (const file of files.filter((each) => /^([a-z-]+\/)?package\.json$/.test(each))) {
+  for (const file of files.filter((each) => /^([a-z-]+\/){0,2}package\.json$/.test(each))) {
     t.equal(JSON.parse(read(file)).license, "Apache-2.0", file);
   }
 });

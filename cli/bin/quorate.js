@@ -12,8 +12,9 @@ import {
   makeCacheDirectory,
   nodePackage,
   pinnedNode,
+  repairClone,
   root,
-} from "../../../scripts/lib/installation.js";
+} from "../../scripts/lib/installation.js";
 
 /** Programs of their own, which a service manager runs. All other words are commands of the command line. */
 const programs = new Map([
@@ -22,11 +23,11 @@ const programs = new Map([
   ["pod", "operator/src/pod-main.ts"],
   ["orchestrator", "orchestrator/src/orchestrator-main.ts"],
   ["sidecar", "sidecar/src/main.ts"],
-  ["worker", "control/src/worker-main.ts"],
+  ["worker", "lib/control/src/worker-main.ts"],
 ]);
 const [word = ""] = process.argv.slice(2);
 const program = programs.get(word);
-const name = program ?? "orchestrator/cli/src/main.ts";
+const name = program ?? "cli/src/main.ts";
 const main = path.join(root, isClone ? name : `dist/${name.replace(/\.ts$/, ".js")}`);
 
 // Its URL may have a password, and everybody can see the arguments of a process.
@@ -79,7 +80,9 @@ function compileCache() {
 }
 
 const node = findNode();
-if (!isClone && !existsSync(main)) {
+if (isClone) {
+  repairClone();
+} else if (!existsSync(main)) {
   finishInstallation(node);
 }
 // Every program that this one starts uses it.

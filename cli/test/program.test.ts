@@ -9,7 +9,7 @@ import type { Command } from "commander";
 import t from "tap";
 import { buildProgram } from "../src/program.ts";
 
-const documentation = readFileSync(new URL("../../../docs/cli.md", import.meta.url), "utf8");
+const documentation = readFileSync(new URL("../../docs/cli.md", import.meta.url), "utf8");
 /** psql prints what psql prints; it has options of its own for other forms. */
 const withoutJson: ReadonlySet<string> = new Set(["psql", "fleet psql"]);
 

@@ -1,4 +1,4 @@
-/** The gateway's part of a change feed, in front of fake shards. materializer/test/feed.test.ts has real ones. */
+/** The gateway's part of a change feed, in front of fake shards. services/materializer/test/feed.test.ts has real ones. */
 import { poll } from "@quorate/common";
 import { formatLsn, type Lsn, parseLsn, pgoutput } from "@quorate/sharding/feed.ts";
 import { message, query, startup } from "@quorate/wire/build.ts";

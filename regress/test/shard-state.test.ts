@@ -84,7 +84,7 @@ test("the state of a shard", async (t) => {
     t.has(named(map.routines, "txid_current"), { volatile: true });
     t.equal(named(map.routines, "now"), undefined);
 
-    // sharding/test/keys.test.ts compares these functions with the gateway's hashes.
+    // lib/sharding/test/keys.test.ts compares these functions with the gateway's hashes.
     const keys = [
       ["orders", "(n * 7919 - 99999)::int4", "hashint8extended"],
       ["orders", "n * 99999999999", "hashint8extended"],

@@ -4,6 +4,7 @@ import { cp, mkdir, readFile, symlink, writeFile } from "node:fs/promises";
 import path from "node:path";
 import { run } from "@quorate/common";
 import { contentsOf, isNeededToRun } from "./deb.ts";
+import { keepFormerPaths, protoFile, rememberedPrograms } from "./former-paths.js";
 import { repoRoot } from "./repo.ts";
 
 /** From the clone, to the package, mode. */
@@ -34,6 +35,13 @@ export function copy(
   return cp(from, to, { recursive: true, verbatimSymlinks: true, filter });
 }
 
+/** The launcher of releases 0.1 and 0.2, and what the launchers import. They belong to no workspace's sources. */
+const launcherFiles = [
+  "orchestrator/cli/bin/quorate.js",
+  "scripts/lib/former-paths.js",
+  "scripts/lib/installation.js",
+];
+
 export async function addSources(root: string, version: string): Promise<void> {
   const { workspaces } = contentsOf(await readJson("package-lock.json"));
   for (const { directory, link } of workspaces) {
@@ -41,9 +49,10 @@ export async function addSources(root: string, version: string): Promise<void> {
     await mkdir(path.join(root, path.dirname(link)), { recursive: true });
     await symlink(path.relative(path.dirname(link), directory), path.join(root, link));
   }
-  // The launchers in bin/ import it.
-  const shared = "scripts/lib/installation.js";
-  await copy(path.join(repoRoot, shared), path.join(root, shared));
+  for (const file of launcherFiles) {
+    await copy(path.join(repoRoot, file), path.join(root, file));
+  }
+  keepFormerPaths(root, [...rememberedPrograms, protoFile]);
   const { name, description, license, type } = await readJson("package.json");
   const manifest = { name, version, description, license, type };
   await writeFile(path.join(root, "package.json"), `${JSON.stringify(manifest, null, 2)}\n`);

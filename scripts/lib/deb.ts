@@ -14,7 +14,7 @@ export type Contents = {
 };
 
 /** For tests, or Node with its headers: the package takes only the program. */
-const leftOut = /^(sim|lab)(\/|$)|^node_modules\/node-linux-/;
+const leftOut = /^test-tools\/|^node_modules\/node-linux-/;
 
 export function contentsOf(lock: Lock): Contents {
   const entries = Object.entries(lock.packages).filter(

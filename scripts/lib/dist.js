@@ -2,13 +2,14 @@
 import * as fs from "node:fs";
 import { stripTypeScriptTypes } from "node:module";
 import path from "node:path";
+import { keepFormerPaths } from "./former-paths.js";
 
 const readJson = (file) => JSON.parse(fs.readFileSync(file, "utf8"));
 const asJavaScript = (file) => file.replace(/\.ts$/, ".js");
 const relative = (from, to) => path.relative(path.dirname(from), to).replace(/^(?!\.\.\/)/, "./");
 
 /** The page's server strips their types, and browsers ask for them by these names. */
-const forBrowsers = /^web\/src\//;
+const forBrowsers = /^services\/web\/src\//;
 
 /** The files that package.json ships, without those that no program reads. */
 function sourcesOf(root, { files }) {
@@ -84,6 +85,8 @@ export function makeDist(root) {
       const file = `exports/${name.replace("@quorate/", "")}.js`;
       write(file, `export * from "${relative(file, asJavaScript(target))}";\n`);
     }
+    // Release 0.2 exported all of dist/, and its running programs start others by their paths in it.
+    keepFormerPaths(draft, [...sources].map(asJavaScript));
     const { version, type, license } = manifest;
     write("package.json", `${JSON.stringify({ version, type, license })}\n`);
     fs.renameSync(draft, dist);

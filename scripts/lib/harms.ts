@@ -1,12 +1,13 @@
 /**
  * The invariants, and the other ways to lose data or to answer wrongly, each with the checks that try it on real
  * servers. A file that is named here is in the gate, or in the tier quick. tests/gate.test.ts holds this list against
- * the invariants of ARCHITECTURE.md and sharding/README.md.
+ * the invariants of ARCHITECTURE.md and lib/sharding/README.md.
  */
 
 const raw = (...names: string[]): string[] => names.map((name) => `regress/test/${name}.test.ts`);
 const gateway = (...names: string[]): string[] => names.map((name) => `gateway/test/${name}.test.ts`);
-const workflow = (...names: string[]): string[] => names.map((name) => `materializer/test/${name}.test.ts`);
+const workflow = (...names: string[]): string[] =>
+  names.map((name) => `services/materializer/test/${name}.test.ts`);
 
 export const harms: Readonly<Record<string, readonly string[]>> = {
   I1: [...raw("anomalies-terms"), "tests/long/torture.ts"],
@@ -41,7 +42,7 @@ export const harms: Readonly<Record<string, readonly string[]>> = {
   ],
   "a damaged backup is taken for a good one": ["tests/long/backup-damage.ts"],
   "a restore lacks commits, or has some that the quorum never had": ["tests/backup.test.ts"],
-  "a restore after a recovery follows the wrong history": ["backup/test/histories.test.ts"],
+  "a restore after a recovery follows the wrong history": ["lib/backup/test/histories.test.ts"],
   "an upgrade of Quorate loses data": [
     "tests/upgrade.test.ts",
     "tests/upgrade-programs.test.ts",
@@ -57,7 +58,7 @@ export const harms: Readonly<Record<string, readonly string[]>> = {
   ],
   "a reshard or a move loses rows": [
     "tests/shards/reshard.ts",
-    "materializer/test/moving.ts",
+    "services/materializer/test/moving.ts",
     ...workflow("streams"),
   ],
   "an import switches to other rows than the source has": workflow("import-workflow", "import-drift"),

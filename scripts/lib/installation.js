@@ -1,9 +1,10 @@
 // What the programs that start before TypeScript know about their installation. Plain JavaScript for any Node >= 20.
 import { spawn } from "node:child_process";
-import { existsSync, mkdirSync } from "node:fs";
+import { existsSync, mkdirSync, readFileSync, renameSync, symlinkSync } from "node:fs";
 import os from "node:os";
 import path from "node:path";
 import { fileURLToPath } from "node:url";
+import { keepFormerPathsInClone } from "./former-paths.js";
 
 export const root = path.resolve(path.dirname(fileURLToPath(import.meta.url)), "../..");
 
@@ -27,7 +28,33 @@ export function pinnedNode() {
   }
 }
 
-/** As in common/src/cache-root.ts. */
+/** After `git pull`, node_modules may lack the links to new packages of ours, and have stale links to those that moved. */
+export function repairClone() {
+  const lockFile = path.join(root, "package-lock.json");
+  const packages = existsSync(lockFile) ? JSON.parse(readFileSync(lockFile, "utf8")).packages : {};
+  const stale = Object.entries(packages).filter(
+    ([where, { link }]) => link === true && !existsSync(path.join(root, where, "package.json")),
+  );
+  try {
+    for (const [where, { resolved }] of stale) {
+      const name = path.join(root, where);
+      // Another command may be doing the same.
+      const draft = `${name}.${process.pid}`;
+      mkdirSync(path.dirname(name), { recursive: true });
+      symlinkSync(path.relative(path.dirname(where), resolved), draft);
+      renameSync(draft, name);
+    }
+    if (stale.length > 0) {
+      keepFormerPathsInClone(root);
+    }
+  } catch (error) {
+    giveUp(
+      `node_modules is older than the clone. Run "npm install" in ${root} as its owner (${error.message}).`,
+    );
+  }
+}
+
+/** As in lib/common/src/cache-root.ts. */
 function cacheRoot() {
   if (process.env.QUORATE_CACHE_DIR) {
     return path.resolve(process.env.QUORATE_CACHE_DIR);

@@ -33,8 +33,8 @@ const builders = {
       throw new Error(`the gateway's native transport can't be built: ${build.reason}`);
     }
   },
-  "earlier-release": () => runProgram("lab/src/machines/releases.ts"),
-  "earlier-releases": () => runProgram("lab/src/machines/releases.ts", "--all"),
+  "earlier-release": () => runProgram("test-tools/lab/src/machines/releases.ts"),
+  "earlier-releases": () => runProgram("test-tools/lab/src/machines/releases.ts", "--all"),
 } satisfies Record<string, () => Promise<unknown>>;
 
 export type Need = keyof typeof builders;
@@ -57,7 +57,7 @@ export async function whyNot(requirement: Requirement): Promise<string | undefin
       "--input-type=module",
       "--eval",
       source,
-      path.join(repoRoot, "lab/src/kubernetes/programs.ts"),
+      path.join(repoRoot, "test-tools/lab/src/kubernetes/programs.ts"),
     ];
     const { stdout } = await run(process.execPath, args, { timeoutMs: 3_600_000 });
     return stdout.trim() || undefined;

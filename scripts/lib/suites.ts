@@ -20,7 +20,7 @@ const tool = (name: string, what: string, ...command: string[]): CommandSuite =>
 
 export const commandSuites: readonly CommandSuite[] = [
   tool("types", "type check", "tsc", "-p", "tsconfig.json"),
-  tool("page", "type check of the web page", "tsc", "-p", "web/tsconfig.json"),
+  tool("page", "type check of the web page", "tsc", "-p", "services/web/tsconfig.json"),
   tool("lint", "lint and format", "biome", "check", "--error-on-warnings", "."),
   {
     ...tool("c", "unit tests in C", "make", "--no-print-directory", "-C", "extension", "unit"),
@@ -60,7 +60,7 @@ export const pooledSuites: readonly FileSuite[] = [
     files: [
       "tests/long/{busy-host,import-gateway,interrupted,operations}.ts",
       "tests/shards/{add,snapshots,workflows}.ts",
-      "materializer/test/{moving,reshard}.ts",
+      "services/materializer/test/{moving,reshard}.ts",
     ],
   },
   {
@@ -88,7 +88,7 @@ export const pooledSuites: readonly FileSuite[] = [
     name: "materializer",
     what: "workflows on real servers",
     needs: servers,
-    files: ["materializer/test/*.test.ts"],
+    files: ["services/materializer/test/*.test.ts"],
   },
   {
     name: "extension",
@@ -106,18 +106,18 @@ export const pooledSuites: readonly FileSuite[] = [
     name: "units",
     what: "decisions, scenarios, the simulator, and single programs",
     needs: clusters,
-    files: ["{*,orchestrator/cli}/test/*.test.ts"],
+    files: ["{*,lib/*,services/*,test-tools/*}/test/*.test.ts"],
   },
 ];
 
 /** CI repeats these on the other major versions of PostgreSQL: a failover, and where the versions differ. */
 export const filesForOtherMajors: readonly string[] = [
   "gateway/test/gathering.test.ts",
-  "materializer/test/materialize.test.ts",
+  "services/materializer/test/materialize.test.ts",
   "regress/test/failover.test.ts",
   "regress/test/sql.test.ts",
-  "sharding/test/copy.test.ts",
-  "sharding/test/keys.test.ts",
+  "lib/sharding/test/copy.test.ts",
+  "lib/sharding/test/keys.test.ts",
 ];
 
 const program = (name: string, file: string, what: string): ProgramSuite => ({
@@ -138,10 +138,14 @@ export const programSuites: readonly ProgramSuite[] = [
   program("loop", "regress/loop.ts", "random faults on raw servers"),
   program("postgres-suites", "scripts/check-postgres.ts", "any of PostgreSQL's own suites"),
   program("regress", "regress/run.ts", "the extension's SQL tests by pg_regress"),
-  program("sim", "sim/bin/sim.ts", "the simulator"),
-  program("sim-mutations", "sim/bin/mutations.ts", "the simulator must find seeded bugs"),
-  program("sim-regions", "sim/bin/regions.ts", "two regions in the simulator, and its seeded bugs"),
-  program("torture", "torture/bin/torture.ts", "random faults on a real cluster; needs root"),
+  program("sim", "test-tools/sim/bin/sim.ts", "the simulator"),
+  program("sim-mutations", "test-tools/sim/bin/mutations.ts", "the simulator must find seeded bugs"),
+  program(
+    "sim-regions",
+    "test-tools/sim/bin/regions.ts",
+    "two regions in the simulator, and its seeded bugs",
+  ),
+  program("torture", "test-tools/torture/bin/torture.ts", "random faults on a real cluster; needs root"),
 ];
 
 export const filesLike = (patterns: readonly string[]): string[] =>

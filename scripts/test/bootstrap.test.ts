@@ -1,21 +1,24 @@
 /** What `npm start` does before there is TypeScript: in a clone of its own, with next to nothing in it. */
-import { execFileSync, spawnSync } from "node:child_process";
+import { execFileSync, spawn, spawnSync } from "node:child_process";
+import { once } from "node:events";
 import {
   chmodSync,
   copyFileSync,
+  existsSync,
   mkdirSync,
   mkdtempSync,
   readFileSync,
+  renameSync,
   rmSync,
   symlinkSync,
   writeFileSync,
 } from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
-import { test } from "tap";
+import { type Test, test } from "tap";
 import { repoRoot } from "../lib/repo.ts";
 
-test("a package that is newer than node_modules is found", async (t) => {
+function makeClone(t: Test) {
   const clone = mkdtempSync(path.join(tmpdir(), "quorate-clone-"));
   t.teardown(() => rmSync(clone, { recursive: true, force: true }));
   const at = (...names: string[]): string => path.join(clone, ...names);
@@ -26,25 +29,67 @@ test("a package that is newer than node_modules is found", async (t) => {
   const node = { version: process.version.slice(1) };
   write("scripts/system-packages.json", { system: [] });
   write("node_modules/.package-lock.json", { packages: { "node_modules/node": node } });
-  write("common/package.json", { name: "@quorate/common" });
+  write("lib/common/package.json", { name: "@quorate/common" });
   write("package-lock.json", {
     packages: {
       "node_modules/node": node,
-      "node_modules/@quorate/common": { resolved: "common", link: true },
+      "node_modules/@quorate/common": { resolved: "lib/common", link: true },
     },
   });
   mkdirSync(at("node_modules/node/bin"), { recursive: true });
   symlinkSync(process.execPath, at("node_modules/node/bin/node"));
   write("package.json", { type: "module" });
   mkdirSync(at("scripts/lib"));
-  for (const file of ["scripts/bootstrap.js", "scripts/lib/installation.js", "scripts/lib/system.js"]) {
+  for (const file of [
+    "scripts/bootstrap.js",
+    "scripts/lib/installation.js",
+    "scripts/lib/former-paths.js",
+    "scripts/lib/system.js",
+  ]) {
     copyFileSync(path.join(repoRoot, file), at(file));
   }
-  execFileSync(process.execPath, [at("scripts/bootstrap.js"), "prepare"]);
+  const prepare = () => execFileSync(process.execPath, [at("scripts/bootstrap.js"), "prepare"]);
+  return { at, write, prepare };
+}
+
+test("a package that is newer than node_modules is found", async (t) => {
+  const { at, prepare } = makeClone(t);
+  prepare();
   t.match(readFileSync(at("node_modules/@quorate/common/package.json"), "utf8"), /@quorate\/common/);
   rmSync(at("node_modules/@quorate/common"));
-  execFileSync(process.execPath, [at("scripts/bootstrap.js"), "prepare"]);
+  prepare();
   t.match(readFileSync(at("node_modules/@quorate/common/package.json"), "utf8"), /@quorate\/common/, "again");
+});
+
+test("a clone whose packages have moved gets new links, and forwarders only for programs that still run", async (t) => {
+  const { at, write, prepare } = makeClone(t);
+  const link = at("node_modules/@quorate/common");
+  const makeLinkStale = (): void => {
+    rmSync(link, { force: true });
+    mkdirSync(path.dirname(link), { recursive: true });
+    symlinkSync("../../common", link);
+  };
+  // Files that git doesn't know keep the old directory in existence.
+  write("common/left-over.json", {});
+  write("services/fleet/package.json", { type: "module" });
+  mkdirSync(at("services/fleet/src"));
+  writeFileSync(at("services/fleet/src/agent-main.ts"), 'console.log("the new agent");');
+  makeLinkStale();
+  prepare();
+  t.ok(existsSync(path.join(link, "package.json")));
+  t.notOk(existsSync(at("fleet")), "nothing runs, so the top level stays as it is");
+
+  const agent = at("fleet/src/agent-main.ts");
+  const keep = spawn("sh", ["-c", "echo started; read line", agent]);
+  t.teardown(() => keep.kill());
+  await once(keep.stdout, "data");
+  prepare();
+  renameSync(at("lib"), at("before"));
+  mkdirSync(at("lib"));
+  renameSync(at("before/common"), at("lib/common"));
+  makeLinkStale();
+  prepare();
+  t.equal(execFileSync(process.execPath, [agent], { encoding: "utf8" }), "the new agent\n");
 });
 
 test("missing system packages: root installs them quietly, and others are told the command", async (t) => {

@@ -1,5 +1,5 @@
 /**
- * The shell around the node core (consensus/src/node.ts): performs its effects, feeds their results back.
+ * The shell around the node core (lib/consensus/src/node.ts): performs its effects, feeds their results back.
  * What is honoured, in which order, and what is durable before what is answered is decided there.
  * A promise that can't be written is obeyed, reported, and written again every half second.
  */

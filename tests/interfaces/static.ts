@@ -30,7 +30,7 @@ const configurations: Readonly<Record<string, readonly (readonly [string, string
 };
 
 const programs = ["gateway/src/main.ts", "orchestrator/src/orchestrator-main.ts"];
-const launchers = ["orchestrator/bin/quorate.js", "orchestrator/cli/bin/quorate.js"];
+const launchers = ["cli/bin/quorate.js", "orchestrator/bin/quorate.js", "orchestrator/cli/bin/quorate.js"];
 
 /** The first that the tree has. */
 async function exported(packages: Packages, names: readonly (readonly [string, string])[]): Promise<unknown> {
@@ -132,7 +132,9 @@ type Descriptor = {
 type Method = { readonly responseStream: boolean; readonly requestStream: boolean };
 
 function grpcOf(root: string): Entry[] {
-  const definitions = loadSync(path.join(root, "proto/quorate.proto"), { keepCase: true });
+  // Releases up to 0.2 have their packages at the top level.
+  const files = globSync("{lib/proto,proto}/quorate.proto", { cwd: root }).sort();
+  const definitions = loadSync(path.join(root, files[0] ?? ""), { keepCase: true });
   return Object.entries(definitions).map(([name, definition]) => {
     if (!("format" in definition)) {
       const methods = Object.entries(definition as Record<string, Method>);
@@ -154,9 +156,9 @@ function grpcOf(root: string): Entry[] {
   });
 }
 
-/** The product's sources. */
+/** The product's sources, in the layout of any release. */
 export function sourcesOf(root: string): { file: string; text: string }[] {
-  return globSync("{*,orchestrator/cli}/src/**/*.ts", { cwd: root })
+  return globSync("{*,lib/*,services/*,orchestrator/cli}/src/**/*.ts", { cwd: root })
     .filter((file) => !/^(lab|sim|torture)\//.test(file))
     .map((file) => ({ file, text: readFileSync(path.join(root, file), "utf8") }));
 }

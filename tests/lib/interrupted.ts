@@ -1,5 +1,5 @@
 /**
- * A planned change that is interrupted at every step (control/src/interrupt.ts): after each interruption clients
+ * A planned change that is interrupted at every step (lib/control/src/interrupt.ts): after each interruption clients
  * can write, and the same command brings it to its end.
  */
 import { execFile } from "node:child_process";

@@ -6,8 +6,8 @@ import { formatPicture } from "@quorate/control/status/cluster-status.ts";
 import { LabCluster } from "@quorate/lab/clusters/lab-cluster.ts";
 import { whyNoLab } from "@quorate/lab/clusters/netlab.ts";
 import t from "tap";
-import type { Heal } from "../../torture/src/fault.ts";
-import { hangDiskAndSidecar, spoilWal } from "../../torture/src/storage-faults.ts";
+import type { Heal } from "../../test-tools/torture/src/fault.ts";
+import { hangDiskAndSidecar, spoilWal } from "../../test-tools/torture/src/storage-faults.ts";
 import { LabWriter, limits } from "../lib/lab-writer.ts";
 
 const why = await whyNoLab();

@@ -3,8 +3,8 @@ import { paths } from "@quorate/control/providers/local/files.ts";
 import { LabCluster } from "@quorate/lab/clusters/lab-cluster.ts";
 import { whyNoLab } from "@quorate/lab/clusters/netlab.ts";
 import t from "tap";
-import type { Heal } from "../../torture/src/fault.ts";
-import { hangDiskAndSidecar } from "../../torture/src/storage-faults.ts";
+import type { Heal } from "../../test-tools/torture/src/fault.ts";
+import { hangDiskAndSidecar } from "../../test-tools/torture/src/storage-faults.ts";
 import { beginAt, endOfJob } from "../lib/jobs.ts";
 import { LabWriter, limits } from "../lib/lab-writer.ts";
 

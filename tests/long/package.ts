@@ -13,7 +13,7 @@ import { makePlace, runsCluster } from "../package/lib.ts";
 function strayNames(installed: string): string[] {
   const { dependencies } = readJsonFile<{ dependencies: object }>(path.join(installed, "package.json"));
   const dist = path.join(installed, "dist");
-  return fs.globSync(["*/src/**/*.js", "orchestrator/cli/src/**/*.js"], { cwd: dist }).flatMap((file) => {
+  return fs.globSync("{*,lib/*,services/*,orchestrator/cli}/src/**/*.js", { cwd: dist }).flatMap((file) => {
     const text = fs.readFileSync(path.join(dist, file), "utf8");
     const imported = [...text.matchAll(/^(?:import|export|\}).* from "([^"]+)";$|\bimport\("([^"]+)"\)/gm)];
     const isThere = (name: string): boolean =>
@@ -21,7 +21,9 @@ function strayNames(installed: string): string[] {
         ? name.endsWith(".js") && fs.existsSync(path.resolve(dist, file, "..", name))
         : isBuiltin(name) || (/^(@[^/]+\/)?[^/]+/.exec(name)?.[0] ?? "") in dependencies;
     const missing = imported.map(([, a, b]) => a ?? b ?? "").filter((name) => !isThere(name));
-    const sources = file.startsWith("web/") ? [] : (text.match(/\b(resolve|join|URL)\(.*\.ts["`]/g) ?? []);
+    const sources = file.startsWith("services/web/")
+      ? []
+      : (text.match(/\b(resolve|join|URL)\(.*\.ts["`]/g) ?? []);
     return [...missing, ...sources].map((name) => `${file}: ${name}`);
   });
 }

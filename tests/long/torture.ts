@@ -9,9 +9,9 @@ import { LabCluster } from "@quorate/lab/clusters/lab-cluster.ts";
 import { whyNoLab } from "@quorate/lab/clusters/netlab.ts";
 import { Random } from "@quorate/lab/random.ts";
 import t from "tap";
-import { allFaults } from "../../torture/src/faults.ts";
-import { isClean, summaryOf, tableOf } from "../../torture/src/report.ts";
-import { TortureRun, torture } from "../../torture/src/run.ts";
+import { allFaults } from "../../test-tools/torture/src/faults.ts";
+import { isClean, summaryOf, tableOf } from "../../test-tools/torture/src/report.ts";
+import { TortureRun, torture } from "../../test-tools/torture/src/run.ts";
 
 const why = await whyNoLab();
 if (why !== undefined) {

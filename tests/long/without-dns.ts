@@ -65,7 +65,7 @@ test("a cluster of named nodes needs no resolver", { skip: !canIsolate && "needs
   });
   await new Promise<void>((bound) => resolver.bind(53, "127.0.0.1", bound));
 
-  const cli = [process.execPath, `${repoRoot}/orchestrator/cli/src/main.ts`];
+  const cli = [process.execPath, `${repoRoot}/cli/src/main.ts`];
   const envOf = (id: string) => ({
     QUORATE_DIR: `${root}/${id}`,
     QUORATE_BIN_DIR: bin,

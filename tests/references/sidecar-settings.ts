@@ -9,7 +9,7 @@ type Field = {
   readonly default?: unknown;
 };
 
-const source = readFileSync(new URL("../../config/src/sidecar-config.ts", import.meta.url), "utf8");
+const source = readFileSync(new URL("../../lib/config/src/sidecar-config.ts", import.meta.url), "utf8");
 /** Other pages have their fields. */
 const sections = ["backup", "pooler"];
 

@@ -25,7 +25,9 @@ import {
 
 const isDone = /^done$/m;
 const serverOf = (cluster: TestCluster, id: string): number =>
-  Number(execFileSync("pgrep", ["-P", String(cluster.sidecarPid(id)), "-f", "web-server/src/main.ts"]));
+  Number(
+    execFileSync("pgrep", ["-P", String(cluster.sidecarPid(id)), "-f", "services/web-server/src/main.ts"]),
+  );
 
 test("every action, failovers, and a lost quorum", needsBrowser, async (t) => {
   const cluster = await TestCluster.prepare(t);

@@ -5,17 +5,17 @@ export { shardSettings } from "@quorate/config/postgres-settings.ts";
 export { maxShards } from "@quorate/config/topology.ts";
 export { backupOption } from "@quorate/control/backups/backup-option.ts";
 export { planShard, planShards, type ShardsOptions } from "@quorate/control/providers/local/plan-shards.ts";
-export { backupsOf, makeBackup } from "../../../../control/src/backups/backup.ts";
-export { localBackup } from "../../../../control/src/backups/backup-section.ts";
-export { type BackupSource, withRepository } from "../../../../control/src/backups/backup-source.ts";
-export { archiveNow, targetOf } from "../../../../control/src/backups/restore.ts";
+export { backupsOf, makeBackup } from "../../../lib/control/src/backups/backup.ts";
+export { localBackup } from "../../../lib/control/src/backups/backup-section.ts";
+export { type BackupSource, withRepository } from "../../../lib/control/src/backups/backup-source.ts";
+export { archiveNow, targetOf } from "../../../lib/control/src/backups/restore.ts";
 export {
   accessOf,
   type ClusterNode,
   type ClusterOrchestrator,
   findNode,
   type LocalShard as OpenCluster,
-} from "../../../../control/src/deployment/deployment.ts";
+} from "../../../lib/control/src/deployment/deployment.ts";
 export {
   anyNode,
   askLeader,
@@ -31,17 +31,17 @@ export {
   takeLivePicture,
   takePicture,
   takeSightings,
-} from "../../../../control/src/deployment/observe.ts";
-export { defaultNodes, defaultZones } from "../../../../control/src/deployment/places.ts";
-export { type BroughtUp, bringUp, cohortNodes } from "../../../../control/src/nodes/bring-up.ts";
-export { backupConfigOf, withBackupSource } from "../../../../control/src/providers/local/backups.ts";
+} from "../../../lib/control/src/deployment/observe.ts";
+export { defaultNodes, defaultZones } from "../../../lib/control/src/deployment/places.ts";
+export { type BroughtUp, bringUp, cohortNodes } from "../../../lib/control/src/nodes/bring-up.ts";
+export { backupConfigOf, withBackupSource } from "../../../lib/control/src/providers/local/backups.ts";
 export {
   type CertsOptions,
   certsFor,
   defaultDays,
   giveCertificates,
   hasCerts,
-} from "../../../../control/src/providers/local/certs.ts";
+} from "../../../lib/control/src/providers/local/certs.ts";
 export {
   appUrl,
   checkReachable,
@@ -64,7 +64,7 @@ export {
   writeClusterFile,
   writeJson,
   writeOrchestratorConfigs,
-} from "../../../../control/src/providers/local/files.ts";
+} from "../../../lib/control/src/providers/local/files.ts";
 export {
   allPorts,
   basePortOf,
@@ -82,21 +82,21 @@ export {
   shardStride,
   sidecarConfigFor,
   type UpOptions,
-} from "../../../../control/src/providers/local/plan.ts";
-export { commandLine, isPortFree, livePid } from "../../../../control/src/providers/local/processes.ts";
+} from "../../../lib/control/src/providers/local/plan.ts";
+export { commandLine, isPortFree, livePid } from "../../../lib/control/src/providers/local/processes.ts";
 export {
   gatewayMain,
   orchestratorMain,
   sidecarMain,
   supervisorMain,
-} from "../../../../control/src/providers/local/programs.ts";
+} from "../../../lib/control/src/providers/local/programs.ts";
 export {
   checkInto,
   fillDirectory,
   newPlan,
   type RestoredCluster,
   writeRecords,
-} from "../../../../control/src/providers/local/restore.ts";
+} from "../../../lib/control/src/providers/local/restore.ts";
 export {
   checkSetting,
   type InitRequest,
@@ -104,7 +104,7 @@ export {
   newSecrets,
   planFirstNode,
   writeFirstNode,
-} from "../../../../control/src/providers/machines/init.ts";
+} from "../../../lib/control/src/providers/machines/init.ts";
 export {
   checkEmpty,
   checkMachine,
@@ -114,20 +114,20 @@ export {
   type Machine,
   type WithMajor,
   writeNode,
-} from "../../../../control/src/providers/machines/node-files.ts";
+} from "../../../lib/control/src/providers/machines/node-files.ts";
 export {
   checkSystemd,
   giveToPostgres,
   runInForeground,
   startBySystemd,
-} from "../../../../control/src/providers/machines/service.ts";
+} from "../../../lib/control/src/providers/machines/service.ts";
 export {
   dismiss,
   enlist,
   type Members,
   shareRanges,
   untilUnused,
-} from "../../../../control/src/shards/members.ts";
+} from "../../../lib/control/src/shards/members.ts";
 export {
   ableNodes,
   adviceOn,
@@ -139,7 +139,7 @@ export {
   localHint,
   whyKeepAside,
   whyNotPutBack,
-} from "../../../../control/src/status/advice.ts";
+} from "../../../lib/control/src/status/advice.ts";
 export {
   type ClusterPicture,
   formatPicture,
@@ -151,12 +151,12 @@ export {
   pictureJson,
   pictureOf,
   type Sighting,
-} from "../../../../control/src/status/cluster-status.ts";
+} from "../../../lib/control/src/status/cluster-status.ts";
 export {
   collectEvents,
   recordEvent,
-} from "../../../../control/src/status/events.ts";
-export { followPicture } from "../../../../control/src/status/watch.ts";
+} from "../../../lib/control/src/status/events.ts";
+export { followPicture } from "../../../lib/control/src/status/watch.ts";
 export {
   checkPostgresUser,
   isRoot,
@@ -164,6 +164,6 @@ export {
   pgbackrestProgram,
   postgresPrograms,
   programsForBackup,
-} from "../../../../control/src/upgrades/installation.ts";
-export { detailsOf } from "../../../../web-server/src/details.ts";
+} from "../../../lib/control/src/upgrades/installation.ts";
+export { detailsOf } from "../../../services/web-server/src/details.ts";
 export * from "./printing.ts";

@@ -1,10 +1,10 @@
 /** The fleet/databases.ts of c1ecebb3, whose names other modules have, too. package.json leads their paths here. */
-import { formatPicture } from "../../../../control/src/status/cluster-status.ts";
-import * as databases from "../../../../fleet/src/databases.ts";
-import type { FleetOption } from "../../../../fleet/src/fleet-file.ts";
+import { formatPicture } from "../../../lib/control/src/status/cluster-status.ts";
+import * as databases from "../../../services/fleet/src/databases.ts";
+import type { FleetOption } from "../../../services/fleet/src/fleet-file.ts";
 import { answering, type JsonOption, printing } from "./voice.ts";
 
-export { type CreateOptions, type Described, psql } from "../../../../fleet/src/databases.ts";
+export { type CreateOptions, type Described, psql } from "../../../services/fleet/src/databases.ts";
 
 export const branch = answering(databases.branch);
 export const change = answering(databases.change);

@@ -1,5 +1,5 @@
 /** The modules of c1ecebb3 below fleet/. package.json leads their paths here. */
-import * as hosts from "../../../../fleet/src/hosts.ts";
+import * as hosts from "../../../services/fleet/src/hosts.ts";
 import { answering } from "./voice.ts";
 
 export {
@@ -13,7 +13,7 @@ export {
   suspend,
   wake,
   whileAwake,
-} from "../../../../fleet/src/clusters.ts";
+} from "../../../services/fleet/src/clusters.ts";
 export {
   alone,
   authorityFile,
@@ -32,7 +32,7 @@ export {
   type Seated,
   saveFleet,
   secretsOf,
-} from "../../../../fleet/src/fleet-file.ts";
+} from "../../../services/fleet/src/fleet-file.ts";
 export {
   configureHosts,
   giveBucket,
@@ -41,7 +41,7 @@ export {
   prepare,
   runHost,
   withHosts,
-} from "../../../../fleet/src/hosts.ts";
+} from "../../../services/fleet/src/hosts.ts";
 export {
   askWhoSleeps,
   callHosts,
@@ -55,7 +55,7 @@ export {
   order,
   orders,
   type Sleep,
-} from "../../../../fleet/src/orders.ts";
+} from "../../../services/fleet/src/orders.ts";
 
 export const down = answering(hosts.down);
 export const init = answering(hosts.init);

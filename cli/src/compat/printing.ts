@@ -1,11 +1,11 @@
 /** Operations of both earlier releases, as they were called and as they printed. */
-import * as backup from "../../../../control/src/backups/backup.ts";
-import * as restoring from "../../../../control/src/backups/restore.ts";
-import { isLocal, type LocalShard, type Shard } from "../../../../control/src/deployment/deployment.ts";
-import * as certs from "../../../../control/src/providers/local/certs.ts";
-import { restore as restoreHere } from "../../../../control/src/providers/local/restore.ts";
-import * as audit from "../../../../control/src/status/events.ts";
-import * as watch from "../../../../control/src/status/watch.ts";
+import * as backup from "../../../lib/control/src/backups/backup.ts";
+import * as restoring from "../../../lib/control/src/backups/restore.ts";
+import { isLocal, type LocalShard, type Shard } from "../../../lib/control/src/deployment/deployment.ts";
+import * as certs from "../../../lib/control/src/providers/local/certs.ts";
+import { restore as restoreHere } from "../../../lib/control/src/providers/local/restore.ts";
+import * as audit from "../../../lib/control/src/status/events.ts";
+import * as watch from "../../../lib/control/src/status/watch.ts";
 import { printBackups } from "../format/backups.ts";
 import { printEvents } from "../format/decisions.ts";
 import { showStatus } from "../format/status.ts";

@@ -8,7 +8,7 @@ import {
   reportByDefault,
   reportingTo,
   say,
-} from "../../../../control/src/report.ts";
+} from "../../../lib/control/src/report.ts";
 import { printJson, Terminal } from "../format/terminal.ts";
 
 export type JsonOption = { readonly json?: boolean };

@@ -15,4 +15,4 @@ export {
   type StartOptions,
   setThrottle,
   type Workflow,
-} from "../../../../control/src/workflows/records.ts";
+} from "../../../lib/control/src/workflows/records.ts";

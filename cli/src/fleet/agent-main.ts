@@ -1,2 +1,2 @@
-/** A running agent of an earlier release restarts by this path. */
-import "../../../../fleet/src/agent-main.ts";
+/** Release 0.1 exported a fleet's agent by this name, and its agent restarts so. */
+import "../../../services/fleet/src/agent-main.ts";

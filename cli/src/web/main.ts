@@ -1,2 +1,2 @@
-/** A running orchestrator of an earlier release starts the web page's server by this path. */
-import "../../../../web-server/src/main.ts";
+/** Release 0.1 exported the web page's server by this name, and its orchestrator starts it so. */
+import "../../../services/web-server/src/main.ts";

@@ -68,7 +68,7 @@ function isLocal(host: string): boolean {
   return address !== undefined && localNetworks.some((network) => isIn(address, network));
 }
 
-/** `text` has been checked (config/src/gateway-config.ts). */
+/** `text` has been checked (lib/config/src/gateway-config.ts). */
 export function readNetwork(text: string): Network {
   const [host = "", bits] = text.split("/");
   const address = readAddress(host) as Address;

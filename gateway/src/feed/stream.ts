@@ -1,4 +1,4 @@
-/** START_REPLICATION of a feed: carries out what sharding/src/feed/ decides, as fast as the consumer reads. */
+/** START_REPLICATION of a feed: carries out what lib/sharding/src/feed/ decides, as fast as the consumer reads. */
 import {
   BrokenFeed,
   isOfTableSync,

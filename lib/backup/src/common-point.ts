@@ -1,7 +1,7 @@
 /**
  * A common restore point: one on each shard, all written while no shard can decide a transaction. So whatever is decided
  * before it has been prepared everywhere before it, and nothing else has been committed anywhere (S3). Probes for unique
- * values wait, too. A restore to a moment cuts the logs between two points (sharding/src/cut.ts).
+ * values wait, too. A restore to a moment cuts the logs between two points (lib/sharding/src/cut.ts).
  *
  * Home's leader makes them by itself, and the command line on request. They differ only in how they reach the shards.
  */

@@ -1,6 +1,6 @@
 /**
  * The records of a shard's WAL that a restore of all shards to one moment must know: `LogRecord` of
- * sharding/src/cut.ts. Pure.
+ * lib/sharding/src/cut.ts. Pure.
  *
  * The layouts are those of PostgreSQL's xact.h, heapam_xlog.h and sequence.h. With `wal_level = logical`, COMMIT
  * PREPARED has its name, and an insert has its row even beside an image of the page.

@@ -6,7 +6,7 @@ import { postgresUser, runAsPostgres } from "@quorate/common";
 import { backupConfigSchema } from "@quorate/config/backup-config.ts";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import t from "tap";
-import { ensurePostgres } from "../../scripts/build-postgres.ts";
+import { ensurePostgres } from "../../../scripts/build-postgres.ts";
 import { type ReplayOptions, type ReplayTarget, replayArchive } from "../src/archive-replay.ts";
 import { rollBackPrepared } from "../src/backup-work.ts";
 import { getScript } from "../src/pgbackrest-conf.ts";

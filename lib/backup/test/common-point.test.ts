@@ -6,7 +6,7 @@ import { poll } from "@quorate/common";
 import { makeCluster } from "@quorate/lab/servers/cluster.ts";
 import pg from "pg";
 import { test } from "tap";
-import { ensurePostgres } from "../../scripts/build-postgres.ts";
+import { ensurePostgres } from "../../../scripts/build-postgres.ts";
 import { aheadMsOf, makeCommonPoint } from "../src/common-point.ts";
 
 test("a restore point", async (t) => {

@@ -7,7 +7,7 @@ import { formatMoment, poll, postgresUser, runAsPostgres } from "@quorate/common
 import { testBackup } from "@quorate/lab/samples/backups.ts";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import t from "tap";
-import { ensurePostgres } from "../../scripts/build-postgres.ts";
+import { ensurePostgres } from "../../../scripts/build-postgres.ts";
 import { listBackups } from "../src/archive-histories.ts";
 import { directoryOf } from "../src/archive-listing.ts";
 import type { ReplayClient, ReplayTarget } from "../src/archive-replay.ts";

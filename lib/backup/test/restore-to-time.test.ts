@@ -5,7 +5,7 @@ import path from "node:path";
 import { postgresUser, runAsPostgres } from "@quorate/common";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import t from "tap";
-import { ensurePostgres } from "../../scripts/build-postgres.ts";
+import { ensurePostgres } from "../../../scripts/build-postgres.ts";
 import type { ReplayClient } from "../src/archive-replay.ts";
 import { crc32c } from "../src/control-file.ts";
 import { replayFromArchive, restoreData, restoreFiles } from "../src/restore-data.ts";

@@ -39,6 +39,7 @@ const isNeeded = (name: string, depth: number): boolean =>
 
 /** npm writes its list whenever it changes node_modules, so these many files needn't be compared at each start. */
 const npmList = ".package-lock.json";
+const ownPackages = "@quorate";
 
 function mirror(from: string, to: string, depth: number): void {
   const [source, target] = [fs.lstatSync(from), fs.lstatSync(to, { throwIfNoEntry: false })];
@@ -64,6 +65,10 @@ function mirror(from: string, to: string, depth: number): void {
 function mirrorDirectory(from: string, to: string, depth: number): void {
   const list = fs.statSync(path.join(from, npmList), { throwIfNoEntry: false });
   if (list !== undefined && isSame(list, fs.statSync(path.join(to, npmList), { throwIfNoEntry: false }))) {
+    // The launcher repairs the links to our own packages without npm.
+    if (fs.existsSync(path.join(from, ownPackages))) {
+      mirror(path.join(from, ownPackages), path.join(to, ownPackages), depth + 1);
+    }
     return;
   }
   fs.mkdirSync(to, { recursive: true });

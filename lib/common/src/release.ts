@@ -3,7 +3,7 @@ import { readFileSync } from "node:fs";
 
 /** Of the files on disk. An upgrade replaces them under running programs. */
 export function installedRelease(): string {
-  const file = new URL("../../package.json", import.meta.url);
+  const file = new URL("../../../package.json", import.meta.url);
   return (JSON.parse(readFileSync(file, "utf8")) as { version: string }).version;
 }
 

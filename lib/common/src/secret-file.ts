@@ -4,7 +4,7 @@ import { existsSync, statSync } from "node:fs";
 import { checkFormat, formats } from "./formats.ts";
 import { readJsonFile, readTextFile } from "./json-file.ts";
 
-/** The other values that count while a secret is rotated (config/src/secret-rotation.ts). */
+/** The other values that count while a secret is rotated (lib/config/src/secret-rotation.ts). */
 type Rotation = { readonly version: number; readonly next?: string; readonly former?: string };
 
 export const rotationFileOf = (file: string): string => `${file}.rotation`;

@@ -1,6 +1,6 @@
 import { readFileSync } from "node:fs";
 import { test } from "tap";
-import { errorsPage, loadTables, renderErrorsPage } from "../../scripts/docs-errors.ts";
+import { errorsPage, loadTables, renderErrorsPage } from "../../../scripts/docs-errors.ts";
 
 test("docs/errors.md is the tables of all workspaces", async (t) => {
   const tables = await loadTables();

@@ -5,7 +5,7 @@ import { Socket } from "node:net";
 import path from "node:path";
 import { text } from "node:stream/consumers";
 import { type Test, test } from "tap";
-import { assertWithin } from "../../scripts/lib/time-bound.ts";
+import { assertWithin } from "../../../scripts/lib/time-bound.ts";
 import { createLogger, createLoggerTo, poll, QuorateError, redactText } from "../src/index.ts";
 import { LogDestination } from "../src/log-destination.ts";
 

@@ -8,7 +8,7 @@ import { fileURLToPath } from "node:url";
 import { run } from "@quorate/common";
 import { installedPrograms } from "./majors.ts";
 
-const builder = fileURLToPath(new URL("../../scripts/build-postgres.ts", import.meta.url));
+const builder = fileURLToPath(new URL("../../../scripts/build-postgres.ts", import.meta.url));
 const findTimeoutMs = 30_000;
 
 export type CachedBuild = { readonly cache: string; readonly major: number };
@@ -24,7 +24,7 @@ export function cachedBuild(binDir: string): CachedBuild | undefined {
 export function pgbackrestCandidates(binDir: string): string[] {
   const cache = cachedBuild(binDir)?.cache ?? process.env["QUORATE_CACHE_DIR"];
   return [
-    path.resolve(import.meta.dirname, "../../pgbackrest/bin"),
+    path.resolve(import.meta.dirname, "../../../pgbackrest/bin"),
     ...(process.env["PATH"] ?? "").split(":").filter((each) => path.isAbsolute(each)),
     ...(cache === undefined ? [] : [path.resolve(cache, "pgbackrest/bin")]),
   ].map((directory) => path.join(directory, "pgbackrest"));

@@ -125,7 +125,7 @@ export const clusterRecordSchema = z.looseObject({
   /** Of those that were rotated. `stage`: "next" or "former", while that value counts, too. */
   secrets: z.record(z.string(), z.looseObject({ version: z.int(), stage: z.string().optional() })).optional(),
   revokedLogins: z.array(revocationSchema).optional(),
-  /** Each node copies them into its ca.pem (common/src/trust.ts). */
+  /** Each node copies them into its ca.pem (lib/common/src/trust.ts). */
   revokedCertificates: z.array(revocationSchema).optional(),
   /** A node whose authority is older fetches it from another node. The record has no keys. */
   authorityVersion: z.int().optional(),

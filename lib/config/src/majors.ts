@@ -12,7 +12,7 @@ export const programsVariable = (major: number): string =>
 
 /** The bin directory that the variable names, or else the package's. A clone has none: it builds them. */
 export function installedPrograms(major: number): string | undefined {
-  const packaged = path.resolve(import.meta.dirname, `../../postgres-${major}/bin`);
+  const packaged = path.resolve(import.meta.dirname, `../../../postgres-${major}/bin`);
   const given = process.env[programsVariable(major)];
   if (given) {
     return path.resolve(given);

@@ -4,7 +4,7 @@ import { z } from "zod";
 
 const byShard = z.record(z.string(), z.string());
 
-/** What a restore to a moment between two points must know of a shard (sharding/src/cut.ts). */
+/** What a restore to a moment between two points must know of a shard (lib/sharding/src/cut.ts). */
 const logSchema = z.object({
   /** Its system identifier. */
   identifier: z.string(),
@@ -30,7 +30,7 @@ export const pointSchema = z.object({
   /** By shard: a snapshot from just before it. While that stays the same, nothing has been committed. */
   snapshots: byShard.optional(),
   logs: z.record(z.string(), logSchema).optional(),
-  /** No moment is restored between two points that differ in it (backup/src/upgrade-copies.ts). */
+  /** No moment is restored between two points that differ in it (lib/backup/src/upgrade-copies.ts). */
   switches: z.string().optional(),
   /** By shard: its `backup` section without secrets. So a secret from before `shard add` finds the new shard, too. */
   places: z.record(z.string(), z.record(z.string(), z.unknown())).optional(),

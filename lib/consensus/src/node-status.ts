@@ -2,7 +2,7 @@
 
 import type { Lsn, NodeId, Term } from "./types.ts";
 
-/** What the sidecar knows of the Postgres process: NodeStatus.postgres in proto/quorate.proto. */
+/** What the sidecar knows of the Postgres process: NodeStatus.postgres in lib/proto/quorate.proto. */
 export const postgresStates = [
   "absent",
   "stopped",

@@ -17,7 +17,7 @@ import type { SlotReport } from "./slot-loss.ts";
 import { type SlotHolder, withMostSlots } from "./slot-preference.ts";
 import { compareIds, type Lsn, type NodeId, noTerm, type Term, term } from "./types.ts";
 
-/** The parts of NodeStatus (proto/quorate.proto) that decisions depend on. */
+/** The parts of NodeStatus (lib/proto/quorate.proto) that decisions depend on. */
 export type NodeView = SlotHolder & {
   readonly postgres: PostgresState;
   readonly state: ExtensionState;

@@ -4,7 +4,7 @@ import { failureTableDiagram, failureTableMarkdown } from "../src/failure-table-
 import { leaderRows, rulesetRows } from "../src/leader-rows.ts";
 import { nodeRows } from "../src/node-rows.ts";
 
-const path = new URL("../../docs/failure-table.md", import.meta.url);
+const path = new URL("../../../docs/failure-table.md", import.meta.url);
 
 function between(text: string, mark: string, content: string): string {
   const from = `<!-- ${mark} -->`;

@@ -1,4 +1,4 @@
-/** Reads testdata/rules.txt, which the C evaluator runs too, and writes its generated part: `npx node consensus/test/rule-vectors.ts`. */
+/** Reads testdata/rules.txt, which the C evaluator runs too, and writes its generated part: `npx node lib/consensus/test/rule-vectors.ts`. */
 
 import { readFileSync, writeFileSync } from "node:fs";
 import { fileURLToPath } from "node:url";

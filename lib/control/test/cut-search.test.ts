@@ -1,4 +1,4 @@
-/** From a moment to each shard's cut, with faked repositories. backup/test has the WAL of real servers. */
+/** From a moment to each shard's cut, with faked repositories. lib/backup/test has the WAL of real servers. */
 import { hash } from "node:crypto";
 import { defaultSegmentBytes, lsnText, segmentName } from "@quorate/backup/wal-archive.ts";
 import { momentInName, nameOfMoment, type Point } from "@quorate/config/restore-points.ts";

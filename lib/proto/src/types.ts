@@ -316,6 +316,6 @@ export type NodeStatus = {
   /** Nodes that asked for log which this one has removed. */
   readonly refused: readonly RefusedNode[];
   readonly aside: readonly Aside[];
-  /** JSON, see backup/src/backup-report.ts; absent: this node has nothing to do with backups. */
+  /** JSON, see lib/backup/src/backup-report.ts; absent: this node has nothing to do with backups. */
   readonly backup?: string;
 };

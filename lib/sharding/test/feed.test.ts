@@ -1,4 +1,4 @@
-/** The corners of change feeds that sim/test/shard-feed.test.ts doesn't reach. */
+/** The corners of change feeds that test-tools/sim/test/shard-feed.test.ts doesn't reach. */
 import { test } from "tap";
 import {
   type Checkpoint,

@@ -1,75 +1,32 @@
 /** The first release's modules below cli/. package.json leads their paths here. */
 
-import * as connect from "../../../control/src/access/connect.ts";
-import type { Deployment, LocalShard } from "../../../control/src/deployment/deployment.ts";
-import type { NodeSpec } from "../../../control/src/deployment/provider.ts";
-import { findCluster } from "../../../control/src/deployment/target.ts";
-import * as leader from "../../../control/src/leader/change-leader.ts";
-import type * as cohort from "../../../control/src/nodes/cohort.ts";
-import * as members from "../../../control/src/nodes/membership.ts";
-import { nodeControl as control } from "../../../control/src/nodes/node-control.ts";
-import * as rolling from "../../../control/src/nodes/rolling.ts";
-import * as certs from "../../../control/src/providers/local/certs.ts";
-import { down as stop } from "../../../control/src/providers/local/down.ts";
-import { openCluster } from "../../../control/src/providers/local/files.ts";
-import { deployLocally } from "../../../control/src/providers/local/provider.ts";
-import { up as start } from "../../../control/src/providers/local/up.ts";
-import * as settings from "../../../control/src/settings/settings.ts";
-import * as explaining from "../../../control/src/status/explain.ts";
-import { type LogOptions as Logs, logs as logsOf } from "../../../control/src/status/logs.ts";
-import { upgrade } from "../../../control/src/upgrades/upgrade.ts";
-import * as printed from "../../cli/src/compat/printing.ts";
-import { answering, type JsonOption, printing } from "../../cli/src/compat/voice.ts";
-import { printOpinions, printPolicies, printSituations } from "../../cli/src/format/decisions.ts";
-import { printJson } from "../../cli/src/format/terminal.ts";
+import * as printed from "../../../cli/src/compat/printing.ts";
+import { answering, type JsonOption, printing } from "../../../cli/src/compat/voice.ts";
+import { printOpinions, printPolicies, printSituations } from "../../../cli/src/format/decisions.ts";
+import { printJson } from "../../../cli/src/format/terminal.ts";
+import * as connect from "../../../lib/control/src/access/connect.ts";
+import type { Deployment, LocalShard } from "../../../lib/control/src/deployment/deployment.ts";
+import type { NodeSpec } from "../../../lib/control/src/deployment/provider.ts";
+import { findCluster } from "../../../lib/control/src/deployment/target.ts";
+import * as leader from "../../../lib/control/src/leader/change-leader.ts";
+import type * as cohort from "../../../lib/control/src/nodes/cohort.ts";
+import * as members from "../../../lib/control/src/nodes/membership.ts";
+import { nodeControl as control } from "../../../lib/control/src/nodes/node-control.ts";
+import * as rolling from "../../../lib/control/src/nodes/rolling.ts";
+import * as certs from "../../../lib/control/src/providers/local/certs.ts";
+import { down as stop } from "../../../lib/control/src/providers/local/down.ts";
+import { openCluster } from "../../../lib/control/src/providers/local/files.ts";
+import { deployLocally } from "../../../lib/control/src/providers/local/provider.ts";
+import { up as start } from "../../../lib/control/src/providers/local/up.ts";
+import * as settings from "../../../lib/control/src/settings/settings.ts";
+import * as explaining from "../../../lib/control/src/status/explain.ts";
+import { type LogOptions as Logs, logs as logsOf } from "../../../lib/control/src/status/logs.ts";
+import { upgrade } from "../../../lib/control/src/upgrades/upgrade.ts";
 import type { Settings } from "./cluster.ts";
 
 export { backupClient } from "@quorate/config/machine-files.ts";
-export type { TargetOptions } from "../../../control/src/access/connect.ts";
-export { targetOf } from "../../../control/src/backups/restore.ts";
-export {
-  grpcAddress,
-  leaderNode,
-  sightingOf,
-  takeLivePicture,
-  takePicture,
-  takeSightings,
-} from "../../../control/src/deployment/observe.ts";
-export { betweenSteps } from "../../../control/src/interrupt.ts";
-export { handOver, type LeaderOptions } from "../../../control/src/leader/change-leader.ts";
-export {
-  type LeaderPlanInput,
-  leaderPlan,
-  type PlannedStep,
-} from "../../../control/src/leader/leader-plan.ts";
-export { type BroughtUp, bringUp, cohortNodes } from "../../../control/src/nodes/bring-up.ts";
-export { withSession } from "../../../control/src/nodes/cohort.ts";
-export type { OperatorAction } from "../../../control/src/nodes/node-control.ts";
-export {
-  type BackupHolder,
-  backupHolders,
-  useBackupCertificates,
-} from "../../../control/src/providers/local/backup-certs.ts";
-export { certsFor, defaultDays, hasCerts } from "../../../control/src/providers/local/certs.ts";
-export {
-  type Progress,
-  purge,
-  stopCluster,
-  supervisorPid,
-} from "../../../control/src/providers/local/down.ts";
-export type { RestoredCluster } from "../../../control/src/providers/local/restore.ts";
-export type { UpRequest } from "../../../control/src/providers/local/up.ts";
-export { parseCohort } from "../../../control/src/status/explain.ts";
-export {
-  formatStoryLine,
-  mergeStories,
-  readComponentLine,
-  readPostgresLine,
-  type StoryLine,
-} from "../../../control/src/status/log-lines.ts";
-export { followPicture } from "../../../control/src/status/watch.ts";
-export { addEvents, addOperations } from "../../cli/src/commands/operations.ts";
-export { jsonOption, positiveInteger, setting, verb } from "../../cli/src/commands/parts.ts";
+export { addEvents, addOperations } from "../../../cli/src/commands/operations.ts";
+export { jsonOption, positiveInteger, setting, verb } from "../../../cli/src/commands/parts.ts";
 export {
   type EventsOptions,
   exitNotRunning,
@@ -77,8 +34,51 @@ export {
   type RestoreRequest,
   restore,
   watchUntilSignal,
-} from "../../cli/src/compat/printing.ts";
-export { answer, answerDone, say, speakTo } from "../../cli/src/compat/voice.ts";
+} from "../../../cli/src/compat/printing.ts";
+export { answer, answerDone, say, speakTo } from "../../../cli/src/compat/voice.ts";
+export type { TargetOptions } from "../../../lib/control/src/access/connect.ts";
+export { targetOf } from "../../../lib/control/src/backups/restore.ts";
+export {
+  grpcAddress,
+  leaderNode,
+  sightingOf,
+  takeLivePicture,
+  takePicture,
+  takeSightings,
+} from "../../../lib/control/src/deployment/observe.ts";
+export { betweenSteps } from "../../../lib/control/src/interrupt.ts";
+export { handOver, type LeaderOptions } from "../../../lib/control/src/leader/change-leader.ts";
+export {
+  type LeaderPlanInput,
+  leaderPlan,
+  type PlannedStep,
+} from "../../../lib/control/src/leader/leader-plan.ts";
+export { type BroughtUp, bringUp, cohortNodes } from "../../../lib/control/src/nodes/bring-up.ts";
+export { withSession } from "../../../lib/control/src/nodes/cohort.ts";
+export type { OperatorAction } from "../../../lib/control/src/nodes/node-control.ts";
+export {
+  type BackupHolder,
+  backupHolders,
+  useBackupCertificates,
+} from "../../../lib/control/src/providers/local/backup-certs.ts";
+export { certsFor, defaultDays, hasCerts } from "../../../lib/control/src/providers/local/certs.ts";
+export {
+  type Progress,
+  purge,
+  stopCluster,
+  supervisorPid,
+} from "../../../lib/control/src/providers/local/down.ts";
+export type { RestoredCluster } from "../../../lib/control/src/providers/local/restore.ts";
+export type { UpRequest } from "../../../lib/control/src/providers/local/up.ts";
+export { parseCohort } from "../../../lib/control/src/status/explain.ts";
+export {
+  formatStoryLine,
+  mergeStories,
+  readComponentLine,
+  readPostgresLine,
+  type StoryLine,
+} from "../../../lib/control/src/status/log-lines.ts";
+export { followPicture } from "../../../lib/control/src/status/watch.ts";
 
 export type ChangeOptions = cohort.ChangeOptions & JsonOption;
 export type LogOptions = Logs & JsonOption;

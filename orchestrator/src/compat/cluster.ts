@@ -1,39 +1,39 @@
 /** The first release's modules below cluster/. package.json leads their paths here. */
-import "../../cli/src/compat/voice.ts";
+import "../../../cli/src/compat/voice.ts";
 import { existsSync } from "node:fs";
 import { formats, readJsonFile, readToEdit } from "@quorate/common";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
-import type { LocalShard } from "../../../control/src/deployment/deployment.ts";
-import { paths, writeJson } from "../../../control/src/providers/local/files.ts";
+import type { LocalShard } from "../../../lib/control/src/deployment/deployment.ts";
+import { paths, writeJson } from "../../../lib/control/src/providers/local/files.ts";
 
 export { backupSection, hasOwnKey, isUsual } from "@quorate/control/backups/backup-section.ts";
-export { localBackup } from "../../../control/src/backups/backup-section.ts";
-export type { BackupSource } from "../../../control/src/backups/backup-source.ts";
+export { localBackup } from "../../../lib/control/src/backups/backup-section.ts";
+export type { BackupSource } from "../../../lib/control/src/backups/backup-source.ts";
 export {
   giveNewIdentity,
   type NewIdentity,
   type NewIdentityOptions,
   writeFirstPromise,
-} from "../../../control/src/backups/new-identity.ts";
+} from "../../../lib/control/src/backups/new-identity.ts";
 export {
   accessOf,
   type ClusterNode,
   type ClusterOrchestrator,
   findNode,
   type LocalShard as OpenCluster,
-} from "../../../control/src/deployment/deployment.ts";
-export { defaultNodes, defaultZones } from "../../../control/src/deployment/places.ts";
-export type { NodeSpec as NewNode, Replacement } from "../../../control/src/deployment/provider.ts";
-export { chooseSuccessor, type SuccessorInput } from "../../../control/src/leader/successor.ts";
-export { begunNode, type Seen } from "../../../control/src/nodes/begun-node.ts";
+} from "../../../lib/control/src/deployment/deployment.ts";
+export { defaultNodes, defaultZones } from "../../../lib/control/src/deployment/places.ts";
+export type { NodeSpec as NewNode, Replacement } from "../../../lib/control/src/deployment/provider.ts";
+export { chooseSuccessor, type SuccessorInput } from "../../../lib/control/src/leader/successor.ts";
+export { begunNode, type Seen } from "../../../lib/control/src/nodes/begun-node.ts";
 export {
   type BringUpInput,
   type BringUpStep,
   bringUpStep,
   leaderAmong,
-} from "../../../control/src/nodes/bring-up-step.ts";
-export { backupConfigOf, withBackupSource } from "../../../control/src/providers/local/backups.ts";
+} from "../../../lib/control/src/nodes/bring-up-step.ts";
+export { backupConfigOf, withBackupSource } from "../../../lib/control/src/providers/local/backups.ts";
 export {
   appUrl,
   checkReachable,
@@ -51,7 +51,7 @@ export {
   writeClusterFile,
   writeJson,
   writeOrchestratorConfigs,
-} from "../../../control/src/providers/local/files.ts";
+} from "../../../lib/control/src/providers/local/files.ts";
 export {
   addNodeFiles,
   markAdded,
@@ -63,7 +63,7 @@ export {
   setPolicy,
   tellSupervisor,
   writeReplacement,
-} from "../../../control/src/providers/local/membership.ts";
+} from "../../../lib/control/src/providers/local/membership.ts";
 export {
   allPorts,
   contradiction,
@@ -78,14 +78,14 @@ export {
   portStride,
   sidecarConfigFor,
   type UpOptions,
-} from "../../../control/src/providers/local/plan.ts";
-export { commandLine, isPortFree, livePid } from "../../../control/src/providers/local/processes.ts";
+} from "../../../lib/control/src/providers/local/plan.ts";
+export { commandLine, isPortFree, livePid } from "../../../lib/control/src/providers/local/processes.ts";
 export {
   gatewayMain,
   orchestratorMain,
   sidecarMain,
   supervisorMain,
-} from "../../../control/src/providers/local/programs.ts";
+} from "../../../lib/control/src/providers/local/programs.ts";
 export {
   type ClusterPicture,
   formatPicture,
@@ -94,8 +94,8 @@ export {
   type NodePicture,
   pictureOf,
   type Sighting,
-} from "../../../control/src/status/cluster-status.ts";
-export { isRoot } from "../../../control/src/upgrades/installation.ts";
+} from "../../../lib/control/src/status/cluster-status.ts";
+export { isRoot } from "../../../lib/control/src/upgrades/installation.ts";
 
 export type { Settings };
 

@@ -1,2 +1,2 @@
 /** The first release's place of the supervisor. */
-import "../../../supervisor/src/supervisor-main.ts";
+import "../../../services/supervisor/src/supervisor-main.ts";

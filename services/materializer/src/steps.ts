@@ -1,4 +1,4 @@
-/** Carries out the steps of one turn (sharding/src/workflow.ts says which), with the workflow's mover and streams. */
+/** Carries out the steps of one turn (lib/sharding/src/workflow.ts says which), with the workflow's mover and streams. */
 import { assert, type Logger } from "@quorate/common";
 import {
   type Outcome,

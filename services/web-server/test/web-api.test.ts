@@ -209,7 +209,7 @@ t.test("headers about the connection don't pass the door", async (t) => {
 });
 
 t.test("docs/api.md has each topic and verb", async (t) => {
-  const page = readFileSync(new URL("../../docs/api.md", import.meta.url), "utf8");
+  const page = readFileSync(new URL("../../../docs/api.md", import.meta.url), "utf8");
   const names = [...topics.map((topic) => `GET /api/v1/${topic}`), ...verbsOf("operate", false)];
   t.same(
     names.filter((name) => !page.includes(`\`${name}\``)),

@@ -1,4 +1,4 @@
-/** Writes a node's copy of the cluster's backup settings (config/src/cluster-backup.ts). */
+/** Writes a node's copy of the cluster's backup settings (lib/config/src/cluster-backup.ts). */
 import { existsSync } from "node:fs";
 import path from "node:path";
 import {

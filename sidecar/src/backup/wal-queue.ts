@@ -1,5 +1,5 @@
 /**
- * Pushes the WAL that archive_command has put into a repository's queue (backup/src/shared-archive.ts). All of it is
+ * Pushes the WAL that archive_command has put into a repository's queue (lib/backup/src/shared-archive.ts). All of it is
  * committed and checked, so a node that no longer leads goes on.
  */
 import { readdir, rm, stat } from "node:fs/promises";

@@ -1,4 +1,4 @@
-/** The leader's half of a join (config/src/joining.ts). These routes are open: a new machine has no certificate yet. */
+/** The leader's half of a join (lib/config/src/joining.ts). These routes are open: a new machine has no certificate yet. */
 import {
   type HttpAnswer,
   type HttpRoute,

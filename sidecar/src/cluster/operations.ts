@@ -1,4 +1,4 @@
-/** What a node does for each row of proto/src/operations.ts. */
+/** What a node does for each row of lib/proto/src/operations.ts. */
 
 import { createHmac, randomUUID } from "node:crypto";
 import { existsSync, readFileSync, statSync } from "node:fs";

@@ -1,4 +1,4 @@
-/** What a leader does for the rows of proto/src/shard-operations.ts. */
+/** What a leader does for the rows of lib/proto/src/shard-operations.ts. */
 import { isDeepStrictEqual } from "node:util";
 import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
 import { keyOf, newToken } from "@quorate/config/joining.ts";

@@ -1,6 +1,6 @@
 /**
  * Keeps the record's decisions about leaders: it stores them, ends a pause whose time is over, and on the leader it hands
- * over to a preferred node (consensus/src/leader-return.ts). Unless one is preferred to the leader, it watches nobody.
+ * over to a preferred node (lib/consensus/src/leader-return.ts). Unless one is preferred to the leader, it watches nobody.
  * A pause uses no time of day: each node counts it down while it runs, and the lowest count wins.
  */
 import { randomUUID } from "node:crypto";

@@ -1,6 +1,6 @@
 /**
  * Finishes the prepared transactions that their gateway has left behind (S3). It lives as long as its node leads one term.
- * The rules are in sharding/src/resolve.ts.
+ * The rules are in lib/sharding/src/resolve.ts.
  */
 import { codeOf, type Logger, messageOf } from "@quorate/common";
 import type { Asker, Doubt } from "@quorate/proto/shards.ts";

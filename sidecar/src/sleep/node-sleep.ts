@@ -1,4 +1,4 @@
-/** Suspends and wakes one node. consensus/src/sleep.ts says when that is allowed. */
+/** Suspends and wakes one node. lib/consensus/src/sleep.ts says when that is allowed. */
 
 import type { BackupConfig } from "@quorate/config/backup-config.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";

@@ -1,4 +1,4 @@
-/** What a node does for the rows of proto/src/operations.ts that are about settings and locales. */
+/** What a node does for the rows of lib/proto/src/operations.ts that are about settings and locales. */
 
 import { isDeepStrictEqual } from "node:util";
 import { limitNames } from "@quorate/backup/control-file.ts";

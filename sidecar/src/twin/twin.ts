@@ -1,4 +1,4 @@
-/** Runs the node's twin during a major upgrade, and goes from stage to stage when an operator says so (config/src/twin.ts). */
+/** Runs the node's twin during a major upgrade, and goes from stage to stage when an operator says so (lib/config/src/twin.ts). */
 import { existsSync } from "node:fs";
 import { rename, rm } from "node:fs/promises";
 import path from "node:path";

@@ -1,6 +1,6 @@
 /**
  * Choices that a seed repeats, on every machine (mulberry32). Recorded seeds of the simulator and of the torture suite
- * rest on this sequence: lab/test/random.test.ts keeps it.
+ * rest on this sequence: test-tools/lab/test/random.test.ts keeps it.
  */
 export class Random {
   #state: number;

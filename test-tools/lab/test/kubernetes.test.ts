@@ -1,6 +1,6 @@
 import { readFileSync } from "node:fs";
 import { test } from "tap";
-import { repoRoot } from "../../scripts/lib/repo.ts";
+import { repoRoot } from "../../../scripts/lib/repo.ts";
 import { productConfig } from "../src/kubernetes/images.ts";
 import { bytesOf } from "../src/kubernetes/storage.ts";
 

@@ -1,9 +1,9 @@
 /** Seeded bugs in the cures for ailments (ailments.ts). Only the worlds with an ailment show them. */
 import { type Mutation, one } from "./mutation.ts";
 
-const useless = "consensus/src/useless-rows.ts";
-const setBack = "consensus/src/set-back-row.ts";
-const leaderRows = "consensus/src/leader-rows.ts";
+const useless = "lib/consensus/src/useless-rows.ts";
+const setBack = "lib/consensus/src/set-back-row.ts";
+const leaderRows = "lib/consensus/src/leader-rows.ts";
 
 export const ailmentMutations: readonly Mutation[] = [
   one(
@@ -30,7 +30,7 @@ export const ailmentMutations: readonly Mutation[] = [
   one(
     "same-source-again",
     "an election keeps fetching from a node that serves no fetch",
-    "consensus/src/fetch-source.ts",
+    "lib/consensus/src/fetch-source.ts",
     "(failed.get(report.node) ?? 0) +",
     "0 +",
   ),
@@ -44,7 +44,7 @@ export const ailmentMutations: readonly Mutation[] = [
   one(
     "slow-disk-not-compared",
     "a leader with a slow disk is replaced although all disks are slow",
-    "consensus/src/disk-speed.ts",
+    "lib/consensus/src/disk-speed.ts",
     "((other.delays?.flushMs ?? 0) + flushStepMs)",
     "flushStepMs",
   ),

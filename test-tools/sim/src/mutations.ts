@@ -8,25 +8,25 @@ import { ailmentMutations } from "./ailment-mutations.ts";
 import { type Mutation, one } from "./mutation.ts";
 import { postgresMutations } from "./postgres-mutations.ts";
 
-const recruitment = "consensus/src/recruitment.ts";
-const coordinator = "consensus/src/coordinator.ts";
-const node = "consensus/src/node.ts";
-const refusals = "consensus/src/node-refusals.ts";
-const types = "consensus/src/types.ts";
-const leaderRows = "consensus/src/leader-rows.ts";
-const nodeRows = "consensus/src/node-rows.ts";
-const postgres = "sim/src/postgres.ts";
-const postgresLog = "sim/src/postgres-log.ts";
-const quorum = "sim/src/postgres-quorum.ts";
-const machine = "sim/src/node-host.ts";
-const speakers = "sim/src/speakers.ts";
-const status = "sim/src/machine-status.ts";
-const spare = "consensus/src/spare.ts";
-const processes = "sim/src/machine-processes.ts";
-const orchestrator = "sim/src/orchestrator-host.ts";
-const reads = "sim/src/postgres-reads.ts";
-const observation = "consensus/src/observation.ts";
-const lease = "consensus/src/lease.ts";
+const recruitment = "lib/consensus/src/recruitment.ts";
+const coordinator = "lib/consensus/src/coordinator.ts";
+const node = "lib/consensus/src/node.ts";
+const refusals = "lib/consensus/src/node-refusals.ts";
+const types = "lib/consensus/src/types.ts";
+const leaderRows = "lib/consensus/src/leader-rows.ts";
+const nodeRows = "lib/consensus/src/node-rows.ts";
+const postgres = "test-tools/sim/src/postgres.ts";
+const postgresLog = "test-tools/sim/src/postgres-log.ts";
+const quorum = "test-tools/sim/src/postgres-quorum.ts";
+const machine = "test-tools/sim/src/node-host.ts";
+const speakers = "test-tools/sim/src/speakers.ts";
+const status = "test-tools/sim/src/machine-status.ts";
+const spare = "lib/consensus/src/spare.ts";
+const processes = "test-tools/sim/src/machine-processes.ts";
+const orchestrator = "test-tools/sim/src/orchestrator-host.ts";
+const reads = "test-tools/sim/src/postgres-reads.ts";
+const observation = "lib/consensus/src/observation.ts";
+const lease = "lib/consensus/src/lease.ts";
 
 export const mutations: readonly Mutation[] = [
   // ---- the node
@@ -309,7 +309,7 @@ export const mutations: readonly Mutation[] = [
         put: "view.promisedTerm > leader.term && view.damage === null ?",
       },
       {
-        file: "consensus/src/node-control.ts",
+        file: "lib/consensus/src/node-control.ts",
         find: "if (asked.term !== undefined && promise !== null && asked.term < promise.term) {",
         put: "if (asked.term !== undefined && promise !== null && asked.term < 0) {",
       },
@@ -425,28 +425,28 @@ export const mutations: readonly Mutation[] = [
     one(
       "wake-does-not-spread",
       "a woken node is no reason to wake the others",
-      "consensus/src/sleep-rows.ts",
+      "lib/consensus/src/sleep-rows.ts",
       'if (sleep === "waking") {',
       "if (sleep === null) {",
     ),
     one(
       "sleeps-without-disk",
       "a cluster stays suspended although a node needs a repair",
-      "consensus/src/sleep-rows.ts",
+      "lib/consensus/src/sleep-rows.ts",
       "needs a repair`;",
       "needs a repair` && null;",
     ),
     one(
       "suspension-not-completed",
       "nobody suspends the followers of a suspended leader",
-      "consensus/src/sleep-rows.ts",
+      "lib/consensus/src/sleep-rows.ts",
       "repairs: hasStopped ?",
       "repairs: hasStopped === null ?",
     ),
     one(
       "sleeps-with-a-laggard",
       "a cluster is suspended although a member lacks commits, and then another disk is set back",
-      "sim/src/faults.ts",
+      "test-tools/sim/src/faults.ts",
       "all.every(hasAll) &&",
       "all.some(hasAll) &&",
     ),

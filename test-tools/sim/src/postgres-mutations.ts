@@ -1,11 +1,11 @@
 /** Seeded bugs in the model of what Postgres must promise. */
 import { type Mutation, one } from "./mutation.ts";
 
-const refusals = "consensus/src/node-refusals.ts";
-const postgres = "sim/src/postgres.ts";
-const postgresLog = "sim/src/postgres-log.ts";
-const quorum = "sim/src/postgres-quorum.ts";
-const receiver = "sim/src/postgres-receiver.ts";
+const refusals = "lib/consensus/src/node-refusals.ts";
+const postgres = "test-tools/sim/src/postgres.ts";
+const postgresLog = "test-tools/sim/src/postgres-log.ts";
+const quorum = "test-tools/sim/src/postgres-quorum.ts";
+const receiver = "test-tools/sim/src/postgres-receiver.ts";
 
 export const postgresMutations: readonly Mutation[] = [
   one(

@@ -30,7 +30,7 @@ t.test("switches, disasters and promotions keep the invariants, and all nodes co
 
 t.test("every seeded bug still fits the sources", async (test) => {
   for (const bug of regionBugs) {
-    const file = new URL(`../../${bug.edits[0]?.file}`, import.meta.url);
+    const file = new URL(`../../../${bug.edits[0]?.file}`, import.meta.url);
     const source = readFileSync(file, "utf8");
     test.not(applyEdits(bug, file.pathname, source), source, bug.name);
   }

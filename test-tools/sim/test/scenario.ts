@@ -17,7 +17,7 @@ import { resultOf } from "../src/wire.ts";
 import { Lab, parseRuleset } from "./small-cluster.ts";
 
 export const scenarioDirectory = fileURLToPath(
-  new URL("../../consensus/testdata/scenarios/", import.meta.url),
+  new URL("../../../lib/consensus/testdata/scenarios/", import.meta.url),
 );
 
 export type Block = {

@@ -149,7 +149,7 @@ t.test("every mutation still fits the sources", (t) => {
   t.equal(new Set(mutations.map(({ name }) => name)).size, mutations.length, "names are unique");
   for (const mutation of mutations) {
     for (const file of new Set(mutation.edits.map((edit) => edit.file))) {
-      const path = new URL(`../../${file}`, import.meta.url);
+      const path = new URL(`../../../${file}`, import.meta.url);
       const source = readFileSync(path, "utf8");
       t.not(applyEdits(mutation, path.pathname, source), source, mutation.name);
     }

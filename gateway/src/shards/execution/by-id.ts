@@ -1,5 +1,5 @@
 /**
- * Statements that name a row by its id (sharding/src/planner/by-id.ts). Only the shard of that row finds anything, and the
+ * Statements that name a row by its id (lib/sharding/src/planner/by-id.ts). Only the shard of that row finds anything, and the
  * statement has no effect on the others. So the likeliest shard is tried first, and a row in its answer ends the search.
  *
  * After a miss, a read asks all shards in one snapshot: between two tries a transaction may delete the row, and insert it

@@ -84,7 +84,7 @@ async function keysFor(
     : (await draw(reply, insert.draw.sql, routed)).map(([key]) => key ?? null);
 }
 
-/** `sql`: see sharding/src/texts/runs.ts. Home has all definitions of the transaction, and needn't join it. */
+/** `sql`: see lib/sharding/src/texts/runs.ts. Home has all definitions of the transaction, and needn't join it. */
 export const needsRuns = async ({ context }: Reply, sql: string | undefined): Promise<boolean> =>
   sql !== undefined &&
   (await (await context.transactions.visit(context.shardSessions.home)).ask(sql)).length > 0;

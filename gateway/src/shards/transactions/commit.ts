@@ -1,4 +1,4 @@
-/** Commits a sharded session's transaction. With several members it carries out what sharding/src/commit.ts orders. */
+/** Commits a sharded session's transaction. With several members it carries out what lib/sharding/src/commit.ts orders. */
 import { hash, randomUUID } from "node:crypto";
 import { sleep } from "@quorate/common";
 import {

@@ -1,4 +1,4 @@
-/** A common restore point on request. backup/src/common-point.ts makes it. */
+/** A common restore point on request. lib/backup/src/common-point.ts makes it. */
 import { once } from "node:events";
 import { makeCommonPoint, type ShardLeader } from "@quorate/backup/common-point.ts";
 import type { LocalServer } from "@quorate/backup/local-sql.ts";

@@ -10,7 +10,7 @@ import { cliErrors } from "../error-codes.ts";
 import { warn } from "../report.ts";
 
 export function packaged(name: string): string | undefined {
-  const file = path.resolve(import.meta.dirname, "../../..", name);
+  const file = path.resolve(import.meta.dirname, "../../../..", name);
   return existsSync(file) ? file : undefined;
 }
 
@@ -58,7 +58,7 @@ export async function postgresPrograms(wanted?: number): Promise<string> {
         `this package of Quorate lacks PostgreSQL ${major}: install one that has it (docs/install.md)`,
       );
     }
-    const { ensurePostgres } = await import("../../../scripts/build-postgres.ts");
+    const { ensurePostgres } = await import("../../../../scripts/build-postgres.ts");
     const { bin } = await ensurePostgres(wanted === undefined ? {} : { major });
     nativeTransport();
     return bin;
@@ -104,7 +104,7 @@ export async function pgbackrestProgram(): Promise<string> {
   if (own !== undefined) {
     return own;
   }
-  const { ensurePgbackrest } = await import("../../../scripts/pgbackrest.ts");
+  const { ensurePgbackrest } = await import("../../../../scripts/pgbackrest.ts");
   try {
     return (await ensurePgbackrest()).command;
   } catch (error) {

@@ -64,7 +64,7 @@ export function obstacleOf(
 ): string | undefined {
   const differs =
     compared === "different" && !uncompared ? "the last comparison found differences" : undefined;
-  // Each refusal that the flag overrides advises it (materializer/src/uncompared.ts).
+  // Each refusal that the flag overrides advises it (services/materializer/src/uncompared.ts).
   const obstacle =
     uncompared && comparison?.obstacle?.includes("--uncompared") ? undefined : comparison?.obstacle;
   const found = obstacle && `the last comparison found that ${obstacle}`;

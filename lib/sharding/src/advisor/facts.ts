@@ -1,4 +1,4 @@
-/** What the advisor knows of a database. Any PostgreSQL can tell it; control/src/advisor/ asks. */
+/** What the advisor knows of a database. Any PostgreSQL can tell it; lib/control/src/advisor/ asks. */
 import type { KeyType } from "../key-hash.ts";
 
 export type RelationName = { readonly schema: string; readonly relname: string };

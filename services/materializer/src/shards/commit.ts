@@ -1,4 +1,4 @@
-/** One transaction on all shards, which home decides, by the rules of sharding/src/resolve.ts. */
+/** One transaction on all shards, which home decides, by the rules of lib/sharding/src/resolve.ts. */
 import { codeOf, sleep } from "@quorate/common";
 import type { ShardName } from "@quorate/sharding/map.ts";
 import { nameOf, stampSuffix } from "@quorate/sharding/resolve.ts";

@@ -1,5 +1,5 @@
 /**
- * The switch of a move: one transaction on all shards, which home decides, by the rules of sharding/src/resolve.ts. Whatever
+ * The switch of a move: one transaction on all shards, which home decides, by the rules of lib/sharding/src/resolve.ts. Whatever
  * is cut off, the shards' resolvers or the next turn finish it.
  */
 import { isDeepStrictEqual } from "node:util";

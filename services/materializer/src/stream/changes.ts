@@ -1,6 +1,6 @@
 /**
  * The connection on which a source sends its changes. What it confirms, the source forgets. So two habits of the package
- * pg-logical-replication are undone here, and materializer/test/changes.test.ts fails if it changes either:
+ * pg-logical-replication are undone here, and services/materializer/test/changes.test.ts fails if it changes either:
  *
  * 1. It confirms what has merely arrived, unless both its ways to do so are switched off. Then it answers no keepalive.
  * 2. It confirms one byte more than it is told. That loses a transaction whose commit record comes next.

@@ -18,8 +18,8 @@ import { openDirToPostgres, paths, writeCluster } from "@quorate/control/provide
 import { planCluster } from "@quorate/control/providers/local/plan.ts";
 import { collectEvents } from "@quorate/control/status/events.ts";
 import type { AuditEvent } from "@quorate/orchestrator/events.ts";
-import { ensurePostgres } from "../../../scripts/build-postgres.ts";
-import { ensurePgbackrest } from "../../../scripts/pgbackrest.ts";
+import { ensurePostgres } from "../../../../scripts/build-postgres.ts";
+import { ensurePgbackrest } from "../../../../scripts/pgbackrest.ts";
 import { withClient } from "../checkers/contents.ts";
 import { type Teardown, tellIfFailed } from "../told.ts";
 import { quorate, TestCluster } from "./cluster.ts";

@@ -2,7 +2,7 @@
  * A real cluster in a temporary directory, started and stopped through the CLI like a user would, and always cleaned up
  * by process id, also after a failure.
  */
-import "../../../scripts/lib/small-nodes.ts";
+import "../../../../scripts/lib/small-nodes.ts";
 import { execFile } from "node:child_process";
 import { chmodSync, existsSync, mkdtempSync, readFileSync, rmSync, statSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -32,9 +32,7 @@ import type { ClientConfig } from "pg";
 import type { Test } from "tap";
 import { type Teardown, tellIfFailed } from "../told.ts";
 
-export const quorateBin: string = fileURLToPath(
-  new URL("../../../orchestrator/cli/bin/quorate.js", import.meta.url),
-);
+export const quorateBin: string = fileURLToPath(new URL("../../../../cli/bin/quorate.js", import.meta.url));
 
 export type Run = {
   readonly code: number;

@@ -41,7 +41,7 @@ import { type ClusterPicture, formatPicture, isWhole } from "@quorate/control/st
 import { followPicture } from "@quorate/control/status/watch.ts";
 import { processesIn } from "@quorate/sidecar/postgres-process.ts";
 import type { ClientConfig } from "pg";
-import { ensurePostgres } from "../../../scripts/build-postgres.ts";
+import { ensurePostgres } from "../../../../scripts/build-postgres.ts";
 import { mountImage } from "../servers/disk.ts";
 import { type Teardown, tellIfFailed } from "../told.ts";
 import { quorate } from "./cluster.ts";

@@ -3,7 +3,7 @@ import { readJsonFile } from "@quorate/common";
 import type { BackupConfigInput } from "@quorate/config/backup-config.ts";
 import { localBackup } from "@quorate/control/backups/backup-section.ts";
 import { writeJson } from "@quorate/control/providers/local/files.ts";
-import { ensurePgbackrest } from "../../../scripts/pgbackrest.ts";
+import { ensurePgbackrest } from "../../../../scripts/pgbackrest.ts";
 
 /** Small disks, small machine. */
 export const labSettings = {

@@ -2,7 +2,7 @@
 import { mkdir, symlink, writeFile } from "node:fs/promises";
 import path from "node:path";
 import { installedRelease } from "@quorate/common";
-import { debianVersion } from "../../../scripts/lib/deb.ts";
+import { debianVersion } from "../../../../scripts/lib/deb.ts";
 import type { Release } from "../machines/releases.ts";
 import {
   dependenciesLayer,

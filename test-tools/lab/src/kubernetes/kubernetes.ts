@@ -1,4 +1,4 @@
-/** A real Kubernetes with four machines, as a test sees it (lab/README.md). */
+/** A real Kubernetes with four machines, as a test sees it (test-tools/lab/README.md). */
 import { spawn } from "node:child_process";
 import { closeSync, existsSync, mkdirSync, mkdtempSync, openSync, readFileSync } from "node:fs";
 import { type IncomingMessage, request } from "node:http";

@@ -4,9 +4,9 @@ import { createReadStream, existsSync, globSync, readFileSync } from "node:fs";
 import { mkdtemp, rm, stat, writeFile } from "node:fs/promises";
 import path from "node:path";
 import { pipeline } from "node:stream/promises";
-import { ensurePostgres } from "../../../scripts/build-postgres.ts";
-import { systemTarget } from "../../../scripts/lib/apt.ts";
-import { makeCacheDirectory, withLock } from "../../../scripts/lib/cache.ts";
+import { ensurePostgres } from "../../../../scripts/build-postgres.ts";
+import { systemTarget } from "../../../../scripts/lib/apt.ts";
+import { makeCacheDirectory, withLock } from "../../../../scripts/lib/cache.ts";
 import {
   addDependencies,
   addPostgres,
@@ -14,10 +14,10 @@ import {
   copy,
   postgresDirectory,
   staticFiles,
-} from "../../../scripts/lib/deb-files.ts";
-import { pinnedReleases } from "../../../scripts/lib/postgres/release.ts";
-import { terminalProgress } from "../../../scripts/lib/progress.ts";
-import { repoRoot } from "../../../scripts/lib/repo.ts";
+} from "../../../../scripts/lib/deb-files.ts";
+import { pinnedReleases } from "../../../../scripts/lib/postgres/release.ts";
+import { terminalProgress } from "../../../../scripts/lib/progress.ts";
+import { repoRoot } from "../../../../scripts/lib/repo.ts";
 import { type BuiltRelease, ensureRelease, type Release } from "../machines/releases.ts";
 import { shell } from "./programs.ts";
 

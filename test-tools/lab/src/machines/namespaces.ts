@@ -7,10 +7,10 @@ import { chmodSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:f
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { descendants, run, sendSignal } from "@quorate/common";
-import { ensurePostgres } from "../../../scripts/build-postgres.ts";
-import { cacheRoot } from "../../../scripts/lib/cache.ts";
-import { repoRoot } from "../../../scripts/lib/repo.ts";
-import { ensurePgbackrest } from "../../../scripts/pgbackrest.ts";
+import { ensurePostgres } from "../../../../scripts/build-postgres.ts";
+import { cacheRoot } from "../../../../scripts/lib/cache.ts";
+import { repoRoot } from "../../../../scripts/lib/repo.ts";
+import { ensurePgbackrest } from "../../../../scripts/pgbackrest.ts";
 import { NetLab } from "../clusters/netlab.ts";
 import { shutDown } from "../servers/disk.ts";
 import type { Teardown } from "../told.ts";
@@ -80,7 +80,7 @@ export async function namespaceSite(
   const clone = path.join(root, "clone");
   const first =
     earlier === undefined
-      ? `'${process.execPath}' '${repoRoot}/orchestrator/cli/src/main.ts'`
+      ? `'${process.execPath}' '${repoRoot}/cli/src/main.ts'`
       : `${clone}/${path.relative(earlier.root, earlier.node)} ${clone}/${earlier.launcher}`;
   const setCommand = (machine: string, command: string): void =>
     writeFileSync(path.join(root, machine, "bin/quorate"), `#!/bin/sh\nexec ${command} "$@"\n`, {

@@ -3,7 +3,7 @@ import { existsSync } from "node:fs";
 import { cp, mkdir, readFile, rm, writeFile } from "node:fs/promises";
 import path from "node:path";
 import { run } from "@quorate/common";
-import { repoRoot } from "../../../scripts/lib/repo.ts";
+import { repoRoot } from "../../../../scripts/lib/repo.ts";
 
 const timeoutMs = 900_000;
 

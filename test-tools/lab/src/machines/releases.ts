@@ -3,8 +3,8 @@ import { existsSync, mkdirSync, renameSync, rmSync } from "node:fs";
 import path from "node:path";
 import { messageOf, run } from "@quorate/common";
 import { Command } from "commander";
-import { cacheRoot, makeCacheDirectory, withLock } from "../../../scripts/lib/cache.ts";
-import { repoRoot } from "../../../scripts/lib/repo.ts";
+import { cacheRoot, makeCacheDirectory, withLock } from "../../../../scripts/lib/cache.ts";
+import { repoRoot } from "../../../../scripts/lib/repo.ts";
 
 export type Release = {
   readonly commit: string;

@@ -1,5 +1,5 @@
 /** Machines with their own addresses, processes and disks, on which a test types commands. */
-import "../../../scripts/lib/small-nodes.ts";
+import "../../../../scripts/lib/small-nodes.ts";
 import { type ChildProcess, spawn } from "node:child_process";
 import { poll, type RunResult } from "@quorate/common";
 

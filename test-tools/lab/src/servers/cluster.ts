@@ -17,9 +17,9 @@ import {
   waitForExit,
 } from "@quorate/common";
 import pg from "pg";
-import { ensurePostgres } from "../../../scripts/build-postgres.ts";
-import { makeDataDirectory } from "../../../scripts/lib/postgres/new-data.ts";
-import type { Variant } from "../../../scripts/lib/postgres/plan.ts";
+import { ensurePostgres } from "../../../../scripts/build-postgres.ts";
+import { makeDataDirectory } from "../../../../scripts/lib/postgres/new-data.ts";
+import type { Variant } from "../../../../scripts/lib/postgres/plan.ts";
 import { type Control, connectControl, type Response, type Status } from "./control.ts";
 import { type Disk, makeDisk } from "./disk.ts";
 import { type SlowFlush, slowFlushEnvironment } from "./slow-flush.ts";

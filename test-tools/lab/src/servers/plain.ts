@@ -6,8 +6,8 @@
 import { appendFile, rm, writeFile } from "node:fs/promises";
 import path from "node:path";
 import { freePort, makePostgresTempDirectory, runAsPostgres } from "@quorate/common";
-import { ensurePostgres, type PostgresBuild } from "../../../scripts/build-postgres.ts";
-import { makeDataDirectory } from "../../../scripts/lib/postgres/new-data.ts";
+import { ensurePostgres, type PostgresBuild } from "../../../../scripts/build-postgres.ts";
+import { makeDataDirectory } from "../../../../scripts/lib/postgres/new-data.ts";
 
 export type TestPostgres = {
   readonly build: PostgresBuild;

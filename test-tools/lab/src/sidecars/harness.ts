@@ -1,5 +1,5 @@
 /** A sidecar process with its own directory, over fake programs of Postgres. */
-import "../../../scripts/lib/small-nodes.ts";
+import "../../../../scripts/lib/small-nodes.ts";
 import { type ChildProcess, spawn } from "node:child_process";
 import { once } from "node:events";
 import {
@@ -20,7 +20,7 @@ import { freePorts, makePostgresTempDirectory, poll, postgresUser } from "@quora
 import { connectSidecar, type NodeStatus, type SidecarClient, type WatchEnd } from "@quorate/proto";
 import { postmasterPid } from "@quorate/sidecar/postgres-process.ts";
 import type { Test } from "tap";
-import { makeCacheDirectory } from "../../../scripts/lib/cache.ts";
+import { makeCacheDirectory } from "../../../../scripts/lib/cache.ts";
 
 const here = (name: string): string => fileURLToPath(new URL(name, import.meta.url));
 const main = fileURLToPath(import.meta.resolve("@quorate/sidecar/main.ts"));

@@ -18,7 +18,7 @@ import {
 import type { Accepted, NodeStatus, Reply, RulesetText } from "@quorate/proto";
 import pg from "pg";
 import type { Test } from "tap";
-import { ensurePostgres } from "../../../scripts/build-postgres.ts";
+import { ensurePostgres } from "../../../../scripts/build-postgres.ts";
 import { type SeededBug, SidecarUnderTest } from "./harness.ts";
 
 export const o1: CoordinatorId = coordinatorId("o1");

@@ -1,9 +1,9 @@
 /** Seeded bugs of eras and regions. Each takes one guard out of the real sources. */
 import { type Mutation, one } from "../mutation.ts";
 
-const era = "consensus/src/era.ts";
-const plan = "consensus/src/era-plan.ts";
-const node = "consensus/src/node.ts";
+const era = "lib/consensus/src/era.ts";
+const plan = "lib/consensus/src/era-plan.ts";
+const node = "lib/consensus/src/node.ts";
 
 export const regionBugs: readonly Mutation[] = [
   one(

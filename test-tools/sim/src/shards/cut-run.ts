@@ -100,7 +100,7 @@ function atPoint({ shards }: World, point: Point, how: string): Copy {
   return { how, stops: new Map(stops), decided: point.decided, sequence: 0n };
 }
 
-/** As control/src/shards/cut-search.ts. `lost`: this shard's archive ends early. */
+/** As lib/control/src/shards/cut-search.ts. `lost`: this shard's archive ends early. */
 function restore(core: CutCore, world: World, [before, after]: Point[], tick: number, lost?: Shard): Copy {
   const [first, last] = [before as Point, after as Point];
   const names = core.shardsBetween(first.shards, last.shards);

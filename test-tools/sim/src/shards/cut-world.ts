@@ -33,7 +33,7 @@ export type Point = {
   readonly decided: readonly string[];
 };
 
-/** The guards outside of sharding/src/cut.ts. */
+/** The guards outside of lib/sharding/src/cut.ts. */
 export type Habits = {
   readonly pointHoldsProbes: boolean;
   readonly homeIsLast: boolean;
@@ -342,7 +342,7 @@ export class World {
     }
   }
 
-  /** As backup/src/common-point.ts. */
+  /** As lib/backup/src/common-point.ts. */
   *#makePoints(): Steps {
     for (;;) {
       const [members, begunTick] = [this.#members, this.#tick];

@@ -232,7 +232,7 @@ export class World {
     );
   }
 
-  /** As control/src/shards/feeds.ts. `work` changes the members, while home's lock is held. */
+  /** As lib/control/src/shards/feeds.ts. `work` changes the members, while home's lock is held. */
   *#changeMembers(work: (number: number) => Steps): Steps {
     const home = this.#home;
     yield* until(() => home.marking === undefined);

@@ -1,5 +1,5 @@
 /**
- * Two databases, and what streams and a mover do to them: materializer/src/stream/ and the gates of an import, at the grain
+ * Two databases, and what streams and a mover do to them: services/materializer/src/stream/ and the gates of an import, at the grain
  * of commits. A `yield` lets others run, and may be a death. Each row is the list of the writes that it has had.
  */
 import { otherSide, type Serving, type Side } from "@quorate/sharding/workflow.ts";

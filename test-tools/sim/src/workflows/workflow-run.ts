@@ -1,5 +1,5 @@
 /**
- * One workflow under writes, orders and faults, with the real decisions of sharding/src/workflow.ts. Runners die after any
+ * One workflow under writes, orders and faults, with the real decisions of lib/sharding/src/workflow.ts. Runners die after any
  * effect, or are replaced and work on, much later, with what they knew.
  */
 import { Random } from "@quorate/lab/random.ts";
@@ -151,7 +151,7 @@ class Run {
     }
   }
 
-  /** As materializer/src/runner.ts. */
+  /** As services/materializer/src/runner.ts. */
   *#runTurn(): Work {
     const turn = ++this.#turn;
     const streams: { now?: Stream; next?: Stream; mark?: number } = {};
@@ -175,7 +175,7 @@ class Run {
     }
   }
 
-  /** As materializer/src/steps.ts. */
+  /** As services/materializer/src/steps.ts. */
   *#perform(
     step: Step,
     turn: number,

@@ -10,7 +10,10 @@ import { bad } from "../../error-codes.ts";
 import { say } from "../../report.ts";
 import { sidecarMain } from "../local/programs.ts";
 
+/** Every release since 0.1 has this one. */
 const launcher = "orchestrator/cli/bin/quorate.js";
+/** In a clone of 0.3 or later, `npx quorate` starts this one. */
+const newerLauncher = "cli/bin/quorate.js";
 const sidecar = "sidecar/src/main.ts";
 const note =
   '// Written by "quorate node install-over". "git checkout ." brings the clone\'s own program back.';
@@ -33,7 +36,7 @@ export async function installOver(directory: string) {
   }
   const clone = realpathSync(directory);
   // An npm package has these sources in dist/, and its launcher above that.
-  const sources = path.resolve(import.meta.dirname, "../../../..");
+  const sources = path.resolve(import.meta.dirname, "../../../../..");
   const own = existsSync(path.join(sources, launcher)) ? sources : path.dirname(sources);
   if (`${own}/`.startsWith(`${clone}/`)) {
     throw bad(`this command is itself part of ${clone}: run that of the new installation`);
@@ -41,7 +44,9 @@ export async function installOver(directory: string) {
   const manifest = readJsonFile<object>(at("package.json"));
   const start = `#!/usr/bin/env node\n${note}\nawait import(${JSON.stringify(pathToFileURL(path.join(own, launcher)))});\n`;
   await writeDurable(at(sidecar), sidecarForwarder(process.execPath, sidecarMain), { mode: 0o644 });
-  await writeDurable(at(launcher), start, { mode: 0o755 });
+  for (const file of [launcher, newerLauncher].map(at).filter(existsSync)) {
+    await writeDurable(file, start, { mode: 0o755 });
+  }
   // Last: a running sidecar takes this number as the sign that the release is installed.
   const text = JSON.stringify({ ...manifest, version: runningRelease }, undefined, 2);
   await writeDurable(at("package.json"), `${text}\n`, { mode: 0o644 });

@@ -1,4 +1,4 @@
-/** quorate node join: the new machine's half of a join (config/src/joining.ts). */
+/** quorate node join: the new machine's half of a join (lib/config/src/joining.ts). */
 
 import { once } from "node:events";
 import { existsSync, readFileSync } from "node:fs";

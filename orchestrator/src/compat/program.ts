@@ -1,0 +1,2 @@
+/** The first release's cli/program.ts. package.json leads its path here. */
+export * from "../../../cli/src/program.ts";
