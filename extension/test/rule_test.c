@@ -5,7 +5,7 @@
  *
  *	  rule_test <vectors>
  *
- * Runs the shared vectors (consensus/testdata/rules.txt, whose head explains
+ * Runs the shared vectors (lib/consensus/testdata/rules.txt, whose head explains
  * the format), then its own cases, among them random rules against a second,
  * simple-minded evaluator.  Prints "N passed, N failed"; the exit status is 1
  * if something failed.

@@ -1,4 +1,4 @@
--- "definition": a Definition of materializer/src/materialize/definition.ts.  It makes a superuser act, so row security
+-- "definition": a Definition of services/materializer/src/materialize/definition.ts.  It makes a superuser act, so row security
 -- keeps pg_write_all_data out, and the check also a writer with BYPASSRLS.
 -- 10 is the first superuser.  "is_superuser" would stay on while ANALYZE runs a function as a table's owner.
 -- "query": a view that nobody reads.  PostgreSQL notes what it depends on.

@@ -42,7 +42,7 @@ CREATE TABLE quorate.tables (
 CREATE INDEX tables_by_parent ON quorate.tables (parent) WHERE parent IS NOT NULL;
 CREATE INDEX reference_tables ON quorate.tables (relation) WHERE kind = 'reference';
 
--- The workflows that move rows.  "plan" is a Move of materializer/src/shards/move.ts.  Only home's "side", "since" and "turn" count.
+-- The workflows that move rows.  "plan" is a Move of services/materializer/src/shards/move.ts.  Only home's "side", "since" and "turn" count.
 CREATE TABLE quorate.moves (
 	id text PRIMARY KEY,
 	plan jsonb NOT NULL,

@@ -38,7 +38,7 @@ END;
 -- What gateways must know of a sharded table's triggers.
 -- "statementTriggers": UPDATE or DELETE fires one even if it finds no row.
 -- "orderedOn": a row trigger for "insert", or else for "update", may notify or insert into a single table.  So the order of
--- new rows decides the result, and gateways write them in runs (sharding/src/texts/runs.ts).  A function that it calls may be
+-- new rows decides the result, and gateways write them in runs (lib/sharding/src/texts/runs.ts).  A function that it calls may be
 -- replaced without a new description, so each volatile one counts.  Runs are statements of their own.  They are not used where
 -- a foreign key or a trigger may need rows that come later in the client's statement.
 CREATE FUNCTION quorate.describe_triggers(target oid) RETURNS jsonb

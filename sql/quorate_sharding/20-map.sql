@@ -248,7 +248,7 @@ RETURN (
 		'schemas', (SELECT jsonb_agg(nspname ORDER BY nspname) FROM pg_namespace WHERE nspname !~ '^pg_(toast|temp)'))
 	FROM quorate.shard s);
 
--- All that sharding/src/map.ts needs.  Names are written for an empty search path, and constants for any session.
+-- All that lib/sharding/src/map.ts needs.  Names are written for an empty search path, and constants for any session.
 CREATE FUNCTION quorate.describe_map() RETURNS jsonb
 LANGUAGE SQL STABLE
 SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off SET standard_conforming_strings = on

@@ -2,7 +2,7 @@
  * Change feeds over all shards (docs/decisions/0040-one-change-feed.md).
  */
 
--- At home.  "name": its slot here.  "part": its slot on each other shard.  "checkpoint": see sharding/src/feed/positions.ts,
+-- At home.  "name": its slot here.  "part": its slot on each other shard.  "checkpoint": see lib/sharding/src/feed/positions.ts,
 -- null while the feed is being made.  "reached": the checkpoint's position.
 CREATE TABLE quorate.feeds (
 	part name PRIMARY KEY,
@@ -60,7 +60,7 @@ BEGIN
 END
 $$;
 
--- Makes this transaction a mark, and gives that as a Mark of sharding/src/feed/positions.ts.  Home draws a number that is null.
+-- Makes this transaction a mark, and gives that as a Mark of lib/sharding/src/feed/positions.ts.  Home draws a number that is null.
 -- Null: a later mark has come first.  "spreads": followers copy a new slot only when it has passed a list of running transactions.
 CREATE FUNCTION quorate.mark(wanted bigint, is_barrier boolean, spreads boolean DEFAULT false, steps jsonb DEFAULT NULL) RETURNS jsonb
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off

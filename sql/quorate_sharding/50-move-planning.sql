@@ -1,9 +1,9 @@
 /*
- * Moves.  materializer/src/shards/ calls these as a superuser, with a safe
+ * Moves.  services/materializer/src/shards/ calls these as a superuser, with a safe
  * search path.  See docs/decisions/0021-shadow-tables.md.
  */
 
--- A Place of materializer/src/shards/move.ts
+-- A Place of services/materializer/src/shards/move.ts
 CREATE FUNCTION quorate.place_of(target regclass) RETURNS jsonb
 LANGUAGE SQL STABLE
 RETURN (

@@ -62,7 +62,7 @@ BEGIN
 END
 $$;
 
--- A Conversion of materializer/src/stream/conversion.ts.  With "back" it fails unless that gives the value again.
+-- A Conversion of services/materializer/src/stream/conversion.ts.  With "back" it fails unless that gives the value again.
 -- It compares literals, because a cast to text may drop spaces, or be a user's function.
 CREATE FUNCTION quorate.conversion(name text, from_type text, to_type text, value text, back text) RETURNS jsonb
 LANGUAGE SQL STABLE
@@ -94,7 +94,7 @@ EXCEPTION WHEN feature_not_supported OR cannot_coerce THEN
 END
 $$;
 
--- For each side, what a Layout of materializer/src/shards/move.ts has besides its place.
+-- For each side, what a Layout of services/materializer/src/shards/move.ts has besides its place.
 CREATE FUNCTION quorate.column_sides(target regclass, changes text[], back text[], one_way boolean, OUT old jsonb, OUT new jsonb)
 LANGUAGE plpgsql
 AS $$

@@ -1,6 +1,6 @@
 /*
  * Decisions about distributed transactions, by the rules of
- * sharding/src/resolve.ts.  None of them waits for a change of definitions.
+ * lib/sharding/src/resolve.ts.  None of them waits for a change of definitions.
  */
 
 -- Anybody can read an id in pg_prepared_xacts.  Its gateway knows what it is the hash of.

@@ -2,7 +2,7 @@
  * Blocks of sequence values, see extension/src/sharding/executor/sequences.c
  */
 
--- In a major upgrade: does the other cluster serve?  Until the transaction ends, it cannot begin to (materializer/src/import/gate.ts).
+-- In a major upgrade: does the other cluster serve?  Until the transaction ends, it cannot begin to (services/materializer/src/import/gate.ts).
 CREATE FUNCTION quorate.is_spare() RETURNS boolean
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
 AS $$

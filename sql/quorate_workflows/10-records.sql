@@ -14,7 +14,7 @@ CREATE TABLE quorate.workflow_records (
 	most_bytes_per_second bigint,
 	spares_sources boolean NOT NULL DEFAULT false,
 
-	-- Written by the highest turn: see sharding/src/workflow.ts.
+	-- Written by the highest turn: see lib/sharding/src/workflow.ts.
 	turn integer NOT NULL DEFAULT 0,
 	state text NOT NULL DEFAULT 'preparing',
 	compared text,

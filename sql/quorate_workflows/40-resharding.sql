@@ -1,5 +1,5 @@
 /*
- * Resharding: docs/resharding.md.  The runner chooses the ranges (sharding/src/ranges.ts).
+ * Resharding: docs/resharding.md.  The runner chooses the ranges (lib/sharding/src/ranges.ts).
  */
 
 CREATE FUNCTION quorate.start_reshard(database text, change jsonb) RETURNS text

@@ -24,7 +24,7 @@
 
 #include "clients/clients.h"
 
-/* See config/src/postgres-settings.ts */
+/* See lib/config/src/postgres-settings.ts */
 #define NODES_TIMEOUT_MS	5000
 
 #define OWN_NAME			"quorate "

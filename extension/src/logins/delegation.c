@@ -11,7 +11,7 @@
  *
  * The role must have opted in, and must not be privileged.  Such a role can't
  * log in with a password: otherwise somebody who has left the company could
- * keep one.  config/src/login-roles.ts has the same rules for the gateway, and
+ * keep one.  lib/config/src/login-roles.ts has the same rules for the gateway, and
  * opting_out.c ends the access of a role that loses its company login.
  *
  * No database is open yet.  So this uses only the caches that PostgreSQL's

@@ -22,7 +22,7 @@
  *
  * While a password is rotated, a role has several verifiers with one salt, and
  * each is accepted.  A role that isn't in the file has its own verifier, and
- * that of the superuser FORMER_PREFIX + its name (config/src/former-role.ts).
+ * that of the superuser FORMER_PREFIX + its name (lib/config/src/former-role.ts).
  *
  * Own sessions also ignore the settings of roles and databases, and login
  * triggers.

@@ -5,7 +5,7 @@
  *
  * Nodes sign their own certificates, so nobody knows the serial numbers that
  * a revocation list would need.  Instead, ssl_ca_file has lines
- * "# revoked NAME GENERATION" after its certificates (common/src/trust.ts).
+ * "# revoked NAME GENERATION" after its certificates (lib/common/src/trust.ts).
  * A certificate of that common name is valid only if the dnQualifier of its
  * subject is at least GENERATION.
  *

@@ -8,8 +8,8 @@
  * With a life only that life of the node counts, else any.
  *
  * Pure C without backend headers: the same file is linked into the unit
- * tests, and consensus/testdata/rules.txt holds it to the same answers as
- * consensus/src/rule.ts.
+ * tests, and lib/consensus/testdata/rules.txt holds it to the same answers as
+ * lib/consensus/src/rule.ts.
  *
  * A parsed rule is flat: no pointers, so it may lie in shared memory and be
  * copied, and nothing is allocated when it is evaluated.

@@ -11,7 +11,7 @@
  * A switch may need several tables, which transactions lock in any order.  It
  * would never get them all while new transactions keep coming.  So BEGIN waits
  * while a switch has locked quorate.shards.  It has no locks of its own yet.
- * See materializer/src/shards/plain.ts.
+ * See services/materializer/src/shards/plain.ts.
  *
  * Runs in all backends of such a database.  Locks: AccessShareLock on our
  * tables while they are read; RowShareLock on quorate.shards, for a moment.

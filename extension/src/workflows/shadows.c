@@ -42,7 +42,7 @@
 #include "sharding/session/session.h"
 #include "workflows/workflows.h"
 
-/* See materializer/src/shards/move.ts */
+/* See services/materializer/src/shards/move.ts */
 #define SHADOW_PREFIX		"shadow_"
 
 PG_FUNCTION_INFO_V1(quorate_sql_make_shadow);

@@ -20,7 +20,7 @@
 #include "sharding/executor/executor.h"
 #include "sharding/guards/guards.h"
 
-/* See sharding/src/key-hash.ts */
+/* See lib/sharding/src/key-hash.ts */
 #define KEY_HASH_SEED		INT64CONST(0x7a5b22367996dcfd)
 
 PG_FUNCTION_INFO_V1(quorate_sql_here);
@@ -78,7 +78,7 @@ shard_key_is_here(Datum key, Oid type)
 	return false;
 }
 
-/* As sharding/src/probe.ts reads it: "low,low high,high" */
+/* As lib/sharding/src/probe.ts reads it: "low,low high,high" */
 char *
 shard_ranges_text(void)
 {

@@ -7,7 +7,7 @@
  * ids, which differ between shards: 100000 comes before 99999.  So a new one
  * gets a name that ends with "n" and the next number of its table.  That comes
  * after all ids, and after the numbers that a new shard gives to its copies of
- * home's triggers (control/src/shards/copy-database.ts).
+ * home's triggers (lib/control/src/shards/copy-database.ts).
  *
  * Runs in client backends of a shard.  Locks: those of the definition.
  *

@@ -59,7 +59,7 @@
 #include "sharding/session/session.h"
 #include "sharding/unique/unique.h"
 
-/* See sharding/src/feed/shard-log.ts */
+/* See lib/sharding/src/feed/shard-log.ts */
 #define REPEAT_PREFIX		"quorate repeat"
 
 /* A call that runs for each row of a statement doesn't ask each time. */

@@ -634,7 +634,7 @@ quorate_sql_drop_blocks(PG_FUNCTION_ARGS)
 }
 
 /*
- * Of all databases, for control/src/shards/lost-ids.ts.  It takes no lock that a
+ * Of all databases, for lib/control/src/shards/lost-ids.ts.  It takes no lock that a
  * transaction in doubt could hold.  The blocks go first, so that no value of
  * theirs counts as drawn afterwards.
  */

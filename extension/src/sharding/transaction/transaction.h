@@ -26,7 +26,7 @@
 #include "datatype/timestamp.h"
 #include "executor/execdesc.h"
 
-/* How the names of prepared branches begin, see sharding/src/resolve.ts */
+/* How the names of prepared branches begin, see lib/sharding/src/resolve.ts */
 #define BRANCH_PREFIX		"quorate:"
 
 static inline bool

@@ -449,7 +449,7 @@ raise_trouble(int code, const char *message)
 /*
  * Logs what a "free" relies on: "@identifier:lsn,...".  A restore to a moment
  * then keeps nothing behind this record without those commits of the other
- * shards (sharding/src/cut.ts).  That includes the rows for which a mark spares
+ * shards (lib/sharding/src/cut.ts).  That includes the rows for which a mark spares
  * the probe later, so the record can't wait for our commit.  It needs no flush,
  * and replay and decoding skip it.  Gives the rest of the answer.
  */
