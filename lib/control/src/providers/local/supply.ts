@@ -12,8 +12,8 @@ import { betweenSteps } from "../../interrupt.ts";
 import { recall, remember } from "../../jobs/steps.ts";
 import { noteNewDelay } from "../../nodes/delay.ts";
 import { say } from "../../report.ts";
-import { joinLocally, nextPorts } from "../machines/local.ts";
 import { checkPolicy, invite, markLeaving } from "../machines/supply.ts";
+import { joinLocally, nextPorts } from "./as-machines.ts";
 import { certsFor, hasCerts, revokeInFiles } from "./certs.ts";
 import { homeDirOf, openCluster, paths, shardsOf, writeClusterFile } from "./files.ts";
 import {

@@ -43,7 +43,7 @@ import {
   postgresPrograms,
   withInstalledPgbackrest,
 } from "../../upgrades/installation.ts";
-import { initLocally, joinLocally } from "../machines/local.ts";
+import { initLocally, joinLocally } from "./as-machines.ts";
 import { purge, supervisorPid } from "./down.ts";
 import {
   appUrl,

@@ -12,11 +12,11 @@ import { grpcAddress, takePicture } from "../../deployment/observe.ts";
 import { formatAddress, portsFrom } from "../../deployment/places.ts";
 import { withProgressOf } from "../../deployment/progress.ts";
 import { say } from "../../report.ts";
-import { openCluster, openDirToPostgres, paths, shardsOf, writeClusterFile } from "../local/files.ts";
-import { tellSupervisor } from "../local/membership.ts";
-import type { UpRequest } from "../local/up.ts";
-import { initNode } from "./init.ts";
-import { joinNode } from "./join.ts";
+import { initNode } from "../machines/init.ts";
+import { joinNode } from "../machines/join.ts";
+import { openCluster, openDirToPostgres, paths, shardsOf, writeClusterFile } from "./files.ts";
+import { tellSupervisor } from "./membership.ts";
+import type { UpRequest } from "./up.ts";
 
 const limits = { timeoutMs: 300_000, intervalMs: 300 };
 
