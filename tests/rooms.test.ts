@@ -166,6 +166,18 @@ test("an operation knows its provider only by the interface", async (t) => {
   );
 });
 
+test("an operation doesn't ask what kind of deployment it has", async (t) => {
+  const asksForKind = (text: string): boolean =>
+    /provider\.kind\b|\bisLocal\(|\bfile\.joined\b|\.dir [!=]== undefined/.test(text);
+  const operations = sources.filter((file) => /control\/src\/(?!providers\/|deployment\/)/.test(file));
+  t.same(
+    operations.filter((file) => asksForKind(read(file))).map((file) => file.replace(/.*control\/src\//, "")),
+    ["operations/row.ts"],
+    "only the table of capabilities gets the kind",
+  );
+  t.ok(asksForKind('if (cluster.provider.kind === "fleet") {'), "control");
+});
+
 test("control: what isn't allowed is found", async (t) => {
   const rows = rowsOf("| `a/`, `b/` | x | c (types); d as a program |\n| `e/` | y | everything |");
   const found = (file: string, text: string) => violations(new Map([[file, text]]), rows);

@@ -4,11 +4,12 @@
  */
 
 import { AsyncLocalStorage } from "node:async_hooks";
-import { shellQuote } from "@quorate/backup/archive-command.ts";
 import type { JobStatus, WorkflowStatus } from "./jobs/view.ts";
 import type { ShardPicture } from "./shards/view.ts";
 import type { ClusterPicture } from "./status/cluster-status.ts";
 import type { StoryLine } from "./status/log-lines.ts";
+
+export { shellWord } from "./shell-word.ts";
 
 /** `progress`: what is done, found or waited for. `note`: in words what the result has as data. */
 export type TextEvent = {
@@ -97,11 +98,6 @@ export function done<Fields extends object>(fields?: Fields): Done & Fields {
 
 export const counted = (count: number, noun: string): string =>
   `${count.toLocaleString("en-US")} ${noun}${count === 1 ? "" : "s"}`;
-
-/** A path in a command that people copy into their shell. */
-export function shellWord(text: string): string {
-  return /^[\p{L}\p{N}_@%+=:,./-]+$/u.test(text) ? text : shellQuote(text);
-}
 
 /** The end of a dry run. Returns its plan. */
 export function showSteps(steps: string[]): { steps: string[] } {

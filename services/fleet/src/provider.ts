@@ -2,14 +2,19 @@
 import { guardedGet, messageOf } from "@quorate/common";
 import { hostPorts } from "@quorate/config/host-config.ts";
 import type { Provider } from "@quorate/control/deployment/provider.ts";
-import { cliErrors } from "@quorate/control/error-codes.ts";
+import { bad, cliErrors } from "@quorate/control/error-codes.ts";
+import { machinesProvider } from "@quorate/control/providers/machines/provider.ts";
 import { watchersOf } from "@quorate/orchestrator/fleet/rendezvous.ts";
 import { clusterIn, type Fleet, openFleet, operatorTls } from "./fleet-file.ts";
 import { checkImportSource } from "./import-sources.ts";
 import { withRegister } from "./register.ts";
 
 export const fleetProvider = (fleet: Fleet): Provider => ({
+  ...machinesProvider,
   kind: "fleet",
+  createsNodes: true,
+  sharesHosts: true,
+  commands: { url: "fleet url", upgradeGroup: "fleet" },
   jobsDir: () => fleet.dir,
   changeNodes: ({ file: { cluster } }, work) =>
     withRegister(fleet, async (register) => {
@@ -28,6 +33,11 @@ export const fleetProvider = (fleet: Fleet): Provider => ({
     }),
   askOrchestrators: ({ file }) => opinionsOn(openFleet(fleet), file.cluster),
   checkImportSource: (source) => checkImportSource(fleet, source),
+  checkRotation(name) {
+    if (name === "gateway" || name === "monitoring") {
+      throw bad(`in a fleet, the secret ${name} follows from the fleet's own, which can't be changed`);
+    }
+  },
 });
 
 function opinionsOn(fleet: Fleet, cluster: string) {

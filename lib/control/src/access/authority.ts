@@ -87,7 +87,7 @@ async function spread(from: Heard, nodes: readonly Heard[]): Promise<void> {
 /** `quorate up --as-machines` has made files for the command line and for clients. */
 async function renewLocalFiles(cluster: Deployment, { address, trust }: Heard): Promise<void> {
   const files = filesOf(cluster);
-  if (files?.storeCredential !== undefined) {
+  if (files.storeCredential !== undefined) {
     const credential = await manage(address, "issueOperator", { name: "local", days: 3_650 });
     await files.storeCredential(trust.roots.join(""), credential);
   }
@@ -114,7 +114,7 @@ function checkRetirement(home: Deployment, { heard, away }: Survey, { trust }: H
 }
 
 export async function rotate(home: Deployment, { retire = false }: { retire?: boolean }) {
-  const inFiles = filesOf(home)?.authority;
+  const inFiles = filesOf(home).authority;
   if (inFiles !== undefined) {
     return inFiles.rotate(retire);
   }
@@ -157,7 +157,7 @@ export async function revoke(home: Deployment, name: string) {
       `"${name}" can't be the name in a certificate: use the name of an operator, or of a removed node`,
     );
   }
-  const inFiles = filesOf(home)?.authority;
+  const inFiles = filesOf(home).authority;
   if (inFiles !== undefined) {
     return inFiles.revoke(name);
   }

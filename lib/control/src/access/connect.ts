@@ -1,27 +1,19 @@
 /** quorate url, quorate psql */
 
 import { spawn } from "node:child_process";
-import { hash } from "node:crypto";
-import { existsSync, mkdirSync } from "node:fs";
+import { existsSync } from "node:fs";
 import path from "node:path";
-import { cacheRoot, hostPort, libpqHost, writeDurable } from "@quorate/common";
+import { cacheRoot, libpqHost } from "@quorate/common";
 import { findInstalledBuild } from "@quorate/config/builds.ts";
 import { defaultMajor } from "@quorate/config/majors.ts";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
-import { manage } from "@quorate/proto/management.ts";
-import {
-  type ClusterNode,
-  type Deployment,
-  filesOf,
-  findNode,
-  type Shard,
-} from "../deployment/deployment.ts";
-import { anyNode, grpcAddress, leaderNode, takeAwakePicture } from "../deployment/observe.ts";
-import type { ClusterFiles } from "../deployment/provider.ts";
+import { type ClusterNode, type Deployment, findNode, type Shard } from "../deployment/deployment.ts";
+import { leaderNode, takeAwakePicture } from "../deployment/observe.ts";
 import { withSocketIn } from "../deployment/superuser.ts";
-import { configHome } from "../deployment/target.ts";
 import { cliErrors } from "../error-codes.ts";
 import { packaged } from "../upgrades/installation.ts";
+
+export { clientAddresses } from "../deployment/deployment.ts";
 
 export type TargetOptions = {
   readonly role?: string;
@@ -70,88 +62,17 @@ async function chooseNode(cluster: Deployment, { role, node }: TargetOptions): P
   return findNode(cluster, follower.id);
 }
 
-/** Every node in one URL, for clients of libpq, which find the one that accepts writes. */
-function urlOfAll(cluster: Shard, files: ClusterFiles): string {
-  const first = cluster.file.nodes[0];
-  if (first === undefined) {
-    throw cliErrors.error("no_cluster", "the cluster has no nodes");
-  }
-  const hosts = cluster.file.nodes.map((node) => hostPort(node.host, node.ports.postgres)).join(",");
-  const single = hostPort(first.host, first.ports.postgres);
-  const one = files.nodeUrl(first).replace(`@${single}/`, `@${hosts}/`);
-  return `${one}${one.includes("?") ? "&" : "?"}target_session_attrs=read-write`;
-}
-
-/** The application's password, and a file with the cluster's authority. */
-async function loginOf(cluster: Deployment): Promise<{ password: string; ca: string | undefined }> {
-  const files = filesOf(cluster);
-  if (files !== undefined) {
-    return files.appLogin();
-  }
-  const address = grpcAddress(await anyNode(cluster));
-  const authority = await manage(address, "secret", { name: "authority" });
-  const ca = path.join(
-    configHome(),
-    `${cluster.file.cluster}-${hash("sha256", authority).slice(0, 8)}-ca.pem`,
-  );
-  mkdirSync(configHome(), { recursive: true, mode: 0o700 });
-  await writeDurable(ca, `${authority}\n`, { mode: 0o644 });
-  return { password: await manage(address, "secret", { name: "app" }), ca };
-}
-
-/** Of machines that have none of their own. */
-function namedGateway({ file }: Shard): string {
-  const address = process.env["QUORATE_GATEWAY"] ?? "";
-  if (!/^([\w.-]+|\[[\da-f:.]+\]):\d+$/i.test(address)) {
-    const direct =
-      file.shards === undefined ? "--role leader" : `--shard with one of ${file.shards.join(", ")}`;
-    throw orchestratorErrors.error(
-      "bad_option",
-      `the nodes don't know the address of your gateway: set QUORATE_GATEWAY=host:port, or add ${direct}`,
-    );
-  }
-  return address;
-}
-
-/** Each gateway leads to the leader, and a client takes the first one that answers. */
-async function urlOfMachines(
-  cluster: Deployment,
-  options: TargetOptions & { all?: boolean },
-): Promise<string> {
-  const { shards, app } = cluster.file;
-  const direct = (options.role ?? options.node ?? options.shard) !== undefined;
-  const isNamed = shards !== undefined && process.env["QUORATE_GATEWAY"];
-  const own = isNamed ? undefined : clientAddresses(cluster);
-  const node = direct ? await chooseNode(cluster, options) : undefined;
-  const hosts =
-    node === undefined ? (own ?? namedGateway(cluster)) : hostPort(node.host, node.ports.postgres);
-  const { password, ca = "" } = await loginOf(cluster);
-  const query = `sslmode=verify-full&sslrootcert=${encodeURIComponent(ca).replaceAll("%2F", "/")}&connect_timeout=5`;
-  return `postgresql://${app.user}:${encodeURIComponent(password)}@${hosts}/${app.database}?${query}`;
-}
-
-/** Those of the gateways, as in a URL. */
-export function clientAddresses({ file }: Shard): string | undefined {
-  const ofNodes = file.nodes.flatMap(({ host, ports }) =>
-    ports.pooler === undefined ? [] : hostPort(host, ports.pooler),
-  );
-  const own = file.gateways.map(({ host, ports }) => hostPort(host, ports.any));
-  return (own.length > 0 ? own : ofNodes).join(",") || undefined;
-}
-
 async function wantedUrl(cluster: Deployment, options: TargetOptions & { all?: boolean }): Promise<string> {
   const isForAll = isForAllShards(cluster, options);
-  const files = filesOf(cluster);
-  if (files === undefined) {
-    return urlOfMachines(cluster, options);
-  }
-  if (!isForAll && options.all === true) {
-    return urlOfAll(cluster, files);
+  const connections = cluster.provider.connections(cluster);
+  const ofAllNodes = !isForAll && options.all === true ? connections.allNodesUrl() : undefined;
+  if (ofAllNodes !== undefined) {
+    return ofAllNodes;
   }
   if ((options.role ?? options.node ?? options.shard) === undefined) {
-    return files.gatewayUrl() ?? files.nodeUrl(await leaderNode(cluster));
+    return (await connections.gatewayUrl()) ?? connections.nodeUrl(await leaderNode(cluster));
   }
-  return files.nodeUrl(await chooseNode(cluster, options));
+  return connections.nodeUrl(await chooseNode(cluster, options));
 }
 
 export async function url(cluster: Deployment, options: TargetOptions & { all?: boolean }) {
@@ -214,7 +135,7 @@ export async function psql(
   if (options.superuser === true) {
     // Not the search path of the database's owner, whose functions could hide PostgreSQL's own.
     // In `public` they still win where their types fit better, and a fleet's superuser reaches other tenants.
-    const searchPath = cluster.provider.kind === "fleet" ? "" : "public";
+    const searchPath = cluster.provider.sharesHosts ? "" : "public";
     return withSocketIn(cluster, node, ({ socketDirectory }) =>
       runPsql(cluster, args, {
         ...port,
@@ -233,7 +154,7 @@ async function psqlAsApp(
   place: Record<string, string>,
   checksAuthority = true,
 ): Promise<number> {
-  const { password, ca } = await loginOf(cluster);
+  const { password, ca } = await cluster.provider.connections(cluster).appLogin();
   return runPsql(cluster, args, {
     ...place,
     PGUSER: cluster.file.app.user,

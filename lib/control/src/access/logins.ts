@@ -1,11 +1,12 @@
 /** quorate login: how a company's people prove who they are, and an operator's lines for pg_hba.conf. */
+
 import { X509Certificate } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { decodeText, readPasswordFile, readTextFile } from "@quorate/common";
 import { linesOfFile, mayStopGateways, shownLine, whyNotLines } from "@quorate/config/access-lines.ts";
 import { type LoginMethod, sectionOf } from "@quorate/config/login-roles.ts";
 import { type LoginSection, type OpenLogins, whyNotNewSettings } from "@quorate/config/logins-config.ts";
-import { type Deployment, filesOf } from "../deployment/deployment.ts";
+import { type Deployment, processesOf } from "../deployment/deployment.ts";
 import { askLeader } from "../deployment/observe.ts";
 import { everyShard } from "../deployment/shard-set.ts";
 import { bad } from "../error-codes.ts";
@@ -43,7 +44,7 @@ async function putSection(
   }
   await store(shards, { settings: { [name]: given }, bindPassword });
   const logins = await askLeader(home, "logins", {});
-  for (const { config } of filesOf(home)?.gateways() ?? []) {
+  for (const { config } of processesOf(home).gateways()) {
     putLoginsInFile(config, logins);
   }
   const method = name === "oauth" ? "oauth (or token)" : name;

@@ -12,6 +12,7 @@ import { type Rotatable, rotatable } from "@quorate/config/secret-rotation.ts";
 import { readVerifier, scramVerifier } from "@quorate/wire/scram.ts";
 import pg from "pg";
 import type { Deployment } from "../deployment/deployment.ts";
+import type { Provider } from "../deployment/provider.ts";
 import { everyShard } from "../deployment/shard-set.ts";
 import { withSocketOf } from "../deployment/superuser.ts";
 import { bad, cliErrors } from "../error-codes.ts";
@@ -36,13 +37,13 @@ const whyNot: Readonly<Record<string, string>> = {
   postgres: "the superuser has no password: it logs in only at a node's own socket",
 };
 
-const whoNeeds: Readonly<Record<Rotatable, string>> = {
-  app: 'Give applications the new one, which "quorate url" prints.',
+const whoNeeds = ({ commands }: Provider): Readonly<Record<Rotatable, string>> => ({
+  app: `Give applications the new one, which "quorate ${commands.url}" prints.`,
   monitor: 'Give your monitoring the new one, which "quorate secret monitor" prints.',
   monitoring: 'Give your monitoring the new one, which "quorate secret monitoring" prints.',
   gateway: "If you run gateways yourself, copy a node's secrets/gateway.password to them.",
   replication: "",
-};
+});
 
 function checked({ provider }: Deployment, word: string): Rotatable {
   const name = rotatable.find((each) => each === (word === "token" ? "monitoring" : word));
@@ -53,9 +54,7 @@ function checked({ provider }: Deployment, word: string): Rotatable {
         : `there is no secret "${word}": use one of ${rotatable.join(", ")}`,
     );
   }
-  if (provider.kind === "fleet" && (name === "gateway" || name === "monitoring")) {
-    throw bad(`in a fleet, the secret ${name} follows from the fleet's own, which can't be changed`);
-  }
+  provider.checkRotation?.(name);
   return name;
 }
 
@@ -182,10 +181,7 @@ export async function rotateSecret(home: Deployment, word: string, { passwordFil
 
 export async function rotate(home: Deployment, word: string, options: RotateOptions) {
   const { name, oldWorks, away } = await rotateSecret(home, word, options);
-  const advice =
-    home.provider.kind === "fleet" && name === "app"
-      ? whoNeeds.app.replace("url", "fleet url")
-      : whoNeeds[name];
+  const advice = whoNeeds(home.provider)[name];
   say(`The secret ${name} is new. ${advice}`.trimEnd());
   say(
     oldWorks

@@ -106,7 +106,7 @@ export class SharedSecret {
     const state = { ...to, version: Math.max(from + 1, this.#state.version + 1, Date.now()) };
     await withLeader(cluster, (leader) => manage(grpcAddress(leader), "noteSecret", { name, from, state }));
     betweenSteps();
-    await filesOf(cluster)?.storeSecret(name, state);
+    await filesOf(cluster).storeSecret(name, state);
     const put = (node: ClusterNode): Promise<{ id: string; why: string }[]> =>
       manage(grpcAddress(node), "putSecret", { name, state }, askTimeoutMs).then(
         () => [],

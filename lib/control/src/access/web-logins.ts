@@ -1,12 +1,13 @@
 /** quorate web login | revoke, and what the nodes know about logins. */
+
 import { hostPort, messageOf } from "@quorate/common";
 import { generationOf, type Revocation } from "@quorate/config/cluster-record.ts";
 import { isLoopback } from "@quorate/config/config-file.ts";
 import { manage } from "@quorate/proto/management.ts";
 import type { Place, Role } from "@quorate/web/api.ts";
-import { isLocal, type Shard } from "../deployment/deployment.ts";
+import type { Shard } from "../deployment/deployment.ts";
 import { askLeader, grpcAddress } from "../deployment/observe.ts";
-import { listedShards } from "../deployment/shard-set.ts";
+import { listedShards, withHomeAuthority } from "../deployment/shard-set.ts";
 import { bad, cliErrors } from "../error-codes.ts";
 import { say } from "../report.ts";
 import { recordEvent } from "../status/events.ts";
@@ -28,9 +29,9 @@ const nobodyAnswers = (): Promise<never> =>
     ),
   );
 
-/** Shards on machines have one authority, and so one key. In a directory, home's counts. */
+/** The key that signs logins is derived from home's certificate authority, so any shard that shares it can be asked. */
 export function askKey(shards: readonly Shard[]): Promise<string> {
-  const addresses = addressesOf(shards.filter((shard, at) => at === 0 || !isLocal(shard)));
+  const addresses = addressesOf(withHomeAuthority(shards));
   return Promise.any(addresses.map((address) => manage(address, "loginKey", {}, askTimeoutMs))).catch(
     nobodyAnswers,
   );

@@ -71,3 +71,7 @@ export function nodeSpecOf(options: object): NodeWish {
   }
   return parsed.data;
 }
+
+/** The directory of this user's saved context, and of the authorities that `quorate url` has fetched. */
+export const configHome = (): string =>
+  path.join(process.env["XDG_CONFIG_HOME"] || path.join(homedir(), ".config"), "quorate");

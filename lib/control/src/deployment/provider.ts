@@ -1,60 +1,87 @@
 /**
- * Who supplies a deployment's nodes: a directory of this machine, machines that join, Kubernetes, or a fleet. Operations
- * know only these interfaces. target.ts chooses the provider.
+ * A provider supplies the nodes of a deployment: a directory of this machine, machines that join, Kubernetes, or a
+ * fleet. Operations know only the interfaces in this file, and target.ts chooses the implementation.
  */
+import type { CachedBuild } from "@quorate/config/builds.ts";
+import type { Point } from "@quorate/config/restore-points.ts";
 import type { Rotatable, SecretState } from "@quorate/config/secret-rotation.ts";
-import type { Opinion } from "../status/explain.ts";
+import type { ReplyOf, RequestOf } from "@quorate/proto/management.ts";
+import type { ShardBackups } from "../shards/point-list.ts";
 import type { ClusterNode, Deployment, Shard } from "./deployment.ts";
 
-/** It has no state, so one serves all shards of a deployment. */
+/** A provider has no state, so the same object serves all shards of a deployment. */
 export interface Provider {
-  /** For refusals and advice. */
+  /** Only the table of capabilities reads this. An operation asks for the member that it needs instead. */
   readonly kind: "local" | "machines" | "kubernetes" | "fleet";
-  /** Refuses if nodes can't come or go now. A provider that has a lock holds it meanwhile. */
+  /** True if `node add` creates the node itself. Otherwise it only makes a token, with which a machine joins. */
+  readonly createsNodes: boolean;
+  /** True if the nodes run on hosts that also have the databases of other tenants. */
+  readonly sharesHosts: boolean;
+  /** The commands that advice names, without the leading "quorate". */
+  readonly commands: { readonly url: string; readonly upgradeGroup: string };
+  /** Refuses if nodes can't be added or removed now. A provider that has a lock holds it while `work` runs. */
   changeNodes<T>(shard: Shard, work: (supply: NodeSupply) => Promise<T>): Promise<T>;
-  /** Only if the cluster's files are on this machine. */
-  files?(shard: Shard): ClusterFiles;
-  /** Only if the command itself makes and stops shards. Otherwise their machines come with tokens. */
+  files(shard: Shard): ClusterFiles;
+  processes(shard: Shard): StandaloneProcesses;
+  programs(shard: Shard): PostgresPrograms;
+  connections(shard: Shard): ClientConnections;
+  /** Returns undefined for a process whose log this machine can't read. */
+  logOf(shard: Shard, part: NodeLog | ProcessLog, id: string): LogLocation | undefined;
+  /** Present if the command itself creates and stops shards. Otherwise their machines join with tokens. */
   shardFactory?(home: Deployment): Promise<ShardFactory>;
-  /** Where the requests of unfinished jobs are kept. Without it, the shard's leader continues them. */
+  /** The directory for the requests of unfinished jobs. Without one, the shard's leader continues them. */
   jobsDir?(shard: Shard): string;
-  /** If its orchestrators serve many clusters, and so are not the shard's own. */
+  /** Present if the orchestrators serve many clusters, so that the shard doesn't list them. */
   askOrchestrators?(shard: Shard): Promise<Opinion[]>;
-  /** If its machines are shared with strangers: throws for a server that nothing may be imported from. */
+  /** Throws for a server that nothing may be imported from, because the hosts are shared with other tenants. */
   checkImportSource?(source: { readonly host: string; readonly port: number }): void;
+  /** Throws for a secret that the provider derives itself, and that therefore can't be rotated. */
+  checkRotation?(name: Rotatable): void;
+  /** Throws if the provider would overwrite a leader preference that a command has set. */
+  checkPreferenceChange?(): void;
 }
 
-/** Of one shard. Without them, an operation asks the nodes, or has nothing more to change. */
+export const clusterCommands: Provider["commands"] = { url: "url", upgradeGroup: "cluster" };
+
+/** The part of an orchestrator's /status that `quorate explain` shows. */
+export type OrchestratorStatus = {
+  readonly decisions: readonly { readonly kind: string; readonly row: string; readonly reason: string }[];
+};
+
+export type Opinion = OrchestratorStatus & {
+  readonly orchestrator: string;
+  readonly zone: string;
+  readonly answers: boolean;
+  readonly problem?: string;
+};
+
+export type NodeLog = "sidecar" | "postgres";
+export type ProcessLog = "orchestrator" | "gateway" | "supervisor";
+
+/** The path of a file on this machine, or the sidecar that serves the log. */
+export type LogLocation = string | { readonly address: string; readonly of: NodeLog };
+
+/**
+ * What a provider stores about one shard outside of the cluster's record. An operation that changes the cluster keeps
+ * these copies up to date.
+ */
 export interface ClusterFiles {
+  /** The directory of the home shard, or the empty string if it isn't on this machine. */
   readonly homeDir: string;
-  /** Only these files list the nodes and the shards. Otherwise the cluster's record does. */
+  /** True if only these files list the nodes and the shards. Otherwise the cluster's record does. */
   readonly listsMembers: boolean;
-  /** Refuses unless a supervisor runs that acts on these files. */
-  needSupervisor(): void;
-  /** Of the gateways that belong to no node. */
-  gateways(): { readonly config: string; readonly pid: string }[];
-  /** Sets or removes "upgrade" in their files. Returns how many of them will restart. */
-  tellGatewaysOfUpgrade(upgrade: object | undefined): number;
-  /** Those that belong to no node. Returns what says whether all run again. */
-  restartOrchestrators(): () => boolean;
-  /** From the nodes' own files. True if one of them was there. */
+  /** True if the files name a policy, to which the next change of members would return. */
+  readonly holdsPolicy: boolean;
+  /** True if the command can edit the PostgreSQL settings in each node's own configuration file. */
+  readonly holdsSettings: boolean;
+  /** Removes settings from the nodes' own files, and returns whether any of them was there. */
   unsetSettings(names: readonly string[]): boolean;
-  /** The programs of PostgreSQL that the operator has named. */
-  useBinDir(binDir: string): void;
-  /** Those that the nodes say they run. Root refuses a directory that their user can change. */
-  adoptBinDir(binDir: string): void;
-  binDirOf(id: string): string;
-  /** `ca`: the file of the authority. */
-  appLogin(): { readonly password: string; readonly ca: string | undefined };
-  gatewayUrl(): string | undefined;
-  nodeUrl(node: ClusterNode): string;
-  logOf(part: "sidecar" | "postgres" | "orchestrator" | "gateway" | "supervisor", id: string): string;
-  /** For a `backup` section that names a new directory: only root may be able to make that. */
+  /** Creates a new directory that a `backup` section names, because the nodes may lack the right to do so. */
   makeRepository(section: Readonly<Record<string, unknown>>): void;
   storeSecret(name: Rotatable, state: SecretState): Promise<void>;
-  /** The command line's own certificate, from an authority that the nodes keep. */
+  /** Present if the files have a certificate for the command line from an authority that the nodes keep. */
   storeCredential?(roots: string, credential: string): Promise<void>;
-  /** If the authority is in these files, and not with the nodes. */
+  /** Present if the certificate authority is in these files, and not with the nodes. */
   readonly authority?: {
     renew(options: { readonly days?: number; readonly gatewayNames?: string[] }): Promise<object>;
     rotate(retire: boolean): Promise<object>;
@@ -62,14 +89,76 @@ export interface ClusterFiles {
   };
 }
 
+/** The gateways and orchestrators that the provider runs beside the nodes. There are none if sidecars run them all. */
+export interface StandaloneProcesses {
+  /** Refuses if the provider needs a supervisor to start processes, and that isn't running. */
+  needSupervisor(): void;
+  /** Returns the paths of each gateway's configuration file and pid file. */
+  gateways(): { readonly config: string; readonly pid: string }[];
+  /** Sets or removes "upgrade" in the gateways' files, and returns how many of them will restart. */
+  tellGatewaysOfUpgrade(upgrade: object | undefined): number;
+  /** Begins the restart, and returns a function that says whether all orchestrators run again. */
+  restartOrchestrators(): () => boolean;
+}
+
+/** Which build of PostgreSQL the nodes start. A machine finds its own, and then nothing is stored here. */
+export interface PostgresPrograms {
+  /** Finds or builds that major version, and returns its directory. Undefined means that each node looks for its own. */
+  binDirFor(major: number): Promise<string | undefined>;
+  /** Returns the build that the nodes use, if it is in this machine's cache. */
+  cachedBuild(): CachedBuild | undefined;
+  /** Stores the directory that the operator has named. */
+  useBinDir(binDir: string): void;
+  /** Stores a directory that the nodes have reported. Root refuses one that the nodes' user could change. */
+  adoptBinDir(binDir: string): void;
+  /** Does the same with the directory in that node's own configuration. */
+  adoptBinDirOf(id: string): void;
+}
+
+/** How the application's role connects to a shard. */
+export interface ClientConnections {
+  /** `ca` is the path of the certificate authority's file. */
+  appLogin(): Promise<{ readonly password: string; readonly ca: string | undefined }>;
+  /** Returns undefined if there is no gateway, so that clients connect to the leader. */
+  gatewayUrl(): Promise<string | undefined>;
+  nodeUrl(node: ClusterNode): Promise<string>;
+  /** Returns a URL that lists every node, or undefined if the gateways' URL serves that purpose. */
+  allNodesUrl(): string | undefined;
+}
+
+/** The backups of one shard. Only the home shard has restore points. */
+export interface Backups extends ShardBackups {
+  list(): Promise<Readonly<ReplyOf<"listBackups">>>;
+  verify(): Promise<ReplyOf<"verifyBackups">>;
+  /** Makes a backup in place of this node's sidecar. It is absent if the command can't read the node's data. */
+  backUpFor?(id: string, request: RequestOf<"backUp">): Promise<ReplyOf<"backUp">>;
+  keepRequested(point: Point): Promise<void>;
+  /** Refuses if a request for the second repository would be answered from the first one. */
+  checkSecondRepository?(): Promise<void>;
+}
+
+/** The parts of messages that depend on whether the nodes are in a directory of this machine. */
+export interface Advice {
+  /** How to add a node, as the object of "run". */
+  readonly addNode: string;
+  /** What else the operator must know after a recovery that has given up nodes. */
+  readonly afterLostNodes: readonly string[];
+  /** Why a cluster without gateways can't get shards. */
+  readonly withoutGateways: string;
+  /** The verb of the `quorate shard` command that continues an unfinished shard. */
+  addShardVerb(home: Shard): "add" | "join";
+  /** Present if a single command restores all shards to the point of this name. */
+  restoreAllShards?(point: string): string;
+}
+
 export interface ShardFactory {
-  /** Refuses a name that the cluster doesn't list, and can't use. Default: the next one. */
+  /** Refuses a new name that the cluster can't use. Without a name, it checks the next default name. */
   checkName(name?: string): void;
-  /** Without a name: one that is unfinished, or else the next. Returns the name when it is a member. */
+  /** Without a name, it continues an unfinished shard or adds the next one. It returns the name once that is a member. */
   add(name: string | undefined): Promise<string>;
-  /** After it has ceased to be a member. */
+  /** Stops the processes of a shard that is no longer a member. */
   stop(name: string): Promise<void>;
-  /** For the first shard: the gateways that belong to no node begin to serve shards. */
+  /** Makes the standalone gateways serve shards. It is called when the cluster gets its first shard. */
   startGateways(): Promise<void>;
 }
 
@@ -78,11 +167,11 @@ export type NodeSpec = {
   readonly zone?: string | undefined;
   readonly region?: string | undefined;
   readonly observer?: boolean | undefined;
-  /** Of an observer's replay, in seconds. */
+  /** How many seconds an observer waits before it replays a commit. */
   readonly delay?: number | undefined;
 };
 
-/** All of it becomes one ruleset. */
+/** The whole change becomes one ruleset, so it takes effect at once or not at all. */
 export type MemberChange = {
   readonly add?: readonly ClusterNode[];
   readonly remove?: readonly ClusterNode[];
@@ -93,36 +182,36 @@ export type MemberChange = {
 
 /** The nodes of one shard, during one command. Each method may be repeated after an interruption. */
 export interface NodeSupply {
-  /** As it is now. */
+  /** Returns the shard with the changes that this supply has made so far. */
   shard(): Shard;
   readonly source: NodeFactory | NodeInviter;
-  /** What the provider's own files want. For all that is absent, the ruleset in force counts. */
+  /** Returns the members that the provider's files declare. What they leave out is taken from the ruleset in force. */
   declared?(): { readonly nodes: readonly ClusterNode[]; readonly policy?: string };
   /** Refuses what this provider can't do. It changes nothing. */
   check?(change: MemberChange): Promise<void>;
-  /** Before the cohort changes: stores the change, so that no other coordinator undoes it. */
+  /** Stores the change before the cohort changes, so that no other coordinator undoes it. */
   begin?(change: MemberChange): Promise<void>;
-  /** After the node has left the cohort. */
+  /** Removes a node that has left the cohort. */
   destroy(node: ClusterNode, purge: boolean): Promise<void>;
-  /** What is left of a node whose `destroy` was interrupted, or had no purge. Returns what removes it. */
+  /** If an interrupted `destroy`, or one without `purge`, has left files behind, this returns a function that removes them. */
   remainsOf?(id: string): ((purge: boolean) => Promise<void>) | undefined;
-  /** After a recovery without these nodes: they never start again. Their data stays. */
+  /** Makes sure that nodes which a recovery has given up never start again. Their data stays. */
   abandon?(ids: readonly string[]): Promise<void>;
 }
 
-/** It knows a node's address before the node exists. The command brings the node into the cohort. */
+/** A factory knows a node's address before the node exists. The command brings the node into the cohort. */
 export interface NodeFactory {
-  /** Changes nothing. */
+  /** Chooses the id and the address of a new node, and changes nothing. */
   plan(spec: NodeSpec): Promise<ClusterNode>;
   /** Lists the node, and starts it empty. Returns it with the ports that it has got. */
   create(node: ClusterNode): Promise<ClusterNode>;
-  /** Until then, the shard lists the node as `adding`. */
+  /** The shard lists the node as `adding` until this is called. */
   markAdded(id: string): Promise<void>;
-  /** With it, a node is replaced by removing it and making it again. */
+  /** If this is present, a node is replaced by removing it and creating it again. */
   readonly replacements?: ReplacementLog;
 }
 
-/** `replaces`: a node that doesn't answer. */
+/** `replaces` names a node that doesn't answer, and whose place the new one takes. */
 export type Invitation = { readonly spec: NodeSpec; readonly replaces?: string };
 
 /** Nodes come with a token and their own address. The leader brings them into the cohort. */

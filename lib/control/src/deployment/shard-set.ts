@@ -127,3 +127,7 @@ export const memberShards = async <Of extends Shard>(home: Of): Promise<Of[]> =>
 /** For what must be the same on all shards. A cluster without shards is the only one. */
 export const everyShard = async <Of extends Shard>(home: Of): Promise<Of[]> =>
   home.file.shards === undefined ? [home] : memberShards(home);
+
+/** Home must come first. Shards on machines share its certificate authority, but those in a directory may have their own. */
+export const withHomeAuthority = (shards: readonly Shard[]): Shard[] =>
+  shards.filter((shard, at) => at === 0 || !isLocal(shard));

@@ -1,6 +1,5 @@
 /** Which cluster a command is about: one at an address, one in a directory, or the one of this machine's node. */
 import { accessSync, constants, existsSync, mkdirSync } from "node:fs";
-import { homedir } from "node:os";
 import path from "node:path";
 import {
   checkFileFormat,
@@ -30,8 +29,10 @@ import { machinesProvider, providerOfNodes } from "../providers/machines/provide
 import { say, shellWord } from "../report.ts";
 import type { Deployment } from "./deployment.ts";
 import { askLeader, grpcAddress } from "./observe.ts";
-import { nodeDir, parseAddresses, systemNodeDir } from "./places.ts";
+import { configHome, nodeDir, parseAddresses, systemNodeDir } from "./places.ts";
 import { describedCluster, describeTimeoutMs, openShard } from "./shard-set.ts";
+
+export { configHome };
 
 export type Target = {
   readonly at?: string;
@@ -51,8 +52,6 @@ const contextSchema = z.union([
 ]);
 type Context = z.infer<typeof contextSchema>;
 
-export const configHome = (): string =>
-  path.join(process.env["XDG_CONFIG_HOME"] || path.join(homedir(), ".config"), "quorate");
 const contextFile = (): string => path.join(configHome(), "context.json");
 
 /** One that can't be read is replaced, unless a newer release has written it. */

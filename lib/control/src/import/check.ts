@@ -4,8 +4,8 @@ import { hostPort } from "@quorate/common";
 import { type ImportReport, type ImportWish, importWishSchema } from "@quorate/config/import-wish.ts";
 import { manage } from "@quorate/proto/management.ts";
 import { z } from "zod";
-import { clientAddresses } from "../access/connect.ts";
 import type { Deployment } from "../deployment/deployment.ts";
+import { clientAddresses } from "../deployment/deployment.ts";
 import { grpcAddress, leaderNode } from "../deployment/observe.ts";
 import { bad } from "../error-codes.ts";
 import { counted, say } from "../report.ts";
@@ -28,7 +28,7 @@ function wishOf(
   options: SourceOptions,
 ): ImportWish {
   const { provider, file } = cluster;
-  const inFleet = provider.checkImportSource !== undefined;
+  const inFleet = provider.sharesHosts;
   const { database = inFleet ? file.app.database : source.database, oneWay } = options;
   if (inFleet && database !== file.app.database) {
     throw bad("in a fleet, --tenant names the database: leave out --database");

@@ -4,11 +4,11 @@
  */
 import { codeOf, messageOf, poll, sleep } from "@quorate/common";
 import { type Job, runningJob } from "@quorate/config/jobs.ts";
+import type { z } from "zod";
 import type { Deployment } from "../deployment/deployment.ts";
 import { takeAwakePicture } from "../deployment/observe.ts";
 import { listedShards, openShard } from "../deployment/shard-set.ts";
 import { isForAllShards, type Target } from "../deployment/target.ts";
-import type { Row } from "../operations/row.ts";
 import { done, say, warn } from "../report.ts";
 import { busyWith, type Caller, isSame, type JobCall, JobDriver, type JobPlace } from "./driver.ts";
 import { removeRequest, writeRequest } from "./requests.ts";
@@ -16,9 +16,24 @@ import { hasEnded } from "./runner.ts";
 import { type JobStore, lookAtJobs, type SeenJobs, storeOf } from "./store.ts";
 import { commandOf, essenceOf } from "./view.ts";
 
+export type JobRules<Input> = {
+  /** If this returns false, the operation runs without a job this time. */
+  when?(cluster: Deployment, input: Input): boolean;
+  /** Whether an error with this code only means that an earlier runner has finished the work. */
+  isDone?(code: string | undefined, cluster: Deployment, input: Input): boolean;
+};
+
+/** What a job needs of a row in the table of operations. */
+type JobRow = {
+  readonly scope: string;
+  readonly input: z.ZodObject;
+  readonly job?: true | JobRules<Record<string, unknown>>;
+  run(cluster: Deployment, input: Record<string, unknown>, target: Target): Promise<object | undefined>;
+};
+
 export type RowCall = {
   readonly name: string;
-  readonly row: Row;
+  readonly row: JobRow;
   readonly input: Record<string, unknown>;
   readonly target: Target;
   readonly cluster: Deployment;

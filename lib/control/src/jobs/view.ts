@@ -2,7 +2,7 @@
 import { type Job, type JobsView, maxJobAttempts } from "@quorate/config/jobs.ts";
 import type { Description } from "@quorate/proto/management.ts";
 import type { z } from "zod";
-import { shellWord } from "../report.ts";
+import { shellWord } from "../shell-word.ts";
 
 export type JobStatus = {
   readonly id: string;

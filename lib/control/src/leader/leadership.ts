@@ -119,9 +119,7 @@ async function putPreference(shard: Shard, change: PreferenceChange): Promise<vo
 export async function prefer(cluster: Deployment, isForAll: boolean, change: PreferenceChange) {
   const shards = await shardsOf(cluster, isForAll);
   if (Object.keys(change).length > 0) {
-    if (cluster.provider.kind === "kubernetes") {
-      throw bad("on Kubernetes the operator keeps the preference: change spec.leader");
-    }
+    cluster.provider.checkPreferenceChange?.();
     checkNames(shards, change);
     await check(shards);
     for (const shard of shards) {

@@ -6,10 +6,11 @@
 import { poll } from "@quorate/common";
 import { connectSidecar, type NodeStatus } from "@quorate/proto";
 import { manage, type ReplyOf } from "@quorate/proto/management.ts";
-import { type Deployment, findNode, isLocal, type Shard } from "../deployment/deployment.ts";
+import { adviceFor } from "../deployment/advice.ts";
+import { type Deployment, findNode, type Shard } from "../deployment/deployment.ts";
 import { grpcAddress, needsWake, takeLivePicture, takeSightings } from "../deployment/observe.ts";
 import { withProgressOf } from "../deployment/progress.ts";
-import type { NodeSupply } from "../deployment/provider.ts";
+import type { Advice, NodeSupply } from "../deployment/provider.ts";
 import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
 import { reporter, say } from "../report.ts";
@@ -169,21 +170,16 @@ export async function awaitLeader(address: string, progress: () => number): Prom
   });
 }
 
-function nextSteps({ survivors, empty, lost, policy }: Plan, isRemote: boolean): string[] {
+function nextSteps({ survivors, empty, lost, policy }: Plan, advice: Advice): string[] {
   const missing = 3 - survivors.length - empty.length;
-  const add = `"quorate node add"${isRemote ? ", and the command that it prints on an empty machine" : ""}`;
   return [
     `The cluster commits again, with ${survivors.join(", ")}. If it has backups, a full one begins by itself.`,
     ...(empty.length === 0 ? [] : [`${empty.join(", ")}: counted again when the data is copied.`]),
     missing > 0
-      ? `It can't lose a machine now. Add ${missing}: for each, run ${add}.`
-      : `To add a machine, run ${add}.`,
+      ? `It can't lose a machine now. Add ${missing}: for each, run ${advice.addNode}.`
+      : `To add a machine, run ${advice.addNode}.`,
     ...(policy === "majority" ? [] : [`Then go back to the policy ${policy}, with "quorate policy set".`]),
-    ...(isRemote && lost.length > 0
-      ? [
-          'Revocations and new machines that only the lost ones knew are forgotten. To shut all of those out, run "quorate certs rotate", then the same with --retire.',
-        ]
-      : []),
+    ...(lost.length > 0 ? advice.afterLostNodes : []),
   ];
 }
 
@@ -253,7 +249,7 @@ async function recoverWith(supply: NodeSupply, options: RecoverOptions) {
         "To check a unique index without the shard key, create a copy of it CONCURRENTLY.",
     );
   }
-  for (const line of nextSteps(plan, !isLocal(cluster))) {
+  for (const line of nextSteps(plan, adviceFor(cluster))) {
     say(line);
   }
   return { ...plan, stage: "done" };

@@ -2,7 +2,7 @@
 import { formatStandby, parseRuleset, type Standby, standbyOf, standbyPolicy } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
 import { manage } from "@quorate/proto/management.ts";
-import { type Deployment, isLocal, type Shard } from "../deployment/deployment.ts";
+import { type Deployment, filesOf, type Shard } from "../deployment/deployment.ts";
 import { onEachShard } from "../deployment/each-shard.ts";
 import { notRunning, takeSightings, whyNoneAnswers } from "../deployment/observe.ts";
 import { withProgressOf } from "../deployment/progress.ts";
@@ -225,12 +225,12 @@ export async function promote(
     }
     await withProgressOf(near, (progress) => awaitLeader(address, progress));
     // Otherwise the next change of a local cluster would go back to the policy in its file.
-    if (isLocal(shard)) {
+    if (filesOf(shard).holdsPolicy) {
       const policy = formatStandby(await standbyInForce(near));
       await shard.provider.changeNodes(shard, async (supply) => supply.begin?.({ policy }));
     }
   };
   await Promise.all(parts.map(finish));
-  say(nextSteps(plans, region, home.file.joined === true).join("\n"));
+  say(nextSteps(plans, region, !filesOf(home).listsMembers).join("\n"));
   return resultOf(plans, true);
 }

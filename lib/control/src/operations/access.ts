@@ -100,7 +100,7 @@ export const rows = {
     input: { days: count, gatewayNames: texts },
     requires: [ownAuthority],
     run: async (cluster, input) =>
-      filesOf(cluster)?.authority?.renew(input) ?? (await accounts()).renewOnNodes(cluster, input),
+      filesOf(cluster).authority?.renew(input) ?? (await accounts()).renewOnNodes(cluster, input),
   }),
   "certs rotate": row({
     scope: "all",

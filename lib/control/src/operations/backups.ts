@@ -2,12 +2,13 @@
 
 import { type RepositoryChoice, repositoryChoices } from "@quorate/config/backup-config.ts";
 import { z } from "zod";
-import { noSecondRepository, withChoice } from "../backups/chosen-repository.ts";
+import { withChoice } from "../backups/chosen-repository.ts";
 import { endingWithDoubts } from "../backups/newest-commits.ts";
 import type { Restart } from "../backups/set-backups.ts";
-import { type Deployment, filesOf, isLocal } from "../deployment/deployment.ts";
+import { type Deployment, filesOf } from "../deployment/deployment.ts";
 import { isForAllShards } from "../deployment/target.ts";
 import { bad } from "../error-codes.ts";
+import { restoreAllShards, restoreShard } from "../providers/restore.ts";
 import { reporter } from "../report.ts";
 import { bySpec, standalone } from "./capabilities.ts";
 import { optional, performRow, planOrDone, row } from "./row.ts";
@@ -17,17 +18,14 @@ const byBranch = standalone('use "quorate branch --at", or "quorate fleet restor
 
 const repository = z.enum(repositoryChoices).exactOptional();
 
-/** A node of an earlier release would answer for its only repository. */
 async function inRepository<T>(
   cluster: Deployment,
   choice: RepositoryChoice | undefined,
   work: () => Promise<T>,
 ): Promise<T> {
-  if (choice === "second" && !isLocal(cluster)) {
-    const { takePicture } = await import("../deployment/observe.ts");
-    if ((await takePicture(cluster)).backup?.second === undefined) {
-      throw noSecondRepository(cluster.file.cluster);
-    }
+  if (choice === "second") {
+    const { backupsAt } = await import("../deployment/backups.ts");
+    await backupsAt(cluster).checkSecondRepository?.();
   }
   return withChoice(choice, work);
 }
@@ -100,7 +98,7 @@ export const rows = {
         place === undefined
           ? noChange
           : (second === true ? readSecondChange : readChange)(place, process.env);
-      filesOf(cluster)?.makeRepository(change.settings);
+      filesOf(cluster).makeRepository(change.settings);
       // The change has secrets, so it is no job itself. The nodes do all but this part by themselves.
       const restart: Restart = async ({ file }, ids) => {
         const ofShard = { ...target, ...(file.shards !== undefined && { shard: file.cluster }) };
@@ -116,20 +114,11 @@ export const rows = {
     requires: [byBranch],
     run: (cluster, { word, repository, ...input }, target) =>
       endingWithDoubts(() =>
-        inRepository(cluster, repository, async () => {
-          if (!isForAllShards(cluster, target)) {
-            return isLocal(cluster)
-              ? (await import("../providers/local/restore.ts")).restore(cluster, word, input)
-              : (await import("../backups/restore.ts")).restoreOnMachines(cluster, word, input);
-          }
-          const { planRestoreOfShards, restoreShardsOnMachines } = await import("../shards/restore.ts");
-          if (input.dryRun === true) {
-            return planRestoreOfShards(cluster, word, input);
-          }
-          return isLocal(cluster)
-            ? (await intoDirectory()).restoreShards(cluster, word, input)
-            : restoreShardsOnMachines(cluster, word, input);
-        }),
+        inRepository(cluster, repository, async () =>
+          isForAllShards(cluster, target)
+            ? restoreAllShards(cluster, word, input)
+            : restoreShard(cluster, word, input),
+        ),
       ),
   }),
   "branch --into": row({

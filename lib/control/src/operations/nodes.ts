@@ -111,8 +111,8 @@ export const rows = {
       dryRun,
     },
     requires: ownNodes,
-    // For a machine it only makes a token.
-    job: { when: ({ provider }) => provider.kind === "local" || provider.kind === "fleet" },
+    // Making a token for a machine takes a single step, so that needs no job.
+    job: { when: ({ provider }) => provider.createsNodes },
     run: async (cluster, input) => planOrDone(input, (await members()).addNode(cluster, input)),
   }),
   "node remove": row({

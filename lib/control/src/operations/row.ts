@@ -10,10 +10,13 @@ import {
   type Target,
 } from "../deployment/target.ts";
 import { bad } from "../error-codes.ts";
+import type { JobRules } from "../jobs/as-job.ts";
 import type { Caller } from "../jobs/driver.ts";
 import { isInJob } from "../jobs/steps.ts";
 import { type Done, done, type Reporter, reportingTo } from "../report.ts";
 import { type DeploymentKind, type Requirement, unmet } from "./capabilities.ts";
+
+export type { JobRules };
 
 const finders = {
   /** One shard. Of several, the target must name one. */
@@ -31,13 +34,6 @@ export type Scope = keyof typeof finders | "none";
 
 /** JSON. Undefined: all was said by events, as by a stream. */
 type Outcome = object | undefined;
-
-export type JobRules<Input> = {
-  /** False: this time it runs without a job. */
-  when?(cluster: Deployment, input: Input): boolean;
-  /** Whether an error with this code only means that an earlier runner has finished the work. */
-  isDone?(code: string | undefined, cluster: Deployment, input: Input): boolean;
-};
 
 export type Row<Of extends Scope = Scope, Input extends z.ZodObject = z.ZodObject, Result = Outcome> = {
   readonly scope: Of;
@@ -145,7 +141,7 @@ export function performRow(
     refuse(name, row, kindOf(cluster));
     await reporter.event({
       kind: "found",
-      dir: filesOf(cluster)?.homeDir ?? "",
+      dir: filesOf(cluster).homeDir,
       isAllShards: isForAllShards(cluster, target),
     });
     if (!isContinued && !isJob(row, cluster, input)) {

@@ -1,10 +1,11 @@
 /** Where the settings of REST and of logins are kept: in a gateway's files, or in the record for the gateways of all nodes. */
+
 import { chownSync, existsSync, renameSync, rmSync, statSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { findOsUser, formats, livePid, readTextFile, readToEdit, sendSignal } from "@quorate/common";
 import { bindPasswordFile, gatewayLogins, type OpenLogins } from "@quorate/config/logins-config.ts";
 import { type RestSecrets, restFiles } from "@quorate/config/rest-config.ts";
-import { type Deployment, filesOf } from "../deployment/deployment.ts";
+import { type Deployment, processesOf } from "../deployment/deployment.ts";
 import { askLeader } from "../deployment/observe.ts";
 import { bad } from "../error-codes.ts";
 
@@ -96,7 +97,7 @@ export const withoutGateways =
   "this cluster runs no gateway itself: name the file of yours with --config gateway.json. On Kubernetes, change spec.rest";
 
 export async function placeOf(cluster: Deployment): Promise<Place> {
-  const [gateway] = filesOf(cluster)?.gateways() ?? [];
+  const [gateway] = processesOf(cluster).gateways();
   if (gateway !== undefined) {
     return inFile(gateway.config);
   }

@@ -132,7 +132,7 @@ async function change(
     Object.entries({ ...from, ...value }).filter(([name]) => !unset.includes(name)),
   );
   const files = filesOf(cluster);
-  await check(session, to, files === undefined ? [] : [...unset]).catch((error: unknown) => {
+  await check(session, to, files.holdsSettings ? [...unset] : []).catch((error: unknown) => {
     throw bad(`${messageOf(error).replace(/\.$/, "")}. Nothing was changed`);
   });
   // An interrupted rollout is finished, too.
@@ -155,7 +155,7 @@ async function change(
     throw finalError(`${failure}. ${await takeBack(rollout, from, old)}`);
   }
   await commitStep(`the settings of ${cluster.file.cluster}`);
-  if (files?.unsetSettings(unset) === true) {
+  if (files.unsetSettings(unset)) {
     // Nodes that can't start may need just that.
     await Promise.all(
       session

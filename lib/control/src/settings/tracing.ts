@@ -1,8 +1,9 @@
 /** quorate tracing on, off and show. The settings are kept where those of REST are. */
+
 import { statSync } from "node:fs";
 import { formats, livePid, readToEdit, sendSignal } from "@quorate/common";
 import { tracingSchema } from "@quorate/config/gateway-config.ts";
-import { type Deployment, filesOf } from "../deployment/deployment.ts";
+import { type Deployment, processesOf } from "../deployment/deployment.ts";
 import { askLeader } from "../deployment/observe.ts";
 import { bad } from "../error-codes.ts";
 import { say } from "../report.ts";
@@ -28,7 +29,7 @@ export async function change(cluster: Deployment, wanted?: Settings | null) {
 }
 
 async function exchange(cluster: Deployment, settings?: Settings | null): Promise<Settings | null> {
-  const own = filesOf(cluster)?.gateways() ?? [];
+  const own = processesOf(cluster).gateways();
   const onNodes = cluster.file.nodes.some(({ ports }) => ports.pooler !== undefined);
   if (!onNodes && own.length === 0) {
     throw bad('this cluster runs no gateway itself: set "tracing" in the file of yours');

@@ -9,12 +9,12 @@ import { isShardedSql } from "@quorate/config/sharding-extension.ts";
 import pg from "pg";
 import { shareLogins } from "../access/spread-logins.ts";
 import { shareSecrets } from "../access/spread-secret.ts";
+import { adviceFor } from "../deployment/advice.ts";
 import type { Deployment, Shard } from "../deployment/deployment.ts";
 import { leaderNode } from "../deployment/observe.ts";
 import { memberShards, needJoined } from "../deployment/shard-set.ts";
 import { withSocketOf } from "../deployment/superuser.ts";
 import { cliErrors } from "../error-codes.ts";
-import { addVerb } from "./layout.ts";
 import { Sessions } from "./sessions.ts";
 import { lockMembers } from "./turn.ts";
 
@@ -168,7 +168,7 @@ export async function createDatabase(home: Shard, name: string, owner: string, s
   if (adding !== undefined) {
     throw cliErrors.error(
       "refused",
-      `the shard ${adding} is being added: wait for "quorate shard ${addVerb(home)}", or repeat it`,
+      `the shard ${adding} is being added: wait for "quorate shard ${adviceFor(home).addShardVerb(home)}", or repeat it`,
     );
   }
   const leaders = await leadersOf(home);

@@ -4,8 +4,9 @@ import type { BackupType } from "@quorate/config/backup-config.ts";
 import type { Point } from "@quorate/config/restore-points.ts";
 import { makeBackup } from "../backups/backup.ts";
 import { choiceAsOption } from "../backups/chosen-repository.ts";
+import { adviceFor } from "../deployment/advice.ts";
 import { backupsAt } from "../deployment/backups.ts";
-import { isLocal, type Shard } from "../deployment/deployment.ts";
+import type { Shard } from "../deployment/deployment.ts";
 import { memberShards } from "../deployment/shard-set.ts";
 import { say, warn } from "../report.ts";
 import { describeGoal, type Goal, recoveredBetween } from "./point-choice.ts";
@@ -45,11 +46,7 @@ export async function backUpShards(home: Shard, type?: BackupType): Promise<Show
     say(`${cluster}: ${made.message}`);
   }
   const point = await makePoint(home);
-  say(
-    !isLocal(home)
-      ? howToRestore(point)
-      : `All shards can be restored to one moment with: quorate restore --to-name ${point.name} --into DIR`,
-  );
+  say(adviceFor(home).restoreAllShards?.(point.name) ?? howToRestore(point));
   return shown(point);
 }
 

@@ -2,10 +2,12 @@
  * A cluster without shards becomes their home, while it is used. Each step looks at what is there, so the same command
  * finishes an interrupted one. Until a database is sharded, its clients notice at most a restart.
  */
+
 import { messageOf, poll } from "@quorate/common";
 import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
 import { type Description, manage } from "@quorate/proto/management.ts";
-import { type ClusterNode, type Deployment, isLocal, type Shard } from "../deployment/deployment.ts";
+import { adviceFor } from "../deployment/advice.ts";
+import type { ClusterNode, Deployment, Shard } from "../deployment/deployment.ts";
 import { askLeader, grpcAddress } from "../deployment/observe.ts";
 import { describeTimeoutMs } from "../deployment/shard-set.ts";
 import { cliErrors } from "../error-codes.ts";
@@ -126,11 +128,7 @@ export async function untilGatewaysServe(home: Deployment): Promise<void> {
 export function needOwnGateways(home: Shard): void {
   const { file } = home;
   if (file.gateways.length === 0 && file.nodes.every(({ ports }) => ports.pooler === undefined)) {
-    throw refused(
-      !isLocal(home)
-        ? 'the nodes run no gateways. On Kubernetes, raise spec.shards. With a shardsFile, list the new shard there, and run "quorate shard join"'
-        : "shards need a gateway, but this cluster was made without one",
-    );
+    throw refused(adviceFor(home).withoutGateways);
   }
 }
 

@@ -1,7 +1,8 @@
 /** quorate shard add | remove. Each step looks at what is there, so the same command finishes an interrupted one. */
+
 import { isNumbered } from "@quorate/config/topology.ts";
 import { z } from "zod";
-import { type Deployment, filesOf, type Shard } from "../deployment/deployment.ts";
+import { type Deployment, filesOf, processesOf, type Shard } from "../deployment/deployment.ts";
 import { askLeader } from "../deployment/observe.ts";
 import type { ShardFactory } from "../deployment/provider.ts";
 import { joinedShards, needJoined } from "../deployment/shard-set.ts";
@@ -31,7 +32,7 @@ function checkName(home: Deployment, factory: ShardFactory | undefined, wanted: 
 /** Before the cluster is changed. */
 function checkFirst(home: Deployment, factory: ShardFactory | undefined, wanted: string | undefined): void {
   needOwnGateways(home);
-  filesOf(home)?.needSupervisor();
+  processesOf(home).needSupervisor();
   checkName(home, factory, wanted);
 }
 
@@ -116,7 +117,7 @@ export async function removeShard(cluster: Deployment, name: string): Promise<vo
   const [home, members] = await takeTurn(cluster, sessions);
   const joined = await needJoined(home);
   const { names } = joined;
-  const isRecorded = filesOf(home)?.listsMembers !== true;
+  const isRecorded = !filesOf(home).listsMembers;
   const factory = namesOf(home).includes(name) ? await home.provider.shardFactory?.(home) : undefined;
   if (isRecorded && !names.includes(name)) {
     await dropFromTopology(home, name);

@@ -1,10 +1,12 @@
 /** Which shards a database has, and their ranges: quorate shard list. */
+
 import type { LocalServer } from "@quorate/backup/local-sql.ts";
 import { isNumbered, maxShards, nextShardName } from "@quorate/config/topology.ts";
 import type { KeyRange } from "@quorate/sharding/map.ts";
 import { describeRange, originsOfIsolated, rangesSql } from "@quorate/sharding/ranges.ts";
 import { z } from "zod";
-import { isLocal, type Shard } from "../deployment/deployment.ts";
+import { adviceFor } from "../deployment/advice.ts";
+import type { Shard } from "../deployment/deployment.ts";
 import { joinedShards } from "../deployment/shard-set.ts";
 import { bad, cliErrors } from "../error-codes.ts";
 import { decided } from "../jobs/steps.ts";
@@ -47,9 +49,6 @@ export function checkNewName(names: readonly string[], name: string): void {
     throw bad(problem);
   }
 }
-
-export const addVerb = (home: Shard): string =>
-  isLocal(home) || home.file.nodes.some(({ ports }) => ports.pooler !== undefined) ? "add" : "join";
 
 export async function layoutsAt(home: LocalServer): Promise<Layout[]> {
   await using sessions = new Sessions();
@@ -111,7 +110,7 @@ export async function listShards(home: Shard, seconds = 1) {
         ? "home"
         : shards.includes(shard)
           ? ""
-          : `unfinished: repeat "shard ${addVerb(home)}" or "shard remove"`,
+          : `unfinished: repeat "shard ${adviceFor(home).addShardVerb(home)}" or "shard remove"`,
     ]),
   );
   say(

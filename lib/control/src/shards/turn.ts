@@ -1,6 +1,7 @@
 /** Commands that change which shards there are take turns, by a lock at home. */
+
 import type { LocalServer } from "@quorate/backup/local-sql.ts";
-import { type Deployment, filesOf, type Shard } from "../deployment/deployment.ts";
+import { type Deployment, processesOf, type Shard } from "../deployment/deployment.ts";
 import { openShard } from "../deployment/shard-set.ts";
 import { cliErrors } from "../error-codes.ts";
 import { say } from "../report.ts";
@@ -37,7 +38,7 @@ export async function takeTurn<Of extends Deployment>(
   cluster: Of,
   sessions: Sessions,
 ): Promise<[Of, Members]> {
-  filesOf(cluster)?.needSupervisor();
+  processesOf(cluster).needSupervisor();
   await checkNoUpgrade(cluster);
   const home = await lockMembers(cluster, sessions, "change");
   const [closed] = await column(await sessions.open(home, "postgres"), closedSql);

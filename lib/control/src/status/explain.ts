@@ -20,18 +20,16 @@ import type { Description } from "@quorate/proto/management.ts";
 import { accessOf, type ClusterOrchestrator, type Deployment, type Shard } from "../deployment/deployment.ts";
 import { describeAll, takePicture, takeSightings } from "../deployment/observe.ts";
 import { defaultNodes, zoneOfNode } from "../deployment/places.ts";
+import type { Opinion, OrchestratorStatus } from "../deployment/provider.ts";
 import { findCluster, type Target } from "../deployment/target.ts";
 import { cliErrors } from "../error-codes.ts";
 import { cohortNodes } from "../nodes/bring-up.ts";
 import { note } from "../report.ts";
 import { failedCheckLines, unknownCheckLines } from "./check-advice.ts";
 
-const askTimeoutMs = 5_000;
+export type { Opinion };
 
-/** The part of an orchestrator's /status that is shown. */
-type OrchestratorStatus = {
-  readonly decisions: readonly { readonly kind: string; readonly row: string; readonly reason: string }[];
-};
+const askTimeoutMs = 5_000;
 
 async function decisionsOf(
   cluster: Shard,
@@ -54,13 +52,6 @@ async function decisionsOf(
   }
   return (JSON.parse(body) as OrchestratorStatus).decisions;
 }
-
-export type Opinion = OrchestratorStatus & {
-  readonly orchestrator: string;
-  readonly zone: string;
-  readonly answers: boolean;
-  readonly problem?: string;
-};
 
 async function ask(cluster: Shard, orchestrator: ClusterOrchestrator): Promise<Opinion> {
   const { id, zone } = orchestrator;

@@ -1,8 +1,9 @@
 /** quorate logs [ID]: without an ID the story of the whole cluster, merged by time. */
+
 import { messageOf, readLog, sleep } from "@quorate/common";
 import { manage } from "@quorate/proto/management.ts";
-import { type Deployment, filesOf, findNode } from "../deployment/deployment.ts";
-import { grpcAddress } from "../deployment/observe.ts";
+import type { Deployment } from "../deployment/deployment.ts";
+import type { LogLocation, NodeLog, ProcessLog } from "../deployment/provider.ts";
 import { listedShards } from "../deployment/shard-set.ts";
 import { cliErrors } from "../error-codes.ts";
 import { reporter, warn } from "../report.ts";
@@ -17,8 +18,7 @@ export type LogOptions = {
 
 type LogSource = {
   readonly source: string;
-  /** A file of this machine, or a log of a node. */
-  readonly file: string | { readonly address: string; readonly of: "sidecar" | "postgres" };
+  readonly file: LogLocation;
   readonly read: (source: string, line: string, previousMs: number) => StoryLine;
 };
 
@@ -27,22 +27,24 @@ const askTimeoutMs = 5_000;
 
 function sourcesOf(cluster: Deployment, id: string | undefined, options: LogOptions): LogSource[] {
   const { file } = cluster;
-  const files = filesOf(cluster);
-  const fileOf = (nodeId: string, of: "sidecar" | "postgres"): LogSource["file"] =>
-    files?.logOf(of, nodeId) ?? { address: grpcAddress(findNode(cluster, nodeId)), of };
+  const sourceOf = (part: NodeLog | ProcessLog, name: string): LogSource[] => {
+    const log = cluster.provider.logOf(cluster, part, name);
+    if (log === undefined) {
+      return [];
+    }
+    return part === "postgres"
+      ? [{ source: `${name}/pg`, file: log, read: readPostgresLine }]
+      : [{ source: name, file: log, read: readComponentLine }];
+  };
   const node = (nodeId: string, postgres: boolean): LogSource[] => [
-    { source: nodeId, file: fileOf(nodeId, "sidecar"), read: readComponentLine },
-    ...(postgres
-      ? [{ source: `${nodeId}/pg`, file: fileOf(nodeId, "postgres"), read: readPostgresLine }]
-      : []),
+    ...sourceOf("sidecar", nodeId),
+    ...(postgres ? sourceOf("postgres", nodeId) : []),
   ];
-  const ofProcess = (part: "supervisor" | "orchestrator" | "gateway", source: string): LogSource[] =>
-    files === undefined ? [] : [{ source, file: files.logOf(part, source), read: readComponentLine }];
   if (id === undefined) {
     const supervisor = file.shards === undefined ? "supervisor" : `${file.cluster}/super`;
     return [
-      ...ofProcess("supervisor", supervisor),
-      ...file.orchestrators.flatMap((each) => ofProcess("orchestrator", each.id)),
+      ...sourceOf("supervisor", supervisor),
+      ...file.orchestrators.flatMap((each) => sourceOf("orchestrator", each.id)),
       ...file.nodes.flatMap((each) => node(each.id, options.postgres === true)),
     ];
   }
@@ -50,10 +52,10 @@ function sourcesOf(cluster: Deployment, id: string | undefined, options: LogOpti
     return node(id, options.postgres !== false);
   }
   if (file.orchestrators.some((each) => each.id === id)) {
-    return ofProcess("orchestrator", id);
+    return sourceOf("orchestrator", id);
   }
   if (file.gateways.some((each) => each.id === id)) {
-    return ofProcess("gateway", id);
+    return sourceOf("gateway", id);
   }
   return [];
 }

@@ -11,7 +11,7 @@ export async function status(cluster: Deployment) {
   const [picture, described] = await Promise.all([takePatientPicture(cluster), describeAll(cluster)]);
   const warnings = [
     ...(await lastFailedChange(cluster, picture)),
-    ...warningsOf(picture, described, cluster.provider.kind === "fleet" ? "fleet" : "cluster"),
+    ...warningsOf(picture, described, cluster.provider.commands.upgradeGroup),
   ];
   const versions = Object.fromEntries(described.map((each) => [each.node, each.versions]));
   return {

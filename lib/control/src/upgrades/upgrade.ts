@@ -3,13 +3,12 @@
 import path from "node:path";
 import { localQuery, ownSession } from "@quorate/backup/local-sql.ts";
 import { messageOf, poll, refreshProgramCopy, runningRelease } from "@quorate/common";
-import { cachedBuild } from "@quorate/config/builds.ts";
 import type { NodeId } from "@quorate/consensus";
 import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
 import { type Description, manage } from "@quorate/proto/management.ts";
 import { z } from "zod";
 import { onLeader } from "../access/accounts.ts";
-import { type ClusterNode, type Deployment, filesOf, type Shard } from "../deployment/deployment.ts";
+import { type ClusterNode, type Deployment, programsOf, type Shard } from "../deployment/deployment.ts";
 import { grpcAddress, leaderNode } from "../deployment/observe.ts";
 import { withSocketIn } from "../deployment/superuser.ts";
 import { bad, cliErrors } from "../error-codes.ts";
@@ -193,8 +192,8 @@ async function tellOfNewRules(cluster: Shard): Promise<Affected[]> {
 export async function upgrade(cluster: Deployment, given: string | undefined, options: ChangeOptions) {
   refreshProgramCopy();
   const binDir = given === undefined ? undefined : path.resolve(given);
-  const files = filesOf(cluster);
-  const build = files === undefined ? undefined : cachedBuild(cluster.file.binDir);
+  const programs = programsOf(cluster);
+  const build = programs.cachedBuild();
   if (binDir === undefined && build !== undefined) {
     await prepareMachine(build.major);
   }
@@ -220,7 +219,7 @@ export async function upgrade(cluster: Deployment, given: string | undefined, op
       return { steps: lines, ...(affected.length > 0 && { affected }) };
     }
     if (binDir !== undefined) {
-      files?.useBinDir(binDir);
+      programs.useBinDir(binDir);
     }
     await restartInTurn(
       session,

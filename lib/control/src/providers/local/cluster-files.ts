@@ -1,7 +1,9 @@
 /** What operations read and write in a local cluster's directory, beside what they ask of its nodes. */
+
 import path from "node:path";
 import { isDeepStrictEqual } from "node:util";
-import { formats, readPasswordFile, readToEdit, writeDurable } from "@quorate/common";
+import { formats, hostPort, readPasswordFile, readToEdit, writeDurable } from "@quorate/common";
+import { cachedBuild } from "@quorate/config/builds.ts";
 import {
   fileOfSecret,
   type Rotatable,
@@ -10,7 +12,16 @@ import {
 } from "@quorate/config/secret-rotation.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { accessOf, type LocalShard } from "../../deployment/deployment.ts";
-import type { ClusterFiles } from "../../deployment/provider.ts";
+import type {
+  ClientConnections,
+  ClusterFiles,
+  NodeLog,
+  PostgresPrograms,
+  ProcessLog,
+  StandaloneProcesses,
+} from "../../deployment/provider.ts";
+import { cliErrors } from "../../error-codes.ts";
+import { postgresPrograms } from "../../upgrades/installation.ts";
 import {
   appUrl,
   gatewayUrl,
@@ -53,28 +64,58 @@ function restartOrchestrators({ dir, file }: LocalShard): () => boolean {
   return () => pids().every((pid) => pid !== undefined && !before.includes(pid));
 }
 
+export const localProcesses = (shard: LocalShard): StandaloneProcesses => ({
+  needSupervisor: () => needSupervisor(shard),
+  gateways: () =>
+    shard.file.gateways.map(({ id }) => ({
+      config: paths.gatewayConfig(shard.dir, id),
+      pid: paths.gatewayPid(shard.dir, id),
+    })),
+  tellGatewaysOfUpgrade: (upgrade) => tellGatewaysOfUpgrade(shard, upgrade),
+  restartOrchestrators: () => restartOrchestrators(shard),
+});
+
+export function localPrograms({ dir, file }: LocalShard): PostgresPrograms {
+  // The file is read again, because during a major upgrade `file` lists the nodes of the record.
+  const adopt = (binDir: string): void => void adoptBinDir(openCluster(dir), binDir);
+  return {
+    binDirFor: (major) => postgresPrograms(major),
+    cachedBuild: () => cachedBuild(file.binDir),
+    useBinDir: (binDir) => writeClusterFile(dir, { ...file, binDir }),
+    adoptBinDir: adopt,
+    adoptBinDirOf: (id) => adopt(loadSidecarConfig(paths.sidecarConfig(dir, id)).postgres.binDir),
+  };
+}
+
+/** Clients that use libpq try each node of this URL until they find the one that accepts writes. */
+function allNodesUrl(shard: LocalShard): string {
+  const first = shard.file.nodes[0];
+  if (first === undefined) {
+    throw cliErrors.error("no_cluster", "the cluster has no nodes");
+  }
+  const hosts = shard.file.nodes.map((node) => hostPort(node.host, node.ports.postgres)).join(",");
+  const single = hostPort(first.host, first.ports.postgres);
+  const one = appUrl(shard, first).replace(`@${single}/`, `@${hosts}/`);
+  return `${one}${one.includes("?") ? "&" : "?"}target_session_attrs=read-write`;
+}
+
+export const localConnections = (shard: LocalShard): ClientConnections => ({
+  appLogin: async () => ({ password: readPasswordFile(appPasswordFile(shard)), ca: accessOf(shard).tls?.ca }),
+  gatewayUrl: async () => gatewayUrl(shard),
+  nodeUrl: async (node) => appUrl(shard, node),
+  allNodesUrl: () => allNodesUrl(shard),
+});
+
+export const localLog = ({ dir }: LocalShard, part: NodeLog | ProcessLog, id: string): string =>
+  part === "supervisor" ? paths.supervisorLog(dir) : paths[`${part}Log`](dir, id);
+
 const common = (shard: LocalShard) =>
   ({
     homeDir: homeDirOf(shard),
-    needSupervisor: () => needSupervisor(shard),
-    gateways: () =>
-      shard.file.gateways.map(({ id }) => ({
-        config: paths.gatewayConfig(shard.dir, id),
-        pid: paths.gatewayPid(shard.dir, id),
-      })),
-    tellGatewaysOfUpgrade: (upgrade) => tellGatewaysOfUpgrade(shard, upgrade),
-    restartOrchestrators: () => restartOrchestrators(shard),
+    holdsPolicy: true,
+    holdsSettings: true,
     unsetSettings: (names) => unsetInFiles(shard, names),
-    useBinDir: (binDir) => writeClusterFile(shard.dir, { ...shard.file, binDir }),
-    // During a major upgrade `shard` has the nodes of the record.
-    adoptBinDir: (binDir) => adoptBinDir(openCluster(shard.dir), binDir),
-    binDirOf: (id) => loadSidecarConfig(paths.sidecarConfig(shard.dir, id)).postgres.binDir,
-    appLogin: () => ({ password: readPasswordFile(appPasswordFile(shard)), ca: accessOf(shard).tls?.ca }),
-    gatewayUrl: () => gatewayUrl(shard),
-    nodeUrl: (node) => appUrl(shard, node),
     makeRepository: makeRepositoryAt,
-    logOf: (part, id) =>
-      part === "supervisor" ? paths.supervisorLog(shard.dir) : paths[`${part}Log`](shard.dir, id),
   }) satisfies Partial<ClusterFiles>;
 
 /** The nodes share these files, and may not write them. */

@@ -3,10 +3,10 @@ import { codeOf, formats, parseStored, stamped } from "@quorate/common";
 import { type Point, pointSchema } from "@quorate/config/restore-points.ts";
 import { manage } from "@quorate/proto/management.ts";
 import { workTimeoutMs } from "../../backups/backup-nodes.ts";
-import { choiceInRequest } from "../../backups/chosen-repository.ts";
-import type { Backups } from "../../deployment/backups.ts";
+import { choiceInRequest, noSecondRepository } from "../../backups/chosen-repository.ts";
 import type { Shard } from "../../deployment/deployment.ts";
 import { anyNode, grpcAddress, takePicture } from "../../deployment/observe.ts";
+import type { Backups } from "../../deployment/provider.ts";
 import { openShards } from "../../deployment/shard-set.ts";
 import { maxRequested, pointsTable } from "../../shards/point-list.ts";
 import { askLeader } from "../../workflows/records.ts";
@@ -54,6 +54,12 @@ export const backupsOnNodes = (shard: Shard): Backups => ({
       { ...query, ...choiceInRequest() },
       findTimeoutMs,
     ).catch((error: unknown) => (codeOf(error) === "rpc_protocol" ? [] : Promise.reject(error))),
+  // A node of an earlier release would answer for its only repository.
+  async checkSecondRepository() {
+    if ((await takePicture(shard)).backup?.second === undefined) {
+      throw noSecondRepository(shard.file.cluster);
+    }
+  },
   // A shard that has been removed or doesn't answer can't be asked, so its points stay.
   async backupsOf(name) {
     const [other] = shard.file.shards?.includes(name) === true ? await openShards(shard, [name]) : [];

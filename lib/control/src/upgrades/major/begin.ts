@@ -67,7 +67,12 @@ async function planOf(
 }
 
 /** Returns what the last check needs. */
-async function checkShard(shard: Shard, plan: TwinPlan, sharded: readonly string[], options: BeginOptions) {
+async function checkShard(
+  shard: Deployment,
+  plan: TwinPlan,
+  sharded: readonly string[],
+  options: BeginOptions,
+) {
   const isHome = (plan.shards?.[0]?.name ?? shard.file.cluster) === shard.file.cluster;
   const { from, databases, programs, findings } = await checkMajor(shard, options);
   const copied = databases.filter((name) => (isHome ? !isOwnDatabase(name) : sharded.includes(name)));

@@ -1,15 +1,15 @@
 /** Before an upgrade to another major version: every node must have its programs, and the extensions that are in use. */
+
 import path from "node:path";
 import type { Finding } from "@quorate/config/import-wish.ts";
 import { compareSqlVersions, ownExtensions } from "@quorate/config/sql-versions.ts";
 import { manage, type ReplyOf } from "@quorate/proto/management.ts";
-import { isLocal, type Shard } from "../../deployment/deployment.ts";
+import { type Deployment, programsOf } from "../../deployment/deployment.ts";
 import { grpcAddress } from "../../deployment/observe.ts";
 import { cliErrors } from "../../error-codes.ts";
 import { say } from "../../report.ts";
 import { securityWarning, securityWarnings } from "../../status/postgres-security.ts";
 import { askHome, askLeader } from "../../workflows/records.ts";
-import { postgresPrograms } from "../installation.ts";
 
 export type MajorOptions = { readonly major: number; readonly binDir?: string; readonly dryRun?: boolean };
 
@@ -95,9 +95,9 @@ export function heed(findings: readonly Finding[]): void {
 }
 
 /** A machine knows where its package has them. For a local cluster they are found or built here. */
-export async function findPrograms(cluster: Shard, options: MajorOptions): Promise<Programs> {
+export async function findPrograms(cluster: Deployment, options: MajorOptions): Promise<Programs> {
   const { major } = options;
-  const given = options.binDir ?? (isLocal(cluster) ? await postgresPrograms(major) : undefined);
+  const given = options.binDir ?? (await programsOf(cluster).binDirFor(major));
   const request = { major, binDir: given && path.resolve(given) };
   const asked = cluster.file.nodes.map(
     async (node) => [node.id, await manage(grpcAddress(node), "findPostgres", request)] as const,
@@ -106,7 +106,7 @@ export async function findPrograms(cluster: Shard, options: MajorOptions): Promi
 }
 
 /** It only reads. `from`: the version that the leader runs. `databases`: all that take connections. */
-export async function checkMajor(cluster: Shard, options: MajorOptions) {
+export async function checkMajor(cluster: Deployment, options: MajorOptions) {
   const [{ from = "", databases = [] } = {}] = await askLeader<{ from?: string; databases?: string[] }>(
     cluster,
     `select split_part(current_setting('server_version'), ' ', 1) as from,

@@ -3,7 +3,13 @@
 import type { RecordedNode } from "@quorate/config/cluster-record.ts";
 import { twinOf } from "@quorate/config/twin.ts";
 import { manage } from "@quorate/proto/management.ts";
-import { type Deployment, filesOf, type Shard } from "../../deployment/deployment.ts";
+import {
+  type Deployment,
+  filesOf,
+  processesOf,
+  programsOf,
+  type Shard,
+} from "../../deployment/deployment.ts";
 import { askLeader as askSidecar, grpcAddress, leaderNode, takePicture } from "../../deployment/observe.ts";
 import { withProgressOf } from "../../deployment/progress.ts";
 import { betweenSteps } from "../../interrupt.ts";
@@ -21,10 +27,10 @@ const moveTimeoutMs = 180_000;
 /** A stop has a checkpoint. The sidecar ends one that makes no progress. */
 const endTimeoutMs = 86_400_000;
 
-/** Those of a local cluster must forget the old one, before a new node answers at its addresses. */
+/** Standalone orchestrators must forget the old cluster before a new node answers at its addresses. */
 async function restartOrchestrators(old: Deployment): Promise<void> {
-  const runAgain = filesOf(old)?.restartOrchestrators();
-  await (runAgain && persist("the orchestrators to restart", async () => runAgain()));
+  const runAgain = processesOf(old).restartOrchestrators();
+  await persist("the orchestrators to restart", async () => runAgain());
 }
 
 async function retireOld(part: Part, force: boolean): Promise<void> {
@@ -78,15 +84,14 @@ async function moveNodes(part: Part, force: boolean): Promise<void> {
     await settleRules(next);
     say(`${node.id} runs PostgreSQL ${plan.major} on its usual ports`);
   }
-  const files = filesOf(old);
-  const recorded = files?.listsMembers === true ? [] : plan.record.nodes;
+  const recorded = filesOf(old).listsMembers ? [] : plan.record.nodes;
   await persist("the cluster's record", () => askSidecar(next, "putNodes", { nodes: recorded }));
   await persist("the upgrade's role to go", () => askLeader(next, `drop role if exists ${upgradeRole}`));
   const binDir = [...states.values()].find((state) => state !== null)?.binDir;
   if (binDir !== undefined) {
-    files?.adoptBinDir(binDir);
+    programsOf(old).adoptBinDir(binDir);
   }
-  files?.tellGatewaysOfUpgrade(undefined);
+  processesOf(old).tellGatewaysOfUpgrade(undefined);
 }
 
 /** All old shards stop before a node moves. Until the last one has, the new shards look for each other at both addresses. */

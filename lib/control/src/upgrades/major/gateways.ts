@@ -2,7 +2,7 @@
 
 import type { TwinStage } from "@quorate/config/twin.ts";
 import { manage } from "@quorate/proto/management.ts";
-import { filesOf, type Shard } from "../../deployment/deployment.ts";
+import { processesOf, type Shard } from "../../deployment/deployment.ts";
 import { grpcAddress } from "../../deployment/observe.ts";
 import { betweenSteps } from "../../interrupt.ts";
 import { say } from "../../report.ts";
@@ -72,7 +72,7 @@ export async function moveGateways(upgrade: Upgrade, to: "old" | "new", force = 
   }
   say(`the gateways restart for the ${to} cluster; their clients stay connected`);
   const all = (await gatewaysOf(left)).length;
-  await awaitFewer(left, all - (filesOf(old)?.tellGatewaysOfUpgrade(setting) ?? 0));
+  await awaitFewer(left, all - processesOf(old).tellGatewaysOfUpgrade(setting));
   for (const node of nodes) {
     const before = (await gatewaysOf(left)).length;
     await manage(grpcAddress(node), "stageTwin", stage);

@@ -1,4 +1,5 @@
 /** quorate cluster upgrade --major N --in-place (docs/upgrade-in-place.md) */
+
 import { localQuery, ownSession } from "@quorate/backup/local-sql.ts";
 import { messageOf, poll } from "@quorate/common";
 import type { Finding } from "@quorate/config/import-wish.ts";
@@ -6,7 +7,7 @@ import { cohortIds } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
 import { manage } from "@quorate/proto/management.ts";
 import { backupsOf, makeBackup } from "../../backups/backup.ts";
-import { type Deployment, filesOf, findNode, type Shard } from "../../deployment/deployment.ts";
+import { type Deployment, findNode, programsOf, type Shard } from "../../deployment/deployment.ts";
 import { grpcAddress, takePicture } from "../../deployment/observe.ts";
 import { listedShards } from "../../deployment/shard-set.ts";
 import { withSocketOf } from "../../deployment/superuser.ts";
@@ -87,7 +88,12 @@ function blocking(obstacle: string): Finding {
 }
 
 /** All that can be refused is refused here. `told`: of earlier shards. */
-async function check(cluster: Shard, options: InPlaceOptions, shards: string[], told: readonly Finding[]) {
+async function check(
+  cluster: Deployment,
+  options: InPlaceOptions,
+  shards: string[],
+  told: readonly Finding[],
+) {
   const { leader, obstacles } = await survey(cluster);
   if (leader.backup === undefined && options.withoutBackup !== true) {
     obstacles.push(
@@ -155,8 +161,7 @@ async function awaitBackup(cluster: Shard, major: number): Promise<string> {
 /** It can be repeated. pg_upgrade keeps neither extended statistics nor the counters that autovacuum uses. */
 async function finishShard(cluster: Deployment, major: number): Promise<string | undefined> {
   const { leader } = await survey(cluster);
-  const files = filesOf(cluster);
-  files?.adoptBinDir(files.binDirOf(leader.node));
+  programsOf(cluster).adoptBinDirOf(leader.node);
   say(`${labelOf(cluster)}collecting statistics`);
   await withSocketOf(findNode(cluster, leader.node), async (server) => {
     const session = { options: ownSession, applicationName: "quorate upgrade", statementTimeoutMs: 0 };
