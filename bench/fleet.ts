@@ -18,7 +18,6 @@ import {
   sleep,
 } from "@quorate/common";
 import type { Tenant } from "@quorate/config/fleet-map.ts";
-import { fleetTablesSql, putTenantsSql } from "@quorate/config/fleet-tables.ts";
 import { nodeId } from "@quorate/consensus";
 import { leaderStatus } from "@quorate/lab/samples/statuses.ts";
 import { GatewayProcesses } from "@quorate/lab/servers/gateway-process.ts";
@@ -26,6 +25,7 @@ import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import { playSidecar } from "@quorate/lab/sidecars/played.ts";
 import { percentile } from "@quorate/lab/statistics.ts";
 import { serverCredentials } from "@quorate/proto";
+import { fleetTablesSql, putTenantsSql } from "@quorate/proto/internal/fleet-tables.ts";
 import { Command } from "commander";
 import pg from "pg";
 import type { Part } from "./fleet-player.ts";

@@ -6,17 +6,17 @@ import net from "node:net";
 import path from "node:path";
 import { certify, freePort, newAuthority, newKey, poll } from "@quorate/common";
 import { type Tenant, tenantSecret } from "@quorate/config/fleet-map.ts";
-import {
-  changesSinceSql,
-  fleetTablesSql,
-  putTenantsSql,
-  removeTenantSql,
-} from "@quorate/config/fleet-tables.ts";
 import { nodeId, term } from "@quorate/consensus/types.ts";
 import { followerStatus, leaderStatus } from "@quorate/lab/samples/statuses.ts";
 import { GatewayProcesses } from "@quorate/lab/servers/gateway-process.ts";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import { playSidecar } from "@quorate/lab/sidecars/played.ts";
+import {
+  changesSinceSql,
+  fleetTablesSql,
+  putTenantsSql,
+  removeTenantSql,
+} from "@quorate/proto/internal/fleet-tables.ts";
 import { cancelRequest, message } from "@quorate/wire/build.ts";
 import pg from "pg";
 import tap, { test } from "tap";

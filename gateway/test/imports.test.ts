@@ -3,8 +3,8 @@
 import { readFile, rm } from "node:fs/promises";
 import path from "node:path";
 import { createLogger, makePostgresTempDirectory, poll, runAsPostgres } from "@quorate/common";
-import { importLocks, importSettings, type OldServer } from "@quorate/config/import-route.ts";
 import { startPostgres, startWithWorkflows } from "@quorate/lab/servers/plain.ts";
+import { importLocks, importSettings, type OldServer } from "@quorate/proto/internal/import-route.ts";
 import { scramVerifier } from "@quorate/wire/scram.ts";
 import pg from "pg";
 import t, { type Test } from "tap";

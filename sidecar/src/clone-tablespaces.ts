@@ -1,6 +1,6 @@
 /** pg_basebackup puts a tablespace at the source's path. Here, data that was put aside may have its own there. */
 import { join } from "node:path";
-import { readsWithoutProof } from "@quorate/backup/local-sql.ts";
+import { readsWithoutProof } from "@quorate/common/internal/local-sql.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { isNodesChoice, newTablespaces } from "./backup/tablespaces.ts";
 import type { Peer } from "./conninfo.ts";

@@ -6,11 +6,11 @@ import { spawn } from "node:child_process";
 import { once } from "node:events";
 import path from "node:path";
 import { codeOf, poll, run, sendSignal, sleep } from "@quorate/common";
-import { importLocks } from "@quorate/config/import-route.ts";
 import { gatewayUrl } from "@quorate/control/providers/local/files.ts";
 import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { isFullLoad } from "@quorate/lab/load/pace.ts";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
+import { importLocks } from "@quorate/proto/internal/import-route.ts";
 import pg from "pg";
 import t from "tap";
 

@@ -4,8 +4,8 @@
  * The named acts are the group "named", and their texts match, too.
  */
 import { join } from "node:path";
-import { ownSession } from "@quorate/backup/local-sql.ts";
 import { messageOf, poll, runAsPostgres } from "@quorate/common";
+import { ownSession } from "@quorate/common/internal/local-sql.ts";
 import { failedChecks, isChecked } from "@quorate/consensus";
 import { gatewayUrl, paths } from "@quorate/control/providers/local/files.ts";
 import { formatPicture, isWhole } from "@quorate/control/status/cluster-status.ts";

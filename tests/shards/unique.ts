@@ -5,12 +5,12 @@
  */
 import path from "node:path";
 import { dropSharedMemory, killTree, livePid, poll, sendSignal, sleep } from "@quorate/common";
-import { asPlainOption } from "@quorate/config/sharding-extension.ts";
 import { paths } from "@quorate/control/providers/local/files.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
 import { Random } from "@quorate/lab/random.ts";
 import { oneShard } from "@quorate/lab/servers/shards.ts";
+import { asPlainOption } from "@quorate/sharding/internal/sharding-extension.ts";
 import pg from "pg";
 import { test } from "tap";
 import { endedAt } from "../lib/interrupted.ts";

@@ -1,6 +1,7 @@
 /** All that must work after an act of a superuser, each with a fresh login. */
-import { ownSession } from "@quorate/backup/local-sql.ts";
+
 import { poll } from "@quorate/common";
+import { ownSession } from "@quorate/common/internal/local-sql.ts";
 import { gatewayUrl } from "@quorate/control/providers/local/files.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { done, quorate, type TestCluster } from "@quorate/lab/clusters/cluster.ts";

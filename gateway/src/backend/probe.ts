@@ -2,8 +2,9 @@
  * Looking at a server session's state, when a statement's text doesn't tell what it left behind (functions, DO,
  * temporary objects, locks …). Everything is qualified: the client's search_path must not matter.
  */
-import { importSettingSql } from "@quorate/config/import-route.ts";
+
 import { revocationsSql } from "@quorate/config/login-roles.ts";
+import { importSettingSql } from "@quorate/proto/internal/import-route.ts";
 import { pins } from "../facts/statement-facts.ts";
 import { serverNamePrefix } from "./statements.ts";
 

@@ -1,8 +1,8 @@
 /** The tenants of a gateway: opened at their first login, closed when idle or gone from the map (docs/decisions/0028). */
 import { readTlsFiles } from "@quorate/common";
-import { MapFollower } from "@quorate/config/fleet-follower.ts";
 import type { Tenant } from "@quorate/config/fleet-map.ts";
 import { type Access, clientCredentials, fixedCredentials } from "@quorate/proto";
+import { MapFollower } from "@quorate/proto/internal/fleet-follower.ts";
 import { Job } from "../backend/job.ts";
 import type { Clients } from "../cluster/clients.ts";
 import { type Parcel, type Pass, refuseParcel } from "../cluster/departures.ts";

@@ -1,8 +1,8 @@
 /** The schema as requests see it. While they come, a digest of the catalogs shows whether it has changed. */
 
 import { setTimeout as sleep } from "node:timers/promises";
-import { isShardedSql } from "@quorate/config/sharding-extension.ts";
 import { catalogStatement, readSchema, type Schema } from "@quorate/rest";
+import { isShardedSql } from "@quorate/sharding/internal/sharding-extension.ts";
 import pg from "pg";
 import type { Counts } from "./counts.ts";
 import { Line, plain } from "./line.ts";

@@ -1,12 +1,13 @@
 /** Two servers with the same database, and the part of the runner that gateways see. No rows are copied. */
+
+import type { TestPostgres } from "@quorate/lab/servers/plain.ts";
 import {
   holdChannel,
   importLocks,
   importSettings,
   meetingDatabase,
   type OldServer,
-} from "@quorate/config/import-route.ts";
-import type { TestPostgres } from "@quorate/lab/servers/plain.ts";
+} from "@quorate/proto/internal/import-route.ts";
 import pg from "pg";
 
 type Side = "old" | "new";

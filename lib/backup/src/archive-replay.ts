@@ -23,12 +23,12 @@ import {
   socketDirectorySetting,
   watchCheckpoint,
 } from "@quorate/common";
+import { type LocalServer, localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
 import pg from "pg";
 import { commandWord } from "./archive-command.ts";
 import { type Limits, limitsIn } from "./control-file.ts";
 import { EraCrossing } from "./era-crossing.ts";
 import { backupErrors } from "./error-codes.ts";
-import { type LocalServer, localQuery, ownSession } from "./local-sql.ts";
 import { defaultSegmentBytes, segmentNumber } from "./wal-archive.ts";
 
 /** `timeline`: the target is in the history of the era that has written this timeline. Default: the target decides. */

@@ -1,6 +1,7 @@
 /** The pieces of work: a backup, a restore test, a verification. Each ends with an outcome, never with an exception. */
 import { join } from "node:path";
 import { libpqHost, messageOf, type PostgresOwner, run } from "@quorate/common";
+import { ownSession } from "@quorate/common/internal/local-sql.ts";
 import type { BackupConfig, BackupType } from "@quorate/config/backup-config.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
@@ -10,7 +11,6 @@ import { noteOptions } from "./backup-notes.ts";
 import { damageFailure, nameBadFiles, PageWarnings } from "./bad-pages.ts";
 import { expireBackups } from "./expiry.ts";
 import { labelShortfall, zoneAhead } from "./label-order.ts";
-import { ownSession } from "./local-sql.ts";
 import { BackupError, backgroundNiceness, type Pgbackrest } from "./pgbackrest.ts";
 import { type BackupPaths, otherNodeOptions, type RemotePostgres } from "./pgbackrest-conf.ts";
 import type { Backup } from "./repository-info.ts";

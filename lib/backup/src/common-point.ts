@@ -9,12 +9,12 @@
 import { randomBytes } from "node:crypto";
 import type { Socket } from "node:net";
 import { codeOf, messageOf, poll, sleep } from "@quorate/common";
+import { type LocalServer, ownSession } from "@quorate/common/internal/local-sql.ts";
 import { restoredTable } from "@quorate/config/cluster-record.ts";
 import type { Point } from "@quorate/config/restore-points.ts";
-import { isShardedSql } from "@quorate/config/sharding-extension.ts";
+import { isShardedSql } from "@quorate/sharding/internal/sharding-extension.ts";
 import pg from "pg";
 import { backupErrors } from "./error-codes.ts";
-import { type LocalServer, ownSession } from "./local-sql.ts";
 import { readSwitches } from "./upgrade-copies.ts";
 
 export type Ask = (sql: string, database?: string) => Promise<Record<string, unknown>[]>;

@@ -12,11 +12,11 @@ import {
   type RunOptions,
   type RunResult,
 } from "@quorate/common";
+import { ownSession, readsWithoutProof } from "@quorate/common/internal/local-sql.ts";
 import { type BackupConfig, remoteRepository } from "@quorate/config/backup-config.ts";
 import { noAnswerExitCode } from "./archive-command.ts";
 import { type ArchiveListing, type ListedEntry, ListingBuilder, ListingReader } from "./archive-listing.ts";
 import { type BackupFailure, explainFailure } from "./backup-failures.ts";
-import { ownSession, readsWithoutProof } from "./local-sql.ts";
 import { type BackupPaths, repositoryPath } from "./pgbackrest-conf.ts";
 import { inParallel } from "./processes.ts";
 import { probeTimeoutMs, RepositoryHangs, repositoryAccess } from "./repository-access.ts";

@@ -1,8 +1,8 @@
 /** Runners, controllers and followers of a job, against a leader in memory. */
 import { setImmediate } from "node:timers/promises";
 import { poll } from "@quorate/common";
-import { changeJobs } from "@quorate/config/job-planner.ts";
 import type { Job, JobOutput } from "@quorate/config/jobs.ts";
+import { changeJobs } from "@quorate/proto/internal/job-planner.ts";
 import type { RequestOf } from "@quorate/proto/management.ts";
 import t from "tap";
 import { z } from "zod";

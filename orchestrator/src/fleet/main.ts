@@ -2,7 +2,6 @@
 import { X509Certificate } from "node:crypto";
 import { readFileSync, statSync } from "node:fs";
 import { createLogger, guardedGet, hostPort, takePidFile, usePeerAddresses } from "@quorate/common";
-import { MapFollower } from "@quorate/config/fleet-follower.ts";
 import { monitoringToken } from "@quorate/config/fleet-map.ts";
 import {
   hostNamed,
@@ -13,6 +12,7 @@ import {
   nodesAt,
 } from "@quorate/config/host-config.ts";
 import { clientCredentials, connectSidecar } from "@quorate/proto";
+import { MapFollower } from "@quorate/proto/internal/fleet-follower.ts";
 import { Gauge, Registry } from "prom-client";
 import { healthOf, startHttp } from "../http.ts";
 import { CohortWatcher } from "../shell/cohort-watcher.ts";

@@ -1,20 +1,20 @@
 /** The register of a fleet: each cluster's seats, and how far its making or dropping has come. It lies beside the map. */
 
-import { ownSession } from "@quorate/backup/local-sql.ts";
 import { checkFormat, formats, messageOf, parseStored, poll, stamped } from "@quorate/common";
+import { ownSession } from "@quorate/common/internal/local-sql.ts";
 import type { Tenant } from "@quorate/config/fleet-map.ts";
-import {
-  fleetFormatSql,
-  fleetTablesSql,
-  putTenantsSql,
-  removeTenantSql,
-} from "@quorate/config/fleet-tables.ts";
 import { nodesAt } from "@quorate/config/host-config.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import { leaderNode } from "@quorate/control/deployment/observe.ts";
 import { withSocketOf } from "@quorate/control/deployment/superuser.ts";
 import { cliErrors } from "@quorate/control/error-codes.ts";
 import { betweenSteps } from "@quorate/control/interrupt.ts";
+import {
+  fleetFormatSql,
+  fleetTablesSql,
+  putTenantsSql,
+  removeTenantSql,
+} from "@quorate/proto/internal/fleet-tables.ts";
 import pg from "pg";
 import { clusterIn, type Fleet, keeperOf, openFleet, type Seated } from "./fleet-file.ts";
 import { type Kept, keptSchema } from "./kept.ts";

@@ -1,6 +1,7 @@
 /** Before a database's nodes stop: no more commits, and all earlier ones in an archive that has been checked. */
-import { type LocalServer, localQuery, ownSession } from "@quorate/backup/local-sql.ts";
+
 import { messageOf, poll, sleep } from "@quorate/common";
+import { type LocalServer, localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
 import { canFulfil, comparePositions, parseRule, parseRuleset } from "@quorate/consensus";
 import type { ClusterNode, Shard } from "@quorate/control/deployment/deployment.ts";
 import { grpcAddress, leaderNode, takeSightings } from "@quorate/control/deployment/observe.ts";

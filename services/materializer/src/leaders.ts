@@ -1,9 +1,14 @@
 /** The way to the leaders of our own clusters, as the superuser. Each node is behind a local socket (shard-nodes.ts). */
 
 import { on } from "node:events";
-import { type LocalServer, localQuery, ownSession } from "@quorate/backup/local-sql.ts";
 import { hostPort, messageOf } from "@quorate/common";
-import type { DiskAnswer, DiskQuestion, SlotAnswer, SlotQuestion } from "@quorate/config/workflow-records.ts";
+import { type LocalServer, localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
+import type {
+  DiskAnswer,
+  DiskQuestion,
+  SlotAnswer,
+  SlotQuestion,
+} from "@quorate/proto/internal/workflow-records.ts";
 import type pg from "pg";
 import { type Server, withSession } from "./server.ts";
 

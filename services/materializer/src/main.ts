@@ -7,7 +7,7 @@ import { createLogger, giveUpRoot, messageOf, postgresUser, usePeerAddresses } f
 import { importWishSchema } from "@quorate/config/import-wish.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
-import type { ExitNotice } from "@quorate/config/workflow-records.ts";
+import type { ExitNotice } from "@quorate/proto/internal/workflow-records.ts";
 import { checkImport } from "./import/check.ts";
 import { leaderAmong, leaderServer } from "./leaders.ts";
 import { moverOf } from "./movers.ts";

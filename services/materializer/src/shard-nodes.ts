@@ -1,8 +1,8 @@
 /** The sockets of the other shards' nodes: their own on this machine, and else tunnels through their sidecars. */
 import { X509Certificate } from "node:crypto";
 import path from "node:path";
-import type { LocalServer } from "@quorate/backup/local-sql.ts";
 import { type Logger, readTlsFiles } from "@quorate/common";
+import type { LocalServer } from "@quorate/common/internal/local-sql.ts";
 import { machineFiles } from "@quorate/config/machine-files.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { ShardList, type ShardPlace, sidecarAddress } from "@quorate/config/shard-list.ts";

@@ -1,6 +1,7 @@
 /** What the nodes don't tell by themselves: sessions, workflows, warnings, and what the orchestrators think. */
-import { ownSession, readsWithoutProof } from "@quorate/backup/local-sql.ts";
+
 import { hostPort } from "@quorate/common";
+import { ownSession, readsWithoutProof } from "@quorate/common/internal/local-sql.ts";
 import { findNode, type Shard } from "@quorate/control/deployment/deployment.ts";
 import { describeAll } from "@quorate/control/deployment/observe.ts";
 import { lastingSocketOf } from "@quorate/control/deployment/superuser.ts";

@@ -5,13 +5,13 @@
 import { readFile, rm } from "node:fs/promises";
 import type { BackupFailure } from "@quorate/backup/backup-failures.ts";
 import type { BackupReport } from "@quorate/backup/backup-report.ts";
-import { localQuery } from "@quorate/backup/local-sql.ts";
 import type { Pgbackrest } from "@quorate/backup/pgbackrest.ts";
 import type { BackupPaths, LocalPostgres } from "@quorate/backup/pgbackrest-conf.ts";
 import { emptyListing, type RepositoryInfo } from "@quorate/backup/repository-info.ts";
 import { isSound } from "@quorate/backup/retention.ts";
 import { defaultSegmentBytes, lsnOf } from "@quorate/backup/wal-archive.ts";
 import { type Logger, type PostgresOwner, sendSignal, writeDurable } from "@quorate/common";
+import { localQuery } from "@quorate/common/internal/local-sql.ts";
 import { isInFuture } from "@quorate/common/internal/wrong-clocks.ts";
 import type { BackupConfig } from "@quorate/config/backup-config.ts";
 import type { NodeStatus } from "@quorate/proto";

@@ -6,7 +6,6 @@
 import { chown, readdir, readFile, rename, rm, stat, writeFile } from "node:fs/promises";
 import path from "node:path";
 import { type BackupFailure, explainFailure } from "@quorate/backup/backup-failures.ts";
-import { localQuery } from "@quorate/backup/local-sql.ts";
 import type { BackupPaths, LocalPostgres } from "@quorate/backup/pgbackrest-conf.ts";
 import type { ArchiveListing } from "@quorate/backup/repository-info.ts";
 import {
@@ -17,6 +16,7 @@ import {
   type Timeline,
 } from "@quorate/backup/wal-archive.ts";
 import { codeOf, type PostgresOwner } from "@quorate/common";
+import { localQuery } from "@quorate/common/internal/local-sql.ts";
 import { ArchiveIndex, numberOf, stretchesOf } from "./archive-index.ts";
 import type { CommitSample } from "./commit-marks.ts";
 

@@ -7,7 +7,7 @@ import {
   runScheduledVerify,
 } from "@quorate/backup/backup-work.ts";
 import { isBeingNoted } from "@quorate/backup/bad-pages.ts";
-import { nameTimeline } from "@quorate/backup/local-sql.ts";
+import { nameTimeline } from "@quorate/backup/internal/name-timeline.ts";
 import type { LocalPostgres, RemotePostgres } from "@quorate/backup/pgbackrest-conf.ts";
 import { placeOf } from "@quorate/backup/place.ts";
 import { damagedAttempts, typeToMake } from "@quorate/backup/retention.ts";

@@ -3,7 +3,6 @@
  * node keeps a copy in a file, because it needs the settings and the other nodes' addresses before Postgres runs.
  */
 import { isDeepStrictEqual } from "node:util";
-import { type LocalServer, localQuery, ownSession } from "@quorate/backup/local-sql.ts";
 import {
   checkFormat,
   formats,
@@ -13,6 +12,7 @@ import {
   stamped,
   writeCheckedJson,
 } from "@quorate/common";
+import { type LocalServer, localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
 import {
   type ClusterRecord,
   clusterRecordSchema,

@@ -43,12 +43,6 @@ export {
   withSystemIdentifier,
 } from "@quorate/backup/control-file.ts";
 export {
-  type LocalServer,
-  type LocalSqlOptions,
-  localQuery,
-  readsWithoutProof,
-} from "@quorate/backup/local-sql.ts";
-export {
   BackupError,
   backgroundNiceness,
   type CommandOptions,
@@ -109,6 +103,12 @@ export {
   type Timeline,
   timelineOf,
 } from "@quorate/backup/wal-archive.ts";
+export {
+  type LocalServer,
+  type LocalSqlOptions,
+  localQuery,
+  readsWithoutProof,
+} from "@quorate/common/internal/local-sql.ts";
 export {
   absoluteBackupConfig,
   type BackupConfig,

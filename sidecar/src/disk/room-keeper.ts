@@ -4,8 +4,8 @@
  */
 import { readdir } from "node:fs/promises";
 import path from "node:path";
-import { localQuery } from "@quorate/backup/local-sql.ts";
 import { messageOf } from "@quorate/common";
+import { localQuery } from "@quorate/common/internal/local-sql.ts";
 import { formatLsn, type NodeId } from "@quorate/consensus";
 import { type DiskReport, diskLevels, type NodeStatus } from "@quorate/proto";
 import { manage } from "@quorate/proto/management.ts";

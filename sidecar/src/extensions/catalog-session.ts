@@ -1,7 +1,12 @@
 /** The leader's session for updates. It stays in "postgres"; workers of extension/src/updates.c visit the databases. */
 
-import { type LocalServer, localQuery, ownSession, readsWithoutProof } from "@quorate/backup/local-sql.ts";
 import { codeOf } from "@quorate/common";
+import {
+  type LocalServer,
+  localQuery,
+  ownSession,
+  readsWithoutProof,
+} from "@quorate/common/internal/local-sql.ts";
 import { ownExtensions, type Versions } from "@quorate/config/sql-versions.ts";
 import pg from "pg";
 import { asScript, type RoleStep } from "./built-in-roles.ts";

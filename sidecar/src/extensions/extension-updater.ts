@@ -1,6 +1,7 @@
 /** Keeps the extensions and built-in roles of a cluster up to date, while this node leads it (docs/upgrade.md). */
-import type { LocalServer } from "@quorate/backup/local-sql.ts";
+
 import { hostPort, type Logger, messageOf } from "@quorate/common";
+import type { LocalServer } from "@quorate/common/internal/local-sql.ts";
 import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { manage } from "@quorate/proto/management.ts";

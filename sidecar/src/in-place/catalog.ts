@@ -1,10 +1,15 @@
 /** SQL around pg_upgrade: what it would lose without a word, and what it needs to see our extension. */
 
-import { type LocalServer, localQuery, ownSession } from "@quorate/backup/local-sql.ts";
+import { type LocalServer, localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
 import { computedIndexesSql } from "@quorate/config/locale.ts";
-import { dropMapSql, loadMapSql, mapObstaclesSql, saveMapSql } from "@quorate/config/shard-map-copy.ts";
-import { isShardedSql } from "@quorate/config/sharding-extension.ts";
-import { unfinishedWorkflowsSql } from "@quorate/config/workflow-records.ts";
+import { unfinishedWorkflowsSql } from "@quorate/proto/internal/workflow-records.ts";
+import {
+  dropMapSql,
+  loadMapSql,
+  mapObstaclesSql,
+  saveMapSql,
+} from "@quorate/sharding/internal/shard-map-copy.ts";
+import { isShardedSql } from "@quorate/sharding/internal/sharding-extension.ts";
 
 export const longTimeoutMs = 24 * 3_600_000;
 

@@ -3,8 +3,9 @@
  * carries no prepared transaction. Each leader closes its gates (extension/src/sharding/transaction/gate.c), and gateways
  * hold their clients. The gates open when these sessions end.
  */
-import { type LocalServer, ownSession } from "@quorate/backup/local-sql.ts";
+
 import { sleep } from "@quorate/common";
+import { type LocalServer, ownSession } from "@quorate/common/internal/local-sql.ts";
 import pg from "pg";
 import { refuse } from "../cluster/record-keeper.ts";
 import { shardedIn } from "./catalog.ts";

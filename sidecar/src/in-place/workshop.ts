@@ -8,7 +8,6 @@ import { readFile, rm, writeFile } from "node:fs/promises";
 import { basename, join } from "node:path";
 import { modestMemory } from "@quorate/backup/archive-replay.ts";
 import { limitsIn, withSystemIdentifier } from "@quorate/backup/control-file.ts";
-import { type LocalServer, ownSession } from "@quorate/backup/local-sql.ts";
 import {
   lackOfRoom,
   libpqHost,
@@ -19,6 +18,7 @@ import {
   socketDirectorySetting,
   writeDurable,
 } from "@quorate/common";
+import { type LocalServer, ownSession } from "@quorate/common/internal/local-sql.ts";
 import { lifeFile, type NodePaths, nodePaths, upgradedFromFile } from "@quorate/config/node-paths.ts";
 import { defaultSettings } from "@quorate/config/postgres-settings.ts";
 import { resourceManagerFile, resourceManagerIn } from "@quorate/config/resource-manager.ts";

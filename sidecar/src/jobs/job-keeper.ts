@@ -6,7 +6,6 @@ import { fileURLToPath } from "node:url";
 import { isDeepStrictEqual } from "node:util";
 import { type Logger, OnDemand } from "@quorate/common";
 import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
-import { changeJobs, jobsOf } from "@quorate/config/job-planner.ts";
 import {
   type ControllerRequest,
   type Job,
@@ -17,6 +16,7 @@ import {
 } from "@quorate/config/jobs.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { NodeStatus } from "@quorate/proto";
+import { changeJobs, jobsOf } from "@quorate/proto/internal/job-planner.ts";
 import type { OperationHandlers } from "@quorate/proto/management.ts";
 import type { Registry } from "prom-client";
 import { type RecordKeeper, refuse } from "../cluster/record-keeper.ts";

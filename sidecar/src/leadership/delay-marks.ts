@@ -3,8 +3,9 @@
  * TRUNCATE, or the removal of a database's files. So while a node is delayed, the leader commits an empty transaction
  * every few seconds, and replay is never more than that ahead of the delay.
  */
-import { type LocalServer, localQuery, ownSession } from "@quorate/backup/local-sql.ts";
+
 import { type Logger, messageOf } from "@quorate/common";
+import { type LocalServer, localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
 import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { leadsWithQuorum } from "../roles.ts";

@@ -4,8 +4,8 @@
  */
 import { existsSync, readFileSync, rmSync } from "node:fs";
 import { join } from "node:path";
-import { localQuery } from "@quorate/backup/local-sql.ts";
 import { messageOf } from "@quorate/common";
+import { localQuery } from "@quorate/common/internal/local-sql.ts";
 import { aboutLine, asRejection, methodOf, whyNotLines } from "@quorate/config/access-lines.ts";
 import type { AccessLines } from "@quorate/config/logins-config.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";

@@ -6,8 +6,8 @@
 import { type ChildProcess, spawn } from "node:child_process";
 import { createInterface } from "node:readline";
 import { fileURLToPath } from "node:url";
-import { type LocalServer, localQuery, ownSession } from "@quorate/backup/local-sql.ts";
 import { diskRoom, type Logger, restartPauseMs, run } from "@quorate/common";
+import { type LocalServer, localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
 import { restoredTable } from "@quorate/config/cluster-record.ts";
 import {
   type ImportReport,
@@ -18,6 +18,7 @@ import {
 import { ShardList, sidecarAddress } from "@quorate/config/shard-list.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { isTooNewSql } from "@quorate/config/sql-versions.ts";
+import { type NodeStatus, useClientAccess } from "@quorate/proto";
 import {
   crashPrefix,
   type DiskAnswer,
@@ -27,8 +28,7 @@ import {
   type SlotAnswer,
   type SlotQuestion,
   unfinishedWorkflowsSql,
-} from "@quorate/config/workflow-records.ts";
-import { type NodeStatus, useClientAccess } from "@quorate/proto";
+} from "@quorate/proto/internal/workflow-records.ts";
 import type { Description } from "@quorate/proto/management.ts";
 import { manage } from "@quorate/proto/management.ts";
 import { checkOtherNodes } from "../checks/provisions.ts";

@@ -2,8 +2,9 @@
  * The bad pages of this node. Postgres's log, its statistics and backups give signs. Only a page that the disk can't
  * read, or that fails its checksum, counts, and only for as long as it does. Orchestrators decide what follows.
  */
-import type { LocalServer } from "@quorate/backup/local-sql.ts";
+
 import { type Logger, messageOf, readLog } from "@quorate/common";
+import type { LocalServer } from "@quorate/common/internal/local-sql.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import { type BadPage, describeBadPage, type Pages } from "@quorate/consensus";
 import { Ticker } from "../ticker.ts";

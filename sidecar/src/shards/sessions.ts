@@ -1,8 +1,8 @@
 /** A few connections to this node's Postgres as its superuser, for work that is repeated often. */
 
-import { type LocalServer, ownSession, readsWithoutProof } from "@quorate/backup/local-sql.ts";
 import { codeOf } from "@quorate/common";
-import { isShardedSql } from "@quorate/config/sharding-extension.ts";
+import { type LocalServer, ownSession, readsWithoutProof } from "@quorate/common/internal/local-sql.ts";
+import { isShardedSql } from "@quorate/sharding/internal/sharding-extension.ts";
 import pg from "pg";
 
 /** One statement in a transaction of its own. The rows come only after its commit. */

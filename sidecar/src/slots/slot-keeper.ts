@@ -4,7 +4,6 @@
  */
 import { readFile } from "node:fs/promises";
 import { join } from "node:path";
-import { localQuery } from "@quorate/backup/local-sql.ts";
 import {
   codeOf,
   type Logger,
@@ -14,6 +13,7 @@ import {
   sendSignal,
   writeDurable,
 } from "@quorate/common";
+import { localQuery } from "@quorate/common/internal/local-sql.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { isOfWorkflow } from "@quorate/consensus";

@@ -4,9 +4,9 @@
  * To lower them, one follower restarts with the lower value, which is written into its pg_control, and takes over.
  */
 
-import { localQuery, ownSession } from "@quorate/backup/local-sql.ts";
 import { lsnOf } from "@quorate/backup/wal-archive.ts";
 import { messageOf, poll } from "@quorate/common";
+import { localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
 import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { replayDelayOf } from "@quorate/consensus";

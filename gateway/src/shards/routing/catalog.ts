@@ -2,8 +2,9 @@
  * The map of one database, as a worker knows it. It is read from home through the pool of the session that needs it.
  * Shards refuse statements that were planned with another map, so asking now and then only spares such refusals.
  */
-import { isShardedSql } from "@quorate/config/sharding-extension.ts";
+
 import type { LoadedMap } from "@quorate/sharding";
+import { isShardedSql } from "@quorate/sharding/internal/sharding-extension.ts";
 import type { Pool } from "../../backend/pool.ts";
 import type { Transport } from "../../transport/transport.ts";
 import { ask } from "../connections/ask.ts";

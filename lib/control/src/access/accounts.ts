@@ -2,8 +2,8 @@
 
 import { randomBytes } from "node:crypto";
 import { existsSync, writeFileSync } from "node:fs";
-import { localQuery, ownSession } from "@quorate/backup/local-sql.ts";
 import { isPassword, passwordRule, readPasswordFile } from "@quorate/common";
+import { localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
 import { checkLocaleName, createDatabaseLocale } from "@quorate/config/locale.ts";
 import { loginMethodSql } from "@quorate/config/login-roles.ts";
 import { manage, type RequestOf } from "@quorate/proto/management.ts";

@@ -2,8 +2,9 @@
  * quorate login allow, quorate login revoke. Repeating a command finishes one that was interrupted. The server itself
  * ends the access of a role that leaves its group, and restores it (extension/src/logins/opting_out.c).
  */
-import { ownSession } from "@quorate/backup/local-sql.ts";
+
 import { messageOf } from "@quorate/common";
+import { ownSession } from "@quorate/common/internal/local-sql.ts";
 import {
   isPrivilegedSql,
   type LoginMethod,

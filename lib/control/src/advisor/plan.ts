@@ -1,7 +1,7 @@
 /** quorate shard plan: asks a database what lib/sharding/src/advisor/ needs to know (docs/shard-an-application.md). */
 import { setFlagsFromString } from "node:v8";
-import { ownSession } from "@quorate/backup/local-sql.ts";
 import { codeOf, formats, stamped } from "@quorate/common";
+import { ownSession } from "@quorate/common/internal/local-sql.ts";
 import {
   type Advice,
   type Answer,

@@ -1,6 +1,7 @@
 /** Change feeds go on when a shard comes or goes (docs/decisions/0040-one-change-feed.md). */
-import type { LocalServer } from "@quorate/backup/local-sql.ts";
+
 import { poll } from "@quorate/common";
+import type { LocalServer } from "@quorate/common/internal/local-sql.ts";
 import type pg from "pg";
 import { commitStep } from "../jobs/steps.ts";
 import { say } from "../report.ts";

@@ -2,8 +2,9 @@
  * A shard joins or leaves the maps of all sharded databases (docs/resharding.md). Home's map is the truth. Until it names
  * a shard, no gateway uses that shard's copy of the database, so another attempt makes that copy again.
  */
-import type { LocalServer } from "@quorate/backup/local-sql.ts";
+
 import { codeOf, poll, sleep } from "@quorate/common";
+import type { LocalServer } from "@quorate/common/internal/local-sql.ts";
 import { evenRanges, referenceLockSql } from "@quorate/sharding/map.ts";
 import pg from "pg";
 import { cliErrors } from "../error-codes.ts";

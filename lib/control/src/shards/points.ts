@@ -1,8 +1,8 @@
 /** A common restore point on request. lib/backup/src/common-point.ts makes it. */
 import { once } from "node:events";
 import { makeCommonPoint, type ShardLeader } from "@quorate/backup/common-point.ts";
-import type { LocalServer } from "@quorate/backup/local-sql.ts";
 import { codeOf, messageOf, poll } from "@quorate/common";
+import type { LocalServer } from "@quorate/common/internal/local-sql.ts";
 import type { Point } from "@quorate/config/restore-points.ts";
 import { backupsOf } from "../backups/backup.ts";
 import { backupsAt } from "../deployment/backups.ts";

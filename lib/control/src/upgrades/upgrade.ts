@@ -1,8 +1,8 @@
 /** quorate cluster upgrade: one node after the other changes to the programs that are installed on its machine. */
 
 import path from "node:path";
-import { localQuery, ownSession } from "@quorate/backup/local-sql.ts";
 import { messageOf, poll, refreshProgramCopy, runningRelease } from "@quorate/common";
+import { localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
 import type { NodeId } from "@quorate/consensus";
 import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
 import { type Description, manage } from "@quorate/proto/management.ts";

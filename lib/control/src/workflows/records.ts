@@ -1,5 +1,5 @@
 /** The workflows of a cluster, as its leader has them (sql/quorate_workflows/). */
-import { localQuery, ownSession } from "@quorate/backup/local-sql.ts";
+import { localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
 import { manage } from "@quorate/proto/management.ts";
 import type { Side, WorkflowState } from "@quorate/sharding/workflow.ts";
 import pg from "pg";

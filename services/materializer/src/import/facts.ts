@@ -2,7 +2,7 @@
 
 import { messageOf } from "@quorate/common";
 import type { ImportWish } from "@quorate/config/import-wish.ts";
-import { isShardedSql } from "@quorate/config/sharding-extension.ts";
+import { isShardedSql } from "@quorate/sharding/internal/sharding-extension.ts";
 import pg from "pg";
 import { connect, type Server, scoped, withSession } from "../server.ts";
 import { applyingSql } from "../stream/plan.ts";

@@ -1,6 +1,11 @@
 /** Makes the clients of gateways wait during a switch, so that none meets a closed gate (gateway/README.md#imports). */
 import { sleep } from "@quorate/common";
-import { holdChannel, importLocks, meetingDatabase, processIdsIn } from "@quorate/config/import-route.ts";
+import {
+  holdChannel,
+  importLocks,
+  meetingDatabase,
+  processIdsIn,
+} from "@quorate/proto/internal/import-route.ts";
 import pg from "pg";
 import type { SwitchOptions, Turn } from "../mover.ts";
 import { connect, withSession } from "../server.ts";

@@ -6,8 +6,8 @@
 import { isDeepStrictEqual } from "node:util";
 import { codeOf, messageOf, sleep } from "@quorate/common";
 import type { ImportWish } from "@quorate/config/import-wish.ts";
-import type { MapVersion } from "@quorate/config/shard-map-copy.ts";
-import { asPlainOption } from "@quorate/config/sharding-extension.ts";
+import type { MapVersion } from "@quorate/sharding/internal/shard-map-copy.ts";
+import { asPlainOption } from "@quorate/sharding/internal/sharding-extension.ts";
 import { otherSide, type Side } from "@quorate/sharding/workflow.ts";
 import { materializerErrors } from "../error-codes.ts";
 import type { Fence, Mover, Settled, Surroundings, SwitchOptions, Turn } from "../mover.ts";

@@ -3,8 +3,8 @@
 import { writeFile } from "node:fs/promises";
 import path from "node:path";
 import { rootCertificates } from "node:tls";
-import { loginConfig, wantsOtherKind } from "@quorate/backup/source-login.ts";
 import { hostPort } from "@quorate/common";
+import { loginConfig, wantsOtherKind } from "@quorate/common/internal/source-login.ts";
 import type { ImportWish } from "@quorate/config/import-wish.ts";
 import pg from "pg";
 import { formerLeader } from "../leaders.ts";

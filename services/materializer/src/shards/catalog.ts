@@ -1,5 +1,5 @@
 /** What home says about a sharded database. */
-import { isShardedSql } from "@quorate/config/sharding-extension.ts";
+import { isShardedSql } from "@quorate/sharding/internal/sharding-extension.ts";
 import type { KeyType } from "@quorate/sharding/key-hash.ts";
 import type { KeyRange, ShardName } from "@quorate/sharding/map.ts";
 import { keyTypesSql, rangesSql } from "@quorate/sharding/ranges.ts";

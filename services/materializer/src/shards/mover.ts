@@ -1,7 +1,11 @@
 /** The mover for all that moves inside a database (docs/decisions/0021-shadow-tables.md). */
 
 import { codeOf, sleep } from "@quorate/common";
-import { addShadowsSql, hasShadowsSql, removeShadowsSql } from "@quorate/config/sharding-extension.ts";
+import {
+  addShadowsSql,
+  hasShadowsSql,
+  removeShadowsSql,
+} from "@quorate/sharding/internal/sharding-extension.ts";
 import type { ShardName } from "@quorate/sharding/map.ts";
 import { otherSide, type Serving, type Side } from "@quorate/sharding/workflow.ts";
 import pg from "pg";

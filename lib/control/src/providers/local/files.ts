@@ -4,7 +4,6 @@ import { randomBytes } from "node:crypto";
 import { chmodSync, chownSync, existsSync, mkdirSync, statSync, writeFileSync } from "node:fs";
 import { homedir } from "node:os";
 import path from "node:path";
-import type { LocalServer } from "@quorate/backup/local-sql.ts";
 import {
   findOsUser,
   formats,
@@ -15,6 +14,7 @@ import {
   readToEdit,
   writeAsOwnerOf,
 } from "@quorate/common";
+import type { LocalServer } from "@quorate/common/internal/local-sql.ts";
 import type { BackupConfigInput } from "@quorate/config/backup-config.ts";
 import { type ClusterFile, loadClusterFile } from "@quorate/config/cluster-file.ts";
 import type { OrchestratorConfigInput } from "@quorate/orchestrator/orchestrator-config.ts";

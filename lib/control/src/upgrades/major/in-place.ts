@@ -1,7 +1,7 @@
 /** quorate cluster upgrade --major N --in-place (docs/upgrade-in-place.md) */
 
-import { localQuery, ownSession } from "@quorate/backup/local-sql.ts";
 import { messageOf, poll } from "@quorate/common";
+import { localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
 import type { Finding } from "@quorate/config/import-wish.ts";
 import { cohortIds } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";

@@ -1,8 +1,8 @@
 /** What a copy through the Materializer would lose, or can't do. It only reads the old cluster. */
 import type { Finding } from "@quorate/config/import-wish.ts";
-import { mapObstaclesSql } from "@quorate/config/shard-map-copy.ts";
 import type { TwinPlan } from "@quorate/config/twin.ts";
 import { ownSlotsPattern } from "@quorate/sharding/feed.ts";
+import { mapObstaclesSql } from "@quorate/sharding/internal/shard-map-copy.ts";
 import type { Shard } from "../../deployment/deployment.ts";
 import { allWorkflows, askHome, askLeader, hasEnded } from "../../workflows/records.ts";
 import { labelOf, shardedNames } from "./members.ts";

@@ -1,5 +1,5 @@
 /** For a copy whose source is lost: its sequences may be behind its rows. Imports, major upgrades and recoveries need this. */
-import { messageOf } from "@quorate/common";
+import { messageOf } from "../errors.ts";
 
 /** A superuser's, on one of our databases. */
 type Session = { query(text: string, values?: unknown[]): Promise<{ rows: Record<string, unknown>[] }> };

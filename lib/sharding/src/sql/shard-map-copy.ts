@@ -26,8 +26,10 @@ export const changedRightsSql = (extension: string): string => `array(
       from changed c, aclexplode(c.acl) a where a.grantee <> c.owner) s (step, line)
     order by s.step)`;
 
-const asJson = (value: string): string =>
-  `convert_from('\\x${Buffer.from(value).toString("hex")}'::bytea, 'UTF8')::jsonb`;
+const asHex = (text: string): string =>
+  Array.from(new TextEncoder().encode(text), (byte) => byte.toString(16).padStart(2, "0")).join("");
+
+const asJson = (value: string): string => `convert_from('\\x${asHex(value)}'::bytea, 'UTF8')::jsonb`;
 
 const isMemberSql = (catalog: string, id: string): string => `exists (select from pg_depend e
   where (e.classid, e.objid, e.deptype, e.refobjid) = (${catalog}, ${id}, 'e', ${extensionSql}))`;

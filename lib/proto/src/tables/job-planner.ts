@@ -1,5 +1,5 @@
 /** Pure: how the list of a shard's jobs changes. A change that is repeated, or comes too late, does nothing. */
-import { type Job, type JobChange, maxJobAttempts, runningJob } from "./jobs.ts";
+import { type Job, type JobChange, maxJobAttempts, runningJob } from "@quorate/config/jobs.ts";
 
 export type JobFacts = {
   readonly origin: string;

@@ -1,11 +1,24 @@
 /** The login at a foreign PostgreSQL, with sslmode as libpq treats it. */
 import type { ConnectionOptions } from "node:tls";
-import { codeOf, messageOf } from "@quorate/common";
-import type { ImportWish } from "@quorate/config/import-wish.ts";
 import type pg from "pg";
+import { codeOf, messageOf } from "../errors.ts";
 import { requireChannelBinding } from "./channel-binding.ts";
 
-type Login = Pick<ImportWish, "source" | "secret">;
+/** The part of an import's request that says how to log in. */
+type Login = {
+  readonly source: {
+    readonly host: string;
+    readonly port: number;
+    readonly user: string;
+    readonly database: string;
+    readonly sslmode: string;
+    readonly options?: string | undefined;
+    readonly rootCert?: string | undefined;
+    readonly cert?: string | undefined;
+    readonly needsChannelBinding?: boolean | undefined;
+  };
+  readonly secret: { readonly password?: string | undefined; readonly key?: string | undefined };
+};
 
 export function tlsChecks({ source: { sslmode, rootCert } }: Login): "nothing" | "authority" | "name" {
   if (sslmode === "verify-full") {

@@ -1,6 +1,6 @@
 /** The map as tables, in the database `postgres` of the fleet's own cluster. */
 import { formats } from "@quorate/common";
-import { type Tenant, tenantSchema } from "./fleet-map.ts";
+import { type Tenant, tenantSchema } from "@quorate/config/fleet-map.ts";
 
 /** A reader that has missed more gets the whole map. */
 const changesKept = 10_000;

@@ -1,7 +1,7 @@
 /** Follows a fleet's map, and keeps it in memory and in a file for the times when the fleet's own cluster is away. */
 import { readFile } from "node:fs/promises";
 import { codeOf, decodeText, formats, type Logger, stamped, writeDurable } from "@quorate/common";
-import { FleetMap, type MapChanges, parseMapChanges } from "./fleet-map.ts";
+import { FleetMap, type MapChanges, parseMapChanges } from "@quorate/config/fleet-map.ts";
 import { changesSinceSql } from "./fleet-tables.ts";
 
 export type MapFollowerOptions = {
