@@ -371,7 +371,7 @@ t.test("names that strangers make up don't displace what is known of roles", asy
   const role = [null, "t", "f", "10", "f", "-1", "5", "t", "t", "-1"];
   const server = {
     internal(sql: string, done: (result: object) => void) {
-      done({ rows: sql.includes("rolname OPERATOR(pg_catalog.=) E'app'") ? [role] : [] });
+      done({ rows: sql.includes("rolname OPERATOR(pg_catalog.=) 'app'") ? [role] : [] });
     },
   } as unknown as Connection;
   const pool = {

@@ -10,6 +10,7 @@ import { defaultSettings, type Setting, type Settings } from "@quorate/config/po
 import { acceptedOf, readSecretState } from "@quorate/config/secret-rotation.ts";
 import { isShard } from "@quorate/config/shard-list.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { quoteConfigValue } from "@quorate/wire/internal/quote.ts";
 import { copierSlot } from "./slots/slot-plan.ts";
 
 /** For SQL on the node's own socket (docs/sidecar.md). */
@@ -163,7 +164,7 @@ function settingText(value: Setting): string {
 }
 
 export function quoteSetting(value: Setting): string {
-  return `'${settingText(value).replace(/['\\]/g, "$&$&").replaceAll("\n", "\\n")}'`;
+  return quoteConfigValue(settingText(value));
 }
 
 /**

@@ -4,6 +4,7 @@
  */
 
 import type { WireError } from "@quorate/wire/errors.ts";
+import { quoteLiteral } from "@quorate/wire/internal/quote.ts";
 import { Job } from "./job.ts";
 import type { Pool } from "./pool.ts";
 
@@ -105,4 +106,4 @@ const withRoom = <Each>(map: Map<string, Each>): Map<string, Each> =>
   map.size < maxRemembered ? map : new Map();
 
 /** A name in a query. */
-export const quoted = (name: string): string => `E'${name.replaceAll("\\", "\\\\").replaceAll("'", "''")}'`;
+export const quoted = quoteLiteral;

@@ -4,6 +4,7 @@
  */
 
 import { parameterStatus } from "@quorate/wire/build.ts";
+import { quoteIdentifier, quoteLiteral } from "@quorate/wire/internal/quote.ts";
 import { mattersForParsing, nameLists } from "../facts/analyse.ts";
 import { parseReadLevel, type ReadLevel } from "../route/choose-follower.ts";
 
@@ -106,12 +107,11 @@ export function mayBeMisread(
 
 /** ASCII only: the server may still have the client_encoding of the client before. */
 export function literal(text: string): string {
-  const quoted = `'${text.replaceAll("'", "''")}'`;
+  const quoted = quoteLiteral(text);
   if (isAscii(text) && !text.includes("\\")) {
     return quoted;
   }
-  const escaped = quoted.replaceAll("\\", "\\\\").replace(/[\u0080-\u{10ffff}]/gu, escapeOf);
-  return ` E${escaped}`;
+  return ` E${quoted.replace(/^E/, "").replace(/[\u0080-\u{10ffff}]/gu, escapeOf)}`;
 }
 
 const escapeOf = (character: string): string =>
@@ -200,9 +200,7 @@ function setIfKnown(name: string, value: string): string {
   return `CASE WHEN pg_catalog.current_setting(${quoted},true) IS NOT NULL THEN pg_catalog.set_config(${quoted},${value},false) END`;
 }
 
-export function quoteName(name: string): string {
-  return `"${name.replaceAll('"', '""')}"`;
-}
+export const quoteName = quoteIdentifier;
 
 /** What the server has reported of itself (ParameterStatus), interned as well. */
 export class Reported {

@@ -1,4 +1,5 @@
 /** From libpg-query's tree to the facts of a statement. Runs once per text, off the hot path. Whatever it doesn't know is probed. */
+import { quoteIdentifier } from "@quorate/wire/internal/quote.ts";
 import { mayCommit, nature } from "./nature.ts";
 import { type Effect, noEffect, pins, type StatementFacts, unparsed } from "./statement-facts.ts";
 import { writingFunctions } from "./words.ts";
@@ -297,7 +298,7 @@ function analyseSet(node: Tree, found: Findings): Effect {
 }
 
 function quoteName(name: string): string {
-  return /^[a-z_][a-z0-9_]*$/.test(name) ? name : `"${name.replaceAll('"', '""')}"`;
+  return /^[a-z_][a-z0-9_]*$/.test(name) ? name : quoteIdentifier(name);
 }
 
 /** The text of a constant as the server would take it for a setting. */

@@ -1,4 +1,5 @@
 /** START_REPLICATION of a feed: carries out what lib/sharding/src/feed/ decides, as fast as the consumer reads. */
+
 import {
   BrokenFeed,
   isOfTableSync,
@@ -11,6 +12,7 @@ import {
 } from "@quorate/sharding/feed.ts";
 import { commandComplete, message } from "@quorate/wire/build.ts";
 import { be, fe } from "@quorate/wire/codec.ts";
+import { quoteReplicationLiteral } from "@quorate/wire/internal/quote.ts";
 import { quoteName } from "../backend/settings.ts";
 import { failure, unsupported } from "../shards/connections/messages.ts";
 import type { Context } from "../shards/execution/context.ts";
@@ -41,7 +43,7 @@ function optionsOf({ options }: StartSlot): string {
   return [...passed, ["messages", "true"] as const]
     .map(
       ([name, value]) =>
-        `${quoteName(name)}${value === undefined ? "" : ` '${value.replaceAll("'", "''")}'`}`,
+        `${quoteName(name)}${value === undefined ? "" : ` ${quoteReplicationLiteral(value)}`}`,
     )
     .join(", ");
 }

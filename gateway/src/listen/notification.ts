@@ -1,4 +1,5 @@
 /** NotificationResponse, and the holders of connections that take it themselves instead of a client. */
+import { quoteIdentifier } from "@quorate/wire/internal/quote.ts";
 import type { Holder } from "../backend/holder.ts";
 
 /** They get a copy of the whole message. */
@@ -13,4 +14,4 @@ export const payloadOf = (message: Buffer): string =>
   message.toString("utf8", message.indexOf(0, channelAt) + 1, message.length - 1);
 
 export const listenSql = (channels: readonly string[], verb = "LISTEN"): string =>
-  channels.map((name) => `${verb} "${name.replaceAll('"', '""')}"`).join("; ");
+  channels.map((name) => `${verb} ${quoteIdentifier(name)}`).join("; ");

@@ -10,10 +10,12 @@
  * 3. gets the command by a reload, which the startup process notices only after the loop;
  * 4. is told to promote, unless it is to stay a standby. It then ends where the archive does, as any other recovery.
  */
+
 import { existsSync, readFileSync, statSync } from "node:fs";
 import { readFile, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { messageOf, type PostgresOwner, run } from "@quorate/common";
+import { quoteConfigValue } from "@quorate/wire/internal/quote.ts";
 import { commandWord } from "./archive-command.ts";
 import { replaceEndOfAutoConf } from "./auto-conf.ts";
 import { backupErrors } from "./error-codes.ts";
@@ -62,8 +64,6 @@ function startIn(text: string): Start {
     checkpointLsn: lsnOf(field("CHECKPOINT LOCATION|Latest checkpoint location")),
   };
 }
-
-const quoted = (value: string): string => `'${value.replace(/['\\]/g, "$&$&").replaceAll("\n", "\\n")}'`;
 
 /** For one start of the server. */
 export class EraCrossing {
@@ -142,7 +142,7 @@ export class EraCrossing {
     // A startup process that is forked after the reload would have the command from the beginning.
     if (this.#stage === "starting" && startupRuns.test(readFileSync(logFile, "latin1"))) {
       const command = `: > ${commandWord(this.#askedFile)}; ${restoreCommand}`;
-      await replaceEndOfAutoConf(data, heading, [`restore_command = ${quoted(command)}`]);
+      await replaceEndOfAutoConf(data, heading, [`restore_command = ${quoteConfigValue(command)}`]);
       this.#stage = "reloading";
       send("SIGHUP");
     } else if (this.#stage === "reloading" && existsSync(this.#askedFile)) {

@@ -1,17 +1,17 @@
 /** The only ways by which a client's text gets into a statement: as a quoted name, or as a parameter. */
+import { quoteIdentifier, quoteLiteral } from "@quorate/wire/internal/quote.ts";
 import { Refusal } from "./errors.ts";
 
 /** The protocol has 65,535. A statement over shards needs a few for itself. */
 export const mostParameters = 65_000;
 const mostSubqueries = 1_000;
 
-export const quote = (name: string): string => `"${name.replaceAll('"', '""')}"`;
+export const quote = quoteIdentifier;
 export const qualified = (object: { schema: string; name: string }): string =>
   `${quote(object.schema)}.${quote(object.name)}`;
 
 /** For names that SQL writes as strings: JSON keys and languages. An index on an expression needs them in the text. */
-export const nameAsString = (name: string): string =>
-  `${name.includes("\\") ? "E" : ""}'${name.replace(/['\\]/g, "$&$&")}'`;
+export const nameAsString = quoteLiteral;
 export const arrayText = (items: readonly string[]): string =>
   `{${items.map((item) => `"${item.replace(/["\\]/g, "\\$&")}"`).join(",")}}`;
 export const clause = (keyword: string, parts: readonly string[], separator = ", "): string =>

@@ -2,6 +2,7 @@
  * Keeps a node ready for failover slots (docs/operating.md, "Logical slots"): tells Postgres where the leader is whose
  * slots it shall copy, keeps the slot that the copier asks for, and drops slots that workflows have left behind.
  */
+
 import { readFile } from "node:fs/promises";
 import { join } from "node:path";
 import {
@@ -18,6 +19,7 @@ import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { isOfWorkflow } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
+import { quoteConfigValue } from "@quorate/wire/internal/quote.ts";
 import { formatConninfo, type Peer, peerFields, tlsFields } from "../conninfo.ts";
 import { followsLeader } from "../roles.ts";
 import { leaderConfFile } from "../settings.ts";
@@ -202,7 +204,7 @@ export class SlotKeeper {
       tcp_user_timeout: "5000",
       ...tlsFields(config.tls === undefined ? undefined : paths.tls),
     });
-    const text = `# Written by the sidecar: whose logical slots are copied here.\nprimary_conninfo = '${conninfo.replaceAll("'", "''")}'\n`;
+    const text = `# Written by the sidecar: whose logical slots are copied here.\nprimary_conninfo = ${quoteConfigValue(conninfo)}\n`;
     const file = join(paths.data, leaderConfFile);
     const before = await readFile(file, "utf8").catch((error: unknown) => {
       if (codeOf(error) === "ENOENT") {

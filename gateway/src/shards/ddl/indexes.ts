@@ -2,7 +2,9 @@
  * Concurrent builds, which each shard commits by itself. After one that has stopped half way, IF NOT EXISTS takes the index
  * that exists, as on one server, and not what the statement says. Else the shards that lack it could build another one.
  */
+
 import { be } from "@quorate/wire/codec.ts";
+import { quoteIdentifier } from "@quorate/wire/internal/quote.ts";
 import { literal } from "../../backend/settings.ts";
 import { failure } from "../connections/messages.ts";
 import { asGateway } from "../connections/probe-line.ts";
@@ -11,13 +13,11 @@ import type { Context } from "../execution/context.ts";
 import type { Instead, Reply } from "../execution/reply.ts";
 import { as } from "../routing/statements.ts";
 
-const quoted = (name: string): string => `"${name.replaceAll('"', '""')}"`;
-
 /** An index is in the schema of its table. */
 const definitionSql = (table: string, index: string): string =>
   `SELECT pg_catalog.pg_get_indexdef(pg_catalog.to_regclass(pg_catalog.concat(
     (pg_catalog.pg_identify_object('pg_catalog.pg_class'::pg_catalog.regclass, pg_catalog.to_regclass(${literal(table)}), 0)).schema,
-    ${literal(`.${quoted(index)}`)})))`;
+    ${literal(`.${quoteIdentifier(index)}`)})))`;
 
 async function definitionsOn(
   { names, transactions }: Context,
@@ -37,7 +37,9 @@ export async function existingIndex({ context, work }: Reply): Promise<Instead |
   if (if_not_exists !== true || idxname === undefined) {
     return undefined;
   }
-  const table = [relation?.schemaname, relation?.relname].flatMap((name) => (name ? [quoted(name)] : []));
+  const table = [relation?.schemaname, relation?.relname].flatMap((name) =>
+    name ? [quoteIdentifier(name)] : [],
+  );
   const found = await definitionsOn(context, definitionSql(table.join("."), idxname));
   const having = found.filter(([, definition]) => definition !== null).map(([shard]) => shard);
   if (having.length === 0 || having.length === found.length) {

@@ -1,6 +1,8 @@
 /** The map as tables, in the database `postgres` of the fleet's own cluster. */
+
 import { formats } from "@quorate/common";
 import { type Tenant, tenantSchema } from "@quorate/config/fleet-map.ts";
+import { quoteLiteral } from "@quorate/wire/internal/quote.ts";
 
 /** A reader that has missed more gets the whole map. */
 const changesKept = 10_000;
@@ -74,20 +76,19 @@ function checked(tenant: Tenant): Tenant {
   return tenant;
 }
 
-const literal = (text: string): string => `E'${text.replaceAll("\\", "\\\\").replaceAll("'", "''")}'`;
-
 /**
  * Adds them, or changes those with the same id, which keep the fields of a newer release. Fails with 23505 if another
  * tenant has one of the names.
  */
 export function putTenantsSql(tenants: readonly Tenant[]): string {
-  const entries = literal(JSON.stringify(tenants.map(checked)));
+  const entries = quoteLiteral(JSON.stringify(tenants.map(checked)));
   return `INSERT INTO fleet.tenants (entry) SELECT jsonb_array_elements(${entries})
-    ON CONFLICT (id) DO UPDATE SET entry = (tenants.entry - ARRAY[${Object.keys(tenantSchema.shape).map(literal)}]) || excluded.entry`;
+    ON CONFLICT (id) DO UPDATE SET entry = (tenants.entry - ARRAY[${Object.keys(tenantSchema.shape).map(quoteLiteral)}]) || excluded.entry`;
 }
 
 export const removeTenantSql = (name: string): string =>
-  `DELETE FROM fleet.tenants WHERE name = ${literal(name)}`;
+  `DELETE FROM fleet.tenants WHERE name = ${quoteLiteral(name)}`;
 
 /** One value: `MapChanges` as JSON. An unknown stamp gives the whole map. */
-export const changesSinceSql = (stamp: string): string => `SELECT fleet.changes_since(${literal(stamp)})`;
+export const changesSinceSql = (stamp: string): string =>
+  `SELECT fleet.changes_since(${quoteLiteral(stamp)})`;

@@ -2,6 +2,7 @@
  * Where the parts of a statement begin and end. The text has passed PostgreSQL's parser, with
  * `standard_conforming_strings` on. The scanner of libpg-query isn't used: it fails on control characters in strings.
  */
+import { quoteIdentifier, quoteLiteral } from "@quorate/wire/internal/quote.ts";
 
 /** A "word" is a keyword, a number or a name without quotes. A "sign" is any other single character. */
 export type Token = {
@@ -112,8 +113,6 @@ export function behind(tokens: readonly Token[], first: number): number {
   return at;
 }
 
-export const quotedName = (name: string): string => `"${name.replaceAll('"', '""')}"`;
+export const quotedName = quoteIdentifier;
 
-/** It means the same with `standard_conforming_strings` on and off. */
-export const quotedText = (text: string): string =>
-  `${text.includes("\\") ? "E" : ""}'${text.replace(/['\\]/g, "$&$&")}'`;
+export const quotedText = quoteLiteral;
