@@ -8,7 +8,7 @@ import pg from "pg";
 import { type Test, test } from "tap";
 import { accounts, Bank } from "./lib/bank.ts";
 import { mistakesIn, openBooks, readBooks } from "./lib/books.ts";
-import { type RawShards, startRawShards } from "./lib/raw-shards.ts";
+import { type GrowingShards, startGrowingShards } from "./lib/raw-shards.ts";
 
 /** With a past: columns, partitions and types have been dropped. */
 const schema = [
@@ -42,7 +42,7 @@ const schema = [
   "create database plain",
 ];
 
-async function connect(t: Test, shards: RawShards): Promise<pg.Client> {
+async function connect(t: Test, shards: GrowingShards): Promise<pg.Client> {
   const client = new pg.Client(shards.config);
   client.on("error", () => undefined);
   await client.connect();
@@ -51,7 +51,7 @@ async function connect(t: Test, shards: RawShards): Promise<pg.Client> {
 }
 
 /** Each load has a session, and goes on for two more rounds after the shard has joined. */
-async function joinDuring(shards: RawShards, shard: string, ...loads: ((round: number) => string[])[]) {
+async function joinDuring(shards: GrowingShards, shard: string, ...loads: ((round: number) => string[])[]) {
   let joined = false;
   const running = loads.map((statements) =>
     withClient(shards.config, async (client) => {
@@ -69,7 +69,7 @@ async function joinDuring(shards: RawShards, shard: string, ...loads: ((round: n
 }
 
 test("shards that come and go", async (t) => {
-  const shards = await startRawShards(2, "createrole createdb", 2);
+  const shards = await startGrowingShards(2, "createrole createdb", 2);
   t.teardown(() => shards.stop());
   const { members } = shards;
   // Home's log is then ahead of a new shard's, and so are the versions of its columns.

@@ -3,10 +3,10 @@ import type { Server as RawServer } from "@quorate/lab/servers/cluster.ts";
 import tap, { type Test, test } from "tap";
 import { asStored, type Conversion, converted } from "../src/stream/conversion.ts";
 import { workflowByHand } from "./lib/by-hand.ts";
-import { firstValue, startShards } from "./lib/shards.ts";
+import { firstValue, startLogicalShards } from "./lib/shards.ts";
 import { moversOn, Workbench } from "./lib/workbench.ts";
 
-const shards = await startShards(tap, 2);
+const shards = await startLogicalShards(tap, 2);
 const app = await shards.client();
 const home = await shards.direct("s1");
 const bench = await Workbench.open(tap, shards.servers[0] as RawServer, {

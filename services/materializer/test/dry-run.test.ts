@@ -3,9 +3,9 @@ import { codeOf, messageOf } from "@quorate/common";
 import type pg from "pg";
 import tap, { test } from "tap";
 import { workflowByHand } from "./lib/by-hand.ts";
-import { firstValue, startShards } from "./lib/shards.ts";
+import { firstValue, startLogicalShards } from "./lib/shards.ts";
 
-const shards = await startShards(tap, 2);
+const shards = await startLogicalShards(tap, 2);
 const [app, home] = [await shards.client(), await shards.direct("s1")];
 const outcome = (sql: string): Promise<string | undefined> => app.query(sql).then(() => "ok", codeOf);
 const moveOf = (tables: object) => workflowByHand(shards, "move", { database: "app", tables });

@@ -7,7 +7,7 @@ import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import pg from "pg";
 import { test } from "tap";
 import { workflowByHand } from "./lib/by-hand.ts";
-import { firstValue, startShards } from "./lib/shards.ts";
+import { firstValue, startLogicalShards } from "./lib/shards.ts";
 
 const schema = `
   create type mood as enum ('sad', 'glad');
@@ -34,7 +34,7 @@ const digestOf = (query: string): string =>
   `select count(*) || ' ' || coalesce(sum(hashtext(r::text)), 0) from (${query}) r`;
 
 test("a subscriber of all kinds of tables", async (t) => {
-  const shards = await startShards(t, 2);
+  const shards = await startLogicalShards(t, 2);
   const app = await shards.client();
   await Promise.all(shards.servers.map((each) => each.sql("alter role app replication")));
   await app.query(`${schema};

@@ -7,9 +7,9 @@ import { binDirectory } from "@quorate/lab/servers/cluster.ts";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import tap, { type Test, test } from "tap";
 import { workflowByHand } from "./lib/by-hand.ts";
-import { firstValue, startShards } from "./lib/shards.ts";
+import { firstValue, startLogicalShards } from "./lib/shards.ts";
 
-const shards = await startShards(tap, 2);
+const shards = await startLogicalShards(tap, 2);
 const [app, home, other] = [await shards.client(), await shards.direct("s1"), await shards.direct("s2")];
 const config = { host: "127.0.0.1", port: shards.port, user: "app", database: "app" };
 const conninfo = `host=127.0.0.1 port=${shards.port} user=app dbname=app`;
@@ -192,7 +192,7 @@ test("PostgreSQL's subscriber, with changes of definitions", async (t) => {
 });
 
 test("unique values that go from shard to shard", async (t) => {
-  const three = await startShards(t, 3);
+  const three = await startLogicalShards(t, 3);
   const subscriber = await startPostgres({ wal_retrieve_retry_interval: "200ms" });
   t.teardown(() => subscriber.stop());
   await Promise.all(

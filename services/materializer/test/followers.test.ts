@@ -8,11 +8,11 @@ import type { Server as RawServer } from "@quorate/lab/servers/cluster.ts";
 import type pg from "pg";
 import tap, { type Test, test } from "tap";
 import { copyIn } from "./lib/bank.ts";
-import { firstValue, startShards } from "./lib/shards.ts";
+import { firstValue, startLogicalShards } from "./lib/shards.ts";
 import { moversOn, Workbench } from "./lib/workbench.ts";
 
 const skip = process.env["QUORATE_ALL_FOLLOWERS"] === undefined && "in the suite followers";
-const shards = await startShards(tap, 2);
+const shards = await startLogicalShards(tap, 2);
 const [app, writer, home] = [await shards.client(), await shards.client(), await shards.direct("s1")];
 const bench = await Workbench.open(tap, shards.servers[0] as RawServer, { moverOf: moversOn(shards.shard) });
 

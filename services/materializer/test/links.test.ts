@@ -1,10 +1,10 @@
 /** Workflows with tables whose primary and foreign keys lack the shard's key. Keys 1 and 2 are on different shards, 2 and 4 on one. */
 import type { Server as RawServer } from "@quorate/lab/servers/cluster.ts";
 import tap, { type Test, test } from "tap";
-import { firstValue, startShards } from "./lib/shards.ts";
+import { firstValue, startLogicalShards } from "./lib/shards.ts";
 import { moversOn, Workbench } from "./lib/workbench.ts";
 
-const shards = await startShards(tap, 2);
+const shards = await startLogicalShards(tap, 2);
 const [app, home] = [await shards.client(), await shards.direct("s1")];
 const bench = await Workbench.open(tap, shards.servers[0] as RawServer, { moverOf: moversOn(shards.shard) });
 await app.query(`

@@ -5,9 +5,9 @@ import type { Server as RawServer } from "@quorate/lab/servers/cluster.ts";
 import type { Step } from "@quorate/sharding/workflow.ts";
 import tap, { test } from "tap";
 import { begin, nameOf, openBench, untilEqual, type Wish } from "./lib/materialized.ts";
-import { startShards } from "./lib/shards.ts";
+import { startLogicalShards } from "./lib/shards.ts";
 
-const shards = await startShards(tap, 2);
+const shards = await startLogicalShards(tap, 2);
 let beforeStep = (_: Step): void => {};
 const bench = await openBench(tap, shards.servers[0] as RawServer, shards.shard, {
   limits: { chunkBytes: 30_000, snapshotMs: 0, sessions: 2 },

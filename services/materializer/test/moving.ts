@@ -3,10 +3,10 @@ import type { Server as RawServer } from "@quorate/lab/servers/cluster.ts";
 import type { Step } from "@quorate/sharding/workflow.ts";
 import tap, { type Test, test } from "tap";
 import { Bank } from "./lib/bank.ts";
-import { startShards } from "./lib/shards.ts";
+import { startLogicalShards } from "./lib/shards.ts";
 import { moversOn, Workbench } from "./lib/workbench.ts";
 
-const shards = await startShards(tap, 3);
+const shards = await startLogicalShards(tap, 3);
 const bank = await Bank.open(shards);
 let beforeStep = (_: Step): void => {};
 const bench = await Workbench.open(tap, shards.servers[0] as RawServer, {

@@ -2,11 +2,11 @@
 import type { Server as RawServer } from "@quorate/lab/servers/cluster.ts";
 import tap, { test } from "tap";
 import { begin, untilEqual } from "./lib/materialized.ts";
-import { firstValue, startShards } from "./lib/shards.ts";
+import { firstValue, startLogicalShards } from "./lib/shards.ts";
 import { sessionOf } from "./lib/shop.ts";
 import { moversOn, Workbench } from "./lib/workbench.ts";
 
-const shards = await startShards(tap, 2);
+const shards = await startLogicalShards(tap, 2);
 for (const shard of ["s1", "s2"]) {
   await (await shards.direct(shard)).query("alter database app set timezone = 'Asia/Kolkata'");
 }

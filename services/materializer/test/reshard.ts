@@ -3,11 +3,11 @@ import { codeOf } from "@quorate/common";
 import type { Server as RawServer } from "@quorate/lab/servers/cluster.ts";
 import tap, { type Test, test } from "tap";
 import { Bank } from "./lib/bank.ts";
-import { startShards } from "./lib/shards.ts";
+import { startLogicalShards } from "./lib/shards.ts";
 import { moversOn, Workbench } from "./lib/workbench.ts";
 
 const name = "reshard-app";
-const shards = await startShards(tap, 3);
+const shards = await startLogicalShards(tap, 3);
 const client = await shards.client();
 const bank = await Bank.open(shards);
 const bench = await Workbench.open(tap, shards.servers[0] as RawServer, {

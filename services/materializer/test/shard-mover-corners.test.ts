@@ -4,9 +4,9 @@ import { codeOf } from "@quorate/common";
 import { needs18 } from "@quorate/lab/version.ts";
 import tap, { test } from "tap";
 import { workflowByHand } from "./lib/by-hand.ts";
-import { firstValue, startShards } from "./lib/shards.ts";
+import { firstValue, startLogicalShards } from "./lib/shards.ts";
 
-const shards = await startShards(tap, 2);
+const shards = await startLogicalShards(tap, 2);
 const [app, home] = [await shards.client(), await shards.direct("s1")];
 const outcome = (work: Promise<unknown>): Promise<string | undefined> => work.then(() => "done", codeOf);
 

@@ -7,9 +7,9 @@ import { major, since18, virtual } from "@quorate/lab/version.ts";
 import tap, { test } from "tap";
 import { type Server, withSession } from "../src/server.ts";
 import { workflowByHand } from "./lib/by-hand.ts";
-import { firstValue, startShards } from "./lib/shards.ts";
+import { firstValue, startLogicalShards } from "./lib/shards.ts";
 
-const shards = await startShards(tap, 3);
+const shards = await startLogicalShards(tap, 3);
 const app = await shards.client();
 const binDir = await binDirectory();
 const outcome = (work: Promise<unknown>): Promise<string | undefined> => work.then(() => "done", codeOf);

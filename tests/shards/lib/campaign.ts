@@ -4,7 +4,7 @@ import { parseArgs } from "node:util";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import { forgetDefinitions } from "./compare.ts";
 import { type Batch, fuzz } from "./fuzz.ts";
-import { startRawShards } from "./raw-shards.ts";
+import { startGrowingShards } from "./raw-shards.ts";
 import { add, describeTally, newTally, statementsIn } from "./tally.ts";
 
 const usage = `Usage: npm test -- --suite fuzz-shards [options]
@@ -43,7 +43,7 @@ async function run(): Promise<Batch[]> {
   const stopping = new AbortController();
   process.once("SIGINT", () => stopping.abort()).once("SIGTERM", () => stopping.abort());
   try {
-    const shards = await startRawShards(4);
+    const shards = await startGrowingShards(4);
     try {
       const databases = {
         sharded: shards.config,

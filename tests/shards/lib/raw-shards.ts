@@ -1,16 +1,18 @@
 /**
- * Shards that cost little: single servers without sidecars, and a gateway in this process. Nobody resolves transactions.
- * They can't be databases of one server, because the names of prepared transactions tell clusters apart, not databases.
+ * Raw shards that can be added and dropped, behind a gateway in this process. A loop hands out blocks of sequences in
+ * place of the sidecars, but nobody resolves transactions. The shards can't be databases of one server, because the
+ * names of prepared transactions tell clusters apart, not databases.
  */
 import { setTimeout as sleep } from "node:timers/promises";
 import { createLogger } from "@quorate/common";
 import type { Members } from "@quorate/control/shards/members.ts";
 import { parseConfig, startGateway } from "@quorate/gateway";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
-import { binDirectory, type Cluster, makeCluster, type Server } from "@quorate/lab/servers/cluster.ts";
+import { binDirectory, type Server } from "@quorate/lab/servers/cluster.ts";
+import { startRawShards, startShardServer } from "@quorate/lab/servers/shards.ts";
 import type pg from "pg";
 
-export type RawShards = {
+export type GrowingShards = {
   readonly config: pg.ClientConfig;
   readonly url: string;
   /** Those that the gateway knows. Home comes first. */
@@ -31,7 +33,6 @@ export type RawShards = {
 };
 
 const settings = [
-  "fsync = off",
   "jit = off",
   "quorate_sharding.one_shard = on",
   "log_min_error_statement = fatal",
@@ -40,20 +41,12 @@ const settings = [
 ];
 const blocksEveryMs = 250;
 
-type Raw = { readonly cluster: Cluster; readonly server: Server; admin: pg.Client };
+type Raw = { readonly server: Server; admin: pg.Client };
 
-async function startServer(name: string, bin: string, role: string): Promise<Raw> {
-  // A copy of home's files can't join.
-  const cluster = await makeCluster({ nodes: 1, settings, bin, origin: name === "s1" ? "home" : "" });
-  const server = cluster.node("n1");
-  await server.start();
-  await cluster.lead("n1", 2, "n1");
-  await server.sql(`create role app login ${role}`);
-  await server.sql("create database app owner app", 300_000);
-  const admin = await server.connect("", "app");
-  await admin.query("create extension quorate");
-  return { cluster, server, admin };
-}
+const withAdmin = async (server: Server): Promise<Raw> => ({
+  server,
+  admin: await server.connect("", "app"),
+});
 
 /** In the place of the sidecars. A sequence may be dropped meanwhile. */
 async function handOutBlocks([first, ...others]: readonly Raw[]): Promise<void> {
@@ -77,19 +70,16 @@ async function handOutBlocks([first, ...others]: readonly Raw[]): Promise<void> 
 }
 
 /** `role`: more attributes of the role `app`. */
-export async function startRawShards(count: number, role = "", workers = 1): Promise<RawShards> {
-  const names = Array.from({ length: count }, (_, at) => `s${at + 1}`);
-  const bin = await binDirectory();
+export async function startGrowingShards(count: number, role = "", workers = 1): Promise<GrowingShards> {
+  const cleanUps: (() => Promise<void>)[] = [];
+  const owner = { teardown: (cleanUp: () => Promise<void>) => void cleanUps.push(cleanUp) };
+  const { servers } = await startRawShards(owner, count, settings, { role, homeOrigin: "home" });
   const all = new Map(
-    await Promise.all(names.map(async (name) => [name, await startServer(name, bin, role)] as const)),
-  );
-  const onEach = (text: string) => Promise.all([...all.values()].map(({ server }) => server.value(text)));
-  const identifiers = await onEach("select system_identifier from pg_control_system()");
-  await Promise.all(
-    [...all].map(([name, { admin }]) =>
-      admin.query("select quorate.init_shard($1, 's1', $2, $3)", [name, names, identifiers]),
+    await Promise.all(
+      servers.map(async (server, at) => [`s${at + 1}` as string, await withAdmin(server)] as const),
     ),
   );
+  const onEach = (text: string) => Promise.all([...all.values()].map(({ server }) => server.value(text)));
   const rawOf = (name: string) => all.get(name) as Raw;
   const addressOf = (name: string) => ({ host: rawOf(name).server.socketDirectory, port: 5432 });
   const localOf = (name: string) => ({ socketDirectory: addressOf(name).host, port: 5432 });
@@ -124,7 +114,7 @@ export async function startRawShards(count: number, role = "", workers = 1): Pro
     members: {
       home: localOf("s1"),
       leaderOf: async (name) => localOf(name),
-      binDir: bin,
+      binDir: await binDirectory(),
       say: () => undefined,
     },
     sql: (text) => withClient(config, async (client) => void (await client.query(text))),
@@ -135,14 +125,16 @@ export async function startRawShards(count: number, role = "", workers = 1): Pro
       return [results].flat().at(-1)?.rows ?? [];
     },
     async start(name) {
-      all.set(name, await startServer(name, bin, role));
+      const added = await withAdmin(await startShardServer(owner, { settings, role }));
+      await added.admin.query("create extension quorate");
+      all.set(name, added);
       await reload();
     },
     async drop(name) {
-      const { cluster } = rawOf(name);
+      const { server } = rawOf(name);
       all.delete(name);
       await reload();
-      await cluster.dispose();
+      await server.dispose();
     },
     prepared: async () =>
       (await onEach("select count(*) from pg_prepared_xacts")).reduce((sum, each) => sum + Number(each), 0),
@@ -150,7 +142,7 @@ export async function startRawShards(count: number, role = "", workers = 1): Pro
       stopping.abort();
       await blocks;
       await gateway.close();
-      await Promise.all([...all.values()].map(({ cluster }) => cluster.dispose()));
+      await Promise.all(cleanUps.map((cleanUp) => cleanUp()));
     },
   };
 }

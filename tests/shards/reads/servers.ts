@@ -2,7 +2,7 @@
 import { startPostgres, type TestPostgres } from "@quorate/lab/servers/plain.ts";
 import type pg from "pg";
 import type { Databases } from "../lib/compare.ts";
-import { startRawShards } from "../lib/raw-shards.ts";
+import { startGrowingShards } from "../lib/raw-shards.ts";
 
 type Build = TestPostgres["build"];
 
@@ -26,7 +26,7 @@ export function withServers<Result>(
   role = "",
 ): Promise<Result> {
   return withPlainServer(role, async (plain, build) => {
-    const shards = await startRawShards(shardCount, role);
+    const shards = await startGrowingShards(shardCount, role);
     try {
       return await work({ sharded: shards.config, plain, build });
     } finally {

@@ -46,13 +46,13 @@ async function startPlain(): Promise<TestPostgres> {
   return server;
 }
 
-async function startShards(): Promise<string> {
+async function startCluster(): Promise<string> {
   const owner = { teardown: (clean: () => Promise<void> | void) => void cleaners.push(clean) };
   return given.cluster ?? (await ShardedCluster.start(owner, { shards: Number(given.shards) })).dir;
 }
 
 async function command(...args: string[]): Promise<string> {
-  directory ??= startShards();
+  directory ??= startCluster();
   const own = args.includes("--") ? args.indexOf("--") : args.length;
   const { code, stdout, stderr } = await quorate(...args.toSpliced(own, 0, "--dir", await directory));
   if (code !== 0) {

@@ -3,7 +3,9 @@
  * sidecar runs: nobody resolves transactions, or fetches blocks of sequences. Direct sessions get their shard's rows,
  * unless `settings` turns that off.
  */
+import pg from "pg";
 import { makeCluster, type Server } from "./cluster.ts";
+import { GatewayProcesses } from "./gateway-process.ts";
 
 /** Options of a direct session that uses sharded tables. */
 export const oneShard = "-c quorate_sharding.one_shard=on";
@@ -25,19 +27,36 @@ export type RawShardsOptions = {
   readonly sqlVersion?: string;
   /** False leaves "quorate_sharding.one_shard" unset. */
   readonly asksForOneShard?: boolean;
+  /** The attributes of the role "app" besides LOGIN. The default is CREATEROLE. */
+  readonly role?: string;
+  /** Gives home a system identifier of its own, which it needs before another server can be added as a shard. */
+  readonly homeOrigin?: string;
 };
 
-async function startServer(t: Teardown, settings: readonly string[]): Promise<Server> {
+export type ShardServerOptions = {
+  readonly settings: readonly string[];
+  /** The attributes of the role "app" besides LOGIN. */
+  readonly role?: string | undefined;
+  /** Servers of different origins have different system identifiers. Otherwise they are copies of one data directory. */
+  readonly origin?: string | undefined;
+};
+
+/** Starts a server with the role and the database "app", which is not a shard yet. */
+export async function startShardServer(
+  t: Teardown,
+  { settings, role = "createrole", origin }: ShardServerOptions,
+): Promise<Server> {
   const cluster = await makeCluster({
     nodes: 1,
     settings: ["fsync = off", "max_prepared_transactions = 50", ...settings],
+    ...(origin !== undefined && { origin }),
   });
   t.teardown(() => cluster.dispose());
   const server = cluster.node("n1");
   await server.start();
   await cluster.lead("n1", 2, "n1");
-  await server.sql("create role app login createrole");
-  await server.sql("create database app owner app");
+  await server.sql(`create role app login ${role}`);
+  await server.sql("create database app owner app", 300_000);
   return server;
 }
 
@@ -45,11 +64,15 @@ export async function startRawShards(
   t: Teardown,
   shards: number,
   settings: readonly string[],
-  { sqlVersion, asksForOneShard = true }: RawShardsOptions = {},
+  { sqlVersion, asksForOneShard = true, role, homeOrigin }: RawShardsOptions = {},
 ): Promise<RawShards> {
   const all = asksForOneShard ? ["quorate_sharding.one_shard = on", ...settings] : settings;
   const names = Array.from({ length: shards }, (_, at) => `s${at + 1}`);
-  const servers = await Promise.all(names.map(() => startServer(t, all)));
+  const servers = await Promise.all(
+    names.map((_, at) =>
+      startShardServer(t, { settings: all, role, origin: at === 0 ? homeOrigin : undefined }),
+    ),
+  );
   // Their data directories are copies of one, so their identifiers may be equal.
   const identifiers = await Promise.all(
     servers.map((each) => each.value("select system_identifier from pg_control_system()")),
@@ -89,5 +112,51 @@ export async function startRawShards(
           return rows[0]?.[0];
         }),
       ),
+  };
+}
+
+export type Shards = RawShards & {
+  /** The gateway's port. */
+  readonly port: number;
+  /** Connects as the user "app" through the gateway. */
+  client(): Promise<pg.Client>;
+  /** Connects to one shard past the gateway, by default as the superuser. */
+  direct(shard: string, user?: string): Promise<pg.Client>;
+  addressOf(shard: string): { readonly host: string; readonly port: number };
+};
+
+/** Starts raw shards behind a gateway that runs as a process of its own. */
+export async function startShards(
+  t: Teardown,
+  count: number,
+  settings: readonly string[] = [],
+): Promise<Shards> {
+  const raw = await startRawShards(t, count, settings);
+  const gateways = new GatewayProcesses();
+  t.teardown(async () => gateways.end());
+  gateways.configure({
+    listen: { host: "127.0.0.1", port: 0 },
+    authentication: { method: "trust" },
+    workers: 1,
+    ...raw.addresses,
+  });
+  const { port } = await gateways.start();
+  const addressOf = (shard: string) => ({
+    host: raw.servers[Number(shard.slice(1)) - 1]?.socketDirectory ?? "",
+    port: 5432,
+  });
+  const connect = async (config: pg.ClientConfig): Promise<pg.Client> => {
+    const client = new pg.Client({ database: "app", ...config });
+    client.on("error", () => {});
+    await client.connect();
+    t.teardown(() => client.end());
+    return client;
+  };
+  return {
+    ...raw,
+    port,
+    addressOf,
+    client: () => connect({ host: "127.0.0.1", port, user: "app" }),
+    direct: (shard, user = "postgres") => connect({ ...addressOf(shard), user }),
   };
 }
