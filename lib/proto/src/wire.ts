@@ -4,6 +4,7 @@
  */
 
 import type { ServiceClientConstructor } from "@grpc/grpc-js";
+import { abilities, checkStates } from "@quorate/consensus/checks.ts";
 import type { Leadership } from "@quorate/consensus/leadership.ts";
 import { sleepPhases } from "@quorate/consensus/node-status.ts";
 import {
@@ -19,7 +20,6 @@ import { z } from "zod";
 import { diskReportSchema } from "./disk-report.ts";
 import { loadService } from "./services.ts";
 import * as t from "./types.ts";
-import { check, delays } from "./wire-health.ts";
 
 type Wire = Record<string, unknown>;
 
@@ -126,6 +126,22 @@ const leadership = z
       ...(id !== "" && { pause: { id, leftMs } }),
     }),
   );
+
+/** Fields that say nothing are left out of a node's checks and delays. */
+const check = z
+  .object({
+    name: text,
+    state: z.enum(checkStates).catch("unknown"),
+    stops: z.array(text).transform((all) => abilities.filter((each) => all.includes(each))),
+    reason: text,
+    mend: text,
+    cure: text.optional(),
+  })
+  .transform(({ cure, ...rest }) => (cure === "restart" ? { ...rest, cure: "restart" as const } : rest));
+
+const delays = z
+  .object({ processorMs: uint32, diskMs: uint32, flushMs: uint32.default(0) })
+  .transform(({ flushMs, ...peaks }) => (flushMs === 0 ? peaks : { ...peaks, flushMs }));
 
 const nodeStatusFields = z.object({
   node: nodeId,

@@ -17,9 +17,8 @@ import {
 } from "@quorate/consensus";
 import type { Checker } from "./checker.ts";
 import type { Clock } from "./clock.ts";
-import type { Volume } from "./machine-processes.ts";
 import type { Network, NetworkOptions } from "./network.ts";
-import type { Machine } from "./node-host.ts";
+import type { Machine, Volume } from "./node-host.ts";
 import type { Orchestrator } from "./orchestrator-host.ts";
 import type { EventQueue } from "./queue.ts";
 import { policyOf, rulesetOf } from "./rulesets.ts";

@@ -2,7 +2,7 @@
 
 import { type NodeId, type NodeView, noTerm, type Term } from "@quorate/consensus";
 import { lastLsn } from "./log.ts";
-import type { Unstartable } from "./machine-processes.ts";
+import type { Unstartable } from "./node-host.ts";
 import type { Postgres } from "./postgres.ts";
 import type { Disk } from "./postgres-types.ts";
 

@@ -16,15 +16,11 @@ const types = "lib/consensus/src/types.ts";
 const leaderRows = "lib/consensus/src/leader-rows.ts";
 const nodeRows = "lib/consensus/src/node-rows.ts";
 const postgres = "test-tools/sim/src/postgres.ts";
-const postgresLog = "test-tools/sim/src/postgres-log.ts";
-const quorum = "test-tools/sim/src/postgres-quorum.ts";
 const machine = "test-tools/sim/src/node-host.ts";
 const speakers = "test-tools/sim/src/speakers.ts";
 const status = "test-tools/sim/src/machine-status.ts";
 const spare = "lib/consensus/src/spare.ts";
-const processes = "test-tools/sim/src/machine-processes.ts";
 const orchestrator = "test-tools/sim/src/orchestrator-host.ts";
-const reads = "test-tools/sim/src/postgres-reads.ts";
 const observation = "lib/consensus/src/observation.ts";
 const lease = "lib/consensus/src/lease.ts";
 
@@ -186,7 +182,7 @@ export const mutations: readonly Mutation[] = [
   one(
     "lease-from-last-sending",
     "a lease is counted from the last heartbeat sent instead of the last one confirmed",
-    quorum,
+    postgres,
     "leading.beats.get(this.confirmedBeat(leading));\n    return sent",
     "leading.beats.get(leading.beat);\n    return sent",
   ),
@@ -194,35 +190,35 @@ export const mutations: readonly Mutation[] = [
     name: "lease-by-wall-clock",
     what: "a lease is counted on a clock that may be set back",
     edits: [
-      { file: quorum, find: "{ sentMs: this.host.nowMs(),", put: "{ sentMs: this.host.wallMs()," },
-      { file: quorum, find: "this.host.nowMs() < sent.sentMs", put: "this.host.wallMs() < sent.sentMs" },
+      { file: postgres, find: "{ sentMs: this.host.nowMs(),", put: "{ sentMs: this.host.wallMs()," },
+      { file: postgres, find: "this.host.nowMs() < sent.sentMs", put: "this.host.wallMs() < sent.sentMs" },
     ],
   },
   one(
     "asked-read-unconfirmed",
     "a leader tells a follower's reader its commit LSN without asking its quorum",
-    reads,
+    postgres,
     "this.readLeader((commit) => {",
     "((answer: (commit: number | null) => void) => answer(this.appliedLsn))((commit) => {",
   ),
   one(
     "session-not-awaited",
     "a follower answers a session that knows more than the follower has applied",
-    reads,
+    postgres,
     "this.#waiting.push({ read, lsn: least });",
     "this.#waiting.push({ read, lsn: 0 });",
   ),
   one(
     "fresh-by-any-round",
     "a follower takes a heartbeat for fresh that no quorum has confirmed",
-    quorum,
+    postgres,
     "const beat = this.confirmedBeat(leading);",
     "const { beat } = leading;",
   ),
   one(
     "fresh-before-term-record",
     "a follower is called fresh by a leader whose term record is not durable",
-    quorum,
+    postgres,
     "const knows = this.limitLsn >= leading.begin.lsn;",
     "const knows = this.limitLsn >= 0;",
   ),
@@ -355,7 +351,7 @@ export const mutations: readonly Mutation[] = [
         put: "",
       },
       {
-        file: processes,
+        file: machine,
         find: "return (this.core?.promise ?? this.promise)?.term ?? 0;",
         put: "return this.promisedTerm;",
       },
@@ -364,14 +360,14 @@ export const mutations: readonly Mutation[] = [
   one(
     "reader-holds-up-term",
     "the replay waits for an idle reader, and neither begins a term nor starts a receiver",
-    postgresLog,
+    postgres,
     "if (this.held) {\n      this.release();\n    }\n    return !this.held;",
     "return !this.held;",
   ),
   one(
     "nothing-changed-unproven",
     "a statement that finds nothing to write is answered without proof of leadership",
-    quorum,
+    postgres,
     'changeNothing(answer: LeaderRead["answer"]): void {\n    this.readLeader(answer);',
     'changeNothing(answer: LeaderRead["answer"]): void {\n    answer(this.leading?.admits === true ? this.appliedLsn : null);',
   ),
@@ -417,7 +413,7 @@ export const mutations: readonly Mutation[] = [
   one(
     "restart-into-silence",
     "the sidecar does not start a Postgres that has died",
-    processes,
+    machine,
     "if (this.core !== null) {\n      this.startPostgresSoon();",
     "if (this.core === undefined) {\n      this.startPostgresSoon();",
   ),

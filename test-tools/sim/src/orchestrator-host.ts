@@ -41,7 +41,7 @@ import { Random } from "@quorate/lab/random.ts";
 import { Clock } from "./clock.ts";
 import { Freezer } from "./freezer.ts";
 import type { Status } from "./machine-status.ts";
-import type { RepairRequest } from "./machine-volumes.ts";
+import type { RepairRequest } from "./node-host.ts";
 import { OperatorDesk } from "./operator-desk.ts";
 import type { EventQueue } from "./queue.ts";
 import {

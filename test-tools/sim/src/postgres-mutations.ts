@@ -3,15 +3,12 @@ import { type Mutation, one } from "./mutation.ts";
 
 const refusals = "lib/consensus/src/node-refusals.ts";
 const postgres = "test-tools/sim/src/postgres.ts";
-const postgresLog = "test-tools/sim/src/postgres-log.ts";
-const quorum = "test-tools/sim/src/postgres-quorum.ts";
-const receiver = "test-tools/sim/src/postgres-receiver.ts";
 
 export const postgresMutations: readonly Mutation[] = [
   one(
     "commit-below-term-record",
     "D is published before the term record is durable (figure 8)",
-    quorum,
+    postgres,
     "if (durable < leading.begin.lsn || durable <= this.limitLsn) {",
     "if (durable <= this.limitLsn) {",
   ),
@@ -32,14 +29,14 @@ export const postgresMutations: readonly Mutation[] = [
   one(
     "commits-unflushed",
     "the leader calls committed what its followers have, but its own disk hasn't",
-    quorum,
+    postgres,
     "return Math.min(durable, own);",
     "return Math.min(durable, lastLsn(records));",
   ),
   one(
     "acks-unflushed",
     "a follower acknowledges what is not on its disk",
-    receiver,
+    postgres,
     "const flushed = lastLsn(this.disk.records, this.disk.flushed) + this.partOfNext();",
     "const flushed = lastLsn(this.disk.records);",
   ),
@@ -67,14 +64,14 @@ export const postgresMutations: readonly Mutation[] = [
   one(
     "replays-everything",
     "a follower replays what it received, committed or not",
-    postgresLog,
+    postgres,
     "const count = Math.min(countUpTo(records, this.limitLsn), flushed);",
     "const count = flushed;",
   ),
   one(
     "recovery-point-too-far",
     "the persisted replay limit runs ahead of the commit LSN",
-    postgresLog,
+    postgres,
     "this.disk.limit = this.applied;",
     "this.disk.limit = flushed;",
   ),
@@ -88,28 +85,28 @@ export const postgresMutations: readonly Mutation[] = [
   one(
     "old-rules-until-durable",
     "a new ruleset's record needs the old rule only",
-    quorum,
+    postgres,
     "durable = Math.max(lastLsn(records, pending.record.index), Math.min(durable, under(pending.rule)));",
     "durable = Math.max(lastLsn(records, pending.record.index), durable);",
   ),
   one(
     "joint-dropped-early",
     "the joint rules end with the term record instead of the ruleset record",
-    quorum,
+    postgres,
     "this.inRecovery = false;\n    const record",
     "this.inRecovery = false;\n    leading.joint = [];\n    const record",
   ),
   one(
     "tail-kept",
     "a follower keeps the tail that its leader's history contradicts",
-    receiver,
+    postgres,
     "this.truncate(message.fork);",
     "",
   ),
   one(
     "reads-unconfirmed",
     "a leader answers reads without asking its followers",
-    quorum,
+    postgres,
     "leading.reads.push({ beat: leading.beat + 1, answer });",
     "leading.reads.push({ beat: 0, answer });",
   ),
@@ -123,7 +120,7 @@ export const postgresMutations: readonly Mutation[] = [
   one(
     "partial-record-applied",
     "a record of which only a part is committed is applied",
-    postgresLog,
+    postgres,
     "Math.min(countUpTo(records, this.limitLsn), flushed)",
     "Math.min(countUpTo(records, this.limitLsn + 1), flushed)",
   ),

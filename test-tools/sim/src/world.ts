@@ -21,10 +21,10 @@ import { Faults } from "./faults.ts";
 import { History } from "./history.ts";
 import { LeadershipDesk } from "./leadership.ts";
 import { countUpTo, forkOf, historyOf, type LogRecord } from "./log.ts";
-import type { MachineHost, MachineProcesses, Volume } from "./machine-processes.ts";
 import type { Status } from "./machine-status.ts";
 import type { StreamMessage } from "./messages.ts";
 import { Network, type NetworkOptions } from "./network.ts";
+import type { MachineHost, Volume } from "./node-host.ts";
 import { Machine } from "./node-host.ts";
 import { Orchestrator, type OrchestratorHost } from "./orchestrator-host.ts";
 import { type Disk, defaultTiming } from "./postgres-types.ts";
@@ -230,7 +230,7 @@ export class World {
   }
 
   /** Only damaged data may be given up, and data whose continuation the leader has removed. */
-  #putsAside({ id, disk, unstartable, obeyedTerm }: MachineProcesses, leader: NodeId): void {
+  #putsAside({ id, disk, unstartable, obeyedTerm }: Machine, leader: NodeId): void {
     const serving = this.machines.get(leader)?.postgres;
     const term = serving?.leading?.term ?? 0;
     if (!serving || term === 0) {

@@ -29,8 +29,8 @@ import {
 import { Checker } from "../src/checker.ts";
 import type { Body, LogRecord } from "../src/log.ts";
 import { lastLsn } from "../src/log.ts";
-import type { MachineHost } from "../src/machine-processes.ts";
 import type { StreamMessage } from "../src/messages.ts";
+import type { MachineHost } from "../src/node-host.ts";
 import { Machine } from "../src/node-host.ts";
 import type { Timing } from "../src/postgres-types.ts";
 import { EventQueue } from "../src/queue.ts";

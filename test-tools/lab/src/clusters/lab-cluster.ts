@@ -28,12 +28,20 @@ import {
   Supervised,
   sendSignal,
 } from "@quorate/common";
+import type { BackupConfigInput } from "@quorate/config/backup-config.ts";
+import { localBackup } from "@quorate/control/backups/backup-section.ts";
 import { accessOf, findNode, type LocalShard } from "@quorate/control/deployment/deployment.ts";
 import { takePicture } from "@quorate/control/deployment/observe.ts";
 import { defaultPort, portsFrom } from "@quorate/control/deployment/places.ts";
 import { bringUp } from "@quorate/control/nodes/bring-up.ts";
 import { certsInit } from "@quorate/control/providers/local/certs.ts";
-import { appUrl, openCluster, paths, writeCluster } from "@quorate/control/providers/local/files.ts";
+import {
+  appUrl,
+  openCluster,
+  paths,
+  writeCluster,
+  writeJson,
+} from "@quorate/control/providers/local/files.ts";
 import { planCluster } from "@quorate/control/providers/local/plan.ts";
 import { livePid } from "@quorate/control/providers/local/processes.ts";
 import { orchestratorMain, sidecarMain } from "@quorate/control/providers/local/programs.ts";
@@ -42,10 +50,10 @@ import { followPicture } from "@quorate/control/status/watch.ts";
 import { processesIn } from "@quorate/sidecar/postgres-process.ts";
 import type { ClientConfig } from "pg";
 import { ensurePostgres } from "../../../../scripts/build-postgres.ts";
+import { ensurePgbackrest } from "../../../../scripts/pgbackrest.ts";
 import { mountImage } from "../servers/disk.ts";
 import { type Teardown, tellIfFailed } from "../told.ts";
 import { quorate } from "./cluster.ts";
-import { changeJson, dampingOf, labBackup, labSettings, quickBackup, strainOf } from "./lab-config.ts";
 import { initAndJoin } from "./lab-machines.ts";
 import { NetLab } from "./netlab.ts";
 
@@ -55,6 +63,28 @@ const diskBytes = 2_000 * 2 ** 20;
 /** EXT4_IOC_SHUTDOWN, EXT4_GOING_FLAGS_NOLOGFLUSH: the file system is dead, and what was not synced never happened. */
 const shutdownScript =
   'open(my $d, "<", $ARGV[0]) or die $!; my $flags = pack("L", 2); ioctl($d, 0x8004587d, $flags) or die $!;';
+
+/** Small disks, small machine. */
+const labSettings = {
+  shared_buffers: "32MB",
+  max_wal_size: "96MB",
+  min_wal_size: "32MB",
+  wal_keep_size: "96MB",
+  max_slot_wal_keep_size: "128MB",
+} as const;
+
+const quickBackup = { archive: { limitBytes: 256 * 2 ** 20 }, takeoverSeconds: 5 };
+
+async function labBackup(): Promise<BackupConfigInput> {
+  return { ...localBackup((await ensurePgbackrest()).command), ...quickBackup };
+}
+
+const dampingOf = (damping: boolean): object => ({ dampFree: damping ? 2 : 1_000_000 });
+const strainOf = (heed: boolean): object => ({ mostStrainMs: heed ? undefined : 0 });
+
+function changeJson(name: string, changed: object): void {
+  writeJson(name, { ...readJsonFile<object>(name), ...changed });
+}
 
 export type LabOptions = {
   readonly nodes?: number;
