@@ -20,6 +20,7 @@
  *	sharding/ddl/			Keep the definitions of all shards the same.
  *
  * quorate.c installs them.  updates.c updates their SQL.
+ * gateway_protocol.h has the values that gateways read in errors and notices.
  *
  *-------------------------------------------------------------------------
  */
@@ -31,6 +32,7 @@
 #include "fmgr.h"
 
 #include "compat.h"
+#include "gateway_protocol.h"
 
 /* SQLSTATEs of class QR, see docs/errors.md */
 #define ERRCODE_QUORATE_NOT_IN_TIME	MAKE_SQLSTATE('Q','R','0','0','1')

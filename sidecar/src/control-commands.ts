@@ -1,5 +1,5 @@
 /** The core's commands on the control socket, and the answers in the core's words. */
-import { assertNever } from "@quorate/common";
+import { assertNever, saysUnreadableRule } from "@quorate/common";
 import {
   type ControlCommand as CoreCommand,
   type ControlResult as CoreResult,
@@ -112,7 +112,7 @@ const unknownEnd: CoreResult = {
 
 /** In the midst of an upgrade: this Postgres doesn't know rules that name lives. It counts any, as it always has. */
 function isOlder(answer: ControlResult<unknown>, rules: string): boolean {
-  const misreads = !answer.ok && answer.code === "bad_request" && answer.message.includes("is no rule");
+  const misreads = !answer.ok && answer.code === "bad_request" && saysUnreadableRule(answer.message);
   return misreads && rules.includes("@");
 }
 

@@ -115,6 +115,7 @@ export class PostgresProcess {
         const postgres = new PostgresProcess(pid, false, options.onExit);
         child.removeListener("error", reject);
         child.once("exit", (code, signal) => {
+          // Frozen text: programs read it (docs/errors-in-code.md).
           const how = signal === null ? `exit code ${code}` : `killed by ${signal}`;
           // Nothing that it has logged explains a SIGKILL, or an orderly end.
           const why = signal === "SIGKILL" || code === 0 ? null : lastWords(paths.postgresLog, logStart);
@@ -165,6 +166,7 @@ export class PostgresProcess {
       try {
         do {
           if (await this.endsWithin(timeoutMs)) {
+            // Frozen text: programs read it (docs/errors-in-code.md).
             return "stopped (fast)";
           }
         } while (advances());
@@ -176,6 +178,7 @@ export class PostgresProcess {
     // A postmaster that was stopped by a signal handles no other one until it continues.
     this.signal("SIGCONT");
     if (await this.endsWithin(quitTimeoutMs)) {
+      // Frozen text: programs read it (docs/errors-in-code.md).
       return "stopped (immediate)";
     }
     this.signal("SIGKILL");

@@ -270,8 +270,10 @@ export async function serveNode(file: string, home: Home): Promise<void> {
         ? "a shard can't be suspended, because other shards may need its decisions"
         : undefined;
     },
+    runsWorkflow: () => materializer.isRunning,
     busy: () => [
       ...(backup?.isBusy === true ? ["a backup or its check is due or runs"] : []),
+      // Frozen text: earlier releases read it (docs/errors-in-code.md).
       ...(materializer.isRunning ? ["a workflow runs"] : []),
       ...(extensions.isInFirstRound ? ["the extensions are being checked"] : []),
     ],

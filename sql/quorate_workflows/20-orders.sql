@@ -32,6 +32,7 @@ AS $$
 DECLARE
 	w quorate.workflow_records;
 	refusal text;
+	not_following text;
 BEGIN
 	IF kind NOT IN ('compare', 'switch', 'reverse', 'complete', 'cancel') THEN
 		RAISE invalid_parameter_value USING MESSAGE = format('a workflow has no order "%s"', kind);
@@ -40,6 +41,8 @@ BEGIN
 	IF NOT FOUND THEN
 		RAISE undefined_object USING MESSAGE = format('there is no workflow "%s"', name);
 	END IF;
+	-- Frozen text: earlier releases read it (docs/errors-in-code.md).
+	not_following := format('it is still %s: wait until it follows', w.state);
 	refusal := CASE
 		WHEN w.state IN ('complete', 'cancelled') THEN 'it is ' || w.state
 		WHEN w.identifier <> (pg_control_system()).system_identifier AND w.kind <> 'materialize'
@@ -55,12 +58,13 @@ BEGIN
 		WHEN kind IN ('complete', 'cancel') THEN NULL
 		WHEN kind <> 'switch' AND w.serving = 'new' AND w.wish @> '{"isOneWay": true}'
 			THEN 'it goes one way, so the old side gets no changes: complete it'
-		WHEN w.state NOT IN ('following', 'switched') THEN format('it is still %s: wait until it follows', w.state)
+		WHEN w.state NOT IN ('following', 'switched') THEN not_following
 		WHEN w.order_number > w.answer_number AND (w.order_kind, w.order_until < now()) NOT IN (('switch', true), ('reverse', true))
 			THEN format('it has been asked to %s, and has not finished that', w.order_kind)
 		END;
 	IF refusal IS NOT NULL THEN
-		RAISE object_not_in_prerequisite_state USING MESSAGE = format('cannot %s the workflow "%s": %s', kind, name, refusal);
+		RAISE object_not_in_prerequisite_state USING MESSAGE = format('cannot %s the workflow "%s": %s', kind, name, refusal),
+			DATATYPE = CASE WHEN refusal = not_following THEN 'quorate:not_following' ELSE 'quorate:refused' END;
 	END IF;
 END
 $$;

@@ -6,8 +6,9 @@
  * Whoever made the request may want to make it again elsewhere, and may do so
  * only if nothing of it was committed.  The SQLSTATE doesn't say that: a
  * procedure commits on its way, and so do some utility statements and several
- * statements in one message.  So errors of these kinds carry a DETAIL that ends
- * with one of two sentences, never translated:
+ * statements in one message.  So errors of these kinds carry a condition
+ * (gateway_protocol.h), and a DETAIL that ends with one of two sentences, which
+ * are never translated:
  *
  *	Nothing of the request was committed.
  *	Part of the request was committed.
@@ -30,9 +31,6 @@
 #include "tcop/tcopprot.h"
 
 #include "clients/clients.h"
-
-#define NOTHING_COMMITTED	"Nothing of the request was committed."
-#define PARTLY_COMMITTED	"Part of the request was committed."
 
 /* The transaction that is being held, see quorum/quiesce.c */
 LocalTransactionId quorate_held = InvalidLocalTransactionId;
@@ -74,9 +72,11 @@ tell_outcome(ErrorData *error)
 		 (quorate_held != InvalidLocalTransactionId &&
 		  quorate_held == MyProc->vxid.lxid)))
 	{
-		const char *outcome = quorate_request_has_committed() ?
-			PARTLY_COMMITTED : NOTHING_COMMITTED;
+		bool		has_committed = quorate_request_has_committed();
+		const char *outcome = has_committed ? DETAIL_PARTLY_COMMITTED : DETAIL_NOTHING_COMMITTED;
 
+		if (error->datatype_name == NULL)
+			error->datatype_name = pstrdup(has_committed ? CONDITION_PARTLY_COMMITTED : CONDITION_NOTHING_COMMITTED);
 		error->detail = error->detail == NULL ? pstrdup(outcome) :
 			psprintf("%s %s", error->detail, outcome);
 	}

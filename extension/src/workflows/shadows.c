@@ -199,7 +199,7 @@ shard_check_not_moved(Snapshot snapshot, Oid relation)
 	ereport(ERROR,
 			(errcode(shard_gateway_map[0] != '\0' ? ERRCODE_QUORATE_OTHER_MAP : ERRCODE_T_R_SERIALIZATION_FAILURE),
 			 errmsg("the rows of \"%s\" were moved after the snapshot was taken", get_rel_name(relation)),
-			 quorate_request_has_committed() ? errdetail_internal("committed") : 0,
+			 quorate_request_has_committed() ? errcondition_committed() : 0,
 			 errhint("Repeat the transaction."),
 			 shard_note_refusal()));
 }

@@ -1,6 +1,7 @@
 /** Whether a request that was cut short is made again, elsewhere or later. Pure. */
 
 import type { WireError } from "@quorate/wire/errors.ts";
+import { errorCondition } from "../backend/extension-protocol.ts";
 import { nature } from "../facts/nature.ts";
 
 /** How it was cut short. */
@@ -15,13 +16,13 @@ export type Cut =
 /** What is left of a request, in the server's own words. */
 export type Left = "nothing" | "part" | undefined;
 
-/** The extension says so at the end of the DETAIL (extension/src/clients/outcome.c); other servers say nothing. */
+/** Only the extension tells this (extension/src/clients/outcome.c). Other servers leave it open. */
 export function leftOf(lastWords: WireError | undefined): Left {
-  const detail = lastWords?.detail ?? "";
-  if (detail.endsWith("Nothing of the request was committed.")) {
+  const condition = lastWords && errorCondition(lastWords);
+  if (condition === "nothing_committed") {
     return "nothing";
   }
-  return detail.endsWith("Part of the request was committed.") ? "part" : undefined;
+  return condition === "partly_committed" ? "part" : undefined;
 }
 
 /**

@@ -160,7 +160,7 @@ async function isStale(
     await catalog.refresh(pool).catch(() => {});
     return catalog.map !== map;
   }
-  return error instanceof Failure && error.code === "QR010" && error.field("D") !== "committed";
+  return error instanceof Failure && error.code === "QR010" && error.condition !== "partly_committed";
 }
 
 async function attempt(reply: Reply): Promise<End> {

@@ -262,13 +262,14 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
 
   #forClient(error: Failure): Failure {
     if (error.code === "QR010") {
-      const committed = error.field("D") === "committed";
+      const committed = error.condition === "partly_committed";
       return error.with({
         C: committed ? "55000" : "40001",
         M:
-          error.field("D") === "raced"
+          error.condition === "lost_race"
             ? error.field("M")
             : "definitions or the map of shards have changed meanwhile",
+        d: undefined,
         D: committed ? "A part of the request has been committed." : undefined,
         H: committed ? "Check what is left to do." : "Nothing was committed. You can repeat the transaction.",
       });

@@ -1,5 +1,6 @@
 /** Runs pgBackRest as Postgres's owner and turns its failures into errors with a code. */
 import {
+  type Condition,
   codeOf,
   type commonErrors,
   isVersionAtLeast,
@@ -11,6 +12,7 @@ import {
   QuorateError,
   type RunOptions,
   type RunResult,
+  withCondition,
 } from "@quorate/common";
 import { ownSession, readsWithoutProof } from "@quorate/common/internal/local-sql.ts";
 import { type BackupConfig, remoteRepository } from "@quorate/config/backup-config.ts";
@@ -24,8 +26,8 @@ import { parseDamagedFiles, parseInfo, type RepositoryInfo } from "./repository-
 
 export class BackupError extends QuorateError {
   readonly failure: BackupFailure;
-  constructor(failure: BackupFailure, what: string) {
-    super(failure.code, `${what}: ${failure.message}; ${failure.todo}`);
+  constructor(failure: BackupFailure, what: string, condition?: Condition) {
+    super(failure.code, `${what}: ${failure.message}; ${failure.todo}`, withCondition(condition));
     this.name = "BackupError";
     this.failure = failure;
   }
@@ -113,7 +115,9 @@ export class Pgbackrest {
       if (error instanceof RepositoryHangs) {
         throw new BackupError(explainFailure(noAnswerExitCode, error.message), what);
       }
-      throw codeOf(error) === commandFailed ? new BackupError(neverEnded(error as Error), what) : error;
+      throw codeOf(error) === commandFailed
+        ? new BackupError(neverEnded(error as QuorateError), what)
+        : error;
     }
   }
 
@@ -155,10 +159,14 @@ export class Pgbackrest {
     const args = ["LC_ALL=C", "stat", "--file-system", "--format=%a %S", "--", directory];
     const { code, stdout, stderr } = await this.#run(what, "env", args, { timeoutMs: probeTimeoutMs });
     if (code !== 0) {
-      const why = stderr.trim().split(": ").at(-1)?.replace("No such file or directory", "it is missing");
+      const said = stderr.trim().split(": ").at(-1);
+      const isMissing = said === "No such file or directory";
+      // Frozen text: earlier releases read it (docs/errors-in-code.md).
+      const why = isMissing ? "it is missing" : said;
       throw new BackupError(
         explainFailure(missingExitCode, `unable to open path '${directory}': ${why}`),
         what,
+        isMissing ? "directory_missing" : undefined,
       );
     }
     const [blocks = 0, blockBytes = 0] = stdout.split(" ").map(Number);
@@ -250,10 +258,10 @@ export class Pgbackrest {
   }
 }
 
-function neverEnded({ message }: Error): BackupFailure {
-  const late = /not done after (\d+) ms/.exec(message);
-  if (late !== null) {
-    return explainFailure(noAnswerExitCode, `no answer within ${Number(late[1]) / 1000} s`);
+function neverEnded({ message, details }: QuorateError): BackupFailure {
+  const { timedOutMs } = details;
+  if (typeof timedOutMs === "number") {
+    return explainFailure(noAnswerExitCode, `no answer within ${timedOutMs / 1000} s`);
   }
   const todo = "check that backup.pgbackrest in sidecar.json is the path of an executable pgBackRest";
   return { code: "backup_failed", message, todo };

@@ -142,6 +142,7 @@ export function run(command: string, args: readonly string[], options: RunOption
       child.stderr.destroy();
       child.unref();
     };
+    let timedOutMs: number | undefined;
     const finish = (code: number | null, signal: NodeJS.Signals | null): void => {
       if (isSettled) {
         return;
@@ -157,28 +158,29 @@ export function run(command: string, args: readonly string[], options: RunOption
       const output = lastLines(words, 15);
       reject(
         commonErrors.error("command_failed", `${shown}: ${how}${output === "" ? "" : `\n${output}`}`, {
-          details: { command, args, ...result },
+          details: { command, args, ...result, ...(timedOutMs !== undefined && { timedOutMs }) },
         }),
       );
     };
-    const kill = (why: string): void => {
+    const kill = (why: string, afterMs?: number): void => {
       if (killedFor !== null || isSettled) {
         return;
       }
       killedFor = why;
+      timedOutMs = afterMs;
       killAll();
       after(killWaitMs, () => {
         letGo();
         finish(null, "SIGKILL");
       });
     };
-    after(timeoutMs, () => kill(`not done after ${timeoutMs} ms`));
+    after(timeoutMs, () => kill(`not done after ${timeoutMs} ms`, timeoutMs));
     let bytesRead: string | undefined;
     const idle = after(idleTimeoutMs, () => {
       const before = bytesRead;
       bytesRead = bytesReadBy(child.pid);
       if (bytesRead === before) {
-        kill(`not done after ${idleTimeoutMs} ms without progress`);
+        kill(`not done after ${idleTimeoutMs} ms without progress`, idleTimeoutMs);
       } else {
         idle?.refresh();
       }

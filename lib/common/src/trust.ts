@@ -73,20 +73,24 @@ export function holderOf(subject: string): Revoked {
 export const isSignedBy = (certificate: X509Certificate, root: string): boolean =>
   certificate.verify(new X509Certificate(root).publicKey);
 
-/** A node that hears this about itself no longer belongs to its cluster. */
-export const saysRevoked = (message: string): boolean => /the certificate of \S+ is revoked/.test(message);
+export { saysRevoked } from "./peer-texts.ts";
+
+export type Distrust = { readonly why: string; readonly isRevoked: boolean };
 
 /** For a certificate that TLS has accepted, maybe long ago. */
-export function whyDistrusted({ roots, version, revoked }: Trust, der: Buffer): string | undefined {
+export function distrustOf({ roots, version, revoked }: Trust, der: Buffer): Distrust | undefined {
   if (version === 0 && revoked.length === 0) {
     return undefined;
   }
   const certificate = new X509Certificate(der);
   const { name, generation } = holderOf(certificate.subject);
   if (generation < validGeneration(name, revoked)) {
-    return `the certificate of ${name} is revoked`;
+    // Frozen text: earlier releases read it (docs/errors-in-code.md).
+    return { why: `the certificate of ${name} is revoked`, isRevoked: true };
   }
   return version === 0 || roots.some((root) => isSignedBy(certificate, root))
     ? undefined
-    : `the certificate of ${name} is signed by an authority that was retired`;
+    : { why: `the certificate of ${name} is signed by an authority that was retired`, isRevoked: false };
 }
+
+export const whyDistrusted = (trust: Trust, der: Buffer): string | undefined => distrustOf(trust, der)?.why;

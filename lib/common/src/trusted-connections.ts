@@ -1,6 +1,6 @@
 /** The connections of one server that have shown a certificate. They end when it is no longer trusted. */
 import type { Socket } from "node:net";
-import { parseTrust, type Trust, whyDistrusted } from "./trust.ts";
+import { type Distrust, distrustOf, parseTrust, type Trust, whyDistrusted } from "./trust.ts";
 
 export class TrustedConnections {
   readonly #open = new Map<Socket, Buffer>();
@@ -12,19 +12,23 @@ export class TrustedConnections {
   }
 
   /** Undefined: it is admitted. `certificate` is slow, and is called once for a connection that is. */
-  whyRefused(socket: Socket, certificate: () => Buffer | undefined): string | undefined {
+  refusalOf(socket: Socket, certificate: () => Buffer | undefined): Distrust | undefined {
     const der = this.#open.has(socket) ? undefined : certificate();
     if (der === undefined) {
       return undefined;
     }
-    const why = whyDistrusted(this.#trust, der);
-    if (why === undefined && !socket.destroyed) {
+    const distrust = distrustOf(this.#trust, der);
+    if (distrust === undefined && !socket.destroyed) {
       this.#open.set(
         socket.once("close", () => this.#open.delete(socket)),
         der,
       );
     }
-    return why;
+    return distrust;
+  }
+
+  whyRefused(socket: Socket, certificate: () => Buffer | undefined): string | undefined {
+    return this.refusalOf(socket, certificate)?.why;
   }
 
   update(authority: string): void {

@@ -57,7 +57,8 @@ export const defaultCohortChangeOptions: CohortChangeOptions = {
 export type CohortStep =
   | { readonly kind: "done"; readonly reason: string }
   /** Nothing to do now; look again when something changes. */
-  | { readonly kind: "wait"; readonly reason: string }
+  /** `failed`: the step waits for this node, whose Postgres has crashed or can't start. */
+  | { readonly kind: "wait"; readonly reason: string; readonly failed?: NodeId }
   /** The goal can't be reached from here; nothing more is done. */
   | { readonly kind: "refused"; readonly code: CohortRefusalCode; readonly reason: string }
   /** Point the node at the leader, as a member; a node without data is copied first. */
@@ -184,7 +185,12 @@ function toBeFollowing(situation: Situation, id: NodeId, member: boolean): Cohor
     return wait(`${id} was stopped by an operator`);
   }
   if (view.postgres !== "absent" && view.postgres !== "running") {
-    return wait(`Postgres of ${id} is ${view.postgres}`);
+    const hasFailed = view.postgres === "crashed" || view.postgres === "failed";
+    return {
+      kind: "wait",
+      reason: `Postgres of ${id} is ${view.postgres}`,
+      ...(hasFailed && { failed: id }),
+    };
   }
   if (view.promisedTerm > term) {
     return wait(`${id} has promised term ${view.promisedTerm}`);

@@ -197,9 +197,9 @@ t.test("a history that was given up is put back only if no other is left", async
 
 t.test("nodes that are only late aren't said to be stopped", async (test) => {
   const cluster = { dir: "/d", file: {} } as Shard;
-  const refused = "can't connect: the connection is refused (ECONNREFUSED)";
+  const refused = "unreachable";
   test.match(whyNoneAnswers(cluster, [refused, refused]), { code: "not_running", message: /quorate up/ });
-  test.match(whyNoneAnswers(cluster, [refused, "events: no answer within 5 s"]), {
+  test.match(whyNoneAnswers(cluster, [refused, "timed_out"]), {
     code: "node_unreachable",
   });
 });

@@ -150,8 +150,11 @@ t.test("a new node gets no port of another program or shard", async (test) => {
 
 t.test("a change that waits for a Postgres says why that doesn't start", async (test) => {
   const statuses = [{ node: nodeId("n4"), lastExit: "could not create any TCP/IP sockets" }];
-  test.match(withExit("Postgres of n4 is failed", statuses), /failed \(could not create/);
-  test.equal(withExit("Postgres of n4 is starting", statuses), "Postgres of n4 is starting");
+  test.match(
+    withExit({ reason: "Postgres of n4 is failed", failed: "n4" }, statuses),
+    /failed \(could not create/,
+  );
+  test.equal(withExit({ reason: "Postgres of n4 is starting" }, statuses), "Postgres of n4 is starting");
 });
 
 t.test(

@@ -9,10 +9,18 @@ import {
   type ServiceError,
   status,
 } from "@grpc/grpc-js";
-import { learnAddresses, QuorateError, splitHostPort } from "@quorate/common";
+import {
+  asCondition,
+  type Condition,
+  conditionInOldError,
+  learnAddresses,
+  QuorateError,
+  splitHostPort,
+  withCondition,
+} from "@quorate/common";
 import { ZodError } from "zod";
 import type { errorTable } from "./error-codes.ts";
-import { inPlainWords } from "./failure-words.ts";
+import { conditionHeader, inPlainWords, transportCondition } from "./failure-words.ts";
 import { Line, type Use } from "./line.ts";
 import { accessTo, clusterHeader, serverNameFor } from "./tls.ts";
 import type * as t from "./types.ts";
@@ -30,8 +38,18 @@ export class RpcError extends QuorateError {
   readonly address: string;
   /** The message without the address and the method. */
   readonly reason: string;
-  constructor(failure: RpcFailure, address: string, message: string, reason = message) {
-    super(`rpc_${failure}` satisfies keyof typeof errorTable, `${address}: ${message}`);
+  constructor(
+    failure: RpcFailure,
+    address: string,
+    message: string,
+    reason = message,
+    condition?: Condition,
+  ) {
+    super(
+      `rpc_${failure}` satisfies keyof typeof errorTable,
+      `${address}: ${message}`,
+      withCondition(condition),
+    );
     this.name = "RpcError";
     this.failure = failure;
     this.address = address;
@@ -343,7 +361,14 @@ function watchStatus(
 
 export function toRpcError(error: ServiceError, address: string, method: string): RpcError {
   const reason = inPlainWords(error.details || error.message);
-  return new RpcError(failureOf(error), address, `${method}: ${reason}`, reason);
+  return new RpcError(failureOf(error), address, `${method}: ${reason}`, reason, conditionOfCall(error));
+}
+
+function conditionOfCall({ details, message, metadata }: ServiceError): Condition | undefined {
+  const said = details || message;
+  return (
+    asCondition(metadata?.get(conditionHeader)[0]) ?? transportCondition(said) ?? conditionInOldError(said)
+  );
 }
 
 function failureOf(error: ServiceError): RpcFailure {

@@ -1,4 +1,5 @@
 /** Why a call has failed, for people. gRPC's own texts describe its workings: pickers, filters and resolution notes. Pure. */
+import type { Condition } from "@quorate/common";
 
 const causes: Readonly<Record<string, string>> = {
   ECONNREFUSED: "the connection is refused",
@@ -7,6 +8,23 @@ const causes: Readonly<Record<string, string>> = {
   ETIMEDOUT: "the host doesn't answer",
   ECONNRESET: "the connection was reset",
 };
+
+/** The trailer in which a sidecar names the condition of a call that it refuses. */
+export const conditionHeader = "quorate-condition";
+
+/** gRPC tells these cases apart only in its texts. */
+export function transportCondition(details: string): Condition | undefined {
+  if (details.startsWith("Deadline exceeded")) {
+    return "timed_out";
+  }
+  if (details.startsWith("Name resolution failed")) {
+    return "unreachable";
+  }
+  if (!details.startsWith("No connection established")) {
+    return undefined;
+  }
+  return /ECONNREFUSED|EHOSTUNREACH|ENETUNREACH|ETIMEDOUT/.test(details) ? "unreachable" : "connect_failed";
+}
 
 /** What a sidecar itself has said stays as it is. */
 export function inPlainWords(details: string): string {

@@ -9,9 +9,16 @@ import {
   type sendUnaryData,
   status,
 } from "@grpc/grpc-js";
-import { messageOf, QuorateError } from "@quorate/common";
+import {
+  asCondition,
+  conditionInOldError,
+  conditionOf,
+  messageOf,
+  QuorateError,
+  withCondition,
+} from "@quorate/common";
 import { ZodError, z } from "zod";
-import { type ConnectOptions, dial, toRpcError } from "./client.ts";
+import { type ConnectOptions, dial, RpcError, toRpcError } from "./client.ts";
 import { protoErrors } from "./error-codes.ts";
 import { type Operation, openOperations, operations, type ReplyOf, type RequestOf } from "./operations.ts";
 import { ManagementService } from "./wire.ts";
@@ -23,11 +30,13 @@ const firstRelease =
   'this node runs the first release, which lacks this command and can\'t be upgraded while it runs. Nothing was changed. Run "quorate down" and then "quorate up" of this release; ' +
   "on separate machines, stop all sidecars and start those of this release (docs/upgrade.md)";
 
-export const isFirstRelease = (error: unknown): boolean => messageOf(error).endsWith(firstRelease);
+export const isFirstRelease = (error: unknown): boolean => conditionOf(error) === "first_release";
 
 /** Only the first release lacks the service. */
-const withAdvice = (error: ServiceError): ServiceError =>
-  error.code === status.UNIMPLEMENTED ? Object.assign(error, { details: firstRelease }) : error;
+const failureOf = (error: ServiceError, address: string, operation: string): RpcError =>
+  error.code === status.UNIMPLEMENTED
+    ? new RpcError("internal", address, `${operation}: ${firstRelease}`, firstRelease, "first_release")
+    : toRpcError(error, address, operation);
 
 /** `signal`: the caller has given up. */
 export type OperationHandlers = {
@@ -67,7 +76,9 @@ function admit(
 async function perform(call: ServerUnaryCall<Asked, Answered>, options: ManagementOptions): Promise<unknown> {
   const name = call.request.operation as Operation;
   if (!Object.hasOwn(operations, name)) {
-    throw protoErrors.error("rpc_protocol", `this node's release has no operation ${name}: upgrade the node`);
+    // Frozen text: earlier releases read it (docs/errors-in-code.md).
+    const message = `this node's release has no operation ${name}: upgrade the node`;
+    throw protoErrors.error("rpc_protocol", message, withCondition("unknown_operation"));
   }
   const isPeer = (): boolean =>
     options.isPeer?.(String(call.getAuthContext().sslPeerCertificate?.subject.CN)) === true;
@@ -101,6 +112,8 @@ export function addManagement(server: Server, options: ManagementOptions): void 
           answer(null, {
             code: error instanceof QuorateError ? error.code : "rpc_internal",
             problem: error instanceof ZodError ? z.prettifyError(error) : messageOf(error),
+            // Earlier releases ignore this field of a failure.
+            json: JSON.stringify({ condition: conditionOf(error) }),
           }),
       );
     },
@@ -132,11 +145,12 @@ export async function manage<Name extends Operation>(
   const asked: Asked = { operation, json: JSON.stringify(request) };
   const { json, code, problem } = await new Promise<Required<Answered>>((resolve, reject) => {
     const answered = (error: ServiceError | null, reply: Required<Answered>): void =>
-      error === null ? resolve(reply) : reject(toRpcError(withAdvice(error), address, operation));
+      error === null ? resolve(reply) : reject(failureOf(error, address, operation));
     stub["perform"]?.(asked, metadata(), { deadline: Date.now() + timeoutMs }, answered);
   }).finally(() => stub.close());
   if (code !== "") {
-    throw new QuorateError(code, problem);
+    const condition = json === "" ? conditionInOldError(problem) : asCondition(JSON.parse(json).condition);
+    throw new QuorateError(code, problem, withCondition(condition));
   }
   return operations[operation][1].parse(JSON.parse(json)) as ReplyOf<Name>;
 }

@@ -68,6 +68,9 @@ const description = z.object({
     .optional(),
   policies: texts,
   warnings: texts,
+  /** These two are among the warnings, too. Null: there is no such problem. Absent: an earlier release. */
+  lackOfRoom: text.nullish(),
+  recoveryProblem: text.nullish(),
   /** On the leader: databases whose text search knows only ASCII. */
   asciiDatabases: texts.optional(),
   record: clusterRecordSchema,
@@ -271,7 +274,10 @@ export const operations = {
   /** On the leader. It changes the fields that are given. */
   putSleep: [sleepWishSchema, nothing],
   /** Of this node's Postgres. `busy`: what keeps the node awake, besides sessions. */
-  use: [nothing, z.object({ idleMs: z.number(), sessions: texts, busy: texts })],
+  use: [
+    nothing,
+    z.object({ idleMs: z.number(), sessions: texts, busy: texts, runsWorkflow: z.boolean().optional() }),
+  ],
   /** From a leader that is about to suspend the cluster: every member and the archive have all WAL. */
   shedWal: [nothing, nothing],
 

@@ -2,7 +2,7 @@
 
 import type { Socket } from "node:net";
 import {
-  type Metadata,
+  Metadata,
   Server,
   ServerCredentials,
   ServerInterceptingCall,
@@ -13,9 +13,17 @@ import {
   type sendUnaryData,
   status,
 } from "@grpc/grpc-js";
-import { hasToken, readTlsFiles, type TlsFiles, TrustedConnections, watchTlsFiles } from "@quorate/common";
+import {
+  type Condition,
+  hasToken,
+  readTlsFiles,
+  type TlsFiles,
+  TrustedConnections,
+  watchTlsFiles,
+} from "@quorate/common";
 import { ZodError } from "zod";
 import { Callers, type UnknownLimits } from "./callers.ts";
+import { conditionHeader } from "./failure-words.ts";
 import { serializeStatus } from "./services.ts";
 import { clusterHeader } from "./tls.ts";
 import type * as t from "./types.ts";
@@ -98,8 +106,14 @@ export async function startSidecarServer(
     if (socket === undefined) {
       return { code: status.UNAVAILABLE, details: "the connection has ended" };
     }
-    const details = trusted.whyRefused(socket, () => call.getAuthContext().sslPeerCertificate?.raw);
-    return details === undefined ? undefined : { code: status.UNAUTHENTICATED, details };
+    const refusal = trusted.refusalOf(socket, () => call.getAuthContext().sslPeerCertificate?.raw);
+    return (
+      refusal && {
+        code: status.UNAUTHENTICATED,
+        details: refusal.why,
+        ...(refusal.isRevoked && { condition: "certificate_revoked" }),
+      }
+    );
   };
   const server = new Server({
     "grpc.max_receive_message_length": 16 * 1024 * 1024,
@@ -176,12 +190,14 @@ export async function startSidecarServer(
   return { port, stop };
 }
 
-const denied = {
+const denied: Refusal = {
   code: status.UNAUTHENTICATED,
+  // Frozen text: earlier releases read it (docs/errors-in-code.md).
   details: "this sidecar answers only those who show the cluster's token (secrets/api.token)",
+  condition: "wrong_token",
 };
 
-type Refusal = { readonly code: status; readonly details: string };
+type Refusal = { readonly code: status; readonly details: string; readonly condition?: Condition };
 type Caller = Pick<ServerInterceptingCall, "getPeer" | "getAuthContext">;
 
 /** Who is refused is refused for the headers of the call: its message, which may be large, is never read. */
@@ -199,7 +215,11 @@ function doorkeeper(
             admitted(call.getPeer(), method.path);
             pass(metadata);
           } else {
-            call.sendStatus(refusal);
+            const trailers = new Metadata();
+            if (refusal.condition !== undefined) {
+              trailers.set(conditionHeader, refusal.condition);
+            }
+            call.sendStatus({ code: refusal.code, details: refusal.details, metadata: trailers });
           }
         });
         next(listener.build());

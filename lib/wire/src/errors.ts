@@ -9,6 +9,8 @@ export type WireError = {
   readonly detail?: string;
   readonly hint?: string;
   readonly routine?: string;
+  /** The field "d". It is only read, never sent. */
+  readonly dataType?: string;
 };
 
 export function wireError(
@@ -61,11 +63,13 @@ export function readError(bytes: Buffer, start: number, end: number): WireError 
   const severity = fields.get("V") ?? fields.get("S");
   const detail = fields.get("D");
   const hint = fields.get("H");
+  const dataType = fields.get("d");
   return {
     severity: severity === "FATAL" || severity === "PANIC" ? "FATAL" : "ERROR",
     code: fields.get("C") ?? "XX000",
     message: fields.get("M") ?? "",
     ...(detail === undefined ? {} : { detail }),
     ...(hint === undefined ? {} : { hint }),
+    ...(dataType === undefined ? {} : { dataType }),
   };
 }

@@ -69,8 +69,9 @@ export async function follow(tools: StepTools, order: FollowOrder): Promise<stri
   }
   const request = { term, coordinator: tools.coordinator, leader, ...endpoint, member };
   const reply = await client.follow(request, { deadlineMs: followTimeoutMs });
-  // Another coordinator was faster.
-  const copies = !reply.ok && reply.refusal.message.endsWith(" is cloning");
+  // If the node is being copied, another coordinator was faster.
+  const isDown = !reply.ok && reply.refusal.code === "postgres_down";
+  const copies = isDown && (await client.getStatus().catch(() => undefined))?.postgres === "cloning";
   return reply.ok || copies ? undefined : `${reply.refusal.code}: ${reply.refusal.message}`;
 }
 

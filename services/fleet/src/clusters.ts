@@ -1,7 +1,7 @@
 /** Makes and removes a fleet's clusters. No client has seen a half-made one, so it is removed, never continued. */
 
 import { randomBytes, randomInt } from "node:crypto";
-import { createLogger, messageOf, poll } from "@quorate/common";
+import { createLogger, messageOf, poll, workflowInOldReasons } from "@quorate/common";
 import { keeperCluster, type Seat } from "@quorate/config/host-config.ts";
 import { cohortIds } from "@quorate/consensus";
 import { newestSecrets } from "@quorate/control/access/spread-secret.ts";
@@ -72,7 +72,7 @@ export async function runsWorkflow({ file }: Shard): Promise<boolean> {
   const asked = file.nodes.map((node) =>
     manage(grpcAddress(node), "use", {}, askTimeoutMs).catch(() => undefined),
   );
-  return (await Promise.all(asked)).some((use) => use?.busy.some((why) => why.includes("a workflow runs")));
+  return (await Promise.all(asked)).some((use) => use?.runsWorkflow ?? workflowInOldReasons(use?.busy ?? []));
 }
 
 /** The cluster's nodes know it: it may have been upgraded, or copied. Undefined: none with data answers. */

@@ -13,7 +13,7 @@ import type { Fence, Mover, SwitchOptions, Turn } from "./mover.ts";
 import type { CopiedAgain, RecordChanges, StandingOrder } from "./records.ts";
 import { withSession } from "./server.ts";
 import type { CopyLimits } from "./stream/copier.ts";
-import { dropSlots, outOfWal } from "./stream/slots.ts";
+import { dropSlots } from "./stream/slots.ts";
 import { Streams } from "./stream/streams.ts";
 import type { Throttle } from "./stream/throttle.ts";
 import { checkLoss, noteOf, refusalOf } from "./uncompared.ts";
@@ -188,7 +188,7 @@ export class Steps {
         await withSession(server, turn.signal, (source) => dropSlots(source, id, isOver, turn.signal));
       }
     }
-    const why = await this.#streams.whyLost();
+    const { why, lacksWal } = (await this.#streams.whyLost()) ?? {};
     if (why === undefined) {
       await this.#streams.copy(async () => serving.since === 0 && mover.addKeys?.(turn));
       await mover.setWhole?.(true, turn);
@@ -198,7 +198,7 @@ export class Steps {
       const advice = serving.side === "new" ? "There is no way back any more: complete" : "Cancel";
       throw materializerErrors.error("stream_lost", `${why}. ${advice} the workflow`);
     }
-    const overruns = why.endsWith(outOfWal) ? await this.#countOverrun(why) : undefined;
+    const overruns = lacksWal ? await this.#countOverrun(why) : undefined;
     logger.warn({ why }, "a stream is lost, so everything is copied again");
     await mover.setWhole?.(false, turn);
     await this.#streams.empty();

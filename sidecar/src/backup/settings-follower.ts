@@ -161,7 +161,10 @@ export class SettingsFollower {
     const change = { revision, at: new Date().toISOString() };
     await keeper.change(({ record, invitations }) => {
       if ((record.backup?.revision ?? null) !== from) {
-        throw refuse("somebody else has changed the backup settings meanwhile: try again");
+        throw refuse(
+          "somebody else has changed the backup settings meanwhile: try again",
+          "concurrent_change",
+        );
       }
       return {
         invitations,

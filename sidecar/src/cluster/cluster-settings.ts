@@ -4,7 +4,7 @@ import { stat } from "node:fs/promises";
 import path from "node:path";
 import { isDeepStrictEqual } from "node:util";
 import { limitNames, limitsIn } from "@quorate/backup/control-file.ts";
-import { codeOf, messageOf, poll, runAsPostgres } from "@quorate/common";
+import { codeOf, messageOf, poll, readLastExit, runAsPostgres } from "@quorate/common";
 import { localQuery } from "@quorate/common/internal/local-sql.ts";
 import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
@@ -53,7 +53,8 @@ export class SettingsOnTrial {
   beforeStart(lastExit: string | null): void {
     const { settings, previousSettings } = this.#record();
     const onTrial = !isDeepStrictEqual(previousSettings ?? settings, settings);
-    const refused = onTrial && lastExit?.startsWith("exit code") === true && !endedOverLimits(lastExit);
+    const refused =
+      onTrial && lastExit !== null && readLastExit(lastExit).how === "exited" && !endedOverLimits(lastExit);
     this.#failed =
       this.#starting !== undefined && refused ? { settings: this.#starting, why: lastExit } : undefined;
     this.#starting = this.current;

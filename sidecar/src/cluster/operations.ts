@@ -176,6 +176,8 @@ function describer({
           ? []
           : [`${waiting} takes effect after "quorate cluster restart ${node.status().node}"`]),
       ],
+      lackOfRoom: node.lackOfRoom ?? null,
+      recoveryProblem: membership.recovery.problem ?? null,
       asciiDatabases: ascii as string[] | undefined,
       record: keeper.record,
       jobs: jobs.describe(),
@@ -335,7 +337,11 @@ export function operationHandlers(parts: OperationParts): Omit<OperationHandlers
     (request: never, signal: AbortSignal) =>
       parts.twin.state !== undefined || parts.config.isTwin === true
         ? Promise.reject(
-            refuse("a major upgrade is under way: complete or cancel it first (docs/upgrade.md)"),
+            // Frozen text: earlier releases read it (docs/errors-in-code.md).
+            refuse(
+              "a major upgrade is under way: complete or cancel it first (docs/upgrade.md)",
+              "major_upgrade",
+            ),
           )
         : handlers[name](request, signal),
   ]);

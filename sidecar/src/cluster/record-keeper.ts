@@ -4,12 +4,14 @@
  */
 import { isDeepStrictEqual } from "node:util";
 import {
+  type Condition,
   checkFormat,
   formats,
   hostPort,
   type Logger,
   readStored,
   stamped,
+  withCondition,
   writeCheckedJson,
 } from "@quorate/common";
 import { type LocalServer, localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
@@ -56,7 +58,8 @@ const createSql = `do $$ begin if to_regclass('${recordTable}') is null then
   alter table ${recordTable} enable row level security;
 end if; end $$`;
 
-export const refuse = (message: string): Error => protoErrors.error("operation_refused", message);
+export const refuse = (message: string, condition?: Condition): Error =>
+  protoErrors.error("operation_refused", message, withCondition(condition));
 
 const besidesJobs = (record: ClusterRecord): object => ({ ...record, version: 0, format: 0, jobs: [] });
 

@@ -70,7 +70,10 @@ export function topologyHandlers(parts: TopologyParts): Handlers {
     async putShards({ from, to }) {
       await keeper.change(({ record, invitations }) => {
         if (!isDeepStrictEqual([record.shards?.names, record.shards?.adding], [from?.names, from?.adding])) {
-          throw refuse("somebody else has added or removed a shard meanwhile: try again");
+          throw refuse(
+            "somebody else has added or removed a shard meanwhile: try again",
+            "concurrent_change",
+          );
         }
         return {
           invitations,

@@ -67,7 +67,7 @@ export class LeadershipKeeper {
     putPreference: ({ from, preference }) =>
       this.#decide(({ version, zone: _, priorities: __, returnAfterSeconds: ___, ...rest }) => {
         if (version !== from) {
-          throw refuse("somebody else has changed the preference meanwhile: try again");
+          throw refuse("somebody else has changed the preference meanwhile: try again", "concurrent_change");
         }
         return { ...rest, ...preference, version, attempts: 0 };
       }),

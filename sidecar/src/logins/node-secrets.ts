@@ -163,7 +163,8 @@ export class NodeSecrets {
     const { config, keeper } = this.#options;
     return keeper.change(({ record, invitations }) => {
       if (![from, version].includes(record.secrets?.[name]?.version ?? 0)) {
-        throw refuse(`somebody else has changed the secret ${name} meanwhile`);
+        // Frozen text: earlier releases read it (docs/errors-in-code.md).
+        throw refuse(`somebody else has changed the secret ${name} meanwhile`, "concurrent_change");
       }
       const stage = (next && "next") ?? (former && "former");
       const secrets = { ...record.secrets, [name]: { version, stage } };

@@ -31,13 +31,21 @@ export class Recovery {
     this.#options = options;
   }
 
+  /** Why a recovery that is under way hasn't succeeded yet. */
+  get problem(): string | undefined {
+    const isOpen = this.#options.keeper.record.recovery?.isDone === false;
+    // Frozen text: earlier releases read it (docs/errors-in-code.md).
+    return isOpen && this.#problem !== undefined
+      ? `the recovery is tried again: ${this.#problem}`
+      : undefined;
+  }
+
   get warnings(): string[] {
-    const { keeper, node } = this.#options;
-    const isOpen = keeper.record.recovery?.isDone === false;
+    const { node } = this.#options;
     const behind =
       "it is fenced, because the cluster has gone on without it. Its data will be put aside, and copied again";
     return [
-      ...(isOpen && this.#problem !== undefined ? [`the recovery is tried again: ${this.#problem}`] : []),
+      ...(this.problem === undefined ? [] : [this.problem]),
       ...(isLeftBehind(node.core) ? [behind] : []),
     ];
   }

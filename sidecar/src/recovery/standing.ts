@@ -5,13 +5,12 @@
  * promotion it still belongs to the cluster: it gets the record, whose era fences it.
  */
 import {
+  conditionOf,
   formats,
   hostPort,
   livePid,
-  messageOf,
   readStored,
   removeDurable,
-  saysRevoked,
   stamped,
   writeCheckedJson,
 } from "@quorate/common";
@@ -142,7 +141,7 @@ export class Standing {
         await this.#options.keeper.adopt(await manage(addressOf(other), "record", {}, askTimeoutMs));
         return true;
       } catch (error) {
-        if (saysRevoked(messageOf(error))) {
+        if (conditionOf(error) === "certificate_revoked") {
           await this.#remove({ reason: `${other.id} says that its certificate is revoked` });
         }
         return false;

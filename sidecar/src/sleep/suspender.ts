@@ -23,6 +23,7 @@ export type SuspenderOptions = {
   readonly forbidden: () => string | undefined;
   /** Work of this node that ends by itself. */
   readonly busy: () => string[];
+  readonly runsWorkflow?: () => boolean;
 };
 
 type Manner = "idle" | "asked" | "forced";
@@ -157,6 +158,7 @@ export class Suspender {
       idleMs: Math.min(idleMs, performance.now() - this.#touchedAtMs),
       sessions: sessions.map(here),
       busy: busy().map(here),
+      runsWorkflow: this.#options.runsWorkflow?.() ?? false,
     };
   }
 

@@ -185,7 +185,10 @@ export class TrustKeeper {
     changeAuthority: async ({ step, version }) => {
       await this.update((before) => {
         if (parseTrust(before.cert).version !== version) {
-          throw refuse("somebody else has changed the authority meanwhile: run the command again");
+          throw refuse(
+            "somebody else has changed the authority meanwhile: run the command again",
+            "concurrent_change",
+          );
         }
         return step === "rotate" ? rotated(before, this.#config.cluster) : retired(before);
       });

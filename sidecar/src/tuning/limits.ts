@@ -1,5 +1,7 @@
 /** The five limits that a follower needs at least as high as the log that it replays: which values a start gets. Pure. */
+
 import { type Limits, limitNames } from "@quorate/backup/control-file.ts";
+import { readLastExit } from "@quorate/common";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 
 /** PostgreSQL's defaults, where we have none. */
@@ -41,13 +43,13 @@ export const higherThan = (limits: Limits, other: Limits): string[] =>
 
 /** How replay fails when a limit really is too low. pg_control doesn't always know: it may have been lowered. */
 const shortages: Readonly<Record<string, RegExp>> = {
-  max_connections: /^exit code \d+: too many KnownAssignedXids/,
-  max_locks_per_transaction: /^exit code \d+: out of shared memory$/,
-  max_prepared_transactions: /^exit code \d+: maximum number of prepared transactions reached/,
+  max_connections: /^too many KnownAssignedXids/,
+  max_locks_per_transaction: /^out of shared memory$/,
+  max_prepared_transactions: /^maximum number of prepared transactions reached/,
 };
 
 const shortageIn = (lastExit: string | null): string | undefined =>
-  limitNames.find((name) => shortages[name]?.test(lastExit ?? ""));
+  limitNames.find((name) => shortages[name]?.test(readLastExit(lastExit ?? "").error));
 
 /** The next start mends that by itself. */
 export const endedOverLimits = (lastExit: string | null): boolean =>

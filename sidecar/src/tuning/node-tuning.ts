@@ -54,6 +54,7 @@ const loweringMs = 300_000;
 
 /** In quorate.conf. A sidecar that adopts Postgres finds there what that was started for. */
 const noteOf = ({ memoryBytes, cores }: ComputeShare): string =>
+  // Frozen text: it is stored in the configuration file, and read again.
   `Sized for ${memoryBytes} bytes and ${cores} cores.`;
 const notePattern = /^# Sized for (\d+) bytes and (\d+) cores\.$/m;
 

@@ -74,7 +74,7 @@ export function settingHandlers(parts: OperationParts) {
     putSettings: ({ from, to, missed }) =>
       keeper.change(({ record, invitations }) => {
         if (!isDeepStrictEqual(record.settings, from)) {
-          throw refuse("somebody else has changed the settings meanwhile");
+          throw refuse("somebody else has changed the settings meanwhile", "concurrent_change");
         }
         const previousSettings = missed === undefined ? (record.previousSettings ?? from) : null;
         return { invitations, record: { ...record, settings: to, previousSettings, missed: missed ?? [] } };

@@ -533,7 +533,7 @@ refuse_map(const char *ours)
 			(errcode(ERRCODE_QUORATE_OTHER_MAP),
 			 errmsg("shard \"%s\" has map %s, but the statement was planned with map %s",
 					NameStr(this_shard.name), ours, shard_gateway_map),
-			 quorate_request_has_committed() ? errdetail_internal("committed") : 0,
+			 quorate_request_has_committed() ? errcondition_committed() : 0,
 			 shard_note_refusal()));
 }
 

@@ -303,7 +303,7 @@ append_hex(StringInfo text, const char *bytes, int length)
 	text->data[text->len] = '\0';
 }
 
-/* A gateway believes only this routine, see gateway/src/shards/shard-session.ts.  Each parameter is its type and its text. */
+/* Asks the gateway to run a query on the other shards.  Each parameter is sent as its type and its text. */
 static void
 ask_gateway(const char *shape, void *context)
 {
@@ -336,7 +336,7 @@ ask_gateway(const char *shape, void *context)
 		}
 	}
 	AtEOXact_GUC(true, level);
-	ereport(INFO, (errcode(ERRCODE_QUORATE_CODE_HAS_RUN), errmsg_internal("%s", text.data), errhidecontext(true)));
+	ereport_on_channel(INFO, CHANNEL_QUERY, (errcode(ERRCODE_QUORATE_CODE_HAS_RUN), errmsg_internal("%s", text.data), errhidecontext(true)));
 	pq_flush();
 }
 

@@ -161,7 +161,7 @@ transaction_id(void)
 				(errcode(ERRCODE_QUORATE_NOT_HERE),
 				 errmsg("a transaction on shard \"%s\" gets its id from shard \"%s\"",
 						NameStr(this_shard.name), NameStr(this_shard.home)),
-				 errdetail_internal(NEEDS_BLOCK),
+				 errcondition_needs_block(),
 				 errhint("Run the statement between BEGIN and COMMIT."),
 				 shard_note_refusal()));
 	if (strncmp(answer, "detached ", 9) == 0)

@@ -145,6 +145,7 @@ shard_raise_caught_refusal(void)
 				(errcode(refusal->sqlerrcode),
 				 errmsg_internal("%s", refusal->message),
 				 refusal->detail != NULL ? errdetail_internal("%s", refusal->detail) : 0,
+				 refusal->datatype_name != NULL ? err_generic_string(PG_DIAG_DATATYPE_NAME, refusal->datatype_name) : 0,
 				 refusal->hint != NULL ? errhint("%s", refusal->hint) : 0,
 				 is_put_off ? 0 : (errcontext("an EXCEPTION block has caught this error, but a sharded database cannot ignore it"))));
 	forget();

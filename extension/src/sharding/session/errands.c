@@ -57,12 +57,12 @@ typedef struct Errand
 static MemoryContext memory = NULL;
 static List *errands = NIL;
 
-/* A gateway believes only messages that name this routine.  RAISE can't. */
+/* Sends a report to the gateway, if the session has one. */
 void
 shard_report(const char *text)
 {
 	if (shard_gateway_map[0] != '\0')
-		ereport(INFO, (errcode(ERRCODE_QUORATE_CODE_HAS_RUN), errmsg_internal("%s", text), errhidecontext(true)));
+		ereport_on_channel(INFO, CHANNEL_REPORT, (errcode(ERRCODE_QUORATE_CODE_HAS_RUN), errmsg_internal("%s", text), errhidecontext(true)));
 }
 
 /* Without a block no other shard takes part.  What runs on all of them needs no errand, nor does an errand. */

@@ -13,7 +13,7 @@
  *
  * Without the last step the transaction can't commit, so nothing is lost through
  * an older gateway.  A statement outside of a transaction block fails with
- * NEEDS_BLOCK, and the gateway repeats it in one.
+ * CONDITION_NEEDS_BLOCK, and the gateway repeats it in one.
  *
  * The trigger of a reference table fires on all shards.  It has its effect only
  * on that one shard.
@@ -99,7 +99,7 @@ refuse_without_block(void)
 			(errcode(ERRCODE_QUORATE_NOT_HERE),
 			 errmsg("a trigger or function on shard \"%s\" notifies, or inserts into a table of another shard",
 					NameStr(this_shard.name)),
-			 quorate_request_has_committed() ? 0 : errdetail_internal(NEEDS_BLOCK),
+			 quorate_request_has_committed() ? 0 : errcondition_needs_block(),
 			 shard_note_refusal()));
 }
 

@@ -50,7 +50,7 @@ void
 shard_tell_gateway(const char *what)
 {
 	if (shard_gateway_map[0] != '\0')
-		ereport(INFO, (errcode(ERRCODE_QUORATE_CODE_HAS_RUN), errmsg_internal("%s", what)));
+		ereport_on_channel(INFO, CHANNEL_SESSION, (errcode(ERRCODE_QUORATE_CODE_HAS_RUN), errmsg_internal("%s", what)));
 }
 
 /*

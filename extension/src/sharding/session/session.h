@@ -24,9 +24,6 @@
 /* See ask() in gateway/src/shards/shard-session.ts */
 #define OWN_QUESTION		"/* gateway */"
 
-/* With this detail a gateway runs the statement again, in a block.  See gateway/src/shards/relays.ts. */
-#define NEEDS_BLOCK			"That takes a transaction block, and a gateway that relays it."
-
 /* Of one statement.  See gateway/src/shards/reports.ts. */
 #define MOST_ERRAND_BYTES	(32 * 1024 * 1024)
 

@@ -105,7 +105,7 @@ shard_refuse_overtaken(void)
 
 	ereport(ERROR,
 			(errcode(has_committed ? ERRCODE_T_R_SERIALIZATION_FAILURE : ERRCODE_QUORATE_OTHER_MAP),
-			 has_committed ? 0 : errdetail_internal("raced"),
+			 has_committed ? 0 : errcondition_lost_race(),
 			 errmsg("a STABLE function cannot have its statement's snapshot: a transaction on several shards has committed meanwhile"),
 			 errhint("Repeat the transaction. " STABLE_HINT),
 			 shard_note_refusal()));

@@ -184,11 +184,11 @@ shard_read_clock(void)
 	return clock;
 }
 
-/* A gateway believes only messages that name this routine.  RAISE can't. */
+/* Sends the gateway a notice that consists of a word and a number. */
 static void
 tell_stamps(const char *what, int64 clock)
 {
-	ereport(INFO, (errcode(ERRCODE_QUORATE_CODE_HAS_RUN), errmsg_internal("%s " INT64_FORMAT, what, clock)));
+	ereport_on_channel(INFO, CHANNEL_CLOCK, (errcode(ERRCODE_QUORATE_CODE_HAS_RUN), errmsg_internal("%s " INT64_FORMAT, what, clock)));
 }
 
 /* The answer to an order that asks for a snapshot */
@@ -221,7 +221,7 @@ tell_clock_with_answer(int64 clock)
 	send_field(&message, PG_DIAG_SEVERITY_NONLOCALIZED, "INFO");
 	send_field(&message, PG_DIAG_SQLSTATE, unpack_sql_state(ERRCODE_QUORATE_CODE_HAS_RUN));
 	send_field(&message, PG_DIAG_MESSAGE_PRIMARY, psprintf("clock " INT64_FORMAT, clock));
-	send_field(&message, PG_DIAG_SOURCE_FUNCTION, "tell_stamps");
+	send_field(&message, PG_DIAG_SOURCE_FUNCTION, CHANNEL_CLOCK);
 	pq_sendbyte(&message, '\0');
 	pq_endmessage(&message);
 }

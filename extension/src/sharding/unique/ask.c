@@ -197,7 +197,7 @@ write_question(StringInfo into, Batch *batch, Purpose purpose)
 	}
 }
 
-/* A gateway believes only this routine, see gateway/src/shards/shard-session.ts.  "name": it is to look for a deadlock. */
+/* Sends a probe to the gateway.  If "name" is not empty, the gateway also looks for a deadlock. */
 static void
 ask_probe(StringInfo question, const char *purpose, const char *name)
 {
@@ -212,7 +212,7 @@ ask_probe(StringInfo question, const char *purpose, const char *name)
 	own_seat->question = number;
 	own_seat->answer[0] = '\0';
 	SpinLockRelease(&own_seat->mutex);
-	ereport(INFO,
+	ereport_on_channel(INFO, CHANNEL_PROBE,
 			(errcode(ERRCODE_QUORATE_CODE_HAS_RUN),
 			 errmsg_internal("probe %s %d:" UINT64_FORMAT TAKES_CLOCK " %s %s %s", purpose,
 							 MyProcNumber, number, shard_ranges_text(), hex, name),
@@ -414,7 +414,7 @@ check_not_in_way(Batch *batch)
 				ereport(ERROR,
 						(errcode(ERRCODE_QUORATE_OTHER_MAP),
 						 errmsg("\"%s\" is about to get another definition", get_rel_name(lock->locktag.locktag_field2)),
-						 quorate_request_has_committed() ? errdetail_internal("committed") : 0,
+						 quorate_request_has_committed() ? errcondition_committed() : 0,
 						 shard_note_refusal()));
 		}
 	}

@@ -114,14 +114,14 @@ check_batch(Relation table, Batch *batch)
 	shard_empty_batch(batch);
 }
 
-/* A gateway passes on the notices of this routine from all shards, see gateway/src/shards/indexes.ts. */
+/* A gateway passes these notices on to its client from all shards, and not only from home. */
 static void
 tell_checked_rows(Oid index, int64 rows, double share, TimestampTz *told_at)
 {
 	if (*told_at != 0 && !TimestampDifferenceExceeds(*told_at, GetCurrentTimestamp(), TELL_EVERY_MS))
 		return;
 	*told_at = GetCurrentTimestamp();
-	ereport(NOTICE,
+	ereport_on_channel(NOTICE, CHANNEL_INDEX_PROGRESS,
 			(errmsg("checking index \"%s\" of shard \"%s\" against the other shards: %d%%, %lld rows",
 					get_rel_name(index), NameStr(this_shard.name), (int) Min(100 * share, 99), (long long) rows),
 			 errhidecontext(true)));

@@ -132,7 +132,7 @@ refuse(Batch *batch, int entry)
 		ereport(ERROR,
 				(errcode(ERRCODE_QUORATE_OTHER_MAP),
 				 errmsg("another shard has taken a unique value meanwhile"),
-				 errdetail_internal(quorate_request_has_committed() ? "committed" : "raced"),
+				 quorate_request_has_committed() ? errcondition_committed() : errcondition_lost_race(),
 				 shard_note_refusal()));
 	shard_raise_duplicate(shard_values_of_entry(batch, entry, values, nulls), values, nulls, false);
 }

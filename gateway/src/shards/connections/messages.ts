@@ -6,6 +6,7 @@ import { int32Bytes, message } from "@quorate/wire/build.ts";
 import { be, fe, int32, zeroAt } from "@quorate/wire/codec.ts";
 import { errorBytes, readErrorFields, type WireError } from "@quorate/wire/errors.ts";
 import { BindReader } from "@quorate/wire/frontend.ts";
+import { type ErrorCondition, errorCondition } from "../../backend/extension-protocol.ts";
 
 export const bindComplete = message(be.bindComplete);
 export const noData = message(be.noData);
@@ -27,6 +28,10 @@ export class Failure extends Error {
 
   get code(): string {
     return this.field("C") ?? "XX000";
+  }
+
+  get condition(): ErrorCondition | undefined {
+    return errorCondition({ code: this.code, detail: this.field("D"), dataType: this.field("d") });
   }
 
   get asFatal(): Buffer {

@@ -9,6 +9,7 @@ import { query } from "@quorate/wire/build.ts";
 import { be, fe, txIdle, txOpen } from "@quorate/wire/codec.ts";
 import { readRow } from "@quorate/wire/data-row.ts";
 import { readErrorFields, severityAt, type WireError } from "@quorate/wire/errors.ts";
+import { noMoreQuestions, readShardNotice, type ShardNotice } from "../../backend/extension-protocol.ts";
 import type { Clients, SessionSpec } from "../../cluster/clients.ts";
 import type { Session } from "../../session/session.ts";
 import { type Link, queueHighBytes } from "../../transport/transport.ts";
@@ -38,16 +39,7 @@ const sharings = ["never", "if needed", "at once"] as const;
 
 export type Row = readonly (string | null)[];
 
-/** Of a notice that is only for the gateway, see extension/src/sharding/session/session.c. */
-const codeHasRun = "QR014";
-
-/** Any function can raise such a notice, but not in the name of these routines. */
-const stampsRoutine = "tell_stamps";
-const questionRoutines: ReadonlySet<string | undefined> = new Set(["ask_gateway", "ask_probe"]);
-const reportRoutine = "shard_report";
-
-/** Instead of a function's question: its transaction has ended, so the other shards needn't keep its snapshots. */
-export const noMoreQuestions = "committed";
+export { noMoreQuestions };
 
 /** Such a question leaves nothing on other shards, see probes.ts. */
 export const isProbe = (question: string): boolean => question.startsWith("probe ");
@@ -339,26 +331,25 @@ export class ShardSession implements Link {
     }
   }
 
-  #note(text: string, routine: string | undefined): void {
-    const [word, number = "", repeats = "0"] = text.split(" ");
-    if (questionRoutines.has(routine) || text === noMoreQuestions) {
-      void this.#answer(text);
-    } else if (routine === reportRoutine) {
-      this.whole.reported(this, text);
-    } else if (routine !== stampsRoutine) {
-      this.whole.codeHasRun(this, text);
-    } else if (word === "wish") {
-      this.#transaction.wish = Number(number);
+  #note(notice: ShardNotice): void {
+    if (notice.kind === "question") {
+      void this.#answer(notice.text);
+    } else if (notice.kind === "report") {
+      this.whole.reported(this, notice.text);
+    } else if (notice.kind === "session") {
+      this.whole.codeHasRun(this, notice.text);
+    } else if (notice.kind === "sharing") {
+      this.#transaction.wish = notice.mode;
     } else if (this.#pending !== undefined) {
-      this.#pending.told = { clock: BigInt(number), late: word === "late", repeats: Number(repeats) };
-      heardClock(this.#pending.told.clock);
+      this.#pending.told = notice;
+      heardClock(notice.clock);
     }
   }
 
   #hear(message: Buffer): void {
     const pending = this.#pending;
     const type = message[0];
-    const notice = type === be.notice ? readErrorFields(message, 0, message.length) : undefined;
+    const own = type === be.notice ? readShardNotice(readErrorFields(message, 0, message.length)) : undefined;
     if (
       type === be.readyForQuery &&
       message[5] === txIdle &&
@@ -367,10 +358,9 @@ export class ShardSession implements Link {
     ) {
       void this.#answer(noMoreQuestions);
     }
-    this.#transaction.hasNoticed ||= notice !== undefined && notice.get("C") !== codeHasRun;
+    this.#transaction.hasNoticed ||= type === be.notice && own === undefined;
     // The function's own pieces may raise notices. If those had to wait, it would never take its answer.
-    const isAside =
-      notice !== undefined && !questionRoutines.has(notice.get("R")) && notice.get("M") !== noMoreQuestions;
+    const isAside = type === be.notice && own?.kind !== "question";
     if (this.#asking !== undefined && !(isAside && this.#asking.kept.length === 0)) {
       this.#asking.kept.push(message);
       this.#asking.bytes += message.length;
@@ -380,8 +370,8 @@ export class ShardSession implements Link {
     }
     if (type === be.error && /[FP]/.test(String.fromCharCode(severityAt(message, 0)))) {
       this.#words = message;
-    } else if (notice?.get("C") === codeHasRun) {
-      this.#note(notice.get("M") ?? "", notice.get("R"));
+    } else if (own !== undefined) {
+      this.#note(own);
     } else if (type === be.notification) {
       this.whole.client.send(message);
       this.whole.client.flush();

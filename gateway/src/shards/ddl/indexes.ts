@@ -4,7 +4,9 @@
  */
 
 import { be } from "@quorate/wire/codec.ts";
+import { readErrorFields } from "@quorate/wire/errors.ts";
 import { quoteIdentifier } from "@quorate/wire/internal/quote.ts";
+import { isIndexProgress } from "../../backend/extension-protocol.ts";
 import { literal } from "../../backend/settings.ts";
 import { failure } from "../connections/messages.ts";
 import { asGateway } from "../connections/probe-line.ts";
@@ -75,5 +77,7 @@ export function takeFinishSql(context: Context): string | undefined {
 export const onlyProgress =
   (reply: Reply) =>
   (message: Buffer): void => {
-    void (message[0] === be.notice && message.includes("\0Rtell_checked_rows\0") && reply.hear(message));
+    if (message[0] === be.notice && isIndexProgress(readErrorFields(message, 0, message.length))) {
+      reply.hear(message);
+    }
   };

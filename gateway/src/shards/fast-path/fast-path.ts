@@ -417,7 +417,7 @@ export class FastPath implements RoundTripOwner {
       }
     } else if (
       kept !== undefined &&
-      (repeats || (error.code === "QR010" && error.field("D") !== "committed"))
+      (repeats || (error.code === "QR010" && error.condition !== "partly_committed"))
     ) {
       transactions.current?.touched.clear();
       transactions.current?.touched.set(shardSession, purpose === "more");

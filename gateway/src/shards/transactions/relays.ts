@@ -14,9 +14,7 @@ import { guardsFor } from "./transactions.ts";
 
 /** The statement has done nothing, and would work in a transaction. */
 export const wantsTransaction = (error: unknown): boolean =>
-  error instanceof Failure &&
-  error.code === "QR011" &&
-  error.field("D") === "That takes a transaction block, and a gateway that relays it.";
+  error instanceof Failure && error.code === "QR011" && error.condition === "needs_block";
 
 /** What statements have in common that probably need one, too. Empty: nothing. A procedure may want to commit next time. */
 export function subjectOf(node: Node): string {

@@ -2,7 +2,9 @@
 import { X509Certificate } from "node:crypto";
 import { readFileSync } from "node:fs";
 import {
+  type Condition,
   compareAuthorities,
+  conditionOf,
   coversRevoked,
   holderOf,
   isHostName,
@@ -10,7 +12,6 @@ import {
   isSignedBy,
   mergeRevoked,
   messageOf,
-  saysRevoked,
   validGeneration,
 } from "@quorate/common";
 import { generationOf } from "@quorate/config/cluster-record.ts";
@@ -26,7 +27,10 @@ import { sayRotated } from "./rotation-advice.ts";
 
 type Asked = { readonly id: string; readonly address: string };
 type Heard = Asked & { readonly trust: ReplyOf<"trust"> };
-type Survey = { readonly heard: Heard[]; readonly away: (Asked & { readonly problem: string })[] };
+type Survey = {
+  readonly heard: Heard[];
+  readonly away: (Asked & { readonly problem: string; readonly condition: Condition | undefined })[];
+};
 
 const askTimeoutMs = 20_000;
 /** Programs of the cluster have these names. */
@@ -45,7 +49,11 @@ async function survey(shards: readonly Deployment[]): Promise<Survey> {
     if (result?.status === "fulfilled") {
       found.heard.push({ ...node, trust: result.value });
     } else {
-      found.away.push({ ...node, problem: messageOf(result?.reason) });
+      found.away.push({
+        ...node,
+        problem: messageOf(result?.reason),
+        condition: conditionOf(result?.reason),
+      });
     }
   }
   return found;
@@ -54,7 +62,7 @@ async function survey(shards: readonly Deployment[]): Promise<Survey> {
 /** The node with the newest authority. A node of an older release would ignore what is done here. */
 function newestOf({ heard, away }: Survey): Heard {
   const [newest] = heard.toSorted((a, b) => compareAuthorities(b.trust, a.trust));
-  const old = away.find(({ problem }) => problem.includes("upgrade the node"));
+  const old = away.find(({ condition }) => condition === "unknown_operation");
   if (newest === undefined || old !== undefined) {
     const { id, problem } = old ?? away[0] ?? {};
     throw cliErrors.error("refused", `${id}: ${problem}. Nothing was changed`);
@@ -191,7 +199,7 @@ export async function revoke(home: Deployment, name: string) {
   }
   const after = await survey(shards);
   const unaware = [
-    ...after.away.filter(({ problem }) => !saysRevoked(problem)),
+    ...after.away.filter(({ condition }) => condition !== "certificate_revoked"),
     ...after.heard.filter(({ trust }) => !coversRevoked(trust.revoked, revoked)),
   ].map(({ id }) => id);
   await note(home, `revoked the certificates of ${name}`);

@@ -3,7 +3,7 @@ import { X509Certificate } from "node:crypto";
 import { once } from "node:events";
 import { readFileSync } from "node:fs";
 import { connect } from "node:tls";
-import { certificatesIn, codeOf, holderOf, saysRevoked, splitHostPort } from "@quorate/common";
+import { certificatesIn, codeOf, conditionOf, holderOf, splitHostPort } from "@quorate/common";
 
 const probeTimeoutMs = 3_000;
 const getAnother =
@@ -49,20 +49,22 @@ async function whyForeign(address: string, own: X509Certificate, ca: string[]): 
 }
 
 /** The call didn't get as far as a certificate. */
-export const isOutOfReach = (failure: string): boolean =>
-  /ECONNREFUSED|EHOSTUNREACH|ENETUNREACH|ETIMEDOUT|no \w+ within|can't be resolved/.test(failure);
+export const isOutOfReach = (failure: unknown): boolean =>
+  conditionOf(failure) === "unreachable" || conditionOf(failure) === "timed_out";
 
-/** Undefined: nothing is known against it. `failures`: what the calls to `addresses` have said. */
+/** Undefined: nothing is known against it. `failures`: what the calls to `addresses` have thrown. */
 export async function whyNotAccepted(
   file: string,
   addresses: readonly string[],
-  failures: readonly string[],
+  failures: readonly unknown[],
 ): Promise<string | undefined> {
   const [leaf = "", ...ca] = certificatesIn(readFileSync(file, "utf8"));
   const own = new X509Certificate(leaf);
-  const reached = addresses.filter((_, at) => !isOutOfReach(failures[at] ?? ""));
+  const reached = addresses.filter((_, at) => !isOutOfReach(failures[at]));
   const why =
-    (failures.some(saysRevoked) ? `is revoked. ${getAnother}` : whyOutOfDate(own, Date.now())) ??
+    (failures.some((each) => conditionOf(each) === "certificate_revoked")
+      ? `is revoked. ${getAnother}`
+      : whyOutOfDate(own, Date.now())) ??
     (await Promise.all(reached.map((address) => whyForeign(address, own, ca)))).find(Boolean);
   return why && `the certificate of ${holderOf(own.subject).name} in ${file} ${why}`;
 }

@@ -1,5 +1,5 @@
 /** One secret on the nodes of one cluster: what they have, and a new state for all of them. */
-import { codeOf, messageOf, poll } from "@quorate/common";
+import { codeOf, conditionOf, messageOf, poll } from "@quorate/common";
 import type { Rotatable, SecretState, SecretStates } from "@quorate/config/secret-rotation.ts";
 import { manage } from "@quorate/proto/management.ts";
 import { type ClusterNode, type Deployment, filesOf, type Shard } from "../deployment/deployment.ts";
@@ -20,7 +20,8 @@ export function withLeader<T>(cluster: Shard, work: (leader: ClusterNode) => Pro
       problem = error;
       // SQL's refusals have the classes 0A, 22, 2B and 42.
       if (
-        /somebody else|major upgrade/.test(messageOf(error)) ||
+        conditionOf(error) === "concurrent_change" ||
+        conditionOf(error) === "major_upgrade" ||
         /^(0A|22|2B|42)/.test(codeOf(error) ?? "")
       ) {
         throw error;
@@ -49,7 +50,8 @@ export async function needCurrentNodes({ file }: Shard): Promise<void> {
   const check = async (node: ClusterNode): Promise<void> => {
     const isOld = await manage(grpcAddress(node), "ownRoles", {}, askTimeoutMs).then(
       ({ needsRestart }) => needsRestart,
-      (error: unknown) => /has no operation|first release/.test(messageOf(error)),
+      (error: unknown) =>
+        conditionOf(error) === "unknown_operation" || conditionOf(error) === "first_release",
     );
     if (isOld) {
       const todo = 'run "quorate cluster upgrade" first. Nothing was changed';

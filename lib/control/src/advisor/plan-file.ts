@@ -1,6 +1,14 @@
 /** The file of `quorate move --plan`: what `quorate shard plan --json` has printed, or only its "tables". */
 import { readFileSync } from "node:fs";
-import { checkFormat, decodeText, formats, isJsonObject, messageOf, parseJsonText } from "@quorate/common";
+import {
+  checkFormat,
+  decodeText,
+  formats,
+  isJsonObject,
+  isPrintedPlan,
+  messageOf,
+  parseJsonText,
+} from "@quorate/common";
 import type { Advice } from "@quorate/sharding/advisor.ts";
 import { z } from "zod";
 import { bad } from "../error-codes.ts";
@@ -57,7 +65,7 @@ function checkFieldNames(json: object, file: string): void {
 }
 
 export function parsePlan(text: string, file: string): PlanFile {
-  if (/^\s*(reading the catalogs|Tenants:)/.test(text)) {
+  if (isPrintedPlan(text)) {
     throw bad(
       `${file} has the text for people: save the output of "quorate shard plan --json", without 2>&1`,
     );

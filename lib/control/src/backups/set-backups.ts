@@ -4,7 +4,7 @@
  * finishes one that was interrupted.
  */
 import { isDeepStrictEqual } from "node:util";
-import { codeOf, messageOf, poll } from "@quorate/common";
+import { codeOf, conditionOf, messageOf, poll, withoutRetryAdvice } from "@quorate/common";
 import type { RepositoryChoice } from "@quorate/config/backup-config.ts";
 import {
   type BackupAccess,
@@ -116,12 +116,12 @@ async function check(plan: ShardPlan, repository: RepositoryChoice, isDry: boole
       { ...access, step, repository, allRights },
       checkTimeoutMs,
     ).catch((error: unknown) => {
-      // What follows the semicolon is advice for a repository in use.
-      const why = messageOf(error).replace(/; Quorate keeps trying$/, "");
+      const why = withoutRetryAdvice(messageOf(error));
       // A sidecar has no rights beyond those of Postgres's user.
-      const advice = why.includes("it is missing")
-        ? ` Mount or make ${place}. If it is there, make Postgres's user its owner.`
-        : "";
+      const advice =
+        conditionOf(error) === "directory_missing"
+          ? ` Mount or make ${place}. If it is there, make Postgres's user its owner.`
+          : "";
       throw bad(`${node.id} can't use ${place}: ${why}.${advice} The backups stay as they are`);
     });
   const writers: ClusterNode[] = [];

@@ -1,6 +1,6 @@
 /** Asks every sidecar of the cluster once, all at the same time. */
 
-import { fullDirectory, hostPort, messageOf } from "@quorate/common";
+import { type Condition, conditionOf, fullDirectory, hostPort, messageOf } from "@quorate/common";
 import { type NodeStatus, RpcError } from "@quorate/proto";
 import {
   type Description,
@@ -44,7 +44,11 @@ async function ask({ dir }: Shard, node: ClusterNode): Promise<Sighting> {
     return sightingOf(node, await askStatus(grpcAddress(node), askTimeoutMs));
   } catch (error) {
     const reason = error instanceof RpcError ? error.reason : messageOf(error);
-    const sighting = sightingOf(node, undefined, `its sidecar doesn't answer: ${reason}`);
+    const condition = conditionOf(error);
+    const sighting = {
+      ...sightingOf(node, undefined, `its sidecar doesn't answer: ${reason}`),
+      ...(condition && { condition }),
+    };
     return dir === undefined
       ? sighting
       : { ...sighting, diskFull: await fullDirectory([paths.node(dir, node.id)]).catch(() => null) };
@@ -64,12 +68,15 @@ export async function takePicture(cluster: Shard): Promise<ClusterPicture> {
 
 /** No program listens there, or it refuses us. Asking again changes nothing. */
 export function isDown({ nodes }: ClusterPicture): boolean {
-  return nodes.every(({ problem }) => /can't connect|cluster's token/.test(problem ?? ""));
+  return nodes.every(
+    ({ condition }) =>
+      condition === "unreachable" || condition === "connect_failed" || condition === "wrong_token",
+  );
 }
 
 /** The kernel accepts connections for a process that hangs. A machine that is off or cut off accepts none. */
 async function withHang(cluster: Shard, sighting: Sighting): Promise<Sighting> {
-  if (!/no (answer|connection) within/.test(sighting.problem ?? "")) {
+  if (sighting.condition !== "timed_out") {
     return sighting;
   }
   const { host, ports } = findNode(cluster, sighting.id);
@@ -121,13 +128,13 @@ export async function takeLivePicture(cluster: Shard): Promise<ClusterPicture> {
     picture = await takePicture(cluster);
   }
   if (!answers(picture)) {
-    const strange = picture.nodes.find(({ problem }) => problem?.includes("cluster's token") === true);
+    const strange = picture.nodes.find(({ condition }) => condition === "wrong_token");
     if (strange !== undefined) {
       throw cliErrors.error("refused", `${strange.id}: ${strange.problem}: check tokenFile in cluster.json`);
     }
     throw whyNoneAnswers(
       cluster,
-      picture.nodes.map(({ problem }) => problem),
+      picture.nodes.map(({ condition }) => condition),
     );
   }
   return picture;
@@ -173,9 +180,9 @@ export function notRunning({ dir, file }: Shard): Error {
     : cliErrors.error("not_running", `the cluster in ${dir} is not running: start it with "quorate up"`);
 }
 
-/** A node that is only late does run, so "quorate up" wouldn't help. `problems`: why the calls have failed. */
-export function whyNoneAnswers(cluster: Shard, problems: readonly (string | null | undefined)[]): Error {
-  return cluster.dir !== undefined && problems.some((problem) => /no \w+ within/.test(problem ?? ""))
+/** A node that is only late does run, so "quorate up" wouldn't help. `conditions`: why the calls have failed. */
+export function whyNoneAnswers(cluster: Shard, conditions: readonly (Condition | undefined)[]): Error {
+  return cluster.dir !== undefined && conditions.includes("timed_out")
     ? cliErrors.error("node_unreachable", `no node in ${cluster.dir} answers in time: see "quorate status"`)
     : notRunning(cluster);
 }
@@ -186,7 +193,7 @@ export function anyNode(cluster: Shard): Promise<ClusterNode> {
     manage(grpcAddress(node), "describe", {}, slowTries * askTimeoutMs).then(() => node),
   );
   return Promise.any(asked).catch(({ errors }: AggregateError) =>
-    Promise.reject(whyNoneAnswers(cluster, errors.map(messageOf))),
+    Promise.reject(whyNoneAnswers(cluster, errors.map(conditionOf))),
   );
 }
 

@@ -117,12 +117,12 @@ async function discover(sidecars: readonly string[], cert: string): Promise<Depl
   const asked = sidecars.map((address) => manage(address, "describe", {}, describeTimeoutMs));
   const described = await Promise.any(asked).catch(async ({ errors }: AggregateError) => {
     const { isOutOfReach, whyNotAccepted } = await import("../access/certificate-diagnosis.ts");
-    const why = await whyNotAccepted(cert, sidecars, errors.map(messageOf));
+    const why = await whyNotAccepted(cert, sidecars, errors);
     if (why !== undefined) {
       throw cliErrors.error("node_unreachable", why);
     }
     const failures = errors.map(messageOf);
-    const what = failures.every(isOutOfReach)
+    const what = errors.every(isOutOfReach)
       ? "the address and the network"
       : `the address, the network, and whether ${cert} is of this cluster`;
     throw cliErrors.error(

@@ -19,7 +19,7 @@ async function statusesOf(shard: Shard) {
   if (statuses.length === 0) {
     throw whyNoneAnswers(
       shard,
-      sightings.map(({ problem }) => problem),
+      sightings.map(({ condition }) => condition),
     );
   }
   return statuses;

@@ -46,9 +46,11 @@ export async function withSession<T>(
 type GoalNow = (observation: Observation) => CohortGoal;
 
 /** The core knows that a Postgres doesn't start, and its sidecar knows why. */
-export function withExit(reason: string, statuses: readonly Pick<NodeStatus, "node" | "lastExit">[]): string {
-  const [, id] = /^Postgres of (\S+) is (?:crashed|failed)$/.exec(reason) ?? [];
-  const exit = statuses.find(({ node }) => node === id)?.lastExit;
+export function withExit(
+  { reason, failed }: { readonly reason: string; readonly failed?: string },
+  statuses: readonly Pick<NodeStatus, "node" | "lastExit">[],
+): string {
+  const exit = statuses.find(({ node }) => node === failed)?.lastExit;
   return exit ? `${reason} (${exit})` : reason;
 }
 
@@ -71,7 +73,7 @@ export async function reach(session: CohortSession, goal: GoalNow, cluster: Shar
     if (step.kind === "refused") {
       throw cliErrors.error("refused", step.reason);
     }
-    const reason = withExit(step.reason, session.statuses());
+    const reason = withExit(step, session.statuses());
     if (idleMs() > reachTimeoutMs) {
       throw cliErrors.error(
         "refused",

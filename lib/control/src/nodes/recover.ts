@@ -3,7 +3,7 @@
  * region.ts does the same for a promotion.
  */
 
-import { poll } from "@quorate/common";
+import { poll, recoveryProblemInOldWarnings } from "@quorate/common";
 import { connectSidecar, type NodeStatus } from "@quorate/proto";
 import { manage, type ReplyOf } from "@quorate/proto/management.ts";
 import { adviceFor } from "../deployment/advice.ts";
@@ -153,9 +153,8 @@ export async function awaitLeader(address: string, progress: () => number): Prom
   const said = new Set<string>();
   const isDone = async (): Promise<boolean> => {
     const described = await manage(address, "describe", {}).catch(() => undefined);
-    const news = described?.warnings.filter((line) => line.startsWith("the recovery")) ?? [
-      `${address} doesn't answer`,
-    ];
+    const problem = described?.recoveryProblem ?? recoveryProblemInOldWarnings(described?.warnings ?? []);
+    const news = described === undefined ? [`${address} doesn't answer`] : [problem ?? []].flat();
     for (const line of news.filter((each) => !said.has(each))) {
       said.add(line);
       say(`waiting: ${line}`);

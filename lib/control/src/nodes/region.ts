@@ -36,7 +36,7 @@ async function standbyInForce(shard: Shard): Promise<Standby> {
   if (!parsed.ok) {
     throw whyNoneAnswers(
       shard,
-      sightings.map(({ problem }) => problem),
+      sightings.map(({ condition }) => condition),
     );
   }
   const standby = standbyOf(parsed.ruleset);

@@ -1,5 +1,5 @@
 /** A change of the cohort doesn't wait for hours for a node that has no room for its data. */
-import { commonErrors } from "@quorate/common";
+import { commonErrors, lackOfRoomInOldWarnings } from "@quorate/common";
 import type { Shard } from "../deployment/deployment.ts";
 import { describeAll } from "../deployment/observe.ts";
 
@@ -20,8 +20,8 @@ export class RoomWatch {
       return;
     }
     this.#lookedMs = performance.now();
-    for (const { node, warnings } of await describeAll(this.#cluster)) {
-      const lack = warnings.find((warning) => warning.startsWith("no room for "));
+    for (const { node, warnings, lackOfRoom } of await describeAll(this.#cluster)) {
+      const lack = lackOfRoom ?? lackOfRoomInOldWarnings(warnings);
       if (lack !== undefined && reason.split(/[\s,:;()']+/).includes(node)) {
         throw commonErrors.error("no_room", `${node} has ${lack}. Then run the same command again`);
       }

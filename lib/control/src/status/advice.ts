@@ -1,6 +1,7 @@
 /** Pure: what an operator must know when the cluster can't go on, and what he should not do. */
 
 import { formatBytes } from "@quorate/backup/backup-report.ts";
+import { readLastExit } from "@quorate/common";
 import { isFormerData } from "@quorate/config/node-paths.ts";
 import { canFulfil, parseRule, type Rule, ruleNodes, sayRule } from "@quorate/consensus/internal/rule.ts";
 import { strainOf } from "@quorate/consensus/internal/strain.ts";
@@ -152,7 +153,7 @@ function wayOut(picture: ClusterPicture): string[] {
 
 /** A node that can't start is "starting" too, at each of its attempts. */
 const isComingUp = ({ postgres, lastExit }: NodePicture): boolean =>
-  postgres === "starting" && (lastExit === null || lastExit.startsWith("stopped"));
+  postgres === "starting" && (lastExit === null || readLastExit(lastExit).how === "stopped");
 
 const unknownWrites = "UNKNOWN WHETHER WRITES WORK: no leader answers.";
 

@@ -7,7 +7,7 @@ import {
   formatBytes,
   readReport,
 } from "@quorate/backup/backup-report.ts";
-import { formatDuration } from "@quorate/common";
+import { type Condition, formatDuration } from "@quorate/common";
 import type { Check, Delays } from "@quorate/consensus";
 import { replayDelayOf } from "@quorate/consensus/leadership.ts";
 import { isCounted } from "@quorate/consensus/node-status.ts";
@@ -28,6 +28,7 @@ export type Sighting = {
   readonly poolerPort?: number;
   readonly status: NodeStatus | undefined;
   readonly problem?: string;
+  readonly condition?: Condition;
   /** Of a node whose sidecar doesn't answer, if that can be seen from here. */
   readonly diskFull?: string | null;
   /** Its sidecar doesn't answer in time, but its port accepts connections. */
@@ -96,6 +97,8 @@ export type NodePicture = {
   readonly clone: { readonly from: string; readonly doneBytes: number; readonly totalBytes: number } | null;
   readonly lastExit: string | null;
   readonly problem: string | null;
+  /** The kind of `problem`, for programs. Absent: there is no problem, or its kind has no name. */
+  readonly condition?: Condition;
 };
 
 export type ClusterPicture = LeadershipPicture & {
@@ -243,6 +246,7 @@ function pictureOfNode(
     clone: status?.clone ?? null,
     lastExit: status?.lastExit ?? null,
     problem: status === undefined ? (sighting.problem ?? "its sidecar doesn't answer") : null,
+    ...(sighting.condition && { condition: sighting.condition }),
   };
 }
 

@@ -1,6 +1,6 @@
 /** quorate events: the audit trail, put together from all nodes in reach. */
 import { randomBytes } from "node:crypto";
-import { messageOf } from "@quorate/common";
+import { type Condition, conditionOf, messageOf } from "@quorate/common";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 import { type AuditEvent, AuditTrail, mergeEvents } from "@quorate/orchestrator/events.ts";
 import { connectSidecar } from "@quorate/proto";
@@ -14,6 +14,7 @@ type Kept = {
   readonly node: string;
   readonly lines: readonly string[];
   readonly problem?: string;
+  readonly condition?: Condition | undefined;
 };
 
 async function ask(node: ClusterNode, limit: number): Promise<Kept> {
@@ -24,7 +25,7 @@ async function ask(node: ClusterNode, limit: number): Promise<Kept> {
       ? { node: node.id, lines: reply.events }
       : { node: node.id, lines: [], problem: reply.refusal.message };
   } catch (error) {
-    return { node: node.id, lines: [], problem: messageOf(error) };
+    return { node: node.id, lines: [], problem: messageOf(error), condition: conditionOf(error) };
   } finally {
     client.close();
   }
@@ -40,7 +41,7 @@ export async function collectEvents(
   if (silent.length === kept.length) {
     throw whyNoneAnswers(
       cluster,
-      kept.map(({ problem }) => problem),
+      kept.map(({ condition }) => condition),
     );
   }
   return { all: mergeEvents(kept.map(({ lines }) => lines)), silent };

@@ -1,4 +1,6 @@
 /** The workflows of a cluster, as its leader has them (sql/quorate_workflows/). */
+
+import { asCondition, conditionInOldError, withCondition } from "@quorate/common";
 import { localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
 import { manage } from "@quorate/proto/management.ts";
 import type { Side, WorkflowState } from "@quorate/sharding/workflow.ts";
@@ -71,7 +73,13 @@ export async function askHome<Row>(
   ).catch((error: unknown) => {
     const isRefusal = error instanceof pg.DatabaseError && /^(0A|22|3D|3F|42|55)/.test(error.code ?? "");
     throw isRefusal
-      ? cliErrors.error("refused", [error.message, error.detail, error.hint].filter(Boolean).join("\n  "))
+      ? cliErrors.error(
+          "refused",
+          [error.message, error.detail, error.hint].filter(Boolean).join("\n  "),
+          withCondition(
+            asCondition(error.dataType?.replace("quorate:", "")) ?? conditionInOldError(error.message),
+          ),
+        )
       : error;
   });
   return rows as Row[];

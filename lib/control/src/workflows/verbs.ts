@@ -1,5 +1,5 @@
 /** quorate workflow. The leader does the work: these verbs ask for it, and watch. They can be interrupted at any time. */
-import { codeOf, messageOf, sleep } from "@quorate/common";
+import { codeOf, conditionOf, messageOf, sleep, withoutWaitAdvice } from "@quorate/common";
 import type { OrderKind } from "@quorate/sharding/workflow.ts";
 import type { Shard } from "../deployment/deployment.ts";
 import { cliErrors } from "../error-codes.ts";
@@ -136,7 +136,7 @@ export type OrderOptions = {
 
 /** Waiting doesn't help a workflow that has a problem. */
 async function withProblem(cluster: Shard, name: string, error: unknown): Promise<never> {
-  const refusal = /^(.*): wait until it follows$/s.exec(messageOf(error))?.[1];
+  const refusal = conditionOf(error) === "not_following" ? withoutWaitAdvice(messageOf(error)) : undefined;
   const problem = refusal === undefined ? null : (await lookAt(cluster, name)).workflow.problem;
   throw problem === null
     ? error

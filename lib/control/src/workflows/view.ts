@@ -1,5 +1,5 @@
 /** Workflows in words. Pure. */
-import { formatBytes } from "@quorate/common";
+import { formatBytes, saysServerIsAway } from "@quorate/common";
 import type { OrderKind } from "@quorate/sharding/workflow.ts";
 import { counted } from "../report.ts";
 import { formatTable } from "../status/cluster-status.ts";
@@ -87,11 +87,7 @@ export function adviceOf(workflow: Workflow): string[] {
       `if the old server is gone for good: ${verb(state === "completing" ? "complete" : "cancel", " --force")}`,
     ];
   }
-  if (
-    workflow.kind === "import" &&
-    state === "following" &&
-    /can't connect|doesn't answer/.test(problem ?? "")
-  ) {
+  if (workflow.kind === "import" && state === "following" && saysServerIsAway(problem ?? "")) {
     return [`if the old server is gone for good: ${verb("switch", " --force")}`];
   }
   if (problem !== null || compared === null) {

@@ -7,6 +7,7 @@ export const unfinishedWorkflowsSql = (
   where state not in ('complete', 'cancelled') and (identifier = (pg_control_system()).system_identifier or kind = 'materialize')`;
 
 /** So begins the problem that the sidecar gives all unfinished workflows when their process has died. */
+// Frozen text: programs read it (docs/errors-in-code.md).
 export const crashPrefix = "the materializer has crashed";
 
 /** The materializer tells its sidecar why it is about to end. */

@@ -167,7 +167,8 @@ export class SequenceFollower {
     } catch (cause) {
       throw cause instanceof pg.DatabaseError
         ? cause
-        : new Error(`${this.#it[this.#from].server.name} doesn't answer`, { cause });
+        : // Frozen text: programs read it (docs/errors-in-code.md).
+          new Error(`${this.#it[this.#from].server.name} doesn't answer`, { cause });
     }
   }
 }

@@ -4,7 +4,7 @@ import { Ledger } from "./ledger.ts";
 import type { LogPump } from "./log-pump.ts";
 import { type Lsn, parseLsn } from "./lsn.ts";
 import type { LanePlan, StreamPlan } from "./plan.ts";
-import { slotStart } from "./slots.ts";
+import { outOfWal, slotStart } from "./slots.ts";
 import { describeTables, type Table } from "./tables.ts";
 import { Writer } from "./writer.ts";
 
@@ -64,7 +64,7 @@ export async function endOfLog(source: Session): Promise<Lsn> {
 }
 
 /** Why the source can't send all that the lanes lack. A slot that is ahead would leave changes out in silence. */
-export async function whyLost(stream: Stream): Promise<string | undefined> {
+export async function whyLost(stream: Stream): Promise<StreamLoss | undefined> {
   const position = positionOf(stream);
   if (position === undefined) {
     return undefined;
@@ -72,12 +72,15 @@ export async function whyLost(stream: Stream): Promise<string | undefined> {
   const start = await slotStart(stream.source, stream.name);
   const slot = `the slot ${stream.name} on ${stream.plan.source.name}`;
   if (typeof start === "string") {
-    return `${slot} ${start}`;
+    return { why: `${slot} ${start}`, lacksWal: start === outOfWal };
   }
   if (start > position) {
-    return `${slot} is ahead of its target`;
+    return { why: `${slot} is ahead of its target` };
   }
   return position > (await endOfLog(stream.source))
-    ? `${stream.plan.source.name} has lost commits that it had sent`
+    ? { why: `${stream.plan.source.name} has lost commits that it had sent` }
     : undefined;
 }
+
+/** Why a stream can't go on. `lacksWal`: its slot fell more than max_slot_wal_keep_size behind. */
+export type StreamLoss = { readonly why: string; readonly lacksWal?: boolean };

@@ -12,7 +12,15 @@ import type { Lsn } from "./lsn.ts";
 import { type StreamPlan, sqlName } from "./plan.ts";
 import { whileRoom } from "./room.ts";
 import { createSlot, dropSlot, keptBytes, mark, slotStart, spreadSlot, streamName } from "./slots.ts";
-import { endOfLog, openStream, positionOf, type Stream, tablesOf, whyLost } from "./stream.ts";
+import {
+  endOfLog,
+  openStream,
+  positionOf,
+  type Stream,
+  type StreamLoss,
+  tablesOf,
+  whyLost,
+} from "./stream.ts";
 import type { Throttle } from "./throttle.ts";
 import { whyXmlChanges } from "./xml.ts";
 
@@ -76,16 +84,18 @@ export class Streams {
     await Promise.all(this.#streams.map(work));
   }
 
-  async whyLost(): Promise<string | undefined> {
+  async whyLost(): Promise<StreamLoss | undefined> {
     const { since, copiesAgain } = this.#options;
     // Such a target got its position in the switch. A copy would add all rows to those that it has.
     const unbegun = this.#streams.find((stream) => positionOf(stream) === undefined);
     if (unbegun !== undefined && since > 0 && !copiesAgain) {
-      return `${unbegun.lanes[0]?.plan.target.name} has lost the commits of the switch`;
+      return { why: `${unbegun.lanes[0]?.plan.target.name} has lost the commits of the switch` };
     }
     const why = (await Promise.all(this.#streams.map(whyLost))).find((each) => each !== undefined);
     return why !== undefined && since > 0 && this.#streams.some(({ plan }) => plan.fillsAnew)
-      ? "with --back, or with rows that follow no parent, all rows are copied again after a switch, and if a slot is lost"
+      ? {
+          why: "with --back, or with rows that follow no parent, all rows are copied again after a switch, and if a slot is lost",
+        }
       : why;
   }
 

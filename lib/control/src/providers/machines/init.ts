@@ -8,6 +8,7 @@ import path from "node:path";
 import type { ReplayTarget } from "@quorate/backup/archive-replay.ts";
 import {
   certify,
+  codeOf,
   formats,
   isPassword,
   messageOf,
@@ -16,6 +17,7 @@ import {
   passwordRule,
   poll,
   run,
+  withoutRetryAdvice,
   writeCheckedJson,
 } from "@quorate/common";
 import { secondOf } from "@quorate/config/backup-config.ts";
@@ -239,10 +241,10 @@ async function checkRepository({ backup, ...config }: SidecarConfig): Promise<vo
     const what = section === backup ? "--backup" : "--backup, second repository";
     const refuse = (error: unknown): never => {
       // Another cluster's files can't be read with our key.
-      const advice = /can't be read with this key|belongs to another cluster/.test(messageOf(error))
+      const advice = ["wrong_repository_key", "version_mismatch"].includes(codeOf(error) ?? "")
         ? `. If another cluster named ${config.cluster} uses this place, choose another place or --cluster`
         : "";
-      throw bad(`${what}: ${messageOf(error).replace(/; Quorate keeps trying$/, "")}${advice}`);
+      throw bad(`${what}: ${withoutRetryAdvice(messageOf(error))}${advice}`);
     };
     const place = { ...config, backup: section };
     const info = await withRepository(place, ({ pgbackrest }) => pgbackrest.info()).catch(refuse);

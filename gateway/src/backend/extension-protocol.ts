@@ -1,0 +1,84 @@
+/**
+ * Reads what the extension tells a gateway in errors and notices. docs/shard-protocol.md describes the protocol, and
+ * extension/src/gateway_protocol.h is the other end. This is the only file of the gateway that knows the texts which
+ * earlier releases send instead of a condition. Pure.
+ */
+
+/** A field of an ErrorResponse or NoticeResponse, by its letter in PostgreSQL's protocol. */
+export type Fields = ReadonlyMap<string, string>;
+
+/** The SQLSTATE of a notice that is meant for the gateway, and not for its client. */
+const forGateway = "QR014";
+
+/** The values of the field R. A client's function can raise the SQLSTATE above, but it can't set this field. */
+export const channels = {
+  clock: "tell_stamps",
+  report: "shard_report",
+  query: "ask_gateway",
+  probe: "ask_probe",
+  indexProgress: "tell_checked_rows",
+} as const;
+
+/** Sent instead of a question: the function's transaction has ended, so the other shards needn't keep its snapshots. */
+export const noMoreQuestions = "committed";
+
+export type ShardNotice =
+  /** The backend waits until the answer is delivered on another connection. */
+  | { readonly kind: "question"; readonly text: string }
+  | { readonly kind: "report"; readonly text: string }
+  /** Code may have changed settings or temporary objects. Forging this only makes the gateway look. */
+  | { readonly kind: "session"; readonly text: string }
+  /** Whether the transaction needs one snapshot on all shards. */
+  | { readonly kind: "sharing"; readonly mode: number }
+  | { readonly kind: "clock"; readonly clock: bigint; readonly late: boolean; readonly repeats: number };
+
+/** Returns undefined for a notice that is meant for the client. */
+export function readShardNotice(fields: Fields): ShardNotice | undefined {
+  if (fields.get("C") !== forGateway) {
+    return undefined;
+  }
+  const channel = fields.get("R");
+  const text = fields.get("M") ?? "";
+  if (channel === channels.query || channel === channels.probe || text === noMoreQuestions) {
+    return { kind: "question", text };
+  }
+  if (channel !== channels.clock) {
+    return { kind: channel === channels.report ? "report" : "session", text };
+  }
+  const [word, number = "", repeats = "0"] = text.split(" ");
+  return word === "wish"
+    ? { kind: "sharing", mode: Number(number) }
+    : { kind: "clock", clock: BigInt(number), late: word === "late", repeats: Number(repeats) };
+}
+
+export const isIndexProgress = (fields: Fields): boolean => fields.get("R") === channels.indexProgress;
+
+const conditions = ["nothing_committed", "partly_committed", "lost_race", "needs_block"] as const;
+
+/** What an error says beyond its SQLSTATE. */
+export type ErrorCondition = (typeof conditions)[number];
+
+type ErrorFields = {
+  readonly code: string;
+  readonly detail?: string | undefined;
+  /** The field "d". */
+  readonly dataType?: string | undefined;
+};
+
+export function errorCondition({ code, detail = "", dataType }: ErrorFields): ErrorCondition | undefined {
+  return conditions.find((each) => dataType === `quorate:${each}`) ?? conditionInOldDetail(code, detail);
+}
+
+/** Releases 0.1 and 0.2 send only a DETAIL. */
+function conditionInOldDetail(code: string, detail: string): ErrorCondition | undefined {
+  if (code === "QR010" && (detail === "committed" || detail === "raced")) {
+    return detail === "raced" ? "lost_race" : "partly_committed";
+  }
+  if (code === "QR011" && detail === "That takes a transaction block, and a gateway that relays it.") {
+    return "needs_block";
+  }
+  if (detail.endsWith("Nothing of the request was committed.")) {
+    return "nothing_committed";
+  }
+  return detail.endsWith("Part of the request was committed.") ? "partly_committed" : undefined;
+}

@@ -1,0 +1,118 @@
+/** The shard's side of docs/shard-protocol.md: a real server sends what the gateway's test reads. */
+import { readFileSync } from "node:fs";
+import { poll } from "@quorate/common";
+import type pg from "pg";
+import { test } from "tap";
+import { keyOn, Session, startShards } from "../lib/shards.ts";
+
+type Fields = Record<string, string | undefined>;
+type Vectors = Record<string, { fields: Fields }>;
+
+const read = (file: string): string =>
+  readFileSync(new URL(`../../extension/${file}`, import.meta.url), "utf8");
+const vectors: { notices: Vectors; indexProgress: Fields; errors: Vectors } = JSON.parse(
+  read("test/gateway-protocol.json"),
+);
+
+test("the server's constants are those of the vectors", async (t) => {
+  const constants = [...read("src/gateway_protocol.h").matchAll(/^#define [A-Z_]+\s+"(.*)"$/gm)];
+  const all = [...Object.values(vectors.notices), ...Object.values(vectors.errors)].map(
+    ({ fields }) => fields,
+  );
+  const values = [...all, vectors.indexProgress].flatMap(({ R, d, D }) =>
+    [R, d, D].flatMap((each) => each ?? []),
+  );
+  t.same(
+    constants.map(([, value]) => value).sort(),
+    [...new Set(values)].filter((value) => value !== "exec_stmt_raise").sort(),
+  );
+});
+
+const asGateway =
+  "-c quorate.report_settings=on -c quorate_sharding.probes=on -c quorate_sharding.numbers=on";
+
+test("a shard sends the vectors", async (t) => {
+  const { server, s2, everywhere } = await startShards(t);
+  await everywhere(`create table t (id int primary key); select quorate.shard_table('t', 'id');
+    create function total() returns bigint language plpgsql as 'begin return (select count(*) from t); end'`);
+  const map = await s2.value("select quorate.map_version()");
+
+  /** Runs the text as a gateway would. `interrupt` is called once the backend waits for this event. */
+  const send = async (text: string, interrupt?: { event: string; by: "cancel" | "terminate" }) => {
+    const session = new Session(await server.connect(asGateway, "s2"));
+    const pid = await session.value("select pg_backend_pid()");
+    await session.run(`set quorate.map = '${map}'; set quorate.nested = refuse`);
+    const notices: Fields[] = [];
+    session.client.on("notice", ({ code, routine, message }) =>
+      notices.push({ C: code, R: routine, M: message }),
+    );
+    const ended = session.run(text).then(
+      () => undefined,
+      ({ code, dataType, detail }: pg.DatabaseError): Fields => ({ C: code, d: dataType, D: detail }),
+    );
+    if (interrupt !== undefined) {
+      const sql = `select wait_event from pg_stat_activity where pid = ${pid}`;
+      let hasEnded = false;
+      void ended.then(() => {
+        hasEnded = true;
+      });
+      const waits = async () => hasEnded || (await server.value(sql))?.startsWith(interrupt.event);
+      await poll(waits, { what: `${text} to wait`, timeoutMs: 60_000 });
+      await server.sql(`select pg_${interrupt.by}_backend(${pid})`);
+    }
+    const error = await ended;
+    await session.client.end();
+    return { notices, error };
+  };
+
+  const block = (body: string): string => `do $$ begin ${body}; end $$`;
+  const open = "begin isolation level repeatable read; set local quorate.stamp = 'open 1'";
+  const asks = { event: "Quorate", by: "cancel" } as const;
+  // Numbers differ from run to run, so `varies` says what the message looks like.
+  const notices: Record<string, { text: string; varies?: RegExp; waits?: true }> = {
+    clock: {
+      text: `begin; insert into t values (${keyOn.s2}); set local quorate.stamp = 'decide 5'; commit`,
+      varies: /^clock \d+$/,
+    },
+    late: { text: open, varies: /^late \d+$/ },
+    sharing: { text: "begin isolation level repeatable read, read only" },
+    report: { text: `begin; ${block("set constraints all deferred")}` },
+    settings: { text: `begin; ${block("set local work_mem = '5MB'")}` },
+    query: { text: "select total()", varies: /^\S+ kept \d+ [\da-f]+( \d+ \S*)*$/, waits: true },
+    probe: {
+      text: "begin; select pg_current_xact_id()",
+      varies: /^probe id \d+:\S+ \S+ \S+ [\da-f]* $/,
+      waits: true,
+    },
+    forged: { text: block("raise info 'clock 7' using errcode = 'QR014'") },
+    ordinary: { text: block("raise notice 'committed'") },
+  };
+  t.same(Object.keys(notices), Object.keys(vectors.notices), "each notice has a case");
+  for (const [name, { text, varies, waits }] of Object.entries(notices)) {
+    const wanted = vectors.notices[name]?.fields ?? {};
+    const { notices: got } = await send(text, waits && asks);
+    const found = got.find(({ M = "" }) => varies?.test(M) ?? M === wanted["M"]);
+    t.strictSame({ ...found, M: wanted["M"] }, wanted, name, { got });
+    t.ok(varies?.test(wanted["M"] ?? "") ?? true, `the vector ${name} has that form`);
+  }
+
+  const oldMap = "set quorate.map = '1.1'";
+  const terminated = { event: "PgSleep", by: "terminate" } as const;
+  const errors = [
+    ["otherMap", `${oldMap}; table t`],
+    ["otherMapAfterCommit", `${oldMap}; begin; commit; table t`],
+    ["needsBlock", block("perform pg_notify('a', 'b')")],
+    ["needsBlock", block("perform pg_notify('a', 'b'); exception when others then null")],
+    // A refusal that a function has caught is raised again with all of its fields.
+    [
+      "otherMapAfterCommit",
+      `${oldMap}; begin; commit; ${block("perform from t; exception when others then null")}`,
+    ],
+    ["terminated", "select pg_sleep(600)", terminated],
+    ["terminatedAfterCommit", "begin; commit; select pg_sleep(600)", terminated],
+  ] as const;
+  for (const [name, text, interrupt] of errors) {
+    const wanted = { d: undefined, D: undefined, ...vectors.errors[name]?.fields };
+    t.strictSame((await send(text, interrupt)).error, wanted, `${name}: ${text}`);
+  }
+});
