@@ -1,52 +1,21 @@
-/** The CLI. Only this file ends the process. */
-import { quickly } from "@quorate/common/quick-imports.ts";
+/** The entry point of the command line. It runs a cached bundle of the sources if it can, and otherwise the sources. */
+import { loadBundle } from "./bundle/load.ts";
 
-const buildProgram = await quickly(async () => {
-  // To compile a schema pays only for a program that uses it often.
-  (await import("zod")).config({ jitless: true });
-  return process.argv[2] === "status"
-    ? (await import("./root.ts")).buildStatusProgram
-    : (await import("./program.ts")).buildProgram;
-});
-const { codeOf, messageOf, QuorateError } = await import("@quorate/common");
-const { written } = await import("./format/terminal.ts");
+type Program = typeof import("./run-program.ts");
 
-function report(error: unknown): void {
-  if (error instanceof QuorateError) {
-    console.error(`quorate: ${messageOf(error)}`);
-    return;
-  }
-  const code = codeOf(error);
-  console.error(`quorate: ${messageOf(error)}${code === undefined ? "" : ` (${code})`}`);
-  if (process.env["QUORATE_DEBUG"] !== undefined && error instanceof Error) {
-    console.error(error.stack);
-  }
+const [word = "", ...others] = process.argv.slice(2);
+const command = /^[a-z]{1,20}$/.test(word) ? word : "other";
+const wantsHelp = others.includes("--help") || others.includes("-h");
+
+// A stack trace should name the source files.
+const bundled =
+  process.env["QUORATE_DEBUG"] === undefined
+    ? loadBundle<Program>(new URL("./run-program.ts", import.meta.url), wantsHelp ? "help" : command)
+    : undefined;
+
+if (bundled === undefined) {
+  const { quickly } = await import("@quorate/common/quick-imports.ts");
+  void quickly(async () => (await import("./run-program.ts")).runProgram());
+} else {
+  void bundled.runProgram();
 }
-
-process.stdout.on("error", (error: NodeJS.ErrnoException) => {
-  if (error.code === "EPIPE") {
-    process.exit(0); // quorate status | head
-  }
-  throw error;
-});
-
-const program = buildProgram((code) => {
-  process.exitCode = code;
-});
-
-async function end(code?: number): Promise<void> {
-  await Promise.all([written(process.stdout), written(process.stderr)]);
-  if (code !== undefined) {
-    process.exitCode = code;
-  }
-  process.exit();
-}
-
-// A command loads most of its code when it runs.
-quickly(() => program.parseAsync()).then(
-  () => end(),
-  (error: unknown) => {
-    report(error);
-    return end(1);
-  },
-);

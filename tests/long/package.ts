@@ -11,7 +11,8 @@ import { makePlace, runsCluster } from "../package/lib.ts";
 
 /** Of the programs: imports that the package doesn't declare, and paths of sources, which it doesn't run. */
 function strayNames(installed: string): string[] {
-  const { dependencies } = readJsonFile<{ dependencies: object }>(path.join(installed, "package.json"));
+  const manifest = readJsonFile<Record<string, object>>(path.join(installed, "package.json"));
+  const dependencies = { ...manifest["dependencies"], ...manifest["optionalDependencies"] };
   const dist = path.join(installed, "dist");
   return fs.globSync("{*,lib/*,services/*,orchestrator/cli}/src/**/*.js", { cwd: dist }).flatMap((file) => {
     const text = fs.readFileSync(path.join(dist, file), "utf8");
