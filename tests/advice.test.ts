@@ -93,7 +93,7 @@ t.test("followers whose sidecars don't answer still count", async (t) => {
   const signal = (name: NodeJS.Signals): void => void pids.map((pid) => process.kill(pid, name));
   t.teardown(() => signal("SIGCONT"));
   signal("SIGSTOP");
-  const text = await statusWith(/^NO ANSWER from n\d, n\d\. Writes go on/);
+  const text = await statusWith(/^NO ANSWER from n\d, n\d\. Writes continue/);
   t.comment(text);
   t.match(text, /its sidecar doesn't answer: no \w+ within [\d.]+ s, but its Postgres streams$/m);
   t.match(text, /^SIDECAR HANGS on n\d, n\d: .* disk may hang/m);

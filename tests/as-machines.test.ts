@@ -2,7 +2,8 @@
 
 import { spawn } from "node:child_process";
 import { readFileSync, rmSync, writeFileSync } from "node:fs";
-import { asPostgres } from "@quorate/common";
+import path from "node:path";
+import { asPostgres, run as runProgram } from "@quorate/common";
 import { renewCertificates } from "@quorate/config/machine-files.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
@@ -72,7 +73,12 @@ t.test("a single node", async (test) => {
   await run("node add");
   const lastCopy = await quorate("node", "replace", "n2", "--dir", dir);
   test.match(lastCopy.stderr, /can't do without the data of n2/);
+  const [ofN1, ofAll] = [(await run("url")).trim(), (await run("url --all-gateways")).trim()];
+  test.equal(ofN1, gatewayUrl(cluster.open), "a string that node-postgres accepts");
   await run("node remove n1 --purge");
+  const psql = (url: string) => runProgram(path.join(cluster.bin, "psql"), ["-XAtc", "select 42", url]);
+  await test.rejects(psql(ofN1), "control: the gateway of n1 is gone");
+  test.equal((await psql(ofAll)).stdout, "42\n", "the string with all gateways outlives a node");
   test.same((await query("select value, current_setting('work_mem') as now from kept")).rows, [
     { value: "9MB", now: "9MB" },
   ]);

@@ -161,7 +161,7 @@ async function afterChanges(t: Test, cluster: TestCluster): Promise<void> {
   });
   t.match(await quorate("restore", "latest", "--check", ...options), {
     code: 0,
-    stdout: /amcheck finds nothing/,
+    stdout: /amcheck found no corruption/,
     stderr: /feed in app is disabled, and no longer uses the slot feed/,
   });
 }

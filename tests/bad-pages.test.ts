@@ -32,7 +32,7 @@ test("bad pages", async (t) => {
   t.match(pages?.bad, { length: 1, 0: { block: 1, table: "public.cold" } }, "a user's message is no damage");
   const status = await said("status");
   t.match(status, `BAD PAGE on ${first}: table public.cold in database app (base/`);
-  t.match(status, "No node that works has a sound copy");
+  t.match(status, "No running node has an undamaged copy");
   t.match(await said("explain"), /table public\.cold.*no node with sound pages can take over/);
   t.match(await metricsOf(cluster, first), /quorate_bad_pages\{database="app",table="public.cold".*\} 1/);
 

@@ -79,7 +79,7 @@ t.test("one limit is lowered and another raised, also for a node that is away", 
     "--dir",
     cluster.dir,
   );
-  test.match(set.stderr, new RegExp(`the settings are stored, but ${away} can't show them`), set.stdout);
+  test.match(set.stderr, new RegExp(`the settings are stored, but ${away} can't confirm them`), set.stdout);
   await done(test, cluster, "node", "start", away);
   await allHave("40,128");
 });

@@ -80,7 +80,10 @@ const stop: Step = async (test, on) => {
   test.match(await on.done("quorate events"), new RegExp(`switchover: ${status.leader} is asked to stop`));
   test.match(await on.refused("quorate cluster restart"), /needs a complete cluster.*Nothing was changed/);
   const [name, value] = everything ? ["max_connections", "120"] : ["work_mem", "18MB"];
-  test.match(await on.refused(`quorate cluster set ${name}=${value}`), /are stored, but n\d can't show them/);
+  test.match(
+    await on.refused(`quorate cluster set ${name}=${value}`),
+    /are stored, but n\d can't confirm them/,
+  );
   on.boot(leader);
   const shows = async () => (await on.query(leader, `show ${name}`, 5434).catch(() => []))[0] === value;
   await poll(shows, { what: "the setting to reach the node that was away", ...limits });
@@ -188,7 +191,7 @@ const restore: Step = async (test, on, append) => {
   await on.ready("r1");
   test.match(
     await on.refused(`quorate --at ${address} status`),
-    /is of this cluster/,
+    /belongs to this cluster/,
     "it has its own authority",
   );
   await on.done("quorate certs operator bob", "r1");

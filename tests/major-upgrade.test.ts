@@ -41,7 +41,7 @@ t.test("there, back, and there for good", async (t) => {
   const step = (major: number, ...more: string[]) =>
     shop.step(more.join(" "), major, () => done(t, cluster, ...words, ...more));
   // Other tests run at the same time.
-  const patient = "--most-pause=20s";
+  const patient = "--max-pause=20s";
   const refusesToLose = async (end: string, place: Parameters<typeof sql>[0]): Promise<void> => {
     await sql(place, "create table stray as select 1");
     const { code, stdout, stderr } = await quorate(...words, end, "--dir", cluster.dir);

@@ -1,4 +1,4 @@
-/** The verbs of `quorate`, their options and their help; what they do is in the table of control/. */
+/** The commands of `quorate`, their options and their help; what they do is in the table of control/. */
 
 import { defaultMajor } from "@quorate/config/majors.ts";
 import { defaultNodes, defaultZones } from "@quorate/control/deployment/places.ts";
@@ -15,26 +15,26 @@ import { absolutePolicy } from "@quorate/orchestrator/policy-module.ts";
 import { Argument, type Command, Option } from "commander";
 import { addFleet } from "./commands/fleet.ts";
 import { addRest, addTracing } from "./commands/gateways.ts";
-import { groupByJob } from "./commands/help.ts";
+import { groupByTask } from "./commands/help.ts";
 import { addJobs } from "./commands/jobs.ts";
 import { addLeadership } from "./commands/leadership.ts";
 import { addLogins } from "./commands/logins.ts";
 import { addMachines } from "./commands/machines.ts";
 import { addOperations } from "./commands/operations.ts";
 import {
+  clusterCommand,
   jsonOption,
+  localCommand,
   localeOption,
-  localVerb,
   parseMajor,
   parseResourceManagerId,
+  parseSetting,
   positiveInteger,
   resourceManagerOption,
-  setting,
-  verb,
   waitOption,
-} from "./commands/parts.ts";
+} from "./commands/options.ts";
 import { addRegions } from "./commands/regions.ts";
-import { run, runs } from "./commands/run.ts";
+import { actionFor, run } from "./commands/run.ts";
 import { addShards } from "./commands/shards.ts";
 import { addWeb } from "./commands/web.ts";
 import { addImport, addWorkflows } from "./commands/workflows.ts";
@@ -44,12 +44,12 @@ export type { Exit };
 
 export function buildProgram(exit: Exit): Command {
   const program = rootCommand();
-  addRunning(program);
-  addLooking(program, exit);
-  addConnecting(program, exit);
-  addLeading(program);
+  addStartAndStop(program);
+  addMonitoring(program, exit);
+  addConnections(program, exit);
+  addLeaderChanges(program);
   addNodes(program);
-  addExplaining(program);
+  addExplanations(program);
   addOperations(program);
   addRegions(program);
   addBackups(program);
@@ -62,88 +62,100 @@ export function buildProgram(exit: Exit): Command {
   addWeb(program);
   addJobs(program);
   addFleet(program, exit);
-  groupByJob(program);
+  groupByTask(program);
   return program;
 }
 
-function addRunning(program: Command): void {
+function addStartAndStop(program: Command): void {
   program
     .command("prepare")
-    .description("build or fetch what this release needs on this machine; start nothing")
+    .description(
+      "build or download the programs that this release needs on this machine, without starting anything",
+    )
     .addOption(
-      new Option("--major <number>", `of PostgreSQL (default: ${defaultMajor})`).argParser(parseMajor),
+      new Option("--major <number>", `the major version of PostgreSQL (default: ${defaultMajor})`).argParser(
+        parseMajor,
+      ),
     )
     .addOption(jsonOption())
     .addHelpText("after", "\nExample:\n  $ quorate prepare")
-    .action(runs("prepare"));
-  localVerb(
+    .action(actionFor("prepare"));
+  localCommand(
     program,
     "up",
-    "start a local cluster; create it if the directory has none",
+    "start a local cluster, and create it first if its directory has none",
     "quorate up --nodes 3 --zones a,b,c --detach",
   )
     .addOption(
-      new Option("--nodes <count>", `number of nodes (default: ${defaultNodes})`).argParser(parseNodeCount),
+      new Option("--nodes <count>", `the number of nodes (default: ${defaultNodes})`).argParser(
+        parseNodeCount,
+      ),
     )
     .addOption(
-      new Option("--shards <count>", "this many shards, each with --nodes nodes (new cluster)")
+      new Option("--shards <count>", "the number of shards, each with --nodes nodes (new clusters only)")
         .argParser(parseShardCount)
         .conflicts(["gateway", "asMachines"]),
     )
     .addOption(
-      new Option("--zones <names>", `zones, used in turn (default: ${defaultZones.join(",")})`).argParser(
-        parseZones,
-      ),
+      new Option(
+        "--zones <names>",
+        `the zones, which are assigned to the nodes in turn (default: ${defaultZones.join(",")})`,
+      ).argParser(parseZones),
     )
-    .option("--regions <names>", "share the nodes among these regions (default: three in each)", parseRegions)
+    .option(
+      "--regions <names>",
+      "distribute the nodes over these regions (default: three nodes in each)",
+      parseRegions,
+    )
     .addOption(
       new Option(
         "--policy <policy>",
-        `durability policy: a name, name:option=value, or the path of a module (default: ${defaultPolicy})`,
+        `the durability policy: a name, name:option=value, or the path of a module (default: ${defaultPolicy})`,
       ).argParser((text) => absolutePolicy(text, process.cwd())),
     )
     .addOption(
-      new Option("--base-port <port>", `the first port (default: ${defaultBasePort})`).argParser(
-        parseBasePort,
-      ),
+      new Option(
+        "--base-port <port>",
+        `the first port that the cluster uses (default: ${defaultBasePort})`,
+      ).argParser(parseBasePort),
     )
     .addOption(
       new Option(
         "--set <name=value>",
-        "a Postgres setting for every node, repeatable (new cluster)",
-      ).argParser(setting),
+        "a PostgreSQL setting for every node (repeatable; new clusters only)",
+      ).argParser(parseSetting),
     )
     .option(
       "--backup <place>",
-      "s3://…, gs://…, azure://…, or a .json file with backup settings (new cluster)",
+      "where to store backups: s3://…, gs://…, azure://…, or a .json file with backup settings (new clusters only)",
     )
     .option(
       "--major <version>",
-      `the major version of PostgreSQL (new cluster; default: ${defaultMajor})`,
+      `the major version of PostgreSQL (new clusters only; default: ${defaultMajor})`,
       parseMajor,
     )
     .addOption(resourceManagerOption().argParser(parseResourceManagerId))
-    .addOption(localeOption("new cluster; default: C.UTF-8"))
-    .option("--no-backup", "without backups and WAL archive (new cluster)")
-    .option("--no-gateway", "without a gateway (new cluster)")
+    .addOption(localeOption("new clusters only; default: C.UTF-8"))
+    .option("--no-backup", "don't make backups or archive WAL (new clusters only)")
+    .option("--no-gateway", "don't run a gateway (new clusters only)")
     .addOption(
       new Option(
         "--as-machines",
-        "make the nodes by init and join, with certificates (new cluster)",
+        "use the production layout, with TLS certificates and a gateway on each node (new clusters only)",
       ).conflicts("gateway"),
     )
     .option("--detach", "return when the cluster is up, and keep it running in the background")
     .addOption(jsonOption())
-    .action(runs("up"));
-  localVerb(program, "down", "stop the cluster", "quorate down --purge")
-    .option("--purge", "also remove all its data")
+    .action(actionFor("up"));
+  localCommand(program, "down", "stop a local cluster", "quorate down --purge")
+    .option("--purge", "also delete all of its data, including backups in its directory")
     .addOption(jsonOption())
-    .action(runs("down"));
+    .action(actionFor("down"));
 }
 
-function addLooking(program: Command, exit: Exit): void {
+function addMonitoring(program: Command, exit: Exit): void {
   addStatus(program, exit);
-  verb(
+  clusterCommand(
     program,
     "logs",
     "show the log of the whole cluster, or of one node, orchestrator or gateway",
@@ -151,222 +163,291 @@ function addLooking(program: Command, exit: Exit): void {
   )
     .argument(
       "[id]",
-      "a node (n1), an orchestrator (o1) or a gateway (g1); default: all nodes and orchestrators, merged by time",
+      "a node (n1), an orchestrator (o1) or a gateway (g1) (default: all nodes and orchestrators, merged by time)",
     )
-    .addOption(new Option("-n, --lines <count>", "number of lines (default: 100)").argParser(positiveInteger))
-    .option("-f, --follow", "keep running, and show new lines")
-    .option("--postgres", "also show the log of Postgres (default for one node)")
-    .option("--no-postgres", "without the log of Postgres")
-    .option("--json", "for programs: one JSON object per line")
-    .action(runs("logs", "id"));
+    .addOption(
+      new Option("-n, --lines <count>", "the number of lines to show (default: 100)").argParser(
+        positiveInteger,
+      ),
+    )
+    .option("-f, --follow", "keep running, and show new lines as they are written")
+    .option("--postgres", "include the PostgreSQL log (the default if you name a node)")
+    .option("--no-postgres", "leave out the PostgreSQL log")
+    .option("--json", "print one JSON object per line")
+    .action(actionFor("logs", "id"));
 }
 
-function addExplaining(program: Command): void {
-  verb(program, "explain", "show what each orchestrator decides now, and why", "quorate explain")
-    .option("--table", "show all known situations, and the decision for each")
-    .option("--json", "for programs: one JSON array")
+function addExplanations(program: Command): void {
+  clusterCommand(
+    program,
+    "explain",
+    "show what each orchestrator has decided to do at the moment, and why",
+    "quorate explain",
+  )
+    .option("--table", "list all failure situations that orchestrators recognize, with the decision for each")
+    .option("--json", "print the result as a JSON array")
     .action(async ({ table, ...options }) => {
-      const { printOpinions, printSituations } = await import("./format/decisions.ts");
+      const { printDecisions, printSituations } = await import("./format/decisions.ts");
       await (table === true
         ? run("explain --table", options, printSituations)
-        : run("explain", options, printOpinions));
+        : run("explain", options, printDecisions));
     });
   const policy = program
     .command("policy")
-    .description("list the durability policies, or explain what one survives")
+    .description(
+      "list, explain or change the durability policy, which says how many nodes must store a commit",
+    )
     .addHelpText("after", "\nExample:\n  $ quorate policy explain any-n:n=2 --nodes 5");
-  verb(policy, "list", "list the policies", "quorate policy list")
-    .option("--json", "for programs: one JSON array")
+  clusterCommand(policy, "list", "list the built-in durability policies", "quorate policy list")
+    .option("--json", "print the result as a JSON array")
     .action(async (options) => {
       await run("policy list", options, (await import("./format/decisions.ts")).printPolicies);
     });
-  verb(
+  clusterCommand(
     policy,
     "explain",
-    "show which failures a policy survives, and which sets of lost nodes stop writes",
+    "show which failures a policy survives, and which combinations of lost nodes stop writes",
     "quorate policy explain two-zones --nodes 5 --zones a,b,c",
   )
     .argument(
       "[policy]",
-      "as for up --policy: a name or a module's path; default: the ruleset in force",
+      "the name of a policy, or the path of a module (default: the cluster's current ruleset)",
       (text) => absolutePolicy(text, process.cwd()),
     )
-    .addOption(new Option("--nodes <count>", "number of nodes").argParser(parseNodeCount))
-    .addOption(new Option("--zones <names>", "their zones, used in turn").argParser(parseZones))
-    .option("--cohort <nodes>", "the nodes, as id=zone or id=region/zone: n1=eu/a,n2=eu/b,n3=us/c")
-    .option("--json", "for programs: one JSON object")
-    .action(runs("policy explain", "policy"));
+    .addOption(new Option("--nodes <count>", "the number of nodes to assume").argParser(parseNodeCount))
+    .addOption(
+      new Option("--zones <names>", "the zones to assume, which are assigned to the nodes in turn").argParser(
+        parseZones,
+      ),
+    )
+    .option(
+      "--cohort <nodes>",
+      "the nodes to assume, each as id=zone or id=region/zone, such as n1=eu/a,n2=eu/b,n3=us/c",
+    )
+    .option("--json", "print the result as a JSON object")
+    .action(actionFor("policy explain", "policy"));
 }
 
 const roleOption = (): Option =>
-  new Option("--role <role>", "connect to a node in this role (default: leader)").choices([
+  new Option("--role <role>", "connect directly to PostgreSQL on a node with this role").choices([
     "leader",
     "follower",
   ]);
 
-function addConnecting(program: Command, exit: Exit): void {
-  verb(program, "url", "print a connection string", "quorate url --role follower")
+function addConnections(program: Command, exit: Exit): void {
+  clusterCommand(
+    program,
+    "url",
+    "print the connection string for applications",
+    "quorate url --role follower",
+  )
     .addOption(roleOption())
-    .option("--node <id>", "connect to this node, whatever its role")
-    .option("--all", "all nodes in one string; libpq finds the leader by itself")
+    .option("--node <id>", "connect directly to PostgreSQL on this node, whatever its role")
+    .option("--all", "list all nodes in one connection string, so that libpq finds the leader itself")
+    .addOption(
+      new Option(
+        "--all-gateways",
+        "list the gateway of every node, so that the string still works when a node is lost (the default except in a local cluster)",
+      ).conflicts(["role", "node", "all", "shard"]),
+    )
     .addOption(jsonOption())
     .action(async (options) => {
       await run("url", options, ({ url }) => console.log(url));
     });
-  verb(program, "psql", "open psql on the leader", "quorate psql -- -c 'select pg_is_in_recovery()'")
+  clusterCommand(
+    program,
+    "psql",
+    "run psql, by default on the leader",
+    "quorate psql -- -c 'select pg_is_in_recovery()'",
+  )
     .addOption(roleOption())
-    .option("--node <id>", "connect to this node, whatever its role")
-    .option("--superuser", "as user postgres, who may make roles, databases and extensions")
-    .argument("[arguments...]", "passed on to psql, after the options above")
+    .option("--node <id>", "connect directly to PostgreSQL on this node, whatever its role")
+    .option(
+      "--superuser",
+      "connect as the superuser postgres, who can create roles, databases and extensions",
+    )
+    .argument("[arguments...]", "arguments for psql, which must come after all of these options")
     .allowUnknownOption()
     .passThroughOptions()
     .action(async (args: string[], options) => exit((await run("psql", { ...options, args })).exitCode));
 }
 
 /** With and without the word `leader`: in a hurry one thinks of the action first, and otherwise of the thing. */
-function addLeading(program: Command): void {
+function addLeaderChanges(program: Command): void {
   const leader = program
     .command("leader")
-    .description("change the leader, say where it should be, or pause automatic failover")
+    .description("change the leader, set the preferred leader, or pause automatic failover")
     .addHelpText("after", "\nExample:\n  $ quorate leader switchover --to n2");
-  addLeaderVerbs(program, "quorate");
-  addLeaderVerbs(leader, "quorate leader");
+  addSwitchoverAndFailover(program, "quorate");
+  addSwitchoverAndFailover(leader, "quorate leader");
   addLeadership(leader);
 }
 
-function addLeaderVerbs(parent: Command, words: string): void {
-  verb(
+function addSwitchoverAndFailover(parent: Command, words: string): void {
+  clusterCommand(
     parent,
     "switchover",
-    "hand the leadership to another node; the gateways hold requests meanwhile",
+    "make another node the leader in a planned way, while the gateways hold requests",
     `${words} switchover --to n2`,
   )
     .option("--to <id>", "the new leader (default: the best candidate)")
     .addOption(waitOption())
-    .option("--force", "even if that node fails a check, or is behind in replay")
-    .option("--dry-run", "only show the steps")
+    .option("--force", "switch over even if the new leader fails a health check, or its replay lags")
+    .option("--dry-run", "show the steps, and change nothing")
     .addOption(jsonOption())
-    .action(runs("switchover"));
-  verb(
+    .action(actionFor("switchover"));
+  clusterCommand(
     parent,
     "failover",
-    "make another node the leader now, without asking the present one",
+    "make another node the leader immediately, without waiting for the current leader",
     `${words} failover --to n3`,
   )
     .option("--to <id>", "the new leader (default: the best candidate)")
-    .option("--dry-run", "only show the steps")
+    .option("--dry-run", "show the steps, and change nothing")
     .addOption(jsonOption())
-    .action(runs("failover"));
+    .action(actionFor("failover"));
 }
 
-const nodeVerbs = [
-  ["stop", "stop a node's Postgres cleanly; it stays down until you start it"],
-  ["start", "start a stopped Postgres of a node"],
-  ["restart", "restart a node's Postgres cleanly; a leader hands over first"],
-  ["kill", "kill a node's Postgres with SIGKILL, to test a crash"],
+const nodeActions = [
+  ["stop", "shut down PostgreSQL on a node, and keep it stopped until you start it again"],
+  ["start", "start PostgreSQL on a node where it was stopped"],
+  ["restart", "restart PostgreSQL on a node, after a switchover if that node is the leader"],
+  ["kill", "kill PostgreSQL on a node with SIGKILL, to test a crash"],
 ] as const;
 
 function addNodes(program: Command): void {
   const node = program
     .command("node")
-    .description("make, run, add, remove, stop and start nodes")
+    .description("create, run, add, remove, stop and start nodes")
     .addHelpText("after", "\nExample:\n  $ quorate node restart n2");
   addMachines(node);
-  for (const [action, summary] of nodeVerbs) {
-    const command = verb(node, action, summary, `quorate node ${action} n2`)
-      .addArgument(new Argument("<id>", "the node"))
+  for (const [action, summary] of nodeActions) {
+    const command = clusterCommand(node, action, summary, `quorate node ${action} n2`)
+      .addArgument(new Argument("<id>", "the name of the node"))
       .addOption(jsonOption())
-      .action(runs(`node ${action}`, "id"));
+      .action(actionFor(`node ${action}`, "id"));
     if (action === "stop") {
-      command.option("--force", "even if the cluster can't write without this node");
+      command.option("--force", "stop it even if the cluster can't accept writes without this node");
     }
   }
 }
 
 const repositoryOption = (): Option =>
-  new Option("--repository <which>", "default: first").choices(["first", "second"]);
+  new Option("--repository <which>", "which backup repository to use (default: first)").choices([
+    "first",
+    "second",
+  ]);
 
 function addBackups(program: Command): void {
-  verb(
+  clusterCommand(
     program,
     "restore",
-    "make a new cluster from this cluster's backups; this cluster isn't changed",
+    "restore this cluster's backups into a new cluster (point-in-time recovery), without changing this cluster",
     'quorate restore --to-time "2026-11-21 13:05:31" --into /srv/restored',
   )
-    .argument("[target]", 'the word "latest": everything that is in the archive')
-    .option("--into <directory>", "directory of the new cluster")
-    .option("--to-time <time>", 'restore to this moment (UTC, with a zone, or like "2 hours ago")')
-    .option("--to-lsn <lsn>", "restore up to this position of the log")
-    .option("--to-name <name>", "restore up to this restore point (pg_create_restore_point)")
-    .option("--backup-set <label>", "use this backup instead of the newest possible one")
+    .argument("[target]", 'the word "latest", to restore everything that is in the WAL archive')
+    .option("--into <directory>", "the directory of the new cluster")
+    .option(
+      "--to-time <time>",
+      'restore to this point in time: a timestamp (in UTC unless it has a time zone), or a phrase such as "2 hours ago"',
+    )
+    .option("--to-lsn <lsn>", "restore up to this WAL position")
+    .option(
+      "--to-name <name>",
+      "restore up to this restore point, which pg_create_restore_point() has created",
+    )
+    .option("--backup-set <label>", "start from this backup instead of the newest suitable one")
     .addOption(new Option("--set <label>", "an older name of --backup-set").conflicts("backupSet").hideHelp())
     .hook("preAction", (restore) => {
       restore.setOptionValue("backupSet", restore.opts()["backupSet"] ?? restore.opts()["set"]);
     })
     .option(
       "--timeline <number>",
-      "follow the history that has this timeline, if a recovery has left several",
+      "follow the WAL history that contains this timeline, if a recovery has left several histories",
       positiveInteger,
     )
-    .option("--name <cluster>", "name of the new cluster (default: <this one>-restored)")
+    .option(
+      "--name <cluster>",
+      "the name of the new cluster (default: this cluster's name, followed by -restored)",
+    )
     .addOption(
       new Option(
         "--nodes <count>",
-        "number of nodes (default: as in this cluster; 3 with --from-backup)",
+        "the number of nodes (default: as in this cluster, or 3 with --from-backup)",
       ).argParser(parseNodeCount),
     )
     .addOption(
-      new Option("--base-port <port>", "the first port (default: 100 above this cluster's)").argParser(
-        parseBasePort,
-      ),
+      new Option(
+        "--base-port <port>",
+        "the first port of the new cluster (default: 100 above this cluster's)",
+      ).argParser(parseBasePort),
     )
     .option(
       "--from-backup <file>",
-      'restore a lost cluster, or a former repository, by its "quorate secret backup"',
+      'restore a lost cluster, or from a former repository, with the saved output of "quorate secret backup"',
     )
     .addOption(repositoryOption())
-    .option("--check", "check the result with amcheck")
-    .option("--dry-run", "only show which backup and which WAL would be used")
-    .option("--json", "for programs: one JSON object")
+    .option("--check", "check the restored data with amcheck")
+    .option("--dry-run", "show which backup and which WAL would be used, and change nothing")
+    .option("--json", "print the result as a JSON object")
     .action(async (word: string | undefined, { set: _, ...options }) => {
       await run(options.fromBackup === undefined ? "restore" : "restore --from-backup", { ...options, word });
     });
   const backup = program
     .command("backup")
-    .description("list, make, verify, add or move backups; scheduled ones need no command")
+    .description("list, create, verify and configure backups (scheduled backups run automatically)")
     .addHelpText("after", "\nExample:\n  $ quorate backup list");
-  verb(backup, "list", "list the backups in the repository", "quorate backup list --json")
+  clusterCommand(backup, "list", "list the backups in the repository", "quorate backup list --json")
     .addOption(repositoryOption())
-    .option("--json", "for programs: a JSON array")
+    .option("--json", "print the result as a JSON array")
     .action(async (options) => {
       await run("backup list", options, (await import("./format/backups.ts")).printList);
     });
-  verb(backup, "now", "make a backup now, from a follower", "quorate backup now --type full")
-    .addOption(new Option("--type <type>", "default: incr").choices(["full", "diff", "incr"]))
+  clusterCommand(
+    backup,
+    "now",
+    "make a backup now, from a follower if possible",
+    "quorate backup now --type full",
+  )
+    .addOption(
+      new Option("--type <type>", "a full, differential or incremental backup (default: incr)").choices([
+        "full",
+        "diff",
+        "incr",
+      ]),
+    )
     .addOption(repositoryOption())
-    .option("--json", "for programs: one JSON object")
+    .option("--json", "print the result as a JSON object")
     .action(async (options) => {
       await run("backup now", options, (made) => ("message" in made ? console.log(made.message) : undefined));
     });
-  verb(
+  clusterCommand(
     backup,
     "set",
-    "add backups, move them, or change their settings",
+    "enable backups, move them to another repository, or change their settings",
     "quorate backup set s3://bucket/path",
   )
     .argument(
       "[place]",
-      "s3://…, gs://…, azure://…, a directory that all machines share, or a .json file with the fields to change (default: finish an interrupted change)",
+      "where to store backups: s3://…, gs://…, azure://…, a directory that all machines share, or a .json file with the settings to change (default: finish an interrupted change)",
     )
-    .option("--second", 'the place is for a second repository; "none" removes that')
-    .option("--dry-run", "only try to read the repository, and show the steps")
-    .option("--json", "for programs: one JSON object")
+    .option(
+      "--second",
+      'configure the second repository instead of the first, or remove it with the place "none"',
+    )
+    .option("--dry-run", "check that the repository can be read, show the steps, and change nothing")
+    .option("--json", "print the result as a JSON object")
     .action(async (place: string | undefined, options) => {
       await run("backup set", { ...options, place });
     });
-  verb(backup, "verify", "check all checksums in the repository", "quorate backup verify")
+  clusterCommand(
+    backup,
+    "verify",
+    "verify the checksums of all files in the repository",
+    "quorate backup verify",
+  )
     .addOption(repositoryOption())
-    .option("--json", "for programs: one JSON object")
+    .option("--json", "print the result as a JSON object")
     .action(async (options) => {
       await run("backup verify", options, ({ message }) => console.log(message));
     });

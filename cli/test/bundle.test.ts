@@ -23,12 +23,11 @@ function makePlace(test: Test) {
 t.test("a bundle is reused until one of its files changes", async (test) => {
   const { dir, node, cached } = makePlace(test);
   const write = (name: string, text: string): void => fs.writeFileSync(path.join(dir, name), text);
-  const manifest = (file: string): string =>
-    JSON.stringify({ type: "module", exports: { "./word": file }, name: "@quorate/x" });
+  const manifest = (file: string): string => JSON.stringify({ type: "module", imports: { "#word": file } });
   write("package.json", manifest("./word.ts"));
   write(
     "entry.ts",
-    'export const say = async () => [(await import("@quorate/x/word")).word, import.meta.filename].join(" ");',
+    'export const say = async () => [(await import("#word")).word, import.meta.filename].join(" ");',
   );
   write("word.ts", 'export const word: string = "one";');
   write("other.ts", 'export const word: string = "other";');
@@ -51,7 +50,7 @@ t.test("a bundle is reused until one of its files changes", async (test) => {
   fs.utimesSync(path.join(dir, "word.ts"), 1_000, 1_000);
   test.match(said(), /^two /, "a change that keeps the size and the modification time");
   write("package.json", manifest("./other.ts"));
-  test.match(said(), /^other /, "an export that leads to another file");
+  test.match(said(), /^other /, "an import that leads to another file");
 
   write("other.ts", "export const word = ;");
   test.equal(said(), "undefined", "no bundle if the build fails");

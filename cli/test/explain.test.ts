@@ -8,8 +8,8 @@ import t from "tap";
 
 t.test("--cohort", (t) => {
   t.same(parseCohort("n1=a"), [{ id: "n1", zone: "a", region: "" }]);
-  t.throws(() => parseCohort("n1=a,n2"), /"n2" is no node/);
-  t.throws(() => parseCohort("N1=a"), /is no node/);
+  t.throws(() => parseCohort("n1=a,n2"), /"n2" is not a valid node/);
+  t.throws(() => parseCohort("N1=a"), /is not a valid node/);
   t.throws(() => parseCohort("n1=a,n1=b"), /n1 is named twice/);
   t.end();
 });

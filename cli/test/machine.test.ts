@@ -71,7 +71,7 @@ t.test("addresses, buckets, releases", async (test) => {
     { host: "a", ports: { grpc: 5435 } },
     { host: "b", ports: { grpc: 6435 } },
   ]);
-  test.throws(() => parseAddresses("https://a"), /is no address/);
+  test.throws(() => parseAddresses("https://a"), /is not a valid address/);
   test.match(backupOption("s3://b/x/", { AWS_REGION: "eu-west-1" }).backup, {
     repository: { bucket: "b", path: "/x", endpoint: "s3.eu-west-1.amazonaws.com", keyFile: undefined },
   });

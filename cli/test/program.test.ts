@@ -69,7 +69,7 @@ for (const { words, command } of verbs) {
     if (withoutJson.has(words)) {
       t.equal(json, undefined);
     } else {
-      t.match(json?.description, /^for programs: /);
+      t.match(json?.description, /\bJSON\b/);
     }
     t.match(documentation, new RegExp(`^- \\*\\*\`${words}(\`| [A-Z[])`, "m"), "docs/cli.md lists it");
     t.end();
@@ -85,6 +85,27 @@ t.test("what the examples show exists", (t) => {
     for (const [flag] of own.matchAll(/(?<= )--?[a-z][a-z-]*/g)) {
       const known = verb?.command.options.some(({ long, short }) => long === flag || short === flag);
       t.ok(known, `quorate ${line}: ${flag}`);
+    }
+  }
+  t.end();
+});
+
+t.test("a renamed option has both names, and the help shows only the new one", (t) => {
+  const cases = [
+    ["workflow switch", "--max-pause", "--most-pause", "3s", { mostPause: 3_000 }],
+    ["workflow reverse", "--max-pause", "--most-pause", "3s", { mostPause: 3_000 }],
+    ["cluster upgrade", "--max-pause", "--most-pause", "3s", { mostPause: 3_000 }],
+    ["move orders", "--skip-check", "--despite", "f g", { despite: ["f", "g"] }],
+    ["reshard balance", "--skip-check", "--despite", "f g", { despite: ["f", "g"] }],
+  ] as const;
+  for (const [line, name, oldName, values, expected] of cases) {
+    for (const flag of [name, oldName]) {
+      const root = buildProgram(() => undefined);
+      const command = verbsOf(root).verbs.find(({ words }) => line.startsWith(words))?.command ?? root;
+      command.action(() => undefined);
+      root.parse(`${line} ${flag} ${values}`.split(" "), { from: "user" });
+      t.has(command.opts(), expected, `${line} ${flag}`);
+      t.equal(helpOf(command).includes(flag), flag === name, "in the help");
     }
   }
   t.end();

@@ -1,5 +1,5 @@
 import t from "tap";
-import { passesCheck } from "../src/format/status.ts";
+import { passesCheck } from "../src/commands/status.ts";
 
 const passes = (status: object): Promise<boolean> => passesCheck(status as Parameters<typeof passesCheck>[0]);
 const well = { leader: "n1", suspended: false, alarms: [], backup: { alarms: [] } };

@@ -48,7 +48,7 @@ export async function untilSlotsAreCopied(
 /** The limit is for a busy machine. */
 export async function reshard(cluster: ShardedCluster, bank: Bank, ...words: string[]): Promise<void> {
   await cluster.run("reshard", ...words);
-  await cluster.run("workflow", "switch", "--most-pause", "9s");
+  await cluster.run("workflow", "switch", "--max-pause", "9s");
   await bank.progress();
   await cluster.run("workflow", "complete");
 }

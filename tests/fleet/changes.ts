@@ -55,7 +55,7 @@ await t.test("a database is imported from a listed server", async (test) => {
   await test.rejects(run(`import check ${url} --tenant store`), /only from listed servers/);
   await run("fleet up --import-from 127.0.0.1");
   await test.rejects(run(`import ${url} --tenant fleet`), /runs no workflows/);
-  await test.rejects(run(`import ${url} --tenant store`), /mend what blocks/, "dblink");
+  await test.rejects(run(`import ${url} --tenant store`), /fix what blocks/, "dblink");
   await run(`import ${url} --tenant store --exclude-extension dblink`);
   await until(
     "it to follow",

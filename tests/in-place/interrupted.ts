@@ -51,7 +51,7 @@ t.test("in the middle of a step, a process of a node dies", async (test) => {
   const { cluster, round, finish } = await begin(test);
   const at = (line: RegExp, kill: () => unknown) =>
     runCommand(cluster, undefined, (text) => line.test(text) && kill()).then((said) =>
-      test.match(said, /given up/, said),
+      test.match(said, /upgrade is aborted/, said),
     );
   /** An open transaction delays the stop. Otherwise it could be over before the kill. */
   const atStop = async (kill: () => unknown) => {

@@ -157,7 +157,7 @@ t.test("a single node, after an attempt in which pg_upgrade fails", async (test)
   // 18 lacks this column, and pg_upgrade --check doesn't see that.
   await ask(cluster, "create view outdated as select wal_write from pg_stat_wal");
   const { stderr } = await quorate(...inPlace, "--dir", cluster.dir);
-  test.match(stderr, /"wal_write" does not exist[\s\S]*given up/, stderr);
+  test.match(stderr, /"wal_write" does not exist[\s\S]*upgrade is aborted/, stderr);
   await judge(test, cluster, append, 17);
   append.start();
   await ask(cluster, "drop view outdated");
@@ -186,7 +186,7 @@ t.test("the archiver hangs at the stop", async (test) => {
     return runCommand(cluster, undefined, hang, [...inPlace, ...more]);
   };
   const said = await attempt(/The backup from before/);
-  test.match(said, /couldn't archive its WAL[\s\S]*given up/, said);
+  test.match(said, /couldn't archive its WAL[\s\S]*upgrade is aborted/, said);
   await judge(test, cluster, append, 17);
   const { gapMs } = append.longestGapSince(0);
   assertWithin(test, gapMs, 30_000, "the longest time without a write");

@@ -23,7 +23,7 @@ async function spread(test: Test, shop: Shop): Promise<void> {
   await shop.underLoad(test, () => shop.quorate("database", "shard", "app"), 2);
   await shop.underLoad(test, async () => {
     await shop.quorate("move", "orders", "--key=id");
-    await shop.quorate("workflow", "switch", "--most-pause=20s");
+    await shop.quorate("workflow", "switch", "--max-pause=20s");
     await shop.quorate("workflow", "complete");
   });
   const rowsOf = async (shard: string): Promise<number> =>

@@ -338,7 +338,7 @@ await t.test("three shards become four, and are restored", async (t) => {
   await wide.underLoad(t, async () => {
     await wide.change({ shards: 4 });
     await wide.quorate("reshard", "balance");
-    await wide.quorate("workflow", "switch", "--most-pause=10s");
+    await wide.quorate("workflow", "switch", "--max-pause=10s");
     await wide.quorate("workflow", "complete");
   });
   t.not(

@@ -54,7 +54,7 @@ await t.test("under load", async (test) => {
       JSON.parse(await done(test, cluster, "workflow", "show", "--json")).compared === "equal";
     await until("the next leader to have compared", isEqual);
     test.match(await done(test, cluster, "status"), /workflow: wider is following/);
-    test.comment(await done(test, cluster, "workflow", "switch", "--most-pause", "9s"));
+    test.comment(await done(test, cluster, "workflow", "switch", "--max-pause", "9s"));
     test.equal(await valueIn(cluster, typeSql), "bigint");
 
     await test.test("a branch has the side that served, and no workflow", async (test) => {

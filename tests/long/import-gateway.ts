@@ -49,7 +49,7 @@ async function switchWithDeath(): Promise<string> {
   const slow = new pg.Client(cluster.superuser(leader, "postgres"));
   await slow.connect();
   await slow.query(`select quorate.try_workflow_lock_shared(${use}, true)`);
-  const switching = quorate("workflow", "switch", "--most-pause", "10s", "--dir", cluster.dir);
+  const switching = quorate("workflow", "switch", "--max-pause", "10s", "--dir", cluster.dir);
   const isFree = async () =>
     (await slow.query(`select quorate.try_workflow_lock_shared(${hold}, false) as is`)).rows[0].is;
   await poll(async () => !(await isFree()), { what: "the hold", timeoutMs: 60_000 });

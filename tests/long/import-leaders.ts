@@ -106,7 +106,7 @@ test("an import across leader changes, a user's slot and a restore", async (t) =
   await write();
 
   for (const order of ["switch", "reverse", "switch"]) {
-    await verb("workflow", order, "--most-pause", "30s");
+    await verb("workflow", order, "--max-pause", "30s");
     await write();
     await loseLeader();
     await write();

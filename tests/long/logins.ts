@@ -166,7 +166,7 @@ await t.test("one node: LDAP, and what the server enforces", async (test) => {
   });
 
   const kept = ["--password-file", fileWith("kept", "kept"), "--dir", cluster.dir];
-  test.match((await quorate("role", "password", "ada", ...kept)).stderr, /this password doesn't count/);
+  test.match((await quorate("role", "password", "ada", ...kept)).stderr, /this password is not used/);
   test.match(await ask({ port: direct, user: "ada", password: "kept" }), /^28000 .*password does not count/);
   const atConsole = new pg.Client({
     host: "127.0.0.1",

@@ -15,7 +15,7 @@ test("every answer is true", async (t) => {
   for (const wrong of [[], ["--role", "postgres"], ["--set", "port=many"]]) {
     t.match(
       (await quorate("rest", "on", "--dir", cluster.dir, ...wrong)).stderr,
-      /who may ask|superuser|port:/,
+      /which roles may send requests|superuser|port:/,
     );
   }
   const first = ["--role", "member", "--set", `port=${port}`, "--set", "preRequest=public.guard"];

@@ -50,7 +50,7 @@ test(`histories with leader changes and a reshard (seed ${seed})`, async (t) => 
   await withFault("a reshard", async () => {
     await site.run("reshard", "split", "s3", "--into", "s3,s4", "--database", "shop");
     await goOn();
-    await site.run("workflow", "switch", "--most-pause", "20s");
+    await site.run("workflow", "switch", "--max-pause", "20s");
     await goOn();
     await site.run("workflow", "complete");
   });

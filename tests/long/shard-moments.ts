@@ -242,7 +242,7 @@ test(`a bank works, and is lost (seed ${seed})`, { skip: existsSync(momentsFile)
   };
   const reshard = async (kind: string, ...words: string[]): Promise<void> => {
     await phase(`the copy for a ${kind}`, () => cluster.run("reshard", kind, ...words));
-    await phase(`the switch of a ${kind}`, () => cluster.run("workflow", "switch", "--most-pause", "9s"));
+    await phase(`the switch of a ${kind}`, () => cluster.run("workflow", "switch", "--max-pause", "9s"));
     await cluster.run("workflow", "complete");
   };
   const pointAfterSegments = async (): Promise<number> => {

@@ -18,7 +18,7 @@ import { checkLogins, factsSql, makeShop, Shop, shopUrl, sql } from "./shop.ts";
 const words = ["cluster", "upgrade", "--major", "18"];
 /** A busy host needs more than the default, like QUORATE_MOST_PAUSE=20s. */
 const mostPause = process.env["QUORATE_MOST_PAUSE"];
-const patience = mostPause === undefined ? [] : [`--most-pause=${mostPause}`];
+const patience = mostPause === undefined ? [] : [`--max-pause=${mostPause}`];
 /** What a client gets if the leader that serves it is killed. */
 const cut = /^(40001|08007|40003) /;
 /** Sidecars find them as they would in a package. */

@@ -20,7 +20,7 @@ import { mistakesIn, openBooks, readBooks } from "../shards/lib/books.ts";
 import { asPods, awaitBackups, onMachines, type Site } from "./sites.ts";
 
 const beside = ["cluster", "upgrade", "--major", "18"];
-const patient = "--most-pause=20s";
+const patient = "--max-pause=20s";
 const thereAndBack = [
   ["--switch", 18],
   ["--reverse", 17],

@@ -75,7 +75,7 @@ for (const move of [
   applications.flatMap(({ keys }) => keys),
 ]) {
   await cluster.run("move", ...move);
-  await cluster.run("workflow", "switch", "--most-pause", "60s");
+  await cluster.run("workflow", "switch", "--max-pause", "60s");
   await cluster.run("workflow", "complete");
 }
 

@@ -63,7 +63,7 @@ async function compare(t: Test, title: string, version: string, own: string): Pr
 }
 
 async function finishWorkflow(): Promise<void> {
-  await cluster.run("workflow", "switch", "--most-pause", "60s");
+  await cluster.run("workflow", "switch", "--max-pause", "60s");
   await cluster.run("workflow", "complete");
 }
 

@@ -32,15 +32,12 @@ function argumentsOf(command: Command): Parameter[] {
   });
 }
 
-/** The help texts say this in several ways. */
-const plainDryRun = /^only (check( it)?,? and )?show (the steps|what would change)(, and change nothing)?$/;
-
 function parameterOf(command: Command, option: Option): Parameter {
   const text = withoutEmptyDefault(command.createHelp().optionDescription(option));
   return {
     name: option.long ?? option.flags,
     form: option.flags.replace(/ <(.+)>/, (_, value: string) => `=${value.toUpperCase()}`),
-    text: plainDryRun.test(text) ? "only check and show the steps; change nothing" : text,
+    text,
   };
 }
 
@@ -108,8 +105,8 @@ function renderJob(heading: string, verbs: readonly Command[], common: readonly 
       ? ""
       : " (none of the six)";
     lines.push(`- **${code(usage)}**${also}${none}: ${escaped(verb.description())}`);
-    // "the node" and "its name" say no more than the argument's own name.
-    for (const argument of argumentsOf(verb).filter(({ text }) => !/^(the|its) \w+$/.test(text))) {
+    // "the name of the node" says no more than the argument's own name.
+    for (const argument of argumentsOf(verb).filter(({ text }) => !/^the name of the \w+$/.test(text))) {
       if (!explained.has(keyOf(argument))) {
         lines.push(`  - ${renderParameter(argument)}`);
       }

@@ -45,7 +45,7 @@ test("a shard is added and removed under load", async (t) => {
   const allow = (allowed: boolean) =>
     cluster.query("s1", `alter database second allow_connections ${allowed}`, "postgres");
   await allow(false);
-  t.match(await cluster.try("shard", "add"), { code: 1, stderr: /second takes no connections/ });
+  t.match(await cluster.try("shard", "add"), { code: 1, stderr: /second accepts no connections/ });
   await allow(true);
   // An attempt doesn't count the steps that earlier ones have finished. The last two are those of the second database.
   await interrupt([1, 2, 1, 2, 3, 4, 5, 4, 5], "shard", "add");

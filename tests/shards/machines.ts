@@ -49,10 +49,10 @@ test("shards on machines", async (t) => {
     t.match(await site.try("database", "create", "shop"), refusal(/s3 is being added/));
     t.match(await site.json("shard", "join"), { shards: ["s1", "s2", "s3"] });
     await site.json("reshard", "split", "s2", "--into", "s2,s3");
-    await site.json("workflow", "switch", "--most-pause", "20s");
+    await site.json("workflow", "switch", "--max-pause", "20s");
     await sql("update accounts set credit = credit + 1");
     t.ok((await site.query("s3", "select from accounts where credit = 2")).length > 0);
-    await site.json("workflow", "reverse", "--most-pause", "20s");
+    await site.json("workflow", "reverse", "--max-pause", "20s");
     t.match(await site.try("shard", "remove", "s3"), refusal(/workflow/), "a move still needs it");
     await site.json("workflow", "cancel");
     t.match(await site.try("shard", "remove", "s2"), refusal(/has a range/));

@@ -19,7 +19,7 @@ test("tables that have rows become sharded and get a wider column, while orders 
     insert into customers (name) select 'customer ' || n from generate_series(1, 10000) n;
     insert into orders (customer_id) select id from customers, generate_series(1, 10)`);
 
-  t.match(await shown("move", "customers"), /Add --key, --to or --reference/);
+  t.match(await shown("move", "customers"), /add --key, --to or --reference/);
   t.match(await shown("move", "customers", "--key", "id", "--database", "postgres"), /has no shards/);
   t.match(await shown("move", "customers", "--key", "id"), /could refer to a row on another shard/);
   const move = ["move", "customers=id", "orders", "--key", "customer_id"];
@@ -53,7 +53,7 @@ test("tables that have rows become sharded and get a wider column, while orders 
   await order("switch", /the new side serves/);
   await order("complete", /it is complete/);
   const rename = ["alter", "customers", "ALTER name TYPE text USING upper(name)"];
-  t.match(await shown(...rename, "--back", "ALTER name TYPE text", "--dry-run"), /nothing stands in the way/);
+  t.match(await shown(...rename, "--back", "ALTER name TYPE text", "--dry-run"), /all checks have passed/);
   t.match(await shown(...rename, "--one-way"), /can't be reversed/);
   await order("switch", /the new side serves/);
   await order("reverse", /it goes one way/);

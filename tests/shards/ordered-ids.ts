@@ -31,7 +31,7 @@ test("ids that rise over all tenants", async (t) => {
       return found;
     });
   const finishWorkflow = async (): Promise<void> => {
-    await cluster.run("workflow", "switch", "--most-pause", "60s");
+    await cluster.run("workflow", "switch", "--max-pause", "60s");
     await cluster.run("workflow", "complete");
   };
   t.equal(await polled(24), 24, "before the move");

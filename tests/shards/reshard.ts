@@ -18,7 +18,7 @@ test("2 shards become more, and 2 again", async (t) => {
   t.teardown(() => bank.stop());
   const order = async (verb: string): Promise<void> => {
     // The limit is for a busy machine.
-    const said = await cluster.run("workflow", verb, ...(verb === "complete" ? [] : ["--most-pause", "9s"]));
+    const said = await cluster.run("workflow", verb, ...(verb === "complete" ? [] : ["--max-pause", "9s"]));
     t.comment(/^reshard-app: .*/m.exec(said)?.[0]);
     await bank.progress();
   };

@@ -142,7 +142,7 @@ test(`no duplicate under races, ${kills} kills and a reshard (seed ${seed})`, as
   race.errors.clear();
   await cluster.run("reshard", "split", "s2", "--into", "s2,s3");
   for (const verb of ["switch", "reverse", "switch", "complete"]) {
-    await cluster.run("workflow", verb, ...(verb === "complete" ? [] : ["--most-pause", "9s"]));
+    await cluster.run("workflow", verb, ...(verb === "complete" ? [] : ["--max-pause", "9s"]));
     await race.progress();
   }
   await race.stop();

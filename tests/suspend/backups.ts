@@ -27,7 +27,7 @@ t.test("a restore to a moment of an earlier sleep, or of the present one", async
   }
   for (const rows of [4, 3, 1]) {
     await t.test(`sleep ${rows}`, async (t) => {
-      const note = rows === 4 ? /^The archive has no commit after the asked moment/ : undefined;
+      const note = rows === 4 ? /^The archive has no commit after the requested time/ : undefined;
       const copy = await restored(t, original, ["--to-time", moments[rows - 1] ?? ""], note);
       t.equal((await sql(copy, "table kept")).rowCount, rows);
     });

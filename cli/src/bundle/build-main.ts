@@ -65,7 +65,7 @@ async function load({ path: file }: { readonly path: string }): Promise<OnLoadRe
 
 /** Undefined leaves the name to esbuild, which bundles its file. */
 function resolveLibrary({ path: name, importer }: OnResolveArgs): OnResolveResult | undefined {
-  if (isBuiltin(name) || name.startsWith("@quorate/") || bundledLibraries.includes(name)) {
+  if (isBuiltin(name) || /^(@quorate\/|#)/.test(name) || bundledLibraries.includes(name)) {
     return undefined;
   }
   // An installed npm package has its own sources below node_modules/quorate/.

@@ -4,18 +4,24 @@ import { parseDuration } from "@quorate/common";
 import { bad } from "@quorate/control/error-codes.ts";
 import type { Input } from "@quorate/control/operations/index.ts";
 import { type Command, InvalidArgumentError, Option } from "commander";
-import { jsonOption, parseMajor, throttleOption, verb } from "./parts.ts";
-import { run, runs } from "./run.ts";
-import { milliseconds } from "./workflows.ts";
+import {
+  clusterCommand,
+  jsonOption,
+  milliseconds,
+  parseMajor,
+  throttleOption,
+  withMaxPause,
+} from "./options.ts";
+import { actionFor, run } from "./run.ts";
 
 type Step = Input<"cluster upgrade --major">["step"];
 
 const steps = [
-  ["compare", "compare all rows of both clusters again"],
-  ["switch", "let the new cluster serve, after a short pause"],
-  ["reverse", "let the old cluster serve again, with all changes since the switch"],
-  ["complete", "give up the way back; the new nodes take the places of the old ones"],
-  ["cancel", "stay with the old cluster, and remove the new one"],
+  ["compare", "compare all rows of the old and the new cluster again"],
+  ["switch", "send clients to the new cluster, after a short pause"],
+  ["reverse", "send clients back to the old cluster, which keeps all changes made since the switch"],
+  ["complete", "finish the upgrade by replacing the old nodes with the new ones, which can't be reversed"],
+  ["cancel", "cancel the upgrade, and remove the new cluster"],
 ] as const;
 const stepNames = steps.map(([name]) => name);
 
@@ -40,57 +46,63 @@ function portOffset(text: string): number {
 
 /** Undefined: this is no upgrade by a new cluster. */
 function stepOf(options: Readonly<Record<string, unknown>>): Step | undefined {
-  const isBeside = options["major"] !== undefined && !options["inPlace"] && !options["withoutBackup"];
-  const step = isBeside ? (stepNames.find((name) => options[name] === true) ?? "copy") : undefined;
-  for (const [name, takers] of Object.entries(stepsOf)) {
-    if (options[name] !== undefined && !takers.some((each) => each === step)) {
-      const why = isBeside ? `doesn't belong to the step "${step}"` : "needs --major, without --in-place";
-      throw bad(
-        `--${name.replace(/[A-Z]/g, "-$&").toLowerCase()} ${why}: see "quorate cluster upgrade --help"`,
-      );
+  const usesNewCluster = options["major"] !== undefined && !options["inPlace"] && !options["withoutBackup"];
+  const step = usesNewCluster ? (stepNames.find((name) => options[name] === true) ?? "copy") : undefined;
+  for (const [name, allowedSteps] of Object.entries(stepsOf)) {
+    if (options[name] !== undefined && !allowedSteps.some((each) => each === step)) {
+      const why = usesNewCluster
+        ? `doesn't belong to the step "${step}"`
+        : "needs --major, without --in-place";
+      const flag = name === "mostPause" ? "max-pause" : name.replace(/[A-Z]/g, "-$&").toLowerCase();
+      throw bad(`--${flag} ${why}: see "quorate cluster upgrade --help"`);
     }
   }
   return step;
 }
 
 export function addUpgrade(cluster: Command): void {
-  const command = verb(
+  const command = clusterCommand(
     cluster,
     "upgrade",
-    "start the installed release node by node, or change PostgreSQL's major version",
+    "upgrade to the installed release one node at a time, or to another major version of PostgreSQL",
     "quorate cluster upgrade --dry-run",
   )
-    .option("--dry-run", "only show the steps, and change nothing")
+    .option("--dry-run", "show the steps, and change nothing")
     .addOption(jsonOption())
-    .option("--bin-dir <directory>", "change only PostgreSQL, to the one in this directory on every machine")
+    .option(
+      "--bin-dir <directory>",
+      "upgrade only PostgreSQL, to the programs in this directory on every machine",
+    )
     .option(
       "--major <version>",
-      "copy all into a new cluster of this major version, on the same machines",
+      "upgrade to this major version by copying all data into a new cluster on the same machines",
       parseMajor,
     )
-    .option("--in-place", "with --major: stop the cluster, and use pg_upgrade; for small databases")
-    .option("--without-backup", "with --in-place: make no backup before")
+    .option(
+      "--in-place",
+      "with --major: stop the cluster and run pg_upgrade instead, which suits small databases",
+    )
+    .option("--without-backup", "with --in-place: don't make a backup first")
     .option(
       "--port-offset <number>",
-      "from the nodes' ports to those of the new cluster (default: 100)",
+      "the number to add to each node's ports to get those of the new cluster (default: 100)",
       portOffset,
     )
     .addOption(throttleOption());
   for (const [name, summary] of steps) {
     command.addOption(new Option(`--${name}`, `with --major: ${summary}`));
   }
-  command
-    .option("--most-pause <time>", "undo a switch if its pause gets longer (default: 1s)", milliseconds)
+  withMaxPause(command, "1s")
     .option(
       "--cancel-after <time>",
-      "at a switch, cancel transactions that are older than this",
+      "during the switch, cancel transactions that are older than this",
       milliseconds,
     )
     .option(
       "--uncompared",
-      'switch or reverse although the clusters weren\'t found equal, and accept losses as "workflow switch" does',
+      'switch or reverse even if no comparison has found the clusters equal, and accept the same losses as "quorate workflow switch --uncompared"',
     )
-    .option("--force", "complete or cancel although a machine or the other cluster is lost")
+    .option("--force", "complete or cancel even if a machine or the other cluster is lost")
     .action(async (given) => {
       const step = stepOf(given);
       const { inPlace, ...options } = given;
@@ -114,25 +126,28 @@ export function idleSeconds(text: string): number {
   return seconds;
 }
 
-export function addSleep(cluster: Command): void {
-  verb(
+export function addSuspendAndResume(cluster: Command): void {
+  clusterCommand(
     cluster,
     "suspend",
-    "stop Postgres on all nodes until a client comes",
+    "stop PostgreSQL on all nodes until a client connects",
     "quorate cluster suspend --after 5m",
   )
     .addOption(
-      new Option("--after <time>", 'not now, but whenever it has been idle this long; or "never"')
+      new Option(
+        "--after <time>",
+        'don\'t suspend the cluster now, but whenever it has been idle for this long ("never" turns that off)',
+      )
         .argParser(idleSeconds)
         .conflicts("force"),
     )
     .option(
       "--force",
-      "also if sessions end, unlogged tables are emptied, a node is missing or the archive lags",
+      "suspend even if that ends sessions or empties unlogged tables, or if a node is missing or archiving lags",
     )
     .addOption(jsonOption())
-    .action(runs("cluster suspend"));
-  verb(cluster, "resume", "wake a suspended cluster", "quorate cluster resume")
+    .action(actionFor("cluster suspend"));
+  clusterCommand(cluster, "resume", "resume a suspended cluster", "quorate cluster resume")
     .addOption(jsonOption())
-    .action(runs("cluster resume"));
+    .action(actionFor("cluster resume"));
 }

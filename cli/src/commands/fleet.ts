@@ -1,4 +1,4 @@
-/** The verbs of a fleet. */
+/** The commands of a fleet. */
 
 import { codeOf, messageOf } from "@quorate/common";
 import { defaultMajor } from "@quorate/config/majors.ts";
@@ -7,16 +7,25 @@ import type { Input, Name, Result } from "@quorate/fleet/operations.ts";
 import { type Command, InvalidArgumentError } from "commander";
 import type { Terminal } from "../format/terminal.ts";
 import { idleSeconds } from "./cluster.ts";
-import { group, hostNames, jsonOption, localVerb, parseMajor, positiveInteger, setting } from "./parts.ts";
-import { type ForPeople, present, run as runOnCluster, withArguments } from "./run.ts";
+import {
+  commandGroup,
+  jsonOption,
+  localCommand,
+  parseHostNames,
+  parseMajor,
+  parseSetting,
+  positiveInteger,
+} from "./options.ts";
+import { type Formatter, runAndPrint, run as runOnCluster, withArguments } from "./run.ts";
 
-const several = (text: string, before: string[] = []): string[] => [...before, text];
-const dir = "the fleet's directory (default: $QUORATE_FLEET, /etc/quorate/fleet, or one per user)";
+const collect = (text: string, before: string[] = []): string[] => [...before, text];
+const dir =
+  "the fleet's directory (default: $QUORATE_FLEET, /etc/quorate/fleet, or a directory in your home)";
 
 function run<Of extends Name>(
   name: Of,
   options: Input<Of> & { dir?: string; json?: boolean },
-  forPeople?: ForPeople<Result<Of>>,
+  format?: Formatter<Result<Of>>,
 ): Promise<Result<Of>> {
   const { dir, json, ...input } = options;
   const fleet = dir === undefined ? {} : { dir };
@@ -24,10 +33,10 @@ function run<Of extends Name>(
     (await (
       await import("@quorate/fleet/operations.ts")
     ).perform(name, fleet, input as Input<Of>, terminal)) as Result<Of>;
-  return present({ json }, work, forPeople);
+  return runAndPrint({ json }, work, format);
 }
 
-function runs<Of extends Name>(
+function actionFor<Of extends Name>(
   name: Of,
   ...fields: (keyof Input<Of>)[]
 ): (...parsed: unknown[]) => Promise<void> {
@@ -45,96 +54,152 @@ function count(text: string): number {
 
 const idleTime = (text: string): number => (/^\d+$/.test(text) ? count(text) : idleSeconds(text));
 
-const withPlan = (command: Command): Command =>
+const withFleetOptions = (command: Command): Command =>
   command
-    .option("--host <name=address/zone>", "a machine (repeatable; default: three hosts on this one)", several)
+    .option(
+      "--host <name=address/zone>",
+      "a machine of the fleet (repeatable; default: three hosts on this machine)",
+      collect,
+    )
     .option("--base-port <port>", "the first port of a new host (default: 7000)", positiveInteger)
-    .option("--slots <count>", "how many nodes a new host takes (default: 300)", positiveInteger)
-    .option("--names <names>", "by which clients reach the gateways; *.DOMAIN switches SNI on", hostNames)
+    .option("--slots <count>", "the maximum number of nodes on a new host (default: 300)", positiveInteger)
+    .option(
+      "--names <names>",
+      "the host names by which clients reach the gateways (*.DOMAIN enables routing by SNI)",
+      parseHostNames,
+    )
     .option(
       "--backup <place>",
-      "s3://…, gs://…, azure://…, a directory that all machines share, or a .json file",
+      "where to store backups: s3://…, gs://…, azure://…, a directory that all machines share, or a .json file with backup settings",
     )
-    .option("--no-backup", "make no backups")
-    .option("--import-from <servers>", "all that databases may be imported from: names, *.DOMAIN, networks");
+    .option("--no-backup", "don't make backups")
+    .option(
+      "--import-from <servers>",
+      "allow imports only from these servers: host names, *.DOMAIN or networks",
+    );
 
-const withRecipe = (command: Command, nodes: number): Command =>
+const withDatabaseOptions = (command: Command, nodes: number): Command =>
   command
-    .option("--nodes <count>", `how many nodes it has (default: ${nodes})`, positiveInteger)
-    .option("--idle <time>", 'suspend it after this time without use, or "never" (default: 5m)', idleTime)
-    .option("--set <name=value>", "a setting of PostgreSQL (repeatable)", setting);
+    .option("--nodes <count>", `the number of nodes (default: ${nodes})`, positiveInteger)
+    .option(
+      "--idle <time>",
+      'suspend the database when it has been idle for this long, or "never" (default: 5m)',
+      idleTime,
+    )
+    .option("--set <name=value>", "a PostgreSQL setting (repeatable)", parseSetting);
 
 export function addFleet(program: Command, exit: (code: number) => void): void {
-  const fleet = group(program, "fleet", "run many small databases on shared machines", "quorate fleet up");
-  const verb = (name: string, summary: string, example = ""): Command =>
-    localVerb(fleet, name, summary, `quorate fleet ${name}${example}`, dir).addOption(jsonOption());
-  const named = (name: string, summary: string, example = ""): Command =>
-    verb(name, summary, ` shop${example}`).argument("<database>", "its name");
-  const major = ["--major <version>", `of PostgreSQL (default: ${defaultMajor})`, parseMajor] as const;
-  const template = ["--template <database>", "begin as a copy of this database"] as const;
-
-  withPlan(verb("up", "make or start a fleet, and renew its certificates")).action(runs("fleet up"));
-  verb("down", "stop a local fleet").action(runs("fleet down"));
-  withPlan(verb("init", "write the directories of new machines", " --host h4=10.0.1.8/a")).action(
-    runs("fleet init"),
+  const fleet = commandGroup(
+    program,
+    "fleet",
+    "run many small databases on shared machines",
+    "quorate fleet up",
   );
-  group(
+  const subcommand = (name: string, summary: string, example = ""): Command =>
+    localCommand(fleet, name, summary, `quorate fleet ${name}${example}`, dir).addOption(jsonOption());
+  const named = (name: string, summary: string, example = ""): Command =>
+    subcommand(name, summary, ` shop${example}`).argument("<database>", "the name of the database");
+  const major = [
+    "--major <version>",
+    `the major version of PostgreSQL (default: ${defaultMajor})`,
+    parseMajor,
+  ] as const;
+  const template = ["--template <database>", "start as a copy of this database"] as const;
+
+  withFleetOptions(subcommand("up", "create or start a fleet, and renew its certificates")).action(
+    actionFor("fleet up"),
+  );
+  subcommand("down", "stop a local fleet").action(actionFor("fleet down"));
+  withFleetOptions(
+    subcommand("init", "create a configuration directory for each new machine", " --host h4=10.0.1.8/a"),
+  ).action(actionFor("fleet init"));
+  commandGroup(
     fleet,
     "run",
     "run this machine's part of a fleet, in the foreground",
     "quorate fleet run /var/lib/quorate/host",
   )
-    .argument("<directory>", 'the directory that "quorate fleet init" wrote for it')
-    .option("--json", "for programs: its log is JSON lines in any case")
+    .argument("<directory>", 'the directory that "quorate fleet init" has created for this machine')
+    .option("--json", "has no effect, because the log is always in JSON")
     .action(async (directory: string) => {
-      await present({}, async () => void (await import("@quorate/fleet/hosts.ts")).runHost(directory));
+      await runAndPrint({}, async () => void (await import("@quorate/fleet/hosts.ts")).runHost(directory));
     });
-  verb("hosts", "list the machines").action(runs("fleet hosts"));
+  subcommand("hosts", "list the machines of the fleet").action(actionFor("fleet hosts"));
   for (const [name, summary] of [
-    ["drain", "move all nodes of a host, dead or alive, to other hosts"],
-    ["remove", "drain a host, and take it out of the fleet"],
+    ["drain", "move all nodes of a host to other hosts, even if that host is down"],
+    ["remove", "drain a host, and remove it from the fleet"],
   ] as const) {
-    verb(name, summary, " h2")
-      .argument("<host>", "its name")
-      .action(runs(`fleet ${name}`, "host"));
+    subcommand(name, summary, " h2")
+      .argument("<host>", "the name of the host")
+      .action(actionFor(`fleet ${name}`, "host"));
   }
-  verb("tend", "for a timer: renew certificates, refill spares, finish interrupted work").action(
-    runs("fleet tend"),
-  );
-  verb("backup", "add backups to all databases, or move them", " s3://bucket/path")
-    .argument("<place>", "s3://…, gs://…, azure://…, a directory that all machines share, or a .json file")
-    .option("--second", 'the place is for a second repository; "none" removes that')
-    .action(runs("fleet backup", "place"));
-  verb("upgrade", "start the installed release, host by host and database by database")
-    .argument("[database...]", 'with --major: those that get it; "fleet": its own cluster')
-    .option("--major <version>", "instead: STOP these databases, one at a time, for pg_upgrade", parseMajor)
-    .option("--without-backup", "with --major: although there would be no way back")
-    .option("--dry-run", "only check it, and change nothing")
+  subcommand(
+    "tend",
+    "run periodic maintenance: renew certificates, replace used spare databases, and finish interrupted work",
+  ).action(actionFor("fleet tend"));
+  subcommand(
+    "backup",
+    "enable backups for all databases, or move them to another repository",
+    " s3://bucket/path",
+  )
+    .argument(
+      "<place>",
+      "where to store backups: s3://…, gs://…, azure://…, a directory that all machines share, or a .json file with backup settings",
+    )
+    .option(
+      "--second",
+      'configure the second repository instead of the first, or remove it with the place "none"',
+    )
+    .action(actionFor("fleet backup", "place"));
+  subcommand("upgrade", "upgrade to the installed release, one host and one database at a time")
+    .argument(
+      "[database...]",
+      'with --major: the databases to upgrade, or "fleet" for the fleet\'s own cluster',
+    )
+    .option(
+      "--major <version>",
+      "upgrade PostgreSQL to this major version with pg_upgrade instead, which STOPS each named database in turn",
+      parseMajor,
+    )
+    .option("--without-backup", "with --major: upgrade even without a backup to go back to")
+    .option("--dry-run", "run the checks, and change nothing")
     .action(async (names: string[], options) => {
       if (options.major === undefined && (names.length > 0 || options.withoutBackup === true)) {
-        throw bad("a release is for the whole fleet: databases and --without-backup need --major");
+        throw bad(
+          "an upgrade to a new release applies to the whole fleet: names of databases and --without-backup need --major",
+        );
       }
       await (options.major === undefined
         ? run("fleet upgrade", options)
         : run("fleet upgrade --major", { ...options, names }));
     });
-  named("restore", `bring a dropped database back; "fleet": the fleet's own cluster`)
-    .argument("[name]", "its new name (default: the old one)")
-    .option("--at <moment>", "as for branch (default: as it was dropped)")
-    .option("--nodes <count>", "how many nodes it has (default: as before)", positiveInteger)
-    .option("--yes", "really replace the fleet's own cluster")
-    .action(runs("fleet restore", "from", "name"));
-  withRecipe(named("create", "make a database, as a cluster of its own"), 3)
+  named("restore", 'restore a dropped database, or with the name "fleet" the fleet\'s own cluster')
+    .argument("[name]", "the name of the restored database (default: its old name)")
+    .option(
+      "--at <moment>",
+      'restore to this point in time, written as for "quorate branch" (default: when it was dropped)',
+    )
+    .option("--nodes <count>", "the number of nodes (default: as before)", positiveInteger)
+    .option("--yes", "confirm that the fleet's own cluster is to be replaced")
+    .action(actionFor("fleet restore", "from", "name"));
+  withDatabaseOptions(named("create", "create a database, which runs as a cluster of its own"), 3)
     .option(...template)
     .option(...major)
-    .action(runs("fleet create", "name"));
-  withRecipe(verb("spares", "make databases in advance, so that create takes no time", " 5"), 3)
-    .argument("<count>", "how many there shall be with these options", count)
+    .action(actionFor("fleet create", "name"));
+  withDatabaseOptions(
+    subcommand(
+      "spares",
+      'keep spare databases ready, so that "quorate fleet create" doesn\'t have to wait for a new one',
+      " 5",
+    ),
+    3,
+  )
+    .argument("<count>", "the number of spare databases to keep with these options", count)
     .option(...template)
     .option(...major)
-    .action(runs("fleet spares", "count"));
-  verb("list", "list the databases")
-    .option("--dropped", "those that were dropped")
+    .action(actionFor("fleet spares", "count"));
+  subcommand("list", "list the databases")
+    .option("--dropped", "list the dropped databases instead")
     .action(async ({ dropped, ...options }) => {
       await run(dropped === true ? "fleet list --dropped" : "fleet list", options);
     });
@@ -143,69 +208,82 @@ export function addFleet(program: Command, exit: (code: number) => void): void {
     await run("fleet show", { ...options, name }, (picture) => console.log(formatPicture(picture)));
   });
   named("url", "print a database's connection string")
-    .option("--all", "with all gateways; libpq takes the first one that answers")
+    .option("--all", "list all gateways in the string, so that libpq uses the first one that answers")
     .action(async (name: string, options) => {
       await run("fleet url", { ...options, name }, ({ url }) => console.log(url));
     });
-  localVerb(
+  localCommand(
     fleet,
     "psql",
     "run psql in a database as its superuser",
     "quorate fleet psql shop -- -c 'select 1'",
     dir,
   )
-    .argument("<database>", "its name")
-    .argument("[arguments...]", "for psql, after --")
+    .argument("<database>", "the name of the database")
+    .argument("[arguments...]", "arguments for psql, which must come after --")
     .action(async (name: string, args: string[], options) =>
       exit((await run("fleet psql", { ...options, name, args })).exitCode),
     );
   named("limit", "set a database's limits at each gateway", " --clients 50")
-    .option("--clients <count>", "connections of clients", count)
-    .option("--servers <count>", "connections to its nodes", count)
-    .option("--weight <count>", "its part of a busy gateway's time", count)
-    .option("--reset", "give the other limits their defaults")
-    .action(runs("fleet limit", "name"));
-  named("suspend", "stop a database's servers until a client comes").action(runs("fleet suspend", "name"));
-  named("resume", "wake a database").action(runs("fleet resume", "name"));
-  named("drop", "stop a database for good; its data is kept for a week", " --yes")
-    .option("--yes", "really")
-    .action(runs("fleet drop", "name"));
-  named("purge", "delete the data that is kept of a dropped database", " --yes")
-    .option("--yes", "really")
-    .action(runs("fleet purge", "name"));
+    .option("--clients <count>", "the maximum number of client connections", count)
+    .option("--servers <count>", "the maximum number of connections to the database's nodes", count)
+    .option(
+      "--weight <count>",
+      "the database's share of a busy gateway's time, relative to other databases",
+      count,
+    )
+    .option("--reset", "reset the limits that you don't specify to their defaults")
+    .action(actionFor("fleet limit", "name"));
+  named("suspend", "stop a database's servers until a client connects").action(
+    actionFor("fleet suspend", "name"),
+  );
+  named("resume", "resume a suspended database").action(actionFor("fleet resume", "name"));
+  named("drop", "drop a database, whose data is then kept for a week", " --yes")
+    .option("--yes", "confirm the command")
+    .action(actionFor("fleet drop", "name"));
+  named("purge", "permanently delete the data of a dropped database", " --yes")
+    .option("--yes", "confirm the command")
+    .action(actionFor("fleet purge", "name"));
 
   addBranch(program);
 }
 
 /** `--at` is a moment here, so a node's address is `--from`. */
 function addBranch(program: Command): void {
-  withRecipe(
-    localVerb(
+  withDatabaseOptions(
+    localCommand(
       program,
       "branch",
-      "copy a cluster or a fleet's database, as it is or was",
+      "copy a cluster or a fleet's database, as it is now or as it was at an earlier time",
       "quorate branch --into /srv/try --at yesterday",
-      "the directory of the local cluster, or of the fleet (default: as for their other commands)",
+      "the directory of the local cluster or of the fleet (default: the same as for their other commands)",
     ),
     1,
   )
-    .argument("[database]", "in a fleet: the original")
-    .argument("[name]", "in a fleet: of the branch (default: DATABASE-branch)")
-    .option("--at <moment>", 'from the backups: yesterday, "2 hours ago", or "2026-11-21 13:05" (UTC)')
-    .option("--into <directory>", "outside a fleet: the branch runs on this machine, in this new directory")
-    .option("--base-port <port>", "with --into: its first port (default: a free one)", positiveInteger)
+    .argument("[database]", "in a fleet: the database to copy")
+    .argument("[name]", "in a fleet: the name of the copy (default: DATABASE-branch)")
+    .option(
+      "--at <moment>",
+      'restore the copy from the backups, to a time such as yesterday, "2 hours ago" or "2026-11-21 13:05" (UTC)',
+    )
+    .option("--into <directory>", "outside a fleet: create the copy on this machine, in this new directory")
+    .option(
+      "--base-port <port>",
+      "with --into: the first port of the copy (default: a free one)",
+      positiveInteger,
+    )
     .option(
       "--from <address>",
-      'with --into: any node of the original (default: $QUORATE_AT, or see "quorate context")',
+      'with --into: the address of any node of the original cluster (default: $QUORATE_AT, or see "quorate context")',
     )
-    .option("--cert <file>", "with --into: your operator's certificate (default: $QUORATE_CERT)")
+    .option("--cert <file>", "with --into: your operator certificate (default: $QUORATE_CERT)")
     .addOption(jsonOption())
     .action(async (database: string | undefined, name: string | undefined, options) => {
       const { into, basePort, from, cert, idle, set, at, ...common } = options;
-      const ofOther = database === undefined ? (idle ?? set) : (into ?? basePort ?? from ?? cert);
-      if (ofOther !== undefined || (database ?? into) === undefined) {
+      const misplaced = database === undefined ? (idle ?? set) : (into ?? basePort ?? from ?? cert);
+      if (misplaced !== undefined || (database ?? into) === undefined) {
         throw bad(
-          "name a fleet's database, with --idle and --set if you like; or copy another cluster with --into DIR, and perhaps --base-port, --from and --cert",
+          "name a fleet's database (optionally with --idle and --set), or copy another cluster with --into DIR (optionally with --base-port, --from and --cert)",
         );
       }
       await (database === undefined

@@ -1,10 +1,10 @@
-/** `quorate --help`: the commands by job. */
+/** `quorate --help`: the commands, grouped by task. */
 import type { Command } from "commander";
 
-const jobs: Readonly<Record<string, readonly string[]>> = {
+const tasks: Readonly<Record<string, readonly string[]>> = {
   "Start and stop:": ["up", "down", "prepare"],
   "Connect:": ["url", "psql", "database", "role", "login", "rest", "context"],
-  "Watch:": ["status", "web", "logs", "events", "explain", "tracing"],
+  "Monitor:": ["status", "web", "logs", "events", "explain", "tracing"],
   "Change the cluster:": [
     "switchover",
     "failover",
@@ -26,12 +26,12 @@ const jobs: Readonly<Record<string, readonly string[]>> = {
 export const otherCommands = "Other commands:";
 
 /** After all commands have been added. */
-export function groupByJob(program: Command): void {
-  const order = Object.values(jobs).flat();
+export function groupByTask(program: Command): void {
+  const order = Object.values(tasks).flat();
   const place = (command: Command): number => order.indexOf(command.name()) + 1 || order.length + 1;
   for (const command of program.commands) {
-    const job = Object.entries(jobs).find(([, names]) => names.includes(command.name()));
-    command.helpGroup(job?.[0] ?? otherCommands);
+    const task = Object.entries(tasks).find(([, names]) => names.includes(command.name()));
+    command.helpGroup(task?.[0] ?? otherCommands);
   }
   // Commander lists groups and commands in the order of this array.
   (program.commands as Command[]).sort((a, b) => place(a) - place(b));

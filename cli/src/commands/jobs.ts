@@ -1,14 +1,24 @@
 /** quorate job list | cancel */
 import type { Command } from "commander";
-import { group, jsonOption, verb } from "./parts.ts";
-import { runs } from "./run.ts";
+import { clusterCommand, commandGroup, jsonOption } from "./options.ts";
+import { actionFor } from "./run.ts";
 
 export function addJobs(program: Command): void {
-  const job = group(program, "job", "changes that go on when their command is gone", "quorate job list");
-  verb(job, "list", "show the unfinished job, and the last ones", "quorate job list")
+  const job = commandGroup(
+    program,
+    "job",
+    "list or cancel jobs, which are long operations that continue even if their command is interrupted",
+    "quorate job list",
+  );
+  clusterCommand(job, "list", "show the unfinished job and the most recent finished ones", "quorate job list")
     .addOption(jsonOption())
-    .action(runs("job list"));
-  verb(job, "cancel", "stop the unfinished job at its next step; dismiss failed ones", "quorate job cancel")
+    .action(actionFor("job list"));
+  clusterCommand(
+    job,
+    "cancel",
+    "cancel the unfinished job at its next step, and dismiss failed jobs",
+    "quorate job cancel",
+  )
     .addOption(jsonOption())
-    .action(runs("job cancel"));
+    .action(actionFor("job cancel"));
 }

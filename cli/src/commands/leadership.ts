@@ -1,8 +1,8 @@
-/** The verbs that say where the leader should be, and that pause automatic failover. */
+/** The commands that say where the leader should be, and that pause automatic failover. */
 import { parseDuration } from "@quorate/common";
 import { type Command, InvalidArgumentError } from "commander";
-import { jsonOption, verb } from "./parts.ts";
-import { runs } from "./run.ts";
+import { clusterCommand, jsonOption } from "./options.ts";
+import { actionFor } from "./run.ts";
 
 /** A bare number counts, because a job shows its command so. */
 export function seconds(text: string): number {
@@ -22,27 +22,41 @@ function priority(text: string, before: Readonly<Record<string, number>> = {}): 
 }
 
 export function addLeadership(leader: Command): void {
-  verb(leader, "prefer", "set or show which nodes should lead", "quorate leader prefer --zone a")
-    .option("--zone <zone>", "its nodes come first")
-    .option("--priority <id=number>", "then the highest number; default: 0. It can be repeated", priority)
+  clusterCommand(
+    leader,
+    "prefer",
+    "set or show which nodes are preferred as the leader",
+    "quorate leader prefer --zone a",
+  )
+    .option("--zone <zone>", "prefer the nodes in this zone")
+    .option(
+      "--priority <id=number>",
+      "a node's priority: after the zone, the highest number is preferred (repeatable; default: 0)",
+      priority,
+    )
     .option(
       "--return-after <time>",
-      "how long such a node must have been sound (default: 1m); 0: no return",
+      "how long a preferred node must be healthy before the leadership returns to it, or 0 for never (default: 1m)",
       seconds,
     )
-    .option("--reset", "forget what was set before")
+    .option("--reset", "clear the previous preferences")
     .addOption(jsonOption())
-    .action(runs("leader prefer"));
-  verb(
+    .action(actionFor("leader prefer"));
+  clusterCommand(
     leader,
     "pause-failover",
-    "let no other node take over by itself, for a time",
+    "pause automatic failover for a limited time",
     "quorate leader pause-failover 30m",
   )
-    .argument("<time>", "like 30m or 2h, at most 7d", seconds)
+    .argument("<time>", "the length of the pause, such as 30m or 2h (maximum: 7d)", seconds)
     .addOption(jsonOption())
-    .action(runs("leader pause-failover", "seconds"));
-  verb(leader, "resume-failover", "end that pause now; it needs no leader", "quorate leader resume-failover")
+    .action(actionFor("leader pause-failover", "seconds"));
+  clusterCommand(
+    leader,
+    "resume-failover",
+    "resume automatic failover now, which also works without a leader",
+    "quorate leader resume-failover",
+  )
     .addOption(jsonOption())
-    .action(runs("leader resume-failover"));
+    .action(actionFor("leader resume-failover"));
 }

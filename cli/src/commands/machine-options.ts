@@ -44,7 +44,7 @@ import { reporter, say, shellWord } from "@quorate/control/report.ts";
 import { isRoot } from "@quorate/control/upgrades/installation.ts";
 import { followInstallation } from "@quorate/control/upgrades/prepare.ts";
 import { manage } from "@quorate/proto/management.ts";
-import { hostNames, parseMajor, parseResourceManagerId } from "./parts.ts";
+import { parseHostNames, parseMajor, parseResourceManagerId } from "./options.ts";
 
 type Texts = { readonly [name in (typeof variables)[number]]?: string | undefined };
 export type MachineOptions = Texts & {
@@ -114,7 +114,7 @@ async function machineFor({ dir, address, listen, port, names, systemd }: Machin
     address: host,
     listen: listen === undefined ? await listenForName(host) : usualHost(listen),
     port: port === undefined ? defaultPort : parsePort(port),
-    names: names === undefined ? [] : parseOption("--names", names, hostNames),
+    names: names === undefined ? [] : parseOption("--names", names, parseHostNames),
   };
 }
 

@@ -1,159 +1,172 @@
-/** The verbs that put nodes on machines, that give people and applications access, and that take it back. */
+/** The commands that put nodes on machines, that give people and applications access, and that take it back. */
 import { defaultMajor } from "@quorate/config/majors.ts";
 import { systemNodeDir } from "@quorate/control/deployment/places.ts";
 import { secretNames } from "@quorate/proto/management.ts";
 import { Argument, type Command, Option } from "commander";
 import {
-  group,
+  clusterCommand,
+  commandGroup,
   jsonOption,
+  localCommand,
   localeOption,
-  localVerb,
+  parseSetting,
   positiveInteger,
   resourceManagerOption,
-  setting,
-  verb,
-  withAddress,
-} from "./parts.ts";
-import { performWith, present, run, runs } from "./run.ts";
+  withAddressOptions,
+} from "./options.ts";
+import { actionFor, performWith, run, runAndPrint } from "./run.ts";
 
 /** These take options from variables, too, and may become the node's process. */
 async function setUp(
   options: { json?: boolean },
   work: (verbs: typeof import("./machine-options.ts")) => Promise<void>,
 ): Promise<void> {
-  await present(options, () => import("./machine-options.ts").then(work).then(() => undefined));
+  await runAndPrint(options, () => import("./machine-options.ts").then(work).then(() => undefined));
 }
 
-function onMachine(node: Command, name: string, summary: string, example: string): Command {
-  return localVerb(
+function machineCommand(node: Command, name: string, summary: string, example: string): Command {
+  return localCommand(
     node,
     name,
     summary,
     example,
-    `the node's directory (default: $QUORATE_DIR, for root ${systemNodeDir})`,
+    `the node's directory (default: $QUORATE_DIR, or ${systemNodeDir} for root)`,
   )
-    .option("--systemd", "run it as the systemd service quorate, instead of in the foreground")
+    .option("--systemd", 'run the node as the systemd service "quorate" instead of in the foreground')
     .addOption(jsonOption());
 }
 
-function making(command: Command): Command {
+function withNewNodeOptions(command: Command): Command {
   return command
-    .option("--address <host>", "where other machines and applications reach this one")
-    .option("--listen <address>", "where the node listens (default: on all addresses)")
-    .option("--port <port>", "for applications; the node also takes the next five (default: 5432)")
-    .option("--names <names>", "more names for its certificate, such as a load balancer's")
-    .option("--id <id>", "the node's name (default: the next free one of n1, n2 …)")
-    .option("--zone <zone>", "machines that can fail together have the same zone (default: the node's name)")
-    .option("--region <region>", "for policies that span regions")
-    .addOption(new Option("--no-start", "only write the node's files").conflicts("systemd"))
-    .option("--print-config", "only print the configuration file, and change nothing");
+    .option("--address <host>", "the address at which other machines and applications reach this machine")
+    .option("--listen <address>", "the address to listen on (default: all addresses)")
+    .option(
+      "--port <port>",
+      "the port for applications; the node also uses the next five ports (default: 5432)",
+    )
+    .option(
+      "--names <names>",
+      "additional host names for the node's certificate, such as that of a load balancer",
+    )
+    .option("--id <id>", "the node's name (default: the first unused one of n1, n2 …)")
+    .option(
+      "--zone <zone>",
+      "the failure zone: give the same zone to machines that can fail together (default: the node's name)",
+    )
+    .option("--region <region>", "the node's region, for policies that span regions")
+    .addOption(new Option("--no-start", "write the node's files, but don't start it").conflicts("systemd"))
+    .option("--print-config", "print the configuration file, and change nothing");
 }
 
 export function addMachines(node: Command): void {
-  making(
-    onMachine(
+  withNewNodeOptions(
+    machineCommand(
       node,
       "init",
-      "make a new cluster, with its first node on this machine",
+      "create a new cluster, with its first node on this machine",
       "quorate node init --address 10.0.1.1 --zone a --backup s3://bucket",
     ),
   )
-    .option("--single", "one node for now: make no tokens for other machines")
+    .option("--single", "start with a single node, and don't print join tokens for other machines")
     .option("--cluster <name>", "the cluster's name (default: main)")
     .option("--major <version>", `the major version of PostgreSQL (default: ${defaultMajor})`)
     .addOption(resourceManagerOption())
     .addOption(localeOption("default: C.UTF-8"))
     .option(
       "--backup <place>",
-      "s3://…, gs://…, azure://…, a directory that all machines share, or a .json file",
+      "where to store backups: s3://…, gs://…, azure://…, a directory that all machines share, or a .json file with backup settings",
     )
     .addOption(
-      new Option("--set <name=value>", "a Postgres setting for every node, repeatable").argParser(setting),
+      new Option("--set <name=value>", "a PostgreSQL setting for every node (repeatable)").argParser(
+        parseSetting,
+      ),
     )
     .option(
       "--from-backup <file>",
-      'restore another cluster from its backups; <file> is the output of "quorate secret backup" there',
+      'restore another cluster from its backups, with the saved output of its "quorate secret backup"',
     )
     .addOption(
-      new Option("--repository <which>", "restore from this one (default: first)").choices([
+      new Option("--repository <which>", "which backup repository to restore from (default: first)").choices([
         "first",
         "second",
       ]),
     )
-    .option("--to-time <time>", "restore to this moment (default: everything in the archive)")
-    .option("--to-lsn <lsn>", "restore up to this position of the log")
+    .option("--to-time <time>", "restore to this point in time (default: the end of the WAL archive)")
+    .option("--to-lsn <lsn>", "restore up to this WAL position")
     .option("--to-name <name>", "restore up to this restore point")
-    .option("--backup-set <label>", "restore this backup instead of the newest possible one")
+    .option("--backup-set <label>", "start from this backup instead of the newest suitable one")
     .option(
       "--timeline <number>",
-      "follow the history that has this timeline, if a recovery has left several",
+      "follow the WAL history that contains this timeline, if a recovery has left several histories",
       positiveInteger,
     )
     .action((options) => setUp(options, ({ init }) => init(options)));
-  making(
-    onMachine(
+  withNewNodeOptions(
+    machineCommand(
       node,
       "join",
-      "make this machine a node of a cluster",
+      "add this machine to an existing cluster as a new node",
       "quorate node join 10.0.1.1 --token 7f3… --zone b",
     ),
   )
-    .argument("<address>", "any node of the cluster, or several with commas")
+    .argument("<address>", "the address of any node of the cluster, or several addresses separated by commas")
     .option(
       "--token <token>",
-      'from "quorate node init", "node add" or "node replace" (default: $QUORATE_TOKEN)',
+      'the join token that "quorate node init", "node add" or "node replace" has printed (default: $QUORATE_TOKEN)',
     )
-    .option("--observer", "it streams and answers reads, but never counts for commits")
+    .option("--observer", "make the node an observer: a read replica that never counts towards the quorum")
     .action((address: string, options) => setUp(options, ({ join }) => join(address, options)));
-  withAddress(
-    onMachine(
+  withAddressOptions(
+    machineCommand(
       node,
       "rebuild",
-      "make a node again at its old address, even if the cluster can't commit",
+      "recreate a node that has lost its disk at its old address, even if the cluster can't commit",
       "quorate node rebuild n2 --at 10.0.1.1 --cert alice.pem",
     ),
   )
-    .argument("<id>", "the node that has lost its disk")
+    .argument("<id>", "the name of the node")
     .option("--listen <address>", "as for node join")
     .option("--names <names>", "as for node join")
-    .addOption(new Option("--no-start", "only write the node's files").conflicts("systemd"))
+    .addOption(new Option("--no-start", "write the node's files, but don't start it").conflicts("systemd"))
     .action((id: string, options) => setUp(options, ({ rebuild }) => rebuild(id, options)));
-  onMachine(
+  machineCommand(
     node,
     "run",
-    "run this machine's node: Postgres, gateway and orchestrator",
+    "run this machine's node: PostgreSQL, the gateway and the orchestrator",
     "quorate node run",
   ).action((options) => setUp(options, ({ runNode }) => runNode(options)));
   node
     .command("install-over")
-    .description("make the clone that this machine's node runs from start this installation; restart nothing")
-    .argument("<clone>", "its directory")
+    .description(
+      "redirect the git clone that this machine's node runs from to this installation, without restarting anything",
+    )
+    .argument("<clone>", "the directory of the clone")
     .addOption(jsonOption())
     .addHelpText("after", "\nExample:\n  $ quorate node install-over /srv/quorate")
-    .action(runs("node install-over", "clone"));
+    .action(actionFor("node install-over", "clone"));
 }
 
 export function addAccess(program: Command, certs: Command): void {
-  verb(
+  clusterCommand(
     program,
     "context",
-    "show which cluster commands go to; with --at or --dir, choose it",
+    "show which cluster your commands go to, or choose that cluster with --at or --dir",
     "quorate context --at 10.0.1.1 --cert alice.pem",
   )
     .addOption(jsonOption())
-    .action(runs("context"));
-  verb(
+    .action(actionFor("context"));
+  clusterCommand(
     certs,
     "operator",
-    "make a certificate with which an operator manages the cluster",
+    "issue an operator certificate, with which a person can manage the cluster",
     "quorate certs operator alice",
   )
-    .argument("<name>", "who it is for; the nodes log this name")
-    .option("--out <file>", "where to write it, - for standard output (default: <name>.pem)")
+    .argument("<name>", "the person that it is for, whose name appears in the nodes' logs")
+    .option("--out <file>", "the file to write, or - for standard output (default: <name>.pem)")
     .addOption(new Option("--days <count>", "how long it is valid (default: 365)").argParser(positiveInteger))
     .addOption(jsonOption())
     .action(async (name: string, options) => {
-      await present(options, async (terminal) => {
+      await runAndPrint(options, async (terminal) => {
         const made = await performWith(terminal, "certs operator", { ...options, name });
         if (made.certificate === undefined) {
           return made;
@@ -162,19 +175,23 @@ export function addAccess(program: Command, certs: Command): void {
         return undefined;
       });
     });
-  const secret = verb(
+  const secret = clusterCommand(
     program,
     "secret",
-    "print a password, the monitoring token, the authority, or the access to the backups",
+    "print a password, the monitoring token, the CA certificate, or the credentials for the backups",
     "quorate secret backup > backup.json",
   )
     .addArgument(
-      new Argument("<name>", "app and monitor are roles; monitoring is the token for /metrics").choices(
-        secretNames,
-      ),
+      new Argument(
+        "<name>",
+        "the secret to print: app and monitor are passwords of roles, and monitoring is the token for /metrics",
+      ).choices(secretNames),
     )
     .addOption(
-      new Option("--former [moves]", "of the repository that the backups have left, so many moves ago")
+      new Option(
+        "--former [moves]",
+        'with "backup": print the credentials of the repository that was in use this many moves ago',
+      )
         .preset("1")
         .argParser(positiveInteger),
     )
@@ -183,84 +200,110 @@ export function addAccess(program: Command, certs: Command): void {
       await run("secret", { ...options, name }, ({ value }) => console.log(value));
     });
   const which = "app, monitor, monitoring (the token), replication or gateway";
-  verb(
+  clusterCommand(
     secret,
     "rotate",
-    "make a new secret; the old one works until it is retired",
+    "replace a secret with a new one; the old one keeps working until you retire it",
     "quorate secret rotate app",
   )
     .argument("<name>", which)
-    .option("--password-file <file>", "- is standard input (default: make one)")
-    .option("--now", "retire the old one at once")
+    .option(
+      "--password-file <file>",
+      "a file with the new secret, or - for standard input (default: generate one)",
+    )
+    .option("--now", "retire the old secret immediately")
     .addOption(jsonOption())
-    .action(runs("secret rotate", "name"));
-  verb(secret, "retire", "refuse the old value of a rotated secret", "quorate secret retire app")
-    .argument("<name>", "as for rotate")
+    .action(actionFor("secret rotate", "name"));
+  clusterCommand(
+    secret,
+    "retire",
+    "stop accepting the old value of a rotated secret",
+    "quorate secret retire app",
+  )
+    .argument("<name>", "app, monitor, monitoring (the token), replication or gateway")
     .addOption(jsonOption())
-    .action(runs("secret retire", "name"));
+    .action(actionFor("secret retire", "name"));
   const groups = {
-    database: group(
+    database: commandGroup(
       program,
       "database",
-      "list and make databases",
+      "list, create and shard databases",
       "quorate database create shop --owner shop",
     ),
-    role: group(program, "role", "list and make roles that log in", "quorate role create shop"),
+    role: commandGroup(
+      program,
+      "role",
+      "list and create login roles, and change their passwords",
+      "quorate role create shop",
+    ),
   };
   for (const what of ["database", "role"] as const) {
-    verb(groups[what], "list", `list the ${what}s`, `quorate ${what} list`)
-      .option("--json", "for programs: one JSON array")
-      .action(runs(`${what} list`));
+    clusterCommand(groups[what], "list", `list the ${what}s`, `quorate ${what} list`)
+      .option("--json", "print the result as a JSON array")
+      .action(actionFor(`${what} list`));
   }
-  verb(groups.database, "create", "make a database", "quorate database create shop --owner shop")
-    .argument("<name>", "the database")
-    .option("--owner <role>", "its owner (default: app)")
+  clusterCommand(groups.database, "create", "create a database", "quorate database create shop --owner shop")
+    .argument("<name>", "the name of the database")
+    .option("--owner <role>", "the role that owns the database (default: app)")
     .addOption(localeOption("default: the cluster's"))
     .addOption(jsonOption())
-    .action(runs("database create", "name"));
-  verb(
+    .action(actionFor("database create", "name"));
+  clusterCommand(
     groups.database,
     "fix-ctype",
-    "teach text search all letters; ends the database's sessions, and rebuilds indexes",
+    "change a database's lc_ctype so that text search recognizes non-ASCII letters; this ends its sessions and rebuilds indexes",
     "quorate database fix-ctype app",
   )
-    .argument("<name>", "a database from release 0.1")
+    .argument("<name>", "a database that was created by release 0.1")
     .addOption(jsonOption())
-    .action(runs("database fix-ctype", "name"));
+    .action(actionFor("database fix-ctype", "name"));
   for (const [word, summary] of [
-    ["create", "make a role that logs in with a password"],
+    ["create", "create a role that logs in with a password"],
     ["password", "give a role a new password"],
   ] as const) {
-    verb(groups.role, word, summary, `quorate role ${word} shop`)
-      .argument("<name>", "the role")
-      .option("--password-file <file>", "- is standard input (default: make a password, and print it)")
+    clusterCommand(groups.role, word, summary, `quorate role ${word} shop`)
+      .argument("<name>", "the name of the role")
+      .option(
+        "--password-file <file>",
+        "a file with the password, or - for standard input (default: generate a password, and print it)",
+      )
       .addOption(jsonOption())
-      .action(runs(`role ${word}`, "name"));
+      .action(actionFor(`role ${word}`, "name"));
   }
 }
 
-export function addTrust(program: Command, certs: Command): void {
-  verb(
+export function addRevocationAndRecovery(program: Command, certs: Command): void {
+  clusterCommand(
     certs,
     "rotate",
-    "replace the authority; the old one is trusted until --retire",
+    "replace the certificate authority; the old one stays trusted until you run this again with --retire",
     "quorate certs rotate",
   )
-    .option("--retire", "the second step: refuse the old authority's certificates")
+    .option("--retire", "the second step: stop accepting certificates of the old authority")
     .addOption(jsonOption())
-    .action(runs("certs rotate"));
-  verb(certs, "revoke", "refuse all present certificates of a name", "quorate certs revoke alice")
-    .argument("<name>", "an operator, or a removed node")
+    .action(actionFor("certs rotate"));
+  clusterCommand(
+    certs,
+    "revoke",
+    "revoke all certificates that have been issued to a name",
+    "quorate certs revoke alice",
+  )
+    .argument("<name>", "the name of an operator or of a removed node")
     .addOption(jsonOption())
-    .action(runs("certs revoke", "name"));
-  verb(
-    group(program, "cluster", "the whole cluster", "quorate cluster recover"),
+    .action(actionFor("certs revoke", "name"));
+  clusterCommand(
+    commandGroup(
+      program,
+      "cluster",
+      "configure, restart, upgrade, suspend or recover the whole cluster",
+      "quorate cluster recover",
+    ),
     "recover",
-    "go on without a quorum, when too many machines are gone for good",
+    "continue with the remaining nodes after the quorum is permanently lost, which may lose commits",
     "quorate cluster recover --dry-run",
   )
-    .option("--accept-loss", "don't ask")
-    .option("--dry-run", "only show what may be lost")
+    .option("--accept-loss", "accept the possible loss of commits without asking for confirmation")
+    .option("--dry-run", "show which commits may be lost, and change nothing")
     .addOption(jsonOption())
-    .action(runs("cluster recover"));
+    .action(actionFor("cluster recover"));
 }

@@ -1,212 +1,229 @@
-/** The verbs that change a running cluster: nodes that come and go, its policy, its settings, its restarts. */
+/** The commands that change a running cluster: nodes that come and go, its policy, its settings, its restarts. */
 
 import { absolutePolicy } from "@quorate/orchestrator/policy-module.ts";
 import { Argument, type Command, Option } from "commander";
-import { addSleep, addUpgrade } from "./cluster.ts";
+import { addSuspendAndResume, addUpgrade } from "./cluster.ts";
 import { seconds } from "./leadership.ts";
-import { addAccess, addTrust } from "./machines.ts";
+import { addAccess, addRevocationAndRecovery } from "./machines.ts";
 import {
-  group,
-  hostNames,
+  clusterCommand,
+  commandGroup,
   jsonOption,
-  localVerb,
+  localCommand,
+  parseHostNames,
+  parseSetting,
   positiveInteger,
-  setting,
-  verb,
   waitOption,
-} from "./parts.ts";
-import { run, runs } from "./run.ts";
+} from "./options.ts";
+import { actionFor, run } from "./run.ts";
 
-function planned(command: Command): Command {
-  return command.option("--dry-run", "only show the steps, and change nothing").addOption(jsonOption());
+function withDryRun(command: Command): Command {
+  return command.option("--dry-run", "show the steps, and change nothing").addOption(jsonOption());
 }
 
-const ownPolicy = (): Option =>
+const policyModuleOption = (): Option =>
   new Option(
     "--policy <module>",
-    "path of your own policy module (only for clusters made by node init)",
+    'the path of your own policy module (only for clusters that "quorate node init" has created)',
   ).argParser((text) => absolutePolicy(text, process.cwd()));
 
 export function addOperations(program: Command): void {
   addEvents(program);
   addCertificates(program);
-  const node = group(program, "node", "add, remove, restart nodes", "quorate node add --zone b");
+  const node = commandGroup(program, "node", "add, remove, restart nodes", "quorate node add --zone b");
   addNodeOperations(node);
-  addLives(node);
+  addDataDirectoryCommands(node);
   addClusterOperations(
-    group(
+    commandGroup(
       program,
       "cluster",
-      "restart, configure or upgrade the whole cluster, node by node",
+      "configure, restart, upgrade, suspend or recover the whole cluster",
       "quorate cluster restart --dry-run",
     ),
   );
-  planned(
-    verb(
-      group(program, "policy", "durability policies", "quorate policy list"),
+  withDryRun(
+    clusterCommand(
+      commandGroup(program, "policy", "durability policies", "quorate policy list"),
       "set",
-      "change the durability policy of the running cluster, without a pause",
+      "change the durability policy of a running cluster, without downtime",
       "quorate policy set any-n:n=3 --dry-run",
-    ).argument("<policy>", "as for up --policy", (text) => absolutePolicy(text, process.cwd())),
-  ).action(runs("policy set", "policy"));
+    ).argument(
+      "<policy>",
+      'a name from "quorate policy list", name:option=value, or the path of a module',
+      (text) => absolutePolicy(text, process.cwd()),
+    ),
+  ).action(actionFor("policy set", "policy"));
 }
 
 function addCertificates(program: Command): void {
-  const certs = group(program, "certs", "certificates of the cluster's own authority", "quorate certs init");
+  const certs = commandGroup(
+    program,
+    "certs",
+    "manage the TLS certificates that the cluster's own certificate authority issues",
+    "quorate certs init",
+  );
   const days = (): Option =>
     new Option("--days <count>", "how long they are valid (default: 365)").argParser(positiveInteger);
   const names = (): Option =>
     new Option(
       "--gateway-names <names>",
-      "names and addresses by which clients reach the gateway, for its certificate",
-    ).argParser(hostNames);
+      "the host names and addresses by which clients reach the gateway, for its certificate",
+    ).argParser(parseHostNames);
   addAccess(program, certs);
-  addTrust(program, certs);
-  localVerb(
+  addRevocationAndRecovery(program, certs);
+  localCommand(
     certs,
     "init",
-    "make an authority, and a certificate for every part of the cluster (which must be stopped)",
+    "create a certificate authority and certificates for a stopped local cluster",
     "quorate certs init",
   )
     .addOption(days())
     .addOption(names())
     .addOption(jsonOption())
-    .action(runs("certs init"));
-  verb(
+    .action(actionFor("certs init"));
+  clusterCommand(
     certs,
     "renew",
-    "make new certificates; running processes use them without a restart",
+    "renew the certificates, which running processes then use without a restart",
     "quorate certs renew",
   )
     .addOption(days())
     .addOption(names())
     .addOption(jsonOption())
-    .action(runs("certs renew"));
+    .action(actionFor("certs renew"));
 }
 
 export function addEvents(program: Command): void {
-  verb(
+  clusterCommand(
     program,
     "events",
     "show the audit trail: what was decided and done, by which program, and why",
     "quorate events --lines 20",
   )
-    .argument("[id]", "show one event with all inputs of the decision")
-    .addOption(new Option("-n, --lines <count>", "number of events (default: 50)").argParser(positiveInteger))
-    .option("--json", "for programs: one JSON array, or one object with an id")
+    .argument("[id]", "the id of one event, to show it with all inputs of its decision")
+    .addOption(
+      new Option("-n, --lines <count>", "the number of events to show (default: 50)").argParser(
+        positiveInteger,
+      ),
+    )
+    .option("--json", "print the events as a JSON array, or one event as a JSON object")
     .action(async (id: string | undefined, options) => {
       await run("events", { ...options, id }, (await import("../format/decisions.ts")).printEvents);
     });
 }
 
 function addNodeOperations(node: Command): void {
-  planned(
-    verb(
+  withDryRun(
+    clusterCommand(
       node,
       "add",
-      "add a node; for a cluster on machines, print the command for the new machine",
+      "add a node to a local cluster, or print the command with which a new machine joins",
       "quorate node add --zone b",
     ),
   )
-    .option("--id <id>", "its name (default: the next free one)")
-    .option("--zone <zone>", "its zone (local default: the one with the fewest nodes)")
-    .option("--region <region>", "its region (default: that of the first node)")
-    .option("--observer", "it streams and answers reads, but never counts for commits")
+    .option("--id <id>", "the node's name (default: the next unused one)")
+    .option("--zone <zone>", "the node's zone (default in a local cluster: the zone with the fewest nodes)")
+    .option("--region <region>", "the node's region (default: the region of the first node)")
+    .option("--observer", "make the node an observer: a read replica that never counts towards the quorum")
     .option(
       "--delay <time>",
-      "for an observer: it replays so much later, like 1h, and gets no reads",
+      "with --observer: replay WAL with this delay, such as 1h; a delayed observer serves no reads",
       seconds,
     )
-    .action(runs("node add"));
-  verb(
-    node,
-    "delay",
-    "change how much later an observer replays; 0 ends the delay",
-    "quorate node delay n4 1h",
-  )
-    .addArgument(new Argument("<id>", "the observer"))
-    .argument("<time>", "like 20m or 1h, at most 24d", seconds)
+    .action(actionFor("node add"));
+  clusterCommand(node, "delay", "change the replay delay of an observer", "quorate node delay n4 1h")
+    .addArgument(new Argument("<id>", "the name of the observer"))
+    .argument("<time>", "the delay, such as 20m or 1h, or 0 for none (maximum: 24d)", seconds)
     .addOption(jsonOption())
-    .action(runs("node delay", "id", "seconds"));
-  planned(
-    verb(
+    .action(actionFor("node delay", "id", "seconds"));
+  withDryRun(
+    clusterCommand(
       node,
       "remove",
-      "remove a node from the cluster; a leader hands over first",
+      "remove a node from the cluster, after a switchover if that node is the leader",
       "quorate node remove n3",
     ),
   )
-    .addArgument(new Argument("<id>", "the node"))
-    .addOption(ownPolicy())
-    .option("--purge", "also remove its data")
-    .action(runs("node remove", "id"));
-  planned(
-    verb(
+    .addArgument(new Argument("<id>", "the name of the node"))
+    .addOption(policyModuleOption())
+    .option("--purge", "also delete the node's data")
+    .action(actionFor("node remove", "id"));
+  withDryRun(
+    clusterCommand(
       node,
       "replace",
-      "copy a node's data again; if its machine is dead, let another one take its place",
+      "rebuild a node's data from a fresh copy, or replace its machine if that is down",
       "quorate node replace n3",
     ),
   )
-    .addArgument(new Argument("<id>", "the node"))
-    .action(runs("node replace", "id"));
+    .addArgument(new Argument("<id>", "the name of the node"))
+    .action(actionFor("node replace", "id"));
 }
 
-function addLives(node: Command): void {
-  verb(
+function addDataDirectoryCommands(node: Command): void {
+  clusterCommand(
     node,
     "lives",
-    "show which data each node has, whether it counts, and what was put aside",
+    "show each node's data directory, whether it counts towards the quorum, and any old data that was put aside",
     "quorate node lives",
   )
     .addOption(jsonOption())
-    .action(runs("node lives"));
-  const about = (name: string, summary: string): Command =>
-    planned(verb(node, name, summary, `quorate node ${name} n2 --dry-run`)).addArgument(
-      new Argument("<id>", "the node"),
+    .action(actionFor("node lives"));
+  const namedCommand = (name: string, summary: string): Command =>
+    withDryRun(clusterCommand(node, name, summary, `quorate node ${name} n2 --dry-run`)).addArgument(
+      new Argument("<id>", "the name of the node"),
     );
-  about("accept", "let a node's present data count, if the cluster can't continue without it").action(
-    runs("node accept", "id"),
+  namedCommand(
+    "accept",
+    "let a node's current data count towards the quorum, if the cluster can't continue without it",
+  ).action(actionFor("node accept", "id"));
+  namedCommand("put-back", "switch a node back to the oldest data directory that it has put aside").action(
+    actionFor("node put-back", "id"),
   );
-  about("put-back", "restore the oldest data that a node has put aside").action(runs("node put-back", "id"));
-  about("clear", "remove a node's data that was put aside").action(runs("node clear", "id"));
+  namedCommand("clear", "delete the data directories that a node has put aside").action(
+    actionFor("node clear", "id"),
+  );
 }
 
 function addClusterOperations(cluster: Command): void {
-  verb(
+  clusterCommand(
     cluster,
     "settings",
-    "list the Postgres settings, and where each value comes from",
+    "list the PostgreSQL settings, and where each value comes from",
     "quorate cluster settings",
   )
-    .option("--sources", "with --json: also each node's values and their sources")
+    .option("--sources", "with --json: include each node's values and their sources")
     .addOption(jsonOption())
-    .action(runs("cluster settings"));
-  addSleep(cluster);
+    .action(actionFor("cluster settings"));
+  addSuspendAndResume(cluster);
   addUpgrade(cluster);
-  planned(
-    verb(
+  withDryRun(
+    clusterCommand(
       cluster,
       "restart",
-      "restart Postgres node by node; the leader hands over, and restarts last",
+      "restart PostgreSQL one node at a time, the leader last and after a switchover",
       "quorate cluster restart --dry-run",
     ),
   )
-    .argument("[ids...]", "only these nodes")
+    .argument("[ids...]", "the nodes to restart (default: all)")
     .addOption(waitOption())
-    .action(runs("cluster restart", "ids"));
-  planned(
-    verb(
+    .action(actionFor("cluster restart", "ids"));
+  withDryRun(
+    clusterCommand(
       cluster,
       "set",
-      "change Postgres settings on every node; restart node by node if that is needed",
+      "change PostgreSQL settings on every node, with a rolling restart if they need one",
       "quorate cluster set work_mem=16MB",
     ),
   )
-    .argument("[settings...]", "name=value", setting, {})
-    .addOption(new Option("--value <name=value>", "a setting, repeatable").argParser(setting).default({}, ""))
+    .argument("[settings...]", "the settings, each written as name=value", parseSetting, {})
     .addOption(
-      new Option("--unset <name>", "back to the default, repeatable")
+      new Option("--value <name=value>", "another way to give a setting (repeatable)")
+        .argParser(parseSetting)
+        .default({}, ""),
+    )
+    .addOption(
+      new Option("--unset <name>", "reset a setting to its default (repeatable)")
         .argParser((name: string, others: string[]) => [...others, name])
         .default([], ""),
     )

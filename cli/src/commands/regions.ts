@@ -1,29 +1,34 @@
 /** quorate region switch and promote. */
 import type { Command } from "commander";
-import { group, jsonOption, verb } from "./parts.ts";
-import { runs } from "./run.ts";
+import { clusterCommand, commandGroup, jsonOption } from "./options.ts";
+import { actionFor } from "./run.ts";
 
 export function addRegions(program: Command): void {
-  const region = group(
+  const region = commandGroup(
     program,
     "region",
     "move the leader to the standby region",
     "quorate region switch us",
   );
-  verb(region, "switch", "make another region the primary one; nothing is lost", "quorate region switch us")
+  clusterCommand(
+    region,
+    "switch",
+    "make another region the primary one, without losing any commit",
+    "quorate region switch us",
+  )
     .argument("<region>", "the new primary region")
-    .option("--dry-run", "only show the steps")
+    .option("--dry-run", "show the steps, and change nothing")
     .addOption(jsonOption())
-    .action(runs("region switch", "region"));
-  verb(
+    .action(actionFor("region switch", "region"));
+  clusterCommand(
     region,
     "promote",
-    "go on in this region after the other one is lost",
+    "promote the standby region after the primary region is lost, which may lose commits",
     "quorate region promote us --dry-run",
   )
-    .argument("<region>", "the region that is left")
-    .option("--accept-loss", "don't ask")
-    .option("--dry-run", "only show what may be lost")
+    .argument("<region>", "the region that has survived")
+    .option("--accept-loss", "accept the possible loss of commits without asking for confirmation")
+    .option("--dry-run", "show which commits may be lost, and change nothing")
     .addOption(jsonOption())
-    .action(runs("region promote", "region"));
+    .action(actionFor("region promote", "region"));
 }

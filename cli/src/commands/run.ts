@@ -8,20 +8,20 @@ import { type Found, printJson, Terminal } from "../format/terminal.ts";
 export type Options<Of extends Name> = Target & Input<Of> & { readonly json?: boolean };
 
 /** Without it, people have read all in the events. */
-export type ForPeople<Shown> = (result: NonNullable<Shown>, found: Found) => void | Promise<void>;
+export type Formatter<Shown> = (result: NonNullable<Shown>, found: Found) => void | Promise<void>;
 
 /** Prints the events of `work`, and then its result. */
-export async function present<Shown extends object | undefined>(
+export async function runAndPrint<Shown extends object | undefined>(
   { json = false }: { readonly json?: boolean | undefined },
   work: (terminal: Terminal) => Promise<Shown>,
-  forPeople?: ForPeople<Shown>,
+  format?: Formatter<Shown>,
 ): Promise<Shown> {
   const terminal = new Terminal(json);
   const result = await reportingTo(terminal, () => work(terminal));
   if (json) {
     printJson(result);
   } else if (result !== undefined) {
-    await forPeople?.(result, terminal.found);
+    await format?.(result, terminal.found);
   }
   return result;
 }
@@ -46,13 +46,13 @@ export function performWith<Of extends Name>(
 export function run<Of extends Name>(
   name: Of,
   options: Options<Of>,
-  forPeople?: ForPeople<Result<Of>>,
+  format?: Formatter<Result<Of>>,
 ): Promise<Result<Of>> {
-  return present(options, (terminal) => performWith(terminal, name, options), forPeople);
+  return runAndPrint(options, (terminal) => performWith(terminal, name, options), format);
 }
 
 /** The action of a command that only runs its operation. `fields`: those that its arguments fill, in their order. */
-export function runs<Of extends Name>(
+export function actionFor<Of extends Name>(
   name: Of,
   ...fields: (keyof Input<Of>)[]
 ): (...parsed: unknown[]) => Promise<void> {

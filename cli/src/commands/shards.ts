@@ -1,8 +1,15 @@
-/** The verbs that change which shards there are, and their ranges. */
+/** The commands that change which shards there are, and their ranges. */
 
 import { type Command, InvalidArgumentError } from "commander";
-import { group, jsonOption, localVerb, throttleOption, withAddress } from "./parts.ts";
-import { run, runs } from "./run.ts";
+import {
+  commandGroup,
+  jsonOption,
+  localCommand,
+  throttleOption,
+  withAddressOptions,
+  withSkipCheck,
+} from "./options.ts";
+import { actionFor, run } from "./run.ts";
 
 const names = (text: string): string[] => text.split(",").map((name) => name.trim());
 
@@ -15,11 +22,11 @@ function rowCount(text: string): number {
 
 const acceptLimits = [
   "--accept-limits",
-  "the first time: agree to the limits of shards, and ask nothing",
+  "accept the limits of a sharded cluster without asking for confirmation (needed only the first time)",
 ] as const;
 
 /** About all shards, so it has no --shard. */
-const wholeVerb: typeof localVerb = (...what) => withAddress(localVerb(...what));
+const allShardsCommand: typeof localCommand = (...what) => withAddressOptions(localCommand(...what));
 
 export function addShards(program: Command, exit: (code: number) => void): void {
   addMembers(program, exit);
@@ -27,108 +34,149 @@ export function addShards(program: Command, exit: (code: number) => void): void 
 }
 
 function addResharding(program: Command): void {
-  const reshard = group(
+  const reshard = commandGroup(
     program,
     "reshard",
-    "give the shards other ranges of keys, while they are used",
+    "change which keys each shard holds, while the shards stay in use",
     "quorate reshard balance --dry-run",
   );
   const change = (name: string, summary: string, example: string): Command =>
-    wholeVerb(reshard, name, summary, `quorate reshard ${name} ${example}`)
-      .option("--database <name>", "default: the cluster's first one")
-      .option("--despite <function...>", "don't check these")
-      .option("--dry-run", "only show the new ranges, and change nothing")
+    withSkipCheck(allShardsCommand(reshard, name, summary, `quorate reshard ${name} ${example}`))
+      .option("--database <name>", "the database (default: the cluster's first database)")
+      .option("--dry-run", "show the new key ranges, and change nothing")
       .addOption(throttleOption())
-      .option("--no-wait", "end when the workflow has started")
+      .option("--no-wait", "return as soon as the workflow has started, instead of showing its progress")
       .addOption(jsonOption());
 
-  change("split", "divide a shard's range into equal parts", "s2 --into s2,s5")
-    .argument("<shard>", "the shard")
-    .requiredOption("--into <shards>", "one for each part; those that don't exist are added", names)
-    .action(runs("reshard split", "from"));
-  change("merge", "give the ranges of neighbours, or isolated keys, to one shard", "s2,s5 --into s2")
-    .argument("<shards>", "separated by commas", names)
-    .requiredOption("--into <shard>", "one of them, or a shard without a range")
-    .action(runs("reshard merge", "from"));
-  change("isolate", "give one key a shard of its own", "4711 --into s5")
-    .argument("<key>", "its value")
-    .requiredOption("--into <shard>", "a new shard, one with only such keys, or the one that it came from")
-    .option("--key-type <type>", "if the tables have several, such as integer and text")
-    .action(runs("reshard isolate", "key"));
-  change("balance", "give all shards equal ranges", "--into s1,s2,s3,s4")
-    .option("--into <shards>", "only these; those that don't exist are added", names)
-    .action(runs("reshard balance"));
+  change("split", "split a shard's key range into equal parts", "s2 --into s2,s5")
+    .argument("<shard>", "the name of the shard")
+    .requiredOption(
+      "--into <shards>",
+      "one shard for each part, separated by commas; shards that don't exist are added",
+      names,
+    )
+    .action(actionFor("reshard split", "from"));
+  change("merge", "merge adjacent key ranges, or isolated keys, onto one shard", "s2,s5 --into s2")
+    .argument("<shards>", "the shards to merge, separated by commas", names)
+    .requiredOption("--into <shard>", "the target: one of the merged shards, or a shard without a key range")
+    .action(actionFor("reshard merge", "from"));
+  change("isolate", "move the rows of one key to a dedicated shard", "4711 --into s5")
+    .argument("<key>", "the value of the shard key")
+    .requiredOption(
+      "--into <shard>",
+      "the target: a new shard, a shard that has only isolated keys, or the key's original shard",
+    )
+    .option(
+      "--key-type <type>",
+      "the type of the key, if the sharded tables use several types, such as integer and text",
+    )
+    .action(actionFor("reshard isolate", "key"));
+  change("balance", "give all shards key ranges of equal size", "--into s1,s2,s3,s4")
+    .option(
+      "--into <shards>",
+      "use only these shards, separated by commas; shards that don't exist are added",
+      names,
+    )
+    .action(actionFor("reshard balance"));
 }
 
 function addMembers(program: Command, exit: (code: number) => void): void {
-  const shard = group(program, "shard", "plan, list, compare, add or remove shards", "quorate shard list");
-  wholeVerb(
+  const shard = commandGroup(
+    program,
+    "shard",
+    "plan, list, compare, add or remove shards",
+    "quorate shard list",
+  );
+  allShardsCommand(
     shard,
     "plan",
-    "read any PostgreSQL, and say whether and how to shard it",
+    "analyze any PostgreSQL database, and advise whether and how to shard it",
     "quorate shard plan postgresql://admin@old.example.com/shop --json > plan.json",
   )
-    .argument("[url]", "default: a database of this cluster")
-    .option("--password-file <file>", '"-" is the input (default: in the URL, or $PGPASSWORD)')
-    .option("--database <name>", "without a URL (default: the cluster's first one)")
-    .option("--tenant-table <table>", "it lists the tenants (default: the likeliest one)")
-    .option("--key <column>", "it names a row's tenant")
-    .option("--sample <rows>", "read about so many of a table (default: 20000)", rowCount)
+    .argument("[url]", "the connection string of the database (default: a database of this cluster)")
+    .option(
+      "--password-file <file>",
+      "a file with the password, or - for standard input (default: from the URL, or $PGPASSWORD)",
+    )
+    .option(
+      "--database <name>",
+      "the database of this cluster, if you give no URL (default: the cluster's first database)",
+    )
+    .option("--tenant-table <table>", "the table that lists the tenants (default: the most likely one)")
+    .option("--key <column>", "the column that identifies the tenant of a row")
+    .option(
+      "--sample <rows>",
+      "the approximate number of rows to sample from each table (default: 20000)",
+      rowCount,
+    )
     .addOption(jsonOption())
     .hook("preAction", () => {
       process.title = "quorate shard plan"; // as in bin/quorate.js, which may be another process
     })
-    .action(runs("shard plan", "url"));
-  wholeVerb(
+    .action(actionFor("shard plan", "url"));
+  allShardsCommand(
     shard,
     "list",
-    "list the shards' ranges, sizes, load and heaviest keys",
+    "list each shard's key range, size, load and busiest keys",
     "quorate shard list --json",
   )
     .option(
       "--seconds <number>",
-      "watch the load for so long; 0 shows only the ranges (default: 1)",
+      "how long to measure the load, or 0 to show only the key ranges (default: 1)",
       rowCount,
     )
     .addOption(jsonOption())
-    .action(runs("shard list"));
-  wholeVerb(
+    .action(actionFor("shard list"));
+  allShardsCommand(
     shard,
     "compare",
-    "compare the copies of reference tables; exit code 1 if they differ",
+    "compare the shards' copies of reference tables, and exit with code 1 if they differ",
     "quorate shard compare",
   )
-    .option("--database <name>", "default: all sharded ones")
+    .option("--database <name>", "the database (default: all sharded databases)")
     .addOption(jsonOption())
     .action(async (options) => exit((await run("shard compare", options)).same ? 0 : 1));
-  wholeVerb(
+  allShardsCommand(
     shard,
     "add",
-    "add a shard, also the first; on machines it prints their tokens",
+    "add a shard, also to a cluster that has none yet; on machines, print the join tokens for its nodes",
     "quorate shard add",
   )
-    .argument("[name]", "s and a number (default: an unfinished shard, or the next free name)")
+    .argument(
+      "[name]",
+      "the name of the shard, such as s3 (default: a shard that was not completely added, or the next unused name)",
+    )
     .option(...acceptLimits)
-    .option("--dry-run", "only check it and show the steps, and change nothing")
+    .option("--dry-run", "run the checks, show the steps, and change nothing")
     .addOption(jsonOption())
-    .action(runs("shard add", "name"));
-  wholeVerb(shard, "join", "with a shardsFile: make running shards members", "quorate shard join s3")
-    .argument("[names...]", "default: all that the nodes' shardsFile lists")
+    .action(actionFor("shard add", "name"));
+  allShardsCommand(
+    shard,
+    "join",
+    "add running shards that the nodes' shardsFile lists to the cluster",
+    "quorate shard join s3",
+  )
+    .argument("[names...]", "the shards to add (default: all that the shardsFile lists)")
     .addOption(jsonOption())
-    .action(runs("shard join", "names"));
-  wholeVerb(
-    group(program, "database", "list and make databases", "quorate database list"),
+    .action(actionFor("shard join", "names"));
+  allShardsCommand(
+    commandGroup(program, "database", "list, create and shard databases", "quorate database list"),
     "shard",
-    "make a sharded database of one that only home has; its tables stay single",
+    "turn a database that exists only on the home shard into a sharded one; its tables stay there until you move them",
     "quorate database shard shop",
   )
-    .argument("<name>", "the database")
+    .argument("<name>", "the name of the database")
     .option(...acceptLimits)
-    .option("--dry-run", "only check it and show the steps, and change nothing")
+    .option("--dry-run", "run the checks, show the steps, and change nothing")
     .addOption(jsonOption())
-    .action(runs("database shard", "name"));
-  wholeVerb(shard, "remove", "remove a shard that has no range and no schema", "quorate shard remove s3")
-    .argument("<name>", "the shard")
+    .action(actionFor("database shard", "name"));
+  allShardsCommand(
+    shard,
+    "remove",
+    "remove a shard that holds no key range and no schema",
+    "quorate shard remove s3",
+  )
+    .argument("<name>", "the name of the shard")
     .addOption(jsonOption())
-    .action(runs("shard remove", "name"));
+    .action(actionFor("shard remove", "name"));
 }

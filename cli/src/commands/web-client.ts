@@ -9,15 +9,17 @@ import { verdictOf } from "@quorate/web/verdict.ts";
 
 type Options = { link: string; json?: boolean; watch?: boolean; dryRun?: boolean; shard?: string };
 
-const lookMs = 500;
+const pollIntervalMs = 500;
 /** An orchestrator of a local cluster restarts when nodes come and go. */
-const mostMisses = 60;
+const maxMisses = 60;
 
 async function connect(link: string): Promise<{ client: Client; overview: Overview }> {
   const origin = URL.parse(link)?.origin;
   const token = tokenIn(link);
   if (origin === undefined || token === undefined) {
-    throw bad('this is no link of the web page: use a whole line that "quorate web login NAME" prints');
+    throw bad(
+      'this is not a login link for the web page: use a whole link as "quorate web login NAME" prints it',
+    );
   }
   const client = new Client(origin, token);
   const overview = await client.get("overview").catch((error: Error) => {
@@ -76,13 +78,13 @@ export async function run(verb: Action["verb"], what: string | undefined, option
     return preview;
   }
   let job = await client.run(action, preview);
-  for (let misses = 0; job.state === "running"; await sleep(lookMs)) {
+  for (let misses = 0; job.state === "running"; await sleep(pollIntervalMs)) {
     const next = (await client.get("jobs").catch(() => [])).find(({ id }) => id === job.id);
     misses = next === undefined ? misses + 1 : 0;
-    if (misses > mostMisses) {
+    if (misses > maxMisses) {
       throw cliErrors.error(
         "web_unavailable",
-        'the server is gone, but the action may go on: see "quorate events"',
+        'the server no longer answers, but the action may still be running: see "quorate events"',
       );
     }
     next?.lines.slice(job.lines.length).forEach(say);

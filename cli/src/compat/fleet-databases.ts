@@ -2,7 +2,7 @@
 import { formatPicture } from "../../../lib/control/src/status/cluster-status.ts";
 import * as databases from "../../../services/fleet/src/databases.ts";
 import type { FleetOption } from "../../../services/fleet/src/fleet-file.ts";
-import { answering, type JsonOption, printing } from "./voice.ts";
+import { answering, type JsonOption, printing } from "./output.ts";
 
 export { type CreateOptions, type Described, psql } from "../../../services/fleet/src/databases.ts";
 

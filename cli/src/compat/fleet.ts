@@ -1,6 +1,6 @@
 /** The modules of c1ecebb3 below fleet/. package.json leads their paths here. */
 import * as hosts from "../../../services/fleet/src/hosts.ts";
-import { answering } from "./voice.ts";
+import { answering } from "./output.ts";
 
 export {
   found,

@@ -6,12 +6,12 @@ import * as certs from "../../../lib/control/src/providers/local/certs.ts";
 import { restore as restoreHere } from "../../../lib/control/src/providers/local/restore.ts";
 import * as audit from "../../../lib/control/src/status/events.ts";
 import * as watch from "../../../lib/control/src/status/watch.ts";
+import { showStatus } from "../commands/status.ts";
 import { printBackups } from "../format/backups.ts";
 import { printEvents } from "../format/decisions.ts";
-import { showStatus } from "../format/status.ts";
-import { answering, type JsonOption, printing } from "./voice.ts";
+import { answering, type JsonOption, printing } from "./output.ts";
 
-export { exitNotRunning } from "../format/status.ts";
+export { exitNotRunning } from "../commands/status.ts";
 export type { JsonOption };
 export type EventsOptions = audit.EventsOptions & JsonOption;
 export type RestoreRequest = restoring.RestoreRequest & JsonOption;

@@ -1,5 +1,5 @@
 /** The workflows/records.ts of c1ecebb3, whose names other modules have, too. package.json leads their paths here. */
-import "./voice.ts";
+import "./output.ts";
 
 export {
   type Answered,

@@ -25,7 +25,7 @@ export function printBackups(backups: Backups): void {
     );
     if (backup.abandoned === true) {
       console.log(
-        `  a recovery or a promotion went on without its last commits, so it restores only the former history (timeline ${timelineOf(backup.walStop ?? "")})`,
+        `  a recovery or a promotion continued without its last commits, so it restores only the former history (timeline ${timelineOf(backup.walStop ?? "")})`,
       );
     }
     if (damaged) {

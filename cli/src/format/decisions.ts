@@ -8,7 +8,7 @@ export function printEvents(events: Result<"events">): void {
   }
 }
 
-export function printOpinions(opinions: Result<"explain">): void {
+export function printDecisions(opinions: Result<"explain">): void {
   for (const { orchestrator, zone, problem, decisions } of opinions) {
     console.log(
       `${orchestrator} (zone ${zone})${problem === undefined ? "" : `: doesn't answer: ${problem}`}`,

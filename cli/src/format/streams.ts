@@ -12,11 +12,11 @@ const lineJson = ({ timeMs, source, text }: StoryLine): string =>
 
 const shardsJson = (shards: readonly ShardPicture[]): string => JSON.stringify(shardsStatus(shards));
 
-export function streamPrinter(forPrograms: boolean): (event: Event) => void {
+export function streamPrinter(isJson: boolean): (event: Event) => void {
   let shown = "";
   return (event) => {
     // A footer comes only if a person watches.
-    const json = forPrograms && !("footer" in event && event.footer !== "");
+    const json = isJson && !("footer" in event && event.footer !== "");
     const redraws = !json && process.stdout.isTTY;
     if (event.kind === "log") {
       console.log(json ? lineJson(event.line) : formatStoryLine(event.line));

@@ -10,7 +10,7 @@ export function printJson(result: object | undefined): void {
 }
 
 /** Writes to a pipe are queued: what is still in the queue when the process ends is lost. */
-export const written = (stream: NodeJS.WriteStream): Promise<void> =>
+export const flushed = (stream: NodeJS.WriteStream): Promise<void> =>
   new Promise((resolve) => stream.write("", () => resolve()));
 
 async function ask(question: string): Promise<string> {
@@ -38,7 +38,7 @@ export class Terminal implements Reporter {
   }
 
   flush(): Promise<void> {
-    return written(process.stdout);
+    return flushed(process.stdout);
   }
 
   event(event: Event): void | Promise<void> {

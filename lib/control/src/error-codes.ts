@@ -17,15 +17,15 @@ export const cliErrors = defineErrors({
     todo: "Choose another directory with --dir, or open the directory in the message with chmod o+x.",
   },
   directory_in_use: {
-    means: "The directory has other files than a Quorate cluster. Nothing was changed.",
+    means: "The directory is not empty, and contains no Quorate cluster. Nothing was changed.",
     todo: "Choose an empty or a new directory with --dir.",
   },
   job_cancelled: {
-    means: 'Ctrl-C or "quorate job cancel" has stopped a job. What it has done stays.',
+    means: 'Ctrl-C or "quorate job cancel" has stopped a job. Its completed steps are not undone.',
     todo: "Run its command again to finish it.",
   },
   job_failed: {
-    means: "A job has not come to its end.",
+    means: "A job has failed before it was finished.",
     todo: 'Run "quorate job list", and fix the reason. Then run its command again.',
   },
   job_running: {
@@ -47,7 +47,7 @@ export const cliErrors = defineErrors({
   workflow_stuck: {
     means:
       "A workflow has had a problem for a minute. The command has stopped watching; the workflow keeps trying.",
-    todo: 'Mend what the message says, or run "quorate workflow cancel".',
+    todo: 'Fix the problem that the message describes, or run "quorate workflow cancel".',
   },
   no_backups: {
     means: "The cluster makes no backups, or has none yet.",

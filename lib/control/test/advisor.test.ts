@@ -118,9 +118,9 @@ test("a plan as people save and edit it", async (t) => {
     ['{"tables": {"a": {"key": "b"},}}', /line 1, column 31: .* remove the comma/],
     ['{"Database": "shop", "tables": {"a": {"key": "b"}}}', /"Database": write "database"/],
     ['{"Despite": ["x"], "tables": {"a": {"key": "b"}}}', /"Despite": write "despite"/],
-    ['{"tables": {}}', /gives no table another place/],
+    ['{"tables": {}}', /doesn't move any table/],
     ['{"format": 2, "tables": {}}', /has format 2/],
-    ["[]", /is no plan/],
+    ["[]", /is not a valid plan/],
     ["reading the catalogs of", /--json/],
   ] as const) {
     t.throws(() => parsePlan(bad, "f"), message);

@@ -24,7 +24,7 @@ test("addresses have one form, and brackets only before a port", async (t) => {
     t.match(addressOf(member), { host, port: 1, grpc: hostPort(host, 2) });
   }
   for (const text of ["::", "fe80::1%eth0", "fd00:::1", "[db]:6432"]) {
-    t.throws(() => parseAddresses(text), /no address of a machine/, text);
+    t.throws(() => parseAddresses(text), /not a valid address of a machine/, text);
   }
 });
 

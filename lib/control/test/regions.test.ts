@@ -94,7 +94,7 @@ t.test("shards are promoted only if none loses a commit", async (test) => {
   test.throws(check(needless, needless), /region switch us/);
   test.match(
     promotionLines(lossy as Plan, "us").join("\n"),
-    /only cut off[\s\S]*MAY BE LOST: every commit after 0\/10/,
+    /only unreachable[\s\S]*MAY BE LOST: every commit after 0\/10/,
   );
 });
 

@@ -1,8 +1,8 @@
 /** The first release's modules below cli/. package.json leads their paths here. */
 
+import { printOpinions, printPolicies, printSituations } from "../../../cli/src/compat/commands.ts";
+import { answering, type JsonOption, printing } from "../../../cli/src/compat/output.ts";
 import * as printed from "../../../cli/src/compat/printing.ts";
-import { answering, type JsonOption, printing } from "../../../cli/src/compat/voice.ts";
-import { printOpinions, printPolicies, printSituations } from "../../../cli/src/format/decisions.ts";
 import { printJson } from "../../../cli/src/format/terminal.ts";
 import * as connect from "../../../lib/control/src/access/connect.ts";
 import type { Deployment, LocalShard } from "../../../lib/control/src/deployment/deployment.ts";
@@ -26,7 +26,8 @@ import type { Settings } from "./cluster.ts";
 
 export { backupClient } from "@quorate/config/machine-files.ts";
 export { addEvents, addOperations } from "../../../cli/src/commands/operations.ts";
-export { jsonOption, positiveInteger, setting, verb } from "../../../cli/src/commands/parts.ts";
+export { jsonOption, positiveInteger, setting, verb } from "../../../cli/src/compat/commands.ts";
+export { answer, answerDone, say, speakTo } from "../../../cli/src/compat/output.ts";
 export {
   type EventsOptions,
   exitNotRunning,
@@ -35,7 +36,6 @@ export {
   restore,
   watchUntilSignal,
 } from "../../../cli/src/compat/printing.ts";
-export { answer, answerDone, say, speakTo } from "../../../cli/src/compat/voice.ts";
 export type { TargetOptions } from "../../../lib/control/src/access/connect.ts";
 export { targetOf } from "../../../lib/control/src/backups/restore.ts";
 export {

@@ -1,5 +1,5 @@
 /** The first release's modules below cluster/. package.json leads their paths here. */
-import "../../../cli/src/compat/voice.ts";
+import "../../../cli/src/compat/output.ts";
 import { existsSync } from "node:fs";
 import { formats, readJsonFile, readToEdit } from "@quorate/common";
 import type { Settings } from "@quorate/config/postgres-settings.ts";

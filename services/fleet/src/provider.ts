@@ -35,7 +35,9 @@ export const fleetProvider = (fleet: Fleet): Provider => ({
   checkImportSource: (source) => checkImportSource(fleet, source),
   checkRotation(name) {
     if (name === "gateway" || name === "monitoring") {
-      throw bad(`in a fleet, the secret ${name} follows from the fleet's own, which can't be changed`);
+      throw bad(
+        `in a fleet, the secret ${name} is derived from the fleet's own secret, which can't be changed`,
+      );
     }
   },
 });

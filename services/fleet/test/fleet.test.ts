@@ -69,8 +69,8 @@ t.test("moments", async (test) => {
   test.equal(at("yesterday"), "2026-02-28 12:00:00.000+00");
   test.equal(at("90 minutes ago"), "2026-03-01 10:30:00.000+00");
   test.equal(at("2026-03-01 13:00+02"), "2026-03-01 11:00:00.000+00");
-  test.throws(() => at("2026-03-02 00:00"), /past moment/);
-  test.throws(() => at("soon"), /past moment/);
+  test.throws(() => at("2026-03-02 00:00"), /time in the past/);
+  test.throws(() => at("soon"), /time in the past/);
 });
 
 t.test("a moved node goes to a zone that its cluster lacks, and all must fit", async (test) => {

@@ -26,7 +26,7 @@ export const materializerErrors = defineErrors({
   pause_too_long: {
     means:
       "A switch would have held the application for too long, and was undone. The same side serves as before.",
-    todo: "Try again. --cancel-after ends old transactions, and --most-pause allows a longer pause.",
+    todo: "Try again. --cancel-after ends old transactions, and --max-pause allows a longer pause.",
   },
   rows_differ: {
     means:

@@ -262,7 +262,7 @@ export class Steps {
       if (tries === mostCatchUps) {
         throw materializerErrors.error(
           "pause_too_long",
-          `the streams stay ${lagMs} ms behind: switch when less is written, or with a higher --most-pause`,
+          `the streams stay ${lagMs} ms behind: switch when less is written, or with a higher --max-pause`,
         );
       }
     }
@@ -281,14 +281,14 @@ export class Steps {
     this.#switch.pause = {
       sinceMs: performance.now(),
       limit: this.#limit(options.mostPauseMs ?? defaultMostPauseMs),
-      waitsFor: "open transactions: try again, maybe with --cancel-after or a higher --most-pause",
+      waitsFor: "open transactions: try again, maybe with --cancel-after or a higher --max-pause",
     };
     this.#switch.pause.fence = await this.#options.mover.fence(from, options, this.#options.turn);
   }
 
   async #drain(): Promise<void> {
     assert(this.#switch?.pause !== undefined, "the serving side is fenced");
-    this.#switch.pause.waitsFor = "the last changes: try again, maybe with a higher --most-pause";
+    this.#switch.pause.waitsFor = "the last changes: try again, maybe with a higher --max-pause";
     await this.#opened().drain();
     await this.#switch.next.takeOver();
   }

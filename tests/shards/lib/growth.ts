@@ -109,7 +109,7 @@ export async function shardDatabase(
 
 export async function finishWorkflow(on: Growing, ...start: string[]): Promise<void> {
   await done(on, ...start);
-  await done(on, "workflow", "switch", "--most-pause", "20s");
+  await done(on, "workflow", "switch", "--max-pause", "20s");
   await done(on, "workflow", "complete");
 }
 

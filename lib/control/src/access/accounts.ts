@@ -111,7 +111,7 @@ async function setPassword(
   const method = found[0]?.[0]?.["method"];
   if (method) {
     warn(
-      `${name} logs in by ${method}, so this password doesn't count. To use one, run "quorate login revoke" first.`,
+      `${name} logs in by ${method}, so this password is not used. To use one, run "quorate login revoke" first.`,
     );
   }
   return password;
@@ -154,7 +154,7 @@ export async function readSecret(
 ) {
   if (name !== "backup") {
     if (former !== undefined) {
-      throw bad("--former is only for the secret backup");
+      throw bad('--former works only with "quorate secret backup"');
     }
     return { name, value: await manage(grpcAddress(await anyNode(cluster)), "secret", { name }) };
   }

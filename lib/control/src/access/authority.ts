@@ -178,7 +178,7 @@ export async function revoke(home: Deployment, name: string) {
   }
   if (holderOf(ownCertificate(home).subject).name === name) {
     throw bad(
-      `you would lock yourself out halfway: use a certificate of another name, or run this on a node's machine`,
+      `you would lock yourself out before the command has finished: use a certificate with another name, or run this on a node's machine`,
     );
   }
   const before = await survey(shards);
@@ -206,8 +206,10 @@ export async function revoke(home: Deployment, name: string) {
   say(`All present certificates and web logins of ${name} are revoked, and their connections end.`);
   say("Check the name's spelling: the cluster keeps no list of issued certificates.");
   if (unaware.length > 0) {
-    say(`Not yet on ${unaware.join(", ")}: a node learns of it when it is back.`);
+    say(`Not yet on ${unaware.join(", ")}: a node learns of the revocation when it is back.`);
   }
-  say('If a thief has used one, he may have made others: then also run "quorate certs rotate".');
+  say(
+    'A stolen certificate may have been used to issue others. In that case, also run "quorate certs rotate".',
+  );
   return { ...revoked[0], away: unaware };
 }

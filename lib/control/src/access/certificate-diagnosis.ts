@@ -41,7 +41,7 @@ async function whyForeign(address: string, own: X509Certificate, ca: string[]): 
       : undefined;
   } catch (error) {
     return /^(UNABLE_TO_|SELF_SIGNED|DEPTH_ZERO|CERT_SIGNATURE)/.test(codeOf(error) ?? "")
-      ? `is foreign: ${address} has another authority. Name a certificate that is of this cluster with --cert`
+      ? `is foreign: ${address} has another authority. Use --cert with a certificate that belongs to this cluster`
       : undefined;
   } finally {
     socket.on("error", () => undefined).destroy();

@@ -19,6 +19,7 @@ export type TargetOptions = {
   readonly role?: string;
   readonly node?: string;
   readonly shard?: string;
+  readonly allGateways?: boolean;
 };
 
 /** Without it a shard refuses its sharded tables to all but gateways. */
@@ -70,7 +71,9 @@ async function wantedUrl(cluster: Deployment, options: TargetOptions & { all?: b
     return ofAllNodes;
   }
   if ((options.role ?? options.node ?? options.shard) === undefined) {
-    return (await connections.gatewayUrl()) ?? connections.nodeUrl(await leaderNode(cluster));
+    return (
+      (await connections.gatewayUrl(options.allGateways)) ?? connections.nodeUrl(await leaderNode(cluster))
+    );
   }
   return connections.nodeUrl(await chooseNode(cluster, options));
 }

@@ -85,7 +85,9 @@ export async function fixCtype(cluster: Shard, name: string) {
   }
   say(`the database ${name} has lc_ctype ${defaultLocale}`);
   if (columns.size > 0) {
-    say(`These columns keep what was computed before. Update their rows: ${[...columns].join(", ")}`);
+    say(
+      `These columns still hold values that were computed with the old locale, so update their rows: ${[...columns].join(", ")}`,
+    );
   }
   return { database: name, columns: [...columns] };
 }

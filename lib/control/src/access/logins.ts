@@ -51,7 +51,7 @@ async function putSection(
   say(
     given === null
       ? `Logins by ${method} are off. Roles that have opted in to them can't log in. Open sessions stay.`
-      : `The cluster's gateways take the settings within seconds. Let a role in with "quorate login allow ROLE ${name}".`,
+      : `The cluster's gateways apply the settings within seconds. Let a role in with "quorate login allow ROLE ${name}".`,
   );
   note('If you run gateways yourself, run "quorate login copy gateway.json" for each.');
   return shown(logins);
@@ -129,7 +129,7 @@ export async function putRules(home: Deployment, { hba, ident, none = false }: R
   );
   for (const line of lines.hba.filter(mayStopGateways)) {
     warn(
-      `If "${shownLine(line)}" fits a gateway's address, your roles can't use their passwords at that gateway.`,
+      `If "${shownLine(line)}" matches a gateway's address, your roles can't use their passwords at that gateway.`,
     );
   }
   return shown(await askLeader(home, "logins", {}));

@@ -34,7 +34,7 @@ export async function store(shards: readonly Shard[], change: LoginsChange): Pro
     );
     const done = await Promise.all(loaded);
     for (const { id } of shard.file.nodes.filter((node) => !done.includes(node.id))) {
-      warn(`${id} didn't answer. It takes the change when it is back.`);
+      warn(`${id} didn't answer. It applies the change when it is back.`);
     }
     betweenSteps();
   }

@@ -118,7 +118,7 @@ export class SharedSecret {
           if (codeOf(error) === "rpc_internal" && /\bE[A-Z]{4,}\b/.test(problem.why)) {
             throw cliErrors.error(
               "refused",
-              `${node.id} can't store the secret: ${problem.why}. Mend that, and repeat the command`,
+              `${node.id} can't store the secret: ${problem.why}. Fix that, and repeat the command`,
             );
           }
           return [problem];
@@ -127,7 +127,7 @@ export class SharedSecret {
     const failed = (await Promise.all(cluster.file.nodes.map(put))).flat();
     if (failed.length > cluster.file.nodes.length / 2) {
       const why = failed.map(({ id, why }) => `${id}: ${why}`).join("; ");
-      throw cliErrors.error("refused", `too few nodes have taken the secret (${why}): repeat the command`);
+      throw cliErrors.error("refused", `too few nodes have stored the secret (${why}): repeat the command`);
     }
     [this.#state, this.#noted, this.#away] = [state, state.version, failed.map(({ id }) => id)];
     betweenSteps();

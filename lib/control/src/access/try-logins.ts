@@ -32,7 +32,7 @@ async function nodesThatTry(home: Shard, shards: readonly Shard[]): Promise<Clus
 const tryOn = (node: ClusterNode, trial: LoginTrial): Promise<TrialResult> =>
   manage(grpcAddress(node), "tryLogins", trial, trialTimeoutMs + 10_000).catch((error: unknown) =>
     codeOf(error) === "rpc_protocol"
-      ? { warnings: [`${node.id} runs an earlier release, so it can't try the settings`] }
+      ? { warnings: [`${node.id} runs an earlier release, so it can't test the settings`] }
       : { problem: messageOf(error), warnings: [] },
   );
 
@@ -75,7 +75,7 @@ export async function trySettings(
   const failed = results.filter(({ problem }) => problem !== undefined);
   for (const [problem, same] of Map.groupBy(failed, (each) => each.problem)) {
     warn(
-      `${same.map(({ id }) => id).join(", ")} can't use ${services[name]}: ${problem}. The settings are stored anyway, because they replace none that work there.`,
+      `${same.map(({ id }) => id).join(", ")} can't use ${services[name]}: ${problem}. The settings are stored anyway, because no working settings are replaced.`,
     );
   }
 }

@@ -67,7 +67,7 @@ export function placesOf(shards: readonly Shard[]): Place[] {
 
 function checkName(name: string): void {
   if (!/^\w[\w.@-]{0,63}$/.test(name)) {
-    throw bad(`"${name}" is no name for a login: use at most 64 letters, digits and . _ @ -`);
+    throw bad(`"${name}" is not a valid name for a login: use at most 64 letters, digits and . _ @ -`);
   }
 }
 

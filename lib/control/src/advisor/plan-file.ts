@@ -67,7 +67,7 @@ function checkFieldNames(json: object, file: string): void {
 export function parsePlan(text: string, file: string): PlanFile {
   if (isPrintedPlan(text)) {
     throw bad(
-      `${file} has the text for people: save the output of "quorate shard plan --json", without 2>&1`,
+      `${file} contains the readable report instead of JSON: save the output of "quorate shard plan --json", without 2>&1`,
     );
   }
   const json = parseJsonText(text, file);
@@ -81,10 +81,10 @@ export function parsePlan(text: string, file: string): PlanFile {
   const parsed = planSchema.safeParse(isWhole ? json : { tables: json });
   if (!parsed.success) {
     const problems = parsed.error.issues.map(({ path, message }) => `${path.join(".")}: ${message}`);
-    throw bad([`${file} is no plan:`, ...problems].join("\n  "));
+    throw bad([`${file} is not a valid plan:`, ...problems].join("\n  "));
   }
   if (Object.keys(parsed.data.tables).length === 0) {
-    throw bad(`${file} gives no table another place`);
+    throw bad(`${file} doesn't move any table`);
   }
   return parsed.data;
 }

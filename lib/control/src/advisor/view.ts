@@ -13,7 +13,7 @@ import { formatTable } from "../status/cluster-status.ts";
 
 const wayTexts: Readonly<Record<Way, string>> = {
   oneShard: "stay on one shard",
-  byId: "go by an id, and ask further shards only if the likeliest one lacks it",
+  byId: "look up an id, and ask other shards only if the most likely shard doesn't have it",
   allShards: "ask all shards",
   refused: "are refused",
   unread: "could not be read",
@@ -73,12 +73,12 @@ function verdictLines(advice: Advice): string[] {
   const blocking = counted(obstacles.filter(({ level }) => level === "blocks").length, "obstacle");
   const next =
     Object.keys(tables).length === 0
-      ? "All tables have these places already."
+      ? "All tables are already placed like this."
       : 'Save the plan with --json, and give it to "quorate move --plan FILE --dry-run".';
   const other = `${tenant === null ? "If there are tenants" : "For other tenants"}, name them with --tenant-table or --key.`;
   const lines = {
     "don't shard": ["Don't shard this database:", ...reasons.map((reason) => `  ${reason}`), other],
-    "mend first": [`Mend the ${blocking} marked "blocks", and plan again.`],
+    "mend first": [`Fix the ${blocking} marked "blocks", and plan again.`],
     shard: [`This database can be sharded. ${next}`],
   }[verdict];
   return [...lines, ...(verdict === "don't shard" ? [] : [smallnessOf(advice) ?? []].flat())];

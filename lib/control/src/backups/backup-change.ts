@@ -29,7 +29,7 @@ export function readChange(text: string, env: NodeJS.ProcessEnv): BackupChange {
   const names = isSectionFile(text) ? Object.keys(readJsonFile<object>(text)) : ["repository"];
   const ofMachine = names.find((name) => name === "pgbackrest" || name === "tls");
   if (ofMachine !== undefined) {
-    throw bad(`${text}: ${ofMachine} differs between machines, so it belongs into each node's sidecar.json`);
+    throw bad(`${text}: ${ofMachine} differs between machines, so it belongs in each node's sidecar.json`);
   }
   const settings = Object.fromEntries(
     names.map((name) => [name, name === "second" ? (backup[name] ?? null) : backup[name]]),

@@ -37,7 +37,7 @@ function inS3({ hostname: bucket, pathname, searchParams }: URL, { env }: Bucket
   const { AWS_ACCESS_KEY_ID: s3Key, AWS_SECRET_ACCESS_KEY: s3KeySecret } = env;
   const region = searchParams.get("region") || env["AWS_REGION"] || env["AWS_DEFAULT_REGION"] || "us-east-1";
   if (!/^[\w.-]+$/.test(region)) {
-    throw bad(`"${region}" is no region: write it like eu-west-1`);
+    throw bad(`"${region}" is not a valid region: write it like eu-west-1`);
   }
   const own = s3Endpoint(env)?.url;
   const fips = isOn(env, "AWS_USE_FIPS_ENDPOINT") ? "-fips" : "";

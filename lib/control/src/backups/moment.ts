@@ -6,7 +6,7 @@ import { bad } from "../error-codes.ts";
 export function momentOf(text: string, nowMs: number): string {
   const moment = parseMoment(text, nowMs);
   if (moment === undefined || moment > nowMs * 1000) {
-    throw bad(`--at ${text}: name a past moment, like yesterday, ${momentExamples}`);
+    throw bad(`--at ${text}: give a time in the past, like yesterday, ${momentExamples}`);
   }
   return formatMoment(moment);
 }

@@ -78,7 +78,7 @@ export async function afterArchiveRepair<T>(closed: string | undefined, work: ()
         throw error;
       }
       if (tries === 1) {
-        note(`waiting for the leader to archive ${missing}, which an earlier one has left out`);
+        note(`waiting for the leader to archive ${missing}, which an earlier leader did not archive`);
       }
       await sleep(settleMs);
     }

@@ -159,13 +159,13 @@ export async function restoreFirstNode({
         await checkContents(into.postgres.binDir, client, owner, new AbortController().signal).catch(
           (error: unknown) => Promise.reject(checkFailure(found.plan.backup.label, error)),
         );
-        say("amcheck finds nothing");
+        say("amcheck found no corruption");
       }
     },
   });
   if (endedAt === "archive") {
     warn(
-      `The archive has no commit after the asked moment, so all its commits were restored. Its last commit: ${lastCommit}. Later ones, if any, were never archived.`,
+      `The archive has no commit after the requested time, so all its commits were restored. Its last commit: ${lastCommit}. Later ones, if any, were never archived.`,
     );
   } else if (lastCommit !== "unknown") {
     say(`the last restored commit: ${lastCommit}`);

@@ -70,7 +70,7 @@ function endOf(word: string | undefined, request: RestoreRequest, nowMs: number)
     const moment = parseMoment(toTime, nowMs);
     if (moment === undefined) {
       throw bad(
-        `--to-time ${toTime} is no moment: check that the day exists, and write it like ${momentExamples}`,
+        `--to-time ${toTime} is not a valid time: check that the day exists, and write it like ${momentExamples}`,
       );
     }
     return { kind: "time", time: formatMoment(moment) };

@@ -93,7 +93,7 @@ async function planShard(shard: Shard, change: BackupChange, isDry: boolean): Pr
   }
   if (away.length > 0) {
     warn(
-      `${away.join(", ")} can't try the repository now. A node that comes back takes the settings by itself.`,
+      `${away.join(", ")} can't test the repository now. A node that comes back applies the settings automatically.`,
     );
   }
   return { ...plan, shard, before, nodes };
@@ -164,7 +164,9 @@ function stepsOf(plan: ShardPlan): string[] {
     ...(second === "add"
       ? [`archive to ${nameOf(access, "second")}, too, and make a full backup there`]
       : []),
-    ...(second === "remove" ? ["the second repository gets nothing more, and stays as it is"] : []),
+    ...(second === "remove"
+      ? ["stop writing to the second repository, and leave its contents as they are"]
+      : []),
   ];
 }
 
@@ -180,7 +182,7 @@ async function awaitSidecars({ nodes }: ShardPlan, revision: string | null): Pro
     await poll(hasTaken, { what: node.id, timeoutMs: stallTimeoutMs, intervalMs: 300 }).catch(() => {
       throw cliErrors.error(
         "node_unreachable",
-        `the settings are stored, but ${node.id} hasn't taken them: ${used?.obstacle ?? 'see "quorate status"'}. It keeps trying. Then run "quorate backup set" again`,
+        `the settings are stored, but ${node.id} hasn't applied them: ${used?.obstacle ?? 'see "quorate status"'}. It keeps trying. Then run "quorate backup set" again`,
       );
     });
     stale.push(...(used?.needsRestart === true ? [node.id] : []));
@@ -296,9 +298,13 @@ export async function setBackups(home: Shard, change: BackupChange, options: Set
 export async function setAndAdvise(home: Shard, change: BackupChange, options: SetOptions) {
   const plan = await setBackups(home, change, options);
   if (plan === undefined) {
-    say('Store the output of "quorate secret backup" away from the cluster: it has the place and the keys.');
+    say(
+      'Store the output of "quorate secret backup" away from the cluster, because a restore needs the location and the keys in it.',
+    );
     if ((await askLeader(home, "backupSettings", { needsKey: false })).former.length > 0) {
-      say('Nothing expires in a former repository. "quorate secret backup --former" prints the way to it.');
+      say(
+        'Nothing expires in a former repository. "quorate secret backup --former" prints its location and keys.',
+      );
     }
   }
   return plan;

@@ -40,7 +40,9 @@ export function parsePort(text: string): number {
 export function parseHost(text: string): string {
   const host = usualHost(text);
   if (!hostSchema.safeParse(host).success || host === "0.0.0.0" || host === "::") {
-    throw bad(`"${text}" is no address of a machine: write it like 10.0.1.1, fd00::1 or db1.example.com`);
+    throw bad(
+      `"${text}" is not a valid address of a machine: write it like 10.0.1.1, fd00::1 or db1.example.com`,
+    );
   }
   return host;
 }

@@ -119,8 +119,11 @@ export interface PostgresPrograms {
 export interface ClientConnections {
   /** `ca` is the path of the certificate authority's file. */
   appLogin(): Promise<{ readonly password: string; readonly ca: string | undefined }>;
-  /** Returns undefined if there is no gateway, so that clients connect to the leader. */
-  gatewayUrl(): Promise<string | undefined>;
+  /**
+   * Returns undefined if there is no gateway, so that clients connect to the leader. A local cluster's URL lists all
+   * gateways only if `listsAll` is set, and any other URL always does.
+   */
+  gatewayUrl(listsAll?: boolean): Promise<string | undefined>;
   nodeUrl(node: ClusterNode): Promise<string>;
   /** Returns a URL that lists every node, or undefined if the gateways' URL serves that purpose. */
   allNodesUrl(): string | undefined;

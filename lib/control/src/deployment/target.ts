@@ -124,7 +124,7 @@ async function discover(sidecars: readonly string[], cert: string): Promise<Depl
     const failures = errors.map(messageOf);
     const what = errors.every(isOutOfReach)
       ? "the address and the network"
-      : `the address, the network, and whether ${cert} is of this cluster`;
+      : `the address, the network, and whether ${cert} belongs to this cluster`;
     throw cliErrors.error(
       "node_unreachable",
       `no node answers, so nothing is known about the cluster. Check ${what}:\n  ${failures.join("\n  ")}`,

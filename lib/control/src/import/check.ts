@@ -85,7 +85,9 @@ async function findPrimary(cluster: Deployment, url: string, options: SourceOpti
 export async function examine(cluster: Deployment, url: string, options: SourceOptions): Promise<Examined> {
   const { wish, report } = await findPrimary(cluster, url, options);
   if (ignoresExclusions(wish, report)) {
-    throw bad("the leader runs an earlier release, which would leave nothing out: finish the upgrade first");
+    throw bad(
+      "the leader runs an earlier release, which would ignore the --exclude options: finish the upgrade first",
+    );
   }
   if (
     wish.inFleet === true &&
@@ -93,7 +95,7 @@ export async function examine(cluster: Deployment, url: string, options: SourceO
     !report.findings.some(({ topic }) => topic === "fleet")
   ) {
     throw bad(
-      'the leader runs an earlier release, which would let anything in: run "quorate fleet upgrade" first',
+      'the leader runs an earlier release, which would import without the fleet\'s restrictions: run "quorate fleet upgrade" first',
     );
   }
   const { host, port, database } = wish.source;
@@ -113,6 +115,6 @@ export async function examine(cluster: Deployment, url: string, options: SourceO
 export async function check(cluster: Deployment, url: string, options: SourceOptions) {
   const { report } = await examine(cluster, url, options);
   const ok = !isBlocked(report);
-  say(ok ? "Nothing blocks the import." : "Mend what blocks the import, and check again.");
+  say(ok ? "Nothing blocks the import." : "Fix what blocks the import, and check again.");
   return { ok, ...report };
 }

@@ -14,7 +14,7 @@ export async function startImport(cluster: Deployment, url: string, options: Imp
   const { wish, report } = await examine(cluster, url, options);
   const { source, database } = wish;
   if (isBlocked(report)) {
-    throw cliErrors.error("refused", "nothing was changed: mend what blocks the import, and try again");
+    throw cliErrors.error("refused", "nothing was changed: fix what blocks the import, and try again");
   }
   const { name = `import-${database.replace(/[^\w.-]/g, "_")}` } = options;
   if (options.dryRun === true) {

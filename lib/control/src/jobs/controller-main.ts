@@ -16,7 +16,7 @@ const log = createLogger({ name: "controller" });
 const code = await continueJob(job, target, { event: () => undefined }).then(
   () => 0,
   (error: unknown) => {
-    log.warn({ job: job.id }, `"${job.name}" has not come to its end: ${messageOf(error)}`);
+    log.warn({ job: job.id }, `"${job.name}" did not finish: ${messageOf(error)}`);
     return 1;
   },
 );

@@ -51,7 +51,7 @@ export const busyWith = ({ command, by }: Job): Error =>
 const cancelled = ({ command }: Job): Error =>
   cliErrors.error(
     "job_cancelled",
-    `"${command}" was cancelled. What it has done stays: run it again to finish it`,
+    `"${command}" was cancelled. Its completed steps are not undone: run it again to finish it`,
   );
 
 export const isSame = (job: Job, { name, input, shard }: JobCall): boolean =>

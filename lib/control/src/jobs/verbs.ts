@@ -60,7 +60,7 @@ export async function cancelJobs(cluster: Deployment, target: Target) {
       };
       await poll(isOver, { what: `"${job.command}" to stop`, timeoutMs: endTimeoutMs, intervalMs: 300 });
       const stopped =
-        'has stopped. What it has done stays: see "quorate status", or run it again to finish it';
+        'has stopped. Its completed steps are not undone: see "quorate status", or run it again to finish it';
       say(`"${job.command}" ${job.isAbandoned ? "is dismissed" : stopped}`);
       cancelled.push(job.id);
     }

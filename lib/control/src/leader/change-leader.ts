@@ -143,7 +143,7 @@ async function showPlan(verb: LeaderPlanInput["verb"], { session, leader, to }: 
     verb === "switchover" && leader !== undefined
       ? await warnOfSlots(session, leader, to)
       : warnOfKnownSlots(session, leader, to);
-  say("Then it is done. Nothing has been changed.");
+  say("These are all the steps. Nothing has been changed.");
   return { steps, lostSlots };
 }
 
@@ -189,7 +189,7 @@ export async function switchover(cluster: Shard, options: LeaderOptions) {
     if (unfit !== undefined && options.to !== undefined && options.force !== true) {
       throw cliErrors.error(
         "leader_change_failed",
-        `${unfit}\nNothing was changed. To hand over to ${to} all the same, add --force`,
+        `${unfit}\nNothing was changed. To hand over to ${to} anyway, add --force`,
       );
     }
     if (options.dryRun === true) {

@@ -99,7 +99,9 @@ function checkNames(shards: readonly Shard[], { zone, priority = {} }: Preferenc
   const voters = shards.flatMap(({ file }) => file.nodes.filter(({ observer }) => observer !== true));
   const stranger = Object.keys(priority).find((id) => !voters.some((node) => node.id === id));
   if (stranger !== undefined) {
-    throw bad(`${stranger} is no node that can lead: choose among ${voters.map(({ id }) => id).join(", ")}`);
+    throw bad(
+      `${stranger} is not a node that can lead: choose among ${voters.map(({ id }) => id).join(", ")}`,
+    );
   }
   const zones = new Set(voters.map((node) => node.zone));
   if (zone !== undefined && !zones.has(zone)) {

@@ -123,7 +123,9 @@ export function tellPlan({ steps, end }: DryRun): CohortPlan {
   for (const [index, step] of steps.entries()) {
     note(`${index + 1}. ${describeStep(step)}`);
   }
-  note(end.kind === "done" ? "Then it is done. Nothing has been changed." : `Then ${describeStep(end)}`);
+  note(
+    end.kind === "done" ? "These are all the steps. Nothing has been changed." : `Then ${describeStep(end)}`,
+  );
   return {
     steps: steps.map((step) => ({ kind: step.kind, what: describeStep(step) })),
     end: { kind: end.kind, reason: end.reason },

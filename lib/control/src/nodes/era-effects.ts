@@ -16,7 +16,7 @@ function aheadLines(status: NodeStatus, isKnownToNodes: boolean): string[] {
       : `  Beforehand, "quorate psql --node ${node}" reads them.`,
     ...(isKnownToNodes
       ? [
-          `  "quorate cluster recover --dry-run" shows the way that goes on with ${node}, too. It removes the silent nodes for good.`,
+          `  "quorate cluster recover --dry-run" shows how to continue with ${node}, too. That permanently removes the nodes that don't answer.`,
         ]
       : []),
     `  Afterwards they are only in data.before-N on ${node}, until "quorate node clear ${node}": pg_waldump lists them.`,
@@ -37,7 +37,7 @@ export function effectLines({ survivors, empty, loss }: Plan, heard: readonly No
   return [
     ...others.flatMap((status) => [
       ...(hasMore(status) ? aheadLines(status, empty.includes(status.node)) : []),
-      `${status.node} puts its data aside, and is copied again.${isDelayed(status) ? " Its delay begins anew, with the present data." : ""}`,
+      `${status.node} puts its data aside, and is copied again.${isDelayed(status) ? " Its delay starts again from the current data." : ""}`,
     ]),
     ...founders.filter(isDelayed).map(({ node }) => `The delay of ${node} ends: it replays all that it has.`),
     ...(pauseLeftMs(heard) > 0

@@ -30,7 +30,7 @@ export const cohortNodeOf = ({ id, zone, region, host, ports }: ClusterNode): Co
 
 function policyOf(ruleset: Ruleset | undefined, known: readonly Policy[]): CohortGoal {
   if (ruleset === undefined) {
-    throw cliErrors.error("no_leader", 'no node tells its ruleset: see "quorate status"');
+    throw cliErrors.error("no_leader", 'no node reports its ruleset: see "quorate status"');
   }
   const goal = goalOfRepair(ruleset, known);
   if (goal === null) {

@@ -190,7 +190,7 @@ export function removeNode(
     if (wouldGo && node?.ports.pooler !== undefined && supply.shard().file.gateways.length === 0) {
       const address = hostPort(node.host, node.ports.pooler);
       note(
-        `Its gateway goes with it: take ${address} out of connection strings. "quorate url" prints a new one.`,
+        `Its gateway is removed too, so take ${address} out of connection strings. "quorate url" prints a new one.`,
       );
     }
     // The leader would go on committing for its delay.

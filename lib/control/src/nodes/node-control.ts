@@ -96,7 +96,7 @@ function refuseToEndWrites(session: CohortSession, { id }: ClusterNode): void {
   if (why !== null) {
     throw cliErrors.error(
       "refused",
-      `without ${id}, NO WRITE IS POSSIBLE (${why}). Nothing was changed. To stop it all the same, add --force`,
+      `without ${id}, NO WRITE IS POSSIBLE (${why}). Nothing was changed. To stop it anyway, add --force`,
     );
   }
 }

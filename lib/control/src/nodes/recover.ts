@@ -38,12 +38,12 @@ export function lossLines({ survivors, loss }: Plan): string[] {
   const last =
     loss.lastCommitAt === null
       ? ""
-      : ` The last commit that was replayed is of ${moment(loss.lastCommitAt)}.`;
+      : ` The last commit that was replayed is from ${moment(loss.lastCommitAt)}.`;
   const archive = {
     none: "There is no archive to compare with.",
     unknown: "The archive can't be read, so it is unknown whether it has more.",
     behind: "The archive has nothing newer.",
-    ahead: `THE ARCHIVE HAS MORE, up to ${moment(loss.archivedAt ?? "")}. The cluster goes on without those commits. They stay in the backups, from which you can restore them into a copy: see "Get the lost commits back" in docs/recover.md.`,
+    ahead: `THE ARCHIVE HAS MORE, up to ${moment(loss.archivedAt ?? "")}. The cluster continues without those commits. They stay in the backups, from which you can restore them into a copy: see "Get the lost commits back" in docs/recover.md.`,
   };
   return [
     `MAY BE LOST: every commit after ${loss.endLsn}, where the log of ${names} ends.${last}`,
@@ -68,15 +68,17 @@ export function lossLines({ survivors, loss }: Plan): string[] {
 export function planLines(plan: Plan, isShard: boolean): string[] {
   const { survivors, empty, lost, loss } = plan;
   return [
-    `The cluster would go on with ${survivors.join(", ")}, under the policy majority.`,
+    `The cluster would continue with ${survivors.join(", ")}, under the policy majority.`,
     ...(lost.length === 0
       ? []
       : [
-          `No answer from ${lost.join(", ")}: removed for good. Make sure that these machines are off, and not only cut off.`,
+          `No answer from ${lost.join(", ")}: they are removed permanently. Make sure that these machines are powered off, and not just unreachable.`,
         ]),
     ...(empty.length === 0
       ? []
-      : [`No data on ${empty.join(", ")}: copied again. If a volume is only not mounted, mount it instead.`]),
+      : [
+          `No data on ${empty.join(", ")}: the data is copied again. If a volume is just not mounted, mount it instead.`,
+        ]),
     ...lossLines(plan),
     ...(isShard && loss?.isNone !== true
       ? ["Other shards keep their parts of transactions that this one loses."]
@@ -89,10 +91,10 @@ export async function confirm(cluster: string): Promise<void> {
   if (ask === undefined) {
     throw cliErrors.error(
       "refused",
-      "there is no terminal to ask. To agree to this, add --accept-loss. Nothing was changed",
+      "there is no terminal to ask for confirmation. To agree to this, add --accept-loss. Nothing was changed",
     );
   }
-  const typed = await ask(`To go on, type the cluster's name (${cluster}): `);
+  const typed = await ask(`To continue, type the cluster's name (${cluster}): `);
   if (typed.trim() !== cluster) {
     throw cliErrors.error("refused", "that is not the cluster's name. Nothing was changed");
   }
@@ -172,10 +174,10 @@ export async function awaitLeader(address: string, progress: () => number): Prom
 function nextSteps({ survivors, empty, lost, policy }: Plan, advice: Advice): string[] {
   const missing = 3 - survivors.length - empty.length;
   return [
-    `The cluster commits again, with ${survivors.join(", ")}. If it has backups, a full one begins by itself.`,
+    `The cluster commits again, with ${survivors.join(", ")}. If it has backups, a full backup starts automatically.`,
     ...(empty.length === 0 ? [] : [`${empty.join(", ")}: counted again when the data is copied.`]),
     missing > 0
-      ? `It can't lose a machine now. Add ${missing}: for each, run ${advice.addNode}.`
+      ? `It can't survive the loss of another machine now. Add ${missing}: for each, run ${advice.addNode}.`
       : `To add a machine, run ${advice.addNode}.`,
     ...(policy === "majority" ? [] : [`Then go back to the policy ${policy}, with "quorate policy set".`]),
     ...(lost.length > 0 ? advice.afterLostNodes : []),
@@ -230,7 +232,7 @@ async function recoverWith(supply: NodeSupply, options: RecoverOptions) {
     }
     await beforeLoss(cluster, others);
     needed(await manage(address, "beginRecovery", { lost: plan.lost }));
-    const rest = raises ? " To raise the sequences, it needs the command." : "";
+    const rest = raises ? " The sequences are only advanced if you run the command again." : "";
     say(`It has begun, and continues without this command.${rest}`);
     betweenSteps();
   }

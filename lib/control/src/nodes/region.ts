@@ -109,7 +109,7 @@ export function promotionLines(plan: Plan, region: string): string[] {
   }
   const mayLose = !loss.isNone && loss.dependsOnRules !== true;
   const off = mayLose
-    ? " Make sure that they are off, or closed to clients: if they are only cut off, they go on acknowledging commits, which will be lost."
+    ? " Make sure that they are off, or closed to clients: if they are only unreachable, they keep acknowledging commits, which will be lost."
     : "";
   return [
     `Region ${region} ${stage === "possible" ? "would go" : "goes"} on with ${survivors.join(", ")}, without waiting for another region.`,
@@ -130,7 +130,7 @@ export function checkPlans(plans: readonly (readonly [shard: string, plan: Plan]
   );
   if (plans.length > 1 && lossy !== undefined) {
     throw refused(
-      `${lossy[0]} may lose commits, so transactions over several shards could be torn. Restore a backup, or accept that with "quorate cluster recover --shard ${lossy[0]}"`,
+      `${lossy[0]} may lose commits, so transactions over several shards could be left half committed. Restore a backup, or accept that with "quorate cluster recover --shard ${lossy[0]}"`,
     );
   }
 }
@@ -140,7 +140,7 @@ function nextSteps(plans: readonly Plan[], region: string, hasRecord: boolean): 
   const wasSync = plans.some(({ policy }) => policy.endsWith(",sync"));
   const policy = formatStandby({ primary: region, sync: wasSync });
   return [
-    `The cluster commits again, in region ${region}. It has no standby now. If it has backups, a full one begins by itself.`,
+    `The cluster commits again, in region ${region}. It has no standby now. If it has backups, a full backup starts automatically.`,
     "A node that comes back is fenced, puts its data aside, and is copied again.",
     ...(wasSync || !hasRecord ? [`When the other region is back, run "quorate policy set ${policy}".`] : []),
     ...(plans.some(({ stage }) => stage === "needless")

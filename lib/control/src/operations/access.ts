@@ -40,7 +40,7 @@ const setRole = (how: "create" | "alter") =>
 export const rows = {
   url: row({
     scope: "either",
-    input: { ...node, all: flag },
+    input: { ...node, all: flag, allGateways: flag },
     requires: [byFleetUrl],
     run: async (cluster, input, target) => (await connect()).url(cluster, { ...target, ...input }),
   }),

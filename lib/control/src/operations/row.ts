@@ -127,7 +127,7 @@ export function performRow(
     const input = validate(row, given);
     const isContinued = caller?.kind === "controller";
     if (isContinued && (row.job === undefined || input["dryRun"] === true)) {
-      throw bad(`"${name}" is no job`);
+      throw bad(`"${name}" is not a job`);
     }
     if (target.tenant !== undefined) {
       // Before the fleet is asked: it may be down.

@@ -94,7 +94,7 @@ export function putLoginsInFile(file: string, { settings, bindPassword }: OpenLo
 }
 
 export const withoutGateways =
-  "this cluster runs no gateway itself: name the file of yours with --config gateway.json. On Kubernetes, change spec.rest";
+  "this cluster runs no gateway itself: name your gateway's configuration file with --config gateway.json. On Kubernetes, change spec.rest";
 
 export async function placeOf(cluster: Deployment): Promise<Place> {
   const [gateway] = processesOf(cluster).gateways();

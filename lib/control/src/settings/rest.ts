@@ -86,7 +86,7 @@ async function waitFor(urls: readonly string[], revision: string | undefined): P
       () => {
         throw cliErrors.error(
           "node_unreachable",
-          `the settings are stored, but ${url} doesn't show them. A machine that is down takes them when it is back. Otherwise check that you can reach that port, and look for REST in the gateway's log. If the port is taken, add --set port=NUMBER`,
+          `the settings are stored, but ${url} doesn't show them. A machine that is down applies them when it is back. Otherwise check that you can reach that port, and look for REST in the gateway's log. If the port is taken, add --set port=NUMBER`,
         );
       },
     );
@@ -218,7 +218,7 @@ export async function switchOn(options: Where & Wishes) {
   const roles = [options.role ?? [], config.anonRole ?? []].flat();
   if (roles.length === 0 && password === undefined) {
     throw bad(
-      "say who may ask: --role NAME for requests with a token, --set anonRole=NAME for those without",
+      "specify which roles may send requests: --role NAME for requests with a token, --set anonRole=NAME for those without",
     );
   }
   await checkRoles(cluster, config, roles, password !== undefined);
@@ -283,7 +283,7 @@ export async function makeToken(role: string, options: Where & { claim?: string[
     throw bad(
       settings === null
         ? 'REST is off: run "quorate rest on"'
-        : "REST has no secret that signs: ask the owner of its keys for a token",
+        : "REST has only public keys, so it can't sign a token: ask the owner of its keys for a token",
     );
   }
   const { jwtAudience, jwtRoleClaim } = restConfigSchema.parse(settings);

@@ -112,7 +112,7 @@ async function takeBack(rollout: Rollout, from: Settings, to: Settings): Promise
     (missed) =>
       missed.length === 0
         ? "The old settings are back on all nodes, and every node runs with them"
-        : `The old settings are back, but ${missed.join(", ")} can't show them`,
+        : `The old settings are back, but ${missed.join(", ")} can't confirm them`,
     (error: unknown) => `The old settings are back, but ${messageOf(error)}`,
   );
 }
@@ -173,13 +173,16 @@ async function change(
     await remember(failureKey, messageOf(error)).catch(checkJob);
     say(`${messageOf(error)}; putting the old settings back`);
     // What hinders the new value, such as a node's own, often hinders the old one, too.
-    const outcome = (await takeBack(rollout, to, old)).replace(messageOf(error), "that hinders them, too");
+    const outcome = (await takeBack(rollout, to, old)).replace(
+      messageOf(error),
+      "the same problem blocks the old settings",
+    );
     throw finalError(`${messageOf(error)}. ${outcome}`);
   });
   if (missed.length > 0) {
     throw cliErrors.error(
       "node_unreachable",
-      `the settings are stored, but ${missed.join(", ")} can't show them now. A node that comes back takes them by itself`,
+      `the settings are stored, but ${missed.join(", ")} can't confirm them now. A node that comes back applies them automatically`,
     );
   }
 }

@@ -32,7 +32,7 @@ async function exchange(cluster: Deployment, settings?: Settings | null): Promis
   const own = processesOf(cluster).gateways();
   const onNodes = cluster.file.nodes.some(({ ports }) => ports.pooler !== undefined);
   if (!onNodes && own.length === 0) {
-    throw bad('this cluster runs no gateway itself: set "tracing" in the file of yours');
+    throw bad('this cluster runs no gateway itself: set "tracing" in your gateway\'s configuration file');
   }
   const recorded = onNodes ? (await askLeader(cluster, "tracing", { settings })).settings : null;
   return own.map(({ config, pid }) => inFile(config, pid, settings))[0] ?? recorded;

@@ -62,7 +62,7 @@ export async function waitForSlots(
     }
     return behind === "";
   };
-  const what = `the change feeds of ${database} to confirm all of ${shard}: let their consumers read on or drop their slots, and run the command again`;
+  const what = `the change feeds of ${database} to confirm all of ${shard}: let their consumers catch up or drop their slots, and run the command again`;
   await poll(havePassed, { what, timeoutMs, seen: () => named });
   if (named !== "") {
     await commitStep(`removing ${shard}`);

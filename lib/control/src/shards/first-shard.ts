@@ -52,10 +52,10 @@ async function confirm(cluster: string, growth: Growth, { acceptLimits }: Consen
   const { ask } = reporter();
   if (ask === undefined) {
     throw declinedError(
-      "there is no terminal to ask. To agree to this, add --accept-limits. Nothing was changed",
+      "there is no terminal to ask for confirmation. To agree to this, add --accept-limits. Nothing was changed",
     );
   }
-  if ((await ask(`To go on, type the cluster's name (${cluster}): `)).trim() !== cluster) {
+  if ((await ask(`To continue, type the cluster's name (${cluster}): `)).trim() !== cluster) {
     throw declinedError("that is not the cluster's name. Nothing was changed");
   }
 }

@@ -60,7 +60,7 @@ export async function beforeLoss(losing: Shard, others: readonly string[]): Prom
         const name = shard.file.cluster;
         throw cliErrors.error(
           "refused",
-          `${name} may have ids that ${cluster} would give out again, and can't be told (${messageOf(error)}). ` +
+          `${name} may have ids that ${cluster} would give out again, and can't be asked for them (${messageOf(error)}). ` +
             `Bring it back first, or run "quorate cluster recover --shard ${name}". Nothing was changed`,
         );
       }

@@ -192,9 +192,9 @@ async function goalAt(
     const recovered = later[0] === undefined ? [] : recoveredBetween(before, later[0]);
     const why =
       recovered.length > 0
-        ? `A recovery or a promotion of ${recovered.join(", ")} lies between the restore points around that moment, and the shards can't be cut together across it`
+        ? `A recovery or a promotion of ${recovered.join(", ")} lies between the restore points around that moment, and the shards can't be restored to a consistent state across it`
         : later.length > 0
-          ? "The shards can't be cut together between their restore points around that moment"
+          ? "The shards can't be restored to a consistent state between their restore points around that moment"
           : Number(micros) / 1_000 > Date.now()
             ? `Warning: ${formatMoment(micros)} is in the future (check its date and time zone)`
             : "No later restore point of all shards is in the backups";

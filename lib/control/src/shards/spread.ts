@@ -94,7 +94,7 @@ export async function planShardDatabase(cluster: Deployment, database: string): 
   }
   return showSteps([
     ...(isAlone ? await planHome(cluster, "one") : []),
-    `make ${database} a sharded database, which can't be undone; its sessions end once`,
+    `make ${database} a sharded database, which can't be undone; its open sessions are disconnected`,
     ...(isAlone ? [] : ["copy its definitions to the other shards; its rows stay at home"]),
   ]);
 }

@@ -45,7 +45,7 @@ export async function takeTurn<Of extends Deployment>(
   if (closed !== undefined) {
     throw cliErrors.error(
       "refused",
-      `the database ${closed} takes no connections, so its map can't change: open it, or repeat its "quorate database create"`,
+      `the database ${closed} accepts no connections, so its shard map can't change: open it, or repeat its "quorate database create"`,
     );
   }
   const leaderOfShard = async (name: string) => (await leaderOf(await openShard(cluster, name)))[1];

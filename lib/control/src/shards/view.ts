@@ -67,7 +67,9 @@ function doubtLines(shards: readonly ShardPicture[]): string[] {
 
 function pointLines(home: ShardPicture | undefined, nowMs: number): string[] {
   if (home?.restorePoint === undefined) {
-    return home?.picture.backup ? ["newest restore point: unknown until home's leader has looked", ""] : [];
+    return home?.picture.backup
+      ? ["newest restore point: unknown until the leader of the home shard has checked", ""]
+      : [];
   }
   const { newest, completeUntil, ageSeconds, problem } = home.restorePoint;
   const lost = newest === null ? "only separate copies of the shards" : "no later commit";

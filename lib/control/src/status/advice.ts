@@ -115,7 +115,7 @@ function unconfirmedQuorum(picture: ClusterPicture): string[] {
   const names = silent.map(({ id }) => id).join(", ");
   return canGoOn({ ...picture, nodes })
     ? [
-        `NO ANSWER from ${names}. Writes go on, because ${picture.leader} still gets acknowledgements from Postgres there.`,
+        `NO ANSWER from ${names}. Writes continue, because ${picture.leader} still gets acknowledgements from Postgres there.`,
         "  A failover needs the sidecars, though. If this lasts, check their services, their machines' load, and the network.",
       ]
     : [];
@@ -147,7 +147,7 @@ function wayOut(picture: ClusterPicture): string[] {
   }
   return [
     `NO WRITE IS POSSIBLE: ${names(empty)} ${empty.length === 1 ? "has" : "have"} no data, and ${leader === null ? "no node can lead" : `${leader} can't continue`} without ${empty.length === 1 ? "it" : "them"}.`,
-    'Are all volumes mounted? If disks are lost for good, see "A cluster that can\'t go on" in docs/repairs.md.',
+    'Are all volumes mounted? If disks are permanently lost, see "A cluster that can\'t go on" in docs/repairs.md.',
   ];
 }
 
@@ -188,7 +188,7 @@ function missingNodes(picture: ClusterPicture): string[] {
     ...promotionAdvice(picture),
     ...(missing.some(({ problem }) => problem !== null)
       ? [
-          'If machines are lost for good: "quorate cluster recover". See "Too many machines are gone" in docs/recover.md.',
+          'If machines are permanently lost, run "quorate cluster recover". See "Too many machines are gone" in docs/recover.md.',
         ]
       : []),
   ];
@@ -275,7 +275,9 @@ export function hindrancesOf(picture: ClusterPicture, goesOn = canGoOn(picture))
     ...unconfirmed,
     ...stuck,
     ...(stuck[0]?.startsWith(unknownWrites) === false && isLeaderUnknown(picture)
-      ? ["That is how it looks from here. The nodes that don't answer may still work together."]
+      ? [
+          "This is only what can be seen from this machine. The nodes that don't answer may still work together.",
+        ]
       : []),
     ...fullDisks(picture),
     ...badPages(picture),
@@ -302,7 +304,7 @@ function busyHosts({ nodes }: ClusterPicture): string[] {
     : [
         "",
         ...busy,
-        "A silent leader is replaced later than usual. Look for other work on these hosts, or for paused processes.",
+        "A failover takes longer than usual if the leader stops answering. Look for other work on these hosts, or for paused processes.",
       ];
 }
 

@@ -90,6 +90,6 @@ function find(all: readonly AuditEvent[], id: string): AuditEvent {
   }
   throw orchestratorErrors.error(
     "bad_option",
-    `there is no event ${id}: "quorate events" lists them, with their ids last`,
+    `there is no event ${id}: "quorate events" lists them, with each id at the end of its line`,
   );
 }

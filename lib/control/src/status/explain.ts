@@ -100,7 +100,7 @@ async function rulesetInForce(target: Target): Promise<Ruleset> {
   if (newest !== undefined) {
     return readRuleset(newest);
   }
-  throw cliErrors.error("not_running", `no node tells its ruleset: see "quorate status"`);
+  throw cliErrors.error("not_running", `no node reports its ruleset: see "quorate status"`);
 }
 
 export type PolicyExplainOptions = Target & {
@@ -118,7 +118,7 @@ export function parseCohort(text: string): CohortNode[] {
     if (!isNodeId(id) || zone === "") {
       throw orchestratorErrors.error(
         "bad_option",
-        `--cohort ${text}: "${part}" is no node: write id=zone or id=region/zone, like n1=eu/a,n2=eu/b,n3=us/c`,
+        `--cohort ${text}: "${part}" is not a valid node: write id=zone or id=region/zone, like n1=eu/a,n2=eu/b,n3=us/c`,
       );
     }
     return { id, zone, region: second === undefined ? "" : first };

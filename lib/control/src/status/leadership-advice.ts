@@ -42,8 +42,8 @@ export function sayPreference({
   ];
   const returns =
     returnAfterSeconds === 0
-      ? "doesn't return by itself"
-      : `returns to such a node when that has been sound for ${formatDuration(returnAfterSeconds * 1_000)}`;
+      ? "doesn't return automatically"
+      : `returns to such a node when it has been healthy for ${formatDuration(returnAfterSeconds * 1_000)}`;
   return parts.length === 0
     ? undefined
     : `Preferred leader: ${parts.join(", then ")}. The leadership ${returns}.`;

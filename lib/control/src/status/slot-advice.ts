@@ -63,12 +63,12 @@ export function slotAlarms(picture: ClusterPicture): string[] {
     const drop = `run on ${id}: SELECT pg_drop_replication_slot('${name}')`;
     if (invalid !== "") {
       return [
-        `SLOT INVALID: ${name} on ${id} has lost changes (${invalid}). Set up its consumer anew. First ${drop}`,
+        `SLOT INVALID: ${name} on ${id} has lost changes (${invalid}). Its consumer must be set up again. First ${drop}`,
       ];
     }
     const holds = `keeps ${formatBytes(walBytes)} of WAL, and holds back vacuum by ${xidAge} transactions`;
     return idleSeconds > mostIdleSeconds || walBytes > mostWalBytes
-      ? [`SLOT UNREAD: ${name} on ${id} is ${stateOf(slot)}, ${holds}. See to its consumer, or ${drop}`]
+      ? [`SLOT UNREAD: ${name} on ${id} is ${stateOf(slot)}, ${holds}. Check its consumer, or ${drop}`]
       : [];
   });
 }

@@ -49,7 +49,7 @@ const beganAtFirstVersion =
 const rules: readonly Rule[] = [
   {
     since: "1.1",
-    text: "These statement triggers go on firing once on each shard. One that is created again, or that notifies or writes a single table, fails with 0A000 unless it only copies the rows of its transition table.",
+    text: "These statement triggers keep firing once on each shard. One that is created again, or that notifies or writes a single table, fails with 0A000 unless it only copies the rows of its transition table.",
     sql: "select g.name from triggers g join code c on c.oid = g.tgfoid where g.tgtype & 1 = 0 and not c.is_declared",
   },
   {
@@ -88,7 +88,7 @@ const rules: readonly Rule[] = [
   {
     since: "1.2",
     isPerShard: true,
-    text: "As in release 0.1, clients that connect past the gateway get this shard's rows and changes without asking. To refuse them, set quorate_sharding.one_shard to off for the database.",
+    text: "As in release 0.1, clients that bypass the gateway get this shard's rows and changes without asking. To refuse them, set quorate_sharding.one_shard to off for the database.",
     sql: `select name from (
         select format('database "%s"', current_database())
         union all

@@ -133,7 +133,7 @@ async function tellOfUpdates(session: CohortSession, { file }: Shard): Promise<v
   say(
     said?.updates === "done"
       ? `No database has an older version than ${said.versions.sql}.`
-      : 'That is not finished yet. The leader goes on by itself, and "quorate status" shows what it waits for.',
+      : 'That is not finished yet. The leader continues automatically, and "quorate status" shows what it waits for.',
   );
   said?.warnings.forEach(say);
 }

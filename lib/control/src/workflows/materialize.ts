@@ -38,7 +38,7 @@ export async function materialize(cluster: Shard, table: string, query: string, 
     ...(definition?.columns ?? []).map((column) => [column.name, describe(column)]),
   ]).forEach(say);
   if (dryRun === true) {
-    say("nothing stands in the way, and nothing was changed");
+    say("all checks have passed, and nothing was changed");
     return { definition };
   }
   const call = "quorate.materialize($1, $2, $3, nullif($4, ''), nullif($5, ''), nullif($6, ''))";

@@ -79,7 +79,7 @@ function wishOf(argument: string, { key, to, reference }: MoveOptions): [string,
   if ((own ?? key ?? to ?? reference) === undefined) {
     throw cliErrors.error(
       "refused",
-      `where is ${table} to go? Add --key, --to or --reference, or write ${table}=KEY`,
+      `${table} has no destination: add --key, --to or --reference, or write ${table}=KEY`,
     );
   }
   return [table, own === undefined ? { key, to, reference } : { key: own }];
@@ -147,7 +147,7 @@ async function start(
     await tellOfUncheckedCode((sql) => askHome(cluster, database, sql), database, dryRun === true);
   }
   if (dryRun === true) {
-    say("nothing stands in the way, and nothing was changed");
+    say("all checks have passed, and nothing was changed");
     return { tables };
   }
   await orderSequences(cluster, database, sequences);

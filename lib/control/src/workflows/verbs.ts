@@ -90,11 +90,11 @@ export async function watch(
     } else if (nowMs - wellMs > patienceMs) {
       throw cliErrors.error(
         "workflow_stuck",
-        `${name} doesn't get on: ${problem}\nIt keeps trying: see "quorate workflow show ${name}${cluster.isTwin ? " --twin" : ""}"`,
+        `${name} is not making progress: ${problem}\nIt keeps trying: see "quorate workflow show ${name}${cluster.isTwin ? " --twin" : ""}"`,
       );
     }
     if (problem !== null && problem !== told.problem) {
-      say(`  it tries again: ${problem}`);
+      say(`  retrying: ${problem}`);
     }
     Object.assign(told, { state, problem });
   }
@@ -142,7 +142,7 @@ async function withProblem(cluster: Shard, name: string, error: unknown): Promis
     ? error
     : cliErrors.error(
         "refused",
-        `${refusal}, and has a problem: ${problem}. To start anew, first run "quorate workflow cancel ${name}"`,
+        `${refusal}, and has a problem: ${problem}. To start over, first run "quorate workflow cancel ${name}"`,
       );
 }
 
@@ -166,7 +166,7 @@ export async function carryOut(
   if (seen.answer_number !== number) {
     throw cliErrors.error(
       "refused",
-      `${name} got another order meanwhile: see "quorate workflow show ${name}"`,
+      `${name} has received another command in the meantime: see "quorate workflow show ${name}"`,
     );
   }
   return seen;
@@ -204,7 +204,7 @@ export async function order(
   const { dryRun, uncompared } = options;
   const isForced = kind === "switch" && options.force === true;
   if (isForced && before.kind !== "import") {
-    throw cliErrors.error("refused", `${name} is no import, so its switch can't be forced`);
+    throw cliErrors.error("refused", `${name} is not an import, so its switch can't be forced`);
   }
   if (isForced && before.serving === "old") {
     forceWarnings(before).forEach(say);

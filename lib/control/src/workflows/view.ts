@@ -84,11 +84,11 @@ export function adviceOf(workflow: Workflow): string[] {
   const verb = (kind: OrderKind, options = ""): string => `"quorate workflow ${kind} ${name}${options}"`;
   if (problem !== null && workflow.kind === "import" && (state === "completing" || state === "cancelling")) {
     return [
-      `if the old server is gone for good: ${verb(state === "completing" ? "complete" : "cancel", " --force")}`,
+      `if the old server is permanently lost: ${verb(state === "completing" ? "complete" : "cancel", " --force")}`,
     ];
   }
   if (workflow.kind === "import" && state === "following" && saysServerIsAway(problem ?? "")) {
-    return [`if the old server is gone for good: ${verb("switch", " --force")}`];
+    return [`if the old server is permanently lost: ${verb("switch", " --force")}`];
   }
   if (problem !== null || compared === null) {
     return [];
@@ -110,7 +110,9 @@ export function describeWorkflow(workflow: Workflow): string[] {
   const { name, summary, state, serving, asked_to: order, pause_ms: pauseMs, problem, notes } = workflow;
   const { most_bytes_per_second: most, copied_again: again } = workflow;
   const limit = most === null ? "" : `copies at most ${formatBytes(most)}/s`;
-  const throttle = workflow.spares_sources ? "auto: slows down while the source's commits are late" : limit;
+  const throttle = workflow.spares_sources
+    ? "auto: slows down while commits on the source are delayed"
+    : limit;
   const rows = [
     ["state", state + (order === null ? "" : `, asked to ${order}`)],
     ["serving", isForEver(workflow) ? "" : `the ${serving} side`],
@@ -148,12 +150,12 @@ function switchSteps({ compared, one_way: isOneWay }: Workflow, from: string, to
   return [
     ...(compared === "equal"
       ? []
-      : ["demand a comparison without differences, unless --uncompared is given"]),
+      : ["require a comparison without differences, unless --uncompared is given"]),
     `check the ${to} side${isOneWay ? "" : ", and prepare the streams back from it"}`,
     `pause: wait for open transactions, and stop writes on the ${from} side`,
     "apply the last changes",
     `let the ${to} side serve, which ends the pause`,
-    isOneWay ? `leave the ${from} side behind: there is no way back` : `keep the ${from} side up to date`,
+    isOneWay ? `stop updating the ${from} side, so there is no way back` : `keep the ${from} side up to date`,
   ];
 }
 
@@ -170,7 +172,7 @@ export function stepsOf(workflow: Workflow, kind: OrderKind): string[] {
       return switchSteps(workflow, "new", "old");
     case "complete":
       return [
-        "end the streams to the old side: there is no way back after that",
+        "end the streams to the old side: the switch can't be reversed after that",
         "remove what the workflow has made for them",
       ];
     case "cancel":

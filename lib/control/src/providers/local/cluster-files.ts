@@ -27,11 +27,13 @@ import {
   gatewayUrl,
   homeDirOf,
   makeRepositoryAt,
+  nodeGatewaysUrl,
   openCluster,
   paths,
   writeClusterFile,
   writeJson,
 } from "./files.ts";
+import { firstWithGateway } from "./gateway-ports.ts";
 import { needSupervisor, tellSupervisor, unsetInFiles } from "./membership.ts";
 import { livePid } from "./processes.ts";
 import { adoptBinDir } from "./root.ts";
@@ -101,7 +103,9 @@ function allNodesUrl(shard: LocalShard): string {
 
 export const localConnections = (shard: LocalShard): ClientConnections => ({
   appLogin: async () => ({ password: readPasswordFile(appPasswordFile(shard)), ca: accessOf(shard).tls?.ca }),
-  gatewayUrl: async () => gatewayUrl(shard),
+  // It has one host by default, because programs pass it to drivers that accept no more, such as node-postgres.
+  gatewayUrl: async (listsAll = false) =>
+    nodeGatewaysUrl(shard, listsAll ? shard.file.nodes : await firstWithGateway(shard)) ?? gatewayUrl(shard),
   nodeUrl: async (node) => appUrl(shard, node),
   allNodesUrl: () => allNodesUrl(shard),
 });

@@ -114,7 +114,7 @@ export async function down(dir: string, options: { purge?: boolean }) {
   const log = others.length === 0 ? undefined : await readLog(paths.supervisorLog(dir), null);
   // Home has the gateway, whose last transactions need all shards.
   const stopped = [await stopShard(home), ...(await Promise.all(others.map(stopShard)))].includes(true);
-  say(stopped ? "The cluster has stopped." : "The cluster did not run.");
+  say(stopped ? "The cluster has stopped." : "The cluster was not running.");
   if (log !== undefined) {
     const { lines } = await readLog(paths.supervisorLog(dir), log.offset);
     const warning = (await import("./last-point.ts")).lastPointWarning(lines);

@@ -339,7 +339,7 @@ function tlsQuery(cluster: LocalShard): string {
   return tls === undefined ? "" : `?sslmode=verify-full&sslrootcert=${encodeURIComponent(tls.ca)}`;
 }
 
-/** The connection string that holds for the cluster's life, if it has a gateway. */
+/** The connection string of the cluster's first gateway, if it has one. */
 export function gatewayUrl(cluster: LocalShard, port: "any" | "read" = "any"): string | undefined {
   const gateway = cluster.file.gateways[0];
   if (gateway === undefined) {
@@ -354,10 +354,26 @@ export function gatewayUrl(cluster: LocalShard, port: "any" | "read" = "any"): s
   return `${appUrlAt(cluster, gateway.host, gateway.ports[port])}${query}`;
 }
 
-function appUrlAt(cluster: LocalShard, host: string, port: number): string {
+/** Like `gatewayUrl`, but through the own gateways of these nodes. Undefined: the nodes run no gateways for clients. */
+export function nodeGatewaysUrl(cluster: LocalShard, nodes: readonly ClusterNode[]): string | undefined {
+  const hosts = nodes.flatMap(({ host, ports }) =>
+    ports.pooler === undefined ? [] : hostPort(host, ports.pooler),
+  );
+  if (cluster.file.joined !== true || cluster.file.gateways.length > 0 || hosts.length === 0) {
+    return undefined;
+  }
+  // Without a timeout, a client would wait for a gateway that hangs instead of trying the next one.
+  const timeout = hosts.length > 1 ? "&connect_timeout=5" : "";
+  return `${appUrlFor(cluster, hosts.join(","))}${tlsQuery(cluster)}${timeout}`;
+}
+
+const appUrlAt = (cluster: LocalShard, host: string, port: number): string =>
+  appUrlFor(cluster, hostPort(host, port));
+
+function appUrlFor(cluster: LocalShard, hosts: string): string {
   const { user, database, passwordFile } = cluster.file.app;
   const password = readPasswordFile(path.resolve(cluster.dir, passwordFile));
-  return `postgresql://${user}:${encodeURIComponent(password)}@${hostPort(host, port)}/${database}`;
+  return `postgresql://${user}:${encodeURIComponent(password)}@${hosts}/${database}`;
 }
 
 export function localServer(cluster: LocalShard, id: string): LocalServer {

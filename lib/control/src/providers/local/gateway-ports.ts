@@ -1,7 +1,7 @@
 /** Waits until the ports for clients accept connections. */
 import { connect } from "node:net";
 import { poll } from "@quorate/common";
-import type { LocalShard } from "../../deployment/deployment.ts";
+import type { ClusterNode, LocalShard } from "../../deployment/deployment.ts";
 
 export function accepts(host: string, port: number): Promise<boolean> {
   return new Promise((resolve) => {
@@ -27,4 +27,14 @@ export async function nodesWithoutGateway({ file }: LocalShard, timeoutMs: numbe
     );
   });
   return (await Promise.all(asked)).flat();
+}
+
+/** The first node whose own gateway accepts connections, or an empty list. */
+export async function firstWithGateway({ file }: LocalShard): Promise<ClusterNode[]> {
+  for (const node of file.nodes) {
+    if (node.ports.pooler !== undefined && (await accepts(node.host, node.ports.pooler))) {
+      return [node];
+    }
+  }
+  return [];
 }

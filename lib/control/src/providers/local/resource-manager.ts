@@ -38,7 +38,7 @@ export function resourceManagerDifference({ dir, file }: LocalShard, wanted?: nu
     defaultResourceManagerId;
   return has === wanted
     ? undefined
-    : `its WAL resource manager has the id ${has} for good, but --resource-manager-id says ${wanted}`;
+    : `its WAL resource manager has the id ${has} permanently, but --resource-manager-id says ${wanted}`;
 }
 
 export function localeDifference({ dir, file }: LocalShard, wanted?: string): string | undefined {

@@ -74,7 +74,9 @@ async function stopShard(home: LocalShard, name: string): Promise<void> {
     home,
     namesOf(home).filter((each) => each !== name),
   );
-  say(`${name} has been removed. Delete ${gone.dir} when you no longer need to restore its time`);
+  say(
+    `${name} has been removed. Delete ${gone.dir} when you no longer need to restore to a time at which the shard existed`,
+  );
 }
 
 function factoryOf(home: Home, add: (home: Home, name: string | undefined) => Promise<string>): ShardFactory {

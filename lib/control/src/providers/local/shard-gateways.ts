@@ -60,7 +60,7 @@ export async function serveShardsLocally(home: LocalShard): Promise<void> {
     if (await follows) {
       continue;
     }
-    say(`a new process of the gateway ${id} takes the clients over`);
+    say(`a new process of the gateway ${id} takes over the clients`);
     const log = openSync(paths.gatewayLog(home.dir, id), "a");
     const args = [gatewayMain, "--config", paths.gatewayConfig(home.dir, id), "--take-over"];
     const child = spawn(process.execPath, args, { detached: true, stdio: ["ignore", log, log], cwd: "/" });

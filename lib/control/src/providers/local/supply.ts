@@ -147,7 +147,7 @@ async function joinHere(shard: LocalShard, spec: NodeSpec): Promise<undefined> {
     writeClusterFile(dir, { ...file, nodes: [...file.nodes, node] });
   }
   await joinLocally(openCluster(dir), [node]);
-  say("It has copied the data, and streams.");
+  say("It has copied the data, and is streaming.");
   return undefined;
 }
 

@@ -6,7 +6,6 @@ import {
   checkFileFormat,
   formats,
   guardedGet,
-  hostPort,
   isAlive,
   poll,
   readToEdit,
@@ -50,6 +49,7 @@ import {
   checkReachable,
   clusterExists,
   gatewayUrl,
+  nodeGatewaysUrl,
   openCluster,
   openDirToPostgres,
   openWhole,
@@ -300,7 +300,7 @@ export async function up(request: UpRequest) {
     cluster,
     ranAlready ? healthTimeoutMs : supervisorStartTimeoutMs,
   )) {
-    progress(`The gateway of ${id} does not listen yet, see ${paths.sidecarLog(cluster.dir, id)}`);
+    progress(`The gateway of ${id} is not listening yet, see ${paths.sidecarLog(cluster.dir, id)}`);
   }
   const webUrl = await localLink(cluster).catch(() => null);
   const page =
@@ -376,27 +376,29 @@ async function gatewayListens(cluster: LocalShard): Promise<void> {
       return answer?.code === 200 ? true : undefined;
     };
     await poll(health, { what: `the gateway ${id} to listen`, timeoutMs: gatewayStartTimeoutMs }).catch(() =>
-      progress(`The gateway ${id} does not listen yet, see ${paths.gatewayLog(dir, id)}`),
+      progress(`The gateway ${id} is not listening yet, see ${paths.gatewayLog(dir, id)}`),
     );
   }
 }
 
-/** It ends with one connection string and one link. */
+/** It ends with the connection strings and a link. */
 function announce(cluster: LocalShard, leader: string, page: string): void {
   const { shards } = cluster.file;
-  const poolers = cluster.file.nodes.flatMap(({ id, host, ports }) =>
-    ports.pooler === undefined ? [] : [`${id} ${hostPort(host, ports.pooler)}`],
-  );
+  const { nodes } = cluster.file;
+  const ofAllGateways = nodes.length > 1 ? nodeGatewaysUrl(cluster, nodes) : undefined;
   progress("");
-  if (shards === undefined && poolers.length > 0) {
-    progress(`Each node also has its own gateway: ${poolers.join(", ")}`);
-  }
   progress(
     `${shards === undefined ? `The cluster is up, and ${leader} leads` : `All ${shards.length} shards are up`}. Connect with`,
   );
   progress("");
   progress(`  ${gatewayUrl(cluster) ?? appUrl(cluster, findNode(cluster, leader))}`);
   progress("");
+  if (ofAllGateways !== undefined) {
+    progress("If your driver accepts several hosts, use this string, which still works when a node is lost:");
+    progress("");
+    progress(`  ${ofAllGateways}`);
+    progress("");
+  }
   progress(page);
 }
 

@@ -31,7 +31,7 @@ export async function installOver(directory: string) {
   const at = (file: string): string => path.resolve(directory, file);
   if (!["package.json", launcher, sidecar].every((file) => existsSync(at(file)))) {
     throw bad(
-      `${directory} is no clone of Quorate 0.1 or later: name the one that the node was started from`,
+      `${directory} is not a clone of Quorate 0.1 or later: name the one that the node was started from`,
     );
   }
   const clone = realpathSync(directory);

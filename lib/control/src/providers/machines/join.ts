@@ -179,7 +179,7 @@ export async function checkShared(directory: string): Promise<void> {
     const own = postgresUser()?.uid ?? process.getuid?.();
     throw bad(
       `this node would run as user ${own}, who can't write the backups in ${directory}: they belong to user ${found.stdout.trim()}. ` +
-        'Give the user postgres the same number on all machines ("usermod --uid"), then run the same command again',
+        'Give the user postgres the same user id on all machines ("usermod --uid"), then run the same command again',
     );
   }
 }
@@ -209,7 +209,9 @@ export async function joinNode(options: JoinOptions): Promise<Welcome> {
     await removeDurable(claimFile(machine.dir));
     const { id, zone, host } = welcome.node;
     const next =
-      welcome.founds === undefined ? "It counts when it has copied the data" : "It founds that shard";
+      welcome.founds === undefined
+        ? "It counts towards the quorum when it has copied the data"
+        : "It is the first node of that shard";
     say(
       `This machine is node ${id} of the cluster ${welcome.shared.cluster}: ${host}, zone ${zone}. ${next}.`,
     );

@@ -87,6 +87,6 @@ export async function startBySystemd(dir: string, id: string): Promise<void> {
       ? `${id} copies its data. "quorate status" shows the progress.`
       : role === "leader" || streaming
         ? `${id} has started; its role: ${role}.`
-        : `${id} has started, and waits. "quorate status" says for what.`,
+        : `${id} has started, and is waiting. "quorate status" shows what it is waiting for.`,
   );
 }

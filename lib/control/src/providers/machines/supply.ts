@@ -97,7 +97,7 @@ export function machineSupply(shard: Shard): NodeSupply {
       );
       say(
         isRevoked
-          ? 'Its certificates are revoked. If its disk may get into other hands, also run "quorate certs rotate".'
+          ? 'Its certificates are revoked. If somebody else may get access to its disk, also run "quorate certs rotate".'
           : `Its certificates still work, because the leader has an older release. After the upgrade, run "quorate certs revoke ${node.id}".`,
       );
     },

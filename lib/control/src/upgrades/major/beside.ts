@@ -148,7 +148,7 @@ const work: Readonly<Record<Step, Work>> = {
         .forEach(say);
     }
     if (now.some(({ compared }) => compared === "different")) {
-      throw refusal("the two clusters differ: run --compare when that is mended");
+      throw refusal("the two clusters differ: run --compare when that is fixed");
     }
   },
   compare: (upgrade, imports, options) => orderAll(upgrade, imports, "compare", options),
@@ -272,7 +272,7 @@ async function begin(cluster: Deployment, step: Step, options: BesideOptions): P
     return void say(idle);
   }
   if (has >= options.major) {
-    throw refusal(`${idle}. There is no way to an earlier major version`);
+    throw refusal(`${idle}. A downgrade to an earlier major version is not possible`);
   }
   if (step !== "copy") {
     throw refusal(`${idle}: begin with ${commandOf(options)}`);

@@ -88,7 +88,7 @@ export function heed(findings: readonly Finding[]): void {
   }
   const blocks = findings.filter(({ level }) => level === "blocks").map(({ text }) => text);
   if (blocks.length > 0) {
-    throw cliErrors.error("refused", "nothing was changed: mend what blocks the upgrade, and try again", {
+    throw cliErrors.error("refused", "nothing was changed: fix what blocks the upgrade, and try again", {
       details: { blocks },
     });
   }

@@ -96,7 +96,7 @@ export async function findUpgrade(cluster: Deployment): Promise<Upgrade | undefi
 export async function twinCluster(cluster: Deployment): Promise<Shard> {
   const upgrade = await findUpgrade(cluster);
   if (upgrade === undefined) {
-    throw refusal("no node tells of a major upgrade, so there is no new cluster: leave out --twin");
+    throw refusal("no node reports a major upgrade, so there is no new cluster: leave out --twin");
   }
   return upgrade.next;
 }

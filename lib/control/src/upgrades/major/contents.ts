@@ -111,7 +111,9 @@ export async function copyAccounts(
           };
           await (between && copyExtensions(pair, database));
           for (const sql of await copySystemRights(pair, isOwnDatabase(database))) {
-            say(`warns   ${database}: the other cluster lacks the object of: ${sql}`);
+            say(
+              `warns   ${database}: the other cluster lacks the object that this statement refers to: ${sql}`,
+            );
           }
         }
       }

@@ -86,7 +86,9 @@ async function moveNodes(part: Part, force: boolean): Promise<void> {
   }
   const recorded = filesOf(old).listsMembers ? [] : plan.record.nodes;
   await persist("the cluster's record", () => askSidecar(next, "putNodes", { nodes: recorded }));
-  await persist("the upgrade's role to go", () => askLeader(next, `drop role if exists ${upgradeRole}`));
+  await persist("the upgrade's role to be dropped", () =>
+    askLeader(next, `drop role if exists ${upgradeRole}`),
+  );
   const binDir = [...states.values()].find((state) => state !== null)?.binDir;
   if (binDir !== undefined) {
     programsOf(old).adoptBinDir(binDir);

@@ -101,7 +101,7 @@ export async function reachDecision(parts: readonly Part[], goal: Goal): Promise
       lost.promise.then((error) => Promise.reject(error)),
     ]);
   };
-  let outcome = "The upgrade is given up, and the cluster continues with its old data";
+  let outcome = "The upgrade is aborted, and the cluster continues with its old data";
   try {
     for (const seat of seats) {
       await manage(seat.address, "inPlaceHold", seat.plan);

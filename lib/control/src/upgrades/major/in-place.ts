@@ -43,7 +43,7 @@ async function settledMajor(shards: readonly Shard[], restarting: boolean): Prom
     );
     const isUnderWay = states.some((each) => each.isUnderWay);
     if (isUnderWay && !waits) {
-      say("An earlier upgrade is under way. Waiting until the nodes finish it or give it up.");
+      say("An earlier upgrade is under way. Waiting until the nodes finish it or abort it.");
       waits = true;
     }
     seen = problems.join("; ") || 'it is still under way: see "quorate status"';

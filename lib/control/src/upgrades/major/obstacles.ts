@@ -16,7 +16,7 @@ export const isOwnDatabase = (name: string): boolean => /^(postgres|template[01]
 const ofCluster: readonly Question[] = [
   {
     sql: "select datname from pg_database where not datallowconn and datname <> 'template0'",
-    text: "These databases take no connections",
+    text: "These databases accept no connections",
     mend: "Drop them, or run ALTER DATABASE … ALLOW_CONNECTIONS true.",
   },
   {
@@ -92,14 +92,14 @@ const tablesWithout = (sign: string): string => `select c.oid::regclass::text fr
 const ofServingDatabase: Question = {
   sql: tablesWithout(`select from pg_publication_rel join pg_publication p on p.oid = prpubid
     where prrelid = c.oid and pubname ^@ 'quorate_import_'`),
-  text: "No stream follows these tables, which are newer than the copy",
+  text: "These tables are not replicated, because they were created after the copy",
   mend: "Drop them, or run --cancel and begin again.",
 };
 
 /** Each table that a stream follows has the import's trigger. No gate stops CREATE TABLE. */
 export const ofSpareDatabase: Question = {
   sql: tablesWithout("select from pg_trigger where tgrelid = c.oid and tgname ^@ 'quorate_import_'"),
-  text: "No stream has followed these tables",
+  text: "These tables have not been replicated",
   mend: "Save what you need of them, and drop them in that cluster.",
 };
 

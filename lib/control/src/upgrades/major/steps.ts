@@ -25,7 +25,7 @@ export const stepLines: Readonly<Record<Step, readonly string[]>> = {
     "keep the new cluster up to date",
   ],
   complete: [
-    "give up the way back, and stop the old cluster",
+    "stop the old cluster, after which the upgrade can't be reversed",
     "restart one new node after the other on the usual ports; the leader hands over first",
   ],
   cancel: [

@@ -61,7 +61,7 @@ async function mendIfClosed(shards: readonly Shard[], database: string, isSharde
   await (isSharded && raiseMaps(all));
   const partly = all.length > 1 ? ", also on only some of their shards" : "";
   say(
-    `warns   ${database}: the new cluster's last transactions may be missing${partly}. Sequences now continue behind their integer columns. ` +
+    `warns   ${database}: the new cluster's last transactions may be missing${partly}. Each sequence of an integer column was advanced past the column's highest value. ` +
       `Raise all others with setval()${[...failed].map((each) => `, and ${each}`).join("")}.`,
   );
 }

@@ -13,7 +13,7 @@ import { printJson, Terminal } from "../format/terminal.ts";
 
 export type JsonOption = { readonly json?: boolean };
 
-let forPrograms = false;
+let isJson = false;
 let lines: string[] = [];
 
 /** Lines follow `speakTo`. Notes and streams follow the function's own option. */
@@ -26,9 +26,9 @@ function printer(json: boolean): Reporter {
       if (event.kind === "progress") {
         lines.push(event.text.trim());
       }
-      return (
-        event.kind === "progress" || event.kind === "ready" ? new Terminal(forPrograms) : terminal
-      ).event(event);
+      return (event.kind === "progress" || event.kind === "ready" ? new Terminal(isJson) : terminal).event(
+        event,
+      );
     },
   };
 }
@@ -36,14 +36,14 @@ function printer(json: boolean): Reporter {
 reportByDefault(printer(false));
 
 export function speakTo(listener: "people" | "programs"): void {
-  forPrograms = listener === "programs";
+  isJson = listener === "programs";
   lines = [];
 }
 
 export { say };
 
 export function answer(result: object | undefined): void {
-  if (forPrograms) {
+  if (isJson) {
     printJson(result);
   }
 }
@@ -64,12 +64,12 @@ export function answering<Given extends unknown[]>(
 export async function printing<Result extends object | undefined>(
   { json }: JsonOption,
   body: () => Promise<Result>,
-  forPeople?: (result: Result) => void,
+  format?: (result: Result) => void,
 ): Promise<void> {
   const result = await reportingTo(printer(json === true), body);
   if (json === true) {
     printJson(result);
   } else {
-    forPeople?.(result);
+    format?.(result);
   }
 }
