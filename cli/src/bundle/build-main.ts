@@ -51,7 +51,7 @@ function withOwnLocation(file: string, source: string): string {
     source.includes("import.meta") ? `var bundledMeta = importMetaOf(${location});` : "",
     /\b__dirname\b/.test(source) ? `var __dirname = ${JSON.stringify(path.dirname(file))};` : "",
   ];
-  return source.replace(/^(#!.*\n)?("use strict";)?/, (start) => start + declarations.join(""));
+  return source.replace(/^(#!.*\n)?/, (start) => start + declarations.join(""));
 }
 
 async function load({ path: file }: { readonly path: string }): Promise<OnLoadResult> {
