@@ -20,16 +20,32 @@ import {
   type Promised,
   stepNode,
 } from "@quorate/consensus";
-import type { CommandSender } from "./command-sender.ts";
+import type { CommandSender, Sending } from "./command-sender.ts";
 import type { Peer } from "./conninfo.ts";
 import type { ControlConnection } from "./control-client.ts";
 import type { ControlStatus } from "./control-protocol.ts";
 import type { NodeStores } from "./node-stores.ts";
-import type { Pending, SidecarNodeOptions, SubmitOptions } from "./sidecar-node-types.ts";
+import type { SidecarNodeOptions } from "./sidecar-node-types.ts";
 import type { Supervisor } from "./supervisor.ts";
 
 const followTimeoutMs = 20_000;
 const rewriteAfterMs = 500;
+
+export type SubmitOptions = {
+  readonly signal: AbortSignal;
+  /** Of the control command. */
+  readonly timeoutMs: number;
+  /** Where the leader (follow) or the source (fetch) is reached. */
+  readonly peer?: Peer;
+  /** A follow turned out to need a copy first, which takes its time. */
+  readonly onCloning?: () => void;
+};
+
+export type Pending = SubmitOptions &
+  Sending & {
+    readonly request: NodeRequest;
+    readonly resolve: (answer: NodeAnswer) => void;
+  };
 
 type Parts = NodeStores &
   Pick<SidecarNodeOptions, "logger" | "onEvent"> & {

@@ -1,6 +1,7 @@
 /** A node without data gets its data directory: from backup and archive if it can, else from another node. */
 import { rm } from "node:fs/promises";
 import { codeOf, commonErrors, judgeRoom, type Logger, messageOf, roomAt, withinRoom } from "@quorate/common";
+import { Ticker } from "@quorate/common/internal/ticker.ts";
 import { type NodeId, nodeId } from "@quorate/consensus";
 import type { Clone } from "@quorate/proto";
 import type { NodeBackups } from "./backup/node-backups.ts";
@@ -71,11 +72,12 @@ export class DataCopy {
   async #copyUnlessBack(from: NodeId, peer: Peer): Promise<void> {
     const underWay = new AbortController();
     this.#underWay = underWay;
-    const looks = setInterval(() => this.#lookForData(), lookIntervalMs);
+    const ticker = new Ticker(lookIntervalMs, () => this.#lookForData());
+    ticker.start();
     try {
       await this.#copy(from, peer, AbortSignal.any([this.#options.shutdown, underWay.signal]));
     } finally {
-      clearInterval(looks);
+      void ticker.stop();
       this.#underWay = null;
     }
   }

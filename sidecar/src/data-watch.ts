@@ -1,5 +1,6 @@
 /** What is known of the node's data beside Postgres's own words: is it back, is it damaged, what was put aside? */
 import { type Logger, messageOf } from "@quorate/common";
+import { Ticker } from "@quorate/common/internal/ticker.ts";
 import type { Aside } from "@quorate/proto";
 import { listAside } from "./aside.ts";
 import { findDamage } from "./damage.ts";
@@ -24,7 +25,9 @@ export class DataWatch {
   readonly #options: DataWatchOptions;
   #damage: string | null = null;
   #aside: readonly Aside[] = [];
-  #timer: NodeJS.Timeout | undefined;
+  /** It runs while the data is absent, and once after each change of the phase. */
+  readonly #ticker = new Ticker(intervalMs, () => this.#lookForData());
+  #isStarted = false;
   #found = false;
 
   constructor(options: DataWatchOptions) {
@@ -40,20 +43,23 @@ export class DataWatch {
   }
 
   start(): void {
-    this.#timer = setTimeout(() => this.#lookForData(), intervalMs).unref();
+    this.#isStarted = true;
+    this.#ticker.start();
     this.lookAside();
   }
 
   stop(): void {
-    clearTimeout(this.#timer);
-    this.#timer = undefined;
+    this.#isStarted = false;
+    void this.#ticker.stop();
   }
 
   /** What was found out stays while Postgres is tried again, and until it runs or its data is another. */
   phaseChanged(): void {
     const { supervisor, directory, logger } = this.#options;
     const { phase, lastExit } = supervisor;
-    this.#timer?.refresh();
+    if (this.#isStarted) {
+      this.#ticker.runIn(intervalMs);
+    }
     if (phase === "failed") {
       findDamage(directory, lastExit).then(
         (damage) => this.#setDamage(damage),
@@ -85,8 +91,8 @@ export class DataWatch {
   }
 
   #lookForData(): void {
-    if (this.#options.supervisor.phase === "absent") {
-      this.#timer?.refresh();
+    if (this.#options.supervisor.phase !== "absent") {
+      void this.#ticker.stop();
     }
     if (this.#found || !this.#isBack()) {
       return;

@@ -7,8 +7,8 @@ import { stat, statfs } from "node:fs/promises";
 import { join } from "node:path";
 import { promisify } from "node:util";
 import { fullDirectory, type Logger, messageOf } from "@quorate/common";
+import { Ticker } from "@quorate/common/internal/ticker.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
-import { untilBeatMs } from "./ticker.ts";
 
 // A FileHandle costs more than the calls that it would be made for.
 const openFile = promisify(open);
@@ -32,7 +32,7 @@ export class DiskCheck {
   readonly #options: DiskCheckOptions;
   /** The call that is under way has waited for `waitedMs` until `atMs`. */
   #call: { readonly waitedMs: number; readonly atMs: number } | null = null;
-  #timer: NodeJS.Timeout | undefined;
+  readonly #ticker: Ticker;
   #failing = false;
   #disks: { readonly directories: readonly string[]; checksLeft: number } = {
     directories: [],
@@ -42,22 +42,16 @@ export class DiskCheck {
 
   constructor(options: DiskCheckOptions) {
     this.#options = options;
+    // The ticker doesn't wait for a check, because the next ones must measure how long that one hangs.
+    this.#ticker = new Ticker(options.intervalMs, () => void this.#check());
   }
 
   start(): void {
-    this.stop();
-    this.#checkIn(this.#options.intervalMs);
-  }
-
-  #checkIn(ms: number): void {
-    this.#timer = setTimeout(() => {
-      this.#checkIn(untilBeatMs(this.#options.intervalMs));
-      void this.#check();
-    }, ms).unref();
+    this.#ticker.runIn(this.#options.intervalMs);
   }
 
   stop(): void {
-    clearTimeout(this.#timer);
+    void this.#ticker.stop();
   }
 
   /**

@@ -1,25 +1,36 @@
-/** Files of a running Postgres that need care: certificates that are renewed, a log that grows. */
+/** Maintains the files of a running Postgres: it installs renewed certificates, and rotates the log. */
 import { keepLogsBounded } from "@quorate/common";
+import type { Part } from "./part.ts";
 import { keepTlsFresh } from "./postgres-tls.ts";
 import type { SidecarNodeOptions } from "./sidecar-node-types.ts";
-import type { NodeSleep } from "./sleep/node-sleep.ts";
 import type { Supervisor } from "./supervisor.ts";
 
-/** Returns what ends that. */
-export function keepFiles(
-  options: SidecarNodeOptions,
-  supervisor: Supervisor,
-  sleep: NodeSleep,
-): (() => void)[] {
-  const { config, paths, owner, logger } = options;
-  const { tls } = config;
-  const reload = (): void => supervisor.reload();
-  const ofTls = tls === undefined ? [] : [keepTlsFresh({ files: tls, paths, owner, logger, reload })];
-  const failed = (error: unknown): void => logger.warn({ err: error }, "postgres.log can't be rotated");
-  let endRotation: (() => void) | undefined;
-  sleep.subscribe((isSuspended) => {
-    endRotation?.();
-    endRotation = isSuspended ? undefined : keepLogsBounded(() => [paths.postgresLog], failed);
-  });
-  return [...ofTls, () => endRotation?.()];
+export class PostgresFiles implements Part {
+  readonly #options: SidecarNodeOptions;
+  readonly #supervisor: Supervisor;
+  #endTlsWatch: (() => void) | undefined;
+  #endRotation: (() => void) | undefined;
+
+  constructor(options: SidecarNodeOptions, supervisor: Supervisor) {
+    this.#options = options;
+    this.#supervisor = supervisor;
+  }
+
+  start(): void {
+    const { config, paths, owner, logger } = this.#options;
+    const reload = (): void => this.#supervisor.reload();
+    this.#endTlsWatch = config.tls && keepTlsFresh({ files: config.tls, paths, owner, logger, reload });
+  }
+
+  suspend(isSuspended: boolean): void {
+    const { paths, logger } = this.#options;
+    const failed = (error: unknown): void => logger.warn({ err: error }, "postgres.log can't be rotated");
+    this.#endRotation?.();
+    this.#endRotation = isSuspended ? undefined : keepLogsBounded(() => [paths.postgresLog], failed);
+  }
+
+  end(): void {
+    this.#endTlsWatch?.();
+    this.#endRotation?.();
+  }
 }

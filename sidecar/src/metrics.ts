@@ -6,7 +6,7 @@ import { registerCheckMetrics } from "./checks/check-metrics.ts";
 import { registerDiskMetrics } from "./disk/disk-metrics.ts";
 import { measureLoopLag } from "./loop-lag.ts";
 import { registerPageMetrics } from "./pages/page-metrics.ts";
-import type { SidecarEvent } from "./sidecar-node-types.ts";
+import type { SidecarEvent } from "./part.ts";
 import { registerSlotMetrics } from "./slots/slot-metrics.ts";
 
 export class SidecarMetrics {

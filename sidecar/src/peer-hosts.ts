@@ -6,13 +6,14 @@ import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { peerAddresses } from "./backup/peers.ts";
 import type { RecordKeeper } from "./cluster/record-keeper.ts";
+import type { Part } from "./part.ts";
 import { putPrivateFile } from "./private-file.ts";
 import type { ShardRole } from "./shards/shard-role.ts";
 
 const lookMs = 2_000;
 
 /** It has no timer, so it rests while the node is suspended. */
-export class PeerHosts {
+export class PeerHosts implements Part {
   readonly #hosts: () => string[];
   readonly #config: SidecarConfig;
   readonly #owner: PostgresOwner;

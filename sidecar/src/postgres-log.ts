@@ -2,6 +2,7 @@
 import { statSync, watch } from "node:fs";
 import path from "node:path";
 import { readLog } from "@quorate/common";
+import { Ticker } from "@quorate/common/internal/ticker.ts";
 
 /** With the default log_line_prefix. */
 const linePattern = /^(\d{4}-\d\d-\d\d) ([\d:.]{12}) UTC \[(\d+)\] (?:([^@ ]*)@(\S*) )?([A-Z]+)\d?: {2}/;
@@ -61,7 +62,7 @@ export function forwardPostgresLog(file: string, write: (entry: object) => void)
   try {
     watch(path.dirname(file), { persistent: false }, look).on("error", () => undefined);
   } catch {
-    setInterval(look, 1_000).unref(); // the machine has no inotify instances left
+    new Ticker(1_000, look).start(); // the machine has no inotify instances left
   }
   return look;
 }

@@ -34,6 +34,7 @@ import {
   sendSignal,
   watchCheckpoint,
 } from "@quorate/common";
+import { Ticker } from "@quorate/common/internal/ticker.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import { endHangingPrograms, isPostgres } from "./postgres-programs.ts";
 import { limitedCommand, oomEnvironment } from "./process-limit.ts";
@@ -192,11 +193,12 @@ export class PostgresProcess {
     return new Promise((resolve) => {
       const finish = (ended: boolean): void => {
         clearTimeout(timer);
-        clearInterval(check);
+        void check?.stop();
         resolve(ended);
       };
       const timer = setTimeout(() => finish(false), timeoutMs);
-      const check = this.adopted ? setInterval(() => this.checkDeath(), deathCheckMs) : undefined;
+      const check = this.adopted ? new Ticker(deathCheckMs, () => this.checkDeath()) : undefined;
+      check?.start();
       void this.ended.then(() => finish(true));
     });
   }

@@ -5,6 +5,7 @@
  */
 import { readFileSync } from "node:fs";
 import { descendants, sendSignal } from "@quorate/common";
+import { Ticker } from "@quorate/common/internal/ticker.ts";
 
 const lookIntervalMs = 500;
 
@@ -28,8 +29,9 @@ export function endHangingPrograms(postmaster: number, patienceMs: number): () =
       }
     }
   };
-  const timer = setInterval(look, lookIntervalMs);
-  return () => clearInterval(timer);
+  const ticker = new Ticker(lookIntervalMs, look);
+  ticker.start();
+  return () => void ticker.stop();
 }
 
 /** A process of the server itself, not a program or a shell that was started there. */

@@ -11,9 +11,9 @@ import {
 } from "@quorate/consensus";
 import type { Accepted, CallContext, Refused, Reply, SidecarHandlers } from "@quorate/proto";
 import type { ConnectionBudget } from "./budget/connection-budget.ts";
+import type { SubmitOptions } from "./core-runner.ts";
 import { bootstrap, control } from "./operator.ts";
 import type { SidecarNode } from "./sidecar-node.ts";
-import type { SubmitOptions } from "./sidecar-node-types.ts";
 
 const recruitTimeoutMs = 10_000;
 /** The coordinator's own deadline ends the request sooner. It grows with the WAL that the candidate must read. */
@@ -30,19 +30,20 @@ export type ServiceOptions = {
   readonly connections: ConnectionBudget;
 };
 
-export function sidecarHandlers(
-  node: SidecarNode,
-  { cluster, shutdown, connections }: ServiceOptions,
-): SidecarHandlers {
-  const refuse = (code: string, message: string): Refused => refused(code, message, node.core);
+type CoreHandlers = Pick<
+  SidecarHandlers,
+  "recruit" | "fetch" | "elect" | "follow" | "changeRuleset" | "quiesce"
+>;
 
+/** These are the requests of the consensus protocol. The node core decides about each of them. */
+function coreHandlers(node: SidecarNode, shutdown: AbortSignal): CoreHandlers {
   async function ask<T>(
     request: NodeRequest,
     options: SubmitOptions,
     result: (answer: Exclude<NodeAnswer, { kind: "refused" }>) => T | null,
   ): Promise<Reply<T>> {
     if (node.hold !== undefined) {
-      return refuse("wrong_state", node.hold);
+      return refused("wrong_state", node.hold, node.core);
     }
     if (options.peer !== undefined) {
       await learnAddresses([options.peer.host]);
@@ -58,7 +59,7 @@ export function sidecarHandlers(
     return { ok: true, ...value } as Accepted<T>;
   }
 
-  const handlers: SidecarHandlers = {
+  return {
     recruit: ({ term, coordinator, reason }, { signal }) =>
       ask(
         { kind: "recruit", term, coordinator, reason },
@@ -122,6 +123,16 @@ export function sidecarHandlers(
         { signal, timeoutMs: timeoutMs + controlGraceMs },
         (answer) => (answer.kind === "done" ? { lsn: answer.lsn ?? null } : null),
       ),
+  };
+}
+
+export function sidecarHandlers(
+  node: SidecarNode,
+  { cluster, shutdown, connections }: ServiceOptions,
+): SidecarHandlers {
+  const refuse = (code: string, message: string): Refused => refused(code, message, node.core);
+  const handlers: SidecarHandlers = {
+    ...coreHandlers(node, shutdown),
 
     async bootstrap(request) {
       if (request.cluster !== cluster) {

@@ -1,15 +1,14 @@
-/** What a SidecarNode is given, is asked, and tells. */
+/** The options of a SidecarNode, which it shares with its monitors, and the configuration that follows from them. */
 
 import type { Logger, PostgresOwner } from "@quorate/common";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
-import type { Check, NodeAnswer, NodeRequest, SlotReport } from "@quorate/consensus";
+import type { Check, SlotReport } from "@quorate/consensus";
 import type { NodeBackups } from "./backup/node-backups.ts";
 import type { SettingsOnTrial } from "./cluster/cluster-settings.ts";
-import type { Sending } from "./command-sender.ts";
-import type { Peer } from "./conninfo.ts";
 import type { WakeTurn } from "./home.ts";
+import type { SidecarEvent } from "./part.ts";
 
 export type SidecarNodeOptions = {
   readonly config: SidecarConfig;
@@ -34,36 +33,6 @@ export type SidecarNodeOptions = {
   /** For metrics: what happened. */
   readonly onEvent: (event: SidecarEvent) => void;
 };
-
-export type SidecarEvent =
-  | { readonly kind: "crash" }
-  | {
-      readonly kind: "answered";
-      readonly request: NodeRequest["kind"];
-      readonly code: string;
-      readonly durationMs: number;
-    }
-  /** A volume was mounted late: whatever this process has read or made meanwhile may be of another disk. */
-  | { readonly kind: "dataFound" }
-  /** It has accepted to follow, and may have to recover first. */
-  | { readonly kind: "follows"; readonly leader: Peer }
-  | { readonly kind: "status" };
-
-export type SubmitOptions = {
-  readonly signal: AbortSignal;
-  /** Of the control command. */
-  readonly timeoutMs: number;
-  /** Where the leader (follow) or the source (fetch) is reached. */
-  readonly peer?: Peer;
-  /** A follow turned out to need a copy first, which takes its time. */
-  readonly onCloning?: () => void;
-};
-
-export type Pending = SubmitOptions &
-  Sending & {
-    readonly request: NodeRequest;
-    readonly resolve: (answer: NodeAnswer) => void;
-  };
 
 /** Settings and programs of Postgres are read at each start of it, so a restart is enough after a change. */
 export function freshConfig(

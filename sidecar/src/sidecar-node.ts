@@ -3,7 +3,9 @@
 import type { Logger } from "@quorate/common";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import {
+  hasReplacedOldData,
   initialNode,
+  isLeftBehind,
   type NodeAnswer,
   type NodeRequest,
   type NodeState,
@@ -18,29 +20,28 @@ import { type NodeStatus, overdueMs } from "@quorate/proto";
 import { CommandSender } from "./command-sender.ts";
 import type { ControlConnection } from "./control-client.ts";
 import type { ControlStatus } from "./control-protocol.ts";
-import { CoreRunner } from "./core-runner.ts";
+import { CoreRunner, type SubmitOptions } from "./core-runner.ts";
 import { DataCopy } from "./data-copy.ts";
 import { DataDirectory } from "./data-directory.ts";
 import { DataWatch } from "./data-watch.ts";
 import { RoomKeeper } from "./disk/room-keeper.ts";
 import { DiskCheck } from "./disk-check.ts";
 import { EventLog } from "./event-log.ts";
-import { keepFiles } from "./kept-files.ts";
+import { PostgresFiles } from "./kept-files.ts";
 import { ToldDecisions } from "./leadership/told.ts";
 import type { LifeStore } from "./life-store.ts";
 import { AccessLineFiles } from "./logins/access-lines.ts";
 import { NodeDelays } from "./node-delays.ts";
 import type { MemoryStore } from "./node-memory.ts";
 import { loadStores, type NodeStores } from "./node-stores.ts";
-import { pageWatchOf } from "./pages/node-pages.ts";
-import type { PageWatch } from "./pages/page-watch.ts";
+import { PageWatch } from "./pages/page-watch.ts";
+import { PartList, whileAwake } from "./part.ts";
 import type { PromiseStore } from "./promise-store.ts";
 import { archiveReaches } from "./recovery/archive-end.ts";
-import { keepFormerData } from "./recovery/former-data.ts";
 import { eraIn } from "./recovery/recorded-era.ts";
 import { hasSuccessor } from "./restart-planner.ts";
 import { postgresArguments } from "./settings.ts";
-import { freshConfig, type SidecarNodeOptions, type SubmitOptions } from "./sidecar-node-types.ts";
+import { freshConfig, type SidecarNodeOptions } from "./sidecar-node-types.ts";
 import { NodeSleep } from "./sleep/node-sleep.ts";
 import { nodeStatus } from "./status-view.ts";
 import { Supervisor } from "./supervisor.ts";
@@ -83,7 +84,8 @@ export class SidecarNode {
   /** What the core was told last of the applied rules. */
   #toldApplied = "";
   #systemIdentifier: string | null = null;
-  readonly #ends: (() => void)[] = [];
+  /** These watch the disk and the data, so unlike the other parts they start before Postgres does. */
+  readonly #monitors = new PartList();
   #seq = 0;
   /** Set while the sidecar's parts are told of a status of Postgres: each of them asks for the node's status. */
   #announced: NodeStatus | undefined;
@@ -216,14 +218,13 @@ export class SidecarNode {
 
   /** Adopts or starts Postgres. Requests wait for that: a leader that continues must not look like one that is down. */
   async begin(): Promise<void> {
-    for (const part of [this.#disk, this.room, this.pages]) {
-      this.sleep.subscribe((isSuspended) => (isSuspended ? part.stop() : part.start()));
-      this.#ends.push(() => part.stop());
-    }
-    this.dataWatch.start();
-    this.#ends.push(...keepFiles(this.#options, this.supervisor, this.sleep));
+    this.#monitors.add(
+      ...[this.#disk, this.room, this.pages].map(whileAwake),
+      { start: () => this.dataWatch.start(), end: () => this.dataWatch.stop() },
+      new PostgresFiles(this.#options, this.supervisor),
+    );
     try {
-      await this.#adoptOrStart();
+      await Promise.all([this.#monitors.start(this.sleep), this.#adoptOrStart()]);
       if (this.sleep.isSuspended) {
         this.sleep.rest();
       }
@@ -349,10 +350,7 @@ export class SidecarNode {
 
   /** For the end of the sidecar. */
   async end(postgres: "stop" | "leave"): Promise<void> {
-    for (const end of this.#ends) {
-      end();
-    }
-    this.dataWatch.stop();
+    void this.#monitors.end("stop");
     this.sleep.end();
     this.#shutdown.abort();
     if (postgres === "leave") {
@@ -495,5 +493,51 @@ export class SidecarNode {
   #onAttached(connection: ControlConnection, status: ControlStatus): void {
     this.#onStatus(status);
     this.#runner.attached(connection, status);
+  }
+}
+
+function isComplete(node: SidecarNode): boolean {
+  const status = node.status();
+  const parsed = status.ruleset === null ? undefined : parseRuleset(status.ruleset.text);
+  const ruleset = parsed?.ok === true ? parsed.ruleset : null;
+  return hasReplacedOldData(status.node, { ...status, state: status.state ?? "", ruleset });
+}
+
+export function pageWatchOf(node: SidecarNode, { config, paths, logger }: SidecarNodeOptions): PageWatch {
+  return new PageWatch({
+    paths,
+    postgres: { socketDirectory: paths.run, port: config.ports.postgres },
+    incarnation: () => (["absent", "cloning"].includes(node.supervisor.phase) ? null : node.core.incarnation),
+    isRunning: () => node.supervisor.phase === "running" && node.status().consistent,
+    hasChecksums: () => node.data.hasChecksums(),
+    hold: () => (node.hold === undefined ? undefined : "a major upgrade is under way"),
+    isComplete: () => isComplete(node),
+    removeAside: async (incarnation) => {
+      // In turn, because an operator may be putting it back at this moment.
+      await node.supervisor.exclusively(() => node.data.clearAside(incarnation));
+      node.dataWatch.lookAside();
+    },
+    changed: () => node.watchers.publish(),
+    logger,
+  });
+}
+
+/**
+ * Puts aside the data of a node that an era has left behind, because it may have the only copy of the commits that the
+ * era lacks. It never rejects: the next request to follow tries again.
+ */
+export async function keepFormerData(node: SidecarNode, era: number): Promise<void> {
+  const allowed = (): boolean => node.data.exists() && isLeftBehind(node.core);
+  try {
+    await node.supervisor.changeData(allowed, "immediate", async () => {
+      const directory = await node.data.keepBefore(era);
+      node.logger.warn(
+        { directory },
+        "the cluster has gone on without this node: its data is put aside, and it is copied again",
+      );
+    });
+    node.dataWatch.lookAside();
+  } catch (error) {
+    node.logger.error({ err: error }, "can't put the data aside");
   }
 }

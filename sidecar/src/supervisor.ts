@@ -5,13 +5,37 @@
  * Operations that start, stop or replace Postgres run one after the other (`exclusively`).
  */
 
-import { assert, messageOf, sleep } from "@quorate/common";
+import { assert, type Logger, messageOf, sleep } from "@quorate/common";
 import type { PostgresState } from "@quorate/proto";
 import { ControlConnection, isNotListening } from "./control-client.ts";
 import { type ControlStatus, statusResultSchema } from "./control-protocol.ts";
-import { killLeftovers, PostgresProcess, removeStaleLocks } from "./postgres-process.ts";
+import { killLeftovers, PostgresProcess, removeStaleLocks, type StartOptions } from "./postgres-process.ts";
 import { type CrashHistory, noCrash, planRestart } from "./restart-planner.ts";
-import type { SupervisorOptions } from "./supervisor-types.ts";
+
+export type SupervisorHandlers = {
+  /** The phase or the last exit changed; called synchronously, before anything else happens. */
+  readonly changed: () => void;
+  /** The control socket answers. What is sent here is sent before anything else. */
+  readonly attached: (connection: ControlConnection, status: ControlStatus) => void;
+  readonly status: (status: ControlStatus) => void;
+  /** Postgres ended without having been asked to. */
+  readonly crashed: (reason: string) => void;
+};
+
+export type SupervisorOptions = {
+  readonly startOptions: Omit<StartOptions, "onExit">;
+  /** Writes the configuration before each start. */
+  readonly configure: () => Promise<void>;
+  readonly hasData: () => boolean;
+  /** No Postgres may start now. */
+  readonly isHeld?: () => boolean;
+  /** It led, and its followers can go on without it. */
+  readonly hasSuccessor?: () => boolean;
+  readonly stopTimeoutMs: number;
+  readonly watchIntervalMs: number;
+  readonly logger: Logger;
+  readonly handlers: SupervisorHandlers;
+};
 
 /** A restart is work for this thread too: let the news of the crash leave first. */
 const newsFirstMs = 2;

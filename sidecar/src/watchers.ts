@@ -3,9 +3,10 @@
  * interval that it asked for. While all is well and nothing changes, its longer interval for an idle node counts.
  * A watcher may also say that small advances of positions can wait, so that its statuses don't follow the commit rate.
  */
+
+import { untilBeatMs } from "@quorate/common/internal/ticker.ts";
 import { type NodeStatus, type Subscription, suspendedRestMs, type WatchRequest } from "@quorate/proto";
 import { type Change, changeBetween, isAtRest, isCalm, isOverdue, routeOf } from "./status-news.ts";
-import { untilBeatMs } from "./ticker.ts";
 
 const minIntervalMs = 20;
 /** A pause of this length or more may end early, so that several watchers are served in one wake-up. */

@@ -1,6 +1,7 @@
 /** Bounded logs of processes that keep their file open in append mode: what is there is copied, and the file emptied. */
 import { copyFile, rename, rm, stat, truncate } from "node:fs/promises";
 import { codeOf } from "./errors.ts";
+import { Ticker } from "./ticker.ts";
 
 export type LogBounds = {
   /** A file that is larger becomes `file.1` … `file.<kept>`. */
@@ -47,13 +48,8 @@ export function keepLogsBounded(
   failed: (error: unknown) => void,
   bounds: LogBounds = defaultLogBounds,
 ): () => void {
-  let busy = false;
   let complained = "";
   const look = async (): Promise<void> => {
-    if (busy) {
-      return;
-    }
-    busy = true;
     try {
       for (const file of files()) {
         await rotateLog(file, bounds);
@@ -64,10 +60,9 @@ export function keepLogsBounded(
         failed(error);
       }
       complained = String(error);
-    } finally {
-      busy = false;
     }
   };
-  const timer = setInterval(() => void look(), lookIntervalMs).unref();
-  return () => clearInterval(timer);
+  const ticker = new Ticker(lookIntervalMs, look);
+  ticker.start();
+  return () => void ticker.stop();
 }

@@ -2,6 +2,7 @@
 import { createPrivateKey, X509Certificate } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { setImmediate as nextTurn } from "node:timers/promises";
+import { Ticker } from "./ticker.ts";
 
 /** Paths of PEM files. */
 export type TlsFiles = { readonly ca: string; readonly cert: string; readonly key: string };
@@ -51,7 +52,7 @@ type Look = (contents: typeof contentsOf) => void;
 
 /** A sidecar has five watchers of the same files. They share one timer, and one reading of the files. */
 const looks = new Set<Look>();
-let timer: NodeJS.Timeout | undefined;
+const ticker = new Ticker(lookIntervalMs, lookAtTlsFiles);
 
 /** A fleet's host has thousands of watchers, and each makes a new TLS context. Its nodes must answer meanwhile. */
 const sliceMs = 10;
@@ -113,12 +114,11 @@ export function watchTlsFiles(
     readTlsFiles(files);
   }
   looks.add(look);
-  timer ??= setInterval(lookAtTlsFiles, lookIntervalMs).unref();
+  ticker.start();
   return () => {
     looks.delete(look);
     if (looks.size === 0) {
-      clearInterval(timer);
-      timer = undefined;
+      void ticker.stop();
     }
   };
 }

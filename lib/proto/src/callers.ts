@@ -5,6 +5,7 @@
 import dns from "node:dns";
 import { createServer, type Server, type Socket } from "node:net";
 import { codeOf } from "@quorate/common";
+import { Ticker } from "@quorate/common/internal/ticker.ts";
 
 export type UnknownLimits = {
   /** From one address, and in all. */
@@ -23,13 +24,14 @@ const [lookMs, mostSilentLooks] = [2_000, 11];
 /** Keepalives don't find a lost machine while something is on its way there. */
 function endWhenSilent(socket: Socket): void {
   let [heard, looks] = [socket.bytesRead, 0];
-  const timer = setInterval(() => {
+  const ticker = new Ticker(lookMs, () => {
     [heard, looks] = [socket.bytesRead, socket.bytesRead === heard ? looks + 1 : 0];
     if (looks >= mostSilentLooks) {
       socket.destroy();
     }
-  }, lookMs).unref();
-  socket.once("close", () => clearInterval(timer));
+  });
+  ticker.start();
+  socket.once("close", () => void ticker.stop());
 }
 
 export class Callers {

@@ -18,13 +18,13 @@ import {
 import { processesFor } from "@quorate/backup/processes.ts";
 import { removeScratch, scratchOf } from "@quorate/backup/restore-test.ts";
 import { type Logger, libpqHost, messageOf, type PostgresOwner } from "@quorate/common";
+import { Ticker } from "@quorate/common/internal/ticker.ts";
 import { isStepBack } from "@quorate/common/internal/wrong-clocks.ts";
 import { type BackupConfig, remoteRepository } from "@quorate/config/backup-config.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { isPageBad } from "../pages/page-file.ts";
-import { Ticker } from "../ticker.ts";
 import { Alarms } from "./alarms.ts";
 import { walSources } from "./archive-copies.ts";
 import { ArchiveKeeper } from "./archive-keeper.ts";

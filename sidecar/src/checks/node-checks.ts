@@ -4,6 +4,7 @@ import { type Check, needsRestart } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
 import type { OperationHandlers } from "@quorate/proto/management.ts";
 import type { Registry } from "prom-client";
+import type { Part } from "../part.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
 import { Checker } from "./checker.ts";
 import { probes } from "./probes.ts";
@@ -15,7 +16,7 @@ import { lastAges } from "./wraparound-probe.ts";
 /** The answer to the coordinator that has fenced the node leaves first. */
 const fencedRestartMs = 1_000;
 
-export class NodeChecks {
+export class NodeChecks implements Part {
   readonly #node: SidecarNode;
   readonly #paths: NodePaths;
   #run: { readonly pid: number; readonly checker: Checker } | undefined;

@@ -12,6 +12,7 @@ import {
   removeDurable,
   watchTlsFiles,
 } from "@quorate/common";
+import { Ticker } from "@quorate/common/internal/ticker.ts";
 import type { RecordedNode } from "@quorate/config/cluster-record.ts";
 import { tokenLifeMs } from "@quorate/config/joining.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
@@ -27,11 +28,11 @@ import { z } from "zod";
 import type { SettingsFollower } from "../backup/settings-follower.ts";
 import { LeadershipKeeper } from "../leadership/leadership-keeper.ts";
 import type { NodeSecrets } from "../logins/node-secrets.ts";
+import type { Part } from "../part.ts";
 import { Recovery } from "../recovery/recovery.ts";
 import type { Standing } from "../recovery/standing.ts";
 import { followsLeader, leadsWithQuorum } from "../roles.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
-import { untilBeatMs } from "../ticker.ts";
 import { endDistrustedSessions } from "../trust/distrusted-sessions.ts";
 import { TrustKeeper } from "../trust/trust-keeper.ts";
 import { LimitKeeper } from "../tuning/limit-keeper.ts";
@@ -60,7 +61,7 @@ const refreshMs = 60_000;
 const resizeMs = 3_600_000;
 const renewMs = 3_600_000;
 
-export class Membership {
+export class Membership implements Part {
   readonly #options: MembershipOptions;
   readonly policies: readonly Policy[];
   readonly trust: TrustKeeper;
@@ -79,6 +80,13 @@ export class Membership {
   #founding: boolean;
   #plan = "";
   #ended = false;
+  readonly #ticker = new Ticker(lookMs, () => this.#tick());
+  /** A task may wait for a dead leader whose successor needs its limits now, so the limits are checked meanwhile. */
+  readonly #limitTicker = new Ticker(lookMs / 4, () =>
+    this.#limits.look(this.#options.node.status(), this.#options.keeper.record),
+  );
+  /** The ticker is in the long pause of a suspended node. */
+  #isPaused = false;
 
   constructor(options: MembershipOptions) {
     this.#options = options;
@@ -124,36 +132,33 @@ export class Membership {
 
   start(): void {
     this.orchestrate();
-    const { node, keeper } = this.#options;
-    const { sleep } = node;
     const { tls } = this.#options.config;
     this.#unwatch = tls && watchTlsFiles(tls, () => this.#renewals++);
-    let resting: NodeJS.Timeout | undefined;
-    const next = async (): Promise<void> => {
-      resting = undefined;
-      if (!this.#ended) {
-        const status = node.status();
-        this.#limits.look(status, keeper.record);
-        // A duty may wait for a dead leader, whose successor needs its limits now.
-        const meanwhile = setInterval(() => this.#limits.look(node.status(), keeper.record), lookMs / 4);
-        await this.#look(status).finally(() => clearInterval(meanwhile));
-        resting = sleep.isSuspended ? setTimeout(next, refreshMs).unref() : undefined;
-        if (resting === undefined) {
-          setTimeout(next, untilBeatMs(lookMs)).unref();
-        }
-      }
-    };
-    sleep.subscribe((isSuspended) => {
-      if (!isSuspended && resting !== undefined) {
-        clearTimeout(resting);
-        resting = setTimeout(next, lookMs).unref();
-      }
-    });
-    void next();
+    if (!this.#ended) {
+      this.#ticker.start(0);
+    }
+  }
+
+  suspend(isSuspended: boolean): void {
+    if (!isSuspended && this.#isPaused) {
+      this.#ticker.runIn(lookMs);
+    }
+  }
+
+  async #tick(): Promise<number | undefined> {
+    const { node, keeper } = this.#options;
+    const status = node.status();
+    this.#isPaused = false;
+    this.#limits.look(status, keeper.record);
+    this.#limitTicker.start();
+    await this.#look(status).finally(() => this.#limitTicker.stop());
+    this.#isPaused = node.sleep.isSuspended;
+    return this.#isPaused ? refreshMs : undefined;
   }
 
   end(): void {
     this.#ended = true;
+    void this.#ticker.stop();
     this.#limits.end();
     this.leadership.end();
     this.#unwatch?.();
@@ -173,8 +178,7 @@ export class Membership {
     return this.#nodes.find(({ machine }) => machine === this.#options.config.machine?.id);
   }
 
-  /** The record has changed. */
-  noticed(): void {
+  recordChanged(): void {
     this.#options.node.takeEra();
     this.orchestrate();
     if (!this.#ended) {

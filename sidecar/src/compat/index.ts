@@ -29,8 +29,8 @@ export {
   safetySettings,
   withInclude,
 } from "../settings.ts";
+export type { SupervisorHandlers, SupervisorOptions } from "../supervisor.ts";
 export { Supervisor } from "../supervisor.ts";
-export type { SupervisorHandlers, SupervisorOptions } from "../supervisor-types.ts";
 
 export type SidecarErrorCode = keyof typeof errorTable & string;
 

@@ -5,14 +5,15 @@
 import { readdir } from "node:fs/promises";
 import path from "node:path";
 import { messageOf } from "@quorate/common";
-import { localQuery } from "@quorate/common/internal/local-sql.ts";
+import { Ticker } from "@quorate/common/internal/ticker.ts";
 import { formatLsn, type NodeId } from "@quorate/consensus";
 import { type DiskReport, diskLevels, type NodeStatus } from "@quorate/proto";
 import { manage } from "@quorate/proto/management.ts";
 import { peerAddresses } from "../backup/peers.ts";
 import { emptyResultSchema } from "../control-protocol.ts";
-import type { SidecarNode } from "../sidecar-node.ts";
 import type { SidecarNodeOptions } from "../sidecar-node-types.ts";
+import type { Supervisor } from "../supervisor.ts";
+import type { NodeTuning } from "../tuning/node-tuning.ts";
 import { allowanceOf, type FollowerRoom } from "./followers-room.ts";
 import {
   bytesOfSetting,
@@ -41,6 +42,15 @@ const checkpointTimeoutMs = 600_000;
 /** Another node of a fleet's host may have released the reserve, or a person. */
 const reserveLookMs = 60_000;
 
+/** What the monitor needs of its `SidecarNode`. */
+interface MonitoredNode {
+  readonly tuning: NodeTuning;
+  readonly supervisor: Pick<Supervisor, "connection">;
+  readonly watchers: { publish(): void };
+  status(): NodeStatus;
+  loadSettings(): Promise<void>;
+}
+
 type Measured = { readonly directory: string; readonly space: Space; readonly minFreeBytes: number };
 
 /** The setting suits the disk of the data. Another disk may be much smaller. */
@@ -49,10 +59,10 @@ function otherDisk(directory: string, space: Space, minFreeBytes: number): Measu
 }
 
 export class RoomKeeper {
-  readonly #node: SidecarNode;
+  readonly #node: MonitoredNode;
   readonly #options: SidecarNodeOptions;
-  #timer: NodeJS.Timeout | undefined;
-  #isLooking = false;
+  /** A directory that can't be read is reported by the parts that need it, so a failure is ignored here. */
+  readonly #ticker = new Ticker(usualMs, () => this.#look().catch(() => undefined));
   #report: DiskReport | undefined;
   #tablespaces: readonly Measured[] = [];
   #position: bigint | null = null;
@@ -70,29 +80,28 @@ export class RoomKeeper {
   readonly #running = new Set<string>();
   readonly #failures = new Set<string>();
 
-  constructor(node: SidecarNode, options: SidecarNodeOptions) {
+  constructor(node: MonitoredNode, options: SidecarNodeOptions) {
     this.#node = node;
     this.#options = options;
   }
 
   /** Undefined while the node is suspended, or the disk hasn't been measured. */
   get report(): DiskReport | undefined {
-    return this.#timer === undefined ? undefined : this.#report;
+    return this.#ticker.isStarted ? this.#report : undefined;
   }
 
   start(): void {
-    this.#lookIn(0);
+    this.#ticker.runIn(0);
   }
 
   stop(): void {
-    clearTimeout(this.#timer);
-    this.#timer = undefined;
+    void this.#ticker.stop();
   }
 
   /** Something has changed that can't wait for the next look. */
   hurry(): void {
-    if (this.#timer !== undefined) {
-      this.#lookIn(0);
+    if (this.#ticker.isStarted) {
+      this.#ticker.runIn(0);
     }
   }
 
@@ -103,26 +112,8 @@ export class RoomKeeper {
     this.hurry();
   }
 
-  #lookIn(ms: number): void {
-    clearTimeout(this.#timer);
-    this.#timer = setTimeout(() => void this.#lookOnce(), ms).unref();
-  }
-
-  async #lookOnce(): Promise<void> {
-    if (this.#isLooking) {
-      return;
-    }
-    this.#isLooking = true;
-    // A directory that can't be read is reported by the parts that need it.
-    const pauseMs = await this.#look().catch(() => usualMs);
-    this.#isLooking = false;
-    if (this.#timer !== undefined) {
-      this.#lookIn(pauseMs);
-    }
-  }
-
-  /** Returns the pause before the next look. */
-  async #look(): Promise<number> {
+  /** Returns the pause before the next check, unless that is the usual one. */
+  async #look(): Promise<number | undefined> {
     const { paths } = this.#options;
     const walDirectory = path.join(paths.data, "pg_wal");
     const [root, data, wal] = await Promise.all([
@@ -131,8 +122,8 @@ export class RoomKeeper {
       spaceAt(walDirectory).catch(() => undefined),
     ]);
     const chosenBytes = await this.#chosenMinimum();
-    if (this.#timer === undefined) {
-      return usualMs;
+    if (!this.#ticker.isStarted) {
+      return undefined;
     }
     const { tuning } = this.#node;
     const space = data ?? root;
@@ -158,7 +149,7 @@ export class RoomKeeper {
       return hurriedMs;
     }
     const isTight = report.level === "short" || report.freeBytes < tellBelowBytes(report.minFreeBytes);
-    return hasMoved || isTight || this.#followers.length > 0 ? usualMs : idleMs;
+    return hasMoved || isTight || this.#followers.length > 0 ? undefined : idleMs;
   }
 
   /** The minimum that Postgres works with. */

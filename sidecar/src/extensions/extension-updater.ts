@@ -1,11 +1,12 @@
 /** Keeps the extensions and built-in roles of a cluster up to date, while this node leads it (docs/upgrade.md). */
 
 import { hostPort, type Logger, messageOf } from "@quorate/common";
-import type { LocalServer } from "@quorate/common/internal/local-sql.ts";
+import { Ticker } from "@quorate/common/internal/ticker.ts";
 import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { manage } from "@quorate/proto/management.ts";
 import { peerAddresses } from "../backup/peers.ts";
+import type { Part } from "../part.ts";
 import { builtInRoles, type RolesConfig } from "./built-in-roles.ts";
 import { type Catalog, openCatalog } from "./catalog-session.ts";
 import { type Outcome, type PeerLibrary, UpdateRounds } from "./update-rounds.ts";
@@ -56,7 +57,7 @@ class Leadership {
   readonly key: string;
   readonly #options: UpdaterOptions;
   readonly #rounds: UpdateRounds;
-  #timer: NodeJS.Timeout | undefined;
+  readonly #ticker = new Ticker(lookMs, () => this.#run());
   #catalog: Catalog | undefined;
   #last: { readonly outcome: Outcome; readonly atMs: number; readonly problem?: string } | undefined;
   #tries = 0;
@@ -73,7 +74,7 @@ class Leadership {
       nowMs: () => performance.now(),
       logger: options.logger,
     });
-    this.#runIn(settleMs);
+    this.#ticker.start(settleMs);
   }
 
   get outcome(): Outcome | undefined {
@@ -90,22 +91,17 @@ class Leadership {
 
   hurry(): void {
     const last = this.#last;
-    if (last !== undefined && last.outcome !== "done" && performance.now() - last.atMs > hurryAfterMs) {
-      this.#runIn(0);
+    const isDue =
+      last !== undefined && last.outcome !== "done" && performance.now() - last.atMs > hurryAfterMs;
+    if (isDue && !this.#isRunning && !this.#hasEnded) {
+      this.#ticker.runIn(0);
     }
   }
 
   end(): void {
     this.#hasEnded = true;
-    clearTimeout(this.#timer);
+    void this.#ticker.stop();
     void this.#catalog?.end();
-  }
-
-  #runIn(afterMs: number): void {
-    if (!this.#isRunning && !this.#hasEnded) {
-      clearTimeout(this.#timer);
-      this.#timer = setTimeout(() => void this.#run(), afterMs).unref();
-    }
   }
 
   #mayWork(): boolean {
@@ -121,9 +117,10 @@ class Leadership {
     );
   }
 
-  async #run(): Promise<void> {
+  /** Returns the pause before the next round. */
+  async #run(): Promise<number> {
     if (!this.#mayWork() || this.#isIdle()) {
-      return this.#runIn(this.outcome === "done" ? lookMs : 1_000);
+      return this.outcome === "done" ? lookMs : 1_000;
     }
     this.#isRunning = true;
     try {
@@ -139,11 +136,11 @@ class Leadership {
     this.#isRunning = false;
     const { outcome } = this.#last;
     this.#tries = outcome === "done" ? 0 : this.#tries + 1;
-    this.#runIn(outcome === "done" ? lookMs : Math.min(500 * 2 ** this.#tries, maxPauseMs[outcome]));
+    return outcome === "done" ? lookMs : Math.min(500 * 2 ** this.#tries, maxPauseMs[outcome]);
   }
 }
 
-export class ExtensionUpdater {
+export class ExtensionUpdater implements Part {
   readonly #options: UpdaterOptions;
   #leadership: Leadership | undefined;
   #hasEnded = false;
@@ -166,6 +163,10 @@ export class ExtensionUpdater {
   /** A cluster stays awake for the first round, however short its wakes are, and for no later one. */
   get isInFirstRound(): boolean {
     return this.#leadership !== undefined && this.#leadership.outcome === undefined;
+  }
+
+  keepsAwake(): string | undefined {
+    return this.isInFirstRound ? "the extensions are being checked" : undefined;
   }
 
   /** Whoever asks may just have mended something, so a waiting update is tried again. */

@@ -5,6 +5,7 @@ import { otherRoles } from "@quorate/backup/backup-report.ts";
 import { isShutDown } from "@quorate/backup/control-file.ts";
 import { queueOf } from "@quorate/backup/pgbackrest-conf.ts";
 import { poll } from "@quorate/common";
+import { Ticker } from "@quorate/common/internal/ticker.ts";
 import { justDamagedIn, waitingSegmentsIn } from "../backup/archive-watch.ts";
 import { queuedIn } from "../backup/wal-queue.ts";
 import { refuse } from "../cluster/record-keeper.ts";
@@ -16,7 +17,7 @@ const patienceMs = 10_000;
 /** Calls `hurry` if Postgres lingers after its last checkpoint. Returns a function that stops this. */
 export function limitLingering(data: string, hurry: () => void): () => void {
   let lingersMs = 0;
-  const timer = setInterval(() => {
+  const ticker = new Ticker(lookMs, () => {
     if (lingersMs >= patienceMs) {
       hurry();
     }
@@ -25,8 +26,9 @@ export function limitLingering(data: string, hurry: () => void): () => void {
         lingersMs += isShutDown(control) ? lookMs : 0;
       })
       .catch(() => undefined); // it is being written
-  }, lookMs);
-  return () => clearInterval(timer);
+  });
+  ticker.start();
+  return () => void ticker.stop();
 }
 
 /** After the stop. */

@@ -1,5 +1,6 @@
 /** One node's part in a major upgrade in place: a two-phase commit of new data directories (docs/decisions/0023). */
 import { messageOf, type PostgresOwner } from "@quorate/common";
+import { Ticker } from "@quorate/common/internal/ticker.ts";
 import { majorOfNode } from "@quorate/config/majors.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
@@ -8,6 +9,7 @@ import { useClientAccess } from "@quorate/proto";
 import type { InPlacePhase, InPlacePlan, InPlaceStep, inPlaceOperations } from "@quorate/proto/in-place.ts";
 import { manage, type OperationHandlers } from "@quorate/proto/management.ts";
 import { refuse } from "../cluster/record-keeper.ts";
+import type { Part } from "../part.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
 import { Drain } from "./drain.ts";
 import { makeWork, removeWork, type Stored, store, upgradePaths } from "./files.ts";
@@ -39,6 +41,7 @@ class Attempt {
   #heardAtMs = performance.now();
   #last: Promise<unknown> = Promise.resolve();
   #digests: Record<string, string> = {};
+  readonly #ticker = new Ticker(lookMs, () => this.#tick());
   readonly #drain = new Drain();
   readonly #abort = new AbortController();
   readonly #readers = new Map<string, ReturnType<typeof pack>>();
@@ -224,25 +227,26 @@ class Attempt {
     );
   }
 
-  lookSoon(): void {
-    const look = async (): Promise<void> => {
+  start(): void {
+    if (holds(this.#stored.phase)) {
+      this.#ticker.start();
+    }
+  }
+
+  /** Takes the step that the node must take by itself if the command has gone. */
+  async #tick(): Promise<void> {
+    try {
       const { phase } = this.#stored;
       const peers = phase === "ready" ? await this.#askPeers() : [];
       const step = ownStep(phase, performance.now() - this.#heardAtMs, peers);
       if (step !== undefined && this.#progress !== "restarting") {
         await this.#inTurn(step, [phase]);
       }
-    };
-    const failed = (error: unknown): void =>
+    } catch (error) {
       this.#parts.node.logger.warn(`upgrade in place: ${messageOf(error)}`);
-    if (holds(this.#stored.phase)) {
-      setTimeout(
-        () =>
-          look()
-            .catch(failed)
-            .finally(() => this.lookSoon()),
-        lookMs,
-      ).unref();
+    }
+    if (!holds(this.#stored.phase)) {
+      void this.#ticker.stop();
     }
   }
 }
@@ -254,7 +258,7 @@ function mustBeUnchanged(plan: InPlacePlan, node: SidecarNode): void {
   }
 }
 
-export class Participant {
+export class Participant implements Part {
   readonly #parts: Parts;
   #attempt: Attempt | undefined;
   #isBusy = false;
@@ -265,7 +269,7 @@ export class Participant {
   }
 
   start(): void {
-    this.#attempt?.lookSoon();
+    this.#attempt?.start();
   }
 
   /** Why the node starts no Postgres, and refuses coordinators. */

@@ -5,6 +5,7 @@
 import { fileURLToPath } from "node:url";
 import { isDeepStrictEqual } from "node:util";
 import { type Logger, OnDemand } from "@quorate/common";
+import { Ticker } from "@quorate/common/internal/ticker.ts";
 import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
 import {
   type ControllerRequest,
@@ -20,6 +21,7 @@ import { changeJobs, jobsOf } from "@quorate/proto/internal/job-planner.ts";
 import type { OperationHandlers } from "@quorate/proto/management.ts";
 import type { Registry } from "prom-client";
 import { type RecordKeeper, refuse } from "../cluster/record-keeper.ts";
+import type { EndReason, Part } from "../part.ts";
 import { leadsWithQuorum } from "../roles.ts";
 import { registerJobMetrics } from "./job-metrics.ts";
 
@@ -35,13 +37,13 @@ export type JobKeeperOptions = {
 
 const lookMs = 1_000;
 
-export class JobKeeper {
+export class JobKeeper implements Part {
   readonly #options: JobKeeperOptions;
   readonly #controller: OnDemand;
   /** A new leader, and a new runner, begin with a whole lease. */
   #lease: { readonly key: string; readonly sinceMs: number } | undefined;
   #output: JobOutput | undefined;
-  #timer: NodeJS.Timeout | undefined;
+  readonly #ticker = new Ticker(lookMs, () => this.#look());
   #isEnded = false;
 
   constructor(options: JobKeeperOptions) {
@@ -85,24 +87,26 @@ export class JobKeeper {
     return isLeader ? jobs.filter(({ isAbandoned }) => isAbandoned).length + Number(isSilent) : 0;
   }
 
-  /** Called at each event of this node, and for each new record. */
+  recordChanged(): void {
+    this.noticed();
+  }
+
   noticed(): void {
     const { keeper, status } = this.#options;
     const isNeeded =
       !this.#isEnded && runningJob(keeper.record.jobs ?? []) !== undefined && status().state === "leader";
     if (isNeeded) {
-      this.#timer ??= setInterval(() => this.#look(), lookMs).unref();
+      this.#ticker.start();
     } else {
-      clearInterval(this.#timer);
-      this.#timer = undefined;
+      void this.#ticker.stop();
     }
   }
 
-  /** If the sidecar `restarts`, a controller stays: it may be the one that has asked for that. */
-  end(restarts: boolean): void {
+  /** A controller outlives a restart of the sidecar, because it may be the one that has asked for the restart. */
+  end(reason: EndReason): void {
     this.#isEnded = true;
     this.noticed();
-    if (!restarts) {
+    if (reason !== "restart") {
       this.#controller.stop();
     }
   }

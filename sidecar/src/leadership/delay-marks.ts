@@ -8,6 +8,7 @@ import { type Logger, messageOf } from "@quorate/common";
 import { type LocalServer, localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
 import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
 import type { NodeStatus } from "@quorate/proto";
+import type { Part } from "../part.ts";
 import { leadsWithQuorum } from "../roles.ts";
 
 export type DelayMarksOptions = {
@@ -29,7 +30,7 @@ const needsMarks = (status: NodeStatus): boolean =>
   status.sleep !== "suspended" &&
   leadsWithQuorum(status);
 
-export class DelayMarks {
+export class DelayMarks implements Part {
   readonly #options: DelayMarksOptions;
   #last: { readonly term: number; readonly atMs: number } | undefined;
   /** Without a quorum a commit waits for ever, so there is only one. */

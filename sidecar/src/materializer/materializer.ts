@@ -7,7 +7,7 @@ import { type ChildProcess, spawn } from "node:child_process";
 import { createInterface } from "node:readline";
 import { fileURLToPath } from "node:url";
 import { diskRoom, type Logger, restartPauseMs, run } from "@quorate/common";
-import { type LocalServer, localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
+import { Ticker } from "@quorate/common/internal/ticker.ts";
 import { restoredTable } from "@quorate/config/cluster-record.ts";
 import {
   type ImportReport,
@@ -32,6 +32,7 @@ import {
 import type { Description } from "@quorate/proto/management.ts";
 import { manage } from "@quorate/proto/management.ts";
 import { checkOtherNodes } from "../checks/provisions.ts";
+import type { Part } from "../part.ts";
 
 type MaterializerOptions = {
   /** sidecar.json */
@@ -56,12 +57,13 @@ const askTimeoutMs = 2_000;
 const mayRunSql = `select from pg_extension where extname = 'quorate_workflows' and to_regclass('${restoredTable}') is null
   and not ${isTooNewSql}`;
 
-export class Materializer {
+export class Materializer implements Part {
   readonly #options: MaterializerOptions;
   /** While this node leads one term, in one run of its Postgres. */
   #leadership: string | undefined;
   #child: ChildProcess | undefined;
-  #timer: NodeJS.Timeout | undefined;
+  /** It doesn't wait for a query, so that one which hangs in an old term holds up no later term. */
+  readonly #ticker = new Ticker(lookMs, () => void this.#look());
   #listing: Promise<Record<string, unknown>[]> | undefined;
   #quickDeaths = 0;
   #ended = false;
@@ -80,6 +82,10 @@ export class Materializer {
       this.#child?.kill("SIGKILL");
       this.lookIn(settleMs);
     }
+  }
+
+  keepsAwake(): string | undefined {
+    return this.isRunning ? "a workflow runs" : undefined;
   }
 
   get isRunning(): boolean {
@@ -126,15 +132,15 @@ export class Materializer {
   }
 
   lookIn(afterMs: number): void {
-    clearTimeout(this.#timer);
-    if (this.#leadership !== undefined) {
-      this.#timer = setTimeout(() => void this.#look(), afterMs).unref();
+    if (this.#leadership === undefined) {
+      void this.#ticker.stop();
+    } else {
+      this.#ticker.runIn(afterMs);
     }
   }
 
   async #look(): Promise<void> {
     const leadership = this.#leadership;
-    this.lookIn(lookMs);
     if (this.#child !== undefined) {
       return;
     }

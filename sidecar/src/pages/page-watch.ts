@@ -4,10 +4,9 @@
  */
 
 import { type Logger, messageOf, readLog } from "@quorate/common";
-import type { LocalServer } from "@quorate/common/internal/local-sql.ts";
+import { Ticker } from "@quorate/common/internal/ticker.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import { type BadPage, describeBadPage, type Pages } from "@quorate/consensus";
-import { Ticker } from "../ticker.ts";
 import { checkAllPages } from "./page-check.ts";
 import { firstBadBlock, isPageBad } from "./page-file.ts";
 import { noPageMemory, type PageMemory, readPageMemory, writePageMemory } from "./page-memory.ts";

@@ -11,6 +11,7 @@ import { existsSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { killLeftover, type Logger, Supervised, watchTlsFiles } from "@quorate/common";
+import { Ticker } from "@quorate/common/internal/ticker.ts";
 import type { ClusterRecord, RecordedNode } from "@quorate/config/cluster-record.ts";
 import { tracingSchema } from "@quorate/config/gateway-config.ts";
 import { bindPasswordFile, gatewayLogins } from "@quorate/config/logins-config.ts";
@@ -21,7 +22,7 @@ import type { TwinState } from "@quorate/config/twin.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { type FromGateway, fromGatewaySchema, type ToGateway } from "@quorate/proto/gateway-parent.ts";
 import { bindPasswordOf } from "../logins/recorded-logins.ts";
-import { Ticker } from "../ticker.ts";
+import type { EndReason, Part } from "../part.ts";
 import {
   type GatewayConfigInput,
   gatewayShardsOf,
@@ -66,12 +67,13 @@ function usable(secrets: RestSecrets | undefined): RestSecrets | undefined {
   }
 }
 
-export class Pooler {
+export class Pooler implements Part {
   readonly #options: PoolerOptions;
   readonly #files: PoolerFiles;
   readonly #child: Supervised;
   readonly #asked = new Map<number, (text: string) => void>();
-  readonly #ends: (() => void)[] = [];
+  readonly #ticker = new Ticker(lookIntervalMs, () => this.#reconfigure());
+  #endTlsWatch: (() => void) | undefined;
   #complained = "";
   #sidecars: readonly SidecarAddress[];
   #upgrade: GatewayConfigInput["upgrade"];
@@ -109,18 +111,7 @@ export class Pooler {
     this.#files.copyTls();
     this.#look();
     this.#child.start();
-    const looker = new Ticker(lookIntervalMs, async () => {
-      const before = this.#upgrade?.systemIdentifier;
-      const hasChanged = this.#look();
-      // Another cluster needs another process.
-      if (before !== this.#upgrade?.systemIdentifier) {
-        this.#succeed();
-      } else if (hasChanged) {
-        this.#child.hangUp();
-      }
-    });
-    looker.start();
-    this.#ends.push(() => void looker.stop());
+    this.#ticker.start();
     const { tls } = config;
     const failed = (error: unknown): void =>
       logger.warn({ err: error }, "the pooler's certificate can't be read");
@@ -128,8 +119,26 @@ export class Pooler {
       this.#files.copyTls();
       this.#child.hangUp();
     };
-    if (tls !== undefined) {
-      this.#ends.push(watchTlsFiles(tls, renewed, failed));
+    this.#endTlsWatch = tls && watchTlsFiles(tls, renewed, failed);
+  }
+
+  /** The gateway of a node that retires goes on, because it sends the clients to the twin. */
+  async end(reason: EndReason): Promise<void> {
+    if (reason === "restart") {
+      await this.leave();
+    } else if (reason === "stop") {
+      await this.stop();
+    }
+  }
+
+  #reconfigure(): void {
+    const before = this.#upgrade?.systemIdentifier;
+    const hasChanged = this.#look();
+    // Another cluster needs another process.
+    if (before !== this.#upgrade?.systemIdentifier) {
+      this.#succeed();
+    } else if (hasChanged) {
+      this.#child.hangUp();
     }
   }
 
@@ -289,9 +298,8 @@ export class Pooler {
 
   async stop(): Promise<void> {
     this.#listening = undefined;
-    for (const end of this.#ends) {
-      end();
-    }
+    void this.#ticker.stop();
+    this.#endTlsWatch?.();
     await this.#child.stop(stopTimeoutMs);
   }
 }

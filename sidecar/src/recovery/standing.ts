@@ -22,9 +22,9 @@ import { connectSidecar } from "@quorate/proto";
 import { manage } from "@quorate/proto/management.ts";
 import { z } from "zod";
 import type { RecordKeeper } from "../cluster/record-keeper.ts";
+import type { Part, SidecarEvent } from "../part.ts";
 import { followsLeader, workingNodes } from "../roles.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
-import type { SidecarEvent } from "../sidecar-node-types.ts";
 import { archiveEnd } from "./archive-end.ts";
 
 /** `term`: only the archive says so. A node of that term which accepts this one proves it wrong. */
@@ -53,7 +53,7 @@ async function promisedTermOf(node: RecordedNode): Promise<number> {
   return status?.promisedTerm ?? 0;
 }
 
-export class Standing {
+export class Standing implements Part {
   readonly #options: StandingOptions;
   #removal: Removal | undefined;
   #isAsking = false;

@@ -4,12 +4,13 @@ import type { Announcement } from "@quorate/config/topology.ts";
 import type { Description } from "@quorate/proto/management.ts";
 import { addShards, type ShardHandlers, ShardRefusal } from "@quorate/proto/shards.ts";
 import type { RecordKeeper } from "../cluster/record-keeper.ts";
+import type { Part } from "../part.ts";
 import type { ShardService, ShardServiceOptions } from "./shard-service.ts";
 import type { TopologyKeeper } from "./topology-keeper.ts";
 
 export type ShardRoleOptions = Omit<ShardServiceOptions, "topology"> & { readonly keeper: RecordKeeper };
 
-export class ShardRole {
+export class ShardRole implements Part {
   readonly #options: ShardRoleOptions;
   readonly #list: ShardList;
   #starting: Promise<void> | undefined;
@@ -126,7 +127,18 @@ export class ShardRole {
     addShards(server, forwarding, this.#options.config.tls !== undefined);
   }
 
-  end(): void {
+  noticed(): void {
+    this.#service?.noticed();
+  }
+
+  recordChanged(): void {
+    this.look().catch((error: unknown) =>
+      this.#options.logger.error({ err: error }, "can't serve as a shard"),
+    );
+  }
+
+  /** A leader that hands over waits for prepared transactions, so the resolver must work until Postgres has stopped. */
+  close(): void {
     this.#ended = true;
     this.#service?.end();
     this.#topology?.end();

@@ -1,7 +1,8 @@
 /** What a sidecar does because its cluster is a shard. Only the leader has work. */
 import { type BackupReport, reportOf, servingChoice } from "@quorate/backup/backup-report.ts";
 import { nodeRepository } from "@quorate/backup/node-repositories.ts";
-import { type Logger, messageOf, type PostgresOwner, sleep } from "@quorate/common";
+import { type Logger, messageOf, type PostgresOwner } from "@quorate/common";
+import { Ticker } from "@quorate/common/internal/ticker.ts";
 import { repositoryChoices } from "@quorate/config/backup-config.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import { pointSchema } from "@quorate/config/restore-points.ts";
@@ -188,18 +189,18 @@ export class ShardService {
     const over = new AbortController();
     const repeat = this.#repeat.bind(this, over.signal);
     let isNew = true;
-    void repeat("look for transactions in doubt", 0, lookMs, async () => {
+    repeat("look for transactions in doubt", 0, lookMs, async () => {
       await resolver.look(isNew || status().quiesced);
       isNew = false;
       return status().quiesced
         ? shortestLookMs
         : Math.max(shortestLookMs, Math.min(lookMs, resolver.nextDueInMs));
     });
-    void repeat("fetch values of sequences", 0, slowBlocksMs, async () => {
+    repeat("fetch values of sequences", 0, slowBlocksMs, async () => {
       const databases = await blocks.turn();
       return databases > 0 && databases < databasesKept ? blocksMs : slowBlocksMs;
     });
-    void repeat("remove old decisions", forgetMs, forgetMs, async () => {
+    repeat("remove old decisions", forgetMs, forgetMs, async () => {
       await forgetOldDecisions(sessions.blocks.sql, shards, Date.now());
       return forgetMs;
     });
@@ -225,7 +226,7 @@ export class ShardService {
     let leadsHome: boolean | undefined;
     const retryMs = Math.min(intervalMs, pointRetryMs);
     const isAlone = (): boolean => this.#options.topology() !== undefined && this.#others.all().length === 0;
-    void this.#repeat(signal, "make a restore point of all shards", 0, retryMs, async () => {
+    this.#repeat(signal, "make a restore point of all shards", 0, retryMs, async () => {
       const recordedHome = this.#options.topology()?.shards[0]?.name;
       leadsHome ??=
         recordedHome === undefined ? await isHome(sql).catch(() => undefined) : recordedHome === home;
@@ -239,28 +240,29 @@ export class ShardService {
   }
 
   /** `turn` returns the pause before the next one. While leaders change much may fail; each problem is logged once. */
-  async #repeat(
+  #repeat(
     signal: AbortSignal,
     what: string,
     firstMs: number,
     againMs: number,
     turn: () => Promise<number>,
-  ): Promise<void> {
-    let pauseMs = firstMs;
+  ): void {
     let lastProblem = "";
-    while (!signal.aborted) {
+    const ticker = new Ticker(againMs, async () => {
       try {
-        await sleep(pauseMs, signal);
-        pauseMs = await turn();
+        const pauseMs = await turn();
         lastProblem = "";
+        return pauseMs;
       } catch (error) {
-        pauseMs = againMs;
         const problem = messageOf(error);
         if (problem !== lastProblem && !signal.aborted) {
           this.#options.logger.warn({ problem }, `can't ${what} now`);
         }
         lastProblem = problem;
+        return againMs;
       }
-    }
+    });
+    ticker.start(firstMs);
+    signal.addEventListener("abort", () => void ticker.stop(), { once: true });
   }
 }

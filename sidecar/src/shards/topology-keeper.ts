@@ -3,6 +3,7 @@
  * change to the other shards' leaders. Their answers bring what this shard has missed. While nothing changes, nothing is sent.
  */
 import { type Logger, messageOf } from "@quorate/common";
+import { Ticker } from "@quorate/common/internal/ticker.ts";
 import { placesIn, type ShardPlace, sidecarAddress } from "@quorate/config/shard-list.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { Topology } from "@quorate/config/topology.ts";
@@ -32,18 +33,18 @@ export class TopologyKeeper {
   readonly #failingSinceMs = new Map<string, number>();
   /** A shard that is silent holds up no other. */
   readonly #busy = new Set<string>();
-  #timer: NodeJS.Timeout | undefined;
+  readonly #ticker = new Ticker(lookMs, () => this.#look());
 
   constructor(options: TopologyKeeperOptions) {
     this.#options = options;
   }
 
   start(): void {
-    this.#timer = setInterval(() => this.#look(), lookMs).unref();
+    this.#ticker.start();
   }
 
   end(): void {
-    clearInterval(this.#timer);
+    void this.#ticker.stop();
   }
 
   /** For `quorate status`. */

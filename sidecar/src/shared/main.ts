@@ -4,6 +4,7 @@ import { watch } from "node:fs";
 import path from "node:path";
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { createLogger, sleep, takePidFile, usePeerAddresses } from "@quorate/common";
+import { Ticker } from "@quorate/common/internal/ticker.ts";
 import { hostPaths, leaveRootOn } from "@quorate/config/host-config.ts";
 import { forCluster, useClientAccess } from "@quorate/proto";
 import { serveNode } from "../run.ts";
@@ -56,14 +57,15 @@ function look(): void {
 }
 
 const watcher = watch(paths.served, look);
-const timer = setInterval(look, lookMs);
+const ticker = new Ticker(lookMs, look);
+ticker.start();
 residents.want(urgentFirst(paths));
 
 const reasons = { SIGTERM: "SIGTERM", SIGINT: "SIGINT", SIGUSR2: "SIGUSR2", SIGHUP: "restart" };
 for (const [signal, why] of Object.entries(reasons)) {
   process.on(signal, () => {
     watcher.close();
-    clearInterval(timer);
+    void ticker.stop();
     void residents.stop(why).then(() => process.exit(0));
   });
 }

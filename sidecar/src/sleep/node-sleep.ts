@@ -1,14 +1,16 @@
 /** Suspends and wakes one node. lib/consensus/src/sleep.ts says when that is allowed. */
 
+import type { Logger } from "@quorate/common";
+import { Ticker } from "@quorate/common/internal/ticker.ts";
 import type { BackupConfig } from "@quorate/config/backup-config.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
-import { noTerm, sleepOf, suspendProblem, type Term, woken } from "@quorate/consensus";
+import { noTerm, type Promised, sleepOf, suspendProblem, type Term, woken } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
 import { nextWorkMs } from "../backup/backup-schedule.ts";
 import { missingVolume } from "../damage.ts";
 import type { WakeTurn } from "../home.ts";
-import type { KeptSleep } from "../node-memory.ts";
-import type { SidecarNode } from "../sidecar-node.ts";
+import type { KeptSleep, MemoryStore } from "../node-memory.ts";
+import type { Supervisor } from "../supervisor.ts";
 import { removeOldHistories } from "./old-histories.ts";
 
 /** Only a running Postgres shows that its data still works. */
@@ -22,15 +24,27 @@ export type NodeSleepOptions = {
   readonly turn: WakeTurn | undefined;
 };
 
+/** What suspending and waking need of the `SidecarNode`. */
+interface SleepingNode {
+  readonly memory: MemoryStore;
+  readonly promise: Promised | null;
+  readonly supervisor: Supervisor;
+  readonly watchers: { publish(): void };
+  readonly logger: Logger;
+  status(): NodeStatus;
+  loadSettings(): Promise<void>;
+}
+
 export class NodeSleep {
-  readonly #node: SidecarNode;
+  readonly #node: SleepingNode;
   readonly #options: NodeSleepOptions;
   readonly #listeners: ((isSuspended: boolean) => void)[] = [];
   #drain: AbortController | undefined;
-  #timer: NodeJS.Timeout | undefined;
+  /** It doesn't wait for a check, so that a volume that hangs doesn't keep the node from waking on time. */
+  readonly #ticker = new Ticker(lookMs, () => void this.look());
   #shedding: NodeJS.Timeout | undefined;
 
-  constructor(node: SidecarNode, options: NodeSleepOptions) {
+  constructor(node: SleepingNode, options: NodeSleepOptions) {
     this.#node = node;
     this.#options = options;
   }
@@ -117,7 +131,7 @@ export class NodeSleep {
   /** Also for a sidecar that starts and finds its node suspended. */
   rest(): void {
     this.stopIfSuspended();
-    this.#timer = setInterval(() => void this.look(), lookMs).unref();
+    this.#ticker.start();
     this.#changed();
   }
 
@@ -140,7 +154,7 @@ export class NodeSleep {
     const why = isDue
       ? "a backup or the daily check is due"
       : await missingVolume(this.#options.dataDirectory);
-    if (why !== null && this.#timer !== undefined) {
+    if (why !== null && this.#ticker.isStarted) {
       this.wake(why);
     }
   }
@@ -174,8 +188,7 @@ export class NodeSleep {
 
   end(): void {
     this.#shedNoMore();
-    clearInterval(this.#timer);
-    this.#timer = undefined;
+    void this.#ticker.stop();
   }
 
   #changed(): void {

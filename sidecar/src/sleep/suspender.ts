@@ -3,11 +3,13 @@
  * transactions, and that ends by itself. The last step suspends this node. Orchestrators do the rest.
  */
 import { messageOf, sleep } from "@quorate/common";
+import { Ticker } from "@quorate/common/internal/ticker.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { manage, type OperationHandlers, type ReplyOf } from "@quorate/proto/management.ts";
 import { type RecordKeeper, refuse } from "../cluster/record-keeper.ts";
+import type { Part } from "../part.ts";
 import { leadsWithQuorum } from "../roles.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
 import { HistoryLength } from "./history-length.ts";
@@ -34,6 +36,7 @@ const sessionsMs = 2_000;
 const archiveMs = 8_000;
 /** Less than `pool.waitMs`. */
 const holdMs = 20_000;
+const maxIdleCheckMs = 60_000;
 const askMs = 5_000;
 
 /** The obstacles that are left when the time is over. */
@@ -53,12 +56,12 @@ async function untilNone(
   }
 }
 
-export class Suspender {
+export class Suspender implements Part {
   readonly #options: SuspenderOptions;
   readonly #history = new HistoryLength();
   readonly #ended = new AbortController();
   #attempts: Promise<unknown> = Promise.resolve();
-  #timer: NodeJS.Timeout | undefined;
+  readonly #ticker = new Ticker(maxIdleCheckMs, () => this.#tick());
   #touchedAtMs = 0;
   #obstacles: readonly string[] = [];
 
@@ -78,8 +81,7 @@ export class Suspender {
         ...stored,
         record: { ...stored.record, sleep: { ...stored.record.sleep, ...wish } },
       }));
-      clearTimeout(this.#timer);
-      this.#timer = undefined;
+      void this.#ticker.stop();
       this.noticed();
       return {};
     },
@@ -95,7 +97,7 @@ export class Suspender {
   /** For `quorate status`. */
   get warnings(): string[] {
     const { node } = this.#options;
-    const shown = this.#timer === undefined ? [] : this.#obstacles;
+    const shown = this.#ticker.isStarted ? this.#obstacles : [];
     return [
       ...shown.map((each) => `the cluster is idle, but stays awake: ${each}`),
       ...this.#history.warnings(nodePaths(node.config.dir).data, node.promise?.term ?? 0),
@@ -109,25 +111,26 @@ export class Suspender {
 
   /** Called at each event of this node. Only a leader with an idle time has a timer. */
   noticed(): void {
-    if (this.#timer !== undefined || !this.#watches()) {
-      return;
+    if (!this.#ticker.isStarted && this.#watches()) {
+      this.#ticker.start(this.#idleCheckMs);
     }
-    const timer = setTimeout(
-      async () => {
-        this.#obstacles = await this.#suspendIfIdle().catch((error: unknown) => [messageOf(error)]);
-        if (this.#timer === timer) {
-          this.#timer = undefined;
-          this.noticed();
-        }
-      },
-      Math.min(this.#limitMs / 4, 60_000),
-    ).unref();
-    this.#timer = timer;
+  }
+
+  async #tick(): Promise<number> {
+    this.#obstacles = await this.#suspendIfIdle().catch((error: unknown) => [messageOf(error)]);
+    if (!this.#watches()) {
+      void this.#ticker.stop();
+    }
+    return this.#idleCheckMs;
+  }
+
+  get #idleCheckMs(): number {
+    return Math.min(this.#limitMs / 4, maxIdleCheckMs);
   }
 
   end(): void {
     this.#ended.abort();
-    clearTimeout(this.#timer);
+    void this.#ticker.stop();
   }
 
   get #limitMs(): number {

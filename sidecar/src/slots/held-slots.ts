@@ -5,12 +5,13 @@
 import { readdir } from "node:fs/promises";
 import { join } from "node:path";
 import { type Logger, messageOf } from "@quorate/common";
+import { Ticker } from "@quorate/common/internal/ticker.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { SlotReport } from "@quorate/consensus";
 import { copierSlot, listSlots } from "@quorate/orchestrator/shell/slot-list.ts";
 import type { NodeStatus } from "@quorate/proto";
-import { Ticker } from "../ticker.ts";
+import type { Part } from "../part.ts";
 
 type HeldSlotsOptions = {
   readonly config: SidecarConfig;
@@ -24,7 +25,7 @@ const listMs = 1_000;
 const askMs = 10_000;
 const timeoutMs = 5_000;
 
-export class HeldSlots {
+export class HeldSlots implements Part {
   readonly #options: HeldSlotsOptions;
   readonly #ticker: Ticker;
   #known: { readonly all: readonly SlotReport[]; readonly names: readonly string[] } | undefined;
@@ -36,7 +37,6 @@ export class HeldSlots {
     const failed = (error: unknown): void =>
       options.logger.debug({ problem: messageOf(error) }, "can't list the logical slots now");
     this.#ticker = new Ticker(listMs, () => this.#look().catch(failed));
-    this.#ticker.start();
   }
 
   /** The failover slots that it could serve as the leader. Undefined: not known. */
@@ -48,14 +48,21 @@ export class HeldSlots {
     return this.#known?.all;
   }
 
-  /** While the node is suspended, and at its end. */
-  rest(rests: boolean): void {
-    if (rests) {
-      this.#known = undefined;
-      void this.#ticker.stop();
+  start(): void {
+    this.#ticker.start();
+  }
+
+  suspend(isSuspended: boolean): void {
+    if (isSuspended) {
+      this.end();
     } else {
-      this.#ticker.start();
+      this.start();
     }
+  }
+
+  end(): void {
+    this.#known = undefined;
+    void this.#ticker.stop();
   }
 
   async #look(): Promise<void> {

@@ -14,13 +14,14 @@ import {
   sendSignal,
   writeDurable,
 } from "@quorate/common";
-import { localQuery } from "@quorate/common/internal/local-sql.ts";
+import { Ticker } from "@quorate/common/internal/ticker.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { isOfWorkflow } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
 import { quoteConfigValue } from "@quorate/wire/internal/quote.ts";
 import { formatConninfo, type Peer, peerFields, tlsFields } from "../conninfo.ts";
+import type { Part } from "../part.ts";
 import { followsLeader } from "../roles.ts";
 import { leaderConfFile } from "../settings.ts";
 import { leaderClient } from "./leader-client.ts";
@@ -53,10 +54,9 @@ const leadersSlots =
 const copiedSlot = "select from pg_replication_slots where slot_name = $1 and synced and not temporary";
 const copier = "select pid from pg_stat_activity where backend_type = 'slotsync worker'";
 
-export class SlotKeeper {
+export class SlotKeeper implements Part {
   readonly #options: SlotKeeperOptions;
-  #timer: NodeJS.Timeout | undefined;
-  #turning: Promise<void> = Promise.resolve();
+  readonly #ticker = new Ticker(lookMs, () => this.#tick());
   #situation = "";
   #ended = false;
   #lastProblem = "";
@@ -74,7 +74,7 @@ export class SlotKeeper {
       return;
     }
     this.#situation = situation;
-    this.#plan(settleMs);
+    this.#ticker.runIn(settleMs);
   }
 
   /** PostgreSQL's copier sleeps for up to 30 s while no slot changes. The signal only wakes it. */
@@ -93,35 +93,19 @@ export class SlotKeeper {
 
   end(): void {
     this.#ended = true;
-    clearTimeout(this.#timer);
+    void this.#ticker.stop();
   }
 
-  #plan(afterMs: number): void {
-    clearTimeout(this.#timer);
-    if (this.#ended) {
-      return;
+  /** Returns the pause before the next attempt. */
+  async #tick(): Promise<number> {
+    try {
+      const isDone = await this.#look();
+      this.#lastProblem = "";
+      return isDone ? lookMs : againMs;
+    } catch (error) {
+      this.#tell(messageOf(error));
+      return againMs;
     }
-    this.#timer = setTimeout(() => this.#turn(), afterMs);
-    this.#timer.unref();
-  }
-
-  /** One look at a time; what is noticed meanwhile makes another one. */
-  #turn(): void {
-    this.#turning = this.#turning.then(async () => {
-      const before = this.#situation;
-      let nextMs = againMs;
-      try {
-        if (await this.#look()) {
-          nextMs = lookMs;
-        }
-        this.#lastProblem = "";
-      } catch (error) {
-        this.#tell(messageOf(error));
-      }
-      if (before === this.#situation) {
-        this.#plan(nextMs);
-      }
-    });
   }
 
   /** While nodes come and go much may fail; it is tried again, and said once. */

@@ -3,11 +3,12 @@
  * restored or started has no walreceiver yet, so its sidecar keeps an idle connection open until it has one.
  */
 import { type Logger, messageOf } from "@quorate/common";
+import { Ticker } from "@quorate/common/internal/ticker.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { NodeStatus } from "@quorate/proto";
 import type pg from "pg";
 import type { Peer } from "../conninfo.ts";
-import { Ticker } from "../ticker.ts";
+import type { Part } from "../part.ts";
 import { leaderClient } from "./leader-client.ts";
 
 type WalHoldOptions = {
@@ -26,7 +27,7 @@ function recovers({ postgres, state, receiver, operatorStopped, sleep }: NodeSta
   return !isAway && !leads && receiver?.state !== "streaming";
 }
 
-export class WalHold {
+export class WalHold implements Part {
   readonly #options: WalHoldOptions;
   readonly #ticker = new Ticker(lookMs, () => this.#look());
   #leader: Peer | undefined;

@@ -5,20 +5,36 @@ import { limitNames } from "@quorate/backup/control-file.ts";
 import { poll } from "@quorate/common";
 import { checkLocale } from "@quorate/config/locale.ts";
 import { defaultSettings, type Settings } from "@quorate/config/postgres-settings.ts";
-import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { isNodeId, parseLsn, replayDelayOf } from "@quorate/consensus";
 import type { OperationHandlers, ReplyOf } from "@quorate/proto/management.ts";
-import { askPostgres, checkSettings, showSettings } from "../cluster/cluster-settings.ts";
-import type { OperationParts } from "../cluster/operations.ts";
-import { refuse } from "../cluster/record-keeper.ts";
+import {
+  askPostgres,
+  checkSettings,
+  type SettingsOnTrial,
+  showSettings,
+} from "../cluster/cluster-settings.ts";
+import { type RecordKeeper, refuse } from "../cluster/record-keeper.ts";
+import type { Pooler } from "../pooler/pooler.ts";
+import type { SidecarNode } from "../sidecar-node.ts";
 import { checkpoint } from "./limit-keeper.ts";
 import { higherThan, stockLimits } from "./limits.ts";
 import { RestartTurns } from "./restart-turns.ts";
 
+type SettingParts = {
+  /** The path of sidecar.json. `config` is what it said at the start. */
+  readonly file: string;
+  readonly config: SidecarConfig;
+  readonly node: SidecarNode;
+  readonly keeper: RecordKeeper;
+  readonly settings: SettingsOnTrial;
+  readonly pooler: Pooler | undefined;
+};
+
 type Source = ReplyOf<"settingSources">[number];
 
 /** The five limits, what follows the machine, and whatever somebody has set. */
-async function sourcesOf({ file, config, node, settings, pooler }: OperationParts): Promise<Source[]> {
+async function sourcesOf({ file, config, node, settings, pooler }: SettingParts): Promise<Source[]> {
   const { tuning } = node;
   const { postgres } = loadSidecarConfig(file);
   const from = (source: string, given: Settings, isShown = (_name: string) => true): Source[] =>
@@ -63,7 +79,7 @@ async function sourcesOf({ file, config, node, settings, pooler }: OperationPart
   });
 }
 
-export function settingHandlers(parts: OperationParts) {
+export function settingHandlers(parts: SettingParts) {
   const { file, config, node, keeper, settings } = parts;
   const turns = new RestartTurns();
   return {

@@ -1,0 +1,294 @@
+/**
+ * Builds the parts of a sidecar, and lists them in the order of their life cycle (part.ts). To add a part, construct it
+ * here and put it into the list in `assembleParts`.
+ */
+
+import { runningRelease } from "@quorate/common";
+import { loadNodeConfig } from "@quorate/config/cluster-backup.ts";
+import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
+import type { NodeStatus } from "@quorate/proto";
+import { registerBackupMetrics } from "./backup/backup-metrics.ts";
+import { type NodeBackups, prepareBackups } from "./backup/node-backups.ts";
+import { registerPointMetrics } from "./backup/point-metrics.ts";
+import { SettingsFollower } from "./backup/settings-follower.ts";
+import { registerBudgetMetrics } from "./budget/budget-metrics.ts";
+import { nodeBudget } from "./budget/node-budget.ts";
+import { NodeChecks } from "./checks/node-checks.ts";
+import { SettingsOnTrial } from "./cluster/cluster-settings.ts";
+import { Membership } from "./cluster/membership.ts";
+import { RecordKeeper } from "./cluster/record-keeper.ts";
+import { ExtensionUpdater } from "./extensions/extension-updater.ts";
+import { Participant } from "./in-place/participant.ts";
+import { JobKeeper } from "./jobs/job-keeper.ts";
+import { DelayMarks } from "./leadership/delay-marks.ts";
+import { NodeSecrets } from "./logins/node-secrets.ts";
+import { Materializer } from "./materializer/materializer.ts";
+import { SidecarMetrics } from "./metrics.ts";
+import type { NodeContext } from "./node-context.ts";
+import { type Part, PartList } from "./part.ts";
+import { PeerHosts } from "./peer-hosts.ts";
+import { stopAsPlanned } from "./planned-stop.ts";
+import { Pooler } from "./pooler/pooler.ts";
+import { Standing } from "./recovery/standing.ts";
+import { copiesSlots } from "./settings.ts";
+import { ShardRole } from "./shards/shard-role.ts";
+import { SidecarNode } from "./sidecar-node.ts";
+import { Questions } from "./sleep/questions.ts";
+import { Suspender } from "./sleep/suspender.ts";
+import { HeldSlots } from "./slots/held-slots.ts";
+import { SlotKeeper } from "./slots/slot-keeper.ts";
+import { WalHold } from "./slots/wal-hold.ts";
+import { Twin } from "./twin/twin.ts";
+import { readState } from "./twin/twin-files.ts";
+
+/** What the parts may ask of the sidecar that runs them. */
+export type Controls = {
+  /** Ends the sidecar so that it is started again. Postgres continues. */
+  readonly restart: () => void;
+  /** Aborting it cancels the requests of coordinators that are still under way. */
+  readonly shutdown: AbortController;
+};
+
+type Core = Awaited<ReturnType<typeof loadCore>>;
+export type NodeParts = Awaited<ReturnType<typeof assembleParts>>;
+
+export async function assembleParts(context: NodeContext, controls: Controls) {
+  const { file, config, paths, owner, home, logger, loggerOf, wrote } = context;
+  const { restart, shutdown } = controls;
+  const list = new PartList();
+  const core = await loadCore(context, restart, list, (): void => membership.orchestrate());
+  const { node, status, postgres, keeper, standing, backup, checks, inPlace, held } = core;
+
+  const connections = nodeBudget(node, config, paths);
+  const metrics: SidecarMetrics = new SidecarMetrics(
+    status,
+    () => node.watchers.count,
+    { node: config.node.id, cluster: config.cluster },
+    () => shards.service?.oldestInDoubtMs ?? 0,
+    !home.isShared,
+  );
+  const { registry } = metrics;
+  if (backup !== undefined) {
+    registerBackupMetrics(registry, () => backup.report());
+  }
+  checks.registerMetrics(registry);
+  registerPointMetrics(registry, () => shards.service?.points?.state);
+  registerBudgetMetrics(registry, connections);
+
+  const backups = () => backup?.report();
+  const shards: ShardRole = new ShardRole({
+    file,
+    config,
+    paths,
+    owner,
+    status,
+    backups,
+    keeper,
+    registry,
+    logger,
+  });
+  await shards.look();
+  const hosts = new PeerHosts(config, owner, status, keeper, shards);
+  await hosts.learn();
+  node.watchers.topology = shards.announcement;
+
+  const twin = new Twin(await readState(config.dir), {
+    config: () => loadNodeConfig(file),
+    retire: async () => {
+      node.watchers.end();
+      await list.end("retire");
+      await stopAsPlanned(node, keeper.peers, false, async () => shutdown.abort());
+    },
+    restart,
+    logger,
+  });
+  const isUpgrading = (): boolean =>
+    twin.state !== undefined || config.isTwin === true || node.hold !== undefined;
+  const pooler = poolerOf(context, core, shards, twin);
+  const secrets = new NodeSecrets({ config, paths, owner, node, keeper });
+  const backupSettings = new SettingsFollower({ file, config, keeper, backup, status, restart });
+  const jobs = new JobKeeper({ config, keeper, status, isHeld: isUpgrading, registry, logger });
+  const membership: Membership = new Membership({
+    config,
+    paths,
+    node,
+    keeper,
+    secrets,
+    backupSettings,
+    standing,
+    otherShards: () => shards.others(),
+    busy: () => jobs.busy,
+    loggerOf,
+  });
+  const materializer = new Materializer({ file, postgres, status, peers: () => keeper.peers, wrote, logger });
+  const extensions = new ExtensionUpdater({ config, postgres, node, keeper, logger });
+  const slots = slotCopierOf(context, core);
+  const suspender = new Suspender({
+    config,
+    node,
+    keeper,
+    questions: new Questions(postgres, config.replication.user),
+    forbidden: () => whyNeverSuspended(isUpgrading(), shards.isShard),
+    busy: () => list.keepsAwake(),
+  });
+
+  // The orchestrator (in `membership`) starts before the gateway, whose start may have to wait for an old process.
+  list.add(
+    standing,
+    { noticed: (event) => metrics.record(event) },
+    hosts,
+    new DelayMarks({ keeper, status, postgres, logger }),
+    checks,
+    inPlace,
+    membership,
+    slots,
+    suspender,
+    held,
+    new WalHold({ config, status, logger }),
+    shards,
+    materializer,
+    extensions,
+    jobs,
+    pooler,
+    backup && backupPart(backup, node),
+  );
+  home.atEnd(() => {
+    shutdown.abort();
+    node.watchers.end();
+    return list.end("abandon");
+  });
+  const served = {
+    shards,
+    twin,
+    pooler,
+    secrets,
+    backupSettings,
+    jobs,
+    membership,
+    materializer,
+    extensions,
+  };
+  return { ...core, ...served, slots, suspender, connections, registry, list };
+}
+
+/** Loads the node, the cluster's record, and the parts that contribute to the node's status. */
+async function loadCore(
+  context: NodeContext,
+  restart: () => void,
+  list: PartList,
+  standingChanged: () => void,
+) {
+  const { file, config, paths, owner, home, logger, upgrade } = context;
+  const status = (): NodeStatus => node.status();
+  const postgres = { socketDirectory: paths.run, port: config.ports.postgres };
+  const keeper: RecordKeeper = new RecordKeeper({
+    file: paths.record,
+    postgres,
+    status,
+    changed: () => {
+      list.recordChanged();
+      node.watchers.publish();
+    },
+    logger,
+  });
+  await keeper.load();
+  const standing: Standing = new Standing({ config, keeper, node: () => node, changed: standingChanged });
+  const settings = new SettingsOnTrial(() => keeper.record);
+  const held = new HeldSlots({ config, paths, status, logger });
+  const backup = prepareBackups(config, { paths, owner, logger });
+  const node: SidecarNode = await SidecarNode.load({
+    config,
+    paths,
+    owner,
+    sidecarVersion: runningRelease,
+    settings,
+    reload: () => loadSidecarConfig(file),
+    logger,
+    ...(backup === undefined ? {} : { backup }),
+    slots: () => held.names,
+    allSlots: () => held.all,
+    checks: () => checks.list,
+    hold: () => inPlace.hold ?? standing.hold,
+    wakeTurn: home.wakeTurn,
+    postgresNiceness: home.postgresNiceness,
+    onEvent: (event) => {
+      if (event.kind === "dataFound") {
+        logger.warn(
+          "the data directory is back: the sidecar ends, so that it can start again with this data",
+        );
+        home.exit(1);
+      }
+      list.noticed(event);
+    },
+  });
+  home.atEnd(() => node.abandon());
+  const checks: NodeChecks = new NodeChecks(node, paths);
+  const inPlace: Participant = new Participant({ config, owner, node, restart }, upgrade);
+  return { node, status, postgres, keeper, standing, settings, held, backup, checks, inPlace };
+}
+
+function poolerOf(
+  { config, paths, wrote, logger }: NodeContext,
+  { node, status, keeper }: Core,
+  shards: ShardRole,
+  twin: Twin,
+): Pooler | undefined {
+  if (config.ports.pooler === undefined) {
+    return undefined;
+  }
+  return new Pooler({
+    config,
+    root: paths.root,
+    workers: node.tuning.gatewayWorkers(),
+    status,
+    recorded: () => keeper.record.nodes,
+    rest: () => keeper.record.rest,
+    tracing: () => keeper.record.tracing,
+    logins: () => keeper.record.logins,
+    shards: () => shards.othersForGateway(),
+    twin: () => twin.state,
+    wrote,
+    logger,
+  });
+}
+
+function slotCopierOf(
+  { config, paths, owner, logger }: NodeContext,
+  { node, status }: Core,
+): SlotKeeper | undefined {
+  const followed = () => node.memory.current.follow;
+  const reload = (): void => node.supervisor.reload();
+  return copiesSlots(config)
+    ? new SlotKeeper({ config, paths, owner, status, followed, reload, logger })
+    : undefined;
+}
+
+/** The backups exist before the node does, because a new node may be restored from them. So they meet it only here. */
+function backupPart(backup: NodeBackups, node: SidecarNode): Part {
+  return {
+    start: () =>
+      backup.start({
+        status: () => node.status(),
+        changed: () => node.watchers.publish(),
+        record: (event) => node.events.append(event),
+        foundDamage: ({ files }) => {
+          for (const { path } of files) {
+            node.pages.suspect({ file: path });
+          }
+        },
+      }),
+    suspend: (isSuspended) => backup.suspend(isSuspended),
+    keepsAwake: () => (backup.isBusy ? "a backup or its check is due or runs" : undefined),
+    end: () => backup.end(),
+  };
+}
+
+function whyNeverSuspended(isUpgrading: boolean, isShard: boolean): string | undefined {
+  if (isUpgrading) {
+    return "a major upgrade is under way";
+  }
+  if (process.env["QUORATE_POD"] !== undefined) {
+    return "a cluster on Kubernetes can't be suspended, because its operator needs a leader";
+  }
+  return isShard ? "a shard can't be suspended, because other shards may need its decisions" : undefined;
+}

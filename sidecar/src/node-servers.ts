@@ -1,0 +1,105 @@
+/** The two ports of a sidecar: gRPC for coordinators, operators and other shards, and HTTP for probes and people. */
+
+import { connect } from "node:net";
+import { hostPort } from "@quorate/common";
+import { webDoor } from "@quorate/orchestrator/web-door.ts";
+import { serverCredentials, startSidecarServer } from "@quorate/proto";
+import { addManagement } from "@quorate/proto/management.ts";
+import { joinRoutes } from "./cluster/join-routes.ts";
+import { operationHandlers } from "./cluster/operations.ts";
+import { atHome } from "./home.ts";
+import { startHttp } from "./http.ts";
+import type { NodeContext } from "./node-context.ts";
+import type { Controls, NodeParts } from "./node-parts.ts";
+import { sidecarHandlers } from "./service.ts";
+import { httpHostOf, listening } from "./take-node.ts";
+
+/** Commands repeat these operations while they wait, which would fill the log. */
+const polledOperations = ["log", "twin", "job"];
+
+export async function listenGrpc(context: NodeContext, parts: NodeParts, { restart, shutdown }: Controls) {
+  const { file, config, paths, home, token, logger } = context;
+  const { node, checks, connections, slots, secrets, suspender, shards, twin } = parts;
+  const operations = operationHandlers({
+    ...parts,
+    file,
+    config,
+    lacksSlot: async (name) => (await slots?.lacks(name)) ?? false,
+    gateways: () => connections.holders,
+    gatewayWarnings: () => connections.warnings,
+    restart,
+  });
+  const management = {
+    handlers: atHome(home, checks.around(operations)),
+    openSocket: () => connect(`${paths.run}/.s.PGSQL.${config.ports.postgres}`),
+    hasCertificates: config.tls !== undefined,
+    isPeer: (name: string) => secrets.isPeer(name),
+    asked: (operator: string, what: string) => {
+      suspender.touched();
+      logger[polledOperations.includes(what) ? "debug" : "info"](
+        { operator },
+        `an operator asks for: ${what}`,
+      );
+    },
+  };
+  const host = config.listen ?? config.host;
+  context.freeGrpcPort();
+  const grpc = await listening(`${hostPort(host, config.ports.grpc)} (ports.grpc)`, () =>
+    startSidecarServer(
+      {
+        host,
+        more: (server) => {
+          addManagement(server, management);
+          shards.addTo(server);
+        },
+        whyAway: () =>
+          twin.hasRetired
+            ? 'it waits for "quorate cluster upgrade --complete"; add --twin to reach the new cluster'
+            : undefined,
+        port: config.ports.grpc,
+        credentials: serverCredentials(config.tls),
+        tls: config.tls,
+        // With certificates, other callers don't get this far.
+        token: config.tls === undefined ? token : undefined,
+        cluster: config.cluster,
+        onError: (method, error) => logger.error({ err: error, method }, "a request failed"),
+      },
+      atHome(
+        home,
+        sidecarHandlers(node, { cluster: config.cluster, shutdown: shutdown.signal, connections }),
+      ),
+    ),
+  );
+  home.atEnd(grpc.stop);
+  return grpc;
+}
+
+export async function listenHttp(context: NodeContext, parts: NodeParts) {
+  const { config, home, token, isMachine, logger } = context;
+  const { status, keeper, membership, pooler, twin, registry } = parts;
+  const host = httpHostOf(config);
+  context.freeHttpPort();
+  const http = await listening(`${hostPort(host, config.ports.http)} (ports.http)`, () =>
+    startHttp({
+      host,
+      port: config.ports.http,
+      tls: config.tls,
+      token,
+      status,
+      serves: () => pooler === undefined || pooler.release !== undefined,
+      hasRetired: () => twin.hasRetired,
+      registry,
+      routes: isMachine
+        ? joinRoutes({ config, keeper, status, isFounding: () => membership.isFounding, logger })
+        : {},
+      page:
+        isMachine && config.orchestrator?.web !== false
+          ? webDoor({ dir: config.dir, id: config.node.id, log: logger })
+          : undefined,
+      more: async () => ((await pooler?.metrics()) ?? "") + (await membership.metrics()),
+      onError: (error) => logger.warn({ err: error }, "a request over HTTP failed"),
+    }),
+  );
+  home.atEnd(http.close);
+  return http;
+}
