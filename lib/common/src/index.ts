@@ -7,7 +7,8 @@ export { assert, assertNever } from "./assert.ts";
 export { cacheRoot } from "./cache-root.ts";
 export * from "./certificates.ts";
 export * from "./checkpoint-watch.ts";
-export * from "./conditions.ts";
+export { type ChildExit, ChildRunner, type ChildSpec, restartPauseMs } from "./child-runner.ts";
+export { OnDemand, Supervised, type SupervisedOptions } from "./compat/child-runner.ts";
 export * from "./disk-room.ts";
 export * from "./durable-file.ts";
 export { commonErrors } from "./error-codes.ts";
@@ -25,7 +26,6 @@ export { defaultLogBounds, keepLogsBounded, type LogBounds, rotateLog } from "./
 export * from "./log-tail.ts";
 export { createLogger, createLoggerTo, type Logger, type LoggerOptions, logDestination } from "./logging.ts";
 export * from "./machine.ts";
-export * from "./on-demand.ts";
 export * from "./os-user.ts";
 export { learnAddresses, peerNames, usePeerAddresses } from "./peer-addresses.ts";
 export * from "./peer-texts.ts";
@@ -44,7 +44,6 @@ export { dropSharedMemory } from "./shared-memory.ts";
 export { keepHeapSmall } from "./small-heap.ts";
 export * from "./socket-directory.ts";
 export * from "./stored.ts";
-export { type ChildSpec, restartPauseMs, Supervised, type SupervisedOptions } from "./supervised.ts";
 export {
   latestOfTlsFiles,
   lookAtTlsFiles,

@@ -2,7 +2,7 @@ import { once } from "node:events";
 import { mkdirSync } from "node:fs";
 import { createServer } from "node:net";
 import path from "node:path";
-import { createLogger, freePortRange, poll, Supervised } from "@quorate/common";
+import { ChildRunner, createLogger, freePortRange, poll } from "@quorate/common";
 import { nodeId } from "@quorate/consensus";
 import t from "tap";
 import { begunNode } from "../src/nodes/begun-node.ts";
@@ -84,7 +84,7 @@ t.test("an existing cluster is only started as it is", async (test) => {
 t.test("a child whose log can't be opened is started all the same", async (test) => {
   const log = createLogger({ name: "test", level: "silent" });
   const spec = { name: "x", args: ["-e", "process.exit(2)"], logFile: "/nonexistent/directory/x.log" };
-  const child = new Supervised(spec, { log, fatalCodes: new Set([2]) });
+  const child = new ChildRunner(spec, { log, fatalCodes: new Set([2]) });
   child.start();
   await poll(() => child.pid === undefined, { what: "it to run and end", timeoutMs: 20_000 });
   await child.stop(0);
@@ -95,7 +95,7 @@ t.test("a child that misses something is started when that is there", async (tes
   const log = createLogger({ name: "test", level: "silent" });
   const volume = path.join(test.testdir({}), "volume");
   const program = `require("fs").existsSync(${JSON.stringify(volume)}) ? setInterval(() => 0, 1000) : process.exit(2)`;
-  const child = new Supervised(
+  const child = new ChildRunner(
     { name: "x", args: ["-e", program] },
     { log, fatalCodes: new Set([2]), fatalPauseMs: 20 },
   );

@@ -5,6 +5,7 @@ import path from "node:path";
 import { fileURLToPath } from "node:url";
 import { isDeepStrictEqual } from "node:util";
 import {
+  ChildRunner,
   createLogger,
   formats,
   type HttpRoute,
@@ -16,7 +17,6 @@ import {
   readToEdit,
   run,
   runningRelease,
-  Supervised,
   startGuardedHttp,
   takePidFile,
   writeDurable,
@@ -101,8 +101,8 @@ function prepareGateway({ hosts, keeper, domain }: HostConfig): string {
 
 // For the children. With Node's four threads, four slow files would hold up the promises of all nodes.
 process.env["UV_THREADPOOL_SIZE"] ??= "32";
-const supervised = (name: string, ...args: string[]): Supervised =>
-  new Supervised({ name, args, logFile: paths.log(name) }, { log, fatalCodes: new Set([2]) });
+const supervised = (name: string, ...args: string[]): ChildRunner =>
+  new ChildRunner({ name, args, logFile: paths.log(name) }, { log, fatalCodes: new Set([2]) });
 const sidecars = supervised(
   "sidecars",
   fileURLToPath(import.meta.resolve("@quorate/sidecar/shared/main.ts")),

@@ -1,6 +1,6 @@
 /** Starts a controller for a job of this directory whose runner is gone. Without jobs it only reads one directory. */
 import { fileURLToPath } from "node:url";
-import { type Logger, OnDemand, sleep } from "@quorate/common";
+import { ChildRunner, type Logger, sleep } from "@quorate/common";
 import type { ControllerRequest } from "@quorate/config/jobs.ts";
 import { orphanOf, readRequests } from "@quorate/control/jobs/requests.ts";
 import { homeDirOf, openCluster } from "@quorate/control/providers/local/files.ts";
@@ -8,8 +8,8 @@ import { homeDirOf, openCluster } from "@quorate/control/providers/local/files.t
 const lookMs = 3_000;
 
 export async function watchJobs(dir: string, log: Logger, signal: AbortSignal): Promise<void> {
-  const controller = new OnDemand("the controller", log);
-  signal.addEventListener("abort", () => controller.stop());
+  const controller = new ChildRunner({ name: "the controller", args: [] }, { log, isOnDemand: true });
+  signal.addEventListener("abort", () => controller.kill());
   const look = async (): Promise<void> => {
     for (const request of readRequests(dir)) {
       const cluster = openCluster(dir);
@@ -19,7 +19,7 @@ export async function watchJobs(dir: string, log: Logger, signal: AbortSignal): 
         const target = { dir: homeDirOf(cluster), ...(shard !== undefined && { shard }) };
         const main = fileURLToPath(import.meta.resolve("@quorate/control/jobs/controller-main.ts"));
         const asked: ControllerRequest = { id, name, input, target };
-        controller.need([main, JSON.stringify(asked)], job.runner.leaseMs);
+        controller.demand([main, JSON.stringify(asked)], job.runner.leaseMs);
       }
     }
   };

@@ -8,6 +8,7 @@ import { connect } from "node:net";
 import { parseArgs } from "node:util";
 import {
   asOwnerOf,
+  ChildRunner,
   type ChildSpec,
   createLogger,
   hostPort,
@@ -17,7 +18,6 @@ import {
   messageOf,
   poll,
   readJsonFile,
-  Supervised,
   sendSignal,
   takePidFile,
 } from "@quorate/common";
@@ -73,9 +73,9 @@ function handsOver(socketFile: string): Promise<boolean> {
 class Supervisor {
   #cluster: LocalShard;
   readonly #log: Logger;
-  readonly #sidecars = new Map<string, Supervised>();
-  readonly #orchestrators = new Map<string, Supervised>();
-  readonly #gateways = new Map<string, Supervised>();
+  readonly #sidecars = new Map<string, ChildRunner>();
+  readonly #orchestrators = new Map<string, ChildRunner>();
+  readonly #gateways = new Map<string, ChildRunner>();
   /** By gateway: the `upgrade` with which it was started. */
   readonly #upgrades = new Map<string, string | undefined>();
   #reloading: Promise<unknown> = Promise.resolve();
@@ -165,7 +165,7 @@ class Supervisor {
   }
 
   /** A gateway that somebody else has started. It serves as long as our own one relays clients with TLS to it. */
-  #successorOf({ spec: { name }, pid }: Supervised): number | undefined {
+  #successorOf({ spec: { name }, pid }: ChildRunner): number | undefined {
     const file = paths.gatewayPid(this.#cluster.dir, name);
     // Its command line may have a relative path. An old file could name another cluster's gateway.
     const serving = livePid(file, "--take-over");
@@ -219,8 +219,8 @@ class Supervisor {
     );
   }
 
-  #start(children: Map<string, Supervised>, spec: ChildSpec): void {
-    const child = new Supervised(spec, { log: this.#log, fatalCodes: new Set([2]) });
+  #start(children: Map<string, ChildRunner>, spec: ChildSpec): void {
+    const child = new ChildRunner(spec, { log: this.#log, fatalCodes: new Set([2]) });
     children.set(spec.name, child);
     child.start();
   }
@@ -264,7 +264,7 @@ class Supervisor {
 }
 
 /** The second signal ends clients that are left, with a message. */
-async function stopGateway(child: Supervised): Promise<void> {
+async function stopGateway(child: ChildRunner): Promise<void> {
   const again = setTimeout(() => {
     if (child.pid !== undefined) {
       sendSignal(child.pid, "SIGTERM");

@@ -4,7 +4,7 @@
  */
 import { fileURLToPath } from "node:url";
 import { isDeepStrictEqual } from "node:util";
-import { type Logger, OnDemand } from "@quorate/common";
+import { ChildRunner, type Logger } from "@quorate/common";
 import { Ticker } from "@quorate/common/internal/ticker.ts";
 import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
 import {
@@ -39,7 +39,7 @@ const lookMs = 1_000;
 
 export class JobKeeper implements Part {
   readonly #options: JobKeeperOptions;
-  readonly #controller: OnDemand;
+  readonly #controller: ChildRunner;
   /** A new leader, and a new runner, begin with a whole lease. */
   #lease: { readonly key: string; readonly sinceMs: number } | undefined;
   #output: JobOutput | undefined;
@@ -48,7 +48,10 @@ export class JobKeeper implements Part {
 
   constructor(options: JobKeeperOptions) {
     this.#options = options;
-    this.#controller = new OnDemand("the controller", options.logger);
+    this.#controller = new ChildRunner(
+      { name: "the controller", args: [] },
+      { log: options.logger, isOnDemand: true },
+    );
     registerJobMetrics(options.registry, () => this.#stopped());
   }
 
@@ -107,7 +110,7 @@ export class JobKeeper implements Part {
     this.#isEnded = true;
     this.noticed();
     if (reason !== "restart") {
-      this.#controller.stop();
+      this.#controller.kill();
     }
   }
 
@@ -185,6 +188,6 @@ export class JobKeeper implements Part {
     const target = { dir: config.dir, ...(shard !== undefined && { shard }) };
     const main = fileURLToPath(import.meta.resolve("@quorate/control/jobs/controller-main.ts"));
     const request: ControllerRequest = { id, name, input, target };
-    this.#controller.need([main, JSON.stringify(request)], job.runner.leaseMs);
+    this.#controller.demand([main, JSON.stringify(request)], job.runner.leaseMs);
   }
 }

@@ -3,10 +3,10 @@
  * decision 0013. All that it knows is in the database, so the next leader's continues.
  */
 
-import { type ChildProcess, spawn } from "node:child_process";
-import { createInterface } from "node:readline";
+import path from "node:path";
 import { fileURLToPath } from "node:url";
-import { diskRoom, type Logger, restartPauseMs, run } from "@quorate/common";
+import { type LocalServer, localQuery, ownSession } from "@quorate/backup/local-sql.ts";
+import { type ChildExit, ChildRunner, diskRoom, type Logger, run } from "@quorate/common";
 import { Ticker } from "@quorate/common/internal/ticker.ts";
 import { restoredTable } from "@quorate/config/cluster-record.ts";
 import {
@@ -61,15 +61,26 @@ export class Materializer implements Part {
   readonly #options: MaterializerOptions;
   /** While this node leads one term, in one run of its Postgres. */
   #leadership: string | undefined;
-  #child: ChildProcess | undefined;
+  readonly #child: ChildRunner;
+  /** Is set from a start of the process until its end has been dealt with. `reason` is what it has said of a crash. */
+  #run: { readonly leadership: string | undefined; reason?: string } | undefined;
   /** It doesn't wait for a query, so that one which hangs in an old term holds up no later term. */
   readonly #ticker = new Ticker(lookMs, () => void this.#look());
   #listing: Promise<Record<string, unknown>[]> | undefined;
-  #quickDeaths = 0;
   #ended = false;
 
   constructor(options: MaterializerOptions) {
     this.#options = options;
+    // The process ends when its channel does, so it also ends if the sidecar is killed.
+    this.#child = new ChildRunner(
+      {
+        name: "the materializer",
+        args: [main, "--config", path.resolve(options.file)],
+        ...(options.wrote && { wrote: options.wrote }),
+        heard: (message) => void this.#answer(message as SlotQuestion | DiskQuestion | ExitNotice),
+      },
+      { log: options.logger, isOnDemand: true, healthyAfterMs, ended: (exit) => void this.#onExit(exit) },
+    );
   }
 
   /** Called at each event of this node. */
@@ -79,7 +90,7 @@ export class Materializer implements Part {
       state === "leader" && postgres === "running" && !this.#ended ? `${term} ${pid}` : undefined;
     if (leadership !== this.#leadership) {
       this.#leadership = leadership;
-      this.#child?.kill("SIGKILL");
+      this.#child.kill();
       this.lookIn(settleMs);
     }
   }
@@ -89,7 +100,7 @@ export class Materializer implements Part {
   }
 
   get isRunning(): boolean {
-    return this.#child !== undefined;
+    return this.#run !== undefined;
   }
 
   /** Empty also if Postgres doesn't say. A materialised table follows for ever, so it counts only while it can't. */
@@ -141,7 +152,7 @@ export class Materializer implements Part {
 
   async #look(): Promise<void> {
     const leadership = this.#leadership;
-    if (this.#child !== undefined) {
+    if (this.#run !== undefined) {
       return;
     }
     const ask = (sql: string) =>
@@ -150,8 +161,9 @@ export class Materializer implements Part {
         options: ownSession,
       }).catch(() => []);
     const isNeeded = (await ask(mayRunSql)).length > 0 && (await ask(unfinishedWorkflowsSql("1"))).length > 0;
-    if (isNeeded && leadership === this.#leadership && this.#child === undefined) {
-      this.#start();
+    if (isNeeded && leadership === this.#leadership && this.#run === undefined) {
+      this.#run = { leadership };
+      this.#child.start();
     }
   }
 
@@ -211,45 +223,33 @@ export class Materializer implements Part {
     );
   }
 
-  #start(): void {
-    const { file, wrote, logger } = this.#options;
-    const sinceMs = performance.now();
-    const leadership = this.#leadership;
-    let reason: string | undefined;
-    // It ends when the channel does, so also if this process is killed.
-    const child = spawn(process.execPath, [main, "--config", file], {
-      stdio: ["ignore", wrote === undefined ? "inherit" : "pipe", "inherit", "ipc"],
-      detached: true,
-    });
-    this.#child = child;
-    if (wrote !== undefined && child.stdout !== null) {
-      createInterface(child.stdout).on("line", wrote);
+  async #answer(question: SlotQuestion | DiskQuestion | ExitNotice): Promise<void> {
+    const run = this.#run;
+    if (run === undefined) {
+      return;
     }
-    logger.info({ childPid: child.pid }, "the materializer runs");
-    child.on("message", async (question: SlotQuestion | DiskQuestion | ExitNotice) => {
-      if ("endsFor" in question) {
-        reason = question.endsFor;
-        return;
-      }
-      if ("disksOf" in question) {
-        const disks = await this.#disksOf(question.disksOf).catch(() => []);
-        child.send({ id: question.id, disks } satisfies DiskAnswer, () => undefined);
-        return;
-      }
-      const isLacking = await this.#isLacking(question).catch(() => false);
-      child.send({ id: question.id, isLacking } satisfies SlotAnswer, () => undefined);
-    });
-    child.on("error", (error) => logger.warn({ err: error }, "the materializer can't be started"));
-    child.once("close", async (code, signal) => {
-      const how = signal ?? `exit code ${code}`;
-      logger.info({ how }, "the materializer has ended");
-      if (code !== 0 && leadership === this.#leadership) {
-        await this.#showCrash(reason ?? (signal === null ? how : `${how}, perhaps for lack of memory`));
-      }
-      this.#child = undefined;
-      this.#quickDeaths =
-        code !== 0 && performance.now() - sinceMs < healthyAfterMs ? this.#quickDeaths + 1 : 0;
-      this.lookIn(restartPauseMs(this.#quickDeaths));
-    });
+    if ("endsFor" in question) {
+      run.reason = question.endsFor;
+      return;
+    }
+    const { id } = question;
+    const answer: DiskAnswer | SlotAnswer =
+      "disksOf" in question
+        ? { id, disks: await this.#disksOf(question.disksOf).catch(() => []) }
+        : { id, isLacking: await this.#isLacking(question).catch(() => false) };
+    // The next process numbers its questions anew, and would take a late answer for its own.
+    if (run === this.#run) {
+      this.#child.say(answer);
+    }
+  }
+
+  async #onExit({ how, code, signal, pauseMs }: ChildExit): Promise<void> {
+    if (code !== 0 && this.#run?.leadership === this.#leadership) {
+      await this.#showCrash(
+        this.#run?.reason ?? (signal === null ? how : `${how}, perhaps for lack of memory`),
+      );
+    }
+    this.#run = undefined;
+    this.lookIn(pauseMs);
   }
 }

@@ -10,7 +10,7 @@
 import { existsSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
-import { killLeftover, type Logger, Supervised, watchTlsFiles } from "@quorate/common";
+import { ChildRunner, killLeftover, type Logger, watchTlsFiles } from "@quorate/common";
 import { Ticker } from "@quorate/common/internal/ticker.ts";
 import type { ClusterRecord, RecordedNode } from "@quorate/config/cluster-record.ts";
 import { tracingSchema } from "@quorate/config/gateway-config.ts";
@@ -70,7 +70,7 @@ function usable(secrets: RestSecrets | undefined): RestSecrets | undefined {
 export class Pooler implements Part {
   readonly #options: PoolerOptions;
   readonly #files: PoolerFiles;
-  readonly #child: Supervised;
+  readonly #child: ChildRunner;
   readonly #asked = new Map<number, (text: string) => void>();
   readonly #ticker = new Ticker(lookIntervalMs, () => this.#reconfigure());
   #endTlsWatch: (() => void) | undefined;
@@ -87,7 +87,7 @@ export class Pooler implements Part {
     this.#options = options;
     this.#files = new PoolerFiles(join(options.root, "pooler"), options.config);
     this.#sidecars = sidecarsOf(options.config, undefined);
-    this.#child = new Supervised(
+    this.#child = new ChildRunner(
       {
         name: "pooler",
         args: [gatewayMain, "--config", this.#files.at("config"), "--take-over"],

@@ -2,7 +2,7 @@
 import { existsSync } from "node:fs";
 import { rename, rm } from "node:fs/promises";
 import path from "node:path";
-import { killLeftover, type Logger, removeDurable, Supervised, writeDurable } from "@quorate/common";
+import { ChildRunner, killLeftover, type Logger, removeDurable, writeDurable } from "@quorate/common";
 import { machineFiles } from "@quorate/config/machine-files.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { resourceManagerLike } from "@quorate/config/resource-manager.ts";
@@ -30,7 +30,7 @@ export class Twin {
   readonly #options: TwinOptions;
   readonly #dir: string;
   #state: TwinState | undefined;
-  #running: Supervised | undefined;
+  #running: ChildRunner | undefined;
   #changes: Promise<unknown> = Promise.resolve();
 
   constructor(state: TwinState | undefined, options: TwinOptions) {
@@ -149,7 +149,7 @@ export class Twin {
       logger.info({ pid }, "the twin's sidecar restarts; its Postgres continues"),
     );
     const spec = { name: "twin", args: [sidecarMain, "--config", file], logFile: sidecarLog };
-    const child = new Supervised(spec, { log: logger, fatalCodes: new Set([2]) });
+    const child = new ChildRunner(spec, { log: logger, fatalCodes: new Set([2]) });
     this.#running = child;
     child.start();
   }

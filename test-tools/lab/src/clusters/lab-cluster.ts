@@ -18,6 +18,7 @@ import { tmpdir } from "node:os";
 import path from "node:path";
 import { promisify } from "node:util";
 import {
+  ChildRunner,
   createLogger,
   dropSharedMemory,
   guardedGet,
@@ -25,7 +26,6 @@ import {
   killTree,
   poll,
   readJsonFile,
-  Supervised,
   sendSignal,
 } from "@quorate/common";
 import type { BackupConfigInput } from "@quorate/config/backup-config.ts";
@@ -108,7 +108,7 @@ export type LabOptions = {
 export class LabCluster {
   open: LocalShard;
   readonly net: NetLab;
-  readonly #children = new Map<string, Supervised>();
+  readonly #children = new Map<string, ChildRunner>();
   readonly #ends: (() => Promise<void>)[] = [];
   readonly #log: ReturnType<typeof createLogger>;
 
@@ -321,7 +321,7 @@ export class LabCluster {
 
   #keep(id: string, args: readonly string[], logFile: string): void {
     const spec = { name: id, args, logFile, through: this.net.on(id) };
-    const child = new Supervised(spec, { log: this.#log, fatalCodes: new Set([2]) });
+    const child = new ChildRunner(spec, { log: this.#log, fatalCodes: new Set([2]) });
     this.#children.set(id, child);
     child.start();
   }

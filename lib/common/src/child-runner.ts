@@ -1,4 +1,7 @@
-/** One supervised child process: restarted at once when it ends, with a pause only when it ends again and again. */
+/**
+ * Runs a Node program as a child process. A service is restarted at once when it ends, and with a pause only when it
+ * ends again and again. A program that runs on demand ends by itself when its work is done, and its owner restarts it.
+ */
 
 import { type ChildProcess, spawn } from "node:child_process";
 import { closeSync, constants, openSync } from "node:fs";
@@ -22,34 +25,50 @@ export type ChildSpec = {
   readonly heard?: (message: unknown) => void;
 };
 
-export type SupervisedOptions = {
-  readonly log: Logger;
-  /** Exit codes by which a child says that something must be fixed first: a configuration, a volume, a port. */
-  readonly fatalCodes: ReadonlySet<number>;
-  /** Pause between attempts when the program says what to fix: there is no other way to start it afterwards. */
-  readonly fatalPauseMs?: number;
+export type ChildExit = {
+  /** For people: the signal, the exit code, or why the program couldn't be started. */
+  readonly how: string;
+  readonly code: number | null;
+  readonly signal: NodeJS.Signals | null;
+  /** How long to wait before the next start. It grows while the child keeps failing soon after its start. */
+  readonly pauseMs: number;
 };
 
-/** A child that lived this long has earned an immediate restart. */
-const healthyAfterMs = 2_000;
+export type ChildRunnerOptions = {
+  readonly log: Logger;
+  /** Exit codes by which a service says that something must be fixed first: a configuration, a volume, a port. */
+  readonly fatalCodes?: ReadonlySet<number>;
+  /** The pause after such an exit. The runner keeps trying, because nothing else would start the service afterwards. */
+  readonly fatalPauseMs?: number;
+  /** A child that has lived this long is restarted without a pause. */
+  readonly healthyAfterMs?: number;
+  /** The runner never restarts this child by itself. Without a channel, the child doesn't keep its parent alive. */
+  readonly isOnDemand?: boolean;
+  /** Is called when a child that runs on demand has ended, and all its messages have been heard. */
+  readonly ended?: (exit: ChildExit) => void;
+};
+
+const defaultHealthyAfterMs = 2_000;
+/** On a busy machine it may take this long until the work of a new child shows. */
+const startupMs = 60_000;
 const maxPauseMs = 5_000;
 
-/** Pure: how long to wait before restart number `quickDeaths` in a row (0 = it had been healthy). */
+/** Returns the pause after `quickDeaths` early exits in a row. Zero of them means that the child had been healthy. */
 export function restartPauseMs(quickDeaths: number): number {
   return quickDeaths <= 1 ? 0 : Math.min(maxPauseMs, 50 * 2 ** Math.min(quickDeaths, 10));
 }
 
-export class Supervised {
+export class ChildRunner {
   readonly spec: ChildSpec;
-  readonly #options: SupervisedOptions;
+  readonly #options: ChildRunnerOptions;
   #child: ChildProcess | undefined;
-  #startedAtMs = 0;
+  #startedAtMs = Number.NEGATIVE_INFINITY;
   #quickDeaths = 0;
   #stopping = false;
   #timer: NodeJS.Timeout | undefined;
   #gone: (() => void)[] = [];
 
-  constructor(spec: ChildSpec, options: SupervisedOptions) {
+  constructor(spec: ChildSpec, options: ChildRunnerOptions) {
     this.spec = spec;
     this.#options = options;
   }
@@ -58,8 +77,9 @@ export class Supervised {
     return this.#child?.pid;
   }
 
-  start(): void {
-    const { through = [], args, logFile, heard, wrote } = this.spec;
+  start(args = this.spec.args): void {
+    const { through = [], name, logFile, heard, wrote } = this.spec;
+    const { log, isOnDemand = false } = this.#options;
     const opened = logFile === undefined ? undefined : this.#openLog(logFile);
     const output = logFile === undefined ? "inherit" : (opened ?? "ignore");
     this.#startedAtMs = performance.now();
@@ -73,7 +93,8 @@ export class Supervised {
       ],
       detached: true, // its own session: a terminal's Ctrl-C must not reach it
       cwd: "/",
-      env: { ...process.env, QUORATE_SUPERVISED: "yes" },
+      // The variable tells a service that it may end in order to be restarted.
+      env: isOnDemand ? process.env : { ...process.env, QUORATE_SUPERVISED: "yes" },
     });
     if (opened !== undefined) {
       closeSync(opened);
@@ -85,9 +106,31 @@ export class Supervised {
       createInterface(child.stdout).on("line", wrote);
     }
     this.#child = child;
-    child.once("error", (error) => this.#ended(`could not start: ${error.message}`, undefined));
-    child.once("exit", (code, signal) => this.#ended(signal ?? `exit code ${code}`, code ?? undefined));
-    this.#options.log.info({ child: this.spec.name, childPid: child.pid }, "started");
+    child.on("error", (error) => this.#ended(child, `could not start: ${error.message}`, null, null));
+    // "close" comes after the last message. A service can't wait for it, because its own children may hold its output.
+    child.once(isOnDemand ? "close" : "exit", (code: number | null, signal: NodeJS.Signals | null) =>
+      this.#ended(child, signal ?? `exit code ${code}`, code, signal),
+    );
+    if (isOnDemand && heard === undefined) {
+      child.unref();
+    }
+    log.info({ child: name, childPid: child.pid }, isOnDemand ? `${name} runs` : "started");
+  }
+
+  /**
+   * Call this for as long as there is work that nobody does. Starts are at least `pauseMs` apart, and a child that hasn't
+   * taken up the work within a minute is replaced.
+   */
+  demand(args: readonly string[], pauseMs: number): void {
+    if (performance.now() - this.#startedAtMs >= (this.#child === undefined ? pauseMs : startupMs)) {
+      this.kill();
+      this.start(args);
+    }
+  }
+
+  /** Kills the present child without waiting for it. Unlike `stop`, this allows later starts. */
+  kill(): void {
+    this.#child?.kill("SIGKILL");
   }
 
   /** A disk that takes no log is no reason to leave a node alone. */
@@ -105,15 +148,15 @@ export class Supervised {
     }
   }
 
-  /** Starts another one, which takes over. The present one ends by itself. */
+  /** Starts a second child, which takes over from the present one. That one ends by itself. */
   succeed(): void {
     if (this.#child !== undefined && !this.#stopping) {
-      this.#child.removeAllListeners("exit").removeAllListeners("message");
+      this.#child.removeAllListeners("message");
       this.start();
     }
   }
 
-  /** Through the channel; false if the child isn't connected. */
+  /** Sends a message through the channel. Returns false if the child isn't connected. */
   say(message: object): boolean {
     const child = this.#child;
     if (child?.connected !== true) {
@@ -123,12 +166,12 @@ export class Supervised {
     return true;
   }
 
-  /** To read its configuration again. */
+  /** Asks the child to read its configuration again. */
   hangUp(): void {
     this.#child?.kill("SIGHUP");
   }
 
-  /** The signal, and SIGKILL when the time is over. Never restarted after this call. */
+  /** Sends the signal, and SIGKILL when the time is over. The child is never restarted after this call. */
   async stop(timeoutMs: number, signal: NodeJS.Signals = "SIGTERM"): Promise<void> {
     this.#stopping = true;
     clearTimeout(this.#timer);
@@ -151,13 +194,20 @@ export class Supervised {
     clearTimeout(force);
   }
 
-  #ended(how: string, code: number | undefined): void {
-    if (this.#child === undefined) {
+  #ended(child: ChildProcess, how: string, code: number | null, signal: NodeJS.Signals | null): void {
+    // The end of a child that has been replaced says nothing about its successor.
+    if (child !== this.#child) {
       return;
     }
     this.#child = undefined;
     const livedMs = Math.round(performance.now() - this.#startedAtMs);
-    const { log, fatalCodes, fatalPauseMs = maxPauseMs } = this.#options;
+    const {
+      log,
+      fatalCodes,
+      fatalPauseMs = maxPauseMs,
+      healthyAfterMs = defaultHealthyAfterMs,
+    } = this.#options;
+    const { isOnDemand = false, ended } = this.#options;
     if (this.#stopping) {
       log.info({ child: this.spec.name, how }, "stopped");
       for (const resolve of this.#gone) {
@@ -165,7 +215,7 @@ export class Supervised {
       }
       return;
     }
-    if (code !== undefined && fatalCodes.has(code)) {
+    if (code !== null && fatalCodes?.has(code) === true) {
       log.error(
         { child: this.spec.name, how, logFile: this.spec.logFile },
         "ended with a message that says what to fix; it is started again and again until that is done",
@@ -173,8 +223,14 @@ export class Supervised {
       this.#timer = setTimeout(() => this.start(), fatalPauseMs);
       return;
     }
-    this.#quickDeaths = livedMs < healthyAfterMs ? this.#quickDeaths + 1 : 0;
+    const hasFinished = isOnDemand && code === 0;
+    this.#quickDeaths = livedMs < healthyAfterMs && !hasFinished ? this.#quickDeaths + 1 : 0;
     const pauseMs = restartPauseMs(this.#quickDeaths);
+    if (isOnDemand) {
+      log.info({ child: this.spec.name, how }, `${this.spec.name} has ended`);
+      ended?.({ how, code, signal, pauseMs });
+      return;
+    }
     log.warn({ child: this.spec.name, how, livedMs, pauseMs }, "ended, and is started again");
     if (pauseMs === 0) {
       this.start();

@@ -1,0 +1,41 @@
+import { test } from "tap";
+import { type ChildExit, ChildRunner } from "../src/child-runner.ts";
+import { createLogger } from "../src/logging.ts";
+import { poll } from "../src/waiting.ts";
+
+const log = createLogger({ name: "test", level: "silent" });
+const until = (what: string, isSo: () => boolean) => poll(isSo, { what, timeoutMs: 60_000 });
+
+test("a child on demand isn't restarted, is heard before its end, and gets a pause if it keeps failing", async (t) => {
+  const heard: unknown[] = [];
+  const exits: ChildExit[] = [];
+  const runner = new ChildRunner(
+    { name: "child", args: [], heard: (message) => heard.push(message) },
+    { log, isOnDemand: true, healthyAfterMs: 3_600_000, ended: (exit) => exits.push(exit) },
+  );
+  for (const [at, code] of [1, 1, 0].entries()) {
+    runner.start(["--eval", `process.send(${code}, () => process.exit(${code}))`]);
+    await until("its end", () => exits.length > at);
+    t.same([heard.length, runner.pid], [at + 1, undefined]);
+  }
+  t.same(
+    exits.map(({ code, pauseMs }) => `${code} ${pauseMs}`),
+    ["1 0", "1 200", "0 0"],
+  );
+});
+
+test("a demand starts one child, and the next one only after the pause", async (t) => {
+  const runner = new ChildRunner({ name: "child", args: [] }, { log, isOnDemand: true });
+  t.teardown(() => runner.kill());
+  const waits = ["--eval", "setTimeout(() => {}, 120_000)"];
+  runner.demand(waits, 0);
+  const first = runner.pid;
+  runner.demand(waits, 0);
+  t.same([typeof first, runner.pid], ["number", first]);
+  runner.kill();
+  await until("its end", () => runner.pid === undefined);
+  runner.demand(waits, 3_600_000);
+  t.equal(runner.pid, undefined);
+  runner.demand(waits, 0);
+  t.type(runner.pid, "number");
+});
