@@ -1,4 +1,7 @@
-/** Pure: does a node copy, recover, catch up or stop? A command that waits for the cluster doesn't give up meanwhile. */
+/**
+ * Finds out whether a node is being copied, recovers, catches up or stops. A command that waits for the cluster
+ * doesn't give up meanwhile. It is pure.
+ */
 import { harmlessWalBytes, megabytes, type NodeId, replayDelayOf } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
 
@@ -16,7 +19,7 @@ export class Advance {
   readonly #marks = new Map<NodeId, Mark>();
   readonly #rounds = new Map<NodeId, Round>();
 
-  /** What has advanced since the last look, in words; undefined: nothing. */
+  /** Says in words what has advanced since the last call, or returns undefined. */
   look(statuses: readonly NodeStatus[]): string | undefined {
     const end = statuses.find(({ state }) => state === "leader")?.commitLsn ?? null;
     return statuses.flatMap((status) => this.#lookAt(status, end) ?? [])[0];

@@ -22,7 +22,7 @@ export type AuditEvent = {
   readonly at: string;
   readonly by: string;
   readonly kind: "leader_change" | "repair" | "planned" | "backup";
-  /** Of the failure table, the operator's verb, or of backups (docs/backup.md). */
+  /** This is a row of the failure table, an operator's verb, or a kind of backup event (docs/backup.md). */
   readonly row: string;
   readonly reason: string;
   readonly outcome: string;
@@ -63,7 +63,7 @@ export function parseEvent(line: string): AuditEvent | undefined {
   }
 }
 
-/** Each once, oldest first. */
+/** Merges the nodes' events, so that each appears once, with the oldest first. */
 export function mergeEvents(
   perNode: readonly (readonly string[])[],
   nowMs: number = Date.now(),

@@ -9,7 +9,7 @@ const noWrites: ReadonlySet<RowName> = new Set([
   "change_impossible",
 ]);
 
-/** Ok: it hears of a node, and knows no reason why the cluster couldn't write. */
+/** An orchestrator is healthy if it hears a node, and knows no reason why the cluster couldn't write. */
 export function healthOf(
   observation: Observation | undefined,
   [first]: readonly Decision[],

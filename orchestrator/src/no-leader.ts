@@ -1,7 +1,7 @@
 /** Pure: what `quorate explain` adds to the decision about the leader while no node leads. */
 import { type Decision, leaderOf, type Observation, whyNoLeader } from "@quorate/consensus";
 
-/** `failure`: why this orchestrator's attempt in `endedTerm` failed. */
+/** `failure` says why this orchestrator's attempt in `endedTerm` failed. */
 export function withReasons(
   decisions: readonly Decision[],
   observation: Observation,

@@ -1,4 +1,4 @@
-/** Pure: what the watcher hears becomes the observation that the failure table looks at. */
+/** Turns what the watcher has heard into the observation that the failure table reads. It is pure. */
 import {
   type Delays,
   type Link,
@@ -26,7 +26,7 @@ export type WatchedFacts = {
   readonly lastEnd: WatchEnd | undefined;
 };
 
-/** Carried from one look to the next. */
+/** This is carried from one observation to the next. */
 export type Memory = {
   readonly promises: ReadonlyMap<NodeId, { readonly term: number; readonly roseAtMs: number }>;
   /** Texts that were read before: a ruleset rarely changes and is looked at often. */
@@ -127,7 +127,8 @@ export function look(
     }
     const before = promises.get(status.node);
     if (before === undefined || status.promisedTerm > before.term) {
-      // Seen for the first time on a node that takes part in that very term: the request has succeeded long ago.
+      // If a promise is first seen on a node that already takes part in that term, the request for it succeeded long
+      // ago.
       const old = before === undefined && status.term >= status.promisedTerm;
       const roseAtMs = old ? Number.NEGATIVE_INFINITY : nowMs;
       promises.set(status.node, { term: status.promisedTerm, roseAtMs });
@@ -136,9 +137,9 @@ export function look(
       id: status.node,
       link: linkOf(facts),
       linkSinceMs: facts.sinceMs,
-      // Not in force: it must not get among those that are.
+      // A pending ruleset is not in force, so it is kept out of `texts`.
       view: viewOf(status, ruleset, status.pending === null ? null : readText(memory, status.pending.text)),
-      // A node tells at once when an age grows. So only its own word counts, not how late we hear or look.
+      // A node reports at once when an age grows. So only its own report counts, and not how late we hear or read it.
       viewAtMs: facts.reachable ? nowMs : (facts.heardAtMs ?? facts.sinceMs),
       heardAtMs: facts.heardAtMs,
       promiseRoseAtMs: promises.get(status.node)?.roseAtMs ?? nowMs,

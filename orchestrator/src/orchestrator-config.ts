@@ -33,7 +33,7 @@ export const orchestratorConfigSchema = z.strictObject({
   mostStrainMs: z.number().int().min(0).max(60_000).default(defaultDetectorOptions.mostStrainMs),
   /** So many leader changes within a minute before inferred reasons need more and more patience (a flapping link). */
   dampFree: z.number().int().min(0).max(1_000_000).default(defaultDetectorOptions.dampFree),
-  /** Texts of policies as for `quorate up --policy`, where one is a module of the user's. */
+  /** These are policies as `quorate up --policy` takes them. Only the user's own modules need to be listed. */
   policies: z.array(z.string().min(1)).default([]),
   logLevel: z.enum(["trace", "debug", "info", "warn", "error"]).default("info"),
 });

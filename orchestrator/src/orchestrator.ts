@@ -1,7 +1,7 @@
 /**
- * One orchestrator: observe → decide → act, over and over, on events. What it observes comes from the watcher, what it
- * decides from the core's failure table, and what it does is either a leader change (the core's coordinator) or the
- * repair of one node. It shares nothing with the others; the term decides.
+ * One orchestrator, which observes, decides and acts at each event. The watcher provides the observation, and the
+ * core's failure table the decisions. An action is either a leader change, by the core's coordinator, or the repair
+ * of one node. Orchestrators share no state, because the term decides between them.
  */
 import { type Logger, messageOf, ProcessorWait, RecentPeak } from "@quorate/common";
 import {
@@ -34,7 +34,7 @@ import { type Repair, type RepairResult, repair } from "./repairs.ts";
 import { type CohortEvent, CohortWatcher, type WatcherOptions } from "./shell/cohort-watcher.ts";
 import { type CallRecord, CoordinatorShell, type NodeDirectory } from "./shell/coordinator-shell.ts";
 
-/** For metrics and /status. The orchestrator calls these, and needs no answer. */
+/** Metrics and /status listen here. The orchestrator needs no answer. */
 export type Listener = {
   readonly call: (record: CallRecord) => void;
   readonly change: (outcome: Outcome, durationMs: number) => void;
@@ -44,7 +44,7 @@ export type Listener = {
 
 export type OrchestratorOptions = {
   readonly id: CoordinatorId;
-  /** For people: the id without what makes it unique. */
+  /** This is the name that people see: the id without the part that makes it unique. */
   readonly name?: string;
   readonly zone: string;
   /** How many orchestrators of its zone act before it. */
@@ -54,12 +54,12 @@ export type OrchestratorOptions = {
   readonly listener?: Listener;
   readonly detector?: DetectorOptions;
   readonly coordinator?: CoordinatorOptions;
-  /** Those that rulesets may name; default: the built-in ones. */
+  /** These are the policies that rulesets may name. The default is the built-in ones. */
   readonly policies?: readonly Policy[];
   readonly silenceMs?: number;
   readonly connect?: WatcherOptions["connect"];
   readonly nowMs?: () => number;
-  /** In [0, 1). */
+  /** Returns a number in [0, 1). */
   readonly random?: () => number;
 };
 
@@ -67,23 +67,26 @@ type Busy = {
   readonly untilMs: number;
   /** How often in a row a repair failed, or changed nothing. */
   readonly failures: number;
-  /** Why the last one was made, and what came of it. */
+  /** This is the reason for the last repair, and its result. */
   readonly last?: string;
 };
 
-/** After a repair's answer, until the node's own status tells the result. */
+/** After a repair has been answered, the node is left alone this long, so that its own status can show the result. */
 const repairSettleMs = 150;
 const sleepSettleMs = 20;
 const maxRepairPauseMs = 5_000;
-/** The heartbeat of a healthy node. Its silence isn't how a lost leader is noticed: the followers tell that. */
+/**
+ * A healthy node sends its heartbeat at this interval. A lost leader is noticed sooner, because its followers report
+ * it.
+ */
 const idleMs = 3_000;
 /** A quarter of the distance within which the failure table takes positions for the same. Elections ask for exact ones. */
 const progressBytes = 2 ** 20;
-/** For running transactions, before a leader change that is in no hurry. New ones wait meanwhile. */
+/** Running transactions get this long before a leader change that isn't urgent. New ones wait meanwhile. */
 const drainMs = 2_000;
 const neverMs = Number.POSITIVE_INFINITY;
 
-/** Pure: the pause after `failures` repairs of one node in a row that failed or changed nothing. */
+/** Returns the pause after `failures` repairs of one node in a row that failed or changed nothing. */
 export function repairPauseMs(failures: number): number {
   return failures === 0 ? repairSettleMs : Math.min(maxRepairPauseMs, 100 * 2 ** Math.min(failures, 10));
 }
@@ -98,7 +101,7 @@ export class Orchestrator {
   readonly #audit: AuditTrail;
   readonly #told = new Map<string, string>();
   readonly #processor = new ProcessorWait();
-  /** Of the first promise in each attempt: a round trip and a flush. */
+  /** Measures the first promise of each attempt, which takes a round trip and a flush. */
   readonly #promises = { peak: new RecentPeak(), term: 0 };
   #memory: Memory = noMemory;
   #detector: DetectorState = initialDetector;
@@ -106,7 +109,7 @@ export class Orchestrator {
   #decisions: readonly Decision[] = [];
   #timer: NodeJS.Timeout | undefined;
   #notBeforeMs = 0;
-  /** The term of our last failed attempt: no coordinator is at work behind promises to it. */
+  /** This is the term of our last failed attempt. A promise to it doesn't mean that another coordinator is at work. */
   #endedTerm: Term | undefined;
   #failure = "";
   /** The leader of this term was asked to drain; the change may begin at this time. */
@@ -181,7 +184,7 @@ export class Orchestrator {
     return this.#decisions;
   }
 
-  /** Of the nodes that answer. */
+  /** Returns the statuses of the nodes that answer. */
   get statuses(): NodeStatus[] {
     return this.#watcher.views().flatMap(({ reachable, status }) => (reachable && status) || []);
   }
@@ -216,7 +219,7 @@ export class Orchestrator {
     this.#consider();
   }
 
-  /** INFO = a state changed. */
+  /** Logs a node's status only if its state or its term has changed. */
   #tellTransition(
     previous: CohortEvent["view"]["status"],
     status: NonNullable<CohortEvent["view"]["status"]>,
@@ -235,7 +238,7 @@ export class Orchestrator {
     this.#options.log.info({ node, term, promisedTerm, ...at, ...why }, `${node} is ${now}`);
   }
 
-  /** Observe and decide. Then act on what is due now, and wake up for what is due later. */
+  /** Observes and decides. Then it acts on what is due now, and sets a timer for what is due later. */
   #consider(): void {
     if (this.#stopped) {
       return;
@@ -328,7 +331,10 @@ export class Orchestrator {
     }
   }
 
-  /** Nothing is awaited, so that a leader that fails meanwhile is replaced at once. Once in a term. */
+  /**
+   * Asks the leader to drain, once in a term, and returns when the change may begin. Nothing is awaited, so that a
+   * leader that fails meanwhile is replaced at once.
+   */
   #drainedAtMs(observation: Observation, nowMs: number): number {
     const leader = leaderOf(observation);
     if (leader === null) {
@@ -338,7 +344,7 @@ export class Orchestrator {
     if (this.#drain?.term === term) {
       return this.#drain.overAtMs;
     }
-    // All orchestrators get their answer at the same moment.
+    // All orchestrators get their answer at the same moment, so they are staggered again.
     const staggerMs = observation.rank * (this.#options.detector ?? defaultDetectorOptions).staggerMs;
     this.#drain = { term, overAtMs: nowMs + drainMs + staggerMs };
     void this.#watcher
@@ -354,7 +360,7 @@ export class Orchestrator {
     return this.#drain.overAtMs;
   }
 
-  /** WARN, once per text. A duration that grows makes no new one. */
+  /** Logs a warning once for each text. A duration that grows doesn't make the text a new one. */
   #tell(topic: string, text: string, message: string): void {
     const news = text.replaceAll(/\d+ m?s\b/g, "");
     if (this.#told.get(topic) === news) {
@@ -422,7 +428,8 @@ export class Orchestrator {
     const ok = problem === undefined;
     const fields = { node, durationMs, action, row };
     if (action === "suspend" || action === "wake") {
-      // No fault, so no event. A refusal means that the node has moved on. No pause may delay the next step of a wake.
+      // Suspending and waking are no faults, so they get no event. A refusal means that the node has moved on. No
+      // pause may delay the next step of a wake.
       log.debug({ ...fields, problem }, `${did}: ${reason}`);
       const failed = ok ? 0 : failures + 1;
       this.#busy.set(node, {
@@ -432,7 +439,8 @@ export class Orchestrator {
       return this.#consider();
     }
     const result = `${row}: ${reason}: ${problem ?? did}`;
-    // The same again, for the same reason: it doesn't help. That is done more and more rarely, and told once.
+    // A repair that is repeated for the same reason evidently doesn't help. It is tried more and more rarely, and
+    // logged once.
     const again = did !== undefined && result === last;
     if (did !== undefined || !ok) {
       listener?.repair(node, action, ok);
@@ -459,7 +467,7 @@ export class Orchestrator {
     this.#consider();
   }
 
-  /** Sent to every node that can be reached, without waiting for the answers. */
+  /** Sends the event to every node that can be reached, without waiting for the answers. */
   #record(event: Parameters<AuditTrail["record"]>[0]): void {
     void this.#audit.record(event).then((count) => {
       if (count === 0) {
@@ -468,7 +476,7 @@ export class Orchestrator {
     });
   }
 
-  /** For the sake of a repair: an ordinary leader change to this node. */
+  /** Makes an ordinary leader change to this node, because a repair needs that. */
   async #handOver(to: NodeId, reason: string): Promise<string | undefined> {
     const observation = this.#observation;
     if (observation === undefined || this.#shell.busy) {

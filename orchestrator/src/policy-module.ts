@@ -127,7 +127,10 @@ function changesSince(owner: object, before: Snapshot): PropertyKey[] {
   );
 }
 
-/** Pure as seen from outside: takes the sources of impurity away, runs, puts them back, and looks for traces. */
+/**
+ * Runs a policy so that it is pure as seen from outside. It removes the sources of impurity, runs the policy, puts
+ * them back, and looks for traces.
+ */
 export function undisturbed<Result>(run: () => Result): Result {
   const asked: string[] = [];
   const before = shared.map(([, owner]) => snapshot(owner));
@@ -140,7 +143,7 @@ export function undisturbed<Result>(run: () => Result): Result {
       back();
     }
   }
-  // Asked for inside a try of the policy's own, it would go unnoticed otherwise.
+  // A policy could catch the error of a forbidden access itself, so the accesses are also counted.
   if (asked.length > 0) {
     throw impure(`asks for ${[...new Set(asked)].join(" and ")}`);
   }

@@ -45,7 +45,7 @@ export async function repair(
   if (leading === null || leading === undefined) {
     return { did: undefined, problem: `${leader} can't be seen any more` };
   }
-  // What was seen, so that a late request hits nothing that has come since.
+  // The request names what was seen, so that a late one doesn't hit a later term or incarnation.
   const incarnation = observation.nodes.get(node)?.view?.incarnation;
   const seen = { term: leading.term, ...(typeof incarnation === "string" ? { incarnation } : {}) };
   switch (action) {

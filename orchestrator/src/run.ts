@@ -8,7 +8,7 @@ import { Orchestrator } from "./orchestrator.ts";
 import type { OrchestratorConfig } from "./orchestrator-config.ts";
 import { knownPolicies } from "./policy-text.ts";
 
-/** `turn`: how many orchestrators of its zone act before it. */
+/** `turn` counts the orchestrators of its zone that act before it. */
 export function makeOrchestrator(config: OrchestratorConfig, parentLog: Logger, turn = 0) {
   const { cluster, zone, silentMs, dampFree, mostStrainMs } = config;
   // A restart is a new coordinator: a promise that was made to the old one isn't ours.

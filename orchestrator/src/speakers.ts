@@ -11,7 +11,10 @@ export type Heard = {
   readonly status: NodeStatus | undefined;
 };
 
-/** One for each node: first a reachable one, then the one whose life the newest ruleset counts, then the latest. */
+/**
+ * Chooses one machine for each node. A reachable one is preferred, then the one whose incarnation the newest ruleset
+ * counts, and then the one that was heard last.
+ */
 export function speakers<T extends Heard>(watched: readonly T[]): readonly T[] {
   const nodes = watched.flatMap(({ status }) => status?.node ?? []);
   if (new Set(nodes).size === nodes.length) {

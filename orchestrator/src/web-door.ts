@@ -1,6 +1,6 @@
 /**
- * The web page's server is a process of its own, so that it can't hold up or crash a coordinator. The door starts it
- * when somebody comes, and passes bytes on (docs/decisions/0025).
+ * A proxy for the web page's server. That server is a process of its own, so that it can't hold up or crash a
+ * coordinator. The proxy starts it at the first request, and passes the bytes on (docs/decisions/0025).
  */
 import { spawn } from "node:child_process";
 import { once } from "node:events";
@@ -39,7 +39,7 @@ const isPrivate = ({ socket, headers }: IncomingMessage): boolean =>
   socket instanceof TLSSocket ||
   (isFromThisMachine(socket) && /^(localhost|127(\.\d{1,3}){3}|\[::1\])(:\d+)?$/.test(headers.host ?? ""));
 
-/** It outlives this process while it carries out an action. The next door finds it at the same socket. */
+/** The server outlives this process while it carries out an action. The next proxy finds it at the same socket. */
 function startServer({ dir, id }: DoorOptions, socketFile: string): Promise<void> {
   return new Promise((resolve, reject) => {
     const main = fileURLToPath(import.meta.resolve("@quorate/web-server/main.ts"));
@@ -76,7 +76,7 @@ function pass(
     const headers = Object.fromEntries(Object.entries(request.headers).filter(([name]) => passed.has(name)));
     const inner = http.request({ method, path: url, headers, createConnection: () => socket }, (answer) => {
       const { "transfer-encoding": _, ...kept } = answer.headers;
-      // One answer for each connection: a stranger can't pile up unread ones, and so keep his place.
+      // Each connection gets one answer, so that a stranger can't pile up unread answers and so keep a place.
       response.writeHead(answer.statusCode ?? 502, { ...kept, connection: "close" });
       pipeline(answer, response, () => resolve());
     });

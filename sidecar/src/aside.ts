@@ -1,7 +1,8 @@
 /**
- * Data directories that a repair or an operator has put aside. Such data may be the last copy. So it stays until an
- * operator removes it, or until a later life of this node has counted and is put aside itself: a life that counts has
- * everything that was committed. That is not so across eras, so only an operator removes the data from before one.
+ * Manages the data directories that a repair or an operator has put aside. Such data may be the last copy. So it
+ * stays until an operator removes it, or until a later incarnation of this node has been admitted and is put aside
+ * itself, because an admitted incarnation has everything that was committed. That is not so across eras, so only an
+ * operator removes the data from before an era.
  */
 import { existsSync, readdirSync } from "node:fs";
 import { lstat, opendir, rename } from "node:fs/promises";
@@ -13,12 +14,12 @@ import type { LifeStore } from "./life-store.ts";
 
 const most = 9;
 
-/** data.lost, data.lost.2, …: only those that are there. */
+/** Returns those of data.lost, data.lost.2 and so on that exist. */
 export function asideDirectories(data: string): string[] {
   return namesFor(data).filter((directory) => existsSync(directory));
 }
 
-/** data.before-100000, …: the newest first. */
+/** Returns the directories from before an era, such as data.before-100000, with the newest first. */
 export function formerDirectories(data: string): string[] {
   const root = dirname(data);
   return (existsSync(root) ? readdirSync(root) : [])
@@ -27,7 +28,7 @@ export function formerDirectories(data: string): string[] {
     .map((name) => join(root, name));
 }
 
-/** Returns where it is now. */
+/** Renames the data of an earlier era, and returns its new path. */
 export async function keepBefore(data: string, era: number): Promise<string> {
   let free = `${data}.before-${era}`;
   for (let number = 2; existsSync(free); number++) {
@@ -52,7 +53,10 @@ export function freeAside(data: string): string {
   return free;
 }
 
-/** Where it is now; null: it was a copy that never counted, and what was put aside before it is worth more. */
+/**
+ * Returns the directory's new path. Returns null if it was removed instead, because it was a copy that was never
+ * admitted, and the data that was put aside before it is worth more.
+ */
 export async function putAside(directory: string, data: string, lives: LifeStore): Promise<string | null> {
   const there = asideDirectories(data);
   const life = await lives.read(directory).catch(() => "can't be read");

@@ -1,4 +1,7 @@
-/** pg_basebackup puts a tablespace at the source's path. Here, data that was put aside may have its own there. */
+/**
+ * Maps the tablespaces of a copy to new paths. pg_basebackup would use the source's paths, where data that was put
+ * aside may have its own tablespaces.
+ */
 import { join } from "node:path";
 import { readsWithoutProof } from "@quorate/common/internal/local-sql.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
@@ -6,7 +9,7 @@ import { isNodesChoice, newTablespaces } from "./backup/tablespaces.ts";
 import type { Peer } from "./conninfo.ts";
 import { leaderClient } from "./slots/leader-client.ts";
 
-/** `place`: the new directory, if one is needed. */
+/** `place` is the new directory, if one is needed. */
 export type TablespaceMapping = { readonly place?: string; readonly args: readonly string[] };
 
 const listSql = "select oid, pg_catalog.pg_tablespace_location(oid) as path from pg_catalog.pg_tablespace";

@@ -1,4 +1,7 @@
-/** Sends the core's commands to Postgres over the control socket, again if Postgres died over one that may be repeated. */
+/**
+ * Sends the core's commands to Postgres over the control socket. If Postgres dies during a command that may be
+ * repeated, its next run gets it again.
+ */
 import { assert, type Logger, peerNames } from "@quorate/common";
 import type { RecordedRecovery } from "@quorate/config/cluster-record.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
@@ -19,17 +22,17 @@ type CommandSenderOptions = {
   readonly config: SidecarConfig;
   readonly paths: NodePaths;
   readonly supervisor: Supervisor;
-  /** Which life of this node it is now. */
+  /** Returns the node's present incarnation. */
   readonly life: () => string | null;
-  /** The end of the sidecar. */
+  /** Is aborted when the sidecar ends. */
   readonly shutdown: AbortSignal;
   readonly onStatus: (status: ControlStatus) => void;
-  /** The last one that the node's record has. */
+  /** Returns the last recovery that the node's record has. */
   readonly recovery: () => RecordedRecovery | undefined;
   readonly logger: Logger;
 };
 
-/** On whose behalf a command is sent. */
+/** Describes the request for which a command is sent. */
 export type Sending = {
   readonly signal: AbortSignal;
   readonly timeoutMs: number;
@@ -38,7 +41,7 @@ export type Sending = {
   sentInRun?: number;
 };
 
-/** Of the answer: crash recovery may have much to read before it knows where the log ends. */
+/** The answer may take this long, because crash recovery may have much to read before it knows where the WAL ends. */
 const attachFenceTimeoutMs = 3_600_000;
 const tooLate: CoreResult = { ok: false, code: "timeout", message: "Postgres didn't come up in time" };
 const repeatable: ReadonlySet<CoreCommand["cmd"]> = new Set(["fence", "follow"]);
@@ -57,7 +60,10 @@ export class CommandSender {
     return this.#scanned?.run === this.#options.supervisor.run ? this.#scanned.report : undefined;
   }
 
-  /** The core's own: the first command on a new connection, or when it learns of an era. */
+  /**
+   * Sends the core's own fence, which is the first command on a new connection, and is also sent when the core learns
+   * of an era.
+   */
   async fenceAtAttach(connection: ControlConnection, command: CoreCommand): Promise<CoreResult> {
     assert(command.cmd === "fence", "only a fence is sent while attaching");
     const limits = { timeoutMs: attachFenceTimeoutMs };
@@ -84,7 +90,8 @@ export class CommandSender {
       if (result.ok && command.cmd === "fence" && mustDropSlots(recovery(), command.term, result.report)) {
         result = (await dropSlots(connection, config, command.term, limits)) ?? result;
       }
-      // Postgres died over it: the next one is asked the same, if that can't do more than was asked for.
+      // If Postgres has died during the command, its next run gets the same one, provided that repeating it is
+      // harmless.
     } while (!result.ok && result.code === "disconnected" && repeatable.has(command.cmd));
     return result;
   }

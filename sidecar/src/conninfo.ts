@@ -26,9 +26,15 @@ export type ReplicationIdentity = {
   readonly passFile: string;
   /** Both ends show certificates of one authority, and the other's must be for the address. */
   readonly tls?: TlsFiles | undefined;
-  /** Of the cohort, or on its way into it; an observer gets only what is committed, and never counts. */
+  /**
+   * A member is in the cohort, or on its way into it. An observer gets only what is committed, and never counts
+   * towards the quorum.
+   */
   readonly member: boolean;
-  /** Which life of this node connects: under its name another machine could. Null: not distinguished. */
+  /**
+   * Names the incarnation that connects, because another machine could use the same node name. Null means that
+   * incarnations aren't distinguished.
+   */
   readonly life: string | null;
 };
 
@@ -57,7 +63,7 @@ export function replicationConninfo(
   });
 }
 
-/** Without certificates nothing is tried that could fall back. */
+/** Without certificates, TLS and GSS are switched off, so that libpq tries nothing from which it could fall back. */
 export function tlsFields(tls: TlsFiles | undefined): Readonly<Record<string, string>> {
   const gssencmode = "disable";
   if (tls === undefined) {

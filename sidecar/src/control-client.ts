@@ -13,7 +13,10 @@ import {
   eventSchema,
 } from "./control-protocol.ts";
 
-/** The extension said no, or nothing: `disconnected` and `timeout` are ours, the others are the extension's. */
+/**
+ * The extension has refused, or hasn't answered. The codes `disconnected` and `timeout` are ours, and the others are
+ * the extension's.
+ */
 export type ControlRefusal = { readonly ok: false; readonly code: string; readonly message: string };
 export type ControlResult<T> = { readonly ok: true; readonly value: T } | ControlRefusal;
 
@@ -21,7 +24,7 @@ export type RequestLimits = { readonly timeoutMs: number; readonly signal?: Abor
 
 export type ControlHandlers = {
   readonly status: (status: ControlStatus) => void;
-  /** Exactly once, when the connection is over. */
+  /** Is called exactly once, when the connection is over. */
   readonly end: (reason: string) => void;
 };
 
@@ -207,7 +210,7 @@ function disconnected(reason: string): ControlRefusal {
   };
 }
 
-/** No program listens there yet: worth another try. */
+/** Tells whether no program listens there yet, so that another attempt is worthwhile. */
 export function isNotListening(error: unknown): boolean {
   const code = codeOf(error);
   return code === "ENOENT" || code === "ECONNREFUSED";

@@ -110,7 +110,10 @@ const unknownEnd: CoreResult = {
   message: "recovery hasn't found the end of the log yet",
 };
 
-/** In the midst of an upgrade: this Postgres doesn't know rules that name lives. It counts any, as it always has. */
+/**
+ * During an upgrade, an older Postgres doesn't know rules that name incarnations. It then gets the rule without them,
+ * and counts any incarnation, as it always has.
+ */
 function isOlder(answer: ControlResult<unknown>, rules: string): boolean {
   const misreads = !answer.ok && answer.code === "bad_request" && saysUnreadableRule(answer.message);
   return misreads && rules.includes("@");

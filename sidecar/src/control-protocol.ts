@@ -25,7 +25,7 @@ const maybeText = z
   .nullish()
   .transform((text) => (text === undefined || text === "" ? null : text));
 const position = z.object({ term: termSchema, lsn: lsnSchema });
-/** With term and end of its record, where the extension tells them. */
+/** A ruleset comes with the term and the end of its record, if the extension reports them. */
 const ruleset = z
   .object({ version: count, text: z.string(), term: termSchema.nullish(), lsn: maybeLsn })
   .transform(({ version, text, term: ofTerm, lsn: end }): RulesetText => {
@@ -33,7 +33,7 @@ const ruleset = z
     return { version, text, ...(known ? { recordedAt: { term: ofTerm, lsn: end } } : {}) };
   });
 
-/** What both it and the sidecar's own status say. */
+/** These fields are in both the extension's status and the sidecar's own. */
 type SharedStatus = Pick<
   NodeStatus,
   | "systemIdentifier"
@@ -64,19 +64,19 @@ export type ControlStatus = SharedStatus & {
   readonly node: string;
   readonly state: ExtensionState;
   readonly pid: number;
-  /** Setting quorate.lease; 0: no leases. */
+  /** This is the setting quorate.lease. Zero means that there are no leases. */
   readonly leaseMs: number;
-  /** Since the start of the postmaster. */
+  /** This is the time since the start of the postmaster. */
   readonly upMs: number;
-  /** Age of the data. Null: since it started, no leader has told it what was committed. */
+  /** This is the age of the data. It is null if no leader has said what was committed since Postgres started. */
   readonly stalenessMs: number | null;
-  /** For how long a write or flush of WAL has been under way; 0: none is. */
+  /** A write or flush of WAL has been under way for this long. It is 0 if there is none. */
   readonly walWriteAgeMs: number;
   /** By how much the control worker woke too late, at worst, in the last second. */
   readonly lateMs: number;
 };
 
-/** Absent or null: nothing. */
+/** An absent or null duration counts as 0. */
 const maybeMs = z
   .number()
   .nullish()
@@ -90,7 +90,7 @@ const age = z
     ms === null || ms === undefined || ms < 0 ? unknownAgeMs : Math.min(Math.floor(ms), unknownAgeMs),
   );
 
-/** Anything may stream: pg_receivewal, say. Only what is named like a node is one. */
+/** Any client may stream WAL, for example pg_receivewal. Only one that is named like a node counts as a follower. */
 const followerSchema = z.object({
   node: maybeNode,
   member: z.boolean(),
@@ -162,7 +162,7 @@ export const controlStatusSchema: z.ZodType<ControlStatus, unknown> = z.object({
 });
 
 export const fenceResultSchema = z.object({
-  /** null: recovery hasn't found the end of the log yet. */
+  /** This is null if recovery hasn't found the end of the WAL yet. */
   position: position.nullish().transform((value) => value ?? null),
   commitLsn: maybeLsn,
   ruleset: ruleset.nullish().transform((value) => value ?? null),

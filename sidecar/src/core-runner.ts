@@ -33,11 +33,11 @@ const rewriteAfterMs = 500;
 
 export type SubmitOptions = {
   readonly signal: AbortSignal;
-  /** Of the control command. */
+  /** This limits the command on the control socket. */
   readonly timeoutMs: number;
-  /** Where the leader (follow) or the source (fetch) is reached. */
+  /** This is where the leader (for follow) or the source (for fetch) is reached. */
   readonly peer?: Peer;
-  /** A follow turned out to need a copy first, which takes its time. */
+  /** Is called if the node must be copied before it can follow, which takes long. */
   readonly onCloning?: () => void;
 };
 
@@ -55,7 +55,7 @@ type Parts = NodeStores &
     /** Makes this node's data as a copy of the leader's. */
     readonly copy: (leader: NodeId, peer: Peer) => Promise<void>;
     readonly putAside: (era: number) => Promise<void>;
-    /** A new promise is durable. */
+    /** Is called when a new promise is durable. */
     readonly promised: () => void;
   };
 
@@ -182,7 +182,7 @@ export class CoreRunner {
   #persist(requestId: string, promise: Promised): void {
     const persist = async (): Promise<void> => {
       await this.#parts.promises.save(promise);
-      // It may have died meanwhile.
+      // Postgres may have died while the promise was written.
       await this.#settle(this.#pending.get(requestId)?.signal ?? this.#parts.shutdown);
     };
     persist().then(
@@ -198,7 +198,7 @@ export class CoreRunner {
     );
   }
 
-  /** Once, however many requests have failed for it. */
+  /** There is only one retry, however many requests have failed. */
   #rewriteSoon(): void {
     clearTimeout(this.#rewrite);
     this.#rewrite = setTimeout(() => this.step({ kind: "rewrite" }), rewriteAfterMs).unref();
@@ -206,7 +206,7 @@ export class CoreRunner {
 
   #admit(incarnation: string): void {
     const isThere = (): boolean => incarnation === this.#state.incarnation;
-    // In turn, so that it is never written to data that has taken the place of this life.
+    // This waits for its turn in the supervisor, so that it never writes to data that has replaced this incarnation.
     const write = async (): Promise<boolean> => {
       if (!isThere()) {
         return false;
@@ -284,7 +284,7 @@ export class CoreRunner {
     pending.resolve(answer);
   }
 
-  /** Also for the core's own requests: they follow the same leader as before. */
+  /** The core's own requests have no entry yet. They get one here, which follows the same leader as before. */
   #pendingOf(requestId: string): Pending | undefined {
     const pending = this.#pending.get(requestId);
     const { follow } = this.#parts.memory.current;
@@ -315,7 +315,10 @@ export class CoreRunner {
       .then((result) => this.step({ kind: "controlled", requestId, result }));
   }
 
-  /** While attaching, it is sent before this returns. */
+  /**
+   * While the control connection is being attached, the fence is sent before this returns, so that it is the first
+   * command.
+   */
   async #ownFence(command: CoreCommand): Promise<CoreResult> {
     const { supervisor, commands, shutdown } = this.#parts;
     const connection = this.#attaching ?? (await supervisor.whenAttached(shutdown));

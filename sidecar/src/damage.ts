@@ -1,13 +1,14 @@
 /**
- * Is the data the reason why a Postgres can't be started? What Postgres says is looked at beside what is there: a volume
- * that isn't mounted, a disk that gives errors for a moment, a lack of memory or of rights are no damage. Damaged is
- * what was read and is wrong, or a single file that is gone from a directory that is whole otherwise.
+ * Decides whether damaged data is the reason why Postgres can't start, from its last messages and from the files. A
+ * volume that isn't mounted, a disk that gives errors for a moment, and a lack of memory or of rights are no damage.
+ * Data is damaged if it was read and is wrong, or if a single file is missing from a directory that is otherwise
+ * whole.
  */
 import { lstat, readdir } from "node:fs/promises";
 import { isAbsolute, join } from "node:path";
 import { codeOf } from "@quorate/common";
 
-/** Read, and wrong: by its checksum, its length or its form. */
+/** These messages say that data was read and is wrong, by its checksum, its length or its form. */
 const wrongWords =
   /invalid (page|magic number|checkpoint|primary checkpoint)|incorrect (checksum|resource manager)|calculated CRC|unexpected pageaddr|could not locate [^"]{0,20}checkpoint record|could not find redo location|has the wrong size|appears to be corrupt|is not a valid data directory|: read \d+ of \d+/i;
 /** The operating system has refused something: that may be over in a moment. */
@@ -17,7 +18,7 @@ const goneWords = /could not (?:open|read|stat) (?:control )?file "([^"]+)": No 
 /** Postgres names the file in another line. */
 const noControlFile = /could not find the database system/;
 
-/** Pure: what Postgres's last words say. `gone`: a file that it didn't find. */
+/** Interprets Postgres's last messages. `gone` is a file that it didn't find. */
 export function readLastWords(lastExit: string | null): { wrong: boolean; gone: string | null } {
   if (lastExit === null || refusedWords.test(lastExit)) {
     return { wrong: false, gone: null };
@@ -28,7 +29,10 @@ export function readLastWords(lastExit: string | null): { wrong: boolean; gone: 
 
 const wholeDirectories = ["global", "base", "pg_wal", "pg_xact", "pg_multixact"];
 
-/** A directory that isn't there, is empty or can't be read: a volume that isn't mounted, for all that we know. */
+/**
+ * Returns a directory that is missing, empty or unreadable. As far as we can tell, that is a volume that isn't
+ * mounted.
+ */
 export async function missingVolume(data: string): Promise<string | null> {
   const problem = async (directory: string, like: RegExp): Promise<string | null> => {
     try {
@@ -58,7 +62,7 @@ export async function missingVolume(data: string): Promise<string | null> {
   return null;
 }
 
-/** What is wrong with the data, in words; null: nothing that could be said for certain. */
+/** Returns what is wrong with the data, or null if nothing can be said for certain. */
 export async function findDamage(data: string, lastExit: string | null): Promise<string | null> {
   const { wrong, gone } = readLastWords(lastExit);
   if ((!wrong && gone === null) || (await missingVolume(data)) !== null) {

@@ -1,4 +1,7 @@
-/** A node without data gets its data directory: from backup and archive if it can, else from another node. */
+/**
+ * Gives a node without data its data directory, from the backups and the archive if possible, and otherwise from
+ * another node.
+ */
 import { rm } from "node:fs/promises";
 import { codeOf, commonErrors, judgeRoom, type Logger, messageOf, roomAt, withinRoom } from "@quorate/common";
 import { Ticker } from "@quorate/common/internal/ticker.ts";
@@ -10,7 +13,7 @@ import type { Peer } from "./conninfo.ts";
 import type { CloneProgress, DataDirectory } from "./data-directory.ts";
 import type { Supervisor } from "./supervisor.ts";
 
-/** How often it is looked whether data that was missing is back. */
+/** During a copy, the node tests at this interval whether its missing data is back. */
 const lookIntervalMs = 500;
 
 type DataCopyOptions = {
@@ -22,7 +25,7 @@ type DataCopyOptions = {
   /** Whether the archive has the history that this node is to follow. */
   readonly hasArchive: (systemIdentifier: string | null) => Promise<boolean>;
   readonly shutdown: AbortSignal;
-  /** New data is there, with a new life. */
+  /** Is called when the new data is there, with a new incarnation. */
   readonly made: () => Promise<void>;
   readonly changed: () => void;
   readonly logger: Logger;
@@ -38,17 +41,17 @@ export class DataCopy {
     this.#options = options;
   }
 
-  /** How far the one under way is. */
+  /** Returns the progress of the copy that is under way. */
   get progress(): Clone | null {
     return this.#clone;
   }
 
-  /** Why the last attempt had no room, while the node has no data. */
+  /** Returns why the last attempt lacked disk space, for as long as the node has no data. */
   get lackOfRoom(): string | undefined {
     return this.#lack === undefined || this.#options.data.exists() ? undefined : this.#lack;
   }
 
-  /** Nothing more is made: the node has better data. A copy may take hours, and without a quorum it never ends. */
+  /** Aborts the copy, because the node has better data. A copy may take hours, and without a quorum it never ends. */
   cancel(why: string): void {
     this.#underWay?.abort(new Error(why));
   }
@@ -88,13 +91,13 @@ export class DataCopy {
         this.cancel("the missing data is back and replaces the copy");
       }
     } catch {
-      // It can't be looked at yet.
+      // The directory can't be read yet.
     }
   }
 
   /**
-   * Outdated data is brought up to date from the archive; else from the backup and the archive, without any load on
-   * the leader; if there is none, from the other node.
+   * Outdated data is brought up to date from the archive. Failing that, the backup and the archive are restored,
+   * which puts no load on the leader. The other node is copied only as the last resort.
    */
   async #copy(from: NodeId, peer: Peer, signal: AbortSignal): Promise<void> {
     const { backup, data, hasArchive, changed } = this.#options;

@@ -1,4 +1,7 @@
-/** The data directory: made by initdb (first node) or by base backup (every other), configured before each start. */
+/**
+ * Manages the data directory. The first node makes it with initdb, and every other node with a base backup. It is
+ * configured before each start.
+ */
 
 import { existsSync, statSync } from "node:fs";
 import { appendFile, chmod, chown, lchown, mkdir, readFile, rename, rm, rmdir } from "node:fs/promises";
@@ -46,10 +49,13 @@ export type CloneProgress = { readonly doneBytes: number; readonly totalBytes: n
 const outdatedSchema = z.object({ endLsn: z.string() });
 
 const initTimeoutMs = 110_000;
-/** A copy shows nothing during the leader's checkpoint, and while it is brought to disk. */
+/** A copy may show no progress for this long, during the leader's checkpoint and while it is synced to disk. */
 const silentCopyMs = 3_600_000;
 
-/** data/ appears by rename only when it is complete. Throws when it can't be looked at: that isn't the same as none. */
+/**
+ * data/ appears by a rename only when it is complete. This throws if the directory can't be read, because that
+ * doesn't mean that there is none.
+ */
 export function dataExists(data: string): boolean {
   try {
     return statSync(join(data, "PG_VERSION")).isFile();
@@ -91,7 +97,7 @@ export class DataDirectory {
     return dataExists(this.#paths.data);
   }
 
-  /** Files that decide how Postgres starts: always as a follower without a grant. */
+  /** Writes the files that decide how Postgres starts, which is always as a follower without a grant. */
   async configure(directory = this.#paths.data): Promise<void> {
     const { resourceManagerId: wanted } = this.#config.postgres;
     const has = resourceManagerIn(directory) ?? defaultResourceManagerId;
@@ -127,7 +133,7 @@ export class DataDirectory {
     }
   }
 
-  /** What is there already need not be made durable again: a restart should be quick. */
+  /** A file that has this content already isn't written and synced again, because a restart should be quick. */
   async #put(file: string, content: string): Promise<void> {
     const before = await readFile(file, "utf8").catch((error: unknown) => {
       if (codeOf(error) === "ENOENT") {
@@ -141,7 +147,10 @@ export class DataDirectory {
     await writeDurable(file, content, this.#owner === undefined ? {} : { owner: this.#owner });
   }
 
-  /** initdb, roles and database in single-user mode: no socket, no other process, nothing half-open. */
+  /**
+   * Runs initdb, and creates the roles and the database in single-user mode, so that nobody can connect to a
+   * half-made cluster.
+   */
   async initialize(signal: AbortSignal): Promise<void> {
     const { dataNew } = this.#paths;
     const { locale } = this.#config.postgres;
@@ -171,7 +180,8 @@ export class DataDirectory {
       await this.#put(join(dataNew, resourceManagerFile), `${resourceManagerId}\n`);
     }
     await this.#singleUser("postgres", this.#rolesAndDatabase(), signal);
-    // A shard's database gets it later. Here its id would be like a built-in one, and the dump for a new shard would lack it.
+    // A shard's database gets the extension later. Here its id would look like that of a built-in object, and the
+    // dump for a new shard would lack it.
     const { app } = this.#config;
     for (const database of new Set(["postgres", ...(isShard(this.#config) ? [] : [app.database])])) {
       await this.#singleUser(database, "CREATE EXTENSION IF NOT EXISTS quorate;\n", signal);
@@ -206,7 +216,7 @@ export class DataDirectory {
     );
   }
 
-  /** A copy of the leader's (or any other node's) data; only what is committed, as an observer gets it. */
+  /** Copies the data of the leader or of any other node. Like an observer, the copy gets only what is committed. */
   async clone(from: Peer, onProgress: (progress: CloneProgress) => void, signal: AbortSignal): Promise<void> {
     await this.#makeNew();
     const conninfo = formatConninfo({
@@ -248,8 +258,8 @@ export class DataDirectory {
   }
 
   /**
-   * Data from another source (a backup): complete, and Postgres stopped. False: there is none, and nothing has
-   * changed.
+   * Takes the data from another source, such as a backup. `produce` must leave it complete, with Postgres stopped.
+   * Returns false if there is no such data, and then nothing has changed.
    */
   async fill(produce: (directory: string) => Promise<boolean>): Promise<boolean> {
     await this.#makeNew();
@@ -260,7 +270,10 @@ export class DataDirectory {
     return true;
   }
 
-  /** Data that was put aside as outdated, as its own new data. False: there is none, or it can't be updated. */
+  /**
+   * Updates the data that was put aside as outdated, and makes it the node's new data. Returns false if there is
+   * none, or if it can't be updated.
+   */
   async renew(update: (outdated: OutdatedData) => Promise<boolean>): Promise<boolean> {
     const { dataNew, dataOutdated, root } = this.#paths;
     if (!existsSync(dataOutdated)) {
@@ -278,7 +291,7 @@ export class DataDirectory {
     return false;
   }
 
-  /** Undefined: it can't be told what it lacks. */
+  /** Returns undefined if it can't be determined which WAL the data lacks. */
   async #readOutdated(): Promise<OutdatedData | undefined> {
     const { dataNew: directory, outdated } = this.#paths;
     try {
@@ -307,7 +320,7 @@ export class DataDirectory {
     }
   }
 
-  /** With a new life: it is there in the same moment as the data. */
+  /** The new incarnation is written before the rename, so that it appears at the same moment as the data. */
   async #finish({ copied }: { readonly copied: boolean }): Promise<void> {
     const { data, dataNew, root } = this.#paths;
     await this.configure(dataNew);
@@ -324,13 +337,13 @@ export class DataDirectory {
     await syncDirectory(root);
   }
 
-  /** Remains of a data directory that is no longer one, kept for inspection. */
+  /** Keeps the remains of a broken data directory for inspection. */
   async #setRemainsAside(): Promise<void> {
     const { data } = this.#paths;
     if (!existsSync(data)) {
       return;
     }
-    // An empty one is where a volume is mounted at other times.
+    // An empty directory may be the mount point of a volume, and isn't worth keeping.
     await rmdir(data).catch(() => this.setAside());
   }
 
@@ -346,7 +359,7 @@ export class DataDirectory {
     await putAside(directory, this.#paths.data, this.#lives);
   }
 
-  /** All that was put aside and is kept, the first first. */
+  /** Returns all directories that were put aside and are still kept, in the order in which they would be put back. */
   aside(): string[] {
     const { data, dataOutdated } = this.#paths;
     return [...asideDirectories(data), ...[dataOutdated].filter(existsSync), ...formerDirectories(data)];
@@ -359,8 +372,8 @@ export class DataDirectory {
     if (directory === undefined) {
       throw new Error("nothing was put aside here");
     }
-    // The rules may have changed since: it counts when those that it knows, or applies, name it. This process may end at
-    // any moment, so that is said before the data is back.
+    // The rules may have changed meanwhile, so the data is admitted again only when the rules that it knows, or
+    // applies, name it. This process may end at any moment, so that is written before the data is back.
     const life = await this.#lives.read(directory);
     if (typeof life === "object") {
       await this.#lives.write(directory, { ...life, admitted: false });
@@ -372,7 +385,7 @@ export class DataDirectory {
     await syncDirectory(root);
   }
 
-  /** All of it, or only the data of one incarnation. */
+  /** Removes all data that was put aside, or only that of one incarnation. */
   async clearAside(incarnation?: string): Promise<void> {
     const all = this.aside();
     const lives = await Promise.all(all.map((each) => this.#lives.read(each).catch(() => "can't be read")));
@@ -385,7 +398,7 @@ export class DataDirectory {
     }
   }
 
-  /** For `renew`. `endLsn`: of its log. */
+  /** Puts the data aside for `renew`. `endLsn` is the end of its WAL. */
   async setOutdatedAside(endLsn: string): Promise<void> {
     const { data, dataOutdated, outdated, root } = this.#paths;
     if (existsSync(dataOutdated)) {

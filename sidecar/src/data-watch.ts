@@ -1,4 +1,7 @@
-/** What is known of the node's data beside Postgres's own words: is it back, is it damaged, what was put aside? */
+/**
+ * Watches the data directory for what Postgres doesn't report: missing data that has come back, damage, and data that
+ * was put aside.
+ */
 import { type Logger, messageOf } from "@quorate/common";
 import { Ticker } from "@quorate/common/internal/ticker.ts";
 import type { Aside } from "@quorate/proto";
@@ -15,7 +18,7 @@ export type DataWatchOptions = {
   readonly data: DataDirectory;
   readonly lives: LifeStore;
   readonly supervisor: Supervisor;
-  /** Data that was missing is there again. */
+  /** Is called when data that was missing is there again. */
   readonly found: () => void;
   readonly changed: () => void;
   readonly logger: Logger;
@@ -53,7 +56,7 @@ export class DataWatch {
     void this.#ticker.stop();
   }
 
-  /** What was found out stays while Postgres is tried again, and until it runs or its data is another. */
+  /** Damage stays reported while Postgres is tried again, until Postgres runs or the data is replaced. */
   phaseChanged(): void {
     const { supervisor, directory, logger } = this.#options;
     const { phase, lastExit } = supervisor;
@@ -78,7 +81,7 @@ export class DataWatch {
     this.#options.changed();
   }
 
-  /** After something was put aside, put back or removed. */
+  /** Call this after data was put aside, put back or removed. */
   lookAside(): void {
     const { data, lives, changed, logger } = this.#options;
     listAside(data.aside(), lives).then(
@@ -98,7 +101,7 @@ export class DataWatch {
       return;
     }
     this.#found = true;
-    // In turn, because an operator may be putting it back at this moment.
+    // This waits for its turn in the supervisor, because an operator may be putting the data back at this moment.
     void this.#options.supervisor.exclusively(async () => {
       this.#found = this.#isBack();
       if (this.#found) {

@@ -1,6 +1,7 @@
 /**
- * Does the node's disk still accept writes, and has it room? A hanging disk causes no error. Postgres continues to answer
- * and to send heartbeats, but nothing is ever flushed again. So a little is written and synced regularly.
+ * Tests whether the node's disk still accepts writes, and has free space. A disk that hangs causes no error: Postgres
+ * continues to answer and to send heartbeats, but nothing is ever flushed again. So a few bytes are written and
+ * synced regularly.
  */
 import { close, fdatasync, open, write } from "node:fs";
 import { stat, statfs } from "node:fs/promises";
@@ -15,15 +16,15 @@ const openFile = promisify(open);
 const writeFile = promisify(write);
 const syncFile = promisify(fdatasync);
 const closeFile = promisify(close);
-/** After so many checks it is asked again which directories share a file system. */
+/** After this many checks, the directories are grouped by file system again. */
 const regroupEvery = 30;
 
 export type DiskCheckOptions = {
   readonly paths: NodePaths;
   readonly intervalMs: number;
-  /** The disk is full, or has room again. */
+  /** Is called when the disk has become full, or has free space again. */
   readonly changed: () => void;
-  /** How long a flush has taken. */
+  /** Is told how long each flush has taken. */
   readonly flushed?: (ms: number) => void;
   readonly logger: Logger;
 };
@@ -55,8 +56,8 @@ export class DiskCheck {
   }
 
   /**
-   * For how long the call that is under way has been waiting; 0 when none is. While this process doesn't run, it can't see
-   * an answer, so such a pause counts as one interval.
+   * Returns how long the present system call has been waiting, or 0 if there is none. While this process doesn't run
+   * it can't see an answer, so such a pause counts as only one interval.
    */
   get stuckMs(): number {
     const { waitedMs = 0, atMs = performance.now() } = this.#call ?? {};
@@ -74,7 +75,7 @@ export class DiskCheck {
     return this.#full;
   }
 
-  /** One directory of each file system. The node's directories may be on disks of their own, but rarely are. */
+  /** Returns one directory of each file system. The node's directories may be on disks of their own, but rarely are. */
   async #directories(): Promise<readonly string[]> {
     if (this.#disks.checksLeft-- > 0) {
       return this.#disks.directories;
@@ -147,9 +148,9 @@ export class DiskCheck {
       }
       this.#failing = false;
     } catch (error) {
-      // What can't be written is a fact, not a wait: Postgres will say so itself.
+      // A write that fails doesn't count as a disk that hangs. Postgres will report that error itself.
       if (!this.#failing) {
-        // Once per failure in a row.
+        // A series of failures is logged only once.
         this.#options.logger.warn(`the node's disk can't be written: ${messageOf(error)}`);
       }
       this.#failing = true;

@@ -1,4 +1,4 @@
-/** Before anything starts: what must be on the machine, the node's directories, and their owners. */
+/** Checks the machine's programs, and prepares the node's directories and their owners, before anything starts. */
 import { accessSync, chmodSync, chownSync, constants, mkdirSync } from "node:fs";
 import { join } from "node:path";
 import { messageOf, type PostgresOwner, postgresUser } from "@quorate/common";

@@ -1,6 +1,7 @@
 /**
- * What coordinators decided and did, as they tell every node in their reach: so the audit trail survives the loss of
- * any node, and of every coordinator. Lines of JSON in state/events.jsonl; the older half is kept in events.1.jsonl.
+ * Stores what coordinators have decided and done. They send each event to every node that they can reach, so the
+ * audit trail survives the loss of any node, and of every coordinator. The events are lines of JSON in
+ * state/events.jsonl, and the older half is kept in events.1.jsonl.
  */
 import { appendFile, readFile, rename, stat } from "node:fs/promises";
 import { codeOf } from "@quorate/common";

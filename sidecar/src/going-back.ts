@@ -12,7 +12,7 @@ import { lifeFileSchema, lifeSchema } from "./life-store.ts";
 /** A sidecar makes state/disk-check one second after its first start. */
 const firstCheckWithinMs = 5_000;
 
-/** 0: the file is missing, or its file system doesn't tell. */
+/** Returns 0 if the file is missing, or if its file system doesn't record that time. */
 const bornAtMs = (file: string): number => statSync(file, { throwIfNoEntry: false })?.birthtimeMs ?? 0;
 
 /** Each term has its timeline. */
@@ -28,15 +28,17 @@ type Seen = {
   readonly stateBornAtMs: number;
 };
 
-/** Pure. False: the promises are behind the data, or their directory was made after the data's life. */
+/**
+ * Returns false if the promises are older than the data, or if their directory was made after the data's incarnation.
+ */
 export function isOwnPromises({ promisedTerm, dataTerm, lifeBornAtMs, stateBornAtMs }: Seen): boolean {
   const isStateYounger = lifeBornAtMs > 0 && stateBornAtMs > lifeBornAtMs + firstCheckWithinMs;
   return promisedTerm >= dataTerm && !isStateYounger;
 }
 
 /**
- * The name that a promise.json without one has had. Undefined: it never had one, or it may be a new file in the place of
- * a lost one, and then the data must not count.
+ * Returns the name that a promise.json has lost. Returns undefined if it never had one, or if it may be a new file in
+ * the place of a lost one, in which case the data must not count.
  */
 export async function droppedPromisesName(
   paths: NodePaths,

@@ -7,10 +7,13 @@ import type { ReplyOf, RequestOf } from "@quorate/proto/management.ts";
 const session = { applicationName: "quorate sidecar", options: `${ownSession} -c quorate.control=on` };
 const askTimeoutMs = 5_000;
 const checkpointTimeoutMs = 3_600_000;
-/** An answer waits so long for a checkpoint that runs. */
+/** The answer waits at most this long for a running checkpoint. */
 const answerWithinMs = 1_000;
 
-/** No statement's text: every part of the cluster may ask. Quiescing makes a shard's resolver end prepared transactions. */
+/**
+ * The text of statements is left out, because every part of the cluster may ask. A session that waits for a prepared
+ * transaction is excused, because quiescing makes a shard's resolver end those.
+ */
 const factsSql = `select
   (pg_current_wal_insert_lsn() - (select redo_lsn from pg_control_checkpoint()))::float8 as bytes,
   (select coalesce(json_agg(t), '[]') from (

@@ -1,4 +1,4 @@
-/** For load balancers, people and monitoring. /status and /metrics require authentication. */
+/** The HTTP routes for load balancers, people and monitoring. /status and /metrics require authentication. */
 
 import {
   exposition,
@@ -15,12 +15,12 @@ import { followsLeader, leadsWithQuorum } from "./roles.ts";
 
 export type HttpOptions = GuardedHttpOptions & {
   readonly status: () => NodeStatus;
-  /** Its gateway takes clients, or it has none. */
+  /** Tells whether the node's gateway takes clients, or the node has no gateway. */
   readonly serves: () => boolean;
-  /** Its twin has taken its place. */
+  /** Tells whether the node's twin has taken its place. */
   readonly hasRetired?: () => boolean;
   readonly registry: Registry;
-  /** What others show below our own metrics. */
+  /** Returns the metrics of other parts, which follow our own. */
   readonly more?: () => Promise<string>;
 };
 
@@ -76,7 +76,7 @@ export function startHttp({
   });
 }
 
-/** LSNs as Postgres prints them. */
+/** Formats a status as JSON, with LSNs as Postgres prints them. */
 export function statusJson(status: NodeStatus): string {
   return `${JSON.stringify(status, (_, value: unknown) => (typeof value === "bigint" ? formatLsn(value as never) : value), 2)}\n`;
 }

@@ -1,7 +1,8 @@
 /**
- * The life of this node's data directory. A node that lost its disk comes back as another life, and has forgotten
- * what the old one promised and acknowledged. The life is a file in the data directory (quorate.life), so neither
- * exists without the other: if a volume is mounted late, its life comes with it.
+ * The incarnation of this node's data directory, which the code also calls its life. A node that lost its disk comes
+ * back as another incarnation, and has forgotten what the old one promised and acknowledged. The incarnation is a
+ * file in the data directory (quorate.life), so neither exists without the other: if a volume is mounted late, its
+ * incarnation comes with it.
  */
 
 import { randomBytes } from "node:crypto";
@@ -21,7 +22,10 @@ import { z } from "zod";
 
 export type Life = {
   readonly incarnation: string;
-  /** It may stream as a member: a copy only from when it knows that no rules in force count on another life. */
+  /**
+   * Says whether the node may stream as a member. A copy is admitted only when it knows that no rules in force count
+   * on another incarnation.
+   */
   readonly admitted: boolean;
 };
 
@@ -35,7 +39,7 @@ export type LifeStoreOptions = {
   readonly data: string;
   /** The name of the file that holds this node's promises: without that file the data has forgotten them. */
   readonly promises: string;
-  /** Where the life was before it was in the data directory. */
+  /** This is the file in which the first release kept the incarnation, outside the data directory. */
   readonly former: string;
   /** Base backups read the file as this user. */
   readonly owner: PostgresOwner;
@@ -51,8 +55,9 @@ export class LifeStore {
   }
 
   /**
-   * Data without a life is older than this feature, or from a restored cluster: it has counted, or is the first. If
-   * the file is damaged or another node's, it is unknown whose data this is, so it must not count.
+   * Data without an incarnation is from the first release or from a restored cluster, so it has counted before or is
+   * the first node. If the file is damaged or belongs to another node, it is unknown whose data this is, so the data
+   * must not count.
    */
   async load(): Promise<Life> {
     const { data, former, onError } = this.#options;
@@ -80,7 +85,7 @@ export class LifeStore {
     return life;
   }
 
-  /** The life of any data directory; else in words why it has none that can be used. */
+  /** Returns the incarnation of any data directory, or says in words why it has none that can be used. */
   async read(directory: string): Promise<Life | "absent" | string> {
     const read = await readStored(formats.life, lifeFileSchema, join(directory, lifeFile));
     if (read.kind !== "ok") {
@@ -93,7 +98,7 @@ export class LifeStore {
     return promises === this.#options.promises ? lifeOf(read.value) : "belongs to lost promises";
   }
 
-  /** For data that is being made, before it is where it counts. */
+  /** Gives new data its incarnation, before the data is moved to where it counts. */
   async begin(directory: string, admitted: boolean): Promise<Life> {
     const life = newLife(admitted);
     await this.#write(directory, life, async () => ({})); // a copy brings the file of its source along
@@ -104,7 +109,7 @@ export class LifeStore {
     return this.write(this.#options.data, { incarnation, admitted: true });
   }
 
-  /** The same life keeps the fields of a newer release. */
+  /** If the incarnation stays the same, the fields of a newer release are kept. */
   write(directory: string, life: Life): Promise<void> {
     return this.#write(directory, life, async () => {
       const read = await readStored(formats.life, lifeFileSchema, join(directory, lifeFile));

@@ -1,4 +1,4 @@
-/** Statistics of the event loop's lag between two scrapes. A process that nobody scrapes isn't woken for them. */
+/** Measures the event loop's lag between two scrapes. A process that nobody scrapes isn't woken for that. */
 import { monitorEventLoopDelay } from "node:perf_hooks";
 import { Gauge, type Registry } from "prom-client";
 
@@ -34,7 +34,7 @@ export function measureLoopLag(registry: Registry): void {
       const name = `quorate_sidecar_nodejs_eventloop_lag_${statistic}_seconds`;
       const help = `Lag of the event loop since the last scrape: ${statistic} of a sample every ${sampleEveryMs} ms`;
       registry.removeSingleMetric(name);
-      // The first one sets all.
+      // The first gauge's `collect` sets all of them.
       return {
         gauge: new Gauge({ name, help, registers: [registry], ...(at === 0 ? { collect } : {}) }),
         read,

@@ -21,7 +21,8 @@ if (serves && process.getuid?.() === 0) {
   const { handOverNode } = await import("@quorate/config/node-owner.ts");
   try {
     const user = await handOverNode(configFile);
-    // For the node's gateway, which can't write to root's cache. After an upgrade nobody else may have built it.
+    // This builds the addon for the node's gateway, which can't write to root's cache. After an upgrade nobody else
+    // may have built it.
     buildAddon(fileURLToPath(new URL("../native", import.meta.resolve("@quorate/gateway/main.ts"))));
     flushCompileCache();
     const others = process.argv
@@ -45,7 +46,7 @@ const { quickly } = await import("@quorate/common/quick-imports.ts");
 const { runSidecar } = await quickly(() => import("./run.ts"));
 const { startAgainIfCold } = await import("./warm-start.ts");
 const { keepHeapSmall } = await import("@quorate/common");
-// Now, not at the exit: there may be none.
+// The cache is written now, because a sidecar that is killed doesn't get to write it at its exit.
 flushCompileCache();
 if (startedWithCache) {
   startAgainIfCold();

@@ -96,7 +96,7 @@ export class SidecarMetrics {
     if (first === undefined) {
       return;
     }
-    // One status for all gauges of a scrape.
+    // All gauges of a scrape are set from one status, so that they agree.
     Object.assign(first[0], {
       collect: () => {
         const now = status();

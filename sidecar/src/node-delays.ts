@@ -9,7 +9,7 @@ const leastSamples = 3;
 /** Statuses of Postgres come four times a second, and at every event. */
 const sampleEveryMs = 200;
 
-/** A few milliseconds more or less are no news. */
+/** Delays are rounded, so that a difference of a few milliseconds doesn't cause a new status. */
 const roughly = (ms: number, stepMs: number): number => Math.floor(ms / stepMs) * stepMs;
 
 /** One quantile of the times that were noted in the last seconds. */

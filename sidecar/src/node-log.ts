@@ -12,15 +12,17 @@ import { forwardPostgresLog } from "./postgres-log.ts";
 
 export type NodeLog = {
   readonly loggerOf: (component: string) => Logger;
-  /** For the gateway's lines. Undefined: it can write them itself. */
+  /** Gets the log lines of child processes. It is undefined if they can write to standard output themselves. */
   readonly wrote: ((line: string) => void) | undefined;
-  /** Before the process ends. */
+  /** Writes what is still buffered. Call it before the process ends. */
   readonly flush: () => Promise<unknown>;
 };
 
 const mostWaitingBytes = 1 << 20;
 
-/** Never waits for the disk: a sidecar must be able to report that it hangs. */
+/**
+ * Appends to a file without ever waiting for the disk, because a sidecar must be able to report that the disk hangs.
+ */
 function backgroundFile(file: string) {
   let waiting = "";
   let last = Promise.resolve();

@@ -1,4 +1,7 @@
-/** What a sidecar likes to remember over a restart and may lose: state/node.json. Nothing here is safety. */
+/**
+ * The state that a sidecar remembers over a restart, in state/node.json. Safety never depends on it, so it may be
+ * lost.
+ */
 
 import { formats, messageOf, readStored, stamped, writeCheckedJson } from "@quorate/common";
 import { type NodeId, nodeId, type Pause, type Term, term } from "@quorate/consensus";
@@ -15,9 +18,9 @@ export type FollowTarget = {
 const keptSleepSchema = z.object({
   term: z.int().min(0).max(0xffffffff).transform(term),
   phase: z.enum(["suspended", "waking"]),
-  /** By the wall clock. */
+  /** This time is by the wall clock, because it must survive a restart. */
   wakeAtMs: z.number(),
-  /** No Postgres can be asked for it. */
+  /** The ruleset is stored here because a suspended node has no Postgres that could be asked for it. */
   ruleset: z.object({ version: z.number(), text: z.string() }).nullable(),
 });
 export type KeptSleep = z.output<typeof keptSleepSchema>;
@@ -29,7 +32,7 @@ export type Memory = {
    */
   readonly follow: FollowTarget | null;
   readonly operatorStopped: boolean;
-  /** The last term that this node led; 0: none. */
+  /** This is the last term that this node led, or 0. */
   readonly ledTerm: Term;
   readonly sleep?: KeptSleep | undefined;
   /** What was left of a pause of automatic failover. */
@@ -91,7 +94,7 @@ export class MemoryStore {
     });
   }
 
-  /** For what an operator is promised: takes effect only if it is on disk. */
+  /** Changes the state only if it can be written. Use it for what an operator is told is stored. */
   async keep(change: Partial<Memory>): Promise<void> {
     const before = this.#current;
     this.#current = { ...before, ...change };
@@ -104,7 +107,7 @@ export class MemoryStore {
     }
   }
 
-  /** What is known when its turn comes. */
+  /** Writes the state as it is when this write's turn comes. */
   #write(): Promise<void> {
     const write = this.#last.then(() =>
       writeCheckedJson(this.#file, stamped(formats.nodeMemory, this.#current)),
@@ -125,7 +128,7 @@ export class MemoryStore {
     return last;
   }
 
-  /** When everything that was updated is on disk, or can't be written. */
+  /** Returns when every update is on disk, or has failed to be written. */
   async flush(): Promise<void> {
     await this.#last;
   }

@@ -1,4 +1,7 @@
-/** What is asked of a node outside of terms: its making, and the control of its Postgres and of its data. */
+/**
+ * Handles the requests that don't belong to a term: the bootstrap, and the control of the node's Postgres and of its
+ * data.
+ */
 import { existsSync } from "node:fs";
 import { basename, join } from "node:path";
 import { assertNever, codeOf, messageOf } from "@quorate/common";
@@ -46,7 +49,7 @@ async function remember(node: SidecarNode, operatorStopped: boolean): Promise<Co
   return null;
 }
 
-/** Null when it was done. */
+/** Returns null if the action was done. */
 export async function control(
   node: SidecarNode,
   request: ControlRequest,
@@ -92,7 +95,7 @@ export async function control(
       }
       return (await supervisor.whenAttached(signal)) === null ? late : null;
     case "stop":
-      // It was remembered and reported before, so that no orchestrator repairs it.
+      // The stop was stored and reported before this, so that no orchestrator takes it for a failure and repairs it.
       node.cancelCopy("the node is asked to stop");
       await supervisor.stop("fast");
       return null;
@@ -126,7 +129,8 @@ export async function control(
 /** Data that can't be started is put aside: the node has none then. */
 async function discard(node: SidecarNode, request: ControlRequest): Promise<ControlProblem | null> {
   const { supervisor } = node;
-  // Looked at when its turn has come: another may have asked before, or a new leader taken over.
+  // This is tested when the request's turn has come, because another request may have come first, or a new leader may
+  // have taken over.
   const allowed = (): boolean =>
     supervisor.phase === "failed" && supervisor.pid === null && controlProblem(node.core, request) === null;
   const done = await supervisor.changeData(allowed, "immediate", async () => {
@@ -218,7 +222,7 @@ async function putBack(node: SidecarNode, request: ControlRequest): Promise<Cont
   return problem;
 }
 
-/** When its turn has come the data may be other than what the operator looked at. */
+/** The request is checked again when its turn has come, because the data may no longer be what the operator saw. */
 async function changeAsAsked(
   node: SidecarNode,
   request: ControlRequest,
@@ -235,7 +239,10 @@ async function changeAsAsked(
   return null;
 }
 
-/** The first node of a new cluster. The caller has checked that there is no data. Returns the system identifier. */
+/**
+ * Makes the data of the first node of a new cluster, and returns the system identifier. The caller has checked that
+ * there is no data.
+ */
 export async function bootstrap(node: SidecarNode, signal: AbortSignal): Promise<string> {
   const { supervisor, data, logger } = node;
   await supervisor.produceData("starting", async () => {

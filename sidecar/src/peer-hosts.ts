@@ -67,7 +67,6 @@ export class PeerHosts implements Part {
     }
   }
 
-  /** Called at each event of the node. */
   noticed(): void {
     if (performance.now() - this.#lookedAtMs >= lookMs) {
       void this.learn();

@@ -22,15 +22,21 @@ import { openSession } from "./cluster/errands.ts";
 import { meetsRule } from "./roles.ts";
 import type { SidecarNode } from "./sidecar-node.ts";
 
-/** `docker stop` waits for ten seconds. A busy host gets more. */
+/** These times are short because `docker stop` waits for only ten seconds. A busy host gets more. */
 const hearMs = 1_000;
 const handOverMs = 6_000;
-/** For the checkpoint, which shortens this node's next start. One that takes longer continues meanwhile. */
+/**
+ * The stop waits this long for a checkpoint, which shortens this node's next start. A longer checkpoint continues
+ * meanwhile.
+ */
 const checkpointMs = 1_500;
 const options = { quiesceTimeoutMs: 1_000, catchUpTimeoutMs: 1_000 };
 /** The followers' streams also end when the last checkpoint has got its quorum. Then Postgres ends within this time. */
 const lastStepsMs = 500;
-/** Unless it archives its last WAL. The archive command gives a repository that doesn't answer less than this. */
+/**
+ * A Postgres that archives its last WAL gets this long instead. The archive command gives up on a silent repository
+ * sooner.
+ */
 const lastArchivingMs = 8_000;
 
 async function archivesLastWal(data: string): Promise<boolean> {
@@ -59,7 +65,7 @@ function followersOf(session: CohortSession, { node, term }: NodeStatus): NodeId
     .map((each) => each.node);
 }
 
-/** The others can elect a leader without this node. */
+/** Tells whether the other nodes can elect a leader without this one. */
 function isDispensable(session: CohortSession, own: NodeStatus): boolean {
   const others = session
     .statuses()
@@ -94,7 +100,10 @@ async function handOver(session: CohortSession, node: SidecarNode, own: NodeStat
   }
 }
 
-/** `alone`: the other nodes continue. `clientsGone`: of this node's own gateway. */
+/**
+ * `alone` means that the other nodes continue, so a leader hands over. `clientsGone` waits until this node's own
+ * gateway has stopped.
+ */
 export async function stopAsPlanned(
   node: SidecarNode,
   peers: readonly string[],

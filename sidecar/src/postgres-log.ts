@@ -1,10 +1,13 @@
-/** Postgres's log as JSON. It stays a file of text, because Postgres must outlive its sidecar. */
+/**
+ * Converts Postgres's log to JSON. Postgres itself writes to a text file and not to a pipe, because it must outlive
+ * its sidecar.
+ */
 import { statSync, watch } from "node:fs";
 import path from "node:path";
 import { readLog } from "@quorate/common";
 import { Ticker } from "@quorate/common/internal/ticker.ts";
 
-/** With the default log_line_prefix. */
+/** This matches the default log_line_prefix. */
 const linePattern = /^(\d{4}-\d\d-\d\d) ([\d:.]{12}) UTC \[(\d+)\] (?:([^@ ]*)@(\S*) )?([A-Z]+)\d?: {2}/;
 const parts: ReadonlySet<string> = new Set(["DETAIL", "HINT", "QUERY", "CONTEXT", "LOCATION", "STATEMENT"]);
 const levels: Readonly<Record<string, string>> = {
@@ -38,7 +41,7 @@ export function entriesOf(lines: readonly string[], now: string): Record<string,
   return entries;
 }
 
-/** From now on. Returns a function that forwards what is left. */
+/** Forwards the lines that are written from now on. Returns a function that forwards what is left. */
 export function forwardPostgresLog(file: string, write: (entry: object) => void): () => Promise<void> {
   let offset = statSync(file, { throwIfNoEntry: false })?.size ?? 0;
   let last = Promise.resolve();

@@ -45,7 +45,7 @@ export type StartOptions = {
   readonly paths: NodePaths;
   readonly owner: PostgresOwner;
   readonly niceness?: number | undefined;
-  /** Called once. */
+  /** Is called exactly once. */
   readonly onExit: (process: PostgresProcess, reason: string) => void;
 };
 
@@ -138,7 +138,10 @@ export class PostgresProcess {
     return this.#reason === null;
   }
 
-  /** Has it ended? For an adopted process this is the news; a child's end is told by itself, a moment later. */
+  /**
+   * Tells whether the process has ended. For an adopted process this also reports the end. A child's end is reported
+   * by its exit event, a moment later.
+   */
   checkDeath(): boolean {
     if (!this.running) {
       return true;
@@ -158,7 +161,10 @@ export class PostgresProcess {
     }
   }
 
-  /** Fast, after a time without progress immediate, after another bound SIGKILL. Returns how it ended. */
+  /**
+   * A fast stop becomes an immediate one after a time without progress, and then a SIGKILL. Returns how the process
+   * ended.
+   */
   async stop(mode: "fast" | "immediate", timeoutMs: number): Promise<string> {
     if (mode === "fast") {
       this.signal("SIGINT");
@@ -243,13 +249,16 @@ export function lastComplaint(log: string): string | null {
     (text) => !/terminating|shutting down|starting up|not yet accepting|recovery mode/.test(text),
   );
   const last = telling.at(-1) ?? null;
-  // Which setting is wrong is said before.
+  // The line that names the wrong setting comes before that message.
   const wrong = last !== null && /^configuration file .* contains errors$/.test(last);
   const said = wrong ? [...log.matchAll(/\bLOG: +(.+)/g)].map((match) => match[1] ?? "") : [];
   return said.findLast((text) => /parameter "|syntax error in file/.test(text)) ?? last;
 }
 
-/** Children of a postmaster that was killed: they hold shared memory, and a walsender may still send. */
+/**
+ * Kills the children of a postmaster that was killed, because they hold shared memory, and a walsender may still
+ * send.
+ */
 export async function killLeftovers(data: string, timeoutMs: number): Promise<number> {
   const found = processesIn(data);
   for (const pid of found) {

@@ -34,7 +34,7 @@ export function endHangingPrograms(postmaster: number, patienceMs: number): () =
   return () => void ticker.stop();
 }
 
-/** A process of the server itself, not a program or a shell that was started there. */
+/** Tells a process of the server itself from a program or a shell that the server has started. */
 export function isPostgres(pid: number): boolean {
   try {
     return /^postgres/.test(readFileSync(`/proc/${pid}/comm`, "utf8"));

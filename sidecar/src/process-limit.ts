@@ -6,14 +6,17 @@
 import { readFileSync } from "node:fs";
 import { groupKillBytes } from "@quorate/common";
 
-/** For the sidecar and the programs that it runs. */
+/** This much is left for the sidecar and the programs that it runs. */
 const reserveBytes = 256 * 1024 ** 2;
 /** What Postgres's own processes and pgBackRest may need. */
 const leastBytes = 256 * 1024 ** 2;
-/** Of the container's memory: the default of shared_buffers, which doesn't count for a process, and other sessions. */
+/**
+ * This part of the container's memory is left for the default of shared_buffers, which doesn't count for a process,
+ * and for other sessions.
+ */
 const sharedPart = 0.35;
 
-/** What comes before Postgres on its command line. prlimit becomes that program. Pure. */
+/** Returns the words that come before Postgres on its command line. prlimit replaces itself by Postgres. */
 export function limitWords(killBytes: number | undefined): string[] {
   if (killBytes === undefined) {
     return [];

@@ -17,7 +17,7 @@ const promiseSchema = z.object({
 export class PromiseStore {
   readonly #file: string;
   #name = "";
-  /** With the fields of a newer release. */
+  /** The loaded value is kept, so that a write preserves the fields of a newer release. */
   #loaded: object = {};
   /** Writes run one after the other, in the order of the calls. */
   #last: Promise<unknown> = Promise.resolve();
@@ -26,15 +26,15 @@ export class PromiseStore {
     this.#file = file;
   }
 
-  /** Of this file, for as long as it lives; known once it is loaded. */
+  /** The name identifies this file for as long as it exists. It is known once the file is loaded. */
   get name(): string {
     return this.#name;
   }
 
   /**
-   * What was promised last. The file is made at the very first start, when the node has no data yet: a node with
-   * data and without it, or with a damaged one, has forgotten its promise and must not take part any more.
-   * `droppedName`: for a file without a name, the one that it is known to have had.
+   * Returns what was promised last. The file is made at the very first start, when the node has no data yet. So a
+   * node that has data but lacks the file, or has a damaged one, has forgotten its promise and must not take part any
+   * more. For a file without a name, `droppedName` returns the name that it is known to have had.
    */
   async load(
     hasData: boolean,

@@ -3,9 +3,9 @@ import { changeProblem, type NodeId, parseRuleset } from "@quorate/consensus";
 
 /** Dying sooner than this after its start, without having come up, counts as a failure in a row. */
 export const healthyAfterMs = 10_000;
-/** The same for one that came up: not at once, or a Postgres that dies of what it is told would be restarted in a loop. */
+/** A Postgres that came up must run this long. Otherwise one that dies of a command would be restarted in a loop. */
 export const settledAfterMs = 1_000;
-/** From here on the status says `failed`: someone should look. It is still tried. */
+/** From this many failures on, the status says `failed`, so that somebody looks. Restarts still continue. */
 export const failedAfter = 5;
 const firstDelayMs = 100;
 const maxDelayMs = 10_000;

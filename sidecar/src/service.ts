@@ -98,7 +98,7 @@ function coreHandlers(node: SidecarNode, shutdown: AbortSignal): CoreHandlers {
         positionOf,
       ),
 
-    // Goes on when the caller has given up: a later term stops it, nothing else needs to.
+    // This continues when the caller has given up. A later term stops it, and nothing else needs to.
     follow: ({ host, port, ...request }) =>
       new Promise((resolve, reject) => {
         const options = {
@@ -223,7 +223,7 @@ function positionOf(answer: NodeAnswer): { readonly position: PositionOf } | nul
 }
 type PositionOf = Extract<NodeAnswer, { kind: "position" }>["position"];
 
-/** Of the sidecar itself. */
+/** Makes a refusal that comes from the sidecar itself, and not from the node core. */
 function refused(code: string, message: string, { promise, incarnation }: NodeState): Refused {
   const refusal = {
     code,

@@ -13,7 +13,7 @@ import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { quoteConfigValue } from "@quorate/wire/internal/quote.ts";
 import { copierSlot } from "./slots/slot-plan.ts";
 
-/** For SQL on the node's own socket (docs/sidecar.md). */
+/** This role runs SQL on the node's own socket (docs/sidecar.md). */
 export const controlUser = "quorate_control";
 
 /** The cluster's safety depends on these. They are on the command line, where ALTER SYSTEM can't change them. */
@@ -33,7 +33,8 @@ export function safetySettings(config: SidecarConfig, paths: NodePaths): Setting
     primary_slot_name: copierSlot,
     "quorate.node_id": config.node.id,
     "quorate.control_socket": paths.controlSocket,
-    // The same on all nodes, because a coordinator that replaces a leader without fencing it waits this long.
+    // The lease must be the same on all nodes, because a coordinator that replaces a leader without fencing it waits
+    // this long.
     "quorate.lease": "500ms",
     ...tlsSettings(config, paths),
     ...archiveSettings(config, paths),
@@ -82,7 +83,7 @@ export function copiesSlots({ postgres }: SidecarConfig): boolean {
   return !/^(off|false|no|0)$/i.test(String(wanted));
 }
 
-/** Not among the arguments, which every user of the machine can read. */
+/** These go only into the file, because every user of the machine can read the arguments. */
 function shardSettings(config: SidecarConfig): Settings {
   const { gateway } = config;
   return !isShard(config) || gateway === undefined
@@ -118,8 +119,8 @@ export function quorateConf(config: SidecarConfig, paths: NodePaths, tuned?: Tun
 }
 
 /**
- * What guides to backups and other installations' postgresql.conf set. On a node they would end replay, stop archiving
- * or name other data. On the command line, so only the node's sidecar.json can change them.
+ * Guides to backups and other installations' postgresql.conf often set these. On a node they would end replay, stop
+ * archiving or name other data. They are on the command line, so that only the node's sidecar.json can change them.
  */
 function shieldedSettings({ postgres, backup }: SidecarConfig, { data }: NodePaths): Settings {
   const usual: Settings = {
@@ -131,7 +132,7 @@ function shieldedSettings({ postgres, backup }: SidecarConfig, { data }: NodePat
     ident_file: `${data}/pg_ident.conf`,
   };
   const all = Object.entries(usual).map(([name, value]) => [name, postgres.settings[name] ?? value] as const);
-  // Postgres takes even an empty target behind another one for a second target.
+  // Empty values come first, because Postgres takes even an empty target after another one for a second target.
   return Object.fromEntries(all.sort(([, a], [, b]) => Number(a !== "") - Number(b !== "")));
 }
 
@@ -145,9 +146,9 @@ export function postgresArguments(config: SidecarConfig, paths: NodePaths, limit
     ...safetySettings(config, paths),
     ...(listened.length > 0 && { listen_addresses: listened.join() }),
     shared_preload_libraries: preloadLibraries(config.postgres.settings["shared_preload_libraries"]),
-    // For those whose directory this machine lacks (extension/src/backup/restoring.c).
+    // Tablespaces whose directory this machine lacks go here (extension/src/backup/restoring.c).
     "quorate.restoring_tablespaces": `${paths.root}/tablespaces`,
-    // Not in a file: a copy of the data is no node.
+    // This is in no file, because a copy of the data must not take itself for a node.
     "quorate_own.directory": paths.own,
     // This adds a socket for the node's own gateway there (extension/src/logins/gateway_socket.c).
     ...(config.ports.pooler !== undefined && { "quorate_own.address": config.host }),
@@ -192,7 +193,7 @@ export function pgHba(config: SidecarConfig): string {
     config.tls === undefined
       ? rule("host", "replication", user, "all", "scram-sha-256")
       : rule("hostssl", "replication", user, "all", "scram-sha-256 clientcert=verify-ca"),
-    // The copier of logical slots; it may look at the list of slots there, and at nothing else.
+    // The slot sync worker connects here. It may read the list of slots, and nothing else.
     config.tls === undefined
       ? rule("host", "postgres", user, "all", "scram-sha-256")
       : rule("hostssl", "postgres", user, "all", "scram-sha-256 clientcert=verify-ca"),
@@ -203,7 +204,7 @@ export function pgHba(config: SidecarConfig): string {
   ].join("\n");
 }
 
-/** In the data directory: the server from which logical slots are copied. */
+/** This file in the data directory names the server from which logical slots are copied. */
 export const leaderConfFile = "quorate-leader.conf";
 
 export const includeLine = "include 'quorate.conf'";

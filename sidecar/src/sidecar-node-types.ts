@@ -15,22 +15,22 @@ export type SidecarNodeOptions = {
   readonly paths: NodePaths;
   readonly owner: PostgresOwner;
   readonly sidecarVersion: string;
-  /** sidecar.json as it is now; throws when it can't be used. */
+  /** Reads sidecar.json as it is now, and throws if it can't be used. */
   readonly reload?: () => SidecarConfig;
   /** The cluster's settings. */
   readonly settings?: SettingsOnTrial;
   readonly logger: Logger;
-  /** Backups of this node; absent: there are none. */
+  /** This is absent if the node makes no backups. */
   readonly backup?: NodeBackups;
-  /** See NodeStatus. */
+  /** These three provide the fields of the same names in NodeStatus. */
   readonly slots?: () => readonly string[] | undefined;
   readonly allSlots?: () => readonly SlotReport[] | undefined;
   readonly checks?: () => readonly Check[] | undefined;
-  /** During an upgrade in place: why the node starts no Postgres, and refuses coordinators. */
+  /** Returns why the node starts no Postgres and refuses coordinators, for example during an upgrade in place. */
   readonly hold?: () => string | undefined;
   readonly wakeTurn?: WakeTurn | undefined;
   readonly postgresNiceness?: number | undefined;
-  /** For metrics: what happened. */
+  /** Tells the sidecar's parts what has happened. */
   readonly onEvent: (event: SidecarEvent) => void;
 };
 

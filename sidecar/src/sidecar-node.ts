@@ -50,7 +50,7 @@ import { Watchers } from "./watchers.ts";
 
 const watchIntervalMs = 250;
 const diskCheckIntervalMs = 1_000;
-/** After this time without an answer, report that the running Postgres isn't well. */
+/** If an adopted Postgres hasn't answered after this time, the node reports that it isn't well. */
 const adoptTimeoutMs = 2_000;
 
 export class SidecarNode {
@@ -61,7 +61,7 @@ export class SidecarNode {
   readonly decisions: ToldDecisions;
   readonly #disk: DiskCheck;
   readonly room: RoomKeeper;
-  /** The audit trail, as coordinators told it. */
+  /** This is the audit trail, as coordinators have reported it. */
   readonly events: EventLog;
   readonly #shutdown = new AbortController();
   readonly #begun: Promise<void>;
@@ -79,18 +79,21 @@ export class SidecarNode {
   readonly sleep: NodeSleep;
   #control: ControlStatus | null = null;
   #controlAtMs = 0;
-  /** The run of Postgres that has applied all that was committed at some time since it started. */
+  /** This is the last run of Postgres that has, at some moment, applied everything that was committed. */
   #freshRun = 0;
-  /** What the core was told last of the applied rules. */
+  /** This is what the core was last told about the applied ruleset. */
   #toldApplied = "";
   #systemIdentifier: string | null = null;
   /** These watch the disk and the data, so unlike the other parts they start before Postgres does. */
   readonly #monitors = new PartList();
   #seq = 0;
-  /** Set while the sidecar's parts are told of a status of Postgres: each of them asks for the node's status. */
+  /** Caches the node's status while the parts are told of a report of Postgres, because each of them asks for it. */
   #announced: NodeStatus | undefined;
   readonly #delays = new NodeDelays();
-  /** A Postgres that falls silent causes no event, and watchers may be resting. */
+  /**
+   * A Postgres that falls silent causes no event, and watchers may be in a long heartbeat interval. This timer tells
+   * them.
+   */
   readonly #overdue = setTimeout(() => this.watchers.publish(), 2 * overdueMs).unref();
 
   private constructor(options: SidecarNodeOptions, stores: NodeStores, stored: Stored) {
@@ -207,7 +210,7 @@ export class SidecarNode {
     });
   }
 
-  /** Throws ConfigError when what the node must remember is damaged. */
+  /** Throws a ConfigError if the state that the node must remember is damaged. */
   static async load(options: SidecarNodeOptions): Promise<SidecarNode> {
     const { stores, stored } = await loadStores(options);
     const node = new SidecarNode(options, stores, stored);
@@ -216,7 +219,10 @@ export class SidecarNode {
     return node;
   }
 
-  /** Adopts or starts Postgres. Requests wait for that: a leader that continues must not look like one that is down. */
+  /**
+   * Adopts or starts Postgres. Requests wait for that, because a leader that continues must not look like one that is
+   * down.
+   */
   async begin(): Promise<void> {
     this.#monitors.add(
       ...[this.#disk, this.room, this.pages].map(whileAwake),
@@ -309,12 +315,12 @@ export class SidecarNode {
     return this.#options.hold?.();
   }
 
-  /** With the programs and settings for the next start of Postgres. */
+  /** Returns the configuration with the programs and settings for the next start of Postgres. */
   get config(): SidecarConfig {
     return freshConfig(this.#options);
   }
 
-  /** As it is obeyed. */
+  /** Returns the promise that the node obeys, even if it isn't on disk yet. */
   get promise(): Promised | null {
     return this.#runner.state.promise;
   }
@@ -331,7 +337,7 @@ export class SidecarNode {
     return this.#runner.submit(request, options).finally(() => this.sleep.stopIfSuspended());
   }
 
-  /** A line of the audit trail, from a coordinator or another node. */
+  /** Stores a line of the audit trail, from a coordinator or another node. */
   async record(event: string): Promise<void> {
     await this.events.append(event);
     if (["backup", "verify"].includes((JSON.parse(event) as { row: string }).row)) {
@@ -348,7 +354,7 @@ export class SidecarNode {
     return this.#options.logger;
   }
 
-  /** For the end of the sidecar. */
+  /** Stops the monitors, and either stops Postgres or leaves it running for the next sidecar. */
   async end(postgres: "stop" | "leave"): Promise<void> {
     void this.#monitors.end("stop");
     this.sleep.end();
@@ -361,7 +367,10 @@ export class SidecarNode {
     await this.memory.flush();
   }
 
-  /** What the end of a process does: Postgres continues, and this object never again writes or commands (I4). */
+  /**
+   * Has the effect of the end of a process: Postgres continues, and this object never again writes a file or sends a
+   * command (I4).
+   */
   async abandon(): Promise<void> {
     this.#runner.close();
     await Promise.all([
@@ -373,8 +382,8 @@ export class SidecarNode {
   }
 
   /**
-   * Before each start of Postgres. The data may be another than when this process looked last: a volume that was mounted
-   * over a copy, say. It must not be taken for the life that was there before.
+   * Runs before each start of Postgres. The data may have been exchanged since this process last read it, for example
+   * by a volume that was mounted over a copy. It must not be taken for the incarnation that was there before.
    */
   async #configure(): Promise<void> {
     const { incarnation } = await this.#lives.load();
@@ -387,7 +396,7 @@ export class SidecarNode {
     await this.data.configure();
   }
 
-  /** A running Postgres reads the present settings. */
+  /** Makes a running Postgres read the present settings. */
   loadSettings(): Promise<void> {
     return this.supervisor.exclusively(async () => {
       if (this.supervisor.phase === "running") {
@@ -399,8 +408,8 @@ export class SidecarNode {
   }
 
   /**
-   * An operator lets the data that is there count for another life, whose disk must not count any more: should it be back
-   * in this machine, it doesn't know the name of the promises.
+   * An operator lets the present data count for another incarnation, whose own disk must not count any more. The
+   * promises get a new name, which that disk doesn't know if it ever comes back to this machine.
    */
   async acceptLife(incarnation: string): Promise<void> {
     await this.#promises.rename(this.#runner.state.promise);
@@ -408,16 +417,16 @@ export class SidecarNode {
     await this.takeLife();
   }
 
-  /** The core is told whose data is there. */
+  /** Tells the core which incarnation the present data has. */
   async takeLife(): Promise<void> {
     const { incarnation, admitted } = await this.#lives.load();
     this.logger.info({ incarnation, admitted }, "life of this node's data");
-    // What was said of the rules was said to the life before.
+    // The core must hear of the ruleset again, because what it has heard was about the previous incarnation.
     this.#toldApplied = "";
     this.#runner.step({ kind: "reborn", incarnation, copied: !admitted });
   }
 
-  /** The first data directory of a cluster is there, Postgres doesn't run yet. */
+  /** Is called when the first data directory of a cluster exists, and Postgres doesn't run yet. */
   async dataMade(): Promise<void> {
     await this.#options.backup?.dataMade();
   }
@@ -426,7 +435,7 @@ export class SidecarNode {
     this.#copy.cancel(why);
   }
 
-  /** Of a write that was under way when Postgres spoke last: it may have gone on since. */
+  /** Returns the age of a WAL write that was under way at Postgres's last report. The write may have gone on since. */
   #walWriteMs(): number {
     return this.supervisor.connection === null ? 0 : (this.#control?.walWriteAgeMs ?? 0);
   }
@@ -453,7 +462,7 @@ export class SidecarNode {
     this.#delays.heard(status);
     if (status.state === "leader" && this.memory.current.ledTerm !== status.term) {
       this.memory.update({ ledTerm: status.term });
-      // Whoever has elected it: the command line keeps no log.
+      // The node logs this itself, because the coordinator may be the command line, which keeps no log.
       this.logger.info({ term: status.term }, `${this.#options.config.node.id} leads term ${status.term}`);
     }
     if (before?.state !== status.state || before.term !== status.term) {
@@ -513,7 +522,7 @@ export function pageWatchOf(node: SidecarNode, { config, paths, logger }: Sideca
     hold: () => (node.hold === undefined ? undefined : "a major upgrade is under way"),
     isComplete: () => isComplete(node),
     removeAside: async (incarnation) => {
-      // In turn, because an operator may be putting it back at this moment.
+      // This waits for its turn in the supervisor, because an operator may be putting the data back at this moment.
       await node.supervisor.exclusively(() => node.data.clearAside(incarnation));
       node.dataWatch.lookAside();
     },

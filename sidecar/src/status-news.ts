@@ -1,14 +1,17 @@
-/** Which statuses can wait for the next heartbeat. Pure. */
+/** Decides which changes of a status can wait for the next heartbeat. It is pure. */
 import { replayDelayOf, whyUnable } from "@quorate/consensus";
 import { missedBy, type NodeStatus, overdueMs } from "@quorate/proto";
 
 export { overdueMs };
 
-/** While a suspended leader still stops, its silence must be noticed soon: no other node could be woken. */
+/**
+ * A suspended leader counts only when its Postgres has stopped. Until then its silence must be noticed soon, because
+ * no other node could be woken.
+ */
 export const isAtRest = ({ sleep, postgres }: NodeStatus): boolean =>
   sleep === "suspended" && postgres === "stopped";
 
-/** One of its ages is worth watching: the node misses its Postgres, its disk, its leader or a member. */
+/** Tells whether the node has waited too long for its Postgres, its disk, its leader or a member. */
 export function isOverdue(status: NodeStatus): boolean {
   return missedBy(status).length > 0 || Math.max(status.controlAgeMs ?? 0, status.diskStuckMs) >= overdueMs;
 }
@@ -20,7 +23,10 @@ export function isCalm(status: NodeStatus): boolean {
   return works && postgres === "running" && controlAgeMs !== null && !isOverdue(status);
 }
 
-/** What decides where a gateway sends clients: its `SeenStatus`, without positions and without what never changes. */
+/**
+ * Returns a key of everything that decides where a gateway sends clients. That is its `SeenStatus`, without positions
+ * and without what never changes.
+ */
 export function routeOf(status: NodeStatus): string {
   const { postgres, state, term, fenceTerm, promisedTerm, consistent, leader, quiesced, sleep } = status;
   const isStale = whyUnable(status, "read") !== undefined || replayDelayOf(status) > 0;
@@ -38,7 +44,7 @@ export function routeOf(status: NodeStatus): string {
   ].join();
 }
 
-/** They differ from one status to the next. */
+/** These fields differ from one status to the next, so their change is no news. */
 const ages = new Set([
   "seq",
   "controlAgeMs",
@@ -53,13 +59,18 @@ const ages = new Set([
   "leftMs",
 ]);
 
-/** They change all the time under load, like positions. The backup report names the newest restorable commit. */
+/**
+ * These fields change all the time under load, like positions. The backup report names the newest restorable commit.
+ */
 const tallies = new Set(["waiting", "backup"]);
 
-/** `progress`: only tallies have changed, and positions, by at most `bytes`. `news`: something else has. */
+/**
+ * `progress` means that only the tallies have changed, and positions by at most `bytes`. `news` means that something
+ * else has changed.
+ */
 export type Change = { readonly kind: "none" | "progress" | "news"; readonly bytes: number };
 
-/** Ages don't count. */
+/** Compares two statuses, and ignores their ages. */
 export function changeBetween(before: unknown, now: unknown): Change {
   let [hasProgress, bytes] = [false, 0];
   const hasNews = (old: unknown, value: unknown): boolean => {
@@ -88,5 +99,5 @@ export function changeBetween(before: unknown, now: unknown): Change {
   return { kind: hasNews(before, now) ? "news" : hasProgress ? "progress" : "none", bytes };
 }
 
-/** Has anything changed but ages? */
+/** Tells whether anything but ages has changed. */
 export const isNews = (before: unknown, now: unknown): boolean => changeBetween(before, now).kind !== "none";

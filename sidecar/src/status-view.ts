@@ -18,7 +18,7 @@ export type StatusParts = {
   readonly operatorStopped: boolean;
   readonly ledTerm: Term;
   readonly sleep?: NodeStatus["sleep"];
-  /** From before a suspension. */
+  /** This is the ruleset from before a suspension. */
   readonly keptRuleset?: NodeStatus["ruleset"];
   /** See settledRuleset(). */
   readonly settled?: Ruleset | undefined;
@@ -107,7 +107,7 @@ export function nodeStatus(parts: StatusParts): NodeStatus {
     clone: parts.clone,
     damage: parts.damage,
     aside: parts.aside,
-    // Of the data that is there.
+    // A node without data reports no incarnation.
     incarnation: parts.phase === "absent" || parts.phase === "cloning" ? null : parts.incarnation,
     controlAgeMs: control === null ? null : parts.controlAgeMs,
     diskStuckMs: parts.diskStuckMs,

@@ -1,6 +1,7 @@
 /**
- * Keeps a Postgres: starts it, adopts it, stops it, starts it again when it dies, and holds the control connection.
- * It decides nothing about terms. Every change of `phase` and every status is told to `handlers` at once.
+ * Supervises one Postgres. It starts or adopts it, stops it, starts it again when it dies, and holds the control
+ * connection. It decides nothing about terms. `handlers` hears of every change of `phase` and of every status at
+ * once.
  *
  * Operations that start, stop or replace Postgres run one after the other (`exclusively`).
  */
@@ -13,7 +14,7 @@ import { killLeftovers, PostgresProcess, removeStaleLocks, type StartOptions } f
 import { type CrashHistory, noCrash, planRestart } from "./restart-planner.ts";
 
 export type SupervisorHandlers = {
-  /** The phase or the last exit changed; called synchronously, before anything else happens. */
+  /** Is called synchronously when the phase or the last exit has changed, before anything else happens. */
   readonly changed: () => void;
   /** The control socket answers. What is sent here is sent before anything else. */
   readonly attached: (connection: ControlConnection, status: ControlStatus) => void;
@@ -29,7 +30,7 @@ export type SupervisorOptions = {
   readonly hasData: () => boolean;
   /** No Postgres may start now. */
   readonly isHeld?: () => boolean;
-  /** It led, and its followers can go on without it. */
+  /** Tells whether this Postgres has led, and its followers can go on without it. */
   readonly hasSuccessor?: () => boolean;
   readonly stopTimeoutMs: number;
   readonly watchIntervalMs: number;
@@ -37,14 +38,17 @@ export type SupervisorOptions = {
   readonly handlers: SupervisorHandlers;
 };
 
-/** A restart is work for this thread too: let the news of the crash leave first. */
+/** A restart keeps this thread busy, so it waits this long for the news of the crash to be sent first. */
 const newsFirstMs = 2;
-/** Until clients write again. Crash recovery syncs a whole file system, which holds up other nodes on the same host. */
+/**
+ * A crashed leader waits this long, until its successor takes writes. Crash recovery syncs a whole file system, which
+ * would hold up other nodes on the same host.
+ */
 const successorFirstMs = 400;
 /** How long a postmaster may take to end after its control socket has closed. */
 const exitFirstMs = 150;
 const attachRetryMs = 10;
-/** After that it is time to say that something is odd: a Postgres without the extension, say. */
+/** A Postgres that hasn't answered after this time gets a warning, because it may lack the extension, for example. */
 const attachWarnMs = 30_000;
 const controlLimits = { timeoutMs: 5_000 };
 const leftoversTimeoutMs = 10_000;
@@ -100,7 +104,7 @@ export class Supervisor {
     return true;
   }
 
-  /** Fulfilled when the process is there (not yet attached). */
+  /** Returns when the process exists. The control connection isn't attached yet. */
   start(): Promise<void> {
     this.#wanted = "up";
     this.#cancelRestarts();
@@ -113,22 +117,25 @@ export class Supervisor {
     return this.exclusively(() => this.#stopNow(mode, timeoutMs));
   }
 
-  /** The sidecar is about to end. */
+  /** Prevents further starts, because the sidecar is about to end. */
   startNoMore(): void {
     this.#startsNoMore = true;
   }
 
-  /** A fast stop becomes an immediate one. */
+  /** Turns a fast stop into an immediate one. */
   hurry(): void {
     this.#process?.signal("SIGQUIT");
   }
 
-  /** Rises with each start and adoption. */
+  /** This number rises with each start and each adoption. */
   get run(): number {
     return this.#runs;
   }
 
-  /** Back as a fenced follower, whatever it was. With `ofRun`: unless that has happened since. */
+  /**
+   * Postgres comes back as a fenced follower, whatever it was before. With `ofRun`, it isn't stopped if it has been
+   * restarted since that run.
+   */
   restart(mode: "fast" | "immediate", ofRun?: number): Promise<void> {
     this.#wanted = "up";
     this.#cancelRestarts();
@@ -140,7 +147,7 @@ export class Supervisor {
     });
   }
 
-  /** Postgres reads its files again; one that doesn't run yet will read them anyway. */
+  /** Makes Postgres read its configuration again. One that doesn't run yet will read it anyway. */
   reload(): void {
     if (this.#phase === "running") {
       this.#process?.signal("SIGHUP");
@@ -148,8 +155,9 @@ export class Supervisor {
   }
 
   /**
-   * Stops Postgres, and puts its data directory aside or replaces it. False: it was no longer allowed when its turn
-   * came. Several callers may ask at once, and the second one must not touch what the first has put aside or made.
+   * Stops Postgres, and puts its data directory aside or replaces it. Returns false if that was no longer allowed
+   * when its turn came. Several callers may ask at once, and the second one must not touch what the first has put
+   * aside or made.
    */
   changeData(
     allowed: () => boolean,
@@ -173,7 +181,7 @@ export class Supervisor {
     });
   }
 
-  /** A crash on purpose. `down`: it stays down. */
+  /** Crashes Postgres on purpose. With "down", it isn't started again. */
   async kill(wanted: "up" | "down"): Promise<void> {
     this.#wanted = wanted;
     const running = this.#process;
@@ -187,7 +195,7 @@ export class Supervisor {
     await running.ended;
   }
 
-  /** For making the data directory: Postgres is down, and `phase` is shown while it lasts. */
+  /** Lets `produce` make the data directory. Postgres is down meanwhile, and the node reports the phase `shown`. */
   produceData(shown: "cloning" | "starting", produce: () => Promise<void>): Promise<void> {
     return this.exclusively(async () => {
       assert(this.#phase === "absent", "only a node without data gets new data");
@@ -208,7 +216,7 @@ export class Supervisor {
     return result;
   }
 
-  /** The connection, as soon as there is one; null when the signal says that it is too late. */
+  /** Returns the control connection as soon as there is one, or null if the signal is aborted first. */
   whenAttached(signal: AbortSignal): Promise<ControlConnection | null> {
     const { connection } = this;
     if (connection !== null) {
@@ -279,7 +287,7 @@ export class Supervisor {
     }
   }
 
-  /** A directory that can't be looked at is no missing one. */
+  /** A directory that can't be read must not be taken for a missing one, so the error counts as a crash. */
   #looksAtData(hasData: () => boolean): boolean {
     try {
       return hasData();
@@ -338,7 +346,7 @@ export class Supervisor {
     }
   };
 
-  /** First the news, then the repair. */
+  /** Reports the crash before it plans the restart, because a failover waits for that report. */
   #onCrash(reason: string, ranMs: number): void {
     const plan = planRestart(this.#history, { ranMs, cameUp: this.#cameUp });
     this.#history = plan.history;
@@ -477,7 +485,7 @@ export class Supervisor {
     return true;
   }
 
-  /** What went wrong, or null. */
+  /** Returns what went wrong, or null. */
   async #introduce(connection: ControlConnection, status: ControlStatus): Promise<string | null> {
     try {
       this.#options.handlers.attached(connection, status);
@@ -488,7 +496,7 @@ export class Supervisor {
     }
   }
 
-  /** For a Postgres that isn't our child, this is how its death is noticed. */
+  /** An adopted Postgres isn't our child, so the end of its control connection is how its death is noticed. */
   #onControlEnd(to: PostgresProcess, connection: ControlConnection, reason: string): void {
     if (this.#connection !== connection) {
       return;
@@ -500,7 +508,10 @@ export class Supervisor {
     }
   }
 
-  /** "Starting" leaves open whether it still answers reads, so its successor would wait for the whole lease. */
+  /**
+   * This runs only after Postgres has had time to exit. The phase "starting" leaves open whether it still answers
+   * reads, so its successor would wait for the whole lease.
+   */
   #attachAgain(to: PostgresProcess): void {
     if (to !== this.#process || to.checkDeath() || this.#stoppedForGood()) {
       return;

@@ -1,4 +1,7 @@
-/** Before a sidecar writes anything: it can read all files of its node, and it has the node's ports and its lock. */
+/**
+ * Makes sure, before a sidecar writes anything, that it can read all files of its node, and that it has the node's
+ * ports and its lock.
+ */
 import { mkdirSync } from "node:fs";
 import { createServer } from "node:net";
 import {
@@ -20,12 +23,12 @@ import type { Home } from "./home.ts";
 
 export type TakenNode = {
   readonly unlock: () => void;
-  /** Right before the real server listens. */
+  /** Call these right before the real server listens. */
   readonly freeGrpcPort: () => void;
   readonly freeHttpPort: () => void;
 };
 
-/** In the clear to this machine only. */
+/** Without TLS, HTTP is served only to this machine. */
 export const httpHostOf = ({ tls, listen, host }: SidecarConfig): string =>
   tls === undefined ? "127.0.0.1" : (listen ?? host);
 
@@ -45,7 +48,7 @@ export async function listening<T>(what: string, start: () => Promise<T>): Promi
   }
 }
 
-/** Read now, so that a file that can't be used stops the start. */
+/** The token is read now, so that a file that can't be used stops the start. */
 export function tokenOf({ tokenFile }: SidecarConfig): (() => string[]) | undefined {
   if (tokenFile === undefined) {
     return undefined;
@@ -59,7 +62,7 @@ export function tokenOf({ tokenFile }: SidecarConfig): (() => string[]) | undefi
   return () => secret.accepted;
 }
 
-/** Callers are turned away. Returns what frees the port. */
+/** Occupies a port, and turns callers away. Returns a function that frees the port. */
 function hold(host: string, port: number): Promise<() => void> {
   const server = createServer((socket) => socket.resetAndDestroy()).unref();
   return new Promise((resolve, reject) => {
@@ -69,7 +72,10 @@ function hold(host: string, port: number): Promise<() => void> {
   });
 }
 
-/** The machine may have moved while it was off. Without waiting for a slow resolver, no start would ever learn of that. */
+/**
+ * The machine may have got another address while it was off. This waits even for a slow resolver, because otherwise
+ * no start would ever learn the new address.
+ */
 async function holdAtPresentAddress(host: string, port: number): Promise<() => void> {
   try {
     return await hold(host, port);
@@ -99,13 +105,13 @@ function lock(paths: NodePaths): () => void {
   return unlock;
 }
 
-/** The ports come before the lock: they also show a sidecar whose pid file is gone. */
+/** The ports are taken before the lock, because they also reveal a running sidecar whose pid file is gone. */
 export async function takeNode(config: SidecarConfig, home: Home): Promise<TakenNode> {
   const paths = nodePaths(config.dir);
   checkNodeFormats(config.dir);
   await releaseIfFull(config);
   if (!home.isShared) {
-    // It may have to listen on a name.
+    // The remembered addresses are needed this early, because the node may have to listen on a host name.
     usePeerAddresses(paths.addresses, "write");
   }
   const held: (() => void)[] = [];

@@ -13,7 +13,10 @@ function hasLoadedCompiler(): boolean {
   return moduleLoadList.some((name) => name.includes("amaro"));
 }
 
-/** Puts the gateway into the cache, too, and replaces this process. Only once: the cache may not be writable. */
+/**
+ * Puts the gateway into the cache, too, and replaces this process. It does so only once, because the cache may not be
+ * writable.
+ */
 export function startAgainIfCold(): void {
   if (!hasLoadedCompiler() || process.env[marker] === String(process.pid)) {
     return;

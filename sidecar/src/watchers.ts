@@ -16,9 +16,9 @@ const trouble: Change = { kind: "news", bytes: 0 };
 type Watcher = {
   readonly request: WatchRequest;
   timer?: NodeJS.Timeout;
-  /** What it was sent last. */
+  /** This is the last status that the watcher was sent. */
   sent: NodeStatus;
-  /** With that status it was told that the next one may take long. */
+  /** That status told the watcher that the next one may take long. */
   rests?: boolean;
   topology?: string;
 };
@@ -40,10 +40,10 @@ function mayRest(request: WatchRequest, change: Change): boolean {
 export class Watchers {
   readonly #current: () => NodeStatus;
   readonly #watchers = new Map<Subscription, Watcher>();
-  /** The status of all heartbeats that are due in this turn of the event loop, unless a newer one is made. */
+  /** All heartbeats that are due in one turn of the event loop share this status, unless a newer one is made. */
   #beat: NodeStatus | undefined;
   #last: { status: NodeStatus; restsMs: number; topology: string; message: NodeStatus } | undefined;
-  /** For those that ask. Empty: this cluster is not the home of shards. */
+  /** Returns the shards for the watchers that ask, or an empty text if this cluster is not the home of shards. */
   topology = (): string => "";
 
   /** `current` makes a new status (with a new seq) each time. */
@@ -70,7 +70,7 @@ export class Watchers {
     this.#send(subscription, watcher, watcher.sent, 0);
   }
 
-  /** Something may have changed. */
+  /** Call this when something may have changed. It sends a status to each watcher for which the change can't wait. */
   publish(): void {
     if (this.#watchers.size === 0) {
       return;

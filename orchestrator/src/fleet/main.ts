@@ -52,7 +52,8 @@ const watcher = new CohortWatcher({
 for (const address of keepers) {
   watcher.add(address);
 }
-// Not from the map: it must get a leader when nobody can read the map.
+// The addresses of the map's own cluster don't come from the map, because that cluster must get a leader while nobody
+// can read the map.
 share.put(keeperCluster, keepers);
 
 function leader() {

@@ -3,7 +3,7 @@ import { hash } from "node:crypto";
 
 export type Peer = { readonly id: string; readonly zone: string };
 
-/** `turn`: how many of the chosen ones act before it in its zone. */
+/** `turn` counts the chosen orchestrators that act before this one in its zone. */
 export type Chosen = Peer & { readonly turn: number };
 
 const perCluster = 3;

@@ -19,7 +19,10 @@ export type ShareOptions = {
 type Watched = { readonly addresses: readonly string[]; readonly orchestrator: Orchestrator };
 
 const detector = { ...defaultDetectorOptions, silentMs: usualSilentMs, unheardLeaderMs: 60_000 };
-/** A shared sidecar is late more often. Followers tell of a dead leader before this time is over. */
+/**
+ * This is longer than usual, because a shared sidecar is late more often. Followers report a dead leader before this
+ * time is over.
+ */
 const silenceMs = 3_000;
 const betweenStartsMs = 5;
 const againAfterMs = 1_000;
@@ -82,7 +85,7 @@ export class Share {
     this.#watched.delete(cluster);
   }
 
-  /** For an uncaught exception: its cluster gets a new orchestrator. False: it is of no cluster. */
+  /** Gives the cluster that has caused an uncaught exception a new orchestrator. Returns false if no cluster has. */
   blame(error: unknown): boolean {
     const cluster = this.#current.getStore();
     if (cluster === undefined) {

@@ -18,7 +18,7 @@ export type Trouble =
 export type Seen = {
   /** How many nodes the map lists. */
   readonly nodes: number;
-  /** Of those that answer. */
+  /** These are the statuses of the nodes that answer. */
   readonly statuses: readonly NodeStatus[];
   /** Its orchestrator knows no reason why it couldn't write. */
   readonly isHealthy: boolean;

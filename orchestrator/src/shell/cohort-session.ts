@@ -1,6 +1,6 @@
 /**
- * A coordinator for one errand: watches the cohort, waits for conditions, changes the leader. The CLI uses it; it is a
- * coordinator like the orchestrators, with a name of its own.
+ * A coordinator for one task: it watches the cohort, waits for conditions, and changes the leader. The command line
+ * uses it, and is then a coordinator like the orchestrators, with a name of its own.
  */
 import { randomBytes } from "node:crypto";
 import { commonErrors, type Logger } from "@quorate/common";
@@ -86,7 +86,7 @@ export class CohortSession {
     },
   };
 
-  /** Into the audit trail of every node in reach. */
+  /** Writes an event into the audit trail of every node that can be reached. */
   async record(event: Parameters<AuditTrail["record"]>[0]): Promise<void> {
     const trail = new AuditTrail({
       by: this.#by,
@@ -131,8 +131,8 @@ export class CohortSession {
   }
 
   /**
-   * Until every node has answered or is known to be down. After a while, the nodes that `enough` needs are
-   * sufficient. Slow is not the same as down: on a busy machine an answer may take more than a second.
+   * Waits until every node has answered or is known to be down. After a while, the nodes that `enough` needs are
+   * sufficient. A slow node isn't down: on a busy machine an answer may take more than a second.
    */
   async hear(enough: (statuses: readonly NodeStatus[]) => boolean): Promise<void> {
     const all = (): boolean =>
@@ -143,7 +143,7 @@ export class CohortSession {
     await this.waitFor(() => all() || enough(this.statuses()) || undefined, slowTimeoutMs);
   }
 
-  /** Looks at each event until `probe` gives a value; undefined when the time is over. */
+  /** Calls `probe` at each event until it returns a value. Returns undefined when the time is over. */
   async waitFor<T>(probe: () => T | undefined, timeoutMs: number): Promise<T | undefined> {
     const first = probe();
     if (first !== undefined) {

@@ -9,7 +9,7 @@ import type { NodeDirectory } from "./coordinator-shell.ts";
 export type StepTools = {
   readonly directory: NodeDirectory;
   readonly coordinator: CoordinatorId;
-  /** A planned leader change; undefined when it worked, else why not. */
+  /** Makes a planned leader change. Returns undefined if it worked, and otherwise the reason. */
   readonly changeLeader: (from: NodeId, to: NodeId, reason: string) => Promise<string | undefined>;
 };
 
@@ -24,7 +24,7 @@ export function isAction(step: CohortStep): step is CohortAction {
   return step.kind !== "done" && step.kind !== "wait" && step.kind !== "refused";
 }
 
-/** undefined when the step was taken (or is another's business by now); else why not. */
+/** Returns undefined if the step was taken or another coordinator has taken it over, and otherwise the reason. */
 export async function performStep(step: CohortAction, tools: StepTools): Promise<string | undefined> {
   switch (step.kind) {
     case "follow":
@@ -90,7 +90,7 @@ export async function control(
   return reply.ok ? undefined : `${reply.refusal.code}: ${reply.refusal.message}`;
 }
 
-/** In words, for --dry-run and for the log. */
+/** Describes a step for --dry-run and for the log. */
 export function describeStep(step: CohortStep): string {
   switch (step.kind) {
     case "follow":

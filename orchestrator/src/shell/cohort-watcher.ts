@@ -1,6 +1,7 @@
 /**
- * Watches every node of the cohort through its sidecar's status stream. A stream's end is an event (the sidecar died,
- * or became unreachable); it is reopened at once, then with growing pauses. Decides nothing.
+ * Watches every node of the cohort through its sidecar's status stream. The end of a stream is an event: the sidecar
+ * has died, or can't be reached. The stream is reopened at once, and then with growing pauses. The watcher decides
+ * nothing.
  */
 import { connectSidecar, missedBy, type NodeStatus, type SidecarClient, type WatchEnd } from "@quorate/proto";
 import { speakers } from "../speakers.ts";
@@ -9,7 +10,7 @@ import { speakers } from "../speakers.ts";
 export type WatchedNode = {
   readonly address: string;
   readonly reachable: boolean;
-  /** On the watcher's clock: when `reachable` last changed. */
+  /** This is when `reachable` last changed, on the watcher's clock. */
   readonly sinceMs: number;
   /** When the last message came; undefined when none ever did. */
   readonly heardAtMs: number | undefined;
@@ -27,7 +28,10 @@ export type WatcherOptions = {
   readonly onEvent: (event: CohortEvent) => void;
   readonly intervalMs?: number;
   readonly idleMs?: number;
-  /** Nodes rest under load, too, until a position has advanced by this much. Absent: each advance is heard at once. */
+  /**
+   * Nodes use the long heartbeat interval under load, too, until a position has advanced by this much. Without it,
+   * each advance is sent at once.
+   */
   readonly progressBytes?: number;
   readonly silenceMs?: number | undefined;
   readonly connect?: (address: string) => SidecarClient;
@@ -37,22 +41,25 @@ const defaultIntervalMs = 300;
 const defaultSilenceMs = 1_000;
 const maxReopenPauseMs = 500;
 
-/** Pure: the pause before attempt number `failures` + 1. The first is immediate: a supervisor restarts at once. */
+/**
+ * Returns the pause before attempt number `failures` + 1. The first attempt is immediate, because a supervisor
+ * restarts a sidecar at once.
+ */
 export function reopenPauseMs(failures: number): number {
   return failures === 0 ? 0 : Math.min(maxReopenPauseMs, 10 * 2 ** Math.min(failures, 10));
 }
 
-/** In this process, without those of suspended clusters. */
+/** These are all entries of this process that wait for their next attempt, except those of suspended clusters. */
 const waiting = new Set<Entry>();
-/** A fleet's orchestrator may lose thousands of nodes at once. It tries one in this time. */
+/** A fleet's orchestrator may lose thousands of nodes at once, so it reconnects to only one of them in this time. */
 const paceMs = 20;
 const maxRestingPauseMs = 30_000;
 
 type Identity = Pick<NodeStatus, "systemIdentifier">;
 
 /**
- * Pure: does more of the cluster hold other data than this node? Then it belongs to another one of the same name, at an
- * address that was used before. `others`: what was heard of the others.
+ * Tells whether more nodes of the cluster hold other data than this node does. If so, it belongs to another cluster
+ * of the same name, at an address that was used before. `others` is what was last heard from the other nodes.
  */
 export function isForeign({ systemIdentifier }: Identity, others: readonly Identity[]): boolean {
   if (systemIdentifier === null) {
@@ -72,7 +79,7 @@ type Entry = {
   readonly expected: string | undefined;
   readonly client: SidecarClient;
   view: WatchedNode;
-  /** Node of another cluster: it is neither heard nor called. */
+  /** The node belongs to another cluster, so it is neither heard nor called. */
   foreign: boolean;
   failures: number;
   /** It has the long pause of a suspended cluster. */
@@ -80,7 +87,7 @@ type Entry = {
   timer: NodeJS.Timeout | undefined;
   /** Ends its watch, as if for this reason. */
   cancel: ((end?: WatchEnd) => void) | undefined;
-  /** It rests, and is being asked whether it is still there. */
+  /** The node is in its long heartbeat interval, and is being asked whether it is still there. */
   isAsked: boolean;
 };
 
@@ -93,7 +100,7 @@ export class CohortWatcher {
     this.#options = options;
   }
 
-  /** Start to watch an address; does nothing if it is watched already. `expected` names the node before it is heard. */
+  /** Starts to watch an address, unless it is watched already. `expected` names the node until it has been heard. */
   add(address: string, expected?: string): void {
     if (this.#closed || this.#entries.has(address)) {
       return;
@@ -217,8 +224,9 @@ export class CohortWatcher {
   }
 
   /**
-   * A resting node's silence would be noticed only after its rest. So at each new sign of trouble, all resting nodes
-   * are asked. One that has fallen silent is then lost about `silenceMs` after it did, as if it had never rested.
+   * The silence of a node in its long heartbeat interval would be noticed only after that interval. So at each new
+   * sign of trouble, all such nodes are asked. One that has fallen silent is then lost about `silenceMs` after it
+   * did, as with the short interval.
    */
   #askResting(): void {
     const deadlineMs = (this.#options.silenceMs ?? defaultSilenceMs) / 2;
@@ -234,7 +242,8 @@ export class CohortWatcher {
           entry.cancel?.({ reason: "timeout", message });
         }
       };
-      // It may be this process that was held up: what has come meanwhile is read before the answer counts as missing.
+      // This process may be the one that was held up. So what has arrived meanwhile is read before the answer counts
+      // as missing.
       let hasAnswered = false;
       const timer = setTimeout(() => setImmediate(() => hasAnswered || lose()), deadlineMs).unref();
       void entry.client

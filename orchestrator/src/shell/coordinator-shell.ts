@@ -1,6 +1,6 @@
 /**
- * The thin shell around the coordinator's step machine: performs its calls over gRPC, starts its timers, hands every
- * answer back. Decides nothing. Used by the orchestrators and, in-process, by the CLI.
+ * The thin shell around the coordinator's state machine. It makes the machine's calls over gRPC, starts its timers,
+ * and hands every answer back, but decides nothing. Orchestrators and the command line use it.
  */
 import { assertNever, codeOf, type Logger, messageOf } from "@quorate/common";
 import {
@@ -72,7 +72,7 @@ export class CoordinatorShell {
     return this.#state.attempt?.term;
   }
 
-  /** One attempt, one term. */
+  /** Makes one attempt, which uses one term. */
   change(request: ChangeRequest): Promise<Outcome> {
     if (this.busy) {
       throw new Error("a leader change is already running");
@@ -89,7 +89,7 @@ export class CoordinatorShell {
     this.#dispatch({ kind: "abandon", reason });
   }
 
-  /** Every status that the watcher hears. */
+  /** Call this with every status that the watcher hears. */
   heard(status: NodeStatus): void {
     this.#dispatch({
       kind: "status",

@@ -18,7 +18,10 @@ const askTimeoutMs = 10_000;
 const lookAgainMs = 250;
 const sayAgainMs = 10_000;
 
-/** Null: a sidecar of an older release, or a Postgres without a free connection. The handover does without. */
+/**
+ * Returns null for a sidecar of an older release, or a Postgres without a free connection. The handover then does
+ * without these facts.
+ */
 export function askLeader(
   { host, grpcPort }: NodeStatus,
   checkpoint: boolean,
@@ -28,11 +31,14 @@ export function askLeader(
 }
 
 export type Preparation = ReadinessOptions & {
-  /** Asked just before clients are held: why the handover is no longer wanted. */
+  /** Is asked just before clients are held, and returns why the handover is no longer wanted. */
   readonly obstacle?: () => Promise<string | undefined>;
 };
 
-/** Undefined: the leader holds new transactions, and the running ones are done. Otherwise why not; it continues. */
+/**
+ * Returns undefined when the leader holds new transactions and the running ones are done. Otherwise it returns the
+ * reason, and the leader continues.
+ */
 export async function prepareHandOver(
   session: CohortSession,
   { leader, term, to }: PlannedChangeRequest,

@@ -7,7 +7,7 @@ import type { CohortSession } from "./cohort-session.ts";
 
 const timeoutMs = 60_000;
 const errandMs = 20_000;
-/** For the nodes that the leader didn't need. */
+/** A wake waits this long for the nodes that the leader didn't need. */
 const othersMs = 5_000;
 
 const leaderIn = (session: CohortSession): NodeStatus | undefined =>
@@ -45,14 +45,17 @@ export async function wakeCluster(session: CohortSession, withinMs = timeoutMs):
   return hostPort(host, grpcPort);
 }
 
-/** For an errand that needs a leader. A cluster that can't elect one is left to the errand, which may be its repair. */
+/**
+ * Wakes the cluster for a command that needs a leader. If it can't elect one, the command goes on anyway, because it
+ * may be the repair.
+ */
 export async function wakeIfAsleep(session: CohortSession): Promise<void> {
   if (isAsleep(session.statuses())) {
     await wakeCluster(session, errandMs).catch(() => undefined);
   }
 }
 
-/** False: it was suspended, and has been woken again. Throws the leader's refusal. */
+/** Returns false if the cluster was suspended and has been woken again. It throws the leader's refusal. */
 export async function suspendCluster(session: CohortSession, force: boolean): Promise<boolean> {
   const first = await session.require(
     'a leader (see "quorate explain")',

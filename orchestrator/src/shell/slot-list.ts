@@ -18,7 +18,7 @@ const slotsSql = `select slot_name::text as name, slot_type as kind, coalesce(da
       case when follows then pg_last_wal_replay_lsn() else pg_current_wal_lsn() end as here) as node
   where slot_name <> $1 order by 1`;
 
-/** All but the copier's. */
+/** Lists all slots except the one for the slot sync worker. */
 export async function listSlots(server: LocalServer, statementTimeoutMs: number): Promise<SlotReport[]> {
   const options = { values: [copierSlot], statementTimeoutMs, applicationName: "quorate slots" };
   return (await localQuery(server, slotsSql, options)) as SlotReport[];

@@ -1,4 +1,6 @@
-/** What someone must look at, since when. Each source has at most one alarm, and clears it itself. */
+/**
+ * The alarms about backups, and since when each has lasted. Each source has at most one alarm, and clears it itself.
+ */
 import type { BackupFailure } from "@quorate/backup/backup-failures.ts";
 import type { Alarm } from "@quorate/backup/backup-report.ts";
 
@@ -22,7 +24,7 @@ export class Alarms {
   readonly #active = new Map<AlarmSource, Alarm>();
   readonly #changed: (change: AlarmChange) => void;
 
-  /** `changed`: told when one begins or ends, not when only its words change. */
+  /** `changed` is called when an alarm begins or ends, but not when only its text changes. */
   constructor(changed: (change: AlarmChange) => void) {
     this.#changed = changed;
   }
@@ -54,7 +56,7 @@ export class Alarms {
     return this.#active.has(source);
   }
 
-  /** One of each code. */
+  /** Returns one alarm for each code. */
   list(): Alarm[] {
     return [...new Map([...this.#active.values()].reverse().map((alarm) => [alarm.code, alarm])).values()];
   }

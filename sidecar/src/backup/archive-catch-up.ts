@@ -1,10 +1,10 @@
 /**
- * A node's data that is outdated, while no node has the log any more that it lacks, is brought up to date from the
- * archive: nothing but log is fetched, however large the data.
+ * Brings a node's outdated data up to date from the archive, when no other node has the WAL that it lacks any more.
+ * Only WAL is fetched, however large the data is.
  *
- * What is on disk outside of pg_wal is committed (extension, page gate) and so is everything in the archive (patch 0011). The
- * node's own log is not used: its end may never have been committed. So the archive must hold all log from where
- * recovery begins to beyond the end of the node's own.
+ * Everything on disk outside of pg_wal is committed (by the extension's page gate), and so is everything in the
+ * archive (patch 0011). The node's own WAL is not used, because its end may never have been committed. So the archive
+ * must hold all WAL from where recovery begins to beyond the end of the node's own.
  */
 import { readdir, rm } from "node:fs/promises";
 import { join } from "node:path";
@@ -26,12 +26,12 @@ import {
   replayProgress,
 } from "./node-restore.ts";
 
-/** Of pg_controldata's report, what says from where on log is needed. */
+/** These fields of pg_controldata's report say from where on WAL is needed. */
 export type ControlData = {
   readonly systemIdentifier: string;
   readonly state: string;
   readonly redoLsn: bigint;
-  /** Null: it was a primary last, which would begin with its own log. */
+  /** This is null if the server last ran as a primary, whose recovery would begin with its own WAL. */
   readonly minRecovery: { readonly lsn: bigint; readonly timeline: number } | null;
 };
 
@@ -50,12 +50,12 @@ export type CatchUpInput = {
   /** Where the node's own log ends, committed or not. */
   readonly endLsn: bigint;
   readonly listing: ArchiveListing;
-  /** Of the archive's newest timeline. */
+  /** This is the history of the archive's newest timeline. */
   readonly history: readonly Timeline[];
   readonly segmentBytes: number;
 };
 
-/** Undefined: that is no report of pg_controldata. Pure. */
+/** Returns undefined if the text is no report of pg_controldata. */
 export function parseControlData(text: string): ControlData | undefined {
   const field = (name: string): string | undefined =>
     new RegExp(`^${name}:\\s+(\\S.*)$`, "m").exec(text)?.[1]?.trim();
@@ -76,7 +76,7 @@ export function parseControlData(text: string): ControlData | undefined {
   };
 }
 
-/** Pure. */
+/** Decides whether the archive has all the WAL that the data needs. It is pure. */
 export function planCatchUp(input: CatchUpInput): CatchUpPlan {
   const { control, endLsn, listing, history, segmentBytes } = input;
   const impossible = (reason: string): CatchUpPlan => ({ kind: "impossible", reason });
@@ -111,7 +111,10 @@ export function planCatchUp(input: CatchUpInput): CatchUpPlan {
   };
 }
 
-/** The log, and what hangs on it: slots whose log is gone, and what the last process left behind. */
+/**
+ * Removes the WAL and what depends on it: the slots, whose WAL is then gone, and the files that the last process left
+ * behind.
+ */
 async function dropOwnLog(data: string): Promise<void> {
   const log = join(data, "pg_wal");
   for (const entry of await readdir(log, { withFileTypes: true })) {
@@ -131,7 +134,7 @@ async function dropOwnLog(data: string): Promise<void> {
 
 export type CatchUp =
   | { readonly kind: "caughtUp"; readonly segments: number }
-  /** The data may have been changed: nothing but a new copy helps. */
+  /** The data may have been changed by the attempt, so only a new copy helps now. */
   | { readonly kind: "impossible"; readonly reason: string };
 
 export type OutdatedData = {
@@ -140,7 +143,7 @@ export type OutdatedData = {
   readonly endLsn: bigint;
 };
 
-/** Throws only when it is aborted. `systemIdentifier`: of the cluster, or null if no node could be asked. */
+/** Throws only when it is aborted. `systemIdentifier` is that of the cluster, or null if no node could be asked. */
 export async function catchUpFromArchive(
   options: NodeRestoreOptions,
   outdated: OutdatedData,

@@ -1,4 +1,7 @@
-/** WAL segments of other nodes, by a replication connection: any node may make one, and gets only what is committed. */
+/**
+ * Reads WAL segments from other nodes over a replication connection. Any node may open one, and gets only what is
+ * committed.
+ */
 import { defaultSegmentBytes, segmentNumber, timelineOf } from "@quorate/backup/wal-archive.ts";
 import { codeOf } from "@quorate/common";
 import { readSecret } from "@quorate/config/config-file.ts";
@@ -10,16 +13,19 @@ import { peerAddresses, replicationClient } from "./peers.ts";
 
 export type WalSource = {
   readonly node: string;
-  /** With zeros from `endLsn` on. Null: the node no longer has it. Throws if it can't be asked, or lags. */
+  /**
+   * Returns the segment, with zeros from `endLsn` on, or null if the node no longer has it. It throws if the node
+   * can't be asked, or lags.
+   */
   readonly read: (segment: string, endLsn: bigint) => Promise<Buffer | null>;
 };
 
 const silenceMs = 10_000;
 const removed = "58P01";
-/** Of a message with WAL: "w", its position, the sender's end of WAL, and the time. */
+/** A message with WAL begins with "w", its position, the sender's end of WAL, and the time. */
 const headerBytes = 25;
 
-/** Uses up the client, which is not connected yet. */
+/** Takes a client that is not connected yet, and closes it at the end. */
 export async function readSegment(
   client: pg.Client,
   segment: string,
@@ -57,7 +63,7 @@ export async function readSegment(
   }
 }
 
-/** All other nodes of the cohort, and not only those that have answered (`seen`). */
+/** Returns all other nodes of the cohort, and not only those that have answered (`seen`). */
 export function walSources(config: SidecarConfig, own: NodeStatus, seen: readonly NodeStatus[]): WalSource[] {
   const { replication, tls } = config;
   const others = peerAddresses(own.ruleset?.text).filter(({ id }) => id !== own.node);

@@ -1,6 +1,6 @@
 /**
- * Segments that the leader's archiver has found damaged, and left out: each other node's copy is offered to it in turn.
- * Only the archiver judges a copy. extension/src/backup/archive.c describes the files.
+ * Replaces segments that the leader's archiver has found damaged and has left out. Each other node's copy is offered
+ * to the archiver in turn, and only the archiver judges a copy. extension/src/backup/archive.c describes the files.
  */
 import { existsSync } from "node:fs";
 import { mkdir, readdir, rename, rm, writeFile } from "node:fs/promises";
@@ -14,11 +14,11 @@ import {
 import { codeOf, type Logger, messageOf } from "@quorate/common";
 import type { WalSource } from "./archive-copies.ts";
 
-/** What is asked only when a segment is damaged. */
+/** These facts are fetched only when a segment is damaged. */
 export type Surroundings = {
   readonly sources: readonly WalSource[];
   readonly history: readonly Timeline[];
-  /** Of the leader's log. */
+  /** This is the end of the leader's WAL. */
   readonly endLsn: bigint;
 };
 
@@ -28,7 +28,7 @@ export type DamagedSegmentsOptions = {
   readonly surroundings: () => Promise<Surroundings>;
   /** Marks the segment as ready, and wakes the archiver. */
   readonly offer: (segment: string) => Promise<void>;
-  /** A segment was mended, or given up. */
+  /** Is called when a segment was repaired, or given up. */
   readonly changed: () => void;
 };
 
@@ -44,7 +44,7 @@ type Search = {
 /** A node may be restarting. After this time the segment counts as lost, though that node is still asked. */
 export const patienceMs = 20_000;
 export const retryMs = 60_000;
-/** Each takes the room of three segments until it is archived. */
+/** The offers are limited, because each takes the space of three segments until it is archived. */
 const maxOffers = 4;
 
 export class DamagedSegments {
@@ -64,18 +64,18 @@ export class DamagedSegments {
     return [...this.#searches.values()].some(({ isLost }) => !isLost);
   }
 
-  /** Undefined: it isn't known to be damaged. */
+  /** Returns undefined if the segment isn't known to be damaged. */
   stateOf(segment: string): "searching" | "lost" | undefined {
     const search = this.#searches.get(segment);
     return search && (search.isLost ? "lost" : "searching");
   }
 
-  /** This node no longer leads. The notes stay. */
+  /** Call this when the node no longer leads. The archiver's notes stay on disk. */
   forget(): void {
     this.#searches.clear();
   }
 
-  /** One round at a time. It may take long, and never throws. */
+  /** Runs one round of repairs, unless one is under way. It may take long, and never throws. */
   tend(nowMs: number): Promise<void> {
     this.#round ??= this.#tend(nowMs)
       .catch((error: unknown) => this.#options.logger.warn({ err: error }, "backups: could not mend WAL"))
@@ -142,7 +142,7 @@ export class DamagedSegments {
     return search;
   }
 
-  /** False: there is nothing to offer now. */
+  /** Returns false if there is nothing to offer now. */
   async #offerNext(segment: string, search: Search, around: Surroundings): Promise<boolean> {
     const { logger, offer } = this.#options;
     for (const source of around.sources.filter(({ node }) => !search.tried.has(node))) {
@@ -159,7 +159,7 @@ export class DamagedSegments {
         logger.warn({ segment }, `backups: no copy of the segment from ${source.node}: ${messageOf(error)}`);
       }
     }
-    // The disk may have failed only for a moment.
+    // The node's own file is offered once more, because the disk may have failed only for a moment.
     if (search.isRechecked || !existsSync(path.join(this.#wal, segment))) {
       return false;
     }
@@ -169,7 +169,10 @@ export class DamagedSegments {
     return true;
   }
 
-  /** With its neighbours, because the damage may be in their part of a record that crosses. False: the node lacks it. */
+  /**
+   * Fetches a segment with its neighbours, because the damage may be in their part of a record that crosses the
+   * boundary. Returns false if the node lacks the segment.
+   */
   async #fetch(segment: string, source: WalSource, { history, endLsn }: Surroundings): Promise<boolean> {
     const own = await source.read(segment, endLsn);
     if (own === null) {

@@ -1,4 +1,4 @@
-/** When the leader looks through the archive, and what a hole in it means. Pure. */
+/** Decides when the leader checks the archive, and what a gap in it means. It is pure. */
 import type { BackupReport } from "@quorate/backup/backup-report.ts";
 import type { Backup } from "@quorate/backup/repository-info.ts";
 import { defaultSegmentBytes, segmentNumber } from "@quorate/backup/wal-archive.ts";
@@ -6,7 +6,10 @@ import { defaultSegmentBytes, segmentNumber } from "@quorate/backup/wal-archive.
 /** The first segment that is lost to the archive and that restores from the newest backup would need. */
 export type Gap = { readonly segment: string; readonly sinceMs: number };
 
-/** Whether a backup begins after the gap, so that restores from it don't need what is lost. By the log, not by clocks. */
+/**
+ * Tells whether a backup begins after the gap, so that restores from it don't need what is lost. It compares WAL
+ * positions, and not clocks.
+ */
 export function closesGap(
   { walStart }: Pick<Backup, "walStart">,
   { segment }: Pick<Gap, "segment">,
@@ -17,7 +20,10 @@ export function closesGap(
   );
 }
 
-/** `first`: what the check found. Another segment than before is another gap, and wants another backup. */
+/**
+ * `first` is the first lost segment that the check has found. If it differs from the previous one, this is a new gap,
+ * which needs a new backup.
+ */
 export function gapNow(before: Gap | null, first: string | undefined, nowMs: number): Gap | null {
   if (first === undefined) {
     return null;
@@ -25,7 +31,7 @@ export function gapNow(before: Gap | null, first: string | undefined, nowMs: num
   return before?.segment === first ? before : { segment: first, sinceMs: nowMs };
 }
 
-/** As a leader tells it; null: it tells of none. */
+/** Returns the gap that a leader reports, or null if it reports none. */
 export function reportedGap(report: BackupReport | null): Gap | null {
   const segment = report?.archive?.gap ?? null;
   const alarm = report?.alarms.find(({ code }) => code === "archive_gap");
@@ -47,12 +53,15 @@ export const noPlan: CheckPlan = { atMs: 0, repairing: false, gap: null };
 export type CheckInput = {
   readonly plan: CheckPlan;
   readonly waitingSegments: number;
-  /** As far as known, without asking again. */
+  /** This is the newest backup as far as it is known without asking the repository again. */
   readonly newest: Pick<Backup, "walStart"> | undefined;
   readonly nowMs: number;
 };
 
-/** At its time; as soon as everything that waited is archived; and as soon as there is a backup that closes the gap. */
+/**
+ * A check is due at its planned time, as soon as all waiting segments are archived, and as soon as a backup closes
+ * the gap.
+ */
 export function isCheckDue({ plan, waitingSegments, newest, nowMs }: CheckInput): boolean {
   if (nowMs >= plan.atMs) {
     return true;
@@ -68,7 +77,7 @@ export type CheckResult = {
   readonly missing: readonly string[];
   readonly lost: readonly string[];
   readonly nowMs: number;
-  /** Until what was marked should be archived. */
+  /** The segments that were marked should be archived within this time. */
   readonly settleMs: number;
 };
 
@@ -81,7 +90,7 @@ export function planAfterCheck({ before, missing, lost, nowMs, settleMs }: Check
   };
 }
 
-/** Nothing could be found out: what was known stays. */
+/** Plans the next check after one that could find out nothing, and keeps what was known. */
 export function planAgain(before: CheckPlan, nowMs: number): CheckPlan {
   return { atMs: nowMs + gapCheckIntervalMs, repairing: false, gap: before.gap };
 }

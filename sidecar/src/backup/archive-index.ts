@@ -20,7 +20,10 @@ export type Stretch = {
 
 const segmentBytes = BigInt(defaultSegmentBytes);
 const perDirectory = 0x1_0000_0000n / segmentBytes;
-/** Listed again at each check, of those since the newest backup and of those before it. Eight hold 32 GB of WAL. */
+/**
+ * Each check lists this many directories again, both of those since the newest backup and of those before it. Eight
+ * hold 32 GB of WAL.
+ */
 const relisted = 8;
 
 const min = (a: bigint, b: bigint): bigint => (a < b ? a : b);
@@ -45,13 +48,13 @@ export function stretchesOf(history: readonly Timeline[], first: bigint, end: bi
 export const numberOf = (segment: string): bigint => segmentNumber(segment, defaultSegmentBytes);
 
 export class ArchiveIndex {
-  /** `round`: of the check that listed it last. */
+  /** `round` is the number of the check that last listed the directory. */
   readonly #directories = new Map<string, { readonly bits: bigint; readonly round: number }>();
   #round = 0;
 
   /**
-   * The directories to list in this check. `existing`: all that the archive has. `recent`: the stretches since the
-   * newest backup began, all of which must be known. `old`: those before.
+   * Returns the directories to list in this check. `existing` has all directories of the archive. `recent` has the
+   * stretches since the newest backup began, all of which must be known, and `old` has those before it.
    */
   choose(existing: readonly string[], recent: readonly Stretch[], old: readonly Stretch[]): string[] {
     this.#round++;
@@ -84,7 +87,7 @@ export class ArchiveIndex {
     return [...new Set([...chosen, ...existing.slice(-1)])].sort();
   }
 
-  /** `directories`: those that `listing` is of. */
+  /** `directories` are those that the listing covers. */
   take(directories: readonly string[], { segments }: ArchiveListing): void {
     const found = new Map(directories.map((directory) => [directory, 0n]));
     for (const { name } of segments) {
@@ -95,7 +98,7 @@ export class ArchiveIndex {
     }
   }
 
-  /** Also if its directory was never listed. */
+  /** A directory that was never listed also counts as lacking segments. */
   lacks(stretch: Stretch): boolean {
     return this.#lacking(stretch) !== 0n;
   }

@@ -1,6 +1,6 @@
 /**
- * The leader's care for the archive: its place in the repository, waiting and failed segments, gaps and their repair.
- * Only the leader does this; a node that no longer leads forgets all of it.
+ * The leader's work on the archive. It creates the stanza, watches waiting and failed segments, and finds and repairs
+ * gaps. A node that no longer leads forgets all of this state.
  */
 import { readFile, rm } from "node:fs/promises";
 import type { BackupFailure } from "@quorate/backup/backup-failures.ts";
@@ -49,15 +49,17 @@ export type ArchiveKeeperOptions = {
   readonly postgres: LocalPostgres;
   readonly owner: PostgresOwner;
   readonly pgbackrest: Pgbackrest;
-  /** Whether the repository is within this node's own reach: only there a place in it can be made. */
+  /** Tells whether this node reaches the repository directly. Only then can it create the stanza. */
   readonly holdsRepository: boolean;
   /** The repository may be younger than the leader's timeline, so Postgres may not push its history file there. */
   readonly isLate?: boolean;
   /** The other nodes, for copies of damaged segments. */
   readonly walSources: () => Promise<WalSource[]>;
-  /** With several repositories. */
+  /** There is a queue only if the node has several repositories. */
   readonly queue?: Pick<WalQueue, "names" | "seenThrough"> | undefined;
-  /** The keeper of the first repository, if this is another: it mends damaged segments for all. */
+  /**
+   * If this is for another repository, this is the manager of the first one, which repairs damaged segments for all.
+   */
   readonly first?: ArchiveKeeper | undefined;
   readonly alarms: Alarms;
   readonly logger: Logger;
@@ -74,8 +76,9 @@ function archiveCode({ code }: BackupFailure): BackupFailure["code"] {
 }
 
 /**
- * So many segments may be marked at once: pgBackRest drops the oldest waiting one whenever more than the limit wait,
- * also in a repository that works again. Half of the limit leaves room for what the leader writes meanwhile. Pure.
+ * Returns how many segments may be marked at once. pgBackRest drops the oldest waiting segment whenever more than the
+ * limit wait, even in a repository that works again. Half of the limit leaves room for what the leader writes
+ * meanwhile.
  */
 export function roomForRepair(limitBytes: number, waitingSegments: number): number {
   return Math.max(0, Math.floor(limitBytes / 2 / defaultSegmentBytes) - waitingSegments);
@@ -131,7 +134,7 @@ export class ArchiveKeeper {
     return this.#plan.gap;
   }
 
-  /** Commits wait in the segment that is being written, or in a damaged one. */
+  /** Tells whether commits wait in the segment that is being written, or in a damaged one. */
   get waits(): boolean {
     return (this.#restorable?.closeAtMs ?? null) !== null || this.#damage.isSearching;
   }
@@ -155,7 +158,7 @@ export class ArchiveKeeper {
     };
   }
 
-  /** This node doesn't lead (any more). */
+  /** Call this when the node doesn't lead. */
   forget(): void {
     this.#state = null;
     this.#plan = noPlan;
@@ -169,7 +172,7 @@ export class ArchiveKeeper {
     this.#options.alarms.clear("archiver", "lag", "gap", "conflict");
   }
 
-  /** What waits, and why: needs no repository. */
+  /** Finds out which WAL waits to be archived, and why. This doesn't need the repository. */
   async look(status: NodeStatus, nowMs: number): Promise<void> {
     const { config, postgres, paths, alarms, pgbackrest } = this.#options;
     if (!this.#readable) {
@@ -199,7 +202,8 @@ export class ArchiveKeeper {
       this.#plan = { ...this.#plan, atMs: Math.min(this.#plan.atMs, nowMs) };
     }
     const waitingBytes = state.waitingSegments * defaultSegmentBytes;
-    // A segment that is dated ahead has waited since the clock was set back, which was when `#ledSinceMs` was renewed.
+    // A segment with a date in the future has waited since the clock was set back, which is when `#ledSinceMs` was
+    // renewed.
     const waitsSinceMs = state.oldestWaitingAtMs ?? nowMs;
     const lateMs = nowMs - (isInFuture(waitsSinceMs, nowMs) ? this.#ledSinceMs : waitsSinceMs);
     const { failure } = state;
@@ -237,7 +241,7 @@ export class ArchiveKeeper {
       });
   }
 
-  /** With a repository that can be read. Throws BackupError. */
+  /** Does the work that needs a readable repository. It throws a BackupError. */
   async tend(status: NodeStatus, info: RepositoryInfo, nowMs: number): Promise<void> {
     await this.prepareRepository(info);
     await this.#offerHistory(status.term, info);
@@ -270,7 +274,9 @@ export class ArchiveKeeper {
     }
   }
 
-  /** Before the first backup ends, because no restore can begin without that file. */
+  /**
+   * Offers the timeline's history file before the first backup ends, because no restore can begin without that file.
+   */
   async #offerHistory(term: number, info: RepositoryInfo): Promise<void> {
     const { isLate = false, postgres, owner } = this.#options;
     if (!isLate || this.#historyTerm === term || (info.kind === "ok" && info.backups.length > 0)) {
@@ -282,7 +288,7 @@ export class ArchiveKeeper {
     this.#historyTerm = term;
   }
 
-  /** Any of Postgres's processes looks for work at this signal. */
+  /** Every process of Postgres looks for work when it gets SIGUSR1. */
   async #wakeArchiver(): Promise<void> {
     const sql = "select pid from pg_stat_activity where backend_type = 'archiver'";
     for (const { pid } of await localQuery(this.#options.postgres, sql)) {
@@ -290,7 +296,10 @@ export class ArchiveKeeper {
     }
   }
 
-  /** On the leader, and on the node that has the repository: a place for this cluster, without which nothing is pushed. */
+  /**
+   * Makes sure that the repository has this cluster's stanza, without which nothing is pushed. The leader calls this,
+   * and so does the node that holds the repository.
+   */
   async prepareRepository(info: RepositoryInfo): Promise<void> {
     const { paths, holdsRepository, postgres } = this.#options;
     const ready = (await readFile(paths.readyFile, "utf8").catch(() => null)) !== null;
@@ -320,7 +329,7 @@ export class ArchiveKeeper {
   async #repair(status: NodeStatus, info: RepositoryInfo, nowMs: number): Promise<void> {
     const { pgbackrest, postgres, owner, config, alarms, logger } = this.#options;
     const history = await localHistory(postgres.dataDirectory, status.term);
-    // Before the listing: a segment that leaves the queue meanwhile is in neither.
+    // The queue is read before the listing. Otherwise a segment that leaves the queue in between would be in neither.
     const queued = new Set(await this.#options.queue?.names());
     const fail = (error: unknown): never => {
       this.#failed = { error, atMs: nowMs };

@@ -1,4 +1,4 @@
-/** One check of the archive by the leader: what is there since the oldest sound backup, and what is missing. */
+/** Makes one check of the archive for the leader: what it has since the oldest sound backup, and what is missing. */
 import type { ArchiveListing } from "@quorate/backup/archive-listing.ts";
 import { ofPresentHistory } from "@quorate/backup/internal/histories.ts";
 import type { Pgbackrest } from "@quorate/backup/pgbackrest.ts";
@@ -8,17 +8,20 @@ import { ArchiveIndex, numberOf, stretchesOf } from "./archive-index.ts";
 import { missingHistory } from "./archive-watch.ts";
 
 export type Survey = {
-  /** Of the sound backups. */
+  /** This is the newest sound backup. */
   readonly newest: Backup;
-  /** The oldest one whose own WAL is not known to be missing. */
+  /** This is the oldest sound backup whose own WAL is not known to be missing. */
   readonly oldestWhole: Backup | undefined;
-  /** Of the directories that were listed this time, which include the last. */
+  /** The listing covers only the directories of this check, which always include the last one. */
   readonly listing: ArchiveListing;
   /** The archive has every segment from the newest backup to just before this number. */
   readonly seenUntil: bigint;
-  /** Complete, committed, and not usable in the archive; oldest first. Of a long gap only its ends. */
+  /**
+   * These segments are complete and committed, but the archive has no usable copy. The oldest comes first. Of a long
+   * gap, only its two ends are named.
+   */
   readonly absent: readonly string[];
-  /** Those that are there, but have failed a verification. */
+  /** These segments are in the archive, but have failed a verification. */
   readonly bad: ReadonlySet<string>;
 };
 
@@ -39,7 +42,7 @@ function soundBackups(info: RepositoryInfo, history: readonly Timeline[]): Backu
 export class ArchiveSurvey {
   readonly #index = new ArchiveIndex();
 
-  /** Null: there is no sound backup to check for. */
+  /** Returns null if there is no sound backup to check for. */
   async check(
     pgbackrest: Pick<Pgbackrest, "info" | "listArchive">,
     info: RepositoryInfo,
@@ -71,7 +74,7 @@ export class ArchiveSurvey {
     });
     const listing = withoutBad(all, bad);
     index.take(chosen, listing);
-    // After the listing: WAL that has expired meanwhile must not count as missing.
+    // The backups are read again after the listing, because WAL that has expired meanwhile must not count as missing.
     const kept = soundBackups(await pgbackrest.info(), history).filter(
       ({ walStart }) => numberOf(walStart) <= start,
     );

@@ -27,9 +27,9 @@ export type ArchiveState = {
   readonly waitingSegments: number;
   readonly oldestWaitingAtMs: number | null;
   readonly failure: BackupFailure | null;
-  /** Since the last look WAL was dropped. */
+  /** This is true if WAL was dropped since the last check. */
   readonly dropped: boolean;
-  /** Null: the server has no proof that it leads. */
+  /** This is null if the server has no proof that it leads. */
   readonly commits: (CommitSample & { readonly term: number }) | null;
 };
 
@@ -46,7 +46,10 @@ async function unlessMissing<T>(work: Promise<T>): Promise<T | null> {
   }
 }
 
-/** What the push script left: exit code and words; nothing, if the node's own disk had no room for them. Pure. */
+/**
+ * Explains what the push script has left, which is its exit code and its output. The file is empty if the node's own
+ * disk had no space for them.
+ */
 export function pushFailure(text: string, freeBytes: number | null): BackupFailure {
   const newline = text.indexOf("\n");
   if (newline < 0) {
@@ -89,7 +92,10 @@ export async function waitingSegmentsIn(dataDirectory: string): Promise<string[]
     .sort();
 }
 
-/** Those that the archiver has left out in the last minute. Later they are mended, or have their alarm. */
+/**
+ * Returns the segments that the archiver has left out in the last minute. Older ones have been repaired, or have an
+ * alarm.
+ */
 export async function justDamagedIn(dataDirectory: string): Promise<string[]> {
   const notes = path.join(dataDirectory, "pg_wal/archive_status/damaged");
   const found: string[] = [];
@@ -145,7 +151,7 @@ export function missingHistory(listing: ArchiveListing, history: readonly Timeli
   return names.slice(-1).filter((name) => !listing.histories.includes(name));
 }
 
-/** From `firstSegment` on: complete, committed, and not in a listing of the whole archive. Pure. */
+/** Returns the complete and committed segments from `firstSegment` on that a listing of the whole archive lacks. */
 export function missingSegments(
   listing: ArchiveListing,
   history: readonly Timeline[],
@@ -169,11 +175,11 @@ export async function markReady(dataDirectory: string, owner: PostgresOwner, nam
 }
 
 export type RepairOutcome = {
-  /** Marked, to be pushed. */
+  /** These are now marked, so the archiver will push them. */
   readonly marked: readonly string[];
-  /** Waiting already. */
+  /** These were marked already. */
   readonly waiting: readonly string[];
-  /** Not here any more: a gap. */
+  /** These are no longer on this node, so they are a gap. */
   readonly lost: readonly string[];
 };
 
@@ -181,7 +187,7 @@ export async function repairArchive(
   dataDirectory: string,
   owner: PostgresOwner,
   missing: readonly string[],
-  /** At most so many are marked, the oldest first. */
+  /** At most this many are marked, the oldest first. */
   room: number,
 ): Promise<RepairOutcome> {
   const wal = path.join(dataDirectory, "pg_wal");

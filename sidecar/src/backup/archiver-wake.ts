@@ -1,7 +1,7 @@
 /**
- * When Postgres's archiver is woken, which sleeps for a minute after three failures: when something waits, the last thing
- * that happened to it was a failure, and it has been idle for a while; for twice as long each time when that didn't help,
- * until it sleeps as long as it would by itself. Pure.
+ * Decides when to wake Postgres's archiver, which sleeps for a minute after three failures. It is woken when WAL
+ * waits, its last attempt has failed, and it has been idle for a while. That time doubles whenever waking didn't
+ * help, up to the minute that it would sleep by itself. It is pure.
  */
 
 export type ArchiverFacts = {

@@ -48,13 +48,13 @@ type Options = {
   readonly alarms: Alarms;
   readonly runner: BackupRunner;
   readonly clock: () => number;
-  /** False: a restore test of another repository has this node's room for it. */
+  /** Returns false while a restore test of another repository uses this node's space. */
   readonly mayTest?: (() => boolean) | undefined;
 };
 
 type Task = "restoreTest" | "verify";
 
-/** Whose files a backup copies, and the other node that takes part. */
+/** Says whose files a backup copies, and which other node takes part. */
 type Source = {
   readonly from: string;
   readonly other: RemotePostgres | "self";
@@ -78,7 +78,7 @@ export class BackupDuties {
     this.#startedAtMs = options.clock();
   }
 
-  /** What this node has done by then is dated in the future now. */
+  /** Moves the times of this node's earlier work to the present, because they would now lie in the future. */
   clockWasSetBack(nowMs: number): void {
     const at = new Date(nowMs).toISOString();
     const redated = <Run extends { at: string }>(run: Run | null): Run | null =>
@@ -108,7 +108,10 @@ export class BackupDuties {
     return this.#seen;
   }
 
-  /** The node whose turn it is can't begin now. That is no reason for the next one, or the leader, to take over. */
+  /**
+   * Call this if the node whose turn it is can't begin now. That is no reason for the next node, or the leader, to
+   * take over.
+   */
   restartTurns(): void {
     this.#firstSeen.atMs("backup", null, 0);
   }
@@ -118,13 +121,19 @@ export class BackupDuties {
     return this.#wantsBackup(nowMs) || isDue("restoreTest") || isDue("verify");
   }
 
-  /** Checks count from each sidecar's own start. So one may be due only here, where it can never get its turn. */
+  /**
+   * The schedules of restore tests and verifications count from each sidecar's own start. So one may be due only on a
+   * node that can never get its turn, and that must not keep the cluster awake.
+   */
   keepsAwake(own: NodeStatus | undefined, nowMs: number): boolean {
     const checks = own !== undefined && takesTurns(own, this.#seen, this.#exclusive);
     return checks ? this.isDue(nowMs) : this.#wantsBackup(nowMs);
   }
 
-  /** How old the newest backup is; and what others have done since this node failed at it. */
+  /**
+   * Raises the alarm for a backup that is too old, and clears the alarms of work that another node has since done
+   * successfully.
+   */
   judge(nowMs: number): void {
     const { repository, alarms } = this.#options;
     const leaderMs = nowMs + this.#leaderAheadMs;
@@ -194,7 +203,10 @@ export class BackupDuties {
       : { nodes, endedAtMs: isInFuture(endedAtMs, this.#options.clock()) ? 0 : endedAtMs };
   }
 
-  /** The wait after damaged backups may last a day. The cluster may check its backups meanwhile, rest and sleep. */
+  /**
+   * The wait after damaged backups may last a day. Meanwhile no backup counts as wanted, so that the cluster can
+   * verify its backups and be suspended.
+   */
   #wantsBackup(nowMs: number): boolean {
     return (
       this.#due(nowMs) !== null && nowMs >= retryAtMs(this.#attempts, this.#backup.takeoverSeconds * 1000)
@@ -286,8 +298,8 @@ export class BackupDuties {
   }
 
   /**
-   * A node copies its own files. One that alone can make backups has a choice: a follower's files before the leader's,
-   * and sound ones before damaged ones.
+   * Usually a node copies its own files. If it is the only one that can make backups, it prefers a follower's files
+   * to the leader's, and sound files to damaged ones.
    */
   #source(own: NodeStatus): Source | undefined {
     const nodes = seenNodes(own, this.#seen, this.#exclusive);

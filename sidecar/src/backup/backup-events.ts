@@ -1,6 +1,6 @@
 /**
- * Backups in the audit trail (`quorate events`): what was made, tested and verified, what failed, which alarm began
- * and ended. Kept by this node, and by every other one in reach, so that it is there when this node is lost.
+ * Writes backups into the audit trail (`quorate events`): what was made, tested and verified, what failed, and which
+ * alarm began and ended. Every node that can be reached stores the events, so that they survive the loss of this one.
  */
 
 import type { RepositoryRole } from "@quorate/backup/pgbackrest-conf.ts";
@@ -16,7 +16,7 @@ export type BackupHost = {
   readonly changed: () => void;
   /** Keeps a line of the audit trail. */
   readonly record: (event: string) => Promise<void>;
-  /** Once for each backup that found damaged pages on this node, and again after a restart. */
+  /** Is called once for each backup that found damaged pages on this node, and again after a restart. */
   readonly foundDamage?: (damage: BackupDamage) => void;
 };
 
@@ -33,11 +33,11 @@ export type BackupEvent = {
   readonly outcome: string;
   readonly ok: boolean;
   readonly durationMs: number;
-  /** Of an alarm or a failure, as in errors.md. */
+  /** This is the code of an alarm or a failure, as listed in docs/errors.md. */
   readonly code?: string;
 };
 
-/** In the form that coordinators write, too (orchestrator/src/events.ts). Pure. */
+/** Formats an event in the same way as coordinators do (orchestrator/src/events.ts). */
 export function eventLine(
   event: BackupEvent,
   who: { readonly id: string; readonly node: string; readonly term: number; readonly atMs: number },
@@ -54,7 +54,7 @@ export function eventLine(
   });
 }
 
-/** Pure. */
+/** Turns the beginning or the end of an alarm into an event. */
 export function alarmEvent({ kind, alarm }: AlarmChange, nowMs: number): BackupEvent {
   const { code, message, todo, since } = alarm;
   if (kind === "raised") {

@@ -100,7 +100,7 @@ export function registerBackupMetrics(registry: Registry, report: () => BackupRe
     labelNames: ["code"],
     registers,
   });
-  // The first collects for all: one report for a scrape.
+  // The first gauge's `collect` sets all of them, so that a scrape needs only one report.
   const first = gauges[0];
   if (first === undefined) {
     return;

@@ -9,7 +9,7 @@ type Options = {
   readonly logger: Logger;
   readonly clock: () => number;
   readonly changed: () => void;
-  /** The repository may have changed. */
+  /** Is called after each job, because the repository may have changed. */
   readonly ended: () => void;
   readonly tell: (event: BackupEvent) => void;
 };
@@ -19,7 +19,7 @@ export type Job = {
   readonly row: BackupEvent["row"];
   readonly reason: string;
   readonly run: (work: BackupWork) => Promise<Outcome>;
-  /** Not called if it was only too early. */
+  /** This isn't called if the job was only too early and will be tried again. */
   readonly done: (outcome: Outcome) => void;
 };
 
@@ -39,12 +39,12 @@ export class BackupRunner {
     return this.#running;
   }
 
-  /** A wait that has become longer than it was is over, because the clock was set back. */
+  /** A pause that has become longer than it was planned counts as over, because the clock must have been set back. */
   isFree(nowMs: number): boolean {
     return this.#running === null && (nowMs >= this.#notBeforeMs || nowMs < this.#notBeforeMs - 2 * retryMs);
   }
 
-  /** After the signal has been aborted. */
+  /** Waits for the running job. The caller must have aborted the signal first. */
   end(): Promise<void> {
     return this.#work;
   }

@@ -1,4 +1,4 @@
-/** When which backup is due. Pure: time and what there is come as data. */
+/** Decides which backup is due when. It is pure: the time and the existing backups come as data. */
 import type { BackupFailure } from "@quorate/backup/backup-failures.ts";
 import type { BackupReport } from "@quorate/backup/backup-report.ts";
 import type { Backup } from "@quorate/backup/repository-info.ts";
@@ -12,7 +12,7 @@ import { closesGap, type Gap } from "./archive-gap.ts";
 export type Due = { readonly type: BackupType; readonly sinceMs: number; readonly reason: string };
 
 const parsed = new Map<string, Cron>();
-/** The same few questions are asked every two seconds, until the next backup is made. */
+/** The answers are cached, because the same few questions are asked every two seconds until the next backup is made. */
 const answers = new Map<string, number | null>();
 const mostAnswers = 1_000;
 
@@ -40,7 +40,10 @@ const satisfiedBy: Readonly<Record<BackupType, readonly BackupType[]>> = {
   incr: ["full", "diff", "incr"],
 };
 
-/** Without those that a wrong clock has dated ahead. They would stop the schedule and its alarm until that date. */
+/**
+ * Leaves out the backups that a wrong clock has dated in the future. They would stop the schedule and its alarm until
+ * that date.
+ */
 export const datedBackups = (backups: readonly Backup[], nowMs: number): Backup[] =>
   backups.filter(({ startedAtMs }) => !isInFuture(startedAtMs, nowMs));
 
@@ -60,7 +63,10 @@ export type ScheduleInput = {
   readonly term?: number;
 };
 
-/** The most complete backup that is due; null: none. A missed run is made up for once. */
+/**
+ * Returns the most complete type of backup that is due, or null. After downtime, one backup is made to catch up,
+ * however many were missed.
+ */
 export function dueBackup({ schedule, backups, nowMs, gap, term = 0 }: ScheduleInput): Due | null {
   const good = backups.filter(({ damaged }) => !damaged);
   if (!good.some(({ type }) => type === "full")) {
@@ -107,7 +113,7 @@ export function dueBackup({ schedule, backups, nowMs, gap, term = 0 }: ScheduleI
     : null;
 }
 
-/** Of a task that isn't a backup, like a restore test: due once per run of its schedule. */
+/** A task that isn't a backup, such as a restore test, is due once for each run of its schedule. */
 export function isTaskDue(
   cron: string | null,
   lastMs: number | null,
@@ -173,7 +179,7 @@ export function ageAlarm(
     : null;
 }
 
-/** The first run of any schedule after a moment. Infinity: there is none. */
+/** Returns the first run of any schedule after a moment, or Infinity if there is none. */
 export function nextWorkMs({ schedule, restoreTest, verify }: BackupConfig, afterMs: number): number {
   const all = [schedule.full, schedule.diff, schedule.incr, restoreTest, verify];
   return Math.min(...all.flatMap((cron) => (cron === null ? [] : (nextRunMs(cron, afterMs) ?? []))));

@@ -1,8 +1,10 @@
 /**
- * Backups of one node in one repository: prepares pgBackRest, watches the archive while this node leads, makes backups, restore tests
- * and verifications when it is its turn, restores a new node from a backup, and reports all of it.
+ * Runs the backups of one node in one repository. It prepares pgBackRest, and watches the archive while this node
+ * leads. When it is this node's turn, it makes backups, restore tests and verifications. It also restores a new node
+ * from a backup.
  *
- * One look at everything every `tickMs`; backup-duties.ts begins what is due, and backup-runner.ts runs it.
+ * The service checks everything once every `tickMs`. backup-duties.ts begins what is due, and backup-runner.ts runs
+ * it.
  */
 
 import { once } from "node:events";
@@ -48,23 +50,26 @@ export type BackupServiceOptions = {
   readonly logger: Logger;
   readonly peers?: Pick<Peers, "ask" | "tell" | "close">;
   readonly repositoryId?: string | undefined;
-  /** Whether the running Postgres archives. Default: it does. */
+  /** Tells whether the running Postgres archives its WAL. By default it is assumed to. */
   readonly archives?: () => boolean;
-  /** Default: the first. A former one only gets WAL. */
+  /** The default is the first repository. A former repository gets only WAL, and no backups. */
   readonly role?: RepositoryRole;
-  /** The node has others (node-backups.ts). */
+  /** The node has further repositories (see node-backups.ts). */
   readonly isOneOfSeveral?: boolean;
-  /** The service of the first repository, if this is another. */
+  /** If this service is for another repository, this is the service of the first one. */
   readonly first?: BackupService;
   readonly mayTest?: () => boolean;
-  /** For tests of schedules. */
+  /** Tests of schedules replace the clock. */
   readonly clock?: () => number;
 };
 
 const tickMs = 2_000;
-/** Two that look at the same moment would both close the segment. The first may show that the former one isn't needed. */
+/**
+ * The first ticks are staggered, because two services that check at the same moment would both close the WAL segment.
+ * The first service may also find that the former repository isn't needed any more.
+ */
 const firstTickMs: Readonly<Record<RepositoryRole, number>> = { first: 0, second: tickMs / 2, former: 5_500 };
-/** In a row, before an alarm: a look also fails when Postgres has just stopped. */
+/** An alarm takes this many failures in a row, because a check also fails when Postgres has just stopped. */
 const toleratedFailures = 5;
 
 export class BackupService {
@@ -87,13 +92,13 @@ export class BackupService {
   readonly #damage: DamageWatch;
   readonly #role: RepositoryRole;
   readonly #queue: WalQueue;
-  /** Apart from the looks, which may wait long for the repository. */
+  /** The queue has a ticker of its own, because the other checks may wait for the repository for a long time. */
   readonly #drainer: Ticker;
   #host: BackupHost | null = null;
   #ticker: Ticker | undefined;
   #failedLooks = 0;
   #tickedAtMs = 0;
-  /** Of the Postgres with this pid. */
+  /** Says whether the Postgres with this pid archives. */
   #archiving: { readonly pid: NodeStatus["pid"]; readonly isOn: boolean } | undefined;
 
   constructor(options: BackupServiceOptions) {
@@ -209,7 +214,7 @@ export class BackupService {
           });
   }
 
-  /** Directories, configuration, scripts. Throws ConfigError. */
+  /** Writes the directories, the configuration and the scripts of pgBackRest. It throws a ConfigError. */
   prepare(): void {
     const { config, owner } = this.#options;
     const all = { config, paths: this.#paths, stanza: this.#stanza, postgres: this.#local(), owner };
@@ -270,7 +275,10 @@ export class BackupService {
     await this.#server?.end();
   }
 
-  /** Before a former repository is left. False: this was ended meanwhile. */
+  /**
+   * Pushes the remaining WAL before a former repository is given up. Returns false if the service was ended
+   * meanwhile.
+   */
   async pushRest(): Promise<boolean> {
     await this.#drainer.stop();
     const [first] = await this.#queue.lastDrain();
@@ -286,7 +294,10 @@ export class BackupService {
     return true;
   }
 
-  /** Right after initdb, so that the first full segment can be archived. The start doesn't depend on it. */
+  /**
+   * Creates the stanza right after initdb, so that the first full segment can be archived. The start of Postgres
+   * doesn't depend on it.
+   */
   async dataMade(): Promise<void> {
     if (this.#holdsRepository) {
       const made = this.#archive.makeStanza().catch((error: unknown) => this.#trouble(error));
@@ -337,7 +348,10 @@ export class BackupService {
     return this.#role !== "former" && remoteRepository(config.backup, config.host) === null;
   }
 
-  /** An only repository gets nothing into its queue, but may have a rest from the time when there were several. */
+  /**
+   * If there is only one repository, nothing is added to its queue. But the queue may still have segments from a time
+   * when there were several.
+   */
   async #drain(): Promise<void> {
     await this.#queue.drain();
     if (this.#options.isOneOfSeveral !== true && this.#queue.isEmpty) {
@@ -393,7 +407,7 @@ export class BackupService {
     }
   }
 
-  /** Until its first look, a sidecar can't count on a Postgres that was there before it. */
+  /** Until the first check, the sidecar can't assume that a Postgres which it has adopted archives. */
   get #archives(): boolean {
     return this.#archiving?.isOn ?? this.#options.archives?.() ?? true;
   }
@@ -416,7 +430,10 @@ export class BackupService {
     return this.#archives;
   }
 
-  /** False: nothing can be decided. A failed check of the archive must not keep backups from being made. */
+  /**
+   * Returns false if too little is known to decide anything. A failed check of the archive must not keep backups from
+   * being made.
+   */
   async #look(status: NodeStatus, leads: boolean, look: Look, nowMs: number): Promise<boolean> {
     const failures: unknown[] = [];
     const note = (error: unknown): void => void failures.push(error);
@@ -445,7 +462,7 @@ export class BackupService {
     return true;
   }
 
-  /** At the start, and after each piece of work: the program may have been upgraded meanwhile. */
+  /** Runs at the start and after each piece of work, because pgBackRest may have been upgraded meanwhile. */
   #checkVersion(): void {
     void this.#pgbackrest.versionFailure().then((failure) => this.#alarms.set("version", failure));
   }

@@ -15,21 +15,26 @@ import type { Due } from "./backup-schedule.ts";
 export type SeenNode = {
   readonly id: string;
   readonly role: "leader" | "follower" | "observer";
-  /** Streams from the leader, or leads; and its sidecar, if one can ask it, answers. */
+  /** The node leads or streams from the leader, and its sidecar answers if it can be asked at all. */
   readonly healthy: boolean;
-  /** False: it is healthy, but can't make backups: the repository is on another node's disk. */
+  /** This is false if the node can't make backups, because the repository is on another node's disk. */
   readonly able: boolean;
-  /** It makes a backup right now. */
+  /** The node is making a backup right now. */
   readonly busy: boolean;
-  /** The check that it runs right now. That may take long, and keeps no other node from a backup. */
+  /**
+   * This names the restore test or verification that the node is running. That may take long, so it keeps no other
+   * node from a backup.
+   */
   readonly checks?: string | undefined;
-  /** When its last attempt failed; null: it succeeded, or there was none. */
+  /** This is when its last attempt failed. It is null if that succeeded, or if there was none. */
   readonly failedAtMs: number | null;
-  /** A backup has found them, and they are still there. */
+  /** A backup has found corrupt pages on this node, and they are still there. */
   readonly hasBadPages?: boolean;
 };
 
-/** The damaged backups since the last sound one. `nodes`: whose files each of them copied, oldest first. */
+/**
+ * Describes the damaged backups since the last sound one. `nodes` says whose files each of them copied, oldest first.
+ */
 export type Attempts = { readonly nodes: readonly string[]; readonly endedAtMs: number };
 
 export const noAttempts: Attempts = { nodes: [], endedAtMs: 0 };
@@ -43,7 +48,7 @@ export type TurnInput = {
   readonly nowMs: number;
   readonly takeoverMs: number;
   readonly attempts?: Attempts;
-  /** The node whose files this one would copy. Default: its own. */
+  /** This is the node whose files this one would copy. By default it copies its own. */
   readonly source?: string | undefined;
 };
 
@@ -68,7 +73,7 @@ export class FirstSeen {
 const roleOrder = { observer: 0, follower: 1, leader: 2 } as const;
 const dayMs = 86_400_000;
 
-/** Before this, no node is tried again whose backup was damaged. */
+/** Before this time, no node whose backup was damaged is tried again. */
 export function retryAtMs({ nodes, endedAtMs }: Attempts, takeoverMs: number): number {
   return nodes.length === 0 ? 0 : endedAtMs + Math.min(dayMs, takeoverMs * 2 ** (nodes.length - 1));
 }

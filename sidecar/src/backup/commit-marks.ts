@@ -1,6 +1,6 @@
 /**
- * Which position of the log belongs to which moment. The archive knows positions only: the time at which a segment
- * was archived says nothing about the commits in it. Pure.
+ * Relates positions in the WAL to moments in time. The archive knows only positions, and the time at which a segment
+ * was archived says nothing about the commits in it. It is pure.
  */
 import { defaultSegmentBytes } from "@quorate/backup/wal-archive.ts";
 
@@ -15,7 +15,10 @@ export type CommitSample = {
 /** The last sample of a segment, and when that segment must be closed. */
 export type Mark = CommitSample & { readonly closeAtMs: number };
 
-/** Forgetting a mark only makes the claim smaller. */
+/**
+ * The number of marks is bounded. Forgetting one is safe, because the leader then only claims that less can be
+ * restored.
+ */
 const mostMarks = 4096;
 const segmentBytes = BigInt(defaultSegmentBytes);
 
@@ -34,7 +37,7 @@ export function withSample(marks: readonly Mark[], sample: CommitSample, closeAt
   return [...marks.slice(1 - mostMarks), { ...sample, closeAtMs }];
 }
 
-/** When the segment that is being written must be closed; null: it holds no commit. */
+/** Returns when the segment that is being written must be closed, or null if it holds no commit. */
 export function closeAtMs(marks: readonly Mark[], commitLsn: bigint): number | null {
   const last = marks.at(-1);
   return last !== undefined && segmentEnd(last.lsn) > commitLsn ? last.closeAtMs : null;

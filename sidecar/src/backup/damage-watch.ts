@@ -17,7 +17,7 @@ export type BackupDamage = {
 
 type Options = {
   readonly self: string;
-  /** Reads it from this node's disk. */
+  /** Reads the page from this node's disk. */
   readonly isPageBad: (path: string, page: number) => Promise<boolean>;
   readonly found: (damage: BackupDamage) => void;
 };
@@ -38,7 +38,7 @@ export class DamageWatch {
     this.#options = options;
   }
 
-  /** `all`: oldest first. `answering`: the other nodes that answer. */
+  /** `all` has the oldest backup first. `answering` names the other nodes that answer. */
   async alarm(
     all: readonly Backup[],
     { state }: Pick<NodeStatus, "state">,
@@ -55,7 +55,7 @@ export class DamageWatch {
     return state === "leader" && newest?.damaged === true && isUnclaimed ? damageFailure(newest) : null;
   }
 
-  /** Until the backup has been replaced, and the pages are sound. Only a full backup reads all pages. */
+  /** Damage counts until the backup has been replaced and the pages are sound. Only a full backup reads all pages. */
   async #ownDamage(backups: readonly Backup[], nowMs: number): Promise<Backup | undefined> {
     const { self, found } = this.#options;
     const mine = backups.filter(({ node }) => node === self);

@@ -57,7 +57,10 @@ function moveQueue(from: string, to: string): void {
   }
 }
 
-/** Undefined: the backups haven't moved. Writes its keys, and gives it the WAL that still waits for it. */
+/**
+ * Returns the former repository, or undefined if the backups haven't moved. It writes that repository's keys, and
+ * gives it the WAL that still waits for it.
+ */
 export function prepareFormer(node: Node): Former | undefined {
   const { backup, cluster, dir } = node;
   const last = readLast(node);

@@ -36,7 +36,7 @@ function startedWithArchive(data: string): boolean {
 const idOf = (backup: BackupConfig, cluster: string): string =>
   hash("sha256", repositoryPlace(backup, cluster)).slice(0, 16);
 
-/** Pure. */
+/** Merges the reports of all repositories into one. It is pure. */
 export function combinedReport(
   first: BackupReport,
   others: readonly (readonly [OtherRole, BackupReport])[],
@@ -52,11 +52,11 @@ export class NodeBackups {
   readonly #first: BackupService;
   readonly #others = new Map<OtherRole, BackupService>();
   #former: Former | undefined;
-  /** The newest backups that were acted on. */
+  /** These are the labels of the newest backups that have been acted on. */
   readonly #noted: { first?: string; second?: string } = {};
   #chores: Promise<void> = Promise.resolve();
 
-  /** Throws ConfigError. */
+  /** Throws a ConfigError if a repository's files can't be prepared. */
   constructor(options: Options) {
     this.#options = options;
     const { config, paths, logger } = options;
@@ -134,7 +134,10 @@ export class NodeBackups {
     }
   }
 
-  /** A repository that was used before has backups from then. They don't reach the present. */
+  /**
+   * A repository that was used before may have backups from that time. They are ignored, because no WAL leads from
+   * them to the present.
+   */
   #noteFirst(): void {
     const newest = this.#first.report().repository?.newest;
     if (!newest || newest.label === this.#noted.first || newest.stoppedAt < (this.#former?.backupAt ?? "")) {
@@ -161,7 +164,10 @@ export class NodeBackups {
     });
   }
 
-  /** Idle shards get a restore point only for a new backup in the first repository. A transaction asks for one, too. */
+  /**
+   * Idle shards get a restore point only for a new backup in the first repository. A transaction also causes one, so
+   * this commits an empty transaction when the second repository has a new backup.
+   */
   #noteSecond(host: BackupHost): void {
     const { config, paths } = this.#options;
     const report = this.#others.get("second")?.report();
@@ -215,7 +221,7 @@ export class NodeBackups {
   }
 }
 
-/** Undefined: it makes no backups. Throws ConfigError. */
+/** Returns undefined if the node makes no backups. It throws a ConfigError. */
 export function prepareBackups(
   config: SidecarConfig,
   options: Omit<Options, "config">,

@@ -1,4 +1,4 @@
-/** What backup and archive do for the data of this node, with a line in the audit trail of how it went. */
+/** Makes or updates this node's data from the backups and the archive, and records the result in the audit trail. */
 import { readSecret } from "@quorate/config/config-file.ts";
 import type { Peer } from "../conninfo.ts";
 import { catchUpFromArchive, type OutdatedData } from "./archive-catch-up.ts";
@@ -18,8 +18,8 @@ export class NodeData {
   }
 
   /**
-   * Fills `directory` from the newest backup and the archive. False: there is nothing to restore from, or it failed
-   * and the caller should copy from another node.
+   * Fills `directory` from the newest backup and the archive. Returns false if there is nothing to restore from or
+   * the restore failed, and then the caller should copy from another node.
    */
   async restore(
     directory: string,
@@ -50,7 +50,7 @@ export class NodeData {
     return restored;
   }
 
-  /** Brings data up to date that lacks log which no node has any more. False: that can't be done, or failed. */
+  /** Updates data that lacks WAL which no node has any more. Returns false if that can't be done, or has failed. */
   async update(
     outdated: OutdatedData,
     systemIdentifier: string | null,
@@ -77,7 +77,9 @@ export class NodeData {
     return done;
   }
 
-  /** The system identifier of the cluster that this node should follow; null: it can't be asked. */
+  /**
+   * Returns the system identifier of the cluster that this node should follow, or null if its leader can't be asked.
+   */
   async clusterIdentifier(leader: Peer): Promise<string | null> {
     const { replication, tls } = this.#options.config;
     const password = readSecret(replication.passwordFile, "replication.passwordFile");

@@ -1,4 +1,7 @@
-/** A node's data directory from the newest backup and the archive: no load on the leader but the stream at the end. */
+/**
+ * Restores a node's data directory from the newest backup and the archive. That puts no load on the leader, apart
+ * from the streaming at the end.
+ */
 import { rm } from "node:fs/promises";
 import type { Pgbackrest } from "@quorate/backup/pgbackrest.ts";
 import type { BackupPaths } from "@quorate/backup/pgbackrest-conf.ts";
@@ -20,7 +23,7 @@ export type NodeRestoreOptions = {
   readonly logger: Logger;
 };
 
-/** First the files of the backup, then the WAL in the archive. */
+/** Progress is reported first for the files of the backup, and then for the WAL in the archive. */
 export type CloneProgressHandler = (
   from: "backup" | "archive",
   progress: { doneBytes: number; totalBytes: number },

@@ -1,4 +1,4 @@
-/** What the other nodes say about themselves; found by the addresses in the applied ruleset. */
+/** Asks the other nodes for their status, at the addresses in the applied ruleset. */
 import { readTlsFiles, type TlsFiles } from "@quorate/common";
 import { connectSidecar, type NodeStatus, type SidecarClient } from "@quorate/proto";
 import pg from "pg";
@@ -6,7 +6,10 @@ import { z } from "zod";
 import type { Peer } from "../conninfo.ts";
 
 const askTimeoutMs = 2_000;
-/** Without that answer no backup is used, and a leader that is busy already has to send all the data. */
+/**
+ * This limit is generous. Without the answer no backup is used, and a leader that is already busy has to send all the
+ * data.
+ */
 const identifyTimeoutMs = 15_000;
 
 const rulesetSchema = z.object({
@@ -20,7 +23,7 @@ const rulesetSchema = z.object({
 
 export type PeerAddress = { readonly id: string; readonly grpc: string };
 
-/** Of the cohort; empty if the text is of another form. */
+/** Returns the addresses of the cohort, or none if the text is no ruleset. */
 export function peerAddresses(rulesetText: string | undefined): PeerAddress[] {
   if (rulesetText === undefined) {
     return [];
@@ -48,7 +51,7 @@ export class Peers {
     this.#connect = connect;
   }
 
-  /** All other nodes that answer. */
+  /** Returns the statuses of all other nodes that answer. */
   async ask(own: NodeStatus): Promise<NodeStatus[]> {
     const answers = await Promise.all(
       this.#others(own).map((client) => client.getStatus({ deadlineMs: askTimeoutMs }).catch(() => null)),
@@ -56,7 +59,7 @@ export class Peers {
     return answers.filter((status) => status !== null);
   }
 
-  /** A line of the audit trail. Nodes that can't be reached don't get it. */
+  /** Sends a line of the audit trail to the other nodes. Those that can't be reached don't get it. */
   async tell(own: NodeStatus, event: string): Promise<void> {
     await Promise.allSettled(
       this.#others(own).map((client) => client.record({ event }, { deadlineMs: askTimeoutMs })),
@@ -87,7 +90,7 @@ export class Peers {
   }
 }
 
-/** For a replication connection, as any node may make it. */
+/** Returns a client for a replication connection, which any node may open. */
 export function replicationClient(
   { host, port }: Peer,
   user: string,
@@ -110,7 +113,7 @@ export function replicationClient(
   return client.on("error", () => undefined);
 }
 
-/** Null: no answer. */
+/** Returns null if the node doesn't answer. */
 export async function remoteSystemIdentifier(
   peer: Peer,
   user: string,

@@ -2,7 +2,7 @@
 import type { PointState } from "@quorate/config/restore-points.ts";
 import { Gauge, type Registry } from "prom-client";
 
-/** `state`: undefined, except on the leader of home. */
+/** `state` returns undefined, except on the leader of home. */
 export function registerPointMetrics(registry: Registry, state: () => PointState | undefined): void {
   const gauge = (name: string, help: string, value: (state: PointState) => number): Gauge =>
     new Gauge({

@@ -29,14 +29,14 @@ type Sealed = z.infer<typeof sealedSchema>;
 
 const passwordOf = ({ replication }: Node): SecretFile => new SecretFile(replication.passwordFile);
 
-/** Undefined: this node lacks the password. */
+/** Returns undefined if this node lacks the password. */
 export function openSecrets(node: Node, recorded: RecordedBackup | undefined): Sealed | undefined {
   return (
     recorded && sealedSchema.safeParse(openWith(passwordOf(node).accepted, purpose, recorded.sealed)).data
   );
 }
 
-/** When the password is rotated. */
+/** Seals the secrets again when the password of replication is rotated. */
 export function resealed(node: Node, recorded: RecordedBackup, password: string): RecordedBackup {
   const open = openSecrets(node, recorded);
   return open === undefined ? recorded : { ...recorded, sealed: sealWith(password, purpose, open) };
@@ -48,7 +48,7 @@ function runningAccess({ backup }: Node): BackupAccess | null {
   }
   const { backup: section = {}, secrets } = portableBackup(backup);
   const shared = Object.entries(section).filter(([name]) => !machineFields.includes(name));
-  // Through JSON, like all that is compared with it.
+  // The value goes through JSON, as everything does that is compared with it.
   return JSON.parse(JSON.stringify({ settings: Object.fromEntries(shared), secrets }));
 }
 
@@ -67,7 +67,7 @@ export function clusterBackups(node: Node, recorded: RecordedBackup | undefined)
   };
 }
 
-/** It changes nothing for the nodes. */
+/** Stores a key for the first repository, which changes nothing for the nodes yet. */
 export function withFirstKey(
   node: Node,
   recorded: RecordedBackup | undefined,

@@ -23,7 +23,7 @@ type Request = RequestOf<"checkBackups">;
 
 const createTimeoutMs = 60_000;
 
-/** `own`: the system identifier of this node's data, if it has any. Pure. */
+/** `own` is the system identifier of this node's data, if it has any. */
 export function whyNotUsable(
   info: RepositoryInfo,
   step: Request["step"],
@@ -37,7 +37,7 @@ export function whyNotUsable(
     : undefined;
 }
 
-/** `file`: sidecar.json. */
+/** `file` is the path of sidecar.json. */
 export async function checkRepository(
   file: string,
   systemIdentifier: string | null,
@@ -55,7 +55,7 @@ export async function checkRepository(
   if (step !== "keep" && stays !== undefined) {
     throw refuse(`${file} overrides backup.${stays}, so this node wouldn't move: remove its backup section`);
   }
-  // Beside the copy, so that relative names mean the same.
+  // The scratch directory lies beside the copy, so that relative file names mean the same.
   const scratch = await mkdtemp(`${backupCopyDir(dir)}.check-`);
   try {
     await writeSecretFiles(scratch, access);
@@ -80,7 +80,7 @@ export async function checkRepository(
     if (why !== undefined) {
       throw refuse(why);
     }
-    // Where the place exists, this only takes the lock. In a directory, that shows that this node may write, too.
+    // If the stanza exists, this only takes the lock. In a directory, that also proves that this node may write.
     if ((step === "create" || step === "find") && systemIdentifier !== null) {
       await pgbackrest.command("writing to the repository", ["--no-online", "stanza-create"], {
         timeoutMs: createTimeoutMs,

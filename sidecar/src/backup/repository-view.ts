@@ -22,10 +22,13 @@ type Options = {
   readonly pgbackrest: Pgbackrest;
   readonly stanza: string;
   readonly repository: BackupConfig["repository"];
-  /** Names the repository, once this node has found it in use. */
+  /** This file names the repository, once this node has found backups in it. */
   readonly seenFile: string;
   readonly clock: () => number;
-  /** Of this node's log. Backups that a recovery has abandoned restore nothing of it, so they are left out. */
+  /**
+   * Returns the history of this node's WAL. Backups that a recovery has abandoned restore nothing of it, so they are
+   * left out.
+   */
   readonly history?: () => Promise<readonly Timeline[]>;
 };
 
@@ -71,17 +74,17 @@ export class RepositoryView {
     };
   }
 
-  /** The repository may have changed. */
+  /** Call this when the repository may have changed. Nothing is reported about it until it has been read again. */
   outdate(): void {
     this.#seenAtMs = null;
   }
 
-  /** The same, but what was seen is still reported until the next look. */
+  /** This is like `outdate`, but what was seen is still reported until the repository has been read again. */
   expire(): void {
     this.#expired = true;
   }
 
-  /** By age, or because another node has seen a newer backup. */
+  /** The view is outdated when it is too old, or when another node has seen a newer backup. */
   isOutdated(nowMs: number, seen: readonly NodeStatus[]): boolean {
     const newest = this.backups.at(-1);
     const intervalMs = Math.max(infoIntervalMs, this.backups.length * intervalPerBackupMs);
@@ -123,7 +126,10 @@ export class RepositoryView {
     return (await readFile(this.#options.seenFile, "utf8").catch(() => null)) === this.#place;
   }
 
-  /** No second archive is begun where the cluster's isn't mounted: here only, or everywhere at once. */
+  /**
+   * Throws if the repository is empty although it had backups, because it is then probably not mounted, here or on
+   * all nodes. A second archive must not be begun in its place.
+   */
   async mustBeThePlace(self: string, seen: readonly NodeStatus[]): Promise<void> {
     if (this.#info.kind !== "absent") {
       return;

@@ -1,28 +1,33 @@
-/** How often a node looks at its peers, its archive and the repository. Pure. */
+/**
+ * Decides how often a node checks its peers, its archive and the repository, so that an idle node does little. It is
+ * pure.
+ */
 import type { BackupReport } from "@quorate/backup/backup-report.ts";
 import type { NodeStatus } from "@quorate/proto";
 
-/** A node rests after this long without a change, and then looks at this interval. Must exceed `infoIntervalMs`. */
+/** After this long without a change, the node checks only at this interval. It must exceed `infoIntervalMs`. */
 export const restMs = 35_000;
 
 /** Under load, a node that has nothing to do asks its peers this often. */
 export const loadedMs = 10_000;
 
-/** `archive`: only the leader's own WAL, for which it needs no other node. */
+/** `archive` checks only the leader's own WAL, for which no other node has to be asked. */
 export type Look = "nothing" | "archive" | "all";
 
-/** What waits: a backup or a check, or commits in a segment that isn't archived yet. */
+/** `duty` means that a backup or a check is due. `commits` means that a segment with commits isn't archived yet. */
 export type Waiting = { readonly duty: boolean; readonly commits: boolean };
 
 export class Rest {
   #role = "";
   #lsn: NodeStatus["flushedLsn"] = null;
-  /** When there was last a reason to look at everything, and when WAL was last written or waited. */
+  /**
+   * These are the last times at which there was a reason to check everything, and at which WAL was written or waited.
+   */
   #stirredAtMs = 0;
   #loadedAtMs = 0;
   #lookedAtMs = 0;
 
-  /** What is it time to look at? That look counts as taken. */
+  /** Returns what has to be checked now, and assumes that the caller does so. */
   wakes(status: NodeStatus, report: BackupReport, waiting: Waiting, nowMs: number): Look {
     const role = `${status.postgres} ${status.state} ${status.term}`;
     const { running, repository, archive, alarms } = report;

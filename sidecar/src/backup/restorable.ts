@@ -21,7 +21,7 @@ import { type CommitSample, closeAtMs, type Mark, withSample } from "./commit-ma
 type Chain = { readonly backup: Backup; readonly history: readonly Timeline[]; readonly next: bigint };
 
 const segmentBytes = BigInt(defaultSegmentBytes);
-/** A look that sees the commit, a look that closes its segment, and the push. */
+/** The margin covers one tick that sees the commit, one that closes its segment, and the push. */
 const marginMs = 6_000;
 
 const nextName = ({ history, next }: Chain): string => segmentInHistory(history, next, defaultSegmentBytes);
@@ -53,7 +53,7 @@ export class Restorable {
     return this.#newest;
   }
 
-  /** Null: no commit waits in the segment that is being written. */
+  /** Returns null if no commit waits in the segment that is being written. */
   get closeAtMs(): number | null {
     return closeAtMs(this.#marks, this.#commitLsn);
   }
@@ -66,8 +66,8 @@ export class Restorable {
   }
 
   /**
-   * The archive was checked. This replaces all that was known of it. `seenUntil`: the archive has every segment from
-   * the newest sound backup to just before this number, so `listing` need not name them.
+   * Replaces all that was known of the archive by the result of a check. The archive has every segment from the
+   * newest sound backup to just before the number `seenUntil`, so `listing` need not name those.
    */
   checked(
     backups: readonly Backup[],

@@ -1,4 +1,4 @@
-/** What one node knows of the others, for whose turn it is and for how a backup reaches them. Pure. */
+/** Derives from the other nodes' statuses whose turn it is, and how a backup reaches them. It is pure. */
 import { type BackupReport, readReport, reportOf } from "@quorate/backup/backup-report.ts";
 import type { RepositoryRole } from "@quorate/backup/pgbackrest-conf.ts";
 import { placeOf } from "@quorate/backup/place.ts";
@@ -12,7 +12,7 @@ import type { SeenNode } from "./backup-turn.ts";
 export function seenNodes(
   own: NodeStatus,
   others: readonly NodeStatus[],
-  /** The repository is on one node's disk. */
+  /** This is true if the repository is on one node's disk. */
   exclusive: boolean,
 ): SeenNode[] {
   const all = [own, ...others.filter(({ node }) => node !== own.node)];
@@ -63,7 +63,9 @@ export function seenNodes(
   );
 }
 
-/** While backups are added or move: a node that archives elsewhere, or not yet, takes no part in this node's backups. */
+/**
+ * While backups are added or moved, a node that archives elsewhere, or not yet, takes no part in this node's backups.
+ */
 export function asSeenFrom(repositoryId: string | undefined, status: NodeStatus): NodeStatus {
   const report = readReport(status.backup);
   const { backup: _, ...without } = status;
@@ -89,7 +91,10 @@ export function takesTurns(own: NodeStatus, others: readonly NodeStatus[], exclu
   );
 }
 
-/** Another node that sees backups in its repository: one that is empty here is then another place, or not mounted. */
+/**
+ * Returns another node that sees backups in its repository. If the repository is empty here, it must then be another
+ * place, or not mounted.
+ */
 export function whoSeesBackups(own: string, others: readonly NodeStatus[]): string | null {
   const seer = others.find(({ node, backup }) => {
     const { count = 0, damaged = 0 } = readReport(backup)?.repository ?? {};
@@ -109,12 +114,13 @@ export function gapOfLeader(others: readonly NodeStatus[]): Gap | null {
   return null;
 }
 
-/** A leader looks at its repository more often, unless that hangs. */
+/** A leader reads its repository more often than this, unless the repository hangs. */
 const leaderLookMs = 900_000;
 
 /**
- * How far the leader's clock is ahead of ours, or behind if negative; undefined: no leader tells. It is known only from
- * the leader's last look at the repository, so a clock that may be right counts as right.
+ * Returns how far the leader's clock is ahead of ours, which may be negative, or undefined if no leader reports it.
+ * The only evidence is the time at which the leader last read the repository, so a clock that may be right counts as
+ * right.
  */
 export function leaderAheadMs(others: readonly NodeStatus[], nowMs: number): number | undefined {
   const [leader] = others.filter(({ state }) => state === "leader").sort((a, b) => b.term - a.term);

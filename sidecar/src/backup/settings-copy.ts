@@ -29,7 +29,7 @@ import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-c
 import { refuse } from "../cluster/record-keeper.ts";
 import { openSecrets } from "./recorded-settings.ts";
 
-/** A damaged one is written again. */
+/** A damaged copy counts as missing, so that it is written again. */
 function usableCopy(dir: string): BackupCopy | undefined {
   try {
     return readBackupCopy(dir);
@@ -59,7 +59,7 @@ function tlsOf({ backup, machine, ports, dir }: SidecarConfig): unknown {
   return machineBackupTls(ports.http + 1, (name) => path.join(dir, name));
 }
 
-/** What the node would keep for these settings. `file`: sidecar.json. */
+/** Returns the copy that the node would keep for these settings. `file` is the path of sidecar.json. */
 export async function planCopy(file: string, settings: BackupSection, revision: string): Promise<BackupCopy> {
   const config = loadSidecarConfig(file);
   const before = usableCopy(config.dir);
@@ -77,7 +77,10 @@ export async function writeSecretFiles(
   }
 }
 
-/** The settings come last. If that is interrupted, the next start of the sidecar writes all again. */
+/**
+ * The settings are written last, so that the next start of the sidecar writes everything again if this is
+ * interrupted.
+ */
 export async function writeCopy(file: string, recorded: RecordedBackup): Promise<void> {
   const { settings, revision, repositoryId } = recorded;
   if (settings === undefined || revision === undefined) {
@@ -98,8 +101,8 @@ export async function writeCopy(file: string, recorded: RecordedBackup): Promise
 }
 
 /**
- * Before a sidecar reads its configuration. If that fails, it starts with the last copy, and says why when it tries
- * again. A twin's file has the settings already.
+ * Runs before a sidecar reads its configuration. If it fails, the sidecar starts with the last copy, and says why
+ * when it tries again. A twin's file has the settings already.
  */
 export async function refreshCopy(file: string): Promise<void> {
   const { dir, isTwin } = loadSidecarConfig(file);

@@ -1,6 +1,6 @@
 /**
- * Keeps a node at the backup settings of the cluster's record. They take effect at a start of the sidecar, so it
- * restarts itself for new ones. Its Postgres continues.
+ * Applies the backup settings of the cluster's record to this node. They take effect only at a start of the sidecar,
+ * so the sidecar restarts itself for new ones. Its Postgres continues.
  */
 import { randomBytes, randomUUID } from "node:crypto";
 import { installedRelease, messageOf, runningRelease } from "@quorate/common";
@@ -17,7 +17,7 @@ import { checkRepository } from "./repository-check.ts";
 import { writeCopy } from "./settings-copy.ts";
 
 export type SettingsFollowerOptions = {
-  /** sidecar.json, and what counted at the start. */
+  /** This is the path of sidecar.json. `config` is what was in effect at the start. */
   readonly file: string;
   readonly config: SidecarConfig;
   readonly keeper: RecordKeeper;
@@ -36,7 +36,7 @@ const unsupervised = 'nothing would start its sidecar again: run it with "quorat
 const bySpec = "on Kubernetes, change spec.backup";
 const isSupervised = (): boolean => process.env["QUORATE_SUPERVISED"] !== undefined;
 
-/** One after the other, so that most orchestrators run at any time. The leader is last. Pure. */
+/** The sidecars restart one after the other, so that most orchestrators run at any time. The leader is last. */
 export function restartDelayMs(self: string, leads: boolean, cohort: readonly string[]): number {
   const others = cohort.filter((id) => id !== self);
   return (
@@ -55,7 +55,7 @@ export class SettingsFollower {
     this.#used = readBackupCopy(options.config.dir) ?? {};
   }
 
-  /** For `quorate status`. */
+  /** `quorate status` shows these. */
   get warnings(): string[] {
     const { keeper, backup, status } = this.#options;
     const { movedAt, repositoryId } = keeper.record.backup ?? {};
@@ -69,7 +69,7 @@ export class SettingsFollower {
       : [];
   }
 
-  /** False: not yet. */
+  /** Returns false if the sidecar can't restart yet. */
   async catchUp(): Promise<boolean> {
     const { file, config, keeper, status, restart } = this.#options;
     const recorded = keeper.record.backup;
@@ -101,7 +101,10 @@ export class SettingsFollower {
     return true;
   }
 
-  /** A restart would end it. Work in a repository that the cluster leaves isn't waited for: it may hang. */
+  /**
+   * Returns the work that a restart would interrupt. Work in a repository that the cluster is leaving doesn't count,
+   * because it may hang.
+   */
   #busy(repositoryId: string | undefined): string | undefined {
     const { backup, status } = this.#options;
     const running = repositoryId === this.#used.repositoryId ? backup?.report().running : undefined;

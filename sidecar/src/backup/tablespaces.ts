@@ -54,7 +54,7 @@ export async function removeData(directory: string, data: string): Promise<void>
   }
 }
 
-/** A node has chosen this directory, and not the user: so a copy must not take the same path. Pure. */
+/** Tells whether a node has chosen this directory, and not the user. A copy must not use the same path then. */
 export function isNodesChoice(tablespace: string, root: string): boolean {
   const isBeside = resolve(tablespace, "../../..") === dirname(root);
   return isInPlace(tablespace) && (isBeside || /^pg_\d+/.test(basename(tablespace)));

@@ -1,4 +1,4 @@
-/** pgBackRest's own server, by which other nodes reach this one's data over TLS. Kept running while the sidecar does. */
+/** Runs pgBackRest's own server, through which other nodes reach this node's data over TLS. */
 
 import { type ChildProcess, spawn } from "node:child_process";
 import { copyCertificates } from "@quorate/backup/backup-environment.ts";
@@ -16,7 +16,7 @@ export type TlsServerOptions = {
   readonly logger: Logger;
 };
 
-/** util-linux: the kernel ends it when its sidecar ends, however that happens. */
+/** With this program of util-linux, the kernel ends the server when its sidecar ends, however that happens. */
 const withItsParent = ["setpriv", "--pdeathsig", "TERM"] as const;
 const restartDelayMs = 2_000;
 const stopTimeoutMs = 5_000;
@@ -30,7 +30,8 @@ export class TlsServer {
 
   constructor(options: TlsServerOptions) {
     this.#options = options;
-    // Each request of another node would leave one more process that hangs.
+    // While the repository hangs, the server is stopped. Otherwise each request of another node would leave one more
+    // process that hangs.
     repositoryAccess(options.cwd).onHanging((hangs) => {
       this.#hangs = hangs;
       if (hangs) {
@@ -83,7 +84,7 @@ export class TlsServer {
     child.once("exit", (code, signal) => over(signal ?? `exit code ${code}`));
   }
 
-  /** It reads its configuration and certificates again. Open connections continue. */
+  /** Makes the server read its configuration and certificates again. Open connections continue. */
   reload(): void {
     this.#child?.kill("SIGHUP");
   }

@@ -41,7 +41,7 @@ export class WalQueue {
     this.#options = options;
   }
 
-  /** At the last look. */
+  /** Tells whether the queue was empty when it was last read. */
   get isEmpty(): boolean {
     return this.#count === 0;
   }
@@ -53,7 +53,10 @@ export class WalQueue {
     return names;
   }
 
-  /** Postgres calls a segment archived as soon as any repository has it. This is the state of this one. */
+  /**
+   * Returns the state of this one repository. Postgres's own state doesn't show it, because Postgres calls a segment
+   * archived as soon as any repository has it.
+   */
   async seenThrough(state: ArchiveState): Promise<ArchiveState> {
     const { queue, readyFile } = this.#options.paths;
     const names = await this.names();
@@ -66,7 +69,7 @@ export class WalQueue {
         : state;
     }
     const queuedAtMs = (await stat(path.join(queue, oldest)).catch(() => undefined))?.mtimeMs;
-    // Until the repository has a place for us, a failure is no news.
+    // Until the repository has our stanza, failures are expected and aren't reported.
     const failure = (await exists(readyFile)) ? this.#failed?.failure : undefined;
     return {
       ...state,
@@ -78,7 +81,7 @@ export class WalQueue {
     };
   }
 
-  /** Until it is empty, or a push fails. Never throws. */
+  /** Pushes until the queue is empty, or a push fails. It never throws. */
   async drain(): Promise<void> {
     const { processes, clock } = this.#options;
     if (this.#failed !== null && Math.abs(clock() - this.#failed.atMs) < retryMs) {

@@ -1,4 +1,4 @@
-/** What of Postgres's connections gateways may have, and have been promised. */
+/** Exports how many of Postgres's connections the gateways may have, and how many are leased to them. */
 import { Gauge, type Registry } from "prom-client";
 import type { ConnectionBudget } from "./connection-budget.ts";
 

@@ -11,13 +11,13 @@ import {
 } from "./lease-table.ts";
 
 export type ConnectionBudgetOptions = {
-  /** Reserved for operators, monitoring and direct connections. */
+  /** This many connections are reserved for operators, monitoring and direct connections. */
   readonly reserved: number;
-  /** What sidecar.json says, for as long as Postgres can't be asked. */
+  /** This is what sidecar.json says. It is used for as long as Postgres can't be asked. */
   readonly configured: number;
-  /** Which run of Postgres this is; null: it can't be asked now. */
+  /** Returns the number of the present run of Postgres, or null if Postgres can't be asked now. */
   readonly run: () => number | null;
-  /** Connections that it has for those without privileges. */
+  /** Asks Postgres how many connections it has for roles without privileges. */
   readonly ask: () => Promise<number>;
   readonly nowMs?: () => number;
   readonly leaseMs?: number;
@@ -28,7 +28,7 @@ export type ConnectionBudgetOptions = {
 
 export type Leased = { readonly share: number; readonly expiresMs: number; readonly budget: number };
 
-/** Asked again so soon when it didn't answer. */
+/** If Postgres didn't answer, it is asked again after this time. */
 const retryMs = 1_000;
 
 export class ConnectionBudget {
@@ -37,7 +37,7 @@ export class ConnectionBudget {
   #table: LeaseTable;
   #knownOfRun: number | null = null;
   #connections: number;
-  /** By the file. */
+  /** These are the leases as the file has them. */
   #saved: ReadonlyMap<string, number> = new Map();
   readonly #slowPaths = new Map<string, string>();
   readonly #loaded: Promise<void>;
@@ -128,7 +128,7 @@ export class ConnectionBudget {
     this.#table = release(this.#table, holder);
   }
 
-  /** Once for each run of Postgres: these settings change with a restart only. */
+  /** Postgres is asked once in each run, because these settings change only with a restart. */
   #askSometimes(): void {
     const { run, ask, onError } = this.#options;
     const now = run();

@@ -23,7 +23,7 @@ export class LeaseFile {
     this.#warn = warn;
   }
 
-  /** Empty where nothing was ever leased; null: it can't be read. */
+  /** Returns an empty list if nothing was ever leased, and null if the file can't be read. */
   async load(): Promise<readonly Kept[] | null> {
     try {
       return schema.parse(JSON.parse(await readFile(this.#name, "utf8")));
@@ -36,7 +36,7 @@ export class LeaseFile {
     }
   }
 
-  /** True when what `current` gives from now on is in the file; false: it can't be written. */
+  /** Returns true when the file has what `current` returns at this time or later, and false if it can't be written. */
   save(current: () => readonly Kept[]): Promise<boolean> {
     this.#next ??= this.#writing.then(() => {
       this.#next = undefined;
@@ -52,7 +52,7 @@ export class LeaseFile {
       await rename(`${this.#name}.new`, this.#name);
       this.#failing = false;
     } catch (error) {
-      // Once per failure in a row.
+      // A series of failures is logged only once.
       if (!this.#failing) {
         this.#warn(error);
       }

@@ -23,15 +23,15 @@ export const leaseMs = 10_000;
  * forget one too early. So a gateway asks for that only while it needs no more than it may have without a lease.
  */
 const seldomFactor = 6;
-/** More than any cluster has. Further gateways get nothing. */
+/** This is more than any cluster has. Further gateways get no connections. */
 const mostHolders = 1_000;
 
 export const keptForNewcomers = (budget: number): number => Math.min(5, Math.floor(budget / 10));
 
 export type Renewal = {
-  /** One run of one gateway. */
+  /** Identifies one run of one gateway. */
   readonly holder: string;
-  /** The share that it obeys, from an earlier answer; 0: none. */
+  /** This is the share from an earlier answer that the gateway obeys, or 0. */
   readonly obeys: number;
   /** Connections that it has or is opening. */
   readonly open: number;
@@ -49,7 +49,7 @@ export type Holder = {
   readonly wants: number;
   readonly open: number;
   readonly share: number;
-  /** What it might have at most until its next renewal. */
+  /** The gateway has at most this many connections until its next renewal. */
   readonly held: number;
   readonly expiresAtMs: number;
 };
@@ -65,7 +65,10 @@ export function newLeaseTable(nowMs: number, ofMs = leaseMs): LeaseTable {
   return { leaseMs: ofMs, learningUntilMs: nowMs + ofMs, holders: new Map() };
 }
 
-/** From an earlier run of the sidecar: its gateways may still obey their shares until their leases expire. */
+/**
+ * Continues the table of an earlier run of the sidecar, whose gateways may still obey their shares until their leases
+ * expire.
+ */
 export function continuedTable(kept: readonly Kept[], nowMs: number, ofMs = leaseMs): LeaseTable {
   const expiresAtMs = nowMs + ofMs;
   const holders = new Map(
@@ -74,7 +77,7 @@ export function continuedTable(kept: readonly Kept[], nowMs: number, ofMs = leas
   return { leaseMs: ofMs, learningUntilMs: nowMs, holders };
 }
 
-/** The table afterwards; the share stands in it. Without a place for it there is none. */
+/** Returns the new table, which has the holder's share. If the table is full, a new holder gets no entry. */
 export function renew(table: LeaseTable, renewal: Renewal, budget: number, nowMs: number): LeaseTable {
   const holders = new Map([...table.holders].filter(([, { expiresAtMs }]) => expiresAtMs > nowMs));
   const { holder, obeys, open, wants } = renewal;
@@ -89,7 +92,7 @@ export function renew(table: LeaseTable, renewal: Renewal, budget: number, nowMs
   const most = nowMs < table.learningUntilMs ? obeys : Math.max(Math.min(free, kept), free - kept);
   const share = Math.min(fair, free, most);
   const held = Math.max(obeys, open, share);
-  // Others may have to wait for its end, so half of the budget must be left.
+  // Others may have to wait for the end of a long lease, so it is given only while half of the budget stays free.
   const isLong = renewal.seldom === true && share >= wants && free - held >= budget / 2;
   holders.set(holder, {
     wants,
@@ -102,8 +105,8 @@ export function renew(table: LeaseTable, renewal: Renewal, budget: number, nowMs
 }
 
 /**
- * First by what they want. What is left goes to gateways with more open connections than they need, so that they
- * don't have to close them.
+ * The budget is first divided by demand. What is left goes to gateways with more open connections than they need, so
+ * that they don't have to close them.
  */
 function shareOf(one: Wish, others: readonly Wish[], budget: number): number {
   const all = [one, ...others];
@@ -119,7 +122,7 @@ function shareOf(one: Wish, others: readonly Wish[], budget: number): number {
   return (shares[0] ?? 0) + (more[0] ?? 0);
 }
 
-/** It says that it ends. */
+/** Removes a gateway that has said that it ends. */
 export function release(table: LeaseTable, holder: string): LeaseTable {
   const holders = new Map(table.holders);
   holders.delete(holder);

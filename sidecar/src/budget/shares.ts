@@ -5,7 +5,7 @@
  * equally.
  */
 
-/** Whole numbers, in the order of `wants`; their sum is at most `budget`, none is above its wish. */
+/** Returns whole numbers, in the order of `wants`. Their sum is at most `budget`, and none exceeds its demand. */
 export function fairShares(budget: number, wants: readonly number[]): number[] {
   const shares = wants.map(() => 0);
   const byWish = wants.map((want, at) => ({ want, at })).sort((a, b) => a.want - b.want || a.at - b.at);

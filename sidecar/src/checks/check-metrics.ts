@@ -1,4 +1,4 @@
-/** The checks, for Prometheus. */
+/** Exports the results of the checks to Prometheus. */
 import type { Check } from "@quorate/consensus";
 import { Gauge, type Registry } from "prom-client";
 

@@ -1,8 +1,8 @@
 /**
- * Runs the probes of one run of Postgres. It has no timer: Postgres's status reports are its clock, so it rests while
- * the node is down or suspended. A round begins when WAL was written, a watched file has changed, the node's role has
- * changed, or somebody asks. An idle node only looks at the times of some files and tries one login, and makes a
- * round every few minutes.
+ * Runs the probes during one run of Postgres. It has no timer: Postgres's status reports are its clock, so it does
+ * nothing while the node is down or suspended. A round begins when WAL was written, a watched file has changed, the
+ * node's role has changed, or somebody asks. An idle node only compares the times of some files and tries one login,
+ * and makes a round every few minutes.
  */
 import { join } from "node:path";
 import { isDeepStrictEqual } from "node:util";
@@ -21,9 +21,9 @@ import { noStall, patienceMs, stallAfter } from "./stall.ts";
 
 export type CheckerOptions = {
   readonly probes: readonly Probe[];
-  /** Asked at each look that has found no other reason for a round. False is such a reason. */
+  /** A cheap test for when there is no other reason for a round. If it returns false, a round begins. */
   readonly seemsWell?: (facts: Facts) => Promise<boolean>;
-  /** With the settings for the next start of Postgres. */
+  /** Returns the configuration with the settings for the next start of Postgres. */
   readonly config: () => SidecarConfig;
   readonly paths: NodePaths;
   readonly status: () => NodeStatus;
@@ -34,14 +34,17 @@ export type CheckerOptions = {
   readonly nowMs?: () => number;
 };
 
-/** A leader change isn't disturbed, unless one follows the other. */
+/**
+ * Probes wait this long after a change of the role, so that they don't slow a leader change down. If one change
+ * follows the other, they wait only up to the next limit.
+ */
 const settleMs = 2_000;
 const mostUnsettledMs = 10_000;
-/** Between two looks for a reason to make a round. */
+/** At this interval the checker tests whether there is a reason for a round. */
 const lookMs = 12_000;
-/** Before a failure is confirmed, and while somebody waits for one to end. */
+/** This shorter interval applies until a failure is confirmed, and while somebody waits for one to end. */
 const soonMs = 2_000;
-/** For causes that leave no trace here, such as a firewall. */
+/** A round is made at least this often, for causes that leave no trace on this machine, such as a firewall. */
 const idleMs = 300_000;
 const askedMs = 15_000;
 const unknownAfterMs = 10_000;
@@ -54,7 +57,7 @@ export class Checker {
   #stall = noStall;
   #role = { text: "", sinceMs: 0 };
   #watched: ReadonlySet<string> = new Set();
-  /** What the last round began with. */
+  /** This is the state in which the last round began. */
   #last = { atMs: Number.NEGATIVE_INFINITY, lsn: null as bigint | null, files: "" };
   #next = { atMs: Number.POSITIVE_INFINITY, isNeeded: true };
   #work: Promise<void> | undefined;
@@ -82,7 +85,7 @@ export class Checker {
     return remembered(this.#kept, make, make);
   }
 
-  /** An operator looks at the node. The next look has newer results. */
+  /** An operator has asked for the node's state. A round begins, so that the next request gets newer results. */
   asked(): void {
     const isWell = this.#list.every(({ state }) => state === "ok");
     if (this.#nowMs() - this.#last.atMs > (isWell ? askedMs : soonMs)) {

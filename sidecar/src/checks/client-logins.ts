@@ -1,4 +1,7 @@
-/** The roles whose passwords the cluster hands out. The catalog is the same on all nodes, so only the leader looks. */
+/**
+ * Checks the roles whose passwords the cluster hands out. The catalog is the same on all nodes, so only the leader
+ * checks.
+ */
 import { readSecret } from "@quorate/config/config-file.ts";
 import { formerRoleOf } from "@quorate/config/former-role.ts";
 import { readVerifier, scramVerifier } from "@quorate/wire/scram.ts";
@@ -24,7 +27,7 @@ const roleSql = `select rolcanlogin and rolconnlimit <> 0 and coalesce(rolvalidu
     exists (select from pg_roles where rolname = $3) as "isRotating", rolpassword as verifier
   from pg_authid a where rolname = $1`;
 
-/** A role chooses the number with its password. */
+/** A role chooses the number of iterations with its password, so the work for checking it must be bounded. */
 const maxIterations = 100_000;
 
 function isOtherPassword({ user, passwordFile }: Login, verifier: string | null): boolean {

@@ -4,7 +4,7 @@ import { codeOf, descendants } from "@quorate/common";
 import pg from "pg";
 import type { Facts, Failure } from "./probe.ts";
 
-/** Sessions that are alike. `client` is "[local]" for a socket. */
+/** Describes a group of sessions with the same role, database and client. `client` is "[local]" for a socket. */
 export type Holder = {
   readonly role: string;
   readonly database: string;

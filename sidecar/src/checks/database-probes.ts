@@ -14,9 +14,9 @@ type Kind = "locales" | "collations" | "extensions";
 type Found = Partial<Record<Kind, Failure>>;
 type Database = { readonly oid: number; readonly name: string };
 
-/** `changes`: what could change the result. `turn`: when it was visited. */
+/** `changes` is a signature of what could change the result, and `turn` says when the database was visited. */
 type Visit = { readonly changes: string; readonly turn: number; readonly found: Found };
-/** `isComplete`: all databases that there were have had a visit. */
+/** `isComplete` means that every database has been visited at least once. */
 type Visits = { readonly last: Map<number, Visit>; turn: number; isComplete: boolean };
 const visits = (): Visits => ({ last: new Map(), turn: 0, isComplete: false });
 
@@ -34,7 +34,7 @@ const databasesSql = `select oid, datname as name from pg_database
 const versionSql = `select datcollversion as recorded, pg_database_collation_actual_version(oid) as actual
   from pg_database where datname = current_database() and datcollversion is not null`;
 
-/** Those in use. pg_depend doesn't list the built-in "unicode". */
+/** Selects the collations that are in use. pg_depend doesn't list the built-in "unicode". */
 const collationsSql = `select oid, oid::regcollation::text as name, collversion as recorded from pg_collation c
   where collprovider in ('c', 'i') and collencoding in (-1, pg_char_to_encoding(getdatabaseencoding()))
     and oid in (select refobjid from pg_depend where refclassid = 'pg_collation'::regclass
@@ -128,7 +128,10 @@ async function whyNoExtension(facts: Facts, sql: Sql, installation: Installation
   return null;
 }
 
-/** As a WAL sender, which the statistics don't count as a session: a suspension would take that for a client. */
+/**
+ * Connects as a WAL sender, which the statistics don't count as a session. A suspension would take a session for a
+ * client.
+ */
 async function visit(facts: Facts, { name }: Database): Promise<Found> {
   const { node } = facts.status;
   const installation = await facts.once(readInstallation);

@@ -52,7 +52,7 @@ export async function privateFiles({
   watch,
   status: { node },
 }: Facts): Promise<Failure | null> {
-  // libpq ignores the first, and Postgres refuses the second.
+  // With wrong permissions, libpq ignores the password file, and Postgres refuses the key.
   for (const file of [paths.passFile, ...(config.tls === undefined ? [] : [paths.tls.key])]) {
     watch(file);
     const found = await stat(file).catch((error: unknown) =>

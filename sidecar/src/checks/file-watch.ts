@@ -1,11 +1,14 @@
-/** Looks at files that may be on a mount that hangs. Such a mount ties up one of Node's few file threads, and no more. */
+/**
+ * Reads the state of files that may be on a mount that hangs. Such a mount ties up at most one of Node's few file
+ * threads.
+ */
 import type { Stats } from "node:fs";
 import { stat } from "node:fs/promises";
 import { codeOf } from "@quorate/common";
 
 const patienceMs = 3_000;
 
-/** For the whole process, which the nodes of a fleet's host share. */
+/** This set is global, because the nodes of a fleet's host share the process and its file threads. */
 const hanging = new Set<string>();
 
 export function throwIfHanging(): void {
@@ -14,7 +17,7 @@ export function throwIfHanging(): void {
   }
 }
 
-/** Or the code of the error. Throws if this file or an earlier one doesn't answer. */
+/** Returns the file's state or the code of the error. It throws if this file or an earlier one doesn't answer. */
 async function statOf(path: string): Promise<Stats | string> {
   throwIfHanging();
   return await new Promise((resolve, reject) => {
@@ -36,7 +39,7 @@ export async function exists(path: string): Promise<boolean> {
   return typeof (await statOf(path)) !== "string";
 }
 
-/** One of them was written, replaced or removed, or has got other permissions. */
+/** Returns true if one of the files was written, replaced or removed, or has got other permissions. */
 export async function changedSince(paths: Iterable<string>, sinceMs: number): Promise<boolean> {
   for (const path of paths) {
     const found = await statOf(path);

@@ -11,7 +11,7 @@ export type Login = {
   readonly passwordFile: string;
 };
 
-/** What TLS says about a certificate, on either side. */
+/** Matches the codes with which TLS rejects a certificate, on either side. */
 export const badCertificate =
   /^(ERR_TLS_CERT|ERR_SSL_.*(CERTIFICATE|UNKNOWN_CA)|CERT_|UNABLE_TO_|.*SELF_SIGNED)/;
 
@@ -31,7 +31,7 @@ function firstFix(error: unknown, node: string, fixes: readonly Fix[]): string {
   return `Quorate knows no fix for this error${named}. "quorate logs ${node} --postgres" may show its cause.`;
 }
 
-/** For what is wrong with the Postgres of `node`, whoever logs in. */
+/** These fixes are for faults of the Postgres of `node`, whoever logs in. */
 const ofServer = (node: string): Fix[] => [
   [
     /^28000$/,
@@ -75,7 +75,7 @@ const ofCertificates = (node: string): Fix[] => [
   ],
 ];
 
-/** `node`: whose Postgres has refused. */
+/** `node` is the one whose Postgres has refused the login. */
 export function mendOfLogin(error: unknown, { user, passwordFile }: Login, node: string): string {
   const role = pg.escapeIdentifier(user);
   const run = (sql: string): string => `Run in "quorate psql --superuser", in the database postgres: ${sql}`;
@@ -117,7 +117,7 @@ const closedDatabase: Fix = [
   "Run as a superuser on the leader, in another database: ALTER DATABASE postgres ALLOW_CONNECTIONS true;",
 ];
 
-/** For a connection from `node` to `peer` that failed before Postgres could answer. */
+/** Returns the fix for a connection from `node` to `peer` that failed before Postgres could answer. */
 export function mendOfConnection(error: unknown, node: string, peer: Peer): string {
   const address = hostPort(peer.host, peer.port);
   return firstFix(error, node, [
@@ -140,7 +140,7 @@ export function mendOfConnection(error: unknown, node: string, peer: Peer): stri
   ]);
 }
 
-/** For the sidecar's own login, as postgres, to the Postgres of `node`. */
+/** Returns the fix for the sidecar's own login, as postgres, to the Postgres of `node`. */
 export function mendOfOwnLogin(error: unknown, node: string): string {
   const run = (sql: string): string => `Run as another superuser on the leader: ${sql}`;
   return firstFix(error, node, [

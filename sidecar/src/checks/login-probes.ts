@@ -13,7 +13,7 @@ export { mendOfLogin };
 
 type Target = pg.ClientConfig & { readonly replication?: string };
 
-/** Returns the error with which the login or the statement is refused. Throws if nobody has said no. */
+/** Returns the error with which the login or the statement is refused. It throws for a failure that is no refusal. */
 async function tryLogin(
   { config, watch }: Facts,
   { user, passwordFile }: Login,
@@ -58,7 +58,10 @@ const isOfMachine = (error: unknown): boolean =>
   badCertificate.test(codeOf(error) ?? "") ||
   /pg_hba|could not (access file|load library)/.test(messageOf(error));
 
-/** To itself, as the others would after its election. Then to its leader, as it would after a restart. */
+/**
+ * Logs in to this node, as the others would after its election, and then to its leader, as this node would after a
+ * restart.
+ */
 async function bothLogins(
   facts: Facts,
   login: Login,
@@ -122,13 +125,13 @@ export async function gatewayLogin(facts: Facts): Promise<Failure | null> {
   return gateway === undefined ? null : await bothLogins(facts, gateway, ofGateway, lookupSql, ifOfMachine);
 }
 
-/** Only to this node, and like tryLogin(). */
+/** Logs in only to this node, and returns or throws as tryLogin() does. */
 export function ownGatewayLogin(facts: Facts, gateway: Login, more: pg.ClientConfig): Promise<unknown> {
   const { host, ports } = facts.config;
   return tryLogin(facts, gateway, { host, port: ports.postgres, ...ofGateway, ...more }, "select");
 }
 
-/** The cluster's record, backups and slots need it. */
+/** Checks the sidecar's own login, which the cluster's record, backups and slots need. */
 export async function sidecarLogin({ sql, status }: Facts): Promise<Failure | null> {
   try {
     await sql("select");

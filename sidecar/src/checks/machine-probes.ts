@@ -41,7 +41,7 @@ export function libraryNames(setting: unknown): string[] {
     .filter((name) => name !== "");
 }
 
-/** Those that it runs with, and those of its next start. */
+/** Returns the libraries that Postgres runs with, and those of its next start. */
 export async function readPreloads({ sql, config }: Pick<Facts, "sql" | "config">) {
   const [row] = await sql("select current_setting('shared_preload_libraries') as names");
   const next = libraryNames(config.postgres.settings["shared_preload_libraries"]);
@@ -119,7 +119,7 @@ export async function tablespaces({ sql, watch, paths, status: { node } }: Facts
   for (const { oid, name, place, inner } of await sql<Record<string, string>>(tablespacesSql)) {
     const link = join(paths.data, "pg_tblspc", String(oid));
     watch(link);
-    // The sidecar looks first, because each backend that met a hanging mount would stay.
+    // The sidecar tests the directory first, because each backend that met a hanging mount would stay.
     const refused = (await exists(join(link, String(inner))))
       ? null
       : await refusalOf(sql, "select pg_stat_file($1)", [`pg_tblspc/${oid}/${inner}`]);

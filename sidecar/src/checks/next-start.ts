@@ -16,8 +16,8 @@ import { type Configuration, isOn, readConfiguration } from "./setting-probes.ts
 const megabyte = 2 ** 20;
 
 /**
- * For a computed setting, `postgres -C` does all that a start does before it takes memory and ports. It locks its data
- * directory, so it gets one of links.
+ * To show a computed setting, `postgres -C` does all that a start does before it takes memory and ports. It locks its
+ * data directory, so it is given a directory of links.
  */
 async function withTrial<T>(
   { config, paths }: Facts,
@@ -95,7 +95,7 @@ async function whyNoStart(facts: Facts, configuration: Configuration): Promise<s
   }
 }
 
-/** The signature of the files with which it would start. */
+/** Remembers the signature of the files with which the trial start has last succeeded. */
 const passedTrial = (): { files?: string } => ({});
 
 export async function nextStart(facts: Facts): Promise<Failure | null> {

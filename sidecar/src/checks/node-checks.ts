@@ -13,7 +13,7 @@ import { acceptsLogin } from "./session-probe.ts";
 import { registerAgeMetrics } from "./wraparound-metrics.ts";
 import { lastAges } from "./wraparound-probe.ts";
 
-/** The answer to the coordinator that has fenced the node leaves first. */
+/** The restart waits this long, so that the coordinator that has fenced the node gets its answer first. */
 const fencedRestartMs = 1_000;
 
 export class NodeChecks implements Part {
@@ -84,7 +84,9 @@ export class NodeChecks implements Part {
     return this.#run.checker;
   }
 
-  /** `quorate status` asks each node to describe itself. */
+  /**
+   * Adds the checks to the handlers. `quorate status` asks each node to describe itself, which may begin a new round.
+   */
   around(handlers: Omit<OperationHandlers, "provisions">): OperationHandlers {
     return {
       ...handlers,

@@ -4,7 +4,7 @@ import type { Facts, Failure } from "./probe.ts";
 
 const forgottenSeconds = 900;
 
-/** The sidecars resolve those of shards. */
+/** Distributed transactions of shards are left out, because the sidecars resolve those. */
 const oldestSql = `select gid, database::text, count(*) over ()::int as count from pg_prepared_xacts
   where gid not like 'quorate:%' and prepared <= now() - make_interval(secs => $1) and not pg_is_in_recovery()
   order by prepared limit 1`;

@@ -6,14 +6,14 @@ import type { NodeStatus } from "@quorate/proto";
 import type { Peer } from "../conninfo.ts";
 
 export type Failure = {
-  /** In PostgreSQL's own words, where it has any. */
+  /** The reason is in PostgreSQL's own words, if it has any. */
   readonly reason: string;
-  /** A sentence with the command that mends it. */
+  /** This is a sentence with the command that fixes the failure. */
   readonly mend: string;
-  /** In place of the probe's. */
+  /** If this is given, it replaces the probe's own `stops`. */
   readonly stops?: readonly Ability[];
   readonly cure?: Check["cure"];
-  /** It has lasted already. Any other failure counts only when the next round sees one, too. */
+  /** The failure has lasted for some time already. Any other failure counts only when the next round sees one, too. */
   readonly isSure?: boolean;
 };
 
@@ -22,7 +22,7 @@ export type Sql = <Row = Record<string, unknown>>(
   values?: readonly unknown[],
 ) => Promise<Row[]>;
 
-/** Of one round. */
+/** These facts are valid for one round. */
 export type Facts = {
   readonly config: SidecarConfig;
   readonly paths: NodePaths;
@@ -31,7 +31,7 @@ export type Facts = {
   readonly leader: () => Peer | null;
   /** Replay has stood still for too long, although more is committed. */
   readonly isStalled: boolean;
-  /** As the superuser, in the database "postgres". All probes share the session. */
+  /** Runs a statement as the superuser, in the database "postgres". All probes share the session. */
   readonly sql: Sql;
   /** When this file or directory changes, a round begins. */
   readonly watch: (path: string) => void;
@@ -49,9 +49,9 @@ export type Probe = {
   readonly stops: readonly Ability[];
   /** While it fails, the later probes aren't made, because they would only blame the wrong things. */
   readonly isPrerequisite?: boolean;
-  /** Default: on every node. */
+  /** By default a probe applies to every node. */
   readonly applies?: (config: SidecarConfig) => boolean;
-  /** Null: all is well. It throws if it can't tell, and it must end within seconds. */
+  /** Returns null if all is well. It throws if it can't tell, and it must end within seconds. */
   readonly look: (facts: Facts) => Promise<Failure | null>;
 };
 

@@ -27,7 +27,7 @@ export async function readProvisions(
       node: node.config.node.id,
       locales,
       extensions: available.map(({ name }) => name),
-      // One that is being removed node by node is no longer expected of the others.
+      // A library that is being removed node by node is no longer expected of the others.
       preloads: running.filter((name) => next.includes(name)),
     };
   } finally {
@@ -35,7 +35,7 @@ export async function readProvisions(
   }
 }
 
-/** `answers`: of the other nodes; the address of one that gave none. Pure. */
+/** `answers` has the provisions of each other node, or its address if it gave no answer. */
 export function judgeNodes(needs: ImportNeeds, answers: readonly (Provisions | string)[]): Finding[] {
   return answers.flatMap((answer): Finding[] => {
     if (typeof answer === "string") {

@@ -12,7 +12,7 @@ type Recovery = {
   /** The wait event of the startup process. */
   readonly waitsFor: string | null;
   readonly delayMs: number;
-  /** The oldest transactions of clients, which are the ones in the way. */
+  /** This is the oldest transaction of a client, which is probably the one in the way. */
   readonly oldest: string | null;
 };
 
@@ -76,11 +76,14 @@ export async function replayDelay({ once, status }: Facts): Promise<Failure | nu
       };
 }
 
-/** How the WAL reader complains. */
+/** Matches the messages with which the WAL reader rejects a record. */
 const badRecord =
   /LOG: {2}((?:incorrect resource manager data checksum|invalid (?:record|magic|info|contrecord|resource manager)|record with |unexpected pageaddr|there is no contrecord|contrecord is requested|out-of-sequence timeline).{0,200})/;
 
-/** It says the same once at the end of the log whenever it starts. Only a loop repeats it. */
+/**
+ * Postgres logs such a message once at the end of the WAL whenever it starts. Only damage makes it repeat the
+ * message.
+ */
 export function damagedRecordIn(lines: readonly string[]): string | undefined {
   const found = lines.slice(-60).flatMap((line) => badRecord.exec(line)?.[1] ?? []);
   return found.length > 1 && found.at(-1) === found.at(-2) ? found.at(-1) : undefined;

@@ -1,18 +1,18 @@
-/** From what a probe has seen, round after round, to the check that others are told. Pure. */
+/** Derives the check that others see from the outcomes of a probe, round after round. It is pure. */
 import type { Check } from "@quorate/consensus";
 import type { Failure, Probe } from "./probe.ts";
 
 export type Outcome =
   | { readonly kind: "ok" }
   | { readonly kind: "failed"; readonly failure: Failure }
-  /** `isExpected`: as during an upgrade. */
+  /** `isExpected` is set if the probe has a normal reason not to run, as during an upgrade. */
   | { readonly kind: "notMade"; readonly reason: string; readonly isExpected: boolean };
 
 export type Result = {
   readonly check: Check;
   /** The last round has seen a failure that doesn't count yet. */
   readonly isSuspect: boolean;
-  /** Since when the probe can't tell; null: it could. */
+  /** The probe has been unable to tell since this time. It is null if the last round could tell. */
   readonly blindSinceMs: number | null;
 };
 
@@ -26,7 +26,9 @@ export function firstResult({ name, stops }: Pick<Probe, "name" | "stops">): Res
   return { check, isSuspect: false, blindSinceMs: null };
 }
 
-/** `patienceMs`: for so long the last result holds while the probe can't tell. A failure holds until it can. */
+/**
+ * While the probe can't tell, the last result holds for `patienceMs`. A failure holds until the probe can tell again.
+ */
 export function resultAfter(
   { name, stops }: Pick<Probe, "name" | "stops">,
   before: Result,

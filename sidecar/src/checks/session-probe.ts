@@ -9,7 +9,10 @@ import { ownGatewayLogin } from "./login-probes.ts";
 import type { Facts, Failure } from "./probe.ts";
 import { isBreakage, openSession, reasonOf, superuserConfig } from "./sessions.ts";
 
-/** What became of one login. `connected`: the kernel has accepted it. `answered`: a byte came from the server. */
+/**
+ * Describes how far one login got. `connected` means that the kernel has accepted it, and `answered` that a byte came
+ * from the server.
+ */
 export type Login = { readonly error: unknown; readonly reached: "nothing" | "connected" | "answered" };
 
 export type Circumstances = {
@@ -20,7 +23,7 @@ export type Circumstances = {
   readonly strainMs: number;
 };
 
-/** From here on `quorate status` calls the host too busy, and silence proves nothing. */
+/** From this delay on, `quorate status` calls the host too busy, and silence proves nothing. */
 const busyMs = 1_000;
 
 /** These end with the server's processes. A shortage (class 53) does too, but the load would cause it again. */
@@ -49,7 +52,7 @@ function failure(reason: string, node: string, restarts: boolean): Failure {
       };
 }
 
-/** Pure. Throws the login's error if it proves nothing. */
+/** Throws the login's error if that proves nothing about the server. */
 export function judgeLogin({ error, reached }: Login, around: Circumstances): Failure | null {
   const { node, leads, hasWorked, strainMs } = around;
   // A restart that may not help is tried once, and not on a leader, whose open sessions still work.
@@ -73,7 +76,7 @@ export function judgeLogin({ error, reached }: Login, around: Circumstances): Fa
   throw error;
 }
 
-/** As a gateway does it. A node without the gateway's role has only the superuser. */
+/** Logs in as a gateway does. A node without the gateway's role can only use the superuser. */
 async function logIn(facts: Facts): Promise<Login> {
   const socket = new Socket();
   const stream = (): Socket => socket;
@@ -106,7 +109,7 @@ export async function newSessions(facts: Facts): Promise<Failure | null> {
   return judgeLogin(login, { node, leads: state === "leader", hasWorked, strainMs: strainOf(delays) });
 }
 
-/** For an idle node, between its rounds. */
+/** An idle node uses this cheap test between its rounds. */
 export async function acceptsLogin(facts: Facts): Promise<boolean> {
   return (await logIn(facts)).error === undefined;
 }

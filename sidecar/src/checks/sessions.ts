@@ -49,10 +49,13 @@ export function superuserConfig({ config, paths }: Pick<Facts, "config" | "paths
   };
 }
 
-/** Connections that break, servers that stop, start or are full, conflicts with replay, and Quorate's own refusals. */
+/**
+ * Matches temporary errors: connections that break, servers that stop, start or are full, conflicts with replay, and
+ * Quorate's own refusals.
+ */
 const passing = /^(08|40|53|57|55P03|Q)/;
 
-/** Postgres has said no, and will say it again. */
+/** Tells whether Postgres has refused, and would refuse again. */
 export function isRefusal(error: unknown): error is pg.DatabaseError {
   return error instanceof pg.DatabaseError && !passing.test(error.code ?? "");
 }
@@ -74,13 +77,13 @@ export function isBreakage(error: unknown): boolean {
   );
 }
 
-/** With its detail. */
+/** Returns the error's message together with its detail. */
 export function reasonOf(error: unknown): string {
   const detail = error instanceof pg.DatabaseError ? error.detail : undefined;
   return detail === undefined ? messageOf(error) : `${error instanceof Error && error.message}: ${detail}`;
 }
 
-/** Why Postgres refuses the statement; null if it doesn't. */
+/** Returns why Postgres refuses the statement, or null if it doesn't. */
 export async function refusalOf(sql: Sql, text: string, values?: readonly unknown[]): Promise<string | null> {
   try {
     await sql(text, values);

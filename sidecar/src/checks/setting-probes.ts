@@ -7,10 +7,10 @@ import type { Facts, Failure } from "./probe.ts";
 type Line = { readonly file: string | null; readonly name: string | null; readonly value: string | null };
 
 export type Configuration = {
-  /** In PostgreSQL's order: the last one of a name counts. */
+  /** The lines are in PostgreSQL's order, so the last one of a name counts. */
   readonly lines: readonly Line[];
   readonly value: (name: string) => string | undefined;
-  /** Those that the sidecar doesn't write. */
+  /** These are the configuration files that the sidecar doesn't write. */
   readonly foreignFiles: readonly string[];
   readonly startedMs: number;
   readonly slots: number;
@@ -91,7 +91,7 @@ export async function settings({ once, status: { node } }: Facts): Promise<Failu
     if (typeof file === "string" && !isOwn(file) && holds(value ?? "", configuration)) {
       const undo = file.endsWith(".auto.conf") ? `ALTER SYSTEM RESET ${name};` : "remove that line, then";
       return {
-        // Without the value, which may hold a password.
+        // The value is left out, because it may hold a password.
         reason: `${basename(file)} sets ${name}, so ${so}`,
         mend: `As the superuser on ${node}: ${undo} SELECT pg_reload_conf();`,
         stops,

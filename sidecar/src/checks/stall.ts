@@ -5,7 +5,7 @@ import type { NodeStatus } from "@quorate/proto";
 export type Stall = {
   readonly appliedLsn: bigint | null;
   readonly seenAtMs: number;
-  /** When it last streamed. A damaged record makes it connect again and again. */
+  /** This is when the node last streamed. A damaged record makes it connect again and again. */
   readonly heardAtMs: number;
   /** For how long it has been at this position, while a leader told it of more. */
   readonly stoodMs: number;
@@ -37,7 +37,7 @@ export function stallAfter(before: Stall, status: NodeStatus, nowMs: number): St
   if (!isBehind || appliedLsn !== before.appliedLsn) {
     return { appliedLsn, seenAtMs: nowMs, heardAtMs, stoodMs: 0, isStalled: false };
   }
-  // Without a leader it may simply lack the WAL. What was found before still holds.
+  // Without a leader the node may simply lack the WAL, so that time doesn't count. An earlier finding still holds.
   const counts = state === "follower" && nowMs - heardAtMs < hearsForMs;
   const stoodMs = before.stoodMs + (counts ? Math.min(nowMs - before.seenAtMs, mostStepMs) : 0);
   const isStalled = before.isStalled || stoodMs >= patienceMs(stallMs, status);

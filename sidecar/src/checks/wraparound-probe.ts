@@ -9,7 +9,7 @@ import type { Facts, Failure } from "./probe.ts";
 
 /** PostgreSQL refuses new ids three million before the wraparound. */
 const stopAge = 2 ** 31 - 1 - 3_000_000;
-/** 2^32 members, at 1,636 in a page and 32 pages in a file. */
+/** There are 2^32 members, with 1,636 in a page and 32 pages in a file. */
 const mostMemberFiles = 82_040;
 
 /** What the last round has seen, for the metrics. */
@@ -24,7 +24,7 @@ export type Oldest = {
   readonly isOpen: boolean;
 };
 
-/** What keeps old row versions alive. `name`: a process id, a slot, or a prepared transaction. */
+/** Describes what keeps old row versions alive. `name` is a process id, a slot, or a prepared transaction. */
 export type Holder = {
   readonly kind: "session" | "prepared" | "slot" | "follower";
   readonly name: string;
@@ -56,7 +56,7 @@ const holdersSql = `select * from (
 
 const count = (value: number): string => value.toLocaleString("en-US");
 
-/** Well above the age at which autovacuum begins, so that a healthy database never gets there. */
+/** The warning comes well above the age at which autovacuum begins, so that a healthy database never gets it. */
 const warningAge = ({ freezeAge }: Oldest): number => Math.min(Math.max(5e8, 1.5 * freezeAge), 1.9e9);
 
 function aboutHolder({ kind, name, database, who }: Holder, node: string): { what: string; todo: string } {
@@ -91,7 +91,7 @@ function aboutHolder({ kind, name, database, who }: Holder, node: string): { wha
   }
 }
 
-/** Pure. `memberShare`: how much of the room for the members of multixacts is used. */
+/** `memberShare` says how much of the space for the members of multixacts is used. */
 export function judgeAges(
   all: readonly Oldest[],
   memberShare: number,

@@ -36,7 +36,7 @@ const portsIn = ({ topology, nodes }: ClusterRecord, { ports }: JoinRequest): Re
     ? withoutGateway(ports)
     : ports;
 
-/** That of a numbered shard, or plain "n". */
+/** Returns the prefix for the names of new nodes, which is that of a numbered shard, or a plain "n". */
 function prefixIn({ topology, nodes }: ClusterRecord): string {
   const own = topology?.shards
     .slice(1)
@@ -126,8 +126,8 @@ function nodeAgain(
 }
 
 /**
- * Throws a refusal. The same machine may ask again, and gets the same answer. `working`: the leader, and the nodes that
- * stream from it.
+ * Admits a machine, or throws a refusal. The same machine may ask again, and gets the same answer. `working` names
+ * the leader and the nodes that stream from it.
  */
 export function admit(
   stored: Stored,
@@ -191,8 +191,8 @@ export function markNode(
 }
 
 /**
- * In each region three nodes, spread over the zones. A larger one has more, so that one is left as long as a majority is.
- * `turn`: how many of them are before it in its zone.
+ * Chooses the nodes that run an orchestrator: three in each region, spread over the zones. A larger region has more,
+ * so that one is left as long as a majority is. `turn` counts those that come before a node in its zone.
  */
 export function orchestrating(
   nodes: readonly RecordedNode[],

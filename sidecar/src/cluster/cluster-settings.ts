@@ -1,4 +1,7 @@
-/** The cluster's settings on one node: checked, loaded, shown, and left out if Postgres can't start with them. */
+/**
+ * Checks, loads and shows the cluster's settings on one node, and falls back to the previous ones if Postgres can't
+ * start with them.
+ */
 
 import { stat } from "node:fs/promises";
 import path from "node:path";
@@ -24,7 +27,7 @@ const timeoutMs = 20_000;
  */
 export class SettingsOnTrial {
   readonly #record: () => ClusterRecord;
-  /** Of the start that is under way. */
+  /** These are the settings of the start that is under way. */
   #starting: Settings | undefined;
   #failed: { readonly settings: Settings; readonly why: string } | undefined;
 
@@ -76,13 +79,16 @@ export async function askProgram(
   ).stdout.trim();
 }
 
-/** Why the program has refused, in its own words; empty if it hasn't. Mistakes in files have the level LOG. */
+/**
+ * Returns why a program of Postgres has refused, in its own words, or an empty string. Mistakes in files have the
+ * level LOG.
+ */
 export function postgresSaid(error: unknown): string {
   const lines = messageOf(error).matchAll(/\b(?:LOG|FATAL|DETAIL|HINT): +(.+)/g);
   return [...lines].map(([, text]) => text).join("; ");
 }
 
-/** PostgreSQL itself reads them. No server is started. */
+/** Lets PostgreSQL itself parse the settings, without starting a server. */
 export async function checkSettings(
   config: SidecarConfig,
   { settings, without }: RequestOf<"checkSettings">,
@@ -104,7 +110,7 @@ export async function checkSettings(
       throw refuse(why);
     }
   }
-  // For any one value, PostgreSQL reads them all.
+  // To show any one value, PostgreSQL has to parse all of them.
   const limits: Record<string, number> = { max_connections: Number(await show("max_connections")) };
   const given = limitNames.filter((name) => Object.hasOwn(settings, name));
   if (given.length === 0) {

@@ -1,4 +1,7 @@
-/** What a sidecar does as a coordinator: it founds a cluster, and as the leader it brings new nodes into the cohort. */
+/**
+ * The changes of the cohort that a sidecar coordinates: it bootstraps a new cluster, and as the leader it admits new
+ * nodes.
+ */
 import { isDeepStrictEqual } from "node:util";
 import { hostPort, type Logger, messageOf } from "@quorate/common";
 import type { RecordedNode } from "@quorate/config/cluster-record.ts";
@@ -20,7 +23,7 @@ import type { NodeStatus } from "@quorate/proto";
 
 const foundTimeoutMs = 120_000;
 
-/** This node, and those others. */
+/** Opens a session that watches this node and its peers. */
 export function openSession(own: NodeStatus, peers: readonly string[], log: Logger): CohortSession {
   return new CohortSession({ addresses: [hostPort(own.host, own.grpcPort), ...peers], log, by: own.node });
 }
@@ -29,7 +32,10 @@ function cohortNodeOf({ id, zone, region, host, ports }: RecordedNode): CohortNo
   return { id, zone, region, properties: addressProperties(host, ports.postgres, ports.grpc) };
 }
 
-/** From no data, or restored data, to a leader of ruleset 1. It continues wherever it was interrupted. */
+/**
+ * Takes the first node from no data, or from restored data, to the leader of ruleset 1. It continues wherever it was
+ * interrupted.
+ */
 export async function found(session: CohortSession, first: RecordedNode): Promise<void> {
   const when = (what: string, like: (status: NodeStatus) => boolean): Promise<NodeStatus> =>
     session.require(what, () => session.statuses().find(like), foundTimeoutMs);
@@ -66,7 +72,7 @@ export function rulesetOf(status: NodeStatus): Ruleset | undefined {
   return parsed.ok ? parsed.ruleset : undefined;
 }
 
-/** Nodes of the record that the cohort lacks, or has with another address. Pure. */
+/** Returns the nodes of the record that the cohort lacks, or has with another address. It is pure. */
 export function awaited(nodes: readonly RecordedNode[], ruleset: Ruleset): CohortNode[] {
   return nodes
     .filter(({ observer, leaving }) => observer !== true && leaving !== true)
@@ -74,7 +80,7 @@ export function awaited(nodes: readonly RecordedNode[], ruleset: Ruleset): Cohor
     .filter(({ id, properties }) => !isDeepStrictEqual({ ...memberOf(ruleset, id)?.properties }, properties));
 }
 
-/** One step towards a cohort with this node. Returns why it isn't there yet. */
+/** Takes one step towards a cohort that includes this node. Returns why the node isn't a member yet. */
 export async function enrol(
   session: CohortSession,
   node: CohortNode,

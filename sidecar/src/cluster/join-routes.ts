@@ -35,7 +35,7 @@ export type JoinOptions = {
 
 const json = (value: object, code = 200): HttpAnswer => jsonAnswer(JSON.stringify(value), code);
 
-/** The machine asks again, at that node if there is one. */
+/** Tells the machine to ask again, at the given node if there is one. */
 class Elsewhere extends Error {
   readonly leader: { readonly host: string; readonly port: number } | undefined;
 
@@ -45,7 +45,7 @@ class Elsewhere extends Error {
   }
 }
 
-/** For the first machine of a new shard. */
+/** Answers the first machine of a new shard. */
 async function welcomeFounder({ config, keeper, logger }: JoinOptions, stored: Stored, request: JoinRequest) {
   const found = (now: Stored): Founding => {
     const founding = admitFounder(now, request, Date.now());
@@ -113,7 +113,7 @@ export function joinRoutes(options: JoinOptions): Record<string, HttpRoute> {
       if (stored.invitations.some(({ key, shard }) => key === keyOf(request.token) && shard !== undefined)) {
         return welcomeFounder(options, stored, request);
       }
-      // First from memory: a stranger causes no work for Postgres.
+      // The token is first checked against memory, so that a stranger causes no work for Postgres.
       const admitTo = (now: Stored): Stored => admit(now, request, Date.now(), workingNodes(status()));
       const planned = admitTo(stored).record;
       const shared = sharedOf(config);

@@ -1,6 +1,6 @@
 /**
- * The node as a member of its cluster: it keeps the record up to date, and does what the record asks for. One look every
- * second, which costs nothing while nothing changes.
+ * Makes the node a member of its cluster: it keeps its copy of the record up to date, does what the record asks for,
+ * and runs the node's orchestrator. It reconciles once a second, which is cheap while nothing changes.
  */
 
 import { existsSync } from "node:fs";
@@ -50,14 +50,14 @@ export type MembershipOptions = {
   readonly otherShards: () => readonly ShardPlace[];
   readonly secrets: NodeSecrets;
   readonly backupSettings?: SettingsFollower;
-  /** What no leader change should disturb. */
+  /** Returns the work that no voluntary leader change should disturb. */
   readonly busy?: () => string | undefined;
   readonly loggerOf: (component: string) => Logger;
 };
 
 const lookMs = 1_000;
 const refreshMs = 60_000;
-/** The sizes of WAL follow the free space. */
+/** The settings are loaded again at this interval, because the sizes of WAL follow the free space. */
 const resizeMs = 3_600_000;
 const renewMs = 3_600_000;
 
@@ -67,10 +67,10 @@ export class Membership implements Part {
   readonly trust: TrustKeeper;
   readonly recovery: Recovery;
   readonly leadership: LeadershipKeeper;
-  /** How often the certificates have changed. */
+  /** Counts the changes of the certificates. */
   #renewals = 0;
   #unwatch: (() => void) | undefined;
-  /** For each duty: the situation in which it was last done. */
+  /** For each task, this has the situation in which it last succeeded. */
   readonly #done = new Map<string, string>();
   readonly #failures = new Map<string, string>();
   readonly #limits: LimitKeeper;
@@ -99,7 +99,7 @@ export class Membership implements Part {
     this.leadership = new LeadershipKeeper(options);
   }
 
-  /** A twin uses the files of its node. */
+  /** A twin has no authority of its own, because it uses the files of its node. */
   get #hasAuthority(): boolean {
     const { machine, isTwin } = this.#options.config;
     return machine !== undefined && isTwin !== true;
@@ -118,7 +118,7 @@ export class Membership implements Part {
     return (await this.#running?.metrics.render(this.#running.orchestrator.observation)) ?? "";
   }
 
-  /** For `quorate status`. */
+  /** `quorate status` shows these. */
   get warnings(): string[] {
     return [
       ...this.#joining,
@@ -165,7 +165,10 @@ export class Membership implements Part {
     this.orchestrate();
   }
 
-  /** A machine that has lost its copy of the record knows itself. A single node can read the record only as a leader. */
+  /**
+   * A machine that has lost its copy of the record still lists itself. Otherwise a single node could never be
+   * elected, and only as the leader can it read the record from its database.
+   */
   get #nodes(): readonly RecordedNode[] {
     const { keeper, config } = this.#options;
     const { node, host, ports, machine } = config;
@@ -186,7 +189,10 @@ export class Membership implements Part {
     }
   }
 
-  /** Whatever coordinates begins again when the machines change, so that it forgets the addresses of former ones. */
+  /**
+   * Starts or stops this node's orchestrator. It is started anew when the machines change, so that it forgets the
+   * addresses of former ones.
+   */
   orchestrate(): void {
     const { config, keeper, loggerOf, node } = this.#options;
     const nodes = this.#nodes;
@@ -231,7 +237,7 @@ export class Membership implements Part {
     return this.#session;
   }
 
-  /** Once in each situation; again at the next look if it fails or returns false. */
+  /** Does the work once in each situation. If it fails or returns false, it is tried again at the next tick. */
   async #duty(what: string, situation: readonly unknown[], work: () => Promise<unknown>): Promise<void> {
     const key = situation.join(" ");
     if (this.#done.get(what) === key || this.#ended) {
@@ -288,7 +294,7 @@ export class Membership implements Part {
     const { config, keeper, node, otherShards } = this.#options;
     const { version, revokedCertificates } = keeper.record;
     if (this.#hasAuthority) {
-      // By the wall clock, so that it also happens at once when that clock is corrected.
+      // This goes by the wall clock, so that certificates are also renewed at once when that clock is corrected.
       const hour = Math.floor(Date.now() / renewMs);
       await this.#duty("renew its certificates", [hour, version], () => this.trust.update());
       await this.#duty("get the new authority", [version], () => this.trust.catchUp());
@@ -341,7 +347,7 @@ export class Membership implements Part {
     }
   }
 
-  /** True when nothing is left to do. */
+  /** Admits the nodes that wait to join. Returns true when none is left. */
   async #enrol(status: NodeStatus): Promise<boolean> {
     const { keeper, node } = this.#options;
     if (this.#own === undefined) {

@@ -52,7 +52,7 @@ import { checkRewritable } from "./rewritable.ts";
 import { topologyHandlers } from "./topology-handlers.ts";
 
 export type OperationParts = {
-  /** sidecar.json, and what it said at the start. */
+  /** This is the path of sidecar.json. `config` is what it said at the start. */
   readonly file: string;
   readonly config: SidecarConfig;
   readonly node: SidecarNode;
@@ -209,7 +209,7 @@ function secretOf(config: SidecarConfig, { name }: RequestOf<"secret">): string 
     : readSecret(file, name);
 }
 
-/** From a secret that all nodes have, and that neither monitoring nor applications get. */
+/** Derives the key from a secret that all nodes have, and that neither monitoring nor applications get. */
 function loginKey(config: SidecarConfig): string {
   const secret =
     config.machine === undefined
@@ -300,14 +300,17 @@ async function putAside({ config, node }: OperationParts): Promise<void> {
 const underWay = ({ plan: { major } }: TwinState): string =>
   `an upgrade is under way. "quorate cluster upgrade --major ${major}" says which side serves, and --twin lets a command go to the new cluster`;
 
-/** Also if it is the only one: the twin's databases must get their maps. */
+/**
+ * A cluster that is its own only shard needs a plan for shards, too, because the twin's databases must get their
+ * maps.
+ */
 function checkPlansShards({ shards }: OperationParts, { plan }: Pick<TwinState, "plan">): void {
   if (shards.isShard && plan.shards === undefined) {
     throw refuse("this command can't upgrade a cluster with shards: use that of this node's release");
   }
 }
 
-/** They would make the two clusters of an upgrade differ. */
+/** These operations are refused during a major upgrade, because they would make its two clusters differ. */
 const notWithTwin = [
   "checkSettings",
   "putSettings",
@@ -362,7 +365,7 @@ function allHandlers(parts: OperationParts): Omit<OperationHandlers, "provisions
     ...parts.jobs.handlers,
     ...parts.membership.leadership.handlers,
     describe: describer(parts),
-    // A new leader may have a newer one in its database.
+    // A new leader may have a newer record in its database than in its file.
     record: async () => (node.status().state === "leader" ? keeper.refresh() : keeper.record),
     refreshRecord: ({ from }) => (from === undefined ? keeper.refresh() : keeper.takeFrom(from)),
 

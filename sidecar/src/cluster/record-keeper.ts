@@ -38,13 +38,13 @@ export type RecordKeeperOptions = {
   readonly file: string;
   readonly postgres: LocalServer;
   readonly status: () => NodeStatus;
-  /** A newer record is on disk. */
+  /** Is called when a newer record is on disk. */
   readonly changed: () => void;
   readonly logger: Logger;
 };
 
 const askTimeoutMs = 2_000;
-/** The other node asks back meanwhile. */
+/** An exchange takes longer than a question, because the other node asks back meanwhile. */
 const exchangeTimeoutMs = 8_000;
 const ask = (address: string) => manage(address, "record", {}, askTimeoutMs).catch(() => undefined);
 
@@ -67,7 +67,7 @@ export class RecordKeeper {
   readonly #options: RecordKeeperOptions;
   #record = emptyRecord;
   #revision = 0;
-  /** While this node leads that term. */
+  /** Caches what the database has, for as long as this node leads that term. */
   #read: { readonly term: number; readonly stored: Promise<Stored> } | undefined;
   #changes: Promise<unknown> = Promise.resolve();
   #copies: Promise<unknown> = Promise.resolve();
@@ -80,7 +80,7 @@ export class RecordKeeper {
     return this.#record;
   }
 
-  /** The last version that has changed more than jobs. Their steps give a node nothing to do. */
+  /** Returns the last version that has changed more than jobs. The steps of jobs give a node nothing to do. */
   get revision(): number {
     return this.#revision;
   }
@@ -96,7 +96,7 @@ export class RecordKeeper {
     }
   }
 
-  /** Of the other sidecars. */
+  /** Returns the addresses of the other sidecars. */
   get peers(): string[] {
     const { ruleset, host, grpcPort } = this.#options.status();
     const { recovery } = this.#record;
@@ -115,7 +115,7 @@ export class RecordKeeper {
     return this.#record;
   }
 
-  /** False: it has a leader, which didn't answer. */
+  /** Fetches the newest record. Returns false if this node has a leader that didn't answer. */
   async fetch(): Promise<boolean> {
     const { state, leader, ruleset } = this.#options.status();
     if (state === "leader") {
@@ -133,13 +133,16 @@ export class RecordKeeper {
     await Promise.all(this.peers.map((address) => this.takeFrom(address)));
   }
 
-  /** Any part of the cluster may ask for this, so only nodes are believed. */
+  /** Any part of the cluster may ask for this, so the address is used only if it is that of a known node. */
   async takeFrom(address: string): Promise<ClusterRecord> {
     await this.#copy((this.peers.includes(address) ? await ask(address) : undefined) ?? emptyRecord);
     return this.#record;
   }
 
-  /** Each of the two takes the other's record, if that is newer. Returns the other's. Undefined: no answer. */
+  /**
+   * Each of the two nodes takes the other's record, if that is newer. Returns the other's record, or undefined if it
+   * didn't answer.
+   */
   async exchange(address: string): Promise<ClusterRecord | undefined> {
     const { host, grpcPort } = this.#options.status();
     const from = hostPort(host, grpcPort);
@@ -153,7 +156,7 @@ export class RecordKeeper {
     }
   }
 
-  /** On the leader. The database is read once in a term: nobody else writes the row. */
+  /** Only the leader calls this. It reads the database once in a term, because nobody else writes the row. */
   stored(): Promise<Stored> {
     const { term } = this.#options.status();
     if (this.#read?.term !== term) {
@@ -165,7 +168,7 @@ export class RecordKeeper {
     return this.#read.stored;
   }
 
-  /** On the leader. Returns when the change is committed. `edit` may throw; then nothing is changed. */
+  /** Only the leader calls this. It returns when the change is committed. If `edit` throws, nothing is changed. */
   change(edit: (stored: Stored) => Stored): Promise<ClusterRecord> {
     const status = this.#options.status();
     if (!leadsWithQuorum(status)) {
@@ -176,7 +179,7 @@ export class RecordKeeper {
     return done;
   }
 
-  /** Without a leader, for a record whose version outranks the one in the database. */
+  /** Takes a record without asking a leader. Its version must outrank the one in the database. */
   adopt(record: ClusterRecord): Promise<void> {
     return this.#copy(record);
   }

@@ -1,4 +1,7 @@
-/** An upgrade rewrites sidecar.json, a major one after the data has moved. So this is asked before it begins. */
+/**
+ * An upgrade rewrites sidecar.json, and a major one does so after the data has moved. So this is checked before it
+ * begins.
+ */
 import { accessSync, constants } from "node:fs";
 import path from "node:path";
 import { refuse } from "./record-keeper.ts";

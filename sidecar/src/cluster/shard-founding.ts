@@ -49,7 +49,10 @@ export function inviteFounders(
   };
 }
 
-/** Its tokens and the certificates of its nodes end. One that is being restored stays listed, for other machines. */
+/**
+ * Removes a shard's tokens, and revokes its nodes' certificates. A shard that is being restored stays listed, for
+ * other machines.
+ */
 export function dropShard(stored: Stored, shard: string): Stored {
   const { record, invitations } = stored;
   const { topology } = record;
@@ -73,7 +76,7 @@ export function dropShard(stored: Stored, shard: string): Stored {
 /** Where a machine with this token must ask instead, because another one has founded its shard. */
 export function founderFor({ record }: Stored, { shard, usedBy }: Invitation) {
   const [first] = record.topology?.shards.find(({ name }) => name === shard)?.sidecars ?? [];
-  // A machine's ports are in a row.
+  // A machine's HTTP port directly follows its gRPC port.
   return first === undefined || usedBy !== undefined
     ? undefined
     : { host: first.host, port: first.grpcPort + 1 };
@@ -101,7 +104,10 @@ function founderOf(stored: Stored, shard: string, { wish, host, ports, claim }: 
 
 export type Founding = { readonly stored: Stored; readonly shard: string; readonly node: RecordedNode };
 
-/** Throws a refusal. The same machine may ask again. Undefined: another one has been quicker. */
+/**
+ * Admits the first machine of a shard, or throws a refusal. The same machine may ask again. Returns undefined if
+ * another machine was quicker.
+ */
 export function admitFounder(stored: Stored, request: JoinRequest, nowMs: number): Founding | undefined {
   const machine = machineOf(request.claim);
   const invitation = stored.invitations.find(
@@ -138,7 +144,9 @@ function originOf({ record: { restore } }: Stored, shard: string, home: Shared):
   return origin;
 }
 
-/** `home`: what home's own machines get. The shard's backups go to the same repository, under a stanza of their own. */
+/**
+ * `home` is what home's own machines get. The shard's backups go to the same repository, under a stanza of their own.
+ */
 export function founderWelcome({ stored, shard, node }: Founding, home: Shared, nowMs: number): Welcome {
   const { settings, topology, revokedCertificates, revokedLogins } = stored.record;
   const stanza = `${home.backup?.["stanza"] ?? home.cluster}-${shard}`;

@@ -1,4 +1,4 @@
-/** The room on this node's disk, for Prometheus. */
+/** Exports the free space of this node's disk to Prometheus. */
 import { type DiskReport, refusesWrites } from "@quorate/proto";
 import { Gauge, type Registry } from "prom-client";
 

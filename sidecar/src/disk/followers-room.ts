@@ -1,10 +1,16 @@
-/** On a leader: how much more may be written before a follower that is needed runs out of room. Pure. */
+/**
+ * On a leader, this computes how much more may be written before a follower that is needed runs out of space. It is
+ * pure.
+ */
 import { type NodeId, parseRule } from "@quorate/consensus";
 import { ruleNodes } from "@quorate/consensus/internal/rule.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { meetsRule, workingNodes } from "../roles.ts";
 
-/** What a follower with little room has said. It repeats that, so one that is gone needs to say nothing. */
+/**
+ * The report of a follower with little space. A follower repeats it, so the report of one that is gone simply
+ * expires.
+ */
 export type FollowerRoom = {
   readonly node: NodeId;
   readonly freeBytes: number;
@@ -14,14 +20,17 @@ export type FollowerRoom = {
 };
 
 export type Allowance = {
-  /** The followers that set it. */
+  /** These followers set the limit. */
   readonly nodes: readonly NodeId[];
-  /** 0: writes are refused. */
+  /** At 0, writes are refused. */
   readonly bytes: number;
   readonly isExhausted: boolean;
 };
 
-/** Its room above the minimum, once it has the leader's WAL. Replay is taken to add as much data as it reads WAL. */
+/**
+ * Returns the follower's space above the minimum, once it has the leader's WAL. Replay is assumed to add as much data
+ * as it reads WAL.
+ */
 function spareBytesOf(room: FollowerRoom, end: bigint): number {
   const behind = (lsn: bigint): number => Math.max(0, Number(end - lsn));
   const bytes = room.freeBytes - room.minFreeBytes - behind(room.flushedLsn) - behind(room.appliedLsn);
@@ -30,8 +39,8 @@ function spareBytesOf(room: FollowerRoom, end: bigint): number {
 }
 
 /**
- * Null: no follower sets a limit. One machine's disk must not stop the cluster's writes, so a follower that the rule
- * can do without is left to fill up. That isn't worth it if the writes would stop soon afterwards anyway.
+ * Returns null if no follower sets a limit. One machine's disk must not stop the cluster's writes, so a follower that
+ * the rule can do without is left to fill up. That isn't done if the writes would stop soon afterwards anyway.
  */
 export function allowanceOf(
   status: NodeStatus,

@@ -9,7 +9,10 @@ const GB = 2 ** 30;
 /** extension/src/clients/disk_room.c refuses growth below it. */
 export const minFreeSetting = "quorate_disk.min_free";
 
-/** For an ordinary user. A total of 0: the file system doesn't count that. */
+/**
+ * These are the figures for a user other than root. A total of 0 means that the file system doesn't count that
+ * resource.
+ */
 export type Space = {
   readonly totalBytes: number;
   readonly freeBytes: number;
@@ -28,13 +31,13 @@ export function defaultMinFreeBytes(totalBytes: number): number {
   return wholeMegabytes(within(Math.min(64 * MB, totalBytes / 8), totalBytes / 16, GB));
 }
 
-/** Of a setting whose unit is the megabyte. */
+/** Parses a setting whose default unit is the megabyte. */
 export function bytesOfSetting(value: Setting | undefined): number | undefined {
   const text = String(value).trim();
   return /^\d+$/.test(text) ? Number(text) * MB : parseSize(text);
 }
 
-/** The same as in the extension. */
+/** This must be the same formula as in the extension. */
 export const minFreeInodes = ({ totalInodes }: Pick<Space, "totalInodes">): number =>
   Math.min(Math.floor(totalInodes / 8), 1_000);
 
@@ -53,7 +56,10 @@ export function levelOf(space: Space, minFreeBytes: number): DiskLevel {
   return isBelow(warningBytes, within(3 * inodes, 0.1 * totalInodes, 1_000_000)) ? "low" : "ok";
 }
 
-/** WAL is given up before writes are refused. That frees space, so it takes twice as much to end it. */
+/**
+ * WAL is given up before writes are refused. That frees space, so the limit ends only at twice the threshold, or it
+ * would flap.
+ */
 export function limitsWal({ totalBytes, freeBytes }: Space, minFreeBytes: number, didSo: boolean): boolean {
   return totalBytes > 0 && freeBytes < (didSo ? 4 : 2) * minFreeBytes;
 }
@@ -72,7 +78,7 @@ export function lessWal(settings: Settings, totalBytes: number): Settings {
   return Object.fromEntries(lowered.map(([name, bytes]) => [name, `${Math.floor(bytes / MB)}MB`]));
 }
 
-/** `nodes` have a reserve each on this disk. */
+/** This many `nodes` each have a reserve on the disk. */
 export function reserveBytesOf(totalBytes: number, nodes: number, isInMemory: boolean): number {
   // A large file system in memory is a shared place for scratch data, where a reserve would take everybody's memory.
   if (isInMemory && totalBytes > 2 * GB) {

@@ -47,7 +47,7 @@ export async function takeReserve({ directory }: Reserve, bytes: number): Promis
   if (((await stat(file).catch(() => undefined))?.size ?? 0) >= bytes) {
     return;
   }
-  // Not its parents: the node may just have been removed.
+  // The parent directories aren't made, because the node may just have been removed.
   await mkdir(directory).catch((error: unknown) => codeOf(error) === "EEXIST" || Promise.reject(error));
   for (let each = 0; each < reservedInodes; each++) {
     await writeFile(path.join(directory, `inode-${each}`), "");
@@ -66,12 +66,12 @@ async function removeFiles({ directory }: Reserve, pick: (names: string[]) => st
 
 const isLast = (name: string): boolean => name.startsWith("last-");
 
-/** True if there was one. */
+/** Returns true if there was a reserve. */
 export function releaseReserve(reserve: Reserve): Promise<boolean> {
   return removeFiles(reserve, (names) => names.filter((name) => !isLast(name)));
 }
 
-/** Makes room for one write of the sidecar's own state. False: nothing is left. */
+/** Frees space for one write of the sidecar's own state. Returns false if nothing is left to free. */
 export function releaseLastFile(config: SidecarConfig): Promise<boolean> {
   return removeFiles(reserveOf(config), (names) => names.filter(isLast).slice(0, 1));
 }

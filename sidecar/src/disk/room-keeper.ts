@@ -1,6 +1,7 @@
 /**
- * Keeps room on the node's disk (docs/disks.md): it reports free space, gives up WAL that nobody needs, holds the
- * reserve, and tells the leader if this follower has little room. Postgres measures its own disk, and refuses the writes.
+ * Keeps space free on the node's disk (docs/disks.md). It reports the free space, gives up WAL that nobody needs,
+ * holds the reserve, and tells the leader if this follower has little space. Postgres measures its own disk, and is
+ * the one that refuses writes.
  */
 import { readdir } from "node:fs/promises";
 import path from "node:path";
@@ -27,19 +28,25 @@ import {
 } from "./limits.ts";
 import { type Reserve, releaseReserve, reserveOf, spaceAt, takeReserve } from "./reserve.ts";
 
-/** While WAL arrives at a follower that has little room. */
+/** This interval applies while WAL arrives at a follower that has little space. */
 const hurriedMs = 400;
 const usualMs = 1_000;
 const idleMs = 5_000;
 const tellIdleMs = 4_000;
 const reportHoldsMs = 12_000;
-/** A follower tells its leader from here on, so that the leader knows before a fast writer can use it all. */
+/**
+ * Below this much free space a follower reports to its leader, so that the leader knows before a fast writer can use
+ * it all.
+ */
 const tellBelowBytes = (minFreeBytes: number): number => Math.max(4 * minFreeBytes, 2 ** 30);
 const askMs = 2_000;
 const firstCheckpointPauseMs = 2_000;
 const longestCheckpointPauseMs = 30_000;
 const checkpointTimeoutMs = 600_000;
-/** Another node of a fleet's host may have released the reserve, or a person. */
+/**
+ * The reserve is checked again at this interval, because a person or another node of a fleet's host may have released
+ * it.
+ */
 const reserveLookMs = 60_000;
 
 /** What the monitor needs of its `SidecarNode`. */
@@ -53,7 +60,7 @@ interface MonitoredNode {
 
 type Measured = { readonly directory: string; readonly space: Space; readonly minFreeBytes: number };
 
-/** The setting suits the disk of the data. Another disk may be much smaller. */
+/** The configured minimum suits the disk of the data. Another disk may be much smaller, so its minimum is capped. */
 function otherDisk(directory: string, space: Space, minFreeBytes: number): Measured {
   return { directory, space, minFreeBytes: Math.min(minFreeBytes, Math.floor(space.totalBytes / 16)) };
 }
@@ -69,14 +76,14 @@ export class RoomKeeper {
   #minimum = { bytes: undefined as number | undefined, untilMs: 0 };
   #reserve: Reserve | undefined;
   #reserveDueMs = 0;
-  /** What the leader was told last, unless that was "plenty". */
+  /** This is what the leader was told last. It is undefined if the leader believes that there is plenty of space. */
   #told: { readonly atMs: number; readonly isShort: boolean; readonly term: number } | undefined;
   #followers: readonly (FollowerRoom & { readonly atMs: number })[] = [];
   #hasAllowance = false;
   #refusedFor: readonly NodeId[] = [];
   #loadedLessWal = false;
   #checkpoints = { dueMs: 0, pauseMs: firstCheckpointPauseMs };
-  /** Work that may take long, by its name: what is under way, and what has failed last time. */
+  /** These have the names of the background tasks that are under way, and of those that failed last time. */
   readonly #running = new Set<string>();
   readonly #failures = new Set<string>();
 
@@ -98,14 +105,14 @@ export class RoomKeeper {
     void this.#ticker.stop();
   }
 
-  /** Something has changed that can't wait for the next look. */
+  /** Checks at once, because something has changed that can't wait for the next tick. */
   hurry(): void {
     if (this.#ticker.isStarted) {
       this.#ticker.runIn(0);
     }
   }
 
-  /** On the leader. Null: that follower has plenty of room again. */
+  /** The leader notes what a follower has reported. Null means that the follower has plenty of space again. */
   noteFollower(node: NodeId, room: Omit<FollowerRoom, "node"> | null): void {
     const others = this.#followers.filter((each) => each.node !== node);
     this.#followers = room === null ? others : [...others, { ...room, node, atMs: performance.now() }];
@@ -152,7 +159,7 @@ export class RoomKeeper {
     return hasMoved || isTight || this.#followers.length > 0 ? undefined : idleMs;
   }
 
-  /** The minimum that Postgres works with. */
+  /** Returns the minimum of free space that Postgres works with, if one is configured. */
   async #chosenMinimum(): Promise<number | undefined> {
     if (performance.now() >= this.#minimum.untilMs) {
       const bytes = bytesOfSetting((await this.#node.tuning.configured())[minFreeSetting]);
@@ -161,7 +168,7 @@ export class RoomKeeper {
     return this.#minimum.bytes;
   }
 
-  /** Beside the other measurements, because a tablespace may be on a mount that hangs. */
+  /** This runs in the background, because a tablespace may be on a mount that hangs. */
   async #measureTablespaces(minFreeBytes: number): Promise<void> {
     const links = path.join(this.#options.paths.data, "pg_tblspc");
     const measured: Measured[] = [];
@@ -176,7 +183,10 @@ export class RoomKeeper {
     this.#tablespaces = measured;
   }
 
-  /** Publishes the disk that has the least room. Returns the worse of those that all writes need. */
+  /**
+   * Publishes the disk that has the least space. Returns the report of the worse one of the disks for data and WAL,
+   * which all writes need.
+   */
   #publish(disks: readonly Measured[]): DiskReport {
     const reportOf = ({ directory, space, minFreeBytes }: Measured): DiskReport => {
       const { totalBytes, freeBytes, totalInodes, freeInodes } = space;
@@ -323,7 +333,7 @@ export class RoomKeeper {
     });
   }
 
-  /** Unless that work is still under way. A failure is logged once, and the next look tries again. */
+  /** Starts a background task unless it is still under way. A failure is logged once, and the next tick tries again. */
   #begin(what: string, work: () => Promise<unknown>): void {
     if (this.#running.has(what)) {
       return;

@@ -9,14 +9,17 @@ import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { scramVerifier } from "@quorate/wire/scram.ts";
 import { controlUser } from "../settings.ts";
 
-/** For the database "postgres", to which rights on the catalog belong. `has`: an SQL condition. Each is one line. */
+/**
+ * A step runs in the database "postgres", to which rights on the catalog belong. `has` is an SQL condition that is
+ * true if the step isn't needed. Both must fit on one line.
+ */
 export type RoleStep = { readonly has: string; readonly statement: () => string };
 
 export type RolesConfig = Pick<SidecarConfig, "cluster" | "replication" | "monitor" | "gateway">;
 
 type Login = { readonly user: string; readonly passwordFile: string };
 
-/** With the same salt on all nodes, and for the old and the new password of a rotation. */
+/** The salt is the same on all nodes, and for the old and the new password of a rotation. */
 export const ownVerifier = (cluster: string, user: string, password: string): string =>
   scramVerifier(password, hash("sha256", `${cluster} ${user}`, "buffer").subarray(0, 16));
 
@@ -55,7 +58,7 @@ const mayCall = (name: string, signature: string): RoleStep => ({
   statement: () => `GRANT EXECUTE ON FUNCTION pg_catalog.${signature} TO ${name}`,
 });
 
-/** Not through PUBLIC, from which it may be revoked in any database. */
+/** The right is granted directly, because users may revoke it from PUBLIC in any database. */
 const mayConnect = (name: string): RoleStep => ({
   has: `exists (select from pg_database, aclexplode(datacl) a where datname = 'postgres' and a.grantee = to_regrole('${name}') and a.privilege_type = 'CONNECT')`,
   statement: () => `GRANT CONNECT ON DATABASE postgres TO ${name}`,
@@ -88,7 +91,7 @@ const mayReadLogins = (name: string): RoleStep[] =>
     statement: () => `GRANT SELECT (${column}) ON pg_catalog.pg_authid TO ${name}`,
   }));
 
-/** For SQL and backups on the node's own socket. It can't log in over TCP, and can't read tables. */
+/** This role serves SQL and backups on the node's own socket. It can't log in over TCP, and can't read tables. */
 const ofControl: readonly RoleStep[] = [
   member(controlUser, "pg_monitor"),
   member(controlUser, "pg_checkpoint"),
@@ -98,7 +101,7 @@ const ofControl: readonly RoleStep[] = [
   mayCall(controlUser, "pg_create_restore_point(text)"),
 ];
 
-/** They hold no secret. A role that is missing is skipped. */
+/** These steps hold no secret. A role that is missing is skipped. */
 export function builtInRights({ replication, gateway }: RolesConfig): RoleStep[] {
   const of = (name: string, steps: readonly RoleStep[]): RoleStep[] =>
     [mayConnect(name), mayUseCatalog(name), ...steps].map(({ has, statement }) => ({

@@ -15,20 +15,26 @@ import { asScript, type RoleStep } from "./built-in-roles.ts";
 export type Database = { readonly oid: number; readonly name: string; readonly writes: string };
 
 export interface Catalog {
-  /** Of the running library. Null: it is older than updates. */
+  /** Returns the SQL version of the running library, or null if the library is too old to support updates. */
   libraryVersion(): Promise<string | null>;
   databases(): Promise<Database[]>;
   versionsIn(database: Database): Promise<Versions>;
-  /** In one transaction. */
+  /** Updates the extensions in one transaction. */
   update(database: Database, extensions: readonly string[], version: string): Promise<void>;
-  /** What an update of a shard has left, because tables were in use or too many. Each gets a transaction of its own. */
+  /**
+   * Converts the tables that an update of a shard has left, because they were in use or too many. Each gets a
+   * transaction of its own.
+   */
   convertTables(database: Database, goesOn: () => boolean): Promise<void>;
-  /** Returns how many were missing. */
+  /** Takes the steps that are missing, and returns their number. */
   complete(steps: readonly RoleStep[]): Promise<number>;
   end(): Promise<void>;
 }
 
-/** It must not hold up a leader that hands over. A statement that it logs may have a password's verifier. */
+/**
+ * The session must not hold up a leader that hands over. It logs no statements, because they may contain a password's
+ * verifier.
+ */
 const options = `${ownSession} ${readsWithoutProof} -c quorate.control=on -c event_triggers=off
   -c lock_timeout=1s -c log_statement=none -c log_min_error_statement=panic`;
 const connectTimeoutMs = 5_000;
@@ -48,7 +54,7 @@ const versionsSql = `select coalesce(json_object_agg(extname, extversion), '{}')
 const unconvertedSql = `select coalesce(json_agg(id), '[]')
   from (select id::oid from quorate.unconverted_tables() id order by random() limit 50) chosen`;
 
-/** By SQLSTATE. An earlier release let a superuser close the database, or drop it. */
+/** These are the repairs by SQLSTATE. An earlier release let a superuser close the database "postgres", or drop it. */
 const reopening: Readonly<Record<string, string>> = {
   "55000": "alter database postgres allow_connections true",
   "3D000": "create database postgres template template0",

@@ -21,12 +21,12 @@ export type UpdaterOptions = {
   readonly logger: Logger;
 };
 
-/** A new leader has more urgent work. */
+/** The first round waits this long, because a new leader has more urgent work. */
 const settleMs = 500;
 const askTimeoutMs = 3_000;
-/** Without new WAL this costs no query. */
+/** A tick without new WAL costs no query. */
 const lookMs = 15_000;
-/** Statistics come up to 10 s after the commit. */
+/** Rounds continue for this many ticks after a write, because statistics come up to 10 s after the commit. */
 const looksAfterWrite = 2;
 const maxPauseMs: Record<Exclude<Outcome, "done">, number> = {
   waits: 10_000,
@@ -52,7 +52,7 @@ async function peerLibraries(options: UpdaterOptions): Promise<PeerLibrary[]> {
   );
 }
 
-/** One term, in one run of Postgres. */
+/** Runs the update rounds during one term, in one run of Postgres. */
 class Leadership {
   readonly key: string;
   readonly #options: UpdaterOptions;
@@ -149,7 +149,6 @@ export class ExtensionUpdater implements Part {
     this.#options = options;
   }
 
-  /** Called at each event of this node. */
   noticed(): void {
     const { state, postgres, term, pid } = this.#options.node.status();
     const key =
@@ -169,7 +168,7 @@ export class ExtensionUpdater implements Part {
     return this.isInFirstRound ? "the extensions are being checked" : undefined;
   }
 
-  /** Whoever asks may just have mended something, so a waiting update is tried again. */
+  /** Whoever asks may just have fixed something, so an update that waits is tried again. */
   describe(): { readonly updates: "done" | "pending" | undefined; readonly warnings: string[] } {
     const leadership = this.#leadership;
     leadership?.hurry();

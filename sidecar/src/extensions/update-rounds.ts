@@ -4,7 +4,10 @@ import { compareSqlVersions, isTooNew, ownExtensions, type Versions } from "@quo
 import type { RoleStep } from "./built-in-roles.ts";
 import type { Catalog, Database } from "./catalog-session.ts";
 
-/** `version`: of its running library; null if that is older than updates, or doesn't run. Undefined: no answer. */
+/**
+ * `version` is that of the node's running library. It is null if that is too old for updates or doesn't run, and
+ * undefined if the node didn't answer.
+ */
 export type PeerLibrary = { readonly id: string; readonly version: string | null | undefined };
 
 export type RoundsOptions = {
@@ -27,12 +30,17 @@ type Known = {
   readonly looks: number;
 };
 
-/** `waits`: for nodes. `busy`: for a lock or a worker. `fails`: a person must probably act. */
+/**
+ * `waits` means waiting for other nodes, and `busy` for a lock or a worker. With `fails`, a person must probably act.
+ */
 export type Outcome = "done" | "waits" | "busy" | "fails";
 
-/** A database that is written may get an old version by name. That is rare, so the looks become rare, too. */
+/**
+ * In a database that is being written, somebody may install an old version by name. That is rare, so the checks
+ * become rarer over time.
+ */
 const lookAgainMs = (looks: number): number => Math.min(10_000 * 2 ** (looks - 1), 3_600_000);
-/** A lock, a deadlock, no worker, a database that is just being dropped. */
+/** These errors are temporary: a lock, a deadlock, no free worker, or a database that is just being dropped. */
 const passing = new Set(["55P03", "40P01", "53400", "3D000"]);
 const maxNamed = 3;
 
@@ -68,7 +76,7 @@ function named(all: readonly Known[]): string {
   return `${all.length === 1 ? "database" : "databases"} ${names.join(", ")}${more}`;
 }
 
-/** It lives as long as one leadership: another leader may do anything meanwhile. */
+/** This state lives only as long as one leadership, because another leader may change anything in between. */
 export class UpdateRounds {
   readonly #options: RoundsOptions;
   readonly #known = new Map<number, Known>();
@@ -86,7 +94,7 @@ export class UpdateRounds {
     return this.#hasUnseenWrites;
   }
 
-  /** `goesOn`: false when this node no longer leads. */
+  /** `goesOn` returns false when this node no longer leads. */
   async run(catalog: Catalog, goesOn: () => boolean): Promise<Outcome> {
     await this.#completeRoles(catalog);
     const library = await catalog.libraryVersion();

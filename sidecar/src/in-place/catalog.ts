@@ -1,4 +1,7 @@
-/** SQL around pg_upgrade: what it would lose without a word, and what it needs to see our extension. */
+/**
+ * The SQL around pg_upgrade. It finds what pg_upgrade would silently lose, and prepares what it needs to see our
+ * extension.
+ */
 
 import { type LocalServer, localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
 import { computedIndexesSql } from "@quorate/config/locale.ts";
@@ -13,7 +16,7 @@ import { isShardedSql } from "@quorate/sharding/internal/sharding-extension.ts";
 
 export const longTimeoutMs = 24 * 3_600_000;
 
-/** `isRunning`: distributed transactions come and go, and the drain waits for them. */
+/** While the cluster `isRunning`, young distributed transactions are no obstacle, because the drain waits for them. */
 const ofClusterSql = (isRunning: boolean): string => `
   select format('The tablespace %I is outside the data directory. Move its contents to pg_default, and drop it.', spcname) as text
   from pg_tablespace where spcname not in ('pg_default', 'pg_global')
@@ -123,7 +126,7 @@ export function shardedIn(server: LocalServer): Promise<string[]> {
 export type Situation = {
   readonly keepsVersions: boolean;
   readonly isRunning: boolean;
-  /** Those that take part. */
+  /** These are the shards that take part in the upgrade. */
   readonly shards: readonly string[];
 };
 
@@ -145,10 +148,10 @@ export async function obstaclesIn(
   ];
 }
 
-/** By database. */
+/** The keys are the names of databases. */
 export type Maps = ReadonlyMap<string, string>;
 
-/** Only ever in a copy, which has no shard afterwards. */
+/** This must only ever run in a copy, because that is no shard any more afterwards. */
 export async function takeMaps(copy: LocalServer): Promise<Maps> {
   const maps = new Map<string, string>();
   for (const database of await shardedIn(copy)) {
@@ -183,7 +186,7 @@ export async function rebuildComputedIndexes(upgraded: LocalServer): Promise<voi
   await askEach(upgraded, rebuildSql);
 }
 
-/** Only ever in a copy. */
+/** This must only ever run in a copy. */
 export async function prepareCatalogs(copy: LocalServer, keepsVersions: boolean): Promise<void> {
   await askEach(copy, keepsVersions ? renumberSql : `${renumberSql}; ${dropVersionsSql}`);
 }

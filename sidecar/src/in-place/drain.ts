@@ -17,7 +17,7 @@ const resolveMs = 20_000;
 export class Drain {
   readonly #sessions: pg.Client[] = [];
 
-  /** `drainMs`: for the transactions that are running. The others are ended. */
+  /** Running transactions get `drainMs` to finish, and are then terminated. */
   async run(server: LocalServer, drainMs: number, signal: AbortSignal): Promise<void> {
     for (const database of await shardedIn(server)) {
       const session = new pg.Client({
@@ -58,7 +58,7 @@ export class Drain {
     );
   }
 
-  /** Returns those that are left. */
+  /** Polls until the query returns no rows or the time is over, and returns the last rows. */
   async #untilNone(sql: string, mostMs: number, signal: AbortSignal): Promise<Record<string, unknown>[]> {
     for (const sinceMs = performance.now(); ; await sleep(lookMs, signal)) {
       const rows = await this.#onAll(sql);

@@ -31,7 +31,8 @@ const storedSchema = inPlacePlanSchema.extend({ phase: inPlacePhaseSchema });
 export type Stored = z.infer<typeof storedSchema>;
 
 export function upgradePaths(dir: string) {
-  // Each start removes it, so no operator may think of this name. It is short, because sockets lie in it.
+  // Each start removes this directory, so it has a name that no operator would choose. The name is short, because
+  // sockets lie in it.
   const work = join(dir, "data.up");
   const stored = nodePaths(dir).upgrade;
   return { stored, work, oldCopy: join(work, "old"), upgraded: join(work, "new") };
@@ -80,7 +81,9 @@ export async function makeWork(dir: string, owner: PostgresOwner): Promise<void>
   }
 }
 
-/** Without its control file no Postgres starts from it, and without its life no ruleset counts it. */
+/**
+ * Without its control file no Postgres can start from the old data, and without its incarnation no ruleset counts it.
+ */
 async function retire(data: string): Promise<void> {
   const control = join(data, "global/pg_control");
   if (existsSync(control)) {
@@ -91,7 +94,7 @@ async function retire(data: string): Promise<void> {
   await rename(data, freeAside(data));
 }
 
-/** It continues wherever it was interrupted. */
+/** Exchanges the data directories. It continues wherever it was interrupted. */
 async function exchange(
   file: string,
   { dir, backup, host }: Place,
@@ -126,7 +129,10 @@ async function exchange(
 
 type Place = Pick<SidecarConfig, "dir" | "backup" | "host">;
 
-/** At the start of the sidecar, before it looks at its data. `file`: sidecar.json, which this may change. */
+/**
+ * Finishes or gives up an interrupted upgrade at the start of the sidecar, before that reads its data. `file` is the
+ * path of sidecar.json, which this may change.
+ */
 export async function settleUpgrade(file: string, place: Place): Promise<Stored | undefined> {
   const { dir } = place;
   const read = await readStored(formats.inPlaceUpgrade, storedSchema, upgradePaths(dir).stored);

@@ -11,7 +11,7 @@ import { queuedIn } from "../backup/wal-queue.ts";
 import { refuse } from "../cluster/record-keeper.ts";
 
 const lookMs = 500;
-/** Well below the time for which gateways hold requests. */
+/** This is well below the time for which gateways hold requests. */
 const patienceMs = 10_000;
 
 /** Calls `hurry` if Postgres lingers after its last checkpoint. Returns a function that stops this. */
@@ -31,7 +31,7 @@ export function limitLingering(data: string, hurry: () => void): () => void {
   return () => void ticker.stop();
 }
 
-/** After the stop. */
+/** Call this after Postgres has stopped. */
 export async function mustBeArchived(data: string, node: string): Promise<void> {
   const [first] = [...(await justDamagedIn(data)), ...(await waitingSegmentsIn(data))];
   if (first !== undefined) {
@@ -42,7 +42,10 @@ export async function mustBeArchived(data: string, node: string): Promise<void> 
   }
 }
 
-/** After the stop, on each node: a former leader may have a queue, too. The new version can't push it. */
+/**
+ * Call this on each node after Postgres has stopped, because a former leader may have a queue, too. The new version
+ * can't push that WAL.
+ */
 export async function queuesMustBeEmpty(dir: string, node: string, timeoutMs = patienceMs): Promise<void> {
   const lacks = async (): Promise<string | undefined> => {
     for (const role of ["first", ...otherRoles] as const) {

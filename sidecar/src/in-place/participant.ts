@@ -22,13 +22,13 @@ type Parts = {
   readonly config: SidecarConfig;
   readonly owner: PostgresOwner;
   readonly node: SidecarNode;
-  /** The next sidecar exchanges the data. */
+  /** Restarts the sidecar, because it is the next sidecar that exchanges the data directories. */
   readonly restart: () => void;
 };
 
 const lookMs = 1_000;
 const askTimeoutMs = 5_000;
-/** For the transactions that are running. */
+/** Running transactions get this long to finish. */
 const drainMs = 3_000;
 const stopTimeoutMs = 300_000;
 
@@ -36,7 +36,7 @@ const stopTimeoutMs = 300_000;
 class Attempt {
   readonly #parts: Parts;
   #stored: Stored;
-  /** "restarting": only the file knows the phase, so this process changes nothing any more. */
+  /** After "restarting", only the file knows the phase, so this process must change nothing any more. */
   #progress: "running" | "stopped" | "hasData" | "restarting" = "running";
   #heardAtMs = performance.now();
   #last: Promise<unknown> = Promise.resolve();
@@ -68,7 +68,7 @@ class Attempt {
     return this.#digests;
   }
 
-  /** For the command. */
+  /** Takes the step that the command has asked for. */
   async step(step: InPlaceStep): Promise<void> {
     this.#heardAtMs = performance.now();
     if (step === "attend") {
@@ -178,7 +178,7 @@ class Attempt {
     this.#progress = "hasData";
   }
 
-  /** The vote of the source, with shards of home's, is the last one, and is the decision. */
+  /** The last vote is the decision. It is that of the source node, or with shards that of home's source node. */
   async #vote(phase: "ready" | "decided"): Promise<void> {
     this.#abort.signal.throwIfAborted();
     this.#need(this.#progress === "hasData" && this.#decides === (phase === "decided"), "agree");
@@ -187,7 +187,7 @@ class Attempt {
       throw refuse("not every node says that it is ready");
     }
     await this.#enter(phase).catch((error: unknown) => {
-      // The vote may be on disk all the same.
+      // The vote may be on disk despite the error. Only a restart, which reads the file, can tell.
       this.#restart();
       throw error;
     });
@@ -323,7 +323,7 @@ export class Participant implements Part {
     return this.#attempt;
   }
 
-  /** A check and an upgrade use the same directory. */
+  /** Only one check or upgrade may run at a time, because they use the same directory. */
   async #alone<T>(work: () => Promise<T>): Promise<T> {
     if (this.#isBusy || this.hold !== undefined) {
       throw refuse(`another command checks or upgrades ${this.#parts.config.node.id}: wait for its end`);

@@ -2,7 +2,7 @@
 import type { NodeStatus } from "@quorate/proto";
 import type { InPlacePhase, InPlacePlan } from "@quorate/proto/in-place.ts";
 
-/** The command speaks every few seconds. */
+/** The command makes contact every few seconds, so after this long it is taken to be gone. */
 export const mostSilenceMs = 20_000;
 
 /** While this is true, the node starts no Postgres, and refuses coordinators. */
@@ -10,8 +10,9 @@ export const holds = (phase: InPlacePhase | undefined): boolean =>
   phase === "held" || phase === "ready" || phase === "decided";
 
 /**
- * What a node does without being asked. One that isn't ready may give up, because nothing can be decided without it.
- * One that is ready must hear the outcome. `peers`: null for one that doesn't answer, or has lost its disk.
+ * Returns the step that a node takes without being asked. A node that isn't ready may give up, because nothing can be
+ * decided without it. One that is ready must learn the outcome. In `peers`, null stands for a node that doesn't
+ * answer, or has lost its disk.
  */
 export function ownStep(
   phase: InPlacePhase,
@@ -53,7 +54,7 @@ export function withoutOwnColumns(report: string): string[] {
     .filter((line, at, lines) => !isHead(line) || !isHead(lines[at + 1]));
 }
 
-/** `said`: by pg_upgrade, followed by each report's name and those lines. */
+/** `said` is the output of pg_upgrade, followed by the name and the lines of each report. */
 export function isAboutOwnColumns(said: string): boolean {
   const lines = said.split("\n");
   return (

@@ -27,7 +27,7 @@ function tar(mode: "-c" | "-xi", cwd: string, owner: PostgresOwner, signal: Abor
   return { child, succeeded };
 }
 
-/** Pieces in base64. An empty one says that all was read without an error. */
+/** Yields the archive in pieces of base64. An empty piece says that everything was read without an error. */
 export async function* pack(
   directory: string,
   owner: PostgresOwner,

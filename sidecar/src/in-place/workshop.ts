@@ -40,9 +40,9 @@ import {
 import { makeWork, upgradePaths } from "./files.ts";
 import { isAboutOwnColumns, isAboutPrepared, withoutOwnColumns } from "./rules.ts";
 
-/** It only names a socket, whose path must be short. */
+/** The port only names a socket, whose path must be short. */
 const port = 1;
-/** For the new catalogs and their WAL. */
+/** This much space is needed for the new catalogs and their WAL. */
 const spareBytes = 256 * 2 ** 20;
 /** On a busy shard, pg_upgrade --check often meets a distributed transaction that is just committing. */
 const mostChecks = 5;
@@ -84,7 +84,7 @@ export class Workshop {
     this.#paths = { ...nodePaths(config.dir), ...upgradePaths(config.dir) };
   }
 
-  /** While Postgres runs. Returns what blocks the upgrade. `shards`: those that take part. */
+  /** Returns what blocks the upgrade, while Postgres runs. `shards` are those that take part. */
   async check(leads: boolean, shards: readonly string[]): Promise<string[]> {
     const { data, root, run: socketDirectory } = this.#paths;
     const { id } = this.#config.node;
@@ -109,7 +109,10 @@ export class Workshop {
     return found;
   }
 
-  /** The copy that is upgraded has neither a map nor a distributed transaction. */
+  /**
+   * Complaints about the shard's map and about distributed transactions are ignored, because the copy that is
+   * upgraded has neither.
+   */
   async #checkWithPgUpgrade(running: LocalServer): Promise<void> {
     const isShard = (await shardedIn(running)).length > 0;
     for (let checks = 1; checks <= mostChecks; checks++) {
@@ -127,7 +130,10 @@ export class Workshop {
     }
   }
 
-  /** On the source, after its Postgres has stopped. `identifiers`: the new one of each shard. Returns as putMaps(). */
+  /**
+   * Runs on the source, after its Postgres has stopped. `identifiers` has the new system identifier of each shard. It
+   * returns what putMaps() does.
+   */
   async upgrade(identifiers: Readonly<Record<string, string>> = {}): Promise<Record<string, string>> {
     const { data, oldCopy, upgraded } = this.#paths;
     const control = await this.#controlData();
@@ -135,7 +141,7 @@ export class Workshop {
     if (field(control, "Database cluster state") !== "shut down") {
       throw refuse(`Postgres of ${this.#config.node.id} didn't shut down in good order as the leader`);
     }
-    // The copy would share its files with the old data.
+    // With a tablespace, the copy would share files with the old data.
     if (readdirSync(join(data, "pg_tblspc")).length > 0) {
       throw refuse("a tablespace has been created meanwhile");
     }
@@ -176,7 +182,7 @@ export class Workshop {
     const { data, upgraded } = this.#paths;
     const own = [lifeFile, "standby.signal", ...globSync("*.conf", { cwd: data })];
     await this.#run("cp", ["-a", ...own.map((name) => join(data, name)), upgraded]);
-    // For this setting Postgres also loads its libraries, and reads the control file.
+    // To show this setting, Postgres also loads its libraries and reads the control file.
     await this.#readSettings(upgraded, "shared_memory_size");
     await this.#run(join(this.#binDir, "pg_checksums"), ["--check", "-D", upgraded]);
     await this.#run(join(this.#binDir, "initdb"), ["--sync-only", "--sync-method=syncfs", "-D", upgraded]);
@@ -262,7 +268,10 @@ export class Workshop {
     await this.#configure(upgraded, control);
   }
 
-  /** With the old leader's limits: no node could start with lower ones than the last server had. */
+  /**
+   * The configuration has the old leader's limits, because no node could start with lower ones than the last server
+   * had.
+   */
   #configure(directory: string, control: string): Promise<void> {
     const { settings } = this.#config.postgres;
     const all = {

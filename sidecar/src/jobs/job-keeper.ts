@@ -1,6 +1,7 @@
 /**
- * On the leader: writes the changes of jobs into the record, and keeps the lease of the running one. When that runs
- * out, it starts a controller, which stays if this node stops leading. Without a running job it has no timer.
+ * On the leader, this writes the changes of jobs into the record, and watches the lease of the running job. When the
+ * lease runs out it starts a controller, which continues even if this node stops leading. Without a running job it
+ * has no timer.
  */
 import { fileURLToPath } from "node:url";
 import { isDeepStrictEqual } from "node:util";
@@ -29,7 +30,7 @@ export type JobKeeperOptions = {
   readonly config: SidecarConfig;
   readonly keeper: RecordKeeper;
   readonly status: () => NodeStatus;
-  /** A major upgrade is under way, which keeps its own state. */
+  /** Tells whether a major upgrade is under way. Such an upgrade keeps its own state, and runs no jobs. */
   readonly isHeld: () => boolean;
   readonly registry: Registry;
   readonly logger: Logger;
@@ -73,18 +74,18 @@ export class JobKeeper implements Part {
     },
   };
 
-  /** Undefined: the node runs no jobs now. */
+  /** Returns undefined if the node runs no jobs now. */
   describe(): JobsView | undefined {
     return this.#options.isHeld() ? undefined : this.#view();
   }
 
-  /** Why the leadership should stay where it is. */
+  /** Returns why the leader should not be changed voluntarily now. */
   get busy(): string | undefined {
     const job = runningJob(this.#jobsIn(this.#options.keeper.record));
     return this.#options.isHeld() ? "a major upgrade is under way" : job && `"${job.command}" runs`;
   }
 
-  /** On the leader: jobs that a person must look at, and one that nobody runs. */
+  /** On the leader, this counts the jobs that need a person, and a running job whose runner is silent. */
   #stopped(): number {
     const { jobs, isLeader, isSilent } = this.#view();
     return isLeader ? jobs.filter(({ isAbandoned }) => isAbandoned).length + Number(isSilent) : 0;
@@ -129,7 +130,10 @@ export class JobKeeper implements Part {
     return `${term} ${pid} ${id} ${epoch}`;
   }
 
-  /** Only time in which this node could take a heartbeat counts. */
+  /**
+   * Tells whether the running job's lease has run out. Only time in which this node could have taken a heartbeat
+   * counts.
+   */
   #isSilent(jobs: readonly Job[]): boolean {
     const job = runningJob(jobs);
     if (job === undefined || !leadsWithQuorum(this.#options.status())) {

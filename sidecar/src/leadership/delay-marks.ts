@@ -33,7 +33,7 @@ const needsMarks = (status: NodeStatus): boolean =>
 export class DelayMarks implements Part {
   readonly #options: DelayMarksOptions;
   #last: { readonly term: number; readonly atMs: number } | undefined;
-  /** Without a quorum a commit waits for ever, so there is only one. */
+  /** Only one commit is under way at a time, because without a quorum each would wait for ever. */
   #isCommitting = false;
   #problem: string | undefined;
 
@@ -41,7 +41,7 @@ export class DelayMarks implements Part {
     this.#options = options;
   }
 
-  /** Called at each status of Postgres, before gateways hear of it. */
+  /** This runs at each status of Postgres, before gateways hear of that status. */
   noticed(): void {
     if (this.#isCommitting || this.#options.keeper.record.replayDelays === undefined) {
       return;

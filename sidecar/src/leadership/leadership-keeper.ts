@@ -37,7 +37,7 @@ export type LeadershipKeeperOptions = {
   readonly node: SidecarNode;
   readonly keeper: RecordKeeper;
   readonly otherShards: () => readonly ShardPlace[];
-  /** What of this cluster's work no leader change should disturb. */
+  /** Returns the work of this cluster that no voluntary leader change should disturb. */
   readonly busy?: () => string | undefined;
 };
 
@@ -45,7 +45,10 @@ type Done = Record<string, never>;
 
 const compareMs = 10_000;
 const askMs = 2_000;
-/** Nobody is in a hurry, so the pause for running transactions stays short. The next attempt may have more luck. */
+/**
+ * A return to the preferred leader isn't urgent, so the pause for running transactions stays short. If that is not
+ * enough, a later attempt may succeed.
+ */
 const readiness = { waitMs: 6_000, force: false };
 
 export class LeadershipKeeper {
@@ -93,7 +96,7 @@ export class LeadershipKeeper {
     },
   };
 
-  /** For `quorate status`. */
+  /** `quorate status` shows these. */
   get warnings(): string[] {
     return this.#waitsFor === undefined ? [] : [this.#waitsFor];
   }
@@ -105,7 +108,7 @@ export class LeadershipKeeper {
     }
   }
 
-  /** About every second. Nobody waits for it: a handover may take minutes. */
+  /** Is called about every second. It doesn't wait for its work, because a handover may take minutes. */
   look(): void {
     if (this.#isWorking || this.#isEnded || this.#options.keeper.record.leadership === undefined) {
       return;
@@ -137,7 +140,7 @@ export class LeadershipKeeper {
     }));
   }
 
-  /** With a version that outranks what other nodes still tell. */
+  /** Stores a decision with a new version, so that it outranks what other nodes still report. */
   #decide(edit: (before: RecordedLeadership) => RecordedLeadership): Promise<Done> {
     return this.#edit((before, { version }) => ({ ...edit(before), version: version + 1 }));
   }
@@ -243,7 +246,10 @@ export class LeadershipKeeper {
     return step;
   }
 
-  /** Also asked just before the clients are held. Only home knows of a job for all shards. */
+  /**
+   * Returns why the handover must wait. It is asked again just before the clients are held. The other shards are
+   * asked because only home knows of a job for all shards.
+   */
   async #obstacle(session: CohortSession, to: NodeId): Promise<string | undefined> {
     const asked = this.#options
       .otherShards()
@@ -258,7 +264,7 @@ export class LeadershipKeeper {
       return `"${job.command}" runs`;
     }
     const step = this.#isEnded ? undefined : this.#step(session);
-    // The attempt under way has doubled the patience, so only soundness counts here.
+    // The attempt that is under way has already doubled the waiting time, so only the health of the node counts here.
     const isSound =
       step !== undefined && step.kind !== "stay" && step.to === to && this.#state.soundSince.has(to);
     return isSound ? undefined : step?.kind === "wait" ? step.reason : `${to} is no longer the one to lead`;

@@ -1,4 +1,7 @@
-/** What a node tells of the record's decisions about leaders and delays, and what follows for its own Postgres. */
+/**
+ * Adds the record's decisions about leaders and delays to the node's status, and derives the settings that follow
+ * from them.
+ */
 import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
 import { defaultReturnAfterSeconds } from "@quorate/config/leadership.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
@@ -92,7 +95,10 @@ export class ToldDecisions {
       : told;
   }
 
-  /** With feedback, the leader could vacuum nothing for the whole delay. Copies of slots need feedback. */
+  /**
+   * A delayed node sends no feedback, because the leader could otherwise vacuum nothing for the whole delay. It can't
+   * copy slots either, because that needs feedback.
+   */
   settingsOf(node: string, rulesetText: string | undefined): Settings {
     const seconds = replayDelayOf({ node, replayDelays: this.#delays(rulesetText) });
     return seconds === 0

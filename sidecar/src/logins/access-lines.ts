@@ -36,7 +36,10 @@ const trialSql = `select current_setting('hba_file') as used, f.* from (select) 
 
 const textOf = (lines: readonly string[]): string => lines.map((line) => `${line}\n`).join("");
 
-/** Postgres doesn't start with a method that it lacks. Those whom such a line is for are refused instead. Pure. */
+/**
+ * Postgres doesn't start with a method that it was built without. So such a line is turned into one that rejects the
+ * same users.
+ */
 export const forBuild = (lines: readonly string[], configure: string): string[] =>
   lines.map((line) =>
     configure.includes(builtWith.get(methodOf(line) ?? "") ?? "") ? line : asRejection(line),
@@ -44,7 +47,7 @@ export const forBuild = (lines: readonly string[], configure: string): string[] 
 
 export class AccessLineFiles {
   readonly #options: Options;
-  /** With the programs of Postgres's next start. */
+  /** Returns the configuration with the programs of Postgres's next start. */
   readonly #fresh: () => SidecarConfig;
   #problem: string | undefined;
   #trials: Promise<unknown> = Promise.resolve();
@@ -54,7 +57,7 @@ export class AccessLineFiles {
     this.#fresh = fresh;
   }
 
-  /** For `quorate status`. */
+  /** `quorate status` shows these. */
   get warnings(): string[] {
     const { config, settings } = this.#options;
     const logins = settings?.record.logins;
@@ -108,7 +111,7 @@ export class AccessLineFiles {
     );
   }
 
-  /** The running Postgres reads them from files that no login uses (extension/src/logins/own_logins.c). */
+  /** Lets the running Postgres parse the lines, from files that no login uses (extension/src/logins/own_logins.c). */
   check(lines: AccessLines): Promise<void> {
     const done = this.#trials.then(() => this.#check(lines));
     this.#trials = done.catch(() => undefined);

@@ -23,8 +23,8 @@ const usersOf = ({ app, monitor }: SidecarConfig): string[] => [app.user, ...(mo
 export const linesFileOf = ({ own }: NodePaths): string => join(own, "hba-lines.conf");
 
 /**
- * The network's lines of pg_hba.conf once more, for those whose password the extension checks. All logins of the
- * cluster's own roles are decided before the operator's `lines`. Pure.
+ * Repeats the network lines of pg_hba.conf for the roles whose password the extension checks. All logins of the
+ * cluster's own roles are decided before the operator's `lines`.
  */
 export function ownHba(config: SidecarConfig, lines = ""): string {
   const { gateway } = config;

@@ -50,7 +50,9 @@ export class NodeSecrets {
     this.#options = options;
   }
 
-  /** Changes when there may be something to do. A person may edit the files, too. */
+  /**
+   * This key changes when there may be something to do. It includes the files' times, because a person may edit them.
+   */
   get situation(): string {
     const { config, keeper } = this.#options;
     try {
@@ -71,7 +73,7 @@ export class NodeSecrets {
     );
   }
 
-  /** For `quorate status`. */
+  /** `quorate status` shows these. */
   get warnings(): string[] {
     const { keeper, node } = this.#options;
     return Object.entries(node.status().state === "leader" ? (keeper.record.secrets ?? {}) : {}).flatMap(
@@ -83,7 +85,7 @@ export class NodeSecrets {
     );
   }
 
-  /** False: no other node has the newest ones yet. */
+  /** Fetches the secrets that this node lacks. Returns false if no other node has the newest ones yet. */
   async catchUp(): Promise<boolean> {
     const { config, paths, owner, keeper, node } = this.#options;
     if (this.#behind().length > 0) {
@@ -92,7 +94,7 @@ export class NodeSecrets {
         for (const name of this.#behind()) {
           const state = reply?.states[name];
           await (state && this.#put(name, state));
-          // Not only at the end: another node may be silent.
+          // The files are written after each answer, and not only at the end, because another node may be silent.
           writeLoginFiles(config, paths, owner);
         }
       };

@@ -14,7 +14,7 @@ const purpose = "logins";
 const noLines: AccessLines = { hba: [], ident: [] };
 const passwordSchema = z.object({ password: z.string() });
 
-/** Undefined: there is nothing, or the gateways had another password then. */
+/** Returns undefined if there is no secret, or if it was sealed with another password of the gateways. */
 function open(config: SidecarConfig, sealed: string | undefined): object | undefined {
   try {
     return sealed === undefined
@@ -28,11 +28,11 @@ function open(config: SidecarConfig, sealed: string | undefined): object | undef
 export const bindPasswordOf = (config: SidecarConfig, recorded: Recorded | undefined): string | undefined =>
   passwordSchema.safeParse(open(config, recorded?.bindPassword)).data?.password;
 
-/** Undefined: this node can't open them. */
+/** Returns undefined if this node can't decrypt the lines. */
 export const linesOf = (config: SidecarConfig, recorded: Recorded | undefined): AccessLines | undefined =>
   recorded?.lines === undefined ? noLines : accessLinesSchema.safeParse(open(config, recorded.lines)).data;
 
-/** For the gateways' next password. */
+/** Seals the secrets again with the gateways' next password. */
 export function resealedLogins(config: SidecarConfig, recorded: Recorded, password: string): Recorded {
   const again = (sealed: string | undefined): string | undefined => {
     const secrets = open(config, sealed);

@@ -8,7 +8,7 @@ import {
   trialTimeoutMs,
 } from "@quorate/config/logins-config.ts";
 
-/** In a process of its own, so that nothing that the service answers can harm the sidecar. */
+/** The trial runs in a process of its own, so that nothing that the service answers can harm the sidecar. */
 export async function tryLoginService(trial: LoginTrial, signal: AbortSignal): Promise<TrialResult> {
   const main = fileURLToPath(import.meta.resolve("@quorate/gateway/internal/trial-main.ts"));
   const { code, stdout, stderr } = await run(process.execPath, [main], {

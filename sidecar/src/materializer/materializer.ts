@@ -1,6 +1,7 @@
 /**
- * Runs the materializer on the leader, while the cluster has unfinished workflows. It is a process for the reasons of
- * decision 0013. All that it knows is in the database, so the next leader's continues.
+ * Runs the materializer on the leader, while the cluster has unfinished workflows. Decision 0013 explains why it is a
+ * process of its own. All its state is in the database, so the next leader's materializer continues where this one
+ * stops.
  */
 
 import path from "node:path";
@@ -35,7 +36,7 @@ import { checkOtherNodes } from "../checks/provisions.ts";
 import type { Part } from "../part.ts";
 
 type MaterializerOptions = {
-  /** sidecar.json */
+  /** This is the path of sidecar.json. */
   readonly file: string;
   readonly postgres: LocalServer;
   readonly status: () => NodeStatus;
@@ -47,19 +48,22 @@ type MaterializerOptions = {
 };
 
 const main = fileURLToPath(import.meta.resolve("@quorate/materializer/main.ts"));
-/** For the first workflow that is started in SQL. The command line tells us at once. */
+/** Polling at this interval finds a workflow that was started in SQL. The command line notifies the sidecar at once. */
 const lookMs = 15_000;
-/** A new leader has more urgent work. */
+/** The first poll waits this long, because a new leader has more urgent work. */
 const settleMs = 300;
 const healthyAfterMs = 5_000;
 const askTimeoutMs = 2_000;
-/** A restored shard still has the original's moves. */
+/** A restored shard runs no workflows, because it still has those of the original. */
 const mayRunSql = `select from pg_extension where extname = 'quorate_workflows' and to_regclass('${restoredTable}') is null
   and not ${isTooNewSql}`;
 
 export class Materializer implements Part {
   readonly #options: MaterializerOptions;
-  /** While this node leads one term, in one run of its Postgres. */
+  /**
+   * Identifies the term that this node leads, and the run of its Postgres. It is undefined while the node doesn't
+   * lead.
+   */
   #leadership: string | undefined;
   readonly #child: ChildRunner;
   /** Is set from a start of the process until its end has been dealt with. `reason` is what it has said of a crash. */
@@ -83,7 +87,6 @@ export class Materializer implements Part {
     );
   }
 
-  /** Called at each event of this node. */
   noticed(): void {
     const { state, postgres, term, pid } = this.#options.status();
     const leadership =
@@ -103,7 +106,10 @@ export class Materializer implements Part {
     return this.#run !== undefined;
   }
 
-  /** Empty also if Postgres doesn't say. A materialised table follows for ever, so it counts only while it can't. */
+  /**
+   * Lists the unfinished workflows, or none if Postgres doesn't answer. A materialised table follows its source for
+   * ever, so it is listed only while it can't.
+   */
   async underWay(): Promise<NonNullable<Description["workflows"]>> {
     if (!this.isRunning) {
       return [];
@@ -130,7 +136,7 @@ export class Materializer implements Part {
     this.noticed();
   }
 
-  /** In a process of its own, so that the sidecar never talks to a foreign server. */
+  /** The check runs in a process of its own, so that the sidecar never talks to a foreign server. */
   async checkImport(wish: ImportWish, signal: AbortSignal): Promise<ImportReport> {
     const args = [main, "--config", this.#options.file, "--check-import"];
     const { stdout } = await run(process.execPath, args, { input: JSON.stringify(wish), signal });
@@ -167,7 +173,7 @@ export class Materializer implements Part {
     }
   }
 
-  /** Undefined: it is our own cluster. */
+  /** Returns the sidecars of another shard, or undefined if the cluster is this node's own. */
   #sidecarsOf(cluster: string): string[] | undefined {
     const config = loadSidecarConfig(this.#options.file);
     const shard = new ShardList(this.#options.file, config).others().find(({ name }) => name === cluster);
@@ -178,7 +184,9 @@ export class Materializer implements Part {
     return ofShard;
   }
 
-  /** A node that doesn't answer can't lead next. */
+  /**
+   * Tells whether a node lacks the slot. A node that doesn't answer is ignored, because it can't be the next leader.
+   */
   async #isLacking({ cluster, slot, sidecars }: SlotQuestion): Promise<boolean> {
     const ask = (address: string) =>
       manage(address, "lacksSlot", { name: slot }, askTimeoutMs).catch(() => false);
@@ -205,7 +213,10 @@ export class Materializer implements Part {
     return ofShard === undefined ? [await own(), ...others] : others;
   }
 
-  /** It can't say so itself. The next process takes the problem back when a workflow has caught up. */
+  /**
+   * Records a crash as the problem of the workflows, because the process can't do that itself. The next process
+   * clears the problem when a workflow has caught up.
+   */
   async #showCrash(reason: string): Promise<void> {
     const { postgres, status, logger } = this.#options;
     const problem = `${crashPrefix} on ${status().node} at ${new Date().toISOString()}, and is started again: ${reason}`;

@@ -6,7 +6,7 @@ const workMs = 50;
 
 let lastCheck: Promise<unknown> = Promise.resolve();
 
-/** Ends early if `found` returns false. Throws if it is aborted, or a file can't be read. */
+/** Ends early if the callback returns false. It throws if it is aborted, or if a file can't be read. */
 export function checkAllPages(
   data: string,
   found: (file: string, block: number) => Promise<boolean>,

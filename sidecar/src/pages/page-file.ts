@@ -37,14 +37,14 @@ function checksumOf(page: Buffer, block: number): number {
   return ((sums.reduce((all, sum) => all ^ mix(mix(sum)), block) >>> 0) % 65_535) + 1;
 }
 
-/** `block`: in the relation, not in the file. A page that was never written is all zeros. Pure. */
+/** `block` counts from the start of the relation, not of the file. A page that was never written is all zeros. */
 export function isSoundPage(page: Buffer, block: number): boolean {
   return page.readUInt16LE(upperAt) === 0
     ? page.equals(zeroPage)
     : page.readUInt16LE(checksumAt) === checksumOf(page, block);
 }
 
-/** Blocks of a relation, both included. */
+/** A range of blocks of a relation, including both ends. */
 export type Blocks = { readonly first: number; readonly last: number };
 
 const pagesPerRead = 128;
@@ -56,7 +56,7 @@ const unlessMissing = (error: unknown): undefined => {
   }
 };
 
-/** How many bytes were read; null: the disk can't read them. */
+/** Returns how many bytes were read, or null if the disk can't read them. */
 function readAt(handle: FileHandle, into: Buffer, position: number): Promise<number | null> {
   return handle.read(into, 0, into.length, position).then(
     ({ bytesRead }) => bytesRead,
@@ -92,8 +92,8 @@ async function staysBad(handle: FileHandle, seen: Buffer | "unreadable", positio
 const isUnlogged = (path: string): boolean => existsSync(path.replace(/(_fsm|_vm)?(\.\d+)?$/, "_init"));
 
 /**
- * The first bad block in this file; null: there is none, or no such file. A block that the disk can't read is bad.
- * Other errors are thrown. `pause` is awaited between reads.
+ * Returns the first bad block in this file, or null if there is none or the file doesn't exist. A block that the disk
+ * can't read is bad, and other errors are thrown. `pause` is awaited between reads.
  */
 export async function firstBadBlock(
   data: string,
@@ -134,7 +134,7 @@ export async function firstBadBlock(
   }
 }
 
-/** `file`: relative to the data directory. `block`: in the relation. */
+/** `file` is relative to the data directory, and `block` counts from the start of the relation. */
 export async function isPageBad(data: string, file: string, block: number): Promise<boolean> {
   return (await firstBadBlock(data, file, { first: block, last: block })) !== null;
 }

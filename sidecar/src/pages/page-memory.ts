@@ -4,7 +4,7 @@ import type { NodePaths } from "@quorate/config/node-paths.ts";
 import { z } from "zod";
 
 const schema = z.object({
-  /** One for each file. */
+  /** There is one entry for each file. */
   bad: z.array(
     z.object({
       file: z.string(),

@@ -1,4 +1,4 @@
-/** Bad pages, for Prometheus. */
+/** Exports the corrupt pages to Prometheus. */
 import type { Pages } from "@quorate/consensus";
 import { Gauge, type Registry } from "prom-client";
 

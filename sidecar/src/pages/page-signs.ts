@@ -1,7 +1,7 @@
 /** What Postgres's log says about bad pages. Any user can write such a line, so it only tells where to look. Pure. */
 import { type Blocks, pagesPerFile, relationFilePattern } from "./page-file.ts";
 
-/** Without blocks: anywhere in the file. */
+/** Without `blocks`, the page may be anywhere in the file. */
 export type Suspect = { readonly file: string; readonly blocks?: Blocks };
 
 const path = `"?(?:\\./)?(${relationFilePattern.source})`;

@@ -4,7 +4,7 @@ import type { BadPage } from "@quorate/consensus";
 
 const session = { options: ownSession, statementTimeoutMs: 5_000, applicationName: "quorate backup" };
 
-/** For an index or a TOAST table, the table that it belongs to. */
+/** For an index or a TOAST table, this finds the table that it belongs to. */
 const tableSql = `with found as (select pg_filenode_relation($1, $2)::oid as id),
   heap as (select coalesce((select indrelid from pg_index where indexrelid = id), id) as id from found)
   select coalesce((select oid from pg_class where reltoastrelid = id), id)::regclass::text as name from heap`;
@@ -13,7 +13,7 @@ const tableSql = `with found as (select pg_filenode_relation($1, $2)::oid as id)
 const printable = (name: unknown): string | null =>
   typeof name === "string" ? name.replace(/\p{Cc}/gu, "?") : null;
 
-/** Null for what can't be asked now: the catalog itself may be damaged. */
+/** A name is null if it can't be looked up now, because the catalog itself may be damaged. */
 export async function namesOf(
   server: LocalServer,
   file: string,
@@ -33,7 +33,7 @@ export async function namesOf(
   return { database: printable(database), table: printable(table) };
 }
 
-/** When a read last failed by a checksum; null: never. No user can fake this, and no setting of the log hides it. */
+/** Returns when a read last failed its checksum, or null. No user can fake this, and no setting of the log hides it. */
 export async function lastChecksumFailure(server: LocalServer): Promise<string | null> {
   const sql = "select extract(epoch from max(checksum_last_failure))::text as at from pg_stat_database";
   const [row] = await localQuery(server, sql, session);

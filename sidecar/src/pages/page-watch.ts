@@ -1,6 +1,7 @@
 /**
- * The bad pages of this node. Postgres's log, its statistics and backups give signs. Only a page that the disk can't
- * read, or that fails its checksum, counts, and only for as long as it does. Orchestrators decide what follows.
+ * Tracks the corrupt pages of this node. Postgres's log, its statistics and backups give hints. A page counts as bad
+ * only if the disk can't read it or it fails its checksum, and only for as long as that is so. Orchestrators decide
+ * what follows.
  */
 
 import { type Logger, messageOf, readLog } from "@quorate/common";
@@ -17,7 +18,7 @@ import { dayMs, rebuildHindrance } from "./rebuild-hindrance.ts";
 export type PageWatchOptions = {
   readonly paths: NodePaths;
   readonly postgres: LocalServer;
-  /** Of the data that is there; null: none. */
+  /** Returns the incarnation of the present data, or null if there is no data. */
   readonly incarnation: () => string | null;
   readonly isRunning: () => boolean;
   readonly hasChecksums: () => Promise<boolean>;
@@ -31,18 +32,18 @@ export type PageWatchOptions = {
 };
 
 const tickMs = 2_000;
-/** More of them change no decision, and each goes into every status. */
+/** The list is capped, because more files change no decision, and each one goes into every status. */
 const maxBadFiles = 16;
 const maxSuspects = 256;
 const maxLogPieces = 16;
 const statisticsMs = 300_000;
 /** A backend reports its statistics at most once a second, and may put that off for ten. */
 const hintMs = 15_000;
-/** For names, and the size of the data. */
+/** The names of damaged tables and the size of the data are costly, so they are read only at this interval. */
 const slowFactsMs = 20_000;
 const soundForMs = 3_600_000;
 const checkRetryMs = 60_000;
-/** A check that nobody else has asked for. */
+/** This marks a check that the node has begun by itself. */
 const ownFinding = "own";
 
 export class PageWatch {
@@ -146,7 +147,7 @@ export class PageWatch {
     return badFiles;
   }
 
-  /** Looks once more, right before the data is put aside. Returns why it must stay. */
+  /** Checks the pages once more, right before the data is put aside. Returns why the data must stay, or null. */
   async whyNoRebuild(): Promise<string | null> {
     await this.#lookAgain();
     if (this.report.bad.length === 0) {
@@ -156,7 +157,7 @@ export class PageWatch {
     return this.report.hindrance;
   }
 
-  /** Before the data is put aside. An attempt that fails counts, too. */
+  /** Call this before the data is put aside. An attempt that fails also counts against the daily limit. */
   async beginRebuild(): Promise<void> {
     const nowMs = Date.now();
     const rebuiltAtMs = [...this.#memory.rebuiltAtMs.filter((atMs) => nowMs - atMs < dayMs), nowMs];
@@ -291,7 +292,10 @@ export class PageWatch {
     changed();
   }
 
-  /** A failure that the log doesn't explain may be anywhere. */
+  /**
+   * If the statistics show a checksum failure that the log doesn't explain, it may be anywhere, so all pages are
+   * checked.
+   */
   async #readStatistics(): Promise<void> {
     const nowMs = performance.now();
     if (this.#check !== null || (nowMs < this.#statisticsAtMs && nowMs >= this.#hintUntilMs)) {

@@ -3,7 +3,7 @@ import { existsSync } from "node:fs";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { maxSocketPathBytes, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
 
-/** For a node whose Postgres runs. */
+/** Call this only for a node whose Postgres runs. */
 export function socketWarnings({ dir, node, ports }: SidecarConfig): string[] {
   const socket = `${nodePaths(dir).own}/.s.PGSQL.${ports.postgres}`;
   if (existsSync(socket)) {

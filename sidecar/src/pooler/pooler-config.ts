@@ -15,10 +15,10 @@ import { poolerFiles } from "./pooler-files.ts";
 export type GatewayConfigInput = z.input<typeof gatewayConfigSchema>;
 export type SidecarAddress = { readonly host: string; readonly grpcPort: number };
 
-/** The sidecar waits for it at its own end. */
+/** The gateway's drain is short, because a sidecar that stops waits for it. */
 const drainMs = 3_000;
 
-/** This node first, then all others in the rules that it has applied, and in the cluster's record. */
+/** Lists this node first, and then all others from the applied ruleset and from the cluster's record. */
 export function sidecarsOf(
   config: SidecarConfig,
   rulesetText: string | undefined,
@@ -59,7 +59,7 @@ function tlsOf({ tls, host, listen = host, postgres }: SidecarConfig): GatewayCo
   };
 }
 
-/** Paths are as they are beside the configuration. */
+/** Paths are relative to the gateway's configuration file. */
 export function poolerConfig(config: SidecarConfig, sidecars: readonly SidecarAddress[]): GatewayConfigInput {
   const { ports, gateway, tls, tokenFile, node, host, app, pooler, replication } = config;
   const { token, password, ca, cert, key } = poolerFiles;

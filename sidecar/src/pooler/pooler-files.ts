@@ -37,7 +37,7 @@ export class PoolerFiles {
     return join(this.#directory, poolerFiles[name]);
   }
 
-  /** True if that changes something. */
+  /** Returns true if the file's content has changed. */
   write(name: string, text: string): boolean {
     if (this.#written.get(name) === text) {
       return false;
@@ -59,7 +59,7 @@ export class PoolerFiles {
     return changed;
   }
 
-  /** The same of certificates. */
+  /** Copies the certificates, and throws if the originals can't be read. */
   copyTls(): void {
     if (this.#tls === undefined) {
       return;

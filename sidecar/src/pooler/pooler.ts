@@ -42,14 +42,14 @@ export type PoolerOptions = {
   readonly config: SidecarConfig;
   /** The node's directory. */
   readonly root: string;
-  /** Unless the configuration says how many. */
+  /** This is the default for the number of workers, which the configuration may override. */
   readonly workers?: number;
   readonly status: () => NodeStatus;
   readonly recorded: () => readonly RecordedNode[];
   readonly rest: () => ClusterRecord["rest"];
   readonly tracing: () => ClusterRecord["tracing"];
   readonly logins?: () => ClusterRecord["logins"];
-  /** The other ones. Undefined: it serves no sharded databases. */
+  /** Returns the other shards, or undefined if the gateway serves no sharded databases. */
   readonly shards: () => readonly ShardPlace[] | undefined;
   readonly twin: () => TwinState | undefined;
   /** Gets the lines of its log; without it they go to our standard output. */
@@ -57,7 +57,10 @@ export type PoolerOptions = {
   readonly logger: Logger;
 };
 
-/** 0.1 took any URL for a secret. With one that is refused now, the gateway wouldn't start at all. */
+/**
+ * Release 0.1 accepted any URL as the secret. With one that is refused today, the gateway wouldn't start at all, so
+ * REST is left off instead.
+ */
 function usable(secrets: RestSecrets | undefined): RestSecrets | undefined {
   try {
     jwksUrlOf(secrets?.jwtSecret ?? "");
@@ -146,7 +149,7 @@ export class Pooler implements Part {
     return this.pid !== undefined && this.pid === this.#pidWithShards;
   }
 
-  /** The ports stay open meanwhile. */
+  /** Replaces the gateway's process. The ports stay open meanwhile. */
   #succeed(): void {
     const { release } = this;
     this.#child.say({ kind: "stay" } satisfies ToGateway);
@@ -154,7 +157,10 @@ export class Pooler implements Part {
     this.#listening = { pid: this.pid, release };
   }
 
-  /** Writes what has changed: nodes come and go. While no rules are known, the last ones count. */
+  /**
+   * Rewrites the gateway's files, and returns true if one has changed. While no ruleset is known, the last list of
+   * nodes stays.
+   */
   #look(): boolean {
     const { config, status } = this.#options;
     const ruleset = status().ruleset?.text;
@@ -199,7 +205,7 @@ export class Pooler implements Part {
     }
     const password = bindPasswordOf(this.#options.config, recorded);
     const file = password === undefined ? undefined : bindPasswordFile;
-    // Checking certificates takes too long for each look.
+    // The section is cached, because checking its certificates takes too long for each tick.
     if (this.#logins?.recorded !== recorded || this.#logins.file !== file) {
       this.#logins = { recorded, file, section: gatewayLogins(recorded.settings, file) };
     }
@@ -250,12 +256,15 @@ export class Pooler implements Part {
     return this.#child.pid;
   }
 
-  /** Undefined: it doesn't listen. */
+  /** Returns the gateway's release, or undefined while it doesn't listen. */
   get release(): string | undefined {
     return this.pid === this.#listening?.pid ? this.#listening?.release : undefined;
   }
 
-  /** The sidecar restarts. The gateway serves its clients until the next one takes them over. */
+  /**
+   * Leaves the gateway running during a restart of the sidecar. It serves its clients until the next gateway takes
+   * them over.
+   */
   async leave(): Promise<void> {
     this.#files.write(poolerFiles.stays, "");
     this.#child.say({ kind: "stay" } satisfies ToGateway);
@@ -278,7 +287,7 @@ export class Pooler implements Part {
     }
   }
 
-  /** For the sidecar's own /metrics; nothing while it doesn't answer. */
+  /** Returns the gateway's metrics for the sidecar's own /metrics, or an empty text if it doesn't answer. */
   metrics(): Promise<string> {
     const id = this.#nextId++;
     const question: ToGateway = { kind: "metrics", id };

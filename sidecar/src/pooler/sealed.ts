@@ -19,7 +19,7 @@ export function seal(
   return sealWith(password, "rest", secrets);
 }
 
-/** Undefined if there are none, or if the gateways had another password then. */
+/** Returns undefined if there are no secrets, or if they were sealed with another password of the gateways. */
 export function unseal(config: SidecarConfig, sealed: string | undefined): RestSecrets | undefined {
   try {
     return sealed === undefined

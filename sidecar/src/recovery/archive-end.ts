@@ -8,13 +8,16 @@ import { repositoryChoices } from "@quorate/config/backup-config.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { eraOf } from "@quorate/consensus";
 
-/** `term`: the highest that has got its quorum; 0 in an empty archive. */
+/** `term` is the highest one that has got its quorum, or 0 in an empty archive. */
 export type ArchiveEnd = { readonly term: number; readonly last: ArchivedSegment | undefined };
 
 const usualTimeoutMs = 20_000;
 const empty: ArchiveEnd = { term: 0, last: undefined };
 
-/** "none": the cluster has no archive. "unknown": it can't be read. Of two, the one that answers and reaches further. */
+/**
+ * Returns "none" if the cluster has no archive, and "unknown" if it can't be read. Of two archives, the one that
+ * answers and reaches further counts.
+ */
 export async function archiveEnd(
   config: SidecarConfig,
   systemIdentifier: string | null,
@@ -27,7 +30,7 @@ export async function archiveEnd(
   const known = ends
     .filter((end) => end !== "unknown")
     .sort((a, b) => b.term - a.term || nameOf(b).localeCompare(nameOf(a)));
-  // An empty one may be new, and says nothing about the other.
+  // An empty archive may be new, and says nothing about the one that can't be read.
   return all.length === 0
     ? "none"
     : known[0]?.term === 0 && known.length < all.length

@@ -9,7 +9,7 @@ import { z } from "zod";
 import { askPostgres } from "../cluster/cluster-settings.ts";
 import type { ControlConnection, RequestLimits } from "../control-client.ts";
 
-/** Pure. `report`: of a fence in that term. The era's first ruleset has the era's number as its version. */
+/** `report` is from a fence in that term. The era's first ruleset has the era's number as its version. */
 export function mustDropSlots(
   recovery: RecordedRecovery | undefined,
   term: number,
@@ -25,7 +25,7 @@ export function mustDropSlots(
   return recovery.dropsSlots === true || versions.some(wasNotJudged);
 }
 
-/** Gives the failure, if there is one. */
+/** Returns the failure, if there is one. */
 export async function dropSlots(
   connection: ControlConnection,
   config: SidecarConfig,

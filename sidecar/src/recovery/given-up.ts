@@ -3,7 +3,7 @@ import { mergeRevoked, type Revoked, validGeneration } from "@quorate/common";
 import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
 import { nextEra } from "@quorate/consensus";
 
-/** Far above the known generations: a lost machine may have a certificate of a later one. */
+/** Revokes generations far above the known ones, because a lost machine may have a certificate of a later one. */
 export function withGivenUp(record: ClusterRecord, lost: readonly string[]): ClusterRecord {
   const known = record.revokedCertificates;
   const revoked: Revoked[] = lost.map((name) => ({
@@ -18,7 +18,7 @@ export function withGivenUp(record: ClusterRecord, lost: readonly string[]): Clu
   };
 }
 
-/** `older`: the row of the former era. The survivor's log may have had a later one than its file. */
+/** `older` is the database's row from the former era. The survivor's WAL may have had a later record than its file. */
 export function withRevocationsOf(record: ClusterRecord, older: ClusterRecord): ClusterRecord {
   if (record.nodes.length === 0) {
     return record;

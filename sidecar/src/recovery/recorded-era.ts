@@ -42,7 +42,9 @@ export function isNewer(record: ClusterRecord, own: ClusterRecord): boolean {
   return outranks(era, ownEra);
 }
 
-/** Its version outranks all that the lost machines may still write. After a promotion they may come back. */
+/**
+ * The new record's version outranks all that the lost machines may still write. After a promotion they may come back.
+ */
 export function recordAfter(record: ClusterRecord, recovery: RecordedRecovery): ClusterRecord {
   const members: readonly string[] = rulesetsIn(recovery.ruleset).flatMap(cohortIds);
   const nodes = record.nodes.map((node) => {

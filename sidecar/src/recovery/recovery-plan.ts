@@ -32,11 +32,14 @@ export type Planner = {
 };
 
 export type Plan = ReplyOf<"planRecovery">;
-/** `decision`: the record that begins it. */
+/** `decision` is the record that would begin the recovery. */
 type Planned = { readonly plan: Plan; readonly decision?: ClusterRecord };
 type Surveyed = Sighted & { readonly record?: ClusterRecord | undefined };
 
-/** For what a promotion asks of other regions, which are expected to be silent. Clients wait meanwhile. */
+/**
+ * A promotion waits only this long for other regions, which are expected to be silent, because clients wait
+ * meanwhile.
+ */
 const farTimeoutMs = 1_500;
 
 function planOf(stage: Plan["stage"], { ruleset, empty, lost, policy }: RecordedRecovery): Plan {

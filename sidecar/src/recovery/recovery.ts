@@ -15,7 +15,7 @@ import { eraIn } from "./recorded-era.ts";
 import { type Plan, type Planner, planRecovery } from "./recovery-plan.ts";
 
 export type RecoveryOptions = Planner & {
-  /** The node refuses the certificates that its record revokes. */
+  /** Makes the node refuse the certificates that its record revokes. */
   readonly shutOut: () => Promise<void>;
 };
 
@@ -76,7 +76,7 @@ export class Recovery {
     return { ...plan, stage: "begun" };
   }
 
-  /** Every second, and when the record has changed. */
+  /** Is called every second, and when the record has changed. */
   look(): void {
     const { keeper, node } = this.#options;
     const { recovery } = keeper.record;
@@ -193,7 +193,7 @@ export class Recovery {
     }
   }
 
-  /** On the era's leader. */
+  /** Only the era's leader calls this. */
   async #finish(recovery: RecordedRecovery, era: Era): Promise<void> {
     await this.#options.keeper.change((stored) => {
       if (!isSameEra(era, eraIn(stored.record))) {

@@ -1,8 +1,9 @@
 /**
- * Does this machine still belong to its cluster? Machines that were given up may come back together, and be a quorum of
- * the rules that they know. So a node that misses another one asks it, and looks into the archive. If the cluster has
- * gone on without this node, it stops its Postgres and its orchestrator for good, and keeps its data. After a
- * promotion it still belongs to the cluster: it gets the record, whose era fences it.
+ * Finds out whether this machine still belongs to its cluster. Machines that were given up may come back together,
+ * and be a quorum under the rules that they know, which would be a split brain. So a node that misses another one
+ * asks it, and checks the archive. If the cluster has gone on without this node, it stops its Postgres and its
+ * orchestrator for good, and keeps its data. After the promotion of a region the node still belongs to the cluster:
+ * it gets the record, whose era fences it.
  */
 import {
   conditionOf,
@@ -27,7 +28,10 @@ import { followsLeader, workingNodes } from "../roles.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
 import { archiveEnd } from "./archive-end.ts";
 
-/** `term`: only the archive says so. A node of that term which accepts this one proves it wrong. */
+/**
+ * `term` is set if the archive is the only evidence. A node of that term which accepts this one proves the archive
+ * wrong.
+ */
 const removalSchema = z.object({ reason: z.string(), term: z.int().optional() });
 type Removal = z.infer<typeof removalSchema>;
 
@@ -39,7 +43,7 @@ export type StandingOptions = {
 };
 
 const askTimeoutMs = 2_000;
-/** A start waits no longer for the answers. */
+/** The start of Postgres waits at most this long for the answers. */
 const startMs = 3_000;
 const askEveryMs = 10_000;
 const archiveEveryMs = 300_000;
@@ -66,7 +70,7 @@ export class Standing implements Part {
     this.#options = options;
   }
 
-  /** Why the node takes no part. */
+  /** Returns why the node takes no part in its cluster. */
   get hold(): string | undefined {
     const advice =
       this.#removal?.term === undefined
@@ -75,7 +79,10 @@ export class Standing implements Part {
     return this.#removal && `${advice}. ${this.#removal.reason}`;
   }
 
-  /** Somebody has asked for a term of an era. This node's record may be too old to know that. */
+  /**
+   * If a coordinator has asked for a term of another era, this node's record may be too old to know that era, so it
+   * fetches a newer one.
+   */
   noticed(event: SidecarEvent): void {
     if (event.kind === "answered" && event.code === "other_era" && !this.#isFetching) {
       this.#isFetching = true;
@@ -98,7 +105,10 @@ export class Standing implements Part {
     return applies ? keeper.record.nodes.filter(({ id }) => id !== config.node.id) : [];
   }
 
-  /** Before Postgres starts. One that has outlived its sidecar isn't kept waiting. */
+  /**
+   * Runs before Postgres starts. A Postgres that has outlived its sidecar is adopted without waiting for the other
+   * nodes.
+   */
   async atStart(): Promise<void> {
     const read = await readStored(formats.marker, removalSchema, this.#file);
     if (read.kind === "ok") {
@@ -110,7 +120,7 @@ export class Standing implements Part {
     }
   }
 
-  /** Every second. It asks nobody while the cluster is whole. */
+  /** Is called every second. It asks nobody while all nodes are working. */
   look(): void {
     const node = this.#options.node();
     const status = node.status();
@@ -133,7 +143,7 @@ export class Standing implements Part {
     void this.#ask(missing, lists);
   }
 
-  /** Never rejects. */
+  /** Asks the other nodes, and the archive if `withArchive` is set. It never rejects. */
   async #ask(others: readonly RecordedNode[], withArchive: boolean): Promise<void> {
     const node = this.#options.node();
     const hear = async (other: RecordedNode): Promise<boolean> => {
@@ -191,7 +201,7 @@ export class Standing implements Part {
     await Promise.all([this.#stopPostgres(), writeCheckedJson(this.#file, stamped(formats.marker, removal))]);
   }
 
-  /** A leader without its quorum could not finish a checkpoint. */
+  /** The stop is immediate, because a leader without its quorum could not finish a checkpoint. */
   async #stopPostgres(): Promise<void> {
     const node = this.#options.node();
     node.cancelCopy("this machine was removed from its cluster");

@@ -83,7 +83,10 @@ export async function sight(
 export const hasNoTail = ({ inRecovery, appliedLsn, flushedLsn }: NodeStatus): boolean =>
   !inRecovery || (appliedLsn !== null && flushedLsn !== null && appliedLsn >= flushedLsn);
 
-/** The texts of the rulesets in this node's log beyond the applied one, oldest first. Undefined: not known. Pure. */
+/**
+ * Returns the texts of the rulesets in this node's WAL beyond the applied one, oldest first, or undefined if they
+ * aren't known.
+ */
 export function tailOf(own: NodeStatus, scanned: FenceReport | undefined): string[] | undefined {
   if (own.state === "fenced" && scanned !== undefined && scanned.position.lsn === own.flushedLsn) {
     const applied = own.ruleset?.version ?? 0;
@@ -92,7 +95,10 @@ export function tailOf(own: NodeStatus, scanned: FenceReport | undefined): strin
   return hasNoTail(own) ? (own.pending === null ? [] : [own.pending.text]) : undefined;
 }
 
-/** Of this node. Null: it has replayed none since its start, or doesn't say. */
+/**
+ * Returns the time of this node's last replayed commit, or null if it has replayed none since its start or doesn't
+ * answer.
+ */
 async function lastCommitAt(config: SidecarConfig): Promise<string | null> {
   const sql = "select pg_last_xact_replay_timestamp() as at where pg_is_in_recovery()";
   const late = new Promise<[]>((resolve) => setTimeout(resolve, askTimeoutMs, []).unref());

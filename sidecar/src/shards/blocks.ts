@@ -28,7 +28,7 @@ export class Blocks {
   readonly #self: Asker;
   readonly #sql: Sql;
   readonly #shards: Shards;
-  /** Of the sharded databases. */
+  /** This has the home of each sharded database. */
   #homes = new Map<string, Home>();
   /** When to look for new databases. */
   #listAtMs = 0;
@@ -65,7 +65,10 @@ export class Blocks {
     return away.length;
   }
 
-  /** In a major upgrade, home would refuse until this cluster serves. Version 1.0 of the extension is in none. */
+  /**
+   * During a major upgrade, home would refuse until this cluster serves. Version 1.0 of the extension lacks the
+   * function, and takes part in no such upgrade.
+   */
   #isSpare(database: string): Promise<boolean> {
     return this.#sql(database, "select where quorate.is_spare()").then(
       (rows) => rows.length > 0,

@@ -3,10 +3,13 @@ import type { BackupReport } from "@quorate/backup/backup-report.ts";
 import type { Shards } from "./other-shards.ts";
 import { type Sql, shardedDatabases } from "./sessions.ts";
 
-/** For clocks that differ, and for transactions that began long before they were prepared or backed up. */
+/** The margin covers clocks that differ, and transactions that began long before they were prepared or backed up. */
 export const marginMs = 24 * 3_600_000;
 
-/** The limit is a row. An idle shard shouldn't write it, and archive a segment of WAL, every minute. */
+/**
+ * The limit is stored in a row, so it moves in large steps. An idle shard shouldn't write, and archive a segment of
+ * WAL, every minute.
+ */
 const stepMs = 3_600_000;
 /**
  * A restored copy keeps all, until "quorate shard join" has finished the original's transactions by them. The limit never
@@ -18,7 +21,7 @@ const forgetSql = `select quorate.forget_decisions((select coalesce(max(begun_ms
 const batchRows = 10_000;
 const mostBatches = 1_000;
 
-/** `backups`: undefined if the shard makes none. */
+/** `backups` is undefined if the shard makes none. */
 export function neededSinceMs(
   nowMs: number,
   oldestBegunMs: number,

@@ -22,7 +22,7 @@ export interface Shards {
   ): Promise<ShardReply<Call> & { readonly shard: string }>;
 }
 
-/** Longer than a leader waits for a lock. */
+/** This is longer than a leader waits for a lock. */
 const askTimeoutMs = 2_000;
 
 /** Of an error of `ask`: a node of that shard runs a release that doesn't have the call. Pure. */

@@ -15,15 +15,15 @@ import { repositoryPlace } from "@quorate/config/cluster-backup.ts";
 import type { Point, PointState } from "@quorate/config/restore-points.ts";
 import type { Lister } from "./point-lister.ts";
 
-/** `lasts`: the shard's leader has given the WAL up, or it has no sound backup. */
+/** `lasts` means that waiting won't help: the shard's leader has given the WAL up, or it has no sound backup. */
 export type Lack = { readonly problem: string; readonly lasts: boolean };
 
 export interface PointShards {
   /** Throws unless the shard has a leader, a backup and a whole archive. */
   leaderOf(shard: string): Promise<ShardLeader>;
-  /** Its `backup` section without secrets. */
+  /** Returns the shard's `backup` section without its secrets. */
   placeOf(shard: string): Promise<Record<string, unknown>>;
-  /** Undefined: its archive reaches the point, or it runs a release that can't tell. */
+  /** Returns undefined if the shard's archive reaches the point, or if it runs a release that can't tell. */
   lackOf(shard: string, point: Point): Promise<Lack | undefined>;
   list(shard: string, point: Point): Promise<unknown>;
 }
@@ -38,7 +38,7 @@ export type PointKeeperOptions = {
   readonly signal: AbortSignal;
 };
 
-/** `lsn`: how far its WAL is written. */
+/** `lsn` says how far the shard's WAL is written. */
 export type SeenShard = {
   readonly shard: string;
   readonly snapshot: string;
@@ -87,7 +87,7 @@ export class PointKeeper {
   readonly #options: PointKeeperOptions;
   #beganMs = Date.now();
   #hasRead = false;
-  /** By `performance.now()`. */
+  /** This time is by `performance.now()`. */
   #intervalEndMs = 0;
   #newest: Point | undefined;
   #completeUntilMs = 0;
@@ -170,7 +170,10 @@ export class PointKeeper {
     return Math.min(segmentLookMs, Math.max(0, this.#intervalEndMs - performance.now()) + 2);
   }
 
-  /** Also for points that a command has made. Home's list comes first, so no shard lets a backup go that it needs. */
+  /**
+   * Lists a point, which may also be one that a command has made. Home's list comes first, so that no shard lets a
+   * backup expire that home needs.
+   */
   async keep(made: Point): Promise<void> {
     const { home, shards, lister } = this.#options;
     const names = Object.keys(made.backups);

@@ -29,7 +29,7 @@ export class PointLister {
 
 export type Lister = Pick<PointLister, "repository" | "list">;
 
-/** Pushes that may wait for a repository that nobody waits for. */
+/** At most this many pushes may be pending for the repository that nobody waits for. */
 const maxPending = 3;
 
 /** Lists in both repositories, but waits only for the one that serves. */
@@ -46,7 +46,7 @@ export function listerOfTwo(
       const choice = serving();
       if (pending < maxPending) {
         pending++;
-        // Its failures have an alarm: archiving fails, too.
+        // A failure is ignored here, because archiving then fails too, and that has an alarm.
         void Promise.allSettled([listers[choice === "first" ? "second" : "first"].list(point)]).then(
           () => pending--,
         );

@@ -21,7 +21,7 @@ import { missingHistory } from "../backup/archive-watch.ts";
 export type ShardArchive = {
   readonly shard: string;
   readonly pgbackrest: Pick<Pgbackrest, "info" | "listArchive">;
-  /** Both of the shard's leader. */
+  /** These two are those of the shard's leader. */
   readonly history: readonly Timeline[];
   readonly report: BackupReport | undefined;
 };

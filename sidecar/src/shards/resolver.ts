@@ -28,7 +28,7 @@ type Prepared = { readonly name: string; readonly database: string; readonly age
 
 type Case = Prepared & {
   readonly doubt: InDoubt;
-  /** Its PREPARE, but not before the first look of this leader. */
+  /** This is the time of its PREPARE, but not before this leader's first poll. */
   readonly sinceMs: number;
   /** Shared by all looks at this transaction. */
   readonly progress: { why: string; state: "waiting" | "asking" | "given up"; askedMs: number };
@@ -40,9 +40,9 @@ const preparedSql = `select gid as name, database::text,
 
 /** Every distributed transaction is prepared for a moment. That is no news. */
 const doubtAfterMs = 1_000;
-/** For each decider, so that a silent one holds up no other. */
+/** The limit applies to each decider, so that a silent one holds up no other. */
 const mostAsked = 50;
-/** Its gateway has come back, and was faster or is at it. */
+/** These errors mean that the gateway has come back, and has finished the transaction or is doing so. */
 const finishedByOthers: readonly (string | undefined)[] = ["42704", "55000"];
 
 const whys = {
@@ -54,7 +54,7 @@ const whys = {
 export class Resolver {
   readonly #parts: ResolverParts;
   #cases = new Map<string, Case>();
-  /** By system identifier. */
+  /** Maps a decider's system identifier to the name of its shard. */
   readonly #deciders = new Map<string, string>();
   #firstLookMs: number | undefined;
   #looks: Promise<unknown> = Promise.resolve();
@@ -63,28 +63,31 @@ export class Resolver {
     this.#parts = parts;
   }
 
-  /** As of the last look. */
+  /** Returns the transactions in doubt as of the last poll. */
   get doubts(): Doubt[] {
     return [...this.#cases.values()]
       .filter(({ ageMs }) => ageMs >= doubtAfterMs)
       .map(({ name, database, ageMs, progress: { why } }) => ({ name, database, ageMs, why }));
   }
 
-  /** Of those that a decision could still help. Infinity: there are none. */
+  /** Returns the oldest start among the transactions that a decision could still help, or Infinity. */
   get oldestBegunMs(): number {
     return [...this.#cases.values()]
       .filter(({ progress }) => progress.state !== "given up")
       .reduce((oldest, { doubt }) => Math.min(oldest, doubt.begunMs), Infinity);
   }
 
-  /** Until the next one may be aborted. Infinity: none is that young. */
+  /** Returns the time until the next transaction is old enough to be aborted, or Infinity if none is younger. */
   get nextDueInMs(): number {
     const nowMs = this.#parts.nowMs();
     const leftMs = [...this.#cases.values()].map(({ sinceMs }) => sinceMs + settleAfterMs - nowMs);
     return leftMs.reduce((least, each) => (each > 0 ? Math.min(least, each) : least), Infinity);
   }
 
-  /** Looks, and asks the deciders without waiting for them. `urgent`: even about what it sees for the first time. */
+  /**
+   * Lists the prepared transactions, and asks their deciders without waiting for them. If it is `urgent`, it also
+   * asks about those that it sees for the first time.
+   */
   look(urgent: boolean): Promise<void> {
     const look = this.#looks.then(() => this.#look(urgent));
     this.#looks = look.catch(() => undefined);
@@ -107,7 +110,7 @@ export class Resolver {
     }
     for (const cases of Map.groupBy(this.#cases.values(), ({ doubt }) => doubt.decider).values()) {
       let room = mostAsked - cases.filter(({ progress }) => progress.state === "asking").length;
-      // In turn, so that those that always fail don't take all the room.
+      // They take turns, so that those that always fail don't use up the limit.
       const waiting = cases.filter(({ progress }) => progress.state === "waiting");
       for (const each of waiting.sort((a, b) => a.progress.askedMs - b.progress.askedMs)) {
         const question = questionFor(nowMs - each.sinceMs, urgent || before.has(each.name));

@@ -88,7 +88,9 @@ const databasesSql = `select datname as name from pg_database
   and encoding = pg_char_to_encoding('UTF8') and oid not in (select objid from pg_locks
     where classid = 'pg_database'::regclass and mode in ('ShareLock', 'AccessExclusiveLock') and locktype = 'object')`;
 
-/** Not those that were made in SQL, or are just being made. `known`: these needn't be checked again. */
+/**
+ * Leaves out the databases that were made in SQL, or are just being made. Those in `known` needn't be checked again.
+ */
 export async function shardedDatabases(sql: Sql, known: readonly string[] = []): Promise<string[]> {
   const all = await sql<{ name: string }>("postgres", databasesSql);
   const isSharded = (name: string): Promise<boolean> =>
@@ -105,7 +107,7 @@ export async function shardedDatabases(sql: Sql, known: readonly string[] = []):
   return sharded;
 }
 
-/** Undefined: no database says so yet. */
+/** Returns undefined if no database can tell yet. */
 export async function isHome(sql: Sql): Promise<boolean | undefined> {
   for (const database of await shardedDatabases(sql)) {
     // A database that is being sharded, or copied to a new shard, may still have another cluster's row.

@@ -1,7 +1,7 @@
 /** What only shards show. The age of the oldest transaction in doubt is in ../metrics.ts, because an alert uses it. */
 import { Counter, Gauge, type Registry } from "prom-client";
 
-/** Returns what counts a resolved transaction. */
+/** Returns a function that counts a resolved transaction. */
 export function registerShardMetrics(registry: Registry, inDoubt: () => number): (outcome: string) => void {
   const registers = [registry];
   new Gauge({

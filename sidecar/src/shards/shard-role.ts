@@ -1,4 +1,7 @@
-/** Whether this node's cluster is a shard. It may become one at any time, and only then is the rest of this folder loaded. */
+/**
+ * Finds out whether this node's cluster is a shard. It may become one at any time, and only then is the rest of this
+ * folder loaded.
+ */
 import { isShard, ShardList, type ShardPlace } from "@quorate/config/shard-list.ts";
 import type { Announcement } from "@quorate/config/topology.ts";
 import type { Description } from "@quorate/proto/management.ts";
@@ -31,7 +34,7 @@ export class ShardRole implements Part {
     return this.#service;
   }
 
-  /** At the start, and with each new record. */
+  /** Starts the shard's services if they are needed. It is called at the start, and with each new record. */
   async look(): Promise<void> {
     if (this.#starting === undefined && isShard(this.#options.config)) {
       this.#starting = this.#start().catch((error: unknown) => {
@@ -64,15 +67,16 @@ export class ShardRole implements Part {
   }
 
   /**
-   * Undefined: the node's gateway serves no sharded databases. It waits for the list of members, which only home has,
-   * and which is written when all nodes know the gateways' key. A connection that was opened before is never trusted.
+   * Returns undefined if the node's gateway serves no sharded databases. The gateway waits for the list of members,
+   * which only home has, and which is written when all nodes know the gateways' key. A connection that was opened
+   * before that is never trusted.
    */
   othersForGateway(): ShardPlace[] | undefined {
     const { config, keeper } = this.#options;
     return (config.shards ?? keeper.record.shards) === undefined ? undefined : this.#list.others();
   }
 
-  /** The same for gateways that others run, as JSON. Empty: this cluster is not the home of shards. */
+  /** Returns the shards as JSON for standalone gateways, or an empty text if this cluster is not the home of shards. */
   readonly announcement = (): string => {
     const { config, keeper } = this.#options;
     if (keeper.record.shards === undefined) {

@@ -26,7 +26,7 @@ import { answerBackups, ShardLeaders } from "./shard-leaders.ts";
 import { registerShardMetrics } from "./shard-metrics.ts";
 
 export type ShardServiceOptions = {
-  /** sidecar.json, and what it said at the start. */
+  /** This is the path of sidecar.json. `config` is what it said at the start. */
   readonly file: string;
   readonly config: SidecarConfig;
   readonly paths: NodePaths;
@@ -38,12 +38,12 @@ export type ShardServiceOptions = {
   readonly logger: Logger;
 };
 
-/** While this node leads one term, in one run of its Postgres. */
+/** This state lives for as long as the node leads one term, in one run of its Postgres. */
 type Leadership = {
   readonly situation: string;
   readonly identifier: string;
   readonly resolver: Resolver;
-  /** Separate, so that a sequence that is locked delays no decision. */
+  /** The sessions are separate, so that a locked sequence delays no decision. */
   readonly sessions: { readonly decisions: Sessions; readonly blocks: Sessions };
   readonly over: AbortController;
   readonly lister: Lister | undefined;
@@ -51,9 +51,12 @@ type Leadership = {
   readonly points: () => PointKeeper | undefined;
 };
 
-/** Another look comes when a transaction may be aborted. */
+/** The resolver polls at this interval, and sooner when a transaction becomes old enough to be aborted. */
 const lookMs = 500;
-/** For a leader that hands over: running transactions may wait for prepared ones, and all new ones wait for them. */
+/**
+ * A leader that hands over polls this often, because running transactions may wait for prepared ones, and all new
+ * ones wait for the running ones.
+ */
 const shortestLookMs = 50;
 const blocksMs = 200;
 const slowBlocksMs = 1_000;
@@ -133,7 +136,7 @@ export class ShardService {
     return leadership;
   }
 
-  /** `point`: as JSON, or empty. */
+  /** `point` is a restore point as JSON, or empty. */
   async #backups(point: string): Promise<ShardReply<"backups">> {
     const { lister } = this.#leadingWithQuorum();
     const { config, paths, status, backups } = this.#options;
@@ -147,7 +150,6 @@ export class ShardService {
     return answerBackups(config, report, await missingBefore(pointSchema.parse(JSON.parse(point)), archive));
   }
 
-  /** Called at each event of this node. */
   noticed(): void {
     const { state, postgres, term, pid, systemIdentifier } = this.#options.status();
     const leads = state === "leader" && postgres === "running" && systemIdentifier !== null && !this.#ended;

@@ -1,6 +1,7 @@
 /**
- * On the leader of a shard on machines: keeps the shard's own entry in the topology equal to its nodes, and gives each
- * change to the other shards' leaders. Their answers bring what this shard has missed. While nothing changes, nothing is sent.
+ * On the leader of a shard on machines, this keeps the shard's own entry in the topology equal to its nodes, and
+ * sends each change to the other shards' leaders. Their answers bring what this shard has missed. While nothing
+ * changes, nothing is sent.
  */
 import { type Logger, messageOf } from "@quorate/common";
 import { Ticker } from "@quorate/common/internal/ticker.ts";
@@ -28,10 +29,10 @@ const patienceMs = 30_000;
 
 export class TopologyKeeper {
   readonly #options: TopologyKeeperOptions;
-  /** By shard: the term and the topology that its leader has taken. */
+  /** For each shard, this has the term and the topology that its leader has accepted. */
   readonly #told = new Map<string, string>();
   readonly #failingSinceMs = new Map<string, number>();
-  /** A shard that is silent holds up no other. */
+  /** Each shard has its own exchange, so that a silent one holds up no other. */
   readonly #busy = new Set<string>();
   readonly #ticker = new Ticker(lookMs, () => this.#look());
 
@@ -47,7 +48,7 @@ export class TopologyKeeper {
     void this.#ticker.stop();
   }
 
-  /** For `quorate status`. */
+  /** `quorate status` shows these. */
   get warnings(): string[] {
     return [...this.#failingSinceMs]
       .filter(([, sinceMs]) => performance.now() - sinceMs > patienceMs)
@@ -78,7 +79,7 @@ export class TopologyKeeper {
     }
   }
 
-  /** Once in each situation; again at the next look if it fails. */
+  /** Does the work once in each situation. If it fails, it is tried again at the next tick. */
   async #once(shard: string, situation: string, work: () => Promise<unknown>): Promise<void> {
     if (this.#told.get(shard) === situation || this.#busy.has(shard)) {
       return;

@@ -30,7 +30,8 @@ usePeerAddresses(paths.addresses("sidecars"), "write");
 // A call that is made for no node names no tenant's cluster, so every sidecar refuses it.
 useClientAccess({ tls: paths.tls, cluster: "-" });
 
-// Few starts at a time, so that the first nodes answer well while the others load. One that hangs loses its lane.
+// Only a few nodes start at a time, so that the first ones answer quickly while the others load. A start that hangs
+// loses its lane.
 const lanes: Promise<unknown>[] = [];
 const residents = new Residents((cluster, home) => {
   const turn = Promise.resolve(lanes.length < startsAtOnce ? undefined : lanes.shift());

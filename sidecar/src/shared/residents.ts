@@ -1,6 +1,7 @@
 /**
- * The nodes that share one process. Each has its stay, which stands for the process that it would have alone: a failure
- * ends that stay and no other. The node's next stay begins only when the last one has released everything.
+ * Runs the sidecars of the nodes that share one process. Each node has a `NodeRun`, which stands for the process that
+ * it would have alone: a failure ends that run and no other. The node's next run begins only when the last one has
+ * released everything.
  */
 import { AsyncLocalStorage } from "node:async_hooks";
 import { type Logger, restartPauseMs, sleep } from "@quorate/common";
@@ -58,7 +59,10 @@ class Stay implements Home {
   }
 }
 
-/** For an uncaught exception. False: it is of no node, so the process must end. */
+/**
+ * Ends the run of the node that has caused an uncaught exception. Returns false if no node has, and then the process
+ * must end.
+ */
 export function blameNode(error: unknown): boolean {
   const stay = current.getStore();
   stay?.fail(error);
@@ -78,7 +82,7 @@ export class Residents {
     this.#log = log;
   }
 
-  /** Serves the nodes of these clusters. Others are left, and their Postgres continues. */
+  /** Serves the nodes of these clusters. The sidecars of other nodes end, and their Postgres continues. */
   want(clusters: readonly string[]): void {
     this.#wanted = new Set(clusters);
     for (const [cluster, stay] of this.#stays) {
@@ -91,7 +95,7 @@ export class Residents {
     }
   }
 
-  /** As if each node's own process had got this signal. */
+  /** Stops all nodes, as if each one's own process had got this signal. */
   async stop(why: string): Promise<void> {
     this.#wanted = new Set();
     for (const stay of this.#stays.values()) {

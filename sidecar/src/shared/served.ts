@@ -6,11 +6,14 @@ import { nodePaths } from "@quorate/config/node-paths.ts";
 
 type Paths = ReturnType<typeof hostPaths>;
 
-/** Without the temporary files of durable writes. */
+/** Names with a dot are left out, because they are the temporary files of durable writes. */
 export const servedIn = (paths: Paths): string[] =>
   readdirSync(paths.served).filter((name) => !name.includes("."));
 
-/** For the start: the map's node and those that were running don't wait for thousands of sleepers. */
+/**
+ * Orders the nodes for a start, so that the map's node and those that were running don't wait for thousands of
+ * suspended ones.
+ */
 export function urgentFirst(paths: Paths): string[] {
   const { urgent = [], other = [] } = Object.groupBy(servedIn(paths), (cluster) =>
     cluster === keeperCluster || existsSync(path.join(nodePaths(paths.node(cluster)).data, "postmaster.pid"))

@@ -1,19 +1,20 @@
 /**
- * Only a few nodes of a host are awake for their schedule at a time. After a long stop all are due at once, and while a
- * host or the repository is away, none that wakes falls asleep again. Waiting loses nothing: a sleeper writes nothing. Pure.
+ * Limits how many nodes of a host are awake for their schedule at a time. After a long stop all of them are due at
+ * once, and while a host or the repository is away, none that wakes can be suspended again. Waiting loses nothing,
+ * because a suspended node writes nothing. It is pure.
  */
 
 const fewest = 4;
 const nodesPerTurn = 50;
-/** Clients may have come, and keep the node awake for good. */
+/** A turn expires after this time, because clients may have come and keep the node awake for good. */
 export const longestTurnMs = 6 * 3_600_000;
 
 export class WakeTurns {
-  /** The oldest first. */
+  /** The node that has waited longest comes first. */
   readonly #waiting = new Set<object>();
   readonly #sinceMs = new Map<object, number>();
 
-  /** A node that is refused keeps its place, and asks again. `nodes`: all of this host. */
+  /** A node that is refused keeps its place in the queue, and asks again. `nodes` counts all nodes of this host. */
   take(node: object, nodes: number, nowMs: number): boolean {
     for (const [holder, sinceMs] of this.#sinceMs) {
       if (nowMs - sinceMs >= longestTurnMs) {
@@ -30,7 +31,7 @@ export class WakeTurns {
     return true;
   }
 
-  /** `rests`: it is suspended or gone. Otherwise it has woken, for whatever reason. */
+  /** `rests` means that the node is suspended or gone. Otherwise it has woken, for whatever reason. */
   changed(node: object, rests: boolean): void {
     this.#waiting.delete(node);
     if (rests) {

@@ -13,7 +13,7 @@ import type { KeptSleep, MemoryStore } from "../node-memory.ts";
 import type { Supervisor } from "../supervisor.ts";
 import { removeOldHistories } from "./old-histories.ts";
 
-/** Only a running Postgres shows that its data still works. */
+/** A node wakes at least this often, because only a running Postgres shows that its data still works. */
 const longestSleepMs = 24 * 3_600_000;
 const lookMs = 30_000;
 const shedMs = 10_000;
@@ -85,13 +85,13 @@ export class NodeSleep {
     this.#shedding = undefined;
   }
 
-  /** For what rests with the node. The listener also hears the present state. */
+  /** The listener hears the present state at once, and then each change. */
   subscribe(listener: (isSuspended: boolean) => void): void {
     this.#listeners.push(listener);
     listener(this.isSuspended);
   }
 
-  /** During `work`, gateways close their idle connections. `wanted`: a client waits. */
+  /** During `work`, gateways close their idle connections. `wanted` is aborted when a client needs the node. */
   async draining<T>(work: (wanted: AbortSignal) => Promise<T>): Promise<T> {
     this.#drain = new AbortController();
     this.#node.watchers.publish();
@@ -104,8 +104,8 @@ export class NodeSleep {
   }
 
   /**
-   * Null if Postgres is being stopped. A crash before the mark is on disk only leaves the node awake.
-   * `checkedAtMs`: no backup was due then.
+   * Returns why the node can't be suspended, or null if Postgres is being stopped. A crash before the mark is on disk
+   * only leaves the node awake. `checkedAtMs` is a time at which no backup was due.
    */
   suspend(term: Term, checkedAtMs = Date.now()): string | null {
     const problem = suspendProblem(this.#mark, this.#promisedTerm, term);
@@ -128,14 +128,17 @@ export class NodeSleep {
     return null;
   }
 
-  /** Also for a sidecar that starts and finds its node suspended. */
+  /** Puts a suspended node to rest. A sidecar that starts and finds its node suspended calls this, too. */
   rest(): void {
     this.stopIfSuspended();
     this.#ticker.start();
     this.#changed();
   }
 
-  /** Also after a coordinator's request: each starts Postgres, but a late one wakes nobody. */
+  /**
+   * This also runs after each request of a coordinator. Every request starts Postgres, but a late one must not wake
+   * the node.
+   */
   stopIfSuspended(): void {
     const { supervisor, logger } = this.#node;
     if (this.isSuspended) {
@@ -159,14 +162,17 @@ export class NodeSleep {
     }
   }
 
-  /** A coordinator needs this node. */
+  /** Wakes the node after a new promise, because a coordinator needs it. */
   promised(): void {
     if (!this.isSuspended) {
       this.wake("a new term");
     }
   }
 
-  /** It doesn't wait for the disk. If the node comes back suspended, it is woken again. */
+  /**
+   * This doesn't wait for the mark to reach the disk. If the node comes back suspended after a crash, it is woken
+   * again.
+   */
   wake(why: string): void {
     this.#drain?.abort();
     const sleep = woken(this.#mark);

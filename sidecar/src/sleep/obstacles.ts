@@ -8,7 +8,7 @@ import { workingNodes } from "../roles.ts";
 /** A cluster that an operator has suspended doesn't stay awake for good after its next backup. */
 const orderedIdleSeconds = 60;
 
-/** Infinity: never. */
+/** Returns Infinity if the cluster never suspends itself. */
 export function idleLimitMs(wish: SleepWish | undefined, configuredSeconds: number | undefined): number {
   const seconds = wish?.afterSeconds ?? configuredSeconds ?? 0;
   return 1_000 * (seconds > 0 ? seconds : wish?.ordered === true ? orderedIdleSeconds : Infinity);
@@ -28,7 +28,10 @@ export function cohortObstacles(status: NodeStatus): string[] {
     .map(({ id }) => `${id} doesn't stream from the leader`);
 }
 
-/** Observers of a local cluster are neither in the ruleset nor among the record's nodes. `unknown`: obstacles. */
+/**
+ * Observers of a local cluster are neither in the ruleset nor among the record's nodes. `unknown` has an obstacle for
+ * each one whose address isn't known.
+ */
 export function observersOf({ followers }: NodeStatus, { nodes, sleep }: ClusterRecord) {
   const known = new Map(Object.entries(sleep?.sidecars ?? {}));
   const ids = followers.flatMap(({ node, member }) =>

@@ -9,7 +9,7 @@ import { timelineOf } from "@quorate/backup/wal-archive.ts";
 /** A segment may begin with the records of earlier timelines, whose own files a copied node never had. */
 const spareFiles = 8;
 
-/** `names`: of pg_wal and its archive_status. Pure. */
+/** `names` are the entries of pg_wal and of its archive_status. */
 export function oldHistories(names: readonly string[]): string[] {
   const sorted = names.toSorted();
   const oldestSegment = sorted.find((name) => /^[0-9A-F]{24}$/.test(name));

@@ -22,14 +22,14 @@ union all select format('the slot %I is no failover slot, and another node may l
   from pg_replication_slots where slot_type = 'logical' and not failover
 union all select 'the jobs of pg_cron would not run' where current_setting('shared_preload_libraries') ~ 'pg_cron'`;
 
-/** By size: a look at the rows would run their owner's policies. */
+/** This goes by the size, because reading the rows would run their owner's policies. */
 const unloggedSql = `select format('the unlogged %s %s in database %I would be %s', case relkind when 'S' then 'sequence' else 'table' end,
     oid::regclass, current_database(), case relkind when 'S' then 'reset' else 'emptied' end) as what
   from pg_class where case when relpersistence <> 'u' then false
     when relkind = 'S' then pg_sequence_last_value(oid) is not null
     else relkind = 'r' and pg_relation_size(oid) > 0 end limit 5`;
 
-/** Within a minute a damaged segment is mended, or has its alarm. */
+/** A damaged segment counts for only a minute, because by then it is repaired or has its alarm. */
 const unarchivedSql = `select format('%s is not archived yet', min(replace(name, '.ready', ''))) as what
   from (select name from pg_ls_archive_statusdir() where name like '%.ready'
     union all select name from pg_ls_dir('pg_wal/archive_status/damaged', true, false) name
@@ -40,7 +40,7 @@ const unarchivedSql = `select format('%s is not archived yet', min(replace(name,
 export class Questions {
   readonly #postgres: LocalServer;
   readonly #replicationUser: string;
-  /** They show sessions that came and went between two looks. */
+  /** The counters reveal sessions that came and went between two polls. */
   #counted = { counters: "", sinceMs: 0 };
 
   constructor(postgres: LocalServer, replicationUser: string) {

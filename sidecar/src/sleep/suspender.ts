@@ -1,6 +1,7 @@
 /**
- * The leader's way into a suspension, on request or after the idle time. Until the last step it only holds new
- * transactions, and that ends by itself. The last step suspends this node. Orchestrators do the rest.
+ * On the leader, this suspends the cluster, on request or after the idle time. Until the last step it only holds new
+ * transactions, and that hold ends by itself. The last step suspends this node, and orchestrators then suspend the
+ * others.
  */
 import { messageOf, sleep } from "@quorate/common";
 import { Ticker } from "@quorate/common/internal/ticker.ts";
@@ -21,25 +22,28 @@ export type SuspenderOptions = {
   readonly node: SidecarNode;
   readonly keeper: RecordKeeper;
   readonly questions: Questions;
-  /** Why this cluster can't be suspended, not even by force. */
+  /** Returns why this cluster can't be suspended, not even by force. */
   readonly forbidden: () => string | undefined;
-  /** Work of this node that ends by itself. */
+  /** Returns the work of this node that ends by itself, and that a suspension waits for. */
   readonly busy: () => string[];
   readonly runsWorkflow?: () => boolean;
 };
 
 type Manner = "idle" | "asked" | "forced";
 
-/** For a backup to end, and for a new leader to check the archive. No client waits meanwhile. */
+/**
+ * A suspension waits this long for a backup to end, or for a new leader to check the archive. No client waits
+ * meanwhile.
+ */
 const readyMs = 30_000;
 const sessionsMs = 2_000;
 const archiveMs = 8_000;
-/** Less than `pool.waitMs`. */
+/** This must be less than the gateway's `pool.waitMs`, so that held clients get no error. */
 const holdMs = 20_000;
 const maxIdleCheckMs = 60_000;
 const askMs = 5_000;
 
-/** The obstacles that are left when the time is over. */
+/** Polls until there is no obstacle. Returns those that are left when the time is over. */
 async function untilNone(
   look: () => Promise<string[]>,
   forMs: number,
@@ -94,7 +98,7 @@ export class Suspender implements Part {
     },
   };
 
-  /** For `quorate status`. */
+  /** `quorate status` shows these. */
   get warnings(): string[] {
     const { node } = this.#options;
     const shown = this.#ticker.isStarted ? this.#obstacles : [];
@@ -109,7 +113,7 @@ export class Suspender implements Part {
     this.#touchedAtMs = performance.now();
   }
 
-  /** Called at each event of this node. Only a leader with an idle time has a timer. */
+  /** The ticker runs only on a leader for which an idle time is set. */
   noticed(): void {
     if (!this.#ticker.isStarted && this.#watches()) {
       this.#ticker.start(this.#idleCheckMs);
@@ -170,7 +174,7 @@ export class Suspender implements Part {
     return [...keeper.peers, ...observersOf(node.status(), keeper.record).addresses];
   }
 
-  /** Reads on followers are use, too. */
+  /** All nodes are asked, because reads on followers count as use, too. */
   #uses(): Promise<ReplyOf<"use">[]> {
     const ask = (address: string) =>
       manage(address, "use", {}, askMs).catch((error: unknown) => {
@@ -213,7 +217,8 @@ export class Suspender implements Part {
       const late = AbortSignal.timeout(holdMs);
       const over = AbortSignal.any([signal, late, ...(manner === "idle" ? [wanted] : [])]);
       try {
-        // Before Postgres holds transactions: it would hold a gateway's own queries, whose sessions would then stay.
+        // This comes before Postgres holds transactions. The hold would also stop a gateway's own queries, whose
+        // sessions would then stay.
         const left = await untilNone(() => this.#sessions(), sessionsMs, over);
         return left.length > 0 && manner !== "forced" ? left : await this.#drain(status, manner, over);
       } catch (error) {
@@ -280,7 +285,10 @@ export class Suspender implements Part {
     return problem === null ? [] : [problem];
   }
 
-  /** Also without an archive: each wake copies the open segment, and Postgres removes only closed ones. */
+  /**
+   * The segment is closed even without an archive, because each wake copies the open segment, and Postgres removes
+   * only closed ones.
+   */
   async #archive(signal: AbortSignal): Promise<string[]> {
     const { config, questions } = this.#options;
     await questions.closeSegment();
@@ -289,7 +297,10 @@ export class Suspender implements Part {
       : await untilNone(() => questions.unarchived(), archiveMs, signal);
   }
 
-  /** After a forced suspension, a member or the archive may still need it. A failure only costs disk space. */
+  /**
+   * Drops the WAL that was kept for others, except in a forced suspension, after which a member or the archive may
+   * still need it. A failure only costs disk space.
+   */
   async #shedWal(manner: Manner): Promise<string[]> {
     const { node } = this.#options;
     if (manner !== "forced") {

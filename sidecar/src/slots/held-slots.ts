@@ -21,7 +21,10 @@ type HeldSlotsOptions = {
 };
 
 const listMs = 1_000;
-/** For what the list of directories doesn't show: a slot falls behind or is invalid, or its owner has set `failover`. */
+/**
+ * Postgres is asked at this interval about what the directories don't show: a slot that falls behind or is invalid,
+ * or whose owner has set `failover`.
+ */
 const askMs = 10_000;
 const timeoutMs = 5_000;
 
@@ -29,7 +32,7 @@ export class HeldSlots implements Part {
   readonly #options: HeldSlotsOptions;
   readonly #ticker: Ticker;
   #known: { readonly all: readonly SlotReport[]; readonly names: readonly string[] } | undefined;
-  /** The last answer of Postgres counts until then, in the same situation. */
+  /** The last answer of Postgres is reused until that time, as long as the situation stays the same. */
   #asked: { readonly situation: string; readonly untilMs: number } | undefined;
 
   constructor(options: HeldSlotsOptions) {
@@ -39,7 +42,7 @@ export class HeldSlots implements Part {
     this.#ticker = new Ticker(listMs, () => this.#look().catch(failed));
   }
 
-  /** The failover slots that it could serve as the leader. Undefined: not known. */
+  /** Returns the failover slots that this node could serve as the leader, or undefined if they aren't known. */
   get names(): readonly string[] | undefined {
     return this.#known?.names;
   }
@@ -73,7 +76,7 @@ export class HeldSlots implements Part {
       this.#asked = undefined;
       return;
     }
-    // A leader change is not disturbed.
+    // No query is made during a leader change, so as not to slow it down.
     if (state !== "leader" && state !== "follower") {
       return;
     }

@@ -10,7 +10,7 @@ const timeoutMs = 5_000;
 /** pg sends `replication`, although its types lack it. */
 type Purpose = pg.ClientConfig & { readonly replication?: "true" };
 
-/** Not connected yet. Its errors reach only those who wait for something. */
+/** The client is not connected yet. Its errors reach only those who wait for something. */
 export function leaderClient(
   { replication, tls }: SidecarConfig,
   { host, port }: Peer,

@@ -39,7 +39,10 @@ type SlotKeeperOptions = {
   readonly logger: Logger;
 };
 
-/** A new leader waits for its followers, and clients for it. A backend, a synced file and a reload would hold them up. */
+/**
+ * The first check waits this long, because a new leader waits for its followers, and clients wait for the leader. A
+ * new backend, a synced file and a reload would hold them up.
+ */
 const settleMs = 300;
 /** Pause between attempts while something can't be done yet. */
 const againMs = 2_000;
@@ -65,7 +68,7 @@ export class SlotKeeper implements Part {
     this.#options = options;
   }
 
-  /** Called at each event of this node. Its role and its leader determine whether there is something to do. */
+  /** The node's role and its leader determine whether there is something to do. */
   noticed(): void {
     const { state, postgres, consistent } = this.#options.status();
     const leader = this.#options.followed();
@@ -108,7 +111,7 @@ export class SlotKeeper implements Part {
     }
   }
 
-  /** While nodes come and go much may fail; it is tried again, and said once. */
+  /** Much may fail while nodes come and go. It is tried again, and each problem is logged once. */
   #tell(problem: string): void {
     if (problem === this.#lastProblem || this.#ended) {
       return;
@@ -117,7 +120,7 @@ export class SlotKeeper implements Part {
     this.#options.logger.info({ problem }, "can't take care of logical slots now");
   }
 
-  /** Whether all is as it should be, until something changes. */
+  /** Returns true if all is as it should be, until something changes. */
   async #look(): Promise<boolean> {
     const { state, postgres, consistent } = this.#options.status();
     if (postgres !== "running" || !consistent || (state !== "leader" && state !== "follower")) {
@@ -175,7 +178,10 @@ export class SlotKeeper implements Part {
     }
   }
 
-  /** Only PostgreSQL's copier of slots uses it: where to stream from is told over the control socket. */
+  /**
+   * Writes the leader's address for PostgreSQL's slot sync worker, and returns true if it has changed. Streaming
+   * doesn't use it, because its source comes over the control socket.
+   */
   async #nameLeader(leader: Peer): Promise<boolean> {
     const { config, paths, owner } = this.#options;
     const conninfo = formatConninfo({

@@ -1,4 +1,4 @@
-/** This node's replication slots, for Prometheus. */
+/** Exports this node's replication slots to Prometheus. */
 import type { SlotReport } from "@quorate/consensus";
 import { Gauge, type Registry } from "prom-client";
 

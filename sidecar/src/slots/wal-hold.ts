@@ -20,7 +20,10 @@ type WalHoldOptions = {
 /** After a leader change most nodes stream before the first look, and don't disturb the new leader. */
 const lookMs = 500;
 
-/** It is on its way to streaming. One that has given up is told to follow again when it is mended. */
+/**
+ * Tells whether the node is on its way to streaming. A node that has given up is told to follow again when it has
+ * been repaired.
+ */
 function recovers({ postgres, state, receiver, operatorStopped, sleep }: NodeStatus): boolean {
   const isAway = operatorStopped || sleep === "suspended" || postgres === "failed" || postgres === "absent";
   const leads = state === "candidate" || state === "elected" || state === "leader";
@@ -38,7 +41,6 @@ export class WalHold implements Part {
     this.#options = options;
   }
 
-  /** This node has accepted to follow that leader. */
   follows(leader: Peer): void {
     if (this.#ended) {
       return;
@@ -80,7 +82,7 @@ export class WalHold implements Part {
         }
       };
       this.#client = client.once("end", forget);
-      // Not awaited: a connection that is ended meanwhile never answers.
+      // This isn't awaited, because a connection that is ended meanwhile never answers.
       client.connect().then(
         () => logger.info({ leader: leader.host }, "the leader keeps WAL until this node streams"),
         (error: unknown) => {

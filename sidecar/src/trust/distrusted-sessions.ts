@@ -6,10 +6,10 @@ import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { askPostgres } from "../cluster/cluster-settings.ts";
 
-/** pg_stat_ssl cuts names there. */
+/** pg_stat_ssl truncates names at this length. */
 const mostLength = 63;
 
-/** Pure. A name that was cut may hit an innocent session, which then connects again. */
+/** A truncated name may match an innocent session, which then has to connect again. */
 export function isDistrusted({ roots, version, revoked }: Trust, subject: string, issuer: string): boolean {
   const { name, generation } = holderOf(subject);
   const names =

@@ -34,7 +34,10 @@ export type TrustHandlers = Pick<
 >;
 
 const askTimeoutMs = 3_000;
-/** An operator's command has just heard that node, and fails if it is slow now. */
+/**
+ * This longer limit applies when an operator's command names the node, because that command fails if the node is
+ * slow.
+ */
 const orderedFetchMs = 30_000;
 
 export function ofMachine(config: SidecarConfig): SidecarConfig {
@@ -46,7 +49,7 @@ export function ofMachine(config: SidecarConfig): SidecarConfig {
   return config;
 }
 
-/** With the node's own operator's certificate, for any shard. */
+/** Returns the credentials of the node's own operator certificate, which every shard accepts. */
 export function asOperator({ dir }: SidecarConfig): ConnectOptions {
   const text = readFileSync(path.join(dir, machineFiles.operator), "utf8");
   return { credentials: fixedCredentials({ ca: text, cert: text, key: text }) };
@@ -76,7 +79,10 @@ export class TrustKeeper {
     return parseTrust(authorityOf(ofMachine(this.#config)).cert);
   }
 
-  /** Applies `edit` and the record's revocations, then renews what has to be. One at a time. */
+  /**
+   * Applies `edit` and the record's revocations, and then renews the certificates that need it. Updates run one at a
+   * time.
+   */
   update(edit: (before: Authority) => Authority | Promise<Authority> = (before) => before): Promise<void> {
     const config = this.#config;
     const done = this.#writes.then(async () => {
@@ -113,7 +119,7 @@ export class TrustKeeper {
     });
   }
 
-  /** For a node that was away during a rotation. */
+  /** Fetches the new authority for a node that was away during a rotation. */
   async catchUp(): Promise<void> {
     const isBehind = (): boolean => this.#trust.version < (this.#keeper.record.authorityVersion ?? 0);
     const failures: string[] = [];
@@ -127,7 +133,7 @@ export class TrustKeeper {
     }
   }
 
-  /** On the leader: the record gets what only this node's files know. */
+  /** On the leader, this adds to the record what only this node's files know. */
   async publish(more: readonly Revoked[] = []): Promise<void> {
     const { version, revoked } = this.#trust;
     const { authorityVersion = 0, revokedCertificates } = this.#keeper.record;
@@ -144,7 +150,10 @@ export class TrustKeeper {
     }));
   }
 
-  /** On the leader. Shards have one authority, so a machine that one of them has removed must not get into another. */
+  /**
+   * On the leader, this passes revocations on. All shards have one authority, so a machine that one of them has
+   * removed must not get into another.
+   */
   async tellShards(others: readonly ShardPlace[]): Promise<void> {
     const revoked = this.#keeper.record.revokedCertificates ?? [];
     const tell = async (address: string): Promise<void> => {
@@ -173,7 +182,7 @@ export class TrustKeeper {
     await this.update();
   }
 
-  /** Without a leader, the next one does it. */
+  /** If the record can't be changed now, the next leader publishes the change. */
   async #changed(): Promise<ReplyOf<"trust">> {
     await this.publish().catch(() => undefined);
     return this.#describe();

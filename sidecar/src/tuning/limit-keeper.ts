@@ -16,9 +16,9 @@ import { peerAddresses } from "../backup/peers.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
 import { higherThan } from "./limits.ts";
 
-/** For a node that is away to come back, before commits are held up by a restart. */
+/** A restart that would hold up commits first waits this long for an absent node to come back. */
 const patienceMs = 20_000;
-/** Between the nodes, if their leader hands out no turns. */
+/** If the leader hands out no turns, the nodes restart this far apart. */
 const staggerMs = 10_000;
 const askMs = 2_000;
 const lowerAgainMs = 600_000;
@@ -31,8 +31,8 @@ const leaderAddress = ({ ruleset, leader }: NodeStatus): string =>
   peerAddresses(ruleset?.text).find(({ id }) => id === leader)?.grpc ?? "";
 
 /**
- * The next start replays nothing from before. A follower first waits for the leader's checkpoint at `after`. Returns where
- * this node's is.
+ * Makes a checkpoint, so that the next start replays nothing from before it. A follower first waits for the leader's
+ * checkpoint at `after`. Returns the position of this node's checkpoint.
  */
 export async function checkpoint(node: SidecarNode, after?: string, signal?: AbortSignal): Promise<string> {
   if (after !== undefined) {
@@ -72,7 +72,7 @@ export class LimitKeeper {
     this.#isEnded = true;
   }
 
-  /** About every second. While replay advances or has nothing to do, it reads nothing. */
+  /** Is called about every second. It reads no file while replay advances or has nothing to do. */
   look(status: NodeStatus, { version, previousSettings }: ClusterRecord): void {
     const { postgres, inRecovery, appliedLsn, flushedLsn, term, ruleset } = status;
     const stands =

@@ -51,15 +51,15 @@ const shortages: Readonly<Record<string, RegExp>> = {
 const shortageIn = (lastExit: string | null): string | undefined =>
   limitNames.find((name) => shortages[name]?.test(readLastExit(lastExit ?? "").error));
 
-/** The next start mends that by itself. */
+/** Tells whether Postgres has ended over too low a limit, which the next start fixes by itself. */
 export const endedOverLimits = (lastExit: string | null): boolean =>
   shortageIn(lastExit) !== undefined || /insufficient parameter settings/.test(lastExit ?? "");
 
 export type StartFacts = {
   readonly wanted: Limits;
-  /** In pg_control: of the log as far as it was replayed. */
+  /** These are in pg_control, from the WAL as far as it was replayed. */
   readonly logged: Limits;
-  /** Of the start before. */
+  /** These are the limits of the previous start. */
   readonly previous?: Limits;
   readonly lastExit?: string | null;
 };
@@ -77,8 +77,9 @@ export function limitsForStart({ wanted, logged, previous = {}, lastExit = null 
 }
 
 /**
- * For pg_control of the node that goes below its leader, and will lead next. A new leader logs its limits
- * only if they differ from pg_control, and the others need that record. So one value is lower than the node will have.
+ * Returns the limits for pg_control of the node that goes below its leader, and will lead next. A new leader logs its
+ * limits only if they differ from pg_control, and the others need that record. So one value is lower than the node
+ * will have.
  */
 export function loweredLog({ wanted, logged }: StartFacts, names: readonly string[]): Limits {
   const lower = higherThan(logged, wanted).filter((name) => names.includes(name));
@@ -94,7 +95,7 @@ export function loweredLog({ wanted, logged }: StartFacts, names: readonly strin
 
 export type LimitNeeds = {
   readonly nodes: number;
-  /** That PostgreSQL and the sidecar keep from gateways. */
+  /** PostgreSQL and the sidecar keep this many connections from the gateways. */
   readonly reservedConnections: number;
   readonly preparedTransactions: number;
   readonly isShard: boolean;
@@ -117,7 +118,10 @@ export function whyTooLow(name: string, limits: Limits, needs: LimitNeeds): stri
   return (limits[name] ?? least) < least ? `${name} must be at least ${least}: ${why}` : undefined;
 }
 
-/** Those with which a node can work at all. A restored node has no log that would keep it from taking the others. */
+/**
+ * Keeps only the limits with which a node can work at all. A restored node has no WAL that would keep it from taking
+ * the others.
+ */
 export function usableLimits(settings: Settings): Limits {
   const limits = limitsAmong(settings);
   const least = { nodes: 1, reservedConnections: 0, preparedTransactions: 0, isShard: false };

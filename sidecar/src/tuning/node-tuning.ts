@@ -43,16 +43,16 @@ import {
 import { neighboursOf } from "./neighbours.ts";
 
 export type NodeTuningOptions = {
-  /** With the cluster's settings. */
+  /** Returns the configuration with the cluster's settings. */
   readonly config: () => SidecarConfig;
   readonly record: () => ClusterRecord | undefined;
   readonly owner: PostgresOwner;
 };
 
-/** Of `lowerAtNextStart`. The command that wanted it may have been interrupted. */
+/** `lowerAtNextStart` expires after this time, because the command that asked for it may have been interrupted. */
 const loweringMs = 300_000;
 
-/** In quorate.conf. A sidecar that adopts Postgres finds there what that was started for. */
+/** This note stands in quorate.conf, so that a sidecar which adopts Postgres knows what that was sized for. */
 const noteOf = ({ memoryBytes, cores }: ComputeShare): string =>
   // Frozen text: it is stored in the configuration file, and read again.
   `Sized for ${memoryBytes} bytes and ${cores} cores.`;
@@ -69,7 +69,7 @@ export class NodeTuning {
   #share: ComputeShare | undefined;
   #starting: Limits = {};
   #lowering: { readonly names: readonly string[]; readonly untilMs: number } | undefined;
-  /** The disk is nearly full (disk/room-keeper.ts). */
+  /** DiskSpaceMonitor sets this while the disk is nearly full. */
   limitsWal = false;
   /** What quorate.conf has last got instead of the usual values, because of that. */
   lowered: Settings = {};
@@ -79,7 +79,7 @@ export class NodeTuning {
     this.#data = nodePaths(options.config().dir).data;
   }
 
-  /** For the command line, where they also win over ALTER SYSTEM. */
+  /** These go on the command line, where they also win over ALTER SYSTEM. */
   get starting(): Limits {
     return this.#starting;
   }
@@ -88,7 +88,7 @@ export class NodeTuning {
     return gatewayWorkersFor(this.#measure());
   }
 
-  /** No Postgres runs. */
+  /** Call this only while no Postgres runs. */
   async beforeStart(lastExit: string | null): Promise<void> {
     const share = this.#measure();
     // The kernel may give less than it seems to have: with strict overcommit, or too few huge pages.
@@ -117,7 +117,10 @@ export class NodeTuning {
     this.#lowering = { names, untilMs: performance.now() + loweringMs };
   }
 
-  /** For quorate.conf. It has the limits of the next start, so Postgres asks for a restart only if that would change one. */
+  /**
+   * Returns the settings for quorate.conf. It has the limits of the next start, so that Postgres asks for a restart
+   * only if that would change one.
+   */
   async tuned(): Promise<Tuned> {
     const sizes = Object.entries(await this.sized()).map(([name, { value }]) => [name, value]);
     const usual = { ...Object.fromEntries(sizes), ...this.#options.config().postgres.settings };
@@ -156,12 +159,15 @@ export class NodeTuning {
     return Object.fromEntries(all.filter(([name]) => !ofInitdb.includes(name)));
   }
 
-  /** By ALTER SYSTEM. */
+  /** Returns what ALTER SYSTEM has set. */
   async altered(): Promise<Settings> {
     return settingsIn(await this.#read("postgresql.auto.conf"));
   }
 
-  /** In the files that Postgres reads. This also holds for one that an earlier sidecar has started. */
+  /**
+   * Returns the settings in the files that Postgres reads. This is also right for a Postgres that an earlier sidecar
+   * has started.
+   */
   async configured(): Promise<Settings> {
     return { ...settingsIn(await this.#read("quorate.conf")), ...(await this.altered()) };
   }
@@ -183,7 +189,7 @@ export class NodeTuning {
     return limitsForStart({ wanted: await this.wanted(), logged: await this.logged() });
   }
 
-  /** Of the Postgres that runs. It must be asked if an earlier release has started it. */
+  /** Returns the limits of the running Postgres. It must be asked for them if an earlier release has started it. */
   async running(): Promise<Limits> {
     const given = limitsInArguments(await this.#read("postmaster.opts"));
     if (Object.keys(given).length === limitNames.length) {
@@ -194,7 +200,7 @@ export class NodeTuning {
     return limitsAmong(row as Settings);
   }
 
-  /** Those with which Postgres runs above what is wanted. */
+  /** Returns the names of the limits with which Postgres runs above what is wanted. */
   async adopted(): Promise<string[]> {
     return higherThan(await this.running(), await this.wanted());
   }

@@ -4,14 +4,17 @@ import type { NodeStatus } from "@quorate/proto";
 import { peerAddresses } from "../backup/peers.ts";
 import { meetsRule, workingNodes } from "../roles.ts";
 
-/** Of a node that doesn't come back. */
+/** The turn of a node that doesn't come back ends after this time. */
 const turnMs = 120_000;
 
 export class RestartTurns {
-  /** `pid`: of the walsender that it had before. */
+  /** `pid` is that of the walsender that the node had before its restart. */
   #holder: { readonly node: string; readonly pid: number; readonly untilMs: number } | undefined;
 
-  /** `insists`: it has waited long enough for a node that is away. Commits then wait for its restart. */
+  /**
+   * `insists` means that the node has waited long enough for another one that is away. Commits then wait for its
+   * restart.
+   */
   take(leader: NodeStatus, node: string, insists: boolean, nowMs: number): boolean {
     const working = workingNodes(leader);
     const counting = leader.followers.filter(

@@ -103,7 +103,8 @@ export function settingHandlers(parts: SettingParts) {
       }
       await node.loadSettings();
       const shown = await showSettings(loadSidecarConfig(file), names, await node.tuning.adopted());
-      // It needs the high limits for the old log that it replays. It never leads, so they raise no other node's.
+      // A delayed node needs the high limits for the old WAL that it replays. It never leads, so they raise no other
+      // node's.
       return replayDelayOf(node.status()) === 0 ? shown : shown.map((each) => ({ ...each, isHigh: false }));
     },
     settingSources: () => sourcesOf(parts),

@@ -90,7 +90,10 @@ async function moveAll(from: string, to: string): Promise<void> {
   await syncDirectory(from);
 }
 
-/** Before the sidecar reads anything of its node. No Postgres runs in the stage "moving". `file`: sidecar.json. */
+/**
+ * Finishes the exchange of the files before the sidecar reads anything of its node. No Postgres runs in the stage
+ * "moving". `file` is the path of sidecar.json.
+ */
 export async function finishMove(file: string, dir: string): Promise<void> {
   const state = await readState(dir);
   if (state?.stage.name !== "moving") {

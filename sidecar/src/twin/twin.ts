@@ -15,7 +15,7 @@ import { checkTwin } from "./twin-check.ts";
 import { makeTwinFiles, stateFile, writeState } from "./twin-files.ts";
 
 export type TwinOptions = {
-  /** The node's, as its file has it now. */
+  /** Returns the node's configuration as its file has it now. */
   readonly config: () => SidecarConfig;
   /** Stops all of the old node but its gateway. */
   readonly retire: () => Promise<void>;
@@ -39,12 +39,14 @@ export class Twin {
     this.#dir = options.config().dir;
   }
 
-  /** Undefined: no upgrade is under way. */
+  /** Returns undefined if no upgrade is under way. */
   get state(): TwinState | undefined {
     return this.#state;
   }
 
-  /** Nobody may hear of the old node any more: nodes of the new cluster take the addresses of the old one. */
+  /**
+   * A retired node must not answer any more, because the nodes of the new cluster take the addresses of the old one.
+   */
   get hasRetired(): boolean {
     return this.#state?.stage.name === "retired" || this.#state?.stage.name === "moving";
   }
@@ -53,7 +55,7 @@ export class Twin {
     return this.#inTurn(() => this.#start());
   }
 
-  /** SIGUSR2: it doesn't hand over. */
+  /** With SIGUSR2, the twin doesn't hand over its leadership. */
   stop(signal: "SIGTERM" | "SIGUSR2"): Promise<void> {
     return this.#inTurn(() => this.#stop(signal));
   }
@@ -96,7 +98,7 @@ export class Twin {
     });
   }
 
-  /** `keep`: the twin's files stay, under another name. */
+  /** With `keep`, the twin's files stay under another name. */
   end(keep: boolean): Promise<void> {
     return this.#inTurn(async () => {
       const state = this.#state;
