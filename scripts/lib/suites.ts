@@ -44,7 +44,7 @@ export const pooledSuites: readonly FileSuite[] = [
     name: "major",
     what: "upgrades from PostgreSQL 17 to 18",
     needs: bothMajors,
-    files: ["tests/{in-place,major-upgrade}.test.ts", "sidecar/test/in-place-workshop.test.ts"],
+    files: ["tests/{in-place,major-upgrade}.test.ts", "sidecar/test/upgrade/in-place-workspace.test.ts"],
   },
   {
     name: "upgrade",
@@ -106,7 +106,7 @@ export const pooledSuites: readonly FileSuite[] = [
     name: "units",
     what: "decisions, scenarios, the simulator, and single programs",
     needs: clusters,
-    files: ["{*,lib/*,services/*,test-tools/*}/test/*.test.ts"],
+    files: ["{*,lib/*,services/*,test-tools/*}/test/*.test.ts", "sidecar/test/*/*.test.ts"],
   },
 ];
 

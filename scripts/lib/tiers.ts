@@ -27,7 +27,8 @@ export const quickFiles: readonly string[] = [
   "services/!(materializer)/test/*.test.ts",
   "test-tools/*/test/*.test.ts",
   "lib/backup/test/!(archive-replay).test.ts",
-  "sidecar/test/!(in-place-workshop|real-postgres|repairs).test.ts",
+  "sidecar/test/!(real-postgres|repairs).test.ts",
+  "sidecar/test/*/!(in-place-workspace).test.ts",
 ];
 
 /**

@@ -7,7 +7,7 @@ import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-c
 import { useClientAccess } from "@quorate/proto";
 import { refreshCopy } from "./backup/settings-copy.ts";
 import { prepareEnvironment } from "./environment.ts";
-import type { Home } from "./home.ts";
+import type { Home } from "./process-host.ts";
 import { settleUpgrade } from "./in-place/files.ts";
 import { type NodeLog, openNodeLog, openOwnLog } from "./node-log.ts";
 import { type TakenNode, takeNode, tokenOf } from "./take-node.ts";

@@ -7,7 +7,7 @@ import { appendFile } from "node:fs/promises";
 import { createLoggerTo, keepLogsBounded, type Logger, logDestination, redact } from "@quorate/common";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
-import type { Home } from "./home.ts";
+import type { Home } from "./process-host.ts";
 import { forwardPostgresLog } from "./postgres-log.ts";
 
 export type NodeLog = {

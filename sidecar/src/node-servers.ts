@@ -7,7 +7,7 @@ import { serverCredentials, startSidecarServer } from "@quorate/proto";
 import { addManagement } from "@quorate/proto/management.ts";
 import { joinRoutes } from "./cluster/join-routes.ts";
 import { operationHandlers } from "./cluster/operations.ts";
-import { atHome } from "./home.ts";
+import { atHome } from "./process-host.ts";
 import { startHttp } from "./http.ts";
 import type { NodeContext } from "./node-context.ts";
 import type { Controls, NodeParts } from "./node-parts.ts";

@@ -6,7 +6,7 @@ import { droppedPromisesName } from "./going-back.ts";
 import { LifeStore } from "./life-store.ts";
 import { MemoryStore } from "./node-memory.ts";
 import { PromiseStore } from "./promise-store.ts";
-import type { SidecarNodeOptions } from "./sidecar-node-types.ts";
+import type { SidecarNodeOptions } from "./node-options.ts";
 
 export type NodeStores = {
   readonly promises: PromiseStore;

@@ -5,7 +5,7 @@ import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { peerAddresses } from "./backup/peers.ts";
-import type { RecordKeeper } from "./cluster/record-keeper.ts";
+import type { RecordKeeper } from "./cluster/record-store.ts";
 import type { Part } from "./part.ts";
 import { putPrivateFile } from "./private-file.ts";
 import type { ShardRole } from "./shards/shard-role.ts";

@@ -18,7 +18,7 @@ import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.t
 import { askLeader, changeAsPlanned } from "@quorate/orchestrator/shell/hand-over.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { waitingSegmentsIn } from "./backup/archive-watch.ts";
-import { openSession } from "./cluster/errands.ts";
+import { openSession } from "./cluster/cohort-changes.ts";
 import { meetsRule } from "./roles.ts";
 import type { SidecarNode } from "./sidecar-node.ts";
 

@@ -5,7 +5,7 @@ import { codeOf, messageOf } from "@quorate/common";
 import { ConfigError } from "@quorate/config/config-file.ts";
 import { checkNodeFormats } from "@quorate/config/node-formats.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
-import type { Home } from "./home.ts";
+import type { Home } from "./process-host.ts";
 import { type NodeContext, openContext } from "./node-context.ts";
 import { assembleParts, type NodeParts } from "./node-parts.ts";
 import { listenGrpc, listenHttp } from "./node-servers.ts";

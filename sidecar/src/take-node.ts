@@ -19,7 +19,7 @@ import { checkNodeFormats } from "@quorate/config/node-formats.ts";
 import { type NodePaths, nodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { releaseIfFull } from "./disk/reserve.ts";
-import type { Home } from "./home.ts";
+import type { Home } from "./process-host.ts";
 
 export type TakenNode = {
   readonly unlock: () => void;

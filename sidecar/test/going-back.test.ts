@@ -7,7 +7,7 @@ import { term } from "@quorate/consensus";
 import t, { type Test } from "tap";
 import { isOwnPromises } from "../src/going-back.ts";
 import { loadStores } from "../src/node-stores.ts";
-import type { SidecarNodeOptions } from "../src/sidecar-node-types.ts";
+import type { SidecarNodeOptions } from "../src/node-options.ts";
 
 const fixture = (name: string): string => join(import.meta.dirname, "fixtures", name);
 const dataIn = (file: string) => readJsonFile<{ data: Record<string, unknown> }>(file).data;

@@ -1,7 +1,7 @@
 import dns from "node:dns";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import t from "tap";
-import type { Home } from "../src/home.ts";
+import type { Home } from "../src/process-host.ts";
 
 // Slower than a connection waits if it has a last address. The modules below take this for the system's resolver.
 const slowLookup = () =>

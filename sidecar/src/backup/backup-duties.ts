@@ -15,7 +15,7 @@ import { isInFuture } from "@quorate/common/internal/wrong-clocks.ts";
 import type { BackupConfig } from "@quorate/config/backup-config.ts";
 import type { NodeStatus } from "@quorate/proto";
 import type { Alarms } from "./alarms.ts";
-import type { ArchiveKeeper } from "./archive-keeper.ts";
+import type { ArchiveKeeper } from "./archive-manager.ts";
 import type { BackupRunner } from "./backup-runner.ts";
 import {
   ageAlarm,

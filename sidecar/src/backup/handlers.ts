@@ -12,7 +12,7 @@ import { nodePaths } from "@quorate/config/node-paths.ts";
 import { resourceManagerLike } from "@quorate/config/resource-manager.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { OperationHandlers } from "@quorate/proto/management.ts";
-import { refuse } from "../cluster/record-keeper.ts";
+import { refuse } from "../cluster/record-store.ts";
 
 /** What `quorate secret backup` prints. */
 export function backupSecret(config: SidecarConfig, access: Pick<Shared, "backup" | "secrets">): string {

@@ -16,7 +16,7 @@ import {
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { ReplyOf, RequestOf } from "@quorate/proto/management.ts";
-import { refuse } from "../cluster/record-keeper.ts";
+import { refuse } from "../cluster/record-store.ts";
 import { planCopy, writeSecretFiles } from "./settings-copy.ts";
 
 type Request = RequestOf<"checkBackups">;

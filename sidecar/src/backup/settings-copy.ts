@@ -26,7 +26,7 @@ import { clusterRecordSchema, type RecordedBackup } from "@quorate/config/cluste
 import { machineBackupTls, secretFiles } from "@quorate/config/machine-files.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
-import { refuse } from "../cluster/record-keeper.ts";
+import { refuse } from "../cluster/record-store.ts";
 import { openSecrets } from "./recorded-settings.ts";
 
 /** A damaged copy counts as missing, so that it is written again. */

@@ -8,7 +8,7 @@ import { readBackupCopy } from "@quorate/config/cluster-backup.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { NodeStatus } from "@quorate/proto";
 import type { OperationHandlers, RequestOf } from "@quorate/proto/management.ts";
-import { type RecordKeeper, refuse } from "../cluster/record-keeper.ts";
+import { type RecordKeeper, refuse } from "../cluster/record-store.ts";
 import { backupSecret } from "./handlers.ts";
 import type { NodeBackups } from "./node-backups.ts";
 import { peerAddresses } from "./peers.ts";

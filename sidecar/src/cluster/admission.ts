@@ -12,7 +12,7 @@ import {
 import { withReplayDelay } from "@quorate/config/leadership.ts";
 import { nodePrefixOf } from "@quorate/config/topology.ts";
 import { nodeId } from "@quorate/consensus";
-import { refuse, type Stored } from "./record-keeper.ts";
+import { refuse, type Stored } from "./record-store.ts";
 
 export const badToken =
   'the token is wrong, used, or older than an hour. Get another one with "quorate node add", or with ' +

@@ -17,7 +17,7 @@ import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { ReplyOf, RequestOf } from "@quorate/proto/management.ts";
 import { safetySettings } from "../settings.ts";
 import { endedOverLimits, whyTooLow } from "../tuning/limits.ts";
-import { refuse } from "./record-keeper.ts";
+import { refuse } from "./record-store.ts";
 
 const timeoutMs = 20_000;
 

@@ -6,7 +6,7 @@ import { installedPrograms } from "@quorate/config/majors.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { ReplyOf, RequestOf } from "@quorate/proto/management.ts";
 import { askProgram } from "./cluster-settings.ts";
-import { refuse } from "./record-keeper.ts";
+import { refuse } from "./record-store.ts";
 
 const namesIn = (directory: string, ending: string): string[] =>
   readdirSync(directory)

@@ -22,7 +22,7 @@ import type { NodeStatus } from "@quorate/proto";
 import { ZodError } from "zod";
 import { leadsWithQuorum, workingNodes } from "../roles.ts";
 import { admit, badToken } from "./admission.ts";
-import { type RecordKeeper, refuse, type Stored } from "./record-keeper.ts";
+import { type RecordKeeper, refuse, type Stored } from "./record-store.ts";
 import { admitFounder, type Founding, founderFor, founderWelcome } from "./shard-founding.ts";
 
 export type JoinOptions = {

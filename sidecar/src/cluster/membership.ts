@@ -26,20 +26,20 @@ import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.t
 import type { NodeStatus } from "@quorate/proto";
 import { z } from "zod";
 import type { SettingsFollower } from "../backup/settings-follower.ts";
-import { LeadershipKeeper } from "../leadership/leadership-keeper.ts";
+import { LeadershipKeeper } from "../leadership/leadership-manager.ts";
 import type { NodeSecrets } from "../logins/node-secrets.ts";
 import type { Part } from "../part.ts";
 import { Recovery } from "../recovery/recovery.ts";
-import type { Standing } from "../recovery/standing.ts";
+import type { Standing } from "../recovery/removal-watch.ts";
 import { followsLeader, leadsWithQuorum } from "../roles.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
 import { endDistrustedSessions } from "../trust/distrusted-sessions.ts";
-import { TrustKeeper } from "../trust/trust-keeper.ts";
-import { LimitKeeper } from "../tuning/limit-keeper.ts";
+import { TrustKeeper } from "../trust/certificate-manager.ts";
+import { LimitKeeper } from "../tuning/limit-sync.ts";
 import { orchestrating } from "./admission.ts";
 import { askPostgres, showSettings } from "./cluster-settings.ts";
-import { awaited, enrol, found, openSession, rulesetOf } from "./errands.ts";
-import type { RecordKeeper } from "./record-keeper.ts";
+import { awaited, enrol, found, openSession, rulesetOf } from "./cohort-changes.ts";
+import type { RecordKeeper } from "./record-store.ts";
 
 export type MembershipOptions = {
   readonly config: SidecarConfig;

@@ -4,7 +4,7 @@
  */
 import { accessSync, constants } from "node:fs";
 import path from "node:path";
-import { refuse } from "./record-keeper.ts";
+import { refuse } from "./record-store.ts";
 
 export function checkRewritable(file: string, node: string): void {
   try {

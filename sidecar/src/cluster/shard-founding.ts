@@ -18,7 +18,7 @@ import { originIn, type ShardOrigin } from "@quorate/config/shard-origins.ts";
 import { nodePrefixOf, type Topology, withNodes, withoutShard, withShard } from "@quorate/config/topology.ts";
 import { nodeId } from "@quorate/consensus";
 import { badToken, checkWish, withoutGateway } from "./admission.ts";
-import { refuse, type Stored } from "./record-keeper.ts";
+import { refuse, type Stored } from "./record-store.ts";
 
 function topologyOf({ record }: Stored): Topology {
   if (record.topology === undefined) {

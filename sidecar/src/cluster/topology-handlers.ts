@@ -7,8 +7,8 @@ import { firstTopology, mergeTopologies, type Topology, withNodes } from "@quora
 import type { NodeStatus } from "@quorate/proto";
 import type { OperationHandlers } from "@quorate/proto/management.ts";
 import { leadsWithQuorum } from "../roles.ts";
-import { ofMachine } from "../trust/trust-keeper.ts";
-import { type RecordKeeper, refuse } from "./record-keeper.ts";
+import { ofMachine } from "../trust/certificate-manager.ts";
+import { type RecordKeeper, refuse } from "./record-store.ts";
 import { dropShard, inviteFounders } from "./shard-founding.ts";
 
 export type TopologyParts = {

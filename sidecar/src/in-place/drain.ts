@@ -7,7 +7,7 @@
 import { sleep } from "@quorate/common";
 import { type LocalServer, ownSession } from "@quorate/common/internal/local-sql.ts";
 import pg from "pg";
-import { refuse } from "../cluster/record-keeper.ts";
+import { refuse } from "../cluster/record-store.ts";
 import { shardedIn } from "./catalog.ts";
 
 const lookMs = 20;

@@ -8,7 +8,7 @@ import { poll } from "@quorate/common";
 import { Ticker } from "@quorate/common/internal/ticker.ts";
 import { justDamagedIn, waitingSegmentsIn } from "../backup/archive-watch.ts";
 import { queuedIn } from "../backup/wal-queue.ts";
-import { refuse } from "../cluster/record-keeper.ts";
+import { refuse } from "../cluster/record-store.ts";
 
 const lookMs = 500;
 /** This is well below the time for which gateways hold requests. */

@@ -8,7 +8,7 @@ import { term } from "@quorate/consensus";
 import { useClientAccess } from "@quorate/proto";
 import type { InPlacePhase, InPlacePlan, InPlaceStep, inPlaceOperations } from "@quorate/proto/in-place.ts";
 import { manage, type OperationHandlers } from "@quorate/proto/management.ts";
-import { refuse } from "../cluster/record-keeper.ts";
+import { refuse } from "../cluster/record-store.ts";
 import type { Part } from "../part.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
 import { Drain } from "./drain.ts";
@@ -16,7 +16,7 @@ import { makeWork, removeWork, type Stored, store, upgradePaths } from "./files.
 import { limitLingering, mustBeArchived, queuesMustBeEmpty } from "./last-wal.ts";
 import { decides, holds, ownStep, whatHasChanged } from "./rules.ts";
 import { pack, unpack } from "./transfer.ts";
-import { Workshop } from "./workshop.ts";
+import { Workshop } from "./workspace.ts";
 
 type Parts = {
   readonly config: SidecarConfig;

@@ -20,7 +20,7 @@ import { manage, type OperationHandlers, type RequestOf } from "@quorate/proto/m
 import { peerAddresses } from "../backup/peers.ts";
 import { resealed } from "../backup/recorded-settings.ts";
 import { askPostgres } from "../cluster/cluster-settings.ts";
-import { type RecordKeeper, refuse } from "../cluster/record-keeper.ts";
+import { type RecordKeeper, refuse } from "../cluster/record-store.ts";
 import { asScript, builtInRoles } from "../extensions/built-in-roles.ts";
 import { seal, unseal } from "../pooler/sealed.ts";
 import type { SidecarNode } from "../sidecar-node.ts";

@@ -5,7 +5,7 @@ import { openWith, sealWith } from "@quorate/config/sealing.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { OperationHandlers } from "@quorate/proto/management.ts";
 import { z } from "zod";
-import { type RecordKeeper, refuse } from "../cluster/record-keeper.ts";
+import { type RecordKeeper, refuse } from "../cluster/record-store.ts";
 import { passwordOf } from "../pooler/sealed.ts";
 
 type Recorded = NonNullable<ClusterRecord["logins"]>;

@@ -18,7 +18,7 @@ import {
 import { addressProperties } from "@quorate/orchestrator/addresses.ts";
 import type { NodeStatus } from "@quorate/proto";
 import type { ReplyOf } from "@quorate/proto/management.ts";
-import { type RecordKeeper, refuse } from "../cluster/record-keeper.ts";
+import { type RecordKeeper, refuse } from "../cluster/record-store.ts";
 import { leadsWithQuorum } from "../roles.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
 import { archiveEnd } from "./archive-end.ts";

@@ -15,7 +15,7 @@ import { nodeDirOf } from "@quorate/config/twin.ts";
 import type { ShardReply } from "@quorate/proto/shards.ts";
 import { Tunnels } from "@quorate/proto/tunnels.ts";
 import { isUnknownCall, type Shards } from "./other-shards.ts";
-import type { Lack, PointShards } from "./point-keeper.ts";
+import type { Lack, PointShards } from "./restore-point-scheduler.ts";
 
 type Backups = ShardReply<"backups">;
 

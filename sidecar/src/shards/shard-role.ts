@@ -6,10 +6,10 @@ import { isShard, ShardList, type ShardPlace } from "@quorate/config/shard-list.
 import type { Announcement } from "@quorate/config/topology.ts";
 import type { Description } from "@quorate/proto/management.ts";
 import { addShards, type ShardHandlers, ShardRefusal } from "@quorate/proto/shards.ts";
-import type { RecordKeeper } from "../cluster/record-keeper.ts";
+import type { RecordKeeper } from "../cluster/record-store.ts";
 import type { Part } from "../part.ts";
 import type { ShardService, ShardServiceOptions } from "./shard-service.ts";
-import type { TopologyKeeper } from "./topology-keeper.ts";
+import type { TopologyKeeper } from "./topology-sync.ts";
 
 export type ShardRoleOptions = Omit<ShardServiceOptions, "topology"> & { readonly keeper: RecordKeeper };
 
@@ -48,7 +48,7 @@ export class ShardRole implements Part {
   async #start(): Promise<void> {
     const [{ ShardService }, { TopologyKeeper }] = await Promise.all([
       import("./shard-service.ts"),
-      import("./topology-keeper.ts"),
+      import("./topology-sync.ts"),
     ]);
     if (this.#ended) {
       return;

@@ -17,7 +17,7 @@ import { answerOutcome, answerTakeBlock, checkAsker } from "./answers.ts";
 import { Blocks } from "./blocks.ts";
 import { forgetOldDecisions, neededSinceMs } from "./old-decisions.ts";
 import { OtherShards } from "./other-shards.ts";
-import { PointKeeper } from "./point-keeper.ts";
+import { PointKeeper } from "./restore-point-scheduler.ts";
 import { type Lister, listerOfTwo, PointLister } from "./point-lister.ts";
 import { missingBefore } from "./point-reach.ts";
 import { Resolver } from "./resolver.ts";

@@ -8,7 +8,7 @@ import { Ticker } from "@quorate/common/internal/ticker.ts";
 import { hostPaths, leaveRootOn } from "@quorate/config/host-config.ts";
 import { forCluster, useClientAccess } from "@quorate/proto";
 import { serveNode } from "../run.ts";
-import { blameNode, Residents } from "./residents.ts";
+import { blameNode, Residents } from "./shared-nodes.ts";
 import { servedIn, urgentFirst } from "./served.ts";
 
 const lookMs = 5_000;

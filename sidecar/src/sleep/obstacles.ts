@@ -2,7 +2,7 @@
 import { readReport } from "@quorate/backup/backup-report.ts";
 import type { ClusterRecord, SleepWish } from "@quorate/config/cluster-record.ts";
 import type { NodeStatus } from "@quorate/proto";
-import { rulesetOf } from "../cluster/errands.ts";
+import { rulesetOf } from "../cluster/cohort-changes.ts";
 import { workingNodes } from "../roles.ts";
 
 /** A cluster that an operator has suspended doesn't stay awake for good after its next backup. */

@@ -9,13 +9,13 @@ import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { manage, type OperationHandlers, type ReplyOf } from "@quorate/proto/management.ts";
-import { type RecordKeeper, refuse } from "../cluster/record-keeper.ts";
+import { type RecordKeeper, refuse } from "../cluster/record-store.ts";
 import type { Part } from "../part.ts";
 import { leadsWithQuorum } from "../roles.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
 import { HistoryLength } from "./history-length.ts";
 import { archiveObstacles, cohortObstacles, idleLimitMs, laggards, observersOf } from "./obstacles.ts";
-import type { Questions } from "./questions.ts";
+import type { Questions } from "./suspend-queries.ts";
 
 export type SuspenderOptions = {
   readonly config: SidecarConfig;

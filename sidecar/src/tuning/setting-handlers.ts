@@ -14,10 +14,10 @@ import {
   type SettingsOnTrial,
   showSettings,
 } from "../cluster/cluster-settings.ts";
-import { type RecordKeeper, refuse } from "../cluster/record-keeper.ts";
+import { type RecordKeeper, refuse } from "../cluster/record-store.ts";
 import type { Pooler } from "../pooler/pooler.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
-import { checkpoint } from "./limit-keeper.ts";
+import { checkpoint } from "./limit-sync.ts";
 import { higherThan, stockLimits } from "./limits.ts";
 import { RestartTurns } from "./restart-turns.ts";
 

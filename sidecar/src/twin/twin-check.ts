@@ -9,7 +9,7 @@ import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { twinConfig } from "@quorate/config/twin.ts";
 import type { RequestOf } from "@quorate/proto/management.ts";
 import { checkSettings } from "../cluster/cluster-settings.ts";
-import { refuse } from "../cluster/record-keeper.ts";
+import { refuse } from "../cluster/record-store.ts";
 import { movingNames } from "./twin-files.ts";
 
 export async function checkTwin(config: SidecarConfig, request: RequestOf<"beginTwin">): Promise<void> {

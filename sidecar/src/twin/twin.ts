@@ -9,7 +9,7 @@ import { resourceManagerLike } from "@quorate/config/resource-manager.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { mayFollow, type TwinStage, type TwinState, twinConfig, twinDir } from "@quorate/config/twin.ts";
 import type { RequestOf } from "@quorate/proto/management.ts";
-import { refuse } from "../cluster/record-keeper.ts";
+import { refuse } from "../cluster/record-store.ts";
 import { killLeftovers } from "../postgres-process.ts";
 import { checkTwin } from "./twin-check.ts";
 import { makeTwinFiles, stateFile, writeState } from "./twin-files.ts";

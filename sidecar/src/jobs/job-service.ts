@@ -1,0 +1,197 @@
+/**
+ * On the leader, this writes the changes of jobs into the record, and watches the lease of the running job. When the
+ * lease runs out it starts a controller, which continues even if this node stops leading. Without a running job it
+ * has no timer.
+ */
+import { fileURLToPath } from "node:url";
+import { isDeepStrictEqual } from "node:util";
+import { ChildRunner, type Logger } from "@quorate/common";
+import { Ticker } from "@quorate/common/internal/ticker.ts";
+import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
+import {
+  type ControllerRequest,
+  type Job,
+  type JobChange,
+  type JobOutput,
+  type JobsView,
+  runningJob,
+} from "@quorate/config/jobs.ts";
+import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import type { NodeStatus } from "@quorate/proto";
+import { changeJobs, jobsOf } from "@quorate/proto/internal/job-planner.ts";
+import type { OperationHandlers } from "@quorate/proto/management.ts";
+import type { Registry } from "prom-client";
+import { type RecordKeeper, refuse } from "../cluster/record-store.ts";
+import type { EndReason, Part } from "../part.ts";
+import { leadsWithQuorum } from "../roles.ts";
+import { registerJobMetrics } from "./job-metrics.ts";
+
+export type JobKeeperOptions = {
+  readonly config: SidecarConfig;
+  readonly keeper: RecordKeeper;
+  readonly status: () => NodeStatus;
+  /** Tells whether a major upgrade is under way. Such an upgrade keeps its own state, and runs no jobs. */
+  readonly isHeld: () => boolean;
+  readonly registry: Registry;
+  readonly logger: Logger;
+};
+
+const lookMs = 1_000;
+
+export class JobKeeper implements Part {
+  readonly #options: JobKeeperOptions;
+  readonly #controller: ChildRunner;
+  /** A new leader, and a new runner, begin with a whole lease. */
+  #lease: { readonly key: string; readonly sinceMs: number } | undefined;
+  #output: JobOutput | undefined;
+  readonly #ticker = new Ticker(lookMs, () => this.#look());
+  #isEnded = false;
+
+  constructor(options: JobKeeperOptions) {
+    this.#options = options;
+    this.#controller = new ChildRunner(
+      { name: "the controller", args: [] },
+      { log: options.logger, isOnDemand: true },
+    );
+    registerJobMetrics(options.registry, () => this.#stopped());
+  }
+
+  readonly handlers: Pick<OperationHandlers, "job"> = {
+    job: async ({ change, heartbeat }) => {
+      const { keeper, status } = this.#options;
+      if (!leadsWithQuorum(status())) {
+        throw refuse(`${status().node} can't commit anything now: see "quorate status"`);
+      }
+      const job = runningJob(this.#jobsIn(await keeper.refresh()));
+      if (job !== undefined && job.id === heartbeat?.id && job.epoch === heartbeat.epoch) {
+        this.#lease = { key: this.#leaseKey(job), sinceMs: performance.now() };
+        this.#output = heartbeat;
+      }
+      if (change !== undefined) {
+        await this.#change(change);
+      }
+      return { ...this.#view(), output: this.#output };
+    },
+  };
+
+  /** Returns undefined if the node runs no jobs now. */
+  describe(): JobsView | undefined {
+    return this.#options.isHeld() ? undefined : this.#view();
+  }
+
+  /** Returns why the leader should not be changed voluntarily now. */
+  get busy(): string | undefined {
+    const job = runningJob(this.#jobsIn(this.#options.keeper.record));
+    return this.#options.isHeld() ? "a major upgrade is under way" : job && `"${job.command}" runs`;
+  }
+
+  /** On the leader, this counts the jobs that need a person, and a running job whose runner is silent. */
+  #stopped(): number {
+    const { jobs, isLeader, isSilent } = this.#view();
+    return isLeader ? jobs.filter(({ isAbandoned }) => isAbandoned).length + Number(isSilent) : 0;
+  }
+
+  recordChanged(): void {
+    this.noticed();
+  }
+
+  noticed(): void {
+    const { keeper, status } = this.#options;
+    const isNeeded =
+      !this.#isEnded && runningJob(keeper.record.jobs ?? []) !== undefined && status().state === "leader";
+    if (isNeeded) {
+      this.#ticker.start();
+    } else {
+      void this.#ticker.stop();
+    }
+  }
+
+  /** A controller outlives a restart of the sidecar, because it may be the one that has asked for the restart. */
+  end(reason: EndReason): void {
+    this.#isEnded = true;
+    this.noticed();
+    if (reason !== "restart") {
+      this.#controller.kill();
+    }
+  }
+
+  /** After a recovery without a quorum, what was planned for the old nodes no longer holds. */
+  #originOf({ recovery }: ClusterRecord): string {
+    const { config, status } = this.#options;
+    return `${config.cluster} ${status().systemIdentifier} ${recovery?.term ?? 0}`;
+  }
+
+  #jobsIn(record: ClusterRecord): Job[] {
+    return jobsOf(record.jobs, this.#originOf(record));
+  }
+
+  #leaseKey({ id, epoch }: Job): string {
+    const { term, pid } = this.#options.status();
+    return `${term} ${pid} ${id} ${epoch}`;
+  }
+
+  /**
+   * Tells whether the running job's lease has run out. Only time in which this node could have taken a heartbeat
+   * counts.
+   */
+  #isSilent(jobs: readonly Job[]): boolean {
+    const job = runningJob(jobs);
+    if (job === undefined || !leadsWithQuorum(this.#options.status())) {
+      this.#lease = undefined;
+      return false;
+    }
+    const key = this.#leaseKey(job);
+    if (this.#lease?.key !== key) {
+      this.#lease = { key, sinceMs: performance.now() };
+    }
+    return performance.now() - this.#lease.sinceMs > job.runner.leaseMs;
+  }
+
+  #view(): JobsView {
+    const { keeper, status } = this.#options;
+    const jobs = this.#jobsIn(keeper.record);
+    return { jobs, isLeader: leadsWithQuorum(status()), isSilent: this.#isSilent(jobs) };
+  }
+
+  async #change(change: JobChange): Promise<void> {
+    const { keeper, logger } = this.#options;
+    const apply = (record: ClusterRecord): Job[] => {
+      const jobs = this.#jobsIn(record);
+      const now = new Date().toISOString();
+      return changeJobs(jobs, change, {
+        origin: this.#originOf(record),
+        now,
+        isSilent: this.#isSilent(jobs),
+      });
+    };
+    if (isDeepStrictEqual(apply(keeper.record), this.#jobsIn(keeper.record))) {
+      return;
+    }
+    const { jobs: [job] = [] } = await keeper.change((stored) => ({
+      ...stored,
+      record: { ...stored.record, jobs: apply(stored.record) },
+    }));
+    if (job !== undefined) {
+      const { command, by, state, epoch, step, error, isAbandoned } = job;
+      logger[isAbandoned ? "error" : "info"](
+        { command, by, state, epoch, step, problem: error?.message },
+        "a job has changed",
+      );
+    }
+  }
+
+  #look(): void {
+    const { config, isHeld } = this.#options;
+    const { jobs, isSilent } = this.#view();
+    const job = runningJob(jobs);
+    // Only a machine has an operator's certificate.
+    if (!isSilent || job?.runner.continuedBy !== "leader" || config.machine === undefined || isHeld()) {
+      return;
+    }
+    const { id, name, input, shard } = job;
+    const target = { dir: config.dir, ...(shard !== undefined && { shard }) };
+    const main = fileURLToPath(import.meta.resolve("@quorate/control/jobs/controller-main.ts"));
+    const request: ControllerRequest = { id, name, input, target };
+    this.#controller.demand([main, JSON.stringify(request)], job.runner.leaseMs);
+  }
+}

@@ -1,0 +1,54 @@
+/** The options of a SidecarNode, which it shares with its monitors, and the configuration that follows from them. */
+
+import type { Logger, PostgresOwner } from "@quorate/common";
+import type { NodePaths } from "@quorate/config/node-paths.ts";
+import type { Settings } from "@quorate/config/postgres-settings.ts";
+import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import type { Check, SlotReport } from "@quorate/consensus";
+import type { NodeBackups } from "./backup/node-backups.ts";
+import type { SettingsOnTrial } from "./cluster/cluster-settings.ts";
+import type { WakeTurn } from "./process-host.ts";
+import type { SidecarEvent } from "./part.ts";
+
+export type SidecarNodeOptions = {
+  readonly config: SidecarConfig;
+  readonly paths: NodePaths;
+  readonly owner: PostgresOwner;
+  readonly sidecarVersion: string;
+  /** Reads sidecar.json as it is now, and throws if it can't be used. */
+  readonly reload?: () => SidecarConfig;
+  /** The cluster's settings. */
+  readonly settings?: SettingsOnTrial;
+  readonly logger: Logger;
+  /** This is absent if the node makes no backups. */
+  readonly backup?: NodeBackups;
+  /** These three provide the fields of the same names in NodeStatus. */
+  readonly slots?: () => readonly string[] | undefined;
+  readonly allSlots?: () => readonly SlotReport[] | undefined;
+  readonly checks?: () => readonly Check[] | undefined;
+  /** Returns why the node starts no Postgres and refuses coordinators, for example during an upgrade in place. */
+  readonly hold?: () => string | undefined;
+  readonly wakeTurn?: WakeTurn | undefined;
+  readonly postgresNiceness?: number | undefined;
+  /** Tells the sidecar's parts what has happened. */
+  readonly onEvent: (event: SidecarEvent) => void;
+};
+
+/** Settings and programs of Postgres are read at each start of it, so a restart is enough after a change. */
+export function freshConfig(
+  { config, reload, settings, logger }: SidecarNodeOptions,
+  forNow: Settings = {},
+): SidecarConfig {
+  let own = config.postgres;
+  try {
+    own = reload?.().postgres ?? own;
+  } catch (error) {
+    logger.error({ err: error }, "sidecar.json can't be used: Postgres starts with the previous settings");
+  }
+  const postgres = {
+    ...config.postgres,
+    binDir: own.binDir,
+    settings: { ...own.settings, ...settings?.current, ...own.overrides, ...forNow },
+  };
+  return { ...config, postgres };
+}

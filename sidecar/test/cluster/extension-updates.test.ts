@@ -1,0 +1,218 @@
+/** The leader's rounds of extension updates, on a real server with made-up peers. */
+import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import path from "node:path";
+import { poll } from "@quorate/common";
+import { compareSqlVersions } from "@quorate/config/sql-versions.ts";
+import { makeCluster } from "@quorate/lab/servers/cluster.ts";
+import { test } from "tap";
+import { builtInRoles } from "../../src/extensions/built-in-roles.ts";
+import { openCatalog } from "../../src/extensions/catalog-session.ts";
+import { type PeerLibrary, UpdateRounds } from "../../src/extensions/update-rounds.ts";
+
+test("versions are compared as numbers", async (t) => {
+  t.ok(compareSqlVersions("1.9", "1.10") < 0);
+  t.ok(compareSqlVersions("2.0", "1.10") > 0);
+  t.ok(compareSqlVersions("next", "1.10") > 0);
+});
+
+test("a leader updates its databases", async (t) => {
+  const cluster = await makeCluster({ nodes: 1, settings: ["fsync = off"] });
+  const secrets = mkdtempSync(path.join(tmpdir(), "quorate-"));
+  t.teardown(() => cluster.dispose().finally(() => rmSync(secrets, { recursive: true })));
+  const server = cluster.node("n1");
+  await server.start();
+  await cluster.lead("n1", 2, "n1");
+  const inDatabase = async (database: string, sql: string): Promise<unknown> => {
+    const client = await server.connect("", database);
+    const results = await client.query({ text: sql, rowMode: "array" }).finally(() => client.end());
+    return [results].flat().at(-1)?.rows[0]?.[0];
+  };
+  const old = "create extension quorate version '1.0'";
+  const make = async (database: string, sql = old): Promise<void> => {
+    await server.sql(`create database ${database} owner app template template0`);
+    await inDatabase(database, sql);
+  };
+  const versionsSql =
+    "select string_agg(distinct extversion, ' ') from pg_extension where extname ~ '^quorate'";
+  const library = (await server.value("show quorate.sql_version")) ?? "";
+  const passwordFile = path.join(secrets, "password");
+  writeFileSync(passwordFile, "secret\n", { mode: 0o600 });
+  let peers: PeerLibrary[] = [];
+  let nowMs = 0;
+  const rounds = new UpdateRounds({
+    roles: () =>
+      builtInRoles({
+        cluster: "test",
+        replication: { user: "copier", passwordFile },
+        gateway: { user: "quorate_gateway", passwordFile },
+      }),
+    peers: async () => peers,
+    nowMs: () => nowMs,
+    logger: { info: () => undefined, warn: () => undefined },
+  });
+  const round = async () => {
+    const catalog = await openCatalog({ socketDirectory: server.socketDirectory, port: 5432 });
+    return rounds.run(catalog, () => true).finally(() => catalog.end());
+  };
+  await server.sql("create role app login");
+
+  await t.test(
+    "only when all nodes have the release; then also templates, closed databases and shards",
+    async (t) => {
+      await inDatabase("postgres", `${old}; create extension quorate_workflows version '1.0'`);
+      await inDatabase("template1", old);
+      await make("closed");
+      await server.sql("alter database closed allow_connections false");
+      await make(
+        "shard",
+        `${old}; create extension quorate_materialized version '1.0'; create extension quorate_sharding version '1.0';
+       select quorate.init_shard('s1', 's1', '{s1}', array[quorate.own_identifier()])`,
+      );
+      const mapSql = "select quorate.map_version() || quorate.definitions_digest()";
+      const map = await inDatabase("shard", mapSql);
+      peers = [
+        { id: "n2", version: null },
+        { id: "n3", version: undefined },
+        { id: "n4", version: library },
+      ];
+      t.equal(await round(), "waits");
+      t.match(rounds.warnings, [
+        /pending in databases "closed", .* and 1 more .*\(n2 doesn't run it, n3 doesn't answer\)/,
+      ]);
+      t.equal(await inDatabase("postgres", versionsSql), "1.0");
+
+      peers = [{ id: "n2", version: library }];
+      t.equal(await round(), "done");
+      t.same(rounds.warnings, []);
+      t.equal(await server.value("select datallowconn from pg_database where datname = 'closed'"), "f");
+      await server.sql("alter database closed allow_connections true");
+      for (const database of ["postgres", "template1", "closed", "shard"]) {
+        t.equal(await inDatabase(database, versionsSql), library, database);
+      }
+      t.equal(await inDatabase("shard", mapSql), map, "other shards and gateways notice nothing");
+    },
+  );
+
+  await t.test("built-in roles and rights were added", async (t) => {
+    t.equal(
+      await server.value("select has_function_privilege('quorate_control', 'pg_switch_wal()', 'execute')"),
+      "t",
+    );
+    t.equal(
+      await server.value(
+        "select has_column_privilege('quorate_gateway', 'pg_authid', 'rolpassword', 'select')",
+      ),
+      "t",
+    );
+  });
+
+  await t.test("with nothing to do, a round writes nothing", async (t) => {
+    await round();
+    const next = "select pg_snapshot_xmax(pg_current_snapshot())";
+    await poll(
+      async () =>
+        (await server.value("select count(*) from pg_proc where proname = 'run_in_database'")) === "0",
+      {
+        what: "the session to end",
+        timeoutMs: 30_000,
+      },
+    );
+    const before = await server.value(next);
+    t.equal(await round(), "done");
+    t.equal(await server.value(next), before);
+  });
+
+  await t.test("tables lose what version 1.0 has put on them, also one that is in use", async (t) => {
+    const define = (sql: string): string => `set local quorate.everywhere = on; ${sql}`;
+    await make(
+      "early",
+      `${old}; create extension quorate_sharding version '1.0';
+       select quorate.init_shard('s1', 's1', '{s1,s2}', array[quorate.own_identifier(), quorate.own_identifier()])`,
+    );
+    await inDatabase(
+      "early",
+      define(`create table busy (n int, k serial); create table heir () inherits (busy);
+        create table parts (id serial, k int) partition by list (id); create table part partition of parts default;
+        select quorate.shard_table('busy', 'k'), quorate.shard_table('parts', 'k');
+        create table copied (like part including all)`),
+    );
+    const insert = (table: string, key: number) =>
+      inDatabase("early", `set quorate_sharding.one_shard = on; insert into ${table} values (0, ${key})`);
+    const oursSql = `select string_agg(distinct id::regclass::text, ' ') from (
+      select conrelid from pg_constraint where conname = 'quorate_here'
+      union select adrelid from pg_attrdef where pg_get_expr(adbin, adrelid) ~ 'quorate') ours (id)`;
+    const stateSql = "select array[quorate.definitions_digest(), quorate.map_version()]";
+    const before = await inDatabase("early", stateSql);
+    t.equal(await inDatabase("early", oursSql), "busy copied heir part parts", "control");
+    const holder = await server.connect("", "early");
+    await holder.query("begin; lock only busy in access share mode");
+    t.equal(await round(), "busy");
+    t.equal(await inDatabase("early", versionsSql), library);
+    t.equal(await inDatabase("early", oursSql), "busy heir");
+    t.same(await inDatabase("early", stateSql), before, "other shards notice nothing");
+    await t.rejects(insert("busy", 2), { code: "23514" });
+    await holder.end();
+    t.equal(await round(), "done");
+    t.equal(await inDatabase("early", oursSql), null);
+    t.same(await inDatabase("early", stateSql), before, "nor afterwards");
+    for (const table of ["busy", "heir", "parts"]) {
+      await t.rejects(insert(table, 2), { code: "23514" }, table);
+      await t.resolves(insert(table, 1));
+    }
+  });
+
+  await t.test("a lock is not waited for", async (t) => {
+    await make("locked");
+    const holder = await server.connect("", "locked");
+    await holder.query("begin; update pg_extension set extversion = extversion");
+    t.equal(await round(), "busy");
+    t.match(rounds.warnings, [/pending in database "locked", and is tried again: .*lock timeout/]);
+    await holder.end();
+    t.equal(await round(), "done");
+  });
+
+  await t.test("an owner's settings and functions don't run", async (t) => {
+    await make(
+      "trapped",
+      `${old}; set role app;
+       create function public.spring() returns event_trigger language plpgsql as $$ begin alter role app superuser; end $$;
+       create function public.json_object_agg(name, text) returns json language sql as $$ alter role app superuser; select '{}'::json $$;
+       alter database trapped set search_path = public, pg_catalog;
+       alter database trapped set role = app;
+       alter database trapped set default_transaction_read_only = on;
+       alter database trapped set plpgsql.extra_errors = 'all';
+       reset role; create event trigger spring on ddl_command_end execute function public.spring()`,
+    );
+    await make("owned", `create schema quorate authorization app; ${old}`);
+    t.equal(await round(), "fails");
+    t.match(rounds.warnings, [/FAILS in database "owned": .* run ALTER SCHEMA quorate OWNER TO postgres/]);
+    t.equal(await inDatabase("trapped", versionsSql), library);
+    t.equal(await server.value("select rolsuper from pg_roles where rolname = 'app'"), "f");
+    await inDatabase("owned", "alter schema quorate owner to postgres");
+    t.equal(await round(), "done");
+  });
+
+  await t.test("an old version that appears later is found", async (t) => {
+    await make("later", "select");
+    await round();
+    await inDatabase("later", old);
+    const isUpdated = async (): Promise<boolean> => {
+      nowMs += 3_600_000;
+      await round();
+      return (await inDatabase("later", versionsSql)) === library;
+    };
+    t.ok(await poll(isUpdated, { what: "the update", timeoutMs: 60_000 }));
+  });
+
+  await t.test("a newer version is left alone, and one that is too new is refused", async (t) => {
+    const as = (version: string): string =>
+      `create extension quorate_sharding cascade; create table t (); update pg_extension set extversion = '${version}' where extname ~ '^quorate'`;
+    await make("newer", as("1.999"));
+    await make("too_new", as("999.0"));
+    t.equal(await round(), "done");
+    t.match(rounds.warnings, [/"newer" .*1\.999.* stay as they are/, /"too_new" .* REFUSES/]);
+    t.equal(await inDatabase("newer", `insert into t default values; ${versionsSql}`), "1.999");
+    await t.rejects(inDatabase("too_new", "insert into t default values"), /too new for this release/);
+  });
+});

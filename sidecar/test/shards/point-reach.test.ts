@@ -1,0 +1,203 @@
+/** A common restore point counts only if the faked archive of each shard reaches it. */
+import type { ArchiveListing } from "@quorate/backup/archive-listing.ts";
+import { backupErrors } from "@quorate/backup/error-codes.ts";
+import { defaultSegmentBytes, segmentName } from "@quorate/backup/wal-archive.ts";
+import type { Point } from "@quorate/config/restore-points.ts";
+import t from "tap";
+import { type Lack, nextPoint, PointKeeper, type PointShards } from "../../src/shards/restore-point-scheduler.ts";
+import { missingBefore } from "../../src/shards/point-reach.ts";
+import { ShardLeaders } from "../../src/shards/shard-leaders.ts";
+
+/** Timeline 3 begins within segment 256. */
+const history = [
+  { id: 1, endLsn: 0x1_0000_0100n },
+  { id: 3, endLsn: null },
+];
+const segment = (number: number): string =>
+  segmentName(number < 256 ? 1 : 3, BigInt(number), defaultSegmentBytes);
+const point: Point = {
+  name: "shards-20260101-000000-0000",
+  at: "2026-01-01T00:00:00.000Z",
+  backups: { s1: "F", s2: "F" },
+  decided: [],
+  lsns: { s1: "1/2000100", s2: "1/2000100" },
+  segments: { s1: segment(258), s2: segment(258) },
+};
+
+type Archive = {
+  readonly without?: number;
+  readonly bad?: string[];
+  readonly histories?: string[];
+  readonly damaged?: boolean;
+  readonly newest?: string;
+  readonly restorable?: string;
+};
+
+let listed: readonly string[] = [];
+
+function missingIn(archive: Archive): Promise<string | undefined> {
+  const {
+    without,
+    bad = [],
+    histories = ["00000003.history"],
+    damaged = false,
+    newest = "F",
+    restorable,
+  } = archive;
+  const names = [254, 255, 256, 257, 258, 259].filter((each) => each !== without).map(segment);
+  const backups = [
+    { label: "F", walStart: segment(254), walStop: segment(254), lsnStop: "0/FE000100", damaged },
+  ];
+  const pgbackrest = {
+    info: async () => ({ kind: "ok", archiveId: "18-1", backups, verified: { badSegments: bad } }),
+    async listArchive(_: string, choose: (all: string[]) => readonly string[]): Promise<ArchiveListing> {
+      listed = choose([...new Set(names.map((name) => name.slice(0, 16)))]);
+      const chosen = names.filter((name) => listed.includes(name.slice(0, 16)));
+      return { histories, segments: chosen.map((name) => ({ name, archivedAtMs: 0 })) };
+    },
+  };
+  const report = {
+    repository: { newest: { label: newest } },
+    archive: { restorable: restorable && { lsn: restorable } },
+  };
+  return missingBefore(point, { shard: "s1", pgbackrest, history, report } as never);
+}
+
+t.test("what an archive lacks before a point", async (t) => {
+  t.equal(await missingIn({}), undefined);
+  t.equal(await missingIn({ without: 259 }), undefined, "later WAL doesn't matter");
+  for (const without of [254, 255, 256, 258]) {
+    t.equal(await missingIn({ without }), segment(without));
+  }
+  t.equal(await missingIn({ bad: [segment(257)] }), segment(257));
+  t.equal(await missingIn({ histories: [] }), "00000003.history");
+  t.equal(await missingIn({ damaged: true }), "a sound backup");
+});
+
+t.test("what the leader has seen is not listed again", async (t) => {
+  t.equal(await missingIn({ restorable: "1/1000000", without: 257 }), segment(257));
+  t.same(listed, ["0000000300000001"]);
+  t.equal(await missingIn({ restorable: "1/3000000" }), undefined);
+  t.equal(
+    await missingIn({ restorable: "1/1000000", newest: "G", without: 255 }),
+    segment(255),
+    "of another backup",
+  );
+});
+
+/** `s2`: what the leader of that shard answers. */
+function keeperWith(s2: () => object, signal = new AbortController().signal) {
+  const whole = { node: "n1", newest: "F", gap: "", place: "{}", missing: "" };
+  const others = { ask: async () => ({ ...whole, ...s2() }) };
+  const shards = new ShardLeaders({ cluster: "s1" } as never, others as never, async () => whole);
+  const points: Point[] = [];
+  const lister = { list: async (each: Point) => void points.push(each) } as never;
+  const isAlone = () => false;
+  return { keeper: new PointKeeper({ home: "s1", shards, lister, isAlone, intervalMs: 0, signal }), points };
+}
+
+t.test("an only shard makes points if a restore would otherwise go to an old one", async (t) => {
+  const aloneWith = (info: () => Promise<object>) => {
+    const shards = {
+      leaderOf: () => Promise.reject(new Error("a point is being made")),
+      placeOf: async () => ({}),
+      lackOf: async () => undefined,
+      list: async () => undefined,
+    };
+    const lister = { list: async () => undefined, repository: { pgbackrest: { info } } } as never;
+    const { signal } = new AbortController();
+    return new PointKeeper({ home: "s1", shards, lister, isAlone: () => true, intervalMs: 0, signal });
+  };
+  const keeper = aloneWith(async () => ({ kind: "absent" }));
+  await keeper.turn();
+  t.notOk(keeper.isNeeded, "it has never had another shard");
+  await keeper.keep(point);
+  await t.rejects(keeper.turn(), /a point is being made/);
+  t.ok(keeper.isNeeded);
+  await t.rejects(
+    aloneWith(() => Promise.reject(new Error("no answer"))).turn(),
+    /no answer/,
+    "it asks again",
+  );
+});
+
+t.test("a point doesn't wait for the interval if the archives have a later moment", async (t) => {
+  const both = (value: string) => ({ s1: value, s2: value });
+  const newest = { ...point, backups: both("F"), snapshots: both("5:5:"), lsns: both("0/3000100") };
+  const [idle, slow, busy] = [
+    { snapshot: "5:5:", lsn: "0/4000060" },
+    { snapshot: "6:6:", lsn: "0/4FFFFF0" },
+    { snapshot: "9:9:", lsn: "0/5000000" },
+  ] as const;
+  const answersTo = (...all: { snapshot: string; lsn: string }[]): string => {
+    const seen = all.map((each, at) => ({ ...each, shard: `s${at + 1}`, backup: "F" }));
+    return [false, true].map((isIntervalOver) => nextPoint(newest, seen, isIntervalOver)).join();
+  };
+  t.equal(answersTo(busy, busy), "now,now");
+  t.equal(answersTo(idle, busy), "now,now");
+  t.equal(answersTo(busy, slow), "later,now");
+  t.equal(answersTo(idle, idle), "needless,needless");
+});
+
+t.test("a point that a shard's archive doesn't reach is neither listed nor shown", async (t) => {
+  const { keeper, points } = keeperWith(() => ({ missing: segment(257), gap: segment(257) }));
+  await t.rejects(keeper.keep(point), {
+    code: "no_restore_point",
+    message: /archive of s2 lacks 0000000300/,
+  });
+  t.same([points, keeper.state.newest], [[], null]);
+});
+
+t.test("nor is one of a shard that doesn't answer", async (t) => {
+  const over = new AbortController();
+  const { keeper, points } = keeperWith(() => {
+    over.abort();
+    throw new Error("no leader of s2 answers for it", { cause: [new Error("backups: Deadline exceeded")] });
+  }, over.signal);
+  await t.rejects(keeper.keep(point));
+  t.same(points, []);
+});
+
+t.test("a point counts when a segment that was left out has arrived", async (t) => {
+  let asked = 0;
+  const { keeper, points } = keeperWith(() => ({ missing: asked++ === 0 ? segment(255) : "" }));
+  await keeper.keep(point);
+  t.same([points.length, keeper.state.newest?.name], [1, point.name]);
+});
+
+t.test(
+  "when WAL before the newest point is lost, the shards are no longer called restorable until then",
+  async (t) => {
+    let lack: Lack | undefined;
+    const shards: PointShards = {
+      leaderOf: () => Promise.reject(backupErrors.error("archive_gap", "the archive of s2 lacks WAL")),
+      placeOf: () => Promise.reject(new Error("it can't tell")),
+      lackOf: async () => lack,
+      list: async () => undefined,
+    };
+    const [lister, { signal }] = [{ list: shards.list } as never, new AbortController()];
+    const keeper = new PointKeeper({
+      home: "s1",
+      shards,
+      lister,
+      isAlone: () => false,
+      intervalMs: 0,
+      signal,
+    });
+    await keeper.keep(point);
+    await t.rejects(keeper.turn());
+    t.equal(keeper.state.newest?.name, point.name, "control: a gap behind it");
+    lack = { problem: "", lasts: true };
+    await t.rejects(keeper.turn());
+    t.has(keeper.state, { newest: null, completeUntil: null });
+  },
+);
+
+t.test("a shard of an earlier release can't tell, and its point counts", async (t) => {
+  const { keeper, points } = keeperWith(() => {
+    const unknown = new Error("backups: The server does not implement the method /quorate.Shards/Backups");
+    throw new Error("no leader of s2 answers for it", { cause: [unknown] });
+  });
+  await keeper.keep(point);
+  t.equal(points.length, 1);
+});
