@@ -6,9 +6,9 @@ import { harmlessWalBytes, megabytes, type NodeId, replayDelayOf } from "@quorat
 import type { NodeStatus } from "@quorate/proto";
 
 /** A copy or a stop that begins again and again doesn't advance. */
-const mostBeginnings = 3;
+const maxBeginnings = 3;
 /** Nor does a follower that replays no faster than its leader writes, after so many rounds that gained nothing. */
-const mostSetbacks = 3;
+const maxSetbacks = 3;
 
 /** A follower replays up to where its leader was when it had `left` bytes before it. */
 type Round = { readonly goal: bigint; readonly left: bigint; readonly setbacks: number };
@@ -37,7 +37,7 @@ export class Advance {
       const done = clone === null ? "" : `: ${megabytes(clone.doneBytes)} of ${megabytes(clone.totalBytes)}`;
       const what =
         postgres === "cloning" ? `${node} is being copied${done}` : `Postgres of ${node} is stopping`;
-      return beginnings <= mostBeginnings ? what : undefined;
+      return beginnings <= maxBeginnings ? what : undefined;
     }
     const isDelayed = replayDelayOf(status) > 0 && status.consistent;
     if (!rose || before.highest === 0n || state === "leader" || isDelayed) {
@@ -60,6 +60,6 @@ export class Advance {
       round = { goal: leadersEnd, left, setbacks };
       this.#rounds.set(node, round);
     }
-    return round.setbacks <= mostSetbacks;
+    return round.setbacks <= maxSetbacks;
   }
 }

@@ -17,8 +17,8 @@ const http = process.getBuiltinModule("node:http");
 
 export type DoorOptions = { readonly dir: string; readonly id: string; readonly log: Logger };
 
-const mostRequests = 96;
-const mostBodyBytes = 8_192;
+const maxRequests = 96;
+const maxBodyBytes = 8_192;
 const startTimeoutMs = 60_000;
 /** A server that fails is not started more often. */
 const startPauseMs = 2_000;
@@ -117,15 +117,15 @@ export function webDoor(options: DoorOptions): RequestListener {
         "without TLS the page is only at localhost: use https, or a tunnel",
       );
     }
-    if (Number(request.headers["content-length"]) > mostBodyBytes) {
-      return refuse(response, 400, "bad_option", `send a body of at most ${mostBodyBytes} bytes`);
+    if (Number(request.headers["content-length"]) > maxBodyBytes) {
+      return refuse(response, 400, "bad_option", `send a body of at most ${maxBodyBytes} bytes`);
     }
     // Only a whole request gets a place, and none that waits behind another: its connection ends with that one.
     const body = response.socket && (await buffer(request).catch(() => null));
     if (body === null) {
       return refuse(response, 400, "bad_option", "send one whole request at a time");
     }
-    if (requests >= mostRequests) {
+    if (requests >= maxRequests) {
       return refuse(response, 429, "web_busy", "too many requests at once: try again, or use another node");
     }
     requests += 1;

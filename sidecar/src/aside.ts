@@ -12,7 +12,7 @@ import type { Aside } from "@quorate/proto";
 import { removeData } from "./backup/tablespaces.ts";
 import type { LifeStore } from "./life-store.ts";
 
-const most = 9;
+const maxAside = 9;
 
 /** Returns those of data.lost, data.lost.2 and so on that exist. */
 export function asideDirectories(data: string): string[] {
@@ -40,14 +40,14 @@ export async function keepBefore(data: string, era: number): Promise<string> {
 }
 
 function namesFor(data: string): string[] {
-  return Array.from({ length: most }, (_, i) => `${data}.lost${i === 0 ? "" : `.${i + 1}`}`);
+  return Array.from({ length: maxAside }, (_, i) => `${data}.lost${i === 0 ? "" : `.${i + 1}`}`);
 }
 
 export function freeAside(data: string): string {
   const free = namesFor(data).find((each) => !existsSync(each));
   if (free === undefined) {
     throw new Error(
-      `${most} data directories have already been put aside: remove those that are no longer needed`,
+      `${maxAside} data directories have already been put aside: remove those that are no longer needed`,
     );
   }
   return free;

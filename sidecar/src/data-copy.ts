@@ -14,7 +14,7 @@ import type { CloneProgress, DataDirectory } from "./data-directory.ts";
 import type { Supervisor } from "./supervisor.ts";
 
 /** During a copy, the node tests at this interval whether its missing data is back. */
-const lookIntervalMs = 500;
+const pollIntervalMs = 500;
 
 type DataCopyOptions = {
   readonly data: DataDirectory;
@@ -75,7 +75,7 @@ export class DataCopy {
   async #copyUnlessBack(from: NodeId, peer: Peer): Promise<void> {
     const underWay = new AbortController();
     this.#underWay = underWay;
-    const ticker = new Ticker(lookIntervalMs, () => this.#lookForData());
+    const ticker = new Ticker(pollIntervalMs, () => this.#lookForData());
     ticker.start();
     try {
       await this.#copy(from, peer, AbortSignal.any([this.#options.shutdown, underWay.signal]));

@@ -31,7 +31,7 @@ export class DataWatch {
   /** It runs while the data is absent, and once after each change of the phase. */
   readonly #ticker = new Ticker(intervalMs, () => this.#lookForData());
   #isStarted = false;
-  #found = false;
+  #hasDataReturned = false;
 
   constructor(options: DataWatchOptions) {
     this.#options = options;
@@ -97,14 +97,14 @@ export class DataWatch {
     if (this.#options.supervisor.phase !== "absent") {
       void this.#ticker.stop();
     }
-    if (this.#found || !this.#isBack()) {
+    if (this.#hasDataReturned || !this.#isBack()) {
       return;
     }
-    this.#found = true;
+    this.#hasDataReturned = true;
     // This waits for its turn in the supervisor, because an operator may be putting the data back at this moment.
     void this.#options.supervisor.exclusively(async () => {
-      this.#found = this.#isBack();
-      if (this.#found) {
+      this.#hasDataReturned = this.#isBack();
+      if (this.#hasDataReturned) {
         this.#options.found();
       }
     });

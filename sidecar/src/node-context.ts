@@ -7,7 +7,7 @@ import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-c
 import { useClientAccess } from "@quorate/proto";
 import { refreshCopy } from "./backup/settings-copy.ts";
 import { prepareEnvironment } from "./environment.ts";
-import type { Home } from "./process-host.ts";
+import type { ProcessHost } from "./process-host.ts";
 import { settleUpgrade } from "./in-place/files.ts";
 import { type NodeLog, openNodeLog, openOwnLog } from "./node-log.ts";
 import { type TakenNode, takeNode, tokenOf } from "./take-node.ts";
@@ -21,7 +21,7 @@ export type NodeContext = NodeLog &
     readonly config: SidecarConfig;
     readonly paths: NodePaths;
     readonly owner: PostgresOwner;
-    readonly home: Home;
+    readonly processHost: ProcessHost;
     readonly logger: Logger;
     readonly token: ReturnType<typeof tokenOf>;
     /** The node has certificates of its own, and lets other machines join. A twin uses those of its node instead. */
@@ -30,10 +30,10 @@ export type NodeContext = NodeLog &
     readonly upgrade: Awaited<ReturnType<typeof settleUpgrade>>;
   };
 
-export async function openContext(file: string, home: Home): Promise<NodeContext> {
+export async function openContext(file: string, processHost: ProcessHost): Promise<NodeContext> {
   const first = loadSidecarConfig(file);
   const paths = nodePaths(first.dir);
-  const taken = await takeNode(first, home);
+  const taken = await takeNode(first, processHost);
   // Each of these three steps may rewrite the configuration, so it is read again after them.
   await finishMove(file, first.dir);
   await refreshCopy(file);
@@ -44,12 +44,12 @@ export async function openContext(file: string, home: Home): Promise<NodeContext
     // The machine may have been off for a year. A failure is reported when the next attempt fails, too.
     await renewCertificates(config, Date.now()).catch(() => undefined);
   }
-  if (!home.isShared) {
+  if (!processHost.isShared) {
     useClientAccess(config);
   }
   const token = tokenOf(config);
   const owner = prepareEnvironment(config, paths);
-  const log = home.isShared ? openOwnLog(config, paths, home) : openNodeLog(config, paths);
+  const log = processHost.isShared ? openOwnLog(config, paths, processHost) : openNodeLog(config, paths);
   const logger = log.loggerOf("sidecar");
-  return { ...log, ...taken, file, config, paths, owner, home, logger, token, isMachine, upgrade };
+  return { ...log, ...taken, file, config, paths, owner, processHost, logger, token, isMachine, upgrade };
 }

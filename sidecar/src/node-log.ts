@@ -7,7 +7,7 @@ import { appendFile } from "node:fs/promises";
 import { createLoggerTo, keepLogsBounded, type Logger, logDestination, redact } from "@quorate/common";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
-import type { Home } from "./process-host.ts";
+import type { ProcessHost } from "./process-host.ts";
 import { forwardPostgresLog } from "./postgres-log.ts";
 
 export type NodeLog = {
@@ -18,7 +18,7 @@ export type NodeLog = {
   readonly flush: () => Promise<unknown>;
 };
 
-const mostWaitingBytes = 1 << 20;
+const maxWaitingBytes = 1 << 20;
 
 /**
  * Appends to a file without ever waiting for the disk, because a sidecar must be able to report that the disk hangs.
@@ -35,19 +35,19 @@ function backgroundFile(file: string) {
     if (waiting === "") {
       last = last.then(append);
     }
-    waiting += waiting.length < mostWaitingBytes ? line : "";
+    waiting += waiting.length < maxWaitingBytes ? line : "";
   };
   return { write, flush: () => last };
 }
 
 /** In a shared process, a node writes only to its own file. */
-export function openOwnLog(config: SidecarConfig, paths: NodePaths, home: Home): NodeLog {
+export function openOwnLog(config: SidecarConfig, paths: NodePaths, processHost: ProcessHost): NodeLog {
   const { write, flush } = backgroundFile(paths.sidecarLog);
   const fields = { node: config.node.id, cluster: config.cluster };
   const loggerOf = (name: string) => createLoggerTo({ write }, { name, level: config.logLevel, fields });
   const failed = (error: unknown) => loggerOf("sidecar").warn({ err: error }, "sidecar.log can't be rotated");
-  home.atEnd(keepLogsBounded(() => [paths.sidecarLog], failed));
-  home.atEnd(flush);
+  processHost.atEnd(keepLogsBounded(() => [paths.sidecarLog], failed));
+  processHost.atEnd(flush);
   return { loggerOf, wrote: (line) => write(`${line}\n`), flush };
 }
 

@@ -16,10 +16,10 @@ import { nodeBudget } from "./budget/node-budget.ts";
 import { NodeChecks } from "./checks/node-checks.ts";
 import { SettingsOnTrial } from "./cluster/cluster-settings.ts";
 import { Membership } from "./cluster/membership.ts";
-import { RecordKeeper } from "./cluster/record-store.ts";
+import { RecordStore } from "./cluster/record-store.ts";
 import { ExtensionUpdater } from "./extensions/extension-updater.ts";
 import { Participant } from "./in-place/participant.ts";
-import { JobKeeper } from "./jobs/job-service.ts";
+import { JobService } from "./jobs/job-service.ts";
 import { DelayMarks } from "./leadership/delay-marks.ts";
 import { NodeSecrets } from "./logins/node-secrets.ts";
 import { Materializer } from "./materializer/materializer.ts";
@@ -29,14 +29,14 @@ import { type Part, PartList } from "./part.ts";
 import { PeerHosts } from "./peer-hosts.ts";
 import { stopAsPlanned } from "./planned-stop.ts";
 import { Pooler } from "./pooler/pooler.ts";
-import { Standing } from "./recovery/removal-watch.ts";
+import { RemovalWatch } from "./recovery/removal-watch.ts";
 import { copiesSlots } from "./settings.ts";
 import { ShardRole } from "./shards/shard-role.ts";
 import { SidecarNode } from "./sidecar-node.ts";
-import { Questions } from "./sleep/suspend-queries.ts";
+import { SuspendQueries } from "./sleep/suspend-queries.ts";
 import { Suspender } from "./sleep/suspender.ts";
 import { HeldSlots } from "./slots/held-slots.ts";
-import { SlotKeeper } from "./slots/slot-sync.ts";
+import { SlotSync } from "./slots/slot-sync.ts";
 import { WalHold } from "./slots/wal-hold.ts";
 import { Twin } from "./twin/twin.ts";
 import { readState } from "./twin/twin-files.ts";
@@ -53,11 +53,11 @@ type Core = Awaited<ReturnType<typeof loadCore>>;
 export type NodeParts = Awaited<ReturnType<typeof assembleParts>>;
 
 export async function assembleParts(context: NodeContext, controls: Controls) {
-  const { file, config, paths, owner, home, logger, loggerOf, wrote } = context;
+  const { file, config, paths, owner, processHost, logger, loggerOf, wrote } = context;
   const { restart, shutdown } = controls;
   const list = new PartList();
   const core = await loadCore(context, restart, list, (): void => membership.orchestrate());
-  const { node, status, postgres, keeper, standing, backup, checks, inPlace, held } = core;
+  const { node, status, postgres, recordStore, removalWatch, backup, checks, inPlace, held } = core;
 
   const connections = nodeBudget(node, config, paths);
   const metrics: SidecarMetrics = new SidecarMetrics(
@@ -65,7 +65,7 @@ export async function assembleParts(context: NodeContext, controls: Controls) {
     () => node.watchers.count,
     { node: config.node.id, cluster: config.cluster },
     () => shards.service?.oldestInDoubtMs ?? 0,
-    !home.isShared,
+    !processHost.isShared,
   );
   const { registry } = metrics;
   if (backup !== undefined) {
@@ -83,12 +83,12 @@ export async function assembleParts(context: NodeContext, controls: Controls) {
     owner,
     status,
     backups,
-    keeper,
+    recordStore,
     registry,
     logger,
   });
   await shards.look();
-  const hosts = new PeerHosts(config, owner, status, keeper, shards);
+  const hosts = new PeerHosts(config, owner, status, recordStore, shards);
   await hosts.learn();
   node.watchers.topology = shards.announcement;
 
@@ -97,7 +97,7 @@ export async function assembleParts(context: NodeContext, controls: Controls) {
     retire: async () => {
       node.watchers.end();
       await list.end("retire");
-      await stopAsPlanned(node, keeper.peers, false, async () => shutdown.abort());
+      await stopAsPlanned(node, recordStore.peers, false, async () => shutdown.abort());
     },
     restart,
     logger,
@@ -105,39 +105,39 @@ export async function assembleParts(context: NodeContext, controls: Controls) {
   const isUpgrading = (): boolean =>
     twin.state !== undefined || config.isTwin === true || node.hold !== undefined;
   const pooler = poolerOf(context, core, shards, twin);
-  const secrets = new NodeSecrets({ config, paths, owner, node, keeper });
-  const backupSettings = new SettingsFollower({ file, config, keeper, backup, status, restart });
-  const jobs = new JobKeeper({ config, keeper, status, isHeld: isUpgrading, registry, logger });
+  const secrets = new NodeSecrets({ config, paths, owner, node, recordStore });
+  const backupSettings = new SettingsFollower({ file, config, recordStore, backup, status, restart });
+  const jobs = new JobService({ config, recordStore, status, isHeld: isUpgrading, registry, logger });
   const membership: Membership = new Membership({
     config,
     paths,
     node,
-    keeper,
+    recordStore,
     secrets,
     backupSettings,
-    standing,
+    removalWatch,
     otherShards: () => shards.others(),
     busy: () => jobs.busy,
     loggerOf,
   });
-  const materializer = new Materializer({ file, postgres, status, peers: () => keeper.peers, wrote, logger });
-  const extensions = new ExtensionUpdater({ config, postgres, node, keeper, logger });
-  const slots = slotCopierOf(context, core);
+  const materializer = new Materializer({ file, postgres, status, peers: () => recordStore.peers, wrote, logger });
+  const extensions = new ExtensionUpdater({ config, postgres, node, recordStore, logger });
+  const slots = slotSyncOf(context, core);
   const suspender = new Suspender({
     config,
     node,
-    keeper,
-    questions: new Questions(postgres, config.replication.user),
+    recordStore,
+    questions: new SuspendQueries(postgres, config.replication.user),
     forbidden: () => whyNeverSuspended(isUpgrading(), shards.isShard),
     busy: () => list.keepsAwake(),
   });
 
   // The orchestrator (in `membership`) starts before the gateway, whose start may have to wait for an old process.
   list.add(
-    standing,
+    removalWatch,
     { noticed: (event) => metrics.record(event) },
     hosts,
-    new DelayMarks({ keeper, status, postgres, logger }),
+    new DelayMarks({ recordStore, status, postgres, logger }),
     checks,
     inPlace,
     membership,
@@ -152,7 +152,7 @@ export async function assembleParts(context: NodeContext, controls: Controls) {
     pooler,
     backup && backupPart(backup, node),
   );
-  home.atEnd(() => {
+  processHost.atEnd(() => {
     shutdown.abort();
     node.watchers.end();
     return list.end("abandon");
@@ -176,12 +176,12 @@ async function loadCore(
   context: NodeContext,
   restart: () => void,
   list: PartList,
-  standingChanged: () => void,
+  removalChanged: () => void,
 ) {
-  const { file, config, paths, owner, home, logger, upgrade } = context;
+  const { file, config, paths, owner, processHost, logger, upgrade } = context;
   const status = (): NodeStatus => node.status();
   const postgres = { socketDirectory: paths.run, port: config.ports.postgres };
-  const keeper: RecordKeeper = new RecordKeeper({
+  const recordStore: RecordStore = new RecordStore({
     file: paths.record,
     postgres,
     status,
@@ -191,9 +191,9 @@ async function loadCore(
     },
     logger,
   });
-  await keeper.load();
-  const standing: Standing = new Standing({ config, keeper, node: () => node, changed: standingChanged });
-  const settings = new SettingsOnTrial(() => keeper.record);
+  await recordStore.load();
+  const removalWatch: RemovalWatch = new RemovalWatch({ config, recordStore, node: () => node, changed: removalChanged });
+  const settings = new SettingsOnTrial(() => recordStore.record);
   const held = new HeldSlots({ config, paths, status, logger });
   const backup = prepareBackups(config, { paths, owner, logger });
   const node: SidecarNode = await SidecarNode.load({
@@ -208,28 +208,28 @@ async function loadCore(
     slots: () => held.names,
     allSlots: () => held.all,
     checks: () => checks.list,
-    hold: () => inPlace.hold ?? standing.hold,
-    wakeTurn: home.wakeTurn,
-    postgresNiceness: home.postgresNiceness,
+    hold: () => inPlace.hold ?? removalWatch.hold,
+    wakeTurn: processHost.wakeTurn,
+    postgresNiceness: processHost.postgresNiceness,
     onEvent: (event) => {
       if (event.kind === "dataFound") {
         logger.warn(
           "the data directory is back: the sidecar ends, so that it can start again with this data",
         );
-        home.exit(1);
+        processHost.exit(1);
       }
       list.noticed(event);
     },
   });
-  home.atEnd(() => node.abandon());
+  processHost.atEnd(() => node.abandon());
   const checks: NodeChecks = new NodeChecks(node, paths);
   const inPlace: Participant = new Participant({ config, owner, node, restart }, upgrade);
-  return { node, status, postgres, keeper, standing, settings, held, backup, checks, inPlace };
+  return { node, status, postgres, recordStore, removalWatch, settings, held, backup, checks, inPlace };
 }
 
 function poolerOf(
   { config, paths, wrote, logger }: NodeContext,
-  { node, status, keeper }: Core,
+  { node, status, recordStore }: Core,
   shards: ShardRole,
   twin: Twin,
 ): Pooler | undefined {
@@ -241,10 +241,10 @@ function poolerOf(
     root: paths.root,
     workers: node.tuning.gatewayWorkers(),
     status,
-    recorded: () => keeper.record.nodes,
-    rest: () => keeper.record.rest,
-    tracing: () => keeper.record.tracing,
-    logins: () => keeper.record.logins,
+    recorded: () => recordStore.record.nodes,
+    rest: () => recordStore.record.rest,
+    tracing: () => recordStore.record.tracing,
+    logins: () => recordStore.record.logins,
     shards: () => shards.othersForGateway(),
     twin: () => twin.state,
     wrote,
@@ -252,14 +252,14 @@ function poolerOf(
   });
 }
 
-function slotCopierOf(
+function slotSyncOf(
   { config, paths, owner, logger }: NodeContext,
   { node, status }: Core,
-): SlotKeeper | undefined {
+): SlotSync | undefined {
   const followed = () => node.memory.current.follow;
   const reload = (): void => node.supervisor.reload();
   return copiesSlots(config)
-    ? new SlotKeeper({ config, paths, owner, status, followed, reload, logger })
+    ? new SlotSync({ config, paths, owner, status, followed, reload, logger })
     : undefined;
 }
 

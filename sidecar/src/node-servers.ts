@@ -7,7 +7,7 @@ import { serverCredentials, startSidecarServer } from "@quorate/proto";
 import { addManagement } from "@quorate/proto/management.ts";
 import { joinRoutes } from "./cluster/join-routes.ts";
 import { operationHandlers } from "./cluster/operations.ts";
-import { atHome } from "./process-host.ts";
+import { bindToNode } from "./process-host.ts";
 import { startHttp } from "./http.ts";
 import type { NodeContext } from "./node-context.ts";
 import type { Controls, NodeParts } from "./node-parts.ts";
@@ -18,7 +18,7 @@ import { httpHostOf, listening } from "./take-node.ts";
 const polledOperations = ["log", "twin", "job"];
 
 export async function listenGrpc(context: NodeContext, parts: NodeParts, { restart, shutdown }: Controls) {
-  const { file, config, paths, home, token, logger } = context;
+  const { file, config, paths, processHost, token, logger } = context;
   const { node, checks, connections, slots, secrets, suspender, shards, twin } = parts;
   const operations = operationHandlers({
     ...parts,
@@ -30,7 +30,7 @@ export async function listenGrpc(context: NodeContext, parts: NodeParts, { resta
     restart,
   });
   const management = {
-    handlers: atHome(home, checks.around(operations)),
+    handlers: bindToNode(processHost, checks.around(operations)),
     openSocket: () => connect(`${paths.run}/.s.PGSQL.${config.ports.postgres}`),
     hasCertificates: config.tls !== undefined,
     isPeer: (name: string) => secrets.isPeer(name),
@@ -64,19 +64,19 @@ export async function listenGrpc(context: NodeContext, parts: NodeParts, { resta
         cluster: config.cluster,
         onError: (method, error) => logger.error({ err: error, method }, "a request failed"),
       },
-      atHome(
-        home,
+      bindToNode(
+        processHost,
         sidecarHandlers(node, { cluster: config.cluster, shutdown: shutdown.signal, connections }),
       ),
     ),
   );
-  home.atEnd(grpc.stop);
+  processHost.atEnd(grpc.stop);
   return grpc;
 }
 
 export async function listenHttp(context: NodeContext, parts: NodeParts) {
-  const { config, home, token, isMachine, logger } = context;
-  const { status, keeper, membership, pooler, twin, registry } = parts;
+  const { config, processHost, token, isMachine, logger } = context;
+  const { status, recordStore, membership, pooler, twin, registry } = parts;
   const host = httpHostOf(config);
   context.freeHttpPort();
   const http = await listening(`${hostPort(host, config.ports.http)} (ports.http)`, () =>
@@ -90,7 +90,7 @@ export async function listenHttp(context: NodeContext, parts: NodeParts) {
       hasRetired: () => twin.hasRetired,
       registry,
       routes: isMachine
-        ? joinRoutes({ config, keeper, status, isFounding: () => membership.isFounding, logger })
+        ? joinRoutes({ config, recordStore, status, isFounding: () => membership.isFounding, logger })
         : {},
       page:
         isMachine && config.orchestrator?.web !== false
@@ -100,6 +100,6 @@ export async function listenHttp(context: NodeContext, parts: NodeParts) {
       onError: (error) => logger.warn({ err: error }, "a request over HTTP failed"),
     }),
   );
-  home.atEnd(http.close);
+  processHost.atEnd(http.close);
   return http;
 }

@@ -5,12 +5,12 @@ import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { peerAddresses } from "./backup/peers.ts";
-import type { RecordKeeper } from "./cluster/record-store.ts";
+import type { RecordStore } from "./cluster/record-store.ts";
 import type { Part } from "./part.ts";
 import { putPrivateFile } from "./private-file.ts";
 import type { ShardRole } from "./shards/shard-role.ts";
 
-const lookMs = 2_000;
+const pollMs = 2_000;
 
 /** It has no timer, so it rests while the node is suspended. */
 export class PeerHosts implements Part {
@@ -24,7 +24,7 @@ export class PeerHosts implements Part {
     config: SidecarConfig,
     owner: PostgresOwner,
     status: () => NodeStatus,
-    keeper: RecordKeeper,
+    recordStore: RecordStore,
     shards: ShardRole,
   ) {
     this.#config = config;
@@ -33,7 +33,7 @@ export class PeerHosts implements Part {
       config.host,
       config.listen ?? config.host,
       ...peerAddresses(status().ruleset?.text).map(({ grpc }) => splitHostPort(grpc).host),
-      ...[...keeper.record.nodes, ...shards.others().flatMap(({ sidecars }) => sidecars)].map(
+      ...[...recordStore.record.nodes, ...shards.others().flatMap(({ sidecars }) => sidecars)].map(
         ({ host }) => host,
       ),
     ];
@@ -68,7 +68,7 @@ export class PeerHosts implements Part {
   }
 
   noticed(): void {
-    if (performance.now() - this.#lookedAtMs >= lookMs) {
+    if (performance.now() - this.#lookedAtMs >= pollMs) {
       void this.learn();
     }
   }

@@ -7,7 +7,7 @@ import { readFileSync } from "node:fs";
 import { descendants, sendSignal } from "@quorate/common";
 import { Ticker } from "@quorate/common/internal/ticker.ts";
 
-const lookIntervalMs = 500;
+const pollIntervalMs = 500;
 
 /**
  * Ends each program of this postmaster that runs for longer than this from now on. Returns a function that stops
@@ -29,7 +29,7 @@ export function endHangingPrograms(postmaster: number, patienceMs: number): () =
       }
     }
   };
-  const ticker = new Ticker(lookIntervalMs, look);
+  const ticker = new Ticker(pollIntervalMs, look);
   ticker.start();
   return () => void ticker.stop();
 }

@@ -11,7 +11,7 @@ export interface WakeTurn {
   changed(isSuspended: boolean): void;
 }
 
-export interface Home {
+export interface ProcessHost {
   readonly isShared: boolean;
   readonly wakeTurn?: WakeTurn;
   readonly postgresNiceness?: number;
@@ -30,7 +30,7 @@ export interface Home {
  * Binds the handlers to the present asynchronous context. A call from the network has none, but in a shared process
  * its handler needs that of its node.
  */
-export function atHome<Handlers extends object>({ isShared }: Home, handlers: Handlers): Handlers {
+export function bindToNode<Handlers extends object>({ isShared }: ProcessHost, handlers: Handlers): Handlers {
   const bound = Object.entries(handlers).map(([name, handler]) => [name, AsyncLocalStorage.bind(handler)]);
   return isShared ? Object.fromEntries(bound) : handlers;
 }

@@ -5,7 +5,7 @@ import { codeOf, messageOf } from "@quorate/common";
 import { ConfigError } from "@quorate/config/config-file.ts";
 import { checkNodeFormats } from "@quorate/config/node-formats.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
-import type { Home } from "./process-host.ts";
+import type { ProcessHost } from "./process-host.ts";
 import { type NodeContext, openContext } from "./node-context.ts";
 import { assembleParts, type NodeParts } from "./node-parts.ts";
 import { listenGrpc, listenHttp } from "./node-servers.ts";
@@ -29,8 +29,8 @@ function readArguments(): { readonly file: string; readonly check: boolean } {
 }
 
 /** Starts the sidecar of one node, and returns when the node is served. */
-export async function serveNode(file: string, home: Home): Promise<void> {
-  const context = await openContext(file, home);
+export async function serveNode(file: string, processHost: ProcessHost): Promise<void> {
+  const context = await openContext(file, processHost);
   const { config, logger } = context;
   const controls = { restart: () => end("restart"), shutdown: new AbortController() };
   const parts = await assembleParts(context, controls);
@@ -48,19 +48,19 @@ export async function serveNode(file: string, home: Home): Promise<void> {
     http.close();
     logger.info("stopped");
     await context.flush();
-    if (!home.isShared) {
+    if (!processHost.isShared) {
       context.unlock();
     }
-    home.exit(why === "restart" ? exitToRestart : 0);
+    processHost.exit(why === "restart" ? exitToRestart : 0);
   };
   let stopping: Promise<void> | undefined;
   const end = (why: string): void => {
     stopping ??= stop(why).catch((error: unknown) => {
       logger.fatal({ err: error }, "could not stop cleanly");
-      home.exit(1);
+      processHost.exit(1);
     });
   };
-  home.serves(end, logger);
+  processHost.serves(end, logger);
 
   await twin.start().catch((error: unknown) => logger.error({ err: error }, "the twin can't be started"));
   if (twin.hasRetired) {
@@ -69,7 +69,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
     return parts.pooler?.start();
   }
   // A machine that was removed from its cluster must find that out before its Postgres starts.
-  await parts.standing.atStart();
+  await parts.removalWatch.atStart();
   if (stopping === undefined) {
     await node.begin();
   }
@@ -81,7 +81,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
 /** Ends the parts, and stops Postgres unless it is to outlive this sidecar. `why` is a signal's name, or "restart". */
 async function stopNode(
   { config }: NodeContext,
-  { node, keeper, twin, list }: NodeParts,
+  { node, recordStore, twin, list }: NodeParts,
   shutdown: AbortController,
   why: string,
 ): Promise<void> {
@@ -94,7 +94,7 @@ async function stopNode(
     await node.end("leave");
   } else {
     // A leader hands over while the parts end, and must answer its coordinator until then.
-    await stopAsPlanned(node, keeper.peers, why !== "SIGUSR2", async () => {
+    await stopAsPlanned(node, recordStore.peers, why !== "SIGUSR2", async () => {
       await partsEnded;
       shutdown.abort();
     });
@@ -103,7 +103,7 @@ async function stopNode(
   list.close();
 }
 
-const ownProcess: Home = {
+const ownProcess: ProcessHost = {
   isShared: false,
   atEnd: () => undefined,
   exit: (code) => process.exit(code),

@@ -24,11 +24,11 @@ import { CoreRunner, type SubmitOptions } from "./core-runner.ts";
 import { DataCopy } from "./data-copy.ts";
 import { DataDirectory } from "./data-directory.ts";
 import { DataWatch } from "./data-watch.ts";
-import { RoomKeeper } from "./disk/space-monitor.ts";
+import { DiskSpaceMonitor } from "./disk/space-monitor.ts";
 import { DiskCheck } from "./disk-check.ts";
 import { EventLog } from "./event-log.ts";
 import { PostgresFiles } from "./postgres-files.ts";
-import { ToldDecisions } from "./leadership/leadership-report.ts";
+import { LeadershipReport } from "./leadership/leadership-report.ts";
 import type { LifeStore } from "./life-store.ts";
 import { AccessLineFiles } from "./logins/access-lines.ts";
 import { NodeDelays } from "./node-delays.ts";
@@ -58,9 +58,9 @@ export class SidecarNode {
   readonly #promises: PromiseStore;
   readonly #lives: LifeStore;
   readonly memory: MemoryStore;
-  readonly decisions: ToldDecisions;
+  readonly decisions: LeadershipReport;
   readonly #disk: DiskCheck;
-  readonly room: RoomKeeper;
+  readonly room: DiskSpaceMonitor;
   /** This is the audit trail, as coordinators have reported it. */
   readonly events: EventLog;
   readonly #shutdown = new AbortController();
@@ -105,7 +105,7 @@ export class SidecarNode {
     this.#promises = stores.promises;
     this.#lives = stores.lives;
     this.memory = stores.memory;
-    this.decisions = new ToldDecisions(() => options.settings?.record, stores.memory);
+    this.decisions = new LeadershipReport(() => options.settings?.record, stores.memory);
     this.events = new EventLog(paths.events);
     this.#disk = new DiskCheck({
       paths,
@@ -114,7 +114,7 @@ export class SidecarNode {
       changed: () => this.watchers.publish(),
       logger,
     });
-    this.room = new RoomKeeper(this, options);
+    this.room = new DiskSpaceMonitor(this, options);
     // A copy is brought up to date from the archive without the delay.
     const delay = () =>
       this.supervisor.phase === "cloning"

@@ -19,7 +19,7 @@ import { checkNodeFormats } from "@quorate/config/node-formats.ts";
 import { type NodePaths, nodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { releaseIfFull } from "./disk/reserve.ts";
-import type { Home } from "./process-host.ts";
+import type { ProcessHost } from "./process-host.ts";
 
 export type TakenNode = {
   readonly unlock: () => void;
@@ -106,11 +106,11 @@ function lock(paths: NodePaths): () => void {
 }
 
 /** The ports are taken before the lock, because they also reveal a running sidecar whose pid file is gone. */
-export async function takeNode(config: SidecarConfig, home: Home): Promise<TakenNode> {
+export async function takeNode(config: SidecarConfig, processHost: ProcessHost): Promise<TakenNode> {
   const paths = nodePaths(config.dir);
   checkNodeFormats(config.dir);
   await releaseIfFull(config);
-  if (!home.isShared) {
+  if (!processHost.isShared) {
     // The remembered addresses are needed this early, because the node may have to listen on a host name.
     usePeerAddresses(paths.addresses, "write");
   }
@@ -132,8 +132,8 @@ export async function takeNode(config: SidecarConfig, home: Home): Promise<Taken
     const freeGrpcPort = await take(config.listen ?? config.host, "grpc");
     const freeHttpPort = await take(httpHostOf(config), "http");
     const unlock = lock(paths);
-    home.atEnd(unlock);
-    home.atEnd(freeAll);
+    processHost.atEnd(unlock);
+    processHost.atEnd(freeAll);
     return { unlock, freeGrpcPort, freeHttpPort };
   } catch (error) {
     freeAll();

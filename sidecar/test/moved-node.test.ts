@@ -1,7 +1,7 @@
 import dns from "node:dns";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import t from "tap";
-import type { Home } from "../src/process-host.ts";
+import type { ProcessHost } from "../src/process-host.ts";
 
 // Slower than a connection waits if it has a last address. The modules below take this for the system's resolver.
 const slowLookup = () =>
@@ -14,7 +14,7 @@ t.test("a node that has moved starts, although its resolver is slow", async (t) 
   // An address for documentation, which no machine has. It is only bound.
   peerNames.take({ "n1.test": ["192.0.2.77"] });
   const config = { dir: t.testdir(), host: "n1.test", ports: { grpc: 0, http: 0 } } as SidecarConfig;
-  const home = { isShared: false, atEnd: (end: () => void) => t.teardown(end) } as unknown as Home;
+  const home = { isShared: false, atEnd: (end: () => void) => t.teardown(end) } as unknown as ProcessHost;
   await takeNode(config, home);
   t.same(peerNames.lastOf("n1.test"), ["127.0.0.1"]);
 });

@@ -7,11 +7,11 @@ import { createLogger, poll } from "@quorate/common";
 import { hostPaths } from "@quorate/config/host-config.ts";
 import { coordinatorId, term } from "@quorate/consensus";
 import t from "tap";
-import type { Home } from "../src/process-host.ts";
+import type { ProcessHost } from "../src/process-host.ts";
 import { PromiseStore } from "../src/promise-store.ts";
-import { Residents } from "../src/shared/shared-nodes.ts";
+import { SharedNodes } from "../src/shared/shared-nodes.ts";
 import { urgentFirst } from "../src/shared/served.ts";
-import { longestTurnMs, WakeTurns } from "../src/shared/wake-turns.ts";
+import { maxTurnMs, WakeTurns } from "../src/shared/wake-turns.ts";
 import { NodeSleep } from "../src/sleep/node-sleep.ts";
 
 const log = createLogger({ name: "test", level: "silent" });
@@ -19,14 +19,14 @@ const until = (what: string, probe: () => boolean) => poll(probe, { what, timeou
 
 t.test("an uncaught exception or rejection ends only its own node, which begins again", async (test) => {
   const program = `
-    import { blameNode, Residents } from "${import.meta.resolve("../src/shared/shared-nodes.ts")}";
+    import { blameNode, SharedNodes } from "${import.meta.resolve("../src/shared/shared-nodes.ts")}";
     const starts = { thrown: 0, rejected: 0, well: 0, nobody: 0 };
     const fail = () => { throw new Error("a bug"); };
     const bugs = { thrown: fail, rejected: async () => fail(), well() {} };
     process.on("uncaughtException", (error) => blameNode(error) || starts.nobody++);
     process.on("exit", () => console.log(JSON.stringify(starts)));
     const serve = async (name) => starts[name]++ === 0 && setTimeout(bugs[name]);
-    new Residents(serve, { child: () => ({ error() {} }) }).want(Object.keys(bugs));
+    new SharedNodes(serve, { child: () => ({ error() {} }) }).want(Object.keys(bugs));
     setTimeout(fail);`;
   const { stdout } = await promisify(execFile)(process.execPath, ["--input-type=module", "-e", program]);
   test.same(JSON.parse(stdout), { thrown: 2, rejected: 2, well: 1, nobody: 1 });
@@ -34,16 +34,16 @@ t.test("an uncaught exception or rejection ends only its own node, which begins 
 
 t.test("a node stays locked until it has released everything, and holds up no other", async (test) => {
   const seen: string[] = [];
-  const homes = new Map<string, Home>();
+  const homes = new Map<string, ProcessHost>();
   const disk = Promise.withResolvers<void>();
-  const residents = new Residents(async (name, home) => {
+  const nodes = new SharedNodes(async (name, home) => {
     seen.push(`start ${name}`);
     homes.set(name, home);
     home.atEnd(() => seen.push(`unlock ${name}`));
     home.atEnd(() => name === "slow" && disk.promise);
     home.serves(() => home.exit(0), log);
   }, log);
-  residents.want(["slow", "quick"]);
+  nodes.want(["slow", "quick"]);
   for (const home of homes.values()) {
     home.exit(1);
   }
@@ -52,7 +52,7 @@ t.test("a node stays locked until it has released everything, and holds up no ot
   disk.resolve();
   await until("the slow one", () => seen.length >= 2);
   test.same(seen, ["unlock slow", "start slow"]);
-  await residents.stop("SIGTERM");
+  await nodes.stop("SIGTERM");
 });
 
 t.test("I4: a node's last stay can't lower the promise of its next one", async (test) => {
@@ -87,7 +87,7 @@ t.test("of many sleepers that are due, a few wake at a time", async (test) => {
   });
   const sleepers: NodeSleep[] = [];
   const promises: { term: number }[] = [];
-  const residents = new Residents(async (_name, home) => {
+  const nodes = new SharedNodes(async (_name, home) => {
     const current = { sleep: { term: 1, phase: "suspended", wakeAtMs: 0 } };
     const node = {
       promise: { term: 1 },
@@ -102,7 +102,7 @@ t.test("of many sleepers that are due, a few wake at a time", async (test) => {
     sleepers.push(sleep);
     promises.push(node.promise);
   }, log);
-  residents.want([..."abcdefgh"]);
+  nodes.want([..."abcdefgh"]);
   const awake = async (order: NodeSleep[]) => {
     await Promise.all(order.map((each) => each.look()));
     return sleepers.flatMap((each, at) => (each.isSuspended ? [] : at));
@@ -115,7 +115,7 @@ t.test("of many sleepers that are due, a few wake at a time", async (test) => {
 
   const [turns, last] = [new WakeTurns(), {}];
   test.ok(Array.from({ length: 20 }, () => turns.take({}, 1_000, 0)).every(Boolean));
-  test.same([turns.take(last, 1_000, 1), turns.take(last, 1_000, longestTurnMs)], [false, true]);
+  test.same([turns.take(last, 1_000, 1), turns.take(last, 1_000, maxTurnMs)], [false, true]);
 });
 
 t.test("at a start, sleepers come last", async (test) => {

@@ -42,7 +42,7 @@ import { lacksUpgrade } from "./repository-view.ts";
 import { Restorable } from "./restorable.ts";
 import type { WalQueue } from "./wal-queue.ts";
 
-export type ArchiveKeeperOptions = {
+export type ArchiveManagerOptions = {
   readonly config: BackupConfig;
   readonly stanza: string;
   readonly paths: BackupPaths;
@@ -60,7 +60,7 @@ export type ArchiveKeeperOptions = {
   /**
    * If this is for another repository, this is the manager of the first one, which repairs damaged segments for all.
    */
-  readonly first?: ArchiveKeeper | undefined;
+  readonly first?: ArchiveManager | undefined;
   readonly alarms: Alarms;
   readonly logger: Logger;
   readonly signal: AbortSignal;
@@ -84,8 +84,8 @@ export function roomForRepair(limitBytes: number, waitingSegments: number): numb
   return Math.max(0, Math.floor(limitBytes / 2 / defaultSegmentBytes) - waitingSegments);
 }
 
-export class ArchiveKeeper {
-  readonly #options: ArchiveKeeperOptions;
+export class ArchiveManager {
+  readonly #options: ArchiveManagerOptions;
   readonly #damage: DamagedSegments;
   readonly #conflicts: ConflictWatch;
   #state: ArchiveState | null = null;
@@ -105,7 +105,7 @@ export class ArchiveKeeper {
   /** Whether the repository could be read when it was tried last. */
   #readable = true;
 
-  constructor(options: ArchiveKeeperOptions) {
+  constructor(options: ArchiveManagerOptions) {
     this.#options = options;
     const { postgres, owner, logger, walSources } = options;
     this.#conflicts = new ConflictWatch(options.alarms);

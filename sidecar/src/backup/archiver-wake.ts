@@ -13,7 +13,7 @@ export type ArchiverFacts = {
 export type WakeState = { readonly idleMs: number; readonly wokenAtMs: number };
 
 const firstIdleMs = 5_000;
-const mostIdleMs = 60_000;
+const maxIdleMs = 60_000;
 
 export const notWoken: WakeState = { idleMs: firstIdleMs, wokenAtMs: 0 };
 
@@ -30,5 +30,5 @@ export function wakeStep(
   if (waitingSegments === 0 || nowMs - idleSinceMs < state.idleMs) {
     return { state, wake: false };
   }
-  return { state: { idleMs: Math.min(2 * state.idleMs, mostIdleMs), wokenAtMs: nowMs }, wake: true };
+  return { state: { idleMs: Math.min(2 * state.idleMs, maxIdleMs), wokenAtMs: nowMs }, wake: true };
 }

@@ -15,7 +15,7 @@ import { isInFuture } from "@quorate/common/internal/wrong-clocks.ts";
 import type { BackupConfig } from "@quorate/config/backup-config.ts";
 import type { NodeStatus } from "@quorate/proto";
 import type { Alarms } from "./alarms.ts";
-import type { ArchiveKeeper } from "./archive-manager.ts";
+import type { ArchiveManager } from "./archive-manager.ts";
 import type { BackupRunner } from "./backup-runner.ts";
 import {
   ageAlarm,
@@ -44,7 +44,7 @@ type Options = {
   readonly postgres: LocalPostgres;
   readonly peers: Pick<Peers, "ask">;
   readonly repository: RepositoryView;
-  readonly archive: Pick<ArchiveKeeper, "gap">;
+  readonly archive: Pick<ArchiveManager, "gap">;
   readonly alarms: Alarms;
   readonly runner: BackupRunner;
   readonly clock: () => number;

@@ -14,7 +14,7 @@ export type Due = { readonly type: BackupType; readonly sinceMs: number; readonl
 const parsed = new Map<string, Cron>();
 /** The answers are cached, because the same few questions are asked every two seconds until the next backup is made. */
 const answers = new Map<string, number | null>();
-const mostAnswers = 1_000;
+const maxAnswers = 1_000;
 
 /** The first run of a schedule after a moment. */
 export function nextRunMs(cron: string, afterMs: number): number | null {
@@ -26,7 +26,7 @@ export function nextRunMs(cron: string, afterMs: number): number | null {
   const schedule = parsed.get(cron) ?? new Cron(cron, { paused: true, utcOffset: 0 });
   parsed.set(cron, schedule);
   const next = schedule.nextRun(new Date(afterMs))?.getTime() ?? null;
-  if (answers.size >= mostAnswers) {
+  if (answers.size >= maxAnswers) {
     answers.clear();
   }
   answers.set(question, next);

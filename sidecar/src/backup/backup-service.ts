@@ -29,7 +29,7 @@ import type { NodeStatus } from "@quorate/proto";
 import { isPageBad } from "../pages/page-file.ts";
 import { Alarms } from "./alarms.ts";
 import { walSources } from "./archive-copies.ts";
-import { ArchiveKeeper } from "./archive-manager.ts";
+import { ArchiveManager } from "./archive-manager.ts";
 import { localHistory } from "./archive-watch.ts";
 import { BackupDuties } from "./backup-duties.ts";
 import { alarmEvent, type BackupEvent, type BackupHost, BackupTrail } from "./backup-events.ts";
@@ -38,7 +38,7 @@ import { DamageWatch } from "./damage-watch.ts";
 import { NodeData } from "./node-data.ts";
 import { Peers } from "./peers.ts";
 import { lacksUpgrade, RepositoryView } from "./repository-view.ts";
-import { type Look, Rest } from "./poll-pacer.ts";
+import { type Look, PollPacer } from "./poll-pacer.ts";
 import { asSeenFrom, backsUpElsewhere } from "./seen-nodes.ts";
 import { renewCertificates, TlsServer } from "./tls-server.ts";
 import { WalQueue } from "./wal-queue.ts";
@@ -83,9 +83,9 @@ export class BackupService {
   readonly #trail: BackupTrail;
   readonly #alarms: Alarms;
   readonly #repository: RepositoryView;
-  readonly #archive: ArchiveKeeper;
+  readonly #archive: ArchiveManager;
   readonly #server: TlsServer | null;
-  readonly #rest = new Rest();
+  readonly #pacer = new PollPacer();
   readonly #shutdown = new AbortController();
   readonly #runner: BackupRunner;
   readonly #duties: BackupDuties;
@@ -143,7 +143,7 @@ export class BackupService {
       }
       this.#tell(alarmEvent(change, this.#clock()));
     });
-    this.#archive = new ArchiveKeeper({
+    this.#archive = new ArchiveManager({
       config: config.backup,
       stanza: this.#stanza,
       paths: this.#paths,
@@ -384,12 +384,12 @@ export class BackupService {
     this.#tickedAtMs = nowMs;
     const duty = this.#role !== "former" && this.#duties.isDue(nowMs);
     const waiting = { duty, commits: this.#archive.waits };
-    const look = running ? this.#rest.wakes(status, this.report(), waiting, nowMs) : "nothing";
+    const look = running ? this.#pacer.wakes(status, this.report(), waiting, nowMs) : "nothing";
     if (look === "nothing") {
       return;
     }
     try {
-      if (!(await this.#look(status, leads, look, nowMs)) || look === "archive") {
+      if (!(await this.#poll(status, leads, look, nowMs)) || look === "archive") {
         return;
       }
     } finally {
@@ -434,7 +434,7 @@ export class BackupService {
    * Returns false if too little is known to decide anything. A failed check of the archive must not keep backups from
    * being made.
    */
-  async #look(status: NodeStatus, leads: boolean, look: Look, nowMs: number): Promise<boolean> {
+  async #poll(status: NodeStatus, leads: boolean, look: Look, nowMs: number): Promise<boolean> {
     const failures: unknown[] = [];
     const note = (error: unknown): void => void failures.push(error);
     if (leads) {

@@ -19,7 +19,7 @@ export type Mark = CommitSample & { readonly closeAtMs: number };
  * The number of marks is bounded. Forgetting one is safe, because the leader then only claims that less can be
  * restored.
  */
-const mostMarks = 4096;
+const maxMarks = 4096;
 const segmentBytes = BigInt(defaultSegmentBytes);
 
 /** The archive must reach this far to hold `lsn`. */
@@ -34,7 +34,7 @@ export function withSample(marks: readonly Mark[], sample: CommitSample, closeAt
   if (last !== undefined && segmentEnd(last.lsn) === segmentEnd(sample.lsn)) {
     return marks.with(-1, { ...sample, closeAtMs: last.closeAtMs });
   }
-  return [...marks.slice(1 - mostMarks), { ...sample, closeAtMs }];
+  return [...marks.slice(1 - maxMarks), { ...sample, closeAtMs }];
 }
 
 /** Returns when the segment that is being written must be closed, or null if it holds no commit. */

@@ -54,7 +54,7 @@ export class NodeBackups {
   #former: Former | undefined;
   /** These are the labels of the newest backups that have been acted on. */
   readonly #noted: { first?: string; second?: string } = {};
-  #chores: Promise<void> = Promise.resolve();
+  #pendingWork: Promise<void> = Promise.resolve();
 
   /** Throws a ConfigError if a repository's files can't be prepared. */
   constructor(options: Options) {
@@ -116,7 +116,7 @@ export class NodeBackups {
   }
 
   #later(work: () => Promise<unknown>): void {
-    this.#chores = this.#chores.then(work).then(
+    this.#pendingWork = this.#pendingWork.then(work).then(
       () => undefined,
       (error: unknown) =>
         this.#options.logger.warn({ err: error }, "backups: could not note a change of a repository"),
@@ -197,7 +197,7 @@ export class NodeBackups {
 
   async end(): Promise<void> {
     await Promise.all(this.#all.map((service) => service.end()));
-    await this.#chores;
+    await this.#pendingWork;
   }
 
   async dataMade(): Promise<void> {

@@ -10,7 +10,7 @@ import { whileAnswering } from "./while-answering.ts";
 export class NodeData {
   readonly #options: NodeRestoreOptions;
   readonly #tell: (event: BackupEvent) => void;
-  readonly #look = (): Promise<unknown> => this.#options.pgbackrest.info();
+  readonly #poll = (): Promise<unknown> => this.#options.pgbackrest.info();
 
   constructor(options: NodeRestoreOptions, tell: (event: BackupEvent) => void) {
     this.#options = options;
@@ -28,7 +28,7 @@ export class NodeData {
     signal: AbortSignal,
   ): Promise<boolean> {
     const startedMs = performance.now();
-    const outcome = await whileAnswering(this.#look, signal, (until) =>
+    const outcome = await whileAnswering(this.#poll, signal, (until) =>
       restoreNode(this.#options, directory, systemIdentifier, onProgress, until),
     );
     const restored = outcome.kind === "restored";
@@ -58,7 +58,7 @@ export class NodeData {
     signal: AbortSignal,
   ): Promise<boolean> {
     const startedMs = performance.now();
-    const outcome = await whileAnswering(this.#look, signal, (until) =>
+    const outcome = await whileAnswering(this.#poll, signal, (until) =>
       catchUpFromArchive(this.#options, outdated, systemIdentifier, onProgress, until),
     );
     const done = outcome.kind === "caughtUp";

@@ -17,7 +17,7 @@ export type Look = "nothing" | "archive" | "all";
 /** `duty` means that a backup or a check is due. `commits` means that a segment with commits isn't archived yet. */
 export type Waiting = { readonly duty: boolean; readonly commits: boolean };
 
-export class Rest {
+export class PollPacer {
   #role = "";
   #lsn: NodeStatus["flushedLsn"] = null;
   /**

@@ -8,7 +8,7 @@ import { readBackupCopy } from "@quorate/config/cluster-backup.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { NodeStatus } from "@quorate/proto";
 import type { OperationHandlers, RequestOf } from "@quorate/proto/management.ts";
-import { type RecordKeeper, refuse } from "../cluster/record-store.ts";
+import { type RecordStore, refuse } from "../cluster/record-store.ts";
 import { backupSecret } from "./handlers.ts";
 import type { NodeBackups } from "./node-backups.ts";
 import { peerAddresses } from "./peers.ts";
@@ -20,7 +20,7 @@ export type SettingsFollowerOptions = {
   /** This is the path of sidecar.json. `config` is what was in effect at the start. */
   readonly file: string;
   readonly config: SidecarConfig;
-  readonly keeper: RecordKeeper;
+  readonly recordStore: RecordStore;
   readonly backup: NodeBackups | undefined;
   readonly status: () => NodeStatus;
   readonly restart: () => void;
@@ -57,8 +57,8 @@ export class SettingsFollower {
 
   /** `quorate status` shows these. */
   get warnings(): string[] {
-    const { keeper, backup, status } = this.#options;
-    const { movedAt, repositoryId } = keeper.record.backup ?? {};
+    const { recordStore, backup, status } = this.#options;
+    const { movedAt, repositoryId } = recordStore.record.backup ?? {};
     const report = backup?.report();
     const isEmpty =
       repositoryId === this.#used.repositoryId && report?.repository?.count === 0 && !report.former;
@@ -71,8 +71,8 @@ export class SettingsFollower {
 
   /** Returns false if the sidecar can't restart yet. */
   async catchUp(): Promise<boolean> {
-    const { file, config, keeper, status, restart } = this.#options;
-    const recorded = keeper.record.backup;
+    const { file, config, recordStore, status, restart } = this.#options;
+    const recorded = recordStore.record.backup;
     if (
       recorded?.revision === undefined ||
       recorded.revision === this.#used.revision ||
@@ -112,15 +112,15 @@ export class SettingsFollower {
   }
 
   get handlers(): Handlers {
-    const { file, config, keeper, backup, status } = this.#options;
+    const { file, config, recordStore, backup, status } = this.#options;
     return {
       backupSettings: async ({ needsKey }) => {
-        const known = clusterBackups(config, (await keeper.refresh()).backup);
+        const known = clusterBackups(config, (await recordStore.refresh()).backup);
         if (!needsKey || known.present !== null || known.firstKey !== undefined) {
           return known;
         }
         const key = randomBytes(24).toString("base64url");
-        const changed = await keeper.change(({ record, invitations }) => ({
+        const changed = await recordStore.change(({ record, invitations }) => ({
           invitations,
           record: { ...record, backup: withFirstKey(config, record.backup, key) },
         }));
@@ -147,7 +147,7 @@ export class SettingsFollower {
         obstacle: this.#obstacle,
       }),
       formerBackups: async ({ moves }) => {
-        const { former } = clusterBackups(config, keeper.record.backup);
+        const { former } = clusterBackups(config, recordStore.record.backup);
         const found = former[moves - 1];
         if (found === undefined) {
           throw refuse(
@@ -160,9 +160,9 @@ export class SettingsFollower {
   }
 
   async #put({ from, revision = randomUUID(), ...access }: RequestOf<"putBackups">): Promise<string> {
-    const { config, keeper } = this.#options;
+    const { config, recordStore } = this.#options;
     const change = { revision, at: new Date().toISOString() };
-    await keeper.change(({ record, invitations }) => {
+    await recordStore.change(({ record, invitations }) => {
       if ((record.backup?.revision ?? null) !== from) {
         throw refuse(
           "somebody else has changed the backup settings meanwhile: try again",

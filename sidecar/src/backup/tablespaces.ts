@@ -7,14 +7,14 @@ import { readdir, readlink, rm, rmdir } from "node:fs/promises";
 import { basename, dirname, join, resolve } from "node:path";
 import { codeOf } from "@quorate/common";
 
-const most = 20;
+const maxDirectories = 20;
 
 export function newTablespaces(root: string): string {
-  const free = Array.from({ length: most }, (_, i) => `tablespaces${i === 0 ? "" : `.${i + 1}`}`)
+  const free = Array.from({ length: maxDirectories }, (_, i) => `tablespaces${i === 0 ? "" : `.${i + 1}`}`)
     .map((name) => join(root, name))
     .find((place) => !existsSync(place));
   if (free === undefined) {
-    throw new Error(`${root} has ${most} directories tablespaces.N: remove those that no data needs`);
+    throw new Error(`${root} has ${maxDirectories} directories tablespaces.N: remove those that no data needs`);
   }
   return free;
 }

@@ -24,7 +24,7 @@ export const leaseMs = 10_000;
  */
 const seldomFactor = 6;
 /** This is more than any cluster has. Further gateways get no connections. */
-const mostHolders = 1_000;
+const maxHolders = 1_000;
 
 export const keptForNewcomers = (budget: number): number => Math.min(5, Math.floor(budget / 10));
 
@@ -43,7 +43,7 @@ export type Renewal = {
 /** What is worth keeping of a holder. */
 export type Kept = { readonly holder: string; readonly held: number };
 
-type Wish = Pick<Renewal, "wants" | "open">;
+type Demand = Pick<Renewal, "wants" | "open">;
 
 export type Holder = {
   readonly wants: number;
@@ -81,7 +81,7 @@ export function continuedTable(kept: readonly Kept[], nowMs: number, ofMs = leas
 export function renew(table: LeaseTable, renewal: Renewal, budget: number, nowMs: number): LeaseTable {
   const holders = new Map([...table.holders].filter(([, { expiresAtMs }]) => expiresAtMs > nowMs));
   const { holder, obeys, open, wants } = renewal;
-  if (!holders.has(holder) && holders.size >= mostHolders) {
+  if (!holders.has(holder) && holders.size >= maxHolders) {
     return { ...table, holders };
   }
   holders.delete(holder);
@@ -89,8 +89,8 @@ export function renew(table: LeaseTable, renewal: Renewal, budget: number, nowMs
   const fair = shareOf({ wants, open }, others, budget);
   const free = Math.max(0, budget - others.reduce((sum, { held }) => sum + held, 0));
   const kept = keptForNewcomers(budget);
-  const most = nowMs < table.learningUntilMs ? obeys : Math.max(Math.min(free, kept), free - kept);
-  const share = Math.min(fair, free, most);
+  const ceiling = nowMs < table.learningUntilMs ? obeys : Math.max(Math.min(free, kept), free - kept);
+  const share = Math.min(fair, free, ceiling);
   const held = Math.max(obeys, open, share);
   // Others may have to wait for the end of a long lease, so it is given only while half of the budget stays free.
   const isLong = renewal.seldom === true && share >= wants && free - held >= budget / 2;
@@ -108,7 +108,7 @@ export function renew(table: LeaseTable, renewal: Renewal, budget: number, nowMs
  * The budget is first divided by demand. What is left goes to gateways with more open connections than they need, so
  * that they don't have to close them.
  */
-function shareOf(one: Wish, others: readonly Wish[], budget: number): number {
+function shareOf(one: Demand, others: readonly Demand[], budget: number): number {
   const all = [one, ...others];
   const shares = fairShares(
     budget,

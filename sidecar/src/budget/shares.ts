@@ -8,10 +8,10 @@
 /** Returns whole numbers, in the order of `wants`. Their sum is at most `budget`, and none exceeds its demand. */
 export function fairShares(budget: number, wants: readonly number[]): number[] {
   const shares = wants.map(() => 0);
-  const byWish = wants.map((want, at) => ({ want, at })).sort((a, b) => a.want - b.want || a.at - b.at);
+  const byDemand = wants.map((want, at) => ({ want, at })).sort((a, b) => a.want - b.want || a.at - b.at);
   let left = Math.max(0, Math.floor(budget));
-  for (const [index, { want, at }] of byWish.entries()) {
-    const share = Math.min(Math.max(0, Math.floor(want)), Math.floor(left / (byWish.length - index)));
+  for (const [index, { want, at }] of byDemand.entries()) {
+    const share = Math.min(Math.max(0, Math.floor(want)), Math.floor(left / (byDemand.length - index)));
     shares[at] = share;
     left -= share;
   }

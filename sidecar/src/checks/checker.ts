@@ -39,9 +39,9 @@ export type CheckerOptions = {
  * follows the other, they wait only up to the next limit.
  */
 const settleMs = 2_000;
-const mostUnsettledMs = 10_000;
+const maxUnsettledMs = 10_000;
 /** At this interval the checker tests whether there is a reason for a round. */
-const lookMs = 12_000;
+const pollMs = 12_000;
 /** This shorter interval applies until a failure is confirmed, and while somebody waits for one to end. */
 const soonMs = 2_000;
 /** A round is made at least this often, for causes that leave no trace on this machine, such as a firewall. */
@@ -106,11 +106,11 @@ export class Checker {
       this.#role = { text: role, sinceMs: nowMs };
       this.#needIn(settleMs);
     }
-    const isSettled = nowMs - this.#role.sinceMs >= settleMs || nowMs - this.#next.atMs >= mostUnsettledMs;
+    const isSettled = nowMs - this.#role.sinceMs >= settleMs || nowMs - this.#next.atMs >= maxUnsettledMs;
     const isOpen =
       (status.consistent || this.#stall.isStalled) && status.sleep === undefined && !status.quiesced;
     if (this.#work === undefined && nowMs >= this.#next.atMs && isSettled && isOpen) {
-      this.#work = this.#look(status)
+      this.#work = this.#poll(status)
         .catch((error: unknown) => this.#options.logger.warn({ err: error }, "can't make the checks"))
         .finally(() => {
           this.#work = undefined;
@@ -126,10 +126,10 @@ export class Checker {
     this.#next = { atMs: Math.min(this.#nowMs() + ms, this.#next.atMs), isNeeded: true };
   }
 
-  async #look(status: NodeStatus): Promise<void> {
+  async #poll(status: NodeStatus): Promise<void> {
     const atMs = this.#nowMs();
     const { isNeeded } = this.#next;
-    this.#next = { atMs: atMs + lookMs, isNeeded: false };
+    this.#next = { atMs: atMs + pollMs, isNeeded: false };
     const lsn = status.inRecovery ? status.appliedLsn : status.commitLsn;
     const files = await signatureOf(this.#watched).catch(messageOf);
     const last = this.#last;
@@ -147,7 +147,7 @@ export class Checker {
     if (isUrgent || results.some(({ isSuspect }) => isSuspect)) {
       this.#needIn(soonMs);
     } else if (results.some(({ check, blindSinceMs }) => check.state === "failed" || blindSinceMs !== null)) {
-      this.#needIn(lookMs);
+      this.#needIn(pollMs);
     }
   }
 
@@ -193,7 +193,7 @@ export class Checker {
       isStalled: this.#stall.isStalled,
       sql: session.sql,
       watch: (path) => void watched.add(path),
-      again: () => this.#needIn(lookMs),
+      again: () => this.#needIn(pollMs),
       once: (make) => remembered(read, make, () => make(facts)),
       kept: (make) => this.kept(make),
     };

@@ -21,8 +21,8 @@ type Visits = { readonly last: Map<number, Visit>; turn: number; isComplete: boo
 const visits = (): Visits => ({ last: new Map(), turn: 0, isComplete: false });
 
 /** With more databases, a change takes several rounds to be seen. */
-const mostVisitsPerRound = 16;
-const mostMsPerRound = 3_000;
+const maxVisitsPerRound = 16;
+const maxMsPerRound = 3_000;
 
 /** Installing a locale or a library changes one of them. */
 const systemFiles = ["/usr/lib/locale", "/usr/lib/locale/locale-archive", "/etc/ld.so.cache"];
@@ -192,10 +192,10 @@ async function survey(facts: Facts): Promise<Survey> {
   }
   const isDue = (each: Database): boolean => last.get(each.oid)?.changes !== changes || hasFailed(each);
   const due = databases.filter(isDue).sort((a, b) => turnOf(a) - turnOf(b));
-  const untilMs = performance.now() + mostMsPerRound;
+  const untilMs = performance.now() + maxMsPerRound;
   let gap: unknown;
   let visited = 0;
-  for (const database of due.slice(0, mostVisitsPerRound)) {
+  for (const database of due.slice(0, maxVisitsPerRound)) {
     if (performance.now() > untilMs) {
       break;
     }

@@ -76,7 +76,7 @@ const ofCertificates = (node: string): Fix[] => [
 ];
 
 /** `node` is the one whose Postgres has refused the login. */
-export function mendOfLogin(error: unknown, { user, passwordFile }: Login, node: string): string {
+export function fixForLogin(error: unknown, { user, passwordFile }: Login, node: string): string {
   const role = pg.escapeIdentifier(user);
   const run = (sql: string): string => `Run in "quorate psql --superuser", in the database postgres: ${sql}`;
   const columnsOf = (table = ""): string =>
@@ -118,7 +118,7 @@ const closedDatabase: Fix = [
 ];
 
 /** Returns the fix for a connection from `node` to `peer` that failed before Postgres could answer. */
-export function mendOfConnection(error: unknown, node: string, peer: Peer): string {
+export function fixForConnection(error: unknown, node: string, peer: Peer): string {
   const address = hostPort(peer.host, peer.port);
   return firstFix(error, node, [
     [
@@ -141,7 +141,7 @@ export function mendOfConnection(error: unknown, node: string, peer: Peer): stri
 }
 
 /** Returns the fix for the sidecar's own login, as postgres, to the Postgres of `node`. */
-export function mendOfOwnLogin(error: unknown, node: string): string {
+export function fixForOwnLogin(error: unknown, node: string): string {
   const run = (sql: string): string => `Run as another superuser on the leader: ${sql}`;
   return firstFix(error, node, [
     ...ofServer(node),

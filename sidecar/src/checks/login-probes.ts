@@ -5,11 +5,11 @@ import { readsWithoutProof } from "@quorate/common/internal/local-sql.ts";
 import { readSecret } from "@quorate/config/config-file.ts";
 import type pg from "pg";
 import type { Peer } from "../conninfo.ts";
-import { badCertificate, type Login, mendOfConnection, mendOfLogin, mendOfOwnLogin } from "./login-advice.ts";
+import { badCertificate, type Login, fixForConnection, fixForLogin, fixForOwnLogin } from "./login-advice.ts";
 import type { Facts, Failure } from "./probe.ts";
 import { isBreakage, isRefusal, openSession, reasonOf } from "./sessions.ts";
 
-export { mendOfLogin };
+export { fixForLogin };
 
 type Target = pg.ClientConfig & { readonly replication?: string };
 
@@ -74,7 +74,7 @@ async function bothLogins(
     tryLogin(facts, login, { host, port, ...target }, statement).catch(unlessOverLimit);
   const own = await logIn({ host: config.host, port: config.ports.postgres });
   if (own !== undefined) {
-    const mend = mendOfLogin(own, login, status.node);
+    const mend = fixForLogin(own, login, status.node);
     return { reason: reasonOf(own), mend, ...(isOfMachine(own) && ifOfMachine) };
   }
   const leader = facts.leader();
@@ -91,7 +91,7 @@ async function bothLogins(
     // The same login has just worked here. So a leader change fixes it, and this node must be allowed to take over.
     return {
       reason: `${name} says: ${reasonOf(refused)}`,
-      mend: mendOfLogin(refused, login, name),
+      mend: fixForLogin(refused, login, name),
       ...(!isMismatch(refused) && { stops: [] }),
     };
   } catch (error) {
@@ -100,7 +100,7 @@ async function bothLogins(
     }
     return {
       reason: `it streams from ${name}, but a new connection fails: ${messageOf(error)}`,
-      mend: mendOfConnection(error, status.node, leader),
+      mend: fixForConnection(error, status.node, leader),
       // The leader's machine was reached, and nothing listens there.
       ...(codeOf(error) === "ECONNREFUSED" && { stops: [] }),
     };
@@ -140,6 +140,6 @@ export async function sidecarLogin({ sql, status }: Facts): Promise<Failure | nu
     if (!isRefusal(error)) {
       throw error;
     }
-    return { reason: reasonOf(error), mend: mendOfOwnLogin(error, status.node) };
+    return { reason: reasonOf(error), mend: fixForOwnLogin(error, status.node) };
   }
 }

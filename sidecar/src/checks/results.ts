@@ -16,10 +16,10 @@ export type Result = {
   readonly blindSinceMs: number | null;
 };
 
-const mostCharacters = 600;
+const maxCharacters = 600;
 
 /** Users choose names, and these are printed on terminals. */
-const printable = (text: string): string => text.replace(/\p{Cc}/gu, " ").slice(0, mostCharacters);
+const printable = (text: string): string => text.replace(/\p{Cc}/gu, " ").slice(0, maxCharacters);
 
 export function firstResult({ name, stops }: Pick<Probe, "name" | "stops">): Result {
   const check: Check = { name, state: "pending", stops, reason: "not made yet", mend: "" };

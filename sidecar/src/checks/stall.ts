@@ -23,7 +23,7 @@ export const noStall: Stall = {
 export const stallMs = 15_000;
 const hearsForMs = 6_000;
 /** Statuses come four times a second. In a longer gap the whole machine may have stood still. */
-const mostStepMs = 1_000;
+const maxStepMs = 1_000;
 
 /** A busy machine gets more time. */
 export function patienceMs(usualMs: number, { delays }: NodeStatus): number {
@@ -39,7 +39,7 @@ export function stallAfter(before: Stall, status: NodeStatus, nowMs: number): St
   }
   // Without a leader the node may simply lack the WAL, so that time doesn't count. An earlier finding still holds.
   const counts = state === "follower" && nowMs - heardAtMs < hearsForMs;
-  const stoodMs = before.stoodMs + (counts ? Math.min(nowMs - before.seenAtMs, mostStepMs) : 0);
+  const stoodMs = before.stoodMs + (counts ? Math.min(nowMs - before.seenAtMs, maxStepMs) : 0);
   const isStalled = before.isStalled || stoodMs >= patienceMs(stallMs, status);
   return { appliedLsn, seenAtMs: nowMs, heardAtMs, stoodMs, isStalled };
 }

@@ -10,7 +10,7 @@ import type { Facts, Failure } from "./probe.ts";
 /** PostgreSQL refuses new ids three million before the wraparound. */
 const stopAge = 2 ** 31 - 1 - 3_000_000;
 /** There are 2^32 members, with 1,636 in a page and 32 pages in a file. */
-const mostMemberFiles = 82_040;
+const maxMemberFiles = 82_040;
 
 /** What the last round has seen, for the metrics. */
 export const lastAges = (): { xid: number; multixact: number } => ({ xid: 0, multixact: 0 });
@@ -137,7 +137,7 @@ export async function wraparound({ sql, kept, paths, status }: Facts): Promise<F
   // A multixact has at most one member for each session, so few of them can't fill the room.
   const hasMany = all.some(({ kind, age }) => kind === "multixact" && age >= 1_000_000);
   const share = hasMany
-    ? (await readdir(join(paths.data, "pg_multixact/members"))).length / mostMemberFiles
+    ? (await readdir(join(paths.data, "pg_multixact/members"))).length / maxMemberFiles
     : 0;
   if (judgeAges(all, share, undefined, { ...status, inRecovery: false }) === null) {
     return null;

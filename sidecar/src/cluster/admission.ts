@@ -44,7 +44,7 @@ function prefixIn({ topology, nodes }: ClusterRecord): string {
   return own === undefined ? "n" : nodePrefixOf(own.name);
 }
 
-export function checkWish(record: ClusterRecord, { id }: NodeWish): void {
+export function checkNodeName(record: ClusterRecord, { id }: NodeWish): void {
   const { nodes, formerIds } = record;
   if (nodes.some((node) => node.id === id)) {
     throw refuse(`there is already a node ${id}: choose another name, or use "quorate node replace ${id}"`);
@@ -65,7 +65,7 @@ function newNode(
   record: ClusterRecord,
   wish: NodeWish,
 ): Pick<RecordedNode, "id" | "zone" | "region" | "observer"> {
-  checkWish(record, wish);
+  checkNodeName(record, wish);
   const taken = new Set([...record.formerIds, ...record.nodes.map(({ id }) => id), ...idsOnShards(record)]);
   const prefix = prefixIn(record);
   let number = 1;

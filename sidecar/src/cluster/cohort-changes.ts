@@ -36,7 +36,7 @@ function cohortNodeOf({ id, zone, region, host, ports }: RecordedNode): CohortNo
  * Takes the first node from no data, or from restored data, to the leader of ruleset 1. It continues wherever it was
  * interrupted.
  */
-export async function found(session: CohortSession, first: RecordedNode): Promise<void> {
+export async function bootstrapCluster(session: CohortSession, first: RecordedNode): Promise<void> {
   const when = (what: string, like: (status: NodeStatus) => boolean): Promise<NodeStatus> =>
     session.require(what, () => session.statuses().find(like), foundTimeoutMs);
   const { postgres, cluster } = await when(
@@ -73,7 +73,7 @@ export function rulesetOf(status: NodeStatus): Ruleset | undefined {
 }
 
 /** Returns the nodes of the record that the cohort lacks, or has with another address. It is pure. */
-export function awaited(nodes: readonly RecordedNode[], ruleset: Ruleset): CohortNode[] {
+export function pendingMembers(nodes: readonly RecordedNode[], ruleset: Ruleset): CohortNode[] {
   return nodes
     .filter(({ observer, leaving }) => observer !== true && leaving !== true)
     .map(cohortNodeOf)
@@ -81,7 +81,7 @@ export function awaited(nodes: readonly RecordedNode[], ruleset: Ruleset): Cohor
 }
 
 /** Takes one step towards a cohort that includes this node. Returns why the node isn't a member yet. */
-export async function enrol(
+export async function admitToCohort(
   session: CohortSession,
   node: CohortNode,
   policies: readonly Policy[],

@@ -22,12 +22,12 @@ import type { NodeStatus } from "@quorate/proto";
 import { ZodError } from "zod";
 import { leadsWithQuorum, workingNodes } from "../roles.ts";
 import { admit, badToken } from "./admission.ts";
-import { type RecordKeeper, refuse, type Stored } from "./record-store.ts";
+import { type RecordStore, refuse, type Stored } from "./record-store.ts";
 import { admitFounder, type Founding, founderFor, founderWelcome } from "./shard-founding.ts";
 
 export type JoinOptions = {
   readonly config: SidecarConfig;
-  readonly keeper: RecordKeeper;
+  readonly recordStore: RecordStore;
   readonly status: () => NodeStatus;
   readonly isFounding: () => boolean;
   readonly logger: Logger;
@@ -46,22 +46,22 @@ class Elsewhere extends Error {
 }
 
 /** Answers the first machine of a new shard. */
-async function welcomeFounder({ config, keeper, logger }: JoinOptions, stored: Stored, request: JoinRequest) {
-  const found = (now: Stored): Founding => {
+async function welcomeFounder({ config, recordStore, logger }: JoinOptions, stored: Stored, request: JoinRequest) {
+  const admitFounderTo = (now: Stored): Founding => {
     const founding = admitFounder(now, request, Date.now());
     if (founding === undefined) {
       throw new Elsewhere();
     }
     return founding;
   };
-  let founding = found(stored);
+  let founding = admitFounderTo(stored);
   const shared = sharedOf(config);
   if (request.dryRun) {
     const { node, record, shared: own } = founderWelcome(founding, shared, Date.now());
     return { shared: { ...own, secrets: {} }, node, record: { ...record, settings: {} } };
   }
-  await keeper.change((now) => {
-    founding = found(now);
+  await recordStore.change((now) => {
+    founding = admitFounderTo(now);
     return founding.stored;
   });
   logger.info({ shard: founding.shard, address: request.host }, "a machine founds a new shard");
@@ -69,19 +69,19 @@ async function welcomeFounder({ config, keeper, logger }: JoinOptions, stored: S
 }
 
 export function joinRoutes(options: JoinOptions): Record<string, HttpRoute> {
-  const { config, keeper, status, isFounding, logger } = options;
+  const { config, recordStore, status, isFounding, logger } = options;
   const onLeader = (work: (body: unknown, stored: Stored) => Promise<object>): HttpRoute => ({
     open: true,
     posted: true,
     async answer(_known, body) {
       const now = status();
       if (!leadsWithQuorum(now) || isFounding()) {
-        const other = keeper.record.nodes.find(({ id }) => id === now.leader && id !== now.node);
+        const other = recordStore.record.nodes.find(({ id }) => id === now.leader && id !== now.node);
         const leader = other && { host: other.host, port: other.ports.http };
         return json({ problem: "the cluster has no leader that can commit", leader }, 503);
       }
       try {
-        return json(await work(JSON.parse(body), await keeper.stored()));
+        return json(await work(JSON.parse(body), await recordStore.stored()));
       } catch (error) {
         if (error instanceof Elsewhere) {
           return json({ problem: error.message, leader: error.leader }, 503);
@@ -119,7 +119,7 @@ export function joinRoutes(options: JoinOptions): Record<string, HttpRoute> {
       const shared = sharedOf(config);
       const record = request.dryRun
         ? { ...planned, settings: {}, previousSettings: null }
-        : await keeper.change(admitTo);
+        : await recordStore.change(admitTo);
       const node = record.nodes.find(({ machine }) => machine === machineOf(request.claim));
       if (request.dryRun) {
         return { shared: { ...shared, secrets: {} }, node, record };

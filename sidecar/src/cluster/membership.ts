@@ -26,27 +26,27 @@ import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.t
 import type { NodeStatus } from "@quorate/proto";
 import { z } from "zod";
 import type { SettingsFollower } from "../backup/settings-follower.ts";
-import { LeadershipKeeper } from "../leadership/leadership-manager.ts";
+import { LeadershipManager } from "../leadership/leadership-manager.ts";
 import type { NodeSecrets } from "../logins/node-secrets.ts";
 import type { Part } from "../part.ts";
 import { Recovery } from "../recovery/recovery.ts";
-import type { Standing } from "../recovery/removal-watch.ts";
+import type { RemovalWatch } from "../recovery/removal-watch.ts";
 import { followsLeader, leadsWithQuorum } from "../roles.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
 import { endDistrustedSessions } from "../trust/distrusted-sessions.ts";
-import { TrustKeeper } from "../trust/certificate-manager.ts";
-import { LimitKeeper } from "../tuning/limit-sync.ts";
+import { CertificateManager } from "../trust/certificate-manager.ts";
+import { LimitSync } from "../tuning/limit-sync.ts";
 import { orchestrating } from "./admission.ts";
 import { askPostgres, showSettings } from "./cluster-settings.ts";
-import { awaited, enrol, found, openSession, rulesetOf } from "./cohort-changes.ts";
-import type { RecordKeeper } from "./record-store.ts";
+import { pendingMembers, admitToCohort, bootstrapCluster, openSession, rulesetOf } from "./cohort-changes.ts";
+import type { RecordStore } from "./record-store.ts";
 
 export type MembershipOptions = {
   readonly config: SidecarConfig;
   readonly paths: NodePaths;
   readonly node: SidecarNode;
-  readonly keeper: RecordKeeper;
-  readonly standing: Standing;
+  readonly recordStore: RecordStore;
+  readonly removalWatch: RemovalWatch;
   readonly otherShards: () => readonly ShardPlace[];
   readonly secrets: NodeSecrets;
   readonly backupSettings?: SettingsFollower;
@@ -55,7 +55,7 @@ export type MembershipOptions = {
   readonly loggerOf: (component: string) => Logger;
 };
 
-const lookMs = 1_000;
+const pollMs = 1_000;
 const refreshMs = 60_000;
 /** The settings are loaded again at this interval, because the sizes of WAL follow the free space. */
 const resizeMs = 3_600_000;
@@ -64,39 +64,39 @@ const renewMs = 3_600_000;
 export class Membership implements Part {
   readonly #options: MembershipOptions;
   readonly policies: readonly Policy[];
-  readonly trust: TrustKeeper;
+  readonly trust: CertificateManager;
   readonly recovery: Recovery;
-  readonly leadership: LeadershipKeeper;
+  readonly leadership: LeadershipManager;
   /** Counts the changes of the certificates. */
   #renewals = 0;
   #unwatch: (() => void) | undefined;
   /** For each task, this has the situation in which it last succeeded. */
   readonly #done = new Map<string, string>();
   readonly #failures = new Map<string, string>();
-  readonly #limits: LimitKeeper;
+  readonly #limits: LimitSync;
   #joining: readonly string[] = [];
   #session: CohortSession | undefined;
   #running: ReturnType<typeof makeOrchestrator> | undefined;
   #founding: boolean;
   #plan = "";
   #ended = false;
-  readonly #ticker = new Ticker(lookMs, () => this.#tick());
+  readonly #ticker = new Ticker(pollMs, () => this.#tick());
   /** A task may wait for a dead leader whose successor needs its limits now, so the limits are checked meanwhile. */
-  readonly #limitTicker = new Ticker(lookMs / 4, () =>
-    this.#limits.look(this.#options.node.status(), this.#options.keeper.record),
+  readonly #limitTicker = new Ticker(pollMs / 4, () =>
+    this.#limits.look(this.#options.node.status(), this.#options.recordStore.record),
   );
   /** The ticker is in the long pause of a suspended node. */
   #isPaused = false;
 
   constructor(options: MembershipOptions) {
     this.#options = options;
-    this.#limits = new LimitKeeper(options.node);
+    this.#limits = new LimitSync(options.node);
     this.policies = knownPolicies(options.config.orchestrator?.policies ?? []);
     this.#founding = existsSync(options.paths.founding);
-    this.trust = new TrustKeeper(options.config, options.keeper);
+    this.trust = new CertificateManager(options.config, options.recordStore);
     const shutOut = async () => (this.#hasAuthority ? this.trust.update() : undefined);
     this.recovery = new Recovery({ ...options, shutOut });
-    this.leadership = new LeadershipKeeper(options);
+    this.leadership = new LeadershipManager(options);
   }
 
   /** A twin has no authority of its own, because it uses the files of its node. */
@@ -141,17 +141,17 @@ export class Membership implements Part {
 
   suspend(isSuspended: boolean): void {
     if (!isSuspended && this.#isPaused) {
-      this.#ticker.runIn(lookMs);
+      this.#ticker.runIn(pollMs);
     }
   }
 
   async #tick(): Promise<number | undefined> {
-    const { node, keeper } = this.#options;
+    const { node, recordStore } = this.#options;
     const status = node.status();
     this.#isPaused = false;
-    this.#limits.look(status, keeper.record);
+    this.#limits.look(status, recordStore.record);
     this.#limitTicker.start();
-    await this.#look(status).finally(() => this.#limitTicker.stop());
+    await this.#poll(status).finally(() => this.#limitTicker.stop());
     this.#isPaused = node.sleep.isSuspended;
     return this.#isPaused ? refreshMs : undefined;
   }
@@ -170,11 +170,11 @@ export class Membership implements Part {
    * elected, and only as the leader can it read the record from its database.
    */
   get #nodes(): readonly RecordedNode[] {
-    const { keeper, config } = this.#options;
+    const { recordStore, config } = this.#options;
     const { node, host, ports, machine } = config;
-    return keeper.record.version === 0 && machine !== undefined
+    return recordStore.record.version === 0 && machine !== undefined
       ? [{ ...node, host, ports, machine: machine.id }]
-      : keeper.record.nodes;
+      : recordStore.record.nodes;
   }
 
   get #own(): RecordedNode | undefined {
@@ -194,16 +194,16 @@ export class Membership implements Part {
    * addresses of former ones.
    */
   orchestrate(): void {
-    const { config, keeper, loggerOf, node } = this.#options;
+    const { config, recordStore, loggerOf, node } = this.#options;
     const nodes = this.#nodes;
     const ruleset = rulesetOf(node.status());
     // A machine that never completes its join must not take the place of one that works.
     const members = nodes.filter(({ id }) => ruleset === undefined || memberOf(ruleset, id) !== undefined);
     const place =
-      this.#ended || this.#founding || this.#options.standing.hold !== undefined || isLeftBehind(node.core)
+      this.#ended || this.#founding || this.#options.removalWatch.hold !== undefined || isLeftBehind(node.core)
         ? undefined
         : orchestrating(members).find(({ id }) => id === this.#own?.id);
-    const plan = JSON.stringify([place, keeper.peers]);
+    const plan = JSON.stringify([place, recordStore.peers]);
     if (plan === this.#plan) {
       return;
     }
@@ -232,13 +232,13 @@ export class Membership implements Part {
   }
 
   #openSession(): CohortSession {
-    const { node, keeper } = this.#options;
-    this.#session ??= openSession(node.status(), keeper.peers, node.logger);
+    const { node, recordStore } = this.#options;
+    this.#session ??= openSession(node.status(), recordStore.peers, node.logger);
     return this.#session;
   }
 
   /** Does the work once in each situation. If it fails or returns false, it is tried again at the next tick. */
-  async #duty(what: string, situation: readonly unknown[], work: () => Promise<unknown>): Promise<void> {
+  async #reconcile(what: string, situation: readonly unknown[], work: () => Promise<unknown>): Promise<void> {
     const key = situation.join(" ");
     if (this.#done.get(what) === key || this.#ended) {
       return;
@@ -255,64 +255,64 @@ export class Membership implements Part {
     }
   }
 
-  async #look(status: NodeStatus): Promise<void> {
-    const { config, keeper, node } = this.#options;
+  async #poll(status: NodeStatus): Promise<void> {
+    const { config, recordStore, node } = this.#options;
     const { term, state, ruleset, receiver, pid } = status;
     const every = (ms: number): number => Math.floor(performance.now() / ms);
-    this.#options.standing.look();
+    this.#options.removalWatch.look();
     this.recovery.look();
     this.leadership.look();
-    await this.#duty("found the cluster", [], () => this.#found());
-    await this.#duty(
+    await this.#reconcile("found the cluster", [], () => this.#bootstrap());
+    await this.#reconcile(
       "read the cluster's record",
       [term, state, receiver?.state, every(refreshMs)],
-      async () => node.sleep.isSuspended || keeper.fetch(),
+      async () => node.sleep.isSuspended || recordStore.fetch(),
     );
     const { secrets } = this.#options;
-    await this.#duty("update its secrets", [secrets.situation], () => secrets.catchUp());
-    const { version, missed } = keeper.record;
-    const { revision } = keeper;
+    await this.#reconcile("update its secrets", [secrets.situation], () => secrets.catchUp());
+    const { version, missed } = recordStore.record;
+    const { revision } = recordStore;
     if ((revision > 0 || every(resizeMs) > 0) && status.consistent) {
-      await this.#duty("load the settings", [revision, pid, replayDelayOf(status), every(resizeMs)], () =>
+      await this.#reconcile("load the settings", [revision, pid, replayDelayOf(status), every(resizeMs)], () =>
         node.loadSettings(),
       );
     }
     if (missed.includes(status.node) && followsLeader(status)) {
-      await this.#duty("restart with the settings that it missed", [revision], () => this.#restartIfNeeded());
+      await this.#reconcile("restart with the settings that it missed", [revision], () => this.#restartIfNeeded());
     }
     if (config.machine !== undefined) {
-      await this.#duty("run its orchestrator", [ruleset?.version], async () => this.orchestrate());
-      await this.#duty("admit nodes", [version, state, ruleset?.version], () => this.#enrol(status));
+      await this.#reconcile("run its orchestrator", [ruleset?.version], async () => this.orchestrate());
+      await this.#reconcile("admit nodes", [version, state, ruleset?.version], () => this.#admitNodes(status));
     }
     await this.#keepTrust(status);
-    await this.#duty("take the cluster's backup settings", [version], async () =>
+    await this.#reconcile("take the cluster's backup settings", [version], async () =>
       this.#options.backupSettings?.catchUp(),
     );
   }
 
   async #keepTrust(status: NodeStatus): Promise<void> {
-    const { config, keeper, node, otherShards } = this.#options;
-    const { version, revokedCertificates } = keeper.record;
+    const { config, recordStore, node, otherShards } = this.#options;
+    const { version, revokedCertificates } = recordStore.record;
     if (this.#hasAuthority) {
       // This goes by the wall clock, so that certificates are also renewed at once when that clock is corrected.
       const hour = Math.floor(Date.now() / renewMs);
-      await this.#duty("renew its certificates", [hour, version], () => this.trust.update());
-      await this.#duty("get the new authority", [version], () => this.trust.catchUp());
+      await this.#reconcile("renew its certificates", [hour, version], () => this.trust.update());
+      await this.#reconcile("get the new authority", [version], () => this.trust.catchUp());
     }
     if (this.#hasAuthority && !this.#founding) {
       const leads = status.state === "leader" && leadsWithQuorum(status);
-      await this.#duty("record its authority", [leads, status.term], async () =>
+      await this.#reconcile("record its authority", [leads, status.term], async () =>
         leads ? this.trust.publish() : undefined,
       );
       const shards = leads && revokedCertificates !== undefined ? otherShards() : [];
-      await this.#duty(
+      await this.#reconcile(
         "tell other shards of revoked certificates",
         [JSON.stringify([shards, revokedCertificates])],
         () => this.trust.tellShards(shards),
       );
     }
     if (config.tls !== undefined && status.postgres === "running" && status.consistent) {
-      await this.#duty("end sessions with revoked certificates", [this.#renewals], async () => {
+      await this.#reconcile("end sessions with revoked certificates", [this.#renewals], async () => {
         for (const subject of await endDistrustedSessions(config)) {
           node.logger.info({ subject }, "ended a session whose certificate is no longer trusted");
         }
@@ -320,17 +320,17 @@ export class Membership implements Part {
     }
   }
 
-  async #found(): Promise<void> {
-    const { paths, keeper, node } = this.#options;
+  async #bootstrap(): Promise<void> {
+    const { paths, recordStore, node } = this.#options;
     const own = this.#own;
     if (!this.#founding || own === undefined) {
       return;
     }
     const read = await readCheckedJson(paths.founding);
     const keys = z.array(z.string()).parse(read.kind === "ok" ? read.value : []);
-    await found(this.#openSession(), own);
+    await bootstrapCluster(this.#openSession(), own);
     const invitations = keys.map((key) => ({ key, expiresAtMs: Date.now() + tokenLifeMs, wish: {} }));
-    await keeper.change(({ record }) => ({ record, invitations }));
+    await recordStore.change(({ record }) => ({ record, invitations }));
     await removeDurable(paths.founding);
     this.#founding = false;
     this.orchestrate();
@@ -348,15 +348,15 @@ export class Membership implements Part {
   }
 
   /** Admits the nodes that wait to join. Returns true when none is left. */
-  async #enrol(status: NodeStatus): Promise<boolean> {
-    const { keeper, node } = this.#options;
+  async #admitNodes(status: NodeStatus): Promise<boolean> {
+    const { recordStore, node } = this.#options;
     if (this.#own === undefined) {
       node.logger.error("this machine was removed from its cluster, or replaced: stop its service");
     }
     const ruleset = status.state === "leader" ? rulesetOf(status) : undefined;
     const reasons: string[] = [];
-    for (const each of ruleset === undefined ? [] : awaited((await keeper.refresh()).nodes, ruleset)) {
-      reasons.push(`${each.id} is joining: ${await enrol(this.#openSession(), each, this.policies)}`);
+    for (const each of ruleset === undefined ? [] : pendingMembers((await recordStore.refresh()).nodes, ruleset)) {
+      reasons.push(`${each.id} is joining: ${await admitToCohort(this.#openSession(), each, this.policies)}`);
     }
     this.#joining = reasons;
     if (reasons.length === 0) {

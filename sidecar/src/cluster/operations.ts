@@ -29,7 +29,7 @@ import type { SettingsFollower } from "../backup/settings-follower.ts";
 import type { ExtensionUpdater } from "../extensions/extension-updater.ts";
 import { handOverPreparer } from "../hand-over-facts.ts";
 import type { Participant } from "../in-place/participant.ts";
-import type { JobKeeper } from "../jobs/job-service.ts";
+import type { JobService } from "../jobs/job-service.ts";
 import type { NodeSecrets } from "../logins/node-secrets.ts";
 import { loginHandlers } from "../logins/recorded-logins.ts";
 import { tryLoginService } from "../logins/service-trial.ts";
@@ -43,11 +43,11 @@ import type { Suspender } from "../sleep/suspender.ts";
 import { ofMachine } from "../trust/certificate-manager.ts";
 import { settingHandlers } from "../tuning/setting-handlers.ts";
 import type { Twin } from "../twin/twin.ts";
-import { checkWish, markNode } from "./admission.ts";
+import { checkNodeName, markNode } from "./admission.ts";
 import { askPostgres, askProgram, type SettingsOnTrial } from "./cluster-settings.ts";
 import { findPostgres, programsOfRelease } from "./find-postgres.ts";
 import type { Membership } from "./membership.ts";
-import { type RecordKeeper, refuse } from "./record-store.ts";
+import { type RecordStore, refuse } from "./record-store.ts";
 import { checkRewritable } from "./rewritable.ts";
 import { topologyHandlers } from "./topology-handlers.ts";
 
@@ -56,14 +56,14 @@ export type OperationParts = {
   readonly file: string;
   readonly config: SidecarConfig;
   readonly node: SidecarNode;
-  readonly keeper: RecordKeeper;
+  readonly recordStore: RecordStore;
   readonly settings: SettingsOnTrial;
   readonly membership: Membership;
   readonly pooler: Pooler | undefined;
   readonly materializer: Materializer;
   readonly extensions: ExtensionUpdater;
   readonly inPlace: Participant;
-  readonly jobs: JobKeeper;
+  readonly jobs: JobService;
   readonly secrets: NodeSecrets;
   readonly backupSettings: SettingsFollower;
   readonly lacksSlot: (name: string) => Promise<boolean>;
@@ -92,7 +92,7 @@ const foundsAgain =
 function describer({
   config,
   node,
-  keeper,
+  recordStore,
   settings,
   membership,
   pooler,
@@ -169,7 +169,7 @@ function describer({
         ...(twin.state?.plan.founder === config.node.id ? [underWay(twin.state)] : []),
         ...(node.hold === undefined ? [] : [node.hold]),
         ...(node.lackOfRoom === undefined ? [] : [node.lackOfRoom]),
-        ...(keeper.record.nodes.length > 1 && wouldFoundAgain() ? [foundsAgain] : []),
+        ...(recordStore.record.nodes.length > 1 && wouldFoundAgain() ? [foundsAgain] : []),
         ...(failure === undefined ? [] : [`Postgres can't start with the new settings: ${failure}`]),
         // A job that changes settings restarts the node by itself.
         ...(waiting === "" || runningJob(jobs.describe()?.jobs ?? []) !== undefined
@@ -179,7 +179,7 @@ function describer({
       lackOfRoom: node.lackOfRoom ?? null,
       recoveryProblem: membership.recovery.problem ?? null,
       asciiDatabases: ascii as string[] | undefined,
-      record: keeper.record,
+      record: recordStore.record,
       jobs: jobs.describe(),
       workflows,
       followsTopology: true,
@@ -218,8 +218,8 @@ function loginKey(config: SidecarConfig): string {
   return createHmac("sha256", secret).update("logins of the web page").digest("hex");
 }
 
-function revokeLogins(keeper: RecordKeeper, revocation: RequestOf<"revokeLogins">): Promise<unknown> {
-  return keeper.change(({ record, invitations }) => {
+function revokeLogins(recordStore: RecordStore, revocation: RequestOf<"revokeLogins">): Promise<unknown> {
+  return recordStore.change(({ record, invitations }) => {
     const { name } = revocation;
     const before = record.revokedLogins ?? [];
     const generation = generationOf(name, [...before, revocation]);
@@ -265,7 +265,7 @@ async function usePostgres(file: string, request: RequestOf<"usePostgres">): Pro
 }
 
 async function invite(
-  { config, keeper }: OperationParts,
+  { config, recordStore }: OperationParts,
   { wish, replaces }: RequestOf<"invite">,
 ): Promise<string> {
   ofMachine(config);
@@ -273,8 +273,8 @@ async function invite(
     throw refuse(`${config.node.id}: ${foundsAgain}`);
   }
   const token = newToken();
-  await keeper.change(({ record, invitations }) => {
-    checkWish(record, wish);
+  await recordStore.change(({ record, invitations }) => {
+    checkNodeName(record, wish);
     const old = record.nodes.find(({ id }) => id === replaces);
     if (replaces !== undefined && old === undefined) {
       throw refuse(`there is no node ${replaces}`);
@@ -352,29 +352,29 @@ export function operationHandlers(parts: OperationParts): Omit<OperationHandlers
 }
 
 function allHandlers(parts: OperationParts): Omit<OperationHandlers, "provisions"> {
-  const { file, config, node, keeper, twin } = parts;
+  const { file, config, node, recordStore, twin } = parts;
   const paths = nodePaths(config.dir);
   const done = () => ({});
   return {
     ...parts.suspender.handlers,
     ...settingHandlers(parts),
     ...parts.secrets.handlers,
-    ...loginHandlers(config, keeper),
+    ...loginHandlers(config, recordStore),
     checkLogins: (lines) => node.accessLines.check(lines).then(done),
     tryLogins: tryLoginService,
     ...parts.jobs.handlers,
     ...parts.membership.leadership.handlers,
     describe: describer(parts),
     // A new leader may have a newer record in its database than in its file.
-    record: async () => (node.status().state === "leader" ? keeper.refresh() : keeper.record),
-    refreshRecord: ({ from }) => (from === undefined ? keeper.refresh() : keeper.takeFrom(from)),
+    record: async () => (node.status().state === "leader" ? recordStore.refresh() : recordStore.record),
+    refreshRecord: ({ from }) => (from === undefined ? recordStore.refresh() : recordStore.takeFrom(from)),
 
     async rest() {
-      const { settings = null, sealed } = (await keeper.refresh()).rest ?? {};
+      const { settings = null, sealed } = (await recordStore.refresh()).rest ?? {};
       return { settings, secrets: unseal(config, sealed), hasTls: config.tls !== undefined };
     },
     putRest: ({ settings, secrets }) =>
-      keeper
+      recordStore
         .change(({ record, invitations }) => {
           const sealed = secrets === undefined ? record.rest?.sealed : seal(config, secrets);
           return { invitations, record: { ...record, rest: { ...record.rest, settings, sealed } } };
@@ -383,25 +383,25 @@ function allHandlers(parts: OperationParts): Omit<OperationHandlers, "provisions
 
     async tracing({ settings }) {
       const record = await (settings === undefined
-        ? keeper.refresh()
-        : keeper.change((stored) => ({ ...stored, record: { ...stored.record, tracing: settings } })));
+        ? recordStore.refresh()
+        : recordStore.change((stored) => ({ ...stored, record: { ...stored.record, tracing: settings } })));
       return { settings: record.tracing ?? null };
     },
 
     invite: (request) => invite(parts, request),
     markNode: ({ id, as }) =>
-      keeper.change((stored) => ({ ...stored, record: markNode(stored.record, id, as) })),
+      recordStore.change((stored) => ({ ...stored, record: markNode(stored.record, id, as) })),
     async welcome({ id }) {
-      const { record } = keeper;
+      const { record } = recordStore;
       const known = record.nodes.find((each) => each.id === id);
       if (known === undefined) {
         throw refuse(`there is no node ${id}`);
       }
       return { shared: sharedOf(ofMachine(config)), node: known, record };
     },
-    ...topologyHandlers({ config, keeper, status: () => node.status() }),
+    ...topologyHandlers({ config, recordStore, status: () => node.status() }),
     loginKey: async () => loginKey(config),
-    revokeLogins: (revocation) => revokeLogins(keeper, revocation).then(done),
+    revokeLogins: (revocation) => revokeLogins(recordStore, revocation).then(done),
     checkImport: (wish, signal) => parts.materializer.checkImport(wish, signal),
     lookForWorkflows: async () => {
       parts.materializer.lookIn(0);
@@ -446,7 +446,7 @@ function allHandlers(parts: OperationParts): Omit<OperationHandlers, "provisions
     stageTwin: (stage) => twin.goTo(stage).then(done),
     endTwin: ({ keep }) => twin.end(keep).then(done),
     putNodes: ({ nodes }) =>
-      keeper.change((stored) => ({ ...stored, record: { ...stored.record, nodes } })).then(done),
+      recordStore.change((stored) => ({ ...stored, record: { ...stored.record, nodes } })).then(done),
 
     findPostgres: (request) => findPostgres(config, request),
     usePostgres: (request) => usePostgres(file, request),

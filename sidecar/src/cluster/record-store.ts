@@ -34,7 +34,7 @@ import { leadsWithQuorum } from "../roles.ts";
 const storedSchema = z.object({ record: clusterRecordSchema, invitations: z.array(invitationSchema) });
 export type Stored = z.infer<typeof storedSchema>;
 
-export type RecordKeeperOptions = {
+export type RecordStoreOptions = {
   readonly file: string;
   readonly postgres: LocalServer;
   readonly status: () => NodeStatus;
@@ -63,8 +63,8 @@ export const refuse = (message: string, condition?: Condition): Error =>
 
 const besidesJobs = (record: ClusterRecord): object => ({ ...record, version: 0, format: 0, jobs: [] });
 
-export class RecordKeeper {
-  readonly #options: RecordKeeperOptions;
+export class RecordStore {
+  readonly #options: RecordStoreOptions;
   #record = emptyRecord;
   #revision = 0;
   /** Caches what the database has, for as long as this node leads that term. */
@@ -72,7 +72,7 @@ export class RecordKeeper {
   #changes: Promise<unknown> = Promise.resolve();
   #copies: Promise<unknown> = Promise.resolve();
 
-  constructor(options: RecordKeeperOptions) {
+  constructor(options: RecordStoreOptions) {
     this.#options = options;
   }
 

@@ -17,7 +17,7 @@ import type { Shared } from "@quorate/config/machine-files.ts";
 import { originIn, type ShardOrigin } from "@quorate/config/shard-origins.ts";
 import { nodePrefixOf, type Topology, withNodes, withoutShard, withShard } from "@quorate/config/topology.ts";
 import { nodeId } from "@quorate/consensus";
-import { badToken, checkWish, withoutGateway } from "./admission.ts";
+import { badToken, checkNodeName, withoutGateway } from "./admission.ts";
 import { refuse, type Stored } from "./record-store.ts";
 
 function topologyOf({ record }: Stored): Topology {
@@ -92,7 +92,7 @@ function founderOf(stored: Stored, shard: string, { wish, host, ports, claim }: 
     throw refuse(`the names of this shard's nodes begin with ${prefix}: choose another --id`);
   }
   const others = topologyOf(stored).shards.filter(({ name }) => name !== shard);
-  checkWish({ ...stored.record, topology: { ...topologyOf(stored), shards: others } }, { id });
+  checkNodeName({ ...stored.record, topology: { ...topologyOf(stored), shards: others } }, { id });
   const there = others
     .flatMap(({ sidecars }) => sidecars)
     .find((each) => each.host === host && each.grpcPort === ports.grpc);

@@ -8,12 +8,12 @@ import type { NodeStatus } from "@quorate/proto";
 import type { OperationHandlers } from "@quorate/proto/management.ts";
 import { leadsWithQuorum } from "../roles.ts";
 import { ofMachine } from "../trust/certificate-manager.ts";
-import { type RecordKeeper, refuse } from "./record-store.ts";
+import { type RecordStore, refuse } from "./record-store.ts";
 import { dropShard, inviteFounders } from "./shard-founding.ts";
 
 export type TopologyParts = {
   readonly config: SidecarConfig;
-  readonly keeper: RecordKeeper;
+  readonly recordStore: RecordStore;
   readonly status: () => NodeStatus;
 };
 
@@ -24,7 +24,7 @@ type Handlers = Pick<
 
 /** Merges `other` into the record's, and notes this shard's present nodes. Writes only if that changes something. */
 export async function takeTopology(
-  { config, keeper, status }: TopologyParts,
+  { config, recordStore, status }: TopologyParts,
   other: Topology,
 ): Promise<Topology> {
   if (!leadsWithQuorum(status())) {
@@ -36,11 +36,11 @@ export async function takeTopology(
     }
     return withNodes(mergeTopologies(topology, other), config.cluster, nodes);
   };
-  const before = await keeper.refresh();
+  const before = await recordStore.refresh();
   if (isDeepStrictEqual(wanted(before), before.topology)) {
     return wanted(before);
   }
-  const after = await keeper.change((stored) => ({
+  const after = await recordStore.change((stored) => ({
     ...stored,
     record: { ...stored.record, topology: wanted(stored.record) },
   }));
@@ -48,13 +48,13 @@ export async function takeTopology(
 }
 
 export function topologyHandlers(parts: TopologyParts): Handlers {
-  const { config, keeper } = parts;
+  const { config, recordStore } = parts;
   return {
     async beginTopology() {
       if (config.gateway === undefined) {
         throw refuse("shards need a gateway, but this cluster has no account for one");
       }
-      return await keeper.change(({ record, invitations }) => ({
+      return await recordStore.change(({ record, invitations }) => ({
         invitations,
         record: { ...record, topology: record.topology ?? firstTopology(config.cluster, record.nodes) },
       }));
@@ -63,12 +63,12 @@ export function topologyHandlers(parts: TopologyParts): Handlers {
     async inviteShard({ name, count }) {
       ofMachine(config);
       const tokens = Array.from({ length: count }, newToken);
-      await keeper.change((stored) => inviteFounders(stored, name, tokens.map(keyOf), Date.now()));
+      await recordStore.change((stored) => inviteFounders(stored, name, tokens.map(keyOf), Date.now()));
       return tokens;
     },
-    dropShard: ({ name }) => keeper.change((stored) => dropShard(stored, name)).then(() => ({})),
+    dropShard: ({ name }) => recordStore.change((stored) => dropShard(stored, name)).then(() => ({})),
     async putShards({ from, to }) {
-      await keeper.change(({ record, invitations }) => {
+      await recordStore.change(({ record, invitations }) => {
         if (!isDeepStrictEqual([record.shards?.names, record.shards?.adding], [from?.names, from?.adding])) {
           throw refuse(
             "somebody else has added or removed a shard meanwhile: try again",

@@ -20,7 +20,7 @@ export type Space = {
   readonly freeInodes: number;
 };
 
-const within = (least: number, value: number, most: number): number => Math.max(least, Math.min(value, most));
+const within = (min: number, value: number, max: number): number => Math.max(min, Math.min(value, max));
 const wholeMegabytes = (bytes: number): number => Math.floor(bytes / MB) * MB;
 
 /**

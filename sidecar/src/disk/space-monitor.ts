@@ -41,13 +41,13 @@ const reportHoldsMs = 12_000;
 const tellBelowBytes = (minFreeBytes: number): number => Math.max(4 * minFreeBytes, 2 ** 30);
 const askMs = 2_000;
 const firstCheckpointPauseMs = 2_000;
-const longestCheckpointPauseMs = 30_000;
+const maxCheckpointPauseMs = 30_000;
 const checkpointTimeoutMs = 600_000;
 /**
  * The reserve is checked again at this interval, because a person or another node of a fleet's host may have released
  * it.
  */
-const reserveLookMs = 60_000;
+const reserveCheckMs = 60_000;
 
 /** What the monitor needs of its `SidecarNode`. */
 interface MonitoredNode {
@@ -65,11 +65,11 @@ function otherDisk(directory: string, space: Space, minFreeBytes: number): Measu
   return { directory, space, minFreeBytes: Math.min(minFreeBytes, Math.floor(space.totalBytes / 16)) };
 }
 
-export class RoomKeeper {
+export class DiskSpaceMonitor {
   readonly #node: MonitoredNode;
   readonly #options: SidecarNodeOptions;
   /** A directory that can't be read is reported by the parts that need it, so a failure is ignored here. */
-  readonly #ticker = new Ticker(usualMs, () => this.#look().catch(() => undefined));
+  readonly #ticker = new Ticker(usualMs, () => this.#poll().catch(() => undefined));
   #report: DiskReport | undefined;
   #tablespaces: readonly Measured[] = [];
   #position: bigint | null = null;
@@ -120,7 +120,7 @@ export class RoomKeeper {
   }
 
   /** Returns the pause before the next check, unless that is the usual one. */
-  async #look(): Promise<number | undefined> {
+  async #poll(): Promise<number | undefined> {
     const { paths } = this.#options;
     const walDirectory = path.join(paths.data, "pg_wal");
     const [root, data, wal] = await Promise.all([
@@ -237,7 +237,7 @@ export class RoomKeeper {
         }
       });
     } else if (step === "take" && status.postgres === "running" && performance.now() >= this.#reserveDueMs) {
-      this.#reserveDueMs = performance.now() + reserveLookMs;
+      this.#reserveDueMs = performance.now() + reserveCheckMs;
       this.#begin("change the disk's reserve", () => takeReserve(reserve, bytes));
     }
   }
@@ -311,7 +311,7 @@ export class RoomKeeper {
     }
     this.#begin("give up WAL", async () => {
       const { pauseMs } = this.#checkpoints;
-      const next = Math.min(2 * pauseMs, longestCheckpointPauseMs);
+      const next = Math.min(2 * pauseMs, maxCheckpointPauseMs);
       this.#checkpoints = { dueMs: performance.now() + pauseMs, pauseMs: next };
       if (wanted !== this.#loadedLessWal) {
         await this.#node.loadSettings();

@@ -17,7 +17,7 @@ export type UpdaterOptions = {
   /** It has a `hold` during an upgrade in place. */
   readonly node: { status(): NodeStatus; readonly hold: string | undefined };
   /** Observers are only in the record. */
-  readonly keeper: { readonly record: ClusterRecord };
+  readonly recordStore: { readonly record: ClusterRecord };
   readonly logger: Logger;
 };
 
@@ -25,7 +25,7 @@ export type UpdaterOptions = {
 const settleMs = 500;
 const askTimeoutMs = 3_000;
 /** A tick without new WAL costs no query. */
-const lookMs = 15_000;
+const pollMs = 15_000;
 /** Rounds continue for this many ticks after a write, because statistics come up to 10 s after the commit. */
 const looksAfterWrite = 2;
 const maxPauseMs: Record<Exclude<Outcome, "done">, number> = {
@@ -38,7 +38,7 @@ const hurryAfterMs = 5_000;
 async function peerLibraries(options: UpdaterOptions): Promise<PeerLibrary[]> {
   const { node, ruleset } = options.node.status();
   const addresses = new Map([
-    ...options.keeper.record.nodes.map(({ id, host, ports }) => [id, hostPort(host, ports.grpc)] as const),
+    ...options.recordStore.record.nodes.map(({ id, host, ports }) => [id, hostPort(host, ports.grpc)] as const),
     ...peerAddresses(ruleset?.text).map(({ id, grpc }) => [id, grpc] as const),
   ]);
   addresses.delete(node);
@@ -57,7 +57,7 @@ class Leadership {
   readonly key: string;
   readonly #options: UpdaterOptions;
   readonly #rounds: UpdateRounds;
-  readonly #ticker = new Ticker(lookMs, () => this.#run());
+  readonly #ticker = new Ticker(pollMs, () => this.#run());
   #catalog: Catalog | undefined;
   #last: { readonly outcome: Outcome; readonly atMs: number; readonly problem?: string } | undefined;
   #tries = 0;
@@ -120,7 +120,7 @@ class Leadership {
   /** Returns the pause before the next round. */
   async #run(): Promise<number> {
     if (!this.#mayWork() || this.#isIdle()) {
-      return this.outcome === "done" ? lookMs : 1_000;
+      return this.outcome === "done" ? pollMs : 1_000;
     }
     this.#isRunning = true;
     try {
@@ -136,7 +136,7 @@ class Leadership {
     this.#isRunning = false;
     const { outcome } = this.#last;
     this.#tries = outcome === "done" ? 0 : this.#tries + 1;
-    return outcome === "done" ? lookMs : Math.min(500 * 2 ** this.#tries, maxPauseMs[outcome]);
+    return outcome === "done" ? pollMs : Math.min(500 * 2 ** this.#tries, maxPauseMs[outcome]);
   }
 }
 

@@ -10,7 +10,7 @@ import pg from "pg";
 import { refuse } from "../cluster/record-store.ts";
 import { shardedIn } from "./catalog.ts";
 
-const lookMs = 20;
+const pollMs = 20;
 /** A frozen gateway keeps its decision for 10 s, and then the resolver needs a few more. */
 const resolveMs = 20_000;
 
@@ -59,10 +59,10 @@ export class Drain {
   }
 
   /** Polls until the query returns no rows or the time is over, and returns the last rows. */
-  async #untilNone(sql: string, mostMs: number, signal: AbortSignal): Promise<Record<string, unknown>[]> {
-    for (const sinceMs = performance.now(); ; await sleep(lookMs, signal)) {
+  async #untilNone(sql: string, maxMs: number, signal: AbortSignal): Promise<Record<string, unknown>[]> {
+    for (const sinceMs = performance.now(); ; await sleep(pollMs, signal)) {
       const rows = await this.#onAll(sql);
-      if (rows.length === 0 || performance.now() - sinceMs > mostMs) {
+      if (rows.length === 0 || performance.now() - sinceMs > maxMs) {
         return rows;
       }
     }

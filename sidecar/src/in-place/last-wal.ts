@@ -10,20 +10,20 @@ import { justDamagedIn, waitingSegmentsIn } from "../backup/archive-watch.ts";
 import { queuedIn } from "../backup/wal-queue.ts";
 import { refuse } from "../cluster/record-store.ts";
 
-const lookMs = 500;
+const pollMs = 500;
 /** This is well below the time for which gateways hold requests. */
 const patienceMs = 10_000;
 
 /** Calls `hurry` if Postgres lingers after its last checkpoint. Returns a function that stops this. */
 export function limitLingering(data: string, hurry: () => void): () => void {
   let lingersMs = 0;
-  const ticker = new Ticker(lookMs, () => {
+  const ticker = new Ticker(pollMs, () => {
     if (lingersMs >= patienceMs) {
       hurry();
     }
     readFile(join(data, "global/pg_control"))
       .then((control) => {
-        lingersMs += isShutDown(control) ? lookMs : 0;
+        lingersMs += isShutDown(control) ? pollMs : 0;
       })
       .catch(() => undefined); // it is being written
   });

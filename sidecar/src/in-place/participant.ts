@@ -16,7 +16,7 @@ import { makeWork, removeWork, type Stored, store, upgradePaths } from "./files.
 import { limitLingering, mustBeArchived, queuesMustBeEmpty } from "./last-wal.ts";
 import { decides, holds, ownStep, whatHasChanged } from "./rules.ts";
 import { pack, unpack } from "./transfer.ts";
-import { Workshop } from "./workspace.ts";
+import { UpgradeWorkspace } from "./workspace.ts";
 
 type Parts = {
   readonly config: SidecarConfig;
@@ -26,7 +26,7 @@ type Parts = {
   readonly restart: () => void;
 };
 
-const lookMs = 1_000;
+const pollMs = 1_000;
 const askTimeoutMs = 5_000;
 /** Running transactions get this long to finish. */
 const drainMs = 3_000;
@@ -41,7 +41,7 @@ class Attempt {
   #heardAtMs = performance.now();
   #last: Promise<unknown> = Promise.resolve();
   #digests: Record<string, string> = {};
-  readonly #ticker = new Ticker(lookMs, () => this.#tick());
+  readonly #ticker = new Ticker(pollMs, () => this.#tick());
   readonly #drain = new Drain();
   readonly #abort = new AbortController();
   readonly #readers = new Map<string, ReturnType<typeof pack>>();
@@ -167,7 +167,7 @@ class Attempt {
     const { signal } = this.#abort;
     this.#need(this.#progress === "stopped", "make its new data");
     await makeWork(config.dir, owner);
-    const workshop = new Workshop(node.config, binDir, owner, signal);
+    const workshop = new UpgradeWorkspace(node.config, binDir, owner, signal);
     const next = () => manage(source.address, "inPlaceRead", { id, reader: config.node.id });
     if (this.#isSource) {
       this.#digests = await workshop.upgrade(shards?.identifiers);
@@ -289,7 +289,7 @@ export class Participant implements Part {
       inPlaceState: async () => ({ isUnderWay: this.hold !== undefined, major: majorOfNode(config.dir) }),
       inPlaceCheck: ({ binDir, shards = [] }, signal) =>
         this.#alone(() =>
-          new Workshop(node.config, binDir, owner, signal)
+          new UpgradeWorkspace(node.config, binDir, owner, signal)
             .check(node.status().state === "leader", shards)
             .finally(() => removeWork(config.dir)),
         ),

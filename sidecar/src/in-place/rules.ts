@@ -3,7 +3,7 @@ import type { NodeStatus } from "@quorate/proto";
 import type { InPlacePhase, InPlacePlan } from "@quorate/proto/in-place.ts";
 
 /** The command makes contact every few seconds, so after this long it is taken to be gone. */
-export const mostSilenceMs = 20_000;
+export const maxSilenceMs = 20_000;
 
 /** While this is true, the node starts no Postgres, and refuses coordinators. */
 export const holds = (phase: InPlacePhase | undefined): boolean =>
@@ -20,7 +20,7 @@ export function ownStep(
   peers: readonly (InPlacePhase | null)[],
 ): "switch" | "giveUp" | undefined {
   if (phase === "held") {
-    return silentMs > mostSilenceMs ? "giveUp" : undefined;
+    return silentMs > maxSilenceMs ? "giveUp" : undefined;
   }
   if (phase !== "ready") {
     return phase === "decided" ? "switch" : undefined;

@@ -45,7 +45,7 @@ const port = 1;
 /** This much space is needed for the new catalogs and their WAL. */
 const spareBytes = 256 * 2 ** 20;
 /** On a busy shard, pg_upgrade --check often meets a distributed transaction that is just committing. */
-const mostChecks = 5;
+const maxChecks = 5;
 
 /** These servers belong to no quorum, can't be reached, and do nothing by themselves. */
 const apart = {
@@ -68,7 +68,7 @@ const apart = {
 const field = (report: string, name: string): string =>
   new RegExp(`^${name}: +(.+)`, "m").exec(report)?.[1] ?? "";
 
-export class Workshop {
+export class UpgradeWorkspace {
   readonly #config: SidecarConfig;
   readonly #binDir: string;
   readonly #owner: PostgresOwner;
@@ -115,7 +115,7 @@ export class Workshop {
    */
   async #checkWithPgUpgrade(running: LocalServer): Promise<void> {
     const isShard = (await shardedIn(running)).length > 0;
-    for (let checks = 1; checks <= mostChecks; checks++) {
+    for (let checks = 1; checks <= maxChecks; checks++) {
       try {
         return await this.#pgUpgrade(this.#paths.data, ["--check", `--old-port=${running.port}`]);
       } catch (error) {

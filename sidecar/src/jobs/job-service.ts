@@ -21,14 +21,14 @@ import type { NodeStatus } from "@quorate/proto";
 import { changeJobs, jobsOf } from "@quorate/proto/internal/job-planner.ts";
 import type { OperationHandlers } from "@quorate/proto/management.ts";
 import type { Registry } from "prom-client";
-import { type RecordKeeper, refuse } from "../cluster/record-store.ts";
+import { type RecordStore, refuse } from "../cluster/record-store.ts";
 import type { EndReason, Part } from "../part.ts";
 import { leadsWithQuorum } from "../roles.ts";
 import { registerJobMetrics } from "./job-metrics.ts";
 
-export type JobKeeperOptions = {
+export type JobServiceOptions = {
   readonly config: SidecarConfig;
-  readonly keeper: RecordKeeper;
+  readonly recordStore: RecordStore;
   readonly status: () => NodeStatus;
   /** Tells whether a major upgrade is under way. Such an upgrade keeps its own state, and runs no jobs. */
   readonly isHeld: () => boolean;
@@ -36,18 +36,18 @@ export type JobKeeperOptions = {
   readonly logger: Logger;
 };
 
-const lookMs = 1_000;
+const pollMs = 1_000;
 
-export class JobKeeper implements Part {
-  readonly #options: JobKeeperOptions;
+export class JobService implements Part {
+  readonly #options: JobServiceOptions;
   readonly #controller: ChildRunner;
   /** A new leader, and a new runner, begin with a whole lease. */
   #lease: { readonly key: string; readonly sinceMs: number } | undefined;
   #output: JobOutput | undefined;
-  readonly #ticker = new Ticker(lookMs, () => this.#look());
+  readonly #ticker = new Ticker(pollMs, () => this.#poll());
   #isEnded = false;
 
-  constructor(options: JobKeeperOptions) {
+  constructor(options: JobServiceOptions) {
     this.#options = options;
     this.#controller = new ChildRunner(
       { name: "the controller", args: [] },
@@ -58,11 +58,11 @@ export class JobKeeper implements Part {
 
   readonly handlers: Pick<OperationHandlers, "job"> = {
     job: async ({ change, heartbeat }) => {
-      const { keeper, status } = this.#options;
+      const { recordStore, status } = this.#options;
       if (!leadsWithQuorum(status())) {
         throw refuse(`${status().node} can't commit anything now: see "quorate status"`);
       }
-      const job = runningJob(this.#jobsIn(await keeper.refresh()));
+      const job = runningJob(this.#jobsIn(await recordStore.refresh()));
       if (job !== undefined && job.id === heartbeat?.id && job.epoch === heartbeat.epoch) {
         this.#lease = { key: this.#leaseKey(job), sinceMs: performance.now() };
         this.#output = heartbeat;
@@ -81,7 +81,7 @@ export class JobKeeper implements Part {
 
   /** Returns why the leader should not be changed voluntarily now. */
   get busy(): string | undefined {
-    const job = runningJob(this.#jobsIn(this.#options.keeper.record));
+    const job = runningJob(this.#jobsIn(this.#options.recordStore.record));
     return this.#options.isHeld() ? "a major upgrade is under way" : job && `"${job.command}" runs`;
   }
 
@@ -96,9 +96,9 @@ export class JobKeeper implements Part {
   }
 
   noticed(): void {
-    const { keeper, status } = this.#options;
+    const { recordStore, status } = this.#options;
     const isNeeded =
-      !this.#isEnded && runningJob(keeper.record.jobs ?? []) !== undefined && status().state === "leader";
+      !this.#isEnded && runningJob(recordStore.record.jobs ?? []) !== undefined && status().state === "leader";
     if (isNeeded) {
       this.#ticker.start();
     } else {
@@ -148,13 +148,13 @@ export class JobKeeper implements Part {
   }
 
   #view(): JobsView {
-    const { keeper, status } = this.#options;
-    const jobs = this.#jobsIn(keeper.record);
+    const { recordStore, status } = this.#options;
+    const jobs = this.#jobsIn(recordStore.record);
     return { jobs, isLeader: leadsWithQuorum(status()), isSilent: this.#isSilent(jobs) };
   }
 
   async #change(change: JobChange): Promise<void> {
-    const { keeper, logger } = this.#options;
+    const { recordStore, logger } = this.#options;
     const apply = (record: ClusterRecord): Job[] => {
       const jobs = this.#jobsIn(record);
       const now = new Date().toISOString();
@@ -164,10 +164,10 @@ export class JobKeeper implements Part {
         isSilent: this.#isSilent(jobs),
       });
     };
-    if (isDeepStrictEqual(apply(keeper.record), this.#jobsIn(keeper.record))) {
+    if (isDeepStrictEqual(apply(recordStore.record), this.#jobsIn(recordStore.record))) {
       return;
     }
-    const { jobs: [job] = [] } = await keeper.change((stored) => ({
+    const { jobs: [job] = [] } = await recordStore.change((stored) => ({
       ...stored,
       record: { ...stored.record, jobs: apply(stored.record) },
     }));
@@ -180,7 +180,7 @@ export class JobKeeper implements Part {
     }
   }
 
-  #look(): void {
+  #poll(): void {
     const { config, isHeld } = this.#options;
     const { jobs, isSilent } = this.#view();
     const job = runningJob(jobs);

@@ -12,7 +12,7 @@ import type { Part } from "../part.ts";
 import { leadsWithQuorum } from "../roles.ts";
 
 export type DelayMarksOptions = {
-  readonly keeper: { readonly record: ClusterRecord };
+  readonly recordStore: { readonly record: ClusterRecord };
   readonly status: () => NodeStatus;
   readonly postgres: LocalServer;
   readonly logger: Logger;
@@ -43,7 +43,7 @@ export class DelayMarks implements Part {
 
   /** This runs at each status of Postgres, before gateways hear of that status. */
   noticed(): void {
-    if (this.#isCommitting || this.#options.keeper.record.replayDelays === undefined) {
+    if (this.#isCommitting || this.#options.recordStore.record.replayDelays === undefined) {
       return;
     }
     const status = this.#options.status();

@@ -29,13 +29,13 @@ import { forCluster, type NodeStatus } from "@quorate/proto";
 import type { leadershipOperations } from "@quorate/proto/leadership-operations.ts";
 import { manage, type OperationHandlers } from "@quorate/proto/management.ts";
 import { openSession, rulesetOf } from "../cluster/cohort-changes.ts";
-import { type RecordKeeper, refuse } from "../cluster/record-store.ts";
+import { type RecordStore, refuse } from "../cluster/record-store.ts";
 import { leadsWithQuorum } from "../roles.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
 
-export type LeadershipKeeperOptions = {
+export type LeadershipManagerOptions = {
   readonly node: SidecarNode;
-  readonly keeper: RecordKeeper;
+  readonly recordStore: RecordStore;
   readonly otherShards: () => readonly ShardPlace[];
   /** Returns the work of this cluster that no voluntary leader change should disturb. */
   readonly busy?: () => string | undefined;
@@ -51,8 +51,8 @@ const askMs = 2_000;
  */
 const readiness = { waitMs: 6_000, force: false };
 
-export class LeadershipKeeper {
-  readonly #options: LeadershipKeeperOptions;
+export class LeadershipManager {
+  readonly #options: LeadershipManagerOptions;
   #state: ReturnState = initialReturn;
   #watch: { readonly session: CohortSession; readonly peers: string } | undefined;
   /** Since when this node has led that term, with no node preferred to it. */
@@ -62,7 +62,7 @@ export class LeadershipKeeper {
   #isWorking = false;
   #isEnded = false;
 
-  constructor(options: LeadershipKeeperOptions) {
+  constructor(options: LeadershipManagerOptions) {
     this.#options = options;
   }
 
@@ -110,7 +110,7 @@ export class LeadershipKeeper {
 
   /** Is called about every second. It doesn't wait for its work, because a handover may take minutes. */
   look(): void {
-    if (this.#isWorking || this.#isEnded || this.#options.keeper.record.leadership === undefined) {
+    if (this.#isWorking || this.#isEnded || this.#options.recordStore.record.leadership === undefined) {
       return;
     }
     this.#isWorking = true;
@@ -128,7 +128,7 @@ export class LeadershipKeeper {
   }
 
   #change(edit: (record: ClusterRecord) => ClusterRecord): Promise<Done> {
-    return this.#options.keeper
+    return this.#options.recordStore
       .change((stored) => ({ ...stored, record: edit(stored.record) }))
       .then(() => ({}));
   }
@@ -146,7 +146,7 @@ export class LeadershipKeeper {
   }
 
   async #keepPause(): Promise<void> {
-    const { node, keeper } = this.#options;
+    const { node, recordStore } = this.#options;
     const status = node.status();
     const pause = status.leadership?.pause;
     if (pause === undefined) {
@@ -161,7 +161,7 @@ export class LeadershipKeeper {
     const round = `${pause.id} ${Math.floor(performance.now() / compareMs)}`;
     if (round !== this.#compared) {
       this.#compared = round;
-      const peers = pause.leftMs === 0 ? [] : keeper.peers;
+      const peers = pause.leftMs === 0 ? [] : recordStore.peers;
       const counts = await Promise.all(
         peers.map((peer) => manage(peer, "pauseLeft", {}, askMs).catch(() => null)),
       );
@@ -177,8 +177,8 @@ export class LeadershipKeeper {
   }
 
   #session(own: NodeStatus): CohortSession {
-    const { keeper, node } = this.#options;
-    const { peers } = keeper;
+    const { recordStore, node } = this.#options;
+    const { peers } = recordStore;
     if (this.#watch?.peers !== peers.join()) {
       this.#rest();
       this.#watch = { session: openSession(own, peers, node.logger), peers: peers.join() };
@@ -187,7 +187,7 @@ export class LeadershipKeeper {
   }
 
   async #keepLeader(): Promise<void> {
-    const { node, keeper } = this.#options;
+    const { node, recordStore } = this.#options;
     const own = node.status();
     const { returnAfterMs = 0, ...preference } = own.leadership ?? {};
     const ruleset =
@@ -205,7 +205,7 @@ export class LeadershipKeeper {
       return;
     }
     // A new leader's copy of the record may be older than its database.
-    await keeper.refresh();
+    await recordStore.refresh();
     const obstacle = () => this.#obstacle(session, step.to);
     if ((await obstacle()) !== undefined) {
       this.#state = initialReturn;
@@ -234,12 +234,12 @@ export class LeadershipKeeper {
   }
 
   #step(session: CohortSession): ReturnType<typeof stepReturn>["step"] {
-    const { node, keeper } = this.#options;
+    const { node, recordStore } = this.#options;
     const look = {
       observation: session.observation(),
       own: node.status().node,
       busy: this.#busy(session),
-      attempts: keeper.record.leadership?.attempts ?? 0,
+      attempts: recordStore.record.leadership?.attempts ?? 0,
     };
     const { state, step } = stepReturn(this.#state, look, defaultDetectorOptions);
     this.#state = state;
@@ -275,7 +275,7 @@ export class LeadershipKeeper {
       this.#settled = { term: own.term, sinceMs: performance.now() };
     }
     const isSettled = performance.now() - this.#settled.sinceMs >= settledAfterMs(returnAfterMs);
-    if (isSettled && (this.#options.keeper.record.leadership?.attempts ?? 0) > 0 && leadsWithQuorum(own)) {
+    if (isSettled && (this.#options.recordStore.record.leadership?.attempts ?? 0) > 0 && leadsWithQuorum(own)) {
       await this.#edit((before) => ({ ...before, attempts: 0 }));
     }
   }

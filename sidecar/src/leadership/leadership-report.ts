@@ -10,7 +10,7 @@ import type { NodeStatus } from "@quorate/proto";
 import { peerAddresses } from "../backup/peers.ts";
 import type { MemoryStore } from "../node-memory.ts";
 
-export class ToldDecisions {
+export class LeadershipReport {
   readonly #record: () => ClusterRecord | undefined;
   readonly #memory: Pick<MemoryStore, "current" | "update">;
   readonly #nowMs: () => number;

@@ -20,7 +20,7 @@ import { manage, type OperationHandlers, type RequestOf } from "@quorate/proto/m
 import { peerAddresses } from "../backup/peers.ts";
 import { resealed } from "../backup/recorded-settings.ts";
 import { askPostgres } from "../cluster/cluster-settings.ts";
-import { type RecordKeeper, refuse } from "../cluster/record-store.ts";
+import { type RecordStore, refuse } from "../cluster/record-store.ts";
 import { asScript, builtInRoles } from "../extensions/built-in-roles.ts";
 import { seal, unseal } from "../pooler/sealed.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
@@ -32,7 +32,7 @@ export type NodeSecretsOptions = {
   readonly paths: NodePaths;
   readonly owner: PostgresOwner;
   readonly node: SidecarNode;
-  readonly keeper: RecordKeeper;
+  readonly recordStore: RecordStore;
 };
 
 type Handlers = Pick<OperationHandlers, "secrets" | "noteSecret" | "putSecret" | "ownRoles">;
@@ -54,12 +54,12 @@ export class NodeSecrets {
    * This key changes when there may be something to do. It includes the files' times, because a person may edit them.
    */
   get situation(): string {
-    const { config, keeper } = this.#options;
+    const { config, recordStore } = this.#options;
     try {
       const stamps = [config.replication, config.gateway].map(
         (each) => each && statSync(each.passwordFile).ctimeMs,
       );
-      return [keeper.record.version, ...stamps].join();
+      return [recordStore.record.version, ...stamps].join();
     } catch {
       return "unreadable";
     }
@@ -67,16 +67,16 @@ export class NodeSecrets {
 
   /** Only the cluster's present nodes and operators get its secrets. */
   isPeer(name: string): boolean {
-    const { keeper, node } = this.#options;
-    return [...keeper.record.nodes, ...peerAddresses(node.status().ruleset?.text)].some(
+    const { recordStore, node } = this.#options;
+    return [...recordStore.record.nodes, ...peerAddresses(node.status().ruleset?.text)].some(
       ({ id }) => id === name,
     );
   }
 
   /** `quorate status` shows these. */
   get warnings(): string[] {
-    const { keeper, node } = this.#options;
-    return Object.entries(node.status().state === "leader" ? (keeper.record.secrets ?? {}) : {}).flatMap(
+    const { recordStore, node } = this.#options;
+    return Object.entries(node.status().state === "leader" ? (recordStore.record.secrets ?? {}) : {}).flatMap(
       ([name, { stage }]) =>
         ({
           next: [`the rotation of the secret ${name} isn't finished: run "quorate secret rotate ${name}"`],
@@ -87,7 +87,7 @@ export class NodeSecrets {
 
   /** Fetches the secrets that this node lacks. Returns false if no other node has the newest ones yet. */
   async catchUp(): Promise<boolean> {
-    const { config, paths, owner, keeper, node } = this.#options;
+    const { config, paths, owner, recordStore, node } = this.#options;
     if (this.#behind().length > 0) {
       const take = async (address: string): Promise<void> => {
         const reply = await manage(address, "secrets", {}, askTimeoutMs).catch(() => undefined);
@@ -98,7 +98,7 @@ export class NodeSecrets {
           writeLoginFiles(config, paths, owner);
         }
       };
-      await Promise.all(keeper.peers.map(take));
+      await Promise.all(recordStore.peers.map(take));
       await node.loadSettings();
     }
     writeLoginFiles(config, paths, owner);
@@ -142,7 +142,7 @@ export class NodeSecrets {
   }
 
   #behind(): Rotatable[] {
-    const { secrets: wanted } = this.#options.keeper.record;
+    const { secrets: wanted } = this.#options.recordStore.record;
     const states = wanted === undefined ? {} : this.#states();
     return rotatable.filter((name) => (states[name]?.version ?? Number.NaN) < (wanted?.[name]?.version ?? 0));
   }
@@ -162,8 +162,8 @@ export class NodeSecrets {
 
   /** The secrets of REST and of logins are sealed with the gateways' password, and those of backups with that of replication. */
   #note({ name, from, state: { version, value, next, former } }: RequestOf<"noteSecret">): Promise<unknown> {
-    const { config, keeper } = this.#options;
-    return keeper.change(({ record, invitations }) => {
+    const { config, recordStore } = this.#options;
+    return recordStore.change(({ record, invitations }) => {
       if (![from, version].includes(record.secrets?.[name]?.version ?? 0)) {
         // Frozen text: earlier releases read it (docs/errors-in-code.md).
         throw refuse(`somebody else has changed the secret ${name} meanwhile`, "concurrent_change");

@@ -5,7 +5,7 @@ import { openWith, sealWith } from "@quorate/config/sealing.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { OperationHandlers } from "@quorate/proto/management.ts";
 import { z } from "zod";
-import { type RecordKeeper, refuse } from "../cluster/record-store.ts";
+import { type RecordStore, refuse } from "../cluster/record-store.ts";
 import { passwordOf } from "../pooler/sealed.ts";
 
 type Recorded = NonNullable<ClusterRecord["logins"]>;
@@ -58,10 +58,10 @@ export function changedLogins(
 
 export const loginHandlers = (
   config: SidecarConfig,
-  keeper: RecordKeeper,
+  recordStore: RecordStore,
 ): Pick<OperationHandlers, "logins" | "putLogins"> => ({
   async logins() {
-    const { logins } = await keeper.refresh();
+    const { logins } = await recordStore.refresh();
     const lines = linesOf(config, logins);
     if (lines === undefined) {
       throw refuse(`${config.node.id} can't open the lines for pg_hba.conf: run "quorate login rules" again`);
@@ -69,7 +69,7 @@ export const loginHandlers = (
     return { settings: logins?.settings ?? {}, bindPassword: bindPasswordOf(config, logins), lines };
   },
   async putLogins(change) {
-    const { version } = await keeper.change(({ record, invitations }) => ({
+    const { version } = await recordStore.change(({ record, invitations }) => ({
       invitations,
       record: { ...record, logins: changedLogins(config, record.logins, change) },
     }));

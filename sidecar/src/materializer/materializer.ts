@@ -49,7 +49,7 @@ type MaterializerOptions = {
 
 const main = fileURLToPath(import.meta.resolve("@quorate/materializer/main.ts"));
 /** Polling at this interval finds a workflow that was started in SQL. The command line notifies the sidecar at once. */
-const lookMs = 15_000;
+const pollMs = 15_000;
 /** The first poll waits this long, because a new leader has more urgent work. */
 const settleMs = 300;
 const healthyAfterMs = 5_000;
@@ -69,7 +69,7 @@ export class Materializer implements Part {
   /** Is set from a start of the process until its end has been dealt with. `reason` is what it has said of a crash. */
   #run: { readonly leadership: string | undefined; reason?: string } | undefined;
   /** It doesn't wait for a query, so that one which hangs in an old term holds up no later term. */
-  readonly #ticker = new Ticker(lookMs, () => void this.#look());
+  readonly #ticker = new Ticker(pollMs, () => void this.#poll());
   #listing: Promise<Record<string, unknown>[]> | undefined;
   #ended = false;
 
@@ -156,7 +156,7 @@ export class Materializer implements Part {
     }
   }
 
-  async #look(): Promise<void> {
+  async #poll(): Promise<void> {
     const leadership = this.#leadership;
     if (this.#run !== undefined) {
       return;

@@ -9,7 +9,7 @@ let lastCheck: Promise<unknown> = Promise.resolve();
 /** Ends early if the callback returns false. It throws if it is aborted, or if a file can't be read. */
 export function checkAllPages(
   data: string,
-  found: (file: string, block: number) => Promise<boolean>,
+  onBadPage: (file: string, block: number) => Promise<boolean>,
   signal: AbortSignal,
 ): Promise<void> {
   const check = lastCheck.then(async () => {
@@ -23,7 +23,7 @@ export function checkAllPages(
     };
     for await (const file of relationFiles(data)) {
       const block = await firstBadBlock(data, file, undefined, pause);
-      if (block !== null && !(await found(file, block))) {
+      if (block !== null && !(await onBadPage(file, block))) {
         return;
       }
     }

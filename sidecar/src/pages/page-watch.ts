@@ -139,11 +139,11 @@ export class PageWatch {
       throw new Error("this data has no checksums");
     }
     let badFiles = 0;
-    const found = async (file: string, block: number): Promise<boolean> => {
-      await this.#found(file, block);
+    const onBadPage = async (file: string, block: number): Promise<boolean> => {
+      await this.#noteBadPage(file, block);
       return ++badFiles < maxBadFiles;
     };
-    await checkAllPages(this.#options.paths.data, found, signal);
+    await checkAllPages(this.#options.paths.data, onBadPage, signal);
     return badFiles;
   }
 
@@ -231,7 +231,7 @@ export class PageWatch {
       this.#suspects.delete(key);
       const block = this.#isNew(file) ? await firstBadBlock(paths.data, file, blocks) : null;
       if (block !== null && (await hasChecksums())) {
-        await this.#found(file, block);
+        await this.#noteBadPage(file, block);
       }
     }
   }
@@ -241,7 +241,7 @@ export class PageWatch {
     return bad.length < maxBadFiles && !bad.some((each) => each.file === file);
   }
 
-  async #found(file: string, block: number): Promise<void> {
+  async #noteBadPage(file: string, block: number): Promise<void> {
     const page = { file, block, ...(await namesOf(this.#options.postgres, file)) };
     if (!this.#isNew(file)) {
       return;

@@ -36,7 +36,7 @@ import { unseal } from "./sealed.ts";
 export const gatewayMain: string = fileURLToPath(import.meta.resolve("@quorate/gateway/main.ts"));
 const metricsTimeoutMs = 1_000;
 const stopTimeoutMs = 6_000;
-const lookIntervalMs = 1_000;
+const pollIntervalMs = 1_000;
 
 export type PoolerOptions = {
   readonly config: SidecarConfig;
@@ -75,7 +75,7 @@ export class Pooler implements Part {
   readonly #files: PoolerFiles;
   readonly #child: ChildRunner;
   readonly #asked = new Map<number, (text: string) => void>();
-  readonly #ticker = new Ticker(lookIntervalMs, () => this.#reconfigure());
+  readonly #ticker = new Ticker(pollIntervalMs, () => this.#reconfigure());
   #endTlsWatch: (() => void) | undefined;
   #complained = "";
   #sidecars: readonly SidecarAddress[];
@@ -112,7 +112,7 @@ export class Pooler implements Part {
       rmSync(this.#files.at("pid"), { force: true });
     }
     this.#files.copyTls();
-    this.#look();
+    this.#poll();
     this.#child.start();
     this.#ticker.start();
     const { tls } = config;
@@ -136,7 +136,7 @@ export class Pooler implements Part {
 
   #reconfigure(): void {
     const before = this.#upgrade?.systemIdentifier;
-    const hasChanged = this.#look();
+    const hasChanged = this.#poll();
     // Another cluster needs another process.
     if (before !== this.#upgrade?.systemIdentifier) {
       this.#succeed();
@@ -161,7 +161,7 @@ export class Pooler implements Part {
    * Rewrites the gateway's files, and returns true if one has changed. While no ruleset is known, the last list of
    * nodes stays.
    */
-  #look(): boolean {
+  #poll(): boolean {
     const { config, status } = this.#options;
     const ruleset = status().ruleset?.text;
     const { plan, stage } = this.#options.twin() ?? {};

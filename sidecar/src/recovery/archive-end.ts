@@ -53,11 +53,11 @@ async function endIn(
     }
     const { segments, histories } = await pgbackrest.listArchive(info.archiveId, (all) => all.slice(-1));
     const last = segments.reduce<ArchivedSegment | undefined>(
-      (most, each) => (each.name > (most?.name ?? "") ? each : most),
+      (highest, each) => (each.name > (highest?.name ?? "") ? each : highest),
       undefined,
     );
     const term = [...histories, last?.name ?? "0"].reduce(
-      (most, name) => Math.max(most, timelineOf(name)),
+      (highest, name) => Math.max(highest, timelineOf(name)),
       0,
     );
     return { term, last };

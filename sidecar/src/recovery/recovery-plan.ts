@@ -18,7 +18,7 @@ import {
 import { addressProperties } from "@quorate/orchestrator/addresses.ts";
 import type { NodeStatus } from "@quorate/proto";
 import type { ReplyOf } from "@quorate/proto/management.ts";
-import { type RecordKeeper, refuse } from "../cluster/record-store.ts";
+import { type RecordStore, refuse } from "../cluster/record-store.ts";
 import { leadsWithQuorum } from "../roles.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
 import { archiveEnd } from "./archive-end.ts";
@@ -28,7 +28,7 @@ import { hasNoTail, lossOf, placesOf, type Sighted, sight, sightedBy, tailOf } f
 export type Planner = {
   readonly config: SidecarConfig;
   readonly node: SidecarNode;
-  readonly keeper: RecordKeeper;
+  readonly recordStore: RecordStore;
 };
 
 export type Plan = ReplyOf<"planRecovery">;
@@ -50,18 +50,18 @@ const rulesetsOf = (statuses: readonly NodeStatus[]): Ruleset[] =>
   rulesetsIn(...statuses.flatMap(({ ruleset, pending }) => [ruleset?.text, pending?.text]));
 
 /** The nodes that this one knows, and then those that only they know. */
-async function sightAll({ node, keeper }: Planner, region: string | undefined): Promise<Sighted[]> {
+async function sightAll({ node, recordStore }: Planner, region: string | undefined): Promise<Sighted[]> {
   const own = node.status();
   const sighted = [sightedBy(own)];
   const tail = rulesetsIn(...(tailOf(own, node.commands.scanned) ?? []));
   for (;;) {
     const statuses = sighted.flatMap(({ status }) => status ?? []);
-    const rulesets = [...rulesetsIn(keeper.record.recovery?.ruleset), ...rulesetsOf(statuses), ...tail];
-    const known = [...keeper.record.nodes, ...rulesets.flatMap(({ cohort }) => cohort)];
+    const rulesets = [...rulesetsIn(recordStore.record.recovery?.ruleset), ...rulesetsOf(statuses), ...tail];
+    const known = [...recordStore.record.nodes, ...rulesets.flatMap(({ cohort }) => cohort)];
     const isNear = (id: string): boolean =>
       region === undefined || known.some((each) => each.id === id && each.region === region);
-    const places = placesOf(keeper.record, rulesets).filter(
-      ({ id }) => !keeper.record.formerIds.includes(id) && !sighted.some(({ remnant }) => remnant.id === id),
+    const places = placesOf(recordStore.record, rulesets).filter(
+      ({ id }) => !recordStore.record.formerIds.includes(id) && !sighted.some(({ remnant }) => remnant.id === id),
     );
     if (places.length === 0) {
       return sighted;
@@ -74,7 +74,7 @@ async function sightAll({ node, keeper }: Planner, region: string | undefined): 
 
 /** The records come last: each era that has left a term in a status or in the archive is in one of them. */
 async function survey(planner: Planner, region: string | undefined) {
-  const { config, node, keeper } = planner;
+  const { config, node, recordStore } = planner;
   const { systemIdentifier, node: self } = node.status();
   const [sighted, archive] = await Promise.all([
     sightAll(planner, region),
@@ -84,11 +84,11 @@ async function survey(planner: Planner, region: string | undefined) {
     sighted.map(({ status }) =>
       status === undefined || status.node === self
         ? undefined
-        : keeper.exchange(hostPort(status.host, status.grpcPort)),
+        : recordStore.exchange(hostPort(status.host, status.grpcPort)),
     ),
   );
   const nodes = sighted.map((each, at): Surveyed => {
-    const record = each.remnant.id === self ? keeper.record : others[at];
+    const record = each.remnant.id === self ? recordStore.record : others[at];
     if (each.status !== undefined && record === undefined) {
       throw refuse(`${each.remnant.id} has stopped answering: run the command again. Nothing was changed`);
     }
@@ -115,16 +115,16 @@ function isDone(
 }
 
 export async function planRecovery(planner: Planner, region: string | undefined): Promise<Planned> {
-  const { config, node, keeper } = planner;
+  const { config, node, recordStore } = planner;
   if (node.hold !== undefined) {
     throw refuse(node.hold);
   }
   const { nodes, archive } = await survey(planner, region);
-  const { record } = keeper;
+  const { record } = recordStore;
   const statuses = nodes.flatMap(({ status }) => status ?? []);
   const [own = node.status()] = statuses;
   const ahead = statuses.reduce(
-    (most, each) => ((each.ruleset?.version ?? 0) > (most.ruleset?.version ?? 0) ? each : most),
+    (highest, each) => ((each.ruleset?.version ?? 0) > (highest.ruleset?.version ?? 0) ? each : highest),
     own,
   );
   const tail = tailOf(ahead, ahead === own ? node.commands.scanned : undefined);

@@ -41,7 +41,8 @@ export class Recovery {
   }
 
   get warnings(): string[] {
-    const { node } = this.#options;
+    const { recordStore, node } = this.#options;
+    const isOpen = recordStore.record.recovery?.isDone === false;
     const behind =
       "it is fenced, because the cluster has gone on without it. Its data will be put aside, and copied again";
     return [
@@ -51,7 +52,7 @@ export class Recovery {
   }
 
   async #begin({ lost, region }: RequestOf<"beginRecovery">): Promise<Plan> {
-    const { node, keeper } = this.#options;
+    const { node, recordStore } = this.#options;
     const { plan, decision } = await planRecovery(this.#options, region);
     if (decision === undefined) {
       return plan;
@@ -59,9 +60,9 @@ export class Recovery {
     if (lost !== undefined && plan.lost.toSorted().join() !== lost.toSorted().join()) {
       throw refuse("other nodes answer now than a moment ago: run the command again. Nothing was changed");
     }
-    await keeper.adopt(decision);
+    await recordStore.adopt(decision);
     const era = eraIn(decision);
-    if (era === undefined || !isSameEra(era, eraIn(keeper.record))) {
+    if (era === undefined || !isSameEra(era, eraIn(recordStore.record))) {
       throw refuse("another command has begun meanwhile: run this one again. Nothing was changed");
     }
     const { loss } = plan;
@@ -70,16 +71,16 @@ export class Recovery {
       "an operator has given up the quorum: a new era begins",
     );
     // A node that can be told, but whose answers don't arrive, is fenced by this.
-    for (const address of keeper.peers) {
-      void keeper.exchange(address);
+    for (const address of recordStore.peers) {
+      void recordStore.exchange(address);
     }
     return { ...plan, stage: "begun" };
   }
 
   /** Is called every second, and when the record has changed. */
   look(): void {
-    const { keeper, node } = this.#options;
-    const { recovery } = keeper.record;
+    const { recordStore, node } = this.#options;
+    const { recovery } = recordStore.record;
     const era = recovery?.isDone === false ? eraIn({ recovery }) : undefined;
     if (recovery === undefined || era === undefined || this.#isWorking || node.hold !== undefined) {
       return;
@@ -96,7 +97,7 @@ export class Recovery {
         }
         this.#problem = problem;
         this.#isWorking = false;
-        if (keeper.record.recovery !== recovery) {
+        if (recordStore.record.recovery !== recovery) {
           this.look();
         }
       });
@@ -118,18 +119,18 @@ export class Recovery {
 
   /** Tells the other founders. Returns the era that each founder has then. */
   async #tell({ first }: Era): Promise<Map<string, Era | undefined>> {
-    const { config, keeper } = this.#options;
+    const { config, recordStore } = this.#options;
     const asked = addressesOf([first]).map(async ({ id, grpc }) => {
-      const record = id === config.node.id ? keeper.record : await keeper.exchange(grpc);
+      const record = id === config.node.id ? recordStore.record : await recordStore.exchange(grpc);
       return [id, eraIn(record)] as const;
     });
     return new Map(await Promise.all(asked));
   }
 
   async #choose(era: Era): Promise<void> {
-    const { keeper } = this.#options;
+    const { recordStore } = this.#options;
     const stored = await this.#tell(era);
-    const { record } = keeper;
+    const { record } = recordStore;
     if (
       record.recovery === undefined ||
       !isSameEra(era, eraIn(record)) ||
@@ -143,7 +144,7 @@ export class Recovery {
         `no agreement from ${lacking.join(", ")}. If one is gone, or two commands have met, run the command again`,
       );
     }
-    await keeper.adopt({
+    await recordStore.adopt({
       ...record,
       version: record.version + 1,
       recovery: { ...record.recovery, isChosen: true },
@@ -195,7 +196,7 @@ export class Recovery {
 
   /** Only the era's leader calls this. */
   async #finish(recovery: RecordedRecovery, era: Era): Promise<void> {
-    await this.#options.keeper.change((stored) => {
+    await this.#options.recordStore.change((stored) => {
       if (!isSameEra(era, eraIn(stored.record))) {
         throw refuse("a later era has begun");
       }

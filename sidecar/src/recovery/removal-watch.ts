@@ -22,7 +22,7 @@ import { isOfLaterEra } from "@quorate/consensus";
 import { connectSidecar } from "@quorate/proto";
 import { manage } from "@quorate/proto/management.ts";
 import { z } from "zod";
-import type { RecordKeeper } from "../cluster/record-store.ts";
+import type { RecordStore } from "../cluster/record-store.ts";
 import type { Part, SidecarEvent } from "../part.ts";
 import { followsLeader, workingNodes } from "../roles.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
@@ -35,9 +35,9 @@ import { archiveEnd } from "./archive-end.ts";
 const removalSchema = z.object({ reason: z.string(), term: z.int().optional() });
 type Removal = z.infer<typeof removalSchema>;
 
-export type StandingOptions = {
+export type RemovalWatchOptions = {
   readonly config: SidecarConfig;
-  readonly keeper: RecordKeeper;
+  readonly recordStore: RecordStore;
   readonly node: () => SidecarNode;
   readonly changed: () => void;
 };
@@ -57,8 +57,8 @@ async function promisedTermOf(node: RecordedNode): Promise<number> {
   return status?.promisedTerm ?? 0;
 }
 
-export class Standing implements Part {
-  readonly #options: StandingOptions;
+export class RemovalWatch implements Part {
+  readonly #options: RemovalWatchOptions;
   #removal: Removal | undefined;
   #isAsking = false;
   #isFetching = false;
@@ -66,7 +66,7 @@ export class Standing implements Part {
   #asked = "";
   #listed = "";
 
-  constructor(options: StandingOptions) {
+  constructor(options: RemovalWatchOptions) {
     this.#options = options;
   }
 
@@ -86,7 +86,7 @@ export class Standing implements Part {
   noticed(event: SidecarEvent): void {
     if (event.kind === "answered" && event.code === "other_era" && !this.#isFetching) {
       this.#isFetching = true;
-      void this.#options.keeper
+      void this.#options.recordStore
         .askPeers()
         .catch((error: unknown) => this.#options.node().logger.warn({ err: error }, "can't store the record"))
         .finally(() => {
@@ -100,9 +100,9 @@ export class Standing implements Part {
   }
 
   get #others(): RecordedNode[] {
-    const { config, keeper } = this.#options;
+    const { config, recordStore } = this.#options;
     const applies = config.machine !== undefined && config.isTwin !== true;
-    return applies ? keeper.record.nodes.filter(({ id }) => id !== config.node.id) : [];
+    return applies ? recordStore.record.nodes.filter(({ id }) => id !== config.node.id) : [];
   }
 
   /**
@@ -148,7 +148,7 @@ export class Standing implements Part {
     const node = this.#options.node();
     const hear = async (other: RecordedNode): Promise<boolean> => {
       try {
-        await this.#options.keeper.adopt(await manage(addressOf(other), "record", {}, askTimeoutMs));
+        await this.#options.recordStore.adopt(await manage(addressOf(other), "record", {}, askTimeoutMs));
         return true;
       } catch (error) {
         if (conditionOf(error) === "certificate_revoked") {
@@ -178,13 +178,13 @@ export class Standing implements Part {
   }
 
   async #lookIntoArchive(): Promise<void> {
-    const { config, keeper } = this.#options;
+    const { config, recordStore } = this.#options;
     const node = this.#options.node();
     if (config.backup === undefined || node.promise === null || !node.data.exists()) {
       return;
     }
     const end = await archiveEnd(config, await node.data.systemIdentifier());
-    const known = (): number => Math.max(node.promise?.term ?? 0, keeper.record.recovery?.term ?? 0);
+    const known = (): number => Math.max(node.promise?.term ?? 0, recordStore.record.recovery?.term ?? 0);
     if (typeof end === "object" && isOfLaterEra(end.term, known()) && !(await this.#isAcceptedIn(end.term))) {
       const reason = `The archive shows that the cluster was recovered without it, in term ${end.term}`;
       await this.#remove({ reason, term: end.term });

@@ -115,7 +115,7 @@ export async function lossOf(
   const term = Math.max(...survivors.map((each) => each.term));
   const newest = survivors.filter((each) => each.term === term);
   const end = newest.reduce(
-    (most, { flushedLsn }) => (flushedLsn !== null && flushedLsn > most ? flushedLsn : most),
+    (highest, { flushedLsn }) => (flushedLsn !== null && flushedLsn > highest ? flushedLsn : highest),
     lsn(0),
   );
   const last = typeof archive === "object" ? archive.last : undefined;

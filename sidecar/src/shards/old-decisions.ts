@@ -19,7 +19,7 @@ const forgetSql = `select quorate.forget_decisions((select coalesce(max(begun_ms
   from quorate.shards join quorate.shard using (name) where identifier = quorate.own_identifier()`;
 /** When a backup expires, the decisions of many days go at once. Each batch is a short transaction. */
 const batchRows = 10_000;
-const mostBatches = 1_000;
+const maxBatches = 1_000;
 
 /** `backups` is undefined if the shard makes none. */
 export function neededSinceMs(
@@ -56,7 +56,7 @@ export async function forgetOldDecisions(sql: Sql, shards: Shards, nowMs: number
   const neededMs = Math.min(nowMs, ...replies.map((reply) => reply.neededSinceMs)) - marginMs;
   const beforeMs = Math.floor(neededMs / stepMs) * stepMs;
   for (const database of beforeMs > 0 ? await shardedDatabases(sql) : []) {
-    for (let batch = 0, removed = batchRows; removed === batchRows && batch < mostBatches; batch++) {
+    for (let batch = 0, removed = batchRows; removed === batchRows && batch < maxBatches; batch++) {
       const [row] = await sql<{ removed: number }>(database, forgetSql, [beforeMs, batchRows]);
       removed = row?.removed ?? 0;
     }

@@ -41,7 +41,7 @@ const preparedSql = `select gid as name, database::text,
 /** Every distributed transaction is prepared for a moment. That is no news. */
 const doubtAfterMs = 1_000;
 /** The limit applies to each decider, so that a silent one holds up no other. */
-const mostAsked = 50;
+const maxAsked = 50;
 /** These errors mean that the gateway has come back, and has finished the transaction or is doing so. */
 const finishedByOthers: readonly (string | undefined)[] = ["42704", "55000"];
 
@@ -89,12 +89,12 @@ export class Resolver {
    * asks about those that it sees for the first time.
    */
   look(urgent: boolean): Promise<void> {
-    const look = this.#looks.then(() => this.#look(urgent));
+    const look = this.#looks.then(() => this.#poll(urgent));
     this.#looks = look.catch(() => undefined);
     return look;
   }
 
-  async #look(urgent: boolean): Promise<void> {
+  async #poll(urgent: boolean): Promise<void> {
     this.#firstLookMs ??= this.#parts.nowMs(); // a new leader's first connection may take seconds
     const rows = await this.#parts.sql<Prepared>("postgres", preparedSql);
     const nowMs = this.#parts.nowMs();
@@ -109,7 +109,7 @@ export class Resolver {
       }
     }
     for (const cases of Map.groupBy(this.#cases.values(), ({ doubt }) => doubt.decider).values()) {
-      let room = mostAsked - cases.filter(({ progress }) => progress.state === "asking").length;
+      let room = maxAsked - cases.filter(({ progress }) => progress.state === "asking").length;
       // They take turns, so that those that always fail don't use up the limit.
       const waiting = cases.filter(({ progress }) => progress.state === "waiting");
       for (const each of waiting.sort((a, b) => a.progress.askedMs - b.progress.askedMs)) {

@@ -28,7 +28,7 @@ export interface PointShards {
   list(shard: string, point: Point): Promise<unknown>;
 }
 
-export type PointKeeperOptions = {
+export type RestorePointSchedulerOptions = {
   readonly home: string;
   readonly shards: PointShards;
   readonly lister: Lister;
@@ -77,14 +77,14 @@ const archiveWaitMs = 600_000;
 const maxTries = 2;
 /** A new leader archives what the last one has left out after 10 s. */
 const repairWaitMs = 15_000;
-const repairLookMs = 1_000;
+const repairPollMs = 1_000;
 /** The points among which one before a gap is looked for. */
 const maxEarlier = 1_000;
-const idleLookMs = 1_000;
-const segmentLookMs = 10_000;
+const idlePollMs = 1_000;
+const segmentPollMs = 10_000;
 
-export class PointKeeper {
-  readonly #options: PointKeeperOptions;
+export class RestorePointScheduler {
+  readonly #options: RestorePointSchedulerOptions;
   #beganMs = Date.now();
   #hasRead = false;
   /** This time is by `performance.now()`. */
@@ -93,7 +93,7 @@ export class PointKeeper {
   #completeUntilMs = 0;
   #problem: string | null = null;
 
-  constructor(options: PointKeeperOptions) {
+  constructor(options: RestorePointSchedulerOptions) {
     this.#options = options;
   }
 
@@ -143,7 +143,7 @@ export class PointKeeper {
       await this.#forgetIfMoved();
       if (!this.isNeeded) {
         [this.#beganMs, this.#completeUntilMs, this.#problem] = [startedMs, 0, null];
-        return idleLookMs;
+        return idlePollMs;
       }
       const isIntervalOver = performance.now() >= this.#intervalEndMs;
       const next = await this.#nextPoint(isIntervalOver);
@@ -167,7 +167,7 @@ export class PointKeeper {
       throw error;
     }
     // A timer may fire a millisecond early.
-    return Math.min(segmentLookMs, Math.max(0, this.#intervalEndMs - performance.now()) + 2);
+    return Math.min(segmentPollMs, Math.max(0, this.#intervalEndMs - performance.now()) + 2);
   }
 
   /**
@@ -200,7 +200,7 @@ export class PointKeeper {
       if (lack.lasts || performance.now() >= deadlineMs) {
         throw backupErrors.error("no_restore_point", `no restore point was made, because ${lack.problem}`);
       }
-      await sleep(repairLookMs, signal);
+      await sleep(repairPollMs, signal);
     }
   }
 

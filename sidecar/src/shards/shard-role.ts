@@ -6,19 +6,19 @@ import { isShard, ShardList, type ShardPlace } from "@quorate/config/shard-list.
 import type { Announcement } from "@quorate/config/topology.ts";
 import type { Description } from "@quorate/proto/management.ts";
 import { addShards, type ShardHandlers, ShardRefusal } from "@quorate/proto/shards.ts";
-import type { RecordKeeper } from "../cluster/record-store.ts";
+import type { RecordStore } from "../cluster/record-store.ts";
 import type { Part } from "../part.ts";
 import type { ShardService, ShardServiceOptions } from "./shard-service.ts";
-import type { TopologyKeeper } from "./topology-sync.ts";
+import type { TopologySync } from "./topology-sync.ts";
 
-export type ShardRoleOptions = Omit<ShardServiceOptions, "topology"> & { readonly keeper: RecordKeeper };
+export type ShardRoleOptions = Omit<ShardServiceOptions, "topology"> & { readonly recordStore: RecordStore };
 
 export class ShardRole implements Part {
   readonly #options: ShardRoleOptions;
   readonly #list: ShardList;
   #starting: Promise<void> | undefined;
   #service: ShardService | undefined;
-  #topology: TopologyKeeper | undefined;
+  #topology: TopologySync | undefined;
   #ended = false;
 
   constructor(options: ShardRoleOptions) {
@@ -46,19 +46,19 @@ export class ShardRole implements Part {
   }
 
   async #start(): Promise<void> {
-    const [{ ShardService }, { TopologyKeeper }] = await Promise.all([
+    const [{ ShardService }, { TopologySync }] = await Promise.all([
       import("./shard-service.ts"),
       import("./topology-sync.ts"),
     ]);
     if (this.#ended) {
       return;
     }
-    const { keeper } = this.#options;
-    this.#service = new ShardService({ ...this.#options, topology: () => keeper.record.topology });
+    const { recordStore } = this.#options;
+    this.#service = new ShardService({ ...this.#options, topology: () => recordStore.record.topology });
     this.#service.noticed();
     // The record of a twin still has the addresses of the old shards.
     const keepsTopology = this.#list.isRecord && this.#options.config.isTwin !== true;
-    this.#topology = keepsTopology ? new TopologyKeeper(this.#options) : undefined;
+    this.#topology = keepsTopology ? new TopologySync(this.#options) : undefined;
     this.#topology?.start();
   }
 
@@ -72,14 +72,14 @@ export class ShardRole implements Part {
    * before that is never trusted.
    */
   othersForGateway(): ShardPlace[] | undefined {
-    const { config, keeper } = this.#options;
-    return (config.shards ?? keeper.record.shards) === undefined ? undefined : this.#list.others();
+    const { config, recordStore } = this.#options;
+    return (config.shards ?? recordStore.record.shards) === undefined ? undefined : this.#list.others();
   }
 
   /** Returns the shards as JSON for standalone gateways, or an empty text if this cluster is not the home of shards. */
   readonly announcement = (): string => {
-    const { config, keeper } = this.#options;
-    if (keeper.record.shards === undefined) {
+    const { config, recordStore } = this.#options;
+    if (recordStore.record.shards === undefined) {
       return "";
     }
     const places = this.#list.read().places.map(({ name, sidecars }) => ({
@@ -97,7 +97,7 @@ export class ShardRole implements Part {
     const hasFile = this.#options.config.shardsFile !== undefined;
     const { places = [], problem } =
       hasFile || (this.#list.isRecord && this.isShard) ? this.#list.read() : { problem: undefined };
-    const { restore } = this.#options.keeper.record;
+    const { restore } = this.#options.recordStore.record;
     const isRestoring = restore !== undefined && !hasFile && this.#options.status().state === "leader";
     return {
       shards: hasFile || places.length > 1 ? [...places] : undefined,

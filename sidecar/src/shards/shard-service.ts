@@ -17,7 +17,7 @@ import { answerOutcome, answerTakeBlock, checkAsker } from "./answers.ts";
 import { Blocks } from "./blocks.ts";
 import { forgetOldDecisions, neededSinceMs } from "./old-decisions.ts";
 import { OtherShards } from "./other-shards.ts";
-import { PointKeeper } from "./restore-point-scheduler.ts";
+import { RestorePointScheduler } from "./restore-point-scheduler.ts";
 import { type Lister, listerOfTwo, PointLister } from "./point-lister.ts";
 import { missingBefore } from "./point-reach.ts";
 import { Resolver } from "./resolver.ts";
@@ -48,16 +48,16 @@ type Leadership = {
   readonly over: AbortController;
   readonly lister: Lister | undefined;
   /** Undefined unless this is home, and makes backups. */
-  readonly points: () => PointKeeper | undefined;
+  readonly points: () => RestorePointScheduler | undefined;
 };
 
 /** The resolver polls at this interval, and sooner when a transaction becomes old enough to be aborted. */
-const lookMs = 500;
+const pollMs = 500;
 /**
  * A leader that hands over polls this often, because running transactions may wait for prepared ones, and all new
  * ones wait for the running ones.
  */
-const shortestLookMs = 50;
+const minPollMs = 50;
 const blocksMs = 200;
 const slowBlocksMs = 1_000;
 const forgetMs = 60_000;
@@ -91,7 +91,7 @@ export class ShardService {
     );
   }
 
-  get points(): PointKeeper | undefined {
+  get points(): RestorePointScheduler | undefined {
     return this.#leadership?.points();
   }
 
@@ -191,12 +191,12 @@ export class ShardService {
     const over = new AbortController();
     const repeat = this.#repeat.bind(this, over.signal);
     let isNew = true;
-    repeat("look for transactions in doubt", 0, lookMs, async () => {
+    repeat("look for transactions in doubt", 0, pollMs, async () => {
       await resolver.look(isNew || status().quiesced);
       isNew = false;
       return status().quiesced
-        ? shortestLookMs
-        : Math.max(shortestLookMs, Math.min(lookMs, resolver.nextDueInMs));
+        ? minPollMs
+        : Math.max(minPollMs, Math.min(pollMs, resolver.nextDueInMs));
     });
     repeat("fetch values of sequences", 0, slowBlocksMs, async () => {
       const databases = await blocks.turn();
@@ -224,7 +224,7 @@ export class ShardService {
     const { cluster: home, backup } = this.#options.config;
     const timeoutMs = (backup?.archive.timeoutSeconds ?? 0) * 1_000;
     const intervalMs = Math.min(maxPointMs, Math.max(minPointMs, timeoutMs));
-    let points: PointKeeper | undefined;
+    let points: RestorePointScheduler | undefined;
     let leadsHome: boolean | undefined;
     const retryMs = Math.min(intervalMs, pointRetryMs);
     const isAlone = (): boolean => this.#options.topology() !== undefined && this.#others.all().length === 0;
@@ -235,7 +235,7 @@ export class ShardService {
       if (leadsHome !== true) {
         return leadsHome === undefined ? slowBlocksMs : maxPointMs;
       }
-      points ??= new PointKeeper({ home, shards: this.#leaders, lister, isAlone, intervalMs, signal });
+      points ??= new RestorePointScheduler({ home, shards: this.#leaders, lister, isAlone, intervalMs, signal });
       return points.turn();
     });
     return () => (points?.isNeeded === true ? points : undefined);

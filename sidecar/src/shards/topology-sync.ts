@@ -10,33 +10,33 @@ import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { Topology } from "@quorate/config/topology.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { manage } from "@quorate/proto/management.ts";
-import type { RecordKeeper } from "../cluster/record-store.ts";
+import type { RecordStore } from "../cluster/record-store.ts";
 import { takeTopology } from "../cluster/topology-handlers.ts";
 import { leadsWithQuorum } from "../roles.ts";
 import { asOperator } from "../trust/certificate-manager.ts";
 
-export type TopologyKeeperOptions = {
+export type TopologySyncOptions = {
   readonly config: SidecarConfig;
-  readonly keeper: RecordKeeper;
+  readonly recordStore: RecordStore;
   readonly status: () => NodeStatus;
   readonly logger: Logger;
 };
 
-const lookMs = 1_000;
+const pollMs = 1_000;
 const askTimeoutMs = 5_000;
 /** A new shard needs a while to get its first leader. */
 const patienceMs = 30_000;
 
-export class TopologyKeeper {
-  readonly #options: TopologyKeeperOptions;
+export class TopologySync {
+  readonly #options: TopologySyncOptions;
   /** For each shard, this has the term and the topology that its leader has accepted. */
   readonly #told = new Map<string, string>();
   readonly #failingSinceMs = new Map<string, number>();
   /** Each shard has its own exchange, so that a silent one holds up no other. */
   readonly #busy = new Set<string>();
-  readonly #ticker = new Ticker(lookMs, () => this.#look());
+  readonly #ticker = new Ticker(pollMs, () => this.#poll());
 
-  constructor(options: TopologyKeeperOptions) {
+  constructor(options: TopologySyncOptions) {
     this.#options = options;
   }
 
@@ -55,10 +55,10 @@ export class TopologyKeeper {
       .map(([shard]) => `no leader of ${shard} has taken the present addresses of the shards`);
   }
 
-  #look(): void {
-    const { config, keeper, status } = this.#options;
+  #poll(): void {
+    const { config, recordStore, status } = this.#options;
     const now = status();
-    const { topology, version } = keeper.record;
+    const { topology, version } = recordStore.record;
     const isListed = topology?.shards.some(({ name }) => name === config.cluster) === true;
     const places = topology !== undefined && isListed && leadsWithQuorum(now) ? placesIn(topology) : [];
     for (const shard of this.#failingSinceMs.keys()) {

@@ -8,10 +8,10 @@ import { Ticker } from "@quorate/common/internal/ticker.ts";
 import { hostPaths, leaveRootOn } from "@quorate/config/host-config.ts";
 import { forCluster, useClientAccess } from "@quorate/proto";
 import { serveNode } from "../run.ts";
-import { blameNode, Residents } from "./shared-nodes.ts";
+import { blameNode, SharedNodes } from "./shared-nodes.ts";
 import { servedIn, urgentFirst } from "./served.ts";
 
-const lookMs = 5_000;
+const pollMs = 5_000;
 const startsAtOnce = 3;
 const startMs = 1_000;
 
@@ -33,9 +33,9 @@ useClientAccess({ tls: paths.tls, cluster: "-" });
 // Only a few nodes start at a time, so that the first ones answer quickly while the others load. A start that hangs
 // loses its lane.
 const lanes: Promise<unknown>[] = [];
-const residents = new Residents((cluster, home) => {
+const nodes = new SharedNodes((cluster, processHost) => {
   const turn = Promise.resolve(lanes.length < startsAtOnce ? undefined : lanes.shift());
-  const served = turn.then(() => forCluster(cluster, () => serveNode(paths.nodeConfig(cluster), home)));
+  const served = turn.then(() => forCluster(cluster, () => serveNode(paths.nodeConfig(cluster), processHost)));
   lanes.push(
     turn.then(() => Promise.race([Promise.allSettled([served]), sleep(startMs)])).then(() => nextTurn()),
   );
@@ -51,22 +51,22 @@ process.on("uncaughtException", (error) => {
 
 function look(): void {
   try {
-    residents.want(servedIn(paths));
+    nodes.want(servedIn(paths));
   } catch (error) {
     log.error({ err: error }, "can't read which nodes to serve: the present ones continue");
   }
 }
 
 const watcher = watch(paths.served, look);
-const ticker = new Ticker(lookMs, look);
+const ticker = new Ticker(pollMs, look);
 ticker.start();
-residents.want(urgentFirst(paths));
+nodes.want(urgentFirst(paths));
 
 const reasons = { SIGTERM: "SIGTERM", SIGINT: "SIGINT", SIGUSR2: "SIGUSR2", SIGHUP: "restart" };
 for (const [signal, why] of Object.entries(reasons)) {
   process.on(signal, () => {
     watcher.close();
     void ticker.stop();
-    void residents.stop(why).then(() => process.exit(0));
+    void nodes.stop(why).then(() => process.exit(0));
   });
 }

@@ -5,13 +5,13 @@
  */
 import { AsyncLocalStorage } from "node:async_hooks";
 import { type Logger, restartPauseMs, sleep } from "@quorate/common";
-import type { Home, WakeTurn } from "../process-host.ts";
+import type { ProcessHost, WakeTurn } from "../process-host.ts";
 import { WakeTurns } from "./wake-turns.ts";
 
-const current = new AsyncLocalStorage<Stay>();
+const current = new AsyncLocalStorage<NodeRun>();
 const healthyAfterMs = 10_000;
 
-class Stay implements Home {
+class NodeRun implements ProcessHost {
   readonly isShared = true;
   /** Hundreds of busy backends must not starve the one thread that all nodes need, nor the gateway. */
   readonly postgresNiceness = 7;
@@ -64,20 +64,20 @@ class Stay implements Home {
  * must end.
  */
 export function blameNode(error: unknown): boolean {
-  const stay = current.getStore();
-  stay?.fail(error);
-  return stay !== undefined;
+  const nodeRun = current.getStore();
+  nodeRun?.fail(error);
+  return nodeRun !== undefined;
 }
 
-export class Residents {
-  readonly #serve: (cluster: string, home: Home) => Promise<void>;
+export class SharedNodes {
+  readonly #serve: (cluster: string, processHost: ProcessHost) => Promise<void>;
   readonly #log: Logger;
-  readonly #stays = new Map<string, Stay>();
+  readonly #runs = new Map<string, NodeRun>();
   readonly #keeping = new Map<string, Promise<void>>();
   readonly #turns = new WakeTurns();
   #wanted: ReadonlySet<string> = new Set();
 
-  constructor(serve: (cluster: string, home: Home) => Promise<void>, log: Logger) {
+  constructor(serve: (cluster: string, processHost: ProcessHost) => Promise<void>, log: Logger) {
     this.#serve = serve;
     this.#log = log;
   }
@@ -85,9 +85,9 @@ export class Residents {
   /** Serves the nodes of these clusters. The sidecars of other nodes end, and their Postgres continues. */
   want(clusters: readonly string[]): void {
     this.#wanted = new Set(clusters);
-    for (const [cluster, stay] of this.#stays) {
+    for (const [cluster, nodeRun] of this.#runs) {
       if (!this.#wanted.has(cluster)) {
-        stay.exit();
+        nodeRun.exit();
       }
     }
     for (const cluster of clusters.filter((each) => !this.#keeping.has(each))) {
@@ -98,8 +98,8 @@ export class Residents {
   /** Stops all nodes, as if each one's own process had got this signal. */
   async stop(why: string): Promise<void> {
     this.#wanted = new Set();
-    for (const stay of this.#stays.values()) {
-      stay.stop(why);
+    for (const nodeRun of this.#runs.values()) {
+      nodeRun.stop(why);
     }
     await Promise.all(this.#keeping.values());
   }
@@ -110,20 +110,20 @@ export class Residents {
     while (this.#wanted.has(cluster)) {
       const turn: WakeTurn = {
         take: () =>
-          this.#stays.get(cluster) === stay && this.#turns.take(turn, this.#wanted.size, performance.now()),
+          this.#runs.get(cluster) === nodeRun && this.#turns.take(turn, this.#wanted.size, performance.now()),
         changed: (isSuspended) => this.#turns.changed(turn, isSuspended),
       };
-      const [stay, startedMs] = [new Stay(log, turn), performance.now()];
-      this.#stays.set(cluster, stay);
+      const [nodeRun, startedMs] = [new NodeRun(log, turn), performance.now()];
+      this.#runs.set(cluster, nodeRun);
       try {
-        await stay.run(() => this.#serve(cluster, stay));
+        await nodeRun.run(() => this.#serve(cluster, nodeRun));
       } catch (error) {
         return log.error(
           { err: error },
           "this node can't be released: it is served when the process starts again",
         );
       } finally {
-        this.#stays.delete(cluster);
+        this.#runs.delete(cluster);
         this.#turns.changed(turn, true);
       }
       quickEnds = performance.now() - startedMs < healthyAfterMs ? quickEnds + 1 : 0;

@@ -4,10 +4,10 @@
  * because a suspended node writes nothing. It is pure.
  */
 
-const fewest = 4;
+const minTurns = 4;
 const nodesPerTurn = 50;
 /** A turn expires after this time, because clients may have come and keep the node awake for good. */
-export const longestTurnMs = 6 * 3_600_000;
+export const maxTurnMs = 6 * 3_600_000;
 
 export class WakeTurns {
   /** The node that has waited longest comes first. */
@@ -17,11 +17,11 @@ export class WakeTurns {
   /** A node that is refused keeps its place in the queue, and asks again. `nodes` counts all nodes of this host. */
   take(node: object, nodes: number, nowMs: number): boolean {
     for (const [holder, sinceMs] of this.#sinceMs) {
-      if (nowMs - sinceMs >= longestTurnMs) {
+      if (nowMs - sinceMs >= maxTurnMs) {
         this.#sinceMs.delete(holder);
       }
     }
-    const free = Math.max(fewest, Math.floor(nodes / nodesPerTurn)) - this.#sinceMs.size;
+    const free = Math.max(minTurns, Math.floor(nodes / nodesPerTurn)) - this.#sinceMs.size;
     this.#waiting.add(node);
     if (free <= 0 || [...this.#waiting].indexOf(node) >= free) {
       return false;

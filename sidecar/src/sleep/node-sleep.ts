@@ -14,8 +14,8 @@ import type { Supervisor } from "../supervisor.ts";
 import { removeOldHistories } from "./old-histories.ts";
 
 /** A node wakes at least this often, because only a running Postgres shows that its data still works. */
-const longestSleepMs = 24 * 3_600_000;
-const lookMs = 30_000;
+const maxSleepMs = 24 * 3_600_000;
+const pollMs = 30_000;
 const shedMs = 10_000;
 
 export type NodeSleepOptions = {
@@ -41,7 +41,7 @@ export class NodeSleep {
   readonly #listeners: ((isSuspended: boolean) => void)[] = [];
   #drain: AbortController | undefined;
   /** It doesn't wait for a check, so that a volume that hangs doesn't keep the node from waking on time. */
-  readonly #ticker = new Ticker(lookMs, () => void this.look());
+  readonly #ticker = new Ticker(pollMs, () => void this.look());
   #shedding: NodeJS.Timeout | undefined;
 
   constructor(node: SleepingNode, options: NodeSleepOptions) {
@@ -115,7 +115,7 @@ export class NodeSleep {
     const { ruleset } = this.#node.status();
     const { backup } = this.#options;
     const wakeAtMs = Math.min(
-      Date.now() + longestSleepMs,
+      Date.now() + maxSleepMs,
       backup === undefined ? Infinity : nextWorkMs(backup, checkedAtMs),
     );
     const kept = ruleset && { version: ruleset.version, text: ruleset.text };

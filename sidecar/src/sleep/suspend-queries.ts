@@ -37,7 +37,7 @@ const unarchivedSql = `select format('%s is not archived yet', min(replace(name,
       > now() - interval '1 min') waiting
   having count(*) > 0`;
 
-export class Questions {
+export class SuspendQueries {
   readonly #postgres: LocalServer;
   readonly #replicationUser: string;
   /** The counters reveal sessions that came and went between two polls. */

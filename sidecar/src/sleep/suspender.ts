@@ -9,19 +9,19 @@ import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { manage, type OperationHandlers, type ReplyOf } from "@quorate/proto/management.ts";
-import { type RecordKeeper, refuse } from "../cluster/record-store.ts";
+import { type RecordStore, refuse } from "../cluster/record-store.ts";
 import type { Part } from "../part.ts";
 import { leadsWithQuorum } from "../roles.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
 import { HistoryLength } from "./history-length.ts";
 import { archiveObstacles, cohortObstacles, idleLimitMs, laggards, observersOf } from "./obstacles.ts";
-import type { Questions } from "./suspend-queries.ts";
+import type { SuspendQueries } from "./suspend-queries.ts";
 
 export type SuspenderOptions = {
   readonly config: SidecarConfig;
   readonly node: SidecarNode;
-  readonly keeper: RecordKeeper;
-  readonly questions: Questions;
+  readonly recordStore: RecordStore;
+  readonly questions: SuspendQueries;
   /** Returns why this cluster can't be suspended, not even by force. */
   readonly forbidden: () => string | undefined;
   /** Returns the work of this node that ends by itself, and that a suspension waits for. */
@@ -81,7 +81,7 @@ export class Suspender implements Part {
       if (forbidden !== undefined && (wish.ordered || wish.afterSeconds)) {
         throw refuse(forbidden);
       }
-      await this.#options.keeper.change((stored) => ({
+      await this.#options.recordStore.change((stored) => ({
         ...stored,
         record: { ...stored.record, sleep: { ...stored.record.sleep, ...wish } },
       }));
@@ -138,7 +138,7 @@ export class Suspender implements Part {
   }
 
   get #limitMs(): number {
-    return idleLimitMs(this.#options.keeper.record.sleep, this.#options.config.suspendAfterSeconds);
+    return idleLimitMs(this.#options.recordStore.record.sleep, this.#options.config.suspendAfterSeconds);
   }
 
   #watches(): boolean {
@@ -170,8 +170,8 @@ export class Suspender implements Part {
   }
 
   get #others(): string[] {
-    const { keeper, node } = this.#options;
-    return [...keeper.peers, ...observersOf(node.status(), keeper.record).addresses];
+    const { recordStore, node } = this.#options;
+    return [...recordStore.peers, ...observersOf(node.status(), recordStore.record).addresses];
   }
 
   /** All nodes are asked, because reads on followers count as use, too. */
@@ -239,7 +239,7 @@ export class Suspender implements Part {
   async #unready(): Promise<string[]> {
     const busy = (await this.#uses()).flatMap((each) => each.busy);
     const status = this.#options.node.status();
-    const { unknown } = observersOf(status, this.#options.keeper.record);
+    const { unknown } = observersOf(status, this.#options.recordStore.record);
     return [...cohortObstacles(status), ...unknown, ...archiveObstacles(status), ...busy];
   }
 

@@ -39,7 +39,7 @@ export class HeldSlots implements Part {
     this.#options = options;
     const failed = (error: unknown): void =>
       options.logger.debug({ problem: messageOf(error) }, "can't list the logical slots now");
-    this.#ticker = new Ticker(listMs, () => this.#look().catch(failed));
+    this.#ticker = new Ticker(listMs, () => this.#poll().catch(failed));
   }
 
   /** Returns the failover slots that this node could serve as the leader, or undefined if they aren't known. */
@@ -68,7 +68,7 @@ export class HeldSlots implements Part {
     void this.#ticker.stop();
   }
 
-  async #look(): Promise<void> {
+  async #poll(): Promise<void> {
     const { config, paths, status } = this.#options;
     const { postgres, consistent, state, term, pid } = status();
     if (postgres !== "running" || !consistent) {

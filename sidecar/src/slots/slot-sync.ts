@@ -27,7 +27,7 @@ import { leaderConfFile } from "../settings.ts";
 import { leaderClient } from "./leader-client.ts";
 import { copierSlot, planSlots, type Slot, slotsToDrop } from "./slot-plan.ts";
 
-type SlotKeeperOptions = {
+type SlotSyncOptions = {
   readonly config: SidecarConfig;
   readonly paths: NodePaths;
   readonly owner: PostgresOwner;
@@ -47,7 +47,7 @@ const settleMs = 300;
 /** Pause between attempts while something can't be done yet. */
 const againMs = 2_000;
 /** Interval for changes that cause no event, for example when an operator has dropped the copier's slot. */
-const lookMs = 30_000;
+const pollMs = 30_000;
 const timeoutMs = 5_000;
 const slotsDatabase = "postgres";
 
@@ -57,14 +57,14 @@ const leadersSlots =
 const copiedSlot = "select from pg_replication_slots where slot_name = $1 and synced and not temporary";
 const copier = "select pid from pg_stat_activity where backend_type = 'slotsync worker'";
 
-export class SlotKeeper implements Part {
-  readonly #options: SlotKeeperOptions;
-  readonly #ticker = new Ticker(lookMs, () => this.#tick());
+export class SlotSync implements Part {
+  readonly #options: SlotSyncOptions;
+  readonly #ticker = new Ticker(pollMs, () => this.#tick());
   #situation = "";
   #ended = false;
   #lastProblem = "";
 
-  constructor(options: SlotKeeperOptions) {
+  constructor(options: SlotSyncOptions) {
     this.#options = options;
   }
 
@@ -102,9 +102,9 @@ export class SlotKeeper implements Part {
   /** Returns the pause before the next attempt. */
   async #tick(): Promise<number> {
     try {
-      const isDone = await this.#look();
+      const isDone = await this.#poll();
       this.#lastProblem = "";
-      return isDone ? lookMs : againMs;
+      return isDone ? pollMs : againMs;
     } catch (error) {
       this.#tell(messageOf(error));
       return againMs;
@@ -121,7 +121,7 @@ export class SlotKeeper implements Part {
   }
 
   /** Returns true if all is as it should be, until something changes. */
-  async #look(): Promise<boolean> {
+  async #poll(): Promise<boolean> {
     const { state, postgres, consistent } = this.#options.status();
     if (postgres !== "running" || !consistent || (state !== "leader" && state !== "follower")) {
       return true;

@@ -18,7 +18,7 @@ type WalHoldOptions = {
 };
 
 /** After a leader change most nodes stream before the first look, and don't disturb the new leader. */
-const lookMs = 500;
+const pollMs = 500;
 
 /**
  * Tells whether the node is on its way to streaming. A node that has given up is told to follow again when it has
@@ -32,7 +32,7 @@ function recovers({ postgres, state, receiver, operatorStopped, sleep }: NodeSta
 
 export class WalHold implements Part {
   readonly #options: WalHoldOptions;
-  readonly #ticker = new Ticker(lookMs, () => this.#look());
+  readonly #ticker = new Ticker(pollMs, () => this.#poll());
   #leader: Peer | undefined;
   #client: pg.Client | undefined;
   #ended = false;
@@ -64,7 +64,7 @@ export class WalHold implements Part {
     this.#leader = undefined;
   }
 
-  async #look(): Promise<void> {
+  async #poll(): Promise<void> {
     const { config, status, logger } = this.#options;
     const leader = this.#leader;
     if (leader === undefined || !recovers(status())) {

@@ -26,7 +26,7 @@ import { type ShardPlace, sidecarAddress } from "@quorate/config/shard-list.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { type ConnectOptions, fixedCredentials } from "@quorate/proto";
 import { manage, type OperationHandlers, type ReplyOf } from "@quorate/proto/management.ts";
-import { type RecordKeeper, refuse } from "../cluster/record-store.ts";
+import { type RecordStore, refuse } from "../cluster/record-store.ts";
 
 export type TrustHandlers = Pick<
   OperationHandlers,
@@ -65,14 +65,14 @@ function waitsFor({ roots: [signer = ""], version }: Trust): string | undefined 
     : "the Kubernetes operator has not stored the new authority yet";
 }
 
-export class TrustKeeper {
+export class CertificateManager {
   readonly #config: SidecarConfig;
-  readonly #keeper: RecordKeeper;
+  readonly #recordStore: RecordStore;
   #writes: Promise<unknown> = Promise.resolve();
 
-  constructor(config: SidecarConfig, keeper: RecordKeeper) {
+  constructor(config: SidecarConfig, recordStore: RecordStore) {
     this.#config = config;
-    this.#keeper = keeper;
+    this.#recordStore = recordStore;
   }
 
   get #trust(): Trust {
@@ -88,7 +88,7 @@ export class TrustKeeper {
     const done = this.#writes.then(async () => {
       const before = authorityOf(ofMachine(config));
       const after = await edit(before);
-      const { record } = this.#keeper;
+      const { record } = this.#recordStore;
       const known = parseTrust(before.cert).revoked;
       if (after.cert !== before.cert || !coversRevoked(known, record.revokedCertificates)) {
         const revoked = mergeRevoked(known, record.revokedCertificates);
@@ -121,9 +121,9 @@ export class TrustKeeper {
 
   /** Fetches the new authority for a node that was away during a rotation. */
   async catchUp(): Promise<void> {
-    const isBehind = (): boolean => this.#trust.version < (this.#keeper.record.authorityVersion ?? 0);
+    const isBehind = (): boolean => this.#trust.version < (this.#recordStore.record.authorityVersion ?? 0);
     const failures: string[] = [];
-    for (const address of this.#keeper.peers) {
+    for (const address of this.#recordStore.peers) {
       if (isBehind()) {
         await this.#fetchFrom(address).catch((error: unknown) => failures.push(messageOf(error)));
       }
@@ -136,11 +136,11 @@ export class TrustKeeper {
   /** On the leader, this adds to the record what only this node's files know. */
   async publish(more: readonly Revoked[] = []): Promise<void> {
     const { version, revoked } = this.#trust;
-    const { authorityVersion = 0, revokedCertificates } = this.#keeper.record;
+    const { authorityVersion = 0, revokedCertificates } = this.#recordStore.record;
     if (version <= authorityVersion && more.length === 0 && coversRevoked(revokedCertificates, revoked)) {
       return;
     }
-    await this.#keeper.change(({ record, invitations }) => ({
+    await this.#recordStore.change(({ record, invitations }) => ({
       invitations,
       record: {
         ...record,
@@ -155,7 +155,7 @@ export class TrustKeeper {
    * removed must not get into another.
    */
   async tellShards(others: readonly ShardPlace[]): Promise<void> {
-    const revoked = this.#keeper.record.revokedCertificates ?? [];
+    const revoked = this.#recordStore.record.revokedCertificates ?? [];
     const tell = async (address: string): Promise<void> => {
       const options = asOperator(this.#config);
       const record = await manage(address, "record", {}, askTimeoutMs, options);
@@ -178,7 +178,7 @@ export class TrustKeeper {
   }
 
   async #refresh(): Promise<void> {
-    await this.#keeper.refresh().catch(() => undefined);
+    await this.#recordStore.refresh().catch(() => undefined);
     await this.update();
   }
 

@@ -7,17 +7,17 @@ import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { askPostgres } from "../cluster/cluster-settings.ts";
 
 /** pg_stat_ssl truncates names at this length. */
-const mostLength = 63;
+const maxLength = 63;
 
 /** A truncated name may match an innocent session, which then has to connect again. */
 export function isDistrusted({ roots, version, revoked }: Trust, subject: string, issuer: string): boolean {
   const { name, generation } = holderOf(subject);
   const names =
-    subject.length < mostLength
+    subject.length < maxLength
       ? [name]
       : revoked.map((each) => each.name).filter((each) => each.startsWith(name));
   const issuers = roots.map((root) =>
-    `/${new X509Certificate(root).subject.replaceAll("\n", "/")}`.slice(0, mostLength),
+    `/${new X509Certificate(root).subject.replaceAll("\n", "/")}`.slice(0, maxLength),
   );
   return (
     names.some((each) => generation < validGeneration(each, revoked)) ||

@@ -55,7 +55,7 @@ export async function checkpoint(node: SidecarNode, after?: string, signal?: Abo
   return String(row?.["checkpoint_lsn"]);
 }
 
-export class LimitKeeper {
+export class LimitSync {
   readonly #node: SidecarNode;
   #applied: NodeStatus["appliedLsn"] = null;
   #standing: { readonly run: number; readonly sinceMs: number } | undefined;

@@ -14,7 +14,7 @@ import {
   type SettingsOnTrial,
   showSettings,
 } from "../cluster/cluster-settings.ts";
-import { type RecordKeeper, refuse } from "../cluster/record-store.ts";
+import { type RecordStore, refuse } from "../cluster/record-store.ts";
 import type { Pooler } from "../pooler/pooler.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
 import { checkpoint } from "./limit-sync.ts";
@@ -26,7 +26,7 @@ type SettingParts = {
   readonly file: string;
   readonly config: SidecarConfig;
   readonly node: SidecarNode;
-  readonly keeper: RecordKeeper;
+  readonly recordStore: RecordStore;
   readonly settings: SettingsOnTrial;
   readonly pooler: Pooler | undefined;
 };
@@ -80,15 +80,15 @@ async function sourcesOf({ file, config, node, settings, pooler }: SettingParts)
 }
 
 export function settingHandlers(parts: SettingParts) {
-  const { file, config, node, keeper, settings } = parts;
+  const { file, config, node, recordStore, settings } = parts;
   const turns = new RestartTurns();
   return {
     async checkSettings(request) {
-      await checkSettings(loadSidecarConfig(file), request, keeper.peers.length + 1);
+      await checkSettings(loadSidecarConfig(file), request, recordStore.peers.length + 1);
       return {};
     },
     putSettings: ({ from, to, missed }) =>
-      keeper.change(({ record, invitations }) => {
+      recordStore.change(({ record, invitations }) => {
         if (!isDeepStrictEqual(record.settings, from)) {
           throw refuse("somebody else has changed the settings meanwhile", "concurrent_change");
         }
@@ -96,7 +96,7 @@ export function settingHandlers(parts: SettingParts) {
         return { invitations, record: { ...record, settings: to, previousSettings, missed: missed ?? [] } };
       }),
     async showSettings({ version, names }, signal) {
-      const has = async () => keeper.record.version >= version || (await keeper.refresh()).version >= version;
+      const has = async () => recordStore.record.version >= version || (await recordStore.refresh()).version >= version;
       await poll(has, { what: `${config.node.id} to get the settings`, timeoutMs: 20_000, signal });
       if (settings.failure !== undefined) {
         throw refuse(`Postgres of ${config.node.id} can't start: ${settings.failure}`);

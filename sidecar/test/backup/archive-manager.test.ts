@@ -10,7 +10,7 @@ import { testBackup, testBackupConfig } from "@quorate/lab/samples/backups.ts";
 import { leaderStatus } from "@quorate/lab/samples/statuses.ts";
 import { type Test, test } from "tap";
 import { Alarms } from "../../src/backup/alarms.ts";
-import { ArchiveKeeper } from "../../src/backup/archive-manager.ts";
+import { ArchiveManager } from "../../src/backup/archive-manager.ts";
 
 const status = { ...leaderStatus("n1"), commitLsn: lsn(0xa000100n) };
 const segment = (number: number): string => segmentName(status.term, BigInt(number), defaultSegmentBytes);
@@ -32,7 +32,7 @@ function leader(t: Test, archived: number[], onDisk: number[]) {
       return { segments: archived.map((each) => ({ name: segment(each), archivedAtMs: 0 })), histories: [] };
     },
   };
-  const keeper = new ArchiveKeeper({
+  const manager = new ArchiveManager({
     config,
     stanza: "main",
     paths: backupPaths(root, config, "127.0.0.1"),
@@ -46,21 +46,21 @@ function leader(t: Test, archived: number[], onDisk: number[]) {
     signal: new AbortController().signal,
   });
   const marked = () => readdirSync(path.join(root, "pg_wal/archive_status"));
-  return { keeper, alarms, marked, listings: () => listings };
+  return { manager, alarms, marked, listings: () => listings };
 }
 
 test("what is still on disk is archived", async (t) => {
-  const { keeper, marked } = leader(t, [5, 8, 9], [4, 7]);
-  await t.rejects(keeper.tend(status, info, 20_000), /connect ENOENT/, "it tries to wake the archiver");
+  const { manager, marked } = leader(t, [5, 8, 9], [4, 7]);
+  await t.rejects(manager.tend(status, info, 20_000), /connect ENOENT/, "it tries to wake the archiver");
   t.same(marked(), [`${segment(7)}.ready`]);
 });
 
 test("what is lost asks for no backup and no further check", async (t) => {
-  const { keeper, alarms, listings } = leader(t, [5, 8, 9], []);
-  await keeper.tend(status, info, 20_000);
-  await keeper.tend(status, info, 60_000);
-  t.same([keeper.gap, alarms.list(), listings()], [null, [], 1]);
-  const control = leader(t, [5, 8], []).keeper;
+  const { manager, alarms, listings } = leader(t, [5, 8, 9], []);
+  await manager.tend(status, info, 20_000);
+  await manager.tend(status, info, 60_000);
+  t.same([manager.gap, alarms.list(), listings()], [null, [], 1]);
+  const control = leader(t, [5, 8], []).manager;
   await control.tend(status, info, 20_000);
   t.equal(control.gap?.segment, segment(9), "control: a loss after the newest backup does");
 });

@@ -3,15 +3,15 @@ import { testReport } from "@quorate/lab/samples/backups.ts";
 import { followerStatus, leaderStatus } from "@quorate/lab/samples/statuses.ts";
 import type { NodeStatus } from "@quorate/proto";
 import t from "tap";
-import { loadedMs, Rest, restMs } from "../../src/backup/poll-pacer.ts";
+import { loadedMs, PollPacer, restMs } from "../../src/backup/poll-pacer.ts";
 
 const status = leaderStatus("n1");
 const report = testReport({ repository: { seenAt: "", count: 1, oldest: null, newest: null } });
 const restsAtMs = restMs + 1;
 const nothing = { duty: false, commits: false };
 
-function resting(): Rest {
-  const rest = new Rest();
+function resting(): PollPacer {
+  const rest = new PollPacer();
   rest.wakes(status, report, nothing, 0);
   rest.wakes(status, report, nothing, restMs);
   return rest;
@@ -44,7 +44,7 @@ t.test(
       [status, "archive"],
       [followerStatus("n2", "n1"), "nothing"],
     ] as const) {
-      const rest = new Rest();
+      const rest = new PollPacer();
       const look = (nowMs: number) =>
         rest.wakes({ ...own, flushedLsn: lsn(BigInt(nowMs)) }, report, nothing, nowMs);
       const times = [0, restMs, restsAtMs, restMs + loadedMs - 1, restMs + loadedMs];

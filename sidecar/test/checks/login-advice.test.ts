@@ -1,12 +1,12 @@
 import pg from "pg";
 import { test } from "tap";
 import { holdersInTitles } from "../../src/checks/connection-probe.ts";
-import { mendOfConnection, mendOfLogin, mendOfOwnLogin } from "../../src/checks/login-advice.ts";
+import { fixForConnection, fixForLogin, fixForOwnLogin } from "../../src/checks/login-advice.ts";
 
 const refusal = (code: string, message: string): Error =>
   Object.assign(new pg.DatabaseError(message, 0, "error"), { code });
 const failure = (code: string): Error => Object.assign(new Error(code), { code });
-const mend = (error: Error): string => mendOfLogin(error, { user: "gate", passwordFile: "/p" }, "n1");
+const mend = (error: Error): string => fixForLogin(error, { user: "gate", passwordFile: "/p" }, "n1");
 
 test("each error of a login gets its own fix", async (t) => {
   const cases = [
@@ -23,7 +23,7 @@ test("each error of a login gets its own fix", async (t) => {
   }
   t.match(mend(failure("CERT_HAS_EXPIRED")), /certs renew/);
   t.match(mend(failure("CERT_NOT_YET_VALID")), /clocks/);
-  t.match(mendOfConnection(failure("EAI_AGAIN"), "n2", { host: "db", port: 1 }), /can't resolve db/);
+  t.match(fixForConnection(failure("EAI_AGAIN"), "n2", { host: "db", port: 1 }), /can't resolve db/);
 });
 
 test("a role isn't blamed for its server", async (t) => {
@@ -38,7 +38,7 @@ test("a role isn't blamed for its server", async (t) => {
     ["XX000", "cache lookup failed for database 5", /knows no fix/],
   ] as const;
   for (const [code, message, fix] of cases) {
-    for (const text of [mend(refusal(code, message)), mendOfOwnLogin(refusal(code, message), "n1")]) {
+    for (const text of [mend(refusal(code, message)), fixForOwnLogin(refusal(code, message), "n1")]) {
       t.match(text, fix, message);
       t.notMatch(text, /ALTER|GRANT/);
     }

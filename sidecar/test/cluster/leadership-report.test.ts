@@ -3,7 +3,7 @@ import { type ClusterRecord, emptyRecord } from "@quorate/config/cluster-record.
 import { loadService } from "@quorate/proto/services.ts";
 import { statusCodec } from "@quorate/proto/wire.ts";
 import t from "tap";
-import { ToldDecisions } from "../../src/leadership/leadership-report.ts";
+import { LeadershipReport } from "../../src/leadership/leadership-report.ts";
 import { emptyMemory, type Memory } from "../../src/node-memory.ts";
 import { nodeStatus, type StatusParts } from "../../src/status-view.ts";
 
@@ -53,12 +53,12 @@ t.test("the count goes on after a restart, on another clock, and takes a lower o
   };
   let nowMs = 5_000;
   const start = () =>
-    new ToldDecisions(
+    new LeadershipReport(
       () => record,
       memory,
       () => nowMs,
     );
-  const left = (told: ToldDecisions, of = status) => told.addTo(of).leadership?.pause?.leftMs;
+  const left = (told: LeadershipReport, of = status) => told.addTo(of).leadership?.pause?.leftMs;
   const first = start();
   t.equal(left(first), 60_000);
   nowMs += 10_000;
@@ -73,7 +73,7 @@ t.test("the count goes on after a restart, on another clock, and takes a lower o
 });
 
 t.test("only a node outside the cohort is delayed, and watchers hear all of it", async (t) => {
-  const told = new ToldDecisions(
+  const told = new LeadershipReport(
     () => record,
     { current: emptyMemory, update() {} },
     () => 0,

@@ -97,12 +97,12 @@ const steps: fc.Arbitrary<Step[]> = fc.array(
 type Rules = { readonly renew: typeof renew; readonly fresh: (nowMs: number) => LeaseTable };
 
 /** The most connections that all gateways together ever had; those of an expired lease end with it. */
-function mostOpen(budget: number, run: readonly Step[], rules: Rules): number {
+function maxOpen(budget: number, run: readonly Step[], rules: Rules): number {
   let nowMs = 1_000_000;
   let table = newLeaseTable(nowMs - leaseMs);
   let next = 5;
   const gateways = Array.from({ length: 5 }, (_, at) => new FakeGateway(`g${at}`));
-  let most = 0;
+  let ceiling = 0;
   for (const step of run) {
     switch (step.kind) {
       case "wish":
@@ -146,9 +146,9 @@ function mostOpen(budget: number, run: readonly Step[], rules: Rules): number {
       }
       gateway.openAll(nowMs);
     }
-    most = Math.max(most, sum(gateways.map(({ open }) => open)));
+    ceiling = Math.max(ceiling, sum(gateways.map(({ open }) => open)));
   }
-  return most;
+  return ceiling;
 }
 
 const budgets = fc.integer({ min: 0, max: 100 });
@@ -156,7 +156,7 @@ const rules: Rules = { renew, fresh: newLeaseTable };
 
 t.test("all gateways together never have more than the budget", async (test) => {
   fc.assert(
-    fc.property(budgets, steps, (budget, run) => mostOpen(budget, run, rules) <= budget),
+    fc.property(budgets, steps, (budget, run) => maxOpen(budget, run, rules) <= budget),
     { numRuns: 2_000 },
   );
   test.pass("2,000 random histories");
@@ -218,8 +218,8 @@ const controls: readonly Control[] = [
 
 for (const { without, rules: broken, history } of controls) {
   t.test(`control: without ${without} the same history has more`, async (test) => {
-    test.ok(mostOpen(80, history, rules) <= 80);
-    test.ok(mostOpen(80, history, broken) > 80);
+    test.ok(maxOpen(80, history, rules) <= 80);
+    test.ok(maxOpen(80, history, broken) > 80);
   });
 }
 

@@ -4,7 +4,7 @@ import { backupErrors } from "@quorate/backup/error-codes.ts";
 import { defaultSegmentBytes, segmentName } from "@quorate/backup/wal-archive.ts";
 import type { Point } from "@quorate/config/restore-points.ts";
 import t from "tap";
-import { type Lack, nextPoint, PointKeeper, type PointShards } from "../../src/shards/restore-point-scheduler.ts";
+import { type Lack, nextPoint, RestorePointScheduler, type PointShards } from "../../src/shards/restore-point-scheduler.ts";
 import { missingBefore } from "../../src/shards/point-reach.ts";
 import { ShardLeaders } from "../../src/shards/shard-leaders.ts";
 
@@ -86,14 +86,14 @@ t.test("what the leader has seen is not listed again", async (t) => {
 });
 
 /** `s2`: what the leader of that shard answers. */
-function keeperWith(s2: () => object, signal = new AbortController().signal) {
+function schedulerWith(s2: () => object, signal = new AbortController().signal) {
   const whole = { node: "n1", newest: "F", gap: "", place: "{}", missing: "" };
   const others = { ask: async () => ({ ...whole, ...s2() }) };
   const shards = new ShardLeaders({ cluster: "s1" } as never, others as never, async () => whole);
   const points: Point[] = [];
   const lister = { list: async (each: Point) => void points.push(each) } as never;
   const isAlone = () => false;
-  return { keeper: new PointKeeper({ home: "s1", shards, lister, isAlone, intervalMs: 0, signal }), points };
+  return { scheduler: new RestorePointScheduler({ home: "s1", shards, lister, isAlone, intervalMs: 0, signal }), points };
 }
 
 t.test("an only shard makes points if a restore would otherwise go to an old one", async (t) => {
@@ -106,14 +106,14 @@ t.test("an only shard makes points if a restore would otherwise go to an old one
     };
     const lister = { list: async () => undefined, repository: { pgbackrest: { info } } } as never;
     const { signal } = new AbortController();
-    return new PointKeeper({ home: "s1", shards, lister, isAlone: () => true, intervalMs: 0, signal });
+    return new RestorePointScheduler({ home: "s1", shards, lister, isAlone: () => true, intervalMs: 0, signal });
   };
-  const keeper = aloneWith(async () => ({ kind: "absent" }));
-  await keeper.turn();
-  t.notOk(keeper.isNeeded, "it has never had another shard");
-  await keeper.keep(point);
-  await t.rejects(keeper.turn(), /a point is being made/);
-  t.ok(keeper.isNeeded);
+  const scheduler = aloneWith(async () => ({ kind: "absent" }));
+  await scheduler.turn();
+  t.notOk(scheduler.isNeeded, "it has never had another shard");
+  await scheduler.keep(point);
+  await t.rejects(scheduler.turn(), /a point is being made/);
+  t.ok(scheduler.isNeeded);
   await t.rejects(
     aloneWith(() => Promise.reject(new Error("no answer"))).turn(),
     /no answer/,
@@ -140,29 +140,29 @@ t.test("a point doesn't wait for the interval if the archives have a later momen
 });
 
 t.test("a point that a shard's archive doesn't reach is neither listed nor shown", async (t) => {
-  const { keeper, points } = keeperWith(() => ({ missing: segment(257), gap: segment(257) }));
-  await t.rejects(keeper.keep(point), {
+  const { scheduler, points } = schedulerWith(() => ({ missing: segment(257), gap: segment(257) }));
+  await t.rejects(scheduler.keep(point), {
     code: "no_restore_point",
     message: /archive of s2 lacks 0000000300/,
   });
-  t.same([points, keeper.state.newest], [[], null]);
+  t.same([points, scheduler.state.newest], [[], null]);
 });
 
 t.test("nor is one of a shard that doesn't answer", async (t) => {
   const over = new AbortController();
-  const { keeper, points } = keeperWith(() => {
+  const { scheduler, points } = schedulerWith(() => {
     over.abort();
     throw new Error("no leader of s2 answers for it", { cause: [new Error("backups: Deadline exceeded")] });
   }, over.signal);
-  await t.rejects(keeper.keep(point));
+  await t.rejects(scheduler.keep(point));
   t.same(points, []);
 });
 
 t.test("a point counts when a segment that was left out has arrived", async (t) => {
   let asked = 0;
-  const { keeper, points } = keeperWith(() => ({ missing: asked++ === 0 ? segment(255) : "" }));
-  await keeper.keep(point);
-  t.same([points.length, keeper.state.newest?.name], [1, point.name]);
+  const { scheduler, points } = schedulerWith(() => ({ missing: asked++ === 0 ? segment(255) : "" }));
+  await scheduler.keep(point);
+  t.same([points.length, scheduler.state.newest?.name], [1, point.name]);
 });
 
 t.test(
@@ -176,7 +176,7 @@ t.test(
       list: async () => undefined,
     };
     const [lister, { signal }] = [{ list: shards.list } as never, new AbortController()];
-    const keeper = new PointKeeper({
+    const scheduler = new RestorePointScheduler({
       home: "s1",
       shards,
       lister,
@@ -184,20 +184,20 @@ t.test(
       intervalMs: 0,
       signal,
     });
-    await keeper.keep(point);
-    await t.rejects(keeper.turn());
-    t.equal(keeper.state.newest?.name, point.name, "control: a gap behind it");
+    await scheduler.keep(point);
+    await t.rejects(scheduler.turn());
+    t.equal(scheduler.state.newest?.name, point.name, "control: a gap behind it");
     lack = { problem: "", lasts: true };
-    await t.rejects(keeper.turn());
-    t.has(keeper.state, { newest: null, completeUntil: null });
+    await t.rejects(scheduler.turn());
+    t.has(scheduler.state, { newest: null, completeUntil: null });
   },
 );
 
 t.test("a shard of an earlier release can't tell, and its point counts", async (t) => {
-  const { keeper, points } = keeperWith(() => {
+  const { scheduler, points } = schedulerWith(() => {
     const unknown = new Error("backups: The server does not implement the method /quorate.Shards/Backups");
     throw new Error("no leader of s2 answers for it", { cause: [unknown] });
   });
-  await keeper.keep(point);
+  await scheduler.keep(point);
   t.equal(points.length, 1);
 });

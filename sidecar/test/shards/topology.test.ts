@@ -20,7 +20,7 @@ import { Random } from "@quorate/lab/random.ts";
 import type { NodeStatus } from "@quorate/proto";
 import t from "tap";
 import { admit } from "../../src/cluster/admission.ts";
-import type { RecordKeeper, Stored } from "../../src/cluster/record-store.ts";
+import type { RecordStore, Stored } from "../../src/cluster/record-store.ts";
 import {
   admitFounder,
   dropShard,
@@ -173,14 +173,14 @@ t.test("all shards end with every shard's present nodes, whatever was lost or re
 t.test("only the leader of a shard of the same home takes a topology, and writes only changes", async (t) => {
   let stored: Stored = { record, invitations: [] };
   let writes = 0;
-  const keeper = {
+  const recordStore = {
     refresh: async () => stored.record,
     async change(edit: (before: Stored) => Stored) {
       stored = edit(stored);
       writes += 1;
       return stored.record;
     },
-  } as unknown as RecordKeeper;
+  } as unknown as RecordStore;
   const config = { cluster: "main", node: { id: "n1" } } as SidecarConfig;
   const leading = {
     node: "n1",
@@ -191,7 +191,7 @@ t.test("only the leader of a shard of the same home takes a topology, and writes
     followers: [],
   };
   const take = (other: Topology, state = "leader") =>
-    takeTopology({ config, keeper, status: () => ({ ...leading, state }) as unknown as NodeStatus }, other);
+    takeTopology({ config, recordStore, status: () => ({ ...leading, state }) as unknown as NodeStatus }, other);
   const newer = founding.stored.record.topology as Topology;
   await t.rejects(take(newer, "follower"), /doesn't lead/);
   await t.rejects(take(firstTopology("other", nodes)), /no shard of other/);

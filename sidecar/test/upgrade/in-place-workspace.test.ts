@@ -6,7 +6,7 @@ import { sidecarConfigSchema } from "@quorate/config/sidecar-config.ts";
 import { test } from "tap";
 import { ensurePostgres } from "../../../scripts/build-postgres.ts";
 import { makeWork, removeWork, upgradePaths } from "../../src/in-place/files.ts";
-import { Workshop } from "../../src/in-place/workspace.ts";
+import { UpgradeWorkspace } from "../../src/in-place/workspace.ts";
 
 test("indexes of text search find the old rows, though 18 lowers more letters than 17", async (t) => {
   const old = (await ensurePostgres({ major: 17 })).bin;
@@ -53,7 +53,7 @@ test("indexes of text search find the old rows, though 18 lowers more letters th
     app: { passwordFile: "unused" },
   });
   await makeWork(dir, owner);
-  await new Workshop(config, next, owner, new AbortController().signal).upgrade();
+  await new UpgradeWorkspace(config, next, owner, new AbortController().signal).upgrade();
 
   const count = (condition: string) =>
     ask(

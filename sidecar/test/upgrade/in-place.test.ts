@@ -11,7 +11,7 @@ import { settleUpgrade, store } from "../../src/in-place/files.ts";
 import {
   decides,
   isAboutOwnColumns,
-  mostSilenceMs,
+  maxSilenceMs,
   ownStep,
   whatHasChanged,
   withoutOwnColumns,
@@ -29,7 +29,7 @@ const plan = {
 };
 
 test("only a node that has not agreed gives up by itself", async (t) => {
-  const longMs = mostSilenceMs + 1;
+  const longMs = maxSilenceMs + 1;
   t.equal(ownStep("held", 0, []), undefined);
   t.equal(ownStep("held", longMs, []), "giveUp");
   t.equal(ownStep("ready", longMs, [null, "ready", "held"]), undefined);
