@@ -87,7 +87,7 @@ export class SidecarNode {
   /** These watch the disk and the data, so unlike the other parts they start before Postgres does. */
   readonly #monitors = new PartList();
   #seq = 0;
-  /** Caches the node's status while the parts are told of a report of Postgres, because each of them asks for it. */
+  /** Caches the node's status while the parts and the watchers are told of a report of Postgres, because each of them asks for it. */
   #announced: NodeStatus | undefined;
   readonly #delays = new NodeDelays();
   /**
@@ -478,10 +478,10 @@ export class SidecarNode {
     this.#announced = this.status();
     try {
       this.#options.onEvent({ kind: "status" });
+      this.watchers.publish();
     } finally {
       this.#announced = undefined;
     }
-    this.watchers.publish();
   }
 
   #tellApplied({ ruleset, stalenessMs }: ControlStatus): void {

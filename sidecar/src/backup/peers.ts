@@ -23,8 +23,18 @@ const rulesetSchema = z.object({
 
 export type PeerAddress = { readonly id: string; readonly grpc: string };
 
+/** Periodic checks ask for the same ruleset several times a second, and parsing it costs more than they do. */
+let lastParsed: { readonly text: string | undefined; readonly addresses: readonly PeerAddress[] } | undefined;
+
 /** Returns the addresses of the cohort, or none if the text is no ruleset. */
 export function peerAddresses(rulesetText: string | undefined): PeerAddress[] {
+  if (lastParsed === undefined || lastParsed.text !== rulesetText) {
+    lastParsed = { text: rulesetText, addresses: parseAddresses(rulesetText) };
+  }
+  return [...lastParsed.addresses];
+}
+
+function parseAddresses(rulesetText: string | undefined): PeerAddress[] {
   if (rulesetText === undefined) {
     return [];
   }
