@@ -24,8 +24,8 @@ import type { CommandSender, Sending } from "./command-sender.ts";
 import type { Peer } from "./conninfo.ts";
 import type { ControlConnection } from "./control-client.ts";
 import type { ControlStatus } from "./control-protocol.ts";
-import type { NodeStores } from "./node-stores.ts";
 import type { SidecarNodeOptions } from "./node-options.ts";
+import type { NodeStores } from "./node-stores.ts";
 import type { Supervisor } from "./supervisor.ts";
 
 const followTimeoutMs = 20_000;

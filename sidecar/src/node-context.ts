@@ -7,9 +7,9 @@ import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-c
 import { useClientAccess } from "@quorate/proto";
 import { refreshCopy } from "./backup/settings-copy.ts";
 import { prepareEnvironment } from "./environment.ts";
-import type { ProcessHost } from "./process-host.ts";
 import { settleUpgrade } from "./in-place/files.ts";
 import { type NodeLog, openNodeLog, openOwnLog } from "./node-log.ts";
+import type { ProcessHost } from "./process-host.ts";
 import { type TakenNode, takeNode, tokenOf } from "./take-node.ts";
 import { finishMove } from "./twin/twin-files.ts";
 

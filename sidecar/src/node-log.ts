@@ -7,8 +7,8 @@ import { appendFile } from "node:fs/promises";
 import { createLoggerTo, keepLogsBounded, type Logger, logDestination, redact } from "@quorate/common";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
-import type { ProcessHost } from "./process-host.ts";
 import { forwardPostgresLog } from "./postgres-log.ts";
+import type { ProcessHost } from "./process-host.ts";
 
 export type NodeLog = {
   readonly loggerOf: (component: string) => Logger;

@@ -7,8 +7,8 @@ import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { Check, SlotReport } from "@quorate/consensus";
 import type { NodeBackups } from "./backup/node-backups.ts";
 import type { SettingsOnTrial } from "./cluster/cluster-settings.ts";
-import type { WakeTurn } from "./process-host.ts";
 import type { SidecarEvent } from "./part.ts";
+import type { WakeTurn } from "./process-host.ts";
 
 export type SidecarNodeOptions = {
   readonly config: SidecarConfig;

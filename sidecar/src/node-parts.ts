@@ -120,7 +120,14 @@ export async function assembleParts(context: NodeContext, controls: Controls) {
     busy: () => jobs.busy,
     loggerOf,
   });
-  const materializer = new Materializer({ file, postgres, status, peers: () => recordStore.peers, wrote, logger });
+  const materializer = new Materializer({
+    file,
+    postgres,
+    status,
+    peers: () => recordStore.peers,
+    wrote,
+    logger,
+  });
   const extensions = new ExtensionUpdater({ config, postgres, node, recordStore, logger });
   const slots = slotSyncOf(context, core);
   const suspender = new Suspender({
@@ -192,7 +199,12 @@ async function loadCore(
     logger,
   });
   await recordStore.load();
-  const removalWatch: RemovalWatch = new RemovalWatch({ config, recordStore, node: () => node, changed: removalChanged });
+  const removalWatch: RemovalWatch = new RemovalWatch({
+    config,
+    recordStore,
+    node: () => node,
+    changed: removalChanged,
+  });
   const settings = new SettingsOnTrial(() => recordStore.record);
   const held = new HeldSlots({ config, paths, status, logger });
   const backup = prepareBackups(config, { paths, owner, logger });

@@ -7,10 +7,10 @@ import { serverCredentials, startSidecarServer } from "@quorate/proto";
 import { addManagement } from "@quorate/proto/management.ts";
 import { joinRoutes } from "./cluster/join-routes.ts";
 import { operationHandlers } from "./cluster/operations.ts";
-import { bindToNode } from "./process-host.ts";
 import { startHttp } from "./http.ts";
 import type { NodeContext } from "./node-context.ts";
 import type { Controls, NodeParts } from "./node-parts.ts";
+import { bindToNode } from "./process-host.ts";
 import { sidecarHandlers } from "./service.ts";
 import { httpHostOf, listening } from "./take-node.ts";
 

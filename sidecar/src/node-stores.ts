@@ -5,8 +5,8 @@ import { dataExists } from "./data-directory.ts";
 import { droppedPromisesName } from "./going-back.ts";
 import { LifeStore } from "./life-store.ts";
 import { MemoryStore } from "./node-memory.ts";
-import { PromiseStore } from "./promise-store.ts";
 import type { SidecarNodeOptions } from "./node-options.ts";
+import { PromiseStore } from "./promise-store.ts";
 
 export type NodeStores = {
   readonly promises: PromiseStore;

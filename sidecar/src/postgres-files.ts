@@ -1,8 +1,8 @@
 /** Maintains the files of a running Postgres: it installs renewed certificates, and rotates the log. */
 import { keepLogsBounded } from "@quorate/common";
+import type { SidecarNodeOptions } from "./node-options.ts";
 import type { Part } from "./part.ts";
 import { keepTlsFresh } from "./postgres-tls.ts";
-import type { SidecarNodeOptions } from "./node-options.ts";
 import type { Supervisor } from "./supervisor.ts";
 
 export class PostgresFiles implements Part {

@@ -5,11 +5,11 @@ import { codeOf, messageOf } from "@quorate/common";
 import { ConfigError } from "@quorate/config/config-file.ts";
 import { checkNodeFormats } from "@quorate/config/node-formats.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
-import type { ProcessHost } from "./process-host.ts";
 import { type NodeContext, openContext } from "./node-context.ts";
 import { assembleParts, type NodeParts } from "./node-parts.ts";
 import { listenGrpc, listenHttp } from "./node-servers.ts";
 import { stopAsPlanned } from "./planned-stop.ts";
+import type { ProcessHost } from "./process-host.ts";
 
 const usage = "usage: quorate sidecar --config FILE [--check]   (docs/data-root.md describes the file)";
 

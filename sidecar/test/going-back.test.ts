@@ -6,8 +6,8 @@ import { lifeFile, type NodePaths, nodePaths } from "@quorate/config/node-paths.
 import { term } from "@quorate/consensus";
 import t, { type Test } from "tap";
 import { isOwnPromises } from "../src/going-back.ts";
-import { loadStores } from "../src/node-stores.ts";
 import type { SidecarNodeOptions } from "../src/node-options.ts";
+import { loadStores } from "../src/node-stores.ts";
 
 const fixture = (name: string): string => join(import.meta.dirname, "fixtures", name);
 const dataIn = (file: string) => readJsonFile<{ data: Record<string, unknown> }>(file).data;

@@ -9,8 +9,8 @@ import { coordinatorId, term } from "@quorate/consensus";
 import t from "tap";
 import type { ProcessHost } from "../src/process-host.ts";
 import { PromiseStore } from "../src/promise-store.ts";
-import { SharedNodes } from "../src/shared/shared-nodes.ts";
 import { urgentFirst } from "../src/shared/served.ts";
+import { SharedNodes } from "../src/shared/shared-nodes.ts";
 import { maxTurnMs, WakeTurns } from "../src/shared/wake-turns.ts";
 import { NodeSleep } from "../src/sleep/node-sleep.ts";
 

@@ -14,7 +14,9 @@ export function newTablespaces(root: string): string {
     .map((name) => join(root, name))
     .find((place) => !existsSync(place));
   if (free === undefined) {
-    throw new Error(`${root} has ${maxDirectories} directories tablespaces.N: remove those that no data needs`);
+    throw new Error(
+      `${root} has ${maxDirectories} directories tablespaces.N: remove those that no data needs`,
+    );
   }
   return free;
 }

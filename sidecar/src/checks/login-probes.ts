@@ -5,7 +5,7 @@ import { readsWithoutProof } from "@quorate/common/internal/local-sql.ts";
 import { readSecret } from "@quorate/config/config-file.ts";
 import type pg from "pg";
 import type { Peer } from "../conninfo.ts";
-import { badCertificate, type Login, fixForConnection, fixForLogin, fixForOwnLogin } from "./login-advice.ts";
+import { badCertificate, fixForConnection, fixForLogin, fixForOwnLogin, type Login } from "./login-advice.ts";
 import type { Facts, Failure } from "./probe.ts";
 import { isBreakage, isRefusal, openSession, reasonOf } from "./sessions.ts";
 

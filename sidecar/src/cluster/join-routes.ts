@@ -46,7 +46,11 @@ class Elsewhere extends Error {
 }
 
 /** Answers the first machine of a new shard. */
-async function welcomeFounder({ config, recordStore, logger }: JoinOptions, stored: Stored, request: JoinRequest) {
+async function welcomeFounder(
+  { config, recordStore, logger }: JoinOptions,
+  stored: Stored,
+  request: JoinRequest,
+) {
   const admitFounderTo = (now: Stored): Founding => {
     const founding = admitFounder(now, request, Date.now());
     if (founding === undefined) {

@@ -33,12 +33,12 @@ import { Recovery } from "../recovery/recovery.ts";
 import type { RemovalWatch } from "../recovery/removal-watch.ts";
 import { followsLeader, leadsWithQuorum } from "../roles.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
-import { endDistrustedSessions } from "../trust/distrusted-sessions.ts";
 import { CertificateManager } from "../trust/certificate-manager.ts";
+import { endDistrustedSessions } from "../trust/distrusted-sessions.ts";
 import { LimitSync } from "../tuning/limit-sync.ts";
 import { orchestrating } from "./admission.ts";
 import { askPostgres, showSettings } from "./cluster-settings.ts";
-import { pendingMembers, admitToCohort, bootstrapCluster, openSession, rulesetOf } from "./cohort-changes.ts";
+import { admitToCohort, bootstrapCluster, openSession, pendingMembers, rulesetOf } from "./cohort-changes.ts";
 import type { RecordStore } from "./record-store.ts";
 
 export type MembershipOptions = {
@@ -200,7 +200,10 @@ export class Membership implements Part {
     // A machine that never completes its join must not take the place of one that works.
     const members = nodes.filter(({ id }) => ruleset === undefined || memberOf(ruleset, id) !== undefined);
     const place =
-      this.#ended || this.#founding || this.#options.removalWatch.hold !== undefined || isLeftBehind(node.core)
+      this.#ended ||
+      this.#founding ||
+      this.#options.removalWatch.hold !== undefined ||
+      isLeftBehind(node.core)
         ? undefined
         : orchestrating(members).find(({ id }) => id === this.#own?.id);
     const plan = JSON.stringify([place, recordStore.peers]);
@@ -273,16 +276,22 @@ export class Membership implements Part {
     const { version, missed } = recordStore.record;
     const { revision } = recordStore;
     if ((revision > 0 || every(resizeMs) > 0) && status.consistent) {
-      await this.#reconcile("load the settings", [revision, pid, replayDelayOf(status), every(resizeMs)], () =>
-        node.loadSettings(),
+      await this.#reconcile(
+        "load the settings",
+        [revision, pid, replayDelayOf(status), every(resizeMs)],
+        () => node.loadSettings(),
       );
     }
     if (missed.includes(status.node) && followsLeader(status)) {
-      await this.#reconcile("restart with the settings that it missed", [revision], () => this.#restartIfNeeded());
+      await this.#reconcile("restart with the settings that it missed", [revision], () =>
+        this.#restartIfNeeded(),
+      );
     }
     if (config.machine !== undefined) {
       await this.#reconcile("run its orchestrator", [ruleset?.version], async () => this.orchestrate());
-      await this.#reconcile("admit nodes", [version, state, ruleset?.version], () => this.#admitNodes(status));
+      await this.#reconcile("admit nodes", [version, state, ruleset?.version], () =>
+        this.#admitNodes(status),
+      );
     }
     await this.#keepTrust(status);
     await this.#reconcile("take the cluster's backup settings", [version], async () =>
@@ -355,7 +364,9 @@ export class Membership implements Part {
     }
     const ruleset = status.state === "leader" ? rulesetOf(status) : undefined;
     const reasons: string[] = [];
-    for (const each of ruleset === undefined ? [] : pendingMembers((await recordStore.refresh()).nodes, ruleset)) {
+    for (const each of ruleset === undefined
+      ? []
+      : pendingMembers((await recordStore.refresh()).nodes, ruleset)) {
       reasons.push(`${each.id} is joining: ${await admitToCohort(this.#openSession(), each, this.policies)}`);
     }
     this.#joining = reasons;

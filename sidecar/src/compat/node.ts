@@ -1,14 +1,15 @@
 /** Exports of release 0.2 that belonged to the modules around `SidecarNode`. package.json leads their paths here. */
-import { PostgresFiles } from "../postgres-files.ts";
-import type { Suspension } from "../part.ts";
+
 import type { SidecarNodeOptions } from "../node-options.ts";
+import type { Suspension } from "../part.ts";
+import { PostgresFiles } from "../postgres-files.ts";
 import type { Supervisor } from "../supervisor.ts";
 
 export { Ticker } from "@quorate/common/internal/ticker.ts";
 export type { Pending, SubmitOptions } from "../core-runner.ts";
+export { freshConfig, type SidecarNodeOptions } from "../node-options.ts";
 export type { SidecarEvent } from "../part.ts";
 export { keepFormerData, pageWatchOf } from "../sidecar-node.ts";
-export { freshConfig, type SidecarNodeOptions } from "../node-options.ts";
 
 export function keepFiles(
   options: SidecarNodeOptions,

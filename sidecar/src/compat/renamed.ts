@@ -1,22 +1,79 @@
 /** The modules of release 0.2 in which an export has been renamed since. package.json leads their paths here. */
-export { ArchiveManager as ArchiveKeeper, roomForRepair, type ArchiveManagerOptions as ArchiveKeeperOptions } from "../backup/archive-manager.ts";
+export {
+  ArchiveManager as ArchiveKeeper,
+  type ArchiveManagerOptions as ArchiveKeeperOptions,
+  roomForRepair,
+} from "../backup/archive-manager.ts";
 export { PollPacer as Rest, restMs } from "../backup/poll-pacer.ts";
-export { gatewayLogin, fixForLogin as mendOfLogin, replicationLogin, sidecarLogin } from "../checks/login-probes.ts";
-export { admit, badToken, checkNodeName as checkWish, markNode, orchestrating, withoutGateway } from "../cluster/admission.ts";
-export { pendingMembers as awaited, admitToCohort as enrol, bootstrapCluster as found, openSession, rulesetOf } from "../cluster/cohort-changes.ts";
-export { RecordStore as RecordKeeper, refuse, type RecordStoreOptions as RecordKeeperOptions, type Stored } from "../cluster/record-store.ts";
-export { bindToNode as atHome, type ProcessHost as Home, type WakeTurn } from "../process-host.ts";
-export { decides, holds, isAboutOwnColumns, isAboutPrepared, maxSilenceMs as mostSilenceMs, ownStep, whatHasChanged, withoutOwnColumns } from "../in-place/rules.ts";
+export {
+  fixForLogin as mendOfLogin,
+  gatewayLogin,
+  replicationLogin,
+  sidecarLogin,
+} from "../checks/login-probes.ts";
+export {
+  admit,
+  badToken,
+  checkNodeName as checkWish,
+  markNode,
+  orchestrating,
+  withoutGateway,
+} from "../cluster/admission.ts";
+export {
+  admitToCohort as enrol,
+  bootstrapCluster as found,
+  openSession,
+  pendingMembers as awaited,
+  rulesetOf,
+} from "../cluster/cohort-changes.ts";
+export {
+  RecordStore as RecordKeeper,
+  type RecordStoreOptions as RecordKeeperOptions,
+  refuse,
+  type Stored,
+} from "../cluster/record-store.ts";
+export {
+  decides,
+  holds,
+  isAboutOwnColumns,
+  isAboutPrepared,
+  maxSilenceMs as mostSilenceMs,
+  ownStep,
+  whatHasChanged,
+  withoutOwnColumns,
+} from "../in-place/rules.ts";
 export { UpgradeWorkspace as Workshop } from "../in-place/workspace.ts";
 export { JobService as JobKeeper, type JobServiceOptions as JobKeeperOptions } from "../jobs/job-service.ts";
-export { LeadershipManager as LeadershipKeeper, type LeadershipManagerOptions as LeadershipKeeperOptions } from "../leadership/leadership-manager.ts";
+export {
+  LeadershipManager as LeadershipKeeper,
+  type LeadershipManagerOptions as LeadershipKeeperOptions,
+} from "../leadership/leadership-manager.ts";
 export { LeadershipReport as ToldDecisions } from "../leadership/leadership-report.ts";
-export { RemovalWatch as Standing, type RemovalWatchOptions as StandingOptions } from "../recovery/removal-watch.ts";
-export { RestorePointScheduler as PointKeeper, nextPoint, type Lack, type RestorePointSchedulerOptions as PointKeeperOptions, type PointShards, type SeenShard } from "../shards/restore-point-scheduler.ts";
-export { TopologySync as TopologyKeeper, type TopologySyncOptions as TopologyKeeperOptions } from "../shards/topology-sync.ts";
-export { SharedNodes as Residents, blameNode } from "../shared/shared-nodes.ts";
-export { WakeTurns, maxTurnMs as longestTurnMs } from "../shared/wake-turns.ts";
+export { bindToNode as atHome, type ProcessHost as Home, type WakeTurn } from "../process-host.ts";
+export {
+  RemovalWatch as Standing,
+  type RemovalWatchOptions as StandingOptions,
+} from "../recovery/removal-watch.ts";
+export {
+  type Lack,
+  nextPoint,
+  type PointShards,
+  RestorePointScheduler as PointKeeper,
+  type RestorePointSchedulerOptions as PointKeeperOptions,
+  type SeenShard,
+} from "../shards/restore-point-scheduler.ts";
+export {
+  TopologySync as TopologyKeeper,
+  type TopologySyncOptions as TopologyKeeperOptions,
+} from "../shards/topology-sync.ts";
+export { blameNode, SharedNodes as Residents } from "../shared/shared-nodes.ts";
+export { maxTurnMs as longestTurnMs, WakeTurns } from "../shared/wake-turns.ts";
 export { SuspendQueries as Questions } from "../sleep/suspend-queries.ts";
 export { SlotSync as SlotKeeper } from "../slots/slot-sync.ts";
-export { CertificateManager as TrustKeeper, asOperator, ofMachine, type TrustHandlers } from "../trust/certificate-manager.ts";
-export { LimitSync as LimitKeeper, checkpoint, checkpointMs } from "../tuning/limit-sync.ts";
+export {
+  asOperator,
+  CertificateManager as TrustKeeper,
+  ofMachine,
+  type TrustHandlers,
+} from "../trust/certificate-manager.ts";
+export { checkpoint, checkpointMs, LimitSync as LimitKeeper } from "../tuning/limit-sync.ts";

@@ -38,7 +38,9 @@ const hurryAfterMs = 5_000;
 async function peerLibraries(options: UpdaterOptions): Promise<PeerLibrary[]> {
   const { node, ruleset } = options.node.status();
   const addresses = new Map([
-    ...options.recordStore.record.nodes.map(({ id, host, ports }) => [id, hostPort(host, ports.grpc)] as const),
+    ...options.recordStore.record.nodes.map(
+      ({ id, host, ports }) => [id, hostPort(host, ports.grpc)] as const,
+    ),
     ...peerAddresses(ruleset?.text).map(({ id, grpc }) => [id, grpc] as const),
   ]);
   addresses.delete(node);

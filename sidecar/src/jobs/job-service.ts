@@ -98,7 +98,9 @@ export class JobService implements Part {
   noticed(): void {
     const { recordStore, status } = this.#options;
     const isNeeded =
-      !this.#isEnded && runningJob(recordStore.record.jobs ?? []) !== undefined && status().state === "leader";
+      !this.#isEnded &&
+      runningJob(recordStore.record.jobs ?? []) !== undefined &&
+      status().state === "leader";
     if (isNeeded) {
       this.#ticker.start();
     } else {

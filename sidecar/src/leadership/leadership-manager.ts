@@ -275,7 +275,11 @@ export class LeadershipManager {
       this.#settled = { term: own.term, sinceMs: performance.now() };
     }
     const isSettled = performance.now() - this.#settled.sinceMs >= settledAfterMs(returnAfterMs);
-    if (isSettled && (this.#options.recordStore.record.leadership?.attempts ?? 0) > 0 && leadsWithQuorum(own)) {
+    if (
+      isSettled &&
+      (this.#options.recordStore.record.leadership?.attempts ?? 0) > 0 &&
+      leadsWithQuorum(own)
+    ) {
       await this.#edit((before) => ({ ...before, attempts: 0 }));
     }
   }

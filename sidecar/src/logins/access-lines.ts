@@ -11,8 +11,8 @@ import type { AccessLines } from "@quorate/config/logins-config.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { askProgram } from "../cluster/cluster-settings.ts";
 import { refuse } from "../cluster/record-store.ts";
-import { putPrivateFile } from "../private-file.ts";
 import type { SidecarNodeOptions } from "../node-options.ts";
+import { putPrivateFile } from "../private-file.ts";
 import { linesFileOf, writeOwnHba } from "./login-files.ts";
 import { bindPasswordOf, linesOf } from "./recorded-logins.ts";
 

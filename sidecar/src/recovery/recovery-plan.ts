@@ -61,7 +61,8 @@ async function sightAll({ node, recordStore }: Planner, region: string | undefin
     const isNear = (id: string): boolean =>
       region === undefined || known.some((each) => each.id === id && each.region === region);
     const places = placesOf(recordStore.record, rulesets).filter(
-      ({ id }) => !recordStore.record.formerIds.includes(id) && !sighted.some(({ remnant }) => remnant.id === id),
+      ({ id }) =>
+        !recordStore.record.formerIds.includes(id) && !sighted.some(({ remnant }) => remnant.id === id),
     );
     if (places.length === 0) {
       return sighted;

@@ -17,10 +17,10 @@ import { answerOutcome, answerTakeBlock, checkAsker } from "./answers.ts";
 import { Blocks } from "./blocks.ts";
 import { forgetOldDecisions, neededSinceMs } from "./old-decisions.ts";
 import { OtherShards } from "./other-shards.ts";
-import { RestorePointScheduler } from "./restore-point-scheduler.ts";
 import { type Lister, listerOfTwo, PointLister } from "./point-lister.ts";
 import { missingBefore } from "./point-reach.ts";
 import { Resolver } from "./resolver.ts";
+import { RestorePointScheduler } from "./restore-point-scheduler.ts";
 import { databasesKept, isHome, Sessions } from "./sessions.ts";
 import { answerBackups, ShardLeaders } from "./shard-leaders.ts";
 import { registerShardMetrics } from "./shard-metrics.ts";
@@ -194,9 +194,7 @@ export class ShardService {
     repeat("look for transactions in doubt", 0, pollMs, async () => {
       await resolver.look(isNew || status().quiesced);
       isNew = false;
-      return status().quiesced
-        ? minPollMs
-        : Math.max(minPollMs, Math.min(pollMs, resolver.nextDueInMs));
+      return status().quiesced ? minPollMs : Math.max(minPollMs, Math.min(pollMs, resolver.nextDueInMs));
     });
     repeat("fetch values of sequences", 0, slowBlocksMs, async () => {
       const databases = await blocks.turn();
@@ -235,7 +233,14 @@ export class ShardService {
       if (leadsHome !== true) {
         return leadsHome === undefined ? slowBlocksMs : maxPointMs;
       }
-      points ??= new RestorePointScheduler({ home, shards: this.#leaders, lister, isAlone, intervalMs, signal });
+      points ??= new RestorePointScheduler({
+        home,
+        shards: this.#leaders,
+        lister,
+        isAlone,
+        intervalMs,
+        signal,
+      });
       return points.turn();
     });
     return () => (points?.isNeeded === true ? points : undefined);

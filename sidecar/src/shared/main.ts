@@ -8,8 +8,8 @@ import { Ticker } from "@quorate/common/internal/ticker.ts";
 import { hostPaths, leaveRootOn } from "@quorate/config/host-config.ts";
 import { forCluster, useClientAccess } from "@quorate/proto";
 import { serveNode } from "../run.ts";
-import { blameNode, SharedNodes } from "./shared-nodes.ts";
 import { servedIn, urgentFirst } from "./served.ts";
+import { blameNode, SharedNodes } from "./shared-nodes.ts";
 
 const pollMs = 5_000;
 const startsAtOnce = 3;
@@ -35,7 +35,9 @@ useClientAccess({ tls: paths.tls, cluster: "-" });
 const lanes: Promise<unknown>[] = [];
 const nodes = new SharedNodes((cluster, processHost) => {
   const turn = Promise.resolve(lanes.length < startsAtOnce ? undefined : lanes.shift());
-  const served = turn.then(() => forCluster(cluster, () => serveNode(paths.nodeConfig(cluster), processHost)));
+  const served = turn.then(() =>
+    forCluster(cluster, () => serveNode(paths.nodeConfig(cluster), processHost)),
+  );
   lanes.push(
     turn.then(() => Promise.race([Promise.allSettled([served]), sleep(startMs)])).then(() => nextTurn()),
   );

@@ -8,8 +8,8 @@ import { noTerm, type Promised, sleepOf, suspendProblem, type Term, woken } from
 import type { NodeStatus } from "@quorate/proto";
 import { nextWorkMs } from "../backup/backup-schedule.ts";
 import { missingVolume } from "../damage.ts";
-import type { WakeTurn } from "../process-host.ts";
 import type { KeptSleep, MemoryStore } from "../node-memory.ts";
+import type { WakeTurn } from "../process-host.ts";
 import type { Supervisor } from "../supervisor.ts";
 import { removeOldHistories } from "./old-histories.ts";
 

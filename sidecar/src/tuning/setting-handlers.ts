@@ -96,7 +96,8 @@ export function settingHandlers(parts: SettingParts) {
         return { invitations, record: { ...record, settings: to, previousSettings, missed: missed ?? [] } };
       }),
     async showSettings({ version, names }, signal) {
-      const has = async () => recordStore.record.version >= version || (await recordStore.refresh()).version >= version;
+      const has = async () =>
+        recordStore.record.version >= version || (await recordStore.refresh()).version >= version;
       await poll(has, { what: `${config.node.id} to get the settings`, timeoutMs: 20_000, signal });
       if (settings.failure !== undefined) {
         throw refuse(`Postgres of ${config.node.id} can't start: ${settings.failure}`);

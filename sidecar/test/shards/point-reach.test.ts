@@ -4,8 +4,13 @@ import { backupErrors } from "@quorate/backup/error-codes.ts";
 import { defaultSegmentBytes, segmentName } from "@quorate/backup/wal-archive.ts";
 import type { Point } from "@quorate/config/restore-points.ts";
 import t from "tap";
-import { type Lack, nextPoint, RestorePointScheduler, type PointShards } from "../../src/shards/restore-point-scheduler.ts";
 import { missingBefore } from "../../src/shards/point-reach.ts";
+import {
+  type Lack,
+  nextPoint,
+  type PointShards,
+  RestorePointScheduler,
+} from "../../src/shards/restore-point-scheduler.ts";
 import { ShardLeaders } from "../../src/shards/shard-leaders.ts";
 
 /** Timeline 3 begins within segment 256. */
@@ -93,7 +98,10 @@ function schedulerWith(s2: () => object, signal = new AbortController().signal) 
   const points: Point[] = [];
   const lister = { list: async (each: Point) => void points.push(each) } as never;
   const isAlone = () => false;
-  return { scheduler: new RestorePointScheduler({ home: "s1", shards, lister, isAlone, intervalMs: 0, signal }), points };
+  return {
+    scheduler: new RestorePointScheduler({ home: "s1", shards, lister, isAlone, intervalMs: 0, signal }),
+    points,
+  };
 }
 
 t.test("an only shard makes points if a restore would otherwise go to an old one", async (t) => {
@@ -106,7 +114,14 @@ t.test("an only shard makes points if a restore would otherwise go to an old one
     };
     const lister = { list: async () => undefined, repository: { pgbackrest: { info } } } as never;
     const { signal } = new AbortController();
-    return new RestorePointScheduler({ home: "s1", shards, lister, isAlone: () => true, intervalMs: 0, signal });
+    return new RestorePointScheduler({
+      home: "s1",
+      shards,
+      lister,
+      isAlone: () => true,
+      intervalMs: 0,
+      signal,
+    });
   };
   const scheduler = aloneWith(async () => ({ kind: "absent" }));
   await scheduler.turn();

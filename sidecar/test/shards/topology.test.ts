@@ -191,7 +191,10 @@ t.test("only the leader of a shard of the same home takes a topology, and writes
     followers: [],
   };
   const take = (other: Topology, state = "leader") =>
-    takeTopology({ config, recordStore, status: () => ({ ...leading, state }) as unknown as NodeStatus }, other);
+    takeTopology(
+      { config, recordStore, status: () => ({ ...leading, state }) as unknown as NodeStatus },
+      other,
+    );
   const newer = founding.stored.record.topology as Topology;
   await t.rejects(take(newer, "follower"), /doesn't lead/);
   await t.rejects(take(firstTopology("other", nodes)), /no shard of other/);
