@@ -136,6 +136,7 @@ export async function assembleParts(context: NodeContext, controls: Controls) {
     recordStore,
     questions: new SuspendQueries(postgres, config.replication.user),
     forbidden: () => whyNeverSuspended(isUpgrading(), shards.isShard),
+    runsWorkflow: () => materializer.isRunning,
     busy: () => list.keepsAwake(),
   });
 

@@ -6,8 +6,8 @@
 
 import path from "node:path";
 import { fileURLToPath } from "node:url";
-import { type LocalServer, localQuery, ownSession } from "@quorate/backup/local-sql.ts";
 import { type ChildExit, ChildRunner, diskRoom, type Logger, run } from "@quorate/common";
+import { type LocalServer, localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
 import { Ticker } from "@quorate/common/internal/ticker.ts";
 import { restoredTable } from "@quorate/config/cluster-record.ts";
 import {
@@ -99,6 +99,7 @@ export class Materializer implements Part {
   }
 
   keepsAwake(): string | undefined {
+    // Frozen text: earlier releases read it (docs/errors-in-code.md).
     return this.isRunning ? "a workflow runs" : undefined;
   }
 

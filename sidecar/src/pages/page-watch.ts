@@ -5,6 +5,7 @@
  */
 
 import { type Logger, messageOf, readLog } from "@quorate/common";
+import type { LocalServer } from "@quorate/common/internal/local-sql.ts";
 import { Ticker } from "@quorate/common/internal/ticker.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import { type BadPage, describeBadPage, type Pages } from "@quorate/consensus";

@@ -33,7 +33,7 @@ export class Recovery {
 
   /** Why a recovery that is under way hasn't succeeded yet. */
   get problem(): string | undefined {
-    const isOpen = this.#options.keeper.record.recovery?.isDone === false;
+    const isOpen = this.#options.recordStore.record.recovery?.isDone === false;
     // Frozen text: earlier releases read it (docs/errors-in-code.md).
     return isOpen && this.#problem !== undefined
       ? `the recovery is tried again: ${this.#problem}`
@@ -41,8 +41,7 @@ export class Recovery {
   }
 
   get warnings(): string[] {
-    const { recordStore, node } = this.#options;
-    const isOpen = recordStore.record.recovery?.isDone === false;
+    const { node } = this.#options;
     const behind =
       "it is fenced, because the cluster has gone on without it. Its data will be put aside, and copied again";
     return [

@@ -14,6 +14,7 @@ import {
   sendSignal,
   writeDurable,
 } from "@quorate/common";
+import { localQuery } from "@quorate/common/internal/local-sql.ts";
 import { Ticker } from "@quorate/common/internal/ticker.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
