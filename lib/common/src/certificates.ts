@@ -1,4 +1,8 @@
-/** Keys and certificates of a cluster's own authority, made by openssl. All of them are PEM texts. */
+/**
+ * Keys and certificates of a cluster's own authority, as PEM texts. openssl makes them, and not a library: loading
+ * @peculiar/x509 takes about fifteen times the processor time of a certificate's two runs of openssl, and a sidecar that
+ * has renewed its certificate would keep the library's 25 MB for good.
+ */
 import { createPrivateKey, generateKeyPairSync, X509Certificate } from "node:crypto";
 import { mkdtemp, rm, writeFile } from "node:fs/promises";
 import { isIP } from "node:net";
