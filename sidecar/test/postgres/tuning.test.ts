@@ -170,7 +170,7 @@ t.test("who shares the machine", async (test) => {
     slots: 50,
   }));
   const host = tree(test, {
-    "host.json": JSON.stringify({ id: "h0", hosts, recordStore: [{ host: "h0", slot: 0 }] }),
+    "host.json": JSON.stringify({ id: "h0", hosts, keeper: [{ host: "h0", slot: 0 }] }),
   });
   test.has(neighboursOf(at(`${host}/nodes/t1`), []), { nodes: 100, isTenant: true });
 });
