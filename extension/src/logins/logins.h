@@ -17,7 +17,7 @@
 
 #include "quorate.h"
 
-#include "nodes/pg_list.h"
+#include "nodes/parsenodes.h"
 
 #define OWN_SUPERUSER	"postgres"
 #define OWN_DATABASE	"postgres"
@@ -60,6 +60,7 @@ extern OwnRole *quorate_own_role(const char *name);
 extern void quorate_install_own_logins(void);
 
 /* own_roles.c */
+extern DefElem *quorate_role_option(AlterRoleStmt *statement, const char *name);
 extern void quorate_install_own_roles(void);
 
 /* revoked.c */

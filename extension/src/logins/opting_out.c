@@ -207,17 +207,6 @@ forget_revocation(Oid role, bool gives_login)
 		change_roles(psprintf("ALTER ROLE %s LOGIN", name));
 }
 
-static DefElem *
-option_of(AlterRoleStmt *statement, const char *name)
-{
-	foreach_node(DefElem, option, statement->options)
-	{
-		if (strcmp(option->defname, name) == 0)
-			return option;
-	}
-	return NULL;
-}
-
 /* InvalidOid if there is no such role.  The statement itself will complain about that. */
 static Oid
 role_of(RoleSpec *spec)
@@ -258,7 +247,7 @@ roles_concerned(Node *statement)
 
 	if (IsA(statement, GrantRoleStmt))
 		roles = roles_of(((GrantRoleStmt *) statement)->grantee_roles);
-	else if (IsA(statement, AlterRoleStmt) && (members = option_of((AlterRoleStmt *) statement, "rolemembers")) != NULL)
+	else if (IsA(statement, AlterRoleStmt) && (members = quorate_role_option((AlterRoleStmt *) statement, "rolemembers")) != NULL)
 		roles = roles_of((List *) members->arg);
 	else if (IsA(statement, RenameStmt) && ((RenameStmt *) statement)->renameType == OBJECT_ROLE)
 		roles = add_members(NIL, ((RenameStmt *) statement)->subname);
@@ -277,7 +266,7 @@ refuse_own_password(AlterRoleStmt *statement)
 {
 	Oid			role = GetUserId();
 
-	if (option_of(statement, "password") != NULL && role_of(statement->role) == role &&
+	if (quorate_role_option(statement, "password") != NULL && role_of(statement->role) == role &&
 		(uses_company_login(role) || (is_revoked(role) && !superuser())))
 		ereport(ERROR,
 				(errcode(ERRCODE_INSUFFICIENT_PRIVILEGE),
@@ -291,11 +280,11 @@ static void
 follow_alteration(AlterRoleStmt *statement)
 {
 	Oid			role = role_of(statement->role);
-	DefElem    *password = option_of(statement, "password");
+	DefElem    *password = quorate_role_option(statement, "password");
 
 	if (!is_revoked(role))
 		return;
-	if (option_of(statement, "canlogin") != NULL)
+	if (quorate_role_option(statement, "canlogin") != NULL)
 		forget_revocation(role, false);
 	else if (password != NULL && password->arg != NULL && strVal(password->arg)[0] != '\0')
 		forget_revocation(role, true);

@@ -162,15 +162,16 @@ check_writes(List *range_table, List *tables, bool complains)
 	return next_check == NULL || next_check(range_table, tables, complains);
 }
 
-static bool
-has_option(AlterRoleStmt *statement, const char *name)
+/* Returns the option of this name that the statement sets, or NULL. */
+DefElem *
+quorate_role_option(AlterRoleStmt *statement, const char *name)
 {
 	foreach_node(DefElem, option, statement->options)
 	{
 		if (strcmp(option->defname, name) == 0)
-			return true;
+			return option;
 	}
-	return false;
+	return NULL;
 }
 
 /* Only pg_dumpall names every attribute. */
@@ -181,7 +182,7 @@ is_of_dump(AlterRoleStmt *statement)
 
 	for (int i = 0; i < lengthof(attributes); i++)
 	{
-		if (!has_option(statement, attributes[i]))
+		if (quorate_role_option(statement, attributes[i]) == NULL)
 			return false;
 	}
 	return true;
@@ -195,11 +196,11 @@ keeps_password(AlterRoleStmt *statement)
 	OwnRole    *role;
 
 	if (quorate_control || statement->role->roletype != ROLESPEC_CSTRING ||
-		(!has_option(statement, "password") && !has_option(statement, "validUntil")) ||
+		(quorate_role_option(statement, "password") == NULL && quorate_role_option(statement, "validUntil") == NULL) ||
 		(role = quorate_own_role(statement->role->rolename)) == NULL)
 		return false;
 	return !role->is_users ||
-		(is_of_dump(statement) && has_option(statement, "password") && get_role_password(role->name, &unused) != NULL);
+		(is_of_dump(statement) && quorate_role_option(statement, "password") != NULL && get_role_password(role->name, &unused) != NULL);
 }
 
 static void
