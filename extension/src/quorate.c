@@ -189,7 +189,7 @@ _PG_init(void)
 	quorate_install_held_guards();
 	quorate_install_own_logins();
 	shard_install_stamps();
-	shard_install_guards();
+	shard_install_call_stack();
 	shard_install_refusals();
 	shard_install_samples();
 	shard_install_replication();

@@ -15,10 +15,11 @@
  * A row in the wrong place is refused by the table's guard (rows.c).
  *
  * A query is the client's own if it has the text that the client sent.  Every
- * other query is nested, whatever has started it.  No function can catch a
- * refusal for good (refusals.c).
+ * other query is nested, whatever has started it, and call_stack.c knows which
+ * function runs it.  If a function catches a refusal, refusals.c raises it again.
  *
- * Runs in all backends of a shard.  Locks: COPY's lock, a moment earlier.
+ * Runs in all backends of a shard.  Locks: the table of a COPY, shortly
+ * before COPY itself takes the same lock.
  *
  *-------------------------------------------------------------------------
  */
@@ -48,7 +49,6 @@
 #include "utils/builtins.h"
 #include "utils/fmgroids.h"
 #include "utils/lsyscache.h"
-#include "utils/memutils.h"
 #include "utils/rel.h"
 #include "utils/snapmgr.h"
 #include "utils/syscache.h"
@@ -73,37 +73,6 @@ typedef struct Use
 
 /* Of the prepared statement that the client's EXECUTE runs */
 const char *shard_executed_text = NULL;
-
-/*
- * The running functions that a gateway doesn't know of, the innermost last:
- * those of triggers and of policies.  "quorate.nested" says
- * nothing about them.
- */
-static List *unseen = NIL;
-
-/* The same for functions that are declared for a key */
-static List *keyed = NIL;
-
-/* The same for all functions that we watch: those, and the undeclared ones that they call */
-static List *watched = NIL;
-
-/* The executor is about to look up this function for declared code.  The planner may still inline it. */
-static Oid	next_helper = InvalidOid;
-
-/* How many of "keyed" were running when one was called with the key of another shard.  0: none was. */
-static int	astray_at = 0;
-
-/* The code of the declared function that is about to be called */
-static PGFunction declared_code = NULL;
-
-/* When the last statement began that writes a reference table */
-static TimestampTz writes_copies_at = 0;
-
-/* The same for one that only calls a function that does the same on all shards */
-static TimestampTz calls_same_at = 0;
-
-static needs_fmgr_hook_type next_needs_fmgr = NULL;
-static fmgr_hook_type next_fmgr = NULL;
 
 static bool
 same_text(const char *one, const char *other)
@@ -143,16 +112,10 @@ shard_require_everywhere(const char *what)
 				 shard_note_refusal()));
 }
 
-static bool
-is_in_same_call(void)
-{
-	return shard_everywhere && calls_same_at == GetCurrentStatementStartTimestamp();
-}
-
 void
 shard_refuse_in_same_call(const char *what)
 {
-	if (is_in_same_call())
+	if (shard_is_in_same_call())
 		ereport(ERROR,
 				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 				 errmsg("a function that runs on all shards cannot %s", what),
@@ -164,16 +127,9 @@ shard_refuse_in_same_call(const char *what)
 static void
 check_use_in_same_call(Oid relation, RowsKind kind)
 {
-	if (is_in_same_call() &&
+	if (shard_is_in_same_call() &&
 		(kind == ROWS_SINGLE || kind == ROWS_SHARDED || get_rel_persistence(relation) == RELPERSISTENCE_TEMP))
 		shard_refuse_in_same_call(psprintf("use \"%s\"", get_rel_name(relation)));
-}
-
-/* The client's statement writes a reference table. */
-bool
-shard_writes_copies(void)
-{
-	return writes_copies_at == GetCurrentStatementStartTimestamp();
 }
 
 /* A function may run on only some shards, for instance as a trigger of their rows. */
@@ -183,7 +139,7 @@ require_same_on_all(const char *verb, Oid relation, bool nested)
 	char	   *what = psprintf("%s \"%s\"", verb, get_rel_name(relation));
 
 	shard_require_everywhere(what);
-	if (nested && !creating_extension && !is_in_same_call())
+	if (nested && !creating_extension && !shard_is_in_same_call())
 		ereport(ERROR,
 				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 				 errmsg("cannot %s in a function", what),
@@ -222,38 +178,16 @@ require_here(Oid relation, Rows *rows)
 						NameStr(rows->place), NameStr(this_shard.name)),
 				 errhint("Use it in a statement of its own. A small table can become a reference table."),
 				 shard_note_refusal()));
-	if (get_rel_relkind(relation) != RELKIND_SEQUENCE && (unseen != NIL || keyed != NIL || shard_running_query != NULL))
+	if (get_rel_relkind(relation) != RELKIND_SEQUENCE && (shard_is_in_hidden_function() || shard_is_in_declared_function() || shard_running_query != NULL))
 		shard_refuse_for_key(psprintf("the single table \"%s\"", get_rel_name(relation)), true);
-}
-
-/* A gateway has sent the running function here for its argument. */
-bool
-shard_is_in_keyed_function(void)
-{
-	return shard_nested == NESTED_DECLARED && keyed != NIL;
-}
-
-/* Operators, casts and constraints call functions that a gateway doesn't see. */
-static bool
-may_functions_read(void)
-{
-	return shard_nested == NESTED_ALLOW ||
-		(shard_nested == NESTED_DECLARED && astray_at == 0 && (keyed != NIL || IsParallelWorker()));
-}
-
-/* The running function is neither declared, nor a trigger's or a policy's. */
-bool
-shard_needs_all_rows(void)
-{
-	return unseen == NIL && !may_functions_read();
 }
 
 static void
 check_nested_read(Oid relation)
 {
-	if (unseen != NIL)
+	if (shard_is_in_hidden_function())
 	{
-		Oid			function = llast_oid(unseen);
+		Oid			function = shard_hidden_function();
 
 		if (get_func_rettype(function) == TRIGGEROID && !shard_trigger_can_be_declared())
 			ereport(ERROR,
@@ -274,7 +208,7 @@ check_nested_read(Oid relation)
 					 errhint("A policy can read the row itself, settings and reference tables."),
 					 shard_note_refusal()));
 	}
-	else if (!may_functions_read())
+	else if (!shard_functions_may_read())
 		ereport(ERROR,
 				(errcode(ERRCODE_QUORATE_ONLY_A_PART),
 				 errmsg("a function would see only one shard's rows of \"%s\"", get_rel_name(relation)),
@@ -335,11 +269,11 @@ check_use(Oid relation, Use use)
 		require_same_on_all("write the reference table", relation, use.nested);
 		shard_compare_shards();
 		if (has_gateway() && !creating_extension)
-			writes_copies_at = GetCurrentStatementStartTimestamp();
+			shard_note_copies_written();
 	}
 	else if (rows.kind == ROWS_SHARDED && use.reads && use.nested)
 		check_nested_read(relation);
-	else if (rows.kind == ROWS_SHARDED && use.writes && use.nested && keyed == NIL)
+	else if (rows.kind == ROWS_SHARDED && use.writes && use.nested && !shard_is_in_declared_function())
 		shard_check_nested_insert(relation);
 	else if (rows.kind == ROWS_SHARDED && use.reads && (shard_nested == NESTED_NONE || shard_nested == NESTED_SAME))
 		ereport(ERROR,
@@ -360,26 +294,11 @@ is_for_foreign_key(QueryDesc *query, int eflags)
 	return (eflags & EXEC_FLAG_SKIP_TRIGGERS) != 0 && query->dest->mydest == DestSPI;
 }
 
-/* A parallel worker of a declared function's query, which has called no declared function itself */
-static bool
-is_in_worker_of_keyed(void)
-{
-	return IsParallelWorker() && shard_nested == NESTED_DECLARED && keyed == NIL && unseen == NIL;
-}
-
-/* For a query that reads by promise: it is an undeclared function's, which declared code has called. */
-bool
-shard_is_in_helper(void)
-{
-	return is_in_worker_of_keyed() ||
-		(watched != NIL && !list_member_oid(keyed, llast_oid(watched)) && !list_member_oid(unseen, llast_oid(watched)));
-}
-
 /* Only a declaration lets this query read sharded tables.  A reference table's trigger runs on all shards. */
 bool
 shard_reads_by_promise(QueryDesc *query, int eflags)
 {
-	return (unseen != NIL ? shard_trigger_has_key() : shard_is_in_keyed_function() || is_in_worker_of_keyed()) &&
+	return (shard_is_in_hidden_function() ? shard_trigger_has_key() : shard_is_in_keyed_function() || shard_is_in_worker_of_keyed()) &&
 		shard_has_only_some_keys() && !shard_in_own_code &&
 		!is_for_foreign_key(query, eflags) && !shard_is_clients_text(query->sourceText);
 }
@@ -617,7 +536,7 @@ is_opaque(Oid function)
 		return true;
 	language = GetSysCacheOid1(PROCOID, Anum_pg_proc_prolang, ObjectIdGetDatum(function));
 	return (language == ClanguageId || language == INTERNALlanguageId) &&
-		(get_func_namespace(function) != this_shard.schema || is_in_same_call());
+		(get_func_namespace(function) != this_shard.schema || shard_is_in_same_call());
 }
 
 /* An aggregate that rounds on its way, or that we know nothing of.  One with a sort operator is min() or max(). */
@@ -664,9 +583,10 @@ static void
 check_call(Oid function)
 {
 	check_same_for_copies(function);
-	if (unseen != NIL && function >= FirstNormalObjectId && is_opaque(function) && shard_function_varies(function))
+	if (shard_is_in_hidden_function() && function >= FirstNormalObjectId && is_opaque(function) && shard_function_varies(function))
 		shard_note_unknown_effect();
-	next_helper = (keyed != NIL || unseen != NIL) && !is_opaque(function) ? function : InvalidOid;
+	shard_expect_helper((shard_is_in_declared_function() || shard_is_in_hidden_function()) && !is_opaque(function) ?
+						function : InvalidOid);
 	/* A planned call has become one of our functions (executor/sequences.c). */
 	if (this_shard.is_home &&
 		(function == F_CURRVAL || function == F_SETVAL_REGCLASS_INT8 || function == F_SETVAL_REGCLASS_INT8_BOOL))
@@ -685,7 +605,7 @@ check_call(Oid function)
 	}
 	else if (function == F_SET_CONFIG)
 		shard_note_set_config();
-	else if (function == F_LO_UNLINK && unseen == NIL)
+	else if (function == F_LO_UNLINK && !shard_is_in_hidden_function())
 		shard_check_unlink();
 	else if (function == F_PG_NOTIFY)
 		shard_check_notify();
@@ -749,114 +669,4 @@ shard_note_access(ObjectAccessType access, Oid catalog, Oid object, int part, vo
 		shard_require_home("large objects");
 	else if (access == OAT_POST_CREATE && part == 0)
 		shard_note_created(catalog, object);
-}
-
-static bool
-is_unseen(Oid function)
-{
-	return get_func_rettype(function) == TRIGGEROID || shard_use_of(function).in_policy;
-}
-
-/*
- * This also keeps the planner from inlining a function.  The tables of one that
- * returns a set would look like the client's own.  In our own code its body
- * would be parsed past shard_check_trusted().
- */
-static bool
-needs_watching(Oid function)
-{
-	bool		is_helper = function == next_helper;
-
-	next_helper = InvalidOid;
-	if (unlikely(shard_known) && function >= FirstNormalObjectId && IsTransactionState() &&
-		(shard_in_own_code || is_helper || is_unseen(function) || shard_use_of(function).declared || get_func_retset(function)))
-		return true;
-	return next_needs_fmgr != NULL && next_needs_fmgr(function);
-}
-
-/* The innermost running one of those that needs_watching() has chosen, or InvalidOid */
-Oid
-shard_watched_function(void)
-{
-	return watched != NIL ? llast_oid(watched) : InvalidOid;
-}
-
-/* A gateway has sent no call behind an operator or a cast to the shard of its key. */
-static bool
-is_keyed(FmgrInfo *function)
-{
-	Node	   *call = function->fn_expr;
-
-	return shard_use_of(function->fn_oid).declared &&
-		(keyed != NIL || call == NULL ||
-		 (IsA(call, FuncExpr) && ((FuncExpr *) call)->funcformat == COERCE_EXPLICIT_CALL));
-}
-
-/*
- * Nor does a gateway see a call in a default, a CHECK or another function.  With
- * the key of another shard it counts as undeclared.  The hook gets no arguments,
- * so this takes the place of the function's code for one call.
- */
-static Datum
-call_declared(PG_FUNCTION_ARGS)
-{
-	int			key;
-	Oid			type;
-
-	fcinfo->flinfo->fn_addr = declared_code;
-	key = shard_use_of(fcinfo->flinfo->fn_oid).key;
-	type = get_fn_expr_argtype(fcinfo->flinfo, key);
-	if (!OidIsValid(type) || PG_ARGISNULL(key))
-		return shard_call_for_key(fcinfo, ANY_KEY_HERE);
-	if (!shard_key_is_here(PG_GETARG_DATUM(key), type))
-		astray_at = list_length(keyed);
-	return shard_call_for_key(fcinfo, shard_hash_of_key(PG_GETARG_DATUM(key), type));
-}
-
-static void
-watch_call(FmgrHookEventType event, FmgrInfo *function, Datum *private)
-{
-	if (next_fmgr)
-		next_fmgr(event, function, private);
-	shard_watch_trigger(event, function);
-	if (event != FHET_START)
-	{
-		if (watched != NIL && llast_oid(watched) == function->fn_oid)
-			watched = list_delete_last(watched);
-		if (unseen != NIL && llast_oid(unseen) == function->fn_oid)
-			unseen = list_delete_last(unseen);
-		else if (keyed != NIL && llast_oid(keyed) == function->fn_oid)
-			keyed = list_delete_last(keyed);
-		if (list_length(keyed) < astray_at)
-			astray_at = 0;
-		if (function->fn_addr == call_declared)
-			function->fn_addr = declared_code;
-	}
-	else if (unlikely(shard_known))
-	{
-		List	  **running = is_unseen(function->fn_oid) ? &unseen : is_keyed(function) ? &keyed : NULL;
-		MemoryContext old = MemoryContextSwitchTo(TopMemoryContext);
-
-		/* The setting outlasts the statement, and a gateway's own calls follow. */
-		if (running == &keyed && shard_nested == NESTED_SAME && shard_everywhere)
-			calls_same_at = writes_copies_at = GetCurrentStatementStartTimestamp();
-		watched = lappend_oid(watched, function->fn_oid);
-		if (running != NULL)
-			*running = lappend_oid(*running, function->fn_oid);
-		if (running == &keyed && shard_nested == NESTED_DECLARED && astray_at == 0)
-		{
-			declared_code = function->fn_addr;
-			function->fn_addr = call_declared;
-		}
-		MemoryContextSwitchTo(old);
-	}
-}
-
-void
-shard_install_guards(void)
-{
-	next_needs_fmgr = needs_fmgr_hook;
-	needs_fmgr_hook = needs_watching;
-	next_fmgr = fmgr_hook;
-	fmgr_hook = watch_call;
 }

@@ -4,6 +4,7 @@
  *	  Refuse what one shard would answer wrongly.
  *
  *	guards.c		Refuse statements whose answer would be wrong on this shard.
+ *	call_stack.c	Track which functions are running, so that the guards know whose query they check.
  *	callers.c		Refuse for all keys what would work only for the keys of this shard.
  *	promises.c		Refuse declared code that asks for another key.
  *	helpers.c		Keep an undeclared function that declared code calls to its caller's rows.
@@ -57,14 +58,8 @@ enum
 
 /* guards.c */
 extern const char *shard_executed_text;
-extern void shard_install_guards(void);
 extern bool shard_is_clients_text(const char *text);
-extern bool shard_needs_all_rows(void);
-extern bool shard_writes_copies(void);
-extern bool shard_is_in_keyed_function(void);
-extern bool shard_is_in_helper(void);
 extern bool shard_reads_by_promise(QueryDesc *query, int eflags);
-extern Oid	shard_watched_function(void);
 extern void shard_check_plan(QueryDesc *query, int eflags);
 extern Oid	shard_check_copy(CopyStmt *copy, const char *text);
 extern void shard_check_notify(void);
@@ -75,6 +70,22 @@ extern bool shard_function_varies(Oid function);
 extern void shard_require_home(const char *what);
 extern void shard_note_access(ObjectAccessType access, Oid catalog, Oid object, int part, void *arg);
 extern void shard_require_everywhere(const char *what);
+
+/* call_stack.c */
+extern void shard_install_call_stack(void);
+extern bool shard_is_in_hidden_function(void);
+extern Oid	shard_hidden_function(void);
+extern bool shard_is_in_declared_function(void);
+extern bool shard_is_in_keyed_function(void);
+extern bool shard_is_in_worker_of_keyed(void);
+extern bool shard_is_in_helper(void);
+extern Oid	shard_watched_function(void);
+extern bool shard_functions_may_read(void);
+extern bool shard_needs_all_rows(void);
+extern bool shard_is_in_same_call(void);
+extern bool shard_writes_copies(void);
+extern void shard_note_copies_written(void);
+extern void shard_expect_helper(Oid function);
 
 /* callers.c */
 extern QueryDesc *shard_running_query;
