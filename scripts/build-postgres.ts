@@ -38,6 +38,8 @@ export type EnsureOptions = {
   /** Default: the one that QUORATE_POSTGRES_VERSION names, else the default release's. */
   readonly major?: number;
   readonly variant?: Variant;
+  /** Compiles the extension with its assertions, whatever the variant. Default: whether QUORATE_EXTENSION_ASSERTS is 1. */
+  readonly extensionAsserts?: boolean;
   /**
    * "quorate" (default): patched, with the extension; "patched": without the extension; "stock": as upstream made it,
    * for controls and comparisons.
@@ -79,7 +81,8 @@ async function ensurePlanned(
   const { release, variant } = plan;
   const directory = path.join(cacheRoot(), "postgres", plan.key);
   const plainPrefix = path.join(directory, "install");
-  const prefix = flavour === "quorate" ? prefixFor(root, directory) : plainPrefix;
+  const asserts = options.extensionAsserts ?? process.env["QUORATE_EXTENSION_ASSERTS"] === "1";
+  const prefix = flavour === "quorate" ? prefixFor(root, directory, asserts) : plainPrefix;
   const build: PostgresBuild = {
     prefix,
     bin: path.join(prefix, "bin"),
@@ -119,7 +122,7 @@ async function ensurePlanned(
         await buildPostgres(plan, directory, progress);
       }
       if (!existsSync(build.bin)) {
-        await buildExtension(root, directory, prefix, progress);
+        await buildExtension(root, directory, prefix, progress, asserts);
       }
     },
     () => progress("waiting for another process that is building it"),

@@ -16,6 +16,7 @@ import {
   quickFiles,
   releaseOnlySuites,
   rotationFiles,
+  rotationSuites,
   type Tier,
 } from "./tiers.ts";
 import { besideOthersVariable } from "./time-bound.ts";
@@ -71,7 +72,8 @@ function tierOfLong({ name }: Check, suite: FileSuite, ledger: Ledger): Tier {
     return "campaign";
   }
   const entry = ledger[name];
-  const isShort = entry?.lastPassedOn !== undefined && entry.seconds <= maxRotationSeconds;
+  const isShort =
+    rotationSuites.includes(suite.name) || (entry?.lastPassedOn !== undefined && entry.seconds <= maxRotationSeconds);
   return isShort && suite.requires === undefined && !releaseOnlySuites.includes(suite.name)
     ? "rotation"
     : "release";

@@ -53,6 +53,17 @@ export const longSuites: readonly FileSuite[] = [
     timeoutMinutes: 25,
   },
   {
+    name: "asserts",
+    what: "sharded tests with the extension's assertions switched on",
+    needs: [...servers, "extension-asserts"],
+    files: [
+      "regress/test/shard-{guards,stamps}.test.ts",
+      "gateway/test/{gathering,snapshots}.test.ts",
+      "gateway/test/shard-{once,visibility}.test.ts",
+    ],
+    env: { QUORATE_EXTENSION_ASSERTS: "1" },
+  },
+  {
     name: "followers",
     what: "tables that follow a parent are moved back and resharded under writes",
     needs: servers,

@@ -20,6 +20,7 @@ const runProgram = (file: string, ...args: string[]) =>
 
 const builders = {
   postgres: () => ensurePostgres(),
+  "extension-asserts": () => ensurePostgres({ extensionAsserts: true }),
   "other-majors": async () => {
     for (const major of otherMajors()) {
       await ensurePostgres({ major });

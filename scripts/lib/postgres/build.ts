@@ -5,6 +5,7 @@
  *     src/            the patched, built tree: Postgres's own test suites run in it
  *     install/        its installation, without our extension
  *     ext-<hash>/     a hard-linked copy of it with one state of the extension: what everybody runs
+ *     ext-<hash>-assert/   the same, with the extension's assertions switched on
  *     build.log, ext-<hash>.log
  *     complete.json   written last: without it the rest is rubble of an interrupted build
  *
@@ -171,16 +172,20 @@ export async function buildPostgres(plan: BuildPlan, directory: string, progress
 }
 
 /** Where this state of the clone's extension is, or will be, installed; without an extension the plain installation. */
-export function prefixFor(root: string, directory: string): string {
+export function prefixFor(root: string, directory: string, asserts = false): string {
   const inputs = extensionInputs(root);
-  return path.join(directory, inputs.length === 0 ? "install" : `ext-${extensionKey(root, inputs)}`);
+  return path.join(directory, inputs.length === 0 ? "install" : extensionName(root, inputs, asserts));
 }
+
+const extensionName = (root: string, inputs: readonly string[], asserts: boolean): string =>
+  `ext-${extensionKey(root, inputs)}${asserts ? "-assert" : ""}`;
 
 export async function buildExtension(
   root: string,
   directory: string,
   prefix: string,
   progress: Progress,
+  asserts = false,
 ): Promise<void> {
   const log = `${prefix}.log`;
   const work = `${prefix}.build`;
@@ -192,7 +197,7 @@ export async function buildExtension(
   for (const file of inputs) {
     await cp(path.join(root, file), path.join(work, file), { recursive: true });
   }
-  if (path.basename(prefix) !== `ext-${extensionKey(work, inputs)}`) {
+  if (path.basename(prefix) !== extensionName(work, inputs, asserts)) {
     throw commonErrors.error(
       "build_failed",
       "the extension's sources changed while they were copied: run it again",
@@ -203,8 +208,10 @@ export async function buildExtension(
   progress("compiling the extension");
   await stage("copying the installation", "cp", ["-al", path.join(directory, "install"), fresh]);
   const pgConfig = `PG_CONFIG=${path.join(fresh, "bin/pg_config")}`;
+  // PostgreSQL lets an extension with assertions run in a server without them. -O0 makes this second build cheap.
+  const options = asserts ? ["COPT=-DUSE_ASSERT_CHECKING -O0"] : [];
   const jobs = `-j${availableParallelism()}`;
-  await stage("compiling the extension", "make", [jobs, "--no-print-directory", pgConfig]);
+  await stage("compiling the extension", "make", [jobs, "--no-print-directory", pgConfig, ...options]);
   await stage("installing the extension", "make", ["--no-print-directory", pgConfig, "install"]);
   await rename(fresh, prefix);
   await rm(work, { recursive: true, force: true });

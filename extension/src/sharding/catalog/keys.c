@@ -68,6 +68,8 @@ shard_key_is_here(Datum key, Oid type)
 {
 	int64		hash = shard_hash_of_key(key, type);
 
+	/* The search relies on pairs of bounds in ascending order. */
+	Assert(this_shard.nmore % 2 == 0 && (this_shard.nmore == 0 || this_shard.more[0] >= this_shard.high));
 	if (hash < this_shard.high)
 		return hash >= this_shard.low;
 	for (int i = 0; i < this_shard.nmore; i += 2)

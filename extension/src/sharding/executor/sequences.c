@@ -376,6 +376,7 @@ draw_in_order(Relation sequence)
 		drawn->next = 0;
 		drawn->count = count;
 	}
+	Assert(drawn->next < drawn->count && drawn->count <= MOST_DRAWN_AT_ONCE);
 	drawn->used++;
 	return drawn->values[drawn->next++];
 }

@@ -95,6 +95,8 @@ static explain_per_plan_hook_type next_explain = NULL;
 static void
 end_staging(Staging *staging)
 {
+	/* A running query still reads the tuplestores. */
+	Assert(staging->rest == NULL && list_member_ptr(stagings, staging));
 	stagings = list_delete_ptr(stagings, staging);
 	ResourceOwnerRelease(staging->owner, RESOURCE_RELEASE_BEFORE_LOCKS, false, false);
 	ResourceOwnerRelease(staging->owner, RESOURCE_RELEASE_LOCKS, false, false);
@@ -232,6 +234,7 @@ shard_suspend_staging(void)
 void
 shard_resume_staging(void *suspended)
 {
+	Assert(suspended == NULL || ((Staging *) suspended)->is_suspended);
 	waiting = suspended;
 	if (waiting != NULL)
 		waiting->is_suspended = false;
@@ -277,6 +280,7 @@ keep_row(Store *store, Datum *values, bool *nulls)
 	TupleDesc	columns = store->relation.md.tupdesc;
 	int64		bytes = MAXALIGN(SizeofMinimalTupleHeader) + heap_compute_data_size(columns, values, nulls);
 
+	Assert(waiting != NULL && list_member_ptr(waiting->stores, store));
 	store->bytes += bytes;
 	waiting->bytes += bytes;
 	if (waiting->bytes > shard_staged_limit_kb * INT64CONST(1024))

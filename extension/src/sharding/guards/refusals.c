@@ -140,6 +140,7 @@ shard_refuse_setting(const char *name)
 void
 shard_raise_caught_refusal(void)
 {
+	Assert(refusal != NULL || !is_caught);
 	if (is_caught)
 		ereport(ERROR,
 				(errcode(refusal->sqlerrcode),

@@ -107,6 +107,7 @@ travels(struct config_generic *setting)
 void
 shard_begin_parcel(StringInfo parcel, char kind)
 {
+	Assert(kind == PARCEL_NOTIFY || kind == PARCEL_INSERT || kind == PARCEL_STATEMENT);
 	initStringInfo(parcel);
 	appendStringInfoChar(parcel, kind);
 	shard_add_field(parcel, GetUserNameFromId(GetUserId(), false));
@@ -124,6 +125,7 @@ shard_begin_parcel(StringInfo parcel, char kind)
 void
 shard_require_all_rows(StringInfo parcel)
 {
+	Assert(parcel->data[0] == PARCEL_INSERT && parcel->data[parcel->len - 1] == ';');
 	parcel->data[--parcel->len] = '\0';
 	shard_add_field(parcel, ALL_ROWS_NAME);
 	shard_add_field(parcel, "on");

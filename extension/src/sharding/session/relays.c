@@ -132,6 +132,7 @@ watch_subtransaction(SubXactEvent event, SubTransactionId ending, SubTransaction
 		waiting_bytes -= strlen(((Relay *) llast(waiting))->parcel);
 		waiting = list_delete_last(waiting);
 	}
+	Assert((waiting == NIL) == (waiting_bytes == 0));
 	if (owed_in >= ending)
 		owed = 0;
 }
@@ -179,6 +180,8 @@ shard_send_relays(void)
 
 	if (waiting == NIL)
 		return;
+	/* Without a block the transaction would commit before the gateway could deliver anything. */
+	Assert(IsTransactionBlock());
 	initStringInfo(&text);
 	for (int i = 0; i < list_length(waiting); i++)
 	{

@@ -135,6 +135,8 @@ add_part(Awaited *awaited, const Stamp *stamp, const Flight *flight)
 	int			count = awaited != NULL ? awaited->count : 0;
 	Size		size = offsetof(Awaited, parts) + (count + 1) * sizeof(Part);
 
+	Assert(LWLockHeldByMe(stamps->lock));
+	Assert(stamp->kind == FLIGHT_PREPARED);
 	awaited = awaited != NULL ? repalloc(awaited, size) : MemoryContextAlloc(TopTransactionContext, size);
 	awaited->count = count + 1;
 	awaited->parts[count] = (Part) {.xid = stamp->xid,.latest = stamp->latest,.state = PART_COMMITTED};
@@ -164,6 +166,9 @@ look_up(Snapshot snapshot)
 	Moment		taken = {full_xmax(snapshot), -1};
 	Awaited    *awaited = NULL;
 
+	/* A shared snapshot must stay equal to those of the other shards, and a static one is overwritten. */
+	Assert(snapshot->copied && !has_token(snapshot, TOKEN_SHARED));
+	Assert((snapshot->speculativeToken & TOKEN_NUMBER) == NOT_LOOKED_UP);
 	LWLockAcquire(stamps->lock, LW_SHARED);
 	for (int i = 0; i < stamps->nflights; i++)
 	{
@@ -361,6 +366,8 @@ await_part(Snapshot snapshot, Part *part, Oid table)
 	Patience	patience = (snapshot->speculativeToken & TOKEN_PATIENCE) >> TOKEN_PATIENCE_SHIFT;
 	int			limit_ms = patience == PATIENCE_NOWAIT ? RESOLVED_WITHIN_MS : LONGEST_WAIT_MS;
 
+	/* Holding a buffer's content lock, or any other LWLock, would make this count positive. */
+	Assert(InterruptHoldoffCount == 0);
 	if (part->state == PART_PREPARED)
 	{
 		if (patience == PATIENCE_WRITER)

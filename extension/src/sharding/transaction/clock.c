@@ -129,6 +129,7 @@ shard_ceiling_for(int64 wanted)
 	wait_for_quorum(table, block);
 	table_close(table, AccessShareLock);
 
+	Assert(row.ceiling >= wanted && row.life == shard_life());
 	known_table = relation;
 	known_ceiling = row.ceiling;
 	return known_ceiling;

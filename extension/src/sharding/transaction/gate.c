@@ -115,6 +115,7 @@ shard_enter(void)
 	Seat	   *seat = &gates->seats[MyProcNumber];
 	TimestampTz begun = GetCurrentTransactionStartTimestamp();
 
+	Assert(MyProcNumber >= 0 && MyProcNumber < MaxBackends);
 	if (entered == MyProc->vxid.lxid)
 		return;
 	pg_atomic_write_u64(&seat->begun, begun);
@@ -164,7 +165,10 @@ static void
 open_gate(int code, Datum arg)
 {
 	if (pg_atomic_exchange_u32(&gates->seats[MyProcNumber].closes, InvalidOid) != InvalidOid)
+	{
+		Assert(pg_atomic_read_u32(&gates->nclosed) > 0);
 		pg_atomic_fetch_sub_u32(&gates->nclosed, 1);
+	}
 }
 
 /* (admits).  It may be called again, with another time. */

@@ -69,6 +69,7 @@ end_transaction(XactEvent event, void *arg)
 static Kept *
 put_first(Kept entry, int from)
 {
+	Assert(from >= 0 && from <= nkept && from < MOST_KEPT);
 	memmove(&kept[1], &kept[0], from * sizeof(Kept));
 	kept[0] = entry;
 	return &kept[0];
@@ -176,6 +177,7 @@ shard_keep_snapshot(Snapshot snapshot, int64 stamp, bool is_everywhere)
 	static uint32 token = 0;
 	Snapshot	own = is_everywhere ? NULL : RegisterSnapshotOnOwner(snapshot, TopTransactionResourceOwner);
 
+	Assert(snapshot->regd_count > 0);
 	if (token == 0)
 		RegisterXactCallback(end_transaction, NULL);
 	token = token % TOKEN_NUMBER + 1;

@@ -44,6 +44,7 @@ static int	repeats = 0;
 bool
 is_running_in(Snapshot snapshot, TransactionId xid)
 {
+	Assert(TransactionIdIsNormal(xid));
 	return TransactionIdFollowsOrEquals(xid, snapshot->xmax) || pg_lfind32(xid, snapshot->xip, snapshot->xcnt);
 }
 
@@ -107,6 +108,8 @@ wait_for_flights(const Stamp *awaited, int count, int limit_ms, const char *wait
 	TimestampTz until = TimestampTzPlusMilliseconds(GetCurrentTimestamp(), most_ms);
 	MemoryContext context = CurrentMemoryContext;
 
+	/* The awaited transactions need this lock in order to end. */
+	Assert(!LWLockHeldByMe(stamps->lock));
 	PG_TRY();
 	{
 		for (int i = 0; i < count; i++)
@@ -187,6 +190,10 @@ also_showing(Snapshot base, TransactionId *shown, int nshown, TransactionId xmax
 	Snapshot	result;
 	bool		fits = true;
 
+	Assert(base->snapshot_type == SNAPSHOT_MVCC && !base->takenDuringRecovery);
+	Assert(TransactionIdFollowsOrEquals(xmax, base->xmax));
+	for (int i = 0; i < nshown; i++)
+		Assert(TransactionIdPrecedes(shown[i], xmax));
 	wider.xmax = xmax;
 	wider.xip = palloc_array(TransactionId, Min(base->xcnt + more, GetMaxSnapshotXidCount()));
 	wider.subxip = palloc_array(TransactionId, Min(base->subxcnt + more, GetMaxSnapshotSubxidCount()));
@@ -224,6 +231,8 @@ complete(Snapshot base, int64 stamp, const Stamp *awaited, int count, uint64 sin
 	TransactionId xmax = base->xmax;
 	int			nshown = 0;
 
+	/* Otherwise the base snapshot would change during the wait. */
+	Assert(base->regd_count > 0);
 	if (count == 0)
 		return RegisterSnapshotOnOwner(base, TopTransactionResourceOwner);
 	wait_for_flights(awaited, count, LONGEST_WAIT_MS, "a snapshot over several shards");
@@ -305,6 +314,7 @@ shard_snapshot_as_of(int64 stamp, int64 *clock)
 	LWLockAcquire(stamps->lock, LW_SHARED);
 	*clock = stamps->clock;
 	LWLockRelease(stamps->lock);
+	Assert(*clock >= stamp);
 	return result;
 }
 
@@ -337,6 +347,7 @@ shard_overwrite_snapshot(Snapshot snapshot, Snapshot newer)
 	int			subxcnt = newer->suboverflowed ? 0 : newer->subxcnt;
 	TransactionId *xip = copy_ids(newer->xip, newer->xcnt);
 
+	Assert(snapshot->snapshot_type == SNAPSHOT_MVCC && newer->snapshot_type == SNAPSHOT_MVCC);
 	snapshot->subxip = copy_ids(newer->subxip, subxcnt);
 	snapshot->subxcnt = subxcnt;
 	snapshot->suboverflowed = newer->suboverflowed;

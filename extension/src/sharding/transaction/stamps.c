@@ -160,6 +160,8 @@ lock_and_raise(int64 least, int step)
 {
 	int64		wanted = least + step;
 
+	Assert(!LWLockHeldByMe(stamps->lock));
+	Assert(least >= 0 && (step == 0 || step == 1));
 	for (;;)
 	{
 		int64		ceiling = shard_ceiling_for(wanted);
@@ -170,6 +172,8 @@ lock_and_raise(int64 least, int step)
 			break;
 		LWLockRelease(stamps->lock);
 	}
+	/* The clock never goes back, and never falls below the stamp of a commit. */
+	Assert(wanted >= stamps->clock && wanted >= stamps->ended);
 	stamps->clock = wanted;
 }
 
@@ -249,6 +253,10 @@ add_flight(Stamp stamp, const char *gid)
 {
 	Flight	   *flight;
 
+	Assert(LWLockHeldByMeInMode(stamps->lock, LW_EXCLUSIVE));
+	Assert(TransactionIdIsNormal(stamp.xid) && flight_of(stamp.xid) == NULL);
+	Assert(stamp.low <= stamp.high);
+	Assert((stamp.kind == FLIGHT_PREPARED) == (gid[0] != '\0'));
 	if (stamps->nflights == most_flights())
 		elog(ERROR, "too many distributed transactions are in flight");
 	flight = &stamps->flights[stamps->nflights++];
@@ -263,6 +271,7 @@ add_flight(Stamp stamp, const char *gid)
 Flight *
 flight_of(TransactionId xid)
 {
+	Assert(LWLockHeldByMe(stamps->lock));
 	for (int i = 0; i < stamps->nflights; i++)
 	{
 		if (stamps->flights[i].stamp.xid == xid)
@@ -277,6 +286,7 @@ flight_named(const char *gid)
 {
 	Flight	   *found = NULL;
 
+	Assert(LWLockHeldByMe(stamps->lock));
 	for (int i = 0; i < stamps->nflights; i++)
 	{
 		Flight	   *flight = &stamps->flights[i];
@@ -421,6 +431,9 @@ take_off(FlightKind kind)
 	stamp.low = kind == FLIGHT_PROBED ? own.relied + 1 : stamps->clock;
 	if (kind != FLIGHT_PREPARED)
 		stamp.high = stamp.low;
+	/* A stamp is above the bounds of all participants, and above the clocks that its probes have relied on. */
+	Assert(kind != FLIGHT_DECIDER || stamp.low > own.bound);
+	Assert(stamp.low > own.relied);
 	flight = add_flight(stamp, kind == FLIGHT_PREPARED ? own.gid : "");
 	GET_VXID_FROM_PGPROC(flight->locker, *MyProc);
 	own.flying = xid;
@@ -628,6 +641,7 @@ shard_check_unchanged(Snapshot snapshot, Oid relation)
 	if (shard_rows_of(relation).kind == ROWS_LOCAL)
 		return;
 	shard_check_not_moved(snapshot, relation);
+	Assert(CheckRelationOidLockedByMe(relation, AccessShareLock, true));
 	table = relation_open(relation, NoLock);
 	if (RELKIND_HAS_TABLE_AM(table->rd_rel->relkind))
 	{
