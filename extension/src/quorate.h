@@ -13,7 +13,7 @@
  *	sharding/catalog/		The map: is this database a shard, and where are the rows?
  *	sharding/session/		What a gateway and a shard tell each other besides statements.
  *	sharding/planner/		Cut a statement into pieces that each shard answers, and the rest.
- *	sharding/executor/		Run the pieces of a statement, and the rest over their rows.
+ *	sharding/executor/		Run the per-shard pieces of a statement, and then its remainder (the "rest") over their rows.
  *	sharding/guards/		Refuse what one shard would answer wrongly.
  *	sharding/unique/		Unique indexes without the key hold over all shards.
  *	sharding/transaction/	Transactions and snapshots that span shards.

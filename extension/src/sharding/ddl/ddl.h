@@ -5,7 +5,7 @@
  *
  *	statements.c	Which statements change the definitions that all shards share.
  *	definitions.c	Keep the definitions of all shards the same.
- *	touched.c		What a definition may have changed, so that only this is checked.
+ *	touched.c		Collect the objects that a DDL statement may have changed, so that only those are checked.
  *	nested.c		Definitions that a DO block or a function makes.
  *	blocks.c		A DO block that changes definitions, and also uses rows.
  *	filled.c		Tables and materialized views that a query fills.

@@ -1,7 +1,7 @@
 /*-------------------------------------------------------------------------
  *
  * touched.c
- *	  What a definition may have changed, so that only this is checked.
+ *	  Collect the objects that a DDL statement may have changed, so that only those are checked.
  *
  * Whatever changes a relation invalidates its entry in the relation cache, and
  * this backend hears of its own invalidations after each command.  Other objects

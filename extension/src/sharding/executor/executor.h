@@ -1,19 +1,19 @@
 /*-------------------------------------------------------------------------
  *
  * executor.h
- *	  Run the pieces of a statement, and the rest over their rows.
+ *	  Run the per-shard pieces of a statement, and then its remainder (the "rest") over their rows.
  *
  *	pieces.c		Run a statement's pieces for a gateway.
- *	new_rows.c		Which of the rows that all shards have got for an INSERT this one takes.
+ *	new_rows.c		Select this shard's rows when all shards get all rows of an INSERT.
  *	staged.c		Keep the rows of pieces, and run the rest of a statement over them.
- *	rows.c			Rows on their way from one shard to another.
+ *	rows.c			Encode and decode the rows that are sent from one shard to another.
  *	functions.c		A function's SELECT that needs the rows of all shards.
  *	sequences.c		Values of home's sequences on the other shards.
  *	numbers.c		The database's transaction ids, WAL positions, slots and logical messages.
  *	copy_versions.c	The xmin of a reference table's row, for a query away from home.
  *	home_snapshots.c	pg_current_snapshot() away from home, in terms of home's ids.
  *	sizes.c			The size of a table or a database on all shards.
- *	load.c			Which keys keep this shard busy.
+ *	load.c			Sample the keys that cause the load on this shard.
  *
  *-------------------------------------------------------------------------
  */

@@ -1,7 +1,7 @@
 /*-------------------------------------------------------------------------
  *
  * load.c
- *	  Which keys keep this shard busy.
+ *	  Sample the keys that cause the load on this shard.
  *
  * While a session is in quorate.sample_keys(), each statement on a sharded table
  * offers its key and its running time to a reservoir in shared memory.  At all

@@ -1,7 +1,7 @@
 /*-------------------------------------------------------------------------
  *
  * new_rows.c
- *	  Which of the rows that all shards have got for an INSERT this one takes.
+ *	  Select this shard's rows when all shards get all rows of an INSERT.
  *
  * planner/rounds.c puts these functions into the conditions of such an INSERT.
  * Each call of them remembers texts until its query ends.

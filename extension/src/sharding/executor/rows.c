@@ -1,7 +1,7 @@
 /*-------------------------------------------------------------------------
  *
  * rows.c
- *	  Rows on their way from one shard to another.
+ *	  Encode and decode the rows that are sent from one shard to another.
  *
  * Each value has a length of 32 bits, or -1 for null, and then its bytes.  The
  * most common types go as they are.  The others use their binary format, in which

@@ -91,7 +91,10 @@ static ExecutorStart_hook_type next_ExecutorStart = NULL;
 static ExecutorRun_hook_type next_ExecutorRun = NULL;
 static explain_per_plan_hook_type next_explain = NULL;
 
-/* As in an abort: tuplestore_end() would repeat a write that has failed. */
+/*
+ * Releases the resources as an abort would.  We avoid tuplestore_end(), because it
+ * would repeat a write that has failed.
+ */
 static void
 end_staging(Staging *staging)
 {
@@ -116,7 +119,11 @@ end_idle_stagings(void)
 	}
 }
 
-/* In an abort its owner may be gone.  The transaction's own end frees everything. */
+/*
+ * Is called when the executor of the rest ends.  During an abort the Staging's
+ * resource owner may already be gone, so we leave the cleanup to the end of the
+ * transaction.
+ */
 static void
 end_rest(void *number)
 {
@@ -219,7 +226,10 @@ shard_begin_staging(const char *text, const char *gatherer, Split split, Snapsho
 	MemoryContextSwitchTo(old);
 }
 
-/* For a function's query, which has a Staging of its own */
+/*
+ * Puts the waiting Staging aside while a function's query runs, because that needs
+ * a Staging of its own.
+ */
 void *
 shard_suspend_staging(void)
 {
@@ -240,7 +250,7 @@ shard_resume_staging(void *suspended)
 		waiting->is_suspended = false;
 }
 
-/* This shard runs no rest. */
+/* Discards the waiting Staging, because another shard runs the rest of the statement. */
 void
 shard_end_staging(void)
 {
@@ -316,7 +326,10 @@ refuse_other_shape(void)
 			 errhint("Repeat it. If it fails again, see that all shards have the same version of Quorate and the same settings.")));
 }
 
-/* For a later round.  The snapshot stays the Staging's. */
+/*
+ * Continues the waiting Staging in a later round, and returns its snapshot, which
+ * the caller must not unregister.
+ */
 Snapshot
 shard_go_on_staging(const char *text, Split split)
 {
@@ -393,7 +406,11 @@ shard_check_files(Snapshot snapshot, List *relations)
 	}
 }
 
-/* Anybody may send such a text.  But a plan for it, also a cached one, is of a query with the same shape. */
+/*
+ * Is this the text of the rest that the waiting Staging expects?  Anybody could
+ * send such a text, but it includes the shape, so any plan for it, also a cached
+ * one, fits the staged rows.
+ */
 static bool
 is_awaited(const char *text)
 {

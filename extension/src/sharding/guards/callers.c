@@ -1,7 +1,7 @@
 /*-------------------------------------------------------------------------
  *
  * callers.c
- *	  Refuse for all keys what would work only for the keys of this shard.
+ *	  Refuse code on every shard if it would work only for the keys of some shards.
  *
  * Code runs "for a key" if that key has chosen the shard: a trigger of a sharded
  * table, a function that is declared for a key, and whatever a statement calls

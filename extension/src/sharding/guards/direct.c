@@ -1,7 +1,7 @@
 /*-------------------------------------------------------------------------
  *
  * direct.c
- *	  Let nobody take one shard's rows for the whole table.
+ *	  Keep direct connections from mistaking one shard's rows for the whole table.
  *
  * Whoever bypasses the gateways must ask for one shard's rows, by
  * "quorate_sharding.one_shard".  The name is outside the prefix "quorate",

@@ -71,7 +71,7 @@ typedef struct Use
 	bool		nested;
 } Use;
 
-/* Of the prepared statement that the client's EXECUTE runs */
+/* The text of the prepared statement that the client's EXECUTE is running, or NULL. */
 const char *shard_executed_text = NULL;
 
 static bool
@@ -80,14 +80,20 @@ same_text(const char *one, const char *other)
 	return one != NULL && other != NULL && (one == other || strcmp(one, other) == 0);
 }
 
-/* SPI has no other way to ask.  No relation has this name. */
+/*
+ * SPI has no function that tells whether it is connected, so we make a call that
+ * does nothing and read its error code.
+ */
 static bool
 is_in_spi(void)
 {
 	return SPI_unregister_relation("") != SPI_ERROR_UNCONNECTED;
 }
 
-/* A function may run the same text, with other parameters. */
+/*
+ * Is this the text of the client's own statement?  Equal text isn't enough inside
+ * SPI, because a function may run the same text with other parameters.
+ */
 bool
 shard_is_clients_text(const char *text)
 {
@@ -123,7 +129,11 @@ shard_refuse_in_same_call(const char *what)
 				 shard_note_refusal()));
 }
 
-/* Only home has the session's temporary tables, and they may hide others. */
+/*
+ * A function that runs on all shards may use only reference tables.  That excludes
+ * temporary tables, because only home has them, and there they may hide a
+ * permanent table of the same name.
+ */
 static void
 check_use_in_same_call(Oid relation, RowsKind kind)
 {
@@ -132,7 +142,10 @@ check_use_in_same_call(Oid relation, RowsKind kind)
 		shard_refuse_in_same_call(psprintf("use \"%s\"", get_rel_name(relation)));
 }
 
-/* A function may run on only some shards, for instance as a trigger of their rows. */
+/*
+ * Refuses the action unless it runs on all shards.  That can't be known inside a
+ * function, which may run on only some of them, for instance as a row trigger.
+ */
 static void
 require_same_on_all(const char *verb, Oid relation, bool nested)
 {
@@ -157,11 +170,14 @@ shard_require_home(const char *what)
 						NameStr(this_shard.home), NameStr(this_shard.name)),
 				 errhint("Use them in a statement of its own, not in a trigger or a function."),
 				 shard_note_refusal()));
-	/* The client's own statement makes large objects while it runs, and names the rest when it starts. */
+	/*
+	 * Large objects are created while the client's statement runs, so their use
+	 * doesn't prove that a function is at work.
+	 */
 	shard_refuse_for_key(what, strcmp(what, "large objects") != 0);
 }
 
-/* Nobody listens on other shards. */
+/* All listeners are at home, so a notification on another shard would be lost. */
 void
 shard_check_notify(void)
 {
@@ -294,7 +310,11 @@ is_for_foreign_key(QueryDesc *query, int eflags)
 	return (eflags & EXEC_FLAG_SKIP_TRIGGERS) != 0 && query->dest->mydest == DestSPI;
 }
 
-/* Only a declaration lets this query read sharded tables.  A reference table's trigger runs on all shards. */
+/*
+ * Is this query allowed to read sharded tables only because its function is
+ * declared?  That is not so in a reference table's trigger, which runs on all
+ * shards.
+ */
 bool
 shard_reads_by_promise(QueryDesc *query, int eflags)
 {
@@ -303,7 +323,10 @@ shard_reads_by_promise(QueryDesc *query, int eflags)
 		!is_for_foreign_key(query, eflags) && !shard_is_clients_text(query->sourceText);
 }
 
-/* The map has no temporary views, nor rules and policies of temporary tables. */
+/*
+ * Does the plan use a temporary view, or a temporary table with rules or policies?
+ * The map doesn't describe those, so the gateway hasn't seen their queries.
+ */
 static bool
 has_temporary_query(PlannedStmt *plan)
 {
@@ -337,7 +360,7 @@ check_row_locks(PlannedStmt *plan)
 	}
 }
 
-/* Of an INSERT with ON CONFLICT DO UPDATE, or NULL */
+/* Returns the permission entry of EXCLUDED in an INSERT with ON CONFLICT DO UPDATE, or NULL. */
 static RTEPermissionInfo *
 excluded_of(PlannedStmt *plan)
 {
@@ -373,7 +396,11 @@ shard_check_plan(QueryDesc *query, int eflags)
 			shard_compare_map_for(table->relid);
 			continue;
 		}
-		/* ON CONFLICT meets only rows with the same key.  FOR UPDATE sets no column. */
+		/*
+		 * An INSERT doesn't count as a read, because ON CONFLICT meets only rows
+		 * with the same key.  FOR UPDATE doesn't count as a write, because it sets
+		 * no column.
+		 */
 		use.reads = !only_inserts || (table->requiredPerms & ACL_INSERT) == 0;
 		use.writes = (eflags & EXEC_FLAG_EXPLAIN_ONLY) == 0 &&
 			((table->requiredPerms & (ACL_INSERT | ACL_DELETE)) != 0 ||
@@ -393,9 +420,10 @@ shard_check_plan(QueryDesc *query, int eflags)
 }
 
 /*
- * COPY draws these values past the planner, so from this shard's own sequence.
- * "is_filled": a gateway has put values in the place of the marker of DEFAULT.
- * One of an older release refuses such a statement itself.
+ * COPY computes identity values without the planner, so it would take them from
+ * this shard's own sequence.  "is_filled" means that a gateway has replaced the
+ * DEFAULT marker by values.  A gateway of an older release refuses such a
+ * statement itself.
  */
 static void
 check_copied_identities(CopyStmt *copy, Relation table, bool is_filled)
@@ -422,7 +450,7 @@ check_copied_identities(CopyStmt *copy, Relation table, bool is_filled)
 	}
 }
 
-/* COPY of a table has no plan.  Gives the table. */
+/* Checks a COPY of a table, which has no plan that shard_check_plan() could see.  Returns the table. */
 Oid
 shard_check_copy(CopyStmt *copy, const char *text)
 {
@@ -455,7 +483,7 @@ check_truncate(Oid relation)
 		return;
 	shard_compare_map();
 	shard_announce_triggers(relation, TRIGGER_TYPE_TRUNCATE, &(List *) {NIL});
-	/* Each shard must hear of it, or it goes on with its blocks. */
+	/* A restart must reach all shards, or the others would go on using their blocks of old values. */
 	if (shard_restarts_identity && getOwnedSequences(relation) != NIL)
 		require_same_on_all("restart the sequences of", relation, shard_truncates_nested);
 	if (rows.kind != ROWS_SINGLE)
@@ -491,7 +519,11 @@ takes_advisory_lock(Oid function)
 	}
 }
 
-/* Also a stable function whose answer differs between the branches of a transaction. */
+/*
+ * Can the function give different results on two shards?  Apart from volatile
+ * functions, that is true of some stable ones that describe the server or the
+ * backend.
+ */
 static bool
 varies(char volatility, Oid schema, const char *name)
 {
@@ -526,7 +558,12 @@ quorate_sql_varies(PG_FUNCTION_ARGS)
 	PG_RETURN_BOOL(varies(PG_GETARG_CHAR(0), PG_GETARG_OID(1), NameStr(*PG_GETARG_NAME(2))));
 }
 
-/* We see the calls that other functions make.  Our own draw from sequences, for sharded tables. */
+/*
+ * Is the function's code out of our sight?  We see the calls that SQL and PL
+ * functions make, but not those of built-in or C functions.  Our own C functions
+ * draw sequence values for sharded tables, so they count only in a call that runs
+ * on all shards.
+ */
 static bool
 is_opaque(Oid function)
 {
@@ -539,7 +576,11 @@ is_opaque(Oid function)
 		(get_func_namespace(function) != this_shard.schema || shard_is_in_same_call());
 }
 
-/* An aggregate that rounds on its way, or that we know nothing of.  One with a sort operator is min() or max(). */
+/*
+ * Can the aggregate's result depend on the order of its rows?  That is so for
+ * floating-point aggregates, and we assume it of user-defined ones.  One with a
+ * sort operator is min() or max(), where the order doesn't matter.
+ */
 static bool
 depends_on_order(Oid function)
 {
@@ -557,7 +598,11 @@ depends_on_order(Oid function)
 	return depends;
 }
 
-/* A gateway refuses such calls in the statement and in defaults.  It doesn't see those in functions, nor types. */
+/*
+ * Refuses a call that could give each copy of a reference table another value.  A
+ * gateway finds such calls in the statement and in defaults, but it doesn't see
+ * into functions, and doesn't know the types of arguments.
+ */
 static void
 check_same_for_copies(Oid function)
 {
@@ -587,7 +632,10 @@ check_call(Oid function)
 		shard_note_unknown_effect();
 	shard_expect_helper((shard_is_in_declared_function() || shard_is_in_hidden_function()) && !is_opaque(function) ?
 						function : InvalidOid);
-	/* A planned call has become one of our functions (executor/sequences.c). */
+	/*
+	 * The planner has replaced every planned call of these (executor/sequences.c),
+	 * so this one has bypassed our check.
+	 */
 	if (this_shard.is_home &&
 		(function == F_CURRVAL || function == F_SETVAL_REGCLASS_INT8 || function == F_SETVAL_REGCLASS_INT8_BOOL))
 		ereport(ERROR,
@@ -599,7 +647,10 @@ check_call(Oid function)
 		shard_check_function_in_definition(function);
 	else if (function >= FirstNormalObjectId)
 	{
-		/* Its own statements are checked, too.  But it could catch their errors. */
+		/*
+		 * The function's statements compare the map, too, but the function could
+		 * catch that error.  So we compare before it starts.
+		 */
 		if (has_gateway() && get_func_namespace(function) != this_shard.schema)
 			shard_compare_map_for(InvalidOid);
 	}

@@ -5,22 +5,22 @@
  *
  *	guards.c		Refuse statements whose answer would be wrong on this shard.
  *	call_stack.c	Track which functions are running, so that the guards know whose query they check.
- *	callers.c		Refuse for all keys what would work only for the keys of this shard.
+ *	callers.c		Refuse code on every shard if it would work only for the keys of some shards.
  *	promises.c		Refuse declared code that asks for another key.
  *	helpers.c		Keep an undeclared function that declared code calls to its caller's rows.
  *	statement_triggers.c	Tell a gateway whether it matters that a statement trigger fires on each shard.
  *	rows.c			Help the trigger that keeps each row on its shard.
- *	ids.c			Let no column of type oid stand for a table, a function or the like.
+ *	ids.c			Refuse oid values that identify objects, because those differ between shards.
  *	versions.c		Refuse the uses of xmin and of snapshots that mix the counters of shards.
  *	links.c			Keep a row on the shard of the row that it refers to.
  *	orphans.c		Check the linked rows that were written while their foreign key was off.
  *	followers.c		Keep a row that has no key with the row that it follows.
  *	moved_rows.c	The old value of an updated row, also if it has changed its partition.
  *	new_keys.c		Check links again where rows may have got other keys without a trigger.
- *	direct.c		Let nobody take one shard's rows for the whole table.
+ *	direct.c		Keep direct connections from mistaking one shard's rows for the whole table.
  *	replication.c	The guards of logical replication, which runs no plans.
  *	own_locks.c		Keep users from holding locks on our tables.
- *	refusals.c		Let no EXCEPTION block hide what a shard has refused.
+ *	refusals.c		Raise a guard's error again if an EXCEPTION block has caught it.
  *
  *-------------------------------------------------------------------------
  */

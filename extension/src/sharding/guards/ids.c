@@ -1,7 +1,7 @@
 /*-------------------------------------------------------------------------
  *
  * ids.c
- *	  Let no column of type oid stand for a table, a function or the like.
+ *	  Refuse oid values that identify objects, because those differ between shards.
  *
  * Such an object has another id on each shard.  A regclass travels as a name,
  * but an oid as a number, which would name another object or none.  The type

@@ -1,7 +1,7 @@
 /*-------------------------------------------------------------------------
  *
  * refusals.c
- *	  Let no EXCEPTION block hide what a shard has refused.
+ *	  Raise a guard's error again if an EXCEPTION block has caught it.
  *
  * One server would have done what a guard refuses.  A function that catches the
  * error and goes on would give a wrong answer, or lose a write.  So a guard
@@ -30,13 +30,16 @@ static MemoryContext memory = NULL;
 static ErrorData *refusal = NULL;
 static bool is_caught = false;
 
-/* It has never been raised: that was not possible where it was noted. */
+/* The refusal has never been raised, because it was noted in a place where no error is allowed. */
 static bool is_put_off = false;
 
 static ExecutorRun_hook_type next_ExecutorRun = NULL;
 static ExecutorFinish_hook_type next_ExecutorFinish = NULL;
 
-/* Made at its first use: our SQL functions also run in a server without our hooks. */
+/*
+ * The context is created at its first use, because our SQL functions also run in a
+ * server that hasn't installed our hooks.
+ */
 static MemoryContext
 own_memory(void)
 {
@@ -54,7 +57,11 @@ forget(void)
 	is_caught = is_put_off = false;
 }
 
-/* Also after an error, PostgreSQL leaves both before it rolls back for the client. */
+/*
+ * Finds out who rolls back.  If the error has reached the client, PostgreSQL has
+ * already cleared the error context stack and the active portal.  Otherwise a
+ * function has caught it.
+ */
 static void
 note_rollback(void)
 {
@@ -80,7 +87,10 @@ watch_subtransaction(SubXactEvent event, SubTransactionId own, SubTransactionId 
 		note_rollback();
 }
 
-/* False: an earlier one is caught already. */
+/*
+ * Forgets the last refusal, unless a function has caught it.  In that case it must
+ * still be raised, and the result is false.
+ */
 static bool
 make_room(void)
 {
@@ -90,7 +100,10 @@ make_room(void)
 	return true;
 }
 
-/* As the last argument of ereport(), or in PG_CATCH(). */
+/*
+ * Remembers the error that is being raised.  Call it as the last argument of
+ * ereport(), or in PG_CATCH().
+ */
 int
 shard_note_refusal(void)
 {
@@ -102,7 +115,10 @@ shard_note_refusal(void)
 	return 0;
 }
 
-/* The table's guard raises this one, after quorate.here() has said no. */
+/*
+ * Remembers the error that the table's guard is about to raise, because
+ * quorate.here() has returned false.
+ */
 void
 shard_note_misplaced_row(void)
 {
@@ -119,7 +135,11 @@ shard_note_misplaced_row(void)
 	MemoryContextSwitchTo(old);
 }
 
-/* For a setting's assign hook, which must not fail.  Its check hook doesn't see a reset. */
+/*
+ * Notes a refusal that is raised when the statement ends.  It is for a setting's
+ * assign hook, which must not fail.  The check hook could fail, but isn't called
+ * for a RESET.
+ */
 void
 shard_refuse_setting(const char *name)
 {
@@ -136,7 +156,10 @@ shard_refuse_setting(const char *name)
 	MemoryContextSwitchTo(old);
 }
 
-/* The client's statement ends. */
+/*
+ * Raises a refusal again if a function has caught it.  It is called when the
+ * client's statement ends, and before a commit.
+ */
 void
 shard_raise_caught_refusal(void)
 {

@@ -1,7 +1,7 @@
 /*-------------------------------------------------------------------------
  *
  * partial.c
- *	  Aggregates that pieces begin, and the rest ends.
+ *	  Partial aggregation: the shards compute partial results, and the rest combines them.
  *
  * The piece groups by all that the query groups by.  The rest groups again, also
  * by grouping sets, and adds up what the shards have found.  An aggregate with

@@ -5,8 +5,8 @@
  *
  *	places.c			Which parts of a query each shard can answer by itself.
  *	split.c				Cut a query into pieces that each shard answers by itself, and the rest.
- *	rounds.c			What one round of pieces computes for the next, and writes.
- *	partial.c			Aggregates that pieces begin, and the rest ends.
+ *	rounds.c			Plan statements that need several rounds, because pieces use the results of other pieces.
+ *	partial.c			Partial aggregation: the shards compute partial results, and the rest combines them.
  *	query_text.c		Prepare a function's query for being sent to other shards as text.
  *	sequence_calls.c	Redirect the calls of sequence functions to ours.
  *	substitutes.c		Redirect the calls of functions that would answer for one shard alone.

@@ -1,7 +1,7 @@
 /*-------------------------------------------------------------------------
  *
  * rounds.c
- *	  What one round of pieces computes for the next, and writes.
+ *	  Plan statements that need several rounds, because pieces use the results of other pieces.
  *
  * A query that is shared runs once, on the gatherer, over its own pieces.  Then
  * every shard gets its rows, and may use them like a reference table.  We share

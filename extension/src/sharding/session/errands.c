@@ -18,8 +18,8 @@
  *	"link" JSON		see guards/orphans.c
  *	"copies" ...	see transaction/copies.c
  *
- * They are messages as in session.c.  A gateway of an older release takes
- * each for "settings", which does no harm.
+ * docs/shard-protocol.md lists all of them.  A gateway of an older release takes
+ * each for the notice "settings" (session.c), which does no harm.
  *
  * Runs in client backends of a shard.  No locks.
  *
@@ -41,7 +41,10 @@
 #include "sharding/session/session.h"
 #include "sharding/transaction/transaction.h"
 
-/* Conditions are joined up to this length, with one of the last few errands. */
+/*
+ * To save messages, a condition is added to one of the last few errands, as long
+ * as that is shorter than this.
+ */
 #define ERRAND_BYTES		16384
 #define ERRANDS_JOINED		8
 
@@ -65,7 +68,11 @@ shard_report(const char *text)
 		ereport_on_channel(INFO, CHANNEL_REPORT, (errcode(ERRCODE_QUORATE_CODE_HAS_RUN), errmsg_internal("%s", text), errhidecontext(true)));
 }
 
-/* Without a block no other shard takes part.  What runs on all of them needs no errand, nor does an errand. */
+/*
+ * Does this statement need errands?  It doesn't outside of a transaction block,
+ * where no other shard takes part, nor if it runs on all shards anyway, nor if it
+ * is itself an errand.
+ */
 bool
 shard_takes_errands(void)
 {
@@ -143,7 +150,7 @@ shard_add_lock_errand(const char *table, const char *condition, const char *clau
 	add_errand(head, condition, clause);
 }
 
-/* A function has run it. */
+/* Notes a SET CONSTRAINTS that a function has run, so that the gateway repeats it on the other shards. */
 void
 shard_add_constraints_errand(ConstraintsSetStmt *statement)
 {
@@ -157,7 +164,10 @@ shard_add_constraints_errand(ConstraintsSetStmt *statement)
 	add_errand("set SET CONSTRAINTS", names.len > 0 ? names.data : "ALL", statement->deferred ? "DEFERRED" : "IMMEDIATE");
 }
 
-/* "text": of a statement that has ended, or has sent the rows that were asked for. */
+/*
+ * Sends the errands if "text" is the client's statement.  It is called when a
+ * query has ended, or has returned the rows that were asked for.
+ */
 void
 shard_send_errands(const char *text)
 {

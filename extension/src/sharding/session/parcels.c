@@ -1,7 +1,7 @@
 /*-------------------------------------------------------------------------
  *
  * parcels.c
- *	  Work that one shard describes, and another one does.
+ *	  Serialize work (a "parcel") on one shard, and run it on another.
  *
  * A gateway carries a parcel without reading it (relays.c, ddl/blocks.c).  It has
  *
@@ -40,7 +40,7 @@
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
 
-/* It travels among the settings, where an older release ignores it. */
+/* This flag is sent as if it were a setting, because an older release then ignores it. */
 #define ALL_ROWS_NAME	"quorate_parcel.all_rows"
 
 static bool is_in_statement = false;
@@ -93,7 +93,10 @@ shard_end_parcel(StringInfo parcel)
 	appendStringInfoChar(parcel, '.');
 }
 
-/* What earlier transactions have set, all shards of a session have. */
+/*
+ * Must the parcel carry this setting?  Only changes of the present transaction
+ * count, because the gateway has given earlier ones to all shards of the session.
+ */
 static bool
 travels(struct config_generic *setting)
 {
@@ -153,7 +156,7 @@ take_field(const char **at)
 	return pnstrdup(colon + 1, length);
 }
 
-/* True: see shard_require_all_rows(). */
+/* Applies the parcel's settings.  Returns true if the sender has called shard_require_all_rows(). */
 static bool
 take_settings(const char **at)
 {
@@ -173,7 +176,7 @@ take_settings(const char **at)
 	return needs_all_rows;
 }
 
-/* Gives the number of its rows. */
+/* Runs the statement, and returns the number of rows that it has processed. */
 static uint64
 execute(const char *sql)
 {
@@ -239,7 +242,7 @@ insert_rows(const char **at, bool needs_all_rows)
 				 errhint("Let the function decide itself whether to insert the row, or shard that table by the same key.")));
 }
 
-/* It counts as the client's own. */
+/* Runs a forwarded statement.  The guards treat it as the client's own, and not as a nested one. */
 static void
 run_statement(const char *sql)
 {
@@ -264,7 +267,7 @@ shard_runs_parcel(void)
 	return is_in_statement;
 }
 
-/* An abort restores user and settings. */
+/* Runs one parcel with the sender's role and settings.  After an error, the abort restores ours. */
 static void
 open_parcel(const char **at)
 {
@@ -300,7 +303,7 @@ open_parcel(const char **at)
 	SetUserIdAndSecContext(user, security);
 }
 
-/* The order "relay" */
+/* Carries out the order "relay". */
 void
 shard_open_parcels(const char *parcels)
 {

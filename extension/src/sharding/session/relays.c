@@ -3,8 +3,8 @@
  * relays.c
  *	  Let code on any shard notify, and insert into a single table.
  *
- * Triggers do both, and need no answer.  So the shard computes the values, and
- * when the client's statement ends it sends them to the gateway.  That gives them
+ * Triggers often do both, and need no result.  So the shard computes the values, and
+ * sends them to the gateway when the client's statement ends.  The gateway gives them
  * to the shard of the table or of the listeners, in the same transaction:
  *
  *	here	"relay" shard parcels			a message as in errands.c
@@ -69,7 +69,10 @@ static MemoryContext memory = NULL;
 static List *waiting = NIL;
 static Size waiting_bytes = 0;
 
-/* Messages that the gateway has yet to confirm */
+/*
+ * The number of relay messages that the gateway hasn't confirmed yet.  The
+ * transaction can't commit unless it is 0.
+ */
 static int64 owed = 0;
 static SubTransactionId owed_in = InvalidSubTransactionId;
 
@@ -77,7 +80,11 @@ static bool is_starting = false;
 
 static ExecutorStart_hook_type next_ExecutorStart = NULL;
 
-/* A deferred trigger runs in COMMIT or in a gateway's order, after which nothing is relayed. */
+/*
+ * Decides how work gets to the shard "place".  Nothing can be relayed from a
+ * deferred trigger, because that runs during COMMIT or a gateway's order, after
+ * which the gateway delivers no more.
+ */
 static Way
 way_to(Name place)
 {
@@ -172,7 +179,7 @@ shard_has_relays(void)
 	return waiting != NIL;
 }
 
-/* The client's statement ends. */
+/* Sends the collected parcels to the gateway.  It is called when the client's statement ends. */
 void
 shard_send_relays(void)
 {
@@ -201,7 +208,7 @@ shard_send_relays(void)
 	forget_waiting();
 }
 
-/* The order "relayed" */
+/* Carries out the order "relayed", by which the gateway confirms that it has delivered all messages. */
 void
 shard_confirm_relays(int64 count)
 {
@@ -214,7 +221,11 @@ shard_confirm_relays(int64 count)
  * Notifications
  */
 
-/* Of a function or trigger.  A transaction that has notified can't be prepared, so it gets an ID, which makes home decide. */
+/*
+ * Sends a notification for a function or trigger.  A transaction that has notified
+ * can't be prepared, so home must be the shard that decides its commit.  Assigning
+ * a transaction ID there ensures that.
+ */
 void
 shard_notify(const char *channel, const char *payload)
 {
@@ -240,7 +251,7 @@ shard_notify(const char *channel, const char *payload)
 	}
 }
 
-/* The planner puts it in the place of a function's pg_notify(). */
+/* The planner substitutes this function for a call of pg_notify() inside a function. */
 Datum
 quorate_sql_notify(PG_FUNCTION_ARGS)
 {
@@ -263,7 +274,10 @@ target_of(PlannedStmt *plan)
 	return getRTEPermissionInfo(plan->permInfos, rt_fetch(linitial_int(insert->resultRelations), plan->rtable));
 }
 
-/* Rules would apply twice, and a view's rights and checks not at all. */
+/*
+ * Only an insert into a plain table can be relayed.  Rules would be applied on
+ * both shards, and the privileges and check options of a view on neither.
+ */
 static bool
 is_plain_table(RTEPermissionInfo *target, ModifyTable *insert)
 {
@@ -279,7 +293,10 @@ is_plain_table(RTEPermissionInfo *target, ModifyTable *insert)
 	return is_plain;
 }
 
-/* With RETURNING, the code would need an answer. */
+/*
+ * Decides how an INSERT gets to its table.  One with RETURNING can't be relayed,
+ * because the function would have to wait for the result.
+ */
 static Way
 way_of_insert(QueryDesc *query)
 {
@@ -311,14 +328,17 @@ shard_relayed_target(QueryDesc *query)
 	return way_of_insert(query) != WAY_NONE ? target_of(query->plannedstmt) : NULL;
 }
 
-/* Such a query is being started.  What it computes reaches no reference table. */
+/* Is a relayed insert being started?  Its values go into no reference table, so they may be volatile. */
 bool
 shard_is_starting_relay(void)
 {
 	return is_starting;
 }
 
-/* The table's own shard computes the defaults: its sequences count there. */
+/*
+ * Does the statement give a value for this column?  Defaults are left to the
+ * table's own shard, because its sequences are there.
+ */
 static bool
 is_given(RTEPermissionInfo *target, int number)
 {
@@ -340,7 +360,10 @@ without_defaults(PlannedStmt *plan)
 	return plan;
 }
 
-/* In the place of ExecModifyTable(), like the next one */
+/*
+ * This function and relay_rows() replace ExecModifyTable().  This one only counts
+ * the rows, because the table's shard runs the same trigger and inserts them.
+ */
 static TupleTableSlot *
 count_rows(PlanState *node)
 {

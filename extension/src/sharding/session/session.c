@@ -43,7 +43,10 @@ PG_FUNCTION_INFO_V1(quorate_sql_as_parameter);
 PG_FUNCTION_INFO_V1(quorate_sql_write_again);
 PG_FUNCTION_INFO_V1(quorate_sql_confirm);
 
-/* When the last statement began whose settings need no further message */
+/*
+ * The start time of the last statement for which "settings" was sent.  One notice
+ * for each statement is enough.
+ */
 static TimestampTz told_at = 0;
 
 void
@@ -54,9 +57,10 @@ shard_tell_gateway(const char *what)
 }
 
 /*
- * It counts for the rest of the transaction: PL/pgSQL prepares a call only once
- * in it, so we don't see the later ones.  Without a block no other shard takes
- * part.
+ * Tells the gateway that code may change settings.  The notice holds for the rest
+ * of the transaction, because PL/pgSQL prepares a call only once in it, so we
+ * don't see later ones.  Outside of a block no other shard takes part, so no
+ * notice is needed.
  */
 static void
 note_settings(void)

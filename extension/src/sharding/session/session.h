@@ -8,7 +8,7 @@
  *	errands.c	Tell a gateway what only a shard can see of a statement.
  *	relays.c	Let code on any shard notify, and insert into a single table.
  *	relayed_conflicts.c	The ON CONFLICT clause of an insert that is relayed.
- *	parcels.c	Work that one shard describes, and another one does.
+ *	parcels.c	Serialize work (a "parcel") on one shard, and run it on another.
  *
  *-------------------------------------------------------------------------
  */

@@ -4,11 +4,12 @@
  *	  What a gateway tells a shard.
  *
  * A gateway works as the client's user, so no privilege can protect these
- * settings.  Those that could make shards differ are taken only from a SET at
- * top level.  A gateway sees such a statement of a client, and refuses it.  It
- * can't see what a function does.  And the session must be a superuser's, or
- * have shown the gateways' key when it began.  Those that the guards read are
- * also taken from the gateway's own call of set_config(), but from no other code.
+ * settings.  Those that could make shards differ are therefore accepted only from a
+ * top-level SET, because a gateway can see and refuse such a statement of a client,
+ * whereas it can't see what a function does.  In addition, the session must be a
+ * superuser's, or have shown the gateways' key when it began.  The settings that the
+ * guards read may also come from the gateway's own call of set_config().
+ * docs/shard-protocol.md says what each setting means.
  *
  * Runs in client backends.  Locks: a spinlock for each backend's branch name.
  *
@@ -87,7 +88,7 @@ static char *shard_by = NULL;	/* read by SQL */
 
 static Branch *branches = NULL; /* by proc number */
 
-/* The key isn't kept: the gateway's clients use this session. */
+/* Checks the key and then erases it, because the gateway's clients use this session and could read it. */
 static bool
 check_gateway_key(char **newval, void **extra, GucSource source)
 {
@@ -123,7 +124,11 @@ shard_is_spread(void)
 	return branch_name[0] != '\0' && shard_gateway_map[0] != '\0';
 }
 
-/* Streams, ANALYZE and autovacuum run the functions of a table's owner in a superuser's session. */
+/*
+ * Does a superuser really ask?  The session's user isn't proof enough, because
+ * streams, ANALYZE and autovacuum run a table owner's functions in a superuser's
+ * session.
+ */
 bool
 shard_superuser_asks(void)
 {
@@ -219,8 +224,8 @@ check_now(char **newval, void **extra, GucSource source)
 }
 
 /*
- * It holds until the transaction ends.  PostgreSQL has a function for this, but
- * asserts that a parallel worker calls it.
+ * Sets the result of now() until the transaction ends.  PostgreSQL's function for
+ * this asserts that a parallel worker calls it, so we pose as one for a moment.
  */
 void
 shard_set_now(int64 unix_us)
@@ -239,7 +244,10 @@ assign_now(const char *newval, void *extra)
 		shard_set_now(*(TimestampTz *) extra + UNIX_EPOCH_US);
 }
 
-/* As "postgres -b" does for all sessions.  "off" must not undo that. */
+/*
+ * Switches on binary upgrade mode for this session, as "postgres -b" does for all.
+ * The value "off" must not undo that option.
+ */
 static void
 assign_keep_ids(bool newval, void *extra)
 {
@@ -247,8 +255,10 @@ assign_keep_ids(bool newval, void *extra)
 }
 
 /*
- * The end of a transaction puts old values back, in another state.  A gateway
- * writes its call as settingsChangeSql() does, and refuses that text of a client.
+ * Refuses a change of this setting that doesn't come from a gateway.  A gateway
+ * uses a top-level SET, or a call of set_config() in exactly this spelling, which
+ * it refuses from clients.  Old values that the end of a transaction restores
+ * pass, because no transaction is in progress then.
  */
 static void
 check_setter(const char *name)
@@ -276,7 +286,7 @@ assign_nested(int newval, void *extra)
 	check_setter("quorate.nested");
 }
 
-/* Until the transaction ends */
+/* Sets "quorate.branch" until the transaction ends. */
 void
 shard_set_branch(const char *name)
 {
@@ -310,7 +320,10 @@ assign_branch(const char *newval, void *extra)
 	SpinLockRelease(&branch->mutex);
 }
 
-/* Its "quorate.branch", the name that it has while it waits in a probe, or NULL */
+/*
+ * Returns that backend's "quorate.branch", or else the name that it has while it
+ * waits in a probe, or NULL.
+ */
 char *
 shard_branch_of(int pid)
 {

@@ -1,7 +1,7 @@
 /*-------------------------------------------------------------------------
  *
  * awaited.c
- *	  Who has seen a part of a commit sees all of it (S8).
+ *	  Once a client has seen one part of a distributed commit, it sees all parts (S8).
  *
  * A distributed transaction is visible somewhere only after all of its other
  * parts have been prepared.  So a statement on one shard can miss only a part
@@ -159,7 +159,11 @@ has_same_parts(Awaited *one, Awaited *other)
 	return is_same;
 }
 
-/* Nothing has been added to the snapshot yet.  A part may have committed since it was taken. */
+/*
+ * Finds the parts that this snapshot awaits, and stores the number of their list
+ * in its token.  A part may have committed since the snapshot was taken, so the
+ * ring of recent commits is searched, too.
+ */
 static void
 look_up(Snapshot snapshot)
 {
@@ -280,7 +284,10 @@ update_transaction_snapshot(Snapshot statement)
 	(void) add_committed_parts(first);
 }
 
-/* Before anything is read with this snapshot.  NULL: it needs no further care. */
+/*
+ * Must be called before anything is read with this snapshot.  Returns the parts
+ * whose rows the reader must watch for, or NULL if there are none.
+ */
 Awaited *
 begin_reading(Snapshot snapshot, Patience patience)
 {
@@ -338,7 +345,10 @@ age_in_ms(const Part *part)
 	return Min(INSTR_TIME_GET_MILLISEC(age), PG_INT32_MAX);
 }
 
-/* Until the part has ended, or has been prepared for so long.  That is no error. */
+/*
+ * Waits until the part has ended, or has been prepared for "age_ms".  Reaching
+ * that age is not an error.
+ */
 void
 wait_until_age(const Part *part, int age_ms)
 {
@@ -349,7 +359,11 @@ wait_until_age(const Part *part, int age_ms)
 	}
 }
 
-/* Of the other tables in a statement with SKIP LOCKED, it would return the old rows instead of none. */
+/*
+ * Lets SKIP LOCKED pass over rows in doubt of this table.  It must not do so in
+ * the statement's other tables, where it would return the old version of a row
+ * instead of no row.
+ */
 void
 allow_skipping(Oid table)
 {

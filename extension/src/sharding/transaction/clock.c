@@ -43,7 +43,10 @@ typedef struct ClockRow
 	int64		life;
 } ClockRow;
 
-/* The quorum has it.  Another backend may have raised it since. */
+/*
+ * The ceiling that this backend has last seen durable on a quorum.  Another
+ * backend may have raised it since.
+ */
 static int64 known_ceiling = -1;
 static Oid	known_table = InvalidOid;
 
@@ -83,7 +86,10 @@ write_clock_row(Relation table, ClockRow row)
 	systable_inplace_update_finish(state, tuple);
 }
 
-/* Also if another backend has written it: that one may have ended while it waited. */
+/*
+ * Waits until a quorum has the row.  We do that also if another backend has
+ * written it, because that backend may have been terminated during its own wait.
+ */
 static void
 wait_for_quorum(Relation table, BlockNumber block)
 {

@@ -1,7 +1,7 @@
 /*-------------------------------------------------------------------------
  *
  * gate.c
- *	  Let the transactions of gateways end before rows change their place.
+ *	  Drain the gateways' transactions before rows move to another shard.
  *
  * A gateway repeats a statement that a shard refuses for its map, unless the
  * transaction has worked on that shard before.  So a switch causes no error if
@@ -51,7 +51,7 @@ PG_FUNCTION_INFO_V1(quorate_sql_close_gate);
 PG_FUNCTION_INFO_V1(quorate_sql_open_gate);
 PG_FUNCTION_INFO_V1(quorate_sql_entered);
 
-/* Only its backend writes it. */
+/* Each backend has one of these, and is the only one that writes it. */
 typedef struct Seat
 {
 	pg_atomic_uint32 entered;	/* its local transaction id */
@@ -133,7 +133,11 @@ shard_enter(void)
 	entered = MyProc->vxid.lxid;
 }
 
-/* A gateway sends these before it has said which transaction they belong to, or where it can't repeat them. */
+/*
+ * Is this one of the gateway's own queries?  Those pass a closed gate, because the
+ * gateway sends them before it has named their transaction, or at a point where it
+ * couldn't repeat them.
+ */
 bool
 shard_is_preparation(QueryDesc *query)
 {
@@ -146,8 +150,9 @@ shard_is_preparation(QueryDesc *query)
 }
 
 /*
- * A statement without tables needs no map.  But after it the gateway could no
- * longer leave the transaction block.  "query" is NULL for a utility statement.
+ * Passes the gate for any statement in a transaction block.  A statement without
+ * tables needs no map, but after it the gateway could no longer restart the block
+ * unnoticed.  "query" is NULL for a utility statement.
  */
 void
 shard_enter_block(const char *text, QueryDesc *query)
@@ -171,7 +176,10 @@ open_gate(int code, Datum arg)
 	}
 }
 
-/* (admits).  It may be called again, with another time. */
+/*
+ * Closes the gate for transactions that begin after the given time.  It may be
+ * called again with another time.
+ */
 Datum
 quorate_sql_close_gate(PG_FUNCTION_ARGS)
 {

@@ -32,10 +32,13 @@
 #include "sharding/transaction/stamps.h"
 #include "sharding/transaction/transaction.h"
 
-/* Each query of a VOLATILE function takes a place, too.  A loop over a cursor may run many between two fetches. */
+/*
+ * The limit is high because each query of a VOLATILE function uses an entry, too,
+ * and a loop over a cursor may run many of those between two fetches.
+ */
 #define MOST_KEPT		4096
 
-/* Marks a plan, among the objects that it depends on.  No cache has this id. */
+/* A plan is marked by adding an invalidation item with this cache ID, which no real cache has. */
 #define WILL_GATHER_ITEM	(-2)
 
 #define STABLE_HINT		"Use REPEATABLE READ READ ONLY. Or make the function VOLATILE: then each of its queries has a snapshot of its own."
@@ -75,7 +78,7 @@ put_first(Kept entry, int from)
 	return &kept[0];
 }
 
-/* By the one of the two that isn't 0 */
+/* Finds an entry by its token, or by its stamp if the token is 0, and moves it to the front. */
 static Kept *
 find_kept(uint32 token, int64 stamp)
 {
@@ -162,7 +165,10 @@ shard_must_share_first(QueryDesc *query)
 		shard_keeps_snapshots() && !shard_holds_snapshot();
 }
 
-/* That plan starts. */
+/*
+ * Notes that a plan is about to read tables with its snapshot.  From then on, the
+ * snapshot can't be replaced.
+ */
 void
 shard_note_snapshot(QueryDesc *query)
 {
@@ -188,7 +194,10 @@ shard_keep_snapshot(Snapshot snapshot, int64 stamp, bool is_everywhere)
 	nkept++;
 }
 
-/* What a function's query with this snapshot must ask for.  Sets the stamp, unless it is the first. */
+/*
+ * Returns which snapshot a function's query must request from the other shards.
+ * It also sets "stamp", unless the result is KEEP_FIRST.
+ */
 Keeping
 shard_keeping_for(Snapshot snapshot, int64 *stamp)
 {

@@ -40,7 +40,7 @@
 /* See shard_repeats_for_part(). */
 static int	repeats = 0;
 
-/* For the ID of a whole transaction. */
+/* Does the snapshot take this transaction for running?  "xid" must be a top-level transaction ID. */
 bool
 is_running_in(Snapshot snapshot, TransactionId xid)
 {
@@ -48,7 +48,7 @@ is_running_in(Snapshot snapshot, TransactionId xid)
 	return TransactionIdFollowsOrEquals(xid, snapshot->xmax) || pg_lfind32(xid, snapshot->xip, snapshot->xcnt);
 }
 
-/* May it show a stamp above this one? */
+/* Could the snapshot show a transaction whose stamp is above this one? */
 static bool
 shows_later(Snapshot snapshot, int64 stamp)
 {
@@ -88,7 +88,10 @@ shard_shows_more_stamps(Snapshot newer, Snapshot older)
 	return shows;
 }
 
-/* Its client may know that it is committed.  A reader whose clock is behind must not pass it. */
+/*
+ * Could the client already have been told that this prepared transaction is
+ * committed?  Then a reader with an older stamp must not leave it out.
+ */
 static bool
 may_be_acknowledged(Flight *flight)
 {
@@ -135,7 +138,10 @@ wait_for_flights(const Stamp *awaited, int count, int limit_ms, const char *wait
 	LockTimeout = usual_ms;
 }
 
-/* What has become known of a committed one since "nlanded" was "since". */
+/*
+ * Returns what is known by now about a committed transaction's stamp.  Only the
+ * ring's entries from position "since" on can be newer than the caller's copy.
+ */
 static Stamp
 final_stamp(Stamp stamp, uint64 since)
 {
@@ -340,7 +346,11 @@ copy_ids(const TransactionId *ids, int count)
 	return count == 0 ? NULL : memcpy(MemoryContextAlloc(TopTransactionContext, size), ids, size);
 }
 
-/* Its xmin stays, because registered snapshots are sorted by it.  A lower one hides nothing. */
+/*
+ * Makes "snapshot" show what "newer" shows.  Its xmin must stay, because
+ * registered snapshots are sorted by it.  That is safe, because an xmin that is
+ * too low hides no row.
+ */
 void
 shard_overwrite_snapshot(Snapshot snapshot, Snapshot newer)
 {
@@ -394,7 +404,11 @@ shard_see_commits(Snapshot snapshot)
 		shard_overwrite_snapshot(snapshot, newer);
 }
 
-/* Not for pieces, which have their snapshot.  Nor for the gateway's calls: two deciders would wait for each other. */
+/*
+ * Calls shard_see_commits() for the client's own statement.  Pieces already have
+ * their snapshot.  The gateway's own calls are exempt, because two deciders would
+ * otherwise wait for each other.
+ */
 void
 shard_see_commits_in_plan(QueryDesc *query)
 {

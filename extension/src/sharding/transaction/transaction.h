@@ -10,9 +10,9 @@
  *	callees.c		Guess whether a statement's STABLE functions will read other shards.
  *	copies.c		Make the copies of a reference table behave like one table.
  *	changes.c		What a statement does to this shard's copies of reference tables.
- *	gate.c			Let the transactions of gateways end before rows change their place.
+ *	gate.c			Drain the gateways' transactions before rows move to another shard.
  *	snapshots.c		The reader's side of stamps: make a snapshot as of a stamp.
- *	awaited.c		Who has seen a part of a commit sees all of it (S8).
+ *	awaited.c		Once a client has seen one part of a distributed commit, it sees all parts (S8).
  *	scans.c			Find out whether a statement meets rows of the parts that it awaits.
  *	commit_times.c	Tell whether a row of another shard was committed after a snapshot.
  *

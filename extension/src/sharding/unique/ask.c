@@ -1,7 +1,7 @@
 /*-------------------------------------------------------------------------
  *
  * ask.c
- *	  Probe a batch of values, and wait for rivals.
+ *	  Look for a batch of values on the other shards, and wait for concurrent writers of them.
  *
  * The backend sends its question to the gateway, in the middle of its request.
  * The gateway has the other shards search (search.c), and hands their verdict to

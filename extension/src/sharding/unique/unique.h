@@ -9,7 +9,7 @@
  *	indexes.c	Which indexes need a probe, and the values that a row has in them.
  *	collect.c	Collect the values that a statement has written.
  *	marks.c		Spare the probe for a value that the statement has drawn itself.
- *	ask.c		Probe a batch of values, and wait for rivals.
+ *	ask.c		Look for a batch of values on the other shards, and wait for concurrent writers of them.
  *	search.c	Answer the probes of other shards.
  *	handovers.c	Tell a gateway what change feeds must give before a probed value.
  *	line.c		Take probes and their verdicts without parsing or planning.
