@@ -73,7 +73,8 @@ function tierOfLong({ name }: Check, suite: FileSuite, ledger: Ledger): Tier {
   }
   const entry = ledger[name];
   const isShort =
-    rotationSuites.includes(suite.name) || (entry?.lastPassedOn !== undefined && entry.seconds <= maxRotationSeconds);
+    rotationSuites.includes(suite.name) ||
+    (entry?.lastPassedOn !== undefined && entry.seconds <= maxRotationSeconds);
   return isShort && suite.requires === undefined && !releaseOnlySuites.includes(suite.name)
     ? "rotation"
     : "release";

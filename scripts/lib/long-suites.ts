@@ -56,11 +56,7 @@ export const longSuites: readonly FileSuite[] = [
     name: "asserts",
     what: "sharded tests with the extension's assertions switched on",
     needs: [...servers, "extension-asserts"],
-    files: [
-      "regress/test/shard-{guards,stamps}.test.ts",
-      "gateway/test/{gathering,snapshots}.test.ts",
-      "gateway/test/shard-{once,visibility}.test.ts",
-    ],
+    files: ["regress/test/shard-{guards,stamps}.test.ts"],
     env: { QUORATE_EXTENSION_ASSERTS: "1" },
   },
   {

@@ -62,7 +62,7 @@ PG_FUNCTION_INFO_V1(quorate_sql_deliver);
 
 #define SECRET_BYTES	16
 #define QUEUE_BYTES		(64 * 1024)
-#define MOST_TRIES		30
+#define MAX_TRIES		30
 
 /* The entry that has the text, at the end of a plan's range table.  If the query has money, its column is "lc_monetary". */
 #define TEXT_ENTRY		"quorate: its text"
@@ -457,7 +457,7 @@ stage_all(ParamListInfo params, Keeping keeping, int64 kept_stamp, bool is_guess
 	int64		least = 0;
 	uint32		token = GetActiveSnapshot()->speculativeToken;
 
-	for (int tries = 0; tries < MOST_TRIES; tries++)
+	for (int tries = 0; tries < MAX_TRIES; tries++)
 	{
 		Question	question = {.params = params, .keeping = keeping};
 		char		kind = 'L';

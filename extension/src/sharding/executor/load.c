@@ -41,7 +41,7 @@
 #include "sharding/catalog/catalog.h"
 #include "sharding/executor/executor.h"
 
-#define MOST_SAMPLES		1024
+#define MAX_SAMPLES		1024
 #define LOOK_MS				20
 
 PG_FUNCTION_INFO_V1(quorate_sql_sample_keys);
@@ -60,7 +60,7 @@ typedef struct Reservoir
 	pg_atomic_uint32 is_watched;
 	slock_t		mutex;
 	uint64		offered;
-	Sample		samples[MOST_SAMPLES];
+	Sample		samples[MAX_SAMPLES];
 } Reservoir;
 
 Sample	   *shard_sample = NULL;
@@ -186,9 +186,9 @@ offer(const Sample *sample)
 	uint64		place;
 
 	SpinLockAcquire(&reservoir->mutex);
-	place = reservoir->offered < MOST_SAMPLES ? reservoir->offered : random % (reservoir->offered + 1);
+	place = reservoir->offered < MAX_SAMPLES ? reservoir->offered : random % (reservoir->offered + 1);
 	reservoir->offered++;
-	if (place < MOST_SAMPLES)
+	if (place < MAX_SAMPLES)
 		reservoir->samples[place] = *sample;
 	SpinLockRelease(&reservoir->mutex);
 }
@@ -261,7 +261,7 @@ watch(int milliseconds, Sample *copy)
 	SpinLockAcquire(&reservoir->mutex);
 	offered = reservoir->offered;
 	SpinLockRelease(&reservoir->mutex);
-	for (int i = 0; i < Min(offered, MOST_SAMPLES); i++)
+	for (int i = 0; i < Min(offered, MAX_SAMPLES); i++)
 	{
 		SpinLockAcquire(&reservoir->mutex);
 		copy[i] = reservoir->samples[i];
@@ -275,7 +275,7 @@ Datum
 quorate_sql_sample_keys(PG_FUNCTION_ARGS)
 {
 	ReturnSetInfo *set = (ReturnSetInfo *) fcinfo->resultinfo;
-	Sample	   *copy = palloc_array(Sample, MOST_SAMPLES);
+	Sample	   *copy = palloc_array(Sample, MAX_SAMPLES);
 	volatile uint64 offered = 0;
 	int			count;
 
@@ -290,7 +290,7 @@ quorate_sql_sample_keys(PG_FUNCTION_ARGS)
 	PG_END_ENSURE_ERROR_CLEANUP(stop_watching, (Datum) 0);
 	stop_watching(0, (Datum) 0);
 
-	count = Min(offered, MOST_SAMPLES);
+	count = Min(offered, MAX_SAMPLES);
 	for (int i = 0; i < count; i++)
 	{
 		Datum		values[5] = {ObjectIdGetDatum(copy[i].database), Int64GetDatum(copy[i].hash), CStringGetTextDatum(copy[i].key),

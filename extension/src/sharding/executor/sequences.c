@@ -84,7 +84,7 @@
 
 /* A statement with more rows asks for several values of an ordered sequence at once, as many as fit into an answer. */
 #define SINGLE_DRAWS		16
-#define MOST_DRAWN_AT_ONCE	100
+#define MAX_DRAWN_AT_ONCE	100
 
 PG_FUNCTION_INFO_V1(quorate_sql_next_id);
 PG_FUNCTION_INFO_V1(quorate_sql_next_identity);
@@ -144,7 +144,7 @@ typedef struct Drawn
 	int			used;			/* by that command */
 	int			next;
 	int			count;
-	int64		values[MOST_DRAWN_AT_ONCE];
+	int64		values[MAX_DRAWN_AT_ONCE];
 } Drawn;
 
 static Bucket *buckets = NULL;
@@ -368,7 +368,7 @@ draw_in_order(Relation sequence)
 
 	if (drawn->next == drawn->count)
 	{
-		int			count = drawn->used < SINGLE_DRAWS ? 1 : Min(drawn->used / 4, MOST_DRAWN_AT_ONCE);
+		int			count = drawn->used < SINGLE_DRAWS ? 1 : Min(drawn->used / 4, MAX_DRAWN_AT_ONCE);
 		char	   *rest = ask_home(sequence, count);
 
 		for (int i = 0; i < count; i++)
@@ -376,7 +376,7 @@ draw_in_order(Relation sequence)
 		drawn->next = 0;
 		drawn->count = count;
 	}
-	Assert(drawn->next < drawn->count && drawn->count <= MOST_DRAWN_AT_ONCE);
+	Assert(drawn->next < drawn->count && drawn->count <= MAX_DRAWN_AT_ONCE);
 	drawn->used++;
 	return drawn->values[drawn->next++];
 }
@@ -396,7 +396,7 @@ answer_draw(const char *question, StringInfo answer)
 		appendStringInfoString(answer, "locked");
 		return;
 	}
-	for (int i = 0; i < Min(count, MOST_DRAWN_AT_ONCE); i++)
+	for (int i = 0; i < Min(count, MAX_DRAWN_AT_ONCE); i++)
 		appendStringInfo(answer, INT64_FORMAT " ", nextval_internal(sequence, false));
 	/* As after a block, setval() and currval() are refused from now on. */
 	if (!shard_has_given_blocks(sequence, facts.file))

@@ -52,7 +52,7 @@
 #define PAUSE_MS			50
 
 /* No search for deadlocks sees this wait. */
-#define MOST_WAIT_MS		30000
+#define MAX_WAIT_MS		30000
 
 PG_FUNCTION_INFO_V1(quorate_sql_size_over_shards);
 PG_FUNCTION_INFO_V1(quorate_sql_sizes);
@@ -180,7 +180,7 @@ size_on_others(StringInfo question)
 					 errmsg_internal("%s", answer + 12),
 					 errcontext("while asking the other shards for a size"),
 					 shard_note_refusal()));
-		if (TimestampDifferenceExceeds(since, GetCurrentTimestamp(), LockTimeout > 0 ? Min(LockTimeout, MOST_WAIT_MS) : MOST_WAIT_MS))
+		if (TimestampDifferenceExceeds(since, GetCurrentTimestamp(), LockTimeout > 0 ? Min(LockTimeout, MAX_WAIT_MS) : MAX_WAIT_MS))
 			ereport(ERROR,
 					(errcode(ERRCODE_LOCK_NOT_AVAILABLE),
 					 errmsg("cannot get the size of a relation that is locked on another shard")));

@@ -31,7 +31,7 @@ static ErrorData *refusal = NULL;
 static bool is_caught = false;
 
 /* The refusal has never been raised, because it was noted in a place where no error is allowed. */
-static bool is_put_off = false;
+static bool is_deferred = false;
 
 static ExecutorRun_hook_type next_ExecutorRun = NULL;
 static ExecutorFinish_hook_type next_ExecutorFinish = NULL;
@@ -54,7 +54,7 @@ forget(void)
 	if (refusal != NULL)
 		MemoryContextReset(memory);
 	refusal = NULL;
-	is_caught = is_put_off = false;
+	is_caught = is_deferred = false;
 }
 
 /*
@@ -151,7 +151,7 @@ shard_refuse_setting(const char *name)
 		refusal->sqlerrcode = ERRCODE_INSUFFICIENT_PRIVILEGE;
 		refusal->message = psprintf("only a gateway can set \"%s\"", name);
 		refusal->hint = pstrdup("To read the rows of one shard, use SET quorate.shard.");
-		is_caught = is_put_off = true;
+		is_caught = is_deferred = true;
 	}
 	MemoryContextSwitchTo(old);
 }
@@ -171,7 +171,7 @@ shard_raise_caught_refusal(void)
 				 refusal->detail != NULL ? errdetail_internal("%s", refusal->detail) : 0,
 				 refusal->datatype_name != NULL ? err_generic_string(PG_DIAG_DATATYPE_NAME, refusal->datatype_name) : 0,
 				 refusal->hint != NULL ? errhint("%s", refusal->hint) : 0,
-				 is_put_off ? 0 : (errcontext("an EXCEPTION block has caught this error, but a sharded database cannot ignore it"))));
+				 is_deferred ? 0 : (errcontext("an EXCEPTION block has caught this error, but a sharded database cannot ignore it"))));
 	forget();
 }
 

@@ -98,7 +98,7 @@ shard_end_parcel(StringInfo parcel)
  * count, because the gateway has given earlier ones to all shards of the session.
  */
 static bool
-travels(struct config_generic *setting)
+must_be_sent(struct config_generic *setting)
 {
 	const char *name = setting->name;
 
@@ -116,7 +116,7 @@ shard_begin_parcel(StringInfo parcel, char kind)
 	shard_add_field(parcel, GetUserNameFromId(GetUserId(), false));
 	foreach_ptr(struct config_generic, setting, kind != PARCEL_NOTIFY ? quorate_visible_settings() : NIL)
 	{
-		if (!travels(setting))
+		if (!must_be_sent(setting))
 			continue;
 		shard_add_field(parcel, setting->name);
 		shard_add_field(parcel, ShowGUCOption(setting, false));
@@ -136,7 +136,7 @@ shard_require_all_rows(StringInfo parcel)
 }
 
 static bool
-takes(const char **at, char mark)
+skip_char(const char **at, char mark)
 {
 	if (**at != mark)
 		return false;
@@ -162,7 +162,7 @@ take_settings(const char **at)
 {
 	bool		needs_all_rows = false;
 
-	while (!takes(at, ';'))
+	while (!skip_char(at, ';'))
 	{
 		char	   *name = take_field(at);
 		char	   *value = take_field(at);
@@ -196,8 +196,8 @@ execute(const char *sql)
 static void
 take_conflicts(const char **at, StringInfo sql, Oid table)
 {
-	char	   *arbiter = takes(at, '-') ? NULL : take_field(at);
-	char	   *update = takes(at, '-') ? NULL : take_field(at);
+	char	   *arbiter = skip_char(at, '-') ? NULL : take_field(at);
+	char	   *update = skip_char(at, '-') ? NULL : take_field(at);
 
 	if (update != NULL)
 		check_can_set_role(GetSessionUserId(), GetUserId());
@@ -223,14 +223,14 @@ insert_rows(const char **at, bool needs_all_rows)
 				 errhint("Repeat the transaction.")));
 	initStringInfo(&sql);
 	appendStringInfo(&sql, "INSERT INTO %s AS t", quote_qualified_identifier(schema, name));
-	while (!takes(at, ';'))
+	while (!skip_char(at, ';'))
 		appendStringInfo(&sql, "%s%s", columns++ == 0 ? " (" : ",", quote_identifier(take_field(at)));
 	appendStringInfoString(&sql, columns > 0 ? ") OVERRIDING SYSTEM VALUE VALUES " : " VALUES ");
-	while (!takes(at, '.'))
+	while (!skip_char(at, '.'))
 	{
 		appendStringInfoString(&sql, rows++ == 0 ? "(" : ",(");
-		for (int i = 0; !takes(at, ';'); i++)
-			appendStringInfo(&sql, "%s%s", i == 0 ? "" : ",", takes(at, '-') ? "NULL" : quote_literal_cstr(take_field(at)));
+		for (int i = 0; !skip_char(at, ';'); i++)
+			appendStringInfo(&sql, "%s%s", i == 0 ? "" : ",", skip_char(at, '-') ? "NULL" : quote_literal_cstr(take_field(at)));
 		appendStringInfoString(&sql, columns > 0 ? ")" : "DEFAULT)");
 	}
 	take_conflicts(at, &sql, table);

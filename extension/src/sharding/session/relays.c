@@ -147,7 +147,7 @@ watch_subtransaction(SubXactEvent event, SubTransactionId ending, SubTransaction
 static void
 check_size(Size bytes)
 {
-	if (waiting_bytes + bytes > MOST_ERRAND_BYTES)
+	if (waiting_bytes + bytes > MAX_ERRAND_BYTES)
 		ereport(ERROR,
 				(errcode(ERRCODE_PROGRAM_LIMIT_EXCEEDED),
 				 errmsg("the triggers and functions of a statement can send at most 32 MB to other shards"),
@@ -161,6 +161,7 @@ add_relay(Name place, StringInfo parcel)
 	MemoryContext old;
 	Relay	   *relay;
 
+	/* An EXCEPTION block counts as a transaction block here.  In that case the commit refuses instead. */
 	if (!IsTransactionBlock())
 		refuse_without_block();
 	check_size(parcel->len);
@@ -187,8 +188,7 @@ shard_send_relays(void)
 
 	if (waiting == NIL)
 		return;
-	/* Without a block the transaction would commit before the gateway could deliver anything. */
-	Assert(IsTransactionBlock());
+	Assert(waiting_bytes > 0 && waiting_bytes <= MAX_ERRAND_BYTES);
 	initStringInfo(&text);
 	for (int i = 0; i < list_length(waiting); i++)
 	{

@@ -25,7 +25,7 @@
 #define OWN_QUESTION		"/* gateway */"
 
 /* Of one statement.  See gateway/src/shards/reports.ts. */
-#define MOST_ERRAND_BYTES	(32 * 1024 * 1024)
+#define MAX_ERRAND_BYTES	(32 * 1024 * 1024)
 
 #define PARCEL_NOTIFY		'N'
 #define PARCEL_INSERT		'I'

@@ -179,11 +179,11 @@ look_up(Snapshot snapshot)
 		if (is_awaited(&stamps->flights[i].stamp, snapshot, &taken))
 			awaited = add_part(awaited, &stamps->flights[i].stamp, &stamps->flights[i]);
 	}
-	for (uint64 i = stamps->nlanded; i > 0 && stamps->nlanded - i < LANDINGS; i--)
+	for (uint64 i = stamps->ncommitted; i > 0 && stamps->ncommitted - i < RECENT_COMMITS; i--)
 	{
-		Stamp	   *stamp = &stamps->landed[(i - 1) % LANDINGS];
+		Stamp	   *stamp = &stamps->recent[(i - 1) % RECENT_COMMITS];
 
-		if (stamp->landed_xmax < taken.xmax)
+		if (stamp->commit_xmax < taken.xmax)
 			break;
 		if (is_awaited(stamp, snapshot, &taken))
 			awaited = add_part(awaited, stamp, NULL);

@@ -143,7 +143,7 @@ word_row(Wording *words, TupleTableSlot *old, TupleTableSlot *new)
 	word_values(rows, old, words->keys, is_first);
 	word_values(rows, new, words->assigned, is_first);
 	rows->data[rows->len - 1] = ')';
-	if (rows->len > MOST_ERRAND_BYTES)
+	if (rows->len > MAX_ERRAND_BYTES)
 		ereport(ERROR,
 				(errcode(ERRCODE_PROGRAM_LIMIT_EXCEEDED),
 				 errmsg("this statement can change at most 32 MB of a reference table"),

@@ -52,18 +52,18 @@ PG_FUNCTION_INFO_V1(quorate_sql_open_gate);
 PG_FUNCTION_INFO_V1(quorate_sql_entered);
 
 /* Each backend has one of these, and is the only one that writes it. */
-typedef struct Seat
+typedef struct GateSlot
 {
 	pg_atomic_uint32 entered;	/* its local transaction id */
 	pg_atomic_uint64 begun;
 	pg_atomic_uint32 closes;	/* a database, or InvalidOid */
 	pg_atomic_uint64 admits;	/* transactions that began up to this time */
-} Seat;
+} GateSlot;
 
 typedef struct Gates
 {
 	pg_atomic_uint32 nclosed;
-	Seat		seats[FLEXIBLE_ARRAY_MEMBER];	/* by proc number */
+	GateSlot	slots[FLEXIBLE_ARRAY_MEMBER];	/* by proc number */
 } Gates;
 
 static Gates *gates = NULL;
@@ -73,7 +73,7 @@ static LocalTransactionId entered = InvalidLocalTransactionId;
 Size
 shard_gates_size(void)
 {
-	return add_size(offsetof(Gates, seats), mul_size(MaxBackends, sizeof(Seat)));
+	return add_size(offsetof(Gates, slots), mul_size(MaxBackends, sizeof(GateSlot)));
 }
 
 void
@@ -87,10 +87,10 @@ shard_attach_gates(void)
 	pg_atomic_init_u32(&gates->nclosed, 0);
 	for (int i = 0; i < MaxBackends; i++)
 	{
-		pg_atomic_init_u32(&gates->seats[i].entered, InvalidLocalTransactionId);
-		pg_atomic_init_u64(&gates->seats[i].begun, 0);
-		pg_atomic_init_u32(&gates->seats[i].closes, InvalidOid);
-		pg_atomic_init_u64(&gates->seats[i].admits, 0);
+		pg_atomic_init_u32(&gates->slots[i].entered, InvalidLocalTransactionId);
+		pg_atomic_init_u64(&gates->slots[i].begun, 0);
+		pg_atomic_init_u32(&gates->slots[i].closes, InvalidOid);
+		pg_atomic_init_u64(&gates->slots[i].admits, 0);
 	}
 }
 
@@ -101,8 +101,8 @@ is_admitted(TimestampTz begun)
 		return true;
 	for (int i = 0; i < MaxBackends; i++)
 	{
-		if (pg_atomic_read_membarrier_u32(&gates->seats[i].closes) == MyDatabaseId &&
-			begun > (TimestampTz) pg_atomic_read_u64(&gates->seats[i].admits))
+		if (pg_atomic_read_membarrier_u32(&gates->slots[i].closes) == MyDatabaseId &&
+			begun > (TimestampTz) pg_atomic_read_u64(&gates->slots[i].admits))
 			return false;
 	}
 	return true;
@@ -112,19 +112,19 @@ is_admitted(TimestampTz begun)
 void
 shard_enter(void)
 {
-	Seat	   *seat = &gates->seats[MyProcNumber];
+	GateSlot   *slot = &gates->slots[MyProcNumber];
 	TimestampTz begun = GetCurrentTransactionStartTimestamp();
 
 	Assert(MyProcNumber >= 0 && MyProcNumber < MaxBackends);
 	if (entered == MyProc->vxid.lxid)
 		return;
-	pg_atomic_write_u64(&seat->begun, begun);
-	pg_atomic_write_membarrier_u32(&seat->entered, MyProc->vxid.lxid);
+	pg_atomic_write_u64(&slot->begun, begun);
+	pg_atomic_write_membarrier_u32(&slot->entered, MyProc->vxid.lxid);
 
 	/* A procedure that has committed can't be repeated. */
 	if (!is_admitted(begun) && !quorate_request_has_committed())
 	{
-		pg_atomic_write_u32(&seat->entered, InvalidLocalTransactionId);
+		pg_atomic_write_u32(&slot->entered, InvalidLocalTransactionId);
 		ereport(ERROR,
 				(errcode(ERRCODE_QUORATE_OTHER_MAP),
 				 errmsg("shard \"%s\" is about to get another map", NameStr(this_shard.name)),
@@ -169,7 +169,7 @@ shard_enter_block(const char *text, QueryDesc *query)
 static void
 open_gate(int code, Datum arg)
 {
-	if (pg_atomic_exchange_u32(&gates->seats[MyProcNumber].closes, InvalidOid) != InvalidOid)
+	if (pg_atomic_exchange_u32(&gates->slots[MyProcNumber].closes, InvalidOid) != InvalidOid)
 	{
 		Assert(pg_atomic_read_u32(&gates->nclosed) > 0);
 		pg_atomic_fetch_sub_u32(&gates->nclosed, 1);
@@ -184,15 +184,15 @@ Datum
 quorate_sql_close_gate(PG_FUNCTION_ARGS)
 {
 	static bool listens = false;
-	Seat	   *seat;
+	GateSlot   *slot;
 
 	shard_require_shard();
 	if (!listens)
 		before_shmem_exit(open_gate, (Datum) 0);
 	listens = true;
-	seat = &gates->seats[MyProcNumber];
-	pg_atomic_write_u64(&seat->admits, PG_GETARG_TIMESTAMPTZ(0));
-	if (pg_atomic_exchange_u32(&seat->closes, MyDatabaseId) == InvalidOid)
+	slot = &gates->slots[MyProcNumber];
+	pg_atomic_write_u64(&slot->admits, PG_GETARG_TIMESTAMPTZ(0));
+	if (pg_atomic_exchange_u32(&slot->closes, MyDatabaseId) == InvalidOid)
 		pg_atomic_fetch_add_u32(&gates->nclosed, 1);
 	PG_RETURN_VOID();
 }
@@ -215,8 +215,8 @@ quorate_sql_entered(PG_FUNCTION_ARGS)
 	for (int i = 0; i < MaxBackends; i++)
 	{
 		volatile PGPROC *process = GetPGProcByNumber(i);
-		LocalTransactionId lxid = pg_atomic_read_membarrier_u32(&gates->seats[i].entered);
-		Datum		values[2] = {Int32GetDatum(process->pid), TimestampTzGetDatum(pg_atomic_read_u64(&gates->seats[i].begun))};
+		LocalTransactionId lxid = pg_atomic_read_membarrier_u32(&gates->slots[i].entered);
+		Datum		values[2] = {Int32GetDatum(process->pid), TimestampTzGetDatum(pg_atomic_read_u64(&gates->slots[i].begun))};
 		bool		nulls[2] = {false, false};
 
 		if (lxid != InvalidLocalTransactionId && process->vxid.lxid == lxid && process->databaseId == MyDatabaseId)

@@ -36,7 +36,7 @@
  * The limit is high because each query of a VOLATILE function uses an entry, too,
  * and a loop over a cursor may run many of those between two fetches.
  */
-#define MOST_KEPT		4096
+#define MAX_KEPT		4096
 
 /* A plan is marked by adding an invalidation item with this cache ID, which no real cache has. */
 #define WILL_GATHER_ITEM	(-2)
@@ -52,7 +52,7 @@ typedef struct Kept
 } Kept;
 
 /* The one that was used last comes first. */
-static Kept kept[MOST_KEPT];
+static Kept kept[MAX_KEPT];
 static int	nkept = 0;
 
 static void
@@ -72,7 +72,7 @@ end_transaction(XactEvent event, void *arg)
 static Kept *
 put_first(Kept entry, int from)
 {
-	Assert(from >= 0 && from <= nkept && from < MOST_KEPT);
+	Assert(from >= 0 && from <= nkept && from < MAX_KEPT);
 	memmove(&kept[1], &kept[0], from * sizeof(Kept));
 	kept[0] = entry;
 	return &kept[0];
@@ -96,7 +96,7 @@ refuse_lost(void)
 	ereport(ERROR,
 			(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 			 errmsg("shard \"%s\" no longer has the snapshot of the statement that calls this STABLE function", NameStr(this_shard.name)),
-			 errdetail("Functions have taken more than %d other snapshots since it was last used, or the shard has left the transaction.", MOST_KEPT),
+			 errdetail("Functions have taken more than %d other snapshots since it was last used, or the shard has left the transaction.", MAX_KEPT),
 			 errhint(STABLE_HINT),
 			 shard_note_refusal()));
 }
@@ -187,7 +187,7 @@ shard_keep_snapshot(Snapshot snapshot, int64 stamp, bool is_everywhere)
 	if (token == 0)
 		RegisterXactCallback(end_transaction, NULL);
 	token = token % TOKEN_NUMBER + 1;
-	if (nkept == MOST_KEPT)
+	if (nkept == MAX_KEPT)
 		UnregisterSnapshotFromOwner(kept[--nkept].snapshot, TopTransactionResourceOwner);
 	snapshot->speculativeToken = TOKEN_SHARED | token;
 	(void) put_first((Kept) {token, stamp, is_everywhere, own}, nkept);

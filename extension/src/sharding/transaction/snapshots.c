@@ -72,13 +72,13 @@ bool
 shard_shows_more_stamps(Snapshot newer, Snapshot older)
 {
 	bool		shows = false;
-	int			nlanded;
+	int			ncommitted;
 
 	LWLockAcquire(stamps->lock, LW_SHARED);
-	nlanded = Min(stamps->nlanded, LANDINGS);
-	for (int i = 0; i < nlanded + stamps->nflights && !shows; i++)
+	ncommitted = Min(stamps->ncommitted, RECENT_COMMITS);
+	for (int i = 0; i < ncommitted + stamps->nflights && !shows; i++)
 	{
-		Stamp	   *each = i < nlanded ? &stamps->landed[i] : &stamps->flights[i - nlanded].stamp;
+		Stamp	   *each = i < ncommitted ? &stamps->recent[i] : &stamps->flights[i - ncommitted].stamp;
 
 		shows = TransactionIdFollowsOrEquals(each->xid, older->xmin) && each->database == MyDatabaseId &&
 			each->kind != FLIGHT_PROBED && is_running_in(older, each->xid) &&
@@ -107,8 +107,8 @@ void
 wait_for_flights(const Stamp *awaited, int count, int limit_ms, const char *waiter)
 {
 	int			usual_ms = LockTimeout;
-	int			most_ms = usual_ms > 0 ? Min(usual_ms, limit_ms) : limit_ms;
-	TimestampTz until = TimestampTzPlusMilliseconds(GetCurrentTimestamp(), most_ms);
+	int			max_ms = usual_ms > 0 ? Min(usual_ms, limit_ms) : limit_ms;
+	TimestampTz until = TimestampTzPlusMilliseconds(GetCurrentTimestamp(), max_ms);
 	MemoryContext context = CurrentMemoryContext;
 
 	/* The awaited transactions need this lock in order to end. */
@@ -151,11 +151,11 @@ final_stamp(Stamp stamp, uint64 since)
 	flight = flight_of(stamp.xid);
 	if (flight != NULL)
 		stamp = flight->stamp;
-	for (uint64 i = stamps->nlanded; flight == NULL && i > since && stamps->nlanded - i < LANDINGS; i--)
+	for (uint64 i = stamps->ncommitted; flight == NULL && i > since && stamps->ncommitted - i < RECENT_COMMITS; i--)
 	{
-		if (stamps->landed[(i - 1) % LANDINGS].xid == stamp.xid)
+		if (stamps->recent[(i - 1) % RECENT_COMMITS].xid == stamp.xid)
 		{
-			stamp = stamps->landed[(i - 1) % LANDINGS];
+			stamp = stamps->recent[(i - 1) % RECENT_COMMITS];
 			break;
 		}
 	}
@@ -305,7 +305,7 @@ shard_snapshot_as_of(int64 stamp, int64 *clock)
 			repeats = 2;
 		}
 	}
-	since = stamps->nlanded;
+	since = stamps->ncommitted;
 	LWLockRelease(stamps->lock);
 
 	/* While it is registered, VACUUM keeps what the awaited ones have deleted. */

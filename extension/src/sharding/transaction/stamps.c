@@ -80,13 +80,14 @@
 
 PG_FUNCTION_INFO_V1(quorate_sql_clock);
 
-typedef enum Wish
+/* The notice "wish" sends these numbers, so their order must not change. */
+typedef enum SharingMode
 {
-	WISH_NONE,
-	WISH_REPEATABLE,			/* shared, if its first query needs several shards */
-	WISH_SHARED,
-	WISH_ONE_KEY,				/* never shared.  An older gateway takes it for none. */
-} Wish;
+	SHARING_NONE,
+	SHARING_IF_NEEDED,			/* shared, if its first query needs several shards */
+	SHARING_AT_ONCE,
+	SHARING_NEVER,				/* never shared.  An older gateway takes it for none. */
+} SharingMode;
 
 /* Of the open transaction.  All zero between transactions. */
 static struct
@@ -96,13 +97,13 @@ static struct
 	bool		decides;
 	int64		bound;
 	int64		relied;			/* the highest clock of the shards that have answered its probes, or 0 */
-	TransactionId flying;		/* its own, or the prepared one that it finishes */
+	TransactionId in_flight_xid;		/* its own, or the prepared one that it finishes */
 	Snapshot	held;
 	int64		held_stamp;
 	bool		held_for_copy;
 	SubTransactionId held_in;
 	bool		is_shared;
-	Wish		told;
+	SharingMode told;
 }			own;
 
 Stamps	   *stamps = NULL;
@@ -113,7 +114,7 @@ Stamps	   *stamps = NULL;
  */
 
 static int
-most_flights(void)
+max_in_flight(void)
 {
 	return MaxBackends + max_prepared_xacts;
 }
@@ -121,7 +122,7 @@ most_flights(void)
 static Size
 stamps_size(void)
 {
-	return add_size(offsetof(Stamps, flights), mul_size(most_flights(), sizeof(Flight)));
+	return add_size(offsetof(Stamps, flights), mul_size(max_in_flight(), sizeof(Flight)));
 }
 
 void
@@ -257,7 +258,7 @@ add_flight(Stamp stamp, const char *gid)
 	Assert(TransactionIdIsNormal(stamp.xid) && flight_of(stamp.xid) == NULL);
 	Assert(stamp.low <= stamp.high);
 	Assert((stamp.kind == FLIGHT_PREPARED) == (gid[0] != '\0'));
-	if (stamps->nflights == most_flights())
+	if (stamps->nflights == max_in_flight())
 		elog(ERROR, "too many distributed transactions are in flight");
 	flight = &stamps->flights[stamps->nflights++];
 	flight->stamp = stamp;
@@ -300,7 +301,7 @@ flight_named(const char *gid)
 
 /* The transaction has ended, and snapshots show that. */
 static void
-land(TransactionId xid, bool committed)
+finish_in_flight(TransactionId xid, bool committed)
 {
 	Flight	   *flight;
 
@@ -315,9 +316,9 @@ land(TransactionId xid, bool committed)
 			/* A person has committed it, without a stamp.  At least the readers that were here are late. */
 			stamps->ended = Max(stamps->ended, stamp.high == UNKNOWN_STAMP ? stamps->clock + 1 : stamp.high);
 			stamps->clock = Max(stamps->clock, stamps->ended);
-			stamp.landed_xmax = present_xmax();
+			stamp.commit_xmax = present_xmax();
 			if (stamp.kind != FLIGHT_PROBED)
-				stamps->landed[stamps->nlanded++ % LANDINGS] = stamp;
+				stamps->recent[stamps->ncommitted++ % RECENT_COMMITS] = stamp;
 		}
 		*flight = stamps->flights[--stamps->nflights];
 	}
@@ -325,12 +326,12 @@ land(TransactionId xid, bool committed)
 }
 
 static void
-land_if_over(TransactionId xid)
+finish_if_ended(TransactionId xid)
 {
 	if (TransactionIdIsInProgress(xid))
 		return;
 	(void) shard_commit_time(xid);
-	land(xid, TransactionIdDidCommit(xid));
+	finish_in_flight(xid, TransactionIdDidCommit(xid));
 }
 
 /*
@@ -414,7 +415,7 @@ shard_rely_on_clock(int64 clock)
  * be above this shard's own clock, which would make more readers late.
  */
 static void
-take_off(FlightKind kind)
+register_in_flight(FlightKind kind)
 {
 	TransactionId xid = GetTopTransactionId();
 	TransactionId *children;
@@ -436,7 +437,7 @@ take_off(FlightKind kind)
 	Assert(stamp.low > own.relied);
 	flight = add_flight(stamp, kind == FLIGHT_PREPARED ? own.gid : "");
 	GET_VXID_FROM_PGPROC(flight->locker, *MyProc);
-	own.flying = xid;
+	own.in_flight_xid = xid;
 	LWLockRelease(stamps->lock);
 	if (kind != FLIGHT_PROBED)
 		tell_clock_with_answer(stamp.low);
@@ -461,17 +462,17 @@ watch_transaction(XactEvent event, void *arg)
 	{
 		drop_held();
 		if (event == XACT_EVENT_PRE_PREPARE && own.gid[0] != '\0' && is_shard())
-			take_off(FLIGHT_PREPARED);
+			register_in_flight(FLIGHT_PREPARED);
 		else if (event == XACT_EVENT_PRE_COMMIT && (own.decides || own.relied > 0) && is_shard())
-			take_off(own.decides ? FLIGHT_DECIDER : FLIGHT_PROBED);
+			register_in_flight(own.decides ? FLIGHT_DECIDER : FLIGHT_PROBED);
 		return;
 	}
-	if (TransactionIdIsValid(own.flying))
+	if (TransactionIdIsValid(own.in_flight_xid))
 	{
-		if (own.flying != GetTopTransactionIdIfAny())
-			land_if_over(own.flying);
+		if (own.in_flight_xid != GetTopTransactionIdIfAny())
+			finish_if_ended(own.in_flight_xid);
 		else if (event != XACT_EVENT_PREPARE)
-			land(own.flying, event == XACT_EVENT_COMMIT);
+			finish_in_flight(own.in_flight_xid, event == XACT_EVENT_COMMIT);
 	}
 	memset(&own, 0, sizeof(own));
 }
@@ -513,7 +514,7 @@ begin_finishing(TransactionStmt *statement)
 	if (flight != NULL)
 	{
 		own.in_use = true;
-		own.flying = flight->stamp.xid;
+		own.in_flight_xid = flight->stamp.xid;
 		if (suffix != NULL)
 			flight->stamp.high = Min(flight->stamp.high, stamp);
 		if (exact != NULL)
@@ -530,17 +531,17 @@ begin_finishing(TransactionStmt *statement)
 static void
 end_finishing(TransactionStmt *statement)
 {
-	TransactionId xid = own.flying;
+	TransactionId xid = own.in_flight_xid;
 	Flight	   *flight;
 
-	own.flying = InvalidTransactionId;
+	own.in_flight_xid = InvalidTransactionId;
 	LWLockAcquire(stamps->lock, LW_SHARED);
 	flight = flight_named(statement->gid);
 	if (flight != NULL && !TransactionIdIsValid(xid))
 		xid = flight->stamp.xid;
 	LWLockRelease(stamps->lock);
 	if (TransactionIdIsValid(xid))
-		land_if_over(xid);
+		finish_if_ended(xid);
 }
 
 /* ------------------------------------------------------------------------
@@ -714,7 +715,7 @@ fire_deferred(void)
 
 /* The setting's check has made sure that a gateway has sent it. */
 static void
-obey(const char *order)
+run_order(const char *order)
 {
 	const char *space = strchr(order, ' ');
 	int64		stamp;
@@ -753,21 +754,21 @@ obey(const char *order)
  * query.  On a follower a transaction stays on its shard.
  */
 static void
-tell_wish(void)
+tell_sharing_mode(void)
 {
-	Wish		wish = WISH_NONE;
+	SharingMode mode = SHARING_NONE;
 
 	if (XactIsoLevel == XACT_REPEATABLE_READ && shard_snapshot != SHARD_SNAPSHOT_LOCAL &&
 		shard_gateway_map[0] != '\0' && IsTransactionBlock() && !RecoveryInProgress())
-		wish = XactReadOnly || shard_snapshot >= SHARD_SNAPSHOT_ALWAYS ? WISH_SHARED : WISH_REPEATABLE;
+		mode = XactReadOnly || shard_snapshot >= SHARD_SNAPSHOT_ALWAYS ? SHARING_AT_ONCE : SHARING_IF_NEEDED;
 	else if (IsolationUsesXactSnapshot() && !(XactReadOnly && shard_snapshot == SHARD_SNAPSHOT_LOCAL) &&
 			 shard_gateway_map[0] != '\0' && IsTransactionBlock())
-		wish = WISH_ONE_KEY;
-	if (wish == own.told)
+		mode = SHARING_NEVER;
+	if (mode == own.told)
 		return;
 	own.in_use = true;
-	own.told = wish;
-	tell_stamps("wish", wish);
+	own.told = mode;
+	tell_stamps("wish", mode);
 }
 
 /* Gives the statement that is to run.  shard_check_branch() has accepted it. */
@@ -801,7 +802,7 @@ shard_after_utility(Node *node)
 		TransactionStmt *statement = (TransactionStmt *) node;
 
 		if (statement->kind == TRANS_STMT_BEGIN || statement->kind == TRANS_STMT_START)
-			tell_wish();
+			tell_sharing_mode();
 		else if (statement->kind == TRANS_STMT_COMMIT_PREPARED || statement->kind == TRANS_STMT_ROLLBACK_PREPARED)
 			end_finishing(statement);
 	}
@@ -813,9 +814,9 @@ shard_after_utility(Node *node)
 		if (set->kind == VAR_SET_MULTI && strcmp(set->name, "TRANSACTION SNAPSHOT") == 0)
 			GetTransactionSnapshot()->speculativeToken = TOKEN_SHARED;
 		if (set->kind != VAR_SET_VALUE || pg_strcasecmp(set->name, "quorate.stamp") != 0)
-			tell_wish();
+			tell_sharing_mode();
 		else if (shard_stamp_order[0] != '\0' && is_shard())
-			obey(shard_stamp_order);
+			run_order(shard_stamp_order);
 	}
 }
 

@@ -19,7 +19,7 @@
 #define HIGHEST_STAMP		(INT64CONST(1) << 62)
 
 /* A reader is late if more than so many commit while it waits. */
-#define LANDINGS			16384
+#define RECENT_COMMITS		16384
 
 /* A reader waits so long for a transaction in doubt, which is enough for a change of the decider's leader. */
 #define LONGEST_WAIT_MS		30000
@@ -62,7 +62,7 @@ typedef struct Stamp
 	Oid			database;
 	FlightKind	kind;
 	Moment		prepared;		/* FLIGHT_PREPARED: it has seen nothing later */
-	uint64		landed_xmax;	/* a snapshot with a higher xmax shows it, and all that have landed before it */
+	uint64		commit_xmax;	/* a snapshot with a higher xmax shows it, and all that have committed before it */
 } Stamp;
 
 /* A transaction with a stamp that is prepared, or is committing */
@@ -80,8 +80,8 @@ typedef struct Stamps
 	int64		life;
 	int64		clock;
 	int64		ended;			/* no stamp of a commit that has left "flights" is higher */
-	uint64		nlanded;
-	Stamp		landed[LANDINGS];	/* a ring of the last distributed ones */
+	uint64		ncommitted;
+	Stamp		recent[RECENT_COMMITS];	/* a ring of the last distributed ones */
 	int			nflights;
 	Flight		flights[FLEXIBLE_ARRAY_MEMBER];
 } Stamps;

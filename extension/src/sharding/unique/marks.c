@@ -48,7 +48,7 @@
 #define RANGES_PER_MARK		6
 
 /* Of one statement.  Further values are probed. */
-#define MOST_DRAWS			200000
+#define MAX_DRAWS			200000
 
 PG_FUNCTION_INFO_V1(quorate_sql_drawn_uuid);
 
@@ -167,7 +167,7 @@ note(Drawn drawn, uint32 setvals)
 
 	if (present_draws() == NULL)
 		draws.all = draws_create(TopTransactionContext, 4, NULL);
-	if (draws.all->members < MOST_DRAWS)
+	if (draws.all->members < MAX_DRAWS)
 		draws_insert(draws.all, drawn, &found)->setvals = setvals;
 }
 

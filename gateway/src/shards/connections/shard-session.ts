@@ -32,7 +32,7 @@ export type Answer = {
 type Told = { readonly clock: bigint; readonly late: boolean; readonly repeats: number };
 
 /**
- * Whether a transaction wants one snapshot on all shards. In the order of `Wish` in
+ * Whether a transaction wants one snapshot on all shards. In the order of `SharingMode` in
  * extension/src/sharding/transaction/stamps.c.
  */
 const sharings = ["never", "if needed", "at once"] as const;
@@ -72,7 +72,7 @@ type Pending = Options & {
 };
 
 /**
- * Of an open transaction. `wish`: a Wish in extension/src/sharding/transaction/stamps.c. `hasAsked`: a function has had
+ * Of an open transaction. `wish`: a SharingMode in extension/src/sharding/transaction/stamps.c. `hasAsked`: a function has had
  * a question.
  */
 const nothingYet = () => ({ wrote: false, wish: 0, hasAsked: false, hasNoticed: false });
