@@ -4,9 +4,9 @@ import { createLogger } from "@quorate/common";
 import { Command } from "commander";
 import { labels } from "./names.ts";
 import { Api, type Kind } from "./shell/api.ts";
-import { Estate } from "./shell/estate.ts";
+import { OwnedObjects } from "./shell/estate.ts";
 import { Jobs } from "./shell/jobs.ts";
-import { Keeper } from "./shell/keeper.ts";
+import { Reconciler } from "./shell/keeper.ts";
 
 const { image } = new Command("quorate operator")
   .description("looks after the Clusters, Backups and Restores of a Kubernetes cluster")
@@ -20,24 +20,27 @@ const config = new KubeConfig();
 config.loadFromDefault();
 const api = new Api(config, log);
 /** By the Cluster's uid. */
-const keepers = new Map<string, Keeper>();
+const reconcilers = new Map<string, Reconciler>();
 let isWatching = false;
 
-function matchKeepers(): void {
+function matchReconcilers(): void {
   const clusters = new Map(
     api.allCached("Cluster").map(({ metadata }) => [metadata?.uid ?? "", metadata ?? {}]),
   );
-  for (const [uid, keeper] of keepers) {
+  for (const [uid, reconciler] of reconcilers) {
     if (!clusters.has(uid)) {
-      keeper.end();
-      keepers.delete(uid);
+      reconciler.end();
+      reconcilers.delete(uid);
     }
   }
   for (const [uid, { name = "", namespace = "" }] of clusters) {
-    if (!keepers.has(uid)) {
-      keepers.set(
+    if (!reconcilers.has(uid)) {
+      reconcilers.set(
         uid,
-        new Keeper(new Estate(api, { name, namespace, uid, image }), log.child({ namespace, name })),
+        new Reconciler(
+          new OwnedObjects(api, { name, namespace, uid, image }),
+          log.child({ namespace, name }),
+        ),
       );
     }
   }
@@ -46,7 +49,7 @@ function matchKeepers(): void {
 function changed(kind: Kind, object: KubernetesObject): void {
   const { name, namespace, labels: has } = object.metadata ?? {};
   if (kind === "Cluster") {
-    matchKeepers();
+    matchReconcilers();
   }
   if (kind === "Node" && (object as V1Node).spec?.unschedulable === true) {
     for (const pod of api.allCached("Pod").filter(({ spec }) => spec?.nodeName === name)) {
@@ -54,12 +57,12 @@ function changed(kind: Kind, object: KubernetesObject): void {
     }
   }
   const cluster = api.cached("Cluster", namespace, (kind === "Cluster" ? name : has?.[labels.cluster]) ?? "");
-  keepers.get(cluster?.metadata?.uid ?? "")?.wake();
+  reconcilers.get(cluster?.metadata?.uid ?? "")?.wake();
 }
 
 for (const signal of ["SIGTERM", "SIGINT"] as const) {
   process.on(signal, () => {
-    for (const { database } of keepers.values()) {
+    for (const { database } of reconcilers.values()) {
       database.close();
     }
     process.exit(0);
@@ -69,7 +72,7 @@ for (const signal of ["SIGTERM", "SIGINT"] as const) {
 // The library tells of a deletion before its cache shows it.
 await api.watch((kind, object) => isWatching && setImmediate(changed, kind, object));
 isWatching = true;
-matchKeepers();
-const jobs = new Jobs(api, (uid) => keepers.get(uid)?.database, log);
+matchReconcilers();
+const jobs = new Jobs(api, (uid) => reconcilers.get(uid)?.database, log);
 setInterval(() => jobs.look(), jobsMs);
-log.info({ image, clusters: keepers.size }, "the operator runs");
+log.info({ image, clusters: reconcilers.size }, "the operator runs");

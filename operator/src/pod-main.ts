@@ -53,7 +53,7 @@ const bucketSecretNames = [
 ] as const;
 
 /** For the files that a sidecar writes at its start. */
-const leastBytes = 2 ** 20;
+const minBytes = 2 ** 20;
 
 const textOf = (file: string): string | undefined =>
   existsSync(file) ? readFileSync(file, "utf8") : undefined;
@@ -225,7 +225,7 @@ try {
   }
   const plan = JSON.parse(text) as PodPlan;
   const { totalBytes, freeBytes } = await diskRoom(mounts.data);
-  if (freeBytes < leastBytes) {
+  if (freeBytes < minBytes) {
     throw new Error(fullWords(totalBytes));
   }
   const welcome = welcomeOf(plan);

@@ -11,7 +11,7 @@ import path from "node:path";
 import { makePostgresTempDirectory, messageOf, poll, runAsPostgres, sleep } from "@quorate/common";
 import { compilePolicy, findPolicy, formatRule, nodeId, type Rule } from "@quorate/consensus";
 import { checkArchive, verify, watchLogs } from "@quorate/lab/checkers/rows.ts";
-import { type Known, knowsNothing, mostSpaces } from "@quorate/lab/load/known.ts";
+import { type Known, knowsNothing, maxSpaces } from "@quorate/lab/load/known.ts";
 import { createLoadTables, type Load, startLoad, startReaders } from "@quorate/lab/load/rows.ts";
 import { makeCluster, type Server } from "@quorate/lab/servers/cluster.ts";
 import type { SlowFlush } from "@quorate/lab/servers/slow-flush.ts";
@@ -129,7 +129,7 @@ const pruneArchive = (archive: string) =>
 
 /** Each server has its own (known.ts). */
 async function makeSpaces(servers: readonly Server[]): Promise<void> {
-  const make = `mkdir "$1/spaces" && cd "$1/spaces" && seq ${mostSpaces} | xargs mkdir && sync -f .`;
+  const make = `mkdir "$1/spaces" && cd "$1/spaces" && seq ${maxSpaces} | xargs mkdir && sync -f .`;
   for (const { data } of servers) {
     await runAsPostgres("sh", ["-c", make, "sh", data]);
   }

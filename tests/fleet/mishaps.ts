@@ -7,7 +7,13 @@ import { loadHostConfig } from "@quorate/config/host-config.ts";
 import { nodeId } from "@quorate/consensus";
 import { archiveNow } from "@quorate/control/backups/restore.ts";
 import { makeNodeAt } from "@quorate/fleet/clusters.ts";
-import { changeFleet, clusterIn, keeperOf, openFleet, saveFleet } from "@quorate/fleet/fleet-file.ts";
+import {
+  changeFleet,
+  clusterIn,
+  openFleet,
+  registerClusterOf,
+  saveFleet,
+} from "@quorate/fleet/fleet-file.ts";
 import { configureHosts } from "@quorate/fleet/hosts.ts";
 import { greet, order } from "@quorate/fleet/orders.ts";
 import t from "tap";
@@ -121,7 +127,7 @@ await t.test("a copy of the map that is older than the archive doesn't win", asy
   const shop = await run("fleet create shop");
   await isCopied(shop);
   await until("a backup", async () => (await run<unknown[]>("backup list --tenant fleet")).length > 0);
-  await archiveNow(clusterIn(now(), keeperOf(now())));
+  await archiveNow(clusterIn(now(), registerClusterOf(now())));
   await run("node stop h1 --force --tenant fleet");
   writeFileSync(paths.map, old);
   await run("fleet restore fleet --yes");

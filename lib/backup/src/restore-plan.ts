@@ -84,9 +84,9 @@ export function generationFor(
 
 const when = (ms: number): string => `${new Date(ms).toISOString().slice(0, 19).replace("T", " ")} UTC`;
 
-type Wish = Pick<PlanInput, "backups" | "history" | "target" | "label">;
+type BackupCriteria = Pick<PlanInput, "backups" | "history" | "target" | "label">;
 
-function nothingUsable({ backups, history, label }: Wish): Error {
+function nothingUsable({ backups, history, label }: BackupCriteria): Error {
   const named = backups.find((each) => each.label === label);
   if (named !== undefined) {
     return backupErrors.error(
@@ -108,9 +108,9 @@ function nothingUsable({ backups, history, label }: Wish): Error {
 }
 
 /** A damaged one only if it is asked for by its label. */
-function chooseBackup(wish: Wish): Backup {
-  const { history, target, label } = wish;
-  const usable = wish.backups.filter(
+function chooseBackup(criteria: BackupCriteria): Backup {
+  const { history, target, label } = criteria;
+  const usable = criteria.backups.filter(
     (each) => (label === undefined ? !each.damaged : each.label === label) && isInHistory(each, history),
   );
   const oldest = usable[0];
@@ -119,7 +119,7 @@ function chooseBackup(wish: Wish): Backup {
       reaches({ ...each, stoppedAtMs: each.stoppedAtMs + timeResolutionMs }, target),
     ) ?? usable.find((each) => reaches(each, target));
   if (oldest === undefined) {
-    throw nothingUsable(wish);
+    throw nothingUsable(criteria);
   }
   if (backup === undefined) {
     throw backupErrors.error(
@@ -131,9 +131,12 @@ function chooseBackup(wish: Wish): Backup {
 }
 
 /** The segments that a plan must know of. A backup that began after the target bounds them. */
-export function neededWal(wish: Wish): { readonly first: string; readonly last: string | undefined } {
-  const { backups, history, target } = wish;
-  const chosen = chooseBackup(wish);
+export function neededWal(criteria: BackupCriteria): {
+  readonly first: string;
+  readonly last: string | undefined;
+} {
+  const { backups, history, target } = criteria;
+  const chosen = chooseBackup(criteria);
   const later = backups
     .slice(backups.indexOf(chosen) + 1)
     .find(

@@ -3,7 +3,7 @@ import { readFileSync } from "node:fs";
 import { descendants } from "./processes.ts";
 
 /** Less may be lines of the log. */
-const leastBytes = 64 * 1024;
+const minBytes = 64 * 1024;
 
 /** Undefined: it is no checkpointer, has ended, or belongs to another user. */
 function checkpointer(pid: number): { readonly bytes: number; readonly stops: boolean } | undefined {
@@ -27,7 +27,7 @@ export function watchCheckpoint(ancestor: number): () => boolean {
     const before = last;
     last = look();
     return [...last].some(
-      ([pid, now]) => now?.stops && now.bytes >= (before.get(pid)?.bytes ?? 0) + leastBytes,
+      ([pid, now]) => now?.stops && now.bytes >= (before.get(pid)?.bytes ?? 0) + minBytes,
     );
   };
 }

@@ -7,7 +7,7 @@ import { formatBytes } from "./input/size.ts";
 import { sleep } from "./waiting.ts";
 
 /** A segment of WAL. Postgres ends when it needs the next one and there is no room for it. */
-const leastBytes = 16 * 2 ** 20;
+const minBytes = 16 * 2 ** 20;
 
 /**
  * The first of these directories whose file system is full for an ordinary user; null: none. Root may use what is
@@ -17,7 +17,7 @@ export async function fullDirectory(directories: readonly string[]): Promise<str
   for (const directory of directories) {
     try {
       const { bavail, bsize, files, ffree } = await statfs(directory);
-      if (bavail * bsize < leastBytes || (files > 0 && ffree === 0)) {
+      if (bavail * bsize < minBytes || (files > 0 && ffree === 0)) {
         return directory;
       }
     } catch (error) {
@@ -66,11 +66,11 @@ const watchMs = 100;
 /** What must stay free while a copy is written. Pure. */
 export function reserveBytes(totalBytes: number, isOptional: boolean, isPod: boolean): number {
   if (!isOptional) {
-    return Math.max(2 * leastBytes, Math.min(0.05 * totalBytes, 2 * gibibyte));
+    return Math.max(2 * minBytes, Math.min(0.05 * totalBytes, 2 * gibibyte));
   }
   const aboveMark = (growBelowShare + 0.05) * totalBytes;
   // By default, WAL may grow by 4 GB for the archive, and as much for slots.
-  return Math.max(2 * leastBytes, isPod ? aboveMark : Math.min(aboveMark, 10 * gibibyte));
+  return Math.max(2 * minBytes, isPod ? aboveMark : Math.min(aboveMark, 10 * gibibyte));
 }
 
 const inPod = (): boolean => process.env["QUORATE_POD"] !== undefined;

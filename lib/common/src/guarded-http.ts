@@ -52,9 +52,9 @@ export interface GuardedHttp {
 
 const requestTimeoutMs = 5_000;
 /** How much strangers can have of us: so many connections, for so long, with headers of this length. */
-const mostConnections = 200;
-const mostBodyBytes = 8_192;
-const mostOperatorBytes = 1 << 20;
+const maxConnections = 200;
+const maxBodyBytes = 8_192;
+const maxOperatorBytes = 1 << 20;
 const limits = {
   requestTimeout: requestTimeoutMs,
   headersTimeout: requestTimeoutMs,
@@ -143,7 +143,7 @@ export async function startGuardedHttp(options: GuardedHttpOptions): Promise<Gua
   const open = new Set<Socket>();
   server.on("connection", (socket: Socket) => {
     open.add(socket.once("close", () => open.delete(socket)));
-    if (open.size > mostConnections) {
+    if (open.size > maxConnections) {
       // The oldest of the address that has the most: a health check always gets in.
       const byAddress = [...Map.groupBy(open, (each) => each.remoteAddress).values()];
       const [oldest = socket] = byAddress.reduce((most, each) => (each.length > most.length ? each : most));
@@ -227,7 +227,7 @@ async function answer(options: GuardedHttpOptions, request: IncomingMessage): Pr
   if (route?.posted === true) {
     return request.method === "POST" &&
       Number(request.headers["content-length"]) <=
-        (route.forOperators === true ? mostOperatorBytes : mostBodyBytes)
+        (route.forOperators === true ? maxOperatorBytes : maxBodyBytes)
       ? await route.answer(known, Buffer.concat(await request.toArray().catch(() => [])).toString("utf8"))
       : text(405, "only POST with a short body is allowed\n");
   }

@@ -18,7 +18,7 @@ const diskCodes: ReadonlySet<string> = new Set(["ENOSPC", "EDQUOT", "EIO", "EROF
 const retryMs = 1_000;
 /** For a reader that is slow. */
 const lookAgainMs = 20;
-const mostKeptBytes = 1024 * 1024;
+const maxKeptBytes = 1024 * 1024;
 /** A program that ends gives its reader this time. */
 const patienceMs = 1_000;
 
@@ -57,7 +57,7 @@ export class LogDestination {
     this.#kept.push(bytes);
     this.#keptBytes += bytes.length;
     this.#write();
-    while (this.#keptBytes > mostKeptBytes) {
+    while (this.#keptBytes > maxKeptBytes) {
       this.#takeOldest();
       this.#lost++;
     }

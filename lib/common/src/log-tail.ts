@@ -6,7 +6,7 @@ import { codeOf } from "./errors.ts";
 /** Complete lines, and where the next read begins. */
 export type LogPiece = { readonly lines: string[]; readonly offset: number };
 
-const mostBytes = 2 << 20;
+const maxBytes = 2 << 20;
 
 /** Without an offset: the end of the log. A log that was rotated is read from its beginning. */
 export async function readLog(file: string, offset: number | null): Promise<LogPiece> {
@@ -25,14 +25,14 @@ export async function readLog(file: string, offset: number | null): Promise<LogP
   }
   try {
     const { size } = await handle.stat();
-    const wanted = offset ?? Math.max(0, size - mostBytes);
+    const wanted = offset ?? Math.max(0, size - maxBytes);
     const from = wanted > size ? 0 : wanted;
     const { buffer } = await handle.read({
-      buffer: Buffer.alloc(Math.min(mostBytes, size - from)),
+      buffer: Buffer.alloc(Math.min(maxBytes, size - from)),
       position: from,
     });
     // A line that is longer than one read comes in parts.
-    const end = buffer.lastIndexOf("\n") + 1 || (buffer.length === mostBytes ? mostBytes : 0);
+    const end = buffer.lastIndexOf("\n") + 1 || (buffer.length === maxBytes ? maxBytes : 0);
     const lines = buffer.toString("utf8", 0, end).split("\n");
     return { lines: lines.filter((line) => line !== ""), offset: from + end };
   } finally {

@@ -6,7 +6,7 @@ import { type Authority, authorityDays, bridgesOf, certify, newKey, signerOf } f
 import { formatTrust, parseTrust } from "./trust.ts";
 
 /** Clients may be so many rotations behind. Each bridge adds 500 bytes to a handshake. */
-const mostBridges = 3;
+const maxBridges = 3;
 
 /** ca.pem is written before ca.key. If a step was interrupted between them, it has not happened. */
 export function settled(authority: Authority): Authority {
@@ -33,7 +33,7 @@ export async function rotated(before: Authority, name: string): Promise<Authorit
   const version = trust.version + 1;
   // With the old one's subject, a verifier would take the bridge for a root.
   const subject = { name, unit: "authority", hosts: [], days: authorityDays, generation: version } as const;
-  const bridges = [await certify(subject, key, before), ...bridgesOf(before)].slice(0, mostBridges);
+  const bridges = [await certify(subject, key, before), ...bridgesOf(before)].slice(0, maxBridges);
   const roots = [await certify(subject, key), ...trust.roots];
   return { cert: formatTrust({ ...trust, roots, version }), key: key + bridges.join("") };
 }

@@ -45,7 +45,7 @@ export const generationOf = (name: string, revoked: readonly Revocation[]): numb
 /** Checked where they are used, so that those of a newer release can be read. */
 export const restSettingsSchema = z.record(z.string(), z.unknown()).nullable();
 
-export const sleepWishSchema = z.looseObject({
+export const sleepSettingsSchema = z.looseObject({
   /** The idle time before a suspension; 0: never. Absent: as in sidecar.json. */
   afterSeconds: z.int().min(0).optional(),
   /** From "cluster suspend" until "cluster resume". */
@@ -53,7 +53,7 @@ export const sleepWishSchema = z.looseObject({
   /** Addresses by node. The leader of a local cluster has no other way to find its observers. */
   sidecars: z.record(z.string(), z.string()).optional(),
 });
-export type SleepWish = z.infer<typeof sleepWishSchema>;
+export type SleepSettings = z.infer<typeof sleepSettingsSchema>;
 
 /** The last time that an operator went on without a quorum (docs/decisions/0033). */
 export const recoverySchema = z.looseObject({
@@ -121,7 +121,7 @@ export const clusterRecordSchema = z.looseObject({
   /** Absent: the cluster is no shard, or was made as one by files. */
   topology: topologySchema.optional(),
   restore: pendingRestoreSchema.optional(),
-  sleep: sleepWishSchema.optional(),
+  sleep: sleepSettingsSchema.optional(),
   /** Of those that were rotated. `stage`: "next" or "former", while that value counts, too. */
   secrets: z.record(z.string(), z.looseObject({ version: z.int(), stage: z.string().optional() })).optional(),
   revokedLogins: z.array(revocationSchema).optional(),
@@ -165,3 +165,6 @@ export const emptyRecord: ClusterRecord = {
 export const recordTable = "quorate_cluster.record";
 /** Beside it in a restored shard, until "quorate shard join" has joined the copies. */
 export const restoredTable = "quorate_cluster.restored";
+
+/** Earlier releases have published these names. */
+export { type SleepSettings as SleepWish, sleepSettingsSchema as sleepWishSchema };

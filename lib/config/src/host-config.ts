@@ -58,7 +58,7 @@ export function nextHostConfig(before: HostConfig, next: HostConfig): HostConfig
 }
 
 /** The name of the cluster that keeps the map. */
-export const keeperCluster = "fleet";
+export const registerClusterName = "fleet";
 
 export function hostPorts({ port }: FleetHost) {
   return {
@@ -132,3 +132,6 @@ export function leaveRootOn(dir: string): void {
     restartAs(user, [dir]);
   }
 }
+
+/** Earlier releases have published these names. */
+export { registerClusterName as keeperCluster };

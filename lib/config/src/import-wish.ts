@@ -14,7 +14,7 @@ const patterns = z
 
 const oldNodes = z.array(z.object({ host: z.string(), port: z.int(), grpcPort: z.int() }));
 
-export const importWishSchema = z.object({
+export const importSpecSchema = z.object({
   /** Certificates are given as text, because any node may lead. */
   source: z.object({
     host: z.string().min(1),
@@ -50,7 +50,7 @@ export const importWishSchema = z.object({
     .optional(),
 });
 
-export type ImportWish = z.output<typeof importWishSchema>;
+export type ImportSpec = z.output<typeof importSpecSchema>;
 
 const findingSchema = z.object({
   level: z.enum(["blocks", "warns"]),

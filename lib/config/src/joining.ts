@@ -27,7 +27,7 @@ export const proofOf = (key: string, authority: string): string =>
 /** The claim is a secret of one machine. With it, that machine may repeat a join whose answer was lost. */
 export const machineOf = (claim: string): string => digest("machine", claim).slice(0, 32);
 
-export const nodeWishSchema = z.object({
+export const joinSpecSchema = z.object({
   id: nodeIdSchema.optional(),
   zone: labelSchema.optional(),
   region: labelSchema.optional(),
@@ -39,7 +39,7 @@ export const nodeWishSchema = z.object({
 export const invitationSchema = z.looseObject({
   key: z.string(),
   expiresAtMs: z.number(),
-  wish: nodeWishSchema.loose(),
+  wish: joinSpecSchema.loose(),
   /** The machine whose place the new one takes. */
   replaces: z.string().optional(),
   /** The machine that has used it. */
@@ -54,7 +54,7 @@ export const proofSchema = z.object({ authority: z.string(), proof: z.string() }
 export const joinRequestSchema = z.object({
   token: z.string(),
   claim: z.string().min(shortestToken),
-  wish: nodeWishSchema,
+  wish: joinSpecSchema,
   host: hostSchema,
   ports: portsSchema.strip(),
   /** The token stays valid, and the answer has no secrets. */
@@ -81,7 +81,10 @@ export const refusalSchema = z.object({
   leader: z.object({ host: hostSchema, port: portSchema }).optional(),
 });
 
-export type NodeWish = z.infer<typeof nodeWishSchema>;
+export type JoinSpec = z.infer<typeof joinSpecSchema>;
 export type Invitation = z.infer<typeof invitationSchema>;
 export type JoinRequest = z.infer<typeof joinRequestSchema>;
 export type Welcome = z.infer<typeof welcomeSchema>;
+
+/** Earlier releases have published these names. */
+export { type JoinSpec as NodeWish, joinSpecSchema as nodeWishSchema };

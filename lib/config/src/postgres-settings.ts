@@ -72,12 +72,12 @@ const forOneNodeOnly =
   /^(ssl_|archive_|restore_command$|recovery_(target|min|end)|wal_(sender|receiver|retrieve)_|(hba|ident)_file$|dynamic_library_path$|log_(directory|filename)$|quorate\.(debug_|restoring))/;
 
 /** Two segments. */
-const leastWalMB = 32;
+const minWalMB = 32;
 
 /** For these, PostgreSQL reloads values with which it doesn't start. Each gets what `postgres -C` prints. */
 const refusedAtStart: Readonly<Record<string, (shown: string) => string | false>> = {
-  min_wal_size: (shown) => Number(shown) < leastWalMB && `at least ${leastWalMB}MB`,
-  max_wal_size: (shown) => Number(shown) < leastWalMB && `at least ${leastWalMB}MB`,
+  min_wal_size: (shown) => Number(shown) < minWalMB && `at least ${minWalMB}MB`,
+  max_wal_size: (shown) => Number(shown) < minWalMB && `at least ${minWalMB}MB`,
   log_min_messages: (shown) => ["log", "fatal", "panic"].includes(shown) && "error or a lower level",
 };
 

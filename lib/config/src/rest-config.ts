@@ -63,11 +63,11 @@ export type RestSecrets = z.infer<typeof restSecretsSchema>;
 export const restFiles = { passwordFile: "rest.password", jwtSecretFile: "rest.jwt" } as const;
 
 export type JwtKey = webcrypto.JsonWebKey & { kid?: string };
-const leastSecretBytes = 32;
+const minSecretBytes = 32;
 
 function isUsable(key: JwtKey): boolean {
   return key.kty === "oct"
-    ? Buffer.from(key.k ?? "", "base64url").length >= leastSecretBytes
+    ? Buffer.from(key.k ?? "", "base64url").length >= minSecretBytes
     : key.d === undefined && createPublicKey({ key: { ...key }, format: "jwk" }).type === "public";
 }
 
@@ -122,7 +122,7 @@ export function jwtKeysOf(text: string): JwtKey[] {
     // Its message may quote the secret.
   }
   throw new Error(
-    `give a secret of at least ${leastSecretBytes} bytes, or public keys as a JWK or a JWK set (not as PEM)`,
+    `give a secret of at least ${minSecretBytes} bytes, or public keys as a JWK or a JWK set (not as PEM)`,
   );
 }
 

@@ -19,14 +19,14 @@ export const unknownLimits: UnknownLimits = { fromOne: 200, inAll: 500 };
 const foreign: ReadonlySet<string | undefined> = new Set(["EADDRNOTAVAIL", "EAFNOSUPPORT"]);
 
 /** A caller with a tunnel pings every ten seconds. Looks are counted, because this process may stand still, too. */
-const [lookMs, mostSilentLooks] = [2_000, 11];
+const [lookMs, maxSilentLooks] = [2_000, 11];
 
 /** Keepalives don't find a lost machine while something is on its way there. */
 function endWhenSilent(socket: Socket): void {
   let [heard, looks] = [socket.bytesRead, 0];
   const ticker = new Ticker(lookMs, () => {
     [heard, looks] = [socket.bytesRead, socket.bytesRead === heard ? looks + 1 : 0];
-    if (looks >= mostSilentLooks) {
+    if (looks >= maxSilentLooks) {
       socket.destroy();
     }
   });

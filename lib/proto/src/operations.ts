@@ -8,12 +8,12 @@ import {
   restSettingsSchema,
   revocationSchema,
   settingsSchema,
-  sleepWishSchema,
+  sleepSettingsSchema,
 } from "@quorate/config/cluster-record.ts";
 import { labelSchema, portsSchema, sqlNameSchema } from "@quorate/config/config-file.ts";
-import { importReportSchema, importWishSchema } from "@quorate/config/import-wish.ts";
+import { importReportSchema, importSpecSchema } from "@quorate/config/internal/import-spec.ts";
 import { jobChangeSchema, jobOutputSchema, jobsViewSchema } from "@quorate/config/jobs.ts";
-import { nodeWishSchema, welcomeSchema } from "@quorate/config/joining.ts";
+import { joinSpecSchema, welcomeSchema } from "@quorate/config/joining.ts";
 import {
   accessLinesSchema,
   loginsChangeSchema,
@@ -197,7 +197,7 @@ export const operations = {
   checkLocale: [z.object({ locale: text }), nothing],
 
   /** On the leader. Returns a token. `replaces`: a node's id. */
-  invite: [z.object({ wish: nodeWishSchema, replaces: text.optional() }), text],
+  invite: [z.object({ wish: joinSpecSchema, replaces: text.optional() }), text],
   /** On the leader. */
   markNode: [z.object({ id: text, as: z.enum(["leaving", "staying", "gone"]) }), clusterRecordSchema],
   /** What a node got when it joined. It needs no leader. */
@@ -227,7 +227,7 @@ export const operations = {
   ],
 
   /** On the leader. It only reads. */
-  checkImport: [importWishSchema, importReportSchema],
+  checkImport: [importSpecSchema, importReportSchema],
   /** On the leader: a workflow has been started. */
   lookForWorkflows: [nothing, nothing],
 
@@ -272,7 +272,7 @@ export const operations = {
   /** On the leader. Refused, with the reasons, if something would be lost. `force` accepts that. */
   suspend: [z.object({ force: z.boolean() }), nothing],
   /** On the leader. It changes the fields that are given. */
-  putSleep: [sleepWishSchema, nothing],
+  putSleep: [sleepSettingsSchema, nothing],
   /** Of this node's Postgres. `busy`: what keeps the node awake, besides sessions. */
   use: [
     nothing,

@@ -89,7 +89,7 @@ export type SidecarServer = {
 };
 
 /** At the same time, by one connection. */
-const mostCalls = 100;
+const maxCalls = 100;
 
 export async function startSidecarServer(
   options: SidecarServerOptions,
@@ -117,9 +117,9 @@ export async function startSidecarServer(
   };
   const server = new Server({
     "grpc.max_receive_message_length": 16 * 1024 * 1024,
-    "grpc.max_concurrent_streams": mostCalls,
+    "grpc.max_concurrent_streams": maxCalls,
     interceptors: [
-      doorkeeper(options, distrust, (peer, path) => callers.admitted(peer, /\/tunnel$/i.test(path))),
+      authenticator(options, distrust, (peer, path) => callers.admitted(peer, /\/tunnel$/i.test(path))),
     ],
   });
 
@@ -201,7 +201,7 @@ type Refusal = { readonly code: status; readonly details: string; readonly condi
 type Caller = Pick<ServerInterceptingCall, "getPeer" | "getAuthContext">;
 
 /** Who is refused is refused for the headers of the call: its message, which may be large, is never read. */
-function doorkeeper(
+function authenticator(
   options: SidecarServerOptions,
   distrust: (call: Caller) => Refusal | undefined,
   admitted: (peer: string, path: string) => void,

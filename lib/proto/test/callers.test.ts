@@ -12,7 +12,7 @@ import { clientCredentials, connectSidecar, type SidecarClient, type TlsFiles } 
 const program = fileURLToPath(new URL("crowded-sidecar.ts", import.meta.url));
 /** More than the sidecar has files for. */
 const strangers = 1_200;
-const mostFiles = 800;
+const maxFiles = 800;
 
 type Options = {
   readonly unknownCallers?: UnknownLimits;
@@ -22,7 +22,7 @@ type Options = {
 
 async function sidecarWith(test: Test, options: Options): Promise<number> {
   const command = [process.execPath, program, JSON.stringify(options)];
-  const child = spawn("sh", ["-c", `ulimit -n ${mostFiles}; exec "$@"`, "sh", ...command], {
+  const child = spawn("sh", ["-c", `ulimit -n ${maxFiles}; exec "$@"`, "sh", ...command], {
     stdio: ["ignore", "inherit", "inherit", "ipc"],
   });
   test.teardown(() => child.kill("SIGKILL"));

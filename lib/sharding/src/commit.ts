@@ -66,7 +66,7 @@ export type Commit = {
 export type CommitStep = { readonly state: Commit; readonly effects: readonly CommitEffect[] };
 
 /** Each attempt waits for a leader as long as any request does. */
-const mostSettlings = 3;
+const maxSettlings = 3;
 
 function sending(state: Commit, phase: Phase, orders: readonly (readonly [Order, ShardName])[]): CommitStep {
   const next = { ...state, phase, awaited: orders.map(([, shard]) => shard) };
@@ -165,7 +165,7 @@ export function stepCommit(state: Commit, event: CommitEvent): CommitStep {
       if (event.kind === "settled") {
         return finishing(state, event.committed);
       }
-      return phase.attempt >= mostSettlings
+      return phase.attempt >= maxSettlings
         ? releasing(state, "unknown")
         : sending(state, { kind: "settling", attempt: phase.attempt + 1 }, [["settle", shard]]);
     case "over":

@@ -98,11 +98,11 @@ export function quickPlan(plan: ShardPlan, oids: readonly number[] | undefined):
 const decoder = new TextDecoder("utf-8", { ignoreBOM: true });
 const [quote, minus] = [0x27, 0x2d];
 /** A number with so many digits is exact as a float. */
-const mostDigits = 15;
+const maxDigits = 15;
 
 function hashOfDigits(bytes: Uint8Array, start: number, end: number): KeyHash | undefined {
   const first = bytes[start] === minus ? start + 1 : start;
-  if (first >= end || end - first > mostDigits) {
+  if (first >= end || end - first > maxDigits) {
     return undefined;
   }
   let value = 0;

@@ -28,7 +28,7 @@ export const rangesSql = `select l::float8 as low, name as shard from quorate.sh
 export const keyTypesSql = "select distinct key_type from quorate.tables where kind = 'sharded' order by 1";
 
 /** A shard then has one range more, as many as quorate.set_ranges() takes. */
-const mostIsolated = 100;
+const maxIsolated = 100;
 
 /** `problem` says what to do instead. */
 export type Chosen = { readonly ranges: readonly KeyRange[] } | { readonly problem: string };
@@ -56,7 +56,7 @@ type Layers = { readonly base: readonly KeyRange[]; readonly isolated: ReadonlyM
 function layersOf(ranges: readonly KeyRange[]): Layers {
   const spans = spansOf(ranges);
   // Two isolated keys of one shard may have neighbouring hashes.
-  const wide = new Set(spans.filter(({ low, high }) => high - low > mostIsolated).map(({ shard }) => shard));
+  const wide = new Set(spans.filter(({ low, high }) => high - low > maxIsolated).map(({ shard }) => shard));
   const isolated = spans
     .filter(({ shard }) => !wide.has(shard))
     .flatMap(({ low, high, shard }) =>
@@ -103,7 +103,7 @@ function divide(ranges: readonly KeyRange[], from: readonly ShardName[], into: r
   }
   const { low } = ranges[first] as KeyRange;
   const width = (ranges[first + from.length]?.low ?? hashes) - low;
-  if (width < into.length * (mostIsolated + 1)) {
+  if (width < into.length * (maxIsolated + 1)) {
     return { problem: `that range has too few hashes for ${into.length} parts: choose fewer` };
   }
   const parts = into.map((shard, at) => ({ low: low + Math.floor((at * width) / into.length), shard }));
@@ -138,18 +138,18 @@ function balance(ranges: readonly KeyRange[], into: readonly ShardName[]): KeyRa
   return evenRanges((best.get(owners.length) as Order).names);
 }
 
-function sidesOf(wish: Reshard, shards: readonly ShardName[]): [readonly ShardName[], readonly ShardName[]] {
-  switch (wish.action) {
+function sidesOf(spec: Reshard, shards: readonly ShardName[]): [readonly ShardName[], readonly ShardName[]] {
+  switch (spec.action) {
     case "split":
-      return [[wish.shard], wish.into];
+      return [[spec.shard], spec.into];
     case "merge":
-      return [wish.shards, [wish.into]];
+      return [spec.shards, [spec.into]];
     case "balance":
-      return [shards, wish.into ?? shards];
+      return [shards, spec.into ?? shards];
     case "isolate":
-      return [shards, [wish.into]];
+      return [shards, [spec.into]];
     default:
-      return wish satisfies never;
+      return spec satisfies never;
   }
 }
 
@@ -182,47 +182,47 @@ function hashOfKey(
     : { problem: `"${key}" could be a key of the type ${fitting.join(" or ")}: choose one with --key-type` };
 }
 
-function isolate({ base, isolated }: Layers, wish: Isolate, types: readonly KeyType[]): Chosen {
-  const hash = hashOfKey(wish, types);
+function isolate({ base, isolated }: Layers, spec: Isolate, types: readonly KeyType[]): Chosen {
+  const hash = hashOfKey(spec, types);
   if (typeof hash !== "number") {
     return hash;
   }
   const rest = new Map([...isolated].filter(([each]) => each !== hash));
-  if (wish.into === ownerOf(base, hash)) {
+  if (spec.into === ownerOf(base, hash)) {
     return { ranges: flattened({ base, isolated: rest }) };
   }
-  if (spanOf(base, wish.into) !== undefined) {
-    return { problem: `${wish.into} has a range: choose a new shard, or one that has only isolated keys` };
+  if (spanOf(base, spec.into) !== undefined) {
+    return { problem: `${spec.into} has a range: choose a new shard, or one that has only isolated keys` };
   }
-  return rest.size < mostIsolated
-    ? { ranges: flattened({ base, isolated: rest.set(hash, wish.into) }) }
-    : { problem: `a database has at most ${mostIsolated} isolated keys: merge one back first` };
+  return rest.size < maxIsolated
+    ? { ranges: flattened({ base, isolated: rest.set(hash, spec.into) }) }
+    : { problem: `a database has at most ${maxIsolated} isolated keys: merge one back first` };
 }
 
 /** Isolated keys stay where they are, unless a merge names their shard. */
 function redivide(
   { base, isolated }: Layers,
-  wish: Exclude<Reshard, Isolate>,
+  spec: Exclude<Reshard, Isolate>,
   [from, into]: ReturnType<typeof sidesOf>,
 ): Chosen {
   const isDedicated = (name: ShardName): boolean => [...isolated.values()].includes(name);
   const [target = ""] = into;
   const [givers, owners] = [from.filter(isDedicated), from.filter((name) => !isDedicated(name))];
-  if (wish.action === "merge" && owners.length === 0 && spanOf(base, target) === undefined) {
+  if (spec.action === "merge" && owners.length === 0 && spanOf(base, target) === undefined) {
     const moved = [...isolated].map(
       ([hash, shard]) => [hash, givers.includes(shard) ? target : shard] as const,
     );
     return { ranges: flattened({ base, isolated: new Map(moved) }) };
   }
-  const takers = wish.action === "balance" && wish.into === undefined ? owners : into;
-  const dedicated = [...(wish.action === "split" ? from : []), ...takers].find(isDedicated);
+  const takers = spec.action === "balance" && spec.into === undefined ? owners : into;
+  const dedicated = [...(spec.action === "split" ? from : []), ...takers].find(isDedicated);
   if (dedicated !== undefined) {
     return {
       problem: `${dedicated} has isolated keys, so it has no range and gets none: merge it back first`,
     };
   }
   const chosen =
-    wish.action === "balance"
+    spec.action === "balance"
       ? { ranges: balance(base, takers) }
       : owners.length === 0
         ? { ranges: base }
@@ -231,7 +231,7 @@ function redivide(
     return chosen;
   }
   const returning =
-    wish.action === "merge" ? [...isolated].filter(([, shard]) => givers.includes(shard)) : [];
+    spec.action === "merge" ? [...isolated].filter(([, shard]) => givers.includes(shard)) : [];
   const stray = returning.find(([hash]) => ownerOf(chosen.ranges, hash) !== target);
   if (stray !== undefined) {
     const [shard, owner] = [stray[1], ownerOf(chosen.ranges, stray[0])];
@@ -247,10 +247,10 @@ function redivide(
 export function chooseRanges(
   ranges: readonly KeyRange[],
   shards: readonly ShardName[],
-  wish: Reshard,
+  spec: Reshard,
   types: readonly KeyType[] = [],
 ): Chosen {
-  const sides = sidesOf(wish, shards);
+  const sides = sidesOf(spec, shards);
   const unknown = sides.flat().find((name) => !shards.includes(name));
   if (unknown !== undefined) {
     return { problem: `there is no shard "${unknown}": the shards are ${shards.join(", ")}` };
@@ -259,7 +259,7 @@ export function chooseRanges(
     return { problem: "a list of shards is empty, or has a shard twice: name each shard once" };
   }
   const layers = layersOf(ranges);
-  const chosen = wish.action === "isolate" ? isolate(layers, wish, types) : redivide(layers, wish, sides);
+  const chosen = spec.action === "isolate" ? isolate(layers, spec, types) : redivide(layers, spec, sides);
   return "ranges" in chosen && movesBetween(ranges, chosen.ranges).length === 0
     ? { problem: "the shards have these ranges already, so there is nothing to do" }
     : chosen;
@@ -289,7 +289,7 @@ const keysText = (count: number): string => `${count} isolated ${count === 1 ? "
 
 /** For people: "25 % of the keys", or "1 isolated key". */
 export const describeShare = (share: number): string =>
-  share * hashes <= mostIsolated ? keysText(Math.round(share * hashes)) : `${percent(share)} of the keys`;
+  share * hashes <= maxIsolated ? keysText(Math.round(share * hashes)) : `${percent(share)} of the keys`;
 
 export const percent = (share: number): string => `${Number((100 * share).toFixed(1))} %`;
 

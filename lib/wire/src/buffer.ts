@@ -65,7 +65,7 @@ export function sameShort(bytes: Uint8Array, start: number, end: number, other: 
 }
 
 const spareBytes = 1024;
-const mostSpares = 256;
+const maxSpares = 256;
 const spares: Buffer[] = [];
 
 /** A buffer of at least this length: a small one is one of a few that are used over and over. */
@@ -78,7 +78,7 @@ export function takeBuffer(length: number): Buffer {
 
 /** Takes back a buffer that is no longer used. */
 export function giveBuffer(buffer: Buffer): void {
-  if (buffer.length === spareBytes && spares.length < mostSpares) {
+  if (buffer.length === spareBytes && spares.length < maxSpares) {
     spares.push(buffer);
   }
 }

@@ -17,7 +17,7 @@ import type { ClusterSpec } from "../spec.ts";
 import { whyNotLeader } from "./preference.ts";
 
 /** The roster holds it, and all clusters share the operator's time and memory. */
-const mostSpecLength = 65_536;
+const maxSpecLength = 65_536;
 
 const { schedule, retention, archive, restoreTest, verify, processes } = backupConfigSchema.shape;
 const sections = z.object({
@@ -106,8 +106,8 @@ export const whyNotBackupClaim = (name: string, accessModes: readonly string[] =
     : `backup.claim: there is no claim ${name} with ReadWriteMany`;
 
 export const whyTooLarge = (spec: unknown): string | undefined =>
-  JSON.stringify(spec).length > mostSpecLength
-    ? `it has more than ${mostSpecLength} characters as JSON. Shorten it`
+  JSON.stringify(spec).length > maxSpecLength
+    ? `it has more than ${maxSpecLength} characters as JSON. Shorten it`
     : undefined;
 
 function whyNoFirstShard({ isOpen, shards }: Roster, unable: readonly string[]): string | undefined {

@@ -16,7 +16,7 @@ import {
 } from "./facts.ts";
 
 /** Storage that never mounts would otherwise get new volumes without end. */
-const mostFalseStarts = 2;
+const maxFalseStarts = 2;
 
 /** Above every seat of the cohort. */
 const firstObserverSeat = 101;
@@ -51,7 +51,7 @@ const isFalseStart = (facts: Facts, shard: Shard, node: RosterNode): boolean =>
   isAway(facts, node) && !cohortOf(facts, shard).includes(node.id);
 
 const isLastTry = (facts: Facts, shard: Shard, node: RosterNode): boolean =>
-  isFalseStart(facts, shard, node) && (shard.falseStarts ?? 0) >= mostFalseStarts;
+  isFalseStart(facts, shard, node) && (shard.falseStarts ?? 0) >= maxFalseStarts;
 
 function* lastTries(facts: Facts, shard: Shard): Steps {
   for (const { id } of active(shard).filter((node) => isLastTry(facts, shard, node))) {

@@ -7,7 +7,7 @@ import type { PodOptions } from "../spec.ts";
 import type { ClaimFacts, NodeFacts, PodFacts } from "./facts.ts";
 import { bytesOf } from "./volumes.ts";
 
-const mostLagBytes = 64n << 20n;
+const maxLagBytes = 64n << 20n;
 
 const conditionOf = (object: V1Pod | V1Node | undefined, wanted: string) =>
   object?.status?.conditions?.find(({ type }) => type === wanted);
@@ -40,7 +40,7 @@ export function problemOf(pod: V1Pod): string | undefined {
   return (words ?? container?.state?.waiting?.message)?.slice(0, 500);
 }
 
-export type PodSight = {
+export type PodObservation = {
   readonly pod: V1Pod;
   readonly wanted: V1Pod;
   readonly machine: V1Node | undefined;
@@ -48,7 +48,7 @@ export type PodSight = {
   readonly nowMs: number;
 };
 
-export function podFacts({ pod, wanted, machine, claim, nowMs }: PodSight): PodFacts {
+export function podFacts({ pod, wanted, machine, claim, nowMs }: PodObservation): PodFacts {
   const ready = conditionOf(machine, "Ready");
   const isMachineAway = ready !== undefined && ready.status !== "True";
   // The sandbox is made when the volumes are mounted. A wrong image fails later, and a new node wouldn't help.
@@ -137,7 +137,7 @@ export function nodeState(
   if (own.postgres === "failed" || own.operatorStopped) {
     return "broken";
   }
-  const isClose = (leader?.commitLsn ?? 0n) - (own.flushedLsn ?? 0n) < mostLagBytes;
+  const isClose = (leader?.commitLsn ?? 0n) - (own.flushedLsn ?? 0n) < maxLagBytes;
   const follows =
     picture.streaming && picture.counts && picture.ignored === null && own.consistent && isClose;
   return own === leader || follows ? "working" : "busy";

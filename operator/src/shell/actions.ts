@@ -12,8 +12,8 @@ import { kept } from "../objects/common.ts";
 import { restSettings } from "../rest.ts";
 import { hasGrown, recorded } from "../roster.ts";
 import { type Database, failInOneLine } from "./database.ts";
-import { type Estate, secretOf, textsOf } from "./estate.ts";
-import type { Look } from "./look.ts";
+import { type OwnedObjects, secretOf, textsOf } from "./estate.ts";
+import type { Observation } from "./look.ts";
 import { bindPasswordOf, restSecretsOf } from "./secrets.ts";
 
 /** No repair waits longer behind an operation. Only those that restart nodes or join shards may take longer. */
@@ -22,8 +22,8 @@ const timeoutMs = 300_000;
 /** It runs psql with what the cluster's servers say. Their owner must not get at the operator's token that way. */
 async function inPod(
   call: Call<"shard join" | "shard remove">,
-  { facts, nodePods }: Look,
-  { api }: Estate,
+  { facts, nodePods }: Observation,
+  { api }: OwnedObjects,
 ): Promise<unknown> {
   const pod = nodePods.get(facts.leaders.get(facts.roster.shards[0]?.name ?? "")?.id ?? "");
   if (pod === undefined) {
@@ -44,8 +44,12 @@ async function inPod(
 }
 
 /** The record gets it, too, for "kubectl quorate rest token". */
-async function applyRest({ facts: { roster } }: Look, estate: Estate, database: Database): Promise<unknown> {
-  const [{ rest }, home, secrets] = [roster.spec, roster.shards[0]?.name ?? "", restSecretsOf(estate)];
+async function applyRest(
+  { facts: { roster } }: Observation,
+  owned: OwnedObjects,
+  database: Database,
+): Promise<unknown> {
+  const [{ rest }, home, secrets] = [roster.spec, roster.shards[0]?.name ?? "", restSecretsOf(owned)];
   if (rest === undefined) {
     return database.askLeader(home, "putRest", { settings: null });
   }
@@ -66,8 +70,12 @@ async function applyRest({ facts: { roster } }: Look, estate: Estate, database: 
 }
 
 /** A shard that joins later gets them from home. */
-async function applyLogins({ facts: { roster } }: Look, estate: Estate, database: Database): Promise<void> {
-  const logins = recordedLogins(roster.spec.logins, bindPasswordOf(estate));
+async function applyLogins(
+  { facts: { roster } }: Observation,
+  owned: OwnedObjects,
+  database: Database,
+): Promise<void> {
+  const logins = recordedLogins(roster.spec.logins, bindPasswordOf(owned));
   const shards = roster.shards.filter(({ stage }) => stage === "joined");
   for (const { name } of shards) {
     await database.askLeader(name, "checkLogins", logins.lines);
@@ -89,8 +97,8 @@ function placeIn(text: string | undefined): string | undefined {
 
 export async function perform(
   action: Action,
-  look: Look,
-  estate: Estate,
+  look: Observation,
+  owned: OwnedObjects,
   database: Database,
 ): Promise<unknown> {
   const exists = async (what: "role" | "database", wanted: string): Promise<boolean> =>
@@ -100,7 +108,7 @@ export async function perform(
   switch (action.kind) {
     case "operation":
       if (action.name === "shard join" || action.name === "shard remove") {
-        return inPod(action, look, estate).catch(failInOneLine);
+        return inPod(action, look, owned).catch(failInOneLine);
       }
       return database.perform(action, { shard: action.shard, ...(action.shard && { timeoutMs }) });
     case "record": {
@@ -126,7 +134,7 @@ export async function perform(
     case "evict":
     case "delete": {
       const pod = look.nodePods.get(action.node);
-      return pod && (action.kind === "evict" ? estate.api.evict(pod) : estate.api.delete("Pod", pod));
+      return pod && (action.kind === "evict" ? owned.api.evict(pod) : owned.api.delete("Pod", pod));
     }
     case "role": {
       const name = (await exists("role", action.name)) ? "role password" : "role create";
@@ -152,14 +160,14 @@ export async function perform(
         )
       );
     case "rest":
-      return applyRest(look, estate, database);
+      return applyRest(look, owned, database);
     case "logins":
-      return applyLogins(look, estate, database);
+      return applyLogins(look, owned, database);
     case "saveBackupAccess": {
       const { shards, spec } = look.facts.roster;
-      const metadata = kept(estate.owner, suffixes.backup);
+      const metadata = kept(owned.owner, suffixes.backup);
       // Older restore points need the shards that were removed since.
-      const before = textsOf(await estate.find("Secret", metadata)) ?? {};
+      const before = textsOf(await owned.find("Secret", metadata)) ?? {};
       const texts = { ...before };
       for (const { name } of shards.filter(({ stage }) => stage === "joined")) {
         texts[backupKey(spec.shards === undefined ? undefined : name)] = await database.askLeader(
@@ -176,15 +184,11 @@ export async function perform(
         .map((key) => [placeIn(before[key]), placeIn(texts[key])])
         .find(([then, now]) => then !== now)?.[0];
       if (left !== undefined) {
-        const former = kept(estate.owner, suffixes.formerBackup(left));
-        await estate.keep("Secret", secretOf(former, before));
-        estate.tell(
-          "Normal",
-          "BackupsMoved",
-          `The secret ${former.name} restores from the former repository`,
-        );
+        const former = kept(owned.owner, suffixes.formerBackup(left));
+        await owned.keep("Secret", secretOf(former, before));
+        owned.tell("Normal", "BackupsMoved", `The secret ${former.name} restores from the former repository`);
       }
-      return estate.keep("Secret", secretOf(metadata, texts));
+      return owned.keep("Secret", secretOf(metadata, texts));
     }
     default:
       return action satisfies never;

@@ -50,7 +50,7 @@ const kinds: Record<Kind, { readonly apiVersion: string; readonly cache?: "all" 
 };
 
 const timeoutMs = 20_000;
-const mostOutput = 2 ** 20;
+const maxOutput = 2 ** 20;
 const rewatchMs = 2_000;
 const manager = "fieldManager=quorate";
 
@@ -230,7 +230,7 @@ export class Api {
     const into = (stream: "stdout" | "stderr") =>
       new Writable({
         write(chunk, _, done) {
-          result[stream] = (result[stream] + chunk).slice(-mostOutput);
+          result[stream] = (result[stream] + chunk).slice(-maxOutput);
           done();
         },
       });

@@ -32,7 +32,7 @@ import type { LeaderFacts } from "../decide/facts.ts";
 import { ports } from "../names.ts";
 import { hasPod, type Roster, recorded, runs, type Shard } from "../roster.ts";
 
-export type ShardSight = {
+export type ShardObservation = {
   readonly picture: ClusterPicture;
   readonly statuses: ReadonlyMap<string, NodeStatus>;
   readonly descriptions: ReadonlyMap<string, Description>;
@@ -53,7 +53,7 @@ export type PerformOptions = {
 
 const dayMs = 86_400_000;
 /** Nine, each with a replacement. */
-const mostNodes = 18;
+const maxNodes = 18;
 const describeMs = 5_000;
 
 const gist = (status: NodeStatus | undefined): string =>
@@ -79,7 +79,7 @@ function leaderFacts(
   const own = descriptions.get(writer?.node ?? "");
   // The first node runs no orchestrator until it has founded the cluster.
   const isFounding = own?.record.nodes.length === 1 && own.decisions === null;
-  if (!parsed.ok || parsed.ruleset.cohort.length > mostNodes || !own?.versions.postgres || isFounding) {
+  if (!parsed.ok || parsed.ruleset.cohort.length > maxNodes || !own?.versions.postgres || isFounding) {
     return undefined;
   }
   const { nodes, formerIds, settings, previousSettings, leadership } = own.record;
@@ -99,7 +99,7 @@ function leaderFacts(
 function lateLeaderOf(
   writer: NodeStatus | undefined,
   descriptions: ReadonlyMap<string, Description>,
-): ShardSight["lateLeader"] {
+): ShardObservation["lateLeader"] {
   const parsed = parseRuleset(writer?.ruleset?.text ?? "");
   return writer === undefined || !parsed.ok || descriptions.get(writer.node)?.versions.postgres
     ? undefined
@@ -193,7 +193,7 @@ export class Database {
   }
 
   /** By shard. */
-  async look(roster: Roster, authority: Authority): Promise<Map<string, ShardSight>> {
+  async look(roster: Roster, authority: Authority): Promise<Map<string, ShardObservation>> {
     const occasion = `${Math.floor(Date.now() / dayMs)} ${authority.cert}`;
     if (this.#certifiedFor !== occasion) {
       await writeDurable(this.#cert, await operatorCredential(authority, "kubernetes", 30));
@@ -279,7 +279,7 @@ export class Database {
     return undefined;
   }
 
-  async #sight(shard: Shard): Promise<ShardSight> {
+  async #sight(shard: Shard): Promise<ShardObservation> {
     const nodes = shard.nodes.filter(hasPod).map(recorded);
     const asked = nodes
       .filter(({ host }) => this.#status(host) !== undefined)

@@ -17,7 +17,7 @@ export const secretOf = (metadata: V1ObjectMeta, texts: Texts): Objects["Secret"
 export const textsOf = (secret: Objects["Secret"] | undefined): Texts | undefined =>
   secret && mapped(secret.data ?? {}, (text) => Buffer.from(text, "base64").toString());
 
-export class Estate {
+export class OwnedObjects {
   readonly api: Api;
   readonly owner: Owner;
   /** For each object: what was last applied, and which version came of it. */

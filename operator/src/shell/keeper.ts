@@ -15,11 +15,11 @@ import { perform } from "./actions.ts";
 import { ApiError, type Objects } from "./api.ts";
 import { BucketTrial } from "./bucket-trial.ts";
 import { Database } from "./database.ts";
-import type { Estate } from "./estate.ts";
-import { type Look, takeLook } from "./look.ts";
-import { Papers } from "./papers.ts";
+import type { OwnedObjects } from "./estate.ts";
+import { type Observation, observeCluster } from "./look.ts";
+import { RosterStore } from "./papers.ts";
 import { withRotated } from "./secrets.ts";
-import { Upkeep } from "./upkeep.ts";
+import { ObjectSync } from "./upkeep.ts";
 
 /** Changes wake the keeper. The timer is for disks that fill, and for users' secrets. */
 const restMs = { least: 500, busy: 3_000, idle: 10_000 };
@@ -27,15 +27,15 @@ const longestRetryMs = 300_000;
 
 type Failure = { readonly count: number; readonly retryAtMs: number; readonly text: string };
 
-export class Keeper {
-  readonly estate: Estate;
+export class Reconciler {
+  readonly owned: OwnedObjects;
   readonly database = new Database(() => this.wake());
   readonly #bucketTrial = new BucketTrial(
     async (access) =>
       this.database.askLeader(undefined, "checkBackups", { ...access, step: "read", allRights: true }),
     () => this.wake(),
   );
-  readonly #papers: Papers;
+  readonly #rosterStore: RosterStore;
   readonly #announcer = new Announcer();
   readonly #log: Logger;
   /** By the step's text. */
@@ -45,9 +45,9 @@ export class Keeper {
   #woken = Promise.withResolvers<void>();
   #ended = false;
 
-  constructor(estate: Estate, log: Logger) {
-    this.estate = estate;
-    this.#papers = new Papers(estate);
+  constructor(owned: OwnedObjects, log: Logger) {
+    this.owned = owned;
+    this.#rosterStore = new RosterStore(owned);
     this.#log = log;
     void this.#run();
   }
@@ -83,7 +83,7 @@ export class Keeper {
   }
 
   async #turn(): Promise<boolean> {
-    const { api, owner } = this.estate;
+    const { api, owner } = this.owned;
     const cluster = await api.get("Cluster", owner.namespace, owner.name);
     if (cluster?.metadata?.uid !== owner.uid || cluster.metadata.deletionTimestamp !== undefined) {
       return true;
@@ -96,7 +96,7 @@ export class Keeper {
       return false;
     }
     const now = new Date().toISOString().replace(/\.\d+/, "");
-    const roster = this.#papers.copy ?? cluster.status?.roster;
+    const roster = this.#rosterStore.copy ?? cluster.status?.roster;
     const status = {
       ...statusOf(report, cluster.metadata.generation ?? 0, cluster.status, now),
       ...(roster && { roster }),
@@ -105,16 +105,17 @@ export class Keeper {
       await api.putStatus("Cluster", cluster, status);
     }
     for (const news of this.#announcer.news(cluster.status, status, performance.now())) {
-      this.estate.tell(...news);
+      this.owned.tell(...news);
     }
     return status.conditions.every((each) => each.status === "True");
   }
 
   /** With the note of a step that has just ended. */
   async #roster({ status }: Objects["Cluster"]): Promise<Roster | undefined> {
-    const read = await this.#papers.read(status?.roster);
+    const read = await this.#rosterStore.read(status?.roster);
     const { state, step } = this.#current ?? {};
-    const roster = read && state === "done" && step?.note ? await this.#papers.write(step.note(read)) : read;
+    const roster =
+      read && state === "done" && step?.note ? await this.#rosterStore.write(step.note(read)) : read;
     if (state !== "running") {
       this.#current = undefined;
     }
@@ -123,15 +124,15 @@ export class Keeper {
 
   /** Undefined: there is nothing to say yet. */
   async #work(cluster: Objects["Cluster"]): Promise<Report | undefined> {
-    const upkeep = new Upkeep(this.estate);
-    const { problems } = upkeep;
+    const objectSync = new ObjectSync(this.owned);
+    const { problems } = objectSync;
     const before = await this.#roster(cluster);
     // Without a leader the change may be the repair, and there is no archive to lose.
     const whyNotAccess = (access: BackupAccess, choice: string) =>
       this.database.isLeaderless ? undefined : this.#bucketTrial.whyNot(access, performance.now(), choice);
     const given = cluster.spec as Record<string, unknown>;
     const { spec, waits } = usablePart(given, before, this.database.unableToBeHome(before));
-    const accepted = await this.#papers.accept(spec, before, whyNotAccess).catch((error: unknown) => {
+    const accepted = await this.#rosterStore.accept(spec, before, whyNotAccess).catch((error: unknown) => {
       problems.push(`The spec isn't used: ${messageOf(error)}`);
       return before;
     });
@@ -139,21 +140,21 @@ export class Keeper {
       return { problems, work: [] };
     }
     const { paused } = cluster.spec as { paused: boolean };
-    const first = await this.#papers.keys(accepted);
+    const first = await this.#rosterStore.keys(accepted);
     const keys =
-      first && (await this.#papers.withAuthority(first, (own) => this.database.newerAuthority(own)));
-    const roster = paused ? accepted : await this.#papers.write(await upkeep.addresses(accepted));
+      first && (await this.#rosterStore.withAuthority(first, (own) => this.database.newerAuthority(own)));
+    const roster = paused ? accepted : await this.#rosterStore.write(await objectSync.addresses(accepted));
     const passwords =
       paused || keys === undefined
         ? new Map()
-        : await upkeep.secrets(roster, withRotated(this.estate, keys, this.database.rotatedSecrets));
-    const look = await takeLook(this.estate, this.database, { roster, keys, passwords });
+        : await objectSync.secrets(roster, withRotated(this.owned, keys, this.database.rotatedSecrets));
+    const look = await observeCluster(this.owned, this.database, { roster, keys, passwords });
     if (!paused) {
-      await upkeep.objects(look);
+      await objectSync.objects(look);
     }
     // Pods are still made: a node starts without the secret, and only a running one can give the keys back.
     if (keys === undefined) {
-      const name = nameOf(this.estate.owner, suffixes.keys);
+      const name = nameOf(this.owned.owner, suffixes.keys);
       throw new Error(`the secret ${name} is gone. docs/kubernetes.md says how to get it back from a node`);
     }
     const sights = [...look.sights.values()];
@@ -168,8 +169,8 @@ export class Keeper {
         facts: look.facts,
         pictures: sights.map(({ picture }) => picture),
         writing: sights.flatMap(({ picture, writer }) => (writer ? picture.cluster : [])),
-        gateways: upkeep.gateways ?? this.estate.cached("Deployment", suffixes.gateway),
-        autoscaler: this.estate.cached("HorizontalPodAutoscaler", suffixes.gateway),
+        gateways: objectSync.gateways ?? this.owned.cached("Deployment", suffixes.gateway),
+        autoscaler: this.owned.cached("HorizontalPodAutoscaler", suffixes.gateway),
         gatewayProblem: gatewayPods.map(problemOf).find(Boolean),
       },
       problems: [...problems, ...steps.flatMap(({ text }) => this.#failures.get(text)?.text || [])],
@@ -179,7 +180,7 @@ export class Keeper {
     };
   }
 
-  async #step(steps: readonly Step[], look: Look): Promise<void> {
+  async #step(steps: readonly Step[], look: Observation): Promise<void> {
     if (this.#current !== undefined) {
       return;
     }
@@ -200,7 +201,7 @@ export class Keeper {
     const { action, note, text, reason } = step;
     const { count = 0 } = this.#failures.get(text) ?? {};
     if (action === undefined) {
-      await this.#papers.write(note?.(look.facts.roster) ?? look.facts.roster);
+      await this.#rosterStore.write(note?.(look.facts.roster) ?? look.facts.roster);
       this.wake();
     } else {
       this.#current = { step, state: "running" };
@@ -220,12 +221,12 @@ export class Keeper {
           text: isEarly ? "" : `${text} has failed: ${messageOf(error)}`,
         });
       };
-      void perform(action, look, this.estate, this.database)
+      void perform(action, look, this.owned, this.database)
         .then(done, failed)
         .finally(() => this.wake());
     }
     if (count === 0) {
-      this.estate.tell("Normal", reason, text);
+      this.owned.tell("Normal", reason, text);
     }
   }
 }

@@ -6,13 +6,13 @@ import { recordedLogins } from "../logins.ts";
 import { suffixes } from "../names.ts";
 import { nodePod } from "../objects/nodes.ts";
 import type { Roster } from "../roster.ts";
-import type { Database, ShardSight } from "./database.ts";
-import type { Estate, Texts } from "./estate.ts";
+import type { Database, ShardObservation } from "./database.ts";
+import type { OwnedObjects, Texts } from "./estate.ts";
 import { authorityIn, bindPasswordOf, passwordPrint, restSecretsOf } from "./secrets.ts";
 
-export type Look = {
+export type Observation = {
   readonly facts: Facts;
-  readonly sights: ReadonlyMap<string, ShardSight>;
+  readonly sights: ReadonlyMap<string, ShardObservation>;
   readonly pods: readonly V1Pod[];
   /** By node. */
   readonly nodePods: ReadonlyMap<string, V1Pod>;
@@ -22,17 +22,17 @@ export type Look = {
 export type Known = {
   readonly roster: Roster;
   readonly keys: Texts | undefined;
-  readonly passwords: Look["passwords"];
+  readonly passwords: Observation["passwords"];
 };
 
-export async function takeLook(
-  estate: Estate,
+export async function observeCluster(
+  owned: OwnedObjects,
   database: Database,
   { roster, keys, passwords }: Known,
-): Promise<Look> {
-  const { api, owner } = estate;
+): Promise<Observation> {
+  const { api, owner } = owned;
   const sights =
-    keys === undefined ? new Map<string, ShardSight>() : await database.look(roster, authorityIn(keys));
+    keys === undefined ? new Map<string, ShardObservation>() : await database.look(roster, authorityIn(keys));
   // Not from the cache: it may not show yet that the last step has stopped a pod.
   const pods = await api.list("Pod", owner.namespace, owner.name);
   const nodes = new Map<string, NodeFacts>();
@@ -43,7 +43,7 @@ export async function takeLook(
       const { id } = node;
       const wanted = nodePod(owner, roster, shard, node);
       const found = pods.find(({ metadata }) => metadata?.name === wanted.metadata?.name);
-      const claim = estate.cached("PersistentVolumeClaim", id);
+      const claim = owned.cached("PersistentVolumeClaim", id);
       const machine = api.cached("Node", undefined, found?.spec?.nodeName ?? "");
       const pod = found && podFacts({ pod: found, wanted, machine, claim, nowMs: Date.now() });
       const picture = sight?.picture.nodes.find((each) => each.id === id);
@@ -62,10 +62,10 @@ export async function takeLook(
   const prints = new Map(
     keys && [...passwords].map(([role, password]) => [role, passwordPrint(keys, role, password)]),
   );
-  const hasBackupSecret = estate.cached("Secret", suffixes.backup) !== undefined;
-  const rest = restSecretsOf(estate);
+  const hasBackupSecret = owned.cached("Secret", suffixes.backup) !== undefined;
+  const rest = restSecretsOf(owned);
   const restPrint = keys && rest && passwordPrint(keys, "rest", JSON.stringify([roster.spec.rest, rest]));
-  const logins = recordedLogins(roster.spec.logins, bindPasswordOf(estate));
+  const logins = recordedLogins(roster.spec.logins, bindPasswordOf(owned));
   const hasPassword =
     roster.spec.logins?.ldapPasswordSecret === undefined || logins.bindPassword !== undefined;
   const loginsPrint = keys && hasPassword ? passwordPrint(keys, "logins", JSON.stringify(logins)) : undefined;

@@ -20,7 +20,7 @@ import { nodePod } from "../objects/nodes.ts";
 import { type Roster, rosterSchema, type Shard, zonesIn } from "../roster.ts";
 import { type ClusterSpec, clusterSpecSchema } from "../spec.ts";
 import { type Objects, unless } from "./api.ts";
-import { type Estate, secretOf, type Texts, textsOf } from "./estate.ts";
+import { type OwnedObjects, secretOf, type Texts, textsOf } from "./estate.ts";
 import { authorityIn } from "./secrets.ts";
 
 export const rosterIn = ({ data }: Objects["ConfigMap"]): Roster =>
@@ -32,15 +32,15 @@ function refuse(why: string | undefined): void {
   }
 }
 
-export class Papers {
-  readonly #estate: Estate;
+export class RosterStore {
+  readonly #owned: OwnedObjects;
   #stored: Objects["ConfigMap"] | undefined;
   #copy: string | undefined;
   #keys: Texts | undefined;
   #authority: Texts | undefined;
 
-  constructor(estate: Estate) {
-    this.#estate = estate;
+  constructor(owned: OwnedObjects) {
+    this.#owned = owned;
   }
 
   /** For the Cluster's status. */
@@ -57,11 +57,11 @@ export class Papers {
 
   /** `inStatus`: the copy that an earlier operator has left. */
   async read(inStatus: string | undefined): Promise<Roster | undefined> {
-    const { api, owner } = this.#estate;
+    const { api, owner } = this.#owned;
     const metadata = kept(owner, suffixes.roster);
     const copy = this.#copy ?? inStatus;
     const stored =
-      (await this.#estate.find("ConfigMap", metadata, { fresh: true })) ??
+      (await this.#owned.find("ConfigMap", metadata, { fresh: true })) ??
       (copy === undefined
         ? undefined
         : await api.create("ConfigMap", { metadata, data: { "roster.json": copy } }));
@@ -70,7 +70,7 @@ export class Papers {
 
   /** Fails if another operator has written it since it was read. */
   async write(roster: Roster): Promise<Roster> {
-    const { api, owner } = this.#estate;
+    const { api, owner } = this.#owned;
     const data = { "roster.json": JSON.stringify(rosterSchema.parse(roster), undefined, 2) };
     const stored = this.#stored;
     if (stored === undefined) {
@@ -86,9 +86,9 @@ export class Papers {
 
   /** Undefined: only the nodes have them. */
   async keys({ shards }: Roster): Promise<Texts | undefined> {
-    const { api, owner } = this.#estate;
+    const { api, owner } = this.#owned;
     const metadata = kept(owner, suffixes.keys);
-    const found = textsOf(await this.#estate.find("Secret", metadata));
+    const found = textsOf(await this.#owned.find("Secret", metadata));
     if (found === undefined && this.#keys === undefined && shards.length > 0) {
       return undefined;
     }
@@ -105,18 +105,18 @@ export class Papers {
     keys: Texts,
     newerThan: (own: Authority) => Promise<Authority | undefined>,
   ): Promise<Texts> {
-    const estate = this.#estate;
-    const known = this.#authority ?? textsOf(estate.cached("Secret", suffixes.authority));
+    const owned = this.#owned;
+    const known = this.#authority ?? textsOf(owned.cached("Secret", suffixes.authority));
     const newer = await newerThan(authorityIn({ ...keys, ...known }));
     this.#authority = newer === undefined ? known : { newAuthority: newer.cert, newAuthorityKey: newer.key };
     if (this.#authority !== undefined) {
-      await estate.keep("Secret", secretOf(kept(estate.owner, suffixes.authority), this.#authority));
+      await owned.keep("Secret", secretOf(kept(owned.owner, suffixes.authority), this.#authority));
     }
     return { ...keys, ...this.#authority };
   }
 
   async #first(spec: ClusterSpec): Promise<Roster> {
-    const { api, owner } = this.#estate;
+    const { api, owner } = this.#owned;
     if ((await api.list("PersistentVolumeClaim", owner.namespace, owner.name)).length > 0) {
       throw new Error(
         `there are volumes of this cluster, but no ConfigMap ${nameOf(owner, suffixes.roster)}: put it back, or delete them`,
@@ -136,7 +136,7 @@ export class Papers {
 
   /** No pod is stopped for a spec from which no new one can be made. */
   async #tryOut(roster: Roster): Promise<void> {
-    const { api, owner } = this.#estate;
+    const { api, owner } = this.#owned;
     const { backup, restore } = roster.spec;
     const shard: Shard = { name: "trial", stage: "joined", lastNumber: 0, nodes: [] };
     const pod = nodePod(owner, roster, shard, { id: "n0", seat: 0, stage: "member" });
@@ -152,7 +152,7 @@ export class Papers {
       refuse(whyNotBackupClaim(backup.claim, claim?.spec?.accessModes));
     }
     if (restore !== undefined && !roster.isOpen) {
-      refuse(whyNotRestoreSecret(roster.spec, Object.keys(await this.#estate.given(restore.secret))));
+      refuse(whyNotRestoreSecret(roster.spec, Object.keys(await this.#owned.given(restore.secret))));
     }
   }
 
@@ -165,7 +165,7 @@ export class Papers {
       if (url === undefined) {
         return undefined;
       }
-      const secret = name === undefined ? undefined : await this.#estate.given(name);
+      const secret = name === undefined ? undefined : await this.#owned.given(name);
       refuse(secret && whyNotBucket(field, url, secret));
       return {
         url,
@@ -193,7 +193,7 @@ export class Papers {
     const base = before ?? (await this.#first(spec));
     const isFresh = base.shards.every(({ stage }) => stage === "founding");
     const zones =
-      zonesIn(spec) ?? (isFresh ? zonesOf(this.#estate.api.allCached("Node"), spec.pods) : base.zones);
+      zonesIn(spec) ?? (isFresh ? zonesOf(this.#owned.api.allCached("Node"), spec.pods) : base.zones);
     const buckets = await this.#buckets(spec);
     const [bucket, second] = [buckets.first?.secret, buckets.second?.secret];
     const major = isFresh ? (spec.postgres.major ?? defaultMajor) : base.major;
@@ -223,7 +223,7 @@ export class Papers {
         (given.url !== url || print !== oldPrint) &&
         (await this.keys(base))?.["cipherKey"];
       if (given !== undefined && cipherKey) {
-        const { name } = this.#estate.owner;
+        const { name } = this.#owned.owner;
         const home = base.shards[0]?.name ?? name;
         const access = bucketAccess(
           given.url,

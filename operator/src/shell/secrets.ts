@@ -5,7 +5,7 @@ import { bindPasswordFile } from "@quorate/config/logins-config.ts";
 import { isCertificateGood } from "@quorate/config/machine-files.ts";
 import { jwtKeysOf, type RestSecrets, restFiles } from "@quorate/config/rest-config.ts";
 import { labels, ports, printOf, suffixes } from "../names.ts";
-import { kept, nameOf, owned } from "../objects/common.ts";
+import { kept, nameOf } from "../objects/common.ts";
 import {
   clientNames,
   gatewayCertificate,
@@ -15,7 +15,7 @@ import {
 } from "../objects/gateways.ts";
 import type { ClusterSpec } from "../spec.ts";
 import { unless } from "./api.ts";
-import { type Estate, secretOf, type Texts, textsOf } from "./estate.ts";
+import { type OwnedObjects, secretOf, type Texts, textsOf } from "./estate.ts";
 
 export const authorityIn = (keys: Texts): Authority => ({
   cert: keys["newAuthority"] ?? keys["authority"] ?? "",
@@ -23,10 +23,10 @@ export const authorityIn = (keys: Texts): Authority => ({
 });
 
 /** The keys have the first values. While it is unknown which were rotated, what is published stays. */
-export function withRotated(estate: Estate, keys: Texts, rotated: Texts | undefined): Texts {
-  const ofGateways = textsOf(estate.cached("Secret", suffixes.gateway));
+export function withRotated(owned: OwnedObjects, keys: Texts, rotated: Texts | undefined): Texts {
+  const ofGateways = textsOf(owned.cached("Secret", suffixes.gateway));
   const published = {
-    app: textsOf(estate.cached("Secret", suffixes.account("app")))?.["password"],
+    app: textsOf(owned.cached("Secret", suffixes.account("app")))?.["password"],
     gateway: ofGateways?.["password"],
     monitoring: ofGateways?.["monitoring"],
   };
@@ -37,28 +37,31 @@ export function withRotated(estate: Estate, keys: Texts, rotated: Texts | undefi
 }
 
 /** It is kept, because tokens outlive a Cluster. A given secret that can't be used changes nothing. */
-export async function keepRestSecret(estate: Estate, rest: NonNullable<ClusterSpec["rest"]>): Promise<void> {
-  const metadata = kept(estate.owner, suffixes.rest);
-  const before = textsOf(await estate.find("Secret", metadata)) ?? {};
+export async function keepRestSecret(
+  owned: OwnedObjects,
+  rest: NonNullable<ClusterSpec["rest"]>,
+): Promise<void> {
+  const metadata = kept(owned.owner, suffixes.rest);
+  const before = textsOf(await owned.find("Secret", metadata)) ?? {};
   const random = (): string => randomBytes(32).toString("base64url");
-  const given = rest.jwtSecret && (await estate.given(rest.jwtSecret))["jwtSecret"]?.trim();
+  const given = rest.jwtSecret && (await owned.given(rest.jwtSecret))["jwtSecret"]?.trim();
   if (rest.jwtSecret !== undefined && !given) {
     throw new Error(`the secret ${rest.jwtSecret} has no key jwtSecret`);
   }
   const jwtSecret = given || before["jwtSecret"] || random();
   jwtKeysOf(jwtSecret);
-  await estate.keep("Secret", secretOf(metadata, { password: before["password"] || random(), jwtSecret }));
+  await owned.keep("Secret", secretOf(metadata, { password: before["password"] || random(), jwtSecret }));
 }
 
 /** As the gateways have them. */
-export function restSecretsOf(estate: Estate): RestSecrets | undefined {
+export function restSecretsOf(owned: OwnedObjects): RestSecrets | undefined {
   const { [restFiles.passwordFile]: password, [restFiles.jwtSecretFile]: jwtSecret } =
-    textsOf(estate.cached("Secret", suffixes.gateway)) ?? {};
+    textsOf(owned.cached("Secret", suffixes.gateway)) ?? {};
   return password && jwtSecret ? { password, jwtSecret } : undefined;
 }
 
-export async function givenBindPassword(estate: Estate, secret: string): Promise<string> {
-  const password = (await estate.given(secret))["password"]?.replace(/\r?\n$/, "");
+export async function givenBindPassword(owned: OwnedObjects, secret: string): Promise<string> {
+  const password = (await owned.given(secret))["password"]?.replace(/\r?\n$/, "");
   if (!password) {
     throw new Error(`the secret ${secret} has no key password`);
   }
@@ -66,26 +69,26 @@ export async function givenBindPassword(estate: Estate, secret: string): Promise
 }
 
 /** As the gateways have it. */
-export const bindPasswordOf = (estate: Estate): string | undefined =>
-  textsOf(estate.cached("Secret", suffixes.gateway))?.[bindPasswordFile];
+export const bindPasswordOf = (owned: OwnedObjects): string | undefined =>
+  textsOf(owned.cached("Secret", suffixes.gateway))?.[bindPasswordFile];
 
 /** Gateways face the clients, so they don't get the authority's key. Without `bindPassword`, the last one stays. */
 export async function keepGatewaySecret(
-  estate: Estate,
+  owned: OwnedObjects,
   spec: ClusterSpec,
   keys: Texts,
   bindPassword?: string,
 ): Promise<Texts> {
-  const metadata = owned(estate.owner, suffixes.gateway);
+  const metadata = ownedMetadata(owned.owner, suffixes.gateway);
   const authority = authorityIn(keys);
-  const present = textsOf(await estate.find("Secret", metadata)) ?? {};
+  const present = textsOf(await owned.find("Secret", metadata)) ?? {};
   const { "tls.key": key = newKey(), "tls.crt": before } = present;
   // The files stay when REST ends: a gateway may still have the configuration that names them.
   const {
     password: restPassword = present[restFiles.passwordFile],
     jwtSecret = present[restFiles.jwtSecretFile],
-  } = textsOf(estate.cached("Secret", suffixes.rest)) ?? {};
-  const hosts = [...clientNames(estate.owner, spec), "localhost"];
+  } = textsOf(owned.cached("Secret", suffixes.rest)) ?? {};
+  const hosts = [...clientNames(owned.owner, spec), "localhost"];
   const isGood =
     before !== undefined &&
     isCertificateGood(before, hosts, Date.now()) &&
@@ -103,12 +106,12 @@ export async function keepGatewaySecret(
     ...(restPassword &&
       jwtSecret && { [restFiles.passwordFile]: restPassword, [restFiles.jwtSecretFile]: jwtSecret }),
   };
-  await estate.keep("Secret", secretOf(metadata, texts));
+  await owned.keep("Secret", secretOf(metadata, texts));
   return texts;
 }
 
-export async function askCertManager(estate: Estate, spec: ClusterSpec): Promise<void> {
-  const asked = await estate.keep("Certificate", gatewayCertificate(estate.owner, spec)).catch(unless(404));
+export async function askCertManager(owned: OwnedObjects, spec: ClusterSpec): Promise<void> {
+  const asked = await owned.keep("Certificate", gatewayCertificate(owned.owner, spec)).catch(unless(404));
   if (asked === undefined) {
     throw new Error("it isn't installed. Install it, or remove tls.issuerRef");
   }
@@ -120,8 +123,8 @@ export async function askCertManager(estate: Estate, spec: ClusterSpec): Promise
   }
 }
 
-export async function givenCertificate(estate: Estate, name: string): Promise<Texts> {
-  const texts = await estate.given(name);
+export async function givenCertificate(owned: OwnedObjects, name: string): Promise<Texts> {
+  const texts = await owned.given(name);
   if (!texts["tls.crt"] || !texts["tls.key"]) {
     throw new Error(`the secret ${name} needs the keys tls.crt and tls.key`);
   }
@@ -130,11 +133,11 @@ export async function givenCertificate(estate: Estate, name: string): Promise<Te
 
 /** For applications. The earlier authorities stay while a gateway has another secret than the `wanted` one. */
 export function authoritiesOf(
-  estate: Estate,
+  owned: OwnedObjects,
   spec: ClusterSpec,
   wanted: Texts | undefined,
 ): string | undefined {
-  const { api, owner } = estate;
+  const { api, owner } = owned;
   const name = ownTlsSecret(owner, spec) ?? nameOf(owner, suffixes.gateway);
   const isChanging = api
     .allCached("Pod", owner.namespace)
@@ -146,20 +149,20 @@ export function authoritiesOf(
   if (wanted !== undefined && !isChanging) {
     return wanted["ca.crt"];
   }
-  const before = textsOf(estate.cached("Secret", suffixes.account("app")))?.["ca.crt"] ?? "";
+  const before = textsOf(owned.cached("Secret", suffixes.account("app")))?.["ca.crt"] ?? "";
   const next = wanted?.["ca.crt"] ?? "";
   return before.includes(next) ? before : `${before.trim()}\n${next}`;
 }
 
 export async function passwordOf(
-  estate: Estate,
+  owned: OwnedObjects,
   { name, passwordSecret }: ClusterSpec["roles"][number],
 ): Promise<string> {
   if (passwordSecret === undefined) {
-    const found = textsOf(await estate.find("Secret", kept(estate.owner, suffixes.account(name))));
+    const found = textsOf(await owned.find("Secret", kept(owned.owner, suffixes.account(name))));
     return found?.["password"] ?? randomBytes(24).toString("base64url");
   }
-  const { password } = await estate.given(passwordSecret);
+  const { password } = await owned.given(passwordSecret);
   if (password === undefined) {
     throw new Error(`the secret ${passwordSecret} has no key password`);
   }
@@ -178,13 +181,13 @@ export type Account = {
 
 /** All that an application needs to connect. */
 export async function keepAccount(
-  estate: Estate,
+  owned: OwnedObjects,
   spec: ClusterSpec,
   { username, password, authority }: Account,
 ): Promise<void> {
   const dbname =
     (username !== "app" && spec.databases.find(({ owner }) => owner === username)?.name) || "app";
-  const host = serviceHost(estate.owner);
+  const host = serviceHost(owned.owner);
   const uriAt = (port: number): string =>
     `postgresql://${username}:${encodeURIComponent(password)}@${host}:${port}/${dbname}${spec.tls.required ? "?sslmode=require" : ""}`;
   const texts = {
@@ -196,9 +199,9 @@ export async function keepAccount(
     uri: uriAt(ports.clients),
     "read-uri": uriAt(ports.reads),
   };
-  await estate.keep(
+  await owned.keep(
     "Secret",
-    secretOf(kept(estate.owner, suffixes.account(username)), {
+    secretOf(kept(owned.owner, suffixes.account(username)), {
       ...texts,
       ...(authority && { "ca.crt": authority }),
     }),

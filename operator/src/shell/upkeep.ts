@@ -9,8 +9,8 @@ import * as gateways from "../objects/gateways.ts";
 import { budgetSuffix, hostOf, nodeBudget, nodeClaim, nodePod, nodeService } from "../objects/nodes.ts";
 import { hasPod, type Roster, type RosterNode, type Shard, withNode } from "../roster.ts";
 import { type Objects, unless } from "./api.ts";
-import type { Estate, Texts } from "./estate.ts";
-import type { Look } from "./look.ts";
+import type { OwnedObjects, Texts } from "./estate.ts";
+import type { Observation } from "./look.ts";
 import {
   askCertManager,
   authoritiesOf,
@@ -24,17 +24,17 @@ import {
 } from "./secrets.ts";
 
 /** For one look. */
-export class Upkeep {
+export class ObjectSync {
   readonly problems: string[] = [];
   /** Newer than the cache's. */
   gateways: Objects["Deployment"] | undefined;
-  readonly #estate: Estate;
+  readonly #owned: OwnedObjects;
   /** What pods have mounted. */
   readonly #files: unknown[] = [];
   #hasCertificate = false;
 
-  constructor(estate: Estate) {
-    this.#estate = estate;
+  constructor(owned: OwnedObjects) {
+    this.#owned = owned;
   }
 
   async #try<T>(what: string, work: () => Promise<T>): Promise<T | undefined> {
@@ -48,64 +48,64 @@ export class Upkeep {
 
   /** Returns the roster with the addresses of new nodes, and without the nodes of which nothing is left. */
   async addresses(before: Roster): Promise<Roster> {
-    const estate = this.#estate;
+    const owned = this.#owned;
     let roster = before;
     for (const node of before.shards.flatMap(({ nodes }) => nodes).filter(({ stage }) => stage !== "gone")) {
       await this.#try(`give ${node.id} its address`, async () => {
-        const present = estate.cached("Service", node.id);
+        const present = owned.cached("Service", node.id);
         // A tool that restores Services gives them new addresses, and an address can't be changed.
         if (present !== undefined && node.host !== undefined && hostOf(present) !== node.host) {
-          await estate.drop("Service", node.id);
+          await owned.drop("Service", node.id);
         }
-        const service = await estate.keep("Service", nodeService(estate.owner, node));
+        const service = await owned.keep("Service", nodeService(owned.owner, node));
         roster = withNode(roster, node.id, { host: node.host ?? hostOf(service) });
       });
     }
     const isLeft = ({ id, stage }: RosterNode): boolean =>
       stage !== "gone" ||
-      (["Pod", "PersistentVolumeClaim", "Service"] as const).some((kind) => estate.cached(kind, id));
+      (["Pod", "PersistentVolumeClaim", "Service"] as const).some((kind) => owned.cached(kind, id));
     const shards = roster.shards.map((shard) => ({ ...shard, nodes: shard.nodes.filter(isLeft) }));
     return { ...roster, shards: shards.filter(({ stage, nodes }) => stage !== "gone" || nodes.length > 0) };
   }
 
   /** Returns the passwords that the roles should have. */
   async secrets({ spec, done }: Roster, keys: Texts): Promise<Map<string, string>> {
-    const estate = this.#estate;
-    const ownTls = gateways.ownTlsSecret(estate.owner, spec);
+    const owned = this.#owned;
+    const ownTls = gateways.ownTlsSecret(owned.owner, spec);
     if (spec.tls.issuerRef !== undefined) {
-      await this.#try("get a certificate from cert-manager", () => askCertManager(estate, spec));
+      await this.#try("get a certificate from cert-manager", () => askCertManager(owned, spec));
     }
     const { rest } = spec;
     if (rest !== undefined) {
-      await this.#try("write the secret of REST", () => keepRestSecret(estate, rest));
+      await this.#try("write the secret of REST", () => keepRestSecret(owned, rest));
     }
     const ldapSecret = spec.logins?.ldapPasswordSecret;
     const bindPassword =
       ldapSecret &&
-      (await this.#try("read the password for LDAP", () => givenBindPassword(estate, ldapSecret)));
+      (await this.#try("read the password for LDAP", () => givenBindPassword(owned, ldapSecret)));
     const made = await this.#try("make the gateways' certificate", () =>
-      keepGatewaySecret(estate, spec, keys, bindPassword),
+      keepGatewaySecret(owned, spec, keys, bindPassword),
     );
     const shown =
       ownTls === undefined
         ? made
-        : await this.#try("use the certificate", () => givenCertificate(estate, ownTls));
+        : await this.#try("use the certificate", () => givenCertificate(owned, ownTls));
     this.#hasCertificate = shown !== undefined;
     this.#files.push(made?.["password"], made?.["monitoring"], made?.["tls.crt"], shown?.["tls.crt"]);
     this.#files.push(
       ...[...Object.values(restFiles), bindPasswordFile].flatMap((name) => made?.[name] ?? []),
     );
-    const authority = authoritiesOf(estate, spec, shown);
+    const authority = authoritiesOf(owned, spec, shown);
     const passwords = new Map<string, string>();
     for (const role of [{ name: "app" }, ...spec.roles]) {
       await this.#try(`write the secret of the role ${role.name}`, async () => {
-        const password = role.name === "app" ? (keys["app"] ?? "") : await passwordOf(estate, role);
+        const password = role.name === "app" ? (keys["app"] ?? "") : await passwordOf(owned, role);
         // Applications learn of a user's password only when it works. A random one has no other place.
         const isDue =
           !("passwordSecret" in role) ||
           done[`role ${role.name}`] === passwordPrint(keys, role.name, password);
         if (isDue) {
-          await keepAccount(estate, spec, { username: role.name, password, authority });
+          await keepAccount(owned, spec, { username: role.name, password, authority });
         }
         passwords.set(role.name, password);
       });
@@ -114,13 +114,13 @@ export class Upkeep {
     return passwords;
   }
 
-  async objects(look: Look): Promise<void> {
-    const estate = this.#estate;
+  async objects(look: Observation): Promise<void> {
+    const owned = this.#owned;
     const { roster, leaders } = look.facts;
-    const files = gateways.addressFiles(estate.owner, roster);
-    await this.#try("publish the nodes' addresses", () => estate.keep("ConfigMap", files));
+    const files = gateways.addressFiles(owned.owner, roster);
+    await this.#try("publish the nodes' addresses", () => owned.keep("ConfigMap", files));
     // Kubelets learn of it by a watch, as our cache does.
-    this.#files.push(estate.cached("ConfigMap", suffixes.addresses)?.data);
+    this.#files.push(owned.cached("ConfigMap", suffixes.addresses)?.data);
     for (const shard of roster.shards) {
       const coming = shard.nodes.flatMap(({ id, stage, observer }) =>
         stage === "member" && !observer && factsOf(look.facts, id).state !== "silent" ? id : [],
@@ -128,8 +128,8 @@ export class Upkeep {
       const { ruleset } = leaders.get(shard.name) ?? {};
       await this.#try("keep the disruption budget", async () =>
         shard.stage === "gone"
-          ? estate.drop("PodDisruptionBudget", budgetSuffix(estate.owner, shard))
-          : ruleset && estate.keep("PodDisruptionBudget", nodeBudget(estate.owner, shard, ruleset, coming)),
+          ? owned.drop("PodDisruptionBudget", budgetSuffix(owned.owner, shard))
+          : ruleset && owned.keep("PodDisruptionBudget", nodeBudget(owned.owner, shard, ruleset, coming)),
       );
       for (const node of shard.nodes) {
         await this.#try(`keep the pod and the volume of ${node.id}`, () =>
@@ -142,20 +142,20 @@ export class Upkeep {
   }
 
   async #clearAway({ id }: RosterNode): Promise<void> {
-    const estate = this.#estate;
-    for (const pod of [id, suffixes.founder(id)].flatMap((suffix) => estate.cached("Pod", suffix) ?? [])) {
+    const owned = this.#owned;
+    for (const pod of [id, suffixes.founder(id)].flatMap((suffix) => owned.cached("Pod", suffix) ?? [])) {
       // Its machine may never confirm it. The node counts no more, and its name isn't used again.
-      await estate.api.delete("Pod", pod, { gracePeriodSeconds: 0 });
+      await owned.api.delete("Pod", pod, { gracePeriodSeconds: 0 });
     }
-    await estate.drop("PersistentVolumeClaim", id);
-    await estate.drop("Service", id);
+    await owned.drop("PersistentVolumeClaim", id);
+    await owned.drop("Service", id);
   }
 
-  async #node({ facts, nodePods }: Look, shard: Shard, node: RosterNode): Promise<void> {
-    const estate = this.#estate;
+  async #node({ facts, nodePods }: Observation, shard: Shard, node: RosterNode): Promise<void> {
+    const owned = this.#owned;
     const { id } = node;
     if (shard.stage !== "founding") {
-      await estate.drop("Pod", suffixes.founder(id));
+      await owned.drop("Pod", suffixes.founder(id));
     }
     const isNeedless = node.stage === "leaving" && factsOf(facts, id).claim === undefined;
     if (node.host === undefined || isNeedless || !(hasPod(node) || shard.stage === "founding")) {
@@ -163,22 +163,22 @@ export class Upkeep {
     }
     const bytes = volumeBytes(facts, shard);
     // For a claim that has gone, too: the orchestrators copy the data onto an empty volume.
-    const claim = await estate.make("PersistentVolumeClaim", nodeClaim(estate.owner, node, bytes));
+    const claim = await owned.make("PersistentVolumeClaim", nodeClaim(owned.owner, node, bytes));
     if (claim === undefined || claim.metadata?.deletionTimestamp !== undefined) {
       return;
     }
     if (!nodePods.has(id)) {
-      await estate.make("Pod", nodePod(estate.owner, facts.roster, shard, node));
+      await owned.make("Pod", nodePod(owned.owner, facts.roster, shard, node));
     }
     const size = claim.spec?.resources?.requests?.["storage"] ?? "0";
     if (claim.status?.phase === "Bound" && bytesOf(size) < bytes) {
       const storage = quantityOf(bytes);
       await this.#try(`grow the volume of ${id} to ${storage}`, async () => {
-        await estate.api.patch("PersistentVolumeClaim", claim, {
+        await owned.api.patch("PersistentVolumeClaim", claim, {
           metadata: { annotations: { [annotations.grownAt]: new Date().toISOString() } },
           spec: { resources: { requests: { storage } } },
         });
-        estate.tell(
+        owned.tell(
           "Normal",
           "GrowingVolume",
           `Asking for the volume of ${id} to grow from ${size} to ${storage}`,
@@ -188,29 +188,29 @@ export class Upkeep {
   }
 
   async #gateways(roster: Roster): Promise<void> {
-    const estate = this.#estate;
-    const { owner } = estate;
+    const owned = this.#owned;
+    const { owner } = owned;
     const { spec, isOpen } = roster;
-    await estate.keep("Service", gateways.gatewayService(owner, spec));
+    await owned.keep("Service", gateways.gatewayService(owner, spec));
     if (!isOpen) {
       return;
     }
-    this.gateways = await estate.keep(
+    this.gateways = await owned.keep(
       "Deployment",
       gateways.gatewayDeployment(
         owner,
         roster,
-        estate.cached("Deployment", suffixes.gateway),
+        owned.cached("Deployment", suffixes.gateway),
         this.#hasCertificate,
       ),
     );
-    await estate.keep("PodDisruptionBudget", gateways.gatewayBudget(owner));
+    await owned.keep("PodDisruptionBudget", gateways.gatewayBudget(owner));
     await (spec.gateways.maxReplicas === undefined
-      ? estate.drop("HorizontalPodAutoscaler", suffixes.gateway)
-      : estate.keep("HorizontalPodAutoscaler", gateways.gatewayAutoscaler(owner, spec)));
+      ? owned.drop("HorizontalPodAutoscaler", suffixes.gateway)
+      : owned.keep("HorizontalPodAutoscaler", gateways.gatewayAutoscaler(owner, spec)));
   }
 
-  async #mark({ facts, sights, pods }: Look): Promise<void> {
+  async #mark({ facts, sights, pods }: Observation): Promise<void> {
     const files = printOf(this.#files);
     const roles = new Map<string | undefined, string>();
     for (const shard of facts.roster.shards.filter(({ name }) => facts.leaders.has(name))) {
@@ -226,7 +226,7 @@ export class Upkeep {
       const role = roles.get(has[labels.node]) ?? has[labels.role];
       if (role !== has[labels.role] || files !== notes[annotations.files]) {
         const metadata = { labels: { [labels.role]: role }, annotations: { [annotations.files]: files } };
-        await this.#estate.api.patch("Pod", pod, { metadata }).catch(unless(404));
+        await this.#owned.api.patch("Pod", pod, { metadata }).catch(unless(404));
       }
     }
   }

@@ -7,9 +7,9 @@ import {
   hostNamed,
   hostPaths,
   hostPorts,
-  keeperCluster,
   loadHostConfig,
   nodesAt,
+  registerClusterName,
 } from "@quorate/config/host-config.ts";
 import { clientCredentials, connectSidecar } from "@quorate/proto";
 import { MapFollower } from "@quorate/proto/internal/fleet-follower.ts";
@@ -47,14 +47,14 @@ const watcher = new CohortWatcher({
   idleMs: 3_000,
   nowMs: () => performance.now(),
   onEvent: () => undefined,
-  connect: (address) => connect(keeperCluster, address),
+  connect: (address) => connect(registerClusterName, address),
 });
 for (const address of keepers) {
   watcher.add(address);
 }
 // The addresses of the map's own cluster don't come from the map, because that cluster must get a leader while nobody
 // can read the map.
-share.put(keeperCluster, keepers);
+share.put(registerClusterName, keepers);
 
 function leader() {
   const [newest] = watcher
@@ -70,7 +70,7 @@ const follower: MapFollower = new MapFollower({
   changed: (names) =>
     share.follow(
       follower.map,
-      names.filter((name) => name !== keeperCluster),
+      names.filter((name) => name !== registerClusterName),
     ),
   log,
 });

@@ -73,12 +73,15 @@ if (takePidFile(paths.pidFile("agent")) === undefined) {
 function prepareGateway({ hosts, keeper, domain }: HostConfig): string {
   const [file, state] = [path.join(paths.gateway, "gateway.json"), path.join(paths.gateway, "state")];
   mkdirSync(state, { recursive: true });
-  const keepers = nodesAt(hosts, keeper).map((node) => ({ host: node.host, grpcPort: node.ports.grpc }));
+  const registerNodes = nodesAt(hosts, keeper).map((node) => ({
+    host: node.host,
+    grpcPort: node.ports.grpc,
+  }));
   if (existsSync(file)) {
     try {
       const written = readToEdit<{ sidecars?: unknown }>(formats.gatewayConfig, file);
-      if (!isDeepStrictEqual(written.sidecars, keepers)) {
-        writeJson(file, { ...written, sidecars: keepers });
+      if (!isDeepStrictEqual(written.sidecars, registerNodes)) {
+        writeJson(file, { ...written, sidecars: registerNodes });
       }
     } catch (error) {
       log.error({ err: error, file }, "the gateway's configuration can't be kept up to date: correct it");
@@ -92,7 +95,7 @@ function prepareGateway({ hosts, keeper, domain }: HostConfig): string {
       metrics: { host: own.address, port: ports.gatewayHttp },
       tls: { certFile: paths.tls.cert, keyFile: paths.tls.key, required: !isLoopback(own.address) },
       sidecarTls: paths.tls,
-      sidecars: keepers,
+      sidecars: registerNodes,
       fleet: { domain, keyFile: paths.fleetKey, mapFile: path.join(state, "map.json") },
     });
   }

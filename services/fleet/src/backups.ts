@@ -8,7 +8,7 @@ import { messageOf, runningRelease } from "@quorate/common";
 import { absoluteBackupConfig, repositoryChoices } from "@quorate/config/backup-config.ts";
 import { repositoryName, sectionOf } from "@quorate/config/cluster-backup.ts";
 import { isLoopback } from "@quorate/config/config-file.ts";
-import { keeperCluster } from "@quorate/config/host-config.ts";
+import { registerClusterName } from "@quorate/config/host-config.ts";
 import { secretFiles } from "@quorate/config/machine-files.ts";
 import type { BackupChange } from "@quorate/control/backups/backup-change.ts";
 import { checkBackups, setBackups } from "@quorate/control/backups/set-backups.ts";
@@ -19,7 +19,7 @@ import { done, say } from "@quorate/control/report.ts";
 import { manage } from "@quorate/proto/management.ts";
 import { atPresentPlace, changed } from "./backup-places.ts";
 import { clusterSection } from "./backup-section.ts";
-import { Chores, titleOf } from "./chores.ts";
+import { Batch, titleOf } from "./chores.ts";
 import { wake, whileAwake } from "./clusters.ts";
 import {
   alone,
@@ -27,7 +27,7 @@ import {
   clusterIn,
   type Fleet,
   type FleetOption,
-  keeperOf,
+  registerClusterOf,
   type Seated,
   secretsOf,
 } from "./fleet-file.ts";
@@ -40,7 +40,7 @@ const askTimeoutMs = 5_000;
 
 /** The bucket's keys stay in the host's directory, so that "fleet up --backup" replaces them for all nodes at once. */
 export function changeFor(fleet: Fleet, cluster: string): BackupChange {
-  const repository = cluster === keeperCluster ? fleet.keeperRepository : cluster;
+  const repository = cluster === registerClusterName ? fleet.keeperRepository : cluster;
   const section = clusterSection(fleet.backup ?? {}, repository, { pgbackrest: "/", cipherKeyFile: "/" });
   // From nodes/CLUSTER/backup-settings.
   const inHost = (name: string): string => (path.isAbsolute(name) ? name : path.join("../../..", name));
@@ -68,7 +68,7 @@ async function moveCluster(fleet: Fleet, seated: Seated): Promise<void> {
 }
 
 /** After `configureHosts`, so that a cluster that is made meanwhile has the new place. */
-export async function finishBackupMove(fleet: Fleet, chores: Chores): Promise<void> {
+export async function finishBackupMove(fleet: Fleet, batch: Batch): Promise<void> {
   if (fleet.movesBackups !== true) {
     return;
   }
@@ -76,9 +76,9 @@ export async function finishBackupMove(fleet: Fleet, chores: Chores): Promise<vo
   const attempt = (about: string, work: () => Promise<void>): Promise<void> =>
     work().catch((error: unknown) => {
       isComplete = false;
-      chores.note(`the backups of ${about}: ${messageOf(error)}`);
+      batch.note(`the backups of ${about}: ${messageOf(error)}`);
     });
-  await attempt("the fleet's own cluster", () => moveCluster(fleet, keeperOf(fleet)));
+  await attempt("the fleet's own cluster", () => moveCluster(fleet, registerClusterOf(fleet)));
   await attempt("the databases", async () => {
     const waiting = await withRegister(fleet, (register) => register.all());
     const work = async (): Promise<void> => {
@@ -108,7 +108,7 @@ async function tryOnHosts(next: Fleet): Promise<void> {
     throw cliErrors.error("refused", `${why}. The backups stay as they are`);
   }
   const { files, backup } = next;
-  const { cipherKey } = secretsOf(next, keeperCluster);
+  const { cipherKey } = secretsOf(next, registerClusterName);
   for (const id of ids) {
     await order(next, id, "bucket", { files, cipherKey, isFounded: true, backup }).catch((error: unknown) => {
       throw bad(`${messageOf(error).split(/:?; /)[0]}. The backups stay as they are`);
@@ -139,7 +139,7 @@ async function beginMove(fleet: Fleet, place: string, isSecond: boolean): Promis
   }
   await configureHosts(fleet); // refuses an old copy of fleet.json
   await tryOnHosts(next);
-  await checkBackups(clusterIn(next, keeperOf(next)), changeFor(next, keeperCluster));
+  await checkBackups(clusterIn(next, registerClusterOf(next)), changeFor(next, registerClusterName));
   const stored = await changeFleet(fleet, () => change);
   say("fleet.json has the new place of the backups: renew your safe copy.");
   return stored;
@@ -148,11 +148,11 @@ async function beginMove(fleet: Fleet, place: string, isSecond: boolean): Promis
 export function setFleetBackups(place: string, options: FleetOption & { readonly second?: boolean }) {
   return alone(options, async (before) => {
     const fleet = await beginMove(before, place, options.second === true);
-    const chores = new Chores();
-    chores.noteHosts(fleet, await configureHosts(fleet));
-    chores.finish();
-    await finishBackupMove(fleet, chores);
-    chores.finish();
+    const batch = new Batch();
+    batch.noteHosts(fleet, await configureHosts(fleet));
+    batch.finish();
+    await finishBackupMove(fleet, batch);
+    batch.finish();
     const places = repositoryChoices
       .map((choice) => sectionOf(fleet.backup ?? {}, choice))
       .filter((section) => section !== undefined)

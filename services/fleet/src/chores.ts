@@ -8,7 +8,7 @@ import type { Entry } from "./register.ts";
 export const titleOf = ({ name, cluster }: Pick<Entry, "name" | "cluster">): string =>
   name ?? `the spare ${cluster}`;
 
-export class Chores {
+export class Batch {
   readonly #problems: string[] = [];
 
   note(problem: string): void {

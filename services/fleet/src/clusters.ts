@@ -2,7 +2,7 @@
 
 import { randomBytes, randomInt } from "node:crypto";
 import { createLogger, messageOf, poll, workflowInOldReasons } from "@quorate/common";
-import { keeperCluster, type Seat } from "@quorate/config/host-config.ts";
+import { registerClusterName, type Seat } from "@quorate/config/host-config.ts";
 import { cohortIds } from "@quorate/consensus";
 import { newestSecrets } from "@quorate/control/access/spread-secret.ts";
 import { momentOf } from "@quorate/control/backups/moment.ts";
@@ -21,7 +21,7 @@ import { titleOf } from "./chores.ts";
 import { clusterIn, type Fleet, openFleet, type Seated, secretsOf } from "./fleet-file.ts";
 import type { Kept } from "./kept.ts";
 import { callHosts, complaintsOf, type Order, order } from "./orders.ts";
-import { place, type Wish } from "./placement.ts";
+import { type PlacementSpec, place } from "./placement.ts";
 import type { Entry, Recipe, Register } from "./register.ts";
 import { seal, stopSingleNode } from "./seal.ts";
 
@@ -105,7 +105,7 @@ export async function makeNodeAt(
   contents: Contents,
   others: readonly Seat[] = [],
 ): Promise<void> {
-  const repository = cluster === keeperCluster ? fleet.keeperRepository : cluster;
+  const repository = cluster === registerClusterName ? fleet.keeperRepository : cluster;
   const said = await order(fleet, host, "make", {
     ...contents,
     major: (await majorOf(fleet, { cluster, seats: others })) ?? contents.major,
@@ -208,14 +208,14 @@ async function originOf(fleet: Fleet, original: Original, at: string | undefined
 }
 
 /** In a transaction of the register. A drain may have begun since this command did. */
-export async function seatsFor(register: Register, wish: Wish): Promise<Seat[]> {
+export async function seatsFor(register: Register, spec: PlacementSpec): Promise<Seat[]> {
   const { draining, former } = openFleet(register.fleet);
   const seats = place(register.fleet.hosts, await register.taken(), {
-    ...wish,
-    away: [...(wish.away ?? []), ...draining, ...former],
+    ...spec,
+    away: [...(spec.away ?? []), ...draining, ...former],
   });
   if (typeof seats === "string") {
-    const away = wish.away?.length ? `start ${wish.away.join(", ")}, ` : "";
+    const away = spec.away?.length ? `start ${spec.away.join(", ")}, ` : "";
     throw cliErrors.error("refused", `${seats}: ${away}add a host, or drop a database`);
   }
   return seats;
@@ -250,7 +250,7 @@ export async function makeCluster(
   }
   const { away, full } = await unfitHosts(fleet);
   const source = original && (await originOf(fleet, original, recipe.at));
-  const wish = {
+  const spec = {
     nodes: recipe.nodes,
     first: source?.first,
     away: [...away, ...full],
@@ -263,7 +263,7 @@ export async function makeCluster(
     stage: "making",
     limits: {},
     ...wanted,
-    seats: await seatsFor(register, wish),
+    seats: await seatsFor(register, spec),
   }));
   const policy = inheritedPolicy(fleet, entry, original?.recipe.policy);
   try {

@@ -3,7 +3,7 @@
 import { isDeepStrictEqual } from "node:util";
 import { hostPort, messageOf, parseMoment } from "@quorate/common";
 import { tenantLimits } from "@quorate/config/fleet-map.ts";
-import { hostPorts, keeperCluster } from "@quorate/config/host-config.ts";
+import { hostPorts, registerClusterName } from "@quorate/config/host-config.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import { momentOf } from "@quorate/control/backups/moment.ts";
 import { endingWithDoubts } from "@quorate/control/backups/newest-commits.ts";
@@ -218,15 +218,15 @@ export async function restore(
     momentOf(at, Date.now());
   }
   const fleet = openFleet(options);
-  if (from === keeperCluster) {
+  if (from === registerClusterName) {
     if (fleet.backup === undefined) {
       throw noBackups();
     }
     if ((name ?? at ?? nodes) !== undefined) {
       throw bad("the fleet's own cluster is restored as it last was: leave out the name, --at and --nodes");
     }
-    const { restoreKeeper } = await import("./restore-keeper.ts");
-    return alone(options, (now) => restoreKeeper(now, options.yes === true));
+    const { restoreRegister } = await import("./restore-keeper.ts");
+    return alone(options, (now) => restoreRegister(now, options.yes === true));
   }
   const old = (await withRegister(fleet, (register) => register.dropped())).find(
     (each) => each.name === from || each.cluster === from,

@@ -1,7 +1,7 @@
 /** quorate fleet drain | remove. For each cluster, one change of its members adds the new nodes and removes the old. */
 
 import { livePid, sendSignal, waitForExit } from "@quorate/common";
-import { hostPaths, keeperCluster, type Seat } from "@quorate/config/host-config.ts";
+import { hostPaths, registerClusterName, type Seat } from "@quorate/config/host-config.ts";
 import { runningJob } from "@quorate/config/jobs.ts";
 import { leaderNode } from "@quorate/control/deployment/observe.ts";
 import { bad, cliErrors } from "@quorate/control/error-codes.ts";
@@ -11,7 +11,7 @@ import { hasEnded } from "@quorate/control/jobs/runner.ts";
 import { lookAtJobs } from "@quorate/control/jobs/store.ts";
 import { changeMembers } from "@quorate/control/nodes/membership.ts";
 import { done, say, warn } from "@quorate/control/report.ts";
-import { Chores, titleOf } from "./chores.ts";
+import { Batch, titleOf } from "./chores.ts";
 import { removeCluster, seatsFor, whileAwake } from "./clusters.ts";
 import { onlyKeptOn } from "./dropped.ts";
 import {
@@ -21,8 +21,8 @@ import {
   type Fleet,
   type FleetOption,
   hostDir,
-  keeperOf,
   openFleet,
+  registerClusterOf,
   type Seated,
 } from "./fleet-file.ts";
 import { configureHosts } from "./hosts.ts";
@@ -66,18 +66,18 @@ async function moveToNewSeats(
   return seats;
 }
 
-async function moveKeeper(before: Fleet, away: readonly string[]): Promise<void> {
+async function moveRegisterCluster(before: Fleet, away: readonly string[]): Promise<void> {
   say("moving the fleet's own cluster");
   await withRegister(before, (register) =>
     register.write(async () => {
-      const keeper = await withNewSeats(register, keeperOf(before), before.nodes, away);
+      const keeper = await withNewSeats(register, registerClusterOf(before), before.nodes, away);
       await changeFleet(before, () => ({ keeper }));
       return undefined;
     }),
   );
   const fleet = openFleet(before);
   await configureHosts(fleet);
-  const keeper = await moveToNewSeats(fleet, keeperOf(fleet), {}, away);
+  const keeper = await moveToNewSeats(fleet, registerClusterOf(fleet), {}, away);
   await configureHosts(await changeFleet(fleet, () => ({ keeper })));
 }
 
@@ -122,19 +122,19 @@ async function moveTenant(register: Register, cluster: string, away: readonly st
 export async function moveNodes(
   before: Fleet,
   hindrances: readonly Hindrance[],
-  chores: Chores,
+  batch: Batch,
 ): Promise<void> {
   // A host that can't write gets no nodes, but it can still stop those that leave it.
   const away = hindrances
     .filter(({ id, kind }) => kind !== "cannot_write" || !before.draining.includes(id))
     .map(({ id }) => id);
-  if (mustMove(before, keeperOf(before))) {
-    await chores.attempt(keeperCluster, () => moveKeeper(before, away));
+  if (mustMove(before, registerClusterOf(before))) {
+    await batch.attempt(registerClusterName, () => moveRegisterCluster(before, away));
   }
   const fleet = openFleet(before);
   const entries = await withRegister(fleet, (register) => register.settled());
   for (const entry of entries.filter((each) => mustMove(fleet, each))) {
-    await chores.attempt(titleOf(entry), () =>
+    await batch.attempt(titleOf(entry), () =>
       withRegister(fleet, (register) => moveTenant(register, entry.cluster, away)),
     );
   }
@@ -143,12 +143,12 @@ export async function moveNodes(
 async function checkRoom(register: Register, id: string, away: readonly string[]): Promise<void> {
   const fleet = { ...register.fleet, draining: [...register.fleet.draining, id] };
   const ready = (await register.all()).filter(({ stage }) => stage === "ready");
-  const wishes = [{ ...keeperOf(fleet), recipe: fleet }, ...ready].map((each) => ({
+  const specs = [{ ...registerClusterOf(fleet), recipe: fleet }, ...ready].map((each) => ({
     nodes: each.recipe.nodes,
     has: staying(fleet, each).map(({ host }) => host),
     away: [...away, ...fleet.draining],
   }));
-  const why = whyNoRoom(fleet.hosts, await register.taken(), wishes);
+  const why = whyNoRoom(fleet.hosts, await register.taken(), specs);
   if (why !== undefined) {
     throw cliErrors.error(
       "refused",
@@ -168,9 +168,9 @@ async function empty(fleet: Fleet, id: string): Promise<void> {
     await withRegister(fleet, (register) => checkRoom(register, id, away));
     await changeFleet(fleet, ({ draining }) => ({ draining: [...draining, id] }));
   }
-  const chores = new Chores();
-  await moveNodes(openFleet(fleet), hindrances, chores);
-  chores.finish();
+  const batch = new Batch();
+  await moveNodes(openFleet(fleet), hindrances, batch);
+  batch.finish();
   for (const { name, cluster } of onlyKeptOn(
     await withRegister(openFleet(fleet), (register) => register.dropped()),
     id,

@@ -2,7 +2,7 @@
 import { messageOf } from "@quorate/common";
 import { bad, cliErrors } from "@quorate/control/error-codes.ts";
 import { say } from "@quorate/control/report.ts";
-import type { Chores } from "./chores.ts";
+import type { Batch } from "./chores.ts";
 import { type Fleet, type FleetOption, openFleet, secretsOf } from "./fleet-file.ts";
 import { type CopyState, type Kept, type Source, sourceOf } from "./kept.ts";
 import { order } from "./orders.ts";
@@ -65,11 +65,11 @@ async function expire(register: Register, cluster: string): Promise<void> {
   say(`deleted the kept data of ${cluster}`);
 }
 
-export async function expireKept(fleet: Fleet, chores: Chores): Promise<void> {
+export async function expireKept(fleet: Fleet, batch: Batch): Promise<void> {
   const dropped = await withRegister(fleet, (register) => register.dropped());
   const due = dropped.filter(({ kept }) => (kept?.untilMs ?? Infinity) <= Date.now());
   for (const { name, cluster } of due.slice(-maxExpiriesPerRun)) {
-    await chores.attempt(`the dropped ${name}`, () =>
+    await batch.attempt(`the dropped ${name}`, () =>
       withRegister(fleet, (register) => expire(register, cluster)),
     );
   }

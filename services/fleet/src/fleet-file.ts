@@ -6,7 +6,7 @@ import path from "node:path";
 import { formats, poll, type TlsFiles, takePidFile, writeDurable } from "@quorate/common";
 import { parseConfigFile } from "@quorate/config/config-file.ts";
 import { tenantSecret } from "@quorate/config/fleet-map.ts";
-import { hostConfigSchema, keeperCluster, nodesAt, type Seat } from "@quorate/config/host-config.ts";
+import { hostConfigSchema, nodesAt, registerClusterName, type Seat } from "@quorate/config/host-config.ts";
 import type { Shard } from "@quorate/control/deployment/deployment.ts";
 import { grpcAddress } from "@quorate/control/deployment/observe.ts";
 import { cliErrors } from "@quorate/control/error-codes.ts";
@@ -127,7 +127,10 @@ export function secretsOf(fleet: Fleet, cluster: string) {
 
 export type Seated = { readonly cluster: string; readonly seats: readonly Seat[] };
 
-export const keeperOf = ({ keeper }: Fleet): Seated => ({ cluster: keeperCluster, seats: keeper });
+export const registerClusterOf = ({ keeper }: Fleet): Seated => ({
+  cluster: registerClusterName,
+  seats: keeper,
+});
 
 /** As the other commands know a cluster. */
 export function clusterIn(fleet: Fleet, { cluster, seats }: Seated): Shard {
@@ -139,3 +142,6 @@ export function clusterIn(fleet: Fleet, { cluster, seats }: Seated): Shard {
     file: { version: 1, cluster, policy: "majority", nodes, tls, app, ...unused },
   };
 }
+
+/** Earlier releases have published these names. */
+export { registerClusterOf as keeperOf };

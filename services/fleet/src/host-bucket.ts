@@ -5,7 +5,7 @@ import path from "node:path";
 import { isDeepStrictEqual } from "node:util";
 import { makeDirectoryDurable, writeDurable } from "@quorate/common";
 import { secondOf } from "@quorate/config/backup-config.ts";
-import { hostPaths, keeperCluster, loadHostConfig } from "@quorate/config/host-config.ts";
+import { hostPaths, loadHostConfig, registerClusterName } from "@quorate/config/host-config.ts";
 import { secretFiles } from "@quorate/config/machine-files.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { withRepository } from "@quorate/control/backups/backup-source.ts";
@@ -26,15 +26,15 @@ async function tryKeys(host: Host, { files, cipherKey, backup: next }: Order<"bu
   const config = { ...loadHostConfig(host.dir), ...(next && { backup: next }) };
   const dir = path.join(host.dir, "trial");
   const paths = hostPaths(dir);
-  const file = paths.nodeConfig(keeperCluster);
+  const file = paths.nodeConfig(registerClusterName);
   try {
     await makeDirectoryDurable(dir, 0o755);
     await writeAll(dir, {
       ...files,
       [paths.config]: JSON.stringify(config),
-      [path.join(paths.node(keeperCluster), secretFiles.cipherKey)]: cipherKey,
+      [path.join(paths.node(registerClusterName), secretFiles.cipherKey)]: cipherKey,
     });
-    const node = { cluster: keeperCluster, slot: 0, settings: {}, repository: config.keeperRepository };
+    const node = { cluster: registerClusterName, slot: 0, settings: {}, repository: config.keeperRepository };
     await writeDurable(file, JSON.stringify(configOf({ ...host, dir }, node)));
     const { backup, ...rest } = loadSidecarConfig(file);
     const present = loadHostConfig(host.dir).backup ?? {};

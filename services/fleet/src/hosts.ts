@@ -28,8 +28,8 @@ import {
   fleetHostSchema,
   type HostConfig,
   hostPaths,
-  keeperCluster,
   loadHostConfig,
+  registerClusterName,
   slotPorts,
 } from "@quorate/config/host-config.ts";
 import { bad, cliErrors } from "@quorate/control/error-codes.ts";
@@ -44,7 +44,7 @@ import {
   postgresPrograms,
 } from "@quorate/control/upgrades/installation.ts";
 import { type Backups, backupsIn, withNewKeys } from "./backup-places.ts";
-import { Chores } from "./chores.ts";
+import { Batch } from "./chores.ts";
 import { found, wake } from "./clusters.ts";
 import {
   authorityFile,
@@ -56,10 +56,10 @@ import {
   fleetFile,
   gatewaysKey,
   hostDir,
-  keeperOf,
   lockFleetFile,
   openFleet,
   operatorTls,
+  registerClusterOf,
   saveFleet,
   secretsOf,
 } from "./fleet-file.ts";
@@ -157,7 +157,7 @@ async function planFleet(dir: string, options: InitOptions): Promise<Fleet> {
     isFounded: false,
     draining: [],
     former: [],
-    keeperRepository: keeperCluster,
+    keeperRepository: registerClusterName,
     hosts,
     keeper,
     ...backupsIn(options.backup ?? path.join(dir, "backup")),
@@ -205,7 +205,7 @@ async function writeFiles(fleet: Fleet): Promise<void> {
       [tls.ca]: authority.cert,
       [tls.key]: newKey(),
       [fleetKey]: gatewaysKey(fleet),
-      [mapPassword]: secretsOf(fleet, keeperCluster).gateway,
+      [mapPassword]: secretsOf(fleet, registerClusterName).gateway,
       [config]: JSON.stringify(configOf(fleet, id), undefined, 2),
     };
     for (const [name, text] of Object.entries(files)) {
@@ -371,7 +371,7 @@ export async function configureHosts(fleet: Fleet): Promise<Hindrance[]> {
 export async function giveBucket(fleet: Fleet, hindrances: readonly Hindrance[]): Promise<void> {
   const away = hindrances.map(({ id }) => id);
   const { files, isFounded, hosts, backup } = fleet;
-  const { cipherKey } = secretsOf(fleet, keeperCluster);
+  const { cipherKey } = secretsOf(fleet, registerClusterName);
   for (const { id } of hosts.filter((each) => backup !== undefined && !away.includes(each.id))) {
     await order(fleet, id, "bucket", { files, cipherKey, isFounded }).catch((error: unknown) => {
       if (codeOf(error) === "node_unreachable") {
@@ -390,17 +390,17 @@ export async function up(options: InitOptions) {
   await waitForHosts(fleet, await startLocal(fleet));
   const hindrances = await configureHosts(fleet);
   await giveBucket(fleet, hindrances);
-  const chores = new Chores();
-  chores.noteHosts(fleet, hindrances);
+  const batch = new Batch();
+  batch.noteHosts(fleet, hindrances);
   // A safe copy of fleet.json may be from before the founding.
   const hasTenants = async () =>
     [...(await greetHosts(fleet)).values()].some(({ served }) =>
-      served.some((cluster) => cluster !== keeperCluster),
+      served.some((cluster) => cluster !== registerClusterName),
     );
   if (fleet.isFounded || (await hasTenants())) {
-    await wake(clusterIn(fleet, keeperOf(fleet))).catch((error: unknown) => {
-      chores.note(`the fleet's own cluster: ${messageOf(error)}`);
-      chores.finish();
+    await wake(clusterIn(fleet, registerClusterOf(fleet))).catch((error: unknown) => {
+      batch.note(`the fleet's own cluster: ${messageOf(error)}`);
+      batch.finish();
     });
   } else if (hindrances.length > 0) {
     const reasons = hindrances.map(({ id, kind, text }) =>
@@ -408,7 +408,7 @@ export async function up(options: InitOptions) {
     );
     throw cliErrors.error("node_unreachable", `${reasons.join("; ")}. Then run this command again`);
   } else {
-    await found(fleet, keeperOf(fleet), { settings: {} });
+    await found(fleet, registerClusterOf(fleet), { settings: {} });
   }
   await withRegister(fleet, (register) => register.createTables());
   if (!fleet.isFounded) {
@@ -418,7 +418,7 @@ export async function up(options: InitOptions) {
   say(
     `The fleet is up, with ${counted(fleet.hosts.length - hindrances.length, "host")}. Make a database: quorate fleet create shop`,
   );
-  chores.finish();
+  batch.finish();
   return done();
 }
 

@@ -1,10 +1,17 @@
 /** quorate fleet upgrade --major: the databases that are named get another major version of PostgreSQL, in place. */
-import { keeperCluster } from "@quorate/config/host-config.ts";
+import { registerClusterName } from "@quorate/config/host-config.ts";
 import { done, say } from "@quorate/control/report.ts";
 import { upgradeInPlace } from "@quorate/control/upgrades/major/in-place.ts";
-import { Chores } from "./chores.ts";
+import { Batch } from "./chores.ts";
 import { wake, whileAwake } from "./clusters.ts";
-import { alone, clusterIn, type Fleet, type FleetOption, keeperOf, type Seated } from "./fleet-file.ts";
+import {
+  alone,
+  clusterIn,
+  type Fleet,
+  type FleetOption,
+  registerClusterOf,
+  type Seated,
+} from "./fleet-file.ts";
 import { fleetProvider } from "./provider.ts";
 import { withRegister } from "./register.ts";
 
@@ -20,24 +27,24 @@ async function upgradeOne(fleet: Fleet, seated: Seated, options: MajorOptions): 
 /** Each is held in the register meanwhile, so it gets no other nodes, and isn't dropped. */
 export function upgradeMajor(names: readonly string[], options: FleetOption & MajorOptions) {
   return alone(options, async (fleet) => {
-    const tenants = names.filter((name) => name !== keeperCluster);
+    const tenants = names.filter((name) => name !== registerClusterName);
     // A wrong name stops no database.
     for (const name of tenants) {
       await withRegister(fleet, (register) => register.ready(name));
     }
-    const chores = new Chores();
+    const batch = new Batch();
     for (const name of names) {
       say(`upgrading ${name}`);
-      await chores.attempt(name, () =>
-        name === keeperCluster
-          ? upgradeOne(fleet, keeperOf(fleet), options)
+      await batch.attempt(name, () =>
+        name === registerClusterName
+          ? upgradeOne(fleet, registerClusterOf(fleet), options)
           : withRegister(fleet, async (register) => {
               await register.hold((await register.ready(name)).cluster);
               return upgradeOne(fleet, await register.ready(name), options);
             }),
       );
     }
-    chores.finish();
+    batch.finish();
     return done();
   });
 }

@@ -1,7 +1,7 @@
 /** Pure: on which hosts a new cluster's nodes go. */
 import type { FleetHost, Seat } from "@quorate/config/host-config.ts";
 
-export type Wish = {
+export type PlacementSpec = {
   readonly nodes: number;
   /** The host of the first node, because its data is copied there. */
   readonly first?: string | undefined;
@@ -20,8 +20,8 @@ export type Taken = ReadonlyMap<string, ReadonlySet<number>>;
  * Each node gets its own host: the emptiest one in the zone that has the fewest nodes of this cluster. A zone never
  * takes more than its share, even if another one is full. Returns the reason if there is no room.
  */
-export function place(hosts: readonly FleetHost[], taken: Taken, wish: Wish): Seat[] | string {
-  const { nodes, first, has = [], away = [], spin = 0 } = wish;
+export function place(hosts: readonly FleetHost[], taken: Taken, spec: PlacementSpec): Seat[] | string {
+  const { nodes, first, has = [], away = [], spin = 0 } = spec;
   const perZone = Math.ceil(nodes / new Set(hosts.map(({ zone }) => zone)).size);
   const load = ({ id, slots }: FleetHost): number => (taken.get(id)?.size ?? 0) / slots;
   const chosen = hosts.filter(({ id }) => has.includes(id));
@@ -64,11 +64,11 @@ export function takenBy(seats: readonly Seat[]): Taken {
 export function whyNoRoom(
   hosts: readonly FleetHost[],
   before: Taken,
-  wishes: readonly Wish[],
+  specs: readonly PlacementSpec[],
 ): string | undefined {
   const taken = new Map(hosts.map(({ id }) => [id, new Set(before.get(id))]));
-  for (const wish of wishes) {
-    const seats = place(hosts, taken, wish);
+  for (const spec of specs) {
+    const seats = place(hosts, taken, spec);
     if (typeof seats === "string") {
       return seats;
     }

@@ -16,7 +16,7 @@ import {
   removeTenantSql,
 } from "@quorate/proto/internal/fleet-tables.ts";
 import pg from "pg";
-import { clusterIn, type Fleet, keeperOf, openFleet, type Seated } from "./fleet-file.ts";
+import { clusterIn, type Fleet, openFleet, registerClusterOf, type Seated } from "./fleet-file.ts";
 import { type Kept, keptSchema } from "./kept.ts";
 import { type Taken, takenBy } from "./placement.ts";
 
@@ -206,7 +206,9 @@ export class Register {
 
   async taken(): Promise<Taken> {
     // The fleet's own cluster may have moved since this command began.
-    return takenBy([keeperOf(openFleet(this.fleet)), ...(await this.all())].flatMap(({ seats }) => seats));
+    return takenBy(
+      [registerClusterOf(openFleet(this.fleet)), ...(await this.all())].flatMap(({ seats }) => seats),
+    );
   }
 
   spares(recipe: Recipe): Promise<Entry[]> {
@@ -271,7 +273,7 @@ export class Register {
 
 export async function withRegister<T>(fleet: Fleet, work: (register: Register) => Promise<T>): Promise<T> {
   // It may be changing its leader.
-  const ask = () => leaderNode(clusterIn(fleet, keeperOf(fleet))).catch(() => undefined);
+  const ask = () => leaderNode(clusterIn(fleet, registerClusterOf(fleet))).catch(() => undefined);
   const leader = await poll(ask, { what: "a leader", timeoutMs: 10_000, intervalMs: 250 }).catch(async () => {
     const { callHosts, complaintsOf } = await import("./orders.ts");
     const complaints = complaintsOf((await callHosts(fleet)).hindrances);

@@ -5,12 +5,12 @@
 import { randomBytes } from "node:crypto";
 import { messageOf } from "@quorate/common";
 import { FleetMap, parseMapChanges } from "@quorate/config/fleet-map.ts";
-import { hostNamed, keeperCluster, slotAt } from "@quorate/config/host-config.ts";
+import { hostNamed, registerClusterName, slotAt } from "@quorate/config/host-config.ts";
 import { takeSightings } from "@quorate/control/deployment/observe.ts";
 import { bad, cliErrors } from "@quorate/control/error-codes.ts";
 import { done, say } from "@quorate/control/report.ts";
 import { found } from "./clusters.ts";
-import { changeFleet, clusterIn, type Fleet, keeperOf, secretsOf } from "./fleet-file.ts";
+import { changeFleet, clusterIn, type Fleet, registerClusterOf, secretsOf } from "./fleet-file.ts";
 import { configureHosts } from "./hosts.ts";
 import { complaintsOf, type Inventory, order } from "./orders.ts";
 import { place, takenBy } from "./placement.ts";
@@ -42,13 +42,13 @@ async function askHosts(fleet: Fleet, away: readonly string[]) {
   );
   const onHosts = all.flatMap(({ host, nodes }) =>
     nodes
-      .filter(({ cluster }) => cluster !== keeperCluster)
+      .filter(({ cluster }) => cluster !== registerClusterName)
       .map(({ cluster, slot }) => ({ cluster, seats: [{ host, slot }] })),
   );
   return { mapped, onHosts, stamp: map.position.stamp };
 }
 
-export async function restoreKeeper(old: Fleet, isConfirmed: boolean) {
+export async function restoreRegister(old: Fleet, isConfirmed: boolean) {
   const hindrances = await configureHosts(old);
   const away = hindrances.map(({ id }) => id);
   // Such a host is alive, and its node may be well. It must not be given up.
@@ -59,7 +59,9 @@ export async function restoreKeeper(old: Fleet, isConfirmed: boolean) {
       `${complaints.join("; ")}. To restore without such a host, stop its service`,
     );
   }
-  const statuses = (await takeSightings(clusterIn(old, keeperOf(old)))).flatMap(({ status }) => status ?? []);
+  const statuses = (await takeSightings(clusterIn(old, registerClusterOf(old)))).flatMap(
+    ({ status }) => status ?? [],
+  );
   const refusal = whyNoRestore(statuses, old.nodes);
   if (refusal !== undefined) {
     throw cliErrors.error("refused", refusal);
@@ -71,13 +73,13 @@ export async function restoreKeeper(old: Fleet, isConfirmed: boolean) {
     );
   }
   const { mapped, onHosts, stamp } = await askHosts(old, away);
-  const taken = takenBy([keeperOf(old), ...mapped, ...onHosts].flatMap(({ seats }) => seats));
+  const taken = takenBy([registerClusterOf(old), ...mapped, ...onHosts].flatMap(({ seats }) => seats));
   const keeper = place(old.hosts, taken, { nodes: old.nodes, away: [...away, ...old.draining] });
   if (typeof keeper === "string") {
     throw cliErrors.error("refused", `${keeper}: first add hosts with "quorate fleet init", and start them`);
   }
-  const secrets = secretsOf(old, keeperCluster);
-  const source = { cluster: keeperCluster, repository: old.keeperRepository };
+  const secrets = secretsOf(old, registerClusterName);
+  const source = { cluster: registerClusterName, repository: old.keeperRepository };
   await order(old, keeper[0]?.host ?? "", "rehearse", { ...source, secrets }).catch((error: unknown) => {
     throw cliErrors.error(
       "refused",
@@ -85,11 +87,11 @@ export async function restoreKeeper(old: Fleet, isConfirmed: boolean) {
     );
   });
   for (const { id } of old.hosts.filter((host) => !away.includes(host.id))) {
-    await order(old, id, "remove", { cluster: keeperCluster, keepsData: true });
+    await order(old, id, "remove", { cluster: registerClusterName, keepsData: true });
   }
-  const change = { keeper, keeperRepository: `${keeperCluster}-${randomBytes(4).toString("hex")}` };
+  const change = { keeper, keeperRepository: `${registerClusterName}-${randomBytes(4).toString("hex")}` };
   const fleet = { ...old, ...change };
-  await found(fleet, keeperOf(fleet), {
+  await found(fleet, registerClusterOf(fleet), {
     settings: {},
     origin: { kind: "backup", ...source, cipherKey: secrets.cipherKey },
   });

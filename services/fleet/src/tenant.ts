@@ -1,7 +1,7 @@
 /** --tenant: a fleet's cluster, as the commands for a single cluster know one. */
-import { keeperCluster } from "@quorate/config/host-config.ts";
+import { registerClusterName } from "@quorate/config/host-config.ts";
 import type { Deployment } from "@quorate/control/deployment/deployment.ts";
-import { clusterIn, type FleetOption, keeperOf, openFleet } from "./fleet-file.ts";
+import { clusterIn, type FleetOption, openFleet, registerClusterOf } from "./fleet-file.ts";
 import { fleetProvider } from "./provider.ts";
 import { withRegister } from "./register.ts";
 
@@ -10,8 +10,8 @@ export async function findTenant(name: string, options: FleetOption): Promise<De
   const fleet = openFleet(options);
   const cluster = clusterIn(
     fleet,
-    name === keeperCluster
-      ? keeperOf(fleet)
+    name === registerClusterName
+      ? registerClusterOf(fleet)
       : await withRegister(
           fleet,
           async (register) => (await register.ofCluster(name)) ?? register.ready(name),

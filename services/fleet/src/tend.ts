@@ -1,14 +1,14 @@
 /** quorate fleet tend: all that a fleet needs from time to time. It never decides that a host is dead. */
 
-import { keeperCluster } from "@quorate/config/host-config.ts";
+import { registerClusterName } from "@quorate/config/host-config.ts";
 import { cliErrors } from "@quorate/control/error-codes.ts";
 import { done, say } from "@quorate/control/report.ts";
 import { finishBackupMove } from "./backups.ts";
-import { Chores, titleOf } from "./chores.ts";
+import { Batch, titleOf } from "./chores.ts";
 import { makeNodeAt, removeUnfinished } from "./clusters.ts";
 import { moveNodes } from "./drain.ts";
 import { expireKept } from "./dropped.ts";
-import { alone, type Fleet, type FleetOption, keeperOf, openFleet } from "./fleet-file.ts";
+import { alone, type Fleet, type FleetOption, openFleet, registerClusterOf } from "./fleet-file.ts";
 import { configureHosts, giveBucket, prepare } from "./hosts.ts";
 import { continueJobs } from "./jobs.ts";
 import { greetHosts, type Inventory, order } from "./orders.ts";
@@ -28,7 +28,7 @@ async function adoptStrays(register: Register): Promise<void> {
   const entries = await register.all();
   for (const { id: host } of fleet.hosts.filter(({ id }) => !fleet.draining.includes(id))) {
     const here = entries.filter(({ seats }) => seats.some((seat) => seat.host === host));
-    const known = new Set([keeperCluster, ...here.map(({ cluster }) => cluster)]);
+    const known = new Set([registerClusterName, ...here.map(({ cluster }) => cluster)]);
     const strays = new Set(greetings.get(host)?.served.filter((cluster) => !known.has(cluster)));
     if (strays.size === 0) {
       continue;
@@ -67,23 +67,23 @@ async function noteLoss(register: Register, cluster: string): Promise<void> {
 }
 
 /** A host that has lost its disk gets empty nodes. The orchestrators repair them like any node without data. */
-async function replaceMissing(fleet: Fleet, chores: Chores): Promise<void> {
+async function replaceMissing(fleet: Fleet, batch: Batch): Promise<void> {
   const entries = await withRegister(fleet, (register) => register.all());
   const greetings = await greetHosts(fleet);
   for (const { cluster, seats, name } of [
-    { ...keeperOf(fleet), name: "fleet" },
+    { ...registerClusterOf(fleet), name: "fleet" },
     ...entries.filter(({ stage }) => stage === "ready"),
   ]) {
     const lacks = (host: string) =>
       !fleet.draining.includes(host) && greetings.get(host)?.served.includes(cluster) === false;
     if (seats.every(({ host }) => lacks(host))) {
-      await chores.attempt(titleOf({ name, cluster }), () =>
+      await batch.attempt(titleOf({ name, cluster }), () =>
         withRegister(fleet, (register) => noteLoss(register, cluster)),
       );
       continue;
     }
     for (const seat of seats.filter(({ host }) => lacks(host))) {
-      await chores.attempt(titleOf({ name, cluster }), () =>
+      await batch.attempt(titleOf({ name, cluster }), () =>
         withRegister(fleet, async (register) => {
           const entry = await register.hold(cluster);
           if (entry?.stage === "ready" || seats === fleet.keeper) {
@@ -98,32 +98,32 @@ async function replaceMissing(fleet: Fleet, chores: Chores): Promise<void> {
 
 export function tend(options: FleetOption) {
   return alone(options, async ({ dir }) => {
-    const chores = new Chores();
+    const batch = new Batch();
     const before = await prepare({ dir });
     const hindrances = await configureHosts(before);
-    chores.noteHosts(before, hindrances);
-    await chores.attempt("backups", () => giveBucket(before, hindrances));
-    await chores.attempt("the register", () => withRegister(before, adoptStrays));
-    await moveNodes(before, hindrances, chores);
+    batch.noteHosts(before, hindrances);
+    await batch.attempt("backups", () => giveBucket(before, hindrances));
+    await batch.attempt("the register", () => withRegister(before, adoptStrays));
+    await moveNodes(before, hindrances, batch);
     const fleet = openFleet(options);
-    await replaceMissing(fleet, chores);
+    await replaceMissing(fleet, batch);
     // A host that is away would give new nodes the former place.
     if (hindrances.every(({ id }) => fleet.draining.includes(id))) {
-      await finishBackupMove(fleet, chores);
+      await finishBackupMove(fleet, batch);
     }
     await withRegister(fleet, async (register) => {
       await register.lock(sparesLock);
       for (const entry of (await register.all()).filter(({ stage }) => stage !== "ready")) {
-        await chores.attempt(titleOf(entry), () => removeUnfinished(register, entry));
+        await batch.attempt(titleOf(entry), () => removeUnfinished(register, entry));
       }
       for (const stock of await register.stocks()) {
-        await chores.attempt("spares", () => refill(register, stock));
+        await batch.attempt("spares", () => refill(register, stock));
       }
     });
-    await expireKept(fleet, chores);
-    await chores.attempt("the upgrade", () => continueUpgrade(fleet));
-    await continueJobs(fleet, chores);
-    chores.finish();
+    await expireKept(fleet, batch);
+    await batch.attempt("the upgrade", () => continueUpgrade(fleet));
+    await continueJobs(fleet, batch);
+    batch.finish();
     await Promise.allSettled(fleet.hosts.map(({ id }) => order(fleet, id, "tended", {})));
     say("Nothing is left to do.");
     return done();

@@ -4,15 +4,22 @@
  */
 import { randomUUID } from "node:crypto";
 import { poll, refreshProgramCopy } from "@quorate/common";
-import { keeperCluster } from "@quorate/config/host-config.ts";
+import { registerClusterName } from "@quorate/config/host-config.ts";
 import { takeSightings } from "@quorate/control/deployment/observe.ts";
 import { bad, cliErrors } from "@quorate/control/error-codes.ts";
 import { perform } from "@quorate/control/operations/index.ts";
 import { counted, done, reporter, say } from "@quorate/control/report.ts";
 import { workTogether } from "@quorate/control/upgrades/upgrade.ts";
-import { Chores, titleOf } from "./chores.ts";
+import { Batch, titleOf } from "./chores.ts";
 import { whileAwake } from "./clusters.ts";
-import { alone, clusterIn, type Fleet, type FleetOption, keeperOf, type Seated } from "./fleet-file.ts";
+import {
+  alone,
+  clusterIn,
+  type Fleet,
+  type FleetOption,
+  registerClusterOf,
+  type Seated,
+} from "./fleet-file.ts";
 import { callHosts, greet, order } from "./orders.ts";
 import { fleetProvider } from "./provider.ts";
 import { withRegister } from "./register.ts";
@@ -102,11 +109,13 @@ async function restartCluster(fleet: Fleet, seated: Seated, title: string): Prom
 async function restartAll(fleet: Fleet, progress: UpgradeProgress): Promise<void> {
   const entries = await withRegister(fleet, (register) => register.createTables().then(() => register.all()));
   for (const { id } of fleet.hosts) {
-    await progress.once(`host ${id}`, () => restartHost(fleet, id, [keeperOf(fleet), ...entries]));
+    await progress.once(`host ${id}`, () => restartHost(fleet, id, [registerClusterOf(fleet), ...entries]));
   }
   // If the new Postgres can't start, it ends here, before any tenant is touched.
-  await progress.once(keeperCluster, () => restartCluster(fleet, keeperOf(fleet), keeperCluster));
-  const chores = new Chores();
+  await progress.once(registerClusterName, () =>
+    restartCluster(fleet, registerClusterOf(fleet), registerClusterName),
+  );
+  const batch = new Batch();
   let sleepers = 0;
   for (const { cluster, name } of entries) {
     const title = titleOf({ cluster, name });
@@ -117,9 +126,9 @@ async function restartAll(fleet: Fleet, progress: UpgradeProgress): Promise<void
           sleepers++;
         }
       });
-    await chores.attempt(title, () => progress.once(cluster, restart));
+    await batch.attempt(title, () => progress.once(cluster, restart));
   }
-  chores.finish();
+  batch.finish();
   say(
     `The fleet is upgraded. ${counted(sleepers, "database")} stayed suspended, and will wake with the new programs.`,
   );

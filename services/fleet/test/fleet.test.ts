@@ -74,12 +74,12 @@ t.test("moments", async (test) => {
 });
 
 t.test("a moved node goes to a zone that its cluster lacks, and all must fit", async (test) => {
-  const wish = { nodes: 3, has: ["h0", "h1"], away: ["h2"] };
-  test.same(place(hostsIn("abcac"), new Map(), wish), [{ host: "h4", slot: 0 }]);
-  test.match(place(hostsIn("abca"), new Map(), wish), /room for 2 of 3/);
-  test.same(place(hostsIn("abcac"), new Map(), { ...wish, has: ["h0", "h1", "h4"] }), []);
-  test.equal(whyNoRoom(hostsIn("abcac"), new Map(), Array(20).fill(wish)), undefined);
-  test.match(whyNoRoom(hostsIn("abcac"), new Map(), Array(21).fill(wish)), /room for 2 of 3/);
+  const spec = { nodes: 3, has: ["h0", "h1"], away: ["h2"] };
+  test.same(place(hostsIn("abcac"), new Map(), spec), [{ host: "h4", slot: 0 }]);
+  test.match(place(hostsIn("abca"), new Map(), spec), /room for 2 of 3/);
+  test.same(place(hostsIn("abcac"), new Map(), { ...spec, has: ["h0", "h1", "h4"] }), []);
+  test.equal(whyNoRoom(hostsIn("abcac"), new Map(), Array(20).fill(spec)), undefined);
+  test.match(whyNoRoom(hostsIn("abcac"), new Map(), Array(21).fill(spec)), /room for 2 of 3/);
 });
 
 t.test("a restored register gives nobody's database away, and removes none", async (test) => {

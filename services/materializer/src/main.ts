@@ -4,7 +4,7 @@ import { flushCompileCache } from "node:module";
 import { json } from "node:stream/consumers";
 import { parseArgs } from "node:util";
 import { createLogger, giveUpRoot, messageOf, postgresUser, usePeerAddresses } from "@quorate/common";
-import { importWishSchema } from "@quorate/config/import-wish.ts";
+import { importSpecSchema } from "@quorate/config/internal/import-spec.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { ExitNotice } from "@quorate/proto/internal/workflow-records.ts";
@@ -52,7 +52,7 @@ const shard = (name: string, database: string): Server =>
 // For "quorate import check": the wish on the input, the report on the output, and nothing else.
 if (values["check-import"] === true) {
   try {
-    const wish = importWishSchema.parse(await json(process.stdin));
+    const wish = importSpecSchema.parse(await json(process.stdin));
     // Before an upgrade there is no new cluster, so the old one checks itself.
     const old = wish.upgradeOf && own(wish.database);
     const { report, needs } = await checkImport(wish, own, new AbortController().signal, old);

@@ -65,7 +65,7 @@ export interface Mover {
   /** Why a switch would be refused now, although all rows are equal. Each comparison asks. */
   obstacle?(from: Side, turn: Turn): Promise<string | undefined>;
   /** Somebody has put a new password into the wish. */
-  renew?(wish: unknown): void;
+  renew?(spec: unknown): void;
   /** All that can be checked and made before the pause, also publications and ledgers for the streams from `to`. */
   ready(to: Side, options: SwitchOptions, turn: Turn, catchUp?: () => Promise<void>): Promise<void>;
   /** Waits for the open writers of the serving side. The turn's signal ends it if the pause gets too long. */

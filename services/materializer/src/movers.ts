@@ -1,5 +1,5 @@
 /** The kinds of workflows. */
-import { importWishSchema } from "@quorate/config/import-wish.ts";
+import { importSpecSchema } from "@quorate/config/internal/import-spec.ts";
 import { importMover } from "./import/mover.ts";
 import { shardsMover } from "./import/shards.ts";
 import { materializeMover } from "./materialize/mover.ts";
@@ -8,21 +8,21 @@ import { reshardMover } from "./shards/reshard.ts";
 import { alterMover, moveMover } from "./shards/tables.ts";
 
 /** Each checks its wish. */
-const movers: Readonly<Record<string, (wish: unknown, surroundings: Surroundings) => Mover>> = {
+const movers: Readonly<Record<string, (spec: unknown, surroundings: Surroundings) => Mover>> = {
   alter: alterMover,
-  import(wish, surroundings) {
-    const parsed = importWishSchema.parse(wish);
-    return parsed.shards === undefined ? importMover(wish, surroundings) : shardsMover(parsed, surroundings);
+  import(spec, surroundings) {
+    const parsed = importSpecSchema.parse(spec);
+    return parsed.shards === undefined ? importMover(spec, surroundings) : shardsMover(parsed, surroundings);
   },
   materialize: materializeMover,
   move: moveMover,
   reshard: reshardMover,
 };
 
-export function moverOf(kind: string, wish: unknown, surroundings: Surroundings): Mover {
+export function moverOf(kind: string, spec: unknown, surroundings: Surroundings): Mover {
   const make = movers[kind];
   if (make === undefined) {
     throw new Error(`the leader's release knows no workflow of the kind "${kind}": upgrade it`);
   }
-  return make(wish, surroundings);
+  return make(spec, surroundings);
 }

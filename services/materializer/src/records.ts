@@ -48,7 +48,7 @@ export type RecordChanges = Partial<
 >;
 
 /** `isOneWay` is for the SQL functions, and `oneWay` for an import's mover, also that of an earlier release. */
-const oneWayWish = { isOneWay: true, oneWay: true };
+const oneWayFields = { isOneWay: true, oneWay: true };
 
 const table = "quorate.workflow_records";
 const orderSql = `case when order_number > answer_number then json_build_object(
@@ -107,7 +107,7 @@ export class TurnRecord {
 
   async wanted(): Promise<{
     readonly order: StandingOrder | undefined;
-    readonly mostBytesPerSecond: number | undefined;
+    readonly maxBytesPerSecond: number | undefined;
     readonly sparesSources: boolean;
   }> {
     const sql = `select ${orderSql}, most_bytes_per_second::float8 as most, spares_sources from ${table} where id = $1 and turn = $2`;
@@ -117,14 +117,14 @@ export class TurnRecord {
     }
     return {
       order: row.order ?? undefined,
-      mostBytesPerSecond: row.most ?? undefined,
+      maxBytesPerSecond: row.most ?? undefined,
       sparesSources: row.spares_sources,
     };
   }
 
   async goOneWay(): Promise<void> {
     const sql = `update ${table} set wish = wish || $3 where id = $1 and turn = $2 and not wish @> $3`;
-    await this.#session.query(sql, [this.#id, this.turn, oneWayWish]);
+    await this.#session.query(sql, [this.#id, this.turn, oneWayFields]);
   }
 
   async write(changes: RecordChanges, answer?: Answer & { readonly number: number }): Promise<void> {

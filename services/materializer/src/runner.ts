@@ -41,7 +41,7 @@ type Failure = { readonly order: number | undefined; readonly text: string };
 const lookMs = 1_000;
 const explainMs = 200;
 const rateOverLooks = 10;
-const mostPauseBetweenTurnsMs = 10_000;
+const maxPauseBetweenTurnsMs = 10_000;
 /** A copy that flows may yet come to the row at which the last process died. */
 const crashShownMs = 60_000;
 
@@ -196,8 +196,8 @@ class OneTurn {
   }
 
   async #wanted(): Promise<StandingOrder | undefined> {
-    const { order, mostBytesPerSecond, sparesSources } = await this.#stored.wanted();
-    this.#throttle.limit(mostBytesPerSecond);
+    const { order, maxBytesPerSecond, sparesSources } = await this.#stored.wanted();
+    this.#throttle.limit(maxBytesPerSecond);
     this.#throttle.sparesSources = sparesSources;
     return order;
   }
@@ -297,7 +297,7 @@ export async function runWorkflow(options: RunnerOptions): Promise<void> {
         ...(codeOf(error) === "stream_lost" && { lost: text }),
       });
       // The first try comes at once: the application may be waiting behind a fence.
-      await pause(failures <= 1 ? 0 : Math.min(mostPauseBetweenTurnsMs, 50 * 2 ** failures), options);
+      await pause(failures <= 1 ? 0 : Math.min(maxPauseBetweenTurnsMs, 50 * 2 ** failures), options);
     }
   }
 }

@@ -41,16 +41,16 @@ export type Performed = { readonly outcome: Outcome; readonly found?: RecordChan
 
 const done: Performed = { outcome: { kind: "done" } };
 
-const defaultMostPauseMs = 2_000;
+const defaultMaxPauseMs = 2_000;
 /** Only a server that hangs takes so long. The next turn then finds out which side serves. */
-const mostDecideMs = 10_000;
+const maxDecideMs = 10_000;
 /** For a server that may be given up, to drop its slots. */
-const mostForcedMs = 20_000;
+const maxForcedMs = 20_000;
 /** A switch changes the catalogs for each table, which takes about 2 ms. */
-const mostDecideMsForTable = 50;
-const mostCatchUps = 10;
+const maxDecideMsForTable = 50;
+const maxCatchUps = 10;
 /** The second copy has its indexes from the start, and the third may meet a quieter source. */
-const mostOverruns = 3;
+const maxOverruns = 3;
 
 /** From "ready" to "decide". */
 type Switch = {
@@ -213,7 +213,7 @@ export class Steps {
     const before = this.#copiedAgain?.overruns;
     const times =
       before !== undefined && String(before.keptBytes) === String(keptBytes) ? before.times + 1 : 1;
-    if (times >= mostOverruns) {
+    if (times >= maxOverruns) {
       throw materializerErrors.error(
         "slot_overrun",
         `${why}. That has ended ${times} copies in a row: raise that setting there, and the copy begins again. Or cancel the workflow`,
@@ -256,10 +256,10 @@ export class Steps {
       const sinceMs = performance.now();
       await streams.catchUp();
       const lagMs = Math.round(performance.now() - sinceMs);
-      if (lagMs < (options.mostPauseMs ?? defaultMostPauseMs) / 4) {
+      if (lagMs < (options.mostPauseMs ?? defaultMaxPauseMs) / 4) {
         return;
       }
-      if (tries === mostCatchUps) {
+      if (tries === maxCatchUps) {
         throw materializerErrors.error(
           "pause_too_long",
           `the streams stay ${lagMs} ms behind: switch when less is written, or with a higher --max-pause`,
@@ -280,7 +280,7 @@ export class Steps {
     const { options } = this.#switch;
     this.#switch.pause = {
       sinceMs: performance.now(),
-      limit: this.#limit(options.mostPauseMs ?? defaultMostPauseMs),
+      limit: this.#limit(options.mostPauseMs ?? defaultMaxPauseMs),
       waitsFor: "open transactions: try again, maybe with --cancel-after or a higher --max-pause",
     };
     this.#switch.pause.fence = await this.#options.mover.fence(from, options, this.#options.turn);
@@ -298,7 +298,7 @@ export class Steps {
     const pause = this.#switch?.pause;
     assert(pause?.fence !== undefined, "the serving side is fenced");
     clearTimeout(pause.limit);
-    pause.limit = this.#limit(mostDecideMs + mostDecideMsForTable * this.#opened().tableCount);
+    pause.limit = this.#limit(maxDecideMs + maxDecideMsForTable * this.#opened().tableCount);
     pause.waitsFor = "its last commit";
     await pause.fence.decide();
     clearTimeout(pause.limit);
@@ -311,7 +311,7 @@ export class Steps {
     for (const server of await mover.sources(turn)) {
       turn.doing(`removing the slots on ${server.name}`);
       const mayBeAway = force && (!server.isOurs || server.isFormer === true);
-      const late = mayBeAway ? AbortSignal.timeout(mostForcedMs) : undefined;
+      const late = mayBeAway ? AbortSignal.timeout(maxForcedMs) : undefined;
       const signal = late === undefined ? turn.signal : AbortSignal.any([turn.signal, late]);
       try {
         await withSession(server, signal, (source) => dropSlots(source, id, () => true, signal));

@@ -2,24 +2,24 @@
 import { chmod, chown, mkdtemp, readFile, stat, writeFile } from "node:fs/promises";
 import path from "node:path";
 import { poll, run } from "@quorate/common";
-import type { Finding, ImportWish } from "@quorate/config/import-wish.ts";
+import type { Finding, ImportSpec } from "@quorate/config/internal/import-spec.ts";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import tap, { test } from "tap";
 import { checkImport } from "../src/import/check.ts";
 import { judge, judgeVersion } from "../src/import/findings.ts";
 import { libpqEnvironment } from "../src/import/source.ts";
-import { makeRoles, makeShop, serverOf, startOldServer, wishFor } from "./lib/shop.ts";
+import { makeRoles, makeShop, serverOf, specFor, startOldServer } from "./lib/shop.ts";
 
 const [old, ours] = await Promise.all([startOldServer(), startPostgres()]);
 tap.teardown(() => Promise.all([old.stop(), ours.stop()]));
 await makeRoles(old);
 await makeShop(old, "shop");
-const wish = wishFor(old, "shop");
+const wish = specFor(old, "shop");
 const is14 = (await old.sql("show server_version_num")).startsWith("14");
 
-const checked = (changes: Partial<ImportWish> = {}) =>
+const checked = (changes: Partial<ImportSpec> = {}) =>
   checkImport({ ...wish, ...changes }, (name) => serverOf(ours, name), new AbortController().signal);
-const findings = async (changes: Partial<ImportWish> = {}): Promise<Finding[]> =>
+const findings = async (changes: Partial<ImportSpec> = {}): Promise<Finding[]> =>
   (await checked(changes)).report.findings;
 const topics = (all: readonly Finding[], level: Finding["level"]): string[] =>
   all.filter((each) => each.level === level).map(({ topic }) => topic);
@@ -43,7 +43,7 @@ test("nothing blocks the shop", async (t) => {
 
 test("in an upgrade, nobody's code gets the rights of a superuser who owns something", async (t) => {
   await old.sql("create database mixed owner shopkeeper");
-  const upgrade = { ...wishFor(old, "mixed"), upgradeOf: [] };
+  const upgrade = { ...specFor(old, "mixed"), upgradeOf: [] };
   const own = (name: string) => serverOf(old, name);
   const blocksAfter = async (sql: string): Promise<string[]> => {
     await old.sql(sql, "mixed");
@@ -206,7 +206,7 @@ test("we connect exactly when libpq does", async (t) => {
   };
   const [right, wrong] = [await certificate("right"), await certificate("wrong")];
   const agreed = async (
-    source: Partial<ImportWish["source"]>,
+    source: Partial<ImportSpec["source"]>,
     secret = wish.secret,
   ): Promise<boolean | string> => {
     const tried = { ...wish, source: { ...wish.source, ...source }, secret };

@@ -5,7 +5,7 @@ import tap, { test } from "tap";
 import { oldServer } from "../src/import/source.ts";
 import { withSession } from "../src/server.ts";
 import { rowsOf, startImports } from "./lib/imports.ts";
-import { importerPassword, serverOf, sessionOf, wishFor } from "./lib/shop.ts";
+import { importerPassword, serverOf, sessionOf, specFor } from "./lib/shop.ts";
 
 const { old, leader, importing } = await startImports(tap);
 
@@ -175,7 +175,7 @@ test("an import whose database was dropped opens nothing by itself, and can be c
 test("the old server notices within a minute that our machine is gone", async (t) => {
   const sql = `select current_setting('tcp_keepalives_idle')::int +
     current_setting('tcp_keepalives_interval')::int * current_setting('tcp_keepalives_count')::int as seconds`;
-  const server = oldServer(wishFor(old, "postgres"));
+  const server = oldServer(specFor(old, "postgres"));
   const { rows } = await withSession(server, new AbortController().signal, (session) => session.query(sql));
   t.ok(rows[0].seconds <= 60);
 });
@@ -215,6 +215,6 @@ test("the old server's password changes during an import", async (t) => {
   await bench.until("rotated", "to go on", ({ problem }) => problem === null);
   await order("switch");
   t.same(await rowsOf(here), ["(1)"]);
-  const { password } = wishFor(old, "rotated").secret;
+  const { password } = specFor(old, "rotated").secret;
   await Promise.all([change(password), give(password)]);
 });

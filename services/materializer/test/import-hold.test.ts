@@ -16,8 +16,8 @@ import {
   makeShop,
   serverOf,
   sessionOf,
+  specFor,
   startOldServer,
-  wishFor,
 } from "./lib/shop.ts";
 
 const [old, ours] = await Promise.all([startOldServer(), startWithWorkflows()]);
@@ -33,7 +33,7 @@ async function begin(t: Test, database: string, id: string) {
   const own = (name: string) => serverOf(ours, name);
   const locks = importLocks(`'${database}'`);
   return {
-    mover: importMover(wishFor(old, database), { id, own, binDir: ours.build.bin, logger }),
+    mover: importMover(specFor(old, database), { id, own, binDir: ours.build.bin, logger }),
     turn: (number: number, signal = ended.signal): Turn => ({ number, signal, doing: () => undefined }),
     locks,
     setting: (name: "serves" | "oldServer") => ours.sql(`select ${importSettingSql(name, `'${database}'`)}`),

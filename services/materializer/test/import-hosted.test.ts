@@ -1,9 +1,9 @@
 /** A provider has schemas, tables and extensions that its administrator can neither read nor drop. */
-import type { ImportWish } from "@quorate/config/import-wish.ts";
+import type { ImportSpec } from "@quorate/config/internal/import-spec.ts";
 import tap, { test } from "tap";
 import { checkImport } from "../src/import/check.ts";
 import { longTest, rowsOf, startImports } from "./lib/imports.ts";
-import { wishFor } from "./lib/shop.ts";
+import { specFor } from "./lib/shop.ts";
 import { ownServer } from "./lib/workbench.ts";
 
 const { old, leader, importing } = await startImports(tap, { max_slot_wal_keep_size: "-1" });
@@ -23,10 +23,10 @@ test("the check says what to leave out, and what needs it", async (t) => {
   await old.sql("create database checked owner shopkeeper");
   await old.sql(`set role shopkeeper; ${schema}`, "checked");
   const found = async (
-    changes?: Partial<ImportWish["leftOut"]>,
+    changes?: Partial<ImportSpec["leftOut"]>,
     level = "blocks",
   ): Promise<Record<string, string>> => {
-    const wish = { ...wishFor(old, "checked"), ...(changes && { leftOut: { ...leftOut, ...changes } }) };
+    const wish = { ...specFor(old, "checked"), ...(changes && { leftOut: { ...leftOut, ...changes } }) };
     const { report } = await checkImport(
       wish,
       (name) => ownServer(leader, name),

@@ -3,7 +3,7 @@ import { randomBytes } from "node:crypto";
 import { writeFile } from "node:fs/promises";
 import path from "node:path";
 import { codeOf, createLogger, poll } from "@quorate/common";
-import type { ImportWish } from "@quorate/config/import-wish.ts";
+import type { ImportSpec } from "@quorate/config/internal/import-spec.ts";
 import { startWithWorkflows } from "@quorate/lab/servers/plain.ts";
 import type pg from "pg";
 import tap, { type Test, test } from "tap";
@@ -15,9 +15,9 @@ import {
   schemaOf,
   serverOf,
   sessionOf,
+  specFor,
   startOldServer,
   webPassword,
-  wishFor,
 } from "./lib/shop.ts";
 
 const [old, ours] = await Promise.all([startOldServer(), startWithWorkflows()]);
@@ -35,7 +35,7 @@ const asWeb = (port: number, database: string) => ({
 const insert = "insert into sales.goods values (gen_random_uuid(), 'new')";
 const outcome = (work: Promise<unknown>): Promise<string | undefined> => work.then(() => "done", codeOf);
 
-async function begin(t: Test, database: string, changes: Partial<ImportWish> = {}) {
+async function begin(t: Test, database: string, changes: Partial<ImportSpec> = {}) {
   await makeShop(old, database);
   const ended = new AbortController();
   t.teardown(() => ended.abort());
@@ -43,7 +43,7 @@ async function begin(t: Test, database: string, changes: Partial<ImportWish> = {
   const logger = createLogger({ name: "test", level: "silent" });
   const own = (name: string) => serverOf(ours, name);
   const mover = importMover(
-    { ...wishFor(old, database), ...changes },
+    { ...specFor(old, database), ...changes },
     { id, own, binDir: ours.build.bin, logger },
   );
   const turn = (number: number, signal = ended.signal): Turn => ({ number, signal, doing: () => undefined });

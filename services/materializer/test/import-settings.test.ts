@@ -3,7 +3,7 @@ import type pg from "pg";
 import tap, { type Test, test } from "tap";
 import { checkImport } from "../src/import/check.ts";
 import { rowsOf, startImports } from "./lib/imports.ts";
-import { wishFor } from "./lib/shop.ts";
+import { specFor } from "./lib/shop.ts";
 import { ownServer } from "./lib/workbench.ts";
 
 const settings = {
@@ -103,7 +103,7 @@ test("the check says which settings it can't read", async (t) => {
   const hidden = async (sql: string): Promise<string | undefined> => {
     await old.sql(sql);
     const own = (name: string) => ownServer(leader, name);
-    const { report } = await checkImport(wishFor(old, "hiding"), own, new AbortController().signal);
+    const { report } = await checkImport(specFor(old, "hiding"), own, new AbortController().signal);
     const finding = report.findings.find(({ topic }) => topic === "settings_hidden");
     return finding && `${finding.level} ${finding.text} ${finding.mend[0]}`;
   };
@@ -123,7 +123,7 @@ test("the check names the server's settings that stay behind", async (t) => {
   await old.sql("create database leaving owner shopkeeper");
   const check = async () => {
     const own = (name: string) => ownServer(leader, name);
-    const { report, facts } = await checkImport(wishFor(old, "leaving"), own, new AbortController().signal);
+    const { report, facts } = await checkImport(specFor(old, "leaving"), own, new AbortController().signal);
     const mendOf = (wanted: string) => report.findings.find(({ topic }) => topic === wanted)?.mend ?? [];
     const carried = facts?.ours.settings.carried.map(({ name }) => name) ?? [];
     return { left: mendOf("server_settings").join("\n"), grants: mendOf("custom_settings"), carried };

@@ -9,7 +9,7 @@ import type pg from "pg";
 import { test } from "tap";
 import { importMover } from "../src/import/mover.ts";
 import { connect } from "../src/server.ts";
-import { makeRoles, makeShop, serverOf, startOldServer, wishFor } from "./lib/shop.ts";
+import { makeRoles, makeShop, serverOf, specFor, startOldServer } from "./lib/shop.ts";
 import { ownServer, startLeader, Workbench } from "./lib/workbench.ts";
 
 const loadClients = 4;
@@ -104,7 +104,7 @@ test("an import under load", async (t) => {
     },
   });
   await untilMoreWrites();
-  await bench.start("shop", "import", wishFor(old, "shop"));
+  await bench.start("shop", "import", specFor(old, "shop"));
   t.equal((await bench.untilFollowing("shop"))["compared"], "equal");
   bench.kill();
   await poll(

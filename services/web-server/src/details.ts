@@ -18,7 +18,7 @@ import pg from "pg";
 import { jobOfCluster } from "./job-list.ts";
 
 const askTimeoutMs = 3_000;
-const mostWorkflows = 50;
+const maxWorkflows = 50;
 
 /** A leader writes the history file of its timeline when it begins its term. */
 const factsSql = `select count(*)::int as open, count(*) filter (where state = 'active')::int as active,
@@ -78,7 +78,7 @@ async function workflowsOf(cluster: Shard, leader: string | null): Promise<Workf
     all
       ?.toReversed()
       .sort((a, b) => Number(hasEnded(a)) - Number(hasEnded(b)))
-      .slice(0, mostWorkflows)
+      .slice(0, maxWorkflows)
       .map(workflowView) ?? null
   );
 }

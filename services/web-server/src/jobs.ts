@@ -27,9 +27,9 @@ export type JobsOptions = {
 
 const previewTimeoutMs = 60_000;
 const jobTimeoutMs = 86_400_000;
-const mostPreviews = 2;
-const mostJobs = 10;
-const mostLines = 200;
+const maxPreviews = 2;
+const maxJobs = 10;
+const maxLines = 200;
 
 /** What the steps alone don't say. */
 function risksOf(action: Action, { file }: Shard, picture: ClusterPicture): readonly string[] {
@@ -85,7 +85,7 @@ export class Jobs {
   }
 
   async #dryRun(action: Action, shard: Shard): Promise<{ plan: Plan; said: string[] }> {
-    if (this.#previews >= mostPreviews) {
+    if (this.#previews >= maxPreviews) {
       throw cliErrors.error("web_busy", "other previews are being made: try again");
     }
     const said: string[] = [];
@@ -203,10 +203,10 @@ export class Jobs {
     let job = begun;
     const update = (change: Partial<Job>): void => {
       job = { ...job, ...change };
-      this.#all = [job, ...this.#all.filter(({ id }) => id !== job.id)].slice(0, mostJobs);
+      this.#all = [job, ...this.#all.filter(({ id }) => id !== job.id)].slice(0, maxJobs);
       this.#options.changed();
     };
-    const say = (line: string): void => update({ lines: [...job.lines, line].slice(-mostLines) });
+    const say = (line: string): void => update({ lines: [...job.lines, line].slice(-maxLines) });
     update({});
     const state = await this.#perform(action, shard, begun, say).then(
       () => "done" as const,

@@ -9,9 +9,9 @@ import { ShardWatch } from "./shard-watch.ts";
 
 const tickMs = 1_000;
 const lingerMs = 10_000;
-const mostStories = 100;
+const maxStories = 100;
 
-export class Lookout {
+export class ClusterWatcher {
   readonly #find: () => Promise<readonly Shard[]>;
   readonly #changed: () => void;
   readonly #log: Logger;
@@ -45,7 +45,7 @@ export class Lookout {
       ...(stories && {
         stories: mergeByTime(stories, ({ at }) => Date.parse(at), Date.now())
           .reverse()
-          .slice(0, mostStories),
+          .slice(0, maxStories),
       }),
     };
   }

@@ -10,7 +10,7 @@ import { findShardOrHome } from "@quorate/control/deployment/target.ts";
 import { linesTo, reportByDefault } from "@quorate/control/report.ts";
 import { makeGuard } from "./guard.ts";
 import { Jobs } from "./jobs.ts";
-import { Lookout } from "./lookout.ts";
+import { ClusterWatcher } from "./lookout.ts";
 import { placeOfServer } from "./place.ts";
 import { recent } from "./recent.ts";
 import { routes } from "./routes.ts";
@@ -45,14 +45,14 @@ function changed(): void {
 const shards = recent(async () => listedShards(await findShardOrHome({ dir })));
 /** Files are cheap to read, and nodes are not. */
 const find = () => shards(dir === ownDir ? findAgainMs : 0);
-const lookout = new Lookout(find, changed, log);
+const watcher = new ClusterWatcher(find, changed, log);
 const jobs = new Jobs({ dir, server: id, find: () => shards(0), changed, log });
 const guard = makeGuard(
   async () => askKey(await find()),
   async () => askRevocations(await find()),
 );
 const server = createServer(
-  routes({ server: id, whyNodesAreFixed, guard, look: () => lookout.look(), jobs, news, log }),
+  routes({ server: id, whyNodesAreFixed, guard, look: () => watcher.look(), jobs, news, log }),
 );
 
 let requests = 0;

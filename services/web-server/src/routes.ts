@@ -25,9 +25,9 @@ export type Parts = {
 };
 
 export const topics = ["session", "overview", "details", "stories", "jobs"] as const;
-const mostStreams = 48;
-const mostStreamsOfName = 16;
-const mostUnsentBytes = 1 << 20;
+const maxStreams = 48;
+const maxStreamsOfName = 16;
+const maxUnsentBytes = 1 << 20;
 const beatMs = 1_000;
 
 const everyAnswer = new Map([
@@ -112,14 +112,14 @@ function topicsFor(
 
 function stream(response: ServerResponse, login: Login, parts: Parts, open: Set<Login>): void {
   if (
-    open.size >= mostStreams ||
-    [...open].filter(({ name }) => name === login.name).length >= mostStreamsOfName
+    open.size >= maxStreams ||
+    [...open].filter(({ name }) => name === login.name).length >= maxStreamsOfName
   ) {
     throw cliErrors.error("web_busy", "too many pages are open here: close some, or use another node");
   }
   const sent = new Map<string, string>();
   const write = (text: string): void => {
-    if (response.writableLength > mostUnsentBytes) {
+    if (response.writableLength > maxUnsentBytes) {
       response.destroy();
     } else if (!response.writableEnded) {
       response.write(text);
@@ -218,7 +218,7 @@ async function api(route: string, response: ServerResponse, parts: Parts, open: 
 export function routes(parts: Parts): RequestListener {
   const files = pageFiles();
   const open = new Set<Login>();
-  parts.news.setMaxListeners(mostStreams);
+  parts.news.setMaxListeners(maxStreams);
   return ({ method, url = "" }, response) => {
     const [path = ""] = url.split("?", 1);
     const file = method === "GET" || method === "HEAD" ? files.get(path) : undefined;

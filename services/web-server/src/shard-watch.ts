@@ -15,11 +15,11 @@ import { storiesOf } from "./stories.ts";
 export type Known = { view?: ShardView; details?: ShardDetails; stories?: readonly Story[] };
 
 const drawMs = 50;
-const mostEvents = 300;
+const maxEvents = 300;
 /** Nodes that change their leader have better things to do than to answer us. */
 const sparingMs = 5_000;
 const settleMs = 1_000;
-const mostPutOffMs = 15_000;
+const maxPutOffMs = 15_000;
 
 export class ShardWatch {
   readonly known: Known;
@@ -42,7 +42,7 @@ export class ShardWatch {
       }
     });
     const stories = recent(async () => {
-      const events = await collectEvents(cluster, mostEvents).catch(() => undefined);
+      const events = await collectEvents(cluster, maxEvents).catch(() => undefined);
       this.known.stories =
         events === undefined ? (this.known.stories ?? []) : storiesOf(cluster.file.cluster, events.all);
       changed();
@@ -54,7 +54,7 @@ export class ShardWatch {
         this.known.view?.writes === "yes"
           ? nowMs - this.#changedAtMs > settleMs
           : nowMs - this.#wroteAtMs > sparingMs;
-      if (this.#picture !== undefined && (hasSettled || nowMs - askedAtMs > mostPutOffMs)) {
+      if (this.#picture !== undefined && (hasSettled || nowMs - askedAtMs > maxPutOffMs)) {
         askedAtMs = nowMs;
         const isCalm = nowMs - this.#changedAtMs > 5_000;
         Promise.all([details(isCalm ? 5_000 : 1_500), stories(isCalm ? 15_000 : 1_500)]).catch(

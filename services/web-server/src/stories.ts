@@ -4,7 +4,7 @@ import type { AuditEvent, SeenNode } from "@quorate/orchestrator/events.ts";
 import type { Story } from "@quorate/web/api.ts";
 
 const aftermathMs = 30_000;
-const mostSteps = 20;
+const maxSteps = 20;
 
 const beganMs = ({ at, durationMs }: AuditEvent): number => Date.parse(at) - durationMs;
 
@@ -59,7 +59,7 @@ function storyOf(shard: string, { main, events }: Chapter): Story {
     ok: main.ok || isCopy(main),
     by: main.by,
     seen: main.kind === "leader_change" ? Object.entries(main.inputs?.nodes ?? {}).map(seenOf) : [],
-    steps: (kind === "other" ? [] : events.slice(-mostSteps)).map((event) => ({
+    steps: (kind === "other" ? [] : events.slice(-maxSteps)).map((event) => ({
       afterMs: beganMs(event) - startMs,
       durationMs: event.durationMs,
       ok: event.ok,

@@ -5,9 +5,9 @@ import type { ClusterRecord, RecordedNode } from "@quorate/config/cluster-record
 import {
   type Invitation,
   type JoinRequest,
+  type JoinSpec,
   keyOf,
   machineOf,
-  type NodeWish,
 } from "@quorate/config/joining.ts";
 import { withReplayDelay } from "@quorate/config/leadership.ts";
 import { nodePrefixOf } from "@quorate/config/topology.ts";
@@ -44,7 +44,7 @@ function prefixIn({ topology, nodes }: ClusterRecord): string {
   return own === undefined ? "n" : nodePrefixOf(own.name);
 }
 
-export function checkNodeName(record: ClusterRecord, { id }: NodeWish): void {
+export function checkNodeName(record: ClusterRecord, { id }: JoinSpec): void {
   const { nodes, formerIds } = record;
   if (nodes.some((node) => node.id === id)) {
     throw refuse(`there is already a node ${id}: choose another name, or use "quorate node replace ${id}"`);
@@ -63,7 +63,7 @@ export function checkNodeName(record: ClusterRecord, { id }: NodeWish): void {
 
 function newNode(
   record: ClusterRecord,
-  wish: NodeWish,
+  wish: JoinSpec,
 ): Pick<RecordedNode, "id" | "zone" | "region" | "observer"> {
   checkNodeName(record, wish);
   const taken = new Set([...record.formerIds, ...record.nodes.map(({ id }) => id), ...idsOnShards(record)]);

@@ -12,10 +12,10 @@ import { Ticker } from "@quorate/common/internal/ticker.ts";
 import { restoredTable } from "@quorate/config/cluster-record.ts";
 import {
   type ImportReport,
-  type ImportWish,
+  type ImportSpec,
   importNeedsSchema,
   importReportSchema,
-} from "@quorate/config/import-wish.ts";
+} from "@quorate/config/internal/import-spec.ts";
 import { ShardList, sidecarAddress } from "@quorate/config/shard-list.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { isTooNewSql } from "@quorate/config/sql-versions.ts";
@@ -138,7 +138,7 @@ export class Materializer implements Part {
   }
 
   /** The check runs in a process of its own, so that the sidecar never talks to a foreign server. */
-  async checkImport(wish: ImportWish, signal: AbortSignal): Promise<ImportReport> {
+  async checkImport(wish: ImportSpec, signal: AbortSignal): Promise<ImportReport> {
     const args = [main, "--config", this.#options.file, "--check-import"];
     const { stdout } = await run(process.execPath, args, { input: JSON.stringify(wish), signal });
     const answer = importReportSchema.extend({ needs: importNeedsSchema.optional() });

@@ -1,7 +1,7 @@
 /** The nodes that a host's shared sidecar serves. */
 import { existsSync, readdirSync } from "node:fs";
 import path from "node:path";
-import { type hostPaths, keeperCluster } from "@quorate/config/host-config.ts";
+import { type hostPaths, registerClusterName } from "@quorate/config/host-config.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 
 type Paths = ReturnType<typeof hostPaths>;
@@ -16,7 +16,8 @@ export const servedIn = (paths: Paths): string[] =>
  */
 export function urgentFirst(paths: Paths): string[] {
   const { urgent = [], other = [] } = Object.groupBy(servedIn(paths), (cluster) =>
-    cluster === keeperCluster || existsSync(path.join(nodePaths(paths.node(cluster)).data, "postmaster.pid"))
+    cluster === registerClusterName ||
+    existsSync(path.join(nodePaths(paths.node(cluster)).data, "postmaster.pid"))
       ? "urgent"
       : "other",
   );

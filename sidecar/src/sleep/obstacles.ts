@@ -1,6 +1,6 @@
 /** When a leader may suspend its cluster, by its own status. Pure. */
 import { readReport } from "@quorate/backup/backup-report.ts";
-import type { ClusterRecord, SleepWish } from "@quorate/config/cluster-record.ts";
+import type { ClusterRecord, SleepSettings } from "@quorate/config/cluster-record.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { rulesetOf } from "../cluster/cohort-changes.ts";
 import { workingNodes } from "../roles.ts";
@@ -9,7 +9,7 @@ import { workingNodes } from "../roles.ts";
 const orderedIdleSeconds = 60;
 
 /** Returns Infinity if the cluster never suspends itself. */
-export function idleLimitMs(wish: SleepWish | undefined, configuredSeconds: number | undefined): number {
+export function idleLimitMs(wish: SleepSettings | undefined, configuredSeconds: number | undefined): number {
   const seconds = wish?.afterSeconds ?? configuredSeconds ?? 0;
   return 1_000 * (seconds > 0 ? seconds : wish?.ordered === true ? orderedIdleSeconds : Infinity);
 }

@@ -28,7 +28,7 @@ import { leavesOf, Speakers } from "./speakers.ts";
 
 /** A backlog is replayed in steps. All of them take longer than a term may take without progress. */
 const replayStepMs = 100;
-const mostReplaySteps = 20;
+const maxReplaySteps = 20;
 
 type Waiting = {
   readonly read: number;
@@ -161,7 +161,7 @@ export class Postgres {
   private release(): void {
     if (this.held) {
       this.held = false;
-      this.replaySteps = Math.min(mostReplaySteps, this.disk.flushed - this.applied) + 1;
+      this.replaySteps = Math.min(maxReplaySteps, this.disk.flushed - this.applied) + 1;
       this.#replayStep();
     }
   }

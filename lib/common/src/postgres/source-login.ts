@@ -27,25 +27,25 @@ export function tlsChecks({ source: { sslmode, rootCert } }: Login): "nothing" |
   return sslmode === "verify-ca" || rootCert !== undefined ? "authority" : "nothing";
 }
 
-function tlsOptions(wish: Login): ConnectionOptions {
-  const { host, rootCert, cert } = wish.source;
-  const checks = tlsChecks(wish);
+function tlsOptions(login: Login): ConnectionOptions {
+  const { host, rootCert, cert } = login.source;
+  const checks = tlsChecks(login);
   return {
     host,
     ca: rootCert,
     cert,
-    key: wish.secret.key,
+    key: login.secret.key,
     rejectUnauthorized: checks !== "nothing",
     ...(checks !== "name" && { checkServerIdentity: () => undefined }),
   };
 }
 
-export function loginConfig(wish: Login, usesTls: boolean): pg.ClientConfig {
-  const { host, port, user, database, options, needsChannelBinding } = wish.source;
+export function loginConfig(login: Login, usesTls: boolean): pg.ClientConfig {
+  const { host, port, user, database, options, needsChannelBinding } = login.source;
   const missing = () =>
     Promise.reject(new Error("it asks for a password: give it in --password-file or PGPASSWORD"));
-  const password = wish.secret.password || missing;
-  const config = { host, port, user, database, password, options, ssl: usesTls && tlsOptions(wish) };
+  const password = login.secret.password || missing;
+  const config = { host, port, user, database, password, options, ssl: usesTls && tlsOptions(login) };
   return needsChannelBinding === true ? requireChannelBinding(config) : config;
 }
 

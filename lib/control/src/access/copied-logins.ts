@@ -8,7 +8,7 @@ import { loginMethodSql } from "@quorate/config/login-roles.ts";
 import { loginSections } from "@quorate/config/logins-config.ts";
 import { counted, warn } from "../report.ts";
 
-const mostNames = 5;
+const maxNames = 5;
 
 /** `logins`: of the original's record. */
 export async function warnOfLostLogins(
@@ -23,7 +23,7 @@ export async function warnOfLostLogins(
     const rows = await client.query(
       `select rolname from pg_roles r where ${loginMethodSql("r.oid")} is not null order by 1`,
     );
-    const names = rows.map(({ rolname }, at) => (at < mostNames ? rolname : "…")).slice(0, mostNames + 1);
+    const names = rows.map(({ rolname }, at) => (at < maxNames ? rolname : "…")).slice(0, maxNames + 1);
     const shutOut =
       rows.length === 0
         ? ""

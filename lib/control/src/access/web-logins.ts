@@ -16,7 +16,7 @@ import { tokenOf } from "./web-token.ts";
 const askTimeoutMs = 10_000;
 /** For the other nodes, after the first has answered. */
 const stragglersMs = 500;
-const mostHours = 24 * 365;
+const maxHours = 24 * 365;
 
 const addressesOf = (shards: readonly Shard[]): string[] =>
   shards.flatMap(({ file }) => file.nodes.map(grpcAddress));
@@ -97,8 +97,8 @@ const note = (home: Shard, outcome: string): Promise<number> =>
 
 export async function login(home: Shard, name: string, { role, hours }: { role: Role; hours: number }) {
   checkName(name);
-  if (hours > mostHours) {
-    throw bad(`a login is valid for a year at most: use --hours ${mostHours}, or less`);
+  if (hours > maxHours) {
+    throw bad(`a login is valid for a year at most: use --hours ${maxHours}, or less`);
   }
   const made = await makeLogin(home, name, role, hours);
   const allowed = `${name} may ${role} until ${made.expiresAt.slice(0, 16).replace("T", " ")} UTC`;

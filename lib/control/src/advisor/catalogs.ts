@@ -7,7 +7,7 @@ import { warn } from "../report.ts";
 import type { Reader } from "./reader.ts";
 
 const oldestVersion = 120_000;
-const mostStatements = 2_000;
+const maxStatements = 2_000;
 const longestStatement = 50_000;
 
 const isOwn = (catalog: string, id: string): string => `
@@ -211,7 +211,7 @@ export async function readStatements(reader: Reader): Promise<Counted[] | { prob
   const sql = `select left(query, ${longestStatement}) as text, sum(calls)::float8 as calls from ${extension.schema}.pg_stat_statements s
     where dbid = (select oid from pg_database where datname = current_database()) and query is not null
       and coalesce((to_jsonb(s)->>'toplevel')::bool, true)
-    group by 1 order by 2 desc limit ${mostStatements}`;
+    group by 1 order by 2 desc limit ${maxStatements}`;
   return reader.ask<Counted>(sql).then(
     (rows) =>
       rows.some(({ text }) => text === "<insufficient privilege>")

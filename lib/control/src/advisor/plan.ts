@@ -39,7 +39,7 @@ export type Plan = { readonly database: string } & Advice;
 const defaultSampleRows = 20_000;
 const sampleTimeoutMs = 5_000;
 /** For all samples together. */
-const mostSamplingMs = 120_000;
+const maxSamplingMs = 120_000;
 const tellEveryMs = 3_000;
 
 function namedTenant(catalog: Catalog, { tenantTable, key }: PlanOptions): Tenant | undefined {
@@ -76,7 +76,7 @@ async function answersTo(reader: Reader, questions: readonly Question[]): Promis
       toldMs = performance.now();
       say(`reading samples of rows: ${at + 1} of ${questions.length}`);
     }
-    if (performance.now() - sinceMs > mostSamplingMs) {
+    if (performance.now() - sinceMs > maxSamplingMs) {
       answers.push({ ...question, problem: "the time for samples was used up. Try a lower --sample" });
       continue;
     }

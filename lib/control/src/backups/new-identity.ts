@@ -25,7 +25,7 @@ export type NewIdentity = {
 };
 
 /** A node can't start with lower limits than the last server had. With these, every node can. */
-const leastLimits = {
+const minLimits = {
   max_connections: 1,
   max_locks_per_transaction: 10,
   max_prepared_transactions: 0,
@@ -47,7 +47,7 @@ export async function giveNewIdentity(options: NewIdentityOptions): Promise<NewI
   const controlData = async (): Promise<string> =>
     (await run(path.join(binDir, "pg_controldata"), ["-D", data], { ...as, env: { LC_ALL: "C" } })).stdout;
   const hasPrepared = (await readdir(path.join(data, "pg_twophase"))).length > 0;
-  const limits = hasPrepared ? limitsIn(await controlData()) : leastLimits;
+  const limits = hasPrepared ? limitsIn(await controlData()) : minLimits;
   // The log of the old cluster carries the old identifier: begin a new one.
   await run(path.join(binDir, "pg_resetwal"), ["-D", data], as);
   // pg_resetwal notes wal_level "minimal", from which no standby would start: say once what it really is.

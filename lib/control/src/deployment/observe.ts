@@ -13,7 +13,7 @@ import { cliErrors } from "../error-codes.ts";
 import { paths } from "../providers/local/files.ts";
 import { accepts } from "../providers/local/gateway-ports.ts";
 import { isLeaderUnknown } from "../status/advice.ts";
-import { leastAheadMs, type NodeClock } from "../status/clocks.ts";
+import { minAheadMs, type NodeClock } from "../status/clocks.ts";
 import { type ClusterPicture, pictureOf, type Sighting } from "../status/cluster-status.ts";
 import { askStatus } from "./client-cache.ts";
 import type { Sidecars } from "./cohort-session.ts";
@@ -214,7 +214,7 @@ export async function describeAll({ file }: Shard): Promise<(Description & NodeC
     );
     return reply === undefined
       ? []
-      : { ...reply, clockAheadMs: leastAheadMs(reply.clockMs, askedMs, Date.now()) };
+      : { ...reply, clockAheadMs: minAheadMs(reply.clockMs, askedMs, Date.now()) };
   });
   return (await Promise.all(asked)).flat();
 }

@@ -4,7 +4,7 @@ import { homedir } from "node:os";
 import path from "node:path";
 import { hostPort, usualHost } from "@quorate/common";
 import { hostSchema } from "@quorate/config/config-file.ts";
-import { type NodeWish, nodeWishSchema } from "@quorate/config/joining.ts";
+import { type JoinSpec, joinSpecSchema } from "@quorate/config/joining.ts";
 import { bad } from "../error-codes.ts";
 
 export const defaultNodes = 3;
@@ -66,8 +66,8 @@ export function formatAddress({
   return first === defaultPort ? host : hostPort(host, first);
 }
 
-export function nodeSpecOf(options: object): NodeWish {
-  const parsed = nodeWishSchema.safeParse(options);
+export function nodeSpecOf(options: object): JoinSpec {
+  const parsed = joinSpecSchema.safeParse(options);
   if (!parsed.success) {
     throw bad(parsed.error.issues.map((issue) => `--${issue.path.join()} ${issue.message}`).join("; "));
   }

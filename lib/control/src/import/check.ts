@@ -1,7 +1,11 @@
 /** quorate import check. The leader does the checking, because it is the one that must reach the old server. */
 
 import { hostPort } from "@quorate/common";
-import { type ImportReport, type ImportWish, importWishSchema } from "@quorate/config/import-wish.ts";
+import {
+  type ImportReport,
+  type ImportSpec,
+  importSpecSchema,
+} from "@quorate/config/internal/import-spec.ts";
 import { manage } from "@quorate/proto/management.ts";
 import { z } from "zod";
 import type { Deployment } from "../deployment/deployment.ts";
@@ -22,11 +26,11 @@ export type SourceOptions = {
 
 const checkTimeoutMs = 300_000;
 
-function wishOf(
+function specOf(
   cluster: Deployment,
-  { source, secret }: Pick<ImportWish, "source" | "secret">,
+  { source, secret }: Pick<ImportSpec, "source" | "secret">,
   options: SourceOptions,
-): ImportWish {
+): ImportSpec {
   const { provider, file } = cluster;
   const inFleet = provider.sharesHosts;
   const { database = inFleet ? file.app.database : source.database, oneWay } = options;
@@ -35,7 +39,7 @@ function wishOf(
   }
   provider.checkImportSource?.(source);
   const { excludeSchema: schemas, excludeTable: tables, excludeExtension: extensions } = options;
-  const wish = importWishSchema.safeParse({
+  const spec = importSpecSchema.safeParse({
     source,
     secret,
     database,
@@ -44,10 +48,10 @@ function wishOf(
     ...(inFleet && { inFleet }),
     ...((schemas ?? tables ?? extensions) && { leftOut: { schemas, tables, extensions } }),
   });
-  if (!wish.success) {
-    throw bad(z.prettifyError(wish.error));
+  if (!spec.success) {
+    throw bad(z.prettifyError(spec.error));
   }
-  return wish.data;
+  return spec.data;
 }
 
 export const isBlocked = ({ findings }: ImportReport): boolean =>
@@ -55,42 +59,42 @@ export const isBlocked = ({ findings }: ImportReport): boolean =>
 
 /** A leader that knows them says what they match, or that they match nothing. */
 export const ignoresExclusions = (
-  wish: Pick<ImportWish, "leftOut">,
+  spec: Pick<ImportSpec, "leftOut">,
   { source, findings }: ImportReport,
 ): boolean =>
-  wish.leftOut !== undefined &&
+  spec.leftOut !== undefined &&
   source !== null &&
   !findings.some(({ topic }) => /^(left_out|unmatched)$/.test(topic));
 
-type Examined = { readonly wish: ImportWish; readonly report: ImportReport };
+type Examined = { readonly spec: ImportSpec; readonly report: ImportReport };
 
 /** Of several hosts, the first one that answers and is no standby counts. */
 async function findPrimary(cluster: Deployment, url: string, options: SourceOptions): Promise<Examined> {
-  const wishes = parseSources(url, options.passwordFile, process.env).map((each) =>
-    wishOf(cluster, each, options),
+  const specs = parseSources(url, options.passwordFile, process.env).map((each) =>
+    specOf(cluster, each, options),
   );
   const leader = grpcAddress(await leaderNode(cluster));
   const tried: Examined[] = [];
-  for (const wish of wishes) {
-    const report = await manage(leader, "checkImport", wish, checkTimeoutMs);
+  for (const spec of specs) {
+    const report = await manage(leader, "checkImport", spec, checkTimeoutMs);
     if (report.source !== null && !report.findings.some(({ topic }) => topic === "standby")) {
-      return { wish, report };
+      return { spec, report };
     }
-    tried.push({ wish, report });
+    tried.push({ spec, report });
   }
   return (tried.find(({ report }) => report.source !== null) ?? tried[0]) as Examined;
 }
 
 /** Says what it finds. */
 export async function examine(cluster: Deployment, url: string, options: SourceOptions): Promise<Examined> {
-  const { wish, report } = await findPrimary(cluster, url, options);
-  if (ignoresExclusions(wish, report)) {
+  const { spec, report } = await findPrimary(cluster, url, options);
+  if (ignoresExclusions(spec, report)) {
     throw bad(
       "the leader runs an earlier release, which would ignore the --exclude options: finish the upgrade first",
     );
   }
   if (
-    wish.inFleet === true &&
+    spec.inFleet === true &&
     report.source !== null &&
     !report.findings.some(({ topic }) => topic === "fleet")
   ) {
@@ -98,7 +102,7 @@ export async function examine(cluster: Deployment, url: string, options: SourceO
       'the leader runs an earlier release, which would import without the fleet\'s restrictions: run "quorate fleet upgrade" first',
     );
   }
-  const { host, port, database } = wish.source;
+  const { host, port, database } = spec.source;
   if (report.source !== null) {
     const { version, tables, size } = report.source;
     say(`${hostPort(host, port)}/${database}: PostgreSQL ${version}, ${counted(tables, "table")}, ${size}`);
@@ -109,7 +113,7 @@ export async function examine(cluster: Deployment, url: string, options: SourceO
       say(`          ${line}`);
     }
   }
-  return { wish, report };
+  return { spec, report };
 }
 
 export async function check(cluster: Deployment, url: string, options: SourceOptions) {

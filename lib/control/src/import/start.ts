@@ -11,8 +11,8 @@ import { examine, isBlocked, type SourceOptions } from "./check.ts";
 export type ImportOptions = SourceOptions & StartOptions & { readonly name?: string };
 
 export async function startImport(cluster: Deployment, url: string, options: ImportOptions) {
-  const { wish, report } = await examine(cluster, url, options);
-  const { source, database } = wish;
+  const { spec, report } = await examine(cluster, url, options);
+  const { source, database } = spec;
   if (isBlocked(report)) {
     throw cliErrors.error("refused", "nothing was changed: fix what blocks the import, and try again");
   }
@@ -29,8 +29,8 @@ export async function startImport(cluster: Deployment, url: string, options: Imp
     [`${name} would:`, ...steps.map((step, at) => `  ${at + 1}. ${step}`)].forEach(say);
     return { steps, ...report };
   }
-  const summary = `${hostPort(source.host, source.port)}/${source.database} into ${database}${wish.oneWay ? ", one way" : ""}`;
+  const summary = `${hostPort(source.host, source.port)}/${source.database} into ${database}${spec.oneWay ? ", one way" : ""}`;
   const call = "quorate.start_workflow($1, 'import', $2, $3)";
-  await beginWorkflow(cluster, options, call, name, summary, JSON.stringify(wish));
+  await beginWorkflow(cluster, options, call, name, summary, JSON.stringify(spec));
   return await watchUntilFollowing(cluster, name, options);
 }

@@ -9,7 +9,7 @@ import {
   readPasswordFile,
   readTextFile,
 } from "@quorate/common";
-import { type ImportWish, sslModes } from "@quorate/config/import-wish.ts";
+import { type ImportSpec, sslModes } from "@quorate/config/internal/import-spec.ts";
 import { bad } from "../error-codes.ts";
 
 /** The parameters that count, and the variables that stand in for them. PGOPTIONS is meant for people's sessions. */
@@ -55,7 +55,7 @@ function readText(file: string, what: string, read = readTextFile): string {
   }
 }
 
-type Source = Pick<ImportWish, "source" | "secret">;
+type Source = Pick<ImportSpec, "source" | "secret">;
 
 function placesOf(hostList = "", portList = "", takesSocket = false): { host: string; port: number }[] {
   const [hosts, ports] = [hostList.split(","), portList.split(",")];

@@ -39,11 +39,11 @@ type Situation = {
 async function withSituation<Result>(
   verb: LeaderPlanInput["verb"],
   cluster: Shard,
-  wished: string | undefined,
+  requested: string | undefined,
   act: (situation: Situation) => Promise<Result>,
 ): Promise<Result> {
-  if (wished !== undefined) {
-    findNode(cluster, wished);
+  if (requested !== undefined) {
+    findNode(cluster, requested);
   }
   const session = new CohortSession({
     addresses: cluster.file.nodes.map(grpcAddress),
@@ -54,7 +54,7 @@ async function withSituation<Result>(
     await session.hear(
       (statuses) =>
         (verb === "failover" ? statuses.length > 0 : leaderAmong(statuses) !== undefined) &&
-        (wished === undefined || statuses.some(({ node }) => node === wished)),
+        (requested === undefined || statuses.some(({ node }) => node === requested)),
     );
     if (session.statuses().length === 0) {
       // This tells nodes that are stopped from those that are only late.
@@ -68,7 +68,7 @@ async function withSituation<Result>(
       observation: session.observation(),
       leader: leader?.node,
       flushed,
-      ...(wished === undefined ? {} : { to: wished }),
+      ...(requested === undefined ? {} : { to: requested }),
     });
     return await act({ session, leader, to, startedMs: performance.now() });
   } finally {

@@ -16,15 +16,15 @@ export type Seen = {
  */
 export function begunNode(
   file: Pick<ClusterFile, "nodes">,
-  wish: NodeSpec,
+  spec: NodeSpec,
   seen: Seen,
 ): ClusterNode | undefined {
   const fits = file.nodes.filter(
     (node) =>
-      (wish.id === undefined || wish.id === node.id) &&
-      (wish.zone === undefined || wish.zone === node.zone) &&
-      (wish.region === undefined || wish.region === node.region) &&
-      (wish.observer === true) === (node.observer === true),
+      (spec.id === undefined || spec.id === node.id) &&
+      (spec.zone === undefined || spec.zone === node.zone) &&
+      (spec.region === undefined || spec.region === node.region) &&
+      (spec.observer === true) === (node.observer === true),
   );
   return fits.find((node) => node.adding === true) ?? fits.find((node) => isOutside(node, seen));
 }

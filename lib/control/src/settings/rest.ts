@@ -24,7 +24,7 @@ import { say } from "../report.ts";
 import { inFile, type Place, placeOf, type Settings, withoutGateways } from "./gateway-settings.ts";
 
 type Where = Target & { config?: string };
-type Wishes = {
+type RestOptions = {
   role?: string[];
   set?: string[];
   unset?: string[];
@@ -37,7 +37,7 @@ const find = async (where: Where): Promise<Place> =>
 const given = (file: string | undefined) => file && readPasswordFile(file).trim();
 const newSecret = (): string => randomBytes(32).toString("base64url");
 
-function settingsOf(before: Settings, { set = [], unset = [] }: Wishes): Settings {
+function settingsOf(before: Settings, { set = [], unset = [] }: RestOptions): Settings {
   const settings = { ...before };
   const { shape } = restConfigSchema;
   for (const each of [...unset, ...set]) {
@@ -175,7 +175,7 @@ async function makeRoles(
 }
 
 /** For gateways that somebody else configures, like the operator. */
-export async function makeOnlyRoles(cluster: Shard, options: Wishes & { passwordFile: string }) {
+export async function makeOnlyRoles(cluster: Shard, options: RestOptions & { passwordFile: string }) {
   const config = restConfigSchema.parse(settingsOf({ database: cluster.file.app.database }, options));
   const password = readPasswordFile(options.passwordFile).trim();
   if (!isPassword(password)) {
@@ -196,7 +196,7 @@ async function findChangeable(where: Where): Promise<Place> {
   return place;
 }
 
-export async function switchOn(options: Where & Wishes) {
+export async function switchOn(options: Where & RestOptions) {
   const cluster = await findWhole(options);
   const place = await findChangeable(options);
   const settings = settingsOf({ database: cluster.file.app.database, ...place.settings }, options);

@@ -19,7 +19,7 @@ type ComparedTable = {
   readonly differing: readonly string[];
 };
 
-const [mostTries, pauseMs] = [20, 500];
+const [maxTries, pauseMs] = [20, 500];
 
 /** A partition counts by itself. */
 const tablesSql = `select relation::text from quorate.tables join pg_class c on c.oid = relation
@@ -57,7 +57,7 @@ async function compareTable(clients: Clients, table: string): Promise<ComparedTa
       if (codeOf(error) !== "55P03" && codeOf(error) !== "40P01") {
         throw error;
       }
-      if (tries === mostTries) {
+      if (tries === maxTries) {
         throw cliErrors.error(
           "refused",
           `a transaction that writes a reference table, a VACUUM or a CREATE INDEX keeps ${table} from being compared: run the command again when it has ended`,

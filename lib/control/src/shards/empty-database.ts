@@ -41,7 +41,7 @@ const objectsSql = `select pg_describe_object(classid, objid, 0) as name, state 
   order by rank, objid limit $1`;
 
 /** A template with more is not compared to its end, so its copies are not empty. */
-const mostObjects = 10_000;
+const maxObjects = 10_000;
 
 type Found = { readonly name: string; readonly state: string | null };
 
@@ -56,13 +56,13 @@ async function stateOf(client: pg.Client, { state }: Found): Promise<unknown> {
 export async function someContentOf(server: LocalServer, database: string): Promise<string | undefined> {
   await using sessions = new Sessions();
   const client = await sessions.open(server, database);
-  const objects = await objectsOf(client, mostObjects + 1);
+  const objects = await objectsOf(client, maxObjects + 1);
   const templateSql = "select from pg_database where datname = 'template1' and datallowconn";
   if (objects.length === 0 || (await column(client, templateSql)).length === 0) {
     return objects[0]?.name;
   }
   const template = await sessions.open(server, "template1");
-  const models = new Map((await objectsOf(template, mostObjects)).map((each) => [each.name, each]));
+  const models = new Map((await objectsOf(template, maxObjects)).map((each) => [each.name, each]));
   for (const object of objects) {
     const model = models.get(object.name);
     if (model === undefined || (await stateOf(client, object)) !== (await stateOf(template, model))) {

@@ -32,7 +32,7 @@ export type ShardLoad = {
   readonly problem: string | null;
 };
 
-const mostOfEach = 3;
+const maxOfEach = 3;
 
 /** The largest ones, and then the busiest ones. */
 export function heaviestKeys(
@@ -58,7 +58,7 @@ export function heaviestKeys(
     keys
       .filter((each) => each[by] > 0)
       .sort((one, other) => other[by] - one[by])
-      .slice(0, mostOfEach);
+      .slice(0, maxOfEach);
   return [...new Set([...first("bytes"), ...first("shareOfTime")])];
 }
 

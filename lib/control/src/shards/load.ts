@@ -9,14 +9,14 @@ import { heaviestKeys, type KeySample, type ShardLoad, type SizeSample } from ".
 import { leaderOf } from "./points.ts";
 import { column, Sessions } from "./sessions.ts";
 
-const mostTables = 20;
+const maxTables = 20;
 const pagesEach = 300;
 
 /** A table that follows a parent has no key to count by. Sizes by `relpages` would miss a table that was just loaded. */
 const largestSql = `select relation::text as name, a.attname as key, pg_total_relation_size(relation)::float8 as bytes,
     (pg_relation_size(relation) / current_setting('block_size')::int)::float8 as pages
   from quorate.tables t join pg_attribute a on (a.attrelid, a.attnum) = (t.relation, t.key)
-  where kind = 'sharded' and pg_relation_size(relation) > 0 order by 3 desc limit ${mostTables}`;
+  where kind = 'sharded' and pg_relation_size(relation) > 0 order by 3 desc limit ${maxTables}`;
 
 type Table = { readonly name: string; readonly key: string; readonly bytes: number; readonly pages: number };
 

@@ -26,7 +26,7 @@ export type Members = {
 /** Home's open transaction in a sharded database. No definition changes there meanwhile. */
 type Held = { readonly database: string; readonly home: pg.Client; readonly shards: readonly string[] };
 
-const mostTries = 10;
+const maxTries = 10;
 const pauseMs = 500;
 const leaveWaitMs = 60_000;
 
@@ -53,7 +53,7 @@ async function withHeld(
       if (codeOf(error) !== "55P03" && codeOf(error) !== "40P01") {
         throw error;
       }
-      if (tries === mostTries) {
+      if (tries === maxTries) {
         throw cliErrors.error(
           "refused",
           "a transaction that changes definitions or reference tables, a VACUUM or a CREATE INDEX takes too long: run the command again when it has ended",

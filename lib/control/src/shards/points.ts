@@ -17,7 +17,7 @@ import { databasesOf } from "./sessions.ts";
 const maxTries = 10;
 const archiveWaitMs = 60_000;
 /** A new leader first has to find out that it leads home. */
-const keeperWaitMs = 10_000;
+const listWaitMs = 10_000;
 const firstBackupWaitMs = 120_000;
 
 export async function leaderOf(shard: Shard): Promise<[string, LocalServer]> {
@@ -47,7 +47,7 @@ async function listInRepository(home: Shard, point: Point): Promise<void> {
       );
       return true;
     });
-  await poll(attempt, { what: "home's leader to list the restore point", timeoutMs: keeperWaitMs });
+  await poll(attempt, { what: "home's leader to list the restore point", timeoutMs: listWaitMs });
 }
 
 /** It is listed in the repository only. */

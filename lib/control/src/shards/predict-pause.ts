@@ -16,7 +16,7 @@ export type PredictedPause = {
 const fixedMs = 100;
 const usualMsForTable = 2;
 /** With fewer tables the pause is short on any machine. */
-const leastTablesForTrial = 100;
+const minTablesForTrial = 100;
 const tablesInTrial = 10;
 /** A switch also locks the tables, exchanges their statistics, and commits. */
 const wholeToTrial = 2;
@@ -72,7 +72,7 @@ export async function predictPause(
   );
   const tables = rows.map(({ id }) => id);
   const msForTable =
-    tables.length < leastTablesForTrial
+    tables.length < minTablesForTrial
       ? usualMsForTable
       : await tryExchanges(home, tables).catch((error: unknown) =>
           codeOf(error) === "55P03" ? usualMsForTable : Promise.reject(error),

@@ -34,12 +34,12 @@ import { pauseLines, predictPause } from "./predict-pause.ts";
 const workflowName = (database: string): string => `reshard-${database.replace(/[^\w.-]/gu, "_")}`;
 
 /** The same command again only watches. True if it is under way. */
-async function isUnderWay(home: Shard, name: string, wish: string): Promise<boolean> {
+async function isUnderWay(home: Shard, name: string, spec: string): Promise<boolean> {
   if (!(await allWorkflows(home)).some((each) => each.name === name && !hasEnded(each))) {
     return false;
   }
   const sql = "select from quorate.workflow_records where name = $1 and wish = $2";
-  if ((await askLeader(home, sql, name, wish)).length === 0) {
+  if ((await askLeader(home, sql, name, spec)).length === 0) {
     throw cliErrors.error("refused", `the workflow ${name} is under way: complete or cancel it first`);
   }
   return true;

@@ -20,7 +20,7 @@ export type ShardPicture = {
   readonly restorePoint?: PointState | undefined;
 };
 
-const mostShown = 20;
+const maxShown = 20;
 /** As in the alert QuorateRestorePointOld. */
 export const oldPointSeconds = 300;
 
@@ -54,12 +54,12 @@ function doubtLines(shards: readonly ShardPicture[]): string[] {
     .flatMap(({ picture, inDoubt }) => (inDoubt ?? []).map((doubt) => ({ shard: picture.cluster, ...doubt })))
     .sort((a, b) => b.ageMs - a.ageMs);
   const lines = all
-    .slice(0, mostShown)
+    .slice(0, maxShown)
     .map(
       ({ shard, database, name, ageMs, why }) =>
         `  ${shard}, ${database}, for ${Math.floor(ageMs / 1_000)} s: ${why}\n    ${name}`,
     );
-  const more = all.length > mostShown ? [`  and ${all.length - mostShown} more`] : [];
+  const more = all.length > maxShown ? [`  and ${all.length - maxShown} more`] : [];
   return all.length === 0
     ? []
     : ["Transactions in doubt keep their locks (docs/scale-out.md):", ...lines, ...more, ""];

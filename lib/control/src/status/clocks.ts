@@ -7,7 +7,7 @@ export type NodeClock = { readonly node: string; readonly clockAheadMs?: number 
 const toleranceMs = 5_000;
 
 /** A clock has shown `shownMs` between two readings of ours. So a slow answer doesn't make it seem wrong. */
-export const leastAheadMs = (
+export const minAheadMs = (
   shownMs: number | undefined,
   askedMs: number,
   answeredMs: number,

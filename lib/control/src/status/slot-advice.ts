@@ -4,8 +4,8 @@ import type { SlotReport } from "@quorate/consensus";
 import type { ClusterPicture, NodePicture } from "./cluster-status.ts";
 
 /** As in the alert QuorateSlotUnread. */
-const mostIdleSeconds = 3_600;
-const mostWalBytes = 2 ** 30;
+const maxIdleSeconds = 3_600;
+const maxWalBytes = 2 ** 30;
 
 const minutes = (seconds: number): string =>
   seconds < 120 ? `${seconds} s` : `${Math.floor(seconds / 60)} min`;
@@ -67,7 +67,7 @@ export function slotAlarms(picture: ClusterPicture): string[] {
       ];
     }
     const holds = `keeps ${formatBytes(walBytes)} of WAL, and holds back vacuum by ${xidAge} transactions`;
-    return idleSeconds > mostIdleSeconds || walBytes > mostWalBytes
+    return idleSeconds > maxIdleSeconds || walBytes > maxWalBytes
       ? [`SLOT UNREAD: ${name} on ${id} is ${stateOf(slot)}, ${holds}. Check its consumer, or ${drop}`]
       : [];
   });

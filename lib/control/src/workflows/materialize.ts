@@ -24,14 +24,14 @@ function describe({ role, sql }: Definition["columns"][number]): string {
 
 export async function materialize(cluster: Shard, table: string, query: string, options: MaterializeOptions) {
   const { database = cluster.file.app.database, name = "", dryRun, key = "", to = "" } = options;
-  const wish = [table, query, key, to];
+  const spec = [table, query, key, to];
   // The transaction never commits, so it may change definitions on home alone.
   const [{ definition } = {}] = await askHome<{ definition?: Definition }>(
     cluster,
     database,
     `begin; set local quorate.everywhere = on; set local lock_timeout = '5s';
      create extension if not exists quorate_materialized cascade;
-     select quorate.plan_materialized(${wish.map((each, at) => (each === "" && at > 1 ? "null" : pg.escapeLiteral(each)))}) as definition`,
+     select quorate.plan_materialized(${spec.map((each, at) => (each === "" && at > 1 ? "null" : pg.escapeLiteral(each)))}) as definition`,
   );
   formatTable([
     ["COLUMN", "IS"],
@@ -42,6 +42,6 @@ export async function materialize(cluster: Shard, table: string, query: string, 
     return { definition };
   }
   const call = "quorate.materialize($1, $2, $3, nullif($4, ''), nullif($5, ''), nullif($6, ''))";
-  const begun = await beginWorkflow(cluster, options, call, database, ...wish, name);
+  const begun = await beginWorkflow(cluster, options, call, database, ...spec, name);
   return await watchUntilFollowing(cluster, begun, options);
 }

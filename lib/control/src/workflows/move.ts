@@ -74,7 +74,7 @@ function functionsOf({ declare = [], despite = [] }: MoveOptions, plan: PlanFile
 }
 
 /** `argument`: TABLE, or TABLE=KEY. */
-function wishOf(argument: string, { key, to, reference }: MoveOptions): [string, object] {
+function specOf(argument: string, { key, to, reference }: MoveOptions): [string, object] {
   const [table, own] = splitAtEquals(argument);
   if ((own ?? key ?? to ?? reference) === undefined) {
     throw cliErrors.error(
@@ -93,10 +93,10 @@ function wayToShards({ file }: Shard, database: string): string {
 
 type Start = {
   /** A call that checks the wish in its database. It gets the wish as literals. */
-  readonly plan: (...wish: string[]) => string;
+  readonly plan: (...spec: string[]) => string;
   /** A call that gets that database, a name and the wish. */
   readonly begin: string;
-  readonly wish: readonly string[];
+  readonly spec: readonly string[];
   /** Rows, and so stored code, may be on other shards afterwards. */
   readonly movesCode?: true;
   /** The sequences whose ids are to rise over all tenants. */
@@ -118,7 +118,7 @@ async function checkReleases(cluster: Shard): Promise<void> {
 
 async function start(
   cluster: Shard,
-  { plan, begin, wish, movesCode, ordered = [] }: Start,
+  { plan, begin, spec, movesCode, ordered = [] }: Start,
   options: TableOptions,
 ) {
   const { database = cluster.file.app.database, name = "", dryRun } = options;
@@ -135,7 +135,7 @@ async function start(
   const [{ tables = [] } = {}] = await askHome<{ tables?: MovedTable[] }>(
     cluster,
     database,
-    `begin; ${addShadowsSql}; select ${plan(...wish.map(pg.escapeLiteral))} as tables`,
+    `begin; ${addShadowsSql}; select ${plan(...spec.map(pg.escapeLiteral))} as tables`,
   );
   const rows = tables.map((each) => [`${each.schema}.${each.name}`, describe(each.old), describe(each.new)]);
   formatTable([["TABLE", "NOW", "AFTER THE SWITCH"], ...rows]).forEach(say);
@@ -151,7 +151,7 @@ async function start(
     return { tables };
   }
   await orderSequences(cluster, database, sequences);
-  const begun = await beginWorkflow(cluster, options, begin, database, name, ...wish);
+  const begun = await beginWorkflow(cluster, options, begin, database, name, ...spec);
   return await watchUntilFollowing(cluster, begun, options);
 }
 
@@ -169,18 +169,18 @@ export async function move(cluster: Shard, tables: readonly string[], options: M
   if (plan?.verdict === "don't shard") {
     warn(`warning: ${options.plan} advises against sharding this database`);
   }
-  const wishes = plan ? Object.entries(plan.tables) : tables.map((each) => wishOf(each, options));
-  const places = wishes.map(([table, place], at) => [
+  const specs = plan ? Object.entries(plan.tables) : tables.map((each) => specOf(each, options));
+  const places = specs.map(([table, place], at) => [
     table,
     { ...place, declare: undefined, despite: undefined, ...(at === 0 && functionsOf(options, plan)) },
   ]);
-  const wish = [JSON.stringify(Object.fromEntries(places))];
+  const spec = [JSON.stringify(Object.fromEntries(places))];
   return start(
     cluster,
     {
       plan: (places) => `quorate.plan_move(${places})`,
       begin: "quorate.move_tables($1, $3, nullif($2, ''))",
-      wish,
+      spec,
       movesCode: true,
       ordered: [...(plan?.ordered ?? []), ...(options.ordered ?? [])],
     },
@@ -198,6 +198,6 @@ export function alter(
   const plan: Start["plan"] = (name, there, again, isOneWay) =>
     `quorate.plan_alter(${name}, ${list(there)}, ${list(again)}, ${isOneWay})`;
   const begin = `quorate.alter_table($1, $3, ${list("$4")}, nullif($2, ''), ${list("$5")}, $6)`;
-  const wish = [table, JSON.stringify(changes), JSON.stringify(back), String(oneWay === true)];
-  return start(cluster, { plan, begin, wish }, options);
+  const spec = [table, JSON.stringify(changes), JSON.stringify(back), String(oneWay === true)];
+  return start(cluster, { plan, begin, spec }, options);
 }

@@ -50,12 +50,12 @@ export const importSettingSql = (setting: keyof typeof importSettings, database:
 export const clockSecondsSql = "pg_catalog.date_part('epoch', pg_catalog.clock_timestamp())";
 
 /** If no runner opens a side in this time, clients are better off with reads and errors. */
-const mostClosedSeconds = 10;
+const maxClosedSeconds = 10;
 
 /** An expression: true if clients are to wait for a side to open. Another leader's clock may be behind. */
 export const isClosedSql = (database: string): string =>
   `pg_catalog.abs(${importSettingSql("closedAt", database)}::pg_catalog.float8 OPERATOR(pg_catalog.-) ${clockSecondsSql}) ` +
-  `OPERATOR(pg_catalog.<) ${mostClosedSeconds}`;
+  `OPERATOR(pg_catalog.<) ${maxClosedSeconds}`;
 
 /** Where runner and gateways meet: advisory locks and channels belong to a database. */
 export const meetingDatabase = "postgres";

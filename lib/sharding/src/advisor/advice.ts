@@ -1,7 +1,7 @@
 /** The advisor's answer: a plan for `quorate move`, and whether to shard at all. */
 import type { Parser } from "../map-json.ts";
 import { type Counted, judge, type Prediction, predict } from "./calls.ts";
-import { percent, shareOf, sizeText, someOf, sumOf, type TableFacts, type Wish } from "./facts.ts";
+import { percent, shareOf, sizeText, someOf, sumOf, type TableFacts, type TableSpec } from "./facts.ts";
 import type { Obstacle } from "./obstacle.ts";
 import { obstaclesOf } from "./obstacles.ts";
 import {
@@ -29,7 +29,7 @@ export type Advice = {
   /** Against sharding. */
   readonly reasons: readonly string[];
   /** What `quorate.move_tables` takes. Tables that have their place are left out. */
-  readonly tables: Readonly<Record<string, Wish>>;
+  readonly tables: Readonly<Record<string, TableSpec>>;
   /** For each function its argument, as for `quorate move --declare`. */
   readonly declare: Readonly<Record<string, string | null>>;
   readonly despite: readonly string[];
@@ -57,7 +57,7 @@ export type Findings = {
 
 /** Below these, shares say nothing. */
 const least = { bytes: 1 << 20, writes: 10_000, calls: 100 };
-const mostCandidatesShown = 5;
+const maxCandidatesShown = 5;
 
 function placeText(place: Place): string {
   switch (place.kind) {
@@ -70,7 +70,7 @@ function placeText(place: Place): string {
   }
 }
 
-function wishOf(place: Place | undefined): Wish | undefined {
+function specOf(place: Place | undefined): TableSpec | undefined {
   return isSharded(place)
     ? { key: place.key }
     : place?.kind === "reference"
@@ -159,17 +159,17 @@ export function adviceOf(
     ? { problem: "pg_stat_statements has counted no statement on these tables" }
     : predicted;
   const reasons = reasonsAgainst(catalog, placement, { largestTenant, calls });
-  const wishes = tables.flatMap(({ name, place }) => {
-    const wish = wishOf(places.get(name));
-    return wish === undefined || JSON.stringify(wish) === JSON.stringify(place)
+  const specs = tables.flatMap(({ name, place }) => {
+    const spec = specOf(places.get(name));
+    return spec === undefined || JSON.stringify(spec) === JSON.stringify(place)
       ? []
-      : [[name, wish] as const];
+      : [[name, spec] as const];
   });
   const isBlocked = obstacles.some(({ level }) => level === "blocks");
   return {
     verdict: reasons.length > 0 ? "don't shard" : isBlocked ? "mend first" : "shard",
     reasons,
-    tables: Object.fromEntries(wishes),
+    tables: Object.fromEntries(specs),
     declare: Object.fromEntries(sameEverywhere.map((name) => [name, null])),
     despite: [],
     ordered: [
@@ -177,7 +177,7 @@ export function adviceOf(
     ],
     sequences,
     tenant,
-    candidates: candidates.slice(0, mostCandidatesShown),
+    candidates: candidates.slice(0, maxCandidatesShown),
     tenantTables: {
       all: tenantTables.size,
       sharded: [...tenantTables].filter((name) => isSharded(places.get(name))).length,

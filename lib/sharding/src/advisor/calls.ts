@@ -39,7 +39,7 @@ export type Judged = Counted & {
     | undefined;
 };
 
-const mostShown = 10;
+const maxShown = 10;
 const longestShown = 300;
 
 const columnJson = ({ name, type, default: own }: ColumnFacts): object => ({
@@ -242,7 +242,7 @@ export function predict(all: readonly Judged[]): Prediction {
     judged
       .filter((each) => each.way === way)
       .sort((one, other) => other.calls - one.calls)
-      .slice(0, mostShown)
+      .slice(0, maxShown)
       .map(({ text, calls, why }) => ({ text, calls, way, ...(why !== undefined && { why }) }));
   return {
     calls: callsOf(),

@@ -24,7 +24,7 @@ export type UniqueFacts = {
 };
 
 /** As `quorate.move_tables` takes it. */
-export type Wish = { readonly key: string } | { readonly reference: true } | { readonly to: string };
+export type TableSpec = { readonly key: string } | { readonly reference: true } | { readonly to: string };
 
 /** Its partitions and children count as a part of it. */
 export type TableFacts = RelationName & {
@@ -43,7 +43,7 @@ export type TableFacts = RelationName & {
   /** What keeps a workflow from moving it. */
   readonly hindrances: readonly ("unlogged" | "invalid index" | "replicated")[];
   /** In a sharded database. Null: it is single, at home. */
-  readonly place: Wish | null;
+  readonly place: TableSpec | null;
 };
 
 export type ForeignKeyFacts = {

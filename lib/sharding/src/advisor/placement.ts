@@ -42,9 +42,9 @@ export const isSharded = (place: Place | undefined): place is Sharded =>
 /** Tables of up to this weight are held back for the sake of a foreign key, and the table of tenants is copied. */
 const smallWeight = 0.1;
 /** So that tables count where there are next to no rows. */
-const leastBytes = 1 << 20;
-const leastWrites = 100;
-const mostCandidates = 50;
+const minBytes = 1 << 20;
+const minWrites = 100;
+const maxCandidates = 50;
 
 /** The facts by name, and what each table weighs: its shares of bytes and of writes. All weights add up to 1. */
 export class Catalog {
@@ -55,10 +55,10 @@ export class Catalog {
   readonly #weights: ReadonlyMap<string, number>;
 
   constructor(facts: Facts) {
-    const bytes = sumOf(facts.tables, (table) => table.bytes + leastBytes);
-    const writes = sumOf(facts.tables, (table) => table.writes + leastWrites);
+    const bytes = sumOf(facts.tables, (table) => table.bytes + minBytes);
+    const writes = sumOf(facts.tables, (table) => table.writes + minWrites);
     const weightOf = (table: TableFacts): number =>
-      (shareOf(table.bytes + leastBytes, bytes) + shareOf(table.writes + leastWrites, writes)) / 2;
+      (shareOf(table.bytes + minBytes, bytes) + shareOf(table.writes + minWrites, writes)) / 2;
     this.facts = facts;
     this.tables = new Map(facts.tables.map((table) => [table.name, table]));
     this.#own = Map.groupBy(facts.foreignKeys, ({ table }) => table);
@@ -299,7 +299,7 @@ function chooseWithTenants(catalog: Catalog, tenant: Tenant): Choice {
   const own = catalog.tables.get(tenant.table) as TableFacts;
   const isLarge =
     catalog.weightOf([own.name]) > smallWeight &&
-    (own.bytes > 16 * leastBytes || own.writes > 1_000 * leastWrites);
+    (own.bytes > 16 * minBytes || own.writes > 1_000 * minWrites);
   const gain = ({ sharded }: Choice): number =>
     catalog.weightOf([...sharded.keys()].filter((name) => isLarge || name !== own.name));
   const fewer = copied.blocking.length - withTenants.blocking.length;
@@ -352,8 +352,8 @@ export function candidatesOf(catalog: Catalog): Candidate[] {
     .sort((one, other) => catalog.keysTo(other.name).length - catalog.keysTo(one.name).length);
   const present = new Set(tables.flatMap(({ name }) => presentKey(catalog, name) ?? []));
   const all = [
-    ...referred.slice(0, mostCandidates).map((table) => tenantsIn(catalog, table)),
-    ...frequent.slice(0, mostCandidates).map(([name]) => tenantsBy(catalog, name)),
+    ...referred.slice(0, maxCandidates).map((table) => tenantsIn(catalog, table)),
+    ...frequent.slice(0, maxCandidates).map(([name]) => tenantsBy(catalog, name)),
     ...[...present].filter((name) => plain(name) !== "id").map((name) => tenantsBy(catalog, name)),
     ...tables
       .filter(({ name }) => plain(presentKey(catalog, name) ?? "") === "id")

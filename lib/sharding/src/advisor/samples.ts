@@ -16,7 +16,7 @@ export type Answer = Question &
 export const sampleName = "quorate_sample";
 
 const tablesForTenants = 3;
-const leastRowsForTenants = 100;
+const minRowsForTenants = 100;
 
 const sqlName = ({ schema, relname }: RelationName): string => `${quotedName(schema)}.${quotedName(relname)}`;
 const equal = (one: string, other: string): string => `${one} OPERATOR(pg_catalog.=) ${other}`;
@@ -89,7 +89,7 @@ export function questionsOf(catalog: Catalog, placement: Placement, most: number
 /** Its share of the bytes of the largest sharded tables. Null: there are too few rows to say. */
 export function largestTenantOf(answers: readonly Answer[]): number | null {
   const samples = answers.flatMap((answer) =>
-    answer.kind === "tenants" && "rows" in answer && Number(answer.rows[0]?.["seen"]) >= leastRowsForTenants
+    answer.kind === "tenants" && "rows" in answer && Number(answer.rows[0]?.["seen"]) >= minRowsForTenants
       ? [answer]
       : [],
   );

@@ -3,7 +3,7 @@ import { type Checkpoint, type Lsn, positionOf } from "./positions.ts";
 
 export type Saved = { readonly confirmed: Lsn; readonly checkpoint: Checkpoint };
 
-const mostOffered = 1_024;
+const maxOffered = 1_024;
 
 const reachedBy = ({ base, cursors }: Checkpoint): Lsn => positionOf(base, cursors);
 
@@ -24,7 +24,7 @@ export class Progress {
     if (reachedBy(checkpoint) <= reachedBy(this.#offered.at(-1) ?? this.#saved.checkpoint)) {
       return;
     }
-    if (this.#offered.length === mostOffered) {
+    if (this.#offered.length === maxOffered) {
       this.#offered = this.#offered.filter((_, at) => at % 2 === 0);
     }
     this.#offered.push(checkpoint);

@@ -71,7 +71,7 @@ const workflowsPrefix = "quorate";
 /** Its content is the prefix and the content of a message that follows, and that home has emitted too. */
 const repeatPrefix = "quorate repeat";
 /** A message outside of transactions follows its announcement at once, unless its server fails in between. */
-const mostRepeats = 1_000;
+const maxRepeats = 1_000;
 const overheadBytes = 100;
 
 const sizeOf = (entry: Entry): number => overheadBytes + ("bytes" in entry ? entry.bytes.length : 0);
@@ -85,7 +85,7 @@ const prefixAt = 10;
 function isRepeat(announced: string[], bytes: Uint8Array): boolean {
   const { prefix, content } = readMessage(bytes);
   if (prefix === repeatPrefix) {
-    void (announced.push(textOf(content)) > mostRepeats && announced.shift());
+    void (announced.push(textOf(content)) > maxRepeats && announced.shift());
     return true;
   }
   const wholePrefix = bytes.subarray(prefixAt, bytes.indexOf(0, prefixAt) + 1);

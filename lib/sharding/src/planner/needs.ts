@@ -31,7 +31,7 @@ export class Refused extends Error {
 }
 
 /** Stars and WITH queries multiply what a short text stands for. */
-const mostSteps = 500_000;
+const maxSteps = 500_000;
 
 export type Trait =
   /** Two shards with the same rows might compute different results. */
@@ -117,7 +117,7 @@ export class Needs {
 
   spend(steps: number): void {
     this.#steps += steps;
-    if (this.#steps > mostSteps) {
+    if (this.#steps > maxSteps) {
       throw new Refused("too_complex", "this statement");
     }
   }

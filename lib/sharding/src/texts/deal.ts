@@ -26,7 +26,7 @@ export type Deal = {
 
 type Row = { readonly parts: readonly Part[]; readonly key: string | null };
 
-const mostParameters = 65_535;
+const maxParameters = 65_535;
 const encoder = new TextEncoder();
 
 function pieceOf(insert: Insert, shard: ShardName, rows: readonly Row[], all?: readonly Parameter[]): Piece {
@@ -34,7 +34,7 @@ function pieceOf(insert: Insert, shard: ShardName, rows: readonly Row[], all?: r
   const parameters: Parameter[] = [];
   const numbers = new Map<number, number>();
   // As parameters, drawn keys leave the text the same for the next time.
-  const keysAreParameters = all !== undefined && all.length + rows.length <= mostParameters;
+  const keysAreParameters = all !== undefined && all.length + rows.length <= maxParameters;
   const write = (part: Part, key: string | null): string => {
     if (typeof part === "string") {
       return part;

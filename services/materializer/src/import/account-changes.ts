@@ -11,12 +11,12 @@ import type { Import } from "./sides.ts";
 export type Accounts = ReadonlyMap<string, { readonly hash: string; readonly roles: readonly string[] }>;
 
 /** No transaction may be open. An upgrade copies the roles and their rights itself, before each switch. */
-export async function readAccounts({ wish }: Import, side: Side, session: pg.Client): Promise<Accounts> {
+export async function readAccounts({ spec }: Import, side: Side, session: pg.Client): Promise<Accounts> {
   const accounts = new Map<string, { hash: string; roles: string[] }>();
-  const here = (role: string): string => (side === "old" ? nameHere(role, wish.database) : role);
+  const here = (role: string): string => (side === "old" ? nameHere(role, spec.database) : role);
   const isOwn = (role: string): boolean =>
-    wish.upgradeOf !== undefined ||
-    role === nameHere(wish.source.user, wish.database) ||
+    spec.upgradeOf !== undefined ||
+    role === nameHere(spec.source.user, spec.database) ||
     /^quorate_/.test(role);
   const add = (name: string, value: string, ...roles: string[]): void => {
     accounts.set(name, { hash: hashOf(value), roles: roles.filter((role) => !role.startsWith("pg_")) });
@@ -44,11 +44,11 @@ export async function readAccounts({ wish }: Import, side: Side, session: pg.Cli
     if (role === null && !name.startsWith("quorate")) {
       // Frozen text: it is a key, which is stored and matched (docs/errors-in-code.md).
       add(`setting ${name} of the database`, plainValue(name, value));
-    } else if (role !== null && wish.upgradeOf === undefined && !name.startsWith("quorate")) {
+    } else if (role !== null && spec.upgradeOf === undefined && !name.startsWith("quorate")) {
       add(`setting ${name} of ${here(role)}`, plainValue(name, value), here(role));
     }
   }
-  if (wish.upgradeOf === undefined) {
+  if (spec.upgradeOf === undefined) {
     const { owner, grants } = await readDatabaseRights(session);
     const rights = grants
       .filter(({ role }) => role === null || !isOwn(here(role)))

@@ -52,7 +52,7 @@ export async function makeAccounts(
   old: OldFacts,
   ours: OurFacts,
 ): Promise<void> {
-  const { database, upgradeOf } = it.wish;
+  const { database, upgradeOf } = it.spec;
   const listSql = `create schema ${listOf(it)} create table list (kind text, name text, object oid)`;
   if (upgradeOf !== undefined) {
     await session.query(listSql);

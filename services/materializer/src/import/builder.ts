@@ -45,10 +45,10 @@ export async function readBuilderRights(
 ): Promise<BuilderRights> {
   const [all, mighty] = [await readOwners(there), await readMightyRoles(here)];
   // In an upgrade every role stays what it was.
-  const owners = it.wish.upgradeOf
+  const owners = it.spec.upgradeOf
     ? all.map(({ name }) => name).filter((name) => name !== "pg_database_owner")
-    : ownersHere(all, it.wish.database);
-  const finding = it.wish.upgradeOf
+    : ownersHere(all, it.spec.database);
+  const finding = it.spec.upgradeOf
     ? judgeMixedOwners(all, await readList(there, "codeOwners"), mighty)
     : judgeOwners(owners, mighty);
   if (finding !== false) {

@@ -1,6 +1,6 @@
 /** Says beforehand what won't work. It changes nothing, on either side. */
 import { codeOf, messageOf } from "@quorate/common";
-import type { Finding, ImportNeeds, ImportReport, ImportWish } from "@quorate/config/import-wish.ts";
+import type { Finding, ImportNeeds, ImportReport, ImportSpec } from "@quorate/config/internal/import-spec.ts";
 import type pg from "pg";
 import type { Surroundings } from "../mover.ts";
 import { connect, scoped } from "../server.ts";
@@ -16,7 +16,7 @@ export type Checked = {
   readonly needs?: ImportNeeds;
 };
 
-function notConnected({ source }: ImportWish, error: Error): Finding {
+function notConnected({ source }: ImportSpec, error: Error): Finding {
   const mend =
     codeOf(error.cause) === "28P01"
       ? `Check the name and the password of the role ${source.user}. The password comes from --password-file, or else from the URL, or else from PGPASSWORD.`
@@ -39,14 +39,14 @@ async function readNeeds(here: pg.Client, { locale, lists }: OldFacts, ours: Our
 }
 
 export function checkImport(
-  wish: ImportWish,
+  spec: ImportSpec,
   own: Surroundings["own"],
   outer: AbortSignal,
-  server = oldServer(wish),
+  server = oldServer(spec),
 ): Promise<Checked> {
   return scoped(outer, async (signal) => {
     const here = await connect(own("postgres"), signal);
-    const there = await connect(server, signal).catch((error: Error) => notConnected(wish, error));
+    const there = await connect(server, signal).catch((error: Error) => notConnected(spec, error));
     if ("topic" in there) {
       return { report: { source: null, findings: [there] } };
     }
@@ -55,10 +55,10 @@ export function checkImport(
       return { report: { source: null, findings: [wrongVersion] } };
     }
     await there.query("set default_transaction_read_only = on");
-    const old = await readOldFacts(there, server, wish, signal);
-    const ours = await readOurFacts(here, { name: wish.database, server: own(wish.database) }, old, signal);
+    const old = await readOldFacts(there, server, spec, signal);
+    const ours = await readOurFacts(here, { name: spec.database, server: own(spec.database) }, old, signal);
     const source = { version: old.version.text, tables: old.lists.tables.length, size: old.size };
     const needs = await readNeeds(here, old, ours);
-    return { report: { source, findings: judge(old, ours, wish) }, facts: { old, ours }, needs };
+    return { report: { source, findings: judge(old, ours, spec) }, facts: { old, ours }, needs };
   });
 }

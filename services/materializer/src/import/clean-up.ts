@@ -58,7 +58,7 @@ async function leaveClosed(it: Import, sessions: Sessions, turn: Turn): Promise<
     notes.push(...(drawn.length > 0 ? [`${describeDrawn(it, drawn)}.`] : []));
     // The exact values would look as if they had been drawn.
     await there.query(`drop view if exists ${atSwitchView(it)}`);
-    notes.push(...(it.wish.oneWay ? [] : await returnSequences(it, sessions, drawn, turn)));
+    notes.push(...(it.spec.oneWay ? [] : await returnSequences(it, sessions, drawn, turn)));
   }
   await there.query(
     `drop publication if exists ${it.schema}; drop table if exists ${it.schema}.ledger; ${gate.freezeSql()}`,
@@ -155,7 +155,7 @@ async function removeCopy(
   old: pg.Client | undefined,
   turn: Turn,
 ): Promise<string[]> {
-  const { database } = it.wish;
+  const { database } = it.spec;
   if (!(await hasDatabase(postgres, database))) {
     return [];
   }

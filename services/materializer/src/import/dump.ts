@@ -11,7 +11,7 @@ import { type Definitions, definitionsIn, type Failures } from "./definitions.ts
 import { readDanglingTitles, readExclusions } from "./left-out.ts";
 import { heirOfPostgres } from "./role-plan.ts";
 import type { Import } from "./sides.ts";
-import { libpqEnvironment, ownEnvironment, wishAt } from "./source.ts";
+import { libpqEnvironment, ownEnvironment, specAt } from "./source.ts";
 
 export type SchemaStep = { readonly isBeforeCopy: boolean; readonly title: string; readonly sql: string };
 
@@ -22,7 +22,7 @@ type DumpOptions = { readonly snapshot?: string | undefined; readonly exclusions
 type Item = { readonly line: string; readonly object: string; readonly title: string };
 
 /** A transaction has room for only so many locks. */
-const mostItemsInStep = 100;
+const maxItemsInStep = 100;
 /** Event triggers would run in our superuser's sessions. Rights on the catalog reach beyond the database. */
 const neverImported = new RegExp(
   `^(EVENT TRIGGER |COMMENT - EVENT TRIGGER |ACL pg_catalog |TRIGGER .* ${ownPrefix}\\w+ )`,
@@ -69,7 +69,7 @@ function grouped(items: readonly Item[], standsAlone: (item: Item) => boolean): 
   const groups: Item[][] = [];
   for (const item of items) {
     const last = groups.at(-1);
-    if (last === undefined || last.length >= mostItemsInStep || standsAlone(item) || last.some(standsAlone)) {
+    if (last === undefined || last.length >= maxItemsInStep || standsAlone(item) || last.some(standsAlone)) {
       groups.push([item]);
     } else {
       last.push(item);
@@ -101,14 +101,14 @@ export class Dump implements AsyncDisposable {
     signal: AbortSignal,
     { snapshot, exclusions = [] }: DumpOptions = {},
   ): Promise<Dump> {
-    const { wish } = it;
+    const { spec } = it;
     const directory = await mkdtemp(path.join(tmpdir(), "quorate-import-"));
     const dump = new Dump(it.binDir, directory, signal);
     try {
-      const leavesOut = !server.isOurs && wish.leftOut !== undefined;
+      const leavesOut = !server.isOurs && spec.leftOut !== undefined;
       dump.#danglingTitles = leavesOut ? await readDanglingTitles(session) : [];
-      if (wish.upgradeOf === undefined) {
-        [dump.#heir] = await column(session, "select quote_ident($1)", [heirOfPostgres(wish.database)]);
+      if (spec.upgradeOf === undefined) {
+        [dump.#heir] = await column(session, "select quote_ident($1)", [heirOfPostgres(spec.database)]);
       }
       const args = [
         // Only the sections say which materialized views are filled. They need the right to read all sequences.
@@ -125,7 +125,7 @@ export class Dump implements AsyncDisposable {
       ];
       const env =
         server === it.old.server
-          ? await libpqEnvironment(wishAt(wish, session), directory)
+          ? await libpqEnvironment(specAt(spec, session), directory)
           : await ownEnvironment(server);
       await run(path.join(it.binDir, "pg_dump"), args, { signal, cwd: directory, env });
       return dump;

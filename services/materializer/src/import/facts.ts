@@ -1,7 +1,7 @@
 /** What the check of an import needs to know about the old server and about this cluster. It only reads. */
 
 import { messageOf } from "@quorate/common";
-import type { ImportWish } from "@quorate/config/import-wish.ts";
+import type { ImportSpec } from "@quorate/config/internal/import-spec.ts";
 import { isShardedSql } from "@quorate/sharding/internal/sharding-extension.ts";
 import pg from "pg";
 import { connect, type Server, scoped, withSession } from "../server.ts";
@@ -285,7 +285,7 @@ export function readLineage(server: Server, outer: AbortSignal): Promise<Lineage
 export async function readOldFacts(
   session: pg.Client,
   server: Server,
-  wish: ImportWish,
+  spec: ImportSpec,
   signal: AbortSignal,
 ): Promise<OldFacts> {
   const lists = {} as Record<ListName, string[]>;
@@ -298,7 +298,7 @@ export async function readOldFacts(
     ...(await onlyRow<OldServer>(session, serverSql)),
     ...(await readDatabaseRights(session)),
     ...(await readRoles(session)),
-    unmatched: await readUnmatched(session, wish),
+    unmatched: await readUnmatched(session, spec),
     version: await readVersion(session),
     locale: await readLocale(session),
     maySetReplicaRole: await maySet(session, applyingSql),

@@ -1,9 +1,9 @@
 /** How the findings of an import's check are made. Pure. */
-import type { Finding } from "@quorate/config/import-wish.ts";
+import type { Finding } from "@quorate/config/internal/import-spec.ts";
 import { listed } from "./catalog.ts";
 
 export type Maybe = Finding | false;
-type Mend = readonly string[] | ((name: string) => string);
+type Fix = readonly string[] | ((name: string) => string);
 
 export const blocks = (topic: string, text: string, ...mend: string[]): Finding => ({
   level: "blocks",
@@ -24,7 +24,7 @@ export function about(
   topic: string,
   names: readonly string[],
   text: string,
-  mend: Mend = [],
+  mend: Fix = [],
 ): Maybe {
   const commands = typeof mend === "function" ? names.map(mend) : mend;
   return names.length > 0 && { ...level(topic, `${text}: ${listed(names)}.`), mend: [...commands] };

@@ -1,7 +1,7 @@
 /** What blocks an import, what one should know about it, and how each is mended. Pure. */
 
 import { isDeepStrictEqual } from "node:util";
-import type { Finding, ImportWish } from "@quorate/config/import-wish.ts";
+import type { Finding, ImportSpec } from "@quorate/config/internal/import-spec.ts";
 import pg from "pg";
 import { listed } from "./catalog.ts";
 import type { Locale, OldFacts, OurFacts, Version } from "./facts.ts";
@@ -94,7 +94,7 @@ function ofServer(old: OldFacts): Maybe[] {
   ];
 }
 
-function ofRights(old: OldFacts, { source, oneWay }: ImportWish): Maybe[] {
+function ofRights(old: OldFacts, { source, oneWay }: ImportSpec): Maybe[] {
   const { lists } = old;
   const user = quoted(source.user);
   const isSuperuser = (name: string): boolean =>
@@ -285,7 +285,7 @@ function ofContents({ lists, unmatched }: OldFacts): Maybe[] {
 const shown = ({ encoding, provider, locale, collate }: Locale): string =>
   `${encoding}, ${provider} ${locale ?? collate}`;
 
-function ofTarget(old: OldFacts, ours: OurFacts, { database }: ImportWish): Maybe[] {
+function ofTarget(old: OldFacts, ours: OurFacts, { database }: ImportSpec): Maybe[] {
   const { target } = ours;
   const missing = (needed: readonly string[], has: readonly string[]) =>
     needed.filter((name) => !has.includes(name));
@@ -350,8 +350,8 @@ function ofTarget(old: OldFacts, ours: OurFacts, { database }: ImportWish): Mayb
   ];
 }
 
-function ofSettings(old: OldFacts, ours: OurFacts, wish: ImportWish): Maybe[] {
-  const { database, source } = wish;
+function ofSettings(old: OldFacts, ours: OurFacts, spec: ImportSpec): Maybe[] {
+  const { database, source } = spec;
   const { hidden } = old.resultSettings;
   const resets = old.settings
     .filter(({ role, name }) => role === source.user && hidden.includes(name.toLowerCase()))
@@ -381,7 +381,7 @@ function ofSettings(old: OldFacts, ours: OurFacts, wish: ImportWish): Maybe[] {
         `${resets.length > 0 ? "Or import" : "Import"} as another role, or give the database the server's values with ALTER DATABASE … SET.`,
       ],
     ),
-    ...judgeOtherSettings(old.otherSettings, ours.leftSettings, ours.settings, wish),
+    ...judgeOtherSettings(old.otherSettings, ours.leftSettings, ours.settings, spec),
   ];
 }
 
@@ -415,7 +415,7 @@ export function judgeMixedOwners(
   );
 }
 
-function ofRoles(old: OldFacts, ours: OurFacts, { database }: ImportWish): Maybe[] {
+function ofRoles(old: OldFacts, ours: OurFacts, { database }: ImportSpec): Maybe[] {
   const plan = planRoles(old, ours.roles, database);
   const users = plan.made.filter(({ logsIn }) => logsIn);
   const names = (roles: readonly { name: string }[]): string[] => roles.map(({ name }) => name);
@@ -472,17 +472,17 @@ function ofRoles(old: OldFacts, ours: OurFacts, { database }: ImportWish): Maybe
 }
 
 /** What blocks comes first. */
-export function judge(old: OldFacts, ours: OurFacts, wish: ImportWish): Finding[] {
+export function judge(old: OldFacts, ours: OurFacts, spec: ImportSpec): Finding[] {
   const ofOld = [
     ...ofServer(old),
-    ...ofRights(old, wish),
+    ...ofRights(old, spec),
     ...ofContents(old),
-    ...(wish.inFleet ? ofFleet(old.lists) : []),
+    ...(spec.inFleet ? ofFleet(old.lists) : []),
   ];
-  const isUpgrade = wish.upgradeOf !== undefined;
+  const isUpgrade = spec.upgradeOf !== undefined;
   const ofBoth = isUpgrade
     ? [judgeMixedOwners(old.owners, old.lists.codeOwners, ours.roles.mighty)]
-    : [...ofTarget(old, ours, wish), ...ofSettings(old, ours, wish), ...ofRoles(old, ours, wish)];
+    : [...ofTarget(old, ours, spec), ...ofSettings(old, ours, spec), ...ofRoles(old, ours, spec)];
   return [...ofOld, ...ofBoth]
     .filter((each) => each !== false)
     .flatMap((each) => (isUpgrade ? forUpgrade(each) : each))

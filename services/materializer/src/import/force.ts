@@ -13,7 +13,7 @@ import { routeSql } from "./route.ts";
 import { catchUpSequences } from "./sequences.ts";
 import type { Import } from "./sides.ts";
 
-const mostAnswerMs = 10_000;
+const maxAnswerMs = 10_000;
 
 const unreachable =
   /^E(CONNREFUSED|CONNRESET|CONNABORTED|PIPE|TIMEDOUT|(HOST|NET)(UNREACH|DOWN)|NOTFOUND|AI_AGAIN)$/;
@@ -39,14 +39,14 @@ type Absence = { readonly why: string; readonly isLost: boolean };
 
 /** Undefined: it commits. A server whose disk or synchronous standby hangs still answers reads. */
 export async function whyOldIsAway(it: Import, turn: Turn): Promise<Absence | undefined> {
-  const late = AbortSignal.timeout(mostAnswerMs);
+  const late = AbortSignal.timeout(maxAnswerMs);
   try {
     await withSession(it.old.server, AbortSignal.any([turn.signal, late]), mark);
     return undefined;
   } catch (error) {
     turn.signal.throwIfAborted();
     return late.aborted
-      ? { why: `${it.old.server.name} hasn't answered in ${mostAnswerMs / 1000} s`, isLost: true }
+      ? { why: `${it.old.server.name} hasn't answered in ${maxAnswerMs / 1000} s`, isLost: true }
       : { why: messageOf(error), isLost: showsLoss(error) };
   }
 }

@@ -19,12 +19,12 @@ const lookAgainMs = 100;
 /** A gateway asks twice a second. */
 const silentGatewayMs = 2_000;
 
-const locksOf = ({ wish }: Import) => importLocks(pg.escapeLiteral(wish.database));
+const locksOf = ({ spec }: Import) => importLocks(pg.escapeLiteral(spec.database));
 
 /** Makes a function that lists the transactions that gateways name, and the gateways that are silent. */
 function watchGateways(it: Import, meeting: pg.Client, serving: pg.Client): () => Promise<Holder[]> {
   // In a major upgrade the clients of PostgreSQL's own databases go with one of the imports.
-  const guided = it.wish.upgradeOf === undefined ? "" : ", 'postgres', 'template1'";
+  const guided = it.spec.upgradeOf === undefined ? "" : ", 'postgres', 'template1'";
   const transactionsOf = watchLocks(
     serving,
     `l.locktype = 'virtualxid' and l.pid = any($1) and a.datname in (current_database()${guided})`,

@@ -1,5 +1,5 @@
 /** What the user leaves on the old server. Sessions there carry the patterns in settings, which catalog.ts reads. */
-import type { ImportWish } from "@quorate/config/import-wish.ts";
+import type { ImportSpec } from "@quorate/config/internal/import-spec.ts";
 import pg from "pg";
 import {
   column,
@@ -10,7 +10,7 @@ import {
   mayBeLeftOut,
 } from "./catalog.ts";
 
-type Kind = keyof NonNullable<ImportWish["leftOut"]>;
+type Kind = keyof NonNullable<ImportSpec["leftOut"]>;
 
 /** Each gives the names that a pattern of its kind is matched against. */
 const namesSql: Readonly<Record<Kind, string>> = {
@@ -28,7 +28,7 @@ function regexOf(kind: Kind, patterns: readonly string[]): string {
   return patterns.length === 0 ? "" : `^(${alternatives.join("|")})$`;
 }
 
-export const leftOutSessionSql = ({ leftOut }: ImportWish): string =>
+export const leftOutSessionSql = ({ leftOut }: ImportSpec): string =>
   kinds
     .map(
       (kind) => `set quorate_left_out.${kind} = ${pg.escapeLiteral(regexOf(kind, leftOut?.[kind] ?? []))};`,
@@ -36,7 +36,7 @@ export const leftOutSessionSql = ({ leftOut }: ImportWish): string =>
     .join("");
 
 /** They are probably typing errors. */
-export async function readUnmatched(session: pg.Client, { leftOut }: ImportWish): Promise<string[]> {
+export async function readUnmatched(session: pg.Client, { leftOut }: ImportSpec): Promise<string[]> {
   const unmatched: string[] = [];
   for (const kind of kinds) {
     for (const pattern of leftOut?.[kind] ?? []) {

@@ -1,6 +1,6 @@
 /** Imports a database from any PostgreSQL while it is used (docs/import.md). Our side's record says which side serves. */
 import { codeOf, messageOf } from "@quorate/common";
-import { importWishSchema } from "@quorate/config/import-wish.ts";
+import { importSpecSchema } from "@quorate/config/internal/import-spec.ts";
 import { otherSide, type Side } from "@quorate/sharding/workflow.ts";
 import type pg from "pg";
 import { materializerErrors } from "../error-codes.ts";
@@ -48,7 +48,7 @@ export class ImportMover implements Mover {
 
   constructor(it: Import) {
     this.#it = it;
-    if (it.wish.upgradeOf === undefined) {
+    if (it.spec.upgradeOf === undefined) {
       this.force = (turn) => forceSwitch(this.#it, turn);
     }
   }
@@ -76,10 +76,10 @@ export class ImportMover implements Mover {
   async settle(turn: Turn): Promise<Settled> {
     const { forced, ...serving } = (await this.#serving(turn)) ?? { side: "old", since: 0 };
     if (forced !== undefined) {
-      this.renew({ ...this.#it.wish, oneWay: true });
+      this.renew({ ...this.#it.spec, oneWay: true });
       return { ...serving, isFinal: true, notes: forced };
     }
-    return serving.side === "new" && this.#it.wish.oneWay ? { ...serving, isFinal: true } : serving;
+    return serving.side === "new" && this.#it.spec.oneWay ? { ...serving, isFinal: true } : serving;
   }
 
   /** The other side was closed before `serving` was decided, so our side opens without the old server. */
@@ -88,7 +88,7 @@ export class ImportMover implements Mover {
     if (serving === "old" && (await this.#serving(turn)) === undefined) {
       throw materializerErrors.error(
         "sides_disagree",
-        `the database ${it.wish.database} here, or its schema ${it.schema}, is gone. If it was renamed, give it its name again. ` +
+        `the database ${it.spec.database} here, or its schema ${it.schema}, is gone. If it was renamed, give it its name again. ` +
           `Otherwise cancel the workflow: ${it.old.server.name} then serves with what it has`,
       );
     }
@@ -121,7 +121,7 @@ export class ImportMover implements Mover {
   }
 
   async accompany(from: Side, turn: Turn): Promise<void> {
-    if (from === "old" || !this.#it.wish.oneWay) {
+    if (from === "old" || !this.#it.spec.oneWay) {
       this.#sequences = new SequenceFollower(this.#it, from, turn);
       await this.#sequences.run();
     }
@@ -139,7 +139,7 @@ export class ImportMover implements Mover {
         throw materializerErrors.error("old_server_away", text, { cause });
       });
     }
-    if (from === "new" && it.wish.oneWay) {
+    if (from === "new" && it.spec.oneWay) {
       return [];
     }
     const lane = {
@@ -225,14 +225,14 @@ export class ImportMover implements Mover {
     );
   }
 
-  renew(wish: unknown): void {
-    this.#it = importOf(importWishSchema.parse(wish), this.#it);
+  renew(spec: unknown): void {
+    this.#it = importOf(importSpecSchema.parse(spec), this.#it);
   }
 
   async ready(to: Side, options: SwitchOptions, turn: Turn, catchUp?: () => Promise<void>): Promise<void> {
     const it = this.#it;
     const from = otherSide(to);
-    if (to === "old" && it.wish.oneWay) {
+    if (to === "old" && it.spec.oneWay) {
       const text =
         "the import was started with --one-way, so the old server lacks all writes since the switch";
       throw materializerErrors.error("sides_disagree", text);
@@ -244,7 +244,7 @@ export class ImportMover implements Mover {
         await checkAgreement(it, sessions, { from, accept: options.accept }, turn);
         await checkUnstreamed(it, sessions, from, options);
         await repeatRefreshes(it, sessions, from, turn, catchUp);
-        if (to === "new" && !it.wish.oneWay) {
+        if (to === "new" && !it.spec.oneWay) {
           await publish(here, it.schema, (await readRecord(it, here, "tables")).tables, turn);
         }
         turn.doing("putting triggers on the tables");
@@ -314,7 +314,7 @@ export class ImportMover implements Mover {
       if (!(await hasAccounts(it, postgres))) {
         return [];
       }
-      return (await hasDatabase(postgres, it.wish.database))
+      return (await hasDatabase(postgres, it.spec.database))
         ? [it.old.server, it.new.server]
         : [it.old.server];
     });
@@ -325,5 +325,5 @@ export class ImportMover implements Mover {
   }
 }
 
-export const importMover = (wish: unknown, surroundings: ImportSurroundings): Mover =>
-  new ImportMover(importOf(importWishSchema.parse(wish), surroundings));
+export const importMover = (spec: unknown, surroundings: ImportSurroundings): Mover =>
+  new ImportMover(importOf(importSpecSchema.parse(spec), surroundings));

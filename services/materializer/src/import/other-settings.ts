@@ -1,5 +1,5 @@
 /** The old server's settings that an import leaves behind, so that its check can name them. */
-import type { ImportWish } from "@quorate/config/import-wish.ts";
+import type { ImportSpec } from "@quorate/config/internal/import-spec.ts";
 import pg from "pg";
 import { readFileSettings, readOwnSettings } from "../own-settings.ts";
 import { about, type Maybe, warns } from "./finding.ts";
@@ -81,7 +81,7 @@ export function judgeOtherSettings(
   { hasReadFiles }: OtherSettings,
   left: LeftSettings,
   { unknown }: SettingsPlan,
-  { database, source }: ImportWish,
+  { database, source }: ImportSpec,
 ): Maybe[] {
   const all = [...unknown.map((each) => ({ ...each, isOfSessions: true })), ...left];
   const mendOf = ({ name, value, isOfSessions }: OtherSetting): string => {

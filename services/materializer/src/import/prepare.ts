@@ -20,7 +20,7 @@ import { readRefreshes } from "./unstreamed.ts";
 
 async function checkAndMakeAccounts(it: Import, session: pg.Client, turn: Turn): Promise<void> {
   turn.doing("checking the old server");
-  const { report, facts } = await checkImport(it.wish, it.own, turn.signal);
+  const { report, facts } = await checkImport(it.spec, it.own, turn.signal);
   const blocking = report.findings.filter(({ level }) => level === "blocks");
   if (facts === undefined || blocking.length > 0) {
     throw materializerErrors.error("import_blocked", blocking.map(({ text }) => text).join(" "));

@@ -15,8 +15,8 @@ import type { Import } from "./sides.ts";
 
 const { escapeIdentifier: quoted, escapeLiteral: literal } = pg;
 
-const setSql = ({ wish }: Import, name: string, value: string): string =>
-  `alter database ${quoted(wish.database)} set ${name} = ${literal(value)}`;
+const setSql = ({ spec }: Import, name: string, value: string): string =>
+  `alter database ${quoted(spec.database)} set ${name} = ${literal(value)}`;
 
 /** Before the serving side is closed. It runs in our database. */
 export const closingSql = `do $$ begin
@@ -31,14 +31,14 @@ export const openedSql = `set local lock_timeout = 100; do $$ begin
 export const routeSql = (it: Import, side: Side): string => setSql(it, importSettings.serves, side);
 
 /** From then on gateways treat the database like any other. */
-export const endRouteSql = ({ wish }: Import): string =>
+export const endRouteSql = ({ spec }: Import): string =>
   Object.values(importSettings)
-    .map((name) => `alter database ${quoted(wish.database)} reset ${name}`)
+    .map((name) => `alter database ${quoted(spec.database)} reset ${name}`)
     .join("; ");
 
 /** `session` is on our side, in any database. */
-export async function hasRoute({ wish }: Import, session: pg.Client): Promise<boolean> {
-  const sql = `select where ${importSettingSql("serves", literal(wish.database))} is not null`;
+export async function hasRoute({ spec }: Import, session: pg.Client): Promise<boolean> {
+  const sql = `select where ${importSettingSql("serves", literal(spec.database))} is not null`;
   return (await column(session, sql)).length > 0;
 }
 
@@ -51,22 +51,22 @@ async function typeIds(session: pg.Client): Promise<Map<string, number>> {
 
 /** Both sides have their types. A gateway looks only when it connects, so earlier connections must end. */
 export async function beginRoute(it: Import, here: pg.Client, there: pg.Client, turn: Turn): Promise<void> {
-  const { host, port, database, rootCert: ca } = it.wish.source;
+  const { host, port, database, rootCert: ca } = it.spec.source;
   const ours = await typeIds(here);
   const types = [...(await typeIds(there))].flatMap(([name, id]): OldServer["types"] => {
     const our = ours.get(name);
     return our === undefined ? [] : [[id, our]];
   });
-  const tls = (await it.old.server.address()).ssl ? { checks: tlsChecks(it.wish), ca } : undefined;
+  const tls = (await it.old.server.address()).ssl ? { checks: tlsChecks(it.spec), ca } : undefined;
   const oldServer = JSON.stringify({
     host,
     port,
     database,
     tls,
     types,
-    sidecars: it.wish.upgradeOf,
+    sidecars: it.spec.upgradeOf,
     shards:
-      it.wish.shards && Object.fromEntries(it.wish.shards.slice(1).map(({ name, nodes }) => [name, nodes])),
+      it.spec.shards && Object.fromEntries(it.spec.shards.slice(1).map(({ name, nodes }) => [name, nodes])),
   } satisfies OldServer);
   const [identifier] = await column(here, "select system_identifier::text from pg_control_system()");
   const sets = [

@@ -21,9 +21,9 @@ import type { Import, Sessions } from "./sides.ts";
 
 const followEveryMs = 1_000;
 /** Otherwise a server that hangs would look like one that has no changes. */
-const mostSilenceMs = 30_000;
+const maxSilenceMs = 30_000;
 /** Each is locked until the statement ends. */
-const mostInStatement = 500;
+const maxInStatement = 500;
 /** A migration has locked or dropped a sequence. The next round does the work. */
 const passingErrors = /^(55P03|40P01|42P01|XX000)$/;
 /** For what a sequence may have given out since it was last read. */
@@ -78,7 +78,7 @@ export function setSequencesSql(all: readonly Value[], drawn: readonly Drawn[]):
 const lastValuesSql = `select oid::text, name, pg_sequence_last_value(oid)::text as value from (
   select oid, name from ${relations} c
   where case when relkind = 'S' and oid > $1 then has_sequence_privilege(oid, 'select, usage') end
-  order by oid limit ${mostInStatement}) c order by c.oid`;
+  order by oid limit ${maxInStatement}) c order by c.oid`;
 
 /** Whatever doesn't fit is a changed definition, and stops a switch. */
 function followSql(it: Import, changed: ReadonlyMap<string, string>, noticesDraws: boolean): string {
@@ -130,7 +130,7 @@ export class SequenceFollower {
     this.#noticesDraws ??= this.#from === "new" && (await this.#beginToNotice(signal));
     for (let after: string | undefined = "0"; after !== undefined; ) {
       const rows: LastValue[] = await this.#read(source, after);
-      after = rows[mostInStatement - 1]?.oid;
+      after = rows[maxInStatement - 1]?.oid;
       const changed = new Map<string, string>(
         rows.flatMap(({ name, value }) =>
           value === null || value === this.#written.get(name) ? [] : [[name, value]],
@@ -161,7 +161,7 @@ export class SequenceFollower {
   }
 
   async #read(source: pg.Client, after: string): Promise<LastValue[]> {
-    const query = { text: lastValuesSql, values: [after], query_timeout: mostSilenceMs };
+    const query = { text: lastValuesSql, values: [after], query_timeout: maxSilenceMs };
     try {
       return (await source.query<LastValue>(query)).rows;
     } catch (cause) {

@@ -5,7 +5,7 @@
  */
 import { isDeepStrictEqual } from "node:util";
 import { codeOf, messageOf, sleep } from "@quorate/common";
-import type { ImportWish } from "@quorate/config/import-wish.ts";
+import type { ImportSpec } from "@quorate/config/internal/import-spec.ts";
 import type { MapVersion } from "@quorate/sharding/internal/shard-map-copy.ts";
 import { asPlainOption } from "@quorate/sharding/internal/sharding-extension.ts";
 import { otherSide, type Side } from "@quorate/sharding/workflow.ts";
@@ -18,7 +18,7 @@ import { column } from "./catalog.ts";
 import { ImportMover } from "./mover.ts";
 import { checkMaps, loadMaps, type Parts, raiseMaps, readMapVersion } from "./shard-maps.ts";
 import { type Import, importOf } from "./sides.ts";
-import { oldServer, wishAt } from "./source.ts";
+import { oldServer, specAt } from "./source.ts";
 
 /** `asShard`: for sessions that see the map. */
 export type Part = { readonly it: Import; readonly asShard: Readonly<Record<Side, Server>> };
@@ -188,9 +188,9 @@ export class ShardsMover implements Mover {
   }
 }
 
-export function shardsMover(wish: ImportWish, around: Surroundings): Mover {
-  const parts = (wish.shards ?? []).map(({ name, nodes }, at): Part => {
-    const own = { ...wishAt(wish, nodes[0] ?? wish.source), upgradeOf: nodes };
+export function shardsMover(spec: ImportSpec, around: Surroundings): Mover {
+  const parts = (spec.shards ?? []).map(({ name, nodes }, at): Part => {
+    const own = { ...specAt(spec, nodes[0] ?? spec.source), upgradeOf: nodes };
     const it = importOf(
       { ...own, source: { ...own.source, options: asPlainOption } },
       {
@@ -199,7 +199,7 @@ export function shardsMover(wish: ImportWish, around: Surroundings): Mover {
         part: { shard: name, isHome: at === 0 },
       },
     );
-    return { it, asShard: { old: oldServer(own, name), new: around.shard(name, wish.database) } };
+    return { it, asShard: { old: oldServer(own, name), new: around.shard(name, spec.database) } };
   });
   return new ShardsMover(parts);
 }

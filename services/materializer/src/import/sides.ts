@@ -1,5 +1,5 @@
 /** The two sides of an import. Each has a schema of the import's own, with its gate and its ledger. */
-import type { ImportWish } from "@quorate/config/import-wish.ts";
+import type { ImportSpec } from "@quorate/config/internal/import-spec.ts";
 import type { Side } from "@quorate/sharding/workflow.ts";
 import type pg from "pg";
 import type { Surroundings } from "../mover.ts";
@@ -16,27 +16,27 @@ export type ImportSurroundings = Omit<Surroundings, "shard"> & {
 
 export type Import = ImportSurroundings &
   Readonly<Record<Side, { readonly server: Server; readonly gate: Gate }>> & {
-    readonly wish: ImportWish;
+    readonly spec: ImportSpec;
     /** Also the name of its publications and triggers. It needs no quotes. */
     readonly schema: string;
   };
 
 export type Sessions = Readonly<Record<Side, pg.Client>>;
 
-export function importOf(wish: ImportWish, surroundings: ImportSurroundings): Import {
+export function importOf(spec: ImportSpec, surroundings: ImportSurroundings): Import {
   const schema = `${ownPrefix}${surroundings.id}`;
-  const server = oldServer(wish, surroundings.part?.shard);
-  const here = wish.address === undefined ? `, as ${wish.database}` : ` at ${wish.address}/${wish.database}`;
-  const moved = wish.upgradeOf
+  const server = oldServer(spec, surroundings.part?.shard);
+  const here = spec.address === undefined ? `, as ${spec.database}` : ` at ${spec.address}/${spec.database}`;
+  const moved = spec.upgradeOf
     ? "this database has been upgraded, and takes no writes here: connect to a gateway"
     : `this database has moved to Quorate${here}, and takes no writes here`;
   const isCopy = `this is a copy that takes no writes before "quorate workflow switch": the database is at ${server.name}`;
   return {
     ...surroundings,
-    wish,
+    spec,
     schema,
-    old: { server, gate: new Gate(schema, wish.source.user, moved) },
-    new: { server: surroundings.own(wish.database), gate: new Gate(schema, "postgres", isCopy) },
+    old: { server, gate: new Gate(schema, spec.source.user, moved) },
+    new: { server: surroundings.own(spec.database), gate: new Gate(schema, "postgres", isCopy) },
   };
 }
 

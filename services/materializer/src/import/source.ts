@@ -5,7 +5,7 @@ import path from "node:path";
 import { rootCertificates } from "node:tls";
 import { hostPort } from "@quorate/common";
 import { loginConfig, wantsOtherKind } from "@quorate/common/internal/source-login.ts";
-import type { ImportWish } from "@quorate/config/import-wish.ts";
+import type { ImportSpec } from "@quorate/config/internal/import-spec.ts";
 import pg from "pg";
 import { formerLeader } from "../leaders.ts";
 import { clientConfig, type Server } from "../server.ts";
@@ -29,18 +29,18 @@ async function admits(name: string, config: pg.ClientConfig): Promise<boolean> {
 }
 
 /** With the old server at this address. */
-export function wishAt(wish: ImportWish, { host, port }: { host: string; port: number }): ImportWish {
-  return { ...wish, source: { ...wish.source, host, port } };
+export function specAt(spec: ImportSpec, { host, port }: { host: string; port: number }): ImportSpec {
+  return { ...spec, source: { ...spec.source, host, port } };
 }
 
 /** `shard`: whose nodes the wish names. */
-export function oldServer(wish: ImportWish, shard?: string): Server {
-  const { host, port, database, sslmode } = wish.source;
+export function oldServer(spec: ImportSpec, shard?: string): Server {
+  const { host, port, database, sslmode } = spec.source;
   const name = `${hostPort(host, port)}/${database}`;
   const triesTls = sslmode !== "disable" && sslmode !== "allow";
-  if (wish.upgradeOf !== undefined) {
-    const nodes = wish.upgradeOf.map((node) => ({
-      config: loginConfig(wishAt(wish, node), triesTls),
+  if (spec.upgradeOf !== undefined) {
+    const nodes = spec.upgradeOf.map((node) => ({
+      config: loginConfig(specAt(spec, node), triesTls),
       sidecar: hostPort(node.host, node.grpcPort),
     }));
     return formerLeader(`the old ${shard ?? "cluster"}'s ${database}`, nodes, shard);
@@ -49,10 +49,10 @@ export function oldServer(wish: ImportWish, shard?: string): Server {
   return {
     name,
     isOurs: false,
-    sessionSql: leftOutSessionSql(wish),
+    sessionSql: leftOutSessionSql(spec),
     async address() {
-      usesTls ??= (await admits(name, loginConfig(wish, triesTls))) ? triesTls : !triesTls;
-      return loginConfig(wish, usesTls);
+      usesTls ??= (await admits(name, loginConfig(spec, triesTls))) ? triesTls : !triesTls;
+      return loginConfig(spec, usesTls);
     },
   };
 }
@@ -81,7 +81,7 @@ export async function ownEnvironment(server: Server): Promise<Record<string, str
 
 /** Arguments would show in `ps`. `directory` is private, and takes the files. */
 export async function libpqEnvironment(
-  { source, secret }: ImportWish,
+  { source, secret }: ImportSpec,
   directory: string,
 ): Promise<Record<string, string | undefined>> {
   const file = async (name: string, text: string | undefined): Promise<string> => {

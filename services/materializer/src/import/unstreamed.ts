@@ -15,7 +15,7 @@ import { readAgreed, rememberAgreed } from "./record.ts";
 import type { Import, Sessions } from "./sides.ts";
 
 /** They are copied in the pause. */
-const mostUnloggedMb = 16;
+const maxUnloggedMb = 16;
 
 type View = { readonly name: string; readonly mark: string; readonly isPopulated: boolean };
 
@@ -125,14 +125,14 @@ async function readUnlogged(session: pg.Client): Promise<Unlogged[]> {
 }
 
 const fit = (tables: readonly Unlogged[]): boolean =>
-  tables.reduce((sum, { mb }) => sum + mb, 0) <= mostUnloggedMb;
+  tables.reduce((sum, { mb }) => sum + mb, 0) <= maxUnloggedMb;
 
 function lossOfUnlogged(tables: readonly Unlogged[], from: Side): Loss | undefined {
   const largest = tables.toSorted((a, b) => b.mb - a.mb).map(({ name }) => name);
   return fit(tables)
     ? undefined
     : {
-        what: `unlogged tables have more than the ${mostUnloggedMb} MB that a switch copies: ${listed(largest)}`,
+        what: `unlogged tables have more than the ${maxUnloggedMb} MB that a switch copies: ${listed(largest)}`,
         advice: "Truncate them, or add --uncompared: they then arrive empty",
         effect: `All of them arrive empty. Copy their rows from the ${from} side before you switch back, which empties them there`,
       };
@@ -195,7 +195,7 @@ export async function checkUnstreamed(
   options: Accepting,
 ): Promise<void> {
   refuseOrAccept(options, lossOfUnlogged(await readUnlogged(sessions[from]), from));
-  if (it.wish.upgradeOf === undefined) {
+  if (it.spec.upgradeOf === undefined) {
     await checkLoss(options, "the tables of extensions", async () => {
       const [old, ours] = await Promise.all([
         readExtensionRows(sessions.old),

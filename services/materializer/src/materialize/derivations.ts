@@ -12,7 +12,7 @@ import { tallyColumn, termsOf, valueTermsOf } from "./tally.ts";
 
 const gathered = "pg_temp.quorate_gathered";
 /** Of a row's text, in a comparison's examples. */
-const mostKeyLength = 200;
+const maxKeyLength = 200;
 
 const textOf = (values: string): string => `row(${values})::text collate "C"`;
 const hashOf = (text: string, seed = 0): string => `hashtextextended(${text}, ${seed})`;
@@ -40,7 +40,7 @@ type Shape = Pick<Derivation, "chunk" | "digestOfSource" | "digestOfTarget"> & {
 function copyShape({ target, where }: Definition, { computed, given, stored, match }: Values): Shape {
   const table = sqlName(target);
   const digest = (values: string, rows: string): string =>
-    `select left(text, ${mostKeyLength}) as key, ${hashOf("text")} as hash, 1 as weight
+    `select left(text, ${maxKeyLength}) as key, ${hashOf("text")} as hash, 1 as weight
      from (select ${textOf(values)} as text from ${rows} r) d`;
   const wanted = (rows: string): string => `(select ${computed} from ${rows} s where ${where})`;
   return {
@@ -72,7 +72,7 @@ function groupShape(definition: Definition, { computed, given, stored, match }: 
      from ${rows} s where ${where} group by ${groups}`;
   // The hash is linear in the tally, so the parts that several sources have of a group add up.
   const digest = (values: string, tally: string, rows: string): string =>
-    `select left(text, ${mostKeyLength}) as key, tally[1] as weight,
+    `select left(text, ${maxKeyLength}) as key, tally[1] as weight,
        ${valueTermsOf(definition)
          .map((_, at) => `tally[${at + 1}] * ${hashOf("text", at)}`)
          .join(" + ")} as hash

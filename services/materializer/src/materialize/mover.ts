@@ -16,7 +16,7 @@ import { type Definition, ownName } from "./definition.ts";
 import { derivationOf } from "./derivations.ts";
 import { addExtension, dropObjects, holdSource, makeObjects, setWhole, storedDefinition } from "./objects.ts";
 
-const wishSchema = z.object({
+const specSchema = z.object({
   database: z.string(),
   table: z.string(),
   query: z.string(),
@@ -42,18 +42,18 @@ function explained(error: unknown): unknown {
 type Route = { readonly from: Server; readonly to: Server } & Pick<TablePlan, "filter">;
 
 class MaterializeMover implements Mover {
-  readonly #wish: z.infer<typeof wishSchema>;
+  readonly #spec: z.infer<typeof specSchema>;
   readonly #around: Surroundings;
   readonly #own: Server;
 
-  constructor(wish: unknown, around: Surroundings) {
-    this.#wish = wishSchema.parse(wish);
+  constructor(spec: unknown, around: Surroundings) {
+    this.#spec = specSchema.parse(spec);
     this.#around = around;
-    this.#own = around.own(this.#wish.database);
+    this.#own = around.own(this.#spec.database);
   }
 
   #shard(name: ShardName): Server {
-    return this.#around.shard(name, this.#wish.database);
+    return this.#around.shard(name, this.#spec.database);
   }
 
   #define(turn: Turn, change: (home: pg.Client, onEach: OnEach) => Promise<boolean>): Promise<void> {
@@ -64,7 +64,7 @@ class MaterializeMover implements Mover {
 
   prepare(turn: Turn): Promise<void> {
     const { id } = this.#around;
-    const { table, query, key, shard } = this.#wish;
+    const { table, query, key, shard } = this.#spec;
     return this.#define(turn, async (home, onEach) => {
       if ((await storedDefinition(home, id)) !== undefined) {
         return false;
@@ -117,7 +117,7 @@ class MaterializeMover implements Mover {
       const definition = await storedDefinition(home, this.#around.id);
       if (definition === undefined) {
         throw refused(
-          `database "${this.#wish.database}" knows nothing of this materialised table. Cancel the workflow.`,
+          `database "${this.#spec.database}" knows nothing of this materialised table. Cancel the workflow.`,
         );
       }
       return { definition, routes: await this.#routes(home, definition) };
@@ -196,5 +196,5 @@ class MaterializeMover implements Mover {
   }
 }
 
-export const materializeMover = (wish: unknown, around: Surroundings): Mover =>
-  new MaterializeMover(wish, around);
+export const materializeMover = (spec: unknown, around: Surroundings): Mover =>
+  new MaterializeMover(spec, around);

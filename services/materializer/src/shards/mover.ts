@@ -46,9 +46,9 @@ type Needs = { readonly needsShards: boolean };
 const hasShadows = async (session: pg.Client): Promise<boolean> =>
   (await session.query(hasShadowsSql)).rowCount === 1;
 
-const mostLockTries = 30;
+const maxLockTries = 30;
 const betweenLockTriesMs = 500;
-const mostLooksForObstacles = 10;
+const maxLooksForObstacles = 10;
 const betweenLooksMs = 200;
 
 const calledSql = `select sum(hashtextextended(text, 0))::text as stamp from (
@@ -137,7 +137,7 @@ class ShardMover implements Mover {
         await session.query("commit");
         return result;
       } catch (error) {
-        if (!/^(55P03|40P01)$/.test(codeOf(error) ?? "") || tries === mostLockTries) {
+        if (!/^(55P03|40P01)$/.test(codeOf(error) ?? "") || tries === maxLockTries) {
           throw asRefusal(error);
         }
         await session.query("rollback");
@@ -304,7 +304,7 @@ class ShardMover implements Mover {
       if (obstacles === "") {
         return;
       }
-      if (looks === mostLooksForObstacles) {
+      if (looks === maxLooksForObstacles) {
         throw materializerErrors.error("held_up", `the pause would be long: ${obstacles}`);
       }
       turn.doing(`waiting: ${obstacles}`);

@@ -11,7 +11,7 @@ const names = z.array(z.string());
 /** Functions that are not to be checked. */
 const despite = names.optional();
 
-const wishSchema = z.strictObject({
+const specSchema = z.strictObject({
   database: z.string(),
   change: z.discriminatedUnion("action", [
     z.strictObject({ action: z.literal("split"), shard: z.string(), into: names, despite }),
@@ -27,8 +27,8 @@ const wishSchema = z.strictObject({
   ]),
 });
 
-export function reshardMover(wish: unknown, surroundings: Surroundings): Mover {
-  const { database, change } = wishSchema.parse(wish);
+export function reshardMover(spec: unknown, surroundings: Surroundings): Mover {
+  const { database, change } = specSchema.parse(spec);
   return shardMover(surroundings, database, async (home) => {
     const before = await rangesOf(home);
     const chosen = chooseRanges(before, await shardsOf(home), change, await keyTypesOf(home));

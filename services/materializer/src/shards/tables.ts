@@ -23,13 +23,13 @@ const planBy =
     return { tables: rows[0].tables, ranges: { old: ranges, new: ranges } };
   };
 
-export function moveMover(wish: unknown, around: Surroundings): Mover {
-  const { database, tables } = moveSchema.parse(wish);
+export function moveMover(spec: unknown, around: Surroundings): Mover {
+  const { database, tables } = moveSchema.parse(spec);
   return shardMover(around, database, planBy("quorate.plan_move($1)", JSON.stringify(tables)));
 }
 
-export function alterMover(wish: unknown, around: Surroundings): Mover {
-  const { database, table, changes, back, isOneWay } = alterSchema.parse(wish);
+export function alterMover(spec: unknown, around: Surroundings): Mover {
+  const { database, table, changes, back, isOneWay } = alterSchema.parse(spec);
   return shardMover(
     around,
     database,

@@ -14,9 +14,9 @@ const lateShare = 0.01;
 /** Of the time that the same share of commits exceeds while the copy rests. */
 const lateFactor = 1.4;
 const firstBytesPerSecond = 16 << 20;
-const leastBytesPerSecond = 4 << 20;
+const minBytesPerSecond = 4 << 20;
 /** More than a stream can copy. From a higher rate it would take too many late commits to come down. */
-const mostBytesPerSecond = 1 << 30;
+const maxBytesPerSecond = 1 << 30;
 
 export class Brake {
   readonly #sinceMs: number;
@@ -47,7 +47,7 @@ export class Brake {
     const usualMs = slowest[Math.floor(slowest.length * lateShare)];
     this.#lateMs = usualMs === undefined ? this.#lateMs : lateFactor * usualMs;
     const rate = this.#bytesPerSecond * 2 ** (tookMs > this.#lateMs ? -1 : lateShare / (1 - lateShare));
-    this.#bytesPerSecond = Math.min(mostBytesPerSecond, Math.max(leastBytesPerSecond, rate));
+    this.#bytesPerSecond = Math.min(maxBytesPerSecond, Math.max(minBytesPerSecond, rate));
   }
 
   /** As a throttle's. */

@@ -19,7 +19,7 @@ export type News = Message | { readonly kind: "passed"; readonly lsn: Lsn };
 /** Our own servers hang up after 5 s. */
 const reportMs = 1_000;
 const silenceMs = 180_000;
-const mostQueuedBytes = 4 << 20;
+const maxQueuedBytes = 4 << 20;
 
 export class Changes {
   #service: LogicalReplicationService | undefined;
@@ -89,7 +89,7 @@ export class Changes {
   #hear(news: News): void {
     this.#queue.push(news);
     this.#queuedBytes += "bytes" in news ? news.bytes + 64 : 64;
-    if (this.#queuedBytes > mostQueuedBytes) {
+    if (this.#queuedBytes > maxQueuedBytes) {
       this.#socket?.pause();
     }
     this.#wake?.();

@@ -46,8 +46,8 @@ type Part = {
 export type Pairing = { readonly table: Table; readonly target: Part; readonly sources: Part[] };
 
 const buckets = 4096;
-const mostExamples = 10;
-const mostPlainBytes = 1 << 20;
+const maxExamples = 10;
+const maxPlainBytes = 1 << 20;
 /** The planner expects a bucket for each row. It would sort the whole table in files, and hash it in one process. */
 const sumWhileReading = "set local enable_sort = off; set local parallel_tuple_cost = 0;";
 
@@ -92,7 +92,7 @@ export async function takePairings(streams: readonly Stream[], signal: AbortSign
 function shortened(value: string, type: string | undefined, isSameEncoding: boolean): string {
   const hash = type === "bytea" ? `sha256(${value})` : `sha256(convert_to(${value}, 'UTF8'))::text`;
   return type === "bytea" || (type === "text" && isSameEncoding)
-    ? `case when octet_length(${value}) > ${mostPlainBytes} then ${hash} else ${value} end`
+    ? `case when octet_length(${value}) > ${maxPlainBytes} then ${hash} else ${value} end`
     : value;
 }
 
@@ -240,13 +240,13 @@ export async function compare(
       // Few enough of a large table's buckets to hold their keys in memory.
       const looked = Math.max(
         1,
-        Math.min(mostExamples, Math.floor((1e6 * buckets) / (sourceRows + targetRows))),
+        Math.min(maxExamples, Math.floor((1e6 * buckets) / (sourceRows + targetRows))),
       );
       const some = open.slice(0, looked).map(([bucket]) => bucket);
       // Without a key it is the whole row.
       const shortKey = `(case when length(key) > 200 then left(key, 200) || sha256(convert_to(key, 'UTF8'))::text else key end)`;
       const keys = await balance(pairing, sumsBy(shortKey, `bucket in (${some})`));
-      const examples = keys.open.slice(0, mostExamples).map(([key, { rows }]) => ({
+      const examples = keys.open.slice(0, maxExamples).map(([key, { rows }]) => ({
         key: key.slice(0, 200),
         is: rows > 0 ? ("missing" as const) : rows < 0 ? ("extra" as const) : ("different" as const),
       }));

@@ -37,7 +37,7 @@ const commitEveryMs = 10;
 const lookAgainMs = 500;
 
 /** Of the WAL that a source keeps for a slot. The copy itself writes some, if a target is on the same server. */
-const mostHeldShare = 1 / 3;
+const maxHeldShare = 1 / 3;
 
 const isComplete = (copied: Copied | undefined): boolean => copied !== undefined && copied.upTo === undefined;
 
@@ -177,11 +177,11 @@ export class Copier {
   /** The stream stands still while chunks are copied. The result says whether it may do so for one more. */
   async #beginRound(signal: AbortSignal): Promise<() => Promise<boolean>> {
     const { source, name } = this.#stream;
-    if (await holdsMore(source, name, mostHeldShare / 2)) {
+    if (await holdsMore(source, name, maxHeldShare / 2)) {
       await releaseLog(source, name, positionOf(this.#stream) as Lsn, signal);
     }
     const untilMs = performance.now() + this.#limits.snapshotMs;
-    return async () => performance.now() <= untilMs && !(await holdsMore(source, name, mostHeldShare));
+    return async () => performance.now() <= untilMs && !(await holdsMore(source, name, maxHeldShare));
   }
 
   /** Until the signal. */

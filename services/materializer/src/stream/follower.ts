@@ -16,7 +16,7 @@ import { endOfLog, type Lane, positionOf, type Stream, tablesOf } from "./stream
 import type { Table } from "./tables.ts";
 
 /** More changes than this are written before their transaction has ended. */
-const mostHeldBytes = 4 << 20;
+const maxHeldBytes = 4 << 20;
 /** Changes gather so long, unless somebody waits for them. It adds to the pause of a switch. */
 const gatherMs = 25;
 /** How often a lane without changes notes its position, so that the source can forget its log. */
@@ -123,13 +123,13 @@ export class Follower {
         if (work !== undefined) {
           await work;
         }
-        if (this.#open === undefined && (news === last || this.#heldBytes > mostHeldBytes / 2)) {
+        if (this.#open === undefined && (news === last || this.#heldBytes > maxHeldBytes / 2)) {
           await this.#commit(performance.now() - this.#notedMs > idleMs);
           changes.confirm(positionOf(this.#stream) as Lsn);
-        } else if (this.#heldBytes > mostHeldBytes) {
+        } else if (this.#heldBytes > maxHeldBytes) {
           await this.#writeAll();
           for (const { pump, writer } of this.#stream.lanes) {
-            pump.sent(writer.isOpen ? mostHeldBytes : 0);
+            pump.sent(writer.isOpen ? maxHeldBytes : 0);
           }
         }
       }
@@ -167,7 +167,7 @@ export class Follower {
         return undefined;
       default:
         // With others, a large row could exceed the size of a statement.
-        if (news.bytes > mostHeldBytes) {
+        if (news.bytes > maxHeldBytes) {
           return this.#writeAll().then(() => this.#change(news));
         }
         this.#change(news);

@@ -7,10 +7,10 @@ import { nameList, type Table } from "./tables.ts";
 type Source = Table["source"];
 
 /** Compression can make 1 GB so small. */
-const leastStoredBytes = 1 << 20;
+const minStoredBytes = 1 << 20;
 /** An update may be sent with its old row. */
-const leastTextBytes = 500_000_000;
-const mostCandidates = 10;
+const minTextBytes = 500_000_000;
+const maxCandidates = 10;
 const byteaType = 17;
 
 export function isTooLarge(error: unknown): boolean {
@@ -35,10 +35,10 @@ async function rowIn(
   const label = key.length > 0 ? key : [{ name: "ctid" }];
   const { rows } = await client.query<{ place: string; key: string }>(
     `select t.ctid as place, left(row(${nameList(label)})::text, 200) as key from only ${name} t
-     where ${size} > ${leastStoredBytes} order by (${size}) + 0 desc limit ${mostCandidates}`,
+     where ${size} > ${minStoredBytes} order by (${size}) + 0 desc limit ${maxCandidates}`,
   );
   for (const row of rows) {
-    const sql = `select from only ${name} where ctid = $1 and octet_length(row(${nameList(columns)})::text) > ${leastTextBytes}`;
+    const sql = `select from only ${name} where ctid = $1 and octet_length(row(${nameList(columns)})::text) > ${minTextBytes}`;
     const isLarge = await client.query(sql, [row.place]).then(
       ({ rowCount }) => rowCount === 1,
       (error: unknown) => isTooLarge(error) || Promise.reject(error),
@@ -61,7 +61,7 @@ export async function describeLargeRow(
     await client.query("set statement_timeout = '5min'");
     const { rows } = await client.query<{ id: number }>(
       "select oid as id from pg_class where oid = any ($1) and pg_relation_size(reltoastrelid) > $2 order by pg_relation_size(oid)",
-      [tables.map(({ id }) => id), leastStoredBytes],
+      [tables.map(({ id }) => id), minStoredBytes],
     );
     const suspects = rows.flatMap(({ id }) => tables.find((table) => table.id === id) ?? []);
     for (const table of suspects) {

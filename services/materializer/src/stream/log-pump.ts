@@ -8,7 +8,7 @@ import { mark } from "./slots.ts";
 /** Less than the log's buffers have by default. */
 const flushBytes = 2 << 20;
 /** Then it gives its connection back. */
-const mostIdleMs = 1_000;
+const maxIdleMs = 1_000;
 
 export class LogPump {
   readonly #server: Server;
@@ -48,7 +48,7 @@ export class LogPump {
 
   #fillsSoon(): Promise<boolean> {
     return new Promise((resolve) => {
-      const idle = setTimeout(resolve, mostIdleMs, false).unref();
+      const idle = setTimeout(resolve, maxIdleMs, false).unref();
       this.#wake = () => {
         clearTimeout(idle);
         resolve(true);

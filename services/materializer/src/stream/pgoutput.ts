@@ -4,7 +4,7 @@ import type { Lsn } from "./lsn.ts";
 import type { TableName } from "./plan.ts";
 
 /** A value can have 1 GB, and a string only half of that. Even the most columns of this size fit into one string. */
-const mostStringBytes = 32 << 10;
+const maxStringBytes = 32 << 10;
 
 /**
  * A string has one character for each byte of UTF-8. Longer values, and only they, are buffers. Undefined: a large value
@@ -50,7 +50,7 @@ class Reader {
 
   constructor(bytes: Buffer) {
     this.#bytes = bytes;
-    this.#text = bytes.length > mostStringBytes ? undefined : bytes.toString("latin1");
+    this.#text = bytes.length > maxStringBytes ? undefined : bytes.toString("latin1");
   }
 
   letter(): string {
@@ -71,7 +71,7 @@ class Reader {
   #value(length: number): Value {
     const from = this.at;
     this.at += length;
-    return length > mostStringBytes
+    return length > maxStringBytes
       ? Buffer.copyBytesFrom(this.#bytes, from, length)
       : (this.#text?.slice(from, this.at) ?? this.#bytes.toString("latin1", from, this.at));
   }

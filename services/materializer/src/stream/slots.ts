@@ -26,9 +26,9 @@ export async function spreadSlot(
   server: Server,
   source: Session,
   name: string,
-  { mostMs, signal }: { mostMs: number; signal: AbortSignal },
+  { maxMs, signal }: { maxMs: number; signal: AbortSignal },
 ): Promise<boolean> {
-  const deadlineMs = performance.now() + mostMs;
+  const deadlineMs = performance.now() + maxMs;
   while ((await server.followerLacks?.(name)) === true) {
     if (performance.now() > deadlineMs) {
       return false;

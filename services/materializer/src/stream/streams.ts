@@ -54,11 +54,11 @@ type Following = {
 };
 
 /** An hour of looks, at one a second. */
-const mostLooks = 3_600;
+const maxLooks = 3_600;
 /** For followers to copy a slot. A copy begins without them then, and a switch is refused. */
 const firstSpreadMs = 2_000;
-const mostSpreadMs = 20_000;
-const mostStandingMs = 2_000;
+const maxSpreadMs = 20_000;
+const maxStandingMs = 2_000;
 
 export class Streams {
   readonly #streams: readonly Stream[];
@@ -135,7 +135,7 @@ export class Streams {
       doing(`making a slot on ${plan.source.name}, which waits for its open transactions`);
       await dropSlot(source, name, signal);
       await createSlot(source, name);
-      await spreadSlot(plan.source, source, name, { mostMs: firstSpreadMs, signal });
+      await spreadSlot(plan.source, source, name, { maxMs: firstSpreadMs, signal });
     }
   }
 
@@ -143,7 +143,7 @@ export class Streams {
   async #spreadSlot({ source, name, plan }: Stream): Promise<void> {
     const { signal, doing } = this.#options.turn;
     doing(`waiting for the followers of ${plan.source.name} to copy a slot`);
-    if (!(await spreadSlot(plan.source, source, name, { mostMs: mostSpreadMs, signal }))) {
+    if (!(await spreadSlot(plan.source, source, name, { maxMs: maxSpreadMs, signal }))) {
       throw materializerErrors.error(
         "slot_not_copied",
         `a follower of ${plan.source.name} doesn't copy the slot for the way back: see its log, or stop that node`,
@@ -172,7 +172,7 @@ export class Streams {
   async #followUntil(stream: Stream, others: Promise<unknown>): Promise<void> {
     const { signal } = this.#options.turn;
     const isSoon = await scoped(signal, (signal) =>
-      Promise.race([others.then(() => true), sleep(mostStandingMs, signal).then(() => false)]),
+      Promise.race([others.then(() => true), sleep(maxStandingMs, signal).then(() => false)]),
     );
     if (!isSoon) {
       const follower = new Follower(stream);
@@ -286,7 +286,7 @@ export class Streams {
     const lags = await Promise.all(
       following.map(async (each) => {
         const now = { lsn: await endOfLog(each.stream.source), atMs: nowMs };
-        each.behind = [...each.behind.slice(0, mostLooks), now].filter(
+        each.behind = [...each.behind.slice(0, maxLooks), now].filter(
           ({ lsn }) => lsn > each.follower.passed,
         );
         return nowMs - (each.behind[0]?.atMs ?? nowMs);

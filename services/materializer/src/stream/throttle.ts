@@ -1,7 +1,7 @@
 /** Spaces the blocks of all copies of a workflow. Pure. */
 
 /** Time in which nothing was sent is saved up for so long. */
-const mostSavedMs = 100;
+const maxSavedMs = 100;
 
 export class Throttle {
   #bytesPerSecond: number | undefined;
@@ -20,7 +20,7 @@ export class Throttle {
     if (this.#bytesPerSecond === undefined) {
       return 0;
     }
-    this.#paidMs = Math.max(this.#paidMs, nowMs - mostSavedMs) + (1000 * bytes) / this.#bytesPerSecond;
+    this.#paidMs = Math.max(this.#paidMs, nowMs - maxSavedMs) + (1000 * bytes) / this.#bytesPerSecond;
     return Math.max(0, this.#paidMs - nowMs);
   }
 }

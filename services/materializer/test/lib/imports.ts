@@ -1,15 +1,15 @@
 /** An old server and a leader of ours, and small imports between them, with the runner in this process. */
-import type { ImportWish } from "@quorate/config/import-wish.ts";
+import type { ImportSpec } from "@quorate/config/internal/import-spec.ts";
 import type pg from "pg";
 import { type Test, test } from "tap";
 import { importMover } from "../../src/import/mover.ts";
-import { makeRoles, serverOf, sessionOf, startOldServer, wishFor } from "./shop.ts";
+import { makeRoles, serverOf, sessionOf, specFor, startOldServer } from "./shop.ts";
 import { ownServer, startLeader, Workbench, type WorkbenchOptions } from "./workbench.ts";
 
 export type ImportOptions = Pick<WorkbenchOptions, "beforeStep" | "limits"> & {
   /** For CREATE DATABASE on the old server. */
   readonly creation?: string;
-  readonly wish?: Partial<ImportWish>;
+  readonly wish?: Partial<ImportSpec>;
 };
 
 /** Only the suite "imports" has time for it. */
@@ -38,7 +38,7 @@ export async function startImports(suite: Test, oldSettings: Record<string, stri
       moverOf: ({ id, wish }, logger) =>
         importMover(wish, { id, own: (each) => ownServer(leader, each), binDir: old.build.bin, logger }),
     });
-    await bench.start(name, "import", { ...wishFor(old, name), ...wish });
+    await bench.start(name, "import", { ...specFor(old, name), ...wish });
     const sessions = [there];
     t.after(async () => {
       await Promise.all(sessions.map((session) => session.end()));

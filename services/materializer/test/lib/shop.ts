@@ -2,7 +2,7 @@
 import { readFileSync } from "node:fs";
 import path from "node:path";
 import { run } from "@quorate/common";
-import type { ImportWish } from "@quorate/config/import-wish.ts";
+import type { ImportSpec } from "@quorate/config/internal/import-spec.ts";
 import { startPostgres, type TestPostgres } from "@quorate/lab/servers/plain.ts";
 import pg from "pg";
 import type { Server } from "../../src/server.ts";
@@ -34,7 +34,7 @@ export async function makeShop(old: TestPostgres, database: string): Promise<voi
     alter role web in database ${database} set work_mem = '7MB'`);
 }
 
-export const wishFor = (old: TestPostgres, database: string): ImportWish => ({
+export const specFor = (old: TestPostgres, database: string): ImportSpec => ({
   source: { host: "127.0.0.1", port: old.port, user: "importer", database, sslmode: "prefer" },
   secret: { password: importerPassword },
   database,

@@ -37,7 +37,7 @@ export async function untilAllApplied(leader: Server, servers: readonly Server[]
 }
 
 /** Others need room for theirs. */
-const mostKept = 3;
+const maxKept = 3;
 
 /**
  * Those that were prepared must be there, and are committed now or after the next round; of those with an unknown outcome
@@ -59,7 +59,7 @@ async function finishPrepared(leader: Server, known: Known): Promise<string[]> {
       wrong.push(`p${id} is committed, nobody asked for it`);
     }
   }
-  const kept = [...waiting].filter((id) => known.prepared.get(id) !== "kept").slice(0, mostKept);
+  const kept = [...waiting].filter((id) => known.prepared.get(id) !== "kept").slice(0, maxKept);
   known.prepared.clear();
   for (const id of kept) {
     known.prepared.set(id, "kept");
@@ -207,11 +207,11 @@ export async function checkArchive(leader: Server, archive: string): Promise<str
 }
 
 const cancelled = /conflict with recovery/;
-const mostChecks = 10;
+const maxChecks = 10;
 
 /** Replay cancels a check that stands in its way for too long: then it is made again. */
 async function checked<T>(check: () => Promise<T>, problems: (found: T) => readonly string[]): Promise<T> {
-  for (let left = mostChecks; ; left--) {
+  for (let left = maxChecks; ; left--) {
     try {
       const found = await check();
       if (left === 1 || !problems(found).some((each) => cancelled.test(each))) {

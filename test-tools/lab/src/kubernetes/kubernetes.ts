@@ -15,10 +15,10 @@ import { shell, whyNoKubernetes } from "./programs.ts";
 
 export type Kubernetes = ReturnType<typeof attach>;
 
-const keeperOf = (directory: string) => livePid(`${directory}/keeper.pid`, "keeper-main");
+const registerClusterOf = (directory: string) => livePid(`${directory}/keeper.pid`, "keeper-main");
 
 export function attach(directory: string) {
-  if (keeperOf(directory) === undefined) {
+  if (registerClusterOf(directory) === undefined) {
     throw new Error(`no laboratory runs in ${directory}: start one with "npm run lab:kubernetes -- up"`);
   }
   const order = async <Name extends keyof Orders>(
@@ -87,7 +87,7 @@ export function attach(directory: string) {
 }
 
 export async function down(directory: string): Promise<void> {
-  const pid = keeperOf(directory);
+  const pid = registerClusterOf(directory);
   if (pid !== undefined) {
     sendSignal(pid, "SIGTERM");
     await waitForExit(pid, { timeoutMs: 300_000 });
@@ -107,7 +107,7 @@ export async function up(directory: string, life: "with this process" | "until d
   }
   if (existsSync(directory)) {
     throw new Error(
-      `${directory} exists: ${keeperOf(directory) === undefined ? "remove it" : 'end its laboratory with "down"'}, or choose another`,
+      `${directory} exists: ${registerClusterOf(directory) === undefined ? "remove it" : 'end its laboratory with "down"'}, or choose another`,
     );
   }
   mkdirSync(directory, { mode: 0o700 });

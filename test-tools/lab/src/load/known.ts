@@ -57,16 +57,19 @@ export function take(known: Known, sequence: string, value: number): void {
 }
 
 /** How many places for tablespaces each data directory has. */
-export const mostSpaces = 300;
+export const maxSpaces = 300;
 
 /**
  * A place of which each server has its own, though all run on one machine and log the same path: Postgres works in its
  * data directory. Undefined when all were used: a place whose tablespace was in a dropped tail isn't free again.
  */
 export function nextSpace(known: Known): string | undefined {
-  if (known.spaces >= mostSpaces) {
+  if (known.spaces >= maxSpaces) {
     return undefined;
   }
   known.spaces += 1;
   return `/proc/self/cwd/spaces/${known.spaces}`;
 }
+
+/** Earlier releases have published these names. */
+export { maxSpaces as mostSpaces };

@@ -24,8 +24,8 @@ const answerTimeoutMs = 8_000;
 const readTimeoutMs = 2_000;
 const readPauseMs = 120;
 /** What a follower promises to a session that asks for it; one that can't keep it says so soon. */
-const mostLagMs = 1_000;
-const boundedReads = `-c quorate.max_staleness=${mostLagMs} -c quorate.staleness_timeout=200`;
+const maxLagMs = 1_000;
+const boundedReads = `-c quorate.max_staleness=${maxLagMs} -c quorate.staleness_timeout=200`;
 /** Not covered by that promise is a pause between a snapshot and the look at its age: only quick answers are judged by it. */
 const quickMs = 300;
 const tooOld = "QR003";
@@ -278,7 +278,7 @@ class Reader extends Loop {
   /** How many outcomes a follower must know that has just answered. */
   #promised(beganMs: number): number {
     const quick = performance.now() - beganMs < quickMs;
-    return this.#bounded && quick ? this.#workload.outcomesUntil(beganMs - mostLagMs) : 0;
+    return this.#bounded && quick ? this.#workload.outcomesUntil(beganMs - maxLagMs) : 0;
   }
 }
 

@@ -16,7 +16,7 @@ const patienceMs = 3_000;
 const longestPauseMs = 2 * settleAfterMs;
 /** The last fault begins before this. */
 const faultsUntilMs = 5_000;
-const mostDoubtMs = 5_000;
+const maxDoubtMs = 5_000;
 
 export type CommitResult = { readonly told: string | undefined; readonly violations: readonly string[] };
 
@@ -64,7 +64,7 @@ class CommitRun {
         "s2",
       ),
     );
-    while (this.#nowMs < Math.max(faultsUntilMs, this.#healedAtMs + mostDoubtMs)) {
+    while (this.#nowMs < Math.max(faultsUntilMs, this.#healedAtMs + maxDoubtMs)) {
       this.#queue.sort((one, other) => other.atMs - one.atMs);
       const { atMs, act } = this.#queue.pop() as { atMs: number; act: () => void };
       this.#nowMs = atMs;
@@ -238,7 +238,7 @@ class CommitRun {
       told === "rolled back" &&
         has("committed", writers) &&
         "the client was told of a rollback, but it is committed",
-      knowable && has("prepared") && `it is still in doubt ${mostDoubtMs} ms after the last fault`,
+      knowable && has("prepared") && `it is still in doubt ${maxDoubtMs} ms after the last fault`,
       this.#weather === "harmless" && told !== "committed" && "it was aborted although nothing failed",
     ].filter((violation) => violation !== false);
   }

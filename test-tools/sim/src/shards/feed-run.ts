@@ -11,7 +11,7 @@ export type FeedResult = {
   readonly violation?: string;
 };
 
-const mostSteps = 300_000;
+const maxSteps = 300_000;
 const textOf = (rows: Rows): string =>
   JSON.stringify([...rows].map(([name, each]) => [name, [...each].sort()]));
 
@@ -50,7 +50,7 @@ class FeedRun {
     }
     this.#actors.push(this.#subscribe(), this.#synchronize(), this.#markWhenIdle());
     try {
-      for (let steps = 0; steps < mostSteps; steps++) {
+      for (let steps = 0; steps < maxSteps; steps++) {
         const at = random.below(this.#actors.length);
         void (this.#actors[at]?.next().done === true && this.#actors.splice(at, 1));
         if (steps % 100 === 0 && this.#isWhole()) {
@@ -82,11 +82,11 @@ class FeedRun {
     }
   }
 
-  #repeat(work: () => Steps<unknown>, count: number, mostRest: number): Steps {
+  #repeat(work: () => Steps<unknown>, count: number, maxRest: number): Steps {
     this.#writers++;
     return function* (this: FeedRun): Steps {
       for (let left = count; left > 0; left--) {
-        yield* this.#rest(mostRest);
+        yield* this.#rest(maxRest);
         yield* work();
       }
       this.#writers--;

@@ -22,7 +22,7 @@ export type ProbeResult = {
   readonly violation?: string;
 };
 
-const mostSteps = 20_000;
+const maxSteps = 20_000;
 const keys = 6;
 const hashOf = (key: number): number => Math.floor((key * 2 ** 32) / keys);
 
@@ -36,14 +36,14 @@ class ProbeRun {
   readonly #sequence = { era: 0, next: 1, users: new Set<Writer>() };
   readonly #result = { commits: 0, unprobed: 0 };
   /** Clients give values up to this. */
-  readonly #mostGiven: number;
+  readonly #maxGiven: number;
   #violation: string | undefined;
   #isSwitching = false;
 
   constructor(bug: ProbeBug | undefined, seed: number) {
     this.#bug = bug;
     this.#random = Random.stream(seed, "probes");
-    this.#mostGiven = this.#random.pick([1, 2, 4]);
+    this.#maxGiven = this.#random.pick([1, 2, 4]);
     const count = this.#random.whole(2, 3);
     this.#shards = Array.from({ length: count }, (_, number) => ({
       span: { low: hashOf((number * keys) / count), high: hashOf(((number + 1) * keys) / count) },
@@ -71,7 +71,7 @@ class ProbeRun {
     }
     for (let steps = 0; actors.length > 0 && this.#violation === undefined; steps++) {
       const actor = random.pick(actors);
-      if (steps === mostSteps) {
+      if (steps === maxSteps) {
         this.#violation = "somebody waits for ever";
       } else if (random.chance(actor.speed) && actor.steps.next().done === true) {
         actors.splice(actors.indexOf(actor), 1);
@@ -205,7 +205,7 @@ class ProbeRun {
     const from = owner() as Shard;
     const writer: Writer = { state: "open", isWaiting: false };
     from.leader.writers.add(writer);
-    let value = this.#random.whole(1, this.#mostGiven);
+    let value = this.#random.whole(1, this.#maxGiven);
     let branchAt: Shard | undefined;
     if (source === "drawn") {
       this.#sequence.users.add(writer);

@@ -11,7 +11,7 @@ type Actor = { readonly steps: Steps; readonly speed: number };
 
 export type SnapshotResult = { readonly reads: number; readonly violations: readonly string[] };
 
-const mostSteps = 1_000_000;
+const maxSteps = 1_000_000;
 
 /** Undefined: the leader was lost meanwhile. */
 function* unlessLost<Result>(steps: Steps<Result>): Steps<Result | undefined> {
@@ -57,7 +57,7 @@ class SnapshotRun {
     }
     for (let steps = 0; actors.length > 0; steps++) {
       const actor = random.pick(actors);
-      if (steps === mostSteps) {
+      if (steps === maxSteps) {
         return { reads: 0, violations: ["somebody waits for ever"] };
       }
       if (random.chance(actor.speed) && actor.steps.next().done === true) {

@@ -30,22 +30,22 @@ const portAttempts = 1_000;
 /** Pure: the node that would be added: the next free name, the zone with the fewest nodes, the next free ports. */
 export function planNode(
   { file }: Pick<LocalShard, "file">,
-  wish: NodeSpec,
+  spec: NodeSpec,
   formerIds: readonly string[] = [],
   othersPorts: readonly number[] = [],
 ): ClusterNode {
   const ids = new Set<string>([...formerIds, ...file.nodes.map((node) => node.id)]);
-  if (wish.id !== undefined && !isNodeId(wish.id)) {
+  if (spec.id !== undefined && !isNodeId(spec.id)) {
     throw orchestratorErrors.error(
       "bad_option",
-      `"${wish.id}" is not a node id: use a lower-case letter, then a-z, 0-9, _ and -`,
+      `"${spec.id}" is not a node id: use a lower-case letter, then a-z, 0-9, _ and -`,
     );
   }
-  if (wish.id !== undefined && ids.has(wish.id)) {
-    throw orchestratorErrors.error("bad_option", `there is already a node ${wish.id}: choose another name`);
+  if (spec.id !== undefined && ids.has(spec.id)) {
+    throw orchestratorErrors.error("bad_option", `there is already a node ${spec.id}: choose another name`);
   }
   const prefix = file.shards === undefined ? "n" : nodePrefixOf(file.cluster);
-  if (file.shards !== undefined && wish.id?.startsWith(prefix) === false) {
+  if (file.shards !== undefined && spec.id?.startsWith(prefix) === false) {
     throw orchestratorErrors.error(
       "bad_option",
       `the names of this shard's nodes begin with ${prefix}: choose another name`,
@@ -78,11 +78,11 @@ export function planNode(
     taken.add(above);
     return above;
   };
-  const { region = first.region } = nodeSpecOf({ region: wish.region });
+  const { region = first.region } = nodeSpecOf({ region: spec.region });
   const near = file.nodes.filter((node) => node.region === region);
   return {
-    id: nodeId(wish.id ?? `${prefix}${number}`),
-    zone: wish.zone ?? (near.length === 0 ? `${region}-a` : emptiestZone(near)),
+    id: nodeId(spec.id ?? `${prefix}${number}`),
+    zone: spec.zone ?? (near.length === 0 ? `${region}-a` : emptiestZone(near)),
     region,
     host: first.host,
     ports: {
@@ -92,7 +92,7 @@ export function planNode(
       ...(first.ports.pooler === undefined ? {} : { pooler: portNear(first.ports.pooler) }),
       ...(first.ports.poolerRead === undefined ? {} : { poolerRead: portNear(first.ports.poolerRead) }),
     },
-    ...(wish.observer === true ? { observer: true } : {}),
+    ...(spec.observer === true ? { observer: true } : {}),
   };
 }
 
@@ -100,11 +100,11 @@ export function planNode(
 export async function planOnFreePorts(
   shards: readonly Pick<LocalShard, "file">[],
   shard: Pick<LocalShard, "file">,
-  wish: NodeSpec,
+  spec: NodeSpec,
 ): Promise<ClusterNode> {
   const others = shards.flatMap(({ file }) => allPorts(file).map(({ port }) => port));
   for (let attempt = 0; attempt < portAttempts; attempt++) {
-    const node = planNode(shard, wish, [], others);
+    const node = planNode(shard, spec, [], others);
     const ports = Object.values(knownPorts(node.ports)).filter((port) => port !== undefined);
     const areFree = await Promise.all(ports.map((port) => isPortFree(node.host, port)));
     if (areFree.every(Boolean)) {

@@ -30,9 +30,9 @@ import {
 import { labelSchema, parseConfigFile } from "@quorate/config/config-file.ts";
 import {
   handleOf,
+  type JoinSpec,
   keyOf,
   machineOf,
-  type NodeWish,
   shortestToken,
   tokenLifeMs,
   type Welcome,
@@ -72,7 +72,7 @@ import { restoreMachine } from "./restore-data.ts";
 
 export type InitRequest = Pick<RestoreRequest, "toTime" | "toLsn" | "toName" | "backupSet" | "timeline"> & {
   readonly machine: Machine;
-  readonly wish: NodeWish;
+  readonly wish: JoinSpec;
   readonly cluster?: string | undefined;
   /** What isn't as usual. */
   readonly shared: Partial<Shared>;

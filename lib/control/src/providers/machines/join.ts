@@ -20,8 +20,8 @@ import {
 import {
   handleOf,
   type JoinRequest,
+  type JoinSpec,
   keyOf,
-  type NodeWish,
   newToken,
   proofOf,
   proofSchema,
@@ -47,7 +47,7 @@ export type JoinOptions = {
   /** Nodes of the cluster. */
   readonly through: string;
   readonly token: string;
-  readonly wish: NodeWish;
+  readonly wish: JoinSpec;
   /** Without an address: the one from which this machine reaches the leader. */
   readonly machine: Omit<Machine, "address"> & { readonly address?: string | undefined };
 };
@@ -58,7 +58,7 @@ const patienceMs = 180_000;
 const answerMs = 20_000;
 /** To home's leader, from there to a node of a new shard, and to that shard's leader. */
 const maxHops = 3;
-const mostBytes = 4 << 20;
+const maxBytes = 4 << 20;
 
 async function post(options: RequestOptions, body: object) {
   const sent = request({ ...options, method: "POST", agent: false, signal: AbortSignal.timeout(answerMs) });
@@ -68,7 +68,7 @@ async function post(options: RequestOptions, body: object) {
   let text = "";
   for await (const chunk of response.setEncoding("utf8")) {
     text += chunk;
-    if (text.length > mostBytes) {
+    if (text.length > maxBytes) {
       throw new Error("its answer is too long");
     }
   }

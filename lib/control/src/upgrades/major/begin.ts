@@ -18,7 +18,7 @@ import { askLeader } from "../../workflows/records.ts";
 import { postgresPrograms } from "../installation.ts";
 import { checkMajor, findPrograms, heed, type MajorOptions } from "./check.ts";
 import { type Part, persist, refusal } from "./clusters.ts";
-import { wishFor } from "./contents.ts";
+import { specFor } from "./contents.ts";
 import { checkAllJoined, labelOf, mergeFindings, shardedNames } from "./members.ts";
 import { findLosses, findShortages, isOwnDatabase } from "./obstacles.ts";
 import { settleRules } from "./rules.ts";
@@ -85,8 +85,8 @@ async function checkShard(
     ...(await findShortages(shard, copied.length)),
   );
   for (const database of copied) {
-    const wish = await wishFor(shard, plan, database);
-    const report = await manage(grpcAddress(await leaderNode(shard)), "checkImport", wish, checkTimeoutMs);
+    const spec = await specFor(shard, plan, database);
+    const report = await manage(grpcAddress(await leaderNode(shard)), "checkImport", spec, checkTimeoutMs);
     findings.push(...report.findings.map((each) => ({ ...each, text: `${database}: ${each.text}` })));
   }
   return { shard, plan, programs, bytes, findings };

@@ -1,6 +1,6 @@
 /** What the new cluster gets: the roles and settings as they are, and one import for each database. */
 import { createHash } from "node:crypto";
-import { type ImportWish, importWishSchema } from "@quorate/config/import-wish.ts";
+import { type ImportSpec, importSpecSchema } from "@quorate/config/internal/import-spec.ts";
 import type { TwinPlan } from "@quorate/config/twin.ts";
 import { asPlainOption } from "@quorate/sharding/internal/sharding-extension.ts";
 import { scramVerifier } from "@quorate/wire/scram.ts";
@@ -62,12 +62,12 @@ const addressesOf = (nodes: readonly Pick<ClusterNode, "host" | "ports">[]) =>
   nodes.map(({ host, ports }) => ({ host, port: ports.postgres, grpcPort: ports.grpc }));
 
 /** `isSharded`: it is for all shards of the database. */
-export async function wishFor(
+export async function specFor(
   old: Shard,
   plan: TwinPlan,
   database: string,
   isSharded = false,
-): Promise<ImportWish> {
+): Promise<ImportSpec> {
   const { password } = plan;
   const upgradeOf = addressesOf(old.file.nodes);
   const shards = isSharded
@@ -81,7 +81,7 @@ export async function wishFor(
     rootCert,
     sslmode: rootCert ? "verify-full" : "disable",
   };
-  return importWishSchema.parse({ source, secret: { password }, database, upgradeOf, shards });
+  return importSpecSchema.parse({ source, secret: { password }, database, upgradeOf, shards });
 }
 
 /** Roles with their passwords, settings, and the rights that no import brings. `between` makes databases. */
@@ -173,14 +173,14 @@ export async function fill(upgrade: Upgrade, options: StartOptions): Promise<voi
     await persist(`the copy of ${database} to begin`, async () => {
       if (lackingImports([database], await importsOf(upgrade)).length > 0) {
         say(`copying the database ${database}`);
-        const wish = JSON.stringify(await wishFor(old, plan, database, sharded.includes(database)));
+        const spec = JSON.stringify(await specFor(old, plan, database, sharded.includes(database)));
         await beginWorkflow(
           next,
           options,
           "quorate.start_workflow($1, 'import', $2, $3)",
           name,
           database,
-          wish,
+          spec,
         );
         betweenSteps();
       }

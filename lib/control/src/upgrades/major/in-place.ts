@@ -2,7 +2,7 @@
 
 import { messageOf, poll } from "@quorate/common";
 import { localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
-import type { Finding } from "@quorate/config/import-wish.ts";
+import type { Finding } from "@quorate/config/internal/import-spec.ts";
 import { cohortIds } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
 import { manage } from "@quorate/proto/management.ts";

@@ -1,5 +1,5 @@
 /** What a copy through the Materializer would lose, or can't do. It only reads the old cluster. */
-import type { Finding } from "@quorate/config/import-wish.ts";
+import type { Finding } from "@quorate/config/internal/import-spec.ts";
 import type { TwinPlan } from "@quorate/config/twin.ts";
 import { ownSlotsPattern } from "@quorate/sharding/feed.ts";
 import { mapObstaclesSql } from "@quorate/sharding/internal/shard-map-copy.ts";
