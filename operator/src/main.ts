@@ -4,9 +4,9 @@ import { createLogger } from "@quorate/common";
 import { Command } from "commander";
 import { labels } from "./names.ts";
 import { Api, type Kind } from "./shell/api.ts";
-import { OwnedObjects } from "./shell/estate.ts";
 import { Jobs } from "./shell/jobs.ts";
-import { Reconciler } from "./shell/keeper.ts";
+import { OwnedObjects } from "./shell/owned-objects.ts";
+import { Reconciler } from "./shell/reconciler.ts";
 
 const { image } = new Command("quorate operator")
   .description("looks after the Clusters, Backups and Restores of a Kubernetes cluster")

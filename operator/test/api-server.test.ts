@@ -8,7 +8,7 @@ import { whyNoApiServer } from "@quorate/lab/kubernetes/programs.ts";
 import t from "tap";
 import { gatewayDeployment } from "../src/objects/gateways.ts";
 import { backupPrint, type Roster, withDone } from "../src/roster.ts";
-import { rosterIn } from "../src/shell/papers.ts";
+import { rosterIn } from "../src/shell/roster-store.ts";
 import { passwordPrint } from "../src/shell/secrets.ts";
 import { chart, definitionsFile, definitionsText, plainFile, plainText } from "./manifests.ts";
 import { World } from "./world.ts";

@@ -12,8 +12,8 @@ import { kept } from "../objects/common.ts";
 import { restSettings } from "../rest.ts";
 import { hasGrown, recorded } from "../roster.ts";
 import { type Database, failInOneLine } from "./database.ts";
-import { type OwnedObjects, secretOf, textsOf } from "./estate.ts";
-import type { Observation } from "./look.ts";
+import type { Observation } from "./observation.ts";
+import { type OwnedObjects, secretOf, textsOf } from "./owned-objects.ts";
 import { bindPasswordOf, restSecretsOf } from "./secrets.ts";
 
 /** No repair waits longer behind an operation. Only those that restart nodes or join shards may take longer. */

@@ -11,7 +11,7 @@ import { backupPrint, hasGrown } from "../roster.ts";
 import { backupSpecSchema, restoreSpecSchema } from "../spec.ts";
 import { type Api, ApiError, type Objects } from "./api.ts";
 import type { Database } from "./database.ts";
-import { rosterIn } from "./papers.ts";
+import { rosterIn } from "./roster-store.ts";
 
 type Job = Objects["Backup"];
 type Context = {

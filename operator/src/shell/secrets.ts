@@ -15,7 +15,7 @@ import {
 } from "../objects/gateways.ts";
 import type { ClusterSpec } from "../spec.ts";
 import { unless } from "./api.ts";
-import { type OwnedObjects, secretOf, type Texts, textsOf } from "./estate.ts";
+import { type OwnedObjects, secretOf, type Texts, textsOf } from "./owned-objects.ts";
 
 export const authorityIn = (keys: Texts): Authority => ({
   cert: keys["newAuthority"] ?? keys["authority"] ?? "",

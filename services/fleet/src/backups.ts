@@ -19,7 +19,7 @@ import { done, say } from "@quorate/control/report.ts";
 import { manage } from "@quorate/proto/management.ts";
 import { atPresentPlace, changed } from "./backup-places.ts";
 import { clusterSection } from "./backup-section.ts";
-import { Batch, titleOf } from "./chores.ts";
+import { Batch, titleOf } from "./batch.ts";
 import { wake, whileAwake } from "./clusters.ts";
 import {
   alone,

@@ -17,7 +17,7 @@ import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
 import { suspendCluster, wakeCluster } from "@quorate/orchestrator/shell/sleep.ts";
 import { manage } from "@quorate/proto/management.ts";
-import { titleOf } from "./chores.ts";
+import { titleOf } from "./batch.ts";
 import { clusterIn, type Fleet, openFleet, type Seated, secretsOf } from "./fleet-file.ts";
 import type { Kept } from "./kept.ts";
 import { callHosts, complaintsOf, type Order, order } from "./orders.ts";

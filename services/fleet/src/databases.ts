@@ -225,7 +225,7 @@ export async function restore(
     if ((name ?? at ?? nodes) !== undefined) {
       throw bad("the fleet's own cluster is restored as it last was: leave out the name, --at and --nodes");
     }
-    const { restoreRegister } = await import("./restore-keeper.ts");
+    const { restoreRegister } = await import("./restore-register.ts");
     return alone(options, (now) => restoreRegister(now, options.yes === true));
   }
   const old = (await withRegister(fleet, (register) => register.dropped())).find(

@@ -11,7 +11,7 @@ import { hasEnded } from "@quorate/control/jobs/runner.ts";
 import { lookAtJobs } from "@quorate/control/jobs/store.ts";
 import { changeMembers } from "@quorate/control/nodes/membership.ts";
 import { done, say, warn } from "@quorate/control/report.ts";
-import { Batch, titleOf } from "./chores.ts";
+import { Batch, titleOf } from "./batch.ts";
 import { removeCluster, seatsFor, whileAwake } from "./clusters.ts";
 import { onlyKeptOn } from "./dropped.ts";
 import {

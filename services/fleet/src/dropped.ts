@@ -2,7 +2,7 @@
 import { messageOf } from "@quorate/common";
 import { bad, cliErrors } from "@quorate/control/error-codes.ts";
 import { say } from "@quorate/control/report.ts";
-import type { Batch } from "./chores.ts";
+import type { Batch } from "./batch.ts";
 import { type Fleet, type FleetOption, openFleet, secretsOf } from "./fleet-file.ts";
 import { type CopyState, type Kept, type Source, sourceOf } from "./kept.ts";
 import { order } from "./orders.ts";

@@ -44,7 +44,7 @@ import {
   postgresPrograms,
 } from "@quorate/control/upgrades/installation.ts";
 import { type Backups, backupsIn, withNewKeys } from "./backup-places.ts";
-import { Batch } from "./chores.ts";
+import { Batch } from "./batch.ts";
 import { found, wake } from "./clusters.ts";
 import {
   authorityFile,

@@ -4,7 +4,7 @@ import { registerClusterName } from "@quorate/config/host-config.ts";
 import { orphanOf, readRequests, removeRequest } from "@quorate/control/jobs/requests.ts";
 import { continueJob } from "@quorate/control/operations/index.ts";
 import { reporter } from "@quorate/control/report.ts";
-import type { Batch } from "./chores.ts";
+import type { Batch } from "./batch.ts";
 import type { Fleet } from "./fleet-file.ts";
 import { withRegister } from "./register.ts";
 import { findTenant } from "./tenant.ts";

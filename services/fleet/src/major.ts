@@ -2,7 +2,7 @@
 import { registerClusterName } from "@quorate/config/host-config.ts";
 import { done, say } from "@quorate/control/report.ts";
 import { upgradeInPlace } from "@quorate/control/upgrades/major/in-place.ts";
-import { Batch } from "./chores.ts";
+import { Batch } from "./batch.ts";
 import { wake, whileAwake } from "./clusters.ts";
 import {
   alone,

@@ -4,7 +4,7 @@ import { registerClusterName } from "@quorate/config/host-config.ts";
 import { cliErrors } from "@quorate/control/error-codes.ts";
 import { done, say } from "@quorate/control/report.ts";
 import { finishBackupMove } from "./backups.ts";
-import { Batch, titleOf } from "./chores.ts";
+import { Batch, titleOf } from "./batch.ts";
 import { makeNodeAt, removeUnfinished } from "./clusters.ts";
 import { moveNodes } from "./drain.ts";
 import { expireKept } from "./dropped.ts";

@@ -10,7 +10,7 @@ import { bad, cliErrors } from "@quorate/control/error-codes.ts";
 import { perform } from "@quorate/control/operations/index.ts";
 import { counted, done, reporter, say } from "@quorate/control/report.ts";
 import { workTogether } from "@quorate/control/upgrades/upgrade.ts";
-import { Batch, titleOf } from "./chores.ts";
+import { Batch, titleOf } from "./batch.ts";
 import { whileAwake } from "./clusters.ts";
 import {
   alone,

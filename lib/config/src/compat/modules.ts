@@ -8,5 +8,5 @@ export * from "@quorate/proto/internal/job-planner.ts";
 export * from "@quorate/proto/internal/workflow-records.ts";
 export * from "@quorate/sharding/internal/shard-map-copy.ts";
 export * from "@quorate/sharding/internal/sharding-extension.ts";
-export * from "../import-wish.ts";
-export { type ImportSpec as ImportWish, importSpecSchema as importWishSchema } from "../import-wish.ts";
+export * from "../import-spec.ts";
+export { type ImportSpec as ImportWish, importSpecSchema as importWishSchema } from "../import-spec.ts";

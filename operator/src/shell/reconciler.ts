@@ -15,11 +15,11 @@ import { perform } from "./actions.ts";
 import { ApiError, type Objects } from "./api.ts";
 import { BucketTrial } from "./bucket-trial.ts";
 import { Database } from "./database.ts";
-import type { OwnedObjects } from "./estate.ts";
-import { type Observation, observeCluster } from "./look.ts";
-import { RosterStore } from "./papers.ts";
+import { ObjectSync } from "./object-sync.ts";
+import { type Observation, observeCluster } from "./observation.ts";
+import type { OwnedObjects } from "./owned-objects.ts";
+import { RosterStore } from "./roster-store.ts";
 import { withRotated } from "./secrets.ts";
-import { ObjectSync } from "./upkeep.ts";
 
 /** Changes wake the keeper. The timer is for disks that fill, and for users' secrets. */
 const restMs = { least: 500, busy: 3_000, idle: 10_000 };

@@ -20,7 +20,7 @@ import { nodePod } from "../objects/nodes.ts";
 import { type Roster, rosterSchema, type Shard, zonesIn } from "../roster.ts";
 import { type ClusterSpec, clusterSpecSchema } from "../spec.ts";
 import { type Objects, unless } from "./api.ts";
-import { type OwnedObjects, secretOf, type Texts, textsOf } from "./estate.ts";
+import { type OwnedObjects, secretOf, type Texts, textsOf } from "./owned-objects.ts";
 import { authorityIn } from "./secrets.ts";
 
 export const rosterIn = ({ data }: Objects["ConfigMap"]): Roster =>

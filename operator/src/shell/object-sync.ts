@@ -9,8 +9,8 @@ import * as gateways from "../objects/gateways.ts";
 import { budgetSuffix, hostOf, nodeBudget, nodeClaim, nodePod, nodeService } from "../objects/nodes.ts";
 import { hasPod, type Roster, type RosterNode, type Shard, withNode } from "../roster.ts";
 import { type Objects, unless } from "./api.ts";
-import type { OwnedObjects, Texts } from "./estate.ts";
-import type { Observation } from "./look.ts";
+import type { Observation } from "./observation.ts";
+import type { OwnedObjects, Texts } from "./owned-objects.ts";
 import {
   askCertManager,
   authoritiesOf,

@@ -7,7 +7,7 @@ import { suffixes } from "../names.ts";
 import { nodePod } from "../objects/nodes.ts";
 import type { Roster } from "../roster.ts";
 import type { Database, ShardObservation } from "./database.ts";
-import type { OwnedObjects, Texts } from "./estate.ts";
+import type { OwnedObjects, Texts } from "./owned-objects.ts";
 import { authorityIn, bindPasswordOf, passwordPrint, restSecretsOf } from "./secrets.ts";
 
 export type Observation = {
