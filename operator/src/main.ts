@@ -1,4 +1,4 @@
-/** `quorate operator`: one keeper for each Cluster (docs/kubernetes.md). */
+/** `quorate operator` runs one reconciler for each Cluster (docs/kubernetes.md). */
 import { KubeConfig, type KubernetesObject, type V1Node } from "@kubernetes/client-node";
 import { createLogger } from "@quorate/common";
 import { Command } from "commander";

@@ -31,7 +31,7 @@ export const importSpecSchema = z.object({
   }),
   /** Never shown, and erased when the workflow ends. */
   secret: z.object({ password: z.string().optional(), key: z.string().optional() }).default({}),
-  /** Its name here. */
+  /** The name that the database gets in this cluster. */
   database: name,
   /** Where clients find this cluster. The old server tells them after the switch. */
   address: z.string().optional(),
@@ -62,12 +62,12 @@ const findingSchema = z.object({
 });
 
 export const importReportSchema = z.object({
-  /** Null: it couldn't be asked. */
+  /** This is null if the old server couldn't be asked. */
   source: z.object({ version: z.string(), tables: z.number(), size: z.string() }).nullable(),
   findings: z.array(findingSchema),
 });
 
-/** Of what the leader has, that which every other node must have, too. */
+/** What the import uses on the leader, and what every other node must therefore have, too. */
 export const importNeedsSchema = z.object({ locales: z.array(z.string()), extensions: z.array(z.string()) });
 
 export type ImportNeeds = z.output<typeof importNeedsSchema>;

@@ -38,15 +38,15 @@ export type Event =
 
 export interface Reporter {
   event(event: Event): void | Promise<void>;
-  /** Only if a person can answer. */
+  /** This is present only if a person can answer. */
   readonly ask?: ((question: string) => Promise<string>) | undefined;
-  /** Before another program takes this process over. */
+  /** Writes what is buffered, before another program replaces this process. */
   flush?(): Promise<void>;
   /** A person watches. */
   readonly hasScreen?: boolean;
 }
 
-/** Of one operation. */
+/** What one operation has reported so far. */
 type Report = { readonly reporter: Reporter; readonly steps: string[]; readonly fields: object };
 
 const reports = new AsyncLocalStorage<Report>();

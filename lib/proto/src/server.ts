@@ -200,7 +200,7 @@ const denied: Refusal = {
 type Refusal = { readonly code: status; readonly details: string; readonly condition?: Condition };
 type Caller = Pick<ServerInterceptingCall, "getPeer" | "getAuthContext">;
 
-/** Who is refused is refused for the headers of the call: its message, which may be large, is never read. */
+/** A caller is refused on the headers alone, so that its message, which may be large, is never read. */
 function authenticator(
   options: SidecarServerOptions,
   distrust: (call: Caller) => Refusal | undefined,

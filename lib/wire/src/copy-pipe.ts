@@ -14,7 +14,7 @@ const copyData = "d".charCodeAt(0);
 export function rowSieve(rows: Sink, others: Sink): Sink {
   let header: Buffer = Buffer.alloc(0);
   let sink = others;
-  /** Of the message in which the last piece ended. */
+  /** So many bytes are missing from the message in which the last piece ended. */
   let missingBytes = 0;
   return (piece) => {
     const bytes = header.length === 0 ? piece : Buffer.concat([header, piece]);
@@ -72,7 +72,7 @@ export async function pipeRows(
     );
   })();
   const block: Buffer[] = [];
-  /** Of pieces whose rows are in `block`, or were written before it. */
+  /** These are the buffers of pieces whose rows are in `block`, or were written before it. */
   const spent: ArrayBuffer[] = [];
   let used = 0;
   let resting: NodeJS.Timeout | undefined;

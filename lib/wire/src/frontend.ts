@@ -5,7 +5,7 @@
 import { nameIn } from "./buffer.ts";
 import { fe, int16, int32, maxMessageBytes, maxSmallMessageBytes, zeroAt } from "./codec.ts";
 
-/** Of Parse and FunctionCall, which can be handled only when they are complete. */
+/** This limits Parse and FunctionCall, which can be handled only when they are complete. */
 export const maxWholeMessageBytes = 64 * 1024 * 1024;
 
 /** By type, as in PostgreSQL, but for FunctionCall. */
@@ -130,7 +130,7 @@ export class FrontendReader {
     return this.next > this.end;
   }
 
-  /** Its names and `rest` are known. Otherwise it is partial, or malformed. */
+  /** True if the message's names and `rest` are known. Otherwise it is partial or malformed. */
   get isReadable(): boolean {
     return this.rest >= 0;
   }
@@ -167,14 +167,14 @@ export class FrontendReader {
     return zeroAt(bytes, this.rest, this.next);
   }
 
-  /** Of Parse: a count and as many oids. Undefined: some are missing. */
+  /** Returns the count and the OIDs of a Parse message, or undefined if some are missing. */
   parameterTypes(bytes: Buffer): Buffer | undefined {
     const start = this.textEnd(bytes) + 1;
     const isComplete = start + 2 <= this.next && start + 2 + 4 * int16(bytes, start) <= this.next;
     return isComplete ? bytes.subarray(start, this.next) : undefined;
   }
 
-  /** Of Execute; 0 for all rows. Undefined: it is missing. */
+  /** Returns the row limit of an Execute message, where 0 means all rows, or undefined if it is missing. */
   maxRows(bytes: Buffer): number | undefined {
     return this.rest + 4 <= this.next ? int32(bytes, this.rest) : undefined;
   }
@@ -185,7 +185,7 @@ const hasZero = (bytes: Buffer, start: number, end: number): boolean =>
   start < end &&
   (bytes[end - 1] === 0 || (end - start >= 4 && bytes[end - 4] === 0) || zeroAt(bytes, start, end) >= 0);
 
-/** With a reader of its own, for who keeps it across an `await`. */
+/** The result has a reader of its own, so the caller may keep it across an `await`. */
 export function messageAt(bytes: Buffer, at = 0, end = bytes.length): FrontendMessage {
   const reader = new FrontendReader();
   reader.read(bytes, at, end);
@@ -196,7 +196,7 @@ export function messageAt(bytes: Buffer, at = 0, end = bytes.length): FrontendMe
 export class BindReader {
   count = 0;
   formatCount = 0;
-  /** Of the value that was read last. */
+  /** The format of the value that was read last. */
   form: "text" | "binary" | "null" = "null";
   valueAt = 0;
   valueEnd = 0;

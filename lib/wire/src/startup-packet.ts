@@ -127,7 +127,7 @@ function olderSwitch(name: string, value: string): readonly [string, string] | u
   return node === undefined ? undefined : [`enable_${node}`, "off"];
 }
 
-/** For PostgreSQL no others are. */
+/** PostgreSQL takes only these characters for white space. */
 const blanks = " \t\n\v\f\r";
 
 /** The `options` parameter: words with backslash escapes, of which `-c name=value` and `--name=value` are settings. */

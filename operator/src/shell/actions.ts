@@ -85,7 +85,7 @@ async function applyLogins(
   }
 }
 
-/** Undefined: the text is not what `quorate secret backup` prints. */
+/** Returns undefined if the text is not what `quorate secret backup` prints. */
 function placeIn(text: string | undefined): string | undefined {
   try {
     const { backup, cluster } = JSON.parse(text ?? "");

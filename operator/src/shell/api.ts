@@ -62,7 +62,7 @@ export class ApiError extends Error {
   }
 }
 
-/** For `catch`: these answers mean "nothing". */
+/** Makes a handler for `catch` that turns these HTTP statuses into undefined. */
 export const unless =
   (...statuses: number[]) =>
   (error: unknown): undefined => {
@@ -204,7 +204,7 @@ export class Api {
     await this.#send("PATCH", `${placeOf(kind, object)}/status?${manager}`, change, "json-patch+json");
   }
 
-  /** Only this very object, and no later one of its name. */
+  /** Deletes only this very object, and never a later one with the same name. */
   async delete<K extends Kind>(
     kind: K,
     object: Objects[K],

@@ -21,7 +21,7 @@ export class BucketTrial {
     this.#ended = ended;
   }
 
-  /** Undefined: it has passed. Ask again after `ended`. */
+  /** Returns undefined once the trial has passed. Otherwise, ask again after `ended`. */
   whyNot(access: BackupAccess, nowMs = performance.now(), choice = "first"): string | undefined {
     const print = printOf(access);
     const before = this.#trials.get(choice);

@@ -136,9 +136,9 @@ export class Database {
   readonly #changed: () => void;
   /** The day, and the authority. */
   #certifiedFor = "";
-  /** As the nodes have last described it, by host. */
+  /** The cluster's record as each node has last described it, by host. */
   #records = new Map<string, Description["record"]>();
-  /** Those that have said so at the last look. */
+  /** The nodes that reported following the topology when they were last asked. */
   #followingTopology = new Set<string>();
   #roster: Roster | undefined;
   #rotated: { readonly versions: string; readonly values: Record<string, string> } | undefined;
@@ -349,7 +349,7 @@ export class Database {
     );
   }
 
-  /** In a confined worker. Each operation can be interrupted, and run again. */
+  /** Runs the operation in a confined worker. Each operation can be interrupted and run again. */
   async perform<Of extends Name>(
     call: Call<Of>,
     { shard, stdin = "", timeoutMs = dayMs }: PerformOptions = {},

@@ -23,7 +23,7 @@ import {
   passwordPrint,
 } from "./secrets.ts";
 
-/** For one look. */
+/** An instance serves one pass of the reconciler. */
 export class ObjectSync {
   readonly problems: string[] = [];
   /** Newer than the cache's. */

@@ -1,4 +1,4 @@
-/** One look at a cluster: its objects and its sidecars, as facts for the decisions. */
+/** Observes a cluster's objects and sidecars once, and returns them as facts for the decisions. */
 import type { V1Pod } from "@kubernetes/client-node";
 import type { Facts, NodeFacts } from "../decide/facts.ts";
 import { claimFacts, fullDisk, nodeState, podFacts } from "../decide/sights.ts";

@@ -68,7 +68,7 @@ export class OwnedObjects {
     return texts;
   }
 
-  /** Also undoes what others have changed of its fields. */
+  /** Applies the object, which also undoes the changes that others have made to its fields. */
   async keep<K extends Kind>(kind: K, wanted: Objects[K]): Promise<Objects[K]> {
     const key = `${kind} ${wanted.metadata?.name}`;
     const print = ({ metadata }: KubernetesObject): string =>

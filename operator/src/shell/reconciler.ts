@@ -1,4 +1,6 @@
-/** Looks after one Cluster: looks, keeps its objects, takes at most one step, and reports. */
+/**
+ * Reconciles one Cluster. Each pass observes it, updates its objects, takes at most one step, and reports the status.
+ */
 import { isDeepStrictEqual } from "node:util";
 import { type Logger, messageOf, sleep } from "@quorate/common";
 import type { BackupAccess } from "@quorate/config/cluster-backup.ts";
@@ -110,7 +112,7 @@ export class Reconciler {
     return status.conditions.every((each) => each.status === "True");
   }
 
-  /** With the note of a step that has just ended. */
+  /** Returns the roster, including the note of a step that has just ended. */
   async #roster({ status }: Objects["Cluster"]): Promise<Roster | undefined> {
     const read = await this.#rosterStore.read(status?.roster);
     const { state, step } = this.#current ?? {};
@@ -122,7 +124,7 @@ export class Reconciler {
     return roster;
   }
 
-  /** Undefined: there is nothing to say yet. */
+  /** Returns undefined if there is nothing to report yet. */
   async #work(cluster: Objects["Cluster"]): Promise<Report | undefined> {
     const objectSync = new ObjectSync(this.owned);
     const { problems } = objectSync;

@@ -1,4 +1,7 @@
-/** What can't be made again: a cluster's roster and its keys. If somebody deletes them, they come back from memory. */
+/**
+ * Stores a cluster's roster and keys. They can't be created again, so if somebody deletes them, they are restored
+ * from memory.
+ */
 import { isDeepStrictEqual } from "node:util";
 import { type Authority, messageOf } from "@quorate/common";
 import {
@@ -43,7 +46,7 @@ export class RosterStore {
     this.#owned = owned;
   }
 
-  /** For the Cluster's status. */
+  /** This copy goes into the Cluster's status. */
   get copy(): string | undefined {
     return this.#copy;
   }
@@ -84,7 +87,7 @@ export class RosterStore {
     );
   }
 
-  /** Undefined: only the nodes have them. */
+  /** Returns undefined if only the nodes still have the keys. */
   async keys({ shards }: Roster): Promise<Texts | undefined> {
     const { api, owner } = this.#owned;
     const metadata = kept(owner, suffixes.keys);
@@ -156,7 +159,7 @@ export class RosterStore {
     }
   }
 
-  /** With their secrets. Throws what a pod would. */
+  /** Returns the buckets with their secrets, and throws the errors that a pod would meet. */
   async #buckets({ backup }: ClusterSpec) {
     const read = async (
       field: string,

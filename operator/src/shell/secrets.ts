@@ -53,7 +53,7 @@ export async function keepRestSecret(
   await owned.keep("Secret", secretOf(metadata, { password: before["password"] || random(), jwtSecret }));
 }
 
-/** As the gateways have them. */
+/** Returns the secrets that the gateways currently have. */
 export function restSecretsOf(owned: OwnedObjects): RestSecrets | undefined {
   const { [restFiles.passwordFile]: password, [restFiles.jwtSecretFile]: jwtSecret } =
     textsOf(owned.cached("Secret", suffixes.gateway)) ?? {};
@@ -68,7 +68,7 @@ export async function givenBindPassword(owned: OwnedObjects, secret: string): Pr
   return password;
 }
 
-/** As the gateways have it. */
+/** Returns the password that the gateways currently have. */
 export const bindPasswordOf = (owned: OwnedObjects): string | undefined =>
   textsOf(owned.cached("Secret", suffixes.gateway))?.[bindPasswordFile];
 
@@ -169,7 +169,7 @@ export async function passwordOf(
   return password.replace(/\r?\n$/, "");
 }
 
-/** With a secret in it, because more people can read the roster than the password. */
+/** The fingerprint includes a secret, because more people can read the roster than the password. */
 export const passwordPrint = (keys: Texts, role: string, password: string): string =>
   printOf([keys["authorityKey"], role, password]);
 

@@ -1,4 +1,4 @@
-/** Work on many clusters: one that fails doesn't hold up the others. */
+/** A batch of work on many clusters. It collects the failures, so that one cluster doesn't hold up the others. */
 import { messageOf } from "@quorate/common";
 import { cliErrors } from "@quorate/control/error-codes.ts";
 import type { Fleet } from "./fleet-file.ts";

@@ -33,9 +33,9 @@ export const orders = {
     secrets,
     settings: settingsSchema,
     repository: tenantNameSchema,
-    /** Of PostgreSQL, for a node without an origin. Default: that of a new cluster. */
+    /** The major version of PostgreSQL for a node without an origin. The default is that of a new cluster. */
     major: z.int().optional(),
-    /** Without it the node has no data. */
+    /** Where the node's data comes from. Without an origin, the node starts empty. */
     origin: z
       .discriminatedUnion("kind", [
         z.object({ kind: z.literal("leader"), cluster: tenantNameSchema }),
@@ -46,7 +46,7 @@ export const orders = {
           cluster: tenantNameSchema,
           cipherKey: secret,
           repository: tenantNameSchema,
-          /** Without it, all of the archive. */
+          /** Without a time, the whole archive is replayed. */
           time: z.string().optional(),
           /** The original lives on. */
           isBranch: z.boolean().optional(),
@@ -105,9 +105,9 @@ export type Greeting = {
   /** The shared processes of this run have started. */
   readonly isReady: boolean;
   readonly certificateEndsAtMs: number;
-  /** Of its host.json. An older agent doesn't say it. */
+  /** The edition of the host's host.json. An older agent doesn't report it. */
   readonly edition?: Edition;
-  /** As of the last `configure`. */
+  /** True if the last `configure` could not write host.json, or still hangs. */
   readonly cannotWrite?: boolean;
   /** Clusters whose node here didn't get the host's PostgreSQL, because of an error. */
   readonly keptOld?: readonly string[];
@@ -219,7 +219,7 @@ export async function callHosts(fleet: Fleet, ids: readonly string[] = fleet.hos
   return { greetings, hindrances };
 }
 
-/** Of the hosts that answer. */
+/** Returns the greetings of the hosts that answer. */
 export const greetHosts = async (fleet: Fleet) => (await callHosts(fleet)).greetings;
 
 /** What is wrong with hosts that are alive. */

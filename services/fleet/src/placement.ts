@@ -60,7 +60,7 @@ export function takenBy(seats: readonly Seat[]): Taken {
   );
 }
 
-/** Undefined: there is room for all these wishes together. */
+/** Returns undefined if there is room for all these clusters together. */
 export function whyNoRoom(
   hosts: readonly FleetHost[],
   before: Taken,

@@ -25,7 +25,7 @@ export type Recipe = {
   readonly nodes: number;
   readonly idleSeconds: number;
   readonly settings: Settings;
-  /** Of PostgreSQL when it was made, if that was asked for. */
+  /** The major version of PostgreSQL, if one was requested when the cluster was created. */
   readonly major?: number;
   /** The cluster that it is a copy of, and the moment as the operator wrote it. */
   readonly from?: string;
@@ -37,13 +37,13 @@ export type Recipe = {
 export const optionsOf = ({ policy: _, ...options }: Recipe): Recipe => options;
 
 export type Entry = Seated & {
-  /** Null: a spare. */
+  /** A spare cluster has no name yet. */
   readonly name: string | null;
   /** Clients reach it only while it is ready. */
   readonly stage: "making" | "ready" | "dropping";
   readonly recipe: Recipe;
   readonly limits: NonNullable<Tenant["limits"]>;
-  /** Of a spare: that of its template's contents and policy when it was copied. */
+  /** For a spare, this is the digest that its template's contents and policy had when it was copied. */
   readonly digest?: string | null;
 };
 
@@ -53,7 +53,7 @@ export type Stock = { readonly recipe: Recipe; readonly count: number };
 export type Dropped = Pick<Entry, "cluster" | "recipe" | "limits"> & {
   readonly name: string;
   readonly at: Date;
-  /** Absent: an earlier release has dropped it, or its nodes haven't been asked yet. */
+  /** This is absent if an earlier release has dropped the database, or if its nodes haven't been asked yet. */
   readonly kept?: Kept;
 };
 
@@ -123,7 +123,7 @@ export class Register {
     return (await this.#select("where cluster = $1", cluster))[0];
   }
 
-  /** With what another command is writing at this moment. */
+  /** Returns the entries, including those that another command is writing at this moment. */
   async settled(): Promise<Entry[]> {
     await this.write(() => undefined);
     return this.all();
@@ -147,7 +147,7 @@ export class Register {
     );
   }
 
-  /** Undefined: no client has ever had it, or it still exists. */
+  /** Returns undefined if the cluster still exists, or if no client has ever used it. */
   async droppedCluster(cluster: string): Promise<Dropped | undefined> {
     const { rows } = await this.#client.query<DroppedRow>("select * from fleet.dropped where cluster = $1", [
       cluster,
@@ -172,7 +172,7 @@ export class Register {
     return (await this.#client.query("select from fleet.changes where stamp = $1", [stamp])).rowCount === 1;
   }
 
-  /** Only while nobody reads the map. */
+  /** This may only be called while nobody reads the map. */
   async replaceAll(entries: readonly Entry[]): Promise<void> {
     await this.#client.query(noteDroppedSql("cluster <> all($1)"), [entries.map(({ cluster }) => cluster)]);
     await this.#client.query("delete from fleet.register; delete from fleet.tenants");
@@ -250,7 +250,7 @@ export class Register {
     }
   }
 
-  /** Its seats are free again. */
+  /** Removes the entry, which frees its seats. */
   async forget({ cluster }: Entry): Promise<void> {
     await this.#client.query("delete from fleet.register where cluster = $1", [cluster]);
   }

@@ -49,7 +49,7 @@ const shard = (name: string, database: string): Server =>
     ? own(database)
     : leaderServer(name, database, async () => leaderAmong(name, await nodesOf(name)));
 
-// For "quorate import check": the wish on the input, the report on the output, and nothing else.
+// For "quorate import check": the spec on the input, the report on the output, and nothing else.
 if (values["check-import"] === true) {
   try {
     const wish = importSpecSchema.parse(await json(process.stdin));

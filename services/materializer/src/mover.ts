@@ -64,7 +64,7 @@ export interface Mover {
   stamp?(turn: Turn): Promise<string | undefined>;
   /** Why a switch would be refused now, although all rows are equal. Each comparison asks. */
   obstacle?(from: Side, turn: Turn): Promise<string | undefined>;
-  /** Somebody has put a new password into the wish. */
+  /** This is called when somebody has put a new password into the workflow's spec. */
   renew?(spec: unknown): void;
   /** All that can be checked and made before the pause, also publications and ledgers for the streams from `to`. */
   ready(to: Side, options: SwitchOptions, turn: Turn, catchUp?: () => Promise<void>): Promise<void>;
@@ -76,7 +76,7 @@ export interface Mover {
   cleanUp(keep: Side, force: boolean, turn: Turn): Promise<readonly string[]>;
 }
 
-/** What a mover is made from, besides its wish. */
+/** What a mover is made from, besides the workflow's spec. */
 export type Surroundings = {
   /** Twelve hexadecimal digits. Whatever the workflow makes has them in its name (M5). */
   readonly id: string;

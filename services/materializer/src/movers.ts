@@ -7,7 +7,7 @@ import type { Mover, Surroundings } from "./mover.ts";
 import { reshardMover } from "./shards/reshard.ts";
 import { alterMover, moveMover } from "./shards/tables.ts";
 
-/** Each checks its wish. */
+/** Each function validates the workflow's spec, which is stored in the column `wish`. */
 const movers: Readonly<Record<string, (spec: unknown, surroundings: Surroundings) => Mover>> = {
   alter: alterMover,
   import(spec, surroundings) {

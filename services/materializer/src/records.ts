@@ -78,7 +78,7 @@ export class TurnRecord {
   readonly comparedStamp: string | undefined;
   readonly lost: string | undefined;
   readonly copiedAgain: CopiedAgain | undefined;
-  /** Its problem is that an earlier process has died. */
+  /** True if the workflow's recorded problem is that an earlier process has died. */
   readonly followsCrash: boolean;
 
   private constructor(

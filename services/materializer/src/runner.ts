@@ -35,7 +35,7 @@ export type RunnerOptions = {
   readonly beforeStep?: (step: Step) => Promise<void> | void;
 };
 
-/** Of the turn before. */
+/** How the previous turn has failed. */
 type Failure = { readonly order: number | undefined; readonly text: string };
 
 const lookMs = 1_000;

@@ -24,7 +24,7 @@ export type StepsOptions = {
   readonly turn: Turn;
   readonly limits: CopyLimits;
   readonly throttle: Throttle;
-  /** Of the last comparison before this turn. */
+  /** The stamp of the last comparison before this turn. */
   readonly comparedStamp: string | undefined;
   /** Why a stream of an earlier turn has given up its slot. This turn only sees that it is gone. */
   readonly lost: string | undefined;
@@ -44,7 +44,7 @@ const done: Performed = { outcome: { kind: "done" } };
 const defaultMaxPauseMs = 2_000;
 /** Only a server that hangs takes so long. The next turn then finds out which side serves. */
 const maxDecideMs = 10_000;
-/** For a server that may be given up, to drop its slots. */
+/** A server that may be given up gets this long to drop its slots. */
 const maxForcedMs = 20_000;
 /** A switch changes the catalogs for each table, which takes about 2 ms. */
 const maxDecideMsForTable = 50;
@@ -52,7 +52,7 @@ const maxCatchUps = 10;
 /** The second copy has its indexes from the start, and the third may meet a quieter source. */
 const maxOverruns = 3;
 
-/** From "ready" to "decide". */
+/** The state of a switch between the steps "ready" and "decide". */
 type Switch = {
   readonly next: Streams;
   readonly options: StandingOrder["options"] & SwitchOptions;

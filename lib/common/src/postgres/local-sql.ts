@@ -12,7 +12,10 @@ export type LocalSqlOptions = {
   readonly options?: string;
 };
 
-/** Of a server's own archive and backups it knows best itself: it need not prove that it still leads. */
+/**
+ * Questions about a server's own archive and backups don't depend on who leads, so it need not prove that it still
+ * does.
+ */
 export const readsWithoutProof = "-c quorate.read_proof=none";
 
 /** Settings for applications must not stop a backup, a restore or a repair. These options override them. */

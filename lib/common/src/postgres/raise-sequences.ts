@@ -1,13 +1,16 @@
-/** For a copy whose source is lost: its sequences may be behind its rows. Imports, major upgrades and recoveries need this. */
+/**
+ * When the source of a copy is lost, the copy's sequences may lag its rows. Imports, major upgrades and recoveries
+ * raise them.
+ */
 import { messageOf } from "../errors.ts";
 
-/** A superuser's, on one of our databases. */
+/** A superuser's session on a database of this cluster. */
 type Session = { query(text: string, values?: unknown[]): Promise<{ rows: Record<string, unknown>[] }> };
 
 export type RaisedSequences = {
-  /** Only integer columns draw from these, and they now continue behind them. */
+  /** Only integer columns draw from these sequences, and each is now past the highest value in its columns. */
   readonly raised: readonly string[];
-  /** With the reasons. */
+  /** The sequences that could not be raised, each with the reason. */
   readonly failed: readonly string[];
 };
 
@@ -28,7 +31,7 @@ const drawingSql = `
 const raiseSql = `select setval($1::regclass, $2::bigint) where case when $2::bigint is not null
   then $3::int * ($2::bigint::numeric - coalesce(pg_sequence_last_value($1::regclass), nextval($1::regclass))) >= 0 end`;
 
-/** Only if it is behind. LOCK takes no sequence. */
+/** LOCK doesn't accept a sequence, so ALTER takes the lock. There is a row only if the sequence lags its column. */
 const lockSql = `select format('alter sequence %s owner to %s', oid::regclass, relowner::regrole) as sql from pg_class
   where oid = $1::regclass and $2::bigint is not null and $3::int * ($2::bigint::numeric - pg_sequence_last_value(oid)) > 0 is not false`;
 
@@ -44,7 +47,10 @@ async function raiseUnderLock(home: Session, values: unknown[]): Promise<void> {
   }
 }
 
-/** Puts sequences behind the integer columns that draw from them. No transaction may be open. `home`: a shard's. */
+/**
+ * Advances each sequence past the highest value in its integer columns. No transaction may be open. On a shard,
+ * `home` is a session on the home shard, which owns the sequences.
+ */
 export async function raiseSequences(
   session: Session,
   home = session,

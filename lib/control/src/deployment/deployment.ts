@@ -39,7 +39,7 @@ export const programsOf = (deployment: Deployment): PostgresPrograms =>
 /** Only deployment/ and providers/ ask this. An operation asks the provider for what it needs. */
 export const isLocal = <Of extends Shard>(shard: Of): shard is Of & LocalShard => shard.dir !== undefined;
 
-/** For code that only local clusters reach. */
+/** Throws unless the shard has a directory here. It is for code that only local clusters reach. */
 export function asLocal<Of extends Shard>(shard: Of): Of & LocalShard {
   if (!isLocal(shard)) {
     throw cliErrors.error("refused", `${shard.file.cluster} has no directory on this machine`);

@@ -66,7 +66,7 @@ export async function takePicture(cluster: Shard): Promise<ClusterPicture> {
   return pictureFrom(cluster, await takeSightings(cluster));
 }
 
-/** No program listens there, or it refuses us. Asking again changes nothing. */
+/** True if every sidecar refuses the connection or the token, so that asking again would change nothing. */
 export function isDown({ nodes }: ClusterPicture): boolean {
   return nodes.every(
     ({ condition }) =>
@@ -83,7 +83,7 @@ async function withHang(cluster: Shard, sighting: Sighting): Promise<Sighting> {
   return (await accepts(host, ports.grpc)) ? { ...sighting, sidecarHangs: true } : sighting;
 }
 
-/** For people. Slow is not the same as down, so a leader that may be working gets a second chance to answer. */
+/** Collects the status that a person sees. A slow leader may still be working, so it gets a second chance to answer. */
 export async function takePatientPicture(cluster: Shard): Promise<ClusterPicture> {
   const look = (): Promise<Sighting[]> =>
     Promise.all(cluster.file.nodes.map(async (node) => withHang(cluster, await ask(cluster, node))));
@@ -187,7 +187,7 @@ export function whyNoneAnswers(cluster: Shard, conditions: readonly (Condition |
     : notRunning(cluster);
 }
 
-/** The first one that answers. */
+/** Returns the first one that answers. */
 export function anyNode(cluster: Shard): Promise<ClusterNode> {
   const asked = cluster.file.nodes.map((node) =>
     manage(grpcAddress(node), "describe", {}, slowTries * askTimeoutMs).then(() => node),
@@ -205,7 +205,7 @@ export async function askLeader<Name extends Operation>(
   return manage(grpcAddress(await leaderNode(cluster)), operation, request);
 }
 
-/** Of the nodes that answer. */
+/** Returns the descriptions of the nodes that answer, and leaves out the others. */
 export async function describeAll({ file }: Shard): Promise<(Description & NodeClock)[]> {
   const asked = file.nodes.map(async (node) => {
     const askedMs = Date.now();

@@ -1,4 +1,6 @@
-/** For waits whose length depends on the size of the data. */
+/**
+ * Measures progress, for waits whose length depends on the size of the data and that therefore have no fixed timeout.
+ */
 import { createLogger } from "@quorate/common";
 import { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
 import { say } from "../report.ts";

@@ -42,7 +42,10 @@ export const notListed = (by: string, shard: string): Error =>
     `${by} doesn't list the shard ${shard}: try again. If the nodes have a shardsFile, first add it to each`,
   );
 
-/** As it is now. No other shard is asked. If no node answers, it has the listed ones, without what only they know. */
+/**
+ * Reads a shard's current state without asking other shards. If none of its nodes answers, the result has only their
+ * listed addresses.
+ */
 export async function openShard<Of extends Shard>(known: Of, name: string): Promise<Of> {
   // What all shards have in common stays, like the provider.
   return { ...known, ...(await findShard(known, name)) };
@@ -90,7 +93,7 @@ export const openShards = <Of extends Shard>(home: Of, names: readonly string[])
 export const listedShards = <Of extends Shard>(home: Of): Promise<Of[]> =>
   openShards(home, home.file.shards ?? [home.file.cluster]);
 
-/** As they are now. Undefined: there are no shards, or none has joined yet. */
+/** Returns the current members, or undefined if there are no shards or none has joined yet. */
 export async function joinedShards(home: Shard): Promise<JoinedShards | undefined> {
   if (home.file.shards === undefined) {
     return undefined;

@@ -33,7 +33,7 @@ export async function withSocketOf<T>(
   }
 }
 
-/** Undefined: the node's socket is not in reach of this machine. */
+/** Returns undefined if the node's socket is not on this machine. */
 function ownSocketOf(shard: Shard, { id }: ClusterNode): LocalServer | undefined {
   const server = isLocal(shard) ? localServer(shard, id) : undefined;
   return server !== undefined && existsSync(server.socketDirectory) ? server : undefined;

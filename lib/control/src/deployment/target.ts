@@ -54,7 +54,7 @@ type Context = z.infer<typeof contextSchema>;
 
 const contextFile = (): string => path.join(configHome(), "context.json");
 
-/** One that can't be read is replaced, unless a newer release has written it. */
+/** A saved context that can't be read is replaced, unless a newer release has written it. */
 function contextAsSaved(): object {
   checkFileFormat(formats.context, contextFile());
   try {
@@ -133,7 +133,7 @@ async function discover(sidecars: readonly string[], cert: string): Promise<Depl
   return { ...describedCluster(described, tls), provider: providerOfNodes(described.record.nodes) };
 }
 
-/** Of all shards, because any of them may be down. */
+/** Returns the sidecars of all shards, because any one shard may be down. */
 const addressesOf = ({ file, places = [] }: Deployment): string[] =>
   places.length > 0
     ? places.flatMap(({ sidecars }) => sidecars.map(sidecarAddress))
@@ -194,7 +194,7 @@ function mayHideNode(): boolean {
   }
 }
 
-/** For a command that is about one cluster. Of several shards, it needs the name of one. */
+/** Finds the cluster for a command that works on one shard. If there are several, --shard must name one. */
 export async function findCluster(target: Target): Promise<Deployment> {
   const cluster = await findShardOrHome(target);
   const { shards } = cluster.file;
@@ -207,7 +207,7 @@ export async function findCluster(target: Target): Promise<Deployment> {
   return cluster;
 }
 
-/** For a command that would make shards differ. */
+/** Refuses --shard. It is for commands that must change all shards alike. */
 export async function findWhole(target: Target): Promise<Deployment> {
   const cluster = await findShardOrHome(target);
   if (target.shard !== undefined) {
@@ -235,7 +235,7 @@ export async function findInFront(target: Target): Promise<Deployment> {
 export const isForAllShards = ({ file }: Deployment, { shard }: Target): boolean =>
   file.shards !== undefined && shard === undefined;
 
-/** For a command that works with and without --shard. */
+/** Returns the shard that --shard names, or else home. */
 export async function findShardOrHome(target: Target): Promise<Deployment> {
   const cluster = await findNamed(target);
   if (target.twin === true) {

@@ -17,7 +17,7 @@ type Result = object | undefined;
 export interface JobPlace {
   readonly store: JobStore;
   readonly continuedBy: Job["runner"]["continuedBy"];
-  /** Before this process runs the job, so that a controller can follow it. */
+  /** Stores the request before this process runs the job, so that a controller can continue it. */
   keepRequest(id: string): Promise<void>;
   dropRequest(id: string): void;
   work(isResumed: boolean): Promise<Result>;
@@ -35,7 +35,7 @@ export type Caller =
 const askTimeoutMs = 60_000;
 /** The person has the outcome, and shouldn't wait long for a cluster that is broken. */
 const failTimeoutMs = 10_000;
-/** For the step that is under way. */
+/** The step that is under way gets this long to end. */
 const graceMs = 15_000;
 const followMs = 500;
 const maxEpochs = 20;
@@ -81,7 +81,7 @@ export class JobDriver {
   readonly #call: JobCall;
   readonly #place: JobPlace;
   readonly #caller: Caller | undefined;
-  /** Of the job that this process has run or followed. */
+  /** The id of the job that this process has run or followed. */
   #id: string | undefined;
   #runnerId: string | undefined;
   #run: Run | undefined;
@@ -267,7 +267,7 @@ export class JobDriver {
     return again;
   }
 
-  /** False: another runner has taken over meanwhile, and its outcome counts. */
+  /** Returns false if another runner has taken over meanwhile, because then its outcome counts. */
   async #end(
     run: Run,
     { id, epoch }: Job,

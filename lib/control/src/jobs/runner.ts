@@ -55,7 +55,7 @@ export class Run implements Steps {
   readonly #stopping = Promise.withResolvers<Stop>();
   readonly #closed = new AbortController();
   #stop: Stop | undefined;
-  /** Since the last request that the leader has confirmed was sent. */
+  /** Returns the time since this runner sent the last request that the leader has confirmed. */
   #sinceConfirmedMs: () => number;
   #lines: readonly string[] = [];
   #count = 0;
@@ -84,7 +84,7 @@ export class Run implements Steps {
     this.#stopping.resolve(this.#stop);
   }
 
-  /** For commands that attach. */
+  /** Keeps a line of output for commands that attach to the job. */
   said(line: string): void {
     this.#lines = [...this.#lines, line.slice(0, maxLineLength)].slice(-maxLines);
     this.#count += 1;

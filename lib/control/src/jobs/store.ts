@@ -10,12 +10,12 @@ import { presentJobs } from "./view.ts";
 export type SeenJobs = JobsView & {
   /** Each node that answers runs jobs. */
   readonly isSupported: boolean;
-  /** Of the node that can commit. */
+  /** The address of the node that can commit. */
   readonly address: string | undefined;
 };
 
 const askTimeoutMs = 10_000;
-/** For the other nodes, once the leader has answered. */
+/** The other nodes get this long to answer after the leader has. */
 const patienceMs = 2_000;
 const againMs = 200;
 

@@ -41,7 +41,7 @@ export async function listJobs(cluster: Deployment, target: Target) {
   return { jobs };
 }
 
-/** Also dismisses those that have failed while nobody watched. */
+/** Cancels the running jobs, and dismisses those that have failed while nobody watched. */
 export async function cancelJobs(cluster: Deployment, target: Target) {
   await takeLivePicture(cluster);
   const cancelled: string[] = [];

@@ -40,7 +40,7 @@ export function jobStatuses({ jobs, isSilent }: JobsView): JobStatus[] {
   }));
 }
 
-/** For those that need attention. */
+/** Returns a warning for each job that needs attention. */
 export function jobWarnings(jobs: readonly JobStatus[]): string[] {
   return jobs.flatMap(({ command, state, error, isAbandoned }) => {
     if (isAbandoned) {

@@ -19,7 +19,7 @@ const capabilities = {
   /** The gateways of pods serve sharded databases only if the resource has shards. */
   shardable: ({ provider, hasShards }) => hasShards || provider !== "kubernetes",
   unsharded: ({ hasShards }) => !hasShards,
-  /** Its nodes, or its directory, run the gateways. */
+  /** The deployment runs its gateways itself, on its nodes or from its directory. */
   gateways: ({ provider }) => provider === "local" || provider === "machines",
 } satisfies Record<string, (deployment: DeploymentKind) => boolean>;
 
@@ -27,7 +27,7 @@ export type Requirement = {
   readonly capability: keyof typeof capabilities;
   /** Without it, only the manual names the limit: the body or a node refuses, because it knows more. */
   readonly refusal?: (command: string) => Error;
-  /** For the manual's table, in place of "no". */
+  /** The manual's table shows this text in place of "no". */
   readonly instead?: string;
 };
 
@@ -37,7 +37,7 @@ export const unmet = (
   deployment: DeploymentKind,
 ): Requirement | undefined => requires.find(({ capability }) => !capabilities[capability](deployment));
 
-/** It would get past the fleet's register. */
+/** For an operation that a fleet must refuse, because it would bypass the fleet's register. */
 export const standalone = (advice = "it needs a cluster outside a fleet", instead?: string): Requirement => ({
   capability: "standalone",
   refusal: (command) => bad(`"${command}" is not for a fleet's database: ${advice}`),

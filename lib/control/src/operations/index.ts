@@ -64,7 +64,7 @@ export async function perform<Of extends Name>(
   return (await performRow(name, await rowOf(name), target, input, reporter, caller)) as Result<Of>;
 }
 
-/** As a controller: does nothing if the job is over, or has a runner. */
+/** A controller calls this. It does nothing if the job is over or already has a runner. */
 export async function continueJob(
   { id, name, input }: Pick<Job, "id" | "name" | "input">,
   target: Target,

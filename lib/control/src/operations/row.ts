@@ -39,7 +39,7 @@ export type Row<Of extends Scope = Scope, Input extends z.ZodObject = z.ZodObjec
   readonly scope: Of;
   /** JSON only, so that it can be stored or sent. */
   readonly input: Input;
-  /** In the order in which they are checked. */
+  /** The requirements are checked in this order. */
   readonly requires: readonly Requirement[];
   /** It runs as a job, except in a dry run. `run` must be able to continue what an earlier run has begun (jobs/steps.ts). */
   readonly job?: true | JobRules<z.output<Input>>;

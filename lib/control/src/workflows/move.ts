@@ -61,7 +61,7 @@ function splitAtEquals(text: string): [string, string | undefined] {
   return [name, value];
 }
 
-/** What the wish of any one table says about functions. */
+/** What the spec of any one table says about functions. */
 function functionsOf({ declare = [], despite = [] }: MoveOptions, plan: PlanFile | undefined): object {
   const given = declare.map(splitAtEquals).map(([name, argument]) => [name, argument ?? null]);
   const parts = [plan ?? {}, ...Object.values(plan?.tables ?? {})] as Pick<PlanFile, "declare" | "despite">[];
@@ -92,9 +92,9 @@ function wayToShards({ file }: Shard, database: string): string {
 }
 
 type Start = {
-  /** A call that checks the wish in its database. It gets the wish as literals. */
+  /** A call that checks the spec in its database. It gets the spec as literals. */
   readonly plan: (...spec: string[]) => string;
-  /** A call that gets that database, a name and the wish. */
+  /** A call that gets that database, a name and the spec. */
   readonly begin: string;
   readonly spec: readonly string[];
   /** Rows, and so stored code, may be on other shards afterwards. */

@@ -58,7 +58,7 @@ export type Answered = {
   readonly answer: string | null;
 };
 
-/** A wish may hold a password. Progress must be seen while a switch holds the application. */
+/** A spec may hold a password. Progress must be seen while a switch holds the application. */
 const options = `${ownSession} -c quorate.control=on -c log_min_error_statement=panic -c log_statement=none`;
 
 /** On the leader, of home if there are shards. The server's refusals come with their hints. */

@@ -14,9 +14,9 @@ export type MapFollowerOptions = {
 };
 
 const pollMs = 1_000;
-/** Between questions, however many callers want to catch up. */
+/** Queries are at least this far apart, however many callers want to catch up. */
 const spacingMs = 20;
-/** Between writes of the file. */
+/** The file is written at most this often. */
 const saveEveryMs = 5_000;
 
 export class MapFollower {
@@ -33,7 +33,7 @@ export class MapFollower {
     this.#options = options;
   }
 
-  /** Since the cluster's last answer, or since the start. */
+  /** The time since the cluster's last answer, or since the start if it has never answered. */
   get ageMs(): number {
     return performance.now() - this.#readAtMs;
   }
@@ -61,7 +61,7 @@ export class MapFollower {
     void this.catchUp();
   }
 
-  /** True: the map has everything that was committed before this call. */
+  /** Returns true if the map then has everything that was committed before this call. */
   catchUp(): Promise<boolean> {
     if (this.#next === undefined) {
       this.#next = this.#last.then(() => {

@@ -33,7 +33,7 @@ export const oldServerSchema = z.object({
       ca: z.string().optional(),
     })
     .optional(),
-  /** For each type that isn't PostgreSQL's own: its id there, and here. */
+  /** Each pair has the OIDs of a type that isn't built in: first on the old server, then in this cluster. */
   types: z.array(z.tuple([z.int(), z.int()])),
 });
 

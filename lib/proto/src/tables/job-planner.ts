@@ -56,7 +56,7 @@ function changed(job: Job, change: Exclude<JobChange, { kind: "begin" }>, { isSi
   }
 }
 
-/** Those of another origin came with a copy of its data. */
+/** Leaves out the jobs of another cluster, which came here with a copy of its data. */
 export const jobsOf = (jobs: readonly Job[] | undefined, origin: string): Job[] =>
   (jobs ?? []).filter((job) => job.origin === origin);
 

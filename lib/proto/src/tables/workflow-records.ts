@@ -6,7 +6,7 @@ export const unfinishedWorkflowsSql = (
 ): string => `select ${columns} from quorate.workflow_records
   where state not in ('complete', 'cancelled') and (identifier = (pg_control_system()).system_identifier or kind = 'materialize')`;
 
-/** So begins the problem that the sidecar gives all unfinished workflows when their process has died. */
+/** When the materializer dies, the sidecar records a problem with this prefix for all unfinished workflows. */
 // Frozen text: programs read it (docs/errors-in-code.md).
 export const crashPrefix = "the materializer has crashed";
 

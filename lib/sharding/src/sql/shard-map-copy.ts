@@ -72,7 +72,7 @@ export const saveMapSql = `select jsonb_build_object(
   'lease', pg_sequence_last_value('quorate.oid_leases'),
   'rights', ${changedRightsSql(extensionSql)})::text as text`;
 
-/** Only ever in a copy. */
+/** Drops the extension and its triggers. This destroys the map, so it must only run in a copy. */
 export const dropMapSql = `do $$
 declare
   command text;
@@ -118,7 +118,7 @@ begin
   perform quorate.announce_shard();
 end $$`;
 
-/** As text. */
+/** The numbers are text, because they have 64 bits. */
 export type MapVersion = { readonly version: string; readonly schema_version: string };
 
 export const mapVersionSql = "select version, schema_version from quorate.shard";

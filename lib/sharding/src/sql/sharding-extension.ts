@@ -16,7 +16,7 @@ export const isShardedSql = `SELECT FROM pg_catalog.pg_extension e
 /** Has a row if the database has the functions for shadow tables. */
 export const hasShadowsSql = "select from pg_extension where extname = 'quorate_sharding'";
 
-/** For a superuser, in a transaction. It does nothing if the database has them. */
+/** Adds the functions for shadow tables unless they exist. A superuser must run it in a transaction. */
 export const addShadowsSql = `do $$
 declare
   lacks_base boolean := not exists (select from pg_extension where extname = 'quorate');

@@ -33,7 +33,7 @@ export function specAt(spec: ImportSpec, { host, port }: { host: string; port: n
   return { ...spec, source: { ...spec.source, host, port } };
 }
 
-/** `shard`: whose nodes the wish names. */
+/** `shard`: whose nodes the spec names. */
 export function oldServer(spec: ImportSpec, shard?: string): Server {
   const { host, port, database, sslmode } = spec.source;
   const name = `${hostPort(host, port)}/${database}`;

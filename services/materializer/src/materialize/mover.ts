@@ -172,7 +172,7 @@ class MaterializeMover implements Mover {
     return this.ready();
   }
 
-  /** None if the wish names no database. */
+  /** None if the spec names no database. */
   sources(turn: Turn): Promise<readonly Server[]> {
     return withSession(this.#own, turn.signal, async (home) =>
       (await isSharded(home)) ? (await shardsOf(home)).map((name) => this.#shard(name)) : [this.#own],

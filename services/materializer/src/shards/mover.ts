@@ -110,7 +110,7 @@ class ShardMover implements Mover {
       ?.plan;
   }
 
-  /** Undefined: `prepare` has made nothing, perhaps because the wish names no sharded database. */
+  /** Undefined: `prepare` has made nothing, perhaps because the spec names no sharded database. */
   #moveIfAny(turn: Turn): Promise<PlannedMove | undefined> {
     return this.#atHome(turn, async (home) =>
       (await hasShadows(home)) ? this.#storedMove(home) : undefined,

@@ -14,7 +14,7 @@ const alterSchema = z.object({
   isOneWay: z.boolean().default(false),
 });
 
-/** `call` checks the wish, and gives its tables. The ranges stay. */
+/** `call` checks the spec, and gives its tables. The ranges stay. */
 const planBy =
   (call: string, ...values: unknown[]): Planner =>
   async (home) => {

@@ -69,7 +69,7 @@ export async function start(cluster: TestCluster): Promise<void> {
   }
 }
 
-/** Waits until what all nodes say together about backups is as wished. */
+/** Waits until what all nodes say together about backups is as expected. */
 export async function waitForBackups<T>(
   cluster: TestCluster,
   what: string,

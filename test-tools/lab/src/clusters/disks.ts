@@ -47,7 +47,10 @@ async function emptyDisk(lab: LabCluster, id: string): Promise<void> {
   await runFile("umount", [node]);
 }
 
-/** What the manual tells an operator to do with nodes that lack what they have acknowledged. */
+/**
+ * Replaces the disks of nodes that lack what they have acknowledged. No test calls this, but releases have published
+ * it.
+ */
 export async function replaceSetBack(lab: LabCluster): Promise<void> {
   for (const { id } of (await lab.waitUntilWhole()).nodes.filter(({ ignored }) => ignored === "set_back")) {
     const powerOn = await lab.powerOff(id);
