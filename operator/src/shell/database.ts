@@ -368,3 +368,6 @@ export class Database {
     ).catch(failInOneLine);
   }
 }
+
+/** Earlier releases have published this name. */
+export type { ShardObservation as ShardSight };
