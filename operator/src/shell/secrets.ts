@@ -5,7 +5,7 @@ import { bindPasswordFile } from "@quorate/config/logins-config.ts";
 import { isCertificateGood } from "@quorate/config/machine-files.ts";
 import { jwtKeysOf, type RestSecrets, restFiles } from "@quorate/config/rest-config.ts";
 import { labels, ports, printOf, suffixes } from "../names.ts";
-import { kept, nameOf } from "../objects/common.ts";
+import { kept, nameOf, owned as ownedMetadata } from "../objects/common.ts";
 import {
   clientNames,
   gatewayCertificate,
