@@ -1,12 +1,14 @@
 /** Starts a gateway in this process: one worker on this thread, or several threads that share the port. */
+import type { Body } from "./workers/body.ts";
 import { type Logger, messageOf, SecretFile, watchTlsFiles } from "@quorate/common";
 import type { Announcement } from "@quorate/config/topology.ts";
 import { homeName } from "./admin/clusters.ts";
-import { type Answered, answerCommand } from "./admin/commands.ts";
+import { answerCommand } from "./admin/commands.ts";
+import type { Answered } from "./stats/table.ts";
 import { leaseMetrics, metricsText } from "./admin/metrics.ts";
 import { Counters } from "./budget/counters.ts";
 import type { NodeLimits } from "./budget/node-limits.ts";
-import { type Parcel, type Pass, refuseParcel } from "./cluster/departures.ts";
+import { refuseParcel } from "./cluster/departures.ts";
 import type { Orders } from "./cluster/orders.ts";
 import type { ShardOptions } from "./cluster/shared.ts";
 import { type Config, isOpenWithoutTls, servesShards, whileRunning, withAnnounced } from "./config/config.ts";
@@ -54,32 +56,6 @@ export type RunningGateway = {
   /** A drain that is under way waits no longer. */
   hurry(): void;
   close(): Promise<void>;
-};
-
-/** What the two forms have in common is around them: leaders, metrics, reading the configuration again. */
-export type Body = {
-  /** If that depends on something else than a leader. */
-  serves?(): boolean;
-  readonly port: number;
-  readonly readPort: number | undefined;
-  metrics(): string | Promise<string>;
-  reconfigure(config: Config, files: ConfigFiles): void;
-  /** Shares of servers' connections have changed. */
-  limitsChanged(): void;
-  readonly ports: readonly OpenPort[];
-  readonly orders: Orders;
-  obey(orders: Orders): void;
-  command(words: readonly string[]): Promise<Answered>;
-  /** Of a client of this process; another one asks. */
-  cancel(key: Uint8Array): Promise<unknown>;
-  /** Takes clients of another process. */
-  adopt(parcel: Parcel): Promise<readonly boolean[]>;
-  /** The other way round; ends when no client is left, or the time is over. */
-  handOver(pass: Pass): Promise<void>;
-  /** After that; ends when the last client with TLS has left. */
-  relay(): Promise<void>;
-  drain(): Promise<void>;
-  close(): void | Promise<void>;
 };
 
 export async function startGateway(options: StartOptions): Promise<RunningGateway> {

@@ -1,9 +1,9 @@
 /** The clusters behind a worker, as the console and the metrics name them. */
+import type { AdminHost } from "./host.ts";
 import type { Session } from "../session/session.ts";
 import type { Cluster } from "../shards/shards.ts";
 import { show } from "../stats/table.ts";
-import type { Worker } from "../workers/worker.ts";
-import type { Cell, Table } from "./commands.ts";
+import type { Cell, Table } from "../stats/table.ts";
 
 /** `name`: undefined in a gateway without shards. */
 export type NamedCluster = Cluster & { readonly name: string | undefined };
@@ -11,13 +11,13 @@ export type NamedCluster = Cluster & { readonly name: string | undefined };
 /** The configuration has no name for the first shard. */
 export const homeName = "home";
 
-export function clustersOf({ shared, pools, clients, shards }: Worker): NamedCluster[] {
+export function clustersOf({ shared, pools, clients, shards }: AdminHost): NamedCluster[] {
   return [{ name: shards && homeName, shared, pools, clients }, ...(shards?.others ?? [])];
 }
 
 /** The rows of all clusters. With shards, a last column says whose they are. */
 export function showEach(
-  worker: Worker,
+  worker: AdminHost,
   columns: readonly string[],
   rowsOf: (cluster: Cluster) => Cell[][],
 ): Table {
@@ -29,7 +29,7 @@ export function showEach(
 }
 
 /** A client of a sharded database has one on each shard that it has used. */
-export function* everySession(worker: Worker): Iterable<Session> {
+export function* everySession(worker: AdminHost): Iterable<Session> {
   for (const { clients } of clustersOf(worker)) {
     yield* clients.values();
   }

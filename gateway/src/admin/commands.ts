@@ -1,5 +1,8 @@
 /** The console's commands, in one worker, and the tables of SHOW. */
 
+import type { AdminHost } from "./host.ts";
+import type { Answered } from "../stats/table.ts";
+import type { Table } from "../stats/table.ts";
 import { runningRelease } from "@quorate/common";
 import { wireError } from "@quorate/wire/errors.ts";
 import { changeBans } from "../backend/bans.ts";
@@ -10,23 +13,11 @@ import { stateOf } from "../cluster/session-sweep.ts";
 import { pinReasons } from "../facts/statement-facts.ts";
 import type { Session } from "../session/session.ts";
 import { done, show } from "../stats/table.ts";
-import type { Worker } from "../workers/worker.ts";
 import { showEach } from "./clusters.ts";
 import { latencyRows } from "./merge.ts";
 import { killQuery, runningOf, showBans, showQueries } from "./query-commands.ts";
 
-export type Cell = string | number | null;
-export type Table = {
-  readonly columns: readonly string[];
-  readonly rows: readonly (readonly Cell[])[];
-  readonly tag: string;
-  /** What an operator should know besides. */
-  readonly notice?: string;
-};
-export type Refused = { readonly error: string; readonly code?: string; readonly hint?: string };
-export type Answered = Table | Refused;
-
-const shows: Record<string, (worker: Worker) => Table> = {
+const shows: Record<string, (worker: AdminHost) => Table> = {
   POOLS: showPools,
   CLIENTS: showClients,
   SERVERS: showServers,
@@ -55,7 +46,7 @@ const help = [
   "SHUTDOWN",
 ];
 
-export function runCommand(worker: Worker, words: readonly string[]): Table {
+export function runCommand(worker: AdminHost, words: readonly string[]): Table {
   const [first = "", second = "", third = ""] = words.map((word) => word.toUpperCase());
   switch (first) {
     case "SHOW": {
@@ -98,7 +89,7 @@ export function runCommand(worker: Worker, words: readonly string[]): Table {
 }
 
 /** The same, with what is wrong as its answer. */
-export function answerCommand(worker: Worker, words: readonly string[]): Answered {
+export function answerCommand(worker: AdminHost, words: readonly string[]): Answered {
   try {
     return runCommand(worker, words);
   } catch (error) {
@@ -106,9 +97,9 @@ export function answerCommand(worker: Worker, words: readonly string[]): Answere
   }
 }
 
-const everyPool = ({ allPools }: Worker): Pool[] => allPools.flatMap((pools) => [...pools.values()]);
+const everyPool = ({ allPools }: AdminHost): Pool[] => allPools.flatMap((pools) => [...pools.values()]);
 
-function kill(worker: Worker, what: string, id: number): Table {
+function kill(worker: AdminHost, what: string, id: number): Table {
   if (what === "CLIENT") {
     const client = [...worker.clients.values()].find((each) => worker.clients.processId(each.id) === id);
     if (client === undefined) {
@@ -137,7 +128,7 @@ function kill(worker: Worker, what: string, id: number): Table {
   throw new Error("KILL CLIENT id, KILL SERVER id, or KILL QUERY fingerprint");
 }
 
-function showPools(worker: Worker): Table {
+function showPools(worker: AdminHost): Table {
   const now = worker.nowMs();
   return showEach(
     worker,
@@ -199,7 +190,7 @@ function showPools(worker: Worker): Table {
 }
 
 /** All pools of a database in one row. */
-function showDatabases(worker: Worker): Table {
+function showDatabases(worker: AdminHost): Table {
   const rows = new Map<string, [string, number, number, number, number, string]>();
   for (const pool of everyPool(worker)) {
     const row = rows.get(pool.account.database) ?? [pool.account.database, 0, 0, 0, 0, "f"];
@@ -216,7 +207,7 @@ function showDatabases(worker: Worker): Table {
 }
 
 /** A client of a sharded database has a row for home, and one for each other shard on which it isn't idle. */
-function showClients(worker: Worker): Table {
+function showClients(worker: AdminHost): Table {
   const shown = (clients: Clients): Session[] =>
     [...clients.values()].filter((each) => clients === worker.clients || stateOf(each) !== "idle");
   return showEach(
@@ -261,7 +252,7 @@ function showClients(worker: Worker): Table {
   );
 }
 
-function showServers(worker: Worker): Table {
+function showServers(worker: AdminHost): Table {
   return showEach(
     worker,
     ["id", "database", "user", "state", "process_id", "prepared", "node"],
@@ -280,7 +271,7 @@ function showServers(worker: Worker): Table {
   );
 }
 
-function showStats(worker: Worker): Table {
+function showStats(worker: AdminHost): Table {
   const { tally } = worker.shared;
   const { facts, statements } = worker.pools;
   const { quick, hits, parses } = facts.counts;
@@ -302,7 +293,7 @@ function showStats(worker: Worker): Table {
   );
 }
 
-function showConfig(worker: Worker): Table {
+function showConfig(worker: AdminHost): Table {
   const rows: [string, string][] = [];
   const visit = (prefix: string, value: unknown): void => {
     if (typeof value === "object" && value !== null && !Array.isArray(value)) {
@@ -318,7 +309,7 @@ function showConfig(worker: Worker): Table {
 }
 
 /** Of all workers together. */
-function showLeases(worker: Worker): Table {
+function showLeases(worker: AdminHost): Table {
   return showEach(worker, ["node", "share", "leased", "used", "wanted"], ({ shared }) =>
     shared.options.limits.all.map(({ node, limit, leased, open, wants }) => [
       node,
@@ -330,7 +321,7 @@ function showLeases(worker: Worker): Table {
   );
 }
 
-function showLeader(worker: Worker): Table {
+function showLeader(worker: AdminHost): Table {
   return showEach(worker, ["role", "node", "term", "host", "port"], ({ shared }) => {
     const { leader, followers } = shared.options.leaders.view;
     return [...(leader === undefined ? [] : [leader]), ...followers].map((each) => [

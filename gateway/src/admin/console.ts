@@ -1,5 +1,6 @@
 /** The console: a database of its own name, simple queries only, in the manner of PgBouncer's. */
 
+import type { AdminHost } from "./host.ts";
 import { createHash, timingSafeEqual } from "node:crypto";
 import {
   backendKeyData,
@@ -14,8 +15,7 @@ import { errorBytes, type WireError, wireError } from "@quorate/wire/errors.ts";
 import { isValidLength, messageAt } from "@quorate/wire/frontend.ts";
 import type { Startup } from "../logins/startup.ts";
 import { type Link, type LinkOwner, queueHighBytes, type ServerSideLink } from "../transport/transport.ts";
-import type { Worker } from "../workers/worker.ts";
-import type { Answered } from "./commands.ts";
+import type { Answered } from "../stats/table.ts";
 import { carryOut, type Operator } from "./operator.ts";
 
 const longestCommand = 10_000;
@@ -23,7 +23,7 @@ const longestCommand = 10_000;
 const maxWaiting = 64 * 1024;
 
 export class AdminSession implements LinkOwner {
-  readonly #worker: Worker;
+  readonly #worker: AdminHost;
   readonly #link: Link;
   #buffer: Buffer = Buffer.alloc(0);
   /** A command is being answered. */
@@ -35,7 +35,7 @@ export class AdminSession implements LinkOwner {
   readonly #operator: Operator;
   readonly #onlyLooks: boolean;
 
-  constructor(worker: Worker, link: ServerSideLink, request: Startup) {
+  constructor(worker: AdminHost, link: ServerSideLink, request: Startup) {
     this.#worker = worker;
     this.#link = link;
     this.#operator = { name: request.user, address: link.peer, gone: () => this.#over };

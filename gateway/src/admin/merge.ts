@@ -1,7 +1,7 @@
 /** Several workers' answers made one: rows added up or put behind each other, metrics sorted by name. */
 
 import { Histogram, type Latency } from "../stats/histogram.ts";
-import type { Cell, Table } from "./commands.ts";
+import type { Cell, Table } from "../stats/table.ts";
 
 export type Part = { readonly table: Table; readonly latency: Latency };
 

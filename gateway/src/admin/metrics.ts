@@ -1,8 +1,8 @@
 /** The worker's counters in Prometheus's text format, made when they are asked for: nothing is paid on the hot path. */
+import type { AdminHost } from "./host.ts";
 import type { Pool } from "../backend/pool.ts";
 import { fingerprintName, type Query } from "../backend/query.ts";
 import type { NodeUse } from "../budget/node-limits.ts";
-import type { Worker } from "../workers/worker.ts";
 import { clustersOf } from "./clusters.ts";
 
 /** More would be too many series: SHOW QUERIES has them all. */
@@ -12,7 +12,7 @@ type Sample = { readonly labels: Record<string, string | number>; readonly value
 
 const shardLabel = (shard: string | undefined): Sample["labels"] => (shard === undefined ? {} : { shard });
 
-export function metricsText(worker: Worker): string {
+export function metricsText(worker: AdminHost): string {
   const id = worker.options.workerId;
   const { tally } = worker.shared;
   const out: string[] = [];
@@ -154,7 +154,7 @@ export function metricsText(worker: Worker): string {
   return `${out.join("\n")}\n`;
 }
 
-function histogram(worker: Worker, id: number, out: string[]): void {
+function histogram(worker: AdminHost, id: number, out: string[]): void {
   const { latency } = worker.shared.tally;
   const name = "quorate_gateway_request_seconds";
   out.push(`# HELP ${name} From a request's arrival to its last byte.`, `# TYPE ${name} histogram`);

@@ -1,10 +1,10 @@
 /** What an operator orders on the console: checked, written into the log, and carried out everywhere. */
 
+import type { AdminHost } from "./host.ts";
 import { completeBan } from "../backend/bans.ts";
 import { Job } from "../backend/job.ts";
 import { done } from "../stats/table.ts";
-import type { Worker } from "../workers/worker.ts";
-import type { Answered } from "./commands.ts";
+import type { Answered } from "../stats/table.ts";
 
 export type Operator = {
   readonly name: string;
@@ -21,7 +21,7 @@ const farewellMs = 100;
 const answerMs = 1_000;
 
 export async function carryOut(
-  worker: Worker,
+  worker: AdminHost,
   words: readonly string[],
   operator: Operator,
 ): Promise<Answered> {
@@ -38,7 +38,7 @@ export async function carryOut(
   return answer;
 }
 
-async function order(worker: Worker, words: readonly string[], operator: Operator): Promise<Answered> {
+async function order(worker: AdminHost, words: readonly string[], operator: Operator): Promise<Answered> {
   const { everywhere } = worker.options;
   const [verb = "", database] = words;
   switch (verb.toUpperCase()) {
@@ -61,7 +61,7 @@ async function order(worker: Worker, words: readonly string[], operator: Operato
 }
 
 /** Neither its clients nor a PAUSE have named it, and the server doesn't know it. */
-async function isUnknown({ pools, shared }: Worker, database: string): Promise<boolean> {
+async function isUnknown({ pools, shared }: AdminHost, database: string): Promise<boolean> {
   const isUsed = [...pools.values()].some(({ account }) => account.database === database);
   if (isUsed || pools.pauses.has(database) !== pools.pauses.has(undefined)) {
     return false;
@@ -75,7 +75,7 @@ async function isUnknown({ pools, shared }: Worker, database: string): Promise<b
 }
 
 /** Answers when no connection is left: then the server may be restarted, or the database renamed. */
-async function pause(worker: Worker, database: string | undefined, operator: Operator): Promise<Answered> {
+async function pause(worker: AdminHost, database: string | undefined, operator: Operator): Promise<Answered> {
   const { everywhere } = worker.options;
   const of = database === undefined ? [] : [database];
   const result = await everywhere(["PAUSE", ...of]);
@@ -101,7 +101,7 @@ async function pause(worker: Worker, database: string | undefined, operator: Ope
   return isUsed ? result : { ...result, notice };
 }
 
-async function ban(worker: Worker, words: readonly string[], { name }: Operator): Promise<Answered> {
+async function ban(worker: AdminHost, words: readonly string[], { name }: Operator): Promise<Answered> {
   const { everywhere } = worker.options;
   let complete: string[];
   try {

@@ -1,11 +1,11 @@
 /** The console's commands about queries: which cost most, and how to stop one. */
+import type { AdminHost } from "./host.ts";
 import { wireError } from "@quorate/wire/errors.ts";
 import { fingerprintName } from "../backend/query.ts";
 import type { Session } from "../session/session.ts";
 import { show } from "../stats/table.ts";
-import type { Worker } from "../workers/worker.ts";
 import { everySession } from "./clusters.ts";
-import type { Cell, Table } from "./commands.ts";
+import type { Cell, Table } from "../stats/table.ts";
 import { hottestFirst } from "./merge.ts";
 
 /** What a server executes for this client now, and for how long. */
@@ -33,7 +33,7 @@ const queryColumns = [
   "query",
 ];
 
-export function showQueries(worker: Worker): Table {
+export function showQueries(worker: AdminHost): Table {
   const { pools } = worker;
   const running = new Map<number, { count: number; ms: number }>();
   for (const session of everySession(worker)) {
@@ -62,7 +62,7 @@ export function showQueries(worker: Worker): Table {
   return show(queryColumns, hottestFirst(queryColumns, rows));
 }
 
-export function showBans({ pools }: Worker): Table {
+export function showBans({ pools }: AdminHost): Table {
   const { queries } = pools;
   const time = (ms: number): Cell => (Number.isFinite(ms) ? new Date(ms).toISOString() : null);
   return show(
@@ -81,7 +81,7 @@ export function showBans({ pools }: Worker): Table {
 }
 
 /** Cancels it wherever it runs. A request that is about to execute it is cancelled as a whole. */
-export function killQuery(worker: Worker, fingerprint: number): Table {
+export function killQuery(worker: AdminHost, fingerprint: number): Table {
   const text = `canceling statement: an operator has ended this query (${fingerprintName(fingerprint)})`;
   const error = wireError("ERROR", "57014", text);
   let cancelled = 0;

@@ -2,7 +2,6 @@
 
 import type { WireError } from "@quorate/wire/errors.ts";
 import type { Effect } from "../facts/statement-facts.ts";
-import type { SessionTrace } from "../session/session-trace.ts";
 import type { Link } from "../transport/transport.ts";
 import type { Connection } from "./connection.ts";
 import type { Ended, Result, ResultLimits } from "./result.ts";
@@ -24,9 +23,16 @@ export type Trouble =
   /** It was cancelled because it was taken back. */
   | { readonly kind: "taken back" };
 
+/** What a server connection reports to the trace of its client's request. */
+export interface ServerTrace {
+  /** Undefined in a shard session, because there the sharded session tells the trace what its client gets. */
+  readonly own: { tells(bytes: Buffer, start: number): void } | undefined;
+  committed(times: string): void;
+}
+
 /** What a server needs of the client that holds it. */
 export interface Holder {
-  readonly session?: { readonly trace: SessionTrace | undefined };
+  readonly session?: { readonly trace: ServerTrace | undefined };
   /** The client has left; what it had asked for is still being answered. */
   readonly gone: boolean;
   readonly link: Link;
@@ -88,3 +94,6 @@ export type ConnectionOwner = {
   /** Its session can't be cleaned: it ends. */
   dismiss(server: Connection, reason: string): void;
 };
+
+/** Holders that take notifications themselves instead of passing them to a client. Each gets a copy of the message. */
+export const takers = new WeakMap<Holder, (message: Buffer) => void>();

@@ -1,7 +1,6 @@
 /** Queries on a new connection, before any client gets it. */
 
 import { wireError } from "@quorate/wire/errors.ts";
-import { guideSql } from "../imports/guides.ts";
 import type { Connection } from "./connection.ts";
 import type { Pool } from "./pool.ts";
 import { aboutDatabaseSql, functionNamesSql } from "./probe.ts";
@@ -29,7 +28,7 @@ type Done = (found: Surroundings | undefined) => void;
 export function lookAround(server: Connection, pool: Pool, done: Done): void {
   const { facts, isTenant, imports } = pool.host;
   const sql = imports.lacksGuide(pool.account.database)
-    ? `${aboutDatabaseSql}; ${guideSql}`
+    ? `${aboutDatabaseSql}; ${imports.guideSql}`
     : aboutDatabaseSql;
   if (isTenant) {
     // All tenants share the facts, so none adds to them. Following an import could make the gateway connect anywhere.

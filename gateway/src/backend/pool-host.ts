@@ -1,9 +1,8 @@
 /** What a pool needs of its worker. */
 
+import type { ImportHooks } from "./import-hooks.ts";
 import type { Secret } from "@quorate/wire/scram.ts";
 import type { Facts } from "../facts/facts.ts";
-import type { Imports } from "../imports/imports.ts";
-import type { TimeLimits } from "../session/time-limits.ts";
 import type { Link } from "../transport/transport.ts";
 import type { Connection } from "./connection.ts";
 import type { Pool } from "./pool.ts";
@@ -47,7 +46,7 @@ export type PoolHost = {
   readonly statements: Statements;
   readonly queries: Queries;
   readonly turns: Turns;
-  readonly imports: Imports;
+  readonly imports: ImportHooks;
   /** How long a read may wait on a follower for what its session has seen. */
   readonly readWaitMs: number;
   /** Sessions of the port for reads that have chosen no level get current reads. */
@@ -70,4 +69,14 @@ export type PoolHost = {
   nextServerId(): number;
   later(delayMs: number, action: () => void): void;
   log(level: "info" | "warn", text: string, fields: Record<string, unknown>): void;
+};
+
+/** 0: none. */
+export type TimeLimits = {
+  /** From a request's arrival to its last byte. */
+  readonly requestMs: number;
+  /** From a transaction's first request to its end. */
+  readonly transactionMs: number;
+  readonly idleInTransactionMs: number;
+  readonly clientIdleMs: number;
 };

@@ -3,7 +3,6 @@
  * connection that becomes free goes straight to the client that has waited longest.
  */
 import { type WireError, wireError } from "@quorate/wire/errors.ts";
-import { refusedByOld } from "../imports/old-logins.ts";
 import { type Endpoint, sameEndpoint } from "../route/endpoint.ts";
 import type { View } from "../route/leader-source.ts";
 import { Account, replaced } from "./account.ts";
@@ -339,7 +338,8 @@ export class Pool implements ConnectionOwner {
     this.#connections.connected();
     this.#connections.remove(server);
     if (hopelessLogin.test(error.code)) {
-      const old = server.endpoint.foreign && refusedByOld(error, server, this.account.user);
+      const old =
+        server.endpoint.foreign && this.host.imports.explainRefusedLogin(error, server, this.account.user);
       const isPassword = error.code === "28P01" && this.node === undefined;
       if (isPassword) {
         this.#target.refuses(server.login.keys, old ?? error, this.host.nowMs());

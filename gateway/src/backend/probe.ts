@@ -68,24 +68,6 @@ export function probeSql(
 const functionBodiesSql =
   "(SELECT 'f', p.proname::pg_catalog.text, p.prosrc FROM pg_catalog.pg_proc p WHERE p.pronamespace OPERATOR(pg_catalog.<>) 'pg_catalog'::pg_catalog.regnamespace AND p.prosrc OPERATOR(pg_catalog.~*) 'set_config|set[[:space:]]' LIMIT 10000)";
 
-/** Names of settings of one's own in a text: of set_config, and of SET. */
-export function customNamesIn(text: string): string[] {
-  const names: string[] = [];
-  for (const [, name = ""] of text.matchAll(/set_config\s*\(\s*'([a-z_][\w$]*(?:\.[a-z_][\w$]*)+)'/gi)) {
-    names.push(name.toLowerCase());
-  }
-  for (const [, name = ""] of text.matchAll(
-    /\bset\s+(?:session\s+)?([a-z_][\w$]*(?:\.[a-z_][\w$]*)+)\s*(?:=|to\b)/gi,
-  )) {
-    names.push(name.toLowerCase());
-  }
-  return names;
-}
-
-/** set_config with a name that isn't a literal: it is unknown what it sets. */
-export const setsUnknownNames = (text: string): boolean =>
-  /set_config\s*\(\s*(?!'[a-z_][\w$.]*')/i.test(text);
-
 export type ProbeResult = {
   readonly pins: number;
   /** Role and session user, if they pin the session. Otherwise empty. */

@@ -2,24 +2,39 @@
  * How many transactions of a role, or of a database, may be under way at once, whatever pools they are in. Others wait
  * for their turn before they wait for a connection.
  */
+import type { Connection } from "./connection.ts";
+import type { Pool } from "./pool.ts";
+import type { WireError } from "@quorate/wire/errors.ts";
 import { wireError } from "@quorate/wire/errors.ts";
 import type { Config } from "../config/config.ts";
-import type { Branch } from "../session/branch.ts";
 
 type Override = Config["overrides"][number];
 
-/** Those for whom one override counts. */
+/** A client whose transactions count against the limit `running`. */
+export interface LimitedClient {
+  readonly pool: Pool;
+  /** The pool that it asks when its turn comes. That may be a follower's. */
+  readonly from: Pool;
+  /** An urgent client holds connections on other shards, so it must not wait behind clients that need those. */
+  readonly urgent: boolean;
+  readonly server: Connection | undefined;
+  readonly session: { readonly phase: { readonly keeps: boolean } };
+  acquire(pool: Pool): void;
+  cancelWaiting(error: WireError): void;
+}
+
+/** The running and the waiting clients of one override. */
 class Turnstile {
   #most = 0;
-  readonly #inside = new Set<Branch>();
+  readonly #inside = new Set<LimitedClient>();
   /** In their order, and since when. */
-  readonly #waiting = new Map<Branch, number>();
+  readonly #waiting = new Map<LimitedClient, number>();
 
-  get inside(): ReadonlySet<Branch> {
+  get inside(): ReadonlySet<LimitedClient> {
     return this.#inside;
   }
 
-  get waiting(): ReadonlyMap<Branch, number> {
+  get waiting(): ReadonlyMap<LimitedClient, number> {
     return this.#waiting;
   }
 
@@ -27,22 +42,22 @@ class Turnstile {
     return this.#inside.size + this.#waiting.size === 0;
   }
 
-  enter(branch: Branch, most: number, nowMs: number): boolean {
+  enter(client: LimitedClient, most: number, nowMs: number): boolean {
     this.#most = most;
-    if (this.#inside.has(branch)) {
+    if (this.#inside.has(client)) {
       return true;
     }
     if (this.#inside.size < most && this.#waiting.size === 0) {
-      this.#inside.add(branch);
+      this.#inside.add(client);
       return true;
     }
-    this.#waiting.set(branch, this.#waiting.get(branch) ?? nowMs);
+    this.#waiting.set(client, this.#waiting.get(client) ?? nowMs);
     return false;
   }
 
-  leave(branch: Branch): void {
-    this.#inside.delete(branch);
-    this.#waiting.delete(branch);
+  leave(client: LimitedClient): void {
+    this.#inside.delete(client);
+    this.#waiting.delete(client);
     this.allow(this.#most);
   }
 
@@ -62,38 +77,38 @@ class Turnstile {
 export class Turns {
   readonly #stiles = new Map<string, Turnstile>();
   /** Where somebody has a turn, or waits for it. */
-  readonly #places = new Map<Branch, Turnstile>();
+  readonly #places = new Map<LimitedClient, Turnstile>();
 
   /** False: it waits, and asks its pool when its turn comes. */
-  enter(branch: Branch, nowMs: number): boolean {
-    const { running, runningOf } = branch.pool.limits;
+  enter(client: LimitedClient, nowMs: number): boolean {
+    const { running, runningOf } = client.pool.limits;
     if (running === 0 && this.#places.size === 0) {
       return true;
     }
-    let stile = this.#places.get(branch);
+    let stile = this.#places.get(client);
     if (stile === undefined) {
-      if (running === 0 || branch.urgent) {
+      if (running === 0 || client.urgent) {
         return true;
       }
       stile = this.#stiles.get(runningOf) ?? new Turnstile();
       this.#stiles.set(runningOf, stile);
-      this.#places.set(branch, stile);
+      this.#places.set(client, stile);
     }
-    return stile.enter(branch, running === 0 ? Number.POSITIVE_INFINITY : running, nowMs);
+    return stile.enter(client, running === 0 ? Number.POSITIVE_INFINITY : running, nowMs);
   }
 
   /** It has no server any more, and waits for none. */
-  leave(branch: Branch): void {
+  leave(client: LimitedClient): void {
     if (this.#places.size === 0) {
       return;
     }
-    const stile = this.#places.get(branch);
-    this.#places.delete(branch);
-    stile?.leave(branch);
+    const stile = this.#places.get(client);
+    this.#places.delete(client);
+    stile?.leave(client);
   }
 
   /** How many wait for their turn, and for this pool then. */
-  waitingFor(pool: Branch["pool"]): number {
+  waitingFor(pool: Pool): number {
     let count = 0;
     for (const stile of this.#stiles.values()) {
       for (const { from } of stile.waiting.keys()) {
@@ -112,15 +127,15 @@ export class Turns {
 
   sweep(nowMs: number): void {
     for (const [name, stile] of this.#stiles) {
-      for (const [branch, sinceMs] of stile.waiting) {
-        const { waitMs, running } = branch.pool.limits;
+      for (const [client, sinceMs] of stile.waiting) {
+        const { waitMs, running } = client.pool.limits;
         if (nowMs - sinceMs > waitMs) {
-          branch.cancelWaiting(tooMany(running, waitMs));
+          client.cancelWaiting(tooMany(running, waitMs));
         }
       }
-      for (const branch of stile.inside) {
-        if (branch.server === undefined && !branch.session.phase.keeps) {
-          this.leave(branch); // its server was lost
+      for (const client of stile.inside) {
+        if (client.server === undefined && !client.session.phase.keeps) {
+          this.leave(client); // its server was lost
         }
       }
       if (stile.forsaken) {

@@ -2,9 +2,25 @@
  * Whether a worker may open one more server connection, within its gateway's own limit and its share of the node's.
  * Workers with idle connections make room for those whose clients wait.
  */
-import type { Pool } from "../backend/pool.ts";
 import type { Counters } from "./counters.ts";
 import type { NodeLimits } from "./node-limits.ts";
+
+/** What the budget needs to know of a pool, and what it may ask of it. */
+export interface BudgetedPool {
+  /** `foreign` is set for the old server of an import, whose connections nobody leases. */
+  readonly endpoint: { readonly node: string; readonly foreign?: unknown } | undefined;
+  readonly servers: { readonly size: number };
+  readonly waitingCount: number;
+  readonly admittedCount: number;
+  /** The number of connections that it has use for. */
+  readonly wants: number;
+  longestWaitMs(nowMs: number): number;
+  /** Closes this many connections as they become free. */
+  giveUp(count: number): void;
+  /** Closes one idle connection, and returns whether it had one. */
+  giveUpIdle(): boolean;
+  openMore(): void;
+}
 
 export type RoomOptions = {
   readonly counters: Counters;
@@ -22,21 +38,21 @@ const asksAllAfterMs = 1_000;
 
 export class Room {
   readonly #options: RoomOptions;
-  readonly #pools: ReadonlyMap<string, Pool>;
+  readonly #pools: ReadonlyMap<string, BudgetedPool>;
   /** Server connections of others than pools. */
   readonly #others: () => number;
   readonly #nowMs: () => number;
   /** Pools without any connection that got no place. */
-  readonly #refused = new Set<Pool>();
+  readonly #refused = new Set<BudgetedPool>();
   /** Pools that give up the next connection that becomes free, until one of them has done so. */
-  readonly #donors = new Set<Pool>();
+  readonly #donors = new Set<BudgetedPool>();
   /** `pool.total`, as of the last request. */
   #total = Number.POSITIVE_INFINITY;
   #askedAtMs = Number.NEGATIVE_INFINITY;
 
   constructor(
     options: RoomOptions,
-    pools: ReadonlyMap<string, Pool>,
+    pools: ReadonlyMap<string, BudgetedPool>,
     others: () => number,
     nowMs: () => number,
   ) {
@@ -47,7 +63,7 @@ export class Room {
   }
 
   /** `node`: where the connection would go to; a place there is taken if the answer is yes. */
-  take(wanting: Pool, node: string, total: number): boolean {
+  take(wanting: BudgetedPool, node: string, total: number): boolean {
     const mustYield =
       this.#donors.has(wanting) ||
       (wanting.servers.size > 0 && this.#options.limits.ownOpen(node) > 0 && this.#starvesAt(node));
@@ -114,7 +130,7 @@ export class Room {
     this.#donors.clear();
   }
 
-  #reserve(wanting: Pool, node: string, total: number): boolean {
+  #reserve(wanting: BudgetedPool, node: string, total: number): boolean {
     const { counters, limits } = this.#options;
     // Nobody leases the connections of a foreign server.
     if (wanting.endpoint?.foreign === undefined && !limits.reserve(node)) {
@@ -154,7 +170,7 @@ export class Room {
    * Asks for more than is open, however much of that is idle in other pools. If the share can't grow, one of those
    * makes room.
    */
-  #nodeIsFull(wanting: Pool, node: string): void {
+  #nodeIsFull(wanting: BudgetedPool, node: string): void {
     const waiting = this.#sum(node, (pool) => pool.waitingCount);
     const { limits } = this.#options;
     limits.setWants(
@@ -240,7 +256,7 @@ export class Room {
     );
   }
 
-  #sum(node: string, of: (pool: Pool) => number): number {
+  #sum(node: string, of: (pool: BudgetedPool) => number): number {
     let sum = 0;
     for (const pool of this.#pools.values()) {
       if (pool.endpoint?.node === node) {

@@ -21,15 +21,14 @@ import { arrivingIn, type MovedClient, packUp, unpack } from "../session/moving.
 import { readyIdle } from "../session/outcome.ts";
 import { Session } from "../session/session.ts";
 import type { SessionHost } from "../session/session-host.ts";
-import type { MovedWhole } from "../shards/moving.ts";
-import type { Shards } from "../shards/shards.ts";
 import type { Tracer } from "../tracing/tracer.ts";
 import type { Link, LinkOwner, ServerSideLink } from "../transport/transport.ts";
 import { CancelKeys } from "./cancel-keys.ts";
 import type { Departures, Parcel } from "./departures.ts";
 import type { Pools } from "./pools.ts";
 import { SessionSweep } from "./session-sweep.ts";
-import { aboveProcessIds, numberBits, type Shared } from "./shared.ts";
+import type { Shared } from "./shared.ts";
+import { aboveProcessIds, numberBits } from "../session/process-ids.ts";
 import { Tunnel } from "./tunnel.ts";
 
 /** What a session takes from its startup packet. */
@@ -46,6 +45,16 @@ export type SessionSpec = Pick<
     | { readonly processId: number; readonly cancelKey: string; readonly readsOwn: boolean }
     | undefined;
 };
+
+/** What is known here of a moving client of a sharded database. shards/moving.ts packs and reads the rest. */
+export type MovedShardedClient = Omit<MovedClient, "statements" | "seenLsn" | "idleMs"> & {
+  readonly prepared: readonly unknown[];
+};
+
+/** Takes the clients of sharded databases that come from another process. */
+export interface ShardedArrivals {
+  adopt(fd: number, moved: MovedShardedClient): boolean;
+}
 
 const newEra = wireError("FATAL", "57P01", "the cluster was recovered, or its standby region was promoted", {
   detail: "Commits that this session has made or seen may be lost.",
@@ -191,17 +200,17 @@ export class Clients implements SessionHost {
   // --- moving
 
   /** Clients of another process go on here: those for which this gives true. */
-  unload({ fds, clients }: Parcel, shards?: Pick<Shards, "adopt">): boolean[] {
+  unload({ fds, clients }: Parcel, shards?: ShardedArrivals): boolean[] {
     const cluster = this.shared.config.upgrade?.systemIdentifier;
-    const moved = (deserialize(clients) as (MovedClient | MovedWhole)[]).map((each) =>
+    const moved = (deserialize(clients) as (MovedClient | MovedShardedClient)[]).map((each) =>
       "prepared" in each
         ? { ...each, identity: each.cluster === cluster ? each.identity : undefined }
         : arrivingIn(cluster, each),
     );
-    return fds.map((fd, at) => this.#adopt(fd, moved[at] as MovedClient | MovedWhole, shards));
+    return fds.map((fd, at) => this.#adopt(fd, moved[at] as MovedClient | MovedShardedClient, shards));
   }
 
-  #adopt(fd: number, moved: MovedClient | MovedWhole, shards: Pick<Shards, "adopt"> | undefined): boolean {
+  #adopt(fd: number, moved: MovedClient | MovedShardedClient, shards: ShardedArrivals | undefined): boolean {
     const { database, user, identity, startup, readOnly } = moved;
     const before = this.#pools.get(`${database}\0${user}`);
     // The other process ends such a client as soon as it hears of the era.

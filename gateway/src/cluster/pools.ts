@@ -22,7 +22,8 @@ import type { Branch } from "../session/branch.ts";
 import type { Link } from "../transport/transport.ts";
 import type { Clients } from "./clients.ts";
 import type { Orders } from "./orders.ts";
-import { numberBits, type Shared } from "./shared.ts";
+import type { Shared } from "./shared.ts";
+import { numberBits } from "../session/process-ids.ts";
 
 const tenantStatementBytes = 2 * 1024 * 1024;
 

@@ -3,11 +3,12 @@
 import { existsSync } from "node:fs";
 import type { SecureContext } from "node:tls";
 import type { Logger } from "@quorate/common";
-import type { Answered } from "../admin/commands.ts";
+import type { Answered } from "../stats/table.ts";
 import type { RoomOptions } from "../budget/room.ts";
 import type { Config } from "../config/config.ts";
 import type { Facts } from "../facts/facts.ts";
-import type { Arrival, Tls } from "../logins/login.ts";
+import type { Arrival } from "../logins/login.ts";
+import type { Tls } from "../config/config-files.ts";
 import type { Endpoint } from "../route/endpoint.ts";
 import type { LeaderSource } from "../route/leader-source.ts";
 import { Tally } from "../stats/tally.ts";
@@ -55,11 +56,6 @@ export type WorkerOptions = RoomOptions & {
   /** Carries out a console's command in all workers, and in other processes if it counts there. */
   readonly everywhere: (words: readonly string[]) => Promise<Answered>;
 };
-
-/** Numbers of clients and of server connections are in the low bits, the worker's above: all workers' differ. */
-export const numberBits = 20;
-/** Clients are told numbers from here on in the place of process ids: Linux gives none that is as high. */
-export const aboveProcessIds = 2 ** 22;
 
 export class Shared {
   readonly options: WorkerOptions;

@@ -11,7 +11,8 @@ export {
   toGatewaySchema,
 } from "@quorate/proto/gateway-parent.ts";
 export { endPointHash, pemOf, serverContext } from "@quorate/wire/secure-context.ts";
-export { type Cell, runCommand, type Table } from "../admin/commands.ts";
+export { runCommand } from "../admin/commands.ts";
+export type { Cell, Table } from "../stats/table.ts";
 export { AdminSession } from "../admin/console.ts";
 export type { WorkerOptions } from "../cluster/shared.ts";
 export { type Config, ConfigError, parseConfig } from "../config/config.ts";

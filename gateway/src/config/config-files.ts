@@ -9,7 +9,6 @@ import { messageOf, readPasswordFile, readTextFile } from "@quorate/common";
 import { authoritiesIn } from "@quorate/config/logins-config.ts";
 import { jwtKeysOf } from "@quorate/config/rest-config.ts";
 import { clientContext, endPointHash, pemOf, serverContext } from "@quorate/wire/secure-context.ts";
-import type { Tls } from "../logins/login.ts";
 import { type Config, ConfigError } from "./config.ts";
 
 export type ConfigFiles = {
@@ -104,3 +103,9 @@ function usable(setting: string, make: () => unknown): void {
     throw new ConfigError(`the certificate or key that ${setting} names can't be used: ${messageOf(error)}`);
   }
 }
+
+export type Tls = {
+  readonly context: SecureContext;
+  /** The hash for channel binding. */
+  readonly endPointHash: Buffer;
+};

@@ -1,17 +1,17 @@
 /** Work of a stream that runs beside it, one at a time. A failure ends the stream only if it lasts. */
-import type { Context } from "../shards/execution/context.ts";
+import type { FeedContext } from "./context.ts";
 import { isPassing } from "./shard-reader.ts";
 
 /** Work that has failed is tried again each second, for as long as it is needed. */
 const forgetMs = 5_000;
 
 export class Chore {
-  readonly #context: Context;
+  readonly #context: FeedContext;
   readonly #fail: (error: unknown) => void;
   #running: Promise<void> | undefined;
   #failing: { readonly sinceMs: number; readonly lastMs: number } | undefined;
 
-  constructor(context: Context, fail: (error: unknown) => void) {
+  constructor(context: FeedContext, fail: (error: unknown) => void) {
     this.#context = context;
     this.#fail = fail;
   }

@@ -1,4 +1,5 @@
 /** A replication connection to a sharded database: a sharded session that also knows the commands of replication. */
+import type { FeedContext } from "./context.ts";
 import { sleep } from "@quorate/common";
 import {
   type CreateSlot,
@@ -17,8 +18,7 @@ import type { FrontendMessage } from "@quorate/wire/frontend.ts";
 import { quoteName } from "../backend/settings.ts";
 import { failure, unsupported } from "../shards/connections/messages.ts";
 import type { Row } from "../shards/connections/shard-session.ts";
-import type { Context } from "../shards/execution/context.ts";
-import { aborted } from "../shards/run.ts";
+import { aborted } from "../shards/connections/messages.ts";
 import { feedSetting } from "./login.ts";
 import { passOn } from "./pass-on.ts";
 import { endOfLog, positionOfFeeds } from "./position.ts";
@@ -27,41 +27,42 @@ import { createFeed, dropLeftParts, reachAll } from "./slots.ts";
 import { checkTransaction, importOn } from "./snapshot.ts";
 import { consumerTimeoutMs, Stream, twoPhaseRefused } from "./stream.ts";
 
-type Handler = (context: Context, bytes: Buffer, request: FrontendMessage) => Promise<void>;
-
 /** A consumer that connects again may come before the end of its last connection. */
 const inUseMs = 5_000;
 const lookEveryMs = 100;
 
-/** `usual` gets all that is SQL. */
-export const replicationHandler =
-  (usual: Handler): Handler =>
-  async (context, bytes, request) => {
-    const { transactions, shardSessions, walSenders } = context;
-    // As in PostgreSQL, an exported snapshot lasts until the next command.
-    await (transactions.current?.marks.has("exports") === true && transactions.end());
-    const text = request.type === fe.query ? bytes.toString("utf8", request.rest, bytes.length - 1) : "";
-    const command = replicationCommand(text);
-    if (command === undefined) {
-      return usual(context, bytes, request);
-    }
-    if (transactions.current?.phase === "failed") {
-      throw aborted;
-    }
-    await (transactions.current === undefined && shardSessions.settle());
-    await run(context, command, bytes).finally(() => walSenders.release());
-  };
+/** Runs a replication command. `runSql` is called for all other messages. */
+export async function handleReplication(
+  context: FeedContext,
+  bytes: Buffer,
+  request: FrontendMessage,
+  runSql: () => Promise<void>,
+): Promise<void> {
+  const { transactions, shardSessions, walSenders } = context;
+  // As in PostgreSQL, an exported snapshot lasts until the next command.
+  await (transactions.current?.marks.has("exports") === true && transactions.end());
+  const text = request.type === fe.query ? bytes.toString("utf8", request.rest, bytes.length - 1) : "";
+  const command = replicationCommand(text);
+  if (command === undefined) {
+    return runSql();
+  }
+  if (transactions.current?.phase === "failed") {
+    throw aborted;
+  }
+  await (transactions.current === undefined && shardSessions.settle());
+  await run(context, command, bytes).finally(() => walSenders.release());
+}
 
-const passToHome = async (context: Context, bytes: Buffer): Promise<void> =>
+const passToHome = async (context: FeedContext, bytes: Buffer): Promise<void> =>
   passOn(context, await context.walSenders.forPassing(context.checkCancel), bytes);
 
 /** It waits for home's leader, and home checks the right to replicate. */
-async function feedNamed(context: Context, slot: string): Promise<Feed | undefined> {
+async function feedNamed(context: FeedContext, slot: string): Promise<Feed | undefined> {
   await context.walSenders.of(context.shardSessions.home, context.checkCancel);
   return (await readSlots(context))?.feeds.find(({ name }) => name === slot);
 }
 
-async function run(context: Context, command: ReplicationCommand, bytes: Buffer): Promise<void> {
+async function run(context: FeedContext, command: ReplicationCommand, bytes: Buffer): Promise<void> {
   if (command.kind === "other") {
     return passToHome(context, bytes);
   }
@@ -97,7 +98,7 @@ async function run(context: Context, command: ReplicationCommand, bytes: Buffer)
 }
 
 /** Its third column is the current position. That stays home's while a consumer might use it for a slot of home alone. */
-async function identify(context: Context, bytes: Buffer): Promise<void> {
+async function identify(context: FeedContext, bytes: Buffer): Promise<void> {
   const home = await context.walSenders.forPassing(context.checkCancel);
   const { feeds = [], lone = [] } = (await readSlots(context)) ?? {};
   const position =
@@ -112,7 +113,7 @@ async function identify(context: Context, bytes: Buffer): Promise<void> {
 }
 
 /** While a feed exists, pg_current_wal_lsn() gives its position. Home would silently skip all changes up to there. */
-async function checkStartAtHome(context: Context, { slot, at }: StartSlot): Promise<void> {
+async function checkStartAtHome(context: FeedContext, { slot, at }: StartSlot): Promise<void> {
   const { feeds = [], lone = [] } = (at > 0n && (await readSlots(context))) || {};
   if (feeds.length > 0 && lone.includes(slot) && at > (await endOfLog(context, context.shardSessions.home))) {
     throw failure({
@@ -123,7 +124,7 @@ async function checkStartAtHome(context: Context, { slot, at }: StartSlot): Prom
   }
 }
 
-async function whenFree(context: Context, found: Feed): Promise<Feed> {
+async function whenFree(context: FeedContext, found: Feed): Promise<Feed> {
   let feed: Feed | undefined = found;
   for (let waitedMs = 0; feed?.isInUse === true && waitedMs < inUseMs; waitedMs += lookEveryMs) {
     context.checkCancel();
@@ -143,7 +144,7 @@ async function whenFree(context: Context, found: Feed): Promise<Feed> {
 }
 
 /** A subscriber compares this slot's positions with those of its subscription, so both must be feeds, or neither. */
-async function syncsFeed(context: Context): Promise<boolean> {
+async function syncsFeed(context: FeedContext): Promise<boolean> {
   await context.walSenders.of(context.shardSessions.home, context.checkCancel);
   const { feeds = [], lone = [] } = (await readSlots(context)) ?? {};
   const feed = feeds.find(({ name }) => !isOfTableSync(name));
@@ -157,13 +158,13 @@ async function syncsFeed(context: Context): Promise<boolean> {
   return feed !== undefined;
 }
 
-function answer({ client }: Context, row: Row): void {
+function answer({ client }: FeedContext, row: Row): void {
   client.send(rowDescription(["slot_name", "consistent_point", "snapshot_name", "output_plugin"]));
   client.send(dataRow(row));
   client.send(commandComplete("CREATE_REPLICATION_SLOT"));
 }
 
-async function create(context: Context, command: CreateSlot, bytes: Buffer): Promise<void> {
+async function create(context: FeedContext, command: CreateSlot, bytes: Buffer): Promise<void> {
   const { slot, plugin, snapshot, isTemporary, isTwoPhase } = command;
   const mayBeFeed =
     plugin === "pgoutput" &&

@@ -2,10 +2,10 @@
  * A handover: one shard frees a unique value, and another one takes it. Feeds must give the two changes in that order
  * (docs/decisions/0040-one-change-feed.md). The taker's probe sees to that, before it gets its "free".
  */
+import type { FeedContext } from "./context.ts";
 import type { ProbeAnswer, ShardName } from "@quorate/sharding";
 import type { Pool } from "../backend/pool.ts";
 import { failure } from "../shards/connections/messages.ts";
-import type { Context } from "../shards/execution/context.ts";
 import { writeMark } from "./registry.ts";
 
 const noOrder = failure({
@@ -17,7 +17,7 @@ const noOrder = failure({
 
 /** Within one transaction. It becomes a barrier, whose steps put each freeing first. `answers`: of these shards. */
 export function noteHandovers(
-  { transactions: { current } }: Context,
+  { transactions: { current } }: FeedContext,
   taker: ShardName,
   shards: readonly ShardName[],
   answers: readonly ProbeAnswer[],
@@ -47,7 +47,7 @@ const latest = new WeakMap<Pool, Shared>();
  * Between transactions. Home draws the mark after the freeing has committed, and the taker's log has it before the taking
  * commits. Those who ask while one is being written share the next.
  */
-export function markBeforeTaking(context: Context, taker: ShardName): Promise<unknown> {
+export function markBeforeTaking(context: FeedContext, taker: ShardName): Promise<unknown> {
   const last = latest.get(context.pool);
   if (last?.takers !== undefined) {
     last.takers.add(taker);

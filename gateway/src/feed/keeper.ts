@@ -1,6 +1,6 @@
 /** Keeps what the consumer has confirmed: first at home, and then in the slots (F3). */
+import type { FeedContext } from "./context.ts";
 import { type Lsn, type Merge, Progress, type Saved } from "@quorate/sharding/feed.ts";
-import type { Context } from "../shards/execution/context.ts";
 import { Chore } from "./chore.ts";
 import { saveFeed } from "./registry.ts";
 import type { ShardReader } from "./shard-reader.ts";
@@ -8,7 +8,7 @@ import type { ShardReader } from "./shard-reader.ts";
 const offerEveryMs = 50;
 
 export class Keeper {
-  readonly #context: Context;
+  readonly #context: FeedContext;
   readonly #part: string;
   readonly #merge: Merge;
   readonly #progress: Progress;
@@ -16,7 +16,13 @@ export class Keeper {
   #saved: Saved;
   #offeredAtMs = Number.NEGATIVE_INFINITY;
 
-  constructor(context: Context, part: string, saved: Saved, merge: Merge, fail: (error: unknown) => void) {
+  constructor(
+    context: FeedContext,
+    part: string,
+    saved: Saved,
+    merge: Merge,
+    fail: (error: unknown) => void,
+  ) {
     this.#context = context;
     this.#part = part;
     this.#merge = merge;

@@ -1,7 +1,7 @@
 /** When a stream writes a mark. */
+import type { FeedContext } from "./context.ts";
 import { sleep } from "@quorate/common";
 import type { Merge } from "@quorate/sharding/feed.ts";
-import type { Context } from "../shards/execution/context.ts";
 import { Chore } from "./chore.ts";
 import { writeMark } from "./registry.ts";
 import type { ShardReader } from "./shard-reader.ts";
@@ -13,14 +13,14 @@ const mostIdleBytes = 256n * 1024n;
 const spreadingBeats = 10;
 
 export class Marker {
-  readonly #context: Context;
+  readonly #context: FeedContext;
   readonly #merge: Merge;
   readonly #chore: Chore;
   /** Until the merge has reached it, another one won't help. After a failure only the next beat tries again. */
   #written = 0;
   #spreadsLeft = spreadingBeats;
 
-  constructor(context: Context, merge: Merge, fail: (error: unknown) => void) {
+  constructor(context: FeedContext, merge: Merge, fail: (error: unknown) => void) {
     this.#context = context;
     this.#merge = merge;
     this.#chore = new Chore(context, fail);

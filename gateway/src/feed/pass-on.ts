@@ -1,6 +1,6 @@
 /** A replication command that concerns no feed: a WAL sender at home answers it. */
+import type { FeedContext } from "./context.ts";
 import { be, fe } from "@quorate/wire/codec.ts";
-import type { Context } from "../shards/execution/context.ts";
 import { queueHighBytes } from "../transport/transport.ts";
 import type { WalSender } from "./wal-sender.ts";
 
@@ -8,7 +8,7 @@ const isOfCopy = (type: number | undefined): boolean =>
   type === fe.copyData || type === fe.copyDone || type === fe.copyFail;
 
 /** `bytes`: the client's Query. */
-export async function passOn({ client }: Context, sender: WalSender, bytes: Buffer): Promise<void> {
+export async function passOn({ client }: FeedContext, sender: WalSender, bytes: Buffer): Promise<void> {
   let [isOver, copies] = [false, false];
   const hear = (message: Buffer): void => {
     copies ||= message[0] === be.copyBoth || message[0] === be.copyIn;

@@ -1,16 +1,16 @@
 /** The current position of a database's change feeds, which consumers get from pg_current_wal_lsn() and IDENTIFY_SYSTEM. */
+import type { FeedContext } from "./context.ts";
 import { type Lsn, parseLsn } from "@quorate/sharding/feed.ts";
 import { asFailure } from "../shards/connections/messages.ts";
 import type { ShardSession } from "../shards/connections/shard-session.ts";
-import type { Context } from "../shards/execution/context.ts";
 import { allOf } from "../shards/transactions/snapshots.ts";
 import { writeMark } from "./registry.ts";
 
-async function valueAt(context: Context, shard: string, call: string): Promise<string> {
+async function valueAt(context: FeedContext, shard: string, call: string): Promise<string> {
   return (await context.askShard(shard, `SELECT ${call}\n/* gateway */`))[0]?.[0] as string;
 }
 
-export const endOfLog = async (context: Context, shard: string): Promise<Lsn> =>
+export const endOfLog = async (context: FeedContext, shard: string): Promise<Lsn> =>
   parseLsn(await valueAt(context, shard, "pg_catalog.pg_current_wal_insert_lsn()"));
 
 /**
@@ -18,7 +18,7 @@ export const endOfLog = async (context: Context, shard: string): Promise<Lsn> =>
  * after it. The first mark keeps home's later transactions from being merged ahead of the other shards' earlier ones.
  * The second one lets a stream reach the position although nobody writes.
  */
-export async function positionOfFeeds(context: Context): Promise<Lsn> {
+export async function positionOfFeeds(context: FeedContext): Promise<Lsn> {
   const { layout } = await writeMark(context, false, "all");
   const ends = await allOf(layout.shards.map((shard) => endOfLog(context, shard)));
   await writeMark(context, false, "all");
@@ -26,14 +26,18 @@ export async function positionOfFeeds(context: Context): Promise<Lsn> {
 }
 
 /** Home's extension may be older than that of the shard that asks. */
-const hasFeeds = (context: Context): Promise<boolean> =>
+const hasFeeds = (context: FeedContext): Promise<boolean> =>
   valueAt(context, context.shardSessions.home, "quorate.has_feeds()").then(
     (answer) => answer === "t",
     (error: unknown) => (asFailure(error).code === "42883" ? false : Promise.reject(error)),
   );
 
 /** The answer to a shard's question. Without a feed it is home's position. `name`: of the function that the client has called. */
-export async function currentPosition(context: Context, asker: ShardSession, name: string): Promise<string> {
+export async function currentPosition(
+  context: FeedContext,
+  asker: ShardSession,
+  name: string,
+): Promise<string> {
   const { home } = context.shardSessions;
   if (await hasFeeds(context)) {
     return String(await positionOfFeeds(context));

@@ -1,4 +1,5 @@
 /** What home knows of feeds, and the marks that order them: sql/quorate_sharding/48-feeds.sql. */
+import type { FeedContext } from "./context.ts";
 import type { ShardName } from "@quorate/sharding";
 import {
   checkpointText,
@@ -10,7 +11,6 @@ import {
 } from "@quorate/sharding/feed.ts";
 import { literal } from "../backend/settings.ts";
 import { failure } from "../shards/connections/messages.ts";
-import type { Context } from "../shards/execution/context.ts";
 import { allOf } from "../shards/transactions/snapshots.ts";
 
 export type Feed = {
@@ -31,7 +31,12 @@ export type Slots = { readonly feeds: readonly Feed[]; readonly lone: readonly s
 export const beginAgain = "Drop the slot, and let its consumer begin again with a new copy.";
 
 /** A pool's connection has the settings of its last client. By the comment the call passes the gate of a switch. */
-async function call(context: Context, shard: ShardName, sql: string, before = ""): Promise<string | null> {
+async function call(
+  context: FeedContext,
+  shard: ShardName,
+  sql: string,
+  before = "",
+): Promise<string | null> {
   const rows = await context.askShard(
     shard,
     "SET TRANSACTION ISOLATION LEVEL READ COMMITTED, READ WRITE; SET LOCAL statement_timeout = 0; " +
@@ -40,24 +45,24 @@ async function call(context: Context, shard: ShardName, sql: string, before = ""
   return rows[0]?.[0] ?? null;
 }
 
-const atHome = (context: Context, sql: string): Promise<string | null> =>
+const atHome = (context: FeedContext, sql: string): Promise<string | null> =>
   call(context, context.shardSessions.home, sql);
 
 export const hasMarksSql = "pg_catalog.to_regproc('quorate.mark') IS NOT NULL";
 
 /** Undefined: home's extension is too old for feeds. */
-export async function readSlots(context: Context): Promise<Slots | undefined> {
+export async function readSlots(context: FeedContext): Promise<Slots | undefined> {
   return (await atHome(context, hasMarksSql)) === "t"
     ? JSON.parse((await atHome(context, "quorate.feed_slots()")) as string)
     : undefined;
 }
 
 /** Gives the name of its parts. */
-export const addFeed = async (context: Context, name: string): Promise<string> =>
+export const addFeed = async (context: FeedContext, name: string): Promise<string> =>
   (await atHome(context, `quorate.add_feed(${literal(name)})`)) as string;
 
 export async function saveFeed(
-  context: Context,
+  context: FeedContext,
   part: string,
   { confirmed, checkpoint }: Saved,
 ): Promise<void> {
@@ -69,7 +74,7 @@ export async function saveFeed(
 }
 
 /** Of a table, see `readTableName`. Undefined: home has none of that name, or doesn't answer. */
-export async function idAtHome(context: Context, name: string): Promise<number | undefined> {
+export async function idAtHome(context: FeedContext, name: string): Promise<number | undefined> {
   const names = Buffer.from(name, "latin1").toString().split("\0").map(literal);
   const id = await atHome(
     context,
@@ -87,7 +92,7 @@ export type Written = { readonly number: number; readonly layout: Layout; readon
  * besides home, for a client that is no consumer. Its role needn't have the right.
  */
 export async function writeMark(
-  context: Context,
+  context: FeedContext,
   spreads = false,
   only?: ReadonlySet<ShardName> | "all",
 ): Promise<Written> {

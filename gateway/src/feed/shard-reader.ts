@@ -1,17 +1,17 @@
 /** Reads one shard's slot of a feed, and goes on with that shard's next leader. */
+import type { FeedContext } from "./context.ts";
 import { sleep } from "@quorate/common";
 import { formatLsn, type Lsn, parseLsn, type ShardLog } from "@quorate/sharding/feed.ts";
 import { query } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
 import { literal, quoteName } from "../backend/settings.ts";
 import { asFailure, cancelled, Failure, failure } from "../shards/connections/messages.ts";
-import type { Context } from "../shards/execution/context.ts";
 import { keepalive, letterAt, payloadAt, positionIn, statusBytes, xlogData } from "./protocol.ts";
 import { beginAgain, type Feed } from "./registry.ts";
 import type { WalSender } from "./wal-sender.ts";
 
 export type Reading = {
-  readonly context: Context;
+  readonly context: FeedContext;
   readonly feed: Feed;
   /** Of pgoutput, as START_REPLICATION has them. */
   readonly options: string;

@@ -2,12 +2,13 @@
  * Slots that SQL makes or drops. The statement runs at home, and the other shards follow before it ends. Home tells the
  * gateway of each call, wherever it stands. With version 1.1 of its extension, the gateway goes by the statement's text.
  */
+import type { Parsed } from "../shards/routing/statements.ts";
+import type { FeedContext } from "./context.ts";
 import type { Parameter } from "@quorate/sharding";
 import { isOwnSlot, parseLsn } from "@quorate/sharding/feed.ts";
 import { asFailure, unsupported } from "../shards/connections/messages.ts";
 import type { ShardSession } from "../shards/connections/shard-session.ts";
-import type { Context, End } from "../shards/execution/context.ts";
-import type { Reply } from "../shards/execution/reply.ts";
+import type { End } from "../shards/execution/context.ts";
 import { callsIn } from "../shards/routing/statements.ts";
 import { isSet, oneShardSetting } from "./login.ts";
 import { readSlots } from "./registry.ts";
@@ -24,12 +25,12 @@ const inSpreadTransaction = unsupported(
   "Create it in a statement of its own.",
 );
 
-const homesSlots = async (context: Context): Promise<ReadonlyMap<string, string>> =>
+const homesSlots = async (context: FeedContext): Promise<ReadonlyMap<string, string>> =>
   new Map((await context.askShard(context.shardSessions.home, slotsSql)) as [string, string][]);
 
 /** Home has just made the slot. Undefined: a shard is too old for feeds. After an error the slot is gone. */
 async function makeFeed(
-  context: Context,
+  context: FeedContext,
   slot: string,
   start: string,
   check?: () => Promise<void>,
@@ -52,7 +53,7 @@ async function makeFeed(
 }
 
 /** A shard's part of the feed would wait for the client's own transaction to end. */
-async function checkNothingWritten({ transactions }: Context, asker: ShardSession): Promise<void> {
+async function checkNothingWritten({ transactions }: FeedContext, asker: ShardSession): Promise<void> {
   for (const member of transactions.current?.workers.filter((each) => each !== asker) ?? []) {
     if (
       member.isBusy ||
@@ -64,7 +65,7 @@ async function checkNothingWritten({ transactions }: Context, asker: ShardSessio
 }
 
 /** The answer to home's question: the position of the new feed. `slot`: the one that home has made, or empty if it has dropped one. */
-export async function followSlot(context: Context, asker: ShardSession, slot: string): Promise<string> {
+export async function followSlot(context: FeedContext, asker: ShardSession, slot: string): Promise<string> {
   try {
     if (slot === "") {
       await dropLeftParts(context);
@@ -80,7 +81,7 @@ export async function followSlot(context: Context, asker: ShardSession, slot: st
 }
 
 /** Others may make slots meanwhile, so only those count that the statement names. */
-async function create(context: Context, isNamed: IsNamed, run: () => Promise<End>): Promise<End> {
+async function create(context: FeedContext, isNamed: IsNamed, run: () => Promise<End>): Promise<End> {
   const { home } = context.shardSessions;
   if (context.transactions.current?.workers.some(({ shard }) => shard !== home) === true) {
     throw inSpreadTransaction;
@@ -97,7 +98,7 @@ async function create(context: Context, isNamed: IsNamed, run: () => Promise<End
 }
 
 /** Home may have lost its slot in a failover, and the other shards still have theirs. */
-async function drop(context: Context, run: () => Promise<End>): Promise<End> {
+async function drop(context: FeedContext, run: () => Promise<End>): Promise<End> {
   const end = await run().catch(async (error: unknown) => {
     await (asFailure(error).code === "42704" && dropLeftParts(context));
     throw error;
@@ -107,8 +108,9 @@ async function drop(context: Context, run: () => Promise<End>): Promise<End> {
 }
 
 /** `run`: the statement at home. */
-export async function withFeeds(
-  { context, work }: Reply,
+export async function runSlotCall(
+  context: FeedContext,
+  statement: Parsed,
   parameters: readonly Parameter[],
   run: () => Promise<End>,
 ): Promise<End> {
@@ -116,9 +118,9 @@ export async function withFeeds(
   if (names.aim !== undefined || isSet(shardSessions.settings, oneShardSetting)) {
     return run();
   }
-  const calls = (name: string): boolean => callsIn(work.statement.node).some((call) => call.name === name);
+  const calls = (name: string): boolean => callsIn(statement.node).some((call) => call.name === name);
   const isNamed: IsNamed = (slot) =>
-    work.statement.text.includes(`'${slot}'`) ||
+    statement.text.includes(`'${slot}'`) ||
     parameters.some(({ bytes }) => bytes !== null && Buffer.from(bytes).toString() === slot);
   // It would take a position of the feed for one of home's log.
   if (calls("pg_replication_slot_advance") && walSenders.replicates) {

@@ -1,4 +1,5 @@
 /** Makes and removes the slots of feeds. Home's comes first and goes first: a part without it is left over. */
+import type { FeedContext } from "./context.ts";
 import type { ShardName } from "@quorate/sharding";
 import {
   type CreateSlot,
@@ -12,7 +13,6 @@ import { errorBytes, wireError } from "@quorate/wire/errors.ts";
 import { quoteName } from "../backend/settings.ts";
 import { asFailure, failure } from "../shards/connections/messages.ts";
 import { inOrder } from "../shards/connections/shard-order.ts";
-import type { Context } from "../shards/execution/context.ts";
 import { allOf } from "../shards/transactions/snapshots.ts";
 import { addFeed, hasMarksSql, readSlots, saveFeed, type Written, writeMark } from "./registry.ts";
 import { shardsHaveChanged, takeSnapshot } from "./snapshot.ts";
@@ -25,7 +25,7 @@ export type Made = { readonly position: Lsn; readonly snapshot: string | null };
 const mostMarks = 1_000;
 
 /** To all shards, home first. Undefined: one has an extension that is too old for feeds. */
-export async function reachAll(context: Context): Promise<WalSender[] | undefined> {
+export async function reachAll(context: FeedContext): Promise<WalSender[] | undefined> {
   await context.catalog.refresh(context.pool);
   const senders = await allOf(
     inOrder(context.names.map).map((shard) => context.walSenders.of(shard, context.checkCancel)),
@@ -43,7 +43,7 @@ async function createOn(sender: WalSender, name: string, isTemporary: boolean): 
   return parseLsn(row?.[1] as string);
 }
 
-async function markAll(context: Context): Promise<Written> {
+async function markAll(context: FeedContext): Promise<Written> {
   for (let tries = 0; tries < mostMarks; tries++) {
     context.checkCancel();
     const written = await writeMark(context);
@@ -59,7 +59,7 @@ async function markAll(context: Context): Promise<Written> {
 }
 
 async function complete(
-  context: Context,
+  context: FeedContext,
   senders: readonly WalSender[],
   wanted: Wanted,
   atHome: Lsn,
@@ -91,7 +91,7 @@ async function complete(
 
 /** `senders`: see `reachAll`. `atHome`: where the slot begins, if SQL has made it there. After an error nothing is left. */
 export async function createFeed(
-  context: Context,
+  context: FeedContext,
   senders: readonly WalSender[],
   wanted: Wanted,
   atHome?: Lsn,
@@ -117,7 +117,7 @@ const partsSql = `SELECT slot_name FROM pg_catalog.pg_replication_slots
     AND (NOT temporary OR active_pid OPERATOR(pg_catalog.=) pg_catalog.pg_backend_pid())`;
 
 /** Home knows a feed before its parts are made. So it is asked after the shard. */
-async function dropLeftPartsOn(context: Context, shard: ShardName): Promise<void> {
+async function dropLeftPartsOn(context: FeedContext, shard: ShardName): Promise<void> {
   const sender = await context.walSenders.of(shard, () => {
     throw failure({ code: "57P03", message: "it has no leader" });
   });
@@ -133,7 +133,7 @@ async function dropLeftPartsOn(context: Context, shard: ShardName): Promise<void
 }
 
 /** A shard that can't be asked gives a warning. */
-export async function dropLeftParts(context: Context): Promise<void> {
+export async function dropLeftParts(context: FeedContext): Promise<void> {
   const warn = (shard: ShardName, error: unknown): void => {
     const text = `shard ${shard} may keep WAL for a change feed that is gone: ${asFailure(error).message}`;
     const hint =

@@ -1,10 +1,10 @@
 /** The snapshot of a new feed or of pg_export_snapshot(): one over all shards, which sessions of any gateway can import by its name. */
+import type { FeedContext } from "./context.ts";
 import type { ShardName } from "@quorate/sharding";
 import type { FirstCopy } from "@quorate/sharding/feed.ts";
 import { literal } from "../backend/settings.ts";
 import { failure, unsupported } from "../shards/connections/messages.ts";
 import { inOrder } from "../shards/connections/shard-order.ts";
-import type { Context } from "../shards/execution/context.ts";
 import { callsIn, type Parsed } from "../shards/routing/statements.ts";
 import { allOf, holdSnapshot } from "../shards/transactions/snapshots.ts";
 import { guardsFor } from "../shards/transactions/transactions.ts";
@@ -20,7 +20,7 @@ export type Taken = { readonly snapshots: FirstCopy["snapshots"]; readonly name:
 
 /** Before the slot is made: it takes the snapshot of the client's transaction, or of one of its own. */
 export function checkTransaction(
-  { transactions: { current } }: Context,
+  { transactions: { current } }: FeedContext,
   snapshot: "use" | "export" | "nothing",
 ): void {
   const command = `CREATE_REPLICATION_SLOT ... (SNAPSHOT '${snapshot}')`;
@@ -40,7 +40,7 @@ const stateSql =
 
 /** For the session's transaction. To export it, the session begins one. */
 export async function takeSnapshot(
-  context: Context,
+  context: FeedContext,
   shards: readonly ShardName[],
   exports: boolean,
 ): Promise<Taken> {
@@ -72,7 +72,7 @@ const exportCall = /(?:\bpg_catalog\s*\.\s*)?\bpg_export_snapshot\s*\(\s*\)/gi;
  * name in the place of its call. Undefined: the statement runs as it is, because nobody could import that snapshot.
  */
 export async function withExportedSnapshot(
-  context: Context,
+  context: FeedContext,
   { node, text }: Parsed,
 ): Promise<string | undefined> {
   const { transactions, names } = context;
@@ -98,7 +98,10 @@ export async function withExportedSnapshot(
 }
 
 /** No shard has had a query of the transaction yet, or it refuses. */
-export async function importOn(context: Context, snapshots: ReadonlyMap<ShardName, string>): Promise<void> {
+export async function importOn(
+  context: FeedContext,
+  snapshots: ReadonlyMap<ShardName, string>,
+): Promise<void> {
   const { transactions } = context;
   const transaction = transactions.current;
   if (transaction?.explicit !== true) {
@@ -118,7 +121,7 @@ export async function importOn(context: Context, snapshots: ReadonlyMap<ShardNam
 }
 
 /** SET TRANSACTION SNAPSHOT */
-export async function importSnapshot(context: Context, name: string): Promise<void> {
+export async function importSnapshot(context: FeedContext, name: string): Promise<void> {
   if (!name.includes(":")) {
     throw unsupported(
       "SET TRANSACTION SNAPSHOT",

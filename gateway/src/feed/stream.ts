@@ -1,21 +1,10 @@
 /** START_REPLICATION of a feed: carries out what lib/sharding/src/feed/ decides, as fast as the consumer reads. */
-
-import {
-  BrokenFeed,
-  isOfTableSync,
-  isOn,
-  type Lsn,
-  Merge,
-  parseCheckpoint,
-  parseLsn,
-  type StartSlot,
-} from "@quorate/sharding/feed.ts";
+import { BrokenFeed, isOfTableSync, isOn, type Lsn, Merge, parseCheckpoint, parseLsn, type StartSlot } from "@quorate/sharding/feed.ts";
 import { commandComplete, message } from "@quorate/wire/build.ts";
 import { be, fe } from "@quorate/wire/codec.ts";
 import { quoteReplicationLiteral } from "@quorate/wire/internal/quote.ts";
 import { quoteName } from "../backend/settings.ts";
 import { failure, unsupported } from "../shards/connections/messages.ts";
-import type { Context } from "../shards/execution/context.ts";
 import type { FeedState } from "../stats/feed-metrics.ts";
 import { queueHighBytes } from "../transport/transport.ts";
 import { Keeper } from "./keeper.ts";
@@ -23,6 +12,7 @@ import { Marker } from "./marker.ts";
 import { keepaliveBytes, nowUs, readStatus, xlogDataBytes } from "./protocol.ts";
 import { beginAgain, type Feed, idAtHome } from "./registry.ts";
 import { type Reading, ShardReader } from "./shard-reader.ts";
+import type { FeedContext } from "./context.ts";
 
 export const twoPhaseRefused = unsupported(
   "decoding prepared transactions",
@@ -55,13 +45,13 @@ const timeoutSql = `SELECT setting FROM pg_catalog.pg_settings WHERE name OPERAT
   AND NOT (setting OPERATOR(pg_catalog.=) '5000' AND source OPERATOR(pg_catalog.=) 'configuration file')`;
 
 /** The session's `wal_sender_timeout`. 0: there is none. */
-export async function consumerTimeoutMs({ transactions, shardSessions }: Context): Promise<number> {
+export async function consumerTimeoutMs({ transactions, shardSessions }: FeedContext): Promise<number> {
   const [[setting] = []] = await (await transactions.outside(shardSessions.home)).ask(timeoutSql);
   return /^\d+$/.test(setting ?? "") ? Number(setting) : usualTimeoutMs;
 }
 
 export class Stream {
-  readonly #context: Context;
+  readonly #context: FeedContext;
   readonly #reading: Reading;
   readonly #merge: Merge;
   readonly #marker: Marker;
@@ -79,7 +69,7 @@ export class Stream {
   #heardIn = 0;
   #failed: { readonly error: unknown } | undefined;
 
-  constructor(context: Context, feed: Feed, command: StartSlot, timeoutMs: number) {
+  constructor(context: FeedContext, feed: Feed, command: StartSlot, timeoutMs: number) {
     if (feed.checkpoint === null || feed.confirmed === null) {
       throw failure({
         code: "55000",

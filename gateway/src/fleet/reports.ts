@@ -1,5 +1,6 @@
 /** What operators see of a fleet. Metrics name no tenant, so their number is fixed; the console has the details. */
-import { type Answered, answerCommand } from "../admin/commands.ts";
+import { answerCommand } from "../admin/commands.ts";
+import type { Answered } from "../stats/table.ts";
 import { show } from "../stats/table.ts";
 import type { Fleet } from "./fleet.ts";
 import type { OpenTenant } from "./open-tenant.ts";

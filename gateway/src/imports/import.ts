@@ -8,7 +8,6 @@ import type { Pool } from "../backend/pool.ts";
 import type { Endpoint } from "../route/endpoint.ts";
 import type { View } from "../route/leader-source.ts";
 import { Branch } from "../session/branch.ts";
-import type { Request } from "../session/request.ts";
 import type { Session } from "../session/session.ts";
 import { cross } from "./crossing.ts";
 import type { OldCluster } from "./old-cluster.ts";
@@ -40,7 +39,7 @@ const nowhere: View = { leader: undefined, holding: false, followers: [] };
 export class Import implements Watcher {
   readonly database: string;
   readonly #host: ImportHost;
-  readonly #firstRefusedAtMs = new WeakMap<Request, number>();
+  readonly #firstRefusedAtMs = new WeakMap<object, number>();
   /** Undefined: the import has ended. */
   #watch: Watch | undefined;
   #old: Endpoint | undefined;
@@ -121,7 +120,7 @@ export class Import implements Watcher {
   }
 
   /** A side has refused to write. True: the request may be repeated, if it can be. */
-  refused(request: Request, nowMs: number): boolean {
+  refused(request: object, nowMs: number): boolean {
     const sinceMs = this.#firstRefusedAtMs.get(request) ?? nowMs;
     this.#firstRefusedAtMs.set(request, sinceMs);
     this.#watch?.doubt();

@@ -1,9 +1,14 @@
 /** The imported databases that a worker has pools for. As a rule there are none. */
+import { refusedByOld } from "./old-logins.ts";
+import { guideSql } from "./guides.ts";
+import type { ImportHooks } from "../backend/import-hooks.ts";
 import type { Pool } from "../backend/pool.ts";
 import { needsGuide } from "./guides.ts";
 import { Import, type ImportHost } from "./import.ts";
 
-export class Imports {
+export class Imports implements ImportHooks {
+  readonly guideSql = guideSql;
+  readonly explainRefusedLogin = refusedByOld;
   readonly #host: ImportHost;
   readonly #all = new Map<string, Import>();
   readonly #guides = new Map<string, string>();
@@ -47,6 +52,10 @@ export class Imports {
     } else {
       this.guide(database, guide, pool.host.nowMs());
     }
+  }
+
+  mayRepeatRefused(database: string, request: object, nowMs: number): boolean {
+    return this.get(database)?.refused(request, nowMs) === true;
   }
 
   /** The leader has said that the database is an import. */

@@ -1,15 +1,22 @@
 /** In a major upgrade the old server of an import is a cluster. Its sidecars say who leads, and when that hands over. */
 
-import type { Shared } from "../cluster/shared.ts";
+import type { Logger } from "@quorate/common";
+import type { Transport } from "../transport/transport.ts";
+import type { Config } from "../config/config.ts";
 import type { Endpoint } from "../route/endpoint.ts";
 import type { LeaderSource, View } from "../route/leader-source.ts";
 import type { SidecarAddress } from "../route/sidecar-watch.ts";
+
+type OldClusterHost = {
+  readonly config: Config;
+  readonly options: { readonly log: Logger; readonly transport: Transport };
+};
 
 export class OldCluster {
   readonly #source: Promise<LeaderSource | undefined>;
   #view: View = { leader: undefined, holding: false, followers: [] };
 
-  constructor(shared: Shared, sidecars: SidecarAddress[], changed: () => void) {
+  constructor(shared: OldClusterHost, sidecars: SidecarAddress[], changed: () => void) {
     const seen = (view: View): void => {
       this.#view = view;
       shared.options.transport.turn(changed);

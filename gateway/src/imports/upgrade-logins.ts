@@ -1,6 +1,7 @@
 /** In a major upgrade roles are changed in the cluster that serves. While that is the old one, it decides on logins. */
+import type { Imports } from "./imports.ts";
+import type { Pool } from "../backend/pool.ts";
 import { type Answer, Lookups, quoted } from "../backend/lookups.ts";
-import type { Pools } from "../cluster/pools.ts";
 import type { UserEntry } from "../logins/access.ts";
 import { Directory } from "../logins/directory.ts";
 import { upgradedSql } from "./guides.ts";
@@ -18,14 +19,22 @@ const withIdsOf = (ours: UserEntry, old: UserEntry): UserEntry => ({
   database: ours.database && old.database && { ...old.database, oid: ours.database.oid },
 });
 
+/** The gateway's own pools, through which logins are looked up. */
+type LookupPools = {
+  readonly imports: Imports;
+  ofGateway(): Pool;
+  ofGatewayBeside(database: string): Pool;
+  nowMs(): number;
+};
+
 export class UpgradeLogins {
-  readonly #pools: () => Pools;
+  readonly #pools: () => LookupPools;
   readonly #keepMs: number;
   /** Finds the import that leads to the old cluster. */
   readonly #imports: Lookups<string>;
   readonly #directories = new Map<string, Directory>();
 
-  constructor(pools: () => Pools, keepMs: number) {
+  constructor(pools: () => LookupPools, keepMs: number) {
     this.#pools = pools;
     this.#keepMs = keepMs;
     this.#imports = new Lookups({

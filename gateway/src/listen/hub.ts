@@ -5,7 +5,8 @@ import type { Connection } from "../backend/connection.ts";
 import { OwnWaiter } from "../backend/own-waiter.ts";
 import type { Pool } from "../backend/pool.ts";
 import { settingsOf } from "../backend/settings.ts";
-import { channelOf, listenSql, payloadOf, takers } from "./notification.ts";
+import { channelOf, listenSql, payloadOf } from "./notification.ts";
+import { takers } from "../backend/holder.ts";
 
 export interface Subscriber {
   readonly channels: readonly string[];

@@ -11,7 +11,8 @@ import type { Branch } from "../session/branch.ts";
 import { looking, open, preparing } from "../session/phase.ts";
 import { Cutover } from "./cutover.ts";
 import type { Hub, Subscriber } from "./hub.ts";
-import { channelOf, listenSql, payloadOf, takers } from "./notification.ts";
+import { channelOf, listenSql, payloadOf } from "./notification.ts";
+import { takers } from "../backend/holder.ts";
 
 /** What a client may leave unread. The hub can't wait for it, because the others would wait, too. */
 const mostUnreadBytes = 8 * 1024 * 1024;

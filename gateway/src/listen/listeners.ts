@@ -1,4 +1,5 @@
 /** A worker's sessions that listen, by pool, and when they are parked (docs/gateway.md, "LISTEN"). */
+import type { ListenerHooks } from "../session/session-host.ts";
 import type { Connection } from "../backend/connection.ts";
 import type { Pool } from "../backend/pool.ts";
 import { pins } from "../facts/statement-facts.ts";
@@ -11,7 +12,7 @@ const idleMs = 1_000;
 
 type Group = { readonly hub: Hub; readonly listeners: Set<Listener> };
 
-export class Listeners {
+export class Listeners implements ListenerHooks {
   readonly #groups = new Map<Pool, Group>();
   readonly #all = new Map<Branch, Listener>();
 

@@ -1,9 +1,5 @@
-/** NotificationResponse, and the holders of connections that take it themselves instead of a client. */
+/** Reads NotificationResponse, and writes the statements that subscribe to channels. */
 import { quoteIdentifier } from "@quorate/wire/internal/quote.ts";
-import type { Holder } from "../backend/holder.ts";
-
-/** They get a copy of the whole message. */
-export const takers = new WeakMap<Holder, (message: Buffer) => void>();
 
 const channelAt = 9;
 

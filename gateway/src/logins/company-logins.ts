@@ -1,11 +1,14 @@
 /** One worker's logins of roles that have opted in to a company's means (docs/logins.md). */
+import type { Logger } from "@quorate/common";
+import type { Transport } from "../transport/transport.ts";
+import type { Tls } from "../config/config-files.ts";
+import type { Config } from "../config/config.ts";
 import { isDeepStrictEqual } from "node:util";
 import { messageOf } from "@quorate/common";
 import { isLoopback } from "@quorate/config/config-file.ts";
 import type { LoginMethod } from "@quorate/config/login-roles.ts";
 import { wireError } from "@quorate/wire/errors.ts";
 import { delegatedKeys } from "../backend/delegation.ts";
-import type { Shared } from "../cluster/shared.ts";
 import { hostOf } from "../config/address.ts";
 import type { ServerSideLink } from "../transport/transport.ts";
 import { CheckerProcess, type CheckerSettings } from "./checker-process.ts";
@@ -30,12 +33,24 @@ const failed: Readonly<Record<LoginMethod, readonly [code: string, what: string]
 
 const seeLog = "The gateway's log says why.";
 
+/** What company logins need of their worker. */
+export type CompanyLoginsHost = {
+  readonly config: Config;
+  readonly options: {
+    readonly log: Logger;
+    readonly transport: Transport;
+    readonly tls: () => Tls | undefined;
+    readonly bindPassword?: () => string | undefined;
+  };
+  log(level: "info", text: string, fields: Record<string, unknown>): void;
+};
+
 export class CompanyLogins {
-  readonly #shared: Shared;
+  readonly #shared: CompanyLoginsHost;
   #ldap: CheckerProcess | undefined;
   #oauth: CheckerProcess | undefined;
 
-  constructor(shared: Shared) {
+  constructor(shared: CompanyLoginsHost) {
     this.#shared = shared;
   }
 

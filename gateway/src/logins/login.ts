@@ -2,8 +2,8 @@
  * From the first byte of a connection to a client that is known: TLS and GSS requests, cancel, startup packet,
  * authentication. Whatever the other side sends is bounded and checked.
  */
+import type { Tls } from "../config/config-files.ts";
 import { createHmac, randomBytes } from "node:crypto";
-import type { SecureContext } from "node:tls";
 import { authenticationOk, negotiateVersion } from "@quorate/wire/build.ts";
 import { fe, int32, maxBeforeLoginBytes } from "@quorate/wire/codec.ts";
 import { errorBytes, type WireError, wireError } from "@quorate/wire/errors.ts";
@@ -20,12 +20,6 @@ import { type Packet, Startup, type Startups } from "./startup.ts";
 
 /** The user that has logged in. */
 export type Proof = { readonly keys: Secret; readonly entry: UserEntry };
-
-export type Tls = {
-  readonly context: SecureContext;
-  /** The hash for channel binding. */
-  readonly endPointHash: Buffer;
-};
 
 /** `secure`: by TLS. */
 export type From = { readonly peer: string; readonly secure: boolean };

@@ -11,7 +11,7 @@ import { BindReader } from "@quorate/wire/frontend.ts";
 import type { Connection } from "../backend/connection.ts";
 import { owed } from "../backend/ledger.ts";
 import { type Statement, serverNamePrefix } from "../backend/statements.ts";
-import { aboveProcessIds } from "../cluster/shared.ts";
+import { aboveProcessIds } from "./process-ids.ts";
 import { processNumbersIn } from "../facts/process-numbers.ts";
 import { sameEndpoint } from "../route/endpoint.ts";
 import type { Branch } from "./branch.ts";

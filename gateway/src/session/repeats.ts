@@ -65,7 +65,7 @@ export function takesCareOf(branch: Branch, server: Connection, trouble: Trouble
       return true;
     case "closed side": {
       const { host, account } = branch.pool;
-      const goesOn = host.imports.get(account.database)?.refused(request, host.nowMs()) === true;
+      const goesOn = host.imports.mayRepeatRefused(account.database, request, host.nowMs());
       if (!goesOn || !repeatable(branch, server, "refused")) {
         return false;
       }

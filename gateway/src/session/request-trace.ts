@@ -1,13 +1,12 @@
 /** Notes on a client's present request, from all of its shards. Spans are made of them when the request has ended. */
 
+import type { PoolHost } from "../backend/pool-host.ts";
 import { be, fe, txIdle } from "@quorate/wire/codec.ts";
 import { FrontendReader } from "@quorate/wire/frontend.ts";
 import type { Account } from "../backend/account.ts";
 import type { Statement } from "../backend/statements.ts";
 import { type Parent, parentIn } from "../facts/trace-parent.ts";
 import type { Endpoint } from "../route/endpoint.ts";
-import type { Commit } from "../tracing/flushes.ts";
-import type { Tracer } from "../tracing/tracer.ts";
 
 export type Step = {
   readonly name: string;
@@ -31,6 +30,12 @@ export type Notes = {
   countedMs: number | undefined;
 };
 
+/** Takes the notes on a request that has ended, and makes spans of them (tracing/). */
+export interface TraceSink {
+  nowMs(): number;
+  ended(notes: Notes, account: Account): void;
+}
+
 const maxSteps = 64;
 
 /** A server answers pipelined statements together. Apart, the first would seem to take the time of all. */
@@ -53,7 +58,7 @@ export function withPipelinesJoined(steps: readonly Step[]): Step[] {
 const reader = new FrontendReader();
 
 export class RequestTrace {
-  readonly #tracer: Tracer;
+  readonly #tracer: TraceSink;
   readonly #account: Account;
   #notes: Notes | undefined;
   /** For statements without a comment, such as a driver's COMMIT. */
@@ -61,7 +66,7 @@ export class RequestTrace {
   /** Of a statement that was prepared and has not run yet. */
   #ofPrepared: Parent | undefined;
 
-  constructor(tracer: Tracer, account: Account) {
+  constructor(tracer: TraceSink, account: Account) {
     this.#tracer = tracer;
     this.#account = account;
   }
@@ -148,3 +153,11 @@ export class RequestTrace {
     this.ends(false);
   }
 }
+
+export type Commit = {
+  readonly lsn: string;
+  /** By the leader's clock. */
+  readonly beganUs: number;
+  readonly server: Endpoint;
+  readonly host: PoolHost;
+};

@@ -1,16 +1,24 @@
 /** What stands around a session: its worker. */
 
+import type { SessionTrace } from "./session-trace.ts";
 import type { Connection } from "../backend/connection.ts";
 import type { Pool } from "../backend/pool.ts";
-import type { Listeners } from "../listen/listeners.ts";
-import type { Tracer } from "../tracing/tracer.ts";
 import type { Branch } from "./branch.ts";
 import type { Session } from "./session.ts";
 
+/** How LISTEN (listen/) attaches to sessions. An idle listener is "parked": it gives up its own server connection. */
+export interface ListenerHooks {
+  isParked(branch: Branch): boolean;
+  /** The session's request is answered, and only LISTEN pins it to its server, so it may be parked. */
+  rests(branch: Branch): void;
+  /** The session has got a connection. Returns true if it was parked, because its request must then wait for LISTEN. */
+  comesBack(branch: Branch, server: Connection): boolean;
+}
+
 /** What a session needs of its worker. */
 export type SessionHost = {
-  readonly tracer?: Tracer | undefined;
-  readonly listeners: Listeners;
+  readonly tracer?: { follow(session: Session): SessionTrace } | undefined;
+  readonly listeners: ListenerHooks;
   nowMs(): number;
   clientGone(session: Session): void;
   /** Its machine is lost. Its request has kept its locks for long enough. */

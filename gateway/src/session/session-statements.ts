@@ -1,7 +1,7 @@
 /** The prepared statements that a client has named, and what it was told about them. */
 import type { Scale } from "../backend/scale.ts";
 import type { Statement } from "../backend/statements.ts";
-import type { TypeIds } from "../imports/crossing.ts";
+import type { TypeIds } from "./type-ids.ts";
 
 /** A client may describe any number of texts without a name. */
 const maxTold = 2_000;

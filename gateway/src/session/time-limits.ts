@@ -1,15 +1,6 @@
 /** Which of its limits of time a client has passed. Pure. */
+import type { TimeLimits } from "../backend/pool-host.ts";
 import { type WireError, wireError } from "@quorate/wire/errors.ts";
-
-/** 0: none. */
-export type TimeLimits = {
-  /** From a request's arrival to its last byte. */
-  readonly requestMs: number;
-  /** From a transaction's first request to its end. */
-  readonly transactionMs: number;
-  readonly idleInTransactionMs: number;
-  readonly clientIdleMs: number;
-};
 
 export type ClientTimes = {
   readonly state: "idle" | "waiting" | "active" | "idle in transaction";

@@ -2,20 +2,22 @@
  * Clients of sharded databases that go on in another process. They leave between transactions, as those of
  * ../session/moving.ts do. Their shard sessions stay behind, and the next process makes new ones.
  */
+import type { MovedShardedClient } from "../cluster/clients.ts";
 import { closeSync } from "node:fs";
 import { serialize } from "node:v8";
 import type { ShardName } from "@quorate/sharding";
 import { type Reported, settingsOf } from "../backend/settings.ts";
 import type { Clients, SessionSpec } from "../cluster/clients.ts";
 import { hasTls, maxAtOnce, maxBytesAtOnce, maxTries, type Pass } from "../cluster/departures.ts";
-import { type MovedClient, reportedOf, rests } from "../session/moving.ts";
+import { reportedOf, rests } from "../session/moving.ts";
 import type { Relays } from "../transport/relays.ts";
 import { deadLink, type LinkOwner, type WholeSession } from "../transport/transport.ts";
 import { failure } from "./connections/messages.ts";
 import type { UnfinishedPart } from "./connections/unfinished.ts";
-import type { Context, Prepared } from "./execution/context.ts";
+import type { Context } from "./execution/context.ts";
+import type { Prepared } from "./routing/statements.ts";
 
-export type MovedWhole = Omit<MovedClient, "statements" | "seenLsn" | "idleMs"> & {
+export type MovedWhole = Omit<MovedShardedClient, "prepared"> & {
   readonly prepared: readonly (Omit<Prepared, "statement" | "known"> & { readonly name: string })[];
   readonly aim: ShardName | undefined;
   /** Statements that make its role. */

@@ -3,6 +3,7 @@
  * portals itself: which shard a statement needs is known only at its Bind.
  */
 
+import type { Handler } from "./execution/context.ts";
 import { isAscii, isUtf8 } from "node:buffer";
 import {
   closeCompleteBytes,
@@ -28,16 +29,16 @@ import {
 import { backslash, otherEncoding } from "./connections/reading.ts";
 import type { ShardSession } from "./connections/shard-session.ts";
 import { endsTransaction, isCommand } from "./execution/commands.ts";
-import { type Binding, type Context, type Portal, type Prepared, portalOf } from "./execution/context.ts";
+import { type Binding, type Context, type Portal, portalOf } from "./execution/context.ts";
+import type { Prepared } from "./routing/statements.ts";
 import { askDescription, describeAny } from "./execution/descriptions.ts";
 import { passOn } from "./execution/reply.ts";
 import { as, type Description, kindOf, type Parsed } from "./routing/statements.ts";
-import { aborted, runStatement } from "./run.ts";
+import { runStatement } from "./run.ts";
+import { aborted } from "./connections/messages.ts";
 import { guardsFor } from "./transactions/transactions.ts";
 
 type Text = { readonly text: string; readonly statements: readonly Parsed[] };
-
-type Handler = (context: Context, bytes: Buffer, request: FrontendMessage) => Promise<void>;
 
 export const ignore: Handler = async () => {};
 

@@ -3,6 +3,8 @@
  * depends on the text of a statement for one shard is a duty of its plan (duties.ts), or the fast path would miss it.
  */
 
+import { copyReferences } from "./copy/copy.ts";
+import { aborted } from "./connections/messages.ts";
 import { setTimeout as sleep } from "node:timers/promises";
 import {
   errorOf,
@@ -55,21 +57,18 @@ import { OtherShardsNow, writeComputed, writeReferences } from "./execution/refe
 import { Reply } from "./execution/reply.ts";
 import { runOne, withHold } from "./execution/run-one.ts";
 import { signalledShard } from "./execution/signals.ts";
-import { type Routed, runEach, runEverywhere, runRows } from "./execution/spread.ts";
+import { type Routed, runEach, runRows } from "./execution/spread.ts";
+import { runEverywhere } from "./ddl/definitions.ts";
 import { openSpread } from "./execution/spread-portals.ts";
-import { probePostponed } from "./questions/probes.ts";
+import { probePostponed } from "./transactions/errands.ts";
 import { plannedSoon, routeOf } from "./routing/large.ts";
 import { as, type Description, executedBy, kindOf, type Planned } from "./routing/statements.ts";
 import { routeWithoutHome } from "./routing/without-home.ts";
 import { commit } from "./transactions/commit.ts";
 import { checkTriggers, runErrands } from "./transactions/errands.ts";
-import { subjectOf, wantsTransaction } from "./transactions/relays.ts";
+import { wantsTransaction } from "./transactions/relays.ts";
+import { subjectOf } from "./routing/statements.ts";
 import { everywhere, guardsFor } from "./transactions/transactions.ts";
-
-export const aborted = failure({
-  code: "25P02",
-  message: "current transaction is aborted, commands ignored until end of transaction block",
-});
 
 /** Shards differ in their maps while a change of definitions commits. The pauses between attempts grow to this. */
 const longestPauseMs = 200;
@@ -426,7 +425,10 @@ async function runWide(reply: Reply, way: Route, routed: Routed): Promise<End> {
       if (way.block !== undefined) {
         return runBlock(reply, way.block, routed);
       }
-      return (way.changes === "rows" ? writeReferences : runEverywhere)(reply, routed);
+      if (way.changes !== "rows") {
+        return runEverywhere(reply, routed);
+      }
+      return (copy === undefined ? writeReferences : copyReferences)(reply, routed);
     case "steps":
       return runStepsWithIds(reply, routed);
     case "lines":

@@ -11,8 +11,6 @@ import { messageAt } from "@quorate/wire/frontend.ts";
 import type { Pool } from "../backend/pool.ts";
 import { nothingReported, type Reported, settingsOf } from "../backend/settings.ts";
 import type { SessionSpec } from "../cluster/clients.ts";
-import { replicationHandler } from "../feed/commands.ts";
-import { WalSenders } from "../feed/wal-senders.ts";
 import { leftoversStatus, takeLeftovers } from "../session/leftovers.ts";
 import { hasVanished } from "../transport/peer-watch.ts";
 import type { Link, LinkOwner } from "../transport/transport.ts";
@@ -85,11 +83,13 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
     );
     const { database, user, readOnly, own, minorVersion } = spec;
     const settings = settingsOf(new Map([...spec.settings.values].filter(([name]) => name !== aimSetting)));
+    const clientsOf = (shard: ShardName) =>
+      shard === map.home ? clients : shards.reach(shard, pool).clients;
     const shardSessions = new ShardSessions(
       map.home,
       { database, user, readOnly, own, minorVersion, settings, moved: spec.moved },
       this,
-      (shard) => (shard === map.home ? clients : shards.reach(shard, pool).clients),
+      clientsOf,
       catalog.unfinishedOf(pool),
     );
     const transactions = new Transactions(
@@ -114,9 +114,7 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
       tally: shared.tally,
       fetchedIds: new FetchedIds(),
       missed: new Missed(),
-      walSenders: new WalSenders(spec, pool, shardSessions, (shard) =>
-        shard === map.home ? clients : shards.reach(shard, pool).clients,
-      ),
+      feeds: shards.openFeeds(() => this.#context, spec, clientsOf),
       pool,
       prepared: new Map(),
       portals: new Map(),
@@ -160,7 +158,7 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
     }
     this.#ended = true;
     clearTimeout(this.#idleTimer);
-    this.#context.walSenders.close();
+    this.#context.feeds.close();
     shardSessions.close();
   }
 
@@ -233,11 +231,9 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
       if (!request.isReadable) {
         throw malformed;
       }
-      await (this.spec.replicates === undefined ? handler : replicationHandler(handler))(
-        this.#context,
-        bytes,
-        request,
-      );
+      await (this.spec.replicates === undefined
+        ? handler(this.#context, bytes, request)
+        : this.#context.feeds.handleReplication(handler, bytes, request));
       if (transactions.current?.hasErrands === true) {
         await runErrands(this.#context);
       }
@@ -386,7 +382,7 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
       this.#request = "cancelled";
     }
     this.#fastPath.cancel();
-    this.#context.walSenders.cancel();
+    this.#context.feeds.cancel();
     let left = shardSessions.all.length + 1;
     const one = (): void => void (--left === 0 && done());
     for (const shardSession of shardSessions.all) {

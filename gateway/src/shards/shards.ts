@@ -1,4 +1,5 @@
 /** What a worker has for sharded databases: pools and sessions on each other shard, the maps, and the plans. */
+import type { OpenFeeds } from "./execution/feeds.ts";
 import type { ShardName } from "@quorate/sharding";
 import { wireError } from "@quorate/wire/errors.ts";
 import type { Pool } from "../backend/pool.ts";
@@ -30,6 +31,7 @@ const recheckMs = 2_000;
 
 export class Shards {
   readonly home: Cluster;
+  readonly openFeeds: OpenFeeds;
   readonly texts = new Texts();
   readonly fastPlans = new FastPlanCache(this.texts);
   #others: readonly OtherCluster[];
@@ -39,8 +41,9 @@ export class Shards {
   /** For a pool of another shard: the one at home with the same role and database. */
   readonly #twins = new WeakMap<Pool, Pool>();
 
-  constructor(home: Cluster) {
+  constructor(home: Cluster, openFeeds: OpenFeeds) {
     this.home = home;
+    this.openFeeds = openFeeds;
     this.#others = home.shared.options.shards.map((each) => this.#open(each));
   }
 

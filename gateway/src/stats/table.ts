@@ -1,5 +1,4 @@
 /** Answers of the console's commands. */
-import type { Cell, Table } from "../admin/commands.ts";
 
 export const show = (columns: readonly string[], rows: readonly (readonly Cell[])[]): Table => ({
   columns,
@@ -8,3 +7,17 @@ export const show = (columns: readonly string[], rows: readonly (readonly Cell[]
 });
 
 export const done = (tag: string): Table => ({ columns: [], rows: [], tag });
+
+export type Cell = string | number | null;
+
+export type Table = {
+  readonly columns: readonly string[];
+  readonly rows: readonly (readonly Cell[])[];
+  readonly tag: string;
+  /** What an operator should know besides. */
+  readonly notice?: string;
+};
+
+export type Refused = { readonly error: string; readonly code?: string; readonly hint?: string };
+
+export type Answered = Table | Refused;

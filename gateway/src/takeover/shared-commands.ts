@@ -2,7 +2,7 @@
  * Commands of the console that count in every process while clients go from one to the next: whoever pauses a database
  * means all of its connections.
  */
-import type { Answered } from "../admin/commands.ts";
+import type { Answered } from "../stats/table.ts";
 import type { Channel } from "./channel.ts";
 
 export type Here = (words: readonly string[]) => Promise<Answered>;

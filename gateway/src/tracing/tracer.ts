@@ -1,5 +1,7 @@
 /** A worker's spans on their way to the collector. Only this file imports OpenTelemetry. */
 
+import type { Transport } from "../transport/transport.ts";
+import type { TraceSink } from "../session/request-trace.ts";
 import { ROOT_CONTEXT, type Span, SpanKind, SpanStatusCode, trace } from "@opentelemetry/api";
 import { ExportResultCode } from "@opentelemetry/core";
 import { OTLPTraceExporter } from "@opentelemetry/exporter-trace-otlp-proto";
@@ -12,14 +14,20 @@ import {
 } from "@opentelemetry/sdk-trace";
 import type { Logger } from "@quorate/common";
 import type { Account } from "../backend/account.ts";
-import type { Shared } from "../cluster/shared.ts";
 import type { Config } from "../config/config.ts";
 import { type Notes, RequestTrace, withPipelinesJoined } from "../session/request-trace.ts";
 import type { Session } from "../session/session.ts";
 import { SessionTrace } from "../session/session-trace.ts";
 import { shownBucketOf } from "../stats/histogram.ts";
-import { type Commit, Flushes } from "./flushes.ts";
+import { Flushes } from "./flushes.ts";
+import type { Commit } from "../session/request-trace.ts";
 import { Sampler } from "./sampler.ts";
+
+/** What a tracer needs of its worker. */
+export type TracerHost = {
+  readonly options: { readonly log: Logger; readonly transport: Transport };
+  nowMs(): number;
+};
 
 const maxWaitingSpans = 4096;
 
@@ -28,14 +36,14 @@ function kept<Value>(map: WeakMap<object, Value>, key: object, value: Value): Va
   return value;
 }
 
-export class Tracer {
+export class Tracer implements TraceSink {
   readonly spans = { sent: 0, failed: 0, dropped: 0, limited: 0 };
   /** By bucket of the latency histogram, in OpenMetrics' syntax. */
   readonly exemplars = new Map<number, string>();
   readonly #provider: TracerProvider;
   readonly #sampler: Sampler;
   readonly #log: Logger;
-  readonly #shared: Shared;
+  readonly #shared: TracerHost;
   readonly #sessions = new WeakMap<object, SessionTrace>();
   readonly #requests = new WeakMap<object, RequestTrace>();
   readonly #flushes = new WeakMap<object, Flushes>();
@@ -43,7 +51,7 @@ export class Tracer {
   #losing = false;
   #closed = false;
 
-  constructor({ endpoint, ratio, perSecond }: NonNullable<Config["tracing"]>, shared: Shared) {
+  constructor({ endpoint, ratio, perSecond }: NonNullable<Config["tracing"]>, shared: TracerHost) {
     const { log } = shared.options;
     this.#shared = shared;
     this.#log = log;

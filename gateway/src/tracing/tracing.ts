@@ -1,9 +1,9 @@
 /** Loads OpenTelemetry, if the configuration or the environment asks for traces. */
+import type { Pool } from "../backend/pool.ts";
+import type { TracerHost } from "./tracer.ts";
 import { isDeepStrictEqual } from "node:util";
 import { tracingSchema } from "@quorate/config/gateway-config.ts";
-import { clustersOf } from "../admin/clusters.ts";
 import { type Config, ConfigError } from "../config/config.ts";
-import type { Worker } from "../workers/worker.ts";
 import type { Tracer } from "./tracer.ts";
 
 export function tracingOf({ tracing }: Pick<Config, "tracing">, env = process.env): Config["tracing"] {
@@ -21,7 +21,13 @@ export function tracingOf({ tracing }: Pick<Config, "tracing">, env = process.en
   return data;
 }
 
-/** A worker's switch. */
+type TracedWorker = {
+  readonly config: Config;
+  readonly shared: TracerHost;
+  readonly allPools: readonly { values(): Iterable<Pool> }[];
+};
+
+/** Switches a worker's traces on and off as its configuration changes. */
 export class Tracing {
   #tracer: Tracer | undefined;
   #settings: Config["tracing"];
@@ -30,7 +36,7 @@ export class Tracing {
     return this.#tracer;
   }
 
-  async follow(worker: Worker): Promise<void> {
+  async follow(worker: TracedWorker): Promise<void> {
     const settings = tracingOf(worker.config);
     if (isDeepStrictEqual(settings, this.#settings)) {
       return;
@@ -43,7 +49,7 @@ export class Tracing {
     const before = this.#tracer;
     this.#tracer = settings && loaded && new loaded.Tracer(settings, worker.shared);
     if (before === undefined || this.#tracer === undefined) {
-      worker.options.transport.turn(() => renewConnections(worker));
+      worker.shared.options.transport.turn(() => renewConnections(worker));
     }
     await before?.flush();
     before?.close();
@@ -51,8 +57,8 @@ export class Tracing {
 }
 
 /** A connection asks for the times of commits when it begins. */
-function renewConnections(worker: Worker): void {
-  for (const pool of clustersOf(worker).flatMap(({ pools }) => [...pools.values()])) {
+function renewConnections(worker: TracedWorker): void {
+  for (const pool of worker.allPools.flatMap((pools) => [...pools.values()])) {
     for (const server of pool.servers) {
       server.login.outdate();
     }

@@ -1,7 +1,7 @@
 /** A worker with its transport, its certificates and its facts about texts, on the thread that calls. */
 
 import type { Logger } from "@quorate/common";
-import type { Answered } from "../admin/commands.ts";
+import type { Answered } from "../stats/table.ts";
 import type { RoomOptions } from "../budget/room.ts";
 import type { ShardOptions, WorkerOptions } from "../cluster/shared.ts";
 import type { Config } from "../config/config.ts";

@@ -1,5 +1,5 @@
 /** What the main thread and the threads of the workers say to each other. */
-import type { Answered, Refused, Table } from "../admin/commands.ts";
+import type { Answered, Refused, Table } from "../stats/table.ts";
 import type { NodeSlots } from "../budget/node-limits.ts";
 import type { Parcel } from "../cluster/departures.ts";
 import type { Orders } from "../cluster/orders.ts";

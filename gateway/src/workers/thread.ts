@@ -2,7 +2,8 @@
 import { parentPort, workerData } from "node:worker_threads";
 import type { Logger } from "@quorate/common";
 import { isForeseen, keepHeapSmall, usePeerAddresses } from "@quorate/common";
-import { type Answered, answerCommand } from "../admin/commands.ts";
+import { answerCommand } from "../admin/commands.ts";
+import type { Answered } from "../stats/table.ts";
 import { metricsText } from "../admin/metrics.ts";
 import { Counters } from "../budget/counters.ts";
 import { NodeLimits } from "../budget/node-limits.ts";

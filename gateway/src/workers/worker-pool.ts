@@ -6,7 +6,7 @@ import { closeSync } from "node:fs";
 import path from "node:path";
 import { Worker as Thread } from "node:worker_threads";
 import type { Logger } from "@quorate/common";
-import type { Answered, Refused, Table } from "../admin/commands.ts";
+import type { Answered, Refused, Table } from "../stats/table.ts";
 import { mergeMetrics, mergeTables, type Part } from "../admin/merge.ts";
 import { Bans, changeBans } from "../backend/bans.ts";
 import { Pauses } from "../backend/pauses.ts";

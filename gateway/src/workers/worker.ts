@@ -3,6 +3,7 @@
  * a port by reusePort and divide the budget of server connections.
  */
 
+import { openFeeds } from "../feed/session-feeds.ts";
 import { Clients } from "../cluster/clients.ts";
 import { Departures, type Pass } from "../cluster/departures.ts";
 import type { Orders } from "../cluster/orders.ts";
@@ -47,7 +48,7 @@ export class Worker {
     this.pools = new Pools(this.shared, () => this.clients);
     this.clients = new Clients(this.shared, this.pools);
     this.#otherShards = options.shards;
-    this.#shards = servesShards(options.config) ? new Shards(this) : undefined;
+    this.#shards = servesShards(options.config) ? new Shards(this, openFeeds) : undefined;
     this.reception = new Reception(this);
     this.#relays = new Relays(options.transport);
     this.#unsubscribe = options.leaders.subscribe((view) => {
@@ -151,7 +152,7 @@ export class Worker {
   reconfigure(config: Config): void {
     this.shared.reconfigure(config);
     if (this.#shards === undefined && servesShards(config)) {
-      this.#shards = new Shards(this);
+      this.#shards = new Shards(this, openFeeds);
       this.#shards.follow(this.#otherShards);
       // The server connections that there are haven't shown the gateways' key.
       this.options.transport.turn(() => this.pools.defaultsChanged());

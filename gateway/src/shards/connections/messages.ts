@@ -197,3 +197,8 @@ export const changesRows = (bytes: Buffer, start: number, end: number): boolean 
 /** Of CommandComplete. */
 export const tagOf = (end: Buffer | undefined): string =>
   end?.[0] === be.commandComplete ? end.toString("utf8", 5, end.length - 1) : "";
+
+export const aborted = failure({
+  code: "25P02",
+  message: "current transaction is aborted, commands ignored until end of transaction block",
+});

@@ -13,7 +13,7 @@ import { noMoreQuestions, readShardNotice, type ShardNotice } from "../../backen
 import type { Clients, SessionSpec } from "../../cluster/clients.ts";
 import type { Session } from "../../session/session.ts";
 import { type Link, queueHighBytes } from "../../transport/transport.ts";
-import { heardClock } from "../transactions/snapshots.ts";
+import { heardClock } from "./clock.ts";
 import { MessageQueue } from "./message-queue.ts";
 import { changesRows, Failure, failure, forgetTables } from "./messages.ts";
 import { misreading } from "./reading.ts";

@@ -1,16 +1,20 @@
 /** COPY in a sharded session. Shards get it as a simple query, whichever way the client has sent it. */
+import { everywhere } from "../transactions/transactions.ts";
+import { lockReferences } from "../execution/references.ts";
+import { countOf } from "../execution/reply.ts";
+import { totalOf } from "../execution/reply.ts";
 import { CopyJoiner, keyOfCopy, type Route, RowSplitter, type ShardName, shardsOf } from "@quorate/sharding";
-import { commandComplete, message, query } from "@quorate/wire/build.ts";
+import { message, query } from "@quorate/wire/build.ts";
 import { be, fe } from "@quorate/wire/codec.ts";
 import type { Client } from "../connections/client.ts";
-import { copyDone, type Failure, failure, tagOf } from "../connections/messages.ts";
+import { copyDone, type Failure, failure } from "../connections/messages.ts";
 import { inOrder } from "../connections/shard-order.ts";
 import type { Answer, Hear, ShardSession } from "../connections/shard-session.ts";
 import type { Guards } from "../connections/shard-sessions.ts";
 import type { End } from "../execution/context.ts";
 import type { Reply } from "../execution/reply.ts";
 import type { Routed } from "../execution/spread.ts";
-import { takeIdAtHome } from "../questions/numbers.ts";
+import { takeIdAtHome } from "../transactions/home-id.ts";
 import { holdSnapshot } from "../transactions/snapshots.ts";
 import type { Transaction } from "../transactions/transaction.ts";
 import { CopyDealer, earliest, partsFor } from "./copy-dealer.ts";
@@ -18,16 +22,7 @@ import { CopyDealer, earliest, partsFor } from "./copy-dealer.ts";
 // Release 0.2 published this name here.
 export { inOrder };
 
-/** The tag of the first, with the counts of all. */
-export function totalOf(ends: readonly End[]): End {
-  const words = ends.map((end) => tagOf(end).split(" "));
-  const total = words.reduce((sum, each) => sum + Number(each.at(-1)), 0);
-  return commandComplete([...(words[0] ?? []).slice(0, -1), total].join(" "));
-}
-
 type Lines = Extract<Route, { kind: "lines" | "all lines" }>;
-
-export const countOf = (end: End): number => Number(tagOf(end).split(" ").at(-1));
 
 export function copyLines(reply: Reply, way: Lines, { scope, guards }: Routed): Promise<End> {
   const shards = inOrder(scope.map, shardsOf(way.group));
@@ -45,6 +40,12 @@ export function copyLines(reply: Reply, way: Lines, { scope, guards }: Routed): 
     guards,
     new CopyDealer(reply, splitter, keyOfCopy(reply.work.statement.node, scope)),
   );
+}
+
+/** COPY FROM into a reference table, of which every shard gets all rows. */
+export async function copyReferences(reply: Reply, routed: Routed): Promise<End> {
+  await lockReferences(reply, routed);
+  return copyIn(reply, inOrder(routed.scope.map), { ...routed.guards, ...everywhere });
 }
 
 export async function copyOut(reply: Reply, shards: readonly ShardName[], guards: Guards): Promise<End> {

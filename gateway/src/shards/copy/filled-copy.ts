@@ -27,7 +27,8 @@ import { homeHasDrawn } from "../execution/rising-ids.ts";
 import { draw, needsRuns, type Routed } from "../execution/spread.ts";
 import { runErrandsFor } from "../transactions/errands.ts";
 import { everywhere } from "../transactions/transactions.ts";
-import { countOf, isOutOfPlace, totalOf } from "./copy.ts";
+import { isOutOfPlace } from "./copy.ts";
+import { countOf, totalOf } from "../execution/reply.ts";
 import { CopyDealer, dataFailure, earliest, partsFor, tableOf } from "./copy-dealer.ts";
 
 type Filled = Extract<Route, { kind: "filled lines" }>;

@@ -3,7 +3,8 @@ import type { Route } from "@quorate/sharding";
 import type { End } from "../execution/context.ts";
 import { stageFor } from "../execution/gather.ts";
 import type { Instead, Reply } from "../execution/reply.ts";
-import { type Routed, runEverywhere } from "../execution/spread.ts";
+import type { Routed } from "../execution/spread.ts";
+import { runEverywhere } from "./definitions.ts";
 import { planned } from "../routing/statements.ts";
 
 export async function runFilled(

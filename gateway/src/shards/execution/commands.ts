@@ -3,7 +3,6 @@ import type { ShardName } from "@quorate/sharding";
 import { commandComplete, dataRow, rowDescription } from "@quorate/wire/build.ts";
 import { errorBytes, wireError } from "@quorate/wire/errors.ts";
 import type { Node, TransactionStmt, VariableSetStmt } from "libpg-query";
-import { importSnapshot } from "../../feed/snapshot.ts";
 import { failure, unsupported } from "../connections/messages.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
 import { isGuard } from "../connections/shard-sessions.ts";
@@ -238,7 +237,7 @@ async function runSet(
     throw guardRefused(name);
   }
   if (name === "transaction snapshot") {
-    await importSnapshot(reply.context, as(args?.[0], "A_Const")?.sval?.sval ?? "");
+    await reply.context.feeds.importSnapshot(as(args?.[0], "A_Const")?.sval?.sval ?? "");
     reply.opens();
     return commandComplete("SET");
   }

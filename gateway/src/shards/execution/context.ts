@@ -1,7 +1,9 @@
 /** The parts of a sharded session, and a statement that it is to run. */
+import type { SessionFeeds } from "./feeds.ts";
+import type { FrontendMessage } from "@quorate/wire/frontend.ts";
+import type { Prepared } from "../routing/statements.ts";
 import type { ShardName } from "@quorate/sharding";
 import type { Pool } from "../../backend/pool.ts";
-import type { WalSenders } from "../../feed/wal-senders.ts";
 import type { Tally } from "../../stats/tally.ts";
 import type { Client } from "../connections/client.ts";
 import type { ProbeLine } from "../connections/probe-line.ts";
@@ -9,8 +11,7 @@ import type { Row, ShardSession } from "../connections/shard-session.ts";
 import type { ShardSessions } from "../connections/shard-sessions.ts";
 import type { Catalog } from "../routing/catalog.ts";
 import type { Names } from "../routing/names.ts";
-import type { KnownText } from "../routing/plan-cache.ts";
-import type { Description, Parsed, Texts } from "../routing/statements.ts";
+import type { Parsed, Texts } from "../routing/statements.ts";
 import type { Transaction } from "../transactions/transaction.ts";
 import type { Transactions } from "../transactions/transactions.ts";
 import type { Missed } from "./by-id.ts";
@@ -27,7 +28,7 @@ export type Context = {
   readonly tally: Tally;
   readonly fetchedIds: FetchedIds;
   readonly missed: Missed;
-  readonly walSenders: WalSenders;
+  readonly feeds: SessionFeeds;
   /** The session's own, at home. */
   readonly pool: Pool;
   readonly prepared: Map<string, Prepared>;
@@ -41,23 +42,6 @@ export type Context = {
   shardWorkingFor(processId: number): ShardName | undefined;
   /** Throws if the client has cancelled its request, or its session has ended. */
   checkCancel(): void;
-};
-
-/** What Parse or PREPARE has made. */
-export type Prepared = {
-  readonly text: string;
-  /** Undefined: the text is empty. */
-  readonly statement: Parsed | undefined;
-  /** As in Parse, until the client is told what a server has made of them. */
-  types: Buffer;
-  /** Of the rows that the client was told of. */
-  shape: number | undefined;
-  /** When it was made. A failed transaction can't ask a shard. */
-  described?: Description;
-  /** PREPARE has made it. Its rows must keep their shape. */
-  readonly fixed?: boolean;
-  /** As the fast path has last found it. */
-  known?: KnownText | undefined;
 };
 
 /** What Bind has said, and the messages that follow it at once. */
@@ -112,3 +96,5 @@ export function portalOf({ portals, transactions }: Context, name: string): Port
   const lives = portal?.transaction === undefined || portal.transaction === transactions.current;
   return lives ? portal : undefined;
 }
+
+export type Handler = (context: Context, bytes: Buffer, request: FrontendMessage) => Promise<void>;

@@ -23,7 +23,8 @@ import {
   type Parsed,
   type Planned,
 } from "../routing/statements.ts";
-import { type Context, type Prepared, portalOf } from "./context.ts";
+import { type Context, portalOf } from "./context.ts";
+import type { Prepared } from "../routing/statements.ts";
 
 const queries = /^(Select|Insert|Update|Delete|Merge|Explain|DeclareCursor|Call|CreateTableAs)Stmt$/;
 const maxDescriptions = 16;

@@ -2,13 +2,14 @@
  * One round of `quorate.pieces()` on several shards, see extension/src/sharding/executor/pieces.c. The shards work at
  * the same time, but their answers are taken one after the other, so the same rows always come in the same order.
  */
+import type { GatherOutcome } from "../routing/statements.ts";
 import { setTimeout as sleep } from "node:timers/promises";
 import type { Parameter } from "@quorate/sharding";
 import { syncBytes } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
 import { bind, execute, type Failure, failure, parse, typesOf, valuesOf } from "../connections/messages.ts";
 import type { Answer, ShardSession } from "../connections/shard-session.ts";
-import { heardClock } from "../transactions/snapshots.ts";
+import { heardClock } from "../connections/clock.ts";
 import type { Reply } from "./reply.ts";
 
 export const piecesSql = "SELECT quorate.pieces()";
@@ -71,7 +72,7 @@ export const deliverCall = (handle: string, secret: Buffer, answer: Buffer): Buf
   call(deliverSql, [given(oids.int8, handle), given(oids.bytea, secret), given(oids.bytea, answer)]);
 
 export type Outcome = {
-  readonly kind: "late" | "transaction" | "staged" | "final" | "whole" | "apart";
+  readonly kind: GatherOutcome;
   readonly shape: string;
   readonly rounds: number;
   /** See `Repeats`. */

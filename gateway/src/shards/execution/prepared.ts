@@ -19,7 +19,8 @@ import {
 } from "../connections/messages.ts";
 import { as, executedBy, planned } from "../routing/statements.ts";
 import { guardsFor } from "../transactions/transactions.ts";
-import type { Context, End, Prepared, Work } from "./context.ts";
+import type { Context, End, Work } from "./context.ts";
+import type { Prepared } from "../routing/statements.ts";
 import { askDescription, cursorName, describeAny, executed } from "./descriptions.ts";
 import type { Reply } from "./reply.ts";
 

@@ -4,6 +4,7 @@
  * changed (extension/src/sharding/transaction/changes.c). If that differs, the statement is taken back and tried again,
  * at last as the only writer.
  */
+import { librarySql } from "../connections/extension-versions.ts";
 import { sleep } from "@quorate/common";
 import { errorOf, type Route, referenceLockSql, type ShardName } from "@quorate/sharding";
 import { query } from "@quorate/wire/build.ts";
@@ -12,8 +13,6 @@ import { readRow } from "@quorate/wire/data-row.ts";
 import { Failure, failure, tagOf } from "../connections/messages.ts";
 import { inOrder } from "../connections/shard-order.ts";
 import type { Hear, ShardSession } from "../connections/shard-session.ts";
-import { copyIn } from "../copy/copy.ts";
-import { kindOf } from "../routing/statements.ts";
 import { allOf } from "../transactions/snapshots.ts";
 import { everywhere, guardsFor } from "../transactions/transactions.ts";
 import type { End } from "./context.ts";
@@ -26,9 +25,6 @@ export class OtherShardsNow extends Failure {
     super(failure({ code: "QR010", message: "the map of the shards has changed" }).bytes);
   }
 }
-
-/** Null on a server of release 0.1, which tells no changes and knows no orders about them. */
-export const librarySql = "pg_catalog.current_setting('quorate.sql_version', true)";
 
 const stateSql = `SELECT quorate.map_version(), ${librarySql}`;
 const releaseSql = "RELEASE quorate_copies";
@@ -205,10 +201,6 @@ export async function writeReferences(
   }: { readonly request?: Buffer | undefined; readonly lead?: Lead } = {},
 ): Promise<End> {
   const { marks } = await reply.context.transactions.ensure();
-  if (kindOf(reply.work.statement.node) === "CopyStmt") {
-    await lockReferences(reply, routed);
-    return copyIn(reply, inOrder(routed.scope.map), { ...routed.guards, ...everywhere });
-  }
   // If another shard came first, two writers of a row could each hold one copy of it.
   const beginsAway = lead !== undefined && lead.from !== routed.scope.map.home;
   const most = beginsAway ? 0 : mostTries[marks.has("copies") ? "later" : "first"];

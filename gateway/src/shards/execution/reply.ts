@@ -1,4 +1,6 @@
 /** Sends one statement to shards, and gives the client what it is owed of their answers, each part once. */
+import { tagOf } from "../connections/messages.ts";
+import { commandComplete } from "@quorate/wire/build.ts";
 import { setImmediate as nextTurn } from "node:timers/promises";
 import type { ShardName } from "@quorate/sharding";
 import { query, syncBytes } from "@quorate/wire/build.ts";
@@ -206,3 +208,12 @@ export class Reply {
     }
   }
 }
+
+/** The tag of the first, with the counts of all. */
+export function totalOf(ends: readonly End[]): End {
+  const words = ends.map((end) => tagOf(end).split(" "));
+  const total = words.reduce((sum, each) => sum + Number(each.at(-1)), 0);
+  return commandComplete([...(words[0] ?? []).slice(0, -1), total].join(" "));
+}
+
+export const countOf = (end: End): number => Number(tagOf(end).split(" ").at(-1));

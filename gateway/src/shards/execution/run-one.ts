@@ -1,7 +1,5 @@
 /** Runs a statement that needs one shard, and notes what it leaves there. */
 import type { ShardName } from "@quorate/sharding";
-import { withFeeds } from "../../feed/slot-calls.ts";
-import { withExportedSnapshot } from "../../feed/snapshot.ts";
 import { failure } from "../connections/messages.ts";
 import { withoutOurObjects } from "../routing/schema-dumps.ts";
 import { as, kindOf, type Planned } from "../routing/statements.ts";
@@ -28,7 +26,7 @@ export async function runOne(
   }
   const isOver = cursor === undefined && (work.binding === undefined || work.binding.limit === 0);
   const exports = duties.includes("export snapshot") && instead === undefined;
-  const exported = exports ? await withExportedSnapshot(context, work.statement) : undefined;
+  const exported = exports ? await context.feeds.withExportedSnapshot(work.statement) : undefined;
   const shardSession = await transactions.enter(
     shard,
     guards,
@@ -48,7 +46,9 @@ export async function runOne(
   const run = (): Promise<End> =>
     reply.run(shardSession, reply.inParts(text === undefined ? instead : { text }));
   const keepsFeeds = duties.includes("keep feeds") && shard === shardSessions.home;
-  const end = await (keepsFeeds ? withFeeds(reply, values?.parameters ?? [], run) : run());
+  const end = await (keepsFeeds
+    ? context.feeds.runSlotCall(work.statement, values?.parameters ?? [], run)
+    : run());
   if (cursor !== undefined) {
     const holds = ((cursor.options ?? 0) & withHold) !== 0;
     void (holds && transaction?.declaresHeld(shardSession));

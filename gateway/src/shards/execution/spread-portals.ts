@@ -9,7 +9,7 @@ import type { FetchStmt } from "libpg-query";
 import { quoteName } from "../../backend/settings.ts";
 import { execute, failure } from "../connections/messages.ts";
 import type { Hear, ShardSession } from "../connections/shard-session.ts";
-import { countOf } from "../copy/copy.ts";
+import { countOf } from "./reply.ts";
 import { as, kindOf } from "../routing/statements.ts";
 import { allOf } from "../transactions/snapshots.ts";
 import type { Context, End } from "./context.ts";

@@ -9,28 +9,24 @@ import {
   type Insert,
   inOrderOfValues,
   type Parameter,
-  passwordOf,
   prepareInsert,
   type RefusedPlan,
   type Route,
   type ShardName,
-  withVerifier,
 } from "@quorate/sharding";
 import { be } from "@quorate/wire/codec.ts";
-import { scramVerifier } from "@quorate/wire/scram.ts";
 import { Failure, failure, typesOf, valuesOf, withoutPosition } from "../connections/messages.ts";
 import { inOrder } from "../connections/shard-order.ts";
-import type { Row, ShardSession } from "../connections/shard-session.ts";
+import type { Row } from "../connections/shard-session.ts";
 import type { Guards } from "../connections/shard-sessions.ts";
-import { totalOf } from "../copy/copy.ts";
-import { existingIndex, onlyProgress, takeFinishSql } from "../ddl/indexes.ts";
+import { totalOf } from "./reply.ts";
 import { aboutOf, isPlannedAside } from "../routing/large.ts";
 import { askPlanner } from "../routing/planner-threads.ts";
-import { kindOf, planned, type Scope } from "../routing/statements.ts";
+import { planned, type Scope } from "../routing/statements.ts";
 import { runErrandsFor } from "../transactions/errands.ts";
 import { holdSnapshot } from "../transactions/snapshots.ts";
-import { confirmSql, everywhere } from "../transactions/transactions.ts";
-import type { Context, End } from "./context.ts";
+import { confirmSql } from "../transactions/transactions.ts";
+import type { End } from "./context.ts";
 import type { Instead, Reply } from "./reply.ts";
 
 export type Routed = {
@@ -39,16 +35,6 @@ export type Routed = {
   /** Undefined: the statement has no parameters. */
   readonly values: { readonly parameters: Parameter[]; readonly results: number[] } | undefined;
 };
-
-/**
- * Definitions take turns, and a lease counts only if it is read in its turn. In a read-only transaction the definition
- * itself is to fail.
- */
-const leaseSql =
-  "SELECT CASE WHEN pg_catalog.current_setting('transaction_read_only')::pg_catalog.bool THEN 0 ELSE " +
-  "(SELECT quorate.lease_oids() FROM pg_catalog.pg_advisory_xact_lock(1903521650, 2)) END";
-
-const unheard = (): void => {};
 
 export async function runEach(
   reply: Reply,
@@ -203,138 +189,4 @@ export async function draw({ context }: Reply, sql: string, { scope, guards }: R
   (await transactions.ensure()).needs(inOrder(scope.map)); // its rows may belong anywhere
   transactions.nextKey.add(() => "place");
   return (await transactions.enter(shardSessions.home, guards)).ask(sql);
-}
-
-/** Each server connection remembers the ids of types that it has rolled back. A lease is above all of them. */
-export async function leaseIds({ transactions, shardSessions }: Context, guards: Guards): Promise<Guards> {
-  const [[oid] = []] = await (await transactions.enter(shardSessions.home, guards, true)).ask(leaseSql);
-  return { ...guards, "quorate.next_oid": oid ?? "" };
-}
-
-/**
- * A definition. Home comes first: its locks put such statements in order. Only home answers the client. `atHome`: what
- * home gets. It is called when the definition has its turn.
- */
-export async function runEverywhere(
-  reply: Reply,
-  routed: Routed,
-  atHome?: () => Promise<Instead | undefined>,
-): Promise<End> {
-  const { transactions, names, shardSessions } = reply.context;
-  const { statement } = reply.work;
-  const transaction = await transactions.ensure();
-  const shards = inOrder(routed.scope.map);
-  await transactions.awaitLeaders(shards);
-  const used = /^(AlterTable|Index|Truncate|Drop)Stmt$/.test(kindOf(statement.node))
-    ? transaction.workers.map(({ shard }) => shard)
-    : [];
-  const defines = !/^(Lock|Truncate|Vacuum|Reindex|Cluster|CheckPoint)/.test(kindOf(statement.node));
-  const usual = { ...routed.guards, ...everywhere };
-  const guards = defines ? await leaseIds(reply.context, usual) : usual;
-  await existingIndex(reply); // in a transaction it can only refuse
-  // With a salt for each shard, the keys of a login at home wouldn't fit the others.
-  const password = passwordOf(statement);
-  const instead =
-    password === undefined ? undefined : { text: withVerifier(statement, scramVerifier(password)) };
-  const first = (await atHome?.()) ?? instead;
-  let end: End;
-  for (const shard of shards) {
-    const shardSession = await transactions.enter(shard, guards, true);
-    const own = await reply
-      .run(
-        shardSession,
-        reply.request(false, shard === shardSessions.home ? first : instead),
-        end && onlyProgress(reply),
-      )
-      .catch(async (error: unknown) => {
-        const later = used.filter((each) => shards.indexOf(each) > shards.indexOf(shard));
-        throw (await inUseOn(reply, later, guards, error)) ?? error;
-      });
-    end ??= own;
-  }
-  if (defines) {
-    names.changed(transaction, "defines");
-  } else if (kindOf(statement.node) === "TruncateStmt") {
-    transaction.marks.add("truncates");
-  }
-  return end;
-}
-
-/**
- * PostgreSQL first checks that the transaction has no open cursor on a table, and no pending trigger. Only the shard that
- * has one knows of it. So if a definition has another fault, the shards that have worked and come later are asked, too.
- */
-async function inUseOn(
-  reply: Reply,
-  shards: readonly ShardName[],
-  guards: Guards,
-  found: unknown,
-): Promise<Failure | undefined> {
-  const { transactions } = reply.context;
-  const transaction = transactions.current;
-  if (transaction === undefined || !(found instanceof Failure && /^(2[23B]|42)/.test(found.code))) {
-    return undefined;
-  }
-  for (const shard of shards) {
-    // A wait would only delay the error. The rollback that follows takes all of this back.
-    const error = await transactions
-      .join(transaction, shard, { ...guards, lock_timeout: "1ms" })
-      .then((shardSession) => reply.run(shardSession, reply.request(false), unheard))
-      .catch((each: unknown) => each);
-    if (error instanceof Failure && error.code === "55006") {
-      return error;
-    }
-  }
-  return undefined;
-}
-
-/** What refuses transactions. Inside one, PostgreSQL says whether it does. */
-export async function runSteps(reply: Reply, routed: Routed): Promise<End> {
-  const { transactions } = reply.context;
-  if (transactions.current !== undefined) {
-    return runEverywhere(reply, routed);
-  }
-  const instead = await existingIndex(reply);
-  const done: ShardName[] = [];
-  let end: End;
-  let finishSql: string | undefined;
-  const step = async (shard: ShardName, run: (shardSession: ShardSession) => Promise<unknown>) => {
-    try {
-      await run(await transactions.outside(shard, { ...routed.guards, ...everywhere }));
-    } catch (error) {
-      const kind = finishSql === undefined ? kindOf(reply.work.statement.node) : "unfinished";
-      throw error instanceof Failure ? halfDone(error, kind, done, shard) : error;
-    } finally {
-      finishSql ??= takeFinishSql(reply.context);
-    }
-    done.push(shard);
-  };
-  for (const shard of inOrder(routed.scope.map)) {
-    await step(shard, async (shardSession) => {
-      end = await reply.run(shardSession, reply.request(false, instead), end && onlyProgress(reply));
-    });
-  }
-  await (finishSql && step(routed.scope.map.home, (home) => home.ask(finishSql as string)));
-  return end;
-}
-
-/** By the kind of statement: how it goes on where it has stopped. The shards' catalogs know what is done. */
-const waysOn: Readonly<Record<string, string>> = {
-  IndexStmt:
-    "Repeat it with IF NOT EXISTS and the index's name: that builds what is missing or invalid on any shard.",
-  unfinished: "Drop the invalid index with DROP INDEX CONCURRENTLY IF EXISTS. Then create it again.",
-  DropStmt: "Repeat it with IF EXISTS: that drops it on the other shards.",
-};
-
-function halfDone(error: Failure, kind: string, done: readonly ShardName[], shard: ShardName): Failure {
-  const wayOn = waysOn[kind];
-  if (done.length === 0) {
-    const wasDoneAtHome = wayOn !== undefined && error.code === (kind === "DropStmt" ? "42704" : "42P07");
-    return wasDoneAtHome ? error.with({ H: `Did an earlier attempt stop half way? ${wayOn}` }) : error;
-  }
-  return error.with({
-    C: error.code === "QR010" ? "55000" : error.code,
-    W: `on shard ${shard}, after it was done on ${done.join(", ")}`,
-    H: wayOn ?? (error.code === "23505" ? "Remove the duplicate, and run it again." : "Run it again."),
-  });
 }

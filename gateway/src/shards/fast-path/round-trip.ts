@@ -8,7 +8,8 @@ import { heldBytes } from "../connections/client.ts";
 import { type Failure, forgetTables } from "../connections/messages.ts";
 import type { ShardSession, Taker } from "../connections/shard-session.ts";
 import type { Guards } from "../connections/shard-sessions.ts";
-import type { Context, Prepared } from "../execution/context.ts";
+import type { Context } from "../execution/context.ts";
+import type { Prepared } from "../routing/statements.ts";
 import type { Opening } from "./opening.ts";
 import { noRows } from "./request-matcher.ts";
 

@@ -13,7 +13,7 @@ import { noMoreQuestions, type ShardSession } from "../connections/shard-session
 import { answerBlock } from "../ddl/blocks.ts";
 import type { Context } from "../execution/context.ts";
 import { call, chunksOf, deliverCall, misunderstood, piecesSql, Round } from "../execution/pieces.ts";
-import { nextStamp } from "../transactions/snapshots.ts";
+import { nextStamp } from "../connections/clock.ts";
 import type { Member } from "../transactions/transaction.ts";
 import { guardsFor, notEverywhere } from "../transactions/transactions.ts";
 

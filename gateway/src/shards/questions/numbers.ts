@@ -3,25 +3,16 @@
  * Its shard session is in the middle of a request, as in probes.ts.
  */
 
+import { takeIdAtHome } from "../transactions/home-id.ts";
+import { idSql } from "../transactions/home-id.ts";
 import { literal } from "../../backend/settings.ts";
-import { currentPosition } from "../../feed/position.ts";
-import { followSlot } from "../../feed/slot-calls.ts";
 import { asFailure } from "../connections/messages.ts";
 import { callSql } from "../connections/probe-line.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
 import type { Context } from "../execution/context.ts";
-import { idleTimeout, type Member, type Transaction } from "../transactions/transaction.ts";
+import { idleTimeout, type Transaction } from "../transactions/transaction.ts";
 
 const assignedSql = "SELECT pg_catalog.pg_current_xact_id_if_assigned()";
-const idSql = "SELECT pg_catalog.pg_current_xact_id()";
-
-/** Home's id is the transaction's. So home must commit with the others, and its snapshots then hold for that id. */
-export async function takeIdAtHome(transaction: Transaction, home: ShardSession): Promise<string> {
-  const member = transaction.members.get(home) as Member;
-  member.worked = true;
-  member.id ??= (await home.ask(idSql))[0]?.[0] as string;
-  return member.id;
-}
 
 /** Undefined: home has no id in this transaction, and can't take one now. */
 async function idOf(context: Context, transaction: Transaction): Promise<string | undefined> {
@@ -129,7 +120,7 @@ async function homesVersion(context: Context, _: ShardSession, question: string)
 type Answerer = (context: Context, asker: ShardSession, question: string) => Promise<string>;
 
 /** By the purpose that the shard names. */
-export const numberAnswerers: ReadonlyMap<string, Answerer> = new Map([
+export const numberAnswerers: ReadonlyMap<string, Answerer> = new Map<string, Answerer>([
   ["id", transactionId],
   ["assigned", hasWritten],
   ["fetched", fetchedId],
@@ -137,6 +128,6 @@ export const numberAnswerers: ReadonlyMap<string, Answerer> = new Map([
   ["status", homesStatus],
   ["version", homesVersion],
   ["draw", drawInOrder],
-  ["position", currentPosition],
-  ["slot", followSlot],
+  ["position", ({ feeds }, asker, name) => feeds.currentPosition(asker, name)],
+  ["slot", ({ feeds }, asker, slot) => feeds.followSlot(asker, slot)],
 ]);

@@ -13,7 +13,6 @@ import {
   verdictOfProbe,
 } from "@quorate/sharding";
 import { txOpen } from "@quorate/wire/codec.ts";
-import { markBeforeTaking, noteHandovers } from "../../feed/handovers.ts";
 import { asFailure, Failure } from "../connections/messages.ts";
 import { callSql, type Routine } from "../connections/probe-line.ts";
 import { inOrder } from "../connections/shard-order.ts";
@@ -151,8 +150,8 @@ async function verdictFor(
   }
   const takes = verdict.kind === "free" && purpose !== "unwritten" && purpose !== "built";
   if (takes && answers.some(({ forFeeds }) => forFeeds !== undefined)) {
-    noteHandovers(context, asker.shard, shards, answers);
-    await Promise.race([untilPassed(context, () => markBeforeTaking(context, asker.shard)), failed]);
+    context.feeds.noteHandovers(asker.shard, shards, answers);
+    await Promise.race([untilPassed(context, () => context.feeds.markBeforeTaking(asker.shard)), failed]);
   }
   return textOfFinding(
     verdict,
@@ -229,14 +228,5 @@ export async function answerProbe(
     ])) !== "f";
   if (!delivered) {
     asker.turn(() => asker.abandon());
-  }
-}
-
-/** After a statement, and after the deferred triggers of a commit: all members are free. */
-export async function probePostponed({ transactions: { current } }: Context): Promise<void> {
-  for (const shard of current?.reports.postponed ?? []) {
-    current?.reports.postponed.delete(shard);
-    await current?.memberAt(shard)?.ask("SELECT quorate.probe_postponed()");
-    current?.reports.steppedEarly.delete(shard);
   }
 }

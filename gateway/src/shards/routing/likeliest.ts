@@ -1,10 +1,10 @@
 /** Where to look first for a row of which only the id is known. */
+import type { RoutingContext } from "./context.ts";
 import type { Group, ShardName } from "@quorate/sharding";
-import type { Context } from "../execution/context.ts";
 
 /** `likely`: the shard of the key that the statement sets. */
 export function likeliestShard(
-  { catalog, transactions, shardSessions }: Context,
+  { catalog, transactions, shardSessions }: RoutingContext,
   { ranges }: Group,
   row: number,
   likely: ShardName | undefined,

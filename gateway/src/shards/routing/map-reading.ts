@@ -1,4 +1,5 @@
 /** Reads a database's map from home. Only the relations that have changed since an earlier map are sent and read. */
+import { knowsChangesSql } from "../connections/extension-versions.ts";
 import { type LoadedMap, mapFromJson } from "@quorate/sharding";
 import { statementsOf } from "../../facts/parser.ts";
 
@@ -12,11 +13,6 @@ type Change = { readonly id: number; readonly hash: number; readonly relation: o
 type Source = { readonly json: object; readonly relations?: ReadonlyMap<number, Change>; text?: string };
 
 const sources = new WeakMap<LoadedMap, Source>();
-
-/** Version 1.0 of the extension has neither `quorate.map_since()` nor `quorate.quick_digest()`. */
-export const knowsChangesSql =
-  "EXISTS (SELECT FROM pg_catalog.pg_extension WHERE extname OPERATOR(pg_catalog.=) 'quorate_sharding' " +
-  "AND extversion OPERATOR(pg_catalog.<>) '1.0')";
 
 /** All roles share the map, and the one that reads it may have any client_encoding. */
 async function askJson(ask: Ask, call: string): Promise<{ hash?: number; changes?: readonly Change[] }> {

@@ -1,5 +1,7 @@
 /** Texts of a sharded database, taken apart and planned. Both are kept for the next time. */
 
+import type { KnownText } from "./plan-cache.ts";
+import type { RangeVar } from "libpg-query";
 import {
   explainedByShards,
   type LoadedMap,
@@ -11,7 +13,6 @@ import {
 } from "@quorate/sharding";
 import type { CreateTableAsStmt, ExecuteStmt, FuncCall, Node } from "libpg-query";
 import { canParse, loadParser, statementsOf } from "../../facts/parser.ts";
-import type { Outcome } from "../execution/pieces.ts";
 import type { Readers } from "../transactions/transactions.ts";
 import { allowsFastPath, type Duty, dutiesOf, type Subject } from "./duties.ts";
 import { type Outline, treeOf } from "./outline.ts";
@@ -28,6 +29,9 @@ export type Scope = Setting & {
 /** What a server says of a statement: the body of ParameterDescription, and RowDescription or NoData. */
 export type Description = { readonly types: Buffer; readonly rows: Buffer };
 
+/** How the shards can answer a statement that reads several of them, see execution/pieces.ts. */
+export type GatherOutcome = "late" | "transaction" | "staged" | "final" | "whole" | "apart";
+
 export type Planned = {
   readonly plan: ShardPlan;
   /** It runs code of the user, which may change settings. */
@@ -42,7 +46,7 @@ export type Planned = {
   /** By the types that the client has given. */
   readonly descriptions: Map<string, Description>;
   /** What the shards made of it when it last ran on several. */
-  outcome?: Outcome["kind"];
+  outcome?: GatherOutcome;
 };
 
 export type Parsed = Statement & { readonly plans: WeakMap<Scope, Planned> };
@@ -216,3 +220,33 @@ export function read(text: string): Parsed[] | undefined {
     return undefined;
   }
 }
+
+/** What statements have in common that probably need one, too. Empty: nothing. A procedure may want to commit next time. */
+export function subjectOf(node: Node): string {
+  const { relation } = Object.values(node)[0] as { relation?: RangeVar };
+  if (relation !== undefined) {
+    return `${kindOf(node)} ${relation.relname}`;
+  }
+  return kindOf(node) === "SelectStmt"
+    ? callsIn(node)
+        .map(({ name }) => name)
+        .join()
+    : "";
+}
+
+/** What Parse or PREPARE has made. */
+export type Prepared = {
+  readonly text: string;
+  /** Undefined: the text is empty. */
+  readonly statement: Parsed | undefined;
+  /** As in Parse, until the client is told what a server has made of them. */
+  types: Buffer;
+  /** Of the rows that the client was told of. */
+  shape: number | undefined;
+  /** When it was made. A failed transaction can't ask a shard. */
+  described?: Description;
+  /** PREPARE has made it. Its rows must keep their shape. */
+  readonly fixed?: boolean;
+  /** As the fast path has last found it. */
+  known?: KnownText | undefined;
+};

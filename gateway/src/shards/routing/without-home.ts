@@ -2,8 +2,9 @@
  * A statement that reads a snapshot, or xmin of a reference table, is planned to run at home, because that has those
  * numbers. If it can't go there, it runs on its key's shard, which asks for them (numbers.ts).
  */
+import type { Parsed } from "./statements.ts";
+import type { RoutingContext } from "./context.ts";
 import type { Parameter, Route } from "@quorate/sharding";
-import type { Context, Work } from "../execution/context.ts";
 import { plannedSoon, routeOf } from "./large.ts";
 import type { KeyedRoute } from "./planner-thread.ts";
 import { callsIn, type Planned, type Scope } from "./statements.ts";
@@ -14,7 +15,7 @@ const scopes = new WeakMap<Scope, Scope>();
 const judgesIds = /^(pg_current_snapshot|txid_current_snapshot|pg_xact_status|txid_status)$/;
 
 /** A transaction with one snapshot can't use both a key and home, unless it is open on all shards. */
-async function keepsToOneShard({ transactions, shardSessions }: Context): Promise<boolean> {
+async function keepsToOneShard({ transactions, shardSessions }: RoutingContext): Promise<boolean> {
   const transaction = transactions.current;
   if (transaction === undefined || transaction.isShared) {
     return false;
@@ -25,8 +26,11 @@ async function keepsToOneShard({ transactions, shardSessions }: Context): Promis
 
 /** Undefined: the statement keeps the route that it has. */
 export async function routeWithoutHome(
-  context: Context,
-  { statement, binding }: Work,
+  context: RoutingContext,
+  {
+    statement,
+    binding,
+  }: { readonly statement: Parsed; readonly binding: { readonly values: Buffer } | undefined },
   scope: Scope,
   usual: Route,
   parameters: readonly Parameter[] | undefined,

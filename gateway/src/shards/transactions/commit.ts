@@ -1,4 +1,5 @@
 /** Commits a sharded session's transaction. With several members it carries out what lib/sharding/src/commit.ts orders. */
+import type { TransactionContext } from "./context.ts";
 import { hash, randomUUID } from "node:crypto";
 import { sleep } from "@quorate/common";
 import {
@@ -19,9 +20,8 @@ import { type Failure, failure, tagOf } from "../connections/messages.ts";
 import { rollBack } from "../connections/roll-back.ts";
 import type { Answer, ShardSession } from "../connections/shard-session.ts";
 import { isFinished, unfinishedMs, unfinishedWarning } from "../connections/unfinished.ts";
-import type { Context } from "../execution/context.ts";
-import { probePostponed } from "../questions/probes.ts";
-import { knowsChangesSql } from "../routing/map-reading.ts";
+import { probePostponed } from "./errands.ts";
+import { knowsChangesSql } from "../connections/extension-versions.ts";
 import { checkCopies } from "./errands.ts";
 import { markBarrier } from "./feed-barrier.ts";
 import { allOf } from "./snapshots.ts";
@@ -58,7 +58,7 @@ function fireSql({ log }: Transaction): string {
 const isLoss = ({ code }: Failure): boolean => /^(08|57|58|XX|40003)/.test(code);
 
 /** The transaction is over afterwards, also if this throws. */
-export async function commit(context: Context): Promise<void> {
+export async function commit(context: TransactionContext): Promise<void> {
   const { transactions, names, catalog, pool } = context;
   const transaction = transactions.current;
   if (transaction === undefined) {
@@ -89,7 +89,12 @@ export async function commit(context: Context): Promise<void> {
 }
 
 /** Deferred triggers may have notices. */
-const send = ({ client }: Context, shardSession: ShardSession, sql: string, firm = true): Promise<Answer> =>
+const send = (
+  { client }: TransactionContext,
+  shardSession: ShardSession,
+  sql: string,
+  firm = true,
+): Promise<Answer> =>
   shardSession.request(query(sql), {
     firm,
     hear: (each) => void (each[0] === be.notice && client.send(each)),
@@ -116,7 +121,7 @@ async function compareDefinitions(members: readonly ShardSession[], allHaveQuick
 }
 
 class DistributedCommit {
-  readonly #context: Context;
+  readonly #context: TransactionContext;
   readonly #transaction: Transaction;
   readonly #map: LoadedMap;
   /** Everybody can read the id. Only who knows this can decide. */
@@ -130,7 +135,7 @@ class DistributedCommit {
   /** What follows the name in COMMIT PREPARED: the stamp, or a value that it doesn't exceed. */
   #stamp = "";
 
-  constructor(context: Context, transaction: Transaction) {
+  constructor(context: TransactionContext, transaction: Transaction) {
     this.#context = context;
     this.#transaction = transaction;
     this.#map = context.names.map;

@@ -2,10 +2,10 @@
  * Deadlocks over shards. A transaction on several shards has one name on all of them. If its statement takes long, it
  * asks each shard who waits for whom, and gives up if it is the youngest in a cycle.
  */
+import type { TransactionContext } from "./context.ts";
 import { deadlockVictims, type ShardName, type Wait } from "@quorate/sharding";
 import { wireError } from "@quorate/wire/errors.ts";
 import type { Answer, ShardSession } from "../connections/shard-session.ts";
-import type { Context } from "../execution/context.ts";
 
 /** As PostgreSQL's deadlock_timeout. The pauses between later looks grow to `longestPauseMs`. */
 const firstLookMs = 1_000;
@@ -21,7 +21,7 @@ const deadlock = wireError("ERROR", "40P01", "deadlock detected", {
 /** A name begins with the transaction's start. Those without one are never chosen: no gateway looks for them. */
 const begunMs = (name: string): number => Number.parseFloat(name) || 0;
 
-async function waitsOn({ askShard }: Context, shard: ShardName): Promise<Wait[]> {
+async function waitsOn({ askShard }: TransactionContext, shard: ShardName): Promise<Wait[]> {
   const rows = await askShard(shard, waitsSql).catch(() => []);
   return rows.map(([waiterPid, waiter, holderPid, holder, since]) => ({
     shard: holderPid === "-1" ? `${shard}, in a probe` : shard, // no server sees such a wait
@@ -31,7 +31,11 @@ async function waitsOn({ askShard }: Context, shard: ShardName): Promise<Wait[]>
   }));
 }
 
-export async function isVictim(context: Context, name: string, shard: ShardName): Promise<boolean> {
+export async function isVictim(
+  context: TransactionContext,
+  name: string,
+  shard: ShardName,
+): Promise<boolean> {
   if (!(await waitsOn(context, shard)).some(({ waiter }) => waiter === name)) {
     return false;
   }
@@ -50,7 +54,7 @@ export type Watch = () => void;
 /**
  * A request is under way on this shard session, and is cancelled if it is in a deadlock. Undefined: it can't be in one.
  */
-export function watchForDeadlock(context: Context, shardSession: ShardSession): Watch | undefined {
+export function watchForDeadlock(context: TransactionContext, shardSession: ShardSession): Watch | undefined {
   const name = context.transactions.name;
   if (name === undefined) {
     return undefined;
@@ -77,7 +81,7 @@ export function watchForDeadlock(context: Context, shardSession: ShardSession): 
 
 /** The answer to such a request. */
 export function unlessDeadlocked(
-  context: Context,
+  context: TransactionContext,
   shardSession: ShardSession,
   pending: Promise<Answer>,
 ): Promise<Answer> {

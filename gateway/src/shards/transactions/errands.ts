@@ -3,16 +3,16 @@
  * of it is repeated on the other shards. The rest shows that a statement or a transaction did not do what one server
  * does.
  */
+import type { TransactionContext } from "./context.ts";
 import type { ShardName } from "@quorate/sharding";
 import { failure } from "../connections/messages.ts";
 import { inOrder } from "../connections/shard-order.ts";
-import type { Context } from "../execution/context.ts";
 import { relay } from "./relays.ts";
 import type { Transaction } from "./transaction.ts";
 import { guardsFor } from "./transactions.ts";
 
 /** After a statement of the client, before it hears that the statement is done. */
-export async function runErrands(context: Context): Promise<void> {
+export async function runErrands(context: TransactionContext): Promise<void> {
   const { transactions, names } = context;
   const transaction = transactions.current;
   if (transaction?.phase !== "open") {
@@ -35,7 +35,7 @@ export async function runErrands(context: Context): Promise<void> {
 }
 
 /** Before the next run of a statement's rows. What its triggers do on that shard must follow what earlier runs have sent there. */
-export async function runErrandsFor(context: Context, shard: ShardName): Promise<void> {
+export async function runErrandsFor(context: TransactionContext, shard: ShardName): Promise<void> {
   await (context.transactions.current?.reports.hasRelaysTo(shard) && runErrands(context));
 }
 
@@ -73,5 +73,14 @@ export function checkCopies({ reports }: Transaction): void {
     for (const other of all) {
       differs(one, other);
     }
+  }
+}
+
+/** After a statement, and after the deferred triggers of a commit: all members are free. */
+export async function probePostponed({ transactions: { current } }: TransactionContext): Promise<void> {
+  for (const shard of current?.reports.postponed ?? []) {
+    current?.reports.postponed.delete(shard);
+    await current?.memberAt(shard)?.ask("SELECT quorate.probe_postponed()");
+    current?.reports.steppedEarly.delete(shard);
   }
 }

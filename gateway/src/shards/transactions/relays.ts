@@ -2,32 +2,17 @@
  * Notifications and inserts into single tables, which code on one shard leaves to another one: see
  * extension/src/sharding/session/relays.c.
  */
+import type { TransactionContext } from "./context.ts";
 import type { ShardName } from "@quorate/sharding";
-import type { Node, RangeVar } from "libpg-query";
 import { literal } from "../../backend/settings.ts";
 import { Failure } from "../connections/messages.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
-import type { Context } from "../execution/context.ts";
-import { callsIn, kindOf } from "../routing/statements.ts";
 import type { Relay } from "./reports.ts";
 import { guardsFor } from "./transactions.ts";
 
 /** The statement has done nothing, and would work in a transaction. */
 export const wantsTransaction = (error: unknown): boolean =>
   error instanceof Failure && error.code === "QR011" && error.condition === "needs_block";
-
-/** What statements have in common that probably need one, too. Empty: nothing. A procedure may want to commit next time. */
-export function subjectOf(node: Node): string {
-  const { relation } = Object.values(node)[0] as { relation?: RangeVar };
-  if (relation !== undefined) {
-    return `${kindOf(node)} ${relation.relname}`;
-  }
-  return kindOf(node) === "SelectStmt"
-    ? callsIn(node)
-        .map(({ name }) => name)
-        .join()
-    : "";
-}
 
 /** The setting would show the values to the client. */
 export const openParcels = (shardSession: ShardSession, parcels: string) =>
@@ -37,7 +22,10 @@ export const openParcels = (shardSession: ShardSession, parcels: string) =>
 const joinedCharacters = 65_536;
 
 /** An insert needs no snapshot, so this works at any level of isolation. */
-export async function relay({ transactions, names }: Context, relays: readonly Relay[]): Promise<void> {
+export async function relay(
+  { transactions, names }: TransactionContext,
+  relays: readonly Relay[],
+): Promise<void> {
   const counts = new Map<ShardName, number>();
   let joined = "";
   for (const [at, { from, to, parcels }] of relays.entries()) {

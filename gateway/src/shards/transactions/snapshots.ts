@@ -3,32 +3,15 @@
  * it. A shard that already shows a later one is late, and all are asked again. See
  * extension/src/sharding/transaction/stamps.c.
  */
+import type { TransactionContext } from "./context.ts";
+import { nextStamp } from "../connections/clock.ts";
 import type { ShardName } from "@quorate/sharding";
 import { query } from "@quorate/wire/build.ts";
 import { failure } from "../connections/messages.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
 import type { Guards } from "../connections/shard-sessions.ts";
-import type { Context } from "../execution/context.ts";
-
-const monotonicUs = (): bigint => process.hrtime.bigint() / 1000n;
-
-/** It needn't be right. It only decides how often a read is late. */
-let offsetUs = BigInt(Date.now()) * 1000n - monotonicUs();
 
 export const mostTries = 30;
-const longestMarginMs = 1_000;
-
-/** `tries`: how often this read has been late. The first repetition has no margin, or gateways would leap over each other. */
-export function nextStamp(tries: number): bigint {
-  const marginMs = tries < 2 ? 0 : Math.min(2 ** (tries - 2), longestMarginMs);
-  return offsetUs + monotonicUs() + BigInt(marginMs * 1000);
-}
-
-/** Only from what no function of a user can forge: the next stamp raises the clocks of all shards. */
-export function heardClock(clock: bigint): void {
-  const least = clock - monotonicUs();
-  offsetUs = least > offsetUs ? least : offsetUs;
-}
 
 export const tooLate = failure({
   code: "40001",
@@ -44,7 +27,7 @@ export const tooLate = failure({
 export class Repeats {
   #left: number;
 
-  constructor(shards: number, { names }: Context) {
+  constructor(shards: number, { names }: TransactionContext) {
     this.#left = shards < names.map.shards.length ? Infinity : 0;
   }
 
@@ -96,7 +79,7 @@ export async function shareSnapshot(
  * each holds the snapshot for the next statement that takes it. Above that level they have the transaction's snapshot.
  */
 export async function holdSnapshot(
-  context: Context,
+  context: TransactionContext,
   shards: readonly ShardName[],
   guards: Guards,
   taker: Exclude<Taker, "open"> = "hold",

@@ -1,0 +1,10 @@
+/** The names that release 0.2 exported from pool/probe.ts. */
+export {
+  aboutDatabaseSql,
+  functionNamesSql,
+  probeSql,
+  readProbe,
+  type ProbeResult,
+  writersSql,
+} from "../../backend/probe.ts";
+export { customNamesIn, setsUnknownNames } from "../../facts/custom-names.ts";
