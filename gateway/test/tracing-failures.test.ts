@@ -88,9 +88,9 @@ t.test("a banned query has its span", async (t) => {
 t.test("a closed gateway opens no connection to ask for flushes", async (t) => {
   const closing = await startTestGateway(server, { tracing: { ...tracing, ratio: 1 } });
   await (await closing.client()).query("begin");
-  const { pools } = closing.worker;
+  const { pools, clients } = closing.worker;
   const held = [...pools.values()].flatMap(({ servers }) => [...servers]).find(({ holder }) => holder);
-  const trace = held?.holder?.session?.trace;
+  const trace = [...clients.values()].find(({ branch }) => branch === held?.holder)?.trace;
   const timers = t.capture(pools, "later", pools.later);
   trace?.request.begins();
   trace?.committed("1 1 2 3");

@@ -53,11 +53,16 @@ export async function handleReplication(
   await run(context, command, bytes).finally(() => walSenders.release());
 }
 
-const passToHome = async (context: FeedContext, bytes: Buffer): Promise<void> =>
-  passOn(context, await context.walSenders.forPassing(context.checkCancel), bytes);
+const passToHome = async (
+  context: Pick<FeedContext, "client" | "walSenders" | "checkCancel">,
+  bytes: Buffer,
+): Promise<void> => passOn(context, await context.walSenders.forPassing(context.checkCancel), bytes);
 
 /** It waits for home's leader, and home checks the right to replicate. */
-async function feedNamed(context: FeedContext, slot: string): Promise<Feed | undefined> {
+async function feedNamed(
+  context: Pick<FeedContext, "shardSessions" | "walSenders" | "askShard" | "checkCancel">,
+  slot: string,
+): Promise<Feed | undefined> {
   await context.walSenders.of(context.shardSessions.home, context.checkCancel);
   return (await readSlots(context))?.feeds.find(({ name }) => name === slot);
 }
@@ -113,7 +118,10 @@ async function identify(context: FeedContext, bytes: Buffer): Promise<void> {
 }
 
 /** While a feed exists, pg_current_wal_lsn() gives its position. Home would silently skip all changes up to there. */
-async function checkStartAtHome(context: FeedContext, { slot, at }: StartSlot): Promise<void> {
+async function checkStartAtHome(
+  context: Pick<FeedContext, "shardSessions" | "askShard">,
+  { slot, at }: StartSlot,
+): Promise<void> {
   const { feeds = [], lone = [] } = (at > 0n && (await readSlots(context))) || {};
   if (feeds.length > 0 && lone.includes(slot) && at > (await endOfLog(context, context.shardSessions.home))) {
     throw failure({
@@ -124,7 +132,10 @@ async function checkStartAtHome(context: FeedContext, { slot, at }: StartSlot): 
   }
 }
 
-async function whenFree(context: FeedContext, found: Feed): Promise<Feed> {
+async function whenFree(
+  context: Pick<FeedContext, "shardSessions" | "walSenders" | "askShard" | "checkCancel">,
+  found: Feed,
+): Promise<Feed> {
   let feed: Feed | undefined = found;
   for (let waitedMs = 0; feed?.isInUse === true && waitedMs < inUseMs; waitedMs += lookEveryMs) {
     context.checkCancel();
@@ -144,7 +155,9 @@ async function whenFree(context: FeedContext, found: Feed): Promise<Feed> {
 }
 
 /** A subscriber compares this slot's positions with those of its subscription, so both must be feeds, or neither. */
-async function syncsFeed(context: FeedContext): Promise<boolean> {
+async function syncsFeed(
+  context: Pick<FeedContext, "shardSessions" | "walSenders" | "askShard" | "checkCancel">,
+): Promise<boolean> {
   await context.walSenders.of(context.shardSessions.home, context.checkCancel);
   const { feeds = [], lone = [] } = (await readSlots(context)) ?? {};
   const feed = feeds.find(({ name }) => !isOfTableSync(name));
@@ -158,7 +171,7 @@ async function syncsFeed(context: FeedContext): Promise<boolean> {
   return feed !== undefined;
 }
 
-function answer({ client }: FeedContext, row: Row): void {
+function answer({ client }: Pick<FeedContext, "client">, row: Row): void {
   client.send(rowDescription(["slot_name", "consistent_point", "snapshot_name", "output_plugin"]));
   client.send(dataRow(row));
   client.send(commandComplete("CREATE_REPLICATION_SLOT"));

@@ -4,5 +4,13 @@ import type { WalSenders } from "./wal-senders.ts";
 
 export type FeedContext = Pick<
   Context,
-  "client" | "shardSessions" | "transactions" | "names" | "catalog" | "pool" | "askShard" | "checkCancel"
+  | "client"
+  | "shardSessions"
+  | "transactions"
+  | "names"
+  | "catalog"
+  | "tally"
+  | "pool"
+  | "askShard"
+  | "checkCancel"
 > & { readonly walSenders: WalSenders };

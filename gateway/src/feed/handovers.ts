@@ -17,7 +17,7 @@ const noOrder = failure({
 
 /** Within one transaction. It becomes a barrier, whose steps put each freeing first. `answers`: of these shards. */
 export function noteHandovers(
-  { transactions: { current } }: FeedContext,
+  { transactions: { current } }: Pick<FeedContext, "transactions">,
   taker: ShardName,
   shards: readonly ShardName[],
   answers: readonly ProbeAnswer[],
@@ -47,7 +47,10 @@ const latest = new WeakMap<Pool, Shared>();
  * Between transactions. Home draws the mark after the freeing has committed, and the taker's log has it before the taking
  * commits. Those who ask while one is being written share the next.
  */
-export function markBeforeTaking(context: FeedContext, taker: ShardName): Promise<unknown> {
+export function markBeforeTaking(
+  context: Pick<FeedContext, "shardSessions" | "tally" | "pool" | "askShard">,
+  taker: ShardName,
+): Promise<unknown> {
   const last = latest.get(context.pool);
   if (last?.takers !== undefined) {
     last.takers.add(taker);

@@ -8,7 +8,11 @@ const isOfCopy = (type: number | undefined): boolean =>
   type === fe.copyData || type === fe.copyDone || type === fe.copyFail;
 
 /** `bytes`: the client's Query. */
-export async function passOn({ client }: FeedContext, sender: WalSender, bytes: Buffer): Promise<void> {
+export async function passOn(
+  { client }: Pick<FeedContext, "client">,
+  sender: WalSender,
+  bytes: Buffer,
+): Promise<void> {
   let [isOver, copies] = [false, false];
   const hear = (message: Buffer): void => {
     copies ||= message[0] === be.copyBoth || message[0] === be.copyIn;

@@ -6,11 +6,11 @@ import type { ShardSession } from "../shards/connections/shard-session.ts";
 import { allOf } from "../shards/transactions/snapshots.ts";
 import { writeMark } from "./registry.ts";
 
-async function valueAt(context: FeedContext, shard: string, call: string): Promise<string> {
+async function valueAt(context: Pick<FeedContext, "askShard">, shard: string, call: string): Promise<string> {
   return (await context.askShard(shard, `SELECT ${call}\n/* gateway */`))[0]?.[0] as string;
 }
 
-export const endOfLog = async (context: FeedContext, shard: string): Promise<Lsn> =>
+export const endOfLog = async (context: Pick<FeedContext, "askShard">, shard: string): Promise<Lsn> =>
   parseLsn(await valueAt(context, shard, "pg_catalog.pg_current_wal_insert_lsn()"));
 
 /**
@@ -18,7 +18,9 @@ export const endOfLog = async (context: FeedContext, shard: string): Promise<Lsn
  * after it. The first mark keeps home's later transactions from being merged ahead of the other shards' earlier ones.
  * The second one lets a stream reach the position although nobody writes.
  */
-export async function positionOfFeeds(context: FeedContext): Promise<Lsn> {
+export async function positionOfFeeds(
+  context: Pick<FeedContext, "shardSessions" | "tally" | "askShard">,
+): Promise<Lsn> {
   const { layout } = await writeMark(context, false, "all");
   const ends = await allOf(layout.shards.map((shard) => endOfLog(context, shard)));
   await writeMark(context, false, "all");
@@ -26,7 +28,7 @@ export async function positionOfFeeds(context: FeedContext): Promise<Lsn> {
 }
 
 /** Home's extension may be older than that of the shard that asks. */
-const hasFeeds = (context: FeedContext): Promise<boolean> =>
+const hasFeeds = (context: Pick<FeedContext, "shardSessions" | "askShard">): Promise<boolean> =>
   valueAt(context, context.shardSessions.home, "quorate.has_feeds()").then(
     (answer) => answer === "t",
     (error: unknown) => (asFailure(error).code === "42883" ? false : Promise.reject(error)),
@@ -34,7 +36,7 @@ const hasFeeds = (context: FeedContext): Promise<boolean> =>
 
 /** The answer to a shard's question. Without a feed it is home's position. `name`: of the function that the client has called. */
 export async function currentPosition(
-  context: FeedContext,
+  context: Pick<FeedContext, "shardSessions" | "tally" | "askShard">,
   asker: ShardSession,
   name: string,
 ): Promise<string> {

@@ -32,7 +32,7 @@ export const beginAgain = "Drop the slot, and let its consumer begin again with 
 
 /** A pool's connection has the settings of its last client. By the comment the call passes the gate of a switch. */
 async function call(
-  context: FeedContext,
+  context: Pick<FeedContext, "askShard">,
   shard: ShardName,
   sql: string,
   before = "",
@@ -45,24 +45,30 @@ async function call(
   return rows[0]?.[0] ?? null;
 }
 
-const atHome = (context: FeedContext, sql: string): Promise<string | null> =>
-  call(context, context.shardSessions.home, sql);
+const atHome = (
+  context: Pick<FeedContext, "shardSessions" | "askShard">,
+  sql: string,
+): Promise<string | null> => call(context, context.shardSessions.home, sql);
 
 export const hasMarksSql = "pg_catalog.to_regproc('quorate.mark') IS NOT NULL";
 
 /** Undefined: home's extension is too old for feeds. */
-export async function readSlots(context: FeedContext): Promise<Slots | undefined> {
+export async function readSlots(
+  context: Pick<FeedContext, "shardSessions" | "askShard">,
+): Promise<Slots | undefined> {
   return (await atHome(context, hasMarksSql)) === "t"
     ? JSON.parse((await atHome(context, "quorate.feed_slots()")) as string)
     : undefined;
 }
 
 /** Gives the name of its parts. */
-export const addFeed = async (context: FeedContext, name: string): Promise<string> =>
-  (await atHome(context, `quorate.add_feed(${literal(name)})`)) as string;
+export const addFeed = async (
+  context: Pick<FeedContext, "shardSessions" | "askShard">,
+  name: string,
+): Promise<string> => (await atHome(context, `quorate.add_feed(${literal(name)})`)) as string;
 
 export async function saveFeed(
-  context: FeedContext,
+  context: Pick<FeedContext, "shardSessions" | "askShard">,
   part: string,
   { confirmed, checkpoint }: Saved,
 ): Promise<void> {
@@ -74,7 +80,10 @@ export async function saveFeed(
 }
 
 /** Of a table, see `readTableName`. Undefined: home has none of that name, or doesn't answer. */
-export async function idAtHome(context: FeedContext, name: string): Promise<number | undefined> {
+export async function idAtHome(
+  context: Pick<FeedContext, "shardSessions" | "askShard">,
+  name: string,
+): Promise<number | undefined> {
   const names = Buffer.from(name, "latin1").toString().split("\0").map(literal);
   const id = await atHome(
     context,
@@ -92,7 +101,7 @@ export type Written = { readonly number: number; readonly layout: Layout; readon
  * besides home, for a client that is no consumer. Its role needn't have the right.
  */
 export async function writeMark(
-  context: FeedContext,
+  context: Pick<FeedContext, "shardSessions" | "tally" | "askShard">,
   spreads = false,
   only?: ReadonlySet<ShardName> | "all",
 ): Promise<Written> {

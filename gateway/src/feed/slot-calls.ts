@@ -25,7 +25,9 @@ const inSpreadTransaction = unsupported(
   "Create it in a statement of its own.",
 );
 
-const homesSlots = async (context: FeedContext): Promise<ReadonlyMap<string, string>> =>
+const homesSlots = async (
+  context: Pick<FeedContext, "shardSessions" | "askShard">,
+): Promise<ReadonlyMap<string, string>> =>
   new Map((await context.askShard(context.shardSessions.home, slotsSql)) as [string, string][]);
 
 /** Home has just made the slot. Undefined: a shard is too old for feeds. After an error the slot is gone. */
@@ -53,7 +55,10 @@ async function makeFeed(
 }
 
 /** A shard's part of the feed would wait for the client's own transaction to end. */
-async function checkNothingWritten({ transactions }: FeedContext, asker: ShardSession): Promise<void> {
+async function checkNothingWritten(
+  { transactions }: Pick<FeedContext, "transactions">,
+  asker: ShardSession,
+): Promise<void> {
   for (const member of transactions.current?.workers.filter((each) => each !== asker) ?? []) {
     if (
       member.isBusy ||

@@ -43,7 +43,9 @@ async function createOn(sender: WalSender, name: string, isTemporary: boolean): 
   return parseLsn(row?.[1] as string);
 }
 
-async function markAll(context: FeedContext): Promise<Written> {
+async function markAll(
+  context: Pick<FeedContext, "shardSessions" | "tally" | "askShard" | "checkCancel">,
+): Promise<Written> {
   for (let tries = 0; tries < mostMarks; tries++) {
     context.checkCancel();
     const written = await writeMark(context);
@@ -117,7 +119,10 @@ const partsSql = `SELECT slot_name FROM pg_catalog.pg_replication_slots
     AND (NOT temporary OR active_pid OPERATOR(pg_catalog.=) pg_catalog.pg_backend_pid())`;
 
 /** Home knows a feed before its parts are made. So it is asked after the shard. */
-async function dropLeftPartsOn(context: FeedContext, shard: ShardName): Promise<void> {
+async function dropLeftPartsOn(
+  context: Pick<FeedContext, "shardSessions" | "walSenders" | "askShard">,
+  shard: ShardName,
+): Promise<void> {
   const sender = await context.walSenders.of(shard, () => {
     throw failure({ code: "57P03", message: "it has no leader" });
   });

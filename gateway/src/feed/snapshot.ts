@@ -20,7 +20,7 @@ export type Taken = { readonly snapshots: FirstCopy["snapshots"]; readonly name:
 
 /** Before the slot is made: it takes the snapshot of the client's transaction, or of one of its own. */
 export function checkTransaction(
-  { transactions: { current } }: FeedContext,
+  { transactions: { current } }: Pick<FeedContext, "transactions">,
   snapshot: "use" | "export" | "nothing",
 ): void {
   const command = `CREATE_REPLICATION_SLOT ... (SNAPSHOT '${snapshot}')`;
@@ -40,7 +40,7 @@ const stateSql =
 
 /** For the session's transaction. To export it, the session begins one. */
 export async function takeSnapshot(
-  context: FeedContext,
+  context: Pick<FeedContext, "transactions" | "names">,
   shards: readonly ShardName[],
   exports: boolean,
 ): Promise<Taken> {
@@ -99,7 +99,7 @@ export async function withExportedSnapshot(
 
 /** No shard has had a query of the transaction yet, or it refuses. */
 export async function importOn(
-  context: FeedContext,
+  context: Pick<FeedContext, "transactions">,
   snapshots: ReadonlyMap<ShardName, string>,
 ): Promise<void> {
   const { transactions } = context;
@@ -121,7 +121,10 @@ export async function importOn(
 }
 
 /** SET TRANSACTION SNAPSHOT */
-export async function importSnapshot(context: FeedContext, name: string): Promise<void> {
+export async function importSnapshot(
+  context: Pick<FeedContext, "transactions" | "names" | "catalog" | "pool">,
+  name: string,
+): Promise<void> {
   if (!name.includes(":")) {
     throw unsupported(
       "SET TRANSACTION SNAPSHOT",

@@ -45,7 +45,10 @@ const timeoutSql = `SELECT setting FROM pg_catalog.pg_settings WHERE name OPERAT
   AND NOT (setting OPERATOR(pg_catalog.=) '5000' AND source OPERATOR(pg_catalog.=) 'configuration file')`;
 
 /** The session's `wal_sender_timeout`. 0: there is none. */
-export async function consumerTimeoutMs({ transactions, shardSessions }: FeedContext): Promise<number> {
+export async function consumerTimeoutMs({
+  transactions,
+  shardSessions,
+}: Pick<FeedContext, "shardSessions" | "transactions">): Promise<number> {
   const [[setting] = []] = await (await transactions.outside(shardSessions.home)).ask(timeoutSql);
   return /^\d+$/.test(setting ?? "") ? Number(setting) : usualTimeoutMs;
 }

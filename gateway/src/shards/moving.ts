@@ -238,7 +238,13 @@ export function specOf({
  * told.
  */
 export async function unpack(
-  { shardSessions, names, transactions, texts, prepared }: Context,
+  {
+    shardSessions,
+    names,
+    transactions,
+    texts,
+    prepared,
+  }: Pick<Context, "shardSessions" | "transactions" | "names" | "texts" | "prepared">,
   moved: MovedWhole,
 ): Promise<Reported> {
   shardSessions.goOn(settingsOf(moved.settings), moved.role);

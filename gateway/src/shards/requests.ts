@@ -74,7 +74,7 @@ const longestText = 4 * 1024 * 1024;
 
 /** The gateway must read a text, and the keys that come with it, as the shards will. */
 function checkReading(
-  { shardSessions }: Context,
+  { shardSessions }: Pick<Context, "shardSessions">,
   text: Buffer | string,
   statements: readonly Parsed[] = [],
 ): void {
@@ -88,7 +88,10 @@ function checkReading(
   }
 }
 
-async function read(context: Context, bytes: Buffer): Promise<Text> {
+async function read(
+  context: Pick<Context, "shardSessions" | "transactions" | "texts">,
+  bytes: Buffer,
+): Promise<Text> {
   const { texts, transactions } = context;
   if (bytes.length > longestText) {
     const message = `a statement of a sharded database may have ${longestText / 1024 / 1024} MB at most`;
@@ -152,7 +155,10 @@ async function handleQuery(context: Context, bytes: Buffer, request: FrontendMes
   }
 }
 
-function refuseIfFailed({ transactions }: Context, statement: Parsed | undefined): void {
+function refuseIfFailed(
+  { transactions }: Pick<Context, "transactions">,
+  statement: Parsed | undefined,
+): void {
   if (transactions.current?.phase === "failed" && !endsTransaction(statement?.node)) {
     throw aborted;
   }
@@ -183,7 +189,7 @@ async function handleParse(context: Context, bytes: Buffer, request: FrontendMes
   context.client.send(parseCompleteBytes);
 }
 
-async function preparedOf(context: Context, name: string): Promise<Prepared> {
+async function preparedOf(context: Pick<Context, "texts" | "prepared">, name: string): Promise<Prepared> {
   const prepared = context.prepared.get(name);
   if (prepared === undefined) {
     const what = name === "" ? "unnamed prepared statement" : `prepared statement "${shown(name)}"`;
@@ -245,7 +251,7 @@ async function runBinding(context: Context, binding: Binding): Promise<void> {
   await runStatement(context, { statement, text, binding, last });
 }
 
-function existing(context: Context, name: string): Portal {
+function existing(context: Pick<Context, "transactions" | "portals">, name: string): Portal {
   const portal = portalOf(context, name);
   if (portal === undefined) {
     throw failure({ code: "34000", message: `portal "${shown(name)}" does not exist` });
@@ -253,7 +259,11 @@ function existing(context: Context, name: string): Portal {
   return portal;
 }
 
-async function answerBy(context: Context, shardSession: ShardSession, bytes: Buffer): Promise<void> {
+async function answerBy(
+  context: Pick<Context, "client" | "shardSessions" | "transactions" | "checkCancel">,
+  shardSession: ShardSession,
+  bytes: Buffer,
+): Promise<void> {
   const end = await passOn(context, shardSession, bytes);
   if (end !== undefined) {
     context.client.send(end);
@@ -262,7 +272,7 @@ async function answerBy(context: Context, shardSession: ShardSession, bytes: Buf
 
 /** The shard session of a portal, as a part of the transaction that is open now. */
 async function shardSessionOf(
-  context: Context,
+  context: Pick<Context, "transactions" | "names">,
   { shardSession, transaction }: Extract<Portal, { kind: "bound" }>,
 ): Promise<ShardSession> {
   const { transactions, names } = context;
@@ -332,7 +342,11 @@ async function handleDescribe(context: Context, bytes: Buffer, request: Frontend
   client.send(withFormats(rows, readValues(values, types).results));
 }
 
-async function handleClose(context: Context, bytes: Buffer, request: FrontendMessage): Promise<void> {
+async function handleClose(
+  context: Pick<Context, "client" | "transactions" | "prepared" | "portals">,
+  bytes: Buffer,
+  request: FrontendMessage,
+): Promise<void> {
   const [ofStatement, name] = [isOfStatement(request, "CLOSE"), request.statement(bytes)];
   const portal = ofStatement ? undefined : portalOf(context, name);
   (ofStatement ? context.prepared : context.portals).delete(name);

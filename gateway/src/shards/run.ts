@@ -1,137 +1,80 @@
 /**
- * Runs one statement of a sharded session: plans it, finds its shards, and plans again if a shard has a newer map. What
- * depends on the text of a statement for one shard is a duty of its plan (duties.ts), or the fast path would miss it.
+ * The general path of a sharded statement. `runStatement` and `attempt` show its whole way, and docs/tours/sharded-statement.md
+ * follows an example along it.
+ *
+ * Whatever a statement for one shard needs beside being passed on must be a duty of its plan (routing/duties.ts).
+ * Otherwise the fast path, which does not come through here, would miss it.
  */
-
-import { copyReferences } from "./copy/copy.ts";
-import { aborted } from "./connections/messages.ts";
+import { copyReferences, copyIn, copyLines, copyOut, joinCopies } from "./copy/copy.ts";
+import { aborted, failure, noTypes, oidsOf, otherRows, readValues, unsupported, withFormats, withoutPosition } from "./connections/messages.ts";
 import { setTimeout as sleep } from "node:timers/promises";
-import {
-  errorOf,
-  explainedByShards,
-  explainRows,
-  type Gathering,
-  type LoadedMap,
-  type Parameter,
-  type Route,
-  soleKeyOf,
-} from "@quorate/sharding";
+import { errorOf, explainedByShards, explainRows, type Gathering, type LoadedMap, type Parameter, type Route, soleKeyOf, type ShardName } from "@quorate/sharding";
 import { commandComplete, dataRow, rowDescription } from "@quorate/wire/build.ts";
 import { rowShape } from "@quorate/wire/row-shape.ts";
 import type { Node, WithClause } from "libpg-query";
-import {
-  Failure,
-  failure,
-  noTypes,
-  oidsOf,
-  otherRows,
-  readValues,
-  unsupported,
-  withFormats,
-  withoutPosition,
-} from "./connections/messages.ts";
-import { copyIn, copyLines, copyOut, joinCopies } from "./copy/copy.ts";
 import { copyFilled } from "./copy/filled-copy.ts";
 import { runBlock } from "./ddl/blocks.ts";
 import { runFilled } from "./ddl/filled.ts";
 import { runStepsWithIds } from "./ddl/id-indexes.ts";
 import { checkLoadedLinks } from "./ddl/orphans.ts";
 import { runById } from "./execution/by-id.ts";
-import {
-  endsTransaction,
-  isCommand,
-  needsBlock,
-  runCommand,
-  runSetConfig,
-  warnWithoutBlock,
-} from "./execution/commands.ts";
+import { endsTransaction, isCommand, needsBlock, runCommand, runSetConfig, warnWithoutBlock } from "./execution/commands.ts";
 import { runComputed } from "./execution/computed.ts";
 import type { Binding, Context, End, Work } from "./execution/context.ts";
 import { describeAny, describeQuery, isQuery } from "./execution/descriptions.ts";
 import { mayDraw } from "./execution/fetched-ids.ts";
 import { gather, onlyExplains, writeGathered } from "./execution/gather.ts";
-import { LostRead } from "./execution/lost-reads.ts";
 import { isGatewaysCall } from "./execution/pieces.ts";
 import { workToExecute } from "./execution/prepared.ts";
-import { OtherShardsNow, writeComputed, writeReferences } from "./execution/references.ts";
+import { writeComputed, writeReferences } from "./execution/references.ts";
 import { Reply } from "./execution/reply.ts";
 import { runOne, withHold } from "./execution/run-one.ts";
 import { signalledShard } from "./execution/signals.ts";
 import { type Routed, runEach, runRows } from "./execution/spread.ts";
 import { runEverywhere } from "./ddl/definitions.ts";
 import { openSpread } from "./execution/spread-portals.ts";
-import { probePostponed } from "./transactions/errands.ts";
+import { probePostponed, checkTriggers, runErrands } from "./transactions/errands.ts";
 import { plannedSoon, routeOf } from "./routing/large.ts";
-import { as, type Description, executedBy, kindOf, type Planned } from "./routing/statements.ts";
+import { as, type Description, executedBy, kindOf, type Planned, subjectOf, type Parsed } from "./routing/statements.ts";
 import { routeWithoutHome } from "./routing/without-home.ts";
 import { commit } from "./transactions/commit.ts";
-import { checkTriggers, runErrands } from "./transactions/errands.ts";
-import { wantsTransaction } from "./transactions/relays.ts";
-import { subjectOf } from "./routing/statements.ts";
 import { everywhere, guardsFor } from "./transactions/transactions.ts";
+import type { KeyedRoute } from "./routing/planner-thread.ts";
+import type { Transaction } from "./transactions/transaction.ts";
+import { causeOf, PlannerRefusal } from "./transactions/failure-causes.ts";
+import { type Retry, retryFor } from "./transactions/decisions.ts";
+
+const noRetries: readonly Retry[] = [];
+const inTransaction: readonly Retry[] = ["repeat in a transaction"];
 
 /** Shards differ in their maps while a change of definitions commits. The pauses between attempts grow to this. */
 const longestPauseMs = 200;
 
-/** The planner's refusal. The map may only be too old. */
-class Refusal extends Failure {}
-
+/** Attempts a statement until it works or may not be retried, does what its shards have left to the gateway, and answers. */
 export async function runStatement(context: Context, work: Work): Promise<void> {
   const { client, transactions, catalog, pool } = context;
   if (transactions.current?.phase === "failed" && !endsTransaction(work.statement.node)) {
     throw aborted;
   }
   const sinceMs = pool.host.nowMs();
+  const isKnownToRelay = catalog.relaying.size > 0 && catalog.relaying.has(subjectOf(work.statement.node));
+  let retries = isKnownToRelay ? inTransaction : noRetries;
   let end: End;
-  let wasLost = false;
-  let relays = catalog.relaying.size > 0 && catalog.relaying.has(subjectOf(work.statement.node));
   for (let tries = 0; ; tries++) {
     const [mark, before, { map }] = [client.mark, transactions.current, catalog];
     before?.touched.clear();
     before?.reports.statementBegins();
     try {
       context.checkCancel();
-      await (relays && transactions.ensure());
+      await (retries.includes("repeat in a transaction") && transactions.ensure());
       end = await attempt(new Reply(context, work)).finally(() => context.transactions.nextKey.clear());
       await (transactions.current?.reports.postponed.size && probePostponed(context));
       break;
     } catch (error) {
-      if (!relays && before === undefined && wantsTransaction(error) && client.takeBack(mark)) {
-        relays = true;
-        await transactions.end();
-        catalog.noteRelaying(subjectOf(work.statement.node));
-        continue;
-      }
-      if (error instanceof Refusal && tries === 0 && pool.endpoint !== undefined) {
-        await catalog.refresh(pool).catch(() => {});
-        if (catalog.map !== map) {
-          continue;
-        }
-      }
-      // A shard would refuse it next, and that would fail a transaction which has worked before.
-      if (error instanceof OtherShardsNow && before !== undefined) {
-        await catalog.refresh(pool);
-        if (catalog.map !== map && client.takeBack(mark)) {
-          continue;
-        }
-      }
-      const stale = await isStale(context, error, map);
-      // Only once: it may be what crashes the servers.
-      if (error instanceof LostRead && !wasLost && client.takeBack(mark)) {
-        wasLost = true;
-        continue;
-      }
-      const inTime = pool.host.nowMs() - sinceMs < pool.limits.waitMs;
-      // A deferred trigger may fail a COMMIT. A second one would find no transaction, and succeed.
-      const goesOn = before === undefined || before === transactions.current;
-      if (!stale || !inTime || !goesOn || !client.takeBack(mark) || !(await transactions.undoStatement())) {
-        throw error;
-      }
-      if (before === undefined) {
-        await transactions.end();
-      }
-      await (tries > 0 && sleep(Math.min(2 ** tries, longestPauseMs)));
-      await catalog.refresh(pool);
+      retries = [
+        ...retries,
+        await prepareRetry(context, work, error, { mark, before, map, sinceMs, tries, retries }),
+      ];
     }
   }
   checkTriggers(transactions.current);
@@ -149,22 +92,10 @@ export async function runStatement(context: Context, work: Work): Promise<void> 
   }
 }
 
-/** `map`: what the attempt began with. It may name a shard that has been removed from the configuration since. */
-async function isStale(
-  { catalog, pool }: Context,
-  error: unknown,
-  map: LoadedMap | undefined,
-): Promise<boolean> {
-  if (error instanceof Failure && error.code === "F0000") {
-    await catalog.refresh(pool).catch(() => {});
-    return catalog.map !== map;
-  }
-  return error instanceof Failure && error.code === "QR010" && error.condition !== "partly_committed";
-}
-
+/** One attempt: a command about the session is run at once. Every other statement is planned, routed and executed. */
 async function attempt(reply: Reply): Promise<End> {
   const { context, work } = reply;
-  const { names, transactions } = context;
+  const { transactions } = context;
   const { statement, binding } = work;
   const { node } = statement;
   const executes = binding === undefined || binding.limit !== undefined;
@@ -188,7 +119,30 @@ async function attempt(reply: Reply): Promise<End> {
   if (executes && transactions.current === undefined && work.amongOthers !== true) {
     refuseWithoutBlock(reply, node);
   }
-  let scope = await names.scope(isQuery(statement) || /^(Copy|RefreshMatView)Stmt$/.test(kindOf(node)));
+  return execute(reply, await planAndRoute(context, work));
+}
+
+type Routing = {
+  readonly plan: Planned;
+  /** Where the plan and the statement's values lead. */
+  readonly found: KeyedRoute;
+  /** Where it runs. That differs from `found` if the client has chosen a shard, or if one shard is enough after all. */
+  readonly way: Route;
+  /** The shard that the client has chosen with SET quorate.shard. */
+  readonly aim: ShardName | undefined;
+  readonly routed: Routed;
+};
+
+/** A plan depends on the text and the map, and is cached. The route also depends on the values of the parameters. */
+async function planAndRoute(
+  context: Pick<Context, "shardSessions" | "transactions" | "names">,
+  work: Work,
+): Promise<Routing> {
+  const { names, transactions } = context;
+  const { statement, binding } = work;
+  let scope = await names.scope(
+    isQuery(statement) || /^(Copy|RefreshMatView)Stmt$/.test(kindOf(statement.node)),
+  );
   let plan = await plannedSoon(statement, scope);
   if (
     plan.duties.includes("confirm names") ||
@@ -208,20 +162,30 @@ async function attempt(reply: Reply): Promise<End> {
       found,
     });
   }
-  const explains = explainedByShards(statement) !== undefined;
   const way =
     aim === undefined || found.kind === "session"
-      ? narrow(reply, found)
+      ? narrow(context, statement, found)
       : ({ kind: "place", at: aim } as const);
   const guards = guardsFor(scope.map.version, aim === undefined ? plan.readers : "allow");
-  const routed: Routed = { scope, guards, values };
+  return { plan, found, way, aim, routed: { scope, guards, values } };
+}
+
+/** Chooses the executor for the route. `runWide` chooses among those for several shards. */
+async function execute(reply: Reply, { plan, found, way, aim, routed }: Routing): Promise<End> {
+  const { context, work } = reply;
+  const { transactions } = context;
+  const { statement, binding } = work;
+  const { node } = statement;
+  const { guards, values, scope } = routed;
+  const executes = binding === undefined || binding.limit !== undefined;
+  const explains = explainedByShards(statement) !== undefined;
   const byId = explains || aim !== undefined ? undefined : plan.plan.byId;
   if (way.kind === "refused" && !explains && byId === undefined) {
     // A missing table is planned as one at home. Its own error says more than the refusal. Bind has asked already.
     if (binding === undefined && isQuery(statement)) {
       await describeQuery(context, { text: work.text, statement, types: noTypes, shape: undefined }, plan);
     }
-    throw new Refusal(failure(errorOf(way.refusal)).bytes);
+    throw new PlannerRefusal(failure(errorOf(way.refusal)).bytes);
   }
   if (isGatewaysCall(work.text)) {
     throw unsupported("this call", "Only a gateway makes it.");
@@ -279,6 +243,65 @@ async function attempt(reply: Reply): Promise<End> {
   return finished(reply, end);
 }
 
+/** The state at the start of an attempt. */
+type Start = {
+  /** Marks what the client had been given. */
+  readonly mark: number;
+  readonly before: Transaction | undefined;
+  readonly map: LoadedMap | undefined;
+  /** When the first attempt began. */
+  readonly sinceMs: number;
+  readonly tries: number;
+  readonly retries: readonly Retry[];
+};
+
+/** Carries out what `retryFor` decides, up to the next attempt. It throws the error if there is to be none. */
+async function prepareRetry(
+  context: Pick<Context, "client" | "transactions" | "catalog" | "pool">,
+  work: Work,
+  error: unknown,
+  start: Start,
+): Promise<Retry> {
+  const { client, transactions, catalog, pool } = context;
+  const { mark, before, tries } = start;
+  const cause = causeOf(error);
+  const decide = (mapHasChanged: boolean | undefined): Retry =>
+    retryFor({
+      cause,
+      mapHasChanged,
+      homeHasLeader: pool.endpoint !== undefined,
+      isPartlyAnswered: client.hasSentSince(mark),
+      transaction: before === undefined ? "none" : before === transactions.current ? "open" : "ended",
+      isInTime: pool.host.nowMs() - start.sinceMs < pool.limits.waitMs,
+      isFirst: tries === 0,
+      earlier: start.retries,
+    });
+  let retry = decide(undefined);
+  if (retry === "check the map") {
+    // If the map is known to be outdated, failing to read it is the error. Otherwise the statement's own says more.
+    await (cause === "shards changed" ? catalog.refresh(pool) : catalog.refresh(pool).catch(() => {}));
+    retry = decide(catalog.map !== start.map);
+  }
+  if (retry === "fail") {
+    throw error;
+  }
+  if (retry !== "plan again") {
+    client.takeBack(mark);
+  }
+  if (retry === "repeat in a transaction") {
+    await transactions.end();
+    catalog.noteRelaying(subjectOf(work.statement.node));
+  } else if (retry === "undo and repeat with a new map") {
+    if (!(await transactions.undoStatement())) {
+      throw error;
+    }
+    await (before === undefined && transactions.end());
+    await (tries > 0 && sleep(Math.min(2 ** tries, longestPauseMs)));
+    await catalog.refresh(pool);
+  }
+  return retry;
+}
+
 async function attemptExecute(reply: Reply): Promise<End> {
   // A position would be one in the prepared text.
   return attempt(new Reply(reply.context, await workToExecute(reply))).catch(withoutPosition);
@@ -324,7 +347,7 @@ function valuesFor(
 }
 
 /** What can run unchanged on one shard after all. */
-function narrow({ context, work: { statement } }: Reply, way: Route): Route {
+function narrow(context: Pick<Context, "shardSessions">, statement: Parsed, way: Route): Route {
   const { node } = statement;
   const [first] = way.kind === "rows" || way.kind === "each" ? way.shards : [];
   if (way.kind === "rows" && typeof first === "string" && way.shards.every((each) => each === first)) {

@@ -213,9 +213,14 @@ export class Client {
     return this.#sent + this.#held.length;
   }
 
-  /** Takes back what it was given since then. False: some of that has been sent. */
+  /** Whether some of what it was given since `mark` has been sent, and so can't be taken back. */
+  hasSentSince(mark: number): boolean {
+    return mark < this.#sent;
+  }
+
+  /** Takes back what it was given since `mark`. Returns false, and does nothing, if some of that has been sent. */
   takeBack(mark: number): boolean {
-    if (mark < this.#sent) {
+    if (this.hasSentSince(mark)) {
       return false;
     }
     for (const bytes of this.#held.splice(mark - this.#sent)) {

@@ -34,7 +34,7 @@ type Running = Block & {
 
 const running = new WeakMap<Transaction, Running>();
 
-export const runsBlock = ({ transactions: { current } }: Context): boolean =>
+export const runsBlock = ({ transactions: { current } }: Pick<Context, "transactions">): boolean =>
   current !== undefined && running.has(current);
 
 const notForEach = unsupported(
@@ -92,7 +92,13 @@ const isForEach = (plan: ShardPlan): boolean =>
   plan.kind === "each" || (plan.kind === "one" && isForEach(plan.otherwise));
 
 /** Home is busy, so another shard tells the map. `schemas`: the search path, one in each line. */
-async function check({ texts }: Context, block: Running, other: ShardSession, text: string, schemas: string) {
+async function check(
+  { texts }: Pick<Context, "texts">,
+  block: Running,
+  other: ShardSession,
+  text: string,
+  schemas: string,
+) {
   block.map ??= await askMap(async (sql) => (await other.ask(sql))[0]?.[0], undefined);
   const [statement, more] = (await texts.statementsOf(text)) ?? [];
   const setting = { ...block.scope, map: block.map, searchPath: schemas.split("\n") };
@@ -105,7 +111,7 @@ async function check({ texts }: Context, block: Running, other: ShardSession, te
 
 /** `failed`: the block waits no longer. The answer has the number of rows that only the other shards have written. */
 export async function answerBlock(
-  context: Context,
+  context: Pick<Context, "transactions" | "texts">,
   [request, text = "", parcel = ""]: readonly string[],
   failed: Promise<void>,
 ): Promise<Buffer> {

@@ -27,7 +27,10 @@ const leaseSql =
 const unheard = (): void => {};
 
 /** Each server connection remembers the ids of types that it has rolled back. A lease is above all of them. */
-export async function leaseIds({ transactions, shardSessions }: Context, guards: Guards): Promise<Guards> {
+export async function leaseIds(
+  { transactions, shardSessions }: Pick<Context, "shardSessions" | "transactions">,
+  guards: Guards,
+): Promise<Guards> {
   const [[oid] = []] = await (await transactions.enter(shardSessions.home, guards, true)).ask(leaseSql);
   return { ...guards, "quorate.next_oid": oid ?? "" };
 }

@@ -22,7 +22,7 @@ const definitionSql = (table: string, index: string): string =>
     ${literal(`.${quoteIdentifier(index)}`)})))`;
 
 async function definitionsOn(
-  { names, transactions }: Context,
+  { names, transactions }: Pick<Context, "transactions" | "names">,
   sql: string,
 ): Promise<[string, string | null][]> {
   const found: [string, string | null][] = [];

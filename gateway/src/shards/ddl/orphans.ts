@@ -22,7 +22,11 @@ function parentsSql(link: Link, rows: readonly string[]): string {
 }
 
 /** True: that shard has rows whose parent no shard has. */
-async function checkLink({ transactions, names }: Context, from: ShardName, link: Link): Promise<boolean> {
+async function checkLink(
+  { transactions, names }: Pick<Context, "transactions" | "names">,
+  from: ShardName,
+  link: Link,
+): Promise<boolean> {
   const guards = { ...guardsFor(names.map.version), ...notEverywhere };
   const ask = async (shard: ShardName, sql: string): Promise<string[]> =>
     (await (await transactions.enter(shard, guards, true)).ask(sql)).map(([value]) => value ?? "");
@@ -51,7 +55,9 @@ async function checkLink({ transactions, names }: Context, from: ShardName, link
 }
 
 /** After a statement of the client has run on all of its shards. */
-export async function checkLoadedLinks(context: Context): Promise<void> {
+export async function checkLoadedLinks(
+  context: Pick<Context, "client" | "transactions" | "names">,
+): Promise<void> {
   const warnings = new Set<string>();
   for (const { from, json } of context.transactions.current?.reports.loadedLinks.splice(0) ?? []) {
     const link = JSON.parse(json) as Link;

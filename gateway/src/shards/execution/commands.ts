@@ -70,13 +70,17 @@ export async function runCommand(reply: Reply): Promise<End> {
 }
 
 /** A shard session with the session's settings as they are now. */
-async function atHand({ transactions }: Context): Promise<ShardSession> {
+async function atHand({ transactions }: Pick<Context, "transactions">): Promise<ShardSession> {
   const { current, atHand: shard } = transactions;
   await (current && transactions.shareSettings(current, shard));
   return current === undefined ? transactions.outside(shard) : transactions.join(current, shard);
 }
 
-async function onMembers(context: Context, transaction: Transaction, sql: string): Promise<void> {
+async function onMembers(
+  context: Pick<Context, "shardSessions" | "transactions">,
+  transaction: Transaction,
+  sql: string,
+): Promise<void> {
   context.shardSessions.used(await atHand(context));
   const answers = await Promise.allSettled(
     [...transaction.members.keys()].map((shardSession) => shardSession.ask(sql, true)),
@@ -87,7 +91,7 @@ async function onMembers(context: Context, transaction: Transaction, sql: string
   }
 }
 
-const warn = ({ client }: Context, code: string, text: string): void =>
+const warn = ({ client }: Pick<Context, "client">, code: string, text: string): void =>
   client.send(errorBytes(wireError("WARNING", code, text)));
 
 export const needsBlock = (what: string) =>
@@ -139,14 +143,14 @@ async function runControl(context: Context, control: TransactionStmt, sql: strin
 }
 
 /** The isolation level can't change after a query. A shard says so if it has had one. */
-async function beforeModes(context: Context): Promise<void> {
+async function beforeModes(context: Pick<Context, "transactions">): Promise<void> {
   if (context.transactions.current?.hasQueried === true) {
     await (await atHand(context)).ask("SELECT");
   }
 }
 
 async function beginAgain(
-  context: Context,
+  context: Pick<Context, "client" | "shardSessions" | "transactions">,
   transaction: Transaction,
   sql: string,
   hasModes: boolean,
@@ -183,7 +187,11 @@ async function finish(context: Context, verb: "COMMIT" | "ROLLBACK", chain: bool
   return commits ? "COMMIT" : "ROLLBACK";
 }
 
-async function useSavepoint(context: Context, control: TransactionStmt, sql: string): Promise<string> {
+async function useSavepoint(
+  context: Pick<Context, "shardSessions" | "transactions" | "names">,
+  control: TransactionStmt,
+  sql: string,
+): Promise<string> {
   const transaction = context.transactions.current;
   const { savepoint_name: name = "" } = control;
   const releases = control.kind === "TRANS_STMT_RELEASE";
@@ -206,7 +214,7 @@ async function useSavepoint(context: Context, control: TransactionStmt, sql: str
 
 /** `name`: of a setting; undefined: any. */
 function noteSet(
-  { shardSessions, names, transactions }: Context,
+  { shardSessions, names, transactions }: Pick<Context, "shardSessions" | "transactions" | "names">,
   name: string | undefined,
   local: boolean,
 ): void {
@@ -271,7 +279,7 @@ export async function runSetConfig(reply: Reply): Promise<End> {
 }
 
 /** Like any first query of a REPEATABLE READ transaction. Nothing says yet which shards it will read. */
-async function takeSnapshot(context: Context): Promise<void> {
+async function takeSnapshot(context: Pick<Context, "transactions" | "names">): Promise<void> {
   const { transactions, names } = context;
   const transaction = transactions.current;
   const shardSession = transaction?.memberAt(transactions.atHand);
@@ -320,8 +328,10 @@ function setsConstants(node: Node): boolean {
   );
 }
 
-const enter = ({ transactions, names }: Context, shard: ShardName): Promise<ShardSession> =>
-  transactions.enter(shard, guardsFor(names.map.version));
+const enter = (
+  { transactions, names }: Pick<Context, "transactions" | "names">,
+  shard: ShardName,
+): Promise<ShardSession> => transactions.enter(shard, guardsFor(names.map.version));
 
 /** Runs it on these shards, and lets the last one answer. */
 async function runOnEach(reply: Reply, shards: readonly ShardName[]): Promise<End> {
@@ -333,7 +343,7 @@ async function runOnEach(reply: Reply, shards: readonly ShardName[]): Promise<En
 }
 
 /** Those that have a server connection, or listen without one: the others have nothing of the session. */
-const holders = ({ shardSessions }: Context): ShardName[] =>
+const holders = ({ shardSessions }: Pick<Context, "shardSessions">): ShardName[] =>
   shardSessions.all
     .filter(({ session: { branch } }) => branch.server !== undefined || !branch.ties.none)
     .map(({ shard }) => shard);
@@ -361,7 +371,7 @@ function forgetStatements(prepared: Context["prepared"]): void {
   }
 }
 
-function deallocate({ prepared }: Context, name: string | undefined): End {
+function deallocate({ prepared }: Pick<Context, "prepared">, name: string | undefined): End {
   if (name === undefined) {
     forgetStatements(prepared);
     return commandComplete("DEALLOCATE ALL");

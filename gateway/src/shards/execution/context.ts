@@ -91,7 +91,10 @@ export type Work = {
 export type End = Buffer | undefined;
 
 /** Unless it has ended with its transaction. */
-export function portalOf({ portals, transactions }: Context, name: string): Portal | undefined {
+export function portalOf(
+  { portals, transactions }: Pick<Context, "transactions" | "portals">,
+  name: string,
+): Portal | undefined {
   const portal = portals.get(name);
   const lives = portal?.transaction === undefined || portal.transaction === transactions.current;
   return lives ? portal : undefined;

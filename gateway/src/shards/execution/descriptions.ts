@@ -60,7 +60,7 @@ export async function askDescription(
 
 /** `fresh`: the client is told, so a server is asked even if the answer is known. */
 export async function describeQuery(
-  { transactions, shardSessions }: Context,
+  { transactions, shardSessions }: Pick<Context, "shardSessions" | "transactions">,
   { text, types }: Prepared,
   { plan, descriptions }: Planned,
   fresh = false,

@@ -69,7 +69,11 @@ export class FetchedIds {
   }
 
   /** Before a statement that may call nextval(). */
-  note({ names: { map } }: Context, statement: Parsed, parameters: readonly Parameter[]): void {
+  note(
+    { names: { map } }: Pick<Context, "names">,
+    statement: Parsed,
+    parameters: readonly Parameter[],
+  ): void {
     const names = callsIn(statement.node)
       .filter(({ name }) => name === "nextval")
       .map(({ args }) => nameIn(args[0], parameters));

@@ -1,4 +1,5 @@
 /** A read of several shards that is its own transaction has written nothing. So it can be repeated under a new leader. */
+import { LostRead } from "../transactions/failure-causes.ts";
 import { sleep } from "@quorate/common";
 import type { ShardName } from "@quorate/sharding";
 import { sameEndpoint } from "../../route/endpoint.ts";
@@ -18,7 +19,7 @@ const isLoss = (error: unknown): error is Failure =>
   error !== tooLate;
 
 export async function orLostRead<Result>(
-  context: Context,
+  context: Pick<Context, "shardSessions">,
   shards: readonly ShardName[],
   read: () => Promise<Result>,
 ): Promise<Result> {
@@ -48,5 +49,3 @@ export async function orLostRead<Result>(
     throw lost;
   }
 }
-
-export class LostRead extends Failure {}

@@ -28,7 +28,7 @@ export type Sought = {
 
 /** Gives each value whose parent was found a hash that belongs to its shard. */
 export async function findParents(
-  context: Context,
+  context: Pick<Context, "shardSessions" | "transactions" | "catalog" | "checkCancel">,
   { table, name, values, arraySql = textsSql }: Sought,
   hashes: Map<string, KeyHash>,
 ): Promise<void> {

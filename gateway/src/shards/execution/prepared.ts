@@ -26,7 +26,7 @@ import type { Reply } from "./reply.ts";
 
 /** PostgreSQL finds the type of a parameter that is declared as unknown. */
 async function typesNamed(
-  { transactions, shardSessions }: Context,
+  { transactions, shardSessions }: Pick<Context, "shardSessions" | "transactions">,
   names: readonly string[],
 ): Promise<Buffer> {
   if (names.length === 0) {

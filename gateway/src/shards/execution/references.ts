@@ -4,6 +4,7 @@
  * changed (extension/src/sharding/transaction/changes.c). If that differs, the statement is taken back and tried again,
  * at last as the only writer.
  */
+import { OtherShardsNow } from "../transactions/failure-causes.ts";
 import { librarySql } from "../connections/extension-versions.ts";
 import { sleep } from "@quorate/common";
 import { errorOf, type Route, referenceLockSql, type ShardName } from "@quorate/sharding";
@@ -18,13 +19,6 @@ import { everywhere, guardsFor } from "../transactions/transactions.ts";
 import type { End } from "./context.ts";
 import type { Reply } from "./reply.ts";
 import type { Routed } from "./spread.ts";
-
-/** Shards have come or gone while a statement waited for the lock. It has done nothing else yet. */
-export class OtherShardsNow extends Failure {
-  constructor() {
-    super(failure({ code: "QR010", message: "the map of the shards has changed" }).bytes);
-  }
-}
 
 const stateSql = `SELECT quorate.map_version(), ${librarySql}`;
 const releaseSql = "RELEASE quorate_copies";

@@ -43,7 +43,11 @@ async function requestInParts(
 }
 
 /** The client's own message, for one shard. The client gets all but the end of the answer. */
-export async function passOn(context: Context, shardSession: ShardSession, bytes: Buffer): Promise<End> {
+export async function passOn(
+  context: Pick<Context, "client" | "shardSessions" | "transactions" | "checkCancel">,
+  shardSession: ShardSession,
+  bytes: Buffer,
+): Promise<End> {
   const { client, shardSessions } = context;
   context.checkCancel();
   const hear = (each: Buffer) => void (each[0] !== be.parameterStatus && client.send(each));

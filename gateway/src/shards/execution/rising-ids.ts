@@ -14,7 +14,7 @@ const haveFunctions = new WeakSet<ShardSession>();
 
 /** Whether this function gives true on any of these shards. Home has no blocks. */
 async function callOn(
-  { transactions, shardSessions }: Context,
+  { transactions, shardSessions }: Pick<Context, "shardSessions" | "transactions">,
   shards: readonly ShardName[],
   guards: Guards,
   name: "has_blocks" | "drop_blocks",
@@ -37,7 +37,7 @@ async function callOn(
 
 /** If no shard has drawn from it, home can at no cost. And only home can draw from one that is new or unlogged. */
 export const shardsDrawFrom = (
-  context: Context,
+  context: Pick<Context, "shardSessions" | "transactions">,
   shards: readonly ShardName[],
   guards: Guards,
   sequence: string,
@@ -45,7 +45,7 @@ export const shardsDrawFrom = (
 
 /** Home has drawn values for rows of these shards. Their next ones will be higher. */
 export async function homeHasDrawn(
-  context: Context,
+  context: Pick<Context, "shardSessions" | "transactions">,
   shards: readonly ShardName[],
   guards: Guards,
   sequence: string,

@@ -65,7 +65,11 @@ export async function runOne(
 }
 
 /** Each shard knows only its own cursors. One that the gateway remembers may have ended with a savepoint. */
-export async function refuseIfOpen(context: Context, name: string, shard: ShardName): Promise<void> {
+export async function refuseIfOpen(
+  context: Pick<Context, "transactions" | "portals">,
+  name: string,
+  shard: ShardName,
+): Promise<void> {
   const portal = portalOf(context, name);
   if (portal?.kind !== "bound" || portal.shardSession.shard === shard) {
     return;

@@ -4,7 +4,6 @@
  * lie. It waits for promises only where a transaction reaches a further shard, or commits on several. The slow path
  * gets all other requests, and finishes those that meet an error.
  */
-
 import { commandComplete, parseCompleteBytes, query, readyForQuery, syncBytes } from "@quorate/wire/build.ts";
 import { txIdle, txOpen } from "@quorate/wire/codec.ts";
 import type { Reported } from "../../backend/settings.ts";
@@ -19,18 +18,13 @@ import type { FastPlanCache } from "../routing/plan-cache.ts";
 import type { Scope } from "../routing/statements.ts";
 import { commit, rolledBack } from "../transactions/commit.ts";
 import { type Watch, watchForDeadlock } from "../transactions/deadlocks.ts";
-import { wantsTransaction } from "../transactions/relays.ts";
-import type { Transaction } from "../transactions/transaction.ts";
+import type { Transaction, Member } from "../transactions/transaction.ts";
 import { hasGuards, mayJoinLate, newMember, readyMember } from "./members.ts";
 import { beginOf, Opening } from "./opening.ts";
-import {
-  type Control,
-  longestRequest,
-  RequestMatcher,
-  rewritten,
-  type Statements,
-} from "./request-matcher.ts";
+import { type Control, longestRequest, RequestMatcher, rewritten, type Statements } from "./request-matcher.ts";
 import { RoundTrip, type RoundTripOwner } from "./round-trip.ts";
+import { causeOf } from "../transactions/failure-causes.ts";
+import { needsSharedSnapshot, retryFor } from "../transactions/decisions.ts";
 
 const readyIdle = readyForQuery(txIdle);
 const readyOpen = readyForQuery(txOpen);
@@ -208,7 +202,7 @@ export class FastPath implements RoundTripOwner {
     const transaction = transactions.current;
     const { relaying } = this.context.catalog;
     if (transaction === undefined && relaying.size > 0 && relaying.has(fastPlan.subject)) {
-      return false;
+      return false; // such statements have needed a transaction block before, which only the general path begins
     }
     const joins = transaction?.members.size === 0;
     const { byId } = fastPlan.plan;
@@ -220,28 +214,17 @@ export class FastPath implements RoundTripOwner {
     if (shardSession === undefined) {
       return transaction !== undefined && this.#widen(transaction, reading, bytes, start);
     }
-    if (shardSession.session.settings.told !== this.#plainTold || shardSession.misreading !== undefined) {
-      return false;
-    }
-    if (this.context.fetchedIds.isOwedBy(shardSession.shard)) {
-      return false;
-    }
     let member = transaction?.members.get(shardSession);
     const mode = joins && transaction.log.length === 1 ? transaction.log[0] : undefined;
     if (joins && (mode?.kind !== "mode" || !fastPlan.usual || transaction.spread !== undefined)) {
+      return false; // the shard would need more than BEGIN before the statement, such as a SET or other guards
+    }
+    if (!this.#canRunAtOnce(reading, shardSession, member)) {
       return false;
     }
-    if (member !== undefined && !hasGuards(member, fastPlan.ofMember)) {
-      return false;
-    }
-    if (member !== undefined && member.snapshot === undefined && shardSession.sharing === "at once") {
-      return false;
-    }
-    if (byId !== undefined && shardSession.hasOneSnapshot) {
-      return false;
-    }
+    // This comes last, because it notes the key in the transaction.
     if (transaction !== undefined && shardSession.hasOneSnapshot && !transaction.takesKey(reading.key)) {
-      return false;
+      return false; // a transaction with one snapshot must keep to one key, and the general path words that error
     }
     this.#keep(bytes, start, end);
     client.lend();
@@ -301,6 +284,27 @@ export class FastPath implements RoundTripOwner {
     return true;
   }
 
+  /** Whether the shard session can take the statement as it is. `member` is its part in the transaction, if it has one. */
+  #canRunAtOnce({ fastPlan }: Statements, shardSession: ShardSession, member: Member | undefined): boolean {
+    if (shardSession.session.settings.told !== this.#plainTold || shardSession.misreading !== undefined) {
+      return false; // the shard might read the text differently from the gateway
+    }
+    if (this.context.fetchedIds.isOwedBy(shardSession.shard)) {
+      return false; // the shard must first drop its blocks of sequence values
+    }
+    if (member !== undefined && !hasGuards(member, fastPlan.ofMember)) {
+      return false; // the statement needs a SET LOCAL in front of it
+    }
+    if (
+      member !== undefined &&
+      needsSharedSnapshot(shardSession.sharing, member.snapshot !== undefined, false)
+    ) {
+      return false; // all shards must join first
+    }
+    // If the row is on another shard, a transaction with one snapshot has to begin again there.
+    return fastPlan.plan.byId === undefined || !shardSession.hasOneSnapshot;
+  }
+
   #keep(bytes: Buffer, start: number, end: number): void {
     const copy = RequestCopy.take(end - start);
     copy.put(bytes, start, end, 0);
@@ -337,7 +341,7 @@ export class FastPath implements RoundTripOwner {
     }
     if (purpose === "join") {
       transaction?.members.set(shardSession, newMember(trip.guards));
-      this.#learn(shardSession.sharing !== "at once");
+      this.#learn(!needsSharedSnapshot(shardSession.sharing, false, false));
       shardSessions.passed(shardSession);
       this.#joined = shardSession;
       return;
@@ -393,8 +397,8 @@ export class FastPath implements RoundTripOwner {
   }
 
   /**
-   * A shard that has another map has done nothing. The request is then made again, if its client can't notice that.
-   * `repeats`: the same, for a reason that opening.ts has found.
+   * A request has failed. If decisions.ts allows a retry, the general path makes it. `repeats` says that the BEGIN in front of
+   * the request was void, see opening.ts.
    */
   async #recover({ shardSession, purpose, mark }: RoundTrip, error: Failure, repeats = false): Promise<void> {
     const { client, shardSessions, transactions, catalog, pool } = this.context;
@@ -410,23 +414,30 @@ export class FastPath implements RoundTripOwner {
     }
     if (purpose === "commit") {
       await transactions.end();
-    } else if (kept !== undefined && transactions.current === undefined && wantsTransaction(error)) {
-      if (!this.#cancelled && client.takeBack(mark)) {
+    } else if (kept !== undefined) {
+      const transaction = transactions.current;
+      const retry = retryFor({
+        cause: repeats ? "void begin" : causeOf(error),
+        mapHasChanged: false, // the fast path has sent the request, so the planner and the gateway knew its shard
+        homeHasLeader: pool.endpoint !== undefined,
+        isPartlyAnswered: client.hasSentSince(mark),
+        transaction: purpose === "more" ? "would lose work" : transaction === undefined ? "none" : "open",
+        isInTime: true,
+        isFirst: true,
+        earlier: [],
+      });
+      let isRepeated = retry === "repeat in a transaction" && !this.#cancelled && client.takeBack(mark);
+      if (retry === "undo and repeat" || retry === "undo and repeat with a new map") {
+        transaction?.touched.clear();
+        transaction?.touched.set(shardSession, false);
+        isRepeated = client.takeBack(mark) && (await transactions.undoStatement());
+      }
+      if (isRepeated && retry === "undo and repeat with a new map") {
+        await catalog.refresh(pool).catch(() => {});
+      }
+      if (isRepeated && !this.#cancelled) {
         this.#handOver(kept.copy.bytes.subarray(0, kept.length));
         return;
-      }
-    } else if (
-      kept !== undefined &&
-      (repeats || (error.code === "QR010" && error.condition !== "partly_committed"))
-    ) {
-      transactions.current?.touched.clear();
-      transactions.current?.touched.set(shardSession, purpose === "more");
-      if (purpose !== "more" && client.takeBack(mark) && (await transactions.undoStatement())) {
-        await (repeats || catalog.refresh(pool).catch(() => {}));
-        if (!this.#cancelled) {
-          this.#handOver(kept.copy.bytes.subarray(0, kept.length));
-          return;
-        }
       }
     }
     this.#fail(this.#cancelled && (repeats || error.code === "QR010") ? cancelled : error);

@@ -11,7 +11,7 @@ export const newMember = (guards: Guards): Member => ({ worked: false, guards })
 
 /** The member on that shard, if it is ready. Undefined: any shard. */
 export function readyMember(
-  { shardSessions, transactions }: Context,
+  { shardSessions, transactions }: Pick<Context, "shardSessions" | "transactions">,
   transaction: Transaction,
   shard: ShardName | undefined,
 ): ShardSession | undefined {
@@ -29,7 +29,7 @@ export function readyMember(
 
 /** `Transactions.widen` does all that this shard needs. */
 export const mayJoinLate = (
-  { shardSessions }: Context,
+  { shardSessions }: Pick<Context, "shardSessions">,
   transaction: Transaction,
   shard: ShardName,
   { plan, usual, guards }: StatementFastPlan,

@@ -2,6 +2,7 @@
  * BEGIN, sent together with the first statement of its transaction. It goes in the extended protocol, without a Sync. If
  * it fails, the server ignores all up to the next Sync, so the statement can't commit by itself.
  */
+import { needsSharedSnapshot } from "../transactions/decisions.ts";
 import type { SoleKey } from "@quorate/sharding";
 import { query } from "@quorate/wire/build.ts";
 import { be, int32 } from "@quorate/wire/codec.ts";
@@ -57,7 +58,7 @@ export class Opening {
     const { transaction, member, key } = this.#work;
     shardSession.hasBegun();
     transaction.members.set(shardSession, member);
-    this.#state = shardSession.sharing === "at once" ? "void" : "open";
+    this.#state = needsSharedSnapshot(shardSession.sharing, false, false) ? "void" : "open";
     if (this.#state === "open" && shardSession.hasOneSnapshot) {
       transaction.takesKey(key);
     }

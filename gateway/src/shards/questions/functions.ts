@@ -51,7 +51,7 @@ const onLeader = { "quorate.read": "leader" };
  * fetches of a cursor.
  */
 async function otherShardSessions(
-  { transactions, shardSessions, names }: Context,
+  { transactions, shardSessions, names }: Pick<Context, "shardSessions" | "transactions" | "names">,
   asker: ShardSession,
   keeps: boolean,
 ): Promise<ShardSession[]> {

@@ -15,7 +15,10 @@ import { idleTimeout, type Transaction } from "../transactions/transaction.ts";
 const assignedSql = "SELECT pg_catalog.pg_current_xact_id_if_assigned()";
 
 /** Undefined: home has no id in this transaction, and can't take one now. */
-async function idOf(context: Context, transaction: Transaction): Promise<string | undefined> {
+async function idOf(
+  context: Pick<Context, "shardSessions" | "transactions" | "askShard">,
+  transaction: Transaction,
+): Promise<string | undefined> {
   const { home } = context.shardSessions;
   const member = transaction.memberAt(home);
   const known = member && transaction.members.get(member)?.id;
@@ -38,7 +41,11 @@ async function idOf(context: Context, transaction: Transaction): Promise<string 
  * Home can join only a transaction block, so a "repeatable" statement is run again in one. A "block" that belongs to no
  * transaction of the client is that of a SELECT on several shards, which writes nothing.
  */
-async function transactionId(context: Context, asker: ShardSession, where: string): Promise<string> {
+async function transactionId(
+  context: Pick<Context, "shardSessions" | "transactions" | "askShard">,
+  asker: ShardSession,
+  where: string,
+): Promise<string> {
   if (where === "repeatable" && !asker.hasNoticed) {
     return "repeat";
   }
@@ -55,7 +62,11 @@ async function transactionId(context: Context, asker: ShardSession, where: strin
  * Values of an ordered sequence. Home draws them outside of the transaction, unless that has changed the sequence.
  * Such a transaction has home as a member anyway.
  */
-async function drawInOrder(context: Context, _: ShardSession, question: string): Promise<string> {
+async function drawInOrder(
+  context: Pick<Context, "shardSessions" | "transactions" | "probeLine">,
+  _: ShardSession,
+  question: string,
+): Promise<string> {
   const { home } = context.shardSessions;
   const hex = Buffer.from(question).toString("hex");
   const transaction = context.transactions.current;
@@ -67,7 +78,10 @@ async function drawInOrder(context: Context, _: ShardSession, question: string):
 }
 
 /** Whether the transaction has written on another shard than the asker's. */
-async function hasWritten({ transactions }: Context, asker: ShardSession): Promise<string> {
+async function hasWritten(
+  { transactions }: Pick<Context, "transactions">,
+  asker: ShardSession,
+): Promise<string> {
   for (const member of transactions.current?.workers.filter((each) => each !== asker) ?? []) {
     if (member.wrote || (!member.isBusy && (await member.ask(assignedSql))[0]?.[0] !== null)) {
       return "yes";
@@ -77,7 +91,9 @@ async function hasWritten({ transactions }: Context, asker: ShardSession): Promi
 }
 
 /** The id that the client may have got from home in this transaction. Zero: there is none. */
-async function fetchedId(context: Context): Promise<string> {
+async function fetchedId(
+  context: Pick<Context, "shardSessions" | "transactions" | "askShard">,
+): Promise<string> {
   const transaction = context.transactions.current;
   const home = transaction?.memberAt(context.shardSessions.home);
   if (transaction === undefined || home === undefined) {
@@ -86,25 +102,36 @@ async function fetchedId(context: Context): Promise<string> {
   return (home.isBusy ? await idOf(context, transaction) : (await home.ask(assignedSql))[0]?.[0]) ?? "0";
 }
 
-const valueAtHome = async (context: Context, sql: string): Promise<string | undefined> =>
+const valueAtHome = async (
+  context: Pick<Context, "shardSessions" | "askShard">,
+  sql: string,
+): Promise<string | undefined> =>
   (await context.askShard(context.shardSessions.home, `${sql}\n/* gateway */`))[0]?.[0] ?? undefined;
 
 /** More don't fit into an answer. */
 const mostRunningIds = 100;
 
 /** If it is too long, it ends earlier. That only shows more transactions as not yet ended. */
-async function homesSnapshot(context: Context): Promise<string> {
+async function homesSnapshot(context: Pick<Context, "shardSessions" | "askShard">): Promise<string> {
   const whole = (await valueAtHome(context, "SELECT pg_catalog.pg_current_snapshot()")) as string;
   const [xmin, xmax, running = ""] = whole.split(":");
   const ids = running.split(",");
   return `${xmin}:${ids[mostRunningIds] ?? xmax}:${ids.slice(0, mostRunningIds)}`;
 }
 
-const homesStatus = async (context: Context, _: ShardSession, id: string): Promise<string> =>
+const homesStatus = async (
+  context: Pick<Context, "shardSessions" | "askShard">,
+  _: ShardSession,
+  id: string,
+): Promise<string> =>
   (await valueAtHome(context, `SELECT pg_catalog.pg_xact_status(${literal(id)})`)) ?? "unknown";
 
 /** `question`: "new" if the transaction has written the row itself, or else "old", and the query for its xmin. */
-async function homesVersion(context: Context, _: ShardSession, question: string): Promise<string> {
+async function homesVersion(
+  context: Pick<Context, "shardSessions" | "transactions" | "askShard">,
+  _: ShardSession,
+  question: string,
+): Promise<string> {
   const sql = question.slice("new ".length);
   const member = context.transactions.current?.memberAt(context.shardSessions.home);
   if (question.startsWith("new") && member?.isBusy === false) {

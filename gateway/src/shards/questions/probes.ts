@@ -42,7 +42,10 @@ const mayPass = (error: unknown): boolean =>
   error instanceof Failure && /^(08|57P0[12]|QR003)/.test(error.code);
 
 /** The transaction's own rows, locks and definitions are on its members. */
-function memberAt({ transactions }: Context, shard: ShardName): ShardSession | undefined {
+function memberAt(
+  { transactions }: Pick<Context, "transactions">,
+  shard: ShardName,
+): ShardSession | undefined {
   const member = transactions.current?.memberAt(shard);
   return member?.status === txOpen && transactions.current?.members.get(member)?.worked === true
     ? member
@@ -50,7 +53,7 @@ function memberAt({ transactions }: Context, shard: ShardName): ShardSession | u
 }
 
 async function answerOf(
-  context: Context,
+  context: Pick<Context, "pool" | "probeLine">,
   shard: ShardName,
   values: string,
   member: ShardSession | undefined,
@@ -60,7 +63,7 @@ async function answerOf(
 }
 
 async function callAt(
-  context: Context,
+  context: Pick<Context, "pool" | "probeLine">,
   shard: ShardName,
   member: ShardSession | undefined,
   routine: Routine,
@@ -73,7 +76,7 @@ async function callAt(
 }
 
 async function untilPassed<Value>(
-  { pool: { host, limits } }: Context,
+  { pool: { host, limits } }: Pick<Context, "pool">,
   work: () => Promise<Value>,
   canBeRepeated = true,
 ): Promise<Value> {
@@ -88,7 +91,11 @@ async function untilPassed<Value>(
   }
 }
 
-function shardsFor(context: Context, asker: ShardSession, purpose: Purpose): ShardName[] {
+function shardsFor(
+  context: Pick<Context, "transactions" | "names">,
+  asker: ShardSession,
+  purpose: Purpose,
+): ShardName[] {
   const { map } = context.names;
   // While home runs a block, it checks a new index last.
   const all = runsBlock(context) ? [...inOrder(map).slice(1), map.home] : inOrder(map);
@@ -98,7 +105,11 @@ function shardsFor(context: Context, asker: ShardSession, purpose: Purpose): Sha
 }
 
 /** Other members have a request, or get one before the statement or the deferred triggers have ended. */
-function mustPostpone({ transactions }: Context, asker: ShardSession, purpose: Purpose): boolean {
+function mustPostpone(
+  { transactions }: Pick<Context, "transactions">,
+  asker: ShardSession,
+  purpose: Purpose,
+): boolean {
   const transaction = transactions.current;
   const others = [...(transaction?.members.keys() ?? [])].filter((each) => each !== asker);
   if (transaction === undefined || !transaction.members.has(asker)) {
@@ -166,7 +177,11 @@ async function verdictFor(
  * See extension/src/sharding/executor/sizes.c. A member is asked only if the relation is locked there, perhaps by this
  * transaction. A shard with version 1.0 of the extension can't answer.
  */
-async function sizeFor(context: Context, asker: ShardSession, question: string): Promise<string> {
+async function sizeFor(
+  context: Pick<Context, "transactions" | "names" | "pool" | "probeLine">,
+  asker: ShardSession,
+  question: string,
+): Promise<string> {
   const sizeAt = async (shard: ShardName): Promise<string> => {
     const size = await callAt(context, shard, undefined, "sizes", question);
     const member = size === "locked" ? memberAt(context, shard) : undefined;

@@ -4,7 +4,11 @@ import type { Group, ShardName } from "@quorate/sharding";
 
 /** `likely`: the shard of the key that the statement sets. */
 export function likeliestShard(
-  { catalog, transactions, shardSessions }: RoutingContext,
+  {
+    catalog,
+    transactions,
+    shardSessions,
+  }: Pick<RoutingContext, "shardSessions" | "transactions" | "catalog">,
   { ranges }: Group,
   row: number,
   likely: ShardName | undefined,

@@ -15,7 +15,10 @@ const scopes = new WeakMap<Scope, Scope>();
 const judgesIds = /^(pg_current_snapshot|txid_current_snapshot|pg_xact_status|txid_status)$/;
 
 /** A transaction with one snapshot can't use both a key and home, unless it is open on all shards. */
-async function keepsToOneShard({ transactions, shardSessions }: RoutingContext): Promise<boolean> {
+async function keepsToOneShard({
+  transactions,
+  shardSessions,
+}: Pick<RoutingContext, "shardSessions" | "transactions">): Promise<boolean> {
   const transaction = transactions.current;
   if (transaction === undefined || transaction.isShared) {
     return false;
@@ -26,7 +29,7 @@ async function keepsToOneShard({ transactions, shardSessions }: RoutingContext):
 
 /** Undefined: the statement keeps the route that it has. */
 export async function routeWithoutHome(
-  context: RoutingContext,
+  context: Pick<RoutingContext, "shardSessions" | "transactions">,
   {
     statement,
     binding,

@@ -90,7 +90,7 @@ export async function commit(context: TransactionContext): Promise<void> {
 
 /** Deferred triggers may have notices. */
 const send = (
-  { client }: TransactionContext,
+  { client }: Pick<TransactionContext, "client">,
   shardSession: ShardSession,
   sql: string,
   firm = true,

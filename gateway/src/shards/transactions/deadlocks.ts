@@ -21,7 +21,10 @@ const deadlock = wireError("ERROR", "40P01", "deadlock detected", {
 /** A name begins with the transaction's start. Those without one are never chosen: no gateway looks for them. */
 const begunMs = (name: string): number => Number.parseFloat(name) || 0;
 
-async function waitsOn({ askShard }: TransactionContext, shard: ShardName): Promise<Wait[]> {
+async function waitsOn(
+  { askShard }: Pick<TransactionContext, "askShard">,
+  shard: ShardName,
+): Promise<Wait[]> {
   const rows = await askShard(shard, waitsSql).catch(() => []);
   return rows.map(([waiterPid, waiter, holderPid, holder, since]) => ({
     shard: holderPid === "-1" ? `${shard}, in a probe` : shard, // no server sees such a wait
@@ -32,7 +35,7 @@ async function waitsOn({ askShard }: TransactionContext, shard: ShardName): Prom
 }
 
 export async function isVictim(
-  context: TransactionContext,
+  context: Pick<TransactionContext, "names" | "askShard">,
   name: string,
   shard: ShardName,
 ): Promise<boolean> {
@@ -54,7 +57,10 @@ export type Watch = () => void;
 /**
  * A request is under way on this shard session, and is cancelled if it is in a deadlock. Undefined: it can't be in one.
  */
-export function watchForDeadlock(context: TransactionContext, shardSession: ShardSession): Watch | undefined {
+export function watchForDeadlock(
+  context: Pick<TransactionContext, "transactions" | "names" | "askShard">,
+  shardSession: ShardSession,
+): Watch | undefined {
   const name = context.transactions.name;
   if (name === undefined) {
     return undefined;
@@ -81,7 +87,7 @@ export function watchForDeadlock(context: TransactionContext, shardSession: Shar
 
 /** The answer to such a request. */
 export function unlessDeadlocked(
-  context: TransactionContext,
+  context: Pick<TransactionContext, "transactions" | "names" | "askShard">,
   shardSession: ShardSession,
   pending: Promise<Answer>,
 ): Promise<Answer> {

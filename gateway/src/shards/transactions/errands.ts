@@ -12,7 +12,7 @@ import type { Transaction } from "./transaction.ts";
 import { guardsFor } from "./transactions.ts";
 
 /** After a statement of the client, before it hears that the statement is done. */
-export async function runErrands(context: TransactionContext): Promise<void> {
+export async function runErrands(context: Pick<TransactionContext, "transactions" | "names">): Promise<void> {
   const { transactions, names } = context;
   const transaction = transactions.current;
   if (transaction?.phase !== "open") {
@@ -35,7 +35,10 @@ export async function runErrands(context: TransactionContext): Promise<void> {
 }
 
 /** Before the next run of a statement's rows. What its triggers do on that shard must follow what earlier runs have sent there. */
-export async function runErrandsFor(context: TransactionContext, shard: ShardName): Promise<void> {
+export async function runErrandsFor(
+  context: Pick<TransactionContext, "transactions" | "names">,
+  shard: ShardName,
+): Promise<void> {
   await (context.transactions.current?.reports.hasRelaysTo(shard) && runErrands(context));
 }
 
@@ -77,7 +80,9 @@ export function checkCopies({ reports }: Transaction): void {
 }
 
 /** After a statement, and after the deferred triggers of a commit: all members are free. */
-export async function probePostponed({ transactions: { current } }: TransactionContext): Promise<void> {
+export async function probePostponed({
+  transactions: { current },
+}: Pick<TransactionContext, "transactions">): Promise<void> {
   for (const shard of current?.reports.postponed ?? []) {
     current?.reports.postponed.delete(shard);
     await current?.memberAt(shard)?.ask("SELECT quorate.probe_postponed()");

@@ -2,6 +2,7 @@
  * A REPEATABLE READ or SERIALIZABLE transaction without a shared snapshot can't reach a second shard. So it keeps to one
  * key, or to what has no key, whichever shard the next key is on.
  */
+import { mayUseAnotherShard } from "./decisions.ts";
 import { type ShardName, type SoleKey, withKey } from "@quorate/sharding";
 import { unsupported } from "../connections/messages.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
@@ -49,7 +50,7 @@ export function checkSnapshotOn(transaction: Transaction, shard: ShardName): voi
   const readsAlone = [...transaction.members.values()].every(
     (each) => (each.snapshot === "own") === (each === own),
   );
-  if (transaction.spread?.oneSnapshot === true && own?.snapshot !== "shared" && !(own && readsAlone)) {
+  if (!mayUseAnotherShard(transaction.spread?.oneSnapshot === true, own?.snapshot) && !(own && readsAlone)) {
     throw unsupported("a second shard in this REPEATABLE READ or SERIALIZABLE transaction", advice);
   }
 }

@@ -23,7 +23,7 @@ const joinedCharacters = 65_536;
 
 /** An insert needs no snapshot, so this works at any level of isolation. */
 export async function relay(
-  { transactions, names }: TransactionContext,
+  { transactions, names }: Pick<TransactionContext, "transactions" | "names">,
   relays: readonly Relay[],
 ): Promise<void> {
   const counts = new Map<ShardName, number>();

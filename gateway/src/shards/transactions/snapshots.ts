@@ -27,7 +27,7 @@ export const tooLate = failure({
 export class Repeats {
   #left: number;
 
-  constructor(shards: number, { names }: TransactionContext) {
+  constructor(shards: number, { names }: Pick<TransactionContext, "names">) {
     this.#left = shards < names.map.shards.length ? Infinity : 0;
   }
 
@@ -79,7 +79,7 @@ export async function shareSnapshot(
  * each holds the snapshot for the next statement that takes it. Above that level they have the transaction's snapshot.
  */
 export async function holdSnapshot(
-  context: TransactionContext,
+  context: Pick<TransactionContext, "transactions" | "names">,
   shards: readonly ShardName[],
   guards: Guards,
   taker: Exclude<Taker, "open"> = "hold",

@@ -1,6 +1,7 @@
 /**
  * A transaction of a sharded session: the shard sessions that take part, and what one that joins late must do first.
  */
+import { mayUseAnotherShard } from "./decisions.ts";
 import { type ShardName, type SoleKey, withKey } from "@quorate/sharding";
 import type { ShardSession } from "../connections/shard-session.ts";
 import type { Guards } from "../connections/shard-sessions.ts";
@@ -233,8 +234,10 @@ export class Transaction {
         return false;
       }
     }
-    const shares = this.members.get(shardSession)?.snapshot === "shared";
-    return (!spread.oneSnapshot || shares) && (this.#setter ?? shardSession) === shardSession;
+    const snapshot = this.members.get(shardSession)?.snapshot;
+    return (
+      mayUseAnotherShard(spread.oneSnapshot, snapshot) && (this.#setter ?? shardSession) === shardSession
+    );
   }
 
   /** All members have worked, and have the same settings. */
@@ -250,7 +253,11 @@ export class Transaction {
   /** It has members, and nothing needs to be shared or checked before another one joins. */
   get mayWiden(): boolean {
     const [first] = this.members.keys();
-    return first?.hasOneSnapshot === false && this.#spread?.oneSnapshot !== true && this.isEven;
+    return (
+      first !== undefined &&
+      mayUseAnotherShard(first.hasOneSnapshot || this.#spread?.oneSnapshot === true, undefined) &&
+      this.isEven
+    );
   }
 
   /** The member whose settings this shard may lack; without a shard, any other. The caller shares them. */

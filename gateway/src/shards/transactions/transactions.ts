@@ -1,4 +1,5 @@
 /** Gives a session's statements their shard sessions: by themselves, or as members of its transaction. */
+import { needsSharedSnapshot } from "./decisions.ts";
 import type { LoadedMap, ShardName } from "@quorate/sharding";
 import { txIdle, txOpen } from "@quorate/wire/codec.ts";
 import { literal, quoteName } from "../../backend/settings.ts";
@@ -167,9 +168,9 @@ export class Transactions {
     const copies = first && !defines ? await this.#leaveUnbound(transaction, first) : undefined;
     const other = copies === undefined ? first : undefined;
     const opens = ({ sharing }: ShardSession): boolean =>
-      (sharing === "at once" || (sharing === "if needed" && (transaction.isWide || other !== undefined))) &&
       !defines &&
-      !transaction.hasRead;
+      sharing !== "never" &&
+      needsSharedSnapshot(sharing, transaction.hasRead, transaction.isWide || other !== undefined);
     if (other !== undefined && !defines && !opens(other)) {
       checkSnapshotOn(transaction, shard);
     }
