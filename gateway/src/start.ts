@@ -1,5 +1,5 @@
 /** Starts a gateway in this process: one worker on this thread, or several threads that share the port. */
-import type { Body } from "./workers/body.ts";
+import type { Workers } from "./workers/body.ts";
 import { type Logger, messageOf, SecretFile, watchTlsFiles } from "@quorate/common";
 import type { Announcement } from "@quorate/config/topology.ts";
 import { homeName } from "./admin/clusters.ts";
@@ -77,7 +77,7 @@ export async function startSingle(options: StartOptions): Promise<RunningGateway
   return { ...running, worker: worker as Worker };
 }
 
-type BodyParts = {
+type WorkersParts = {
   readonly files: ConfigFiles;
   readonly limits: NodeLimits;
   readonly wantMore: (node: string) => void;
@@ -104,7 +104,7 @@ const forOneWorker = ({ name, leaders, limits, wantMore }: OtherShard): ShardOpt
   counters: new Counters(Counters.bufferFor(1), 0),
 });
 
-async function single(parts: BodyParts): Promise<{ worker: Worker; body: Body }> {
+async function single(parts: WorkersParts): Promise<{ worker: Worker; body: Workers }> {
   const { worker, reconfigure } = await makeWorker({
     ...parts,
     workerId: 0,
@@ -133,7 +133,7 @@ async function single(parts: BodyParts): Promise<{ worker: Worker; body: Body }>
   }
   const { port, readPort } = await worker.open(parts.before[0] ?? []);
   const { transport } = worker.options;
-  const body: Body = {
+  const body: Workers = {
     port,
     readPort,
     ports: worker.ports,
@@ -161,7 +161,7 @@ async function single(parts: BodyParts): Promise<{ worker: Worker; body: Body }>
   return { worker, body: fleet === undefined ? body : withFleet(body, fleet) };
 }
 
-async function workerPool(parts: BodyParts): Promise<Body> {
+async function workerPool(parts: WorkersParts): Promise<Workers> {
   const made = new WorkerPool(parts);
   try {
     await made.start();
@@ -174,7 +174,7 @@ async function workerPool(parts: BodyParts): Promise<Body> {
 
 async function around(
   options: StartOptions,
-  start: (parts: BodyParts) => Promise<Body>,
+  start: (parts: WorkersParts) => Promise<Workers>,
 ): Promise<RunningGateway> {
   const { config, log } = options;
   const leaders = options.leaders ?? leadersOf(config);
@@ -243,7 +243,7 @@ async function around(
   };
   const { sidecarTokenFile: tokenFile } = config;
   const mockSecret = mockSecretOf(tokenFile === undefined ? undefined : new SecretFile(tokenFile).value);
-  let started: Body | undefined;
+  let started: Workers | undefined;
   const { takeoverSocket } = options;
   const rest = new RestMount(
     log,
@@ -265,7 +265,7 @@ async function around(
     await reachLeader(leaders, config, takeoverSocket.leaderBefore, log);
   }
   isStarting = true;
-  const body: Body = await start({
+  const body: Workers = await start({
     config: present,
     files,
     leaders,

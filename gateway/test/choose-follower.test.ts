@@ -1,6 +1,11 @@
 import t from "tap";
 import { formatLsn, parseLsn } from "../src/backend/position.ts";
-import { chooseFollower, levelChanges, parseReadLevel, type Wish } from "../src/route/choose-follower.ts";
+import {
+  chooseFollower,
+  levelChanges,
+  parseReadLevel,
+  type FollowerPreferences,
+} from "../src/route/choose-follower.ts";
 import type { FollowerEndpoint } from "../src/route/leader-source.ts";
 
 const follower = (node: string, more: Partial<FollowerEndpoint> = {}): FollowerEndpoint => ({
@@ -14,7 +19,7 @@ const follower = (node: string, more: Partial<FollowerEndpoint> = {}): FollowerE
   seenAtMs: 0,
   ...more,
 });
-const wish = (more: Partial<Wish> = {}): Wish => ({
+const wish = (more: Partial<FollowerPreferences> = {}): FollowerPreferences => ({
   zone: undefined,
   lsn: 0n,
   mostLagBytes: 1_000,

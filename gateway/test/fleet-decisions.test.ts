@@ -3,7 +3,7 @@ import { Random } from "@quorate/lab/random.ts";
 import { test } from "tap";
 import { factsIfTooLarge, fleetLimits } from "../src/facts/large-texts.ts";
 import { Advances, originOf } from "../src/fleet/advances.ts";
-import { Attention } from "../src/fleet/attention.ts";
+import { WatchLevel } from "../src/fleet/attention.ts";
 import { capacityOf, placeRefusal } from "../src/fleet/destination.ts";
 import { heaviest } from "../src/fleet/memory.ts";
 import { MeteredLink } from "../src/fleet/metered-link.ts";
@@ -73,7 +73,7 @@ test("strangers try 10,000 tenants for ten minutes", async (t) => {
 
 test("the last places are for tenants that have few", async (t) => {
   const admits = (own: number, all: number) =>
-    placeRefusal({ used: own, most: 900 }, { used: all, most: 1_000 }, 10) === undefined;
+    placeRefusal({ used: own, max: 900 }, { used: all, max: 1_000 }, 10) === undefined;
   t.same([admits(799, 799), admits(800, 800), admits(5, 999), admits(0, 1_000)], [true, false, true, false]);
 });
 
@@ -86,13 +86,13 @@ test("few file descriptors lower the limits", async (t) => {
 test("only the heaviest connections go", async (t) => {
   const loads = [5, 60, 1, 50].map((bytes) => ({ bytes }));
   t.same(
-    [116, 100, 10].map((most) => heaviest(loads, most).map(({ bytes }) => bytes)),
+    [116, 100, 10].map((max) => heaviest(loads, max).map(({ bytes }) => bytes)),
     [[], [60], [50, 60]],
   );
 });
 
 test("all sidecars are watched at first, and for a minute after requests were stuck", async (t) => {
-  const attention = new Attention();
+  const attention = new WatchLevel();
   const after = (sweeps: number, isBusy: boolean): boolean => {
     for (let each = 0; each < sweeps; each++) {
       attention.swept(isBusy, true);

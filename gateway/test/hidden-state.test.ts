@@ -176,7 +176,7 @@ t.test("nor what the planning of a statement has left that was never executed", 
   await first.until(1);
   first.send(wire.query("select 1")); // waits until the gateway has looked
   await first.until(1);
-  t.same(pinReasons(sessionOf(one).branch.ties.pins), ["session advisory lock"]);
+  t.same(pinReasons(sessionOf(one).branch.pinning.pins), ["session advisory lock"]);
   first.close();
   t.same(await seenByAnother(one, "pooled", "select 1"), nothing);
 });
@@ -189,7 +189,7 @@ t.test("replication origins and temporary slots end with their client", async (t
   for (const kind of ["origin", "slot", "begin; insert into hits values ('slot'); rollback"]) {
     const first = await one.client({ database: "pooled" });
     await first.query(kind.startsWith("begin") ? kind : `insert into hits values ('${kind}')`);
-    t.same(pinReasons(sessionOf(one).branch.ties.pins), ["replication"], kind);
+    t.same(pinReasons(sessionOf(one).branch.pinning.pins), ["replication"], kind);
     await first.end();
     const second = await one.client({ database: "pooled" });
     t.same((await second.query(isThere)).rows, [{ origin: false, slot: false }], kind);
@@ -231,10 +231,10 @@ t.test("functions that leave nothing behind cost no question", async (t) => {
   await client.query("select leave('lock')");
   const after = await questionsDuring(() => client.query("select 1"));
   t.equal(after, 0, "what was left is known by now");
-  t.same(pinReasons(sessionOf(gateway).branch.ties.pins), ["session advisory lock"]);
+  t.same(pinReasons(sessionOf(gateway).branch.pinning.pins), ["session advisory lock"]);
   await client.query("select leave('quiet'), pg_advisory_unlock(42)");
   await client.query("select 1");
-  t.same(pinReasons(sessionOf(gateway).branch.ties.pins), []);
+  t.same(pinReasons(sessionOf(gateway).branch.pinning.pins), []);
   await client.end();
 });
 
@@ -254,7 +254,7 @@ t.test("nobody can switch off the reports that are needed for this", async (t) =
   await asked.query("insert into hits values ('lock')");
   await asked.query("select 1");
   t.same(
-    pinReasons(sessionOf(one).branch.ties.pins),
+    pinReasons(sessionOf(one).branch.pinning.pins),
     ["session advisory lock"],
     "a startup option is no use",
   );

@@ -105,7 +105,7 @@ t.test("nobody else gets a server connection as long as a cancel request may rea
   t.equal(pool.idle.length, 0);
   sendIt();
   t.match(readable(await other.until(1)), [/^T/, /^D/, /^C SELECT/, "Z I"], "it is not cancelled");
-  t.equal(server.tenancy.turns, 3, "on the connection that was cancelled");
+  t.equal(server.usage.turns, 3, "on the connection that was cancelled");
   t.match(readable(await victim.query("select 'after'")).join(), /after/);
 });
 

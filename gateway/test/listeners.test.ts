@@ -142,7 +142,7 @@ t.test("a session that keeps its follower becomes current for each request", asy
   const [session] = cluster.worker.clients.values();
   const follower = [...cluster.backends].find(({ port }) => port === 2);
   Object.assign(follower ?? {}, { hasLock: true });
-  session?.branch.ties.doubt();
+  session?.branch.pinning.doubt();
   await client.ask("select n from steps");
   t.equal(held(cluster), 1);
   cluster.committed = 7;

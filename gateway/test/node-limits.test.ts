@@ -1,6 +1,6 @@
 /** Shares of a node's connections in the memory that workers share, and when they are asked for anew. */
 import t from "tap";
-import { isDue, wishFor } from "../src/budget/leases.ts";
+import { isDue, withHeadroom } from "../src/budget/leases.ts";
 import { NodeLimits, sharedClockMs } from "../src/budget/node-limits.ts";
 
 const soonMs = (): number => sharedClockMs() + 60_000;
@@ -75,7 +75,7 @@ t.test("a worker without a connection is noticed when the share is used up", asy
 });
 
 t.test("it is asked for more than is in use, and soon when clients wait", async (test) => {
-  test.same([0, 1, 8, 100].map(wishFor), [2, 3, 10, 125]);
+  test.same([0, 1, 8, 100].map(withHeadroom), [2, 3, 10, 125]);
   const asked = { askedAtMs: 0, asking: false };
   const enough = { wants: 3, open: 3, limit: 5 };
   test.notOk(isDue(asked, enough, 999));

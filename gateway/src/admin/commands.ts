@@ -163,7 +163,7 @@ function showPools(worker: AdminHost): Table {
           }
         }
         for (const client of clients.values()) {
-          if (client.branch.pool === pool && !client.branch.ties.none) {
+          if (client.branch.pool === pool && !client.branch.pinning.none) {
             pinned++;
           }
         }
@@ -240,7 +240,7 @@ function showClients(worker: AdminHost): Table {
           client.link.peer,
           stateOf(client),
           branch.server?.id ?? null,
-          pinReasons(branch.ties.pins).join(", "),
+          pinReasons(branch.pinning.pins).join(", "),
           client.readOnly ? "read port" : settings.level.kind,
           activity.requests,
           activity.transactions,

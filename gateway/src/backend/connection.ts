@@ -22,13 +22,13 @@ import { Ledger, owed } from "./ledger.ts";
 import { OwnQueries } from "./own-queries.ts";
 import { Prepared } from "./prepared.ts";
 import type { Ended } from "./result.ts";
-import type { Scale } from "./scale.ts";
+import type { MemoryEstimate } from "./scale.ts";
 import type { ServerLogin } from "./server-login.ts";
 import { handleNotification, handleStatus } from "./server-messages.ts";
 import { ServerSession } from "./server-session.ts";
-import { Tenancy } from "./tenancy.ts";
+import { ConnectionUsage } from "./tenancy.ts";
 
-type LastWords = {
+type FatalError = {
   readonly error: WireError;
   /** What the client has heard of them. */
   readonly told: Buffer | undefined;
@@ -44,19 +44,19 @@ export class Connection implements LinkOwner {
   readonly answers = new Answers();
   readonly cancels = new Cancels();
   readonly state = new ServerSession();
-  readonly tenancy: Tenancy;
+  readonly usage: ConnectionUsage;
   readonly #frames = new Frames(this);
   readonly #ownQueries = new OwnQueries();
   #link!: Link;
   #phase: "login" | "ready" | "retired" | "closed" = "login";
-  #lastWords: LastWords | undefined;
+  #lastWords: FatalError | undefined;
 
   constructor(id: number, owner: ConnectionOwner, login: ServerLogin, endpoint: Endpoint, nowMs: number) {
     this.id = id;
     this.owner = owner;
     this.login = login;
     this.endpoint = endpoint;
-    this.tenancy = new Tenancy(nowMs);
+    this.usage = new ConnectionUsage(nowMs);
   }
 
   get link(): Link {
@@ -119,14 +119,14 @@ export class Connection implements LinkOwner {
 
   give(holder: Holder, nowMs: number): void {
     this.answers.goTo(holder);
-    this.tenancy.begins(holder, nowMs);
+    this.usage.begins(holder, nowMs);
   }
 
   free(nowMs: number): void {
     this.answers.goTo(undefined);
     this.#frames.resume(); // its last client may have been too slow
     this.cancels.unbar();
-    this.tenancy.ends(nowMs);
+    this.usage.ends(nowMs);
   }
 
   /** Closes it without a word to its holder. */
@@ -144,7 +144,7 @@ export class Connection implements LinkOwner {
   // --- queries of our own: their answers go to `done`, never to the client
 
   internal(sql: string, done: (result: InternalResult) => void, endsTransaction = false): void {
-    this.statements.hasUnnamed(undefined); // as any simple query does
+    this.statements.setUnnamed(undefined); // as any simple query does
     this.internalMessages(query(sql), done, endsTransaction);
   }
 
@@ -162,7 +162,7 @@ export class Connection implements LinkOwner {
 
   /** `done` isn't called if the connection is lost over it; likewise below. */
   discardSequences(done: () => void): void {
-    this.tenancy.sequencesForgotten(); // what is sent behind it may draw anew
+    this.usage.sequencesForgotten(); // what is sent behind it may draw anew
     this.internal("DISCARD SEQUENCES", ({ error }) => {
       if (this.#phase === "closed") {
         return;
@@ -193,7 +193,7 @@ export class Connection implements LinkOwner {
       }
       this.statements.clear();
       this.state.cleaned();
-      this.tenancy.sequencesForgotten();
+      this.usage.sequencesForgotten();
       if (error !== undefined) {
         this.close("its session can't be cleaned");
       } else {
@@ -426,11 +426,11 @@ export class Connection implements LinkOwner {
     holder?.serverLost(reason, this.#lastWords?.told);
   }
 
-  weigh(scale: Scale): void {
-    scale.add(this.#link.queued, this.ledger.length);
-    this.statements.weigh(scale);
-    this.#frames.weigh(scale);
-    this.#ownQueries.weigh(scale);
+  estimateMemory(estimate: MemoryEstimate): void {
+    estimate.add(this.#link.queued, this.ledger.length);
+    this.statements.estimateMemory(estimate);
+    this.#frames.estimateMemory(estimate);
+    this.#ownQueries.estimateMemory(estimate);
   }
 }
 

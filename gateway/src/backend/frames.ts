@@ -6,7 +6,7 @@
 import { be, int32, maxMessageBytes } from "@quorate/wire/codec.ts";
 import type { Connection } from "./connection.ts";
 import { owed } from "./ledger.ts";
-import type { Scale } from "./scale.ts";
+import type { MemoryEstimate } from "./scale.ts";
 import { handleMessage } from "./server-messages.ts";
 
 /** Messages that must be here as a whole before they are handled. */
@@ -144,7 +144,7 @@ export class Frames {
     return at < end ? this.#pass(bytes, at, end) : at;
   }
 
-  /** Rows are in [start, end). Gives from where on the client gets what there is: they may be more than it may have. */
+  /** Rows are in [start, end). Returns from where on the client gets what there is: they may be more than it may have. */
   #rowsCame(bytes: Buffer, run: number, start: number, end: number, rows: number): number {
     const { answers } = this.#connection;
     answers.count();
@@ -253,8 +253,8 @@ export class Frames {
     return at;
   }
 
-  weigh(scale: Scale): void {
-    scale.add(this.#carry.length);
+  estimateMemory(estimate: MemoryEstimate): void {
+    estimate.add(this.#carry.length);
   }
 }
 

@@ -1,4 +1,4 @@
-/** Gives a free connection to a client that waits. First the connection gets the client's settings. */
+/** Returns a free connection to a client that waits. First the connection gets the client's settings. */
 
 import type { WireError } from "@quorate/wire/errors.ts";
 import type { Connection } from "./connection.ts";
@@ -28,7 +28,7 @@ export class Handover {
 
   /** The server has the client's settings. */
   attach(server: Connection, client: Waiter): void {
-    server.state.has(client.settings);
+    server.state.setSettings(client.settings);
     server.give(client, this.#host.nowMs());
   }
 
@@ -62,7 +62,7 @@ export class Handover {
         this.attach(server, client);
         client.granted(server);
       } else {
-        server.state.has(settings);
+        server.state.setSettings(settings);
         this.#host.release(server);
       }
     });

@@ -1,6 +1,6 @@
 /** What a pool knows of its database, and what its clients have made up there. */
 
-import type { Surroundings } from "./look-around.ts";
+import type { DatabaseTraits } from "./look-around.ts";
 import type { Reported } from "./settings.ts";
 
 const maxCustomNames = 1000;
@@ -19,7 +19,7 @@ export class Known {
   #writers: readonly string[] = [];
   #writersReadAtMs = Number.NEGATIVE_INFINITY;
   #asking: Asking | undefined;
-  #found: Surroundings = {
+  #found: DatabaseTraits = {
     hasExtension: false,
     listsSettings: false,
     loginTriggers: false,
@@ -28,12 +28,12 @@ export class Known {
   };
 
   /** As it was when a connection was opened last. */
-  get surroundings(): Surroundings {
+  get traits(): DatabaseTraits {
     return this.#found;
   }
 
-  found(surroundings: Surroundings): void {
-    this.#found = surroundings;
+  found(traits: DatabaseTraits): void {
+    this.#found = traits;
   }
 
   /** What a server reports after login with these settings: a later client needs no server to be greeted. */

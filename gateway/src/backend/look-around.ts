@@ -5,7 +5,7 @@ import type { Connection } from "./connection.ts";
 import type { Pool } from "./pool.ts";
 import { aboutDatabaseSql, functionNamesSql } from "./probe.ts";
 
-export type Surroundings = {
+export type DatabaseTraits = {
   /** The extension is in this database … */
   readonly hasExtension: boolean;
   /** … and tells when settings have changed, all of which it can list. */
@@ -23,7 +23,7 @@ export type Surroundings = {
 };
 
 /** Undefined: the connection was lost over it. */
-type Done = (found: Surroundings | undefined) => void;
+type Done = (found: DatabaseTraits | undefined) => void;
 
 export function lookAround(server: Connection, pool: Pool, done: Done): void {
   const { facts, isTenant, imports } = pool.host;

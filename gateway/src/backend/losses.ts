@@ -20,13 +20,11 @@ export const secondLoss: WireError = wireError(
 );
 
 /** A node that is going down may still take a connection. Only a fixed server comes back in the same term. */
-export function isAnotherServer(first: FirstLoss | undefined, { tenancy, endpoint }: Connection): boolean {
+export function isAnotherServer(first: FirstLoss | undefined, { usage, endpoint }: Connection): boolean {
   if (first === undefined) {
     return false;
   }
-  return endpoint.term === 0
-    ? tenancy.connectedAtMs >= first.firstMs
-    : !sameEndpoint(first.endpoint, endpoint);
+  return endpoint.term === 0 ? usage.connectedAtMs >= first.firstMs : !sameEndpoint(first.endpoint, endpoint);
 }
 
 /** Of those without a request: logins, and the gateway itself. */

@@ -4,7 +4,7 @@ import { be, int32 } from "@quorate/wire/codec.ts";
 import { readRow } from "@quorate/wire/data-row.ts";
 import { readError, type WireError } from "@quorate/wire/errors.ts";
 import type { InternalResult } from "./holder.ts";
-import type { Scale } from "./scale.ts";
+import type { MemoryEstimate } from "./scale.ts";
 
 type Done = (result: InternalResult) => void;
 
@@ -38,9 +38,9 @@ class OwnQuery {
     this.#done({ error, rows: [] });
   }
 
-  weigh(scale: Scale): void {
+  estimateMemory(estimate: MemoryEstimate): void {
     for (const row of this.#rows) {
-      scale.add(
+      estimate.add(
         row.reduce((sum, value) => sum + (value?.length ?? 0), 0),
         row.length + 1,
       );
@@ -77,7 +77,7 @@ export class OwnQueries {
     return asked;
   }
 
-  weigh(scale: Scale): void {
-    this.#asked[0]?.weigh(scale);
+  estimateMemory(estimate: MemoryEstimate): void {
+    this.#asked[0]?.estimateMemory(estimate);
   }
 }

@@ -30,7 +30,7 @@ export class PoolConnections {
   /** Idle ones that were last used, or made, before these times. */
   idleSince(usedMs: number, madeMs: number): Connection[] {
     return this.#idle.filter(
-      ({ tenancy }) => tenancy.isExpired || tenancy.usedAtMs < usedMs || tenancy.connectedAtMs < madeMs,
+      ({ usage }) => usage.isExpired || usage.usedAtMs < usedMs || usage.connectedAtMs < madeMs,
     );
   }
 

@@ -192,14 +192,14 @@ export class Pool implements ConnectionOwner {
   }
 
   /** Another one may take its place. */
-  #whyUsedUp({ tenancy }: Connection, nowMs: number): string | undefined {
+  #whyUsedUp({ usage }: Connection, nowMs: number): string | undefined {
     const { serverLifetimeMs } = this.#limits;
     const tooMany = this.#room < 0 && !this.#queues.overdue(nowMs);
-    const isOld = nowMs - tenancy.connectedAtMs > serverLifetimeMs && this.#refusal === undefined;
-    if (tooMany || isOld || tenancy.isExpired) {
+    const isOld = nowMs - usage.connectedAtMs > serverLifetimeMs && this.#refusal === undefined;
+    if (tooMany || isOld || usage.isExpired) {
       return "lifetime over";
     }
-    const makesRoom = tenancy.turns > 0 && this.#lacksNew() && this.#queues.newIsFirst(nowMs);
+    const makesRoom = usage.turns > 0 && this.#lacksNew() && this.#queues.newIsFirst(nowMs);
     return makesRoom ? wantedNew : undefined;
   }
 
@@ -246,7 +246,7 @@ export class Pool implements ConnectionOwner {
   reconnect(): void {
     this.#endAll(this.idle, "reconnect");
     for (const server of this.servers) {
-      server.tenancy.expire();
+      server.usage.expire();
     }
     this.openMore();
   }
@@ -302,7 +302,7 @@ export class Pool implements ConnectionOwner {
   }
 
   clientOf(processId: number): number {
-    return this.host.processes.get(processId)?.tenancy.last?.processId ?? 0;
+    return this.host.processes.get(processId)?.usage.last?.processId ?? 0;
   }
 
   serverReady(server: Connection): void {

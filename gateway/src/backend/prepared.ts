@@ -1,5 +1,5 @@
 /** The shared statements that one server connection has, and what is known of them there. */
-import type { Scale } from "./scale.ts";
+import type { MemoryEstimate } from "./scale.ts";
 import type { Statement } from "./statements.ts";
 
 const maxStatements = 500;
@@ -38,7 +38,7 @@ export class Prepared {
     return this.#unnamed;
   }
 
-  hasUnnamed(statement: Statement | undefined): void {
+  setUnnamed(statement: Statement | undefined): void {
     this.#unnamed = statement;
   }
 
@@ -166,9 +166,9 @@ export class Prepared {
     return types;
   }
 
-  weigh(scale: Scale): void {
+  estimateMemory(estimate: MemoryEstimate): void {
     for (const some of [this.#here.keys(), this.#stale, this.#suspects, [this.#unnamed]]) {
-      scale.statements(some);
+      estimate.statements(some);
     }
   }
 }

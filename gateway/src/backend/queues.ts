@@ -63,7 +63,7 @@ export class Queues {
 
   /** Removes and returns the waiter that gets this connection. */
   nextFor(server: Connection): Place | undefined {
-    return (server.tenancy.turns === 0 ? this.#forNew.next() : undefined) ?? this.nextForAny();
+    return (server.usage.turns === 0 ? this.#forNew.next() : undefined) ?? this.nextForAny();
   }
 
   nextForAny(): Place | undefined {

@@ -4,7 +4,7 @@ import type { Statement } from "./statements.ts";
 const statementBytes = 600;
 const entryBytes = 64;
 
-export class Scale {
+export class MemoryEstimate {
   readonly #seen = new Set<Statement>();
   #bytes = 0;
 

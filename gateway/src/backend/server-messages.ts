@@ -138,7 +138,7 @@ function handleWarning({ holder }: Connection, bytes: Buffer, start: number, end
 
 /** The client is told just before ReadyForQuery. */
 export function handleStatus(connection: Connection, bytes: Buffer, start: number, end: number): boolean {
-  const { ledger, state, reader, tenancy } = connection;
+  const { ledger, state, reader, usage } = connection;
   const stop = bytes.indexOf(0, start + 5);
   const name = bytes.utf8Slice(start + 5, stop);
   const value = bytes.utf8Slice(stop + 1, end - 1);
@@ -147,7 +147,7 @@ export function handleStatus(connection: Connection, bytes: Buffer, start: numbe
     return false;
   }
   if (name === "quorate.sequence_values") {
-    tenancy.draws();
+    usage.draws();
     return false;
   }
   if (name === "quorate.settings_changes" && value === "replication") {

@@ -33,7 +33,7 @@ export class ServerSession {
   }
 
   /** They have been made these. */
-  has(settings: Settings): void {
+  setSettings(settings: Settings): void {
     this.#settings = settings;
   }
 

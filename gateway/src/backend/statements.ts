@@ -177,7 +177,7 @@ export class Statements {
     return made;
   }
 
-  /** The server says that its plan is stale: definitions have changed. Gives what is prepared in its place. */
+  /** The server says that its plan is stale: definitions have changed. Returns what is prepared in its place. */
   outdate(statement: Statement): Statement {
     this.#epoch++;
     return this.renew(statement);

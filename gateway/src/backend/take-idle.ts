@@ -7,7 +7,7 @@ function choose(idle: readonly Connection[], client: Waiter): number {
   const top = idle.length - 1;
   const stop = Math.max(0, top - 15);
   for (let at = top; at >= stop; at--) {
-    if (idle[at]?.tenancy.last === client) {
+    if (idle[at]?.usage.last === client) {
       return at;
     }
   }

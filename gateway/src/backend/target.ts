@@ -25,7 +25,7 @@ export class Target {
     return this.#appliedLsn;
   }
 
-  hasApplied(lsn: bigint): void {
+  noteApplied(lsn: bigint): void {
     if (lsn > this.#appliedLsn) {
       this.#appliedLsn = lsn;
     }

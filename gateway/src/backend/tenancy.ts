@@ -1,7 +1,7 @@
 /** The age of a connection, its last client, how often and when it was used. */
 import type { Holder } from "./holder.ts";
 
-export class Tenancy {
+export class ConnectionUsage {
   readonly #connectedAtMs: number;
   #isExpired = false;
   #last: Holder | undefined;

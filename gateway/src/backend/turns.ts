@@ -24,8 +24,8 @@ export interface LimitedClient {
 }
 
 /** The running and the waiting clients of one override. */
-class Turnstile {
-  #most = 0;
+class Semaphore {
+  #max = 0;
   readonly #inside = new Set<LimitedClient>();
   /** In their order, and since when. */
   readonly #waiting = new Map<LimitedClient, number>();
@@ -42,12 +42,12 @@ class Turnstile {
     return this.#inside.size + this.#waiting.size === 0;
   }
 
-  enter(client: LimitedClient, most: number, nowMs: number): boolean {
-    this.#most = most;
+  enter(client: LimitedClient, max: number, nowMs: number): boolean {
+    this.#max = max;
     if (this.#inside.has(client)) {
       return true;
     }
-    if (this.#inside.size < most && this.#waiting.size === 0) {
+    if (this.#inside.size < max && this.#waiting.size === 0) {
       this.#inside.add(client);
       return true;
     }
@@ -58,13 +58,13 @@ class Turnstile {
   leave(client: LimitedClient): void {
     this.#inside.delete(client);
     this.#waiting.delete(client);
-    this.allow(this.#most);
+    this.allow(this.#max);
   }
 
-  allow(most: number): void {
-    this.#most = most;
+  allow(max: number): void {
+    this.#max = max;
     for (const next of this.#waiting.keys()) {
-      if (this.#inside.size >= this.#most) {
+      if (this.#inside.size >= this.#max) {
         return;
       }
       this.#waiting.delete(next);
@@ -75,9 +75,9 @@ class Turnstile {
 }
 
 export class Turns {
-  readonly #stiles = new Map<string, Turnstile>();
+  readonly #semaphores = new Map<string, Semaphore>();
   /** Where somebody has a turn, or waits for it. */
-  readonly #places = new Map<LimitedClient, Turnstile>();
+  readonly #places = new Map<LimitedClient, Semaphore>();
 
   /** False: it waits, and asks its pool when its turn comes. */
   enter(client: LimitedClient, nowMs: number): boolean {
@@ -85,16 +85,16 @@ export class Turns {
     if (running === 0 && this.#places.size === 0) {
       return true;
     }
-    let stile = this.#places.get(client);
-    if (stile === undefined) {
+    let semaphore = this.#places.get(client);
+    if (semaphore === undefined) {
       if (running === 0 || client.urgent) {
         return true;
       }
-      stile = this.#stiles.get(runningOf) ?? new Turnstile();
-      this.#stiles.set(runningOf, stile);
-      this.#places.set(client, stile);
+      semaphore = this.#semaphores.get(runningOf) ?? new Semaphore();
+      this.#semaphores.set(runningOf, semaphore);
+      this.#places.set(client, semaphore);
     }
-    return stile.enter(client, running === 0 ? Number.POSITIVE_INFINITY : running, nowMs);
+    return semaphore.enter(client, running === 0 ? Number.POSITIVE_INFINITY : running, nowMs);
   }
 
   /** It has no server any more, and waits for none. */
@@ -102,16 +102,16 @@ export class Turns {
     if (this.#places.size === 0) {
       return;
     }
-    const stile = this.#places.get(client);
+    const semaphore = this.#places.get(client);
     this.#places.delete(client);
-    stile?.leave(client);
+    semaphore?.leave(client);
   }
 
   /** How many wait for their turn, and for this pool then. */
   waitingFor(pool: Pool): number {
     let count = 0;
-    for (const stile of this.#stiles.values()) {
-      for (const { from } of stile.waiting.keys()) {
+    for (const semaphore of this.#semaphores.values()) {
+      for (const { from } of semaphore.waiting.keys()) {
         count += from === pool ? 1 : 0;
       }
     }
@@ -119,27 +119,27 @@ export class Turns {
   }
 
   reconfigure({ overrides }: Config): void {
-    const most = new Map(overrides.map((each) => [nameOf(each), each.running || Number.POSITIVE_INFINITY]));
-    for (const [name, stile] of this.#stiles) {
-      stile.allow(most.get(name) ?? Number.POSITIVE_INFINITY);
+    const max = new Map(overrides.map((each) => [nameOf(each), each.running || Number.POSITIVE_INFINITY]));
+    for (const [name, semaphore] of this.#semaphores) {
+      semaphore.allow(max.get(name) ?? Number.POSITIVE_INFINITY);
     }
   }
 
   sweep(nowMs: number): void {
-    for (const [name, stile] of this.#stiles) {
-      for (const [client, sinceMs] of stile.waiting) {
+    for (const [name, semaphore] of this.#semaphores) {
+      for (const [client, sinceMs] of semaphore.waiting) {
         const { waitMs, running } = client.pool.limits;
         if (nowMs - sinceMs > waitMs) {
           client.cancelWaiting(tooMany(running, waitMs));
         }
       }
-      for (const client of stile.inside) {
+      for (const client of semaphore.inside) {
         if (client.server === undefined && !client.session.phase.keeps) {
           this.leave(client); // its server was lost
         }
       }
-      if (stile.forsaken) {
-        this.#stiles.delete(name);
+      if (semaphore.forsaken) {
+        this.#semaphores.delete(name);
       }
     }
   }

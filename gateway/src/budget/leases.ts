@@ -43,7 +43,7 @@ type Lease = {
 };
 
 /** Some more than is in use, so that the next client needn't wait for an answer. Pure. */
-export const wishFor = (used: number): number => used + Math.max(2, Math.ceil(used / 4));
+export const withHeadroom = (used: number): number => used + Math.max(2, Math.ceil(used / 4));
 
 /** Whether it is time to ask. Pure. */
 export function isDue(
@@ -135,7 +135,7 @@ export class Leases {
     lease.asking = true;
     const askedAtMs = sharedClockMs();
     lease.askedAtMs = askedAtMs;
-    const wants = wishFor(limits.wants(node));
+    const wants = withHeadroom(limits.wants(node));
     const obeys = lease.expiresAtMs > askedAtMs ? lease.share : 0;
     const open = limits.open(node);
     const seldom = frugal === true && Math.max(wants, open) <= limits.unleased;

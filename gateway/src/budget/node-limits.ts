@@ -64,7 +64,7 @@ export class NodeLimits {
     return this.#expiry[this.#unleasedAt] as number;
   }
 
-  /** Gives places to nodes that are new; those that are gone keep theirs, as they may come back. */
+  /** Returns places to nodes that are new; those that are gone keep theirs, as they may come back. */
   register(nodes: Iterable<string>): void {
     for (const node of nodes) {
       const used = Object.keys(this.#slots).length;

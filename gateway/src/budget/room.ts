@@ -22,7 +22,7 @@ export interface BudgetedPool {
   openMore(): void;
 }
 
-export type RoomOptions = {
+export type BudgetOptions = {
   readonly counters: Counters;
   readonly limits: NodeLimits;
   /** Clients wait for connections to this node, and its limit is reached. */
@@ -36,8 +36,8 @@ const starvesAfterMs = 100;
 /** The largest pool hasn't helped: its clients keep their connections, it has only one, or it uses another node. */
 const asksAllAfterMs = 1_000;
 
-export class Room {
-  readonly #options: RoomOptions;
+export class ConnectionBudget {
+  readonly #options: BudgetOptions;
   readonly #pools: ReadonlyMap<string, BudgetedPool>;
   /** Server connections of others than pools. */
   readonly #others: () => number;
@@ -51,7 +51,7 @@ export class Room {
   #askedAtMs = Number.NEGATIVE_INFINITY;
 
   constructor(
-    options: RoomOptions,
+    options: BudgetOptions,
     pools: ReadonlyMap<string, BudgetedPool>,
     others: () => number,
     nowMs: () => number,

@@ -130,7 +130,7 @@ export class Clients implements SessionHost {
     return pool;
   }
 
-  /** Somebody who has logged in keeps his place while he has no session yet. Gives what ends that. */
+  /** Somebody who has logged in keeps his place while he has no session yet. Returns the function that ends it. */
   expect(pool: Pool): () => void {
     this.#expected++;
     pool.account.clientComes();
@@ -148,7 +148,7 @@ export class Clients implements SessionHost {
     const pool = this.poolOf(request, proof);
     const told = known ?? request.moved?.processId;
     const id = told === undefined ? this.newId() : this.#idOf(told);
-    const own = request.own || pool.known.surroundings.loginTriggers;
+    const own = request.own || pool.known.traits.loginTriggers;
     const session = new Session({ host: this, link, pool, id, settings, readOnly, own }, (error, raw) => {
       if (error === undefined) {
         this.#welcome(session, link, request);
@@ -173,14 +173,14 @@ export class Clients implements SessionHost {
     link.send(told.messages, 0, told.messages.length);
     // A client with its own server connection gets that server's process id.
     const own = branch.own ? branch.server : undefined;
-    session.hasProcessId(own?.processId ?? this.processId(id));
+    session.setProcessId(own?.processId ?? this.processId(id));
     const key = this.newCancelKey(id, request.minorVersion, session.processId);
     link.send(key, 0, key.length);
     if (request.moved !== undefined) {
-      session.hasProcessId(request.moved.processId);
+      session.setProcessId(request.moved.processId);
       this.#cancelKeys.forget(id);
       this.#cancelKeys.take(id, request.moved.cancelKey);
-      branch.positionKnown(!request.moved.readsOwn); // a leader answers here first
+      branch.setPositionKnown(!request.moved.readsOwn); // a leader answers here first
     }
     for (const notice of own?.login.notices ?? []) {
       link.send(notice, 0, notice.length);

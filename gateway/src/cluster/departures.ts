@@ -63,7 +63,7 @@ export class Departures {
     );
   }
 
-  /** Gives how many have gone. */
+  /** Returns how many have gone. */
   async send(): Promise<number> {
     const { workerId, transport } = this.#clients.shared.options;
     const leaving: Leaving[] = [];
@@ -99,7 +99,7 @@ export class Departures {
       const { peer } = link;
       const fd = hasTls(link) ? this.#relays.detach(link) : link.detach();
       if (fd !== undefined) {
-        session.has(deadLink); // a relayed link lives on, and only the next owner may write to it
+        session.setLink(deadLink); // a relayed link lives on, and only the next owner may write to it
         leaving.push({ session, peer, fd });
         const client = this.#clients.packUp(session, peer);
         packed.push(client);
@@ -142,7 +142,7 @@ export class Departures {
     }
     const stays = this.#clients.shared.options.transport.adopt(fd, (link) => {
       link.speaksFor(peer);
-      session.has(link);
+      session.setLink(link);
       return session;
     });
     if (stays) {

@@ -11,7 +11,7 @@ import type { PoolHost, PoolStart } from "../backend/pool-host.ts";
 import { Queries } from "../backend/queries.ts";
 import { Statements } from "../backend/statements.ts";
 import { Turns } from "../backend/turns.ts";
-import { Room } from "../budget/room.ts";
+import { ConnectionBudget } from "../budget/room.ts";
 import { type Config, servesShards } from "../config/config.ts";
 import type { Facts } from "../facts/facts.ts";
 import { Imports } from "../imports/imports.ts";
@@ -48,7 +48,7 @@ export class Pools implements PoolHost {
   readonly queries: Queries;
   readonly turns = new Turns();
   readonly processes = new Map<number, Connection>();
-  readonly room: Room;
+  readonly room: ConnectionBudget;
   readonly imports: Imports;
   readonly #shared: Shared;
   readonly #all = new Map<string, Pool>();
@@ -70,7 +70,7 @@ export class Pools implements PoolHost {
     this.isTenant = options.tenant !== undefined;
     this.statements = new Statements(this.isTenant ? tenantStatementBytes : undefined);
     this.facts = options.facts;
-    this.room = new Room(
+    this.room = new ConnectionBudget(
       options,
       this.#all,
       () => clients().tunnels.size,
@@ -194,7 +194,7 @@ export class Pools implements PoolHost {
     }
     tally.followerChosen();
     const pool = this.of(database, user, keys, follower.node, identity);
-    pool.target.hasApplied(follower.appliedLsn);
+    pool.target.noteApplied(follower.appliedLsn);
     return pool;
   }
 

@@ -4,7 +4,7 @@ import { existsSync } from "node:fs";
 import type { SecureContext } from "node:tls";
 import type { Logger } from "@quorate/common";
 import type { Answered } from "../stats/table.ts";
-import type { RoomOptions } from "../budget/room.ts";
+import type { BudgetOptions } from "../budget/room.ts";
 import type { Config } from "../config/config.ts";
 import type { Facts } from "../facts/facts.ts";
 import type { Arrival } from "../logins/login.ts";
@@ -16,12 +16,12 @@ import type { Tracing } from "../tracing/tracing.ts";
 import type { ConnectOptions, Transport } from "../transport/transport.ts";
 
 /** What a worker is given for each shard other than home. */
-export type ShardOptions = Omit<RoomOptions, "makeRoom"> & {
+export type ShardOptions = Omit<BudgetOptions, "makeRoom"> & {
   readonly name: string;
   readonly leaders: LeaderSource;
 };
 
-export type WorkerOptions = RoomOptions & {
+export type WorkerOptions = BudgetOptions & {
   readonly shards: readonly ShardOptions[];
   /** In a fleet. True: the login is for a tenant. */
   readonly divert?: ((arrival: Arrival) => boolean) | undefined;

@@ -5,7 +5,7 @@ import { isPassing } from "./shard-reader.ts";
 /** Work that has failed is tried again each second, for as long as it is needed. */
 const forgetMs = 5_000;
 
-export class Chore {
+export class BackgroundTask {
   readonly #context: FeedContext;
   readonly #fail: (error: unknown) => void;
   #running: Promise<void> | undefined;

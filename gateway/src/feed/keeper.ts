@@ -1,18 +1,18 @@
 /** Keeps what the consumer has confirmed: first at home, and then in the slots (F3). */
 import type { FeedContext } from "./context.ts";
 import { type Lsn, type Merge, Progress, type Saved } from "@quorate/sharding/feed.ts";
-import { Chore } from "./chore.ts";
+import { BackgroundTask } from "./chore.ts";
 import { saveFeed } from "./registry.ts";
 import type { ShardReader } from "./shard-reader.ts";
 
 const offerEveryMs = 50;
 
-export class Keeper {
+export class ProgressSaver {
   readonly #context: FeedContext;
   readonly #part: string;
   readonly #merge: Merge;
   readonly #progress: Progress;
-  readonly #chore: Chore;
+  readonly #task: BackgroundTask;
   #saved: Saved;
   #offeredAtMs = Number.NEGATIVE_INFINITY;
 
@@ -27,7 +27,7 @@ export class Keeper {
     this.#part = part;
     this.#merge = merge;
     this.#progress = new Progress(saved);
-    this.#chore = new Chore(context, fail);
+    this.#task = new BackgroundTask(context, fail);
     this.#saved = saved;
   }
 
@@ -51,7 +51,7 @@ export class Keeper {
   save(readers: readonly ShardReader[]): void {
     const { saved } = this.#progress;
     if (saved !== this.#saved) {
-      this.#chore.start(async () => {
+      this.#task.start(async () => {
         await saveFeed(this.#context, this.#part, saved);
         this.#saved = saved;
         for (const { shard, from } of saved.checkpoint.cursors) {
@@ -63,8 +63,8 @@ export class Keeper {
 
   /** The next reader leaves out all that has been confirmed. If this fails, it repeats a second of it. */
   async saveLast(readers: readonly ShardReader[]): Promise<void> {
-    await this.#chore.running;
+    await this.#task.running;
     this.save(readers);
-    await this.#chore.running;
+    await this.#task.running;
   }
 }

@@ -2,20 +2,20 @@
 import type { FeedContext } from "./context.ts";
 import { sleep } from "@quorate/common";
 import type { Merge } from "@quorate/sharding/feed.ts";
-import { Chore } from "./chore.ts";
+import { BackgroundTask } from "./chore.ts";
 import { writeMark } from "./registry.ts";
 import type { ShardReader } from "./shard-reader.ts";
 
 const restMs = 20;
 /** Only a mark passes WAL that has nothing for the feed. The feed's own records must not cause the next one. */
-const mostIdleBytes = 256n * 1024n;
+const maxIdleBytes = 256n * 1024n;
 /** So many of a stream's first seconds have a mark that helps followers to copy a new slot. */
 const spreadingBeats = 10;
 
 export class Marker {
   readonly #context: FeedContext;
   readonly #merge: Merge;
-  readonly #chore: Chore;
+  readonly #task: BackgroundTask;
   /** Until the merge has reached it, another one won't help. After a failure only the next beat tries again. */
   #written = 0;
   #spreadsLeft = spreadingBeats;
@@ -23,7 +23,7 @@ export class Marker {
   constructor(context: FeedContext, merge: Merge, fail: (error: unknown) => void) {
     this.#context = context;
     this.#merge = merge;
-    this.#chore = new Chore(context, fail);
+    this.#task = new BackgroundTask(context, fail);
   }
 
   /** The merge has to wait. */
@@ -38,7 +38,7 @@ export class Marker {
     const { holdsChanges, lacksMark } = this.#merge;
     const spreads = this.#spreadsLeft-- > 0;
     const cursors = this.#merge.checkpoint()?.cursors ?? [];
-    const keepsWal = cursors.some(({ at }, place) => (readers[place]?.end ?? 0n) - at > mostIdleBytes);
+    const keepsWal = cursors.some(({ at }, place) => (readers[place]?.end ?? 0n) - at > maxIdleBytes);
     if (spreads || holdsChanges || lacksMark || keepsWal) {
       this.#write(spreads);
     }
@@ -50,7 +50,7 @@ export class Marker {
   }
 
   #write(spreads: boolean): void {
-    this.#chore.start(async () => {
+    this.#task.start(async () => {
       this.#written = Number.POSITIVE_INFINITY;
       this.#written = (await writeMark(this.#context, spreads)).number;
       await sleep(restMs);

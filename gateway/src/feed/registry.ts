@@ -61,7 +61,7 @@ export async function readSlots(
     : undefined;
 }
 
-/** Gives the name of its parts. */
+/** Returns the name of its parts. */
 export const addFeed = async (
   context: Pick<FeedContext, "shardSessions" | "askShard">,
   name: string,

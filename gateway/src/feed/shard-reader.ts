@@ -23,7 +23,7 @@ export type Reading = {
 export const isPassing = (error: unknown): boolean =>
   error instanceof Failure && /^(08\d|57P0[123]|53300|55006|55P03|40001|40003|25006|F0000)/.test(error.code);
 
-const mostHeldBytes = 1 << 20;
+const maxHeldBytes = 1 << 20;
 const retryMs = 200;
 
 export class ShardReader {
@@ -83,7 +83,7 @@ export class ShardReader {
     }
   }
 
-  /** Gives why it has ended. */
+  /** Returns why it has ended. */
   async #read(): Promise<Failure> {
     const { context, feed, options } = this.#reading;
     const { shard } = this.log;
@@ -138,7 +138,7 @@ export class ShardReader {
   }
 
   pace(): void {
-    this.#sender?.holdBack(this.log.bytes > mostHeldBytes);
+    this.#sender?.holdBack(this.log.bytes > maxHeldBytes);
   }
 
   /** Without a flushed position: a server that shuts down would wait until that is the end of its log. */

@@ -22,7 +22,7 @@ export type Wanted = Pick<CreateSlot, "slot" | "isTemporary" | "snapshot">;
 export type Made = { readonly position: Lsn; readonly snapshot: string | null };
 
 /** After a restore, a shard may have marks of a few seconds that home lacks. */
-const mostMarks = 1_000;
+const maxMarks = 1_000;
 
 /** To all shards, home first. Undefined: one has an extension that is too old for feeds. */
 export async function reachAll(context: FeedContext): Promise<WalSender[] | undefined> {
@@ -34,7 +34,7 @@ export async function reachAll(context: FeedContext): Promise<WalSender[] | unde
   return answers.every(([row]) => row?.[0] === "t") ? senders : undefined;
 }
 
-/** It waits for the shard's open transactions. Gives where the slot begins. */
+/** It waits for the shard's open transactions. Returns where the slot begins. */
 async function createOn(sender: WalSender, name: string, isTemporary: boolean): Promise<Lsn> {
   const [row] = await sender.ask(
     `CREATE_REPLICATION_SLOT ${quoteName(name)} ${isTemporary ? "TEMPORARY " : ""}LOGICAL pgoutput ` +
@@ -46,7 +46,7 @@ async function createOn(sender: WalSender, name: string, isTemporary: boolean): 
 async function markAll(
   context: Pick<FeedContext, "shardSessions" | "tally" | "askShard" | "checkCancel">,
 ): Promise<Written> {
-  for (let tries = 0; tries < mostMarks; tries++) {
+  for (let tries = 0; tries < maxMarks; tries++) {
     context.checkCancel();
     const written = await writeMark(context);
     if (written.isEverywhere) {

@@ -7,7 +7,7 @@ import { quoteName } from "../backend/settings.ts";
 import { failure, unsupported } from "../shards/connections/messages.ts";
 import type { FeedState } from "../stats/feed-metrics.ts";
 import { queueHighBytes } from "../transport/transport.ts";
-import { Keeper } from "./keeper.ts";
+import { ProgressSaver } from "./keeper.ts";
 import { Marker } from "./marker.ts";
 import { keepaliveBytes, nowUs, readStatus, xlogDataBytes } from "./protocol.ts";
 import { beginAgain, type Feed, idAtHome } from "./registry.ts";
@@ -58,7 +58,7 @@ export class Stream {
   readonly #reading: Reading;
   readonly #merge: Merge;
   readonly #marker: Marker;
-  readonly #keeper: Keeper;
+  readonly #progressSaver: ProgressSaver;
   #readers: readonly ShardReader[] = [];
   /** What waits for CopyBothResponse. Undefined: that has been sent. */
   #early: Buffer[] | undefined = [];
@@ -95,7 +95,7 @@ export class Stream {
       send: (position, bytes) => this.#send(position, bytes),
     });
     this.#marker = new Marker(context, this.#merge, fail);
-    this.#keeper = new Keeper(context, feed.part, saved, this.#merge, fail);
+    this.#progressSaver = new ProgressSaver(context, feed.part, saved, this.#merge, fail);
   }
 
   #send(position: Lsn, payload: Uint8Array): void {
@@ -124,7 +124,7 @@ export class Stream {
     } finally {
       clearInterval(timer);
       forget();
-      await this.#keeper.saveLast(this.#readers);
+      await this.#progressSaver.saveLast(this.#readers);
       for (const reader of this.#readers) {
         reader.close();
       }
@@ -141,7 +141,7 @@ export class Stream {
     return {
       database: this.#context.pool.account.database,
       slot: this.#reading.feed.name,
-      unconfirmedBytes: this.#keeper.unconfirmedBytes,
+      unconfirmedBytes: this.#progressSaver.unconfirmedBytes,
       shards: this.#readers.map(({ log, isStreaming }) => ({ shard: log.shard, isStreaming })),
     };
   }
@@ -177,7 +177,7 @@ export class Stream {
         return this.#done();
       }
       const status = readStatus(next);
-      this.#keeper.confirmed(status?.flushed ?? 0n);
+      this.#progressSaver.confirmed(status?.flushed ?? 0n);
       this.#awaited = (status?.written ?? 0n) >= (this.#awaited ?? 0n) ? undefined : this.#awaited;
       void (status?.wantsReply === true && this.#tell(false));
     }
@@ -269,7 +269,7 @@ export class Stream {
     let step: ReturnType<Merge["step"]> = "goes on";
     this.#timeUs = nowUs();
     while (step === "goes on" && client.link.queued <= queueHighBytes) {
-      this.#keeper.offer(nowMs);
+      this.#progressSaver.offer(nowMs);
       step = this.#merge.step();
     }
     tally.feeds.count("changes", this.#merge.changes - before);
@@ -282,7 +282,7 @@ export class Stream {
     for (const reader of this.#readers) {
       reader.report();
     }
-    this.#keeper.save(this.#readers);
+    this.#progressSaver.save(this.#readers);
     void (waits && this.#marker.beat(this.#readers));
     const isTimeToAsk =
       Math.floor(due / askEveryBeats) > Math.floor(done / askEveryBeats) ||

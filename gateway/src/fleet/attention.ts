@@ -10,7 +10,7 @@ const restingSweeps = 8;
 /** All sidecars stay watched for so many sweeps: after the first login, and after any later need. */
 const wideSweeps = { first: 2, later: 240 };
 
-export class Attention {
+export class WatchLevel {
   #sweeps = 0;
   #busyFor = 0;
   #wideUntil = wideSweeps.first;

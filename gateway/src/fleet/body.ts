@@ -1,9 +1,9 @@
 /** A fleet's gateway: the gateway of the fleet's own cluster, and the tenants behind its ports. */
-import type { Body } from "../workers/body.ts";
+import type { Workers } from "../workers/body.ts";
 import type { Fleet } from "./fleet.ts";
 import { fleetMetrics } from "./reports.ts";
 
-export function withFleet(home: Body, fleet: Fleet): Body {
+export function withFleet(home: Workers, fleet: Fleet): Workers {
   return {
     ...home,
     serves: () => fleet.follower.map.position.fleet !== "",

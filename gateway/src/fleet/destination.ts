@@ -36,13 +36,13 @@ export function notFound(named: string | undefined, database: string, mapIsFresh
       );
 }
 
-export type Places = { readonly used: number; readonly most: number };
+export type Places = { readonly used: number; readonly max: number };
 
-export const isScarce = ({ used, most }: Places): boolean => used >= most - most / 5;
+export const isScarce = ({ used, max }: Places): boolean => used >= max - max / 5;
 
 /** The last fifth of the gateway's places is for tenants that have few, so large ones can't lock the others out. */
 export function hasPlace(own: number, all: Places, tenants: number): boolean {
-  return !isScarce(all) || (all.used < all.most && own < all.most / 5 / (tenants + 1));
+  return !isScarce(all) || (all.used < all.max && own < all.max / 5 / (tenants + 1));
 }
 
 /** Logins, clients, server connections and sidecars each get nearly a quarter of the process's file descriptors. */
@@ -56,8 +56,8 @@ export function capacityOf(
 const ownDescriptors = 60;
 
 export function placeRefusal(own: Places, all: Places, tenants: number): WireError | undefined {
-  if (own.used >= own.most) {
-    return wireError("FATAL", "53300", `this tenant already has ${own.most} clients`, {
+  if (own.used >= own.max) {
+    return wireError("FATAL", "53300", `this tenant already has ${own.max} clients`, {
       hint: "Close some, or have the tenant's limit raised.",
     });
   }

@@ -229,7 +229,7 @@ export class Fleet implements TenantHost {
   /** The ports are closed. From now on no tenant comes or goes. */
   #freeze(): Promise<void> {
     this.#isFrozen = true;
-    this.home.options.transport.turn(() => this.home.reception.refuseLogins(stopping));
+    this.home.options.transport.turn(() => this.home.acceptor.refuseLogins(stopping));
     return this.follower.close();
   }
 }

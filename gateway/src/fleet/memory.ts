@@ -1,6 +1,6 @@
 /** A tenant that keeps too much in the gateway's memory loses its heaviest connections. */
 import { wireError } from "@quorate/wire/errors.ts";
-import { Scale } from "../backend/scale.ts";
+import { MemoryEstimate } from "../backend/scale.ts";
 import type { Worker } from "../workers/worker.ts";
 
 type Load = { readonly bytes: number; end(): void };
@@ -21,10 +21,10 @@ export function keepWithin({ clients, pools, shared }: Worker, maxBytes: number)
   const reason = `this tenant's connections need more than ${maxBytes} bytes of the gateway's memory`;
   const hint =
     "Prepare fewer statements, send shorter ones, read all answers, or have fleet.memoryBytes raised.";
-  const scale = new Scale();
+  const estimate = new MemoryEstimate();
   const loads: Load[] = [];
   for (const session of clients.values()) {
-    session.weigh(scale);
+    session.estimateMemory(estimate);
     const end = (): void => {
       const { link, branch } = session;
       // A client that doesn't read would keep its queue, and no error can follow a part of an answer.
@@ -37,12 +37,12 @@ export function keepWithin({ clients, pools, shared }: Worker, maxBytes: number)
         clients.cancelAndClose(branch.server, reason);
       }
     };
-    loads.push({ bytes: scale.take(), end });
+    loads.push({ bytes: estimate.take(), end });
   }
   for (const pool of pools.values()) {
     for (const server of pool.servers) {
-      server.weigh(scale);
-      loads.push({ bytes: scale.take(), end: () => clients.cancelAndClose(server, reason) });
+      server.estimateMemory(estimate);
+      loads.push({ bytes: estimate.take(), end: () => clients.cancelAndClose(server, reason) });
     }
   }
   const ending = heaviest(loads, maxBytes);

@@ -33,7 +33,7 @@ export class MeteredLink implements ServerSideLink, LinkOwner, Backlog {
   readonly #kept: Buffer[] = [];
   #keptBytes = 0;
   /** What the owner has asked for. */
-  #wish: "data" | "pause" | "end" = "data";
+  #ownerWants: "data" | "pause" | "end" = "data";
   /** The connection has ended behind what is kept. */
   #endReason: string | undefined;
 
@@ -62,14 +62,14 @@ export class MeteredLink implements ServerSideLink, LinkOwner, Backlog {
     const { share } = this.#meter;
     this.#meter.received(end - start);
     let at = start;
-    while (at < end && this.#keptBytes === 0 && this.#wish === "data" && share.begin()) {
+    while (at < end && this.#keptBytes === 0 && this.#ownerWants === "data" && share.begin()) {
       const from = at;
       at = Math.min(end, at + this.#pieceBytes);
       this.#owner?.data(bytes, from, at);
       share.charge((at - from) * msPerByte);
       share.end();
     }
-    if (at < end && this.#wish !== "end") {
+    if (at < end && this.#ownerWants !== "end") {
       this.#kept.push(Buffer.from(bytes.subarray(at, end)));
       this.#keptBytes += end - at;
       this.#regulate();
@@ -112,7 +112,7 @@ export class MeteredLink implements ServerSideLink, LinkOwner, Backlog {
       this.#owner?.closed(reason);
     }
     // As in the native transport, a pause ends when the peer has gone.
-    if (first === undefined || (this.#wish === "pause" && reason === undefined)) {
+    if (first === undefined || (this.#ownerWants === "pause" && reason === undefined)) {
       return false;
     }
     const length = Math.min(first.length, this.#pieceBytes);
@@ -129,7 +129,7 @@ export class MeteredLink implements ServerSideLink, LinkOwner, Backlog {
   }
 
   #regulate(): void {
-    if (this.#wish === "pause" || this.#keptBytes >= maxKeptBytes) {
+    if (this.#ownerWants === "pause" || this.#keptBytes >= maxKeptBytes) {
       this.#inner.pause();
     } else {
       this.#inner.resume();
@@ -151,15 +151,15 @@ export class MeteredLink implements ServerSideLink, LinkOwner, Backlog {
   }
 
   pause(): void {
-    if (this.#wish === "data") {
-      this.#wish = "pause";
+    if (this.#ownerWants === "data") {
+      this.#ownerWants = "pause";
       this.#regulate();
     }
   }
 
   resume(): void {
-    if (this.#wish === "pause") {
-      this.#wish = "data";
+    if (this.#ownerWants === "pause") {
+      this.#ownerWants = "data";
       this.#regulate();
       if (this.#keptBytes > 0) {
         this.#meter.share.defer(this);
@@ -178,7 +178,7 @@ export class MeteredLink implements ServerSideLink, LinkOwner, Backlog {
   }
 
   #drop(): void {
-    this.#wish = "end";
+    this.#ownerWants = "end";
     this.#kept.length = 0;
     this.#keptBytes = 0;
   }

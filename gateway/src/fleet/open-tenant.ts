@@ -9,7 +9,7 @@ import { budgetOf } from "../route/clusters.ts";
 import { SidecarWatch, usualManner } from "../route/sidecar-watch.ts";
 import { Worker } from "../workers/worker.ts";
 import { advanceMs } from "./advances.ts";
-import { Attention } from "./attention.ts";
+import { WatchLevel } from "./attention.ts";
 import { hasPlace, isScarce, type Places } from "./destination.ts";
 import { keepWithin } from "./memory.ts";
 import { type Meter, meteredTransport } from "./metered-link.ts";
@@ -43,7 +43,7 @@ export class OpenTenant {
   readonly #budget: ReturnType<typeof budgetOf>;
   readonly #logins = new Set<Login>();
   readonly #openedAtMs: number;
-  readonly #attention = new Attention();
+  readonly #watchLevel = new WatchLevel();
   #watches: "all" | "leader" | "none" = "all";
   #servers = 0;
   #unweighedBytes = 0;
@@ -99,7 +99,7 @@ export class OpenTenant {
       tenant: {
         tally: shared.tally,
         watchAll: () => {
-          this.#attention.needsAll();
+          this.#watchLevel.needsAll();
           this.#watchAll();
         },
         mayConnect: () => hasPlace(this.#servers, this.#allServers, host.open.size),
@@ -173,7 +173,7 @@ export class OpenTenant {
   }
 
   get #allServers(): Places {
-    return { used: this.#host.totals.servers, most: this.#host.capacity.servers };
+    return { used: this.#host.totals.servers, max: this.#host.capacity.servers };
   }
 
   #watchAll(): void {
@@ -185,7 +185,7 @@ export class OpenTenant {
   }
 
   #chooseWatches(): void {
-    if (this.#attention.watchesAll) {
+    if (this.#watchLevel.watchesAll) {
       this.#watchAll();
     } else if (this.#watches === "all" && !this.#leaders.view.holding) {
       const leader = this.#entry.nodes.find((each) => this.#leaders.hearsLeaderAt(each));
@@ -210,13 +210,13 @@ export class OpenTenant {
   #yieldServers(): void {
     const all = this.#allServers;
     for (const pool of isScarce(all) ? this.worker.pools.values() : []) {
-      if (!pool.giveUpIdle() && pool.servers.size > Math.max(1, all.most / this.#host.open.size)) {
+      if (!pool.giveUpIdle() && pool.servers.size > Math.max(1, all.max / this.#host.open.size)) {
         pool.giveUp(1);
       }
     }
   }
 
-  #weigh(): void {
+  #estimateMemory(): void {
     const { settings, totals } = this.#host;
     if (this.#unweighedBytes * maxGrowth >= settings.memoryBytes) {
       this.#unweighedBytes = 0;
@@ -226,11 +226,11 @@ export class OpenTenant {
 
   /** False: it can be closed. */
   sweep(nowMs: number): boolean {
-    this.#stirs = (this.#stirs || this.#attention.sweepsAtRest) && this.#isBusy();
-    this.#attention.swept(this.#stirs, this.#leaders.view.leader !== undefined);
+    this.#stirs = (this.#stirs || this.#watchLevel.sweepsAtRest) && this.#isBusy();
+    this.#watchLevel.swept(this.#stirs, this.#leaders.view.leader !== undefined);
     this.#chooseWatches();
-    this.#weigh();
-    if (!this.#stirs && !this.#attention.sweepsAtRest) {
+    this.#estimateMemory();
+    if (!this.#stirs && !this.#watchLevel.sweepsAtRest) {
       return this.clients > 0 || this.#isWanted(nowMs);
     }
     this.worker.sweep();

@@ -8,7 +8,7 @@ import type { Fleet } from "./fleet.ts";
 import { MeteredLink } from "./metered-link.ts";
 import type { OpenTenant } from "./open-tenant.ts";
 
-type Guest = Arrival & {
+type PendingLogin = Arrival & {
   readonly named: string | undefined;
   readonly origin: string;
   readonly sinceMs: number;
@@ -26,7 +26,7 @@ export class PendingLogins {
   readonly advances = new Advances();
   readonly refused = { unknown: 0, wakes: 0, clients: 0 };
   readonly #fleet: Fleet;
-  readonly #waiting = new Set<Guest>();
+  readonly #waiting = new Set<PendingLogin>();
   #sweepsSoon = false;
 
   constructor(fleet: Fleet) {
@@ -45,69 +45,69 @@ export class PendingLogins {
     if (named === undefined && request.database === home.config.admin.database) {
       return false;
     }
-    const guest = { ...arrival, named, origin: originOf(link.peer), sinceMs: home.nowMs() };
-    if (this.#destination(guest) === undefined) {
+    const pending = { ...arrival, named, origin: originOf(link.peer), sinceMs: home.nowMs() };
+    if (this.#destination(pending) === undefined) {
       // It may have been made a moment ago.
       void this.#fleet
         .catchUp()
-        .then((fresh) => home.options.transport.turn(() => this.#serve(guest, fresh)));
+        .then((fresh) => home.options.transport.turn(() => this.#serve(pending, fresh)));
     } else {
-      this.#serve(guest, true);
+      this.#serve(pending, true);
     }
     return true;
   }
 
-  #destination({ named, request }: Guest): Destination | undefined {
+  #destination({ named, request }: PendingLogin): Destination | undefined {
     return destinationOf(this.#fleet.follower.map, named, request.database);
   }
 
-  #serve(guest: Guest, mapIsFresh: boolean): void {
-    if (guest.login.over || this.#settle(guest, mapIsFresh)) {
-      this.#waiting.delete(guest);
+  #serve(pending: PendingLogin, mapIsFresh: boolean): void {
+    if (pending.login.over || this.#settle(pending, mapIsFresh)) {
+      this.#waiting.delete(pending);
     } else {
-      this.#waiting.add(guest);
+      this.#waiting.add(pending);
     }
   }
 
   /** False: it has to wait. */
-  #settle(guest: Guest, mapIsFresh: boolean): boolean {
+  #settle(pending: PendingLogin, mapIsFresh: boolean): boolean {
     const { home, settings, open } = this.#fleet;
-    const found = this.#destination(guest);
+    const found = this.#destination(pending);
     if (found === undefined) {
       this.refused.unknown++;
-      guest.done(notFound(guest.named, guest.request.database, mapIsFresh));
+      pending.done(notFound(pending.named, pending.request.database, mapIsFresh));
       return true;
     }
     if (!this.#fleet.hasRoomFor(found.tenant)) {
       this.refused.clients++;
-      guest.done(noRoom);
+      pending.done(noRoom);
       return true;
     }
     const nowMs = home.nowMs();
     const { name, id } = found.tenant;
     if (
       open.get(name)?.needsAdvance(nowMs) === false ||
-      this.advances.take(id, guest.origin, settings, nowMs)
+      this.advances.take(id, pending.origin, settings, nowMs)
     ) {
-      this.#lead(guest, found);
+      this.#lead(pending, found);
       return true;
     }
-    if (nowMs - guest.sinceMs < home.config.pool.waitMs) {
+    if (nowMs - pending.sinceMs < home.config.pool.waitMs) {
       return false;
     }
     this.refused.wakes++;
-    guest.done(noAdvance);
+    pending.done(noAdvance);
     return true;
   }
 
-  #lead({ login, link, request, origin, done }: Guest, found: Destination): void {
+  #lead({ login, link, request, origin, done }: PendingLogin, found: Destination): void {
     const tenant = this.#fleet.use(found.tenant);
     tenant.expect(login);
     const metered = new MeteredLink(tenant.meter, "client").around(link);
     metered.giveTo(login);
     link.giveTo(metered);
     done({
-      host: tenant.worker.reception,
+      host: tenant.worker.acceptor,
       link: metered,
       request: request.withDatabase(found.database),
       proved: () => this.#proved(tenant, origin),
@@ -122,8 +122,8 @@ export class PendingLogins {
       home.shared.later(5, () => this.sweep());
     }
     const refusal = placeRefusal(
-      { used: tenant.clients, most: tenant.entry.limits?.clients ?? settings.clients },
-      { used: clients, most: this.#fleet.capacity.clients },
+      { used: tenant.clients, max: tenant.entry.limits?.clients ?? settings.clients },
+      { used: clients, max: this.#fleet.capacity.clients },
       open.size,
     );
     this.refused.clients += Number(refusal !== undefined);
@@ -138,8 +138,8 @@ export class PendingLogins {
         this.advances.end(entry.id);
       }
     }
-    for (const guest of this.#waiting) {
-      this.#serve(guest, true);
+    for (const pending of this.#waiting) {
+      this.#serve(pending, true);
     }
   }
 }

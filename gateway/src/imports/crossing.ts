@@ -27,7 +27,7 @@ export function cross(session: Session, typeIds: TypeIds): void {
     }
   }
   if (settings.level.kind === "session") {
-    branch.positionKnown(false); // what it saw on the other side has no position here
+    branch.setPositionKnown(false); // what it saw on the other side has no position here
   }
 }
 

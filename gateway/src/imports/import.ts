@@ -215,5 +215,5 @@ export class Import implements Watcher {
 /** A pinned client never returns its connection, so it is enough that it rests. */
 function isQuiet(server: Connection): boolean {
   const { holder } = server;
-  return server.idle && (!(holder instanceof Branch) || (!holder.ties.none && !holder.session.unsynced));
+  return server.idle && (!(holder instanceof Branch) || (!holder.pinning.none && !holder.session.unsynced));
 }

@@ -15,7 +15,7 @@ import { channelOf, listenSql, payloadOf } from "./notification.ts";
 import { takers } from "../backend/holder.ts";
 
 /** What a client may leave unread. The hub can't wait for it, because the others would wait, too. */
-const mostUnreadBytes = 8 * 1024 * 1024;
+const maxUnreadBytes = 8 * 1024 * 1024;
 /** After an attempt to park has failed. */
 const againMs = 10_000;
 
@@ -54,12 +54,12 @@ export class Listener implements Subscriber {
 
   /** The hub passes bytes on as they are, and a mark is a commit, which an old server of an import shouldn't get. */
   get canPark(): boolean {
-    const { session, server, ties, pool, reported } = this.branch;
+    const { session, server, pinning, pool, reported } = this.branch;
     return (
       this.#state === "own" &&
       server !== undefined &&
-      ties.pins === pins.listen &&
-      !(ties.unsure || ties.verbatim || session.unsynced || session.input.inParts) &&
+      pinning.pins === pins.listen &&
+      !(pinning.unsure || pinning.verbatim || session.unsynced || session.input.inParts) &&
       session.phase.kind === "open" &&
       session.link.queued === 0 &&
       session.link.whole?.rests !== false &&
@@ -153,13 +153,13 @@ export class Listener implements Subscriber {
   #deliver(message: Buffer): void {
     const { session } = this.branch;
     session.link.send(message, 0, message.length);
-    if (session.link.queued > mostUnreadBytes) {
+    if (session.link.queued > maxUnreadBytes) {
       this.#lose("the client doesn't read them");
     }
   }
 
   #checkHeld(): void {
-    if ((this.#cutover?.heldBytes ?? 0) > mostUnreadBytes) {
+    if ((this.#cutover?.heldBytes ?? 0) > maxUnreadBytes) {
       this.#lose("too many came while the session changed its server connection");
     }
   }

@@ -58,7 +58,7 @@ export class Listeners implements ListenerHooks {
       for (const listener of listeners) {
         const { branch } = listener;
         const isIdle = listeners.size > 1 && nowMs - branch.session.activity.idleSinceMs >= idleMs;
-        if (listener.isOnItsOwn && (branch.ties.pins & pins.listen) === 0) {
+        if (listener.isOnItsOwn && (branch.pinning.pins & pins.listen) === 0) {
           this.forget(branch);
         } else if ((isCrowded || isIdle) && listener.canPark) {
           void (hub.isOpen ? listener.park() : hub.open());

@@ -20,7 +20,7 @@ export interface Checker {
 
 export const wrong = (reason: string): Verdict => ({ kind: "wrong", reason });
 
-/** Gives the last step of a login with this secret. */
+/** Returns the last step of a login with this secret. */
 export type Judge = (secret: string, next: Next) => void;
 
 /** Nothing is asked. */

@@ -210,8 +210,8 @@ export class LdapChecker implements Checker {
     const tls = { secureContext: this.#context, host, ...(isIP(host) === 0 && { servername: host }) };
     const sockets: Socket[] = [];
     // After a loss the library would connect again, without StartTLS, and send the password.
-    const once = <Made extends Socket>(most: number, make: () => Made): Made => {
-      if (sockets.length >= most) {
+    const once = <Made extends Socket>(max: number, make: () => Made): Made => {
+      if (sockets.length >= max) {
         throw new Error("the connection was lost");
       }
       const socket = make();

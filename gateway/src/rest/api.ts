@@ -13,9 +13,9 @@ import pg from "pg";
 import type { Counts } from "./counts.ts";
 import { type Line, plain } from "./line.ts";
 import { Lines } from "./lines.ts";
-import type { Patience } from "./patience.ts";
+import type { Cancellation } from "./patience.ts";
 import { Refused, refusals } from "./refusals.ts";
-import { Room } from "./room.ts";
+import { MemoryBudget } from "./room.ts";
 import { type Known, SchemaCache } from "./schema-cache.ts";
 import { type Script, scriptOf } from "./script.ts";
 import type { Setup, Warn } from "./setup.ts";
@@ -33,7 +33,7 @@ const isVerdict = (error: unknown): error is pg.DatabaseError =>
   !/^(080|57P0[12]|40003)/.test(error.code ?? "");
 
 export class Api {
-  readonly room: Room;
+  readonly room: MemoryBudget;
   readonly #config: Setup["config"];
   readonly #counts: Counts;
   readonly #warn: Warn;
@@ -43,7 +43,7 @@ export class Api {
   readonly #followers: Lines;
 
   constructor(setup: Setup, counts: Counts, warn: Warn) {
-    this.room = new Room(setup.config);
+    this.room = new MemoryBudget(setup.config);
     this.#config = setup.config;
     this.#counts = counts;
     this.#warn = warn;
@@ -56,18 +56,18 @@ export class Api {
     return this.#cache.current();
   }
 
-  async answer(request: Request, caller: Caller, patience: Patience): Promise<Answer> {
-    const known = await patience.wait(this.#cache.current());
-    const { answer, remedy } = await this.#attempt(this.#config, known, request, caller, patience);
+  async answer(request: Request, caller: Caller, cancellation: Cancellation): Promise<Answer> {
+    const known = await cancellation.wait(this.#cache.current());
+    const { answer, remedy } = await this.#attempt(this.#config, known, request, caller, cancellation);
     if (remedy === "other server") {
       this.#counts.add("repeated_reads");
-      return (await this.#attempt({ ...this.#config, read: "leader" }, known, request, caller, patience))
+      return (await this.#attempt({ ...this.#config, read: "leader" }, known, request, caller, cancellation))
         .answer;
     }
-    const fresh = remedy === "new schema" ? await patience.wait(this.#cache.fresh()) : known;
+    const fresh = remedy === "new schema" ? await cancellation.wait(this.#cache.fresh()) : known;
     return fresh === known
       ? answer
-      : (await this.#attempt(this.#config, fresh, request, caller, patience)).answer;
+      : (await this.#attempt(this.#config, fresh, request, caller, cancellation)).answer;
   }
 
   async #attempt(
@@ -75,7 +75,7 @@ export class Api {
     known: Known,
     request: Request,
     caller: Caller,
-    patience: Patience,
+    cancellation: Cancellation,
   ): Promise<Attempt> {
     const work = plan(request, known.schema, { ...config, sharded: known.sharded });
     if (work.kind === "answer") {
@@ -85,15 +85,15 @@ export class Api {
     }
     const script = scriptOf(config, request, work, caller, known);
     const lines = script.onFollower ? this.#followers : this.#leader;
-    const line = await lines.take(patience);
+    const line = await lines.take(cancellation);
     try {
-      return { answer: await this.#transact(line, script, work, patience) };
+      return { answer: await this.#transact(line, script, work, cancellation) };
     } catch (error) {
       if (error instanceof Refused) {
         throw error;
       }
-      if (patience.reason !== undefined) {
-        throw patience.reason;
+      if (cancellation.reason !== undefined) {
+        throw cancellation.reason;
       }
       return this.room.admit(this.#failure(error, script, work, caller));
     } finally {
@@ -126,10 +126,12 @@ export class Api {
     line: Line,
     { begin, onFollower, statements }: Script,
     work: Work,
-    patience: Patience,
+    cancellation: Cancellation,
   ): Promise<Answer> {
-    const run = (batch: readonly Statement[]) => line.run(batch, patience, this.#config.answerBytes);
-    const commit = work.readOnly ? run : (batch: readonly Statement[]) => this.#commit(line, batch, patience);
+    const run = (batch: readonly Statement[]) => line.run(batch, cancellation, this.#config.answerBytes);
+    const commit = work.readOnly
+      ? run
+      : (batch: readonly Statement[]) => this.#commit(line, batch, cancellation);
     const finish = (results: Rows[]) => work.finish(results.slice(results.length - work.statements.length));
     if (begin === undefined) {
       const finished = finish(await commit(statements));
@@ -153,11 +155,11 @@ export class Api {
     return finished.answer;
   }
 
-  async #commit(line: Line, batch: readonly Statement[], patience: Patience): Promise<Rows[]> {
+  async #commit(line: Line, batch: readonly Statement[], cancellation: Cancellation): Promise<Rows[]> {
     try {
-      return await line.run(batch, patience);
+      return await line.run(batch, cancellation);
     } catch (error) {
-      if (isVerdict(error) || error === patience.reason) {
+      if (isVerdict(error) || error === cancellation.reason) {
         throw error;
       }
       this.#counts.add("unknown_outcomes");

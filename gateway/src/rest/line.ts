@@ -6,7 +6,7 @@ import pg from "pg";
 import { serialize } from "pg-protocol";
 import { isIn, readAddress, readNetwork } from "../config/address.ts";
 import { leftoversName, restApplication } from "../session/leftovers.ts";
-import type { Patience } from "./patience.ts";
+import type { Cancellation } from "./patience.ts";
 import { refusals } from "./refusals.ts";
 import type { Setup } from "./setup.ts";
 
@@ -77,11 +77,11 @@ export class Line {
   /** Outside of a transaction the statements are one, and it is committed when this returns. */
   async run(
     statements: readonly Statement[],
-    patience?: Patience,
+    cancellation?: Cancellation,
     maxBytes = Number.POSITIVE_INFINITY,
   ): Promise<Rows[]> {
     let running = true;
-    patience?.onEnd(() => running && this.#cancel());
+    cancellation?.onEnd(() => running && this.#cancel());
     const { promise, resolve, reject } = Promise.withResolvers<Rows[]>();
     const messages = statements.flatMap(({ text, values }) => [
       serialize.parse({ text }),

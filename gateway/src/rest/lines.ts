@@ -1,6 +1,6 @@
 /** The sessions of one thread, and the requests that wait for one. */
 import { Line } from "./line.ts";
-import type { Patience } from "./patience.ts";
+import type { Cancellation } from "./patience.ts";
 import { refusals } from "./refusals.ts";
 import type { Setup, Warn } from "./setup.ts";
 
@@ -18,11 +18,11 @@ export class Lines {
     this.#warn = warn;
   }
 
-  async take(patience: Patience): Promise<Line> {
+  async take(cancellation: Cancellation): Promise<Line> {
     if (this.#taken < this.#setup.config.sessions) {
       this.#taken++;
     } else {
-      await this.#wait(patience);
+      await this.#wait(cancellation);
     }
     for (let line = this.#idle.pop(); line !== undefined; line = this.#idle.pop()) {
       if (line.usable) {
@@ -31,23 +31,23 @@ export class Lines {
     }
     const line = new Line(this.#setup, this.#read);
     try {
-      return await patience.wait(line.open());
+      return await cancellation.wait(line.open());
     } catch (error) {
       line.close();
       this.#passOn();
-      if (patience.reason === undefined) {
+      if (cancellation.reason === undefined) {
         this.#warn("REST can't log in", error);
       }
-      throw patience.reason ?? refusals.unavailable();
+      throw cancellation.reason ?? refusals.unavailable();
     }
   }
 
-  #wait(patience: Patience): Promise<void> {
+  #wait(cancellation: Cancellation): Promise<void> {
     if (this.#waiters.size >= this.#setup.config.waiting) {
       throw refusals.busy();
     }
     return new Promise((resolve, reject) => {
-      patience.onEnd((reason) => {
+      cancellation.onEnd((reason) => {
         this.#waiters.delete(resolve);
         reject(reason);
       });

@@ -10,7 +10,7 @@ import { PeerWatch } from "../transport/peer-watch.ts";
 import type { Api } from "./api.ts";
 import { corsHeaders, preflight } from "./cors.ts";
 import type { Counts } from "./counts.ts";
-import { Patience } from "./patience.ts";
+import { Cancellation } from "./patience.ts";
 import { Refused, refusals } from "./refusals.ts";
 import type { Setup, Warn } from "./setup.ts";
 import { Tokens } from "./tokens.ts";
@@ -106,7 +106,7 @@ export class Listener {
   async #serve(request: http.IncomingMessage, response: http.ServerResponse): Promise<void> {
     const sinceMs = performance.now();
     const { requestMs } = this.#setup.config;
-    const patience = new Patience();
+    const cancellation = new Cancellation();
     let heldBytes = 0;
     const hold = (bytes: number): void => {
       if (!response.closed) {
@@ -115,17 +115,17 @@ export class Listener {
       }
     };
     const timer = setTimeout(
-      () => (response.writableEnded ? response.destroy() : patience.end(refusals.late())),
+      () => (response.writableEnded ? response.destroy() : cancellation.end(refusals.late())),
       requestMs,
     );
     response.once("close", () => {
       this.#api.room.release(heldBytes);
       clearTimeout(timer);
       if (!response.writableEnded) {
-        patience.end(refusals.gone());
+        cancellation.end(refusals.gone());
       }
     });
-    const answer = await this.#answer(request, patience, hold).catch((error) => {
+    const answer = await this.#answer(request, cancellation, hold).catch((error) => {
       if (error instanceof Refused) {
         return error.answer;
       }
@@ -142,7 +142,7 @@ export class Listener {
 
   async #answer(
     request: http.IncomingMessage,
-    patience: Patience,
+    cancellation: Cancellation,
     hold: (bytes: number) => void,
   ): Promise<Answer> {
     const { method = "GET", url = "/" } = request;
@@ -153,7 +153,7 @@ export class Listener {
     }
     const { config } = this.#setup;
     if (url === revisionPath) {
-      await patience.wait(this.#api.ready());
+      await cancellation.wait(this.#api.ready());
       return {
         status: 200,
         headers: [
@@ -169,11 +169,11 @@ export class Listener {
     }
     const caller = await this.#tokens.callerOf(headers["authorization"], Date.now());
     const hasBody = (headers["content-length"] ?? headers["transfer-encoding"]) !== undefined;
-    const body = hasBody ? await patience.wait(this.#bodyOf(request, hold)) : noBody;
+    const body = hasBody ? await cancellation.wait(this.#bodyOf(request, hold)) : noBody;
     const answer = await this.#api.answer(
       { method, url: url.slice(pathPrefix.length), headers, body },
       caller,
-      patience,
+      cancellation,
     );
     for (const header of answer.headers) {
       if (/^(Content-)?Location$/.test(header[0]) && answer.status < 300 && header[1].startsWith("/")) {

@@ -1,7 +1,7 @@
 /** Ends the wait of a request whose time is over, or whose client has left. A request waits for one thing at a time. */
 import type { Refused } from "./refusals.ts";
 
-export class Patience {
+export class Cancellation {
   #reason: Refused | undefined;
   #react: ((reason: Refused) => void) | undefined;
 

@@ -27,13 +27,13 @@ export const refusals = {
   late: () =>
     new Refused(504, "PGRST003", "The request took longer than rest.requestMs", "Nothing was committed."),
   gone: () => new Refused(499, "57014", "The client has left"),
-  body: (most: number) =>
-    new Refused(413, "54000", `The body has more than ${most} bytes`, "Send less, or raise rest.bodyBytes."),
-  answer: (most: number) =>
+  body: (max: number) =>
+    new Refused(413, "54000", `The body has more than ${max} bytes`, "Send less, or raise rest.bodyBytes."),
+  answer: (max: number) =>
     new Refused(
       413,
       "54000",
-      `The answer has more than ${most} bytes`,
+      `The answer has more than ${max} bytes`,
       "Nothing was committed. Use limit, or raise rest.answerBytes.",
     ),
   /** Not 502 or 503: proxies and libraries repeat those. */

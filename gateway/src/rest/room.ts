@@ -8,7 +8,7 @@ const maxHeld = 8;
 /** The number of connections bounds these. */
 const smallBytes = 32 * 1024;
 
-export class Room {
+export class MemoryBudget {
   #freeBytes: number;
 
   constructor({ bodyBytes, answerBytes }: RestConfig) {

@@ -72,7 +72,7 @@ export function levelChanges(
   ];
 }
 
-export type Wish = {
+export type FollowerPreferences = {
   readonly zone: string | undefined;
   /** The node that the gateway belongs to, if it belongs to one. */
   readonly home?: string | undefined;
@@ -87,29 +87,32 @@ export type Wish = {
 /** `busy`: requests under way on that node, by this gateway. */
 export function chooseFollower(
   followers: readonly FollowerEndpoint[],
-  wish: Wish,
+  preferences: FollowerPreferences,
   busy: (follower: FollowerEndpoint) => number,
 ): FollowerEndpoint | undefined {
   // A follower that lacks the wanted position, and isn't the most advanced one, may be stuck. Waiting for it would
   // fail each time.
-  const furthest = followers.reduce((most, { appliedLsn }) => (appliedLsn > most ? appliedLsn : most), 0n);
+  const furthest = followers.reduce(
+    (highest, { appliedLsn }) => (appliedLsn > highest ? appliedLsn : highest),
+    0n,
+  );
   let best: FollowerEndpoint | undefined;
   let bestCost = Number.POSITIVE_INFINITY;
   for (const each of followers) {
-    if (each.isStale === true || each.lagBytes > wish.mostLagBytes) {
+    if (each.isStale === true || each.lagBytes > preferences.mostLagBytes) {
       continue;
     }
     let cost = busy(each);
-    if (wish.home !== undefined && each.node !== wish.home) {
+    if (preferences.home !== undefined && each.node !== preferences.home) {
       cost += 2_000_000;
     }
-    if (wish.zone !== undefined && each.zone !== wish.zone) {
+    if (preferences.zone !== undefined && each.zone !== preferences.zone) {
       cost += 1_000_000;
     }
-    if (each.appliedLsn < wish.lsn) {
+    if (each.appliedLsn < preferences.lsn) {
       cost += each.appliedLsn < furthest ? 1_010 : 1_000;
     }
-    if (each.node !== wish.last) {
+    if (each.node !== preferences.last) {
       cost += 2;
     }
     if (cost < bestCost) {

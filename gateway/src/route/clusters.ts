@@ -5,13 +5,13 @@ import type { Logger } from "@quorate/common";
 import { useClientAccess } from "@quorate/proto";
 import { Leases } from "../budget/leases.ts";
 import { NodeLimits } from "../budget/node-limits.ts";
-import type { RoomOptions } from "../budget/room.ts";
+import type { BudgetOptions } from "../budget/room.ts";
 import type { Config } from "../config/config.ts";
 import { slowPathOf } from "../transport/slow-path.ts";
 import { anyNode, fixedServer, type LeaderSource, type View } from "./leader-source.ts";
 import { SidecarWatch, usualManner } from "./sidecar-watch.ts";
 
-type Budget = Pick<RoomOptions, "limits" | "wantMore"> & {
+type Budget = Pick<BudgetOptions, "limits" | "wantMore"> & {
   reconfigure(config: Config): void;
   tick(): void;
   close(): Promise<void>;

@@ -105,9 +105,9 @@ export function viewOf(table: LeaderTable): View {
     ({ status }) => status.sleep === "suspended" && status.promisedTerm >= table.highestTerm,
   );
   const leader = all.find(({ status, lost }) => leads(table, status) && !(lost && isOver))?.status;
-  const known = all.reduce((most, { status }) => {
+  const known = all.reduce((highest, { status }) => {
     const lsn = isOfLaterEra(table.highestTerm, status.term) ? 0n : (status.commitLsn ?? 0n);
-    return lsn > most ? lsn : most;
+    return lsn > highest ? lsn : highest;
   }, 0n);
   const followers: FollowerEndpoint[] = all
     .filter((entry) => follows(table, entry))

@@ -61,7 +61,7 @@ export class Activity {
     return Math.max(this.#requestSinceMs, this.#executedAtMs);
   }
 
-  /** It has been executed. Gives how long that took. */
+  /** It has been executed. Returns how long that took. */
   executed(nowMs: number): number {
     const sinceMs = this.executesSinceMs;
     this.#executedAtMs = nowMs;

@@ -13,9 +13,9 @@ import type { Session } from "./session.ts";
 
 /** Notes what is known of a statement before it is on its way. False: something must happen on the server first. */
 export function admit(branch: Branch, server: Connection, facts: StatementFacts): boolean {
-  const { session, ties } = branch;
+  const { session, pinning } = branch;
   if (branch.settings.tempPath) {
-    ties.doubt();
+    pinning.doubt();
   }
   if (
     facts === plainWrite ||
@@ -27,7 +27,7 @@ export function admit(branch: Branch, server: Connection, facts: StatementFacts)
   ) {
     return true;
   }
-  const namesItself = facts.sqlPrepare && !ties.verbatim;
+  const namesItself = facts.sqlPrepare && !pinning.verbatim;
   if (namesItself && server.ledger.length > 0 && (!session.unsynced || server.ledger.countReady() > 0)) {
     session.to(draining);
     return false;
@@ -45,11 +45,11 @@ export function admit(branch: Branch, server: Connection, facts: StatementFacts)
 
 /** What has to be remembered of a statement that goes to the server. */
 export function note(branch: Branch, facts: StatementFacts): void {
-  const { session, pool, ties } = branch;
+  const { session, pool, pinning } = branch;
   if (facts.probe) {
     doubt(branch);
   }
-  ties.pin(facts.pins);
+  pinning.pin(facts.pins);
   if (facts.customNames !== undefined) {
     pool.known.noteCustomNames(facts.customNames);
   }
@@ -64,7 +64,7 @@ export function noteOther({ session }: Branch, server: Connection, facts: Statem
   session.ensureTransaction().noteOther();
   // Without the extension, what only reads counts as such: else each of the quickest statements would cost a discard.
   if (!server.login.reportsDraws && !server.reader && !facts?.read) {
-    server.tenancy.draws();
+    server.usage.draws();
   }
 }
 
@@ -72,9 +72,9 @@ export function noteOther({ session }: Branch, server: Connection, facts: Statem
  * The request may leave something behind in the session, or may end a reason for a pin. The extension reports the
  * former, so not every function call needs a check afterwards (ready.ts). Nothing reports the latter.
  */
-export function doubt({ server, ties }: Branch): void {
-  if (server?.login.reportsSettings !== true || (ties.pins & probedPins) !== 0) {
-    ties.doubt();
+export function doubt({ server, pinning }: Branch): void {
+  if (server?.login.reportsSettings !== true || (pinning.pins & probedPins) !== 0) {
+    pinning.doubt();
   }
 }
 
@@ -116,7 +116,7 @@ export function mightFail({ ledger, status }: Connection): boolean {
 export function wantsFreshTemp(branch: Branch, server: Connection, facts: StatementFacts): boolean {
   return (
     server.state.usedTemp &&
-    branch.ties.none &&
+    branch.pinning.none &&
     server.status === txIdle &&
     server.ledger.onlyInternal &&
     (branch.settings.tempPath || (facts.effects?.some(setsTempBuffers) ?? false))
@@ -127,11 +127,12 @@ const setsTempBuffers = (effect: Effect): boolean => effect.kind === "set" && ef
 
 /** From now on the client's own names stand on the server; those it has already are made there. */
 export function enterVerbatim(branch: Branch, server: Connection): void {
-  const { session, ties } = branch;
+  const { session, pinning } = branch;
   session.to(preparing);
   // A function may have prepared something for the client, also in the open transaction: then only what is shared goes.
-  const hasOwn = (ties.pins & probedPins) !== 0 || server.status !== txIdle || server.state.settingsChanged;
-  ties.beVerbatim();
+  const hasOwn =
+    (pinning.pins & probedPins) !== 0 || server.status !== txIdle || server.state.settingsChanged;
+  pinning.beVerbatim();
   if (hasOwn) {
     server.closeShared();
   }
@@ -148,8 +149,8 @@ export function enterVerbatim(branch: Branch, server: Connection): void {
  * The same in the middle of a request, where nothing can be tried: an error would be the client's. So what might be
  * refused by now is made when it is used.
  */
-function enterVerbatimUnsynced({ session, ties }: Branch, server: Connection): void {
-  ties.beVerbatim();
+function enterVerbatimUnsynced({ session, pinning }: Branch, server: Connection): void {
+  pinning.beVerbatim();
   server.closeShared();
   const key = parseKeyOf(session);
   for (const [name, statement] of session.statements.named ?? []) {
@@ -158,7 +159,7 @@ function enterVerbatimUnsynced({ session, ties }: Branch, server: Connection): v
       server.ledger.push(owed.nameHidden);
       server.link.send(parse, 0, parse.length);
     } else {
-      ties.couldNotMake(name, statement);
+      pinning.couldNotMake(name, statement);
     }
   }
 }
@@ -189,7 +190,7 @@ export function parseKeyOf(session: Session): string {
     return `${id} ${activity.transactions}/${changes}`;
   }
   // PostgreSQL checks the rights to schemas and inlined functions only when it parses and plans.
-  const { identity } = session.branch.ties;
+  const { identity } = session.branch.pinning;
   return identity === "" ? settings.now.parseKey : `${settings.now.parseKey}\0${identity}`;
 }
 
@@ -224,7 +225,7 @@ function makeNamed(branch: Branch, server: Connection, left: [string, Statement]
       return;
     }
     if (error !== undefined) {
-      branch.ties.couldNotMake(name, statement);
+      branch.pinning.couldNotMake(name, statement);
     }
     if (guarded) {
       server.internal(`${error === undefined ? "" : `ROLLBACK TO ${guard};`}RELEASE ${guard}`, more);

@@ -125,7 +125,7 @@ function processOf(session: Session, told: number, signals: boolean, ends: boole
     return undefined;
   }
   if (ends && target !== session.branch) {
-    server.tenancy.mayBeEnded();
+    server.usage.mayBeEnded();
     server.cancels.beLate();
   }
   if (signals && target !== session.branch) {

@@ -21,7 +21,7 @@ import { ran } from "./ran.ts";
 import { afterReady, awaitsReady, beforeReady } from "./ready.ts";
 import { losesServerBefore, takeBack, takesCareOf } from "./repeats.ts";
 import type { Session } from "./session.ts";
-import { Ties } from "./ties.ts";
+import { Pinning } from "./ties.ts";
 import { tooLarge } from "./too-large.ts";
 import { repeatWaiting } from "./waiting-request.ts";
 import { waitedInVain } from "./writers.ts";
@@ -30,7 +30,7 @@ export class Branch implements Waiter {
   readonly session: Session;
   /** Connections to the present leader. */
   readonly pool: Pool;
-  readonly ties = new Ties();
+  readonly pinning = new Pinning();
   #own: boolean;
   #from: Pool;
   #server: Connection | undefined;
@@ -161,12 +161,12 @@ export class Branch implements Waiter {
   }
 
   #greetedBy(server: Connection): void {
-    if (!this.#own && this.pool.known.surroundings.loginTriggers && !this.#keepAsOwn(server)) {
+    if (!this.#own && this.pool.known.traits.loginTriggers && !this.#keepAsOwn(server)) {
       return;
     }
     this.session.greeted(server.state.reported);
     if (this.#own) {
-      this.ties.pin(pins.session);
+      this.pinning.pin(pins.session);
     } else {
       this.pool.known.noteGreeting(this.settings.key, server.state.reported);
       this.letGo();
@@ -177,7 +177,7 @@ export class Branch implements Waiter {
   /** Login triggers run for each session, so each gets a connection that is new; false: it is waited for. */
   #keepAsOwn(server: Connection): boolean {
     this.#own = true;
-    if (server.tenancy.turns === 1) {
+    if (server.usage.turns === 1) {
       return true;
     }
     this.#server = undefined;
@@ -258,9 +258,9 @@ export class Branch implements Waiter {
   }
 
   yieldServer(): boolean {
-    const { session, ties } = this;
+    const { session, pinning } = this;
     const server = this.#server;
-    if (server === undefined || ties.pins !== pins.process || ties.unsure || ties.verbatim) {
+    if (server === undefined || pinning.pins !== pins.process || pinning.unsure || pinning.verbatim) {
       return false;
     }
     if (session.phase.kind !== "open" || session.unsynced || session.input.inParts) {
@@ -269,7 +269,7 @@ export class Branch implements Waiter {
     if (!server.idle || server.cancels.pending) {
       return false;
     }
-    ties.unpin(pins.process);
+    pinning.unpin(pins.process);
     this.letGo();
     return true;
   }
@@ -346,19 +346,19 @@ export class Branch implements Waiter {
   }
 
   completed(effect: Effect, rolledBack: boolean): void {
-    const { ties } = this;
+    const { pinning } = this;
     switch (effect.kind) {
       case "discard-all":
         this.apply(["reset-all"]);
         this.#forgetStatements();
-        ties.unpin(~(pins.seed | pins.load | pins.opaque | pins.session | pins.buffers));
+        pinning.unpin(~(pins.seed | pins.load | pins.opaque | pins.session | pins.buffers));
         return;
       case "deallocate-all":
-        ties.doubtIfPinned();
+        pinning.doubtIfPinned();
         this.#forgetStatements();
         return;
       case "discard-sequences":
-        ties.unpin(pins.sequence);
+        pinning.unpin(pins.sequence);
         return;
       default: {
         const changes = this.session.ensureTransaction().completed(effect, rolledBack);
@@ -366,7 +366,7 @@ export class Branch implements Waiter {
           this.apply(changes);
         }
         if (effect.kind === "set" && mayBeMisread(effect.name, effect.value, this.settings, this.reported)) {
-          ties.pin(pins.opaque);
+          pinning.pin(pins.opaque);
         }
       }
     }
@@ -382,8 +382,8 @@ export class Branch implements Waiter {
 
   #forgetStatements(): void {
     this.session.statements.keepOnly(undefined);
-    this.ties.verbatimNoMore();
-    this.ties.unpin(pins.prepared);
+    this.pinning.verbatimNoMore();
+    this.pinning.unpin(pins.prepared);
     this.#server?.statements.clear();
   }
 
@@ -414,7 +414,7 @@ export class Branch implements Waiter {
   }
 
   notNamed(): void {
-    this.ties.verbatimNoMore();
+    this.pinning.verbatimNoMore();
   }
 
   described(statement: Statement, shape: number): void {
@@ -433,14 +433,14 @@ export class Branch implements Waiter {
   }
 
   /** A server has shown, or written, everything up to there. */
-  hasSeen(lsn: bigint): void {
+  noteSeen(lsn: bigint): void {
     if (lsn > this.#seenLsn) {
       this.#seenLsn = lsn;
     }
   }
 
   /** False: a leader must answer once, and say how far it showed, before a follower may. */
-  positionKnown(known: boolean): void {
+  setPositionKnown(known: boolean): void {
     this.#positionKnown = known;
   }
 

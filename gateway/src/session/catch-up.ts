@@ -33,14 +33,14 @@ const notCurrent = wireError(
 /** `done` isn't called if the server is lost over it. */
 function waitFor(server: Connection, pool: Pool, lsn: bigint, done: (isThere: boolean) => void): void {
   // Only the extension's own function is called, because this runs with the client's rights.
-  const { hasExtension } = pool.known.surroundings;
+  const { hasExtension } = pool.known.traits;
   server.internal(hasExtension ? waitForLsnSql(lsn, pool.host.readWaitMs) : "", ({ error }) => {
     if (server.phase === "closed") {
       return;
     }
     const isThere = hasExtension && error === undefined;
     if (isThere) {
-      pool.target.hasApplied(lsn);
+      pool.target.noteApplied(lsn);
     }
     done(isThere);
   });

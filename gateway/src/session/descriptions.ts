@@ -37,7 +37,7 @@ export function asTold(
   const { told } = session.statements;
   const rows = told?.rows(statement);
   const types = told?.types(statement);
-  if ((rows === undefined && types === undefined) || session.branch.ties.verbatim) {
+  if ((rows === undefined && types === undefined) || session.branch.pinning.verbatim) {
     return statement;
   }
   const here = server.statements.has(statement);

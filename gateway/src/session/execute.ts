@@ -44,7 +44,7 @@ export function handleBind(session: Session, bytes: Buffer, message: FrontendMes
   if (mustDrain(session, server, name, statement)) {
     return blocked;
   }
-  if (statement === undefined && !session.branch.ties.verbatim) {
+  if (statement === undefined && !session.branch.pinning.verbatim) {
     if (next > end) {
       return incomplete;
     }
@@ -116,7 +116,7 @@ export function handleDescribe(session: Session, bytes: Buffer, message: Fronten
     if (mustDrain(session, server, name, statement)) {
       return blocked;
     }
-    if (statement === undefined && !session.branch.ties.verbatim) {
+    if (statement === undefined && !session.branch.pinning.verbatim) {
       return unknownStatement(session, server, bytes.utf8Slice(message.statementAt, message.statementEnd));
     }
     if (statement !== undefined && session.statements.told !== undefined) {
@@ -183,7 +183,7 @@ export function handleExecute(session: Session, bytes: Buffer, message: Frontend
 
 export function handleClose(session: Session, bytes: Buffer, message: FrontendMessage): Outcome {
   const { at, next } = message;
-  const { server, ties } = session.branch;
+  const { server, pinning } = session.branch;
   if (server?.skipping) {
     return done;
   }
@@ -203,8 +203,8 @@ export function handleClose(session: Session, bytes: Buffer, message: FrontendMe
     }
     const previous = session.statements.get(name);
     session.statements.set(name, undefined);
-    ties.notMade?.delete(name);
-    if (server !== undefined && !ties.verbatim) {
+    pinning.notMade?.delete(name);
+    if (server !== undefined && !pinning.verbatim) {
       const closed = previous === undefined ? undefined : name;
       server.ledger.push(owed.closeMade, undefined, undefined, closed, previous);
       return done;

@@ -28,7 +28,7 @@ export function dropUnfinished({ session }: Branch, server: Connection): boolean
 }
 
 export function leave(branch: Branch): void {
-  const { server, session, ties } = branch;
+  const { server, session, pinning } = branch;
   if (server === undefined) {
     return;
   }
@@ -41,15 +41,15 @@ export function leave(branch: Branch): void {
     server.rollBack(goOn);
     return;
   }
-  const unclean = !ties.none || ties.unsure || server.state.settingsChanged;
-  if ((ties.pins & forGood) !== 0 || server.state.leftForGood || (unclean && hasTempBuffers(server))) {
+  const unclean = !pinning.none || pinning.unsure || server.state.settingsChanged;
+  if ((pinning.pins & forGood) !== 0 || server.state.leftForGood || (unclean && hasTempBuffers(server))) {
     branch.takeServer();
     server.dismiss();
     session.host.clientGone(session);
     return;
   }
   if (unclean) {
-    ties.clear();
+    pinning.clear();
     server.clean(goOn);
     return;
   }

@@ -8,16 +8,16 @@ import type { Branch } from "./branch.ts";
 
 /** `done` isn't called if the server is lost over it. */
 export function look(branch: Branch, server: Connection, done: () => void): void {
-  const { pool, ties } = branch;
-  const { customNames, surroundings } = pool.known;
+  const { pool, pinning } = branch;
+  const { customNames, traits } = pool.known;
   const readFunctions = pool.known.readFunctionsNow(pool.host.nowMs());
-  server.internal(probeSql(customNames, readFunctions, surroundings.listsSettings), (result) => {
+  server.internal(probeSql(customNames, readFunctions, traits.listsSettings), (result) => {
     if (server.phase === "closed") {
       return;
     }
     server.state.takeChange();
     if (result.error !== undefined) {
-      ties.pin(pins.unknown);
+      pinning.pin(pins.unknown);
     } else {
       found(branch, server, readProbe(result.rows, pool.account.user));
     }
@@ -25,25 +25,25 @@ export function look(branch: Branch, server: Connection, done: () => void): void
   });
 }
 
-function found({ session, pool, ties }: Branch, server: Connection, result: ProbeResult): void {
+function found({ session, pool, pinning }: Branch, server: Connection, result: ProbeResult): void {
   const before = pool.known.customNames.size;
   for (const [, body] of result.functions) {
     pool.known.noteCustomNames(customNamesIn(body));
   }
   if (pool.known.customNames.size > before) {
-    ties.doubt(); // look again, with the new names
+    pinning.doubt(); // look again, with the new names
   }
-  ties.found(result);
-  if (ties.verbatim && (result.pins & pins.prepared) === 0) {
-    session.statements.keepOnly(ties.notMade);
-    ties.verbatimNoMore();
+  pinning.found(result);
+  if (pinning.verbatim && (result.pins & pins.prepared) === 0) {
+    session.statements.keepOnly(pinning.notMade);
+    pinning.verbatimNoMore();
     server.statements.clear();
   }
   const settings = settingsOf(result.settings);
   if (
     [...result.settings].some(([name, value]) => mayBeMisread(name, value, settings, server.state.reported))
   ) {
-    ties.pin(pins.opaque);
+    pinning.pin(pins.opaque);
   }
   server.state.found(settings, result.usedTemp);
   session.settings.found(settings);

@@ -6,7 +6,7 @@
 import { type WireError, wireError } from "@quorate/wire/errors.ts";
 import { nature } from "../facts/nature.ts";
 
-export type Fate =
+export type RequestState =
   /** Nothing of the request had been sent there. */
   | "untouched"
   /** The server has ended it before its commit. */
@@ -20,7 +20,7 @@ export type Fate =
 export type Loss = {
   /** The client has a part of a message: it would take whatever follows for the rest. */
   readonly torn: boolean;
-  readonly request: Fate;
+  readonly request: RequestState;
   /** Something of the session was only there, or the client has heard the server's last words. */
   readonly tied: boolean;
   /** As the server had last said. */

@@ -9,7 +9,7 @@ import { nature } from "../facts/nature.ts";
 import { terminated } from "./aim.ts";
 import type { Branch } from "./branch.ts";
 import { aborted, requestLost } from "./loss-errors.ts";
-import { type Fate, type Loss, type LossRow, lossRowOf } from "./loss-rows.ts";
+import { type RequestState, type Loss, type LossRow, lossRowOf } from "./loss-rows.ts";
 import { lost, skipping } from "./phase.ts";
 import { losesServerBefore, noteLoss, repeat, repeatable, repeatIfItStops } from "./repeats.ts";
 import type { Session } from "./session.ts";
@@ -34,7 +34,7 @@ export function serverLost(
   if (server === undefined || session.gone) {
     return;
   }
-  if (server.tenancy.endsHolder && lastError === undefined && !server.inMessage) {
+  if (server.usage.endsHolder && lastError === undefined && !server.inMessage) {
     session.fatal(terminated);
     return;
   }
@@ -52,14 +52,14 @@ export function serverLost(
       branch.acquire(pool);
       return;
     case "repeated if it stops":
-      session.request?.hasSeen(server.answers.seen);
+      session.request?.noteSeen(server.answers.seen);
       repeatIfItStops(branch, server);
       return;
     case "repeated":
-      session.request?.hasSeen(server.answers.seen);
+      session.request?.noteSeen(server.answers.seen);
       if (session.request?.redo !== "elsewhere") {
         noteLoss(branch, server.endpoint);
-        session.request?.hasRun(true);
+        session.request?.setMayHaveRun(true);
       }
       repeat(branch);
       return;
@@ -74,7 +74,7 @@ export function serverLost(
   }
 }
 
-function fateOf(branch: Branch, server: Connection): Fate {
+function fateOf(branch: Branch, server: Connection): RequestState {
   const { request, phase } = branch.session;
   if (phase.kind === "catching up" || request?.asksFirst === true) {
     return "untouched";
@@ -86,19 +86,19 @@ function fateOf(branch: Branch, server: Connection): Fate {
 }
 
 function lossOf(branch: Branch, server: Connection, told: boolean): Loss {
-  const { session, ties } = branch;
+  const { session, pinning } = branch;
   const { request, phase } = session;
   const worst = request?.nature ?? nature.reads;
   return {
     torn: server.inMessage,
     request: fateOf(branch, server),
-    tied: told || !ties.none || phase.kind === "looking",
+    tied: told || !pinning.none || phase.kind === "looking",
     transaction: server.status === txIdle ? "none" : "open",
     requests: server.ledger.countReady(),
     // A Sync that came while the server copied in was ignored: another has to come.
     unsynced: session.unsynced || server.ledger.copiesUnsynced,
     worst,
-    serversLost: request?.isSecondServer(server.tenancy.connectedAtMs, server.endpoint.term) === true ? 2 : 1,
+    serversLost: request?.isSecondServer(server.usage.connectedAtMs, server.endpoint.term) === true ? 2 : 1,
   };
 }
 

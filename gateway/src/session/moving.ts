@@ -57,7 +57,7 @@ export function rests(session: Session): boolean {
     return false;
   }
   branch.yieldServer();
-  const free = branch.server === undefined && branch.ties.none;
+  const free = branch.server === undefined && branch.pinning.none;
   if (!free || request !== undefined || transaction !== undefined) {
     return false;
   }
@@ -119,10 +119,10 @@ function packStatement(session: Session, name: string, statement: Statement): Mo
 export function unpack(session: Session, pool: Pool, moved: MovedClient): void {
   const { host } = pool;
   const settings = settingsOf(moved.settings);
-  session.hasProcessId(moved.processId);
+  session.setProcessId(moved.processId);
   session.settings.goOn(settings, reportedOf(moved.reported));
-  session.branch.hasSeen(moved.seenLsn);
-  session.branch.positionKnown(session.settings.level.kind !== "session"); // a leader answers here first
+  session.branch.noteSeen(moved.seenLsn);
+  session.branch.setPositionKnown(session.settings.level.kind !== "session"); // a leader answers here first
   session.activity.answered(host.nowMs() - moved.idleMs, false);
   pool.known.noteCustomNames([...settings.values.keys()].filter((name) => name.includes(".")));
   for (const { name, body, parseKey, seen, rows, types } of moved.statements) {

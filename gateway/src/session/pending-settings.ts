@@ -36,7 +36,7 @@ export class PendingSettings {
   #levels = [new Level()];
 
   /**
-   * A statement with an effect has completed. Gives the changes that have become the session's, if it ended a
+   * A statement with an effect has completed. Returns the changes that have become the session's, if it ended a
    * transaction; `rolledBack` is told by its tag (COMMIT of a failed transaction answers ROLLBACK).
    */
   completed(effect: Effect, rolledBack: boolean): readonly Change[] | undefined {

@@ -41,7 +41,7 @@ export function handleParse(session: Session, bytes: Buffer, parse: FrontendMess
   if (name !== "" && mustDrain(session, server, name)) {
     return blocked;
   }
-  const { pool, ties } = session.branch;
+  const { pool, pinning } = session.branch;
   const key = parseKeyOf(session);
   const before = name === "" ? session.statements.get("") : undefined;
   const { typeIds } = session.statements;
@@ -55,7 +55,7 @@ export function handleParse(session: Session, bytes: Buffer, parse: FrontendMess
   } else {
     statement = intern(session, bytes, textAt, next, key);
   }
-  if (statement.facts.sqlPrepare && !ties.verbatim && !admit(session.branch, server, statement.facts)) {
+  if (statement.facts.sqlPrepare && !pinning.verbatim && !admit(session.branch, server, statement.facts)) {
     statement.notParsed();
     return blocked;
   }
@@ -73,17 +73,17 @@ export function handleParse(session: Session, bytes: Buffer, parse: FrontendMess
   request.keep(server.status !== txIdle, bytes, at, next, end);
   request.parses(name);
   const previous = session.statements.get(name);
-  if (!ties.verbatim && server.statements.has(statement) && server.status !== txFailed) {
+  if (!pinning.verbatim && server.statements.has(statement) && server.status !== txFailed) {
     if (server.statements.outdated(statement, pool.host.statements.epoch)) {
       statement = pool.host.statements.renew(statement);
     }
-    if ((ties.pins & pins.temp) !== 0) {
+    if ((pinning.pins & pins.temp) !== 0) {
       server.statements.drop(statement); // a function may have made a temporary table that hides one of its tables
     } else {
       server.statements.dropIfOld(statement, pool.host.nowMs(), session.statements.definitions);
     }
   }
-  const isThere = !ties.verbatim || ties.notMade?.get(name) === previous;
+  const isThere = !pinning.verbatim || pinning.notMade?.get(name) === previous;
   if (name !== "" && previous !== undefined && isThere && request.redo !== "sending") {
     if (!server.statements.has(statement)) {
       // Postgres looks at the name last: other errors come first.
@@ -95,10 +95,10 @@ export function handleParse(session: Session, bytes: Buffer, parse: FrontendMess
     const shown = bytes.utf8Slice(parse.statementAt, parse.statementEnd);
     return fail(session, server, wireError("ERROR", "42P05", `prepared statement "${shown}" already exists`));
   }
-  if (ties.verbatim || (name === "" && statement.seen < 2)) {
+  if (pinning.verbatim || (name === "" && statement.seen < 2)) {
     server.ledger.push(owed.parse, undefined, statement, name, previous);
     if (name === "") {
-      server.statements.hasUnnamed(statement);
+      server.statements.setUnnamed(statement);
     }
     if (retyped === undefined) {
       server.link.send(bytes, at, next);
@@ -171,15 +171,15 @@ export function nameOnServer(
   statement: Statement,
   name: string,
 ): Buffer | undefined {
-  const { ties } = session.branch;
-  if (ties.verbatim) {
+  const { pinning } = session.branch;
+  if (pinning.verbatim) {
     if (name === "" && server.statements.unnamed !== statement) {
       // A query of our own has come in between, which drops it.
       const parse = message(fe.parse, "\0", statement.body);
       server.link.send(parse, 0, parse.length);
       server.ledger.push(owed.parseHidden, undefined, statement);
-      server.statements.hasUnnamed(statement);
-    } else if (ties.notMade?.get(name) === statement) {
+      server.statements.setUnnamed(statement);
+    } else if (pinning.notMade?.get(name) === statement) {
       // Perhaps it was made by an earlier try.
       const close = message(fe.close, Buffer.from(`S${name}\0`, "latin1"));
       const parse = Buffer.concat([close, parseAs(name, statement)]);

@@ -22,23 +22,23 @@ export function awaitsReady({ session }: Branch, { ledger, reader }: Connection,
 
 /** ReadyForQuery has come; true holds it back, the client will be told later. */
 export function beforeReady(branch: Branch, server: Connection, status: number): boolean {
-  const { session, ties, pool } = branch;
+  const { session, pinning, pool } = branch;
   const { request, settings } = session;
   if (server.reader) {
     needsAnotherTurn(branch);
   }
   if (request?.redo === "elsewhere") {
-    request.hasSeen(server.answers.seen);
+    request.noteSeen(server.answers.seen);
     return true;
   }
   const { kind } = settings.level;
   settings.followLevel(server.state.reported, pool.host.readWaitMs);
   if (settings.level.kind === "session") {
-    branch.hasSeen(server.state.shownLsn);
+    branch.noteSeen(server.state.shownLsn);
     if (kind !== "session") {
-      branch.positionKnown(false); // what it did before wasn't reported
+      branch.setPositionKnown(false); // what it did before wasn't reported
     } else if (!server.reader) {
-      branch.positionKnown(true);
+      branch.setPositionKnown(true);
     }
   }
   if (
@@ -53,17 +53,17 @@ export function beforeReady(branch: Branch, server: Connection, status: number):
   }
   // A client that is pinned for something that a check would find is checked when the SQL text says that it may be
   // over.
-  if (server.state.takeChange() && session.transaction?.doesOther && (ties.pins & probedPins) === 0) {
-    ties.doubt();
+  if (server.state.takeChange() && session.transaction?.doesOther && (pinning.pins & probedPins) === 0) {
+    pinning.doubt();
   }
   if (server.state.leftForGood) {
-    ties.pin(pins.replication);
+    pinning.pin(pins.replication);
   }
-  if (ties.unsure || !ties.none) {
+  if (pinning.unsure || !pinning.none) {
     tellOfLeftovers(session);
   }
-  if (server.tenancy.showsOwnDraws && isOfRest(session)) {
-    server.tenancy.disownDraws();
+  if (server.usage.showsOwnDraws && isOfRest(session)) {
+    server.usage.disownDraws();
   }
   transactionEnds(branch, server);
   if (request?.redo === "stale") {
@@ -169,7 +169,7 @@ function isFree({ session }: Branch, server: Connection): boolean {
 }
 
 function restOrLook(branch: Branch, server: Connection): void {
-  const { session, ties } = branch;
+  const { session, pinning } = branch;
   if (server.cancels.takeLate()) {
     server.internal("", () => {
       if (server.phase !== "closed") {
@@ -178,24 +178,24 @@ function restOrLook(branch: Branch, server: Connection): void {
     });
     return;
   }
-  if (ties.unsure) {
-    ties.sure();
+  if (pinning.unsure) {
+    pinning.sure();
     session.to(looking);
     look(branch, server, () => {
       session.to(open);
       goOnAfter(branch);
     });
-  } else if (ties.none && !server.cancels.pending) {
+  } else if (pinning.none && !server.cancels.pending) {
     branch.letGo();
-  } else if (ties.pins === pins.listen) {
+  } else if (pinning.pins === pins.listen) {
     session.host.listeners.rests(branch);
   }
 }
 
 /** A node that no longer leads has answered everything. If it still has session state, that is lost. */
 function leaveRetired(branch: Branch, server: Connection): void {
-  const { session, ties } = branch;
-  if (server.status !== txIdle || session.unsynced || !ties.none || ties.unsure) {
+  const { session, pinning } = branch;
+  if (server.status !== txIdle || session.unsynced || !pinning.none || pinning.unsure) {
     server.close("another node leads now");
   } else {
     branch.letGo();

@@ -24,14 +24,14 @@ const lookAgainMs = 20;
  * A request can be made again elsewhere if it surely left nothing behind: it began outside of a transaction, no
  * answer has come, and how it was cut short leaves no doubt about what it is made of.
  */
-export function repeatable({ session, ties }: Branch, server: Connection, cut: Cut): boolean {
+export function repeatable({ session, pinning }: Branch, server: Connection, cut: Cut): boolean {
   const { request } = session;
   return (
     request !== undefined &&
     mayRepeat(
       cut,
       request.nature,
-      request.isSecondServer(server.tenancy.connectedAtMs, server.endpoint.term),
+      request.isSecondServer(server.usage.connectedAtMs, server.endpoint.term),
       leftOf(server.lastWords),
     ) &&
     request.isKept &&
@@ -41,7 +41,7 @@ export function repeatable({ session, ties }: Branch, server: Connection, cut: C
     !request.unsynced &&
     server.ledger.mode !== "copying in" &&
     !session.input.inParts &&
-    ties.none &&
+    pinning.none &&
     !session.gone
   );
 }
@@ -92,13 +92,13 @@ export function takesCareOf(branch: Branch, server: Connection, trouble: Trouble
         return true;
       }
       // It is being stopped, or has crashed: what that means for the client is told when the connection is gone.
-      return /^57P0[125]$/.test(trouble.code) && branch.ties.none;
+      return /^57P0[125]$/.test(trouble.code) && branch.pinning.none;
   }
 }
 
 /** A stale statement: the statement is prepared again, and the whole request is repeated on the same server. */
 function isHealed(
-  { session, pool, ties }: Branch,
+  { session, pool, pinning }: Branch,
   server: Connection,
   request: Request,
   statement: Statement,
@@ -110,7 +110,7 @@ function isHealed(
     server.status === txIdle &&
     server.answers.none &&
     request.isKept &&
-    !ties.verbatim &&
+    !pinning.verbatim &&
     !request.unsynced &&
     request.nature !== nature.commits &&
     !session.input.inParts &&
@@ -156,7 +156,7 @@ export function sendAgain(
   }
   if (stopped === 0 && session.phase.keeps) {
     // Something has to happen on the server first, or it can't be used any more.
-    request.hasSeen(seen);
+    request.noteSeen(seen);
     request.wait(copy);
   } else {
     server.close("a request could not be repeated");
@@ -213,11 +213,11 @@ export function repeat(branch: Branch): void {
   branch.acquire(branch.pool);
 }
 
-function keepWaiting({ session, ties }: Branch): Buffer {
+function keepWaiting({ session, pinning }: Branch): Buffer {
   const request = session.ensureRequest();
   const copy = request.takeCopy();
   request.wait(copy);
-  ties.sure();
+  pinning.sure();
   session.to(waiting);
   return copy;
 }

@@ -238,7 +238,7 @@ export class Request {
     return this.#seen;
   }
 
-  hasSeen(seen: Seen): void {
+  noteSeen(seen: Seen): void {
     this.#seen = seen;
   }
 
@@ -257,7 +257,7 @@ export class Request {
     return this.#mayHaveRun;
   }
 
-  hasRun(possibly: boolean): void {
+  setMayHaveRun(possibly: boolean): void {
     this.#mayHaveRun = possibly;
   }
 

@@ -248,7 +248,7 @@ function handleQuery(session: Session, bytes: Buffer, message: FrontendMessage):
   const effects = facts.effects === null ? undefined : facts;
   server.ledger.push(owed.query, effects, undefined, undefined, undefined, fingerprint);
   session.statements.set("", undefined);
-  server.statements.hasUnnamed(undefined);
+  server.statements.setUnnamed(undefined);
   session.activity.count();
   sendBeginning(session, server, bytes, at, next, end);
   return done;

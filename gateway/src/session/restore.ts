@@ -74,7 +74,7 @@ export function restore(
       return;
     }
     if (result.error === undefined && status === txIdle) {
-      server.state.has(branch.settings);
+      server.state.setSettings(branch.settings);
     }
     if (branch.reported !== server.state.reported) {
       branch.tell(server.state.reported);

@@ -1,5 +1,5 @@
 /** The prepared statements that a client has named, and what it was told about them. */
-import type { Scale } from "../backend/scale.ts";
+import type { MemoryEstimate } from "../backend/scale.ts";
 import type { Statement } from "../backend/statements.ts";
 import type { TypeIds } from "./type-ids.ts";
 
@@ -84,10 +84,10 @@ export class SessionStatements {
     this.#told = undefined;
   }
 
-  weigh(scale: Scale): void {
-    scale.named(this.#named);
-    scale.statements([this.#unnamed]);
-    this.#told?.weigh(scale);
+  estimateMemory(estimate: MemoryEstimate): void {
+    estimate.named(this.#named);
+    estimate.statements([this.#unnamed]);
+    this.#told?.estimateMemory(estimate);
   }
 }
 
@@ -141,9 +141,9 @@ export class Told {
     this.forget(old);
   }
 
-  weigh(scale: Scale): void {
-    scale.statements(this.#rows?.keys());
-    scale.statements(this.#types?.keys());
+  estimateMemory(estimate: MemoryEstimate): void {
+    estimate.statements(this.#rows?.keys());
+    estimate.statements(this.#types?.keys());
   }
 }
 

@@ -2,7 +2,7 @@
 
 import { errorBytes, type WireError } from "@quorate/wire/errors.ts";
 import type { Pool } from "../backend/pool.ts";
-import type { Scale } from "../backend/scale.ts";
+import type { MemoryEstimate } from "../backend/scale.ts";
 import type { Reported, Settings } from "../backend/settings.ts";
 import { hasVanished } from "../transport/peer-watch.ts";
 import { deadLink, type Link, type LinkOwner } from "../transport/transport.ts";
@@ -74,7 +74,7 @@ export class Session implements LinkOwner {
     return this.#processId;
   }
 
-  hasProcessId(processId: number): void {
+  setProcessId(processId: number): void {
     this.#processId = processId;
   }
 
@@ -159,7 +159,7 @@ export class Session implements LinkOwner {
   }
 
   /** None while it moves; the same connection again if it could not go. */
-  has(link: Link): void {
+  setLink(link: Link): void {
     this.#link = link;
   }
 
@@ -190,11 +190,11 @@ export class Session implements LinkOwner {
     }
   }
 
-  weigh(scale: Scale): void {
-    scale.add(this.#link.queued);
-    scale.add(2 * this.branch.settings.key.length);
-    this.input.weigh(scale);
-    this.statements.weigh(scale);
-    this.#transaction?.weigh(scale);
+  estimateMemory(estimate: MemoryEstimate): void {
+    estimate.add(this.#link.queued);
+    estimate.add(2 * this.branch.settings.key.length);
+    this.input.estimateMemory(estimate);
+    this.statements.estimateMemory(estimate);
+    this.#transaction?.estimateMemory(estimate);
   }
 }

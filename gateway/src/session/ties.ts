@@ -3,7 +3,7 @@ import type { ProbeResult } from "../backend/probe.ts";
 import type { Statement } from "../backend/statements.ts";
 import { pins, probedPins } from "../facts/statement-facts.ts";
 
-export class Ties {
+export class Pinning {
   #pins = 0;
   #identity = "";
   #unsure = false;

@@ -48,8 +48,8 @@ function mayCut({ session }: Branch, { ledger, status }: Connection): boolean {
   return isInBlock ? worst !== nature.commits && ledger.countReady() <= 1 : worst === nature.reads;
 }
 
-function errorOf(limit: keyof ResultLimits, most: number): WireError {
-  const text = limit === "resultRows" ? `has more than ${most} rows` : `is larger than ${most} bytes`;
+function errorOf(limit: keyof ResultLimits, max: number): WireError {
+  const text = limit === "resultRows" ? `has more than ${max} rows` : `is larger than ${max} bytes`;
   return wireError("ERROR", "53400", `canceling statement: its result ${text}`, {
     hint: `Ask for less (WHERE, LIMIT), or raise limits.${limit} of the gateway, for all clients or in overrides for this user or database.`,
   });

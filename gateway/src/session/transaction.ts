@@ -1,5 +1,5 @@
 /** What is known of a client's transaction: from its first statement to the ReadyForQuery outside of it. */
-import type { Scale } from "../backend/scale.ts";
+import type { MemoryEstimate } from "../backend/scale.ts";
 import type { Change } from "../backend/settings.ts";
 import type { Statement } from "../backend/statements.ts";
 import type { Effect, StatementFacts } from "../facts/statement-facts.ts";
@@ -81,7 +81,7 @@ export class Transaction {
 
   // --- settings: they are the session's when it commits
 
-  /** A statement with an effect has completed. Gives changes that have become the session's. */
+  /** A statement with an effect has completed. Returns changes that have become the session's. */
   completed(effect: Effect, rolledBack: boolean): readonly Change[] | undefined {
     if (this.#pending === undefined) {
       if (effect.kind !== "set" && effect.kind !== "reset-all") {
@@ -116,11 +116,11 @@ export class Transaction {
     return changes;
   }
 
-  weigh(scale: Scale): void {
-    scale.named(this.#portals);
-    scale.statements([this.#unnamedPortal]);
+  estimateMemory(estimate: MemoryEstimate): void {
+    estimate.named(this.#portals);
+    estimate.statements([this.#unnamedPortal]);
     for (const change of this.changes) {
-      scale.add(change === "reset-all" ? 0 : change.name.length + (change.value?.length ?? 0), 1);
+      estimate.add(change === "reset-all" ? 0 : change.name.length + (change.value?.length ?? 0), 1);
     }
   }
 }

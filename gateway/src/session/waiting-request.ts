@@ -31,7 +31,7 @@ export function repeatWaiting(branch: Branch): boolean {
   } else if (request.mayHaveRun) {
     findWriter(branch, server, copy, (writer) => {
       if (writer === undefined) {
-        request.hasRun(false);
+        request.setMayHaveRun(false);
         branch.goOn();
         return;
       }

@@ -29,7 +29,7 @@ export type MovedWhole = Omit<MovedShardedClient, "prepared"> & {
 };
 
 /** A sharded session, as far as it moves. */
-export type Traveller = LinkOwner &
+export type MovableSession = LinkOwner &
   WholeSession & {
     readonly context: Context;
     /** As at its login. */
@@ -38,19 +38,19 @@ export type Traveller = LinkOwner &
   };
 
 /** Its next message waits until it has gone, or stays. */
-type Ticket = {
+type Departure = {
   readonly over: PromiseWithResolvers<void>;
   state: "settling" | "ready" | "under way";
   tries: number;
 };
-type Leaving = { readonly session: Traveller; readonly fd: number; readonly moved: MovedWhole };
+type Leaving = { readonly session: MovableSession; readonly fd: number; readonly moved: MovedWhole };
 
 /** During a PAUSE the next process could not ask for the map. */
 function isFree({
   rests: isAtRest,
   spec,
   context: { client, shardSessions, portals, pool },
-}: Traveller): boolean {
+}: MovableSession): boolean {
   const isLoose = ({ session }: (typeof shardSessions.all)[number]): boolean =>
     session.phase.kind === "looking" || rests(session);
   return (
@@ -67,8 +67,8 @@ export class ShardedDepartures {
   readonly #clients: Clients;
   readonly #pass: Pass;
   readonly #relays: Relays;
-  readonly #tickets = new Map<Traveller, Ticket>();
-  readonly #staying = new WeakSet<Traveller>();
+  readonly #departures = new Map<MovableSession, Departure>();
+  readonly #staying = new WeakSet<MovableSession>();
   #over = false;
 
   /** `clients`: of home. */
@@ -79,23 +79,23 @@ export class ShardedDepartures {
   }
 
   /** Ends when the session has gone, or may go on here. Undefined: it can't go now. */
-  offer(session: Traveller): Promise<void> | undefined {
-    const known = this.#tickets.get(session);
+  offer(session: MovableSession): Promise<void> | undefined {
+    const known = this.#departures.get(session);
     if (known !== undefined || this.#over || this.#staying.has(session) || !isFree(session)) {
       return known?.over.promise;
     }
-    const ticket: Ticket = { over: Promise.withResolvers(), state: "settling", tries: 0 };
-    this.#tickets.set(session, ticket);
+    const departure: Departure = { over: Promise.withResolvers(), state: "settling", tries: 0 };
+    this.#departures.set(session, departure);
     session.context.shardSessions.settle().then(
       () => {
-        ticket.state = "ready";
+        departure.state = "ready";
       },
       () => this.#stay(session),
     );
-    return ticket.over.promise;
+    return departure.over.promise;
   }
 
-  /** Gives how many have gone. */
+  /** Returns how many have gone. */
   async send(): Promise<number> {
     const { workerId, transport } = this.#clients.shared.options;
     const leaving: Leaving[] = [];
@@ -116,8 +116,8 @@ export class ShardedDepartures {
 
   #collect(leaving: Leaving[]): void {
     let bytes = 0;
-    for (const [session, ticket] of this.#tickets) {
-      if (ticket.state !== "ready" || leaving.length === maxAtOnce || bytes > maxBytesAtOnce) {
+    for (const [session, departure] of this.#departures) {
+      if (departure.state !== "ready" || leaving.length === maxAtOnce || bytes > maxBytesAtOnce) {
         continue;
       }
       if (this.#over || !isFree(session)) {
@@ -129,29 +129,29 @@ export class ShardedDepartures {
       const { peer } = link;
       const fd = hasTls(link) ? this.#relays.detach(link) : link.detach();
       if (fd !== undefined) {
-        ticket.state = "under way";
-        client.has(deadLink);
+        departure.state = "under way";
+        client.setLink(deadLink);
         const moved = packUp(session, this.#clients, peer);
         leaving.push({ session, fd, moved });
         bytes += moved.prepared.reduce((sum, { text }) => sum + text.length, moved.kept.length);
-      } else if (++ticket.tries > maxTries) {
+      } else if (++departure.tries > maxTries) {
         this.#stay(session);
       }
     }
     for (const { link, phase } of this.#clients.values()) {
       if (link.whole !== undefined && phase.kind !== "greeting") {
-        void this.offer(link.whole as Traveller);
+        void this.offer(link.whole as MovableSession);
       }
     }
   }
 
-  #goOn(session: Traveller): void {
+  #goOn(session: MovableSession): void {
     this.#clients.shared.options.transport.began();
-    this.#tickets.get(session)?.over.resolve();
-    this.#tickets.delete(session);
+    this.#departures.get(session)?.over.resolve();
+    this.#departures.delete(session);
   }
 
-  #stay(session: Traveller): void {
+  #stay(session: MovableSession): void {
     this.#staying.add(session);
     this.#goOn(session);
   }
@@ -166,7 +166,7 @@ export class ShardedDepartures {
       !taken &&
       this.#clients.shared.options.transport.adopt(fd, (link) => {
         link.speaksFor(moved.peer);
-        client.has(link);
+        client.setLink(link);
         return session;
       });
     if (!stays) {
@@ -178,13 +178,13 @@ export class ShardedDepartures {
   /** Nobody leaves any more. */
   end(): void {
     this.#over = true;
-    for (const session of this.#tickets.keys()) {
+    for (const session of this.#departures.keys()) {
       this.#goOn(session);
     }
   }
 }
 
-function packUp({ context, spec, told }: Traveller, clients: Clients, peer: string): MovedWhole {
+function packUp({ context, spec, told }: MovableSession, clients: Clients, peer: string): MovedWhole {
   const { client, shardSessions, names, pool, prepared } = context;
   const { database, user, keys, identity } = pool.account;
   const { session: home } =

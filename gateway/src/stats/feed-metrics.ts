@@ -18,7 +18,7 @@ export class FeedTally {
     this.#counts[what] += more;
   }
 
-  /** Gives what ends that. */
+  /** Returns the function that ends it. */
   watch(stream: () => FeedState): () => void {
     this.#streams.add(stream);
     return () => void this.#streams.delete(stream);

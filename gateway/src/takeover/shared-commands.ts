@@ -31,12 +31,12 @@ export class SharedCommands {
     }
   }
 
-  hasOlder(channel: Channel): void {
+  setOlder(channel: Channel): void {
     this.#older = channel;
     this.#connect();
   }
 
-  hasNewer(channel: Channel): void {
+  setNewer(channel: Channel): void {
     this.#newer = channel;
   }
 

@@ -18,7 +18,7 @@ import type { Address } from "./reach-leader.ts";
 import { SharedCommands } from "./shared-commands.ts";
 
 /** What the takeover socket needs of the gateway behind it. */
-export type House = {
+export type TakeoverHost = {
   readonly ports: readonly OpenPort[];
   readonly metricsPort: number | undefined;
   readonly leader: Address | undefined;
@@ -146,38 +146,38 @@ export class TakeoverSocket {
   }
 
   /** The gateway works: it takes over from the process before, and waits for the one after. */
-  async serve(house: House): Promise<void> {
+  async serve(gateway: TakeoverHost): Promise<void> {
     if (this.#before !== undefined) {
-      await this.#succeed(this.#before, house);
+      await this.#succeed(this.#before, gateway);
     }
-    this.#server = net.createServer((socket) => this.#greet(socket, house));
+    this.#server = net.createServer((socket) => this.#greet(socket, gateway));
     this.#server.on("error", (error) => this.#log.warn({ error }, "no successor can come"));
     this.#server.listen({ fd: this.#fd });
     this.#server.unref();
   }
 
-  async #succeed({ socket, side, pid }: Before, house: House): Promise<void> {
+  async #succeed({ socket, side, pid }: Before, gateway: TakeoverHost): Promise<void> {
     const older = new Channel(new net.Socket({ fd: socket }), async (question) => {
       if (question.kind === "cancel") {
-        return this.#cancel(question.key, house, this.#newer);
+        return this.#cancel(question.key, gateway, this.#newer);
       }
       if (question.kind === "orders") {
-        house.obey(question.orders);
-        this.commands.repeat(house.command);
+        gateway.obey(question.orders);
+        this.commands.repeat(gateway.command);
         return true;
       }
       if (question.kind === "command") {
-        return this.commands.passOn(question.words, older, house.command);
+        return this.commands.passOn(question.words, older, gateway.command);
       }
       if (question.kind === "adopt") {
         const { worker, clients, tenant } = question;
         const fds = this.#descriptors.take(side, 0)?.fds ?? [];
-        return house.adopt({ worker, fds, clients, tenant });
+        return gateway.adopt({ worker, fds, clients, tenant });
       }
       return undefined;
     });
     this.#older = older;
-    this.commands.hasOlder(older);
+    this.commands.setOlder(older);
     void older.closed.then(() => {
       this.#older = undefined;
       closeSync(side);
@@ -190,26 +190,26 @@ export class TakeoverSocket {
   }
 
   /** Another process has connected. It gets copies: we go on until it says that it serves. */
-  #greet(socket: net.Socket, house: House): void {
+  #greet(socket: net.Socket, gateway: TakeoverHost): void {
     if (this.#newer !== undefined) {
       socket.destroy();
       return;
     }
     const [side, other] = this.#descriptors.pair();
-    const ports = house.ports.map(({ fd: _, ...port }) => port);
-    const { leader } = house;
+    const ports = gateway.ports.map(({ fd: _, ...port }) => port);
+    const { leader } = gateway;
     const greeting: Greeting = {
       pid: process.pid,
       generation: this.generation,
       ports,
-      orders: house.orders,
-      metricsPort: house.metricsPort ?? 0,
+      orders: gateway.orders,
+      metricsPort: gateway.metricsPort ?? 0,
       leader: leader && { host: leader.host, port: leader.port },
     };
-    const fds = [other, this.#fd, ...house.ports.map(({ fd }) => fd)];
+    const fds = [other, this.#fd, ...gateway.ports.map(({ fd }) => fd)];
     const greeted = this.#descriptors.pass(descriptorOf(socket), serialize(greeting), fds);
     closeSync(other);
-    const newer = new Channel(socket, (question) => this.#hear(question, newer, side, house));
+    const newer = new Channel(socket, (question) => this.#hear(question, newer, side, gateway));
     this.#newer = newer;
     void newer.closed.then(() => {
       closeSync(side);
@@ -222,15 +222,15 @@ export class TakeoverSocket {
     }
   }
 
-  async #hear(question: Question, from: Channel, side: number, house: House): Promise<unknown> {
+  async #hear(question: Question, from: Channel, side: number, gateway: TakeoverHost): Promise<unknown> {
     if (question.kind === "cancel") {
-      return this.#cancel(question.key, house, this.#older);
+      return this.#cancel(question.key, gateway, this.#older);
     }
     if (question.kind === "command") {
-      return this.commands.passOn(question.words, from, house.command);
+      return this.commands.passOn(question.words, from, gateway.command);
     }
     if (question.kind === "stop") {
-      house.stop();
+      gateway.stop();
       return true;
     }
     if (question.kind !== "serve") {
@@ -244,10 +244,10 @@ export class TakeoverSocket {
       return undefined;
     }
     this.#server?.close();
-    void from.ask({ kind: "orders", orders: house.orders }); // before it hears that it may go on
-    this.commands.hasNewer(from);
+    void from.ask({ kind: "orders", orders: gateway.orders }); // before it hears that it may go on
+    this.commands.setNewer(from);
     const { version } = question;
-    house.handOver(async (parcel) =>
+    gateway.handOver(async (parcel) =>
       version === movingVersion ? this.#pass(parcel, from, side) : parcel.fds.map(() => false),
     );
     return true;
@@ -265,8 +265,8 @@ export class TakeoverSocket {
   }
 
   /** Here, and on in the same direction. */
-  async #cancel(key: Uint8Array, house: House, onward: Channel | undefined): Promise<true> {
-    await Promise.all([house.cancel(key), onward?.ask({ kind: "cancel", key })]);
+  async #cancel(key: Uint8Array, gateway: TakeoverHost, onward: Channel | undefined): Promise<true> {
+    await Promise.all([gateway.cancel(key), onward?.ask({ kind: "cancel", key })]);
     return true;
   }
 

@@ -13,7 +13,7 @@ import type { ConnectOptions, LinkOwner, PeerCertificate } from "./transport.ts"
 export interface Dialer {
   /** `address` is numeric, or the path of a socket. The link is told when it is connected. */
   dial(link: NativeLink, address: string, port: number): number;
-  /** Gives the link a descriptor that is connected already. */
+  /** Returns the link a descriptor that is connected already. */
   attach(link: NativeLink, fd: number): number;
   beginTls(link: NativeLink, serverName: string | undefined): boolean;
   turn(action: () => void): void;

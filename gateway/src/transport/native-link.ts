@@ -64,7 +64,7 @@ export class NativeLink implements ServerSideLink {
     this.#secure = secure;
   }
 
-  has(id: number): void {
+  setId(id: number): void {
     this.#id = id;
   }
 

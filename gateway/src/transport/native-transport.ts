@@ -343,7 +343,7 @@ export class NativeTransport implements Transport {
     this.serverConnections.add(this.uring ? "io_uring" : "epoll", route);
     const take = (link: NativeLink, id: number): number => {
       if (id >= 0) {
-        link.has(id);
+        link.setId(id);
         this.#links.add(id, link);
       }
       return id;
@@ -391,7 +391,7 @@ export class NativeTransport implements Transport {
     return this.#addon.tls(id, number, already ?? noBytes) === 1;
   }
 
-  /** Gives the connection to Node's own sockets. */
+  /** Returns the connection to Node's own sockets. */
   toNet(link: NativeLink): NetLink | undefined {
     const fd = this.release(link.id);
     if (fd === undefined) {

@@ -7,7 +7,7 @@ import type { Orders } from "../cluster/orders.ts";
 import type { Parcel, Pass } from "../cluster/departures.ts";
 import type { Answered } from "../stats/table.ts";
 
-export type Body = {
+export type Workers = {
   /** If that depends on something else than a leader. */
   serves?(): boolean;
   readonly port: number;

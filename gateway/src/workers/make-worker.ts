@@ -2,7 +2,7 @@
 
 import type { Logger } from "@quorate/common";
 import type { Answered } from "../stats/table.ts";
-import type { RoomOptions } from "../budget/room.ts";
+import type { BudgetOptions } from "../budget/room.ts";
 import type { ShardOptions, WorkerOptions } from "../cluster/shared.ts";
 import type { Config } from "../config/config.ts";
 import { type ConfigFiles, serverTlsOf, tlsOf } from "../config/config-files.ts";
@@ -16,7 +16,7 @@ import { NetTransport } from "../transport/net-transport.ts";
 import type { Transport } from "../transport/transport.ts";
 import { Worker } from "./worker.ts";
 
-export type WorkerParts = RoomOptions & {
+export type WorkerParts = BudgetOptions & {
   readonly config: Config;
   readonly divert?: WorkerOptions["divert"];
   readonly files: ConfigFiles;

@@ -22,7 +22,7 @@ import { askLeaderOrFollowers, type Told } from "./ask-followers.ts";
 import type { Worker } from "./worker.ts";
 
 /** So many clients there may be. */
-type Limit = { readonly of: Counted; readonly most: number };
+type Limit = { readonly of: Counted; readonly max: number };
 
 /** What decides about logins, with the knowledge of one server. */
 type Checks = {
@@ -33,7 +33,7 @@ type Checks = {
 
 const consoleCheckMs = 2_000;
 
-export class Reception implements LoginHost {
+export class Acceptor implements LoginHost {
   readonly startups = new Startups(false);
   readonly readOnlyStartups = new Startups(true);
   readonly companyLogins: CompanyLogins;
@@ -114,9 +114,9 @@ export class Reception implements LoginHost {
   /** No more are logging in than may be logged in. Who has taken longest has to go: clients are quick, strangers may not be. */
   #makeRoom(): void {
     const { limits, workers } = this.#worker.config;
-    const most = Math.min(limits.clients, this.#descriptors / workers);
+    const max = Math.min(limits.clients, this.#descriptors / workers);
     for (const login of this.#logins) {
-      if (this.#logins.size < most) {
+      if (this.#logins.size < max) {
         return;
       }
       login.timeOut();
@@ -251,7 +251,7 @@ export class Reception implements LoginHost {
       const text = `role "${user}" is the cluster's own: it may not log in through the gateway`;
       return wireError("FATAL", "28000", text);
     }
-    const full = this.#limits(request).find(({ of, most }) => options.counters.total(of) >= most);
+    const full = this.#limits(request).find(({ of, max }) => options.counters.total(of) >= max);
     return full && this.#tooMany(full, request);
   }
 
@@ -263,7 +263,7 @@ export class Reception implements LoginHost {
     const { counters } = this.#worker.options;
     const taken: Counted[] = [];
     for (const limit of this.#limits(request)) {
-      if (!counters.reserve(limit.of, counters.own(limit.of), limit.most)) {
+      if (!counters.reserve(limit.of, counters.own(limit.of), limit.max)) {
         for (const each of taken) {
           counters.set(each, counters.own(each) - 1);
         }
@@ -281,20 +281,20 @@ export class Reception implements LoginHost {
       return [];
     }
     const { clients, clientsOf } = limitsFor(config, database, user);
-    const all: Limit = { of: "clients", most: config.limits.clients };
-    return clientsOf < 0 ? [all] : [all, { of: clientsOf, most: clients }];
+    const all: Limit = { of: "clients", max: config.limits.clients };
+    return clientsOf < 0 ? [all] : [all, { of: clientsOf, max: clients }];
   }
 
-  #tooMany({ of, most }: Limit, { user, database }: Startup): WireError {
+  #tooMany({ of, max }: Limit, { user, database }: Startup): WireError {
     if (typeof of !== "number") {
-      return wireError("FATAL", "53300", `the gateway already has ${most} clients`, {
+      return wireError("FATAL", "53300", `the gateway already has ${max} clients`, {
         hint: "Raise limits.clients, or connect to another gateway.",
       });
     }
     const { database: ofDatabase, user: ofUser } = this.#worker.config.overrides[of] ?? {};
     const whose = ofUser === undefined ? `database "${database}"` : `user "${user}"`;
     const where = ofUser === undefined || ofDatabase === undefined ? "" : ` in database "${database}"`;
-    return wireError("FATAL", "53300", `${whose} already has ${most} clients${where}`, {
+    return wireError("FATAL", "53300", `${whose} already has ${max} clients${where}`, {
       hint: "Raise clients in the gateway's overrides for this user or database.",
     });
   }
@@ -350,8 +350,8 @@ export class Reception implements LoginHost {
 /** As many descriptors as the process may have, with all its workers. */
 export function maxDescriptors(): number {
   try {
-    const [, most] = /^Max open files +(\d+)/m.exec(readFileSync("/proc/self/limits", "utf8")) ?? [];
-    return Number(most ?? Number.POSITIVE_INFINITY);
+    const [, max] = /^Max open files +(\d+)/m.exec(readFileSync("/proc/self/limits", "utf8")) ?? [];
+    return Number(max ?? Number.POSITIVE_INFINITY);
   } catch {
     return Number.POSITIVE_INFINITY; // not Linux
   }

@@ -15,7 +15,7 @@ import type { OpenPort } from "../transport/ports.ts";
 import { Relays } from "../transport/relays.ts";
 import type { Listener } from "../transport/transport.ts";
 import { reachOld } from "./reach-old.ts";
-import { Reception } from "./reception.ts";
+import { Acceptor } from "./reception.ts";
 
 const sweepEveryMs = 250;
 const stopping = "the gateway is shutting down";
@@ -31,7 +31,7 @@ export class Worker {
   readonly shared: Shared;
   readonly pools: Pools;
   readonly clients: Clients;
-  readonly reception: Reception;
+  readonly acceptor: Acceptor;
   #shards: Shards | undefined;
   #otherShards: readonly ShardOptions[];
   readonly #relays: Relays;
@@ -49,7 +49,7 @@ export class Worker {
     this.clients = new Clients(this.shared, this.pools);
     this.#otherShards = options.shards;
     this.#shards = servesShards(options.config) ? new Shards(this, openFeeds) : undefined;
-    this.reception = new Reception(this);
+    this.acceptor = new Acceptor(this);
     this.#relays = new Relays(options.transport);
     this.#unsubscribe = options.leaders.subscribe((view) => {
       options.transport.turn(() => {
@@ -135,7 +135,7 @@ export class Worker {
     const { host } = listen;
     const server = await this.options.transport.listen(
       { host, port, backlog: 4096, fd, ...(workers > 1 ? { reusePort: true } : {}) },
-      (link) => this.reception.accept(link, readOnly),
+      (link) => this.acceptor.accept(link, readOnly),
     );
     this.#listeners.push(server);
     const named = (readOnly ? listen.readPort : listen.port) ?? port;
@@ -159,7 +159,7 @@ export class Worker {
     }
     this.pools.reconfigure(config);
     this.shards?.reconfigure(config);
-    this.reception.reconfigure();
+    this.acceptor.reconfigure();
   }
 
   #beginSweeps(): void {
@@ -174,7 +174,7 @@ export class Worker {
       return;
     }
     this.pools.sweep();
-    this.reception.sweep();
+    this.acceptor.sweep();
     this.clients.sweep();
     this.shards?.sweep();
   }
@@ -222,7 +222,7 @@ export class Worker {
     }
     const clients = sessions.slice(0, maxLogged).map(({ link, branch }) => {
       const { database, user } = branch.pool.account;
-      return { peer: link.peer, database, user, pinned: branch.own || !branch.ties.none };
+      return { peer: link.peer, database, user, pinned: branch.own || !branch.pinning.none };
     });
     this.options.log.warn(
       { count, replicating, clients },
@@ -232,7 +232,7 @@ export class Worker {
 
   /** After `handOver`: ends when the last client with TLS has left. */
   async relay(): Promise<void> {
-    this.options.transport.turn(() => this.reception.close("another gateway process has taken over"));
+    this.options.transport.turn(() => this.acceptor.close("another gateway process has taken over"));
     if (this.#relays.size > 0) {
       this.options.log.info({ clients: this.#relays.size }, "this process stays to relay clients with TLS");
     }
@@ -243,7 +243,7 @@ export class Worker {
   }
 
   get #busy(): boolean {
-    return this.clients.size + this.clients.tunnels.size + this.reception.size > 0;
+    return this.clients.size + this.clients.tunnels.size + this.acceptor.size > 0;
   }
 
   /** No new clients; those that are here may finish their transactions. A relay sees none, so it gets the whole time. */

@@ -43,7 +43,7 @@ export function scatter(gateway: TestGateway, random: Random): void {
   for (const pool of gateway.worker.pools.values()) {
     const idle = pool.idle as Connection[]; // nobody but a test changes the order
     for (const server of idle) {
-      server.tenancy.forgetLast();
+      server.usage.forgetLast();
     }
     for (let at = idle.length - 1; at > 0; at--) {
       const other = random.below(at + 1);

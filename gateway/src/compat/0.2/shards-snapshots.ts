@@ -3,7 +3,7 @@ export { heardClock, nextStamp } from "../../shards/connections/clock.ts";
 export {
   allOf,
   holdSnapshot,
-  mostTries,
+  maxTries as mostTries,
   shareSnapshot,
   tooLate,
 } from "../../shards/transactions/snapshots.ts";

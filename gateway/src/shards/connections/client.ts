@@ -43,7 +43,7 @@ export class Client {
   }
 
   /** None while it moves; the same connection again if it could not go. */
-  has(link: Link): void {
+  setLink(link: Link): void {
     this.#link = link;
   }
 

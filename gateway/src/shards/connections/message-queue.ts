@@ -33,7 +33,7 @@ export class MessageQueue {
     }
   }
 
-  /** Gives where it has stopped. */
+  /** Returns the offset of the first byte that it has not taken. */
   #fill(room: Buffer, bytes: Uint8Array, start: number, end: number): number {
     const stop = Math.min(end, start + room.length - this.#size);
     room.set(bytes.subarray(start, stop), this.#size);

@@ -55,7 +55,7 @@ type Options = {
 /** Takes the answer to a request as it comes, without copies or promises. */
 export interface Taker {
   readonly firm: boolean;
-  /** Takes the whole messages at the start of the range that it knows. Gives where it has stopped. */
+  /** Takes the whole messages at the start of the range that it knows. Returns the offset of the first byte that it has not taken. */
   skim(bytes: Buffer, start: number, end: number): number;
   /** A message that it has left. */
   hear(message: Buffer): void;
@@ -154,7 +154,7 @@ export class ShardSession implements Link {
   }
 
   /** A BEGIN in front of its request has been answered. */
-  hasBegun(): void {
+  noteBegun(): void {
     this.#status = txOpen;
   }
 

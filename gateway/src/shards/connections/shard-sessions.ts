@@ -26,7 +26,7 @@ export const isGuard = (name: string): boolean =>
 /** A server keeps these in its own way: they are asked for, and set by statements. */
 const isIdentity = (name: string): boolean => name === "role" || name === "session_authorization";
 
-const hasRole = ({ session }: ShardSession): boolean => (session.branch.ties.pins & pins.role) !== 0;
+const hasRole = ({ session }: ShardSession): boolean => (session.branch.pinning.pins & pins.role) !== 0;
 
 const heldLookMs = 20;
 
@@ -133,7 +133,7 @@ export class ShardSessions {
       this.#last = shardSession;
     }
     // A number that clients were told names this client's shard sessions, and never another client's.
-    shardSession.session.hasProcessId(this.#last.session.processId);
+    shardSession.session.setProcessId(this.#last.session.processId);
     return shardSession;
   }
 
@@ -184,7 +184,7 @@ export class ShardSessions {
     return (
       phase.kind === "open" &&
       settings.now === this.#known.get(shardSession)?.settings &&
-      (branch.ties.pins & (pins.role | pins.temp)) === 0
+      (branch.pinning.pins & (pins.role | pins.temp)) === 0
     );
   }
 
@@ -363,7 +363,7 @@ async function give(shardSession: ShardSession, now: Settings, startup: Settings
       shardSession.turn(() =>
         server.internal(sql, ({ error }) => {
           shardSession.wake();
-          return error === undefined ? resolve(server.state.has(now)) : reject(failure(error));
+          return error === undefined ? resolve(server.state.setSettings(now)) : reject(failure(error));
         }),
       ),
     );

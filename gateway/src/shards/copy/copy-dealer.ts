@@ -157,7 +157,7 @@ export class CopyDealer {
   }
 
   /**
-   * `data`: all of one COPY, which `next` follows. Gives the shard of each row, or nothing if the data has an error, which
+   * `data`: all of one COPY, which `next` follows. Returns the shard of each row, or nothing if the data has an error, which
    * another dealer will then report.
    */
   async shardsOfRows(data: Uint8Array, next: (linesBefore: number) => RowSplitter): Promise<ShardName[]> {

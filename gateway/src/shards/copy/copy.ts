@@ -201,7 +201,7 @@ export function isOutOfPlace(client: Client, [type = 0]: Buffer): boolean {
   return true;
 }
 
-/** Gives CopyDone or CopyFail, or what is wrong with the data. Undefined: a shard has failed. */
+/** Returns CopyDone or CopyFail, or what is wrong with the data. Undefined: a shard has failed. */
 async function pump(
   reply: Reply,
   streams: readonly Stream[],

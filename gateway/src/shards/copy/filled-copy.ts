@@ -83,7 +83,7 @@ const allAt = (shard: ShardName): NonNullable<Filled["key"]> => ({
   field: 0,
 });
 
-/** One COPY on each shard. Gives the answers that count. */
+/** One COPY on each shard. Returns the answers that count. */
 async function load(
   reply: Reply,
   dealer: CopyDealer,

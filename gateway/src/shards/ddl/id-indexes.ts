@@ -53,7 +53,7 @@ async function noteIndex(reply: Reply, routed: Routed): Promise<void> {
   }
 }
 
-/** Before a concurrent drop, after which two rows may have one value. Gives the guards for the steps. */
+/** Before a concurrent drop, after which two rows may have one value. Returns the guards for the steps. */
 async function retireIndex(reply: Reply, routed: Routed): Promise<Routed["guards"]> {
   const { objects = [], behavior } = as(reply.work.statement.node, "DropStmt") ?? {};
   const names = as(objects[0], "List")?.items?.map((each) => as(each, "String")?.sval);

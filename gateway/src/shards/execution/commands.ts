@@ -109,7 +109,7 @@ export function warnWithoutBlock(reply: Reply): void {
   }
 }
 
-/** Gives the tag. */
+/** Returns the tag. */
 async function runControl(context: Context, control: TransactionStmt, sql: string): Promise<string> {
   const { transactions } = context;
   const transaction = transactions.current;
@@ -345,7 +345,7 @@ async function runOnEach(reply: Reply, shards: readonly ShardName[]): Promise<En
 /** Those that have a server connection, or listen without one: the others have nothing of the session. */
 const holders = ({ shardSessions }: Pick<Context, "shardSessions">): ShardName[] =>
   shardSessions.all
-    .filter(({ session: { branch } }) => branch.server !== undefined || !branch.ties.none)
+    .filter(({ session: { branch } }) => branch.server !== undefined || !branch.pinning.none)
     .map(({ shard }) => shard);
 
 async function runDiscard(reply: Reply, all: boolean): Promise<End> {

@@ -24,7 +24,7 @@ import type { ShardSession } from "../connections/shard-session.ts";
 import type { Guards } from "../connections/shard-sessions.ts";
 import { totalOf } from "./reply.ts";
 import { as, kindOf, type Planned } from "../routing/statements.ts";
-import { allOf, holdSnapshot, mostTries, Repeats, tooLate } from "../transactions/snapshots.ts";
+import { allOf, holdSnapshot, maxTries, Repeats, tooLate } from "../transactions/snapshots.ts";
 import { nextStamp } from "../connections/clock.ts";
 import type { End } from "./context.ts";
 import { orLostRead } from "./lost-reads.ts";
@@ -91,7 +91,7 @@ const stageOn = (
 
 type Rows = AsyncIterable<readonly Buffer[]> | Iterable<readonly Buffer[]>;
 
-/** Gives the rows that are still to be staged. `bytes`: of all. */
+/** Returns the rows that are still to be staged. `bytes`: of all. */
 async function stageMost(
   reply: Reply,
   shardSessions: readonly ShardSession[],
@@ -183,7 +183,7 @@ async function readAlone(reply: Reply, way: Gathering, routed: Routed, plan: Pla
   const gatherer = shardSessions[0] as ShardSession;
   const question = { text: work.text, parameters, formats, gatherer: gatherer.shard, temporary: undefined };
   const [now, repeats] = [nowUs(), new Repeats(shardSessions.length, context)];
-  for (let tries = 0; tries < mostTries; tries++) {
+  for (let tries = 0; tries < maxTries; tries++) {
     const stamp = nextStamp(tries);
     const ask = piecesCall({ ...question, alone: { stamp, nowUs: now } });
     context.checkCancel();
@@ -232,7 +232,7 @@ async function readAlone(reply: Reply, way: Gathering, routed: Routed, plan: Pla
 
 const sharedKind = "A".charCodeAt(0);
 
-/** Gives the gatherer's rows, and puts those for all shards aside. */
+/** Returns the gatherer's rows, and puts those for all shards aside. */
 async function* gathererRows(round: Round, shared: Buffer[]): AsyncGenerator<readonly Buffer[]> {
   let bytes = 0;
   for await (const rows of round.rows()) {
@@ -365,7 +365,7 @@ async function stageOrSpread(reply: Reply, way: Gathering, routed: Routed, asked
   return runRounds(reply, way, routed, { ...asked, mayStayWhole: true });
 }
 
-/** For a query of the gateway's own, with the client's parameters. Gives the text that the gatherer is to get. */
+/** For a query of the gateway's own, with the client's parameters. Returns the text that the gatherer is to get. */
 export async function stageFor(
   reply: Reply,
   way: Gathering,

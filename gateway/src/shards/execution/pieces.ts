@@ -103,7 +103,7 @@ export const misunderstood = failure({
   hint: "Repeat it. If it fails again, see that all shards have the same version of Quorate and the same settings.",
 });
 
-type Listener = Pick<Reply, "context" | "hear"> & Partial<Pick<Reply, "hasRowsFrom">>;
+type Listener = Pick<Reply, "context" | "hear"> & Partial<Pick<Reply, "setRowsFrom">>;
 
 export class Round {
   readonly #reply: Listener;
@@ -121,7 +121,7 @@ export class Round {
   ) {
     reply.context.checkCancel();
     this.#reply = reply;
-    reply.hasRowsFrom?.(shardSessions[0]?.shard);
+    reply.setRowsFrom?.(shardSessions[0]?.shard);
     this.#streams = shardSessions.map((shardSession) => ({
       shardSession,
       request: requestFor(shardSession),
@@ -172,7 +172,7 @@ export class Round {
       };
     } else {
       if (stream !== this.#streams[0]) {
-        this.#reply.hasRowsFrom?.(stream.shardSession.shard);
+        this.#reply.setRowsFrom?.(stream.shardSession.shard);
       }
       stream.rows.push(message);
       stream.bytes += message.length;

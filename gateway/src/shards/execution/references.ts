@@ -33,10 +33,10 @@ const locks = {
 };
 
 /** Two transactions that have written before, and each wait to be the only writer, are in a deadlock. So they try longer. */
-const mostTries = { first: 4, later: 8 };
+const maxTries = { first: 4, later: 8 };
 
 /** The client gets home's answer only when it holds. */
-const mostHeldBytes = 32 * 1024 * 1024;
+const maxHeldBytes = 32 * 1024 * 1024;
 
 type Locked = {
   /** Home's is the first. "shared": each has a savepoint. */
@@ -167,7 +167,7 @@ async function runBesideOthers(
   let bytes = 0;
   const hear: Hear = (message) => {
     bytes += message.length;
-    void (bytes <= mostHeldBytes && held.push(message));
+    void (bytes <= maxHeldBytes && held.push(message));
   };
   const pass = () => held.forEach((message) => void reply.hear(message));
   const done = await runOnAll(reply, routed, { request, lead, isShared: true, hear }).catch(
@@ -176,7 +176,7 @@ async function runBesideOthers(
       throw error;
     },
   );
-  if (done === undefined || bytes > mostHeldBytes) {
+  if (done === undefined || bytes > maxHeldBytes) {
     await undo(reply, shardSessions);
     return undefined;
   }
@@ -197,9 +197,9 @@ export async function writeReferences(
   const { marks } = await reply.context.transactions.ensure();
   // If another shard came first, two writers of a row could each hold one copy of it.
   const beginsAway = lead !== undefined && lead.from !== routed.scope.map.home;
-  const most = beginsAway ? 0 : mostTries[marks.has("copies") ? "later" : "first"];
+  const max = beginsAway ? 0 : maxTries[marks.has("copies") ? "later" : "first"];
   for (let tries = 0; ; tries++) {
-    const locked = await lock(reply, routed, tries < most ? "shared" : "alone");
+    const locked = await lock(reply, routed, tries < max ? "shared" : "alone");
     if (lead !== undefined && !locked.tellChanges) {
       throw lead.refusal;
     }

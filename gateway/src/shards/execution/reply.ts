@@ -83,7 +83,7 @@ export class Reply {
     return this.#rowsFrom;
   }
 
-  hasRowsFrom(shard: ShardName | undefined): void {
+  setRowsFrom(shard: ShardName | undefined): void {
     this.#rowsFrom = shard;
   }
 

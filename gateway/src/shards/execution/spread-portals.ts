@@ -77,10 +77,10 @@ export class SpreadPortal {
     this.shardSessions = shardSessions;
   }
 
-  /** `read` gives how many rows that shard had, up to `most`. Gives their sum. */
+  /** `read` gives how many rows that shard had, up to `max`. Returns their sum. */
   async #advance(
     wanted: number,
-    read: (shardSession: ShardSession, most: number) => Promise<number>,
+    read: (shardSession: ShardSession, max: number) => Promise<number>,
   ): Promise<number> {
     let count = 0;
     for (; ; this.#at++) {
@@ -97,9 +97,9 @@ export class SpreadPortal {
   /** The message Execute. Gives its last answer. */
   async execute(context: Context, limit: number): Promise<Buffer> {
     let end: End;
-    const count = await this.#advance(limit > 0 ? limit : Infinity, async (shardSession, most) => {
-      end = await passOn(context, shardSession, execute(this.#name, most === Infinity ? 0 : most));
-      return end?.[0] === be.portalSuspended ? most : countOf(end);
+    const count = await this.#advance(limit > 0 ? limit : Infinity, async (shardSession, max) => {
+      end = await passOn(context, shardSession, execute(this.#name, max === Infinity ? 0 : max));
+      return end?.[0] === be.portalSuspended ? max : countOf(end);
     });
     return end?.[0] === be.portalSuspended ? end : commandComplete(`SELECT ${count}`);
   }
@@ -133,8 +133,8 @@ export class SpreadPortal {
     }
     const [skips, takes] = this.#stepsOf(statement);
     const forward = (verb: string, count: number, hear?: Hear): Promise<number> =>
-      this.#advance(count, async ({ shard }, most) => {
-        const text = `${verb} FORWARD ${most === Infinity ? "ALL" : most} IN ${quoteName(portalname)}`;
+      this.#advance(count, async ({ shard }, max) => {
+        const text = `${verb} FORWARD ${max === Infinity ? "ALL" : max} IN ${quoteName(portalname)}`;
         return countOf(await reply.run(await enter(shard), reply.request(false, { text }), hear));
       });
     await (skips > 0 && forward("MOVE", skips, () => {}));

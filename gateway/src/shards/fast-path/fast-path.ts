@@ -55,7 +55,7 @@ export class FastPath implements RoundTripOwner {
     this.#transport = transport;
   }
 
-  /** Between two requests, within a turn. Gives where that begins which it hasn't taken. */
+  /** Between two requests, within a turn. Returns the offset of the first byte that it has not taken. */
   take(bytes: Buffer, start: number, end: number): number {
     const { client } = this.context;
     let at = start;

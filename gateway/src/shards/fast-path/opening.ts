@@ -35,7 +35,7 @@ export class Opening {
     return this.#state === "open";
   }
 
-  /** Takes the answers that aren't the client's. Gives where it has stopped. */
+  /** Takes the answers that aren't the client's. Returns the offset of the first byte that it has not taken. */
   skim(bytes: Buffer, start: number, end: number): number {
     let at = start;
     while (this.#state !== "open" && end - at >= 5) {
@@ -56,7 +56,7 @@ export class Opening {
   #begun(): void {
     const shardSession = this.#shardSession;
     const { transaction, member, key } = this.#work;
-    shardSession.hasBegun();
+    shardSession.noteBegun();
     transaction.members.set(shardSession, member);
     this.#state = needsSharedSnapshot(shardSession.sharing, false, false) ? "void" : "open";
     if (this.#state === "open" && shardSession.hasOneSnapshot) {

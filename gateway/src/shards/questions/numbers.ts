@@ -109,14 +109,14 @@ const valueAtHome = async (
   (await context.askShard(context.shardSessions.home, `${sql}\n/* gateway */`))[0]?.[0] ?? undefined;
 
 /** More don't fit into an answer. */
-const mostRunningIds = 100;
+const maxRunningIds = 100;
 
 /** If it is too long, it ends earlier. That only shows more transactions as not yet ended. */
 async function homesSnapshot(context: Pick<Context, "shardSessions" | "askShard">): Promise<string> {
   const whole = (await valueAtHome(context, "SELECT pg_catalog.pg_current_snapshot()")) as string;
   const [xmin, xmax, running = ""] = whole.split(":");
   const ids = running.split(",");
-  return `${xmin}:${ids[mostRunningIds] ?? xmax}:${ids.slice(0, mostRunningIds)}`;
+  return `${xmin}:${ids[maxRunningIds] ?? xmax}:${ids.slice(0, maxRunningIds)}`;
 }
 
 const homesStatus = async (

@@ -165,7 +165,7 @@ export class Names {
     const transaction = transactions.current;
     let known = this.#temporary;
     // A function may have made them: then home's shard session has found them, and is pinned.
-    const pinned = shardSessions.all.some(({ session }) => (session.branch.ties.pins & pins.temp) !== 0);
+    const pinned = shardSessions.all.some(({ session }) => (session.branch.pinning.pins & pins.temp) !== 0);
     if (known === undefined && !pinned) {
       return without;
     }

@@ -2,7 +2,7 @@
 import type { ShardName } from "@quorate/sharding";
 
 /** Of one generation. Two take about 10 MB. */
-const mostRows = 131_072;
+const maxRows = 131_072;
 
 export class RowShards {
   #known = new Map<number, ShardName>();
@@ -14,7 +14,7 @@ export class RowShards {
   }
 
   set(row: number, shard: ShardName): void {
-    if (this.#known.size >= mostRows) {
+    if (this.#known.size >= maxRows) {
       [this.#older, this.#known] = [this.#known, new Map()];
     }
     this.#known.set(row, shard);

@@ -11,7 +11,7 @@ import { failure } from "../connections/messages.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
 import type { Guards } from "../connections/shard-sessions.ts";
 
-export const mostTries = 30;
+export const maxTries = 30;
 
 export const tooLate = failure({
   code: "40001",
@@ -57,7 +57,7 @@ export async function shareSnapshot(
   taker: Taker,
   repeats?: Repeats,
 ): Promise<void> {
-  for (let tries = 0; tries < mostTries; ) {
+  for (let tries = 0; tries < maxTries; ) {
     const order = query(`SET LOCAL quorate.stamp = '${taker} ${nextStamp(tries)}'`);
     const answers = await Promise.all(shardSessions.map((shardSession) => shardSession.request(order)));
     const failed = answers.find(({ error }) => error !== undefined);

@@ -255,7 +255,7 @@ export class Transactions {
     }
   }
 
-  /** Gives what that worker has read, if it has left. */
+  /** Returns what that worker has read, if it has left. */
   async #leaveUnbound(transaction: Transaction, shardSession: ShardSession): Promise<ReadCopies | undefined> {
     const { isBound, snapshot } = transaction.members.get(shardSession) as Member;
     const mayLeave = transaction.spread?.oneSnapshot && snapshot === "own" && isBound === undefined;
