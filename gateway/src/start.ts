@@ -1,5 +1,5 @@
 /** Starts a gateway in this process: one worker on this thread, or several threads that share the port. */
-import type { Workers } from "./workers/body.ts";
+import type { Workers } from "./workers/workers.ts";
 import { type Logger, messageOf, SecretFile, watchTlsFiles } from "@quorate/common";
 import type { Announcement } from "@quorate/config/topology.ts";
 import { homeName } from "./admin/clusters.ts";
@@ -13,7 +13,7 @@ import type { Orders } from "./cluster/orders.ts";
 import type { ShardOptions } from "./cluster/shared.ts";
 import { type Config, isOpenWithoutTls, servesShards, whileRunning, withAnnounced } from "./config/config.ts";
 import { type ConfigFiles, readFiles } from "./config/config-files.ts";
-import { withFleet } from "./fleet/body.ts";
+import { withFleet } from "./fleet/with-fleet.ts";
 import { Fleet } from "./fleet/fleet.ts";
 import { fleetCommand } from "./fleet/reports.ts";
 import { mockSecretOf } from "./logins/login.ts";

@@ -3,7 +3,7 @@ import { Random } from "@quorate/lab/random.ts";
 import { test } from "tap";
 import { factsIfTooLarge, fleetLimits } from "../src/facts/large-texts.ts";
 import { Advances, originOf } from "../src/fleet/advances.ts";
-import { WatchLevel } from "../src/fleet/attention.ts";
+import { WatchLevel } from "../src/fleet/watch-level.ts";
 import { capacityOf, placeRefusal } from "../src/fleet/destination.ts";
 import { heaviest } from "../src/fleet/memory.ts";
 import { MeteredLink } from "../src/fleet/metered-link.ts";

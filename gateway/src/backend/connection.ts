@@ -22,11 +22,11 @@ import { Ledger, owed } from "./ledger.ts";
 import { OwnQueries } from "./own-queries.ts";
 import { Prepared } from "./prepared.ts";
 import type { Ended } from "./result.ts";
-import type { MemoryEstimate } from "./scale.ts";
+import type { MemoryEstimate } from "./memory-estimate.ts";
 import type { ServerLogin } from "./server-login.ts";
 import { handleNotification, handleStatus } from "./server-messages.ts";
 import { ServerSession } from "./server-session.ts";
-import { ConnectionUsage } from "./tenancy.ts";
+import { ConnectionUsage } from "./connection-usage.ts";
 
 type FatalError = {
   readonly error: WireError;

@@ -6,7 +6,7 @@
 import { be, int32, maxMessageBytes } from "@quorate/wire/codec.ts";
 import type { Connection } from "./connection.ts";
 import { owed } from "./ledger.ts";
-import type { MemoryEstimate } from "./scale.ts";
+import type { MemoryEstimate } from "./memory-estimate.ts";
 import { handleMessage } from "./server-messages.ts";
 
 /** Messages that must be here as a whole before they are handled. */

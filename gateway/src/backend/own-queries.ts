@@ -4,7 +4,7 @@ import { be, int32 } from "@quorate/wire/codec.ts";
 import { readRow } from "@quorate/wire/data-row.ts";
 import { readError, type WireError } from "@quorate/wire/errors.ts";
 import type { InternalResult } from "./holder.ts";
-import type { MemoryEstimate } from "./scale.ts";
+import type { MemoryEstimate } from "./memory-estimate.ts";
 
 type Done = (result: InternalResult) => void;
 

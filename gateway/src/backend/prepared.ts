@@ -1,5 +1,5 @@
 /** The shared statements that one server connection has, and what is known of them there. */
-import type { MemoryEstimate } from "./scale.ts";
+import type { MemoryEstimate } from "./memory-estimate.ts";
 import type { Statement } from "./statements.ts";
 
 const maxStatements = 500;

@@ -11,7 +11,7 @@ import type { PoolHost, PoolStart } from "../backend/pool-host.ts";
 import { Queries } from "../backend/queries.ts";
 import { Statements } from "../backend/statements.ts";
 import { Turns } from "../backend/turns.ts";
-import { ConnectionBudget } from "../budget/room.ts";
+import { ConnectionBudget } from "../budget/connection-budget.ts";
 import { type Config, servesShards } from "../config/config.ts";
 import type { Facts } from "../facts/facts.ts";
 import { Imports } from "../imports/imports.ts";

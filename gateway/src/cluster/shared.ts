@@ -4,7 +4,7 @@ import { existsSync } from "node:fs";
 import type { SecureContext } from "node:tls";
 import type { Logger } from "@quorate/common";
 import type { Answered } from "../stats/table.ts";
-import type { BudgetOptions } from "../budget/room.ts";
+import type { BudgetOptions } from "../budget/connection-budget.ts";
 import type { Config } from "../config/config.ts";
 import type { Facts } from "../facts/facts.ts";
 import type { Arrival } from "../logins/login.ts";

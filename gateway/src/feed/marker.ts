@@ -2,7 +2,7 @@
 import type { FeedContext } from "./context.ts";
 import { sleep } from "@quorate/common";
 import type { Merge } from "@quorate/sharding/feed.ts";
-import { BackgroundTask } from "./chore.ts";
+import { BackgroundTask } from "./background-task.ts";
 import { writeMark } from "./registry.ts";
 import type { ShardReader } from "./shard-reader.ts";
 

@@ -7,7 +7,7 @@ import { quoteName } from "../backend/settings.ts";
 import { failure, unsupported } from "../shards/connections/messages.ts";
 import type { FeedState } from "../stats/feed-metrics.ts";
 import { queueHighBytes } from "../transport/transport.ts";
-import { ProgressSaver } from "./keeper.ts";
+import { ProgressSaver } from "./progress-saver.ts";
 import { Marker } from "./marker.ts";
 import { keepaliveBytes, nowUs, readStatus, xlogDataBytes } from "./protocol.ts";
 import { beginAgain, type Feed, idAtHome } from "./registry.ts";

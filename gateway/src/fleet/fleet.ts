@@ -8,7 +8,7 @@ import type { Clients } from "../cluster/clients.ts";
 import { type Parcel, type Pass, refuseParcel } from "../cluster/departures.ts";
 import type { FleetConfig } from "../config/config.ts";
 import type { ConfigFiles } from "../config/config-files.ts";
-import { maxDescriptors } from "../workers/reception.ts";
+import { maxDescriptors } from "../workers/acceptor.ts";
 import type { Worker } from "../workers/worker.ts";
 import { capacityOf } from "./destination.ts";
 import { OpenTenant, type TenantHost } from "./open-tenant.ts";

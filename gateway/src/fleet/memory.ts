@@ -1,6 +1,6 @@
 /** A tenant that keeps too much in the gateway's memory loses its heaviest connections. */
 import { wireError } from "@quorate/wire/errors.ts";
-import { MemoryEstimate } from "../backend/scale.ts";
+import { MemoryEstimate } from "../backend/memory-estimate.ts";
 import type { Worker } from "../workers/worker.ts";
 
 type Load = { readonly bytes: number; end(): void };

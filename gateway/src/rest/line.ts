@@ -6,7 +6,7 @@ import pg from "pg";
 import { serialize } from "pg-protocol";
 import { isIn, readAddress, readNetwork } from "../config/address.ts";
 import { leftoversName, restApplication } from "../session/leftovers.ts";
-import type { Cancellation } from "./patience.ts";
+import type { Cancellation } from "./cancellation.ts";
 import { refusals } from "./refusals.ts";
 import type { Setup } from "./setup.ts";
 

@@ -10,7 +10,7 @@ import { PeerWatch } from "../transport/peer-watch.ts";
 import type { Api } from "./api.ts";
 import { corsHeaders, preflight } from "./cors.ts";
 import type { Counts } from "./counts.ts";
-import { Cancellation } from "./patience.ts";
+import { Cancellation } from "./cancellation.ts";
 import { Refused, refusals } from "./refusals.ts";
 import type { Setup, Warn } from "./setup.ts";
 import { Tokens } from "./tokens.ts";

@@ -5,7 +5,7 @@ import type { Logger } from "@quorate/common";
 import { useClientAccess } from "@quorate/proto";
 import { Leases } from "../budget/leases.ts";
 import { NodeLimits } from "../budget/node-limits.ts";
-import type { BudgetOptions } from "../budget/room.ts";
+import type { BudgetOptions } from "../budget/connection-budget.ts";
 import type { Config } from "../config/config.ts";
 import { slowPathOf } from "../transport/slow-path.ts";
 import { anyNode, fixedServer, type LeaderSource, type View } from "./leader-source.ts";

@@ -21,7 +21,7 @@ import { ran } from "./ran.ts";
 import { afterReady, awaitsReady, beforeReady } from "./ready.ts";
 import { losesServerBefore, takeBack, takesCareOf } from "./repeats.ts";
 import type { Session } from "./session.ts";
-import { Pinning } from "./ties.ts";
+import { Pinning } from "./pinning.ts";
 import { tooLarge } from "./too-large.ts";
 import { repeatWaiting } from "./waiting-request.ts";
 import { waitedInVain } from "./writers.ts";

@@ -3,7 +3,7 @@
 import { giveBuffer } from "@quorate/wire/buffer.ts";
 import { fe } from "@quorate/wire/codec.ts";
 import type { Connection } from "../backend/connection.ts";
-import type { MemoryEstimate } from "../backend/scale.ts";
+import type { MemoryEstimate } from "../backend/memory-estimate.ts";
 import { queueHighBytes } from "../transport/transport.ts";
 import { Inbox } from "./inbox.ts";
 import { consume } from "./requests.ts";

@@ -1,5 +1,5 @@
 /** The prepared statements that a client has named, and what it was told about them. */
-import type { MemoryEstimate } from "../backend/scale.ts";
+import type { MemoryEstimate } from "../backend/memory-estimate.ts";
 import type { Statement } from "../backend/statements.ts";
 import type { TypeIds } from "./type-ids.ts";
 

@@ -2,7 +2,7 @@
 
 import { errorBytes, type WireError } from "@quorate/wire/errors.ts";
 import type { Pool } from "../backend/pool.ts";
-import type { MemoryEstimate } from "../backend/scale.ts";
+import type { MemoryEstimate } from "../backend/memory-estimate.ts";
 import type { Reported, Settings } from "../backend/settings.ts";
 import { hasVanished } from "../transport/peer-watch.ts";
 import { deadLink, type Link, type LinkOwner } from "../transport/transport.ts";

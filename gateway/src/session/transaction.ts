@@ -1,5 +1,5 @@
 /** What is known of a client's transaction: from its first statement to the ReadyForQuery outside of it. */
-import type { MemoryEstimate } from "../backend/scale.ts";
+import type { MemoryEstimate } from "../backend/memory-estimate.ts";
 import type { Change } from "../backend/settings.ts";
 import type { Statement } from "../backend/statements.ts";
 import type { Effect, StatementFacts } from "../facts/statement-facts.ts";

@@ -2,7 +2,7 @@
 
 import type { Logger } from "@quorate/common";
 import type { Answered } from "../stats/table.ts";
-import type { BudgetOptions } from "../budget/room.ts";
+import type { BudgetOptions } from "../budget/connection-budget.ts";
 import type { ShardOptions, WorkerOptions } from "../cluster/shared.ts";
 import type { Config } from "../config/config.ts";
 import { type ConfigFiles, serverTlsOf, tlsOf } from "../config/config-files.ts";

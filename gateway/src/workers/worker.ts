@@ -15,7 +15,7 @@ import type { OpenPort } from "../transport/ports.ts";
 import { Relays } from "../transport/relays.ts";
 import type { Listener } from "../transport/transport.ts";
 import { reachOld } from "./reach-old.ts";
-import { Acceptor } from "./reception.ts";
+import { Acceptor } from "./acceptor.ts";
 
 const sweepEveryMs = 250;
 const stopping = "the gateway is shutting down";

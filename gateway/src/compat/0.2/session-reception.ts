@@ -1,2 +1,2 @@
 /** The names that release 0.2 exported from session/reception.ts. */
-export { Acceptor as Reception, maxDescriptors } from "../../workers/reception.ts";
+export { Acceptor as Reception, maxDescriptors } from "../../workers/acceptor.ts";

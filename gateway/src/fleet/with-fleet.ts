@@ -1,5 +1,5 @@
 /** A fleet's gateway: the gateway of the fleet's own cluster, and the tenants behind its ports. */
-import type { Workers } from "../workers/body.ts";
+import type { Workers } from "../workers/workers.ts";
 import type { Fleet } from "./fleet.ts";
 import { fleetMetrics } from "./reports.ts";
 
