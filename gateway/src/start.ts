@@ -1,10 +1,9 @@
 /** Starts a gateway in this process: one worker on this thread, or several threads that share the port. */
-import type { Workers } from "./workers/workers.ts";
+
 import { type Logger, messageOf, SecretFile, watchTlsFiles } from "@quorate/common";
 import type { Announcement } from "@quorate/config/topology.ts";
 import { homeName } from "./admin/clusters.ts";
 import { answerCommand } from "./admin/commands.ts";
-import type { Answered } from "./stats/table.ts";
 import { leaseMetrics, metricsText } from "./admin/metrics.ts";
 import { Counters } from "./budget/counters.ts";
 import type { NodeLimits } from "./budget/node-limits.ts";
@@ -13,14 +12,15 @@ import type { Orders } from "./cluster/orders.ts";
 import type { ShardOptions } from "./cluster/shared.ts";
 import { type Config, isOpenWithoutTls, servesShards, whileRunning, withAnnounced } from "./config/config.ts";
 import { type ConfigFiles, readFiles } from "./config/config-files.ts";
-import { withFleet } from "./fleet/with-fleet.ts";
 import { Fleet } from "./fleet/fleet.ts";
 import { fleetCommand } from "./fleet/reports.ts";
+import { withFleet } from "./fleet/with-fleet.ts";
 import { mockSecretOf } from "./logins/login.ts";
 import { Monitoring } from "./monitoring.ts";
 import { RestMount } from "./rest/mount.ts";
 import { budgetOf, leadersOf, type OtherShard, OtherShards } from "./route/clusters.ts";
 import type { LeaderSource } from "./route/leader-source.ts";
+import type { Answered } from "./stats/table.ts";
 import { done } from "./stats/table.ts";
 import { reachLeader } from "./takeover/reach-leader.ts";
 import type { Spread } from "./takeover/shared-commands.ts";
@@ -29,6 +29,7 @@ import { type OpenPort, sharePorts, wantedPorts } from "./transport/ports.ts";
 import { makeWorker } from "./workers/make-worker.ts";
 import type { Worker } from "./workers/worker.ts";
 import { WorkerPool } from "./workers/worker-pool.ts";
+import type { Workers } from "./workers/workers.ts";
 
 export type StartOptions = {
   readonly config: Config;

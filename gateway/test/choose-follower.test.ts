@@ -2,9 +2,9 @@ import t from "tap";
 import { formatLsn, parseLsn } from "../src/backend/position.ts";
 import {
   chooseFollower,
+  type FollowerPreferences,
   levelChanges,
   parseReadLevel,
-  type FollowerPreferences,
 } from "../src/route/choose-follower.ts";
 import type { FollowerEndpoint } from "../src/route/leader-source.ts";
 

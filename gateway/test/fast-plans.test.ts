@@ -4,9 +4,9 @@ import { mapFromJson } from "@quorate/sharding";
 import { test } from "tap";
 import { loadParser, statementsOf } from "../src/facts/parser.ts";
 import { noData } from "../src/shards/connections/messages.ts";
-import type { Prepared } from "../src/shards/routing/statements.ts";
 import { RequestMatcher, rewritten } from "../src/shards/fast-path/request-matcher.ts";
 import { FastPlanCache } from "../src/shards/routing/plan-cache.ts";
+import type { Prepared } from "../src/shards/routing/statements.ts";
 import { type Parsed, planned, type Scope, Texts } from "../src/shards/routing/statements.ts";
 import { wire } from "./lib/raw-client.ts";
 

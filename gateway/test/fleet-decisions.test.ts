@@ -3,11 +3,11 @@ import { Random } from "@quorate/lab/random.ts";
 import { test } from "tap";
 import { factsIfTooLarge, fleetLimits } from "../src/facts/large-texts.ts";
 import { Advances, originOf } from "../src/fleet/advances.ts";
-import { WatchLevel } from "../src/fleet/watch-level.ts";
 import { capacityOf, placeRefusal } from "../src/fleet/destination.ts";
 import { heaviest } from "../src/fleet/memory.ts";
 import { MeteredLink } from "../src/fleet/metered-link.ts";
 import { Rounds, Share } from "../src/fleet/shares.ts";
+import { WatchLevel } from "../src/fleet/watch-level.ts";
 import { deadLink } from "../src/transport/transport.ts";
 
 test("a map of 10,000 that follows batches of changes equals one that is read whole", async (t) => {

@@ -4,9 +4,9 @@ import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import type pg from "pg";
 import t from "tap";
 import { limitsFor } from "../src/backend/limits-for.ts";
+import type { TimeLimits } from "../src/backend/pool-host.ts";
 import { parseConfig } from "../src/config/config.ts";
 import { judgeTimes } from "../src/session/time-limits.ts";
-import type { TimeLimits } from "../src/backend/pool-host.ts";
 import { startTestGateway } from "./lib/gateway.ts";
 import { RawClient } from "./lib/raw-client.ts";
 

@@ -48,7 +48,7 @@ t.test(
     server.data(ready, 0, ready.length);
     server.data(ready, 0, ready.length); // it is asked about its database
     t.equal(pool.idle.length, 1);
-    server.state.has(settingsOf(new Map([["search_path", "other"]])));
+    server.state.setSettings(settingsOf(new Map([["search_path", "other"]])));
     const client = {
       settings: settingsOf(new Map([["work_mem", "nonsense"]])),
       own: false,

@@ -6,8 +6,8 @@ import pg from "pg";
 import t from "tap";
 import { mergeMetrics } from "../src/admin/merge.ts";
 import { Counters } from "../src/budget/counters.ts";
-import { aboveProcessIds, numberBits } from "../src/session/process-ids.ts";
 import { parseConfig } from "../src/config/config.ts";
+import { aboveProcessIds, numberBits } from "../src/session/process-ids.ts";
 import { startGateway } from "../src/start.ts";
 import { RawClient, readable, wire } from "./lib/raw-client.ts";
 

@@ -1,9 +1,10 @@
 /** The clusters behind a worker, as the console and the metrics name them. */
-import type { AdminHost } from "./host.ts";
+
 import type { Session } from "../session/session.ts";
 import type { Cluster } from "../shards/shards.ts";
-import { show } from "../stats/table.ts";
 import type { Cell, Table } from "../stats/table.ts";
+import { show } from "../stats/table.ts";
+import type { AdminHost } from "./host.ts";
 
 /** `name`: undefined in a gateway without shards. */
 export type NamedCluster = Cluster & { readonly name: string | undefined };

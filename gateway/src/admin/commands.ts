@@ -1,8 +1,5 @@
 /** The console's commands, in one worker, and the tables of SHOW. */
 
-import type { AdminHost } from "./host.ts";
-import type { Answered } from "../stats/table.ts";
-import type { Table } from "../stats/table.ts";
 import { runningRelease } from "@quorate/common";
 import { wireError } from "@quorate/wire/errors.ts";
 import { changeBans } from "../backend/bans.ts";
@@ -12,8 +9,10 @@ import type { Clients } from "../cluster/clients.ts";
 import { stateOf } from "../cluster/session-sweep.ts";
 import { pinReasons } from "../facts/statement-facts.ts";
 import type { Session } from "../session/session.ts";
+import type { Answered, Table } from "../stats/table.ts";
 import { done, show } from "../stats/table.ts";
 import { showEach } from "./clusters.ts";
+import type { AdminHost } from "./host.ts";
 import { latencyRows } from "./merge.ts";
 import { killQuery, runningOf, showBans, showQueries } from "./query-commands.ts";
 

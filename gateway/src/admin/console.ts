@@ -1,6 +1,5 @@
 /** The console: a database of its own name, simple queries only, in the manner of PgBouncer's. */
 
-import type { AdminHost } from "./host.ts";
 import { createHash, timingSafeEqual } from "node:crypto";
 import {
   backendKeyData,
@@ -14,8 +13,9 @@ import { fe, txIdle } from "@quorate/wire/codec.ts";
 import { errorBytes, type WireError, wireError } from "@quorate/wire/errors.ts";
 import { isValidLength, messageAt } from "@quorate/wire/frontend.ts";
 import type { Startup } from "../logins/startup.ts";
-import { type Link, type LinkOwner, queueHighBytes, type ServerSideLink } from "../transport/transport.ts";
 import type { Answered } from "../stats/table.ts";
+import { type Link, type LinkOwner, queueHighBytes, type ServerSideLink } from "../transport/transport.ts";
+import type { AdminHost } from "./host.ts";
 import { carryOut, type Operator } from "./operator.ts";
 
 const longestCommand = 10_000;

@@ -1,9 +1,10 @@
 /** The worker's counters in Prometheus's text format, made when they are asked for: nothing is paid on the hot path. */
-import type { AdminHost } from "./host.ts";
+
 import type { Pool } from "../backend/pool.ts";
 import { fingerprintName, type Query } from "../backend/query.ts";
 import type { NodeUse } from "../budget/node-limits.ts";
 import { clustersOf } from "./clusters.ts";
+import type { AdminHost } from "./host.ts";
 
 /** More would be too many series: SHOW QUERIES has them all. */
 const hottestShown = 20;

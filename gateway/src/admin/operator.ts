@@ -1,10 +1,10 @@
 /** What an operator orders on the console: checked, written into the log, and carried out everywhere. */
 
-import type { AdminHost } from "./host.ts";
 import { completeBan } from "../backend/bans.ts";
 import { Job } from "../backend/job.ts";
-import { done } from "../stats/table.ts";
 import type { Answered } from "../stats/table.ts";
+import { done } from "../stats/table.ts";
+import type { AdminHost } from "./host.ts";
 
 export type Operator = {
   readonly name: string;

@@ -1,11 +1,12 @@
 /** The console's commands about queries: which cost most, and how to stop one. */
-import type { AdminHost } from "./host.ts";
+
 import { wireError } from "@quorate/wire/errors.ts";
 import { fingerprintName } from "../backend/query.ts";
 import type { Session } from "../session/session.ts";
+import type { Cell, Table } from "../stats/table.ts";
 import { show } from "../stats/table.ts";
 import { everySession } from "./clusters.ts";
-import type { Cell, Table } from "../stats/table.ts";
+import type { AdminHost } from "./host.ts";
 import { hottestFirst } from "./merge.ts";
 
 /** What a server executes for this client now, and for how long. */

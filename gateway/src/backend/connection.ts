@@ -16,17 +16,17 @@ import type { Endpoint } from "../route/endpoint.ts";
 import { deadLink, type Link, type LinkOwner, queueHighBytes } from "../transport/transport.ts";
 import { Answers } from "./answers.ts";
 import { Cancels } from "./cancels.ts";
+import { ConnectionUsage } from "./connection-usage.ts";
 import { Frames } from "./frames.ts";
 import type { ConnectionOwner, Holder, InternalResult } from "./holder.ts";
 import { Ledger, owed } from "./ledger.ts";
+import type { MemoryEstimate } from "./memory-estimate.ts";
 import { OwnQueries } from "./own-queries.ts";
 import { Prepared } from "./prepared.ts";
 import type { Ended } from "./result.ts";
-import type { MemoryEstimate } from "./memory-estimate.ts";
 import type { ServerLogin } from "./server-login.ts";
 import { handleNotification, handleStatus } from "./server-messages.ts";
 import { ServerSession } from "./server-session.ts";
-import { ConnectionUsage } from "./connection-usage.ts";
 
 type FatalError = {
   readonly error: WireError;

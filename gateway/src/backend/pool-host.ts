@@ -1,10 +1,10 @@
 /** What a pool needs of its worker. */
 
-import type { ImportHooks } from "./import-hooks.ts";
 import type { Secret } from "@quorate/wire/scram.ts";
 import type { Facts } from "../facts/facts.ts";
 import type { Link } from "../transport/transport.ts";
 import type { Connection } from "./connection.ts";
+import type { ImportHooks } from "./import-hooks.ts";
 import type { Pool } from "./pool.ts";
 import type { Queries } from "./queries.ts";
 import type { ResultLimits } from "./result.ts";

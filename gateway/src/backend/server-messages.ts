@@ -3,9 +3,9 @@
 import { be, int32 } from "@quorate/wire/codec.ts";
 import { readErrorFields, severityAt } from "@quorate/wire/errors.ts";
 import { rowShape } from "@quorate/wire/row-shape.ts";
-import { takers } from "./holder.ts";
 import type { Connection } from "./connection.ts";
 import { isHidden } from "./cut-result.ts";
+import { takers } from "./holder.ts";
 import { owed } from "./ledger.ts";
 import { parseLsn } from "./position.ts";
 import { handleError } from "./server-errors.ts";

@@ -2,11 +2,12 @@
  * How many transactions of a role, or of a database, may be under way at once, whatever pools they are in. Others wait
  * for their turn before they wait for a connection.
  */
-import type { Connection } from "./connection.ts";
-import type { Pool } from "./pool.ts";
+
 import type { WireError } from "@quorate/wire/errors.ts";
 import { wireError } from "@quorate/wire/errors.ts";
 import type { Config } from "../config/config.ts";
+import type { Connection } from "./connection.ts";
+import type { Pool } from "./pool.ts";
 
 type Override = Config["overrides"][number];
 

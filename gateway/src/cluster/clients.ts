@@ -19,6 +19,7 @@ import type { View } from "../route/leader-source.ts";
 import type { Branch } from "../session/branch.ts";
 import { arrivingIn, type MovedClient, packUp, unpack } from "../session/moving.ts";
 import { readyIdle } from "../session/outcome.ts";
+import { aboveProcessIds, numberBits } from "../session/process-ids.ts";
 import { Session } from "../session/session.ts";
 import type { SessionHost } from "../session/session-host.ts";
 import type { Tracer } from "../tracing/tracer.ts";
@@ -28,7 +29,6 @@ import type { Departures, Parcel } from "./departures.ts";
 import type { Pools } from "./pools.ts";
 import { SessionSweep } from "./session-sweep.ts";
 import type { Shared } from "./shared.ts";
-import { aboveProcessIds, numberBits } from "../session/process-ids.ts";
 import { Tunnel } from "./tunnel.ts";
 
 /** What a session takes from its startup packet. */

@@ -19,11 +19,11 @@ import { OldCluster } from "../imports/old-cluster.ts";
 import { chooseFollower } from "../route/choose-follower.ts";
 import { anyNode, type View } from "../route/leader-source.ts";
 import type { Branch } from "../session/branch.ts";
+import { numberBits } from "../session/process-ids.ts";
 import type { Link } from "../transport/transport.ts";
 import type { Clients } from "./clients.ts";
 import type { Orders } from "./orders.ts";
 import type { Shared } from "./shared.ts";
-import { numberBits } from "../session/process-ids.ts";
 
 const tenantStatementBytes = 2 * 1024 * 1024;
 

@@ -3,14 +3,14 @@
 import { existsSync } from "node:fs";
 import type { SecureContext } from "node:tls";
 import type { Logger } from "@quorate/common";
-import type { Answered } from "../stats/table.ts";
 import type { BudgetOptions } from "../budget/connection-budget.ts";
 import type { Config } from "../config/config.ts";
+import type { Tls } from "../config/config-files.ts";
 import type { Facts } from "../facts/facts.ts";
 import type { Arrival } from "../logins/login.ts";
-import type { Tls } from "../config/config-files.ts";
 import type { Endpoint } from "../route/endpoint.ts";
 import type { LeaderSource } from "../route/leader-source.ts";
+import type { Answered } from "../stats/table.ts";
 import { Tally } from "../stats/tally.ts";
 import type { Tracing } from "../tracing/tracing.ts";
 import type { ConnectOptions, Transport } from "../transport/transport.ts";

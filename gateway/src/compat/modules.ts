@@ -12,11 +12,11 @@ export {
 } from "@quorate/proto/gateway-parent.ts";
 export { endPointHash, pemOf, serverContext } from "@quorate/wire/secure-context.ts";
 export { runCommand } from "../admin/commands.ts";
-export type { Cell, Table } from "../stats/table.ts";
 export { AdminSession } from "../admin/console.ts";
 export type { WorkerOptions } from "../cluster/shared.ts";
 export { type Config, ConfigError, parseConfig } from "../config/config.ts";
 export type { Latency } from "../stats/histogram.ts";
+export type { Cell, Table } from "../stats/table.ts";
 export { NetLink, NetTransport } from "../transport/net-transport.ts";
 export type { Answer, FromThread, ThreadData, ToThread } from "../workers/messages.ts";
 export { Worker } from "../workers/worker.ts";

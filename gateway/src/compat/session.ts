@@ -23,9 +23,9 @@ export {
   type Verifier,
 } from "@quorate/wire/scram.ts";
 export { SessionSweep as ClientSweep, stateOf } from "../cluster/session-sweep.ts";
+export type { Tls } from "../config/config-files.ts";
 export type { UserEntry } from "../logins/access.ts";
 export { Login, type LoginHost } from "../logins/login.ts";
-export type { Tls } from "../config/config-files.ts";
 export { asTold } from "../session/descriptions.ts";
 export { keptBytes as keptWhileBlocked } from "../session/input.ts";
 export { pinnedSessionLost } from "../session/loss.ts";

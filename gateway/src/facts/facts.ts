@@ -1,8 +1,8 @@
 /** Text in, facts out: the lexer first, then a cache of what the parser said. One per worker. */
 import { withoutIds } from "./trace-parent.ts";
 import "@quorate/wire/buffer.ts";
-import { customNamesIn, setsUnknownNames } from "./custom-names.ts";
 import { analyse } from "./analyse.ts";
+import { customNamesIn, setsUnknownNames } from "./custom-names.ts";
 import { fingerprintOf } from "./fingerprint.ts";
 import { factsIfTooLarge, factsWithoutParser, type ParserLimits } from "./large-texts.ts";
 import { quickLook } from "./lexer.ts";

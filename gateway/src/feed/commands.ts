@@ -1,5 +1,5 @@
 /** A replication connection to a sharded database: a sharded session that also knows the commands of replication. */
-import type { FeedContext } from "./context.ts";
+
 import { sleep } from "@quorate/common";
 import {
   type CreateSlot,
@@ -16,9 +16,9 @@ import { be, fe } from "@quorate/wire/codec.ts";
 import { readRow } from "@quorate/wire/data-row.ts";
 import type { FrontendMessage } from "@quorate/wire/frontend.ts";
 import { quoteName } from "../backend/settings.ts";
-import { failure, unsupported } from "../shards/connections/messages.ts";
+import { aborted, failure, unsupported } from "../shards/connections/messages.ts";
 import type { Row } from "../shards/connections/shard-session.ts";
-import { aborted } from "../shards/connections/messages.ts";
+import type { FeedContext } from "./context.ts";
 import { feedSetting } from "./login.ts";
 import { passOn } from "./pass-on.ts";
 import { endOfLog, positionOfFeeds } from "./position.ts";

@@ -2,10 +2,11 @@
  * A handover: one shard frees a unique value, and another one takes it. Feeds must give the two changes in that order
  * (docs/decisions/0040-one-change-feed.md). The taker's probe sees to that, before it gets its "free".
  */
-import type { FeedContext } from "./context.ts";
+
 import type { ProbeAnswer, ShardName } from "@quorate/sharding";
 import type { Pool } from "../backend/pool.ts";
 import { failure } from "../shards/connections/messages.ts";
+import type { FeedContext } from "./context.ts";
 import { writeMark } from "./registry.ts";
 
 const noOrder = failure({

@@ -1,8 +1,9 @@
 /** When a stream writes a mark. */
-import type { FeedContext } from "./context.ts";
+
 import { sleep } from "@quorate/common";
 import type { Merge } from "@quorate/sharding/feed.ts";
 import { BackgroundTask } from "./background-task.ts";
+import type { FeedContext } from "./context.ts";
 import { writeMark } from "./registry.ts";
 import type { ShardReader } from "./shard-reader.ts";
 

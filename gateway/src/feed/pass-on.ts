@@ -1,7 +1,8 @@
 /** A replication command that concerns no feed: a WAL sender at home answers it. */
-import type { FeedContext } from "./context.ts";
+
 import { be, fe } from "@quorate/wire/codec.ts";
 import { queueHighBytes } from "../transport/transport.ts";
+import type { FeedContext } from "./context.ts";
 import type { WalSender } from "./wal-sender.ts";
 
 const isOfCopy = (type: number | undefined): boolean =>

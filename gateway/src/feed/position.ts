@@ -1,9 +1,10 @@
 /** The current position of a database's change feeds, which consumers get from pg_current_wal_lsn() and IDENTIFY_SYSTEM. */
-import type { FeedContext } from "./context.ts";
+
 import { type Lsn, parseLsn } from "@quorate/sharding/feed.ts";
 import { asFailure } from "../shards/connections/messages.ts";
 import type { ShardSession } from "../shards/connections/shard-session.ts";
 import { allOf } from "../shards/transactions/snapshots.ts";
+import type { FeedContext } from "./context.ts";
 import { writeMark } from "./registry.ts";
 
 async function valueAt(context: Pick<FeedContext, "askShard">, shard: string, call: string): Promise<string> {

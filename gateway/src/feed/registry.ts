@@ -1,5 +1,5 @@
 /** What home knows of feeds, and the marks that order them: sql/quorate_sharding/48-feeds.sql. */
-import type { FeedContext } from "./context.ts";
+
 import type { ShardName } from "@quorate/sharding";
 import {
   checkpointText,
@@ -12,6 +12,7 @@ import {
 import { literal } from "../backend/settings.ts";
 import { failure } from "../shards/connections/messages.ts";
 import { allOf } from "../shards/transactions/snapshots.ts";
+import type { FeedContext } from "./context.ts";
 
 export type Feed = {
   /** Of its slot at home. */

@@ -1,11 +1,12 @@
 /** Reads one shard's slot of a feed, and goes on with that shard's next leader. */
-import type { FeedContext } from "./context.ts";
+
 import { sleep } from "@quorate/common";
 import { formatLsn, type Lsn, parseLsn, type ShardLog } from "@quorate/sharding/feed.ts";
 import { query } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
 import { literal, quoteName } from "../backend/settings.ts";
 import { asFailure, cancelled, Failure, failure } from "../shards/connections/messages.ts";
+import type { FeedContext } from "./context.ts";
 import { keepalive, letterAt, payloadAt, positionIn, statusBytes, xlogData } from "./protocol.ts";
 import { beginAgain, type Feed } from "./registry.ts";
 import type { WalSender } from "./wal-sender.ts";

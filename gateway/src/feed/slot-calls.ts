@@ -2,14 +2,15 @@
  * Slots that SQL makes or drops. The statement runs at home, and the other shards follow before it ends. Home tells the
  * gateway of each call, wherever it stands. With version 1.1 of its extension, the gateway goes by the statement's text.
  */
-import type { Parsed } from "../shards/routing/statements.ts";
-import type { FeedContext } from "./context.ts";
+
 import type { Parameter } from "@quorate/sharding";
 import { isOwnSlot, parseLsn } from "@quorate/sharding/feed.ts";
 import { asFailure, unsupported } from "../shards/connections/messages.ts";
 import type { ShardSession } from "../shards/connections/shard-session.ts";
 import type { End } from "../shards/execution/context.ts";
+import type { Parsed } from "../shards/routing/statements.ts";
 import { callsIn } from "../shards/routing/statements.ts";
+import type { FeedContext } from "./context.ts";
 import { isSet, oneShardSetting } from "./login.ts";
 import { readSlots } from "./registry.ts";
 import { createFeed, dropLeftParts, type Made, reachAll } from "./slots.ts";

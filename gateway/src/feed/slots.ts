@@ -1,5 +1,5 @@
 /** Makes and removes the slots of feeds. Home's comes first and goes first: a part without it is left over. */
-import type { FeedContext } from "./context.ts";
+
 import type { ShardName } from "@quorate/sharding";
 import {
   type CreateSlot,
@@ -14,6 +14,7 @@ import { quoteName } from "../backend/settings.ts";
 import { asFailure, failure } from "../shards/connections/messages.ts";
 import { inOrder } from "../shards/connections/shard-order.ts";
 import { allOf } from "../shards/transactions/snapshots.ts";
+import type { FeedContext } from "./context.ts";
 import { addFeed, hasMarksSql, readSlots, saveFeed, type Written, writeMark } from "./registry.ts";
 import { shardsHaveChanged, takeSnapshot } from "./snapshot.ts";
 import type { WalSender } from "./wal-sender.ts";

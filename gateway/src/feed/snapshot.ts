@@ -1,5 +1,5 @@
 /** The snapshot of a new feed or of pg_export_snapshot(): one over all shards, which sessions of any gateway can import by its name. */
-import type { FeedContext } from "./context.ts";
+
 import type { ShardName } from "@quorate/sharding";
 import type { FirstCopy } from "@quorate/sharding/feed.ts";
 import { literal } from "../backend/settings.ts";
@@ -8,6 +8,7 @@ import { inOrder } from "../shards/connections/shard-order.ts";
 import { callsIn, type Parsed } from "../shards/routing/statements.ts";
 import { allOf, holdSnapshot } from "../shards/transactions/snapshots.ts";
 import { guardsFor } from "../shards/transactions/transactions.ts";
+import type { FeedContext } from "./context.ts";
 
 export const shardsHaveChanged = failure({
   code: "40001",

@@ -9,11 +9,11 @@ import { budgetOf } from "../route/clusters.ts";
 import { SidecarWatch, usualManner } from "../route/sidecar-watch.ts";
 import { Worker } from "../workers/worker.ts";
 import { advanceMs } from "./advances.ts";
-import { WatchLevel } from "./watch-level.ts";
 import { hasPlace, isScarce, type Places } from "./destination.ts";
 import { keepWithin } from "./memory.ts";
 import { type Meter, meteredTransport } from "./metered-link.ts";
 import { type Rounds, Share } from "./shares.ts";
+import { WatchLevel } from "./watch-level.ts";
 
 export type TenantHost = {
   /** The worker of the fleet's own cluster, which has the ports. */

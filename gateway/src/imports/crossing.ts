@@ -1,9 +1,9 @@
 /** What changes for a session when the other side of its import begins to serve. Types have other ids there. */
-import { translated } from "../session/type-ids.ts";
-import { withTypeIds } from "../session/type-ids.ts";
-import type { TypeIds } from "../session/type-ids.ts";
+
 import type { Statement } from "../backend/statements.ts";
 import type { Session } from "../session/session.ts";
+import type { TypeIds } from "../session/type-ids.ts";
+import { translated, withTypeIds } from "../session/type-ids.ts";
 
 export function cross(session: Session, typeIds: TypeIds): void {
   const { statements, branch, settings } = session;

@@ -1,10 +1,10 @@
 /** The imported databases that a worker has pools for. As a rule there are none. */
-import { refusedByOld } from "./old-logins.ts";
-import { guideSql } from "./guides.ts";
+
 import type { ImportHooks } from "../backend/import-hooks.ts";
 import type { Pool } from "../backend/pool.ts";
-import { needsGuide } from "./guides.ts";
+import { guideSql, needsGuide } from "./guides.ts";
 import { Import, type ImportHost } from "./import.ts";
+import { refusedByOld } from "./old-logins.ts";
 
 export class Imports implements ImportHooks {
   readonly guideSql = guideSql;

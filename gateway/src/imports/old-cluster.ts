@@ -1,11 +1,11 @@
 /** In a major upgrade the old server of an import is a cluster. Its sidecars say who leads, and when that hands over. */
 
 import type { Logger } from "@quorate/common";
-import type { Transport } from "../transport/transport.ts";
 import type { Config } from "../config/config.ts";
 import type { Endpoint } from "../route/endpoint.ts";
 import type { LeaderSource, View } from "../route/leader-source.ts";
 import type { SidecarAddress } from "../route/sidecar-watch.ts";
+import type { Transport } from "../transport/transport.ts";
 
 type OldClusterHost = {
   readonly config: Config;

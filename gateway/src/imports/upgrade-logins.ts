@@ -1,10 +1,11 @@
 /** In a major upgrade roles are changed in the cluster that serves. While that is the old one, it decides on logins. */
-import type { Imports } from "./imports.ts";
-import type { Pool } from "../backend/pool.ts";
+
 import { type Answer, Lookups, quoted } from "../backend/lookups.ts";
+import type { Pool } from "../backend/pool.ts";
 import type { UserEntry } from "../logins/access.ts";
 import { Directory } from "../logins/directory.ts";
 import { upgradedSql } from "./guides.ts";
+import type { Imports } from "./imports.ts";
 
 /** A database that is no import, such as postgres, goes with the first one that is. */
 const servingSql = (database: string): string =>

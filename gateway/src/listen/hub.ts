@@ -2,11 +2,11 @@
 import { randomBytes } from "node:crypto";
 import type { WireError } from "@quorate/wire/errors.ts";
 import type { Connection } from "../backend/connection.ts";
+import { takers } from "../backend/holder.ts";
 import { OwnWaiter } from "../backend/own-waiter.ts";
 import type { Pool } from "../backend/pool.ts";
 import { settingsOf } from "../backend/settings.ts";
 import { channelOf, listenSql, payloadOf } from "./notification.ts";
-import { takers } from "../backend/holder.ts";
 
 export interface Subscriber {
   readonly channels: readonly string[];

@@ -6,13 +6,13 @@
 import { type WireError, wireError } from "@quorate/wire/errors.ts";
 import type { Connection } from "../backend/connection.ts";
 import type { InternalResult } from "../backend/holder.ts";
+import { takers } from "../backend/holder.ts";
 import { pins } from "../facts/statement-facts.ts";
 import type { Branch } from "../session/branch.ts";
 import { looking, open, preparing } from "../session/phase.ts";
 import { Cutover } from "./cutover.ts";
 import type { Hub, Subscriber } from "./hub.ts";
 import { channelOf, listenSql, payloadOf } from "./notification.ts";
-import { takers } from "../backend/holder.ts";
 
 /** What a client may leave unread. The hub can't wait for it, because the others would wait, too. */
 const maxUnreadBytes = 8 * 1024 * 1024;

@@ -1,9 +1,10 @@
 /** A worker's sessions that listen, by pool, and when they are parked (docs/gateway.md, "LISTEN"). */
-import type { ListenerHooks } from "../session/session-host.ts";
+
 import type { Connection } from "../backend/connection.ts";
 import type { Pool } from "../backend/pool.ts";
 import { pins } from "../facts/statement-facts.ts";
 import type { Branch } from "../session/branch.ts";
+import type { ListenerHooks } from "../session/session-host.ts";
 import { Hub } from "./hub.ts";
 import { Listener } from "./listener.ts";
 

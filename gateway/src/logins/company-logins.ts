@@ -1,16 +1,16 @@
 /** One worker's logins of roles that have opted in to a company's means (docs/logins.md). */
-import type { Logger } from "@quorate/common";
-import type { Transport } from "../transport/transport.ts";
-import type { Tls } from "../config/config-files.ts";
-import type { Config } from "../config/config.ts";
+
 import { isDeepStrictEqual } from "node:util";
+import type { Logger } from "@quorate/common";
 import { messageOf } from "@quorate/common";
 import { isLoopback } from "@quorate/config/config-file.ts";
 import type { LoginMethod } from "@quorate/config/login-roles.ts";
 import { wireError } from "@quorate/wire/errors.ts";
 import { delegatedKeys } from "../backend/delegation.ts";
 import { hostOf } from "../config/address.ts";
-import type { ServerSideLink } from "../transport/transport.ts";
+import type { Config } from "../config/config.ts";
+import type { Tls } from "../config/config-files.ts";
+import type { ServerSideLink, Transport } from "../transport/transport.ts";
 import { CheckerProcess, type CheckerSettings } from "./checker-process.ts";
 import {
   bearerDialogue,

@@ -2,13 +2,14 @@
  * From the first byte of a connection to a client that is known: TLS and GSS requests, cancel, startup packet,
  * authentication. Whatever the other side sends is bounded and checked.
  */
-import type { Tls } from "../config/config-files.ts";
+
 import { createHmac, randomBytes } from "node:crypto";
 import { authenticationOk, negotiateVersion } from "@quorate/wire/build.ts";
 import { fe, int32, maxBeforeLoginBytes } from "@quorate/wire/codec.ts";
 import { errorBytes, type WireError, wireError } from "@quorate/wire/errors.ts";
 import type { Secret } from "@quorate/wire/scram.ts";
 import { peerBehind } from "../config/address.ts";
+import type { Tls } from "../config/config-files.ts";
 import type { Refusal } from "../entry/access-rules.ts";
 import { looksLikeHeader, readProxyHeader } from "../entry/proxy-header.ts";
 import type { LinkOwner, ServerSideLink } from "../transport/transport.ts";

@@ -10,12 +10,12 @@ import {
   type Work,
 } from "@quorate/rest";
 import pg from "pg";
+import type { Cancellation } from "./cancellation.ts";
 import type { Counts } from "./counts.ts";
 import { type Line, plain } from "./line.ts";
 import { Lines } from "./lines.ts";
-import type { Cancellation } from "./cancellation.ts";
-import { Refused, refusals } from "./refusals.ts";
 import { MemoryBudget } from "./memory-budget.ts";
+import { Refused, refusals } from "./refusals.ts";
 import { type Known, SchemaCache } from "./schema-cache.ts";
 import { type Script, scriptOf } from "./script.ts";
 import type { Setup, Warn } from "./setup.ts";

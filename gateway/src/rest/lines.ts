@@ -1,6 +1,7 @@
 /** The sessions of one thread, and the requests that wait for one. */
-import { Line } from "./line.ts";
+
 import type { Cancellation } from "./cancellation.ts";
+import { Line } from "./line.ts";
 import { refusals } from "./refusals.ts";
 import type { Setup, Warn } from "./setup.ts";
 

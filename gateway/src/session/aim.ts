@@ -11,10 +11,10 @@ import { BindReader } from "@quorate/wire/frontend.ts";
 import type { Connection } from "../backend/connection.ts";
 import { owed } from "../backend/ledger.ts";
 import { type Statement, serverNamePrefix } from "../backend/statements.ts";
-import { aboveProcessIds } from "./process-ids.ts";
 import { processNumbersIn } from "../facts/process-numbers.ts";
 import { sameEndpoint } from "../route/endpoint.ts";
 import type { Branch } from "./branch.ts";
+import { aboveProcessIds } from "./process-ids.ts";
 import type { Session } from "./session.ts";
 
 /** The numbers in the text at [start, end) of a request that is about to be sent. */

@@ -1,8 +1,8 @@
 /** Asks the server what a session has left behind there; nothing else can tell. */
 import type { Connection } from "../backend/connection.ts";
 import { type ProbeResult, probeSql, readProbe } from "../backend/probe.ts";
-import { customNamesIn } from "../facts/custom-names.ts";
 import { mayBeMisread, settingsOf } from "../backend/settings.ts";
+import { customNamesIn } from "../facts/custom-names.ts";
 import { pins } from "../facts/statement-facts.ts";
 import type { Branch } from "./branch.ts";
 

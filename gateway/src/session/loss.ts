@@ -9,7 +9,7 @@ import { nature } from "../facts/nature.ts";
 import { terminated } from "./aim.ts";
 import type { Branch } from "./branch.ts";
 import { aborted, requestLost } from "./loss-errors.ts";
-import { type RequestState, type Loss, type LossRow, lossRowOf } from "./loss-rows.ts";
+import { type Loss, type LossRow, lossRowOf, type RequestState } from "./loss-rows.ts";
 import { lost, skipping } from "./phase.ts";
 import { losesServerBefore, noteLoss, repeat, repeatable, repeatIfItStops } from "./repeats.ts";
 import type { Session } from "./session.ts";

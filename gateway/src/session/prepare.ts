@@ -9,13 +9,13 @@ import { owed } from "../backend/ledger.ts";
 import { isText, type Statement, serverNamePrefix } from "../backend/statements.ts";
 import { fingerprintOf } from "../facts/fingerprint.ts";
 import { pins } from "../facts/statement-facts.ts";
-import { withTypeIds } from "./type-ids.ts";
 import { admit, mightFail, mustDrain, parseAs, parseKeyOf, wantsFreshTemp } from "./admission.ts";
 import { blocked, done, fail, type Outcome } from "./outcome.ts";
 import { draining } from "./phase.ts";
 import { refuseBanned } from "./refuse.ts";
 import { segmentReads } from "./segment.ts";
 import type { Session } from "./session.ts";
+import { withTypeIds } from "./type-ids.ts";
 
 export const scratch = Buffer.allocUnsafeSlow(1024);
 

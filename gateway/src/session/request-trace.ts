@@ -1,9 +1,9 @@
 /** Notes on a client's present request, from all of its shards. Spans are made of them when the request has ended. */
 
-import type { PoolHost } from "../backend/pool-host.ts";
 import { be, fe, txIdle } from "@quorate/wire/codec.ts";
 import { FrontendReader } from "@quorate/wire/frontend.ts";
 import type { Account } from "../backend/account.ts";
+import type { PoolHost } from "../backend/pool-host.ts";
 import type { Statement } from "../backend/statements.ts";
 import { type Parent, parentIn } from "../facts/trace-parent.ts";
 import type { Endpoint } from "../route/endpoint.ts";

@@ -1,10 +1,10 @@
 /** What stands around a session: its worker. */
 
-import type { SessionTrace } from "./session-trace.ts";
 import type { Connection } from "../backend/connection.ts";
 import type { Pool } from "../backend/pool.ts";
 import type { Branch } from "./branch.ts";
 import type { Session } from "./session.ts";
+import type { SessionTrace } from "./session-trace.ts";
 
 /** How LISTEN (listen/) attaches to sessions. An idle listener is "parked": it gives up its own server connection. */
 export interface ListenerHooks {

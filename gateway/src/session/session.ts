@@ -1,8 +1,8 @@
 /** One client after its login: its identity, what holds for all of its transactions, and the requests in progress. */
 
 import { errorBytes, type WireError } from "@quorate/wire/errors.ts";
-import type { Pool } from "../backend/pool.ts";
 import type { MemoryEstimate } from "../backend/memory-estimate.ts";
+import type { Pool } from "../backend/pool.ts";
 import type { Reported, Settings } from "../backend/settings.ts";
 import { hasVanished } from "../transport/peer-watch.ts";
 import { deadLink, type Link, type LinkOwner } from "../transport/transport.ts";

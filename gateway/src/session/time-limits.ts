@@ -1,6 +1,7 @@
 /** Which of its limits of time a client has passed. Pure. */
-import type { TimeLimits } from "../backend/pool-host.ts";
+
 import { type WireError, wireError } from "@quorate/wire/errors.ts";
+import type { TimeLimits } from "../backend/pool-host.ts";
 
 export type ClientTimes = {
   readonly state: "idle" | "waiting" | "active" | "idle in transaction";

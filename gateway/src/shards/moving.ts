@@ -2,12 +2,12 @@
  * Clients of sharded databases that go on in another process. They leave between transactions, as those of
  * ../session/moving.ts do. Their shard sessions stay behind, and the next process makes new ones.
  */
-import type { MovedShardedClient } from "../cluster/clients.ts";
+
 import { closeSync } from "node:fs";
 import { serialize } from "node:v8";
 import type { ShardName } from "@quorate/sharding";
 import { type Reported, settingsOf } from "../backend/settings.ts";
-import type { Clients, SessionSpec } from "../cluster/clients.ts";
+import type { Clients, MovedShardedClient, SessionSpec } from "../cluster/clients.ts";
 import { hasTls, maxAtOnce, maxBytesAtOnce, maxTries, type Pass } from "../cluster/departures.ts";
 import { reportedOf, rests } from "../session/moving.ts";
 import type { Relays } from "../transport/relays.ts";

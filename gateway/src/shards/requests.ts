@@ -3,7 +3,6 @@
  * portals itself: which shard a statement needs is known only at its Bind.
  */
 
-import type { Handler } from "./execution/context.ts";
 import { isAscii, isUtf8 } from "node:buffer";
 import {
   closeCompleteBytes,
@@ -16,6 +15,7 @@ import { be, fe } from "@quorate/wire/codec.ts";
 import { type FrontendMessage, FrontendReader, target } from "@quorate/wire/frontend.ts";
 import { rowShape } from "@quorate/wire/row-shape.ts";
 import {
+  aborted,
   bindComplete,
   emptyQuery,
   Failure,
@@ -29,13 +29,13 @@ import {
 import { backslash, otherEncoding } from "./connections/reading.ts";
 import type { ShardSession } from "./connections/shard-session.ts";
 import { endsTransaction, isCommand } from "./execution/commands.ts";
+import type { Handler } from "./execution/context.ts";
 import { type Binding, type Context, type Portal, portalOf } from "./execution/context.ts";
-import type { Prepared } from "./routing/statements.ts";
 import { askDescription, describeAny } from "./execution/descriptions.ts";
 import { passOn } from "./execution/reply.ts";
+import type { Prepared } from "./routing/statements.ts";
 import { as, type Description, kindOf, type Parsed } from "./routing/statements.ts";
 import { runStatement } from "./run.ts";
-import { aborted } from "./connections/messages.ts";
 import { guardsFor } from "./transactions/transactions.ts";
 
 type Text = { readonly text: string; readonly statements: readonly Parsed[] };

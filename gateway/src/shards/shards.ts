@@ -1,5 +1,5 @@
 /** What a worker has for sharded databases: pools and sessions on each other shard, the maps, and the plans. */
-import type { OpenFeeds } from "./execution/feeds.ts";
+
 import type { ShardName } from "@quorate/sharding";
 import { wireError } from "@quorate/wire/errors.ts";
 import type { Pool } from "../backend/pool.ts";
@@ -14,6 +14,7 @@ import type { LinkOwner, ServerSideLink } from "../transport/transport.ts";
 import { Arrival } from "./arrival.ts";
 import { failure } from "./connections/messages.ts";
 import { ShardSession } from "./connections/shard-session.ts";
+import type { OpenFeeds } from "./execution/feeds.ts";
 import { type MovedWhole, ShardedDepartures, specOf } from "./moving.ts";
 import { Catalog } from "./routing/catalog.ts";
 import { FastPlanCache } from "./routing/plan-cache.ts";

@@ -1,9 +1,9 @@
 /** Asks leaders when each node flushed the commits of traces. Clients have their answers by then. */
 
-import type { Commit } from "../session/request-trace.ts";
 import { Job } from "../backend/job.ts";
 import type { PoolHost } from "../backend/pool-host.ts";
 import { sameEndpoint } from "../route/endpoint.ts";
+import type { Commit } from "../session/request-trace.ts";
 
 /** `ms`: since the commit began. Undefined: the node still lacked it when we stopped asking. */
 type Found = (node: string, ms: number | undefined) => void;

@@ -1,7 +1,5 @@
 /** A worker's spans on their way to the collector. Only this file imports OpenTelemetry. */
 
-import type { Transport } from "../transport/transport.ts";
-import type { TraceSink } from "../session/request-trace.ts";
 import { ROOT_CONTEXT, type Span, SpanKind, SpanStatusCode, trace } from "@opentelemetry/api";
 import { ExportResultCode } from "@opentelemetry/core";
 import { OTLPTraceExporter } from "@opentelemetry/exporter-trace-otlp-proto";
@@ -15,12 +13,13 @@ import {
 import type { Logger } from "@quorate/common";
 import type { Account } from "../backend/account.ts";
 import type { Config } from "../config/config.ts";
+import type { Commit, TraceSink } from "../session/request-trace.ts";
 import { type Notes, RequestTrace, withPipelinesJoined } from "../session/request-trace.ts";
 import type { Session } from "../session/session.ts";
 import { SessionTrace } from "../session/session-trace.ts";
 import { shownBucketOf } from "../stats/histogram.ts";
+import type { Transport } from "../transport/transport.ts";
 import { Flushes } from "./flushes.ts";
-import type { Commit } from "../session/request-trace.ts";
 import { Sampler } from "./sampler.ts";
 
 /** What a tracer needs of its worker. */

@@ -1,10 +1,10 @@
 /** Loads OpenTelemetry, if the configuration or the environment asks for traces. */
-import type { Pool } from "../backend/pool.ts";
-import type { TracerHost } from "./tracer.ts";
+
 import { isDeepStrictEqual } from "node:util";
 import { tracingSchema } from "@quorate/config/gateway-config.ts";
+import type { Pool } from "../backend/pool.ts";
 import { type Config, ConfigError } from "../config/config.ts";
-import type { Tracer } from "./tracer.ts";
+import type { Tracer, TracerHost } from "./tracer.ts";
 
 export function tracingOf({ tracing }: Pick<Config, "tracing">, env = process.env): Config["tracing"] {
   if (env["OTEL_SDK_DISABLED"]?.toLowerCase() === "true" || env["OTEL_TRACES_EXPORTER"] === "none") {

@@ -1,7 +1,6 @@
 /** A worker with its transport, its certificates and its facts about texts, on the thread that calls. */
 
 import type { Logger } from "@quorate/common";
-import type { Answered } from "../stats/table.ts";
 import type { BudgetOptions } from "../budget/connection-budget.ts";
 import type { ShardOptions, WorkerOptions } from "../cluster/shared.ts";
 import type { Config } from "../config/config.ts";
@@ -9,6 +8,7 @@ import { type ConfigFiles, serverTlsOf, tlsOf } from "../config/config-files.ts"
 import { Facts } from "../facts/facts.ts";
 import { fleetLimits } from "../facts/large-texts.ts";
 import type { LeaderSource } from "../route/leader-source.ts";
+import type { Answered } from "../stats/table.ts";
 import { Tracing } from "../tracing/tracing.ts";
 import { buildNative } from "../transport/native-build.ts";
 import { NativeTransport } from "../transport/native-transport.ts";

@@ -1,5 +1,5 @@
 /** What the main thread and the threads of the workers say to each other. */
-import type { Answered, Refused, Table } from "../stats/table.ts";
+
 import type { NodeSlots } from "../budget/node-limits.ts";
 import type { Parcel } from "../cluster/departures.ts";
 import type { Orders } from "../cluster/orders.ts";
@@ -7,6 +7,7 @@ import type { Config } from "../config/config.ts";
 import type { ConfigFiles } from "../config/config-files.ts";
 import type { View } from "../route/leader-source.ts";
 import type { Latency } from "../stats/histogram.ts";
+import type { Answered, Refused, Table } from "../stats/table.ts";
 import type { OpenPort } from "../transport/ports.ts";
 
 /** Of a shard other than home. */

@@ -3,12 +3,12 @@ import { parentPort, workerData } from "node:worker_threads";
 import type { Logger } from "@quorate/common";
 import { isForeseen, keepHeapSmall, usePeerAddresses } from "@quorate/common";
 import { answerCommand } from "../admin/commands.ts";
-import type { Answered } from "../stats/table.ts";
 import { metricsText } from "../admin/metrics.ts";
 import { Counters } from "../budget/counters.ts";
 import { NodeLimits } from "../budget/node-limits.ts";
 import type { Pass } from "../cluster/departures.ts";
 import { SettableLeaderSource } from "../route/leader-source.ts";
+import type { Answered } from "../stats/table.ts";
 import { makeWorker, type WorkerParts } from "./make-worker.ts";
 import type { Answer, FromThread, ShardData, ThreadData, ToThread } from "./messages.ts";
 

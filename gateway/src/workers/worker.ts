@@ -3,19 +3,19 @@
  * a port by reusePort and divide the budget of server connections.
  */
 
-import { openFeeds } from "../feed/session-feeds.ts";
 import { Clients } from "../cluster/clients.ts";
 import { Departures, type Pass } from "../cluster/departures.ts";
 import type { Orders } from "../cluster/orders.ts";
 import { Pools } from "../cluster/pools.ts";
 import { type ShardOptions, Shared, type WorkerOptions } from "../cluster/shared.ts";
 import { type Config, servesShards } from "../config/config.ts";
+import { openFeeds } from "../feed/session-feeds.ts";
 import { Shards } from "../shards/shards.ts";
 import type { OpenPort } from "../transport/ports.ts";
 import { Relays } from "../transport/relays.ts";
 import type { Listener } from "../transport/transport.ts";
-import { reachOld } from "./reach-old.ts";
 import { Acceptor } from "./acceptor.ts";
+import { reachOld } from "./reach-old.ts";
 
 const sweepEveryMs = 250;
 const stopping = "the gateway is shutting down";

@@ -1,11 +1,11 @@
 /** What a gateway process needs of its workers, whether that is one on the main thread or several on their own threads. */
 
-import type { OpenPort } from "../transport/ports.ts";
-import type { ConfigFiles } from "../config/config-files.ts";
-import type { Config } from "../config/config.ts";
-import type { Orders } from "../cluster/orders.ts";
 import type { Parcel, Pass } from "../cluster/departures.ts";
+import type { Orders } from "../cluster/orders.ts";
+import type { Config } from "../config/config.ts";
+import type { ConfigFiles } from "../config/config-files.ts";
 import type { Answered } from "../stats/table.ts";
+import type { OpenPort } from "../transport/ports.ts";
 
 export type Workers = {
   /** If that depends on something else than a leader. */

@@ -2,9 +2,9 @@
 export {
   aboutDatabaseSql,
   functionNamesSql,
+  type ProbeResult,
   probeSql,
   readProbe,
-  type ProbeResult,
   writersSql,
 } from "../../backend/probe.ts";
 export { customNamesIn, setsUnknownNames } from "../../facts/custom-names.ts";

@@ -1,2 +1,5 @@
 /** The names that release 0.2 exported from budget/room.ts. */
-export { ConnectionBudget as Room, type BudgetOptions as RoomOptions } from "../../budget/connection-budget.ts";
+export {
+  type BudgetOptions as RoomOptions,
+  ConnectionBudget as Room,
+} from "../../budget/connection-budget.ts";

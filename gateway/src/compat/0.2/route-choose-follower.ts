@@ -1,11 +1,11 @@
 /** The names that release 0.2 exported from route/choose-follower.ts. */
 export {
   chooseFollower,
+  type FollowerPreferences as Wish,
   isLevelSetting,
   leaderLevel,
   levelChanges,
   parseReadLevel,
-  sameLevel,
   type ReadLevel,
-  type FollowerPreferences as Wish,
+  sameLevel,
 } from "../../route/choose-follower.ts";

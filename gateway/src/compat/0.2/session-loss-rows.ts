@@ -1,11 +1,11 @@
 /** The names that release 0.2 exported from session/loss-rows.ts. */
 export {
+  type Loss,
+  type LossRow,
   lossRowOf,
   lossRows,
   lossTableMarkdown,
   lostAgain,
-  type RequestState as Fate,
-  type Loss,
-  type LossRow,
   type Remedy,
+  type RequestState as Fate,
 } from "../../session/loss-rows.ts";

@@ -1,8 +1,8 @@
 /** The names that release 0.2 exported from shards/moving.ts. */
 export {
+  type MovableSession as Traveller,
+  type MovedWhole,
   ShardedDepartures,
   specOf,
-  type MovedWhole,
-  type MovableSession as Traveller,
   unpack,
 } from "../../shards/moving.ts";

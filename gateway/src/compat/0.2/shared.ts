@@ -1,3 +1,3 @@
 /** The names that release 0.2 exported from shared.ts. */
-export { Shared, type ShardOptions, type WorkerOptions } from "../../cluster/shared.ts";
+export { type ShardOptions, Shared, type WorkerOptions } from "../../cluster/shared.ts";
 export { aboveProcessIds, numberBits } from "../../session/process-ids.ts";

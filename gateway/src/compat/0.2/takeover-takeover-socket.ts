@@ -1,6 +1,6 @@
 /** The names that release 0.2 exported from takeover/takeover-socket.ts. */
 export {
-  TakeoverSocket,
   type TakeoverHost as House,
+  TakeoverSocket,
   type TakeoverSocketOptions,
 } from "../../takeover/takeover-socket.ts";

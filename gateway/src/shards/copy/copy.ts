@@ -1,8 +1,5 @@
 /** COPY in a sharded session. Shards get it as a simple query, whichever way the client has sent it. */
-import { everywhere } from "../transactions/transactions.ts";
-import { lockReferences } from "../execution/references.ts";
-import { countOf } from "../execution/reply.ts";
-import { totalOf } from "../execution/reply.ts";
+
 import { CopyJoiner, keyOfCopy, type Route, RowSplitter, type ShardName, shardsOf } from "@quorate/sharding";
 import { message, query } from "@quorate/wire/build.ts";
 import { be, fe } from "@quorate/wire/codec.ts";
@@ -12,11 +9,14 @@ import { inOrder } from "../connections/shard-order.ts";
 import type { Answer, Hear, ShardSession } from "../connections/shard-session.ts";
 import type { Guards } from "../connections/shard-sessions.ts";
 import type { End } from "../execution/context.ts";
+import { lockReferences } from "../execution/references.ts";
 import type { Reply } from "../execution/reply.ts";
+import { countOf, totalOf } from "../execution/reply.ts";
 import type { Routed } from "../execution/spread.ts";
 import { takeIdAtHome } from "../transactions/home-id.ts";
 import { holdSnapshot } from "../transactions/snapshots.ts";
 import type { Transaction } from "../transactions/transaction.ts";
+import { everywhere } from "../transactions/transactions.ts";
 import { CopyDealer, earliest, partsFor } from "./copy-dealer.ts";
 
 // Release 0.2 published this name here.

@@ -23,12 +23,12 @@ import { inOrder } from "../connections/shard-order.ts";
 import type { End } from "../execution/context.ts";
 import { lockReferences } from "../execution/references.ts";
 import type { Reply } from "../execution/reply.ts";
+import { countOf, totalOf } from "../execution/reply.ts";
 import { homeHasDrawn } from "../execution/rising-ids.ts";
 import { draw, needsRuns, type Routed } from "../execution/spread.ts";
 import { runErrandsFor } from "../transactions/errands.ts";
 import { everywhere } from "../transactions/transactions.ts";
 import { isOutOfPlace } from "./copy.ts";
-import { countOf, totalOf } from "../execution/reply.ts";
 import { CopyDealer, dataFailure, earliest, partsFor, tableOf } from "./copy-dealer.ts";
 
 type Filled = Extract<Route, { kind: "filled lines" }>;

@@ -3,6 +3,7 @@
  * what they must do, too: see extension/src/sharding/ddl/blocks.c.
  */
 import { type LoadedMap, planStatement, type Route, type ShardName, type ShardPlan } from "@quorate/sharding";
+import { librarySql } from "../connections/extension-versions.ts";
 import { cancelled, unsupported } from "../connections/messages.ts";
 import { inOrder } from "../connections/shard-order.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
@@ -10,15 +11,14 @@ import type { Guards } from "../connections/shard-sessions.ts";
 import type { Context, End } from "../execution/context.ts";
 import { misunderstood } from "../execution/pieces.ts";
 import { lockReferences } from "../execution/references.ts";
-import { librarySql } from "../connections/extension-versions.ts";
 import type { Reply } from "../execution/reply.ts";
 import type { Routed } from "../execution/spread.ts";
-import { leaseIds, runEverywhere } from "./definitions.ts";
 import { askMap } from "../routing/map-reading.ts";
 import type { Scope } from "../routing/statements.ts";
 import { openParcels } from "../transactions/relays.ts";
 import type { Transaction } from "../transactions/transaction.ts";
 import { everywhere } from "../transactions/transactions.ts";
+import { leaseIds, runEverywhere } from "./definitions.ts";
 
 type Block = NonNullable<Extract<Route, { kind: "everywhere" }>["block"]>;
 

@@ -3,18 +3,18 @@
  * transaction block, such as CREATE INDEX CONCURRENTLY, run in steps, and each shard commits its own.
  */
 
-import type { Routed } from "../execution/spread.ts";
-import type { Instead, Reply } from "../execution/reply.ts";
-import type { Context, End } from "../execution/context.ts";
-import { everywhere } from "../transactions/transactions.ts";
-import { kindOf } from "../routing/statements.ts";
-import { existingIndex, onlyProgress, takeFinishSql } from "./indexes.ts";
-import type { Guards } from "../connections/shard-sessions.ts";
-import type { ShardSession } from "../connections/shard-session.ts";
-import { inOrder } from "../connections/shard-order.ts";
-import { Failure } from "../connections/messages.ts";
-import { scramVerifier } from "@quorate/wire/scram.ts";
 import { passwordOf, type ShardName, withVerifier } from "@quorate/sharding";
+import { scramVerifier } from "@quorate/wire/scram.ts";
+import { Failure } from "../connections/messages.ts";
+import { inOrder } from "../connections/shard-order.ts";
+import type { ShardSession } from "../connections/shard-session.ts";
+import type { Guards } from "../connections/shard-sessions.ts";
+import type { Context, End } from "../execution/context.ts";
+import type { Instead, Reply } from "../execution/reply.ts";
+import type { Routed } from "../execution/spread.ts";
+import { kindOf } from "../routing/statements.ts";
+import { everywhere } from "../transactions/transactions.ts";
+import { existingIndex, onlyProgress, takeFinishSql } from "./indexes.ts";
 
 /**
  * Definitions take turns, and a lease counts only if it is read in its turn. In a read-only transaction the definition

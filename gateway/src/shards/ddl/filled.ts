@@ -4,8 +4,8 @@ import type { End } from "../execution/context.ts";
 import { stageFor } from "../execution/gather.ts";
 import type { Instead, Reply } from "../execution/reply.ts";
 import type { Routed } from "../execution/spread.ts";
-import { runEverywhere } from "./definitions.ts";
 import { planned } from "../routing/statements.ts";
+import { runEverywhere } from "./definitions.ts";
 
 export async function runFilled(
   reply: Reply,

@@ -7,10 +7,10 @@ import { inOrder } from "../connections/shard-order.ts";
 import type { End } from "../execution/context.ts";
 import type { Reply } from "../execution/reply.ts";
 import type { Routed } from "../execution/spread.ts";
-import { runSteps } from "./definitions.ts";
 import { as } from "../routing/statements.ts";
 import { commit } from "../transactions/commit.ts";
 import { everywhere } from "../transactions/transactions.ts";
+import { runSteps } from "./definitions.ts";
 
 /** Calls a function of the extension on all shards, in a transaction of its own, if home has a row for `wantedSql`. */
 async function changeMap({ context }: Reply, routed: Routed, wantedSql: string, sql: string): Promise<void> {

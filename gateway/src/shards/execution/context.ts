@@ -1,8 +1,7 @@
 /** The parts of a sharded session, and a statement that it is to run. */
-import type { SessionFeeds } from "./feeds.ts";
-import type { FrontendMessage } from "@quorate/wire/frontend.ts";
-import type { Prepared } from "../routing/statements.ts";
+
 import type { ShardName } from "@quorate/sharding";
+import type { FrontendMessage } from "@quorate/wire/frontend.ts";
 import type { Pool } from "../../backend/pool.ts";
 import type { Tally } from "../../stats/tally.ts";
 import type { Client } from "../connections/client.ts";
@@ -11,10 +10,11 @@ import type { Row, ShardSession } from "../connections/shard-session.ts";
 import type { ShardSessions } from "../connections/shard-sessions.ts";
 import type { Catalog } from "../routing/catalog.ts";
 import type { Names } from "../routing/names.ts";
-import type { Parsed, Texts } from "../routing/statements.ts";
+import type { Parsed, Prepared, Texts } from "../routing/statements.ts";
 import type { Transaction } from "../transactions/transaction.ts";
 import type { Transactions } from "../transactions/transactions.ts";
 import type { Missed } from "./by-id.ts";
+import type { SessionFeeds } from "./feeds.ts";
 import type { FetchedIds } from "./fetched-ids.ts";
 import type { SpreadPortal } from "./spread-portals.ts";
 

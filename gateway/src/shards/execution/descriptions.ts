@@ -14,6 +14,7 @@ import {
 } from "../connections/messages.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
 import { plannedSoon } from "../routing/large.ts";
+import type { Prepared } from "../routing/statements.ts";
 import {
   as,
   createdBy,
@@ -24,7 +25,6 @@ import {
   type Planned,
 } from "../routing/statements.ts";
 import { type Context, portalOf } from "./context.ts";
-import type { Prepared } from "../routing/statements.ts";
 
 const queries = /^(Select|Insert|Update|Delete|Merge|Explain|DeclareCursor|Call|CreateTableAs)Stmt$/;
 const maxDescriptions = 16;

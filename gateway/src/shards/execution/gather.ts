@@ -7,6 +7,7 @@ import type { Gathering, ShardName } from "@quorate/sharding";
 import { commandComplete, syncBytes } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
 import type { Node } from "libpg-query";
+import { nextStamp } from "../connections/clock.ts";
 import {
   bind,
   describe,
@@ -22,14 +23,13 @@ import { rollBack } from "../connections/roll-back.ts";
 import { inOrder } from "../connections/shard-order.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
 import type { Guards } from "../connections/shard-sessions.ts";
-import { totalOf } from "./reply.ts";
 import { as, kindOf, type Planned } from "../routing/statements.ts";
 import { allOf, holdSnapshot, maxTries, Repeats, tooLate } from "../transactions/snapshots.ts";
-import { nextStamp } from "../connections/clock.ts";
 import type { End } from "./context.ts";
 import { orLostRead } from "./lost-reads.ts";
 import { call, kindAt, type Outcome, piecesCall, type Question, Round, stageCall } from "./pieces.ts";
 import type { Reply } from "./reply.ts";
+import { totalOf } from "./reply.ts";
 import type { Routed } from "./spread.ts";
 import { whenToSpread } from "./spread-portals.ts";
 

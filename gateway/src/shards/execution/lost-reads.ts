@@ -1,9 +1,10 @@
 /** A read of several shards that is its own transaction has written nothing. So it can be repeated under a new leader. */
-import { LostRead } from "../transactions/failure-causes.ts";
+
 import { sleep } from "@quorate/common";
 import type { ShardName } from "@quorate/sharding";
 import { sameEndpoint } from "../../route/endpoint.ts";
 import { Failure } from "../connections/messages.ts";
+import { LostRead } from "../transactions/failure-causes.ts";
 import { tooLate } from "../transactions/snapshots.ts";
 import type { Context } from "./context.ts";
 

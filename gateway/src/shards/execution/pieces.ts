@@ -2,14 +2,15 @@
  * One round of `quorate.pieces()` on several shards, see extension/src/sharding/executor/pieces.c. The shards work at
  * the same time, but their answers are taken one after the other, so the same rows always come in the same order.
  */
-import type { GatherOutcome } from "../routing/statements.ts";
+
 import { setTimeout as sleep } from "node:timers/promises";
 import type { Parameter } from "@quorate/sharding";
 import { syncBytes } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
+import { heardClock } from "../connections/clock.ts";
 import { bind, execute, type Failure, failure, parse, typesOf, valuesOf } from "../connections/messages.ts";
 import type { Answer, ShardSession } from "../connections/shard-session.ts";
-import { heardClock } from "../connections/clock.ts";
+import type { GatherOutcome } from "../routing/statements.ts";
 import type { Reply } from "./reply.ts";
 
 export const piecesSql = "SELECT quorate.pieces()";

@@ -17,10 +17,10 @@ import {
   valuesOf,
   withoutPosition,
 } from "../connections/messages.ts";
+import type { Prepared } from "../routing/statements.ts";
 import { as, executedBy, planned } from "../routing/statements.ts";
 import { guardsFor } from "../transactions/transactions.ts";
 import type { Context, End, Work } from "./context.ts";
-import type { Prepared } from "../routing/statements.ts";
 import { askDescription, cursorName, describeAny, executed } from "./descriptions.ts";
 import type { Reply } from "./reply.ts";
 

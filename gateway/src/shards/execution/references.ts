@@ -4,16 +4,17 @@
  * changed (extension/src/sharding/transaction/changes.c). If that differs, the statement is taken back and tried again,
  * at last as the only writer.
  */
-import { OtherShardsNow } from "../transactions/failure-causes.ts";
-import { librarySql } from "../connections/extension-versions.ts";
+
 import { sleep } from "@quorate/common";
 import { errorOf, type Route, referenceLockSql, type ShardName } from "@quorate/sharding";
 import { query } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
 import { readRow } from "@quorate/wire/data-row.ts";
+import { librarySql } from "../connections/extension-versions.ts";
 import { Failure, failure, tagOf } from "../connections/messages.ts";
 import { inOrder } from "../connections/shard-order.ts";
 import type { Hear, ShardSession } from "../connections/shard-session.ts";
+import { OtherShardsNow } from "../transactions/failure-causes.ts";
 import { allOf } from "../transactions/snapshots.ts";
 import { everywhere, guardsFor } from "../transactions/transactions.ts";
 import type { End } from "./context.ts";

@@ -1,9 +1,8 @@
 /** Sends one statement to shards, and gives the client what it is owed of their answers, each part once. */
-import { tagOf } from "../connections/messages.ts";
-import { commandComplete } from "@quorate/wire/build.ts";
+
 import { setImmediate as nextTurn } from "node:timers/promises";
 import type { ShardName } from "@quorate/sharding";
-import { query, syncBytes } from "@quorate/wire/build.ts";
+import { commandComplete, query, syncBytes } from "@quorate/wire/build.ts";
 import { be, fe } from "@quorate/wire/codec.ts";
 import {
   bind,
@@ -12,6 +11,7 @@ import {
   execute,
   noData,
   parse,
+  tagOf,
   unsupported,
 } from "../connections/messages.ts";
 import type { Answer, Hear, ShardSession } from "../connections/shard-session.ts";

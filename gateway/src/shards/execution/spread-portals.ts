@@ -9,12 +9,11 @@ import type { FetchStmt } from "libpg-query";
 import { quoteName } from "../../backend/settings.ts";
 import { execute, failure } from "../connections/messages.ts";
 import type { Hear, ShardSession } from "../connections/shard-session.ts";
-import { countOf } from "./reply.ts";
 import { as, kindOf } from "../routing/statements.ts";
 import { allOf } from "../transactions/snapshots.ts";
 import type { Context, End } from "./context.ts";
 import { cursorName } from "./descriptions.ts";
-import { passOn, Reply } from "./reply.ts";
+import { countOf, passOn, Reply } from "./reply.ts";
 import { refuseIfOpen, withHold } from "./run-one.ts";
 
 /** CURSOR_OPT_SCROLL in PostgreSQL's source. */

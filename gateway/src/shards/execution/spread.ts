@@ -19,7 +19,6 @@ import { Failure, failure, typesOf, valuesOf, withoutPosition } from "../connect
 import { inOrder } from "../connections/shard-order.ts";
 import type { Row } from "../connections/shard-session.ts";
 import type { Guards } from "../connections/shard-sessions.ts";
-import { totalOf } from "./reply.ts";
 import { aboutOf, isPlannedAside } from "../routing/large.ts";
 import { askPlanner } from "../routing/planner-threads.ts";
 import { planned, type Scope } from "../routing/statements.ts";
@@ -28,6 +27,7 @@ import { holdSnapshot } from "../transactions/snapshots.ts";
 import { confirmSql } from "../transactions/transactions.ts";
 import type { End } from "./context.ts";
 import type { Instead, Reply } from "./reply.ts";
+import { totalOf } from "./reply.ts";
 
 export type Routed = {
   readonly scope: Scope;

@@ -2,7 +2,7 @@
  * BEGIN, sent together with the first statement of its transaction. It goes in the extended protocol, without a Sync. If
  * it fails, the server ignores all up to the next Sync, so the statement can't commit by itself.
  */
-import { needsSharedSnapshot } from "../transactions/decisions.ts";
+
 import type { SoleKey } from "@quorate/sharding";
 import { query } from "@quorate/wire/build.ts";
 import { be, int32 } from "@quorate/wire/codec.ts";
@@ -10,6 +10,7 @@ import type { Settings } from "../../backend/settings.ts";
 import { bind, execute, type Failure, noTypes, parse } from "../connections/messages.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
 import { rolledBack } from "../transactions/commit.ts";
+import { needsSharedSnapshot } from "../transactions/decisions.ts";
 import type { Entry, Member, Transaction } from "../transactions/transaction.ts";
 
 /** What the statement makes of its transaction, once BEGIN is answered. */

@@ -5,9 +5,8 @@ import { copyShort, longestShort, wordsOf } from "@quorate/wire/buffer.ts";
 import { fe, putInt32 } from "@quorate/wire/codec.ts";
 import { BindReader, FrontendReader, target } from "@quorate/wire/frontend.ts";
 import { noData, noTypes } from "../connections/messages.ts";
-import type { Prepared } from "../routing/statements.ts";
 import type { FastPlan, FastPlanCache, KnownText, StatementFastPlan } from "../routing/plan-cache.ts";
-import type { Description, Scope } from "../routing/statements.ts";
+import type { Description, Prepared, Scope } from "../routing/statements.ts";
 
 /** BEGIN or COMMIT. */
 export type Control = {

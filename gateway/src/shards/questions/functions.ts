@@ -7,13 +7,13 @@ import type { Parameter } from "@quorate/sharding";
 import { int32Bytes, syncBytes } from "@quorate/wire/build.ts";
 import { txIdle } from "@quorate/wire/codec.ts";
 import { settingsOf } from "../../backend/settings.ts";
+import { nextStamp } from "../connections/clock.ts";
 import { asFailure, cancelled, failure, unsupported } from "../connections/messages.ts";
 import { inOrder } from "../connections/shard-order.ts";
 import { noMoreQuestions, type ShardSession } from "../connections/shard-session.ts";
 import { answerBlock } from "../ddl/blocks.ts";
 import type { Context } from "../execution/context.ts";
 import { call, chunksOf, deliverCall, misunderstood, piecesSql, Round } from "../execution/pieces.ts";
-import { nextStamp } from "../connections/clock.ts";
 import type { Member } from "../transactions/transaction.ts";
 import { guardsFor, notEverywhere } from "../transactions/transactions.ts";
 

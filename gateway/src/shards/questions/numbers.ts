@@ -3,13 +3,12 @@
  * Its shard session is in the middle of a request, as in probes.ts.
  */
 
-import { takeIdAtHome } from "../transactions/home-id.ts";
-import { idSql } from "../transactions/home-id.ts";
 import { literal } from "../../backend/settings.ts";
 import { asFailure } from "../connections/messages.ts";
 import { callSql } from "../connections/probe-line.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
 import type { Context } from "../execution/context.ts";
+import { idSql, takeIdAtHome } from "../transactions/home-id.ts";
 import { idleTimeout, type Transaction } from "../transactions/transaction.ts";
 
 const assignedSql = "SELECT pg_catalog.pg_current_xact_id_if_assigned()";

@@ -1,6 +1,7 @@
 /** Where to look first for a row of which only the id is known. */
-import type { RoutingContext } from "./context.ts";
+
 import type { Group, ShardName } from "@quorate/sharding";
+import type { RoutingContext } from "./context.ts";
 
 /** `likely`: the shard of the key that the statement sets. */
 export function likeliestShard(

@@ -1,7 +1,8 @@
 /** Reads a database's map from home. Only the relations that have changed since an earlier map are sent and read. */
-import { knowsChangesSql } from "../connections/extension-versions.ts";
+
 import { type LoadedMap, mapFromJson } from "@quorate/sharding";
 import { statementsOf } from "../../facts/parser.ts";
+import { knowsChangesSql } from "../connections/extension-versions.ts";
 
 /** Returns the first value of the answer. */
 type Ask = (sql: string) => Promise<string | null | undefined>;

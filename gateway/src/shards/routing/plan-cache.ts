@@ -16,12 +16,20 @@ import { rowShape } from "@quorate/wire/row-shape.ts";
 import { longestHarmless } from "../../facts/parser.ts";
 import { noTypes, oidsOf, parse } from "../connections/messages.ts";
 import type { Guards } from "../connections/shard-sessions.ts";
-import type { Prepared } from "./statements.ts";
-import { subjectOf } from "./statements.ts";
 import type { Entry } from "../transactions/transaction.ts";
 import { guardsFor, notEverywhere, type Readers } from "../transactions/transactions.ts";
 import { isFastKind } from "./duties.ts";
-import { as, type Description, kindOf, type Parsed, planned, type Scope, type Texts } from "./statements.ts";
+import type { Prepared } from "./statements.ts";
+import {
+  as,
+  type Description,
+  kindOf,
+  type Parsed,
+  planned,
+  type Scope,
+  subjectOf,
+  type Texts,
+} from "./statements.ts";
 
 export type StatementFastPlan = {
   readonly kind: "statement";

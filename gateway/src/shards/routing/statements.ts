@@ -1,7 +1,5 @@
 /** Texts of a sharded database, taken apart and planned. Both are kept for the next time. */
 
-import type { KnownText } from "./plan-cache.ts";
-import type { RangeVar } from "libpg-query";
 import {
   explainedByShards,
   type LoadedMap,
@@ -11,11 +9,12 @@ import {
   type Statement,
   splitStatements,
 } from "@quorate/sharding";
-import type { CreateTableAsStmt, ExecuteStmt, FuncCall, Node } from "libpg-query";
+import type { CreateTableAsStmt, ExecuteStmt, FuncCall, Node, RangeVar } from "libpg-query";
 import { canParse, loadParser, statementsOf } from "../../facts/parser.ts";
 import type { Readers } from "../transactions/transactions.ts";
 import { allowsFastPath, type Duty, dutiesOf, type Subject } from "./duties.ts";
 import { type Outline, treeOf } from "./outline.ts";
+import type { KnownText } from "./plan-cache.ts";
 import { askPlanner, notPlanned } from "./planner-threads.ts";
 import { hasKeys, rivalsOf } from "./rivals.ts";
 

@@ -2,11 +2,12 @@
  * A statement that reads a snapshot, or xmin of a reference table, is planned to run at home, because that has those
  * numbers. If it can't go there, it runs on its key's shard, which asks for them (numbers.ts).
  */
-import type { Parsed } from "./statements.ts";
-import type { RoutingContext } from "./context.ts";
+
 import type { Parameter, Route } from "@quorate/sharding";
+import type { RoutingContext } from "./context.ts";
 import { plannedSoon, routeOf } from "./large.ts";
 import type { KeyedRoute } from "./planner-thread.ts";
+import type { Parsed } from "./statements.ts";
 import { callsIn, type Planned, type Scope } from "./statements.ts";
 
 /** Plans are cached by their scope. */

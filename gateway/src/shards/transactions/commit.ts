@@ -1,5 +1,5 @@
 /** Commits a sharded session's transaction. With several members it carries out what lib/sharding/src/commit.ts orders. */
-import type { TransactionContext } from "./context.ts";
+
 import { hash, randomUUID } from "node:crypto";
 import { sleep } from "@quorate/common";
 import {
@@ -16,13 +16,13 @@ import {
 import { query } from "@quorate/wire/build.ts";
 import { be, txIdle } from "@quorate/wire/codec.ts";
 import { quoteName } from "../../backend/settings.ts";
+import { knowsChangesSql } from "../connections/extension-versions.ts";
 import { type Failure, failure, tagOf } from "../connections/messages.ts";
 import { rollBack } from "../connections/roll-back.ts";
 import type { Answer, ShardSession } from "../connections/shard-session.ts";
 import { isFinished, unfinishedMs, unfinishedWarning } from "../connections/unfinished.ts";
-import { probePostponed } from "./errands.ts";
-import { knowsChangesSql } from "../connections/extension-versions.ts";
-import { checkCopies } from "./errands.ts";
+import type { TransactionContext } from "./context.ts";
+import { checkCopies, probePostponed } from "./errands.ts";
 import { markBarrier } from "./feed-barrier.ts";
 import { allOf } from "./snapshots.ts";
 import type { Transaction } from "./transaction.ts";

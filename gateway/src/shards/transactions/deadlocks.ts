@@ -2,10 +2,11 @@
  * Deadlocks over shards. A transaction on several shards has one name on all of them. If its statement takes long, it
  * asks each shard who waits for whom, and gives up if it is the youngest in a cycle.
  */
-import type { TransactionContext } from "./context.ts";
+
 import { deadlockVictims, type ShardName, type Wait } from "@quorate/sharding";
 import { wireError } from "@quorate/wire/errors.ts";
 import type { Answer, ShardSession } from "../connections/shard-session.ts";
+import type { TransactionContext } from "./context.ts";
 
 /** As PostgreSQL's deadlock_timeout. The pauses between later looks grow to `longestPauseMs`. */
 const firstLookMs = 1_000;

@@ -3,10 +3,11 @@
  * of it is repeated on the other shards. The rest shows that a statement or a transaction did not do what one server
  * does.
  */
-import type { TransactionContext } from "./context.ts";
+
 import type { ShardName } from "@quorate/sharding";
 import { failure } from "../connections/messages.ts";
 import { inOrder } from "../connections/shard-order.ts";
+import type { TransactionContext } from "./context.ts";
 import { relay } from "./relays.ts";
 import type { Transaction } from "./transaction.ts";
 import { guardsFor } from "./transactions.ts";

@@ -1,6 +1,5 @@
 /** Sorts the errors of a statement by what decisions.ts needs to know of them. */
-import { failure } from "../connections/messages.ts";
-import { Failure } from "../connections/messages.ts";
+import { Failure, failure } from "../connections/messages.ts";
 import type { FailureCause } from "./decisions.ts";
 import { wantsTransaction } from "./relays.ts";
 

@@ -1,7 +1,7 @@
 /** The id of a transaction on several shards is the one that it has at home. */
 
-import type { Member, Transaction } from "./transaction.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
+import type { Member, Transaction } from "./transaction.ts";
 
 export const idSql = "SELECT pg_catalog.pg_current_xact_id()";
 

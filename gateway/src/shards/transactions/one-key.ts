@@ -2,10 +2,11 @@
  * A REPEATABLE READ or SERIALIZABLE transaction without a shared snapshot can't reach a second shard. So it keeps to one
  * key, or to what has no key, whichever shard the next key is on.
  */
-import { mayUseAnotherShard } from "./decisions.ts";
+
 import { type ShardName, type SoleKey, withKey } from "@quorate/sharding";
 import { unsupported } from "../connections/messages.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
+import { mayUseAnotherShard } from "./decisions.ts";
 import type { Transaction } from "./transaction.ts";
 
 const advice =

@@ -2,11 +2,12 @@
  * Notifications and inserts into single tables, which code on one shard leaves to another one: see
  * extension/src/sharding/session/relays.c.
  */
-import type { TransactionContext } from "./context.ts";
+
 import type { ShardName } from "@quorate/sharding";
 import { literal } from "../../backend/settings.ts";
 import { Failure } from "../connections/messages.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
+import type { TransactionContext } from "./context.ts";
 import type { Relay } from "./reports.ts";
 import { guardsFor } from "./transactions.ts";
 

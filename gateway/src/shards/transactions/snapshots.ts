@@ -3,13 +3,14 @@
  * it. A shard that already shows a later one is late, and all are asked again. See
  * extension/src/sharding/transaction/stamps.c.
  */
-import type { TransactionContext } from "./context.ts";
-import { nextStamp } from "../connections/clock.ts";
+
 import type { ShardName } from "@quorate/sharding";
 import { query } from "@quorate/wire/build.ts";
+import { nextStamp } from "../connections/clock.ts";
 import { failure } from "../connections/messages.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
 import type { Guards } from "../connections/shard-sessions.ts";
+import type { TransactionContext } from "./context.ts";
 
 export const maxTries = 30;
 

@@ -1,10 +1,11 @@
 /**
  * A transaction of a sharded session: the shard sessions that take part, and what one that joins late must do first.
  */
-import { mayUseAnotherShard } from "./decisions.ts";
+
 import { type ShardName, type SoleKey, withKey } from "@quorate/sharding";
 import type { ShardSession } from "../connections/shard-session.ts";
 import type { Guards } from "../connections/shard-sessions.ts";
+import { mayUseAnotherShard } from "./decisions.ts";
 import { Reports } from "./reports.ts";
 
 export type Entry =

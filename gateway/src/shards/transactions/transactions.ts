@@ -1,5 +1,5 @@
 /** Gives a session's statements their shard sessions: by themselves, or as members of its transaction. */
-import { needsSharedSnapshot } from "./decisions.ts";
+
 import type { LoadedMap, ShardName } from "@quorate/sharding";
 import { txIdle, txOpen } from "@quorate/wire/codec.ts";
 import { literal, quoteName } from "../../backend/settings.ts";
@@ -7,6 +7,7 @@ import { unsupported } from "../connections/messages.ts";
 import { rollBack } from "../connections/roll-back.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
 import { type Guards, isGuard, type ShardSessions } from "../connections/shard-sessions.ts";
+import { needsSharedSnapshot } from "./decisions.ts";
 import { checkOneKey, checkSnapshotOn, NextKey } from "./one-key.ts";
 import { copiesHaveChanged, copiesReadOn, type ReadCopies, requireSameCopies } from "./resettle.ts";
 import { spreadOf } from "./second-shard.ts";
