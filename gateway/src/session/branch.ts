@@ -1,5 +1,24 @@
-/** A session on its cluster: the server connection that it holds, and what ties it there. */
+/**
+ * A session's use of server connections: it borrows one for a request, follows the answers, and gives it back unless the
+ * session is pinned there. What is rare has files of its own: a lost server (loss.ts), a repeated request (repeats.ts), and
+ * a follower that must catch up (catch-up.ts).
+ */
 
+import type { Resume } from "./restore.ts";
+import { failTransaction } from "./too-large.ts";
+import { restoreAll, restoreInTransaction } from "./restore.ts";
+import { leaveFailing, makeAgain, repeat } from "./repeats.ts";
+import { looking } from "./phase.ts";
+import { look } from "./look.ts";
+import { isOfRest, tellOfLeftovers } from "./leftovers.ts";
+import { needsAnotherTurn, readsCurrent } from "./catch-up.ts";
+import { probedPins } from "../facts/statement-facts.ts";
+import { txOpen } from "@quorate/wire/codec.ts";
+import { findWriter, mayHaveWritten } from "./writers.ts";
+import { sendAgain } from "./repeats.ts";
+import { sameEndpoint } from "../route/endpoint.ts";
+import { wireError } from "@quorate/wire/errors.ts";
+import { noteParts } from "./result-parts.ts";
 import { txIdle } from "@quorate/wire/codec.ts";
 import type { WireError } from "@quorate/wire/errors.ts";
 import type { Connection } from "../backend/connection.ts";
@@ -13,18 +32,27 @@ import type { Waiter } from "../backend/waiters.ts";
 import { type Effect, pins } from "../facts/statement-facts.ts";
 import type { Link } from "../transport/transport.ts";
 import { mustCatchUp, mustCatchUpAgain } from "./catch-up.ts";
-import { dropUnfinished, hasTempBuffers, leave } from "./leaving.ts";
 import { serverLost } from "./loss.ts";
-import { withOwnSequences } from "./own-sequences.ts";
 import { draining, leaving, open, waiting } from "./phase.ts";
 import { Pinning } from "./pinning.ts";
-import { ran } from "./ran.ts";
-import { afterReady, awaitsReady, beforeReady } from "./ready.ts";
 import { losesServerBefore, takeBack, takesCareOf } from "./repeats.ts";
 import type { Session } from "./session.ts";
 import { tooLarge } from "./too-large.ts";
-import { repeatWaiting } from "./waiting-request.ts";
 import { waitedInVain } from "./writers.ts";
+
+/** What nothing can undo: the connection ends with its client. */
+const forGood = pins.load | pins.opaque | pins.seed | pins.replication | pins.session | pins.buffers;
+
+/** Once it has had temporary objects, its process keeps as many buffers for them, whatever is set later. */
+export const hasTempBuffers = ({ state }: Connection): boolean => state.settings.values.has("temp_buffers");
+
+/** The server has ended the request, and continues itself. */
+const endedAlone: WireError = wireError("ERROR", "57P01", "the server has ended this request", {
+  detail: "Nothing was committed.",
+  hint: "An administrator may have ended it on purpose (pg_terminate_backend).",
+});
+
+const goOnAfter: Resume = (branch) => branch.finishAndGoOn();
 
 export class Branch implements Waiter {
   readonly session: Session;
@@ -110,7 +138,7 @@ export class Branch implements Waiter {
     const held = this.#server;
     session.trace?.own?.begins();
     if (held !== undefined) {
-      if (awaitsReady(this, held, reads)) {
+      if (this.awaitsReady(held, reads)) {
         session.to(draining);
         return undefined;
       }
@@ -120,7 +148,7 @@ export class Branch implements Waiter {
       if (held.ledger.length === 0 && !session.unsynced) {
         activity.requestBegins(host.nowMs(), held.status !== txIdle);
       }
-      return withOwnSequences(this, held);
+      return this.withOwnSequences(held);
     }
     if (host.leaves(session)) {
       session.to(leaving);
@@ -137,7 +165,20 @@ export class Branch implements Waiter {
       return undefined;
     }
     this.#server = server;
-    return this.#mustWait(server) ? undefined : withOwnSequences(this, server);
+    return this.#mustWait(server) ? undefined : this.withOwnSequences(server);
+  }
+
+  /** currval() must not show another client's value, so that is discarded in front of the next message. */
+  withOwnSequences(server: Connection): Connection {
+    if (server.usage.showsOthersDraws) {
+      server.discardSequences(() => {
+        const { session } = this;
+        if (this.server === server && (session.gone || session.phase.kind === "draining")) {
+          this.goOn();
+        }
+      });
+    }
+    return server;
   }
 
   /** It has just got this connection. True: something must happen there before its request. */
@@ -152,7 +193,7 @@ export class Branch implements Waiter {
   granted(server: Connection): void {
     this.#server = server;
     if (this.gone) {
-      leave(this);
+      this.leave();
     } else if (this.session.phase.kind === "greeting") {
       this.#greetedBy(server);
     } else if (!this.#mustWait(server)) {
@@ -218,15 +259,49 @@ export class Branch implements Waiter {
   goOn(): void {
     const { session } = this;
     if (session.gone) {
-      afterReady(this);
+      this.finishRequest();
       return;
     }
     if (session.phase.keeps) {
       session.to(open);
     }
-    if (repeatWaiting(this)) {
+    if (this.repeatWaiting()) {
       session.input.goOn();
     }
+  }
+
+  /** Sends a request that has waited to be repeated. Returns true if the next message may follow now. */
+  repeatWaiting(): boolean {
+    const { session, server } = this;
+    const { request } = session;
+    const copy = request?.waiting;
+    if (request === undefined || copy === undefined) {
+      return true;
+    }
+    if (server === undefined) {
+      this.acquire(this.pool);
+      return false;
+    }
+    if (request.endedAt !== undefined && sameEndpoint(request.endedAt, server.endpoint)) {
+      session.failRequest(endedAlone);
+      this.finishRequest();
+    } else if (request.mayHaveRun) {
+      findWriter(this, server, copy, (writer) => {
+        if (writer === undefined) {
+          request.setMayHaveRun(false);
+          this.goOn();
+          return;
+        }
+        session.failRequest(mayHaveWritten(writer));
+        session.to(open);
+        this.finishAndGoOn();
+      });
+      return false;
+    } else {
+      request.waitsNoMore();
+      sendAgain(this, server, request, copy, request.seen);
+    }
+    return !session.phase.keeps;
   }
 
   /** The connection no longer belongs to this session. The caller decides what happens to it. */
@@ -285,12 +360,12 @@ export class Branch implements Waiter {
       session.host.clientGone(session);
       return;
     }
-    if (dropUnfinished(this, server)) {
+    if (this.dropUnfinished(server)) {
       return;
     }
     server.resumeReading();
     if (server.ledger.length === 0) {
-      leave(this);
+      this.leave();
     }
   }
 
@@ -307,7 +382,7 @@ export class Branch implements Waiter {
     // What was sent may still arrive: it hits an empty query, not the next client's.
     server.internal("", () => {
       if (server.phase !== "closed") {
-        afterReady(this);
+        this.finishRequest();
       }
     });
   }
@@ -315,8 +390,209 @@ export class Branch implements Waiter {
   /** A message that went there in parts is complete. */
   hadAllOf(server: Connection | undefined): void {
     if (server !== undefined && server === this.#server && server.ledger.length === 0) {
-      afterReady(this);
+      this.finishRequest();
     }
+  }
+
+  // --- ending a request
+
+  /**
+   * Whether the next request must wait for the answers in front of it. They may reset the session, it may need the
+   * leader, or its follower must become current again.
+   */
+  awaitsReady({ ledger, reader }: Connection, reads: boolean): boolean {
+    const { session } = this;
+    const needsLeader =
+      reader && ((!reads && !session.readOnly) || readsCurrent(session)) && ledger.countReady() > 0;
+    return (needsLeader || ledger.setsBack) && !session.unsynced;
+  }
+
+  #transactionEnds(server: Connection): void {
+    const { session } = this;
+    const { settings } = session;
+    session.activity.transactionEnds();
+    this.tellChanges();
+    const changes = session.transaction?.takeChanges();
+    // What else is noted may be of a request that is still under way.
+    if (server.ledger.length === 0) {
+      session.transactionOver();
+    }
+    if (changes !== undefined && !server.answers.failed) {
+      this.apply(changes);
+    }
+    const whole = settings.wholeOfParts(server.state.reported);
+    if (whole === undefined) {
+      return;
+    }
+    this.apply(whole);
+    settings.partsKnown();
+  }
+
+  /** ReadyForQuery has been forwarded or held back. If nothing else is owed, the connection is given back or kept. */
+  finishRequest(): void {
+    const { session, server } = this;
+    if (server === undefined) {
+      return;
+    }
+    const { request, activity, host } = session;
+    if (request?.redo === "elsewhere") {
+      leaveFailing(this, server);
+      repeat(this);
+      return;
+    }
+    if (session.phase.kind === "draining" && server.ledger.countReady() === 0) {
+      request?.namesKnown();
+      if (server.reader && server.idle && !session.unsynced) {
+        session.to(open);
+        this.finishAndGoOn(); // what waits chooses its own server
+        return;
+      }
+      if (server.ledger.length === 0) {
+        session.requestOver(); // what waits now isn't made again together with it
+      }
+      this.goOn();
+      return;
+    }
+    if (server.ledger.length > 0) {
+      if (session.gone) {
+        this.dropUnfinished(server);
+      }
+      return;
+    }
+    if (server.cancels.barred && !server.retired && !session.gone) {
+      if (server.cancels.pending) {
+        return; // cancelDone comes back here
+      }
+      server.cancels.unbar();
+      if (session.phase.kind === "parting") {
+        session.to(open);
+      }
+      this.finishAndGoOn();
+      return;
+    }
+    const nowMs = host.nowMs();
+    if (server.status === txIdle) {
+      host.requestDone(nowMs - activity.arrivedAtMs);
+    }
+    session.trace?.answered(server.status !== txIdle, nowMs - activity.arrivedAtMs);
+    activity.answered(nowMs, server.status !== txIdle);
+    session.requestOver();
+    if (session.gone) {
+      if (!this.dropUnfinished(server)) {
+        this.leave();
+      }
+    } else if (server.retired) {
+      this.#leaveRetired(server);
+    } else if (this.#isFree(server)) {
+      this.#restOrLook(server);
+    }
+  }
+
+  finishAndGoOn(): void {
+    this.finishRequest();
+    if (!this.session.phase.keeps) {
+      this.goOn();
+    }
+  }
+
+  /** Nothing is under way there. */
+  #isFree(server: Connection): boolean {
+    const { session } = this;
+    return (
+      server.idle && !session.unsynced && !session.phase.keeps && session.input.goesTo !== server // hadAllOf comes back here
+    );
+  }
+
+  #restOrLook(server: Connection): void {
+    const { session, pinning } = this;
+    if (server.cancels.takeLate()) {
+      server.internal("", () => {
+        if (server.phase !== "closed") {
+          this.finishAndGoOn();
+        }
+      });
+      return;
+    }
+    if (pinning.unsure) {
+      pinning.sure();
+      session.to(looking);
+      look(this, server, () => {
+        session.to(open);
+        this.finishAndGoOn();
+      });
+    } else if (pinning.none && !server.cancels.pending) {
+      this.letGo();
+    } else if (pinning.pins === pins.listen) {
+      session.host.listeners.rests(this);
+    }
+  }
+
+  /** A node that no longer leads has answered everything. If it still has session state, that is lost. */
+  #leaveRetired(server: Connection): void {
+    const { session, pinning } = this;
+    if (server.status !== txIdle || session.unsynced || !pinning.none || pinning.unsure) {
+      server.close("another node leads now");
+    } else {
+      this.letGo();
+      this.goOn();
+    }
+  }
+
+  // --- after the client has left
+
+  /**
+   * A request that the client has left unfinished can never end: it is cancelled, and the connection is closed (true).
+   * Whole requests in front of it may finish first, within the limits (session-sweep.ts).
+   */
+  dropUnfinished(server: Connection): boolean {
+    const { session } = this;
+    const { ledger } = server;
+    const isNext = session.unsynced
+      ? ledger.countReady() === 0
+      : session.input.goesTo !== undefined && ledger.countReady() <= 1;
+    if (!isNext && ledger.mode === "answering") {
+      return false;
+    }
+    session.host.cancelAndClose(server, "its client left in the middle of a request");
+    return true;
+  }
+
+  /** Nothing is owed any more. The server's session is cleaned for the next client, or ended if it can't be. */
+  leave(): void {
+    const { server, session, pinning } = this;
+    if (server === undefined) {
+      return;
+    }
+    const goOn = (): void => {
+      if (server.phase !== "closed") {
+        this.leave();
+      }
+    };
+    if (server.status !== txIdle) {
+      server.rollBack(goOn);
+      return;
+    }
+    const unclean = !pinning.none || pinning.unsure || server.state.settingsChanged;
+    if ((pinning.pins & forGood) !== 0 || server.state.leftForGood || (unclean && hasTempBuffers(server))) {
+      this.takeServer();
+      server.dismiss();
+      session.host.clientGone(session);
+      return;
+    }
+    if (unclean) {
+      pinning.clear();
+      server.clean(goOn);
+      return;
+    }
+    if (server.cancels.pending) {
+      return; // cancelDone comes back here
+    }
+    if (server.cancels.takeLate()) {
+      server.internal("", goOn);
+      return;
+    }
+    this.letGo();
+    session.host.clientGone(session);
   }
 
   // --- for its connection
@@ -372,8 +648,19 @@ export class Branch implements Waiter {
     }
   }
 
+  /** A statement has ended. It is counted for the console, for traces, and for the limits of results. */
   ran(fingerprint: number, result: Result, ended: Ended): void {
-    ran(this, fingerprint, result, ended);
+    const { session, pool } = this;
+    if (fingerprint === 0) {
+      return;
+    }
+    const { limits, account, host } = pool;
+    const ms = session.activity.executed(session.host.nowMs());
+    host.queries.ran(fingerprint, account, ms, result, ended === "failed");
+    session.trace?.ran(fingerprint, ms);
+    if (limits.resultRows > 0 || limits.resultBytes > 0) {
+      noteParts(result, fingerprint, account.mark, ended);
+    }
   }
 
   tooLarge(limit: keyof ResultLimits): boolean {
@@ -444,12 +731,62 @@ export class Branch implements Waiter {
     this.#positionKnown = known;
   }
 
+  /** ReadyForQuery has come. Returns true to hold it back, if the client is to be told later. */
   beforeReady(status: number): boolean {
-    return beforeReady(this, this.#server as Connection, status);
+    const server = this.#server as Connection;
+    const { session, pinning, pool } = this;
+    const { request, settings } = session;
+    if (server.reader) {
+      needsAnotherTurn(this);
+    }
+    if (request?.redo === "elsewhere") {
+      request.noteSeen(server.answers.seen);
+      return true;
+    }
+    const { kind } = settings.level;
+    settings.followLevel(server.state.reported, pool.host.readWaitMs);
+    if (settings.level.kind === "session") {
+      this.noteSeen(server.state.shownLsn);
+      if (kind !== "session") {
+        this.setPositionKnown(false); // what it did before wasn't reported
+      } else if (!server.reader) {
+        this.setPositionKnown(true);
+      }
+    }
+    if (
+      status === txOpen &&
+      server.answers.result.state === "refused" &&
+      failTransaction(this, server, goOnAfter)
+    ) {
+      return true;
+    }
+    if (status !== txIdle) {
+      return status === txOpen && restoreInTransaction(this, server, goOnAfter);
+    }
+    // A client that is pinned for something that a check would find is checked when the SQL text says that it may be
+    // over.
+    if (server.state.takeChange() && session.transaction?.doesOther && (pinning.pins & probedPins) === 0) {
+      pinning.doubt();
+    }
+    if (server.state.leftForGood) {
+      pinning.pin(pins.replication);
+    }
+    if (pinning.unsure || !pinning.none) {
+      tellOfLeftovers(session);
+    }
+    if (server.usage.showsOwnDraws && isOfRest(session)) {
+      server.usage.disownDraws();
+    }
+    this.#transactionEnds(server);
+    if (request?.redo === "stale") {
+      makeAgain(this, server, request);
+      return true;
+    }
+    return restoreAll(this, server, goOnAfter);
   }
 
   afterReady(): void {
-    afterReady(this);
+    this.finishRequest();
     this.link.whole?.answered();
   }
 
