@@ -61,6 +61,7 @@ t.test("whatever may touch the session goes to the parser", async (t) => {
     "select E'\\'' || my_function('')",
     "select 'a\\' || my_function('",
     "select U&'\\0041'",
+    `select U&"pg_advisory_loc!006b" uescape '!' (1)`,
     "select $$a$$",
     "with x as (select 1) select * from x",
     "select lastval()",

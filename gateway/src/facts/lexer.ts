@@ -97,7 +97,7 @@ export function quickLook(bytes: Uint8Array, start: number, end: number, safeFun
         if (
           at < end &&
           (next === quote ||
-            (next === 0x26 && at === wordStart + 1 && (bytes[wordStart] as number | 32) === 0x75))
+            (next === 0x26 && at === wordStart + 1 && ((bytes[wordStart] as number) | 32) === 0x75))
         ) {
           const letter = (bytes[wordStart] as number) | 32;
           if (at !== wordStart + 1 || letter === 0x65 || letter === 0x75) {
