@@ -24,7 +24,7 @@ import type { Answered } from "./stats/table.ts";
 import { done } from "./stats/table.ts";
 import { reachLeader } from "./takeover/reach-leader.ts";
 import type { Spread } from "./takeover/shared-commands.ts";
-import type { TakeoverSocket } from "./takeover/takeover-socket.ts";
+import type { TakeoverHost, TakeoverSocket } from "./takeover/takeover-socket.ts";
 import { type OpenPort, sharePorts, wantedPorts } from "./transport/ports.ts";
 import { makeWorker } from "./workers/make-worker.ts";
 import type { Worker } from "./workers/worker.ts";
@@ -61,19 +61,18 @@ export type RunningGateway = {
 
 export async function startGateway(options: StartOptions): Promise<RunningGateway> {
   const several = options.config.workers > 1;
-  return around(
-    options,
-    several ? (parts) => workerPool(parts) : async (parts) => (await single(parts)).body,
+  return new GatewayProcess(options).start(
+    several ? (parts) => workerPool(parts) : async (parts) => (await single(parts)).workers,
   );
 }
 
 /** One worker on this thread, whatever the configuration says; its state can be looked at. */
 export async function startSingle(options: StartOptions): Promise<RunningGateway & { worker: Worker }> {
   let worker: Worker | undefined;
-  const running = await around(options, async (parts) => {
+  const running = await new GatewayProcess(options).start(async (parts) => {
     const made = await single(parts);
     worker = made.worker;
-    return made.body;
+    return made.workers;
   });
   return { ...running, worker: worker as Worker };
 }
@@ -105,7 +104,7 @@ const forOneWorker = ({ name, leaders, limits, wantMore }: OtherShard): ShardOpt
   counters: new Counters(Counters.bufferFor(1), 0),
 });
 
-async function single(parts: WorkersParts): Promise<{ worker: Worker; body: Workers }> {
+async function single(parts: WorkersParts): Promise<{ worker: Worker; workers: Workers }> {
   const { worker, reconfigure } = await makeWorker({
     ...parts,
     workerId: 0,
@@ -134,7 +133,7 @@ async function single(parts: WorkersParts): Promise<{ worker: Worker; body: Work
   }
   const { port, readPort } = await worker.open(parts.before[0] ?? []);
   const { transport } = worker.options;
-  const body: Workers = {
+  const workers: Workers = {
     port,
     readPort,
     ports: worker.ports,
@@ -159,7 +158,7 @@ async function single(parts: WorkersParts): Promise<{ worker: Worker; body: Work
     drain: () => worker.drain(),
     close: () => worker.close(),
   };
-  return { worker, body: fleet === undefined ? body : withFleet(body, fleet) };
+  return { worker, workers: fleet === undefined ? workers : withFleet(workers, fleet) };
 }
 
 async function workerPool(parts: WorkersParts): Promise<Workers> {
@@ -173,52 +172,132 @@ async function workerPool(parts: WorkersParts): Promise<Workers> {
   return made;
 }
 
-async function around(
-  options: StartOptions,
-  start: (parts: WorkersParts) => Promise<Workers>,
-): Promise<RunningGateway> {
-  const { config, log } = options;
-  const leaders = options.leaders ?? leadersOf(config);
-  const budget = budgetOf(config, leaders, log, () => started?.limitsChanged());
-  const shards = new OtherShards(config, log, () => started?.limitsChanged());
-  let draining = false;
-  let ended: Promise<void> | undefined;
-  let present = config;
-  let files = readFiles(config);
-  /** Those of the file, and those that home has named. */
-  let listed = config.shards;
-  let announced: Announcement["others"] | undefined;
-  let isStarting = false;
-  const withShards = Promise.withResolvers<void>();
-  const use = (fresh: Config): void => {
-    shards.reconfigure(fresh);
-    started?.reconfigure(fresh, files);
-    present = fresh;
-    if (servesShards(fresh)) {
-      withShards.resolve();
+/** What stands around the workers: the watches of leaders, leases, REST, monitoring, reloads and the takeover. */
+class GatewayProcess {
+  readonly #options: StartOptions;
+  readonly #leaders: LeaderSource;
+  readonly #budget: ReturnType<typeof budgetOf>;
+  readonly #shards: OtherShards;
+  readonly #rest: RestMount;
+  readonly #monitoring: Monitoring;
+  readonly #withShards = Promise.withResolvers<void>();
+  /** The configuration that is in force. Its shards are those of the file and those that home has announced. */
+  #config: Config;
+  #files: ConfigFiles;
+  #listedShards: Config["shards"];
+  #announcedShards: Announcement["others"] | undefined;
+  #workers: Workers | undefined;
+  #areWorkersStarting = false;
+  #isDraining = false;
+  #unwatchCertificate: (() => void) | undefined;
+  #ended: Promise<void> | undefined;
+
+  constructor(options: StartOptions) {
+    const { config, log, takeoverSocket } = options;
+    const limitsChanged = () => this.#workers?.limitsChanged();
+    this.#options = options;
+    this.#leaders = options.leaders ?? leadersOf(config);
+    this.#budget = budgetOf(config, this.#leaders, log, limitsChanged);
+    this.#shards = new OtherShards(config, log, limitsChanged);
+    this.#config = config;
+    this.#files = readFiles(config);
+    this.#listedShards = config.shards;
+    this.#leaders.onShards?.((others) => this.#announce(others));
+    this.#rest = new RestMount(
+      log,
+      takeoverSocket?.ports.find((each) => each.rest),
+    );
+    this.#monitoring = new Monitoring(config, {
+      metrics: () => this.#metrics(),
+      healthy: () => this.#isHealthy,
+      log,
+    });
+  }
+
+  async start(startWorkers: (parts: WorkersParts) => Promise<Workers>): Promise<RunningGateway> {
+    const { config, log, takeoverSocket } = this.#options;
+    const { sidecarTokenFile: tokenFile } = config;
+    const mockSecret = mockSecretOf(tokenFile === undefined ? undefined : new SecretFile(tokenFile).value);
+    // What can fail comes before this process listens, because until then the process before it still has everything.
+    await this.#monitoring.open((port) => takeoverSocket?.mayHaveHeld(port) ?? false);
+    if (takeoverSocket?.follows) {
+      await reachLeader(this.#leaders, config, takeoverSocket.leaderBefore, log);
     }
-  };
-  leaders.onShards?.((others) => {
-    // A worker that is starting would serve a sharded database as a plain one. Until the next status it has no leader.
-    if (isStarting) {
+    this.#areWorkersStarting = true;
+    const workers = await startWorkers({
+      config: this.#config,
+      files: this.#files,
+      leaders: this.#leaders,
+      shards: this.#shards,
+      log,
+      mockSecret,
+      ...this.#budget,
+      generation: takeoverSocket?.generation ?? 0,
+      before: sharePorts(
+        wantedPorts(takeoverSocket?.ports ?? [], config),
+        config.workers,
+        takeoverSocket?.descriptors,
+      ),
+      cancelElsewhere: async (key) => takeoverSocket?.cancelElsewhere(key),
+      orders: takeoverSocket?.orders,
+      spread: (words, here) => this.#command(words, here),
+    });
+    this.#workers = workers;
+    this.#areWorkersStarting = false;
+    if (servesShards(this.#config)) {
+      this.#withShards.resolve();
+    }
+    await this.#rest.follow(config, this.#files, workers.port);
+    if (isOpenWithoutTls(config)) {
+      log.warn(
+        { host: config.listen.host },
+        "other machines can connect without TLS: set tls with tls.required, or listen on 127.0.0.1",
+      );
+    }
+    this.#unwatchCertificate = watchCertificate(config, () => this.#renewFiles(workers), log);
+    await takeoverSocket?.serve(this.#forTakeover(workers));
+    await this.#monitoring.openLate();
+    return this.#running(workers);
+  }
+
+  // --- the configuration
+
+  #use(config: Config): void {
+    this.#shards.reconfigure(config);
+    this.#workers?.reconfigure(config, this.#files);
+    this.#config = config;
+    if (servesShards(config)) {
+      this.#withShards.resolve();
+    }
+  }
+
+  /** Home has named the other shards. Returns false if it has to name them again with its next status. */
+  #announce(others: Announcement["others"]): boolean {
+    // A worker that is starting would miss the change, and serve a sharded database as a plain one.
+    if (this.#areWorkersStarting) {
       return false;
     }
-    announced = others;
-    use(withAnnounced({ ...present, shards: listed }, others));
-    log.info({ shards: others.map(({ name }) => name) }, "home has named the other shards");
+    this.#announcedShards = others;
+    this.#use(withAnnounced({ ...this.#config, shards: this.#listedShards }, others));
+    this.#options.log.info({ shards: others.map(({ name }) => name) }, "home has named the other shards");
     return true;
-  });
-  const reload = (): Answered => {
+  }
+
+  #reload(): Answered {
+    const { config, readConfig, log } = this.#options;
     try {
-      const read = options.readConfig?.() ?? config;
-      readFiles(read); // also those that would count after a restart
-      const { config: fresh, waiting } = whileRunning(present, withAnnounced(read, announced));
-      files = readFiles(fresh);
-      listed = waiting.includes("shards") ? listed : read.shards;
-      use(fresh);
-      void rest.follow(fresh, files, body.port);
-      budget.reconfigure(fresh);
-      leaders.follow?.(fresh.sidecars);
+      const read = readConfig?.() ?? config;
+      readFiles(read); // this also checks the files that would count only after a restart
+      const { config: fresh, waiting } = whileRunning(
+        this.#config,
+        withAnnounced(read, this.#announcedShards),
+      );
+      this.#files = readFiles(fresh);
+      this.#listedShards = waiting.includes("shards") ? this.#listedShards : read.shards;
+      this.#use(fresh);
+      void this.#rest.follow(fresh, this.#files, (this.#workers as Workers).port);
+      this.#budget.reconfigure(fresh);
+      this.#leaders.follow?.(fresh.sidecars);
       log.info(waiting.length === 0 ? {} : { waiting }, "configuration read again");
       const notice = `These settings take effect only after a restart of the gateway: ${waiting.join(", ")}.`;
       return { ...done("RELOAD"), ...(waiting.length > 0 && { notice }) };
@@ -228,158 +307,139 @@ async function around(
         "The gateway goes on with the old configuration. Correct the file before its next restart.";
       return { error: messageOf(error), code: "F0000", hint };
     }
-  };
-  const shutdown = options.shutdown ?? (() => {});
-  /** A console's command: what isn't for workers is done here. */
-  const spread: Spread = async (words, here) => {
+  }
+
+  #renewFiles(workers: Workers): void {
+    this.#files = readFiles(this.#config);
+    workers.reconfigure(this.#config, this.#files);
+    void this.#rest.follow(this.#config, this.#files, workers.port);
+  }
+
+  /** Runs a command of the console if it is for the whole process. `here` runs the others in the workers. */
+  async #command(...[words, here]: Parameters<Spread>): Promise<Answered> {
     switch (words[0]?.toUpperCase()) {
       case "RELOAD":
-        return reload();
+        return this.#reload();
       case "SHUTDOWN":
-        shutdown();
+        this.#options.shutdown?.();
         return done("SHUTDOWN");
       default:
-        return takeoverSocket?.commands.spread(words, here) ?? here(words);
+        return this.#options.takeoverSocket?.commands.spread(words, here) ?? here(words);
     }
-  };
-  const { sidecarTokenFile: tokenFile } = config;
-  const mockSecret = mockSecretOf(tokenFile === undefined ? undefined : new SecretFile(tokenFile).value);
-  let started: Workers | undefined;
-  const { takeoverSocket } = options;
-  const rest = new RestMount(
-    log,
-    takeoverSocket?.ports.find((each) => each.rest),
-  );
-  const healthy = () =>
-    started !== undefined &&
-    (started.serves?.() ?? (leaders.view.leader ?? leaders.view.suspended) !== undefined) &&
-    !draining;
-  const leases = () =>
-    [{ name: servesShards(present) ? homeName : undefined, limits: budget.limits }, ...shards.all].flatMap(
-      ({ name, limits }) => limits.all.map((use) => ({ ...use, shard: name })),
-    );
-  const metrics = async () => ((await started?.metrics()) ?? "") + leaseMetrics(leases()) + rest.metrics();
-  const monitoring = new Monitoring(config, { metrics, healthy, log });
-  // What can fail comes before this process listens: until then the one before it has everything.
-  await monitoring.open((port) => takeoverSocket?.mayHaveHeld(port) ?? false);
-  if (takeoverSocket?.follows) {
-    await reachLeader(leaders, config, takeoverSocket.leaderBefore, log);
   }
-  isStarting = true;
-  const body: Workers = await start({
-    config: present,
-    files,
-    leaders,
-    shards,
-    log,
-    mockSecret,
-    ...budget,
-    generation: takeoverSocket?.generation ?? 0,
-    before: sharePorts(
-      wantedPorts(takeoverSocket?.ports ?? [], config),
-      config.workers,
-      takeoverSocket?.descriptors,
-    ),
-    cancelElsewhere: async (key) => takeoverSocket?.cancelElsewhere(key),
-    orders: takeoverSocket?.orders,
-    spread,
-  });
-  started = body;
-  isStarting = false;
-  if (servesShards(present)) {
-    withShards.resolve();
-  }
-  await rest.follow(config, files, body.port);
-  if (isOpenWithoutTls(config)) {
-    log.warn(
-      { host: config.listen.host },
-      "other machines can connect without TLS: set tls with tls.required, or listen on 127.0.0.1",
+
+  // --- monitoring
+
+  get #isHealthy(): boolean {
+    const { leader, suspended } = this.#leaders.view;
+    const workers = this.#workers;
+    return (
+      workers !== undefined &&
+      (workers.serves?.() ?? (leader ?? suspended) !== undefined) &&
+      !this.#isDraining
     );
   }
-  const renewed = (): void => {
-    files = readFiles(present);
-    body.reconfigure(present, files);
-    void rest.follow(present, files, body.port);
-  };
-  const unwatch = watchCertificate(config, renewed, log);
-  const release = async (): Promise<void> => {
-    unwatch();
-    monitoring.close();
-    await Promise.all([takeoverSocket?.close(), budget.close(), shards.close()]);
-    leaders.close();
-  };
-  const end = (): Promise<void> => {
-    ended ??= release();
-    return ended;
-  };
-  await takeoverSocket?.serve({
-    get ports() {
-      return [...body.ports, ...rest.ports];
-    },
-    get metricsPort() {
-      return monitoring.port;
-    },
-    get leader() {
-      return leaders.view.leader;
-    },
-    get orders() {
-      return body.orders;
-    },
-    obey: (orders) => body.obey(orders),
-    command: (words) => body.command(words),
-    cancel: (key) => body.cancel(key),
-    adopt: async (parcel) =>
-      (parcel.tenant === undefined) === (config.fleet === undefined)
-        ? body.adopt(parcel)
-        : refuseParcel(parcel),
-    handOver(pass) {
-      draining = true;
-      monitoring.close(); // its port is the next process's, too
-      log.info("another process has taken over the port; clients follow");
-      const restEnded = rest.end(present.drainMs);
-      // Without clients it would end before the other process has heard that it may go on.
-      setImmediate(
-        () =>
-          void body
-            .handOver(pass)
-            .then(end)
-            .then(() => Promise.all([body.relay(), restEnded]))
-            .then(options.replaced),
-      );
-    },
-    stop: shutdown,
-  });
-  await monitoring.openLate();
-  return {
-    port: body.port,
-    readPort: body.readPort,
-    metricsPort: monitoring.port,
-    withShards: withShards.promise,
-    metrics,
-    reload() {
-      // A process that only relays must not begin to watch or lease again.
-      if (ended === undefined) {
-        reload();
-      }
-    },
-    async drain() {
-      draining = true;
-      takeoverSocket?.stopOlder();
-      await rest.end(present.drainMs); // its requests need their sessions
-      await body.drain();
-      await end();
-    },
-    hurry() {
-      takeoverSocket?.stopOlder();
-      void rest.end(0);
-      body.reconfigure({ ...present, drainMs: 0 }, files);
-    },
-    async close() {
-      await rest.end(0);
-      await body.close();
-      await end();
-    },
-  };
+
+  async #metrics(): Promise<string> {
+    const ofWorkers = (await this.#workers?.metrics()) ?? "";
+    const home = { name: servesShards(this.#config) ? homeName : undefined, limits: this.#budget.limits };
+    const leases = [home, ...this.#shards.all].flatMap(({ name, limits }) =>
+      limits.all.map((use) => ({ ...use, shard: name })),
+    );
+    return ofWorkers + leaseMetrics(leases) + this.#rest.metrics();
+  }
+
+  // --- ending
+
+  #forTakeover(workers: Workers): TakeoverHost {
+    const [rest, monitoring, leaders] = [this.#rest, this.#monitoring, this.#leaders];
+    const { config, shutdown = () => {} } = this.#options;
+    return {
+      get ports() {
+        return [...workers.ports, ...rest.ports];
+      },
+      get metricsPort() {
+        return monitoring.port;
+      },
+      get leader() {
+        return leaders.view.leader;
+      },
+      get orders() {
+        return workers.orders;
+      },
+      obey: (orders) => workers.obey(orders),
+      command: (words) => workers.command(words),
+      cancel: (key) => workers.cancel(key),
+      adopt: async (parcel) =>
+        (parcel.tenant === undefined) === (config.fleet === undefined)
+          ? workers.adopt(parcel)
+          : refuseParcel(parcel),
+      handOver: (pass) => this.#handOver(workers, pass),
+      stop: shutdown,
+    };
+  }
+
+  #handOver(workers: Workers, pass: Pass): void {
+    this.#isDraining = true;
+    this.#monitoring.close(); // the next process needs its port
+    this.#options.log.info("another process has taken over the port; clients follow");
+    const restEnded = this.#rest.end(this.#config.drainMs);
+    // Without clients this process would end before the other one has heard that it may go on.
+    setImmediate(
+      () =>
+        void workers
+          .handOver(pass)
+          .then(() => this.#end())
+          .then(() => Promise.all([workers.relay(), restEnded]))
+          .then(this.#options.replaced),
+    );
+  }
+
+  #end(): Promise<void> {
+    this.#ended ??= this.#release();
+    return this.#ended;
+  }
+
+  async #release(): Promise<void> {
+    this.#unwatchCertificate?.();
+    this.#monitoring.close();
+    await Promise.all([this.#options.takeoverSocket?.close(), this.#budget.close(), this.#shards.close()]);
+    this.#leaders.close();
+  }
+
+  #running(workers: Workers): RunningGateway {
+    const { takeoverSocket } = this.#options;
+    return {
+      port: workers.port,
+      readPort: workers.readPort,
+      metricsPort: this.#monitoring.port,
+      withShards: this.#withShards.promise,
+      metrics: () => this.#metrics(),
+      reload: () => {
+        // A process that only relays must not begin to watch or lease again.
+        if (this.#ended === undefined) {
+          this.#reload();
+        }
+      },
+      drain: async () => {
+        this.#isDraining = true;
+        takeoverSocket?.stopOlder();
+        await this.#rest.end(this.#config.drainMs); // REST ends first, because its requests need their sessions
+        await workers.drain();
+        await this.#end();
+      },
+      hurry: () => {
+        takeoverSocket?.stopOlder();
+        void this.#rest.end(0);
+        workers.reconfigure({ ...this.#config, drainMs: 0 }, this.#files);
+      },
+      close: async () => {
+        await this.#rest.end(0);
+        await workers.close();
+        await this.#end();
+      },
+    };
+  }
 }
 
 /**

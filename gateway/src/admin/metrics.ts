@@ -3,27 +3,26 @@
 import type { Pool } from "../backend/pool.ts";
 import { fingerprintName, type Query } from "../backend/query.ts";
 import type { NodeUse } from "../budget/node-limits.ts";
+import { type AddMetric, one, renderMetrics, type Sample } from "../stats/metrics-text.ts";
 import { clustersOf } from "./clusters.ts";
 import type { AdminHost } from "./host.ts";
 
 /** More would be too many series: SHOW QUERIES has them all. */
 const hottestShown = 20;
 
-type Sample = { readonly labels: Record<string, string | number>; readonly value: number };
-
 const shardLabel = (shard: string | undefined): Sample["labels"] => (shard === undefined ? {} : { shard });
 
-export function metricsText(worker: AdminHost): string {
-  const id = worker.options.workerId;
-  const { tally } = worker.shared;
-  const out: string[] = [];
-  const add = (name: string, type: string, help: string, samples: readonly Sample[]): void => {
-    out.push(`# HELP quorate_gateway_${name} ${help}`, `# TYPE quorate_gateway_${name} ${type}`);
-    for (const { labels, value } of samples) {
-      out.push(`quorate_gateway_${name}${labelText({ worker: id, ...labels })} ${value}`);
+const prefix = "quorate_gateway_";
+
+export const metricsText = (worker: AdminHost): string =>
+  renderMetrics(prefix, { worker: worker.options.workerId }, (add) => {
+    for (const addSome of [addCounts, addShards, addPools, addQueries, addSpans, addLatency]) {
+      addSome(worker, add);
     }
-  };
-  const one = (value: number): Sample[] => [{ labels: {}, value }];
+  });
+
+function addCounts(worker: AdminHost, add: AddMetric): void {
+  const { tally } = worker.shared;
   add("connections_total", "counter", "Clients that logged in.", one(tally.connections));
   add("logins_failed_total", "counter", "Logins that failed.", one(tally.loginsFailed));
   add(
@@ -49,19 +48,11 @@ export function metricsText(worker: AdminHost): string {
     "Texts that needed the parser.",
     one(worker.pools.facts.counts.parses),
   );
+}
+
+function addShards(worker: AdminHost, add: AddMetric): void {
+  const { tally } = worker.shared;
   const clusters = clustersOf(worker);
-  const perPool = (value: (pool: Pool) => number): Sample[] =>
-    clusters.flatMap(({ name, pools }) =>
-      [...pools.values()].map((pool) => ({
-        labels: {
-          database: pool.account.database,
-          user: pool.account.user,
-          node: pool.node ?? "leader",
-          ...shardLabel(name),
-        },
-        value: value(pool),
-      })),
-    );
   if (worker.shards !== undefined) {
     add(
       "shard_has_leader",
@@ -86,6 +77,22 @@ export function metricsText(worker: AdminHost): string {
     );
     tally.feeds.report(add);
   }
+}
+
+function addPools(worker: AdminHost, add: AddMetric): void {
+  const clusters = clustersOf(worker);
+  const perPool = (value: (pool: Pool) => number): Sample[] =>
+    clusters.flatMap(({ name, pools }) =>
+      [...pools.values()].map((pool) => ({
+        labels: {
+          database: pool.account.database,
+          user: pool.account.user,
+          node: pool.node ?? "leader",
+          ...shardLabel(name),
+        },
+        value: value(pool),
+      })),
+    );
   add(
     "pool_clients",
     "gauge",
@@ -110,6 +117,9 @@ export function metricsText(worker: AdminHost): string {
     "Idle server connections of a pool.",
     perPool((pool) => pool.idle.length),
   );
+}
+
+function addQueries(worker: AdminHost, add: AddMetric): void {
   const hottest = worker.pools.queries.hottest().slice(0, hottestShown);
   const perQuery = (value: (query: Query) => number): Sample[] =>
     hottest.map((query) => ({
@@ -146,42 +156,34 @@ export function metricsText(worker: AdminHost): string {
     "Executions that failed.",
     perQuery((query) => query.errors),
   );
+}
+
+function addSpans(worker: AdminHost, add: AddMetric): void {
   const tracer = worker.options.tracing?.tracer;
   if (tracer !== undefined) {
     const spans = Object.entries(tracer.spans).map(([outcome, value]) => ({ labels: { outcome }, value }));
     add("spans_total", "counter", "Spans of traces, by what became of them.", spans);
   }
-  histogram(worker, id, out);
-  return `${out.join("\n")}\n`;
 }
 
-function histogram(worker: AdminHost, id: number, out: string[]): void {
+function addLatency(worker: AdminHost, add: AddMetric): void {
   const { latency } = worker.shared.tally;
-  const name = "quorate_gateway_request_seconds";
-  out.push(`# HELP ${name} From a request's arrival to its last byte.`, `# TYPE ${name} histogram`);
+  const exemplars = worker.options.tracing?.tracer?.exemplars;
+  const buckets: Sample[] = [];
   let sum = 0;
   for (let bucket = 0; bucket < latency.counts.length; bucket++) {
     sum += latency.counts[bucket] as number;
     if (bucket % 4 === 0 && bucket < 112) {
-      const exemplar = worker.options.tracing?.tracer?.exemplars.get(bucket) ?? "";
-      out.push(
-        `${name}_bucket${labelText({ worker: id, le: (latency.upperMs(bucket) / 1000).toPrecision(4) })} ${sum}${exemplar}`,
-      );
+      const le = (latency.upperMs(bucket) / 1000).toPrecision(4);
+      buckets.push({ suffix: "_bucket", labels: { le }, value: sum, exemplar: exemplars?.get(bucket) });
     }
   }
-  out.push(
-    `${name}_bucket${labelText({ worker: id, le: "+Inf" })} ${latency.count}`,
-    `${name}_sum${labelText({ worker: id })} ${latency.sumMs / 1000}`,
-    `${name}_count${labelText({ worker: id })} ${latency.count}`,
-  );
-}
-
-function labelText(labels: Record<string, string | number>): string {
-  const parts = Object.entries(labels).map(
-    ([name, value]) =>
-      `${name}="${String(value).replaceAll("\\", "\\\\").replaceAll('"', '\\"').replaceAll("\n", "\\n")}"`,
-  );
-  return `{${parts.join(",")}}`;
+  add("request_seconds", "histogram", "From a request's arrival to its last byte.", [
+    ...buckets,
+    { suffix: "_bucket", labels: { le: "+Inf" }, value: latency.count },
+    { suffix: "_sum", labels: {}, value: latency.sumMs / 1000 },
+    { suffix: "_count", labels: {}, value: latency.count },
+  ]);
 }
 
 /** Shares of servers' connections; the same for all workers. */
@@ -191,15 +193,18 @@ export function leaseMetrics(nodes: readonly (NodeUse & { readonly shard?: strin
     ["lease_used", "Connections to a node that are open or being opened.", "open"],
     ["lease_wanted", "Connections to a node that there is use for.", "wants"],
   ] as const;
-  const lines = gauges.flatMap(([name, help, field]) => [
-    `# HELP quorate_gateway_${name} ${help}`,
-    `# TYPE quorate_gateway_${name} gauge`,
-    ...nodes
-      .filter((each) => Number.isFinite(each[field]))
-      .map(
-        (each) =>
-          `quorate_gateway_${name}${labelText({ node: each.node, ...shardLabel(each.shard) })} ${each[field]}`,
-      ),
-  ]);
-  return `${lines.join("\n")}\n`;
+  return renderMetrics(prefix, {}, (add) => {
+    for (const [name, help, field] of gauges) {
+      const samples = nodes.map((each) => ({
+        labels: { node: each.node, ...shardLabel(each.shard) },
+        value: each[field],
+      }));
+      add(
+        name,
+        "gauge",
+        help,
+        samples.filter(({ value }) => Number.isFinite(value)),
+      );
+    }
+  });
 }

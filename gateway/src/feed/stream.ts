@@ -1,5 +1,14 @@
 /** START_REPLICATION of a feed: carries out what lib/sharding/src/feed/ decides, as fast as the consumer reads. */
-import { BrokenFeed, isOfTableSync, isOn, type Lsn, Merge, parseCheckpoint, parseLsn, type StartSlot } from "@quorate/sharding/feed.ts";
+import {
+  BrokenFeed,
+  isOfTableSync,
+  isOn,
+  type Lsn,
+  Merge,
+  parseCheckpoint,
+  parseLsn,
+  type StartSlot,
+} from "@quorate/sharding/feed.ts";
 import { commandComplete, message } from "@quorate/wire/build.ts";
 import { be, fe } from "@quorate/wire/codec.ts";
 import { quoteReplicationLiteral } from "@quorate/wire/internal/quote.ts";
@@ -7,12 +16,12 @@ import { quoteName } from "../backend/settings.ts";
 import { failure, unsupported } from "../shards/connections/messages.ts";
 import type { FeedState } from "../stats/feed-metrics.ts";
 import { queueHighBytes } from "../transport/transport.ts";
-import { ProgressSaver } from "./progress-saver.ts";
+import type { FeedContext } from "./context.ts";
 import { Marker } from "./marker.ts";
+import { ProgressSaver } from "./progress-saver.ts";
 import { keepaliveBytes, nowUs, readStatus, xlogDataBytes } from "./protocol.ts";
 import { beginAgain, type Feed, idAtHome } from "./registry.ts";
 import { type Reading, ShardReader } from "./shard-reader.ts";
-import type { FeedContext } from "./context.ts";
 
 export const twoPhaseRefused = unsupported(
   "decoding prepared transactions",

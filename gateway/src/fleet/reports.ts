@@ -1,5 +1,7 @@
 /** What operators see of a fleet. Metrics name no tenant, so their number is fixed; the console has the details. */
+
 import { answerCommand } from "../admin/commands.ts";
+import { one, renderMetrics } from "../stats/metrics-text.ts";
 import type { Answered } from "../stats/table.ts";
 import { show } from "../stats/table.ts";
 import type { Fleet } from "./fleet.ts";
@@ -37,13 +39,11 @@ export function fleetMetrics({ follower, open, pendingLogins, rounds, clients, t
     ["refused_wakes_total", "Logins that were held for too long.", pendingLogins.refused.wakes],
     ["refused_clients_total", "Logins beyond a limit of clients.", pendingLogins.refused.clients],
   ];
-  return rows
-    .map(([short, help, value]) => {
-      const name = `quorate_gateway_fleet_${short}`;
-      const type = short.endsWith("_total") ? "counter" : "gauge";
-      return `# HELP ${name} ${help}\n# TYPE ${name} ${type}\n${name} ${value}\n`;
-    })
-    .join("");
+  return renderMetrics("quorate_gateway_fleet_", {}, (add) => {
+    for (const [name, help, value] of rows) {
+      add(name, name.endsWith("_total") ? "counter" : "gauge", help, one(value));
+    }
+  });
 }
 
 export function fleetCommand({ open, home }: Fleet, words: readonly string[]): Answered {

@@ -1,4 +1,6 @@
 /** The metrics of REST, in memory that all of its threads share. */
+import { one, renderMetrics } from "../stats/metrics-text.ts";
+
 const edgesMs = [1, 2.5, 5, 10, 25, 50, 100, 250, 500, 1_000, 2_500, 10_000, Number.POSITIVE_INFINITY];
 const events = {
   unknown_outcomes: "Writes that may or may not have been committed.",
@@ -36,22 +38,21 @@ export class Counts {
     const upTo = (bucket: number) => values.slice(bucketsAt, bucketsAt + bucket + 1).reduce((a, b) => a + b);
     const statuses = values
       .slice(0, bucketsAt)
-      .flatMap((n, status) => (n ? `{status="${status}"} ${n}` : []));
-    return [
-      metric("requests_total", "counter", "Requests over HTTP. 499: the client left first.", statuses),
-      metric("request_seconds", "histogram", "From a request's headers to its answer.", [
-        ...edgesMs.map((ms, at) => `_bucket{le="${Number.isFinite(ms) ? ms / 1_000 : "+Inf"}"} ${upTo(at)}`),
-        `_sum ${(values[sumAt] ?? 0) / 1e6}`,
-        `_count ${upTo(edgesMs.length - 1)}`,
-      ]),
-      ...Object.entries(events).map(([name, help]) =>
-        metric(`${name}_total`, "counter", help, [` ${values[placeOf(name)]}`]),
-      ),
-    ].join("");
+      .flatMap((value, status) => (value ? { labels: { status }, value } : []));
+    return renderMetrics("quorate_gateway_rest_", {}, (add) => {
+      add("requests_total", "counter", "Requests over HTTP. 499: the client left first.", statuses);
+      add("request_seconds", "histogram", "From a request's headers to its answer.", [
+        ...edgesMs.map((ms, at) => ({
+          suffix: "_bucket",
+          labels: { le: Number.isFinite(ms) ? ms / 1_000 : "+Inf" },
+          value: upTo(at),
+        })),
+        { suffix: "_sum", labels: {}, value: (values[sumAt] ?? 0) / 1e6 },
+        { suffix: "_count", labels: {}, value: upTo(edgesMs.length - 1) },
+      ]);
+      for (const [name, help] of Object.entries(events)) {
+        add(`${name}_total`, "counter", help, one(values[placeOf(name)] ?? 0));
+      }
+    });
   }
-}
-
-function metric(short: string, type: string, help: string, samples: readonly string[]): string {
-  const name = `quorate_gateway_rest_${short}`;
-  return `# HELP ${name} ${help}\n# TYPE ${name} ${type}\n${samples.map((each) => `${name}${each}\n`).join("")}`;
 }

@@ -4,23 +4,9 @@
  * a follower that must catch up (catch-up.ts).
  */
 
-import type { Resume } from "./restore.ts";
-import { failTransaction } from "./too-large.ts";
-import { restoreAll, restoreInTransaction } from "./restore.ts";
-import { leaveFailing, makeAgain, repeat } from "./repeats.ts";
-import { looking } from "./phase.ts";
-import { look } from "./look.ts";
-import { isOfRest, tellOfLeftovers } from "./leftovers.ts";
-import { needsAnotherTurn, readsCurrent } from "./catch-up.ts";
-import { probedPins } from "../facts/statement-facts.ts";
-import { txOpen } from "@quorate/wire/codec.ts";
-import { findWriter, mayHaveWritten } from "./writers.ts";
-import { sendAgain } from "./repeats.ts";
-import { sameEndpoint } from "../route/endpoint.ts";
-import { wireError } from "@quorate/wire/errors.ts";
-import { noteParts } from "./result-parts.ts";
-import { txIdle } from "@quorate/wire/codec.ts";
+import { txIdle, txOpen } from "@quorate/wire/codec.ts";
 import type { WireError } from "@quorate/wire/errors.ts";
+import { wireError } from "@quorate/wire/errors.ts";
 import type { Connection } from "../backend/connection.ts";
 import type { Trouble } from "../backend/holder.ts";
 import type { Pool } from "../backend/pool.ts";
@@ -29,16 +15,30 @@ import { endsSession } from "../backend/server-login.ts";
 import { type Change, mayBeMisread, type Reported, type Settings } from "../backend/settings.ts";
 import type { Statement } from "../backend/statements.ts";
 import type { Waiter } from "../backend/waiters.ts";
-import { type Effect, pins } from "../facts/statement-facts.ts";
+import { type Effect, pins, probedPins } from "../facts/statement-facts.ts";
+import { sameEndpoint } from "../route/endpoint.ts";
 import type { Link } from "../transport/transport.ts";
-import { mustCatchUp, mustCatchUpAgain } from "./catch-up.ts";
+import { mustCatchUp, mustCatchUpAgain, needsAnotherTurn, readsCurrent } from "./catch-up.ts";
+import { isOfRest, tellOfLeftovers } from "./leftovers.ts";
+import { look } from "./look.ts";
 import { serverLost } from "./loss.ts";
-import { draining, leaving, open, waiting } from "./phase.ts";
+import { draining, leaving, looking, open, waiting } from "./phase.ts";
 import { Pinning } from "./pinning.ts";
-import { losesServerBefore, takeBack, takesCareOf } from "./repeats.ts";
+import {
+  leaveFailing,
+  losesServerBefore,
+  makeAgain,
+  repeat,
+  sendAgain,
+  takeBack,
+  takesCareOf,
+} from "./repeats.ts";
+import type { Resume } from "./restore.ts";
+import { restoreAll, restoreInTransaction } from "./restore.ts";
+import { noteParts } from "./result-parts.ts";
 import type { Session } from "./session.ts";
-import { tooLarge } from "./too-large.ts";
-import { waitedInVain } from "./writers.ts";
+import { failTransaction, tooLarge } from "./too-large.ts";
+import { findWriter, mayHaveWritten, waitedInVain } from "./writers.ts";
 
 /** What nothing can undo: the connection ends with its client. */
 const forGood = pins.load | pins.opaque | pins.seed | pins.replication | pins.session | pins.buffers;

@@ -1,14 +1,13 @@
 /** What a worker counts of the change feeds that are read through it. */
 
+import { type AddMetric, one } from "./metrics-text.ts";
+
 export type FeedState = {
   readonly database: string;
   readonly slot: string;
   readonly unconfirmedBytes: number;
   readonly shards: readonly { readonly shard: string; readonly isStreaming: boolean }[];
 };
-
-type Sample = { readonly labels: Record<string, string | number>; readonly value: number };
-type Add = (name: string, type: string, help: string, samples: readonly Sample[]) => void;
 
 export class FeedTally {
   readonly #counts = { changes: 0, marks: 0, reconnects: 0 };
@@ -24,9 +23,8 @@ export class FeedTally {
     return () => void this.#streams.delete(stream);
   }
 
-  report(add: Add): void {
+  report(add: AddMetric): void {
     const { changes, marks, reconnects } = this.#counts;
-    const one = (value: number): Sample[] => [{ labels: {}, value }];
     // A second consumer of a slot may be waiting for its refusal.
     const bySlot = new Map(
       [...this.#streams]

@@ -1,0 +1,42 @@
+/**
+ * Writes metrics in Prometheus's text format, from numbers that the gateway has counted elsewhere.
+ *
+ * The other programs use prom-client. It doesn't serve here, because its histograms must observe each value themselves,
+ * which would cost every request a lookup of labels. REST's threads count in shared memory, which it can't read either.
+ */
+
+export type Labels = Readonly<Record<string, string | number>>;
+
+export type Sample = {
+  readonly labels: Labels;
+  readonly value: number;
+  /** Of a histogram: "_bucket", "_sum" or "_count". */
+  readonly suffix?: string;
+  /** In the syntax of OpenMetrics, with a space in front. */
+  readonly exemplar?: string | undefined;
+};
+
+export type AddMetric = (name: string, type: string, help: string, samples: readonly Sample[]) => void;
+
+export const one = (value: number): Sample[] => [{ labels: {}, value }];
+
+/** Returns the text of the metrics that `collect` adds. Each gets the prefix, and the `common` labels before its own. */
+export function renderMetrics(prefix: string, common: Labels, collect: (add: AddMetric) => void): string {
+  const lines: string[] = [];
+  collect((short, type, help, samples) => {
+    const name = prefix + short;
+    lines.push(`# HELP ${name} ${help}\n# TYPE ${name} ${type}\n`);
+    for (const { labels, value, suffix = "", exemplar = "" } of samples) {
+      lines.push(`${name}${suffix}${labelText({ ...common, ...labels })} ${value}${exemplar}\n`);
+    }
+  });
+  return lines.join("");
+}
+
+function labelText(labels: Labels): string {
+  const parts = Object.entries(labels).map(
+    ([name, value]) =>
+      `${name}="${String(value).replaceAll("\\", "\\\\").replaceAll('"', '\\"').replaceAll("\n", "\\n")}"`,
+  );
+  return parts.length === 0 ? "" : `{${parts.join(",")}}`;
+}
