@@ -7,6 +7,7 @@ import { answerCommand } from "./admin/commands.ts";
 import { leaseMetrics, metricsText } from "./admin/metrics.ts";
 import { Counters } from "./budget/counters.ts";
 import type { NodeLimits } from "./budget/node-limits.ts";
+import type { Pass } from "./cluster/departures.ts";
 import { refuseParcel } from "./cluster/departures.ts";
 import type { Orders } from "./cluster/orders.ts";
 import type { ShardOptions } from "./cluster/shared.ts";

@@ -5,20 +5,49 @@
  * Whatever a statement for one shard needs beside being passed on must be a duty of its plan (routing/duties.ts).
  * Otherwise the fast path, which does not come through here, would miss it.
  */
-import { copyReferences, copyIn, copyLines, copyOut, joinCopies } from "./copy/copy.ts";
-import { aborted, failure, noTypes, oidsOf, otherRows, readValues, unsupported, withFormats, withoutPosition } from "./connections/messages.ts";
+
 import { setTimeout as sleep } from "node:timers/promises";
-import { errorOf, explainedByShards, explainRows, type Gathering, type LoadedMap, type Parameter, type Route, soleKeyOf, type ShardName } from "@quorate/sharding";
+import {
+  errorOf,
+  explainedByShards,
+  explainRows,
+  type Gathering,
+  type LoadedMap,
+  type Parameter,
+  type Route,
+  type ShardName,
+  soleKeyOf,
+} from "@quorate/sharding";
 import { commandComplete, dataRow, rowDescription } from "@quorate/wire/build.ts";
 import { rowShape } from "@quorate/wire/row-shape.ts";
 import type { Node, WithClause } from "libpg-query";
+import {
+  aborted,
+  failure,
+  noTypes,
+  oidsOf,
+  otherRows,
+  readValues,
+  unsupported,
+  withFormats,
+  withoutPosition,
+} from "./connections/messages.ts";
+import { copyIn, copyLines, copyOut, copyReferences, joinCopies } from "./copy/copy.ts";
 import { copyFilled } from "./copy/filled-copy.ts";
 import { runBlock } from "./ddl/blocks.ts";
+import { runEverywhere } from "./ddl/definitions.ts";
 import { runFilled } from "./ddl/filled.ts";
 import { runStepsWithIds } from "./ddl/id-indexes.ts";
 import { checkLoadedLinks } from "./ddl/orphans.ts";
 import { runById } from "./execution/by-id.ts";
-import { endsTransaction, isCommand, needsBlock, runCommand, runSetConfig, warnWithoutBlock } from "./execution/commands.ts";
+import {
+  endsTransaction,
+  isCommand,
+  needsBlock,
+  runCommand,
+  runSetConfig,
+  warnWithoutBlock,
+} from "./execution/commands.ts";
 import { runComputed } from "./execution/computed.ts";
 import type { Binding, Context, End, Work } from "./execution/context.ts";
 import { describeAny, describeQuery, isQuery } from "./execution/descriptions.ts";
@@ -31,18 +60,25 @@ import { Reply } from "./execution/reply.ts";
 import { runOne, withHold } from "./execution/run-one.ts";
 import { signalledShard } from "./execution/signals.ts";
 import { type Routed, runEach, runRows } from "./execution/spread.ts";
-import { runEverywhere } from "./ddl/definitions.ts";
 import { openSpread } from "./execution/spread-portals.ts";
-import { probePostponed, checkTriggers, runErrands } from "./transactions/errands.ts";
 import { plannedSoon, routeOf } from "./routing/large.ts";
-import { as, type Description, executedBy, kindOf, type Planned, subjectOf, type Parsed } from "./routing/statements.ts";
+import type { KeyedRoute } from "./routing/planner-thread.ts";
+import {
+  as,
+  type Description,
+  executedBy,
+  kindOf,
+  type Parsed,
+  type Planned,
+  subjectOf,
+} from "./routing/statements.ts";
 import { routeWithoutHome } from "./routing/without-home.ts";
 import { commit } from "./transactions/commit.ts";
-import { everywhere, guardsFor } from "./transactions/transactions.ts";
-import type { KeyedRoute } from "./routing/planner-thread.ts";
-import type { Transaction } from "./transactions/transaction.ts";
-import { causeOf, PlannerRefusal } from "./transactions/failure-causes.ts";
 import { type Retry, retryFor } from "./transactions/decisions.ts";
+import { checkTriggers, probePostponed, runErrands } from "./transactions/errands.ts";
+import { causeOf, PlannerRefusal } from "./transactions/failure-causes.ts";
+import type { Transaction } from "./transactions/transaction.ts";
+import { everywhere, guardsFor } from "./transactions/transactions.ts";
 
 const noRetries: readonly Retry[] = [];
 const inTransaction: readonly Retry[] = ["repeat in a transaction"];

@@ -18,13 +18,19 @@ import type { FastPlanCache } from "../routing/plan-cache.ts";
 import type { Scope } from "../routing/statements.ts";
 import { commit, rolledBack } from "../transactions/commit.ts";
 import { type Watch, watchForDeadlock } from "../transactions/deadlocks.ts";
-import type { Transaction, Member } from "../transactions/transaction.ts";
+import { needsSharedSnapshot, retryFor } from "../transactions/decisions.ts";
+import { causeOf } from "../transactions/failure-causes.ts";
+import type { Member, Transaction } from "../transactions/transaction.ts";
 import { hasGuards, mayJoinLate, newMember, readyMember } from "./members.ts";
 import { beginOf, Opening } from "./opening.ts";
-import { type Control, longestRequest, RequestMatcher, rewritten, type Statements } from "./request-matcher.ts";
+import {
+  type Control,
+  longestRequest,
+  RequestMatcher,
+  rewritten,
+  type Statements,
+} from "./request-matcher.ts";
 import { RoundTrip, type RoundTripOwner } from "./round-trip.ts";
-import { causeOf } from "../transactions/failure-causes.ts";
-import { needsSharedSnapshot, retryFor } from "../transactions/decisions.ts";
 
 const readyIdle = readyForQuery(txIdle);
 const readyOpen = readyForQuery(txOpen);
