@@ -15,12 +15,13 @@ export const maxRotationSeconds = 300;
 
 /** Plain `npm test`. Together they should fit into ten minutes on two cores. */
 export const quickFiles: readonly string[] = [
-  "tests/{docs,first-image,gate,interfaces,rooms,tidy}.test.ts",
+  "tests/{cycles,docs,first-image,gate,interfaces,rooms,tidy}.test.ts",
   "tests/{fleet,gateway,leader-killed,rest-client,start,web}.test.ts",
   "tests/shards/move.ts",
   "services/materializer/test/{brake,fold,import-dump,materialize,throttle}.test.ts",
   "regress/test/{anomalies-visibility,cohort,failover,shard-guards,sql}.test.ts",
   "gateway/test/{access-rules,choose-follower,config-page,facts,fleet-decisions,lexer,pool,pure}.test.ts",
+  "gateway/test/shard-decisions.test.ts",
   "gateway/test/{copy,failover,handed-on,login,pipelined,rest,shards,tracing}.test.ts",
   "!(gateway|regress|sidecar)/test/*.test.ts",
   "lib/!(backup)/test/*.test.ts",
