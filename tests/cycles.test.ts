@@ -6,9 +6,6 @@ import { test } from "tap";
 import { repoRoot } from "../scripts/lib/repo.ts";
 import { Packages } from "./interfaces/exports.ts";
 
-/** These packages still have such cycles inside. Take a package out when it has none, and never add one. */
-const exempt: readonly string[] = [];
-
 type Graph = ReadonlyMap<string, readonly string[]>;
 
 const importPattern =
@@ -65,10 +62,8 @@ test("no import cycle spans two folders", async (t) => {
     return file && path.relative(repoRoot, file);
   });
   t.ok(graph.get("gateway/src/start.ts")?.includes("lib/common/src/index.ts"), "imports are found");
-  const isExempt = (cycle: string[]) =>
-    exempt.some((folder) => cycle.every((file) => file.startsWith(folder)));
   t.same(
-    cyclesOverFolders(graph).filter((cycle) => !isExempt(cycle)),
+    cyclesOverFolders(graph),
     [],
     "move what both sides need down, or let the lower side declare an interface",
   );
