@@ -13,6 +13,7 @@ const hottestShown = 20;
 const shardLabel = (shard: string | undefined): Sample["labels"] => (shard === undefined ? {} : { shard });
 
 const prefix = "quorate_gateway_";
+const latencyMetric = "quorate_gateway_request_seconds";
 
 export const metricsText = (worker: AdminHost): string =>
   renderMetrics(prefix, { worker: worker.options.workerId }, (add) => {
@@ -178,7 +179,7 @@ function addLatency(worker: AdminHost, add: AddMetric): void {
       buckets.push({ suffix: "_bucket", labels: { le }, value: sum, exemplar: exemplars?.get(bucket) });
     }
   }
-  add("request_seconds", "histogram", "From a request's arrival to its last byte.", [
+  add(latencyMetric.slice(prefix.length), "histogram", "From a request's arrival to its last byte.", [
     ...buckets,
     { suffix: "_bucket", labels: { le: "+Inf" }, value: latency.count },
     { suffix: "_sum", labels: {}, value: latency.sumMs / 1000 },
