@@ -42,6 +42,7 @@
 #include "commands/defrem.h"
 #include "commands/explain.h"
 #include "executor/executor.h"
+#include "parser/parse_relation.h"
 #include "utils/guc_tables.h"
 #include "utils/json.h"
 #include "utils/relcache.h"
@@ -68,6 +69,7 @@
 #define ri_CheckConstraintExprs		ri_ConstraintExprs
 #define TupleDescCompactAttr		TupleDescAttr
 #define ExecutorRun(...)			ExecutorRun(__VA_ARGS__, true)
+#define expandRTE(entry, index, up, returning, ...) expandRTE(entry, index, up, __VA_ARGS__)
 #define index_beginscan(table, index, snapshot, counts, keys, orders) index_beginscan(table, index, snapshot, keys, orders)
 #define pg_abs_s64(value)			((value) < 0 ? -(uint64) (value) : (uint64) (value))
 #define populate_compact_attribute(columns, i)	((void) 0)

@@ -27,9 +27,9 @@ export const harms: Readonly<Record<string, readonly string[]>> = {
     ...gateway("gathering", "shard-hidden"),
     ...gateway("shard-numbers", "feed-consumers"),
   ],
-  S6: [...gateway("shard-unique", "shard-visibility"), "tests/shards/histories.ts"],
+  S6: [...gateway("shard-unique", "shard-visibility", "shard-answers"), "tests/shards/histories.ts"],
   S7: ["tests/shards/restore.ts"],
-  S8: [...gateway("shard-visibility"), "tests/shards/histories.ts"],
+  S8: [...gateway("shard-visibility", "shard-followers"), "tests/shards/histories.ts"],
 
   "all nodes lose their power": raw("power-cut"),
   "a majority comes back without its disks": ["tests/missing-volumes.test.ts"],

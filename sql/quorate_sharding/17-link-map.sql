@@ -39,13 +39,15 @@ END;
 -- "statementTriggers": UPDATE or DELETE fires one even if it finds no row.
 -- "orderedOn": a row trigger for "insert", or else for "update", may notify or insert into a single table.  So the order of
 -- new rows decides the result, and gateways write them in runs (lib/sharding/src/texts/runs.ts).  A function that it calls may be
--- replaced without a new description, so each volatile one counts.  Runs are statements of their own.  They are not used where
--- a foreign key or a trigger may need rows that come later in the client's statement.
+-- replaced without a new description, so each volatile one counts.  Runs are statements of their own.
+-- "sortedOn": the same, but a foreign key or a trigger may need rows that come later in the client's statement.  So each shard
+-- gets all its rows at once, and gateways sort what the triggers send (extension/src/sharding/session/row_order.c).
 CREATE FUNCTION quorate.describe_triggers(target oid) RETURNS jsonb
 LANGUAGE plpgsql STABLE
 AS $$
 DECLARE
 	ordered_on text;
+	needs_whole boolean;
 BEGIN
 	IF NOT EXISTS (SELECT FROM pg_trigger g WHERE g.tgrelid = target AND NOT g.tgisinternal) THEN
 		RETURN '{}';
@@ -58,22 +60,35 @@ BEGIN
 			AND NOT quorate.is_plain_trigger(p.oid) AND NOT starts_with(p.pronamespace::regnamespace::text, 'quorate_')),
 	uses AS MATERIALIZED (
 		SELECT t.*, n.act, translate(split_part(n.name, '.', -1), '"', '')::name AS name FROM triggers t LEFT JOIN quorate.names_in(t.words) n ON true)
-	SELECT min(CASE WHEN u.is_for_insert THEN 'insert' ELSE 'update' END) INTO ordered_on FROM uses u
+	SELECT min(CASE WHEN u.is_for_insert THEN 'insert' ELSE 'update' END),
+		EXISTS (SELECT FROM pg_constraint c WHERE c.conrelid = target AND c.confrelid = target AND NOT c.condeferred)
+		OR EXISTS (
+			SELECT FROM uses o WHERE o.is_for_insert AND (o.tgnewtable IS NOT NULL OR o.is_declared AND (NOT o.is_for_row
+				OR o.is_after AND o.act <> 'insert' AND o.name = (SELECT c.relname FROM pg_class c WHERE c.oid = target))))
+	INTO ordered_on, needs_whole FROM uses u
 	WHERE u.is_for_row AND (u.lanname <> 'plpgsql' OR 'execute' = ANY (u.words) OR (u.act, u.name) = ('call', 'pg_notify')
 			OR u.act = 'call' AND EXISTS (
 				SELECT FROM pg_proc p WHERE p.proname = u.name AND p.oid >= 16384 AND p.provolatile = 'v'
 					AND (SELECT l.lanname NOT IN ('c', 'internal') FROM pg_language l WHERE l.oid = p.prolang))
 			OR u.act = 'insert' AND (
 				SELECT bool_and(EXISTS (SELECT FROM quorate.tables t WHERE t.relation = c.oid AND t.kind = 'sharded'))
-				FROM pg_class c WHERE c.relname = u.name AND c.relpersistence <> 't') IS NOT TRUE)
-		AND NOT EXISTS (SELECT FROM pg_constraint c WHERE c.conrelid = target AND c.confrelid = target AND NOT c.condeferred)
-		AND NOT EXISTS (
-			SELECT FROM uses o WHERE o.is_for_insert AND (o.tgnewtable IS NOT NULL OR o.is_declared AND (NOT o.is_for_row
-				OR o.is_after AND o.act <> 'insert' AND o.name = (SELECT c.relname FROM pg_class c WHERE c.oid = target))));
-	RETURN jsonb_strip_nulls(jsonb_build_object('orderedOn', ordered_on, 'statementTriggers', nullif(EXISTS (
+				FROM pg_class c WHERE c.relname = u.name AND c.relpersistence <> 't') IS NOT TRUE);
+	RETURN jsonb_strip_nulls(jsonb_build_object(CASE WHEN needs_whole THEN 'sortedOn' ELSE 'orderedOn' END, ordered_on,
+		'statementTriggers', nullif(EXISTS (
 		SELECT FROM pg_trigger g WHERE g.tgrelid = target AND NOT g.tgisinternal AND g.tgtype & 1 = 0 AND g.tgtype & 24 <> 0), false)));
 END
 $$;
+
+-- False while a trigger of this foreign key is disabled, also on a partition.  Its rows may then be on any shards.
+CREATE FUNCTION quorate.is_checked(foreign_key oid) RETURNS boolean
+LANGUAGE SQL STABLE
+RETURN (
+	WITH RECURSIVE derived (id) AS (
+		SELECT foreign_key
+		UNION ALL
+		SELECT c.oid FROM derived d, LATERAL (SELECT c.oid FROM pg_constraint c WHERE c.conparentid = d.id OFFSET 0) c)
+	SELECT NOT EXISTS (
+		SELECT FROM derived d, LATERAL (SELECT FROM pg_trigger g WHERE g.tgconstraint = d.id AND g.tgenabled IN ('D', 'R') OFFSET 0) g));
 
 -- A sharded table's part of the map.  "ids": the columns whose value belongs to one row of a table, and so to one key.
 -- Each has the name of that table, and the number of its column.  extension/src/sharding/catalog/id_columns.c finds the same,
@@ -96,11 +111,12 @@ BEGIN
 		SELECT s.columns[1], target, s.columns[1], 0 FROM (
 			SELECT u.columns FROM quorate.global_uniques(target) u WHERE u.is_certain
 			UNION SELECT ARRAY[unnest(indexed)]
-			UNION SELECT l.conkey FROM quorate.valid_links(target) l) s
+			UNION SELECT l.conkey FROM quorate.valid_links(target) l WHERE quorate.is_checked(l.oid)) s
 		WHERE cardinality(s.columns) = 1
 		UNION ALL
 		SELECT c.start, l.confrelid, l.confkey[1], c.depth + 1 FROM chain c, LATERAL (
-			SELECT v.confrelid, v.confkey FROM quorate.valid_links(c.relation) v WHERE v.conkey = ARRAY[c.number] ORDER BY v.conname LIMIT 1) l
+			SELECT v.confrelid, v.confkey FROM quorate.valid_links(c.relation) v
+			WHERE v.conkey = ARRAY[c.number] AND quorate.is_checked(v.oid) ORDER BY v.conname LIMIT 1) l
 		WHERE c.depth < 8)
 	SELECT jsonb_object_agg(
 		(SELECT a.attname FROM pg_attribute a WHERE a.attrelid = target AND a.attnum = e.start), format('%s.%s', e.relation::regclass, e.number))

@@ -181,6 +181,7 @@ hold_ExecutorStart(QueryDesc *queryDesc, int eflags)
 		shard_prepare_guards(queryDesc->estate);
 		shard_watch_copies(queryDesc);
 		shard_watch_keys(queryDesc, eflags);
+		shard_watch_links(queryDesc->estate);
 		shard_watch_conflicts(queryDesc);
 	}
 }

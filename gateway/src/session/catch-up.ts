@@ -5,15 +5,23 @@
 import { txIdle } from "@quorate/wire/codec.ts";
 import { wireError } from "@quorate/wire/errors.ts";
 import type { Connection } from "../backend/connection.ts";
-import { askPosition } from "../backend/leader-position.ts";
+import { askPosition, askPositionAfterParts } from "../backend/leader-position.ts";
 import type { Pool } from "../backend/pool.ts";
 import { waitForLsnSql } from "../backend/position.ts";
 import type { Branch } from "./branch.ts";
 import { catchingUp, open, preparing } from "./phase.ts";
 import type { Session } from "./session.ts";
 
+/** What `Link.answersElsewhere` was when a follower of this shard was last shown to be current. */
+const currentAt = new WeakMap<Branch, number>();
+
+/** What a sharded session has seen on another shard may belong to a commit that also has a part on this one. */
+const hasBeenElsewhere = (branch: Branch): boolean =>
+  (branch.link.answersElsewhere ?? 0) > (currentAt.get(branch) ?? 0);
+
 export const readsCurrent = ({ settings: { level }, readOnly, branch }: Session): boolean =>
   level.kind === "current" ||
+  (level.kind === "session" && hasBeenElsewhere(branch)) ||
   (readOnly && level.kind === "leader" && branch.pool.host.isReadPortCurrent === true);
 
 /** The catching up that is under way, or "done" until the request that it was for is answered. */
@@ -48,17 +56,21 @@ function waitFor(server: Connection, pool: Pool, lsn: bigint, done: (isThere: bo
 
 function becomeCurrent(branch: Branch, server: Connection, isTied: boolean, otherwise: () => void): void {
   const { from: pool, session } = branch;
+  const { answersElsewhere } = branch.link;
   const turn = {};
   turns.set(branch, turn);
   const goOn = (isThere: boolean): void => {
     if (isThere) {
       turns.set(branch, "done");
+      currentAt.set(branch, answersElsewhere ?? 0);
       branch.goOn();
     } else {
       otherwise();
     }
   };
-  askPosition(pool.host.ofGateway(), isTied, (lsn) => {
+  const isLocal = session.settings.now.values.get("quorate.snapshot") === "local";
+  const ask = branch.link.whole === undefined || isLocal ? askPosition : askPositionAfterParts;
+  ask(pool.host.ofGateway(), isTied, (lsn) => {
     // A client that has left meanwhile has already let go of its server.
     if (turns.get(branch) !== turn || branch.server !== server || session.gone) {
       return;

@@ -418,6 +418,10 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
   }
 
   reported(shardSession: ShardSession, text: string): void {
+    if (text === "loose" || text === "apart") {
+      this.#context.transactions.current?.loosens(text);
+      return;
+    }
     noteBuilt(this.#context, text);
     this.#context.missed.hear(text);
     this.#context.transactions.current?.reports.hear(shardSession.shard, text);

@@ -27,6 +27,8 @@ export interface Link {
   /** Only if it is no connection, but the way of a sharded session to one of its shards. */
   readonly whole?: WholeSession;
   readonly shard?: string;
+  /** How many answers and notifications that sharded session has got from its other shards. */
+  readonly answersElsewhere?: number;
 }
 
 /** What the part of a sharded session on one shard must know of the whole. */

@@ -37,8 +37,9 @@ const titleOf = (messages: readonly Buffer[]): string =>
 
 const isError = (line: string): boolean => line.startsWith("E");
 
-export async function startTwins(t: Test): Promise<Twins> {
+export async function startTwins(t: Test, { asSuperuser = false } = {}): Promise<Twins> {
   const shards = await startShards(t, { shards: 3 });
+  await (asSuperuser && Promise.all(shards.servers.map((server) => server.sql("alter role app superuser"))));
   const [home] = shards.servers;
   await home?.sql("create database plain owner app");
   const plain = await RawClient.login(`${home?.socketDirectory}/.s.PGSQL.5432`, {

@@ -108,14 +108,17 @@ const groupNamed = (fields: Fields, { groups }: Known): Group =>
   groups.get(textOf(fields, "group")) ?? malformed(`there is no group ${String(fields["group"])}`);
 
 /** Version 1.0 of the extension tells none of these. */
-function idsOf(fields: Fields): Pick<ShardedTable, "ids" | "keepsKey" | "statementTriggers" | "orderedOn"> {
+function idsOf(
+  fields: Fields,
+): Pick<ShardedTable, "ids" | "keepsKey" | "statementTriggers" | "orderedOn" | "sortedOn"> {
   const ids = isAbsent(fields["ids"]) ? undefined : objectOf(fields["ids"], "ids");
-  const { orderedOn } = fields;
+  const { orderedOn, sortedOn } = fields;
   return {
     ...(ids && { ids: new Map(Object.keys(ids).map((column) => [column, textOf(ids, column)])) }),
     ...(fields["keepsKey"] === true && { keepsKey: true }),
     ...(fields["statementTriggers"] === true && { statementTriggers: true }),
     ...((orderedOn === "insert" || orderedOn === "update") && { orderedOn }),
+    ...((sortedOn === "insert" || sortedOn === "update") && { sortedOn }),
   };
 }
 

@@ -49,6 +49,8 @@ export type ShardedTable = Columns & {
   readonly statementTriggers?: true;
   /** A row trigger for this event may notify or insert into a single table, so the order of new rows matters. */
   readonly orderedOn?: "insert" | "update";
+  /** In place of `orderedOn`, if a shard needs all its rows in one statement. The effects of the triggers are then sorted. */
+  readonly sortedOn?: "insert" | "update";
 };
 
 /** The column that decides where a new row goes. */

@@ -424,7 +424,10 @@ run_definition(Utility *u)
 	shard_restore_guards(unguarded);
 	shard_check_switched_on(own.altered, switched_off);
 	if (OidIsValid(own.altered))
+	{
+		shard_touch_linked_tables(alter, own.altered);
 		check_new_identities(alter, own.altered);
+	}
 	shard_renumber_types(node, own.created, InvalidOid);
 	if (own.outer == NULL)
 	{

@@ -498,6 +498,7 @@ run_piece(Request *request, PlannedStmt *plan, int piece, char kind)
 	Receiver	receiver = {{receive_row, begin_rows, send_chunk, NULL, DestNone}, request, piece, kind};
 	QueryDesc  *query = start_piece(request, plan, &receiver.functions, 0);
 
+	shard_watch_order(query, piece, true);
 	ExecutorRun(query, ForwardScanDirection, 0);
 	ExecutorFinish(query);
 	ExecutorEnd(query);
@@ -575,6 +576,8 @@ plan_pieces(Request *request, bool explains)
 
 		if (is_due && request->round > 0)
 			request->staged = shard_staged_for(piece->query);
+		if (is_due)
+			shard_number_source(piece->query);
 		plans = lappend(plans, is_due ? pg_plan_query(piece->query, request->text, CURSOR_OPT_PARALLEL_OK, request->params) : NULL);
 	}
 	return plans;

@@ -39,6 +39,8 @@
 #include "sharding/catalog/catalog.h"
 #include "sharding/executor/executor.h"
 #include "sharding/planner/planner.h"
+#include "sharding/guards/guards.h"
+#include "sharding/session/session.h"
 #include "sharding/transaction/transaction.h"
 
 /* How the comment begins, see gateway/src/shards/gather.ts */
@@ -449,7 +451,10 @@ plan_rest(Query *query, const char *text, int options, ParamListInfo params)
 		if (split.kind != waiting->kind || strcmp(split.shape, waiting->shape) != 0)
 			refuse_other_shape();
 		(void) shard_staged_for(query);
+		shard_number_source(query);
 	}
+	else if (unlikely(query->commandType == CMD_MERGE) && shard_holds_snapshot() && shard_is_clients_text(text))
+		shard_number_source(query);
 	return (next_planner ? next_planner : standard_planner) (query, text, options, params);
 }
 
@@ -474,6 +479,8 @@ start_rest(QueryDesc *query, int eflags)
 		if (unlikely(shard_known))
 			shard_see_commits_in_plan(query);
 		next(query, eflags);
+		if (unlikely(shard_known) && query->operation == CMD_INSERT)
+			shard_watch_share(query);
 		return;
 	}
 	/* A trigger's transition table could have the name of a piece. */
@@ -496,6 +503,7 @@ start_rest(QueryDesc *query, int eflags)
 	at_end->arg = (void *) staging->number;
 	MemoryContextRegisterResetCallback(query->estate->es_query_cxt, at_end);
 	staging->rest = query;
+	shard_watch_order(query, LAST_POSITION, staging->has_writes);
 }
 
 static Staging *

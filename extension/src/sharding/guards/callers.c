@@ -97,6 +97,8 @@ run_trigger(PG_FUNCTION_ARGS)
 	{
 		fired_on = shard_rows_of(RelationGetRelid(event->tg_relation)).kind;
 		outer_firing = shard_enter_trigger(event);
+		if (!in_sharded_trigger)
+			shard_note_position(event);
 	}
 	in_sharded_trigger |= fired_on == ROWS_SHARDED;
 	PG_TRY();

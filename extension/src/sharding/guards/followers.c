@@ -316,8 +316,8 @@ may_be_elsewhere(Relation table, ForeignKeyCacheInfo *key, Oid index_id, TupleTa
 }
 
 /* A new row without its parent is on any shard, and its other parents may be on another. */
-static bool
-fails_only_here(Relation table, Trigger *check, TupleTableSlot *row)
+bool
+shard_may_have_parent_elsewhere(Relation table, Trigger *check, TupleTableSlot *row)
 {
 	if (shard_rows_of(check->tgconstrrelid).kind != ROWS_SHARDED || !shard_lacks_parent(table, check->tgconstraint, row))
 		return false;
@@ -357,7 +357,7 @@ check_foreign_keys(TriggerData *trigger, bool has_parent)
 		if (is_own && is_update && !has_parent)
 			return;
 		if (is_update ? !RI_FKey_fk_upd_check_required(check, table, trigger->tg_trigslot, trigger->tg_newslot) :
-			!is_own && !has_parent && fails_only_here(table, check, trigger->tg_trigslot))
+			!is_own && !has_parent && shard_may_have_parent_elsewhere(table, check, trigger->tg_trigslot))
 			continue;
 		data.tg_trigger = check;
 		InitFunctionCallInfoData(*call, NULL, 0, InvalidOid, (Node *) &data, NULL);

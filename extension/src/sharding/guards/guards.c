@@ -462,6 +462,8 @@ shard_check_copy(CopyStmt *copy, const char *text)
 	check_use(relation, use);
 	if (copy->is_from)
 		shard_note_copy(relation);
+	if (copy->is_from)
+		shard_note_unwatched_links(table);
 	if (copy->is_from && !use.nested)
 		shard_announce_triggers(relation, TRIGGER_TYPE_INSERT, &(List *) {NIL});
 	if (!copy->is_from)

@@ -14,6 +14,7 @@
  *	versions.c		Refuse the uses of xmin and of snapshots that mix the counters of shards.
  *	links.c			Keep a row on the shard of the row that it refers to.
  *	orphans.c		Check the linked rows that were written while their foreign key was off.
+ *	loose_links.c	Keep the planners from relying on a link while its rows may be apart.
  *	followers.c		Keep a row that has no key with the row that it follows.
  *	moved_rows.c	The old value of an updated row, also if it has changed its partition.
  *	new_keys.c		Check links again where rows may have got other keys without a trigger.
@@ -141,7 +142,15 @@ extern void shard_note_orphan(struct TriggerData *event, int count, const Oid *t
 extern List *shard_keys_switched_off(AlterTableStmt *alter, Oid table);
 extern void shard_check_switched_on(Oid table, List *were_off);
 
+/* loose_links.c */
+#define WITHOUT_IDS_NAME	"quorate_sharding.without_ids"
+extern void shard_watch_links(EState *state);
+extern void shard_note_unwatched_links(Relation table);
+extern void shard_touch_linked_tables(AlterTableStmt *alter, Oid relation);
+extern bool shard_has_disabled_check(Oid constraint);
+
 /* followers.c */
+extern bool shard_may_have_parent_elsewhere(Relation table, struct Trigger *check, TupleTableSlot *row);
 extern void shard_read_key_path(KeyPath *path, const char *text);
 extern int64 shard_hash_by_path(const KeyPath *path, Datum value, Oid type);
 extern int64 shard_hash_of_row(Relation table, TupleTableSlot *row);

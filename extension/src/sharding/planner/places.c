@@ -43,6 +43,7 @@
 #include "parser/parsetree.h"
 #include "rewrite/rewriteManip.h"
 #include "utils/fmgroids.h"
+#include "utils/guc.h"
 #include "utils/lsyscache.h"
 #include "utils/rel.h"
 
@@ -736,6 +737,15 @@ reads_xmin(Query *query, RangeTblEntry *entry)
 					  getRTEPermissionInfo(query->rteperminfos, entry)->selectedCols);
 }
 
+/* See guards/loose_links.c. */
+static bool
+may_use_ids(void)
+{
+	const char *value = GetConfigOption(WITHOUT_IDS_NAME, true, false);
+
+	return value == NULL || strcmp(value, "on") != 0;
+}
+
 static Place
 place_of_table(Level *level, RangeTblEntry *entry, int relation)
 {
@@ -751,7 +761,7 @@ place_of_table(Level *level, RangeTblEntry *entry, int relation)
 	if (sample != NULL && (sample->tsmhandler >= FirstNormalObjectId || !is_same_on_all(level, (Node *) sample)))
 		return unknown;
 	keys = rows.key == InvalidAttrNumber ? NIL : list_make1(make_key(relation, rows.key, false, of_shard_key));
-	foreach_ptr(IdColumn, each, shard_id_columns(entry->relid))
+	foreach_ptr(IdColumn, each, may_use_ids() ? shard_id_columns(entry->relid) : NIL)
 		keys = lappend(keys, make_key(relation, each->column, !is_never_null(entry->relid, each->column), each->id));
 	return (Place) {SHARE_PART, keys};
 }

@@ -16,6 +16,7 @@
  *	"fires" name, "trigger" name	see guards/statement_triggers.c
  *	"skipped"		see guards/callers.c
  *	"link" JSON		see guards/orphans.c
+ *	"loose", "apart"	see guards/loose_links.c
  *	"copies" ...	see transaction/copies.c
  *
  * docs/shard-protocol.md lists all of them.  A gateway of an older release takes

@@ -7,6 +7,7 @@
  * sends them to the gateway when the client's statement ends.  The gateway gives them
  * to the shard of the table or of the listeners, in the same transaction:
  *
+ *	here	"position" phase write row		if the next message has one, see row_order.c
  *	here	"relay" shard parcels			a message as in errands.c
  *	there	SET LOCAL quorate.stamp = 'relay parcels'		see parcels.c
  *	here	SET LOCAL quorate.stamp = 'relayed count'
@@ -63,6 +64,7 @@ typedef struct Relay
 	SubTransactionId made_in;
 	NameData	place;
 	char	   *parcel;
+	Position	position;
 } Relay;
 
 static MemoryContext memory = NULL;
@@ -96,7 +98,7 @@ way_to(Name place)
 		return !shard_is_in_reference_trigger() ? WAY_NONE : is_here ? WAY_DIRECT : WAY_LEFT;
 	if (ActivePortal == NULL || ActivePortal->commandTag == CMDTAG_SET || ActivePortal->commandTag == CMDTAG_COMMIT)
 		return WAY_NONE;
-	return is_here ? WAY_DIRECT : WAY_RELAYED;
+	return is_here && (shard_position().phase == PHASE_NONE || !shard_is_in_sharded_trigger()) ? WAY_DIRECT : WAY_RELAYED;
 }
 
 static void
@@ -167,7 +169,7 @@ add_relay(Name place, StringInfo parcel)
 	check_size(parcel->len);
 	old = MemoryContextSwitchTo(memory);
 	relay = palloc_object(Relay);
-	*relay = (Relay) {GetCurrentSubTransactionId(), *place, pstrdup(parcel->data)};
+	*relay = (Relay) {GetCurrentSubTransactionId(), *place, pstrdup(parcel->data), shard_position()};
 	waiting = lappend(waiting, relay);
 	waiting_bytes += parcel->len;
 	MemoryContextSwitchTo(old);
@@ -178,6 +180,24 @@ bool
 shard_has_relays(void)
 {
 	return waiting != NIL;
+}
+
+static bool
+go_together(Relay *one, Relay *next)
+{
+	return namestrcmp(&one->place, NameStr(next->place)) == 0 && one->position.phase == next->position.phase &&
+		one->position.write == next->position.write && one->position.row == next->position.row;
+}
+
+static void
+report_position(Position position)
+{
+	char		text[64];
+
+	if (position.phase == PHASE_NONE)
+		return;
+	snprintf(text, sizeof(text), "position %d %d " INT64_FORMAT, position.phase, position.write, position.row);
+	shard_report(text);
 }
 
 /* Sends the collected parcels to the gateway.  It is called when the client's statement ends. */
@@ -198,10 +218,11 @@ shard_send_relays(void)
 		if (text.len == 0)
 			appendStringInfo(&text, "relay %s ", NameStr(relay->place));
 		appendStringInfoString(&text, relay->parcel);
-		if (next != NULL && text.len < MESSAGE_BYTES && namestrcmp(&next->place, NameStr(relay->place)) == 0)
+		if (next != NULL && text.len < MESSAGE_BYTES && go_together(relay, next))
 			continue;
 		if (owed++ == 0)
 			owed_in = GetCurrentSubTransactionId();
+		report_position(relay->position);
 		shard_report(text.data);
 		resetStringInfo(&text);
 	}

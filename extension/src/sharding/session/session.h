@@ -8,6 +8,7 @@
  *	errands.c	Tell a gateway what only a shard can see of a statement.
  *	relays.c	Let code on any shard notify, and insert into a single table.
  *	relayed_conflicts.c	The ON CONFLICT clause of an insert that is relayed.
+ *	row_order.c	Give the effects of row triggers the order of a write's source.
  *	parcels.c	Serialize work (a "parcel") on one shard, and run it on another.
  *
  *-------------------------------------------------------------------------
@@ -49,6 +50,23 @@ typedef enum ShardSnapshot
 	SHARD_SNAPSHOT_ALWAYS,
 	SHARD_SNAPSHOT_STRICT,
 } ShardSnapshot;
+
+typedef enum Phase
+{
+	PHASE_NONE,
+	PHASE_WRITING,				/* BEFORE triggers fire */
+	PHASE_AFTER,
+} Phase;
+
+#define LAST_POSITION	PG_INT32_MAX
+
+/* How far a statement has come.  A gateway sorts by these fields, in this order. */
+typedef struct Position
+{
+	Phase		phase;
+	int			write;			/* the number of its piece, or LAST_POSITION for the rest */
+	int64		row;			/* in the source of that write, from 1 */
+} Position;
 
 /* settings.c */
 extern char *shard_gateway_map;
@@ -92,6 +110,14 @@ extern bool shard_is_starting_relay(void);
 extern bool shard_has_relays(void);
 extern void shard_send_relays(void);
 extern void shard_confirm_relays(int64 count);
+
+/* row_order.c */
+struct TriggerData;
+extern void shard_number_source(Query *write);
+extern void shard_watch_order(QueryDesc *query, int number, bool among_others);
+extern void shard_watch_share(QueryDesc *query);
+extern void shard_note_position(struct TriggerData *event);
+extern Position shard_position(void);
 
 /* relayed_conflicts.c */
 extern bool shard_can_relay_conflicts(QueryDesc *query);

@@ -88,6 +88,44 @@ shard_shows_more_stamps(Snapshot newer, Snapshot older)
 	return shows;
 }
 
+/* A probe has found a value free because of this committed transaction.  The asker hasn't got our clock yet. */
+void
+shard_note_freer(TransactionId xid)
+{
+	Freer		freer = {xid, GetCurrentTimestamp()};
+
+	LWLockAcquire(stamps->lock, LW_EXCLUSIVE);
+	if (stamps->nfreers == 0 || stamps->freers[(stamps->nfreers - 1) % FREERS].xid != xid)
+		stamps->freers[stamps->nfreers++ % FREERS] = freer;
+	LWLockRelease(stamps->lock);
+}
+
+/*
+ * Does "older" still show a unique value that another shard may have taken since?
+ * The write that has taken it has a stamp only on that shard.  Here it has left
+ * nothing but its probe, and the transaction that has freed the value has no stamp.
+ */
+bool
+shard_shows_more_freers(Snapshot newer, Snapshot older)
+{
+	TransactionId *freers = palloc_array(TransactionId, FREERS);
+	int			count;
+	bool		shows;
+
+	LWLockAcquire(stamps->lock, LW_SHARED);
+	count = Min(stamps->nfreers, FREERS);
+	for (int i = 0; i < count; i++)
+		freers[i] = stamps->freers[i].xid;
+	/* The ring may have lost one that matters. */
+	shows = stamps->nfreers > FREERS && stamps->freers[stamps->nfreers % FREERS].probed_at >= GetCurrentTransactionStartTimestamp();
+	LWLockRelease(stamps->lock);
+
+	for (int i = 0; i < count && !shows; i++)
+		shows = XidInMVCCSnapshot(freers[i], older) && !XidInMVCCSnapshot(freers[i], newer);
+	pfree(freers);
+	return shows;
+}
+
 /*
  * Could the client already have been told that this prepared transaction is
  * committed?  Then a reader with an older stamp must not leave it out.

@@ -21,6 +21,9 @@
 /* A reader is late if more than so many commit while it waits. */
 #define RECENT_COMMITS		16384
 
+/* So many transactions are remembered that have freed a unique value for another shard. */
+#define FREERS				4096
+
 /* A reader waits so long for a transaction in doubt, which is enough for a change of the decider's leader. */
 #define LONGEST_WAIT_MS		30000
 
@@ -74,6 +77,13 @@ typedef struct Flight
 	char		gid[GIDSIZE];	/* empty unless it is prepared */
 } Flight;
 
+/* It has deleted or changed a unique value, which a probe has then found free here. */
+typedef struct Freer
+{
+	TransactionId xid;			/* it may be a subtransaction */
+	TimestampTz probed_at;
+} Freer;
+
 typedef struct Stamps
 {
 	LWLock	   *lock;
@@ -82,6 +92,8 @@ typedef struct Stamps
 	int64		ended;			/* no stamp of a commit that has left "flights" is higher */
 	uint64		ncommitted;
 	Stamp		recent[RECENT_COMMITS];	/* a ring of the last distributed ones */
+	uint64		nfreers;
+	Freer		freers[FREERS]; /* a ring, too */
 	int			nflights;
 	Flight		flights[FLEXIBLE_ARRAY_MEMBER];
 } Stamps;

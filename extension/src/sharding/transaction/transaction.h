@@ -114,6 +114,8 @@ extern Snapshot shard_snapshot_as_of(int64 stamp, int64 *clock);
 extern int	shard_repeats_for_part(void);
 extern void shard_overwrite_snapshot(Snapshot snapshot, Snapshot newer);
 extern bool shard_shows_more_stamps(Snapshot newer, Snapshot older);
+extern void shard_note_freer(TransactionId xid);
+extern bool shard_shows_more_freers(Snapshot newer, Snapshot older);
 
 /* awaited.c */
 extern TimestampTz shard_snapshot_time(void);

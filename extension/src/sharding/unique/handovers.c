@@ -99,23 +99,23 @@ shard_has_feeds(void)
 	return this_shard.is_home ? has_slot("") && has_live_feed() : has_slot(PART_PREFIX);
 }
 
-/* True: this transaction has deleted or updated that version of a row. */
-bool
-shard_has_ended_row(TupleTableSlot *row)
+/* The transaction that has deleted or updated this version of a row, if there is one */
+TransactionId
+shard_ender_of(TupleTableSlot *row)
 {
 	Buffer		buffer;
 	HeapTupleHeader header;
-	bool		has_ended;
+	TransactionId ender = InvalidTransactionId;
 
 	if (!TTS_IS_BUFFERTUPLE(row))
-		return true;
+		return InvalidTransactionId;
 	buffer = ((BufferHeapTupleTableSlot *) row)->buffer;
 	header = ((BufferHeapTupleTableSlot *) row)->base.tuple->t_data;
 	LockBuffer(buffer, BUFFER_LOCK_SHARE);
-	has_ended = (header->t_infomask & HEAP_XMAX_INVALID) == 0 && !HEAP_XMAX_IS_LOCKED_ONLY(header->t_infomask) &&
-		TransactionIdIsCurrentTransactionId(HeapTupleHeaderGetUpdateXid(header));
+	if ((header->t_infomask & HEAP_XMAX_INVALID) == 0 && !HEAP_XMAX_IS_LOCKED_ONLY(header->t_infomask))
+		ender = HeapTupleHeaderGetUpdateXid(header);
 	LockBuffer(buffer, BUFFER_LOCK_UNLOCK);
-	return has_ended;
+	return ender;
 }
 
 /*

@@ -104,10 +104,12 @@ pid_of(TransactionId transaction)
  *
  * A scan copies a page's entries before it looks at their rows.  If an update
  * commits in between, it finds neither version.  So a scan that has met only
- * dead rows counts when the next one meets the same.
+ * dead rows counts when the next one meets the same.  "has_entries" then says
+ * whether there were any.
  */
-Presence
-shard_find_value(Relation table, const UniqueIndex *unique, Datum *values, bool *nulls, TupleTableSlot *found, TransactionId *holder)
+static Presence
+find_value(Relation table, const UniqueIndex *unique, Datum *values, bool *nulls, TupleTableSlot *found, TransactionId *holder,
+		   bool *has_entries)
 {
 	Relation	index = index_open(unique->oid, AccessShareLock);
 	Presence	presence = VALUE_FREE;
@@ -143,12 +145,22 @@ shard_find_value(Relation table, const UniqueIndex *unique, Datum *values, bool 
 	} while (presence == VALUE_FREE && met != met_before);
 	index_endscan(scan);
 	index_close(index, AccessShareLock);
+	*has_entries = met != 0;
 	return presence;
 }
 
-/* True: this transaction has taken the value out of the index. */
+Presence
+shard_find_value(Relation table, const UniqueIndex *unique, Datum *values, bool *nulls, TupleTableSlot *found, TransactionId *holder)
+{
+	return find_value(table, unique, values, nulls, found, holder, &(bool) {false});
+}
+
+/*
+ * The value is free, but a snapshot may still show it.  We note the transactions that
+ * have taken it out of the index.  True: the present transaction is one of them.
+ */
 static bool
-has_freed_value(Relation table, const UniqueIndex *unique, Datum *values, bool *nulls, TupleTableSlot *row)
+note_freers(Relation table, const UniqueIndex *unique, Datum *values, bool *nulls, TupleTableSlot *row)
 {
 	Relation	index = index_open(unique->oid, AccessShareLock);
 	IndexScanDesc scan = index_beginscan(table, index, SnapshotAny, NULL, unique->count, 0);
@@ -157,8 +169,15 @@ has_freed_value(Relation table, const UniqueIndex *unique, Datum *values, bool *
 
 	set_keys(index, keys, values, nulls);
 	index_rescan(scan, keys, unique->count, NULL, 0);
-	while (!has_freed && index_getnext_slot(scan, ForwardScanDirection, row))
-		has_freed = shard_has_ended_row(row);
+	while (index_getnext_slot(scan, ForwardScanDirection, row))
+	{
+		TransactionId ender = shard_ender_of(row);
+
+		if (!TTS_IS_BUFFERTUPLE(row) || TransactionIdIsCurrentTransactionId(ender))
+			has_freed = true;
+		else if (TransactionIdIsValid(ender))
+			shard_note_freer(ender);
+	}
 	index_endscan(scan);
 	index_close(index, AccessShareLock);
 	return has_freed;
@@ -316,17 +335,18 @@ search_entries(Target *targets, int count, StringInfo question, bool *has_freed)
 		{
 			TransactionId holder;
 			Presence	presence;
+			bool		has_entries;
 
 			if (!nulls[0])
 				shard_raise_marks(index, values[0]);
-			presence = shard_find_value(target->table, index, values, nulls, row, &holder);
+			presence = find_value(target->table, index, values, nulls, row, &holder, &has_entries);
 			if (presence == VALUE_TAKEN)
 				taken = MemoryContextStrdup(old, psprintf("taken %d %s", number, when_taken(target->table, row)));
 			else if (presence == VALUE_OPEN && holder_pid < 0)
 				holder_pid = pid_of(holder);
 			/* One server's changes keep no order for a deferrable index, either. */
-			else if (may_hand_over && !*has_freed && !index->is_deferrable)
-				*has_freed = has_freed_value(target->table, index, values, nulls, row);
+			else if (presence == VALUE_FREE && has_entries && note_freers(target->table, index, values, nulls, row))
+				*has_freed |= may_hand_over && !index->is_deferrable;
 		}
 		ExecDropSingleTupleTableSlot(row);
 		MemoryContextReset(memory);

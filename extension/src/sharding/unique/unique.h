@@ -182,7 +182,7 @@ extern PGDLLEXPORT Datum quorate_sql_probe(PG_FUNCTION_ARGS);
 extern WritePoint shard_write_point(void);
 extern void shard_note_freeing(void);
 extern bool shard_has_feeds(void);
-extern bool shard_has_ended_row(TupleTableSlot *row);
+extern TransactionId shard_ender_of(TupleTableSlot *row);
 extern const char *shard_text_for_feeds(bool has_freed);
 
 /* line.c */

@@ -77,11 +77,16 @@ type Pending = Options & {
  */
 const nothingYet = () => ({ wrote: false, wish: 0, hasAsked: false, hasNoticed: false });
 
+/** For each sharded session: the answers and notifications that it has got from all shards. */
+const allAnswers = new WeakMap<ShardSessionOwner, { count: number }>();
+
 export class ShardSession implements Link {
   readonly shard: ShardName;
   readonly whole: ShardSessionOwner;
   readonly #clients: Clients;
   readonly #queue = new MessageQueue();
+  readonly #allAnswers: { count: number };
+  #answers = 0;
   #session: Session | undefined;
   #pending: Pending | undefined;
   #status: number = txIdle;
@@ -98,6 +103,19 @@ export class ShardSession implements Link {
     this.shard = shard;
     this.whole = whole;
     this.#clients = clients;
+    this.#allAnswers = allAnswers.get(whole) ?? { count: 0 };
+    allAnswers.set(whole, this.#allAnswers);
+  }
+
+  get answersElsewhere(): number {
+    return this.#allAnswers.count - this.#answers;
+  }
+
+  #countAnswer(): void {
+    if (this.#state === "open") {
+      this.#answers++;
+      this.#allAnswers.count++;
+    }
   }
 
   get session(): Session {
@@ -159,6 +177,7 @@ export class ShardSession implements Link {
   }
 
   #ready(status: number): void {
+    this.#countAnswer();
     this.#status = status;
     if (status === txIdle) {
       this.#transaction = nothingYet();
@@ -373,6 +392,7 @@ export class ShardSession implements Link {
     } else if (own !== undefined) {
       this.#note(own);
     } else if (type === be.notification) {
+      this.#countAnswer();
       this.whole.client.send(message);
       this.whole.client.flush();
     } else if (pending === undefined) {

@@ -21,7 +21,7 @@ import type { Row } from "../connections/shard-session.ts";
 import type { Guards } from "../connections/shard-sessions.ts";
 import { aboutOf, isPlannedAside } from "../routing/large.ts";
 import { askPlanner } from "../routing/planner-threads.ts";
-import { planned, type Scope } from "../routing/statements.ts";
+import { as, planned, type Scope } from "../routing/statements.ts";
 import { runErrandsFor } from "../transactions/errands.ts";
 import { holdSnapshot } from "../transactions/snapshots.ts";
 import { confirmSql } from "../transactions/transactions.ts";
@@ -132,6 +132,15 @@ const returnsTooMuch = failure({
   hint: "Insert the rows in several statements, or return fewer columns.",
 });
 
+/** The shards must say which row has fired each trigger, see extension/src/sharding/session/row_order.c. */
+function needsPositions({ work }: Reply, { map, searchPath }: Scope): boolean {
+  const { schemaname, relname = "" } = as(work.statement.node, "InsertStmt")?.relation ?? {};
+  return (schemaname === undefined ? searchPath : [schemaname]).some((schema) => {
+    const table = map.schemas.get(schema)?.relations.get(relname);
+    return table?.kind === "sharded" && table.sortedOn !== undefined;
+  });
+}
+
 /** `requests`: one for each piece. The rows that several return are held, to give them the order of VALUES. */
 export async function runPieces(
   reply: Reply,
@@ -145,6 +154,13 @@ export async function runPieces(
   let bytes = 0;
   reply.context.transactions.nextKey.add(() => deal.key);
   await reply.context.transactions.awaitLeaders([...new Set(shards)]);
+  const counts = shards.length > 1 &&
+    needsPositions(reply, scope) && { "quorate_sharding.counts_rows": "on" };
+  let rows: Map<number | undefined, number[]> | undefined;
+  const rowsOf = (piece: number): number[] => {
+    rows ??= Map.groupBy(deal.order.keys(), (row) => deal.order[row]);
+    return rows.get(piece) ?? [];
+  };
   const turns = deal.inRuns
     ? shards.keys()
     : inOrder(scope.map, shards).map((shard) => shards.indexOf(shard));
@@ -159,7 +175,8 @@ export async function runPieces(
       void (bytes <= maxReturnedBytes && returned[at]?.push(message));
     };
     await (deal.inRuns && runErrandsFor(reply.context, shard));
-    const shardSession = await reply.context.transactions.enter(shard, guards);
+    const shardSession = await reply.context.transactions.enter(shard, { ...guards, ...counts });
+    reply.context.transactions.current?.reports.getsRows(shard, () => rowsOf(at));
     ends.push(await reply.run(shardSession, requests[at] as Buffer, hear));
     if (bytes > maxReturnedBytes) {
       throw returnsTooMuch;

@@ -35,6 +35,15 @@ type Temporary = {
 /** The last scope that other sessions may have, too, and what it was found by. */
 type Usual = { readonly scope: Scope; readonly settlings: number; readonly told: Reported };
 
+/** Plans last as long as their scope, so each scope has only one of these. */
+const scopesWithoutIds = new WeakMap<Scope, Scope>();
+
+function withoutIds(scope: Scope): Scope {
+  const known = scopesWithoutIds.get(scope) ?? { ...scope, withoutIds: true };
+  scopesWithoutIds.set(scope, known);
+  return known;
+}
+
 export type NamesParts = {
   readonly catalog: Catalog;
   readonly pool: Pool;
@@ -126,7 +135,7 @@ export class Names {
       }
     }
     this.#usual = own === undefined ? { scope, settlings, told } : undefined;
-    return this.#withTemporary(scope);
+    return this.#withTemporary(transaction?.marks.has("apart") === true ? withoutIds(scope) : scope);
   }
 
   async #askPath(): Promise<string[]> {

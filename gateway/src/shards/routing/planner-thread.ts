@@ -48,6 +48,7 @@ function open({ text, scope: given, bound }: About) {
     given.searchPath,
     given.madeOf,
     given.withoutHome,
+    given.withoutIds,
     [...(given.temporary ?? [])],
   ]);
   if (last?.key !== key || last.answer !== given.map) {

@@ -5,7 +5,20 @@ import { failure } from "../connections/messages.ts";
 
 export type Errand = { readonly kind: "set" | "lock"; readonly from: ShardName; readonly sql: string };
 
-export type Relay = { readonly from: ShardName; readonly to: ShardName; readonly parcels: string };
+/** `position`: see extension/src/sharding/session/row_order.c. A relay without one comes last. */
+export type Relay = {
+  readonly from: ShardName;
+  readonly to: ShardName;
+  readonly parcels: string;
+  readonly position: readonly number[] | undefined;
+};
+
+function byPosition({ position: one }: Relay, { position: other }: Relay): number {
+  if (one === undefined || other === undefined) {
+    return Number(one === undefined) - Number(other === undefined);
+  }
+  return one.reduce((order, value, at) => order || value - (other[at] ?? 0), 0);
+}
 
 /** Of the errands of one statement. */
 const maxCharacters = 32 * 1024 * 1024;
@@ -39,6 +52,10 @@ export class Reports {
   readonly loadedLinks: { readonly from: ShardName; readonly json: string }[] = [];
   #errands: Errand[] = [];
   #relays: Relay[] = [];
+  /** Of the next relay of each shard. */
+  readonly #positions = new Map<ShardName, number[]>();
+  /** Of a dealt INSERT: where each shard's present rows are among the client's. */
+  readonly #dealt = new Map<ShardName, () => readonly number[]>();
   #worded: string | undefined;
   #characters = 0;
   /** The shards on which the present statement has fired each statement trigger, once for each time. */
@@ -56,7 +73,12 @@ export class Reports {
       const [to = ""] = rest.split(" ", 1);
       const parcels = this.#characters <= maxCharacters ? rest.slice(to.length + 1) : "";
       this.#characters += rest.length;
-      this.#relays.push({ from, to, parcels });
+      this.#relays.push({ from, to, parcels, position: this.#positions.get(from) });
+      this.#positions.delete(from);
+    } else if (kind === "position") {
+      const [phase = 0, write = 0, row = 0] = rest.split(" ").map(Number);
+      const dealt = this.#dealt.get(from)?.()[row - 1];
+      this.#positions.set(from, [phase, write, dealt === undefined ? row : dealt + 1]);
     } else if (kind === "changes" || kind === "count") {
       (kind === "changes" ? this.changes : this.counts).set(from, rest);
     } else if (kind === "link") {
@@ -71,6 +93,10 @@ export class Reports {
       this.#firings.set(rest, kind === "fires" || !shards.includes(from) ? [...shards, from] : shards);
       void (kind === "trigger" && this.#onlyOnce.add(rest));
     }
+  }
+
+  getsRows(shard: ShardName, rows: () => readonly number[]): void {
+    this.#dealt.set(shard, rows);
   }
 
   get hasErrands(): boolean {
@@ -91,7 +117,7 @@ export class Reports {
     if (characters > maxCharacters) {
       throw relays.length > 0 ? relaysTooMuch : locksTooMuch;
     }
-    return { errands, relays };
+    return { errands, relays: relays.sort(byPosition) };
   }
 
   /** The statement that gives the other shards the rows of the one that has led a write. */
@@ -116,6 +142,7 @@ export class Reports {
   statementBegins(): void {
     this.dropErrands();
     this.changes.clear();
+    this.#dealt.clear();
     this.#worded = undefined;
     this.loadedLinks.length = 0;
     this.#firings.clear();

@@ -62,6 +62,8 @@ export type Mark =
   | "temporary away"
   /** It has left the shard where it read reference tables, and no other one has shown the same rows. */
   | "uncompared"
+  /** Rows with one id may be on several shards until it ends, see extension/src/sharding/guards/loose_links.c. */
+  | "apart"
   /** The log lacks entries. */
   | "overflows";
 
@@ -90,6 +92,8 @@ export class Transaction {
   /** PostgreSQL would have taken a snapshot, for something that the gateway has answered without its members. */
   #hasQueried = false;
   #isWide = false;
+  /** A row may lack its parent on its shard. That is no mark, because the fast path can go on. */
+  #isLoose = false;
   #log: Entry[];
   #explicit: boolean;
   #phase: "open" | "failed" | "ending" = "open";
@@ -179,6 +183,17 @@ export class Transaction {
 
   spreads(spread: Spread): void {
     this.#spread = spread;
+    if (this.#isLoose) {
+      this.marks.add("apart");
+    }
+  }
+
+  /** A shard has reported this of the transaction's rows. */
+  loosens(report: "loose" | "apart"): void {
+    this.#isLoose = true;
+    if (report === "apart" || this.#spread !== undefined) {
+      this.marks.add("apart");
+    }
   }
 
   /** Those of `spread` that are in force. */

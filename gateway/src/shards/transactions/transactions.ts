@@ -34,6 +34,8 @@ export const guardsFor = (version: string, readers: Readers = "refuse"): Guards 
 export const everywhere: Guards = { "quorate.everywhere": "on" };
 export const notEverywhere: Guards = { "quorate.everywhere": "off" };
 
+const withoutIds: Guards = { "quorate_sharding.without_ids": "on" };
+
 const setLocal = (wanted: Guards, given: Guards): string[] =>
   Object.entries(wanted)
     .filter(([name, value]) => given[name] !== value)
@@ -276,6 +278,7 @@ export class Transactions {
   ): Promise<ShardSession> {
     const shardSession = await this.join(transaction, shard, {
       ...notEverywhere,
+      ...(transaction.marks.has("apart") && withoutIds),
       ...transaction.spreadGuards,
       ...guards,
     });

@@ -32,10 +32,10 @@ export type Place = {
 };
 
 /** `key`: of a sharded table's rows. */
-function shapeOfTable({ flows }: Needs, relation: Relation, key: Column | undefined): Shape {
+function shapeOfTable({ flows, setting }: Needs, relation: Relation, key: Column | undefined): Shape {
   const sharded = relation.kind === "sharded" ? relation : undefined;
   const fields = relation.columns.map(({ name, type }) => {
-    const id = sharded?.ids?.get(name);
+    const id = setting.withoutIds === true ? undefined : sharded?.ids?.get(name);
     return {
       name,
       column: name === sharded?.key ? key : flows.column(type, key && id ? { id, key } : undefined),

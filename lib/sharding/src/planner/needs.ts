@@ -13,6 +13,8 @@ export type Setting = {
   readonly temporary?: ReadonlySet<string>;
   /** The shard that runs the statement asks home for snapshots and for the xmin of reference tables. */
   readonly withoutHome?: boolean;
+  /** The open transaction may have rows with one id on several shards, because it has put off the check of a foreign key. */
+  readonly withoutIds?: boolean;
 };
 
 /** The rows with this key must be on the shard, or belong there. `otherwise`: what to say if the key isn't known. */

@@ -86,7 +86,7 @@ function afterwards(
   const from = allKnown(keys);
   const column = sharded && from && needs.flows.madeOf(sharded.group.type, from);
   const fields = relation?.columns.map(({ name, type }) => {
-    const id = withIds ? sharded?.ids?.get(name) : undefined;
+    const id = withIds && needs.setting.withoutIds !== true ? sharded?.ids?.get(name) : undefined;
     const ofId = column && id !== undefined ? needs.flows.column(type, { id, key: column }) : undefined;
     return { name, column: name === sharded?.key ? column : ofId };
   });
@@ -237,7 +237,7 @@ function readInsert(needs: Needs, insert: InsertStmt, scope: Scope): Write {
   // Shards that each insert their own rows of a query would lose its order.
   const isOrdered =
     as(insert.selectStmt, "SelectStmt")?.sortClause !== undefined &&
-    firesInOrder(target.relation, insert.onConflictClause);
+    (firesInOrder(target.relation, insert.onConflictClause) || target.sharded?.sortedOn !== undefined);
   if (key === undefined || overridden) {
     return { shape };
   }

@@ -1,0 +1,358 @@
+/*-------------------------------------------------------------------------
+ *
+ * row_order.c
+ *	  Give the effects of row triggers the order of a write's source.
+ *
+ * For MERGE and for a write in WITH, every shard has all rows of the source, and
+ * writes its own.  The shards do so one after the other.  What their triggers send
+ * to single tables and to listeners (relays.c) must still arrive in the order of
+ * the source, because the last row wins an upsert, and audit rows get rising ids.
+ *
+ * So we number the rows of the source, which gives the same numbers on all shards.
+ * An INSERT reads them in their order, so we only count them, including those that
+ * it leaves to other shards.  A MERGE joins them, so its plan gets a column.
+ *
+ * Each relayed parcel gets the Position of the row whose trigger has made it, and
+ * the gateway sorts the parcels of all shards by that.  The shard of the single
+ * table relays to itself meanwhile, or its own rows would come first.
+ *
+ * If the gateway has dealt out the rows of an INSERT, the shard only counts its own,
+ * and the gateway knows which of the client's rows those are.
+ *
+ * An AFTER trigger fires when all rows have been written, and is told only where
+ * its row is stored.  So we remember the number for each such place.
+ *
+ * Runs in client backends of a shard.  No locks.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/relation.h"
+#include "access/xact.h"
+#include "catalog/pg_trigger.h"
+#include "catalog/pg_type.h"
+#include "commands/trigger.h"
+#include "executor/executor.h"
+#include "nodes/makefuncs.h"
+#include "nodes/nodeFuncs.h"
+#include "parser/parse_oper.h"
+#include "parser/parse_relation.h"
+#include "parser/parsetree.h"
+#include "rewrite/rewriteManip.h"
+#include "utils/fmgroids.h"
+#include "utils/guc.h"
+#include "utils/hsearch.h"
+#include "utils/rel.h"
+
+#include "sharding/catalog/catalog.h"
+#include "sharding/guards/guards.h"
+#include "sharding/planner/planner.h"
+#include "sharding/session/session.h"
+#include "sharding/unique/unique.h"
+
+#define NUMBER_COLUMN	"quorate_row_number"
+
+/* See runPieces() in gateway/src/shards/execution/spread.ts. */
+#define COUNTS_ROWS_NAME	"quorate_sharding.counts_rows"
+
+/* Where a version of a row is stored.  It is the key of a hash table, so it has no padding. */
+typedef struct Stored
+{
+	Oid			table;
+	BlockNumber block;
+	uint32		offset;
+} Stored;
+
+typedef struct Numbered
+{
+	Stored		place;
+	int64		number;
+} Numbered;
+
+typedef struct Watch
+{
+	ModifyTableState *write;
+	ExecProcNodeMtd next_row;
+	AttrNumber	column;			/* of a MERGE with numbers, or InvalidAttrNumber */
+	int64		count;			/* of the rows that an INSERT has got */
+	Instrumentation *scan;		/* of its staged rows, or NULL */
+	HTAB	   *numbers;		/* of Numbered */
+	Position	position;
+	MemoryContextCallback ends;
+} Watch;
+
+/* Of the client's write that is running, or NULL */
+static Watch *watch = NULL;
+
+/* A partition may have triggers of its own. */
+static bool
+may_have_row_triggers(Relation table)
+{
+	bool		found = table->rd_rel->relkind == RELKIND_PARTITIONED_TABLE;
+
+	for (int i = 0; table->trigdesc != NULL && i < table->trigdesc->numtriggers; i++)
+		found |= !table->trigdesc->triggers[i].tgisinternal && TRIGGER_FOR_ROW(table->trigdesc->triggers[i].tgtype);
+	return found && shard_rows_of(RelationGetRelid(table)).kind == ROWS_SHARDED;
+}
+
+/*
+ * The plan of a MERGE
+ */
+
+/* A table has no order of its own, and each shard has other rows of a sharded one. */
+static bool
+has_common_order(Query *write, RangeTblEntry *source)
+{
+	RowsKind	sharded = ROWS_SHARDED;
+
+	return source->rtekind != RTE_RELATION && source->rtekind != RTE_JOIN &&
+		!range_table_walker(list_make1(source), shard_reads_rows, &sharded, QTW_EXAMINE_RTES_BEFORE) &&
+		!shard_reads_rows((Node *) write->cteList, &sharded);
+}
+
+/* The source as a whole must not show the additional column. */
+static Node *
+without_number(Var *var, replace_rte_variables_context *context)
+{
+	RowExpr    *row;
+
+	if (var->varattno != InvalidAttrNumber)
+		return (Node *) copyObject(var);
+	row = makeNode(RowExpr);
+	expandRTE(context->callback_arg, var->varno, var->varlevelsup, var->varreturningtype, -1, var->vartype != RECORDOID,
+			  &row->colnames, &row->args);
+	row->row_typeid = var->vartype;
+	row->row_format = COERCE_IMPLICIT_CAST;
+	row->location = -1;
+	return (Node *) row;
+}
+
+/* SELECT *, row_number() OVER () FROM source */
+static RangeTblEntry *
+with_numbers(RangeTblEntry *source)
+{
+	Query	   *query = makeNode(Query);
+	WindowClause *window = makeNode(WindowClause);
+	WindowFunc *number = makeNode(WindowFunc);
+	RangeTblEntry *entry = makeNode(RangeTblEntry);
+	List	   *names;
+	List	   *columns;
+
+	window->frameOptions = FRAMEOPTION_DEFAULTS;
+	window->winref = number->winref = 1;
+	number->winfnoid = F_ROW_NUMBER;
+	number->wintype = INT8OID;
+	number->location = -1;
+	expandRTE(source, 1, 0, VAR_RETURNING_DEFAULT, -1, true, &names, &columns);
+	names = lappend(names, makeString(NUMBER_COLUMN));
+	columns = lappend(columns, number);
+
+	*query = (Query) {.type = T_Query, .commandType = CMD_SELECT, .canSetTag = true, .hasSubLinks = true, .hasWindowFuncs = true,
+	.rtable = list_make1(source), .jointree = shard_from_one(1), .windowClause = list_make1(window)};
+	IncrementVarSublevelsUp_rtable(query->rtable, 1, 0);
+	for (int i = 0; i < list_length(columns); i++)
+		query->targetList = lappend(query->targetList, makeTargetEntry(list_nth(columns, i), i + 1, strVal(list_nth(names, i)), false));
+	entry->rtekind = RTE_SUBQUERY;
+	entry->subquery = query;
+	entry->eref = makeAlias(source->eref->aliasname, names);
+	entry->inFromCl = true;
+	return entry;
+}
+
+/*
+ * The join of a MERGE may give its rows in any order.  A shard must write them in the
+ * order of their parcels, because a trigger may read what an earlier one has written.
+ */
+static void
+sort_merged_rows(Query *merge, TargetEntry *target)
+{
+	SortGroupClause *sort = makeNode(SortGroupClause);
+
+	/* The planner appends the join to the range table.  Rows without a source come last. */
+	foreach_node(MergeAction, action, merge->mergeActionList)
+	{
+		if (action->matchKind == MERGE_WHEN_NOT_MATCHED_BY_SOURCE && action->commandType != CMD_NOTHING)
+			castNode(Var, target->expr)->varnullingrels = bms_make_singleton(list_length(merge->rtable) + 1);
+	}
+	sort->tleSortGroupRef = target->ressortgroupref = 1;
+	get_sort_group_operators(INT8OID, true, true, false, &sort->sortop, &sort->eqop, NULL, &sort->hashable);
+	merge->sortClause = list_make1(sort);
+}
+
+/* Before a write is planned that runs on several shards.  The split is done, so its shape stays that of other releases. */
+void
+shard_number_source(Query *write)
+{
+	RangeTblEntry *source;
+	TargetEntry *target;
+	Relation	table;
+	bool		is_needed;
+	int			index;
+
+	if (write->commandType != CMD_MERGE || list_length(write->jointree->fromlist) != 1 ||
+		!IsA(linitial(write->jointree->fromlist), RangeTblRef))
+		return;
+	table = relation_open(rt_fetch(write->resultRelation, write->rtable)->relid, NoLock);
+	is_needed = may_have_row_triggers(table);
+	relation_close(table, NoLock);
+	index = linitial_node(RangeTblRef, write->jointree->fromlist)->rtindex;
+	if (!is_needed || !has_common_order(write, rt_fetch(index, write->rtable)))
+		return;
+
+	*write = *(Query *) replace_rte_variables((Node *) write, index, 0, without_number, rt_fetch(index, write->rtable), NULL);
+	source = with_numbers(rt_fetch(index, write->rtable));
+	lfirst(list_nth_cell(write->rtable, index - 1)) = source;
+	target = makeTargetEntry((Expr *) makeVar(index, list_length(source->eref->colnames), INT8OID, -1, InvalidOid, 0),
+							 list_length(write->targetList) + 1, NUMBER_COLUMN, true);
+	write->targetList = lappend(write->targetList, target);
+	sort_merged_rows(write, target);
+}
+
+/*
+ * Its execution
+ */
+
+static Stored
+stored_at(Oid table, ItemPointer place)
+{
+	return (Stored) {table, ItemPointerGetBlockNumber(place), ItemPointerGetOffsetNumber(place)};
+}
+
+/* A slot that the last row hasn't used still has an earlier row, which keeps its number. */
+static void
+remember_slot(TupleTableSlot *slot)
+{
+	Stored		place;
+	Numbered   *row;
+	bool		is_known;
+
+	if (slot == NULL || !ItemPointerIsValid(&slot->tts_tid))
+		return;
+	place = stored_at(slot->tts_tableOid, &slot->tts_tid);
+	row = hash_search(watch->numbers, &place, HASH_ENTER, &is_known);
+	if (!is_known)
+		row->number = watch->position.row;
+}
+
+/* The row that was just written is in one of these slots, depending on the action and the partition. */
+static void
+remember_slots(List *tables)
+{
+	foreach_ptr(ResultRelInfo, table, tables)
+	{
+		remember_slot(table->ri_newTupleSlot);
+		remember_slot(table->ri_oldTupleSlot);
+		remember_slot(table->ri_PartitionTupleSlot);
+		remember_slot(table->ri_onConflict != NULL ? table->ri_onConflict->oc_ProjSlot : NULL);
+	}
+}
+
+/* In the place of the node that gives the write its rows */
+static TupleTableSlot *
+next_row(PlanState *plan)
+{
+	TupleTableSlot *row;
+	Datum		number;
+	bool		is_null;
+
+	if (watch->position.row > 0)
+	{
+		remember_slots(plan->state->es_opened_result_relations);
+		remember_slots(plan->state->es_tuple_routing_result_relations);
+		remember_slot(watch->write->mt_root_tuple_slot);
+	}
+	row = watch->next_row(plan);
+	if (TupIsNull(row))
+		watch->position = (Position) {PHASE_AFTER, watch->position.write, 0};
+	else if (watch->write->operation == CMD_INSERT)
+		watch->position.row = ++watch->count + (watch->scan != NULL ? (int64) watch->scan->nfiltered1 : 0);
+	else if (watch->column != InvalidAttrNumber)
+	{
+		number = ExecGetJunkAttribute(row, watch->column, &is_null);
+		watch->position.row = is_null ? LAST_POSITION : DatumGetInt64(number);
+	}
+	return row;
+}
+
+static void
+end_watch(void *ended)
+{
+	if (watch == ended)
+		watch = NULL;
+}
+
+/*
+ * The executor has started a write that runs on several shards.  "number": its place among
+ * the writes of the client's statement.  "among_others": there are several, so that the
+ * order matters even if its rows have no numbers.
+ */
+void
+shard_watch_order(QueryDesc *query, int number, bool among_others)
+{
+	ModifyTableState *write = (ModifyTableState *) query->planstate;
+	MemoryContext memory = query->estate->es_query_cxt;
+	AttrNumber	column;
+
+	/* A gateway that can't probe can't relay, either. */
+	if (!IsA(write, ModifyTableState) || watch != NULL || (query->estate->es_top_eflags & EXEC_FLAG_EXPLAIN_ONLY) != 0 ||
+		!IsTransactionBlock() || !shard_can_probe() || !may_have_row_triggers(write->rootResultRelInfo->ri_RelationDesc))
+		return;
+	column = ExecFindJunkAttributeInTlist(outerPlanState(write)->plan->targetlist, NUMBER_COLUMN);
+	if (column == InvalidAttrNumber && !among_others)
+		return;
+	watch = MemoryContextAlloc(memory, sizeof(Watch));
+	*watch = (Watch) {write, outerPlanState(write)->ExecProcNodeReal, column, 0, NULL, NULL, {PHASE_WRITING, number, 0}, {end_watch, watch}};
+	MemoryContextRegisterResetCallback(memory, &watch->ends);
+	watch->numbers = hash_create("quorate row numbers", 256,
+								 &(HASHCTL) {.keysize = sizeof(Stored),.entrysize = sizeof(Numbered),.hcxt = memory},
+								 HASH_ELEM | HASH_BLOBS | HASH_CONTEXT);
+	for (PlanState *plan = outerPlanState(write); write->operation == CMD_INSERT && plan != NULL; plan = outerPlanState(plan))
+	{
+		if (!IsA(plan, NamedTuplestoreScanState))
+			continue;
+		if (plan->instrument == NULL)
+			plan->instrument = MemoryContextAllocZero(memory, sizeof(Instrumentation));
+		watch->scan = plan->instrument;
+	}
+	ExecSetExecProcNode(outerPlanState(write), next_row);
+}
+
+/* The executor has started an INSERT that may have this shard's share of the client's rows. */
+void
+shard_watch_share(QueryDesc *query)
+{
+	const char *counts = watch == NULL && IsTransactionBlock() ? GetConfigOption(COUNTS_ROWS_NAME, true, false) : NULL;
+
+	if (unlikely(counts != NULL) && strcmp(counts, "on") == 0 && shard_is_clients_text(query->sourceText))
+		shard_watch_order(query, LAST_POSITION, true);
+}
+
+/* A trigger begins that no other trigger has fired.  The position never goes back, so a shard's own parcels keep their order. */
+void
+shard_note_position(TriggerData *event)
+{
+	Stored		place;
+	Numbered   *row;
+
+	if (likely(watch == NULL) || watch->position.phase != PHASE_AFTER)
+		return;
+	if (!TRIGGER_FIRED_FOR_ROW(event->tg_event))
+	{
+		if (event->tg_relation == watch->write->rootResultRelInfo->ri_RelationDesc)
+			watch->position.row = LAST_POSITION;
+		return;
+	}
+	place = stored_at(RelationGetRelid(event->tg_relation),
+					  &(TRIGGER_FIRED_BY_UPDATE(event->tg_event) ? event->tg_newtuple : event->tg_trigtuple)->t_self);
+	row = hash_search(watch->numbers, &place, HASH_FIND, NULL);
+	if (row != NULL)
+		watch->position.row = Max(watch->position.row, row->number);
+}
+
+/* Its phase is PHASE_NONE outside of such a write. */
+Position
+shard_position(void)
+{
+	return watch != NULL ? watch->position : (Position) {PHASE_NONE};
+}
