@@ -259,6 +259,8 @@ async function pointInTime(t: Teardown, cluster: TestCluster, { tpsSeconds }: Op
     const { rows } = await client.query<{ now: string }>("select (now() at time zone 'UTC')::text as now");
     return rows[0]?.now ?? "";
   });
+  // A restore stops at the first commit after the moment, and warns if the archive has none.
+  await withClient(cluster.url(leader), (client) => client.query("create table after_the_moment ()"));
   await archiveNow(cluster);
   let other: TestCluster | undefined;
   const restore = await measured(async () => {
