@@ -81,6 +81,7 @@ test(
       "src/old.js": "",
       ".env": "",
       "node_modules/pino/package.json": "",
+      "node_modules/.package-lock.json": "",
     };
     const at = tree(
       t,
@@ -95,6 +96,13 @@ test(
     fs.writeFileSync(main, "second");
     fs.rmSync(at("clone/src/old.js"));
     t.equal(read(at("clone/node_modules/own/main.js")), "second");
+    fs.mkdirSync(at("clone/node_modules/@quorate"));
+    fs.symlinkSync("../../src", at("clone/node_modules/@quorate/moved"));
+    t.equal(
+      read(at("clone/node_modules/@quorate/moved/main.js")),
+      "second",
+      "also links that npm didn't make",
+    );
     const copyOf = readableProgram(user, main);
     t.same([at("clone/src/old.js"), at("clone/.env")].map(copyOf).filter(fs.existsSync), []);
     t.equal(ownerOf(copyOf(main)), 0);

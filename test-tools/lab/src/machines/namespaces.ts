@@ -27,6 +27,24 @@ async function npmCommand(root: string): Promise<string> {
   );
 }
 
+/** Starts a process whose mount namespace has the machines' disks. It says "ready" when they are formatted. */
+function holdDisks(disks: string, names: readonly string[]): Service {
+  // A copy of other tests' mounts would keep their disks in use.
+  const tidy = `findmnt -rno TARGET | grep -E '^(${tmpdir()}|/run/netns)/' | xargs -r umount -l`;
+  const prepare = [
+    `mkdir ${disks}`,
+    `mount -t tmpfs disks ${disks}`,
+    ...names.map((name) => `mkfs.ext4 -q ${disks}/${name} 4G`),
+    ...names.map((name) => `mkdir ${disks}/${name}.changes ${disks}/${name}.work`),
+    "echo ready",
+    "exec sleep 7200",
+  ];
+  return new Service(
+    ["setpriv", "--pdeathsig=KILL", "unshare", "--mount", "sh", "-c", `${tidy}; ${prepare.join(" && ")}`],
+    process.env,
+  );
+}
+
 export async function namespaceSite(
   test: Teardown,
   names: readonly string[],
@@ -42,21 +60,8 @@ export async function namespaceSite(
   chmodSync(root, 0o755);
   mkdirSync(volume, { recursive: true, mode: 0o755 });
   const services = new Map<string, Service>();
-  // A copy of other tests' mounts would keep their disks in use.
-  const tidy = `findmnt -rno TARGET | grep -E '^(${tmpdir()}|/run/netns)/' | xargs -r umount -l`;
   const disks = path.join(root, "disks");
-  const prepare = [
-    `mkdir ${disks}`,
-    `mount -t tmpfs disks ${disks}`,
-    ...names.map((name) => `mkfs.ext4 -q ${disks}/${name} 4G`),
-    ...names.map((name) => `mkdir ${disks}/${name}.changes ${disks}/${name}.work`),
-    "echo ready",
-    "exec sleep 7200",
-  ];
-  const mounts = new Service(
-    ["setpriv", "--pdeathsig=KILL", "unshare", "--mount", "sh", "-c", `${tidy}; ${prepare.join(" && ")}`],
-    process.env,
-  );
+  const mounts = holdDisks(disks, names);
   const firstPid = (machine: string): number | undefined => {
     const service = services.get(machine);
     return service?.runs === true ? descendants(service.child.pid ?? 0)[0]?.pid : undefined;

@@ -82,22 +82,137 @@ function configuration(dir: string, id: string, settings: readonly string[]): st
   ].join("\n");
 }
 
+/** Takes a connection that is to be closed with the server. */
+type Keep = (connection: Control | pg.Client) => void;
+
+/** A server's methods that use its control socket. */
+function controlAccess(id: string, controlSocket: string, keep: Keep, throwIfStopped: () => void) {
+  const access = {
+    async control(): Promise<Control> {
+      const control = await poll(
+        async () => {
+          throwIfStopped();
+          return await connectControl(controlSocket).catch(() => undefined);
+        },
+        { what: `the control socket of ${id}`, timeoutMs: startTimeoutMs },
+      );
+      keep(control);
+      return control;
+    },
+
+    /** One request on a connection of its own. */
+    async ask(body: { readonly [key: string]: unknown }): Promise<Response> {
+      const control = await access.control();
+      try {
+        return await control.request(body);
+      } finally {
+        control.close();
+      }
+    },
+
+    async status(): Promise<Status> {
+      const { status } = await access.ask({ cmd: "status" });
+      if (status === undefined) {
+        throw new Error(`${id} answered without a status`);
+      }
+      return status;
+    },
+
+    untilStatus: (what: string, fits: (status: Status) => boolean): Promise<Status> =>
+      poll(
+        async () => {
+          const status = await access.status();
+          return fits(status) && status;
+        },
+        { what: `${id}: ${what}`, timeoutMs: startTimeoutMs },
+      ),
+  };
+  return access;
+}
+
+/** A server's methods that use SQL. */
+function sqlAccess(id: string, socketDirectory: string, keep: Keep) {
+  const access = {
+    /** A client connection; it's closed with the cluster. */
+    async connect(options = "", database = "postgres"): Promise<pg.Client> {
+      const client = new pg.Client({
+        host: socketDirectory,
+        port: 5432,
+        user: "postgres",
+        database,
+        options,
+        connectionTimeoutMillis: 20_000,
+      });
+      client.on("error", () => undefined); // servers die in these tests
+      await client.connect();
+      keep(client);
+      return client;
+    },
+
+    /** One statement on a connection of its own: the rows as arrays of text. */
+    async sql(text: string, timeoutMs = 20_000): Promise<string[][]> {
+      const client = await access.connect(`-cstatement_timeout=${timeoutMs}`);
+      try {
+        const { rows } = await client.query<string[]>({ text, rowMode: "array", types: asText });
+        return rows;
+      } catch (error) {
+        const { detail = "" } = error as pg.DatabaseError;
+        if (error instanceof Error) {
+          error.cause ??= `on ${id}: ${text} ${detail}`;
+        }
+        throw error;
+      } finally {
+        await client.end();
+      }
+    },
+
+    /** The first column of the first row. */
+    async value(text: string): Promise<string | undefined> {
+      return (await access.sql(text))[0]?.[0];
+    },
+
+    /** Also while it isn't ready for SQL yet, or hasn't applied what the statement needs. */
+    async untilValue(text: string, expected: string): Promise<void> {
+      let last: unknown;
+      await poll(
+        async () => {
+          last = await access.value(text).catch((error: unknown) => error);
+          return last === expected;
+        },
+        { what: `${id}: ${text} = ${expected}`, timeoutMs: 20_000 },
+      ).catch((error: unknown) => {
+        throw new Error(`${id}: ${text}: expected ${expected}, the last answer was ${last}`, {
+          cause: error,
+        });
+      });
+    },
+  };
+  return access;
+}
+
 function makeServer(bin: string, dir: string, id: string, environment: NodeJS.ProcessEnv, disk?: Disk) {
   const data = disk === undefined ? path.join(dir, `${id}.data`) : path.join(disk.directory, "data");
   const socketDirectory = path.join(dir, id);
+  const controlSocket = path.join(dir, `${id}.ctl`);
   const logFile = path.join(dir, `${id}.log`);
   const holdFile = path.join(dir, `${id}.hold`);
   const env = { ...process.env, ...environment, QUORATE_FLUSH_HOLD: holdFile };
   let pid: number | undefined;
   let exit: Promise<number> = Promise.resolve(0);
   let connections: (Control | pg.Client)[] = [];
+  const keep: Keep = (connection) => void connections.push(connection);
+  const throwIfStopped = (): void => {
+    if (pid !== undefined && !isAlive(pid)) {
+      throw new Error(`${id} has stopped, see ${logFile}`);
+    }
+  };
 
   const server = {
     id,
     data,
     logFile,
     socketDirectory,
-    controlSocket: path.join(dir, `${id}.ctl`),
+    controlSocket,
 
     /** What a member's walreceiver uses to reach this server. */
     conninfoFor: (follower: string, life = "") =>
@@ -201,100 +316,8 @@ function makeServer(bin: string, dir: string, id: string, environment: NodeJS.Pr
 
     title: (each: number): string => readCommandLine(each),
 
-    async control(): Promise<Control> {
-      const control = await poll(
-        async () => {
-          if (pid !== undefined && !isAlive(pid)) {
-            throw new Error(`${id} has stopped, see ${logFile}`);
-          }
-          return await connectControl(server.controlSocket).catch(() => undefined);
-        },
-        { what: `the control socket of ${id}`, timeoutMs: startTimeoutMs },
-      );
-      connections.push(control);
-      return control;
-    },
-
-    /** One request on a connection of its own. */
-    async ask(body: { readonly [key: string]: unknown }): Promise<Response> {
-      const control = await server.control();
-      try {
-        return await control.request(body);
-      } finally {
-        control.close();
-      }
-    },
-
-    async status(): Promise<Status> {
-      const { status } = await server.ask({ cmd: "status" });
-      if (status === undefined) {
-        throw new Error(`${id} answered without a status`);
-      }
-      return status;
-    },
-
-    untilStatus: (what: string, fits: (status: Status) => boolean): Promise<Status> =>
-      poll(
-        async () => {
-          const status = await server.status();
-          return fits(status) && status;
-        },
-        { what: `${id}: ${what}`, timeoutMs: startTimeoutMs },
-      ),
-
-    /** A client connection; it's closed with the cluster. */
-    async connect(options = "", database = "postgres"): Promise<pg.Client> {
-      const client = new pg.Client({
-        host: socketDirectory,
-        port: 5432,
-        user: "postgres",
-        database,
-        options,
-        connectionTimeoutMillis: 20_000,
-      });
-      client.on("error", () => undefined); // servers die in these tests
-      await client.connect();
-      connections.push(client);
-      return client;
-    },
-
-    /** One statement on a connection of its own: the rows as arrays of text. */
-    async sql(text: string, timeoutMs = 20_000): Promise<string[][]> {
-      const client = await server.connect(`-cstatement_timeout=${timeoutMs}`);
-      try {
-        const { rows } = await client.query<string[]>({ text, rowMode: "array", types: asText });
-        return rows;
-      } catch (error) {
-        const { detail = "" } = error as pg.DatabaseError;
-        if (error instanceof Error) {
-          error.cause ??= `on ${id}: ${text} ${detail}`;
-        }
-        throw error;
-      } finally {
-        await client.end();
-      }
-    },
-
-    /** The first column of the first row. */
-    async value(text: string): Promise<string | undefined> {
-      return (await server.sql(text))[0]?.[0];
-    },
-
-    /** Also while it isn't ready for SQL yet, or hasn't applied what the statement needs. */
-    async untilValue(text: string, expected: string): Promise<void> {
-      let last: unknown;
-      await poll(
-        async () => {
-          last = await server.value(text).catch((error: unknown) => error);
-          return last === expected;
-        },
-        { what: `${id}: ${text} = ${expected}`, timeoutMs: 20_000 },
-      ).catch((error: unknown) => {
-        throw new Error(`${id}: ${text}: expected ${expected}, the last answer was ${last}`, {
-          cause: error,
-        });
-      });
-    },
+    ...controlAccess(id, controlSocket, keep, throwIfStopped),
+    ...sqlAccess(id, socketDirectory, keep),
 
     async dispose() {
       for (const each of connections) {
