@@ -88,23 +88,12 @@ const withDatabaseOptions = (command: Command, nodes: number): Command =>
     )
     .option("--set <name=value>", "a PostgreSQL setting (repeatable)", parseSetting);
 
-export function addFleet(program: Command, exit: (code: number) => void): void {
-  const fleet = commandGroup(
-    program,
-    "fleet",
-    "run many small databases on shared machines",
-    "quorate fleet up",
-  );
-  const subcommand = (name: string, summary: string, example = ""): Command =>
-    localCommand(fleet, name, summary, `quorate fleet ${name}${example}`, dir).addOption(jsonOption());
-  const named = (name: string, summary: string, example = ""): Command =>
-    subcommand(name, summary, ` shop${example}`).argument("<database>", "the name of the database");
-  const major = [
-    "--major <version>",
-    `the major version of PostgreSQL (default: ${defaultMajor})`,
-    parseMajor,
-  ] as const;
-  const template = ["--template <database>", "start as a copy of this database"] as const;
+const fleetCommand = (fleet: Command, name: string, summary: string, example = ""): Command =>
+  localCommand(fleet, name, summary, `quorate fleet ${name}${example}`, dir).addOption(jsonOption());
+
+/** The commands that act on the whole fleet or on its machines. */
+function addHostCommands(fleet: Command): void {
+  const subcommand = fleetCommand.bind(undefined, fleet);
 
   withFleetOptions(subcommand("up", "create or start a fleet, and renew its certificates")).action(
     actionFor("fleet up"),
@@ -173,6 +162,19 @@ export function addFleet(program: Command, exit: (code: number) => void): void {
         ? run("fleet upgrade", options)
         : run("fleet upgrade --major", { ...options, names }));
     });
+}
+
+function addDatabaseCommands(fleet: Command, exit: (code: number) => void): void {
+  const subcommand = fleetCommand.bind(undefined, fleet);
+  const named = (name: string, summary: string, example = ""): Command =>
+    subcommand(name, summary, ` shop${example}`).argument("<database>", "the name of the database");
+  const major = [
+    "--major <version>",
+    `the major version of PostgreSQL (default: ${defaultMajor})`,
+    parseMajor,
+  ] as const;
+  const template = ["--template <database>", "start as a copy of this database"] as const;
+
   named("restore", 'restore a dropped database, or with the name "fleet" the fleet\'s own cluster')
     .argument("[name]", "the name of the restored database (default: its old name)")
     .option(
@@ -244,7 +246,17 @@ export function addFleet(program: Command, exit: (code: number) => void): void {
   named("purge", "permanently delete the data of a dropped database", " --yes")
     .option("--yes", "confirm the command")
     .action(actionFor("fleet purge", "name"));
+}
 
+export function addFleet(program: Command, exit: (code: number) => void): void {
+  const fleet = commandGroup(
+    program,
+    "fleet",
+    "run many small databases on shared machines",
+    "quorate fleet up",
+  );
+  addHostCommands(fleet);
+  addDatabaseCommands(fleet, exit);
   addBranch(program);
 }
 
