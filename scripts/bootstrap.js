@@ -33,6 +33,14 @@ function readJson(file) {
   }
 }
 
+/** An optional package may be missing, unless we ask for it ourselves and it runs on every platform. */
+function mayBeMissing(lock, where) {
+  const entry = lock.packages[where];
+  const isOurs = lock.packages[""]?.optionalDependencies?.[where.replace("node_modules/", "")] !== undefined;
+  const isForAllPlatforms = entry.os === undefined && entry.cpu === undefined;
+  return (entry.optional === true || entry.devOptional === true) && !(isOurs && isForAllPlatforms);
+}
+
 /** True if every package of the lock file that belongs on this machine is installed in that version. */
 function installedMatchesLock(lock) {
   const installed = readJson(path.join(modules, ".package-lock.json"))?.packages;
@@ -40,7 +48,7 @@ function installedMatchesLock(lock) {
     return false;
   }
   for (const [where, entry] of Object.entries(lock.packages)) {
-    if (where === "" || entry.link === true || entry.optional === true || entry.devOptional === true) {
+    if (where === "" || entry.link === true || mayBeMissing(lock, where)) {
       continue;
     }
     if (!where.startsWith("node_modules/")) {

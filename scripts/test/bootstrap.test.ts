@@ -61,6 +61,28 @@ test("a package that is newer than node_modules is found", async (t) => {
   t.match(readFileSync(at("node_modules/@quorate/common/package.json"), "utf8"), /@quorate\/common/, "again");
 });
 
+test("an optional dependency that a newer commit adds is installed, unless it is for another platform", async (t) => {
+  const { at, write } = makeClone(t);
+  mkdirSync(at("bin"));
+  writeFileSync(at("bin/npm"), `#!/bin/sh\ntouch '${at("installed")}'\n`, { mode: 0o755 });
+  const installsFor = (entry: object): boolean => {
+    write("package-lock.json", {
+      packages: {
+        "": { optionalDependencies: { added: "1.0.0" } },
+        "node_modules/node": { version: process.version.slice(1) },
+        "node_modules/added": { version: "1.0.0", optional: true, ...entry },
+      },
+    });
+    execFileSync(process.execPath, [at("scripts/bootstrap.js"), "prepare"], {
+      env: { ...process.env, PATH: `${at("bin")}:${process.env["PATH"]}`, QUORATE_CACHE_DIR: at("cache") },
+      stdio: "ignore",
+    });
+    return existsSync(at("installed"));
+  };
+  t.notOk(installsFor({ cpu: ["arm64"] }));
+  t.ok(installsFor({}));
+});
+
 test("a clone whose packages have moved gets new links, and forwarders only for programs that still run", async (t) => {
   const { at, write, prepare } = makeClone(t);
   const link = at("node_modules/@quorate/common");
