@@ -66,7 +66,7 @@ async function start(cluster: ShardedCluster, release: BuiltRelease, hasShards: 
   }
   for (const shard of cluster.names.map((name) => cluster.shard(name))) {
     await withClient(shard.superuser(shard.ids[0] ?? "", "postgres"), (client) =>
-      client.query("alter role app replication"),
+      client.query("alter role app replication; grant set on parameter session_replication_role to app"),
     );
   }
   return { bin: release.bin, url, shardUrl: await quorate("url", "--shard", "s2") };

@@ -1,5 +1,7 @@
 /** Helpers of declared code work where they are right, and what release 0.1 has stored keeps the rules of that release. */
 import { codeOf } from "@quorate/common";
+import { dropMapSql, loadMapSql, saveMapSql } from "@quorate/sharding/internal/shard-map-copy.ts";
+import { asPlainOption } from "@quorate/sharding/internal/sharding-extension.ts";
 import type pg from "pg";
 import { test } from "tap";
 import { startShards } from "./lib/shards.ts";
@@ -135,6 +137,24 @@ test("a database of release 0.1", async (t) => {
   }
   await updateEach("select count(quorate.convert_table(t)) from quorate.unconverted_tables() t");
   t.same(await onEach("select relpersistence from pg_class where relname = 'cache'"), ["p", "p"]);
+
+  // A major upgrade gives the extension and all functions new ids.
+  const [s1Id = "", s2Id = ""] = (await onEach("select quorate.own_identifier()")).map(String);
+  for (const server of servers) {
+    const session = await server.connect(`${asPlainOption} -c search_path=pg_catalog`, "app");
+    const [{ text }] = (await session.query(saveMapSql)).rows;
+    await session.query(dropMapSql);
+    await session.query(loadMapSql(text, { s1: s1Id, s2: s2Id })).finally(() => session.end());
+  }
+  t.same(
+    [
+      await outcome(client, "insert into counters values (1, 1), (2, 2)"),
+      await outcome(client, "select caller(2)"),
+      await directly("select title from projects where tenant = 2"),
+    ],
+    ["undefined", "null", "p2"],
+    "its programs work after a major upgrade",
+  );
 
   await client.query(`drop trigger positive on counters;
     create trigger positive after insert on counters referencing new table as added execute function positive()`);

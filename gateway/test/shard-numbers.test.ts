@@ -328,7 +328,6 @@ test("numbers that each shard counts for itself", async (t) => {
   await t.test("xmin orders no transactions of several shards", async (t) => {
     for (const sql of [
       "select count(*) from events where xmin::text::bigint >= 700",
-      `select from events where org = ${away} and pg_visible_in_snapshot(xmin::text::xid8, '700:700:')`,
       "with v as (select xmin::text::bigint as n from events) select from v where n between 1 and 700",
       "select max(xmin::text::bigint) from events",
       "select id from events order by xmin::text::bigint desc limit 1",

@@ -183,6 +183,12 @@ test("a statement takes effect once", async (t) => {
         "create or replace",
       ),
       "insert into marks values (2, 0)",
+      // Here FOUND is about a later statement.
+      trigger(
+        "note_found",
+        "if new.x = 0 then insert into seen values (new.x); end if; new.x := 1; perform; new.x := found::int + 6; return new",
+      ).replace("create", "create or replace"),
+      "insert into marks values (2, 0)",
       "select * from marks order by k, x",
     ]);
   });
@@ -203,6 +209,11 @@ test("a statement takes effect once", async (t) => {
       block("v text collate caseless := 'B'", `update labels set n = 3 where e collate "C" = v`),
       block("o oid := 7", "update labels set n = n + o::int"),
       "select * from labels order by k",
+    ]);
+    // The ids of types are the same on all shards.
+    await same(t, [
+      "do $$ declare o oid := 'int8'::regtype; begin update labels set t = coalesce(o, 0)::regtype || format_type(o, null); end $$",
+      "select distinct t from labels",
     ]);
     for (const id of ["coalesce(o, 0)::regclass::text", "pg_describe_object('pg_class'::regclass, o, 0)"]) {
       t.match(await errorsOf(block(table, `update labels set t = ${id}`)), /QR012|0A000/, id);
@@ -266,6 +277,7 @@ test("a statement takes effect once", async (t) => {
       }
     }
     t.match(await errorsOf(`begin; ${replica}; insert into items values (1, 99), (2, 99); commit`), /23503/);
+    await errorsOf("rollback");
     await same(t, [
       `begin; ${replica}; insert into items values (2, 7), (4, 8), (1, 9); savepoint s; insert into items values (4, 99);
         rollback to s; delete from items where k = 1; insert into parents values (2, 7), (4, 8); commit`,

@@ -26,6 +26,7 @@ export const harms: Readonly<Record<string, readonly string[]>> = {
     "gateway/test/shard-guards.ts",
     ...gateway("gathering", "shard-hidden"),
     ...gateway("shard-numbers", "feed-consumers"),
+    ...gateway("shard-bounds", "shard-orphans"),
   ],
   S6: [...gateway("shard-unique", "shard-visibility", "shard-answers"), "tests/shards/histories.ts"],
   S7: ["tests/shards/restore.ts"],

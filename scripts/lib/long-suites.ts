@@ -432,6 +432,12 @@ export const longSuites: readonly FileSuite[] = [
     timeoutMinutes: 20,
   },
   {
+    name: "shards-lasting",
+    what: "snapshots on followers, fix-ctype over shards, and what a new shard must know of a load and of release 0.1",
+    needs: clusters,
+    files: ["tests/shards/lasting-rules.ts"],
+  },
+  {
     name: "shards-unattended",
     what: "restore points of shards under failures, and a restore when all is lost",
     needs: clusters,

@@ -100,3 +100,47 @@ BEGIN
 	END IF;
 END
 $$;
+
+-- The parents that rows on this shard have been loaded before: see extension/src/sharding/unique/awaited_parents.c,
+-- which reads this by column numbers.  "first" and "hash" stand for the value of the columns "referenced".
+CREATE TABLE quorate.awaited_parents (
+	parent oid NOT NULL,
+	first bigint NOT NULL,
+	hash bigint NOT NULL,
+	referenced smallint[] NOT NULL,
+	child oid NOT NULL,
+	columns smallint[] NOT NULL,
+	key_hash bigint NOT NULL);
+CREATE INDEX awaited_parents_by_value ON quorate.awaited_parents (parent, first, hash);
+
+-- These two carry the records to another shard or another major version, where tables and columns have other numbers.
+CREATE FUNCTION quorate.export_awaited_parents() RETURNS jsonb
+LANGUAGE SQL STABLE SET search_path = pg_catalog, pg_temp
+RETURN (
+	SELECT coalesce(jsonb_agg(r), '[]') FROM (
+		SELECT DISTINCT w.parent::regclass::text AS parent, w.first, w.hash, w.child::regclass::text AS child, w.key_hash,
+			ARRAY(SELECT a.attname FROM pg_attribute a WHERE a.attrelid = w.parent AND a.attnum = ANY (w.referenced)
+				ORDER BY array_position(w.referenced, a.attnum)) AS referenced,
+			ARRAY(SELECT a.attname FROM pg_attribute a WHERE a.attrelid = w.child AND a.attnum = ANY (w.columns)
+				ORDER BY array_position(w.columns, a.attnum)) AS columns
+		FROM quorate.awaited_parents w JOIN pg_class p ON p.oid = w.parent JOIN pg_class c ON c.oid = w.child) r);
+
+CREATE FUNCTION quorate.import_awaited_parents(records jsonb) RETURNS void
+LANGUAGE SQL SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+	INSERT INTO quorate.awaited_parents
+	SELECT p.oid, r.first, r.hash,
+		ARRAY(SELECT a.attnum FROM pg_attribute a WHERE a.attrelid = p.oid AND a.attname = ANY (r.referenced)
+			ORDER BY array_position(r.referenced, a.attname)),
+		c.oid,
+		ARRAY(SELECT a.attnum FROM pg_attribute a WHERE a.attrelid = c.oid AND a.attname = ANY (r.columns)
+			ORDER BY array_position(r.columns, a.attname)),
+		r.key_hash
+	FROM jsonb_to_recordset(records) r (parent text, first bigint, hash bigint, referenced name[], child text, columns name[], key_hash bigint)
+		JOIN pg_class p ON p.oid = to_regclass(r.parent) JOIN pg_class c ON c.oid = to_regclass(r.child)
+	EXCEPT SELECT w.parent, w.first, w.hash, w.referenced, w.child, w.columns, w.key_hash FROM quorate.awaited_parents w;
+END;
+
+-- For commands that have rebuilt an index on each shard: what quorate.probe() must find free on the other shards.
+CREATE FUNCTION quorate.index_questions(index regclass) RETURNS TABLE (question text, places tid[])
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_index_questions';

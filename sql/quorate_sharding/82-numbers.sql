@@ -57,3 +57,15 @@ RETURN (
 	SELECT n.next + (a.backend_xid::text::bigint - n.next % 4294967296 + 6442450944) % 4294967296 - 2147483648
 	FROM pg_stat_activity a, (SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint) n (next)
 	WHERE a.backend_xid IS NOT NULL AND a.leader_pid IS NULL AND quorate.branch_of(a.pid) = branch LIMIT 1);
+
+-- See extension/src/sharding/guards/bounds.c.
+CREATE FUNCTION quorate.given_xid(id xid) RETURNS xid
+LANGUAGE C STABLE STRICT PARALLEL SAFE AS 'MODULE_PATHNAME', 'quorate_sql_given_xid';
+CREATE FUNCTION quorate.given_ago(number bigint) RETURNS bigint
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_given_ago';
+CREATE FUNCTION quorate.checked_bound(bound anyelement, is_lower boolean) RETURNS anyelement
+LANGUAGE C STABLE STRICT AS 'MODULE_PATHNAME', 'quorate_sql_checked_bound';
+
+-- On a leader, for its follower: see extension/src/sharding/executor/home_snapshots.c.
+CREATE FUNCTION quorate.add_unseen_ids(own text, home text) RETURNS text
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_add_unseen_ids';

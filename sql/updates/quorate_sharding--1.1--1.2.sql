@@ -606,3 +606,113 @@ BEGIN ATOMIC
 			'If it needs only rows with one key, name that argument: --declare ''%s=ARGUMENT''.')) w (verdict, message, hint) USING (verdict)
 	ORDER BY 2;
 END;
+
+-- The parents that rows on this shard have been loaded before: see extension/src/sharding/unique/awaited_parents.c,
+-- which reads this by column numbers.  "first" and "hash" stand for the value of the columns "referenced".
+CREATE TABLE quorate.awaited_parents (
+	parent oid NOT NULL,
+	first bigint NOT NULL,
+	hash bigint NOT NULL,
+	referenced smallint[] NOT NULL,
+	child oid NOT NULL,
+	columns smallint[] NOT NULL,
+	key_hash bigint NOT NULL);
+CREATE INDEX awaited_parents_by_value ON quorate.awaited_parents (parent, first, hash);
+
+-- These two carry the records to another shard or another major version, where tables and columns have other numbers.
+CREATE FUNCTION quorate.export_awaited_parents() RETURNS jsonb
+LANGUAGE SQL STABLE SET search_path = pg_catalog, pg_temp
+RETURN (
+	SELECT coalesce(jsonb_agg(r), '[]') FROM (
+		SELECT DISTINCT w.parent::regclass::text AS parent, w.first, w.hash, w.child::regclass::text AS child, w.key_hash,
+			ARRAY(SELECT a.attname FROM pg_attribute a WHERE a.attrelid = w.parent AND a.attnum = ANY (w.referenced)
+				ORDER BY array_position(w.referenced, a.attnum)) AS referenced,
+			ARRAY(SELECT a.attname FROM pg_attribute a WHERE a.attrelid = w.child AND a.attnum = ANY (w.columns)
+				ORDER BY array_position(w.columns, a.attnum)) AS columns
+		FROM quorate.awaited_parents w JOIN pg_class p ON p.oid = w.parent JOIN pg_class c ON c.oid = w.child) r);
+
+CREATE FUNCTION quorate.import_awaited_parents(records jsonb) RETURNS void
+LANGUAGE SQL SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+	INSERT INTO quorate.awaited_parents
+	SELECT p.oid, r.first, r.hash,
+		ARRAY(SELECT a.attnum FROM pg_attribute a WHERE a.attrelid = p.oid AND a.attname = ANY (r.referenced)
+			ORDER BY array_position(r.referenced, a.attname)),
+		c.oid,
+		ARRAY(SELECT a.attnum FROM pg_attribute a WHERE a.attrelid = c.oid AND a.attname = ANY (r.columns)
+			ORDER BY array_position(r.columns, a.attname)),
+		r.key_hash
+	FROM jsonb_to_recordset(records) r (parent text, first bigint, hash bigint, referenced name[], child text, columns name[], key_hash bigint)
+		JOIN pg_class p ON p.oid = to_regclass(r.parent) JOIN pg_class c ON c.oid = to_regclass(r.child)
+	EXCEPT SELECT w.parent, w.first, w.hash, w.referenced, w.child, w.columns, w.key_hash FROM quorate.awaited_parents w;
+END;
+
+-- For commands that have rebuilt an index on each shard: what quorate.probe() must find free on the other shards.
+CREATE FUNCTION quorate.index_questions(index regclass) RETURNS TABLE (question text, places tid[])
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_index_questions';
+
+-- The functions and statement triggers that release 0.1 has created, see extension/src/sharding/catalog/first_version.c.
+-- The object 1 stands for the shard itself, whose address that release has printed.
+CREATE TABLE quorate.first_objects (object oid PRIMARY KEY);
+
+-- These two carry the list to a new shard or another major version, where the objects have other ids.
+CREATE FUNCTION quorate.export_first_objects() RETURNS jsonb
+LANGUAGE SQL STABLE SET search_path = pg_catalog, pg_temp
+RETURN jsonb_build_object(
+	'shard', EXISTS (SELECT FROM quorate.first_objects f WHERE f.object = 1),
+	'functions', ARRAY(SELECT p.oid::regprocedure::text FROM quorate.first_objects f JOIN pg_proc p ON p.oid = f.object),
+	'triggers', ARRAY(
+		SELECT format('%I ON %s', g.tgname, g.tgrelid::regclass) FROM quorate.first_objects f JOIN pg_trigger g ON g.oid = f.object));
+
+CREATE FUNCTION quorate.import_first_objects(objects jsonb) RETURNS void
+LANGUAGE SQL SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+	INSERT INTO quorate.first_objects
+	SELECT 1::oid WHERE objects->'shard' = 'true'
+	UNION SELECT p.oid FROM pg_proc p WHERE p.oid::regprocedure::text IN (SELECT jsonb_array_elements_text(objects->'functions'))
+	UNION SELECT g.oid FROM pg_trigger g
+	WHERE format('%I ON %s', g.tgname, g.tgrelid::regclass) IN (SELECT jsonb_array_elements_text(objects->'triggers'))
+	ON CONFLICT DO NOTHING;
+END;
+
+-- The update from 1.0 has made "described" after all objects that the database had by then.
+INSERT INTO quorate.first_objects
+SELECT o.id FROM (
+	SELECT p.oid FROM pg_proc p WHERE p.pronamespace <> 'quorate'::regnamespace
+	UNION SELECT g.oid FROM pg_trigger g WHERE NOT g.tgisinternal AND g.tgtype & 1 = 0) o (id)
+WHERE o.id > 'quorate.decisions'::regclass::oid AND o.id < 'quorate.described'::regclass::oid
+UNION SELECT 1 WHERE 'quorate.decisions'::regclass::oid < 'quorate.described'::regclass::oid;
+
+-- See extension/src/sharding/guards/bounds.c.
+CREATE FUNCTION quorate.given_xid(id xid) RETURNS xid
+LANGUAGE C STABLE STRICT PARALLEL SAFE AS 'MODULE_PATHNAME', 'quorate_sql_given_xid';
+CREATE FUNCTION quorate.given_ago(number bigint) RETURNS bigint
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_given_ago';
+CREATE FUNCTION quorate.checked_bound(bound anyelement, is_lower boolean) RETURNS anyelement
+LANGUAGE C STABLE STRICT AS 'MODULE_PATHNAME', 'quorate_sql_checked_bound';
+
+-- On a leader, for its follower: see extension/src/sharding/executor/home_snapshots.c.
+CREATE FUNCTION quorate.add_unseen_ids(own text, home text) RETURNS text
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_add_unseen_ids';
+
+DO $$
+DECLARE
+	r record;
+BEGIN
+	FOR r IN
+		SELECT DISTINCT o.name, CASE a.grantee WHEN 0 THEN 'PUBLIC' ELSE a.grantee::regrole::text END AS grantee
+		FROM (
+			SELECT 'FUNCTION ' || p.oid::regprocedure, coalesce(p.proacl, acldefault('f', p.proowner)) FROM pg_proc p
+			WHERE p.pronamespace = 'quorate'::regnamespace AND p.proname IN ('export_awaited_parents', 'import_awaited_parents', 'index_questions',
+				'export_first_objects', 'import_first_objects', 'given_xid', 'given_ago', 'checked_bound', 'add_unseen_ids')
+			UNION ALL
+			SELECT 'TABLE ' || c.oid::regclass, c.relacl FROM pg_class c
+			WHERE c.oid IN ('quorate.awaited_parents'::regclass, 'quorate.first_objects'::regclass)) o (name, rights),
+			aclexplode(o.rights) a
+		WHERE a.grantee <> a.grantor
+	LOOP
+		EXECUTE format('REVOKE ALL ON %s FROM %s', r.name, r.grantee);
+	END LOOP;
+END
+$$;
+GRANT EXECUTE ON FUNCTION quorate.given_xid, quorate.given_ago, quorate.checked_bound, quorate.add_unseen_ids TO PUBLIC;

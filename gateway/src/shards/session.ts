@@ -128,6 +128,10 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
       },
       probeLine: (shard) =>
         lineOf(shard === map.home ? pool : shards.reach(shard, pool).pool, shared.options.transport),
+      lineTo: ({ shard, session: { branch } }) =>
+        branch.server?.reader
+          ? lineOf(branch.from, shared.options.transport)
+          : this.#context.probeLine(shard),
       shardWorkingFor: (processId) => {
         const target = clients.branchOf(processId)?.link;
         return target instanceof ShardSession ? target.whole.worksAt : undefined;

@@ -130,7 +130,7 @@ function advised(text: string): string {
     [verdict, ...reasons].join(": "),
     ...details.map(({ table, place }) => `${table} ${place}`),
     ...obstacles
-      .filter(({ topic }) => topic !== "reference_table")
+      .filter(({ topic, text }) => topic !== "reference_table" || text.endsWith("of all writes"))
       .map(({ level, text }) => `${level}: ${text}`),
     ...Object.keys(declare).map((name) => `declares ${name}`),
     ...shares.map(([way, share]) => `${way} ${percent(share)}`),

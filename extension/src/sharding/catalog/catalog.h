@@ -114,6 +114,7 @@ extern void shard_compare_shards(void);
 extern void shard_announce_change(void);
 extern void shard_raise_schema_version(void);
 extern int64 shard_kept_since(void);
+extern bool shard_has_row(const char *name, Oid key);
 extern Datum shard_column(HeapTuple row, TupleDesc columns, int number);
 
 /* keys.c */

@@ -7,11 +7,11 @@
  * refuse.  Programs that were written for it must go on working, also in a
  * database that has been updated since.
  *
- * No update has recorded which objects it found, but the order of object ids
- * tells.  Every install script makes the table "decisions".  The later ones make
- * "described" before it, whereas the update from 1.0 makes "described" after all
- * objects that the database had by then.  A shard that is added later gets its
- * objects from a dump, so there they all count as new.
+ * The table quorate.first_objects lists them, and is copied by names to a new
+ * shard and through a major upgrade.  The update to version 1.2 fills it.  Before
+ * that, the order of object ids tells: every install script makes the table
+ * "decisions".  The later ones make "described" before it, whereas the update from
+ * 1.0 makes "described" after all objects that the database had by then.
  *
  * Runs in all backends of a shard.  No locks.
  *
@@ -22,6 +22,9 @@
 #include "utils/lsyscache.h"
 
 #include "sharding/catalog/catalog.h"
+
+/* This row of quorate.first_objects stands for the shard itself. */
+#define WHOLE_SHARD		1
 
 static Oid
 own_table(const char *name)
@@ -34,6 +37,8 @@ shard_began_at_first_version(void)
 {
 	Oid			updated_at = own_table("described");
 
+	if (OidIsValid(own_table("first_objects")))
+		return shard_has_row("first_objects", WHOLE_SHARD);
 	return !OidIsValid(updated_at) || own_table("decisions") < updated_at;
 }
 
@@ -43,5 +48,7 @@ shard_is_of_first_version(Oid object)
 {
 	Oid			updated_at = own_table("described");
 
+	if (OidIsValid(own_table("first_objects")))
+		return OidIsValid(object) && shard_has_row("first_objects", object);
 	return !OidIsValid(updated_at) || (own_table("decisions") < object && object < updated_at);
 }

@@ -201,6 +201,15 @@ read_row(const char *name, Oid key, TupleDesc *columns)
 	return row;
 }
 
+/* Whether this table of ours has a row with that primary key */
+bool
+shard_has_row(const char *name, Oid key)
+{
+	TupleDesc	columns;
+
+	return read_row(name, key, &columns) != NULL;
+}
+
 Datum
 shard_column(HeapTuple row, TupleDesc columns, int number)
 {

@@ -35,6 +35,7 @@
 #include "parser/parsetree.h"
 #include "parser/scanner.h"
 #include "utils/builtins.h"
+#include "utils/fmgroids.h"
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
 #include "utils/plancache.h"
@@ -226,7 +227,7 @@ find_variables(Node *node, List **found)
 	return expression_tree_walker(node, find_variables, found);
 }
 
-/* What a statement does with the ids of tables, functions and the like, which differ between shards */
+/* What a statement does with the ids of tables, functions and the like, which differ between shards.  Those of types don't. */
 typedef struct IdUse
 {
 	List	   *named;			/* the casts of variables to regclass and its kin */
@@ -275,12 +276,12 @@ find_id_uses(Node *node, IdUse *use)
 			use->named = lappend(use->named, node);
 			return false;
 		}
-		use->casts_value |= has_variables(cast);
+		use->casts_value |= exprType(node) != REGTYPEOID && has_variables(cast);
 	}
 	use->has_number |= IsA(node, Param) && is_oid(exprType(node));
 	use->looks_up |= IsA(node, ArrayCoerceExpr) && shard_is_object_id(get_element_type(exprType(node)));
-	foreach_ptr(Node, argument, IsA(node, FuncExpr) && func_volatile(((FuncExpr *) node)->funcid) != PROVOLATILE_IMMUTABLE ?
-				((FuncExpr *) node)->args : NIL)
+	foreach_ptr(Node, argument, IsA(node, FuncExpr) && ((FuncExpr *) node)->funcid != F_FORMAT_TYPE &&
+				func_volatile(((FuncExpr *) node)->funcid) != PROVOLATILE_IMMUTABLE ? ((FuncExpr *) node)->args : NIL)
 		use->looks_up |= is_oid(exprType(argument));
 	return expression_tree_walker(node, find_id_uses, use);
 }

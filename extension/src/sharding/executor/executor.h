@@ -90,6 +90,8 @@ extern void shard_define_numbers(void);
 extern void shard_install_numbers(void);
 extern bool shard_gateway_has_numbers(void);
 extern bool shard_speaks_for_database(void);
+extern bool shard_can_ask_for_numbers(void);
+extern bool shard_is_fetched_id(uint64 id);
 extern char *shard_ask_for_number(const char *purpose, const char *text);
 
 /* home_snapshots.c */

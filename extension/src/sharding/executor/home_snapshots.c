@@ -11,6 +11,8 @@
  * The notes are a ring.  A note is overwritten one lap after its transaction was
  * found to have ended, and a snapshot from before then gets 40001.
  *
+ * A follower has no notes.  Its gateway has the shard's leader add the ids.
+ *
  * Runs in client backends of a shard.  Locks: a heavyweight one for the ring.
  *
  *-------------------------------------------------------------------------
@@ -37,6 +39,8 @@
 #include "sharding/guards/guards.h"
 
 #define RING_NOTES		(16384 + MaxBackends + max_prepared_xacts)
+
+PG_FUNCTION_INFO_V1(quorate_sql_add_unseen_ids);
 
 typedef struct Note
 {
@@ -135,7 +139,7 @@ compare_ids(const void *left, const void *right)
 
 /* Returns how many of home's ids below "xmax" it has added. */
 static int
-add_unseen(Snapshot own, uint64 xmax, uint64 *ids)
+add_unseen(Snapshot own, bool is_followers, uint64 xmax, uint64 *ids)
 {
 	Ring	   *ring = lock_ring(ShareLock);
 	uint64		next = next_id();
@@ -146,6 +150,9 @@ add_unseen(Snapshot own, uint64 xmax, uint64 *ids)
 	/* A transaction that was prepared before this server began has no note. */
 	for (uint32 i = 0; i < own->xcnt; i++)
 		is_known &= in_full(own->xip[i], next) >= ring->made_before || BackendXidGetPid(own->xip[i]) != 0;
+	/* Nor has one of an earlier leader, which a follower may not have replayed yet. */
+	for (uint64 id = in_full(own->xmax, next); is_followers && is_known && id < ring->made_before; id++)
+		is_known = !TransactionIdIsInProgress((TransactionId) id) && !TransactionIdDidCommit((TransactionId) id);
 	for (int i = 0; i < RING_NOTES; i++)
 	{
 		Note	   *note = &ring->notes[i];
@@ -164,14 +171,14 @@ add_unseen(Snapshot own, uint64 xmax, uint64 *ids)
 	return count;
 }
 
+/* "rest": the text of home's snapshot */
 static char *
-merged_text(Snapshot own)
+merged_text(Snapshot own, bool is_followers, char *rest)
 {
-	char	   *rest = shard_ask_for_number("snapshot", "");
 	uint64	   *ids = palloc_array(uint64, RING_NOTES + strlen(rest));
 	uint64		xmin = strtou64(rest, &rest, 10);
-	uint64		xmax = strtou64(rest + 1, &rest, 10);
-	int			count = add_unseen(own, xmax, ids);
+	uint64		xmax = strtou64(rest + (*rest != '\0'), &rest, 10);
+	int			count = add_unseen(own, is_followers, xmax, ids);
 	StringInfoData text;
 
 	while (rest[0] != '\0' && rest[1] != '\0')
@@ -185,6 +192,34 @@ merged_text(Snapshot own)
 	return text.data;
 }
 
+/* In recovery, a snapshot has all running transactions among its subtransactions. */
+static char *
+text_for_leader(Snapshot own)
+{
+	StringInfoData text;
+
+	initStringInfo(&text);
+	appendStringInfo(&text, "%u %u", own->xmin, own->xmax);
+	for (int i = 0; i < own->subxcnt; i++)
+		appendStringInfo(&text, " %u", own->subxip[i]);
+	return text.data;
+}
+
+/* (a follower's snapshot as text_for_leader() writes it, home's snapshot), on the leader */
+Datum
+quorate_sql_add_unseen_ids(PG_FUNCTION_ARGS)
+{
+	char	   *rest = text_to_cstring(PG_GETARG_TEXT_PP(0));
+	SnapshotData own = {.snapshot_type = SNAPSHOT_MVCC,.xip = palloc_array(TransactionId, strlen(rest))};
+
+	shard_require_shard();
+	own.xmin = strtou64(rest, &rest, 10);
+	own.xmax = strtou64(rest, &rest, 10);
+	while (*rest == ' ')
+		own.xip[own.xcnt++] = strtou64(rest + 1, &rest, 10);
+	PG_RETURN_TEXT_P(cstring_to_text(merged_text(&own, true, text_to_cstring(PG_GETARG_TEXT_PP(1)))));
+}
+
 Datum
 shard_homes_snapshot(void)
 {
@@ -193,7 +228,9 @@ shard_homes_snapshot(void)
 
 	if (last.transaction != MyProc->vxid.lxid || last.statement != statement || (statement != 0 && last.snapshot != own))
 	{
-		last.text = MemoryContextStrdup(TopTransactionContext, merged_text(own));
+		last.text = MemoryContextStrdup(TopTransactionContext, own->takenDuringRecovery ?
+										shard_ask_for_number("follower", text_for_leader(own)) :
+										merged_text(own, false, shard_ask_for_number("snapshot", "")));
 		last.transaction = MyProc->vxid.lxid;
 		last.statement = statement;
 		last.snapshot = own;

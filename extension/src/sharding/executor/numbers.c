@@ -14,6 +14,8 @@
  *	"fetched"	The id that the transaction has at home, if it has one.
  *	"assigned"	Whether the transaction has written on another shard.
  *	"snapshot"	Home's snapshot, see home_snapshots.c.
+ *	"follower"	The same on a follower, which sends its own snapshot along.
+ *	"given"		How long ago home gave this number to a client, see guards/bounds.c.
  *	"status"	Home's pg_xact_status() of this id.
  *	"version"	The xmin of a row at home, see copy_versions.c.
  *	"position"	The change feeds' position, or else home's.
@@ -113,6 +115,20 @@ bool
 shard_speaks_for_database(void)
 {
 	return shard_gateway_has_numbers() && is_clients_call();
+}
+
+/* The same for the questions that change nothing, which a follower can ask too */
+bool
+shard_can_ask_for_numbers(void)
+{
+	return gateway_answers && is_shard() && shard_can_probe() && is_clients_call();
+}
+
+/* This transaction has got that id from home. */
+bool
+shard_is_fetched_id(uint64 id)
+{
+	return known.transaction == MyProc->vxid.lxid && known.id == id;
 }
 
 /* Returns the gateway's answer, or raises its error. */
@@ -304,13 +320,8 @@ quorate_sql_substitute(PG_FUNCTION_ARGS)
 
 	if (call == NULL)
 		call = fcinfo->flinfo->fn_extra = begin_call(fcinfo->flinfo);
-	if (call->substitute->purpose == FOR_SNAPSHOT && RecoveryInProgress() && gateway_answers && shard_can_probe() && is_clients_call())
-		ereport(ERROR,
-				(errcode(ERRCODE_QUORATE_NOT_HERE),
-				 errmsg("%s() would answer for shard \"%s\" alone", call->substitute->name, NameStr(this_shard.name)),
-				 errhint("Run this transaction on the leaders."),
-				 shard_note_refusal()));
-	if (!shard_speaks_for_database())
+	if (call->substitute->purpose == FOR_SNAPSHOT || call->substitute->purpose == FOR_STATUS ?
+		!shard_can_ask_for_numbers() : !shard_speaks_for_database())
 		return call_original(call, fcinfo);
 	switch (call->substitute->purpose)
 	{
@@ -378,6 +389,17 @@ quorate_sql_export_held_snapshot(PG_FUNCTION_ARGS)
 	PG_RETURN_TEXT_P(cstring_to_text(name));
 }
 
+/* For guards/bounds.c.  Gateways ask whether an id is assigned, but only a client's call of that has a substitute. */
+static void
+note_given_number(Oid function, bool is_substituted)
+{
+	if ((function == F_PG_CURRENT_SNAPSHOT || function == F_TXID_CURRENT_SNAPSHOT) && !is_substituted)
+		shard_note_given_snapshot();
+	else if (this_shard.is_home &&
+			 (function == F_PG_CURRENT_XACT_ID || function == F_TXID_CURRENT || (is_substituted && shard_is_id_function(function))))
+		shard_note_given_id();
+}
+
 /* Away from home: refuses the calls that have no substitute, and those that no planner has seen. */
 static void
 check_call(ObjectAccessType access, Oid catalog, Oid function, int part, void *arg)
@@ -388,7 +410,11 @@ check_call(ObjectAccessType access, Oid catalog, Oid function, int part, void *a
 	is_checking_original = false;
 	if (next_object_access)
 		next_object_access(access, catalog, function, part, arg);
-	if (access != OAT_FUNCTION_EXECUTE || likely(!shard_known) || this_shard.is_home || is_original)
+	if (access != OAT_FUNCTION_EXECUTE || likely(!shard_known))
+		return;
+	if (!shard_in_own_code)
+		note_given_number(function, is_original);
+	if (this_shard.is_home || is_original)
 		return;
 	needs_home = function == F_PG_CREATE_LOGICAL_REPLICATION_SLOT;
 	if ((needs_home || shard_is_id_function(function)) && shard_speaks_for_database() && shard_has_substitute(F_TXID_CURRENT) &&
@@ -397,7 +423,7 @@ check_call(ObjectAccessType access, Oid catalog, Oid function, int part, void *a
 				(errcode(ERRCODE_QUORATE_NOT_HERE),
 				 errmsg("%s() would answer for shard \"%s\" alone", get_func_name(function), NameStr(this_shard.name)),
 				 needs_home ? errhint("Call it in a SELECT that the client sends, not in a default, a trigger or a function.") :
-				 errhint("Call it in a statement or in the body of a function, not in the constraint of a domain."),
+				 errhint("Call it in a statement or in the body of a function."),
 				 shard_note_refusal()));
 }
 
@@ -419,4 +445,5 @@ shard_install_numbers(void)
 	next_object_access = object_access_hook;
 	object_access_hook = check_call;
 	shard_install_substitutes();
+	shard_install_bounds();
 }

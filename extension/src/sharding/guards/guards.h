@@ -12,6 +12,7 @@
  *	rows.c			Help the trigger that keeps each row on its shard.
  *	ids.c			Refuse oid values that identify objects, because those differ between shards.
  *	versions.c		Refuse the uses of xmin and of snapshots that mix the counters of shards.
+ *	bounds.c		Refuse a number of home as the bound for the xmin of another shard's rows.
  *	links.c			Keep a row on the shard of the row that it refers to.
  *	orphans.c		Check the linked rows that were written while their foreign key was off.
  *	loose_links.c	Keep the planners from relying on a link while its rows may be apart.
@@ -34,6 +35,7 @@
 #include "executor/execdesc.h"
 #include "nodes/parsenodes.h"
 
+struct Reference;
 struct Trigger;
 struct TriggerData;
 
@@ -128,17 +130,22 @@ extern void shard_check_ids(Query *query);
 
 /* versions.c */
 extern bool shard_check_versions(Query *query, bool has_several_shards);
+extern void shard_watch_given_versions(Query *query);
 extern bool shard_tests_staged_version(Node *node, List *queries);
 extern void shard_check_whole_snapshot(Query *query, bool gives_position);
+
+/* bounds.c */
+extern void shard_install_bounds(void);
+extern void shard_note_given_snapshot(void);
+extern void shard_note_given_id(void);
 
 /* links.c */
 extern struct TriggerData *shard_link_trigger(FunctionCallInfo fcinfo);
 extern bool shard_lacks_parent(Relation table, Oid constraint, TupleTableSlot *row);
-extern void shard_check_link_again(struct Trigger *trigger, Datum *values);
 extern void shard_check_loaded_link(struct Trigger *trigger);
 
 /* orphans.c */
-extern void shard_note_orphan(struct TriggerData *event, int count, const Oid *types, const Datum *values);
+extern void shard_note_orphan(struct TriggerData *event, TupleTableSlot *row, const struct Reference *reference);
 extern List *shard_keys_switched_off(AlterTableStmt *alter, Oid table);
 extern void shard_check_switched_on(Oid table, List *were_off);
 

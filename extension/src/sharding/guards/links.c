@@ -46,6 +46,7 @@
 #include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
 #include "sharding/session/session.h"
+#include "sharding/unique/unique.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_check_link);
 PG_FUNCTION_INFO_V1(quorate_sql_keep_key);
@@ -65,7 +66,6 @@ typedef struct Link
 {
 	NameData	name;
 	int			count;			/* of its columns */
-	Oid			child_equals[INDEX_MAX_KEYS];	/* between two values of the child */
 	End			child;
 	End			parent;
 } Link;
@@ -100,7 +100,7 @@ open_link(Link *link, Oid constraint, const char *child_path, const char *parent
 	shard_read_key_path(&link->child.path, child_path);
 	shard_read_key_path(&link->parent.path, parent_path);
 	DeconstructFkConstraintRow(row, &link->count, link->child.columns, link->parent.columns,
-							   link->child.equals, link->parent.equals, link->child_equals, NULL, NULL);
+							   link->child.equals, link->parent.equals, NULL, NULL, NULL);
 	heap_freetuple(row);
 }
 
@@ -326,31 +326,6 @@ find_crossing(Link *link, Fired *fired)
 	return row;
 }
 
-/* The foreign key's values in a child that has those of the fired row, or NULL */
-static HeapTuple
-find_child(Link *link, Fired *fired)
-{
-	StringInfoData sql;
-	HeapTuple	row;
-	Oid			user;
-	int			security;
-
-	initStringInfo(&sql);
-	for (int i = 0; i < link->count; i++)
-		appendStringInfo(&sql, "%s%s", i == 0 ? "SELECT " : ", ", column_sql(&link->child, link->child.columns[i]));
-	appendStringInfo(&sql, " FROM %s WHERE true", table_sql(&link->child));
-	for (int i = 0; i < link->count; i++)
-	{
-		appendStringInfoString(&sql, " AND ");
-		generate_operator_clause(&sql, column_sql(&link->child, link->child.columns[i]), fired->types[i], link->child_equals[i],
-								 psprintf("$%d", i + 1), fired->types[i]);
-	}
-	become(link->child.table->rd_rel->relowner, &user, &security);
-	row = first_row(prepare(&sql, link, fired), fired, InvalidSnapshot);
-	SetUserIdAndSecContext(user, security);
-	return row;
-}
-
 /*
  * Errors are PostgreSQL's own, because it raises them if the two rows are on different shards.
  */
@@ -402,22 +377,6 @@ refuse_crossing(Link *link, Fired *fired)
 			 errtableconstraint(link->child.table, NameStr(link->name))));
 }
 
-static void
-refuse_orphan(Link *link, Fired *fired)
-{
-	HeapTuple	row = find_child(link, fired);
-
-	if (row != NULL)
-		ereport(ERROR,
-				(errcode(ERRCODE_FOREIGN_KEY_VIOLATION),
-				 errmsg("insert or update on table \"%s\" violates foreign key constraint \"%s\"",
-						RelationGetRelationName(link->child.table), NameStr(link->name)),
-				 errdetail("Key%s is not present in table \"%s\".", values_for(link, &link->child, row),
-						   RelationGetRelationName(link->parent.table)),
-				 errhint("In a sharded database, session_replication_role doesn't let a row commit without its parent. Load the parents first or in the same transaction, or load both tables with ALTER TABLE ... DISABLE TRIGGER ALL."),
-				 errtableconstraint(link->child.table, NameStr(link->name))));
-}
-
 /*
  * Triggers
  */
@@ -461,13 +420,14 @@ quorate_sql_check_link(PG_FUNCTION_ARGS)
 	bool		is_child = strcmp(arguments[LINK_ROLE], "child") == 0;
 	Link		link;
 	Fired		fired = {is_child ? &link.child : &link.parent};
+	TupleTableSlot *row = is_child && TRIGGER_FIRED_BY_UPDATE(trigger->tg_event) ? trigger->tg_newslot : trigger->tg_trigslot;
 
 	if (shard_as_plain)
 		return PointerGetDatum(NULL);
 	open_link(&link, trigger->tg_trigger->tgconstraint, arguments[LINK_CHILD_KEY], arguments[LINK_PARENT_KEY]);
 	if (RelationGetRelid(fired.end->table) != RelationGetRelid(trigger->tg_relation))
 		elog(ERROR, "trigger \"%s\" is not on the table of its foreign key", trigger->tg_trigger->tgname);
-	if (read_fired(&fired, &link, is_child && TRIGGER_FIRED_BY_UPDATE(trigger->tg_event) ? trigger->tg_newslot : trigger->tg_trigslot))
+	if (read_fired(&fired, &link, row))
 	{
 		HeapTuple	parent;
 
@@ -477,34 +437,16 @@ quorate_sql_check_link(PG_FUNCTION_ARGS)
 			refuse_crossing(&link, &fired);
 		SPI_finish();
 		if (parent == NULL && is_child)
-			shard_note_orphan(trigger, link.count + 1, fired.types, fired.values);
+		{
+			Reference	reference = {RelationGetRelid(link.parent.table), link.count};
+
+			memcpy(reference.columns, link.child.columns, sizeof(reference.columns));
+			memcpy(reference.referenced, link.parent.columns, sizeof(reference.referenced));
+			shard_note_orphan(trigger, row, &reference);
+		}
 	}
 	close_link(&link);
 	return PointerGetDatum(NULL);
-}
-
-/* For orphans.c: this trigger has found no parent for a row with these values.  Now one must be there, or the row gone. */
-void
-shard_check_link_again(Trigger *trigger, Datum *values)
-{
-	Link		link;
-	Fired		fired = {&link.child};
-	HeapTuple	parent;
-
-	open_link(&link, trigger->tgconstraint, trigger->tgargs[LINK_CHILD_KEY], trigger->tgargs[LINK_PARENT_KEY]);
-	for (int i = 0; i <= link.count; i++)
-	{
-		fired.types[i] = column_of(&link.child, i < link.count ? link.child.columns[i] : link.child.path.columns[0])->atttypid;
-		fired.values[i] = values[i];
-	}
-	SPI_connect();
-	parent = find_parent(&link, &fired, trigger->tgoid, true);
-	if (parent == NULL)
-		refuse_orphan(&link, &fired);
-	else if (may_have_other_key(&link, &fired, parent))
-		refuse_crossing(&link, &fired);
-	SPI_finish();
-	close_link(&link);
 }
 
 /*

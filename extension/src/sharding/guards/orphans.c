@@ -12,12 +12,10 @@
  * A load with DISABLE TRIGGER ends with ENABLE TRIGGER.  That statement compares
  * all rows of the table's links, so the load may have any number of transactions.
  *
- * A replica's session has no such end.  So the values of its rows without a parent
- * are kept, and links.c checks them again before the commit.
- *
- * The values stay when a savepoint is rolled back: the check passes if no row has
- * them.  The streams of workflows are exempt.  They copy rows that have passed, in
- * transactions of their own.
+ * A replica's session has no such end.  So each of its rows without a parent
+ * reserves the parent's value for its key (unique/awaited_parents.c).  The streams
+ * of workflows are exempt.  They copy rows that have passed, in transactions of
+ * their own.
  *
  * Runs in all backends of a shard.  Locks: those of links.c.
  *
@@ -34,95 +32,12 @@
 #include "commands/trigger.h"
 #include "miscadmin.h"
 #include "utils/guc.h"
-#include "utils/memutils.h"
 #include "utils/rel.h"
-#include "utils/resowner.h"
-#include "utils/snapmgr.h"
 #include "utils/syscache.h"
-#include "utils/tuplestore.h"
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
 #include "sharding/unique/unique.h"
-
-/* Of one trigger of a link */
-typedef struct Orphans
-{
-	Oid			table;
-	Oid			trigger;
-	TupleDesc	columns;
-	Tuplestorestate *values;
-} Orphans;
-
-/* In the memory of the transaction */
-static List *pending = NIL;
-
-/* A link that was changed meanwhile has new triggers, and its rows were checked then. */
-static void
-check_orphans(Orphans *orphans)
-{
-	Relation	table = try_table_open(orphans->table, AccessShareLock);
-	TriggerDesc *triggers = table != NULL ? CopyTriggerDesc(table->trigdesc) : NULL;
-	TupleTableSlot *row = MakeSingleTupleTableSlot(orphans->columns, &TTSOpsMinimalTuple);
-
-	for (int i = 0; triggers != NULL && i < triggers->numtriggers; i++)
-	{
-		while (triggers->triggers[i].tgoid == orphans->trigger && tuplestore_gettupleslot(orphans->values, true, false, row))
-		{
-			CHECK_FOR_INTERRUPTS();
-			slot_getallattrs(row);
-			shard_check_link_again(&triggers->triggers[i], row->tts_values);
-		}
-	}
-	ExecDropSingleTupleTableSlot(row);
-	tuplestore_end(orphans->values);
-	if (table != NULL)
-		table_close(table, NoLock);
-}
-
-static void
-watch_transaction(XactEvent event, void *arg)
-{
-	List	   *all = pending;
-
-	pending = NIL;
-	if (all == NIL || (event != XACT_EVENT_PRE_COMMIT && event != XACT_EVENT_PRE_PREPARE))
-		return;
-	PushActiveSnapshot(GetTransactionSnapshot());
-	foreach_ptr(Orphans, orphans, all)
-		check_orphans(orphans);
-	PopActiveSnapshot();
-}
-
-static Orphans *
-orphans_of(TriggerData *event, int count, const Oid *types)
-{
-	static bool listens = false;
-	ResourceOwner owner = CurrentResourceOwner;
-	MemoryContext old;
-	Orphans    *orphans;
-
-	foreach_ptr(Orphans, each, pending)
-	{
-		if (each->trigger == event->tg_trigger->tgoid)
-			return each;
-	}
-	/* Later callbacks run first, so ours precedes those that take a stamp. */
-	if (!listens)
-		RegisterXactCallback(watch_transaction, NULL);
-	listens = true;
-	old = MemoryContextSwitchTo(TopTransactionContext);
-	orphans = palloc_object(Orphans);
-	*orphans = (Orphans) {RelationGetRelid(event->tg_relation), event->tg_trigger->tgoid, CreateTemplateTupleDesc(count)};
-	for (int i = 0; i < count; i++)
-		TupleDescInitEntry(orphans->columns, i + 1, NULL, types[i], -1, 0);
-	CurrentResourceOwner = TopTransactionResourceOwner;
-	orphans->values = tuplestore_begin_heap(false, false, work_mem);
-	CurrentResourceOwner = owner;
-	pending = lappend(pending, orphans);
-	MemoryContextSwitchTo(old);
-	return orphans;
-}
 
 static bool
 is_validated(Oid constraint)
@@ -142,18 +57,15 @@ is_stream(void)
 
 /* The trigger of a link has found no parent.  If PostgreSQL's own check is on, the row has changed or gone since. */
 void
-shard_note_orphan(TriggerData *event, int count, const Oid *types, const Datum *values)
+shard_note_orphan(TriggerData *event, TupleTableSlot *row, const Reference *reference)
 {
 	Oid			constraint = event->tg_trigger->tgconstraint;
-	bool		nulls[INDEX_MAX_KEYS + 1] = {false};
-	Orphans    *orphans;
 
 	if (SessionReplicationRole != SESSION_REPLICATION_ROLE_REPLICA || shard_is_switched_off(event->tg_relation, constraint) ||
 		shard_in_own_code || is_stream() || shard_rows_of(RelationGetRelid(event->tg_relation)).kind != ROWS_SHARDED ||
 		!is_validated(constraint))
 		return;
-	orphans = orphans_of(event, count, types);
-	tuplestore_putvalues(orphans->values, orphans->columns, values, nulls);
+	shard_await_parent(event->tg_relation, row, reference);
 }
 
 /*

@@ -8,7 +8,8 @@
  * order of rows on different shards, nor about a snapshot, which is home's.  A
  * program that polls all shards for "xmin >= $1" would miss rows, so it gets an
  * error.  The rows of one shard have an order, and a statement that uses it gets
- * that shard's own snapshot.
+ * that shard's own snapshot.  Any other bound is checked when the statement runs
+ * (bounds.c).  A statement over several shards may order the rows of each key.
  *
  * Runs in client backends of a shard, before the planner.  No locks.
  *
@@ -20,6 +21,7 @@
 #include "catalog/pg_proc.h"
 #include "catalog/pg_type.h"
 #include "miscadmin.h"
+#include "nodes/makefuncs.h"
 #include "nodes/nodeFuncs.h"
 #include "optimizer/optimizer.h"
 #include "parser/parsetree.h"
@@ -165,15 +167,205 @@ is_snapshot_call(Node *node)
 		(((FuncExpr *) node)->funcid == F_PG_CURRENT_SNAPSHOT || ((FuncExpr *) node)->funcid == F_TXID_CURRENT_SNAPSHOT);
 }
 
-/* A snapshot that a program has fetched before is home's. */
-static bool
-tests_fetched_snapshot(Node *node)
+/*
+ * The order within one key
+ */
+
+/* The column of a sharded table of this query that the value is, after casts and grouping, or NULL */
+static Var *
+sharded_column(Node *node, Query *query)
 {
+	Var		   *var = (Var *) node;
+	RangeTblEntry *entry;
+
+	if (IsA(node, CoerceViaIO))
+		return sharded_column((Node *) ((CoerceViaIO *) node)->arg, query);
+	if (IsA(node, RelabelType))
+		return sharded_column((Node *) ((RelabelType *) node)->arg, query);
+	if (IsA(node, FuncExpr) && ((FuncExpr *) node)->funcformat == COERCE_IMPLICIT_CAST)
+		return sharded_column(linitial(((FuncExpr *) node)->args), query);
+	if (!IsA(node, Var) || var->varlevelsup != 0)
+		return NULL;
+	entry = rt_fetch(var->varno, query->rtable);
+	if (is_group_entry(entry))
+		return sharded_column(list_nth(group_expressions(entry), var->varattno - 1), query);
+	return entry->rtekind == RTE_RELATION && shard_rows_of(entry->relid).kind == ROWS_SHARDED ? var : NULL;
+}
+
+/* Whether the value is the key of the table that has this column */
+static bool
+is_key_beside(Node *node, Var *column, Query *query)
+{
+	Var		   *var = sharded_column(node, query);
+
+	return var != NULL && column != NULL && var->varno == column->varno && var->varattno > 0 &&
+		var->varattno == shard_rows_of(rt_fetch(var->varno, query->rtable)->relid).key;
+}
+
+/* Whether one of these clauses of GROUP BY or ORDER BY is the key that belongs to this xmin */
+static bool
+has_key_of(List *clauses, Node *version, Query *query)
+{
+	foreach_node(SortGroupClause, clause, clauses)
+	{
+		if (is_key_beside(get_sortgroupclause_expr(clause, query->targetList), sharded_column(version, query), query))
+			return true;
+	}
+	return false;
+}
+
+/* Whether this part of FROM and WHERE pairs only rows with equal keys of the two columns' tables */
+static bool
+joins_by_key(Node *node, Var *one, Var *other, Query *query)
+{
+	OpExpr	   *test = (OpExpr *) node;
+
+	if (node == NULL)
+		return false;
+	if (IsA(node, OpExpr))
+		return list_length(test->args) == 2 && shard_is_key_equality(test->opno, test->inputcollid) &&
+			((is_key_beside(linitial(test->args), one, query) && is_key_beside(lsecond(test->args), other, query)) ||
+			 (is_key_beside(linitial(test->args), other, query) && is_key_beside(lsecond(test->args), one, query)));
+	foreach_ptr(Node, part, IsA(node, FromExpr) ? lcons(((FromExpr *) node)->quals, list_copy(((FromExpr *) node)->fromlist)) :
+				IsA(node, JoinExpr) ? list_make3(((JoinExpr *) node)->quals, ((JoinExpr *) node)->larg, ((JoinExpr *) node)->rarg) :
+				is_andclause(node) ? ((BoolExpr *) node)->args : NIL)
+	{
+		if (joins_by_key(part, one, other, query))
+			return true;
+	}
+	return false;
+}
+
+/* The node takes the min() or max() of each key, or compares xmin with a column of a row that has the same key. */
+static bool
+orders_within_key(Node *node, Query *query)
+{
+	Aggref	   *extreme = (Aggref *) node;
+
+	if (IsA(node, Aggref))
+		return extreme->agglevelsup == 0 && query->groupingSets == NIL &&
+			has_key_of(query->groupClause, (Node *) linitial_node(TargetEntry, extreme->args)->expr, query);
+	return IsA(node, OpExpr) && list_length(((OpExpr *) node)->args) == 2 &&
+		joins_by_key((Node *) query->jointree, sharded_column(linitial(((OpExpr *) node)->args), query),
+					 sharded_column(lsecond(((OpExpr *) node)->args), query), query);
+}
+
+/*
+ * Calls for bounds.c
+ */
+
+/* InvalidOid: the extension's SQL is older than version 1.2. */
+static Oid
+own_function(const char *name, const Oid *types, int count)
+{
+	return GetSysCacheOid3(PROCNAMEARGSNSP, Anum_pg_proc_oid, CStringGetDatum(name), PointerGetDatum(buildoidvector(types, count)),
+						   ObjectIdGetDatum(this_shard.schema));
+}
+
+/* Beside xmin, such a call gives this shard's own number.  One for an id has its substitute by now. */
+static bool
+has_own_number(Node *node, void *context)
+{
+	if (node == NULL)
+		return false;
+	return is_snapshot_call(node) || (IsA(node, FuncExpr) && get_func_namespace(((FuncExpr *) node)->funcid) == this_shard.schema) ||
+		expression_tree_walker(node, has_own_number, context);
+}
+
+static void
+watch_bound(ListCell *cell, bool is_lower, List *queries)
+{
+	Node	   *bound = lfirst(cell);
+	Oid			function = own_function("checked_bound", (Oid[]) {ANYELEMENTOID, BOOLOID}, 2);
+
+	if (OidIsValid(function) && !is_version(bound, queries) && !has_own_number(bound, NULL))
+		lfirst(cell) = makeFuncExpr(function, exprType(bound), list_make2(bound, makeBoolConst(is_lower, false)),
+									exprCollation(bound), exprCollation(bound), COERCE_EXPLICIT_CALL);
+}
+
+static void
+watch_operands(Oid operator, ListCell *left, ListCell *right, List *queries)
+{
+	char	   *name = get_opname(operator);
+
+	if (!is_inequality(operator) && strcmp(name, "-") != 0)
+		return;
+	if (is_version(lfirst(left), queries))
+		watch_bound(right, name[0] == '>', queries);
+	else if (is_version(lfirst(right), queries))
+		watch_bound(left, name[0] == '<', queries);
+}
+
+/* Has the values checked that this node compares with xmin. */
+static void
+watch_bounds(Node *node, List *queries)
+{
+	OpExpr	   *operation = (OpExpr *) node;
+	RowCompareExpr *rows = (RowCompareExpr *) node;
 	FuncExpr   *call = (FuncExpr *) node;
 
-	return IsA(node, FuncExpr) && (call->funcid == F_PG_VISIBLE_IN_SNAPSHOT || call->funcid == F_TXID_VISIBLE_IN_SNAPSHOT) &&
-		!is_snapshot_call(lsecond(call->args)) && !this_shard.is_home;
+	if (IsA(node, OpExpr) && list_length(operation->args) == 2)
+		watch_operands(operation->opno, list_head(operation->args), list_last_cell(operation->args), queries);
+	for (int i = 0; IsA(node, RowCompareExpr) && i < list_length(rows->opnos); i++)
+		watch_operands(list_nth_oid(rows->opnos, i), list_nth_cell(rows->largs, i), list_nth_cell(rows->rargs, i), queries);
+	if (!IsA(node, FuncExpr))
+		return;
+	if ((call->funcid == F_PG_VISIBLE_IN_SNAPSHOT || call->funcid == F_TXID_VISIBLE_IN_SNAPSHOT) && is_version(linitial(call->args), queries))
+		watch_bound(list_last_cell(call->args), true, queries);
+	else if (call->funcid == F_AGE_XID && !contain_var_clause(linitial(call->args)))
+		watch_bound(list_head(call->args), false, queries);
 }
+
+typedef struct Giving
+{
+	Query	   *query;
+	Oid			function;
+	bool		is_grouped;		/* outside of aggregates, the values must stay those of GROUP BY */
+} Giving;
+
+static Node *
+with_given_versions(Node *node, Giving *giving)
+{
+	Var		   *var = (Var *) node;
+	Giving		in_aggregate = {giving->query, giving->function};
+
+	if (node == NULL || IsA(node, Query) || ((IsA(node, OpExpr) || IsA(node, BoolExpr)) && exprType(node) == BOOLOID))
+		return node;
+	if (IsA(node, Var) && var->varattno == MinTransactionIdAttributeNumber && var->varlevelsup == 0 && !giving->is_grouped &&
+		is_away_from_home(rt_fetch(var->varno, giving->query->rtable)->relid))
+		return (Node *) makeFuncExpr(giving->function, XIDOID, list_make1(var), InvalidOid, InvalidOid, COERCE_EXPLICIT_CALL);
+	return expression_tree_mutator(node, with_given_versions, IsA(node, Aggref) ? &in_aggregate : giving);
+}
+
+static bool
+watch_given_versions(Node *node, Oid *function)
+{
+	Query	   *query = (Query *) node;
+	Giving		giving;
+
+	if (node == NULL)
+		return false;
+	if (!IsA(node, Query))
+		return expression_tree_walker(node, watch_given_versions, function);
+	giving = (Giving) {query, *function, query->groupClause != NIL};
+	query->targetList = (List *) with_given_versions((Node *) query->targetList, &giving);
+	query->returningList = (List *) with_given_versions((Node *) query->returningList, &giving);
+	return query_tree_walker(query, watch_given_versions, function, QTW_IGNORE_JOINALIASES);
+}
+
+/* Away from home: has each xmin noted that the query gives. */
+void
+shard_watch_given_versions(Query *query)
+{
+	Oid			function = own_function("given_xid", (Oid[]) {XIDOID}, 1);
+
+	if (OidIsValid(function))
+		(void) watch_given_versions((Node *) query, &function);
+}
+
+/*
+ * The check
+ */
 
 static bool
 check_node(Node *node, Check *check)
@@ -187,17 +379,22 @@ check_node(Node *node, Check *check)
 
 		foreach_node(SortGroupClause, clause, check->has_several_shards ? query->sortClause : NIL)
 		{
-			if (is_version(get_sortgroupclause_expr(clause, query->targetList), inner.queries))
+			Node	   *value = get_sortgroupclause_expr(clause, query->targetList);
+
+			if (is_version(value, inner.queries) &&
+				!has_key_of(list_copy_head(query->sortClause, foreach_current_index(clause)), value, query))
 				refuse_order();
 		}
 		return query_tree_walker(query, check_node, &inner, QTW_IGNORE_JOINALIASES);
 	}
 	if (is_version((Node *) ordered_by(node, check->has_several_shards), check->queries))
 	{
-		if (check->has_several_shards || tests_fetched_snapshot(node))
+		if (check->has_several_shards && !orders_within_key(node, linitial(check->queries)))
 			refuse_order();
 		*check->uses_order = true;
 	}
+	if (!check->has_several_shards && !this_shard.is_home)
+		watch_bounds(node, check->queries);
 	return expression_tree_walker(node, check_node, check);
 }
 
@@ -207,7 +404,7 @@ shard_check_versions(Query *query, bool has_several_shards)
 {
 	bool		uses_order = false;
 
-	if (shard_has_only_some_keys() && (has_several_shards || shard_speaks_for_database()))
+	if (shard_has_only_some_keys() && (has_several_shards || shard_can_ask_for_numbers()))
 		(void) check_node((Node *) query, &(Check) {NIL, has_several_shards, &uses_order});
 	return uses_order;
 }

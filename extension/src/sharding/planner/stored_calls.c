@@ -11,6 +11,10 @@
  * CREATE TABLE copies constraints from that cache, so the cache is read again
  * before a definition, and left alone while that runs.
  *
+ * The constraints of domains are in the type cache, and any statement may need
+ * them.  ALTER TABLE evaluates the expressions of its own text, so we change the
+ * calls there.
+ *
  * Runs in backends of a shard other than home.  Locks: those tables, briefly.
  *
  *-------------------------------------------------------------------------
@@ -27,14 +31,23 @@
 #include "catalog/pg_constraint.h"
 #include "catalog/pg_inherits.h"
 #include "catalog/pg_trigger.h"
+#include "catalog/pg_type.h"
 #include "executor/executor.h"
+#include "nodes/makefuncs.h"
+#include "nodes/nodeFuncs.h"
+#include "parser/analyze.h"
+#include "parser/parse_func.h"
 #include "rewrite/rewriteHandler.h"
 #include "storage/lmgr.h"
 #include "tcop/utility.h"
 #include "utils/builtins.h"
+#include "utils/fmgroids.h"
+#include "utils/inval.h"
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
 #include "utils/rel.h"
+#include "utils/syscache.h"
+#include "utils/typcache.h"
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/executor/executor.h"
@@ -47,6 +60,11 @@ static uint64 listed_at;
 static int	definitions = 0;	/* that are running */
 static bool definition_has_call = false;
 
+/* All domains if one of them has a call, because each has a copy of its base's constraints.  In CacheMemoryContext. */
+static List *domains = NIL;
+static bool has_listed_domains = false;
+
+static post_parse_analyze_hook_type next_post_parse_analyze = NULL;
 static ExecutorStart_hook_type next_ExecutorStart = NULL;
 static ProcessUtility_hook_type next_ProcessUtility = NULL;
 
@@ -128,8 +146,117 @@ redirect_stored_calls(void)
 }
 
 static void
+forget_domains(Datum arg, int cache, uint32 hash)
+{
+	has_listed_domains = false;
+}
+
+static bool
+any_domain_has_call(void)
+{
+	Relation	catalog = table_open(ConstraintRelationId, AccessShareLock);
+	bool		found = false;
+	ScanKeyData key;
+	SysScanDesc scan;
+	HeapTuple	row;
+
+	ScanKeyInit(&key, Anum_pg_constraint_contypid, BTGreaterEqualStrategyNumber, F_OIDGE, ObjectIdGetDatum(FirstNormalObjectId));
+	scan = systable_beginscan(catalog, ConstraintTypidIndexId, true, NULL, 1, &key);
+	while (!found && (row = systable_getnext(scan)) != NULL)
+	{
+		bool		is_null;
+		Datum		expression = heap_getattr(row, Anum_pg_constraint_conbin, RelationGetDescr(catalog), &is_null);
+
+		found = !is_null && shard_may_have_call(TextDatumGetCString(expression), false);
+	}
+	systable_endscan(scan);
+	table_close(catalog, AccessShareLock);
+	return found;
+}
+
+static void
+list_domains(void)
+{
+	static bool listens = false;
+	List	   *found = NIL;
+	MemoryContext old;
+
+	if (!listens)
+	{
+		CacheRegisterSyscacheCallback(CONSTROID, forget_domains, (Datum) 0);
+		CacheRegisterSyscacheCallback(TYPEOID, forget_domains, (Datum) 0);
+	}
+	listens = true;
+	has_listed_domains = true;
+	if (any_domain_has_call())
+	{
+		Relation	catalog = table_open(TypeRelationId, AccessShareLock);
+		SysScanDesc scan = systable_beginscan(catalog, InvalidOid, false, NULL, 0, NULL);
+		HeapTuple	row;
+
+		while ((row = systable_getnext(scan)) != NULL)
+		{
+			if (((Form_pg_type) GETSTRUCT(row))->typtype == TYPTYPE_DOMAIN)
+				found = lappend_oid(found, ((Form_pg_type) GETSTRUCT(row))->oid);
+		}
+		systable_endscan(scan);
+		table_close(catalog, AccessShareLock);
+	}
+	old = MemoryContextSwitchTo(CacheMemoryContext);
+	list_free(domains);
+	domains = list_copy(found);
+	MemoryContextSwitchTo(old);
+}
+
+static void
+redirect_domain_calls(void)
+{
+	MemoryContext memory;
+
+	if (likely(!shard_known) || this_shard.is_home || !IsTransactionState())
+		return;
+	if (!has_listed_domains)
+		list_domains();
+	if (likely(domains == NIL))
+		return;
+	memory = AllocSetContextCreate(CurrentMemoryContext, "quorate domains", ALLOCSET_SMALL_SIZES);
+	foreach_oid(domain, list_copy(domains))
+	{
+		DomainConstraintRef *cached = MemoryContextAlloc(memory, sizeof(DomainConstraintRef));
+
+		if (!SearchSysCacheExists1(TYPEOID, ObjectIdGetDatum(domain)))
+			continue;
+		InitDomainConstraintRef(domain, cached, memory, false);
+		foreach_node(DomainConstraintState, constraint, cached->constraints)
+		{
+			Node	   *check = (Node *) copyObject(constraint->check_expr);
+
+			if (check != NULL && shard_substitute_calls(check))
+			{
+				MemoryContext old = MemoryContextSwitchTo(GetMemoryChunkContext(constraint));
+
+				constraint->check_expr = (Expr *) copyObject(check);
+				MemoryContextSwitchTo(old);
+			}
+		}
+	}
+	MemoryContextDelete(memory);
+}
+
+/* Parameters are checked against their domains before the executor starts. */
+static void
+after_analysis(ParseState *parser, Query *query, JumbleState *jumble)
+{
+	if (next_post_parse_analyze)
+		next_post_parse_analyze(parser, query, jumble);
+	if (is_shard())
+		redirect_domain_calls();
+}
+
+static void
 start_query(QueryDesc *query, int eflags)
 {
+	redirect_domain_calls();
 	if (shard_known && (query->operation != CMD_SELECT || query->plannedstmt->hasModifyingCTE))
 		redirect_stored_calls();
 	(next_ExecutorStart ? next_ExecutorStart : standard_ExecutorStart) (query, eflags);
@@ -143,13 +270,69 @@ shard_definition_takes_call(void)
 	return definitions > 0;
 }
 
-/* The existing rows have got the shard's own id as the value of this new column.  It must be home's, as in later rows. */
+/* Changes the calls of id functions in an expression that hasn't been analyzed yet, and counts them. */
+static bool
+redirect_raw_calls(Node *node, int *count)
+{
+	FuncCall   *call = (FuncCall *) node;
+	Oid			function = node != NULL && IsA(node, FuncCall) && call->args == NIL ?
+		LookupFuncName(call->funcname, 0, NULL, true) : InvalidOid;
+
+	if (shard_is_id_function(function) && shard_has_substitute(function))
+	{
+		A_Const    *is_own = makeNode(A_Const);
+
+		is_own->val.boolval = *makeBoolean(false);
+		is_own->location = -1;
+		call->funcname = list_make2(makeString("quorate"), makeString(psprintf("shared_%s", get_func_name(function))));
+		call->args = list_make1(is_own);
+		(*count)++;
+		return false;
+	}
+	return node != NULL && raw_expression_tree_walker(node, redirect_raw_calls, count);
+}
+
+/* The existing rows get home's id, as later ones will.  A new column then gets the default that the client has written. */
+static void
+redirect_alterations(AlterTableStmt *statement)
+{
+	Oid			table = RangeVarGetRelid(statement->relation, NoLock, true);
+	List	   *commands = NIL;
+
+	foreach_node(AlterTableCmd, command, statement->cmds)
+	{
+		ColumnDef  *column = (ColumnDef *) command->def;
+
+		commands = lappend(commands, command);
+		if (command->subtype == AT_AlterColumnType)
+			(void) redirect_raw_calls(column->raw_default, &(int) {0});
+		if (command->subtype != AT_AddColumn || (command->missing_ok && get_attnum(table, column->colname) != InvalidAttrNumber))
+			continue;
+		foreach_node(Constraint, constraint, column->constraints)
+		{
+			AlterTableCmd *restore = makeNode(AlterTableCmd);
+			int			calls = 0;
+
+			restore->subtype = AT_ColumnDefault;
+			restore->name = column->colname;
+			restore->def = copyObject(constraint->raw_expr);
+			if (constraint->contype == CONSTR_DEFAULT)
+				(void) redirect_raw_calls(constraint->raw_expr, &calls);
+			if (calls > 0)
+				commands = lappend(commands, restore);
+		}
+	}
+	statement->cmds = commands;
+}
+
+/* If the default of this new column is that of its domain, the existing rows have got the shard's own id. */
 static void
 correct_new_column(Oid relation, const char *name)
 {
 	Relation	table = relation_open(relation, NoLock);
 	AttrNumber	column = get_attnum(relation, name);
-	Node	   *value = column > 0 && table->rd_rel->relkind == RELKIND_RELATION ? build_column_default(table, column) : NULL;
+	Node	   *value = column > 0 && table->rd_rel->relkind == RELKIND_RELATION && !TupleDescAttr(table->rd_att, column - 1)->atthasdef ?
+		build_column_default(table, column) : NULL;
 
 	if (value != NULL && shard_substitute_calls(value))
 	{
@@ -169,7 +352,7 @@ correct_new_column(Oid relation, const char *name)
 					(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 					 errmsg("the rows of \"%s\" would get the transaction id of shard \"%s\" alone",
 							RelationGetRelationName(table), NameStr(this_shard.name)),
-					 errhint("Add the column without a default. Then set its default, and fill it with UPDATE."),
+					 errhint("Repeat the default of the domain as that of the column."),
 					 shard_note_refusal()));
 	}
 	relation_close(table, NoLock);
@@ -204,7 +387,13 @@ run_utility(PlannedStmt *statement, const char *text, bool is_read_only, Process
 		statement = copyObject(statement);
 		(void) shard_substitute_calls((Node *) castNode(CallStmt, statement->utilityStmt)->funcexpr);
 	}
-	if (!IsA(node, CreateStmt) && !IsA(node, CreateForeignTableStmt) && !IsA(node, AlterTableStmt) && !IsA(node, CreateTrigStmt))
+	else if (IsA(node, AlterTableStmt) && is_shard() && !this_shard.is_home)
+	{
+		statement = copyObject(statement);
+		redirect_alterations(castNode(AlterTableStmt, statement->utilityStmt));
+	}
+	if (!IsA(node, CreateStmt) && !IsA(node, CreateForeignTableStmt) && !IsA(node, AlterTableStmt) && !IsA(node, CreateTrigStmt) &&
+		!IsA(node, AlterDomainStmt))
 	{
 		run(statement, text, is_read_only, context, params, environment, receiver, completion);
 		return;
@@ -237,4 +426,6 @@ shard_install_stored_calls(void)
 	ExecutorStart_hook = start_query;
 	next_ProcessUtility = ProcessUtility_hook;
 	ProcessUtility_hook = run_utility;
+	next_post_parse_analyze = post_parse_analyze_hook;
+	post_parse_analyze_hook = after_analysis;
 }

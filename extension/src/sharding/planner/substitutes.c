@@ -357,7 +357,10 @@ shard_substitute_calls(Node *node)
 	foreach_node(FuncExpr, call, walk.judges)
 		redirect_call(call, &walk);
 	if (IsA(node, Query) && walk.reads_xmin && !this_shard.is_home)
+	{
 		(void) with_homes_versions(node, NIL);
+		shard_watch_given_versions((Query *) node);
+	}
 	return walk.has_changed;
 }
 

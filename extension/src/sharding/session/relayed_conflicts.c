@@ -72,6 +72,51 @@ ignores_count(const char *statement)
 	return statement != NULL && strstr(source, statement) != NULL && !asks_for_count(source, 0);
 }
 
+static bool
+begins_with_one_of(const char *text, const char *words)
+{
+	char	   *word = pnstrdup(text, strspn(text, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_"));
+
+	for (char *at = word; *at != '\0'; at++)
+		*at = pg_ascii_tolower(*at);
+	return strstr(words, psprintf(" %s ", word)) != NULL;
+}
+
+/* After the statement at this offset, another one sets FOUND and ROW_COUNT before the code reads them or branches. */
+static bool
+replaces_count(const char *source, int from)
+{
+	core_yy_extra_type extra;
+	core_yyscan_t scanner = scanner_init(source, &extra, &ScanKeywords, ScanKeywordTokens);
+	core_YYSTYPE value;
+	YYLTYPE		place;
+	int			token;
+	int			position = -1;	/* of the token in its statement.  Negative: that is still the first statement. */
+	bool		sets = false;
+	bool		ends = false;
+
+	extra.escape_string_warning = false;
+	while ((token = core_yylex(&value, &place, scanner)) != 0)
+	{
+		if (place < from || (position < 0 && token != ';'))
+			continue;
+		if ((token == ';' && sets) ||
+			(token == IDENTIFIER && (strcmp(value.str, "found") == 0 || strcmp(value.str, "row_count") == 0)) ||
+			(position == 1 && ends && !begins_with_one_of(source + place, " if ")) ||
+			(position == 0 && (source[place] == '<' ||
+							   begins_with_one_of(source + place, " if elsif elseif else case when loop for foreach while begin declare exception exit continue "))))
+			break;
+		if (position == 0)
+		{
+			sets = begins_with_one_of(source + place, " select perform insert update delete ");
+			ends = begins_with_one_of(source + place, " end ");
+		}
+		position = token == ';' ? 0 : position + 1;
+	}
+	scanner_finish(scanner);
+	return token == ';' && sets;
+}
+
 /* The running function may ask how many rows this statement has written. */
 bool
 shard_may_use_count(const char *statement)
@@ -84,7 +129,14 @@ shard_may_use_count(const char *statement)
 		return false;
 	source = TextDatumGetCString(SysCacheGetAttrNotNull(PROCOID, function, Anum_pg_proc_prosrc));
 	own = statement != NULL ? strstr(source, statement) : NULL;
-	return asks_for_count(source, own != NULL ? own - source : 0);
+	if (own == NULL)
+		return asks_for_count(source, 0);
+	for (; own != NULL; own = strstr(own + 1, statement))
+	{
+		if (asks_for_count(source, own - source) && !replaces_count(source, own - source))
+			return true;
+	}
+	return false;
 }
 
 static bool

@@ -197,6 +197,20 @@ write_question(StringInfo into, Batch *batch, Purpose purpose)
 	}
 }
 
+/* For quorate.probe() */
+char *
+shard_question_as_hex(Batch *batch, Purpose purpose)
+{
+	StringInfoData question;
+	char	   *hex;
+
+	initStringInfo(&question);
+	write_question(&question, batch, purpose);
+	hex = palloc0(2 * question.len + 1);
+	hex_encode(question.data, question.len, hex);
+	return hex;
+}
+
 /* Sends a probe to the gateway.  If "name" is not empty, the gateway also looks for a deadlock. */
 static void
 ask_probe(StringInfo question, const char *purpose, const char *name)
@@ -560,7 +574,9 @@ probe(Batch *batch, Purpose purpose)
 			if ((rest = after(answer, "taken")) != NULL && atoi(rest) >= 0 && atoi(rest) < count_entries(batch))
 			{
 				batch->is_taken_later = is_taken_later(rest, asked_at);
-				return atoi(rest);
+				batch->is_awaited = strcmp(rest + strspn(rest, "0123456789 "), "awaited") == 0;
+				/* An awaited value is no duplicate.  Only the probe of a written row fails for it. */
+				return batch->is_awaited && purpose > PROBE_NOW ? ALL_FREE : atoi(rest);
 			}
 			if (after(answer, "later") != NULL && purpose < PROBE_NOW)
 				return POSTPONED;

@@ -11,6 +11,9 @@
  * because a function or a collation may make other values equal than before.
  * VACUUM FULL and CLUSTER compare no values, on one server either.
  *
+ * Commands that rebuild indexes without a gateway fetch the same questions from
+ * quorate.index_questions(), and put them to the other shards themselves.
+ *
  * CONCURRENTLY, each shard commits by itself.  So home's index stays invalid
  * until the gateway has heard from all, and calls quorate.finish_index().  As
  * on one server, a build that fails leaves an invalid index that clients see.
@@ -39,10 +42,13 @@
 #include "catalog/pg_type.h"
 #include "commands/defrem.h"
 #include "executor/executor.h"
+#include "funcapi.h"
 #include "miscadmin.h"
 #include "storage/bufmgr.h"
 #include "storage/lmgr.h"
 #include "utils/acl.h"
+#include "utils/array.h"
+#include "utils/builtins.h"
 #include "utils/fmgroids.h"
 #include "utils/guc.h"
 #include "utils/inval.h"
@@ -63,6 +69,7 @@
 #define TELL_EVERY_MS		5000
 
 PG_FUNCTION_INFO_V1(quorate_sql_finish_index);
+PG_FUNCTION_INFO_V1(quorate_sql_index_questions);
 
 /* A rebuilt index has another file. */
 typedef struct IndexFile
@@ -127,9 +134,33 @@ tell_checked_rows(Oid index, int64 rows, double share, TimestampTz *told_at)
 			 errhidecontext(true)));
 }
 
-/* As a build does, it runs the index's functions as the table's owner. */
 static void
-check_rows(UniqueIndex *index)
+give_batch(Batch *batch, ReturnSetInfo *questions)
+{
+	Datum	   *places = palloc_array(Datum, count_entries(batch));
+
+	for (int i = 0; i < count_entries(batch); i++)
+		places[i] = PointerGetDatum(&batch_entries(batch)[i].row);
+	if (count_entries(batch) > 0)
+		tuplestore_putvalues(questions->setResult, questions->setDesc,
+							 (Datum[]) {CStringGetTextDatum(shard_question_as_hex(batch, PROBE_BUILT)),
+								 PointerGetDatum(construct_array_builtin(places, count_entries(batch), TIDOID))},
+							 (bool[]) {false, false});
+	shard_empty_batch(batch);
+}
+
+static void
+end_batch(Relation table, Batch *batch, ReturnSetInfo *questions)
+{
+	if (questions != NULL)
+		give_batch(batch, questions);
+	else
+		check_batch(table, batch);
+}
+
+/* As a build does, it runs the index's functions as the table's owner.  With "questions", it leaves the probes to its caller. */
+static void
+check_rows(UniqueIndex *index, ReturnSetInfo *questions)
 {
 	Relation	table = table_open(index->table, AccessShareLock);
 	Snapshot	snapshot = RegisterSnapshot(GetLatestSnapshot());
@@ -160,13 +191,13 @@ check_rows(UniqueIndex *index)
 		if (shard_read_index_values(reader, row))
 			(void) shard_add_to_batch(batch, reader, &row->tts_tid);
 		if (is_full_batch(batch))
-			check_batch(table, batch);
+			end_batch(table, batch, questions);
 		if (reader->state != NULL)
 			ResetPerTupleExprContext(reader->state);
 		MemoryContextSwitchTo(old);
 		MemoryContextReset(memory);
 	}
-	check_batch(table, batch);
+	end_batch(table, batch, questions);
 	PopActiveSnapshot();
 	AtEOXact_GUC(false, level);
 	SetUserIdAndSecContext(user, security);
@@ -184,7 +215,19 @@ shard_check_built(Oid relation)
 	UniqueIndex *index = this_shard.is_home && !shard_checks_built_now(relation) ? NULL : probed_index(relation);
 
 	if (index != NULL && index->is_valid)
-		check_rows(index);
+		check_rows(index, NULL);
+}
+
+/* (index): questions for quorate.probe() about all rows of this shard, each with the places of its rows */
+Datum
+quorate_sql_index_questions(PG_FUNCTION_ARGS)
+{
+	UniqueIndex *index = probed_index(PG_GETARG_OID(0));
+
+	InitMaterializedSRF(fcinfo, 0);
+	if (index != NULL && index->is_valid)
+		check_rows(index, (ReturnSetInfo *) fcinfo->resultinfo);
+	return (Datum) 0;
 }
 
 static List *

@@ -35,6 +35,7 @@
 #include "executor/executor.h"
 #include "nodes/makefuncs.h"
 #include "storage/buffile.h"
+#include "storage/proc.h"
 #include "tcop/utility.h"
 #include "utils/datum.h"
 #include "utils/lsyscache.h"
@@ -62,6 +63,13 @@ typedef struct Firing
 	Batch	   *batch;
 	Batch	   *strays;
 } Firing;
+
+/* What one trigger needs for the rows of a statement */
+typedef struct Collector
+{
+	List	   *readers;
+	bool		may_be_awaited;
+} Collector;
 
 typedef struct Postponed
 {
@@ -126,6 +134,9 @@ refuse(Batch *batch, int entry)
 {
 	Datum		values[INDEX_MAX_KEYS];
 	bool		nulls[INDEX_MAX_KEYS];
+
+	if (batch->is_awaited || !ItemPointerIsValid(&batch_entries(batch)[entry].row))
+		shard_raise_other_key(shard_values_of_entry(batch, entry, values, nulls), values, nulls);
 
 	/* The value was free before the row was written.  A gateway repeats the statement if it can. */
 	if (batch_groups(batch)[batch_entries(batch)[entry].group].skips_conflicts)
@@ -311,12 +322,39 @@ collect(IndexReader *reader, TupleTableSlot *row)
 		check_batch(firing.batch, PROBE_WRITTEN);
 }
 
+/* A row refers to this value of another table's index, so no other shard may have the value, or await it. */
+void
+shard_collect_awaited(IndexReader *reader)
+{
+	static LocalTransactionId warned_in = InvalidLocalTransactionId;
+	ItemPointerData no_row;
+
+	if (shard_has_all_keys())
+		return;
+	if (!shard_can_probe())
+	{
+		if (warned_in != MyProc->vxid.lxid)
+			ereport(WARNING,
+					(errmsg("rows that lack their parent in \"%s\" have not been compared with the other shards",
+							get_rel_name(reader->index.table)),
+					 errhint("Load them through a gateway.")));
+		warned_in = MyProc->vxid.lxid;
+		return;
+	}
+	begin_batch();
+	ItemPointerSetInvalid(&no_row);
+	(void) shard_add_to_batch(firing.batch, reader, &no_row);
+	if (is_full_batch(firing.batch))
+		check_batch(firing.batch, PROBE_WRITTEN);
+}
+
 Datum
 quorate_sql_collect_values(PG_FUNCTION_ARGS)
 {
 	TriggerData *event = (TriggerData *) fcinfo->context;
 	bool		is_update;
 	TupleTableSlot *row;
+	Collector  *collector = fcinfo->flinfo->fn_extra;
 
 	if (!CALLED_AS_TRIGGER(fcinfo) || !event->tg_trigger->tgisinternal)
 		elog(ERROR, "this function is only for internal triggers");
@@ -325,18 +363,22 @@ quorate_sql_collect_values(PG_FUNCTION_ARGS)
 	if (is_update)
 		shard_note_freeing();	/* also by ON CONFLICT */
 
-	/* To give keys to another shard, a switch must lock the table. */
-	if (!is_shard() || shard_has_all_keys() ||
-		(event->tg_trigger->tgdeferrable && !table_tuple_satisfies_snapshot(event->tg_relation, row, SnapshotSelf)))
+	if (!is_shard() || (event->tg_trigger->tgdeferrable && !table_tuple_satisfies_snapshot(event->tg_relation, row, SnapshotSelf)))
 		return PointerGetDatum(NULL);
-	if (fcinfo->flinfo->fn_extra == NULL)
+	if (collector == NULL)
 	{
 		MemoryContext old = MemoryContextSwitchTo(fcinfo->flinfo->fn_mcxt);
 
-		fcinfo->flinfo->fn_extra = list_make1(readers_for(event));
+		collector = palloc_object(Collector);
+		/* To give keys to another shard, a switch must lock the table. */
+		collector->readers = shard_has_all_keys() ? NIL : readers_for(event);
+		collector->may_be_awaited = !OidIsValid(event->tg_trigger->tgconstraint) && shard_may_be_awaited(event->tg_relation);
+		fcinfo->flinfo->fn_extra = collector;
 		MemoryContextSwitchTo(old);
 	}
-	foreach_ptr(IndexReader, reader, linitial(fcinfo->flinfo->fn_extra))
+	if (collector->may_be_awaited)
+		shard_check_awaiting_rows(event->tg_relation, row);
+	foreach_ptr(IndexReader, reader, collector->readers)
 	{
 		if (reader->state != NULL)
 			ResetPerTupleExprContext(reader->state);

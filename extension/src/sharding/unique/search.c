@@ -15,6 +15,7 @@
  *					the asker's stamp must exceed (transaction/stamps.c)
  *	taken entry when	"seen" or "unseen" by the snapshot that the asker's transaction
  *					has here; without one, "at" and two times (transaction/commit_times.c)
+ *	taken entry awaited	no row has the value, but rows here refer to it (awaited_parents.c)
  *	open holder		an open transaction writes or deletes one of the values, or a
  *					common restore point is being written
  *	locked holder	the table is locked
@@ -73,6 +74,7 @@ typedef struct Target
 	Relation	table;			/* NULL: it has none */
 	List	   *indexes;		/* one valid index, or all that are being built */
 	RowCoder   *coder;
+	bool		may_be_awaited;
 } Target;
 
 static void
@@ -211,6 +213,8 @@ bounds_of(Relation table, const UniqueIndex *unique, StrategyNumber side, int64 
 	}
 	index_endscan(scan);
 	index_close(index, AccessShareLock);
+	if (shard_may_be_awaited(table))
+		shard_add_awaited_bounds(table, side, drawn, &min, &max);
 	return psprintf(INT64_FORMAT " " INT64_FORMAT, min, max);
 }
 
@@ -279,6 +283,7 @@ open_target(Target *target, StringInfo question, int64 schema_version)
 		if (index->is_valid)
 			break;
 	}
+	target->may_be_awaited = shard_may_be_awaited(target->table);
 	if (target->indexes == NIL)
 		target->indexes = namesakes;
 	if (target->indexes != NIL)
@@ -313,6 +318,7 @@ search_entries(Target *targets, int count, StringInfo question, bool *has_freed)
 	MemoryContext memory = AllocSetContextCreate(CurrentMemoryContext, "quorate search", ALLOCSET_DEFAULT_SIZES);
 	MemoryContext old = MemoryContextSwitchTo(memory);
 	char	   *taken = NULL;
+	int			awaited = -1;
 	int			holder_pid = -1;
 
 	while (taken == NULL && question->cursor < question->len)
@@ -340,10 +346,16 @@ search_entries(Target *targets, int count, StringInfo question, bool *has_freed)
 			if (!nulls[0])
 				shard_raise_marks(index, values[0]);
 			presence = find_value(target->table, index, values, nulls, row, &holder, &has_entries);
+			if (presence == VALUE_FREE && target->may_be_awaited && awaited < 0 &&
+				(presence = shard_find_awaiting_rows(target->table, index, values, nulls, &holder)) == VALUE_TAKEN)
+			{
+				awaited = number;
+				continue;
+			}
 			if (presence == VALUE_TAKEN)
 				taken = MemoryContextStrdup(old, psprintf("taken %d %s", number, when_taken(target->table, row)));
 			else if (presence == VALUE_OPEN && holder_pid < 0)
-				holder_pid = pid_of(holder);
+				holder_pid = TransactionIdIsValid(holder) ? pid_of(holder) : 0;
 			/* One server's changes keep no order for a deferrable index, either. */
 			else if (presence == VALUE_FREE && has_entries && note_freers(target->table, index, values, nulls, row))
 				*has_freed |= may_hand_over && !index->is_deferrable;
@@ -353,6 +365,8 @@ search_entries(Target *targets, int count, StringInfo question, bool *has_freed)
 	}
 	MemoryContextSwitchTo(old);
 	MemoryContextDelete(memory);
+	if (taken == NULL && awaited >= 0)
+		taken = psprintf("taken %d awaited", awaited);
 	return taken != NULL ? taken : holder_pid >= 0 ? psprintf("open %s", name_of(holder_pid)) : NULL;
 }
 

@@ -14,6 +14,7 @@
  *	handovers.c	Tell a gateway what change feeds must give before a probed value.
  *	line.c		Take probes and their verdicts without parsing or planning.
  *	conflicts.c	ON CONFLICT, if the other row may be on any shard.
+ *	awaited_parents.c	Reserve a missing parent's value for the key of the rows that refer to it.
  *	built.c		Check the rows of a new or rebuilt index.
  *
  *-------------------------------------------------------------------------
@@ -23,6 +24,7 @@
 
 #include "quorate.h"
 
+#include "access/stratnum.h"
 #include "access/xlogdefs.h"
 #include "datatype/timestamp.h"
 #include "executor/execdesc.h"
@@ -81,7 +83,7 @@ typedef struct ProbeEntry
 	int			group;			/* -1: it no longer counts */
 	int			offset;			/* in the batch's values */
 	int			length;
-	ItemPointerData row;
+	ItemPointerData row;		/* invalid: the value is that of an awaited parent */
 } ProbeEntry;
 
 /* Without pointers, so that it can go into a file */
@@ -91,6 +93,7 @@ typedef struct Batch
 	StringInfoData entries;
 	StringInfoData values;
 	bool		is_taken_later; /* after a probe that found a value: the transaction's snapshot lacks that row */
+	bool		is_awaited;		/* the same: no row has the value, but rows refer to it */
 } Batch;
 
 #define batch_groups(batch)		((ProbeGroup *) (batch)->groups.data)
@@ -121,6 +124,15 @@ typedef enum Presence
 	VALUE_OPEN,
 } Presence;
 
+/* A foreign key, as its own table sees it */
+typedef struct Reference
+{
+	Oid			parent;
+	int			count;
+	AttrNumber	columns[INDEX_MAX_KEYS];
+	AttrNumber	referenced[INDEX_MAX_KEYS];
+} Reference;
+
 /* How far a backend has written */
 typedef struct WritePoint
 {
@@ -145,6 +157,7 @@ pg_noreturn extern void shard_raise_duplicate(const UniqueIndex *index, Datum *v
 /* collect.c */
 extern void shard_install_probes(void);
 extern const WritePoint *shard_first_postponed(void);
+extern void shard_collect_awaited(IndexReader *reader);
 extern bool shard_is_stray(Relation table, IndexReader *reader, TupleTableSlot *row);
 
 /* marks.c */
@@ -169,6 +182,7 @@ extern void shard_require_probes(Oid table);
 extern bool shard_has_seats(void);
 extern PGDLLEXPORT Datum quorate_sql_answer_probes(PG_FUNCTION_ARGS);
 extern int	shard_probe(Batch *batch, Purpose purpose);
+extern char *shard_question_as_hex(Batch *batch, Purpose purpose);
 extern char *shard_ask_others(const char *purpose, StringInfo question);
 extern bool shard_is_waiters_row(int pid, const UniqueIndex *index, ItemPointer row);
 extern char *shard_name_of_waiter(int pid);
@@ -191,6 +205,14 @@ extern void shard_require_gateways_call(void);
 /* conflicts.c */
 extern void shard_watch_conflicts(QueryDesc *query);
 extern bool shard_skips_conflicts(EState *state, const UniqueIndex *index);
+
+/* awaited_parents.c */
+extern void shard_await_parent(Relation child, TupleTableSlot *row, const Reference *reference);
+extern bool shard_may_be_awaited(Relation table);
+extern void shard_check_awaiting_rows(Relation table, TupleTableSlot *row);
+extern Presence shard_find_awaiting_rows(Relation table, const UniqueIndex *index, Datum *values, bool *nulls, TransactionId *holder);
+extern void shard_add_awaited_bounds(Relation table, StrategyNumber side, int64 drawn, int64 *min, int64 *max);
+pg_noreturn extern void shard_raise_other_key(const UniqueIndex *index, Datum *values, bool *nulls);
 
 /* built.c */
 extern void shard_check_built(Oid index);

@@ -38,6 +38,8 @@ export type Context = {
   askShard(shard: ShardName, sql: string): Promise<readonly Row[]>;
   /** The way of probes and their verdicts to that shard. */
   probeLine(shard: ShardName): ProbeLine;
+  /** The same way to the server that runs this shard session's request, which may be a follower. */
+  lineTo(shardSession: ShardSession): ProbeLine;
   /** Where the client with this number has a statement running, if it is this worker's. */
   shardWorkingFor(processId: number): ShardName | undefined;
   /** Throws if the client has cancelled its request, or its session has ended. */

@@ -101,8 +101,10 @@ async function fetchedId(
   return (home.isBusy ? await idOf(context, transaction) : (await home.ask(assignedSql))[0]?.[0]) ?? "0";
 }
 
+type Asking = Pick<Context, "shardSessions" | "askShard">;
+
 const valueAtHome = async (
-  context: Pick<Context, "shardSessions" | "askShard">,
+  context: Asking,
   sql: string,
 ): Promise<string | undefined> =>
   (await context.askShard(context.shardSessions.home, `${sql}\n/* gateway */`))[0]?.[0] ?? undefined;
@@ -111,18 +113,29 @@ const valueAtHome = async (
 const maxRunningIds = 100;
 
 /** If it is too long, it ends earlier. That only shows more transactions as not yet ended. */
-async function homesSnapshot(context: Pick<Context, "shardSessions" | "askShard">): Promise<string> {
-  const whole = (await valueAtHome(context, "SELECT pg_catalog.pg_current_snapshot()")) as string;
+function shortened(whole = ""): string {
   const [xmin, xmax, running = ""] = whole.split(":");
   const ids = running.split(",");
   return `${xmin}:${ids[maxRunningIds] ?? xmax}:${ids.slice(0, maxRunningIds)}`;
 }
 
-const homesStatus = async (
-  context: Pick<Context, "shardSessions" | "askShard">,
-  _: ShardSession,
-  id: string,
-): Promise<string> =>
+const homesSnapshot = async (context: Asking): Promise<string> =>
+  shortened(await valueAtHome(context, "SELECT pg_catalog.pg_current_snapshot()"));
+
+/** Only the shard's leader knows which ids the transactions have that its follower doesn't see yet. */
+async function snapshotForFollower(context: Asking, asker: ShardSession, own: string): Promise<string> {
+  const sql = `SELECT quorate.add_unseen_ids(${literal(own)}, ${literal(await homesSnapshot(context))})`;
+  return shortened((await context.askShard(asker.shard, `${sql}\n/* gateway */`))[0]?.[0] ?? undefined);
+}
+
+/** In milliseconds. A poller of one tenant must go on while home is away. */
+const givenAgo = (context: Asking, _: ShardSession, number: string): Promise<string> =>
+  valueAtHome(context, `SELECT quorate.given_ago(${literal(number)})`).then(
+    (agoMs) => agoMs ?? "never",
+    () => "unknown",
+  );
+
+const homesStatus = async (context: Asking, _: ShardSession, id: string): Promise<string> =>
   (await valueAtHome(context, `SELECT pg_catalog.pg_xact_status(${literal(id)})`)) ?? "unknown";
 
 /** `question`: "new" if the transaction has written the row itself, or else "old", and the query for its xmin. */
@@ -151,6 +164,8 @@ export const numberAnswerers: ReadonlyMap<string, Answerer> = new Map<string, An
   ["assigned", hasWritten],
   ["fetched", fetchedId],
   ["snapshot", homesSnapshot],
+  ["follower", snapshotForFollower],
+  ["given", givenAgo],
   ["status", homesStatus],
   ["version", homesVersion],
   ["draw", drawInOrder],

@@ -232,7 +232,7 @@ export async function answerProbe(
           failed,
         )
   ).catch(asVerdict);
-  const deliver = async () => context.probeLine(asker.shard).call("answer_probes", `${seat} ${verdict}`);
+  const deliver = async () => context.lineTo(asker).call("answer_probes", `${seat} ${verdict}`);
   const delivered =
     hasFailed ||
     (await Promise.race([

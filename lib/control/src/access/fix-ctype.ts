@@ -9,6 +9,7 @@ import { everyShard } from "../deployment/shard-set.ts";
 import { withSocketOf } from "../deployment/superuser.ts";
 import { bad, cliErrors } from "../error-codes.ts";
 import { say } from "../report.ts";
+import { compareComputedIndexes } from "../shards/compare-indexes.ts";
 
 const longMs = 7 * 24 * 3_600_000;
 
@@ -83,6 +84,7 @@ export async function fixCtype(cluster: Shard, name: string) {
       columns.add(column);
     }
   }
+  await compareComputedIndexes(shards, name);
   say(`the database ${name} has lc_ctype ${defaultLocale}`);
   if (columns.size > 0) {
     say(

@@ -130,7 +130,7 @@ const rules: readonly Rule[] = [
   },
   {
     since: "1.2",
-    text: "ENABLE TRIGGER now reads the tables of these foreign keys, and fails with 23503 if a row has another key than its parent. A loader that uses session_replication_role must insert each parent first, or in the same transaction.",
+    text: "ENABLE TRIGGER now reads the tables of these foreign keys, and fails with 23503 if a row has another key than its parent. So does a load with session_replication_role.",
     sql: `select format('foreign key "%s" of %s', k.conname, t.oid::regclass)
       from pg_constraint k join tables t on t.oid = k.conrelid join tables p on p.oid = k.confrelid
       where (t.kind, p.kind) = ('sharded', 'sharded') and k.convalidated and k.conparentid = 0 and t.key <> all (k.conkey)`,

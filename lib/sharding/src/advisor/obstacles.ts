@@ -1,11 +1,24 @@
 /** All that stands in the way of a placement, or makes it costly. */
 import type { Judged } from "./calls.ts";
 import { type Code, ofCode } from "./code-obstacles.ts";
-import { columnOf, rateText, sizeText, someOf, type TableFacts, type UniqueFacts } from "./facts.ts";
+import {
+  columnOf,
+  percent,
+  rateText,
+  shareOf,
+  sizeText,
+  someOf,
+  sumOf,
+  type TableFacts,
+  type UniqueFacts,
+} from "./facts.ts";
 import { blocks, costs, type Found, note, type Obstacle, type Setting } from "./obstacle.ts";
 import { type Catalog, isSharded, type Placement, tenantColumns } from "./placement.ts";
 import type { Answer } from "./samples.ts";
 import { obstaclesOfSequences, type SequenceAdvice } from "./sequences.ts";
+
+/** A reference table with a greater share of all writes takes away much of what shards would add. */
+const busyShare = 0.25;
 
 const hindrances = {
   unlogged: ["is unlogged, so its changes can't be followed", "Use ALTER TABLE ... SET LOGGED."],
@@ -112,11 +125,22 @@ function* ofTable(setting: Setting, table: TableFacts): Found {
     return;
   }
   if (place?.kind === "reference") {
+    const share = shareOf(
+      table.writes,
+      sumOf(catalog.facts.tables, ({ writes }) => writes),
+    );
+    const [ofAll, cost] =
+      share > busyShare
+        ? [
+            `, which is ${percent(share)} of all writes`,
+            "Each write runs and commits on all shards, so it gets slower, and more shards add no capacity for it.",
+          ]
+        : ["", "Each write needs all shards."];
     yield costs(
       "reference_table",
       name,
-      `every shard has all ${sizeText(table.bytes)} of ${name}, because ${place.why}; rows written: ${rateText(table.writes, catalog.facts)}`,
-      "Each write needs all shards. It can stay single if no sharded or reference table has a foreign key to it.",
+      `every shard has all ${sizeText(table.bytes)} of ${name}, because ${place.why}; rows written: ${rateText(table.writes, catalog.facts)}${ofAll}`,
+      `${cost} It can stay single if no sharded or reference table has a foreign key to it.`,
     );
   }
   const [column] = tenantColumns(catalog, placement.tenant, table);

@@ -38,7 +38,9 @@ const isMemberSql = (catalog: string, id: string): string => `exists (select fro
 export const mapObstaclesSql = (shards: readonly string[]): string => `
   select format('In the database %I, %s', current_database(), what) as text from (
     select 'the extensions have not been updated yet. See "quorate status".' from pg_extension
-    where extname = 'quorate_sharding' and extversion = '1.0'
+    join pg_available_extensions on name = extname
+    where extname = 'quorate_sharding' and (extversion = '1.0'
+      or string_to_array(extversion, '.')::int[] < string_to_array(default_version, '.')::int[])
     union select format('the map names the shard %s, which is no member. Finish "quorate shard add" or "quorate shard remove".', name)
     from quorate.shards where not ${asJson(JSON.stringify(shards))} ? name::text
     union select 'a workflow moves rows. Complete it, or cancel it.' from quorate.moves
@@ -67,6 +69,8 @@ export const saveMapSql = `select jsonb_build_object(
   'functions', ${rowsSql("select * from quorate.functions f where f.function in (select oid from pg_proc)")},
   'schemas', ${rowsSql("select * from quorate.schemas s where s.schema in (select oid from pg_namespace)")},
   'blocks', ${rowsSql("select * from quorate.blocks where file = pg_relation_filenode(sequence)")},
+  'first_objects', quorate.export_first_objects(),
+  'awaited_parents', quorate.export_awaited_parents(),
   'ceiling', (select ceiling from quorate.clock),
   'since_ms', (select greatest(since_ms, (select max(begun_ms) + 1 from quorate.decisions)) from quorate.decisions_kept),
   'lease', pg_sequence_last_value('quorate.oid_leases'),
@@ -108,6 +112,8 @@ begin
   insert into quorate.schemas select * from jsonb_populate_recordset(null::quorate.schemas, saved->'schemas');
   insert into quorate.blocks select b.sequence, pg_relation_filenode(b.sequence), b.low, b.high
   from jsonb_populate_recordset(null::quorate.blocks, saved->'blocks') b;
+  perform quorate.import_first_objects(saved->'first_objects');
+  perform quorate.import_awaited_parents(saved->'awaited_parents');
   perform setval('quorate.oid_leases', (saved->>'lease')::bigint);
   delete from quorate.clock;
   perform quorate.become_added_shard(own.name, jsonb_populate_record(null::quorate.shard, saved->'shard'));

@@ -86,6 +86,25 @@ async function markBarrier(all: readonly pg.Client[]): Promise<void> {
   }
 }
 
+/** Rows that a loader has written before their parents may change their shard. So each shard gets the records of all. */
+async function shareAwaitedParents(sessions: readonly pg.Client[]): Promise<void> {
+  const exported = await Promise.all(
+    sessions.map(async (session) => {
+      const known = await session.query("select where to_regclass('quorate.awaited_parents') is not null");
+      const sql = "select quorate.export_awaited_parents()::text as records";
+      return known.rowCount === 0
+        ? []
+        : [{ session, records: String((await session.query(sql)).rows[0].records) }];
+    }),
+  );
+  for (const from of exported.flat().filter(({ records }) => records !== "[]")) {
+    const others = exported.flat().filter((each) => each !== from);
+    await Promise.all(
+      others.map(({ session }) => session.query("select quorate.import_awaited_parents($1)", [from.records])),
+    );
+  }
+}
+
 /** In the sessions of `lockTables`. The shadows have all rows of that side. */
 export async function decideSwitch(
   sessions: readonly pg.Client[],
@@ -108,6 +127,7 @@ export async function decideSwitch(
     await home.query("commit");
     return;
   }
+  await shareAwaitedParents(sessions);
   const transaction = { id: transactionOf(move.id, turn.number), shards: move.shards };
   // Each definition has been checked against the places that a reshard keeps.
   const changesPlaces = move.tables.some((table) => !isDeepStrictEqual(table.old, table.new));

@@ -17,6 +17,7 @@ import { leaderAmong } from "../../nodes/bring-up-step.ts";
 import { withSession } from "../../nodes/cohort.ts";
 import { whole } from "../../nodes/rolling.ts";
 import { addToResult, say } from "../../report.ts";
+import { compareComputedIndexes } from "../../shards/compare-indexes.ts";
 import { keepMomentsRestorable, makePoint } from "../../shards/points.ts";
 import { checkMajor, heed, type MajorOptions } from "./check.ts";
 import { type Part, reachDecision, workTimeoutMs } from "./in-place-steps.ts";
@@ -186,6 +187,7 @@ async function finish(shards: readonly Deployment[], major: number): Promise<voi
   }
   const clear = shards.length > 1 ? "quorate node clear ID --shard NAME" : "quorate node clear ID";
   say(`The cluster runs PostgreSQL ${major}. "${clear}" removes the old data of a node.`);
+  await compareComputedIndexes(shards);
 }
 
 async function recordUpgrade(shard: Shard, reason: string, startedMs: number): Promise<void> {

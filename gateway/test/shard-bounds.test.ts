@@ -1,0 +1,142 @@
+/** Programs that compare xmin with an id or a snapshot, and ids in the places that have no plan. */
+import { codeOf } from "@quorate/common";
+import { test } from "tap";
+import { startTwins } from "./lib/twins.ts";
+
+const version = "xmin::text::bigint";
+
+// The keys 1, 2 and 4 are on s1, s2 and s3.
+test("ids and snapshots beside xmin", async (t) => {
+  const { same, errorsOf, onEach, servers, client } = await startTwins(t);
+  for (const [name, columns] of [
+    ["events", "n int"],
+    ["places", "last bigint"],
+  ]) {
+    await same(t, [`create table ${name} (k int not null, ${columns})`]);
+    t.equal(await errorsOf(`select quorate.shard_table('${name}', 'k')`), "");
+  }
+  // Home's counter is ahead of that of s2, and behind that of s3.
+  for (const [at, server] of servers.entries()) {
+    await server.sql(
+      `do $$ begin for i in 1..${[400, 0, 800][at]} loop perform txid_current(); commit; end loop; end $$`,
+    );
+  }
+  const [app, other] = [await client(), await client()];
+  const first = (by: typeof app, text: string, ...values: unknown[]): Promise<string | undefined> =>
+    by.query({ text, values, rowMode: "array" }).then(({ rows }) => String(rows[0]?.[0]), codeOf);
+  const add = () => same(t, ["insert into events values (1, 1), (2, 1), (4, 1)"]);
+  await add();
+
+  await t.test(
+    "one from another statement is right for home's tenants, and an error for the others",
+    async (t) => {
+      const since = (k: number): string => `select count(*) from events where k = ${k} and`;
+      for (const fetch of [
+        "select txid_current()",
+        "select pg_snapshot_xmax(pg_current_snapshot())",
+        "select txid_current() from events where k = 4 limit 1",
+        "select txid_snapshot_xmin(txid_current_snapshot()) from events where k = 2 limit 1",
+      ]) {
+        const bound = await first(other, fetch);
+        await add();
+        t.equal(await first(app, `${since(1)} ${version} >= $1`, bound), "1", fetch);
+        for (const k of [2, 4]) {
+          for (const condition of [
+            `${version} >= ${bound}`,
+            `${bound} > ${version}`,
+            `${version} between ${bound} + 1 and 4294967295`,
+            `(${version}, n) > (${bound}, 0)`,
+            `${version} - ${bound} > 0`,
+            `age(xmin) < age('${bound}'::xid)`,
+          ]) {
+            t.equal(await first(app, `${since(k)} ${condition}`), "0A000", `${k}: ${condition}`);
+          }
+          t.equal(await first(app, `${since(k)} xmin::text::xid8 >= $1`, bound), "0A000");
+        }
+      }
+      const snapshot = await first(other, "select pg_current_snapshot()");
+      for (const k of [2, 4]) {
+        t.equal(
+          await first(app, `${since(k)} pg_visible_in_snapshot(xmin::text::xid8, $1)`, snapshot),
+          "0A000",
+        );
+      }
+    },
+  );
+
+  await t.test(
+    "one from the tenant's rows or from its last poll works, also in another session",
+    async (t) => {
+      for (const k of [1, 2, 4]) {
+        const own = `from events where k = ${k}`;
+        for (const [start, next, condition] of [
+          ["0", `max(${version})`, `${version} > $1`],
+          ["0", `max(${version}) + 1`, `${version} >= $1`],
+          ["0", "txid_snapshot_xmax(txid_current_snapshot())", `${version} >= $1`],
+          ["1:1:", "pg_current_snapshot()", "not pg_visible_in_snapshot(xmin::text::xid8, $1)"],
+        ]) {
+          const bound = await first(other, `select ${next}, count(*) ${own} and ${condition}`, start);
+          await add();
+          t.equal(await first(app, `select count(*) ${own} and ${condition}`, bound), "1", `${k}: ${next}`);
+        }
+      }
+    },
+  );
+
+  await t.test("so does one that home's counter passes later", async (t) => {
+    const bound = Number(await first(app, `select max(${version}) from events where k = 4`));
+    const poll = () => first(app, `select count(*) from events where k = 4 and ${version} > $1`, bound);
+    t.equal(await poll(), "0");
+    while (Number(await first(other, "select txid_current()")) <= bound) {}
+    t.equal(await poll(), "0");
+  });
+
+  await t.test("a function can keep its transaction's id in a variable", async (t) => {
+    await same(t, [
+      `create function newer(tenant int) returns bigint language plpgsql as $$ declare own bigint := txid_current(); begin
+        insert into events values (tenant, 2); return (select count(*) from events where k = tenant and ${version} >= own); end $$`,
+    ]);
+    t.equal(await errorsOf("select quorate.shard_function('newer(int)', 'tenant')"), "");
+    await same(t, ["select newer(1)", "select newer(2)", "select newer(4)"]);
+  });
+
+  await t.test("a statement over all shards may order each tenant's rows by themselves", async (t) => {
+    await same(t, [
+      `select k, max(${version}) is null from events group by k order by k`,
+      `select k, n from events order by k, ${version} desc`,
+      `insert into places select k, max(${version}) from events group by k`,
+      "insert into events values (2, 3), (4, 3)",
+      `select e.k, n from events e join places p on p.k = e.k where e.${version} > p.last order by 1`,
+    ]);
+    for (const text of [
+      `select max(${version}) from events group by n`,
+      `select max(${version}) from events group by rollup (k)`,
+      `select from events order by n, ${version}`,
+      `select from events e, places p where e.${version} > p.last`,
+      `select from events e, places p where (p.k = e.k or n = 3) and e.${version} > p.last`,
+    ]) {
+      t.equal(await first(app, text), "0A000", text);
+    }
+  });
+
+  await t.test("ids in the constraint of a domain, and in a table that is rewritten", async (t) => {
+    await same(t, [
+      "create domain own_id as bigint check (value = txid_current()); create domain also_own as own_id",
+      "truncate places",
+      "alter table places add tx also_own",
+      ...[1, 2, 4].map((k) => `insert into places values (${k}, 0, txid_current())`),
+      "select txid_current()::own_id is null from events where k = 2 limit 1",
+      "alter table events add tx bigint default txid_current(), add r float8 default random()",
+      "alter table events add if not exists tx bigint default txid_current() + 1",
+      "alter table events add tag text default pg_current_xact_id() || substr(random()::text, 1, 0)",
+      "alter table events alter r type bigint using txid_current()",
+      "select count(distinct tx), count(distinct tag), count(distinct r), min(txid_status(tx)) from events",
+      "insert into events (k) values (2) returning tx = txid_current(), tag = tx::text",
+    ]);
+    t.match(await errorsOf("insert into places values (2, 0, 5)"), /23514/);
+    t.same(
+      await onEach("select count(*)::int from pg_attrdef where pg_get_expr(adbin, adrelid) ~ 'shared_'"),
+      [0, 0, 0],
+    );
+  });
+});
