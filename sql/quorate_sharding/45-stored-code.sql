@@ -532,7 +532,7 @@ BEGIN ATOMIC
 			AND NOT quorate.may_fire_on_each(g))
 	SELECT DISTINCT '0A000', v.what || ' ' || format(w.message, v.relation, v.place, v.name), NULL::text,
 		format(w.hint, v.function::regprocedure)
-			|| CASE WHEN v.function IS NULL THEN '' ELSE format(' If it does no harm, add --despite %L.', v.function::regprocedure) END
+			|| CASE WHEN v.function IS NULL THEN '' ELSE format(' If it does no harm, add --skip-check %L.', v.function::regprocedure) END
 	FROM verdicts v JOIN (VALUES
 		('unknown', 'runs statements that cannot be checked', 'See that it uses only reference tables, and rows with the key of its own row.'),
 		('home', 'would call %3$s away from home', 'Let the application do that in a statement of its own.'),
