@@ -87,8 +87,16 @@ test("ids and snapshots beside xmin", async (t) => {
     const bound = Number(await first(app, `select max(${version}) from events where k = 4`));
     const poll = () => first(app, `select count(*) from events where k = 4 and ${version} > $1`, bound);
     t.equal(await poll(), "0");
-    while (Number(await first(other, "select txid_current()")) <= bound) {}
-    t.equal(await poll(), "0");
+    await same(t, ["insert into events values (4, 1)"]);
+    while (Number(await first(other, "select txid_current()")) < bound - 5) {}
+    // One of these transactions has the bound as its id, which must not turn the bound into that transaction.
+    for (let id = 0; id <= bound; ) {
+      await app.query("begin");
+      id = Number(await first(app, "select txid_current() from events where k = 4 limit 1"));
+      t.equal(await poll(), id === bound ? "40001" : "1");
+      await app.query("rollback");
+    }
+    t.equal(await poll(), "1");
   });
 
   await t.test("a function can keep its transaction's id in a variable", async (t) => {
@@ -98,6 +106,12 @@ test("ids and snapshots beside xmin", async (t) => {
     ]);
     t.equal(await errorsOf("select quorate.shard_function('newer(int)', 'tenant')"), "");
     await same(t, ["select newer(1)", "select newer(2)", "select newer(4)"]);
+  });
+
+  await t.test("a value that is no number is no bound", async (t) => {
+    await same(t, [
+      `select count(*) from events where k = 2 and date '9000-01-01' + xmin::text::int > date '8000-01-01'`,
+    ]);
   });
 
   await t.test("a statement over all shards may order each tenant's rows by themselves", async (t) => {
@@ -132,6 +146,15 @@ test("ids and snapshots beside xmin", async (t) => {
       "alter table events alter r type bigint using txid_current()",
       "select count(distinct tx), count(distinct tag), count(distinct r), min(txid_status(tx)) from events",
       "insert into events (k) values (2) returning tx = txid_current(), tag = tx::text",
+    ]);
+    await same(t, [
+      "create domain writer as bigint default txid_current() check (value > 0)",
+      "create domain plain_writer as xid8 default pg_current_xact_id()",
+      "alter table events add checked writer, add later writer, alter later set default 7",
+      "alter table events add plain plain_writer",
+      "select count(distinct checked), count(distinct later), count(distinct plain::text), min(txid_status(checked)) from events",
+      "select attname, atthasdef from pg_attribute where attrelid = 'events'::regclass and attnum > 0 order by 1",
+      "insert into events (k) values (2) returning checked = txid_current(), later, plain = pg_current_xact_id()",
     ]);
     t.match(await errorsOf("insert into places values (2, 0, 5)"), /23514/);
     t.same(

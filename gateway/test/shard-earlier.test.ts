@@ -1,9 +1,14 @@
 /** Helpers of declared code work where they are right, and what release 0.1 has stored keeps the rules of that release. */
 import { codeOf } from "@quorate/common";
-import { dropMapSql, loadMapSql, saveMapSql } from "@quorate/sharding/internal/shard-map-copy.ts";
+import {
+  dropMapSql,
+  loadMapSql,
+  mapObstaclesSql,
+  saveMapSql,
+} from "@quorate/sharding/internal/shard-map-copy.ts";
 import { asPlainOption } from "@quorate/sharding/internal/sharding-extension.ts";
 import type pg from "pg";
-import { test } from "tap";
+import { type Test, test } from "tap";
 import { startShards } from "./lib/shards.ts";
 
 /** The first value of the last statement, or the SQLSTATE. */
@@ -86,7 +91,8 @@ test("helpers of declared code", async (t) => {
   });
 });
 
-test("a database of release 0.1", async (t) => {
+/** `versions`: those that its extension has before a major upgrade. */
+async function databaseOfFirstRelease(t: Test, versions: readonly string[]): Promise<void> {
   const shards = await startShards(t, {
     sqlVersion: "1.0",
     asksForOneShard: false,
@@ -110,7 +116,7 @@ test("a database of release 0.1", async (t) => {
   };
   await directly("select pg_create_logical_replication_slot('cdc', 'test_decoding')");
 
-  for (const version of ["1.0", "1.1", "1.2"]) {
+  for (const version of versions) {
     await updateEach(`alter extension quorate_sharding update to '${version}'`);
     t.same(
       [
@@ -128,20 +134,26 @@ test("a database of release 0.1", async (t) => {
     t.equal(await directly("select count(*) from projects", options), "QR012", options);
   }
   t.equal(await directly("select count(*) from projects; select lo_unlink(1)"), "QR012", "as vacuumlo would");
-  for (let n = 1; n <= 8; n++) {
-    t.equal(
-      await outcome(client, `select title(${100 + n})`),
-      `p${n}`,
-      "a false declaration no longer counts",
-    );
+  const checkNewRules = async (): Promise<void> => {
+    for (let n = 1; n <= 8; n++) {
+      t.equal(
+        await outcome(client, `select title(${100 + n})`),
+        `p${n}`,
+        "a false declaration no longer counts",
+      );
+    }
+    await updateEach("select count(quorate.convert_table(t)) from quorate.unconverted_tables() t");
+    t.same(await onEach("select relpersistence from pg_class where relname = 'cache'"), ["p", "p"]);
+  };
+  if (versions.includes("1.2")) {
+    await checkNewRules();
   }
-  await updateEach("select count(quorate.convert_table(t)) from quorate.unconverted_tables() t");
-  t.same(await onEach("select relpersistence from pg_class where relname = 'cache'"), ["p", "p"]);
 
   // A major upgrade gives the extension and all functions new ids.
   const [s1Id = "", s2Id = ""] = (await onEach("select quorate.own_identifier()")).map(String);
   for (const server of servers) {
     const session = await server.connect(`${asPlainOption} -c search_path=pg_catalog`, "app");
+    t.same((await session.query(mapObstaclesSql(["s1", "s2"]))).rows, []);
     const [{ text }] = (await session.query(saveMapSql)).rows;
     await session.query(dropMapSql);
     await session.query(loadMapSql(text, { s1: s1Id, s2: s2Id })).finally(() => session.end());
@@ -155,6 +167,7 @@ test("a database of release 0.1", async (t) => {
     ["undefined", "null", "p2"],
     "its programs work after a major upgrade",
   );
+  await checkNewRules();
 
   await client.query(`drop trigger positive on counters;
     create trigger positive after insert on counters referencing new table as added execute function positive()`);
@@ -163,4 +176,8 @@ test("a database of release 0.1", async (t) => {
     "0A000",
     "control: a new trigger",
   );
-});
+}
+
+test("a database of release 0.1", (t) => databaseOfFirstRelease(t, ["1.0", "1.1", "1.2"]));
+
+test("the same, if a major upgrade comes before the last update", (t) => databaseOfFirstRelease(t, ["1.1"]));

@@ -34,8 +34,7 @@ export const catalogSql = `
   union all select format('relation %s', (relname, relkind, relpersistence, reloptions, relrowsecurity, relforcerowsecurity, relreplident,
     pg_get_viewdef(oid), pg_get_indexdef(oid), pg_get_partkeydef(oid),
     (select (seqtypid, seqstart, seqincrement, seqmin, seqmax, seqcache, seqcycle) from pg_sequence where seqrelid = r.oid))) from relations r
-  union all select format('rows of %s: %s', relname, query_to_xml('table ' || oid::regclass, true, true, '')) from relations
-    where relkind = 'r' and relname <> 'first_objects' -- it records that the database began at version 1.0
+  union all select format('rows of %s: %s', relname, query_to_xml('table ' || oid::regclass, true, true, '')) from relations where relkind = 'r'
   union all select format('column %s', (relname, attnum, attname, format_type(atttypid, atttypmod), attcollation::regcollation, attnotnull,
     attidentity, attgenerated, attstorage, attoptions, pg_get_expr(adbin, adrelid)))
     from relations r join pg_attribute on attrelid = r.oid left join pg_attrdef on (adrelid, adnum) = (attrelid, attnum) where attnum > 0

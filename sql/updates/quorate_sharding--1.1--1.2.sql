@@ -679,7 +679,8 @@ END;
 INSERT INTO quorate.first_objects
 SELECT o.id FROM (
 	SELECT p.oid FROM pg_proc p WHERE p.pronamespace <> 'quorate'::regnamespace
-	UNION SELECT g.oid FROM pg_trigger g WHERE NOT g.tgisinternal AND g.tgtype & 1 = 0) o (id)
+	UNION SELECT g.oid FROM pg_trigger g JOIN pg_class c ON c.oid = g.tgrelid
+	WHERE NOT g.tgisinternal AND g.tgtype & 1 = 0 AND c.relnamespace <> 'quorate'::regnamespace) o (id)
 WHERE o.id > 'quorate.decisions'::regclass::oid AND o.id < 'quorate.described'::regclass::oid
 UNION SELECT 1 WHERE 'quorate.decisions'::regclass::oid < 'quorate.described'::regclass::oid;
 

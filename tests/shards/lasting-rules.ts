@@ -1,5 +1,6 @@
 /** What shards know about a load and about release 0.1 outlasts changes of the cluster. Followers and reindexing, too. */
 import { codeOf, poll } from "@quorate/common";
+import { shareFirstObjects } from "@quorate/control/internal/first-objects.ts";
 import { gatewayUrl, openCluster } from "@quorate/control/providers/local/files.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
@@ -117,6 +118,11 @@ test("two shards with followers", async (t) => {
         "rows have moved",
       );
       t.equal(await outcome([everywhere]), "done");
+      // As if release 0.2 had added that shard.
+      await cluster.query("s3", "delete from quorate.first_objects");
+      t.equal(await outcome([everywhere]), "0A000", "control: a shard without the list");
+      await shareFirstObjects(openCluster(cluster.dir));
+      t.equal(await outcome([everywhere]), "done", "the end of an upgrade copies it");
       for (let k = 1; k <= 12; k++) {
         t.equal(await outcome([`insert into parents values (${k + 1}, ${100 + k})`]), "23503");
         t.equal(await outcome([`insert into parents values (${k}, ${100 + k})`]), "done");

@@ -438,6 +438,7 @@ run_definition(Utility *u)
 
 			shard_run_own("UPDATE quorate.shard SET next_type_id = $1", 1, &type, &value, NULL);
 		}
+		shard_drop_borrowed_defaults(u->pstmt->utilityStmt);
 		check_definitions(own.created, true);
 		foreach_oid(index, unfinished)
 			shard_check_built(index);

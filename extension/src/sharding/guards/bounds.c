@@ -17,7 +17,8 @@
  * versions.c puts the calls into queries.
  *
  * The memory is a table in which a number overwrites an earlier one with the same
- * remainder.  It doesn't outlast the server.
+ * remainder.  It doesn't outlast the server.  An earlier leader may have given any
+ * number, so what home gave before this server began to lead doesn't count.
  *
  * Runs in client backends of a shard.  No locks.
  *
@@ -39,6 +40,7 @@
 #include "sharding/catalog/catalog.h"
 #include "sharding/executor/executor.h"
 #include "sharding/guards/guards.h"
+#include "sharding/transaction/transaction.h"
 
 #define SLOTS			(1 << 18)
 
@@ -192,15 +194,22 @@ is_in_future(int64 number)
 	return number > (number > PG_UINT32_MAX ? next : (uint32) next) && (int32) (number - next) > 0;
 }
 
+static bool
+is_known_bound(TransactionId id)
+{
+	uint64		slot = pg_atomic_read_u64(slot_of(id));
+
+	return slot >> 32 == id && (slot & IS_BOUND) != 0;
+}
+
 static void
 check_bound(Call *call, int64 number, const char *text, bool is_lower)
 {
 	TransactionId id = (TransactionId) number;
-	uint64		slot = pg_atomic_read_u64(slot_of(id));
-	int64		own_ago = given_ago_ms(id);
+	int64		own_ago = Min(given_ago_ms(id), (GetCurrentTimestamp() - shard_leads_since()) / 1000);
 	char	   *answer;
 
-	if (slot >> 32 == id && (slot & IS_BOUND) != 0)
+	if (is_known_bound(id))
 		return;
 	if (is_lower && !RecoveryInProgress() && is_in_future(number))
 		refuse(text, "This shard has not reached that number.");
@@ -238,11 +247,19 @@ quorate_sql_checked_bound(PG_FUNCTION_ARGS)
 	number = strtoi64(text, &rest, 10);
 	if (*rest == ':')
 		number = strtoi64(rest + 1, NULL, 10);
-	else if (*rest == '\0' && shard_is_fetched_id(number))
+	else if (*rest != '\0' && *rest != '.')
+		return PG_GETARG_DATUM(0);	/* a date, for example, beside an expression that has xmin in it */
+	else if (shard_is_fetched_id(number))
 	{
 		/* The transaction got its id on this shard at the same moment as that of home. */
 		Oid			parameter;
 
+		if (is_known_bound((TransactionId) number) && (TransactionId) number != GetTopTransactionId())
+			ereport(ERROR,
+					(errcode(ERRCODE_T_R_SERIALIZATION_FAILURE),
+					 errmsg("%s is both this transaction's id and a bound for xmin on shard \"%s\"", text, NameStr(this_shard.name)),
+					 errhint("Run the transaction again, so that it gets another id."),
+					 shard_note_refusal()));
 		getTypeInputInfo(call->type, &function, &parameter);
 		return OidInputFunctionCall(function, psprintf("%u", GetTopTransactionId()), parameter, -1);
 	}

@@ -177,6 +177,7 @@ extern bool shard_may_have_call(const char *text, bool is_sql);
 /* stored_calls.c */
 extern void shard_install_stored_calls(void);
 extern bool shard_definition_takes_call(void);
+extern void shard_drop_borrowed_defaults(Node *node);
 
 /* sequence_calls.c */
 extern void shard_install_planner(void);

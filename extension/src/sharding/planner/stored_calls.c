@@ -28,6 +28,7 @@
 #include "access/xact.h"
 #include "catalog/heap.h"
 #include "catalog/namespace.h"
+#include "catalog/pg_attrdef.h"
 #include "catalog/pg_constraint.h"
 #include "catalog/pg_inherits.h"
 #include "catalog/pg_trigger.h"
@@ -37,6 +38,8 @@
 #include "nodes/nodeFuncs.h"
 #include "parser/analyze.h"
 #include "parser/parse_func.h"
+#include "parser/parse_type.h"
+#include "parser/parser.h"
 #include "rewrite/rewriteHandler.h"
 #include "storage/lmgr.h"
 #include "tcop/utility.h"
@@ -46,6 +49,7 @@
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
 #include "utils/rel.h"
+#include "utils/ruleutils.h"
 #include "utils/syscache.h"
 #include "utils/typcache.h"
 
@@ -58,7 +62,6 @@ static List *tables = NIL;		/* in CacheMemoryContext */
 static bool is_listed = false;
 static uint64 listed_at;
 static int	definitions = 0;	/* that are running */
-static bool definition_has_call = false;
 
 /* All domains if one of them has a call, because each has a copy of its base's constraints.  In CacheMemoryContext. */
 static List *domains = NIL;
@@ -262,11 +265,10 @@ start_query(QueryDesc *query, int eflags)
 	(next_ExecutorStart ? next_ExecutorStart : standard_ExecutorStart) (query, eflags);
 }
 
-/* A definition may validate a constraint, or compute the default of a new column, with the shard's own id. */
+/* A definition may validate a constraint with the shard's own id. */
 bool
 shard_definition_takes_call(void)
 {
-	definition_has_call |= definitions > 0;
 	return definitions > 0;
 }
 
@@ -290,6 +292,36 @@ redirect_raw_calls(Node *node, int *count)
 		return false;
 	}
 	return node != NULL && raw_expression_tree_walker(node, redirect_raw_calls, count);
+}
+
+/* If a new column's only default is that of its domain and gives an id, the column gets it as its own for one statement. */
+static void
+borrow_default(ColumnDef *column)
+{
+	Constraint *borrowed;
+	SelectStmt *select;
+	Node	   *value;
+	Oid			type;
+	int			calls = 0;
+
+	foreach_node(Constraint, each, column->constraints)
+	{
+		if (each->contype == CONSTR_DEFAULT || each->contype == CONSTR_GENERATED || each->contype == CONSTR_IDENTITY)
+			return;
+	}
+	type = LookupTypeNameOid(NULL, column->typeName, true);
+	value = OidIsValid(type) ? get_typdefault(type) : NULL;
+	if (value == NULL || !shard_may_have_call(nodeToString(value), false))
+		return;
+	select = castNode(SelectStmt, linitial_node(RawStmt, raw_parser(psprintf("SELECT %s", deparse_expression(value, NIL, false, false)),
+																	RAW_PARSE_DEFAULT))->stmt);
+	borrowed = makeNode(Constraint);
+	borrowed->contype = CONSTR_DEFAULT;
+	borrowed->raw_expr = linitial_node(ResTarget, select->targetList)->val;
+	borrowed->location = -1;
+	(void) redirect_raw_calls(borrowed->raw_expr, &calls);
+	if (calls > 0)
+		column->constraints = lappend(column->constraints, borrowed);
 }
 
 /* The existing rows get home's id, as later ones will.  A new column then gets the default that the client has written. */
@@ -321,54 +353,53 @@ redirect_alterations(AlterTableStmt *statement)
 			if (calls > 0)
 				commands = lappend(commands, restore);
 		}
+		if (statement->objtype == OBJECT_TABLE)
+			borrow_default(column);
 	}
 	statement->cmds = commands;
 }
 
-/* If the default of this new column is that of its domain, the existing rows have got the shard's own id. */
-static void
-correct_new_column(Oid relation, const char *name)
+static bool
+calls_substitute(Node *node, void *context)
 {
-	Relation	table = relation_open(relation, NoLock);
-	AttrNumber	column = get_attnum(relation, name);
-	Node	   *value = column > 0 && table->rd_rel->relkind == RELKIND_RELATION && !TupleDescAttr(table->rd_att, column - 1)->atthasdef ?
-		build_column_default(table, column) : NULL;
+	Oid			function = node != NULL && IsA(node, FuncExpr) ? ((FuncExpr *) node)->funcid : InvalidOid;
 
-	if (value != NULL && shard_substitute_calls(value))
-	{
-		if (TupleDescAttr(table->rd_att, column - 1)->atthasmissing)
-		{
-			EState	   *state = CreateExecutorState();
-			bool		is_null;
-			Datum		result = ExecEvalExpr(ExecPrepareExpr((Expr *) value, state), GetPerTupleExprContext(state), &is_null);
-
-			if (!is_null)
-				StoreAttrMissingVal(table, column, result);
-			FreeExecutorState(state);
-			CommandCounterIncrement();
-		}
-		else if (!shard_is_empty(relation))
-			ereport(ERROR,
-					(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-					 errmsg("the rows of \"%s\" would get the transaction id of shard \"%s\" alone",
-							RelationGetRelationName(table), NameStr(this_shard.name)),
-					 errhint("Repeat the default of the domain as that of the column."),
-					 shard_note_refusal()));
-	}
-	relation_close(table, NoLock);
+	if (OidIsValid(function) && get_func_namespace(function) == this_shard.schema && strncmp(get_func_name(function), "shared_", 7) == 0)
+		return true;
+	return expression_tree_walker(node, calls_substitute, context);
 }
 
 static void
-correct_new_columns(AlterTableStmt *statement)
+drop_borrowed_default(Oid relation, const char *name)
 {
-	Oid			table = RangeVarGetRelid(statement->relation, NoLock, true);
+	Relation	table = relation_open(relation, AccessShareLock);
+	AttrNumber	column = get_attnum(relation, name);
+	bool		is_borrowed = column > 0 && TupleDescAttr(table->rd_att, column - 1)->atthasdef &&
+		calls_substitute(build_column_default(table, column), NULL);
 
-	foreach_node(AlterTableCmd, command, OidIsValid(table) ? statement->cmds : NIL)
+	relation_close(table, NoLock);
+	if (is_borrowed)
+		RemoveAttrDefault(relation, column, DROP_RESTRICT, false, true);
+}
+
+/* After a statement, and before its result is compared with home's.  It can be repeated. */
+void
+shard_drop_borrowed_defaults(Node *node)
+{
+	AlterTableStmt *statement = (AlterTableStmt *) node;
+
+	if (!IsA(node, AlterTableStmt) || statement->objtype != OBJECT_TABLE || !is_shard() || this_shard.is_home)
+		return;
+	foreach_node(AlterTableCmd, command, statement->cmds)
 	{
+		Oid			table;
+
 		if (command->subtype != AT_AddColumn)
 			continue;
-		foreach_oid(each, find_all_inheritors(table, NoLock, NULL))
-			correct_new_column(each, castNode(ColumnDef, command->def)->colname);
+		CommandCounterIncrement();
+		table = RangeVarGetRelid(statement->relation, NoLock, true);
+		foreach_oid(each, OidIsValid(table) ? find_all_inheritors(table, AccessShareLock, NULL) : NIL)
+			drop_borrowed_default(each, castNode(ColumnDef, command->def)->colname);
 	}
 }
 
@@ -400,7 +431,6 @@ run_utility(PlannedStmt *statement, const char *text, bool is_read_only, Process
 	}
 	foreach_oid(each, tables)
 		RelationCacheInvalidateEntry(each);
-	definition_has_call &= definitions > 0;
 	definitions++;
 	PG_TRY();
 	{
@@ -412,11 +442,7 @@ run_utility(PlannedStmt *statement, const char *text, bool is_read_only, Process
 		is_listed = false;
 	}
 	PG_END_TRY();
-	if (definition_has_call && IsA(node, AlterTableStmt))
-	{
-		CommandCounterIncrement();
-		correct_new_columns((AlterTableStmt *) node);
-	}
+	shard_drop_borrowed_defaults(node);
 }
 
 void

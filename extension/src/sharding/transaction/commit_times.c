@@ -128,6 +128,13 @@ shard_commit_time(TransactionId xid)
 	return top != xid ? shard_commit_time(top) : Max(time, (TimestampTz) pg_atomic_read_u64(&times->leads_since));
 }
 
+/* When this server began to lead, or 0 on a follower */
+TimestampTz
+shard_leads_since(void)
+{
+	return (TimestampTz) pg_atomic_read_u64(&times->leads_since);
+}
+
 static void
 watch_transaction(XactEvent event, void *arg)
 {

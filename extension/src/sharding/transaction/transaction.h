@@ -128,6 +128,7 @@ extern void shard_install_scans(void);
 
 /* commit_times.c */
 extern TimestampTz shard_commit_time(TransactionId xid);
+extern TimestampTz shard_leads_since(void);
 extern bool shard_follows_snapshot(TimestampTz visible_at, TimestampTz answered_at, TimestampTz asked_at);
 extern void shard_install_commit_times(void);
 

@@ -103,10 +103,7 @@ async function fetchedId(
 
 type Asking = Pick<Context, "shardSessions" | "askShard">;
 
-const valueAtHome = async (
-  context: Asking,
-  sql: string,
-): Promise<string | undefined> =>
+const valueAtHome = async (context: Asking, sql: string): Promise<string | undefined> =>
   (await context.askShard(context.shardSessions.home, `${sql}\n/* gateway */`))[0]?.[0] ?? undefined;
 
 /** More don't fit into an answer. */

@@ -24,10 +24,15 @@ export const rows = {
     async run(cluster, input, target) {
       const { onEachShard } = await import("../deployment/each-shard.ts");
       const { upgrade } = await import("../upgrades/upgrade.ts");
-      return planOrDone(
+      const { shareFirstObjects } = await import("../shards/first-objects.ts");
+      const result = await planOrDone(
         input,
         onEachShard(cluster, target, input, (shard, options) => upgrade(shard, input.binDir, options)),
       );
+      if (input.dryRun !== true && input.binDir === undefined) {
+        await shareFirstObjects(cluster);
+      }
+      return result;
     },
   }),
   "cluster upgrade --major": row({

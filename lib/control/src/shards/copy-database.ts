@@ -12,6 +12,7 @@ import pg from "pg";
 import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
 import { type Both, program, psql, type Way } from "./copy-accounts.ts";
+import { copyFirstObjects } from "./first-objects.ts";
 import { column } from "./sessions.ts";
 
 /** They stay at home. */
@@ -104,16 +105,6 @@ async function orderKeyTriggers({ home, added }: Both): Promise<void> {
   );
 }
 
-/** What release 0.1 has created keeps that release's rules. But no program has an address of the new shard from it. */
-async function copyFirstObjects({ home, added }: Both): Promise<void> {
-  if (
-    (await column(home, "select where to_regproc('quorate.export_first_objects') is not null")).length > 0
-  ) {
-    const [objects] = await column(home, "select (quorate.export_first_objects() - 'shard')::text");
-    await added.query("select quorate.import_first_objects($1)", [objects]);
-  }
-}
-
 async function becomeShard(both: Both, shard: string): Promise<void> {
   const [state] = await column(both.home, "select to_json(s)::text from quorate.shard s");
   await both.added.query("begin");
@@ -122,7 +113,7 @@ async function becomeShard(both: Both, shard: string): Promise<void> {
   for (const table of ["shards", "tables", "functions", "schemas", "copied_guards"]) {
     await copyRows(both, `quorate.${table}`);
   }
-  await copyFirstObjects(both);
+  await copyFirstObjects(both.home, both.added);
   // Home's transaction IDs mean nothing here.
   await both.added.query(
     "update quorate.tables set moved_by = pg_current_xact_id() where moved_by is not null",
