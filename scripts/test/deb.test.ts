@@ -1,4 +1,4 @@
-import { chmodSync, existsSync, readFileSync } from "node:fs";
+import { chmodSync, existsSync, globSync, readFileSync } from "node:fs";
 import path from "node:path";
 import { run } from "@quorate/common";
 import { test } from "tap";
@@ -50,6 +50,16 @@ test("the package starts by each path that an earlier release remembers", async 
     },
   );
   t.equal(stdout, "9.9.9\n");
+});
+
+test("the package's command line runs from a bundle, although the package lacks the build scripts", async (t) => {
+  const root = t.testdir();
+  await addSources(root, "9.9.9");
+  const env = { NODE_COMPILE_CACHE: path.join(root, "cache") };
+  const main = path.join(root, "cli/src/main.ts");
+  const { stdout } = await run(process.execPath, [main, "--version"], { env, timeoutMs: 120_000 });
+  t.equal(stdout, "9.9.9\n");
+  t.equal(globSync("cache/*/bundle-*.code", { cwd: root }).length, 1, "a bundle has saved its compiled code");
 });
 
 test("versions", async (t) => {
