@@ -168,6 +168,7 @@ const logins = z.object({
   ldap: anything.optional().describe("urls, and userDn or searchBase …, as in docs/logins.md."),
   ldapPasswordSecret: objectName.optional().describe("With the key password, for ldap.bindDn."),
   oauth: anything.optional().describe("issuer, audience …"),
+  skipTrial: z.boolean().optional().describe("Use ldap and oauth without trying them first."),
   certificate: anything.optional().describe("ca: the authorities of clients, as PEM."),
   roles: named(
     z.object({

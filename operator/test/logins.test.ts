@@ -1,5 +1,6 @@
 import { gatewayConfigSchema } from "@quorate/config/gateway-config.ts";
 import t from "tap";
+import { statusOf } from "../src/decide/report.ts";
 import { addressFiles, gatewayDeployment } from "../src/objects/gateways.ts";
 import { World } from "./world.ts";
 
@@ -30,6 +31,41 @@ t.test("gateways get the settings after the nodes, and don't restart for them", 
     "Switching company logins off",
   ]);
   t.equal(loginsOf(world), undefined);
+});
+
+t.test("gateways don't get settings or a password that fail, and the conditions say why", async (t) => {
+  const world = new World();
+  const conditions = () => {
+    const ready = { replicas: 1, updatedReplicas: 1, readyReplicas: 1 };
+    const gateways = { spec: { replicas: 1, selector: {}, template: {} }, status: ready };
+    const seen = {
+      facts: world.facts(),
+      pictures: [],
+      writing: ["shop"],
+      gateways,
+      gatewayProblem: undefined,
+    };
+    return statusOf({ seen, ...world.logins, work: world.logins.waits }, 1, undefined, "").conditions.slice(
+      1,
+    );
+  };
+  const withBase = (searchBase: string): string =>
+    JSON.stringify({ logins: { ldap: { ...ldap, searchBase, bindDn: "cn=a" }, ldapPasswordSecret: "ldap" } });
+  world.happen("given {}");
+  world.happen(`password wrong; ${withBase("dc=a")}`);
+  t.match(conditions(), [
+    { type: "Ready", status: "True" },
+    { type: "Healthy", status: "False", message: /are in force, but the leader can't use the directory/ },
+  ]);
+  world.happen("password right");
+  t.match(conditions(), [{ status: "True" }, { status: "True" }]);
+
+  world.happen(`password wrong; ${withBase("dc=b")}`);
+  t.same([loginsOf(world)?.ldap?.searchBase, world.bindPassword.present], ["dc=a", "right"]);
+  const failed = { status: "False", message: /logins.ldap aren't used, .*ldap.example.test refuses/ };
+  t.match(conditions(), [failed, failed]);
+  world.happen("password rotated");
+  t.same([loginsOf(world)?.ldap?.searchBase, world.bindPassword.present], ["dc=b", "rotated"]);
 });
 
 t.test("what nodes or gateways would refuse isn't accepted", async (t) => {

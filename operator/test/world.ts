@@ -13,7 +13,14 @@ import {
   type NodeFacts,
   type Step,
 } from "../src/decide/facts.ts";
+import {
+  type Service,
+  type TrialOutcome,
+  type UsableLogins,
+  usableLogins,
+} from "../src/decide/login-services.ts";
 import { nextSteps } from "../src/decide/steps.ts";
+import { recordedLogins } from "../src/logins.ts";
 import {
   hasGrown,
   hasPod,
@@ -98,7 +105,7 @@ export class World {
   /** This operation fails. */
   failing = "nothing";
   jobs: JobStatus[] = [];
-  /** The Cluster's spec, while a part of it waits. */
+  /** The Cluster's spec, while a part of it waits or may have to. */
   #given: Record<string, unknown> | undefined;
   #waits: readonly string[] = [];
   #hasBackupSecret = false;
@@ -107,6 +114,37 @@ export class World {
   readonly #images = new Map<string, string | undefined>();
   /** Pods that were made before the cluster had shards. They lack the list of shards. */
   readonly #beforeShards = new Set<string>();
+
+  /** By URL: the directories and issuers that are "down" or "slow". */
+  readonly #services = new Map<string, string>();
+  /** In the user's secret, and in the gateways'. The directory refuses "wrong". */
+  readonly bindPassword: { wanted: string; present: string | undefined } = {
+    wanted: "first",
+    present: undefined,
+  };
+  logins: Pick<UsableLogins, "problems" | "waits" | "warnings"> = { problems: [], waits: [], warnings: [] };
+
+  #tryService({ settings: { ldap, oauth }, bindPassword }: Service): TrialOutcome {
+    const url = String(ldap?.["urls"] ?? oauth?.["issuer"]);
+    const state = this.#services.get(url);
+    if (state === "down" || bindPassword === "wrong") {
+      return { kind: "fails", problem: `${url} refuses` };
+    }
+    return { kind: state === "slow" ? "unknown" : "works" };
+  }
+
+  #withUsableLogins(roster: Roster): Roster {
+    const usable = usableLogins({
+      roster,
+      before: this.roster.spec.logins,
+      bindPassword: this.bindPassword,
+      printOf: (service) => JSON.stringify(service),
+      outcomeOf: (_, service) => this.#tryService(service),
+    });
+    this.logins = usable;
+    this.bindPassword.present = usable.bindPassword ?? this.bindPassword.present;
+    return usable.roster;
+  }
 
   /** Returns why it is refused. */
   change(part: object): string | undefined {
@@ -119,7 +157,10 @@ export class World {
     const zones = zonesIn(spec) ?? this.roster.zones;
     const why = whyRefused(spec, zones, before);
     const major = before?.major ?? spec.postgres.major ?? this.roster.major;
-    this.roster = why === undefined ? { ...this.roster, spec, zones, major } : this.roster;
+    if (why === undefined) {
+      this.roster = this.#withUsableLogins({ ...this.roster, spec, zones, major });
+      this.#given = spec.logins === undefined ? this.#given : given;
+    }
     return why;
   }
 
@@ -210,7 +251,7 @@ export class World {
       passwords,
       hasBackupSecret: this.#hasBackupSecret,
       restPrint: JSON.stringify(this.roster.spec.rest),
-      loginsPrint: JSON.stringify({ ...this.roster.spec.logins, roles: undefined }),
+      loginsPrint: JSON.stringify(recordedLogins(this.roster.spec.logins, this.bindPassword.present)),
     };
   }
 
@@ -297,7 +338,13 @@ export class World {
       const steps = [...nextSteps(this.facts())];
       const step = steps.find((each) => !isWait(each) && !told.includes(`${each.text}: FAILED`));
       if (step === undefined) {
-        return [...told, ...steps.filter(isWait).map(({ text }) => text), ...this.#waits];
+        const { problems, waits, warnings } = this.logins;
+        const ofLogins = [
+          ...problems.map((text) => `PROBLEM ${text}`),
+          ...waits,
+          ...warnings.map((text) => `WARNING ${text}`),
+        ];
+        return [...told, ...steps.filter(isWait).map(({ text }) => text), ...this.#waits, ...ofLogins];
       }
       told.push(this.#take(step));
     }
@@ -315,6 +362,10 @@ export class World {
         this.#hasBackupSecret = false;
       } else if (first === "job") {
         this.jobs = [{ ...restartJob, state: second as JobStatus["state"] }];
+      } else if (first === "service") {
+        this.#services.set(second ?? "", rest.at(-1) ?? "");
+      } else if (first === "password") {
+        this.bindPassword.wanted = second ?? "";
       } else if (first === "without") {
         return this.change({ [second ?? ""]: undefined }) ?? [];
       } else if (second === "is" && rest.join() in conditions) {

@@ -51,6 +51,8 @@ export type Report = {
   /** Missing if the operator hasn't got so far. */
   readonly seen?: Seen;
   readonly problems: readonly string[];
+  /** Unlike problems, they don't keep the cluster from matching its spec. */
+  readonly warnings?: readonly string[];
   /** What is being done, or waited for. */
   readonly work: readonly string[];
 };
@@ -199,7 +201,7 @@ function shortened(warning: string): string {
 }
 
 export function statusOf(
-  { seen, problems, work }: Report,
+  { seen, problems, warnings: given = [], work }: Report,
   observedGeneration: number,
   before: ClusterStatus | undefined,
   now: string,
@@ -208,7 +210,7 @@ export function statusOf(
     seen === undefined
       ? ({ writes: "unknown", leader: "", nodes: "", gateways: "" } as const)
       : columnsOf(seen);
-  const warnings = [...problems, ...(seen === undefined ? [] : warningsOf(seen, now))];
+  const warnings = [...problems, ...(seen === undefined ? [] : warningsOf(seen, now)), ...given];
   const open = [...problems, ...work, ...(seen === undefined ? [] : gatewayWork(seen))];
   const weak = seen === undefined ? "" : weaknessesOf(seen).join(", and ");
   // A warning may stand for months, and must not hide a change that is stuck.

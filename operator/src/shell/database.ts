@@ -336,8 +336,9 @@ export class Database {
     shard: string | undefined,
     name: Name,
     request: RequestOf<Name>,
+    timeoutMs?: number,
   ): Promise<ReplyOf<Name>> {
-    return manage(hostPort(this.#leaderOf(shard), ports.grpc), name, request, undefined, this.#access);
+    return manage(hostPort(this.#leaderOf(shard), ports.grpc), name, request, timeoutMs, this.#access);
   }
 
   /** A pod that restarts next must already have the leader's record on its volume. */

@@ -14,7 +14,6 @@ import type { OwnedObjects, Texts } from "./owned-objects.ts";
 import {
   askCertManager,
   authoritiesOf,
-  givenBindPassword,
   givenCertificate,
   keepAccount,
   keepGatewaySecret,
@@ -68,8 +67,8 @@ export class ObjectSync {
     return { ...roster, shards: shards.filter(({ stage, nodes }) => stage !== "gone" || nodes.length > 0) };
   }
 
-  /** Returns the passwords that the roles should have. */
-  async secrets({ spec, done }: Roster, keys: Texts): Promise<Map<string, string>> {
+  /** Returns the passwords that the roles should have. Without `bindPassword`, the gateways keep theirs. */
+  async secrets({ spec, done }: Roster, keys: Texts, bindPassword?: string): Promise<Map<string, string>> {
     const owned = this.#owned;
     const ownTls = gateways.ownTlsSecret(owned.owner, spec);
     if (spec.tls.issuerRef !== undefined) {
@@ -79,10 +78,6 @@ export class ObjectSync {
     if (rest !== undefined) {
       await this.#try("write the secret of REST", () => keepRestSecret(owned, rest));
     }
-    const ldapSecret = spec.logins?.ldapPasswordSecret;
-    const bindPassword =
-      ldapSecret &&
-      (await this.#try("read the password for LDAP", () => givenBindPassword(owned, ldapSecret)));
     const made = await this.#try("make the gateways' certificate", () =>
       keepGatewaySecret(owned, spec, keys, bindPassword),
     );

@@ -17,6 +17,7 @@ import { perform } from "./actions.ts";
 import { ApiError, type Objects } from "./api.ts";
 import { BucketTrial } from "./bucket-trial.ts";
 import { Database } from "./database.ts";
+import { LoginTrial } from "./login-trial.ts";
 import { ObjectSync } from "./object-sync.ts";
 import { type Observation, observeCluster } from "./observation.ts";
 import type { OwnedObjects } from "./owned-objects.ts";
@@ -37,6 +38,7 @@ export class Reconciler {
       this.database.askLeader(undefined, "checkBackups", { ...access, step: "read", allRights: true }),
     () => this.wake(),
   );
+  readonly #loginTrial: LoginTrial;
   readonly #rosterStore: RosterStore;
   readonly #announcer = new Announcer();
   readonly #log: Logger;
@@ -50,6 +52,7 @@ export class Reconciler {
   constructor(owned: OwnedObjects, log: Logger) {
     this.owned = owned;
     this.#rosterStore = new RosterStore(owned);
+    this.#loginTrial = new LoginTrial(owned, this.database, () => this.wake());
     this.#log = log;
     void this.#run();
   }
@@ -134,22 +137,29 @@ export class Reconciler {
       this.database.isLeaderless ? undefined : this.#bucketTrial.whyNot(access, performance.now(), choice);
     const given = cluster.spec as Record<string, unknown>;
     const { spec, waits } = usablePart(given, before, this.database.unableToBeHome(before));
-    const accepted = await this.#rosterStore.accept(spec, before, whyNotAccess).catch((error: unknown) => {
+    const wanted = await this.#rosterStore.accept(spec, before, whyNotAccess).catch((error: unknown) => {
       problems.push(`The spec isn't used: ${messageOf(error)}`);
       return before;
     });
-    if (accepted === undefined) {
+    if (wanted === undefined) {
       return { problems, work: [] };
     }
     const { paused } = cluster.spec as { paused: boolean };
-    const first = await this.#rosterStore.keys(accepted);
+    const first = await this.#rosterStore.keys(wanted);
+    const logins = await this.#loginTrial.usable(wanted, before, first);
+    problems.push(...logins.problems);
+    const accepted = await this.#rosterStore.write(logins.roster);
     const keys =
       first && (await this.#rosterStore.withAuthority(first, (own) => this.database.newerAuthority(own)));
     const roster = paused ? accepted : await this.#rosterStore.write(await objectSync.addresses(accepted));
     const passwords =
       paused || keys === undefined
         ? new Map()
-        : await objectSync.secrets(roster, withRotated(this.owned, keys, this.database.rotatedSecrets));
+        : await objectSync.secrets(
+            roster,
+            withRotated(this.owned, keys, this.database.rotatedSecrets),
+            logins.bindPassword,
+          );
     const look = await observeCluster(this.owned, this.database, { roster, keys, passwords });
     if (!paused) {
       await objectSync.objects(look);
@@ -176,9 +186,10 @@ export class Reconciler {
         gatewayProblem: gatewayPods.map(problemOf).find(Boolean),
       },
       problems: [...problems, ...steps.flatMap(({ text }) => this.#failures.get(text)?.text || [])],
+      warnings: logins.warnings,
       work: paused
         ? ["Paused"]
-        : [...[this.#current?.step ?? [], steps].flat().map(({ text }) => text), ...waits],
+        : [...[this.#current?.step ?? [], steps].flat().map(({ text }) => text), ...waits, ...logins.waits],
     };
   }
 

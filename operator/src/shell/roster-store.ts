@@ -185,7 +185,10 @@ export class RosterStore {
     return { first, second };
   }
 
-  /** Throws why it is refused. `whyNotAccess`: about a bucket, or keys of it, that the running nodes don't have. */
+  /**
+   * Returns the roster with this spec, which the caller has to write, or throws why the spec is refused.
+   * `whyNotAccess`: about a bucket, or keys of it, that the running nodes don't have.
+   */
   async accept(
     given: unknown,
     before: Roster | undefined,
@@ -238,6 +241,6 @@ export class RosterStore {
         refuse(hasKey || isSameIdentity ? whyNotAccess(access, choice) : undefined);
       }
     }
-    return this.write(roster);
+    return roster;
   }
 }

@@ -401,6 +401,9 @@ spec:
                       description: issuer, audience …
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
+                    skipTrial:
+                      description: Use ldap and oauth without trying them first.
+                      type: boolean
                     certificate:
                       description: "ca: the authorities of clients, as PEM."
                       type: object
