@@ -8,13 +8,14 @@ import type { Test } from "tap";
 
 export const deployed = path.resolve(import.meta.dirname, "../../deploy/kubernetes");
 
-type Status = {
+export type Status = {
   observedGeneration: number;
   writes: string;
   leader: string;
+  nodes: string;
   message: string;
   lastBackup?: string;
-  conditions: { type: string; status: string }[];
+  conditions: { type: string; status: string; message: string }[];
 };
 
 export const until = <T>(

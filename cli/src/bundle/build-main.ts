@@ -80,7 +80,11 @@ function resolveLibrary({ path: name, importer }: OnResolveArgs): OnResolveResul
  * The Debian package lacks the scripts that build PostgreSQL, and never imports them. So a module that is missing is an
  * error only when the program asks for it, as it is without a bundle.
  */
-async function leaveOutMissing({ path: name, kind, resolveDir }: OnResolveArgs): Promise<OnResolveResult | undefined> {
+async function leaveOutMissing({
+  path: name,
+  kind,
+  resolveDir,
+}: OnResolveArgs): Promise<OnResolveResult | undefined> {
   const file = path.resolve(resolveDir, name);
   if (kind !== "dynamic-import" || existsSync(file)) {
     return undefined;

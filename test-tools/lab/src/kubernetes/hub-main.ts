@@ -14,7 +14,7 @@ import { addresses, join, type MachinePlan, machines, routesToPods } from "./net
 import { shell } from "./programs.ts";
 import { Storage } from "./storage.ts";
 
-const [directory = "", apiPort = ""] = process.argv.slice(2);
+const [directory = "", apiPort = "", machineCount = ""] = process.argv.slice(2);
 const kubeconfig = `${directory}/kubeconfig-inside`;
 const start = (...command: string[]) => startDaemon(`${directory}/${command[0]}.log`, command);
 
@@ -121,6 +121,13 @@ const orders = {
     await (await running.get(planOf(name).name))?.kill();
     running.delete(name);
   },
+  async iptables(name: string, words: string[]): Promise<void> {
+    const machine = await running.get(planOf(name).name);
+    if (machine === undefined) {
+      throw new Error(`the machine ${name} doesn't run: start it first`);
+    }
+    await machine.iptables(words);
+  },
   async load(image: Image): Promise<void> {
     await Promise.all([...running.values()].map(async (machine) => (await machine).load(image)));
     images.set(image.name, image);
@@ -145,7 +152,7 @@ const orders = {
 export type Orders = typeof orders;
 
 await orders.door("127.0.0.1", Number(apiPort), `${directory}/api.sock`);
-await Promise.all(machines.map(({ name }) => orders.startMachine(name)));
+await Promise.all(machines.slice(0, Number(machineCount)).map(({ name }) => orders.startMachine(name)));
 // Clients in the hub reach Services whichever machine is dead. kube-proxy needs the name of some node.
 const proxy = start(...kubeProxy(directory, "m1"));
 await proxy.until("the hub's kube-proxy", () => shell('iptables-save | grep -F "$1"', addresses.apiService));

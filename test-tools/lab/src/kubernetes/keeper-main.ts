@@ -10,11 +10,17 @@ import { descendants, freePort, sendSignal, takePidFile } from "@quorate/common"
 import { makeCgroups, removeCgroups } from "./cgroups.ts";
 import { forward } from "./network.ts";
 
-const [directory = ""] = process.argv.slice(2);
+const [directory = "", machineCount = ""] = process.argv.slice(2);
 takePidFile(`${directory}/keeper.pid`);
 const port = await forward(`${directory}/api.sock`, await freePort());
 const inside = "--pdeathsig=KILL unshare --net --pid --mount-proc --kill-child tini --".split(" ");
-const program = [process.execPath, `${import.meta.dirname}/hub-main.ts`, directory, String(port)];
+const program = [
+  process.execPath,
+  `${import.meta.dirname}/hub-main.ts`,
+  directory,
+  String(port),
+  machineCount,
+];
 // unshare waits for the namespace's first process, and that one for all others.
 process.on("SIGTERM", () => sendSignal(descendants(hubPid)[0]?.pid ?? hubPid, "SIGKILL"));
 makeCgroups(path.basename(directory));

@@ -1,4 +1,4 @@
-/** A real Kubernetes with four machines, as a test sees it (test-tools/lab/README.md). */
+/** A real Kubernetes with up to four machines, as a test sees it (test-tools/lab/README.md). */
 import { spawn } from "node:child_process";
 import { closeSync, existsSync, mkdirSync, mkdtempSync, openSync, readFileSync } from "node:fs";
 import { type IncomingMessage, request } from "node:http";
@@ -65,13 +65,16 @@ export function attach(directory: string) {
     async loadRelease(tag: string, release: Release): Promise<void> {
       await order("load", await releaseImage(mkdtempSync(`${directory}/image-`), tag, release));
     },
-    /** By the ID in its pod's status. It needs no API server. */
-    killContainer: (machine: string, id: string) =>
+    /** By the ID in its pod's status. It needs no API server. The signal STOP freezes it instead. */
+    killContainer: (machine: string, id: string, signal: "KILL" | "STOP" = "KILL") =>
       shell(
-        'ctr --address "$1" --namespace k8s.io tasks kill --all --signal KILL "$2"',
+        'ctr --address "$1" --namespace k8s.io tasks kill --all --signal "$3" "$2"',
         `${directory}/${machine}/containerd.sock`,
         path.basename(id),
+        signal,
       ),
+    /** Changes a machine's firewall. All packets of its pods pass the chain FORWARD. */
+    iptables: (machine: string, ...words: string[]) => order("iptables", machine, words),
     killMachine: (name: string) => order("killMachine", name),
     /** Returns when Kubernetes calls it ready. */
     startMachine: (name: string) => order("startMachine", name),
@@ -94,8 +97,17 @@ export async function down(directory: string): Promise<void> {
   }
 }
 
+export type Size = {
+  /** How many of the machines are started. Default: all four. */
+  readonly machineCount?: number;
+};
+
 /** `directory` must be new: it is removed at the end. */
-export async function up(directory: string, life: "with this process" | "until down"): Promise<Kubernetes> {
+export async function up(
+  directory: string,
+  life: "with this process" | "until down",
+  { machineCount = machines.length }: Size = {},
+): Promise<Kubernetes> {
   const reason = await whyNoKubernetes();
   if (reason !== false) {
     throw new Error(reason);
@@ -112,7 +124,12 @@ export async function up(directory: string, life: "with this process" | "until d
   }
   mkdirSync(directory, { mode: 0o700 });
   const log = openSync(`${directory}/hub.log`, "a");
-  const program = [process.execPath, `${import.meta.dirname}/keeper-main.ts`, directory];
+  const program = [
+    process.execPath,
+    `${import.meta.dirname}/keeper-main.ts`,
+    directory,
+    String(machineCount),
+  ];
   const keeper = spawn("setpriv", [`--pdeathsig=${life === "until down" ? "clear" : "TERM"}`, ...program], {
     cwd: "/",
     detached: true,
@@ -139,12 +156,13 @@ export async function up(directory: string, life: "with this process" | "until d
 }
 
 /** Attaches to the laboratory in $QUORATE_KUBERNETES, or starts one. In both, `quorate:lab` has this checkout's sources. */
-export async function startKubernetes(): Promise<Kubernetes> {
+export async function startKubernetes(size: Size = {}): Promise<Kubernetes> {
   const running = process.env["QUORATE_KUBERNETES"];
   if (!running) {
     return up(
       path.join(tmpdir(), `quorate-kubernetes-${crypto.randomUUID().slice(0, 8)}`),
       "with this process",
+      size,
     );
   }
   const kubernetes = attach(path.resolve(running));

@@ -9,7 +9,11 @@ import { type Image, importImage, pauseName } from "./images.ts";
 import { addresses, type MachinePlan, routesToPods } from "./network.ts";
 import { directoryOf, shell } from "./programs.ts";
 
-export type Machine = { load(image: Image): Promise<void>; kill(): Promise<void> };
+export type Machine = {
+  load(image: Image): Promise<void>;
+  iptables(words: readonly string[]): Promise<unknown>;
+  kill(): Promise<void>;
+};
 
 type Node = { status: { nodeInfo: { bootID: string }; conditions: { type: string; status: string }[] } };
 
@@ -155,6 +159,12 @@ export async function bootMachine(
   const socket = `${home}/containerd.sock`;
   const machine: Machine = {
     load: (image) => importImage(socket, image),
+    iptables: (words) =>
+      shell(
+        'pid=$1; shift; nsenter --net --target "$pid" iptables --wait "$@"',
+        String(daemon.pid),
+        ...words,
+      ),
     async kill() {
       // The cable goes first: a machine that dies closes no connections.
       await shell('ip link delete "$1" || true', name);
