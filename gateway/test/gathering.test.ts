@@ -456,7 +456,7 @@ test("statements over several shards", async (t) => {
 
   await t.test("refusals", async (t) => {
     for (const sql of [
-      "select id from orders order by id limit 1 for update",
+      "select from (select id from orders order by id for update) s limit 1",
       "create temp table if not exists gone as with d as (delete from orders returning id) table d",
       "delete from orders where ctid in (select ctid from orders order by id limit 1)",
       "delete from orders o where id in (select id from orders where part = o.part order by random() limit 1)",

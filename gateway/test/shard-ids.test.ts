@@ -217,7 +217,7 @@ test("tables with ids", async (t) => {
       "lower(handle) = 'h1'",
       "upper(handle) = 'H1' and gone is null",
     ]) {
-      t.match(await errorsOf(`select from keys where ${condition} limit 1 for update`), /0A000/, condition);
+      await same(t, [`select id from keys where ${condition} order by id limit 1 for update`]);
     }
     await same(t, ["drop table keys"]);
   });

@@ -75,7 +75,7 @@ test("tenants at home and away", async (t) => {
   await expect(`${joined} for update of s`, "ok");
   await expect(`${joined} for update of p`, "ok");
   await expect(`${joined} for share`, "ok");
-  await expect("select from shops s, audit where s.id = KEY for update of s", "0A000");
+  await expect("select from shops s, audit where s.id = KEY for update of s", "ok");
   await expect("select from shops s, audit where s.id = KEY for share", "0A000");
   await expect("select for_shop(KEY, 'select') from audit", "0A000");
   await expect(
@@ -145,12 +145,12 @@ test("tenants at home and away", async (t) => {
     await app.query("reset default_transaction_isolation");
 
     const both = "select id from shops where id in (KEY, NEIGHBOUR)";
-    await expect(`${both} limit 1 for update skip locked`, "0A000");
-    await expect(`${both} limit 1 for share`, "0A000");
-    await expect(`select from (${both} for update) s`, "0A000");
-    await expect(`${both} limit 1 for share of shops`, "0A000");
+    await expect(`${both} limit 1 for update skip locked`, "ok");
+    await expect(`${both} limit 1 for share`, "ok");
+    await expect(`select from (${both} for update) s`, "ok");
+    await expect(`${both} limit 1 for share of shops`, "ok");
     await expect(`${both} offset 1 for key share`, "ok");
-    await expect(`select from (${both}) s limit 1 for share`, "0A000");
+    await expect(`select from (${both}) s limit 1 for share`, "ok");
     await expect("select from shops a, shops b where a.id = KEY and b.id = NEIGHBOUR for share", "0A000");
     await expect("select ctid from shops where id in (KEY, NEIGHBOUR)", "0A000");
     await expect("select plain('table audit') from shops where id in (KEY, NEIGHBOUR)", "ok");

@@ -17,7 +17,7 @@ const refusals = {
   },
   locks_apart: {
     message: (name) => `can't lock rows of a sharded table together with ${name}`,
-    hint: "Lock only the sharded table, with FOR UPDATE OF, and join it only to reference tables. Use the rest in a statement of its own.",
+    hint: "Lock only the sharded table, with FOR UPDATE OF. Lock the other table in a statement of its own.",
   },
   key_unknown: {
     message: (name) => `the key for ${name} is not known before the statement runs`,

@@ -4,6 +4,7 @@
  *	  Run the per-shard pieces of a statement, and then its remainder (the "rest") over their rows.
  *
  *	pieces.c		Run a statement's pieces for a gateway.
+ *	locks.c			Lock the first rows of all shards, for FOR UPDATE with LIMIT.
  *	new_rows.c		Select this shard's rows when all shards get all rows of an INSERT.
  *	staged.c		Keep the rows of pieces, and run the rest of a statement over them.
  *	rows.c			Encode and decode the rows that are sent from one shard to another.
@@ -51,6 +52,16 @@ extern const Oid shard_argument_types[];
 extern ParamExternData *shard_arguments_of(const char *call, const Oid *types, int count);
 extern char *shard_run_own_pieces(ParamListInfo params, Keeping keeping, AskOthers ask, void *context, int64 *clock);
 extern void shard_stage_chunks(StringInfo all);
+extern void shard_send_value(char kind, StringInfo value);
+extern DestReceiver *shard_piece_receiver(const char *shape, int piece, char kind);
+
+/* locks.c */
+extern void shard_begin_locks(Query *query, PlannedStmt *plan, const char *text, ParamListInfo params, QueryEnvironment *staged,
+							  const char *shape, int piece, char kind);
+extern void shard_take_candidates(StringInfo chunk);
+extern void shard_follow_lock_order(StringInfo chunk);
+extern void shard_require_locks_taken(const char *shape);
+extern void shard_end_staging_after_locks(void);
 
 /* staged.c */
 extern bool shard_is_rest(const char *text);

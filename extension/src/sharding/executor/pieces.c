@@ -20,6 +20,7 @@
  *	F	"final": a count of 32 bits, and so many of the client's DataRows
  *	S	"staged": rows for quorate.stage() on the gatherer, which keeps its own
  *	A	"staged": the same for all shards
+ *	C	"staged": the first candidates of a piece that locks rows up to a LIMIT, see locks.c
  *
  * Each round is a request of its own, after the rows of the last one were staged.
  *
@@ -154,6 +155,12 @@ send_value(char kind, StringInfo head, StringInfo body)
 	if (body != NULL)
 		pq_sendbytes(&message, body->data, body->len);
 	pq_endmessage(&message);
+}
+
+void
+shard_send_value(char kind, StringInfo value)
+{
+	send_value(kind, value, NULL);
 }
 
 /*
@@ -415,6 +422,7 @@ send_chunk(DestReceiver *self)
 	}
 	pq_sendint32(&head, receiver->rows);
 	send_value(receiver->kind, &head, &receiver->chunk);
+	pfree(head.data);
 	resetStringInfo(&receiver->chunk);
 	receiver->rows = 0;
 }
@@ -424,6 +432,9 @@ begin_rows(DestReceiver *self, int operation, TupleDesc columns)
 {
 	Receiver   *receiver = (Receiver *) self;
 
+	/* A piece that takes turns runs many times. */
+	if (receiver->row_memory != NULL)
+		return;
 	receiver->row_memory = AllocSetContextCreate(CurrentMemoryContext, "quorate row", ALLOCSET_DEFAULT_SIZES);
 	initStringInfo(&receiver->chunk);
 	if (receiver->request->split.kind != SPLIT_FINAL)
@@ -464,6 +475,18 @@ receive_row(TupleTableSlot *row, DestReceiver *self)
 	MemoryContextSwitchTo(old);
 	MemoryContextReset(receiver->row_memory);
 	return true;
+}
+
+/* For staged rows that are made after the request for pieces has ended */
+DestReceiver *
+shard_piece_receiver(const char *shape, int piece, char kind)
+{
+	Receiver   *receiver = palloc_object(Receiver);
+
+	*receiver = (Receiver) {{receive_row, begin_rows, send_chunk, NULL, DestNone}, palloc0_object(Request), piece, kind};
+	receiver->request->split.kind = SPLIT_STAGED;
+	strlcpy(receiver->request->split.shape, shape, SHAPE_LENGTH + 1);
+	return &receiver->functions;
 }
 
 /*
@@ -591,14 +614,17 @@ run_pieces(Request *request, List *plans, bool gathers, bool explains)
 	{
 		int			number = foreach_current_index(piece);
 		PlannedStmt *plan = list_nth(plans, number);
+		char		kind = request->split.kind == SPLIT_FINAL ? 'F' : piece->is_shared ? 'A' : gathers ? 0 : 'S';
 
 		if (plan != NULL && explains)
 			explain_piece(request, plan, number);
 		if (plan == NULL || !request->runs || !has_rows_here(piece))
 			continue;
 		shard_check_files(request->snapshot, plan->rtable);
-		run_piece(request, plan, number,
-				  request->split.kind == SPLIT_FINAL ? 'F' : piece->is_shared ? 'A' : gathers ? 0 : 'S');
+		if (piece->takes_turns)
+			shard_begin_locks(piece->query, plan, request->text, request->params, request->staged, request->split.shape, number, kind);
+		else
+			run_piece(request, plan, number, kind);
 	}
 	PopActiveSnapshot();
 }
@@ -687,7 +713,7 @@ run_request(Request *request)
 	run_pieces(request, plans, gathers, explains);
 	UnregisterSnapshot(request->snapshot);
 	if (split->kind == SPLIT_STAGED && request->round == split->rounds - 1 && !gathers && !split->on_each)
-		shard_end_staging();
+		shard_end_staging_after_locks();
 }
 
 static void
@@ -759,7 +785,7 @@ quorate_sql_pieces(PG_FUNCTION_ARGS)
 	PG_RETURN_NULL();
 }
 
-/* Values of the kinds S and A, each behind its length */
+/* Values of the kinds S and A, and those of locks.c, each behind its length */
 void
 shard_stage_chunks(StringInfo all)
 {
@@ -773,8 +799,17 @@ shard_stage_chunks(StringInfo all)
 			StringInfoData chunk;
 
 			initReadOnlyStringInfo(&chunk, unconstify(char *, pq_getmsgbytes(all, length)), length);
-			(void) pq_getmsgbyte(&chunk);
-			shard_stage_rows(&chunk);
+			switch (pq_getmsgbyte(&chunk))
+			{
+				case 'C':
+					shard_take_candidates(&chunk);
+					break;
+				case 'O':
+					shard_follow_lock_order(&chunk);
+					break;
+				default:
+					shard_stage_rows(&chunk);
+			}
 		}
 		shard_end_as_owner();
 	}

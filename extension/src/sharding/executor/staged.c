@@ -337,6 +337,7 @@ shard_go_on_staging(const char *text, Split split)
 {
 	if (waiting == NULL || strcmp(shard_text_of_rest(text, split), waiting->text) != 0)
 		refuse_other_shape();
+	shard_require_locks_taken(waiting->shape);
 	return waiting->snapshot;
 }
 
@@ -486,6 +487,7 @@ start_rest(QueryDesc *query, int eflags)
 	/* A trigger's transition table could have the name of a piece. */
 	if (held == NULL && query->queryEnv != NULL)
 		refuse_mark();
+	shard_require_locks_taken(staging->shape);
 	INSTR_TIME_SET_CURRENT(now);
 	INSTR_TIME_SUBTRACT(now, staging->pieces_time);
 	staging->pieces_time = now;

@@ -343,7 +343,7 @@ needs_the_rest(Oid function, void *context)
 	if (volatility == PROVOLATILE_IMMUTABLE || (level->allows_own_id && shard_is_id_function(function)))
 		return false;
 	if (function >= FirstNormalObjectId)
-		return true;
+		return !level->is_locking || volatility == PROVOLATILE_VOLATILE;
 	if (volatility == PROVOLATILE_VOLATILE)
 	{
 		level->varies = true;
@@ -352,6 +352,12 @@ needs_the_rest(Oid function, void *context)
 	name = get_func_name(function);
 	return shard_function_varies(function) || strncmp(name, "pg_", 3) == 0 || strncmp(name, "has_", 4) == 0 ||
 		strstr(name, "_to_xml") != NULL || strstr(name, "_description") != NULL;
+}
+
+bool
+shard_can_call(Level *level, Oid function)
+{
+	return !needs_the_rest(function, level);
 }
 
 /* Only the ids of types are the same on all shards. */
@@ -933,9 +939,10 @@ shard_place_below_cut(Level *level, bool *is_cut)
 static Place
 place_of_query(Level *outer, Query *query)
 {
-	Level		level = {.query = query, .outer = outer};
+	Level		level = {.query = query, .outer = outer, .is_locking = outer->is_locking};
 	bool		is_cut = false;
-	Place		place = query->rowMarks != NIL ? unknown : shard_place_below_cut(&level, &is_cut);
+	bool		locks_by_itself = query->rowMarks != NIL && (query->hasForUpdate || !level.is_locking);
+	Place		place = locks_by_itself ? unknown : shard_place_below_cut(&level, &is_cut);
 
 	if (place.share == SHARE_ALL && !place.pinned && (level.varies || shard_picks_rows(query)))
 		return unknown;

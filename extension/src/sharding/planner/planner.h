@@ -6,6 +6,7 @@
  *	places.c			Which parts of a query each shard can answer by itself.
  *	split.c				Cut a query into pieces that each shard answers by itself, and the rest.
  *	rounds.c			Plan statements that need several rounds, because pieces use the results of other pieces.
+ *	locks.c				Make a piece of each query that locks rows of a sharded table.
  *	partial.c			Partial aggregation: the shards compute partial results, and the rest combines them.
  *	query_text.c		Prepare a function's query for being sent to other shards as text.
  *	sequence_calls.c	Redirect the calls of sequence functions to ours.
@@ -64,6 +65,7 @@ typedef struct Level
 	List	   *keys;			/* theirs */
 	bool		allows_random;	/* the query runs once */
 	bool		allows_own_id;	/* within a comparison with xmin */
+	bool		is_locking;		/* it may have the locks of an outer clause, and users' STABLE functions */
 	bool		varies;			/* two shards might compute different values */
 } Level;
 
@@ -74,6 +76,7 @@ typedef struct Piece
 	const char *table;			/* one that it reads, for messages */
 	RangeTblEntry *staged;		/* in its place in the rest */
 	bool		is_shared;		/* every shard gets its rows, not only the gatherer */
+	bool		takes_turns;	/* it locks rows up to a LIMIT, see executor/locks.c */
 	int			round;			/* from 0 */
 } Piece;
 
@@ -128,6 +131,7 @@ extern List *shard_conjuncts(Node *condition);
 extern List *shard_implied_conditions(List *equalities, List *facts);
 extern Place shard_place_of_join(Level *level, List *members, List *conditions);
 extern Place shard_place_below_cut(Level *level, bool *is_cut);
+extern bool shard_can_call(Level *level, Oid function);
 extern bool shard_can_compute(Level *level, Node *expression);
 extern bool shard_can_filter(Level *level, Node *condition);
 extern Key *shard_key_in(Level *level, List *keys, Node *expression);
@@ -140,6 +144,7 @@ extern bool shard_picks_rows(Query *query);
 extern bool shard_push_down;
 extern Split shard_split(Query *query, const char *gatherer, bool may_be_final, bool is_statement, bool one_round);
 extern void shard_split_query(Splitter *splitter, Query *query, bool needs_one_row);
+extern void shard_split_sources(Splitter *splitter, Query *query);
 extern bool shard_split_subqueries(Node *node, Splitter *splitter);
 extern void shard_note_policies(Splitter *splitter, Query *query);
 extern bool shard_is_policy(Splitter *splitter, Node *node);
@@ -156,6 +161,15 @@ extern void shard_inline_ctes(Query *query);
 extern bool shard_reads_rows(Node *node, RowsKind *kind);
 extern Rows shard_written_rows(Query *query);
 extern bool shard_split_statement(Splitter *splitter, Query *query);
+extern bool shard_depends_on_outer(Query *query);
+extern void shard_share_query(Splitter *splitter, Query *query);
+extern void shard_share_sources(Splitter *splitter, Query *query);
+
+/* locks.c */
+extern bool shard_locks_sharded_rows(Query *query);
+extern bool shard_has_sharded_locks(Node *node, void *context);
+extern void shard_prepare_locks(Query *statement);
+extern void shard_split_locks(Splitter *splitter, Query *query);
 
 /* partial.c */
 extern bool shard_split_aggregates(Level *level, Place place, Piece *piece, int relation);

@@ -8,7 +8,8 @@
  *
  *	- a subquery of one value in a condition, so that shards can filter by it,
  *	- what a write on several shards reads, if each might compute other rows,
- *	- the WITH queries of such a write.
+ *	- the WITH queries of such a write,
+ *	- what a query that locks rows needs of other shards (locks.c).
  *
  * A write of a sharded table runs on each shard, with all rows of its sources.
  * In WITH it is a piece.  All rounds have one snapshot, so as in PostgreSQL no
@@ -115,7 +116,7 @@ inline_all(Node *node, void *context)
 		bool		is_used_once = cte->cterefcount == 1 && cte->ctematerialized != CTEMaterializeAlways &&
 			!cte->cterecursive && !contain_volatile_functions(cte->ctequery);
 
-		if ((is_used_once || cte->cterefcount == 0) && !has_effects(cte->ctequery, NULL))
+		if (cte->cterefcount == 0 ? ((Query *) cte->ctequery)->commandType == CMD_SELECT : is_used_once && !has_effects(cte->ctequery, NULL))
 		{
 			query->cteList = foreach_delete_current(query->cteList, cte);
 			(void) inline_cte(node, &inliner);
@@ -168,12 +169,16 @@ can_all_travel(List *targets)
 	return true;
 }
 
+bool
+shard_depends_on_outer(Query *query)
+{
+	return refers_outward((Node *) query, &(int) {-1});
+}
+
 static bool
 can_share(Query *query)
 {
-	int			depth = -1;
-
-	return can_all_travel(query->targetList) && !refers_outward((Node *) query, &depth) && !has_effects((Node *) query, NULL);
+	return can_all_travel(query->targetList) && !shard_depends_on_outer(query) && !has_effects((Node *) query, NULL);
 }
 
 /* Gives the staged columns, as the targets of a query whose first relation they are. */
@@ -212,6 +217,12 @@ share(Splitter *splitter, Query *query)
 	query->targetList = deliver(piece, own->targetList);
 	query->rtable = list_make1(piece->staged);
 	return piece;
+}
+
+void
+shard_share_query(Splitter *splitter, Query *query)
+{
+	(void) share(splitter, query);
 }
 
 bool
@@ -321,6 +332,22 @@ has_varying_source(Node *node, void *context)
 	if (IsA(node, Query) || (IsA(node, SubLink) && ((SubLink *) node)->subLinkType == ARRAY_SUBLINK))
 		return varies(node);
 	return expression_tree_walker(node, has_varying_source, context);
+}
+
+/* Each shard will run this query for its own rows of the tables that it locks, and gets all other rows that it reads. */
+void
+shard_share_sources(Splitter *splitter, Query *query)
+{
+	bool		on_each = splitter->on_each;
+
+	splitter->on_each = true;
+	shard_note_policies(splitter, query);
+	(void) query_tree_walker(query, share_what_varies, splitter, 0);
+	shard_split_sources(splitter, query);
+	splitter->on_each = on_each;
+	if (query_tree_walker(query, has_varying_source, NULL, QTW_EXAMINE_RTES_BEFORE))
+		shard_cannot_split("locking rows by a source that could give each shard other rows",
+						   "Put that source into a subquery that doesn't depend on the locked row.");
 }
 
 Rows
@@ -561,12 +588,22 @@ can_insert_in_place(Query *write)
 	return write->commandType == CMD_INSERT && shard_written_rows(write).kind == ROWS_SHARDED && inserts_in_place(write);
 }
 
+/* NULL: the query now reads only shared rows, and takes the place of each reference to it. */
 static Piece *
 piece_for_cte(Splitter *splitter, Query *query, bool is_shared)
 {
 	Rows		rows = shard_written_rows(query);
 	Piece	   *piece;
 
+	/* The locked rows go to all shards at once, which saves a queue the round through the gatherer. */
+	if (shard_locks_sharded_rows(query))
+	{
+		splitter->on_each = true;
+		(void) share_values((Node *) query, splitter);
+		shard_split_query(splitter, query, false);
+		splitter->on_each = false;
+		return NULL;
+	}
 	if (query->commandType == CMD_SELECT)
 		return share(splitter, query);
 	split_write(splitter, query, can_insert_in_place(query));
@@ -607,7 +644,8 @@ shard_split_statement(Splitter *splitter, Query *query)
 
 			query->cteList = list_delete_first(query->cteList);
 			inliner.piece = piece_for_cte(splitter, (Query *) inliner.cte->ctequery,
-										  query->commandType != CMD_SELECT || query->cteList != NIL);
+										  query->commandType != CMD_SELECT || query->cteList != NIL ||
+										  shard_has_sharded_locks((Node *) query, NULL));
 			(void) inline_cte((Node *) query, &inliner);
 		}
 		query->hasModifyingCTE = false;

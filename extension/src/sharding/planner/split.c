@@ -16,6 +16,8 @@
  *	3. Each set of tables that are joined on their keys is a piece, with the
  *	   conditions that concern only them.
  *
+ * A level that locks rows of a sharded table is always one piece (locks.c).
+ *
  * With "quorate.push_down" off each table is a piece, without any condition.
  * In the rest, a named tuplestore takes the place of each piece.
  *
@@ -68,6 +70,7 @@ typedef struct Cutter
 	Splitter   *splitter;
 	Query	   *query;
 	Bitmapset  *bound;			/* subqueries with records that can't travel */
+	Bitmapset  *locked;			/* tables that stay, because each shard locks its own rows of them */
 	List	   *cuts;
 	List	   *taken;			/* the conditions that pieces apply */
 	int			depth;			/* of the Vars that are being looked at */
@@ -390,7 +393,7 @@ static bool
 can_join(Cutter *cutter, List *members, List *conditions, Cut *cut)
 {
 	*cut = (Cut) {.replaced = relations_of(members), .level = {.query = cutter->query}};
-	if (!bms_overlap(cut->replaced, cutter->bound))
+	if (!bms_overlap(cut->replaced, cutter->bound) && !bms_overlap(cut->replaced, cutter->locked))
 		cut->place = shard_place_of_join(&cut->level, members, conditions);
 	return cut->place.share == SHARE_PART;
 }
@@ -408,8 +411,9 @@ make_cut(Cutter *cutter, Cut found, List *members, List *conditions)
 	foreach_node(RowMarkClause, mark, query->rowMarks)
 	{
 		if (bms_is_member(mark->rti, cut->replaced))
-			shard_cannot_split("this use of FOR UPDATE or FOR SHARE",
-							   "Name one key, or one row by a unique index. Or lock in a SELECT of its own, without LIMIT, that joins sharded tables only on their keys.");
+			shard_cannot_split(psprintf("locking rows of \"%s\", which is on another shard than the rest of the query,",
+										rt_fetch(mark->rti, query->rtable)->eref->aliasname),
+							   "Lock that table in a statement of its own.");
 	}
 	foreach_ptr(Node, condition, conditions)
 	{
@@ -469,7 +473,8 @@ cut_member(Cutter *cutter, Node *member, List *conditions)
 		return cut_outer_join(cutter, (JoinExpr *) member, conditions);
 	entry = rt_fetch(castNode(RangeTblRef, member)->rtindex, cutter->query->rtable);
 	if ((entry->rtekind != RTE_RELATION && entry->enrtuples != STAND_IN_ROWS) ||
-		((RangeTblRef *) member)->rtindex == cutter->query->resultRelation)
+		((RangeTblRef *) member)->rtindex == cutter->query->resultRelation ||
+		bms_is_member(((RangeTblRef *) member)->rtindex, cutter->locked))
 		return member;
 	/* Home answers for catalogs and temporary tables. */
 	rows = shard_rows_of(entry->relid);
@@ -671,6 +676,8 @@ cut_from(Splitter *splitter, Query *query)
 	Cut		   *only;
 	int			relation = -1;
 
+	foreach_node(RowMarkClause, mark, shard_locks_sharded_rows(query) ? query->rowMarks : NIL)
+		cutter.locked = bms_add_member(cutter.locked, mark->rti);
 	(void) query_tree_walker(query, find_bound, &cutter, 0);
 	query->jointree = (FromExpr *) cut_tree(&cutter, (Node *) query->jointree, NIL);
 	gone = bms_del_members(gone, get_relids_in_jointree((Node *) query->jointree, true, true));
@@ -737,6 +744,24 @@ shard_split_query(Splitter *splitter, Query *query, bool needs_one_row)
 		shard_cannot_split("MERGE with a join as its source", "Put the join into a subquery.");
 	if (query->commandType == CMD_SELECT && push_query(splitter, query, needs_one_row))
 		return;
+	if (query->rowMarks == NIL || !(splitter->on_each || shard_locks_sharded_rows(query)))
+	{
+		shard_split_sources(splitter, query);
+		return;
+	}
+	/* EXISTS reads only one row, so it locks no more. */
+	if (needs_one_row)
+	{
+		query->limitCount = query->limitCount == NULL ? bigint(1) : bounded(IS_LEAST, query->limitCount, 1);
+		query->limitOption = LIMIT_OPTION_COUNT;
+	}
+	shard_split_locks(splitter, query);
+}
+
+/* Makes pieces of what the query reads.  The query itself stays. */
+void
+shard_split_sources(Splitter *splitter, Query *query)
+{
 	/* These come first, whether they belong to an INSERT or to its source. */
 	(void) shard_split_subqueries((Node *) query->cteList, splitter);
 	/* An INSERT has at most a subquery there.  executor/pieces.c may see only that. */
@@ -855,6 +880,7 @@ shard_split(Query *query, const char *gatherer, bool may_be_final, bool is_state
 	if (uses_system_column((Node *) query, NIL))
 		shard_cannot_split("a system column", "Each shard has its own values there. Name one key, or use the primary key.");
 	(void) shard_check_versions(query, true);
+	shard_prepare_locks(query);
 	if (may_be_final && is_one_piece(&splitter, query, &is_cut) && !is_cut)
 	{
 		(void) shard_add_piece(&splitter, query);

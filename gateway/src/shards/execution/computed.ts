@@ -87,7 +87,8 @@ async function fetch(
   sql: string,
   routed: Routed,
 ): Promise<Row[]> {
-  const limited = `${sql} LIMIT ${maxRows + 1}`;
+  // Shards refuse a LIMIT around a query that locks rows. `quorate.staged_limit` bounds its result.
+  const limited = gathering?.effect === "locks" ? sql : `${sql} LIMIT ${maxRows + 1}`;
   const text = gathering ? await stageFor(reply, gathering, shardSession.shard, limited, routed) : limited;
   const rows: Row[] = [];
   let bytes = 0;

@@ -26,6 +26,7 @@ import type { Guards } from "../connections/shard-sessions.ts";
 import { as, kindOf, type Planned } from "../routing/statements.ts";
 import { allOf, holdSnapshot, maxTries, Repeats, tooLate } from "../transactions/snapshots.ts";
 import type { End } from "./context.ts";
+import { withLockedRows } from "./locks.ts";
 import { orLostRead } from "./lost-reads.ts";
 import { call, kindAt, type Outcome, piecesCall, type Question, Round, stageCall } from "./pieces.ts";
 import type { Reply } from "./reply.ts";
@@ -41,7 +42,7 @@ const maxHeldBytes = 32 * 1024 * 1024;
 const tooMuchToShare = failure({
   code: "53400",
   message:
-    "a write on several shards can give each of them at most 32 MB of the rows that it reads or returns",
+    "a write or lock on several shards can give each of them at most 32 MB of the rows that it reads or returns",
   hint: "Filter the tables that it reads, join them on their keys, or write in several statements.",
 });
 
@@ -233,9 +234,9 @@ async function readAlone(reply: Reply, way: Gathering, routed: Routed, plan: Pla
 const sharedKind = "A".charCodeAt(0);
 
 /** Returns the gatherer's rows, and puts those for all shards aside. */
-async function* gathererRows(round: Round, shared: Buffer[]): AsyncGenerator<readonly Buffer[]> {
+async function* gathererRows(all: Rows, shared: Buffer[]): AsyncGenerator<readonly Buffer[]> {
   let bytes = 0;
-  for await (const rows of round.rows()) {
+  for await (const rows of all) {
     for (const row of rows.filter((each) => each[kindAt] === sharedKind)) {
       bytes += row.length;
       shared.push(row);
@@ -323,7 +324,8 @@ async function runRounds(reply: Reply, way: Gathering, routed: Routed, asked: As
         return { kind: "answered", end: await passOn(reply, round) };
       }
       const [shared, isLast]: [Buffer[], boolean] = [[], number === outcome.rounds - 1];
-      bytes += await stageAll(reply, [gatherer], gathererRows(round, shared));
+      const rows = withLockedRows(reply, shardSessions, round.rows());
+      bytes += await stageAll(reply, [gatherer], gathererRows(rows, shared));
       bytes += await stageAll(reply, isLast ? runners : shardSessions, [shared]);
       if (outcome.kind === "apart") {
         return { kind: "answered", end: undefined };

@@ -204,9 +204,9 @@ function* ofRefusals(setting: Setting, statements: readonly Judged[]): Found {
     statements.filter(mayMeetOthers),
   );
   yield* found(
-    "SKIP LOCKED over several shards is refused",
-    "Let each worker name a tenant, or leave the queue single.",
-    statements.filter(({ way, skipsLocked }) => skipsLocked && (way === "allShards" || way === "refused")),
+    "each poll of a queue with SKIP LOCKED asks all shards, and needs all of them to be up",
+    "If the queue is busy, let each worker name a tenant, or leave its table single.",
+    statements.filter(({ way, skipsLocked }) => skipsLocked && way === "allShards"),
   );
   if (catalog.facts.isSerializable || statements.some(({ isSerializable }) => isSerializable)) {
     const text = "the application uses SERIALIZABLE, and such a transaction can use only one shard";

@@ -64,7 +64,7 @@ export function readRelation(needs: Needs, name: string, relation: Relation, loc
     needs.tables.locked += Number(locked);
   } else if (relation.kind === "single") {
     needs.places.set(relation.place, name);
-    needs.tables.placed += 1;
+    needs.tables.placed += Number(locked);
   } else if (locked) {
     needs.lockedCopy = name;
     needs.tables.placed += 1;

@@ -52,7 +52,7 @@ export type Trait =
   /** It uses a number of home, which another shard can ask for, too. */
   | "prefers home"
   | "locks"
-  /** It locks rows of a sharded table in a join with rows that only one shard has, or may lock. */
+  /** It locks rows of a sharded table together with rows that only one shard has, or may lock. */
   | "locks apart"
   | "sets"
   | "changes map"
@@ -70,7 +70,7 @@ export class Needs {
   readonly traits = new Set<Trait>();
   /** Calls and columns whose values only the client gets. */
   readonly onlyShown = new Set<unknown>();
-  /** How many tables have been read that are sharded and under FOR UPDATE, and how many that need a place. */
+  /** How many tables have been read under FOR UPDATE that are sharded, and how many that need a place. */
   readonly tables = { locked: 0, placed: 0 };
   /** A reference table under FOR UPDATE. */
   lockedCopy: string | undefined;

@@ -99,7 +99,7 @@ function writersOf(needs: Needs, spread: Write["spread"]): KeyNeed[] | undefined
     !follows(column, hasWritesInWith ? keys.filter((key) => key.otherwise.id !== "key_changes") : [own]);
   const isStored = ({ relation }: Needs["written"][number]) =>
     /^(sharded|single)$/.test(relation?.kind ?? "");
-  if (keys.some(moves) || traits.has("of branch") || traits.has("locks") || !written.every(isStored)) {
+  if (keys.some(moves) || traits.has("of branch") || !written.every(isStored)) {
     return undefined;
   }
   if (hasWritesInWith) {
