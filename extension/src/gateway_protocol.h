@@ -41,8 +41,9 @@
 #define CONDITION_PARTLY_COMMITTED	"quorate:partly_committed"
 #define CONDITION_LOST_RACE			"quorate:lost_race"
 #define CONDITION_NEEDS_BLOCK		"quorate:needs_block"
+#define CONDITION_OTHER_PINS		"quorate:other_pins"
 
-/* Gateways of releases 0.1 and 0.2 read the DETAIL instead, so each condition is also sent as one of these. */
+/* Gateways of releases 0.1 and 0.2 read the DETAIL instead, so each condition that they know is also sent as one of these. */
 #define DETAIL_NOTHING_COMMITTED	"Nothing of the request was committed."
 #define DETAIL_PARTLY_COMMITTED		"Part of the request was committed."
 #define DETAIL_OTHER_MAP_COMMITTED	"committed"

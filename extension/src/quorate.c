@@ -195,6 +195,7 @@ _PG_init(void)
 	shard_install_replication();
 	shard_install_own_locks();
 	shard_install_planner();
+	shard_install_policies();
 	shard_install_numbers();
 	shard_install_staging();
 	shard_install_functions();

@@ -27,6 +27,7 @@ export const harms: Readonly<Record<string, readonly string[]>> = {
     ...gateway("gathering", "shard-hidden", "shard-queues"),
     ...gateway("shard-numbers", "feed-consumers"),
     ...gateway("shard-bounds", "shard-orphans"),
+    ...gateway("shard-policies"),
   ],
   S6: [...gateway("shard-unique", "shard-visibility", "shard-answers"), "tests/shards/histories.ts"],
   S7: ["tests/shards/restore.ts"],

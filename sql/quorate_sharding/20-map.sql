@@ -214,10 +214,26 @@ RETURN (
 		WHERE n.nspname !~ '^(pg_|information_schema$)' OR (n.nspname = 'pg_catalog' AND quorate.varies(p.provolatile, p.pronamespace, p.proname))
 		GROUP BY 1, 2) r);
 
+-- What PostgreSQL adds to a statement about this relation.  "rowSecurity": its policies may confine a statement to one key.
+-- "writes", of a view: the commands that have an INSTEAD OF trigger, its rules, and whether it has a CHECK OPTION.
+CREATE FUNCTION quorate.describe_rewriting(target oid) RETURNS jsonb
+LANGUAGE SQL STABLE
+RETURN (
+	SELECT CASE
+		WHEN c.relkind = 'v' THEN jsonb_build_object('writes', jsonb_build_object(
+			'triggers', ARRAY(
+				SELECT e.command FROM (VALUES (4, 'insert'), (8, 'delete'), (16, 'update')) e (bit, command)
+				WHERE EXISTS (SELECT FROM pg_trigger g WHERE g.tgrelid = target AND g.tgtype & (64 + e.bit) = 64 + e.bit)),
+			'rules', ARRAY(SELECT pg_get_ruledef(w.oid) FROM pg_rewrite w WHERE w.ev_class = target AND w.ev_type <> '1' ORDER BY w.rulename),
+			'checks', EXISTS (SELECT FROM unnest(c.reloptions) o WHERE starts_with(o, 'check_option='))))
+		WHEN c.relrowsecurity THEN '{"rowSecurity": true}'
+		ELSE '{}' END
+	FROM pg_class c WHERE c.oid = target);
+
 -- Read it with the settings of quorate.describe_map().
 CREATE VIEW quorate.map_entries AS
 	SELECT r.oid, r.nspname, r.relname, jsonb_build_object('columns', quorate.describe_columns(r.oid, r.key)) ||
-		CASE r.kind WHEN 'sharded' THEN quorate.describe_ids(r.oid) ELSE '{}' END ||
+		CASE r.kind WHEN 'sharded' THEN quorate.describe_ids(r.oid) ELSE '{}' END || quorate.describe_rewriting(r.oid) ||
 		jsonb_strip_nulls(jsonb_build_object(
 			'schema', r.nspname, 'name', r.relname, 'kind', r.kind, 'place', r.place, 'group', r.key_type, 'key', r.key_name,
 			'follows', (SELECT a.attname FROM quorate.tables t JOIN pg_attribute a ON a.attrelid = t.relation AND a.attnum = t.follows WHERE t.relation = r.oid),

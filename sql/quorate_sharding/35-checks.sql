@@ -85,6 +85,45 @@ BEGIN
 END
 $$;
 
+-- The sharded tables that this stored expression or query reads, also through views.
+CREATE FUNCTION quorate.sharded_tables_in(tree text) RETURNS SETOF regclass
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	WITH RECURSIVE uses (relation) AS (
+		SELECT x FROM quorate.ids_in(tree, 'relid') x
+		UNION
+		SELECT x FROM uses u JOIN pg_rewrite w ON w.ev_class = u.relation AND w.ev_type = '1', quorate.ids_in(w.ev_action::text, 'relid') x
+		WHERE (SELECT c.relkind = 'v' FROM pg_class c WHERE c.oid = u.relation))
+	SELECT u.relation::regclass FROM uses u, quorate.user_relation(u.relation) t WHERE t.kind = 'sharded';
+END;
+
+-- A policy may read sharded tables if it needs only rows on the shard of its own row.  That may depend on foreign keys and
+-- on the places of several tables, so it is checked together with the foreign keys.
+CREATE FUNCTION quorate.policy_obstacles(scope oid[]) RETURNS SETOF quorate.obstacle
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	r record;
+BEGIN
+	FOR r IN
+		SELECT p.polname, p.polrelid::regclass AS owner, o.kind, p.polqual, p.polwithcheck, u.tables
+		FROM pg_policy p, quorate.user_relation(p.polrelid) o,
+			LATERAL (SELECT string_agg(t::text, ', ' ORDER BY t::text) FROM quorate.sharded_tables_in(concat(p.polqual, p.polwithcheck)) t) u (tables)
+		WHERE p.polrelid = ANY (scope) AND u.tables IS NOT NULL
+	LOOP
+		IF r.kind <> 'sharded' THEN
+			RETURN NEXT ROW('0A000', format('policy "%s" on %s cannot use the sharded table %s', r.polname, r.owner, r.tables),
+				format('%s is a %s table, so the policy would see only what one shard has.', r.owner, r.kind),
+				'Shard both tables by the same key, or let the policy read only the row, settings and reference tables.')::quorate.obstacle;
+		ELSIF false IN (quorate.is_local_policy(r.owner, r.polqual), quorate.is_local_policy(r.owner, r.polwithcheck)) THEN
+			RETURN NEXT ROW('0A000', format('policy "%s" on %s needs rows of %s that may be on another shard', r.polname, r.owner, r.tables),
+				'Each shard evaluates a policy with its own rows.',
+				'Join each subquery to the policy''s row by the key, or by a validated foreign key.')::quorate.obstacle;
+		END IF;
+	END LOOP;
+END
+$$;
+
 CREATE FUNCTION quorate.foreign_key_obstacles(scope oid[] DEFAULT quorate.all_relations()) RETURNS SETOF quorate.obstacle
 LANGUAGE plpgsql
 AS $$
@@ -102,9 +141,12 @@ BEGIN
 	LOOP
 		RETURN NEXT ROW('42P16', format('foreign key "%s" of %s could refer to a row on another shard', r.conname, r.source),
 			format('%s is a %s table, and %s is a %s table.', r.source, r.source_kind, r.target, r.target_kind),
-			format('If %1$s is small and seldom written, make it a reference table first: "quorate move %1$s --reference". '
+			CASE WHEN (r.source_kind, r.target_kind) = ('reference', 'sharded')
+			THEN format('Every shard has all rows of %1$s, but only some of %2$s. Keep the column without a foreign key, '
+				'or store the link in a table that is sharded like %2$s.', r.source, r.target)
+			ELSE format('If %1$s is small and seldom written, make it a reference table first: "quorate move %1$s --reference". '
 				'Otherwise shard both tables together, by keys that are equal in a row and its parent, or let one follow the other. '
-				'A migration that makes a table should add the foreign keys before the rows.', r.target))::quorate.obstacle;
+				'A migration that makes a table should add the foreign keys before the rows.', r.target) END)::quorate.obstacle;
 	END LOOP;
 
 	RETURN QUERY
@@ -118,6 +160,8 @@ BEGIN
 		'A row without a parent has no key, and may be on any shard.',
 		format('Run ALTER TABLE %s ALTER %I SET NOT NULL, or drop that foreign key.', o.relation, o.column_name)
 	FROM quorate.nullable_obstacles(scope) o;
+
+	RETURN QUERY SELECT * FROM quorate.policy_obstacles(scope);
 END
 $$;
 
@@ -136,27 +180,17 @@ AS $$
 DECLARE
 	r record;
 BEGIN
+	-- A gateway plans the rules of a view that reads sharded tables, and one of an earlier release refuses to write that view.
 	FOR r IN
-		WITH RECURSIVE uses (what, owner, relation) AS (
-			SELECT format('policy "%s"', p.polname), p.polrelid, x
-			FROM pg_policy p, quorate.ids_in(concat(p.polqual, p.polwithcheck), 'relid') x
-			WHERE p.polrelid = ANY (scope)
-			UNION
-			SELECT format('rule "%s"', w.rulename), w.ev_class, x
-			FROM pg_rewrite w, quorate.user_relation(w.ev_class) u,
-				quorate.ids_in(concat(w.ev_qual, w.ev_action, ':relid ', w.ev_class), 'relid') x
-			WHERE w.ev_class = ANY (scope) AND w.ev_type <> '1'
-			UNION
-			SELECT u.what, u.owner, x
-			FROM uses u JOIN pg_rewrite w ON w.ev_class = u.relation AND w.ev_type = '1', quorate.ids_in(w.ev_action::text, 'relid') x
-			WHERE (SELECT c.relkind = 'v' FROM pg_class c WHERE c.oid = u.relation))
-		SELECT u.what, u.owner::regclass, u.relation::regclass, t.kind
-		FROM uses u, quorate.user_relation(u.relation) t, quorate.user_relation(u.owner) o
-		WHERE t.kind = 'sharded' OR (t.kind = 'reference' AND u.what LIKE 'rule%' AND u.relation = u.owner)
+		SELECT w.rulename, w.ev_class::regclass AS owner, t.*
+		FROM pg_rewrite w, quorate.user_relation(w.ev_class) u, LATERAL (
+			SELECT x, 'sharded' FROM quorate.sharded_tables_in(concat(w.ev_qual, w.ev_action, ':relid ', w.ev_class)) x
+			UNION ALL SELECT w.ev_class::regclass, u.kind WHERE u.kind = 'reference') t (relation, kind)
+		WHERE w.ev_class = ANY (scope) AND w.ev_type <> '1'
+			AND NOT (u.kind = 'view' AND EXISTS (SELECT FROM quorate.sharded_tables_in(':relid ' || w.ev_class)))
 	LOOP
-		RETURN NEXT ROW('0A000', format('%s on %s cannot use the %s table %s', r.what, r.owner, r.kind, r.relation),
-			'It would see only what one shard has.',
-			'A policy can read the row itself, settings and reference tables. Use a trigger instead of a rule.')::quorate.obstacle;
+		RETURN NEXT ROW('0A000', format('rule "%s" on %s cannot use the %s table %s', r.rulename, r.owner, r.kind, r.relation),
+			'It would see only what one shard has.', 'Use a trigger instead of the rule.')::quorate.obstacle;
 	END LOOP;
 
 	FOR r IN

@@ -40,7 +40,7 @@ GRANT EXECUTE ON FUNCTION
 	quorate.top_xid, quorate.export_held_snapshot, quorate.has_feeds, quorate.id_of_branch,
 	quorate.given_xid, quorate.given_ago, quorate.checked_bound, quorate.add_unseen_ids,
 	quorate.order_sequence, quorate.is_ordered, quorate.draws,
-	quorate.is_here, quorate.refuse_inexact, quorate.pieces, quorate.stage, quorate.deliver,
+	quorate.policy_key, quorate.is_here, quorate.refuse_inexact, quorate.pieces, quorate.stage, quorate.deliver,
 	quorate.mark, quorate.mark_prefix, quorate.add_feed, quorate.save_feed, quorate.feed_slots,
 	quorate.quick_digest, quorate.map_since, quorate.notify_listeners, quorate.size_over_shards, quorate.sizes,
 	quorate.definitions_digest, quorate.lease_oids, quorate.transaction_settings, quorate.as_parameter,

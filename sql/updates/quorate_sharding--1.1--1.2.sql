@@ -717,3 +717,166 @@ BEGIN
 END
 $$;
 GRANT EXECUTE ON FUNCTION quorate.given_xid, quorate.given_ago, quorate.checked_bound, quorate.add_unseen_ids TO PUBLIC;
+
+-- Row-level security routes statements, policies may read rows of their own shard, and views can be written.
+-- For gateways: to which key does row-level security confine this statement?  See docs/shard-protocol.md.
+CREATE FUNCTION quorate.policy_key(statement text, types oid[]) RETURNS text
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_policy_key';
+
+CREATE FUNCTION quorate.is_local_policy(relation oid, condition pg_node_tree) RETURNS boolean
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_is_local_policy';
+
+-- What PostgreSQL adds to a statement about this relation.  "rowSecurity": its policies may confine a statement to one key.
+-- "writes", of a view: the commands that have an INSTEAD OF trigger, its rules, and whether it has a CHECK OPTION.
+CREATE FUNCTION quorate.describe_rewriting(target oid) RETURNS jsonb
+LANGUAGE SQL STABLE
+RETURN (
+	SELECT CASE
+		WHEN c.relkind = 'v' THEN jsonb_build_object('writes', jsonb_build_object(
+			'triggers', ARRAY(
+				SELECT e.command FROM (VALUES (4, 'insert'), (8, 'delete'), (16, 'update')) e (bit, command)
+				WHERE EXISTS (SELECT FROM pg_trigger g WHERE g.tgrelid = target AND g.tgtype & (64 + e.bit) = 64 + e.bit)),
+			'rules', ARRAY(SELECT pg_get_ruledef(w.oid) FROM pg_rewrite w WHERE w.ev_class = target AND w.ev_type <> '1' ORDER BY w.rulename),
+			'checks', EXISTS (SELECT FROM unnest(c.reloptions) o WHERE starts_with(o, 'check_option='))))
+		WHEN c.relrowsecurity THEN '{"rowSecurity": true}'
+		ELSE '{}' END
+	FROM pg_class c WHERE c.oid = target);
+
+CREATE OR REPLACE VIEW quorate.map_entries AS
+	SELECT r.oid, r.nspname, r.relname, jsonb_build_object('columns', quorate.describe_columns(r.oid, r.key)) ||
+		CASE r.kind WHEN 'sharded' THEN quorate.describe_ids(r.oid) ELSE '{}' END || quorate.describe_rewriting(r.oid) ||
+		jsonb_strip_nulls(jsonb_build_object(
+			'schema', r.nspname, 'name', r.relname, 'kind', r.kind, 'place', r.place, 'group', r.key_type, 'key', r.key_name,
+			'follows', (SELECT a.attname FROM quorate.tables t JOIN pg_attribute a ON a.attrelid = t.relation AND a.attnum = t.follows WHERE t.relation = r.oid),
+			'definition', CASE WHEN r.relkind IN ('v', 'm') THEN
+				coalesce((SELECT v.definition FROM quorate.views v WHERE v.view = r.oid), pg_get_viewdef(r.oid), '') END)) AS entry
+	FROM quorate.user_relations r;
+
+-- The sharded tables that this stored expression or query reads, also through views.
+CREATE FUNCTION quorate.sharded_tables_in(tree text) RETURNS SETOF regclass
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	WITH RECURSIVE uses (relation) AS (
+		SELECT x FROM quorate.ids_in(tree, 'relid') x
+		UNION
+		SELECT x FROM uses u JOIN pg_rewrite w ON w.ev_class = u.relation AND w.ev_type = '1', quorate.ids_in(w.ev_action::text, 'relid') x
+		WHERE (SELECT c.relkind = 'v' FROM pg_class c WHERE c.oid = u.relation))
+	SELECT u.relation::regclass FROM uses u, quorate.user_relation(u.relation) t WHERE t.kind = 'sharded';
+END;
+
+-- A policy may read sharded tables if it needs only rows on the shard of its own row.  That may depend on foreign keys and
+-- on the places of several tables, so it is checked together with the foreign keys.
+CREATE FUNCTION quorate.policy_obstacles(scope oid[]) RETURNS SETOF quorate.obstacle
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	r record;
+BEGIN
+	FOR r IN
+		SELECT p.polname, p.polrelid::regclass AS owner, o.kind, p.polqual, p.polwithcheck, u.tables
+		FROM pg_policy p, quorate.user_relation(p.polrelid) o,
+			LATERAL (SELECT string_agg(t::text, ', ' ORDER BY t::text) FROM quorate.sharded_tables_in(concat(p.polqual, p.polwithcheck)) t) u (tables)
+		WHERE p.polrelid = ANY (scope) AND u.tables IS NOT NULL
+	LOOP
+		IF r.kind <> 'sharded' THEN
+			RETURN NEXT ROW('0A000', format('policy "%s" on %s cannot use the sharded table %s', r.polname, r.owner, r.tables),
+				format('%s is a %s table, so the policy would see only what one shard has.', r.owner, r.kind),
+				'Shard both tables by the same key, or let the policy read only the row, settings and reference tables.')::quorate.obstacle;
+		ELSIF false IN (quorate.is_local_policy(r.owner, r.polqual), quorate.is_local_policy(r.owner, r.polwithcheck)) THEN
+			RETURN NEXT ROW('0A000', format('policy "%s" on %s needs rows of %s that may be on another shard', r.polname, r.owner, r.tables),
+				'Each shard evaluates a policy with its own rows.',
+				'Join each subquery to the policy''s row by the key, or by a validated foreign key.')::quorate.obstacle;
+		END IF;
+	END LOOP;
+END
+$$;
+
+CREATE OR REPLACE FUNCTION quorate.foreign_key_obstacles(scope oid[] DEFAULT quorate.all_relations()) RETURNS SETOF quorate.obstacle
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	r record;
+BEGIN
+	FOR r IN
+		SELECT c.conname, f.oid::regclass AS source, f.kind AS source_kind, t.oid::regclass AS target, t.kind AS target_kind
+		FROM pg_constraint c, quorate.user_relation(c.conrelid) f, quorate.user_relation(c.confrelid) t
+		WHERE c.conrelid = ANY (scope) AND c.contype = 'f' AND t.kind <> 'reference'
+			AND (f.place = t.place OR (f.key_type = t.key_type
+				AND (array_position(c.conkey, f.key) = array_position(c.confkey, t.key)
+					OR quorate.is_link(c, coalesce(f.key, 0::smallint), coalesce(t.key, 0::smallint))))) IS NOT TRUE
+		ORDER BY c.conparentid <> 0
+	LOOP
+		RETURN NEXT ROW('42P16', format('foreign key "%s" of %s could refer to a row on another shard', r.conname, r.source),
+			format('%s is a %s table, and %s is a %s table.', r.source, r.source_kind, r.target, r.target_kind),
+			CASE WHEN (r.source_kind, r.target_kind) = ('reference', 'sharded')
+			THEN format('Every shard has all rows of %1$s, but only some of %2$s. Keep the column without a foreign key, '
+				'or store the link in a table that is sharded like %2$s.', r.source, r.target)
+			ELSE format('If %1$s is small and seldom written, make it a reference table first: "quorate move %1$s --reference". '
+				'Otherwise shard both tables together, by keys that are equal in a row and its parent, or let one follow the other. '
+				'A migration that makes a table should add the foreign keys before the rows.', r.target) END)::quorate.obstacle;
+	END LOOP;
+
+	RETURN QUERY
+	SELECT '42P16', format('%s follows %s, and needs its foreign key to that table', t.relation, t.parent), NULL::text,
+		'Add it again in the transaction that drops it. Or give the table another place first, with "quorate move".'
+	FROM quorate.without_parent(scope) t;
+
+	RETURN QUERY
+	SELECT '42P16', format('%s follows by "%s", which may be null, so it cannot have the foreign key "%s" to or from a sharded table',
+			o.relation, o.column_name, o.foreign_key),
+		'A row without a parent has no key, and may be on any shard.',
+		format('Run ALTER TABLE %s ALTER %I SET NOT NULL, or drop that foreign key.', o.relation, o.column_name)
+	FROM quorate.nullable_obstacles(scope) o;
+
+	RETURN QUERY SELECT * FROM quorate.policy_obstacles(scope);
+END
+$$;
+
+CREATE OR REPLACE FUNCTION quorate.hidden_query_obstacles(scope oid[] DEFAULT quorate.all_relations()) RETURNS SETOF quorate.obstacle
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	r record;
+BEGIN
+	-- A gateway plans the rules of a view that reads sharded tables, and one of an earlier release refuses to write that view.
+	FOR r IN
+		SELECT w.rulename, w.ev_class::regclass AS owner, t.*
+		FROM pg_rewrite w, quorate.user_relation(w.ev_class) u, LATERAL (
+			SELECT x, 'sharded' FROM quorate.sharded_tables_in(concat(w.ev_qual, w.ev_action, ':relid ', w.ev_class)) x
+			UNION ALL SELECT w.ev_class::regclass, u.kind WHERE u.kind = 'reference') t (relation, kind)
+		WHERE w.ev_class = ANY (scope) AND w.ev_type <> '1'
+			AND NOT (u.kind = 'view' AND EXISTS (SELECT FROM quorate.sharded_tables_in(':relid ' || w.ev_class)))
+	LOOP
+		RETURN NEXT ROW('0A000', format('rule "%s" on %s cannot use the %s table %s', r.rulename, r.owner, r.kind, r.relation),
+			'It would see only what one shard has.', 'Use a trigger instead of the rule.')::quorate.obstacle;
+	END LOOP;
+
+	FOR r IN
+		SELECT g.tgname, u.oid::regclass AS relation, p.oid::regprocedure AS function
+		FROM pg_trigger g CROSS JOIN quorate.user_relation(g.tgrelid) u JOIN pg_proc p ON p.oid = g.tgfoid
+		LEFT JOIN quorate.functions f ON f.function = g.tgfoid
+		WHERE g.tgrelid = ANY (scope) AND NOT g.tgisinternal AND u.kind = 'reference'
+			AND p.provolatile <> 'i' AND f.function IS NULL AND NOT quorate.is_plain_trigger(p.oid)
+	LOOP
+		RETURN NEXT ROW('0A000', format('trigger "%s" could make the copies of the reference table %s differ', r.tgname, r.relation),
+			NULL,
+			format('If its function does the same on all shards, run SELECT quorate.shard_function(%L, NULL).', r.function))::quorate.obstacle;
+	END LOOP;
+END
+$$;
+
+DO $$
+DECLARE
+	r record;
+BEGIN
+	FOR r IN
+		SELECT DISTINCT p.oid::regprocedure AS name, CASE a.grantee WHEN 0 THEN 'PUBLIC' ELSE a.grantee::regrole::text END AS grantee
+		FROM pg_proc p, aclexplode(coalesce(p.proacl, acldefault('f', p.proowner))) a
+		WHERE p.pronamespace = 'quorate'::regnamespace AND a.grantee <> a.grantor
+			AND p.proname IN ('policy_key', 'is_local_policy', 'describe_rewriting', 'sharded_tables_in', 'policy_obstacles')
+	LOOP
+		EXECUTE format('REVOKE ALL ON FUNCTION %s FROM %s', r.name, r.grantee);
+	END LOOP;
+END
+$$;
+GRANT EXECUTE ON FUNCTION quorate.policy_key TO PUBLIC;

@@ -183,6 +183,7 @@ hold_ExecutorStart(QueryDesc *queryDesc, int eflags)
 		shard_watch_keys(queryDesc, eflags);
 		shard_watch_links(queryDesc->estate);
 		shard_watch_conflicts(queryDesc);
+		shard_watch_policies(queryDesc);
 	}
 }
 

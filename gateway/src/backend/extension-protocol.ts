@@ -53,7 +53,13 @@ export function readShardNotice(fields: Fields): ShardNotice | undefined {
 
 export const isIndexProgress = (fields: Fields): boolean => fields.get("R") === channels.indexProgress;
 
-const conditions = ["nothing_committed", "partly_committed", "lost_race", "needs_block"] as const;
+const conditions = [
+  "nothing_committed",
+  "partly_committed",
+  "lost_race",
+  "needs_block",
+  "other_pins",
+] as const;
 
 /** What an error says beyond its SQLSTATE. */
 export type ErrorCondition = (typeof conditions)[number];

@@ -155,7 +155,42 @@ async function attempt(reply: Reply): Promise<End> {
   if (executes && transactions.current === undefined && work.amongOthers !== true) {
     refuseWithoutBlock(reply, node);
   }
-  return execute(reply, await planAndRoute(context, work));
+  const routing = await planAndRoute(context, work);
+  const isUnderPolicies = routing.plan.policies !== undefined && routing.aim === undefined;
+  return (isUnderPolicies ? executeByPolicies : execute)(reply, routing);
+}
+
+/** On the shard of the key to which row-level security confines the statement, or else by its usual route. */
+async function executeByPolicies(reply: Reply, usual: Routing): Promise<End> {
+  const { context, work } = reply;
+  const { statement, binding } = work;
+  const { scope, values } = usual.routed;
+  // These duties replace the text, which would lose the comment that makes the shard check the route.
+  const keepsText = !usual.plan.duties.some(
+    (duty) => duty === "export snapshot" || duty === "leave our objects out",
+  );
+  const given = {
+    ...work,
+    scope,
+    plan: usual.plan,
+    values: values && binding?.values,
+    parameters: values?.parameters ?? [],
+  };
+  const route = keepsText ? await context.policyKeys.route(context, given) : undefined;
+  if (route === undefined) {
+    return execute(reply, usual);
+  }
+  const { plan, found, text } = route;
+  const routed = { ...usual.routed, guards: guardsFor(scope.map.version, plan.readers) };
+  return execute(new Reply(context, { ...work, text }), {
+    plan,
+    found,
+    way: found,
+    aim: undefined,
+    routed,
+  }).catch((error: unknown) =>
+    Promise.reject(context.policyKeys.failed(context, statement, usual.plan, error)),
+  );
 }
 
 type Routing = {

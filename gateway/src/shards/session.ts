@@ -34,6 +34,7 @@ import { answerProbe } from "./questions/probes.ts";
 import { handlers, ignore, malformed } from "./requests.ts";
 import type { Catalog } from "./routing/catalog.ts";
 import { checkShard, Names } from "./routing/names.ts";
+import { PolicyKeys } from "./routing/policies.ts";
 import type { Shards } from "./shards.ts";
 import { commit } from "./transactions/commit.ts";
 import { unlessDeadlocked } from "./transactions/deadlocks.ts";
@@ -114,6 +115,7 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
       tally: shared.tally,
       fetchedIds: new FetchedIds(),
       missed: new Missed(),
+      policyKeys: new PolicyKeys(),
       feeds: shards.openFeeds(() => this.#context, spec, clientsOf),
       pool,
       prepared: new Map(),

@@ -53,6 +53,8 @@ test("it proposes places, and lists all obstacles", async (t) => {
     "blocks crossing_rows",
     "blocks policy",
     "blocks unmovable",
+    "costs equal_keys",
+    "costs equal_keys",
     "costs nullable_key",
     "costs probed_index",
     "costs reference_table",
@@ -76,6 +78,19 @@ test("it predicts from pg_stat_statements, without its own statements", async (t
   t.match(printed, /will rise only within each tenant: .*orders_id_seq/);
   await admin.query("select * from orders where id > 7 order by id");
   t.same((await plan()).ordered, ["orders_id_seq"], "a poller over all tenants needs ordered ids");
+});
+
+test("it says which policies route statements", async (t) => {
+  await admin.query(`alter table orders enable row level security; alter table "Odd Place"."Line's" enable row level security;
+    create policy own on orders using (shop_id = nullif(current_setting('app.shop', true), '')::int);
+    create policy own on "Odd Place"."Line's" using (exists (select from orders o where o.id = "Order"))`);
+  const { obstacles } = await plan().finally(() =>
+    admin.query(`drop policy own on orders; drop policy own on "Odd Place"."Line's"`),
+  );
+  t.match(
+    obstacles.filter(({ topic }) => topic === "policy").map(({ level, text }) => `${level} ${text}`),
+    [/^blocks .* of carts/, /^note the policies of orders, "Odd Place"."Line's" send/],
+  );
 });
 
 test("locked and forbidden tables cost only their own samples", async (t) => {

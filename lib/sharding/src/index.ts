@@ -36,6 +36,7 @@ export { keyOfCopy } from "./planner/commands.ts";
 export type { Setting } from "./planner/needs.ts";
 export { planStatement } from "./planner/plan.ts";
 export { type ById, describePlan, type ShardPlan } from "./plans.ts";
+export { policiesMayRoute, withPinned, withPolicyKey } from "./policies.ts";
 export {
   type Bounds,
   type Finding,

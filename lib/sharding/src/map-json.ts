@@ -1,7 +1,16 @@
 /** Reads what `quorate.map()` returns. */
 import type { RawStmt, SelectStmt } from "libpg-query";
 import { keyHashFormat, keyTypes } from "./key-hash.ts";
-import type { Group, Relation, Routine, ShardedTable, ShardMap, ShardName, TableColumn } from "./map.ts";
+import type {
+  Group,
+  Relation,
+  Routine,
+  ShardedTable,
+  ShardMap,
+  ShardName,
+  TableColumn,
+  View,
+} from "./map.ts";
 import { as } from "./planner/tree.ts";
 
 export type LoadedMap = ShardMap & {
@@ -77,12 +86,16 @@ function columnOf(fields: Fields): TableColumn {
   };
 }
 
+const writesOf = (fields: Fields, parse: Parser): View["writes"] => ({
+  triggers: listOf(fields, "triggers").map(String),
+  rules: listOf(fields, "rules").map(
+    (text) => as(parse(String(text))?.[0]?.stmt, "RuleStmt") ?? malformed("a rule can't be parsed"),
+  ),
+  checks: fields["checks"] === true,
+});
+
 /** A view is parsed when a statement first uses it. */
-function viewOf(
-  columns: readonly TableColumn[],
-  definition: string,
-  parse: Parser,
-): Relation & { kind: "view" } {
+function viewOf(columns: readonly TableColumn[], definition: string, parse: Parser, writes?: Fields): View {
   let query: SelectStmt | undefined;
   return {
     kind: "view",
@@ -91,6 +104,13 @@ function viewOf(
       try {
         query ??= as(parse(definition)?.[0]?.stmt, "SelectStmt");
         return query;
+      } catch {
+        return undefined;
+      }
+    },
+    get writes() {
+      try {
+        return writes && writesOf(writes, parse);
       } catch {
         return undefined;
       }
@@ -137,12 +157,15 @@ function relationOf(fields: Fields, known: Known): Relation {
       const place = isAbsent(fields["follows"])
         ? { key: oneOf(fields, "key", names) }
         : { key: "", follows: oneOf(fields, "follows", names) };
-      return { kind, columns, group: groupNamed(fields, known), ...place, ...idsOf(fields) };
+      const secured = fields["rowSecurity"] === true && ({ rowSecurity: true } as const);
+      return { kind, columns, group: groupNamed(fields, known), ...place, ...idsOf(fields), ...secured };
     }
     case "reference":
       return { kind, columns };
-    case "view":
-      return viewOf(columns, textOf(fields, "definition"), known.parse);
+    case "view": {
+      const writes = isAbsent(fields["writes"]) ? undefined : objectOf(fields["writes"], "writes");
+      return viewOf(columns, textOf(fields, "definition"), known.parse, writes);
+    }
     default:
       return kind satisfies never;
   }

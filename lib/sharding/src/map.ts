@@ -1,5 +1,5 @@
 /** The map of a database as a value: its shards, where the rows of each table are, and what the planner must know of its schema. */
-import type { SelectStmt } from "libpg-query";
+import type { RuleStmt, SelectStmt } from "libpg-query";
 import type { KeyHash, KeyType } from "./key-hash.ts";
 
 export type ShardName = string;
@@ -43,6 +43,8 @@ export type ShardedTable = Columns & {
    * value of one id have the same key, in whichever table they are.
    */
   readonly ids?: ReadonlyMap<string, string>;
+  /** Row-level security is enabled, so its policies may confine a statement to one key. */
+  readonly rowSecurity?: true;
   /** Its shards refuse a change of a row's key. */
   readonly keepsKey?: true;
   /** UPDATE or DELETE fires a trigger even if it finds no row. */
@@ -59,13 +61,30 @@ export const placingColumn = ({ key, follows }: ShardedTable): string => follows
 /** `query`: as `pg_get_viewdef` writes it with an empty search path. Undefined: it can't be parsed. */
 type Defined = { readonly query: SelectStmt | undefined };
 
+export type WriteCommand = "insert" | "update" | "delete";
+
+export type View = Columns &
+  Defined & {
+    readonly kind: "view";
+    /** Undefined: nothing is known of that, as before version 1.2 of the extension. */
+    readonly writes?:
+      | {
+          /** The commands that have an INSTEAD OF trigger. */
+          readonly triggers: readonly string[];
+          readonly rules: readonly RuleStmt[];
+          /** It has a CHECK OPTION. */
+          readonly checks: boolean;
+        }
+      | undefined;
+  };
+
 /** Each partition is a relation of its own. */
 export type Relation =
   | ShardedTable
   /** `filledBy`: it is a materialized view. */
   | (Columns & { readonly kind: "single"; readonly place: ShardName; readonly filledBy?: Defined })
   | (Columns & { readonly kind: "reference" })
-  | (Columns & Defined & { readonly kind: "view" });
+  | View;
 
 /** All functions and procedures of one name. */
 export type Routine = {

@@ -31,6 +31,11 @@ const refusals = {
     message: (name) => `this statement could write other rows into each copy of the reference table ${name}`,
     hint: "Compute the values first, and give all columns that have volatile defaults.",
   },
+  reference_from_shards: {
+    message: (name) =>
+      `can't write the reference table ${name} in a statement that uses rows of several keys`,
+    hint: "Read or write the sharded tables in a statement of their own, in the same transaction, and pass on the values as parameters.",
+  },
   arguments_differ: {
     message: (name) => `each shard could call ${name} with other arguments`,
     hint: "Compute the values first, and pass them as parameters.",
@@ -48,8 +53,8 @@ const refusals = {
     hint: "Call it in a plain SELECT with constant arguments, without tables or other functions.",
   },
   through_view: {
-    message: (name) => `can't write through the view ${name}, because its tables are on several shards`,
-    hint: "Write to its table.",
+    message: (name) => `can't find one shard for this write through the view ${name}`,
+    hint: "Give one value for the view's column that shows the key. Or write to its tables.",
   },
   table_from_query: {
     message: (name) => `can't make ${name} from a temporary table in a sharded database`,

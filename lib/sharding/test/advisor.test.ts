@@ -2,7 +2,8 @@
  * The advisor's scenarios in testdata/advice.scenarios. A table is "NAME [SIZE] [WRITES/s]: COLUMNS". Behind a column,
  * "+" makes it a serial primary key, "!" unique, "?" nullable, ">TABLE" a foreign key, and ">>TABLE" one that cascades.
  * ">~TABLE" can be deferred. "(a b)" is a unique index, and "sharded TABLE by COLUMN" a present place. Code may be
- * "definer", "deferred" or "statement". `REWRITE=1` writes the advice that is given now; read the difference before you keep it.
+ * "definer", "deferred" or "statement". A policy is "policy NAME on TABLE: CONDITION". The word "counted" shows how many
+ * tables can be sharded. `REWRITE=1` writes the advice that is given now; read the difference before you keep it.
  */
 import { readFileSync, writeFileSync } from "node:fs";
 import path from "node:path";
@@ -75,6 +76,12 @@ function factsOf(text: string): Facts {
     /^(?:trigger|function) (\w+)(?: on (\w+))?(?: (definer|deferred|statement))?: (.*)/gm,
   );
   const keys = new Map(matches(text, /^sharded (\w+) by (\w+)/gm) as [string, string][]);
+  const policies = matches(text, /^policy (\w+) on (\w+): (.*)/gm).map(
+    ([name = "", table = "", using = ""]) => ({
+      ...{ name, table, using, check: null, roles: ["public"] },
+      ...{ isPermissive: true, isForReading: true, isEnabled: true },
+    }),
+  );
   return {
     seconds,
     isSerializable: false,
@@ -107,7 +114,11 @@ function factsOf(text: string): Facts {
           ]
         : [],
     ),
-    hiddenQueries: [],
+    hiddenQueries: policies.map(({ name, table, using }) => {
+      const uses = matches(using, /FROM (\w+)/g).flat();
+      return { kind: "policy", name, table, uses };
+    }),
+    policies,
     views: [],
   };
 }
@@ -120,7 +131,7 @@ function advised(text: string): string {
     calls: Number(calls),
     text: sql,
   }));
-  const { verdict, reasons, details, obstacles, declare, calls } = adviceOf(
+  const { verdict, reasons, details, obstacles, declare, calls, tenantTables } = adviceOf(
     catalog,
     { candidates, placement, answers: [], statements },
     (sql) => parseSync(sql).stmts,
@@ -128,6 +139,7 @@ function advised(text: string): string {
   const shares = Object.entries("shares" in calls ? calls.shares : {}).filter(([, share]) => share > 0);
   return [
     [verdict, ...reasons].join(": "),
+    ...(text.includes("counted") ? [`${tenantTables.sharded} of ${tenantTables.all} tables`] : []),
     ...details.map(({ table, place }) => `${table} ${place}`),
     ...obstacles
       .filter(({ topic, text }) => topic !== "reference_table" || text.endsWith("of all writes"))

@@ -1,11 +1,12 @@
 /**
- * The planner's scenarios in testdata/: a comment, a statement, "----", its plan. "-- path:" sets the search path.
+ * The planner's scenarios in testdata/: a comment, a statement, "----", its plan. "-- path:" sets the search path, and
+ * "-- pinned:" names the tables that row-level security confines to one key.
  * `REWRITE=1` writes the plans that are made now; read the difference before you keep it.
  */
 import { globSync, readFileSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import t from "tap";
-import { describePlan, errorOf, planStatement } from "../src/index.ts";
+import { describePlan, errorOf, planStatement, withPinned } from "../src/index.ts";
 import { refusalIds } from "../src/refusals.ts";
 import { mapOf, parse } from "./lib/map-text.ts";
 
@@ -15,7 +16,12 @@ const files = globSync(path.join(directory, "*.txt")).sort();
 
 function planned(text: string): string {
   const searchPath = /^-- path: (.*)/m.exec(text)?.[1]?.split(", ") ?? ["public"];
-  return describePlan(planStatement(parse(text), { map, searchPath, temporary: new Set(["scratch"]) }));
+  const setting = { map, searchPath, temporary: new Set(["scratch"]) };
+  const pinned = /^-- pinned: (.*)/m
+    .exec(text)?.[1]
+    ?.split(", ")
+    .map((name) => ["public", name]);
+  return describePlan(planStatement(parse(text), pinned ? withPinned(setting, pinned) : setting));
 }
 
 for (const file of files) {

@@ -25,7 +25,7 @@ export type Difference = {
 const limits: readonly (readonly [statement: RegExp, message: RegExp])[] = [
   [
     /(UPDATE|DELETE FROM|MERGE INTO|\(INSERT INTO) ref\d/,
-    /^this statement could write other rows into each copy/,
+    /^this statement could write other rows into each copy|^can't write the reference table /,
   ],
   [
     /(UPDATE|DELETE FROM|MERGE INTO) sh\d/,

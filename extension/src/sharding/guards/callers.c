@@ -26,6 +26,7 @@
 #include "catalog/pg_type.h"
 #include "commands/trigger.h"
 #include "nodes/nodeFuncs.h"
+#include "parser/parsetree.h"
 #include "rewrite/rewriteHandler.h"
 #include "rewrite/rowsecurity.h"
 #include "utils/lsyscache.h"
@@ -83,6 +84,44 @@ report_skipped_row(TriggerData *event)
 	}
 }
 
+static bool
+view_reads_sharded(Node *node, void *context)
+{
+	RangeTblEntry *entry = (RangeTblEntry *) node;
+	Relation	view;
+	bool		found;
+
+	if (node == NULL)
+		return false;
+	if (IsA(node, Query))
+		return query_tree_walker((Query *) node, view_reads_sharded, context, QTW_EXAMINE_RTES_BEFORE);
+	if (!IsA(node, RangeTblEntry))
+		return expression_tree_walker(node, view_reads_sharded, context);
+	if (entry->rtekind != RTE_RELATION || entry->relkind != RELKIND_VIEW)
+		return entry->rtekind == RTE_RELATION && shard_rows_of(entry->relid).kind == ROWS_SHARDED;
+	view = relation_open(entry->relid, AccessShareLock);
+	found = view_reads_sharded((Node *) copyObject(get_view_query(view)), context);
+	relation_close(view, NoLock);
+	return found;
+}
+
+/*
+ * A gateway sends a write of a view of sharded tables to the shard of the key that it
+ * names.  The view's INSTEAD OF trigger then counts as a trigger of a sharded table.
+ */
+static RowsKind
+kind_for_trigger(Relation table)
+{
+	RowsKind	kind = shard_rows_of(RelationGetRelid(table)).kind;
+	bool		has_key = in_sharded_trigger || shard_is_in_keyed_function();
+
+	if (kind != ROWS_NONE)
+		return kind;
+	foreach_int(written, shard_running_query != NULL ? shard_running_query->plannedstmt->resultRelations : NIL)
+		has_key |= rt_fetch(written, shard_running_query->plannedstmt->rtable)->relid == RelationGetRelid(table);
+	return has_key && view_reads_sharded((Node *) copyObject(get_view_query(table)), NULL) ? ROWS_SHARDED : kind;
+}
+
 static Datum
 run_trigger(PG_FUNCTION_ARGS)
 {
@@ -95,7 +134,7 @@ run_trigger(PG_FUNCTION_ARGS)
 	fcinfo->flinfo->fn_addr = trigger_code;
 	if (event != NULL)
 	{
-		fired_on = shard_rows_of(RelationGetRelid(event->tg_relation)).kind;
+		fired_on = kind_for_trigger(event->tg_relation);
 		outer_firing = shard_enter_trigger(event);
 		if (!in_sharded_trigger)
 			shard_note_position(event);
@@ -131,7 +170,7 @@ shard_watch_trigger(FmgrHookEventType event, FmgrInfo *function)
 	}
 }
 
-/* A declaration says nothing about a trigger of a single table or a view. */
+/* A declaration says nothing about a trigger of a single table, or of a view without sharded tables. */
 bool
 shard_trigger_can_be_declared(void)
 {

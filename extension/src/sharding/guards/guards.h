@@ -9,6 +9,7 @@
  *	promises.c		Refuse declared code that asks for another key.
  *	helpers.c		Keep an undeclared function that declared code calls to its caller's rows.
  *	statement_triggers.c	Tell a gateway whether it matters that a statement trigger fires on each shard.
+ *	policies.c		Find the key to which row-level security confines a statement, and check that it stays here.
  *	rows.c			Help the trigger that keeps each row on its shard.
  *	ids.c			Refuse oid values that identify objects, because those differ between shards.
  *	versions.c		Refuse the uses of xmin and of snapshots that mix the counters of shards.
@@ -118,6 +119,10 @@ extern void shard_leave_trigger(Oid outer);
 extern void shard_check_query_of_trigger(PlannedStmt *plan);
 extern void shard_note_effect(void);
 extern void shard_note_unknown_effect(void);
+
+/* policies.c */
+extern void shard_install_policies(void);
+extern void shard_watch_policies(QueryDesc *query);
 
 /* rows.c */
 extern void shard_prepare_guards(EState *estate);

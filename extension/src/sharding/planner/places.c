@@ -340,7 +340,7 @@ needs_the_rest(Oid function, void *context)
 	char		volatility = func_volatile(function);
 	char	   *name;
 
-	if (volatility == PROVOLATILE_IMMUTABLE || (level->allows_own_id && shard_is_id_function(function)))
+	if (volatility == PROVOLATILE_IMMUTABLE || level->is_policy || (level->allows_own_id && shard_is_id_function(function)))
 		return false;
 	if (function >= FirstNormalObjectId)
 		return !level->is_locking || volatility == PROVOLATILE_VOLATILE;
@@ -752,12 +752,49 @@ may_use_ids(void)
 	return value == NULL || strcmp(value, "on") != 0;
 }
 
+/* The table is sharded. */
+static List *
+keys_of_table(RangeTblEntry *entry, int relation)
+{
+	Rows		rows = shard_rows_of(entry->relid);
+	List	   *keys;
+
+	keys = rows.key == InvalidAttrNumber ? NIL : list_make1(make_key(relation, rows.key, false, of_shard_key));
+	foreach_ptr(IdColumn, each, may_use_ids() ? shard_id_columns(entry->relid) : NIL)
+		keys = lappend(keys, make_key(relation, each->column, !is_never_null(entry->relid, each->column), each->id));
+	return keys;
+}
+
+/*
+ * Whether a policy of this table needs only those rows of sharded tables that are on
+ * the shard of its own row.  The guards watch what its functions read.
+ */
+bool
+shard_is_local_policy(Query *query, int relation, Node *condition)
+{
+	RangeTblEntry *entry = rt_fetch(relation, query->rtable);
+	Level		level = {.query = query, .relations = bms_make_singleton(relation), .is_policy = true};
+
+	check_stack_depth();
+	if (is_andclause(condition) || is_orclause(condition))
+	{
+		foreach_ptr(Node, part, ((BoolExpr *) condition)->args)
+		{
+			if (!shard_is_local_policy(query, relation, part))
+				return false;
+		}
+		return true;
+	}
+	if (shard_rows_of(entry->relid).kind == ROWS_SHARDED)
+		level.keys = keys_of_table(entry, relation);
+	return !shard_reads_rows(condition, &(RowsKind) {ROWS_SHARDED}) || shard_can_filter(&level, condition);
+}
+
 static Place
 place_of_table(Level *level, RangeTblEntry *entry, int relation)
 {
 	Rows		rows = shard_rows_of(entry->relid);
 	TableSampleClause *sample = entry->tablesample;
-	List	   *keys;
 
 	if (rows.kind == ROWS_REFERENCE && sample == NULL && !reads_xmin(level->query, entry))
 		return (Place) {SHARE_ALL};
@@ -766,10 +803,7 @@ place_of_table(Level *level, RangeTblEntry *entry, int relation)
 	/* The built-in methods take a share of the rows.  Others may take a number. */
 	if (sample != NULL && (sample->tsmhandler >= FirstNormalObjectId || !is_same_on_all(level, (Node *) sample)))
 		return unknown;
-	keys = rows.key == InvalidAttrNumber ? NIL : list_make1(make_key(relation, rows.key, false, of_shard_key));
-	foreach_ptr(IdColumn, each, may_use_ids() ? shard_id_columns(entry->relid) : NIL)
-		keys = lappend(keys, make_key(relation, each->column, !is_never_null(entry->relid, each->column), each->id));
-	return (Place) {SHARE_PART, keys};
+	return (Place) {SHARE_PART, keys_of_table(entry, relation)};
 }
 
 static Place
@@ -939,7 +973,7 @@ shard_place_below_cut(Level *level, bool *is_cut)
 static Place
 place_of_query(Level *outer, Query *query)
 {
-	Level		level = {.query = query, .outer = outer, .is_locking = outer->is_locking};
+	Level		level = {.query = query, .outer = outer, .is_locking = outer->is_locking, .is_policy = outer->is_policy};
 	bool		is_cut = false;
 	bool		locks_by_itself = query->rowMarks != NIL && (query->hasForUpdate || !level.is_locking);
 	Place		place = locks_by_itself ? unknown : shard_place_below_cut(&level, &is_cut);

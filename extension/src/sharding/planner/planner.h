@@ -66,6 +66,7 @@ typedef struct Level
 	bool		allows_random;	/* the query runs once */
 	bool		allows_own_id;	/* within a comparison with xmin */
 	bool		is_locking;		/* it may have the locks of an outer clause, and users' STABLE functions */
+	bool		is_policy;		/* each shard evaluates it for its own rows in any case */
 	bool		varies;			/* two shards might compute different values */
 } Level;
 
@@ -134,6 +135,7 @@ extern Place shard_place_below_cut(Level *level, bool *is_cut);
 extern bool shard_can_call(Level *level, Oid function);
 extern bool shard_can_compute(Level *level, Node *expression);
 extern bool shard_can_filter(Level *level, Node *condition);
+extern bool shard_is_local_policy(Query *query, int relation, Node *condition);
 extern Key *shard_key_in(Level *level, List *keys, Node *expression);
 extern bool shard_groups_by_key(Level *level, List *keys, List *clauses, List *targets);
 extern bool shard_is_only_key(Node *condition, int relation, AttrNumber key, Node *value);

@@ -266,10 +266,12 @@ share_values(Node *node, Splitter *splitter)
 	Query	   *query = (Query *) node;
 	RowsKind	sharded = ROWS_SHARDED;
 
-	if (node == NULL || !shard_push_down || splitter->one_round)
+	if (node == NULL || !shard_push_down || splitter->one_round ||
+		(shard_is_policy(splitter, node) && shard_reads_rows(node, &sharded)))
 		return false;
 	if (!IsA(node, Query))
 		return expression_tree_walker(node, share_values, splitter);
+	shard_note_policies(splitter, query);
 	/* First, as in shard_split_query() */
 	(void) share_values((Node *) query->cteList, splitter);
 	if (query->commandType == CMD_SELECT && range_table_walker(query->rtable, shard_reads_rows, &sharded, QTW_EXAMINE_RTES_BEFORE))

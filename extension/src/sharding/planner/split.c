@@ -152,6 +152,9 @@ uses_system_column(Node *node, List *queries)
 		Query	   *query = list_nth(queries, ((Var *) node)->varlevelsup);
 		RangeTblEntry *entry = rt_fetch(((Var *) node)->varno, query->rtable);
 
+		/* An upsert tells by the xmax of its own row whether it has inserted that. */
+		if (((Var *) node)->varattno == MaxTransactionIdAttributeNumber && ((Var *) node)->varno == query->resultRelation)
+			return false;
 		return entry->rtekind == RTE_RELATION && shard_rows_of(entry->relid).kind != ROWS_LOCAL;
 	}
 	if (IsA(node, Query))

@@ -216,8 +216,7 @@ export async function runComputed(reply: Reply, way: Computed, routed: Routed): 
     const { table } = insert;
     if (table.kind === "sharded" && table.follows !== undefined) {
       const values = insert.parentsIn(insert.filled(cells, drawn, keys));
-      const name = as(statement.node, "InsertStmt")?.relation ?? {};
-      await findParents(reply.context, { table, name, values }, insert.parents);
+      await findParents(reply.context, { table, name: insert.tableName, values }, insert.parents);
     }
     const serials = draws.filter((each) => each.sequence !== undefined);
     if (serials.length > 0) {

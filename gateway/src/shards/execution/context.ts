@@ -10,6 +10,7 @@ import type { Row, ShardSession } from "../connections/shard-session.ts";
 import type { ShardSessions } from "../connections/shard-sessions.ts";
 import type { Catalog } from "../routing/catalog.ts";
 import type { Names } from "../routing/names.ts";
+import type { PolicyKeys } from "../routing/policies.ts";
 import type { Parsed, Prepared, Texts } from "../routing/statements.ts";
 import type { Transaction } from "../transactions/transaction.ts";
 import type { Transactions } from "../transactions/transactions.ts";
@@ -28,6 +29,7 @@ export type Context = {
   readonly tally: Tally;
   readonly fetchedIds: FetchedIds;
   readonly missed: Missed;
+  readonly policyKeys: PolicyKeys;
   readonly feeds: SessionFeeds;
   /** The session's own, at home. */
   readonly pool: Pool;

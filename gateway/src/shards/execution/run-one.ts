@@ -49,6 +49,10 @@ export async function runOne(
   const end = await (keepsFeeds
     ? context.feeds.runSlotCall(work.statement, values?.parameters ?? [], run)
     : run());
+  if (duties.includes("note settings")) {
+    transaction?.setsInCode(shardSession);
+    transaction?.ranCode(shardSession);
+  }
   if (cursor !== undefined) {
     const holds = ((cursor.options ?? 0) & withHold) !== 0;
     void (holds && transaction?.declaresHeld(shardSession));

@@ -16,6 +16,7 @@ export type Subject = {
   readonly plan: ShardPlan;
   readonly rivals: readonly string[];
   readonly scope: Scope;
+  readonly isUnderPolicies: boolean;
 };
 
 type Rule = {
@@ -59,6 +60,12 @@ const rules = {
   "export snapshot": { applies: ({ calls }) => calls.some(({ name }) => name === "pg_export_snapshot") },
   /** See without-home.ts. */
   "route without home": { applies: ({ plan }) => plan.prefersHome === true },
+  /** See policies.ts. The fast path may first try the likeliest shard of an id, because a miss has no effect. */
+  "route by policies": { applies: ({ isUnderPolicies, plan }) => isUnderPolicies && plan.byId === undefined },
+  /** It computes a setting from rows, so the other shards must get that from the one that runs it. */
+  "note settings": {
+    applies: ({ calls, plan }) => plan.kind !== "session" && calls.some(({ name }) => name === "set_config"),
+  },
   /** See schema-dumps.ts. */
   "leave our objects out": { applies: ({ text }) => withoutOurObjects(text) !== undefined },
   /** Its transaction counts as one that writes, see commit.ts. */

@@ -1,5 +1,5 @@
 /** Planning and routing: here for small statements, on another thread for those that would hold up other clients. */
-import { type Parameter, route } from "@quorate/sharding";
+import { type KeyHash, type Parameter, route, withPolicyKey } from "@quorate/sharding";
 import { typesOf } from "../connections/messages.ts";
 import { textOfMap } from "./map-reading.ts";
 import type { About, KeyedRoute } from "./planner-thread.ts";
@@ -12,6 +12,12 @@ const summaries = new WeakMap<Parsed, WeakMap<Scope, Planned>>();
 export const isPlannedAside = ({ text, node }: Parsed): boolean =>
   isLarge(text) && /^(Select|Insert|Update|Delete|Merge)Stmt$/.test(kindOf(node));
 
+/** The other thread has a map of its own. */
+const namesOfTables = ({ schemas }: Scope["map"], tables: ReadonlySet<unknown>): string[][] =>
+  [...schemas].flatMap(([schema, { relations }]) =>
+    [...relations].flatMap(([name, relation]) => (tables.has(relation) ? [[schema, name]] : [])),
+  );
+
 /** `values`: as in Bind. */
 export function aboutOf(
   { text }: Parsed,
@@ -19,9 +25,11 @@ export function aboutOf(
   values?: Buffer,
   parameters: readonly Parameter[] = [],
 ): About {
+  const { pinned, ...plain } = scope;
   return {
     text,
-    scope: { ...scope, map: textOfMap(scope.map) },
+    scope: { ...plain, map: textOfMap(scope.map) },
+    pinned: pinned && namesOfTables(scope.map, pinned),
     bound: values && { values: new Uint8Array(values), types: typesOf(parameters) },
   };
 }
@@ -52,9 +60,10 @@ export function routeOf(
   { plan }: Planned,
   values: Buffer | undefined,
   parameters: readonly Parameter[],
+  policyKey?: readonly KeyHash[],
 ): KeyedRoute | Promise<KeyedRoute> {
   const hasManyKeys = values !== undefined && isLarge(values) && plan.kind !== "rows" && hasList(plan);
   return isPlannedAside(statement) || hasManyKeys
-    ? askPlanner("route", aboutOf(statement, scope, values, parameters))
-    : route(plan, parameters);
+    ? askPlanner("route", { ...aboutOf(statement, scope, values, parameters), policyKey })
+    : route(policyKey ? withPolicyKey(plan, policyKey) : plan, parameters);
 }

@@ -3,6 +3,7 @@ import { parentPort } from "node:worker_threads";
 import { messageOf } from "@quorate/common";
 import {
   dealRows,
+  type KeyHash,
   type LoadedMap,
   prepareInsert,
   type Route,
@@ -10,6 +11,8 @@ import {
   type ShardPlan,
   type SoleKey,
   soleKeyOf,
+  withPinned,
+  withPolicyKey,
 } from "@quorate/sharding";
 import { loadParser } from "../../facts/parser.ts";
 import { Failure, readValues, typesOf, valuesOf } from "../connections/messages.ts";
@@ -21,6 +24,9 @@ export type About = {
   readonly text: string;
   /** With the answer that its map was read from. */
   readonly scope: Omit<Scope, "map"> & { readonly map: string };
+  /** Schemas and names of the tables that policies confine to one key, and that key. */
+  readonly pinned?: readonly (readonly string[])[] | undefined;
+  readonly policyKey?: readonly KeyHash[] | undefined;
   readonly bound?: { readonly values: Uint8Array; readonly types: Uint8Array } | undefined;
 };
 
@@ -43,23 +49,32 @@ function keep(statement: Parsed): Parsed {
 
 const asBuffer = (bytes: Uint8Array): Buffer => Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
 
-function open({ text, scope: given, bound }: About) {
+function open({ text, scope: given, bound, pinned, policyKey }: About) {
   const key = JSON.stringify([
     given.searchPath,
     given.madeOf,
     given.withoutHome,
+    pinned,
     given.withoutIds,
     [...(given.temporary ?? [])],
   ]);
   if (last?.key !== key || last.answer !== given.map) {
     const map: LoadedMap = last?.answer === given.map ? last.scope.map : mapOfText(given.map);
-    last = { key, answer: given.map, scope: { ...given, map } };
+    last = {
+      key,
+      answer: given.map,
+      scope: pinned ? withPinned({ ...given, map }, pinned) : { ...given, map },
+    };
   }
   const { scope } = last;
   const statement = keep(kept.get(text) ?? (read(text)?.[0] as Parsed));
   const values = bound && readValues(asBuffer(bound.values), asBuffer(bound.types));
-  const way = (): Route => route(planned(statement, scope).plan, values?.parameters ?? []);
-  return { statement, scope, values, way };
+  const plan = (): ShardPlan => {
+    const found = planned(statement, scope).plan;
+    return policyKey ? withPolicyKey(found, policyKey) : found;
+  };
+  const way = (): Route => route(plan(), values?.parameters ?? []);
+  return { statement, scope, values, plan, way };
 }
 
 /** Without its keys, a plan still says what kind it is, and where it runs. */
@@ -87,14 +102,14 @@ const steps = {
   },
   /** Of rows it names each shard once. */
   route(about: About): KeyedRoute {
-    const { statement, scope, values, way: find } = open(about);
+    const { values, plan, way: find } = open(about);
     const way = find();
     return way.kind === "rows"
       ? {
           kind: "rows",
           shards: [...new Set(way.shards.map((each) => (typeof each === "string" ? each : drawn)))],
         }
-      : { ...way, soleKey: soleKeyOf(planned(statement, scope).plan, values?.parameters ?? []) };
+      : { ...way, soleKey: soleKeyOf(plan(), values?.parameters ?? []) };
   },
   insert(about: About) {
     const { statement, scope } = open(about);

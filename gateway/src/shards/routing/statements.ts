@@ -4,6 +4,7 @@ import {
   explainedByShards,
   type LoadedMap,
   planStatement,
+  policiesMayRoute,
   type Setting,
   type ShardPlan,
   type Statement,
@@ -37,6 +38,8 @@ export type Planned = {
   readonly runsCode: boolean;
   /** Schemas with a sharded table or a view that one of its names would mean under another search path. */
   readonly rivals: readonly string[];
+  /** Row-level security may confine it to one shard, see policies.ts. `relations`: those that it names. */
+  readonly policies?: { readonly relations: string; readonly onlyIfNeeded: boolean } | undefined;
   /** Who may read sharded tables while it runs. */
   readonly readers: Readers;
   readonly duties: readonly Duty[];
@@ -88,6 +91,12 @@ export function callsIn(node: Node): Call[] {
   return calls;
 }
 
+function relationsIn(node: Node): string {
+  const names: unknown[] = [];
+  JSON.stringify(node, (field, value) => (/^(rel|schema)name$/.test(field) ? void names.push(value) : value));
+  return names.join("\0");
+}
+
 /** "none" costs a change of settings. Without a rival no name could mean a sharded table. */
 function readersOf({ plan, rivals }: Subject): Readers {
   if (plan.kind === "everywhere" && plan.calls === true) {
@@ -111,6 +120,8 @@ export function planned(statement: Parsed, scope: Scope): Planned {
       );
     const rivals = rivalsOf(node, scope);
     const calls = callsIn(node);
+    const mayRoute = policiesMayRoute(node, scope, plan);
+    const policies = mayRoute && { relations: relationsIn(node), onlyIfNeeded: mayRoute === "if needed" };
     const subject: Subject = {
       kind: kindOf(statement.node),
       text: statement.text,
@@ -118,11 +129,13 @@ export function planned(statement: Parsed, scope: Scope): Planned {
       plan,
       rivals,
       scope,
+      isUnderPolicies: policies !== undefined,
     };
     const duties = dutiesOf(subject);
     known = {
       plan,
       rivals,
+      policies,
       readers: readersOf(subject),
       duties,
       fastPath: allowsFastPath(subject, duties),

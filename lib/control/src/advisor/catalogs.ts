@@ -122,6 +122,12 @@ const hiddenQueriesSql = `${family}
     union all select 'rule', rulename, ev_class, concat(ev_qual, ev_action) from pg_rewrite where ev_type <> '1') h (kind, name, owner, tree)
   join family f on f.id = h.owner order by 3, 2`;
 
+const policiesSql = `${family}
+  select p.polname as name, f.name as table, pg_get_expr(p.polqual, p.polrelid) as using, pg_get_expr(p.polwithcheck, p.polrelid) as check,
+    p.polpermissive as "isPermissive", p.polcmd in ('*', 'r') as "isForReading", c.relrowsecurity as "isEnabled",
+    array(select case r when 0 then 'public' else r::regrole::text end from unnest(p.polroles) r) as roles
+  from pg_policy p join family f on f.id = p.polrelid and f.id = f.root join pg_class c on c.oid = f.id order by 2, 1`;
+
 const viewsSql = `
   select n.nspname as schema, c.relname, case c.relkind when 'v' then pg_get_viewdef(c.oid) end as definition,
     array(select attname::text from pg_attribute where attrelid = c.oid and attnum > 0 order by attnum) as columns
@@ -185,6 +191,14 @@ export async function readFacts(reader: Reader): Promise<Facts> {
     warn(`warning: the views were not read, so statements that use them don't count: ${messageOf(error)}`);
     return [];
   });
+  const policies = await reader
+    .ask<NonNullable<Facts["policies"]>[number]>(policiesSql)
+    .catch((error: unknown) => {
+      warn(
+        `warning: the policies were not read, so those that use sharded tables count as obstacles: ${messageOf(error)}`,
+      );
+      return [];
+    });
   return {
     seconds,
     isSerializable,
@@ -193,6 +207,7 @@ export async function readFacts(reader: Reader): Promise<Facts> {
     functions: await reader.ask(functionsSql(isSharded, version)),
     triggers: await reader.ask(triggersSql),
     hiddenQueries: await reader.ask(hiddenQueriesSql),
+    policies,
     views,
   };
 }

@@ -12,6 +12,7 @@ import {
   type Placement,
   type Tenant,
 } from "./placement.ts";
+import { policiesOf } from "./policies.ts";
 import { type Answer, largestTenantOf } from "./samples.ts";
 import { type SequenceAdvice, sequencesOf } from "./sequences.ts";
 
@@ -148,10 +149,11 @@ export function adviceOf(
   const { places, tenant, tenantTables } = placement;
   const { seconds } = catalog.facts;
   const tables = catalog.facts.tables.toSorted((one, other) => other.bytes - one.bytes);
-  const judged = "problem" in statements ? [] : judge(catalog, placement, statements, parse);
+  const policies = policiesOf({ catalog, placement }, parse);
+  const judged = "problem" in statements ? [] : judge(catalog, placement, statements, parse, policies.pinned);
   const wide = judged.filter(({ way }) => way === "allShards" || way === "refused");
   const sequences = sequencesOf({ catalog, placement }, wide);
-  const { obstacles, sameEverywhere } = obstaclesOf(catalog, placement, answers, judged, sequences);
+  const { obstacles, sameEverywhere } = obstaclesOf(catalog, placement, answers, judged, sequences, policies);
   const largestTenant = largestTenantOf(answers);
   const predicted = "problem" in statements ? statements : predict(judged);
   const isIdle = "calls" in predicted && predicted.calls === 0;

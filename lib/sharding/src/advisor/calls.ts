@@ -6,6 +6,7 @@ import { mapFromJson, type Parser } from "../map-json.ts";
 import { planStatement } from "../planner/plan.ts";
 import { as, tagOf, walk } from "../planner/tree.ts";
 import type { ShardPlan } from "../plans.ts";
+import { policiesMayRoute } from "../policies.ts";
 import { errorOf } from "../refusals.ts";
 import { type ColumnFacts, shareOf, sumOf, type TableFacts } from "./facts.ts";
 import { type Catalog, isSharded, type Placement } from "./placement.ts";
@@ -88,20 +89,29 @@ function placeJson(catalog: Catalog, placement: Placement, table: TableFacts): o
   return { ...sharded, [place.kind === "keyed" ? "key" : "follows"]: place.key };
 }
 
-/** As `quorate.map()` would give it after the move, on two shards. */
-function mapAfter(catalog: Catalog, placement: Placement, parse: Parser): ShardMap {
+/** As `quorate.map()` would give it after the move, on two shards. `pinned`: the tables whose policies route statements. */
+export function mapAfter(
+  catalog: Catalog,
+  placement: Placement,
+  parse: Parser,
+  pinned: ReadonlySet<string>,
+): ShardMap {
   const { tables, views, functions } = catalog.facts;
   const shards = ["s1", "s2"];
   const relations = [
     ...tables.flatMap((table) => {
-      const own = { columns: table.columns.map(columnJson), ...placeJson(catalog, placement, table) };
+      const own = {
+        columns: table.columns.map(columnJson),
+        rowSecurity: pinned.has(table.name),
+        ...placeJson(catalog, placement, table),
+      };
       return [table, ...table.partitions].map(({ schema, relname: name }) => ({ schema, name, ...own }));
     }),
     ...views.map(({ schema, relname: name, columns, definition }) => ({
       schema,
       name,
       columns: columns.map((each) => ({ name: each })),
-      ...(definition === null ? { kind: "single", place: "s1" } : { kind: "view", definition }),
+      ...(definition === null ? { kind: "single", place: "s1" } : { kind: "view", definition, writes: {} }),
     })),
   ];
   const routines = [
@@ -186,8 +196,9 @@ export function judge(
   placement: Placement,
   statements: readonly Counted[],
   parse: Parser,
+  pinned: ReadonlySet<string>,
 ): Judged[] {
-  const map = mapAfter(catalog, placement, parse);
+  const map = mapAfter(catalog, placement, parse, pinned);
   const searchPath = [...new Set(["public", ...map.schemas.keys()])].filter((name) => name !== "pg_catalog");
   const setting = { map, searchPath };
   const find = ({ schemaname, relname = "" }: RangeVar) =>
@@ -218,7 +229,10 @@ export function judge(
     }
     const plan = planStatement(node, setting);
     const target = find(as(node, "InsertStmt")?.relation ?? {});
-    const way = wayOf(plan, target?.kind === "sharded" && target.follows !== undefined);
+    const isRouted = policiesMayRoute(node, setting, plan) === "yes";
+    const way = isRouted
+      ? "oneShard"
+      : wayOf(plan, target?.kind === "sharded" && target.follows !== undefined);
     const [skipsLocked, upsert] = [/\bskip\s+locked\b/i.test(text), upsertOf(catalog, node)];
     return [
       {
@@ -227,7 +241,7 @@ export function judge(
         skipsLocked,
         upsert,
         orders: ordersOf(node),
-        ...(plan.kind === "refused" && { why: errorOf(plan.refusal).message }),
+        ...(plan.kind === "refused" && !isRouted && { why: errorOf(plan.refusal).message }),
       },
     ];
   });

@@ -87,6 +87,20 @@ export type HiddenQueryFacts = {
   readonly uses: readonly string[];
 };
 
+export type PolicyFacts = {
+  readonly name: string;
+  readonly table: string;
+  /** Its conditions in SQL. */
+  readonly using: string | null;
+  readonly check: string | null;
+  readonly isPermissive: boolean;
+  /** It is for SELECT, or for all commands. */
+  readonly isForReading: boolean;
+  /** Its table has row-level security enabled. */
+  readonly isEnabled: boolean;
+  readonly roles: readonly string[];
+};
+
 export type ViewFacts = RelationName & {
   readonly columns: readonly string[];
   /** Null: it is materialized. */
@@ -103,6 +117,7 @@ export type Facts = {
   readonly functions: readonly FunctionFacts[];
   readonly triggers: readonly TriggerFacts[];
   readonly hiddenQueries: readonly HiddenQueryFacts[];
+  readonly policies?: readonly PolicyFacts[];
   readonly views: readonly ViewFacts[];
 };
 

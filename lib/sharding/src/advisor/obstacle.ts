@@ -8,6 +8,7 @@ export type Obstacle = {
     | "crossing_rows"
     | "unsampled"
     | "foreign_key"
+    | "equal_keys"
     | "held_back"
     | "nullable_key"
     | "polymorphic"

@@ -14,7 +14,8 @@ import {
 } from "./facts.ts";
 import { blocks, costs, type Found, note, type Obstacle, type Setting } from "./obstacle.ts";
 import { type Catalog, isSharded, type Placement, tenantColumns } from "./placement.ts";
-import type { Answer } from "./samples.ts";
+import { obstaclesOfPolicies, type Policies } from "./policies.ts";
+import { type Answer, mayCross } from "./samples.ts";
 import { obstaclesOfSequences, type SequenceAdvice } from "./sequences.ts";
 
 /** A reference table with a greater share of all writes takes away much of what shards would add. */
@@ -54,7 +55,7 @@ function* ofSamples(answers: readonly Answer[]): Found {
   }
 }
 
-function* ofForeignKeys({ placement }: Setting): Found {
+function* ofForeignKeys({ catalog, placement }: Setting): Found {
   for (const { name, table, columns, parent } of placement.blocking) {
     yield blocks(
       "foreign_key",
@@ -69,6 +70,14 @@ function* ofForeignKeys({ placement }: Setting): Found {
       table,
       `${table} belongs to tenants, but is not sharded: "${key.name}" of ${key.table}, which can't be sharded, refers to ${key.parent}`,
       "To shard it, drop that foreign key, and plan again.",
+    );
+  }
+  for (const { name, table, parent } of catalog.facts.foreignKeys.filter((key) => mayCross(placement, key))) {
+    yield costs(
+      "equal_keys",
+      table,
+      `"${name}" will demand that a row of ${table} and its row of ${parent} belong to one tenant`,
+      "A row that refers to another tenant's row gets 23503. If the application shares rows between tenants in this way, drop that foreign key.",
     );
   }
 }
@@ -144,9 +153,13 @@ function* ofTable(setting: Setting, table: TableFacts): Found {
     );
   }
   const [column] = tenantColumns(catalog, placement.tenant, table);
-  if (column !== undefined && !placement.tenantTables.has(name) && columnOf(table, column)?.isNullable) {
-    const mend = `To shard it, fill that column, and run ALTER TABLE ${name} ALTER "${column}" SET NOT NULL.`;
-    yield costs("nullable_key", name, `${name} is not sharded, because its ${column} may be null`, mend);
+  const optional = placement.optional.get(name);
+  if (typeof optional === "string") {
+    const mend = `To shard it, fill that column, and run ALTER TABLE ${name} ALTER "${optional}" SET NOT NULL.`;
+    yield costs("nullable_key", name, `${name} is not sharded, because its ${optional} may be null`, mend);
+  } else if (optional !== undefined) {
+    const text = `${name} belongs to tenants, but is not sharded, because its parent ${optional.parent} isn't`;
+    yield costs("nullable_key", name, text, "It can be sharded together with that table.");
   }
   const stem = table.columns
     .flatMap((each) => /^(.+?)(_type|Type)$/.exec(each.name)?.[1] ?? [])
@@ -214,18 +227,22 @@ function* ofRefusals(setting: Setting, statements: readonly Judged[]): Found {
   }
 }
 
-function* ofHiddenQueries({ catalog, placement: { places } }: Setting): Found {
+function* ofHiddenQueries({ catalog, placement: { places } }: Setting, { local }: Policies): Found {
   for (const { kind, name, table, uses } of catalog.facts.hiddenQueries) {
     const isSingle = (each: string): boolean => places.get(each)?.kind === "single";
-    const apart = uses.filter((each) => isSharded(places.get(each)) || (isSingle(each) && !isSingle(table)));
+    const isLocal = kind === "policy" && local.some((each) => each.table === table && each.name === name);
+    const apart = uses.filter(
+      (each) => (isSharded(places.get(each)) && !isLocal) || (isSingle(each) && !isSingle(table)),
+    );
     if (apart.length > 0 || (kind === "rule" && !isSingle(table))) {
+      const ofPolicy = isSharded(places.get(table))
+        ? "A policy can read reference tables, and rows of sharded tables that it joins to its own row by the key or by a foreign key."
+        : `The policy of a table that isn't sharded can't read sharded tables. Shard ${table} too, or let the policy use settings.`;
       yield blocks(
         kind,
         table,
         `the ${kind} "${name}" of ${table} would see only one shard's rows of ${someOf(apart.length > 0 ? apart : [table])}`,
-        kind === "rule"
-          ? "Use a trigger instead."
-          : "A policy can read the row itself, settings and reference tables.",
+        kind === "rule" ? "Use a trigger instead." : ofPolicy,
       );
     }
   }
@@ -238,6 +255,7 @@ export function obstaclesOf(
   answers: readonly Answer[],
   statements: readonly Judged[],
   sequences: readonly SequenceAdvice[],
+  policies: Policies,
 ): Code {
   const setting = { catalog, placement };
   const code = ofCode(setting);
@@ -248,7 +266,8 @@ export function obstaclesOf(
     ...tables.flatMap((table) => [...ofTable(setting, table)]),
     ...ofRefusals(setting, statements),
     ...obstaclesOfSequences(setting, sequences),
-    ...ofHiddenQueries(setting),
+    ...ofHiddenQueries(setting, policies),
+    ...obstaclesOfPolicies(setting, policies),
     ...code.obstacles,
   ];
   const obstacles = ["blocks", "costs", "note"].flatMap((level) =>

@@ -28,8 +28,10 @@ export type Place = Sharded | { readonly kind: "reference" | "single"; readonly 
 export type Placement = {
   readonly tenant: Tenant;
   readonly places: ReadonlyMap<string, Place>;
-  /** With the table of tenants. */
+  /** All tables that belong to tenants, whether they can be sharded or not. It has the table of tenants, too. */
   readonly tenantTables: ReadonlySet<string>;
+  /** Those that can't be sharded because a row may lack a tenant: with the column that may be null, or with the way to such a table. */
+  readonly optional: ReadonlyMap<string, string | ForeignKeyFacts>;
   /** Tenant tables that aren't sharded, each with the foreign key that prevents it. */
   readonly heldBack: ReadonlyMap<string, ForeignKeyFacts>;
   /** From tables that can't be sharded, to tables that are too important to hold back. */
@@ -309,6 +311,53 @@ function chooseWithTenants(catalog: Catalog, tenant: Tenant): Choice {
   return fewer > 0 || (fewer === 0 && gain(withTenants) > gain(copied) + 1e-9) ? withTenants : copied;
 }
 
+/** A user who is a member of several tenants belongs to none of them, even if a column remembers the last one. */
+function isShared(catalog: Catalog, tenant: Tenant, table: string): boolean {
+  return catalog.keysTo(table).some(({ table: name, columns }) => {
+    const members = catalog.tables.get(name) as TableFacts;
+    const [key] = tenantColumns(catalog, tenant, members);
+    const pair = String([key, ...columns].toSorted());
+    return name !== tenant.table && members.uniques.some((each) => String(each.columns.toSorted()) === pair);
+  });
+}
+
+/** Such a column is a preference, and doesn't say whose the row is. */
+const isPointer = (column: string): boolean => /^(last|current|default|active|selected)/.test(plain(column));
+
+/** The tables that belong to tenants only by a column that may be null, and their children. `certain`: the others. */
+function optionalTables(
+  catalog: Catalog,
+  tenant: Tenant,
+  certain: ReadonlySet<string>,
+): Map<string, string | ForeignKeyFacts> {
+  const optional = new Map<string, string | ForeignKeyFacts>();
+  const others = catalog.facts.tables.filter(
+    ({ name }) => !certain.has(name) && !isShared(catalog, tenant, name),
+  );
+  for (const table of others) {
+    const parents = catalog
+      .keysOf(table.name)
+      .flatMap(({ parent, columns }) => (certain.has(parent) ? columns : []));
+    const column = [...tenantColumns(catalog, tenant, table), ...parents].find(
+      (name) => columnOf(table, name)?.isNullable && !isPointer(name),
+    );
+    void (column !== undefined && optional.set(table.name, column));
+  }
+  const names = new Set(others.map(({ name }) => name));
+  // A Map's iterator also meets what is added meanwhile.
+  for (const [parent] of optional) {
+    for (const key of catalog.keysTo(parent)) {
+      void (
+        names.has(key.table) &&
+        !optional.has(key.table) &&
+        !key.columns.some(isPointer) &&
+        optional.set(key.table, key)
+      );
+    }
+  }
+  return optional;
+}
+
 export function placementFor(catalog: Catalog, tenant: Tenant): Placement {
   const { sharded, heldBack, blocking } = chooseWithTenants(catalog, tenant);
   const places = new Map<string, Place>(sharded);
@@ -322,17 +371,21 @@ export function placementFor(catalog: Catalog, tenant: Tenant): Placement {
   if (tenant.table !== null && !places.has(tenant.table) && catalog.keysOf(tenant.table).length === 0) {
     places.set(tenant.table, { kind: "reference", why: "it lists the tenants" });
   }
-  for (const table of catalog.facts.tables.filter(({ name }) => !places.has(name))) {
-    const [column] = tenantColumns(catalog, tenant, table);
-    const why = heldBack.has(table.name)
-      ? `${heldBack.get(table.name)?.table} can't be sharded`
-      : column === undefined || table.name === tenant.table
+  const certain = new Set(shardedTables(catalog, tenant, new Set()).keys());
+  const optional = optionalTables(catalog, tenant, certain);
+  for (const { name } of catalog.facts.tables.filter((table) => !places.has(table.name))) {
+    const reason = optional.get(name);
+    const why = heldBack.has(name)
+      ? `${heldBack.get(name)?.table} can't be sharded`
+      : reason === undefined
         ? "it belongs to no tenant"
-        : `${column} may be null`;
-    places.set(table.name, { kind: "single", why });
+        : typeof reason === "string"
+          ? `${reason} may be null`
+          : `${reason.parent} isn't sharded`;
+    places.set(name, { kind: "single", why });
   }
-  const tenantTables = new Set(shardedTables(catalog, tenant, new Set()).keys());
-  return { tenant, places, tenantTables, heldBack, blocking };
+  const tenantTables = new Set([...certain, ...optional.keys(), ...sharded.keys()]);
+  return { tenant, places, tenantTables, optional, heldBack, blocking };
 }
 
 export type Candidate = Tenant & { readonly tables: number; readonly weight: number };

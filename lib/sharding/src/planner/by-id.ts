@@ -5,7 +5,14 @@ import type { Needs, Trait } from "./needs.ts";
 import { inputOf } from "./places.ts";
 
 /** With these a try on the wrong shard would have an effect, or fail. */
-const unfit: readonly Trait[] = ["own code", "declared code", "object ids", "sets", "changes map"];
+const unfit: readonly Trait[] = [
+  "own code",
+  "declared code",
+  "object ids",
+  "sets",
+  "sets own",
+  "changes map",
+];
 
 const namesKeys = (plan: ShardPlan): boolean =>
   plan.kind === "one" || (plan.kind === "each" && plan.keys !== undefined);

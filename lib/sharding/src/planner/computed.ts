@@ -9,6 +9,7 @@ import type { ShardPlan } from "../plans.ts";
 import type { Refusal } from "../refusals.ts";
 import { Needs, type Setting } from "./needs.ts";
 import { as, isStar, namesOf, walk } from "./tree.ts";
+import { insertedTable } from "./views.ts";
 import { isDefault, rowsOf } from "./writes.ts";
 
 type Planner = (node: Node) => ShardPlan;
@@ -69,7 +70,7 @@ function computed(
   setting: Setting,
   plan: Planner,
 ): ShardPlan | undefined {
-  const table = new Needs(setting).relation(insert.relation ?? {}, setting.searchPath)?.relation;
+  const table = insertedTable(insert.relation, setting).table;
   const { cols, withClause, onConflictClause, returningClause } = insert;
   const rows = rowsOf(insert);
   const isPlain =
@@ -130,7 +131,7 @@ export function orComputed(first: ShardPlan, insert: InsertStmt, setting: Settin
       return computed(insert, first.refusal, setting, plan) ?? first;
     case "rows": {
       const otherwise = () => orComputed({ kind: "refused", refusal: first.unknown }, insert, setting, plan);
-      const table = new Needs(setting).relation(insert.relation ?? {}, setting.searchPath)?.relation;
+      const table = insertedTable(insert.relation, setting).table;
       // The text of a time depends on settings.
       if (table?.kind === "sharded" && isTimeType(table.group.type)) {
         return first.keys.includes("default") ? otherwise() : { ...first, otherwise: otherwise() };

@@ -60,7 +60,8 @@ function readCall(needs: Needs, call: FuncCall, scope: Scope): void {
     needs.traits.add("object ids");
   }
   if (own === "set_config") {
-    needs.traits.add("sets");
+    const setting = as(as(args[0], "TypeCast")?.arg ?? args[0], "A_Const")?.sval?.sval ?? "";
+    needs.traits.add(/^(?!quorate)\w+\./i.test(setting) ? "sets own" : "sets");
   }
   readMapFunction(needs, names, scope.searchPath);
   // ctid(t) and (t).ctid are t.ctid.

@@ -34,6 +34,9 @@ export const nullConstant: Constant = { kind: "literal", text: null, type: null,
 /** In the place of the key of a new row that follows no parent. It may be on any shard that has keys, and gets the first hash. */
 export const noParent: Constant = { ...nullConstant };
 
+/** In the place of the key to which row-level security confines the statement, see policies.ts. */
+export const policyKey: Constant = { ...nullConstant };
+
 export function hashesOfLiteral(constant: Constant & { kind: "literal" }, type: KeyType): Hashes {
   const { text, list } = constant;
   if (text === null) {

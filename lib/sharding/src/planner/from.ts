@@ -61,6 +61,7 @@ export function readRelation(needs: Needs, name: string, relation: Relation, loc
   if (relation.kind === "sharded") {
     column = needs.flows.column(relation.group.type);
     needs.keys.push({ group: relation.group, column, otherwise: { id: "several_shards", name } });
+    needs.applyPolicies(relation, column);
     needs.tables.locked += Number(locked);
   } else if (relation.kind === "single") {
     needs.places.set(relation.place, name);

@@ -2,7 +2,7 @@
 import type { RangeVar } from "libpg-query";
 import type { Group, Relation, Routine, ShardMap, ShardName } from "../map.ts";
 import type { Refusal, RefusalId } from "../refusals.ts";
-import { type Column, type Flow, Flows, type Source } from "./flows.ts";
+import { type Column, type Flow, Flows, policyKey, type Source } from "./flows.ts";
 
 /** What names mean in a session. */
 export type Setting = {
@@ -15,6 +15,8 @@ export type Setting = {
   readonly withoutHome?: boolean;
   /** The open transaction may have rows with one id on several shards, because it has put off the check of a foreign key. */
   readonly withoutIds?: boolean;
+  /** Row-level security confines these tables to one key, see policies.ts. */
+  readonly pinned?: ReadonlySet<Relation>;
 };
 
 /** The rows with this key must be on the shard, or belong there. `otherwise`: what to say if the key isn't known. */
@@ -55,6 +57,10 @@ export type Trait =
   /** It locks rows of a sharded table together with rows that only one shard has, or may lock. */
   | "locks apart"
   | "sets"
+  /** It calls set_config only for settings of the application. */
+  | "sets own"
+  /** It writes through a view whose trigger, rules or CHECK OPTION may read rows that no piece would fetch. */
+  | "rewritten"
   | "changes map"
   | "reads reference"
   | "reads temporary";
@@ -141,6 +147,13 @@ export class Needs {
     const column = from === undefined ? this.flows.column(group.type) : this.flows.madeOf(group.type, from);
     this.keys.push({ group, column, otherwise });
     return column;
+  }
+
+  /** `key`: of the rows that the statement reads in this table, or inserts into it. */
+  applyPolicies(table: Relation, key: Column): void {
+    if (this.setting.pinned?.has(table) === true) {
+      this.flows.add({ into: key, from: [policyKey] });
+    }
   }
 
   /** Undefined: a catalog, a temporary table, or nothing at all. Home answers for those. */

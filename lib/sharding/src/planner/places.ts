@@ -2,7 +2,7 @@
 import type { Group, ShardName } from "../map.ts";
 import type { KeyInput, Reach, ShardPlan } from "../plans.ts";
 import { type Refusal, refused } from "../refusals.ts";
-import { type Column, type Constant, fits, hashesOfLiteral } from "./flows.ts";
+import { type Column, type Constant, fits, hashesOfLiteral, policyKey } from "./flows.ts";
 import type { KeyNeed, Needs } from "./needs.ts";
 import { allKnown } from "./values.ts";
 import type { RowKey, Write } from "./writes.ts";
@@ -18,6 +18,9 @@ export function inputOf(constant: Constant, group: Group): KeyInput {
       list: constant.list,
       cast: constant.type !== null,
     };
+  }
+  if (constant === policyKey) {
+    return { kind: "literal", group, text: "the policies' key", hashes: [], isOfPolicies: true };
   }
   return {
     kind: "literal",
@@ -38,7 +41,7 @@ function inputsOf(keys: readonly KeyNeed[], limits: Limits): KeyInput[] | undefi
     for (const constant of constants) {
       const input = inputOf(constant, group);
       const value = input.kind === "literal" ? input.hashes : `$${input.number} ${input.list} ${input.cast}`;
-      inputs.set(`${group.name} ${value}`, input);
+      inputs.set(`${group.name} ${value} ${constant === policyKey}`, input);
     }
   }
   return [...inputs.values()];
@@ -132,7 +135,7 @@ function gatherPlan(needs: Needs, spread: Write["spread"], limits: Limits): Shar
   const writers = writesSharded && (spread || !onEach) ? writersOf(needs, spread) : undefined;
   const inWith = writesSharded && written.some(({ isMain }) => !isMain);
   const bound = onEach ? [] : placesOfRest(needs, !writesSharded);
-  const throughView = written.some(({ relation }) => relation?.kind === "view");
+  const throughView = traits.has("rewritten") || written.some(({ relation }) => relation?.kind === "view");
   // Only home can read the text of the rest if that names a temporary table.
   const isUnreadable = onEach && traits.has("reads temporary");
   if (
@@ -184,7 +187,10 @@ function refusalOf({ keys, places, traits, written }: Needs, limits: Limits): Re
 }
 
 function referencePlan({ keys, places, traits }: Needs, name: string): ShardPlan {
-  return keys.length > 0 || places.size > 0 || traits.has("varies")
+  if (keys.length > 0) {
+    return refused("reference_from_shards", name);
+  }
+  return places.size > 0 || traits.has("varies")
     ? refused("reference_differs", name)
     : { kind: "everywhere", changes: "rows" };
 }
@@ -218,9 +224,14 @@ function planWithPlaces(needs: Needs, spread?: Write["spread"]): ShardPlan {
       ? { kind: "everywhere", changes: "definitions" }
       : refused("map_call", "a change of the map");
   }
-  if (traits.has("sets")) {
-    const alone = keys.length + places.size + written.length === 0 && !traits.has("own code");
-    return alone ? { kind: "session" } : refused("sets_with_rows", "set_config");
+  if (traits.has("sets") || traits.has("sets own")) {
+    if (keys.length + places.size + written.length === 0 && !traits.has("own code")) {
+      return { kind: "session" };
+    }
+    if (traits.has("sets") || written.length > 0 || setting.pinned !== undefined) {
+      return refused("sets_with_rows", "set_config");
+    }
+    traits.add("own code"); // like a function that sets it, it runs on one shard, which tells the others
   }
   const reference = written.find(({ relation }) => relation?.kind === "reference");
   if (reference !== undefined) {

@@ -62,7 +62,11 @@ function planWith(needs: Needs, node: Node): ShardPlan {
       noteShown(needs, query);
     }
     readQuery(needs, query, scope);
-    if (needs.traits.has("sets") && needs.keys.length === 0 && readsOnlySettings(query)) {
+    if (
+      (needs.traits.has("sets") || needs.traits.has("sets own")) &&
+      needs.keys.length === 0 &&
+      readsOnlySettings(query)
+    ) {
       return planWith(new Needs(setting), { SelectStmt: { ...query, fromClause: [] } });
     }
   } else if (call !== undefined) {
@@ -88,7 +92,7 @@ function planMain(statement: Node, setting: Setting): ShardPlan {
 function orFromOne(first: ShardPlan, node: Node, setting: Setting): ShardPlan {
   if (
     first.kind !== "refused" ||
-    first.refusal.id !== "reference_differs" ||
+    !/^reference_(differs|from_shards)$/.test(first.refusal.id) ||
     !/^(Update|Delete)Stmt$/.test(tagOf(node))
   ) {
     return first;

@@ -9,7 +9,7 @@ import type {
   ReturningClause,
   UpdateStmt,
 } from "libpg-query";
-import { placingColumn, type Relation, type ShardedTable } from "../map.ts";
+import { placingColumn, type Relation, type ShardedTable, type View, type WriteCommand } from "../map.ts";
 import { firesInOrder } from "../texts/runs.ts";
 import { readCondition, readExpressions, type Span } from "./expressions.ts";
 import { type Column, noParent, nullConstant, type Source } from "./flows.ts";
@@ -19,6 +19,7 @@ import { Needs, Refused } from "./needs.ts";
 import { outputsOf, readQuery, readWith, shapeOf } from "./queries.ts";
 import { as, isStar, itemsOf, namesOf, walk } from "./tree.ts";
 import { allKnown, sourceOf } from "./values.ts";
+import { hasTriggerFor, readLayers, rulesFor, type Under, underView } from "./views.ts";
 
 /** The key of a row of VALUES. Undefined: it is computed. */
 export type RowKey = Source | "default" | undefined;
@@ -41,48 +42,82 @@ type Target = {
   readonly name: string;
   /** What the statement calls it. */
   readonly alias: string;
+  /** What is written in the end. If a trigger or rules write it, that is a view. */
   readonly relation: Relation | undefined;
   readonly sharded: ShardedTable | undefined;
+  /** The statement names a view above `relation`. */
+  readonly under?: Under | undefined;
+  /** `relation` is this view, which uses more than single tables. */
+  readonly rewritten?: View | undefined;
 };
 
 const noLocks = (): boolean => false;
 
-function targetOf(needs: Needs, table: RangeVar = {}, scope: Scope): Target {
-  const name = table.relname ?? "";
-  const relation = needs.relation(table, scope.searchPath)?.relation;
-  if (relation === undefined) {
-    needs.atHome(name);
-  } else if (relation.kind === "view") {
-    const own = new Needs(needs.setting);
-    readRelation(own, name, relation, false);
-    if (own.keys.length > 0 || own.traits.has("reads reference")) {
-      throw new Refused("through_view", name);
-    }
-  }
-  needs.written.push({ name, relation });
-  return {
-    name,
-    alias: table.alias?.aliasname ?? name,
-    relation,
-    sharded: relation?.kind === "sharded" ? relation : undefined,
-  };
+/** A view of single tables is written where they are, whatever PostgreSQL makes of that. */
+function hasOnePlace({ setting }: Needs, name: string, view: View): boolean {
+  const own = new Needs(setting);
+  readRelation(own, name, view, false);
+  return own.keys.length === 0 && !own.traits.has("reads reference");
 }
 
-function readTarget(
+function targetOf(
   needs: Needs,
-  { name, alias, relation, sharded }: Target,
-): { item: Item; key: Column | undefined } {
-  const shape = relation === undefined ? unknownShape : readRelation(needs, name, relation, false);
-  return { item: itemOf({ name: alias, shape }), key: sharded && needs.keys.at(-1)?.column };
+  table: RangeVar = {},
+  scope: Scope,
+  commands: readonly WriteCommand[],
+): Target {
+  const name = table.relname ?? "";
+  const named = needs.relation(table, scope.searchPath)?.relation;
+  const view = named?.kind === "view" && !hasOnePlace(needs, name, named) ? named : undefined;
+  const under = view && underView(view, commands, needs.setting);
+  const relation = under?.relation ?? named;
+  const rewritten = view !== undefined && relation?.kind === "view" ? relation : undefined;
+  if (relation === undefined) {
+    needs.atHome(name);
+  }
+  if (view !== undefined && view.writes === undefined) {
+    throw new Refused("through_view", name);
+  }
+  if (rewritten !== undefined) {
+    needs.traits.add("rewritten");
+  }
+  needs.written.push({ name, relation });
+  const sharded = relation?.kind === "sharded" ? relation : undefined;
+  return { name, alias: table.alias?.aliasname ?? name, relation, sharded, under, rewritten };
+}
+
+/** The column of `relation` that the statement means by this name. */
+const storedAs = ({ under }: Target, name: string | undefined): string | undefined =>
+  under === undefined ? name : under.columns.get(name ?? "");
+
+/** `stored`: the same rows, with the columns of `relation`. */
+function readTarget(needs: Needs, target: Target): { item: Item; key: Column | undefined; stored: Shape } {
+  const { name, alias, relation, sharded, under, rewritten } = target;
+  const [first, keys] = [needs.flows.next, needs.keys.length];
+  const stored = relation === undefined ? unknownShape : readRelation(needs, name, relation, false);
+  const key = sharded && needs.keys.at(-1)?.column;
+  if (rewritten !== undefined) {
+    // Without a key, a trigger or a rule could write rows of any shard.
+    const own = needs.keys
+      .splice(keys)
+      .map((each) => ({ ...each, otherwise: { id: "through_view", name } as const }));
+    if (own.length === 0) {
+      throw new Refused("through_view", name);
+    }
+    needs.keys.push(...own);
+  }
+  const shape =
+    under === undefined ? stored : readLayers(needs, under, stored, [first, needs.flows.next], true);
+  return { item: itemOf({ name: alias, shape }), key, stored };
 }
 
 /** Its rows after the write. Of their values only the key is known, and whose their ids are: triggers may change the others. */
-function afterwards(
+function writtenRows(
   needs: Needs,
-  { alias, relation, sharded }: Target,
+  { relation, sharded }: Target,
   keys: readonly (Column | undefined)[],
-  withIds = false,
-): Item {
+  withIds: boolean,
+): Shape {
   const from = allKnown(keys);
   const column = sharded && from && needs.flows.madeOf(sharded.group.type, from);
   const fields = relation?.columns.map(({ name, type }) => {
@@ -90,7 +125,86 @@ function afterwards(
     const ofId = column && id !== undefined ? needs.flows.column(type, { id, key: column }) : undefined;
     return { name, column: name === sharded?.key ? column : ofId };
   });
-  return itemOf({ name: alias, shape: fields === undefined ? unknownShape : { fields, open: false } });
+  return fields === undefined ? unknownShape : { fields, open: false };
+}
+
+/** The same as the statement sees them. `user`: the clause that may use them, if the statement has it. */
+function afterwards(
+  needs: Needs,
+  target: Target,
+  keys: readonly (Column | undefined)[],
+  user: unknown,
+  withIds = false,
+): Item {
+  const { under, alias } = target;
+  const rows = writtenRows(needs, target, keys, withIds || under !== undefined);
+  return itemOf({
+    name: alias,
+    shape: under ? readLayers(needs, under, rows, undefined, user !== undefined) : rows,
+  });
+}
+
+/** A CHECK OPTION evaluates the conditions of the views for each new row, on that row's shard. */
+function readCheckOption(needs: Needs, target: Target, keys: readonly (Column | undefined)[]): void {
+  const { under } = target;
+  if (under?.layers.some(({ view }) => view.writes?.checks) === true) {
+    const before = needs.keys.length + needs.tables.placed;
+    readLayers(needs, under, writtenRows(needs, target, keys, true), [0, 0], false);
+    void (needs.keys.length + needs.tables.placed > before && needs.traits.add("rewritten"));
+  }
+}
+
+/** The columns of NEW. `given`: the values that each row gets. `rest`: what the others hold. */
+function newRowsOfView(
+  needs: Needs,
+  view: View,
+  given: ReadonlyMap<string | undefined, readonly (Source | undefined)[]>,
+  rest?: Shape,
+): Shape {
+  const fields = view.columns.map(({ name, type }, at) => {
+    const from = allKnown(given.get(name) ?? [rest?.fields[at]?.column]);
+    return { name, column: from && needs.flows.madeOf(type, from) };
+  });
+  return { fields, open: false };
+}
+
+/** What the trigger and the rules of a view do with these rows. Only a trigger relies on the key that the statement names. */
+function readRewriting(needs: Needs, target: Target, command: WriteCommand, old: Shape, fresh: Shape): void {
+  const { rewritten: view, name } = target;
+  const rules = view === undefined ? [] : rulesFor(view, [command]);
+  if (view === undefined) {
+    return;
+  }
+  const isReplaced = rules.some(({ instead, whereClause }) => instead && whereClause === undefined);
+  if (!isReplaced && rules.length > 0 && !hasTriggerFor(view, [command])) {
+    throw new Refused("unsupported", `a rule that leaves a part of the write to the view ${name} itself`);
+  }
+  const scope = within({ items: [], searchPath: [] }, [
+    itemOf({ name: "old", shape: old }),
+    itemOf({ name: "new", shape: fresh }),
+  ]);
+  for (const { whereClause, actions = [] } of rules) {
+    readExpressions(needs, whereClause, scope);
+    for (const action of actions) {
+      const query = as(action, "SelectStmt");
+      if (as(action, "NotifyStmt") !== undefined) {
+        needs.atHome("NOTIFY");
+      } else {
+        void (query === undefined ? readWrite(needs, action, scope) : readQuery(needs, query, scope));
+      }
+    }
+  }
+  if (command === "insert" && !isReplaced) {
+    // The trigger may use the rows that the view would show for the new row's key.
+    const { fields } = readTarget(needs, { ...target, under: undefined }).stored;
+    const keys = new Set(needs.keys.map(({ column }) => column));
+    for (const [at, { column }] of fields.entries()) {
+      const value = fresh.fields[at]?.column;
+      const showsKey =
+        column !== undefined && [...needs.flows.following(column)].some((each) => keys.has(each));
+      void (showsKey && value !== undefined && needs.flows.add({ into: column, from: [value] }));
+    }
+  }
 }
 
 function readReturning(needs: Needs, clause: ReturningClause | undefined, scope: Scope): Shape {
@@ -118,7 +232,8 @@ function readAssignments(
   readExpressions(needs, list, scope);
   const { sharded, name: table } = target;
   return list.flatMap((node) => {
-    const { name, val } = as(node, "ResTarget") ?? {};
+    const { name: written, val } = as(node, "ResTarget") ?? {};
+    const name = storedAs(target, written);
     const several = as(val, "MultiAssignRef");
     const row = as(several?.source, "RowExpr")?.args;
     const value = row === undefined || row.some(isStar) ? val : row[(several?.colno ?? 0) - 1];
@@ -135,8 +250,14 @@ function readAssignments(
   });
 }
 
-const columnsOf = ({ relation }: Target, listed: readonly Node[] | undefined): (string | undefined)[] =>
-  listed?.map((node) => as(node, "ResTarget")?.name) ?? relation?.columns.map(({ name }) => name) ?? [];
+function columnsOf(target: Target, listed: readonly Node[] | undefined): (string | undefined)[] {
+  const all = target.under
+    ? [...target.under.columns.keys()]
+    : target.relation?.columns.map(({ name }) => name);
+  return (listed?.map((node) => as(node, "ResTarget")?.name) ?? all ?? []).map((name) =>
+    storedAs(target, name),
+  );
+}
 
 /** A key without a default is NULL, which every shard refuses. A column that follows may be NULL. */
 function defaultKey(table: ShardedTable): RowKey {
@@ -206,10 +327,39 @@ function keyOfQuery(needs: Needs, insert: InsertStmt, target: Target, scope: Sco
   return open ? undefined : keyFor(sharded, fields[given.indexOf(sharded && placingColumn(sharded))]?.column);
 }
 
+/** An INSERT that a trigger or rules carry out. */
+function readRewrittenInsert(
+  needs: Needs,
+  insert: InsertStmt,
+  target: Target,
+  view: View,
+  scope: Scope,
+): Write {
+  if (needs.setting.pinned !== undefined) {
+    throw new Refused("through_view", target.name); // no shard sees which policies will apply to the trigger's statements
+  }
+  const rows = rowsOf(insert);
+  readExpressions(needs, [insert.cols, rows], scope);
+  const query = rows ? undefined : readQuery(needs, as(insert.selectStmt, "SelectStmt") ?? {}, scope);
+  const isShifted = query?.open ?? rows?.some((row) => row.some(isStar));
+  const valuesAt = (at: number) =>
+    rows?.map((row) => sourceOf(row[at], scope)) ?? [query?.fields[at]?.column];
+  const given = new Map(
+    isShifted ? [] : columnsOf(target, insert.cols).map((name, at) => [name, valuesAt(at)]),
+  );
+  readRewriting(needs, target, "insert", unknownShape, newRowsOfView(needs, view, given));
+  readCheckOption(needs, target, []);
+  const returned = afterwards(needs, target, [], insert.returningClause);
+  return { shape: readReturning(needs, insert.returningClause, within(scope, [returned])) };
+}
+
 function readInsert(needs: Needs, insert: InsertStmt, scope: Scope): Write {
-  const target = targetOf(needs, insert.relation, scope);
+  const target = targetOf(needs, insert.relation, scope, ["insert"]);
+  if (target.rewritten !== undefined) {
+    return readRewrittenInsert(needs, insert, target, target.rewritten, scope);
+  }
   if (target.sharded === undefined) {
-    readTarget(needs, target);
+    readTarget(needs, { ...target, under: undefined });
   }
   const columns = columnsOf(target, insert.cols);
   readExpressions(needs, insert.cols, scope); // their subscripts
@@ -224,15 +374,17 @@ function readInsert(needs: Needs, insert: InsertStmt, scope: Scope): Write {
     needs.traits.add("varies");
   }
   const key = newRows(needs, target, overridden ? [undefined] : given);
+  void (key && target.sharded && needs.applyPolicies(target.sharded, key));
   const { targetList, whereClause, infer } = insert.onConflictClause ?? {};
-  const proposed = afterwards(needs, { ...target, alias: "excluded" }, [key]);
-  const conflict = within(scope, [afterwards(needs, target, [key]), proposed]);
+  const proposed = afterwards(needs, { ...target, alias: "excluded" }, [key], targetList);
+  const conflict = within(scope, [afterwards(needs, target, [key], targetList), proposed]);
   readExpressions(needs, [whereClause, infer], conflict);
   const changed = readAssignments(needs, target, targetList, conflict);
+  readCheckOption(needs, target, [key, ...changed]);
   const shape = readReturning(
     needs,
     insert.returningClause,
-    within(scope, [afterwards(needs, target, [key, ...changed], true)]),
+    within(scope, [afterwards(needs, target, [key, ...changed], insert.returningClause, true)]),
   );
   // Shards that each insert their own rows of a query would lose its order.
   const isOrdered =
@@ -245,9 +397,10 @@ function readInsert(needs: Needs, insert: InsertStmt, scope: Scope): Write {
 }
 
 function readChange(needs: Needs, change: UpdateStmt & DeleteStmt, scope: Scope): Write {
-  const target = targetOf(needs, change.relation, scope);
+  const command = change.targetList === undefined ? "delete" : "update";
+  const target = targetOf(needs, change.relation, scope, [command]);
   const first = needs.flows.next;
-  const { item, key } = readTarget(needs, target);
+  const { item, key, stored } = readTarget(needs, target);
   const others = readFrom(needs, change.fromClause ?? change.usingClause, { scope, locks: noLocks });
   if (change.fromClause !== undefined && target.relation?.kind === "reference") {
     needs.traits.add("varies"); // if several rows match, any of them is taken
@@ -258,21 +411,33 @@ function readChange(needs: Needs, change: UpdateStmt & DeleteStmt, scope: Scope)
     needs.named = named;
   }
   const changed = readAssignments(needs, target, change.targetList, level, target.sharded?.keepsKey);
+  if (target.rewritten !== undefined) {
+    const assigned = (change.targetList ?? []).flatMap((node) => as(node, "ResTarget") ?? []);
+    const given = new Map(assigned.map(({ name, val }) => [storedAs(target, name), [sourceOf(val, level)]]));
+    readRewriting(needs, target, command, stored, newRowsOfView(needs, target.rewritten, given, stored));
+  }
+  void (command === "update" && readCheckOption(needs, target, [key, ...changed]));
   const shape = readReturning(
     needs,
     change.returningClause,
-    within(scope, [afterwards(needs, target, [key, ...changed]), ...others]),
+    within(scope, [afterwards(needs, target, [key, ...changed], change.returningClause), ...others]),
   );
   return key === undefined ? { shape } : { shape, spread: { by: "table", key } };
 }
 
 function readMerge(needs: Needs, merge: MergeStmt, scope: Scope): Write {
-  const target = targetOf(needs, merge.relation, scope);
+  const actions = (merge.mergeWhenClauses ?? []).flatMap((node) => as(node, "MergeWhenClause") ?? []);
+  const commands = (["insert", "update", "delete"] as const).filter((each) =>
+    actions.some(({ commandType }) => commandType === `CMD_${each.toUpperCase()}`),
+  );
+  const target = targetOf(needs, merge.relation, scope, commands);
+  if (target.rewritten !== undefined && commands.includes("insert")) {
+    throw new Refused("unsupported", `MERGE that inserts by the trigger of the view ${target.name}`);
+  }
   const first = needs.flows.next;
   const source = readItem(needs, merge.sourceRelation, { scope, before: [], locks: noLocks });
   const middle = needs.flows.next;
   const { item, key } = readTarget(needs, target);
-  const actions = (merge.mergeWhenClauses ?? []).flatMap((node) => as(node, "MergeWhenClause") ?? []);
   // It is an outer join that preserves each side whose unmatched rows have an action.
   const has = (kind: string): boolean =>
     actions.some(({ matchKind }) => matchKind === `MERGE_WHEN_NOT_MATCHED_BY_${kind}`);
@@ -296,20 +461,25 @@ function readMerge(needs: Needs, merge: MergeStmt, scope: Scope): Write {
     }
     return [newRows(needs, target, [overridden ? undefined : given])];
   });
+  readCheckOption(needs, target, [key, ...keys]);
   const shape = readReturning(
     needs,
     merge.returningClause,
-    within(scope, [source, afterwards(needs, target, [key, ...keys])]),
+    within(scope, [source, afterwards(needs, target, [key, ...keys], merge.returningClause)]),
   );
   return key === undefined ? { shape } : { shape, spread: { by: has("TARGET") ? "merge" : "table", key } };
 }
 
-/** In RETURNING, each row has the xmin of the shard that writes it. The client gets a reference table's rows from home. */
+/**
+ * In RETURNING, each row has the xmin and xmax of the shard that writes it. The client gets a reference table's rows from
+ * home. `columns`: those that may be used so.
+ */
 function noteReturnedVersions(
   needs: Needs,
+  columns: readonly string[],
   { relation, returningClause }: Pick<InsertStmt, "relation" | "returningClause"> = {},
 ): void {
-  const own = ["xmin", `${relation?.alias?.aliasname ?? relation?.relname},xmin`];
+  const own = columns.flatMap((name) => [name, `${relation?.alias?.aliasname ?? relation?.relname},${name}`]);
   walk(returningClause?.exprs, (field, value) => {
     if (field === "ColumnRef" && own.includes(String(namesOf((value as ColumnRef).fields)))) {
       needs.onlyShown.add(value);
@@ -324,7 +494,9 @@ export function readWrite(needs: Needs, node: Node | undefined, outer: Scope, is
   const scope = readWith(needs, (insert ?? merge ?? change)?.withClause, outer);
   const own = needs.written.length;
   if (isMain) {
-    noteReturnedVersions(needs, insert ?? merge ?? change);
+    noteReturnedVersions(needs, ["xmin", "xmax"], insert ?? merge ?? change);
+  } else if (insert && needs.relation(insert.relation ?? {}, scope.searchPath)?.relation.kind === "sharded") {
+    noteReturnedVersions(needs, ["xmax"], insert);
   }
   const write = insert
     ? readInsert(needs, insert, scope)

@@ -1,12 +1,13 @@
 /** The texts for an INSERT whose plan is "computed". Values travel between shards as text, with the name of their type. */
-import type { InsertStmt, Node } from "libpg-query";
+import type { InsertStmt, Node, RangeVar } from "libpg-query";
 import type { KeyHash } from "../key-hash.ts";
 import { isTimeType } from "../key-times.ts";
 import { hashOfText, type Parameter } from "../key-values.ts";
 import { placingColumn, type Relation, type ShardName, shardOf, type TableColumn } from "../map.ts";
 import { parentType } from "../parents.ts";
-import { Needs, type Setting } from "../planner/needs.ts";
+import type { Setting } from "../planner/needs.ts";
 import { as, isStar, walk } from "../planner/tree.ts";
+import { insertedTable } from "../planner/views.ts";
 import { isDefault, rowsOf } from "../planner/writes.ts";
 import { keyIn, type SoleKey, withKey } from "../sole-key.ts";
 import type { Deal, Piece } from "./deal.ts";
@@ -88,6 +89,8 @@ function withOwnParameters({ text, parameters: all }: Pick<Piece, "text" | "para
 
 export class ComputedInsert {
   readonly table: Relation;
+  /** If the statement names a view, this is the table under it. */
+  readonly tableName: RangeVar;
   /** If the table follows: for each of `parentsIn` that was found, a hash that belongs to its shard. */
   readonly parents = new Map<string, KeyHash>();
   readonly #insert: InsertStmt;
@@ -105,7 +108,9 @@ export class ComputedInsert {
     const insert = as(node, "InsertStmt") ?? {};
     const tokens = tokensOf(text);
     const { into, table, override } = layoutOf(tokens, insert);
-    this.table = new Needs(setting).relation(insert.relation ?? {}, setting.searchPath)?.relation as Relation;
+    const inserted = insertedTable(insert.relation, setting);
+    this.table = inserted.table as Relation;
+    this.tableName = inserted.name;
     this.#insert = insert;
     this.#text = text;
     this.#tokens = tokens;
@@ -310,7 +315,7 @@ export class ComputedInsert {
 
   /** See runs.ts. */
   get runsSql(): string | undefined {
-    return runsSql(this.#insert, this.table);
+    return runsSql({ ...this.#insert, relation: this.tableName }, this.table);
   }
 
   #soleKey(cells: readonly Cells[]): SoleKey {

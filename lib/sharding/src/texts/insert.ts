@@ -2,8 +2,9 @@
 import type { InsertStmt, Node } from "libpg-query";
 import type { KeyType } from "../key-hash.ts";
 import type { Group, ShardedTable, TableColumn } from "../map.ts";
-import { Needs, type Setting } from "../planner/needs.ts";
+import type { Setting } from "../planner/needs.ts";
 import { as, itemsOf } from "../planner/tree.ts";
+import { insertedTable } from "../planner/views.ts";
 import { isDefault } from "../planner/writes.ts";
 import { type RefusedPlan, refused } from "../refusals.ts";
 import { runsSql } from "./runs.ts";
@@ -126,7 +127,10 @@ function isFaulty(
 /** For a statement whose route is "rows". The result doesn't depend on the parameters. */
 export function prepareInsert({ text, node }: Statement, setting: Setting): Insert | RefusedPlan {
   const insert = as(node, "InsertStmt");
-  const table = new Needs(setting).relation(insert?.relation ?? {}, setting.searchPath)?.relation;
+  const { table, name: stored } = insertedTable(insert?.relation, setting);
+  if (table?.kind === "view") {
+    return refused("through_view", insert?.relation?.relname ?? "");
+  }
   if (insert === undefined || table?.kind !== "sharded") {
     return refused("unsupported", "EXPLAIN or COPY of an INSERT for several shards");
   }
@@ -181,7 +185,7 @@ export function prepareInsert({ text, node }: Statement, setting: Setting): Inse
     kind: "insert",
     group,
     draw: sql === undefined || count === 0 ? undefined : { count, sql },
-    runsSql: runsSql(insert, table),
+    runsSql: runsSql({ ...insert, relation: stored }, table),
     head: [...parts(0, layout.table), " ", ...columns, " ", ...override, " ", ...opening, " "],
     rows: first === undefined ? [["(", drawn, ")"]] : rows,
     tail: [" ", ...parts(end, tokens.length)],

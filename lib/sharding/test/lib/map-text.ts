@@ -45,7 +45,14 @@ export function mapOf(text: string): ShardMap {
         ...(second === "same" && { same: true }),
       });
     } else if (kind === "view") {
-      schema.relations.set(name, { kind, columns, query: as(parse(query.join(": ")), "SelectStmt") });
+      const [select = "", ...rules] = query.join(": ").split("; ");
+      const marks = [first, ...more];
+      const writes = {
+        triggers: marks,
+        checks: marks.includes("checks"),
+        rules: rules.flatMap((each) => as(parse(each), "RuleStmt") ?? []),
+      };
+      schema.relations.set(name, { kind, columns, query: as(parse(select), "SelectStmt"), writes });
     } else {
       const ids = new Map(
         [...list.matchAll(/(\w+) \S+ of ([^\s,]+)/g)].map(([, column, id]) => [column, id]),

@@ -1,0 +1,735 @@
+/*-------------------------------------------------------------------------
+ *
+ * policies.c
+ *	  Find the key to which row-level security confines a statement, and check
+ *	  that it stays on this shard.
+ *
+ * A policy "pins" a use of a sharded table if it lets only rows of one key pass,
+ * and the session determines that key, as in
+ *
+ *		USING (org_id = current_setting('app.tenant')::bigint)
+ *
+ * We look at the rewritten query.  It has exactly the conditions that PostgreSQL
+ * applies to this role, this command and these views, so we need no rules of our
+ * own about owners, FORCE or BYPASSRLS.  A pin rests on "premises", which are
+ * expressions without columns: the key's value, and conditions that must not be
+ * true, such as the second half of "... OR is_admin()".
+ *
+ * A gateway asks quorate.policy_key() which tables of a statement are pinned, and
+ * to which key.  It then sends the statement to that key's shard, with a comment
+ * that names the answer.  The answer may be outdated by then, so nothing relies
+ * on it.  The planner hook finds the pins again, and stores the premises in the
+ * plan.  They are evaluated before the plan runs, and whenever a scan has found no
+ * further row, because a function may have changed a setting meanwhile.  A row
+ * that a scan does return has passed the policy, so its key is here.
+ *
+ * A policy may read other sharded tables if it needs only rows that are on the
+ * shard of its own row.  planner/places.c decides that.
+ *
+ * docs/decisions/0052-policies-route.md has the reasons.
+ *
+ * Runs in client backends of a shard.  Locks: those of the statement's tables,
+ * which quorate.policy_key() releases before it returns.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/relation.h"
+#include "access/xact.h"
+#include "catalog/pg_type.h"
+#include "common/hashfn.h"
+#include "executor/executor.h"
+#include "lib/ilist.h"
+#include "miscadmin.h"
+#include "nodes/makefuncs.h"
+#include "nodes/miscnodes.h"
+#include "nodes/nodeFuncs.h"
+#include "optimizer/optimizer.h"
+#include "optimizer/planner.h"
+#include "parser/analyze.h"
+#include "parser/parse_relation.h"
+#include "parser/parser.h"
+#include "parser/parsetree.h"
+#include "rewrite/rewriteHandler.h"
+#include "tcop/utility.h"
+#include "utils/array.h"
+#include "utils/builtins.h"
+#include "utils/json.h"
+#include "utils/lsyscache.h"
+#include "utils/rel.h"
+#include "utils/resowner.h"
+#include "utils/ruleutils.h"
+
+#include "gateway_protocol.h"
+#include "sharding/catalog/catalog.h"
+#include "sharding/guards/guards.h"
+#include "sharding/planner/planner.h"
+
+PG_FUNCTION_INFO_V1(quorate_sql_policy_key);
+PG_FUNCTION_INFO_V1(quorate_sql_is_local_policy);
+
+/* A statement that was routed by policies ends with this, the name of its pins, and the end of the comment. */
+#define POLICY_MARK			"\n/* quorate: routed by policies "
+#define POLICY_MARK_END		" */"
+#define PINS_NAME_LENGTH	16
+
+/* The name of the unused entry of a plan's range table that holds the premises */
+#define PREMISES_ENTRY		"quorate premises"
+
+/* A premise is a list of an expression and one of these.  It is made of nodes, because it is copied with its plan. */
+typedef enum PremiseKind
+{
+	PREMISE_KEY,				/* the value of the key */
+	PREMISE_INTEGER_TEXT,		/* the same as a text, for "key::text = ..." */
+	PREMISE_UUID_TEXT,
+	PREMISE_NOT_TRUE,			/* if this is true, the policy lets all rows pass */
+} PremiseKind;
+
+/* Results of key_of_premise() besides hashes */
+#define NO_KEY		(-1)
+#define ALL_KEYS	(-2)
+
+/* What the policies of a statement say about its sharded tables */
+typedef struct Pins
+{
+	List	   *tables;			/* one for each pinned use */
+	List	   *premises;		/* a list for each of those */
+	List	   *unpinned;		/* tables with a use that isn't pinned */
+	List	   *policies;		/* conditions whose subqueries are no uses of the statement */
+} Pins;
+
+/* A use of a sharded table.  "follows_links": its conditions are policies, so they refer to no outer query. */
+typedef struct Pinned
+{
+	Query	   *query;
+	int			relation;
+	bool		follows_links;
+} Pinned;
+
+/* In the memory of a query that was routed by policies */
+typedef struct Watch
+{
+	dlist_node	link;
+	EState	   *estate;
+	List	   *premises;
+	List	   *states;			/* of the premises' expressions */
+	ExprContext *context;
+	List	   *scans;			/* of Watched */
+	MemoryContextCallback at_end;
+} Watch;
+
+typedef struct Watched
+{
+	PlanState  *scan;
+	ExecProcNodeMtd next_row;
+} Watched;
+
+static dlist_head watches = DLIST_STATIC_INIT(watches);
+
+/* Whether any query has read a table since this was cleared */
+static bool has_read_table = false;
+
+static planner_hook_type next_planner = NULL;
+
+static bool pins_condition(Pinned *use, Node *condition, List **premises);
+
+/*
+ * Pins
+ */
+
+/* Replaces "(SELECT value)" by the value.  "*fits" is cleared if the expression depends on rows. */
+static Node *
+without_selects(Node *node, bool *fits)
+{
+	if (node == NULL)
+		return NULL;
+	if (IsA(node, SubLink) && ((SubLink *) node)->subLinkType == EXPR_SUBLINK)
+	{
+		Query	   *query = (Query *) ((SubLink *) node)->subselect;
+
+		if (query->rtable == NIL && query->jointree->quals == NULL && query->havingQual == NULL && !query->hasAggs &&
+			!query->hasWindowFuncs && !query->hasTargetSRFs && query->limitCount == NULL && query->limitOffset == NULL)
+			return without_selects((Node *) linitial_node(TargetEntry, query->targetList)->expr, fits);
+	}
+	if (IsA(node, Var) || IsA(node, Param) || IsA(node, SubLink))
+	{
+		*fits = false;
+		return node;
+	}
+	return expression_tree_mutator(node, without_selects, fits);
+}
+
+/*
+ * A function is volatile unless its author says otherwise, so we look into the simple
+ * ones as the planner does.  call_stack.c would keep it from inlining those of policies.
+ */
+static bool
+is_volatile(Node *value)
+{
+	needs_fmgr_hook_type hook = needs_fmgr_hook;
+	Node	   *volatile inlined = NULL;
+
+	if (!contain_volatile_functions(value))
+		return false;
+	needs_fmgr_hook = NULL;
+	PG_TRY();
+	{
+		inlined = eval_const_expressions(NULL, copyObject(value));
+	}
+	PG_FINALLY();
+	{
+		needs_fmgr_hook = hook;
+	}
+	PG_END_TRY();
+	return contain_volatile_functions(inlined);
+}
+
+/* Returns false unless the expression has one value for all rows. */
+static bool
+add_premise(Node *expression, PremiseKind kind, List **premises)
+{
+	bool		fits = true;
+	Node	   *value = without_selects(expression, &fits);
+
+	if (!fits || is_volatile(value))
+		return false;
+	*premises = lappend(*premises, list_make2(value, makeInteger(kind)));
+	return true;
+}
+
+static bool
+pins_by_equality(Pinned *use, OpExpr *equality, List **premises)
+{
+	AttrNumber	key = shard_rows_of(rt_fetch(use->relation, use->query->rtable)->relid).key;
+
+	for (int side = 0; side < 2 && key != InvalidAttrNumber && shard_is_key_equality(equality->opno, equality->inputcollid); side++)
+	{
+		Node	   *column = shard_without_casts(list_nth(equality->args, side));
+		PremiseKind kind = PREMISE_KEY;
+
+		if (IsA(column, CoerceViaIO) && (exprType(column) == TEXTOID || exprType(column) == VARCHAROID))
+		{
+			Oid			type;
+
+			column = shard_without_casts((Node *) ((CoerceViaIO *) column)->arg);
+			type = getBaseType(exprType(column));
+			if (type != UUIDOID && type != INT2OID && type != INT4OID && type != INT8OID)
+				continue;
+			kind = type == UUIDOID ? PREMISE_UUID_TEXT : PREMISE_INTEGER_TEXT;
+		}
+		if (IsA(column, Var) && ((Var *) column)->varlevelsup == 0 && ((Var *) column)->varno == use->relation &&
+			((Var *) column)->varattno == key)
+			return add_premise(list_nth(equality->args, 1 - side), kind, premises);
+	}
+	return false;
+}
+
+static bool
+names_key(List *premises)
+{
+	foreach_node(List, premise, premises)
+	{
+		if (intVal(lsecond(premise)) != PREMISE_NOT_TRUE)
+			return true;
+	}
+	return false;
+}
+
+/* All of these conditions hold for a row, so one that pins it to a key is enough.  We take that with the fewest premises. */
+static bool
+pins_any(Pinned *use, List *conditions, List **premises)
+{
+	List	   *best = NIL;
+
+	foreach_ptr(Node, condition, conditions)
+	{
+		List	   *own = NIL;
+
+		if (pins_condition(use, condition, &own) && names_key(own) && (best == NIL || list_length(own) < list_length(best)))
+			best = own;
+	}
+	*premises = list_concat(*premises, best);
+	return best != NIL;
+}
+
+/* Does each row of this subquery come from a pinned row? */
+static bool
+pins_subquery(Query *query, List **premises)
+{
+	List	   *members = NIL;
+	List	   *conditions = NIL;
+
+	if (query->hasAggs || query->havingQual != NULL || query->groupingSets != NIL || query->setOperations != NULL)
+		return false;
+	shard_flatten_joins((Node *) query->jointree, &members, &conditions);
+	foreach_ptr(Node, member, members)
+	{
+		int			relation = IsA(member, RangeTblRef) ? ((RangeTblRef *) member)->rtindex : 0;
+		RangeTblEntry *entry = relation != 0 ? rt_fetch(relation, query->rtable) : NULL;
+
+		if (entry != NULL && entry->rtekind == RTE_SUBQUERY && pins_subquery(entry->subquery, premises))
+			return true;
+		if (entry != NULL && entry->rtekind == RTE_RELATION && shard_rows_of(entry->relid).kind == ROWS_SHARDED &&
+			(pins_any(&(Pinned) {query, relation, true}, entry->securityQuals, premises) ||
+			 pins_any(&(Pinned) {query, relation, false}, conditions, premises)))
+			return true;
+	}
+	return false;
+}
+
+/* If it returns true, it has added at least one premise. */
+static bool
+pins_condition(Pinned *use, Node *condition, List **premises)
+{
+	SubLink    *link = (SubLink *) condition;
+
+	check_stack_depth();
+	if (is_andclause(condition) && pins_any(use, ((BoolExpr *) condition)->args, premises))
+		return true;
+	/* In "... OR (is_admin() AND NOT deleted)" the first half is a premise. */
+	foreach_ptr(Node, part, is_andclause(condition) ? ((BoolExpr *) condition)->args : NIL)
+	{
+		if (add_premise(part, PREMISE_NOT_TRUE, premises))
+			return true;
+	}
+	if (is_orclause(condition))
+	{
+		foreach_ptr(Node, arm, ((BoolExpr *) condition)->args)
+		{
+			if (!pins_condition(use, arm, premises))
+				return false;
+		}
+		return true;
+	}
+	if (IsA(condition, OpExpr) && pins_by_equality(use, (OpExpr *) condition, premises))
+		return true;
+	/* A row passes only if it has a pinned partner, and that partner is on the row's own shard. */
+	if (use->follows_links && IsA(link, SubLink) && (link->subLinkType == EXISTS_SUBLINK || link->subLinkType == ANY_SUBLINK))
+		return shard_is_local_policy(use->query, use->relation, condition) && pins_subquery((Query *) link->subselect, premises);
+	return add_premise(condition, PREMISE_NOT_TRUE, premises);
+}
+
+/* The policies' conditions for this table.  New rows that fail theirs are refused on every shard. */
+static List *
+policies_of(Query *query, int relation, bool with_all_checks)
+{
+	List	   *conditions = list_copy(rt_fetch(relation, query->rtable)->securityQuals);
+
+	foreach_node(WithCheckOption, check, relation == query->resultRelation ? query->withCheckOptions : NIL)
+	{
+		if (with_all_checks ? check->kind != WCO_VIEW_CHECK : query->commandType == CMD_INSERT && check->kind == WCO_RLS_INSERT_CHECK)
+			conditions = lappend(conditions, check->qual);
+	}
+	return conditions;
+}
+
+/* EXCLUDED has the kind of a composite type. */
+static bool
+is_table(RangeTblEntry *entry)
+{
+	return entry->rtekind == RTE_RELATION && entry->relkind != RELKIND_COMPOSITE_TYPE;
+}
+
+static bool
+find_pins(Node *node, Pins *pins)
+{
+	Query	   *query = (Query *) node;
+
+	if (node == NULL || list_member_ptr(pins->policies, node))
+		return false;
+	if (!IsA(node, Query))
+		return expression_tree_walker(node, find_pins, pins);
+	foreach_node(RangeTblEntry, entry, query->rtable)
+	{
+		int			relation = foreach_current_index(entry) + 1;
+		List	   *premises = NIL;
+
+		if (!is_table(entry) || shard_rows_of(entry->relid).kind != ROWS_SHARDED)
+			continue;
+		pins->policies = list_concat(pins->policies, policies_of(query, relation, true));
+		if (pins_any(&(Pinned) {query, relation, true}, policies_of(query, relation, false), &premises))
+		{
+			pins->tables = lappend_oid(pins->tables, entry->relid);
+			pins->premises = lappend(pins->premises, premises);
+		}
+		else
+			pins->unpinned = lappend_oid(pins->unpinned, entry->relid);
+	}
+	return query_tree_walker(query, find_pins, pins, 0);
+}
+
+/* Returns the tables whose uses are all pinned, as a JSON array of schemas and names.  That is the same on all shards. */
+static char *
+pinned_tables(Query *query, List **premises, bool *has_policies)
+{
+	Pins		pins = {NIL};
+	List	   *named = NIL;
+	StringInfoData json;
+
+	(void) find_pins((Node *) query, &pins);
+	*has_policies = pins.policies != NIL;
+	initStringInfo(&json);
+	appendStringInfoChar(&json, '[');
+	foreach_oid(table, pins.tables)
+	{
+		if (list_member_oid(pins.unpinned, table))
+			continue;
+		*premises = list_concat_unique(*premises, list_nth(pins.premises, foreach_current_index(table)));
+		if (list_member_oid(named, table))
+			continue;
+		appendStringInfoString(&json, named == NIL ? "[" : ",[");
+		escape_json(&json, get_namespace_name(get_rel_namespace(table)));
+		appendStringInfoChar(&json, ',');
+		escape_json(&json, get_rel_name(table));
+		appendStringInfoChar(&json, ']');
+		named = lappend_oid(named, table);
+	}
+	appendStringInfoChar(&json, ']');
+	return json.data;
+}
+
+/* It is a hash, because the name of a table could end the comment. */
+static char *
+name_of_pins(const char *tables)
+{
+	return psprintf("%016llx", (unsigned long long) hash_bytes_extended((const unsigned char *) tables, strlen(tables), 0));
+}
+
+/*
+ * Premises
+ */
+
+static List *
+prepare_premises(List *premises, EState *estate)
+{
+	List	   *states = NIL;
+
+	foreach_node(List, premise, premises)
+		states = lappend(states, ExecPrepareExpr(linitial(premise), estate));
+	return states;
+}
+
+/* Evaluates a premise.  Unless it lets no key or all keys pass, it gives the key and its type. */
+static int64
+key_of_premise(List *premise, ExprState *state, ExprContext *context, Datum *key, Oid *type)
+{
+	PremiseKind kind = intVal(lsecond(premise));
+	ErrorSaveContext errors = {T_ErrorSaveContext};
+	bool		is_null;
+
+	*key = ExecEvalExpr(state, context, &is_null);
+	*type = kind == PREMISE_KEY ? exprType(linitial(premise)) : kind == PREMISE_UUID_TEXT ? UUIDOID : INT8OID;
+	if (is_null)
+		return NO_KEY;
+	if (kind == PREMISE_NOT_TRUE)
+		return DatumGetBool(*key) ? ALL_KEYS : NO_KEY;
+	if (kind != PREMISE_KEY &&
+		!DirectInputFunctionCallSafe(*type == UUIDOID ? uuid_in : int8in, TextDatumGetCString(*key), InvalidOid, -1, (Node *) &errors, key))
+		return NO_KEY;
+	return shard_hash_of_key(*key, *type);
+}
+
+/* The gateway repeats the statement if it can.  Otherwise its client gets this message with 40001. */
+static void
+refuse_route(void)
+{
+	ereport(ERROR,
+			(errcode(ERRCODE_QUORATE_OTHER_MAP),
+			 errmsg("row-level security no longer confines this statement to shard \"%s\"", NameStr(this_shard.name)),
+			 err_generic_string(PG_DIAG_DATATYPE_NAME, CONDITION_OTHER_PINS)));
+}
+
+static void
+check_premises(Watch *watch)
+{
+	MemoryContext old = MemoryContextSwitchTo(watch->context->ecxt_per_tuple_memory);
+
+	foreach_node(List, premise, watch->premises)
+	{
+		Datum		key;
+		Oid			type;
+		int64		hash = key_of_premise(premise, list_nth(watch->states, foreach_current_index(premise)), watch->context, &key, &type);
+
+		if (hash == ALL_KEYS || (hash != NO_KEY && !shard_key_is_here(key, type)))
+			refuse_route();
+	}
+	MemoryContextSwitchTo(old);
+	ResetExprContext(watch->context);
+}
+
+static TupleTableSlot *
+next_watched_row(PlanState *scan)
+{
+	dlist_iter	each;
+
+	dlist_foreach(each, &watches)
+	{
+		Watch	   *watch = dlist_container(Watch, link, each.cur);
+
+		foreach_ptr(Watched, watched, watch->estate == scan->state ? watch->scans : NIL)
+		{
+			if (watched->scan == scan)
+			{
+				TupleTableSlot *row = watched->next_row(scan);
+
+				if (TupIsNull(row))
+					check_premises(watch);
+				return row;
+			}
+		}
+	}
+	elog(ERROR, "a scan has lost its watch");
+}
+
+/* An Append may leave out all of its scans, if it prunes partitions by the key. */
+static bool
+watch_scans(PlanState *node, Watch *watch)
+{
+	bool		is_scan = IsA(node, AppendState) || IsA(node, MergeAppendState) || IsA(node, SeqScanState) || IsA(node, SampleScanState) ||
+		IsA(node, IndexScanState) || IsA(node, IndexOnlyScanState) || IsA(node, BitmapHeapScanState) ||
+		IsA(node, TidScanState) || IsA(node, TidRangeScanState) || IsA(node, CustomScanState);
+
+	/* Several nodes may have the same subplan. */
+	if (is_scan && node->ExecProcNodeReal != next_watched_row)
+	{
+		Watched    *watched = palloc_object(Watched);
+
+		*watched = (Watched) {node, node->ExecProcNodeReal};
+		watch->scans = lappend(watch->scans, watched);
+		ExecSetExecProcNode(node, next_watched_row);
+	}
+	return planstate_tree_walker(node, watch_scans, watch);
+}
+
+static void
+end_watch(void *watch)
+{
+	dlist_delete(&((Watch *) watch)->link);
+}
+
+/* Called after ExecutorStart(), when the plan hasn't done anything yet. */
+void
+shard_watch_policies(QueryDesc *query)
+{
+	has_read_table |= query->plannedstmt->permInfos != NIL;
+	foreach_node(RangeTblEntry, entry, query->plannedstmt->rtable)
+	{
+		MemoryContext old;
+		Watch	   *watch;
+
+		if (entry->rtekind != RTE_RESULT || entry->values_lists == NIL || strcmp(entry->eref->aliasname, PREMISES_ENTRY) != 0)
+			continue;
+		old = MemoryContextSwitchTo(query->estate->es_query_cxt);
+		watch = palloc_object(Watch);
+		*watch = (Watch) {.estate = query->estate, .premises = entry->values_lists, .at_end = {end_watch, watch}};
+		watch->states = prepare_premises(watch->premises, query->estate);
+		watch->context = CreateExprContext(query->estate);
+		dlist_push_head(&watches, &watch->link);
+		MemoryContextRegisterResetCallback(CurrentMemoryContext, &watch->at_end);
+		(void) watch_scans(query->planstate, watch);
+		MemoryContextSwitchTo(old);
+		check_premises(watch);
+	}
+}
+
+/*
+ * Planning
+ */
+
+/* Returns the name of the pins that a gateway has relied on, or NULL. */
+static const char *
+pins_named_in(const char *text)
+{
+	size_t		length = text != NULL ? strlen(text) : 0;
+	size_t		whole = strlen(POLICY_MARK) + PINS_NAME_LENGTH + strlen(POLICY_MARK_END);
+
+	if (length < whole || strncmp(text + length - whole, POLICY_MARK, strlen(POLICY_MARK)) != 0)
+		return NULL;
+	return text + length - whole + strlen(POLICY_MARK);
+}
+
+/* The policies of a table are checked when the transaction that has changed definitions commits.  Until then we check here. */
+static bool
+check_new_policies(Node *node, void *context)
+{
+	Query	   *query = (Query *) node;
+
+	if (node == NULL)
+		return false;
+	if (!IsA(node, Query))
+		return expression_tree_walker(node, check_new_policies, context);
+	foreach_node(RangeTblEntry, entry, query->rtable)
+	{
+		int			relation = foreach_current_index(entry) + 1;
+
+		foreach_ptr(Node, condition, is_table(entry) && shard_rows_of(entry->relid).kind != ROWS_LOCAL ? policies_of(query, relation, true) : NIL)
+		{
+			if (!shard_is_local_policy(query, relation, condition))
+				ereport(ERROR,
+						(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+						 errmsg("a policy of \"%s\" needs rows that may be on another shard", get_rel_name(entry->relid)),
+						 errhint("Join its subqueries to the row by the key, or by a validated foreign key."),
+						 shard_note_refusal()));
+		}
+	}
+	return query_tree_walker(query, check_new_policies, context, 0);
+}
+
+static PlannedStmt *
+plan_with_premises(Query *query, const char *text, int options, ParamListInfo params)
+{
+	const char *named = unlikely(shard_known) ? pins_named_in(text) : NULL;
+	List	   *premises = NIL;
+	bool		has_policies;
+	PlannedStmt *plan;
+
+	if (query->hasRowSecurity && !shard_in_own_code && shard_has_changed_definitions())
+		(void) check_new_policies((Node *) query, NULL);
+	if (named != NULL && strncmp(named, name_of_pins(pinned_tables(query, &premises, &has_policies)), PINS_NAME_LENGTH) != 0)
+		refuse_route();
+	plan = (next_planner ? next_planner : standard_planner) (query, text, options, params);
+	if (premises != NIL)
+	{
+		RangeTblEntry *entry = shard_unused_entry();
+
+		entry->eref = makeAlias(PREMISES_ENTRY, NIL);
+		entry->values_lists = premises;
+		plan->rtable = lappend(plan->rtable, entry);
+	}
+	return plan;
+}
+
+void
+shard_install_policies(void)
+{
+	next_planner = planner_hook;
+	planner_hook = plan_with_premises;
+}
+
+/*
+ * Questions
+ */
+
+/* Returns NULL unless the text becomes exactly one query. */
+static Query *
+rewritten(const char *text, ArrayType *types)
+{
+	List	   *statements = raw_parser(text, RAW_PARSE_DEFAULT);
+	RawStmt    *statement;
+	Query	   *query;
+	List	   *queries;
+
+	if (list_length(statements) != 1 || array_contains_nulls(types))
+		return NULL;
+	statement = linitial_node(RawStmt, statements);
+	if (IsA(statement->stmt, ExplainStmt))
+		statement->stmt = ((ExplainStmt *) statement->stmt)->query;
+	if (IsA(statement->stmt, CopyStmt) && ((CopyStmt *) statement->stmt)->query != NULL)
+		statement->stmt = ((CopyStmt *) statement->stmt)->query;
+	query = parse_analyze_fixedparams(statement, text, (Oid *) ARR_DATA_PTR(types), ArrayGetNItems(ARR_NDIM(types), ARR_DIMS(types)), NULL);
+	if (query->commandType == CMD_UTILITY && (query = UtilityContainsQuery(query->utilityStmt)) == NULL)
+		return NULL;
+	queries = QueryRewrite(query);
+	return list_length(queries) == 1 ? linitial_node(Query, queries) : NULL;
+}
+
+/* docs/shard-protocol.md describes the answer. */
+static char *
+describe_pins(const char *text, ArrayType *types)
+{
+	Query	   *query = rewritten(text, types);
+	List	   *premises = NIL;
+	bool		has_policies = true;
+	char	   *tables = query != NULL ? pinned_tables(query, &premises, &has_policies) : "[]";
+	EState	   *estate = CreateExecutorState();
+	List	   *states = prepare_premises(premises, estate);
+	int64		found = NO_KEY;
+	StringInfoData json;
+
+	initStringInfo(&json);
+	appendStringInfo(&json, "{\"tables\":%s,\"name\":\"%s\",\"hasPolicies\":%s,\"premises\":[",
+					 tables, name_of_pins(tables), has_policies ? "true" : "false");
+	has_read_table = false;
+	foreach_node(List, premise, premises)
+	{
+		int			at = foreach_current_index(premise);
+		Datum		key;
+		Oid			type;
+		int64		hash = key_of_premise(premise, list_nth(states, at), GetPerTupleExprContext(estate), &key, &type);
+
+		if (hash != NO_KEY)
+			found = found == NO_KEY || found == hash ? hash : ALL_KEYS;
+		appendStringInfoString(&json, at == 0 ? "" : ",");
+		escape_json(&json, psprintf("%d %s", intVal(lsecond(premise)), deparse_expression(linitial(premise), NIL, false, false)));
+	}
+	appendStringInfo(&json, "],\"readsTables\":%s,\"hashes\":%s}", has_read_table ? "true" : "false",
+					 found == ALL_KEYS ? "null" : found == NO_KEY ? "[]" : psprintf("[" INT64_FORMAT "]", found));
+	FreeExecutorState(estate);
+	return json.data;
+}
+
+/*
+ * (statement, types of its parameters).  The result is null if the statement or a premise
+ * raises an error, because the question must not fail a transaction.  The statement
+ * then reports that error by itself, if it gets that far.
+ */
+Datum
+quorate_sql_policy_key(PG_FUNCTION_ARGS)
+{
+	char	   *statement = text_to_cstring(PG_GETARG_TEXT_PP(0));
+	ArrayType  *types = PG_GETARG_ARRAYTYPE_P(1);
+	MemoryContext memory = CurrentMemoryContext;
+	ResourceOwner owner = CurrentResourceOwner;
+	char	   *volatile answer = NULL;
+	ErrorData  *volatile error = NULL;
+
+	shard_require_shard();
+	BeginInternalSubTransaction(NULL);
+	MemoryContextSwitchTo(memory);
+	PG_TRY();
+	{
+		answer = describe_pins(statement, types);
+	}
+	PG_CATCH();
+	{
+		MemoryContextSwitchTo(memory);
+		error = CopyErrorData();
+		FlushErrorState();
+	}
+	PG_END_TRY();
+	RollbackAndReleaseCurrentSubTransaction();
+	MemoryContextSwitchTo(memory);
+	CurrentResourceOwner = owner;
+	/* These end a wait, which the statement would only begin again. */
+	if (error != NULL && (error->sqlerrcode == ERRCODE_QUERY_CANCELED || error->sqlerrcode == ERRCODE_LOCK_NOT_AVAILABLE ||
+						  ERRCODE_TO_CATEGORY(error->sqlerrcode) == ERRCODE_TRANSACTION_ROLLBACK))
+		ReThrowError(error);
+	if (answer == NULL)
+		PG_RETURN_NULL();
+	PG_RETURN_TEXT_P(cstring_to_text(answer));
+}
+
+/* (table, condition of one of its policies): does that need only rows on the shard of its own row? */
+Datum
+quorate_sql_is_local_policy(PG_FUNCTION_ARGS)
+{
+	ParseState *state = make_parsestate(NULL);
+	Relation	table = relation_open(PG_GETARG_OID(0), AccessShareLock);
+	Query	   *query = makeNode(Query);
+
+	/* Our SQL has just changed the map, and this backend may not have read that. */
+	shard_require_shard();
+	shard_announce_change();
+	(void) addRangeTableEntryForRelation(state, table, AccessShareLock, NULL, true, true);
+	relation_close(table, NoLock);
+	query->commandType = CMD_SELECT;
+	query->canSetTag = query->hasSubLinks = true;
+	query->rtable = state->p_rtable;
+	query->rteperminfos = state->p_rteperminfos;
+	query->jointree = shard_from_one(1);
+	query->jointree->quals = stringToNode(text_to_cstring(PG_GETARG_TEXT_PP(1)));
+	AcquireRewriteLocks(query, true, false);
+	query = linitial_node(Query, QueryRewrite(query));
+	PG_RETURN_BOOL(shard_is_local_policy(query, 1, query->jointree->quals));
+}

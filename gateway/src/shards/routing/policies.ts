@@ -1,0 +1,255 @@
+/**
+ * Sends a statement that names no key to the shard of the tenant that its row-level security policies confine it to.
+ *
+ * The gateway doesn't read policies. It asks a shard which tables are pinned for this session, and to which key, and keeps
+ * the answer while nothing that it knows of has changed. The shard that runs the statement checks that answer again, so an
+ * outdated one costs a retry and never gives a wrong result. See docs/decisions/0052-policies-route.md.
+ */
+import {
+  type KeyHash,
+  type Parameter,
+  type ShardName,
+  soleKeyOf,
+  withPinned,
+  withPolicyKey,
+} from "@quorate/sharding";
+import { syncBytes } from "@quorate/wire/build.ts";
+import { be } from "@quorate/wire/codec.ts";
+import { readRow } from "@quorate/wire/data-row.ts";
+import { knowsPoliciesSql } from "../connections/extension-versions.ts";
+import { bind, execute, Failure, parse, typesOf, valuesOf } from "../connections/messages.ts";
+import type { Row, ShardSession } from "../connections/shard-session.ts";
+import type { RoutingContext } from "./context.ts";
+import { plannedSoon, routeOf } from "./large.ts";
+import type { KeyedRoute } from "./planner-thread.ts";
+import type { Parsed, Planned, Scope } from "./statements.ts";
+
+type Context = RoutingContext & {
+  readonly pool: { readonly host: { nowMs(): number } };
+  askShard(shard: ShardName, sql: string): Promise<readonly Row[]>;
+};
+
+/** Of `quorate.policy_key()`, see docs/shard-protocol.md. */
+type Answer = {
+  readonly tables: readonly (readonly string[])[];
+  readonly name: string;
+  readonly hasPolicies: boolean;
+  readonly premises: readonly string[];
+  readonly readsTables: boolean;
+  readonly hashes: readonly KeyHash[] | null;
+};
+
+/** The part of an answer that depends only on the statement and on its scope, which includes the role. */
+type Pins = {
+  /** Undefined: no table is pinned. */
+  readonly scope: Scope | undefined;
+  readonly name: string;
+  readonly premises: string;
+  readonly askedAtMs: number;
+};
+
+export type Statement = {
+  readonly statement: Parsed;
+  readonly text: string;
+  readonly scope: Scope;
+  readonly plan: Planned;
+  /** As in Bind. */
+  readonly values: Buffer | undefined;
+  readonly parameters: readonly Parameter[];
+};
+
+/** `text`: with the comment that makes the shard check the route. */
+export type PolicyRoute = { readonly plan: Planned; readonly found: KeyedRoute; readonly text: string };
+
+/** A role's attributes and a shard's release can change without the map. So a "no" is believed only for this long. */
+const believedMs = 5_000;
+const maxKept = 1_000;
+
+const questionSql = "SELECT quorate.policy_key($1, $2)\n/* gateway */";
+const [textOid, oidArrayOid] = [25, 1028];
+
+const pinsOfPlans = new WeakMap<Planned, Pins>();
+/** By the relations that a statement names: when a shard last said that no policy applies to them, as for their owner. */
+const exempt = new WeakMap<Scope, Map<string, number>>();
+const releases = new WeakMap<Scope["map"], Map<ShardName, { knows: boolean; askedAtMs: number }>>();
+
+/** A shard of an earlier release can't answer, and would ignore the comment. */
+async function knowsPolicies(context: Context, { map }: Scope, shard: ShardName): Promise<boolean> {
+  const nowMs = context.pool.host.nowMs();
+  const known = releases.get(map)?.get(shard);
+  if (known !== undefined && nowMs - known.askedAtMs < believedMs) {
+    return known.knows;
+  }
+  const rows = await context.askShard(shard, `SELECT ${knowsPoliciesSql}`).catch(() => undefined);
+  // While a shard has no leader, its statements should wait for one, instead of being refused.
+  const knows = rows === undefined ? known?.knows === true : rows[0]?.[0] === "t";
+  releases.set(map, (releases.get(map) ?? new Map()).set(shard, { knows, askedAtMs: nowMs }));
+  return knows;
+}
+
+async function ask(shardSession: ShardSession, { text, parameters }: Statement): Promise<Answer | undefined> {
+  const given = [
+    { typeOid: textOid, binary: false, bytes: Buffer.from(text) },
+    {
+      typeOid: oidArrayOid,
+      binary: false,
+      bytes: Buffer.from(`{${parameters.map(({ typeOid }) => typeOid)}}`),
+    },
+  ];
+  let row: Row = [];
+  const { error } = await shardSession.request(
+    Buffer.concat([
+      parse(questionSql, typesOf(given)),
+      bind("", valuesOf(given, [])),
+      execute("", 0),
+      syncBytes,
+    ]),
+    {
+      hear(message) {
+        row = message[0] === be.dataRow ? readRow(message, 0) : row;
+      },
+    },
+  );
+  if (error !== undefined) {
+    throw error;
+  }
+  return typeof row[0] === "string" ? JSON.parse(row[0]) : undefined;
+}
+
+/** The shard that has answered last is probably the tenant's, so home needn't hear of every statement. */
+function shardToAsk({ transactions, shardSessions }: RoutingContext, { map }: Scope): ShardName {
+  const { shard, state, session } = shardSessions.last;
+  const isUsable =
+    state === "open" &&
+    session.branch.pool.endpoint !== undefined &&
+    map.shards.some(({ name }) => name === shard);
+  return transactions.current === undefined && isUsable ? shard : transactions.atHand;
+}
+
+/** The transaction could not run a statement on several shards. */
+async function keepsToOneShard({ transactions }: RoutingContext): Promise<boolean> {
+  const transaction = transactions.current;
+  if (transaction === undefined || transaction.isShared) {
+    return false;
+  }
+  const member = await transactions.join(transaction, transactions.atHand);
+  return member.hasOneSnapshot && (member.sharing === "never" || transaction.hasRead);
+}
+
+/** What one session knows of the keys that its policies give. */
+export class PolicyKeys {
+  /** What the keys depend on. Empty: code may change settings at any time. */
+  #state: readonly unknown[] = [];
+  /** By premises. Null: they let several keys pass. */
+  readonly #keys = new Map<string, readonly KeyHash[] | null>();
+  /** Statements that have changed their own key while they ran, and when. */
+  readonly #unsteady = new WeakMap<Parsed, number>();
+  #wasAsked = false;
+
+  /** Undefined: the statement keeps its usual route. */
+  async route(context: Context, given: Statement): Promise<PolicyRoute | undefined> {
+    const { statement, scope, plan: usual, values, parameters } = given;
+    const isRecent = (atMs = Number.NEGATIVE_INFINITY) => context.pool.host.nowMs() - atMs < believedMs;
+    const { relations = "", onlyIfNeeded = false } = usual.policies ?? {};
+    const mayHaveOtherRole = context.transactions.current?.marks.has("sets") === true;
+    const known = mayHaveOtherRole ? undefined : pinsOfPlans.get(usual);
+    const wasExempt =
+      (!mayHaveOtherRole && isRecent(exempt.get(scope)?.get(relations))) ||
+      (known?.scope === undefined && isRecent(known?.askedAtMs));
+    // An outdated "no" may make a statement slower, but must not get it refused.
+    const mayBeRefused = usual.plan.kind === "refused" || "mayBeRefused" in usual.plan;
+    if (
+      isRecent(this.#unsteady.get(statement)) ||
+      (wasExempt && !mayBeRefused) ||
+      (onlyIfNeeded && !(await keepsToOneShard(context)))
+    ) {
+      return undefined;
+    }
+    this.#forgetIfChanged(context);
+    const kept = known?.scope && this.#keys.get(known.premises);
+    this.#wasAsked = kept === undefined;
+    const { pins, hashes } =
+      kept === undefined ? await this.#ask(context, given) : { pins: known, hashes: kept };
+    if (pins?.scope === undefined || hashes === null) {
+      return undefined;
+    }
+    const plan = await plannedSoon(statement, pins.scope);
+    const way = await routeOf(statement, pins.scope, plan, values, parameters, hashes);
+    const shard = way.kind === "place" ? way.at : way.kind === "any" ? shardToAsk(context, scope) : undefined;
+    if (shard === undefined || !(await knowsPolicies(context, scope, shard))) {
+      return undefined;
+    }
+    // As without policies, REPEATABLE READ then begins on all shards, so that later statements may use any of them.
+    context.transactions.current?.needs(scope.map.keyShards);
+    const keyed = withPolicyKey(plan.plan, hashes);
+    return {
+      plan: { ...plan, plan: keyed },
+      found: {
+        kind: "place",
+        at: shard,
+        soleKey: (way as KeyedRoute).soleKey ?? soleKeyOf(keyed, parameters),
+      },
+      text: `${given.text}\n/* quorate: routed by policies ${pins.name} */`,
+    };
+  }
+
+  /** Returns the error for the retry, or for the client if there can be none. */
+  failed({ pool }: Context, statement: Parsed, usual: Planned, error: unknown): unknown {
+    if (!(error instanceof Failure) || error.condition !== "other_pins") {
+      return error;
+    }
+    this.#keys.clear();
+    pinsOfPlans.delete(usual);
+    void (this.#wasAsked && this.#unsteady.set(statement, pool.host.nowMs()));
+    return error.with({ d: "quorate:lost_race" });
+  }
+
+  #forgetIfChanged({ shardSessions, transactions, catalog }: RoutingContext): void {
+    const transaction = transactions.current;
+    const lastSet = transaction?.log.findLast(({ kind }) => kind === "set" || kind === "call");
+    const isUnknown =
+      transaction?.marks.has("sets") ||
+      transaction?.marks.has("overflows") ||
+      transaction?.marks.has("defines");
+    const state = isUnknown ? [] : [catalog.map, shardSessions.settings, shardSessions.identity, lastSet];
+    if (state.length === 0 || state.some((part, at) => part !== this.#state[at])) {
+      this.#keys.clear();
+    }
+    this.#state = state;
+  }
+
+  async #ask(
+    context: Context,
+    given: Statement,
+  ): Promise<{ pins?: Pins; hashes: readonly KeyHash[] | null }> {
+    const { scope, plan } = given;
+    const { transactions } = context;
+    const shard = shardToAsk(context, scope);
+    const answer =
+      (await knowsPolicies(context, scope, shard)) && (await ask(await transactions.visit(shard), given));
+    if (!answer) {
+      return { hashes: null };
+    }
+    const { tables, name, hashes } = answer;
+    const [earlier, askedAtMs] = [pinsOfPlans.get(plan), context.pool.host.nowMs()];
+    // Plans are cached by their scope, so the same pins keep theirs.
+    const pinned =
+      earlier?.name === name ? earlier.scope : tables.length > 0 ? withPinned(scope, tables) : undefined;
+    const pins = { scope: pinned, name, premises: answer.premises.join("\0"), askedAtMs };
+    // A function may have set another role, which the scope doesn't show.
+    if (transactions.current?.marks.has("sets") !== true) {
+      pinsOfPlans.set(plan, pins);
+      if (answer.hasPolicies) {
+        exempt.get(scope)?.delete(plan.policies?.relations ?? "");
+      } else {
+        const all = exempt.get(scope) ?? new Map<string, number>();
+        exempt.set(
+          scope,
+          (all.size < maxKept ? all : new Map()).set(plan.policies?.relations ?? "", askedAtMs),
+        );
+      }
+    }
+    void (!answer.readsTables && this.#keys.set(pins.premises, hashes));
+    return { pins, hashes };
+  }
+}

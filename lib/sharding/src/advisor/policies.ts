@@ -1,0 +1,144 @@
+/**
+ * What row-level security policies mean after a move: whether each shard can evaluate them, and whether they send statements
+ * to one shard. The shards decide both in the end (extension/src/sharding/guards/policies.c), so this is a prediction.
+ */
+import type { Node, RangeVar } from "libpg-query";
+import type { Parser } from "../map-json.ts";
+import { planStatement } from "../planner/plan.ts";
+import { as, namesOf, walk } from "../planner/tree.ts";
+import { mapAfter } from "./calls.ts";
+import { type PolicyFacts, someOf, type TableFacts } from "./facts.ts";
+import { costs, type Found, note, type Setting } from "./obstacle.ts";
+import { isSharded } from "./placement.ts";
+
+export type Policies = {
+  /** Those that need only rows on the shard of their own row. */
+  readonly local: readonly PolicyFacts[];
+  /** The sharded tables whose policies confine a reader to one tenant. */
+  readonly pinned: ReadonlySet<string>;
+};
+
+function conditionOf(text: string | null, parse: Parser): Node | undefined {
+  try {
+    return text === null
+      ? undefined
+      : as(parse(`SELECT WHERE ${text}`)?.[0]?.stmt, "SelectStmt")?.whereClause;
+  } catch {
+    return undefined;
+  }
+}
+
+function partsIn<Part>(node: Node | undefined, tag: string): Part[] {
+  const found: Part[] = [];
+  walk(node, (field, value) => {
+    void (field === tag && found.push(value as Part));
+    return true;
+  });
+  return found;
+}
+
+const isOfSession = (node: Node | undefined): boolean =>
+  partsIn(node, "ColumnRef").length + partsIn(node, "RangeVar").length === 0;
+
+function leavesOf(node: Node): Node[] {
+  const logic = as(node, "BoolExpr");
+  return logic === undefined || logic.boolop === "NOT_EXPR" ? [node] : (logic.args ?? []).flatMap(leavesOf);
+}
+
+/** `isPinned`: of a condition without AND and OR. An alternative without columns is a switch for administrators. */
+function pins(node: Node | undefined, isPinned: (leaf: Node) => boolean): boolean {
+  const { boolop, args = [] } = as(node, "BoolExpr") ?? {};
+  const own = (each: Node): boolean => pins(each, isPinned);
+  if (boolop === "OR_EXPR") {
+    return args.some(own) && args.every((each) => own(each) || isSwitch(each));
+  }
+  return boolop === "AND_EXPR" ? args.some(own) : node !== undefined && isPinned(node);
+}
+
+const isSwitch = (node: Node | undefined): boolean =>
+  node !== undefined && isOfSession(node) && as(node, "A_Const")?.boolval?.boolval !== true;
+
+function comparesKey(leaf: Node, key: string): boolean {
+  const { kind, name, lexpr, rexpr } = as(leaf, "A_Expr") ?? {};
+  const isKey = (node: Node | undefined): boolean =>
+    namesOf(as(as(node, "TypeCast")?.arg ?? node, "ColumnRef")?.fields).at(-1) === key;
+  const isEquality = kind === "AEXPR_OP" && namesOf(name).at(-1) === "=";
+  return isEquality && ((isKey(lexpr) && isOfSession(rexpr)) || (isKey(rexpr) && isOfSession(lexpr)));
+}
+
+export function policiesOf({ catalog, placement }: Setting, parse: Parser): Policies {
+  const all = (catalog.facts.policies ?? []).filter(({ table }) => isSharded(placement.places.get(table)));
+  const pinned = new Set<string>();
+  if (all.length === 0) {
+    return { local: [], pinned };
+  }
+  const setting = { map: mapAfter(catalog, placement, parse, pinned), searchPath: ["public"] };
+  /** Each shard can evaluate a condition by itself if it could run a DELETE with it. */
+  const isLocal = (table: string, whereClause: Node): boolean => {
+    const { schema: schemaname, relname } = catalog.tables.get(table) as TableFacts;
+    const plan = planStatement({ DeleteStmt: { relation: { schemaname, relname }, whereClause } }, setting);
+    return (plan.kind === "one" ? plan.otherwise : plan).kind === "each";
+  };
+  const local = all.filter(({ table, using, check }) =>
+    [using, check].every((text) => {
+      const node = conditionOf(text, parse);
+      return node === undefined ? text === null : leavesOf(node).every((leaf) => isLocal(table, leaf));
+    }),
+  );
+  const isPinnedTable = ({ schemaname = "public", relname }: RangeVar): boolean =>
+    catalog.facts.tables.some(
+      (each) => each.schema === schemaname && each.relname === relname && pinned.has(each.name),
+    );
+  const confines = (policy: PolicyFacts): boolean => {
+    const place = placement.places.get(policy.table);
+    return pins(conditionOf(policy.using, parse), (leaf) =>
+      as(leaf, "SubLink") === undefined
+        ? place?.kind === "keyed" && comparesKey(leaf, place.key)
+        : local.includes(policy) && partsIn<RangeVar>(leaf, "RangeVar").some(isPinnedTable),
+    );
+  };
+  const readers = Map.groupBy(
+    all.filter(({ isEnabled, isForReading }) => isEnabled && isForReading),
+    ({ table }) => table,
+  );
+  // A policy that looks at a parent confines its readers once the parent's policy is known to do so.
+  for (let before = -1; pinned.size > before; ) {
+    before = pinned.size;
+    for (const [table, own] of [...readers].filter(([name]) => !pinned.has(name))) {
+      const widens = (policy: PolicyFacts, { roles }: PolicyFacts): boolean =>
+        policy.isPermissive &&
+        policy.roles.some((role) => role === "public" || roles.includes(role)) &&
+        !confines(policy) &&
+        !isSwitch(conditionOf(policy.using, parse));
+      if (
+        own.some((each) => confines(each) && !(each.isPermissive && own.some((other) => widens(other, each))))
+      ) {
+        pinned.add(table);
+      }
+    }
+  }
+  return { local, pinned };
+}
+
+export function* obstaclesOfPolicies({ catalog, placement }: Setting, { pinned }: Policies): Found {
+  const secured = (catalog.facts.policies ?? []).filter(
+    ({ table, isEnabled }) => isEnabled && isSharded(placement.places.get(table)),
+  );
+  const wide = [...new Set(secured.map(({ table }) => table))].filter((name) => !pinned.has(name));
+  if (wide.length > 0) {
+    yield costs(
+      "policy",
+      null,
+      `the policies of ${someOf(wide)} don't confine a session to one tenant, so statements that name no key ask all shards`,
+      `Name the key in those statements. Or add a restrictive policy such as ${placement.tenant.column} = current_setting('app.tenant').`,
+    );
+  }
+  if (pinned.size > 0) {
+    yield note(
+      "policy",
+      null,
+      `the policies of ${someOf([...pinned])} send statements that name no key to the shard of the session's tenant`,
+      "That holds only for roles to which they apply. Superusers, roles with BYPASSRLS, and owners without FORCE ROW LEVEL SECURITY ask all shards.",
+    );
+  }
+}
