@@ -92,7 +92,10 @@ function addStartAndStop(program: Command): void {
       ),
     )
     .addOption(
-      new Option("--shards <count>", "the number of shards, each with --nodes nodes (new clusters only)")
+      new Option(
+        "--shards <count>",
+        "the number of shards, each with --nodes nodes (new clusters only; with --as-machines, use shard add instead)",
+      )
         .argParser(parseShardCount)
         .conflicts(["gateway", "asMachines"]),
     )

@@ -69,6 +69,7 @@
 #define ri_CheckConstraintExprs		ri_ConstraintExprs
 #define TupleDescCompactAttr		TupleDescAttr
 #define ExecutorRun(...)			ExecutorRun(__VA_ARGS__, true)
+#define ExecCheckIndexConstraints(table, row, state, found, own, arbiters) ExecCheckIndexConstraints(table, row, state, found, arbiters)
 #define expandRTE(entry, index, up, returning, ...) expandRTE(entry, index, up, __VA_ARGS__)
 #define index_beginscan(table, index, snapshot, counts, keys, orders) index_beginscan(table, index, snapshot, keys, orders)
 #define pg_abs_s64(value)			((value) < 0 ? -(uint64) (value) : (uint64) (value))

@@ -128,7 +128,7 @@ test("answers that depend on other shards", async (t) => {
       ["notes", 9, "insert into notes values (2, 9, 0)", "insert into notes values (4, 9, 0)"],
       ["notes", 9, copied],
       ["notes", 2, "delete from tasks where k = 2", "insert into tasks values (1, 2)"],
-      ["tags", 9, replica, "insert into tags values (2, 9, 0), (4, 9, 0)"],
+      ["tags", 2, replica, "delete from tasks where k = 2", "insert into tasks values (1, 2)"],
       ["tags", 1, "alter table tags disable trigger all", "insert into tags values (2, 1, 0)"],
     ] as const) {
       await same(t, ["begin", ...writes, ...searches(table, id), "rollback"]);

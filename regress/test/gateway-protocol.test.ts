@@ -34,12 +34,21 @@ const asGateway =
 test("a shard sends the vectors", async (t) => {
   const { server, s2, everywhere } = await startShards(t);
   await everywhere(`create table t (id int primary key); select quorate.shard_table('t', 'id');
-    create function total() returns bigint language plpgsql as 'begin return (select count(*) from t); end'`);
+    create function total() returns bigint language plpgsql as 'begin return (select count(*) from t); end';
+    create table parents (k int not null, id int primary key); select quorate.shard_table('parents', 'k');
+    create table children (k int not null, parent int references parents deferrable initially deferred);
+    create function tell() returns trigger language plpgsql as 'begin notify news; return null; end';
+    create table told (k int not null); select quorate.shard_table('told', 'k');
+    create trigger tell after insert on told for each row execute function tell()`);
   const map = await s2.value("select quorate.map_version()");
 
   /** Runs the text as a gateway would. `interrupt` is called once the backend waits for this event. */
-  const send = async (text: string, interrupt?: { event: string; by: "cancel" | "terminate" }) => {
-    const session = new Session(await server.connect(asGateway, "s2"));
+  const send = async (
+    text: string,
+    interrupt?: { event: string; by: "cancel" | "terminate" },
+    options = asGateway,
+  ) => {
+    const session = new Session(await server.connect(options, "s2"));
     const pid = await session.value("select pg_backend_pid()");
     await session.run(`set quorate.map = '${map}'; set quorate.nested = refuse`);
     const notices: Fields[] = [];
@@ -67,9 +76,11 @@ test("a shard sends the vectors", async (t) => {
 
   const block = (body: string): string => `do $$ begin ${body}; end $$`;
   const open = "begin isolation level repeatable read; set local quorate.stamp = 'open 1'";
+  const orphan = `insert into children values (${keyOn.s2}, 1)`;
+  const withoutProbes = asGateway.replace("probes=on", "probes=off");
   const asks = { event: "Quorate", by: "cancel" } as const;
   // Numbers differ from run to run, so `varies` says what the message looks like.
-  const notices: Record<string, { text: string; varies?: RegExp; waits?: true }> = {
+  const notices: Record<string, { text: string; varies?: RegExp; waits?: true; options?: string }> = {
     clock: {
       text: `begin; insert into t values (${keyOn.s2}); set local quorate.stamp = 'decide 5'; commit`,
       varies: /^clock \d+$/,
@@ -77,6 +88,12 @@ test("a shard sends the vectors", async (t) => {
     late: { text: open, varies: /^late \d+$/ },
     sharing: { text: "begin isolation level repeatable read, read only" },
     report: { text: `begin; ${block("set constraints all deferred")}` },
+    position: {
+      text: `begin; set local quorate_sharding.counts_rows = on; insert into told values (${keyOn.s2})`,
+    },
+    loose: { text: `begin; set local quorate.branch = 'a'; ${orphan}` },
+    // Without probes, the shard must assume that another one has the parent.
+    apart: { text: `begin; ${orphan}`, options: withoutProbes },
     settings: { text: `begin; ${block("set local work_mem = '5MB'")}` },
     query: { text: "select total()", varies: /^\S+ kept \d+ [\da-f]+( \d+ \S*)*$/, waits: true },
     probe: {
@@ -88,9 +105,9 @@ test("a shard sends the vectors", async (t) => {
     ordinary: { text: block("raise notice 'committed'") },
   };
   t.same(Object.keys(notices), Object.keys(vectors.notices), "each notice has a case");
-  for (const [name, { text, varies, waits }] of Object.entries(notices)) {
+  for (const [name, { text, varies, waits, options }] of Object.entries(notices)) {
     const wanted = vectors.notices[name]?.fields ?? {};
-    const { notices: got } = await send(text, waits && asks);
+    const { notices: got } = await send(text, waits && asks, options);
     const found = got.find(({ M = "" }) => varies?.test(M) ?? M === wanted["M"]);
     t.strictSame({ ...found, M: wanted["M"] }, wanted, name, { got });
     t.ok(varies?.test(wanted["M"] ?? "") ?? true, `the vector ${name} has that form`);

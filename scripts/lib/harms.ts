@@ -29,7 +29,10 @@ export const harms: Readonly<Record<string, readonly string[]>> = {
     ...gateway("shard-bounds", "shard-orphans"),
     ...gateway("shard-policies"),
   ],
-  S6: [...gateway("shard-unique", "shard-visibility", "shard-answers"), "tests/shards/histories.ts"],
+  S6: [
+    ...gateway("shard-unique", "shard-visibility", "shard-answers", "shard-row-order"),
+    "tests/shards/histories.ts",
+  ],
   S7: ["tests/shards/restore.ts"],
   S8: [...gateway("shard-visibility", "shard-followers"), "tests/shards/histories.ts"],
 

@@ -11,6 +11,10 @@ LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_check_link';
 CREATE FUNCTION quorate.keep_key() RETURNS trigger
 LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_keep_key';
 
+-- See extension/src/sharding/session/written_rows.c.
+CREATE FUNCTION quorate.watch_copied_row() RETURNS boolean
+LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_watch_copied_row';
+
 CREATE FUNCTION quorate.add_link_trigger(statement text, foreign_key oid, is_deferrable boolean, is_deferred boolean) RETURNS void
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_add_link_trigger';
 

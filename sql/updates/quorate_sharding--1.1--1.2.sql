@@ -880,3 +880,21 @@ BEGIN
 END
 $$;
 GRANT EXECUTE ON FUNCTION quorate.policy_key TO PUBLIC;
+
+-- See extension/src/sharding/session/written_rows.c.
+CREATE FUNCTION quorate.watch_copied_row() RETURNS boolean
+LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_watch_copied_row';
+
+DO $$
+DECLARE
+	grantee regrole;
+BEGIN
+	FOR grantee IN
+		SELECT a.grantee FROM pg_proc p, aclexplode(p.proacl) a
+		WHERE p.oid = 'quorate.watch_copied_row()'::regprocedure AND a.grantee NOT IN (0, a.grantor)
+	LOOP
+		EXECUTE format('REVOKE ALL ON FUNCTION quorate.watch_copied_row FROM %s', grantee);
+	END LOOP;
+END
+$$;
+GRANT EXECUTE ON FUNCTION quorate.watch_copied_row TO PUBLIC;

@@ -181,7 +181,8 @@ hold_ExecutorStart(QueryDesc *queryDesc, int eflags)
 		shard_prepare_guards(queryDesc->estate);
 		shard_watch_copies(queryDesc);
 		shard_watch_keys(queryDesc, eflags);
-		shard_watch_links(queryDesc->estate);
+		shard_watch_links(queryDesc);
+		shard_watch_parents(queryDesc->estate, queryDesc->estate->es_opened_result_relations);
 		shard_watch_conflicts(queryDesc);
 		shard_watch_policies(queryDesc);
 	}

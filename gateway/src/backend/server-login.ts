@@ -175,7 +175,9 @@ export class ServerLogin {
             "28P01",
             "the server no longer accepts the password with which this session logged in",
             {
-              hint: "The role's password has been changed, or has expired (VALID UNTIL). Log in again.",
+              hint:
+                "The role's password has been changed, or has expired (VALID UNTIL). Log in again. " +
+                "With shards, a password that was set on each shard separately fails too: set it once, through a gateway.",
             },
           );
         }

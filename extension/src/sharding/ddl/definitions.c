@@ -81,6 +81,7 @@ typedef struct Utility
 	QueryEnvironment *queryEnv;
 	DestReceiver *dest;
 	QueryCompletion *qc;
+	Oid			filled;			/* the table of a COPY FROM */
 } Utility;
 
 /* A statement that changes definitions and is running.  They can be nested. */
@@ -120,6 +121,15 @@ static void
 run_given(void *utility)
 {
 	run(utility);
+}
+
+static void
+run_copy_from(void *utility)
+{
+	if (this_shard.is_home)
+		run(utility);
+	else
+		shard_copy_with_blocks(((Utility *) utility)->filled, run_given, utility);
 }
 
 static void
@@ -488,7 +498,6 @@ run_other(Utility *u)
 	bool		restarted = shard_restarts_identity;
 	bool		truncated_nested = shard_truncates_nested;
 	volatile bool has_snapshot = false;
-	volatile Oid filled = InvalidOid;
 	List	   *volatile reindexed = IsA(node, ReindexStmt) ? shard_reindexed_tables((ReindexStmt *) node) : NIL;
 	List	   *volatile index_files = shard_index_files(reindexed);
 
@@ -502,8 +511,7 @@ run_other(Utility *u)
 		Oid			table = shard_check_copy((CopyStmt *) node, u->text);
 
 		has_snapshot = !((CopyStmt *) node)->is_from && shard_begin_copy_to(table);
-		if (((CopyStmt *) node)->is_from && !this_shard.is_home)
-			filled = table;
+		u->filled = ((CopyStmt *) node)->is_from ? table : InvalidOid;
 	}
 	else if ((IsA(node, NotifyStmt) && u->context == PROCESS_UTILITY_TOPLEVEL) || IsA(node, ListenStmt))
 		shard_check_notify();
@@ -539,8 +547,8 @@ run_other(Utility *u)
 	shard_truncates_nested = IsA(node, TruncateStmt) && u->context != PROCESS_UTILITY_TOPLEVEL;
 	PG_TRY();
 	{
-		if (OidIsValid(filled))
-			shard_copy_with_blocks(filled, run_given, u);
+		if (OidIsValid(u->filled))
+			shard_watch_copy(u->filled, &u->pstmt, u->text, run_copy_from, u);
 		else if (IsA(node, DoStmt) && u->context == PROCESS_UTILITY_TOPLEVEL)
 			shard_run_block(run_given, u);
 		else if (IsA(node, NotifyStmt) && u->context != PROCESS_UTILITY_TOPLEVEL)

@@ -688,6 +688,8 @@ run_request(Request *request)
 		tell_outcome(request, "transaction");
 		return;
 	}
+	if (request->round == 0 && !in_function)
+		shard_forget_inserted_rows();
 	if (request->round > 0)
 		request->snapshot = RegisterSnapshot(shard_go_on_staging(request->text, *split));
 	plans = plan_pieces(request, explains);

@@ -16,6 +16,7 @@
  *	bounds.c		Refuse a number of home as the bound for the xmin of another shard's rows.
  *	links.c			Keep a row on the shard of the row that it refers to.
  *	orphans.c		Check the linked rows that were written while their foreign key was off.
+ *	deleted_parents.c	Keep the id of a parent that a replica's session has deleted for its children.
  *	loose_links.c	Keep the planners from relying on a link while its rows may be apart.
  *	followers.c		Keep a row that has no key with the row that it follows.
  *	moved_rows.c	The old value of an updated row, also if it has changed its partition.
@@ -151,12 +152,21 @@ extern void shard_check_loaded_link(struct Trigger *trigger);
 
 /* orphans.c */
 extern void shard_note_orphan(struct TriggerData *event, TupleTableSlot *row, const struct Reference *reference);
+extern bool shard_loads_as_replica(void);
+extern struct FormData_pg_constraint *shard_declared_key(Oid constraint);
 extern List *shard_keys_switched_off(AlterTableStmt *alter, Oid table);
 extern void shard_check_switched_on(Oid table, List *were_off);
 
+/* deleted_parents.c */
+extern void shard_watch_parents(EState *state, List *tables);
+extern void shard_reserve_deleted_parents(void);
+
 /* loose_links.c */
 #define WITHOUT_IDS_NAME	"quorate_sharding.without_ids"
-extern void shard_watch_links(EState *state);
+extern void shard_watch_links(QueryDesc *query);
+extern void shard_add_immediate_copy(EState *state, ResultRelInfo *table, Trigger copy, PGFunction function);
+extern bool shard_needs_copied_rows(Oid relation);
+extern void shard_look_at_written_rows(HTAB *rows);
 extern void shard_note_unwatched_links(Relation table);
 extern void shard_touch_linked_tables(AlterTableStmt *alter, Oid relation);
 extern bool shard_has_disabled_check(Oid constraint);

@@ -19,7 +19,9 @@
  * WITHOUT_IDS_NAME so that the shards do the same.
  *
  * To notice such a row when it is written, the plan gets an immediate copy of each
- * deferrable link trigger, which exists only in this execution.
+ * deferrable link trigger, which exists only in this execution.  That isn't possible
+ * for COPY, or for a partition that is opened for its first row.  Such rows are
+ * collected (session/written_rows.c), and we look at them when all are written.
  *
  * Runs in client backends of a shard.  Locks: those of links.c.
  *
@@ -30,6 +32,7 @@
 #include "access/genam.h"
 #include "access/htup_details.h"
 #include "access/table.h"
+#include "access/tableam.h"
 #include "access/xact.h"
 #include "catalog/pg_constraint.h"
 #include "catalog/pg_inherits.h"
@@ -39,7 +42,9 @@
 #include "pgstat.h"
 #include "storage/proc.h"
 #include "utils/fmgroids.h"
+#include "utils/memutils.h"
 #include "utils/rel.h"
+#include "utils/snapmgr.h"
 #include "utils/syscache.h"
 
 #include "sharding/catalog/catalog.h"
@@ -64,6 +69,20 @@ static struct
 	Looseness	told;
 	int			probes;
 }			own;
+
+/* A write of a partitioned table */
+typedef struct Routing
+{
+	ModifyTableState *write;
+	ExecProcNodeMtd next_row;
+	TupleTableSlot *last;		/* the row that it has given last */
+	int			seen;			/* how many of the opened partitions we have looked at */
+	HTAB	   *rows;			/* NULL until one of them has a link whose check is put off */
+	MemoryContextCallback ends;
+	dlist_node	link;
+} Routing;
+
+static dlist_head routings = DLIST_STATIC_INIT(routings);
 
 static Looseness
 told_so_far(void)
@@ -115,43 +134,67 @@ may_be_apart(Relation table, Oid constraint, TupleTableSlot *row)
 	return false;
 }
 
-/* The function of the immediate copies.  On several shards, "loose" has the same effect as "apart". */
+/* On several shards, "loose" has the same effect as "apart". */
+static bool
+has_told_all(void)
+{
+	return told_so_far() >= (shard_is_spread() ? LINKS_LOOSE : LINKS_APART);
+}
+
+static void
+look_at_child(Relation table, Oid constraint, TupleTableSlot *row)
+{
+	if (!has_told_all() && shard_lacks_parent(table, constraint, row))
+		tell(!shard_is_spread() && may_be_apart(table, constraint, row) ? LINKS_APART : LINKS_LOOSE);
+}
+
+/* The function of the immediate copies */
 static Datum
 look_early(PG_FUNCTION_ARGS)
 {
 	TriggerData *event = (TriggerData *) fcinfo->context;
-	Oid			constraint = event->tg_trigger->tgconstraint;
-	TupleTableSlot *row = TRIGGER_FIRED_BY_UPDATE(event->tg_event) ? event->tg_newslot : event->tg_trigslot;
 
-	if (told_so_far() >= (shard_is_spread() ? LINKS_LOOSE : LINKS_APART))
-		return PointerGetDatum(NULL);
 	if (strcmp(event->tg_trigger->tgargs[LINK_ROLE], "parent") == 0)
 		tell(LINKS_LOOSE);
-	else if (shard_lacks_parent(event->tg_relation, constraint, row))
-		tell(!shard_is_spread() && may_be_apart(event->tg_relation, constraint, row) ? LINKS_APART : LINKS_LOOSE);
+	else
+		look_at_child(event->tg_relation, event->tg_trigger->tgconstraint,
+					  TRIGGER_FIRED_BY_UPDATE(event->tg_event) ? event->tg_newslot : event->tg_trigslot);
 	return PointerGetDatum(NULL);
 }
 
-/* The description of the triggers is this execution's own.  An event finds its trigger there by an ID that no real one has. */
 static void
-add_immediate_copy(EState *state, ResultRelInfo *table, Trigger copy)
+append_trigger(EState *state, ResultRelInfo *table, Trigger trigger, PGFunction function)
 {
 	MemoryContext old = MemoryContextSwitchTo(state->es_query_cxt);
 	TriggerDesc *triggers = table->ri_TrigDesc;
 	int			count = triggers->numtriggers++;
 
-	copy.tgoid = count + 1;
-	copy.tgdeferrable = copy.tginitdeferred = false;
 	triggers->triggers = repalloc_array(triggers->triggers, Trigger, count + 1);
-	triggers->triggers[count] = copy;
+	triggers->triggers[count] = trigger;
 	table->ri_TrigFunctions = repalloc_array(table->ri_TrigFunctions, FmgrInfo, count + 1);
 	table->ri_TrigFunctions[count] = (FmgrInfo) {
-		.fn_addr = look_early,.fn_oid = copy.tgfoid,.fn_stats = TRACK_FUNC_ALL,.fn_mcxt = state->es_query_cxt,
+		.fn_addr = function,.fn_oid = trigger.tgfoid,.fn_stats = TRACK_FUNC_ALL,.fn_mcxt = state->es_query_cxt,
 	};
 	table->ri_TrigWhenExprs = repalloc0_array(table->ri_TrigWhenExprs, ExprState *, count, count + 1);
 	if (table->ri_TrigInstrument != NULL)
 		table->ri_TrigInstrument = InstrAlloc(count + 1, state->es_instrument, false);
 	MemoryContextSwitchTo(old);
+}
+
+/*
+ * The description of the triggers is this execution's own.  An event finds its trigger by an ID that no real one has.
+ * For a partition it looks in a second description, and is silently dropped if the trigger isn't there.
+ */
+void
+shard_add_immediate_copy(EState *state, ResultRelInfo *table, Trigger copy, PGFunction function)
+{
+	ResultRelInfo *firing = ExecGetTriggerResultRel(state, RelationGetRelid(table->ri_RelationDesc), NULL);
+
+	copy.tgoid = firing->ri_TrigDesc->numtriggers + 1;
+	copy.tgdeferrable = copy.tginitdeferred = false;
+	append_trigger(state, table, copy, function);
+	if (firing != table)
+		append_trigger(state, firing, copy, function);
 }
 
 /* Rows of this table are written where no copy of a trigger can look at them, as by COPY. */
@@ -171,14 +214,136 @@ shard_note_unwatched_links(Relation table)
 	}
 }
 
+/* The foreign keys of this table's links whose check comes after the statement, or not at all */
+static List *
+put_off_links(Relation table)
+{
+	List	   *constraints = NIL;
+
+	for (int i = 0; table->trigdesc != NULL && i < table->trigdesc->numtriggers; i++)
+	{
+		Trigger    *trigger = &table->trigdesc->triggers[i];
+
+		if (is_put_off(trigger) && trigger->tgisinternal && trigger->tgnargs == LINK_ARGUMENTS &&
+			strcmp(trigger->tgargs[LINK_ROLE], "child") == 0)
+			constraints = list_append_unique_oid(constraints, trigger->tgconstraint);
+	}
+	return constraints;
+}
+
+/* Before a COPY FROM.  A partition may have links of its own. */
+bool
+shard_needs_copied_rows(Oid relation)
+{
+	Relation	table;
+	bool		is_needed;
+
+	if (!may_mislead() || has_told_all() || shard_rows_of(relation).kind != ROWS_SHARDED)
+		return false;
+	table = table_open(relation, NoLock);
+	is_needed = put_off_links(table) != NIL;
+	foreach_oid(each, table->rd_rel->relkind == RELKIND_PARTITIONED_TABLE ? find_all_inheritors(relation, AccessShareLock, NULL) : NIL)
+	{
+		Relation	partition = table_open(each, NoLock);
+
+		is_needed |= put_off_links(partition) != NIL;
+		table_close(partition, NoLock);
+	}
+	table_close(table, NoLock);
+	return is_needed;
+}
+
+/* "rows" is a set of WrittenRow.  The write has locked their tables. */
+void
+shard_look_at_written_rows(HTAB *rows)
+{
+	MemoryContext memory = AllocSetContextCreate(CurrentMemoryContext, "quorate loose row", ALLOCSET_DEFAULT_SIZES);
+	MemoryContext old = MemoryContextSwitchTo(memory);
+	HASH_SEQ_STATUS all;
+	WrittenRow *each;
+
+	hash_seq_init(&all, rows);
+	while ((each = hash_seq_search(&all)) != NULL && !has_told_all())
+	{
+		Relation	table = table_open(each->place.table, NoLock);
+		TupleTableSlot *row = table_slot_create(table, NULL);
+		ItemPointerData place;
+
+		CHECK_FOR_INTERRUPTS();
+		ItemPointerSet(&place, each->place.block, each->place.offset);
+		foreach_oid(constraint, table_tuple_fetch_row_version(table, &place, SnapshotSelf, row) ? put_off_links(table) : NIL)
+			look_at_child(table, constraint, row);
+		ExecDropSingleTupleTableSlot(row);
+		table_close(table, NoLock);
+		MemoryContextReset(memory);
+	}
+	if (each != NULL)
+		hash_seq_term(&all);
+	MemoryContextSwitchTo(old);
+	MemoryContextDelete(memory);
+}
+
+/* In the place of the node that gives the rows to a write of a partitioned table */
+static TupleTableSlot *
+next_routed_row(PlanState *plan)
+{
+	List	   *opened = plan->state->es_tuple_routing_result_relations;
+	Routing    *routing = NULL;
+	TupleTableSlot *row;
+	dlist_iter	each;
+
+	dlist_foreach(each, &routings)
+	{
+		routing = dlist_container(Routing, link, each.cur);
+		if (outerPlanState(routing->write) == plan)
+			break;
+	}
+	for (; routing->rows == NULL && routing->seen < list_length(opened); routing->seen++)
+	{
+		if (put_off_links(((ResultRelInfo *) list_nth(opened, routing->seen))->ri_RelationDesc) != NIL)
+			routing->rows = shard_new_written_rows(plan->state->es_query_cxt);
+	}
+	if (routing->rows != NULL && !has_told_all())
+		shard_remember_written_row(routing->rows, routing->write, routing->last, 0);
+	row = routing->last = routing->next_row(plan);
+	if (TupIsNull(row) && routing->rows != NULL)
+		shard_look_at_written_rows(routing->rows);
+	return row;
+}
+
+static void
+forget_routing(void *routing)
+{
+	dlist_delete(&((Routing *) routing)->link);
+}
+
+static void
+watch_routed_rows(PlanState *plan)
+{
+	ModifyTableState *write = (ModifyTableState *) plan;
+	Relation	table = IsA(plan, ModifyTableState) && write->operation != CMD_DELETE ? write->rootResultRelInfo->ri_RelationDesc : NULL;
+	Routing    *routing;
+
+	if (table == NULL || table->rd_rel->relkind != RELKIND_PARTITIONED_TABLE ||
+		shard_rows_of(RelationGetRelid(table)).kind != ROWS_SHARDED || has_told_all())
+		return;
+	routing = MemoryContextAlloc(plan->state->es_query_cxt, sizeof(Routing));
+	*routing = (Routing) {write, outerPlanState(write)->ExecProcNodeReal,.ends = {forget_routing, routing}};
+	dlist_push_head(&routings, &routing->link);
+	MemoryContextRegisterResetCallback(plan->state->es_query_cxt, &routing->ends);
+	ExecSetExecProcNode(outerPlanState(write), next_routed_row);
+}
+
 /*
  * When the executor has started.  The events of a foreign key's action fire in the outer
  * execution, which lacks our copies.  An INSERT opens partitions only when their rows come.
  * And a parent has no link trigger for an action that a replica's session leaves out.
  */
 void
-shard_watch_links(EState *state)
+shard_watch_links(QueryDesc *query)
 {
+	EState	   *state = query->estate;
+
 	if (likely(state->es_opened_result_relations == NIL) || (state->es_top_eflags & EXEC_FLAG_EXPLAIN_ONLY) != 0 || !may_mislead())
 		return;
 	foreach_ptr(ResultRelInfo, table, state->es_opened_result_relations)
@@ -195,8 +360,14 @@ shard_watch_links(EState *state)
 
 			if (is_put_off(trigger) && trigger->tgisinternal && trigger->tgnargs == LINK_ARGUMENTS &&
 				(strcmp(trigger->tgargs[LINK_ROLE], "child") == 0 || strcmp(trigger->tgargs[LINK_ROLE], "parent") == 0))
-				add_immediate_copy(state, table, *trigger);
+				shard_add_immediate_copy(state, table, *trigger, look_early);
 		}
+	}
+	watch_routed_rows(query->planstate);
+	foreach_ptr(PlanState, plan, state->es_auxmodifytables)
+	{
+		if (plan != query->planstate)
+			watch_routed_rows(plan);
 	}
 }
 

@@ -47,12 +47,16 @@ is_validated(Oid constraint)
 	return row != NULL && ((Form_pg_constraint) GETSTRUCT(row))->convalidated;
 }
 
-static bool
-is_stream(void)
+/* A client has switched the checks off with session_replication_role. */
+bool
+shard_loads_as_replica(void)
 {
-	const char *applying = GetConfigOption("quorate_stream.applying", true, false);
+	const char *applying;
 
-	return applying != NULL && strcmp(applying, "on") == 0;
+	if (likely(SessionReplicationRole != SESSION_REPLICATION_ROLE_REPLICA) || shard_in_own_code)
+		return false;
+	applying = GetConfigOption("quorate_stream.applying", true, false);
+	return applying == NULL || strcmp(applying, "on") != 0;
 }
 
 /* The trigger of a link has found no parent.  If PostgreSQL's own check is on, the row has changed or gone since. */
@@ -61,9 +65,8 @@ shard_note_orphan(TriggerData *event, TupleTableSlot *row, const Reference *refe
 {
 	Oid			constraint = event->tg_trigger->tgconstraint;
 
-	if (SessionReplicationRole != SESSION_REPLICATION_ROLE_REPLICA || shard_is_switched_off(event->tg_relation, constraint) ||
-		shard_in_own_code || is_stream() || shard_rows_of(RelationGetRelid(event->tg_relation)).kind != ROWS_SHARDED ||
-		!is_validated(constraint))
+	if (!shard_loads_as_replica() || shard_is_switched_off(event->tg_relation, constraint) ||
+		shard_rows_of(RelationGetRelid(event->tg_relation)).kind != ROWS_SHARDED || !is_validated(constraint))
 		return;
 	shard_await_parent(event->tg_relation, row, reference);
 }
@@ -73,13 +76,13 @@ shard_note_orphan(TriggerData *event, TupleTableSlot *row, const Reference *refe
  */
 
 /* The foreign key as it was declared.  PostgreSQL derives others from it for partitions. */
-static Form_pg_constraint
-declared_key(Oid constraint)
+Form_pg_constraint
+shard_declared_key(Oid constraint)
 {
 	HeapTuple	row = SearchSysCacheCopy1(CONSTROID, ObjectIdGetDatum(constraint));
 	Form_pg_constraint form = row != NULL ? (Form_pg_constraint) GETSTRUCT(row) : NULL;
 
-	return form != NULL && OidIsValid(form->conparentid) ? declared_key(form->conparentid) : form;
+	return form != NULL && OidIsValid(form->conparentid) ? shard_declared_key(form->conparentid) : form;
 }
 
 /* Copies of the triggers of a table and its partitions */
@@ -138,7 +141,7 @@ shard_check_switched_on(Oid table, List *were_off)
 	CommandCounterIncrement();
 	foreach_oid(constraint, list_difference_oid(were_off, keys_switched_off(table)))
 	{
-		Form_pg_constraint key = declared_key(constraint);
+		Form_pg_constraint key = shard_declared_key(constraint);
 
 		if (key == NULL || !key->convalidated || list_member_oid(done, key->oid))
 			continue;
@@ -146,7 +149,7 @@ shard_check_switched_on(Oid table, List *were_off)
 		foreach_ptr(Trigger, trigger, triggers_of(key->conrelid))
 		{
 			if (trigger->tgisinternal && trigger->tgnargs == LINK_ARGUMENTS && TRIGGER_FOR_INSERT(trigger->tgtype) &&
-				strcmp(trigger->tgargs[LINK_ROLE], "child") == 0 && declared_key(trigger->tgconstraint)->oid == key->oid)
+				strcmp(trigger->tgargs[LINK_ROLE], "child") == 0 && shard_declared_key(trigger->tgconstraint)->oid == key->oid)
 				shard_check_loaded_link(trigger);
 		}
 	}

@@ -17,10 +17,14 @@
  * table relays to itself meanwhile, or its own rows would come first.
  *
  * If the gateway has dealt out the rows of an INSERT, the shard only counts its own,
- * and the gateway knows which of the client's rows those are.
+ * and the gateway knows which of the client's rows those are.  The same holds for the
+ * lines of a COPY.
  *
  * An AFTER trigger fires when all rows have been written, and is told only where
- * its row is stored.  So we remember the number for each such place.
+ * its row is stored.  So we remember the number for each such place (written_rows.c).
+ *
+ * The order also decides which row ON CONFLICT DO NOTHING keeps.  So the numbers of such
+ * an INSERT outlast it, for the probes of the shards that write later (unique/conflicts.c).
  *
  * Runs in client backends of a shard.  No locks.
  *
@@ -42,7 +46,7 @@
 #include "rewrite/rewriteManip.h"
 #include "utils/fmgroids.h"
 #include "utils/guc.h"
-#include "utils/hsearch.h"
+#include "utils/memutils.h"
 #include "utils/rel.h"
 
 #include "sharding/catalog/catalog.h"
@@ -56,34 +60,43 @@
 /* See runPieces() in gateway/src/shards/execution/spread.ts. */
 #define COUNTS_ROWS_NAME	"quorate_sharding.counts_rows"
 
-/* Where a version of a row is stored.  It is the key of a hash table, so it has no padding. */
-typedef struct Stored
-{
-	Oid			table;
-	BlockNumber block;
-	uint32		offset;
-} Stored;
-
-typedef struct Numbered
-{
-	Stored		place;
-	int64		number;
-} Numbered;
-
 typedef struct Watch
 {
-	ModifyTableState *write;
+	Oid			table;
+	ModifyTableState *write;	/* NULL for a COPY */
 	ExecProcNodeMtd next_row;
+	TupleTableSlot *last;		/* the row that it has given last */
 	AttrNumber	column;			/* of a MERGE with numbers, or InvalidAttrNumber */
 	int64		count;			/* of the rows that an INSERT has got */
 	Instrumentation *scan;		/* of its staged rows, or NULL */
-	HTAB	   *numbers;		/* of Numbered */
+	bool		skips_conflicts;	/* it is an INSERT of staged rows with DO NOTHING */
+	HTAB	   *numbers;		/* of WrittenRow */
 	Position	position;
 	MemoryContextCallback ends;
 } Watch;
 
 /* Of the client's write that is running, or NULL */
 static Watch *watch = NULL;
+
+/* The rows that one INSERT with DO NOTHING has stored */
+typedef struct Inserted
+{
+	int			write;
+	HTAB	   *numbers;
+} Inserted;
+
+/* Of the last statement that had pieces, in a memory context that ends with the transaction */
+static List *inserted = NIL;
+static MemoryContext inserted_memory = NULL;
+
+static bool
+fires_for_rows(const Trigger *trigger)
+{
+	bool		is_replica = SessionReplicationRole == SESSION_REPLICATION_ROLE_REPLICA;
+
+	return !trigger->tgisinternal && TRIGGER_FOR_ROW(trigger->tgtype) &&
+		(trigger->tgenabled == TRIGGER_FIRES_ALWAYS || trigger->tgenabled == (is_replica ? TRIGGER_FIRES_ON_REPLICA : TRIGGER_FIRES_ON_ORIGIN));
+}
 
 /* A partition may have triggers of its own. */
 static bool
@@ -92,7 +105,7 @@ may_have_row_triggers(Relation table)
 	bool		found = table->rd_rel->relkind == RELKIND_PARTITIONED_TABLE;
 
 	for (int i = 0; table->trigdesc != NULL && i < table->trigdesc->numtriggers; i++)
-		found |= !table->trigdesc->triggers[i].tgisinternal && TRIGGER_FOR_ROW(table->trigdesc->triggers[i].tgtype);
+		found |= fires_for_rows(&table->trigdesc->triggers[i]);
 	return found && shard_rows_of(RelationGetRelid(table)).kind == ROWS_SHARDED;
 }
 
@@ -213,41 +226,6 @@ shard_number_source(Query *write)
  * Its execution
  */
 
-static Stored
-stored_at(Oid table, ItemPointer place)
-{
-	return (Stored) {table, ItemPointerGetBlockNumber(place), ItemPointerGetOffsetNumber(place)};
-}
-
-/* A slot that the last row hasn't used still has an earlier row, which keeps its number. */
-static void
-remember_slot(TupleTableSlot *slot)
-{
-	Stored		place;
-	Numbered   *row;
-	bool		is_known;
-
-	if (slot == NULL || !ItemPointerIsValid(&slot->tts_tid))
-		return;
-	place = stored_at(slot->tts_tableOid, &slot->tts_tid);
-	row = hash_search(watch->numbers, &place, HASH_ENTER, &is_known);
-	if (!is_known)
-		row->number = watch->position.row;
-}
-
-/* The row that was just written is in one of these slots, depending on the action and the partition. */
-static void
-remember_slots(List *tables)
-{
-	foreach_ptr(ResultRelInfo, table, tables)
-	{
-		remember_slot(table->ri_newTupleSlot);
-		remember_slot(table->ri_oldTupleSlot);
-		remember_slot(table->ri_PartitionTupleSlot);
-		remember_slot(table->ri_onConflict != NULL ? table->ri_onConflict->oc_ProjSlot : NULL);
-	}
-}
-
 /* In the place of the node that gives the write its rows */
 static TupleTableSlot *
 next_row(PlanState *plan)
@@ -257,12 +235,8 @@ next_row(PlanState *plan)
 	bool		is_null;
 
 	if (watch->position.row > 0)
-	{
-		remember_slots(plan->state->es_opened_result_relations);
-		remember_slots(plan->state->es_tuple_routing_result_relations);
-		remember_slot(watch->write->mt_root_tuple_slot);
-	}
-	row = watch->next_row(plan);
+		shard_remember_written_row(watch->numbers, watch->write, watch->last, watch->position.row);
+	row = watch->last = watch->next_row(plan);
 	if (TupIsNull(row))
 		watch->position = (Position) {PHASE_AFTER, watch->position.write, 0};
 	else if (watch->write->operation == CMD_INSERT)
@@ -282,6 +256,50 @@ end_watch(void *ended)
 		watch = NULL;
 }
 
+static void
+begin_watch(Oid table, int write, HTAB *numbers, MemoryContext memory)
+{
+	watch = MemoryContextAlloc(memory, sizeof(Watch));
+	*watch = (Watch) {table,.numbers = numbers,.position = {PHASE_WRITING, write, 0},.ends = {end_watch, watch}};
+	MemoryContextRegisterResetCallback(memory, &watch->ends);
+}
+
+/* Every shard has the same staged rows, so only then can shards compare their numbers. */
+static bool
+skips_staged_rows(ModifyTableState *write)
+{
+	return ((ModifyTable *) write->ps.plan)->onConflictAction == ONCONFLICT_NOTHING &&
+		IsA(outerPlanState(write), NamedTuplestoreScanState) &&
+		shard_rows_of(RelationGetRelid(write->rootResultRelInfo->ri_RelationDesc)).kind == ROWS_SHARDED;
+}
+
+static void
+end_inserted(void *unused)
+{
+	inserted = NIL;
+	inserted_memory = NULL;
+}
+
+static HTAB *
+new_inserted_rows(int write)
+{
+	static MemoryContextCallback ends = {end_inserted};
+	MemoryContext old;
+	Inserted   *rows;
+
+	if (inserted_memory == NULL)
+	{
+		inserted_memory = AllocSetContextCreate(TopTransactionContext, "quorate inserted rows", ALLOCSET_DEFAULT_SIZES);
+		MemoryContextRegisterResetCallback(inserted_memory, &ends);
+	}
+	old = MemoryContextSwitchTo(inserted_memory);
+	rows = palloc_object(Inserted);
+	*rows = (Inserted) {write, shard_new_written_rows(inserted_memory)};
+	inserted = lappend(inserted, rows);
+	MemoryContextSwitchTo(old);
+	return rows->numbers;
+}
+
 /*
  * The executor has started a write that runs on several shards.  "number": its place among
  * the writes of the client's statement.  "among_others": there are several, so that the
@@ -293,20 +311,24 @@ shard_watch_order(QueryDesc *query, int number, bool among_others)
 	ModifyTableState *write = (ModifyTableState *) query->planstate;
 	MemoryContext memory = query->estate->es_query_cxt;
 	AttrNumber	column;
+	bool		skips;
 
 	/* A gateway that can't probe can't relay, either. */
 	if (!IsA(write, ModifyTableState) || watch != NULL || (query->estate->es_top_eflags & EXEC_FLAG_EXPLAIN_ONLY) != 0 ||
-		!IsTransactionBlock() || !shard_can_probe() || !may_have_row_triggers(write->rootResultRelInfo->ri_RelationDesc))
+		!IsTransactionBlock() || !shard_can_probe())
 		return;
 	column = ExecFindJunkAttributeInTlist(outerPlanState(write)->plan->targetlist, NUMBER_COLUMN);
-	if (column == InvalidAttrNumber && !among_others)
+	skips = skips_staged_rows(write);
+	if (!skips && ((column == InvalidAttrNumber && !among_others) || !may_have_row_triggers(write->rootResultRelInfo->ri_RelationDesc)))
 		return;
-	watch = MemoryContextAlloc(memory, sizeof(Watch));
-	*watch = (Watch) {write, outerPlanState(write)->ExecProcNodeReal, column, 0, NULL, NULL, {PHASE_WRITING, number, 0}, {end_watch, watch}};
-	MemoryContextRegisterResetCallback(memory, &watch->ends);
-	watch->numbers = hash_create("quorate row numbers", 256,
-								 &(HASHCTL) {.keysize = sizeof(Stored),.entrysize = sizeof(Numbered),.hcxt = memory},
-								 HASH_ELEM | HASH_BLOBS | HASH_CONTEXT);
+	begin_watch(RelationGetRelid(write->rootResultRelInfo->ri_RelationDesc), number,
+				skips ? new_inserted_rows(number) : shard_new_written_rows(memory), memory);
+	watch->write = write;
+	watch->next_row = outerPlanState(write)->ExecProcNodeReal;
+	watch->column = column;
+	watch->skips_conflicts = skips;
+	if (skips)
+		shard_keep_first_rows(write);
 	for (PlanState *plan = outerPlanState(write); write->operation == CMD_INSERT && plan != NULL; plan = outerPlanState(plan))
 	{
 		if (!IsA(plan, NamedTuplestoreScanState))
@@ -318,34 +340,70 @@ shard_watch_order(QueryDesc *query, int number, bool among_others)
 	ExecSetExecProcNode(outerPlanState(write), next_row);
 }
 
+/* The gateway has dealt out the rows of this statement, and wants their positions. */
+static bool
+counts_rows(const char *text)
+{
+	const char *counts = watch == NULL && IsTransactionBlock() ? GetConfigOption(COUNTS_ROWS_NAME, true, false) : NULL;
+
+	return unlikely(counts != NULL) && strcmp(counts, "on") == 0 && shard_is_clients_text(text);
+}
+
 /* The executor has started an INSERT that may have this shard's share of the client's rows. */
 void
 shard_watch_share(QueryDesc *query)
 {
-	const char *counts = watch == NULL && IsTransactionBlock() ? GetConfigOption(COUNTS_ROWS_NAME, true, false) : NULL;
-
-	if (unlikely(counts != NULL) && strcmp(counts, "on") == 0 && shard_is_clients_text(query->sourceText))
+	if (counts_rows(query->sourceText))
 		shard_watch_order(query, LAST_POSITION, true);
+}
+
+bool
+shard_needs_order_of_copy(Oid relation, const char *text)
+{
+	Relation	table;
+	bool		is_needed;
+
+	if (!counts_rows(text))
+		return false;
+	table = relation_open(relation, NoLock);
+	is_needed = may_have_row_triggers(table);
+	relation_close(table, NoLock);
+	return is_needed;
+}
+
+/* The caller fills "rows".  The watch ends with "memory". */
+void
+shard_watch_order_of_copy(Oid table, HTAB *rows, MemoryContext memory)
+{
+	begin_watch(table, LAST_POSITION, rows, memory);
+}
+
+void
+shard_note_copied_line(int64 line)
+{
+	watch->position.row = line;
 }
 
 /* A trigger begins that no other trigger has fired.  The position never goes back, so a shard's own parcels keep their order. */
 void
 shard_note_position(TriggerData *event)
 {
-	Stored		place;
-	Numbered   *row;
+	WrittenRow *row;
 
-	if (likely(watch == NULL) || watch->position.phase != PHASE_AFTER)
+	if (likely(watch == NULL))
+		return;
+	if (watch->write == NULL && watch->position.phase == PHASE_WRITING && TRIGGER_FIRED_AFTER(event->tg_event) && shard_reading_copy() == NULL)
+		watch->position = (Position) {PHASE_AFTER, watch->position.write, 0};
+	if (watch->position.phase != PHASE_AFTER)
 		return;
 	if (!TRIGGER_FIRED_FOR_ROW(event->tg_event))
 	{
-		if (event->tg_relation == watch->write->rootResultRelInfo->ri_RelationDesc)
+		if (RelationGetRelid(event->tg_relation) == watch->table)
 			watch->position.row = LAST_POSITION;
 		return;
 	}
-	place = stored_at(RelationGetRelid(event->tg_relation),
-					  &(TRIGGER_FIRED_BY_UPDATE(event->tg_event) ? event->tg_newtuple : event->tg_trigtuple)->t_self);
-	row = hash_search(watch->numbers, &place, HASH_FIND, NULL);
+	row = shard_find_written_row(watch->numbers, RelationGetRelid(event->tg_relation),
+								 &(TRIGGER_FIRED_BY_UPDATE(event->tg_event) ? event->tg_newtuple : event->tg_trigtuple)->t_self);
 	if (row != NULL)
 		watch->position.row = Max(watch->position.row, row->number);
 }
@@ -355,4 +413,37 @@ Position
 shard_position(void)
 {
 	return watch != NULL ? watch->position : (Position) {PHASE_NONE};
+}
+
+/*
+ * ON CONFLICT DO NOTHING
+ */
+
+/* A statement with pieces begins.  It does so on all shards before any of them writes. */
+void
+shard_forget_inserted_rows(void)
+{
+	if (inserted_memory != NULL && watch == NULL)
+		MemoryContextDelete(inserted_memory);
+}
+
+/* Of a row that a probe has found.  Its phase is PHASE_NONE unless such an INSERT of the present statement has stored it. */
+Position
+shard_position_of_inserted(Oid table, ItemPointer place)
+{
+	foreach_ptr(Inserted, rows, inserted)
+	{
+		WrittenRow *row = shard_find_written_row(rows->numbers, table, place);
+
+		if (row != NULL)
+			return (Position) {PHASE_WRITING, rows->write, row->number};
+	}
+	return (Position) {PHASE_NONE};
+}
+
+/* Of the row that is about to be written.  Its phase is PHASE_NONE if this is another kind of INSERT. */
+Position
+shard_position_in_insert(ModifyTableState *insert)
+{
+	return watch != NULL && watch->write == insert && watch->skips_conflicts ? watch->position : (Position) {PHASE_NONE};
 }

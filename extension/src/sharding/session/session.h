@@ -9,6 +9,7 @@
  *	relays.c	Let code on any shard notify, and insert into a single table.
  *	relayed_conflicts.c	The ON CONFLICT clause of an insert that is relayed.
  *	row_order.c	Give the effects of row triggers the order of a write's source.
+ *	written_rows.c	Find out where a write has stored each of its rows.
  *	parcels.c	Serialize work (a "parcel") on one shard, and run it on another.
  *
  *-------------------------------------------------------------------------
@@ -68,6 +69,20 @@ typedef struct Position
 	int64		row;			/* in the source of that write, from 1 */
 } Position;
 
+/* Where a version of a row is stored.  It is the key of a hash table, so it has no padding. */
+typedef struct Stored
+{
+	Oid			table;
+	BlockNumber block;
+	uint32		offset;
+} Stored;
+
+typedef struct WrittenRow
+{
+	Stored		place;
+	int64		number;			/* in the source of its write */
+} WrittenRow;
+
 /* settings.c */
 extern char *shard_gateway_map;
 extern int	shard_nested;
@@ -118,6 +133,19 @@ extern void shard_watch_order(QueryDesc *query, int number, bool among_others);
 extern void shard_watch_share(QueryDesc *query);
 extern void shard_note_position(struct TriggerData *event);
 extern Position shard_position(void);
+extern bool shard_needs_order_of_copy(Oid table, const char *text);
+extern void shard_watch_order_of_copy(Oid table, HTAB *rows, MemoryContext memory);
+extern void shard_note_copied_line(int64 line);
+extern void shard_forget_inserted_rows(void);
+extern Position shard_position_of_inserted(Oid table, ItemPointer place);
+extern Position shard_position_in_insert(ModifyTableState *insert);
+
+/* written_rows.c */
+extern HTAB *shard_new_written_rows(MemoryContext memory);
+extern WrittenRow *shard_find_written_row(HTAB *rows, Oid table, ItemPointer place);
+extern void shard_remember_written_row(HTAB *rows, ModifyTableState *write, TupleTableSlot *given, int64 number);
+extern struct CopyFromStateData *shard_reading_copy(void);
+extern void shard_watch_copy(Oid table, PlannedStmt **statement, const char *text, void (*run) (void *), void *argument);
 
 /* relayed_conflicts.c */
 extern bool shard_can_relay_conflicts(QueryDesc *query);

@@ -709,6 +709,7 @@ fire_deferred(void)
 	if (IsSubTransaction())
 		elog(ERROR, "cannot run deferred triggers in a subtransaction");
 	AfterTriggerFireDeferred();
+	shard_reserve_deleted_parents();
 	shard_raise_caught_refusal();
 	shard_tell_copies();
 }

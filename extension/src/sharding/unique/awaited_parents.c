@@ -261,6 +261,13 @@ begin_rows(Relation table, const AttrNumber *columns, Parent *parent, Snapshot s
 	return systable_beginscan(table, best_index, most > 0, snapshot, most, best);
 }
 
+/* A row has no key while the parent that it follows is missing. */
+static bool
+may_be_one_key(int64 hash, int64 other)
+{
+	return hash == other || hash == NO_PARENT || other == NO_PARENT;
+}
+
 /*
  * Looks for the rows that have the parent's value in these columns, also uncommitted ones.  With ANY_KEY_HERE, all
  * keys count as other ones.  Such a scan can miss a row that an update moves meanwhile.  If "is_expected", a second
@@ -286,7 +293,7 @@ find_rows(Relation table, const AttrNumber *columns, Parent *parent, int64 key_h
 			CHECK_FOR_INTERRUPTS();
 			if (has_value(scan->slot, columns, parent))
 			{
-				if (key_hash != ANY_KEY_HERE && shard_hash_of_row(table, scan->slot) == key_hash)
+				if (key_hash != ANY_KEY_HERE && may_be_one_key(shard_hash_of_row(table, scan->slot), key_hash))
 					found.has_own_key |= !TransactionIdIsValid(holder);
 				else
 				{
@@ -587,6 +594,85 @@ shard_await_parent(Relation child, TupleTableSlot *row, const Reference *referen
 {
 	if (OidIsValid(records_table()))
 		await_parent(child, row, reference, true);
+}
+
+/* Of the parent that this row of a child refers to.  False: it can't have one. */
+static bool
+read_parent(TupleTableSlot *row, const AttrNumber *columns, const UniqueIndex *index, Datum *values)
+{
+	for (int i = 0; i < index->count; i++)
+	{
+		if (!read_as(row, columns[i], index->types[i], &values[i]))
+			return false;
+	}
+	return true;
+}
+
+/*
+ * This transaction has taken "deleted" out of "table".  Those values are in the order of the
+ * foreign key, and "slot" fits them.  Each one that "child" still refers to is reserved.
+ * If that table has no index for them, it is read once for all.
+ */
+void
+shard_await_deleted_parents(Relation table, Relation child, const Reference *reference, Tuplestorestate *deleted, TupleTableSlot *slot)
+{
+	AttrNumber	columns[INDEX_MAX_KEYS];
+	Datum		values[INDEX_MAX_KEYS];
+	UniqueIndex *index = OidIsValid(records_table()) ? referenced_index(table, reference->parent, reference, columns) : NULL;
+	MemoryContext memory;
+	MemoryContext old;
+	Snapshot	snapshot;
+	SysScanDesc scan;
+	HTAB	   *unsought;
+
+	if (index == NULL)
+		return;
+	unsought = hash_create("quorate deleted parents", 64,
+						   &(HASHCTL) {.keysize = sizeof(int64),.entrysize = sizeof(int64),.hcxt = CurrentMemoryContext},
+						   HASH_ELEM | HASH_BLOBS | HASH_CONTEXT);
+	snapshot = RegisterSnapshot(GetLatestSnapshot());
+	memory = AllocSetContextCreate(CurrentMemoryContext, "quorate deleted parent", ALLOCSET_DEFAULT_SIZES);
+	tuplestore_rescan(deleted);
+	while (tuplestore_gettupleslot(deleted, true, false, slot))
+	{
+		Parent		parent;
+		bool		is_found = false;
+
+		CHECK_FOR_INTERRUPTS();
+		old = MemoryContextSwitchTo(memory);
+		slot_getallattrs(slot);
+		for (int i = 0; i < index->count; i++)
+			values[i] = slot->tts_values[position_of(get_attnum(reference->parent, NameStr(column_of(table, index->columns[i])->attname)),
+													 reference->referenced, reference->count)];
+		parent = describe_parent(table, index, values);
+		scan = begin_rows(child, columns, &parent, snapshot);
+		if (scan->irel == NULL)
+			(void) hash_search(unsought, &parent.hash, HASH_ENTER, NULL);
+		while (scan->irel != NULL && !is_found && systable_getnext(scan) != NULL)
+			is_found = has_value(scan->slot, columns, &parent);
+		if (is_found)
+			await_parent(child, scan->slot, reference, true);
+		systable_endscan(scan);
+		MemoryContextSwitchTo(old);
+		MemoryContextReset(memory);
+	}
+
+	/* A row whose value only has the same hash finds its parent, and reserves nothing. */
+	scan = systable_beginscan(child, InvalidOid, false, snapshot, 0, NULL);
+	while (hash_get_num_entries(unsought) > 0 && systable_getnext(scan) != NULL)
+	{
+		CHECK_FOR_INTERRUPTS();
+		old = MemoryContextSwitchTo(memory);
+		if (read_parent(scan->slot, columns, index, values) &&
+			hash_search(unsought, &(int64) {describe_parent(table, index, values).hash}, HASH_FIND, NULL) != NULL)
+			await_parent(child, scan->slot, reference, true);
+		MemoryContextSwitchTo(old);
+		MemoryContextReset(memory);
+	}
+	systable_endscan(scan);
+	UnregisterSnapshot(snapshot);
+	MemoryContextDelete(memory);
+	hash_destroy(unsought);
 }
 
 /* A quick test.  The answer holds for the rows and probes that were written before it. */

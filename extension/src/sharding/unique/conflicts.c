@@ -12,6 +12,13 @@
  *	DO UPDATE	can't update a row on another shard, so the usual probe fails.
  *				Then a row of another key must fail on this shard, too.
  *
+ * Of new rows with one value, DO NOTHING keeps the first.  But with a write in WITH,
+ * every shard has all new rows, and the shards write their own one after the other.
+ * If one index decides, a shard skips its row when an earlier row of another shard
+ * has the same value (first_rows.c).  In all other cases the result is that of one
+ * server unless a row is skipped only because of a later one.  The answer to the
+ * probe shows that, and the statement fails.
+ *
  * Runs in client backends of a shard.  Locks: waits for transactions.
  *
  *-------------------------------------------------------------------------
@@ -32,6 +39,7 @@
 
 #include "sharding/catalog/catalog.h"
 #include "sharding/guards/guards.h"
+#include "sharding/session/session.h"
 #include "sharding/unique/unique.h"
 
 /* A table or partition that the plan inserts into */
@@ -42,6 +50,7 @@ typedef struct Target
 	List	   *readers;		/* of its arbiters that lack the key */
 	TupleTableSlot *row;
 	TupleTableSlot *other;
+	FirstRows  *first_rows;		/* or NULL */
 } Target;
 
 /* The rows for a partitioned table.  PostgreSQL opens each partition when its first row comes. */
@@ -76,13 +85,13 @@ check_row(Target *target)
 
 /* Gives the batch of the value that is taken, or NULL. */
 static Batch *
-find_elsewhere(Target *target)
+find_elsewhere(Target *target, List *readers)
 {
 	Batch	   *batch = shard_new_batch();
 	Batch	   *strays = shard_new_batch();
 	uint64		unknown_mark;
 
-	foreach_ptr(IndexReader, reader, target->readers)
+	foreach_ptr(IndexReader, reader, readers)
 	{
 		if (!shard_read_index_values(reader, target->row))
 			continue;
@@ -118,6 +127,33 @@ meets_other_key(Target *target, IndexReader *reader)
 						TupleDescAttr(table->rd_att, key - 1)->attbyval, TupleDescAttr(table->rd_att, key - 1)->attlen);
 }
 
+static bool
+is_taken_by_later_row(Target *target, Batch *taken)
+{
+	Position	own = shard_position_in_insert(target->insert);
+
+	return own.phase != PHASE_NONE && taken->taken_by_row > own.row && taken->taken_by_write == own.write;
+}
+
+/* A later row of the statement has taken one of this row's values.  Is there a better reason to skip it? */
+static bool
+has_earlier_conflict(Target *target)
+{
+	ItemPointerData found;
+	ItemPointerData none;
+
+	foreach_ptr(IndexReader, reader, target->readers)
+	{
+		Batch	   *taken = find_elsewhere(target, list_make1(reader));
+
+		if (taken != NULL && !is_taken_by_later_row(target, taken))
+			return true;
+	}
+	ItemPointerSetInvalid(&none);
+	return !ExecCheckIndexConstraints(target->table, target->row, target->insert->ps.state, &found, &none,
+									  target->table->ri_onConflictArbiterIndexes);
+}
+
 static Datum
 before_insert(PG_FUNCTION_ARGS)
 {
@@ -140,13 +176,20 @@ before_insert(PG_FUNCTION_ARGS)
 			shard_raise_duplicate(&reader->index, reader->values, reader->nulls, false);
 		}
 	}
-	if (!skips(target->insert) || (taken = find_elsewhere(target)) == NULL)
+	if (target->first_rows != NULL && !shard_is_first_row(target->first_rows, target->row))
+	{
+		check_row(target);
+		return PointerGetDatum(NULL);
+	}
+	if (!skips(target->insert) || (taken = find_elsewhere(target, target->readers)) == NULL)
 		return PointerGetDatum(event->tg_trigtuple);
 	check_row(target);
 	if (taken->is_taken_later)
 		ereport(ERROR,
 				(errcode(ERRCODE_T_R_SERIALIZATION_FAILURE),
 				 errmsg("could not serialize access due to concurrent update")));
+	if (is_taken_by_later_row(target, taken) && !has_earlier_conflict(target))
+		shard_refuse_rival_rows(event->tg_relation);
 	return PointerGetDatum(NULL);
 }
 
@@ -215,6 +258,7 @@ next_row(PlanState *plan)
 
 			source->seen = lappend(source->seen, partition);
 			MemoryContextSwitchTo(old);
+			shard_watch_parents(plan->state, list_make1(partition));
 			add_trigger(insert, partition);
 		}
 		return row;
@@ -265,16 +309,33 @@ shard_watch_conflicts(QueryDesc *query)
 	}
 }
 
+/* Our trigger is the last one.  NULL: the table has none. */
+static Target *
+target_of(ResultRelInfo *table)
+{
+	FmgrInfo   *last = table->ri_TrigDesc != NULL ? &table->ri_TrigFunctions[table->ri_TrigDesc->numtriggers - 1] : NULL;
+
+	return last != NULL && last->fn_addr == before_insert ? last->fn_extra : NULL;
+}
+
+/* The executor has started an INSERT with DO NOTHING, which takes this shard's rows from the staged rows of all shards. */
+void
+shard_keep_first_rows(ModifyTableState *insert)
+{
+	Target	   *target = insert->mt_partition_tuple_routing == NULL ? target_of(insert->resultRelInfo) : NULL;
+
+	if (target != NULL)
+		target->first_rows = shard_watch_first_rows(insert);
+}
+
 static bool
 skips_in(List *tables, const UniqueIndex *index)
 {
 	foreach_ptr(ResultRelInfo, table, tables)
 	{
-		FmgrInfo   *last = table->ri_TrigDesc != NULL ? &table->ri_TrigFunctions[table->ri_TrigDesc->numtriggers - 1] : NULL;
+		Target	   *target = target_of(table);
 
-		if (last == NULL || last->fn_addr != before_insert || !skips(((Target *) last->fn_extra)->insert))
-			continue;
-		foreach_ptr(IndexReader, reader, ((Target *) last->fn_extra)->readers)
+		foreach_ptr(IndexReader, reader, target != NULL && skips(target->insert) ? target->readers : NIL)
 		{
 			if (reader->index.oid == index->oid)
 				return true;

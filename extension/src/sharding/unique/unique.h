@@ -14,6 +14,7 @@
  *	handovers.c	Tell a gateway what change feeds must give before a probed value.
  *	line.c		Take probes and their verdicts without parsing or planning.
  *	conflicts.c	ON CONFLICT, if the other row may be on any shard.
+ *	first_rows.c	Let DO NOTHING keep the first of the new rows with one value, whichever shard has it.
  *	awaited_parents.c	Reserve a missing parent's value for the key of the rows that refer to it.
  *	built.c		Check the rows of a new or rebuilt index.
  *
@@ -94,6 +95,8 @@ typedef struct Batch
 	StringInfoData values;
 	bool		is_taken_later; /* after a probe that found a value: the transaction's snapshot lacks that row */
 	bool		is_awaited;		/* the same: no row has the value, but rows refer to it */
+	int			taken_by_write; /* the same: the position of the row that has the value, if the present statement */
+	int64		taken_by_row;	/* has inserted it with DO NOTHING.  Otherwise the row is 0. */
 } Batch;
 
 #define batch_groups(batch)		((ProbeGroup *) (batch)->groups.data)
@@ -204,10 +207,19 @@ extern void shard_require_gateways_call(void);
 
 /* conflicts.c */
 extern void shard_watch_conflicts(QueryDesc *query);
+extern void shard_keep_first_rows(ModifyTableState *insert);
 extern bool shard_skips_conflicts(EState *state, const UniqueIndex *index);
+
+/* first_rows.c */
+typedef struct FirstRows FirstRows;
+extern FirstRows *shard_watch_first_rows(ModifyTableState *insert);
+extern bool shard_is_first_row(FirstRows *rows, TupleTableSlot *row);
+pg_noreturn extern void shard_refuse_rival_rows(Relation table);
 
 /* awaited_parents.c */
 extern void shard_await_parent(Relation child, TupleTableSlot *row, const Reference *reference);
+extern void shard_await_deleted_parents(Relation table, Relation child, const Reference *reference, Tuplestorestate *deleted,
+										TupleTableSlot *slot);
 extern bool shard_may_be_awaited(Relation table);
 extern void shard_check_awaiting_rows(Relation table, TupleTableSlot *row);
 extern Presence shard_find_awaiting_rows(Relation table, const UniqueIndex *index, Datum *values, bool *nulls, TransactionId *holder);

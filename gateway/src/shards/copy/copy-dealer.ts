@@ -102,7 +102,12 @@ export class CopyDealer {
 
   /** Asks what it must know of the session, which can't answer during the COPY. */
   async prepare(shardSession: ShardSession): Promise<void> {
-    const { group, format } = this.#splitter;
+    const { group, format, shards } = this.#splitter;
+    for (const shard of shards) {
+      this.#reply.context.transactions.current?.reports.getsRows(shard, (line) =>
+        this.#splitter.lineInFile(shard, line),
+      );
+    }
     if (group.type !== "integer" && group.type !== "uuid") {
       [this.#circumstances = []] = await shardSession.ask(
         circumstancesSql(tableOf(this.#reply).sql, this.#key),

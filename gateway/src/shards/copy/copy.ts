@@ -12,7 +12,7 @@ import type { End } from "../execution/context.ts";
 import { lockReferences } from "../execution/references.ts";
 import type { Reply } from "../execution/reply.ts";
 import { countOf, totalOf } from "../execution/reply.ts";
-import type { Routed } from "../execution/spread.ts";
+import { type Routed, withPositions } from "../execution/spread.ts";
 import { takeIdAtHome } from "../transactions/home-id.ts";
 import { holdSnapshot } from "../transactions/snapshots.ts";
 import type { Transaction } from "../transactions/transaction.ts";
@@ -24,22 +24,23 @@ export { inOrder };
 
 type Lines = Extract<Route, { kind: "lines" | "all lines" }>;
 
-export function copyLines(reply: Reply, way: Lines, { scope, guards }: Routed): Promise<End> {
+export async function copyLines(reply: Reply, way: Lines, routed: Routed): Promise<End> {
+  const { scope } = routed;
   const shards = inOrder(scope.map, shardsOf(way.group));
   if (way.kind === "all lines") {
-    return copyOut(reply, shards, guards);
+    return copyOut(reply, shards, routed.guards);
   }
+  const guards = shards.length > 1 ? await withPositions(reply, routed) : routed.guards;
   const splitter = new RowSplitter(
     reply.work.statement,
     way,
     reply.context.shardSessions.last.session.settings.told,
   );
-  return copyIn(
-    reply,
-    shards,
-    guards,
-    new CopyDealer(reply, splitter, keyOfCopy(reply.work.statement.node, scope)),
-  );
+  if (guards !== routed.guards) {
+    splitter.keepMoreLines();
+  }
+  const dealer = new CopyDealer(reply, splitter, keyOfCopy(reply.work.statement.node, scope));
+  return copyIn(reply, shards, guards, dealer);
 }
 
 /** COPY FROM into a reference table, of which every shard gets all rows. */

@@ -25,7 +25,7 @@ import { lockReferences } from "../execution/references.ts";
 import type { Reply } from "../execution/reply.ts";
 import { countOf, totalOf } from "../execution/reply.ts";
 import { homeHasDrawn } from "../execution/rising-ids.ts";
-import { draw, needsRuns, type Routed } from "../execution/spread.ts";
+import { draw, needsRuns, type Routed, withPositions } from "../execution/spread.ts";
 import { runErrandsFor } from "../transactions/errands.ts";
 import { everywhere } from "../transactions/transactions.ts";
 import { isOutOfPlace } from "./copy.ts";
@@ -175,6 +175,7 @@ export async function copyFilled(reply: Reply, way: Filled, routed: Routed): Pro
   // It deals each batch beforehand, only to find the shard of each row.
   const scout = (await needsRuns(reply, way.runsSql)) ? new CopyDealer(reply, split(0), key) : undefined;
   await scout?.prepare(await transactions.enter(shardSessions.home, routed.guards));
+  const loading = scout === undefined ? { ...routed, guards: await withPositions(reply, routed) } : routed;
   const [format, width] = [Number(filler.isBinary), way.width];
   const formats = Array.from({ length: width }, () => Buffer.of(0, format));
   reply.opens();
@@ -204,7 +205,7 @@ export async function copyFilled(reply: Reply, way: Filled, routed: Routed): Pro
     const [data, text] = [dataOf(filler, { rows, fillings }), dealer.textFor(filler.text)];
     const shards = (await scout?.shardsOfRows(data, split)) ?? [];
     if (shards.length === 0) {
-      ends.push(...(await load(reply, dealer, text, data, toAll, routed)));
+      ends.push(...(await load(reply, dealer, text, data, toAll, loading)));
     }
     for (const run of runsOf(filler, { rows, fillings }, shards)) {
       dealer.goOnWith((linesBefore) => new RowSplitter(statement, allAt(run.shard), told, linesBefore));

@@ -24,7 +24,7 @@ import { askPlanner } from "../routing/planner-threads.ts";
 import { as, planned, type Scope } from "../routing/statements.ts";
 import { runErrandsFor } from "../transactions/errands.ts";
 import { holdSnapshot } from "../transactions/snapshots.ts";
-import { confirmSql } from "../transactions/transactions.ts";
+import { confirmSql, countsRows } from "../transactions/transactions.ts";
 import type { End } from "./context.ts";
 import type { Instead, Reply } from "./reply.ts";
 import { totalOf } from "./reply.ts";
@@ -132,13 +132,22 @@ const returnsTooMuch = failure({
   hint: "Insert the rows in several statements, or return fewer columns.",
 });
 
-/** The shards must say which row has fired each trigger, see extension/src/sharding/session/row_order.c. */
-function needsPositions({ work }: Reply, { map, searchPath }: Scope): boolean {
-  const { schemaname, relname = "" } = as(work.statement.node, "InsertStmt")?.relation ?? {};
-  return (schemaname === undefined ? searchPath : [schemaname]).some((schema) => {
-    const table = map.schemas.get(schema)?.relations.get(relname);
+/**
+ * For an INSERT or a COPY that is dealt out to several shards. Returns the guards with which they say which row has fired
+ * each trigger, if the table needs that. See extension/src/sharding/session/row_order.c.
+ */
+export async function withPositions({ work, context }: Reply, { scope, guards }: Routed): Promise<Guards> {
+  const { node } = work.statement;
+  const { schemaname, relname = "" } = (as(node, "InsertStmt") ?? as(node, "CopyStmt"))?.relation ?? {};
+  const isSorted = (schemaname === undefined ? scope.searchPath : [schemaname]).some((schema) => {
+    const table = scope.map.schemas.get(schema)?.relations.get(relname);
     return table?.kind === "sharded" && table.sortedOn !== undefined;
   });
+  if (!isSorted) {
+    return guards;
+  }
+  (await context.transactions.ensure()).marks.add("counts rows");
+  return { ...guards, ...countsRows };
 }
 
 /** `requests`: one for each piece. The rows that several return are held, to give them the order of VALUES. */
@@ -146,7 +155,7 @@ export async function runPieces(
   reply: Reply,
   deal: Deal,
   requests: readonly Buffer[],
-  { scope, guards }: Routed,
+  routed: Routed,
 ): Promise<End> {
   const shards = deal.pieces.map(({ shard }) => shard);
   const returned = shards.map((): Buffer[] => []);
@@ -154,8 +163,7 @@ export async function runPieces(
   let bytes = 0;
   reply.context.transactions.nextKey.add(() => deal.key);
   await reply.context.transactions.awaitLeaders([...new Set(shards)]);
-  const counts = shards.length > 1 &&
-    needsPositions(reply, scope) && { "quorate_sharding.counts_rows": "on" };
+  const guards = shards.length > 1 ? await withPositions(reply, routed) : routed.guards;
   let rows: Map<number | undefined, number[]> | undefined;
   const rowsOf = (piece: number): number[] => {
     rows ??= Map.groupBy(deal.order.keys(), (row) => deal.order[row]);
@@ -163,7 +171,7 @@ export async function runPieces(
   };
   const turns = deal.inRuns
     ? shards.keys()
-    : inOrder(scope.map, shards).map((shard) => shards.indexOf(shard));
+    : inOrder(routed.scope.map, shards).map((shard) => shards.indexOf(shard));
   for (const at of turns) {
     const shard = shards[at] as ShardName;
     const hear = (message: Buffer): void => {
@@ -175,8 +183,8 @@ export async function runPieces(
       void (bytes <= maxReturnedBytes && returned[at]?.push(message));
     };
     await (deal.inRuns && runErrandsFor(reply.context, shard));
-    const shardSession = await reply.context.transactions.enter(shard, { ...guards, ...counts });
-    reply.context.transactions.current?.reports.getsRows(shard, () => rowsOf(at));
+    const shardSession = await reply.context.transactions.enter(shard, guards);
+    reply.context.transactions.current?.reports.getsRows(shard, (row) => (rowsOf(at)[row - 1] ?? row) + 1);
     ends.push(await reply.run(shardSession, requests[at] as Buffer, hear));
     if (bytes > maxReturnedBytes) {
       throw returnsTooMuch;

@@ -199,7 +199,8 @@ class DistributedCommit {
         const { shard } = shardSession;
         const id = marks.has("notifies") && shard === shardSessions.home ? "id" : "id_if_assigned";
         await transactions.join(this.#transaction, shard, spreadGuards); // deferred triggers wait for locks, too
-        await ((this.#map.defers || marks.has("defines") || marks.has("copies")) &&
+        // Rows that are apart may have lost their parent, whose id is reserved then.
+        await ((this.#map.defers || marks.has("defines") || marks.has("copies") || marks.has("apart")) &&
           this.#fireDeferred(shardSession));
         if (shardSession.wrote && !marks.has("defines")) {
           return { shard, hasId: true, isQuick: false };

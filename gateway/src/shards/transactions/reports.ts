@@ -13,6 +13,12 @@ export type Relay = {
   readonly position: readonly number[] | undefined;
 };
 
+/** For the number of a shard's own row, from 1, that among all rows. Undefined: it is no longer known. */
+type RowNumbers = (row: number) => number | undefined;
+
+/** LAST_POSITION in extension/src/sharding/session/session.h. It stands for what comes after all rows. */
+const lastPosition = 2 ** 31 - 1;
+
 function byPosition({ position: one }: Relay, { position: other }: Relay): number {
   if (one === undefined || other === undefined) {
     return Number(one === undefined) - Number(other === undefined);
@@ -35,6 +41,13 @@ const relaysTooMuch = failure({
   hint: "Write the rows in several statements.",
 });
 
+const copiesTooMuch = failure({
+  code: "54000",
+  message:
+    "this COPY has too many rows to keep the order in which its triggers notify or write single tables",
+  hint: "Copy the rows in several statements.",
+});
+
 export class Reports {
   /** After the present statement: a digest of all that each shard has changed in reference tables. */
   readonly changes = new Map<ShardName, string>();
@@ -54,10 +67,13 @@ export class Reports {
   #relays: Relay[] = [];
   /** Of the next relay of each shard. */
   readonly #positions = new Map<ShardName, number[]>();
-  /** Of a dealt INSERT: where each shard's present rows are among the client's. */
-  readonly #dealt = new Map<ShardName, () => readonly number[]>();
+  /** Of a dealt INSERT or COPY: where each shard's present rows are among the client's. */
+  readonly #dealt = new Map<ShardName, RowNumbers>();
+  #hasLostPosition = false;
   #worded: string | undefined;
   #characters = 0;
+  /** Of what a shard relays to itself only to keep the order. That must not use up the others' limit. */
+  #ownCharacters = 0;
   /** The shards on which the present statement has fired each statement trigger, once for each time. */
   readonly #firings = new Map<string, ShardName[]>();
   /** Those that are right only if they fire once, see extension/src/sharding/guards/statement_triggers.c. */
@@ -71,14 +87,20 @@ export class Reports {
       void (this.#characters <= maxCharacters && this.#errands.push({ kind, from, sql: rest }));
     } else if (kind === "relay") {
       const [to = ""] = rest.split(" ", 1);
-      const parcels = this.#characters <= maxCharacters ? rest.slice(to.length + 1) : "";
-      this.#characters += rest.length;
+      const parcels = this.#isTooMuch ? "" : rest.slice(to.length + 1);
+      if (to === from) {
+        this.#ownCharacters += rest.length;
+      } else {
+        this.#characters += rest.length;
+      }
       this.#relays.push({ from, to, parcels, position: this.#positions.get(from) });
       this.#positions.delete(from);
     } else if (kind === "position") {
       const [phase = 0, write = 0, row = 0] = rest.split(" ").map(Number);
-      const dealt = this.#dealt.get(from)?.()[row - 1];
-      this.#positions.set(from, [phase, write, dealt === undefined ? row : dealt + 1]);
+      const numbers = row === 0 || row === lastPosition ? undefined : this.#dealt.get(from);
+      const number = numbers === undefined ? row : numbers(row);
+      this.#hasLostPosition ||= number === undefined;
+      this.#positions.set(from, [phase, write, number ?? row]);
     } else if (kind === "changes" || kind === "count") {
       (kind === "changes" ? this.changes : this.counts).set(from, rest);
     } else if (kind === "link") {
@@ -95,12 +117,16 @@ export class Reports {
     }
   }
 
-  getsRows(shard: ShardName, rows: () => readonly number[]): void {
-    this.#dealt.set(shard, rows);
+  getsRows(shard: ShardName, numbers: RowNumbers): void {
+    this.#dealt.set(shard, numbers);
+  }
+
+  get #isTooMuch(): boolean {
+    return Math.max(this.#characters, this.#ownCharacters) > maxCharacters;
   }
 
   get hasErrands(): boolean {
-    return this.#characters > 0;
+    return this.#characters + this.#ownCharacters > 0;
   }
 
   get hasRelays(): boolean {
@@ -112,10 +138,14 @@ export class Reports {
   }
 
   takeErrands(): { readonly errands: Errand[]; readonly relays: Relay[] } {
-    const [errands, relays, characters] = [this.#errands, this.#relays, this.#characters];
+    const [errands, relays] = [this.#errands, this.#relays];
+    const [isTooMuch, hasLostPosition] = [this.#isTooMuch, this.#hasLostPosition];
     this.dropErrands();
-    if (characters > maxCharacters) {
+    if (isTooMuch) {
       throw relays.length > 0 ? relaysTooMuch : locksTooMuch;
+    }
+    if (hasLostPosition) {
+      throw copiesTooMuch;
     }
     return { errands, relays: relays.sort(byPosition) };
   }
@@ -131,6 +161,8 @@ export class Reports {
     this.#errands = [];
     this.#relays = [];
     this.#characters = 0;
+    this.#ownCharacters = 0;
+    this.#hasLostPosition = false;
   }
 
   /** One that the present statement has fired twice, although that changes its result. */

@@ -64,6 +64,8 @@ export type Mark =
   | "uncompared"
   /** Rows with one id may be on several shards until it ends, see extension/src/sharding/guards/loose_links.c. */
   | "apart"
+  /** Shards were told to number the rows of a statement, and must not go on with that in later ones. */
+  | "counts rows"
   /** The log lacks entries. */
   | "overflows";
 

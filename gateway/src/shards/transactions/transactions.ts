@@ -36,6 +36,9 @@ export const notEverywhere: Guards = { "quorate.everywhere": "off" };
 
 const withoutIds: Guards = { "quorate_sharding.without_ids": "on" };
 
+export const countsRows: Guards = { "quorate_sharding.counts_rows": "on" };
+const countsNoRows: Guards = { "quorate_sharding.counts_rows": "off" };
+
 const setLocal = (wanted: Guards, given: Guards): string[] =>
   Object.entries(wanted)
     .filter(([name, value]) => given[name] !== value)
@@ -279,6 +282,7 @@ export class Transactions {
     const shardSession = await this.join(transaction, shard, {
       ...notEverywhere,
       ...(transaction.marks.has("apart") && withoutIds),
+      ...(transaction.marks.has("counts rows") && countsNoRows),
       ...transaction.spreadGuards,
       ...guards,
     });

@@ -131,6 +131,13 @@ export class RowSplitter {
     return this.#shardsOfRows;
   }
 
+  /** Before the first row: the shards will name their lines at the end of the COPY. */
+  keepMoreLines(): void {
+    for (const numbers of this.#numbers.values()) {
+      numbers.keepMore();
+    }
+  }
+
   /** The file's number for a line that a shard has named. Undefined: it is too long ago. */
   lineInFile(shard: ShardName, line: number): number | undefined {
     const found = this.#numbers.get(shard)?.inFile(line);

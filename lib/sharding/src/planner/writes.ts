@@ -10,7 +10,7 @@ import type {
   UpdateStmt,
 } from "libpg-query";
 import { placingColumn, type Relation, type ShardedTable, type View, type WriteCommand } from "../map.ts";
-import { firesInOrder } from "../texts/runs.ts";
+import { firesInOrder, runsSql } from "../texts/runs.ts";
 import { readCondition, readExpressions, type Span } from "./expressions.ts";
 import { type Column, noParent, nullConstant, type Source } from "./flows.ts";
 import { readFrom, readItem, readRelation } from "./from.ts";
@@ -389,7 +389,9 @@ function readInsert(needs: Needs, insert: InsertStmt, scope: Scope): Write {
   // Shards that each insert their own rows of a query would lose its order.
   const isOrdered =
     as(insert.selectStmt, "SelectStmt")?.sortClause !== undefined &&
-    (firesInOrder(target.relation, insert.onConflictClause) || target.sharded?.sortedOn !== undefined);
+    (firesInOrder(target.relation, insert.onConflictClause) ||
+      target.sharded?.sortedOn !== undefined ||
+      (target.sharded?.keepsKey === true && runsSql(insert, target.sharded) !== undefined));
   if (key === undefined || overridden) {
     return { shape };
   }

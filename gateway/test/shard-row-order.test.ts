@@ -1,0 +1,235 @@
+/**
+ * Writes whose rows no trigger of ours can follow one by one: COPY, partitions, a write in WITH, and a replica's session.
+ * One plain server is the oracle.
+ */
+import { codeOf } from "@quorate/common";
+import { type Test, test } from "tap";
+import { wire } from "./lib/raw-client.ts";
+import { bound, type Step, startTwins } from "./lib/twins.ts";
+
+const copy = (target: string, data: string): Step => [
+  wire.query(`copy ${target}`),
+  wire.copyData(data),
+  wire.copyDone(),
+];
+
+// The keys 1, 2 and 4 are on s1, s2 and s3.
+test("the rows of a write on several shards", async (t) => {
+  const { same, errorsOf, client, onEach } = await startTwins(t, { asSuperuser: true });
+  const define = async (t: Test, tables: Record<string, string>): Promise<void> => {
+    for (const [name, columns] of Object.entries(tables)) {
+      await same(t, [`create table ${name} ${columns}`]);
+      t.equal(await errorsOf(`select quorate.shard_table('${name}', 'k')`), "");
+    }
+  };
+  await same(t, [
+    `create table trail (id serial, what text);
+      create function note() returns trigger language plpgsql as $$ begin
+        insert into trail (what) values (concat_ws(' ', tg_when, new.x)); return case when new.x <> 13 then new end; end $$;
+      create function nothing() returns trigger language plpgsql as 'begin return new; end'`,
+  ]);
+  const shown = "select array_agg(what order by id) from trail; delete from trail";
+
+  await t.test("COPY fires triggers in the order of its lines", async (t) => {
+    await define(t, {
+      replies: "(k int not null, id int primary key, x int, up int references replies, body text)",
+      drawn:
+        "(k int not null, id int unique, x int, up int references drawn (id), n int generated always as identity)",
+      parted: "(k int not null, id int, x int) partition by list (id)",
+      plain: "(k int not null, x int)",
+    });
+    await same(t, [
+      `create table odd (x int, id int, k int not null); alter table parted attach partition odd for values in (1, 3, 5);
+        create table even partition of parted default;
+        create trigger whole after insert on parted referencing new table as new_rows for each statement execute function nothing();
+        create trigger note after insert on plain for each row execute function note()`,
+      ...["replies", "drawn", "parted"].map(
+        (
+          table,
+        ) => `create trigger first before insert on ${table} for each row when (new.x > 10) execute function note();
+          create trigger last after insert on ${table} for each row when (new.x <> 12) execute function note()`,
+      ),
+    ]);
+    const lines = "2,1,11,6\n1,2,12,\n4,3,13,\n4,4,4,\n1,5,15,2\n2,6,6,\n1,7,7,\n";
+    for (const step of [
+      copy("replies (k, id, x, up) from stdin csv", lines),
+      copy("drawn (k, id, x, up) from stdin (format csv, header)", `k,id,x,up\n${lines}`),
+      copy("parted from stdin csv", lines.replace(/,\d?$/gm, "")),
+      copy(
+        "replies from stdin (format csv, header) where x <> 2",
+        'head\n4,21,1,,"a\nb\nc"\n4,22,2,,\n1,23,3,,"d\ne"\n2,24,4,,\n4,25,5,,\n1,26,6,,\n',
+      ),
+    ]) {
+      await same(t, [step, shown]);
+    }
+    const values = "values (2, 2, 1), (1, 4, 2), (4, 1, 3), (2, 6, 4), (1, 8, 5)";
+    await same(t, [`insert into parted ${values}`, shown]);
+    await same(t, [`with i as (insert into parted ${values} returning x) select count(*) from i`, shown]);
+    const many = Array.from({ length: 600 }, (_, at) => `${(at * at) % 11},${1000 + at},${at}\n`).join("");
+    await same(t, [copy("replies (k, id, x) from stdin csv", many), shown]);
+    await same(t, [copy("replies (k, id, x) from stdin csv", "2,31,11\n1,32,12\n2,x,1\n"), shown], 1);
+    await same(t, [
+      "begin",
+      "insert into replies values (1, 41, 1), (2, 42, 2)",
+      "insert into plain values (4, 3), (2, 4), (4, 5), (1, 6)",
+      copy("plain from stdin csv", "2,7\n2,8\n4,9\n2,10\n1,11\n"),
+      "commit",
+      shown,
+    ]);
+  });
+
+  await t.test("DO NOTHING keeps the first row, also beside a write in WITH", async (t) => {
+    await define(t, {
+      users: "(k int not null, id serial primary key, mail text constraint one_mail unique)",
+      lowered: "(k int not null, mail text, is_active boolean default true)",
+      amounts: "(k int not null, mail numeric unique nulls not distinct)",
+      twice: "(k int not null, id int, mail text unique, primary key (k, id))",
+      fired: "(k int not null, mail text unique)",
+      source: "(k int not null, n int, mail text)",
+    });
+    await same(t, [
+      "create unique index on lowered (lower(mail)) where is_active",
+      "create trigger nothing before insert on fired for each row execute function nothing()",
+    ]);
+    const inWith = (insert: string): string =>
+      `with i as (insert into ${insert} returning k, mail) select * from i order by 1, 2`;
+    const rows =
+      "(k, mail) values (4, 'a'), (1, 'a'), (2, 'A'), (1, 'b'), (4, 'b'), (2, null), (1, null), (2, 'c'), (2, 'c')";
+    for (const insert of [
+      `users ${rows} on conflict do nothing`,
+      `users ${rows} on conflict on constraint one_mail do nothing`,
+      `lowered ${rows} on conflict (lower(mail)) where is_active do nothing`,
+      `lowered ${rows} on conflict do nothing`,
+      "lowered values (4, 'a', false), (2, 'a', true), (1, 'a', true) on conflict do nothing",
+      "amounts values (4, 1.0), (1, 1.00), (2, null), (1, null) on conflict (mail) do nothing",
+      "twice values (1, 1, 'a'), (2, 2, 'a'), (4, 3, 'b') on conflict do nothing",
+      "fired values (1, 'a'), (4, 'a'), (2, 'b') on conflict do nothing",
+    ]) {
+      await same(t, ["begin", inWith(insert), inWith(insert), "rollback"]);
+    }
+    await same(t, [
+      `with d as (delete from source) insert into users ${rows} on conflict do nothing`,
+      "select k, mail from users order by 1, 2; delete from users",
+      "insert into source values (4, 1, 'a'), (1, 2, 'a'), (1, 3, 'b'), (2, 4, 'b')",
+      "insert into users (k, mail) select k, mail from source order by n on conflict do nothing",
+      "select k, mail from users order by 1, 2; delete from users",
+      inWith("users (k, mail) select k, mail from source order by n on conflict do nothing"),
+      // The first row is skipped anyway, so the later one is rightly kept.
+      "insert into twice values (4, 1, 'old')",
+      inWith("twice values (4, 1, 'z'), (1, 1, 'z') on conflict do nothing"),
+    ]);
+    for (const insert of ["twice values (4, 5, 'x'), (1, 5, 'x')", "fired values (2, 'x'), (1, 'x')"]) {
+      t.match(await errorsOf(inWith(`${insert} on conflict do nothing`)), /0A000/, insert);
+    }
+    t.same(await onEach("select count(*)::int from twice where mail = 'x'"), [0, 0, 0], "nothing stays");
+  });
+
+  await t.test("reads find a row with the wrong key that COPY or a partition has taken", async (t) => {
+    const refers = "task int references tasks deferrable initially deferred";
+    await define(t, {
+      tasks: "(k int not null, id int primary key)",
+      notes: `(k int not null, ${refers}, x int)`,
+      marks: `(k int not null, ${refers}, x int) partition by list (x)`,
+    });
+    await same(t, [
+      `create table first_marks partition of marks for values in (0);
+        create table other_marks (x int, task int, k int not null); alter table marks attach partition other_marks default;
+        create trigger note after insert on notes for each row execute function note()`,
+      "insert into tasks values (1, 1), (2, 2); insert into notes values (2, 2, 0); insert into marks values (2, 2, 0), (1, 1, 0)",
+    ]);
+    for (const [table, write] of [
+      ["notes", copy("notes from stdin csv", "1,1,0\n1,2,0\n")],
+      ["marks", "insert into marks values (1, 2, 0)"],
+      ["marks", "insert into marks values (1, 1, 0), (1, 2, 1)"],
+      ["marks", "update marks set task = 2 where k = 1"],
+      ["marks", "update marks set task = 2, x = 1 where k = 1 and x = 0"],
+      [
+        "marks",
+        "merge into marks m using (values (1)) s (k) on m.k = 1 and x = 9 when not matched then insert values (1, 2, 1)",
+      ],
+    ] as const) {
+      await same(t, [
+        "begin",
+        write,
+        `select c.k, p.k from ${table} c join tasks p on p.id = c.task where c.k = 1 order by 1, 2`,
+        bound(`select k from ${table} where task = $1 order by k`, "2"),
+        "rollback",
+      ]);
+    }
+    await same(t, [
+      "begin isolation level repeatable read",
+      "insert into marks values (2, 7, 1); insert into tasks values (2, 7)",
+      "select count(*) from marks c join tasks p on p.id = c.task where c.k = 2",
+      "commit",
+    ]);
+  });
+
+  await t.test(
+    "the id of a parent that a replica's session has deleted stays with its children",
+    async (t) => {
+      await define(t, {
+        parents: "(k int not null, id int primary key)",
+        indexed: "(k int not null, parent int references parents on delete cascade, unique (parent))",
+        unindexed: "(k int not null, parent bigint references parents) partition by list (k)",
+      });
+      await define(t, {
+        days: "(k int not null, day text primary key) partition by list (day)",
+        visits: "(k int not null, day varchar references days)",
+      });
+      const [loader, app] = [await client(), await client()];
+      await app.query(
+        "create table mondays partition of days for values in ('mo'); create table others partition of days default",
+      );
+      await app.query(
+        "insert into days values (2, 'mo'), (2, 'tu'), (2, 'we'); insert into visits table days",
+      );
+      await app.query(`create table all_unindexed partition of unindexed default;
+      create table follower (parent int not null references parents)`);
+      await app.query("insert into parents select 2, n from generate_series(1, 9) n");
+      await app.query(
+        "insert into indexed values (2, 1), (2, 4), (2, 6), (2, 7); insert into unindexed values (2, 2)",
+      );
+      await app.query("insert into follower values (3)");
+      const [, neighbour] = await onEach(
+        "select min(k) from generate_series(3, 99) k where quorate.is_here(k)",
+      );
+      const outcome = (by: typeof app, text: string) => by.query(text).then(() => "done", codeOf);
+      await loader.query("set session_replication_role = replica");
+      await loader.query("delete from parents where id in (1, 2, 3, 5)");
+      await loader.query("update parents set id = 40 where k = 2 and id = 4");
+      await loader.query(
+        "delete from days where day = 'tu'; update days set day = 'th' where k = 2 and day = 'mo'",
+      );
+      await loader.query("insert into days values (2, 'we') on conflict (day) do update set day = 'fr'");
+      for (const day of ["mo", "tu", "we"]) {
+        t.equal(await outcome(app, `insert into days values (4, '${day}')`), "23503", day);
+        t.equal(await outcome(app, `insert into days values (2, '${day}')`), "done", day);
+      }
+      for (const id of [1, 2, 3, 4]) {
+        for (const k of id === 3 ? [1, 4] : [1, 4, neighbour]) {
+          t.equal(
+            await outcome(app, `insert into parents values (${k}, ${id})`),
+            "23503",
+            `id ${id}, key ${k}`,
+          );
+        }
+        t.equal(await outcome(app, `insert into parents values (2, ${id})`), "done", `id ${id}, its own key`);
+      }
+      t.equal(
+        await outcome(app, "insert into parents values (4, 5)"),
+        "done",
+        "an id without children is free",
+      );
+      for (const k of [4, neighbour]) {
+        await loader.query(`begin; delete from parents where id = 6; insert into parents values (${k}, 6)`);
+        t.equal(await outcome(loader, "commit"), "23503", "in the same transaction");
+      }
+      const moves = `begin; delete from parents where id = 7; insert into parents values (4, 7);
+      delete from indexed where parent = 7; insert into indexed values (4, 7); commit`;
+      t.equal(await outcome(loader, moves), "done", "a parent may move together with its children");
+      const undone = "begin; savepoint a; delete from parents where k = 2; rollback to a; commit";
+      t.equal(await outcome(loader, undone), "done");
+      t.same(await onEach("select count(*)::int from quorate.awaited_parents"), [0, 0, 0]);
+    },
+  );
+});
