@@ -6,7 +6,7 @@ import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import t from "tap";
 
-const cluster = await TestCluster.start(t, { asMachines: false });
+const cluster = await TestCluster.start(t, { asMachines: false, settings: { max_connections: "80" } });
 
 const ask = (id: string, sql: string, database = "postgres"): Promise<string> =>
   withClient({ ...cluster.superuser(id), database }, async (client) => {
@@ -36,6 +36,8 @@ async function allHave(limits: string, ids: readonly string[] = cluster.ids): Pr
 }
 
 await ask(await cluster.leader(), "create table marks (n int)");
+
+t.test("a new cluster has a limit that is lower than that of initdb", () => allHave("80,64"));
 
 t.test("a value of ALTER SYSTEM on the leader is adopted, by one follower at a time", async (test) => {
   const leader = await cluster.leader();

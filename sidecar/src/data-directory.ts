@@ -6,6 +6,7 @@
 import { existsSync, statSync } from "node:fs";
 import { appendFile, chmod, chown, lchown, mkdir, readFile, rename, rm, rmdir } from "node:fs/promises";
 import { join } from "node:path";
+import { limitsOf } from "@quorate/backup/control-file.ts";
 import { lsnOf } from "@quorate/backup/wal-archive.ts";
 import {
   cleanEnvironment,
@@ -43,11 +44,14 @@ import { builtInRoles } from "./extensions/built-in-roles.ts";
 import type { LifeStore } from "./life-store.ts";
 import { writeOwnHba } from "./logins/login-files.ts";
 import { leaderConfFile, pgHba, quorateConf, type Tuned, withInclude } from "./settings.ts";
+import { higherThan, limitsAmong, whyTooLow } from "./tuning/limits.ts";
 
 export type CloneProgress = { readonly doneBytes: number; readonly totalBytes: number };
 
 const outdatedSchema = z.object({ endLsn: z.string() });
 
+/** PostgreSQL's default for superuser_reserved_connections. */
+const superuserConnections = 3;
 const initTimeoutMs = 110_000;
 /** A copy may show no progress for this long, during the leader's checkpoint and while it is synced to disk. */
 const silentCopyMs = 3_600_000;
@@ -179,14 +183,30 @@ export class DataDirectory {
     if (resourceManagerId !== undefined) {
       await this.#put(join(dataNew, resourceManagerFile), `${resourceManagerId}\n`);
     }
-    await this.#singleUser("postgres", this.#rolesAndDatabase(), signal);
+    const limits = await this.#lowerLimits();
+    await this.#singleUser("postgres", this.#rolesAndDatabase(), limits, signal);
     // A shard's database gets the extension later. Here its id would look like that of a built-in object, and the
     // dump for a new shard would lack it.
     const { app } = this.#config;
     for (const database of new Set(["postgres", ...(isShard(this.#config) ? [] : [app.database])])) {
-      await this.#singleUser(database, "CREATE EXTENSION IF NOT EXISTS quorate;\n", signal);
+      await this.#singleUser(database, "CREATE EXTENSION IF NOT EXISTS quorate;\n", limits, signal);
     }
     await this.#finish({ copied: false });
+  }
+
+  /**
+   * Returns the configured limits that are below those of initdb, as settings. No start goes below the limits in
+   * pg_control, so the new cluster would ignore them unless the single-user sessions have recorded them there.
+   */
+  async #lowerLimits(): Promise<string[]> {
+    const config = this.#fresh();
+    const wanted = limitsAmong(config.postgres.settings);
+    const logged = limitsOf(await readFile(join(this.#paths.dataNew, "global/pg_control")));
+    const reservedConnections = superuserConnections + config.connections.reserved;
+    const needs = { nodes: 1, reservedConnections, preparedTransactions: 0, isShard: false };
+    return higherThan(logged, wanted)
+      .filter((name) => whyTooLow(name, wanted, needs) === undefined)
+      .map((name) => `${name}=${wanted[name]}`);
   }
 
   #rolesAndDatabase(): string {
@@ -202,8 +222,14 @@ export class DataDirectory {
     return statements.map((statement) => `${statement};\n`).join("");
   }
 
-  async #singleUser(database: string, sql: string, signal: AbortSignal): Promise<void> {
+  async #singleUser(
+    database: string,
+    sql: string,
+    limits: readonly string[],
+    signal: AbortSignal,
+  ): Promise<void> {
     const settings = [
+      ...limits,
       "exit_on_error=on",
       "shared_preload_libraries=",
       "log_min_messages=warning",
