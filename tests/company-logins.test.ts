@@ -77,6 +77,9 @@ await t.test("quorate login revoke", async (test) => {
   // This locks her row in pg_authid.
   await busy.query("begin; alter role ada");
 
+  const mistyped = await command("login", "revoke", "adaa");
+  test.match(mistyped, { code: 0, stderr: /There is no role adaa, so nothing was revoked/ });
+
   const { code, stdout, stderr } = await command("login", "revoke", "ada");
   test.equal(code, 0, stderr);
   test.match(stdout, /ada can't log in any more/);

@@ -90,7 +90,7 @@ const frozen: readonly (readonly [words: string, places: number])[] = [
   ["a workflow runs", 1],
   [" is ${state.postgres}`", 1],
   ["is no rule", 1],
-  ['; Quorate keeps trying"', 3],
+  ['; Quorate keeps trying"', 4],
   // These are stored, or shown as a node's last exit.
   ["`exit code ${code}`", 1],
   ['"stopped (', 2],

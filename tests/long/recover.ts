@@ -47,7 +47,7 @@ t.test("recovery from one machine", async (test) => {
   on.boot(3);
   test.match(
     (await interrupted).stdout,
-    /commits again, with n3[\s\S]*Add 2: .*quorate node add/,
+    /commits again, with n3[\s\S]*Add 2 more\. .*quorate node add/,
     "after a power cut",
   );
   test.match(await on.done(3, "cluster recover"), /is done[\s\S]*quorate node add/, "it can be repeated");

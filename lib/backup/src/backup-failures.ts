@@ -77,6 +77,12 @@ const patterns: readonly Pattern[] = [
   },
 ];
 
+/** If the repository's host gives no answer, then paths and rights aren't the cause. */
+const ofNetwork = /HostConnectError|unable to connect|timeout connecting|unable to get address/i;
+// Frozen text: the last clause is removed where it is quoted (docs/errors-in-code.md).
+const checkNetwork =
+  "check the repository's endpoint or host, and the network between this node and it; Quorate keeps trying";
+
 /** The system's error for a file in a data directory. No file of a repository has such a path. */
 const ofDataFile =
   /\/data(?:\.new)?\/(?:base|global|pg_\w+)\/[^'\n]*'[\w ]*: \[\d+\] (Input\/output error|Permission denied|No space left)/;
@@ -141,5 +147,6 @@ export function explainFailure(
       todo: "read the log in the node's backup/log directory",
     };
   }
-  return { code: found.code, message: `${found.says}: ${detail}`, todo: found.todo };
+  const todo = found.code === "repository_unreachable" && ofNetwork.test(output) ? checkNetwork : found.todo;
+  return { code: found.code, message: `${found.says}: ${detail}`, todo };
 }

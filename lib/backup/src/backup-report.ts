@@ -164,6 +164,8 @@ export function statusFor<T extends { readonly backup?: string | undefined }>(
 export type BackupPicture = {
   readonly last: NonNullable<BackupReport["repository"]>["newest"];
   readonly count: number;
+  /** No node has read the repository, so it may have backups although `count` is 0. */
+  readonly unread?: true;
   /** Backups that are damaged or broken, and not counted. */
   readonly damaged?: number;
   readonly running: { readonly node: string; readonly what: string; readonly percent: number | null } | null;
@@ -217,6 +219,7 @@ export function backupPicture(reported: readonly Reported[]): BackupPicture | nu
   return {
     last: repository?.newest ?? null,
     count: repository?.count ?? 0,
+    ...(repository === null && { unread: true }),
     damaged: repository?.damaged ?? 0,
     running:
       run === undefined || run.report.running === null
@@ -260,9 +263,10 @@ export function formatBackupPicture(picture: BackupPicture, nowMs: number): stri
     running === null
       ? ""
       : `; ${running.node}: ${running.what}${running.percent === null ? "" : ` ${Math.round(running.percent)} %`}`;
+  const none = picture.unread ? "unknown until a node has read the repository" : "none yet";
   const lines = [
     last === null
-      ? `backup: ${damaged === 0 ? "none yet" : "no sound one"}${uncounted}${now}`
+      ? `backup: ${damaged === 0 ? none : "no sound one"}${uncounted}${now}`
       : `backup: ${last.type} ${last.label}, ${ago(last.stoppedAt, nowMs)}, ` +
         `${formatBytes(last.databaseBytes)} (${formatBytes(last.repositoryBytes)} in the repository)${uncounted}${now}`,
   ];

@@ -134,6 +134,23 @@ test("what a storage's answer means", async (t) => {
   }
 });
 
+test("only a repository that was read is shown as empty", async (t) => {
+  const shown = (report: ReturnType<typeof testReport>): string | undefined => {
+    const picture = backupPicture([{ node: "n1", report }]);
+    return picture === null ? undefined : formatBackupPicture(picture, 0)[0];
+  };
+  const empty = { seenAt: "2026-01-01T00:00:00.000Z", count: 0, oldest: null, newest: null };
+  t.equal(shown(testReport({ repository: empty })), "backup: none yet");
+  t.match(shown(testReport({ repository: null })), /^backup: unknown/);
+});
+
+test("a host that doesn't answer isn't blamed on the rights of a directory", async (t) => {
+  const refused = explainFailure(49, "ERROR: [049]: unable to connect to 's3:443': [111] Connection refused");
+  t.match(refused, { code: "repository_unreachable", todo: /^check the repository's endpoint or host/ });
+  const closed = explainFailure(55, "ERROR: [055]: unable to open path '/b': Permission denied");
+  t.match(closed, { code: "repository_unreachable", todo: /Postgres's user may write there/ });
+});
+
 test("each repository is shown on its own, and neither hides the other", async (t) => {
   const backup = {
     label: "L2",
@@ -151,7 +168,7 @@ test("each repository is shown on its own, and neither hides the other", async (
   t.match(picture, { count: 0, restorable: null, second: { count: 1, alarms: [] }, alarms: [alarm] });
   t.match(
     picture && formatBackupPicture(picture, 0).join("\n"),
-    /^backup: none yet\nsecond repository, backup: full L2.*\nALARM/s,
+    /^backup: unknown until a node has read the repository\nsecond repository, backup: full L2.*\nALARM/s,
   );
   t.equal(servingChoice(report), "second");
   const reverse = testReport({

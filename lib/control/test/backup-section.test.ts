@@ -28,9 +28,9 @@ test("--backup FILE: only what differs, and nothing that isn't understood", asyn
   t.match(s3, { repository, cipherKeyFile: null, pgbackrest: "/usr/bin/pgbackrest" });
   t.notOk(isUsual(s3) || hasOwnKey(s3));
   for (const [content, reason] of [
-    ["{", /--backup .*backup\.json: .*JSON/],
+    ["{", /settings in .*backup\.json are wrong: .*JSON/],
     [{ schedule: { full: "whenever" } }, /schedule\.full: must be a cron expression/],
-    [{ bucket: "b" }, /Unrecognized key/i],
+    [{ bucket: "b" }, /are wrong: Unrecognized key/i],
     [{ repository: { ...repository, keyFile: "k" } }, /k is not an absolute path/],
     [{ repository: { type: "posix", path: "/srv/b", host: "10.0.0.1" } }, /certs init/],
   ] as const) {

@@ -84,6 +84,42 @@ t.test(
   },
 );
 
+const ofThree = {
+  version: 2,
+  text: JSON.stringify({
+    version: 2,
+    name: "majority",
+    cohort: [{ id: "n1" }, { id: "n2" }, { id: "n3" }],
+    leaders: { n1: "2(n1,n2,n3)" },
+  }),
+};
+
+t.test("lost WAL is explained while the cluster still commits", async (test) => {
+  const shown = (ignored: string): string => {
+    const followers = [{ ...member("n2"), ignored }, member("n3")];
+    return formatPicture(
+      pictureOf("main", [
+        sighting("n1", leaderStatus("n1", { ruleset: ofThree, followers })),
+        sighting("n2", followerStatus("n2", "n1")),
+        sighting("n3", followerStatus("n3", "n1")),
+      ]),
+    );
+  };
+  test.match(shown("set_back"), /^LOST WAL: n2 .*\n.*a new term begins by itself/m);
+  test.notMatch(shown("set_back"), /NO WRITE/);
+  test.notMatch(shown("other_life"), /LOST WAL/);
+});
+
+t.test("a node that is missing for the quorum is shown with its cause", async (test) => {
+  const picture = pictureOf("main", [
+    sighting("n1", leaderStatus("n1", { ruleset: ofThree, followers: [] })),
+    sighting("n2", statusOf("n2", { postgres: "failed" })),
+    sighting("n3", statusOf("n3", { postgres: "failed" })),
+  ]);
+  const nodes = picture.nodes.map((node) => (node.id === "n3" ? { ...node, diskFull: "/data" } : node));
+  test.match(formatPicture({ ...picture, nodes }), /n2: Postgres has failed\..*\n {2}n3: its disk is full/);
+});
+
 t.test("a follower of an older term doesn't stream from the leader", async (test) => {
   const picture = pictureOf("main", [
     sighting("n1", leaderStatus("n1", { term: term(3), ruleset: { version: 2, text } })),

@@ -159,7 +159,13 @@ export async function revoke(home: Shard, name: string) {
       `${name} is revoked on the other shards, but not yet on ${where}. Repeat the command when that is fixed`,
     );
   }
-  const isLocked = (await factsOf(home, name))?.mayLogin === false;
+  const facts = await factsOf(home, name);
+  // This is no failure, because a script may revoke a role that has been dropped.
+  if (facts === undefined && !hadOptedIn) {
+    warn(`There is no role ${name}, so nothing was revoked. "quorate login show" lists the roles.`);
+    return { role: name, hadOptedIn };
+  }
+  const isLocked = facts?.mayLogin === false;
   say(
     hadOptedIn && isLocked
       ? `${name} can't log in any more, and its sessions have ended. To let it in again, use "quorate login allow" or "quorate role password".`

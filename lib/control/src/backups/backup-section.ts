@@ -24,7 +24,10 @@ export function backupSection(file: string | undefined, pgbackrest: string): Bac
     return usual;
   }
   const bad = (what: string): Error =>
-    orchestratorErrors.error("bad_option", `--backup ${file}: ${what}; docs/backup.md describes the section`);
+    orchestratorErrors.error(
+      "bad_option",
+      `the backup settings in ${file} are wrong: ${what}. See "Configuration" in docs/backup.md`,
+    );
   let given: Partial<BackupConfigInput>;
   try {
     given = readJsonFile(file);
@@ -33,7 +36,10 @@ export function backupSection(file: string | undefined, pgbackrest: string): Bac
   }
   const parsed = backupConfigSchema.safeParse({ ...usual, ...given });
   if (!parsed.success) {
-    throw bad(parsed.error.issues.map((issue) => `${issue.path.join(".")}: ${issue.message}`).join("; "));
+    const faults = parsed.error.issues.map(({ path: field, message }) =>
+      field.length === 0 ? message : `${field.join(".")}: ${message}`,
+    );
+    throw bad(faults.join("; "));
   }
   const relative = pathsOf(given).find((each) => !path.isAbsolute(each));
   if (relative !== undefined) {

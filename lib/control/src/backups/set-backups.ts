@@ -116,13 +116,12 @@ async function check(plan: ShardPlan, repository: RepositoryChoice, isDry: boole
       { ...access, step, repository, allRights },
       checkTimeoutMs,
     ).catch((error: unknown) => {
-      const why = withoutRetryAdvice(messageOf(error));
       // A sidecar has no rights beyond those of Postgres's user.
-      const advice =
+      const why =
         conditionOf(error) === "directory_missing"
-          ? ` Mount or make ${place}. If it is there, make Postgres's user its owner.`
-          : "";
-      throw bad(`${node.id} can't use ${place}: ${why}.${advice} The backups stay as they are`);
+          ? `the repository's directory is missing on that node, or can't be created. Mount or make ${place}. If it is there, make Postgres's user its owner`
+          : withoutRetryAdvice(messageOf(error));
+      throw bad(`${node.id} can't use ${place}: ${why}. The backups stay as they are`);
     });
   const writers: ClusterNode[] = [];
   for (const node of nodes) {

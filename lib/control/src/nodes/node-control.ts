@@ -94,9 +94,11 @@ async function askAndWatch(
 function refuseToEndWrites(session: CohortSession, { id }: ClusterNode): void {
   const why = whyNotStopped(session.observation(), id, defaultDetectorOptions.silentMs);
   if (why !== null) {
+    const leads = leaderAmong(session.statuses())?.node === id;
+    const because = leads ? ", because it leads and the other nodes couldn't elect a successor" : "";
     throw cliErrors.error(
       "refused",
-      `without ${id}, NO WRITE IS POSSIBLE (${why}). Nothing was changed. To stop it anyway, add --force`,
+      `without ${id}, NO WRITE IS POSSIBLE${because} (${why}). Nothing was changed. To stop it anyway, add --force`,
     );
   }
 }

@@ -177,7 +177,7 @@ function nextSteps({ survivors, empty, lost, policy }: Plan, advice: Advice): st
     `The cluster commits again, with ${survivors.join(", ")}. If it has backups, a full backup starts automatically.`,
     ...(empty.length === 0 ? [] : [`${empty.join(", ")}: counted again when the data is copied.`]),
     missing > 0
-      ? `It can't survive the loss of another machine now. Add ${missing}: for each, run ${advice.addNode}.`
+      ? `It can't survive the loss of another machine now. Add ${missing} more. For each of them, run ${advice.addNode}.`
       : `To add a machine, run ${advice.addNode}.`,
     ...(policy === "majority" ? [] : [`Then go back to the policy ${policy}, with "quorate policy set".`]),
     ...(lost.length > 0 ? advice.afterLostNodes : []),
@@ -233,7 +233,7 @@ async function recoverWith(supply: NodeSupply, options: RecoverOptions) {
     await beforeLoss(cluster, others);
     needed(await manage(address, "beginRecovery", { lost: plan.lost }));
     const rest = raises ? " The sequences are only advanced if you run the command again." : "";
-    say(`It has begun, and continues without this command.${rest}`);
+    say(`The recovery has begun, and continues even if this command is interrupted.${rest}`);
     betweenSteps();
   }
   await supply.abandon?.(plan.lost);

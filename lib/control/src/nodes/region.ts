@@ -216,7 +216,7 @@ export async function promote(
   });
   await show(isAtOnce ? plans : []);
   if (plans.some(({ stage }) => stage === "begun")) {
-    say("It has begun, and continues without this command.");
+    say("The promotion has begun, and continues even if this command is interrupted.");
   }
   betweenSteps();
   const finish = async ({ shard, near, address }: Part, at: number): Promise<void> => {

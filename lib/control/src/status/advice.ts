@@ -204,13 +204,16 @@ function howToBringBack(node: NodePicture, isRemote: boolean): string {
   if (operatorStopped) {
     return `  ${id} was stopped by an operator: "quorate node start ${id}"`;
   }
+  if (node.diskFull !== null) {
+    return `  ${id}: its disk is full.`;
+  }
   const network =
     state === "follower" && leader !== null && !hearsLeader
       ? ` It hears nothing from ${leader}, so check the network between the two, in both directions.`
       : "";
   return postgres === "running"
     ? `  ${id} runs, but doesn't stream. "quorate explain" and "quorate logs ${id}" say why.${network}`
-    : `  ${id}: Postgres is ${postgres}. "quorate logs ${id}" says why.`;
+    : `  ${id}: Postgres ${postgres === "failed" || postgres === "crashed" ? "has" : "is"} ${postgres}. "quorate logs ${id}" says why.`;
 }
 
 function wrongSettings({ nodes }: ClusterPicture): string[] {
@@ -308,6 +311,15 @@ function busyHosts({ nodes }: ClusterPicture): string[] {
       ];
 }
 
+/** Explains followers that have lost acknowledged WAL. If writes need such a node, `wayOut` does that instead. */
+function lostWal(picture: ClusterPicture): string[] {
+  const setBack = canGoOn(picture) ? picture.nodes.filter(({ ignored }) => ignored === "set_back") : [];
+  return setBack.flatMap(({ id }) => [
+    `LOST WAL: ${id} has lost WAL that it had acknowledged, so it doesn't count towards the quorum in this term. No commit is lost.`,
+    `  Once ${id} has fetched that WAL again, a new term begins by itself, unless automatic failover is paused. Check its disk. See "Disks that must not come back" in docs/operating.md.`,
+  ]);
+}
+
 /** What slows the cluster down, and what takes room. */
 export function adviceOn(picture: ClusterPicture): string[] {
   const needed = whyKeepAside(picture) !== null;
@@ -322,7 +334,7 @@ export function adviceOn(picture: ClusterPicture): string[] {
       return `${node.id} keeps ${directory} (${formatBytes(bytes)}), which ${what}${verbs === "" ? "" : `: ${verbs}`}`;
     });
   });
-  const notes = [...lowDisks(picture), ...unknownCheckLines(picture), ...kept];
+  const notes = [...lostWal(picture), ...lowDisks(picture), ...unknownCheckLines(picture), ...kept];
   return [
     ...contenders(picture),
     ...hangingSidecarLines(picture),

@@ -63,7 +63,9 @@ export async function restore(original: LocalShard, word: string | undefined, re
 export async function checkInto(request: RestoreRequest, plans: readonly ClusterFile[]): Promise<string> {
   const { into } = request;
   if (into === undefined) {
-    throw bad("the directory of the new cluster is missing: add --into DIR");
+    throw bad(
+      "the directory of the new cluster is missing: add --into DIR, or --dry-run to only check the target",
+    );
   }
   const dir = path.resolve(into);
   if (existsSync(dir) && readdirSync(dir).length > 0) {

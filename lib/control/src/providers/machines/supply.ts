@@ -2,6 +2,7 @@
  * Nodes that are in the cluster's record. That says which nodes there are, and the ruleset says under which policy. The
  * leader brings new nodes into the cohort.
  */
+import { codeOf } from "@quorate/common";
 import { builtInPolicies } from "@quorate/consensus";
 import { parsePolicy } from "@quorate/orchestrator/policy-text.ts";
 import { manage } from "@quorate/proto/management.ts";
@@ -20,12 +21,19 @@ export async function invite(
   dryRun: boolean,
 ): Promise<{ steps: string[] } | undefined> {
   const wish = nodeSpecOf(spec);
+  const leader = await leaderNode(shard).catch((error: unknown) => {
+    throw replaces !== undefined && codeOf(error) === "no_leader"
+      ? cliErrors.error(
+          "no_leader",
+          `${replaces} can't be replaced, because that needs a leader, and no node leads at the moment. "quorate status" says why. If a majority of the machines is lost for good, see "Too many machines are gone" in docs/recover.md`,
+        )
+      : error;
+  });
   if (replaces !== undefined) {
     say(
       `${replaces} doesn't answer. An empty machine can take its place, at any address. Keep the old one switched off.`,
     );
   }
-  const leader = await leaderNode(shard);
   if (dryRun) {
     const steps = [
       "make a token for the new machine",
