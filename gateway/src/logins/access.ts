@@ -38,6 +38,19 @@ type DatabaseEntry = {
 export const identityOf = ({ oid, database, revocations }: UserEntry): string | undefined =>
   database && `${oid} ${database.oid}${revocations === undefined ? "" : ` ${revocations}`}`;
 
+/**
+ * Whether the role has been revoked since a login, which may have been by a password from before it opted in. A role
+ * that is gone counts too, because it may have been dropped right after its revocation.
+ */
+export function isRevokedSince(atLogin: UserEntry, now: UserEntry | undefined): boolean {
+  return (
+    now?.oid !== atLogin.oid ||
+    Number(now.revocations ?? 0) > Number(atLogin.revocations ?? 0) ||
+    // A leader of an earlier release doesn't count revocations.
+    (atLogin.method !== undefined && now.method === undefined)
+  );
+}
+
 /** DROP DATABASE was interrupted: in the place of a limit. */
 const invalidDatabase = -2;
 

@@ -12,7 +12,7 @@ import type { Visitor } from "../entry/lines.ts";
 import { ServerRules } from "../entry/server-rules.ts";
 import { feedSpecOf } from "../feed/login.ts";
 import { UpgradeLogins } from "../imports/upgrade-logins.ts";
-import { refusalOf, type UserEntry } from "../logins/access.ts";
+import { isRevokedSince, refusalOf, type UserEntry } from "../logins/access.ts";
 import { CompanyLogins } from "../logins/company-logins.ts";
 import { Directory } from "../logins/directory.ts";
 import { type Arrival, type From, Login, type LoginHost, type Proof } from "../logins/login.ts";
@@ -49,6 +49,7 @@ export class Acceptor implements LoginHost {
   /** By follower; undefined: the leader. */
   readonly #checks = new Map<string | undefined, Checks>();
   #proxies: readonly Network[] = [];
+  #hasHadCompanyLogins = false;
 
   constructor(worker: Worker) {
     this.#worker = worker;
@@ -63,6 +64,7 @@ export class Acceptor implements LoginHost {
 
   reconfigure(): void {
     this.companyLogins.reconfigure();
+    this.#hasHadCompanyLogins ||= this.#worker.config.logins !== undefined;
     this.#checks.clear();
     this.#checksOf(undefined);
     this.#proxies = this.#worker.config.proxyFrom.map(readNetwork);
@@ -315,8 +317,8 @@ export class Acceptor implements LoginHost {
     if (request.database === config.admin.database) {
       const session = new AdminSession(this.#worker, link, request);
       this.#consoles.add(session);
-      if (proof?.entry.method !== undefined) {
-        this.#watchConsole(session, request);
+      if (proof !== undefined) {
+        this.#watchConsole(session, request, proof.entry);
       }
       return session;
     }
@@ -330,19 +332,27 @@ export class Acceptor implements LoginHost {
   }
 
   /** The servers end a revoked role's sessions, but a console has no server. */
-  #watchConsole(session: AdminSession, request: Startup): void {
+  #watchConsole(session: AdminSession, request: Startup, atLogin: UserEntry): void {
     const { user, database } = request;
+    const { shared } = this.#worker;
     const judge: Told<UserEntry> = (entry, error) => {
-      if (error === undefined && entry?.method === undefined) {
+      if (error === undefined && isRevokedSince(atLogin, entry)) {
         session.end(`terminating connection because the company login of role "${user}" was revoked`);
       } else {
-        this.#watchConsole(session, request);
+        this.#watchConsole(session, request, atLogin);
       }
     };
-    this.#worker.shared.later(consoleCheckMs, () => {
-      if (!session.over) {
-        this.#ask(request, ({ directory }, told) => directory.find(user, database, told, true), judge);
+    shared.later(consoleCheckMs, () => {
+      if (session.over) {
+        return;
       }
+      // The question would keep a cluster from being suspended, or wake it, so it is asked only where it can matter.
+      const withMethod = atLogin.method !== undefined;
+      if (!withMethod && (!this.#hasHadCompanyLogins || shared.options.leaders.view.leader === undefined)) {
+        this.#watchConsole(session, request, atLogin);
+        return;
+      }
+      this.#ask(request, ({ directory }, told) => directory.find(user, database, told, withMethod), judge);
     });
   }
 }
