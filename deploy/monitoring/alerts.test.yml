@@ -102,6 +102,16 @@ tests:
 
   - interval: 30s
     input_series:
+      - { series: 'quorate_clock_seconds{cluster="well",instance="well"}', values: 2+30x60 }
+      - { series: 'quorate_clock_seconds{cluster="ill",instance="ahead"}', values: 60+30x60 }
+      - { series: 'quorate_clock_seconds{cluster="ill",instance="behind"}', values: -60+30x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="QuorateClockDiffers",alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: '{cluster="ill"}', value: 2 }]
+
+  - interval: 30s
+    input_series:
       - { series: 'quorate_check_failed{check="wraparound",cluster="well",instance="well"}', values: 0x60 }
       - { series: 'quorate_check_failed{check="wraparound",cluster="ill",instance="ill"}', values: 1x60 }
     promql_expr_test:

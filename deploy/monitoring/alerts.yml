@@ -100,6 +100,17 @@ groups:
           action: Run "quorate status". Enlarge the disk or remove data, before writes are refused.
           runbook: docs/runbooks.md#quoratedisklow
 
+      - alert: QuorateClockDiffers
+        # A sample is dated when its scrape begins, so a node that answers late seems ahead by up to the scrape timeout.
+        expr: abs(quorate_clock_seconds - timestamp(quorate_clock_seconds)) > 10
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The clock of {{ $labels.node }} differs from that of Prometheus by {{ $value | humanizeDuration }}."
+          action: Check the time synchronization on that machine with "timedatectl". If all nodes have this alert, check that of Prometheus too.
+          runbook: docs/runbooks.md#quorateclockdiffers
+
       - alert: QuorateWraparoundNear
         expr: quorate_check_failed{check="wraparound"} == 1
         for: 5m

@@ -63,6 +63,7 @@ export class SidecarMetrics {
       gauge("quorate_suspended", "1 if this node is suspended", (s) => Number(s.sleep === "suspended")),
       gauge("quorate_disk_full", "1 if a disk of this node is full", (s) => Number(s.diskFull !== null)),
       gauge("quorate_strain_seconds", "How busy the host was lately", (s) => strainOf(s.delays) / 1_000),
+      gauge("quorate_clock_seconds", "What the clock of this node shows", () => Date.now() / 1_000),
       gauge("quorate_leader", "1 if this node leads", (s) => Number(s.state === "leader")),
       gauge("quorate_term", "Term of this node", (s) => s.term),
       gauge("quorate_promised_term", "Highest term that this node promised", (s) => s.promisedTerm),
