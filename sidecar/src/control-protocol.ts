@@ -74,6 +74,12 @@ export type ControlStatus = SharedStatus & {
   readonly walWriteAgeMs: number;
   /** By how much the control worker woke too late, at worst, in the last second. */
   readonly lateMs: number;
+  /** What Postgres has read from its disks and written to them since its start. It is up to five seconds old. */
+  readonly ioBytes?: number | undefined;
+  /** What is left of the pause of which `pauseFailover` has told. Absent: Postgres is of an earlier release. */
+  readonly failoverPausedMs?: number | undefined;
+  /** Postgres refuses growth below this much free space. Absent: it is of an earlier release, and refuses nothing. */
+  readonly minFreeBytes?: number | undefined;
 };
 
 /** An absent or null duration counts as 0. */
@@ -159,6 +165,9 @@ export const controlStatusSchema: z.ZodType<ControlStatus, unknown> = z.object({
     .transform((ms) => (ms === null || ms === undefined || ms < 0 ? null : Math.round(ms))),
   walWriteAgeMs: maybeMs,
   lateMs: maybeMs,
+  ioBytes: z.number().optional(),
+  failoverPausedMs: count.optional(),
+  minFreeBytes: count.optional(),
 });
 
 export const fenceResultSchema = z.object({
@@ -221,4 +230,6 @@ export type ControlCommand =
       readonly exhausted: boolean;
       readonly timeoutMs: number;
     }
+  | { readonly cmd: "pauseFailover"; readonly leftMs: number }
+  | { readonly cmd: "probeDisk" }
   | { readonly cmd: "quiesce"; readonly on: boolean; readonly timeoutMs: number };

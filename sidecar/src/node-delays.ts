@@ -8,6 +8,9 @@ const windowMs = 10_000;
 const leastSamples = 3;
 /** Statuses of Postgres come four times a second, and at every event. */
 const sampleEveryMs = 200;
+const ioSampleEveryMs = 10_000;
+/** A write counts when it reaches the page cache, and the kernel may begin to write it out half a minute later. */
+const ioWindowMs = 60_000;
 
 /** Delays are rounded, so that a difference of a few milliseconds doesn't cause a new status. */
 const roughly = (ms: number, stepMs: number): number => Math.floor(ms / stepMs) * stepMs;
@@ -39,7 +42,26 @@ class RecentQuantile {
   }
 }
 
+/** How fast a count of bytes has risen in about the last minute. */
+class RecentThroughput {
+  #samples: readonly { readonly bytes: number; readonly atMs: number }[] = [];
+  megabytesPerSecond = 0;
+
+  note(bytes: number, atMs: number): void {
+    if (atMs - (this.#samples.at(-1)?.atMs ?? -Infinity) < ioSampleEveryMs) {
+      return;
+    }
+    // A count that has fallen is that of a Postgres which has restarted.
+    const earlier = this.#samples.filter((each) => each.atMs >= atMs - ioWindowMs && each.bytes <= bytes);
+    const [first] = earlier;
+    this.#samples = [...earlier, { bytes, atMs }];
+    this.megabytesPerSecond =
+      first === undefined ? 0 : Math.floor((bytes - first.bytes) / 2 ** 20 / ((atMs - first.atMs) / 1_000));
+  }
+}
+
 export class NodeDelays {
+  readonly #io = new RecentThroughput();
   readonly #sidecar = new ProcessorWait();
   readonly #postgres = new RecentPeak();
   readonly #disk = new RecentPeak();
@@ -53,18 +75,24 @@ export class NodeDelays {
     this.#ownFlushes.note(ms, nowMs);
   }
 
-  heard(status: Pick<ControlStatus, "lateMs" | "walWriteAgeMs">, nowMs = performance.now()): void {
+  heard(
+    status: Pick<ControlStatus, "lateMs" | "walWriteAgeMs" | "ioBytes">,
+    nowMs = performance.now(),
+  ): void {
     this.#postgres.note(status.lateMs, nowMs);
+    this.#io.note(status.ioBytes ?? 0, nowMs);
     this.#walWriteAges.note(status.walWriteAgeMs, nowMs);
   }
 
   report(diskStuckMs: number, nowMs = performance.now()): Delays {
     const usualMs = Math.max(this.#ownFlushes.valueMs(nowMs), 2 * this.#walWriteAges.valueMs(nowMs));
     const flushMs = roughly(usualMs, flushStepMs);
+    const ioMegabytesPerSecond = this.#io.megabytesPerSecond;
     return {
       processorMs: roughly(Math.max(this.#sidecar.peakMs(), this.#postgres.note(0, nowMs)), 50),
       diskMs: roughly(this.#disk.note(diskStuckMs, nowMs), 50),
       ...(flushMs > 0 && { flushMs }),
+      ...(ioMegabytesPerSecond > 0 && { ioMegabytesPerSecond }),
     };
   }
 }

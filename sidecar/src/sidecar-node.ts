@@ -24,6 +24,7 @@ import { CoreRunner, type SubmitOptions } from "./core-runner.ts";
 import { DataCopy } from "./data-copy.ts";
 import { DataDirectory } from "./data-directory.ts";
 import { DataWatch } from "./data-watch.ts";
+import { HungDiskGuard } from "./disk/hung-disk.ts";
 import { DiskSpaceMonitor } from "./disk/space-monitor.ts";
 import { DiskCheck } from "./disk-check.ts";
 import { EventLog } from "./event-log.ts";
@@ -90,6 +91,7 @@ export class SidecarNode {
   /** Caches the node's status while the parts and the watchers are told of a report of Postgres, because each of them asks for it. */
   #announced: NodeStatus | undefined;
   readonly #delays = new NodeDelays();
+  readonly #hungDisk = new HungDiskGuard();
   /**
    * A Postgres that falls silent causes no event, and watchers may be in a long heartbeat interval. This timer tells
    * them.
@@ -311,6 +313,11 @@ export class SidecarNode {
     return this.decisions.addTo(status);
   }
 
+  /** The last report of the Postgres that is running, or null. */
+  get control(): ControlStatus | null {
+    return this.supervisor.connection === null ? null : this.#control;
+  }
+
   get hold(): string | undefined {
     return this.#options.hold?.();
   }
@@ -437,7 +444,7 @@ export class SidecarNode {
 
   /** Returns the age of a WAL write that was under way at Postgres's last report. The write may have gone on since. */
   #walWriteMs(): number {
-    return this.supervisor.connection === null ? 0 : (this.#control?.walWriteAgeMs ?? 0);
+    return this.control?.walWriteAgeMs ?? 0;
   }
 
   // ---- what Postgres does
@@ -477,6 +484,7 @@ export class SidecarNode {
     this.#tellApplied(status);
     this.#announced = this.status();
     try {
+      this.#hungDisk.heard(this.supervisor.connection, this.#announced, status);
       this.#options.onEvent({ kind: "status" });
       this.watchers.publish();
     } finally {

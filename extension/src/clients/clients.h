@@ -48,6 +48,7 @@ extern void quorate_attach_disk_room(void);
 extern void quorate_install_disk_room(void);
 extern void quorate_check_room_for_plan(PlannedStmt *statement);
 extern void quorate_check_room_for_utility(Node *statement);
+extern int64 quorate_min_free_bytes(void);
 extern void quorate_allow_growth(const char *nodes, uint64 bytes, bool is_exhausted, int timeout_ms);
 
 /* lost_peers.c */

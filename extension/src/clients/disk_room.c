@@ -745,6 +745,12 @@ at_transaction_end(XactEvent event, void *arg)
  * ------------------------------------------------------------------------
  */
 
+int64
+quorate_min_free_bytes(void)
+{
+	return min_free_mb * MEGABYTE;
+}
+
 /* Control worker: for so long, these followers have room for only so many more bytes.  No nodes: no limit. */
 void
 quorate_allow_growth(const char *nodes, uint64 bytes, bool is_exhausted, int timeout_ms)

@@ -213,6 +213,10 @@ extern void quorate_json_refused(StringInfo buf);
 extern void quorate_register_control_worker(void);
 extern PGDLLEXPORT void quorate_control_main(Datum arg);
 
+/* control/hung_disk.c */
+extern void quorate_note_failover_pause(uint64 left_ms);
+extern long quorate_failover_pause_ms(void);
+
 /* control/status.c */
 extern const char *quorate_state_name(const QuorumInfo *info, bool stopping);
 extern void quorate_status_json(StringInfo buf, bool stopping);

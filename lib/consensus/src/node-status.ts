@@ -66,6 +66,8 @@ export type Delays = {
   readonly diskMs: number;
   /** Unlike the others, this is no peak: most flushes of the last ten seconds took at least so long. Absent: 0. */
   readonly flushMs?: number;
+  /** What Postgres has read from its disks and written to them, on average over the last minute. Absent: 0. */
+  readonly ioMegabytesPerSecond?: number;
 };
 
 /**

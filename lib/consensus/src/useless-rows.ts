@@ -5,7 +5,7 @@
 
 import { describeCheck, passesCheck, sessionsCheck, whyUnable } from "./checks.ts";
 import type { Facts, LeaderRow, NodeFacts, RepairRow, RowName } from "./detector-types.ts";
-import { hasMuchSlowerDisk } from "./disk-speed.ts";
+import { hasBusierDisk, hasMuchSlowerDisk } from "./disk-speed.ts";
 import { hearingLeader, type LeaderFact, type NodeView } from "./observation.ts";
 import { canFulfil } from "./rule.ts";
 import { keepsSlots, readySuccessors, workingLeader } from "./soundness.ts";
@@ -81,7 +81,7 @@ export const leaderDiskSlow: LeaderRow = {
     "a flush takes at least 100 ms on the leader, and five times as long as on other nodes that could commit without it",
   decision: "change the leader",
   patience:
-    "twice stuckMs in which it writes less than 128 MB of WAL, and only if no replication slot is lost; running transactions get a moment to end",
+    "twice stuckMs in which it writes less than 128 MB of WAL, and its Postgres reads and writes less than 4 MB per second more than that of its successor; only if no replication slot is lost; running transactions get a moment to end",
   look: (facts) => {
     const { observation, options } = facts;
     const leader = workingLeader(facts);
@@ -90,6 +90,10 @@ export const leaderDiskSlow: LeaderRow = {
       return null;
     }
     const trouble = `a flush takes ${leader.view.delays?.flushMs} ms on ${leader.id}, leader of term ${leader.term}`;
+    if (faster.some((id) => hasBusierDisk(leader.view, observation.nodes.get(id)?.view ?? {}))) {
+      const reason = `${trouble}, but its own statements keep that disk busy`;
+      return { reason, untilMs: observation.nowMs + options.stuckMs };
+    }
     const candidate = faster.find((id) => keepsSlots(facts, leader, id));
     if (candidate === undefined) {
       const reason = `${trouble}, but a leader change would lose a replication slot`;

@@ -140,8 +140,17 @@ const check = z
   .transform(({ cure, ...rest }) => (cure === "restart" ? { ...rest, cure: "restart" as const } : rest));
 
 const delays = z
-  .object({ processorMs: uint32, diskMs: uint32, flushMs: uint32.default(0) })
-  .transform(({ flushMs, ...peaks }) => (flushMs === 0 ? peaks : { ...peaks, flushMs }));
+  .object({
+    processorMs: uint32,
+    diskMs: uint32,
+    flushMs: uint32.default(0),
+    ioMegabytesPerSecond: uint32.default(0),
+  })
+  .transform(({ flushMs, ioMegabytesPerSecond, ...peaks }) => ({
+    ...peaks,
+    ...(flushMs > 0 && { flushMs }),
+    ...(ioMegabytesPerSecond > 0 && { ioMegabytesPerSecond }),
+  }));
 
 const nodeStatusFields = z.object({
   node: nodeId,

@@ -64,11 +64,24 @@ export function limitsWal({ totalBytes, freeBytes }: Space, minFreeBytes: number
   return totalBytes > 0 && freeBytes < (didSo ? 4 : 2) * minFreeBytes;
 }
 
-/** Those of the settings that keep more WAL than a nearly full disk can afford, with their lower values. */
-export function lessWal(settings: Settings, totalBytes: number): Settings {
+/**
+ * Returns how much WAL to keep for members that lag by so many bytes. A lag of null is unknown, and one above
+ * `usualBytes` is beyond help. The result is rounded up generously, because a lag may grow, and each change needs a
+ * reload.
+ */
+export function walForMembers(lags: readonly (number | null)[], usualBytes: number): number {
+  const lagBytes = Math.max(0, ...lags.map((lag) => lag ?? usualBytes).filter((lag) => lag <= usualBytes));
+  return lagBytes <= 4 * MB ? 0 : Math.min(2 ** Math.ceil(Math.log2(lagBytes + 16 * MB)), usualBytes);
+}
+
+/**
+ * Those of the settings that keep more WAL than a nearly full disk can afford, with their lower values. `neededBytes`
+ * of WAL are kept regardless.
+ */
+export function lessWal(settings: Settings, totalBytes: number, neededBytes = 0): Settings {
   const margin = defaultMinFreeBytes(totalBytes);
   const ceilings = {
-    wal_keep_size: Math.max(16 * MB, margin / 4),
+    wal_keep_size: Math.max(16 * MB, margin / 4, neededBytes),
     max_wal_size: Math.max(32 * MB, margin / 2),
     min_wal_size: 32 * MB,
   };

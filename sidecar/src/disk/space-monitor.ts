@@ -12,7 +12,7 @@ import { formatLsn, type NodeId } from "@quorate/consensus";
 import { type DiskReport, diskLevels, type NodeStatus } from "@quorate/proto";
 import { manage } from "@quorate/proto/management.ts";
 import { peerAddresses } from "../backup/peers.ts";
-import { emptyResultSchema } from "../control-protocol.ts";
+import { type ControlStatus, emptyResultSchema } from "../control-protocol.ts";
 import type { SidecarNodeOptions } from "../node-options.ts";
 import type { Supervisor } from "../supervisor.ts";
 import type { NodeTuning } from "../tuning/node-tuning.ts";
@@ -26,7 +26,9 @@ import {
   reserveBytesOf,
   reserveStep,
   type Space,
+  walForMembers,
 } from "./limits.ts";
+import { MembersWal } from "./members-wal.ts";
 import { type Reserve, releaseReserve, reserveOf, spaceAt, takeReserve } from "./reserve.ts";
 
 /** This interval applies while WAL arrives at a follower that has little space. */
@@ -53,6 +55,7 @@ const reserveCheckMs = 60_000;
 /** What the monitor needs of its `SidecarNode`. */
 interface MonitoredNode {
   readonly tuning: NodeTuning;
+  readonly control: Pick<ControlStatus, "state" | "minFreeBytes"> | null;
   readonly supervisor: Pick<Supervisor, "connection">;
   readonly watchers: { publish(): void };
   status(): NodeStatus;
@@ -82,7 +85,11 @@ export class DiskSpaceMonitor {
   #followers: readonly (FollowerRoom & { readonly atMs: number })[] = [];
   #hasAllowance = false;
   #refusedFor: readonly NodeId[] = [];
-  #loadedLessWal = false;
+  readonly #members = new MembersWal();
+  /** Undefined until the members have been asked. */
+  #membersLackBytes: number | undefined;
+  /** The `neededWalBytes` that Postgres has loaded, or null if it keeps WAL as usual. */
+  #loadedWalLimit: number | null = null;
   #checkpoints = { dueMs: 0, pauseMs: firstCheckpointPauseMs };
   /** These have the names of the background tasks that are under way, and of those that failed last time. */
   readonly #running = new Set<string>();
@@ -104,6 +111,7 @@ export class DiskSpaceMonitor {
 
   stop(): void {
     void this.#ticker.stop();
+    this.#members.rest();
   }
 
   /** Checks at once, because something has changed that can't wait for the next tick. */
@@ -133,7 +141,6 @@ export class DiskSpaceMonitor {
     if (!this.#ticker.isStarted) {
       return undefined;
     }
-    const { tuning } = this.#node;
     const space = data ?? root;
     const minFreeBytes = chosenBytes ?? defaultMinFreeBytes(space.totalBytes);
     const disks: Measured[] = [{ directory: data ? paths.data : paths.root, space, minFreeBytes }];
@@ -142,9 +149,9 @@ export class DiskSpaceMonitor {
       disks.push(otherDisk(walDirectory, wal, minFreeBytes));
     }
     this.#begin("measure the tablespaces", () => this.#measureTablespaces(minFreeBytes));
-    tuning.limitsWal = disks.some((each) => limitsWal(each.space, each.minFreeBytes, tuning.limitsWal));
 
     const status = this.#node.status();
+    this.#limitWal(status, disks);
     const hasMoved = status.flushedLsn !== this.#position;
     this.#position = status.flushedLsn;
     this.#limitForFollowers(status, space.freeBytes - minFreeBytes);
@@ -162,6 +169,11 @@ export class DiskSpaceMonitor {
 
   /** Returns the minimum of free space that Postgres works with, if one is configured. */
   async #chosenMinimum(): Promise<number | undefined> {
+    const { control } = this.#node;
+    // During an upgrade the leader's Postgres may be of an earlier release, and refuse nothing whatever its files say.
+    if (control?.minFreeBytes !== undefined || control?.state === "leader") {
+      return control.minFreeBytes ?? 0;
+    }
     if (performance.now() >= this.#minimum.untilMs) {
       const bytes = bytesOfSetting((await this.#node.tuning.configured())[minFreeSetting]);
       this.#minimum = { bytes, untilMs: performance.now() + idleMs };
@@ -274,7 +286,9 @@ export class DiskSpaceMonitor {
 
   #limitForFollowers(status: NodeStatus, ownSpareBytes: number): void {
     this.#followers = this.#followers.filter(({ atMs }) => performance.now() - atMs < reportHoldsMs);
-    const allowance = allowanceOf(status, this.#followers, ownSpareBytes);
+    // With a minimum of 0 Postgres refuses nothing, not for its followers either.
+    const canRefuse = (this.#node.control?.minFreeBytes ?? 0) > 0;
+    const allowance = canRefuse ? allowanceOf(status, this.#followers, ownSpareBytes) : null;
     this.#refusedFor = allowance?.bytes === 0 ? allowance.nodes : [];
     if (allowance === null && !this.#hasAllowance) {
       return;
@@ -296,17 +310,41 @@ export class DiskSpaceMonitor {
     });
   }
 
+  /** Decides how much WAL the node keeps. What other members lack is given up only to prevent a full disk. */
+  #limitWal(status: NodeStatus, disks: readonly Measured[]): void {
+    const { tuning } = this.#node;
+    const isTight = disks.some((each) => limitsWal(each.space, each.minFreeBytes, tuning.limitsWal));
+    if (!isTight) {
+      tuning.limitsWal = false;
+      this.#membersLackBytes = undefined;
+      this.#members.rest();
+      return;
+    }
+    this.#begin("find out how much WAL the other members lack", async () => {
+      await this.#members.ask(status);
+      this.#membersLackBytes = walForMembers(this.#members.lagsOf(status), await tuning.usualWalKeepBytes());
+    });
+    const isLastResort = disks.some(({ space, minFreeBytes }) => space.freeBytes < minFreeBytes / 2);
+    const neededBytes = isLastResort ? 0 : this.#membersLackBytes;
+    if (neededBytes !== undefined) {
+      tuning.limitsWal = true;
+      tuning.neededWalBytes = neededBytes;
+    }
+  }
+
   /**
    * Only a checkpoint removes WAL and the last files of dropped tables. While writes are refused none would come by
    * itself, and a follower can make one only after its leader has.
    */
   #giveUpWal(status: NodeStatus, { level }: DiskReport): void {
-    const { limitsWal: wanted } = this.#node.tuning;
+    const { tuning } = this.#node;
+    const wanted = tuning.limitsWal ? tuning.neededWalBytes : null;
     const isShort = level === "short" || this.#refusedFor.length > 0;
     if (!isShort) {
       this.#checkpoints = { dueMs: 0, pauseMs: firstCheckpointPauseMs };
     }
-    const isDue = wanted !== this.#loadedLessWal || (isShort && performance.now() >= this.#checkpoints.dueMs);
+    const isDue =
+      wanted !== this.#loadedWalLimit || (isShort && performance.now() >= this.#checkpoints.dueMs);
     if (!isDue || status.postgres !== "running" || !status.consistent) {
       return;
     }
@@ -314,16 +352,17 @@ export class DiskSpaceMonitor {
       const { pauseMs } = this.#checkpoints;
       const next = Math.min(2 * pauseMs, maxCheckpointPauseMs);
       this.#checkpoints = { dueMs: performance.now() + pauseMs, pauseMs: next };
-      if (wanted !== this.#loadedLessWal) {
+      if (wanted !== this.#loadedWalLimit) {
         await this.#node.loadSettings();
-        this.#loadedLessWal = wanted;
+        this.#loadedWalLimit = wanted;
         this.#options.logger.info(
-          wanted
+          { neededByMembersBytes: wanted ?? undefined },
+          wanted !== null
             ? "the node keeps less WAL, because its disk has little room"
             : "the node keeps WAL as usual",
         );
       }
-      if (wanted || isShort) {
+      if (wanted !== null || isShort) {
         const { paths, config } = this.#options;
         await localQuery({ socketDirectory: paths.run, port: config.ports.postgres }, "checkpoint", {
           applicationName: "quorate sidecar",

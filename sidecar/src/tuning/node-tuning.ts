@@ -28,7 +28,7 @@ import {
   type Sized,
 } from "@quorate/config/sizing.ts";
 import { askPostgres } from "../cluster/cluster-settings.ts";
-import { defaultMinFreeBytes, lessWal, minFreeSetting } from "../disk/limits.ts";
+import { bytesOfSetting, defaultMinFreeBytes, lessWal, minFreeSetting } from "../disk/limits.ts";
 import type { Tuned } from "../settings.ts";
 import {
   higherThan,
@@ -71,6 +71,8 @@ export class NodeTuning {
   #lowering: { readonly names: readonly string[]; readonly untilMs: number } | undefined;
   /** DiskSpaceMonitor sets this while the disk is nearly full. */
   limitsWal = false;
+  /** It also sets this: so much WAL is kept even then, because other members lack it. */
+  neededWalBytes = 0;
   /** What quorate.conf has last got instead of the usual values, because of that. */
   lowered: Settings = {};
 
@@ -122,16 +124,30 @@ export class NodeTuning {
    * only if that would change one.
    */
   async tuned(): Promise<Tuned> {
-    const sizes = Object.entries(await this.sized()).map(([name, { value }]) => [name, value]);
-    const usual = { ...Object.fromEntries(sizes), ...this.#options.config().postgres.settings };
+    const sizes = await this.#sizes();
+    const usual = { ...sizes, ...this.#options.config().postgres.settings };
     this.lowered = this.limitsWal
-      ? lessWal(usual, (await diskRoom(path.dirname(this.#data))).totalBytes)
+      ? lessWal(usual, (await diskRoom(path.dirname(this.#data))).totalBytes, this.neededWalBytes)
       : {};
     return {
       note: noteOf(await this.#keptShare()),
-      sizes: Object.fromEntries(sizes),
+      sizes,
       limits: { ...this.lowered, ...(await this.next()) },
     };
+  }
+
+  /** Returns the value that `wal_keep_size` has while the disk has room. */
+  async usualWalKeepBytes(): Promise<number> {
+    const usual = {
+      ...defaultSettings,
+      ...(await this.#sizes()),
+      ...this.#options.config().postgres.settings,
+    };
+    return bytesOfSetting(usual["wal_keep_size"]) ?? 0;
+  }
+
+  async #sizes(): Promise<Settings> {
+    return Object.fromEntries(Object.entries(await this.sized()).map(([name, { value }]) => [name, value]));
   }
 
   async sized(): Promise<Sized> {

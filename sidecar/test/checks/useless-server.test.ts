@@ -116,3 +116,16 @@ t.test("a disk that manages few flushes isn't taken for a fast one", async (t) =
   stalledOnce.flushed(15_000, 19_000);
   t.equal(stalledOnce.report(0, 20_000).flushMs, undefined);
 });
+
+t.test("what Postgres writes in a burst counts for a minute", async (t) => {
+  const delays = new NodeDelays();
+  const rateAt = (second: number, megabytes: number): number => {
+    delays.heard({ lateMs: 0, walWriteAgeMs: 0, ioBytes: megabytes * 2 ** 20 }, second * 1_000);
+    return delays.report(0, second * 1_000).ioMegabytesPerSecond ?? 0;
+  };
+  t.same(
+    [0, 10, 20, 30, 40, 50, 60, 70, 80].map((second) => rateAt(second, second < 20 ? 5 : 605)),
+    [0, 0, 30, 20, 15, 12, 10, 10, 0],
+  );
+  t.equal(rateAt(90, 1), 0, "Postgres has restarted");
+});

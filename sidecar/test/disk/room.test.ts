@@ -3,7 +3,14 @@ import type { NodeStatus } from "@quorate/proto";
 import t from "tap";
 import { type Holder, judgeAges, type Oldest } from "../../src/checks/wraparound-probe.ts";
 import { allowanceOf } from "../../src/disk/followers-room.ts";
-import { defaultMinFreeBytes, lessWal, levelOf, reserveBytesOf, reserveStep } from "../../src/disk/limits.ts";
+import {
+  defaultMinFreeBytes,
+  lessWal,
+  levelOf,
+  reserveBytesOf,
+  reserveStep,
+  walForMembers,
+} from "../../src/disk/limits.ts";
 import { lastComplaint } from "../../src/postgres-process.ts";
 
 const [mb, gb] = [2 ** 20, 2 ** 30];
@@ -42,6 +49,22 @@ t.test("WAL settings are only ever lowered", async (t) => {
     min_wal_size: "32MB",
   });
   t.same(lessWal({ wal_keep_size: 0, max_wal_size: "256MB", min_wal_size: "32MB" }, 2_048 * gb), {});
+});
+
+t.test("the WAL that a member lacks is kept, if it would be on a disk with room", async (t) => {
+  const kept = (...lagsMB: (number | null)[]) => {
+    const needed = walForMembers(
+      lagsMB.map((lag) => (lag === null ? null : lag * mb)),
+      gb,
+    );
+    return lessWal({ wal_keep_size: "1GB" }, gb, needed)["wal_keep_size"] ?? "usual";
+  };
+  t.equal(kept(), "16MB");
+  t.equal(kept(0, -3), "16MB");
+  t.equal(kept(0, 100), "128MB");
+  t.equal(kept(0, 1_000), "usual");
+  t.equal(kept(0, null), "usual", "it has been away since before the disk filled");
+  t.equal(kept(40, 5_000), "64MB", "one of them needs a new copy anyway");
 });
 
 t.test("the reserve is small, and taking it never causes a refusal", async (t) => {

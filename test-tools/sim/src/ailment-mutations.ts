@@ -49,6 +49,13 @@ export const ailmentMutations: readonly Mutation[] = [
     "flushStepMs",
   ),
   one(
+    "busy-leader-replaced",
+    "a leader whose disk is busy with a large sort is replaced",
+    "lib/consensus/src/disk-speed.ts",
+    "moreMegabytes >= busyMegabytesPerSecond",
+    "false",
+  ),
+  one(
     "leadership-flaps",
     "a trouble that moves with the leadership changes the leader again and again",
     useless,

@@ -42,6 +42,7 @@ export class AilingWorld extends World {
   /** What each run of Postgres that accepts no connection has noticed of that. */
   readonly #noticed = new Map<object | null, Check>();
   #isSlow: (machine: Machine) => boolean = () => false;
+  #ioMegabytesPerSecond: (machine: Machine) => number = () => 0;
 
   constructor(plan: WorldPlan, ailment: Ailment, keepTrace = false) {
     super(plan, keepTrace);
@@ -49,7 +50,12 @@ export class AilingWorld extends World {
     for (const machine of this.machines.values()) {
       machine.health = () => ({
         checks: [this.#noticed.get(machine.postgres) ?? passed],
-        delays: { processorMs: 0, diskMs: 0, flushMs: this.#isSlow(machine) ? slowFlushMs : 0 },
+        delays: {
+          processorMs: 0,
+          diskMs: 0,
+          flushMs: this.#isSlow(machine) ? slowFlushMs : 0,
+          ioMegabytesPerSecond: this.#ioMegabytesPerSecond(machine),
+        },
       });
     }
     this.queue.at(beginsAtMs, () => {
@@ -100,6 +106,14 @@ export class AilingWorld extends World {
       case "a load that slows every leader":
         this.#isSlow = (machine) => machine === this.leader();
         return () => elections(1);
+      case "a large sort":
+        this.#isSlow = (machine) => machine === leader;
+        this.#ioMegabytesPerSecond = (machine) => (machine === leader ? 80 : 1);
+        return () => elections(0);
+      case "a slow disk under a replicated load":
+        this.#isSlow = (machine) => machine === leader;
+        this.#ioMegabytesPerSecond = () => 10;
+        return () => isReplaced() ?? elections(1);
       case "damaged WAL":
         this.#loseWal(one, { sidecarToo: this.#random.chance(0.5) });
         return () => this.#whyIgnored(one) ?? elections(1);

@@ -124,6 +124,8 @@ export const ailments = [
   "damaged WAL",
   "damaged WAL, and a follower is gone",
   "an older disk, and a follower is gone",
+  "a large sort",
+  "a slow disk under a replicated load",
 ] as const;
 export type Ailment = (typeof ailments)[number];
 

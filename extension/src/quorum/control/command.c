@@ -144,6 +144,20 @@ execute_allow_growth(Request *request)
 	respond_ok(request->client, request->id, "");
 }
 
+static void
+execute_pause_failover(Request *request)
+{
+	quorate_note_failover_pause(number_field(request->json, "leftMs", 0, UINT64CONST(1) << 42));
+	respond_ok(request->client, request->id, "");
+}
+
+static void
+execute_probe_disk(Request *request)
+{
+	hung_disk_probe();
+	respond_ok(request->client, request->id, "");
+}
+
 static const struct
 {
 	const char *name;
@@ -160,6 +174,8 @@ static const struct
 	{"quiesce", execute_quiesce},
 	{"dropSlots", execute_drop_slots},
 	{"allowGrowth", execute_allow_growth},
+	{"pauseFailover", execute_pause_failover},
+	{"probeDisk", execute_probe_disk},
 };
 
 /* The id of a request as JSON text, "null" if there's none that can be read. */

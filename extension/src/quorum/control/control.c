@@ -24,7 +24,6 @@
  */
 #include "quorum/control/control.h"
 
-#include <signal.h>
 #include <sys/ioctl.h>
 #include <sys/socket.h>
 #include <sys/stat.h>
@@ -52,8 +51,6 @@
 #define WATCH_POLL_MS		100 /* receiver and walsenders set no latch here */
 #define IDLE_POLL_MS		10000
 #define UNWATCHED_POLL_MS	1000
-#define HUNG_WRITE_MS		10000
-#define UNREPORTED_MS		5000	/* with the former, more than an orchestrator waits */
 #define STALE_SOCKET_TRIES	40
 #define STALE_SOCKET_WAIT_MS 50
 
@@ -79,6 +76,7 @@ quorate_register_control_worker(void)
 	strlcpy(worker.bgw_name, "quorate control", sizeof(worker.bgw_name));
 	strlcpy(worker.bgw_type, "quorate control", sizeof(worker.bgw_type));
 	RegisterBackgroundWorker(&worker);
+	hung_disk_install();
 }
 
 bool
@@ -474,38 +472,13 @@ watcher_reads(void)
 	return false;
 }
 
-/*
- * A leader whose disk hangs keeps sending heartbeats, so only its sidecar can
- * tell the orchestrators.  But the sidecar may be waiting for the same disk.
- * Then the leader ends itself, so that its followers elect another one.
- *
- * That takes SIGKILL, because the postmaster logs every other signal before it
- * acts, and the log may be on that disk.  A fence wouldn't end the heartbeats.
- */
-static void
-abandon_hung_disk(void)
+static bool
+sidecar_is_silent(void)
 {
-	static uint64 unreported_since = 0;
 	bool		reads = watcher_reads();
-	QuorumInfo	info;
-	uint64		now;
 
-	QuorumGetInfo(&info);
-	now = QuorumClock();
 	was_watched |= reads;
-	if (reads || !was_watched || info.state != QUORUM_LEADER || info.selfSufficient ||
-		info.writingSince == 0 || now < info.writingSince + HUNG_WRITE_MS * 1000)
-		unreported_since = 0;
-	else if (unreported_since == 0)
-		unreported_since = now;
-	else if (now > unreported_since + UNREPORTED_MS * 1000)
-	{
-		kill(PostmasterPid, SIGKILL);
-		ereport(FATAL,
-				(errmsg("killed the server, because its disk hangs and its sidecar does not answer"),
-				 errdetail("A write of WAL has been under way for %d seconds, and another node can lead only when this one falls silent.",
-						   (int) ((now - info.writingSince) / 1000000))));
-	}
+	return was_watched && !reads;
 }
 
 void
@@ -582,7 +555,7 @@ quorate_control_main(Datum arg)
 		}
 
 		prove_alone();
-		abandon_hung_disk();
+		hung_disk_step(sidecar_is_silent());
 		ruleset_step();
 		command_step_all();
 		MemoryContextSwitchTo(loop_context);

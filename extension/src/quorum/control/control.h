@@ -48,6 +48,11 @@ extern void ruleset_set_pending(uint32 term, uint64 version, const char *rule, c
 extern void ruleset_step(void);
 extern bool ruleset_in_progress(TimestampTz *since);
 
+/* hung_disk.c */
+extern void hung_disk_install(void);
+extern void hung_disk_probe(void);
+extern void hung_disk_step(bool sidecar_is_silent);
+
 /* control.c */
 extern void client_send_line(Client *client, StringInfo line);
 extern bool control_is_stopping(void);

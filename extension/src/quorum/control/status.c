@@ -17,9 +17,11 @@
 #include "replication/walreceiver.h"
 #include "replication/walsender.h"
 #include "storage/fd.h"
+#include "storage/proc.h"
 #include "utils/json.h"
 #include "utils/timestamp.h"
 
+#include "clients/clients.h"
 #include "quorum/quorum.h"
 
 #define MAX_PEERS	64
@@ -30,6 +32,7 @@
 #define SILENCE_STEP_MS		100
 
 #define LATE_KEPT_MS		1000
+#define IO_KEPT_MS			5000
 
 /* The control worker's latest wake-up in the last second, and when that was */
 static long late_ms = 0;
@@ -370,6 +373,54 @@ json_followers(StringInfo buf)
 	pfree(peers);
 }
 
+/* What the process has read from disks and written to them, or 0 if the kernel doesn't tell */
+static uint64
+io_bytes_of(int pid)
+{
+	char		text[64];
+	FILE	   *file;
+	uint64		sum = 0;
+	unsigned long long bytes;
+
+	snprintf(text, sizeof(text), "/proc/%d/io", pid);
+	if ((file = fopen(text, "r")) == NULL)
+		return 0;
+	while (fgets(text, sizeof(text), file) != NULL)
+	{
+		if (sscanf(text, "read_bytes: %llu", &bytes) == 1 || sscanf(text, "write_bytes: %llu", &bytes) == 1)
+			sum += bytes;
+	}
+	fclose(file);
+	return sum;
+}
+
+/*
+ * The same for the whole server.  Unlike pg_stat_io, the kernel counts while a
+ * statement runs, and leaves out what its cache has answered.  The postmaster's
+ * count includes its children that have ended, so it is read first: then none
+ * is counted twice.
+ */
+static uint64
+io_bytes(void)
+{
+	static uint64 sum = 0;
+	static uint64 due = 0;
+
+	if (QuorumClock() >= due)
+	{
+		due = QuorumClock() + IO_KEPT_MS * 1000;
+		sum = io_bytes_of(PostmasterPid);
+		for (uint32 i = 0; i < ProcGlobal->allProcCount; i++)
+		{
+			int			pid = ProcGlobal->allProcs[i].pid;
+
+			if (pid != 0)
+				sum += io_bytes_of(pid);
+		}
+	}
+	return sum;
+}
+
 /* The object "status" of docs/control-socket.md */
 void
 quorate_status_json(StringInfo buf, bool stopping)
@@ -410,6 +461,9 @@ quorate_status_json(StringInfo buf, bool stopping)
 	json_ms(buf, "stalenessMs", staleness < 0 ? -1 : (long) (staleness / 1000));
 	json_ms(buf, "lateMs", late_ms);
 	json_ms(buf, "walWriteAgeMs", since_ms(info.writingSince));
+	appendStringInfo(buf, ",\"ioBytes\":" UINT64_FORMAT, io_bytes());
+	json_ms(buf, "failoverPausedMs", quorate_failover_pause_ms());
+	appendStringInfo(buf, ",\"minFreeBytes\":" INT64_FORMAT, quorate_min_free_bytes());
 	quorate_json_lsn(buf, "receivedLsn", received);
 	quorate_json_lsn(buf, "flushedLsn", flushed);
 	quorate_json_lsn(buf, "appliedLsn", applied);

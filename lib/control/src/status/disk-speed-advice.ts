@@ -1,5 +1,5 @@
 /** What `status` says about disks that hang, and about a leader whose disk is much slower than the others. Pure. */
-import { hasMuchSlowerDisk } from "@quorate/consensus/internal/disk-speed.ts";
+import { hasBusierDisk, hasMuchSlowerDisk } from "@quorate/consensus/internal/disk-speed.ts";
 import type { ClusterPicture } from "./cluster-status.ts";
 
 export function slowDiskLines({ leader, nodes, ruleset }: ClusterPicture): string[] {
@@ -7,6 +7,13 @@ export function slowDiskLines({ leader, nodes, ruleset }: ClusterPicture): strin
   const faster = nodes.filter((node) => own !== undefined && node.streaming && hasMuchSlowerDisk(own, node));
   if (own === undefined || faster.length === 0) {
     return [];
+  }
+  if (faster.some((node) => hasBusierDisk(own, node))) {
+    return [
+      "",
+      `BUSY DISK: a flush takes ${own.delays?.flushMs} ms on the leader ${own.id}, and every commit waits for that. Its PostgreSQL reads and writes ${own.delays?.ioMegabytesPerSecond} MB per second.`,
+      "  The leader isn't replaced, because that load would move with it. Look for large sorts, scans or index builds in pg_stat_activity.",
+    ];
   }
   const next = faster.find(({ id }) => ruleset?.leaders[id] !== undefined);
   return [
