@@ -33,7 +33,7 @@ export const longSuites: readonly FileSuite[] = [
     name: "jobs",
     what: "commands that are killed or frozen, and finished by a controller",
     needs: clusters,
-    files: ["tests/long/{jobs,alter,faults-in-jobs}.ts"],
+    files: ["tests/long/{jobs,alter,faults-in-jobs,shortages-in-jobs}.ts"],
     timeoutMinutes: 40,
   },
   {
@@ -48,7 +48,7 @@ export const longSuites: readonly FileSuite[] = [
     what: "preferred and useless leaders, a paused failover, a delayed observer, current reads, shared listeners",
     needs: bothMajors,
     files: [
-      "tests/long/{leadership,delayed-observer,near-gateway,useless-servers,leader-restarts,failing-disks}.ts",
+      "tests/long/{leadership,delayed-observer,near-gateway,useless-servers,leader-restarts,failing-disks,false-signs}.ts",
     ],
     timeoutMinutes: 25,
   },
@@ -99,7 +99,7 @@ export const longSuites: readonly FileSuite[] = [
     name: "regions",
     what: "a standby region: switches, promotions and the way back, on machines, locally and with shards",
     needs: clusters,
-    files: ["tests/long/{regions,standby-faults}.ts"],
+    files: ["tests/long/{regions,standby-faults,standby-shortages}.ts"],
     timeoutMinutes: 30,
   },
   {

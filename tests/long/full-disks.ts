@@ -7,11 +7,11 @@ import { quorate } from "@quorate/lab/clusters/cluster.ts";
 import { LabCluster } from "@quorate/lab/clusters/lab-cluster.ts";
 import t from "tap";
 import { createFiller, leaveFree, mb, patience, sqlAt, untilItSays, untilItWorks } from "../lib/filling.ts";
+import { removeBallast, useUpInodes } from "../lib/shortages.ts";
 
 /** Ordinary rows, which take about as much WAL as data. */
 const endlessInsert =
   "insert into bulk select repeat('x', 1500) from (select generate_series(1, 100000000)) rows";
-const makeFiles = `mkdir $ARGV[0]; chdir $ARGV[0] or die; for ($n = 0; open(my $f, ">", $n); $n++) {}`;
 
 await t.test("disks that fill", { timeout: 1_200_000 }, async (t) => {
   const lab = await LabCluster.start(t, { asMachines: true });
@@ -33,7 +33,7 @@ await t.test("disks that fill", { timeout: 1_200_000 }, async (t) => {
   };
   const makeRoom = async (): Promise<void> => {
     for (const id of lab.ids) {
-      await run("sh", ["-c", 'rm -rf "$0"/ballast*', disk(id)]);
+      await removeBallast(disk(id));
     }
     await lab.waitUntilWhole(patience.timeoutMs);
     await writeAgain();
@@ -106,11 +106,7 @@ await t.test("disks that fill", { timeout: 1_200_000 }, async (t) => {
       "do $$ begin for n in 1..400 loop execute format('create table many%s (t text)', n); end loop; end $$",
     );
     const before = postmasters();
-    await Promise.all(
-      lab.ids.map((id) =>
-        run("perl", ["-e", makeFiles, `${disk(id)}/ballast-files`], { timeoutMs: 300_000 }),
-      ),
-    );
+    await Promise.all(lab.ids.map((id) => useUpInodes(disk(id))));
     t.match(await untilItSays(/WRITES ARE REFUSED/, status), /DISK FULL: n\d has only \d+ free inodes/);
     await t.rejects(sql("create table another (n int)"), { code: "53100", detail: /free inodes/ });
     await untilItWorks(sql, `drop table ${Array.from({ length: 400 }, (_, at) => `many${at + 1}`).join()}`);

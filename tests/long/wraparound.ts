@@ -1,32 +1,11 @@
 /** Transaction ids and multixact ids run out. `status` names what holds vacuum back, and its commands work. */
-import { writeFileSync } from "node:fs";
-import path from "node:path";
-import { guardedGet, run } from "@quorate/common";
+import { guardedGet } from "@quorate/common";
 import { accessOf } from "@quorate/control/deployment/deployment.ts";
 import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import pg from "pg";
 import t from "tap";
 import { sqlAt, untilItSays, untilItWorks } from "../lib/filling.ts";
-
-/** Using two billion ids would take hours. A follower would have to note each of them, so there is only one node. */
-const skipper = `#include "postgres.h"
-#include "access/multixact.h"
-#include "access/transam.h"
-#include "fmgr.h"
-#include "storage/lwlock.h"
-PG_MODULE_MAGIC;
-PG_FUNCTION_INFO_V1(skip_xids);
-Datum skip_xids(PG_FUNCTION_ARGS) {
-  LWLockAcquire(XidGenLock, LW_EXCLUSIVE);
-  TransamVariables->nextXid = FullTransactionIdFromU64(PG_GETARG_INT64(0));
-  LWLockRelease(XidGenLock);
-  PG_RETURN_VOID();
-}
-PG_FUNCTION_INFO_V1(skip_multixacts);
-Datum skip_multixacts(PG_FUNCTION_ARGS) {
-  MultiXactAdvanceNextMXact(PG_GETARG_INT64(0), 0);
-  PG_RETURN_VOID();
-}`;
+import { createSkippers } from "../lib/shortages.ts";
 
 /** Such an id is the first of its page in every log, so PostgreSQL makes that page. */
 const step = 2 ** 20;
@@ -37,14 +16,8 @@ await t.test("wraparound", { timeout: 900_000 }, async (t) => {
     zones: "a",
     settings: { autovacuum_naptime: "1s" },
   });
-  const [source, library] = [path.join(cluster.dir, "skip.c"), path.join(cluster.dir, "skip.so")];
-  writeFileSync(source, skipper);
-  const headers = (await run(path.join(cluster.bin, "pg_config"), ["--includedir-server"])).stdout.trim();
-  await run("cc", ["-shared", "-fPIC", `-I${headers}`, "-o", library, source]);
   const [sql, asSuperuser] = [sqlAt(cluster.gatewayUrls[0] ?? ""), sqlAt(cluster.superuser("n1"))];
-  for (const name of ["skip_xids", "skip_multixacts"]) {
-    await asSuperuser(`create function ${name}(bigint) returns void language c as '${library}'`);
-  }
+  await createSkippers(cluster.bin, cluster.dir, asSuperuser);
   await sql("create table kept (n int); insert into kept values (1)");
   const skipTo = async (steps: number): Promise<void> => {
     await asSuperuser(`select skip_xids(${steps * step})`);
