@@ -60,7 +60,7 @@
 /* With QR010: the map is current, but the statement has lost a race and should be repeated. */
 #define errcondition_lost_race()	errcondition(CONDITION_LOST_RACE, DETAIL_LOST_RACE)
 
-/* With QR011: the statement has done nothing, and would work in a transaction block. */
+/* With QR011 or 0A000: the statement has done nothing, and would work in a transaction block. */
 #define errcondition_needs_block()	errcondition(CONDITION_NEEDS_BLOCK, DETAIL_NEEDS_BLOCK)
 
 #endif							/* QUORATE_GATEWAY_PROTOCOL_H */

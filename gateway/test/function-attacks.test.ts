@@ -91,7 +91,7 @@ test("functions that read several shards", async (t) => {
 
   await t.test("REPEATABLE READ without BEGIN", async (t) => {
     await errorsOf("set default_transaction_isolation = 'repeatable read'");
-    t.match(await errorsOf("select total(), total()"), "|C0A000|");
+    await same(t, ["select total(), total()"]);
     await errorsOf("reset default_transaction_isolation");
   });
 

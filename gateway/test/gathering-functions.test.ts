@@ -122,7 +122,7 @@ test("functions that read several shards", async (t) => {
       ["select clears()", "QR012"],
       ["update orders set total = total()", "QR012"],
       ["set local quorate.gather_in_functions = off; select total()", "QR012"],
-      ["begin isolation level repeatable read; select total()", "0A000"],
+      ["begin isolation level serializable read only deferrable; select total()", "0A000"],
       ["select swallows(2)", "22012"],
     ] as const) {
       t.match((await errorsOf(sharded, sql)).join(), `|C${code}|`, sql);

@@ -56,7 +56,7 @@ t.test("several statements, errors, and a large parameter", async (t) => {
   t.equal(await first("select 1"), 1);
 });
 
-t.test("a transaction's keys count as those of short statements do", async (t) => {
+t.test("a SERIALIZABLE transaction reaches other keys as with short statements", async (t) => {
   const outcomes = async (padding: string): Promise<string[]> => {
     const all = [];
     for (const second of ids.slice(0, 24)) {
@@ -69,7 +69,7 @@ t.test("a transaction's keys count as those of short statements do", async (t) =
     return all;
   };
   const short = await outcomes("");
-  t.match(short.join(), /a second key/);
+  t.notMatch(short.join(), /error/i);
   t.same(await outcomes(`/* ${"x".repeat(20_000)} */`), short);
 });
 

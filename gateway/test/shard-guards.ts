@@ -51,9 +51,9 @@ const pairs: readonly Pair[] = [
     "begin isolation level repeatable read; set transaction read only",
   ],
   [
-    `begin isolation level repeatable read; ${add(1)}; ${add(2)}`,
+    `begin isolation level repeatable read; set local quorate.snapshot = local; ${add(1)}; ${add(2)}`,
     "0A000",
-    `begin isolation level repeatable read; ${add(2)}; ${add(2)}`,
+    `begin isolation level repeatable read; ${add(1)}; ${add(2)}`,
   ],
   ["begin; explain analyze update t set n = 1", "0A000", "begin; explain update t set n = 1"],
   [

@@ -212,13 +212,14 @@ test("filling a sharded database", async (t) => {
     t.same(await onEach("select count(*)::int from items"), before);
   });
 
-  await t.test("above READ COMMITTED only some transactions reach a second shard", async (t) => {
+  await t.test("above READ COMMITTED most transactions reach a second shard", async (t) => {
     const reads = `select from items where k = 1; ${dump("devices")}`;
     for (const [value, mode, code] of [
       ["shared", "repeatable read, read only", undefined],
-      ["shared", "repeatable read", "0A000"],
+      ["shared", "repeatable read", undefined],
       ["always", "repeatable read", undefined],
-      ["always", "serializable, read only", "0A000"],
+      ["always", "serializable, read only", undefined],
+      ["shared", "serializable, read only, deferrable", "0A000"],
       ["local", "repeatable read, read only", undefined],
       ["local", "serializable, read only", undefined],
       ["local", "repeatable read", "0A000"],

@@ -332,17 +332,19 @@ test("promises of shards", async (t) => {
     t.equal(await answer, "ok");
   });
 
-  await t.test("set_config() opens no way to a SERIALIZABLE transaction on several shards", async (t) => {
+  await t.test("set_config() makes later transactions on several shards SERIALIZABLE", async (t) => {
     const two = `select from t where id = ${home}; select from t where id = ${away}`;
     t.equal(
       await attempt(`select set_config('transaction_isolation', 'serializable', true); ${two}`),
       "25001",
     );
-    await a.query("select set_config($1, 'serializable', false)", ["default_transaction_isolation"]);
     for (const text of [two, "select count(*) from t", "select total()", "update t set n = n"]) {
-      t.same([await attempt(text), await outcome(a, text)], ["0A000", "0A000"], text);
+      await a.query("set default_transaction_isolation = 'read committed'");
+      const wanted = await attempt(text);
+      await a.query("select set_config($1, 'serializable', false)", ["default_transaction_isolation"]);
+      t.same([await attempt(text), await outcome(a, text)], [wanted, wanted], text);
     }
-    t.equal(await attempt(`select set_config('app.tenant', '1', true); ${two}`), "0A000");
+    t.equal(await attempt(`select set_config('app.tenant', '1', true); ${two}`), "ok");
   });
 
   await t.test("a snapshot loses a dropped partition as on one server", async (t) => {

@@ -46,7 +46,7 @@ test("sessions of a sharded database", async (t) => {
       "begin; prepare transaction 'x'",
       "set quorate.everywhere = on",
       "select set_config('quorate.map', '', false)",
-      `begin isolation level repeatable read; ${add(1)}; ${add(2)}`,
+      `begin isolation level repeatable read; set local quorate.snapshot = local; ${add(1)}; ${add(2)}`,
       "explain analyze update t set n = 1",
       "set client_encoding = 'LATIN1'; select 'é'",
       "set standard_conforming_strings = off; select 'a\\'",

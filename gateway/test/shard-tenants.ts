@@ -91,34 +91,27 @@ test("tenants at home and away", async (t) => {
 
   await t.test("two tenants, also if they are neighbours", async () => {
     const serializable = "set transaction isolation level serializable";
+    const repeatable = "set transaction isolation level repeatable read";
     const read = (key: string) => `select from shops where id = ${key}`;
-    await expect(`${serializable}; ${read("KEY")}; update shops set n = 1 where id = KEY; table plans`, "ok");
-    await expect(`${serializable}; ${read("KEY")}; ${read("NEIGHBOUR")}`, "0A000");
-    await expect(`${serializable}; select from shops where id in (KEY, NEIGHBOUR)`, "0A000");
-    await expect(
-      `${serializable}; insert into events values (KEY, 'select'), (NEIGHBOUR, 'select')`,
-      "0A000",
-    );
+    const computed = (key: string) => `insert into events values (abs(${key}), 'select')`;
     await expect(`${read("KEY")}; ${read("NEIGHBOUR")}`, "ok");
     await expect(
       `${serializable}, read only; set local quorate.snapshot = local; ${read("KEY")}; ${read("NEIGHBOUR")}`,
       "ok",
     );
-    const repeatable = "set transaction isolation level repeatable read";
-    const computed = (key: string) => `insert into events values (abs(${key}), 'select')`;
+    for (const level of [serializable, repeatable]) {
+      await expect(`${level}; ${read("KEY")}; update shops set n = 1 where id = KEY; table plans`, "ok");
+      await expect(`${level}; select from shops where id in (KEY, NEIGHBOUR)`, "ok");
+      await expect(`${level}; insert into events values (KEY, 'select'), (NEIGHBOUR, 'select')`, "ok");
+      for (const second of [read("NEIGHBOUR"), computed("NEIGHBOUR"), "table audit", "table shops"]) {
+        await expect(`${level}; ${read("KEY")}; ${second}`, "ok");
+      }
+      await expect(`${level}; table audit; ${read("KEY")}`, "ok");
+    }
     for (const level of [serializable, repeatable, `${repeatable}; set local quorate.snapshot = local`]) {
       await expect(`${level}; table plans; ${read("KEY")}; ${computed("KEY")}; table plans`, "ok");
       await expect(`${level}; ${computed("KEY")}; ${read("KEY")}`, "ok");
       await expect(`${level}; table audit; insert into inbox values (KEY)`, "ok");
-      for (const second of [
-        read("NEIGHBOUR"),
-        computed("NEIGHBOUR"),
-        `copy (${read("NEIGHBOUR")}) to stdout`,
-      ]) {
-        await expect(`${level}; ${read("KEY")}; ${second}`, "0A000");
-      }
-      await expect(`${level}; ${read("KEY")}; table audit`, "0A000");
-      await expect(`${level}; table audit; ${read("KEY")}`, "0A000");
     }
     const all = "select from shops";
     await expect(`${repeatable}; select from shops where id in (KEY, NEIGHBOUR); ${all}`, "ok");
@@ -139,7 +132,7 @@ test("tenants at home and away", async (t) => {
       for (const id of [key, key, neighbour]) {
         found.push(await outcome(app.query(read("$1"), [id])));
       }
-      t.same(found, ["ok", "ok", "0A000"], "by default, and with known statements");
+      t.same(found, ["ok", "ok", "ok"], "by default, and with known statements");
       await app.query("rollback");
     }
     await app.query("reset default_transaction_isolation");
@@ -215,13 +208,13 @@ test("tenants at home and away", async (t) => {
         }
       }
       t.equal(await transact(1, 2, "select from plans", "update plans set price = price + 1"), "40001");
-      t.equal(
-        await transact(1, 2, "select from shops where id = $1"),
-        "0A000",
-        "a key binds it to its shard",
-      );
-      t.equal(await transact(1, 2, "select from plans for share"), "0A000", "so does a lock");
-      t.equal(await transact(1, 2, "declare c cursor for table plans"), "0A000", "and a cursor");
+      for (const first of [
+        "select from shops where id = $1",
+        "select from plans for share",
+        "declare c cursor for table plans",
+      ]) {
+        t.equal(await transact(1, 2, first), "ok", `after "${first}" it uses both shards`);
+      }
     });
   }
 });

@@ -48,8 +48,8 @@ test("one snapshot over shards", async (t) => {
       [200, "", `${repeatable} read only`, "commit and chain"],
       [201, "set quorate.snapshot = local", `${repeatable} read only`],
       [201, "set quorate.snapshot = always", "begin read only"],
-      ["0A000", "", repeatable],
-      ["0A000", "", "begin isolation level serializable read only"],
+      ["0A000", "set quorate.snapshot = local", repeatable],
+      ["0A000", "", "begin isolation level serializable read only deferrable"],
     ] as const) {
       await reader.query(`reset all; ${setting}`);
       const sums = new Set<unknown>();
@@ -88,11 +88,9 @@ test("one snapshot over shards", async (t) => {
     await reader.query(`${repeatable}; delete from accounts where balance is null; ${add(1, 5)}`);
     await writer.query(add(2, 0));
     await t.rejects(reader.query(add(2, -5)), { code: "40001" }, "the first to commit wins");
-    await reader.query(`rollback; ${repeatable}; ${add(1, 0)}; savepoint s`);
-    await t.rejects(reader.query("delete from accounts"), {
-      code: "0A000",
-      hint: /quorate\.snapshot to always/,
-    });
+    await reader.query(`rollback; ${repeatable}; ${add(1, 0)} returning id; savepoint s`);
+    await writer.query("insert into single values (1); update accounts set balance = balance where id = 2");
+    await t.rejects(reader.query("delete from accounts"), { code: "40001", message: /too old/ });
     await t.resolves(reader.query(`rollback to s; ${add(1, 0)}; commit`), "it goes on on its shard");
   });
 

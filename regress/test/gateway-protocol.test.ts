@@ -87,6 +87,7 @@ test("a shard sends the vectors", async (t) => {
     },
     late: { text: open, varies: /^late \d+$/ },
     sharing: { text: "begin isolation level repeatable read, read only" },
+    sharingLate: { text: "begin isolation level serializable" },
     report: { text: `begin; ${block("set constraints all deferred")}` },
     position: {
       text: `begin; set local quorate_sharding.counts_rows = on; insert into told values (${keyOn.s2})`,

@@ -35,6 +35,7 @@ export const harms: Readonly<Record<string, readonly string[]>> = {
   ],
   S7: ["tests/shards/restore.ts"],
   S8: [...gateway("shard-visibility", "shard-followers"), "tests/shards/histories.ts"],
+  S9: [...gateway("serializable", "isolation"), "tests/shards/histories.ts"],
 
   "all nodes lose their power": raw("power-cut"),
   "a majority comes back without its disks": ["tests/missing-volumes.test.ts"],

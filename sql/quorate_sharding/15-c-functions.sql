@@ -96,6 +96,9 @@ LANGUAGE C STABLE AS 'MODULE_PATHNAME', 'quorate_sql_as_parameter';
 CREATE FUNCTION quorate.confirm() RETURNS void
 LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_confirm';
 
+CREATE FUNCTION quorate.has_read() RETURNS boolean
+LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_has_read';
+
 CREATE FUNCTION quorate.read_clock() RETURNS bigint
 LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_clock';
 

@@ -898,3 +898,7 @@ BEGIN
 END
 $$;
 GRANT EXECUTE ON FUNCTION quorate.watch_copied_row TO PUBLIC;
+
+CREATE FUNCTION quorate.has_read() RETURNS boolean
+LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_has_read';
+GRANT EXECUTE ON FUNCTION quorate.has_read TO PUBLIC;

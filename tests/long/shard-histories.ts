@@ -7,6 +7,7 @@ import { Random } from "@quorate/lab/random.ts";
 import { test } from "tap";
 import { commitWays, startCommits } from "../shards/histories/commits.ts";
 import { anomaliesIn, summaryOf } from "../shards/histories/history.ts";
+import { listWays, startLists } from "../shards/histories/lists.ts";
 import { Site } from "../shards/histories/site.ts";
 import { startValues, valueWays } from "../shards/histories/values.ts";
 
@@ -20,9 +21,10 @@ test(`histories with leader changes and a reshard (seed ${seed})`, async (t) => 
   const [home, s2, s3] = site.shards as [TestCluster, TestCluster, TestCluster];
   const random = new Random(seed);
   const sessions = await site.prepare(t, random);
-  const allWays = [...valueWays, ...commitWays];
+  const allWays = [...valueWays, ...commitWays, ...listWays];
   startValues(sessions);
   startCommits(sessions);
+  startLists(sessions);
   const goOn = () => site.whileSlow(random.pick(site.shards), random, () => sessions.progress(allWays, 3));
   /** Errors are allowed until all kinds of clients work again. */
   const withFault = async (what: string, cause: () => Promise<unknown>): Promise<void> => {
@@ -55,7 +57,7 @@ test(`histories with leader changes and a reshard (seed ${seed})`, async (t) => 
     await site.run("workflow", "complete");
   });
 
-  await sessions.stop();
+  await site.finish(sessions);
   t.comment(JSON.stringify(Object.fromEntries(sessions.counts)));
   t.same(summaryOf(anomaliesIn(sessions.history)), [], `${sessions.history.length} operations`);
 });

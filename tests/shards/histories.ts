@@ -6,7 +6,9 @@ import { poll } from "@quorate/common";
 import { Random } from "@quorate/lab/random.ts";
 import { test } from "tap";
 import { commitWays, startCommits } from "./histories/commits.ts";
-import { anomaliesIn, type Operation, summaryOf } from "./histories/history.ts";
+import { anomaliesIn, hasCycleSoFar, type Operation, summaryOf } from "./histories/history.ts";
+import { listWays, startLists } from "./histories/lists.ts";
+import { repeatable } from "./histories/sessions.ts";
 import { Site } from "./histories/site.ts";
 import { startValues, valueWays } from "./histories/values.ts";
 
@@ -40,6 +42,30 @@ test("the checker finds each anomaly, and none in operations that overlap", asyn
   t.same(kindsIn({ ...claim, ...long }, { ...skip, ...early }), []);
 });
 
+test("the checker finds cycles", async (t) => {
+  type Lists = Record<string, number[]>;
+  /** Each transaction is given as what it has seen. They are numbered from 1. */
+  const kindsIn = (final: Lists, ...seen: Lists[]) => {
+    const [span, writers] = [{ began: 1, ended: 2 }, Object.values(final).flat()];
+    const transactions = seen.map((lists, at): Operation => {
+      const way = writers.includes(at + 1) ? "an append" : "a read";
+      return { kind: "lists", ...span, id: at + 1, way, told: "committed", reads: Object.entries(lists) };
+    });
+    const lists = new Map(Object.entries(final));
+    return anomaliesIn([...transactions, { kind: "final lists", ...span, lists }]).map(({ kind }) => kind);
+  };
+  const [final, cycle] = [{ x: [1], y: [2] }, ["transactions have no serial order"]];
+  t.same(kindsIn(final, { y: [] }, { x: [] }), cycle, "write skew");
+  t.same(kindsIn(final, { y: [] }, {}, { x: [], y: [2] }), cycle, "the read-only anomaly");
+  t.same(
+    kindsIn(final, {}, {}, { x: [1], y: [] }, { x: [], y: [2] }),
+    cycle,
+    "two commits in opposite orders",
+  );
+  t.same(kindsIn(final, { y: [] }, { x: [1] }, { x: [1], y: [] }), []);
+  t.same(kindsIn(final, {}), ["a list has other writers than those that have committed"]);
+});
+
 test(`histories on three shards (seed ${seed})`, async (t) => {
   const site = await Site.start(t);
   const random = new Random(seed);
@@ -59,6 +85,30 @@ test(`histories on three shards (seed ${seed})`, async (t) => {
     await sessions.stop();
     t.comment(JSON.stringify(Object.fromEntries(sessions.counts)));
     t.same(summaryOf(anomaliesIn(sessions.history)), [], `${sessions.history.length} operations`);
+  });
+
+  await t.test("SERIALIZABLE transactions have a serial order, whichever shard is slow", async (t) => {
+    const sessions = await site.prepare(t, random);
+    startLists(sessions);
+    await sessions.progress(listWays, 40);
+    for (const shard of site.shards) {
+      await site.whileSlow(shard, random, () => sessions.progress(listWays, 10));
+    }
+    await site.finish(sessions);
+    t.comment(JSON.stringify(Object.fromEntries(sessions.counts)));
+    t.same(summaryOf(anomaliesIn(sessions.history)), [], `${sessions.history.length} operations`);
+  });
+
+  await t.test("control: in REPEATABLE READ, the same transactions have a cycle", async (t) => {
+    const sessions = await site.prepare(t, random);
+    startLists(sessions, repeatable);
+    const found = async () => {
+      await sessions.progress(listWays, 10);
+      return hasCycleSoFar(sessions.history);
+    };
+    await poll(found, { what: "a cycle", timeoutMs: 240_000, intervalMs: 1 });
+    await site.finish(sessions);
+    t.match(summaryOf(anomaliesIn(sessions.history)).join("\n"), /^transactions have no serial order.*$/);
   });
 
   await t.test("control: with quorate.snapshot = local, the same clients meet anomalies", async (t) => {

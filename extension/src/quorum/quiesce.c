@@ -238,7 +238,7 @@ hold_ProcessUtility(PlannedStmt *pstmt, const char *queryString,
 	if (IsA(pstmt->utilityStmt, CreatedbStmt))
 		shard_mark_copy((CreatedbStmt *) pstmt->utilityStmt);
 	quorate_note_utility_done(pstmt->utilityStmt);
-	if (is_control && context == PROCESS_UTILITY_TOPLEVEL)
+	if ((is_control || IsA(pstmt->utilityStmt, LockStmt)) && context == PROCESS_UTILITY_TOPLEVEL)
 		shard_after_utility(pstmt->utilityStmt);
 }
 

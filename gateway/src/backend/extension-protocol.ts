@@ -22,14 +22,17 @@ export const channels = {
 /** Sent instead of a question: the function's transaction has ended, so the other shards needn't keep its snapshots. */
 export const noMoreQuestions = "committed";
 
+/** Shards of release 0.2 have none of them. */
+export const sharingAbilities = { keepsSnapshot: 1, checksReads: 2 } as const;
+
 export type ShardNotice =
   /** The backend waits until the answer is delivered on another connection. */
   | { readonly kind: "question"; readonly text: string }
   | { readonly kind: "report"; readonly text: string }
   /** Code may have changed settings or temporary objects. Forging this only makes the gateway look. */
   | { readonly kind: "session"; readonly text: string }
-  /** Whether the transaction needs one snapshot on all shards. */
-  | { readonly kind: "sharing"; readonly mode: number }
+  /** Whether the transaction needs one snapshot on all shards. `abilities` has bits of `sharingAbilities`. */
+  | { readonly kind: "sharing"; readonly mode: number; readonly abilities?: number }
   | { readonly kind: "clock"; readonly clock: bigint; readonly late: boolean; readonly repeats: number };
 
 /** Returns undefined for a notice that is meant for the client. */
@@ -45,10 +48,10 @@ export function readShardNotice(fields: Fields): ShardNotice | undefined {
   if (channel !== channels.clock) {
     return { kind: channel === channels.report ? "report" : "session", text };
   }
-  const [word, number = "", repeats = "0"] = text.split(" ");
+  const [word, number = "", more] = text.split(" ");
   return word === "wish"
-    ? { kind: "sharing", mode: Number(number) }
-    : { kind: "clock", clock: BigInt(number), late: word === "late", repeats: Number(repeats) };
+    ? { kind: "sharing", mode: Number(number), ...(more !== undefined && { abilities: Number(more) }) }
+    : { kind: "clock", clock: BigInt(number), late: word === "late", repeats: Number(more ?? 0) };
 }
 
 export const isIndexProgress = (fields: Fields): boolean => fields.get("R") === channels.indexProgress;

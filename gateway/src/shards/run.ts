@@ -16,7 +16,6 @@ import {
   type Parameter,
   type Route,
   type ShardName,
-  soleKeyOf,
 } from "@quorate/sharding";
 import { commandComplete, dataRow, rowDescription } from "@quorate/wire/build.ts";
 import { rowShape } from "@quorate/wire/row-shape.ts";
@@ -62,12 +61,12 @@ import { signalledShard } from "./execution/signals.ts";
 import { type Routed, runEach, runRows } from "./execution/spread.ts";
 import { openSpread } from "./execution/spread-portals.ts";
 import { plannedSoon, routeOf } from "./routing/large.ts";
-import type { KeyedRoute } from "./routing/planner-thread.ts";
 import {
   as,
   type Description,
   executedBy,
   kindOf,
+  mayCommit,
   type Parsed,
   type Planned,
   subjectOf,
@@ -93,6 +92,7 @@ export async function runStatement(context: Context, work: Work): Promise<void> 
     throw aborted;
   }
   const sinceMs = pool.host.nowMs();
+  transactions.noteStatement({ text: work.statement.text, mayCommit: mayCommit(work.statement.node) });
   const isKnownToRelay = catalog.relaying.size > 0 && catalog.relaying.has(subjectOf(work.statement.node));
   let retries = isKnownToRelay ? inTransaction : noRetries;
   let end: End;
@@ -103,7 +103,7 @@ export async function runStatement(context: Context, work: Work): Promise<void> 
     try {
       context.checkCancel();
       await (retries.includes("repeat in a transaction") && transactions.ensure());
-      end = await attempt(new Reply(context, work)).finally(() => context.transactions.nextKey.clear());
+      end = await attempt(new Reply(context, work));
       await (transactions.current?.reports.postponed.size && probePostponed(context));
       break;
     } catch (error) {
@@ -196,7 +196,7 @@ async function executeByPolicies(reply: Reply, usual: Routing): Promise<End> {
 type Routing = {
   readonly plan: Planned;
   /** Where the plan and the statement's values lead. */
-  readonly found: KeyedRoute;
+  readonly found: Route;
   /** Where it runs. That differs from `found` if the client has chosen a shard, or if one shard is enough after all. */
   readonly way: Route;
   /** The shard that the client has chosen with SET quorate.shard. */
@@ -265,9 +265,6 @@ async function execute(reply: Reply, { plan, found, way, aim, routed }: Routing)
   if (plan.duties.includes("note fetched ids")) {
     context.fetchedIds.note(context, statement, values?.parameters ?? []);
   }
-  if (aim === undefined) {
-    transactions.nextKey.add(() => found.soleKey ?? soleKeyOf(plan.plan, values?.parameters ?? []));
-  }
   if (byId !== undefined && executes) {
     await beginUnlessLast(reply);
     return runById(reply, plan, byId, routed, () => runUnnamed(reply, way, routed, plan));
@@ -335,7 +332,7 @@ async function prepareRetry(
 ): Promise<Retry> {
   const { client, transactions, catalog, pool } = context;
   const { mark, before, tries } = start;
-  const cause = causeOf(error);
+  const cause = transactions.hasMissedSnapshot(error) ? "missed snapshot" : causeOf(error);
   const decide = (mapHasChanged: boolean | undefined): Retry =>
     retryFor({
       cause,
@@ -361,7 +358,9 @@ async function prepareRetry(
   }
   if (retry === "repeat in a transaction") {
     await transactions.end();
-    catalog.noteRelaying(subjectOf(work.statement.node));
+    catalog.noteRelaying(cause === "needs transaction" ? subjectOf(work.statement.node) : "");
+  } else if (retry === "undo and repeat" && !(await transactions.undoStatement())) {
+    throw error;
   } else if (retry === "undo and repeat with a new map") {
     if (!(await transactions.undoStatement())) {
       throw error;

@@ -97,6 +97,7 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
       shardSessions,
       () => names.map,
       ({ idleMs }) => this.#watchIdle(idleMs),
+      catalog.neededShards,
     );
     const names: Names = new Names({
       catalog,

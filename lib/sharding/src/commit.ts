@@ -9,13 +9,18 @@ import type { ShardName } from "./map.ts";
 /**
  * `hasId`: the server says that it has a transaction ID. It has written or locked rows, whatever the statements looked
  * like. NOTIFY and LISTEN take none before the commit, so the gateway must ask for one after them.
+ *
+ * `hasRead`: it is SERIALIZABLE, and has predicate locks.
  */
-export type BranchState = { readonly shard: ShardName; readonly hasId: boolean };
+export type BranchState = { readonly shard: ShardName; readonly hasId: boolean; readonly hasRead?: boolean };
 
 export type Order =
   /** PREPARE TRANSACTION, with a name that says who decides. */
   | "prepare"
-  /** For a branch without an ID. Its answer proves that the branch lives, and that no value it has drawn is given again. */
+  /**
+   * For a branch without an ID. Its answer proves that the branch lives, and that no value it has drawn is given again.
+   * In SERIALIZABLE it also proves that what the branch has read is still current.
+   */
   | "confirm"
   /** COMMIT of such a branch. It comes last, because its locks guard what the others write. */
   | "release"
@@ -55,9 +60,9 @@ type Phase =
 export type Commit = {
   /** Undefined: no branch has an ID. */
   readonly decider: ShardName | undefined;
-  /** The other branches with an ID. */
+  /** The other branches that must be durable: those with an ID, and those whose reads they depend on. */
   readonly participants: readonly ShardName[];
-  /** The branches without an ID. */
+  /** The remaining branches. */
   readonly readers: readonly ShardName[];
   readonly awaited: readonly ShardName[];
   readonly phase: Phase;
@@ -114,9 +119,16 @@ function allAnswered(state: Commit): CommitStep {
     : sending(state, { kind: "deciding" }, [[participants.length === 0 ? "commit" : "decide", decider]]);
 }
 
-/** Home decides if it can, because only there can a branch have what can't be prepared: temporary objects, NOTIFY. */
+/**
+ * Home decides if it can, because only there can a branch have what can't be prepared: temporary objects, NOTIFY.
+ *
+ * S9: what a SERIALIZABLE transaction has read must stay current until its decision. Predicate locks guard that, and
+ * they survive a change of the leader only in a prepared branch. So such a branch commits like one that has written.
+ */
 export function beginCommit(branches: readonly BranchState[], home: ShardName): CommitStep {
-  const writers = branches.filter(({ hasId }) => hasId).map(({ shard }) => shard);
+  const writes = branches.some(({ hasId }) => hasId);
+  const isDurable = ({ hasId, hasRead }: BranchState): boolean => hasId || (writes && hasRead === true);
+  const writers = branches.filter(isDurable).map(({ shard }) => shard);
   const decider = writers.includes(home) ? home : writers[0];
   const participants = writers.filter((shard) => shard !== decider);
   const phase = { kind: "preparing", failed: false } as const;
@@ -125,12 +137,12 @@ export function beginCommit(branches: readonly BranchState[], home: ShardName): 
     {
       decider,
       participants,
-      readers: branches.filter(({ hasId }) => !hasId).map(({ shard }) => shard),
+      readers: branches.filter((each) => !isDurable(each)).map(({ shard }) => shard),
       awaited: [],
       phase,
     },
     phase,
-    others.map(({ shard, hasId }) => [hasId ? "prepare" : "confirm", shard]),
+    others.map((each) => [isDurable(each) ? "prepare" : "confirm", each.shard]),
   );
 }
 

@@ -1,4 +1,4 @@
-/** What ties statements to their shard. With two such things they share a shard only by chance. */
+/** What ties a statement to its shard. With two such things it is on one shard only by chance. */
 import type { KeyHash } from "./key-hash.ts";
 import type { Group } from "./map.ts";
 

@@ -3,6 +3,7 @@
  * in one process, so a counter tells whether one operation had ended before another one began.
  */
 import type { Told } from "../lib/books.ts";
+import { cycleIn, type ListTransaction } from "./cycles.ts";
 
 /** Values of the counter, from before the first request and after the last answer. */
 export type Span = { readonly began: number; readonly ended: number };
@@ -20,6 +21,9 @@ export type Operation = Span &
     | { readonly kind: "claim"; readonly value: string; readonly told: Told }
     /** It has skipped the row. The span is that of the statement which took its snapshot. `found`: by a later SELECT. */
     | { readonly kind: "skip"; readonly value: string; readonly way: string; readonly found?: boolean }
+    /** A transaction of lists.ts has sent its COMMIT. */
+    | ({ readonly kind: "lists"; readonly way: string; readonly told: Told } & ListTransaction)
+    | { readonly kind: "final lists"; readonly lists: ReadonlyMap<string, readonly number[]> }
     /** An error that the operation's isolation level doesn't allow. */
     | { readonly kind: "error"; readonly way: string; readonly message: string }
   );
@@ -30,6 +34,8 @@ export type AnomalyKind =
   | "a job is taken twice"
   | "a unique value is there twice"
   | "a row is skipped for one that the snapshot lacks"
+  | "a list has other writers than those that have committed"
+  | "transactions have no serial order"
   | "an unexpected error";
 
 export type Anomaly = { readonly kind: AnomalyKind; readonly detail: string };
@@ -80,15 +86,56 @@ function* anomaliesOfValues(history: readonly Operation[]): Generator<Anomaly> {
   }
 }
 
+function* anomaliesOfLists(history: readonly Operation[]): Generator<Anomaly> {
+  const lists = all(history, "final lists").at(-1)?.lists;
+  if (lists === undefined) {
+    return;
+  }
+  const writers = new Set([...lists.values()].flat());
+  const committed = all(history, "lists").filter(
+    ({ id, told }) => told === "committed" || (told !== "failed" && writers.has(id)),
+  );
+  const ways = new Map(committed.map(({ id, way }) => [id, way]));
+  const kind = "a list has other writers than those that have committed";
+  for (const id of [...writers].filter((each) => !ways.has(each))) {
+    yield { kind, detail: `transaction ${id} has failed` };
+  }
+  for (const { id, way, reads } of committed) {
+    const isPrefix = reads.every(([list, seen]) =>
+      seen.every((writer, at) => lists.get(list)?.[at] === writer),
+    );
+    if (!isPrefix || way.includes("append") !== writers.has(id)) {
+      yield { kind, detail: `transaction ${id}, ${way}` };
+    }
+  }
+  const cycle = cycleIn(committed, lists);
+  if (cycle !== undefined) {
+    yield {
+      kind: "transactions have no serial order",
+      detail: cycle.map((id) => `${id} (${ways.get(id)})`).join(" → "),
+    };
+  }
+}
+
 /** The history must be complete: no operation may still be running. */
 export function anomaliesIn(history: readonly Operation[]): Anomaly[] {
   return [
     ...anomaliesOfCommits(history),
     ...anomaliesOfValues(history),
+    ...anomaliesOfLists(history),
     ...all(history, "error").map(
       ({ way, message }): Anomaly => ({ kind: "an unexpected error", detail: `${way}: ${message}` }),
     ),
   ];
+}
+
+/** While sessions still run, the longest list that was read stands in for the final one. */
+export function hasCycleSoFar(history: readonly Operation[]): boolean {
+  const committed = all(history, "lists").filter(({ told }) => told === "committed");
+  const reads = committed
+    .flatMap((each) => each.reads)
+    .sort(([, one], [, other]) => one.length - other.length);
+  return cycleIn(committed, new Map(reads)) !== undefined;
 }
 
 /** For each kind its number, and a few examples. */

@@ -9,6 +9,7 @@ import { done, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import type { Random } from "@quorate/lab/random.ts";
 import type { Test } from "tap";
 import { commitsSql } from "./commits.ts";
+import { listsSql, recordFinalLists } from "./lists.ts";
 import { Sessions } from "./sessions.ts";
 import { valuesSql } from "./values.ts";
 
@@ -65,10 +66,17 @@ export class Site {
       await client.query("drop schema public cascade; create schema public");
       await client.query(commitsSql);
       await client.query(valuesSql);
+      await client.query(listsSql);
     });
     const sessions = new Sessions(urls, random);
     test.teardown(() => sessions.stop());
     return sessions;
+  }
+
+  /** Stops the sessions, and completes their history. */
+  async finish(sessions: Sessions): Promise<void> {
+    await sessions.stop();
+    await withClient(this.#urls("")[0] as string, (client) => recordFinalLists(sessions, client));
   }
 
   /**

@@ -21,7 +21,6 @@ class Pair {
   readonly plain: BareSession;
   readonly #tally: Tally;
   #status = "I";
-  #oneSnapshot = false;
   #otherPath = false;
 
   constructor(sharded: BareSession, plain: BareSession, tally: Tally) {
@@ -61,16 +60,13 @@ class Pair {
     counts = true,
   ): Promise<Difference | undefined> {
     const command = request.commands[sharded.results.length];
-    this.#oneSnapshot ||= request.commands.some(({ sql }) => sql.includes("ISOLATION LEVEL"));
     this.#otherPath ||= request.commands.some(({ sql }) => sql.includes("search_path = other"));
     const refused = isRefusal(sharded, {
       command,
-      oneSnapshot: this.#oneSnapshot,
       otherPath: this.#otherPath,
     });
     const plain = refused ? await this.#follow(request, sharded) : await act();
     this.#status = plain.status;
-    this.#oneSnapshot &&= plain.status !== "I";
     this.#otherPath &&= plain.status !== "I" || plain.reported.includes("other");
     if (counts) {
       this.#count(request, sharded, refused);

@@ -8,8 +8,6 @@ import type { Command, Request } from "./random-requests.ts";
 /** What is known of a statement that has failed. */
 export type Failed = {
   readonly command: Command | undefined;
-  /** Its transaction may be REPEATABLE READ or SERIALIZABLE. */
-  readonly oneSnapshot: boolean;
   /** "customers" may mean other.customers, which is at home. */
   readonly otherPath: boolean;
 };
@@ -23,10 +21,6 @@ const limits: readonly (readonly [RegExp, (failed: Failed) => boolean])[] = [
       !/^SELECT/.test(command?.sql ?? "") &&
       /customers/.test(command?.sql ?? "") &&
       /orders|seats/.test(command?.sql ?? ""),
-  ],
-  [
-    /^a (second (shard|key, .*) in this REPEATABLE READ or )?SERIALIZABLE transaction/,
-    ({ oneSnapshot }) => oneSnapshot,
   ],
   [
     /^a function's cursor in a transaction on several shards/,

@@ -543,10 +543,12 @@ take_snapshot(Request *request)
 	Snapshot	taken;
 	Snapshot	own;
 
+	/* Only a transaction block lasts until all shards can check their reads. */
 	if (!stamp->isnull && IsolationIsSerializable())
 		ereport(ERROR,
 				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 				 errmsg("a SERIALIZABLE transaction on several shards is not supported in a sharded database"),
+				 shard_has_serializable_rules() ? errcondition_needs_block() : 0,
 				 errhint("Name one key, or use REPEATABLE READ.")));
 	if (stamp->isnull)
 		taken = shard_take_held_snapshot();

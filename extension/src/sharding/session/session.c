@@ -222,6 +222,7 @@ quorate_sql_confirm(PG_FUNCTION_ARGS)
 {
 	if (!XLogRecPtrIsInvalid(QuorumSeenLSN))
 		XLogFlushCommit(QuorumSeenLSN);
+	shard_confirm_reads();
 	shard_tell_clock();
 	PG_RETURN_VOID();
 }

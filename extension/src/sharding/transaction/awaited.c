@@ -17,6 +17,11 @@
  *	- The part had done all its work before the snapshot was taken, so the
  *	  snapshot shows everything that the part has seen.
  *
+ * That isn't enough if both transactions are SERIALIZABLE.  The part may come
+ * after a transaction that the snapshot lacks, because it has overwritten on
+ * another shard what that one has read.  So such a part is excluded: a reader that
+ * needs its rows waits, and fails if the part commits (rule 5 of serializable.c).
+ *
  * A snapshot's token names its list of awaited parts, so copies share the list.
  * See docs/decisions/0046-readers-wait-at-the-row.md.
  *
@@ -87,12 +92,13 @@ present_xmax(void)
 	return U64FromFullTransactionId(((volatile TransamVariablesData *) TransamVariables)->latestCompletedXid) + 1;
 }
 
-static uint64
-full_xmax(Snapshot snapshot)
+/* Of a recent ID */
+uint64
+full_xid(TransactionId xid)
 {
 	uint64		present = present_xmax();
 
-	return present - (int32) ((TransactionId) present - snapshot->xmax);
+	return present - (int32) ((TransactionId) present - xid);
 }
 
 /* A snapshot leaves out its own transaction, and may list one twice that is just being prepared. */
@@ -112,7 +118,7 @@ present_moment(void)
 {
 	Snapshot	snapshot = GetLatestSnapshot();
 
-	return (Moment) {full_xmax(snapshot), count_running(snapshot)};
+	return (Moment) {full_xid(snapshot->xmax), count_running(snapshot)};
 }
 
 /* "taken" is the snapshot's moment.  Its count is negative until it is needed. */
@@ -140,6 +146,7 @@ add_part(Awaited *awaited, const Stamp *stamp, const Flight *flight)
 	awaited = awaited != NULL ? repalloc(awaited, size) : MemoryContextAlloc(TopTransactionContext, size);
 	awaited->count = count + 1;
 	awaited->parts[count] = (Part) {.xid = stamp->xid,.latest = stamp->latest,.state = PART_COMMITTED};
+	awaited->parts[count].is_excluded = stamp->is_serializable && IsolationIsSerializable();
 	if (flight != NULL)
 	{
 		awaited->parts[count].state = PART_PREPARED;
@@ -167,7 +174,7 @@ has_same_parts(Awaited *one, Awaited *other)
 static void
 look_up(Snapshot snapshot)
 {
-	Moment		taken = {full_xmax(snapshot), -1};
+	Moment		taken = {full_xid(snapshot->xmax), -1};
 	Awaited    *awaited = NULL;
 
 	/* A shared snapshot must stay equal to those of the other shards, and a static one is overwritten. */
@@ -214,15 +221,14 @@ awaited_by(Snapshot snapshot)
 	return list_nth(lists, number - FIRST_LIST);
 }
 
-/* Adds the parts that have committed by now.  Gives the list if some are still prepared. */
-Awaited *
-add_committed_parts(Snapshot snapshot)
+static Awaited *
+add_parts(Snapshot snapshot, bool also_excluded)
 {
 	Awaited    *awaited = awaited_by(snapshot);
 	TransactionId *shown = NULL;
 	TransactionId xmax = snapshot->xmax;
 	int			nshown = 0;
-	bool		has_prepared = false;
+	bool		lacks_some = false;
 
 	if (awaited == NULL)
 		return NULL;
@@ -230,9 +236,14 @@ add_committed_parts(Snapshot snapshot)
 	{
 		if (part->state == PART_PREPARED && !TransactionIdIsInProgress(part->xid))
 			part->state = TransactionIdDidCommit(part->xid) ? PART_COMMITTED : PART_ABORTED;
-		has_prepared |= part->state == PART_PREPARED;
+		lacks_some |= part->state == PART_PREPARED;
 		if (part->state != PART_COMMITTED || !is_running_in(snapshot, part->xid))
 			continue;
+		if (part->is_excluded && !also_excluded)
+		{
+			lacks_some = true;
+			continue;
+		}
 		if (shown == NULL)
 			shown = palloc_array(TransactionId, awaited->count);
 		shown[nshown++] = part->xid;
@@ -253,9 +264,39 @@ add_committed_parts(Snapshot snapshot)
 		UnregisterSnapshotFromOwner(wider, TopTransactionResourceOwner);
 		pfree(shown);
 	}
-	if (!has_prepared)
+	if (!lacks_some)
 		set_token(snapshot, TOKEN_NUMBER, NONE_AWAITED);
-	return has_prepared ? awaited : NULL;
+	return lacks_some ? awaited : NULL;
+}
+
+/* Adds the parts that have committed by now.  Gives the list if the reader must still watch for some. */
+Awaited *
+add_committed_parts(Snapshot snapshot)
+{
+	return add_parts(snapshot, false);
+}
+
+/* Before the snapshot becomes a shared one, to which nothing can be added.  Rule 5 doesn't apply to those. */
+void
+add_all_parts(Snapshot snapshot)
+{
+	Awaited    *awaited = awaited_by(snapshot);
+
+	for (int i = 0; awaited != NULL && i < awaited->count; i++)
+		wait_for_flights(&(Stamp) {.xid = awaited->parts[i].xid}, 1, LONGEST_WAIT_MS, "a snapshot over several shards");
+	(void) add_parts(snapshot, true);
+}
+
+/* "awaited" is what add_committed_parts() has returned. */
+bool
+lacks_committed_part(const Awaited *awaited)
+{
+	for (int i = 0; awaited != NULL && i < awaited->count; i++)
+	{
+		if (awaited->parts[i].is_excluded && awaited->parts[i].state == PART_COMMITTED)
+			return true;
+	}
+	return false;
 }
 
 static bool
@@ -393,6 +434,8 @@ await_part(Snapshot snapshot, Part *part, Oid table)
 							 "this statement");
 	}
 	(void) add_committed_parts(snapshot);
+	if (part->is_excluded && part->state == PART_COMMITTED)
+		shard_fail_serialization("a transaction on several shards was committing a row of this statement when the snapshot was taken", false);
 }
 
 void

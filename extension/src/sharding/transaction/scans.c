@@ -339,8 +339,9 @@ look_through(Relation table, Snapshot snapshot, PlanState *plan)
 		awaited = add_committed_parts(snapshot);
 		if (awaited == NULL || !is_written || (pages > SMALL_PAGES && !has_prepared_writer(table, awaited, 0)))
 		{
-			(void) add_committed_parts(snapshot);
-			return;
+			/* No lock tells any longer which tables an excluded part has written. */
+			if (!lacks_committed_part(add_committed_parts(snapshot)))
+				return;
 		}
 	}
 	strategy = pages > SMALL_PAGES ? GetAccessStrategy(BAS_BULKREAD) : NULL;

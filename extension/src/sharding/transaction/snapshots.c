@@ -76,6 +76,9 @@ shard_shows_more_stamps(Snapshot newer, Snapshot older)
 
 	LWLockAcquire(stamps->lock, LW_SHARED);
 	ncommitted = Min(stamps->ncommitted, RECENT_COMMITS);
+	/* The ring may have lost one that matters. */
+	shows = stamps->ncommitted > RECENT_COMMITS &&
+		stamps->recent[stamps->ncommitted % RECENT_COMMITS].commit_xmax > full_xid(older->xmin);
 	for (int i = 0; i < ncommitted + stamps->nflights && !shows; i++)
 	{
 		Stamp	   *each = i < ncommitted ? &stamps->recent[i] : &stamps->flights[i - ncommitted].stamp;
@@ -360,6 +363,62 @@ shard_snapshot_as_of(int64 stamp, int64 *clock)
 	LWLockRelease(stamps->lock);
 	Assert(*clock >= stamp);
 	return result;
+}
+
+/* How many branches of distributed transactions have ended here, in this database, after they had only read */
+uint64
+count_reading_branches(void)
+{
+	uint64		count;
+
+	LWLockAcquire(stamps->lock, LW_SHARED);
+	count = stamps->nreaders[MyDatabaseId % READER_COUNTERS];
+	LWLockRelease(stamps->lock);
+	return count;
+}
+
+static bool
+shows_anything_more(Snapshot newer, Snapshot older)
+{
+	bool		shows = newer->xmax != older->xmax;
+
+	for (int i = 0; !shows && i < older->xcnt; i++)
+		shows = !is_running_in(newer, older->xip[i]);
+	return shows;
+}
+
+/*
+ * The transaction has read with this snapshot, and now needs another shard, which
+ * gets a snapshot as of the stamp.  Ours can stand for the one as of that stamp if
+ * it lacks only transactions that the other shards know nothing of.  They know
+ * those that have a part here, and those that such a part or a probe has seen.
+ *
+ * "readers_before" is what count_reading_branches() gave before the snapshot was
+ * taken.  Returns false if it is too late for this stamp.
+ */
+bool
+keep_snapshot_as_of(Snapshot snapshot, uint64 readers_before, int64 stamp, int64 *clock)
+{
+	Snapshot	present;
+	bool		is_overtaken;
+
+	add_all_parts(snapshot);
+	present = shard_snapshot_as_of(stamp, clock);
+	if (present == NULL)
+		return false;
+	/* A branch that is counted after this gets a stamp above ours, because the clock is already raised. */
+	is_overtaken = shows_anything_more(present, snapshot) &&
+		(count_reading_branches() != readers_before || shard_shows_more_stamps(present, snapshot) ||
+		 shard_shows_more_freers(present, snapshot));
+	UnregisterSnapshotFromOwner(present, TopTransactionResourceOwner);
+	if (is_overtaken)
+		ereport(ERROR,
+				(errcode(ERRCODE_T_R_SERIALIZATION_FAILURE),
+				 errmsg("could not serialize access: the snapshot of this transaction is too old to be extended to another shard"),
+				 errdetail("A transaction on several shards has used shard \"%s\" since the snapshot was taken there.",
+						   NameStr(this_shard.name)),
+				 errhint("Repeat the transaction. It will then take its snapshot on these shards together.")));
+	return true;
 }
 
 /*

@@ -24,7 +24,8 @@
  *
  *	hold T		keep a snapshot for shard_take_held_snapshot()
  *	copy T		keep one for the next COPY TO
- *	open T		make it the snapshot of this REPEATABLE READ transaction
+ *	open T		make it the snapshot of this REPEATABLE READ or SERIALIZABLE transaction
+ *	keep T		check that the snapshot which that transaction has is as good
  *	fire 0		run the deferred triggers now, as the commit would; tell the copies' digests
  *	decide B	this commit draws a stamp above B
  *
@@ -86,8 +87,12 @@ typedef enum SharingMode
 	SHARING_NONE,
 	SHARING_IF_NEEDED,			/* shared, if its first query needs several shards */
 	SHARING_AT_ONCE,
-	SHARING_NEVER,				/* never shared.  An older gateway takes it for none. */
+	SHARING_NEVER,				/* not before its first query.  An older gateway takes it for none. */
 } SharingMode;
+
+/* A second number in that notice has these bits.  Gateways of release 0.2 ignore it. */
+#define CAN_KEEP_SNAPSHOT	1	/* it takes the orders "open" and "keep" after its first query, too */
+#define CHECKS_READS		2	/* it follows the rules of serializable.c */
 
 /* Of the open transaction.  All zero between transactions. */
 static struct
@@ -103,7 +108,9 @@ static struct
 	bool		held_for_copy;
 	SubTransactionId held_in;
 	bool		is_shared;
+	uint64		readers_before; /* see keep_snapshot_as_of() */
 	SharingMode told;
+	int			told_abilities;
 }			own;
 
 Stamps	   *stamps = NULL;
@@ -235,8 +242,15 @@ tell_clock_with_answer(int64 clock)
 void
 shard_tell_clock(void)
 {
-	if (is_shard() && !RecoveryInProgress())
-		tell_stamps("clock", shard_read_clock());
+	int64		clock;
+
+	if (!is_shard() || RecoveryInProgress())
+		return;
+	lock_and_raise(0, 0);
+	stamps->nreaders[MyDatabaseId % READER_COUNTERS]++;
+	clock = stamps->clock;
+	LWLockRelease(stamps->lock);
+	tell_stamps("clock", clock);
 }
 
 /* After a decision is visible here, its stamp is at most this. */
@@ -363,7 +377,7 @@ prepared_parts(void)
 		if (DatumGetObjectId(GetAttributeByNum(columns, 5, &isnull)) != MyDatabaseId || !is_branch_name(gid))
 			continue;
 		part = palloc0_object(Flight);
-		part->stamp = (Stamp) {xid, xid, 0, UNKNOWN_STAMP,.kind = FLIGHT_PREPARED};
+		part->stamp = (Stamp) {xid, xid, 0, UNKNOWN_STAMP,.kind = FLIGHT_PREPARED,.is_serializable = shard_has_serializable_rules()};
 		strlcpy(part->gid, gid, GIDSIZE);
 		parts = lappend(parts, part);
 	}
@@ -415,12 +429,12 @@ shard_rely_on_clock(int64 clock)
  * be above this shard's own clock, which would make more readers late.
  */
 static void
-register_in_flight(FlightKind kind)
+register_in_flight(FlightKind kind, bool is_serializable)
 {
 	TransactionId xid = GetTopTransactionId();
 	TransactionId *children;
 	int			nchildren = xactGetCommittedChildren(&children);
-	Stamp		stamp = {xid, TransactionIdLatest(xid, nchildren, children), 0, UNKNOWN_STAMP,.kind = kind};
+	Stamp		stamp = {xid, TransactionIdLatest(xid, nchildren, children), 0, UNKNOWN_STAMP,.kind = kind,.is_serializable = is_serializable};
 	Flight	   *flight;
 
 	if (kind == FLIGHT_PREPARED)
@@ -453,18 +467,29 @@ drop_held(void)
 		UnregisterSnapshotFromOwner(held, TopTransactionResourceOwner);
 }
 
+static bool
+is_in_two_phase_commit(void)
+{
+	return own.gid[0] != '\0' || (own.decides && GetConfigOption("quorate.deciding", false, false)[0] != '\0');
+}
+
 static void
 watch_transaction(XactEvent event, void *arg)
 {
+	bool		is_ending = event == XACT_EVENT_PRE_COMMIT || event == XACT_EVENT_PRE_PREPARE;
+	bool		is_serializable = false;
+
+	if (is_ending && IsolationIsSerializable() && is_shard())
+		is_serializable = shard_check_serializable(is_in_two_phase_commit());
 	if (likely(!own.in_use))
 		return;
-	if (event == XACT_EVENT_PRE_COMMIT || event == XACT_EVENT_PRE_PREPARE)
+	if (is_ending)
 	{
 		drop_held();
 		if (event == XACT_EVENT_PRE_PREPARE && own.gid[0] != '\0' && is_shard())
-			register_in_flight(FLIGHT_PREPARED);
+			register_in_flight(FLIGHT_PREPARED, is_serializable);
 		else if (event == XACT_EVENT_PRE_COMMIT && (own.decides || own.relied > 0) && is_shard())
-			register_in_flight(own.decides ? FLIGHT_DECIDER : FLIGHT_PROBED);
+			register_in_flight(own.decides ? FLIGHT_DECIDER : FLIGHT_PROBED, is_serializable);
 		return;
 	}
 	if (TransactionIdIsValid(own.in_flight_xid))
@@ -587,28 +612,51 @@ shard_shares_transaction_snapshot(void)
 	return IsolationUsesXactSnapshot() && has_token(GetTransactionSnapshot(), TOKEN_SHARED);
 }
 
-/* The order "open".  The gateway knows that its client has seen nothing of the old snapshot. */
-static void
-open_as_of(int64 stamp)
+/* The same, but it doesn't count a snapshot that a transaction on one shard has imported. */
+bool
+shard_reads_with_others(void)
+{
+	return own.is_shared || (shard_is_spread() && shard_shares_transaction_snapshot());
+}
+
+/* Returns false if it is too late for this stamp. */
+static bool
+replace_snapshot_as_of(int64 stamp, int64 *clock)
 {
 	Snapshot	first;
 	Snapshot	shared;
-	int64		clock;
 
-	if (XactIsoLevel != XACT_REPEATABLE_READ)
+	if (IsolationIsSerializable())
+		shard_track_reads();
+	first = GetTransactionSnapshot();
+	own.readers_before = count_reading_branches();
+	shared = shard_snapshot_as_of(stamp, clock);
+	if (shared == NULL)
+		return false;
+	shard_overwrite_snapshot(first, shared);
+	UnregisterSnapshotFromOwner(shared, TopTransactionResourceOwner);
+	return true;
+}
+
+/* The orders "open" and "keep".  A gateway sends "open" only if its client has seen nothing of the old snapshot. */
+static void
+share_as_of(int64 stamp, bool keeps)
+{
+	int64		clock;
+	bool		is_in_time;
+
+	if (!IsolationUsesXactSnapshot() || (IsolationIsSerializable() && !shard_has_serializable_rules()))
 		ereport(ERROR,
 				(errcode(ERRCODE_INVALID_TRANSACTION_STATE),
-				 errmsg("only a REPEATABLE READ transaction can be opened on all shards")));
-	first = GetTransactionSnapshot();
-	shared = shard_snapshot_as_of(stamp, &clock);
-	if (shared != NULL)
+				 errmsg("only a REPEATABLE READ or SERIALIZABLE transaction can share its snapshot with other shards")));
+	is_in_time = keeps ? keep_snapshot_as_of(GetTransactionSnapshot(), own.readers_before, stamp, &clock) :
+		replace_snapshot_as_of(stamp, &clock);
+	if (is_in_time)
 	{
-		shard_overwrite_snapshot(first, shared);
-		UnregisterSnapshotFromOwner(shared, TopTransactionResourceOwner);
-		first->speculativeToken = TOKEN_SHARED;
+		GetTransactionSnapshot()->speculativeToken = TOKEN_SHARED;
 		own.is_shared = true;
 	}
-	tell_snapshot(shared == NULL, clock, 0);
+	tell_snapshot(!is_in_time, clock, shard_repeats_for_part());
 }
 
 /* The orders "hold" and "copy".  Above READ COMMITTED a statement has its transaction's snapshot. */
@@ -730,8 +778,8 @@ run_order(const char *order)
 	own.in_use = true;
 	if (strncmp(order, "hold ", 5) == 0 || strncmp(order, "copy ", 5) == 0)
 		hold_as_of(stamp, order[0] == 'c');
-	else if (strncmp(order, "open ", 5) == 0)
-		open_as_of(stamp);
+	else if (strncmp(order, "open ", 5) == 0 || strncmp(order, "keep ", 5) == 0)
+		share_as_of(stamp, order[0] == 'k');
 	else if (strncmp(order, "fire ", 5) == 0)
 		fire_deferred();
 	else if (strncmp(order, "relayed ", 8) == 0)
@@ -749,6 +797,18 @@ run_order(const char *order)
 		elog(ERROR, "unknown order \"%s\"", order);
 }
 
+/* A DEFERRABLE transaction is promised that it never fails, which the rules for several shards can't keep. */
+static int
+abilities_in(SharingMode mode)
+{
+	if (mode == SHARING_IF_NEEDED || (mode == SHARING_AT_ONCE && FirstSnapshotSet))
+		return CAN_KEEP_SNAPSHOT;
+	if (mode != SHARING_NEVER || !IsolationIsSerializable() || !shard_has_serializable_rules())
+		return 0;
+	return shard_snapshot == SHARD_SNAPSHOT_LOCAL || (XactReadOnly && XactDeferrable) ?
+		CHECKS_READS : CHECKS_READS | CAN_KEEP_SNAPSHOT;
+}
+
 /*
  * Only a server knows a transaction's modes, because they may be defaults of the
  * role.  A gateway waits for BEGIN anyway, so it hears them before the first
@@ -758,6 +818,7 @@ static void
 tell_sharing_mode(void)
 {
 	SharingMode mode = SHARING_NONE;
+	int			abilities;
 
 	if (XactIsoLevel == XACT_REPEATABLE_READ && shard_snapshot != SHARD_SNAPSHOT_LOCAL &&
 		shard_gateway_map[0] != '\0' && IsTransactionBlock() && !RecoveryInProgress())
@@ -765,11 +826,18 @@ tell_sharing_mode(void)
 	else if (IsolationUsesXactSnapshot() && !(XactReadOnly && shard_snapshot == SHARD_SNAPSHOT_LOCAL) &&
 			 shard_gateway_map[0] != '\0' && IsTransactionBlock())
 		mode = SHARING_NEVER;
-	if (mode == own.told)
+	if (mode != SHARING_NONE && !FirstSnapshotSet)
+		own.readers_before = count_reading_branches();
+	abilities = abilities_in(mode);
+	if (mode == own.told && abilities == own.told_abilities)
 		return;
 	own.in_use = true;
 	own.told = mode;
-	tell_stamps("wish", mode);
+	own.told_abilities = abilities;
+	if (abilities == 0)
+		tell_stamps("wish", mode);
+	else
+		tell_stamps(psprintf("wish %d", mode), abilities);
 }
 
 /* Gives the statement that is to run.  shard_check_branch() has accepted it. */
@@ -798,6 +866,7 @@ shard_before_control(PlannedStmt *pstmt)
 void
 shard_after_utility(Node *node)
 {
+	shard_note_early_id();
 	if (IsA(node, TransactionStmt))
 	{
 		TransactionStmt *statement = (TransactionStmt *) node;
@@ -828,5 +897,6 @@ shard_install_stamps(void)
 	RegisterSubXactCallback(watch_subtransaction, NULL);
 	shard_install_awaited();
 	shard_install_scans();
+	shard_install_serializable();
 	shard_install_commit_times();
 }

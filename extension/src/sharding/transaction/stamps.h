@@ -24,6 +24,9 @@
 /* So many transactions are remembered that have freed a unique value for another shard. */
 #define FREERS				4096
 
+/* Databases whose OIDs are equal modulo this number share a counter of reading branches. */
+#define READER_COUNTERS		64
+
 /* A reader waits so long for a transaction in doubt, which is enough for a change of the decider's leader. */
 #define LONGEST_WAIT_MS		30000
 
@@ -66,6 +69,7 @@ typedef struct Stamp
 	FlightKind	kind;
 	Moment		prepared;		/* FLIGHT_PREPARED: it has seen nothing later */
 	uint64		commit_xmax;	/* a snapshot with a higher xmax shows it, and all that have committed before it */
+	bool		is_serializable;	/* FLIGHT_PREPARED: it is, or may be, SERIALIZABLE */
 } Stamp;
 
 /* A transaction with a stamp that is prepared, or is committing */
@@ -94,6 +98,8 @@ typedef struct Stamps
 	Stamp		recent[RECENT_COMMITS];	/* a ring of the last distributed ones */
 	uint64		nfreers;
 	Freer		freers[FREERS]; /* a ring, too */
+	uint64		nreaders[READER_COUNTERS];	/* branches of distributed transactions that have only read here */
+	uint64		newest_checked_writer;	/* a full transaction ID.  SerializableXactHashLock protects this field. */
 	int			nflights;
 	Flight		flights[FLEXIBLE_ARRAY_MEMBER];
 } Stamps;
@@ -111,6 +117,7 @@ typedef struct Part
 	TransactionId xid;
 	TransactionId latest;
 	PartState	state;
+	bool		is_excluded;	/* the reader must fail instead of adding it to its snapshot */
 	instr_time	since;			/* these two as in Flight, while it is prepared */
 	VirtualTransactionId locker;
 } Part;
@@ -140,14 +147,19 @@ extern List *prepared_parts(void);
 /* snapshots.c */
 extern bool is_running_in(Snapshot snapshot, TransactionId xid);
 extern void wait_for_flights(const Stamp *awaited, int count, int limit_ms, const char *waiter);
+extern uint64 count_reading_branches(void);
+extern bool keep_snapshot_as_of(Snapshot snapshot, uint64 readers_before, int64 stamp, int64 *clock);
 extern Snapshot also_showing(Snapshot base, TransactionId *shown, int nshown, TransactionId xmax);
 
 /* awaited.c */
 extern uint64 present_xmax(void);
+extern uint64 full_xid(TransactionId xid);
 extern Moment present_moment(void);
 extern Awaited *begin_reading(Snapshot snapshot, Patience patience);
 extern Awaited *awaited_by(Snapshot snapshot);
 extern Awaited *add_committed_parts(Snapshot snapshot);
+extern void add_all_parts(Snapshot snapshot);
+extern bool lacks_committed_part(const Awaited *awaited);
 extern Part *part_of(Awaited *awaited, Snapshot snapshot, TransactionId xid);
 extern void wait_until_age(const Part *part, int age_ms);
 extern void allow_skipping(Oid table);

@@ -14,6 +14,7 @@
  *	snapshots.c		The reader's side of stamps: make a snapshot as of a stamp.
  *	awaited.c		Once a client has seen one part of a distributed commit, it sees all parts (S8).
  *	scans.c			Find out whether a statement meets rows of the parts that it awaits.
+ *	serializable.c	SERIALIZABLE transactions on several shards (S9).
  *	commit_times.c	Tell whether a row of another shard was committed after a snapshot.
  *
  *-------------------------------------------------------------------------
@@ -54,6 +55,7 @@ extern Snapshot shard_take_held_snapshot(void);
 extern int64 shard_held_stamp(void);
 extern bool shard_holds_snapshot(void);
 extern bool shard_shares_transaction_snapshot(void);
+extern bool shard_reads_with_others(void);
 extern int64 shard_read_clock(void);
 extern void shard_rely_on_clock(int64 clock);
 extern void shard_check_unchanged(Snapshot snapshot, Oid relation);
@@ -125,6 +127,15 @@ extern void shard_install_awaited(void);
 extern void shard_await_rows_of(Snapshot snapshot, Oid relation);
 extern void shard_await_rows_by(Snapshot snapshot, Relation index);
 extern void shard_install_scans(void);
+
+/* serializable.c */
+extern bool shard_has_serializable_rules(void);
+extern void shard_track_reads(void);
+extern void shard_note_early_id(void);
+extern bool shard_check_serializable(bool has_other_parts);
+extern void shard_confirm_reads(void);
+pg_noreturn extern void shard_fail_serialization(const char *detail, bool may_be_report);
+extern void shard_install_serializable(void);
 
 /* commit_times.c */
 extern TimestampTz shard_commit_time(TransactionId xid);

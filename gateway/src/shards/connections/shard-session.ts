@@ -9,7 +9,12 @@ import { query } from "@quorate/wire/build.ts";
 import { be, fe, txIdle, txOpen } from "@quorate/wire/codec.ts";
 import { readRow } from "@quorate/wire/data-row.ts";
 import { readErrorFields, severityAt, type WireError } from "@quorate/wire/errors.ts";
-import { noMoreQuestions, readShardNotice, type ShardNotice } from "../../backend/extension-protocol.ts";
+import {
+  noMoreQuestions,
+  readShardNotice,
+  type ShardNotice,
+  sharingAbilities,
+} from "../../backend/extension-protocol.ts";
 import type { Clients, SessionSpec } from "../../cluster/clients.ts";
 import type { Session } from "../../session/session.ts";
 import { type Link, queueHighBytes } from "../../transport/transport.ts";
@@ -75,7 +80,7 @@ type Pending = Options & {
  * Of an open transaction. `wish`: a SharingMode in extension/src/sharding/transaction/stamps.c. `hasAsked`: a function has had
  * a question.
  */
-const nothingYet = () => ({ wrote: false, wish: 0, hasAsked: false, hasNoticed: false });
+const nothingYet = () => ({ wrote: false, wish: 0, abilities: 0, hasAsked: false, hasNoticed: false });
 
 /** For each sharded session: the answers and notifications that it has got from all shards. */
 const allAnswers = new WeakMap<ShardSessionOwner, { count: number }>();
@@ -158,6 +163,16 @@ export class ShardSession implements Link {
   /** Its open transaction reaches a second shard only with a shared snapshot. */
   get hasOneSnapshot(): boolean {
     return this.#transaction.wish !== 0;
+  }
+
+  /** Its open transaction can share its snapshot with further shards after it has read. */
+  get canShareLate(): boolean {
+    return (this.#transaction.abilities & sharingAbilities.keepsSnapshot) !== 0;
+  }
+
+  /** Its open transaction is SERIALIZABLE, and its shard has the rules for several shards. */
+  get checksReads(): boolean {
+    return (this.#transaction.abilities & sharingAbilities.checksReads) !== 0;
   }
 
   /** What the client was told may be of another shard session, or older than what a trigger has set. */
@@ -359,6 +374,7 @@ export class ShardSession implements Link {
       this.whole.codeHasRun(this, notice.text);
     } else if (notice.kind === "sharing") {
       this.#transaction.wish = notice.mode;
+      this.#transaction.abilities = notice.abilities ?? 0;
     } else if (this.#pending !== undefined) {
       this.#pending.told = notice;
       heardClock(notice.clock);

@@ -90,7 +90,7 @@ export async function runById(
       catalog.rowShards.set(found.row, shard);
       return true;
     }
-    // It can't reach a second shard. But if this was its first query, it can begin again on another.
+    // If this was its first query, it can begin again on another shard, and needn't become a distributed transaction.
     if (shards.length > 1 && transaction?.memberAt(shard)?.hasOneSnapshot === true && !transaction.isShared) {
       keepsToOne = true;
       void ((await transactions.undoStatement()) || left.splice(0));
@@ -119,7 +119,8 @@ export async function runById(
     }
     return end;
   } catch (error) {
-    // Followers and SERIALIZABLE have no snapshot over shards. Whether a row is found must not depend on the guess.
+    // Followers have no snapshot over shards, and older shards have none in SERIALIZABLE.
+    // Whether a row is found must not depend on the guess.
     const isRefused =
       error instanceof Failure && error.code === "0A000" && transactions.current === undefined;
     if (isRefused && (await tryOthers())) {

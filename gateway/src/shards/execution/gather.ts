@@ -172,6 +172,13 @@ function unlessDeadlock(error: unknown): undefined {
   }
 }
 
+/** A SERIALIZABLE read must stay open on all shards until each has checked it. */
+function unlessSerializable(error: unknown): undefined {
+  if (!(error instanceof Failure && error.code === "0A000" && error.condition === "needs_block")) {
+    throw error;
+  }
+}
+
 /** A SELECT that is its own transaction. Only the gatherer needs a block, and only if there is a rest. Undefined: it needs more. */
 async function readAlone(reply: Reply, way: Gathering, routed: Routed, plan: Planned): Promise<End> {
   const { context, work } = reply;
@@ -392,7 +399,9 @@ export async function gather(reply: Reply, way: Gathering, routed: Routed, plan:
   const isAlone = isWhole && way.effect === "reads" && context.transactions.current === undefined;
   const end =
     isAlone && plan.outcome !== "transaction"
-      ? await orLostRead(context, way.shards, () => readAlone(reply, way, routed, plan))
+      ? await orLostRead(context, way.shards, () => readAlone(reply, way, routed, plan)).catch(
+          unlessSerializable,
+        )
       : undefined;
   if (end !== undefined) {
     return { kind: "answered", end };

@@ -96,11 +96,10 @@ async function dealAside(reply: Reply, routed: Routed): Promise<Dealt> {
   const keys = await keysFor(reply, insert, routed);
   const inRuns = await needsRuns(reply, insert.kind === "insert" ? insert.runsSql : undefined);
   const about = aboutOf(statement, scope, values && binding?.values, values?.parameters);
-  const { pieces, order, key } = await askPlanner("deal", { ...about, keys, inRuns });
+  const { pieces, order } = await askPlanner("deal", { ...about, keys, inRuns });
   return {
     deal: {
       order,
-      key,
       inRuns,
       pieces: pieces.map(({ shard, text, rows }) => ({ shard, text, rows, parameters: [] })),
     },
@@ -161,7 +160,6 @@ export async function runPieces(
   const returned = shards.map((): Buffer[] => []);
   const ends: End[] = [];
   let bytes = 0;
-  reply.context.transactions.nextKey.add(() => deal.key);
   await reply.context.transactions.awaitLeaders([...new Set(shards)]);
   const guards = shards.length > 1 ? await withPositions(reply, routed) : routed.guards;
   let rows: Map<number | undefined, number[]> | undefined;
@@ -212,6 +210,5 @@ export async function draw({ context }: Reply, sql: string, { scope, guards }: R
     return rows;
   }
   (await transactions.ensure()).needs(inOrder(scope.map)); // its rows may belong anywhere
-  transactions.nextKey.add(() => "place");
   return (await transactions.enter(shardSessions.home, guards)).ask(sql);
 }

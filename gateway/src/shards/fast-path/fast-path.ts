@@ -14,7 +14,7 @@ import { rollBack } from "../connections/roll-back.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
 import type { Context } from "../execution/context.ts";
 import { likeliestShard } from "../routing/likeliest.ts";
-import type { FastPlanCache } from "../routing/plan-cache.ts";
+import type { FastPlanCache, StatementFastPlan } from "../routing/plan-cache.ts";
 import type { Scope } from "../routing/statements.ts";
 import { commit, rolledBack } from "../transactions/commit.ts";
 import { type Watch, watchForDeadlock } from "../transactions/deadlocks.ts";
@@ -228,21 +228,17 @@ export class FastPath implements RoundTripOwner {
     if (!this.#canRunAtOnce(reading, shardSession, member)) {
       return false;
     }
-    // This comes last, because it notes the key in the transaction.
-    if (transaction !== undefined && shardSession.hasOneSnapshot && !transaction.takesKey(reading.key)) {
-      return false; // a transaction with one snapshot must keep to one key, and the general path words that error
-    }
+    transactions.noteStatement(fastPlan);
     this.#keep(bytes, start, end);
     client.lend();
     const begin = mode?.kind === "mode" ? beginOf(mode) : undefined;
     let opening: Opening | undefined;
     if (transaction !== undefined && begin !== undefined) {
       const { session } = shardSession;
-      const { key } = reading;
       // Else the answer to BEGIN may decide how the statement runs, or BEGIN may go to a follower.
       if (
         byId !== undefined ||
-        key === false ||
+        this.#sharesEarly(fastPlan) ||
         session.routes ||
         !begin.plainWith.has(shardSessions.settings)
       ) {
@@ -251,7 +247,7 @@ export class FastPath implements RoundTripOwner {
         return true;
       }
       member = newMember(fastPlan.ofMember);
-      opening = new Opening(shardSession, { transaction, member, key });
+      opening = new Opening(shardSession, { transaction, member });
     }
     if (parsed.length === 0) {
       prepared.delete("");
@@ -266,7 +262,8 @@ export class FastPath implements RoundTripOwner {
     if (byId !== undefined) {
       trip.looksFor(reading.row, fastPlan.ofMember["quorate.map"] as string, byId.group.ranges.length > 1);
     }
-    if (member !== undefined) {
+    if (transaction !== undefined && member !== undefined) {
+      transaction.runsQuery(fastPlan.text);
       member.worked = true;
       member.snapshot ??= "own";
       if (shard !== undefined) {
@@ -307,8 +304,20 @@ export class FastPath implements RoundTripOwner {
     ) {
       return false; // all shards must join first
     }
+    if (
+      member !== undefined &&
+      member.snapshot === undefined &&
+      shardSession.canShareLate &&
+      this.#sharesEarly(fastPlan)
+    ) {
+      return false; // the shards that such a transaction has needed before must join first
+    }
     // If the row is on another shard, a transaction with one snapshot has to begin again there.
     return fastPlan.plan.byId === undefined || !shardSession.hasOneSnapshot;
+  }
+
+  #sharesEarly({ text }: StatementFastPlan): boolean {
+    return this.context.transactions.earlySnapshots.shardsFor(text).length > 0;
   }
 
   #keep(bytes: Buffer, start: number, end: number): void {
@@ -423,7 +432,11 @@ export class FastPath implements RoundTripOwner {
     } else if (kept !== undefined) {
       const transaction = transactions.current;
       const retry = retryFor({
-        cause: repeats ? "void begin" : causeOf(error),
+        cause: repeats
+          ? "void begin"
+          : transactions.hasMissedSnapshot(error)
+            ? "missed snapshot"
+            : causeOf(error),
         mapHasChanged: false, // the fast path has sent the request, so the planner and the gateway knew its shard
         homeHasLeader: pool.endpoint !== undefined,
         isPartlyAnswered: client.hasSentSince(mark),

@@ -3,7 +3,6 @@
  * it fails, the server ignores all up to the next Sync, so the statement can't commit by itself.
  */
 
-import type { SoleKey } from "@quorate/sharding";
 import { query } from "@quorate/wire/build.ts";
 import { be, int32 } from "@quorate/wire/codec.ts";
 import type { Settings } from "../../backend/settings.ts";
@@ -17,7 +16,6 @@ import type { Entry, Member, Transaction } from "../transactions/transaction.ts"
 export type FirstWork = {
   readonly transaction: Transaction;
   readonly member: Member;
-  readonly key: SoleKey;
 };
 
 export class Opening {
@@ -56,13 +54,10 @@ export class Opening {
   /** Until now the session wasn't in a transaction there, so a pause or a handover has held it like any new one. */
   #begun(): void {
     const shardSession = this.#shardSession;
-    const { transaction, member, key } = this.#work;
+    const { transaction, member } = this.#work;
     shardSession.noteBegun();
     transaction.members.set(shardSession, member);
     this.#state = needsSharedSnapshot(shardSession.sharing, false, false) ? "void" : "open";
-    if (this.#state === "open" && shardSession.hasOneSnapshot) {
-      transaction.takesKey(key);
-    }
   }
 
   /**

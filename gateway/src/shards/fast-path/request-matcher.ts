@@ -1,6 +1,6 @@
 /** Reads a client's request where it lies, and finds out whether the fast path can take it. Nothing is done yet. */
 
-import { quickRoute, type ShardName, type SoleKey, type Spans, withKey } from "@quorate/sharding";
+import { quickRoute, type ShardName, type Spans } from "@quorate/sharding";
 import { copyShort, longestShort, wordsOf } from "@quorate/wire/buffer.ts";
 import { fe, putInt32 } from "@quorate/wire/codec.ts";
 import { BindReader, FrontendReader, target } from "@quorate/wire/frontend.ts";
@@ -27,7 +27,6 @@ export type Statements = {
   readonly end: number;
   /** Undefined: any. */
   readonly shard: ShardName | undefined;
-  readonly key: SoleKey;
   /** Only if its plan has an id. It is then the only statement, and `shard` is a guess. */
   readonly row: number;
   /** For each statement what its Parse makes; undefined: it had none. Empty in a simple query. */
@@ -122,7 +121,6 @@ export class RequestMatcher {
           fastPlan,
           end,
           shard,
-          key: fastPlans.values.key,
           row: fastPlans.values.row,
           parsed: noneParsed,
           length: 0,
@@ -137,7 +135,6 @@ export class RequestMatcher {
     let onShard: KnownText | undefined;
     let before: StatementFastPlan | undefined;
     let shard: ShardName | undefined;
-    let key: SoleKey;
     let copied = message.at;
     let length = 0;
     for (;;) {
@@ -212,7 +209,6 @@ export class RequestMatcher {
         prepared.shape = fastPlan.shape; // as it will be in any case
       }
       shard ??= own;
-      key = withKey(key, values.key);
       before = fastPlan;
       all.push(parsed);
       if (parsed === undefined) {
@@ -230,7 +226,7 @@ export class RequestMatcher {
       onShard = known;
       if (synced) {
         length = length === 0 ? 0 : add(bytes, copied, end, length);
-        return { kind: "statements", fastPlan, end, shard, key, row: values.row, parsed: all, length };
+        return { kind: "statements", fastPlan, end, shard, row: values.row, parsed: all, length };
       }
     }
   }

@@ -14,6 +14,7 @@ import { noMoreQuestions, type ShardSession } from "../connections/shard-session
 import { answerBlock } from "../ddl/blocks.ts";
 import type { Context } from "../execution/context.ts";
 import { call, chunksOf, deliverCall, misunderstood, piecesSql, Round } from "../execution/pieces.ts";
+import { missedInStatement, sharingAdvice } from "../transactions/late-snapshots.ts";
 import type { Member } from "../transactions/transaction.ts";
 import { guardsFor, notEverywhere } from "../transactions/transactions.ts";
 
@@ -27,7 +28,7 @@ const tooMuch = failure({
 
 const withoutSnapshot = unsupported(
   "a function that reads a second shard in this REPEATABLE READ or SERIALIZABLE transaction",
-  "Use BEGIN and REPEATABLE READ, and make it READ ONLY or set quorate.snapshot to always before its first query.",
+  `Call a procedure or a DO block after BEGIN. ${sharingAdvice}`,
 );
 
 const inCommit = unsupported(
@@ -75,6 +76,23 @@ async function otherShardSessions(
   return found;
 }
 
+/** Above READ COMMITTED. If this is the transaction's first query, the gateway repeats it, and its client sees no error. */
+function requireSnapshotOnAll(
+  { transactions, names }: Pick<Context, "transactions" | "names">,
+  asker: ShardSession,
+): void {
+  const { current, statement } = transactions;
+  const shards = inOrder(names.map);
+  if (shards.length === 1 || shards.every((shard) => current?.isSharedOn(shard))) {
+    return;
+  }
+  if (current === undefined ? statement.mayCommit : !asker.canShareLate) {
+    throw withoutSnapshot;
+  }
+  transactions.missesSnapshot(shards);
+  throw missedInStatement;
+}
+
 async function answerTo(
   context: Context,
   asker: ShardSession,
@@ -89,8 +107,8 @@ async function answerTo(
   if (context.transactions.isHalfDone) {
     throw inWrite;
   }
-  if (snapshot === "transaction" && transaction?.isShared !== true && context.names.map.shards.length > 1) {
-    throw withoutSnapshot;
+  if (snapshot === "transaction") {
+    requireSnapshotOnAll(context, asker);
   }
   const shardSessions = await otherShardSessions(context, asker, snapshot === "kept");
   const ask = call(piecesSql, parameters);

@@ -9,6 +9,7 @@ import type { Pool } from "../../backend/pool.ts";
 import type { Transport } from "../../transport/transport.ts";
 import { ask } from "../connections/ask.ts";
 import { Unfinished } from "../connections/unfinished.ts";
+import { NeededShards } from "../transactions/late-snapshots.ts";
 import { askMap } from "./map-reading.ts";
 import { RowShards } from "./row-shards.ts";
 import type { Scope } from "./statements.ts";
@@ -34,6 +35,7 @@ export class Catalog {
   readonly rowShards = new RowShards();
   /** Subjects of statements that have needed a transaction with this map, see relays.ts. */
   readonly relaying = new Set<string>();
+  readonly neededShards = new NeededShards(() => this.#transport.nowMs());
   readonly #transport: Transport;
   #map: LoadedMap | undefined;
   #oid: string | undefined;

@@ -1,8 +1,8 @@
 /** Planning and routing: here for small statements, on another thread for those that would hold up other clients. */
-import { type KeyHash, type Parameter, route, withPolicyKey } from "@quorate/sharding";
+import { type KeyHash, type Parameter, type Route, route, withPolicyKey } from "@quorate/sharding";
 import { typesOf } from "../connections/messages.ts";
 import { textOfMap } from "./map-reading.ts";
-import type { About, KeyedRoute } from "./planner-thread.ts";
+import type { About } from "./planner-thread.ts";
 import { askPlanner } from "./planner-threads.ts";
 import { isLarge, kindOf, type Parsed, type Planned, planned, type Scope } from "./statements.ts";
 
@@ -61,7 +61,7 @@ export function routeOf(
   values: Buffer | undefined,
   parameters: readonly Parameter[],
   policyKey?: readonly KeyHash[],
-): KeyedRoute | Promise<KeyedRoute> {
+): Route | Promise<Route> {
   const hasManyKeys = values !== undefined && isLarge(values) && plan.kind !== "rows" && hasList(plan);
   return isPlannedAside(statement) || hasManyKeys
     ? askPlanner("route", { ...aboutOf(statement, scope, values, parameters), policyKey })

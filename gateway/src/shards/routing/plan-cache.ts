@@ -24,6 +24,7 @@ import {
   as,
   type Description,
   kindOf,
+  mayCommit,
   type Parsed,
   planned,
   type Scope,
@@ -44,6 +45,9 @@ export type StatementFastPlan = {
   readonly hasRivals: boolean;
   /** See relays.ts. */
   readonly subject: string;
+  /** These two make it a `RunningStatement`. */
+  readonly text: string;
+  readonly mayCommit: boolean;
   readonly description: Description | undefined;
   readonly parameters: number;
   /** Of its rows; 0 in a simple query. */
@@ -128,6 +132,8 @@ function fastPlanOf({ template, types }: KnownText, statement: Parsed, scope: Sc
     runsCode,
     hasRivals: rivals.length > 0,
     subject: subjectOf(statement.node),
+    text: statement.text,
+    mayCommit: mayCommit(statement.node),
     description,
     parameters: oids?.length ?? 0,
     shape: description === undefined ? 0 : rowShape(description.rows, 0, description.rows.length),

@@ -9,8 +9,6 @@ import {
   type Route,
   route,
   type ShardPlan,
-  type SoleKey,
-  soleKeyOf,
   withPinned,
   withPolicyKey,
 } from "@quorate/sharding";
@@ -30,8 +28,8 @@ export type About = {
   readonly bound?: { readonly values: Uint8Array; readonly types: Uint8Array } | undefined;
 };
 
-/** `soleKey`: of a plan whose keys stay on this thread. */
-export type KeyedRoute = Route & { readonly soleKey?: SoleKey };
+/** Release 0.2 exported this name. */
+export type KeyedRoute = Route;
 
 /** The steps of one statement come one after the other, with those of a few other clients in between. */
 const maxKept = 4;
@@ -101,15 +99,14 @@ const steps = {
     return { ...found, plan: withoutKeys(found.plan) as ShardPlan };
   },
   /** Of rows it names each shard once. */
-  route(about: About): KeyedRoute {
-    const { values, plan, way: find } = open(about);
-    const way = find();
+  route(about: About): Route {
+    const way = open(about).way();
     return way.kind === "rows"
       ? {
           kind: "rows",
           shards: [...new Set(way.shards.map((each) => (typeof each === "string" ? each : drawn)))],
         }
-      : { ...way, soleKey: soleKeyOf(plan(), values?.parameters ?? []) };
+      : way;
   },
   insert(about: About) {
     const { statement, scope } = open(about);
@@ -128,10 +125,9 @@ const steps = {
     if (insert.kind === "refused" || rows.kind !== "rows") {
       throw new Error("this statement has no rows to deal out");
     }
-    const { pieces, order, key } = dealRows(insert, rows.shards, keys, values?.parameters, inRuns);
+    const { pieces, order } = dealRows(insert, rows.shards, keys, values?.parameters, inRuns);
     return {
       order,
-      key,
       pieces: pieces.map(({ parameters, ...piece }) => ({
         ...piece,
         types: typesOf(parameters) as Uint8Array,

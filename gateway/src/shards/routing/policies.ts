@@ -8,8 +8,8 @@
 import {
   type KeyHash,
   type Parameter,
+  type Route,
   type ShardName,
-  soleKeyOf,
   withPinned,
   withPolicyKey,
 } from "@quorate/sharding";
@@ -21,7 +21,6 @@ import { bind, execute, Failure, parse, typesOf, valuesOf } from "../connections
 import type { Row, ShardSession } from "../connections/shard-session.ts";
 import type { RoutingContext } from "./context.ts";
 import { plannedSoon, routeOf } from "./large.ts";
-import type { KeyedRoute } from "./planner-thread.ts";
 import type { Parsed, Planned, Scope } from "./statements.ts";
 
 type Context = RoutingContext & {
@@ -59,7 +58,7 @@ export type Statement = {
 };
 
 /** `text`: with the comment that makes the shard check the route. */
-export type PolicyRoute = { readonly plan: Planned; readonly found: KeyedRoute; readonly text: string };
+export type PolicyRoute = { readonly plan: Planned; readonly found: Route; readonly text: string };
 
 /** A role's attributes and a shard's release can change without the map. So a "no" is believed only for this long. */
 const believedMs = 5_000;
@@ -184,11 +183,7 @@ export class PolicyKeys {
     const keyed = withPolicyKey(plan.plan, hashes);
     return {
       plan: { ...plan, plan: keyed },
-      found: {
-        kind: "place",
-        at: shard,
-        soleKey: (way as KeyedRoute).soleKey ?? soleKeyOf(keyed, parameters),
-      },
+      found: { kind: "place", at: shard },
       text: `${given.text}\n/* quorate: routed by policies ${pins.name} */`,
     };
   }

@@ -246,6 +246,8 @@ export function subjectOf(node: Node): string {
     : "";
 }
 
+export const mayCommit = (node: Node): boolean => /^(Call|Do)Stmt$/.test(kindOf(node));
+
 /** What Parse or PREPARE has made. */
 export type Prepared = {
   readonly text: string;

@@ -6,7 +6,6 @@
 import type { Parameter, Route } from "@quorate/sharding";
 import type { RoutingContext } from "./context.ts";
 import { plannedSoon, routeOf } from "./large.ts";
-import type { KeyedRoute } from "./planner-thread.ts";
 import type { Parsed } from "./statements.ts";
 import { callsIn, type Planned, type Scope } from "./statements.ts";
 
@@ -15,7 +14,7 @@ const scopes = new WeakMap<Scope, Scope>();
 
 const judgesIds = /^(pg_current_snapshot|txid_current_snapshot|pg_xact_status|txid_status)$/;
 
-/** A transaction with one snapshot can't use both a key and home, unless it is open on all shards. */
+/** A transaction with one snapshot shouldn't become a distributed one only for such a number. */
 async function keepsToOneShard({
   transactions,
   shardSessions,
@@ -38,7 +37,7 @@ export async function routeWithoutHome(
   scope: Scope,
   usual: Route,
   parameters: readonly Parameter[] | undefined,
-): Promise<{ readonly plan: Planned; readonly found: KeyedRoute } | undefined> {
+): Promise<{ readonly plan: Planned; readonly found: Route } | undefined> {
   // Only the shard of a row can compare its xmin with a snapshot.
   const judgesRows =
     /\bxmin\b/i.test(statement.text) && callsIn(statement.node).some(({ name }) => judgesIds.test(name));

@@ -3,6 +3,7 @@
 import { hash, randomUUID } from "node:crypto";
 import { sleep } from "@quorate/common";
 import {
+  type BranchState,
   beginCommit,
   type CommitEvent,
   type CommitStep,
@@ -24,6 +25,7 @@ import { isFinished, unfinishedMs, unfinishedWarning } from "../connections/unfi
 import type { TransactionContext } from "./context.ts";
 import { checkCopies, probePostponed } from "./errands.ts";
 import { markBarrier } from "./feed-barrier.ts";
+import { idSql } from "./home-id.ts";
 import { allOf } from "./snapshots.ts";
 import type { Transaction } from "./transaction.ts";
 import { confirmSql, guardsFor } from "./transactions.ts";
@@ -134,6 +136,8 @@ class DistributedCommit {
   #bound = 0n;
   /** What follows the name in COMMIT PREPARED: the stamp, or a value that it doesn't exceed. */
   #stamp = "";
+  /** A decider that has only read must take an ID first, because its transaction may have become read-only. */
+  #takeIdSql = "";
 
   constructor(context: TransactionContext, transaction: Transaction) {
     this.#context = context;
@@ -149,6 +153,9 @@ class DistributedCommit {
       : await this.#askMembers(members);
     this.#step = beginCommit(states, shardSessions.home);
     const { decider, participants } = this.#step.state;
+    this.#takeIdSql = states.some(({ shard, hasId }) => shard === decider && !hasId)
+      ? `${idSql}\n/* gateway */; `
+      : "";
     let outcome: "committed" | "rolled back" | "unknown" | undefined;
     while (outcome === undefined) {
       const events: Promise<CommitEvent>[] = [];
@@ -171,6 +178,11 @@ class DistributedCommit {
     if (outcome === "committed" && (decider !== undefined || this.#error === undefined)) {
       return;
     }
+    const { lateShards, firstQuery = "" } = this.#transaction;
+    if (lateShards !== undefined && decider === undefined) {
+      // A READ ONLY transaction has exact predicate locks only if it takes a shared snapshot from the start.
+      this.#context.transactions.earlySnapshots.note(firstQuery, lateShards);
+    }
     for (const shardSession of members.filter(({ shard }) => participants.includes(shard))) {
       await shardSessions.disregard(shardSession);
     }
@@ -190,7 +202,7 @@ class DistributedCommit {
   }
 
   /** Who has written is what the servers say, or have said. NOTIFY takes no ID before the commit, so it is given one. */
-  async #askMembers(members: ShardSession[]): Promise<{ shard: ShardName; hasId: boolean }[]> {
+  async #askMembers(members: ShardSession[]): Promise<BranchState[]> {
     const { transactions, shardSessions } = this.#context;
     const { marks, spreadGuards } = this.#transaction;
     const isQuick = marks.has("defines") ? knowsChangesSql : "NULL";
@@ -203,13 +215,13 @@ class DistributedCommit {
         await ((this.#map.defers || marks.has("defines") || marks.has("copies") || marks.has("apart")) &&
           this.#fireDeferred(shardSession));
         if (shardSession.wrote && !marks.has("defines")) {
-          return { shard, hasId: true, isQuick: false };
+          return { shard, hasId: true, hasRead: false, isQuick: false };
         }
         const [row = []] = await shardSession.ask(
-          `SELECT pg_catalog.pg_current_xact_${id}(), ${isQuick}`,
+          `SELECT pg_catalog.pg_current_xact_${id}(), ${isQuick}, ${shardSession.checksReads ? "quorate.has_read()" : "NULL"}`,
           true,
         );
-        return { shard, hasId: row[0] !== null, isQuick: row[1] === "t" };
+        return { shard, hasId: row[0] !== null, hasRead: row[2] === "t", isQuick: row[1] === "t" };
       }),
     );
     await probePostponed(this.#context);
@@ -228,7 +240,7 @@ class DistributedCommit {
     const { home } = shardSessions;
     if (marks.has("hands over") && this.#transaction.memberAt(home) === undefined) {
       members.push(await transactions.join(this.#transaction, home, spreadGuards)); // it draws the mark
-      states.push({ shard: home, hasId: false, isQuick: false });
+      states.push({ shard: home, hasId: false, hasRead: false, isQuick: false });
     }
     if (
       (marks.has("defines") || marks.has("truncates") || marks.has("hands over")) &&
@@ -266,7 +278,7 @@ class DistributedCommit {
         return "COMMIT";
       case "decide": {
         const list = participants.map((each) => `"${each}"`).join(",");
-        return `${stampSql}${this.#decidingSql}SELECT quorate.decide('${this.#id}', ${this.#begunMs}, '{${list}}', '${this.#proof}'); COMMIT`;
+        return `${this.#takeIdSql}${stampSql}${this.#decidingSql}SELECT quorate.decide('${this.#id}', ${this.#begunMs}, '{${list}}', '${this.#proof}'); COMMIT`;
       }
       case "commit prepared":
         return `COMMIT PREPARED '${name}${this.#stamp}'`;

@@ -12,8 +12,8 @@
 export type SnapshotSharing = "never" | "if needed" | "at once";
 
 /**
- * Whether all shards must join and take one snapshot before the next statement runs. A shard can't take it later, so
- * it is too late once the transaction has read.
+ * Whether all shards must join and take one snapshot before the next statement runs. Once the transaction has read,
+ * only the shards that it needs join, which may fail (late-snapshots.ts).
  */
 export const needsSharedSnapshot = (
   sharing: SnapshotSharing,
@@ -22,8 +22,8 @@ export const needsSharedSnapshot = (
 ): boolean => !hasRead && (sharing === "at once" || (sharing === "if needed" && usesSeveralShards));
 
 /**
- * Whether a transaction that has worked on one shard may run a statement on another. `snapshot` is what it has on that
- * other shard. In REPEATABLE READ and SERIALIZABLE, a snapshot of its own there would show another moment.
+ * Whether a transaction that has worked on one shard may run a statement on another without sharing its snapshot first.
+ * `snapshot` is what it has on that other shard. In REPEATABLE READ and SERIALIZABLE, a snapshot of its own there would show another moment.
  */
 export const mayUseAnotherShard = (
   keepsOneSnapshot: boolean,
@@ -43,6 +43,8 @@ export type FailureCause =
   | "shards changed"
   /** The statement has done nothing, and would work in a transaction block. */
   | "needs transaction"
+  /** The transaction's snapshot couldn't be extended to further shards. The next attempt takes it on them together. */
+  | "missed snapshot"
   /** A read that was its own transaction has lost a leader. */
   | "lost read"
   /** The fast path has sent BEGIN together with the statement, and has to send them one by one after all. */
@@ -83,6 +85,9 @@ export type Retry =
   | "undo and repeat"
   | "undo and repeat with a new map";
 
+/** Each attempt may find further shards that the statement needs. */
+const maxRetriesForSnapshot = 8;
+
 export function retryFor(attempt: FailedAttempt): Retry {
   const { mapHasChanged, isPartlyAnswered, transaction, earlier } = attempt;
   switch (attempt.cause) {
@@ -113,6 +118,10 @@ export function retryFor(attempt: FailedAttempt): Retry {
       return transaction === "none" && !isPartlyAnswered && !earlier.includes("repeat in a transaction")
         ? "repeat in a transaction"
         : "fail";
+    case "missed snapshot":
+      return earlier.length >= maxRetriesForSnapshot
+        ? "fail"
+        : ifUndoable(attempt, transaction === "none" ? "repeat in a transaction" : "undo and repeat");
     case "lost read":
       // It is repeated only once, because it may be what crashes the servers.
       return isPartlyAnswered || earlier.includes("repeat") ? "fail" : "repeat";

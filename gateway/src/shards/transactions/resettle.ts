@@ -1,6 +1,6 @@
 /**
- * A transaction with one snapshot stays on its first shard. If it has only read reference tables there, no key has chosen
- * that shard. It may then begin again on another one, if that shows the same rows in those tables.
+ * If a transaction with one snapshot has only read reference tables on its first shard, no key has chosen that shard. It
+ * may then begin again on another one, if that shows the same rows in those tables. So it doesn't become a distributed one.
  */
 
 import { Failure, failure } from "../connections/messages.ts";

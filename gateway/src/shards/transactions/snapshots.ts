@@ -28,7 +28,7 @@ export const tooLate = failure({
 export class Repeats {
   #left: number;
 
-  constructor(shards: number, { names }: Pick<TransactionContext, "names">) {
+  constructor(shards: number, { names }: { readonly names: Pick<TransactionContext["names"], "map"> }) {
     this.#left = shards < names.map.shards.length ? Infinity : 0;
   }
 
@@ -52,15 +52,21 @@ export async function allOf<Value>(pending: readonly Promise<Value>[]): Promise<
 /** Who gets the snapshot: a statement that asks for it, the next COPY TO, or the whole transaction. */
 type Taker = "hold" | "copy" | "open";
 
-/** Without `repeats`, these are all shards. */
+/**
+ * Without `repeats`, these are all shards. `keepers`: members whose transaction has already read. Each of them checks that
+ * its snapshot is as good as the new one, and fails with 40001 otherwise.
+ */
 export async function shareSnapshot(
   shardSessions: readonly ShardSession[],
   taker: Taker,
   repeats?: Repeats,
+  keepers: readonly ShardSession[] = [],
 ): Promise<void> {
   for (let tries = 0; tries < maxTries; ) {
-    const order = query(`SET LOCAL quorate.stamp = '${taker} ${nextStamp(tries)}'`);
-    const answers = await Promise.all(shardSessions.map((shardSession) => shardSession.request(order)));
+    const stamp = nextStamp(tries);
+    const order = (verb: string) => (shardSession: ShardSession) =>
+      shardSession.request(query(`SET LOCAL quorate.stamp = '${verb} ${stamp}'`));
+    const answers = await Promise.all([...keepers.map(order("keep")), ...shardSessions.map(order(taker))]);
     const failed = answers.find(({ error }) => error !== undefined);
     if (failed !== undefined) {
       throw failed.error;

@@ -2,7 +2,7 @@
  * A transaction of a sharded session: the shard sessions that take part, and what one that joins late must do first.
  */
 
-import { type ShardName, type SoleKey, withKey } from "@quorate/sharding";
+import type { ShardName } from "@quorate/sharding";
 import type { ShardSession } from "../connections/shard-session.ts";
 import type { Guards } from "../connections/shard-sessions.ts";
 import { mayUseAnotherShard } from "./decisions.ts";
@@ -23,7 +23,7 @@ export type Entry =
 export type Member = {
   /** False: it has only done what the log says, so it can leave and join again. */
   worked: boolean;
-  /** The client has seen rows there. "shared": by the snapshot that a REPEATABLE READ transaction has on all shards. */
+  /** The client has seen rows there. "shared": by a snapshot that agrees with those of the other members. */
   snapshot?: "own" | "shared";
   /** It has run a statement that not every shard could have answered, or that has left something behind. */
   isBound?: true;
@@ -86,11 +86,11 @@ const maxEntries = 10_000;
 export class Transaction {
   readonly members = new Map<ShardSession, Member>();
   readonly marks = new Set<Mark>();
+  #firstQuery: string | undefined;
+  #lateShards: readonly ShardName[] | undefined;
   /** Most transactions of the fast path need neither. */
   #touched: Map<ShardSession, boolean> | undefined;
   #reports: Reports | undefined;
-  /** What it keeps to, if it can't reach a second shard. See one-key.ts. */
-  #key: SoleKey;
   /** PostgreSQL would have taken a snapshot, for something that the gateway has answered without its members. */
   #hasQueried = false;
   #isWide = false;
@@ -141,6 +141,26 @@ export class Transaction {
     this.#hasQueried = true;
   }
 
+  /** The text by which late-snapshots.ts recognizes the client's next attempt. */
+  get firstQuery(): string | undefined {
+    return this.#firstQuery;
+  }
+
+  /** Returns the text of the first one. */
+  runsQuery(text: string): string {
+    this.#firstQuery ??= text;
+    return this.#firstQuery;
+  }
+
+  /** The shards that share its snapshot, if it has extended that after it had read. */
+  get lateShards(): readonly ShardName[] | undefined {
+    return this.#lateShards;
+  }
+
+  sharedLate(shards: readonly ShardName[]): void {
+    this.#lateShards = shards;
+  }
+
   /** A statement has said that it needs several shards. */
   get isWide(): boolean {
     return this.#isWide;
@@ -158,13 +178,9 @@ export class Transaction {
     return [...this.members.values()].some(({ snapshot }) => snapshot === "shared");
   }
 
-  /** False: it can't use this, too. */
-  takesKey(key: SoleKey): boolean {
-    const sole = this.isShared ? undefined : withKey(this.#key, key);
-    if (sole !== false) {
-      this.#key = sole;
-    }
-    return sole !== false;
+  isSharedOn(shard: ShardName): boolean {
+    const shardSession = this.memberAt(shard);
+    return shardSession !== undefined && this.members.get(shardSession)?.snapshot === "shared";
   }
 
   get phase(): "open" | "failed" | "ending" {
@@ -290,6 +306,11 @@ export class Transaction {
 
   get workers(): ShardSession[] {
     return [...this.members].filter(([, { worked }]) => worked).map(([shardSession]) => shardSession);
+  }
+
+  /** The members on which the client has seen rows. */
+  get readers(): ShardSession[] {
+    return [...this.members].flatMap(([shardSession, { snapshot }]) => (snapshot ? [shardSession] : []));
   }
 
   /** It would lose nothing if this member left. */

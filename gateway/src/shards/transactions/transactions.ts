@@ -3,15 +3,21 @@
 import type { LoadedMap, ShardName } from "@quorate/sharding";
 import { txIdle, txOpen } from "@quorate/wire/codec.ts";
 import { literal, quoteName } from "../../backend/settings.ts";
-import { unsupported } from "../connections/messages.ts";
+import { Failure, unsupported } from "../connections/messages.ts";
 import { rollBack } from "../connections/roll-back.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
 import { type Guards, isGuard, type ShardSessions } from "../connections/shard-sessions.ts";
 import { needsSharedSnapshot } from "./decisions.ts";
-import { checkOneKey, checkSnapshotOn, NextKey } from "./one-key.ts";
+import {
+  checkSnapshotOn,
+  EarlySnapshots,
+  missedInStatement,
+  type NeededShards,
+  requireLateSharing,
+} from "./late-snapshots.ts";
 import { copiesHaveChanged, copiesReadOn, type ReadCopies, requireSameCopies } from "./resettle.ts";
 import { spreadOf } from "./second-shard.ts";
-import { allOf, shareSnapshot } from "./snapshots.ts";
+import { allOf, Repeats, shareSnapshot } from "./snapshots.ts";
 import { type Entry, type Member, type Spread, Transaction } from "./transaction.ts";
 
 export const confirmSql = "SELECT quorate.confirm()";
@@ -44,17 +50,28 @@ const setLocal = (wanted: Guards, given: Guards): string[] =>
     .filter(([name, value]) => given[name] !== value)
     .map(([name, value]) => `SET LOCAL ${name} = ${literal(value)}`);
 
+/** `mayCommit`: it is a procedure or a block, which can't be repeated outside of a transaction block. */
+export type RunningStatement = { readonly text: string; readonly mayCommit: boolean };
+
 export class Transactions {
-  readonly nextKey = new NextKey();
+  readonly earlySnapshots: EarlySnapshots;
   readonly #shardSessions: ShardSessions;
   readonly #map: () => LoadedMap;
   readonly #spreads: (spread: Spread) => void;
   #current: Transaction | undefined;
   #isHalfDone = false;
   #aloneName: string | undefined;
+  #statement: RunningStatement = { text: "", mayCommit: false };
+  #missedBy: RunningStatement | undefined;
 
   /** `map`: the newest that is known. `spreads`: hears of each transaction that reaches a second shard. */
-  constructor(shardSessions: ShardSessions, map: () => LoadedMap, spreads: (spread: Spread) => void) {
+  constructor(
+    shardSessions: ShardSessions,
+    map: () => LoadedMap,
+    spreads: (spread: Spread) => void,
+    needed: NeededShards,
+  ) {
+    this.earlySnapshots = new EarlySnapshots(needed);
     this.#shardSessions = shardSessions;
     this.#spreads = spreads;
     this.#map = map;
@@ -88,6 +105,15 @@ export class Transactions {
   /** No shard session is in it any more. */
   over(): void {
     this.#current = undefined;
+  }
+
+  /** The client's present statement. */
+  get statement(): RunningStatement {
+    return this.#statement;
+  }
+
+  noteStatement(statement: RunningStatement): void {
+    this.#statement = statement;
   }
 
   noteQuery(): void {
@@ -161,6 +187,24 @@ export class Transactions {
     if (transaction === undefined) {
       return this.outside(shard, guards);
     }
+    return (await this.#enter(transaction, [shard], guards, defines, binds))[0] as ShardSession;
+  }
+
+  /** The same for several shards at once, in the open transaction. */
+  async enterAll(shards: readonly ShardName[], guards: Guards): Promise<ShardSession[]> {
+    const transaction = this.#current as Transaction;
+    transaction.needs(shards);
+    return this.#enter(transaction, shards, guards, false, true);
+  }
+
+  async #enter(
+    transaction: Transaction,
+    shards: readonly ShardName[],
+    guards: Guards,
+    defines: boolean,
+    binds: boolean,
+  ): Promise<ShardSession[]> {
+    const [shard, ...more] = shards as [ShardName, ...ShardName[]];
     if (transaction.marks.has("uncompared")) {
       throw copiesHaveChanged;
     }
@@ -172,53 +216,46 @@ export class Transactions {
     const first = transaction.workers.find((shardSession) => shardSession.shard !== shard);
     await (first && this.#spread(transaction, first));
     const copies = first && !defines ? await this.#leaveUnbound(transaction, first) : undefined;
-    const other = copies === undefined ? first : undefined;
-    const opens = ({ sharing }: ShardSession): boolean =>
-      !defines &&
-      sharing !== "never" &&
-      needsSharedSnapshot(sharing, transaction.hasRead, transaction.isWide || other !== undefined);
-    if (other !== undefined && !defines && !opens(other)) {
+    if (first !== undefined && copies === undefined && !defines) {
       checkSnapshotOn(transaction, shard);
+      transaction.needs([first.shard, shard]);
     }
     const shardSession = await this.#work(transaction, shard, guards, binds);
-    const key = defines ? undefined : this.nextKey.take(shardSession);
-    if (key === false) {
-      transaction.needs(this.#map().shards.map(({ name }) => name));
-    }
-    await (opens(other ?? shardSession) && this.#open(transaction, shardSession));
+    const shardSessions = [shardSession, ...(await this.#workToo(transaction, shardSession, more, guards))];
+    // A DO block or a definition has missed a snapshot before if its code reads other shards.
+    const reads =
+      !defines ||
+      (!transaction.hasRead &&
+        shardSession.canShareLate &&
+        this.earlySnapshots.shardsFor(transaction.firstQuery ?? this.statement.text).length > 0);
+    await (reads && this.#giveSnapshot(transaction, shardSessions));
     if (copies !== undefined) {
       transaction.touched.set(shardSession, true); // a second attempt wouldn't compare them
       await requireSameCopies(shardSession, copies);
       transaction.marks.delete("uncompared");
     }
-    if (!defines) {
-      checkOneKey(transaction, key);
-      (transaction.members.get(shardSession) as Member).snapshot ??= "own";
-    }
     if (!transaction.members.has(this.#shardSessions.last)) {
       this.#shardSessions.passed(shardSession); // one that has left no longer has the transaction's settings
     }
-    return shardSession;
+    return shardSessions;
   }
 
-  /** The same for several shards at once, in the open transaction. */
-  async enterAll(shards: readonly ShardName[], guards: Guards): Promise<ShardSession[]> {
-    const transaction = this.#current as Transaction;
-    transaction.needs(shards);
-    const first = await this.enter(shards[0] as ShardName, guards);
-    if (shards.length === 1) {
-      return [first];
+  /** These shards become workers beside `first`. */
+  async #workToo(
+    transaction: Transaction,
+    first: ShardSession,
+    shards: readonly ShardName[],
+    guards: Guards,
+  ): Promise<ShardSession[]> {
+    if (shards.length === 0) {
+      return [];
     }
     await this.shareSettings(transaction);
     await this.#spread(transaction, first);
     for (const shard of shards) {
       checkSnapshotOn(transaction, shard);
     }
-    const shardSessions = await allOf(shards.map((shard) => this.#work(transaction, shard, guards)));
-    for (const shardSession of shardSessions) {
-      (transaction.members.get(shardSession) as Member).snapshot ??= "own";
-    }
-    return shardSessions;
+    return allOf(shards.map((shard) => this.#work(transaction, shard, guards)));
   }
 
   /** For the fast path, if the transaction `mayWiden`: that shard joins, while the workers get their guards. */
@@ -295,19 +332,74 @@ export class Transactions {
     return shardSession;
   }
 
-  /** Gives a REPEATABLE READ transaction one snapshot on all shards. A shard can't take it later. */
-  async #open(transaction: Transaction, first: ShardSession): Promise<void> {
-    const others = this.#map().shards.filter(({ name }) => name !== first.shard);
-    if (others.length === 0) {
+  /** The client is about to see rows on these workers. Above READ COMMITTED, all such members need one snapshot. */
+  async #giveSnapshot(transaction: Transaction, workers: readonly ShardSession[]): Promise<void> {
+    const memberOf = (shardSession: ShardSession) => transaction.members.get(shardSession) as Member;
+    const newcomers = workers.filter((each) => memberOf(each).snapshot === undefined);
+    const [first] = newcomers;
+    if (first === undefined) {
       return;
     }
-    await this.shareSettings(transaction);
-    await this.#spread(transaction, first);
-    const shardSessions = await allOf(others.map(({ name }) => this.#work(transaction, name, {})));
-    await shareSnapshot([first, ...shardSessions], "open");
-    for (const member of transaction.members.values()) {
-      member.snapshot = "shared";
+    const { readers } = transaction;
+    const isPlanned = needsSharedSnapshot(first.sharing, readers.length > 0, transaction.isWide);
+    if (readers.length === 0) {
+      const firstQuery = transaction.runsQuery(this.statement.text);
+      const early = first.canShareLate ? this.earlySnapshots.take(firstQuery) : [];
+      const others = this.#map()
+        .shards.map(({ name }) => name)
+        .filter(
+          (name) => (isPlanned || early.includes(name)) && !newcomers.some(({ shard }) => shard === name),
+        );
+      newcomers.push(...(await this.#workToo(transaction, first, others, {})));
     }
+    const all = [...readers, ...newcomers];
+    const shares = all.length > 1 && (isPlanned || transaction.spread?.oneSnapshot === true);
+    if (shares) {
+      requireLateSharing(isPlanned ? [] : all);
+      await this.#share(transaction, readers, newcomers);
+    }
+    for (const shardSession of shares ? all : newcomers) {
+      memberOf(shardSession).snapshot = shares ? "shared" : "own";
+    }
+  }
+
+  async #share(
+    transaction: Transaction,
+    readers: readonly ShardSession[],
+    newcomers: readonly ShardSession[],
+  ): Promise<void> {
+    const shards = [...readers, ...newcomers].map(({ shard }) => shard);
+    try {
+      if (readers.some(({ isBusy }) => isBusy)) {
+        throw missedInStatement;
+      }
+      await shareSnapshot(
+        newcomers,
+        "open",
+        new Repeats(shards.length, { names: { map: this.#map() } }),
+        readers,
+      );
+      void (readers.length > 0 && transaction.sharedLate(shards));
+    } catch (error) {
+      if (readers.length > 0 && error instanceof Failure && error.code === "40001") {
+        this.missesSnapshot(shards);
+      }
+      throw error;
+    }
+  }
+
+  /** The present statement is about to fail, because its transaction should have taken its snapshot on these shards. */
+  missesSnapshot(shards: readonly ShardName[]): void {
+    this.earlySnapshots.note(this.#current?.firstQuery ?? this.statement.text, shards);
+    this.#missedBy = this.statement;
+  }
+
+  /** Whether that is the reason for this error. A function may have passed it on, so the error itself doesn't tell. */
+  hasMissedSnapshot(error: unknown): boolean {
+    const hasMissed =
+      this.#missedBy === this.statement && !(this.statement.mayCommit && this.#current === undefined);
+    this.#missedBy = undefined;
+    return hasMissed && error instanceof Failure && error.code === "40001";
   }
 
   /**

@@ -222,8 +222,14 @@ function* ofRefusals(setting: Setting, statements: readonly Judged[]): Found {
     statements.filter(({ way, skipsLocked }) => skipsLocked && way === "allShards"),
   );
   if (catalog.facts.isSerializable || statements.some(({ isSerializable }) => isSerializable)) {
-    const text = "the application uses SERIALIZABLE, and such a transaction can use only one shard";
-    yield costs("statement", null, text, "Keep each to one tenant's rows, or use REPEATABLE READ.");
+    const text =
+      "the application uses SERIALIZABLE, and such a transaction fails with 40001 more often if it uses several shards";
+    yield costs(
+      "statement",
+      null,
+      text,
+      "Repeat it after that error. Run long reports in REPEATABLE READ READ ONLY.",
+    );
   }
 }
 
