@@ -27,6 +27,6 @@ t.test("committed transactions have a serial order, and shared snapshots are con
 t.test("each seeded bug is found", async (test) => {
   for (const bug of serialBugs) {
     const { found } = firstViolation(bug, 30_000);
-    test.match(found, bug.startsWith("rule") ? /S9/ : /S4/, `${bug}: ${found}`);
+    test.match(found, bug.includes("kept snapshot") ? /S4/ : /S9/, `${bug}: ${found}`);
   }
 });

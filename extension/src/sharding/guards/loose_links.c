@@ -117,7 +117,7 @@ is_put_off(const Trigger *trigger)
 	return trigger->tgdeferrable || SessionReplicationRole == SESSION_REPLICATION_ROLE_REPLICA;
 }
 
-/* Without ids, a transaction that must keep to one key couldn't go on.  So its probes have no limit. */
+/* Without ids, a transaction with one snapshot would have to extend that to all shards.  So its probes have no limit. */
 static bool
 may_be_apart(Relation table, Oid constraint, TupleTableSlot *row)
 {

@@ -61,9 +61,39 @@ PG_FUNCTION_INFO_V1(quorate_sql_has_read);
 static bool is_confirmed = false;
 static bool has_unregistered_id = false;
 
+/*
+ * PostgreSQL marks a transaction as committed a moment after it has become visible.
+ * If one that has overwritten our reads is in that state when we commit, PostgreSQL
+ * takes us for the earlier one, and forgets the conflict.  A reader whose snapshot
+ * lies between the two commits would then go unnoticed.  So we record the conflict.
+ */
+static void
+remember_committing_writers(SERIALIZABLEXACT *self)
+{
+	dlist_iter	iter;
+
+	LWLockAcquire(SerializableXactHashLock, LW_EXCLUSIVE);
+	dlist_foreach(iter, &self->outConflicts)
+	{
+		SERIALIZABLEXACT *writer = dlist_container(RWConflictData, outLink, iter.cur)->sxactIn;
+
+		if (!has_flag(writer, SXACT_FLAG_PREPARED) || has_flag(writer, SXACT_FLAG_COMMITTED))
+			continue;
+		if (!has_flag(self, SXACT_FLAG_CONFLICT_OUT) || writer->prepareSeqNo < self->SeqNo.earliestOutConflictCommit)
+			self->SeqNo.earliestOutConflictCommit = writer->prepareSeqNo;
+		self->flags |= SXACT_FLAG_CONFLICT_OUT;
+	}
+	LWLockRelease(SerializableXactHashLock);
+}
+
 static void
 end_transaction(XactEvent event, void *arg)
 {
+	SERIALIZABLEXACT *self = event == XACT_EVENT_COMMIT ? ShareSerializableXact() : NULL;
+
+	/* The transaction is visible, and PostgreSQL is about to release its predicate locks. */
+	if (self != NULL && has_flag(self, FLAG_CHECKED_WRITER) && !has_flag(self, SXACT_FLAG_READ_ONLY))
+		remember_committing_writers(self);
 	if (event == XACT_EVENT_COMMIT || event == XACT_EVENT_ABORT || event == XACT_EVENT_PREPARE)
 		is_confirmed = has_unregistered_id = false;
 }

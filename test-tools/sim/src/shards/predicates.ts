@@ -8,13 +8,13 @@
 export const serialBugs = [
   "rule 1: reads needn't be current",
   "rule 1: a reader without predicate locks passes",
-  "rule 2: a conflict in is ignored",
-  "rule 2: a conflict out is ignored",
+  "rule 2: a conflict with a committing writer is ignored",
   "rule 3: a branch that has only read keeps its old snapshot",
   "rule 4: a branch that has only read isn't prepared",
   "rule 4: a new leader forgets the flags of prepared branches",
   "rule 5: a reader passes a prepared row",
   "rule 5: a reader adds a prepared part to its snapshot",
+  "a writer that is visible, but not yet marked as committed, is forgotten",
   "a kept snapshot may lack a distributed commit",
   "a kept snapshot may lack what a reading branch has seen",
 ] as const;
@@ -192,8 +192,9 @@ export class Predicates {
       return !mayHaveMissed || bug === "rule 1: a reader without predicate locks passes";
     }
     const conflicts =
-      (bug === "rule 2: a conflict in is ignored" ? 0 : branch.conflictsIn) |
-      (bug === "rule 2: a conflict out is ignored" ? 0 : branch.conflictsOut);
+      bug === "rule 2: a conflict with a committing writer is ignored"
+        ? 0
+        : branch.conflictsIn | branch.conflictsOut;
     for (const other of this.#branches) {
       const isChecked = !other.isDoomed && (other.isCheckedWriter || other.prepareNumber !== never);
       const isOutdated = isDistributed && isChecked && branch.conflictsOut & other.bit;
@@ -228,12 +229,17 @@ export class Predicates {
     branch.earliestOutConflict = branch.isRecovered ? 0 : never;
     for (const other of this.#branches) {
       const isCommitted = other.commitNumber !== never;
-      if (branch.conflictsOut & other.bit && isCommitted) {
+      // remember_committing_writers() in serializable.c, which doesn't run for COMMIT PREPARED
+      const isRemembered =
+        other.prepareNumber !== never &&
+        !branch.isDistributed &&
+        this.#bug !== "a writer that is visible, but not yet marked as committed, is forgotten";
+      if (branch.conflictsOut & other.bit && (isCommitted || isRemembered)) {
         branch.earliestOutConflict = Math.min(
           branch.earliestOutConflict,
           branch.hasId ? other.prepareNumber : never,
         );
-        this.#unflag(branch, other);
+        void (isCommitted && this.#unflag(branch, other));
       }
       if (isCommitted || other.isReadOnly) {
         this.#unflag(other, branch);

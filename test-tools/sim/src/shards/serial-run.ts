@@ -89,6 +89,7 @@ const shapes: readonly (readonly Program[])[] = [
   ["rB0 3:read wB1", "0:read rA0 wB0 0:ended", "1:decided wA0 wB2", "2:ended rB2 1:ended rB1"],
   ["rB0 wB1", "wA0 wB0", "rA0 wB2", "rB2 rB1"],
   ["rA0 wB0", "wA0", "rA0 rB0"],
+  ["rA0 2:read wA1", "0:read wA0", "1:decided rA0 1:ended rA1"],
   ["rA0 wA1", "rB0 wA0", "rA1 wB0"],
   ["rA0 wA1", "wA0 wB0", "rA1 rB0"],
 ].map((texts) => texts.map(programOf));
@@ -511,6 +512,9 @@ class SerialRun {
     shard.stamped |= stamp > 0 ? branch.bit : 0;
     shard.ended = Math.max(shard.ended, stamp);
     shard.clock = Math.max(shard.clock, stamp);
+    for (let left = this.#delay(0.1); left > 0; left--) {
+      yield waiting;
+    }
     yield seldom;
     shard.predicates.commit(branch);
   }
