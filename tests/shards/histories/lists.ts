@@ -34,7 +34,11 @@ export const listWays: readonly string[] = Object.keys(shapes);
 const tableOf = (tenant: number): string => (tenant === 0 ? "single_lists" : "lists");
 
 /** `modes`: of BEGIN. `keys`: the tenants to use, of which the first is 0. Fewer of them conflict more often. */
-export function startLists(sessions: Sessions, modes = serializable, keys = [0, ...tenants.slice(0, 7)]): void {
+export function startLists(
+  sessions: Sessions,
+  modes = serializable,
+  keys = [0, ...tenants.slice(0, 7)],
+): void {
   const { random } = sessions;
   let newest = 0;
 
