@@ -95,7 +95,7 @@ export class Transaction {
   #hasQueried = false;
   #isWide = false;
   /** A row may lack its parent on its shard. That is no mark, because the fast path can go on. */
-  #isLoose = false;
+  #looseReport: "loose" | "apart" | undefined;
   #log: Entry[];
   #explicit: boolean;
   #phase: "open" | "failed" | "ending" = "open";
@@ -201,14 +201,14 @@ export class Transaction {
 
   spreads(spread: Spread): void {
     this.#spread = spread;
-    if (this.#isLoose) {
+    if (this.#looseReport !== undefined) {
       this.marks.add("apart");
     }
   }
 
   /** A shard has reported this of the transaction's rows. */
   loosens(report: "loose" | "apart"): void {
-    this.#isLoose = true;
+    this.#looseReport = report;
     if (report === "apart" || this.#spread !== undefined) {
       this.marks.add("apart");
     }
