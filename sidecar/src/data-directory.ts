@@ -201,7 +201,8 @@ export class DataDirectory {
   async #lowerLimits(): Promise<string[]> {
     const config = this.#fresh();
     const wanted = limitsAmong(config.postgres.settings);
-    const logged = limitsOf(await readFile(join(this.#paths.dataNew, "global/pg_control")));
+    // If the file can't be read, the single-user session says what is wrong with it.
+    const logged = await readFile(join(this.#paths.dataNew, "global/pg_control")).then(limitsOf, () => ({}));
     const reservedConnections = superuserConnections + config.connections.reserved;
     const needs = { nodes: 1, reservedConnections, preparedTransactions: 0, isShard: false };
     return higherThan(logged, wanted)
