@@ -20,6 +20,7 @@ const schema = `
   create sequence calls;
   create view ready as select * from jobs where state = 'ready';
   create view sorted as select * from jobs order by id;
+  create view upcoming as select id from jobs order by id limit 3 for update skip locked;
   create function wanted_kind() returns int stable language plpgsql as 'begin return 2; end';
   create function job_count() returns bigint stable language plpgsql as 'begin return (select count(*) from jobs); end'`;
 
@@ -51,6 +52,9 @@ const queries = [
   next("(select 3 + count(*) from jobs where state = 'running')"),
   'select * from jobs order by priority desc nulls last, mutex collate "C", id desc limit 7 for update skip locked',
   "select id, state from jobs order by state desc, due, -id limit 6 for update nowait",
+  "select id from jobs order by lane nulls first, priority desc, id limit 40 for update skip locked",
+  `select id from jobs order by case when id % 3 = 0 then upper(mutex) else mutex end collate "und-x-icu", id limit 30 for update skip locked`,
+  "select id from upcoming order by id",
   "select from jobs where false limit 1 for update",
   "select id from jobs where id > 100 order by id limit 9 for update",
   "select j, (select name from kinds where id = kind), (select count(*) from jobs where lane = j.lane) from jobs j order by id limit 2 for update skip locked",
@@ -202,6 +206,8 @@ test("queues over shards", async (t) => {
       t,
       [
         "select count(*) from (select from jobs where id > 20 order by kind fetch first 2 rows with ties for update) s",
+        "select count(*) from (select from jobs order by lane desc offset 29 fetch first 2 rows with ties for update) s",
+        "select id from upcoming order by id",
         "select id, nextval('calls') from jobs order by id limit 3 for update skip locked",
         `begin read only; ${next(1)}`,
         "rollback",
@@ -267,6 +273,7 @@ test("queues over shards", async (t) => {
     for (const [sql, code] of [
       [next(9, "for update nowait"), "55P03"],
       [`set local lock_timeout = '50ms'; ${next(9, "for update")}`, "55P03"],
+      [`set local statement_timeout = '1s'; ${next(9, "for update")}`, "57014"],
       ["select 1 / (id - 4) from jobs order by id limit 5 for update", "22012"],
       [next(9), ""],
     ] as const) {
@@ -311,6 +318,19 @@ test("queues over shards", async (t) => {
     }
   });
 
+  await t.test("locking needs the UPDATE privilege", async (t) => {
+    await same(t, ["revoke update on secrets from app"]);
+    t.match(await errorsOf("select id from secrets order by id limit 1 for update skip locked"), /C42501/);
+  });
+
+  await t.test("a random LIMIT leaves no shard out", async (t) => {
+    const seen = new Set<string>();
+    for (let tries = 0; tries < 40; tries++) {
+      seen.add(String(await answerOf(app, next("(random() < 0.5)::int * 6"))));
+    }
+    t.same([...seen].sort(), ["", "1,2,3,4,5,6"]);
+  });
+
   await t.test("equal jobs come from all shards", async (t) => {
     const seen = new Set<string>();
     for (let tries = 0; tries < 200 && seen.size < 3; tries++) {
@@ -323,6 +343,9 @@ test("queues over shards", async (t) => {
     await same(t, [
       "insert into finished select n, n % 50 from generate_series(1, 5000) n",
       "select count(*), max(id) from (select id from finished order by id limit 4000 for update skip locked) s",
+      "begin; update jobs set worker = repeat(id::text, 400000) where id <= 20",
+      "select id, md5(worker) from (select id, worker from jobs order by id limit 15 for update skip locked) s order by id",
+      "rollback",
     ]);
   });
 

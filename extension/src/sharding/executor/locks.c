@@ -30,6 +30,7 @@
  */
 #include "quorate.h"
 
+#include "access/detoast.h"
 #include "access/heapam.h"
 #include "access/multixact.h"
 #include "access/xact.h"
@@ -37,6 +38,7 @@
 #include "executor/executor.h"
 #include "libpq/pqformat.h"
 #include "miscadmin.h"
+#include "optimizer/optimizer.h"
 #include "pgstat.h"
 #include "storage/bufmgr.h"
 #include "storage/procarray.h"
@@ -88,6 +90,7 @@ typedef struct Locker
 	ExecProcNodeMtd lock_rows;
 	ExecProcNodeMtd step;		/* what the plan does when it runs next */
 	uint64		wanted;			/* LIMIT plus OFFSET */
+	bool		limit_varies;	/* the gatherer's number counts, and it may differ from ours */
 	TupleDesc	keys;
 
 	MemoryContext batch_memory;
@@ -222,12 +225,29 @@ is_skipped(Locker *locker, TupleTableSlot *row)
 	return false;
 }
 
+/* The gateway holds all rows of a turn in memory, so a value that is compressed or in the TOAST table counts in full. */
+static Size
+full_size_of(TupleTableSlot *row)
+{
+	Size		bytes = 0;
+
+	slot_getallattrs(row);
+	for (int i = 0; i < row->tts_tupleDescriptor->natts; i++)
+	{
+		int			length = TupleDescAttr(row->tts_tupleDescriptor, i)->attlen;
+
+		if (!row->tts_isnull[i])
+			bytes += length == -1 ? toast_raw_datum_size(row->tts_values[i]) : (Size) Max(length, 0);
+	}
+	return bytes;
+}
+
 /* A step: replaces the batch, all of which has been tried, and sends the keys of the new one. */
 static TupleTableSlot *
 send_candidates(PlanState *top)
 {
 	Locker	   *locker = locker_of_plan(top);
-	bool		is_last = locker->wanted == 0;
+	bool		is_last = locker->wanted == 0 && !locker->limit_varies;
 	Size		bytes = 0;
 	MemoryContext old;
 	RowCoder   *coder;
@@ -247,7 +267,7 @@ send_candidates(PlanState *top)
 			continue;
 		old = MemoryContextSwitchTo(locker->batch_memory);
 		locker->candidates = lappend(locker->candidates, ExecCopySlotMinimalTuple(row));
-		bytes += ((MinimalTuple) llast(locker->candidates))->t_len;
+		bytes += full_size_of(row);
 		MemoryContextSwitchTo(old);
 	}
 	locker->batch_rows = Min(locker->batch_rows * 2, MAX_BATCH_ROWS);
@@ -602,6 +622,7 @@ shard_begin_locks(Query *query, PlannedStmt *plan, const char *text, ParamListIn
 	locker->subtransaction = GetCurrentSubTransactionId();
 	locker->piece = piece;
 	locker->shape = pstrdup(shape);
+	locker->limit_varies = contain_volatile_functions(query->limitCount);
 
 	/* After an error the abort sets the owner back. */
 	CurrentResourceOwner = locker->owner;
